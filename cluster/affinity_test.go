@@ -11,6 +11,8 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/state/cbr"
 	"kvca/state/chain"
 )
@@ -19,7 +21,7 @@ import (
 type front struct {
 	*testNode
 	router  *router.Router
-	members []*router.Backend
+	members []*fleet.Backend
 }
 
 // fronts gives every node a router and the same backends.
@@ -38,7 +40,7 @@ func (w *world) fronts(backends int) (list []*front) {
 				w.t.Fatal(err)
 			}
 			n.fleet.Add(Backend{ID: b.ID, URL: "http://" + b.ID, Health: "healthy"})
-			b.SetStanding(router.Available)
+			b.SetStanding(fleet.Available)
 			f.members = append(f.members, b)
 		}
 		list = append(list, f)
@@ -112,7 +114,7 @@ func talkOnce(t *tally, rng *rand.Rand, fronts []*front, prompt []byte, turn int
 	}
 }
 
-func ask(followUp bool, messages [][]byte) *router.Request {
+func ask(followUp bool, messages [][]byte) *query.Request {
 	var h chain.Hasher
 	h.Reset(chain.Key{K0: 1, K1: 2}, 512)
 	for _, m := range messages {
@@ -123,7 +125,7 @@ func ask(followUp bool, messages [][]byte) *router.Request {
 	if followUp {
 		phase = cbr.FollowUp
 	}
-	return &router.Request{Model: "m", Phase: phase, Chain: slices.Clone(h.Hashes()), Marks: slices.Clone(h.Marks()), Bytes: h.Bytes()}
+	return &query.Request{Model: "m", Phase: phase, Chain: slices.Clone(h.Hashes()), Marks: slices.Clone(h.Marks()), Bytes: h.Bytes()}
 }
 
 func (w *world) text(n int) []byte { return randomText(w.rng, n) }

@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
+	"kvca/router/ticket"
 )
 
 // startFronts starts nodes that are delay apart, each with a router.
@@ -22,12 +24,12 @@ func (w *world) startFronts(nodes, backends int, delay time.Duration) []*front {
 }
 
 // newPrompt returns a request of so many blocks that shares none with another.
-func (w *world) newPrompt(blocks int) *router.Request {
+func (w *world) newPrompt(blocks int) *query.Request {
 	w.ids++
-	return &router.Request{Model: "m", Chain: path(w.ids, blocks), Bytes: int64(512 * blocks)}
+	return &query.Request{Model: "m", Chain: path(w.ids, blocks), Bytes: int64(512 * blocks)}
 }
 
-func (f *front) route(req *router.Request, members []*router.Backend) *router.Ticket {
+func (f *front) route(req *query.Request, members []*fleet.Backend) *ticket.Ticket {
 	ticket, err := f.router.Route(context.Background(), req, members)
 	if err != nil {
 		panic(err) // there is always a member
@@ -36,7 +38,7 @@ func (f *front) route(req *router.Request, members []*router.Backend) *router.Ti
 }
 
 // routeTogether sends requests to the nodes in turn, one each gap, and counts them by backend.
-func routeTogether(fronts []*front, requests []*router.Request, gap time.Duration) map[string]int {
+func routeTogether(fronts []*front, requests []*query.Request, gap time.Duration) map[string]int {
 	chosen := make(chan string, len(requests))
 	for i, req := range requests {
 		f := fronts[i%len(fronts)]
@@ -59,7 +61,7 @@ func TestBurstDoesNotHerdOnEmptyBackend(t *testing.T) {
 				fronts[0].route(w.newPrompt(7), fronts[0].members[:7])
 			}
 			time.Sleep(time.Second)
-			var requests []*router.Request
+			var requests []*query.Request
 			for range 164 {
 				requests = append(requests, w.newPrompt(7))
 			}

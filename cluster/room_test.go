@@ -7,7 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/ticket"
 )
 
 func TestNodesThatRouteAtOnceDoNotOverfillAnEnginesMemory(t *testing.T) {
@@ -15,10 +16,10 @@ func TestNodesThatRouteAtOnceDoNotOverfillAnEnginesMemory(t *testing.T) {
 		const requests, fitting = 30, 4
 		fronts, bytes := w.startFronts(3, 1, 100*time.Microsecond), w.newPrompt(64).Bytes
 		for _, f := range fronts {
-			f.router.SetMaxActive(router.AutoMaxActive)
-			f.members[0].Describe(router.Capacity{GPUTokens: int(fitting * bytes / 4)})
+			f.router.SetMaxActive(fleet.AutoMaxActive)
+			f.members[0].Describe(fleet.Capacity{GPUTokens: int(fitting * bytes / 4)})
 		}
-		tickets := make(chan *router.Ticket, requests)
+		tickets := make(chan *ticket.Ticket, requests)
 		var all sync.WaitGroup
 		for i := range requests {
 			f, req := fronts[i%3], w.newPrompt(64)
@@ -53,7 +54,7 @@ func TestPeersSeePendingSequencesAndTheirRank(t *testing.T) {
 	inBubble(t, 133, func(w *world) {
 		fronts := w.startFronts(2, 1, 100*time.Microsecond)
 		f, req := fronts[0], w.newPrompt(64)
-		f.router.SetMaxActive(router.AutoMaxActive)
+		f.router.SetMaxActive(fleet.AutoMaxActive)
 		f.members[0].SetRanks(0, []int64{9, 9, 0})
 		req.Sequences = 3
 		ticket, err := f.router.Route(context.Background(), req, f.members)

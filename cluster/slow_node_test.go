@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/router"
+	"kvca/router/query"
 )
 
 func TestSlowNodeCostsOthersNoFollowUps(t *testing.T) {
@@ -58,7 +58,7 @@ func TestCopiesMeetWhenTheirHomeIsLate(t *testing.T) {
 			}
 			req.MaxOutputTokens = 1 // six long answers would be worth a second backend
 			began := time.Now()
-			counts := routeTogether(fronts[:3], slices.Repeat([]*router.Request{req}, 6), 0)
+			counts := routeTogether(fronts[:3], slices.Repeat([]*query.Request{req}, 6), 0)
 			if took := time.Since(began); len(counts) != 1 || took > 100*time.Millisecond {
 				t.Errorf("six copies went to %v within %v, want one backend within 100 ms", counts, took)
 			}

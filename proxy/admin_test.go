@@ -10,7 +10,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/plan"
 )
 
 func (g *rig) adminDo(method, path, body string) (int, string) {
@@ -69,14 +70,14 @@ func TestExplainTellsWhyWithoutSideEffects(t *testing.T) {
 	read(t, first)
 	at := first.Header.Get("X-KVCA-Backend")
 	before, served := g.blocks.Stats(), g.engines[0].served.Load()
-	var d router.Decision
+	var d plan.Decision
 	for range 5 {
 		code, text := g.adminDo("POST", "/explain", chat(long(1, 3000), "fine", "more"))
 		if err := json.Unmarshal([]byte(text), &d); err != nil || code != 200 {
 			t.Fatalf("%d %v: %s", code, err, text)
 		}
 	}
-	if d.Backend != at || d.Phase != "follow-up" || d.Reason != router.ReasonHit || d.MatchedBlocks < 5 || len(d.Candidates) != 3 || d.BlockUnit != "cbr" {
+	if d.Backend != at || d.Phase != "follow-up" || d.Reason != plan.ReasonHit || d.MatchedBlocks < 5 || len(d.Candidates) != 3 || d.BlockUnit != "cbr" {
 		t.Errorf("decision %+v, served by %s", d, at)
 	}
 	if g.blocks.Stats() != before || g.engines[0].served.Load() != served || g.ledger.Counters().Granted != 1 {
@@ -121,7 +122,7 @@ func TestBackendsAreAddedDrainedAndRemovedWhileItRuns(t *testing.T) {
 	if code, _ := g.adminDo("POST", "/backends/late/undrain", ""); code != 204 {
 		t.Errorf("undrain: %d", code)
 	}
-	g.await("available again", func() bool { return g.facts("late").Standing() == router.Available })
+	g.await("available again", func() bool { return g.facts("late").Standing() == fleet.Available })
 	if code, _ := g.adminDo("DELETE", "/backends/late", ""); code != 204 {
 		t.Errorf("remove: %d", code)
 	}

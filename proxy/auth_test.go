@@ -21,6 +21,7 @@ import (
 	"kvca/proxy/status/observe"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/router/queue"
 )
 
 // people are tenants by their keys.
@@ -268,7 +269,7 @@ func TestEachRequestHasARecord(t *testing.T) {
 }
 
 func TestRequestsWaitTheirTurnInFrontOfASaturatedPool(t *testing.T) {
-	queue := tenant.NewQueue(tenant.QueueConfig{MaxWaiting: 4, MaxWait: time.Minute}, nil)
+	queue := queue.New(queue.Config{MaxWaiting: 4, MaxWait: time.Minute}, nil)
 	b := new(book)
 	g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive, c.Queue, c.Observers = 1, queue, []observe.Observer{b} }))
 	inside, let := make(chan string, 16), make(chan struct{})

@@ -10,7 +10,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // Without a known memory, 5,120 bytes are 100 units.
@@ -35,7 +35,7 @@ func TestStreamPaysForTheTextThatItHasSoFar(t *testing.T) {
 		}
 		f.want(<-done, 200)
 		f.wantShares()
-	}, withQueue(router.AutoMaxActive), withRoster(tenant.Tenant{Name: "team"}))
+	}, withQueue(fleet.AutoMaxActive), withRoster(tenant.Tenant{Name: "team"}))
 }
 
 // The document takes 60 kB of 100. Its questions arrive while another prompt fills the engine. The answers have no usage, which
@@ -56,17 +56,17 @@ func TestWaitersNeedNoRoomForADocumentThatHasBegunToRun(t *testing.T) {
 		for _, done := range pending {
 			f.want(<-done, 200)
 		}
-	}, withQueue(router.AutoMaxActive), withRoster(tenant.Tenant{Name: "job"}, tenant.Tenant{Name: "other"}))
+	}, withQueue(fleet.AutoMaxActive), withRoster(tenant.Tenant{Name: "job"}, tenant.Tenant{Name: "other"}))
 }
 
 func TestOnlyAvailableBackendsShowWhatLimitsThem(t *testing.T) {
-	g := newRig(t, 1, withQueue(router.AutoMaxActive))
+	g := newRig(t, 1, withQueue(fleet.AutoMaxActive))
 	b := g.pool.All()[0]
-	for _, standing := range []router.Standing{router.Available, router.Unhealthy, router.Broken, router.Draining} {
+	for _, standing := range []fleet.Standing{fleet.Available, fleet.Unhealthy, fleet.Broken, fleet.Draining} {
 		g.await("the status of a backend that is "+standing.String(), func() bool {
 			b.SetStanding(standing) // a health check may reset it
 			_, status := g.adminDo("GET", "/cluster/status", "")
-			return strings.Contains(status, `"prefill_s"`) == (standing == router.Available)
+			return strings.Contains(status, `"prefill_s"`) == (standing == fleet.Available)
 		})
 	}
 }

@@ -11,7 +11,7 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 const backgroundRequest = `{"model":"m","input":"hi","background":true}`
@@ -102,7 +102,7 @@ func TestBackgroundStreamIsLoadWhileItsClientStaysAndAfterItLeaves(t *testing.T)
 			f.wantReserved("streaming", 1)
 			<-done
 			f.wantReserved("left", left)
-			if speed := f.prefillSpeed("a"); speed.From != router.FromDefault || f.blocks.Stats().Tentative != 0 {
+			if speed := f.prefillSpeed("a"); speed.From != fleet.FromDefault || f.blocks.Stats().Tentative != 0 {
 				f.Errorf("learned the speed %+v, and left %d tentative locations", speed, f.blocks.Stats().Tentative)
 			}
 			f.must(f.pool.Remove("a"))

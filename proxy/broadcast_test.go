@@ -8,27 +8,28 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/control"
 )
 
 func TestCommandNamesTheEnginesThatOnlyPeersHave(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const weights, flush = "/update_weights_from_disk", "/flush_cache"
-	far := PeerBackend{Node: "gw-2", ID: "far", URL: "http://far"}
-	ofOther := PeerBackend{Node: "gw-2", ID: "far", URL: "http://far", Models: []string{"other"}}
+	far := control.PeerBackend{Node: "gw-2", ID: "far", URL: "http://far"}
+	ofOther := control.PeerBackend{Node: "gw-2", ID: "far", URL: "http://far", Models: []string{"other"}}
 	for name, c := range map[string]struct {
-		peers   []PeerBackend
+		peers   []control.PeerBackend
 		pending bool
 		target  string
 		status  int
 		word    string
 	}{
-		"the same fleet":         {[]PeerBackend{{ID: "a", URL: "http://localhost"}, {ID: "alias", URL: "http://A:80/"}}, false, weights, 200, `"total_workers":1`},
-		"one more, at two peers": {[]PeerBackend{far, far}, false, weights, 502, "1 of 2"},
-		"it is named":            {[]PeerBackend{far}, false, flush + "?model=m", 502, `"backend":"far","worker":"http://far","node":"gw-2"`},
-		"this node's only":       {[]PeerBackend{far}, true, weights + "?local=true", 200, `"total_workers":1`},
-		"another model's":        {[]PeerBackend{ofOther}, false, weights, 200, `"total_workers":1`},
-		"another model's, named": {[]PeerBackend{ofOther}, false, flush + "?model=m", 200, `"total_workers":1`},
-		"for every model":        {[]PeerBackend{ofOther}, false, flush, 502, `"workers_flushed":1`},
+		"the same fleet":         {[]control.PeerBackend{{ID: "a", URL: "http://localhost"}, {ID: "alias", URL: "http://A:80/"}}, false, weights, 200, `"total_workers":1`},
+		"one more, at two peers": {[]control.PeerBackend{far, far}, false, weights, 502, "1 of 2"},
+		"it is named":            {[]control.PeerBackend{far}, false, flush + "?model=m", 502, `"backend":"far","worker":"http://far","node":"gw-2"`},
+		"this node's only":       {[]control.PeerBackend{far}, true, weights + "?local=true", 200, `"total_workers":1`},
+		"another model's":        {[]control.PeerBackend{ofOther}, false, weights, 200, `"total_workers":1`},
+		"another model's, named": {[]control.PeerBackend{ofOther}, false, flush + "?model=m", 200, `"total_workers":1`},
+		"for every model":        {[]control.PeerBackend{ofOther}, false, flush, 502, `"workers_flushed":1`},
 		"a peer's list is late":  {nil, true, flush, 502, "1 of 1 engines. First failure: another node has not listed its engines"},
 	} {
 		inBothDoors(t, name, func(f *virtualFleet) {
@@ -46,7 +47,7 @@ func TestCommandNamesTheEnginesThatOnlyPeersHave(t *testing.T) {
 			}
 		}, with(func(r *rigConfig) {
 			r.Paths = []string{weights, flush}
-			r.PeerBackends = func() ([]PeerBackend, bool) { return c.peers, !c.pending }
+			r.PeerBackends = func() ([]control.PeerBackend, bool) { return c.peers, !c.pending }
 		}))
 	}
 }

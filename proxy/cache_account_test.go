@@ -10,7 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
+	"kvca/proxy/status/accounting"
+	"kvca/router/fleet"
+	"kvca/router/ticket"
 )
 
 // cachesNothing counts a token for each four bytes of the body. details are the further members of its usage.
@@ -28,7 +30,7 @@ const noneCached = `,"prompt_tokens_details":{"cached_tokens":0}`
 const cacheWindow = 10 * time.Minute
 
 // cacheOverview returns the answer of GET /cache.
-func (f *virtualFleet) cacheOverview() (o CacheOverview) {
+func (f *virtualFleet) cacheOverview() (o accounting.CacheOverview) {
 	time.Sleep(time.Second) // a request is counted after its answer
 	w := httptest.NewRecorder()
 	(&AdminConfig{Proxy: f.proxy}).serveCache(w, httptest.NewRequest(http.MethodGet, "/cache", nil))
@@ -37,7 +39,7 @@ func (f *virtualFleet) cacheOverview() (o CacheOverview) {
 }
 
 // wantCacheLine checks the only model's text, and the words of its only remedy. cause is "" for no remedy.
-func (f *virtualFleet) wantCacheLine(text string, cause router.MissCause, remedy string) {
+func (f *virtualFleet) wantCacheLine(text string, cause ticket.MissCause, remedy string) {
 	f.Helper()
 	o := f.cacheOverview()
 	if len(o.Models) != 1 {
@@ -62,14 +64,14 @@ func TestCacheLineNamesTheCauseAndItsRemedy(t *testing.T) {
 	atBothDoors(t, "evicted", func(f *virtualFleet) {
 		f.add("a", cachesNothing(noneCached))
 		turns(f, func() { f.want(f.ask("/v1/embeddings", `{"model":"m","input":"`+question+`"}`), 200) })
-		f.wantCacheLine(allows+"Missed: 40 % evicted.", router.MissEvicted, "report it. The caches are too small")
+		f.wantCacheLine(allows+"Missed: 40 % evicted.", ticket.MissEvicted, "report it. The caches are too small")
 	})
 	inVirtualFleet(t, "slots", func(f *virtualFleet) {
 		f.add("a", cachesNothing(noneCached))
 		turns(f, func() {
-			f.facts("a").Describe(router.Capacity{Kind: router.Sourced[router.CacheKind]{Value: router.CacheSlots, From: router.FromEngine}})
+			f.facts("a").Describe(fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheSlots, From: fleet.FromEngine}})
 		})
-		f.wantCacheLine(allows+"Missed: 40 % evicted.", router.MissEvicted, "--parallel")
+		f.wantCacheLine(allows+"Missed: 40 % evicted.", ticket.MissEvicted, "--parallel")
 	})
 	inVirtualFleet(t, "lost", func(f *virtualFleet) {
 		f.add("a", cachesNothing(noneCached))
@@ -77,21 +79,21 @@ func TestCacheLineNamesTheCauseAndItsRemedy(t *testing.T) {
 			f.add("b", cachesNothing(noneCached))
 			f.must(f.pool.Drain("a"))
 		})
-		f.wantCacheLine(allows+"Missed: 40 % lost by an engine.", router.MissLost, "restarted")
+		f.wantCacheLine(allows+"Missed: 40 % lost by an engine.", ticket.MissLost, "restarted")
 	})
 	inVirtualFleet(t, "elsewhere", func(f *virtualFleet) {
 		f.must(f.router.SetPolicies("round-robin", nil))
 		f.add("a", cachesNothing(noneCached))
 		f.add("b", cachesNothing(noneCached))
 		turns(f, func() {})
-		f.wantCacheLine(allows+"Missed: 40 % on another engine.", router.MissElsewhere, "--policy cost")
+		f.wantCacheLine(allows+"Missed: 40 % on another engine.", ticket.MissElsewhere, "--policy cost")
 	})
 	inVirtualFleet(t, "forgotten", func(f *virtualFleet) {
 		f.must(f.router.SetPolicies("round-robin", nil))
 		f.add("a", cachesNothing(noneCached))
 		f.add("b", cachesNothing(noneCached))
 		turns(f, func() { f.blocks.RemoveExpired(48*time.Hour, 1<<20) })
-		f.wantCacheLine(allows+"Missed: 40 % on another engine.", router.MissElsewhere, "longer --ttl")
+		f.wantCacheLine(allows+"Missed: 40 % on another engine.", ticket.MissElsewhere, "longer --ttl")
 	})
 	inVirtualFleet(t, "no counts", func(f *virtualFleet) {
 		f.add("a", cachesNothing(""))
@@ -104,7 +106,7 @@ func TestCacheLineNamesTheCauseAndItsRemedy(t *testing.T) {
 		for minute, body := range []string{chat(opening), chat(opening, "fine", question)} {
 			f.want(f.ask(chatPath, strings.Replace(body, `[`, fmt.Sprintf(`[{"role":"system","content":"It is 12:0%d."},`, minute), 1)), 200)
 		}
-		f.wantCacheLine("Too few prompts begin like an earlier one to judge the caches: 0 of 12565 prompt tokens cached. Changed prompts cost another 40 %.", router.MissChanged, "--drop-system-line")
+		f.wantCacheLine("Too few prompts begin like an earlier one to judge the caches: 0 of 12565 prompt tokens cached. Changed prompts cost another 40 %.", ticket.MissChanged, "--drop-system-line")
 	})
 }
 

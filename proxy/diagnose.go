@@ -12,8 +12,9 @@ import (
 	"kvca/proxy/status/backendstats"
 	"kvca/proxy/status/clusterstatus"
 	"kvca/proxy/status/finding"
-	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/router/place"
+	"kvca/router/queue"
 	"kvca/state/blockmap"
 )
 
@@ -64,7 +65,7 @@ func (p *Proxy) Diagnose(ctx context.Context, m *blockmap.Map, askPeers func(con
 func (p *Proxy) logTurns(before []string) (models []string) {
 	isAuto := p.config().SessionWait == router.AutoSessionWait
 	for _, model := range p.env.Pool.Models() {
-		var turns router.Turns
+		var turns place.Turns
 		if isAuto {
 			turns = p.env.Router.Turns(model)
 		}
@@ -92,7 +93,7 @@ func (p *Proxy) watchTimers(ctx context.Context) {
 // lag returns the zero value while this node keeps up.
 func (p *Proxy) lag() backendstats.Lag {
 	l := backendstats.Lag{Timers: p.timerLag.Lasting(time.Now())}
-	for _, q := range []*tenant.Queue{p.env.Queue, p.env.SessionQueue} {
+	for _, q := range []*queue.Queue{p.env.Queue, p.env.SessionQueue} {
 		if q != nil {
 			l.Queue = max(l.Queue, q.Lag())
 		}
@@ -100,7 +101,7 @@ func (p *Proxy) lag() backendstats.Lag {
 	return l
 }
 
-func (p *Proxy) currentFindings(m *blockmap.Map) []Finding {
+func (p *Proxy) currentFindings(m *blockmap.Map) []finding.Finding {
 	return p.statusSources().Findings(m, new(p.statusNotes()))
 }
 
@@ -118,7 +119,7 @@ const (
 func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 	wait, pool := p.config().SessionWait, p.env.Pool.SlotSharing(model).Pool
 	members, _ := p.env.Pool.Model(pool)
-	var turns router.Turns
+	var turns place.Turns
 	if wait == router.AutoSessionWait {
 		turns = p.env.Router.Turns(model)
 	}

@@ -14,6 +14,8 @@ import (
 
 	"kvca/bench/sim/engine"
 	"kvca/proxy/backend"
+	"kvca/proxy/status/clusterstatus"
+	"kvca/proxy/status/finding"
 )
 
 // diagnosed is a fleet whose node logs its findings, and whose status is read every two seconds.
@@ -43,7 +45,7 @@ func (d *diagnosed) get(path string) string {
 	return w.Body.String()
 }
 
-func (d *diagnosed) status() (s Status) {
+func (d *diagnosed) status() (s clusterstatus.Status) {
 	d.must(json.Unmarshal([]byte(d.get("/cluster/status")), &s))
 	return s
 }
@@ -51,7 +53,7 @@ func (d *diagnosed) status() (s Status) {
 // wantOnly waits a minute at most for one finding with these words, in status, the metric and the log.
 func (d *diagnosed) wantOnly(kind, where string, words ...string) {
 	d.Helper()
-	var found []Finding
+	var found []finding.Finding
 	for end := time.Now().Add(time.Minute); len(found) == 0 && time.Now().Before(end); time.Sleep(2 * time.Second) {
 		found = d.status().Findings
 	}

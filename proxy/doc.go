@@ -59,7 +59,7 @@
 //   - Held back before a stream's first output, or of an unstreamed answer: 1 MiB.
 //   - An abort that no command explains: withheld for 3 s at most.
 //   - Kept of a passing answer: a line of 256 KiB, 2 KiB of its usage, and 4 KiB of an error event.
-//   - Each read from a backend after the first output: StreamIdle. Before it: see backend.ErrLost.
+//   - Each read from a backend after the first output: StreamIdle. Before it: see upstream.ErrLost.
 //   - Each write to a client, or to a WebSocket's backend: WriteIdle.
 //   - Split requests: two tries a leg; a prefill answer of 8 MiB more than its request.
 //   - Attempts: Config.Attempts a request; retries are a fifth of the traffic at most.

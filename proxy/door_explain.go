@@ -14,7 +14,7 @@ import (
 	"kvca/proxy/request/prompt"
 	"kvca/proxy/request/relay"
 	"kvca/proxy/tenant"
-	"kvca/router"
+	"kvca/router/plan"
 	"kvca/state/cbr"
 )
 
@@ -31,7 +31,7 @@ func WithReadOnlyAccess(r *http.Request) *http.Request {
 
 // explanation is a decision, with the KV index's accuracy for each backend that it covers.
 type explanation struct {
-	router.Decision
+	plan.Decision
 	CachedTokens map[string]kvlookup.Predictions `json:"cached_tokens,omitempty"`
 	// Room is how many more requests the model's backends take before requests wait; nil without a queue.
 	Room *int `json:"room,omitempty"`
@@ -83,7 +83,7 @@ func (r *request) explain(query url.Values) (e explanation, err error) {
 }
 
 // addHealthReasons says why candidates are out of service.
-func (p *Proxy) addHealthReasons(candidates []router.Candidate) {
+func (p *Proxy) addHealthReasons(candidates []plan.Candidate) {
 	for i := range candidates {
 		c := &candidates[i]
 		if b := p.env.Pool.Get(c.Backend); b != nil && !prompt.IsAvailable(b.Facts()) {

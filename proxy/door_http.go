@@ -7,6 +7,7 @@ import (
 	"kvca/proxy/request/intake"
 	"kvca/proxy/request/prompt"
 	"kvca/proxy/request/relay"
+	"kvca/proxy/request/setup"
 )
 
 // A door is a way into the request path: it carries a request to a backend, and the answer to the client. request.run drives it. That calls
@@ -60,5 +61,5 @@ func (p *Proxy) CutSockets() { p.intake.Sockets.Cut() }
 // AnswersHealth reports whether a client's request for a path is a health check that the gateway answers
 // itself. One that is among Config.Paths goes to an engine.
 func (p *Proxy) AnswersHealth(path string) bool {
-	return IsHealthPath(path) && p.config().Endpoints[path] == nil
+	return setup.IsHealthPath(path) && p.config().Endpoints[path] == nil
 }

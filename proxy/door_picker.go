@@ -11,6 +11,8 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/upstream"
 	"kvca/proxy/picker/dataplane"
 	"kvca/proxy/request/answer"
 	"kvca/proxy/request/apierror"
@@ -18,7 +20,7 @@ import (
 	"kvca/proxy/request/intake"
 	"kvca/proxy/request/prompt"
 	"kvca/proxy/request/relay"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file routes the requests of a data plane: another proxy, such as Envoy, that carries the bytes and asks KVCA only for the backend.
@@ -70,14 +72,14 @@ func (d *pickerDoor) reply(own *intake.Reply) error {
 
 // prepare leaves the backends that the data plane can reach and accepts.
 func (d *pickerDoor) prepare(p *prompt.Prompt) error {
-	p.Call.OutOfReach = func(facts *router.Backend) bool {
+	p.Call.OutOfReach = func(facts *fleet.Backend) bool {
 		b := p.Call.Env.Pool.Of(facts)
 		return b == nil || b.PlainAddress() == "" || !d.plane.Allows(b.PlainAddress()) || d.wouldLeakKey(b)
 	}
-	if len(p.Backends) == 0 || slices.ContainsFunc(p.Backends, func(b *router.Backend) bool { return !p.Call.OutOfReach(b) }) {
+	if len(p.Backends) == 0 || slices.ContainsFunc(p.Backends, func(b *fleet.Backend) bool { return !p.Call.OutOfReach(b) }) {
 		return nil
 	}
-	if slices.ContainsFunc(p.Backends, func(b *router.Backend) bool { return d.wouldLeakKey(p.Call.Env.Pool.Of(b)) }) {
+	if slices.ContainsFunc(p.Backends, func(b *fleet.Backend) bool { return d.wouldLeakKey(p.Call.Env.Pool.Of(b)) }) {
 		return errPickerExposed
 	}
 	return apierror.Unavailable("no_endpoint", "No backend of this model can be picked: each is outside the data plane's subset, has an https URL, or has not been reached yet.")
@@ -149,10 +151,10 @@ func (d *pickerDoor) fail(err error) {
 // passAnswer hands the response back chunk by chunk, and learns from it.
 func (d *pickerDoor) passAnswer(t *relay.Try) error {
 	o := &t.Outcome
-	if backend.IsIncompleteError(o.Response) {
+	if upstream.IsIncompleteError(o.Response) {
 		return relay.IncompleteRefusal(o.Response)
 	}
-	if o.Cause == backend.NoSuchRank && t.Reservation.NamedRank() { // the client is not to blame, and its next try is served
+	if o.Cause == dialect.NoSuchRank && t.Reservation.NamedRank() { // the client is not to blame, and its next try is served
 		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "The backend has lost the data-parallel rank that the gateway chose. Try again."}
 	}
 	a := answer.NewReader(o.Response, t.AnswerAPI())
@@ -240,24 +242,24 @@ var envoyDecisions = []string{
 const serviceTimeHeader = "X-Envoy-Upstream-Service-Time"
 
 // dataPlanesAnswer reports whether the data plane has made a response itself, and which failure of the engine
-// that shows, if any. The body must be that of backend.Delegated.SetBody, and stays unread.
-func dataPlanesAnswer(resp *http.Response) (failure backend.Failure, own bool) {
-	copied := backend.CopyError(resp)
+// that shows, if any. The body must be that of upstream.Delegated.SetBody, and stays unread.
+func dataPlanesAnswer(resp *http.Response) (failure upstream.Failure, own bool) {
+	copied := upstream.CopyError(resp)
 	if copied == nil || resp.Header[serviceTimeHeader] != nil {
-		return backend.NoFailure, false
+		return upstream.NoFailure, false
 	}
 	if resp.Header["X-Envoy-Ratelimited"] != nil {
-		return backend.NoFailure, true
+		return upstream.NoFailure, true
 	}
 	if resp.Header.Get("Content-Type") != "text/plain" {
-		return backend.NoFailure, false
+		return upstream.NoFailure, false
 	}
 	body, _ := io.ReadAll(copied.Body) // from memory; a part of the text suffices
 	if slices.ContainsFunc(envoyDecisions, func(words string) bool { return strings.Contains(string(body), words) }) {
-		return backend.NoFailure, true
+		return upstream.NoFailure, true
 	}
 	failure = attempt.ParseEnvoyFailure(body)
-	return failure, failure != backend.NoFailure
+	return failure, failure != upstream.NoFailure
 }
 
 // awaitResponse waits for the response's headers, moves the ticket to the backend that sent them, and
@@ -309,9 +311,9 @@ func (d *pickerDoor) followDataPlane(ctx context.Context, t *relay.Try, picked *
 // noteResponse learns from an outcome what the HTTP door would, as far as it is the backend's own.
 func (d *pickerDoor) noteResponse(t *relay.Try) {
 	o := &t.Outcome
-	var failure backend.Failure
+	var failure upstream.Failure
 	if failure, d.foreign = d.foreignResponse(t); d.foreign {
-		o.Failure, o.Cause = failure, backend.UnknownCause
+		o.Failure, o.Cause = failure, dialect.UnknownCause
 		o.EndSpan(t.Call.Span)
 	} else {
 		t.Feedback.NoteOutcome(o)
@@ -327,13 +329,13 @@ func (d *pickerDoor) noteResponse(t *relay.Try) {
 
 // foreignResponse reports whether a response is not the backend's answer to the request's endpoint, and
 // which failure of the backend it shows nevertheless.
-func (d *pickerDoor) foreignResponse(t *relay.Try) (failure backend.Failure, foreign bool) {
+func (d *pickerDoor) foreignResponse(t *relay.Try) (failure upstream.Failure, foreign bool) {
 	o := &t.Outcome
 	switch {
 	case o.Response == nil:
-		return backend.NoFailure, false
+		return upstream.NoFailure, false
 	case t.Feedback.HasUnknownSource(), d.routePath != "" && backend.LacksPath(o.Response) && !d.servedPaths.Contains(d.routePath):
-		return backend.NoFailure, true
+		return upstream.NoFailure, true
 	}
 	return dataPlanesAnswer(o.Response)
 }

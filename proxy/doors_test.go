@@ -13,7 +13,9 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/request/intake"
 	"kvca/proxy/tenant"
+	"kvca/state/quota"
 )
 
 // repeatsRequest answers with the request's target, header and body.
@@ -28,7 +30,7 @@ var withTenants = with(func(c *rigConfig) {
 	c.Limiter = tenant.NewLimiter(quotas, nil)
 	c.Tenants = people{
 		"salted-key": {Name: "salted", CacheSalt: "pepper"},
-		"single":     {Name: "single", Limits: tenant.Limits{Concurrent: 1}},
+		"single":     {Name: "single", Limits: quota.Limit{Concurrent: 1}},
 		"stranger":   {Name: "stranger", Models: []string{"else"}},
 	}
 })
@@ -215,7 +217,7 @@ var doorScenarios = []struct {
 		e.answer(api.sends(api.token, staysSilent))
 		streaming := f.begin(api.path, api.body("hi"))
 		time.Sleep(time.Second)
-		f.cut(ErrShuttingDown)
+		f.cut(intake.ErrShuttingDown)
 		f.want(<-waiting, 503, "shutting_down")
 		f.want(<-streaming, 200, "shutting_down")
 	}},

@@ -17,7 +17,9 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/upstream"
 	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // peakCounter has the most requests that an engine had at once.
@@ -84,7 +86,7 @@ const asleepMetrics = `vllm:engine_sleep_state{sleep_state="awake"} 0` + "\n" + 
 
 // backendState is a way to bring a started engine of the model m into one state.
 type backendState struct {
-	eligibility router.Eligibility
+	eligibility fleet.Eligibility
 	enter       func(f *virtualFleet, e *virtualEngine)
 }
 
@@ -99,33 +101,33 @@ func withRoute(path string, answer http.HandlerFunc) func(*virtualFleet, *virtua
 }
 
 var backendStates = map[string]backendState{
-	"healthy": {router.Eligible, func(f *virtualFleet, e *virtualEngine) { f.register(backend.Config{ID: e.id}) }},
-	"breaker open": {router.LastResortFailing, func(f *virtualFleet, e *virtualEngine) {
+	"healthy": {fleet.Eligible, func(f *virtualFleet, e *virtualEngine) { f.register(backend.Config{ID: e.id}) }},
+	"breaker open": {fleet.LastResortFailing, func(f *virtualFleet, e *virtualEngine) {
 		f.register(backend.Config{ID: e.id})
 		f.kill(f.add("dead", nil)) // or the only backend would stay in service
 		for prompt := range uint64(3) {
-			f.pool.Get(e.id).Report(backend.BadStatus, prompt)
+			f.pool.Get(e.id).Report(upstream.BadStatus, prompt)
 		}
 	}},
-	"starting": {router.LastResortDown, func(f *virtualFleet, e *virtualEngine) {
+	"starting": {fleet.LastResortDown, func(f *virtualFleet, e *virtualEngine) {
 		e.route("/health", status(503))
 		f.register(backend.Config{ID: e.id, Models: []string{"m"}})
 		e.route("/health", staysSilent)
 	}},
-	"check fails": {router.LastResortDown, withRoute("/health", status(500))},
-	"not ready":   {router.LastResortHolding, withRoute("/health", status(503))},
-	"asleep":      {router.LastResortHolding, withRoute("/metrics", answers(200, "text/plain", asleepMetrics))},
-	"stalled": {router.LastResortHolding, func(f *virtualFleet, e *virtualEngine) {
+	"check fails": {fleet.LastResortDown, withRoute("/health", status(500))},
+	"not ready":   {fleet.LastResortHolding, withRoute("/health", status(503))},
+	"asleep":      {fleet.LastResortHolding, withRoute("/metrics", answers(200, "text/plain", asleepMetrics))},
+	"stalled": {fleet.LastResortHolding, func(f *virtualFleet, e *virtualEngine) {
 		e.route("/metrics", answers(200, "text/plain", "vllm:generation_tokens_total 7\n"))
 		e.route("/v1/completions", staysSilent)
 		e.route("/is_paused", http.NotFound)
 		f.register(backend.Config{ID: e.id})
-		ctx, cancel := context.WithTimeout(backend.WithWork(f.Context(), &backend.Work{}), 20*time.Second)
+		ctx, cancel := context.WithTimeout(upstream.WithWork(f.Context(), &upstream.Work{}), 20*time.Second)
 		defer cancel()
 		f.pool.Get(e.id).Do(ctx, http.MethodPost, "/v1/completions", nil, nil)
 		time.Sleep(40 * time.Second) // a stall is found within a minute: --lost-after, and two checks with jitter
 	}},
-	"draining": {router.Ineligible, func(f *virtualFleet, e *virtualEngine) {
+	"draining": {fleet.Ineligible, func(f *virtualFleet, e *virtualEngine) {
 		f.register(backend.Config{ID: e.id})
 		f.must(f.pool.Drain(e.id))
 	}},
@@ -154,9 +156,9 @@ func TestAllPartsAgreeOnWhichBackendTakesARequest(t *testing.T) {
 		forEachSetup(func(name string, queue, fallback bool, options []rigOption) {
 			want, wantPeak := "a", requests
 			switch {
-			case fallback && s.eligibility != router.Eligible:
+			case fallback && s.eligibility != fleet.Eligible:
 				want = "spare"
-			case s.eligibility == router.Ineligible:
+			case s.eligibility == fleet.Ineligible:
 				want, wantPeak = "", 0
 			}
 			if queue {
@@ -194,11 +196,11 @@ func TestRetryTakesALastResortOnlyInPlaceOfNoAnswer(t *testing.T) {
 			forEachSetup(func(name string, _, fallback bool, options []rigOption) {
 				want := "first" // its error
 				switch {
-				case s.eligibility == router.Eligible:
+				case s.eligibility == fleet.Eligible:
 					want = "a"
 				case fallback:
 					want = "spare"
-				case failure == "no answer" && s.eligibility < router.LastResortHolding:
+				case failure == "no answer" && s.eligibility < fleet.LastResortHolding:
 					want = "a"
 				}
 				inVirtualFleet(t, state+"/"+failure+"/"+name, func(f *virtualFleet) {

@@ -15,6 +15,7 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
 	"kvca/proxy/status/finding"
 )
 
@@ -59,14 +60,14 @@ func (e *statefulEngine) restart(startLine func(*engineProcess)) {
 	time.Sleep(3 * time.Second)
 }
 
-func (e *statefulEngine) cards() (cards []backend.ModelCard) {
+func (e *statefulEngine) cards() (cards []dialect.ModelCard) {
 	base := "m"
 	if e.owner == "sglang" {
 		base = e.process.files
 	}
-	cards = append(cards, backend.ModelCard{ID: base, Root: base, OwnedBy: e.owner})
+	cards = append(cards, dialect.ModelCard{ID: base, Root: base, OwnedBy: e.owner})
 	for _, name := range slices.Sorted(maps.Keys(e.process.adapters)) {
-		cards = append(cards, backend.ModelCard{ID: name, Root: e.process.adapters[name], Parent: base, OwnedBy: e.owner})
+		cards = append(cards, dialect.ModelCard{ID: name, Root: e.process.adapters[name], Parent: base, OwnedBy: e.owner})
 	}
 	return cards
 }

@@ -254,7 +254,7 @@ func TestAnEngineThatWasShortOfRoomIsNeitherABalancerNorSlow(t *testing.T) {
 			addFullFor("roomy", 0, delayed(time.Second, reporting(0.95)))
 			addFullFor("full", 40*time.Second, c.answer)
 			d.hold(talk{sessions: 6, turns: 6, document: 4000, unstreamed: true})
-			blamed := func(watch time.Duration) *Finding {
+			blamed := func(watch time.Duration) *finding.Finding {
 				for end := time.Now().Add(watch); time.Now().Before(end); time.Sleep(2 * time.Second) {
 					for _, f := range d.status().Findings {
 						if f.Kind != finding.Thrashing {

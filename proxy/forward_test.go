@@ -19,6 +19,8 @@ import (
 	"kvca/proxy/request/retry"
 	"kvca/proxy/status/observe"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 )
 
 func TestBodyAndHeadersPassByteForByte(t *testing.T) {
@@ -265,7 +267,7 @@ func TestFullQueuesOpenNoBreaker(t *testing.T) {
 		}
 	}
 	for _, e := range g.engines {
-		if s := g.facts(e.id).Standing(); s != router.Available || e.served.Load() == 0 {
+		if s := g.facts(e.id).Standing(); s != fleet.Available || e.served.Load() == 0 {
 			t.Errorf("%s is %v after %d answers that its queue is full", e.id, s, e.served.Load())
 		}
 	}
@@ -332,7 +334,7 @@ func TestABackendThatRefusesConnectionsIsNotAskedAgain(t *testing.T) {
 	for i := range 40 {
 		g.expect(200, "/v1/chat/completions", chat(long(i, 1000)))
 	}
-	if s := g.facts("e1").Standing(); s == router.Available {
+	if s := g.facts("e1").Standing(); s == fleet.Available {
 		t.Error("a backend that refuses connections is still available")
 	}
 }
@@ -361,7 +363,7 @@ func TestClientErrorsEjectNobody(t *testing.T) {
 	}
 	for _, e := range g.engines {
 		e.answer(chatAnswer)
-		if s := g.facts(e.id).Standing(); s != router.Available {
+		if s := g.facts(e.id).Standing(); s != fleet.Available {
 			t.Errorf("%s is %v after client errors", e.id, s)
 		}
 	}
@@ -411,7 +413,7 @@ func TestNoBackendLeft(t *testing.T) {
 	if err := g.pool.Undrain("e0"); err != nil {
 		t.Fatal(err)
 	}
-	g.await("available again", func() bool { return g.facts("e0").Standing() == router.Available })
+	g.await("available again", func() bool { return g.facts("e0").Standing() == fleet.Available })
 	g.engines[0].Close()
 	if code := codeOf(t, g.expect(502, "/v1/chat/completions", chat("hi"))); code != "backend_unreachable" {
 		t.Errorf("code %s", code)
@@ -499,7 +501,7 @@ func TestOtherEndpointsAreRoutedAndCounted(t *testing.T) {
 // panicsOnce is a KV index with a bug.
 type panicsOnce struct{ sync.Once }
 
-func (p *panicsOnce) Lookup(context.Context, kvlookup.Prompt, *router.Request) *kvlookup.Query {
+func (p *panicsOnce) Lookup(context.Context, kvlookup.Prompt, *query.Request) *kvlookup.Query {
 	p.Do(func() { panic("boom") })
 	return nil
 }

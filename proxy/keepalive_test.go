@@ -11,8 +11,8 @@ import (
 
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/proxy/tenant"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/queue"
 )
 
 const message = `{"model":"m","max_tokens":9,"stream":true,"messages":[{"role":"user","content":"hi"}]}`
@@ -88,7 +88,7 @@ func TestAWaitingClientHearsSomethingAndTheRequestMovesOn(t *testing.T) {
 
 func TestAClientThatWaitsForItsTurnHearsSomething(t *testing.T) {
 	g := newRig(t, 1, quick, with(func(c *rigConfig) {
-		c.MaxActive, c.Queue = 1, tenant.NewQueue(tenant.QueueConfig{MaxWaiting: 4, MaxWait: time.Minute}, nil)
+		c.MaxActive, c.Queue = 1, queue.New(queue.Config{MaxWaiting: 4, MaxWait: time.Minute}, nil)
 	}))
 	goOn, busy := make(chan struct{}), make(chan struct{}, 2)
 	g.engines[0].answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {
@@ -269,7 +269,7 @@ func TestAClientThatHangsUpBehindTheLastEventWasServed(t *testing.T) {
 			if r := b.last(g, 1); r.Status != 200 || r.PromptTokens != 700 || r.OutputTokens != 2 {
 				t.Errorf("recorded with status %d, %d tokens in and %d out", r.Status, r.PromptTokens, r.OutputTokens)
 			}
-			if s := g.facts("e0").Standing(); s != router.Available {
+			if s := g.facts("e0").Standing(); s != fleet.Available {
 				t.Errorf("the backend is %v because a client left", s)
 			}
 		})

@@ -15,7 +15,11 @@ import (
 	"kvca/proxy/backend/bodyfilter"
 	"kvca/proxy/kvindex/kvlookup"
 	"kvca/proxy/kvindex/tokens"
+	"kvca/proxy/status/clusterstatus"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/plan"
+	"kvca/router/query"
 	"kvca/state/cbr"
 	"kvca/state/chain"
 	"kvca/state/kvindex"
@@ -138,7 +142,7 @@ func TestTheLossOfAnIndexIsSaid(t *testing.T) {
 	if why := resp.Header.Get("X-KVCA-Fallback"); why != "no_source" {
 		t.Errorf("fallback %q, want %q", why, "no_source")
 	}
-	var s Status
+	var s clusterstatus.Status
 	g.getJSON("/cluster/status", &s)
 	if s.Index.Status != "lost" || len(s.Index.Lost) != 1 || s.Index.Lost[0] != "m" {
 		t.Errorf("status of the index: %+v, want the model m to be lost", s.Index)
@@ -214,7 +218,7 @@ func TestShortHitsWithUntoldCheckpointsLeaveTheIndexAlone(t *testing.T) {
 	g.stores("e0", 5)
 	g.engines[0].answer(g.renders(t, 100, 0))
 	for range 30 {
-		g.pool.All()[0].Describe(router.Capacity{Layout: router.Layout{Checkpoints: true}})
+		g.pool.All()[0].Describe(fleet.Capacity{Layout: fleet.Layout{Checkpoints: true}})
 		g.post("/v1/chat/completions", aboutCaches)
 	}
 	if d := g.explain(aboutCaches); d.PredictedTokens != 80 || d.Fallback != "" {
@@ -315,7 +319,7 @@ func TestLoadDecidesWhereNothingIsToBeBelieved(t *testing.T) {
 	for _, s := range g.sources {
 		s.SetLive(false)
 	}
-	if d := g.explain(aboutCaches); d.Reason != router.ReasonMiss || d.Fallback != "no_source" {
+	if d := g.explain(aboutCaches); d.Reason != plan.ReasonMiss || d.Fallback != "no_source" {
 		t.Errorf("%+v, want a miss: nothing is to be believed", d)
 	}
 }
@@ -378,7 +382,7 @@ func (g *indexRig) post(path, body string) *http.Response {
 	return resp
 }
 
-func (g *indexRig) explain(body string) (d router.Decision) {
+func (g *indexRig) explain(body string) (d plan.Decision) {
 	g.Helper()
 	status, text := g.adminDo(http.MethodPost, "/explain", body)
 	if err := json.Unmarshal([]byte(text), &d); err != nil || status != http.StatusOK {
@@ -413,7 +417,7 @@ func (g *rig) metric(series string) (value float64) {
 // askedModels is a KV index that only notes the models which it is asked about.
 type askedModels []string
 
-func (a *askedModels) Lookup(_ context.Context, p kvlookup.Prompt, _ *router.Request) *kvlookup.Query {
+func (a *askedModels) Lookup(_ context.Context, p kvlookup.Prompt, _ *query.Request) *kvlookup.Query {
 	*a = append(*a, p.Parsed.Model)
 	return nil
 }

@@ -15,6 +15,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/proxy/request/setup"
 	"kvca/proxy/tenant"
+	"kvca/router/queue"
 	"kvca/state/quota"
 )
 
@@ -69,7 +70,7 @@ func (p *purse) spent(key string) (tokens int64, under int) {
 func TestAStreamThatIsLeftEarlyIsPaidFor(t *testing.T) {
 	p := newPurse()
 	g := newRig(t, 1, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", Limits: tenant.Limits{Tokens: 1}}}
+		c.Tenants = people{"a": {Name: "a", Limits: quota.Limit{Tokens: 1}}}
 		c.Limiter = tenant.NewLimiter(p, nil)
 	}))
 	const chunks = 50
@@ -102,7 +103,7 @@ func TestAModelThatStandsInHasItsOwnLimits(t *testing.T) {
 	p := newPurse()
 	p.most["a\nspare"] = 1
 	g := newRig(t, 1, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", PerModel: map[string]tenant.Limits{"m": {Concurrent: 9}, "spare": {Concurrent: 1}}}}
+		c.Tenants = people{"a": {Name: "a", PerModel: map[string]quota.Limit{"m": {Concurrent: 9}, "spare": {Concurrent: 1}}}}
 		c.Limiter = tenant.NewLimiter(p, nil)
 		c.Fallbacks = map[string][]string{"m": {"spare"}}
 	}))
@@ -132,7 +133,7 @@ func TestAModelThatStandsInHasItsOwnLimits(t *testing.T) {
 }
 
 func TestWhoWaitsForOneBackendDoesNotKeepOthersWaiting(t *testing.T) {
-	queue := tenant.NewQueue(tenant.QueueConfig{MaxWait: time.Minute}, nil)
+	queue := queue.New(queue.Config{MaxWait: time.Minute}, nil)
 	g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive, c.Queue = 1, queue }))
 	let := make(chan struct{})
 	began := make(chan string, 8)
@@ -206,7 +207,7 @@ func TestRoomOfPoolsThatOthersWaitFor(t *testing.T) {
 func TestLimitsOfAModelFollowItsNames(t *testing.T) {
 	p := newPurse()
 	g := newRig(t, 1, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "acme", PerModel: map[string]tenant.Limits{"gpt-4": {Concurrent: 1}}}}
+		c.Tenants = people{"a": {Name: "acme", PerModel: map[string]quota.Limit{"gpt-4": {Concurrent: 1}}}}
 		c.Aliases = map[string]string{"gpt-4": "m", "best": "m"}
 		c.Limiter = tenant.NewLimiter(p, nil)
 	}))
@@ -235,14 +236,14 @@ func TestARoundOfRequestsBooksItsExpectedAnswers(t *testing.T) {
 				}
 				time.Sleep(100 * time.Second) // the debt of the first round is paid
 			}
-		}, with(withLocalLimiter), withRoster(tenant.Tenant{Name: "job", Limits: tenant.Limits{Tokens: 1000}}))
+		}, with(withLocalLimiter), withRoster(tenant.Tenant{Name: "job", Limits: quota.Limit{Tokens: 1000}}))
 	}
 }
 
 func TestStatusOfASingleNodeListsTheLimitsInUse(t *testing.T) {
 	var now atomic.Int64
 	g := newRig(t, 1, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "acme", Limits: tenant.Limits{Requests: 2}, PerModel: map[string]tenant.Limits{"m": {Concurrent: 3}}}}
+		c.Tenants = people{"a": {Name: "acme", Limits: quota.Limit{Requests: 2}, PerModel: map[string]quota.Limit{"m": {Concurrent: 3}}}}
 		c.Limiter = tenant.NewLimiter(tenant.NewLocal(func() time.Duration { return time.Duration(now.Load()) }), nil)
 	}))
 	g.expect(200, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer a")

@@ -10,6 +10,7 @@ import (
 	"kvca/bench/sim/engine"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // newFallbackRig has the model m on e0 and n on "spare", which stands in for it.
@@ -56,7 +57,7 @@ func TestAnotherModelStandsInWhereNoBackendCan(t *testing.T) {
 			}
 		}
 		if i == 0 {
-			g.await("the loss is known", func() bool { return g.facts("e0").Standing() == router.Unhealthy })
+			g.await("the loss is known", func() bool { return g.facts("e0").Standing() == fleet.Unhealthy })
 		}
 	}
 	if want := `kvca_fallback_models_total{model="m"} 6`; !strings.Contains(g.metrics(), want) {
@@ -100,7 +101,7 @@ func TestFollowUpsOfAResponseAreNotStoodInFor(t *testing.T) {
 	} else {
 		read(t, resp)
 	}
-	g.await("the loss is known", func() bool { return g.facts("e0").Standing() == router.Unhealthy })
+	g.await("the loss is known", func() bool { return g.facts("e0").Standing() == fleet.Unhealthy })
 	if code := codeOf(t, g.expect(503, "/v1/responses", more)); code != "response_unavailable" {
 		t.Errorf("code %s", code)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/tenant"
+	"kvca/state/quota"
 )
 
 const (
@@ -52,7 +53,7 @@ func TestEachSpellingOfAModelHasItsRightsAndLimits(t *testing.T) {
 		}, with(func(c *rigConfig) {
 			c.Limiter = tenant.NewLimiter(quotas, nil)
 			c.Tenants = people{
-				"may":     {Name: "may", Models: names[:1], PerModel: map[string]tenant.Limits{names[0]: {Concurrent: 1}}},
+				"may":     {Name: "may", Models: names[:1], PerModel: map[string]quota.Limit{names[0]: {Concurrent: 1}}},
 				"may not": {Name: "other", Models: []string{"else"}},
 			}
 		}))

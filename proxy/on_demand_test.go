@@ -14,6 +14,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // modelHost is a server that has the models a, b and c, and loads them on demand: llama-swap, or llama.cpp in router mode.
@@ -145,7 +146,7 @@ func TestLoadedModelEvictsTheOtherUnlessTheHostKeepsSeveral(t *testing.T) {
 			h.with(func() { h.loaded = []string{"a"} })
 			time.Sleep(10 * time.Second)
 			f.want(f.ask(chatPath, chatFor("b", 0)), 200)
-			if !router.HasLoaded(f.facts("host"), "a") {
+			if !fleet.HasLoaded(f.facts("host"), "a") {
 				f.Error("a counts as evicted")
 			}
 		})
@@ -342,14 +343,14 @@ func TestQueueOfOneModelInRouterModeKeepsNoOtherModelWaiting(t *testing.T) {
 			if inEngine.peak() != wantPeak {
 				f.Errorf("the engine had %d requests of the model, want %d", inEngine.peak(), wantPeak)
 			}
-		}, withQueue(router.AutoMaxActive))
+		}, withQueue(fleet.AutoMaxActive))
 	}
 }
 
 func TestOllamaRunsSomeFamiliesOneAtATime(t *testing.T) {
 	const stored = `{"models":[{"name":"hybrid:9b","details":{"family":"qwen35"}},{"name":"plain:8b","details":{"family":"qwen3"},"capabilities":["completion"]},` +
 		`{"name":"embed:1b","details":{"family":"qwen3"},"capabilities":["embedding"]}]}`
-	for _, most := range []int{router.AutoMaxActive, 8} {
+	for _, most := range []int{fleet.AutoMaxActive, 8} {
 		for model, want := range map[string]int{"hybrid:9b": 1, "embed:1b": 1, "plain:8b": 3} {
 			inVirtualFleet(t, fmt.Sprint(model, " under ", most), func(f *virtualFleet) {
 				var inEngine peakCounter

@@ -30,8 +30,8 @@ func TestAWrongPathIsAnsweredWithTheOneThatWasMeant(t *testing.T) {
 }
 
 func TestPollOfAVideoJobSaysThatItIsNotSupported(t *testing.T) {
-	g := newRig(t, 1, with(func(c *rigConfig) { c.Paths = []string{VideoJobsPath} }))
-	if text := g.expect(404, VideoJobsPath+"/video_1/content", ""); !strings.Contains(text, "Video jobs can't") {
+	g := newRig(t, 1, with(func(c *rigConfig) { c.Paths = []string{setup.VideoJobsPath} }))
+	if text := g.expect(404, setup.VideoJobsPath+"/video_1/content", ""); !strings.Contains(text, "Video jobs can't") {
 		t.Error(text)
 	}
 }

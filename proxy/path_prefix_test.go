@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"testing"
 
+	"kvca/proxy/request/setup"
 	"kvca/router"
 )
 
@@ -32,7 +33,7 @@ func TestWhatEnginesGetOfPathAndBody(t *testing.T) {
 		g.expect(404, path, chat("hi"))
 	}
 	for _, prefix := range []string{"", "/", "llm", "/llm/", "/*", "/a/*/b"} {
-		if CheckPathPrefix(prefix) == nil {
+		if setup.CheckPathPrefix(prefix) == nil {
 			t.Errorf("%q is taken as a prefix", prefix)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/proxy/backend"
+	"kvca/proxy/backend/health"
 	"kvca/proxy/request/local"
 )
 
@@ -82,14 +82,14 @@ func TestWeightUpdateEndsNoStream(t *testing.T) {
 			s.pause(false)
 		},
 		"a peer's update": func(f *virtualFleet, _ *scheduler, update http.HandlerFunc) {
-			f.pool.Get("a").SetPeersEffect(backend.Occupies)
+			f.pool.Get("a").SetPeersEffect(health.Occupies)
 			update(nil, nil)
-			f.pool.Get("a").SetPeersEffect(backend.NoEffect)
+			f.pool.Get("a").SetPeersEffect(health.NoEffect)
 		},
 		"a pause of a peer that then dies": func(f *virtualFleet, s *scheduler, update http.HandlerFunc) {
 			s.pause(true)
-			f.pool.Get("a").SetPeersEffect(backend.Pauses)
-			time.AfterFunc(time.Second, func() { f.pool.Get("a").SetPeersEffect(backend.NoEffect) })
+			f.pool.Get("a").SetPeersEffect(health.Pauses)
+			time.AfterFunc(time.Second, func() { f.pool.Get("a").SetPeersEffect(health.NoEffect) })
 			update(nil, nil)
 			s.pause(false)
 		},
@@ -281,7 +281,7 @@ func TestResumeAnswersWhenAllNodesFindTheEngineInService(t *testing.T) {
 		if r := f.command("/resume"); r.status != 200 || r.took < time.Second || r.took >= local.MaxResumeWait {
 			f.Errorf("%v, want it when the peer knows", r)
 		}
-		f.pool.Get("a").SetPeersEffect(backend.Pauses) // this node as the peer
+		f.pool.Get("a").SetPeersEffect(health.Pauses) // this node as the peer
 		knew := f.proxy.HandleAbort(message)
 		time.Sleep(700 * time.Millisecond) // an idle backend is checked on a beat of 0.5 s
 		if knew || !f.proxy.HandleAbort(message) {

@@ -6,6 +6,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // slowRemoval frees a slot only when it is told to.
@@ -15,12 +16,12 @@ type slowRemoval struct {
 	calls chan string
 }
 
-func (s slowRemoval) Add(id string) (*router.Backend, error) {
+func (s slowRemoval) Add(id string) (*fleet.Backend, error) {
 	s.calls <- "add"
 	return s.Router.Add(id)
 }
 
-func (s slowRemoval) Remove(b *router.Backend) {
+func (s slowRemoval) Remove(b *fleet.Backend) {
 	<-s.goOn
 	s.Router.Remove(b)
 	s.calls <- "remove"

@@ -11,7 +11,10 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/upstream"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 )
 
 // scheduler is an engine whose API server keeps answering while its scheduler stands still.
@@ -409,7 +412,7 @@ func TestWholeAnswerEndsAProgressGap(t *testing.T) {
 		s := f.addScheduler((*scheduler).asSGLang)
 		s.answer(delayed(5*time.Second, chatAnswer))
 		for range 10 {
-			resp, err := f.pool.Get("a").Do(backend.WithWork(f.Context(), &backend.Work{}), http.MethodPost, chatPath, nil, nil)
+			resp, err := f.pool.Get("a").Do(upstream.WithWork(f.Context(), &upstream.Work{}), http.MethodPost, chatPath, nil, nil)
 			f.must(err)
 			read(f, resp)
 		}
@@ -550,7 +553,7 @@ func TestPeersExcessLeavesTheOtherEngineItsSlots(t *testing.T) {
 		a := f.add("a", chatAnswer)
 		f.add("b", chatAnswer)
 		for range 2 * share {
-			ticket, err := f.router.Route(f.Context(), &router.Request{Model: "m"}, []*router.Backend{f.pool.Get("a").Facts()})
+			ticket, err := f.router.Route(f.Context(), &query.Request{Model: "m"}, []*fleet.Backend{f.pool.Get("a").Facts()})
 			f.must(err)
 			defer ticket.Close()
 		}

@@ -27,7 +27,7 @@ import (
 	"kvca/proxy/status/accounting"
 	"kvca/proxy/status/backendstats"
 	"kvca/proxy/status/observe"
-	"kvca/proxy/tenant"
+	"kvca/router/queue"
 	"kvca/state/queuemsg"
 )
 
@@ -47,7 +47,7 @@ type Proxy struct {
 }
 
 // New makes a proxy, or returns all faults of cfg.
-func New(cfg Config, s Services) (*Proxy, error) {
+func New(cfg setup.Config, s setup.Services) (*Proxy, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("configure proxy: %w", err)
 	}
@@ -71,7 +71,7 @@ func (p *Proxy) config() *setup.ActiveConfig { return p.current.Load() }
 
 // Reconfigure applies cfg, except cfg.Fixed, to new requests, and its GroupShares to waiting ones too. On an error it
 // changes nothing.
-func (p *Proxy) Reconfigure(cfg Config) error {
+func (p *Proxy) Reconfigure(cfg setup.Config) error {
 	if err := cfg.Validate(); err != nil {
 		return fmt.Errorf("reconfigure proxy: %w", err)
 	}
@@ -80,7 +80,7 @@ func (p *Proxy) Reconfigure(cfg Config) error {
 	return nil
 }
 
-func (p *Proxy) apply(cfg Config) {
+func (p *Proxy) apply(cfg setup.Config) {
 	p.current.Store(setup.NewActiveConfig(cfg))
 	p.backendStats.Trials.SetShares(cfg.GroupShares, time.Now())
 	p.env.Waiting.Apply(waiting.Settings{MaxActive: cfg.MaxActive, TimePerToken: cfg.TimePerToken, SessionWait: cfg.SessionWait, Shares: cfg.GroupShares})
@@ -88,7 +88,7 @@ func (p *Proxy) apply(cfg Config) {
 
 // RequireKeys makes t check the API keys of new requests, in place of Services.Tenants. t must not be nil. Requests that
 // run or wait are still served.
-func (p *Proxy) RequireKeys(t Tenants) { p.env.SetTenants(t) }
+func (p *Proxy) RequireKeys(t setup.Tenants) { p.env.SetTenants(t) }
 
 // RecheckKeys ends the requests that wait for a backend with a key which is no longer valid. Call it after a key may have ended.
 func (p *Proxy) RecheckKeys() {
@@ -110,56 +110,6 @@ func (p *Proxy) Knows(name string) bool {
 	_, known := p.env.Pool.Model(p.env.Pool.ListedName(p.config().ResolveAlias(name)))
 	return known
 }
-
-// `go doc kvca/proxy/request/setup.Config` describes the fields of Config, and likewise for the other types.
-type (
-	// Config holds a Proxy's settings, which Reconfigure replaces. Start from DefaultConfig.
-	Config = setup.Config
-	// Fixed are the settings that only a restart changes.
-	Fixed = setup.Fixed
-	// Services are the parts that a Proxy works with, for as long as it lives. Router and Pool are required.
-	Services = setup.Services
-	// Tenants finds the tenant of a request by its API key.
-	Tenants = setup.Tenants
-	// KVIndex is all that a request needs of the KV index; *kvlookup.Client implements it.
-	KVIndex = setup.KVIndex
-)
-
-const (
-	// MaxSessionWait bounds Config.SessionWait.
-	MaxSessionWait = setup.MaxSessionWait
-	// VideoJobsPath creates jobs that are then asked for by their ids, which no endpoint routes.
-	VideoJobsPath = setup.VideoJobsPath
-)
-
-// ErrShuttingDown ends requests at the end of a drain. Cancel the server's base context with it as
-// the cause: clients then get 503, or their API's error event.
-var ErrShuttingDown = intake.ErrShuttingDown
-
-// DefaultConfig is what `kvca serve` starts from.
-func DefaultConfig() Config { return setup.DefaultConfig() }
-
-// CheckTenantHeader returns an error unless name can be Config.TenantHeader.
-func CheckTenantHeader(name string) error { return setup.CheckTenantHeader(name) }
-
-// CheckSessionHeader returns an error unless name can stand in Config.SessionHeaders.
-func CheckSessionHeader(name string) error { return setup.CheckSessionHeader(name) }
-
-// CheckPath reports why a text can't be one of Config.Paths.
-func CheckPath(path string) error { return setup.CheckPath(path) }
-
-// CheckPathEffect reports why no request would reach an engine by one of Config.Paths. Such an entry does
-// no harm, so the error is for a warning.
-func CheckPathEffect(path string) error { return setup.CheckPathEffect(path) }
-
-// CheckPathPrefix reports why a text can't be one of Config.PathPrefixes.
-func CheckPathPrefix(prefix string) error { return setup.CheckPathPrefix(prefix) }
-
-// IsLivenessPath reports whether a path asks if the gateway's process serves.
-func IsLivenessPath(path string) bool { return setup.IsLivenessPath(path) }
-
-// IsHealthPath reports whether a path is that of a check of liveness or readiness.
-func IsHealthPath(path string) bool { return setup.IsHealthPath(path) }
 
 // Guard calls f, which works for a request outside the request path, and reports whether it has returned.
 // A panic is logged and counted as a request's. It is for packages picker and tokens.
@@ -189,12 +139,12 @@ const (
 
 // NewSessionQueue returns the queue for Services.SessionQueue. It has bounds of its own, so that held
 // turns never cause the refusal of another request. bodyBudget is Fixed.BodyBudget.
-func NewSessionQueue(bodyBudget int64) *tenant.Queue {
-	return tenant.NewQueue(tenant.QueueConfig{MaxWaiting: maxHeldTurns, MaxBytes: bodyBudget / heldBudgetParts}, nil)
+func NewSessionQueue(bodyBudget int64) *queue.Queue {
+	return queue.New(queue.Config{MaxWaiting: maxHeldTurns, MaxBytes: bodyBudget / heldBudgetParts}, nil)
 }
 
 // Queues passes the messages of peers to Services.Queue or to Services.SessionQueue.
-type Queues struct{ Requests, Sessions *tenant.Queue }
+type Queues struct{ Requests, Sessions *queue.Queue }
 
 // HandleMessage receives a message from a node.
 func (q Queues) HandleMessage(node string, m *queuemsg.Message) {
@@ -214,14 +164,14 @@ func (q Queues) PeerDown(node string) {
 // ReleaseSessions serves all held turns, and holds no further one. Call it as a drain begins.
 func (p *Proxy) ReleaseSessions() { p.env.Waiting.ReleaseSessions() }
 
-// SessionRoom is the function of tenant.Queue.Share for Services.SessionQueue. It lets one session of
+// SessionRoom is the function of queue.Queue.Share for Services.SessionQueue. It lets one session of
 // so many bytes of CBR enter at a time.
 func (p *Proxy) SessionRoom(queuePool string, bytes int64) (free int, known bool) {
 	return p.env.Waiting.PlaceRoomForPeer(queuePool, bytes)
 }
 
 // Room returns the free slots of a pool. known is false if there is no queue or no such pool here. It is the function of
-// tenant.Queue.Share for Services.Queue.
+// queue.Queue.Share for Services.Queue.
 func (p *Proxy) Room(pool string, _ int64) (free int, known bool) {
 	return p.env.Waiting.RoomForPeer(pool)
 }
@@ -231,12 +181,6 @@ func (p *Proxy) QueueProblem() string { return p.env.Roster().ReserveProblem(p.c
 
 // MaxActive returns the Config.MaxActive that is in force.
 func (p *Proxy) MaxActive() int { return p.config().MaxActive }
-
-// PeerBackend is an engine that another node of the cluster routes to.
-type PeerBackend = control.PeerBackend
-
-// EngineResult is one engine's entry in the answer to a control request.
-type EngineResult = control.Result
 
 // HandleAbort takes a message of another node's Services.AbortAtPeers, and reports whether it has had its effect. It does not wait.
 func (p *Proxy) HandleAbort(message []byte) bool { return p.local.HandleAbort(message) }
@@ -282,18 +226,6 @@ func (p *Proxy) engineStateCollector() prometheus.Collector {
 
 // HandleCrashReport takes a report of another node's Services.ReportCrash. It does not wait.
 func (p *Proxy) HandleCrashReport(report []byte) { p.retries.Crashes.HandleReport(report) }
-
-// UsageOverview is what tenants have used of the models in the last minute, on all nodes.
-type UsageOverview = accounting.Overview
-
-// UsageRow is one tenant or model of a UsageOverview.
-type UsageRow = accounting.Row
-
-// CacheOverview is what became of the prompt tokens of the last ten minutes, on all nodes: the answer of GET /cache.
-type CacheOverview = accounting.CacheOverview
-
-// ModelCache is one model of a CacheOverview.
-type ModelCache = accounting.ModelCache
 
 // CacheReport encodes what became of this node's prompt tokens, for its peers' AdminConfig.AskCache.
 func (p *Proxy) CacheReport() []byte { return p.env.Accounts.CacheReport() }

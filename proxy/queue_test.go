@@ -7,7 +7,7 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/tenant"
+	"kvca/router/queue"
 )
 
 // answerTime is no multiple of the queue's polling interval.
@@ -206,6 +206,6 @@ func TestEmbeddingsAndRerankingWaitAsLongAsBatches(t *testing.T) {
 		}
 	}, with(func(c *rigConfig) {
 		c.MaxActive = 1
-		c.Queue = tenant.NewQueue(tenant.QueueConfig{MaxWait: 30 * time.Second, MaxLowPriorityWait: 5 * time.Minute}, nil)
+		c.Queue = queue.New(queue.Config{MaxWait: 30 * time.Second, MaxLowPriorityWait: 5 * time.Minute}, nil)
 	}))
 }

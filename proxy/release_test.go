@@ -13,6 +13,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/status/observe"
 	"kvca/proxy/tenant"
+	"kvca/state/quota"
 )
 
 // wantPanics checks how many panics were logged and counted, and forgets the log.
@@ -42,7 +43,7 @@ func TestPanicInOneReleaseSkipsNoOther(t *testing.T) {
 			f.Errorf("%d requests still count toward the tenant's limit", under)
 		}
 	}, withQueue(1), with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", Limits: tenant.Limits{Tokens: 1}}}
+		c.Tenants = people{"a": {Name: "a", Limits: quota.Limit{Tokens: 1}}}
 		c.Limiter = tenant.NewLimiter(p, nil)
 	}))
 	inVirtualFleet(t, "the model's first", func(f *virtualFleet) {
@@ -110,7 +111,7 @@ func TestTenantPaysOnlyForWorkOfAnEngine(t *testing.T) {
 				f.Errorf("%d tokens were charged and %d requests are under way, want a charge: %t", tokens, under, c.pays)
 			}
 		}, with(func(c *rigConfig) {
-			c.Tenants = people{"a": {Name: "a", Limits: tenant.Limits{Tokens: 1}}}
+			c.Tenants = people{"a": {Name: "a", Limits: quota.Limit{Tokens: 1}}}
 			c.Limiter = tenant.NewLimiter(p, nil)
 		}))
 	}
@@ -134,7 +135,7 @@ func TestSwitchToAFallbackMovesThePlaceAndTheCharge(t *testing.T) {
 			f.Errorf("%d tokens were charged, want the answer's 101; places left: %+v", tokens, f.proxy.Sessions())
 		}
 	}, withSessionWait(1<<30), withFallback, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", Limits: tenant.Limits{Tokens: 1}}}
+		c.Tenants = people{"a": {Name: "a", Limits: quota.Limit{Tokens: 1}}}
 		c.Limiter = tenant.NewLimiter(p, nil)
 	}))
 }
@@ -151,7 +152,7 @@ func TestFallbackNeedsNoSecondAdmissionToOverallLimits(t *testing.T) {
 		p.mu.Unlock()
 		f.want(<-pending, 200, "fine")
 	}, withFallback, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", Limits: tenant.Limits{Concurrent: 1}}}
+		c.Tenants = people{"a": {Name: "a", Limits: quota.Limit{Concurrent: 1}}}
 		c.Limiter = tenant.NewLimiter(p, nil)
 	}))
 }

@@ -14,8 +14,10 @@ import (
 	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/listen"
-	"kvca/proxy/tenant"
+	"kvca/proxy/request/setup"
 	"kvca/router"
+	"kvca/router/queue"
+	"kvca/router/tables"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
 )
@@ -93,7 +95,7 @@ func dialGateway(b *testing.B, maxActive int, response []byte) net.Conn {
 	log := slog.New(slog.DiscardHandler)
 	blocks, err := blockmap.New(blockmap.Config{MaxBytes: 1 << 20, TTL: time.Hour})
 	check(err)
-	routes, err := router.New(router.DefaultConfig(), router.LocalLoads(ledger.New(), "node"), blocks)
+	routes, err := router.New(router.DefaultConfig(), tables.LocalLoads(ledger.New(), "node"), blocks)
 	check(err)
 	pool, err := backend.NewPool(backend.PoolConfig{HealthInterval: time.Hour, ScrapeInterval: time.Hour, SlowStart: -1, Logger: log}, routes)
 	check(err)
@@ -102,9 +104,9 @@ func dialGateway(b *testing.B, maxActive int, response []byte) net.Conn {
 		check(pool.Add(backend.Config{ID: id, URL: startRawEngine(b, response), Models: []string{"m"}}))
 	}
 	check(pool.WaitReady(b.Context()))
-	cfg := proxy.DefaultConfig()
+	cfg := setup.DefaultConfig()
 	cfg.MaxActive = maxActive
-	gateway, err := proxy.New(cfg, proxy.Services{Router: routes, Pool: pool, Queue: tenant.NewQueue(tenant.QueueConfig{}, nil), Logger: log})
+	gateway, err := proxy.New(cfg, setup.Services{Router: routes, Pool: pool, Queue: queue.New(queue.Config{}, nil), Logger: log})
 	check(err)
 	server := httptest.NewUnstartedServer(nil)
 	server.Config = proxy.NewHTTPServer(gateway, log)

@@ -15,7 +15,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/request/stored"
 	"kvca/proxy/tenant"
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state/quota"
 )
 
@@ -110,7 +110,7 @@ func TestAFollowUpWhoseKeeperIsAwayIsToldSo(t *testing.T) {
 			e.Close()
 		}
 	}
-	g.await("the keeper is away", func() bool { return g.facts(at).Standing() == router.Unhealthy })
+	g.await("the keeper is away", func() bool { return g.facts(at).Standing() == fleet.Unhealthy })
 	other := g.secondNode()
 	for node, url := range map[string]string{"the node that made it": g.client.URL, "another": other.URL} {
 		for _, resp := range []*http.Response{
@@ -145,7 +145,7 @@ func TestADrainedBackendStillAnswersForWhatItKeeps(t *testing.T) {
 func TestWhoIsRefusedHasNoBackendSearched(t *testing.T) {
 	p := newPurse()
 	g := newRig(t, 4, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", Models: []string{"m"}, Limits: tenant.Limits{Concurrent: 1}}, "other": {Name: "other", Models: []string{"none"}}}
+		c.Tenants = people{"a": {Name: "a", Models: []string{"m"}, Limits: quota.Limit{Concurrent: 1}}, "other": {Name: "other", Models: []string{"none"}}}
 		c.Limiter, c.ShareResponses = tenant.NewLimiter(p, nil), true // or an unknown id is refused here
 	}))
 	g.keepers()

@@ -12,6 +12,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
+	"kvca/state/quota"
 )
 
 func TestEngineGetsABrokenRequestOnce(t *testing.T) {
@@ -114,7 +115,7 @@ func TestEarlierRefusalStandsIfTheFallbackIsOverItsLimit(t *testing.T) {
 		f.want(<-done, 503, "engine says 503")
 		f.want(<-running, 200)
 	}, withFallback, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", PerModel: map[string]tenant.Limits{"small": {Concurrent: 1}}}}
+		c.Tenants = people{"a": {Name: "a", PerModel: map[string]quota.Limit{"small": {Concurrent: 1}}}}
 		c.Limiter = tenant.NewLimiter(p, nil)
 	}))
 }

@@ -30,7 +30,10 @@ import (
 	"kvca/proxy/listen"
 	"kvca/proxy/request/answer"
 	"kvca/proxy/request/intake"
+	"kvca/proxy/request/setup"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/tables"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
 )
@@ -101,8 +104,8 @@ func asAnswer(object string) string {
 
 // rigConfig is all that options may set of a rig's proxy.
 type rigConfig struct {
-	Config
-	Services
+	setup.Config
+	setup.Services
 	lookup *kvlookup.Config // nil for no KV index
 	host   *simtest.Host    // nil for loopback
 }
@@ -113,7 +116,7 @@ func newRig(t *testing.T, engines int, options ...rigOption) *rig {
 	t.Helper()
 	g := &rig{T: t, log: new(syncBuffer), registry: prometheus.NewRegistry(), ledger: ledger.New()}
 	log := slog.New(slog.NewTextHandler(g.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-	cfg, rc := rigConfig{Config: DefaultConfig()}, router.DefaultConfig()
+	cfg, rc := rigConfig{Config: setup.DefaultConfig()}, router.DefaultConfig()
 	pc := backend.PoolConfig{HealthInterval: 50 * time.Millisecond, SlowStart: -1, Logger: log, Registerer: g.registry}
 	cfg.Logger, cfg.Registerer, rc.Registerer, cfg.DebugHeaders = log, g.registry, g.registry, true
 	rc.Rand = seeded(t)
@@ -125,7 +128,7 @@ func newRig(t *testing.T, engines int, options ...rigOption) *rig {
 	if g.blocks, err = blockmap.New(blockmap.Config{MaxBytes: 16 << 20, TTL: time.Minute}); err != nil {
 		t.Fatal(err)
 	}
-	if g.router, err = router.New(rc, router.LocalLoads(g.ledger, "node"), g.blocks); err != nil {
+	if g.router, err = router.New(rc, tables.LocalLoads(g.ledger, "node"), g.blocks); err != nil {
 		t.Fatal(err)
 	}
 	if g.pool, err = backend.NewPool(pc, g.router); err != nil {
@@ -208,11 +211,11 @@ func (g *rig) waitReady() {
 		g.Fatal(err)
 	}
 	for _, e := range g.engines {
-		g.await("engine "+e.id+" available", func() bool { return g.facts(e.id).Standing() == router.Available })
+		g.await("engine "+e.id+" available", func() bool { return g.facts(e.id).Standing() == fleet.Available })
 	}
 }
 
-func (g *rig) facts(id string) *router.Backend {
+func (g *rig) facts(id string) *fleet.Backend {
 	for _, b := range g.pool.All() {
 		if b.ID == id {
 			return b

@@ -13,6 +13,7 @@ import (
 	"kvca/bench/sim/engine"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/health"
 )
 
 // sglangPaths has the path of each API, by its name in SGLang's recorded answers.
@@ -158,8 +159,8 @@ func TestFailuresOfSGLangCountInEachDisguise(t *testing.T) {
 			g.expect(map[bool]int{true: 500, false: 200}[name == "resp whole"], path, body)
 		}
 		g.atRest()
-		if reason := g.pool.Get("only").Status().Reason; reason != backend.ReasonFailing {
-			t.Errorf("%s: reason %q, want %q", name, reason, backend.ReasonFailing)
+		if reason := g.pool.Get("only").Status().Reason; reason != health.ReasonFailing {
+			t.Errorf("%s: reason %q, want %q", name, reason, health.ReasonFailing)
 		}
 	}
 }

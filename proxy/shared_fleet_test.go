@@ -13,8 +13,9 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
 	"kvca/proxy/request/retry"
+	"kvca/proxy/status/clusterstatus"
 	"kvca/proxy/tenant"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // listedPeople are people with a roster.
@@ -57,7 +58,7 @@ func (f *virtualFleet) beginAs(n int, name, model string) (await func()) {
 func (f *virtualFleet) wantShares(want ...string) {
 	f.Helper()
 	var got []string
-	for _, s := range *cmp.Or(f.proxy.statusSources().QueueStatus().Shares, new([]SlotShare)) {
+	for _, s := range *cmp.Or(f.proxy.statusSources().QueueStatus().Shares, new([]clusterstatus.SlotShare)) {
 		of := strings.TrimSpace(s.Model + " " + s.Group)
 		got = append(got, fmt.Sprintf("%s: %s holds %d of %d, reserved %d, waiting %d, due %g", of, s.Tenant, s.Held, s.Slots, s.Reserved, s.Waiting, s.Due))
 	}
@@ -91,9 +92,9 @@ func TestReserveHoldsForEachOfTwoModelsThatShareAnEngine(t *testing.T) {
 		f.addListing("b", `{"id":"m"},{"id":"other"}`, delayed(answerTime, chatAnswer))
 		f.add("c", delayed(answerTime, chatAnswer))
 		facts := f.pool.Get("b").Facts()
-		facts.SetStanding(router.Draining)
+		facts.SetStanding(fleet.Draining)
 		defer f.beginAs(2, "team", "other")()
-		facts.SetStanding(router.Available)
+		facts.SetStanding(fleet.Available)
 		defer f.beginAs(8, "job", "m")()
 		if waiting := f.proxy.statusSources().QueueStatus().Waiting; waiting != 2 {
 			t.Errorf("%d of the job's 8 requests wait for 8 slots, want 2", waiting)

@@ -20,7 +20,7 @@ import (
 	"kvca/proxy/kvindex/events"
 	"kvca/proxy/kvindex/kvlookup"
 	"kvca/proxy/request/answer"
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state/kvindex"
 )
 
@@ -62,7 +62,7 @@ func newSimulated(t *testing.T, cfg engine.ServerConfig) *simulated {
 	var reading sync.WaitGroup
 	reading.Go(func() { g.reader.Run(t.Context()) })
 	t.Cleanup(reading.Wait)
-	g.await("engine available", func() bool { return facts.Standing() == router.Available })
+	g.await("engine available", func() bool { return facts.Standing() == fleet.Available })
 	g.awaitEvents()
 	return g
 }
@@ -232,7 +232,7 @@ func TestHitsThatTheEngineRoundsDownAreNoEviction(t *testing.T) {
 	if err := g.pool.Add(backend.Config{ID: "e", URL: server.URL}); err != nil {
 		t.Fatal(err)
 	}
-	g.await("engine available", func() bool { return g.facts("e").Standing() == router.Available })
+	g.await("engine available", func() bool { return g.facts("e").Standing() == fleet.Available })
 	g.facts("e").SetPrecise(true)
 	source, err := g.index.Open(kvindex.Origin{Slot: g.facts("e").Slot})
 	if err != nil {

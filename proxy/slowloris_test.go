@@ -24,7 +24,9 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/listen"
+	"kvca/proxy/request/setup"
 	"kvca/router"
+	"kvca/router/tables"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
 )
@@ -51,7 +53,7 @@ func inBubble(t *testing.T, test func(b *bubble)) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r, err := router.New(rc, router.LocalLoads(ledger.New(), "node"), blocks)
+		r, err := router.New(rc, tables.LocalLoads(ledger.New(), "node"), blocks)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -62,8 +64,8 @@ func inBubble(t *testing.T, test func(b *bubble)) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		cfg := DefaultConfig()
-		if b.proxy, err = New(cfg, Services{Router: r, Pool: pool, Logger: log}); err != nil {
+		cfg := setup.DefaultConfig()
+		if b.proxy, err = New(cfg, setup.Services{Router: r, Pool: pool, Logger: log}); err != nil {
 			t.Fatal(err)
 		}
 		b.engine = &testEngine{id: "e0", model: "m"}

@@ -12,6 +12,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/router"
+	"kvca/router/reserve"
 )
 
 // oldParams are those of vLLM 0.32, which has no end of the lease.
@@ -89,7 +90,7 @@ func (f *virtualFleet) addPair(choice, params string, d *decodeEngine) *atomic.I
 }
 
 func splitsAll(_ *rigConfig, rc *router.Config, pc *poolConfig) {
-	rc.Split.Mode = router.SplitAlways
+	rc.Split.Mode = reserve.SplitAlways
 	pc.LostAfter = time.Hour
 }
 

@@ -17,7 +17,10 @@ import (
 
 	"kvca/bench/sim/engine"
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/reserve"
 )
 
 const chatPath = "/v1/chat/completions"
@@ -64,7 +67,7 @@ func (c *engineCall) kind() string {
 }
 
 func alwaysSplit(_ *rigConfig, rc *router.Config, pc *poolConfig) {
-	rc.Split.Mode, pc.HealthInterval = router.SplitAlways, time.Hour
+	rc.Split.Mode, pc.HealthInterval = reserve.SplitAlways, time.Hour
 }
 
 func withLease(d time.Duration) rigOption {
@@ -100,9 +103,9 @@ func newSplitRig(t *testing.T, protocol engine.Protocol, ids string, options ...
 		if err := g.pool.Add(c); err != nil {
 			t.Fatal(err)
 		}
-		g.await(id+" available", func() bool { return g.facts(id).Standing() == router.Available })
+		g.await(id+" available", func() bool { return g.facts(id).Standing() == fleet.Available })
 		if protocol == engine.Mooncake {
-			g.await(id+"'s connector", func() bool { return g.pool.Of(g.facts(id)).Status().KVTransfer == backend.TransferMooncake })
+			g.await(id+"'s connector", func() bool { return g.pool.Of(g.facts(id)).Status().KVTransfer == dialect.TransferMooncake })
 		}
 	}
 	return g

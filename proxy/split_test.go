@@ -20,6 +20,7 @@ import (
 	"kvca/proxy/kvindex/kvlookup"
 	"kvca/proxy/request/prompt"
 	"kvca/router"
+	"kvca/router/fleet"
 )
 
 func TestASplitRequestGetsTheDecodeEnginesAnswer(t *testing.T) {
@@ -100,7 +101,7 @@ func TestEachFailureOfAVLLMPairHasItsAnswer(t *testing.T) {
 // reserved returns the decode engine that has a request booked.
 func (g *splitRig) reserved() string {
 	all := g.pool.All()
-	return all[slices.IndexFunc(all, func(b *router.Backend) bool { return b.ID[0] == 'd' && g.ledger.Load(b.Slot).Active > 0 })].ID
+	return all[slices.IndexFunc(all, func(b *fleet.Backend) bool { return b.ID[0] == 'd' && g.ledger.Load(b.Slot).Active > 0 })].ID
 }
 
 func TestParametersThatReachedNoEngineGoToTheNext(t *testing.T) {

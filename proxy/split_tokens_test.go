@@ -11,6 +11,7 @@ import (
 	"kvca/bench/sim/engine"
 	"kvca/proxy/status/finding"
 	"kvca/router"
+	"kvca/router/reserve"
 )
 
 const tokensPath = "/inference/v1/generate"
@@ -139,14 +140,14 @@ func TestIdlePrefillEnginesAreFoundWithTheirObstacle(t *testing.T) {
 	const skyRL = "/skyrl/v1/generate"
 	for _, c := range []struct {
 		name, path, sampling string
-		mode                 router.SplitMode
+		mode                 reserve.SplitMode
 		obstacle             string
 	}{
-		{"a member", tokensPath, `"n":4,`, router.SplitAlways, "the member sampling_params.n"},
-		{"a path", skyRL, "", router.SplitByCost, "the path " + skyRL},
-		{"splitting is off", tokensPath, `"n":4,`, router.SplitNever, ""},
-		{"splitting does not pay", tokensPath, "", router.SplitByCost, ""},
-		{"no work", "/tokenize", "", router.SplitAlways, ""},
+		{"a member", tokensPath, `"n":4,`, reserve.SplitAlways, "the member sampling_params.n"},
+		{"a path", skyRL, "", reserve.SplitByCost, "the path " + skyRL},
+		{"splitting is off", tokensPath, `"n":4,`, reserve.SplitNever, ""},
+		{"splitting does not pay", tokensPath, "", reserve.SplitByCost, ""},
+		{"no work", "/tokenize", "", reserve.SplitAlways, ""},
 	} {
 		inDiagnosedFleet(t, c.name, func(d *diagnosed) {
 			d.addPair(c.path, chatAnswer)

@@ -15,8 +15,7 @@ import (
 	"kvca/proxy/status/backendstats"
 	"kvca/proxy/status/clusterstatus"
 	"kvca/proxy/status/finding"
-	"kvca/proxy/status/trial"
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
@@ -24,32 +23,8 @@ import (
 
 // This file answers /cluster/status and /cache, and registers the metrics of the node's state. Package clusterstatus has the content.
 
-type (
-	// Status is the answer of /cluster/status; its names are part of the interface that scripts rely on.
-	Status = clusterstatus.Status
-	// Summary says in one line whether all is well, and lists what is not.
-	Summary = clusterstatus.Summary
-	// BackendStatus is a backend as this node and its cluster see it.
-	BackendStatus = clusterstatus.BackendStatus
-	// GroupStatus describes the backends of one model that are in one group.
-	GroupStatus = clusterstatus.GroupStatus
-	// SlotShare is what one tenant has of a model's slots, on all nodes.
-	SlotShare = clusterstatus.SlotShare
-	// SessionsStatus says whether sessions fit the caches.
-	SessionsStatus = clusterstatus.SessionsStatus
-	// ModelSessions describes the sessions of one model.
-	ModelSessions = clusterstatus.ModelSessions
-	// PrefixChange sums up the recent turns whose tools or system text differed from those of the turn before.
-	PrefixChange = clusterstatus.PrefixChange
-	// PickerRefusal sums up the streams that the endpoint picker has refused for one reason.
-	PickerRefusal = clusterstatus.PickerRefusal
-)
-
-// Summarize sums up a status, such as one of a release that sends no summary.
-func Summarize(s *Status) *Summary { return clusterstatus.Summarize(s) }
-
 // Sessions returns the state of the models' sessions.
-func (p *Proxy) Sessions() SessionsStatus { return p.statusSources().Sessions() }
+func (p *Proxy) Sessions() clusterstatus.SessionsStatus { return p.statusSources().Sessions() }
 
 func (p *Proxy) statusSources() *clusterstatus.Sources {
 	cfg := p.config()
@@ -111,9 +86,9 @@ func (c *AdminConfig) serveCache(w http.ResponseWriter, r *http.Request) {
 }
 
 // nodeStatus has the members of Status that only the node and its request path know.
-func (c *AdminConfig) nodeStatus() Status {
+func (c *AdminConfig) nodeStatus() clusterstatus.Status {
 	p, cfg := c.Proxy, c.Proxy.config()
-	s := Status{
+	s := clusterstatus.Status{
 		Node: cfg.Node, Cluster: cfg.Cluster, Version: cfg.Version, Ready: c.Ready(), NotReady: c.lacksBackends(),
 		InFlight: p.InFlight(), PickerRefusals: p.pickerRefusals.list(),
 	}
@@ -122,42 +97,6 @@ func (c *AdminConfig) nodeStatus() Status {
 	}
 	return s
 }
-
-// TrialResult is how a group has done since the shares were set, over the whole cluster.
-type TrialResult = trial.Result
-
-// Finding is one thing that is wrong with the fleet: what, where, what it costs and what to do.
-type Finding = finding.Finding
-
-// SettingsReport is what a node tells the findings about its settings.
-type SettingsReport = finding.SettingsReport
-
-// NodeFaults is what is wrong with one node's own certificates, logs and queue.
-type NodeFaults = backendstats.NodeFaults
-
-// CertificateFault is a certificate that is invalid, or soon will be.
-type CertificateFault = backendstats.CertificateFault
-
-// Membership is what a node tells the findings about its place in the cluster.
-type Membership = finding.Membership
-
-// Orphan is something that a node has learned from a node that is gone.
-type Orphan = finding.Orphan
-
-// RefusedRules says why a node refuses its cluster's settings or tenants.
-type RefusedRules = finding.RefusedRules
-
-// KeysConflict describes the sources whose keys files are not in force.
-type KeysConflict = finding.KeysConflict
-
-// KeysFile is a node's keys file.
-type KeysFile = finding.KeysFile
-
-// FileRefusal says why a file's changes are not in force.
-type FileRefusal = backendstats.FileRefusal
-
-// BackendFigures are what a backend has answered in the last minute, over the whole cluster.
-type BackendFigures = backendstats.Figures
 
 // RegisterCluster registers what the cluster knows of each backend.
 func (p *Proxy) RegisterCluster(reg prometheus.Registerer, c Cluster) error {
@@ -224,14 +163,14 @@ func (p *Proxy) RegisterState(reg prometheus.Registerer, m *blockmap.Map, l *led
 	reserved.Counter("kvca_reservations_granted_total", "Reservations booked by this node as the backend's owner, for its own requests and its peers'.",
 		func(c ledger.Counters) float64 { return float64(c.Granted + c.ForPeers) })
 
-	loads := collect.Rows(p.env.Pool.All, func(b *router.Backend) []string { return []string{b.ID} }, "backend")
+	loads := collect.Rows(p.env.Pool.All, func(b *fleet.Backend) []string { return []string{b.ID} }, "backend")
 	loads.Gauge("kvca_backend_active_requests", "Unfinished requests that all nodes have reserved on the backend, as far as this node knows.",
-		func(b *router.Backend) float64 { return float64(l.Load(b.Slot).Active) })
+		func(b *fleet.Backend) float64 { return float64(l.Load(b.Slot).Active) })
 	loads.Gauge("kvca_backend_own_requests", "Unfinished requests that this node has reserved on the backend; sum it over nodes.",
-		func(b *router.Backend) float64 { return float64(l.Own(b.Slot).Active) })
+		func(b *fleet.Backend) float64 { return float64(l.Own(b.Slot).Active) })
 	loads.Gauge("kvca_backend_novel_bytes", "Novel-block load of the backend: prefill work in bytes of CBR that is reserved and has no output yet.",
-		func(b *router.Backend) float64 { return float64(l.Load(b.Slot).Novel) })
-	findings := clusterstatus.FindingsCollector(func() []Finding { return p.currentFindings(m) })
+		func(b *fleet.Backend) float64 { return float64(l.Load(b.Slot).Novel) })
+	findings := clusterstatus.FindingsCollector(func() []finding.Finding { return p.currentFindings(m) })
 	return errors.Join(reg.Register(build), reg.Register(blocks), reg.Register(reserved), reg.Register(loads), reg.Register(p.demandCollector()),
 		reg.Register(clusterstatus.SessionsCollector(p.statusSources)), reg.Register(p.backendStats.Collector()), reg.Register(findings),
 		reg.Register(p.backendStats.GroupCollector()), reg.Register(clusterstatus.GroupsCollector(p.statusSources)), reg.Register(p.engineStateCollector()),

@@ -19,6 +19,7 @@ import (
 	"kvca/bench/sim/engine"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/status/backendstats"
 	"kvca/proxy/status/finding"
 	"kvca/router"
 )
@@ -311,7 +312,7 @@ func TestEachBackendHasItsOwnFigures(t *testing.T) {
 			}
 		}
 		time.Sleep(time.Minute)
-		if idle := d.status().Backends[1].LastMinute; idle != (BackendFigures{}) {
+		if idle := d.status().Backends[1].LastMinute; idle != (backendstats.Figures{}) {
 			d.Errorf("a minute later: %+v", idle)
 		}
 	}, roundRobin)

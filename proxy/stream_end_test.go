@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/proxy/request/intake"
 )
 
 func TestStreamThatStopsAtAnyByteGetsAnError(t *testing.T) {
@@ -77,7 +78,7 @@ func TestShutdownGivesEachRequestAnError(t *testing.T) {
 			commented, unstreamed := f.begin(chatPath, streamed(chat("commented"))), f.begin(chatPath, chat("unstreamed"))
 			queued := f.begin(chatPath, chat("queued"))
 			time.Sleep(20 * time.Second)
-			f.cut(ErrShuttingDown)
+			f.cut(intake.ErrShuttingDown)
 			if r := <-begun; !r.has(200, api.token, "shutting_down") || r.err == nil {
 				f.Error(r)
 			}

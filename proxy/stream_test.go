@@ -18,6 +18,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // sse answers a stream of events, each flushed; afterwards then is called.
@@ -274,7 +275,7 @@ func TestAClientThatLeavesCancelsTheBackend(t *testing.T) {
 			if n := g.blocks.Stats().Locations; (n != 0) != (phase == "stream") {
 				t.Errorf("%d locations", n)
 			}
-			if s := g.facts("e0").Standing(); s != router.Available {
+			if s := g.facts("e0").Standing(); s != fleet.Available {
 				t.Errorf("the backend is %v because a client left", s)
 			}
 		})

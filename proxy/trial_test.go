@@ -104,7 +104,7 @@ func TestTrialFindsAVersionThatOftenFails(t *testing.T) {
 		d.addVersion("new", "next", version{failsEvery: 8})
 		d.askAtRandom(0, 250)
 		s := d.status()
-		if !slices.ContainsFunc(s.Findings, func(f Finding) bool { return f.Kind == finding.WorseGroup }) {
+		if !slices.ContainsFunc(s.Findings, func(f finding.Finding) bool { return f.Kind == finding.WorseGroup }) {
 			d.Errorf("findings %+v, and comparison %+v", s.Findings, s.Groups[1].Trial.Comparison)
 		}
 	}, withShare(40))
@@ -134,7 +134,7 @@ func TestStudyTrialGivesATrueVerdict(t *testing.T) {
 						d.Errorf("got %+v", m)
 					}
 				}
-				if found := slices.ContainsFunc(s.Findings, func(f Finding) bool { return f.Kind == finding.WorseGroup }); found != (c.worseIn != "") {
+				if found := slices.ContainsFunc(s.Findings, func(f finding.Finding) bool { return f.Kind == finding.WorseGroup }); found != (c.worseIn != "") {
 					d.Errorf("findings %+v", s.Findings)
 				}
 			}, withShare(10))

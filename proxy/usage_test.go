@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/proxy/tenant"
+	"kvca/state/quota"
 )
 
 const usageEvent = `data: {"choices":[],"usage":{"prompt_tokens":700,"completion_tokens":9}}` + "\n\n"
@@ -126,7 +127,7 @@ func TestCachedTurnsAtOnceAreAdmittedByTheirWeight(t *testing.T) {
 		details string
 		refused int
 	}{{.05, `{"cached_tokens":9900}`, 0}, {.05, "null", 0}, {1, `{"cached_tokens":9900}`, 14}, {.05, `{"cached_tokens":0}`, 8}} {
-		agent := tenant.Tenant{Name: "agent", Limits: tenant.Limits{Tokens: 7, Burst: time.Hour}, CachedTokenWeights: map[string]float64{"": c.weight}}
+		agent := tenant.Tenant{Name: "agent", Limits: quota.Limit{Tokens: 7, Burst: time.Hour}, CachedTokenWeights: map[string]float64{"": c.weight}}
 		inVirtualFleet(t, fmt.Sprint(c), func(f *virtualFleet) {
 			f.add("a", delayed(time.Second, answersJSON(`{"usage":{"prompt_tokens":10000,"prompt_tokens_details":`+c.details+`}}`)))
 			turn := func(int) <-chan reply { return f.begin(chatPath, chat(long(1, 40_000)), "Authorization", "agent") }
@@ -143,10 +144,10 @@ func TestCachedTurnsAtOnceAreAdmittedByTheirWeight(t *testing.T) {
 }
 
 func TestServedNamesShareLimitsAndCachesButNoRights(t *testing.T) {
-	one := tenant.Limits{Concurrent: 1}
+	one := quota.Limit{Concurrent: 1}
 	roster := withRoster(
-		tenant.Tenant{Name: "limited", PerModel: map[string]tenant.Limits{"second": one}},
-		tenant.Tenant{Name: "both", PerModel: map[string]tenant.Limits{"m": {Concurrent: 9}, "second": one}},
+		tenant.Tenant{Name: "limited", PerModel: map[string]quota.Limit{"second": one}},
+		tenant.Tenant{Name: "both", PerModel: map[string]quota.Limit{"m": {Concurrent: 9}, "second": one}},
 		tenant.Tenant{Name: "listed", Models: []string{"m"}},
 	)
 	inVirtualFleet(t, "", func(f *virtualFleet) {

@@ -8,7 +8,8 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/queue"
 )
 
 // chatWith is a chat with further members, each of which ends with a comma.
@@ -102,7 +103,7 @@ func TestNewRivalHoldsBackRequestsThatWaitAlready(t *testing.T) {
 			for _, done := range pending {
 				f.want(<-done, 200)
 			}
-		}, withQueue(router.AutoMaxActive), withRoster(team))
+		}, withQueue(fleet.AutoMaxActive), withRoster(team))
 	}
 }
 
@@ -115,7 +116,7 @@ func TestFullQueueRefusesTheModelThatFillsIt(t *testing.T) {
 		}
 		f.want(f.ask(chatPath, chat("hi")), 200)
 		f.want(<-last, 429, "queue_full")
-	}, withQueue(1), with(func(c *rigConfig) { c.Queue = tenant.NewQueue(tenant.QueueConfig{MaxWaiting: 3}, nil) }))
+	}, withQueue(1), with(func(c *rigConfig) { c.Queue = queue.New(queue.Config{MaxWaiting: 3}, nil) }))
 }
 
 func TestFlexLowersTheEnginePriorityOnlyWithAQueue(t *testing.T) {

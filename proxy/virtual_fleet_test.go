@@ -19,8 +19,10 @@ import (
 
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/tenant"
+	"kvca/proxy/request/setup"
 	"kvca/router"
+	"kvca/router/queue"
+	"kvca/router/tables"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
 )
@@ -76,7 +78,7 @@ func delayed(d time.Duration, then http.HandlerFunc) http.HandlerFunc {
 func withQueue(maxActive int) rigOption {
 	return with(func(c *rigConfig) {
 		c.MaxActive = maxActive
-		c.Queue = tenant.NewQueue(tenant.QueueConfig{MaxWait: 10 * time.Minute}, nil)
+		c.Queue = queue.New(queue.Config{MaxWait: 10 * time.Minute}, nil)
 	})
 }
 
@@ -95,7 +97,7 @@ func newVirtualFleet(t *testing.T, options []rigOption) *virtualFleet {
 	g := &rig{T: t, log: new(syncBuffer), registry: prometheus.NewRegistry(), ledger: ledger.New()}
 	f := &virtualFleet{rig: g, network: simtest.NewNetwork(1), scheme: "http"}
 	log := slog.New(slog.NewTextHandler(g.log, nil))
-	cfg, rc := rigConfig{Config: DefaultConfig()}, router.DefaultConfig()
+	cfg, rc := rigConfig{Config: setup.DefaultConfig()}, router.DefaultConfig()
 	pc := poolConfig{Logger: log, Registerer: g.registry, Dial: f.dialFrom("gateway")}
 	cfg.Logger, cfg.Registerer, cfg.DebugHeaders = log, g.registry, true
 	rc.Rand = seeded(t)
@@ -105,7 +107,7 @@ func newVirtualFleet(t *testing.T, options []rigOption) *virtualFleet {
 	var err error
 	g.blocks, err = blockmap.New(blockmap.Config{MaxBytes: 1 << 20, TTL: time.Hour})
 	f.must(err)
-	g.router, err = router.New(rc, router.LocalLoads(g.ledger, "node"), g.blocks)
+	g.router, err = router.New(rc, tables.LocalLoads(g.ledger, "node"), g.blocks)
 	f.must(err)
 	g.pool, err = backend.NewPool(pc, g.router)
 	f.must(err)

@@ -17,6 +17,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/request/setup"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -548,7 +549,7 @@ func TestASubprotocolIsChosenWhereTheEngineChoseNone(t *testing.T) {
 		{"openai-insecure-api-key.k", "", "openai-insecure-api-key.k"},
 		{"realtime, b, openai-insecure-api-key.k", "b", "b"},
 	} {
-		for name, tenants := range map[string]Tenants{"with keys": people{"k": {Name: "t"}}, "without": nil} {
+		for name, tenants := range map[string]setup.Tenants{"with keys": people{"k": {Name: "t"}}, "without": nil} {
 			g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = tenants }))
 			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 				conn, _, _ := w.(http.Hijacker).Hijack()

@@ -19,6 +19,8 @@ import (
 	"kvca/proxy/request/booking"
 	"kvca/proxy/request/intake"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 )
 
 // inBothDoors runs a test at the HTTP door and behind a data plane.
@@ -59,7 +61,7 @@ var withCustomPath = with(func(c *rigConfig) { c.Paths = []string{"/custom"} })
 
 func TestRequestTellsTheRouterItsWork(t *testing.T) {
 	type work struct {
-		kind              router.Work
+		kind              query.Work
 		streamed, partial bool
 		limit             int64
 	}
@@ -76,14 +78,14 @@ func TestRequestTellsTheRouterItsWork(t *testing.T) {
 			{"POST /api/chat", ``, work{streamed: true}},
 			{"POST /api/generate", `,"stream":false,"context":[1]`, work{partial: true}},
 			{"POST /generate_stream", ``, work{streamed: true}},
-			{"POST /v1/embeddings", ``, work{kind: router.WorkPrompt}},
-			{"POST /api/embed", ``, work{kind: router.WorkPrompt}},
-			{"POST /rerank", ``, work{kind: router.WorkPrompt}},
-			{"POST /api/show", ``, work{kind: router.WorkNone}},
-			{"POST /v1/responses/input_tokens", ``, work{kind: router.WorkNone}},
-			{"GET /v1/responses/resp_1", ``, work{kind: router.WorkNone}},
+			{"POST /v1/embeddings", ``, work{kind: query.WorkPrompt}},
+			{"POST /api/embed", ``, work{kind: query.WorkPrompt}},
+			{"POST /rerank", ``, work{kind: query.WorkPrompt}},
+			{"POST /api/show", ``, work{kind: query.WorkNone}},
+			{"POST /v1/responses/input_tokens", ``, work{kind: query.WorkNone}},
+			{"GET /v1/responses/resp_1", ``, work{kind: query.WorkNone}},
 			{"POST /custom", ``, work{}},
-			{"GET /custom", ``, work{kind: router.WorkNone}},
+			{"GET /custom", ``, work{kind: query.WorkNone}},
 		} {
 			x := f.admit(c.line, "", `{"model":"m"`+c.members+`}`)
 			q := x.model.prompt.Request
@@ -157,7 +159,7 @@ func TestOnlyWholeAnswersTellTheRouterTheirLength(t *testing.T) {
 	})
 }
 
-func (f *virtualFleet) prefillSpeed(id string) router.Sourced[int] {
+func (f *virtualFleet) prefillSpeed(id string) fleet.Sourced[int] {
 	return f.router.Capacity(f.facts(id), "m").Prefill
 }
 
@@ -165,7 +167,7 @@ func TestAnswerThatIsNotStreamedAsAskedTeachesNoPrefillSpeed(t *testing.T) {
 	inBothDoors(t, "", func(f *virtualFleet) {
 		f.add("a", delayed(time.Minute, chatAnswer))
 		f.want(f.ask(chatPath, streamAPIs["chat"].body(long(1, 40_000))), 200)
-		if speed := f.prefillSpeed("a"); speed.From != router.FromDefault {
+		if speed := f.prefillSpeed("a"); speed.From != fleet.FromDefault {
 			f.Errorf("learned %+v", speed)
 		}
 	}, with(func(c *rigConfig) { c.StreamKeepalive = 0 }))
@@ -183,7 +185,7 @@ func TestEnginesOwnTimingsTeachThePrefillSpeed(t *testing.T) {
 		inBothDoors(t, name, func(f *virtualFleet) {
 			f.add("a", delayed(time.Minute, answersJSON(c.answer)))
 			f.want(f.ask(c.path, c.body), 200)
-			if speed := f.prefillSpeed("a"); speed.From != router.FromTraffic || speed.Value < 4500 || speed.Value > 5500 {
+			if speed := f.prefillSpeed("a"); speed.From != fleet.FromTraffic || speed.Value < 4500 || speed.Value > 5500 {
 				f.Errorf("learned %+v, want about 5,000 tokens a second", speed)
 			}
 		}, func(_ *rigConfig, _ *router.Config, p *poolConfig) { p.SlowStart = -1 })

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/router"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 )
 
@@ -19,7 +19,7 @@ type conversation struct {
 	history    []string
 	last       string
 	at         time.Duration // when its next event is due
-	ticket     *router.Ticket
+	ticket     *ticket.Ticket
 }
 
 // agenda orders sessions by their next event.

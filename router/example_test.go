@@ -8,6 +8,9 @@ import (
 	"time"
 
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
+	"kvca/router/tables"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
 	"kvca/state/chain"
@@ -20,17 +23,17 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	r, err := router.New(router.DefaultConfig(), router.LocalLoads(ledger.New(), "gw-1"), blocks)
+	r, err := router.New(router.DefaultConfig(), tables.LocalLoads(ledger.New(), "gw-1"), blocks)
 	if err != nil {
 		log.Fatal(err)
 	}
-	var backends []*router.Backend
+	var backends []*fleet.Backend
 	for _, id := range []string{"gpu-1", "gpu-2"} {
 		b, err := r.Add(id)
 		if err != nil {
 			log.Fatal(err)
 		}
-		b.SetStanding(router.Available)
+		b.SetStanding(fleet.Available)
 		backends = append(backends, b)
 	}
 
@@ -38,7 +41,7 @@ func Example() {
 		var h chain.Hasher
 		h.Reset(chain.Key{}, r.BlockSize())
 		h.Write([]byte(prompt))
-		req := &router.Request{Model: "llama", Phase: phase, Chain: h.Hashes(), Bytes: h.Bytes()}
+		req := &query.Request{Model: "llama", Phase: phase, Chain: h.Hashes(), Bytes: h.Bytes()}
 		ticket, err := r.Route(context.Background(), req, backends)
 		if err != nil {
 			log.Fatal(err)

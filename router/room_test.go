@@ -4,21 +4,21 @@ import (
 	"slices"
 	"testing"
 
-	"kvca/router"
 	"kvca/router/fleet"
-	"kvca/router/queue/admission"
 	"kvca/router/queue/pace"
 	"kvca/router/queue/room"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
+	"kvca/state/queuemsg"
 )
 
 func TestSlotCounterFollowsTheLoads(t *testing.T) {
-	for _, most := range []int{2, router.AutoMaxActive} {
+	for _, most := range []int{2, fleet.AutoMaxActive} {
 		g := routertest.New(t, 40, nil)
 		g.SetMaxActive(most)
-		g.Members[0].SetStanding(router.Unhealthy)
+		g.Members[0].SetStanding(fleet.Unhealthy)
 		counter := g.NewSlotCounter("m", g.Members[:30], most)
-		var tickets []*router.Ticket
+		var tickets []*ticket.Ticket
 		for i := range 90 {
 			if i%3 == 2 {
 				tickets[i/3].Close()
@@ -48,9 +48,9 @@ func TestDemandSaysWhetherAnAgentAsks(t *testing.T) {
 }
 
 func TestFavoritesAreTheEnginesThatRoutingWouldChoose(t *testing.T) {
-	for name, prefer := range map[string]func(b *router.Backend, isFavorite bool){
-		"of its zone": func(b *router.Backend, isFavorite bool) { b.SetRemote(!isFavorite) },
-		"on which streams gather": func(b *router.Backend, isFavorite bool) {
+	for name, prefer := range map[string]func(b *fleet.Backend, isFavorite bool){
+		"of its zone": func(b *fleet.Backend, isFavorite bool) { b.SetRemote(!isFavorite) },
+		"on which streams gather": func(b *fleet.Backend, isFavorite bool) {
 			var s pace.State
 			if !isFavorite {
 				s.Loads[pace.Level(room.Last)].Duty = 0.9
@@ -63,7 +63,7 @@ func TestFavoritesAreTheEnginesThatRoutingWouldChoose(t *testing.T) {
 			prefer(b, i >= 60)
 		}
 		homes := g.WithFavorites(g.Estimate(req, g.Members).Demand, req, g.Members).Homes
-		isOther := func(h admission.Home) bool { return slices.Index(g.Members, g.Fleet.ByKey(h.Key)) < 60 || h.Saves != 0 }
+		isOther := func(h queuemsg.Home) bool { return slices.Index(g.Members, g.Fleet.ByKey(h.Key)) < 60 || h.Saves != 0 }
 		if len(homes) != 8 || slices.ContainsFunc(homes, isOther) {
 			t.Errorf("got the homes %v, want eight engines %s that save nothing", homes, name)
 		}

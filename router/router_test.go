@@ -11,7 +11,10 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/plan"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 	"kvca/state/ledger"
 )
@@ -20,7 +23,7 @@ func TestBootstrapRequestsSpreadOverTheLeastLoaded(t *testing.T) {
 	for _, policy := range []string{"cost", "two-phase", "least-request", "round-robin", "weighted", "bounded-hash"} {
 		t.Run(policy, func(t *testing.T) {
 			g := routertest.New(t, 4, func(c *router.Config) { c.Policy = policy })
-			var open []*router.Ticket
+			var open []*ticket.Ticket
 			seen := map[string]int{}
 			for i := range 40 {
 				ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(i, 2000)))
@@ -48,7 +51,7 @@ func TestBootstrapRequestsSpreadOverTheLeastLoaded(t *testing.T) {
 func TestABurstStaysTogetherBeforeTheFirstAnswer(t *testing.T) {
 	g := routertest.New(t, 8, nil)
 	prefix := routertest.Text(1, 60_000)
-	var open []*router.Ticket
+	var open []*ticket.Ticket
 	at := map[string]int{}
 	for i := range 3 {
 		ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, prefix, routertest.Text(10+i, 500)))
@@ -66,7 +69,7 @@ func TestAPrefixWhoseBackendIsBusyIsComputedElsewhere(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	prefix := routertest.Text(1, 4096)
 	holder := g.Serve(routertest.Request(cbr.Bootstrap, prefix))
-	var open []*router.Ticket
+	var open []*ticket.Ticket
 	for i := range 2 { // two long prefills, one on each
 		open = append(open, g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(50+i, 400_000))))
 	}
@@ -77,7 +80,7 @@ func TestAPrefixWhoseBackendIsBusyIsComputedElsewhere(t *testing.T) {
 	}
 	req := routertest.Request(cbr.FollowUp, prefix, routertest.Text(2, 100))
 	ticket := g.MustRoute(req)
-	if ticket.Backend.ID == holder || ticket.Decision.Reason != router.ReasonLoadOverride {
+	if ticket.Backend.ID == holder || ticket.Decision.Reason != plan.ReasonLoadOverride {
 		t.Errorf("went to %s for %s; %s holds the prefix behind a 400 kB prefill", ticket.Backend.ID, ticket.Decision.Reason, holder)
 	}
 	ticket.Close()
@@ -89,7 +92,7 @@ func TestAPrefixWhoseBackendIsBusyIsComputedElsewhere(t *testing.T) {
 func TestSpeedAndBypassCount(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	g.Members[0].SetSpeed(3)
-	var open []*router.Ticket
+	var open []*ticket.Ticket
 	at := map[string]int{}
 	for i := range 40 {
 		ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(i, 2000)))
@@ -111,14 +114,14 @@ func TestSpeedAndBypassCount(t *testing.T) {
 func TestExplainHasNoSideEffects(t *testing.T) {
 	g := routertest.New(t, 3, nil)
 	holder := g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(1, 4096)))
-	g.Members[0].SetStanding(router.Draining)
+	g.Members[0].SetStanding(fleet.Draining)
 	if holder == "a" {
-		g.Members[0].SetStanding(router.Available)
-		g.Members[1].SetStanding(router.Draining)
+		g.Members[0].SetStanding(fleet.Available)
+		g.Members[1].SetStanding(fleet.Draining)
 	}
 	before := g.Blocks.Stats()
 	req := routertest.Request(cbr.FollowUp, routertest.Text(1, 4096), routertest.Text(2, 1000))
-	var last router.Decision
+	var last plan.Decision
 	for range 20 {
 		d, err := g.Explain(req, g.Members)
 		if err != nil {
@@ -159,8 +162,8 @@ func TestARemovedBackendLeavesNothingToItsSlot(t *testing.T) {
 	if next.Slot != old.Slot {
 		t.Fatalf("slot %d, want the free one, %d", next.Slot, old.Slot)
 	}
-	next.SetStanding(router.Available)
-	g.Members = []*router.Backend{next}
+	next.SetStanding(fleet.Available)
+	g.Members = []*fleet.Backend{next}
 	ticket.Close()
 	d, err := g.Explain(req, g.Members)
 	if err != nil || d.MatchedBlocks != 0 || g.Ledger.Load(next.Slot) != (ledger.Load{}) {
@@ -216,7 +219,7 @@ func TestConfigurationFaultsAreToldAllAtOnce(t *testing.T) {
 // Forty requests at once over eight idle backends: five each, whoever asks.
 func TestChoosingIsIndivisible(t *testing.T) {
 	g := routertest.New(t, 8, func(c *router.Config) { c.Rand = locked(c.Rand) })
-	tickets := make([]*router.Ticket, 40)
+	tickets := make([]*ticket.Ticket, 40)
 	var wg sync.WaitGroup
 	for i := range tickets {
 		wg.Go(func() { tickets[i] = g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(i, 2000))) })

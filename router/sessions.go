@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"kvca/router/fleet"
 	"kvca/router/holding"
 	"kvca/router/place"
 	"kvca/router/query"
@@ -21,7 +22,7 @@ import (
 // UnnamedSessionKey names a session by its conversation and by the chain up to the end of its first message,
 // at openingBytes of CBR. It is 0 without a conversation, and for a prompt below MinSessionBytes.
 func UnnamedSessionKey(conversation session.Key, chain []uint64, openingBytes, blockSize int) session.Key {
-	blocks := max(MinSessionBytes/blockSize, 1)
+	blocks := max(query.MinSessionBytes/blockSize, 1)
 	if len(chain) < blocks || conversation == 0 {
 		return 0
 	}
@@ -43,16 +44,7 @@ const (
 	// AutoSessionWait is the session wait that holds turns only while the sessions outgrow the caches, and only those of agents whose
 	// clients will wait. See Router.TakesTurns.
 	AutoSessionWait time.Duration = -1
-	// MaxAutoWait bounds a hold under AutoSessionWait.
-	MaxAutoWait = place.MaxAutoWait
-	// MinAutoTimeout is the least Request.FirstTokenTimeout of a request that is held under AutoSessionWait.
-	MinAutoTimeout = place.MinAutoTimeout
 )
-
-// Turns is what AutoSessionWait does for one model.
-//
-// See [place.Turns] for its fields.
-type Turns = place.Turns
 
 // TakesTurns reports whether a model's agents take turns under AutoSessionWait.
 func (r *Router) TakesTurns(model string) bool {
@@ -63,16 +55,16 @@ func (r *Router) TakesTurns(model string) bool {
 const placingPolicy = "cost"
 
 // Turns returns what AutoSessionWait does for a model.
-func (r *Router) Turns(model string) Turns {
+func (r *Router) Turns(model string) place.Turns {
 	if r.PolicyOf(model) != placingPolicy {
-		return Turns{}
+		return place.Turns{}
 	}
 	return r.places.Auto(model).Turns()
 }
 
 // SkipPlace reports whether a request need not call AskPlace under AutoSessionWait, since its model's sessions are far from filling the
 // caches of members. That is cheap enough for each request. For an agent's it may set Request.Place, which must then be closed.
-func (r *Router) SkipPlace(req *Request, members []*Backend, owner func() session.Owner) bool {
+func (r *Router) SkipPlace(req *query.Request, members []*fleet.Backend, owner func() session.Owner) bool {
 	if !req.Session.Agent && !r.places.Auto(req.Model).Records() || !takesRoom(req) || r.PolicyOf(req.Model) != placingPolicy {
 		return true
 	}
@@ -87,7 +79,7 @@ func (r *Router) SkipPlace(req *Request, members []*Backend, owner func() sessio
 // AskPlace decides whether a request may run on members, the backends of its model. It returns nil for
 // a request that takes no room worth counting. Otherwise set Request.Place to the result, wait and call
 // Enter if it Waits, and Close it in any case.
-func (r *Router) AskPlace(req *Request, members []*Backend, a Applicant) *Place {
+func (r *Router) AskPlace(req *query.Request, members []*fleet.Backend, a Applicant) *place.Place {
 	if !takesRoom(req) {
 		return nil
 	}
@@ -100,11 +92,11 @@ func (r *Router) AskPlace(req *Request, members []*Backend, a Applicant) *Place 
 	return r.places.AskAuto(a.Pool, members, &turn, r.clientOf(req))
 }
 
-func takesRoom(req *Request) bool {
-	return req.Work == WorkAnswer && !req.SkipsCache && !req.PartialPrompt && len(req.Chain) > 0
+func takesRoom(req *query.Request) bool {
+	return req.Work == query.WorkAnswer && !req.SkipsCache && !req.PartialPrompt && len(req.Chain) > 0
 }
 
-func (r *Router) turnOf(req *Request, owner session.Owner) holding.Request {
+func (r *Router) turnOf(req *query.Request, owner session.Owner) holding.Request {
 	return holding.Request{
 		Conversation: cmp.Or(req.Conversation, req.Session.Key, owner.Tenant), // a prompt without messages has none
 		Session:      req.Session.Key, Parent: req.Session.Parent, Agent: req.Session.Agent,
@@ -112,7 +104,7 @@ func (r *Router) turnOf(req *Request, owner session.Owner) holding.Request {
 	}
 }
 
-func (r *Router) clientOf(req *Request) place.Client {
+func (r *Router) clientOf(req *query.Request) place.Client {
 	q := query.Query{Request: *req, Now: r.tables.Now(), Estimates: r.fleet.Model(req.Model)}
 	tokens, _ := q.ExpectedAnswer()
 	answerTime := time.Duration(tokens * q.Estimates.StepSeconds() * float64(time.Second))
@@ -145,7 +137,7 @@ func (r *Router) endSession(key session.Key) {
 
 // PutNote puts a hash among the sessions, where all nodes find it until it has not been put for session.MaxIdle or
 // gives way to newer sessions. It counts as no load. Peers take it only if they know the backend b.
-func (r *Router) PutNote(hash uint64, b *Backend) {
+func (r *Router) PutNote(hash uint64, b *fleet.Backend) {
 	r.tables.PutNote(session.NoteKey(hash), b.Slot)
 }
 
@@ -155,25 +147,25 @@ func (r *Router) FindNote(hash uint64) (age time.Duration, found bool) {
 }
 
 // PlaceCounts returns the sums of a pool. They are 0 unless AskPlace is called.
-func (r *Router) PlaceCounts(pool string) PlaceCounts { return r.places.PlaceCounts(pool) }
+func (r *Router) PlaceCounts(pool string) place.PlaceCounts { return r.places.PlaceCounts(pool) }
 
 // HasPlace reports whether one of members, the backends of a pool, has room for a waiting session of so
 // many bytes of CBR.
-func (r *Router) HasPlace(pool string, members []*Backend, bytes int64) bool {
+func (r *Router) HasPlace(pool string, members []*fleet.Backend, bytes int64) bool {
 	return r.places.HasPlace(pool, members, bytes)
 }
 
 // SplitsAll reports whether prefill engines compute all prompts of members, so that their caches have the sessions' places.
-func (r *Router) SplitsAll(members []*Backend) bool { return r.fleet.SplitsAll(members) }
+func (r *Router) SplitsAll(members []*fleet.Backend) bool { return r.fleet.SplitsAll(members) }
 
 // CanHold reports whether a pool's sessions wait when its caches are full. They don't while the size of a cache is
 // unknown, or holding them would not pay.
-func (r *Router) CanHold(pool string, members []*Backend) bool {
+func (r *Router) CanHold(pool string, members []*fleet.Backend) bool {
 	return r.places.CanHold(pool, members)
 }
 
 // WaitersPrefill returns the time in which members, the backends of a pool, compute the prompts of all its waiting
 // sessions once. If turns wait for less than that, the fleet does nothing else.
-func (r *Router) WaitersPrefill(pool string, members []*Backend) time.Duration {
+func (r *Router) WaitersPrefill(pool string, members []*fleet.Backend) time.Duration {
 	return r.places.WaitersPrefill(pool, members)
 }

@@ -10,7 +10,7 @@ import (
 	"kvca/bench/sim/engine"
 	"kvca/bench/sim/trace"
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/router"
+	"kvca/router/ticket"
 )
 
 var (
@@ -29,7 +29,7 @@ type auditor struct {
 	stopped  []stoppedEngine
 	reaches  map[*job]trueReach
 
-	truth, told router.Account
+	truth, told ticket.Account
 }
 
 // stoppedEngine is an engine as it was when it stopped.
@@ -117,7 +117,7 @@ func (a *auditor) begin(j *job) {
 }
 
 func (a *auditor) end(j *job) {
-	ticket := j.ticket.(*router.Ticket)
+	ticket := j.ticket.(*ticket.Ticket)
 	a.gateway.end(j)
 	if !j.answered {
 		return
@@ -138,20 +138,20 @@ func (a *auditor) lost(backend int) {
 	a.gateway.lost(backend)
 }
 
-func (r trueReach) account(j *job) router.Account {
+func (r trueReach) account(j *job) ticket.Account {
 	at := j.cached
 	upTo := func(units int) int64 {
 		from := at
 		at = max(at, min(units, r.seen)*trace.UnitTokens)
 		return int64(at - from)
 	}
-	a := router.Account{Cached: int64(j.cached), Evicted: upTo(r.here), Elsewhere: upTo(r.eligible), Lost: upTo(r.gone)}
+	a := ticket.Account{Cached: int64(j.cached), Evicted: upTo(r.here), Elsewhere: upTo(r.eligible), Lost: upTo(r.gone)}
 	a.Evicted += upTo(r.seen)
 	a.New = int64(j.request.PromptTokens - at)
 	return a
 }
 
-func addAccount(sum *router.Account, a router.Account) {
+func addAccount(sum *ticket.Account, a ticket.Account) {
 	sum.Cached += a.Cached
 	sum.New += a.New
 	sum.Evicted += a.Evicted
@@ -162,7 +162,7 @@ func addAccount(sum *router.Account, a router.Account) {
 // points are parts of all prompt tokens, in percent.
 type points struct{ allows, evicted, elsewhere, lost float64 }
 
-func pointsOf(a router.Account) points {
+func pointsOf(a ticket.Account) points {
 	percent := func(tokens int64) float64 { return 100 * float64(tokens) / float64(a.Cached+a.New+a.Missed()) }
 	return points{percent(a.Cached + a.Missed()), percent(a.Evicted), percent(a.Elsewhere), percent(a.Lost)}
 }

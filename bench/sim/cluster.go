@@ -10,7 +10,7 @@ import (
 	"kvca/cluster/link"
 	"kvca/cluster/sessionsync"
 	"kvca/cluster/sizesync"
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/chain"
@@ -74,7 +74,7 @@ func newProductCluster(s *simulation) (*productCluster, error) {
 	}
 	s.loop.every(scrapeInterval, func() { m.each(func(l *clusterNode) { l.node.scrape(s.engines.servers) }) })
 	s.loop.every(vacuumInterval, func() { m.each(func(l *clusterNode) { l.node.vacuum(s.loop.now) }) })
-	if s.cfg.MaxActive == router.AutoMaxActive && s.cfg.Unstreamed {
+	if s.cfg.MaxActive == fleet.AutoMaxActive && s.cfg.Unstreamed {
 		s.loop.every(pollInterval, func() { m.onAll(func(l *clusterNode) { l.node.router.EndDuePrefills() }) })
 	}
 	return m, nil
@@ -169,14 +169,14 @@ func (m *productCluster) onAll(do func(*clusterNode)) {
 }
 
 func (m *productCluster) lost(backend int) {
-	m.onAll(func(l *clusterNode) { l.node.set(backend, router.Unhealthy) })
+	m.onAll(func(l *clusterNode) { l.node.set(backend, fleet.Unhealthy) })
 }
 
 func (m *productCluster) back(backend int) {
 	m.onAll(func(l *clusterNode) {
 		if b := l.node.members[backend]; b != nil {
 			l.step.Restarted(b.Slot)
-			b.SetStanding(router.Available)
+			b.SetStanding(fleet.Available)
 			l.node.slowStart(&m.sim.loop, backend)
 		}
 	})
@@ -303,8 +303,8 @@ func (m *productCluster) newClusterNode(number int) (*clusterNode, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.opened = func(b *router.Backend) { l.step.Open(b.Slot, b.ID) }
-	cfg.closed = func(b *router.Backend) { l.step.Close(b.Slot) }
+	cfg.opened = func(b *fleet.Backend) { l.step.Open(b.Slot, b.ID) }
+	cfg.closed = func(b *fleet.Backend) { l.step.Close(b.Slot) }
 	if l.node, err = newNode(cfg, l.step.Loads(), l.step.Locations()); err != nil {
 		return nil, err
 	}

@@ -12,6 +12,8 @@ import (
 	"kvca/bench/sim/rival"
 	"kvca/bench/sim/trace"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/policy"
 	"kvca/router/queue/waitlist"
 	sessions "kvca/state/session"
 )
@@ -63,7 +65,7 @@ type Config struct {
 	// NoSessions hides from the product which session a request belongs to.
 	NoSessions bool
 	// MaxActive and QueueWait are the product's flags of these names, for a run without faults.
-	// A MaxActive of 0 means no queue, a QueueWait of 0 the order of arrival. See also router.AutoMaxActive.
+	// A MaxActive of 0 means no queue, a QueueWait of 0 the order of arrival. See also fleet.AutoMaxActive.
 	MaxActive int
 	QueueWait time.Duration
 	// Tenants take turns at the trace's sessions: the first sends the first session, and so on. Only the
@@ -185,11 +187,11 @@ func (c *Config) weightOf(number int) float64 {
 // Policies are the names that Config.Policy takes: the product's, then the
 // rivals', then those of published set-ups.
 func Policies() []string {
-	return slices.Concat(router.PolicyNames(), rival.Names(), []string{rival.ThunderAgentName}, rival.Published())
+	return slices.Concat(policy.PolicyNames(), rival.Names(), []string{rival.ThunderAgentName}, rival.Published())
 }
 
 // isProduct is whether the product itself decides, not a rival's rule.
-func (c *Config) isProduct() bool { return slices.Contains(router.PolicyNames(), c.Policy) }
+func (c *Config) isProduct() bool { return slices.Contains(policy.PolicyNames(), c.Policy) }
 
 // Validate returns all faults at once.
 func (c Config) Validate() error {
@@ -217,7 +219,7 @@ func (c Config) Validate() error {
 	want(c.Delay >= 0 && c.Delay <= maxDelay, "delay: %v: want 0s to %v", c.Delay, maxDelay)
 	want(c.Loss >= 0 && c.Loss < 1, "loss: %v: want 0 to below 1", c.Loss)
 	hasFaults := slices.ContainsFunc(c.Disturb, func(d Disturbance) bool { return d.Kind.isFault() })
-	want(c.MaxActive == 0 || c.MaxActive >= router.AutoMaxActive && c.isProduct() && !hasFaults,
+	want(c.MaxActive == 0 || c.MaxActive >= fleet.AutoMaxActive && c.isProduct() && !hasFaults,
 		"max active: %d: want 0, or auto or more with a policy of the product, in a run whose only disturbances add or flush backends", c.MaxActive)
 	want(c.SessionWait >= 0 || c.SessionWait == router.AutoSessionWait, "session wait: %v: want auto, or 0s or more", c.SessionWait)
 	want(c.SessionWait <= 0 || c.isProduct() || !hasFaults, "session wait: %v: want 0s for another router's rule in a run with faults", c.SessionWait)
@@ -316,11 +318,11 @@ func (c *Config) tierBlocks() int { return int(c.CPUTier * float64(c.layout().Po
 
 // capacity is what real engines tell of such a cache. With full attention they tell that they have a CPU tier, but not how many tokens
 // it holds, as older vLLM does. With checkpoints they tell its size too, as vLLM 0.36 does, unless the tier is shared.
-func (c *Config) capacity() router.Capacity {
-	var told router.Capacity
+func (c *Config) capacity() fleet.Capacity {
+	var told fleet.Capacity
 	if c.Slots > 0 {
-		told.Kind = router.Sourced[router.CacheKind]{Value: router.CacheSlots, From: router.FromEngine}
-		told.Slots = router.Count(c.Slots, router.FromEngine)
+		told.Kind = fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheSlots, From: fleet.FromEngine}
+		told.Slots = fleet.Count(c.Slots, fleet.FromEngine)
 		told.SavesSlots = c.CPUTier > 0
 		return told
 	}
@@ -328,14 +330,14 @@ func (c *Config) capacity() router.Capacity {
 		return told
 	}
 	told.GPUTokens = c.Profile.KVTokens
-	told.Tokens = router.Count(told.GPUTokens, router.FromEngine)
+	told.Tokens = fleet.Count(told.GPUTokens, fleet.FromEngine)
 	c.layout().describe(&told)
 	switch {
 	case c.CPUTier == 0 || c.Mirror != Known:
 	case c.Layout != FullAttention && c.SharedTierRate == 0:
 		c.layout().describeTier(&told, c.tierBlocks())
 	default:
-		told.Kind = router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}
+		told.Kind = fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers, From: fleet.FromEngine}
 	}
 	return told
 }

@@ -7,7 +7,8 @@ import (
 
 	"kvca/bench/sim/engine"
 	"kvca/bench/sim/trace"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 )
 
 func TestAllNodesLearnATierThatMetricsDoNotTell(t *testing.T) {
@@ -19,7 +20,7 @@ func TestAllNodesLearnATierThatMetricsDoNotTell(t *testing.T) {
 	for _, l := range s.gate.(*productCluster).nodes {
 		c := l.node.router.Capacity(l.node.members[0], model)
 		sizes[c.Tokens.Value] = true
-		if c.Kind.Value != router.CacheTiers || c.Tokens.Value < 8*8000 || len(sizes) > 1 {
+		if c.Kind.Value != fleet.CacheTiers || c.Tokens.Value < 8*8000 || len(sizes) > 1 {
 			t.Errorf("%s has %+v; sizes so far: %v", l.name, c, sizes)
 		}
 	}
@@ -85,7 +86,7 @@ func TestConversationsAreNamedByTenantAndFirstMessage(t *testing.T) {
 		options.Seed, options.Sessions = seed, 1
 		return trace.LongSessions(options).Sessions[0].Requests
 	}
-	name := func(number uint64, requests []trace.Request, turn int, tenant string) router.Session {
+	name := func(number uint64, requests []trace.Request, turn int, tenant string) query.Session {
 		s := &session{Session: &trace.Session{Requests: requests}, number: number, openings: openingsOf(requests)}
 		j := &job{request: &requests[turn], session: s, index: turn}
 		j.conversation = conversationOf(j, Tenant{Name: tenant})

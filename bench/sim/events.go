@@ -6,7 +6,7 @@ import (
 	"kvca/bench/sim/engine"
 	"kvca/bench/sim/trace"
 	"kvca/proxy/kvindex/kvevent"
-	"kvca/router"
+	"kvca/router/query"
 	"kvca/state"
 	"kvca/state/chain"
 	"kvca/state/kvindex"
@@ -149,7 +149,7 @@ type nodeIndex struct {
 	index   *kvindex.Index
 	sources []*kvindex.Source // by number, nil where the backend is removed
 	held    kvindex.Result
-	answer  router.IndexAnswer
+	answer  query.IndexAnswer
 }
 
 // maxIndex bounds a node's index, far beyond what any simulated fleet holds.
@@ -193,9 +193,9 @@ func (n *node) hear(number int, told []kvindex.Held, cleared bool) {
 }
 
 // lookup is what the index says of a request. The answer is good until the next.
-func (n *node) lookup(r *trace.Request) *router.IndexAnswer {
+func (n *node) lookup(r *trace.Request) *query.IndexAnswer {
 	h, layout := n.index, n.cfg.events.sim.cfg.layout()
 	h.index.LookupKeys(layout.blockNames(r.Names), layout.blockTokens(), r.PromptTokens, &h.held)
-	h.answer = router.IndexAnswer{Held: &h.held, Tokens: r.PromptTokens, Whole: true}
+	h.answer = query.IndexAnswer{Held: &h.held, Tokens: r.PromptTokens, Whole: true}
 	return &h.answer
 }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"kvca/router"
+	"kvca/router/place"
 	"kvca/router/queue/admission"
 	"kvca/router/queue/waitlist"
 )
@@ -36,7 +37,7 @@ type heldTurns struct {
 func newHeldTurns(s *simulation, nodes productNodes) *heldTurns {
 	h := &heldTurns{sim: s, nodes: nodes, isAuto: s.cfg.SessionWait == router.AutoSessionWait, longestWait: s.cfg.SessionWait}
 	if h.isAuto {
-		h.longestWait = router.MaxAutoWait
+		h.longestWait = place.MaxAutoWait
 	}
 	h.scheduler = admission.NewScheduler(admission.NoEngines{}, h.longestWait)
 	return h

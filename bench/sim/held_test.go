@@ -9,6 +9,7 @@ import (
 	"kvca/bench/sim/trace"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/router"
+	"kvca/router/place"
 )
 
 // playBatch plays agents that need over twice the caches of two engines. It fails the test if a place is left behind.
@@ -32,7 +33,7 @@ func playBatch(t *testing.T, edit func(*Config)) *Result {
 		t.Fatal(err)
 	}
 	if s.held != nil {
-		if left := s.held.nodes.firstLive().router.PlaceCounts(model); left != (router.PlaceCounts{}) {
+		if left := s.held.nodes.firstLive().router.PlaceCounts(model); left != (place.PlaceCounts{}) {
 			t.Errorf("places are left: %+v", left)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"kvca/bench/sim/engine"
 	"kvca/bench/sim/trace"
 	"kvca/proxy/kvindex/kvevent"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file describes the caches of models with linear attention or sliding windows, as engines report them. Such layers form "groups",
@@ -77,12 +77,12 @@ func (l *layoutFacts) requestBlocks(r *trace.Request, id uint64) (prompt, answer
 }
 
 // describe changes what an engine with full attention tells of its cache to what it tells with this layout.
-func (l *layoutFacts) describe(told *router.Capacity) {
+func (l *layoutFacts) describe(told *fleet.Capacity) {
 	if l.Groups == 0 {
 		return
 	}
-	told.Kind = router.Sourced[router.CacheKind]{Value: router.CacheCheckpoints, From: router.FromEngine}
-	told.Layout = router.Layout{BlockTokens: l.blockTokens(), Checkpoints: true, MaxCheckpoints: l.StateSlots}
+	told.Kind = fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheCheckpoints, From: fleet.FromEngine}
+	told.Layout = fleet.Layout{BlockTokens: l.blockTokens(), Checkpoints: true, MaxCheckpoints: l.StateSlots}
 	if l.StateSlots == 0 {
 		told.Layout.PoolTokens = l.Profile.KVTokens
 	}
@@ -95,9 +95,9 @@ func (l *layoutFacts) describe(told *router.Capacity) {
 
 // describeTier adds what an engine with this layout tells of a CPU tier of so many blocks. The tier has copies of the GPU's blocks, so
 // a smaller one adds nothing.
-func (l *layoutFacts) describeTier(told *router.Capacity, blocks int) {
+func (l *layoutFacts) describeTier(told *fleet.Capacity, blocks int) {
 	if tokens := l.ToldTierTokens(blocks); tokens > told.GPUTokens {
-		told.Kind.Value = router.CacheTiers
+		told.Kind.Value = fleet.CacheTiers
 		told.Tokens.Value = tokens
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"kvca/bench/sim/engine"
 	"kvca/bench/sim/trace"
 	"kvca/proxy/backend"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // hybrids are the caches with checkpoints.
@@ -76,7 +76,7 @@ func TestTierRaisesTheHitsOfAHybrid(t *testing.T) {
 type plainSlots struct{ backend.Slots }
 
 // scrapedCapacity returns what the gateway reads from the metrics of a simulated server.
-func scrapedCapacity(t *testing.T, cfg engine.ServerConfig) router.Capacity {
+func scrapedCapacity(t *testing.T, cfg engine.ServerConfig) fleet.Capacity {
 	t.Helper()
 	s := engine.NewServer(cfg)
 	s.Start(t.Context())
@@ -98,7 +98,7 @@ func scrapedCapacity(t *testing.T, cfg engine.ServerConfig) router.Capacity {
 		}
 	}
 	t.Fatal("no size was read within 20 s")
-	return router.Capacity{}
+	return fleet.Capacity{}
 }
 
 // A test of the engine's package holds the server's metrics to those of real vLLM.

@@ -8,9 +8,13 @@ import (
 	"time"
 
 	"kvca/bench/sim/engine"
-	"kvca/proxy/backend"
+	"kvca/proxy/backend/health"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/queue/room"
+	"kvca/router/tables"
+	"kvca/router/ticket"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
 )
@@ -26,10 +30,10 @@ import (
 type node struct {
 	cfg       nodeConfig
 	router    *router.Router
-	locations router.Locations
-	members   []*router.Backend // by number, nil where removed
-	present   []*router.Backend // the same without gaps: what a decision chooses from
-	numbers   map[*router.Backend]int
+	locations tables.Locations
+	members   []*fleet.Backend // by number, nil where removed
+	present   []*fleet.Backend // the same without gaps: what a decision chooses from
+	numbers   map[*fleet.Backend]int
 	scraped   []engineFigures // by number, at the last scrape
 	index     *nodeIndex      // what the engines tell, nil where nobody listens
 }
@@ -43,26 +47,26 @@ type nodeConfig struct {
 	unstreamed     bool
 	prefillEngines int
 	// capacity is what the engines tell of their caches.
-	capacity router.Capacity
+	capacity fleet.Capacity
 	// weight is the weight of a backend.
 	weight func(number int) float64
 	// events are what the engines publish, nil where nobody listens.
 	events *events
 	// opened is called for every backend that becomes known, before a decision sees
 	// it; nil for nobody.
-	opened func(*router.Backend)
+	opened func(*fleet.Backend)
 	// closed is called for every backend that is removed, after that; nil for nobody.
-	closed func(*router.Backend)
+	closed func(*fleet.Backend)
 }
 
-func newNode(cfg nodeConfig, loads router.Loads, locations router.Locations) (*node, error) {
+func newNode(cfg nodeConfig, loads tables.Loads, locations tables.Locations) (*node, error) {
 	r, err := router.New(cfg.router, loads, locations)
 	if err != nil {
 		return nil, fmt.Errorf("make router: %w", err)
 	}
 	n := &node{
 		cfg: cfg, router: r, locations: locations,
-		members: make([]*router.Backend, cfg.backends), numbers: make(map[*router.Backend]int),
+		members: make([]*fleet.Backend, cfg.backends), numbers: make(map[*fleet.Backend]int),
 		scraped: make([]engineFigures, cfg.backends),
 	}
 	if cfg.events != nil {
@@ -98,7 +102,7 @@ func (n *node) add(number int) error {
 	if n.cfg.opened != nil {
 		n.cfg.opened(b)
 	}
-	b.SetStanding(router.Available)
+	b.SetStanding(fleet.Available)
 	b.SetSpeed(n.cfg.weight(number))
 	setRole(b, number, n.cfg.prefillEngines)
 	b.Describe(n.cfg.capacity)
@@ -135,11 +139,11 @@ func (n *node) remove(number int) {
 }
 
 func (n *node) list() {
-	n.present = slices.DeleteFunc(slices.Clone(n.members), func(b *router.Backend) bool { return b == nil })
+	n.present = slices.DeleteFunc(slices.Clone(n.members), func(b *fleet.Backend) bool { return b == nil })
 }
 
 // set changes a backend's standing.
-func (n *node) set(number int, s router.Standing) {
+func (n *node) set(number int, s fleet.Standing) {
 	if b := n.members[number]; b != nil {
 		b.SetStanding(s)
 	}
@@ -153,7 +157,7 @@ func (n *node) look(servers []*server) {
 		case !v.listed:
 			n.remove(i)
 		case !v.up:
-			n.set(i, router.Unhealthy)
+			n.set(i, fleet.Unhealthy)
 		}
 	}
 }
@@ -166,7 +170,7 @@ func (n *node) slowStart(l *loop, number int) {
 	}
 	var step func()
 	step = func() {
-		b.SetSpeed(n.cfg.weight(number) * backend.SlowStart(l.now-began, defaultSlowStart))
+		b.SetSpeed(n.cfg.weight(number) * health.SlowStart(l.now-began, defaultSlowStart))
 		if l.now-began < defaultSlowStart {
 			l.after(slowStartStep, step)
 		}
@@ -185,7 +189,7 @@ func (n *node) void(number int) {
 }
 
 // routerRequest is the question of j for the router.
-func (n *node) routerRequest(j *job) *router.Request {
+func (n *node) routerRequest(j *job) *query.Request {
 	r := routerRequest(j.request)
 	r.MaySplit = true
 	r.Unstreamed = n.cfg.unstreamed
@@ -222,10 +226,10 @@ func (n *node) route(ctx context.Context, j *job) (backend int, ticket any) {
 
 // begin and end pass on what became of j. They need no node, since the ticket
 // knows its own.
-func begin(j *job) { j.ticket.(*router.Ticket).Begin() }
+func begin(j *job) { j.ticket.(*ticket.Ticket).Begin() }
 
 func end(j *job) {
-	t := j.ticket.(*router.Ticket)
+	t := j.ticket.(*ticket.Ticket)
 	if j.answered {
 		t.Observe(int64(j.request.PromptTokens), int64(j.reported))
 		t.ObserveOutput(int64(j.request.OutputTokens))
@@ -268,19 +272,19 @@ func (n *node) scrape(servers []*server) {
 }
 
 // readMetrics returns what the pool would make of an engine's metrics: of llama.cpp's for a cache of slots, and else of vLLM's.
-func (n *node) readMetrics(v *server) router.Scrape {
+func (n *node) readMetrics(v *server) fleet.Scrape {
 	was, now := n.scraped[v.number], engineFigures{v.Stats(), v.KVUsage()}
 	n.scraped[v.number] = now
 	// Queued is of the last step, so it may count requests that run by now.
 	running, reported := int64(v.Running()), int64(min(v.Running()+v.Queued(), v.active()))
-	s := router.Scrape{
-		EngineMetrics: router.EngineMetrics{Known: true, Running: running, Waiting: reported - running},
+	s := fleet.Scrape{
+		EngineMetrics: fleet.EngineMetrics{Known: true, Running: running, Waiting: reported - running},
 		KVUsage:       now.kvUsage,
 		Work:          float64(now.Started.Prompt + now.OutputTokens),
 		Bypass:        reported - n.router.Sequences(n.members[v.number]),
 	}
 	hasRestarted := now.Started.Prompt < was.Started.Prompt || now.OutputTokens < was.OutputTokens
-	if n.cfg.capacity.Kind.Value == router.CacheSlots || hasRestarted {
+	if n.cfg.capacity.Kind.Value == fleet.CacheSlots || hasRestarted {
 		return s
 	}
 	progress := room.Progress{
@@ -327,7 +331,7 @@ func (p *product) start() (err error) {
 		return fmt.Errorf("make block map: %w", err)
 	}
 	p.ledger = ledger.New()
-	if p.node, err = newNode(p.sim.nodeConfig(0), router.LocalLoads(p.ledger, "node-0"), p.blocks); err != nil {
+	if p.node, err = newNode(p.sim.nodeConfig(0), tables.LocalLoads(p.ledger, "node-0"), p.blocks); err != nil {
 		return err
 	}
 	p.node.router.SetMaxActive(cfg.MaxActive)
@@ -356,11 +360,11 @@ func (p *product) firstLive() *node        { return p.node }
 func (p *product) run(_ *job, code func()) { code() }
 func (p *product) settle(*job)             {}
 
-func (p *product) lost(backend int) { p.node.set(backend, router.Unhealthy) }
+func (p *product) lost(backend int) { p.node.set(backend, fleet.Unhealthy) }
 
 func (p *product) back(backend int) {
 	p.node.void(backend)
-	p.node.set(backend, router.Available)
+	p.node.set(backend, fleet.Available)
 	p.node.slowStart(&p.sim.loop, backend)
 }
 

@@ -7,9 +7,12 @@ import (
 	"time"
 
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/queue/admission"
 	"kvca/router/queue/room"
 	"kvca/router/queue/waitlist"
+	"kvca/router/ticket"
 )
 
 // This file runs KVCA's queue in the simulator, in which requests wait for an engine (--max-active). The "product" is KVCA's own code.
@@ -141,7 +144,7 @@ func (s *simulation) enqueue(j *job) {
 
 // requestOf returns j's node and the request for its router. Request.Rank is the priority of the tenant's class among all classes, and no
 // data-parallel rank.
-func (q *queue) requestOf(j *job) (*node, *router.Request) {
+func (q *queue) requestOf(j *job) (*node, *query.Request) {
 	n, t := q.nodes.nodeAt(j.node), q.sim.tenantOf(j)
 	r := n.routerRequest(j)
 	r.Tenant = t.Name
@@ -161,7 +164,7 @@ func (q *queue) wait(j *job) {
 	q.hold(j, 0)
 	e, maxWait := q.estimate(j), q.sim.cfg.QueueWait
 	precedence := room.Precedence(e.Prefill, maxWait)
-	// Only under router.AutoMaxActive does an estimate have units and a prefill time. Otherwise the cached share decides.
+	// Only under fleet.AutoMaxActive does an estimate have units and a prefill time. Otherwise the cached share decides.
 	if e.Units == 0 {
 		n, r := q.requestOf(j)
 		precedence = n.router.CachedShare(r, n.present)
@@ -283,13 +286,13 @@ func (q *queue) withdraw(j *job) {
 
 // pacesStreams reports whether the product times streams. Engines then have to report each token, which is slow.
 func (c *Config) pacesStreams() bool {
-	return c.MaxActive == router.AutoMaxActive && slices.ContainsFunc(c.Tenants, func(t Tenant) bool { return t.Class != c.Tenants[0].Class })
+	return c.MaxActive == fleet.AutoMaxActive && slices.ContainsFunc(c.Tenants, func(t Tenant) bool { return t.Class != c.Tenants[0].Class })
 }
 
 // noteTokens passes so many further tokens of an answer to its node.
 func (q *queue) noteTokens(j *job, tokens int) {
 	j.tokens += tokens
-	if t := j.ticket.(*router.Ticket); t.TimesEvents() {
+	if t := j.ticket.(*ticket.Ticket); t.TimesEvents() {
 		t.NoteEvents(int64(j.tokens))
 		q.nodes.settle(j)
 	}

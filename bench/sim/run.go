@@ -12,7 +12,11 @@ import (
 	"kvca/bench/sim/rival"
 	"kvca/bench/sim/trace"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/place"
+	"kvca/router/query"
 	"kvca/router/queue/admission"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 	"kvca/state/chain"
 	"kvca/state/ring"
@@ -143,7 +147,7 @@ type job struct {
 	backend int // where that node sent it; none until then
 	tried   []int
 	ticket  any // the gateway's own, of the decision that holds
-	place   *router.Place
+	place   *place.Place
 	id      uint64
 
 	// leg counts how often the request has changed course: it was sent anew, routed, or has ended. An event that later has planned is
@@ -350,12 +354,12 @@ const maxMarks = 8
 
 // routerRequest is what the product's router is asked for a request of the trace. The chain
 // is the trace's own, so it has no room to append to.
-func routerRequest(r *trace.Request) *router.Request {
+func routerRequest(r *trace.Request) *query.Request {
 	phase := cbr.Bootstrap
 	if r.FollowUp {
 		phase = cbr.FollowUp
 	}
-	return &router.Request{
+	return &query.Request{
 		Model: model, Phase: phase, Chain: slices.Clip(r.Names), Marks: marksOf(r.Marks, unitBytes),
 		Bytes: int64(r.PromptTokens) * trace.BytesPerToken,
 	}
@@ -363,16 +367,16 @@ func routerRequest(r *trace.Request) *router.Request {
 
 // sessionOf is the session that the proxy would find: an agent's by its headers, a long
 // conversation's by its opening.
-func sessionOf(j *job) router.Session {
+func sessionOf(j *job) query.Session {
 	r := j.request
 	if r.Agent != 0 {
-		return router.Session{Key: sessions.Key(r.Agent), Parent: sessions.Key(r.Parent), Agent: true}
+		return query.Session{Key: sessions.Key(r.Agent), Parent: sessions.Key(r.Parent), Agent: true}
 	}
 	openingBytes := 0
 	if opening := j.opening(); opening != nil {
 		openingBytes = opening.PromptTokens * trace.BytesPerToken
 	}
-	return router.Session{Key: router.UnnamedSessionKey(j.conversation, r.Names, openingBytes, unitBytes)}
+	return query.Session{Key: router.UnnamedSessionKey(j.conversation, r.Names, openingBytes, unitBytes)}
 }
 
 // openingsOf returns, for each request of a session, the one that ends with its conversation's first message.
@@ -407,7 +411,7 @@ func (j *job) opening() *trace.Request {
 // conversationOf names a conversation by its tenant and its first message, so that two with the same
 // beginning have one name. Where the trace does not show that message, a long prompt's beginning stands for it.
 func conversationOf(j *job, t Tenant) sessions.Key {
-	const longUnits = router.MinSessionBytes / unitBytes
+	const longUnits = query.MinSessionBytes / unitBytes
 	name := j.session.number
 	switch opening := j.opening(); {
 	case opening == nil && len(j.request.Names) >= longUnits:
@@ -449,19 +453,19 @@ const handshake = 2 * time.Millisecond
 const maxPrefillLeg = 20 * time.Second
 
 // setRole makes the first prefillEngines backends prefill engines, and the others their partners.
-func setRole(b *router.Backend, number, prefillEngines int) {
-	transfer := router.Transfer{Group: "simulated"}
+func setRole(b *fleet.Backend, number, prefillEngines int) {
+	transfer := fleet.Transfer{Group: "simulated"}
 	switch {
 	case number < prefillEngines:
-		b.SetRole(router.RolePrefill, transfer)
+		b.SetRole(fleet.RolePrefill, transfer)
 	case prefillEngines > 0:
-		b.SetRole(router.RoleDecode, transfer)
+		b.SetRole(fleet.RoleDecode, transfer)
 	}
 }
 
 // firstEngine is the engine that a routed request goes to first.
 func (s *simulation) firstEngine(j *job) int {
-	t, _ := j.ticket.(*router.Ticket)
+	t, _ := j.ticket.(*ticket.Ticket)
 	if t == nil || t.Prefill == nil {
 		return j.backend
 	}
@@ -474,7 +478,7 @@ func (s *simulation) firstEngine(j *job) int {
 // that this one lacks have been transferred.
 func (s *simulation) handOver(j *job) {
 	s.later(j, hop, func() {
-		t := j.ticket.(*router.Ticket).Prefill
+		t := j.ticket.(*ticket.Ticket).Prefill
 		t.Begin()
 		t.Observe(int64(j.request.PromptTokens), int64(j.cached))
 		t.Close()

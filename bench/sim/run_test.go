@@ -9,6 +9,7 @@ import (
 	"kvca/bench/sim/trace"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/router"
+	"kvca/router/reserve"
 	"kvca/state/chain"
 )
 
@@ -30,7 +31,7 @@ func TestMarksAreThoseThatTheProductSets(t *testing.T) {
 func TestSplitRequestIsComputedOnceAndWaitsForItsTransfer(t *testing.T) {
 	cfg := Config{Policy: "cost", Backends: 2, PrefillEngines: 1, Profile: engine.Profile70B, Router: router.DefaultConfig()}
 	_, alone := play(t, cfg, singles(0, prompt(1, 10_000)))
-	cfg.Router.Split.Mode, cfg.Router.Split.TransferRate = router.SplitAlways, 10_000*320<<10 // one second
+	cfg.Router.Split.Mode, cfg.Router.Split.TransferRate = reserve.SplitAlways, 10_000*320<<10 // one second
 	s, r := play(t, cfg, singles(0, prompt(1, 10_000)))
 	prefill, decode := s.engines.servers[0].computed, s.engines.servers[1].computed
 	if alone.Split != 0 || r.Split != 1 || r.HitRate != 0 || prefill != 10_000 || decode != 1 {

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"kvca/router"
+	"kvca/router/place"
 )
 
 // This file lets simulated clients leave when their first token takes too long, and ask again. A `job` is one request on its way.
@@ -25,7 +25,7 @@ var patient = Timeout{Named: 10 * time.Minute}
 
 // Unsure is a client of an SDK, around which a framework may leave after two minutes whatever the SDK names. A gateway holds it as one
 // that names two minutes, so `kvca simulate --client-timeout 2m` plays it.
-var Unsure = Timeout{After: router.MinAutoTimeout, Named: router.MinAutoTimeout}
+var Unsure = Timeout{After: place.MinAutoTimeout, Named: place.MinAutoTimeout}
 
 // TimeoutResult is what became of the requests of the clients with one Timeout.
 type TimeoutResult struct {

@@ -14,7 +14,8 @@ import (
 	"kvca/cluster"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/cmd/kvca/test/simtest/simcluster"
-	"kvca/proxy/tenant"
+	"kvca/router/queue"
+	"kvca/router/queue/waitlist"
 	"kvca/state/ledger"
 )
 
@@ -29,12 +30,12 @@ const (
 // queueNode has the real queue, on the real links and loads, in front of one backend.
 type queueNode struct {
 	simcluster.Node
-	queue     *tenant.Queue
+	queue     *queue.Queue
 	transport *QueueTransport
 }
 
 func (n *queueNode) NewServices() []cluster.Service {
-	n.queue = tenant.NewQueue(tenant.QueueConfig{MaxWait: queueWait}, nil)
+	n.queue = queue.New(queue.Config{MaxWait: queueWait}, nil)
 	n.transport = NewQueueTransport(n.queue)
 	return []cluster.Service{n.transport}
 }
@@ -58,13 +59,13 @@ type sharedFleet struct {
 }
 
 type fleetWithReserves struct {
-	tenant.NoFleet
+	queue.NoFleet
 	node    *queueNode
 	percent map[string]float64
 }
 
-func (f fleetWithReserves) Reserves(string) []tenant.Reserves {
-	return []tenant.Reserves{{Slots: fleetSlots, Free: f.node.room(), Percent: f.percent}}
+func (f fleetWithReserves) Reserves(string) []waitlist.Reserves {
+	return []waitlist.Reserves{{Slots: fleetSlots, Free: f.node.room(), Percent: f.percent}}
 }
 
 func onOneNodeAndThree(t *testing.T, reserves map[string]float64, test func(*sharedFleet)) {
@@ -107,7 +108,7 @@ func (f *sharedFleet) resetFigures() {
 }
 
 // start begins clients that ask all nodes in turn, one request after the other with a pause between.
-func (f *sharedFleet) start(clients int, w tenant.Waiter, answer, pause time.Duration) {
+func (f *sharedFleet) start(clients int, w queue.Waiter, answer, pause time.Duration) {
 	for client := range clients {
 		f.clients.Go(func() {
 			for i := client; f.ctx.Err() == nil; i++ {
@@ -119,7 +120,7 @@ func (f *sharedFleet) start(clients int, w tenant.Waiter, answer, pause time.Dur
 }
 
 // request does what the proxy does, in its order.
-func (f *sharedFleet) request(n *queueNode, w tenant.Waiter, answer time.Duration) {
+func (f *sharedFleet) request(n *queueNode, w queue.Waiter, answer time.Duration) {
 	var id ledger.ID
 	var freedBefore int
 	f.locked(func() {
@@ -127,7 +128,7 @@ func (f *sharedFleet) request(n *queueNode, w tenant.Waiter, answer time.Duratio
 		answer = time.Duration(float64(answer) * (0.8 + 0.4*f.rand.Float64()))
 		freedBefore = len(f.freed)
 	})
-	w.Lease = new(tenant.Lease)
+	w.Lease = new(queue.Lease)
 	slot, entered := n.queue.TryLease("p", w.Tenant, w.Lease, n.room)
 	var err error
 	if !entered {
@@ -181,9 +182,9 @@ func (f *sharedFleet) wantUsage(want string) {
 func TestBetterClassWaitsForTwoSlotsAtMostUnderAFlood(t *testing.T) {
 	longtest.SkipIfShort(t)
 	onOneNodeAndThree(t, nil, func(f *sharedFleet) {
-		f.start(150, tenant.Waiter{Tenant: "job", Class: 9}, time.Second, 0)
+		f.start(150, queue.Waiter{Tenant: "job", Class: 9}, time.Second, 0)
 		time.Sleep(2 * time.Second)
-		f.start(1, tenant.Waiter{Tenant: "team", Class: 1}, 500*time.Millisecond, 100*time.Millisecond)
+		f.start(1, queue.Waiter{Tenant: "team", Class: 1}, 500*time.Millisecond, 100*time.Millisecond)
 		time.Sleep(floodLasts)
 		f.locked(func() {
 			f.t.Logf("the team missed %d free slots at most", f.mostMissed["team"])
@@ -198,10 +199,10 @@ func TestWeightsShareTheSlotsTimeOverAllNodes(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, weight := range []float64{1, 3, 1. / 3} {
 		onOneNodeAndThree(t, nil, func(f *sharedFleet) {
-			f.start(40, tenant.Waiter{Tenant: "chat", Weight: weight}, 250*time.Millisecond, 0)
+			f.start(40, queue.Waiter{Tenant: "chat", Weight: weight}, 250*time.Millisecond, 0)
 			time.Sleep(time.Second)
 			f.resetFigures()
-			f.start(40, tenant.Waiter{Tenant: "agents", Weight: 1}, 2*time.Second, 0)
+			f.start(40, queue.Waiter{Tenant: "agents", Weight: 1}, 2*time.Second, 0)
 			time.Sleep(floodLasts)
 			f.locked(func() {
 				all := f.seconds["chat"] + f.seconds["agents"]
@@ -218,8 +219,8 @@ func TestWeightsShareTheSlotsTimeOverAllNodes(t *testing.T) {
 func TestReserveHoldsOverAllNodes(t *testing.T) {
 	longtest.SkipIfShort(t)
 	onOneNodeAndThree(t, map[string]float64{"team": 25}, func(f *sharedFleet) {
-		f.start(30, tenant.Waiter{Tenant: "job"}, 300*time.Millisecond, 0)
-		f.start(2, tenant.Waiter{Tenant: "team", Class: 9}, 20*time.Millisecond, 5*time.Millisecond)
+		f.start(30, queue.Waiter{Tenant: "job"}, 300*time.Millisecond, 0)
+		f.start(2, queue.Waiter{Tenant: "team", Class: 9}, 20*time.Millisecond, 5*time.Millisecond)
 		time.Sleep(queueWait)
 		f.locked(func() {
 			if f.most["job"] != 6 || f.seconds["job"] < 0.93*6*queueWait.Seconds() || f.seconds["team"] < queueWait.Seconds() {
@@ -236,8 +237,8 @@ func TestOverrunReserveGetsTheNextFreeSlots(t *testing.T) {
 			f.nodes[0].Core.Loads().Reserve(f.ctx, &ledger.Order{ID: ledger.ID{i + 1}, Candidates: []ledger.Candidate{{Slowness: 1}}})
 		}
 		time.Sleep(time.Second)
-		f.start(30, tenant.Waiter{Tenant: "team", Class: 9}, 200*time.Millisecond, 0)
-		f.start(5, tenant.Waiter{Tenant: "job"}, 200*time.Millisecond, 0)
+		f.start(30, queue.Waiter{Tenant: "team", Class: 9}, 200*time.Millisecond, 0)
+		f.start(5, queue.Waiter{Tenant: "job"}, 200*time.Millisecond, 0)
 		time.Sleep(time.Second)
 		f.locked(func() {
 			if len(f.most) > 0 {
@@ -259,8 +260,8 @@ func TestOverrunReserveGetsTheNextFreeSlots(t *testing.T) {
 func TestEveryNodeShowsTheUsageOfAll(t *testing.T) {
 	longtest.SkipIfShort(t)
 	onOneNodeAndThree(t, map[string]float64{"team": 25}, func(f *sharedFleet) {
-		f.start(10, tenant.Waiter{Tenant: "job"}, 8*time.Second, 0)
-		f.start(1, tenant.Waiter{Tenant: "team"}, 8*time.Second, 0)
+		f.start(10, queue.Waiter{Tenant: "job"}, 8*time.Second, 0)
+		f.start(1, queue.Waiter{Tenant: "team"}, 8*time.Second, 0)
 		time.Sleep(5 * time.Second)
 		f.wantUsage("job holds 6, 4 wait; team holds 1, 0 wait")
 	})

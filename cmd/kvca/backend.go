@@ -20,8 +20,8 @@ import (
 	"kvca/internal/document"
 	"kvca/internal/printable"
 	"kvca/internal/timing"
-	"kvca/proxy"
 	"kvca/proxy/backend/discovery"
+	"kvca/proxy/status/clusterstatus"
 )
 
 func backendCommand() *cli.Command {
@@ -98,7 +98,7 @@ func listBackends(c *cli.Context) error {
 	if c.Bool("json") {
 		return writeRaw(c.App.Writer, raw)
 	}
-	var s proxy.Status // the answer has its member backends
+	var s clusterstatus.Status // the answer has its member backends
 	if err := readAnswer(raw, &s); err != nil {
 		return fmt.Errorf("backend list: %w", err)
 	}
@@ -183,7 +183,7 @@ func drainBackend(c *cli.Context) error {
 	return say(c, id, "has no requests any more")
 }
 
-func warnOfLastBackend(c *cli.Context, s *proxy.Status, id string) {
+func warnOfLastBackend(c *cli.Context, s *clusterstatus.Status, id string) {
 	if models := modelsLeftWithout(s, id); models != "" {
 		fmt.Fprintf(c.App.ErrWriter, "warning: %s was the last healthy backend of %s: requests for that go to its fallback model, or fail, until one serves; kvca backend undrain %[1]s takes the drain back\n", id, models)
 	}
@@ -222,7 +222,7 @@ func reportService(c *cli.Context, id string, find obstacle, serves string) erro
 const backendPollInterval = 500 * time.Millisecond
 
 // obstacle says what keeps a backend from the state that a command waits for, "" for nothing.
-type obstacle func(s *proxy.Status, b *proxy.BackendStatus) string
+type obstacle func(s *clusterstatus.Status, b *clusterstatus.BackendStatus) string
 
 func waitFlags(until string, limit time.Duration, afterwards string) []cli.Flag {
 	return []cli.Flag{
@@ -263,15 +263,15 @@ func awaitBackend(c *cli.Context, id string, find obstacle, afterwards string) e
 	return fmt.Errorf("backend %s: %w", c.Command.Name, ctx.Err())
 }
 
-func backendNamed(s *proxy.Status, id string) *proxy.BackendStatus {
-	if i := slices.IndexFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.ID == id }); i >= 0 {
+func backendNamed(s *clusterstatus.Status, id string) *clusterstatus.BackendStatus {
+	if i := slices.IndexFunc(s.Backends, func(b clusterstatus.BackendStatus) bool { return b.ID == id }); i >= 0 {
 		return &s.Backends[i]
 	}
 	return nil
 }
 
 // notIdle is the obstacle to stopping a drained engine.
-func notIdle(_ *proxy.Status, b *proxy.BackendStatus) string {
+func notIdle(_ *clusterstatus.Status, b *clusterstatus.BackendStatus) string {
 	if b.Active > 0 {
 		return fmt.Sprintf("still has %d requests", b.Active)
 	}
@@ -279,7 +279,7 @@ func notIdle(_ *proxy.Status, b *proxy.BackendStatus) string {
 }
 
 // notServingHere is the obstacle to requests of the node that was asked.
-func notServingHere(b *proxy.BackendStatus) string {
+func notServingHere(b *clusterstatus.BackendStatus) string {
 	switch {
 	case b.Health != "healthy" && b.Reason != "":
 		return fmt.Sprintf("is %s (%s)", printable.Line(b.Health), printable.Line(b.Reason))
@@ -292,12 +292,12 @@ func notServingHere(b *proxy.BackendStatus) string {
 }
 
 // notServing is the obstacle to requests of all nodes that have the backend.
-func notServing(_ *proxy.Status, b *proxy.BackendStatus) string {
+func notServing(_ *clusterstatus.Status, b *clusterstatus.BackendStatus) string {
 	return cmp.Or(notServingHere(b), peerThatDiffers(b, "healthy"))
 }
 
 // notServingEverywhere is notServing for a backend that every node is to get.
-func notServingEverywhere(s *proxy.Status, b *proxy.BackendStatus) string {
+func notServingEverywhere(s *clusterstatus.Status, b *clusterstatus.BackendStatus) string {
 	for _, m := range s.Members {
 		if m.Name != s.Node && m.State == "alive" && b.Peers[m.Name] == "" {
 			return "is not known to the node " + printable.Line(m.Name)
@@ -306,7 +306,7 @@ func notServingEverywhere(s *proxy.Status, b *proxy.BackendStatus) string {
 	return notServing(s, b)
 }
 
-func peerThatDiffers(b *proxy.BackendStatus, health string) string {
+func peerThatDiffers(b *clusterstatus.BackendStatus, health string) string {
 	for _, node := range slices.Sorted(maps.Keys(b.Peers)) {
 		if b.Peers[node] != health {
 			return fmt.Sprintf("is %s for the node %s", printable.Line(b.Peers[node]), printable.Line(node))
@@ -316,13 +316,13 @@ func peerThatDiffers(b *proxy.BackendStatus, health string) string {
 }
 
 // modelsLeftWithout lists the models for which a healthy backend is the last one in its role, "" for none.
-func modelsLeftWithout(s *proxy.Status, id string) string {
+func modelsLeftWithout(s *clusterstatus.Status, id string) string {
 	b := backendNamed(s, id)
 	if b == nil || b.Health != "healthy" {
 		return ""
 	}
 	alone := slices.DeleteFunc(slices.Clone(b.Models), func(model string) bool {
-		return slices.ContainsFunc(s.Backends, func(other proxy.BackendStatus) bool {
+		return slices.ContainsFunc(s.Backends, func(other clusterstatus.BackendStatus) bool {
 			replaces := other.Role == b.Role || other.Role == "both"
 			return other.ID != id && other.Health == "healthy" && replaces && slices.Contains(other.Models, model)
 		})

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/proxy"
+	"kvca/proxy/status/clusterstatus"
 )
 
 func TestBackendsAreChangedByCommand(t *testing.T) {
@@ -122,7 +122,7 @@ func TestWaitHeedsEveryNode(t *testing.T) {
 		`{"gw-2":"starting"}`: "is starting for the node gw-2",
 		`{"gw-2":"healthy"}`:  "",
 	} {
-		var s proxy.Status
+		var s clusterstatus.Status
 		text := `{"node":"gw-1","members":[{"name":"gw-1","state":"alive"},{"name":"gw-2","state":"alive"},{"name":"gw-3","state":"left"}],
 			"backends":[{"health":"healthy","models":["m"],"peers":` + peers + `}]}`
 		if err := json.Unmarshal([]byte(text), &s); err != nil {

@@ -18,7 +18,8 @@ import (
 	"kvca/internal/printable"
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/discovery"
-	"kvca/router"
+	"kvca/proxy/backend/health"
+	"kvca/router/fleet"
 )
 
 // This file sets up the two "sides" that `kvca bench` compares on the same engines. Side 0 is KVCA, whose nodes run in this process.
@@ -227,7 +228,7 @@ func chooseEngines(pool *backend.Pool, model string, b *benchmark.Benchmark) (ch
 	b.Model = cmp.Or(pool.ListedName(model), model)
 	for _, one := range pool.Backends() {
 		if status := one.Status(); slices.Contains(status.Models, b.Model) {
-			if status.Role != router.RoleBoth.String() {
+			if status.Role != fleet.RoleBoth.String() {
 				return nil, fmt.Errorf("engine %s has the role %s: want engines that do both prefill and decode", status.ID, status.Role)
 			}
 			b.Engines = append(b.Engines, benchmark.EngineOf(one, b.Model))
@@ -251,7 +252,7 @@ func checkBenchBackends(all []*backend.Backend) error {
 		if b.Health == "healthy" && b.LastError == "" && len(b.Models) > 0 {
 			continue
 		}
-		if b.Reason == backend.ReasonKeyRefused || strings.Contains(b.LastError, "api_key_file") {
+		if b.Reason == health.ReasonKeyRefused || strings.Contains(b.LastError, "api_key_file") {
 			return keyError(b.URL, one.Config().APIKey != "")
 		}
 		why := cmp.Or(b.LastError, fmt.Sprintf("it is %s, with %d models", b.Health, len(b.Models)))

@@ -14,7 +14,7 @@ import (
 	"kvca/cmd/kvca/statusview"
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/proxy"
+	"kvca/proxy/status/clusterstatus"
 	"kvca/state"
 )
 
@@ -64,7 +64,7 @@ func (r *running) eventually(t *testing.T, what string, is func() bool) {
 	}
 }
 
-func (r *running) status(t *testing.T) *proxy.Status {
+func (r *running) status(t *testing.T) *clusterstatus.Status {
 	t.Helper()
 	s, _, err := fetchStatus(t.Context(), adminClient{base: r.AdminURL()})
 	if err != nil {
@@ -74,10 +74,10 @@ func (r *running) status(t *testing.T) *proxy.Status {
 }
 
 // backend is a backend's status, nil where the node does not know it.
-func (r *running) backend(t *testing.T, id string) *proxy.BackendStatus {
+func (r *running) backend(t *testing.T, id string) *clusterstatus.BackendStatus {
 	t.Helper()
 	all := r.status(t).Backends
-	if i := slices.IndexFunc(all, func(b proxy.BackendStatus) bool { return b.ID == id }); i >= 0 {
+	if i := slices.IndexFunc(all, func(b clusterstatus.BackendStatus) bool { return b.ID == id }); i >= 0 {
 		return &all[i]
 	}
 	return nil
@@ -223,7 +223,7 @@ func TestNodeThatStopsLeavesItsBackendsToTheOthers(t *testing.T) {
 		r.eventually(t, "told of the goodbye", func() bool {
 			s := r.status(t)
 			gone := slices.ContainsFunc(s.Members, func(m state.Member) bool { return m.Name == "gw-2" && m.State == "left" })
-			kept := !slices.ContainsFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.Owner == "gw-2" })
+			kept := !slices.ContainsFunc(s.Backends, func(b clusterstatus.BackendStatus) bool { return b.Owner == "gw-2" })
 			return gone && kept
 		})
 	}

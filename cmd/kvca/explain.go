@@ -14,7 +14,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"kvca/internal/printable"
-	"kvca/router"
+	"kvca/router/plan"
 	"kvca/state/cbr"
 )
 
@@ -50,7 +50,7 @@ func explain(c *cli.Context) error {
 		return writeRaw(c.App.Writer, answer)
 	}
 	var d struct {
-		router.Decision
+		plan.Decision
 		Note string
 		Room *int // how many more requests the model's backends take; nil without a queue
 	}
@@ -93,7 +93,7 @@ func writeRaw(w io.Writer, answer []byte) error {
 
 // writeDecision prints the choice, and a row for each backend of the model. The owner is the node that keeps the backends' loads, and so
 // makes the choice.
-func writeDecision(out io.Writer, d *router.Decision) error {
+func writeDecision(out io.Writer, d *plan.Decision) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	degraded := ""
 	if d.Degraded {
@@ -127,8 +127,8 @@ func writeDecision(out io.Writer, d *router.Decision) error {
 }
 
 // writeCostTerms prints what the eligible candidates' costs consist of. Only the cost policy has terms.
-func writeCostTerms(w io.Writer, candidates []router.Candidate) {
-	if !slices.ContainsFunc(candidates, func(c router.Candidate) bool { return c.Terms != router.CostTerms{} }) {
+func writeCostTerms(w io.Writer, candidates []plan.Candidate) {
+	if !slices.ContainsFunc(candidates, func(c plan.Candidate) bool { return c.Terms != plan.CostTerms{} }) {
 		return
 	}
 	fmt.Fprintln(w, "\nCOST OF\tQUEUE\tPREFILL\tDECODE\tSESSION\tLOADING\tZONE")

@@ -4,12 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 func TestExplainListsTheTermsOfEachCost(t *testing.T) {
-	d := router.Decision{Candidates: []router.Candidate{
-		{Backend: "a", Eligible: true, Cost: 2100, Terms: router.CostTerms{Queue: 100, Prefill: 200, Decode: 300, Session: 400, Loading: 500, Zone: 600}},
+	d := plan.Decision{Candidates: []plan.Candidate{
+		{Backend: "a", Eligible: true, Cost: 2100, Terms: plan.CostTerms{Queue: 100, Prefill: 200, Decode: 300, Session: 400, Loading: 500, Zone: 600}},
 		{Backend: "b", Eligible: true},
 		{Backend: "c", Why: "unhealthy"},
 	}}

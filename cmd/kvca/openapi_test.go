@@ -19,11 +19,14 @@ import (
 
 	"kvca/cmd/kvca/node"
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/proxy"
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/control"
 	"kvca/proxy/kvindex/kvlookup"
+	"kvca/proxy/status/clusterstatus"
 	"kvca/proxy/status/dashboard"
-	"kvca/router"
+	"kvca/proxy/status/finding"
+	"kvca/proxy/status/requestlog"
+	"kvca/router/plan"
 )
 
 // adminAnswer is an answer of a node's admin API.
@@ -173,17 +176,17 @@ func adminCalls(url string) []adminCall {
 // filledAnswers are the Go types of answers, by schema name. Filled, they show the members that a node
 // gives only in rare states.
 var filledAnswers = map[string]reflect.Type{
-	"Status":         reflect.TypeFor[proxy.Status](),
+	"Status":         reflect.TypeFor[clusterstatus.Status](),
 	"Backend":        reflect.TypeFor[backend.Status](),
 	"InForce":        reflect.TypeFor[node.InForce](),
 	"KeyList":        reflect.TypeFor[node.KeyList](),
-	"EngineResult":   reflect.TypeFor[proxy.EngineResult](),
+	"EngineResult":   reflect.TypeFor[control.Result](),
 	"KVIndexPage":    reflect.TypeFor[kvlookup.Page](),
 	"Second":         reflect.TypeFor[dashboard.Second](),
 	"RecentDecision": reflect.TypeFor[dashboard.Decision](),
-	"RequestList":    reflect.TypeFor[dashboard.RequestList](),
+	"RequestList":    reflect.TypeFor[requestlog.List](),
 	"Explanation": reflect.TypeFor[struct {
-		router.Decision
+		plan.Decision
 		CachedTokens map[string]kvlookup.Predictions `json:"cached_tokens,omitempty"`
 		Room         int                             `json:"room,omitempty"`
 	}](),
@@ -318,7 +321,7 @@ func fill(v reflect.Value) {
 		v.Set(reflect.ValueOf(time.Unix(1, 0)))
 	case v.Type() == reflect.TypeFor[json.RawMessage]():
 		v.SetBytes([]byte(`"text"`))
-	case v.Type() == reflect.TypeOf(proxy.Finding{}.Backends):
+	case v.Type() == reflect.TypeOf(finding.Finding{}.Backends):
 		json.Unmarshal([]byte(`["text"]`), v.Addr().Interface())
 	case v.Kind() == reflect.Struct:
 		for field, value := range v.Fields() {

@@ -16,7 +16,7 @@ import (
 	"kvca/bench/sim/plan"
 	"kvca/cmd/kvca/node/config"
 	"kvca/internal/printable"
-	"kvca/proxy"
+	"kvca/proxy/request/setup"
 )
 
 func planCommand() *cli.Command {
@@ -112,7 +112,7 @@ func checkPlanOptions(o *plan.Options) (wrong config.Faults) {
 	wrong.Want(o.TTFT >= time.Millisecond, "ttft-p90", "%v: want 1ms or more", o.TTFT)
 	wrong.Want(o.TPOT == 0 || o.TPOT >= time.Millisecond, "tpot-p90", "%v: want 1ms or more, or 0s for no target", o.TPOT)
 	wrong.Want(o.Throughput >= 0 && o.Throughput <= 1, "min-throughput", "%v: want a share from 0 to 1, such as 0.9", o.Throughput)
-	wrong.Want(o.SessionWait >= 0 && o.SessionWait <= proxy.MaxSessionWait, "session-wait", "%v: want 0s to %v", o.SessionWait, proxy.MaxSessionWait)
+	wrong.Want(o.SessionWait >= 0 && o.SessionWait <= setup.MaxSessionWait, "session-wait", "%v: want 0s to %v", o.SessionWait, setup.MaxSessionWait)
 	wrong.Want(o.Engines.Count >= 0 && o.Engines.Count <= sim.MaxBackends, "backends", "%d: want 1 to %d", o.Engines.Count, sim.MaxBackends)
 	wrong.Want(o.Engines.CPUTier >= 0 && o.Engines.CPUTier <= sim.MaxCPUTier, "cpu-tier", "%v: want 0 to %d, as a multiple of the GPU's cache", o.Engines.CPUTier, sim.MaxCPUTier)
 	for _, name := range o.Compare {

@@ -27,7 +27,7 @@ import (
 	"kvca/internal/timing"
 	"kvca/proxy/backend"
 	"kvca/proxy/status/observe/tap"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 func recordCommand() *cli.Command {
@@ -237,9 +237,9 @@ func (r *recorder) fleetOf(model string) (f recording.Fleet) {
 		default:
 			f.MixedLayouts = true
 		}
-		f.CPUTier = f.CPUTier || c.SavesSlots || c.Kind.Value == router.CacheTiers
+		f.CPUTier = f.CPUTier || c.SavesSlots || c.Kind.Value == fleet.CacheTiers
 		tierSize += b.CPUTierSize
-		if c.Kind.Value == router.CacheSlots {
+		if c.Kind.Value == fleet.CacheSlots {
 			f.Slots += c.Slots.Value
 		} else {
 			f.GPUTokens += cmp.Or(c.GPUTokens, c.Tokens.Value)

@@ -23,7 +23,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/status/observe/tap"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 func TestARecordingHasAllNodesAndNoSecrets(t *testing.T) {
@@ -209,12 +209,12 @@ func TestARecordingOnAFullDiskClaimsNothing(t *testing.T) {
 }
 
 func TestFleetHasTheTiersSizeAndThePoolOfItsFirstLayout(t *testing.T) {
-	engineWith := func(layout router.Layout) backend.Status {
-		tiers := router.Sourced[router.CacheKind]{Value: router.CacheTiers}
-		return backend.Status{Health: "healthy", Models: []string{"m"}, CPUTierSize: 2, Capacity: router.Capacity{Kind: tiers, GPUTokens: 90_000, Layout: layout}}
+	engineWith := func(layout fleet.Layout) backend.Status {
+		tiers := fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers}
+		return backend.Status{Health: "healthy", Models: []string{"m"}, CPUTierSize: 2, Capacity: fleet.Capacity{Kind: tiers, GPUTokens: 90_000, Layout: layout}}
 	}
-	linear := engineWith(router.Layout{BlockTokens: 512, Checkpoints: true, PoolTokens: 100_000, CheckpointTokens: 1536})
-	for isMixed, other := range map[bool]backend.Status{false: linear, true: engineWith(router.Layout{BlockTokens: 16})} {
+	linear := engineWith(fleet.Layout{BlockTokens: 512, Checkpoints: true, PoolTokens: 100_000, CheckpointTokens: 1536})
+	for isMixed, other := range map[bool]backend.Status{false: linear, true: engineWith(fleet.Layout{BlockTokens: 16})} {
 		r := recorder{listed: time.Now(), backends: []backend.Status{linear, other}}
 		if f := r.fleetOf("m"); f.MixedLayouts != isMixed || f.PoolTokens != 100_000 || f.CPUTierSize != 2 {
 			t.Errorf("mixed: %v, got %+v", isMixed, f)

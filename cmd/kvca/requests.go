@@ -16,7 +16,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"kvca/cmd/kvca/statusview"
-	"kvca/proxy/status/dashboard"
+	"kvca/proxy/status/requestlog"
 )
 
 func requestsCommand() *cli.Command {
@@ -76,7 +76,7 @@ func findRequests(c *cli.Context) error {
 	if err != nil {
 		return fmt.Errorf("requests: %w", err)
 	}
-	var list dashboard.RequestList
+	var list requestlog.List
 	if err := readAnswer(answer, &list); err != nil {
 		return fmt.Errorf("requests: %w", err)
 	}
@@ -128,7 +128,7 @@ func requestsQuery(c *cli.Context) (url.Values, error) {
 }
 
 // writeGaps says which requests the list may lack.
-func writeGaps(w io.Writer, list *dashboard.RequestList) {
+func writeGaps(w io.Writer, list *requestlog.List) {
 	if list.IsPartial {
 		fmt.Fprintf(w, "This list is complete only since %s: nodes keep their last 10,000 requests until they stop. For more, see kvca usage and the access log.\n",
 			list.CompleteSince.Local().Format(timeWithZone))
@@ -143,25 +143,25 @@ func writeGaps(w io.Writer, list *dashboard.RequestList) {
 }
 
 // requestColumns are those of the list. A narrow terminal keeps the ID whole for as long as it can, since that leads to the details.
-var requestColumns = []statusview.RankedColumn[dashboard.Request]{
-	{Title: "TIME", Rank: 2, Cell: func(r *dashboard.Request) string { return r.Time.Local().Format(time.TimeOnly) }},
-	{Title: "ID", Cell: func(r *dashboard.Request) string { return r.RequestID }},
-	{Title: "NODE", Rank: 9, Cell: func(r *dashboard.Request) string { return r.Node }},
-	{Title: "MODEL", Rank: 3, Cell: func(r *dashboard.Request) string { return cmp.Or(r.Model, r.Alias) }},
-	{Title: "TENANT", Rank: 6, Cell: func(r *dashboard.Request) string { return r.Tenant }},
-	{Title: "BACKEND", Rank: 4, Cell: func(r *dashboard.Request) string { return r.Backend }},
+var requestColumns = []statusview.RankedColumn[requestlog.Request]{
+	{Title: "TIME", Rank: 2, Cell: func(r *requestlog.Request) string { return r.Time.Local().Format(time.TimeOnly) }},
+	{Title: "ID", Cell: func(r *requestlog.Request) string { return r.RequestID }},
+	{Title: "NODE", Rank: 9, Cell: func(r *requestlog.Request) string { return r.Node }},
+	{Title: "MODEL", Rank: 3, Cell: func(r *requestlog.Request) string { return cmp.Or(r.Model, r.Alias) }},
+	{Title: "TENANT", Rank: 6, Cell: func(r *requestlog.Request) string { return r.Tenant }},
+	{Title: "BACKEND", Rank: 4, Cell: func(r *requestlog.Request) string { return r.Backend }},
 	{Title: "STATUS", Cell: statusText},
-	{Title: "PROMPT", Rank: 7, Cell: func(r *dashboard.Request) string { return tokenCount(r.PromptTokens) }},
-	{Title: "CACHED", Rank: 8, Cell: func(r *dashboard.Request) string { return tokenCount(r.CachedTokens) }},
-	{Title: "MISS", Rank: 5, Cell: func(r *dashboard.Request) string { return string(r.MissCause) }},
+	{Title: "PROMPT", Rank: 7, Cell: func(r *requestlog.Request) string { return tokenCount(r.PromptTokens) }},
+	{Title: "CACHED", Rank: 8, Cell: func(r *requestlog.Request) string { return tokenCount(r.CachedTokens) }},
+	{Title: "MISS", Rank: 5, Cell: func(r *requestlog.Request) string { return string(r.MissCause) }},
 	{Title: "TTFT", Rank: 1, Cell: firstTokenText},
-	{Title: "TOOK", Cell: func(r *dashboard.Request) string { return durationText(r.Duration) }},
-	{Title: "MAIN DELAY", Cell: func(r *dashboard.Request) string { return r.MainDelay }},
+	{Title: "TOOK", Cell: func(r *requestlog.Request) string { return durationText(r.Duration) }},
+	{Title: "MAIN DELAY", Cell: func(r *requestlog.Request) string { return r.MainDelay }},
 	{Title: "HELD", Rank: 1, Cell: heldText},
 }
 
 // writeRequestList prints a line for each request. The width 0 is unlimited.
-func writeRequestList(w io.Writer, list *dashboard.RequestList, width int) error {
+func writeRequestList(w io.Writer, list *requestlog.List, width int) error {
 	if len(list.Requests) == 0 {
 		_, err := fmt.Fprintln(w, "No recent request matches.")
 		writeLeftOut(w, list)
@@ -172,7 +172,7 @@ func writeRequestList(w io.Writer, list *dashboard.RequestList, width int) error
 	return err
 }
 
-func writeLeftOut(w io.Writer, list *dashboard.RequestList) {
+func writeLeftOut(w io.Writer, list *requestlog.List) {
 	if list.Matched > len(list.Requests) {
 		fmt.Fprintf(w, "\nThese are %d of %d requests. --limit N shows more.\n", len(list.Requests), list.Matched)
 	}
@@ -182,7 +182,7 @@ func writeLeftOut(w io.Writer, list *dashboard.RequestList) {
 }
 
 // statusText adds what a status does not tell: the gateway's error code, or that an answer did not end well.
-func statusText(r *dashboard.Request) string {
+func statusText(r *requestlog.Request) string {
 	switch {
 	case r.Stage != "":
 		return r.Stage
@@ -212,7 +212,7 @@ func durationText(ms float64) string {
 }
 
 // writeRequestDetails prints each request in full. A client may use one ID for several.
-func writeRequestDetails(out io.Writer, list *dashboard.RequestList) error {
+func writeRequestDetails(out io.Writer, list *requestlog.List) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	for i, r := range list.Requests {
 		if i > 0 {
@@ -230,7 +230,7 @@ func writeRequestDetails(out io.Writer, list *dashboard.RequestList) error {
 }
 
 // requestFacts returns names and values. A value is "" where the request has none.
-func requestFacts(r *dashboard.Request) [][2]string {
+func requestFacts(r *requestlog.Request) [][2]string {
 	facts := [][2]string{
 		{"request", r.RequestID},
 		{"time", r.Time.Local().Format(timeWithZone)},
@@ -273,7 +273,7 @@ func failureText(status int, failure string) string {
 }
 
 // heldText is "" unless --session-wait has held the turn.
-func heldText(r *dashboard.Request) string {
+func heldText(r *requestlog.Request) string {
 	if r.Held == 0 {
 		return ""
 	}
@@ -281,7 +281,7 @@ func heldText(r *dashboard.Request) string {
 }
 
 // backlogText is "" if the engine had no backlog.
-func backlogText(r *dashboard.Request) string {
+func backlogText(r *requestlog.Request) string {
 	if r.Backlog == 0 {
 		return ""
 	}
@@ -289,14 +289,14 @@ func backlogText(r *dashboard.Request) string {
 }
 
 // firstTokenText is "" unless a stream has had output.
-func firstTokenText(r *dashboard.Request) string {
+func firstTokenText(r *requestlog.Request) string {
 	if r.FirstToken == 0 {
 		return ""
 	}
 	return durationText(r.FirstToken)
 }
 
-func tokensText(r *dashboard.Request) string {
+func tokensText(r *requestlog.Request) string {
 	var parts []string
 	for i, n := range []*int64{r.PromptTokens, r.CachedTokens, r.OutputTokens} {
 		if n != nil {
@@ -310,7 +310,7 @@ func tokensText(r *dashboard.Request) string {
 }
 
 // missText is "" for a request without a miss.
-func missText(r *dashboard.Request) string {
+func missText(r *requestlog.Request) string {
 	if r.MissCause == "" {
 		return ""
 	}
@@ -318,7 +318,7 @@ func missText(r *dashboard.Request) string {
 }
 
 // writeTimeline draws each stage as a bar that begins where the one before has ended.
-func writeTimeline(w io.Writer, r *dashboard.Request) {
+func writeTimeline(w io.Writer, r *requestlog.Request) {
 	title := "took"
 	if r.Stage != "" {
 		title = "so far"

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"unicode/utf8"
 
-	"kvca/proxy/status/dashboard"
+	"kvca/proxy/status/requestlog"
 )
 
 const aSlowRequest = `{"matched":1,"missing_nodes":["gw-2","gw-3"],"outdated_nodes":["gw-3"],"requests":[{"request_id":"ticket-4711","node":"gw-1",
@@ -41,7 +41,7 @@ took         9.0 s, main delay: queue
 
 func TestRequestListShowsForHowLongTurnsWereHeld(t *testing.T) {
 	var out strings.Builder
-	list := &dashboard.RequestList{Requests: []dashboard.Request{{RequestID: "a", Duration: 45_000, Held: 40_000, MainDelay: "queue"}}}
+	list := &requestlog.List{Requests: []requestlog.Request{{RequestID: "a", Duration: 45_000, Held: 40_000, MainDelay: "queue"}}}
 	if err := writeRequestList(&out, list, 80); err != nil || !strings.Contains(out.String(), "HELD\n") || !strings.Contains(out.String(), " 40.0 s\n") {
 		t.Errorf("error %v, printed:\n%s", err, &out)
 	}
@@ -49,7 +49,7 @@ func TestRequestListShowsForHowLongTurnsWereHeld(t *testing.T) {
 
 func TestRequestListFitsTheTerminalAndKeepsTheMainDelay(t *testing.T) {
 	id := strings.Repeat("f", 32)
-	list := &dashboard.RequestList{Requests: []dashboard.Request{{
+	list := &requestlog.List{Requests: []requestlog.Request{{
 		RequestID: id, Node: "kvca-7d9f8b6c5d-x2x7q", Model: "meta-llama/Llama-3.1-8B-Instruct", Tenant: "research", Backend: "10.0.12.17:8000",
 		Result: "answered", Status: 200, PromptTokens: new(int64(900)), MissCause: "evicted", Duration: 19_000, FirstToken: 6600, MainDelay: "backlog",
 	}}}

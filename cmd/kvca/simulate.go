@@ -25,6 +25,8 @@ import (
 	"kvca/cmd/kvca/node/config"
 	"kvca/internal/printable"
 	"kvca/router"
+	"kvca/router/policy"
+	"kvca/router/reserve"
 )
 
 // This file is `kvca simulate`: it reads or generates a trace, plays it in the simulator once for each policy, and prints the figures.
@@ -45,7 +47,7 @@ type simulateSettings struct {
 	precise         bool
 	limit           int // 0 for all
 	prefillEngines  int
-	split           router.SplitMode
+	split           reserve.SplitMode
 	transferRate    float64 // GB/s
 	sessionWait     string
 	queueWait       time.Duration
@@ -119,8 +121,8 @@ func simulateCommand() *cli.Command {
 			&cli.DurationFlag{Name: "queue-wait", Usage: "as in kvca serve, this `DURATION` bounds how far a request overtakes others, and how long it waits for its cache", Value: defaultQueueWait},
 			&cli.IntFlag{Name: "limit", Usage: "`N` requests at most, in whole sessions; 0 for all"},
 			&cli.IntFlag{Name: "prefill-engines", Usage: "`N` of the backends are prefill engines"},
-			&cli.StringFlag{Name: "split", Usage: "`WHEN` a request uses a prefill engine: cost, always or never", Value: string(router.SplitByCost)},
-			&cli.Float64Flag{Name: "transfer-rate", Usage: "KV cache transfer rate between two engines, in `GB` a second", Value: router.DefaultSplit().TransferRate / 1e9},
+			&cli.StringFlag{Name: "split", Usage: "`WHEN` a request uses a prefill engine: cost, always or never", Value: string(reserve.SplitByCost)},
+			&cli.Float64Flag{Name: "transfer-rate", Usage: "KV cache transfer rate between two engines, in `GB` a second", Value: reserve.DefaultSplit().TransferRate / 1e9},
 			&cli.BoolFlag{Name: "json", Usage: "print one JSON object for each run", DisableDefaultText: true},
 		}, traceFlags()...),
 		Action: func(c *cli.Context) error {
@@ -128,7 +130,7 @@ func simulateCommand() *cli.Command {
 				file: c.String("trace"), workload: c.String("workload"), policies: c.StringSlice("policy"),
 				nodes: c.Int("nodes"), backends: c.Int("backends"), trace: traceSettingsOf(c, simulateProfile), speed: c.Float64("speed"),
 				seed: c.Uint64("seed"), delay: c.Duration("delay"), sharing: c.String("sharing"), precise: c.Bool("precise"), limit: c.Int("limit"),
-				prefillEngines: c.Int("prefill-engines"), split: router.SplitMode(c.String("split")), transferRate: c.Float64("transfer-rate"),
+				prefillEngines: c.Int("prefill-engines"), split: reserve.SplitMode(c.String("split")), transferRate: c.Float64("transfer-rate"),
 				cpuTier: c.Float64("cpu-tier"), sharedTier: c.Float64("shared-tier"), slots: c.Int("slots"), noCachedTokens: c.Bool("no-cached-tokens"),
 				addBackends: c.Int("add-backends"), addAfter: c.Duration("add-after"), unstreamed: c.Bool("unstreamed"),
 				sessionWait: c.String("session-wait"), maxActive: c.String("max-active"), queueWait: c.Duration("queue-wait"),
@@ -174,7 +176,7 @@ func (s *simulateSettings) check() error {
 	want(s.workload == "" || slices.Contains(workloadNames(), s.workload), "workload", "unknown %q: want one of %s", s.workload, strings.Join(workloadNames(), ", "))
 	for _, name := range s.policies {
 		want(slices.Contains(sim.Policies(), name), "policy", "unknown %q: want one of %s", name, strings.Join(sim.Policies(), ", "))
-		want(!s.precise || slices.Contains(router.PolicyNames(), name), "precise", "%s ignores events: want it with %s only", name, strings.Join(router.PolicyNames(), ", "))
+		want(!s.precise || slices.Contains(policy.PolicyNames(), name), "precise", "%s ignores events: want it with %s only", name, strings.Join(policy.PolicyNames(), ", "))
 	}
 	s.trace.check(&wrong)
 	sessions, maxThink := s.trace.file.Lanes, s.trace.file.MaxThink
@@ -201,7 +203,7 @@ func (s *simulateSettings) check() error {
 	want(err == nil, "max-active", "%v", err)
 	want(s.limit >= 0, "limit", "%d: want 1 or more, or 0 for all", s.limit)
 	want(s.prefillEngines == 0 || s.prefillEngines > 0 && s.prefillEngines < s.backends, "prefill-engines", "%d: want 0 or more, and fewer than --backends", s.prefillEngines)
-	want(s.split == router.SplitByCost || s.split == router.SplitAlways || s.split == router.SplitNever, "split", "%q: want cost, always or never", s.split)
+	want(s.split == reserve.SplitByCost || s.split == reserve.SplitAlways || s.split == reserve.SplitNever, "split", "%q: want cost, always or never", s.split)
 	want(s.transferRate >= 0.001, "transfer-rate", "%v: want 0.001 or more", s.transferRate)
 	want(s.cpuTier >= 0 && s.cpuTier <= sim.MaxCPUTier, "cpu-tier", "%v: want 0 to %d", s.cpuTier, sim.MaxCPUTier)
 	want(s.slots >= 0 && s.slots <= sim.MaxSlots, "slots", "%d: want 0 to %d", s.slots, sim.MaxSlots)
@@ -231,18 +233,18 @@ func (s *simulateSettings) timeouts(wrong *config.Faults) (list []sim.Timeout) {
 }
 
 // config is one run.
-func (s *simulateSettings) config(policy string) sim.Config {
+func (s *simulateSettings) config(policyName string) sim.Config {
 	routing := router.DefaultConfig()
 	routing.Split.Mode, routing.Split.TransferRate = s.split, s.transferRate*1e9
 	backends := s.backends + s.addBackends
 	maxActive := 0
-	if slices.Contains(router.PolicyNames(), policy) { // other routers have no such queue
+	if slices.Contains(policy.PolicyNames(), policyName) { // other routers have no such queue
 		maxActive, _ = config.ParseMaxActive(s.maxActive) // check has read it
 	}
 	sessionWait, _ := config.ParseSessionWait(s.sessionWait) // check has read it
 	return sim.Config{
 		Layout: s.layout, SGLang: s.sglang,
-		Policy: policy, Nodes: s.nodes, Backends: backends, Profile: s.profile, Seed: s.seed, Delay: s.delay,
+		Policy: policyName, Nodes: s.nodes, Backends: backends, Profile: s.profile, Seed: s.seed, Delay: s.delay,
 		Sharing: sharings[s.sharing], Precise: s.precise, PrefillEngines: s.prefillEngines, Router: routing,
 		CPUTier: s.cpuTier, SharedTierRate: s.sharedTier * 1e9, Slots: s.slots, NoCachedTokens: s.noCachedTokens, Unstreamed: s.unstreamed,
 		Disturb: sim.AddBackends(s.backends, backends, s.addAfter), SessionWait: sessionWait, Timeouts: s.timeouts(new(config.Faults)),

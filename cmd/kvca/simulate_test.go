@@ -19,7 +19,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // fewRequests is a Mooncake trace: two requests that begin alike, and a third.
@@ -376,7 +376,7 @@ func TestSimulatedEngineServesAGatewayAtTheAddressThatItPrints(t *testing.T) {
 	}
 	r.eventually(t, "reading linear attention and a tier", func() bool {
 		c := r.Pool().Get("e").Status().Capacity
-		return c.Layout.CheckpointTokens > 0 && c.Kind.Value == router.CacheTiers
+		return c.Layout.CheckpointTokens > 0 && c.Kind.Value == fleet.CacheTiers
 	})
 	recorder := &recorder{backends: []backend.Status{r.Pool().Get("e").Status()}, listed: time.Now()}
 	if got, want := recorder.fleetOf("tiny").Layout, (recording.Layout{Attention: "linear", BlockTokens: 512, PoolTokens: 414_208, CheckpointTokens: 1536}); got != want {

@@ -19,7 +19,7 @@ import (
 
 	"kvca/cmd/kvca/statusview"
 	"kvca/internal/timing"
-	"kvca/proxy"
+	"kvca/proxy/status/clusterstatus"
 )
 
 func statusCommand() *cli.Command {
@@ -70,18 +70,18 @@ func showStatus(c *cli.Context) error {
 			Width: outputWidth(c.App.Writer), Height: outputHeight(c.App.Writer), All: c.Bool("all"), Details: c.Bool("details"),
 		})
 	}
-	if summary := cmp.Or(status.Summary, proxy.Summarize(status)); err == nil && slices.Contains(failingLevels[c.String("fail-on")], summary.Level) {
+	if summary := cmp.Or(status.Summary, clusterstatus.Summarize(status)); err == nil && slices.Contains(failingLevels[c.String("fail-on")], summary.Level) {
 		return fmt.Errorf("status: %s", summary.Text)
 	}
 	return err
 }
 
-func fetchStatus(ctx context.Context, admin adminClient) (*proxy.Status, []byte, error) {
+func fetchStatus(ctx context.Context, admin adminClient) (*clusterstatus.Status, []byte, error) {
 	raw, err := admin.call(ctx, http.MethodGet, "/cluster/status", nil)
 	if err != nil {
 		return nil, nil, err
 	}
-	s := new(proxy.Status)
+	s := new(clusterstatus.Status)
 	if err := readAnswer(raw, s); err != nil {
 		return nil, nil, err
 	}

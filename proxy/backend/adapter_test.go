@@ -25,7 +25,7 @@ func listing(root string, base string, adapters ...string) string {
 func (e *engine) lists(text string) { e.set(func(e *engine) { e.listing = text }) }
 
 // serving are the backends that a model's requests may go to.
-func (f *fleet) serving(model string) string {
+func (f *testFleet) serving(model string) string {
 	synctest.Wait()
 	list, _ := f.Model(model)
 	var ids []string
@@ -36,7 +36,7 @@ func (f *fleet) serving(model string) string {
 }
 
 func TestAdaptersAreFollowedWithoutLoad(t *testing.T) {
-	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		time.Sleep(time.Minute)
 		f.engines["a"].lists(listing("/m", "m", "french"))
 		time.Sleep(7 * time.Second)
@@ -59,7 +59,7 @@ func TestAdaptersAreFollowedWithoutLoad(t *testing.T) {
 }
 
 func TestAnEngineThatLacksAnAdapterIsBelievedAtOnce(t *testing.T) {
-	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		for _, id := range []string{"a", "b"} {
 			f.engines[id].lists(listing("/m", "m", "french"))
 		}
@@ -92,7 +92,7 @@ func TestAnEngineThatLacksAnAdapterIsBelievedAtOnce(t *testing.T) {
 }
 
 func TestNothingIsTakenOffAConfiguredList(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.add(Config{ID: "x", URL: "http://a:80", Models: []string{"mine"}})
 		f.backend("x").ReportMissingModel("mine")
 		if got := f.serving("mine"); got != "x" {
@@ -121,7 +121,7 @@ func TestWhatSaysThatThereIsNoSuchModel(t *testing.T) {
 }
 
 func TestARefusalCanBeReadAfterItWasLookedAt(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		refusal := "{\"error\":{\"message\":\"The model `french` does not exist.\",\"code\":404}}"
 		for name, body := range map[string]string{"short": refusal, "long": refusal + strings.Repeat(" ", 12<<10)} {
 			f.engines["a"].set(func(e *engine) { e.refusal = body })
@@ -152,7 +152,7 @@ func FuzzSaysNoModel(f *testing.F) {
 
 // Adapters come and go for months.
 func TestModelsThatWereServedOnceAreBounded(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		b := f.backend("a")
 		for i := range 3 * maxModels {
 			b.setModels([]string{"m", fmt.Sprint("adapter-", i)})
@@ -169,7 +169,7 @@ func TestModelsThatWereServedOnceAreBounded(t *testing.T) {
 
 // SGLang lists adapters by their own names, and serves them as BASE:NAME.
 func TestSGLangsAdaptersAreAskedForBesideTheirBase(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.engines["a"].set(func(e *engine) {
 			e.listing = `{"data":[{"id":"m","owned_by":"sglang"},{"id":"french","owned_by":"sglang","root":"/loras/french","parent":"m"}]}`
 		})
@@ -184,7 +184,7 @@ func TestSGLangsAdaptersAreAskedForBesideTheirBase(t *testing.T) {
 }
 
 func TestModelsBeyondTheBoundsAreLoggedOnce(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.engines["a"].set(func(e *engine) {
 			e.models = append(e.models, strings.Repeat("x", maxModelBytes+1))
 			for i := range maxModels {

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file keeps some requests away from a backend that serves all others, such as those for a path that it lacks. A Scope says which
@@ -46,7 +46,7 @@ type avoidList struct {
 	servedAt sync.Map
 
 	mu        sync.Mutex
-	entries   map[Scope]map[*router.Backend]avoidEntry
+	entries   map[Scope]map[*fleet.Backend]avoidEntry
 	nextSweep time.Time
 }
 
@@ -57,11 +57,11 @@ type avoidEntry struct {
 
 // Avoid notes for a time that the requests of a scope should go to other backends. Status, the log and
 // metrics show it.
-func (p *Pool) Avoid(b *router.Backend, s Scope, lasts time.Duration) {
+func (p *Pool) Avoid(b *fleet.Backend, s Scope, lasts time.Duration) {
 	p.avoid(b, s, s.usualReason(), lasts)
 }
 
-func (p *Pool) avoid(facts *router.Backend, s Scope, reason avoidReason, lasts time.Duration) {
+func (p *Pool) avoid(facts *fleet.Backend, s Scope, reason avoidReason, lasts time.Duration) {
 	now := time.Now()
 	entry := avoidEntry{until: now.Add(lasts), reason: reason}
 	before, noted := p.avoided.add(facts, s, entry, now)
@@ -76,7 +76,7 @@ func (p *Pool) avoid(facts *router.Backend, s Scope, reason avoidReason, lasts t
 
 // add keeps the entry, unless the list is full or has one for the pair that lasts longer. It returns the
 // pair's earlier entry.
-func (l *avoidList) add(b *router.Backend, s Scope, e avoidEntry, now time.Time) (before avoidEntry, noted bool) {
+func (l *avoidList) add(b *fleet.Backend, s Scope, e avoidEntry, now time.Time) (before avoidEntry, noted bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.removeExpired(now)
@@ -88,14 +88,14 @@ func (l *avoidList) add(b *router.Backend, s Scope, e avoidEntry, now time.Time)
 		l.pairs.Add(1)
 	}
 	if l.entries[s] == nil {
-		l.entries[s] = make(map[*router.Backend]avoidEntry, 1)
+		l.entries[s] = make(map[*fleet.Backend]avoidEntry, 1)
 	}
 	l.entries[s][b] = e
 	return before, true
 }
 
 // expire ends the pair's entry, if it has that reason.
-func (l *avoidList) expire(b *router.Backend, s Scope, reason avoidReason) {
+func (l *avoidList) expire(b *fleet.Backend, s Scope, reason avoidReason) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if e, known := l.entries[s][b]; known && e.reason == reason {
@@ -107,7 +107,7 @@ func (l *avoidList) expire(b *router.Backend, s Scope, reason avoidReason) {
 func (p *Pool) MayHaveAvoided() bool { return p.avoided.pairs.Load() > 0 }
 
 // Avoided returns a new list of the backends that requests in any of the scopes should avoid.
-func (p *Pool) Avoided(scopes ...Scope) (list []*router.Backend) {
+func (p *Pool) Avoided(scopes ...Scope) (list []*fleet.Backend) {
 	l, now := &p.avoided, time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -123,7 +123,7 @@ func (p *Pool) Avoided(scopes ...Scope) (list []*router.Backend) {
 }
 
 // AvoidReason returns the Avoidance.Reason of the first of the scopes that avoids b, or "".
-func (p *Pool) AvoidReason(b *router.Backend, scopes ...Scope) string {
+func (p *Pool) AvoidReason(b *fleet.Backend, scopes ...Scope) string {
 	l := &p.avoided
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -143,7 +143,7 @@ func (l *avoidList) removeExpired(now time.Time) {
 	l.nextSweep = now.Add(avoidSweep)
 	pairs := 0
 	for s, backends := range l.entries {
-		maps.DeleteFunc(backends, func(_ *router.Backend, e avoidEntry) bool { return !now.Before(e.until) })
+		maps.DeleteFunc(backends, func(_ *fleet.Backend, e avoidEntry) bool { return !now.Before(e.until) })
 		pairs += len(backends)
 		if len(backends) == 0 {
 			delete(l.entries, s)
@@ -153,12 +153,12 @@ func (l *avoidList) removeExpired(now time.Time) {
 }
 
 // ReportMissingPath notes for a minute that a backend has no such path.
-func (p *Pool) ReportMissingPath(b *router.Backend, path string) {
+func (p *Pool) ReportMissingPath(b *fleet.Backend, path string) {
 	p.Avoid(b, Scope{Path: path}, missingPathTime)
 }
 
 // BackendsWithoutPath are the backends that have no such path, as far as that is known.
-func (p *Pool) BackendsWithoutPath(path string) []*router.Backend {
+func (p *Pool) BackendsWithoutPath(path string) []*fleet.Backend {
 	if !p.MayHaveAvoided() {
 		return nil
 	}

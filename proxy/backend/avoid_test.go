@@ -7,7 +7,7 @@ import (
 )
 
 func TestAvoidListIsBoundedUntilEntriesExpire(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		a := f.backend("a").Facts()
 		for i := range maxAvoided {
 			f.Avoid(a, Scope{Client: strconv.Itoa(i)}, time.Minute)

@@ -4,7 +4,7 @@ import (
 	"cmp"
 
 	"kvca/proxy/backend/dialect"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file tells the router a backend's capacity: the size and kind of its cache, and how many requests it runs at once. The values come
@@ -17,7 +17,7 @@ type reportedCache struct {
 	offloads, hasFurtherTier           bool
 	prefixCachingOff                   bool
 	ranks                              rankRange
-	layout                             router.Layout
+	layout                             fleet.Layout
 }
 
 // publishCache passes on what a scrape says of the cache, if that is new.
@@ -33,11 +33,11 @@ func (w *watcher) publishCache(load dialect.Load) {
 }
 
 // capacityOf merges what configuration, an engine's properties and its metrics say, in that order of precedence. Most figures of a
-// router.Capacity are a Value with its origin, From: the configuration, the engine, or a default that is assumed for such an engine.
-// router.Count makes such a pair, or the zero value for a figure of 0, which is unknown.
+// fleet.Capacity are a Value with its origin, From: the configuration, the engine, or a default that is assumed for such an engine.
+// fleet.Count makes such a pair, or the zero value for a figure of 0, which is unknown.
 //
 // Capacity.Slots is how many requests the engine runs at once, and has nothing to do with the interface Slots.
-func capacityOf(config *Config, engine *engineState) router.Capacity {
+func capacityOf(config *Config, engine *engineState) fleet.Capacity {
 	c := engine.properties
 	cache := engine.cache
 	cache.gpuTokens = engine.overAllRanks(cache.gpuTokens)
@@ -48,25 +48,25 @@ func capacityOf(config *Config, engine *engineState) router.Capacity {
 	c.Layout.PoolTokens = engine.overAllRanks(c.Layout.PoolTokens)
 	c.Layout.MaxCheckpoints = engine.checkpointPool.MaxCheckpoints(engine.overAllRanks(c.Layout.MaxCheckpoints), engine.toldRanks)
 	if cache.gpuTokens > 0 {
-		c.Kind = dialect.FromEngine(router.CacheBlocks)
+		c.Kind = dialect.FromEngine(fleet.CacheBlocks)
 		if c.Layout.Checkpoints {
-			c.Kind.Value = router.CacheCheckpoints
+			c.Kind.Value = fleet.CacheCheckpoints
 		}
 		c.GPUTokens = cache.gpuTokens
 		c.Tokens = dialect.FromEngine(max(cache.gpuTokens, cache.hostTokens)) // the host has copies of the GPU's blocks
 	}
 	// A tier that is known to be no larger than the GPU's cache adds nothing, and must not pass for one of unknown size.
 	if cache.hostTokens > cache.gpuTokens || cache.offloads && cache.hostTokens == 0 || cache.hasFurtherTier {
-		c.Kind = dialect.FromEngine(router.CacheTiers)
+		c.Kind = dialect.FromEngine(fleet.CacheTiers)
 		c.HasFurtherTier = cache.hasFurtherTier
 	}
 	if config.Slots > 0 {
-		if c.Slots.From == router.FromDefault {
+		if c.Slots.From == fleet.FromDefault {
 			c.Tokens.Value *= config.Slots // the engine has told the size of one
 		}
-		c.Slots = router.Count(config.Slots, router.FromConfig)
+		c.Slots = fleet.Count(config.Slots, fleet.FromConfig)
 	}
-	configured := router.Count(config.CacheTokens, router.FromConfig)
+	configured := fleet.Count(config.CacheTokens, fleet.FromConfig)
 	c.Tokens = cmp.Or(configured, c.Tokens)
 	if c.SavesSlots { // llama.cpp, which does not tell whether its slots share their context
 		c.SharedContext = cmp.Or(configured, c.SharedContext)
@@ -95,11 +95,11 @@ func (b *Backend) publishCapacity() {
 
 // capacityReader is implemented by Slots that add what they learn from traffic, as the router does.
 type capacityReader interface {
-	Capacity(b *router.Backend, model string) router.Capacity
+	Capacity(b *fleet.Backend, model string) fleet.Capacity
 }
 
 // learnedCapacity returns the description for status. The caller holds b.mu.
-func (b *Backend) learnedCapacity() router.Capacity {
+func (b *Backend) learnedCapacity() fleet.Capacity {
 	if reader, ok := b.pool.registry.(capacityReader); ok && len(b.engine.models) > 0 {
 		return reader.Capacity(b.facts, b.engine.models[0])
 	}

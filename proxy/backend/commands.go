@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend/health"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file follows what commands do to an engine. A command is a control request, such as a flush of the cache, a pause or an update of
@@ -23,7 +23,7 @@ import (
 // restart, but each flush is a new one. Slots is the pool's interface to the router, which knows a backend by its "facts" (b.facts) and by
 // a number, its slot.
 type flushRecorder interface {
-	Flushed(b *router.Backend)
+	Flushed(b *fleet.Backend)
 }
 
 // ReportFlush voids what is known of the engine's cache, on all nodes.
@@ -86,8 +86,8 @@ func (b *Backend) GetJSON(ctx context.Context, path string, into any) (status in
 
 // BeginCommand says that a control request is about to be sent, so that its effect is not taken for a
 // stall. Call end once, when the engine has answered or the request has failed.
-func (b *Backend) BeginCommand(e Effect) (end func(succeeded bool)) {
-	if e == NoEffect {
+func (b *Backend) BeginCommand(e health.Effect) (end func(succeeded bool)) {
+	if e == health.NoEffect {
 		return func(bool) {}
 	}
 	b.changePause(func(p *health.PauseState) { p.Begin(e, b.Dialect().PausedPath != "") })
@@ -101,15 +101,15 @@ func (b *Backend) BeginCommand(e Effect) (end func(succeeded bool)) {
 
 // Effect returns Pauses or Occupies while a command that this node has passed on has that effect, and
 // else NoEffect.
-func (b *Backend) Effect() Effect {
+func (b *Backend) Effect() health.Effect {
 	p := b.pauseState()
 	return p.Effect()
 }
 
 // SetPeersEffect takes the Effect of the other nodes, when that has changed.
-func (b *Backend) SetPeersEffect(e Effect) {
+func (b *Backend) SetPeersEffect(e health.Effect) {
 	b.changePause(func(p *health.PauseState) { p.SetAtPeers(e, b.Dialect().PausedPath != "") })
-	if e != Pauses {
+	if e != health.Pauses {
 		b.probeNow()
 	}
 }

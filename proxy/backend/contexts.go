@@ -247,7 +247,7 @@ func (b *Backend) ContextLength(model string) int64 {
 	return listed
 }
 
-func listedContext(cards []ModelCard, model string) int64 {
+func listedContext(cards []dialect.ModelCard, model string) int64 {
 	if len(cards) == 1 { // a configured name may differ from the engine's own
 		return cards[0].ContextLength()
 	}

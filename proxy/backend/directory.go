@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"kvca/proxy/backend/dialect"
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state/ring"
 )
 
-// This file answers which backends serve a model, and under which names. A backend's facts are its router.Backend, which routing
+// This file answers which backends serve a model, and under which names. A backend's facts are its fleet.Backend, which routing
 // decisions read. A source is a discovery source, such as a Kubernetes service. A card is a model's entry in /v1/models.
 //
 // A backend's standing says whether it may be chosen, and if not, why. It is ejected while its circuit breaker is open. A pair is a prefill
@@ -29,7 +29,7 @@ import (
 type directory struct {
 	mu     sync.Mutex // guards the sets; no other lock is taken while it is held
 	all    backendSet
-	owners sync.Map // *router.Backend to its *Backend
+	owners sync.Map // *fleet.Backend to its *Backend
 	models sync.Map // model name to its *backendSet
 
 	sourceModels atomic.Pointer[map[string]bool] // see Pool.SetSourceModels
@@ -39,10 +39,10 @@ type directory struct {
 // backendSet is the backends of one model, or all. A model that no backend serves now
 // but one has served is known, with an empty list.
 type backendSet struct {
-	sorted      []*router.Backend // by ID
-	fingerprint uint64            // tells sets apart: see Pool.Fingerprint
-	known       int               // backends that serve the model or have served it, and 1 for its sources
-	adapters    int               // backends that say the model is an adapter
+	sorted      []*fleet.Backend // by ID
+	fingerprint uint64           // tells sets apart: see Pool.Fingerprint
+	known       int              // backends that serve the model or have served it, and 1 for its sources
+	adapters    int              // backends that say the model is an adapter
 
 	copied atomic.Pointer[backendList] // what readers get; nil after a change
 	demand Demand
@@ -50,7 +50,7 @@ type backendSet struct {
 
 // backendList is a backendSet as readers see it. It is never changed.
 type backendList struct {
-	backends    []*router.Backend
+	backends    []*fleet.Backend
 	fingerprint uint64
 	adapter     bool
 }
@@ -118,7 +118,7 @@ func (d *directory) setModels(b *Backend, before, after map[string]modelRole) {
 }
 
 // setRole changes what b is to one model. d.mu is held.
-func (d *directory) setRole(b *router.Backend, name string, before, after modelRole) {
+func (d *directory) setRole(b *fleet.Backend, name string, before, after modelRole) {
 	found, _ := d.models.LoadOrStore(name, new(backendSet))
 	s := found.(*backendSet)
 	s.known += count(after.known) - count(before.known)
@@ -145,17 +145,17 @@ func count(on bool) int {
 
 // find is the place of the ID in the set, or where it would be.
 func (s *backendSet) find(id string) (at int, found bool) {
-	return slices.BinarySearchFunc(s.sorted, id, func(b *router.Backend, id string) int { return strings.Compare(b.ID, id) })
+	return slices.BinarySearchFunc(s.sorted, id, func(b *fleet.Backend, id string) int { return strings.Compare(b.ID, id) })
 }
 
-func (s *backendSet) insert(b *router.Backend) {
+func (s *backendSet) insert(b *fleet.Backend) {
 	if at, found := s.find(b.ID); !found {
 		s.sorted = slices.Insert(s.sorted, at, b)
 		s.fingerprint ^= ring.Key(b.ID)
 	}
 }
 
-func (s *backendSet) remove(b *router.Backend) {
+func (s *backendSet) remove(b *fleet.Backend) {
 	if at, found := s.find(b.ID); found {
 		s.sorted = slices.Delete(s.sorted, at, at+1)
 		s.fingerprint ^= ring.Key(b.ID)
@@ -165,7 +165,7 @@ func (s *backendSet) remove(b *router.Backend) {
 // Model lists the backends that serve a model, whatever their standing, and says
 // whether the model is known: whether a backend that is configured now serves it
 // or did, or a discovery source names it. The list is shared; it must not be changed.
-func (p *Pool) Model(name string) (list []*router.Backend, known bool) {
+func (p *Pool) Model(name string) (list []*fleet.Backend, known bool) {
 	l := p.directory.readModel(name)
 	if l == nil {
 		return nil, false
@@ -195,10 +195,10 @@ func (p *Pool) Adapter(model string) string {
 }
 
 // All lists every backend, sorted by ID. The list is shared; it must not be changed.
-func (p *Pool) All() []*router.Backend { return p.directory.read(&p.directory.all).backends }
+func (p *Pool) All() []*fleet.Backend { return p.directory.read(&p.directory.all).backends }
 
 // Of is the backend that facts belong to; nil once it has been removed.
-func (p *Pool) Of(facts *router.Backend) *Backend {
+func (p *Pool) Of(facts *fleet.Backend) *Backend {
 	if b, ok := p.directory.owners.Load(facts); ok {
 		return b.(*Backend)
 	}
@@ -313,10 +313,10 @@ func (p *Pool) mayEject(b *Backend) bool {
 }
 
 // halfRemains reports whether at least half of the backends are not ejected once next is.
-func halfRemains(backends []*router.Backend, next *router.Backend) bool {
+func halfRemains(backends []*fleet.Backend, next *fleet.Backend) bool {
 	ejected := 1
 	for _, b := range backends {
-		if b != next && b.Standing() == router.Broken {
+		if b != next && b.Standing() == fleet.Broken {
 			ejected++
 		}
 	}
@@ -378,7 +378,7 @@ func (p *Pool) currentSpellings() *dialect.Spellings {
 }
 
 // listedCards returns the engine's cards in its own order.
-func (b *Backend) listedCards() []ModelCard {
+func (b *Backend) listedCards() []dialect.ModelCard {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return slices.Clone(b.engine.cards)
@@ -395,9 +395,9 @@ func countBaseModels(roles map[string]modelRole) (n int) {
 }
 
 // listsSeveralWeights reports whether an engine's base models are more than names for one.
-func listsSeveralWeights(cards []ModelCard) bool {
+func listsSeveralWeights(cards []dialect.ModelCard) bool {
 	bases := slices.DeleteFunc(slices.Clone(cards), isAdapter)
-	return slices.ContainsFunc(bases, func(c ModelCard) bool { return c.ID != bases[0].ID && !namesOneModel(c, bases[0]) })
+	return slices.ContainsFunc(bases, func(c dialect.ModelCard) bool { return c.ID != bases[0].ID && !namesOneModel(c, bases[0]) })
 }
 
 // BaseModels is Models without adapters, unless only adapters are served.
@@ -440,10 +440,10 @@ func (p *Pool) UnpairedModels() []string {
 	})
 }
 
-func isAvailable(b *router.Backend) bool { return b.Standing() == router.Available }
+func isAvailable(b *fleet.Backend) bool { return b.Standing() == fleet.Available }
 
 // canAnswer reports whether an available backend works alone, or two of them make a pair.
-func canAnswer(list []*router.Backend) bool {
+func canAnswer(list []*fleet.Backend) bool {
 	type half struct {
 		group    string
 		prefills bool
@@ -454,7 +454,7 @@ func canAnswer(list []*router.Backend) bool {
 			continue
 		}
 		role, transfer := b.Role()
-		prefills := role == router.RolePrefill
+		prefills := role == fleet.RolePrefill
 		if !transfer.Required || seen[half{transfer.Group, !prefills}] {
 			return true
 		}
@@ -475,7 +475,7 @@ func (p *Pool) reportChoices() {
 }
 
 // reportEndOfAvoidance calls reportChoices once an entry of the avoid list has expired. Each entry has one such timer.
-func (p *Pool) reportEndOfAvoidance(b *router.Backend, s Scope) {
+func (p *Pool) reportEndOfAvoidance(b *fleet.Backend, s Scope) {
 	p.avoided.mu.Lock()
 	left := time.Until(p.avoided.entries[s][b].until)
 	p.avoided.mu.Unlock()
@@ -535,10 +535,10 @@ func (p *Pool) ScaledToZero() []string {
 
 // ScaledToZeroCards has a card with only the name for each model of ScaledToZero, so that clients
 // which choose from /v1/models can ask for it.
-func (p *Pool) ScaledToZeroCards() []ModelCard {
-	var cards []ModelCard
+func (p *Pool) ScaledToZeroCards() []dialect.ModelCard {
+	var cards []dialect.ModelCard
 	for _, name := range p.ScaledToZero() {
-		cards = append(cards, ModelCard{ID: name, Object: "model", OwnedBy: ownerUnknown})
+		cards = append(cards, dialect.ModelCard{ID: name, Object: "model", OwnedBy: ownerUnknown})
 	}
 	return cards
 }

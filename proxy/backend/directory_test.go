@@ -13,7 +13,7 @@ import (
 
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state"
 	"kvca/state/ring"
 )
@@ -38,7 +38,7 @@ func fromScratch(backends []*Backend, name string) *backendList {
 	return list
 }
 
-func compareIDs(a, b *router.Backend) int {
+func compareIDs(a, b *fleet.Backend) int {
 	if a.ID < b.ID {
 		return -1
 	}
@@ -77,7 +77,7 @@ func TestDirectoryEqualsOneMadeFromScratch(t *testing.T) {
 				if present[id] != nil {
 					t.Skip("there already")
 				}
-				b := &Backend{facts: &router.Backend{ID: id}}
+				b := &Backend{facts: &fleet.Backend{ID: id}}
 				present[id] = b
 				d.add(b)
 				relist(b)
@@ -102,7 +102,7 @@ func TestDirectoryEqualsOneMadeFromScratch(t *testing.T) {
 						t.Fatalf("%s: %+v, want %+v", name, got, want)
 					}
 				}
-				var all []*router.Backend
+				var all []*fleet.Backend
 				for _, b := range backends {
 					all = append(all, b.facts)
 					if found, _ := d.owners.Load(b.facts); found != b {
@@ -120,14 +120,14 @@ func TestDirectoryEqualsOneMadeFromScratch(t *testing.T) {
 
 func TestDirectoryIsReadWhileItChanges(t *testing.T) {
 	var d directory
-	steady := &Backend{facts: &router.Backend{ID: "m"}}
+	steady := &Backend{facts: &fleet.Backend{ID: "m"}}
 	served := map[string]modelRole{"m": {known: true, served: true}}
 	d.add(steady)
 	d.setModels(steady, nil, served)
 	var work sync.WaitGroup
 	for i := range 4 {
 		work.Go(func() {
-			b := &Backend{facts: &router.Backend{ID: fmt.Sprint(i)}}
+			b := &Backend{facts: &fleet.Backend{ID: fmt.Sprint(i)}}
 			for range 200 {
 				d.add(b)
 				d.setModels(b, nil, served)
@@ -183,7 +183,7 @@ func BenchmarkModelLookup(b *testing.B) {
 	p := &Pool{}
 	served := map[string]modelRole{"m": {known: true, served: true}}
 	for i := range 100 {
-		backend := &Backend{facts: &router.Backend{ID: fmt.Sprint(i), Slot: state.BackendNumber(i)}}
+		backend := &Backend{facts: &fleet.Backend{ID: fmt.Sprint(i), Slot: state.BackendNumber(i)}}
 		p.directory.add(backend)
 		p.directory.setModels(backend, nil, served)
 	}

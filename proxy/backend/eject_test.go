@@ -4,20 +4,21 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
+	"kvca/proxy/backend/upstream"
+	"kvca/router/fleet"
 )
 
 // failAll reports failures of two prompts to a backend until its breaker would open.
-func failAll(b *Backend, f Failure) {
+func failAll(b *Backend, f upstream.Failure) {
 	for chain := range uint64(4) {
 		b.Report(f, chain%2)
 	}
 }
 
-func (f *fleet) broken() int {
+func (f *testFleet) broken() int {
 	n := 0
 	for _, b := range f.All() {
-		if b.Standing() == router.Broken {
+		if b.Standing() == fleet.Broken {
 			n++
 		}
 	}
@@ -26,9 +27,9 @@ func (f *fleet) broken() int {
 
 func TestNeverMoreThanHalfOfAPoolIsEjected(t *testing.T) {
 	for size, most := range map[int]int{1: 0, 2: 1, 3: 1, 4: 2, 5: 2} {
-		inFleet(t, size, PoolConfig{}, func(t *testing.T, f *fleet) {
+		inFleet(t, size, PoolConfig{}, func(t *testing.T, f *testFleet) {
 			for _, facts := range f.All() {
-				failAll(f.Of(facts), BadStatus)
+				failAll(f.Of(facts), upstream.BadStatus)
 			}
 			if got := f.broken(); got != most {
 				t.Fatalf("%d of %d ejected, want %d", got, size, most)
@@ -38,21 +39,21 @@ func TestNeverMoreThanHalfOfAPoolIsEjected(t *testing.T) {
 }
 
 func TestHalfOfEachModelsPoolStaysIn(t *testing.T) {
-	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.engines["d"].set(func(e *engine) { e.models = []string{"m", "only-d"} })
 		time.Sleep(time.Minute)
-		failAll(f.backend("d"), BadStatus)
-		f.wantStanding("d", router.Available)
-		failAll(f.backend("a"), BadStatus)
-		f.wantStanding("a", router.Broken)
+		failAll(f.backend("d"), upstream.BadStatus)
+		f.wantStanding("d", fleet.Available)
+		failAll(f.backend("a"), upstream.BadStatus)
+		f.wantStanding("a", fleet.Broken)
 	})
 }
 
 func TestPromptThatFailsEverywhereEjectsNone(t *testing.T) {
-	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		for range 20 {
 			for _, facts := range f.All() {
-				f.Of(facts).Report(BadStatus, 42)
+				f.Of(facts).Report(upstream.BadStatus, 42)
 			}
 		}
 		if got := f.broken(); got != 0 {
@@ -62,32 +63,32 @@ func TestPromptThatFailsEverywhereEjectsNone(t *testing.T) {
 }
 
 func TestClientErrorsAreNoFailures(t *testing.T) {
-	for status, want := range map[int]Failure{200: NoFailure, 400: NoFailure, 404: NoFailure, 429: NoFailure, 500: BadStatus, 501: NoFailure, 502: BadStatus, 503: BadStatus} {
-		if got := Classify(nil, status); got != want {
+	for status, want := range map[int]upstream.Failure{200: upstream.NoFailure, 400: upstream.NoFailure, 404: upstream.NoFailure, 429: upstream.NoFailure, 500: upstream.BadStatus, 501: upstream.NoFailure, 502: upstream.BadStatus, 503: upstream.BadStatus} {
+		if got := upstream.Classify(nil, status); got != want {
 			t.Errorf("%d: %v, want %v", status, got, want)
 		}
 	}
 }
 
 func TestEjectedBackendReturnsThroughAProbeAndARequest(t *testing.T) {
-	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		b := f.backend("a")
-		failAll(b, BadStatus)
-		f.wantStanding("a", router.Broken)
+		failAll(b, upstream.BadStatus)
+		f.wantStanding("a", fleet.Broken)
 		time.Sleep(850 * time.Millisecond)
-		f.wantStanding("a", router.Broken)
+		f.wantStanding("a", fleet.Broken)
 		time.Sleep(250 * time.Millisecond)
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 		if got := b.Status(); got.Breaker != "half-open" || got.Speed > 0.2 {
 			t.Fatalf("breaker %s, speed %v", got.Breaker, got.Speed)
 		}
-		b.Report(BadStatus, 9) // one is enough now, and it stays out for longer
-		f.wantStanding("a", router.Broken)
+		b.Report(upstream.BadStatus, 9) // one is enough now, and it stays out for longer
+		f.wantStanding("a", fleet.Broken)
 		time.Sleep(1700 * time.Millisecond)
-		f.wantStanding("a", router.Broken)
+		f.wantStanding("a", fleet.Broken)
 		time.Sleep(400 * time.Millisecond)
-		f.wantStanding("a", router.Available)
-		b.Report(NoFailure, 9)
+		f.wantStanding("a", fleet.Available)
+		b.Report(upstream.NoFailure, 9)
 		if got := b.Status().Breaker; got != "closed" {
 			t.Fatalf("breaker %s after a success", got)
 		}
@@ -95,42 +96,42 @@ func TestEjectedBackendReturnsThroughAProbeAndARequest(t *testing.T) {
 }
 
 func TestBrokenStreamsCountAgainstTheirClientOnlyIfTheEngineLives(t *testing.T) {
-	inFleet(t, 2, PoolConfig{HealthInterval: time.Hour}, func(t *testing.T, f *fleet) {
-		f.backend("b").ReportEnd(NoFailure, Origin{Client: "other"})
+	inFleet(t, 2, PoolConfig{HealthInterval: time.Hour}, func(t *testing.T, f *testFleet) {
+		f.backend("b").ReportEnd(upstream.NoFailure, Origin{Client: "other"})
 		for prompt := range uint64(8) {
-			f.backend("a").ReportEnd(StreamFailure, Origin{Client: "agents", Prompt: prompt})
+			f.backend("a").ReportEnd(upstream.StreamFailure, Origin{Client: "agents", Prompt: prompt})
 		}
 		if f.MayHaveAvoided() {
 			t.Fatal("streams that break together, as in a crash, make their client avoid the engine")
 		}
 		time.Sleep(2 * leastProbeGap)
-		f.backend("a").ReportEnd(StreamFailure, Origin{Client: "agents", Prompt: 8})
+		f.backend("a").ReportEnd(upstream.StreamFailure, Origin{Client: "agents", Prompt: 8})
 		if len(f.Avoided(Scope{Client: "agents"})) != 1 {
 			t.Error("the client does not avoid an engine that passes its probe and goes on breaking streams")
 		}
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 	})
 }
 
 func TestSuccessClosesAnOpenBreaker(t *testing.T) {
-	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		b := f.backend("a")
-		failAll(b, BadStatus)
-		f.wantStanding("a", router.Broken)
-		b.Report(NoFailure, 1) // tried for lack of another
-		f.wantStanding("a", router.Available)
+		failAll(b, upstream.BadStatus)
+		f.wantStanding("a", fleet.Broken)
+		b.Report(upstream.NoFailure, 1) // tried for lack of another
+		f.wantStanding("a", fleet.Available)
 	})
 }
 
 func TestProbeThatFailsKeepsABrokenBackendOut(t *testing.T) {
-	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.engines["a"].set(func(e *engine) { e.health = 500 })
-		failAll(f.backend("a"), BadStatus)
+		failAll(f.backend("a"), upstream.BadStatus)
 		time.Sleep(time.Minute)
-		f.wantStanding("a", router.Unhealthy)
+		f.wantStanding("a", fleet.Unhealthy)
 		f.engines["a"].set(func(e *engine) { e.health = 200 })
 		time.Sleep(4 * time.Second)
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 		if got := f.backend("a").Status().Breaker; got != "closed" {
 			t.Fatalf("breaker %s after an outage", got)
 		}
@@ -138,7 +139,7 @@ func TestProbeThatFailsKeepsABrokenBackendOut(t *testing.T) {
 }
 
 func TestDialTimeoutsOpenTheBreaker(t *testing.T) {
-	inFleet(t, 2, PoolConfig{HealthInterval: time.Hour}, func(t *testing.T, f *fleet) {
+	inFleet(t, 2, PoolConfig{HealthInterval: time.Hour}, func(t *testing.T, f *testFleet) {
 		f.network.mu.Lock()
 		f.network.black["a:80"] = true
 		f.network.mu.Unlock()
@@ -146,11 +147,11 @@ func TestDialTimeoutsOpenTheBreaker(t *testing.T) {
 		for range 3 {
 			start := time.Now()
 			_, err := post(t.Context(), b)
-			if got := Classify(err, 0); got != ConnectFailure || time.Since(start) != 2*time.Second {
+			if got := upstream.Classify(err, 0); got != upstream.ConnectFailure || time.Since(start) != 2*time.Second {
 				t.Fatalf("%v (%v) after %v", got, err, time.Since(start))
 			}
-			b.Report(ConnectFailure, 1)
+			b.Report(upstream.ConnectFailure, 1)
 		}
-		f.wantStanding("a", router.Broken)
+		f.wantStanding("a", fleet.Broken)
 	})
 }

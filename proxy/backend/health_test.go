@@ -8,12 +8,13 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/router"
+	"kvca/proxy/backend/upstream"
+	"kvca/router/fleet"
 )
 
 func TestBackendIsAvailableAfterItsFirstDiscovery(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
-		f.wantStanding("a", router.Available)
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
+		f.wantStanding("a", fleet.Available)
 		if got := f.backend("a").Facts().Speed(); got != 1 {
 			t.Fatalf("speed %v at the first start, want the whole weight", got)
 		}
@@ -22,21 +23,21 @@ func TestBackendIsAvailableAfterItsFirstDiscovery(t *testing.T) {
 
 func TestNoRequestAfterTheFirstRefusedConnectUntilHealthyAgain(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		e, b := f.engines["a"], f.backend("a")
 		e.kill()
 		_, err := post(t.Context(), b)
-		if Classify(err, 0) != ConnectFailure {
+		if upstream.Classify(err, 0) != upstream.ConnectFailure {
 			t.Fatalf("got %v", err)
 		}
-		if got := b.Facts().Standing(); got != router.Unhealthy {
+		if got := b.Facts().Standing(); got != fleet.Unhealthy {
 			t.Fatalf("standing %v as Do returns", got)
 		}
 		time.Sleep(time.Hour)
-		f.wantStanding("a", router.Unhealthy)
+		f.wantStanding("a", fleet.Unhealthy)
 		e.start()
 		time.Sleep(5 * time.Second)
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 		if !strings.Contains(f.log.String(), "backend unhealthy") || !strings.Contains(f.log.String(), "backend healthy") {
 			t.Fatalf("log:\n%s", f.log)
 		}
@@ -45,57 +46,57 @@ func TestNoRequestAfterTheFirstRefusedConnectUntilHealthyAgain(t *testing.T) {
 
 func TestBackendReturnsWithinFiveSeconds(t *testing.T) {
 	for _, down := range []time.Duration{time.Second, 30 * time.Second, 59900 * time.Millisecond, 10 * time.Minute} {
-		inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 			f.engines["a"].kill()
 			time.Sleep(3 * time.Second)
-			f.wantStanding("a", router.Unhealthy)
+			f.wantStanding("a", fleet.Unhealthy)
 			time.Sleep(down)
 			f.engines["a"].start()
 			time.Sleep(5 * time.Second)
-			f.wantStanding("a", router.Available)
+			f.wantStanding("a", fleet.Available)
 		})
 	}
 }
 
 func TestHostThatVanishesIsFoundAndFoundAgain(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.engines["a"].kill()
 		f.network.mu.Lock()
 		f.network.black["a:80"] = true
 		f.network.mu.Unlock()
 		time.Sleep(9 * time.Second)
-		f.wantStanding("a", router.Unhealthy)
+		f.wantStanding("a", fleet.Unhealthy)
 		time.Sleep(5 * time.Minute)
 		f.network.mu.Lock()
 		f.network.black["a:80"] = false
 		f.network.mu.Unlock()
 		f.engines["a"].start()
 		time.Sleep(5 * time.Second)
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 	})
 }
 
 func TestTwoFailedChecksTakeABackendOutOneBringsItBack(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		e := f.engines["a"]
 		e.set(func(e *engine) { e.health = 500 })
 		before := e.asked("/health")
 		for e.asked("/health") < before+1 {
 			time.Sleep(100 * time.Millisecond)
 		}
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 		for e.asked("/health") < before+2 {
 			time.Sleep(100 * time.Millisecond)
 		}
-		f.wantStanding("a", router.Unhealthy)
+		f.wantStanding("a", fleet.Unhealthy)
 		e.set(func(e *engine) { e.health = 200 })
 		time.Sleep(1200 * time.Millisecond)
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 	})
 }
 
 func TestEngineThatLoadsIsStarting(t *testing.T) {
-	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		e := newEngine(f.network, "a")
 		e.health = 503
 		e.start()
@@ -105,10 +106,10 @@ func TestEngineThatLoadsIsStarting(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(10 * time.Minute)
-		f.wantStanding("a", router.Starting)
+		f.wantStanding("a", fleet.Starting)
 		e.set(func(e *engine) { e.health = 200 })
 		time.Sleep(4 * time.Second)
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 		if got := f.backend("a").Facts().Speed(); got != 1 {
 			t.Fatalf("speed %v: a first start is no return", got)
 		}
@@ -116,7 +117,7 @@ func TestEngineThatLoadsIsStarting(t *testing.T) {
 }
 
 func TestEngineThatSleepsGetsNoRequestsUntilItIsWoken(t *testing.T) {
-	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		state := func(awake int) func(*engine) {
 			return func(e *engine) {
 				e.metrics = fmt.Sprintf("vllm:num_requests_running{engine=\"0\"} 0\nvllm:engine_sleep_state{engine=\"0\",sleep_state=\"awake\"} %d\nvllm:engine_sleep_state{engine=\"0\",sleep_state=\"weights_offloaded\"} %d\n", awake, 1-awake)
@@ -125,17 +126,17 @@ func TestEngineThatSleepsGetsNoRequestsUntilItIsWoken(t *testing.T) {
 		e := f.engines["a"]
 		e.set(state(1))
 		time.Sleep(3 * time.Minute)
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 		e.set(state(0))
 		time.Sleep(time.Minute)
-		f.wantStanding("a", router.Unhealthy)
+		f.wantStanding("a", fleet.Unhealthy)
 		if got := f.Status()[0].LastError; !strings.Contains(got, "asleep") {
 			t.Errorf("last error %q does not say that it sleeps", got)
 		}
 		e.set(state(1))
 		time.Sleep(5 * time.Second)
-		f.wantStanding("a", router.Available)
-		f.wantStanding("b", router.Available)
+		f.wantStanding("a", fleet.Available)
+		f.wantStanding("b", fleet.Available)
 	})
 }
 
@@ -149,7 +150,7 @@ func TestSGLangIsAskedWhetherItIsReady(t *testing.T) {
 		unhealthy int
 	}{{"with /ready", 200, "/ready", 503}, {"without", 404, "/health", 500}} {
 		t.Run(c.name, func(t *testing.T) {
-			inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+			inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 				e := f.engines["a"]
 				e.set(func(e *engine) { e.listing, e.status, e.slow = listing, c.status, 3*time.Second })
 				time.Sleep(time.Minute) // the list of models is read again
@@ -158,10 +159,10 @@ func TestSGLangIsAskedWhetherItIsReady(t *testing.T) {
 				if n := e.asked(c.asked) - before; n < 8 {
 					t.Errorf("%s was asked for %d times a minute", c.asked, n)
 				}
-				f.wantStanding("a", router.Available)
+				f.wantStanding("a", fleet.Available)
 				e.set(func(e *engine) { e.status, e.health = max(c.unhealthy, c.status), c.unhealthy })
 				time.Sleep(time.Minute)
-				f.wantStanding("a", router.Unhealthy)
+				f.wantStanding("a", fleet.Unhealthy)
 			})
 		})
 	}
@@ -170,7 +171,7 @@ func TestSGLangIsAskedWhetherItIsReady(t *testing.T) {
 // llama.cpp answers 501 without --metrics, and 400 as a router.
 func TestEngineWithoutMetricsIsAskedForThemSeldom(t *testing.T) {
 	for _, status := range []int{404, 400, 501} {
-		inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 			e := f.engines["a"]
 			e.set(func(e *engine) { e.noMetrics = status })
 			f.slots.setActive("a", 1) // or it is idle, and asked seldom for that
@@ -180,39 +181,39 @@ func TestEngineWithoutMetricsIsAskedForThemSeldom(t *testing.T) {
 			if n := e.asked("/metrics") - before; n > 12 {
 				t.Errorf("with status %d it was asked %d times in ten minutes", status, n)
 			}
-			f.wantStanding("a", router.Available)
+			f.wantStanding("a", fleet.Available)
 		})
 	}
 }
 
 func TestLateAnswerOfABusyEngineIsExcused(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		e, b := f.engines["a"], f.backend("a")
 		e.set(func(e *engine) { e.hang = true })
 		for range 40 {
 			time.Sleep(500 * time.Millisecond)
-			b.Report(NoFailure, 1)
+			b.Report(upstream.NoFailure, 1)
 		}
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 		time.Sleep(10 * time.Second)
-		f.wantStanding("a", router.Unhealthy)
+		f.wantStanding("a", fleet.Unhealthy)
 	})
 }
 
 func TestEngineWithoutHealthPathIsAskedForItsModels(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		e := f.engines["a"]
 		e.set(func(e *engine) { e.health = 404 })
 		time.Sleep(30 * time.Second)
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 		e.set(func(e *engine) { e.models = nil }) // answers 404 there too
 		time.Sleep(10 * time.Second)
-		f.wantStanding("a", router.Unhealthy)
+		f.wantStanding("a", fleet.Unhealthy)
 	})
 }
 
 func TestReturningBackendStartsSlowly(t *testing.T) {
-	inFleet(t, 0, PoolConfig{SlowStart: 10 * time.Second}, func(t *testing.T, f *fleet) {
+	inFleet(t, 0, PoolConfig{SlowStart: 10 * time.Second}, func(t *testing.T, f *testFleet) {
 		e := newEngine(f.network, "a")
 		e.start()
 		f.engines["a"] = e
@@ -221,7 +222,7 @@ func TestReturningBackendStartsSlowly(t *testing.T) {
 		e.kill()
 		_, _ = post(t.Context(), f.backend("a"))
 		e.start()
-		for f.standing("a") != router.Available {
+		for f.standing("a") != fleet.Available {
 			time.Sleep(10 * time.Millisecond)
 		}
 		facts := f.backend("a").Facts()
@@ -240,11 +241,11 @@ func TestReturningBackendStartsSlowly(t *testing.T) {
 }
 
 func TestDrainOutranksHealth(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		if err := f.Drain("a"); err != nil {
 			t.Fatal(err)
 		}
-		f.wantStanding("a", router.Draining)
+		f.wantStanding("a", fleet.Draining)
 		if status, err := post(t.Context(), f.backend("a")); status != 200 || err != nil {
 			t.Fatalf("a request in flight: %d, %v", status, err)
 		}
@@ -253,7 +254,7 @@ func TestDrainOutranksHealth(t *testing.T) {
 		}
 		f.engines["a"].kill()
 		time.Sleep(5 * time.Second)
-		f.wantStanding("a", router.Draining)
+		f.wantStanding("a", fleet.Draining)
 		if err := f.Undrain("a"); err != nil {
 			t.Fatal(err)
 		}
@@ -263,15 +264,15 @@ func TestDrainOutranksHealth(t *testing.T) {
 		if got := strings.Count(f.log.String(), "drain changed"); got != 2 {
 			t.Fatalf("%d changes were logged:\n%s", got, f.log)
 		}
-		f.wantStanding("a", router.Unhealthy)
+		f.wantStanding("a", fleet.Unhealthy)
 		f.engines["a"].start()
 		time.Sleep(5 * time.Second)
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 	})
 }
 
 func TestIdleBackendsAreAskedSeldom(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		e := f.engines["a"]
 		e.set(func(e *engine) { e.metrics = "vllm:num_requests_running 0\n" })
 		time.Sleep(5 * time.Minute)
@@ -292,7 +293,7 @@ func TestIdleBackendsAreAskedSeldom(t *testing.T) {
 }
 
 func TestProbesReuseTheirConnection(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		before := f.network.dialled("a:80")
 		time.Sleep(time.Minute)
 		synctest.Wait()
@@ -303,22 +304,22 @@ func TestProbesReuseTheirConnection(t *testing.T) {
 }
 
 func TestLongHealthIntervalDoesNotDelayAReturn(t *testing.T) {
-	inFleet(t, 1, PoolConfig{HealthInterval: time.Hour}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{HealthInterval: time.Hour}, func(t *testing.T, f *testFleet) {
 		f.engines["a"].kill()
 		_, _ = post(t.Context(), f.backend("a"))
 		time.Sleep(10 * time.Minute)
 		f.engines["a"].start()
 		time.Sleep(5 * time.Second)
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 	})
 }
 
 func TestHealthyBackendsAreNotCheckedWhileOthersAreAdded(t *testing.T) {
-	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		well, ill := f.engines["a"], f.engines["b"]
 		ill.set(func(e *engine) { e.health = 500 })
 		time.Sleep(10 * time.Second)
-		f.wantStanding("b", router.Unhealthy)
+		f.wantStanding("b", fleet.Unhealthy)
 		f.adding.Store(true)
 		checks, ills := well.asked("/health"), ill.asked("/health")
 		time.Sleep(time.Minute)
@@ -337,7 +338,7 @@ func TestHealthyBackendsAreNotCheckedWhileOthersAreAdded(t *testing.T) {
 }
 
 func TestSGLangWithoutMetricsIsAskedForItsLoads(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		for restarts, start := range []string{"1000.5", "2000.5"} {
 			f.engines["a"].set(func(e *engine) {
 				e.listing = `{"data":[{"id":"m","owned_by":"sglang"}]}`
@@ -354,7 +355,7 @@ func TestSGLangWithoutMetricsIsAskedForItsLoads(t *testing.T) {
 }
 
 func TestAnEmptyModelListIsIgnoredForAWhile(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.engines["a"].set(func(e *engine) { e.models = []string{} })
 		for _, want := range []int{1, 0} {
 			time.Sleep(emptyListGrace * 3 / 4)
@@ -366,7 +367,7 @@ func TestAnEmptyModelListIsIgnoredForAWhile(t *testing.T) {
 }
 
 func TestStatusHasTheReasonOfAnUnhealthyBackend(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		for _, c := range []struct {
 			want   string
 			change func(*engine)

@@ -19,7 +19,7 @@ import (
 	"go.uber.org/goleak"
 
 	"kvca/cmd/kvca/test/simtest"
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state"
 )
 
@@ -39,33 +39,33 @@ func newFakeSlots() *fakeSlots {
 	return &fakeSlots{voids: map[string]int{}, caches: map[string][2]int{}, active: map[string]int64{}}
 }
 
-func (s *fakeSlots) Add(id string) (*router.Backend, error) {
+func (s *fakeSlots) Add(id string) (*fleet.Backend, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b := router.NewBackend(id, s.next)
+	b := fleet.NewBackend(id, s.next)
 	s.next++
 	return b, nil
 }
 
-func (s *fakeSlots) Remove(b *router.Backend) {
+func (s *fakeSlots) Remove(b *fleet.Backend) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.removed = append(s.removed, b.ID)
 }
 
-func (s *fakeSlots) Void(b *router.Backend) {
+func (s *fakeSlots) Void(b *fleet.Backend) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.voids[b.ID]++
 }
 
-func (s *fakeSlots) SetCache(b *router.Backend, tokens, blockTokens int) {
+func (s *fakeSlots) SetCache(b *fleet.Backend, tokens, blockTokens int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.caches[b.ID] = [2]int{tokens, blockTokens}
 }
 
-func (s *fakeSlots) Active(b *router.Backend) int64 {
+func (s *fakeSlots) Active(b *fleet.Backend) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.active[b.ID]
@@ -268,7 +268,7 @@ func (e *engine) kill() {
 }
 
 // fleet is a pool over engines that live in the test's bubble.
-type fleet struct {
+type testFleet struct {
 	*Pool
 	t       *testing.T
 	slots   *fakeSlots
@@ -278,10 +278,10 @@ type fleet struct {
 }
 
 // inFleet runs a test in virtual time, with engines a, b, c, ... that serve "m".
-func inFleet(t *testing.T, engines int, config PoolConfig, test func(t *testing.T, f *fleet)) {
+func inFleet(t *testing.T, engines int, config PoolConfig, test func(t *testing.T, f *testFleet)) {
 	t.Helper()
 	simtest.Test(t, func(t *testing.T) {
-		f := &fleet{t: t, slots: newFakeSlots(), network: newNetwork(), engines: map[string]*engine{}, log: new(strings.Builder)}
+		f := &testFleet{t: t, slots: newFakeSlots(), network: newNetwork(), engines: map[string]*engine{}, log: new(strings.Builder)}
 		config.Dial = f.network.dial
 		if config.Logger == nil {
 			config.Logger = slog.New(slog.NewTextHandler(&lockedWriter{to: f.log}, nil))
@@ -323,7 +323,7 @@ func newEngine(n *network, id string) *engine {
 	return &engine{id: id, address: id + ":80", network: n, health: 200, models: []string{"m"}, status: 200, hits: map[string]int{}}
 }
 
-func (f *fleet) addEngine(id string) *engine {
+func (f *testFleet) addEngine(id string) *engine {
 	f.t.Helper()
 	e := newEngine(f.network, id)
 	e.start()
@@ -332,14 +332,14 @@ func (f *fleet) addEngine(id string) *engine {
 	return e
 }
 
-func (f *fleet) add(c Config) {
+func (f *testFleet) add(c Config) {
 	f.t.Helper()
 	if err := f.Add(c); err != nil {
 		f.t.Fatal(err)
 	}
 }
 
-func (f *fleet) backend(id string) *Backend {
+func (f *testFleet) backend(id string) *Backend {
 	f.t.Helper()
 	for _, facts := range f.All() {
 		if facts.ID == id {
@@ -350,9 +350,9 @@ func (f *fleet) backend(id string) *Backend {
 	return nil
 }
 
-func (f *fleet) standing(id string) router.Standing { return f.backend(id).Facts().Standing() }
+func (f *testFleet) standing(id string) fleet.Standing { return f.backend(id).Facts().Standing() }
 
-func (f *fleet) wantStanding(id string, want router.Standing) {
+func (f *testFleet) wantStanding(id string, want fleet.Standing) {
 	f.t.Helper()
 	synctest.Wait()
 	if got := f.standing(id); got != want {

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"kvca/cmd/kvca/test/simtest"
+	"kvca/proxy/backend/upstream"
 )
 
 // http2Refusal is what a server does with a request in place of an answer.
@@ -71,14 +72,14 @@ func TestHTTP2RequestIsRepeatedOnlyIfItWasNotProcessed(t *testing.T) {
 	for name, c := range map[string]struct {
 		refuse          http2Refusal
 		refusals, posts int64
-		failure         Failure
+		failure         upstream.Failure
 	}{
-		"GOAWAY":                  {goAway, 3, 4, NoFailure},
-		"REFUSED_STREAM":          {resetWith(http2.ErrCodeRefusedStream), 3, 4, NoFailure},
-		"GOAWAY for ever":         {goAway, 100, 9, ConnectFailure},
-		"REFUSED_STREAM for ever": {resetWith(http2.ErrCodeRefusedStream), 100, 9, ConnectFailure},
-		"PROTOCOL_ERROR":          {resetWith(http2.ErrCodeProtocol), 1, 1, BrokenConnection},
-		"INTERNAL_ERROR":          {resetWith(http2.ErrCodeInternal), 1, 1, BrokenConnection},
+		"GOAWAY":                  {goAway, 3, 4, upstream.NoFailure},
+		"REFUSED_STREAM":          {resetWith(http2.ErrCodeRefusedStream), 3, 4, upstream.NoFailure},
+		"GOAWAY for ever":         {goAway, 100, 9, upstream.ConnectFailure},
+		"REFUSED_STREAM for ever": {resetWith(http2.ErrCodeRefusedStream), 100, 9, upstream.ConnectFailure},
+		"PROTOCOL_ERROR":          {resetWith(http2.ErrCodeProtocol), 1, 1, upstream.BrokenConnection},
+		"INTERNAL_ERROR":          {resetWith(http2.ErrCodeInternal), 1, 1, upstream.BrokenConnection},
 	} {
 		for _, size := range []int{100, 40 << 10} {
 			withSecureEngine(t, func(t *testing.T, e *secureEngine) {
@@ -89,9 +90,9 @@ func TestHTTP2RequestIsRepeatedOnlyIfItWasNotProcessed(t *testing.T) {
 				if err == nil {
 					resp.Body.Close()
 				}
-				if Classify(err, 0) != c.failure || s.posts.Load() != c.posts || s.lastBytes.Load() != int64(size) {
+				if upstream.Classify(err, 0) != c.failure || s.posts.Load() != c.posts || s.lastBytes.Load() != int64(size) {
 					t.Errorf("%s: sent %d times, last with %d of %d bytes, and ended as %v: %v; want %d times and %v",
-						name, s.posts.Load(), s.lastBytes.Load(), size, Classify(err, 0), err, c.posts, c.failure)
+						name, s.posts.Load(), s.lastBytes.Load(), size, upstream.Classify(err, 0), err, c.posts, c.failure)
 				}
 			})
 		}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // Another engine at an address that is known starts with nothing.
@@ -31,7 +31,7 @@ func TestAnotherEngineAtTheSameAddressStartsWithNothing(t *testing.T) {
 		"a newer one, then the same":      {vllm(100, 0, 0, 500), vllm(200, 0, 0, 500), listing("/m", "m"), listing("/m", "m"), 0, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+			inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 				e := f.engines["a"]
 				e.set(func(e *engine) { e.metrics, e.listing = c.before, c.listed })
 				time.Sleep(90 * time.Second)
@@ -54,7 +54,7 @@ func TestAnotherEngineAtTheSameAddressStartsWithNothing(t *testing.T) {
 }
 
 func TestABackendIsChangedInPlace(t *testing.T) {
-	inFleet(t, 1, PoolConfig{Zone: "here"}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{Zone: "here"}, func(t *testing.T, f *testFleet) {
 		e := f.engines["a"]
 		e.set(func(e *engine) { e.metrics = vllm(1, 0, 0, 5) })
 		time.Sleep(2 * time.Minute)
@@ -94,7 +94,7 @@ func TestARemoteBackendIsOneOfAnotherZone(t *testing.T) {
 		node, backend string
 		remote        bool
 	}{{"", "", false}, {"a", "", false}, {"", "a", false}, {"a", "a", false}, {"a", "b", true}} {
-		inFleet(t, 0, PoolConfig{Zone: c.node}, func(t *testing.T, f *fleet) {
+		inFleet(t, 0, PoolConfig{Zone: c.node}, func(t *testing.T, f *testFleet) {
 			f.add(Config{ID: "x", URL: "http://x:80", Zone: c.backend})
 			if got := f.backend("x").Facts().Remote(); got != c.remote {
 				t.Errorf("node in %q, backend in %q: remote %v", c.node, c.backend, got)
@@ -104,19 +104,19 @@ func TestARemoteBackendIsOneOfAnotherZone(t *testing.T) {
 }
 
 func TestABackendMayBeAddedDraining(t *testing.T) {
-	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		e := newEngine(f.network, "x")
 		e.start()
 		f.engines["x"] = e
 		f.add(Config{ID: "x", URL: "http://x:80", Draining: true})
-		if got := f.backend("x").Facts().Standing(); got != router.Draining {
+		if got := f.backend("x").Facts().Standing(); got != fleet.Draining {
 			t.Errorf("standing %v as it is added", got)
 		}
 		time.Sleep(5 * time.Second)
-		f.wantStanding("x", router.Draining)
+		f.wantStanding("x", fleet.Draining)
 		if err := f.Undrain("x"); err != nil {
 			t.Fatal(err)
 		}
-		f.wantStanding("x", router.Available)
+		f.wantStanding("x", fleet.Available)
 	})
 }

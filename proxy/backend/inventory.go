@@ -58,17 +58,17 @@ func (b *Backend) BaseNames() []string {
 
 // FetchAdapters asks the engine for Inventory.Adapters. It fails if the engine gives no list before ctx ends.
 func (b *Backend) FetchAdapters(ctx context.Context) (map[string]string, error) {
-	var list struct{ Data []ModelCard }
+	var list struct{ Data []dialect.ModelCard }
 	_, err := b.GetJSON(ctx, dialect.ModelsPath, &list)
 	return adaptersOf(list.Data), err
 }
 
-func isAdapter(c ModelCard) bool { return c.Parent != "" && c.Parent != c.ID }
+func isAdapter(c dialect.ModelCard) bool { return c.Parent != "" && c.Parent != c.ID }
 
 // AdapterName returns an adapter's own name. Some engines serve it as BASE:NAME.
 func AdapterName(base, name string) string { return strings.TrimPrefix(name, base+":") }
 
-func adaptersOf(cards []ModelCard) map[string]string {
+func adaptersOf(cards []dialect.ModelCard) map[string]string {
 	adapters := make(map[string]string)
 	for _, c := range cards {
 		if isAdapter(c) {
@@ -79,7 +79,7 @@ func adaptersOf(cards []ModelCard) map[string]string {
 }
 
 // noteList records a model list that was asked for at a time. before is the previous one.
-func (h *processHistory) noteList(before, after []ModelCard, at time.Time) {
+func (h *processHistory) noteList(before, after []dialect.ModelCard, at time.Time) {
 	listed := adaptersOf(after)
 	maps.DeleteFunc(h.unloaded, func(name string, _ time.Time) bool {
 		_, back := listed[name]

@@ -19,12 +19,9 @@ type metricsReader struct {
 	nimRuledOutAt atomic.Int64 // when there last were none, Unix nanoseconds
 }
 
-// Counters are an engine's totals of tokens since its start.
-type Counters = dialect.Counters
-
 // Reading is what an engine's metrics say at one moment. It is the zero value for an engine without metrics.
 type Reading struct {
-	Counters
+	dialect.Counters
 	HasMetrics bool
 	// Requests are those that run or wait.
 	Requests int

@@ -16,7 +16,7 @@ import (
 
 	"kvca/internal/refresh"
 	"kvca/proxy/backend/dialect"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file reads each engine's list of models, and merges the lists for clients. A card is a model's entry in /v1/models. The watcher is
@@ -24,7 +24,7 @@ import (
 
 // fetchCards reads the engine's model list. One that has none answers an empty
 // list: its models are configured.
-func (w *watcher) fetchCards(ctx context.Context) ([]ModelCard, error) {
+func (w *watcher) fetchCards(ctx context.Context) ([]dialect.ModelCard, error) {
 	var list struct{ Data []json.RawMessage }
 	status, err := w.get(ctx, dialect.ModelsPath, func(body []byte) error {
 		if err := json.Unmarshal(body, &list); err != nil {
@@ -44,7 +44,7 @@ func (w *watcher) fetchCards(ctx context.Context) ([]ModelCard, error) {
 }
 
 // readCards returns the models of a list that are within the bounds. It logs when the list begins to exceed them.
-func (w *watcher) readCards(list []json.RawMessage) (cards []ModelCard) {
+func (w *watcher) readCards(list []json.RawMessage) (cards []dialect.ModelCard) {
 	ignored := 0
 	for _, raw := range list {
 		switch c := dialect.ReadCard(raw); {
@@ -71,7 +71,7 @@ func notAList(body []byte, err error) error {
 	return fmt.Errorf("the answer is not a list of models: %w", err)
 }
 
-func cardNames(cards []ModelCard) []string {
+func cardNames(cards []dialect.ModelCard) []string {
 	names := make([]string, 0, len(cards))
 	for _, c := range cards {
 		names = append(names, c.ID)
@@ -86,7 +86,7 @@ func distinct(names []string) []string {
 }
 
 // cards returns what the engine listed last. The slice must not be changed.
-func (b *Backend) cards() []ModelCard {
+func (b *Backend) cards() []dialect.ModelCard {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.engine.cards
@@ -94,9 +94,9 @@ func (b *Backend) cards() []ModelCard {
 
 // setCards records what the engine listed when it was asked at a time. names reports whether the served names have changed. bases is also
 // true if only the cards' IDs, parents or aliases have. A configured list is the list, whatever the engine says.
-func (b *Backend) setCards(cards []ModelCard, at time.Time) (names, bases bool) {
+func (b *Backend) setCards(cards []dialect.ModelCard, at time.Time) (names, bases bool) {
 	b.mu.Lock()
-	bases = !slices.EqualFunc(b.engine.cards, cards, func(a, b ModelCard) bool {
+	bases = !slices.EqualFunc(b.engine.cards, cards, func(a, b dialect.ModelCard) bool {
 		return a.ID == b.ID && a.Parent == b.Parent && slices.Equal(a.Aliases(), b.Aliases())
 	})
 	configured := len(b.config.Models) > 0
@@ -112,7 +112,7 @@ func (b *Backend) setCards(cards []ModelCard, at time.Time) (names, bases bool) 
 
 // forgetUnloadedAdapters forgets the adapters that the engine's new list lacks. Unlike a base model, an
 // adapter does not come back by itself, so its clients are to get 404. b.mu is held.
-func (e *engineState) forgetUnloadedAdapters(cards []ModelCard) {
+func (e *engineState) forgetUnloadedAdapters(cards []dialect.ModelCard) {
 	listed := distinct(cardNames(cards))
 	for _, c := range e.cards {
 		if _, stays := slices.BinarySearch(listed, c.ID); !stays && isAdapter(c) {
@@ -124,7 +124,7 @@ func (e *engineState) forgetUnloadedAdapters(cards []ModelCard) {
 // isOtherEngine reports whether what the engine lists now comes from another engine
 // than what it listed before: none of its base models is left, or one of them has
 // other weights. Adapters come and go while an engine runs.
-func (b *Backend) isOtherEngine(cards []ModelCard) bool {
+func (b *Backend) isOtherEngine(cards []dialect.ModelCard) bool {
 	b.mu.Lock()
 	before := baseModels(b.engine.cards)
 	b.mu.Unlock()
@@ -144,7 +144,7 @@ func (b *Backend) isOtherEngine(cards []ModelCard) bool {
 }
 
 // baseModels are the weights of the models that are no adapters, by name.
-func baseModels(cards []ModelCard) map[string]string {
+func baseModels(cards []dialect.ModelCard) map[string]string {
 	roots := make(map[string]string)
 	for _, c := range cards {
 		if !isAdapter(c) {
@@ -186,8 +186,8 @@ func (b *Backend) setModels(names []string) bool {
 // ModelCards merges what the backends list, by name: the first backend's card in
 // the order of IDs, with the least max_model_len of all, which a request may rely
 // on wherever it lands.
-func (p *Pool) ModelCards() []ModelCard {
-	merged := make(map[string]ModelCard)
+func (p *Pool) ModelCards() []dialect.ModelCard {
+	merged := make(map[string]dialect.ModelCard)
 	for _, b := range p.Backends() {
 		for _, c := range b.servedCards() {
 			if !c.IsUnlisted() {
@@ -195,22 +195,22 @@ func (p *Pool) ModelCards() []ModelCard {
 			}
 		}
 	}
-	cards := slices.AppendSeq(make([]ModelCard, 0, len(merged)), maps.Values(merged))
-	slices.SortFunc(cards, func(a, b ModelCard) int { return cmp.Compare(a.ID, b.ID) })
+	cards := slices.AppendSeq(make([]dialect.ModelCard, 0, len(merged)), maps.Values(merged))
+	slices.SortFunc(cards, func(a, b dialect.ModelCard) int { return cmp.Compare(a.ID, b.ID) })
 	return cards
 }
 
 // servedCards has a card for each name that the backend serves, in the order of names. The slice must not be changed.
-func (b *Backend) servedCards() []ModelCard {
+func (b *Backend) servedCards() []dialect.ModelCard {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.engine.served
 }
 
 // setLists stores what the engine lists, and the sorted names that it serves. b.mu is held.
-func (e *engineState) setLists(cards []ModelCard, models []string) {
+func (e *engineState) setLists(cards []dialect.ModelCard, models []string) {
 	e.cards, e.models = cards, models
-	e.served = make([]ModelCard, len(models))
+	e.served = make([]dialect.ModelCard, len(models))
 	for i, name := range models {
 		e.served[i].ID = name
 	}
@@ -221,12 +221,12 @@ func (e *engineState) setLists(cards []ModelCard, models []string) {
 	}
 }
 
-func mergeCards(a, b ModelCard) ModelCard {
+func mergeCards(a, b dialect.ModelCard) dialect.ModelCard {
 	length := a.MaxModelLen
 	if length == 0 || (b.MaxModelLen > 0 && b.MaxModelLen < length) {
 		length = b.MaxModelLen
 	}
-	return ModelCard{
+	return dialect.ModelCard{
 		ID: b.ID, Object: "model",
 		Created:     cmp.Or(a.Created, b.Created),
 		OwnedBy:     ownedBy(a, b),
@@ -238,7 +238,7 @@ func mergeCards(a, b ModelCard) ModelCard {
 }
 
 // ownedBy prefers an engine's word to the gateway's own.
-func ownedBy(a, b ModelCard) string {
+func ownedBy(a, b dialect.ModelCard) string {
 	if a.OwnedBy != "" && a.OwnedBy != ownerUnknown {
 		return a.OwnedBy
 	}
@@ -250,7 +250,7 @@ const ownerUnknown = "kvca"
 
 // mergeExtra merges engines' own members: of each the first that there is, but those of the
 // shorter context come first. A model counts as loaded if one engine has it loaded. a is the zero value before the first card.
-func mergeExtra(a, b ModelCard) map[string]json.RawMessage {
+func mergeExtra(a, b dialect.ModelCard) map[string]json.RawMessage {
 	if a.ID == "" || len(a.Extra)+len(b.Extra) == 0 {
 		return b.Extra
 	}
@@ -329,7 +329,7 @@ func (p *Pool) RefreshModels() {
 func requestModels(backends []*Backend) (done chan struct{}, asked int) {
 	done = make(chan struct{}, len(backends))
 	for _, b := range backends {
-		if s := b.facts.Standing(); s == router.Starting || s == router.Unhealthy && !b.HasLostWeights() {
+		if s := b.facts.Standing(); s == fleet.Starting || s == fleet.Unhealthy && !b.HasLostWeights() {
 			continue
 		}
 		select {
@@ -357,7 +357,7 @@ func ReadModels(backends []*Backend) {
 
 // readProperties asks the engine for what its metrics lack. What is known stays if the
 // engine does not answer.
-func (w *watcher) readProperties(ctx context.Context, cards []ModelCard) {
+func (w *watcher) readProperties(ctx context.Context, cards []dialect.ModelCard) {
 	if w.propertiesFixed {
 		return
 	}
@@ -391,8 +391,8 @@ func (w *watcher) readProperties(ctx context.Context, cards []ModelCard) {
 
 // withOwnContexts drops the assumption that the engine's slots share a context, once they have held more than that. Only a busy engine
 // is asked, since the question keeps it awake.
-func (w *watcher) withOwnContexts(ctx context.Context, c router.Capacity) router.Capacity {
-	if c.SharedContext.From != router.FromDefault {
+func (w *watcher) withOwnContexts(ctx context.Context, c fleet.Capacity) fleet.Capacity {
+	if c.SharedContext.From != fleet.FromDefault {
 		return c
 	}
 	if !w.hasOwnContexts && w.pool.registry.Active(w.facts) > 0 {
@@ -400,14 +400,14 @@ func (w *watcher) withOwnContexts(ctx context.Context, c router.Capacity) router
 	}
 	if w.hasOwnContexts {
 		c.Tokens = dialect.FromEngine(c.Slots.Value * c.SharedContext.Value)
-		c.SharedContext = router.Sourced[int]{}
+		c.SharedContext = fleet.Sourced[int]{}
 	}
 	return c
 }
 
 // otherLoadedNames returns the configured names that count as loaded too: Ollama's without their
 // default tag, and those that the engine does not list and so tells nothing about.
-func (w *watcher) otherLoadedNames(loaded []string, cards []ModelCard) []string {
+func (w *watcher) otherLoadedNames(loaded []string, cards []dialect.ModelCard) []string {
 	listed := cardNames(cards)
 	return slices.DeleteFunc(slices.Clone(w.Config().Models), func(name string) bool {
 		tagged := name + dialect.DefaultTag
@@ -439,9 +439,9 @@ func (w *watcher) letsSleep() bool {
 }
 
 // findCard returns the zero card if none has that ID.
-func findCard(cards []ModelCard, id string) ModelCard {
-	if i := slices.IndexFunc(cards, func(c ModelCard) bool { return c.ID == id }); i >= 0 {
+func findCard(cards []dialect.ModelCard, id string) dialect.ModelCard {
+	if i := slices.IndexFunc(cards, func(c dialect.ModelCard) bool { return c.ID == id }); i >= 0 {
 		return cards[i]
 	}
-	return ModelCard{}
+	return dialect.ModelCard{}
 }

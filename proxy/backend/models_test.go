@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"kvca/proxy/backend/dialect"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 func TestPeersModelListEndsWhatANodeHasAssumedOfLoadedModels(t *testing.T) {
@@ -12,7 +12,7 @@ func TestPeersModelListEndsWhatANodeHasAssumedOfLoadedModels(t *testing.T) {
 		e.pages["/v1/models"] = page(200, `{"data":[{"id":"a","owned_by":"llama-swap","status":{"value":"loaded"}}]}`)
 	}
 	inProbingCluster(t, 2, swaps, func(c *probingCluster) {
-		c.nodes[1].facts.Describe(router.Capacity{Loaded: dialect.FromEngine([]string{"b"})})
-		c.await("the listed model", 2*modelsInterval, c.nodes, func(n *probingNode) bool { return router.HasLoaded(n.facts, "a") })
+		c.nodes[1].facts.Describe(fleet.Capacity{Loaded: dialect.FromEngine([]string{"b"})})
+		c.await("the listed model", 2*modelsInterval, c.nodes, func(n *probingNode) bool { return fleet.HasLoaded(n.facts, "a") })
 	})
 }

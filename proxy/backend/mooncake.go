@@ -13,7 +13,8 @@ import (
 	"strconv"
 	"time"
 
-	"kvca/router"
+	"kvca/proxy/backend/dialect"
+	"kvca/router/fleet"
 )
 
 // This file asks the bootstrap server of a vLLM prefill engine with Mooncake for the ids of the engine's data-parallel ranks. A decode
@@ -103,7 +104,7 @@ func (b *Backend) prefillsByMooncake() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	role, protocol := resolveRole(&b.config, b.engine.role)
-	return role == router.RolePrefill && protocol == TransferMooncake
+	return role == fleet.RolePrefill && protocol == dialect.TransferMooncake
 }
 
 // getFromBootstrap reads JSON on a connection of its own. It sends no key, and follows no redirect.

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"kvca/internal/refresh"
+	"kvca/proxy/backend/dialect"
 )
 
 // IsOtherModel reports whether an answer of this backend is from another of the fleet's models than the one that was asked for. answered is
@@ -63,14 +64,16 @@ func isVariant(name, base string) bool {
 }
 
 // namesOneModel reports whether two cards are those of the same weights.
-func namesOneModel(a, b ModelCard) bool {
-	leadsTo := func(from, to ModelCard) bool { return from.Root == to.ID || slices.Contains(from.Aliases(), to.ID) }
+func namesOneModel(a, b dialect.ModelCard) bool {
+	leadsTo := func(from, to dialect.ModelCard) bool {
+		return from.Root == to.ID || slices.Contains(from.Aliases(), to.ID)
+	}
 	return a.Root != "" && a.Root == b.Root || leadsTo(a, b) || leadsTo(b, a)
 }
 
 // renames reports whether the operator has given the engine's model, which has that card, a name that the engine does not list. That is
 // so unless another engine lists this name for other weights. A backend that has both names in its models is believed even then.
-func (b *Backend) renames(name string, own ModelCard) bool {
+func (b *Backend) renames(name string, own dialect.ModelCard) bool {
 	configured := b.Config().Models
 	if !slices.Contains(configured, name) {
 		return false

@@ -10,7 +10,7 @@ import (
 
 func TestChangesThatPeersShouldKnowAreTold(t *testing.T) {
 	var told atomic.Int64
-	inFleet(t, 1, PoolConfig{OnChange: func() { told.Add(1) }}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{OnChange: func() { told.Add(1) }}, func(t *testing.T, f *testFleet) {
 		e := newEngine(f.network, "x")
 		for _, step := range []struct {
 			name string
@@ -39,7 +39,7 @@ func TestChangesThatPeersShouldKnowAreTold(t *testing.T) {
 }
 
 func TestLearnedBackendGoesAsItCame(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.add(Config{ID: "x", URL: "http://x:80", Learned: true})
 		if s := f.Status(); s[0].Learned || !s[1].Learned {
 			t.Errorf("status %+v", s)
@@ -62,7 +62,7 @@ func TestLearnedBackendGoesAsItCame(t *testing.T) {
 // Peers may see what this node does not; however many do, and however often they
 // say so, the engine is asked once a second.
 func TestHintsCauseOneProbeASecond(t *testing.T) {
-	inFleet(t, 1, PoolConfig{HealthInterval: time.Minute}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{HealthInterval: time.Minute}, func(t *testing.T, f *testFleet) {
 		time.Sleep(10 * time.Second)
 		before := f.engines["a"].asked("/health")
 		for range 100 {
@@ -78,7 +78,7 @@ func TestHintsCauseOneProbeASecond(t *testing.T) {
 }
 
 func TestHintFindsADeadBackend(t *testing.T) {
-	inFleet(t, 1, PoolConfig{HealthInterval: time.Minute}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{HealthInterval: time.Minute}, func(t *testing.T, f *testFleet) {
 		time.Sleep(10 * time.Second)
 		if f.backend("a").Health() != "healthy" {
 			t.Fatal("not healthy")

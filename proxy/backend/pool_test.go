@@ -17,11 +17,12 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend/dialect"
-	"kvca/router"
+	"kvca/proxy/backend/upstream"
+	"kvca/router/fleet"
 )
 
 func TestAddAndRemoveAtRuntime(t *testing.T) {
-	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		if err := f.Add(Config{ID: "a", URL: "http://other"}); !errors.Is(err, ErrExists) {
 			t.Fatalf("add twice: %v", err)
 		}
@@ -47,12 +48,12 @@ func TestAddAndRemoveAtRuntime(t *testing.T) {
 		}
 		f.add(Config{ID: "a", URL: "http://a:80"})
 		time.Sleep(time.Second)
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 	})
 }
 
 func TestModelIsKnownWhileABackendThatServedItIsConfigured(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		if _, known := f.Model("other"); known {
 			t.Fatal("a model nobody serves is known")
 		}
@@ -83,21 +84,21 @@ func TestModelIsKnownWhileABackendThatServedItIsConfigured(t *testing.T) {
 }
 
 func TestConfiguredModelsOverrideTheEngine(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.add(Config{ID: "x", URL: "http://a:80", Models: []string{"mine", "m"}})
 		time.Sleep(time.Minute)
 		if got := f.Status()[1].Models; !reflect.DeepEqual(got, []string{"m", "mine"}) {
 			t.Fatalf("models %v", got)
 		}
 		f.add(Config{ID: "down", URL: "http://nobody:80", Models: []string{"z"}})
-		if list, known := f.Model("z"); !known || len(list) != 1 || list[0].Standing() == router.Available {
+		if list, known := f.Model("z"); !known || len(list) != 1 || list[0].Standing() == fleet.Available {
 			t.Fatal("a configured model is known at once")
 		}
 	})
 }
 
 func TestNewModelsAreDiscovered(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.engines["a"].set(func(e *engine) { e.models = []string{"m", "adapter"} })
 		time.Sleep(7 * time.Second)
 		if list, _ := f.Model("adapter"); len(list) != 1 {
@@ -112,15 +113,15 @@ func TestNewModelsAreDiscovered(t *testing.T) {
 }
 
 func TestModelCardsAreMerged(t *testing.T) {
-	a := &Backend{config: Config{ID: "a"}, facts: &router.Backend{ID: "a"}}
-	a.setCards([]ModelCard{{ID: "m", OwnedBy: "vllm", Root: "/a", MaxModelLen: 4096, Created: 5}}, time.Now())
-	b := &Backend{config: Config{ID: "b", Models: []string{"m", "q"}}, facts: &router.Backend{ID: "b"}}
+	a := &Backend{config: Config{ID: "a"}, facts: &fleet.Backend{ID: "a"}}
+	a.setCards([]dialect.ModelCard{{ID: "m", OwnedBy: "vllm", Root: "/a", MaxModelLen: 4096, Created: 5}}, time.Now())
+	b := &Backend{config: Config{ID: "b", Models: []string{"m", "q"}}, facts: &fleet.Backend{ID: "b"}}
 	b.setModels(b.config.Models)
-	b.setCards([]ModelCard{{ID: "m", MaxModelLen: 2048}, {ID: "unlisted"}}, time.Now())
+	b.setCards([]dialect.ModelCard{{ID: "m", MaxModelLen: 2048}, {ID: "unlisted"}}, time.Now())
 	p := &Pool{}
 	p.directory.add(b)
 	p.directory.add(a)
-	want := []ModelCard{
+	want := []dialect.ModelCard{
 		{ID: "m", Object: "model", OwnedBy: "vllm", Root: "/a", MaxModelLen: 2048, Created: 5},
 		{ID: "q", Object: "model", OwnedBy: "kvca"},
 	}
@@ -158,7 +159,7 @@ func TestReadyWaitsForEveryFirstDiscovery(t *testing.T) {
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
-			inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+			inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 				e := newEngine(f.network, "x")
 				c.prepare(f.network, e)
 				start := time.Now()
@@ -182,7 +183,7 @@ func TestReadyWaitsForEveryFirstDiscovery(t *testing.T) {
 }
 
 func TestBackendAddedLaterDoesNotEndReadiness(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		time.Sleep(time.Minute)
 		f.network.black["x:80"] = true
 		f.add(Config{ID: "x", URL: "http://x:80"})
@@ -193,7 +194,7 @@ func TestBackendAddedLaterDoesNotEndReadiness(t *testing.T) {
 }
 
 func TestWaitReadyEndsWithItsContext(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.network.black["x:80"] = true
 		f.add(Config{ID: "x", URL: "http://x:80"})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -205,7 +206,7 @@ func TestWaitReadyEndsWithItsContext(t *testing.T) {
 }
 
 func TestClosedPoolTakesNoMore(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.Close()
 		f.Close()
 		if err := f.Add(Config{URL: "http://y"}); !errors.Is(err, ErrClosed) {
@@ -220,12 +221,12 @@ func TestClosedPoolTakesNoMore(t *testing.T) {
 }
 
 func TestReadsOfTheViewDoNotAllocate(t *testing.T) {
-	inFleet(t, 3, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 3, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		b := f.backend("a")
 		if n := testing.AllocsPerRun(100, func() {
 			list, _ := f.Model("m")
 			_ = f.All()
-			f.Of(list[0]).Report(NoFailure, 1)
+			f.Of(list[0]).Report(upstream.NoFailure, 1)
 		}); n != 0 {
 			t.Fatalf("%v allocations", n)
 		}
@@ -235,10 +236,10 @@ func TestReadsOfTheViewDoNotAllocate(t *testing.T) {
 
 func TestMetricsAreCleanAndEndWithTheirBackend(t *testing.T) {
 	reg := prometheus.NewRegistry()
-	inFleet(t, 2, PoolConfig{Registerer: reg}, func(t *testing.T, f *fleet) {
+	inFleet(t, 2, PoolConfig{Registerer: reg}, func(t *testing.T, f *testFleet) {
 		f.engines["a"].set(func(e *engine) { e.metrics = vllm(1, 2, 3, 4) })
 		time.Sleep(2 * time.Minute)
-		failAll(f.backend("b"), BadStatus)
+		failAll(f.backend("b"), upstream.BadStatus)
 		text := gather(t, reg)
 		for _, want := range []string{
 			`kvca_backend_up{backend="a"} 1`, `kvca_backend_up{backend="b"} 0`,
@@ -289,7 +290,7 @@ func gather(t *testing.T, reg *prometheus.Registry) string {
 // detector looks on.
 func TestPoolUnderChange(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		stop := time.Now().Add(20 * time.Second)
 		for i := range 4 {
 			go func() {
@@ -297,7 +298,7 @@ func TestPoolUnderChange(t *testing.T) {
 					list, _ := f.Model("m")
 					for _, facts := range list {
 						if b := f.Of(facts); b != nil {
-							b.Report(Failure((n+i)%7), uint64(n))
+							b.Report(upstream.Failure((n+i)%7), uint64(n))
 							_, _ = post(t.Context(), b)
 						}
 					}
@@ -326,7 +327,7 @@ func TestPoolUnderChange(t *testing.T) {
 }
 
 func TestServerWithoutAListOfModelsIsUnhealthyAndSaysWhy(t *testing.T) {
-	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		e := newEngine(f.network, "x")
 		e.listing = "<html><title>Welcome to nginx!</title></html>"
 		e.start()
@@ -334,8 +335,8 @@ func TestServerWithoutAListOfModelsIsUnhealthyAndSaysWhy(t *testing.T) {
 		f.add(Config{ID: "x", URL: "http://" + e.address})
 		f.add(Config{ID: "named", URL: "http://" + e.address, Models: []string{"m"}})
 		time.Sleep(5 * time.Second)
-		f.wantStanding("x", router.Unhealthy)
-		f.wantStanding("named", router.Available)
+		f.wantStanding("x", fleet.Unhealthy)
+		f.wantStanding("named", fleet.Available)
 		if s := f.backend("x").Status(); s.Health != "unhealthy" || !strings.Contains(s.LastError, "web page, not a list of models") {
 			t.Errorf("health %s, error %q", s.Health, s.LastError)
 		}
@@ -344,13 +345,13 @@ func TestServerWithoutAListOfModelsIsUnhealthyAndSaysWhy(t *testing.T) {
 		}
 		e.set(func(e *engine) { e.listing = "" })
 		time.Sleep(modelsSlow + 5*time.Second)
-		f.wantStanding("x", router.Available)
+		f.wantStanding("x", fleet.Available)
 		if s := f.backend("x").Status(); s.Health != "healthy" || s.LastError != "" {
 			t.Errorf("health %s, error %q", s.Health, s.LastError)
 		}
 		e.set(func(e *engine) { e.listing = "<html>" })
 		time.Sleep(time.Minute)
-		f.wantStanding("x", router.Available) // its models are known
+		f.wantStanding("x", fleet.Available) // its models are known
 	})
 }
 

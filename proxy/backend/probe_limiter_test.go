@@ -11,7 +11,7 @@ import (
 
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // TestGatewayShortOfCPUBlamesNoEngine lets each connect take 6 ms of which no two overlap,
@@ -45,7 +45,7 @@ func TestGatewayShortOfCPUBlamesNoEngine(t *testing.T) {
 		time.Sleep(8 * time.Second)
 		available := 0
 		for _, b := range p.All() {
-			if b.Standing() == router.Available {
+			if b.Standing() == fleet.Available {
 				available++
 			}
 		}
@@ -64,7 +64,7 @@ func TestGatewayShortOfCPUBlamesNoEngine(t *testing.T) {
 // TestBackendsThatHangDelayNoOthers has more of them than there are turns.
 func TestBackendsThatHangDelayNoOthers(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.network.mu.Lock()
 		f.network.black["hangs:80"] = true
 		f.network.mu.Unlock()

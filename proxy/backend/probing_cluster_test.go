@@ -13,7 +13,7 @@ import (
 
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/proxy/backend/dialect"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // probedEngine is a busy vLLM, unless a test gives it other pages. It counts what it is asked.
@@ -209,6 +209,6 @@ func (c *probingCluster) wantVoids(want int) {
 	}
 }
 
-func isInService(n *probingNode) bool { return n.facts.Standing() == router.Available }
+func isInService(n *probingNode) bool { return n.facts.Standing() == fleet.Available }
 
-func isOutOfService(n *probingNode) bool { return n.facts.Standing() == router.Unhealthy }
+func isOutOfService(n *probingNode) bool { return n.facts.Standing() == fleet.Unhealthy }

@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"kvca/proxy/backend/dialect"
-	"kvca/router"
+	"kvca/router/ticket"
 )
 
 // This file follows an engine's data-parallel ranks: how many it has, how requests name them, and how busy each is. A rank is one
-// data-parallel replica inside an engine, with a cache of its own. A backend's "facts" are its router.Backend, which routing decisions
+// data-parallel replica inside an engine, with a cache of its own. A backend's "facts" are its fleet.Backend, which routing decisions
 // read. The watcher is the goroutine that probes one backend.
 
 // rankRange is the data-parallel ranks of one engine, by its own numbers. The zero value is a single rank.
@@ -92,7 +92,7 @@ func (b *Backend) TakesRank(path string) bool {
 
 // RankNumber returns the number by which a request names one of the engine's ranks. On a host that runs ranks 4 to 7 of a larger group,
 // Local counts from 0 to 3, and Reported from 4 to 7.
-func (b *Backend) RankNumber(r router.Rank) int {
+func (b *Backend) RankNumber(r ticket.Rank) int {
 	if dialect.NumbersRanksOverGroup(b.owner()) {
 		return r.Reported
 	}
@@ -100,19 +100,19 @@ func (b *Backend) RankNumber(r router.Rank) int {
 }
 
 // RankAt returns the engine's rank with this Local number.
-func (b *Backend) RankAt(local int) router.Rank {
+func (b *Backend) RankAt(local int) ticket.Rank {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	own := b.engine.ranks()
-	return router.Rank{Local: local, Reported: own.first + local, Count: own.count}
+	return ticket.Rank{Local: local, Reported: own.first + local, Count: own.count}
 }
 
 // SharesRankNumber reports whether a request that names a rank of other may be sent to b unchanged.
-func (b *Backend) SharesRankNumber(other *Backend, r router.Rank) bool {
+func (b *Backend) SharesRankNumber(other *Backend, r ticket.Rank) bool {
 	b.mu.Lock()
 	own := b.engine.ranks()
 	b.mu.Unlock()
-	first, number := b.RankNumber(router.Rank{Reported: own.first}), other.RankNumber(r)
+	first, number := b.RankNumber(ticket.Rank{Reported: own.first}), other.RankNumber(r)
 	return number >= first && number < first+b.facts.Ranks()
 }
 

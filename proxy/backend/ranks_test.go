@@ -12,7 +12,7 @@ import (
 )
 
 // addPages adds the backend "a", which has these paths, and returns the count of its scrapes.
-func (f *fleet) addPages(t *testing.T, c Config, pages map[string]string) *atomic.Int64 {
+func (f *testFleet) addPages(t *testing.T, c Config, pages map[string]string) *atomic.Int64 {
 	scrapes := new(atomic.Int64)
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/metrics" {
@@ -76,7 +76,7 @@ vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="",tier="1:fs"} 1`), Config
 		{ollama, Config{}, "{slots engine} {4096 assumed} {1 assumed} {0 } {[m:latest] engine} false"},
 		{ollama, Config{Slots: 2, Models: []string{"m", "n"}}, "{slots engine} {8192 assumed} {2 configured} {0 } {[m:latest m] engine} false"},
 	} {
-		inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+		inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 			f.addPages(t, c.config, c.pages)
 			k := f.Status()[0].Capacity
 			if got := fmt.Sprint(k.Kind, k.Tokens, k.Slots, k.SharedContext, k.Loaded, k.NoAutoload); got != c.want || f.slots.cache("a")[0] != k.Tokens.Value {
@@ -90,7 +90,7 @@ vllm:kv_offload_config_info{cpu_kv_cache_size_tokens="",tier="1:fs"} 1`), Config
 }
 
 func TestIdleLlamaIsNotScraped(t *testing.T) {
-	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		scrapes := f.addPages(t, Config{}, llamaPages(1, false))
 		scrapes.Store(0)
 		time.Sleep(5 * time.Minute)
@@ -115,7 +115,7 @@ func TestStatusNamesTheEngine(t *testing.T) {
 		{`{"id":"m","owned_by":"a-proxy"}`, vllm(1, 0, 0, 0), "vllm"},
 		{`{"id":"m:free","owned_by":"a-proxy"}`, "process_start_time_seconds 1\n", "generic"},
 	} {
-		inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+		inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 			f.addPages(t, Config{}, map[string]string{"/v1/models": `{"data":[` + c.card + `]}`, "/metrics": c.metrics})
 			if got := f.Status()[0].Engine; got != c.want {
 				t.Errorf("%s with metrics %q: engine %s, want %s", c.card, c.metrics, got, c.want)
@@ -125,7 +125,7 @@ func TestStatusNamesTheEngine(t *testing.T) {
 }
 
 func TestSlotSharingFollowsTheBackendsOfModels(t *testing.T) {
-	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.SlotSharing("m") // the table must be built again
 		for id, models := range map[string][]string{"a": {"k", "m"}, "b": {"k", "m", "x"}, "c": {"x", "y"}, "d": {"z"}} {
 			f.engines[id].set(func(e *engine) { e.models = models })

@@ -3,6 +3,8 @@ package backend
 import (
 	"slices"
 	"time"
+
+	"kvca/proxy/backend/dialect"
 )
 
 // This file keeps an engine's recent figures for status: the growth of its counters, a peak, and the times of events such as restarts.
@@ -15,29 +17,29 @@ const (
 
 // recentCounters is by how much an engine's counters have grown in the last minute.
 type recentCounters struct {
-	last   Counters
+	last   dialect.Counters
 	lastAt time.Time
 	slices [counterSlices]struct {
 		number int64
-		Counters
+		dialect.Counters
 	}
 }
 
 // add takes a reading. It only sets the base if it is the first, or follows a restart or a minute without any.
-func (r *recentCounters) add(reading Counters, now time.Time) {
+func (r *recentCounters) add(reading dialect.Counters, now time.Time) {
 	growth, ok := reading.Since(r.last)
 	if ok && now.Sub(r.lastAt) < counterSlices*counterSlice {
 		number := sliceNumber(now)
 		slice := &r.slices[number%counterSlices]
 		if slice.number != number {
-			slice.number, slice.Counters = number, Counters{}
+			slice.number, slice.Counters = number, dialect.Counters{}
 		}
 		slice.Counters = slice.Plus(growth)
 	}
 	r.last, r.lastAt = reading, now
 }
 
-func (r *recentCounters) sum(now time.Time) (sum Counters) {
+func (r *recentCounters) sum(now time.Time) (sum dialect.Counters) {
 	for _, slice := range r.slices {
 		if slice.number > sliceNumber(now)-counterSlices {
 			sum = sum.Plus(slice.Counters)

@@ -7,7 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 )
 
 // entryChecks knows the backends that are about to enter service: they were added or undrained, and their
@@ -83,14 +84,14 @@ func (p *Pool) awaitChecks(ctx context.Context, matters func(*Backend) bool) {
 func (p *Pool) AwaitReplacement(ctx context.Context, model string) {
 	isServed := func() bool {
 		members, _ := p.Model(model)
-		return new(router.Request).BestEligibility(members) == router.Eligible
+		return new(query.Request).BestEligibility(members) == fleet.Eligible
 	}
 	if p.entering.count.Load() == 0 || model == "" || isServed() {
 		return
 	}
 	p.awaitChecks(ctx, func(b *Backend) bool {
 		names := b.modelNames()
-		return b.facts.Standing() != router.Draining && (len(names) == 0 || slices.Contains(names, model)) && !isServed()
+		return b.facts.Standing() != fleet.Draining && (len(names) == 0 || slices.Contains(names, model)) && !isServed()
 	})
 }
 

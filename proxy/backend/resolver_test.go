@@ -37,7 +37,7 @@ func (r *countingResolver) count(host string) int {
 func TestAddressOfABackendIsForgottenOnlyWhenItFails(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r := &countingResolver{forgotten: map[string]int{}}
-	inFleet(t, 2, PoolConfig{Resolver: r}, func(t *testing.T, f *fleet) {
+	inFleet(t, 2, PoolConfig{Resolver: r}, func(t *testing.T, f *testFleet) {
 		time.Sleep(time.Hour)
 		if n := r.count("a"); n != 0 {
 			t.Errorf("forgotten %d times while it was healthy", n)

@@ -6,21 +6,21 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 func TestSGLangsOwnRoleIsFollowed(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		for restarts, c := range []struct {
 			mode string
-			role router.Role
-		}{{"prefill", router.RolePrefill}, {"decode", router.RoleDecode}, {"null", router.RoleBoth}} {
+			role fleet.Role
+		}{{"prefill", fleet.RolePrefill}, {"decode", fleet.RoleDecode}, {"null", fleet.RoleBoth}} {
 			f.engines["a"].set(func(e *engine) {
 				e.listing, e.info = `{"data":[{"id":"m","owned_by":"sglang"}]}`, `{"disaggregation_mode":"`+c.mode+`"}`
 			})
 			time.Sleep(2 * modelsInterval)
 			role, transfer := f.backend("a").Facts().Role()
-			if role != c.role || transfer.Required != (role != router.RoleBoth) || f.slots.voided("a") != restarts {
+			if role != c.role || transfer.Required != (role != fleet.RoleBoth) || f.slots.voided("a") != restarts {
 				t.Errorf("mode %s: role %v, %+v, %d restarts", c.mode, role, transfer, f.slots.voided("a"))
 			}
 		}
@@ -28,7 +28,7 @@ func TestSGLangsOwnRoleIsFollowed(t *testing.T) {
 }
 
 func TestOnlyVLLMsOfOneVersionArePaired(t *testing.T) {
-	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		for id, version := range map[string]string{"a": "1", "b": "1", "c": "2"} {
 			f.engines[id].set(func(e *engine) {
 				e.info, e.metrics = `{"version":"`+version+`"}`, "vllm:nixl_num_failed_transfers_total 0\n"
@@ -59,7 +59,7 @@ func TestAnEngineThatShowedAConnectorStaysGuarded(t *testing.T) {
 		"vllm:external_prefix_cache_queries_total 5": true,
 		"vllm:external_prefix_cache_queries_total 0": false,
 	} {
-		inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 			for _, text := range []string{metrics, ""} {
 				f.engines["a"].set(func(e *engine) { e.metrics, e.noMetrics = text, 500 })
 				if time.Sleep(2 * noMetricsRetry); f.backend("a").Guarded() != guarded {
@@ -80,7 +80,7 @@ func TestFaultsOfARoleAreAllNamed(t *testing.T) {
 }
 
 func TestBootstrapPortIsTheEnginesOwnUnlessConfigured(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		e := f.engines["a"]
 		for _, port := range []int{8999, 9000} {
 			e.kill()
@@ -105,7 +105,7 @@ func TestBootstrapPortIsTheEnginesOwnUnlessConfigured(t *testing.T) {
 }
 
 func TestModelOfSGLangNeedsBothRolesToBeRouted(t *testing.T) {
-	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		for modes, want := range map[[2]string]bool{{"decode", "decode"}: false, {"prefill", "prefill"}: false, {"decode", "prefill"}: true, {"decode", "null"}: true} {
 			for i, id := range []string{"a", "b"} {
 				f.engines[id].set(func(e *engine) {
@@ -121,7 +121,7 @@ func TestModelOfSGLangNeedsBothRolesToBeRouted(t *testing.T) {
 }
 
 func TestLostTransfersPauseAPrefillEngine(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		if err := f.Change(Config{ID: "a", URL: "http://a:80", Role: "prefill"}); err != nil {
 			t.Fatal(err)
 		}
@@ -142,7 +142,7 @@ func TestLostTransfersPauseAPrefillEngine(t *testing.T) {
 			}
 			time.Sleep(step.wait)
 			role, transfer := b.Facts().Role()
-			if role != router.RolePrefill || (transfer.Group == "") != step.paused || b.Status().TransfersPaused != step.paused {
+			if role != fleet.RolePrefill || (transfer.Group == "") != step.paused || b.Status().TransfersPaused != step.paused {
 				t.Errorf("step %d: role %v with %+v, want paused %t", i, role, transfer, step.paused)
 			}
 		}

@@ -13,7 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvca/router"
+	"kvca/proxy/backend/upstream"
+	"kvca/router/fleet"
 )
 
 // script serves each connection of an address with the next of its acts.
@@ -61,7 +62,7 @@ func hangUp(n int, seen *atomic.Int32) func(net.Conn, *bufio.Reader) {
 }
 
 // direct makes a backend whose watcher never gets in the way of the script.
-func direct(f *fleet, address string, c Config) *Backend {
+func direct(f *testFleet, address string, c Config) *Backend {
 	c.ID, c.URL = "x", "http://"+address+c.URL
 	f.add(c)
 	time.Sleep(10 * time.Millisecond)
@@ -74,7 +75,7 @@ func probedFirst(acts ...func(net.Conn, *bufio.Reader)) []func(net.Conn, *bufio.
 }
 
 func TestStaleConnectionIsTriedAgainOnAFreshOneAndIsNoFailure(t *testing.T) {
-	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		var seen atomic.Int32
 		stop := script(f.network, "x:80", probedFirst(hangUp(1, &seen), serve(9))...)
 		defer stop()
@@ -87,24 +88,24 @@ func TestStaleConnectionIsTriedAgainOnAFreshOneAndIsNoFailure(t *testing.T) {
 		if seen.Load() != 1 || b.Status().staleRetries != 1 {
 			t.Fatalf("hung up on %d, retried %d, want 1 and 1", seen.Load(), b.Status().staleRetries)
 		}
-		f.wantStanding("x", router.Available)
+		f.wantStanding("x", fleet.Available)
 	})
 }
 
 func TestBackendThatAlwaysHangsUpIsAskedTwiceAtMost(t *testing.T) {
-	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		var seen atomic.Int32
 		stop := script(f.network, "x:80", probedFirst(hangUp(1, &seen), hangUp(0, &seen))...)
 		defer stop()
 		b := direct(f, "x:80", Config{Models: []string{"m"}})
 		_, _ = post(t.Context(), b)
 		_, err := post(t.Context(), b)
-		if got := Classify(err, 0); got != BrokenConnection || seen.Load() != 2 {
+		if got := upstream.Classify(err, 0); got != upstream.BrokenConnection || seen.Load() != 2 {
 			t.Fatalf("failure %v (%v) after %d tries, want broken after 2", got, err, seen.Load())
 		}
 		// The connection was fresh: no second try.
 		_, err = post(t.Context(), b)
-		if got := Classify(err, 0); got != BrokenConnection || seen.Load() != 3 {
+		if got := upstream.Classify(err, 0); got != upstream.BrokenConnection || seen.Load() != 3 {
 			t.Fatalf("failure %v (%v) after %d tries, want broken after 3", got, err, seen.Load())
 		}
 	})
@@ -143,7 +144,7 @@ func TestAnAnswerThatComesBeforeTheWholeBodyIsTheAnswer(t *testing.T) {
 }
 
 func TestLongPrefillThatBreaksIsNotSentAgain(t *testing.T) {
-	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		var seen atomic.Int32
 		slow := func(c net.Conn, r *bufio.Reader) {
 			_, _, _ = request(r)
@@ -157,7 +158,7 @@ func TestLongPrefillThatBreaksIsNotSentAgain(t *testing.T) {
 		b := direct(f, "x:80", Config{Models: []string{"m"}})
 		_, _ = post(t.Context(), b)
 		_, err := post(t.Context(), b)
-		if got := Classify(err, 0); got != BrokenConnection || seen.Load() != 1 {
+		if got := upstream.Classify(err, 0); got != upstream.BrokenConnection || seen.Load() != 1 {
 			t.Fatalf("failure %v (%v) after %d tries, want broken after 1", got, err, seen.Load())
 		}
 	})
@@ -173,7 +174,7 @@ func TestRequestGoesOutAsGiven(t *testing.T) {
 		{"", "v1/x", "/v1/x"},
 	}
 	for _, c := range cases {
-		inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+		inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 			var got *http.Request
 			var body []byte
 			read := func(c net.Conn, r *bufio.Reader) {
@@ -210,7 +211,7 @@ func TestRequestGoesOutAsGiven(t *testing.T) {
 }
 
 func TestBodyIsNotReadAfterTheAnswerIsClosed(t *testing.T) {
-	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		early := func(c net.Conn, r *bufio.Reader) {
 			_, _ = http.ReadRequest(r) // the headers alone
 			_, _ = io.WriteString(c, "HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n")
@@ -232,7 +233,7 @@ func TestBodyIsNotReadAfterTheAnswerIsClosed(t *testing.T) {
 }
 
 func TestClientThatLeavesIsNoFailure(t *testing.T) {
-	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		var closed atomic.Bool
 		mute := func(_ net.Conn, r *bufio.Reader) {
 			_, _, _ = request(r)
@@ -245,7 +246,7 @@ func TestClientThatLeavesIsNoFailure(t *testing.T) {
 		ctx, cancel := context.WithCancelCause(t.Context())
 		time.AfterFunc(time.Second, func() { cancel(errors.New("client left")) })
 		_, err := post(ctx, b)
-		if Classify(err, 0) != NoFailure || !errors.Is(err, context.Canceled) {
+		if upstream.Classify(err, 0) != upstream.NoFailure || !errors.Is(err, context.Canceled) {
 			t.Fatalf("got %v", err)
 		}
 		synctest.Wait()
@@ -257,7 +258,7 @@ func TestClientThatLeavesIsNoFailure(t *testing.T) {
 
 func TestHeaderTimeoutIsOffByDefault(t *testing.T) {
 	for _, limit := range []time.Duration{0, time.Second} {
-		inFleet(t, 0, PoolConfig{HeaderTimeout: limit}, func(t *testing.T, f *fleet) {
+		inFleet(t, 0, PoolConfig{HeaderTimeout: limit}, func(t *testing.T, f *testFleet) {
 			queued := func(c net.Conn, r *bufio.Reader) {
 				_, _, _ = request(r)
 				time.Sleep(10 * time.Minute)
@@ -267,11 +268,11 @@ func TestHeaderTimeoutIsOffByDefault(t *testing.T) {
 			defer stop()
 			b := direct(f, "x:80", Config{Models: []string{"m"}})
 			_, err := post(t.Context(), b)
-			want := NoFailure
+			want := upstream.NoFailure
 			if limit > 0 {
-				want = HeaderTimeout
+				want = upstream.HeaderTimeout
 			}
-			if got := Classify(err, 0); got != want {
+			if got := upstream.Classify(err, 0); got != want {
 				t.Fatalf("with %v: %v (%v), want %v", limit, got, err, want)
 			}
 		})
@@ -279,7 +280,7 @@ func TestHeaderTimeoutIsOffByDefault(t *testing.T) {
 }
 
 func TestIdleConnectionsAreDroppedBeforeTheEngineDoes(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		b := f.backend("a")
 		start := f.network.dialled("a:80")
 		for _, wait := range []struct {
@@ -299,7 +300,7 @@ func TestIdleConnectionsAreDroppedBeforeTheEngineDoes(t *testing.T) {
 }
 
 func TestConnectionsAreBoundedAndProbesDoNotWaitForThem(t *testing.T) {
-	inFleet(t, 0, PoolConfig{MaxConns: 2}, func(t *testing.T, f *fleet) {
+	inFleet(t, 0, PoolConfig{MaxConns: 2}, func(t *testing.T, f *testFleet) {
 		var inside, most atomic.Int32
 		e := newEngine(f.network, "a")
 		busy := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -323,10 +324,10 @@ func TestConnectionsAreBoundedAndProbesDoNotWaitForThem(t *testing.T) {
 			go func() { _, err := post(t.Context(), b); results <- err }()
 		}
 		time.Sleep(5 * time.Second)
-		f.wantStanding("a", router.Available)
+		f.wantStanding("a", fleet.Available)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if _, err := post(ctx, b); Classify(err, 0) != NoFailure || !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := post(ctx, b); upstream.Classify(err, 0) != upstream.NoFailure || !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("waiting past the deadline: %v", err)
 		}
 		for range 3 {
@@ -341,7 +342,7 @@ func TestConnectionsAreBoundedAndProbesDoNotWaitForThem(t *testing.T) {
 }
 
 func TestABackendsKeyGoesInTheHeaderThatIsConfigured(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		for _, name := range []string{"x-api-key", "Authorization"} {
 			f.add(Config{ID: name, URL: "http://a:80", APIKey: "Basic dTpw", APIKeyHeader: name})
 			h := f.backend(name).outgoingHeader(http.Header{"Authorization": {"Bearer client"}})

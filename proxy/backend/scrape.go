@@ -12,11 +12,11 @@ import (
 	"kvca/proxy/backend/health"
 	"kvca/proxy/backend/observation"
 	"kvca/proxy/backend/upstream"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file scrapes an engine's metrics, and passes its load to the router. The watcher is the goroutine that probes one backend. A
-// backend's facts are its router.Backend, which routing decisions read. Bypass is the requests that reach the engine without passing the
+// backend's facts are its fleet.Backend, which routing decisions read. Bypass is the requests that reach the engine without passing the
 // gateway. Nodes share their scrapes: a kind of probe is "covered" while a peer does it for this node. A backend's cards are the entries of
 // its model list, and its dialect describes its kind of engine.
 
@@ -80,7 +80,7 @@ func (w *watcher) applyScrape(ctx context.Context, s *observation.Scrape, err er
 }
 
 // noteExposition records whether the engine has metrics, and their counters.
-func (w *watcher) noteExposition(status int, counters Counters) {
+func (w *watcher) noteExposition(status int, counters dialect.Counters) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.engine.lacksMetrics = noMetrics(status)
@@ -91,7 +91,7 @@ func (w *watcher) noteExposition(status int, counters Counters) {
 
 // beginModelMetrics follows the first model list of an engine that has metrics for each model. The scrape before that list was refused.
 func (w *watcher) beginModelMetrics() {
-	w.noteExposition(http.StatusOK, Counters{})
+	w.noteExposition(http.StatusOK, dialect.Counters{})
 	w.nextScrape = time.Now()
 }
 
@@ -191,14 +191,14 @@ func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 	}
 	w.publishRanks()
 	active := w.ownSequences()
-	w.facts.ApplyScrape(router.Scrape{
+	w.facts.ApplyScrape(fleet.Scrape{
 		EngineMetrics: metrics, KVUsage: load.KVUsage, Work: load.Work, Bypass: reported - max(activeBefore, active), BookedSince: active - activeBefore,
 	})
 }
 
 // sequenceCounter is implemented by Slots that count a request's inputs and choices, as router.Router does.
 type sequenceCounter interface {
-	Sequences(b *router.Backend) int64
+	Sequences(b *fleet.Backend) int64
 }
 
 // ownSequences is how many requests the engine counts for those of the gateway.

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/proxy/backend/dialect"
 )
 
 func vllm(start, running, waiting, tokens int) string {
@@ -16,7 +18,7 @@ func vllm(start, running, waiting, tokens int) string {
 }
 
 func TestScrapedFactsReachTheRouter(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.slots.setActive("a", 3)
 		f.engines["a"].set(func(e *engine) { e.metrics = vllm(1, 4, 6, 0) })
 		time.Sleep(2 * time.Minute) // it had none: asked again after a minute
@@ -37,7 +39,7 @@ func TestScrapedFactsReachTheRouter(t *testing.T) {
 }
 
 func TestCacheSmallerThanTheContextDoesNotReachTheRouter(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		tenBlocks := strings.Replace(vllm(1, 4, 0, 0), `num_gpu_blocks="100"`, `num_gpu_blocks="10"`, 1)
 		f.engines["a"].set(func(e *engine) { e.metrics = tenBlocks })
 		time.Sleep(2 * time.Minute)
@@ -48,7 +50,7 @@ func TestCacheSmallerThanTheContextDoesNotReachTheRouter(t *testing.T) {
 }
 
 // watchBypass returns the values that a backend's bypass takes within d, in their order.
-func (f *fleet) watchBypass(id string, d time.Duration) (values []int64) {
+func (f *testFleet) watchBypass(id string, d time.Duration) (values []int64) {
 	for range d / (10 * time.Millisecond) {
 		values = append(values, f.backend(id).Facts().Bypass())
 		time.Sleep(10 * time.Millisecond)
@@ -57,7 +59,7 @@ func (f *fleet) watchBypass(id string, d time.Duration) (values []int64) {
 }
 
 func TestRequestsThatEndDuringAScrapeAreNoBypass(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.slots.setActive("a", 8)
 		f.engines["a"].set(func(e *engine) { e.metrics = vllm(1, 10, 0, 0) })
 		time.Sleep(2 * time.Minute)
@@ -74,7 +76,7 @@ func TestRequestsThatEndDuringAScrapeAreNoBypass(t *testing.T) {
 }
 
 func TestBypassFadesWhileScrapesFail(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.engines["a"].set(func(e *engine) { e.metrics = vllm(1, 8, 0, 0) })
 		time.Sleep(2 * time.Minute)
 		f.engines["a"].set(func(e *engine) {
@@ -87,7 +89,7 @@ func TestBypassFadesWhileScrapesFail(t *testing.T) {
 }
 
 func TestStaleFactsAreDropped(t *testing.T) {
-	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		e := newEngine(f.network, "a")
 		e.metrics = vllm(1, 4, 6, 0)
 		e.start()
@@ -127,7 +129,7 @@ func TestRestartVoidsWhatWasLearned(t *testing.T) {
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
-			inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+			inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 				e := newEngine(f.network, "a")
 				e.metrics = c.before
 				e.start()
@@ -155,7 +157,7 @@ func TestRestartVoidsWhatWasLearned(t *testing.T) {
 }
 
 func TestLargeMetricsPageIsRead(t *testing.T) {
-	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		e := newEngine(f.network, "a")
 		e.metrics = strings.Repeat("# "+strings.Repeat("x", 1<<10)+"\n", maxProbeBytes>>10) + vllm(1, 4, 0, 100)
 		e.start()
@@ -169,7 +171,7 @@ func TestLargeMetricsPageIsRead(t *testing.T) {
 }
 
 // busyWithMetrics returns an engine that has requests, and whose metrics have been read.
-func (f *fleet) busyWithMetrics() *engine {
+func (f *testFleet) busyWithMetrics() *engine {
 	f.slots.setActive("a", 4)
 	f.engines["a"].set(func(e *engine) { e.metrics = vllm(1, 4, 0, 100) })
 	time.Sleep(2 * noMetricsRetry)
@@ -177,7 +179,7 @@ func (f *fleet) busyWithMetrics() *engine {
 }
 
 func TestMetricsAreReadAgainSoonAfterABrief404(t *testing.T) {
-	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		e := f.busyWithMetrics()
 		e.set(func(e *engine) { e.metrics = "" })
 		time.Sleep(6 * time.Second)
@@ -203,7 +205,7 @@ func TestRecentCountersLeaveOutThePastAndRestarts(t *testing.T) {
 		reading, want float64
 	}{{0, 1000, 0}, {10, 1010, 10}, {20, 5, 10}, {30, 8, 13}, {70, 9, 4}, {200, 500, 0}} {
 		now := time.Unix(1e9+c.second, 0)
-		r.add(Counters{Hits: c.reading}, now)
+		r.add(dialect.Counters{Hits: c.reading}, now)
 		if got := r.sum(now).Hits; got != c.want {
 			t.Errorf("at %d s: %v hits, want %v", c.second, got, c.want)
 		}

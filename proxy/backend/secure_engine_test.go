@@ -17,7 +17,7 @@ import (
 
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/internal/filewatch"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // followTime is after how long a changed file is in force, and the engine has been checked with it.
@@ -153,7 +153,7 @@ func (e *secureEngine) wantPost(status int, keys ...string) {
 
 func (e *secureEngine) wantAvailable() {
 	e.t.Helper()
-	if s := e.Get("e").Status(); s.Standing != router.Available.String() {
+	if s := e.Get("e").Status(); s.Standing != fleet.Available.String() {
 		e.t.Fatalf("the backend is %s: %s", s.Standing, s.LastError)
 	}
 }

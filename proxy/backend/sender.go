@@ -108,7 +108,7 @@ func (s *sender) Upgrade(ctx context.Context, target string, header http.Header)
 }
 
 // Delegate starts watching a request that another proxy sends. Close it, or the body that SetBody makes.
-func (s *sender) Delegate(ctx context.Context) *Delegated { return s.client.Delegate(ctx) }
+func (s *sender) Delegate(ctx context.Context) *upstream.Delegated { return s.client.Delegate(ctx) }
 
 // LimitHeaderWait returns a context for the wait for a delegated request's headers. After
 // PoolConfig.HeaderTimeout, if that is set, it ends with an *Error as its cause.
@@ -158,20 +158,17 @@ func (s *sender) headerWithKey(header http.Header, key *apiKey) http.Header {
 // has no use for them.
 var clientSecrets = [...]string{"Authorization", "X-Api-Key", "Api-Key", "Cookie"}
 
-// AbortTarget is what a command that aborts requests knows one by.
-type AbortTarget = upstream.AbortTarget
-
 // CountRunning returns how many of this node's requests the engine has not ended, of those that match accepts. match
 // must not call the backend.
-func (s *sender) CountRunning(match func(*AbortTarget) bool) int {
+func (s *sender) CountRunning(match func(*upstream.AbortTarget) bool) int {
 	return s.client.CountRunning(match)
 }
 
 // Abort closes the connections of those requests, at which the engine stops working on them.
-func (s *sender) Abort(match func(*AbortTarget) bool) { s.client.Abort(match) }
+func (s *sender) Abort(match func(*upstream.AbortTarget) bool) { s.client.Abort(match) }
 
 // AbortWaiting ends those of the requests that still wait for a connection, so that the engine never gets them.
-func (s *sender) AbortWaiting(match func(*AbortTarget) bool) { s.client.AbortWaiting(match) }
+func (s *sender) AbortWaiting(match func(*upstream.AbortTarget) bool) { s.client.AbortWaiting(match) }
 
 // HasKey reports whether requests carry the backend's own key in place of their client's.
 func (s *sender) HasKey() bool { return s.acceptedKey() != nil }

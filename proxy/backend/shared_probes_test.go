@@ -245,7 +245,7 @@ func (n *probingNode) tell(times int, s observation.Scrape) {
 func TestPeersReadingShowsNoRestartSleepOrFailure(t *testing.T) {
 	for name, s := range map[string]observation.Scrape{
 		"overtaken":  {Status: 200, Load: dialect.Load{Known: true, Work: 1}},
-		"asleep":     {Status: 200, Load: dialect.Load{Known: true, Work: 1e9, Counters: Counters{Generated: 1e9}, Asleep: true}},
+		"asleep":     {Status: 200, Load: dialect.Load{Known: true, Work: 1e9, Counters: dialect.Counters{Generated: 1e9}, Asleep: true}},
 		"failed":     {Status: 500},
 		"no metrics": {Status: 404},
 	} {
@@ -378,7 +378,7 @@ func TestNodeFindsThatOnlyItsKeyIsRefused(t *testing.T) {
 func TestSuspicionAndARefusedModelNeedANodesOwnReadings(t *testing.T) {
 	inProbingCluster(t, 1, nil, func(c *probingCluster) {
 		n := c.nodes[0]
-		ahead := observation.Scrape{Status: 200, Load: dialect.Load{Known: true, Work: 1e9, Counters: Counters{Generated: 1e9}}}
+		ahead := observation.Scrape{Status: 200, Load: dialect.Load{Known: true, Work: 1e9, Counters: dialect.Counters{Generated: 1e9}}}
 		n.suspected.Store(true) // Suspect, before its wake has reached the watcher
 		c.engine.set(func() { clear(c.engine.hits) })
 		for range 4 {
@@ -416,7 +416,7 @@ func TestAllNodesFindTheEndOfAPause(t *testing.T) {
 func TestPeersGoodChecksDoNotOutweighANodesOwnDoubts(t *testing.T) {
 	for name, doubt := range map[string]func(*probingNode){
 		"a hint":           func(n *probingNode) { n.pool.Probe("e") },
-		"a failed request": func(n *probingNode) { n.Report(BadStatus, 1) },
+		"a failed request": func(n *probingNode) { n.Report(upstream.BadStatus, 1) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inProbingCluster(t, 64, nil, func(c *probingCluster) {

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file finds the models that compete for the same engines, so that the queue can order their requests together.
@@ -44,7 +44,7 @@ func (d *directory) buildSharing() *SharingTable {
 	models := d.servedModels()
 	groups := newModelGroups(len(models))
 	firstOfSet := make(map[uint64]int) // by fingerprint
-	firstOfBackend := make(map[*router.Backend]int)
+	firstOfBackend := make(map[*fleet.Backend]int)
 	for i, m := range models {
 		if first, seen := firstOfSet[m.set.fingerprint]; seen {
 			groups.join(first, i)

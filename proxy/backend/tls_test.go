@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest"
+	"kvca/proxy/backend/upstream"
 )
 
 // trusting returns the settings of a backend whose certificate comes from an authority.
@@ -95,8 +96,8 @@ func TestStatusAndRequestsNameARefusedClientCertificate(t *testing.T) {
 				if s := b.Status(); s.Health != "unhealthy" || !strings.Contains(s.LastError, cause) {
 					t.Errorf("%s: the backend is %s: %s; want %q", name, s.Health, s.LastError, cause)
 				}
-				if _, err := post(t.Context(), b); Classify(err, 0) != ConnectFailure || !strings.Contains(err.Error(), cause) {
-					t.Errorf("%s: a request fails as %v: %v; want %q", name, Classify(err, 0), err, cause)
+				if _, err := post(t.Context(), b); upstream.Classify(err, 0) != upstream.ConnectFailure || !strings.Contains(err.Error(), cause) {
+					t.Errorf("%s: a request fails as %v: %v; want %q", name, upstream.Classify(err, 0), err, cause)
 				}
 			})
 		}
@@ -142,8 +143,8 @@ func TestCrashIsNoRefusedCertificate(t *testing.T) {
 					panic(http.ErrAbortHandler)
 				}
 			})
-			if _, err := post(t.Context(), b); Classify(err, 0) != BrokenConnection || strings.Contains(err.Error(), "certificate") {
-				t.Errorf("after %s the request fails as %v: %v", sign, Classify(err, 0), err)
+			if _, err := post(t.Context(), b); upstream.Classify(err, 0) != upstream.BrokenConnection || strings.Contains(err.Error(), "certificate") {
+				t.Errorf("after %s the request fails as %v: %v", sign, upstream.Classify(err, 0), err)
 			}
 		})
 	}

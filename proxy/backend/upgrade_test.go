@@ -9,6 +9,8 @@ import (
 	"net/http/httptest"
 	"testing"
 	"time"
+
+	"kvca/proxy/backend/upstream"
 )
 
 // socketOver accepts a WebSocket and sends back what comes, up to the end of it.
@@ -95,8 +97,8 @@ func TestHTTP2AloneHasNoWebSockets(t *testing.T) {
 	s.Start()
 	defer s.Close()
 	_, err := onLoopback(t, PoolConfig{}, Config{URL: "h2c://" + s.Listener.Addr().String()}).Upgrade(t.Context(), "/ws", nil)
-	var failed *Error
-	if !errors.As(err, &failed) || failed.Failure != LocalFailure {
+	var failed *upstream.Error
+	if !errors.As(err, &failed) || failed.Failure != upstream.LocalFailure {
 		t.Errorf("%v", err)
 	}
 }

@@ -252,7 +252,7 @@ func (w *watcher) asksReadyPath() bool { return w.healthPath == w.Dialect().Read
 
 // detectDialect finds out which engine the backend is. If that is news, it is asked in its own way from
 // now on.
-func (w *watcher) detectDialect(cards []ModelCard) {
+func (w *watcher) detectDialect(cards []dialect.ModelCard) {
 	before := w.Dialect()
 	found := dialect.Detect(cards, w.byMetrics)
 	if found == before {

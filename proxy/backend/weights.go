@@ -14,20 +14,10 @@ type Weights struct {
 	Version string `json:"weight_version,omitempty"`
 }
 
-// WeightsState says whether an engine has the weights that commands have set for its model.
-type WeightsState = health.WeightsState
-
-// The states of an engine's weights.
-const (
-	WeightsNotSet  = health.WeightsNotSet
-	WeightsCurrent = health.WeightsCurrent
-	WeightsLost    = health.WeightsLost
-)
-
 // WeightsJudge knows which weights commands have set. The pool calls it without a lock that Backend's methods take.
 type WeightsJudge interface {
 	// Judge compares the engine with what is known. It does not wait.
-	Judge(b *Backend) WeightsState
+	Judge(b *Backend) health.WeightsState
 	// Verify asks an engine with WeightsLost whether it has got them in another way.
 	Verify(ctx context.Context, b *Backend)
 }
@@ -35,11 +25,11 @@ type WeightsJudge interface {
 // SetWeightsJudge has the pool keep the engines out of service that lack their model's weights.
 func (p *Pool) SetWeightsJudge(j WeightsJudge) { p.weightsJudge.Store(&j) }
 
-func (b *Backend) weightsState() WeightsState {
+func (b *Backend) weightsState() health.WeightsState {
 	if j := b.pool.weightsJudge.Load(); j != nil {
 		return (*j).Judge(b)
 	}
-	return WeightsNotSet
+	return health.WeightsNotSet
 }
 
 // JudgeWeights takes the backend out of service or back in. Call it when what the WeightsJudge knows has changed.
@@ -52,7 +42,7 @@ func (b *Backend) JudgeWeights() {
 	}
 }
 
-func (b *Backend) judgedWeights() WeightsState {
+func (b *Backend) judgedWeights() health.WeightsState {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.cond.Weights
@@ -67,7 +57,7 @@ func (b *Backend) HasLostWeights() bool {
 
 // verifyWeights is part of each good health check, so an engine that starts or returns is judged before its first request.
 func (w *watcher) verifyWeights(ctx context.Context) {
-	if w.weightsState() == WeightsLost {
+	if w.weightsState() == health.WeightsLost {
 		(*w.pool.weightsJudge.Load()).Verify(ctx, w.Backend)
 	}
 	w.JudgeWeights()

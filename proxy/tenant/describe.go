@@ -15,6 +15,7 @@ import (
 
 	"kvca/internal/document"
 	"kvca/state/chain"
+	"kvca/state/quota"
 )
 
 // This file describes the tenants of the keys file without their secrets: as digests to compare, for /config, and as the changes of a
@@ -131,7 +132,7 @@ type LimitsDescription struct {
 	CachedTokenWeight *float64 `json:"cached_token_weight,omitempty"`
 }
 
-func (t *Tenant) describeLimits(name string, l Limits) LimitsDescription {
+func (t *Tenant) describeLimits(name string, l quota.Limit) LimitsDescription {
 	d := LimitsDescription{Requests: l.Requests, Tokens: l.Tokens, Concurrent: l.Concurrent}
 	if weight, ok := t.CachedTokenWeights[name]; ok {
 		d.CachedTokenWeight = &weight

@@ -120,7 +120,7 @@ func (l *Limiter) Book(ctx context.Context, p Permit, t *Tenant, model string, o
 
 // limitsOf returns the limits under the model's canonical name, or else under its first alias that
 // has any, with that name.
-func (t *Tenant) limitsOf(model string, others func(model string) []string) (string, Limits) {
+func (t *Tenant) limitsOf(model string, others func(model string) []string) (string, quota.Limit) {
 	if limits, ok := t.PerModel[model]; ok || others == nil || len(t.PerModel) == 0 {
 		return model, limits
 	}
@@ -129,7 +129,7 @@ func (t *Tenant) limitsOf(model string, others func(model string) []string) (str
 			return name, limits
 		}
 	}
-	return "", Limits{}
+	return "", quota.Limit{}
 }
 
 // key returns the key of a tenant's model. Names of tenants have no line breaks, so that no

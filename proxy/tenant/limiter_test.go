@@ -45,8 +45,8 @@ func (q *countingQuotas) Cancel(key string, tokens int64) {
 
 func limited() *Tenant {
 	return &Tenant{
-		Name: "acme", Limits: Limits{Requests: 10},
-		PerModel: map[string]Limits{"big": {Concurrent: 1}, "free": {}},
+		Name: "acme", Limits: quota.Limit{Requests: 10},
+		PerModel: map[string]quota.Limit{"big": {Concurrent: 1}, "free": {}},
 	}
 }
 
@@ -100,7 +100,7 @@ func TestWhatIsRefusedByTheModelIsNotBookedForTheTenant(t *testing.T) {
 func TestWhoHasNoLimitsCostsNothing(t *testing.T) {
 	q := newCountingQuotas()
 	l := NewLimiter(q, nil)
-	free := &Tenant{Name: "free", PerModel: map[string]Limits{"other": {Concurrent: 1}}}
+	free := &Tenant{Name: "free", PerModel: map[string]quota.Limit{"other": {Concurrent: 1}}}
 	if n := testing.AllocsPerRun(100, func() {
 		p, refusal := l.Admit(context.Background(), free, "model", nil, 10)
 		if refusal != nil {
@@ -205,7 +205,7 @@ func BenchmarkAdmitWithoutLimits(b *testing.B) {
 func BenchmarkAdmitAtALoneNode(b *testing.B) {
 	began := time.Now()
 	l := NewLimiter(NewLocal(func() time.Duration { return time.Since(began) }), nil)
-	t := &Tenant{Name: "acme", Limits: Limits{Requests: 1e9, Tokens: 1e12, Concurrent: 10}}
+	t := &Tenant{Name: "acme", Limits: quota.Limit{Requests: 1e9, Tokens: 1e12, Concurrent: 10}}
 	b.ReportAllocs()
 	for b.Loop() {
 		p, refusal := l.Admit(context.Background(), t, "model", nil, 10)
@@ -217,7 +217,7 @@ func BenchmarkAdmitAtALoneNode(b *testing.B) {
 }
 
 func TestExpectedAnswerFollowsTheTenantsAnswersOfItsKind(t *testing.T) {
-	l, job := NewLimiter(newCountingQuotas(), nil), &Tenant{Name: "job", Limits: Limits{Tokens: 1000}}
+	l, job := NewLimiter(newCountingQuotas(), nil), &Tenant{Name: "job", Limits: quota.Limit{Tokens: 1000}}
 	for _, tokens := range []int64{20, 600, 300, 30_000, 900} {
 		l.LearnAnswer(job, Answer{Model: "m", MaxTokens: 32_000}, tokens)
 		l.LearnAnswer(job, Answer{Model: "m", MaxTokens: 15}, 15)
@@ -239,7 +239,7 @@ func TestExpectedAnswerFollowsTheTenantsAnswersOfItsKind(t *testing.T) {
 
 func TestRetryAfterIsThatOfTheLongerLimit(t *testing.T) {
 	l := NewLimiter(NewLocal(func() time.Duration { return 0 }), nil)
-	team := &Tenant{Name: "team", Limits: Limits{Tokens: 1000}, PerModel: map[string]Limits{"big": {Tokens: 10}}}
+	team := &Tenant{Name: "team", Limits: quota.Limit{Tokens: 1000}, PerModel: map[string]quota.Limit{"big": {Tokens: 10}}}
 	l.Admit(t.Context(), team, "big", nil, 100_000)
 	if _, refusal := l.Admit(t.Context(), team, "big", nil, 10); refusal == nil || refusal.RetryAfter != 9999*time.Second {
 		t.Errorf("got %+v, want the 9,999 s of the model's limit", refusal)

@@ -12,6 +12,7 @@ import (
 	"kvca/internal/document"
 	"kvca/router/queue"
 	"kvca/router/queue/waitlist"
+	"kvca/state/quota"
 )
 
 // This file reads and checks the fields of one tenant in the keys file: its name, API keys, models and limits.
@@ -270,8 +271,8 @@ func (k *key) setNote(text string) error {
 
 // limits reads those of a model, or under "" those of the tenant. It refuses zero, which means "unlimited" in Limits but reads as "nothing
 // allowed".
-func (r *parsedFile) limits(t *Tenant, model string, n document.Value, p position) Limits {
-	var l Limits
+func (r *parsedFile) limits(t *Tenant, model string, n document.Value, p position) quota.Limit {
+	var l quota.Limit
 	before := r.faultCount()
 	var burst position
 	weight := -1.0
@@ -307,7 +308,7 @@ func (r *parsedFile) rate(into *float64) decodeFunc {
 }
 
 func (r *parsedFile) perModel(t *Tenant, n document.Value, p position) {
-	t.PerModel = make(map[string]Limits)
+	t.PerModel = make(map[string]quota.Limit)
 	r.fields(n, p, nil, func(model string, n document.Value, p position) {
 		if model == "" || len(model) > maxModelBytes || strings.HasSuffix(model, "*") {
 			r.fault(p, "want the name of one model, without a *")

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/state/quota"
 )
 
 // someHash is the hash of a key that tests don't need.
@@ -79,11 +80,11 @@ tenants:
 	}
 	acme := &Tenant{
 		Name: "acme", Models: []string{"llama-3", "qwen*"}, CacheSalt: "from a file", Class: 0, Priority: 100, Weight: 2.5, Trusted: true,
-		Limits:   Limits{Requests: 10, Tokens: 20000, Concurrent: 32, Burst: 2 * time.Second},
-		PerModel: map[string]Limits{"llama-3": {Concurrent: 4}, "qwen3": {Tokens: 100, Burst: time.Second}},
+		Limits:   quota.Limit{Requests: 10, Tokens: 20000, Concurrent: 32, Burst: 2 * time.Second},
+		PerModel: map[string]quota.Limit{"llama-3": {Concurrent: 4}, "qwen3": {Tokens: 100, Burst: time.Second}},
 	}
 	plain := &Tenant{Name: "plain", CacheSalt: "in the file", Class: 5, Weight: 1}
-	anonymous := &Tenant{Name: "anonymous", Models: []string{"small"}, Class: 9, Weight: 1, Limits: Limits{Requests: 0.5, Burst: 10 * time.Second}}
+	anonymous := &Tenant{Name: "anonymous", Models: []string{"small"}, Class: 9, Weight: 1, Limits: quota.Limit{Requests: 0.5, Burst: 10 * time.Second}}
 	if want := []*Tenant{acme, plain, anonymous}; !reflect.DeepEqual(s.tenants, want) {
 		t.Errorf("got %+v, %+v, %+v", *s.tenants[0], *s.tenants[1], *s.tenants[2])
 	}

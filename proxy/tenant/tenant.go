@@ -56,11 +56,11 @@ type Tenant struct {
 	ReservedPercent float64
 
 	// Limits hold for the tenant as a whole.
-	Limits Limits
+	Limits quota.Limit
 
 	// PerModel are limits of single models, by one of the model's names. They hold
 	// beside those of the whole.
-	PerModel map[string]Limits
+	PerModel map[string]quota.Limit
 
 	// CachedTokenWeights has what a cached token counts for, from 0 to 1: in Limits under the name "", and in
 	// PerModel under its names. A model without one has the tenant's, and the default is 1.
@@ -71,9 +71,6 @@ type Tenant struct {
 
 	goalLacksUnit bool // the file has its TimePerToken as a bare number
 }
-
-// Limits bound what a tenant may use. A field that is zero bounds nothing.
-type Limits = quota.Limit
 
 // Allows reports whether the tenant may use the model.
 func (t *Tenant) Allows(model string) bool {

@@ -5,7 +5,7 @@ import (
 	"kvca/state/session"
 )
 
-// Weights are the constants of the rules. router.CostConfig describes them.
+// Weights are the constants of the rules. policy.CostConfig describes them.
 type Weights struct {
 	ActiveBytes, NovelFactor, Busy, Interference, FanHalf, Evict, Slow float64
 	CrossZone, Resume, Resident, Occupied, SlotWait                    float64

@@ -7,7 +7,7 @@ package cost
 // Term is the part of a cost under which explanations list a rule.
 type Term uint8
 
-// The terms. router.CostTerms describes them.
+// The terms. plan.CostTerms describes them.
 const (
 	Queue    Term = iota // the wait for other requests' prefill, and for a slot of the engine
 	Prefill              // the request's uncached prompt, and the delay that it causes to others

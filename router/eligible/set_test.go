@@ -6,15 +6,18 @@ import (
 	"testing"
 
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/plan"
+	"kvca/router/policy"
 	"kvca/router/routertest"
 	"kvca/state/cbr"
 )
 
 func TestOnlyEligibleBackendsAreChosen(t *testing.T) {
-	for _, policy := range router.PolicyNames() {
+	for _, policy := range policy.PolicyNames() {
 		t.Run(policy, func(t *testing.T) {
 			g := routertest.New(t, 5, func(c *router.Config) { c.Policy = policy })
-			for i, s := range []router.Standing{router.Starting, router.Unhealthy, router.Broken, router.Draining} {
+			for i, s := range []fleet.Standing{fleet.Starting, fleet.Unhealthy, fleet.Broken, fleet.Draining} {
 				g.Members[i].SetStanding(s)
 			}
 			for i := range 50 {
@@ -28,13 +31,13 @@ func TestOnlyEligibleBackendsAreChosen(t *testing.T) {
 
 func TestWithNoBackendLeftOneIsTriedAnyway(t *testing.T) {
 	g := routertest.New(t, 3, nil)
-	g.Members[0].SetStanding(router.Unhealthy)
-	g.Members[1].SetStanding(router.Draining)
-	g.Members[2].SetStanding(router.Broken)
+	g.Members[0].SetStanding(fleet.Unhealthy)
+	g.Members[1].SetStanding(fleet.Draining)
+	g.Members[2].SetStanding(fleet.Broken)
 	req := routertest.Request(cbr.Bootstrap, routertest.Text(1, 2000))
 	for range 2 {
 		ticket := g.MustRoute(req)
-		if ticket.Backend.ID == "b" || ticket.Decision.Reason != router.ReasonLastResort {
+		if ticket.Backend.ID == "b" || ticket.Decision.Reason != plan.ReasonLastResort {
 			t.Errorf("tried %s for %s", ticket.Backend.ID, ticket.Decision.Reason)
 		}
 		ticket.Close()

@@ -6,6 +6,8 @@ import (
 
 	"kvca/router"
 	"kvca/router/fleet"
+	"kvca/router/policy"
+	"kvca/router/query"
 	"kvca/router/routertest"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
@@ -20,18 +22,18 @@ type oneEngine struct {
 	users int
 }
 
-func newOneEngine(t *testing.T, c router.Capacity) *oneEngine {
+func newOneEngine(t *testing.T, c fleet.Capacity) *oneEngine {
 	g := routertest.NewOnMap(t, 1, blockmap.Config{MaxBytes: 64 << 20, TTL: 24 * time.Hour})
 	g.DescribeAll(c)
 	return &oneEngine{Rig: g}
 }
 
 // outcome may change a follow-up, and returns its cached tokens, given those of its last turn.
-type outcome func(req *router.Request, last int64) int64
+type outcome func(req *query.Request, last int64) int64
 
-func hits(_ *router.Request, last int64) int64 { return last }
+func hits(_ *query.Request, last int64) int64 { return last }
 
-func misses(*router.Request, int64) int64 { return 0 }
+func misses(*query.Request, int64) int64 { return 0 }
 
 // returnFrom begins as many chats as make a depth in tokens, and lets up to twelve of them take a second turn from there. A busy chat
 // asks in between, so misses don't look like a flush.
@@ -50,7 +52,7 @@ func (e *oneEngine) returnFrom(depth int, answer outcome) {
 	}
 }
 
-func (e *oneEngine) size() router.Capacity { return e.Capacity(e.Members[0], "m") }
+func (e *oneEngine) size() fleet.Capacity { return e.Capacity(e.Members[0], "m") }
 
 func (e *oneEngine) wantTokens(after string, want int) {
 	e.Helper()
@@ -59,22 +61,22 @@ func (e *oneEngine) wantTokens(after string, want int) {
 	}
 }
 
-func gpuOnly(tokens int) router.Capacity {
-	return router.Capacity{Tokens: router.Count(tokens, router.FromEngine), GPUTokens: tokens}
+func gpuOnly(tokens int) fleet.Capacity {
+	return fleet.Capacity{Tokens: fleet.Count(tokens, fleet.FromEngine), GPUTokens: tokens}
 }
 
 // withTier adds a tier to a cache. One that is as large as the GPU's has an unknown size.
-func withTier(c router.Capacity, tokens int) router.Capacity {
-	c.Kind = router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}
+func withTier(c fleet.Capacity, tokens int) fleet.Capacity {
+	c.Kind = fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers, From: fleet.FromEngine}
 	c.Tokens.Value = tokens
 	return c
 }
 
 func TestSizeBecomesTheDepthAtWhichPromptsStopHitting(t *testing.T) {
-	for name, told := range map[string]router.Capacity{
+	for name, told := range map[string]fleet.Capacity{
 		"nothing told":    {},
 		"an unsized tier": withTier(gpuOnly(100_000), 100_000),
-		"sliding windows": checkpointCache(400_000, router.Layout{BlockTokens: 32}),
+		"sliding windows": checkpointCache(400_000, fleet.Layout{BlockTokens: 32}),
 	} {
 		e := newOneEngine(t, told)
 		e.returnFrom(120_000, hits)
@@ -83,18 +85,18 @@ func TestSizeBecomesTheDepthAtWhichPromptsStopHitting(t *testing.T) {
 		for depth := 160_000; depth <= 250_000; depth += 30_000 {
 			e.returnFrom(depth, hits)
 		}
-		if got := e.size().Tokens; got.Value < 230_000 || got.From != router.FromTraffic {
+		if got := e.size().Tokens; got.Value < 230_000 || got.From != fleet.FromTraffic {
 			t.Errorf("%s: after deeper hits the size is %v, want 250,000 or more", name, got)
 		}
 	}
 }
 
 func TestHitOnTheLastAnswerProvesNoRoom(t *testing.T) {
-	e := newOneEngine(t, checkpointCache(97_814, router.Layout{BlockTokens: 544, PoolTokens: 108_800, CheckpointTokens: 1632}))
+	e := newOneEngine(t, checkpointCache(97_814, fleet.Layout{BlockTokens: 544, PoolTokens: 108_800, CheckpointTokens: 1632}))
 	for range 60 {
-		e.returnFrom(10_000, func(req *router.Request, _ int64) int64 { return req.Bytes / 4 / 544 * 544 })
+		e.returnFrom(10_000, func(req *query.Request, _ int64) int64 { return req.Bytes / 4 / 544 * 544 })
 	}
-	if got := e.size(); got.Tokens.From != router.FromEngine || got.Kind.Value != router.CacheCheckpoints {
+	if got := e.size(); got.Tokens.From != fleet.FromEngine || got.Kind.Value != fleet.CacheCheckpoints {
 		t.Errorf("the size is %v of the kind %s", got.Tokens, got.Kind.Value)
 	}
 }
@@ -108,21 +110,21 @@ func TestDeeperHitsOutweighMisses(t *testing.T) {
 }
 
 func TestExplainedMissesShrinkNothing(t *testing.T) {
-	missing := func(edit func(*router.Request)) outcome {
-		return func(req *router.Request, _ int64) int64 { edit(req); return 0 }
+	missing := func(edit func(*query.Request)) outcome {
+		return func(req *query.Request, _ int64) int64 { edit(req); return 0 }
 	}
 	for name, c := range map[string]struct {
-		layout router.Layout
+		layout fleet.Layout
 		answer outcome
 		want   int
 	}{
 		"nothing explains them": {answer: misses, want: 115_000},
-		"large blocks":          {router.Layout{BlockTokens: 4096}, misses, 200_000},
-		"dropped reasoning":     {answer: missing(func(r *router.Request) { r.EndsToolLoop = true }), want: 200_000},
-		"dropped tools":         {answer: missing(func(r *router.Request) { r.NarrowsTools = true }), want: 200_000},
-		"an image":              {answer: missing(func(r *router.Request) { r.Media = true }), want: 200_000},
-		"a stored history":      {answer: missing(func(r *router.Request) { r.PartialPrompt = true }), want: 200_000},
-		"log probabilities":     {answer: missing(func(r *router.Request) { r.SkipsCache = true }), want: 200_000},
+		"large blocks":          {fleet.Layout{BlockTokens: 4096}, misses, 200_000},
+		"dropped reasoning":     {answer: missing(func(r *query.Request) { r.EndsToolLoop = true }), want: 200_000},
+		"dropped tools":         {answer: missing(func(r *query.Request) { r.NarrowsTools = true }), want: 200_000},
+		"an image":              {answer: missing(func(r *query.Request) { r.Media = true }), want: 200_000},
+		"a stored history":      {answer: missing(func(r *query.Request) { r.PartialPrompt = true }), want: 200_000},
+		"log probabilities":     {answer: missing(func(r *query.Request) { r.SkipsCache = true }), want: 200_000},
 	} {
 		told := withTier(gpuOnly(50_000), 50_000)
 		told.Layout = c.layout
@@ -134,10 +136,10 @@ func TestExplainedMissesShrinkNothing(t *testing.T) {
 
 func TestCrowdedCheckpointCacheTeachesNoSizeUnderAnyPolicy(t *testing.T) {
 	const told = 200_000
-	for _, policy := range router.PolicyNames() {
+	for _, policy := range policy.PolicyNames() {
 		for bypass, want := range map[int64]int{0: 115_000, 4: told} {
 			e := &oneEngine{Rig: routertest.New(t, 1, func(c *router.Config) { c.Policy = policy })}
-			e.DescribeAll(checkpointCache(told, router.Layout{}))
+			e.DescribeAll(checkpointCache(told, fleet.Layout{}))
 			e.Members[0].SetUsage(0.95, 4)
 			e.Members[0].SetBypass(bypass)
 			e.returnFrom(120_000, misses)
@@ -150,17 +152,17 @@ func TestOnlyHitsFarBeyondTheGPUShowATier(t *testing.T) {
 	const gpu = 100_000
 	e := newOneEngine(t, gpuOnly(gpu))
 	e.returnFrom(130_000, hits)
-	if got := e.size(); got.Tokens.Value != gpu || got.Kind.Value == router.CacheTiers {
+	if got := e.size(); got.Tokens.Value != gpu || got.Kind.Value == fleet.CacheTiers {
 		t.Errorf("hits at the edge of the GPU's cache leave %v of the kind %s", got.Tokens, got.Kind.Value)
 	}
 	e.returnFrom(300_000, hits)
-	if got := e.size(); got.Tokens.Value < 300_000 || got.Kind.Value != router.CacheTiers {
+	if got := e.size(); got.Tokens.Value < 300_000 || got.Kind.Value != fleet.CacheTiers {
 		t.Errorf("hits far beyond it leave %v of the kind %s", got.Tokens, got.Kind.Value)
 	}
 }
 
 func TestPeersSizeStaysWithinThePool(t *testing.T) {
-	e := newOneEngine(t, checkpointCache(97_814, router.Layout{PoolTokens: 108_800}))
+	e := newOneEngine(t, checkpointCache(97_814, fleet.Layout{PoolTokens: 108_800}))
 	e.SetLearnedCache(e.Members[0].Slot, 150_000)
 	if got := e.size().Tokens.Value; got != 108_800 {
 		t.Errorf("the size is %d", got)
@@ -181,7 +183,7 @@ func TestFurtherTierMakesTheToldSizeALowerBound(t *testing.T) {
 }
 
 func TestCheckpointsTakeTheSameShareOfATier(t *testing.T) {
-	gpu := checkpointCache(100_000, router.Layout{BlockTokens: 500, PoolTokens: 100_000, CheckpointTokens: chatTokens})
+	gpu := checkpointCache(100_000, fleet.Layout{BlockTokens: 500, PoolTokens: 100_000, CheckpointTokens: chatTokens})
 	e := newOneEngine(t, withTier(gpu, 400_000))
 	e.Answer(routertest.NewChat(1, routertest.Text(1, 4*chatTokens-2000)).Next(), 0)
 	e.wantTokens("a chat as long as its checkpoint", 200_000)
@@ -250,7 +252,7 @@ func TestEarlierVotesFade(t *testing.T) {
 
 func TestDocumentOnAHybridModelShowsASizeOnceItHasACheckpoint(t *testing.T) {
 	for questions, want := range map[int]int{1: 400_000, 3: 115_000} {
-		e := newOneEngine(t, checkpointCache(400_000, router.Layout{BlockTokens: 32}))
+		e := newOneEngine(t, checkpointCache(400_000, fleet.Layout{BlockTokens: 32}))
 		ask := func(document int, cached int64) {
 			e.users++
 			e.Answer(routertest.Request(cbr.Bootstrap, routertest.Text(-document, 40_000), routertest.Text(e.users, 600)), cached)
@@ -272,7 +274,7 @@ func TestDocumentOnAHybridModelShowsASizeOnceItHasACheckpoint(t *testing.T) {
 }
 
 func TestChatsWithLongAnswersLeaveMoreCheckpoints(t *testing.T) {
-	e := newOneEngine(t, checkpointCache(97_814, router.Layout{BlockTokens: 544, PoolTokens: 108_800, CheckpointTokens: 1632}))
+	e := newOneEngine(t, checkpointCache(97_814, fleet.Layout{BlockTokens: 544, PoolTokens: 108_800, CheckpointTokens: 1632}))
 	e.TeachAnswers(1200)
 	for user := range 10 {
 		messages := []string{routertest.Text(user, 16_000)}

@@ -13,23 +13,23 @@ import (
 
 func TestAnswersCorrectTheCacheSize(t *testing.T) {
 	const gpu = 4000
-	blocks := router.Capacity{Tokens: router.Count(gpu, router.FromEngine), GPUTokens: gpu}
+	blocks := fleet.Capacity{Tokens: fleet.Count(gpu, fleet.FromEngine), GPUTokens: gpu}
 	tiers, configured := blocks, blocks
-	tiers.Kind = router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}
-	configured.Tokens.From = router.FromConfig
+	tiers.Kind = fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers, From: fleet.FromEngine}
+	configured.Tokens.From = fleet.FromConfig
 	const history = -2 // all but the last question is cached
 	for name, c := range map[string]struct {
-		told        router.Capacity
+		told        fleet.Capacity
 		cached      int64
 		least, most int
-		from        router.Origin
+		from        fleet.Origin
 	}{
-		"hits reveal a tier":         {blocks, history, 3 * gpu, 20 * gpu, router.FromTraffic},
-		"a configured size stands":   {configured, history, gpu, gpu, router.FromConfig},
-		"the GPU's is the least":     {blocks, 16, gpu, gpu, router.FromEngine},
-		"a tier without counts":      {tiers, -1, 4 * gpu, 4 * gpu, router.FromDefault},
-		"misses shrink a tier":       {tiers, 16, gpu, 3 * gpu, router.FromTraffic},
-		"constant zeros say nothing": {router.Capacity{}, 0, 0, 0, ""},
+		"hits reveal a tier":         {blocks, history, 3 * gpu, 20 * gpu, fleet.FromTraffic},
+		"a configured size stands":   {configured, history, gpu, gpu, fleet.FromConfig},
+		"the GPU's is the least":     {blocks, 16, gpu, gpu, fleet.FromEngine},
+		"a tier without counts":      {tiers, -1, 4 * gpu, 4 * gpu, fleet.FromDefault},
+		"misses shrink a tier":       {tiers, 16, gpu, 3 * gpu, fleet.FromTraffic},
+		"constant zeros say nothing": {fleet.Capacity{}, 0, 0, 0, ""},
 	} {
 		peer := routertest.New(t, 1, nil)
 		g := routertest.New(t, 1, func(cfg *router.Config) { cfg.OnCacheLearned = peer.SetLearnedCache })
@@ -62,9 +62,9 @@ func TestLearnedCacheSizeEndsWithANewSetup(t *testing.T) {
 	const gpu, learned = 4000, 40_000
 	for told, want := range map[int]int{gpu: learned, 2 * gpu: 2 * gpu} {
 		g := routertest.New(t, 1, nil)
-		g.DescribeAll(router.Capacity{Tokens: router.Count(gpu, router.FromEngine), GPUTokens: gpu})
+		g.DescribeAll(fleet.Capacity{Tokens: fleet.Count(gpu, fleet.FromEngine), GPUTokens: gpu})
 		g.SetLearnedCache(g.Members[0].Slot, learned)
-		g.DescribeAll(router.Capacity{Tokens: router.Count(told, router.FromEngine), GPUTokens: told})
+		g.DescribeAll(fleet.Capacity{Tokens: fleet.Count(told, fleet.FromEngine), GPUTokens: told})
 		if got := g.Capacity(g.Members[0], "m").Tokens; got.Value != want {
 			t.Errorf("after the engine reported %d tokens: %v, want %d", told, got, want)
 		}
@@ -73,20 +73,20 @@ func TestLearnedCacheSizeEndsWithANewSetup(t *testing.T) {
 
 func TestSlotsComeFromTheBestOrigin(t *testing.T) {
 	for _, c := range []struct {
-		described        router.Sourced[int]
+		described        fleet.Sourced[int]
 		running, waiting int64
 		maxActive        int
-		want             router.Sourced[int]
+		want             fleet.Sourced[int]
 	}{
-		{router.Count(2, router.FromEngine), 3, 1, 8, router.Count(2, router.FromEngine)},
-		{router.Count(1, router.FromDefault), 3, 1, 8, router.Count(3, router.FromTraffic)},
-		{router.Count(1, router.FromDefault), 0, 0, 8, router.Count(8, router.FromMaxActive)},
-		{router.Count(1, router.FromDefault), 0, 0, 0, router.Count(1, router.FromDefault)},
-		{router.Sourced[int]{}, 9, 0, 8, router.Sourced[int]{}},
+		{fleet.Count(2, fleet.FromEngine), 3, 1, 8, fleet.Count(2, fleet.FromEngine)},
+		{fleet.Count(1, fleet.FromDefault), 3, 1, 8, fleet.Count(3, fleet.FromTraffic)},
+		{fleet.Count(1, fleet.FromDefault), 0, 0, 8, fleet.Count(8, fleet.FromMaxActive)},
+		{fleet.Count(1, fleet.FromDefault), 0, 0, 0, fleet.Count(1, fleet.FromDefault)},
+		{fleet.Sourced[int]{}, 9, 0, 8, fleet.Sourced[int]{}},
 	} {
 		g := routertest.New(t, 1, nil)
 		g.SetMaxActive(c.maxActive)
-		g.DescribeAll(router.Capacity{Slots: c.described})
+		g.DescribeAll(fleet.Capacity{Slots: c.described})
 		for range 6 {
 			g.Members[0].SetQueue(c.running, c.waiting)
 		}
@@ -99,11 +99,11 @@ func TestSlotsComeFromTheBestOrigin(t *testing.T) {
 func TestPrefillSpeedIsLearnedFromShortChats(t *testing.T) {
 	for name, c := range map[string]struct {
 		decode, reported time.Duration
-		want             router.Sourced[int]
+		want             fleet.Sourced[int]
 	}{
-		"streamed":            {time.Minute, 0, router.Count(100, router.FromTraffic)},
-		"unstreamed":          {0, 0, router.Count(10_000, router.FromDefault)},
-		"the engine's timing": {time.Minute, time.Second, router.Count(500, router.FromTraffic)},
+		"streamed":            {time.Minute, 0, fleet.Count(100, fleet.FromTraffic)},
+		"unstreamed":          {0, 0, fleet.Count(10_000, fleet.FromDefault)},
+		"the engine's timing": {time.Minute, time.Second, fleet.Count(500, fleet.FromTraffic)},
 	} {
 		g := routertest.New(t, 1, nil)
 		ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(1, 2000)))
@@ -120,7 +120,7 @@ func TestPrefillSpeedIsLearnedFromShortChats(t *testing.T) {
 
 func TestNewPrefixAvoidsACacheThatRunningRequestsHold(t *testing.T) {
 	g := routertest.New(t, 2, nil)
-	g.DescribeAll(router.Capacity{Tokens: router.Count(1<<20, router.FromEngine)})
+	g.DescribeAll(fleet.Capacity{Tokens: fleet.Count(1<<20, fleet.FromEngine)})
 	g.Members[0].SetUsage(0.4, 1)
 	g.Members[0].SetBypass(1)
 	g.Members[1].SetBypass(2)
@@ -131,7 +131,7 @@ func TestNewPrefixAvoidsACacheThatRunningRequestsHold(t *testing.T) {
 
 func TestFullMirrorStaysFullAfterAFollowUp(t *testing.T) {
 	g := routertest.New(t, 1, nil)
-	g.DescribeAll(router.Capacity{Tokens: router.Count(8000, router.FromConfig)})
+	g.DescribeAll(fleet.Capacity{Tokens: fleet.Count(8000, fleet.FromConfig)})
 	for user := range 20 {
 		c := routertest.NewChat(user, "system")
 		g.Answer(c.Next(), -1)

@@ -9,9 +9,10 @@ import (
 	"time"
 
 	"kvca/bench/sim/engine"
-	"kvca/router"
 	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
 	"kvca/state/chain"
@@ -59,7 +60,7 @@ type conversation struct {
 	loopStart int
 	due       time.Duration
 
-	ticket     *router.Ticket
+	ticket     *ticket.Ticket
 	request    engine.Request
 	isDecoding bool
 }
@@ -78,7 +79,7 @@ func (h *dueFirst) Pop() (c any) {
 
 type drawnEngine struct {
 	*engine.Engine
-	backend *router.Backend
+	backend *fleet.Backend
 	// latest has each conversation's last request here.
 	latest map[session.Key]engine.Request
 	// hasFilled says that it is known to have evicted a prompt.
@@ -183,7 +184,7 @@ func (f *drawnFleet) nextEvent() time.Duration {
 // send routes a conversation's next turn, and adds the answer to what its client will send back.
 func (f *drawnFleet) send(c *conversation) {
 	d := f.draw
-	req := &router.Request{Model: "m", Phase: cbr.Bootstrap, Conversation: c.key}
+	req := &query.Request{Model: "m", Phase: cbr.Bootstrap, Conversation: c.key}
 	if len(c.sent) > 2 {
 		req.Phase = cbr.FollowUp
 		req.NarrowsTools = f.chance.Float64() < d.forcedTools
@@ -266,7 +267,7 @@ func (f *drawnFleet) observe(e *drawnEngine, c *conversation, cached int) {
 	c.ticket.Observe(int64(c.request.PromptTokens), int64(cached))
 	c.ticket.ObserveOutput(int64(c.request.OutputTokens))
 	size, told := fleet.CacheTokens(e.backend), fleet.ToldTokens(e.backend)
-	if e.hasFilled || size.From != router.FromTraffic || size.Value >= told {
+	if e.hasFilled || size.From != fleet.FromTraffic || size.Value >= told {
 		return
 	}
 	for _, r := range e.latest {

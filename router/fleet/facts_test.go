@@ -4,14 +4,14 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
 	"kvca/router/fleet"
+	"kvca/router/policy"
 )
 
 func TestPressureFallsWithAge(t *testing.T) {
 	last := fleet.MaxPressure + 1
 	for _, age := range []time.Duration{0, time.Minute, 10 * time.Minute, time.Hour, 24 * time.Hour} {
-		level := int(fleet.PressureLevel(1, age, router.DefaultCost().Pressure))
+		level := int(fleet.PressureLevel(1, age, policy.DefaultCost().Pressure))
 		if level >= last {
 			t.Errorf("level %d at %v, not below %d", level, age, last)
 		}
@@ -25,7 +25,7 @@ func TestPressureFallsWithAge(t *testing.T) {
 func TestFillingCacheHasPressureUnlessItFillsSlowly(t *testing.T) {
 	e := newOneEngine(t, gpuOnly(100_000))
 	pressure := func() float64 {
-		return e.Fleet.Mirrors.RenewPressure(e.Members[0], router.DefaultCost().Pressure, e.Clock)
+		return e.Fleet.Mirrors.RenewPressure(e.Members[0], policy.DefaultCost().Pressure, e.Clock)
 	}
 	if got := pressure(); got != 0 {
 		t.Errorf("an empty cache has the pressure %.2f", got)

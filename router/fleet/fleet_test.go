@@ -4,21 +4,23 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/queue/room"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 )
 
 func TestCounterEndsAPrefillAheadOfItsTimer(t *testing.T) {
 	withAndWithoutStream(t, func(t *testing.T, isUnstreamed bool) {
 		g := routertest.NewAuto(t, 1)
 		b, req := g.Members[0], routertest.OfRank(room.Last, routertest.Text(1, 60_000))
-		g.LearnRoom(b, router.EngineMetrics{Known: true})
+		g.LearnRoom(b, fleet.EngineMetrics{Known: true})
 		req.Unstreamed = isUnstreamed
 		defer g.MustRoute(req).Close()
 		for _, tokens := range []float64{0, 15_000} {
 			g.Clock += 200 * time.Millisecond
-			g.LearnRoom(b, router.EngineMetrics{Known: true, Running: 1, CountsPrefill: true, ComputedTokens: tokens})
+			g.LearnRoom(b, fleet.EngineMetrics{Known: true, Running: 1, CountsPrefill: true, ComputedTokens: tokens})
 			if o := g.Ledger.Occupancy(0); (o.Novel+o.PendingSequences == 0) != (tokens > 0) {
 				t.Errorf("after %v tokens: %+v", tokens, o)
 			}
@@ -31,7 +33,7 @@ func TestLateChatHoldsTheBatchBackOnAnEngineWithoutMetrics(t *testing.T) {
 	hasRoom := func() bool {
 		g.Clock += time.Second
 		g.Fleet.LearnFromAnswers(true)
-		return g.RoomForNeed(&router.Request{}, g.Members, room.Need{Rank: room.Last}) > 0
+		return g.RoomForNeed(&query.Request{}, g.Members, room.Need{Rank: room.Last}) > 0
 	}
 	chat := g.MustRoute(routertest.OfRank(room.First, "a"))
 	defer chat.Close()
@@ -50,7 +52,7 @@ func TestLateChatHoldsTheBatchBackOnAnEngineWithoutMetrics(t *testing.T) {
 
 func TestTenantsAndPrioritiesHaveTheirOwnAnswerLengths(t *testing.T) {
 	g := routertest.NewAuto(t, 1)
-	of := func(tenant string, rank room.Priority) *router.Request {
+	of := func(tenant string, rank room.Priority) *query.Request {
 		req := routertest.OfRank(rank, "a")
 		req.Tenant = tenant
 		return req
@@ -58,7 +60,7 @@ func TestTenantsAndPrioritiesHaveTheirOwnAnswerLengths(t *testing.T) {
 	ticket := g.Decoding(of("a", room.Equal))
 	ticket.ObserveOutput(10)
 	ticket.Close()
-	for req, want := range map[*router.Request]int64{of("a", room.Equal): 40, of("b", room.Equal): 1200, of("a", room.Last): 1200} {
+	for req, want := range map[*query.Request]int64{of("a", room.Equal): 40, of("b", room.Equal): 1200, of("a", room.Last): 1200} {
 		if got := g.Estimate(req, g.Members).Least.Answer; got != want {
 			t.Errorf("%s at rank %d: %d bytes, want %d", req.Tenant, req.Rank, got, want)
 		}
@@ -77,7 +79,7 @@ func TestQuestionFollowsItsDocumentWhileThatIsComputed(t *testing.T) {
 func TestChoicesUseTheRemaindersOfSeveralEngines(t *testing.T) {
 	g := routertest.NewAuto(t, 2)
 	for _, b := range g.Members {
-		b.Describe(router.Capacity{Slots: router.Count(4, router.FromEngine)})
+		b.Describe(fleet.Capacity{Slots: fleet.Count(4, fleet.FromEngine)})
 	}
 	req := routertest.OfRank(room.Last, "a")
 	req.Sequences = 2
@@ -111,9 +113,9 @@ func TestMetricsThatStandStillBesideAnswersAreIgnored(t *testing.T) {
 		for range 90 {
 			g.Clock += time.Second
 			if answers {
-				g.Serve(&router.Request{Model: "m"})
+				g.Serve(&query.Request{Model: "m"})
 			}
-			g.LearnRoom(b, router.EngineMetrics{Known: true, Running: 1, CountsPrefill: true, ComputedTokens: tokens})
+			g.LearnRoom(b, fleet.EngineMetrics{Known: true, Running: 1, CountsPrefill: true, ComputedTokens: tokens})
 			g.Fleet.LearnFromAnswers(true)
 		}
 		return *g.RoomStatus(b, room.Last).Memory
@@ -175,7 +177,7 @@ func TestStreamsThatWroteUnseenTeachNoSpeedAndAreNotLate(t *testing.T) {
 		first.Begin()
 		g.Clock += time.Second
 		first.ObserveOutput(tokens)
-		router.ObserveTimePerToken(first, 10*time.Millisecond)
+		ticket.ObserveTimePerToken(first, 10*time.Millisecond)
 		first.Close()
 		if rate, _ := g.Fleet.Model("m").PrefillRate(); (rate == 20_000) == wroteUnseen {
 			t.Errorf("after 100 visible tokens of %d, the speed of prefill is %.0f bytes a second", tokens, rate)

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/router/routertest"
 	"kvca/state/blockmap"
 )
@@ -18,7 +18,7 @@ type loneClient struct {
 	gap         time.Duration
 	chats       []*routertest.Chat
 	cacheTokens int64
-	caches      map[*router.Backend][]cachedChat // the latest first
+	caches      map[*fleet.Backend][]cachedChat // the latest first
 }
 
 type cachedChat struct {
@@ -32,7 +32,7 @@ func drawLoneClient(t *testing.T, seed uint64, toldTokens int, fill float64) *lo
 	chance := rand.New(rand.NewPCG(seed, 1))
 	between := func(low, high float64) float64 { return low * math.Pow(high/low, chance.Float64()) }
 	engines, tokens := 2+chance.IntN(5), int(between(1000, 8000))
-	c := &loneClient{gap: time.Duration(between(1e6, 1e10)), cacheTokens: int64(toldTokens), caches: map[*router.Backend][]cachedChat{}}
+	c := &loneClient{gap: time.Duration(between(1e6, 1e10)), cacheTokens: int64(toldTokens), caches: map[*fleet.Backend][]cachedChat{}}
 	c.Rig = routertest.NewOnMap(quiet{t}, engines, blockmap.Config{MaxBytes: 64 << 20, TTL: 24 * time.Hour})
 	*c.Random = *chance
 	c.DescribeAll(gpuOnly(toldTokens))
@@ -60,7 +60,7 @@ func (c *loneClient) playRound() (found float64) {
 }
 
 // store returns the tokens that the engine had of the chat.
-func (c *loneClient) store(b *router.Backend, turn cachedChat) (cached int64) {
+func (c *loneClient) store(b *fleet.Backend, turn cachedChat) (cached int64) {
 	kept, room := []cachedChat{turn}, c.cacheTokens-turn.tokens
 	for _, old := range c.caches[b] {
 		if old.chat == turn.chat {

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/router"
 	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/routertest"
 	"kvca/state/cbr"
 )
@@ -54,7 +54,7 @@ func TestTheMirrorLearnsTheSizeOfACache(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	number := g.Members[0].Slot
 	engine := newLRU(cacheBlocks)
-	prompts := make([]*router.Request, 80)
+	prompts := make([]*query.Request, 80)
 	for i := range prompts {
 		prompts[i] = routertest.Request(cbr.Bootstrap, routertest.Text(i, 512*10))
 	}
@@ -79,7 +79,7 @@ func TestALearnedMirrorSurvivesMixedTextsAndLies(t *testing.T) {
 	longtest.SkipIfRaced(t)
 	g := routertest.New(t, 1, nil)
 	number := g.Members[0].Slot
-	prompts := make([]*router.Request, 50)
+	prompts := make([]*query.Request, 50)
 	for i := range prompts {
 		prompts[i] = routertest.Request(cbr.Bootstrap, routertest.Text(i, 512*20))
 	}
@@ -169,25 +169,25 @@ func TestOneFlushIsNoSignOfASmallCache(t *testing.T) {
 }
 
 func TestOnlyAnEvictionIsJudgedOne(t *testing.T) {
-	large, drafts, checkpoints := router.Layout{BlockTokens: 1056}, router.Layout{BlockTokens: 32, Drafts: true}, router.Layout{BlockTokens: 544, Checkpoints: true}
+	large, drafts, checkpoints := fleet.Layout{BlockTokens: 1056}, fleet.Layout{BlockTokens: 32, Drafts: true}, fleet.Layout{BlockTokens: 544, Checkpoints: true}
 	for name, c := range map[string]struct {
-		layout router.Layout
-		hit    router.Hit
-		want   router.Verdict
+		layout fleet.Layout
+		hit    fleet.Hit
+		want   fleet.Verdict
 	}{
-		"a short hit":                      {router.Layout{}, router.Hit{Expected: 2000, Cached: 1056}, router.HitEvicted},
-		"less than a large block is lost":  {large, router.Hit{Expected: 2000, Cached: 1056}, router.HitKept},
-		"a whole large block is lost":      {large, router.Hit{Expected: 2200, Cached: 1056}, router.HitEvicted},
-		"drafting drops a block":           {drafts, router.Hit{Expected: 1984, Cached: 1952}, router.HitKept},
-		"but not two":                      {drafts, router.Hit{Expected: 1984, Cached: 1920}, router.HitEvicted},
-		"a template rewrites":              {router.Layout{}, router.Hit{Expected: 4215, Cached: 1088, Rewritten: true}, router.HitUnclear},
-		"a shared prefix has no state":     {checkpoints, router.Hit{Expected: 1632}, router.HitUnclear},
-		"an edit goes back one checkpoint": {checkpoints, router.Hit{Expected: 9000, Own: 8000, Cached: 7616}, router.HitUnclear},
-		"a conversation is lost":           {checkpoints, router.Hit{Expected: 9000, Own: 8000, Cached: 544}, router.HitEvicted},
-		"a reported checkpoint is lost":    {checkpoints, router.Hit{Expected: 1632, AtCheckpoint: true}, router.HitEvicted},
+		"a short hit":                      {fleet.Layout{}, fleet.Hit{Expected: 2000, Cached: 1056}, fleet.HitEvicted},
+		"less than a large block is lost":  {large, fleet.Hit{Expected: 2000, Cached: 1056}, fleet.HitKept},
+		"a whole large block is lost":      {large, fleet.Hit{Expected: 2200, Cached: 1056}, fleet.HitEvicted},
+		"drafting drops a block":           {drafts, fleet.Hit{Expected: 1984, Cached: 1952}, fleet.HitKept},
+		"but not two":                      {drafts, fleet.Hit{Expected: 1984, Cached: 1920}, fleet.HitEvicted},
+		"a template rewrites":              {fleet.Layout{}, fleet.Hit{Expected: 4215, Cached: 1088, Rewritten: true}, fleet.HitUnclear},
+		"a shared prefix has no state":     {checkpoints, fleet.Hit{Expected: 1632}, fleet.HitUnclear},
+		"an edit goes back one checkpoint": {checkpoints, fleet.Hit{Expected: 9000, Own: 8000, Cached: 7616}, fleet.HitUnclear},
+		"a conversation is lost":           {checkpoints, fleet.Hit{Expected: 9000, Own: 8000, Cached: 544}, fleet.HitEvicted},
+		"a reported checkpoint is lost":    {checkpoints, fleet.Hit{Expected: 1632, AtCheckpoint: true}, fleet.HitEvicted},
 	} {
-		b := router.NewBackend("b", 0)
-		b.Describe(router.Capacity{Layout: c.layout})
+		b := fleet.NewBackend("b", 0)
+		b.Describe(fleet.Capacity{Layout: c.layout})
 		if got := b.JudgeHit(c.hit); got != c.want {
 			t.Errorf("%s: verdict %d, want %d", name, got, c.want)
 		}
@@ -195,17 +195,17 @@ func TestOnlyAnEvictionIsJudgedOne(t *testing.T) {
 }
 
 // checkpointCache is a cache of checkpoints as an engine tells it.
-func checkpointCache(tokens int, layout router.Layout) router.Capacity {
+func checkpointCache(tokens int, layout fleet.Layout) fleet.Capacity {
 	layout.Checkpoints = true
-	return router.Capacity{Kind: router.Sourced[router.CacheKind]{Value: router.CacheCheckpoints, From: router.FromEngine}, Tokens: router.Count(tokens, router.FromEngine), GPUTokens: tokens, Layout: layout}
+	return fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheCheckpoints, From: fleet.FromEngine}, Tokens: fleet.Count(tokens, fleet.FromEngine), GPUTokens: tokens, Layout: layout}
 }
 
 func TestCheckpointCacheIsSizedForItsPrompts(t *testing.T) {
 	// The real vLLM held 48,000 tokens of the short prompts, and over 88,080 of the long ones.
-	vllm := checkpointCache(97_814, router.Layout{BlockTokens: 544, PoolTokens: 108_800, CheckpointTokens: 1632})
-	sglang := checkpointCache(100_000, router.Layout{MaxCheckpoints: 40})
+	vllm := checkpointCache(97_814, fleet.Layout{BlockTokens: 544, PoolTokens: 108_800, CheckpointTokens: 1632})
+	sglang := checkpointCache(100_000, fleet.Layout{MaxCheckpoints: 40})
 	for name, c := range map[string]struct {
-		told                router.Capacity
+		told                fleet.Capacity
 		prompt, least, most int
 	}{
 		"vLLM, short":   {vllm, 1200, 44_000, 52_000},

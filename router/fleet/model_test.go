@@ -6,9 +6,11 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/router"
 	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/routertest"
+	"kvca/router/tables"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 )
 
@@ -46,7 +48,7 @@ func TestWaitInTheGatewayIsNoPause(t *testing.T) {
 
 // amongNodes is the loads of a cluster of that size.
 type amongNodes struct {
-	router.Loads
+	tables.Loads
 	nodes int
 }
 
@@ -54,7 +56,7 @@ func (a amongNodes) NodeCount() int { return a.nodes }
 
 func TestHoldingPaysThoughMostTurnsGoThroughOtherNodes(t *testing.T) {
 	for pause, want := range map[time.Duration]bool{100 * time.Millisecond: true, 5 * time.Second: false} {
-		g := routertest.NewOnLoads(t, 1, nil, func(l router.Loads) router.Loads { return amongNodes{l, 3} })
+		g := routertest.NewOnLoads(t, 1, nil, func(l tables.Loads) tables.Loads { return amongNodes{l, 3} })
 		g.SetCache(g.Members[0], 20_000, 0)
 		for turn := range 4 * fleet.MinRepeats {
 			ticket := g.MustRoute(routertest.Request(cbr.FollowUp, routertest.Text(1, 20_000+100*turn)))
@@ -71,7 +73,7 @@ func TestHoldingPaysThoughMostTurnsGoThroughOtherNodes(t *testing.T) {
 
 func TestFewPausesOnManyNodesDoNotSpeakAgainstHolding(t *testing.T) {
 	for _, nodes := range []int{2, 8, 64} {
-		g := routertest.NewOnLoads(t, 1, nil, func(l router.Loads) router.Loads { return amongNodes{l, nodes} })
+		g := routertest.NewOnLoads(t, 1, nil, func(l tables.Loads) tables.Loads { return amongNodes{l, nodes} })
 		g.SetCache(g.Members[0], 20_000, 0)
 		holdingPaysAfter := func(turns int) bool {
 			for range turns {
@@ -93,7 +95,7 @@ func TestWaitInAnOverfullEngineWithoutMetricsIsNoPrefill(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	b := g.Members[0]
 	g.SetCache(b, 20_000, 0)
-	begin := func(seed int, after time.Duration) *router.Ticket {
+	begin := func(seed int, after time.Duration) *ticket.Ticket {
 		ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(seed, 30_000)))
 		g.Clock += after
 		ticket.Begin()
@@ -140,10 +142,10 @@ func TestOverloadNeedsRecentPromptsThatABusyFleetComputesAgain(t *testing.T) {
 			g := routertest.New(t, 1, nil)
 			g.SetCache(g.Members[0], c.cacheTokens, 0)
 			if c.busy {
-				defer g.MustRoute(&router.Request{Model: "m", Bytes: 5000}).Close()
+				defer g.MustRoute(&query.Request{Model: "m", Bytes: 5000}).Close()
 			}
 			if c.queued {
-				g.Decoding(&router.Request{Model: "m", Bytes: 5000})
+				g.Decoding(&query.Request{Model: "m", Bytes: 5000})
 			}
 			for turn := range 5 {
 				g.Clock += c.pause
@@ -163,7 +165,7 @@ func TestOverloadNeedsRecentPromptsThatABusyFleetComputesAgain(t *testing.T) {
 			if got := g.Overload("m"); got.Overloaded != c.want {
 				t.Errorf("got %+v", got)
 			}
-			if g.Clock += fleet.RepeatsValidFor + time.Second; g.Overload("m") != (router.Overload{}) {
+			if g.Clock += fleet.RepeatsValidFor + time.Second; g.Overload("m") != (fleet.Overload{}) {
 				t.Error("the finding outlasts the traffic")
 			}
 		})

@@ -4,7 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/routertest"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
@@ -26,8 +27,8 @@ func TestFirstMissesOfOldPromptsShowAnUnnoticedRestart(t *testing.T) {
 		"the prompts were just used": {time.Second, []answer{{2, 0}, {6, 0}, {4, 0}}, "xxxxxxxxxx"},
 	} {
 		g := routertest.NewOnMap(t, 1, blockmap.Config{MaxBytes: blockmap.MinBytes, TTL: 24 * time.Hour})
-		g.DescribeAll(router.Capacity{GPUTokens: 1_000_000, Tokens: router.Count(1_000_000, router.FromEngine)})
-		request := func(i int) *router.Request { return routertest.Request(cbr.Bootstrap, routertest.Text(i, 4*tokens)) }
+		g.DescribeAll(fleet.Capacity{GPUTokens: 1_000_000, Tokens: fleet.Count(1_000_000, fleet.FromEngine)})
+		request := func(i int) *query.Request { return routertest.Request(cbr.Bootstrap, routertest.Text(i, 4*tokens)) }
 		serve := func(prompt, cached int) { g.Answer(request(prompt), int64(cached)) }
 		serve(prompts, 16) // the engine reports hits
 		for i := range prompts {
@@ -51,7 +52,7 @@ func TestFirstMissesOfOldPromptsShowAnUnnoticedRestart(t *testing.T) {
 
 func TestSessionReturnsToItsEngineAfterAFullMapHasDroppedIt(t *testing.T) {
 	g := routertest.NewOnMap(t, 8, blockmap.Config{MaxBytes: blockmap.MinBytes, TTL: 24 * time.Hour})
-	var homes []*router.Backend
+	var homes []*fleet.Backend
 	for agent := range 8 {
 		homes = append(homes, g.Answer(routertest.AgentRequest(agent+1, cbr.Bootstrap, routertest.Text(agent, 40_000)), -1))
 	}

@@ -5,19 +5,20 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
 	"kvca/router/estimate"
 	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/queue/pace"
 	"kvca/router/queue/room"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 	"kvca/state/ledger"
 )
 
 func TestAutoCountsASharedPrefixOnceUntilItsLastRequestEnds(t *testing.T) {
 	g := routertest.NewAuto(t, 1)
-	var tickets []*router.Ticket
+	var tickets []*ticket.Ticket
 	for i := range 10 {
 		tickets = append(tickets, g.Decoding(routertest.OfRank(room.Last, routertest.Text(0, 50_000)+routertest.Text(i+1, 1000))))
 	}
@@ -48,7 +49,7 @@ func TestAutoEndsASilentPrefillByItsTime(t *testing.T) {
 		defer g.MustRoute(req).Close()
 		for _, want := range []bool{false, true} {
 			g.Clock += 600 * time.Millisecond
-			if free := g.RoomForNeed(&router.Request{}, g.Members, room.Need{Rank: room.Last}); (free > 0) != want {
+			if free := g.RoomForNeed(&query.Request{}, g.Members, room.Need{Rank: room.Last}); (free > 0) != want {
 				t.Errorf("after %v there is room for %d", g.Clock, free)
 			}
 		}
@@ -70,7 +71,7 @@ func TestAutoFollowsTheGauge(t *testing.T) {
 	b := g.Members[0]
 	b.SetUsage(0.85, 3)
 	b.SetBypass(3)
-	g.LearnRoom(b, router.EngineMetrics{Known: true})
+	g.LearnRoom(b, fleet.EngineMetrics{Known: true})
 	if g.FullError(routertest.OfRank(room.Last, routertest.Text(1, 90_000))) != nil {
 		t.Error("foreign requests shut the gateway out")
 	}
@@ -99,7 +100,7 @@ func TestAutoQueuesACachedPromptInItsEngineOnlyWhileAnotherHasRoom(t *testing.T)
 
 func TestSequencesCountInputsUntilTheirRequestEnds(t *testing.T) {
 	g := routertest.New(t, 1, nil)
-	ticket := g.MustRoute(&router.Request{Model: "m", Sequences: 64})
+	ticket := g.MustRoute(&query.Request{Model: "m", Sequences: 64})
 	during := g.Sequences(g.Members[0])
 	ticket.Close()
 	if after := g.Sequences(g.Members[0]); during != 64 || after != 0 {
@@ -137,7 +138,7 @@ func TestSilentPeersRequestsKeepTheirSlotsUntilAScrapeShowsTheirEnd(t *testing.T
 	} {
 		g := routertest.New(t, 1, nil)
 		scrape := func(running, bypass int64) {
-			g.Members[0].ApplyScrape(router.Scrape{EngineMetrics: router.EngineMetrics{Known: true, Running: running}, Bypass: bypass})
+			g.Members[0].ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: running}, Bypass: bypass})
 		}
 		g.Ledger.SetRole(0, ledger.Follower)
 		g.Ledger.SetPeerLoad(1, 0, ledger.Load{Active: 3})
@@ -162,7 +163,7 @@ func TestRequestsBookedDuringAScrapeEndNoRequestOfASilentPeer(t *testing.T) {
 	g.Ledger.Drop(1)
 	g.Ledger.SetPeerLoad(2, 0, ledger.Load{Active: 5})
 	defer g.Ledger.Drop(2)
-	g.Members[0].ApplyScrape(router.Scrape{EngineMetrics: router.EngineMetrics{Known: true, Running: 5}, BookedSince: 3})
+	g.Members[0].ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: 5}, BookedSince: 3})
 	if got := g.Room(g.Members, 8); got != 0 {
 		t.Errorf("%d of 8 slots are free beside 5 requests and the silent peer's 3", got)
 	}
@@ -170,12 +171,12 @@ func TestRequestsBookedDuringAScrapeEndNoRequestOfASilentPeer(t *testing.T) {
 
 func TestSilentPeersRequestsKeepAllTheirSlotsUnderAuto(t *testing.T) {
 	g := routertest.New(t, 1, nil)
-	g.SetMaxActive(router.AutoMaxActive)
+	g.SetMaxActive(fleet.AutoMaxActive)
 	b := g.Members[0]
-	g.DescribeAll(router.Capacity{Slots: router.Count(16, router.FromEngine)})
+	g.DescribeAll(fleet.Capacity{Slots: fleet.Count(16, fleet.FromEngine)})
 	freeAfterScrape := func(running, bypass int64) int {
-		b.ApplyScrape(router.Scrape{EngineMetrics: router.EngineMetrics{Known: true, Running: min(running, 16), Waiting: max(running-16, 0)}, Bypass: bypass})
-		return g.Room(g.Members, router.AutoMaxActive)
+		b.ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: min(running, 16), Waiting: max(running-16, 0)}, Bypass: bypass})
+		return g.Room(g.Members, fleet.AutoMaxActive)
 	}
 	besideForeign := freeAfterScrape(16, 16)
 	g.Ledger.SetRole(0, ledger.Follower)
@@ -188,8 +189,8 @@ func TestSilentPeersRequestsKeepAllTheirSlotsUnderAuto(t *testing.T) {
 }
 
 // afterQuestions makes each document a shared prefix, behind one system prompt of 10 kB, and returns their questions.
-func afterQuestions(g *routertest.Rig, documents int) (question func(document, number int) *router.Request) {
-	question = func(document, number int) *router.Request {
+func afterQuestions(g *routertest.Rig, documents int) (question func(document, number int) *query.Request) {
+	question = func(document, number int) *query.Request {
 		return routertest.OfRank(room.Last, routertest.Text(0, 10_000)+routertest.Text(document+1, 20_000)+routertest.Text(100*document+number+100, 1000))
 	}
 	for document := range documents {
@@ -246,7 +247,7 @@ func TestQuestionWaitsForTheEngineThatRunsItsDocument(t *testing.T) {
 	g := routertest.NewAuto(t, 2)
 	home := g.Decoding(routertest.NeedingSlot(routertest.Text(1, 95_000))).Backend
 	g.Decoding(routertest.NeedingSlot(routertest.Text(2, 50_000)))
-	for document, want := range map[int]*router.Backend{1: home, 3: nil} {
+	for document, want := range map[int]*fleet.Backend{1: home, 3: nil} {
 		question := routertest.OfRank(room.Last, routertest.Text(document, 95_000)+routertest.Text(9, 1000))
 		question.MayWait = true
 		if full := g.FullError(question); full == nil || full.Backend != want {
@@ -272,7 +273,7 @@ func TestSlotsAreLearnedFromASteadyQueue(t *testing.T) {
 		"one waiter, briefly": {readings{{4, 1}, {4, 1}}, 0},
 		"one waiter for long": {slices.Repeat(readings{{4, 1}}, 6), 4},
 	} {
-		b := router.NewBackend("a", 0)
+		b := fleet.NewBackend("a", 0)
 		for _, r := range c.readings {
 			b.SetQueue(r[0], r[1])
 		}
@@ -288,7 +289,7 @@ func TestQueueBeforeAFullCacheTellsNoSlots(t *testing.T) {
 		running int64
 		want    int32
 	}{{0.98, 35, 0}, {0.75, 3, 0}, {0.75, 35, 35}} {
-		b := router.NewBackend("a", 0)
+		b := fleet.NewBackend("a", 0)
 		for range 2 {
 			b.SetUsage(c.usage, c.running)
 			b.SetQueue(c.running, 10)
@@ -302,7 +303,7 @@ func TestQueueBeforeAFullCacheTellsNoSlots(t *testing.T) {
 func TestPrefixIsCopiedWhenWaitingTakesLonger(t *testing.T) {
 	for answerTime, wantCopy := range map[time.Duration]bool{200 * time.Millisecond: false, 30 * time.Second: true} {
 		g, document := routertest.New(t, 3, nil), routertest.Text(0, 120_000)
-		take := func(i int, d time.Duration) *router.Backend {
+		take := func(i int, d time.Duration) *fleet.Backend {
 			ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, document, routertest.Text(i, 100)))
 			g.Clock += d
 			ticket.Begin()
@@ -321,16 +322,16 @@ func TestPrefixIsCopiedWhenWaitingTakesLonger(t *testing.T) {
 }
 
 func TestSlotsAreLearnedOnceUnderEachLimit(t *testing.T) {
-	queue := router.EngineMetrics{Known: true, Running: 16, Waiting: 9}
+	queue := fleet.EngineMetrics{Known: true, Running: 16, Waiting: 9}
 	for way, scrape := range map[string]func(*routertest.Rig){
-		"ApplyScrape": func(g *routertest.Rig) { g.Members[0].ApplyScrape(router.Scrape{EngineMetrics: queue}) },
+		"ApplyScrape": func(g *routertest.Rig) { g.Members[0].ApplyScrape(fleet.Scrape{EngineMetrics: queue}) },
 		"SetQueue":    func(g *routertest.Rig) { g.Members[0].SetQueue(16, 9) },
 		"SetQueue and LearnRoom": func(g *routertest.Rig) {
 			g.Members[0].SetQueue(16, 9)
 			g.LearnRoom(g.Members[0], queue)
 		},
 	} {
-		for _, limit := range []int{0, 32, router.AutoMaxActive} {
+		for _, limit := range []int{0, 32, fleet.AutoMaxActive} {
 			g := routertest.New(t, 1, nil)
 			b := g.Members[0]
 			g.SetMaxActive(limit)
@@ -355,10 +356,10 @@ func TestSlotsAreLearnedOnceUnderEachLimit(t *testing.T) {
 func TestQueueBehindALongPromptTeachesNoSlots(t *testing.T) {
 	for bytes, want := range map[int]int{4000: 16, 120_000: 0} {
 		g := routertest.New(t, 1, nil)
-		g.DescribeAll(router.Capacity{Tokens: router.Count(100_000, router.FromEngine), GPUTokens: 100_000})
+		g.DescribeAll(fleet.Capacity{Tokens: fleet.Count(100_000, fleet.FromEngine), GPUTokens: 100_000})
 		g.Decoding(routertest.NeedingSlot(routertest.Text(1, bytes)))
 		for range 2 {
-			g.Members[0].ApplyScrape(router.Scrape{EngineMetrics: router.EngineMetrics{Known: true, Running: 16, Waiting: 9}, KVUsage: 0.8})
+			g.Members[0].ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: 16, Waiting: 9}, KVUsage: 0.8})
 		}
 		if got := fleet.SlotCount(g.Members[0]); got != want {
 			t.Errorf("with a fifth of the memory free, and a prompt of %d bytes: %d slots, want %d", bytes, got, want)
@@ -382,10 +383,10 @@ func TestKeptShareFollowsRepeatedPrompts(t *testing.T) {
 
 func TestFrozenMetricsTeachNoSlots(t *testing.T) {
 	for work, wantFrozen := range map[float64]bool{0: false, 5000: true} {
-		b := router.NewBackend("a", 0)
+		b := fleet.NewBackend("a", 0)
 		for range 10 {
 			b.NoteComputed()
-			b.ApplyScrape(router.Scrape{EngineMetrics: router.EngineMetrics{Known: true, Running: 4, Waiting: 1}, Work: work})
+			b.ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: 4, Waiting: 1}, Work: work})
 		}
 		if b.HasFrozenMetrics() != wantFrozen || (fleet.SlotCount(b) == 0) != wantFrozen {
 			t.Errorf("with a counter at %v: frozen is %v, with %d slots", work, b.HasFrozenMetrics(), fleet.SlotCount(b))
@@ -395,10 +396,10 @@ func TestFrozenMetricsTeachNoSlots(t *testing.T) {
 
 func TestQueueOfSeveralModelsTellsNoSlots(t *testing.T) {
 	for perModel, want := range map[bool]int{false: 6, true: 0} {
-		b := router.NewBackend("a", 0)
-		b.Describe(router.Capacity{SlotsPerModel: perModel})
+		b := fleet.NewBackend("a", 0)
+		b.Describe(fleet.Capacity{SlotsPerModel: perModel})
 		for range 3 {
-			b.ApplyScrape(router.Scrape{EngineMetrics: router.EngineMetrics{Known: true, Running: 6, Waiting: 9}})
+			b.ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: 6, Waiting: 9}})
 		}
 		if got := fleet.SlotCount(b); got != want {
 			t.Errorf("with slots for each model (%v): %d slots, want %d", perModel, got, want)
@@ -409,16 +410,16 @@ func TestQueueOfSeveralModelsTellsNoSlots(t *testing.T) {
 // newHybrid has a backend with 400 kB of memory, whose blocks have 4 kB and whose states take 12 kB.
 func newHybrid(t *testing.T) *routertest.Rig {
 	g := routertest.NewAuto(t, 1)
-	g.Members[0].Describe(router.Capacity{GPUTokens: 100_000, Layout: router.Layout{BlockTokens: 1000, Checkpoints: true, CheckpointTokens: 3000}})
+	g.Members[0].Describe(fleet.Capacity{GPUTokens: 100_000, Layout: fleet.Layout{BlockTokens: 1000, Checkpoints: true, CheckpointTokens: 3000}})
 	return g
 }
 
 func TestShortPromptOnAHybridTakesABlockAndAStateThatNoneShares(t *testing.T) {
 	g := newHybrid(t)
-	request := func(i int) *router.Request {
+	request := func(i int) *query.Request {
 		return routertest.OfRank(room.Equal, routertest.Text(0, 2000)+routertest.Text(i+1, 400))
 	}
-	var last *router.Ticket
+	var last *ticket.Ticket
 	for i := range 10 {
 		last = g.Decoding(request(i))
 	}
@@ -436,7 +437,7 @@ func TestShortPromptOnAHybridTakesABlockAndAStateThatNoneShares(t *testing.T) {
 func TestRunningLengthLeavesOutStates(t *testing.T) {
 	const prompt = 20_000
 	g := routertest.NewAuto(t, 1)
-	g.DescribeAll(checkpointCache(100_000, router.Layout{BlockTokens: 512, CheckpointTokens: 5000}))
+	g.DescribeAll(checkpointCache(100_000, fleet.Layout{BlockTokens: 512, CheckpointTokens: 5000}))
 	req := routertest.NeedingSlot(routertest.Text(1, prompt))
 	req.MaxOutputTokens = 1
 	g.Decoding(req)

@@ -9,7 +9,7 @@ import (
 
 	"kvca/bench/sim/engine"
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // These tests draw a cache, a tier and traffic from a seed, and compare the size that the router learns with what the simulated engines
@@ -57,7 +57,7 @@ func playSizeDraw(t *testing.T, d *cacheDraw) (isNear bool) {
 	for _, e := range f.engines {
 		got := f.Capacity(e.backend, "m")
 		learned += float64(got.Tokens.Value) / float64(d.engines)
-		if d.tier == 0 && d.tells != tellsNothing && (got.Kind.Value == router.CacheTiers || got.Tokens.Value > d.layout.Profile.KVTokens) {
+		if d.tier == 0 && d.tells != tellsNothing && (got.Kind.Value == fleet.CacheTiers || got.Tokens.Value > d.layout.Profile.KVTokens) {
 			t.Errorf("%v: %d tokens of the kind %s, for a pool of %d without a tier", d, got.Tokens.Value, got.Kind.Value, d.layout.Profile.KVTokens)
 		}
 	}
@@ -142,16 +142,16 @@ func (d *cacheDraw) String() string {
 func (d *cacheDraw) tierBlocks() int { return int(d.tier * float64(d.layout.PoolBlocks())) }
 
 // capacity is what a gateway reads from the engines' metrics.
-func (d *cacheDraw) capacity() (c router.Capacity) {
+func (d *cacheDraw) capacity() (c fleet.Capacity) {
 	if d.tells == tellsNothing {
 		return c
 	}
 	l := &d.layout
-	c.Kind = router.Sourced[router.CacheKind]{Value: router.CacheBlocks, From: router.FromEngine}
+	c.Kind = fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheBlocks, From: fleet.FromEngine}
 	c.GPUTokens = l.ToldTokens()
-	c.Layout = router.Layout{BlockTokens: l.Profile.BlockTokens, Checkpoints: l.Groups > 0, MaxCheckpoints: l.StateSlots}
+	c.Layout = fleet.Layout{BlockTokens: l.Profile.BlockTokens, Checkpoints: l.Groups > 0, MaxCheckpoints: l.StateSlots}
 	if l.Groups > 0 {
-		c.Kind.Value = router.CacheCheckpoints
+		c.Kind.Value = fleet.CacheCheckpoints
 	}
 	if l.Groups > 0 && l.StateSlots == 0 {
 		c.Layout.PoolTokens = l.Profile.KVTokens
@@ -168,8 +168,8 @@ func (d *cacheDraw) capacity() (c router.Capacity) {
 		c.HasFurtherTier = true
 	}
 	if d.tier > 0 && d.tells != tellsGPU {
-		c.Kind.Value = router.CacheTiers
+		c.Kind.Value = fleet.CacheTiers
 	}
-	c.Tokens = router.Count(tokens, router.FromEngine)
+	c.Tokens = fleet.Count(tokens, fleet.FromEngine)
 	return c
 }

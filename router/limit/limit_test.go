@@ -7,29 +7,32 @@ import (
 
 	"kvca/router"
 	"kvca/router/fleet"
+	"kvca/router/policy"
+	"kvca/router/query"
 	"kvca/router/queue/pace"
 	"kvca/router/queue/room"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 )
 
 func TestSlotsOfABackend(t *testing.T) {
 	for name, c := range map[string]struct {
-		told  router.Sourced[int]
+		told  fleet.Sourced[int]
 		speed float64
 		want  int
 	}{
 		"by its weight":          {speed: 2, want: 16},
 		"a part counts as whole": {speed: 0.01, want: 1},
-		"configured lower":       {router.Count(2, router.FromConfig), 2, 2},
-		"configured higher":      {router.Count(20, router.FromConfig), 1, 20},
-		"the engine has fewer":   {router.Count(4, router.FromEngine), 1, 4},
-		"the engine has more":    {router.Count(40, router.FromEngine), 1, 8},
-		"assumed":                {router.Count(1, router.FromDefault), 1, 8},
+		"configured lower":       {fleet.Count(2, fleet.FromConfig), 2, 2},
+		"configured higher":      {fleet.Count(20, fleet.FromConfig), 1, 20},
+		"the engine has fewer":   {fleet.Count(4, fleet.FromEngine), 1, 4},
+		"the engine has more":    {fleet.Count(40, fleet.FromEngine), 1, 8},
+		"assumed":                {fleet.Count(1, fleet.FromDefault), 1, 8},
 	} {
 		g := routertest.New(t, 1, nil)
 		b := g.Members[0]
-		b.Describe(router.Capacity{Slots: c.told})
+		b.Describe(fleet.Capacity{Slots: c.told})
 		b.SetSpeed(c.speed)
 		for range 5 {
 			b.SetQueue(3, 1) // a learned number limits nothing
@@ -41,7 +44,7 @@ func TestSlotsOfABackend(t *testing.T) {
 }
 
 func TestEveryPolicyFillsEachSlotOnce(t *testing.T) {
-	for _, policy := range router.PolicyNames() {
+	for _, policy := range policy.PolicyNames() {
 		g := routertest.New(t, 3, func(c *router.Config) { c.Policy = policy })
 		g.SetMaxActive(2)
 		g.Members[2].SetBypass(40)
@@ -97,7 +100,7 @@ func gatherOnLast(g *routertest.Rig) {
 }
 
 // silenceLast gives the last backend two streams that have got nothing for seconds. It returns a batch's request there.
-func silenceLast(g *routertest.Rig) *router.Ticket {
+func silenceLast(g *routertest.Rig) *ticket.Ticket {
 	job := routertest.OfRank(room.Last, "job")
 	job.Pin = g.Members[2]
 	batch := g.MustRoute(job)
@@ -113,7 +116,7 @@ func silenceLast(g *routertest.Rig) *router.Ticket {
 func setLocksteps(g *routertest.Rig, names ...string) {
 	for i, b := range g.Members {
 		b.SetLockstep(names[i])
-		g.LearnRoom(b, router.EngineMetrics{Known: true})
+		g.LearnRoom(b, fleet.EngineMetrics{Known: true})
 	}
 }
 
@@ -124,40 +127,40 @@ func TestExplainShowsWhereAStreamGathers(t *testing.T) {
 		g.Serve(req)
 	}
 	for name, c := range map[string]struct {
-		change func(*routertest.Rig, *router.Request)
+		change func(*routertest.Rig, *query.Request)
 		left   []string
 	}{
-		"with the others":            {func(*routertest.Rig, *router.Request) {}, []string{"a", "b"}},
-		"a short conversation moves": {func(g *routertest.Rig, _ *router.Request) { serveOnFirst(g, 4000) }, []string{"a", "b"}},
-		"a long one stays":           {func(g *routertest.Rig, _ *router.Request) { serveOnFirst(g, 30_000) }, []string{"b"}},
-		"in its own zone":            {func(g *routertest.Rig, _ *router.Request) { g.Members[2].SetRemote(true) }, []string{"a", "c"}},
-		"where it starts at once": {func(g *routertest.Rig, _ *router.Request) {
+		"with the others":            {func(*routertest.Rig, *query.Request) {}, []string{"a", "b"}},
+		"a short conversation moves": {func(g *routertest.Rig, _ *query.Request) { serveOnFirst(g, 4000) }, []string{"a", "b"}},
+		"a long one stays":           {func(g *routertest.Rig, _ *query.Request) { serveOnFirst(g, 30_000) }, []string{"b"}},
+		"in its own zone":            {func(g *routertest.Rig, _ *query.Request) { g.Members[2].SetRemote(true) }, []string{"a", "c"}},
+		"where it starts at once": {func(g *routertest.Rig, _ *query.Request) {
 			other := routertest.OfRank(room.First, routertest.Text(2, 70_000))
 			other.Pin = g.Members[2]
 			g.Decoding(other)
 		}, []string{"a", "c"}},
-		"not on an engine that hangs": {func(g *routertest.Rig, _ *router.Request) {
-			g.Members[2].ApplyScrape(router.Scrape{Work: 1})
-			router.NoteTokens(silenceLast(g), 0) // a comment of the engine
-			g.Members[2].ApplyScrape(router.Scrape{Work: 1})
+		"not on an engine that hangs": {func(g *routertest.Rig, _ *query.Request) {
+			g.Members[2].ApplyScrape(fleet.Scrape{Work: 1})
+			ticket.NoteTokens(silenceLast(g), 0) // a comment of the engine
+			g.Members[2].ApplyScrape(fleet.Scrape{Work: 1})
 		}, []string{"a", "c"}},
-		"beside silent streams, if a batch's stream flows": {func(g *routertest.Rig, _ *router.Request) {
-			router.NoteTokens(silenceLast(g), 1)
+		"beside silent streams, if a batch's stream flows": {func(g *routertest.Rig, _ *query.Request) {
+			ticket.NoteTokens(silenceLast(g), 1)
 		}, []string{"a", "b"}},
-		"beside silent streams, if a batch is answered": {func(g *routertest.Rig, _ *router.Request) {
+		"beside silent streams, if a batch is answered": {func(g *routertest.Rig, _ *query.Request) {
 			silenceLast(g).Begin()
 		}, []string{"a", "b"}},
-		"beside silent streams, if the counters move": {func(g *routertest.Rig, _ *router.Request) {
+		"beside silent streams, if the counters move": {func(g *routertest.Rig, _ *query.Request) {
 			silenceLast(g)
-			g.Members[2].ApplyScrape(router.Scrape{Work: 1})
+			g.Members[2].ApplyScrape(fleet.Scrape{Work: 1})
 		}, []string{"a", "b"}},
-		"on all ranks that step together": {func(g *routertest.Rig, _ *router.Request) { setLocksteps(g, "", "x", "x") }, []string{"a"}},
-		"not on a rank that has left them": {func(g *routertest.Rig, _ *router.Request) {
+		"on all ranks that step together": {func(g *routertest.Rig, _ *query.Request) { setLocksteps(g, "", "x", "x") }, []string{"a"}},
+		"not on a rank that has left them": {func(g *routertest.Rig, _ *query.Request) {
 			setLocksteps(g, "", "x", "x")
 			setLocksteps(g, "", "", "x")
 		}, []string{"a", "b"}},
-		"no stream": {func(_ *routertest.Rig, req *router.Request) { req.Unstreamed = true }, nil},
-		"the batch": {func(_ *routertest.Rig, req *router.Request) { req.Rank = room.Last }, nil},
+		"no stream": {func(_ *routertest.Rig, req *query.Request) { req.Unstreamed = true }, nil},
+		"the batch": {func(_ *routertest.Rig, req *query.Request) { req.Rank = room.Last }, nil},
 	} {
 		g, req := routertest.NewAuto(t, 3), routertest.OfRank(room.First, routertest.Text(1, 40_000))
 		c.change(g, req)

@@ -3,7 +3,8 @@ package limit_test
 import (
 	"testing"
 
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/queue/room"
 	"kvca/router/routertest"
 	"kvca/state/cbr"
@@ -12,22 +13,22 @@ import (
 )
 
 // slotsPerModel describes an Ollama.
-func slotsPerModel(slots int, loaded ...string) router.Capacity {
+func slotsPerModel(slots int, loaded ...string) fleet.Capacity {
 	c := routertest.SlotCache(slots)
-	c.Slots.From = router.FromConfig
+	c.Slots.From = fleet.FromConfig
 	c.SlotsPerModel = true
-	c.Loaded = router.Sourced[[]string]{Value: loaded, From: router.FromEngine}
+	c.Loaded = fleet.Sourced[[]string]{Value: loaded, From: fleet.FromEngine}
 	return c
 }
 
-func ofOtherModel() *router.Request {
+func ofOtherModel() *query.Request {
 	req := routertest.NeedingSlot("hello")
 	req.Model = "other"
 	return req
 }
 
 func TestPeersRequestTakesASlotOfEachModelUnlessItsModelIsTold(t *testing.T) {
-	for _, most := range []int{router.AutoMaxActive, 4} {
+	for _, most := range []int{fleet.AutoMaxActive, 4} {
 		for told, wantFull := range map[string]bool{"": true, "m": true, "other": false} {
 			g := routertest.New(t, 1, nil)
 			g.SetMaxActive(most)
@@ -55,7 +56,7 @@ func TestInputsOfAnotherModelTakeNoSlots(t *testing.T) {
 	g.DescribeAll(slotsPerModel(2, "m", "other"))
 	other.Sequences = 8
 	g.Decoding(other)
-	if _, free := g.ModelSlots("m", g.Members, router.AutoMaxActive); free != room.Units {
+	if _, free := g.ModelSlots("m", g.Members, fleet.AutoMaxActive); free != room.Units {
 		t.Errorf("%d units are free", free)
 	}
 }

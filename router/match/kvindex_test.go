@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"kvca/router"
+	"kvca/router/plan"
+	"kvca/router/query"
 	"kvca/router/routertest"
 	"kvca/state/cbr"
 	"kvca/state/chain"
@@ -12,7 +14,7 @@ import (
 
 // indexed gives the rig's backends sources: what each holds of the prompt's tokens is
 // in held, by tier; a nil map leaves it unheard. checkpoints are blocks, counted from 1.
-func indexed(g *routertest.Rig, p *kvindex.Prompt, held []map[kvindex.Tier]int, checkpoints ...uint64) *router.IndexAnswer {
+func indexed(g *routertest.Rig, p *kvindex.Prompt, held []map[kvindex.Tier]int, checkpoints ...uint64) *query.IndexAnswer {
 	g.Helper()
 	x, err := kvindex.New(kvindex.Config{Key: chain.Key{K0: 1, K1: 2}, MaxBytes: 1 << 20})
 	if err != nil {
@@ -47,7 +49,7 @@ func indexed(g *routertest.Rig, p *kvindex.Prompt, held []map[kvindex.Tier]int, 
 			s.SetCheckpoint(block, true)
 		}
 	}
-	a := &router.IndexAnswer{Held: new(kvindex.Result), Tokens: len(p.Tokens), Whole: true}
+	a := &query.IndexAnswer{Held: new(kvindex.Result), Tokens: len(p.Tokens), Whole: true}
 	x.Lookup(p, a.Held)
 	return a
 }
@@ -73,7 +75,7 @@ func TestTheIndexOutweighsBelief(t *testing.T) {
 		req.Index = indexed(g, promptOf(2048), []map[kvindex.Tier]int{{}, {kvindex.GPU: 127}, nil})
 		ticket := g.MustRoute(req)
 		d := ticket.Decision
-		if d.Backend != "b" || d.Reason != router.ReasonHit || d.BlockUnit != "tokens" || d.ChainBlocks != 128 || d.MatchedBlocks != 127 || d.PredictedTokens != 127*16 || d.Index != "whole" {
+		if d.Backend != "b" || d.Reason != plan.ReasonHit || d.BlockUnit != "tokens" || d.ChainBlocks != 128 || d.MatchedBlocks != 127 || d.PredictedTokens != 127*16 || d.Index != "whole" {
 			t.Errorf("%s: %+v, want b with 127 of 128 blocks of tokens", policy, d)
 		}
 		if tokens, ok := ticket.Predicted(); !ok || tokens != 127*16 {
@@ -99,13 +101,13 @@ func TestPromptWithoutAnyCheckpointIsNoHit(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	req := routertest.Request(cbr.Bootstrap, routertest.Text(1, 8192))
 	req.Index = indexed(g, promptOf(2048), []map[kvindex.Tier]int{{kvindex.GPU: 100}}, 1)
-	if d := g.Decoding(req).Decision; d.Reason != router.ReasonHit {
+	if d := g.Decoding(req).Decision; d.Reason != plan.ReasonHit {
 		t.Errorf("with a checkpoint: %+v", d)
 	}
 	beginning := promptOf(2048)
 	beginning.Tokens = beginning.Tokens[:800] // the engine holds the longer prompt, with a checkpoint at its end
 	req.Index = indexed(g, beginning, []map[kvindex.Tier]int{{kvindex.GPU: 100}}, 100)
-	if d := g.Decoding(req).Decision; d.Reason != router.ReasonMiss || d.MatchedBlocks != 0 {
+	if d := g.Decoding(req).Decision; d.Reason != plan.ReasonMiss || d.MatchedBlocks != 0 {
 		t.Errorf("without one: %+v", d)
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"kvca/router"
 	"kvca/router/estimate"
 	"kvca/router/fleet"
+	"kvca/router/plan"
+	"kvca/router/query"
 	"kvca/router/routertest"
 	"kvca/state/cbr"
 	"kvca/state/session"
@@ -115,17 +117,17 @@ func TestNewSessionGoesWhereLeastLives(t *testing.T) {
 func TestSessionReturnsAfterItsBlocksExpired(t *testing.T) {
 	system, history := routertest.Text(0, 30_000), routertest.Text(1, 60_000)
 	for name, c := range map[string]struct {
-		meanwhile func(g *routertest.Rig, home *router.Backend)
+		meanwhile func(g *routertest.Rig, home *fleet.Backend)
 		want      string
 	}{
-		"idle":      {func(*routertest.Rig, *router.Backend) {}, "kept"},
-		"busy":      {func(_ *routertest.Rig, b *router.Backend) { b.SetBypass(2) }, "kept"},
-		"swamped":   {func(_ *routertest.Rig, b *router.Backend) { b.SetBypass(2000) }, "moved"},
-		"restarted": {func(g *routertest.Rig, b *router.Backend) { g.Void(b) }, "new"},
-		"draining":  {func(_ *routertest.Rig, b *router.Backend) { b.SetStanding(router.Draining) }, "new"},
-		"system prompt elsewhere": {func(g *routertest.Rig, b *router.Backend) {
+		"idle":      {func(*routertest.Rig, *fleet.Backend) {}, "kept"},
+		"busy":      {func(_ *routertest.Rig, b *fleet.Backend) { b.SetBypass(2) }, "kept"},
+		"swamped":   {func(_ *routertest.Rig, b *fleet.Backend) { b.SetBypass(2000) }, "moved"},
+		"restarted": {func(g *routertest.Rig, b *fleet.Backend) { g.Void(b) }, "new"},
+		"draining":  {func(_ *routertest.Rig, b *fleet.Backend) { b.SetStanding(fleet.Draining) }, "new"},
+		"system prompt elsewhere": {func(g *routertest.Rig, b *fleet.Backend) {
 			r := routertest.Request(cbr.Bootstrap, system, routertest.Text(5, 900))
-			r.Tried = []*router.Backend{b}
+			r.Tried = []*fleet.Backend{b}
 			g.Serve(r)
 		}, "kept"},
 	} {
@@ -153,12 +155,12 @@ func TestMatchingBlocksBeatTheSessionHint(t *testing.T) {
 }
 
 func TestSubagentsStayTogetherUntilWaitingCostsMore(t *testing.T) {
-	subagent := func(key, bytes int) *router.Request {
+	subagent := func(key, bytes int) *query.Request {
 		r := routertest.AgentRequest(key, cbr.Bootstrap, routertest.Text(key, bytes))
 		r.Session.Parent = 1
 		return r
 	}
-	for name, first := range map[string]*router.Request{"parent": routertest.AgentRequest(1, cbr.Bootstrap, routertest.Text(1, 9000)), "sibling": subagent(2, 9000)} {
+	for name, first := range map[string]*query.Request{"parent": routertest.AgentRequest(1, cbr.Bootstrap, routertest.Text(1, 9000)), "sibling": subagent(2, 9000)} {
 		g := routertest.New(t, 8, nil)
 		home := g.Serve(first)
 		long := g.MustRoute(subagent(3, 100_000))
@@ -175,7 +177,7 @@ func TestConversationsThatOverwriteEachOtherGetAServerEach(t *testing.T) {
 		g.DescribeAll(routertest.SlotCache(slots))
 		system := routertest.Text(0, 20_000)
 		chats := []*routertest.Chat{routertest.NewChat(1, system), routertest.NewChat(2, system), routertest.NewChat(3, system)}
-		users := map[*router.Backend]*routertest.Chat{}
+		users := map[*fleet.Backend]*routertest.Chat{}
 		for turn := range 8 {
 			for _, c := range chats {
 				b := g.Answer(c.Next(), -1)
@@ -195,7 +197,7 @@ func TestOverwrittenConversationStaysWhenItsNameChanges(t *testing.T) {
 	for user := range 16 {
 		chats = append(chats, routertest.NewChat(user+1, "system"))
 	}
-	homes := map[*routertest.Chat]*router.Backend{}
+	homes := map[*routertest.Chat]*fleet.Backend{}
 	for turn := range 4 {
 		for _, c := range chats {
 			req := c.Next()
@@ -227,7 +229,7 @@ func TestAnswersTellWhetherOverwrittenPromptsSurvive(t *testing.T) {
 	for _, saved := range []bool{false, true} {
 		g := routertest.New(t, 2, nil)
 		g.DescribeAll(routertest.SlotCache(1))
-		g.Members[1].SetStanding(router.Unhealthy)
+		g.Members[1].SetStanding(fleet.Unhealthy)
 		chats := []*routertest.Chat{routertest.NewChat(1, "system"), routertest.NewChat(2, "system")}
 		for turn := range 10 {
 			req := chats[turn%2].Next()
@@ -237,7 +239,7 @@ func TestAnswersTellWhetherOverwrittenPromptsSurvive(t *testing.T) {
 			}
 			g.Answer(req, cached)
 		}
-		g.Members[1].SetStanding(router.Available)
+		g.Members[1].SetStanding(fleet.Available)
 		if stays := g.Answer(chats[0].Next(), -1) == g.Members[0]; stays != saved {
 			t.Errorf("saved is %v, stays is %v", saved, stays)
 		}
@@ -247,7 +249,7 @@ func TestAnswersTellWhetherOverwrittenPromptsSurvive(t *testing.T) {
 func TestPrefixInABusySlotIsNoHit(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	g.DescribeAll(routertest.SlotCache(4))
-	ask := func(n int) *router.Request {
+	ask := func(n int) *query.Request {
 		return routertest.Request(cbr.Bootstrap, routertest.Text(0, 20_000), routertest.Text(n, 100))
 	}
 	g.Serve(ask(1))
@@ -262,7 +264,7 @@ func TestSharedContextIsNotOverfilled(t *testing.T) {
 	for tokens, wantMove := range map[int]bool{4096: true, 8192: false} {
 		g := routertest.New(t, 2, nil)
 		capacity := routertest.SlotCache(4)
-		capacity.SharedContext = router.Count(tokens, router.FromDefault)
+		capacity.SharedContext = fleet.Count(tokens, fleet.FromDefault)
 		g.DescribeAll(capacity)
 		c := routertest.NewChat(1, routertest.Text(0, 4000))
 		other := routertest.Request(cbr.Bootstrap, routertest.Text(9, 10_000))
@@ -279,7 +281,7 @@ func TestSharedContextIsNotOverfilled(t *testing.T) {
 func TestEndedRequestLeavesTheSharedContext(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	capacity := routertest.SlotCache(4)
-	capacity.SharedContext = router.Count(8192, router.FromDefault)
+	capacity.SharedContext = fleet.Count(8192, fleet.FromDefault)
 	g.DescribeAll(capacity)
 	c := routertest.NewChat(1, routertest.Text(0, 4000))
 	home := g.Answer(c.Next(), -1)
@@ -313,7 +315,7 @@ func TestModelIsLoadedOnlyWhenThatPaysOff(t *testing.T) {
 		capacity := routertest.SlotCache(1)
 		g.Members[0].Describe(capacity)
 		g.Members[0].SetBypass(c.queue)
-		capacity.Loaded = router.Sourced[[]string]{Value: c.loaded, From: router.FromEngine}
+		capacity.Loaded = fleet.Sourced[[]string]{Value: c.loaded, From: fleet.FromEngine}
 		capacity.NoAutoload = c.noAutoload
 		g.Members[1].Describe(capacity)
 		loads := false
@@ -332,14 +334,14 @@ func TestOverwrittenPrefixIsNoHitUnlessTheEngineSavesPrompts(t *testing.T) {
 		capacity := routertest.SlotCache(2)
 		capacity.SavesSlots = saves
 		g.DescribeAll(capacity)
-		ask := func(document, n int) *router.Request {
+		ask := func(document, n int) *query.Request {
 			return routertest.Request(cbr.Bootstrap, routertest.Text(document, 20_000), routertest.Text(100+n, 100))
 		}
 		for n, document := range []int{0, 1, 0, 2} { // the last takes the slot of 1
 			g.Serve(ask(document, n))
 		}
 		for document, want := range []bool{true, saves, true} {
-			if d, _ := g.Explain(ask(document, 9), g.Members); (d.Reason == router.ReasonHit) != want {
+			if d, _ := g.Explain(ask(document, 9), g.Members); (d.Reason == plan.ReasonHit) != want {
 				t.Errorf("saves is %v: document %d has the reason %s", saves, document, d.Reason)
 			}
 		}
@@ -351,7 +353,7 @@ func TestPrefixInABusySlotIsNoHitWhateverCameSince(t *testing.T) {
 	g.DescribeAll(routertest.SlotCache(4))
 	g.Start(routertest.Request(cbr.Bootstrap, routertest.Text(0, 20_000), routertest.Text(1, 100)), nil)
 	g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(2, 20_000)))
-	if d, _ := g.Explain(routertest.Request(cbr.Bootstrap, routertest.Text(0, 20_000), routertest.Text(3, 100)), g.Members); d.Reason != router.ReasonMiss {
+	if d, _ := g.Explain(routertest.Request(cbr.Bootstrap, routertest.Text(0, 20_000), routertest.Text(3, 100)), g.Members); d.Reason != plan.ReasonMiss {
 		t.Errorf("the reason is %s", d.Reason)
 	}
 }
@@ -363,7 +365,7 @@ func TestRequestOfAnotherNodeIsNotTakenToOccupyEveryPrefix(t *testing.T) {
 		g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(document, 20_000), routertest.Text(100, 100)))
 	}
 	g.Members[0].SetBypass(1)
-	if d, _ := g.Explain(routertest.Request(cbr.Bootstrap, routertest.Text(0, 20_000), routertest.Text(101, 100)), g.Members); d.Reason != router.ReasonHit {
+	if d, _ := g.Explain(routertest.Request(cbr.Bootstrap, routertest.Text(0, 20_000), routertest.Text(101, 100)), g.Members); d.Reason != plan.ReasonHit {
 		t.Errorf("the reason is %s", d.Reason)
 	}
 }
@@ -376,7 +378,7 @@ func TestRequestThatWaitedForASlotOverwritesIt(t *testing.T) {
 	first.Close()
 	second.Begin()
 	second.Close()
-	for document, want := range []router.Reason{router.ReasonMiss, router.ReasonHit} {
+	for document, want := range []plan.Reason{plan.ReasonMiss, plan.ReasonHit} {
 		if d, _ := g.Explain(routertest.Request(cbr.Bootstrap, routertest.Text(document, 20_000), "and?"), g.Members); d.Reason != want {
 			t.Errorf("document %d has the reason %s, want %s", document, d.Reason, want)
 		}
@@ -400,7 +402,7 @@ func TestOverwrittenSlotHoldsNothingUnderAnyPolicy(t *testing.T) {
 		first := routertest.NewChat(1, routertest.Text(1, 8000))
 		g.Answer(first.Next(), -1)
 		g.Answer(routertest.NewChat(2, routertest.Text(2, 8000)).Next(), -1)
-		if d, _ := g.Explain(first.Next(), g.Members); d.Reason != router.ReasonMiss {
+		if d, _ := g.Explain(first.Next(), g.Members); d.Reason != plan.ReasonMiss {
 			t.Errorf("%s expects a %s in an overwritten slot", policy, d.Reason)
 		}
 	}
@@ -410,7 +412,7 @@ func TestOverwrittenConversationIsNoHitAlthoughOneHasSurvived(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	g.DescribeAll(routertest.SlotCache(1))
 	g.Fleet.Model("m").Survival[fleet.ByLackOfSlots].Add(estimate.Share, 0.4)
-	ask := func(user int, phase cbr.Phase, messages ...string) router.Reason {
+	ask := func(user int, phase cbr.Phase, messages ...string) plan.Reason {
 		req := routertest.Request(phase, messages...)
 		req.Conversation = session.Key(user)
 		g.Clock += time.Second
@@ -420,11 +422,11 @@ func TestOverwrittenConversationIsNoHitAlthoughOneHasSurvived(t *testing.T) {
 	}
 	opening := routertest.Text(1, 200) // shorter than a block
 	ask(1, cbr.Bootstrap, opening)
-	if got := ask(1, cbr.FollowUp, opening, "an answer", "more"); got != router.ReasonHit {
+	if got := ask(1, cbr.FollowUp, opening, "an answer", "more"); got != plan.ReasonHit {
 		t.Errorf("in its slot: got %s", got)
 	}
 	ask(2, cbr.Bootstrap, routertest.Text(2, 200))
-	if got := ask(1, cbr.FollowUp, opening, "an answer", "more", "an answer", "still more"); got != router.ReasonMiss {
+	if got := ask(1, cbr.FollowUp, opening, "an answer", "more", "an answer", "still more"); got != plan.ReasonMiss {
 		t.Errorf("overwritten: got %s", got)
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"kvca/router"
+	"kvca/router/place"
+	"kvca/router/query"
 	"kvca/router/routertest"
 	"kvca/state/cbr"
 	"kvca/state/session"
@@ -15,7 +17,7 @@ func newAutoRig(t *testing.T, edit func(*router.Config)) *placeRig {
 	g := &placeRig{Rig: routertest.New(t, 1, edit), pool: "m", auto: true}
 	g.SetCache(g.Members[0], placeRigTokens, 0)
 	g.teachSlowGrowth()
-	t.Cleanup(g.MustRoute(&router.Request{Model: "m", Bytes: 5000}).Close)
+	t.Cleanup(g.MustRoute(&query.Request{Model: "m", Bytes: 5000}).Close)
 	return g
 }
 
@@ -73,17 +75,17 @@ func TestThrashingBeginsTurnsOnlyWhereAgentsWillWaitAndHoldingPays(t *testing.T)
 		pause  time.Duration
 		edit   func(*agent)
 		policy string
-		want   router.Turns
+		want   place.Turns
 	}{
-		"they thrash":              {tooManyAgents, shortPause, nil, "cost", router.Turns{Active: true}},
-		"they fit":                 {agentsThatEnter, shortPause, nil, "cost", router.Turns{}},
-		"they pause for long":      {tooManyAgents, 20 * time.Second, nil, "cost", router.Turns{}},
-		"their timeout is short":   {tooManyAgents, shortPause, func(a *agent) { a.timeout = router.MinAutoTimeout - 1 }, "cost", router.Turns{DurationHoldsMore: true}},
-		"they are no agents":       {tooManyAgents, shortPause, func(a *agent) { a.session.Agent = false }, "cost", router.Turns{DurationHoldsMore: true}},
-		"the policy has no places": {tooManyAgents, shortPause, nil, "least-request", router.Turns{}},
+		"they thrash":              {tooManyAgents, shortPause, nil, "cost", place.Turns{Active: true}},
+		"they fit":                 {agentsThatEnter, shortPause, nil, "cost", place.Turns{}},
+		"they pause for long":      {tooManyAgents, 20 * time.Second, nil, "cost", place.Turns{}},
+		"their timeout is short":   {tooManyAgents, shortPause, func(a *agent) { a.timeout = place.MinAutoTimeout - 1 }, "cost", place.Turns{DurationHoldsMore: true}},
+		"they are no agents":       {tooManyAgents, shortPause, func(a *agent) { a.session.Agent = false }, "cost", place.Turns{DurationHoldsMore: true}},
+		"the policy has no places": {tooManyAgents, shortPause, nil, "least-request", place.Turns{}},
 		"some will not wait": {
 			tooManyAgents, shortPause, func(a *agent) { a.timeout *= time.Duration(min(a.session.Key%4, 1)) }, "cost",
-			router.Turns{Active: true, DurationHoldsMore: true},
+			place.Turns{Active: true, DurationHoldsMore: true},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -274,7 +276,7 @@ func TestNodeFollowsAPeersMeasurementWhileAllPeersDo(t *testing.T) {
 		t.Error("the nodes do not take turns on just that model")
 	}
 	places.follow = false
-	if measuring.Clock += time.Second; measuring.Turns("m") != (router.Turns{DurationHoldsMore: true, PeerDiffers: true}) {
+	if measuring.Clock += time.Second; measuring.Turns("m") != (place.Turns{DurationHoldsMore: true, PeerDiffers: true}) {
 		t.Errorf("beside a peer that does not follow: %+v", measuring.Turns("m"))
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"kvca/router"
+	"kvca/router/place"
+	"kvca/router/query"
 	"kvca/router/routertest"
 	"kvca/state/cbr"
 	"kvca/state/session"
@@ -87,7 +89,7 @@ func TestPlacesAreRecordedOnlyOnceTheCachesFill(t *testing.T) {
 	g.SetCache(g.Members[0], 10*placeRigTokens, 0)
 	g.agent(agentBytes).turn()
 	first := g.beginUntilOneWaits(agentsThatEnter, nil)
-	if got := g.PlaceCounts("m"); got != (router.PlaceCounts{}) {
+	if got := g.PlaceCounts("m"); got != (place.PlaceCounts{}) {
 		t.Errorf("a cache with room has the places %+v", got)
 	}
 	for _, a := range first {
@@ -233,7 +235,7 @@ func BenchmarkSkipPlace(b *testing.B) {
 		g.SetCache(backend, 500_000, 0)
 	}
 	request := routertest.Request(cbr.FollowUp, routertest.Text(1, 100_000), "a", "q")
-	request.Session, request.FirstTokenTimeout = router.Session{Key: 1, Agent: true}, time.Hour
+	request.Session, request.FirstTokenTimeout = query.Session{Key: 1, Agent: true}, time.Hour
 	b.ReportAllocs()
 	for b.Loop() {
 		g.Clock += 10 * time.Millisecond

@@ -3,7 +3,7 @@ package place_test
 import (
 	"testing"
 
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/router/queue/room"
 	"kvca/router/routertest"
 	"kvca/state/ledger"
@@ -15,7 +15,7 @@ func TestSessionsEnterByTheMemoryThatAutoHasBooked(t *testing.T) {
 			b := g.Members[0]
 			b.SetUsage(usage, 1)
 			b.SetBypass(1)
-			g.LearnRoom(b, router.EngineMetrics{Known: true})
+			g.LearnRoom(b, fleet.EngineMetrics{Known: true})
 		}
 	}
 	for name, c := range map[string]struct {
@@ -33,8 +33,8 @@ func TestSessionsEnterByTheMemoryThatAutoHasBooked(t *testing.T) {
 		"a batch in most of it": {foreign(0.8), agentsThatEnter - 1},
 	} {
 		g := newPlaceRig(t, 1)
-		g.SetMaxActive(router.AutoMaxActive)
-		g.Members[0].Describe(router.Capacity{GPUTokens: placeRigTokens})
+		g.SetMaxActive(fleet.AutoMaxActive)
+		g.Members[0].Describe(fleet.Capacity{GPUTokens: placeRigTokens})
 		c.load(g)
 		entered := 0
 		for ; entered <= agentsThatEnter && g.hasPlace(); entered++ {

@@ -5,7 +5,9 @@ import (
 	"time"
 
 	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/router/place"
+	"kvca/router/query"
 	"kvca/router/routertest"
 	"kvca/state/session"
 )
@@ -13,7 +15,7 @@ import (
 // question returns a client that names no session.
 func (g *placeRig) question() *agent {
 	a := g.agent(agentBytes)
-	a.session = router.Session{}
+	a.session = query.Session{}
 	return a
 }
 
@@ -189,9 +191,9 @@ func TestMissAfterAFlushLeavesTheShareAlone(t *testing.T) {
 
 func TestPlacesAreAtThePrefillEngineWhereItComputesAllPrompts(t *testing.T) {
 	g := newPlaceRig(t, 2)
-	pair := router.Transfer{Group: "pair", Required: true}
-	g.Members[0].SetRole(router.RolePrefill, pair)
-	g.Members[1].SetRole(router.RoleDecode, pair)
+	pair := fleet.Transfer{Group: "pair", Required: true}
+	g.Members[0].SetRole(fleet.RolePrefill, pair)
+	g.Members[1].SetRole(fleet.RoleDecode, pair)
 	g.SetCache(g.Members[1], 0, 0)
 	for range agentsThatEnter {
 		a := g.agent(agentBytes)

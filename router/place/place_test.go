@@ -6,7 +6,11 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/place"
+	"kvca/router/query"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 	"kvca/state/session"
 )
@@ -38,12 +42,12 @@ type placeRig struct {
 type agent struct {
 	g        *placeRig
 	messages []string
-	session  router.Session
+	session  query.Session
 	owner    session.Owner
 	opening  string // tells its conversation from others that begin alike
 	timeout  time.Duration
-	request  *router.Request
-	ticket   *router.Ticket
+	request  *query.Request
+	ticket   *ticket.Ticket
 }
 
 func newPlaceRig(t *testing.T, backends int) *placeRig {
@@ -66,7 +70,7 @@ func (g *placeRig) agent(bytes int) *agent {
 	g.agents++
 	return &agent{
 		g: g, messages: []string{routertest.Text(g.agents, bytes)}, owner: session.Owner{Weight: 1},
-		session: router.Session{Key: session.Key(g.agents), Agent: true}, timeout: 10 * time.Minute,
+		session: query.Session{Key: session.Key(g.agents), Agent: true}, timeout: 10 * time.Minute,
 	}
 }
 
@@ -135,8 +139,8 @@ func (a *agent) turn() {
 
 // addUntoldTier gives the first backend a CPU tier whose size it does not tell.
 func (g *placeRig) addUntoldTier() {
-	tiers := router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}
-	g.Members[0].Describe(router.Capacity{Kind: tiers, Tokens: router.Count(placeRigTokens, router.FromEngine), GPUTokens: placeRigTokens})
+	tiers := fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers, From: fleet.FromEngine}
+	g.Members[0].Describe(fleet.Capacity{Kind: tiers, Tokens: fleet.Count(placeRigTokens, fleet.FromEngine), GPUTokens: placeRigTokens})
 	g.SetCache(g.Members[0], placeRigTokens, 0)
 }
 
@@ -154,7 +158,7 @@ func TestNewSessionWaitsUntilAResidentFreesItsPlace(t *testing.T) {
 		"it is finished":             func(g *placeRig, a *agent) { a.end(); g.FinishSession(a.session.Key) },
 		"it is finished as it runs":  func(g *placeRig, a *agent) { g.FinishSession(a.session.Key); a.end() },
 		"its client leaves":          func(_ *placeRig, a *agent) { a.request.Place.Close(false) },
-		"its backend is not in use":  func(g *placeRig, _ *agent) { g.Members[0].SetStanding(router.Unhealthy) },
+		"its backend is not in use":  func(g *placeRig, _ *agent) { g.Members[0].SetStanding(fleet.Unhealthy) },
 		"the cache turns out larger": func(g *placeRig, _ *agent) { g.SetCache(g.Members[0], 2*placeRigTokens, 0) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -164,7 +168,7 @@ func TestNewSessionWaitsUntilAResidentFreesItsPlace(t *testing.T) {
 				t.Fatal("a full cache takes another session")
 			}
 			g.Clock += time.Minute
-			if got, want := g.PlaceCounts("m"), (router.PlaceCounts{Residents: agentsThatEnter, Waiters: 1, LongestWait: time.Minute}); got != want {
+			if got, want := g.PlaceCounts("m"), (place.PlaceCounts{Residents: agentsThatEnter, Waiters: 1, LongestWait: time.Minute}); got != want {
 				t.Errorf("got %+v, want %+v", got, want)
 			}
 			if free(g, residents[0]); !g.hasPlace() {
@@ -188,7 +192,7 @@ func TestOnlyLongSessionsAreHeld(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	residents := g.fill()
 	question, short := g.agent(agentBytes), g.agent(3000)
-	question.session = router.Session{}
+	question.session = query.Session{}
 	question.turn()
 	short.turn()
 	if !question.ask() {
@@ -205,7 +209,7 @@ func TestFirstQuestionKeepsAPlaceWhereMostAreFollowedUp(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	question := func() *agent {
 		a := g.agent(agentBytes)
-		a.session = router.Session{}
+		a.session = query.Session{}
 		a.turn()
 		return a
 	}
@@ -238,7 +242,7 @@ func TestSessionsBehindOneSystemPromptCountItOnce(t *testing.T) {
 
 func TestResidentStaysWithItsPromptInAFullCache(t *testing.T) {
 	g := newPlaceRig(t, 2)
-	g.Members[1].SetStanding(router.Unhealthy)
+	g.Members[1].SetStanding(fleet.Unhealthy)
 	residents := g.fill()
 	for _, a := range residents {
 		a.end()
@@ -246,7 +250,7 @@ func TestResidentStaysWithItsPromptInAFullCache(t *testing.T) {
 	grown, a := residents[0], residents[1]
 	grown.messages = append(grown.messages, routertest.Text(0, agentBytes*5/4))
 	grown.turn()
-	g.Members[1].SetStanding(router.Available)
+	g.Members[1].SetStanding(fleet.Available)
 	if a.turn(); a.ticket.Backend != g.Members[0] {
 		t.Error("it computes its prompt again")
 	}
@@ -277,7 +281,7 @@ func TestNothingIsHeldWhereItCannotPay(t *testing.T) {
 		},
 		"the size of the cache is unknown": func(g *placeRig) { g.SetCache(g.Members[0], 0, 0) },
 		"the engine saves its slots": func(g *placeRig) {
-			g.Members[0].Describe(router.Capacity{Kind: router.Sourced[router.CacheKind]{Value: router.CacheSlots, From: router.FromEngine}, Slots: router.Count(2, router.FromEngine), Tokens: router.Count(placeRigTokens, router.FromEngine), SavesSlots: true})
+			g.Members[0].Describe(fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheSlots, From: fleet.FromEngine}, Slots: fleet.Count(2, fleet.FromEngine), Tokens: fleet.Count(placeRigTokens, fleet.FromEngine), SavesSlots: true})
 			g.SetCache(g.Members[0], placeRigTokens, 0)
 		},
 	} {
@@ -292,7 +296,7 @@ func TestNothingIsHeldWhereItCannotPay(t *testing.T) {
 
 func TestSessionTakesOneSlotWhateverItsSize(t *testing.T) {
 	g := newPlaceRig(t, 1)
-	g.Members[0].Describe(router.Capacity{Kind: router.Sourced[router.CacheKind]{Value: router.CacheSlots, From: router.FromEngine}, Slots: router.Count(8, router.FromEngine)})
+	g.Members[0].Describe(fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheSlots, From: fleet.FromEngine}, Slots: fleet.Count(8, fleet.FromEngine)})
 	g.fill()
 	g.fill()
 	if g.hasPlace() {
@@ -308,8 +312,8 @@ func TestTierCountsAsSmallUnlessItsSizeIsTold(t *testing.T) {
 	if !g.HasPlace("m", g.Members, 2*agentBytes) || g.HasPlace("m", g.Members, 4*agentBytes) {
 		t.Error("want room for one and a half times the GPU's cache")
 	}
-	for _, from := range []router.Origin{router.FromConfig, router.FromEngine} {
-		b.Describe(router.Capacity{Kind: router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}, Tokens: router.Count(4*placeRigTokens, from), GPUTokens: placeRigTokens})
+	for _, from := range []fleet.Origin{fleet.FromConfig, fleet.FromEngine} {
+		b.Describe(fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers, From: fleet.FromEngine}, Tokens: fleet.Count(4*placeRigTokens, from), GPUTokens: placeRigTokens})
 		if g.SetCache(b, 4*placeRigTokens, 0); !g.HasPlace("m", g.Members, 4*agentBytes) {
 			t.Errorf("a size from %q does not count", from)
 		}
@@ -428,12 +432,12 @@ func TestSubagentAndThenSmallSessionHavePrecedence(t *testing.T) {
 
 func TestSessionGoesToTheBackendThatHasRoom(t *testing.T) {
 	g := newPlaceRig(t, 2)
-	g.Members[1].SetStanding(router.Unhealthy)
+	g.Members[1].SetStanding(fleet.Unhealthy)
 	for _, a := range g.fill() {
 		a.end()
 	}
-	g.Members[1].SetStanding(router.Available)
-	defer g.MustRoute(&router.Request{Model: "m", Bytes: agentBytes, Pin: g.Members[1]}).Close()
+	g.Members[1].SetStanding(fleet.Available)
+	defer g.MustRoute(&query.Request{Model: "m", Bytes: agentBytes, Pin: g.Members[1]}).Close()
 	a := g.agent(agentBytes)
 	if a.turn(); a.ticket.Backend != g.Members[1] {
 		t.Error("it evicts the residents of the idle backend")

@@ -48,7 +48,7 @@ func (p *Plan) Demand(histories *query.Histories) (d *admission.Demand, size roo
 
 // findHomes returns the eligible backends on which the request would start sooner than on the others, and its prefill on those others. It
 // looks at one backend more than there may be homes, and the last of those stands for all others.
-func (p *Plan) findHomes(m *fleet.Model) (homes []admission.Home, elsewhere int64) {
+func (p *Plan) findHomes(m *fleet.Model) (homes []queuemsg.Home, elsewhere int64) {
 	if len(p.Eligible.Backends) == 0 || p.Match.Longest == 0 && !p.Eligible.Slotted && p.Query.Adapter == 0 {
 		return nil, p.Query.Bytes
 	}
@@ -66,7 +66,7 @@ func (p *Plan) findHomes(m *fleet.Model) (homes []admission.Home, elsewhere int6
 		if !p.Policy.UsesPrompt() {
 			saves = 0
 		}
-		homes = append(homes, admission.Home{Key: fleet.GrantKey(p.Eligible.Backends[i]), Prefill: p.Match.NovelOn(i), Saves: saves})
+		homes = append(homes, queuemsg.Home{Key: fleet.GrantKey(p.Eligible.Backends[i]), Prefill: p.Match.NovelOn(i), Saves: saves})
 	}
 	return homes, p.Match.NovelOn(last.index)
 }
@@ -104,7 +104,7 @@ func (p *Plan) startSeconds(i int, m *fleet.Model) float64 {
 
 // findPrefixes returns what this node's running requests have of the prompt, and its shared prefix, which peers report too.
 // The scheduler counts the memory of a prefix once for each engine.
-func (p *Plan) findPrefixes(size *room.Size) (prefixes []admission.Prefix) {
+func (p *Plan) findPrefixes(size *room.Size) (prefixes []queuemsg.Prefix) {
 	if p.Match.Longest == 0 {
 		return nil
 	}
@@ -114,7 +114,7 @@ func (p *Plan) findPrefixes(size *room.Size) (prefixes []admission.Prefix) {
 	shared := len(p.Match.SharedPrefixOf(chain))
 	for _, blocks := range slices.Compact([]int{max(running, shared), min(running, shared)}) {
 		if blocks > 0 {
-			prefixes = append(prefixes, admission.Prefix{Hash: fleet.PrefixHash(chain[:blocks]), Bytes: int64(blocks * p.Tables.BlockSize)})
+			prefixes = append(prefixes, queuemsg.Prefix{Hash: fleet.PrefixHash(chain[:blocks]), Bytes: int64(blocks * p.Tables.BlockSize)})
 		}
 	}
 	return prefixes

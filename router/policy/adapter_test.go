@@ -6,15 +6,17 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
 	"kvca/router/estimate"
+	"kvca/router/fleet"
 	"kvca/router/policy"
+	"kvca/router/query"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 	"kvca/state/session"
 )
 
-func adapterRequest(adapter, seed int) *router.Request {
+func adapterRequest(adapter, seed int) *query.Request {
 	req := routertest.Request(cbr.Bootstrap, routertest.Text(seed, 1200))
 	req.Model = fmt.Sprint("adapter-", adapter)
 	req.Adapter = session.AdapterKey(req.Model)
@@ -22,7 +24,7 @@ func adapterRequest(adapter, seed int) *router.Request {
 }
 
 // runAdapters sends requests, of which concurrent run at a time, and returns the tickets in order.
-func runAdapters(g *routertest.Rig, requests, concurrent int, adapter func() int) (tickets []*router.Ticket) {
+func runAdapters(g *routertest.Rig, requests, concurrent int, adapter func() int) (tickets []*ticket.Ticket) {
 	for i := range requests + concurrent {
 		if i >= concurrent {
 			tickets[i-concurrent].Close()
@@ -40,8 +42,8 @@ func runAdapters(g *routertest.Rig, requests, concurrent int, adapter func() int
 
 func TestAdaptersThatFitTheFleetAreRarelyLoaded(t *testing.T) {
 	g := routertest.New(t, 4, nil)
-	g.DescribeAll(router.Capacity{MaxAdapters: 4})
-	memory, loads := map[*router.Backend][]int{}, 0
+	g.DescribeAll(fleet.Capacity{MaxAdapters: 4})
+	memory, loads := map[*fleet.Backend][]int{}, 0
 	var adapters []int
 	draw := func() int {
 		adapters = append(adapters, g.Random.IntN(16))
@@ -61,7 +63,7 @@ func TestAdaptersThatFitTheFleetAreRarelyLoaded(t *testing.T) {
 
 func TestHotAdapterSpreadsEvenIfNoSingleRequestPaysForTheLoad(t *testing.T) {
 	g := routertest.New(t, 4, nil)
-	served := map[*router.Backend]int{}
+	served := map[*fleet.Backend]int{}
 	for _, ticket := range runAdapters(g, 1000, 8, func() int { return 1 })[600:] {
 		served[ticket.Backend]++
 	}
@@ -74,7 +76,7 @@ func TestHotAdapterSpreadsEvenIfNoSingleRequestPaysForTheLoad(t *testing.T) {
 
 func TestAdapterEvictsTheOneThatIsIdleLongest(t *testing.T) {
 	g := routertest.New(t, 8, nil)
-	g.DescribeAll(router.Capacity{MaxAdapters: 1})
+	g.DescribeAll(fleet.Capacity{MaxAdapters: 1})
 	var homes []string
 	for adapter := range 16 {
 		homes = append(homes, g.Serve(adapterRequest(adapter, adapter)))
@@ -92,18 +94,18 @@ func TestAdapterCostsItsMeasuredLoadingTime(t *testing.T) {
 		g.Clock += took
 		ticket.Begin()
 		ticket.Close()
-		cost := func(work router.Work) float64 {
+		cost := func(work query.Work) float64 {
 			req := adapterRequest(1, 2)
 			req.Work = work
 			terms := terms(g, req)
 			return terms[0].Loading + terms[1].Loading
 		}
-		if want := seconds * estimate.DefaultPrefillRate; cost(router.WorkAnswer) != want || cost(router.WorkNone) != 0 {
-			t.Errorf("after a load of %v the next costs %v, want %v, and without work %v", took, cost(router.WorkAnswer), want, cost(router.WorkNone))
+		if want := seconds * estimate.DefaultPrefillRate; cost(query.WorkAnswer) != want || cost(query.WorkNone) != 0 {
+			t.Errorf("after a load of %v the next costs %v, want %v, and without work %v", took, cost(query.WorkAnswer), want, cost(query.WorkNone))
 		}
 		g.Void(ticket.Backend)
-		if want := 2 * seconds * estimate.DefaultPrefillRate; cost(router.WorkAnswer) != want {
-			t.Errorf("after a restart two loads cost %v, want %v", cost(router.WorkAnswer), want)
+		if want := 2 * seconds * estimate.DefaultPrefillRate; cost(query.WorkAnswer) != want {
+			t.Errorf("after a restart two loads cost %v, want %v", cost(query.WorkAnswer), want)
 		}
 	}
 }

@@ -6,7 +6,12 @@ import (
 	"testing"
 
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/plan"
+	"kvca/router/policy"
+	"kvca/router/query"
 	"kvca/router/routertest"
+	"kvca/router/tables"
 	"kvca/state/cbr"
 	"kvca/state/ledger"
 )
@@ -72,7 +77,7 @@ func TestRequestsWithoutKnownContextsCountAsTheMean(t *testing.T) {
 
 func TestWaitersForASlotSlowNoSteps(t *testing.T) {
 	g := routertest.New(t, 2, func(c *router.Config) { c.ActiveBytes = 0 })
-	g.DescribeAll(router.Capacity{Slots: router.Count(2, router.FromEngine)})
+	g.DescribeAll(fleet.Capacity{Slots: fleet.Count(2, fleet.FromEngine)})
 	g.Members[0].SetBypass(2)
 	g.Members[1].SetBypass(20)
 	d, _ := g.Explain(routertest.Request(cbr.Bootstrap, routertest.Text(9, 100_000)), g.Members)
@@ -85,7 +90,7 @@ func TestPrefillAvoidsStallingAnswers(t *testing.T) {
 	g := routertest.New(t, 2, func(c *router.Config) { c.ActiveBytes = 0 })
 	g.Members[0].SetBypass(3)
 	req := routertest.Request(cbr.Bootstrap, routertest.Text(9, 100_000))
-	req.Work = router.WorkPrompt
+	req.Work = query.WorkPrompt
 	d, _ := g.Explain(req, g.Members)
 	if busy, idle := d.Candidates[0].Terms, d.Candidates[1].Terms; busy.Decode != 0 || busy.Prefill <= idle.Prefill {
 		t.Errorf("beside three answers %+v, alone %+v", busy, idle)
@@ -94,13 +99,13 @@ func TestPrefillAvoidsStallingAnswers(t *testing.T) {
 
 func TestTermsAddUpToWhatTheLedgerCompares(t *testing.T) {
 	var peeked peekedOrder
-	g := routertest.NewOnLoads(t, 3, nil, func(l router.Loads) router.Loads {
-		peeked.Loads, peeked.Batches = l, l.(router.Batches)
+	g := routertest.NewOnLoads(t, 3, nil, func(l tables.Loads) tables.Loads {
+		peeked.Loads, peeked.Batches = l, l.(tables.Batches)
 		return &peeked
 	})
 	g.Members[1].SetRemote(true)
 	g.Members[2].SetSpeed(0.5)
-	g.Members[2].Describe(router.Capacity{Slots: router.Count(1, router.FromEngine)})
+	g.Members[2].Describe(fleet.Capacity{Slots: fleet.Count(1, fleet.FromEngine)})
 	for i := range 7 {
 		g.Start(routertest.AgentRequest(i+1, cbr.Bootstrap, routertest.Text(i, 20_000*(1+i))), g.Members[i%3])
 	}
@@ -115,13 +120,13 @@ func TestTermsAddUpToWhatTheLedgerCompares(t *testing.T) {
 			t.Errorf("%s has the score %v, and is explained as %+v", c.Backend, score, c)
 		}
 	}
-	if terms := d.Candidates[1].Terms; terms.Zone != router.DefaultCost().CrossZone {
+	if terms := d.Candidates[1].Terms; terms.Zone != policy.DefaultCost().CrossZone {
 		t.Errorf("a move to another zone has the terms %+v", terms)
 	}
 }
 
 func TestLoadsWithoutBatchesStillSpreadLongAnswers(t *testing.T) {
-	g := routertest.NewOnLoads(t, 2, nil, func(l router.Loads) router.Loads { return struct{ router.Loads }{l} })
+	g := routertest.NewOnLoads(t, 2, nil, func(l tables.Loads) tables.Loads { return struct{ tables.Loads }{l} })
 	g.TeachAnswers(2000)
 	for user := range 8 {
 		g.Start(routertest.Request(cbr.Bootstrap, routertest.Text(0, 48_000), routertest.Text(1+user, 200)), nil)
@@ -133,7 +138,7 @@ func TestLoadsWithoutBatchesStillSpreadLongAnswers(t *testing.T) {
 
 func TestBusyFleetRaisesPrefillAndLowersEachStall(t *testing.T) {
 	const bytes, largeBatch = 100_000, 8
-	c := router.DefaultCost()
+	c := policy.DefaultCost()
 	g := routertest.New(t, 2, nil)
 	g.Members[0].SetBypass(2 * largeBatch)
 	terms := terms(g, routertest.Request(cbr.Bootstrap, routertest.Text(9, bytes)))
@@ -144,7 +149,7 @@ func TestBusyFleetRaisesPrefillAndLowersEachStall(t *testing.T) {
 }
 
 // terms explains a request, and returns the terms of each backend.
-func terms(g *routertest.Rig, req *router.Request) (terms []router.CostTerms) {
+func terms(g *routertest.Rig, req *query.Request) (terms []plan.CostTerms) {
 	d, err := g.Explain(req, g.Members)
 	if err != nil {
 		g.Fatal(err)
@@ -171,14 +176,14 @@ func TestAbsurdLoadsOfPeersLeaveCostsFinite(t *testing.T) {
 	}
 }
 
-func sum(t router.CostTerms) float64 {
+func sum(t plan.CostTerms) float64 {
 	return t.Queue + t.Prefill + t.Decode + t.Session + t.Loading + t.Zone
 }
 
 // peekedOrder keeps the last order that was explained.
 type peekedOrder struct {
-	router.Loads
-	router.Batches
+	tables.Loads
+	tables.Batches
 	order ledger.Order
 }
 

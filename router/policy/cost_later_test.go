@@ -7,7 +7,11 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/policy"
+	"kvca/router/query"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 	"kvca/state/session"
 )
@@ -16,11 +20,11 @@ import (
 type agents struct {
 	*routertest.Rig
 	turns   [][]string
-	tickets []*router.Ticket
+	tickets []*ticket.Ticket
 }
 
 func startAgents(g *routertest.Rig, n int) *agents {
-	a := &agents{Rig: g, turns: make([][]string, n), tickets: make([]*router.Ticket, n)}
+	a := &agents{Rig: g, turns: make([][]string, n), tickets: make([]*ticket.Ticket, n)}
 	for i := range n {
 		a.turns[i] = []string{routertest.Text(i, 72_000), "a", "b", "c", "d", "e"}
 		a.tickets[i] = g.Start(routertest.AgentRequest(i+1, cbr.Bootstrap, a.turns[i][0]), nil)
@@ -47,14 +51,14 @@ func TestSessionsMoveToAddedBackendsAndStay(t *testing.T) {
 	longtest.SkipIfShort(t)
 	g := routertest.New(t, 4, nil)
 	for _, b := range g.Members[2:] {
-		b.SetStanding(router.Starting)
+		b.SetStanding(fleet.Starting)
 	}
 	a := startAgents(g, 32)
 	for range 4 {
 		a.round()
 	}
 	for _, b := range g.Members[2:] {
-		b.SetStanding(router.Available)
+		b.SetStanding(fleet.Available)
 	}
 	moves := 0
 	for range 20 {
@@ -67,10 +71,10 @@ func TestSessionsMoveToAddedBackendsAndStay(t *testing.T) {
 
 func TestTwoSessionsOnOneBackendPartForAnIdleOne(t *testing.T) {
 	g := routertest.New(t, 2, nil)
-	g.Members[1].SetStanding(router.Starting)
+	g.Members[1].SetStanding(fleet.Starting)
 	g.TeachAnswers(1000)
 	a := startAgents(g, 2)
-	g.Members[1].SetStanding(router.Available)
+	g.Members[1].SetStanding(fleet.Available)
 	moves := 0
 	for range 60 {
 		moves += a.round()
@@ -103,13 +107,13 @@ func TestSessionStaysUnlessRequestsAndSessionsBothDiffer(t *testing.T) {
 
 func TestLaterTurnsGainNothingOnABackendThatIsAsBusy(t *testing.T) {
 	g := routertest.New(t, 3, nil)
-	g.Members[1].SetStanding(router.Starting)
-	g.Members[2].SetStanding(router.Starting)
+	g.Members[1].SetStanding(fleet.Starting)
+	g.Members[2].SetStanding(fleet.Starting)
 	a := startAgents(g, 8)
 	a.round()
 	a.round()
-	g.Members[1].SetStanding(router.Available)
-	g.Members[2].SetStanding(router.Available)
+	g.Members[1].SetStanding(fleet.Available)
+	g.Members[2].SetStanding(fleet.Available)
 	g.Members[1].SetBypass(8)
 	terms := terms(g, routertest.AgentRequest(1, cbr.FollowUp, append(a.turns[0], "more")...))
 	if busy, idle := terms[1].Session, terms[2].Session; busy < terms[0].Session || idle >= terms[0].Session {
@@ -135,7 +139,7 @@ func TestCopyIsCreditedOnlyForALastingGain(t *testing.T) {
 		t.Errorf("a copy to an idle backend costs %v", idle)
 	}
 	const discounted = 3 * 48_000
-	stalls := router.DefaultCost().Interference * 48_000 * 6 / (1 + 9.0/8)
+	stalls := policy.DefaultCost().Interference * 48_000 * 6 / (1 + 9.0/8)
 	if halfAsBusy := prefill(6, false); halfAsBusy < discounted+stalls {
 		t.Errorf("a copy to a backend with half the load costs only %v", halfAsBusy)
 	}
@@ -159,12 +163,12 @@ func TestYoungSessionCountsFewLaterTurns(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for lastTurn, wantMany := range map[int]bool{200: true, 72_000: false} {
 		g := routertest.New(t, 2, nil)
-		g.Members[1].SetStanding(router.Starting)
+		g.Members[1].SetStanding(fleet.Starting)
 		a := startAgents(g, 5)
 		for range 100 {
 			a.round()
 		}
-		g.Members[1].SetStanding(router.Available)
+		g.Members[1].SetStanding(fleet.Available)
 		a.tickets[0].Close()
 		terms := terms(g, routertest.AgentRequest(1, cbr.FollowUp, append(a.turns[0], routertest.Text(99, lastTurn))...))
 		if turns := terms[0].Session / terms[0].Decode; turns > 2 != wantMany {
@@ -179,13 +183,13 @@ func TestLastSessionsOfAStepLeaveForIdleBackends(t *testing.T) {
 		rounds int
 	}{"the others say that they have ended": {true, 4}, "the others just stop": {false, 32}} {
 		g := routertest.New(t, 2, nil)
-		g.Members[1].SetStanding(router.Starting)
+		g.Members[1].SetStanding(fleet.Starting)
 		g.TeachAnswers(1000)
 		a := startAgents(g, 8)
 		for range 20 {
 			a.round()
 		}
-		g.Members[1].SetStanding(router.Available)
+		g.Members[1].SetStanding(fleet.Available)
 		for i := 100; i < 124; i++ {
 			g.Start(routertest.AgentRequest(i, cbr.Bootstrap, routertest.Text(i, 72_000)), g.Members[1]).Close()
 			if c.finish {
@@ -209,7 +213,7 @@ func TestCopyIsNotCreditedBehindAQueueOfPrompts(t *testing.T) {
 		}
 		other := routertest.Request(cbr.Bootstrap, routertest.Text(50, queued))
 		other.Pin = g.Members[1]
-		other.Work = router.WorkPrompt
+		other.Work = query.WorkPrompt
 		defer g.MustRoute(other).Close()
 		return terms(g, routertest.Request(cbr.Bootstrap, routertest.Text(0, 48_000), routertest.Text(99, 600)))[1].Prefill
 	}

@@ -9,7 +9,9 @@ import (
 	"kvca/router/estimate"
 	"kvca/router/fleet"
 	"kvca/router/policy"
+	"kvca/router/query"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 )
 
@@ -19,11 +21,11 @@ func TestNovelWorkGoesWhereThereIsRoom(t *testing.T) {
 	full, roomy := g.Members[0], g.Members[1]
 	g.SetCache(full, 1280, 16)
 	g.SetCache(roomy, 1_000_000, 16)
-	roomy.SetStanding(router.Unhealthy)
+	roomy.SetStanding(fleet.Unhealthy)
 	for i := range 4 {
 		g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(i, 2100)))
 	}
-	roomy.SetStanding(router.Available)
+	roomy.SetStanding(fleet.Available)
 	g.Clock += pressureCacheTime
 	if _, isFull := g.Blocks.Age(full.Slot, g.Clock); !isFull {
 		t.Fatal("the first backend's cache has room")
@@ -43,8 +45,8 @@ func TestAPrefixIsWorthMoreWhereAllAreBusy(t *testing.T) {
 		g := routertest.New(t, 2, func(c *router.Config) { c.ActiveBytes = 0 })
 		req := routertest.Request(cbr.Bootstrap, routertest.Text(1, prompt))
 		holder := g.Serve(req)
-		var open []*router.Ticket
-		busy := func(b *router.Backend, bytes int) {
+		var open []*ticket.Ticket
+		busy := func(b *fleet.Backend, bytes int) {
 			req := routertest.Request(cbr.Bootstrap, routertest.Text(100+len(open), bytes))
 			req.Pin = b
 			open = append(open, g.MustRoute(req))
@@ -81,9 +83,9 @@ func TestAnIdleFasterBackendIsPreferred(t *testing.T) {
 			t.Fatalf("conversation %d went to the slower backend", i)
 		}
 	}
-	g.Members[1].SetStanding(router.Unhealthy)
+	g.Members[1].SetStanding(fleet.Unhealthy)
 	g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(50, 2100)))
-	g.Members[1].SetStanding(router.Available)
+	g.Members[1].SetStanding(fleet.Available)
 	if at := g.Serve(routertest.Request(cbr.FollowUp, routertest.Text(50, 2100), routertest.Text(51, 300))); at != g.Members[0].ID {
 		t.Error("a follow-up left the slower backend, which holds it")
 	}
@@ -95,7 +97,7 @@ func TestNewWorkAvoidsACacheFullOfRequests(t *testing.T) {
 	crowded := g.Members[0]
 	req := routertest.Request(cbr.Bootstrap, routertest.Text(1, 2100))
 	req.Pin = crowded
-	var open []*router.Ticket
+	var open []*ticket.Ticket
 	for range 10 {
 		open = append(open, g.MustRoute(req))
 		open[len(open)-1].Begin()
@@ -127,9 +129,9 @@ func TestTheOwnZoneComesFirstWhereTheCostAllows(t *testing.T) {
 			t.Fatalf("conversation %d went to the other zone", i)
 		}
 	}
-	near.SetStanding(router.Unhealthy)
+	near.SetStanding(fleet.Unhealthy)
 	g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(50, 4200)))
-	near.SetStanding(router.Available)
+	near.SetStanding(fleet.Available)
 	if at := g.Serve(routertest.Request(cbr.FollowUp, routertest.Text(50, 4200), routertest.Text(51, 300))); at != far.ID {
 		t.Error("a follow-up left the backend of the other zone, which holds it")
 	}
@@ -186,8 +188,8 @@ func TestAFollowUpStaysWhileQueuesDifferByChance(t *testing.T) {
 	}
 }
 
-func factsOf(b *router.Backend) fleet.Facts {
-	facts, _ := fleet.ReadFacts(nil, []*router.Backend{b})
+func factsOf(b *fleet.Backend) fleet.Facts {
+	facts, _ := fleet.ReadFacts(nil, []*fleet.Backend{b})
 	return facts[0]
 }
 
@@ -197,9 +199,9 @@ const pressureCacheTime = 250 * time.Millisecond
 func TestRequestWithoutWorkNeitherPaysForNorCountsAsALoad(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	capacity := routertest.SlotCache(1)
-	capacity.Loaded = router.Sourced[[]string]{Value: []string{"other"}, From: router.FromEngine}
+	capacity.Loaded = fleet.Sourced[[]string]{Value: []string{"other"}, From: fleet.FromEngine}
 	g.DescribeAll(capacity)
-	show := &router.Request{Model: "m", Work: router.WorkNone}
+	show := &query.Request{Model: "m", Work: query.WorkNone}
 	d, err := g.Explain(show, g.Members)
 	if err != nil || d.Candidates[0].Cost > 1000 {
 		t.Errorf("decision %v, error %v: want no cost for loading", &d, err)
@@ -213,7 +215,7 @@ func TestRequestWithoutWorkNeitherPaysForNorCountsAsALoad(t *testing.T) {
 func TestLoadSpendsTheTimeThatRequestsHaveLost(t *testing.T) {
 	g := routertest.New(t, 3, nil)
 	empty := routertest.SlotCache(1)
-	empty.Loaded = router.Sourced[[]string]{Value: nil, From: router.FromEngine}
+	empty.Loaded = fleet.Sourced[[]string]{Value: nil, From: fleet.FromEngine}
 	g.DescribeAll(empty)
 	g.Members[0].Describe(routertest.SlotCache(1))
 	g.Members[0].SetBypass(2)

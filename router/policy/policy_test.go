@@ -4,7 +4,10 @@ import (
 	"testing"
 
 	"kvca/router"
+	"kvca/router/plan"
+	"kvca/router/policy"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 )
 
@@ -22,7 +25,7 @@ func TestFollowUpGoesToLeastLoadedReplica(t *testing.T) {
 	if got != "bc" && got != "cb" {
 		t.Errorf("follow-ups went to %s, want one to each of the replicas b and c", got)
 	}
-	if next.Decision.MatchedBlocks != 8 || next.Decision.Reason != router.ReasonHit {
+	if next.Decision.MatchedBlocks != 8 || next.Decision.Reason != plan.ReasonHit {
 		t.Errorf("decision %+v", next.Decision)
 	}
 }
@@ -32,7 +35,7 @@ func TestFollowUpWithoutAKnownPrefixMayGoAnywhere(t *testing.T) {
 	seen := map[string]bool{}
 	for i := range 100 {
 		ticket := g.MustRoute(routertest.Request(cbr.FollowUp, routertest.Text(i, 2000)))
-		if ticket.Decision.Reason != router.ReasonMiss {
+		if ticket.Decision.Reason != plan.ReasonMiss {
 			t.Fatalf("reason %s", ticket.Decision.Reason)
 		}
 		seen[ticket.Backend.ID] = true
@@ -44,10 +47,10 @@ func TestFollowUpWithoutAKnownPrefixMayGoAnywhere(t *testing.T) {
 }
 
 func TestTheGuardLetsLoadDecide(t *testing.T) {
-	for _, policy := range []string{"two-phase", "weighted"} {
-		g := routertest.New(t, 2, func(c *router.Config) { c.Policy, c.Guard = policy, router.Guard{Absolute: 4, Relative: 1.5} })
+	for _, name := range []string{"two-phase", "weighted"} {
+		g := routertest.New(t, 2, func(c *router.Config) { c.Policy, c.Guard = name, policy.Guard{Absolute: 4, Relative: 1.5} })
 		holder := g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(1, 4096)))
-		var open []*router.Ticket
+		var open []*ticket.Ticket
 		for i := range 30 {
 			open = append(open, g.MustRoute(routertest.Request(cbr.FollowUp, routertest.Text(1, 4096), routertest.Text(2, i))))
 		}
@@ -57,7 +60,7 @@ func TestTheGuardLetsLoadDecide(t *testing.T) {
 			ticket.Close()
 		}
 		if at[holder] < 15 || at[holder] == 30 {
-			t.Errorf("%s: the holder took %d of 30, want most and not all", policy, at[holder])
+			t.Errorf("%s: the holder took %d of 30, want most and not all", name, at[holder])
 		}
 	}
 }

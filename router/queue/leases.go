@@ -17,13 +17,10 @@ const (
 	maxPeerUsages = 65536
 )
 
-// TenantUsage counts the units that a tenant holds, and its waiters.
-type TenantUsage = queuemsg.TenantUsage
-
 // usageTable has the use of one group by tenant. Tenants that have nothing are left out.
-type usageTable map[string]TenantUsage
+type usageTable map[string]queuemsg.TenantUsage
 
-func (t usageTable) add(u TenantUsage) {
+func (t usageTable) add(u queuemsg.TenantUsage) {
 	u.Held += t[u.Tenant].Held
 	u.Waiting += t[u.Tenant].Waiting
 	if u.Held == 0 && u.Waiting == 0 {
@@ -36,7 +33,7 @@ func (t usageTable) add(u TenantUsage) {
 // groupTables has a usageTable for each group.
 type groupTables map[string]usageTable
 
-func (g groupTables) add(group string, u TenantUsage) {
+func (g groupTables) add(group string, u queuemsg.TenantUsage) {
 	if g[group] == nil {
 		g[group] = make(usageTable)
 	}
@@ -67,7 +64,7 @@ type peerUsage struct {
 }
 
 func (l *leases) addLocal(group, tenant string, units int) {
-	l.local.add(group, TenantUsage{Tenant: tenant, Held: units})
+	l.local.add(group, queuemsg.TenantUsage{Tenant: tenant, Held: units})
 }
 
 // begin fills a lease that the scheduler has counted.
@@ -79,7 +76,7 @@ func (l *leases) begin(lease *Lease, terms Lease) {
 }
 
 // addToPeer changes a peer's counts of a tenant.
-func (l *leases) addToPeer(from peerGroup, change TenantUsage, now time.Time) {
+func (l *leases) addToPeer(from peerGroup, change queuemsg.TenantUsage, now time.Time) {
 	p := l.peers[from]
 	if p == nil {
 		p = &peerUsage{tenants: make(usageTable)}
@@ -120,12 +117,12 @@ func (l *leases) handleUsage(from peerGroup, report *queuemsg.Usage, now time.Ti
 		l.setPeerUsage(from, u, now)
 	}
 	for tenant := range unlisted {
-		l.setPeerUsage(from, TenantUsage{Tenant: tenant}, now)
+		l.setPeerUsage(from, queuemsg.TenantUsage{Tenant: tenant}, now)
 	}
 }
 
 // setPeerUsage replaces a peer's counts of a tenant.
-func (l *leases) setPeerUsage(from peerGroup, u TenantUsage, now time.Time) {
+func (l *leases) setPeerUsage(from peerGroup, u queuemsg.TenantUsage, now time.Time) {
 	was, known := l.ofPeer(from)[u.Tenant]
 	if !known && l.peerCount >= maxPeerUsages {
 		return
@@ -148,8 +145,8 @@ func (l *leases) dropPeerUsage(now time.Time, ended func(peerGroup, *peerUsage) 
 
 // reportLeases tells a scheduler how many leases a tenant has on this node.
 func (l *leases) reportLeases(node, group, tenant string) {
-	u := TenantUsage{Tenant: tenant, Held: min(l.local[group][tenant].Held, queuemsg.MaxRequests)}
-	l.queue.cluster.peers.Send(node, &queuemsg.Message{Op: queuemsg.SlotUsage, Pool: group, Usage: &queuemsg.Usage{Tenants: []TenantUsage{u}}})
+	u := queuemsg.TenantUsage{Tenant: tenant, Held: min(l.local[group][tenant].Held, queuemsg.MaxRequests)}
+	l.queue.cluster.peers.Send(node, &queuemsg.Message{Op: queuemsg.SlotUsage, Pool: group, Usage: &queuemsg.Usage{Tenants: []queuemsg.TenantUsage{u}}})
 }
 
 // scheduleReport makes report run within reportEvery, in a cluster.
@@ -194,7 +191,7 @@ func (l *leases) localUsage() groupTables {
 		// A waiter is Timed if it gets a lease.
 		for _, e := range l.queue.local.Entries(pool) {
 			if e.Timed {
-				tables.add(group, TenantUsage{Tenant: e.Tenant, Waiting: 1})
+				tables.add(group, queuemsg.TenantUsage{Tenant: e.Tenant, Waiting: 1})
 			}
 		}
 	}

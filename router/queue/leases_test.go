@@ -66,7 +66,7 @@ func TestPeersLeasesEndWithItsReportsOrItsLink(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)
 		q.Share(schedulerLog{}, nil)
-		report := func(node string, whole bool, tenants ...TenantUsage) {
+		report := func(node string, whole bool, tenants ...queuemsg.TenantUsage) {
 			q.HandleMessage(node, &queuemsg.Message{Op: queuemsg.SlotUsage, Pool: "p", Usage: &queuemsg.Usage{Whole: whole, Tenants: tenants}})
 		}
 		want := func(why string, a, b int) {
@@ -78,12 +78,12 @@ func TestPeersLeasesEndWithItsReportsOrItsLink(t *testing.T) {
 				t.Errorf("%s: the tenants hold %d and %d, want %d and %d", why, gotA, gotB, a, b)
 			}
 		}
-		report("x", true, TenantUsage{Tenant: "a", Held: 2}, TenantUsage{Tenant: "b", Held: 1})
-		report("y", true, TenantUsage{Tenant: "a", Held: 4})
+		report("x", true, queuemsg.TenantUsage{Tenant: "a", Held: 2}, queuemsg.TenantUsage{Tenant: "b", Held: 1})
+		report("y", true, queuemsg.TenantUsage{Tenant: "a", Held: 4})
 		want("two nodes", 6, 1)
-		report("x", false, TenantUsage{Tenant: "a", Held: 1})
+		report("x", false, queuemsg.TenantUsage{Tenant: "a", Held: 1})
 		want("a change", 5, 1)
-		report("x", true, TenantUsage{Tenant: "a", Held: 1})
+		report("x", true, queuemsg.TenantUsage{Tenant: "a", Held: 1})
 		want("a whole report without b", 5, 0)
 		q.PeerDown("x")
 		want("a lost link", 4, 0)

@@ -351,7 +351,7 @@ func (q *Queue) WaitingInClass(class int) int {
 
 // Usage returns the tenants' leases and waiters on all nodes, by group and in no order. The peers' part is up to
 // a second old.
-func (q *Queue) Usage() map[string][]TenantUsage {
+func (q *Queue) Usage() map[string][]queuemsg.TenantUsage {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	tables := q.leases.localUsage()
@@ -360,7 +360,7 @@ func (q *Queue) Usage() map[string][]TenantUsage {
 			tables.add(from.group, u)
 		}
 	}
-	usage := make(map[string][]TenantUsage, len(tables))
+	usage := make(map[string][]queuemsg.TenantUsage, len(tables))
 	for group, table := range tables {
 		usage[group] = slices.Collect(maps.Values(table))
 	}

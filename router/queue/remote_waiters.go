@@ -75,7 +75,7 @@ func (r *remoteWaiters) admit(a admission.Admission, group string, now time.Time
 	delete(r.waiters, a.ID)
 	// A waiter is Timed if it gets a lease. That counts for its node at once, ahead of the node's own report.
 	if a.Timed {
-		r.cluster.queue.leases.addToPeer(peerGroup{a.ID.Node, group}, TenantUsage{Tenant: a.Tenant, Held: e.units()}, now)
+		r.cluster.queue.leases.addToPeer(peerGroup{a.ID.Node, group}, queuemsg.TenantUsage{Tenant: a.Tenant, Held: e.units()}, now)
 		r.cluster.queue.leases.scheduleReport()
 	}
 	m := &queuemsg.Message{Op: queuemsg.Admit, Pool: e.pool, ID: a.ID.Number, Tenant: a.Tenant, Urgent: a.UsesHeadroom, Fingerprint: r.cluster.fingerprint(e.pool)}

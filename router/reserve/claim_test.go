@@ -7,7 +7,10 @@ import (
 	"time"
 
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/reserve"
+	"kvca/router/tables"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
 	"kvca/state/ring"
@@ -15,7 +18,7 @@ import (
 
 // interruptedLoads runs a function once, between a request's walk and its reservation.
 type interruptedLoads struct {
-	router.Loads
+	tables.Loads
 	interrupt func()
 }
 
@@ -33,21 +36,21 @@ func TestCopyThatOvertakesOnLoneNodeSharesBackend(t *testing.T) {
 		t.Fatal(err)
 	}
 	book := ledger.New()
-	loads := &interruptedLoads{Loads: router.LocalLoads(book, "node")}
+	loads := &interruptedLoads{Loads: tables.LocalLoads(book, "node")}
 	r, err := router.New(router.DefaultConfig(), loads, blocks)
 	if err != nil {
 		t.Fatal(err)
 	}
-	members := make([]*router.Backend, 4)
+	members := make([]*fleet.Backend, 4)
 	for i := range members {
 		members[i], err = r.Add(fmt.Sprint("b", i))
 		if err != nil {
 			t.Fatal(err)
 		}
-		members[i].SetStanding(router.Available)
+		members[i].SetStanding(fleet.Available)
 	}
 	route := func(lastBlock uint64) string {
-		req := &router.Request{Model: "m", Bytes: 64 * 512}
+		req := &query.Request{Model: "m", Bytes: 64 * 512}
 		for i := range uint64(63) {
 			req.Chain = append(req.Chain, ring.Mix(i))
 		}
@@ -67,7 +70,7 @@ func TestCopyThatOvertakesOnLoneNodeSharesBackend(t *testing.T) {
 
 // claimCounter is a cluster in which every claim is the first.
 type claimCounter struct {
-	router.Loads
+	tables.Loads
 	claims int
 	waits  func(placed func() bool) // may be nil
 }
@@ -87,22 +90,22 @@ func (c *claimCounter) ReserveUpTo(ctx context.Context, o *ledger.Order, _ int64
 }
 
 // newClaimRig returns a router in that cluster, its backends, and a large unknown prompt.
-func newClaimRig(t *testing.T, cfg router.Config, cluster *claimCounter) (*router.Router, []*router.Backend, *router.Request) {
+func newClaimRig(t *testing.T, cfg router.Config, cluster *claimCounter) (*router.Router, []*fleet.Backend, *query.Request) {
 	blocks, err := blockmap.New(blockmap.Config{MaxBytes: blockmap.MinBytes, TTL: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}
-	cluster.Loads = router.LocalLoads(ledger.New(), "node")
+	cluster.Loads = tables.LocalLoads(ledger.New(), "node")
 	r, err := router.New(cfg, cluster, blocks)
 	if err != nil {
 		t.Fatal(err)
 	}
-	members := make([]*router.Backend, 3)
+	members := make([]*fleet.Backend, 3)
 	for i := range members {
 		members[i], _ = r.Add(fmt.Sprint("b", i))
-		members[i].SetStanding(router.Available)
+		members[i].SetStanding(fleet.Available)
 	}
-	req := &router.Request{Model: "m", Bytes: 64 * 512}
+	req := &query.Request{Model: "m", Bytes: 64 * 512}
 	for i := range uint64(64) {
 		req.Chain = append(req.Chain, ring.Mix(i))
 	}
@@ -132,7 +135,7 @@ func TestOnlyARetrySkipsItsClaim(t *testing.T) {
 			req.Tried = members[:1]
 		} else {
 			why = "avoided"
-			req.Exclude(members[0], router.Exclusion{Why: why})
+			req.Exclude(members[0], query.Exclusion{Why: why})
 		}
 		if _, err := r.Route(t.Context(), req, members); err != nil {
 			t.Fatal(err)

@@ -7,21 +7,25 @@ import (
 	"time"
 
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/queue/room"
+	"kvca/router/reserve"
 	"kvca/router/routertest"
+	"kvca/router/tables"
 	"kvca/state/cbr"
 	"kvca/state/ledger"
 )
 
 // newPair makes the prefill engine a and the decode engine b.
-func newPair(t *testing.T, transfer router.Transfer, edit func(*router.Config)) *routertest.Rig {
+func newPair(t *testing.T, transfer fleet.Transfer, edit func(*router.Config)) *routertest.Rig {
 	g := routertest.New(t, 2, edit)
-	g.Members[0].SetRole(router.RolePrefill, transfer)
-	g.Members[1].SetRole(router.RoleDecode, transfer)
+	g.Members[0].SetRole(fleet.RolePrefill, transfer)
+	g.Members[1].SetRole(fleet.RoleDecode, transfer)
 	return g
 }
 
-func splittable(messages ...string) *router.Request {
+func splittable(messages ...string) *query.Request {
 	r := routertest.Request(cbr.FollowUp, messages...)
 	r.MaySplit = true
 	return r
@@ -40,10 +44,10 @@ func TestRequestIsSplitWhereThePairIsCheaper(t *testing.T) {
 		"busy prefill engine":       {100_000, 30, 2000, nil, ""},
 		"slow network":              {100_000, 30, 0, func(c *router.Config) { c.Split.TransferRate = 1e8 }, ""},
 		"longer than the lease":     {900_000, 30, 0, nil, ""},
-		"never":                     {100_000, 30, 0, func(c *router.Config) { c.Split.Mode = router.SplitNever }, ""},
-		"always":                    {200, 0, 0, func(c *router.Config) { c.Split.Mode = router.SplitAlways }, "a"},
+		"never":                     {100_000, 30, 0, func(c *router.Config) { c.Split.Mode = reserve.SplitNever }, ""},
+		"always":                    {200, 0, 0, func(c *router.Config) { c.Split.Mode = reserve.SplitAlways }, "a"},
 	} {
-		g, req := newPair(t, router.Transfer{Group: "nixl"}, c.edit), splittable(routertest.Text(1, c.bytes))
+		g, req := newPair(t, fleet.Transfer{Group: "nixl"}, c.edit), splittable(routertest.Text(1, c.bytes))
 		g.Members[0].SetBypass(int64(c.atPrefill))
 		g.Members[1].SetBypass(int64(c.answers))
 		explained, _ := g.Explain(req, g.Members)
@@ -56,12 +60,12 @@ func TestRequestIsSplitWhereThePairIsCheaper(t *testing.T) {
 }
 
 func TestBatchUsesThePrefillEngineBeforeItWaits(t *testing.T) {
-	for mode, want := range map[router.SplitMode]string{router.SplitByCost: "whole split waits ", router.SplitNever: "whole waits waits "} {
-		g := newPair(t, router.Transfer{Group: "nixl"}, func(c *router.Config) {
+	for mode, want := range map[reserve.SplitMode]string{reserve.SplitByCost: "whole split waits ", reserve.SplitNever: "whole waits waits "} {
+		g := newPair(t, fleet.Transfer{Group: "nixl"}, func(c *router.Config) {
 			c.Split.Mode = mode
 			c.Split.TransferRate = 1e9 // so that no pair is cheaper
 		})
-		g.SetMaxActive(router.AutoMaxActive)
+		g.SetMaxActive(fleet.AutoMaxActive)
 		got := ""
 		for i := range 3 {
 			req := routertest.OfRank(room.Last, routertest.Text(i+1, 20_000))
@@ -84,8 +88,8 @@ func TestBatchUsesThePrefillEngineBeforeItWaits(t *testing.T) {
 }
 
 func TestPrefillLegIsPendingUntilItIsClearlyLate(t *testing.T) {
-	g := newPair(t, router.Transfer{Group: "nixl"}, func(c *router.Config) { c.Split.Mode = router.SplitAlways })
-	g.SetMaxActive(router.AutoMaxActive)
+	g := newPair(t, fleet.Transfer{Group: "nixl"}, func(c *router.Config) { c.Split.Mode = reserve.SplitAlways })
+	g.SetMaxActive(fleet.AutoMaxActive)
 	req := routertest.OfRank(room.Last, routertest.Text(1, 20_000)) // 0.5 s at the assumed speed
 	req.MaySplit = true
 	defer g.MustRoute(req).Close()
@@ -112,9 +116,9 @@ func TestRequestThatFillsTheMemoryUsesAFreePrefillEngine(t *testing.T) {
 		"slow network":           {room.Alone, 28_000, 1e8, 0, false},
 		"a chat":                 {room.First, 28_000, 2e9, 0, false},
 	} {
-		g := newPair(t, router.Transfer{Group: "nixl"}, func(cfg *router.Config) { cfg.Split.TransferRate = c.transferRate })
-		g.SetMaxActive(router.AutoMaxActive)
-		g.DescribeAll(router.Capacity{GPUTokens: c.memory})
+		g := newPair(t, fleet.Transfer{Group: "nixl"}, func(cfg *router.Config) { cfg.Split.TransferRate = c.transferRate })
+		g.SetMaxActive(fleet.AutoMaxActive)
+		g.DescribeAll(fleet.Capacity{GPUTokens: c.memory})
 		for i := range 5 {
 			g.Decoding(routertest.OfRank(c.rank, routertest.Text(i+1, 20_000)))
 		}
@@ -136,7 +140,7 @@ func TestRequestThatFillsTheMemoryUsesAFreePrefillEngine(t *testing.T) {
 // All decode engines share the prefill engine's queue, so it costs more than its own length. By its length alone,
 // the prompt would be split from 14 answers on.
 func TestSplitJoinsAPrefillQueueOnlyForAClearGain(t *testing.T) {
-	g := newPair(t, router.Transfer{Group: "nixl"}, nil)
+	g := newPair(t, fleet.Transfer{Group: "nixl"}, nil)
 	g.Members[1].SetBypass(100)
 	queued := g.MustRoute(splittable(routertest.Text(2, 100_000)))
 	defer queued.Close()
@@ -149,7 +153,7 @@ func TestSplitJoinsAPrefillQueueOnlyForAClearGain(t *testing.T) {
 }
 
 func TestEachLegHasItsOwnLoadAndBothLearn(t *testing.T) {
-	g := newPair(t, router.Transfer{Group: "nixl"}, nil)
+	g := newPair(t, fleet.Transfer{Group: "nixl"}, nil)
 	g.Members[1].SetBypass(30)
 	expect := func(prefill, decode ledger.Load) {
 		t.Helper()
@@ -171,28 +175,28 @@ func TestEachLegHasItsOwnLoadAndBothLearn(t *testing.T) {
 }
 
 func TestEngineWithoutItsPartner(t *testing.T) {
-	always := func(c *router.Config) { c.Split.Mode = router.SplitAlways }
+	always := func(c *router.Config) { c.Split.Mode = reserve.SplitAlways }
 	for lost := range 2 {
-		g := newPair(t, router.Transfer{Group: "nixl"}, always)
-		g.Members[lost].SetStanding(router.Unhealthy)
+		g := newPair(t, fleet.Transfer{Group: "nixl"}, always)
+		g.Members[lost].SetStanding(fleet.Unhealthy)
 		if d, err := g.Explain(splittable("a"), g.Members); err != nil || d.Backend != routertest.BackendName(1-lost) || d.Prefill != "" {
 			t.Errorf("without %s: %v, %v", routertest.BackendName(lost), &d, err)
 		}
-		g = newPair(t, router.Transfer{Group: "sglang", Required: true}, nil)
-		g.Members[lost].SetStanding(router.Unhealthy)
+		g = newPair(t, fleet.Transfer{Group: "sglang", Required: true}, nil)
+		g.Members[lost].SetStanding(fleet.Unhealthy)
 		if _, err := g.Explain(splittable("a"), g.Members); !errors.Is(err, router.ErrNoBackend) {
 			t.Errorf("without %s an engine that needs it gave %v", routertest.BackendName(lost), err)
 		}
 	}
-	g := newPair(t, router.Transfer{Group: "one version"}, always)
-	g.Members[0].SetRole(router.RolePrefill, router.Transfer{Group: "another"})
+	g := newPair(t, fleet.Transfer{Group: "one version"}, always)
+	g.Members[0].SetRole(fleet.RolePrefill, fleet.Transfer{Group: "another"})
 	if d, _ := g.Explain(splittable("a"), g.Members); d.Backend != "b" || d.Prefill != "" {
 		t.Errorf("engines of two groups: %v", &d)
 	}
 }
 
 // busierAtOwner grants the backend in slot 0 at a score that this node did not know of.
-type busierAtOwner struct{ router.Loads }
+type busierAtOwner struct{ tables.Loads }
 
 func (l busierAtOwner) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {
 	g := l.Loads.Reserve(ctx, o)
@@ -204,8 +208,8 @@ func (l busierAtOwner) Reserve(ctx context.Context, o *ledger.Order) ledger.Gran
 
 // The queue counts only the decode engines' slots, so nothing would limit such requests on a prefill engine.
 func TestUnsplitRequestPrefersTheDecodeEngineOfAPair(t *testing.T) {
-	for _, standing := range []router.Standing{router.Available, router.Broken} {
-		g := newPair(t, router.Transfer{Group: "sglang", Required: true}, nil)
+	for _, standing := range []fleet.Standing{fleet.Available, fleet.Broken} {
+		g := newPair(t, fleet.Transfer{Group: "sglang", Required: true}, nil)
 		prefill, decode := g.Members[0], g.Members[1]
 		prefill.SetStanding(standing)
 		decode.SetStanding(standing)
@@ -217,7 +221,7 @@ func TestUnsplitRequestPrefersTheDecodeEngineOfAPair(t *testing.T) {
 			}
 		}
 		retry := routertest.Request(cbr.Bootstrap, routertest.Text(0, 2000))
-		retry.Tried = []*router.Backend{decode}
+		retry.Tried = []*fleet.Backend{decode}
 		if at := g.Serve(retry); at != prefill.ID {
 			t.Errorf("%v: a retry went to %s, want the prefill engine", standing, at)
 		}
@@ -225,9 +229,9 @@ func TestUnsplitRequestPrefersTheDecodeEngineOfAPair(t *testing.T) {
 }
 
 func TestDecodeIsGivenBackWhenPrefillIsRefused(t *testing.T) {
-	g := routertest.NewOnLoads(t, 2, nil, func(l router.Loads) router.Loads { return busierAtOwner{l} })
-	g.Members[0].SetRole(router.RolePrefill, router.Transfer{Group: "nixl"})
-	g.Members[1].SetRole(router.RoleDecode, router.Transfer{Group: "nixl"})
+	g := routertest.NewOnLoads(t, 2, nil, func(l tables.Loads) tables.Loads { return busierAtOwner{l} })
+	g.Members[0].SetRole(fleet.RolePrefill, fleet.Transfer{Group: "nixl"})
+	g.Members[1].SetRole(fleet.RoleDecode, fleet.Transfer{Group: "nixl"})
 	g.Members[1].SetBypass(30)
 	ticket := g.MustRoute(splittable(routertest.Text(1, 100_000)))
 	defer ticket.Close()
@@ -238,11 +242,11 @@ func TestDecodeIsGivenBackWhenPrefillIsRefused(t *testing.T) {
 
 func TestSessionsSpreadOverPrefillEngines(t *testing.T) {
 	g := routertest.New(t, 4, nil)
-	transfer := router.Transfer{Group: "sglang", Required: true}
+	transfer := fleet.Transfer{Group: "sglang", Required: true}
 	for _, b := range g.Members {
-		b.SetRole(router.RolePrefill, transfer)
+		b.SetRole(fleet.RolePrefill, transfer)
 	}
-	g.Members[3].SetRole(router.RoleDecode, transfer)
+	g.Members[3].SetRole(fleet.RoleDecode, transfer)
 	seen := map[string]bool{}
 	for agent := 1; agent <= 3; agent++ {
 		req := routertest.AgentRequest(agent, cbr.Bootstrap, routertest.Text(0, 60_000), routertest.Text(agent, 200))

@@ -17,6 +17,8 @@ import (
 	"kvca/router/fleet"
 	"kvca/router/query"
 	"kvca/router/queue/room"
+	"kvca/router/tables"
+	"kvca/router/ticket"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
@@ -38,7 +40,7 @@ type Rig struct {
 	Clock   time.Duration
 	Ledger  *ledger.Ledger
 	Blocks  *blockmap.Map
-	Members []*router.Backend
+	Members []*fleet.Backend
 	Random  *rand.Rand
 }
 
@@ -46,11 +48,11 @@ type Rig struct {
 // The test fails if it leaves load behind.
 func New(t testing.TB, backends int, edit func(*router.Config)) *Rig {
 	t.Helper()
-	return NewOnLoads(t, backends, edit, func(l router.Loads) router.Loads { return l })
+	return NewOnLoads(t, backends, edit, func(l tables.Loads) tables.Loads { return l })
 }
 
 // NewOnLoads returns a rig whose router books on what wrap makes of the ledger.
-func NewOnLoads(t testing.TB, backends int, edit func(*router.Config), wrap func(router.Loads) router.Loads) *Rig {
+func NewOnLoads(t testing.TB, backends int, edit func(*router.Config), wrap func(tables.Loads) tables.Loads) *Rig {
 	t.Helper()
 	return newRig(t, backends, edit, wrap, blockmap.Config{MaxBytes: 64 << 20, TTL: 10 * time.Minute})
 }
@@ -58,10 +60,10 @@ func NewOnLoads(t testing.TB, backends int, edit func(*router.Config), wrap func
 // NewOnMap returns a rig with such a block map. That of other rigs has much room, and a TTL of ten minutes.
 func NewOnMap(t testing.TB, backends int, blocks blockmap.Config) *Rig {
 	t.Helper()
-	return newRig(t, backends, nil, func(l router.Loads) router.Loads { return l }, blocks)
+	return newRig(t, backends, nil, func(l tables.Loads) tables.Loads { return l }, blocks)
 }
 
-func newRig(t testing.TB, backends int, edit func(*router.Config), wrap func(router.Loads) router.Loads, blocks blockmap.Config) *Rig {
+func newRig(t testing.TB, backends int, edit func(*router.Config), wrap func(tables.Loads) tables.Loads, blocks blockmap.Config) *Rig {
 	t.Helper()
 	seed, _ := strconv.ParseUint(os.Getenv("RAPID_SEED"), 0, 64) // as longtest.Seed, which this package may not import
 	seed = cmp.Or(seed, rand.Uint64())
@@ -79,7 +81,7 @@ func newRig(t testing.TB, backends int, edit func(*router.Config), wrap func(rou
 	if g.Blocks, err = blockmap.New(blocks); err != nil {
 		t.Fatal(err)
 	}
-	if g.Router, err = router.New(cfg, wrap(router.LocalLoads(g.Ledger, "here")), g.Blocks); err != nil {
+	if g.Router, err = router.New(cfg, wrap(tables.LocalLoads(g.Ledger, "here")), g.Blocks); err != nil {
 		t.Fatal(err)
 	}
 	for i := range backends {
@@ -88,7 +90,7 @@ func newRig(t testing.TB, backends int, edit func(*router.Config), wrap func(rou
 			t.Fatal(err)
 		}
 		g.Fleet = fleet.Of(b)
-		b.SetStanding(router.Available)
+		b.SetStanding(fleet.Available)
 		g.Members = append(g.Members, b)
 	}
 	t.Cleanup(g.atRest)
@@ -124,27 +126,27 @@ func BackendName(i int) string {
 // NewAuto returns a rig under AutoMaxActive, whose backends have 100 kB of memory.
 func NewAuto(t *testing.T, backends int) *Rig {
 	g := New(t, backends, nil)
-	g.SetMaxActive(router.AutoMaxActive)
+	g.SetMaxActive(fleet.AutoMaxActive)
 	for _, b := range g.Members {
-		b.Describe(router.Capacity{GPUTokens: 25_000})
+		b.Describe(fleet.Capacity{GPUTokens: 25_000})
 	}
 	return g
 }
 
 // SlotCache describes an engine such as llama.cpp.
-func SlotCache(slots int) router.Capacity {
-	return router.Capacity{Kind: router.Sourced[router.CacheKind]{Value: router.CacheSlots, From: router.FromEngine}, Slots: router.Count(slots, router.FromEngine)}
+func SlotCache(slots int) fleet.Capacity {
+	return fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheSlots, From: fleet.FromEngine}, Slots: fleet.Count(slots, fleet.FromEngine)}
 }
 
 // Request names messages as the encoder would: each is marked at its end.
-func Request(phase cbr.Phase, messages ...string) *router.Request {
+func Request(phase cbr.Phase, messages ...string) *query.Request {
 	var h chain.Hasher
 	h.Reset(chain.Key{K0: 1, K1: 2}, 512)
 	for _, m := range messages {
 		h.Write([]byte(m))
 		h.Mark()
 	}
-	return &router.Request{Model: "m", Phase: phase, Chain: h.Hashes(), Marks: h.Marks(), Bytes: h.Bytes()}
+	return &query.Request{Model: "m", Phase: phase, Chain: h.Hashes(), Marks: h.Marks(), Bytes: h.Bytes()}
 }
 
 // Text is n bytes that only this seed gives.
@@ -158,14 +160,14 @@ func Text(seed, n int) string {
 }
 
 // NeedingSlot returns a first turn that SetMaxActive limits.
-func NeedingSlot(prompt string) *router.Request {
+func NeedingSlot(prompt string) *query.Request {
 	req := Request(cbr.Bootstrap, prompt)
 	req.NeedsSlot = true
 	return req
 }
 
 // OfRank is NeedingSlot with a priority, for an answer of up to 300 tokens.
-func OfRank(rank room.Priority, prompt string) *router.Request {
+func OfRank(rank room.Priority, prompt string) *query.Request {
 	req := NeedingSlot(prompt)
 	req.Rank = rank
 	req.MaxOutputTokens = 300
@@ -173,9 +175,9 @@ func OfRank(rank room.Priority, prompt string) *router.Request {
 }
 
 // AgentRequest returns a turn of a named session.
-func AgentRequest(key int, phase cbr.Phase, messages ...string) *router.Request {
+func AgentRequest(key int, phase cbr.Phase, messages ...string) *query.Request {
 	r := Request(phase, messages...)
-	r.Session = router.Session{Key: session.Key(key), Agent: true}
+	r.Session = query.Session{Key: session.Key(key), Agent: true}
 	return r
 }
 
@@ -189,7 +191,7 @@ type Chat struct {
 func NewChat(user int, system string) *Chat { return &Chat{user, []string{system}} }
 
 // Next returns the next turn.
-func (c *Chat) Next() *router.Request {
+func (c *Chat) Next() *query.Request {
 	phase := cbr.Bootstrap
 	if len(c.messages) > 1 {
 		phase = cbr.FollowUp
@@ -202,7 +204,7 @@ func (c *Chat) Next() *router.Request {
 }
 
 // DescribeAll gives all backends one description, and sizes their mirrors.
-func (g *Rig) DescribeAll(c router.Capacity) {
+func (g *Rig) DescribeAll(c fleet.Capacity) {
 	for _, b := range g.Members {
 		b.Describe(c)
 		g.SetCache(b, c.Tokens.Value, 0)
@@ -210,7 +212,7 @@ func (g *Rig) DescribeAll(c router.Capacity) {
 }
 
 // Answer serves a request a second later, and reports so many cached tokens.
-func (g *Rig) Answer(req *router.Request, cached int64) *router.Backend {
+func (g *Rig) Answer(req *query.Request, cached int64) *fleet.Backend {
 	g.Clock += time.Second
 	ticket := g.MustRoute(req)
 	ticket.Begin()
@@ -220,7 +222,7 @@ func (g *Rig) Answer(req *router.Request, cached int64) *router.Backend {
 }
 
 // Decoding starts a request that runs until the test ends.
-func (g *Rig) Decoding(req *router.Request) *router.Ticket {
+func (g *Rig) Decoding(req *query.Request) *ticket.Ticket {
 	g.Helper()
 	t := g.MustRoute(req)
 	t.Begin()
@@ -229,7 +231,7 @@ func (g *Rig) Decoding(req *router.Request) *router.Ticket {
 }
 
 // FullError routes a request that is expected to wait, and returns nil if it was booked.
-func (g *Rig) FullError(req *router.Request) *router.FullError {
+func (g *Rig) FullError(req *query.Request) *router.FullError {
 	ticket, err := g.Route(g.Context(), req, g.Members)
 	if err == nil {
 		ticket.Close()
@@ -239,13 +241,13 @@ func (g *Rig) FullError(req *router.Request) *router.FullError {
 }
 
 // Start routes a request to b, or by the policy for nil, and leaves it running until the test ends.
-func (g *Rig) Start(req *router.Request, b *router.Backend) *router.Ticket {
+func (g *Rig) Start(req *query.Request, b *fleet.Backend) *ticket.Ticket {
 	req.Pin = b
 	return g.Decoding(req)
 }
 
 // BeginOnRank routes a request, chooses its rank, and begins its answer.
-func (g *Rig) BeginOnRank(req *router.Request) (*router.Ticket, int) {
+func (g *Rig) BeginOnRank(req *query.Request) (*ticket.Ticket, int) {
 	g.Helper()
 	ticket := g.MustRoute(req)
 	g.Cleanup(ticket.Close)
@@ -258,7 +260,7 @@ func (g *Rig) BeginOnRank(req *router.Request) (*router.Ticket, int) {
 }
 
 // Generate serves a request with so many tokens in a second.
-func (g *Rig) Generate(req *router.Request, tokens int64) {
+func (g *Rig) Generate(req *query.Request, tokens int64) {
 	ticket := g.MustRoute(req)
 	ticket.Begin()
 	g.Clock += time.Second
@@ -276,12 +278,12 @@ func (g *Rig) TeachAnswers(tokens int64) {
 }
 
 // QueryOf returns a request as the stages see it.
-func (g *Rig) QueryOf(req *router.Request) *query.Query {
+func (g *Rig) QueryOf(req *query.Request) *query.Query {
 	return &query.Query{Request: *req, Now: g.Clock, Estimates: g.Fleet.Model("m")}
 }
 
 // MustRoute fails the test if the request is not booked.
-func (g *Rig) MustRoute(req *router.Request) *router.Ticket {
+func (g *Rig) MustRoute(req *query.Request) *ticket.Ticket {
 	g.Helper()
 	t, err := g.Route(context.Background(), req, g.Members)
 	if err != nil {
@@ -291,7 +293,7 @@ func (g *Rig) MustRoute(req *router.Request) *router.Ticket {
 }
 
 // Serve routes a request, lets it succeed and returns who served it.
-func (g *Rig) Serve(req *router.Request) string {
+func (g *Rig) Serve(req *query.Request) string {
 	g.Helper()
 	t := g.MustRoute(req)
 	t.Begin()

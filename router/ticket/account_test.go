@@ -5,7 +5,10 @@ import (
 	"time"
 
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 )
 
@@ -18,7 +21,7 @@ type auditedChat struct {
 // newAuditedChat returns a chat whose first turn has gone to the first of two backends, which cache 20,000 tokens.
 func newAuditedChat(t *testing.T) *auditedChat {
 	c := &auditedChat{Rig: routertest.New(t, 2, func(c *router.Config) { c.Cost.CrossZone = 1e6 })}
-	c.DescribeAll(router.Capacity{Tokens: router.Count(20_000, router.FromConfig), Layout: router.Layout{BlockTokens: 1}})
+	c.DescribeAll(fleet.Capacity{Tokens: fleet.Count(20_000, fleet.FromConfig), Layout: fleet.Layout{BlockTokens: 1}})
 	c.begin(1)
 	return c
 }
@@ -26,24 +29,24 @@ func newAuditedChat(t *testing.T) *auditedChat {
 // begin replaces the chat by a new one, and serves its first turn.
 func (c *auditedChat) begin(seed int) {
 	c.messages = []string{routertest.Text(seed, 16_400), routertest.Text(-seed, 4000), routertest.Text(1000+seed, 2000)}
-	if got := c.account(routertest.Request(cbr.Bootstrap, c.messages[0]), 0, 0); got != (router.Account{New: 4100, Counted: true}) {
+	if got := c.account(routertest.Request(cbr.Bootstrap, c.messages[0]), 0, 0); got != (ticket.Account{New: 4100, Counted: true}) {
 		c.Errorf("the first turn has %+v", got)
 	}
 }
 
-func (c *auditedChat) followUp() *router.Request {
+func (c *auditedChat) followUp() *query.Request {
 	return routertest.Request(cbr.FollowUp, c.messages...)
 }
 
 // account serves a request on a backend that reports so many cached tokens.
-func (c *auditedChat) account(req *router.Request, backend int, cached int64) router.Account {
+func (c *auditedChat) account(req *query.Request, backend int, cached int64) ticket.Account {
 	c.Clock += time.Second
 	req.Pin = c.Members[backend]
 	return answer(c.MustRoute(req), req.Bytes/4, cached)
 }
 
 // answer ends a request for which the engine reports those tokens.
-func answer(ticket *router.Ticket, prompt, cached int64) router.Account {
+func answer(ticket *ticket.Ticket, prompt, cached int64) ticket.Account {
 	defer ticket.Close()
 	ticket.Begin()
 	ticket.Observe(prompt, cached)
@@ -64,29 +67,29 @@ func TestAccountNamesWhereThePreviousTurnWas(t *testing.T) {
 	flood := func(c *auditedChat) { c.account(routertest.Request(cbr.Bootstrap, routertest.Text(9, 200_000)), 0, 0) }
 	restart := func(c *auditedChat) { c.Void(c.Members[0]) }
 	pause := func(c *auditedChat) { c.pass(time.Hour) }
-	drain := func(c *auditedChat) { c.Members[0].SetStanding(router.Draining) }
+	drain := func(c *auditedChat) { c.Members[0].SetStanding(fleet.Draining) }
 	nothing := func(*auditedChat) {}
 	for name, c := range map[string]struct {
 		happen  func(*auditedChat)
 		backend int
 		cached  int64
-		want    router.Account
-		cause   router.MissCause
+		want    ticket.Account
+		cause   ticket.MissCause
 	}{
-		"a hit":                        {nothing, 0, 5100, router.Account{Cached: 5100, New: 500, Kept: true}, ""},
-		"another backend":              {nothing, 1, 0, router.Account{Elsewhere: 5100, New: 500}, router.MissElsewhere},
-		"a miss in a cache with room":  {nothing, 0, 1000, router.Account{Cached: 1000, Lost: 4100, New: 500, Kept: true}, router.MissLost},
-		"an early eviction":            {(*auditedChat).fill, 0, 1000, router.Account{Cached: 1000, Evicted: 4100, New: 500, Kept: true}, router.MissEvicted},
-		"an eviction":                  {flood, 0, 0, router.Account{Evicted: 5100, New: 500, Kept: true}, router.MissEvicted},
-		"an eviction, and a move":      {flood, 1, 0, router.Account{Evicted: 5100, New: 500}, router.MissEvicted},
-		"a hit in an unknown tier":     {flood, 0, 5100, router.Account{Cached: 5100, New: 500, Kept: true}, ""},
-		"a count that is 4 % short":    {flood, 0, 4900, router.Account{Cached: 4900, New: 700, Kept: true}, ""},
-		"a restart":                    {restart, 1, 0, router.Account{Lost: 5100, New: 500}, router.MissLost},
-		"a drain":                      {drain, 1, 0, router.Account{Lost: 5100, New: 500}, router.MissLost},
-		"a move after the TTL":         {pause, 1, 0, router.Account{Elsewhere: 5100, Forgotten: 5100, New: 500}, router.MissElsewhere},
-		"a miss at home after the TTL": {func(c *auditedChat) { c.fill(); pause(c) }, 0, 0, router.Account{Evicted: 5100, New: 500, Kept: true}, router.MissEvicted},
+		"a hit":                        {nothing, 0, 5100, ticket.Account{Cached: 5100, New: 500, Kept: true}, ""},
+		"another backend":              {nothing, 1, 0, ticket.Account{Elsewhere: 5100, New: 500}, ticket.MissElsewhere},
+		"a miss in a cache with room":  {nothing, 0, 1000, ticket.Account{Cached: 1000, Lost: 4100, New: 500, Kept: true}, ticket.MissLost},
+		"an early eviction":            {(*auditedChat).fill, 0, 1000, ticket.Account{Cached: 1000, Evicted: 4100, New: 500, Kept: true}, ticket.MissEvicted},
+		"an eviction":                  {flood, 0, 0, ticket.Account{Evicted: 5100, New: 500, Kept: true}, ticket.MissEvicted},
+		"an eviction, and a move":      {flood, 1, 0, ticket.Account{Evicted: 5100, New: 500}, ticket.MissEvicted},
+		"a hit in an unknown tier":     {flood, 0, 5100, ticket.Account{Cached: 5100, New: 500, Kept: true}, ""},
+		"a count that is 4 % short":    {flood, 0, 4900, ticket.Account{Cached: 4900, New: 700, Kept: true}, ""},
+		"a restart":                    {restart, 1, 0, ticket.Account{Lost: 5100, New: 500}, ticket.MissLost},
+		"a drain":                      {drain, 1, 0, ticket.Account{Lost: 5100, New: 500}, ticket.MissLost},
+		"a move after the TTL":         {pause, 1, 0, ticket.Account{Elsewhere: 5100, Forgotten: 5100, New: 500}, ticket.MissElsewhere},
+		"a miss at home after the TTL": {func(c *auditedChat) { c.fill(); pause(c) }, 0, 0, ticket.Account{Evicted: 5100, New: 500, Kept: true}, ticket.MissEvicted},
 		"a move after the TTL, with caches of unknown size": {
-			func(c *auditedChat) { c.DescribeAll(router.Capacity{}); pause(c) }, 1, 0, router.Account{Elsewhere: 5100, Forgotten: 5100, New: 500}, router.MissElsewhere,
+			func(c *auditedChat) { c.DescribeAll(fleet.Capacity{}); pause(c) }, 1, 0, ticket.Account{Elsewhere: 5100, Forgotten: 5100, New: 500}, ticket.MissElsewhere,
 		},
 	} {
 		chat := newAuditedChat(t)
@@ -122,10 +125,10 @@ func TestMissOnAnotherBackendGoesByWhatTheMirrorHasShown(t *testing.T) {
 	for name, c := range map[string]struct {
 		happen       func(*auditedChat)
 		cachedAtHome int64
-		want         router.MissCause
+		want         ticket.MissCause
 	}{
-		"the engine keeps what the mirror drops": {flood, 5100, router.MissElsewhere},
-		"the engine drops what the mirror keeps": {(*auditedChat).fill, 0, router.MissEvicted},
+		"the engine keeps what the mirror drops": {flood, 5100, ticket.MissElsewhere},
+		"the engine drops what the mirror keeps": {(*auditedChat).fill, 0, ticket.MissEvicted},
 	} {
 		chat := newAuditedChat(t)
 		c.happen(chat)
@@ -161,7 +164,7 @@ func TestPromptThatIsStillBeingComputedIsNotLost(t *testing.T) {
 
 func TestAccountWithoutACountHasOnlyTheFollowUp(t *testing.T) {
 	c := newAuditedChat(t)
-	if got := c.account(c.followUp(), 0, -1); got != (router.Account{FollowUp: true, Kept: true}) {
+	if got := c.account(c.followUp(), 0, -1); got != (ticket.Account{FollowUp: true, Kept: true}) {
 		t.Errorf("got %+v", got)
 	}
 }
@@ -183,13 +186,13 @@ func TestChangedPromptsAreNewAndNoMiss(t *testing.T) {
 	c.messages = append(c.messages, "an answer", "a question")
 	rewritten := c.followUp()
 	rewritten.EndsToolLoop = true
-	if got := c.account(rewritten, 0, 2000); got.Cause() != router.MissChanged || got.Missed() > 200 || got.Changed < 3400 || got.Changed > got.New {
+	if got := c.account(rewritten, 0, 2000); got.Cause() != ticket.MissChanged || got.Missed() > 200 || got.Changed < 3400 || got.Changed > got.New {
 		t.Errorf("a template's change has %+v", got)
 	}
 
 	c.messages[0] = "12:01 " + c.messages[0]
-	ticket := c.Decoding(c.followUp())
-	if got := ticket.Account(5606, 0, 4100); got.Cause() != router.MissChanged || got.New != 5606 || got.Changed != 5603 {
+	booked := c.Decoding(c.followUp())
+	if got := booked.Account(5606, 0, 4100); got.Cause() != ticket.MissChanged || got.New != 5606 || got.Changed != 5603 {
 		t.Errorf("a client's change has %+v", got)
 	}
 }
@@ -202,16 +205,16 @@ func TestSharedPrefixIsElsewhereOnlyInAnIdleSlot(t *testing.T) {
 	runForeign := func(c *auditedChat) { c.Members[0].SetBypass(1) }
 	for name, c := range map[string]struct {
 		happen func(*auditedChat)
-		want   router.MissCause
+		want   ticket.MissCause
 	}{
-		"an idle slot":                   {func(c *auditedChat) { serve(c, 0) }, router.MissElsewhere},
-		"a busy slot":                    {func(c *auditedChat) { c.Start(routertest.NewChat(1, system).Next(), c.Members[0]) }, router.MissEvicted},
-		"foreign requests in all slots":  {func(c *auditedChat) { serve(c, 0); c.Members[0].SetBypass(2) }, router.MissEvicted},
-		"the older slot, which is taken": {func(c *auditedChat) { serve(c, 0); serveOther(c); runForeign(c) }, router.MissEvicted},
-		"the newer slot, which is left":  {func(c *auditedChat) { serveOther(c); serve(c, 0); runForeign(c) }, router.MissElsewhere},
-		"the chosen backend had it too":  {func(c *auditedChat) { serve(c, 0); serve(c, 1) }, router.MissElsewhere},
-		"only the chosen backend had it": {func(c *auditedChat) { serve(c, 1) }, router.MissEvicted},
-		"a request runs beside its slot": {func(c *auditedChat) { serve(c, 0); c.Start(routertest.NewChat(2, "other").Next(), c.Members[0]) }, router.MissElsewhere},
+		"an idle slot":                   {func(c *auditedChat) { serve(c, 0) }, ticket.MissElsewhere},
+		"a busy slot":                    {func(c *auditedChat) { c.Start(routertest.NewChat(1, system).Next(), c.Members[0]) }, ticket.MissEvicted},
+		"foreign requests in all slots":  {func(c *auditedChat) { serve(c, 0); c.Members[0].SetBypass(2) }, ticket.MissEvicted},
+		"the older slot, which is taken": {func(c *auditedChat) { serve(c, 0); serveOther(c); runForeign(c) }, ticket.MissEvicted},
+		"the newer slot, which is left":  {func(c *auditedChat) { serveOther(c); serve(c, 0); runForeign(c) }, ticket.MissElsewhere},
+		"the chosen backend had it too":  {func(c *auditedChat) { serve(c, 0); serve(c, 1) }, ticket.MissElsewhere},
+		"only the chosen backend had it": {func(c *auditedChat) { serve(c, 1) }, ticket.MissEvicted},
+		"a request runs beside its slot": {func(c *auditedChat) { serve(c, 0); c.Start(routertest.NewChat(2, "other").Next(), c.Members[0]) }, ticket.MissElsewhere},
 	} {
 		chat := &auditedChat{Rig: routertest.New(t, 2, nil)}
 		chat.DescribeAll(routertest.SlotCache(2))

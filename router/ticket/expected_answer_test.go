@@ -4,14 +4,16 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 )
 
 // expected is the expected length of the answer to a prompt of so many bytes.
 func expected(g *routertest.Rig, phase cbr.Phase, bytes int64) float64 {
-	tokens, _ := g.QueryOf(&router.Request{Phase: phase, Bytes: bytes}).ExpectedAnswer()
+	tokens, _ := g.QueryOf(&query.Request{Phase: phase, Bytes: bytes}).ExpectedAnswer()
 	return tokens
 }
 
@@ -49,7 +51,7 @@ func TestApplicationsHaveTheirOwnAnswerLengths(t *testing.T) {
 func TestRunningStreamsRaiseTheExpectedLength(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	g.TeachAnswers(51) // in a second each
-	var streams []*router.Ticket
+	var streams []*ticket.Ticket
 	for i := range 40 {
 		streams = append(streams, g.Start(routertest.Request(cbr.Bootstrap, routertest.Text(i, 600)), nil))
 	}
@@ -83,9 +85,9 @@ func TestSamplesPartOnlyIfTheirAnswersAreLong(t *testing.T) {
 		for _, b := range g.Members {
 			b.SetBypass(60)
 		}
-		var used map[*router.Backend]bool
+		var used map[*fleet.Backend]bool
 		for group := range 8 {
-			used = map[*router.Backend]bool{}
+			used = map[*fleet.Backend]bool{}
 			for range c.samples {
 				ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(group, c.prompt)))
 				t.Cleanup(ticket.Close)

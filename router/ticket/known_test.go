@@ -4,8 +4,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 	"kvca/state/session"
 )
@@ -13,14 +15,14 @@ import (
 // usedEngine is a single backend whose cache of 100,000 tokens has filled long ago.
 type usedEngine struct{ *routertest.Rig }
 
-func newUsedEngine(t *testing.T, layout router.Layout) usedEngine {
+func newUsedEngine(t *testing.T, layout fleet.Layout) usedEngine {
 	e := usedEngine{routertest.New(t, 1, nil)}
-	e.DescribeAll(router.Capacity{Tokens: router.Count(100_000, router.FromConfig), Layout: layout})
+	e.DescribeAll(fleet.Capacity{Tokens: fleet.Count(100_000, fleet.FromConfig), Layout: layout})
 	e.flood(1)
 	return e
 }
 
-func (e usedEngine) serve(req *router.Request, prompt, cached int64) router.Account {
+func (e usedEngine) serve(req *query.Request, prompt, cached int64) ticket.Account {
 	e.Clock += time.Second
 	return answer(e.MustRoute(req), prompt, cached)
 }
@@ -39,7 +41,7 @@ func (e usedEngine) storeResponse(key session.Key) {
 }
 
 // storedTurn adds 400 bytes to a stored response.
-func storedTurn(previous session.Key) *router.Request {
+func storedTurn(previous session.Key) *query.Request {
 	req := routertest.Request(cbr.FollowUp, routertest.Text(2, 400))
 	req.PartialPrompt = true
 	req.AddedBytes = 400
@@ -51,7 +53,7 @@ func storedTurn(previous session.Key) *router.Request {
 var instructions = routertest.Text(1, 6000)
 
 // question returns the instructions with a new record of 4,000 bytes.
-func question(n int) *router.Request {
+func question(n int) *query.Request {
 	return routertest.Request(cbr.Bootstrap, instructions, routertest.Text(100+n, 4000))
 }
 
@@ -60,8 +62,8 @@ func TestDenseTextBehindAHitIsNoEviction(t *testing.T) {
 		recordTokens int64
 		isMedia      bool
 	}{"prose": {800, false}, "JSON": {2000, false}, "CSV": {4000, false}, "a scanned page": {3800, true}, "a thumbnail": {64, true}} {
-		e := newUsedEngine(t, router.Layout{BlockTokens: 16})
-		ask := func(n int, cached int64) router.Account {
+		e := newUsedEngine(t, fleet.Layout{BlockTokens: 16})
+		ask := func(n int, cached int64) ticket.Account {
 			req := question(n)
 			req.Media = c.isMedia
 			return e.serve(req, 1200+c.recordTokens, cached)
@@ -80,7 +82,7 @@ func TestDenseTextBehindAHitIsNoEviction(t *testing.T) {
 }
 
 func TestDenseTextBehindAHitIsNoOverload(t *testing.T) {
-	e := newUsedEngine(t, router.Layout{BlockTokens: 16})
+	e := newUsedEngine(t, fleet.Layout{BlockTokens: 16})
 	for n := range 40 {
 		e.serve(routertest.Request(cbr.Bootstrap, routertest.Text(1, 16_400), routertest.Text(100+n, 3000)), 3280+1500, min(int64(n), 1)*3280)
 	}
@@ -101,7 +103,7 @@ func TestCountedTurnsSetTheDoubtForOthers(t *testing.T) {
 		"uneven text":                    {[2]int64{2000, 1}, false, false},
 		"uneven text and many evictions": {[2]int64{2000, 1}, true, true},
 	} {
-		e := newUsedEngine(t, router.Layout{BlockTokens: 8})
+		e := newUsedEngine(t, fleet.Layout{BlockTokens: 8})
 		for n := range 20 {
 			cached := int64(5000)
 			if c.isEvicted {
@@ -117,8 +119,8 @@ func TestCountedTurnsSetTheDoubtForOthers(t *testing.T) {
 }
 
 func TestDensityOfOnePrefixMeasuresAnother(t *testing.T) {
-	e := newUsedEngine(t, router.Layout{BlockTokens: 16})
-	other := func(n int) *router.Request {
+	e := newUsedEngine(t, fleet.Layout{BlockTokens: 16})
+	other := func(n int) *query.Request {
 		return routertest.Request(cbr.Bootstrap, routertest.Text(2, 6000), routertest.Text(200+n, 4000))
 	}
 	e.serve(other(0), 3200, 0)
@@ -131,7 +133,7 @@ func TestDensityOfOnePrefixMeasuresAnother(t *testing.T) {
 }
 
 func TestHitOnTheSystemTextAloneShowsThatTheDocumentIsEvicted(t *testing.T) {
-	e := newUsedEngine(t, router.Layout{BlockTokens: 16})
+	e := newUsedEngine(t, fleet.Layout{BlockTokens: 16})
 	e.serve(question(0), 2000, 0)
 	e.serve(question(1), 2000, 1200)
 	again := routertest.Request(cbr.Bootstrap, instructions, routertest.Text(101, 4000), routertest.Text(7, 600))
@@ -142,7 +144,7 @@ func TestHitOnTheSystemTextAloneShowsThatTheDocumentIsEvicted(t *testing.T) {
 
 // A node that has just started does not know all that the engine has.
 func TestOneLongerHitMakesNoEvictions(t *testing.T) {
-	e := newUsedEngine(t, router.Layout{BlockTokens: 16})
+	e := newUsedEngine(t, fleet.Layout{BlockTokens: 16})
 	e.Clock += time.Minute
 	for n, cached := range []int64{0, 2400, 1200, 1200} {
 		if got := e.serve(question(n), 3200, cached); got.Missed() != 0 {
@@ -155,7 +157,7 @@ func TestMissEndsWithABlock(t *testing.T) {
 	first := []string{routertest.Text(1, 4000)}
 	second := append(first, "an answer", routertest.Text(2, 600))
 	for cached, evicted := range map[int64]int64{528: 0, 0: 528} {
-		e := newUsedEngine(t, router.Layout{BlockTokens: 528})
+		e := newUsedEngine(t, fleet.Layout{BlockTokens: 528})
 		e.serve(routertest.Request(cbr.Bootstrap, first...), 1000, 0)
 		if got := e.serve(routertest.Request(cbr.FollowUp, second...), 1152, cached); got.Evicted != evicted || got.Missed() != evicted {
 			t.Errorf("%d cached: got %+v, want %d evicted", cached, got, evicted)
@@ -164,7 +166,7 @@ func TestMissEndsWithABlock(t *testing.T) {
 }
 
 func TestMissingCheckpointIsNoEviction(t *testing.T) {
-	e := newUsedEngine(t, router.Layout{BlockTokens: 528, Checkpoints: true})
+	e := newUsedEngine(t, fleet.Layout{BlockTokens: 528, Checkpoints: true})
 	e.Clock += time.Minute
 	e.serve(question(0), 2000, 0)
 	if got := e.serve(question(1), 2000, 0); got.Evicted != 0 || got.Lost == 0 {
@@ -173,7 +175,7 @@ func TestMissingCheckpointIsNoEviction(t *testing.T) {
 }
 
 func TestNewInstructionsBeforeAStoredHistoryAreNoEviction(t *testing.T) {
-	e := newUsedEngine(t, router.Layout{})
+	e := newUsedEngine(t, fleet.Layout{})
 	next := storedTurn(1 << 50)
 	next.HasNewHead = true
 	if got := e.serve(next, 5100, 0); got.Changed != 5000 || got.Missed() != 0 {
@@ -192,7 +194,7 @@ func TestStoredHistoryWasSentBefore(t *testing.T) {
 		"a hit after another node's turn": {2, 5200, 5000, 0},
 		"an eviction after that":          {2, 5100, 1000, 4000},
 	} {
-		e := newUsedEngine(t, router.Layout{BlockTokens: 8})
+		e := newUsedEngine(t, fleet.Layout{BlockTokens: 8})
 		e.storeResponse(1 << 50)
 		if got := e.serve(storedTurn(c.previous<<50), c.prompt, c.cached); got.Evicted != c.evicted || got.Missed() != c.evicted {
 			t.Errorf("%s: got %+v, want %d evicted", name, got, c.evicted)

@@ -5,9 +5,10 @@ import (
 	"testing"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/router"
 	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 	"kvca/state/session"
 )
@@ -18,7 +19,7 @@ func newRankRig(t *testing.T, ranks int) *routertest.Rig {
 	return g
 }
 
-func serveOnRank(g *routertest.Rig, req *router.Request) int {
+func serveOnRank(g *routertest.Rig, req *query.Request) int {
 	g.Helper()
 	ticket, rank := g.BeginOnRank(req)
 	ticket.Close()
@@ -72,7 +73,7 @@ func TestNewWorkBehindOneSystemTextSpreadsOverTheRanks(t *testing.T) {
 			counts := make([]int, 4)
 			for i := range c.requests {
 				req := routertest.Request(c.phase, routertest.Text(0, 12_000), routertest.Text(i+1, 2000))
-				req.Session = router.Session{Key: session.Key(i + 1), Agent: c.agent}
+				req.Session = query.Session{Key: session.Key(i + 1), Agent: c.agent}
 				ticket, rank := g.BeginOnRank(req)
 				counts[rank]++
 				if !c.open {
@@ -121,15 +122,15 @@ func TestShortConversationsLeaveAnOverloadedRankFirst(t *testing.T) {
 func TestRankCountsARequestUntilItsTicketCloses(t *testing.T) {
 	g := newRankRig(t, 2)
 	b := g.Members[0]
-	ticket, rank := g.BeginOnRank(routertest.Request(cbr.Bootstrap, routertest.Text(1, 2000)))
+	booked, rank := g.BeginOnRank(routertest.Request(cbr.Bootstrap, routertest.Text(1, 2000)))
 	b.SetRanks(4, []int64{3, 3})
-	ticket.Close()
-	ticket.Close()
+	booked.Close()
+	booked.Close()
 	if got := b.RankRequests(); got[rank] != 2 || got[1-rank] != 3 {
 		t.Errorf("requests by rank: %v, after one has ended on rank %d", got, rank)
 	}
 	next, rank := g.BeginOnRank(routertest.Request(cbr.Bootstrap, routertest.Text(2, 2000)))
-	if got, _ := next.Rank(); got != (router.Rank{Local: rank, Reported: rank + 4, Count: 2}) {
+	if got, _ := next.Rank(); got != (ticket.Rank{Local: rank, Reported: rank + 4, Count: 2}) {
 		t.Errorf("got %+v, want rank %d of 2, which the engine calls %d", got, rank, rank+4)
 	}
 	b.SetRanks(0, nil) // the engine has restarted with one rank

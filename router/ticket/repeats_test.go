@@ -4,8 +4,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 )
 
 func TestMissIsPutDownToTheTemplateOnlyWithoutEvidenceAgainstThat(t *testing.T) {
@@ -14,22 +16,22 @@ func TestMissIsPutDownToTheTemplateOnlyWithoutEvidenceAgainstThat(t *testing.T) 
 	moved := turn{lateSystem: true}
 	for name, c := range map[string]struct {
 		turns  []turn
-		want   router.RewriteCause
+		want   ticket.RewriteCause
 		evicts bool
 	}{
-		"a late system message":     {[]turn{moved}, router.MovedSystemText, false},
-		"the end of a tool loop":    {[]turn{{endsLoop: true}}, router.DroppedReasoning, false},
+		"a late system message":     {[]turn{moved}, ticket.MovedSystemText, false},
+		"the end of a tool loop":    {[]turn{{endsLoop: true}}, ticket.DroppedReasoning, false},
 		"a hit":                     {[]turn{{lateSystem: true, hits: true}}, "", false},
 		"after such a hit":          {[]turn{{lateSystem: true, hits: true}, moved}, "", true},
-		"after the hit of a repeat": {[]turn{moved, {lateSystem: true, hits: true, repeats: true}, moved}, router.MovedSystemText, false},
+		"after the hit of a repeat": {[]turn{moved, {lateSystem: true, hits: true, repeats: true}, moved}, ticket.MovedSystemText, false},
 		"beside evictions":          {[]turn{{}, {}, {}, moved}, "", true},
 	} {
 		g := routertest.New(t, 1, nil)
-		g.DescribeAll(router.Capacity{Tokens: router.Count(size, router.FromEngine)})
+		g.DescribeAll(fleet.Capacity{Tokens: fleet.Count(size, fleet.FromEngine)})
 		chat := routertest.NewChat(1, routertest.Text(1, 40_000))
 		req := chat.Next()
 		g.Answer(req, 16)
-		var got router.Rewrite
+		var got ticket.Rewrite
 		for _, turn := range c.turns {
 			cached := int64(system)
 			if turn.hits {
@@ -57,7 +59,7 @@ func TestMissBehindAChoiceOfToolsIsARewriteUntilSuchATurnHits(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	talk := routertest.NewChat(0, routertest.Text(0, 20_000))
 	g.Answer(talk.Next(), 16)
-	narrowed := func(isHit bool) router.RewriteCause {
+	narrowed := func(isHit bool) ticket.RewriteCause {
 		req := talk.Next()
 		req.NarrowsTools = true
 		cached := int64(0)
@@ -70,7 +72,7 @@ func TestMissBehindAChoiceOfToolsIsARewriteUntilSuchATurnHits(t *testing.T) {
 		ticket.Observe(req.Bytes/4, cached)
 		return ticket.Rewrite.Cause
 	}
-	if first, hit, later := narrowed(false), narrowed(true), narrowed(false); first != router.DroppedTools || hit != "" || later != "" {
+	if first, hit, later := narrowed(false), narrowed(true), narrowed(false); first != ticket.DroppedTools || hit != "" || later != "" {
 		t.Errorf("the causes are %q, %q and %q", first, hit, later)
 	}
 }
@@ -79,7 +81,7 @@ func TestMissesAroundAFirstTurnThatForcesAToolAreChanged(t *testing.T) {
 	for _, isForced := range []bool{true, false} {
 		g := routertest.New(t, 1, nil)
 		system := routertest.Text(0, 20_000)
-		miss := func(req *router.Request) router.Account {
+		miss := func(req *query.Request) ticket.Account {
 			ticket := g.MustRoute(req)
 			defer ticket.Close()
 			ticket.Begin()
@@ -90,7 +92,7 @@ func TestMissesAroundAFirstTurnThatForcesAToolAreChanged(t *testing.T) {
 		talk := routertest.NewChat(1, system)
 		opening := talk.Next()
 		opening.NarrowsTools = isForced
-		for turn, a := range []router.Account{miss(opening), miss(talk.Next())} {
+		for turn, a := range []ticket.Account{miss(opening), miss(talk.Next())} {
 			if (a.Missed() == 0) != isForced || (a.Changed > 4000) != isForced {
 				t.Errorf("with a forced tool %v, turn %d has the account %+v", isForced, turn, a)
 			}

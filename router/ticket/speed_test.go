@@ -4,13 +4,15 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 )
 
 // timed serves a new prompt on b, or by the policy for nil. The backend slow takes eight times as long as the others.
-func timed(g *routertest.Rig, work router.Work, b, slow *router.Backend) *router.Backend {
+func timed(g *routertest.Rig, work query.Work, b, slow *fleet.Backend) *fleet.Backend {
 	req := routertest.Request(cbr.Bootstrap, routertest.Text(g.Random.Int(), 9000))
 	req.Work = work
 	req.Pin = b
@@ -21,7 +23,7 @@ func timed(g *routertest.Rig, work router.Work, b, slow *router.Backend) *router
 	}
 	g.Clock += factor * 100 * time.Millisecond
 	ticket.Begin()
-	if work == router.WorkAnswer {
+	if work == query.WorkAnswer {
 		g.Clock += factor * time.Second
 		ticket.ObserveOutput(200)
 	}
@@ -30,7 +32,7 @@ func timed(g *routertest.Rig, work router.Work, b, slow *router.Backend) *router
 }
 
 // share is the part of 60 requests that b gets, one at a time.
-func share(g *routertest.Rig, work router.Work, b, slow *router.Backend) float64 {
+func share(g *routertest.Rig, work query.Work, b, slow *fleet.Backend) float64 {
 	got := 0.0
 	for range 60 {
 		if timed(g, work, nil, slow) == b {
@@ -41,7 +43,7 @@ func share(g *routertest.Rig, work router.Work, b, slow *router.Backend) float64
 }
 
 func TestSlowBackendGetsLessWorkUntilItRecovers(t *testing.T) {
-	for _, work := range []router.Work{router.WorkAnswer, router.WorkPrompt} {
+	for _, work := range []query.Work{query.WorkAnswer, query.WorkPrompt} {
 		g := routertest.New(t, 2, nil)
 		slow := g.Members[1]
 		for i := range 40 {
@@ -61,10 +63,10 @@ func TestSlowBackendGetsLessWorkUntilItRecovers(t *testing.T) {
 func TestAFleetThatSlowsDownHasNoSlowBackend(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	for i := range 200 {
-		timed(g, router.WorkAnswer, g.Members[i%2], nil)
+		timed(g, query.WorkAnswer, g.Members[i%2], nil)
 	}
 	for i := range 60 {
-		timed(g, router.WorkAnswer, g.Members[i%2], g.Members[i%2])
+		timed(g, query.WorkAnswer, g.Members[i%2], g.Members[i%2])
 	}
 	for _, b := range g.Members {
 		if got := g.Capacity(b, "m").Slowness; got != 0 {
@@ -78,7 +80,7 @@ func TestWeightOutranksALearnedSpeed(t *testing.T) {
 	slow := g.Members[1]
 	slow.SetSpeed(2)
 	for i := range 40 {
-		timed(g, router.WorkAnswer, g.Members[i%2], slow)
+		timed(g, query.WorkAnswer, g.Members[i%2], slow)
 	}
 	if got := g.Fleet.Model("m").SlownessOf(slow, g.Clock); got != 0.5 {
 		t.Errorf("the slowness is %v, want that of the weight 2", got)
@@ -86,20 +88,20 @@ func TestWeightOutranksALearnedSpeed(t *testing.T) {
 }
 
 func TestWaitingForRoomIsNoPrefill(t *testing.T) {
-	for name, fill := range map[string]func(*routertest.Rig, *router.Backend){
-		"the metrics show it": func(_ *routertest.Rig, b *router.Backend) {
+	for name, fill := range map[string]func(*routertest.Rig, *fleet.Backend){
+		"the metrics show it": func(_ *routertest.Rig, b *fleet.Backend) {
 			b.SetUsage(1, 2)
 			b.SetBypass(5)
 		},
-		"they do not yet": func(g *routertest.Rig, b *router.Backend) {
+		"they do not yet": func(g *routertest.Rig, b *fleet.Backend) {
 			g.SetCache(b, 10_000, 0)
 			g.Start(routertest.Request(cbr.Bootstrap, routertest.Text(1, 36_000)), b)
 		},
 	} {
 		g := routertest.New(t, 1, nil)
 		fill(g, g.Members[0])
-		timed(g, router.WorkAnswer, nil, nil)
-		if speed := g.Fleet.Model("m").PrefillSpeed(); speed.From != router.FromDefault {
+		timed(g, query.WorkAnswer, nil, nil)
+		if speed := g.Fleet.Model("m").PrefillSpeed(); speed.From != fleet.FromDefault {
 			t.Errorf("%s: learned %v from a request that waited for room", name, speed)
 		}
 	}
@@ -109,7 +111,7 @@ func TestWaitingForRoomIsNoPrefill(t *testing.T) {
 func TestEqualBackendsAreNotSlowAfterAnUnevenStart(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	for i, batch := range []int{12, 3} {
-		var tickets []*router.Ticket
+		var tickets []*ticket.Ticket
 		for range batch {
 			req := routertest.Request(cbr.Bootstrap, routertest.Text(0, 4096), routertest.Text(g.Random.Int(), 200))
 			req.Pin = g.Members[i]

@@ -559,7 +559,7 @@ func (t *Ticket) TimesEvents() bool {
 // NoteEvents is NoteTokens for a stream with one token in each event.
 func (t *Ticket) NoteEvents(events int64) { NoteTokens(t, float64(events)) }
 
-// NoteTokens is router.NoteTokens.
+// NoteTokens is ticket.NoteTokens.
 func NoteTokens(t *Ticket, tokens float64) {
 	if t.context != nil && t.streamed.Swap(int64(tokens)) < int64(tokens) {
 		fleet.AccountOf(t.Backend).NoteProgress()

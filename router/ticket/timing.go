@@ -180,7 +180,7 @@ func (t *Ticket) measurePrefill(bytes, own float64, took time.Duration) {
 	t.model.AddPrefill(sample)
 }
 
-// ObserveTimePerToken is router.ObserveTimePerToken.
+// ObserveTimePerToken is ticket.ObserveTimePerToken.
 func ObserveTimePerToken(t *Ticket, mean time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -8,7 +8,9 @@ import (
 	"kvca/router"
 	"kvca/router/estimate"
 	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/routertest"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 )
 
@@ -18,7 +20,7 @@ func taught(g *routertest.Rig) (names []string) {
 	_, knowsOutput := m.Answers.Mean()
 	for name, learned := range map[string]bool{
 		"ratio":      m.BytesPerToken() != estimate.DefaultBytesPerToken,
-		"prefill":    m.PrefillSpeed().From != router.FromDefault,
+		"prefill":    m.PrefillSpeed().From != fleet.FromDefault,
 		"loading":    m.LoadSeconds.Known(),
 		"departures": fleet.SlotSeconds(b).Known(),
 		"output":     knowsOutput,
@@ -33,26 +35,26 @@ func taught(g *routertest.Rig) (names []string) {
 }
 
 func TestEstimatesLearnOnlyFromRequestsThatMeasureThem(t *testing.T) {
-	slots := router.Capacity{Slots: router.Count(4, router.FromEngine)}
+	slots := fleet.Capacity{Slots: fleet.Count(4, fleet.FromEngine)}
 	unloaded := routertest.SlotCache(4)
-	unloaded.Loaded = router.Sourced[[]string]{Value: []string{"other"}, From: router.FromEngine}
+	unloaded.Loaded = fleet.Sourced[[]string]{Value: []string{"other"}, From: fleet.FromEngine}
 	for name, c := range map[string]struct {
-		edit     func(*router.Request)
-		capacity router.Capacity
+		edit     func(*query.Request)
+		capacity fleet.Capacity
 		receipt  bool
 		want     []string
 	}{
-		"a stream":       {func(*router.Request) {}, slots, false, []string{"departures", "output", "prefill", "ratio", "step"}},
-		"unstreamed":     {func(r *router.Request) { r.Unstreamed = true }, slots, false, []string{"departures", "output", "ratio", "step"}},
-		"a stored turn":  {func(r *router.Request) { r.PartialPrompt = true }, slots, false, []string{"departures", "output"}},
-		"media":          {func(r *router.Request) { r.Media = true }, slots, false, []string{"departures", "output", "step"}},
-		"embeddings":     {func(r *router.Request) { r.Work, r.Unstreamed = router.WorkPrompt, true }, slots, false, []string{"departures", "prefill", "ratio"}},
-		"counting":       {func(r *router.Request) { r.Work = router.WorkNone }, slots, false, nil},
-		"a receipt":      {func(*router.Request) {}, slots, true, []string{"output", "ratio"}},
-		"a load":         {func(*router.Request) {}, unloaded, false, []string{"loading", "output", "ratio"}},
-		"a load, whole":  {func(r *router.Request) { r.Unstreamed = true }, unloaded, false, []string{"output", "ratio"}},
-		"a load, unseen": {func(*router.Request) {}, unloaded, true, []string{"output", "ratio"}},
-		"no load":        {func(r *router.Request) { r.Work = router.WorkNone }, unloaded, false, nil},
+		"a stream":       {func(*query.Request) {}, slots, false, []string{"departures", "output", "prefill", "ratio", "step"}},
+		"unstreamed":     {func(r *query.Request) { r.Unstreamed = true }, slots, false, []string{"departures", "output", "ratio", "step"}},
+		"a stored turn":  {func(r *query.Request) { r.PartialPrompt = true }, slots, false, []string{"departures", "output"}},
+		"media":          {func(r *query.Request) { r.Media = true }, slots, false, []string{"departures", "output", "step"}},
+		"embeddings":     {func(r *query.Request) { r.Work, r.Unstreamed = query.WorkPrompt, true }, slots, false, []string{"departures", "prefill", "ratio"}},
+		"counting":       {func(r *query.Request) { r.Work = query.WorkNone }, slots, false, nil},
+		"a receipt":      {func(*query.Request) {}, slots, true, []string{"output", "ratio"}},
+		"a load":         {func(*query.Request) {}, unloaded, false, []string{"loading", "output", "ratio"}},
+		"a load, whole":  {func(r *query.Request) { r.Unstreamed = true }, unloaded, false, []string{"output", "ratio"}},
+		"a load, unseen": {func(*query.Request) {}, unloaded, true, []string{"output", "ratio"}},
+		"no load":        {func(r *query.Request) { r.Work = query.WorkNone }, unloaded, false, nil},
 	} {
 		g := routertest.New(t, 1, nil)
 		g.DescribeAll(c.capacity)
@@ -69,7 +71,7 @@ func TestEstimatesLearnOnlyFromRequestsThatMeasureThem(t *testing.T) {
 		ticket.Begin()
 		g.Clock += time.Minute
 		ticket.Observe(20_000, 0)
-		if req.Work == router.WorkAnswer {
+		if req.Work == query.WorkAnswer {
 			ticket.ObserveOutput(500)
 		}
 		ticket.Close()
@@ -89,7 +91,7 @@ func TestUnstreamedNeighboursAreNoPrefillQueue(t *testing.T) {
 	g.Clock += time.Second
 	ticket.Begin()
 	ticket.Close()
-	if speed := g.Fleet.Model("m").PrefillSpeed(); speed.From != router.FromDefault {
+	if speed := g.Fleet.Model("m").PrefillSpeed(); speed.From != fleet.FromDefault {
 		t.Errorf("learned %v from a prefill that was long over", speed)
 	}
 }
@@ -110,7 +112,7 @@ func TestUnstreamedAnswersTeachBothSpeeds(t *testing.T) {
 			ticket.Begin()
 			ticket.ObserveOutput(output)
 			ticket.Close()
-			if speed := m.PrefillSpeed(); speed.From != router.FromDefault && (speed.Value > 2/engine.perPrefill || speed.Value < 0.5/engine.perPrefill) {
+			if speed := m.PrefillSpeed(); speed.From != fleet.FromDefault && (speed.Value > 2/engine.perPrefill || speed.Value < 0.5/engine.perPrefill) {
 				t.Fatalf("%+v: after %d answers the prefill is %v", engine, i+1, speed)
 			}
 		}
@@ -128,7 +130,7 @@ func TestBurstOfUnstreamedAnswersTeachesNoFalseSpeed(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	seeds := 0
 	send := func(prompts, known, bytes int) {
-		var tickets []*router.Ticket
+		var tickets []*ticket.Ticket
 		for range prompts {
 			seeds++
 			req := routertest.Request(cbr.Bootstrap, routertest.Text(0, known), routertest.Text(seeds, bytes))
@@ -154,20 +156,20 @@ func TestBurstOfUnstreamedAnswersTeachesNoFalseSpeed(t *testing.T) {
 
 func TestCapacityShowsWhatAnswersHaveTaught(t *testing.T) {
 	g := routertest.New(t, 1, nil)
-	if c := g.Capacity(g.Members[0], "m"); c.AnswerTokens != router.Count(300, router.FromDefault) || c.ContextPerPrefill != router.Count(1000, router.FromDefault) {
+	if c := g.Capacity(g.Members[0], "m"); c.AnswerTokens != fleet.Count(300, fleet.FromDefault) || c.ContextPerPrefill != fleet.Count(1000, fleet.FromDefault) {
 		t.Errorf("at first %+v and %+v", c.AnswerTokens, c.ContextPerPrefill)
 	}
 	g.TeachAnswers(2000)
 	g.Generate(routertest.Request(cbr.Bootstrap, routertest.Text(1, 600)), 1e15)
-	if c := g.Capacity(g.Members[0], "m"); c.AnswerTokens != router.Count(2000, router.FromTraffic) || c.ContextPerPrefill.From != router.FromTraffic {
+	if c := g.Capacity(g.Members[0], "m"); c.AnswerTokens != fleet.Count(2000, fleet.FromTraffic) || c.ContextPerPrefill.From != fleet.FromTraffic {
 		t.Errorf("after an answer %+v and %+v", c.AnswerTokens, c.ContextPerPrefill)
 	}
 }
 
 func TestAnswersThatWaitedTeachNoStepTime(t *testing.T) {
-	for name, prepare := range map[string]func(*router.Backend){
-		"for a slot": func(b *router.Backend) { b.Describe(router.Capacity{Slots: router.Count(2, router.FromEngine)}) },
-		"for room":   func(b *router.Backend) { b.SetUsage(1, 2) },
+	for name, prepare := range map[string]func(*fleet.Backend){
+		"for a slot": func(b *fleet.Backend) { b.Describe(fleet.Capacity{Slots: fleet.Count(2, fleet.FromEngine)}) },
+		"for room":   func(b *fleet.Backend) { b.SetUsage(1, 2) },
 	} {
 		g := routertest.New(t, 1, nil)
 		prepare(g.Members[0])
@@ -187,7 +189,7 @@ func TestLowLimitsShortenOnlyTheirOwnAnswers(t *testing.T) {
 	for range 50 {
 		g.Generate(probe, 1)
 	}
-	unlimited, _ := g.QueryOf(&router.Request{Bytes: probe.Bytes}).ExpectedAnswer()
+	unlimited, _ := g.QueryOf(&query.Request{Bytes: probe.Bytes}).ExpectedAnswer()
 	limited, _ := g.QueryOf(probe).ExpectedAnswer()
 	if !routertest.Within(unlimited, 2000, 0.001) || limited != 1 {
 		t.Errorf("expected %v tokens without a limit and %v with one, want 2,000 and 1", unlimited, limited)
@@ -197,11 +199,11 @@ func TestLowLimitsShortenOnlyTheirOwnAnswers(t *testing.T) {
 func TestHiddenTokensTeachNoStepTime(t *testing.T) {
 	for perToken, want := range map[time.Duration]bool{0: false, 500 * time.Millisecond: false, 20 * time.Millisecond: true} {
 		g := routertest.New(t, 1, nil)
-		ticket := g.Decoding(routertest.Request(cbr.Bootstrap, routertest.Text(1, 4000)))
+		booked := g.Decoding(routertest.Request(cbr.Bootstrap, routertest.Text(1, 4000)))
 		g.Clock += time.Second
-		ticket.ObserveOutput(500)
-		router.ObserveTimePerToken(ticket, perToken)
-		ticket.Close()
+		booked.ObserveOutput(500)
+		ticket.ObserveTimePerToken(booked, perToken)
+		booked.Close()
 		if slices.Contains(taught(g), "step") != want {
 			t.Errorf("a second at %v a token taught %v", perToken, taught(g))
 		}
@@ -215,13 +217,13 @@ func TestFirstOutputTeachesPrefillUnlessSilentTokensTookMostOfItsTime(t *testing
 		want     bool
 	}{{30, 10 * time.Millisecond, true}, {90, 10 * time.Millisecond, false}, {30, 0, false}} {
 		g := routertest.New(t, 1, nil)
-		ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(1, 20_000)))
+		booked := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(1, 20_000)))
 		g.Clock += time.Second
-		ticket.Begin()
+		booked.Begin()
 		g.Clock += 100 * time.Millisecond
-		ticket.ObserveOutput(c.tokens)
-		router.ObserveTimePerToken(ticket, c.perToken)
-		ticket.Close()
+		booked.ObserveOutput(c.tokens)
+		ticket.ObserveTimePerToken(booked, c.perToken)
+		booked.Close()
 		if slices.Contains(taught(g), "prefill") != c.want {
 			t.Errorf("%d tokens at %v taught %v", c.tokens, c.perToken, taught(g))
 		}
@@ -248,7 +250,7 @@ func TestPromptsThatWereNearlyDoneRaiseNoPrefillSpeed(t *testing.T) {
 	for i := range 30 {
 		long := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(2*i, 2*bytesPerSecond)))
 		g.Clock += 1900 * time.Millisecond
-		var short []*router.Ticket
+		var short []*ticket.Ticket
 		for k := range 8 {
 			short = append(short, g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(1000+8*i+k, bytesPerSecond/10))))
 		}
@@ -286,7 +288,7 @@ func TestUnstreamedPromptLeavesTheQueueWhenItShouldBeComputed(t *testing.T) {
 			g.Fleet.Model("m").AddPrefill(estimate.PrefillSample{Bytes: 10_000, OwnBytes: 10_000, Seconds: 1})
 		}
 		if c.waits {
-			g.DescribeAll(router.Capacity{Slots: router.Count(1, router.FromEngine)})
+			g.DescribeAll(fleet.Capacity{Slots: fleet.Count(1, fleet.FromEngine)})
 			g.Members[0].SetBypass(1)
 		}
 		req := routertest.Request(cbr.Bootstrap, routertest.Text(1, 20_000))

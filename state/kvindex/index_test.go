@@ -10,6 +10,7 @@ import (
 
 	"kvca/state"
 	"kvca/state/chain"
+	"kvca/state/enginehash"
 )
 
 // checkIndex fails unless all shards are sound: tables, and blocks with a head
@@ -128,7 +129,7 @@ func drawPrompt(t *rapid.T) *Prompt {
 		Salt:   rapid.SampledFrom([]string{"", "", "", "s"}).Draw(t, "salt"),
 	}
 	if rapid.IntRange(0, 3).Draw(t, "media") == 0 {
-		p.Media = []Media{{ID: "i", Offset: rapid.IntRange(0, 8).Draw(t, "offset"), Length: rapid.IntRange(1, 4).Draw(t, "items")}}
+		p.Media = []enginehash.Media{{ID: "i", Offset: rapid.IntRange(0, 8).Draw(t, "offset"), Length: rapid.IntRange(1, 4).Draw(t, "items")}}
 	}
 	return p
 }

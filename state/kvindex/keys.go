@@ -139,7 +139,7 @@ func fingerprintOf(c *enginehash.Chain) uint64 {
 
 // extras computes the digests of a prompt's blocks, one after the other.
 type extras struct {
-	media     []Media
+	media     []enginehash.Media
 	blockSize int
 	start     int
 }

@@ -299,12 +299,8 @@ type Prompt struct {
 	LoRA   string
 	Salt   string
 	// Media are the items among the tokens, in order.
-	Media []Media
+	Media []enginehash.Media
 }
-
-// Media is an item (an image, a piece of audio) whose placeholder takes Length
-// tokens from Offset on.
-type Media = enginehash.Media
 
 // Held is one block at one source as it travels between nodes: the key is the same
 // on all nodes of a cluster.

@@ -16,6 +16,10 @@ import (
 	"kvca/bench/lab/report"
 	"kvca/bench/sim/load"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
+	"kvca/router/tables"
+	"kvca/router/ticket"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
 	"kvca/state/ledger"
@@ -85,7 +89,7 @@ func routing(f *flag.FlagSet) scenario {
 // routingFleet is a router with its defaults and a filled map.
 type routingFleet struct {
 	router   *router.Router
-	backends []*router.Backend
+	backends []*fleet.Backend
 	// chains are each on one backend, and hot is on all.
 	chains [][]uint64
 	hot    []uint64
@@ -98,7 +102,7 @@ func newRoutingFleet(backends, blocks int) (*routingFleet, error) {
 	}
 	f, cfg := &routingFleet{hot: extendChain(nil)[:hotBlocks]}, router.DefaultConfig()
 	cfg.Registerer = prometheus.NewRegistry()
-	if f.router, err = router.New(cfg, router.LocalLoads(ledger.New(), "node"), locations); err != nil {
+	if f.router, err = router.New(cfg, tables.LocalLoads(ledger.New(), "node"), locations); err != nil {
 		return nil, fmt.Errorf("make router: %w", err)
 	}
 	for i := range backends {
@@ -106,7 +110,7 @@ func newRoutingFleet(backends, blocks int) (*routingFleet, error) {
 		if err != nil {
 			return nil, err
 		}
-		b.SetStanding(router.Available)
+		b.SetStanding(fleet.Available)
 		f.backends = append(f.backends, b)
 		locations.Learn(b.Slot, locations.Generation(b.Slot), f.hot, cfg.Now())
 	}
@@ -127,8 +131,8 @@ func extendChain(prefix []uint64) []uint64 {
 	return chain
 }
 
-func (f *routingFleet) request(kind routingKind) *router.Request {
-	return &router.Request{Model: model, Phase: kind.phase, Chain: extendChain(kind.known(f)), Bytes: int64(chainBlocks * f.router.BlockSize())}
+func (f *routingFleet) request(kind routingKind) *query.Request {
+	return &query.Request{Model: model, Phase: kind.phase, Chain: extendChain(kind.known(f)), Bytes: int64(chainBlocks * f.router.BlockSize())}
 }
 
 // medianRound returns the one of three rounds that has the middle p99.
@@ -160,7 +164,7 @@ func (f *routingFleet) measure(ctx context.Context, kind routingKind, goroutines
 }
 
 func (f *routingFleet) decide(ctx context.Context, kind routingKind, count, maxOpen int) (res load.Result) {
-	var open []*router.Ticket
+	var open []*ticket.Ticket
 	for range count {
 		request := f.request(kind)
 		began := time.Now()

@@ -20,7 +20,7 @@ import (
 
 	"kvca/bench/lab/testbed"
 	"kvca/bench/sim/load"
-	"kvca/proxy"
+	"kvca/proxy/status/clusterstatus"
 )
 
 // This file has the faults that the soak test injects, one at a time. A `World` is the real kvca processes ("nodes"), their fake
@@ -264,7 +264,7 @@ func (w *World) awaitNoticed(ctx context.Context, e *Event) error {
 	return testbed.AwaitNodes(ctx, w.Cluster.Nodes, func(ctx context.Context, nodes []*testbed.Node) error {
 		statuses, err := testbed.Statuses(ctx, nodes)
 		for _, s := range statuses {
-			if s != nil && slices.ContainsFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.ID == e.Target && b.Health == "unhealthy" }) {
+			if s != nil && slices.ContainsFunc(s.Backends, func(b clusterstatus.BackendStatus) bool { return b.ID == e.Target && b.Health == "unhealthy" }) {
 				return nil
 			}
 		}
@@ -274,7 +274,7 @@ func (w *World) awaitNoticed(ctx context.Context, e *Event) error {
 
 // awaitAbandoned waits until the event's backend is unhealthy and has no requests, on all nodes.
 func (w *World) awaitAbandoned(ctx context.Context, e *Event) error {
-	err := testbed.AwaitNodes(ctx, w.Cluster.Nodes, testbed.EachBackend(func(b proxy.BackendStatus) bool {
+	err := testbed.AwaitNodes(ctx, w.Cluster.Nodes, testbed.EachBackend(func(b clusterstatus.BackendStatus) bool {
 		return b.ID != e.Target || b.Health == "unhealthy" && b.Active == 0
 	}))
 	e.Detail = fmt.Sprintf("without requests after %.1f s", time.Since(e.Began).Seconds())
@@ -336,7 +336,7 @@ func (w *World) reconfigure(ctx context.Context, maxActive int, spareURLs []stri
 		}
 		return err
 	}
-	started := testbed.EachBackend(func(b proxy.BackendStatus) bool { return b.Health != "starting" })
+	started := testbed.EachBackend(func(b clusterstatus.BackendStatus) bool { return b.Health != "starting" })
 	return testbed.AwaitNodes(ctx, w.Cluster.Nodes, listed, started)
 }
 

@@ -21,8 +21,8 @@ import (
 	"kvca/bench/lab/testbed"
 	"kvca/bench/sim/engine"
 	"kvca/bench/sim/load"
-	"kvca/proxy"
-	"kvca/router"
+	"kvca/proxy/status/clusterstatus"
+	"kvca/router/fleet"
 )
 
 // This file starts the cluster of the soak test, injects faults under load, and checks that the cluster heals and leaks nothing. A
@@ -332,15 +332,15 @@ func (w *World) recordPeakRSS() error {
 	return nil
 }
 
-var backendsHealthy = testbed.EachBackend(func(b proxy.BackendStatus) bool { return b.Health == "healthy" })
+var backendsHealthy = testbed.EachBackend(func(b clusterstatus.BackendStatus) bool { return b.Health == "healthy" })
 
 // cachesKnown checks that the nodes see checkpoints just for a hybrid model, and no tier. Hits on answers must not pass for one.
 func cachesKnown(a engine.Attention) testbed.Check {
-	want := router.CacheCheckpoints
+	want := fleet.CacheCheckpoints
 	if a == engine.FullAttention {
-		want = router.CacheBlocks
+		want = fleet.CacheBlocks
 	}
-	return testbed.EachBackend(func(b proxy.BackendStatus) bool { return b.Capacity.Kind.Value == want })
+	return testbed.EachBackend(func(b clusterstatus.BackendStatus) bool { return b.Capacity.Kind.Value == want })
 }
 
 // enginesIdle checks that the engines serve no request.
@@ -514,7 +514,7 @@ func (w *World) restartBackend(ctx context.Context, backend *testbed.Fakes, id s
 	if err := admin.DrainBackend(ctx, id, true); err != nil {
 		return err
 	}
-	drained := testbed.EachBackend(func(b proxy.BackendStatus) bool { return b.ID != id || b.Health == "draining" && b.Active == 0 })
+	drained := testbed.EachBackend(func(b clusterstatus.BackendStatus) bool { return b.ID != id || b.Health == "draining" && b.Active == 0 })
 	if err := testbed.AwaitNodes(ctx, w.Cluster.Nodes, drained); err != nil {
 		return err
 	}

@@ -11,7 +11,7 @@ import (
 	"kvca/bench/lab/report"
 	"kvca/bench/sim"
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/router"
+	"kvca/router/policy"
 )
 
 // times is a sample of one seed with these mean seconds to the last and the first token.
@@ -122,7 +122,7 @@ func TestEveryRuleHasItsWorkloadOrItsTest(t *testing.T) {
 			t.Errorf("%s has no workload, and there is no test %q", n.rule, n.test)
 		}
 	}
-	if !slices.Equal(listed, router.CostRules()) {
-		t.Errorf("the study has the rules %v, want %v", listed, router.CostRules())
+	if !slices.Equal(listed, policy.CostRules()) {
+		t.Errorf("the study has the rules %v, want %v", listed, policy.CostRules())
 	}
 }

@@ -137,7 +137,7 @@ func (run fleetRun) replay(ctx context.Context) (fleetFigures, error) {
 	if run.warm {
 		warmUp(t)
 	}
-	cfg := gpuFleet(run.agents).with(policy(run.router.policy)).Config
+	cfg := gpuFleet(run.agents).with(withPolicy(run.router.policy)).Config
 	cfg.Seed = 1
 	cfg.OnDue, cfg.OnAnswer = generator.sendInTurn, generator.noteAnswer
 	if _, err := sim.Run(ctx, cfg, t); err != nil {

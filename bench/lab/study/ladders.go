@@ -93,7 +93,7 @@ func ladders(r *runner, out *report.Writer) {
 		cost := r.run(s)
 		var results []sample
 		for _, p := range c.published {
-			t.Header, results = append(t.Header, p.policy), append(results, r.run(s.with(policy(p.policy))))
+			t.Header, results = append(t.Header, p.policy), append(results, r.run(s.with(withPolicy(p.policy))))
 		}
 		if r.ctx.Err() != nil {
 			return // the results have no stages

@@ -100,7 +100,7 @@ func agentsOnB200(r *runner, out *report.Writer) {
 		runs[i].Seed = firstFleetDraw + uint64(i)
 	}
 	t := newAgentTable(r, runs)
-	llmd, ours := t.add("llm-d's rule", policy(llmdRouter.policy)), t.add("default")
+	llmd, ours := t.add("llm-d's rule", withPolicy(llmdRouter.policy)), t.add("default")
 	t.check("mean last token, against llm-d's rule", meanLastToken, ours, llmd, 0.9)
 	t.check("p90 TTFT, against llm-d's rule", p90TTFT, ours, llmd, 1.1)
 	t.check("done, against llm-d's rule", timeToFinish, ours, llmd, 1)
@@ -125,6 +125,6 @@ func quiet(c *comparisons) {
 		scenario{"conversation", engine.ProfileGPTOSS120B.Name}.play(0.1, 4000),
 		scenario{"agent-recorded", engine.ProfileGPTOSS120B.Name}.play(16, 3000),
 	} {
-		c.add("from smg to cost", s.with(policy("smg")), s, promise{"prompt tokens computed", computedShare, 0.02, 0})
+		c.add("from smg to cost", s.with(withPolicy("smg")), s, promise{"prompt tokens computed", computedShare, 0.02, 0})
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"kvca/bench/sim"
 	"kvca/bench/sim/rival"
 	"kvca/bench/sim/trace"
-	"kvca/router"
+	"kvca/router/reserve"
 )
 
 // This file has the study's section "mixed", which tries --session-wait ("the flag") on fleets that serve several kinds of client. A
@@ -81,7 +81,7 @@ func fastPrefill(s *setup) {
 // alwaysSplit has two engines compute all prompts.
 func alwaysSplit(s *setup) {
 	s.PrefillEngines = 2
-	s.Router.Split.Mode = router.SplitAlways
+	s.Router.Split.Mode = reserve.SplitAlways
 }
 
 func fourNodes(s *setup) {
@@ -117,7 +117,7 @@ func compareMixed(r *runner, out *report.Writer, row mixedRow) {
 	table.Add(mixedCells("no flag", best, clients)...)
 	var thunderAgent sample
 	if row.PrefillEngines == 0 { // that rule knows no roles
-		thunderAgent = r.run(row.with(policy(rival.ThunderAgentName)))
+		thunderAgent = r.run(row.with(withPolicy(rival.ThunderAgentName)))
 		table.Add(mixedCells(rival.ThunderAgentName, thunderAgent, clients)...)
 		if thunderAgent.mean(timeForWork) < best.mean(timeForWork) {
 			best = thunderAgent

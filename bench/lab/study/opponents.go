@@ -9,7 +9,7 @@ import (
 
 	"kvca/bench/lab/report"
 	"kvca/bench/sim/rival"
-	"kvca/router"
+	"kvca/router/policy"
 )
 
 // This file has the study's section "opponents", and ranks routing policies for other sections too. "cost" is KVCA's default policy, an
@@ -35,7 +35,7 @@ func sortedScenarios() []scenario {
 
 // compareAll prints a setup's results under each policy, and the default policy's checks and goals.
 func compareAll(r *runner, out *report.Writer, s setup) {
-	names := slices.DeleteFunc(slices.Concat(router.PolicyNames(), rival.Names()), func(name string) bool {
+	names := slices.DeleteFunc(slices.Concat(policy.PolicyNames(), rival.Names()), func(name string) bool {
 		return name == "weighted" // llm-d's rule on the product's map
 	})
 	results := r.runPolicies(s, names)
@@ -80,7 +80,7 @@ func (c *comparisons) againstBest(what string, s setup) {
 	results := c.runPolicies(s, shortList)
 	best := results.best(meanLastToken, lacksEvents)
 	add := func(name string, ours setup) {
-		c.add(fmt.Sprintf("%sfrom %s to %s", what, best, name), s.with(policy(best)), ours)
+		c.add(fmt.Sprintf("%sfrom %s to %s", what, best, name), s.with(withPolicy(best)), ours)
 		results.check(&c.verdicts, fmt.Sprintf("%v, %s%s", s, what, name), s, c.run(ours))
 	}
 	add("cost", s)
@@ -111,7 +111,7 @@ func (r *runner) runEach(s setup, names []string) ranking {
 	samples := make([]sample, len(names))
 	var running sync.WaitGroup
 	for i, name := range names {
-		running.Go(func() { samples[i] = r.run(s.with(policy(name))) })
+		running.Go(func() { samples[i] = r.run(s.with(withPolicy(name))) })
 	}
 	running.Wait()
 	results := ranking{}

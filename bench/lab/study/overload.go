@@ -83,7 +83,7 @@ func (t *overloadTable) bestFixed(cache func(*setup), sessions ...int) sample {
 
 // addWaiting adds a setup and ThunderAgent at the same limit, and returns the setup's results.
 func (t *overloadTable) addWaiting(s setup) sample {
-	ours, theirs := t.add("cost", s), t.add(rival.ThunderAgentName, s.with(policy(rival.ThunderAgentName)))
+	ours, theirs := t.add("cost", s), t.add(rival.ThunderAgentName, s.with(withPolicy(rival.ThunderAgentName)))
 	t.check(fmt.Sprintf("%v against ThunderAgent", s.SessionWait), s, theirs, ours, 0.03)
 	return ours
 }

@@ -75,7 +75,7 @@ func (r *runner) playDraw(d drawnSetup) match {
 	m.opponent = r.runEach(m.with(oneSeed), opponents).best(meanLastToken, func(string) bool { return true })
 	for seed := uint64(2); !m.isSettled(); seed++ {
 		m.ours = append(m.ours, r.runSeed(m.setup, seed))
-		m.theirs = append(m.theirs, r.runSeed(m.with(policy(m.opponent)), seed))
+		m.theirs = append(m.theirs, r.runSeed(m.with(withPolicy(m.opponent)), seed))
 	}
 	return m
 }
@@ -267,7 +267,7 @@ const (
 func (r *runner) findLoad(d drawnSetup) drawnSetup {
 	ceiling := 40 * d.answerTokensPerS
 	for range maxLoadSteps {
-		got := r.runSeed(d.with(policy("dynamo-prefill-4")), 1)
+		got := r.runSeed(d.with(withPolicy("dynamo-prefill-4")), 1)
 		running := float64(got.Requests) * got.AnswerS / max(got.VirtualS, randomDuration.Seconds()) / float64(d.Backends)
 		switch {
 		case running > 2*d.running || !d.Unstreamed && got.TTFT.P90 > maxQueuedTTFT:

@@ -5,7 +5,7 @@ import (
 
 	"kvca/bench/lab/report"
 	"kvca/bench/sim"
-	"kvca/router"
+	"kvca/router/policy"
 )
 
 // This file has the study's section "rules", which shows that each term of the default policy's cost is needed. A `setup` is one
@@ -26,7 +26,7 @@ type need struct {
 	situation, test string
 }
 
-// needs has a row for each of router.CostRules.
+// needs has a row for each of policy.CostRules.
 var needs = []need{
 	{rule: "queue", setup: conversations.at(usualLoad)},
 	{rule: "slot-wait", setup: slotSetups()[0]},
@@ -76,6 +76,6 @@ func rules(r *runner, out *report.Writer) {
 		}
 		verdicts.GoalAtLeast(worst, 1, "%s: %v is clearly worse without it", n.rule, n.setup)
 	}
-	out.Printf("%s\n%d rules.\n\n", t, len(router.CostRules()))
+	out.Printf("%s\n%d rules.\n\n", t, len(policy.CostRules()))
 	out.Append(&verdicts)
 }

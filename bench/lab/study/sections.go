@@ -9,7 +9,7 @@ import (
 	"kvca/bench/sim"
 	"kvca/bench/sim/rival"
 	"kvca/bench/sim/trace"
-	"kvca/router"
+	"kvca/router/reserve"
 )
 
 // This file lists the sections of the study's report, and has those that compare pairs of setups. A `setup` is one simulation, and a
@@ -49,7 +49,7 @@ var sections = []section{
 	{"split", "What do prefill engines gain, against leaving them idle and against eight engines without roles?", compare(split)},
 	{"nodes", "What is lost when eight nodes decide instead of one? KVCA's are 1 ms apart; others' shared loads are 50 ms old.", compare(nodes)},
 	{"start", "Do nodes that have just started place their first twenty agents as well as one node? Each row has other agents.", compare(start)},
-	{"fleet", "The same in front of 240 backends, at 820 requests a second.", compare(fleet)},
+	{"fleet", "The same in front of 240 backends, at 820 requests a second.", compare(largeFleet)},
 	{"delay", "How far apart may eight nodes be?", compare(delay)},
 	{"disturb", "What do faults cost eight nodes over a run of five minutes?", compare(disturb)},
 	{"uneven", "What if every second backend is slower? Cost learns that, unless a row gives it the true weights.", compare(uneven)},
@@ -74,7 +74,7 @@ func precise(c *comparisons) {
 	ladder := scenario{"ladder-73", "32b"}
 	for _, s := range []setup{scenario{"agent", "8b"}.at(usualLoad), agents.at(usualLoad), ladder.play(10, 600), ladder.play(14, 840)} {
 		c.add("from the block map to events", s, s.with(kvEvents))
-		c.add("from the oracle to events", s.with(policy("oracle")), s.with(kvEvents), promise{"mean last token", meanLastToken, 0.05, 0})
+		c.add("from the oracle to events", s.with(withPolicy("oracle")), s.with(kvEvents), promise{"mean last token", meanLastToken, 0.05, 0})
 	}
 }
 
@@ -97,7 +97,7 @@ func split(c *comparisons) {
 	for _, noRoles := range []setup{recordedAgents.play(56, 6000), conversations.play(1, 0)} {
 		for _, engines := range []int{1, 2} {
 			s := noRoles.with(func(s *setup) { s.PrefillEngines = engines })
-			never := s.with(func(s *setup) { s.Router.Split.Mode = router.SplitNever })
+			never := s.with(func(s *setup) { s.Router.Split.Mode = reserve.SplitNever })
 			for _, gigabytes := range []float64{1, 10, 50} {
 				s.Router.Split.TransferRate = gigabytes * 1e9
 				name := fmt.Sprintf("%d for prefill at %g GB/s", engines, gigabytes)
@@ -130,7 +130,7 @@ func nodes(c *comparisons) {
 	}
 	c.add("eight nodes that flush each 50 ms", s, s.with(eightNodes, slowFlush), asOneNode...)
 	for _, name := range []string{"smg", "llm-d", "dynamo"} {
-		one := s.with(policy(name), oneSeed)
+		one := s.with(withPolicy(name), oneSeed)
 		for sharing, what := range []string{rival.Nothing: "nothing", rival.Map: "the map", rival.MapAndLoads: "map and loads"} {
 			eight := one.with(eightNodes)
 			eight.Sharing, eight.Delay = rival.Sharing(sharing), 50*time.Millisecond
@@ -148,12 +148,12 @@ func start(c *comparisons) {
 	}
 }
 
-func fleet(c *comparisons) {
+func largeFleet(c *comparisons) {
 	s := scenario{"fleet", "8b"}.play(fleetSessions, 0).with(oneSeed)
 	s.Backends = 240
 	c.add("eight nodes that flush each 50 ms", s, s.with(eightNodes, slowFlush), asOneNode...)
 	for _, name := range []string{"smg", "llm-d"} {
-		c.add("from cost to "+name+" on eight nodes that share nothing", s, s.with(eightNodes, policy(name)))
+		c.add("from cost to "+name+" on eight nodes that share nothing", s, s.with(eightNodes, withPolicy(name)))
 	}
 }
 
@@ -192,7 +192,7 @@ func uneven(c *comparisons) {
 			weighted := s.with(func(s *setup) { s.Unweighted = false })
 			c.add(from+"true weights to none", weighted, s, promise{"mean last token", meanLastToken, 0.03, 0})
 			for _, name := range []string{"llm-d", "dynamo", "oracle"} {
-				c.add(from+name+" to cost", s.with(policy(name), oneSeed), s.with(oneSeed))
+				c.add(from+name+" to cost", s.with(withPolicy(name), oneSeed), s.with(oneSeed))
 			}
 		}
 	}
@@ -273,7 +273,7 @@ func hybrid(c *comparisons) {
 		results := c.runPolicies(s, rival.Names())
 		against := func(ours setup, name string, among func(string) bool) {
 			best := results.best(meanLastToken, among)
-			c.add(fmt.Sprintf("%s: from %s to %s", row.name, best, name), s.with(policy(best)), ours, promise{"mean last token", meanLastToken, 0.03, 0})
+			c.add(fmt.Sprintf("%s: from %s to %s", row.name, best, name), s.with(withPolicy(best)), ours, promise{"mean last token", meanLastToken, 0.03, 0})
 		}
 		against(s, "cost", lacksEvents)
 		against(withEvents, "cost with events", func(name string) bool { return name != "oracle" })
@@ -292,7 +292,7 @@ func hybridOverload(r *runner, out *report.Writer) {
 	ours := t.addWaiting(s)
 	withEvents := t.add("cost with events", s.with(kvEvents))
 	t.check("against the best fixed number", s, best, ours, 0.1)
-	promise{"mean last token", meanLastToken, 0.03, 0}.check(&t.verdicts, "against ThunderAgent", t.run(s.with(policy(rival.ThunderAgentName))), ours)
+	promise{"mean last token", meanLastToken, 0.03, 0}.check(&t.verdicts, "against ThunderAgent", t.run(s.with(withPolicy(rival.ThunderAgentName))), ours)
 	promise{"mean last token", meanLastToken, 0, 0}.check(&t.verdicts, "from the block map to events", ours, withEvents)
 	t.check("no cached tokens in answers, against the best fixed number", s, best, t.add("cost, answers have no cached tokens", s.with(noCachedTokens)), 0.1)
 	t.write(out)
@@ -314,7 +314,7 @@ func steps(r *runner, out *report.Writer) {
 	var verdicts report.Writer
 	for _, p := range []scenario{{trace.ReasoningSteps.Name, "32b"}, {episodeSteps.Name, "8b"}} {
 		s := p.play(1, 0)
-		theirs, ours := r.run(s.with(policy("least-request"))), r.run(s)
+		theirs, ours := r.run(s.with(withPolicy("least-request"))), r.run(s)
 		if r.ctx.Err() != nil {
 			return
 		}

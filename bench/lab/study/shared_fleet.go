@@ -8,7 +8,7 @@ import (
 	"kvca/bench/lab/report"
 	"kvca/bench/sim"
 	"kvca/bench/sim/trace"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file has the study's section "shared-fleet", which measures how well the gateway's queue (--max-active) protects chats from a
@@ -61,7 +61,7 @@ func smallFleet(workload string, tenants ...sim.Tenant) setup {
 
 func maxActive(n int) func(*setup) { return func(s *setup) { s.MaxActive = n } }
 
-func autoMaxActive(s *setup) { s.MaxActive = router.AutoMaxActive }
+func autoMaxActive(s *setup) { s.MaxActive = fleet.AutoMaxActive }
 func smallChunks(s *setup)   { s.Profile.MaxChunkTokens = 512 }
 
 func sharedFleet(r *runner, out *report.Writer) {

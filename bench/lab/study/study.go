@@ -245,8 +245,8 @@ func (s setup) with(edits ...func(*setup)) setup {
 	return s
 }
 
-func policy(name string) func(*setup) { return func(s *setup) { s.Policy = name } }
-func limit(requests int) func(*setup) { return func(s *setup) { s.limit = requests } }
+func withPolicy(name string) func(*setup) { return func(s *setup) { s.Policy = name } }
+func limit(requests int) func(*setup)     { return func(s *setup) { s.limit = requests } }
 
 func oneSeed(s *setup)    { s.oneSeed = true }
 func kvEvents(s *setup)   { s.Precise = true }

@@ -105,7 +105,7 @@ func TestComparisonHasItsRowAndVerdict(t *testing.T) {
 func TestFailedRequestsOfTheDefaultPolicyAreCounted(t *testing.T) {
 	r := newRunner(t.Context(), excerpts)
 	tooSmall := conversations.play(1, 20).with(oneSeed, func(s *setup) { s.Profile.KVTokens = 4096 })
-	r.run(tooSmall.with(policy("round-robin")))
+	r.run(tooSmall.with(withPolicy("round-robin")))
 	if n := r.failedRequests.Load(); n != 0 {
 		t.Errorf("%d failures of another policy count", n)
 	}

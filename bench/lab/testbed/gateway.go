@@ -23,7 +23,7 @@ import (
 	"time"
 
 	"kvca/bench/sim/load"
-	"kvca/proxy"
+	"kvca/proxy/status/clusterstatus"
 )
 
 // This file installs, starts and queries the gateways that benchmarks compare. A `recipe` makes the command line of one. A "peer" is
@@ -306,7 +306,7 @@ func InstallPeers(ctx context.Context, peer, venvs string, out io.Writer) error 
 }
 
 // Status is the answer of /cluster/status.
-type Status proxy.Status
+type Status clusterstatus.Status
 
 // Load says what load is left, "" for none.
 func (s *Status) Load() string {

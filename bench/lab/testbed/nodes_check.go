@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"kvca/bench/sim/load"
-	"kvca/proxy"
+	"kvca/proxy/status/clusterstatus"
 	"kvca/state"
 )
 
@@ -36,7 +36,7 @@ func AwaitNodes(ctx context.Context, list []*Node, checks ...Check) error {
 }
 
 // EachBackend returns a check that every node's view of every backend is ok.
-func EachBackend(ok func(proxy.BackendStatus) bool) Check {
+func EachBackend(ok func(clusterstatus.BackendStatus) bool) Check {
 	return func(ctx context.Context, list []*Node) error {
 		return each(ctx, list, func(_ *Node, s *Status) error {
 			for _, b := range s.Backends {
@@ -137,7 +137,7 @@ func Exact(ctx context.Context, list []*Node, fleet func(context.Context) (load.
 		if err != nil {
 			return err
 		}
-		views := map[string]proxy.BackendStatus{}
+		views := map[string]clusterstatus.BackendStatus{}
 		for _, b := range s.Backends {
 			views[b.ID] = b
 		}

@@ -11,6 +11,7 @@ import (
 	"kvca/bench/sim/recording"
 	"kvca/internal/timing"
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
 )
 
 // This file reads what a real engine says of itself, and its counters of tokens. The counters show whether a side's requests reached
@@ -111,7 +112,7 @@ func (b *Benchmark) readEngines(ctx context.Context, limit time.Duration) []back
 }
 
 // countedBetween returns what an engine counted between two readings. ok is false without both, or after a restart.
-func countedBetween(before, after backend.Reading) (counted backend.Counters, ok bool) {
+func countedBetween(before, after backend.Reading) (counted dialect.Counters, ok bool) {
 	counted, ok = after.Since(before.Counters)
 	return counted, ok && before.HasMetrics && after.HasMetrics
 }

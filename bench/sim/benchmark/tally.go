@@ -11,6 +11,7 @@ import (
 
 	"kvca/bench/sim/load"
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
 )
 
 // This file counts what the clients and the engines saw during a benchmark. The two "sides" are KVCA and the balancer that it is
@@ -137,14 +138,14 @@ func (s *sums) merge(t *sums) {
 
 // engineCounts are what the engines counted while one side played.
 type engineCounts struct {
-	total    backend.Counters
-	byEngine map[int]backend.Counters
+	total    dialect.Counters
+	byEngine map[int]dialect.Counters
 	// These say that a counter is missing for some engine or round.
 	lacksHits, lacksPrompt, lacksGenerated bool
 }
 
 func countsOf(rounds []round, side int) engineCounts {
-	c := engineCounts{byEngine: make(map[int]backend.Counters)}
+	c := engineCounts{byEngine: make(map[int]dialect.Counters)}
 	for _, r := range rounds {
 		for i, after := range r[side].after {
 			counted, ok := countedBetween(r[side].before[i], after)

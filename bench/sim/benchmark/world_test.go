@@ -16,6 +16,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/internal/timing"
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
 )
 
 func TestMain(m *testing.M) { simtest.RunAndCheckLeaks(m) }
@@ -82,7 +83,7 @@ func (e *fakeEngine) serve(ctx context.Context, c chat) (*http.Response, error) 
 	e.busyUntil = time.Now().Add(wait)
 	decode := time.Duration(c.MaxTokens-1) * slowed(outputTokenTime) * time.Duration(10+e.reading.Requests) / 10
 	e.reading.Requests++
-	e.reading.Counters = e.reading.Plus(backend.Counters{Prompt: float64(prompt), Generated: float64(c.MaxTokens), Queries: float64(prompt), Hits: float64(cached)})
+	e.reading.Counters = e.reading.Plus(dialect.Counters{Prompt: float64(prompt), Generated: float64(c.MaxTokens), Queries: float64(prompt), Hits: float64(cached)})
 	details := fmt.Sprintf(`{"cached_tokens":%d}`, cached)
 	if e.noCachedTokens {
 		details = "null"

@@ -10,6 +10,7 @@ import (
 	"kvca/bench/sim"
 	"kvca/bench/sim/engine"
 	"kvca/router"
+	"kvca/router/policy"
 )
 
 // Setup is one way to run the fleet.
@@ -62,12 +63,12 @@ func setups(today sim.Config, o *Options) (list []Setup) {
 		}
 	}
 	add("KVCA", true, func(*sim.Config) {})
-	for _, policy := range o.policies() {
-		add(policy, true, func(c *sim.Config) {
-			c.Policy = policy
+	for _, policyName := range o.policies() {
+		add(policyName, true, func(c *sim.Config) {
+			c.Policy = policyName
 			c.Precise = false
 			c.SessionWait = 0
-			if !slices.Contains(router.PolicyNames(), policy) {
+			if !slices.Contains(policy.PolicyNames(), policyName) {
 				c.MaxActive = 0
 			}
 		})

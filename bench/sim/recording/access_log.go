@@ -14,7 +14,7 @@ import (
 	"kvca/bench/sim/trace"
 	"kvca/proxy/status/observe"
 	"kvca/proxy/status/observe/tap"
-	"kvca/router"
+	"kvca/router/policy"
 	"kvca/state/cbr"
 )
 
@@ -125,7 +125,7 @@ func (f *accessLog) finish(entries []*entry, r *Recording) error {
 	guessPrefixes(entries)
 	r.Format = "access log of kvca serve"
 	r.HasCachedTokens = true
-	if slices.Contains(router.PolicyNames(), f.policy) {
+	if slices.Contains(policy.PolicyNames(), f.policy) {
 		r.Fleet.Policy = f.policy
 	}
 	r.warn(true, "an access log has no prompts, and which of them begin alike is guessed from their cached tokens, %s; kvca record knows what the caches missed", upperBound)

@@ -5,7 +5,7 @@ import (
 
 	"kvca/bench/sim/engine"
 	"kvca/bench/sim/trace"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file says how the recorded engines arrange their caches: as they report it, or as far as a file's cached tokens show it.
@@ -35,11 +35,11 @@ const (
 )
 
 // LayoutOf returns the layout of a backend with that capacity. Its engine has logged a cache of so many tokens.
-func LayoutOf(c *router.Capacity, cacheTokens int) Layout {
+func LayoutOf(c *fleet.Capacity, cacheTokens int) Layout {
 	told := &c.Layout
 	l := Layout{BlockTokens: min(told.BlockTokens, maxTokens)}
 	switch {
-	case c.GPUTokens == 0 || c.Kind.Value == router.CacheSlots:
+	case c.GPUTokens == 0 || c.Kind.Value == fleet.CacheSlots:
 		return Layout{}
 	case !told.Checkpoints:
 		l.Attention = engine.FullAttention.String()

@@ -5,28 +5,28 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 func TestLayoutIsWhatAnEngineReports(t *testing.T) {
 	for name, c := range map[string]struct {
-		told router.Layout
+		told fleet.Layout
 		want Layout
 	}{
-		"full": {router.Layout{BlockTokens: 16}, Layout{Attention: "full", BlockTokens: 16}},
+		"full": {fleet.Layout{BlockTokens: 16}, Layout{Attention: "full", BlockTokens: 16}},
 		"linear": {
-			router.Layout{BlockTokens: 544, Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632},
+			fleet.Layout{BlockTokens: 544, Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632},
 			Layout{Attention: "linear", BlockTokens: 544, PoolTokens: 108_800, CheckpointTokens: 1632},
 		},
-		"linear without a pool": {router.Layout{BlockTokens: 544, Checkpoints: true}, Layout{Attention: "linear", BlockTokens: 544, PoolTokens: 100_000}},
-		"window":                {router.Layout{BlockTokens: 16, Checkpoints: true, PoolTokens: 160_000}, Layout{Attention: "window", BlockTokens: 16, PoolTokens: 160_000}},
-		"SGLang":                {router.Layout{BlockTokens: 1, Checkpoints: true, MaxCheckpoints: 60}, Layout{BlockTokens: 1, PoolTokens: 100_000, MaxCheckpoints: 60}},
+		"linear without a pool": {fleet.Layout{BlockTokens: 544, Checkpoints: true}, Layout{Attention: "linear", BlockTokens: 544, PoolTokens: 100_000}},
+		"window":                {fleet.Layout{BlockTokens: 16, Checkpoints: true, PoolTokens: 160_000}, Layout{Attention: "window", BlockTokens: 16, PoolTokens: 160_000}},
+		"SGLang":                {fleet.Layout{BlockTokens: 1, Checkpoints: true, MaxCheckpoints: 60}, Layout{BlockTokens: 1, PoolTokens: 100_000, MaxCheckpoints: 60}},
 	} {
-		if got := LayoutOf(&router.Capacity{GPUTokens: 40_000, Layout: c.told}, 100_000); got != c.want {
+		if got := LayoutOf(&fleet.Capacity{GPUTokens: 40_000, Layout: c.told}, 100_000); got != c.want {
 			t.Errorf("%s: %+v, want %+v", name, got, c.want)
 		}
 	}
-	if got := LayoutOf(new(router.Capacity), 0); got != (Layout{}) {
+	if got := LayoutOf(new(fleet.Capacity), 0); got != (Layout{}) {
 		t.Errorf("an engine without metrics has %+v", got)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"kvca/bench/sim"
 	"kvca/bench/sim/trace"
 	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file defines a line of the trace that `kvca record` writes. Every other format is read into such lines too. A "unit" is 128
@@ -167,10 +168,10 @@ func (l *Line) check() error {
 	return errors.Join(faults...)
 }
 
-// QueueLimit returns the gateway's --max-active, which may be router.AutoMaxActive.
+// QueueLimit returns the gateway's --max-active, which may be fleet.AutoMaxActive.
 func (f *Fleet) QueueLimit() int {
 	if f.AutoMaxActive {
-		return router.AutoMaxActive
+		return fleet.AutoMaxActive
 	}
 	return f.MaxActive
 }

@@ -12,7 +12,7 @@ import (
 	"kvca/proxy/status/observe"
 	"kvca/proxy/status/observe/accesslog"
 	"kvca/proxy/status/observe/tap"
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 // writtenAccessLog has a conversation of two turns, another with the same system prompt, a refused chat, and
@@ -27,7 +27,7 @@ func writtenAccessLog(t *testing.T, format string) string {
 	chat := func(phase string, prompt, cached int64) observe.Record {
 		return observe.Record{
 			Method: http.MethodPost, Endpoint: "/v1/chat/completions", Model: "my model", Status: 200, Duration: time.Second, FirstByte: time.Second / 4, Streamed: true,
-			PromptTokens: prompt, CachedTokens: cached, OutputTokens: 256, Decision: &router.Decision{Backend: "a", Policy: "cost", Phase: phase},
+			PromptTokens: prompt, CachedTokens: cached, OutputTokens: 256, Decision: &plan.Decision{Backend: "a", Policy: "cost", Phase: phase},
 		}
 	}
 	unanswered := func(method, endpoint string, status int, code string) observe.Record {

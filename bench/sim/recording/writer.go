@@ -12,6 +12,7 @@ import (
 
 	"kvca/proxy/status/observe/tap"
 	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file writes the trace of `kvca record`. The recorder polls the nodes, and each answers with a "batch" of its finished requests. A
@@ -155,12 +156,12 @@ func (w *Writer) line(r *tap.Request) *Line {
 	l.Lost = w.Lost - w.lostNoted
 	w.lostNoted = w.Lost
 	for ; len(m.fleets) > 0 && m.fleets[0].at <= r.Began; m.fleets = m.fleets[1:] {
-		fleet := m.fleets[0].fleet
-		fleet.Policy = cmp.Or(m.policy, "cost")
-		fleet.MaxActive, fleet.SessionWait, fleet.WithUnanswered = max(w.gateway.MaxActive, 0), w.gateway.SessionWait, w.gateway.WithUnanswered
-		fleet.AutoMaxActive = w.gateway.MaxActive == router.AutoMaxActive
-		fleet.AutoSessionWait = w.gateway.AutoSessionWait
-		l.Fleet = &fleet
+		recorded := m.fleets[0].fleet
+		recorded.Policy = cmp.Or(m.policy, "cost")
+		recorded.MaxActive, recorded.SessionWait, recorded.WithUnanswered = max(w.gateway.MaxActive, 0), w.gateway.SessionWait, w.gateway.WithUnanswered
+		recorded.AutoMaxActive = w.gateway.MaxActive == fleet.AutoMaxActive
+		recorded.AutoSessionWait = w.gateway.AutoSessionWait
+		l.Fleet = &recorded
 	}
 	return l
 }

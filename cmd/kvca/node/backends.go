@@ -7,8 +7,10 @@ import (
 	"kvca/cluster"
 	"kvca/cluster/fleetsync"
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/health"
 	"kvca/proxy/kvindex/events"
 	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file connects the pool, which holds a node's backends and their health, to the router and the cluster. The registries pass the
@@ -22,7 +24,7 @@ type clusterRegistry struct {
 }
 
 // Add makes a backend known here, then to the peers.
-func (s clusterRegistry) Add(id string) (*router.Backend, error) {
+func (s clusterRegistry) Add(id string) (*fleet.Backend, error) {
 	b, err := s.Router.Add(id)
 	if err == nil {
 		s.cluster.Open(b.Slot, id)
@@ -31,19 +33,19 @@ func (s clusterRegistry) Add(id string) (*router.Backend, error) {
 }
 
 // Remove stops the peers' updates for a backend before its slot can be reused.
-func (s clusterRegistry) Remove(b *router.Backend) {
+func (s clusterRegistry) Remove(b *fleet.Backend) {
 	s.cluster.Close(b.Slot)
 	s.Router.Remove(b)
 }
 
 // Void forgets a restarted backend's cache on all nodes.
-func (s clusterRegistry) Void(b *router.Backend) {
+func (s clusterRegistry) Void(b *fleet.Backend) {
 	s.cluster.Restarted(b.Slot)
 	s.read.Void(b.ID)
 }
 
 // Flushed forgets a backend's locations on all nodes. The KV index learns of a flush by its event.
-func (s clusterRegistry) Flushed(b *router.Backend) { s.cluster.Flushed(b.Slot) }
+func (s clusterRegistry) Flushed(b *fleet.Backend) { s.cluster.Flushed(b.Slot) }
 
 // localRegistry registers the pool's backends on a node without peers.
 type localRegistry struct {
@@ -52,13 +54,13 @@ type localRegistry struct {
 }
 
 // Void forgets a restarted backend's cache.
-func (s localRegistry) Void(b *router.Backend) {
+func (s localRegistry) Void(b *fleet.Backend) {
 	s.Router.Void(b)
 	s.read.Void(b.ID)
 }
 
 // Flushed forgets a backend's locations.
-func (s localRegistry) Flushed(b *router.Backend) { s.Router.Void(b) }
+func (s localRegistry) Flushed(b *fleet.Backend) { s.Router.Void(b) }
 
 // poolAdapter lets the cluster read and change the pool. Backends takes no lock that the pool holds while
 // calling the cluster.
@@ -133,12 +135,12 @@ func (f *poolAdapter) Probe(id string) { f.pool.Probe(id) }
 func (f *poolAdapter) Suspect(id string) { f.pool.Suspect(id) }
 
 // commandNames has the names under which peers tell each other the effects of their control requests.
-var commandNames = map[backend.Effect]string{backend.Occupies: fleetsync.CommandRunning, backend.Pauses: fleetsync.CommandPaused}
+var commandNames = map[health.Effect]string{health.Occupies: fleetsync.CommandRunning, health.Pauses: fleetsync.CommandPaused}
 
 // FollowCommand notes that a control request which a peer has sent occupies or pauses a backend. Any command that commandNames lacks ends
 // that.
 func (f *poolAdapter) FollowCommand(id, command string) {
-	effect := backend.NoEffect
+	effect := health.NoEffect
 	for e, name := range commandNames {
 		if name == command {
 			effect = e

@@ -31,9 +31,10 @@ import (
 	"kvca/internal/timing"
 	"kvca/proxy"
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/control"
 	"kvca/proxy/backend/discovery"
 	"kvca/proxy/tenant"
-	"kvca/router"
+	"kvca/router/tables"
 	"kvca/state"
 	"kvca/state/quota"
 )
@@ -251,9 +252,9 @@ func (p *peers) Limits(most int) []quota.Status { return p.quotas.Status(most) }
 
 // sharedState returns the loads, the block map and the tenants' limits: the cluster's if there are
 // peers, and otherwise this node's own.
-func (n *Node) sharedState() (router.Loads, router.Locations, tenant.Quotas) {
+func (n *Node) sharedState() (tables.Loads, tables.Locations, tenant.Quotas) {
 	if n.peers == nil {
-		return router.LocalLoads(n.loads, n.settings.Proxy.Node), n.locations, tenant.NewLocal(n.settings.Router.Now)
+		return tables.LocalLoads(n.loads, n.settings.Proxy.Node), n.locations, tenant.NewLocal(n.settings.Router.Now)
 	}
 	return n.peers.Loads(), n.peers.Locations(), n.peers.quotas
 }
@@ -308,7 +309,7 @@ func (p *peers) PeerSources(key uint64) []discovery.PeerSource {
 
 // peerBackends lists the peers' backends, each with its configured models or else those of its source.
 // complete is false while some peer has not sent its list.
-func (p *peers) peerBackends() (list []proxy.PeerBackend, complete bool) {
+func (p *peers) peerBackends() (list []control.PeerBackend, complete bool) {
 	fleets, complete := p.PeerFleets()
 	for _, fleet := range fleets {
 		bySource := make(map[uint64][]string, len(fleet.Sources))
@@ -320,7 +321,7 @@ func (p *peers) peerBackends() (list []proxy.PeerBackend, complete bool) {
 			if len(models) == 0 {
 				models = bySource[b.Source]
 			}
-			list = append(list, proxy.PeerBackend{Node: fleet.Node, ID: b.ID, URL: b.URL, Models: models})
+			list = append(list, control.PeerBackend{Node: fleet.Node, ID: b.ID, URL: b.URL, Models: models})
 		}
 	}
 	return list, complete

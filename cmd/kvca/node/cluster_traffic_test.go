@@ -10,7 +10,8 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/proxy"
+	"kvca/proxy/status/accounting"
+	"kvca/proxy/status/clusterstatus"
 )
 
 func TestLiveWithClusterScopeCountsAPeersRequests(t *testing.T) {
@@ -38,13 +39,13 @@ func TestStatusHasTheUsageOfAllNodes(t *testing.T) {
 	idle := run(t, map[string][]string{"node-name": {"b"}, "gossip": anyPort, "link": anyPort, "join": {busy.GossipAddress()}})
 	busy.Chat(t, aChat)
 	awaitCondition(t, "the peer's request", func() bool {
-		var status proxy.Status
+		var status clusterstatus.Status
 		json.Unmarshal(getAdmin(idle.Node, "/cluster/status").Body.Bytes(), &status)
 		return status.Usage.Total.Requests == 1 && status.Usage.Models[0].Name == "sim" && status.Usage.Tenants[0].PromptTokens > 0 &&
 			len(status.Cache.Models) == 1 && status.Cache.Models[0].Text != ""
 	})
 	awaitCondition(t, "the peer's prompt tokens", func() bool {
-		var cache proxy.CacheOverview
+		var cache accounting.CacheOverview
 		json.Unmarshal(getAdmin(idle.Node, "/cache").Body.Bytes(), &cache)
 		return len(cache.Lacks) == 0 && len(cache.Models) == 1 && cache.Models[0].PromptTokens > 0 && len(cache.Models[0].Series) > 0
 	})
@@ -78,9 +79,9 @@ func TestCountsOfAStoppedNodeLeaveTheCacheAccount(t *testing.T) {
 }
 
 // cacheAt returns the answer of GET /cache without its steps. Those and status must have the same sums.
-func cacheAt(t *testing.T, n *configured) (cache proxy.CacheOverview) {
+func cacheAt(t *testing.T, n *configured) (cache accounting.CacheOverview) {
 	t.Helper()
-	var status proxy.Status
+	var status clusterstatus.Status
 	json.Unmarshal(getAdmin(n.Node, "/cache").Body.Bytes(), &cache)
 	json.Unmarshal(getAdmin(n.Node, "/cluster/status").Body.Bytes(), &status)
 	if len(cache.Models) != 1 || len(status.Cache.Models) != 1 || status.Cache.Models[0].Text != cache.Models[0].Text || status.Cache.SavedTokens != cache.SavedTokens {

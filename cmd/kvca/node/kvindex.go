@@ -21,7 +21,7 @@ import (
 	"kvca/proxy/kvindex/kvlookup"
 	"kvca/proxy/kvindex/localtokens"
 	"kvca/proxy/kvindex/tokens"
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state/kvindex"
 )
 
@@ -53,7 +53,7 @@ func (k *kvIndex) openLookup(pool *backend.Pool, guard func(func()) bool, metric
 	k.lookup, err = kvlookup.New(kvlookup.Config{
 		Pool: pool, Sources: k.indexSources,
 		Index: k.index, Prompts: k.tokens, LoadOnly: s.Index.LoadOnly, Logger: k.log, Registerer: metrics, Now: s.Router.Now,
-		Expect: func(b *router.Backend) { k.reader.Expect(b.ID) },
+		Expect: func(b *fleet.Backend) { k.reader.Expect(b.ID) },
 	})
 	return err
 }
@@ -68,7 +68,7 @@ func (k *kvIndex) indexHasRoom() bool {
 func (k *kvIndex) eventBackends() (list []events.Backend) {
 	for _, b := range k.pool.Backends() {
 		spec := k.settings.Index.EventsOf(b.ID(), b.Config().Events)
-		if spec == "" || b.Facts().Standing() == router.Starting {
+		if spec == "" || b.Facts().Standing() == fleet.Starting {
 			continue
 		}
 		do := func(ctx context.Context, method, target string) ([]byte, int, error) {
@@ -245,11 +245,11 @@ func (k *kvIndex) testTokenizers(ctx context.Context) {
 // enginesOf returns a model's available backends, or nil if the index does not cover it.
 func (k *kvIndex) enginesOf(model string) (engines []tokens.Engine) {
 	members, _ := k.pool.Model(model)
-	if !slices.ContainsFunc(members, (*router.Backend).Precise) {
+	if !slices.ContainsFunc(members, (*fleet.Backend).Precise) {
 		return nil
 	}
 	for _, routed := range members {
-		if b := k.pool.Of(routed); b != nil && routed.Standing() == router.Available {
+		if b := k.pool.Of(routed); b != nil && routed.Standing() == fleet.Available {
 			engines = append(engines, b)
 		}
 	}

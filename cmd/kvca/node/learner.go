@@ -329,7 +329,7 @@ func (l *learner) whyNoKeys() string {
 	return fmt.Sprintf("%s: no linked node offers them: check the link to the node with the keys file and upgrade that node, %s", problem, otherwise)
 }
 
-// refusal is proxy.Services.Refusal.
+// refusal is setup.Services.Refusal.
 func (l *learner) refusal(needsBackend bool) (code, message string) {
 	if l.lacksRules() != "" {
 		return "starting", "This gateway does not have its cluster's settings and API keys yet. Try again shortly. " +

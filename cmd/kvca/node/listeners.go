@@ -24,6 +24,8 @@ import (
 	"kvca/proxy"
 	"kvca/proxy/listen"
 	"kvca/proxy/picker"
+	"kvca/proxy/request/intake"
+	"kvca/proxy/request/setup"
 )
 
 // This file opens and guards a node's ports: those for clients, for trusted clients, for the admin API, and for the endpoint picker,
@@ -249,10 +251,10 @@ func (h *startupHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	default:
 	}
 	switch {
-	case proxy.IsLivenessPath(r.URL.Path):
+	case setup.IsLivenessPath(r.URL.Path):
 		io.WriteString(w, "ok\n") // a checker that has gone needs no answer
 		return
-	case proxy.IsHealthPath(r.URL.Path):
+	case setup.IsHealthPath(r.URL.Path):
 		http.Error(w, "not ready: the node is starting", http.StatusServiceUnavailable)
 		return
 	}
@@ -388,7 +390,7 @@ func (n *Node) drainPicker(limit time.Duration) {
 	server := n.picker.server
 	if !server.Shutdown(limit) {
 		n.log.Warn("requests cut", "listener", "picker", "in_flight", n.proxy.InFlight(), "timeout", limit)
-		server.CutRequests(proxy.ErrShuttingDown)
+		server.CutRequests(intake.ErrShuttingDown)
 		server.Shutdown(cutGrace)
 	}
 	server.Close()

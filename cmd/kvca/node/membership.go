@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/node/settingsync"
-	"kvca/proxy"
+	"kvca/proxy/status/finding"
 )
 
 // This file tells the findings in what a node falls short of being a full member of its cluster.
@@ -17,7 +17,7 @@ const (
 )
 
 // membership returns the zero value for a node without peers.
-func (n *Node) membership() (m proxy.Membership) {
+func (n *Node) membership() (m finding.Membership) {
 	if n.peers == nil {
 		return m
 	}
@@ -26,7 +26,7 @@ func (n *Node) membership() (m proxy.Membership) {
 	}
 	for _, unlisted := range n.peers.Unlisted() {
 		if hasLasted(unlisted.Since, sourceGrace) {
-			m.Orphans = append(m.Orphans, proxy.Orphan{Source: unlisted.Node, Backends: unlisted.IDs})
+			m.Orphans = append(m.Orphans, finding.Orphan{Source: unlisted.Node, Backends: unlisted.IDs})
 		}
 	}
 	n.learner.describe(&m, settingsync.Settings, "settings")
@@ -45,25 +45,25 @@ func hasLasted(since time.Time, grace time.Duration) bool {
 }
 
 // describe adds what is wrong with the learned settings or tenants.
-func (l *learner) describe(m *proxy.Membership, kind settingsync.Kind, name string) {
+func (l *learner) describe(m *finding.Membership, kind settingsync.Kind, name string) {
 	learned := l.sync.State(kind)
 	if learned.Err != nil {
-		m.Refused = append(m.Refused, proxy.RefusedRules{What: name, Source: learned.Source, Error: firstLine(learned.Err)})
+		m.Refused = append(m.Refused, finding.RefusedRules{What: name, Source: learned.Source, Error: firstLine(learned.Err)})
 	}
 	if hasLasted(learned.Orphaned, sourceGrace) {
-		m.Orphans = append(m.Orphans, proxy.Orphan{Source: learned.Source, What: name})
+		m.Orphans = append(m.Orphans, finding.Orphan{Source: learned.Source, What: name})
 	}
 }
 
 // keysConflict returns the zero value unless a source's keys file has not been in force for conflictGrace.
-func (l *learner) keysConflict() (c proxy.KeysConflict) {
+func (l *learner) keysConflict() (c finding.KeysConflict) {
 	if since := l.conflictSince.Load(); since == nil || !hasLasted(*since, conflictGrace) {
 		return c
 	}
 	found := l.sync.TenantsConflict()
-	c = proxy.KeysConflict{Followed: proxy.KeysFile{Node: found.Followed.Node, Path: found.Followed.File}, IsGone: found.IsGone, RevokedKeys: found.RevokedKeys}
+	c = finding.KeysConflict{Followed: finding.KeysFile{Node: found.Followed.Node, Path: found.Followed.File}, IsGone: found.IsGone, RevokedKeys: found.RevokedKeys}
 	for _, source := range found.Differing {
-		c.Differing = append(c.Differing, proxy.KeysFile{Node: source.Node, Path: source.File})
+		c.Differing = append(c.Differing, finding.KeysFile{Node: source.Node, Path: source.File})
 	}
 	return c
 }

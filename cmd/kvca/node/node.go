@@ -26,8 +26,10 @@ import (
 	"kvca/proxy/backend/discovery"
 	"kvca/proxy/kvindex/events"
 	"kvca/proxy/kvindex/zmtp"
+	"kvca/proxy/request/setup"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/router/queue"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/kvindex"
@@ -55,7 +57,7 @@ type Node struct {
 	router    *router.Router
 	pool      *backend.Pool
 	proxy     *proxy.Proxy
-	services  proxy.Services // of the proxy, filled as they are opened
+	services  setup.Services // of the proxy, filled as they are opened
 	health    http.Handler   // answers /healthz and /readyz without access control
 	kv        kvIndex
 	engines   []*simulatedBackend
@@ -145,7 +147,7 @@ func (n *Node) openState() (err error) {
 	if n.locations, err = blockmap.New(n.settings.BlockMap); err != nil {
 		return err
 	}
-	n.services.Queue = tenant.NewQueue(n.settings.Access.Queue, n.metrics)
+	n.services.Queue = queue.New(n.settings.Access.Queue, n.metrics)
 	n.services.SessionQueue = proxy.NewSessionQueue(n.settings.Proxy.BodyBudget)
 	n.kv.index, err = kvindex.New(kvindex.Config{Key: n.settings.Proxy.Key, MaxBytes: n.settings.Index.MaxBytes})
 	return err
@@ -241,7 +243,7 @@ func (n *Node) openAdmin() error {
 	if err != nil {
 		return err
 	}
-	n.listeners.byFlag("admin").startup.open(withHealth(n.holdChanges(guarded), n.health, proxy.IsHealthPath))
+	n.listeners.byFlag("admin").startup.open(withHealth(n.holdChanges(guarded), n.health, setup.IsHealthPath))
 	return nil
 }
 

@@ -18,7 +18,8 @@ import (
 	"kvca/bench/sim/engine"
 	"kvca/cmd/kvca/test/nodetest"
 	"kvca/cmd/kvca/test/simtest"
-	"kvca/proxy"
+	"kvca/proxy/status/clusterstatus"
+	"kvca/proxy/status/finding"
 	"kvca/proxy/tenant"
 )
 
@@ -118,7 +119,7 @@ func (f *operatedFleet) edit(settings string, nodes ...*configured) {
 	time.Sleep(reloadTime)
 }
 
-func (f *operatedFleet) statusOf(n *configured) (s proxy.Status) {
+func (f *operatedFleet) statusOf(n *configured) (s clusterstatus.Status) {
 	f.must(json.Unmarshal(getAdmin(n.Node, "/cluster/status").Body.Bytes(), &s))
 	return s
 }
@@ -126,7 +127,7 @@ func (f *operatedFleet) statusOf(n *configured) (s proxy.Status) {
 // finding returns the latest node's finding of a kind in words, or "".
 func (f *operatedFleet) finding(kind string) string {
 	findings := f.statusOf(f.nodes[len(f.nodes)-1]).Findings
-	if i := slices.IndexFunc(findings, func(found proxy.Finding) bool { return found.Kind == kind }); i >= 0 {
+	if i := slices.IndexFunc(findings, func(found finding.Finding) bool { return found.Kind == kind }); i >= 0 {
 		return strings.Join([]string{findings[i].Problem, findings[i].Cost, findings[i].Advice}, " ")
 	}
 	return ""

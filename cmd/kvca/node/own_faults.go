@@ -10,7 +10,7 @@ import (
 	"kvca/cluster/secret"
 	"kvca/internal/collect"
 	"kvca/internal/logbuffer"
-	"kvca/proxy"
+	"kvca/proxy/status/backendstats"
 )
 
 // This file tells the findings what is wrong with the node itself: its certificates expire, or its logs and traces are lost.
@@ -55,8 +55,8 @@ func (p *ownParts) registerMetrics(metrics *collect.Registry) {
 }
 
 // ownFaults returns what is wrong with the node's certificates, logs and traces.
-func (n *Node) ownFaults() proxy.NodeFaults {
-	faults := proxy.NodeFaults{AccessLog: n.observers.accessLog.RecentLoss()}
+func (n *Node) ownFaults() backendstats.NodeFaults {
+	faults := backendstats.NodeFaults{AccessLog: n.observers.accessLog.RecentLoss()}
 	if log := n.own.log.Load(); log != nil {
 		faults.Log = log.RecentLoss()
 	}
@@ -77,14 +77,14 @@ func (n *Node) ownFaults() proxy.NodeFaults {
 const maxExpiryNotice = 14 * 24 * time.Hour
 
 // judgeChain returns the fault of the certificate that is not valid yet, or else of the first to expire among those that do so soon.
-func judgeChain(chain []*x509.Certificate, now time.Time) (fault proxy.CertificateFault, found bool) {
+func judgeChain(chain []*x509.Certificate, now time.Time) (fault backendstats.CertificateFault, found bool) {
 	for _, c := range chain {
 		if now.Before(c.NotBefore) {
-			return proxy.CertificateFault{Time: c.NotBefore, IsEarly: true}, true
+			return backendstats.CertificateFault{Time: c.NotBefore, IsEarly: true}, true
 		}
 		notice := min(maxExpiryNotice, c.NotAfter.Sub(c.NotBefore)/5)
 		if c.NotAfter.Sub(now) < notice && (!found || c.NotAfter.Before(fault.Time)) {
-			fault, found = proxy.CertificateFault{Time: c.NotAfter, IsExpired: now.After(c.NotAfter)}, true
+			fault, found = backendstats.CertificateFault{Time: c.NotAfter, IsExpired: now.After(c.NotAfter)}, true
 		}
 	}
 	return fault, found

@@ -10,7 +10,7 @@ import (
 
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/internal/logbuffer"
-	"kvca/proxy"
+	"kvca/proxy/status/backendstats"
 )
 
 func TestCertificateExpiresSoonByItsOwnLifetime(t *testing.T) {
@@ -21,15 +21,15 @@ func TestCertificateExpiresSoonByItsOwnLifetime(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		chain []*x509.Certificate
-		want  proxy.CertificateFault
+		want  backendstats.CertificateFault
 	}{
 		"15 days of a year":  {chain: []*x509.Certificate{lasting(350*day, 15*day)}},
 		"a third of a day":   {chain: []*x509.Certificate{lasting(16*time.Hour, 8*time.Hour)}},
-		"13 days of a year":  {[]*x509.Certificate{lasting(352*day, 13*day)}, proxy.CertificateFault{Time: now.Add(13 * day)}},
-		"a sixth of a day":   {[]*x509.Certificate{lasting(20*time.Hour, 4*time.Hour)}, proxy.CertificateFault{Time: now.Add(4 * time.Hour)}},
-		"not valid yet":      {[]*x509.Certificate{lasting(-day, 90*day)}, proxy.CertificateFault{Time: now.Add(day), IsEarly: true}},
-		"the chain's end":    {[]*x509.Certificate{lasting(80*day, day), lasting(900*day, -day)}, proxy.CertificateFault{Time: now.Add(-day), IsExpired: true}},
-		"before the chain's": {[]*x509.Certificate{lasting(80*day, day), lasting(900*day, 2*day)}, proxy.CertificateFault{Time: now.Add(day)}},
+		"13 days of a year":  {[]*x509.Certificate{lasting(352*day, 13*day)}, backendstats.CertificateFault{Time: now.Add(13 * day)}},
+		"a sixth of a day":   {[]*x509.Certificate{lasting(20*time.Hour, 4*time.Hour)}, backendstats.CertificateFault{Time: now.Add(4 * time.Hour)}},
+		"not valid yet":      {[]*x509.Certificate{lasting(-day, 90*day)}, backendstats.CertificateFault{Time: now.Add(day), IsEarly: true}},
+		"the chain's end":    {[]*x509.Certificate{lasting(80*day, day), lasting(900*day, -day)}, backendstats.CertificateFault{Time: now.Add(-day), IsExpired: true}},
+		"before the chain's": {[]*x509.Certificate{lasting(80*day, day), lasting(900*day, 2*day)}, backendstats.CertificateFault{Time: now.Add(day)}},
 	} {
 		if got, found := judgeChain(c.chain, now); got != c.want || found == c.want.Time.IsZero() {
 			t.Errorf("%s: got %+v, %v", name, got, found)

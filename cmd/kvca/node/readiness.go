@@ -10,6 +10,7 @@ import (
 	"kvca/internal/timing"
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/discovery"
+	"kvca/proxy/backend/health"
 	"kvca/state"
 )
 
@@ -164,7 +165,7 @@ func (f localFleet) guardedModel(peer fleetsync.PeerFleet) string {
 
 // isShutOut reports whether an engine refuses this node's key, or can't be reached by it.
 func isShutOut(b *backend.Status) bool {
-	return b.Reason == backend.ReasonKeyRefused || b.Health == healthUnhealthy
+	return b.Reason == health.ReasonKeyRefused || b.Health == healthUnhealthy
 }
 
 // firstMissing describes the first of an engine's models that no backend serves to this node, or returns "". No models stand for

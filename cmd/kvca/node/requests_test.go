@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest"
-	"kvca/proxy/status/dashboard"
+	"kvca/proxy/status/requestlog"
 )
 
 // slowOllama has the model "warm" in memory. It swaps that for "cold" in the 5 s after the first request for it. A prompt says what else
@@ -114,7 +114,7 @@ func (v virtualCluster) completeInTurn(t *testing.T, model, first string, others
 	running.Wait()
 }
 
-func requestsAt(t *testing.T, n *configured, query string) (list dashboard.RequestList) {
+func requestsAt(t *testing.T, n *configured, query string) (list requestlog.List) {
 	t.Helper()
 	if err := json.Unmarshal(getAdmin(n.Node, "/requests?"+query).Body.Bytes(), &list); err != nil || len(list.Requests) == 0 {
 		t.Fatalf("%s finds %+v, error %v", query, list, err)

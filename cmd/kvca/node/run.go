@@ -12,8 +12,8 @@ import (
 	"kvca/cluster/wire"
 	"kvca/cmd/kvca/node/config"
 	"kvca/internal/timing"
-	"kvca/proxy"
 	"kvca/proxy/backend"
+	"kvca/proxy/request/intake"
 	"kvca/state"
 )
 
@@ -306,7 +306,7 @@ func (n *Node) drainClients(limit time.Duration) {
 			}
 			n.log.Warn("requests cut", "listener", l.flag, "in_flight", n.proxy.InFlight(), "timeout", limit)
 			n.proxy.CutSockets()
-			l.cutRequests(proxy.ErrShuttingDown)
+			l.cutRequests(intake.ErrShuttingDown)
 			_ = shutdown(l.server, cutGrace) // Close cuts what is left
 			l.server.Close()
 			l.handlers.wait(handlerGrace)

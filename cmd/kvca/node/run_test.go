@@ -14,9 +14,9 @@ import (
 	"kvca/cluster/fleetsync"
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/discovery"
+	"kvca/proxy/status/clusterstatus"
 	"kvca/state"
 )
 
@@ -101,7 +101,7 @@ func TestNodeWithAWrongSourceIsReadyOnlyOnceItIsCorrected(t *testing.T) {
 	defer simtest.Receive(t, ended)
 	defer stop()
 
-	var status proxy.Status
+	var status clusterstatus.Status
 	awaitCondition(t, "the reason", func() bool {
 		json.Unmarshal(getAdmin(second, "/cluster/status").Body.Bytes(), &status)
 		return status.NotReady == "it has no backend, while a has 1"

@@ -19,7 +19,8 @@ import (
 	"kvca/cmd/kvca/node/config"
 	"kvca/internal/filewatch"
 	"kvca/internal/timing"
-	"kvca/proxy"
+	"kvca/proxy/status/backendstats"
+	"kvca/proxy/status/finding"
 	"kvca/proxy/tenant"
 )
 
@@ -42,8 +43,8 @@ type version struct {
 }
 
 // settingsReport tells the findings what only the node knows of its settings.
-func (r *settingsReporter) settingsReport() proxy.SettingsReport {
-	return proxy.SettingsReport{Refusals: r.refusals(), UnknownModels: r.unknownModels(), NeedsRestart: r.node.current.Load().NeedsRestart, Membership: r.node.membership()}
+func (r *settingsReporter) settingsReport() finding.SettingsReport {
+	return finding.SettingsReport{Refusals: r.refusals(), UnknownModels: r.unknownModels(), NeedsRestart: r.node.current.Load().NeedsRestart, Membership: r.node.membership()}
 }
 
 // refusedFiles returns the flags whose files have changes that are not in force.
@@ -60,21 +61,21 @@ func (r *settingsReporter) refusedFiles() (flags []string) {
 }
 
 // refusals says why files are among refusedFiles, where that is known, by their flags.
-func (r *settingsReporter) refusals() map[string]proxy.FileRefusal {
-	refusals := make(map[string]proxy.FileRefusal)
+func (r *settingsReporter) refusals() map[string]backendstats.FileRefusal {
+	refusals := make(map[string]backendstats.FileRefusal)
 	err := r.node.reloader.lastReloadError()
 	if restart, ok := errors.AsType[*config.RestartError](err); ok {
-		refusals["--config"] = proxy.FileRefusal{NeedRestart: restart.NeedRestart.Keys(), HeldBack: restart.HeldBack.Keys(), DropsKeys: restart.DropsKeys}
+		refusals["--config"] = backendstats.FileRefusal{NeedRestart: restart.NeedRestart.Keys(), HeldBack: restart.HeldBack.Keys(), DropsKeys: restart.DropsKeys}
 	}
 	if faults, ok := errors.AsType[config.Faults](err); ok {
-		refusals["--config"] = proxy.FileRefusal{Faults: faults.Places()}
+		refusals["--config"] = backendstats.FileRefusal{Faults: faults.Places()}
 	}
 	if tenants := r.node.tenants.Load(); tenants != nil && tenants.HasFaults() {
 		var places []string
 		for _, line := range tenants.FaultLines() {
 			places = append(places, fmt.Sprint("line ", line))
 		}
-		refusals["--keys-file"] = proxy.FileRefusal{Faults: places}
+		refusals["--keys-file"] = backendstats.FileRefusal{Faults: places}
 	}
 	return refusals
 }
@@ -320,7 +321,7 @@ func (d *differences) list() map[string][]string {
 	return maps.Clone(d.lasting)
 }
 
-// unknownModels returns proxy.SettingsReport.UnknownModels. It has none while a backend has yet to list its models.
+// unknownModels returns finding.SettingsReport.UnknownModels. It has none while a backend has yet to list its models.
 func (r *settingsReporter) unknownModels() []string {
 	if r.node.discovering() || !r.node.pool.HasListedModels() {
 		return nil

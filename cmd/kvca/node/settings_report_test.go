@@ -10,6 +10,7 @@ import (
 
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/proxy/tenant"
+	"kvca/state/quota"
 )
 
 func TestStatusNamesAPeerThatMissedAChange(t *testing.T) {
@@ -132,7 +133,7 @@ func TestModelsThatSettingsNameAndNoBackendServesAreFound(t *testing.T) {
 	s := standaloneSettings(t, map[string][]string{
 		"alias": {"good=big", "bad=a"}, "fallback": {"big=b", "c=big"}, "model-policy": {"d=p2c"}, "cbr-out": {"trace", "e=trace"},
 	})
-	acme := &tenant.Tenant{Name: "acme", Models: []string{"big", "qwen*", "f"}, PerModel: map[string]tenant.Limits{"f": {}, "g": {}}}
+	acme := &tenant.Tenant{Name: "acme", Models: []string{"big", "qwen*", "f"}, PerModel: map[string]quota.Limit{"f": {}, "g": {}}}
 	got := findUnknownModels(s, []*tenant.Tenant{acme, {Name: "other"}}, func(model string) bool { return model == "big" })
 	want := []string{
 		`"a" in --alias`, `"b" in --fallback`, `"c" in --fallback`, `"d" in --model-policy`, `"e" in a --cbr-* setting`,
@@ -145,7 +146,7 @@ func TestModelsThatSettingsNameAndNoBackendServesAreFound(t *testing.T) {
 
 func TestAnAliasIsFoundWhereOnlyAModelsOwnNameHasAnEffect(t *testing.T) {
 	s := standaloneSettings(t, map[string][]string{"alias": {"gpt=big"}, "model-policy": {"gpt=p2c"}})
-	limits := map[string]tenant.Limits{"gpt": {}}
+	limits := map[string]quota.Limit{"gpt": {}}
 	tenants := []*tenant.Tenant{
 		{Name: "locked-out", Models: []string{"gpt"}},
 		{Name: "both", Models: []string{"gpt", "big"}, PerModel: limits},

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"kvca/bench/sim/engine"
-	"kvca/proxy"
-	"kvca/proxy/status/dashboard"
+	"kvca/proxy/status/clusterstatus"
+	"kvca/proxy/status/requestlog"
 )
 
 // This file tests --session-wait auto, the default, on whole nodes. One engine caches five agents' prompts, and gets twice as many or more.
@@ -42,7 +42,7 @@ func (f *operatedFleet) heldTurns() (n int) {
 }
 
 // awaitHeldTurns returns the status at a moment at which sessions have waited for longer than the first keep-alive.
-func (f *operatedFleet) awaitHeldTurns(n *configured) proxy.Status {
+func (f *operatedFleet) awaitHeldTurns(n *configured) clusterstatus.Status {
 	f.Helper()
 	for end := time.Now().Add(overloadTime); time.Now().Before(end); time.Sleep(time.Second) {
 		if s := f.statusOf(n); len(s.Sessions.Models) > 0 && s.Sessions.Models[0].LongestWaitS > 20 {
@@ -50,11 +50,11 @@ func (f *operatedFleet) awaitHeldTurns(n *configured) proxy.Status {
 		}
 	}
 	f.Fatalf("no turn is held: %+v", f.statusOf(n).Sessions)
-	return proxy.Status{}
+	return clusterstatus.Status{}
 }
 
-func (f *operatedFleet) slowestRequests(n *configured, tenant string) []dashboard.Request {
-	var list dashboard.RequestList
+func (f *operatedFleet) slowestRequests(n *configured, tenant string) []requestlog.Request {
+	var list requestlog.List
 	f.must(json.Unmarshal(getAdmin(n.Node, "/requests?order=delay&tenant="+tenant).Body.Bytes(), &list))
 	if len(list.Requests) == 0 {
 		f.Fatalf("the tenant %q has had no request", tenant)
@@ -253,7 +253,7 @@ func TestQueueRefusesNoTurnThatAutoHasHeld(t *testing.T) {
 			f.edit(oneEngine + "max_active: 2\nsession_wait: 0\n" + settings)
 			time.Sleep(30 * time.Second)
 			refused := f.failed.Load()
-			var list dashboard.RequestList
+			var list requestlog.List
 			f.must(json.Unmarshal(getAdmin(n.Node, "/requests?result=refused&order=delay").Body.Bytes(), &list))
 			if refused == 0 || len(list.Requests) == 0 || list.Requests[0].Held > 1000 || f.brokenOff.Load() > 0 {
 				f.Errorf("with %q, %d turns were refused, %d of them inside a stream: want some, and no held one", settings, refused, f.brokenOff.Load())
@@ -345,11 +345,11 @@ func TestHeldTurnIsFoundWhileItIsHeld(t *testing.T) {
 		n := f.startWithSmallCache("")
 		f.keepSending(patientAgents("", 10))
 		f.awaitHeldTurns(n)
-		for stage, isRight := range map[string]func(r dashboard.Request) bool{
-			"held":    func(r dashboard.Request) bool { return r.Held > 20_000 && r.MainDelay == "held" && r.Backend == "" },
-			"running": func(r dashboard.Request) bool { return r.Backend == "e1" },
+		for stage, isRight := range map[string]func(r requestlog.Request) bool{
+			"held":    func(r requestlog.Request) bool { return r.Held > 20_000 && r.MainDelay == "held" && r.Backend == "" },
+			"running": func(r requestlog.Request) bool { return r.Backend == "e1" },
 		} {
-			var list dashboard.RequestList
+			var list requestlog.List
 			for end := time.Now().Add(5 * time.Second); len(list.Requests) == 0 && time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
 				f.must(json.Unmarshal(getAdmin(n.Node, "/requests?order=slowest&stage="+stage).Body.Bytes(), &list))
 			}

@@ -7,7 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"kvca/proxy"
+	"kvca/proxy/status/accounting"
+	"kvca/proxy/status/clusterstatus"
+	"kvca/proxy/status/finding"
 )
 
 // This file lays out the status of a large fleet on one screen: what is wrong first, and then a row for each model in place of
@@ -23,7 +25,7 @@ const (
 )
 
 // largePage shortens all lists alike until the page fits the screen. Each keeps a row, so a very small screen scrolls.
-func largePage(s *proxy.Status, o Options) *page {
+func largePage(s *clusterstatus.Status, o Options) *page {
 	height := cmp.Or(o.Height, defaultHeight) - 1 // the shell's prompt takes a line
 	unusual, models := unusualBackends(s), modelRows(s)
 	for rows := max(min(height, maxUsageRows), 1); ; rows-- {
@@ -37,7 +39,7 @@ func largePage(s *proxy.Status, o Options) *page {
 	}
 }
 
-func (p *page) largeFleet(s *proxy.Status, unusual []proxy.BackendStatus, models []modelRow) {
+func (p *page) largeFleet(s *clusterstatus.Status, unusual []clusterstatus.BackendStatus, models []modelRow) {
 	p.summary(s)
 	p.shortFindings(s.Findings)
 	titles, rows := tabulate(unusual, backendColumns, false)
@@ -59,15 +61,15 @@ func (p *page) largeFleet(s *proxy.Status, unusual []proxy.BackendStatus, models
 }
 
 // unusualBackends returns those that get no requests, fail some or have a finding. The worst come first.
-func unusualBackends(s *proxy.Status) []proxy.BackendStatus {
-	return slices.DeleteFunc(worstFirst(s.Backends), func(b proxy.BackendStatus) bool {
-		hasFinding := slices.ContainsFunc(s.Findings, func(f proxy.Finding) bool { return f.Backend == b.ID })
+func unusualBackends(s *clusterstatus.Status) []clusterstatus.BackendStatus {
+	return slices.DeleteFunc(worstFirst(s.Backends), func(b clusterstatus.BackendStatus) bool {
+		hasFinding := slices.ContainsFunc(s.Findings, func(f finding.Finding) bool { return f.Backend == b.ID })
 		return isInService(&b) && b.LastMinute.Errors == 0 && !hasFinding && len(problemsOf(&b)) == 0
 	})
 }
 
 // shortFindings adds the first findings without their cost.
-func (p *page) shortFindings(findings []proxy.Finding) {
+func (p *page) shortFindings(findings []finding.Finding) {
 	most := max(p.maxRows/2, 1) // a finding takes several lines
 	for i, f := range findings[:min(len(findings), most)] {
 		if i == 0 {
@@ -82,7 +84,7 @@ func (p *page) shortFindings(findings []proxy.Finding) {
 }
 
 // sharedRemedies adds the first remedies, each once for all models that have it.
-func (p *page) sharedRemedies(models []proxy.ModelCache) {
+func (p *page) sharedRemedies(models []accounting.ModelCache) {
 	type remedy struct{ cause, text string }
 	var remedies []remedy
 	modelsOf := map[remedy][]string{}
@@ -104,7 +106,7 @@ func (p *page) sharedRemedies(models []proxy.ModelCache) {
 type modelRow struct {
 	name              string
 	backends, healthy int
-	usage             proxy.UsageRow
+	usage             accounting.Row
 	// cached and allowed are shares of the prompt tokens in the period of Status.Cache, or nil if they are unknown.
 	cached, allowed *float64
 }
@@ -123,7 +125,7 @@ var modelColumns = []column[modelRow]{
 }
 
 // modelRows returns the models that backends serve: those with the least share of healthy backends first, and then the busiest.
-func modelRows(s *proxy.Status) []modelRow {
+func modelRows(s *clusterstatus.Status) []modelRow {
 	rows := map[string]modelRow{}
 	for i := range s.Backends {
 		for _, name := range s.Backends[i].Models {
@@ -146,9 +148,9 @@ func modelRows(s *proxy.Status) []modelRow {
 	return list
 }
 
-func (m *modelRow) addFigures(s *proxy.Status) {
+func (m *modelRow) addFigures(s *clusterstatus.Status) {
 	if s.Usage != nil {
-		if i := slices.IndexFunc(s.Usage.Models, func(u proxy.UsageRow) bool { return u.Name == m.name }); i >= 0 {
+		if i := slices.IndexFunc(s.Usage.Models, func(u accounting.Row) bool { return u.Name == m.name }); i >= 0 {
 			m.usage = s.Usage.Models[i]
 		}
 	}

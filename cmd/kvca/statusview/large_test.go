@@ -6,11 +6,13 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/proxy"
+	"kvca/proxy/status/accounting"
+	"kvca/proxy/status/clusterstatus"
+	"kvca/proxy/status/finding"
 )
 
 // largeFleet has 300 backends of 20 models, whose caches are too small. Two backends are down.
-func largeFleet(t *testing.T) *proxy.Status {
+func largeFleet(t *testing.T) *clusterstatus.Status {
 	s := busy(0, 300)
 	for i := range s.Backends {
 		b := &s.Backends[i]
@@ -20,15 +22,15 @@ func largeFleet(t *testing.T) *proxy.Status {
 		}
 	}
 	s.Usage.Models = nil
-	s.Cache = &proxy.CacheOverview{WindowS: 600}
+	s.Cache = &accounting.CacheOverview{WindowS: 600}
 	for i := range 20 {
-		m := proxy.ModelCache{Model: fmt.Sprint("model-", i)}
+		m := accounting.ModelCache{Model: fmt.Sprint("model-", i)}
 		const sums = `{"prompt_tokens":100000,"cached_tokens":74000,"new_tokens":9000,"remedies":[{"cause":"evicted","text":"Add a CPU tier."}]}`
 		if err := json.Unmarshal([]byte(sums), &m); err != nil {
 			t.Fatal(err)
 		}
 		s.Cache.Models = append(s.Cache.Models, m)
-		s.Usage.Models = append(s.Usage.Models, proxy.UsageRow{Name: m.Model, Requests: int64(100 + i), FirstTokenP90: new(420.)})
+		s.Usage.Models = append(s.Usage.Models, accounting.Row{Name: m.Model, Requests: int64(100 + i), FirstTokenP90: new(420.)})
 	}
 	return s
 }
@@ -69,8 +71,8 @@ func TestLargeFleetFitsAScreenWhateverIsWrong(t *testing.T) {
 	s.Sessions.WaitS = 60
 	for i := range 100 {
 		s.Backends[i].Health, s.Backends[i].LastError = "unhealthy", "connection refused"
-		s.Findings = append(s.Findings, proxy.Finding{Kind: "slow_engine", Backend: s.Backends[100+i].ID, Problem: "It is slow.", Advice: "Drain it."})
-		s.Sessions.Models = append(s.Sessions.Models, proxy.ModelSessions{Model: fmt.Sprint("model-", i)})
+		s.Findings = append(s.Findings, finding.Finding{Kind: "slow_engine", Backend: s.Backends[100+i].ID, Problem: "It is slow.", Advice: "Drain it."})
+		s.Sessions.Models = append(s.Sessions.Models, clusterstatus.ModelSessions{Model: fmt.Sprint("model-", i)})
 	}
 	text := written(t, s, Options{Width: 80})
 	if strings.Count(text, "\n") >= defaultHeight || !strings.Contains(text, "Drain it.") || !strings.Contains(text, "more backends that need attention") {

@@ -14,7 +14,9 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"kvca/proxy"
+	"kvca/proxy/status/accounting"
+	"kvca/proxy/status/clusterstatus"
+	"kvca/proxy/status/finding"
 )
 
 const (
@@ -180,7 +182,7 @@ type Options struct {
 }
 
 // Write prints the summary, the tenants, and then the findings and the fleet. A large fleet has its faults first.
-func Write(out io.Writer, s *proxy.Status, o Options) error {
+func Write(out io.Writer, s *clusterstatus.Status, o Options) error {
 	p, usageRows := newPage(o.Width), maxUsageRows
 	switch {
 	case o.All, o.Details:
@@ -206,12 +208,12 @@ func Write(out io.Writer, s *proxy.Status, o Options) error {
 }
 
 // WriteBackends prints each backend with its address and all of its models, and says why any gets no requests.
-func WriteBackends(out io.Writer, s *proxy.Status, width int) error {
+func WriteBackends(out io.Writer, s *clusterstatus.Status, width int) error {
 	p := newPage(width)
 	if len(s.Backends) == 0 {
 		p.text("There is no backend yet: add one with kvca backend add.")
 	}
-	p.table("BACKEND\tHEALTH\tACTIVE\tURL\tMODELS", rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
+	p.table("BACKEND\tHEALTH\tACTIVE\tURL\tMODELS", rowsOf(s.Backends, func(b *clusterstatus.BackendStatus) string {
 		return strings.Join([]string{b.ID, b.Health, shortCount(b.Active), b.URL, cmp.Or(strings.Join(b.Models, ", "), unknown)}, "\t")
 	}))
 	p.notes(backendProblems(s))
@@ -219,10 +221,10 @@ func WriteBackends(out io.Writer, s *proxy.Status, width int) error {
 }
 
 // summary adds the line that the dashboard has too, the further problems, and the node's name.
-func (p *page) summary(s *proxy.Status) {
+func (p *page) summary(s *clusterstatus.Status) {
 	summary := s.Summary
 	if summary == nil {
-		summary = proxy.Summarize(s)
+		summary = clusterstatus.Summarize(s)
 	}
 	p.text("%s", summary.Text)
 	problems := summary.Problems
@@ -240,11 +242,11 @@ func (p *page) summary(s *proxy.Status) {
 }
 
 // cache adds what became of the prompt tokens of the first most models, with the remedies.
-func (p *page) cache(c *proxy.CacheOverview, most int) {
+func (p *page) cache(c *accounting.CacheOverview, most int) {
 	if c == nil || most == 0 {
 		return
 	}
-	models := slices.DeleteFunc(slices.Clone(c.Models), func(m proxy.ModelCache) bool { return m.CachedTokens == nil && m.FollowUps == 0 })
+	models := slices.DeleteFunc(slices.Clone(c.Models), func(m accounting.ModelCache) bool { return m.CachedTokens == nil && m.FollowUps == 0 })
 	if len(models) == 0 && c.SavedTokens == 0 {
 		return
 	}
@@ -266,7 +268,7 @@ func (p *page) cache(c *proxy.CacheOverview, most int) {
 	}
 }
 
-func (p *page) findings(s *proxy.Status) {
+func (p *page) findings(s *clusterstatus.Status) {
 	for _, f := range s.Findings {
 		p.paragraph()
 		p.text("%s: %s", f.Kind, f.Problem)
@@ -277,7 +279,7 @@ func (p *page) findings(s *proxy.Status) {
 
 // Screen is one frame of kvca status --watch.
 type Screen struct {
-	Status *proxy.Status
+	Status *clusterstatus.Status
 	// Fault says why there is no status.
 	Fault error
 	At    time.Time
@@ -292,7 +294,7 @@ func (s *Screen) Lines() []string {
 	var backends, notes []string
 	if s.Fault == nil {
 		titles, backends = tabulate(worstFirst(s.Status.Backends), backendColumns, false)
-		notes = append(rowsOf(s.Status.Findings, func(f *proxy.Finding) string { return f.Problem }), backendProblems(s.Status)...)
+		notes = append(rowsOf(s.Status.Findings, func(f *finding.Finding) string { return f.Problem }), backendProblems(s.Status)...)
 	}
 	var p *page
 	for rows := height; p == nil || len(p.lines) > height && rows >= 0; rows-- {
@@ -323,8 +325,8 @@ func (s *Screen) fill(p *page, backendTitles string, backends, notes []string) {
 }
 
 // worstFirst sorts backends: those that something is wrong with first, then by load.
-func worstFirst(backends []proxy.BackendStatus) []proxy.BackendStatus {
-	order := func(b *proxy.BackendStatus) int {
+func worstFirst(backends []clusterstatus.BackendStatus) []clusterstatus.BackendStatus {
+	order := func(b *clusterstatus.BackendStatus) int {
 		switch {
 		case b.Health == "unhealthy":
 			return 0
@@ -333,12 +335,14 @@ func worstFirst(backends []proxy.BackendStatus) []proxy.BackendStatus {
 		}
 		return 2
 	}
-	return slices.SortedFunc(slices.Values(backends), func(a, b proxy.BackendStatus) int {
+	return slices.SortedFunc(slices.Values(backends), func(a, b clusterstatus.BackendStatus) int {
 		return cmp.Or(cmp.Compare(order(&a), order(&b)), cmp.Compare(b.Active, a.Active), cmp.Compare(b.NovelBlocks, a.NovelBlocks), cmp.Compare(a.ID, b.ID))
 	})
 }
 
-func isInService(b *proxy.BackendStatus) bool { return b.Health == "healthy" && b.Standing != "broken" }
+func isInService(b *clusterstatus.BackendStatus) bool {
+	return b.Health == "healthy" && b.Standing != "broken"
+}
 
 // crop shortens a line whose last word is too wide, and marks that. It drops digits at the cut, which could pass for a figure.
 func crop(line string, width int) string {

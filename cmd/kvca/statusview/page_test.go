@@ -11,13 +11,15 @@ import (
 	"unicode/utf8"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/proxy"
 	"kvca/proxy/backend"
-	"kvca/router"
+	"kvca/proxy/status/accounting"
+	"kvca/proxy/status/clusterstatus"
+	"kvca/proxy/status/finding"
+	"kvca/router/fleet"
 	"kvca/state"
 )
 
-func written(t *testing.T, s *proxy.Status, o Options) string {
+func written(t *testing.T, s *clusterstatus.Status, o Options) string {
 	t.Helper()
 	var out strings.Builder
 	if err := Write(&out, s, o); err != nil {
@@ -61,7 +63,7 @@ func TestWriteShowsEachPartAndInternalsOnlyAsDetails(t *testing.T) {
 		},
 		{status: `{"reservations":{"held":3}}`, want: "reservations: 3 held", detail: true},
 	} {
-		var s proxy.Status
+		var s clusterstatus.Status
 		if err := json.Unmarshal([]byte(c.status), &s); err != nil {
 			t.Fatal(err)
 		}
@@ -76,7 +78,7 @@ func TestWriteShowsEachPartAndInternalsOnlyAsDetails(t *testing.T) {
 
 func TestWriteLosesNoWordAndPartsNoFigureInANarrowTerminal(t *testing.T) {
 	s := busy(3, 2)
-	s.Findings = []proxy.Finding{{Kind: "slow_engine", Problem: strings.Repeat("It takes 22.0 s, not less. ", 20)}}
+	s.Findings = []finding.Finding{{Kind: "slow_engine", Problem: strings.Repeat("It takes 22.0 s, not less. ", 20)}}
 	whole := written(t, s, Options{Details: true})
 	for width := 40; width <= 120; width++ {
 		text := written(t, s, Options{Width: width, Details: true})
@@ -107,18 +109,18 @@ func TestShortCountTakesSixCharactersAtMost(t *testing.T) {
 }
 
 // busy is the status of a cluster with so many tenants and backends.
-func busy(tenants, backends int) *proxy.Status {
-	s := &proxy.Status{Node: "gw-1", Cluster: "kvca", Version: "1.2.3", Ready: true, Members: []state.Member{{Name: "gw-1", State: "alive", Link: "self"}}}
-	row := proxy.UsageRow{Requests: 2670, Refused: 123_456, PromptTokens: 987_654_321, CachedShare: new(.794), FirstTokenP90: new(22020.), Waiting: 52, Share: new(1.)}
-	s.Usage = &proxy.UsageOverview{Total: row}
+func busy(tenants, backends int) *clusterstatus.Status {
+	s := &clusterstatus.Status{Node: "gw-1", Cluster: "kvca", Version: "1.2.3", Ready: true, Members: []state.Member{{Name: "gw-1", State: "alive", Link: "self"}}}
+	row := accounting.Row{Requests: 2670, Refused: 123_456, PromptTokens: 987_654_321, CachedShare: new(.794), FirstTokenP90: new(22020.), Waiting: 52, Share: new(1.)}
+	s.Usage = &accounting.Overview{Total: row}
 	for i := range tenants {
 		row.Name = fmt.Sprint("team-", i)
 		s.Usage.Tenants = append(s.Usage.Tenants, row)
 	}
 	row.Name = "meta-llama/Llama-3.1-8B-Instruct"
-	s.Usage.Models = []proxy.UsageRow{row}
+	s.Usage.Models = []accounting.Row{row}
 	for i := range backends {
-		s.Backends = append(s.Backends, proxy.BackendStatus{Status: backend.Status{ID: fmt.Sprint("gpu-", i+1), Health: "healthy", Active: int64(i), Models: []string{"m"}}})
+		s.Backends = append(s.Backends, clusterstatus.BackendStatus{Status: backend.Status{ID: fmt.Sprint("gpu-", i+1), Health: "healthy", Active: int64(i), Models: []string{"m"}}})
 	}
 	if backends > 0 {
 		s.Backends[0].Health = "unhealthy"
@@ -179,7 +181,7 @@ func TestScreenFitsEveryTerminalAndCutsNoFigure(t *testing.T) {
 }
 
 func TestModelsWithTheirOwnSlotsAreNamed(t *testing.T) {
-	c := router.Capacity{Slots: router.Sourced[int]{Value: 4, From: router.FromConfig}, SlotsPerModel: true, ModelSlots: map[string]int{"chat": 2, "embed": 8}}
+	c := fleet.Capacity{Slots: fleet.Sourced[int]{Value: 4, From: fleet.FromConfig}, SlotsPerModel: true, ModelSlots: map[string]int{"chat": 2, "embed": 8}}
 	if got := slotsText(&c); !strings.HasPrefix(got, "chat: 2, embed: 4, others: 4") {
 		t.Errorf("got %q", got)
 	}

@@ -9,10 +9,12 @@ import (
 	"strings"
 	"time"
 
-	"kvca/proxy"
-	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/health"
 	"kvca/proxy/kvindex/kvlookup"
-	"kvca/router"
+	"kvca/proxy/status/accounting"
+	"kvca/proxy/status/clusterstatus"
+	"kvca/router/fleet"
 	"kvca/state"
 )
 
@@ -26,21 +28,21 @@ func memberRow(m *state.Member) string {
 	return strings.Join([]string{m.Name, m.State, yesNo(m.Ready), cmp.Or(m.Version, "-"), m.Link, cmp.Or(m.Address, "-")}, "\t")
 }
 
-var backendColumns = []column[proxy.BackendStatus]{
-	{"BACKEND", func(b *proxy.BackendStatus) string { return b.ID }, nil},
-	{"ROLE", func(b *proxy.BackendStatus) string { return cmp.Or(b.Role, unknown) }, ifDifferent},
-	{"HEALTH", func(b *proxy.BackendStatus) string { return b.Health }, nil},
+var backendColumns = []column[clusterstatus.BackendStatus]{
+	{"BACKEND", func(b *clusterstatus.BackendStatus) string { return b.ID }, nil},
+	{"ROLE", func(b *clusterstatus.BackendStatus) string { return cmp.Or(b.Role, unknown) }, ifDifferent},
+	{"HEALTH", func(b *clusterstatus.BackendStatus) string { return b.Health }, nil},
 	{"LIMITED BY", limitedBy, ifAny},
-	{"ACTIVE", func(b *proxy.BackendStatus) string { return shortCount(b.Active) }, nil},
-	{"RUNNING", func(b *proxy.BackendStatus) string { return engineCount(b, b.Running) }, asDetail},
-	{"BACKLOG", func(b *proxy.BackendStatus) string { return engineCount(b, b.Waiting) }, nil},
+	{"ACTIVE", func(b *clusterstatus.BackendStatus) string { return shortCount(b.Active) }, nil},
+	{"RUNNING", func(b *clusterstatus.BackendStatus) string { return engineCount(b, b.Running) }, asDetail},
+	{"BACKLOG", func(b *clusterstatus.BackendStatus) string { return engineCount(b, b.Waiting) }, nil},
 	{"KV", kvUsage, nil},
-	{"ANSWERS", func(b *proxy.BackendStatus) string { return shortCount(b.LastMinute.Answers) }, asDetail},
-	{"ERRORS", func(b *proxy.BackendStatus) string { return shortCount(b.LastMinute.Errors) }, ifAny},
-	{"CACHED", func(b *proxy.BackendStatus) string { return percent(b.LastMinute.CachedShare) }, nil},
-	{"TTFT", func(b *proxy.BackendStatus) string { return milliseconds(b.LastMinute.TTFT) }, nil},
-	{"TPOT", func(b *proxy.BackendStatus) string { return milliseconds(b.LastMinute.TPOT) }, nil},
-	{"WHOLE ANSWER", func(b *proxy.BackendStatus) string { return milliseconds(b.LastMinute.Answer) }, asDetail},
+	{"ANSWERS", func(b *clusterstatus.BackendStatus) string { return shortCount(b.LastMinute.Answers) }, asDetail},
+	{"ERRORS", func(b *clusterstatus.BackendStatus) string { return shortCount(b.LastMinute.Errors) }, ifAny},
+	{"CACHED", func(b *clusterstatus.BackendStatus) string { return percent(b.LastMinute.CachedShare) }, nil},
+	{"TTFT", func(b *clusterstatus.BackendStatus) string { return milliseconds(b.LastMinute.TTFT) }, nil},
+	{"TPOT", func(b *clusterstatus.BackendStatus) string { return milliseconds(b.LastMinute.TPOT) }, nil},
+	{"WHOLE ANSWER", func(b *clusterstatus.BackendStatus) string { return milliseconds(b.LastMinute.Answer) }, asDetail},
 	{"MODELS", someModels, ifDifferent},
 }
 
@@ -48,7 +50,7 @@ var backendColumns = []column[proxy.BackendStatus]{
 const wideScreen = 100
 
 // backends adds the table of backends, and their models if it has no column for those.
-func (p *page) backends(s *proxy.Status, details bool) {
+func (p *page) backends(s *clusterstatus.Status, details bool) {
 	titles, rows := tabulate(s.Backends, backendColumns, details)
 	if p.width < wideScreen {
 		for i, row := range rows {
@@ -62,7 +64,7 @@ func (p *page) backends(s *proxy.Status, details bool) {
 	p.lackingNodes(s.LastMinuteLacks)
 }
 
-func limitedBy(b *proxy.BackendStatus) string {
+func limitedBy(b *clusterstatus.BackendStatus) string {
 	switch {
 	case b.Room == nil, b.Active == 0 && !b.Room.Full:
 		return unknown
@@ -72,21 +74,21 @@ func limitedBy(b *proxy.BackendStatus) string {
 	return b.Room.Limit
 }
 
-func engineCount(b *proxy.BackendStatus, n float64) string {
+func engineCount(b *clusterstatus.BackendStatus, n float64) string {
 	if b.LoadUnknown {
 		return unknown
 	}
 	return fmt.Sprintf("%.0f", n)
 }
 
-func kvUsage(b *proxy.BackendStatus) string {
+func kvUsage(b *clusterstatus.BackendStatus) string {
 	if b.KVUsageUnknown {
 		return unknown
 	}
 	return percent(&b.KVUsage)
 }
 
-func someModels(b *proxy.BackendStatus) string {
+func someModels(b *clusterstatus.BackendStatus) string {
 	const mostModels = 2
 	models := strings.Join(b.Models[:min(len(b.Models), mostModels)], ",")
 	if len(b.Models) > mostModels {
@@ -96,7 +98,7 @@ func someModels(b *proxy.BackendStatus) string {
 }
 
 // engineNotes has each of the backends' notes once.
-func engineNotes(s *proxy.Status) (lines []string) {
+func engineNotes(s *clusterstatus.Status) (lines []string) {
 	backends := make(map[string][]string)
 	for _, b := range s.Backends {
 		for _, note := range b.Notes {
@@ -118,7 +120,7 @@ func firstAndCount(names []string) string {
 }
 
 // backendProblems says why backends get no requests, and where peers disagree about their health.
-func backendProblems(s *proxy.Status) (lines []string) {
+func backendProblems(s *clusterstatus.Status) (lines []string) {
 	for i := range s.Backends {
 		lines = append(lines, problemsOf(&s.Backends[i])...)
 	}
@@ -135,7 +137,7 @@ func (p *page) notes(lines []string) {
 	}
 }
 
-func problemsOf(b *proxy.BackendStatus) (lines []string) {
+func problemsOf(b *clusterstatus.BackendStatus) (lines []string) {
 	if why := whyUnused(b); why != "" {
 		lines = append(lines, why)
 	}
@@ -159,20 +161,20 @@ func problemsOf(b *proxy.BackendStatus) (lines []string) {
 
 // transferAdvice says what to check at a prefill engine whose transfers fail. KVCA assumes NIXL where it can't tell the connector.
 func transferAdvice(protocol string) string {
-	if protocol == backend.TransferMooncake {
+	if protocol == dialect.TransferMooncake {
 		return "check its Mooncake connector and its bootstrap_port"
 	}
 	return "check its NIXL connector and side channel, or set kv_transfer: mooncake if it has that connector; others are not supported"
 }
 
 // whyUnused says why a backend gets no requests. It returns "" if it is fine or draining.
-func whyUnused(b *proxy.BackendStatus) string {
+func whyUnused(b *clusterstatus.BackendStatus) string {
 	switch {
 	case b.Standing == "broken":
 		return fmt.Sprintf("%s is paused by its breaker: too many requests in a row failed", b.ID)
-	case b.Reason == backend.ReasonFailing:
+	case b.Reason == health.ReasonFailing:
 		return fmt.Sprintf("%s is failing: %s", b.ID, b.LastError)
-	case b.Reason == backend.ReasonKeyRefused:
+	case b.Reason == health.ReasonKeyRefused:
 		return fmt.Sprintf("%s wants another key: %s", b.ID, b.LastError)
 	case b.Health == "healthy", b.Health == "draining", b.LastError == "":
 		return ""
@@ -181,12 +183,12 @@ func whyUnused(b *proxy.BackendStatus) string {
 }
 
 // roles adds the backends that take part in split requests, if any has a role.
-func (p *page) roles(s *proxy.Status) {
-	hasRole := func(b proxy.BackendStatus) bool { return b.Role == "prefill" || b.Role == "decode" }
+func (p *page) roles(s *clusterstatus.Status) {
+	hasRole := func(b clusterstatus.BackendStatus) bool { return b.Role == "prefill" || b.Role == "decode" }
 	if !slices.ContainsFunc(s.Backends, hasRole) {
 		return
 	}
-	p.table("BACKEND\tROLE\tTRANSFER\tENGINE VERSION\tIN EFFECT", rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
+	p.table("BACKEND\tROLE\tTRANSFER\tENGINE VERSION\tIN EFFECT", rowsOf(s.Backends, func(b *clusterstatus.BackendStatus) string {
 		if !hasRole(*b) && b.KVTransfer == "" {
 			return ""
 		}
@@ -195,7 +197,7 @@ func (p *page) roles(s *proxy.Status) {
 }
 
 // discovery adds the discovery sources, if there are any, and their faults.
-func (p *page) discovery(s *proxy.Status) {
+func (p *page) discovery(s *clusterstatus.Status) {
 	p.table("DISCOVERY\tSTATE\tBACKENDS\tLAST ANSWER\tMODELS", rowsOf(s.Discovery, func(source *state.SourceStatus) string {
 		last := "never"
 		if !source.LastAnswer.IsZero() {
@@ -216,8 +218,8 @@ func (p *page) discovery(s *proxy.Status) {
 }
 
 // groups adds the groups of each model side by side, if there are any, and their trials.
-func (p *page) groups(s *proxy.Status) {
-	p.table("GROUP\tMODEL\tSHARE\tIN SERVICE\tBACKENDS", rowsOf(s.Groups, func(g *proxy.GroupStatus) string {
+func (p *page) groups(s *clusterstatus.Status) {
+	p.table("GROUP\tMODEL\tSHARE\tIN SERVICE\tBACKENDS", rowsOf(s.Groups, func(g *clusterstatus.GroupStatus) string {
 		share := fmt.Sprintf("%g%%", g.SharePercent)
 		if g.Rest {
 			share += " (rest)"
@@ -225,7 +227,7 @@ func (p *page) groups(s *proxy.Status) {
 		return fmt.Sprintf("%s\t%s\t%s\t%d of %d\t%s", cmp.Or(g.Group, "(none)"), g.Model, share, g.Eligible, g.Backends, someOfGroup(s, g))
 	}))
 	for groups := s.Groups; len(groups) > 0; {
-		n := slices.IndexFunc(groups, func(g proxy.GroupStatus) bool { return g.Model != groups[0].Model })
+		n := slices.IndexFunc(groups, func(g clusterstatus.GroupStatus) bool { return g.Model != groups[0].Model })
 		if n < 0 {
 			n = len(groups)
 		}
@@ -235,7 +237,7 @@ func (p *page) groups(s *proxy.Status) {
 }
 
 // someOfGroup names the first backends of a group.
-func someOfGroup(s *proxy.Status, g *proxy.GroupStatus) string {
+func someOfGroup(s *clusterstatus.Status, g *clusterstatus.GroupStatus) string {
 	const most = 3
 	var ids []string
 	for i := range s.Backends {
@@ -250,14 +252,14 @@ func someOfGroup(s *proxy.Status, g *proxy.GroupStatus) string {
 }
 
 // trial adds what one model's groups have answered since the shares were set, and the verdicts. It adds nothing before the first attempt.
-func (p *page) trial(groups []proxy.GroupStatus) {
+func (p *page) trial(groups []clusterstatus.GroupStatus) {
 	since := groups[0].Trial.Since
 	if since.IsZero() {
 		return
 	}
 	p.paragraph()
 	p.text("%s since %s", groups[0].Model, since.UTC().Format(time.DateTime+" MST"))
-	p.table("GROUP\tANSWERS\tOF ALL\tERRORS\tTOKENS\tLOAD\tCACHED\tTTFT\tTPOT", rowsOf(groups, func(g *proxy.GroupStatus) string {
+	p.table("GROUP\tANSWERS\tOF ALL\tERRORS\tTOKENS\tLOAD\tCACHED\tTTFT\tTPOT", rowsOf(groups, func(g *clusterstatus.GroupStatus) string {
 		t := &g.Trial
 		return fmt.Sprintf("%s\t%d\t%s\t%d\t%s\t%s\t%s\t%s\t%s", cmp.Or(g.Group, "(none)"), t.Answers,
 			figure("%.1f%%", t.RealPercent, 1), t.Errors, figure("%.0f", t.OutputTokens, 1), figure("%.1f", t.Load, 1),
@@ -275,11 +277,11 @@ func (p *page) trial(groups []proxy.GroupStatus) {
 
 // shares adds the tenants' settings, and what they hold of each model's engines. Under --max-active auto a slot means nothing
 // to an operator, so all is in percent.
-func (p *page) shares(s *proxy.Status) {
+func (p *page) shares(s *clusterstatus.Status) {
 	if s.Queue.Shares == nil {
 		return
 	}
-	p.table("TENANT\tROOM OF\tCLASS\tWEIGHT\tRESERVED\tHELD\tWAITING", rowsOf(*s.Queue.Shares, func(t *proxy.SlotShare) string {
+	p.table("TENANT\tROOM OF\tCLASS\tWEIGHT\tRESERVED\tHELD\tWAITING", rowsOf(*s.Queue.Shares, func(t *clusterstatus.SlotShare) string {
 		part := func(slots int) string {
 			if s.Queue.Auto {
 				return percent(new(float64(slots) / float64(max(t.Slots, 1))))
@@ -291,7 +293,7 @@ func (p *page) shares(s *proxy.Status) {
 	}))
 }
 
-func sharedModel(t *proxy.SlotShare) string {
+func sharedModel(t *clusterstatus.SlotShare) string {
 	if t.Group != "" {
 		return t.Model + " (" + t.Group + ")"
 	}
@@ -299,8 +301,8 @@ func sharedModel(t *proxy.SlotShare) string {
 }
 
 // room adds what is booked on the backends under --max-active auto.
-func (p *page) room(s *proxy.Status) {
-	p.table("ROOM ON\tMEMORY\tPREFILL\tSLOTS", rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
+func (p *page) room(s *clusterstatus.Status) {
+	p.table("ROOM ON\tMEMORY\tPREFILL\tSLOTS", rowsOf(s.Backends, func(b *clusterstatus.BackendStatus) string {
 		if b.Room == nil {
 			return ""
 		}
@@ -313,24 +315,24 @@ func (p *page) room(s *proxy.Status) {
 }
 
 // usageColumns are those of tenants, and of models.
-func usageColumns(title string) []column[proxy.UsageRow] {
-	return []column[proxy.UsageRow]{
-		{title, func(r *proxy.UsageRow) string { return cmp.Or(r.Name, "(none)") }, nil},
-		{"REQUESTS", func(r *proxy.UsageRow) string { return shortCount(r.Requests) }, nil},
-		{"FAILED", func(r *proxy.UsageRow) string { return shortCount(r.Failed) }, ifAny},
-		{"429", func(r *proxy.UsageRow) string { return shortCount(r.Refused) }, ifAny},
-		{"TOKENS", func(r *proxy.UsageRow) string { return shortCount(r.Tokens()) }, nil},
-		{"CACHED", func(r *proxy.UsageRow) string { return percent(r.CachedShare) }, nil},
-		{"TTFT P90", func(r *proxy.UsageRow) string { return milliseconds(r.FirstTokenP90) }, nil},
-		{"TPOT", func(r *proxy.UsageRow) string { return milliseconds(r.TimePerToken) }, nil},
-		{"WAITING", func(r *proxy.UsageRow) string { return shortCount(r.Waiting) }, nil},
-		{"SHARE", func(r *proxy.UsageRow) string { return percent(cmp.Or(r.RoomShare, r.Share)) }, nil},
-		{"DUE", func(r *proxy.UsageRow) string { return percent(r.DueShare) }, ifAny},
+func usageColumns(title string) []column[accounting.Row] {
+	return []column[accounting.Row]{
+		{title, func(r *accounting.Row) string { return cmp.Or(r.Name, "(none)") }, nil},
+		{"REQUESTS", func(r *accounting.Row) string { return shortCount(r.Requests) }, nil},
+		{"FAILED", func(r *accounting.Row) string { return shortCount(r.Failed) }, ifAny},
+		{"429", func(r *accounting.Row) string { return shortCount(r.Refused) }, ifAny},
+		{"TOKENS", func(r *accounting.Row) string { return shortCount(r.Tokens()) }, nil},
+		{"CACHED", func(r *accounting.Row) string { return percent(r.CachedShare) }, nil},
+		{"TTFT P90", func(r *accounting.Row) string { return milliseconds(r.FirstTokenP90) }, nil},
+		{"TPOT", func(r *accounting.Row) string { return milliseconds(r.TimePerToken) }, nil},
+		{"WAITING", func(r *accounting.Row) string { return shortCount(r.Waiting) }, nil},
+		{"SHARE", func(r *accounting.Row) string { return percent(cmp.Or(r.RoomShare, r.Share)) }, nil},
+		{"DUE", func(r *accounting.Row) string { return percent(r.DueShare) }, ifAny},
 	}
 }
 
 // usage adds at most so many tenants. Models follow as details, or stand in if clients have no tenant.
-func (p *page) usage(u *proxy.UsageOverview, most int, details bool) {
+func (p *page) usage(u *accounting.Overview, most int, details bool) {
 	if u == nil {
 		return
 	}
@@ -342,13 +344,13 @@ func (p *page) usage(u *proxy.UsageOverview, most int, details bool) {
 	}
 }
 
-func (p *page) requests(u *proxy.UsageOverview) {
+func (p *page) requests(u *accounting.Overview) {
 	p.paragraph()
 	p.text("Requests to all nodes: %d in the last minute, %d running, %d waiting.", u.Total.Requests, u.Total.Running, u.Total.Waiting)
 	p.lackingNodes(u.Lacks)
 }
 
-func (p *page) tenants(u *proxy.UsageOverview, most int) {
+func (p *page) tenants(u *accounting.Overview, most int) {
 	if u.HasTenants() {
 		titles, rows := tabulate(u.Tenants, usageColumns("TENANT"), false)
 		p.limitedTable(titles, rows, most, "tenants, less busy")
@@ -362,7 +364,7 @@ func (p *page) lackingNodes(names []string) {
 }
 
 // sessions adds how many sessions run and wait.
-func (p *page) sessions(s *proxy.SessionsStatus) {
+func (p *page) sessions(s *clusterstatus.SessionsStatus) {
 	if s.WaitS <= 0 {
 		return
 	}
@@ -371,19 +373,19 @@ func (p *page) sessions(s *proxy.SessionsStatus) {
 	if s.Auto {
 		limit = "auto"
 	}
-	p.limitedTable("SESSIONS OF\tRUNNING\tWAITING\tLONGEST WAIT\tLIMIT\tRECOMPUTED", rowsOf(s.Models, func(m *proxy.ModelSessions) string {
+	p.limitedTable("SESSIONS OF\tRUNNING\tWAITING\tLONGEST WAIT\tLIMIT\tRECOMPUTED", rowsOf(s.Models, func(m *clusterstatus.ModelSessions) string {
 		return fmt.Sprintf("%s\t%d\t%d\t%v\t%v\t%.0f%%",
 			m.Model, m.Running, m.Waiting, seconds(m.LongestWaitS).Round(100*time.Millisecond), limit, 100*m.Recomputed)
 	}), p.maxRows, "models")
 }
 
 // details adds the router's internals.
-func (p *page) details(s *proxy.Status) {
+func (p *page) details(s *clusterstatus.Status) {
 	p.shares(s)
 	p.room(s)
 	p.roles(s)
 	p.links(s)
-	p.table("BACKEND\tOWNER\tGENERATION\tNOVEL\tENGINE\tURL\tMODELS", rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
+	p.table("BACKEND\tOWNER\tGENERATION\tNOVEL\tENGINE\tURL\tMODELS", rowsOf(s.Backends, func(b *clusterstatus.BackendStatus) string {
 		url := b.URL
 		if b.Learned {
 			url += " (learned)"
@@ -397,7 +399,7 @@ func (p *page) details(s *proxy.Status) {
 }
 
 // links adds the block map and the reservations, and how they are kept in step with each member's.
-func (p *page) links(s *proxy.Status) {
+func (p *page) links(s *clusterstatus.Status) {
 	m, r := &s.BlockMap, &s.Reservations
 	p.paragraph()
 	p.text("block map: %d blocks, %d locations, %.1f of %.1f MiB, %d expired, %d evicted",
@@ -425,20 +427,20 @@ func linkRow(m *state.Member, divergence map[string]int64) string {
 }
 
 // capacities adds what the router knows of each backend, and from where.
-func (p *page) capacities(s *proxy.Status) {
-	if !slices.ContainsFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.Capacity.Kind.From != "" }) {
+func (p *page) capacities(s *clusterstatus.Status) {
+	if !slices.ContainsFunc(s.Backends, func(b clusterstatus.BackendStatus) bool { return b.Capacity.Kind.From != "" }) {
 		return
 	}
-	p.table("CAPACITY OF\tCACHE\tTOKENS\tSLOTS\tSHARED CONTEXT\tMODEL'S PREFILL TOKENS/S\tLOADED", rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
+	p.table("CAPACITY OF\tCACHE\tTOKENS\tSLOTS\tSHARED CONTEXT\tMODEL'S PREFILL TOKENS/S\tLOADED", rowsOf(s.Backends, func(b *clusterstatus.BackendStatus) string {
 		c := &b.Capacity
-		loaded := router.Sourced[string]{Value: cmp.Or(strings.Join(c.Loaded.Value, ","), "none"), From: c.Loaded.From}
+		loaded := fleet.Sourced[string]{Value: cmp.Or(strings.Join(c.Loaded.Value, ","), "none"), From: c.Loaded.From}
 		return strings.Join([]string{
 			b.ID, withOrigin(c.Kind), withOrigin(c.Tokens), slotsText(c), withOrigin(c.SharedContext), withOrigin(c.Prefill), withOrigin(loaded),
 		}, "\t")
 	}))
 }
 
-func withOrigin[T any](s router.Sourced[T]) string {
+func withOrigin[T any](s fleet.Sourced[T]) string {
 	if s.From == "" {
 		return unknown
 	}
@@ -446,8 +448,8 @@ func withOrigin[T any](s router.Sourced[T]) string {
 }
 
 // ranks adds the backends that have data-parallel ranks, if there are any.
-func (p *page) ranks(s *proxy.Status) {
-	p.table("RANKS OF\tRANKS\tCACHE TOKENS EACH\tREQUESTS ON EACH", rowsOf(s.Backends, func(b *proxy.BackendStatus) string {
+func (p *page) ranks(s *clusterstatus.Status) {
+	p.table("RANKS OF\tRANKS\tCACHE TOKENS EACH\tREQUESTS ON EACH", rowsOf(s.Backends, func(b *clusterstatus.BackendStatus) string {
 		if len(b.Ranks) == 0 {
 			return ""
 		}
@@ -478,14 +480,14 @@ func (p *page) index(x *kvlookup.Status) {
 }
 
 // slotsText returns a backend's slots, behind those of the models that have their own number.
-func slotsText(c *router.Capacity) string {
+func slotsText(c *fleet.Capacity) string {
 	if !c.SlotsPerModel || len(c.ModelSlots) == 0 {
 		return withOrigin(c.Slots)
 	}
 	text := ""
 	for _, model := range slices.Sorted(maps.Keys(c.ModelSlots)) {
 		slots := c.ModelSlots[model]
-		if c.Slots.From == router.FromConfig {
+		if c.Slots.From == fleet.FromConfig {
 			slots = min(slots, c.Slots.Value)
 		}
 		text += fmt.Sprintf("%s: %d, ", model, slots)

@@ -4,15 +4,15 @@ import (
 	"slices"
 	"testing"
 
-	"kvca/proxy"
 	"kvca/proxy/backend"
+	"kvca/proxy/status/clusterstatus"
 )
 
 func TestUnreportedFiguresAreDashesAndEachNoteStandsOnce(t *testing.T) {
-	s := new(proxy.Status)
+	s := new(clusterstatus.Status)
 	for _, id := range []string{"a", "b"} {
 		status := backend.Status{ID: id, Health: "healthy", LoadUnknown: true, KVUsageUnknown: true}
-		s.Backends = append(s.Backends, proxy.BackendStatus{Status: status, Notes: []string{"Start it with --metrics."}})
+		s.Backends = append(s.Backends, clusterstatus.BackendStatus{Status: status, Notes: []string{"Start it with --metrics."}})
 	}
 	if _, rows := tabulate(s.Backends, backendColumns, false); rows[0] != "a\thealthy\t0\t-\t-\t-\t-\t-" {
 		t.Errorf("%q", rows)

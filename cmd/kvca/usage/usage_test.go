@@ -18,7 +18,7 @@ import (
 
 	"kvca/proxy/status/observe"
 	"kvca/proxy/status/observe/accesslog"
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 var noon = time.Date(2030, 1, 31, 12, 0, 0, 0, time.UTC)
@@ -28,7 +28,7 @@ func answered(tenant string, prompt, cached, output int64) observe.Record {
 		ID: "37a14c8c013a26c884793559ae618c48", Method: "POST", Endpoint: "/v1/chat/completions", Began: noon, Status: 200, End: observe.EndWhole,
 		Tenant: tenant, Key: "5c1e09b7", Model: "m", PromptTokens: prompt, CachedTokens: cached, OutputTokens: output, Streamed: true,
 		Duration: 2400 * time.Millisecond, FirstByte: 310 * time.Millisecond, Gateway: 180 * time.Microsecond, BodyBytes: 4 * prompt, Attempts: 1,
-		Decision: &router.Decision{
+		Decision: &plan.Decision{
 			Backend: "gpu-17", Owner: "gw-2", Phase: "follow-up", Policy: "cost", Reason: "cache", ChainBlocks: 10, MatchedBlocks: 8, NovelBlocks: 2, BlockUnit: "bytes",
 		},
 	}
@@ -134,7 +134,7 @@ func TestCancelledStreamIsBilledByWhatWasExpectedCached(t *testing.T) {
 	cancelled, unreported := answered("cancelled", 1000, -1, 5), answered("unreported", 1000, -1, 5)
 	cancelled.Status, cancelled.PromptEstimated, cancelled.OutputEstimated = observe.StatusClientGone, true, true
 	indexed := cancelled
-	indexed.Tenant, indexed.Decision = "indexed", &router.Decision{PredictedTokens: 960}
+	indexed.Tenant, indexed.Decision = "indexed", &plan.Decision{PredictedTokens: 960}
 	got := sum(t, byTenant, logged(t, accesslog.JSON, cancelled, indexed, unreported, answered("refused", -1, -1, -1)))
 	want := []Row{
 		{[]string{"cancelled"}, Tokens{1, 1000, 800, 5, 1000, 800, 5}},

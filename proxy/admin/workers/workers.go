@@ -19,7 +19,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/request/apierror"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // API serves the routes. Only the probes may be open to clients.
@@ -264,7 +264,7 @@ func (a *API) chooseBackend(r *http.Request) *backend.Backend {
 		list, _ = a.Pool.Model(a.Pool.ListedName(model))
 	}
 	for _, facts := range list {
-		if facts.Standing() == router.Available {
+		if facts.Standing() == fleet.Available {
 			return a.Pool.Of(facts)
 		}
 	}
@@ -341,7 +341,7 @@ func (a *API) health(w http.ResponseWriter, r *http.Request) {
 func (a *API) readiness(w http.ResponseWriter, _ *http.Request) {
 	all, healthy := a.Pool.All(), 0
 	for _, b := range all {
-		if b.Standing() == router.Available {
+		if b.Standing() == fleet.Available {
 			healthy++
 		}
 	}

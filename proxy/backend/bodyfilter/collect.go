@@ -37,7 +37,7 @@ func (d *Draft) Collect(r *Rules) (refused string, err error) {
 	}
 	top, ok := c.object(r)
 	if c.space(); ok && c.pos < len(c.body) {
-		c.fail(CodeInvalidJSON, "nothing after the object")
+		c.fail(cbr.CodeInvalidJSON, "nothing after the object")
 	}
 	switch {
 	case c.refused != "":
@@ -160,7 +160,7 @@ func (c *collector) skipFlatList() {
 func (c *collector) rewrite(w *Rewrite) bool {
 	start := c.pos
 	if c.rewrites++; c.rewrites > maxRewrites {
-		return c.fail(CodeInvalidJSON, fmt.Sprintf("at most %d ids and salts", maxRewrites))
+		return c.fail(cbr.CodeInvalidJSON, fmt.Sprintf("at most %d ids and salts", maxRewrites))
 	}
 	if !c.value() {
 		return false

@@ -15,6 +15,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"kvca/state/cbr"
 )
 
 // listedBy are the names that the list of a function's documentation has.
@@ -153,7 +155,7 @@ func TestWhatCanBeReadInTwoWaysIsAnError(t *testing.T) {
 	} {
 		out, refused, err := (&Rules{Strip: []string{"nvext"}}).Apply([]byte(body))
 		var fault *Error
-		if !errors.As(err, &fault) || fault.Code != CodeInvalidJSON || out != nil || refused != "" {
+		if !errors.As(err, &fault) || fault.Code != cbr.CodeInvalidJSON || out != nil || refused != "" {
 			t.Errorf("%s: %q, %q, %v; want an error", name, out, refused, err)
 		}
 	}
@@ -164,14 +166,14 @@ func TestDepthIsBounded(t *testing.T) {
 		return []byte(`{"a":` + strings.Repeat("[", levels-1) + strings.Repeat("]", levels-1) + `}`)
 	}
 	r := &Rules{Strip: []string{"nvext"}}
-	if _, _, err := r.Apply(nest(MaxDepth)); err != nil {
+	if _, _, err := r.Apply(nest(cbr.MaxDepth)); err != nil {
 		t.Error(err)
 	}
 	var fault *Error
-	if _, _, err := r.Apply(nest(MaxDepth + 1)); !errors.As(err, &fault) || fault.Code != CodeTooDeep {
+	if _, _, err := r.Apply(nest(cbr.MaxDepth + 1)); !errors.As(err, &fault) || fault.Code != cbr.CodeTooDeep {
 		t.Error(err)
 	}
-	if _, _, err := r.Apply([]byte(`{"a":` + strings.Repeat("[", 1<<20))); !errors.As(err, &fault) || fault.Code != CodeTooDeep {
+	if _, _, err := r.Apply([]byte(`{"a":` + strings.Repeat("[", 1<<20))); !errors.As(err, &fault) || fault.Code != cbr.CodeTooDeep {
 		t.Error(err)
 	}
 }
@@ -235,7 +237,7 @@ func check(t interface {
 	var fault *Error
 	switch {
 	case err != nil:
-		if object != nil && !(errors.As(err, &fault) && fault.Code == CodeTooDeep) {
+		if object != nil && !(errors.As(err, &fault) && fault.Code == cbr.CodeTooDeep) {
 			t.Errorf("%q: %v", body, err)
 		}
 		return

@@ -7,15 +7,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// MaxDepth is how deeply arrays and objects may nest, the body's own object included.
-const MaxDepth = cbr.MaxDepth
-
-// Codes of an Error.
-const (
-	CodeInvalidJSON = cbr.CodeInvalidJSON
-	CodeTooDeep     = cbr.CodeTooDeep
-)
-
 // Error says why a body can't be edited with certainty.
 type Error struct {
 	Code   string
@@ -106,7 +97,7 @@ func (s *scanner) space() {
 func (s *scanner) byte(c byte, want string) bool {
 	s.space()
 	if s.pos == len(s.body) || s.body[s.pos] != c {
-		return s.fail(CodeInvalidJSON, want)
+		return s.fail(cbr.CodeInvalidJSON, want)
 	}
 	s.pos++
 	s.space()
@@ -123,14 +114,14 @@ func (s *scanner) findObject() (bool, error) {
 		return true, nil
 	}
 	if isOtherEncoding(s.body) {
-		return false, &Error{CodeInvalidJSON, s.pos, "UTF-8 without a byte order mark"}
+		return false, &Error{cbr.CodeInvalidJSON, s.pos, "UTF-8 without a byte order mark"}
 	}
 	return false, nil
 }
 
 // enter moves past an opening bracket, and the white space behind it.
 func (s *scanner) enter() bool {
-	if s.depth == MaxDepth {
+	if s.depth == cbr.MaxDepth {
 		return s.failTooDeep()
 	}
 	s.depth++
@@ -142,7 +133,7 @@ func (s *scanner) enter() bool {
 // leave moves past the closing bracket that has to come.
 func (s *scanner) leave(c byte, want string) bool {
 	if !s.isAt(c) {
-		return s.fail(CodeInvalidJSON, want)
+		return s.fail(cbr.CodeInvalidJSON, want)
 	}
 	s.depth--
 	s.pos++
@@ -150,7 +141,7 @@ func (s *scanner) leave(c byte, want string) bool {
 }
 
 func (s *scanner) failTooDeep() bool {
-	return s.fail(CodeTooDeep, fmt.Sprintf("at most %d levels of arrays and objects", MaxDepth))
+	return s.fail(cbr.CodeTooDeep, fmt.Sprintf("at most %d levels of arrays and objects", cbr.MaxDepth))
 }
 
 // comma moves past white space, and reports whether it has also moved past a comma.
@@ -167,7 +158,7 @@ func (s *scanner) key() (key, bool) {
 	}
 	k, ok := readKey(s.body[start:s.pos])
 	if !ok {
-		return k, s.fail(CodeInvalidJSON, "a name that is a string")
+		return k, s.fail(cbr.CodeInvalidJSON, "a name that is a string")
 	}
 	return k, s.byte(':', "a colon")
 }
@@ -175,11 +166,11 @@ func (s *scanner) key() (key, bool) {
 // string moves from the opening quote past the closing one.
 func (s *scanner) string() bool {
 	if s.class() != quote {
-		return s.fail(CodeInvalidJSON, "a quote")
+		return s.fail(cbr.CodeInvalidJSON, "a quote")
 	}
 	length := jsonwalk.StringEnd(s.body[s.pos+1:])
 	if length < 0 {
-		return s.fail(CodeInvalidJSON, "a string that ends")
+		return s.fail(cbr.CodeInvalidJSON, "a string that ends")
 	}
 	s.pos += length + len(`""`)
 	return true
@@ -204,13 +195,13 @@ func (s *scanner) value() bool {
 		}
 		return true
 	}
-	return s.fail(CodeInvalidJSON, "a value")
+	return s.fail(cbr.CodeInvalidJSON, "a value")
 }
 
 // nested moves past an array or object with all that is in it. Of what stands
 // between the strings only the brackets matter.
 func (s *scanner) nested() bool {
-	var objects [MaxDepth]bool
+	var objects [cbr.MaxDepth]bool
 	for depth := s.depth; ; s.pos++ {
 		switch s.class() {
 		case space, comma, colon:
@@ -222,7 +213,7 @@ func (s *scanner) nested() bool {
 			}
 			s.pos--
 		case opener:
-			if depth == MaxDepth {
+			if depth == cbr.MaxDepth {
 				return s.failTooDeep()
 			}
 			objects[depth] = s.body[s.pos] == '{'
@@ -230,14 +221,14 @@ func (s *scanner) nested() bool {
 		case closer:
 			depth--
 			if objects[depth] != (s.body[s.pos] == '}') {
-				return s.fail(CodeInvalidJSON, "the matching closing bracket")
+				return s.fail(cbr.CodeInvalidJSON, "the matching closing bracket")
 			}
 			if depth == s.depth {
 				s.pos++
 				return true
 			}
 		default:
-			return s.fail(CodeInvalidJSON, "JSON")
+			return s.fail(cbr.CodeInvalidJSON, "JSON")
 		}
 	}
 }

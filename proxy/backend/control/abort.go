@@ -14,6 +14,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/backend/upstream"
 	"kvca/state/session"
 )
 
@@ -183,7 +184,7 @@ func (l *AbortLog) Add(a Abort) {
 
 // Ended reports whether an abort since its arrival has ended a request. sharesEngines tells the models whose engines
 // serve it.
-func (l *AbortLog) Ended(t *backend.AbortTarget, sharesEngines func(model string) bool) bool {
+func (l *AbortLog) Ended(t *upstream.AbortTarget, sharesEngines func(model string) bool) bool {
 	since := t.Arrival
 	if since == l.Last() {
 		return false
@@ -229,7 +230,7 @@ func (e *Enforcer) IsActive() bool { return time.Since(time.Unix(0, e.activeAt.L
 
 // Poll reports whether none of the requests that isAborted accepts runs at an engine any longer. It ends them once
 // their number has stood still for engineGrace. Call it only after the engines have had the command.
-func (e *Enforcer) Poll(pool *backend.Pool, isAborted func(*backend.AbortTarget) bool) (ended bool) {
+func (e *Enforcer) Poll(pool *backend.Pool, isAborted func(*upstream.AbortTarget) bool) (ended bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	now := time.Now()

@@ -14,7 +14,9 @@ import (
 
 	"kvca/internal/panics"
 	"kvca/proxy/backend"
-	"kvca/router"
+	"kvca/proxy/backend/health"
+	"kvca/proxy/backend/upstream"
+	"kvca/router/fleet"
 )
 
 // This file sends a command to several engines at once, and makes one answer of their results. A command is a control request, such as a
@@ -161,7 +163,7 @@ func (r *Request) sendTo(ctx context.Context, b *backend.Backend, cache CacheEff
 		resp, err = send(ctx, http.MethodPost, arguments.withTiers(r.Otherwise), r.Header, nil)
 	}
 	result.endedAt = time.Now()
-	if backend.Classify(err, 0) == backend.ConnectFailure {
+	if upstream.Classify(err, 0) == upstream.ConnectFailure {
 		result.Error = "the engine could not be reached"
 		return result
 	}
@@ -291,7 +293,7 @@ type PeerBackend struct {
 func Unlisted(pool *backend.Pool) (missed []Result) {
 	for _, b := range pool.Backends() {
 		s := b.Status()
-		if len(s.Models) == 0 && (b.Facts().Standing() != router.Available || s.Reason == backend.ReasonNoModelList) {
+		if len(s.Models) == 0 && (b.Facts().Standing() != fleet.Available || s.Reason == health.ReasonNoModelList) {
 			missed = append(missed, Result{
 				Backend: s.ID, Worker: s.URL,
 				Error: "the engine has not listed its models, so it may serve this one and did not get the command",

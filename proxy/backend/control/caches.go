@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/health"
 )
 
 // CacheEffect is what a command does to an engine's cached prompts. A tier is a cache behind the GPU: host memory, a disk, or a store
@@ -159,7 +160,7 @@ func (r *Request) finishClearing(ctx context.Context, b *backend.Backend, cache 
 
 // sendOwn sends a command of the gateway's own, and reports whether it has succeeded, or the engine lacks the path.
 func (r *Request) sendOwn(ctx context.Context, b *backend.Backend, target string) bool {
-	end := b.BeginCommand(backend.Occupies)
+	end := b.BeginCommand(health.Occupies)
 	var result Result
 	defer func() { end(result.Success) }()
 	resp, err := r.sender(b)(ctx, http.MethodPost, target, r.Header, nil)

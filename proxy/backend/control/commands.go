@@ -17,15 +17,16 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/backend/health"
 )
 
 // Command is what a control path does to an engine.
 type Command struct {
 	// ReadCacheEffect returns what it does to the engine's cached prompts. It is nil if they always stay.
 	ReadCacheEffect func(Arguments) CacheEffect
-	// Effect is what it does to the engine's scheduler. While a command with backend.Occupies runs, an engine without output does not
+	// Effect is what it does to the engine's scheduler. While a command with health.Occupies runs, an engine without output does not
 	// count as hung. So quick commands have no effect: they never end on a hung engine, and would hide the hang.
-	Effect backend.Effect
+	Effect health.Effect
 	// ChangesModels says that the engine's model list changes.
 	ChangesModels bool
 	// NeedsModel says that it would harm the engines of another model.
@@ -50,8 +51,8 @@ type Command struct {
 func (c *Command) NamesAdapter() bool { return c.Adapter != NoAdapter }
 
 var (
-	sglangWeights = Command{ReadCacheEffect: sglangUpdateCacheEffect, ReadWeights: newWeights, NeedsModel: true, Effect: backend.Occupies}
-	updateStep    = Command{NeedsModel: true, Effect: backend.Occupies}
+	sglangWeights = Command{ReadCacheEffect: sglangUpdateCacheEffect, ReadWeights: newWeights, NeedsModel: true, Effect: health.Occupies}
+	updateStep    = Command{NeedsModel: true, Effect: health.Occupies}
 	sglangLoad    = Command{ChangesModels: true, NeedsModel: true, Adapter: LoadsAdapter, UnderBase: true}
 )
 
@@ -64,18 +65,18 @@ var Commands = map[string]Command{
 	"/reset_encoder_cache": {},
 	storagePath:            {},
 
-	"/update_weights_from_disk":        {ReadCacheEffect: sglangUpdateCacheEffect, ReadWeights: newWeights, ChangesModels: true, NeedsModel: true, Effect: backend.Occupies},
+	"/update_weights_from_disk":        {ReadCacheEffect: sglangUpdateCacheEffect, ReadWeights: newWeights, ChangesModels: true, NeedsModel: true, Effect: health.Occupies},
 	"/update_weights_from_tensor":      sglangWeights,
 	"/update_weights_from_distributed": sglangWeights,
 	"/update_weights_from_ipc":         sglangWeights,
 	"/plugin_weight_update":            sglangWeights,
 	"/begin_weight_update":             updateStep,
-	"/end_weight_update":               {ReadWeights: finishedWeights, NeedsModel: true, Effect: backend.Occupies},
+	"/end_weight_update":               {ReadWeights: finishedWeights, NeedsModel: true, Effect: health.Occupies},
 	"/start_weight_update":             updateStep,
 	"/start_draft_weight_update":       updateStep,
-	"/update_weights":                  {ReadCacheEffect: vllmUpdateCacheEffect, ReadWeights: newWeights, NeedsModel: true, Effect: backend.Occupies},
-	"/finish_weight_update":            {ReadCacheEffect: vllmUpdateCacheEffect, ReadWeights: finishedWeights, NeedsModel: true, Effect: backend.Occupies},
-	"/collective_rpc":                  {ReadCacheEffect: rpcCacheEffect, ReadWeights: rpcWeights, NeedsModel: true, Effect: backend.Occupies},
+	"/update_weights":                  {ReadCacheEffect: vllmUpdateCacheEffect, ReadWeights: newWeights, NeedsModel: true, Effect: health.Occupies},
+	"/finish_weight_update":            {ReadCacheEffect: vllmUpdateCacheEffect, ReadWeights: finishedWeights, NeedsModel: true, Effect: health.Occupies},
+	"/collective_rpc":                  {ReadCacheEffect: rpcCacheEffect, ReadWeights: rpcWeights, NeedsModel: true, Effect: health.Occupies},
 	"/update_weight_version":           {ReadWeights: namedWeights, NeedsModel: true},
 	"/forget_weight_update":            {ForgetsWeights: true, NeedsModel: true},
 	"/destroy_weights_update_group":    {NeedsModel: true},
@@ -90,19 +91,19 @@ var Commands = map[string]Command{
 	"/abort_request":               {ReadAbort: sglangAbort},
 	"/abort_requests":              {ReadAbort: vllmAbort, EngineBody: withVLLMNames},
 	"/inference/v1/abort_requests": {ReadAbort: tokenAPIAbort, EngineBody: withVLLMNames},
-	"/pause_generation":            {ReadAbort: sglangPause, Effect: backend.Pauses},
-	"/continue_generation":         {Effect: backend.Resumes},
-	"/pause":                       {ReadCacheEffect: vllmPauseCacheEffect, ReadAbort: vllmPause, Effect: backend.Pauses},
-	"/resume":                      {Effect: backend.Resumes},
+	"/pause_generation":            {ReadAbort: sglangPause, Effect: health.Pauses},
+	"/continue_generation":         {Effect: health.Resumes},
+	"/pause":                       {ReadCacheEffect: vllmPauseCacheEffect, ReadAbort: vllmPause, Effect: health.Pauses},
+	"/resume":                      {Effect: health.Resumes},
 
-	"/release_kv_cache_memory":   {ReadCacheEffect: vllmReleaseCacheEffect, Effect: backend.Occupies},
-	"/release_memory_occupation": {ReadCacheEffect: sglangReleaseCacheEffect, Effect: backend.Occupies},
-	"/resume_memory_occupation":  {Effect: backend.Occupies},
-	"/sleep":                     {ReadCacheEffect: vllmSleepCacheEffect, Effect: backend.Occupies},
-	"/wake_up":                   {Effect: backend.Occupies},
+	"/release_kv_cache_memory":   {ReadCacheEffect: vllmReleaseCacheEffect, Effect: health.Occupies},
+	"/release_memory_occupation": {ReadCacheEffect: sglangReleaseCacheEffect, Effect: health.Occupies},
+	"/resume_memory_occupation":  {Effect: health.Occupies},
+	"/sleep":                     {ReadCacheEffect: vllmSleepCacheEffect, Effect: health.Occupies},
+	"/wake_up":                   {Effect: health.Occupies},
 
 	"/start_profile": {},
-	"/stop_profile":  {Effect: backend.Occupies},
+	"/stop_profile":  {Effect: health.Occupies},
 
 	"/start_expert_distribution_record": {},
 	"/stop_expert_distribution_record":  {},

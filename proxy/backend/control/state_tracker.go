@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/health"
 )
 
 // StateTracker remembers the adapters and weights that commands have set, and finds the engines that lack them, as after
@@ -80,7 +81,7 @@ func (t *StateTracker) Check(pool *backend.Pool) {
 	t.losses = nil
 	for i := range views {
 		v := &views[i]
-		loss := Loss{Backend: v.id, Model: v.model, Adapters: t.record.lostAdapters(v), Weights: t.record.judgeWeights(v) == backend.WeightsLost}
+		loss := Loss{Backend: v.id, Model: v.model, Adapters: t.record.lostAdapters(v), Weights: t.record.judgeWeights(v) == health.WeightsLost}
 		if loss.Weights || len(loss.Adapters) > 0 {
 			t.losses = append(t.losses, loss)
 		}

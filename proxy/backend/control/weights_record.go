@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/health"
 )
 
 // weightsEntry is the last update of a model's weights.
@@ -145,20 +146,20 @@ func keepLatest[V any](entries map[uint64]V, n int, timeOf func(V) stamp) {
 
 // judgeWeights says whether the engine's process has taken the last update of its model. An engine that has listed no model yet may
 // serve any.
-func (r *stateRecord) judgeWeights(v *engineView) backend.WeightsState {
+func (r *stateRecord) judgeWeights(v *engineView) health.WeightsState {
 	if v.model == "" && slices.ContainsFunc(r.Weights, func(e weightsEntry) bool { return e.isInForce() }) {
-		return backend.WeightsCurrent
+		return health.WeightsCurrent
 	}
 	e := r.weights(v.model)
 	if !e.isInForce() {
-		return backend.WeightsNotSet
+		return health.WeightsNotSet
 	}
 	updated, ever := r.Updated[engineKey(v.id)]
 	_, hasFailed := r.Failed[engineKey(v.id)]
 	if !ever || hasFailed || updated < e.Since || updated < stampOf(v.StartedAt) {
-		return backend.WeightsLost
+		return health.WeightsLost
 	}
-	return backend.WeightsCurrent
+	return health.WeightsCurrent
 }
 
 // proves reports whether the weights that an engine shows are those of its model's last update. Its files prove that only if it has

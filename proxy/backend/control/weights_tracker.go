@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/health"
 )
 
 // seenWeights are those of the process that began at startedAt, while the model's last update was that of the time at.
@@ -18,10 +19,10 @@ type seenWeights struct {
 }
 
 // Judge implements backend.WeightsJudge.
-func (t *StateTracker) Judge(b *backend.Backend) backend.WeightsState {
+func (t *StateTracker) Judge(b *backend.Backend) health.WeightsState {
 	views := t.view(b)
 	if len(views) == 0 {
-		return backend.WeightsNotSet
+		return health.WeightsNotSet
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"math"
 
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // No engine says outright that its model has linear attention or sliding windows. This file works it out from
@@ -57,8 +57,8 @@ func (p *vllmPool) tierTokens(poolTokens int) float64 {
 // its own. The pool's blocks divided by its concurrency are what the longest prompt takes in all groups. Say that is 265, and full
 // attention needs 256 for that prompt. The further 9 are no multiple of 256, so they belong to layers with checkpoints. With three
 // states in each group, a linear model has 3 groups, and a checkpoint takes a block in each.
-func (p *vllmPool) layout(block int) router.Layout {
-	layout := router.Layout{Drafts: p.draftTokens > 0, Checkpoints: p.linear || p.windows}
+func (p *vllmPool) layout(block int) fleet.Layout {
+	layout := fleet.Layout{Drafts: p.draftTokens > 0, Checkpoints: p.linear || p.windows}
 	if block == 0 || p.tokens == 0 || !(p.concurrency > 0) || p.blocks < p.ranks || p.blocks >= MaxCacheTokens/block {
 		return layout
 	}
@@ -116,12 +116,12 @@ type sglangPools struct {
 }
 
 // layout counts the checkpoints that fit into these pools. If the model has both kinds, the smaller pool is the limit.
-func (p *sglangPools) layout() router.Layout {
+func (p *sglangPools) layout() fleet.Layout {
 	checkpoints := p.freeStates.sum() + p.cachedStates.sum() + p.usedStates.sum()
 	if windows := math.Ceil(p.windowTokens.sum() / assumedWindowTokens); checkpoints == 0 || windows > 0 && windows < checkpoints {
 		checkpoints = windows
 	}
-	layout := router.Layout{Drafts: p.draftSteps.sum() > 0, Checkpoints: checkpoints > 0}
+	layout := fleet.Layout{Drafts: p.draftSteps.sum() > 0, Checkpoints: checkpoints > 0}
 	if checkpoints < MaxCacheTokens {
 		layout.MaxCheckpoints = int(checkpoints)
 	}

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 func TestLayoutIsReadFromMetrics(t *testing.T) {
@@ -21,24 +21,24 @@ func TestLayoutIsReadFromMetrics(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		metrics string
-		want    router.Layout
+		want    fleet.Layout
 	}{
-		"full attention":         {config(full), router.Layout{}},
-		"on two ranks":           {strings.Repeat(config(full, "2000", "4000"), 2), router.Layout{}},
-		"with a draft model":     {config(full, "2000", "4000") + drafts, router.Layout{Drafts: true}},
-		"linear attention":       {config(linear), router.Layout{Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632}},
-		"linear, on two ranks":   {strings.Repeat(config(linear, "200", "400"), 2), router.Layout{Checkpoints: true, PoolTokens: 217_600, CheckpointTokens: 1632}},
-		"linear, drafting":       {config(linear, "2.985074626865672", "2.73972602739726", "97814", "89775") + drafts, router.Layout{Drafts: true, Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632}},
-		"linear, an older vLLM":  {config(`block_size="544",mamba_cache_mode="align",num_gpu_blocks="200"`), router.Layout{Checkpoints: true}},
-		"linear, without a mode": {config(linear, `mamba_cache_mode="align"`, `mamba_block_size="544"`), router.Layout{Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632}},
-		"full, without a mode":   {config(full, `mamba_cache_mode="none"`, `mamba_block_size="None"`), router.Layout{}},
-		"some windows":           {config(window), router.Layout{Checkpoints: true, PoolTokens: 128_000}},
-		"only windows":           {config(full, `window="None"`, `window="4096"`), router.Layout{Checkpoints: true}},
-		"a senseless size":       {config(full, "1.953125", "NaN"), router.Layout{}},
-		"SGLang, full attention": {"sglang:mamba_available_tokens 0.0\nsglang:spec_num_steps 0.0\n", router.Layout{}},
-		"SGLang, drafting":       {"sglang:spec_num_steps 3.0\n", router.Layout{Drafts: true}},
-		"SGLang, linear":         {"sglang:mamba_available_tokens 30\nsglang:mamba_evictable_tokens 8\nsglang:mamba_used_tokens 2\n", router.Layout{Checkpoints: true, MaxCheckpoints: 40}},
-		"SGLang, windows":        {"sglang:max_total_num_tokens_swa 51200\n", router.Layout{Checkpoints: true, MaxCheckpoints: 100}},
+		"full attention":         {config(full), fleet.Layout{}},
+		"on two ranks":           {strings.Repeat(config(full, "2000", "4000"), 2), fleet.Layout{}},
+		"with a draft model":     {config(full, "2000", "4000") + drafts, fleet.Layout{Drafts: true}},
+		"linear attention":       {config(linear), fleet.Layout{Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632}},
+		"linear, on two ranks":   {strings.Repeat(config(linear, "200", "400"), 2), fleet.Layout{Checkpoints: true, PoolTokens: 217_600, CheckpointTokens: 1632}},
+		"linear, drafting":       {config(linear, "2.985074626865672", "2.73972602739726", "97814", "89775") + drafts, fleet.Layout{Drafts: true, Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632}},
+		"linear, an older vLLM":  {config(`block_size="544",mamba_cache_mode="align",num_gpu_blocks="200"`), fleet.Layout{Checkpoints: true}},
+		"linear, without a mode": {config(linear, `mamba_cache_mode="align"`, `mamba_block_size="544"`), fleet.Layout{Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632}},
+		"full, without a mode":   {config(full, `mamba_cache_mode="none"`, `mamba_block_size="None"`), fleet.Layout{}},
+		"some windows":           {config(window), fleet.Layout{Checkpoints: true, PoolTokens: 128_000}},
+		"only windows":           {config(full, `window="None"`, `window="4096"`), fleet.Layout{Checkpoints: true}},
+		"a senseless size":       {config(full, "1.953125", "NaN"), fleet.Layout{}},
+		"SGLang, full attention": {"sglang:mamba_available_tokens 0.0\nsglang:spec_num_steps 0.0\n", fleet.Layout{}},
+		"SGLang, drafting":       {"sglang:spec_num_steps 3.0\n", fleet.Layout{Drafts: true}},
+		"SGLang, linear":         {"sglang:mamba_available_tokens 30\nsglang:mamba_evictable_tokens 8\nsglang:mamba_used_tokens 2\n", fleet.Layout{Checkpoints: true, MaxCheckpoints: 40}},
+		"SGLang, windows":        {"sglang:max_total_num_tokens_swa 51200\n", fleet.Layout{Checkpoints: true, MaxCheckpoints: 100}},
 	} {
 		if got := parseMetrics([]byte(c.metrics)).Layout; got != c.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
@@ -83,7 +83,7 @@ func TestImpossibleCacheSizeIsUnknown(t *testing.T) {
 }
 
 func TestRecordedLayoutsOfVLLM036AreRead(t *testing.T) {
-	for file, want := range map[string]router.Layout{
+	for file, want := range map[string]fleet.Layout{
 		"vllm_0.36_plain.txt":  {},
 		"vllm_0.36_hybrid.txt": {Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632},
 	} {

@@ -21,7 +21,7 @@ import (
 	"slices"
 	"strconv"
 
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // all lists the dialects in the order in which Detect tries them.
@@ -168,7 +168,7 @@ func (c *TestRequest) IsHealthCheck() bool { return c.Body == nil }
 
 // Properties is what an engine says of itself outside its metrics.
 type Properties struct {
-	Capacity router.Capacity
+	Capacity fleet.Capacity
 	// Ranks is the number of its data-parallel ranks, up to MaxRanks; 0 if it does not say.
 	Ranks int
 	// MaySleep says that the engine unloads its model when idle, and takes a scrape for work.
@@ -270,8 +270,8 @@ func (d *Dialect) ReadProperties(get Getter, cards []ModelCard) (Properties, err
 }
 
 // FromEngine marks a value as told by the engine.
-func FromEngine[T any](value T) router.Sourced[T] {
-	return router.Sourced[T]{Value: value, From: router.FromEngine}
+func FromEngine[T any](value T) fleet.Sourced[T] {
+	return fleet.Sourced[T]{Value: value, From: fleet.FromEngine}
 }
 
 // Generic is any server with OpenAI's API. It has the words that are no single engine's.

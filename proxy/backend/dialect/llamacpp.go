@@ -6,7 +6,7 @@ import (
 	"net/url"
 	"slices"
 
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file describes llama.cpp's server. In its router mode, one address serves several models and loads them on demand. A slot runs one
@@ -57,7 +57,7 @@ var llamaCpp = &Dialect{
 	},
 }
 
-// readLlamaProperties reads the server's slots, its context and its loaded models. Each figure of a router.Capacity is a Value with its
+// readLlamaProperties reads the server's slots, its context and its loaded models. Each figure of a fleet.Capacity is a Value with its
 // origin: FromEngine if the server has told it, and FromDefault if it is assumed. SavesSlots says that the server may save a slot's prompt
 // before it overwrites it, and SharedContext is how many tokens all slots have together. Only versions that can sleep have is_sleeping.
 func readLlamaProperties(get Getter, cards []ModelCard) (Properties, error) {
@@ -74,9 +74,9 @@ func readLlamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 	if err := get("/props", &props); err != nil {
 		return Properties{}, err
 	}
-	c := router.Capacity{
-		Kind:       FromEngine(router.CacheSlots),
-		Slots:      router.Count(llamaDefaultSlots, router.FromDefault),
+	c := fleet.Capacity{
+		Kind:       FromEngine(fleet.CacheSlots),
+		Slots:      fleet.Count(llamaDefaultSlots, fleet.FromDefault),
 		SavesSlots: true,
 		Loaded:     llamaLoadedModels(cards),
 		NoAutoload: props.Autoload != nil && !*props.Autoload,
@@ -86,10 +86,10 @@ func readLlamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 	readRouterSlots(get, cards, &c)
 	if props.Slots > 0 && props.Slots <= MaxSlots {
 		c.Slots = FromEngine(props.Slots)
-		c.Tokens = router.Count(props.Slots*int(props.Slot.Context), router.FromEngine)
+		c.Tokens = fleet.Count(props.Slots*int(props.Slot.Context), fleet.FromEngine)
 	}
 	if props.Slots == llamaDefaultSlots {
-		c.SharedContext = router.Count(int(props.Slot.Context), router.FromDefault)
+		c.SharedContext = fleet.Count(int(props.Slot.Context), fleet.FromDefault)
 		c.Tokens = c.SharedContext
 	}
 	if props.Sleeping != nil && *props.Sleeping {
@@ -134,7 +134,7 @@ func readyModels(cards []ModelCard) []ModelCard {
 
 // readRouterSlots asks the router mode's loaded models for their slots. Where each model has its own, the others get the default until they
 // tell theirs. Without a limit, the upload that loads a model would put its whole backlog into the engine, and drive other models' chats away.
-func readRouterSlots(get Getter, cards []ModelCard, c *router.Capacity) {
+func readRouterSlots(get Getter, cards []ModelCard, c *fleet.Capacity) {
 	if c.SlotsPerModel {
 		c.ModelSlots = make(map[string]int, len(cards))
 		for _, card := range cards {
@@ -172,9 +172,9 @@ func llamaMetricsPaths(cards []ModelCard) (paths []string, perModel bool) {
 }
 
 // llamaLoadedModels reads the cards of the router mode. Other cards leave it unknown.
-func llamaLoadedModels(cards []ModelCard) router.Sourced[[]string] {
+func llamaLoadedModels(cards []ModelCard) fleet.Sourced[[]string] {
 	if llamaLoadStatus(cards[0]) == "" {
-		return router.Sourced[[]string]{}
+		return fleet.Sourced[[]string]{}
 	}
 	names := []string{}
 	for _, card := range cards {
@@ -243,9 +243,9 @@ func llamaAliases(c ModelCard) (aliases []string) {
 // Each model has slots of its own only while the server runs several at once. One that swaps them serves one model at a time. Requests for
 // the others then wait better in the gateway, where priorities hold and another server may become free.
 func loadsOnDemand(loaded []string, running int) Properties {
-	return Properties{Capacity: router.Capacity{
-		Kind:       router.Sourced[router.CacheKind]{Value: router.CacheSlots, From: router.FromDefault},
-		Slots:      router.Count(llamaDefaultSlots, router.FromDefault),
+	return Properties{Capacity: fleet.Capacity{
+		Kind:       fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheSlots, From: fleet.FromDefault},
+		Slots:      fleet.Count(llamaDefaultSlots, fleet.FromDefault),
 		SavesSlots: true,
 		Loaded:     FromEngine(loaded[:min(len(loaded), MaxModels)]),
 

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"sync"
 
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/router/queue/room"
 )
 
@@ -50,7 +50,7 @@ type Load struct {
 	// HitAlignment is the step of cache hits in tokens, 0 unknown. Few engines tell it.
 	HitAlignment int
 	// Layout says how the model's attention uses the cache. Its BlockTokens is not set: see the field above.
-	Layout router.Layout
+	Layout fleet.Layout
 	// PrefixCachingOff says that the engine reuses no prompt, by its own account.
 	PrefixCachingOff bool
 	// Scheduler tells why requests wait.
@@ -462,10 +462,10 @@ type Scheduler struct {
 //
 // The first case is vLLM, whose Counters have a prompt at its first token. The second is SGLang. Its Counters have a prompt only at the end
 // of the answer, so the tokens of its steps count instead.
-func (l *Load) RoomSince(previous *Load) router.EngineMetrics {
+func (l *Load) RoomSince(previous *Load) fleet.EngineMetrics {
 	const most = 1 << 20                              // sequences
 	waiting := max(l.Waiting-l.Scheduler.Deferred, 0) // others pass a deferred request
-	m := router.EngineMetrics{Known: l.Known, Running: int64(min(l.Running, most)), Waiting: int64(min(waiting, most))}
+	m := fleet.EngineMetrics{Known: l.Known, Running: int64(min(l.Running, most)), Waiting: int64(min(waiting, most))}
 	counted, ok := l.Counters.Since(previous.Counters)
 	switch {
 	case !ok:

@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
 
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 func TestEveryEnginesMetricsAreRead(t *testing.T) {
@@ -270,7 +270,7 @@ vllm:cache_config_info{block_size="16",num_gpu_blocks="10000"} 1
 }
 
 func TestRoomHasTheUncachedPrefillOfVLLMAndSGLang(t *testing.T) {
-	want := router.EngineMetrics{Known: true, Running: 4, Waiting: 2, PromptsFillSteps: true, ComputedTokens: 8000, CountsPrefill: true}
+	want := fleet.EngineMetrics{Known: true, Running: 4, Waiting: 2, PromptsFillSteps: true, ComputedTokens: 8000, CountsPrefill: true}
 	for _, page := range []string{
 		`vllm:num_requests_running 4
 vllm:num_requests_waiting 5

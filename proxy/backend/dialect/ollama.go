@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file describes Ollama: how it is recognized, how it spells models, and which of them it has loaded. A slot runs one request at a
@@ -126,10 +126,10 @@ func readOllamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 		names = append(names, model.Name)
 		tokens += int(model.Context)
 	}
-	p := Properties{CutsPrompts: true, Capacity: router.Capacity{
-		Kind:   FromEngine(router.CacheSlots),
-		Slots:  router.Count(1, router.FromDefault),
-		Tokens: router.Count(tokens, router.FromDefault),
+	p := Properties{CutsPrompts: true, Capacity: fleet.Capacity{
+		Kind:   FromEngine(fleet.CacheSlots),
+		Slots:  fleet.Count(1, fleet.FromDefault),
+		Tokens: fleet.Count(tokens, fleet.FromDefault),
 		Loaded: FromEngine(names),
 
 		SlotsPerModel:      true,

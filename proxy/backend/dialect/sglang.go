@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file describes SGLang: its paths, its metrics and the words of its errors. A rank is one data-parallel replica inside an engine,
@@ -137,7 +137,7 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 	return Properties{
 		IgnoresSaltAt:  ignoresSaltAt,
 		CheckpointPool: info.CheckpointPool,
-		Capacity:       router.Capacity{Slots: router.Count(slots, router.FromEngine)},
+		Capacity:       fleet.Capacity{Slots: fleet.Count(slots, fleet.FromEngine)},
 		Ranks:          ranks,
 		BootstrapPort:  int(info.BootstrapPort),
 		MaxTokens:      int64(info.MaxTokens),

@@ -33,7 +33,7 @@ func (s *dnsSource) Run(ctx context.Context, found func([]backend.Config)) {
 }
 
 // newDNS finds a backend at each address of a name.
-func newDNS(spec, rest string, q *query, o Options) (Source, error) {
+func newDNS(spec, rest string, q *specOptions, o Options) (Source, error) {
 	host, text, err := net.SplitHostPort(rest)
 	if err != nil || host == "" {
 		return nil, errors.New("want dns://NAME:PORT")
@@ -84,7 +84,7 @@ func ofFamily(family string, ips []netip.Addr) []netip.Addr {
 
 // newSRV finds a backend at each target of a name's SRV records. It ignores their priorities and
 // weights, because the router balances load itself.
-func newSRV(spec, rest string, q *query, o Options) (Source, error) {
+func newSRV(spec, rest string, q *specOptions, o Options) (Source, error) {
 	if rest == "" || strings.ContainsAny(rest, ":/") {
 		return nil, errors.New("want srv://NAME, such as srv://_http._tcp.vllm.default.svc.cluster.local")
 	}

@@ -40,7 +40,7 @@ type fileSource struct {
 	leftAt time.Time
 }
 
-func newFile(spec, rest string, q *query, o Options) (Source, error) {
+func newFile(spec, rest string, q *specOptions, o Options) (Source, error) {
 	if rest == "" {
 		return nil, errors.New("want file:PATH")
 	}

@@ -56,7 +56,7 @@ type kubeSource struct {
 }
 
 // newKubeSource reads [NAMESPACE/]NAME, and leaves NAME unchecked.
-func newKubeSource(spec, rest string, q *query, o Options) *kubeSource {
+func newKubeSource(spec, rest string, q *specOptions, o Options) *kubeSource {
 	s := &kubeSource{sourceStatus: newSourceStatus(spec, o), api: kubeClient{Kubernetes: o.Kubernetes.withDefaults()}, name: rest}
 	s.backendTemplate = q.readTemplate("")
 	if namespace, name, found := strings.Cut(rest, "/"); found {
@@ -67,7 +67,7 @@ func newKubeSource(spec, rest string, q *query, o Options) *kubeSource {
 	return s
 }
 
-func newKubernetes(spec, rest string, q *query, o Options) (Source, error) {
+func newKubernetes(spec, rest string, q *specOptions, o Options) (Source, error) {
 	s := newKubeSource(spec, rest, q, o)
 	name, port, colon := strings.Cut(s.name, ":")
 	if s.name = name; !isKubeName(name) || colon && port == "" {

@@ -65,7 +65,7 @@ func (a portAnnotations) isActive(port uint16) bool {
 	})
 }
 
-func newInferencePool(spec, rest string, q *query, o Options) (Source, error) {
+func newInferencePool(spec, rest string, q *specOptions, o Options) (Source, error) {
 	s := newKubeSource(spec, rest, q, o)
 	if s.pool = new(poolSpec); !isKubeName(s.name) {
 		q.faults = append(q.faults, errors.New("want pool://[NAMESPACE/]NAME: the InferencePool has the ports"))

@@ -12,6 +12,8 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/proxy/backend"
 	"kvca/router"
+	"kvca/router/query"
+	"kvca/router/tables"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
 )
@@ -24,7 +26,7 @@ func TestTheRealPoolFollows(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r, err := router.New(router.DefaultConfig(), router.LocalLoads(ledger.New(), "here"), blocks)
+		r, err := router.New(router.DefaultConfig(), tables.LocalLoads(ledger.New(), "here"), blocks)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -59,7 +61,7 @@ func TestTheRealPoolFollows(t *testing.T) {
 		if !all[0].Remote() || all[1].Remote() {
 			t.Errorf("remote: %v, %v", all[0].Remote(), all[1].Remote())
 		}
-		ticket, err := r.Route(ctx, &router.Request{Model: "m", Bytes: 100}, all[:1])
+		ticket, err := r.Route(ctx, &query.Request{Model: "m", Bytes: 100}, all[:1])
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -22,7 +22,7 @@ import (
 // This file parses the options of a discovery source. A spec is the text that names a source, such as dns://NAME:PORT?KEY=VALUE.
 
 // query is the part of a spec after "?". Keys that no source reads are errors.
-type query struct {
+type specOptions struct {
 	values url.Values
 	known  []string
 	faults []error
@@ -31,7 +31,7 @@ type query struct {
 }
 
 // readText returns a key's value, or def, and marks the key as known.
-func (q *query) readText(key, def string) string {
+func (q *specOptions) readText(key, def string) string {
 	q.known = append(q.known, key)
 	switch list := q.values[key]; {
 	case len(list) == 0:
@@ -45,7 +45,7 @@ func (q *query) readText(key, def string) string {
 }
 
 // oneOf reads a key whose value must be in want, in any letter case.
-func (q *query) oneOf(key, def string, want ...string) string {
+func (q *specOptions) oneOf(key, def string, want ...string) string {
 	v := strings.ToLower(q.readText(key, def))
 	if !slices.Contains(want, v) {
 		q.faults = append(q.faults, fmt.Errorf("%s: %q: want one of %s", key, v, strings.Join(want, ", ")))
@@ -60,7 +60,7 @@ const (
 )
 
 // readInterval reads the time between lookups.
-func (q *query) readInterval() time.Duration {
+func (q *specOptions) readInterval() time.Duration {
 	text := q.readText("interval", defaultInterval.String())
 	d, err := document.Duration(text)
 	if err != nil || d < minInterval || d > maxInterval {
@@ -71,7 +71,7 @@ func (q *query) readInterval() time.Duration {
 }
 
 // err returns all errors, including those for unknown keys.
-func (q *query) err() error {
+func (q *specOptions) err() error {
 	for _, key := range slices.Sorted(maps.Keys(q.values)) {
 		if !slices.Contains(q.known, key) {
 			q.faults = append(q.faults, fmt.Errorf("%s: no such key: want one of %s", key, strings.Join(slices.Sorted(slices.Values(q.known)), ", ")))
@@ -87,7 +87,7 @@ type backendTemplate struct {
 }
 
 // readTemplate reads the shared backend settings. name is the default TLS server name.
-func (q *query) readTemplate(name string) backendTemplate {
+func (q *specOptions) readTemplate(name string) backendTemplate {
 	s := backendTemplate{scheme: q.oneOf("scheme", "http", "http", "https", "h2c")}
 	s.config = q.readSettings()
 	s.config.APIKey, s.config.APIKeyFile = q.readKeyFile("api_key_file")
@@ -103,7 +103,7 @@ func (q *query) readTemplate(name string) backendTemplate {
 }
 
 // checkClientCertificate reads the source's client certificate, if it has one, so that a fault shows before the first backend does.
-func (q *query) checkClientCertificate(c *backend.Config) {
+func (q *specOptions) checkClientCertificate(c *backend.Config) {
 	q.secret = q.secret || slices.ContainsFunc(q.values[clientKeyFileKey], func(file string) bool { return state.MaybeSecret(os.Stat, file) })
 	if c.ClientCertFile == "" || c.ClientKeyFile == "" {
 		return
@@ -119,7 +119,7 @@ func (q *query) checkClientCertificate(c *backend.Config) {
 var notInQuery = []string{"id", "url", "cache_tokens", "insecure_skip_verify", drainingKey, "models", "api_key_file", AdminKeyFileKey}
 
 // readSettings reads the keys that a listed backend has too, without the files of its keys.
-func (q *query) readSettings() backend.Config {
+func (q *specOptions) readSettings() backend.Config {
 	var e entry
 	for _, f := range e.fields() {
 		if slices.Contains(notInQuery, f.key) {
@@ -140,7 +140,7 @@ func (q *query) readSettings() backend.Config {
 }
 
 // readKeyFile returns the file that a parameter names and its first key, or "" twice without that parameter.
-func (q *query) readKeyFile(name string) (key, file string) {
+func (q *specOptions) readKeyFile(name string) (key, file string) {
 	file = q.readText(name, "")
 	if file == "" {
 		return "", ""

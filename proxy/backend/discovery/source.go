@@ -48,7 +48,7 @@ type Options struct {
 }
 
 // kinds maps a spec's scheme to its constructor. rest is the text between scheme and query.
-var kinds = map[string]func(spec, rest string, q *query, o Options) (Source, error){
+var kinds = map[string]func(spec, rest string, q *specOptions, o Options) (Source, error){
 	"file": newFile,
 	"dns":  newDNS,
 	"srv":  newSRV,
@@ -84,7 +84,7 @@ func Parse(spec string, o Options) (Source, error) {
 	if err != nil {
 		return nil, fmt.Errorf("discover: %q: what follows the ? can't be read (%w): want KEY=VALUE&KEY=VALUE", spec, err)
 	}
-	q := &query{values: values, log: o.Logger}
+	q := &specOptions{values: values, log: o.Logger}
 	s, err := kind(spec, rest, q, o)
 	if q.secret {
 		spec, _, _ = strings.Cut(spec, "?")

@@ -21,7 +21,7 @@ import (
 
 	"github.com/dchest/siphash"
 
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state"
 )
 
@@ -53,7 +53,7 @@ func (s Shares) Validate() error {
 func remainder(sum float64) float64 { return math.Round((100-sum)*1e6) / 1e6 }
 
 // SideOf returns the name of a backend's side.
-func (s Shares) SideOf(b *router.Backend) string {
+func (s Shares) SideOf(b *fleet.Backend) string {
 	name := b.Group()
 	if _, hasShare := s[name]; hasShare {
 		return name
@@ -65,11 +65,11 @@ func (s Shares) SideOf(b *router.Backend) string {
 type Side struct {
 	Name     string
 	Percent  float64
-	Backends []*router.Backend
+	Backends []*fleet.Backend
 }
 
 // Divide returns the sides that have any of a model's backends. The share of a group that has none goes to Rest.
-func (s Shares) Divide(members []*router.Backend) (sides []Side) {
+func (s Shares) Divide(members []*fleet.Backend) (sides []Side) {
 	given := 0.0
 	for _, b := range members {
 		name := s.SideOf(b)
@@ -90,7 +90,7 @@ func (s Shares) Divide(members []*router.Backend) (sides []Side) {
 }
 
 // Serving returns a model's backends without those whose side has the share 0. The result must not be changed.
-func (s Shares) Serving(members []*router.Backend) (serving []*router.Backend) {
+func (s Shares) Serving(members []*fleet.Backend) (serving []*fleet.Backend) {
 	if len(s) == 0 {
 		return members
 	}
@@ -103,11 +103,11 @@ func (s Shares) Serving(members []*router.Backend) (serving []*router.Backend) {
 }
 
 // OnSide returns those of members that are on a side. The result must not be changed.
-func (s Shares) OnSide(members []*router.Backend, side string) []*router.Backend {
+func (s Shares) OnSide(members []*fleet.Backend, side string) []*fleet.Backend {
 	if len(s) == 0 {
 		return members
 	}
-	return slices.DeleteFunc(slices.Clone(members), func(b *router.Backend) bool { return s.SideOf(b) != side })
+	return slices.DeleteFunc(slices.Clone(members), func(b *fleet.Backend) bool { return s.SideOf(b) != side })
 }
 
 // Order sorts sides as a conversation prefers them. Each comes first for its share of all keys, and those with

@@ -5,20 +5,20 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 const conversations = 20_000
 
 // assign returns the side of each conversation in a fleet with one backend of each group.
 func assign(s Shares, groups ...string) (sideOf [conversations]string) {
-	var fleet []*router.Backend
+	var backends []*fleet.Backend
 	for _, name := range groups {
-		b := router.NewBackend(name, 0)
+		b := fleet.NewBackend(name, 0)
 		b.SetGroup(name)
-		fleet = append(fleet, b)
+		backends = append(backends, b)
 	}
-	sides := s.Divide(fleet)
+	sides := s.Divide(backends)
 	for key := range sideOf {
 		Order(sides, uint64(key))
 		sideOf[key] = sides[0].Name

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend/upstream"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // liveness is what the probes have shown.
@@ -89,18 +89,18 @@ func New(drained bool, now time.Time) Condition {
 }
 
 // Standing is what decisions go by.
-func (c *Condition) Standing() router.Standing {
+func (c *Condition) Standing() fleet.Standing {
 	switch {
 	case c.drained:
-		return router.Draining
+		return fleet.Draining
 	case c.liveness == starting:
-		return router.Starting
+		return fleet.Starting
 	case c.liveness == unhealthy, c.isUnfit():
-		return router.Unhealthy
+		return fleet.Unhealthy
 	case c.breaker.state == BreakerOpen:
-		return router.Broken
+		return fleet.Broken
 	}
-	return router.Available
+	return fleet.Available
 }
 
 // isUnfit reports whether something other than its health checks keeps the backend out of service.
@@ -405,7 +405,7 @@ const lostWeightsText = "the engine lacks the weights of its model's last update
 func (c *Condition) PublicHealth() string {
 	switch {
 	case c.drained:
-		return router.Draining.String()
+		return fleet.Draining.String()
 	case c.liveness == healthy && c.isUnfit():
 		return unhealthy.String()
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend/upstream"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 func TestStandingFollowsProbesFailuresPausesAndDrains(t *testing.T) {
@@ -15,20 +15,20 @@ func TestStandingFollowsProbesFailuresPausesAndDrains(t *testing.T) {
 	for _, step := range []struct {
 		event string
 		apply func()
-		want  router.Standing
+		want  fleet.Standing
 	}{
-		{"the engine loads", probe(ProbeLoading), router.Starting},
-		{"a good probe", probe(ProbeOK), router.Available},
-		{"one timeout", probe(ProbeTimeout), router.Available},
-		{"a second timeout", probe(ProbeTimeout), router.Unhealthy},
-		{"the return", probe(ProbeOK), router.Available},
+		{"the engine loads", probe(ProbeLoading), fleet.Starting},
+		{"a good probe", probe(ProbeOK), fleet.Available},
+		{"one timeout", probe(ProbeTimeout), fleet.Available},
+		{"a second timeout", probe(ProbeTimeout), fleet.Unhealthy},
+		{"the return", probe(ProbeOK), fleet.Available},
 		{"a broken connection", func() {
 			c.RecordFailure(upstream.BrokenConnection, "", 0, 1)
 			c.OpenBreaker(1, now, 0)
-		}, router.Broken},
-		{"a probe after the breaker's wait", probe(ProbeOK), router.Available},
-		{"a pause", func() { c.Pause.Begin(Pauses, true) }, router.Unhealthy},
-		{"a drain", func() { c.SetDrained(true, now) }, router.Draining},
+		}, fleet.Broken},
+		{"a probe after the breaker's wait", probe(ProbeOK), fleet.Available},
+		{"a pause", func() { c.Pause.Begin(Pauses, true) }, fleet.Unhealthy},
+		{"a drain", func() { c.SetDrained(true, now) }, fleet.Draining},
 	} {
 		now = now.Add(MaxBreakerBackoff)
 		step.apply()

@@ -8,7 +8,7 @@ import (
 	"maps"
 	"time"
 
-	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
 )
 
 // This file has an entry of Ollama's lists. The gateway reads the members that it merges or fills in, and passes all others on, such
@@ -125,7 +125,7 @@ func shorter(a, b int64) int64 { return min(cmp.Or(a, b), cmp.Or(b, a)) }
 
 // For returns the entry under the name of a card, and fills in what clients need. The receiver is zero
 // for a model of another engine, whose digest is then that of its name.
-func (m Model) For(card backend.ModelCard) Model {
+func (m Model) For(card dialect.ModelCard) Model {
 	m.Name, m.Model = card.ID, card.ID
 	m.Details.ParentModel = card.Root
 	m.Details.ContextLength = shorter(m.Details.ContextLength, card.ContextLength())

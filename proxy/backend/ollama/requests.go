@@ -14,7 +14,7 @@ import (
 	"kvca/internal/refresh"
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // MoveNameToModel rewrites a body of /api/show that has the old member "name" to one with "model"
@@ -91,7 +91,7 @@ func (l *List) fetch(pool *backend.Pool) map[string]Model {
 	answers := make([]struct{ Models []Model }, len(backends))
 	var asking panics.Group
 	for i, b := range backends {
-		if b.IsOllama() && b.Facts().Standing() != router.Unhealthy {
+		if b.IsOllama() && b.Facts().Standing() != fleet.Unhealthy {
 			asking.Go(func() { _, _ = b.GetJSON(ctx, l.Path, &answers[i]) }) // its health check reports a failure
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"kvca/internal/collect"
 	"kvca/proxy/backend"
 	"kvca/proxy/kvindex/tokens"
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state/kvindex"
 )
 
@@ -32,7 +32,7 @@ type Config struct {
 	// answer. "" stands for all models.
 	LoadOnly map[string]bool
 	// Expect is called after a backend has computed new blocks, so it must publish events. Optional.
-	Expect func(*router.Backend)
+	Expect func(*fleet.Backend)
 	// Sources returns a new list of the event sources, for status and metrics. Optional.
 	Sources func() []Source
 	// Logger takes warnings; nil for none.

@@ -10,7 +10,9 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
 	"kvca/proxy/kvindex/tokens"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 	"kvca/state/chain"
 	"kvca/state/kvindex"
@@ -32,9 +34,9 @@ type Prompt struct {
 	Endpoint cbr.Endpoint
 	Body     bodyfilter.Text // as backends get it
 	Parsed   *cbr.Request
-	Hasher   *chain.Hasher     // has hashed the body
-	Backends []*router.Backend // the candidates
-	DryRun   bool              // only an explanation: no fallback is counted
+	Hasher   *chain.Hasher    // has hashed the body
+	Backends []*fleet.Backend // the candidates
+	DryRun   bool             // only an explanation: no fallback is counted
 }
 
 // Query is one request's lookup, kept until the engine has answered. It belongs to one goroutine.
@@ -44,7 +46,7 @@ type Query struct {
 	request tokens.Request
 	tokens  tokens.Answer
 	held    kvindex.Result
-	answer  router.IndexAnswer // Held is nil if the index could not answer
+	answer  query.IndexAnswer // Held is nil if the index could not answer
 	// hasChoices says that the request asks for several answers.
 	hasChoices bool
 
@@ -56,7 +58,7 @@ type Query struct {
 // Lookup sets route.Index to what each backend holds of the prompt, or route.Fallback to why that
 // is unknown. It waits for the prompt's tokens no longer than their budget. It returns nil if the
 // index covers none of the backends; otherwise route.Index is valid until the query is closed.
-func (c *Client) Lookup(ctx context.Context, p Prompt, route *router.Request) (q *Query) {
+func (c *Client) Lookup(ctx context.Context, p Prompt, route *query.Request) (q *Query) {
 	if model := p.Parsed.Model; covered(p.Backends) {
 		c.coverage.markCovered(model, c.cfg.Now())
 		q = c.queries.Get().(*Query)
@@ -74,8 +76,8 @@ func (c *Client) Lookup(ctx context.Context, p Prompt, route *router.Request) (q
 }
 
 // covered reports whether the index covers any of the backends.
-func covered(backends []*router.Backend) bool {
-	return slices.ContainsFunc(backends, (*router.Backend).Precise)
+func covered(backends []*fleet.Backend) bool {
+	return slices.ContainsFunc(backends, (*fleet.Backend).Precise)
 }
 
 // run fills the query's answer, or returns why it can't.
@@ -84,7 +86,7 @@ func (q *Query) run(ctx context.Context, p *Prompt) (fallback string) {
 	switch {
 	case p.Parsed.PrivateKey:
 		return privateKey
-	case !slices.ContainsFunc(p.Backends, func(b *router.Backend) bool { return b.Precise() && c.cfg.Index.HasLiveSource(b.Slot) }):
+	case !slices.ContainsFunc(p.Backends, func(b *fleet.Backend) bool { return b.Precise() && c.cfg.Index.HasLiveSource(b.Slot) }):
 		return noSource
 	case p.Parsed.PreviousResponseID != "", p.Path != p.Endpoint.String():
 		return tokens.UnsupportedEndpoint // the body is not the prompt that the engine computes
@@ -104,7 +106,7 @@ func (q *Query) run(ctx context.Context, p *Prompt) (fallback string) {
 	q.tokens, began = found, c.cfg.Now()
 	c.cfg.Index.Lookup(&q.tokens.Prompt, &q.held)
 	c.metrics.lookup.Observe((c.cfg.Now() - began).Seconds())
-	q.answer = router.IndexAnswer{Held: &q.held, Tokens: len(found.Prompt.Tokens), Whole: found.Exact && !found.Several}
+	q.answer = query.IndexAnswer{Held: &q.held, Tokens: len(found.Prompt.Tokens), Whole: found.Exact && !found.Several}
 	return ""
 }
 
@@ -116,7 +118,7 @@ func (q *Query) setRequest(p *Prompt) {
 		Key: p.Hasher.Sum(), Bytes: p.Parsed.Bytes, Earlier: r.Earlier[:0], Engines: r.Engines[:0],
 	}
 	for _, facts := range p.Backends {
-		if b := pool.Of(facts); b != nil && facts.Standing() == router.Available {
+		if b := pool.Of(facts); b != nil && facts.Standing() == fleet.Available {
 			r.Engines = append(r.Engines, b)
 		}
 	}
@@ -133,7 +135,7 @@ func (q *Query) setRequest(p *Prompt) {
 func (q *Query) Close() {
 	if q != nil {
 		clear(q.request.Engines)
-		q.tokens, q.answer, q.backend = tokens.Answer{}, router.IndexAnswer{}, nil
+		q.tokens, q.answer, q.backend = tokens.Answer{}, query.IndexAnswer{}, nil
 		q.client.queries.Put(q)
 	}
 }
@@ -153,7 +155,7 @@ const (
 
 // Observe compares the ticket's prediction with the tokens that the engine reported, and corrects
 // the index. cached is negative if the engine did not report it.
-func (q *Query) Observe(ticket *router.Ticket, promptTokens, cached int64) {
+func (q *Query) Observe(ticket *ticket.Ticket, promptTokens, cached int64) {
 	if q == nil {
 		return
 	}
@@ -185,7 +187,7 @@ func (q *Query) noteMiscount(counted, lookedUp int64) {
 
 // compare checks a prediction of cached tokens. A difference of one block does not count against
 // the index: the block may have come or gone while the request waited.
-func (q *Query) compare(ticket *router.Ticket, predicted, cached int64) {
+func (q *Query) compare(ticket *ticket.Ticket, predicted, cached int64) {
 	c, b := q.client, ticket.Backend
 	m, live := q.held.Of(b.Slot)
 	severalRanks, alignment := q.backend.CacheLayout()
@@ -201,9 +203,9 @@ func (q *Query) compare(ticket *router.Ticket, predicted, cached int64) {
 	c.metrics.reported.WithLabelValues(b.ID).Add(float64(cached))
 	block, one := int64(max(m.BlockSize, alignment, minTolerance)), Predictions{Predicted: predicted, Reported: cached}
 	// A short hit need not mean an eviction: with linear attention or sliding windows, a hit can end only at a checkpoint.
-	verdict := b.JudgeHit(router.Hit{Expected: predicted, Cached: cached, AtCheckpoint: m.Checkpoints})
+	verdict := b.JudgeHit(fleet.Hit{Expected: predicted, Cached: cached, AtCheckpoint: m.Checkpoints})
 	switch {
-	case verdict == router.HitEvicted && cached+block <= predicted:
+	case verdict == fleet.HitEvicted && cached+block <= predicted:
 		// The event of the eviction was lost, or came after the lookup.
 		c.cfg.Index.ForgetStale(&q.held, b.Slot, m.Rank, &q.tokens.Prompt, int(cached))
 		c.metrics.wrong.WithLabelValues(b.ID, "less").Inc()
@@ -213,7 +215,7 @@ func (q *Query) compare(ticket *router.Ticket, predicted, cached int64) {
 		one.More = 1
 	}
 	c.predictions.add(b.ID, one)
-	if verdict == router.HitUnclear {
+	if verdict == fleet.HitUnclear {
 		return // the engine tells no checkpoints, so the prediction was an upper bound
 	}
 	q.recordAccuracy(max(predicted-cached, cached-predicted) > block, "cached tokens reported by engines differ from the index's prediction",
@@ -255,7 +257,7 @@ func (r *predictionStats) add(backend string, one Predictions) {
 }
 
 // Predictions returns the sums of those backends that have any, by ID.
-func (c *Client) Predictions(backends []*router.Backend) map[string]Predictions {
+func (c *Client) Predictions(backends []*fleet.Backend) map[string]Predictions {
 	c.predictions.mu.Lock()
 	defer c.predictions.mu.Unlock()
 	list := make(map[string]Predictions)

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"kvca/proxy/kvindex/tokens"
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state/kvindex"
 )
 
@@ -127,12 +127,12 @@ func (c *Client) disconnectedModels(sources []Source) []string {
 	}
 	return slices.DeleteFunc(c.coveredModels(), func(model string) bool {
 		backends, _ := c.cfg.Pool.Model(model)
-		return c.anyLive(backends) || !slices.ContainsFunc(backends, func(b *router.Backend) bool { return closed[b.ID] })
+		return c.anyLive(backends) || !slices.ContainsFunc(backends, func(b *fleet.Backend) bool { return closed[b.ID] })
 	})
 }
 
-func (c *Client) anyLive(backends []*router.Backend) bool {
-	return slices.ContainsFunc(backends, func(b *router.Backend) bool { return c.cfg.Index.HasLiveSource(b.Slot) })
+func (c *Client) anyLive(backends []*fleet.Backend) bool {
+	return slices.ContainsFunc(backends, func(b *fleet.Backend) bool { return c.cfg.Index.HasLiveSource(b.Slot) })
 }
 
 // Page is the answer of /internal/kv-index. Scripts rely on its names.

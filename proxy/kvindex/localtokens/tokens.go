@@ -51,10 +51,6 @@ func Open(dir string) (*Model, error) {
 	return m, nil
 }
 
-// ErrUnsupported means that a request's tokens can't be computed here. Any other error means that
-// the engine will refuse the request, too.
-var ErrUnsupported = template.ErrUnsupported
-
 // Tokens returns the tokens of a request's prompt, or of the first one if there are several. Only requests with the same cache salt save
 // each other work.
 func (m *Model) Tokens(endpoint cbr.Endpoint, body bodyfilter.Text, salt string) ([]uint32, error) {
@@ -64,12 +60,12 @@ func (m *Model) Tokens(endpoint cbr.Endpoint, body bodyfilter.Text, salt string)
 	case cbr.Completions:
 		return m.completionTokens(body.Data, salt)
 	}
-	return nil, fmt.Errorf("%w: requests to %s", ErrUnsupported, endpoint)
+	return nil, fmt.Errorf("%w: requests to %s", template.ErrUnsupported, endpoint)
 }
 
 func (m *Model) chatTokens(body bodyfilter.Text, salt string) ([]uint32, error) {
 	if m.noChat != nil {
-		return nil, fmt.Errorf("%w: %w", ErrUnsupported, m.noChat)
+		return nil, fmt.Errorf("%w: %w", template.ErrUnsupported, m.noChat)
 	}
 	request, err := template.ReadRequest(body, salt)
 	if err != nil {
@@ -131,13 +127,13 @@ func (m *Model) encode(request *jinja.Dict, s string, addSpecial bool, salt stri
 		return nil, errors.New("add_special_tokens: want a boolean")
 	}
 	if addSpecial && m.noText != nil {
-		return nil, fmt.Errorf("%w: %w", ErrUnsupported, m.noText)
+		return nil, fmt.Errorf("%w: %w", template.ErrUnsupported, m.noText)
 	}
 	buffer := idBuffers.Get().(*[]uint32)
 	defer idBuffers.Put(buffer)
 	ids, err := m.tokens.Append((*buffer)[:0], s, addSpecial, salt)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrUnsupported, err)
+		return nil, fmt.Errorf("%w: %w", template.ErrUnsupported, err)
 	}
 	if cap(ids) <= maxPooledIDs {
 		*buffer = ids

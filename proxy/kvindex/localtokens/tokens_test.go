@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/kvindex/template"
 	"kvca/state/cbr"
 )
 
@@ -157,7 +158,7 @@ func TestWhatCannotBeToldIsUnsupported(t *testing.T) {
 		{"a model without a template", bos, cbr.Chat, hello},
 		{"a token that versions disagree on", bos, cbr.Completions, `{"prompt":"x"}`},
 	} {
-		if _, err := c.m.Tokens(c.endpoint, bodyfilter.Text{Data: []byte(c.body)}, ""); !errors.Is(err, ErrUnsupported) {
+		if _, err := c.m.Tokens(c.endpoint, bodyfilter.Text{Data: []byte(c.body)}, ""); !errors.Is(err, template.ErrUnsupported) {
 			t.Errorf("%s: got %v, want ErrUnsupported", c.name, err)
 		}
 	}
@@ -169,7 +170,7 @@ func TestMalformedRequestsAreErrorsOfTheirOwn(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, body := range []string{"", "[]", "{}", `{"prompt":null}`, `{"prompt":[]}`, `{"prompt":[1,"x"]}`, `{"prompt":[-1]}`, `{"prompt":{}}`, `{"prompt":"x","add_special_tokens":1}`, `{"prompt":"x"} 1`} {
-		if _, err := m.Tokens(cbr.Completions, bodyfilter.Text{Data: []byte(body)}, ""); err == nil || errors.Is(err, ErrUnsupported) {
+		if _, err := m.Tokens(cbr.Completions, bodyfilter.Text{Data: []byte(body)}, ""); err == nil || errors.Is(err, template.ErrUnsupported) {
 			t.Errorf("%s: got %v, want an error that isn't ErrUnsupported", body, err)
 		}
 	}

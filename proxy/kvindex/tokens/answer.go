@@ -16,7 +16,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"kvca/state/cbr"
-	"kvca/state/kvindex"
+	"kvca/state/enginehash"
 )
 
 // This file parses an engine's answer to a request for a prompt's token ids. A renderer is vLLM's endpoint that returns a request's
@@ -40,7 +40,7 @@ func answerBytes(ids, media int) int64 {
 // tokenResult is what an engine said of a prompt.
 type tokenResult struct {
 	tokens []uint32
-	media  []kvindex.Media
+	media  []enginehash.Media
 	salt   string
 	// expanded says whether the tokens of media are known to be counted in.
 	expanded bool
@@ -165,11 +165,11 @@ const maxMedia = 1 << 16
 
 // features reads the media of a rendered prompt: their hashes and places, both by
 // modality, which have to pair up.
-func (a *answerReader) features() ([]kvindex.Media, error) {
+func (a *answerReader) features() ([]enginehash.Media, error) {
 	if a.null() {
 		return nil, nil
 	}
-	hashes, positions := map[string][]string{}, map[string][]kvindex.Media{}
+	hashes, positions := map[string][]string{}, map[string][]enginehash.Media{}
 	err := a.members(func(name string) error {
 		switch {
 		case a.null():
@@ -204,7 +204,7 @@ func byModality[T any](a *answerReader, into map[string][]T, read func() (T, err
 	})
 }
 
-func (a *answerReader) readPlaceholder() (m kvindex.Media, err error) {
+func (a *answerReader) readPlaceholder() (m enginehash.Media, err error) {
 	err = a.members(func(name string) (err error) {
 		switch name {
 		case "offset":
@@ -219,8 +219,8 @@ func (a *answerReader) readPlaceholder() (m kvindex.Media, err error) {
 	return m, err
 }
 
-func pairMedia(hashes map[string][]string, positions map[string][]kvindex.Media) ([]kvindex.Media, error) {
-	var all []kvindex.Media
+func pairMedia(hashes map[string][]string, positions map[string][]enginehash.Media) ([]enginehash.Media, error) {
+	var all []enginehash.Media
 	for modality, at := range positions {
 		ids := hashes[modality]
 		if len(ids) != len(at) {
@@ -231,7 +231,7 @@ func pairMedia(hashes map[string][]string, positions map[string][]kvindex.Media)
 			all = append(all, m)
 		}
 	}
-	slices.SortFunc(all, func(a, b kvindex.Media) int { return a.Offset - b.Offset })
+	slices.SortFunc(all, func(a, b enginehash.Media) int { return a.Offset - b.Offset })
 	return all, nil
 }
 

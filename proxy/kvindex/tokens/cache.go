@@ -6,7 +6,7 @@ import (
 
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
-	"kvca/state/kvindex"
+	"kvca/state/enginehash"
 )
 
 // This file remembers the tokens of recent prompts. A method is one way to find tokens, and is dropped when it proves wrong.
@@ -15,7 +15,7 @@ import (
 type entry struct {
 	key    uint64 // Request.Key
 	tokens []uint32
-	media  []kvindex.Media
+	media  []enginehash.Media
 	salt   string
 	// several says whether these are the first of more than one prompt.
 	several bool

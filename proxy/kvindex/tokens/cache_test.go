@@ -5,7 +5,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"kvca/state/kvindex"
+	"kvca/state/enginehash"
 )
 
 func TestCacheStaysWithinItsBytes(t *testing.T) {
@@ -23,7 +23,7 @@ func TestCacheStaysWithinItsBytes(t *testing.T) {
 			default:
 				e := &entry{
 					tokens: make([]uint32, rapid.IntRange(0, 1200).Draw(t, "tokens")), foundBy: by, epoch: by.epoch.Load(),
-					media: make([]kvindex.Media, rapid.IntRange(0, 2).Draw(t, "media")),
+					media: make([]enginehash.Media, rapid.IntRange(0, 2).Draw(t, "media")),
 				}
 				c.put(key, e)
 				if fits := key != 0 && e.bytes() <= most; fits != (c.get(key) == e) {

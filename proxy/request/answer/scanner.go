@@ -12,7 +12,6 @@ import (
 	"net/http"
 
 	"kvca/internal/jsonwalk"
-	"kvca/proxy/backend"
 	"kvca/proxy/backend/dialect"
 	"kvca/proxy/request/apierror"
 )
@@ -60,7 +59,7 @@ type Scanner struct {
 	hadProgress bool          // an event has reported the progress of the prefill, which the client waits for
 	begun       bool          // the first output of a stream went by, before any error
 	Failed      bool          // an error event went by
-	Cause       backend.Cause // what it says
+	Cause       dialect.Cause // what it says
 	ErrorText   []byte        // its error object, cut to maxErrorText
 	batchGoesOn bool          // that error ends one answer of a batch, and the others go on
 	Aborted     bool          // the engine has ended the answer early, in good form
@@ -362,7 +361,7 @@ func (w *Scanner) takeError(text []byte) {
 }
 
 // causeOf returns the cause of an error that has come under the status 200.
-func causeOf(text []byte) backend.Cause {
+func causeOf(text []byte) dialect.Cause {
 	var status int
 	var walker jsonwalk.Walker
 	walker.Reset(errorShape)
@@ -395,7 +394,7 @@ func (w *Scanner) takeFailureReason() {
 	w.Failed, w.complete = true, true
 	w.ErrorText = []byte(`The finish_reason is "` + w.signs.FailureReason + `".`)
 	if !w.opened {
-		w.Cause = backend.QueueFull
+		w.Cause = dialect.QueueFull
 	}
 	w.suspend()
 }

@@ -3,8 +3,8 @@ package attempt
 import (
 	"net/http"
 
-	"kvca/proxy/backend"
 	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/answer"
 	"kvca/proxy/request/apierror"
 )
@@ -14,7 +14,7 @@ func (o *Outcome) Reject(a *answer.Scanner) {
 	o.Defect, o.Cause = a.Defect, a.Cause
 	o.Unfit = a.Defect == answer.OtherModel || len(a.ErrorText) > 0 && dialect.SaysNoPath(http.StatusNotFound, a.ErrorText)
 	if !o.Unfit && !hasKnownCause(o.Cause) {
-		o.Failure = backend.BadStatus
+		o.Failure = upstream.BadStatus
 	}
 	o.Err = DefectError(a)
 }

@@ -12,11 +12,12 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/answer"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file describes how one attempt at a backend has ended, and whose fault a failure is. Retries, circuit breakers and metrics go by
@@ -36,8 +37,8 @@ type Outcome struct {
 	Response  *http.Response   // nil if no headers came
 	Answer    *answer.Reader   // nil until Response is read up to its first output
 	Err       error            // why there is nothing to send to the client
-	Failure   backend.Failure
-	Cause     backend.Cause // of an error status, or of an error event before any output
+	Failure   upstream.Failure
+	Cause     dialect.Cause // of an error status, or of an error event before any output
 	Unfit     bool          // the engine lacks the model or the path, or refuses the gateway's key
 	Defect    answer.Defect // see Reject
 	DecodeLeg bool          // it belongs to a split request
@@ -58,7 +59,7 @@ type Outcome struct {
 func (o *Outcome) Classify(b *backend.Backend) {
 	o.Source = b
 	if o.Err != nil {
-		o.Failure = backend.Classify(o.Err, 0)
+		o.Failure = upstream.Classify(o.Err, 0)
 		return
 	}
 	o.RawBody = o.Response.Body
@@ -66,8 +67,8 @@ func (o *Outcome) Classify(b *backend.Backend) {
 	if o.Response.StatusCode >= http.StatusBadRequest {
 		o.Took = upstream.TimeAtBackend(o.RawBody)
 	}
-	if o.Cause == backend.UnknownCause { // an engine that is full, or finds fault with the request, is well
-		o.Failure = backend.Classify(nil, o.Response.StatusCode)
+	if o.Cause == dialect.UnknownCause { // an engine that is full, or finds fault with the request, is well
+		o.Failure = upstream.Classify(nil, o.Response.StatusCode)
 	}
 }
 
@@ -84,7 +85,7 @@ func (o *Outcome) Close() {
 
 // RemovedBackend is the outcome for a backend that has gone since the decision.
 func RemovedBackend() Outcome {
-	return Outcome{Failure: backend.ConnectFailure, Err: errors.New("the backend was removed")}
+	return Outcome{Failure: upstream.ConnectFailure, Err: errors.New("the backend was removed")}
 }
 
 // Status is that of the response, 0 for none.
@@ -104,7 +105,7 @@ func (o *Outcome) EndSpan(span observe.Span) {
 
 // FailureName is "" for no failure.
 func (o *Outcome) FailureName() string {
-	if o.Failure == backend.NoFailure {
+	if o.Failure == upstream.NoFailure {
 		return ""
 	}
 	return o.Failure.String()
@@ -117,7 +118,7 @@ func (o *Outcome) Retryable() bool {
 		return true
 	}
 	switch o.Cause {
-	case backend.QueueFull, backend.Paused, backend.Unavailable, backend.LoadFailed:
+	case dialect.QueueFull, dialect.Paused, dialect.Unavailable, dialect.LoadFailed:
 		return true
 	}
 	return o.Unfit || o.Err == ErrNoFirstOutput || o.EngineLost() || o.Defect != answer.NoDefect && !o.BlamesRequest()
@@ -126,17 +127,17 @@ func (o *Outcome) Retryable() bool {
 // EngineLost reports whether there was no engine to answer: the connection failed, or it led back
 // to a gateway.
 func (o *Outcome) EngineLost() bool {
-	return o.Failure == backend.ConnectFailure || o.Failure == backend.BrokenConnection || o.Status() == http.StatusLoopDetected
+	return o.Failure == upstream.ConnectFailure || o.Failure == upstream.BrokenConnection || o.Status() == http.StatusLoopDetected
 }
 
 // BrokeUnderRequest reports whether the request may have killed the engine.
 func (o *Outcome) BrokeUnderRequest() bool {
-	return o.Failure == backend.BrokenConnection && !errors.Is(o.Err, backend.ErrStaleConnection) || o.FailedLate()
+	return o.Failure == upstream.BrokenConnection && !errors.Is(o.Err, upstream.ErrStaleConnection) || o.FailedLate()
 }
 
 // HasInternalError reports whether the engine has answered with an error of its own that has no known cause, such as a 500.
 func (o *Outcome) HasInternalError() bool {
-	return o.Err == nil && !o.Retryable() && o.EngineFailure() == backend.BadStatus
+	return o.Err == nil && !o.Retryable() && o.EngineFailure() == upstream.BadStatus
 }
 
 // ForbidRetry makes the failure tell the client not to send the request again.
@@ -278,7 +279,7 @@ func (o *Outcome) shownEnd() End {
 // mayHaveWorked reports whether an engine may have begun an attempt that has ended in Err.
 func (o *Outcome) mayHaveWorked() bool {
 	switch o.Failure {
-	case backend.BrokenConnection, backend.HeaderTimeout, backend.StreamFailure:
+	case upstream.BrokenConnection, upstream.HeaderTimeout, upstream.StreamFailure:
 		return true
 	}
 	return errors.Is(o.Err, context.Canceled)
@@ -286,19 +287,19 @@ func (o *Outcome) mayHaveWorked() bool {
 
 // EngineFailure is what the attempt's end counts as for its backend's breaker. An engine that is full or paused, or
 // finds fault with the request, is well.
-func (o *Outcome) EngineFailure() backend.Failure {
+func (o *Outcome) EngineFailure() upstream.Failure {
 	end, a := o.End(), o.Answer
 	switch {
 	case end != Refused && end != Broken:
-		return backend.NoFailure
+		return upstream.NoFailure
 	case o.Err != nil, o.Status() >= 300:
 		return o.Failure
 	case a.Defect == answer.OtherModel, hasKnownCause(a.Cause):
-		return backend.NoFailure
+		return upstream.NoFailure
 	case end == Refused:
-		return backend.BadStatus
+		return upstream.BadStatus
 	}
-	return backend.StreamFailure
+	return upstream.StreamFailure
 }
 
 // FailureCause says for the log how a failed attempt has ended. It leaves out the engine's own words, which may quote the prompt.
@@ -321,12 +322,12 @@ func (o *Outcome) FailureCause() error {
 }
 
 // hasKnownCause reports whether an error shows that its engine is well.
-func hasKnownCause(c backend.Cause) bool {
-	return c != backend.UnknownCause && c != backend.Unavailable
+func hasKnownCause(c dialect.Cause) bool {
+	return c != dialect.UnknownCause && c != dialect.Unavailable
 }
 
-func blamesRequest(c backend.Cause) bool {
-	return c == backend.BadRequest || c == backend.TooLong || c == backend.NoSuchRank
+func blamesRequest(c dialect.Cause) bool {
+	return c == dialect.BadRequest || c == dialect.TooLong || c == dialect.NoSuchRank
 }
 
 // An engine may stand behind a proxy, which answers 502, 503 or 504 for two different things. One is a refusal that has cost
@@ -341,15 +342,15 @@ const (
 
 // ParseEnvoyFailure returns what Envoy's own error text says of its connection to the engine: ConnectFailure if it has sent
 // nothing, BrokenConnection if it has, and NoFailure for any other text.
-func ParseEnvoyFailure(text []byte) backend.Failure {
+func ParseEnvoyFailure(text []byte) upstream.Failure {
 	says := func(words string) bool { return bytes.Contains(text, []byte(words)) }
 	switch {
 	case !says("upstream connect error or disconnect/reset before headers"):
-		return backend.NoFailure
+		return upstream.NoFailure
 	case says("connection failure"), says("connection timeout"), says("reset reason: overflow"):
-		return backend.ConnectFailure
+		return upstream.ConnectFailure
 	}
-	return backend.BrokenConnection
+	return upstream.BrokenConnection
 }
 
 // FailedLate reports whether the attempt has ended in a 502, 503 or 504, or in such an error event, after its engine may
@@ -358,20 +359,20 @@ func (o *Outcome) FailedLate() bool {
 	switch status := o.Status(); {
 	case o.Err != nil:
 		return false
-	case o.Cause == backend.Unavailable:
+	case o.Cause == dialect.Unavailable:
 		return o.Took >= minWorkTime
-	case o.Failure != backend.BadStatus, status < http.StatusBadGateway, status > http.StatusGatewayTimeout:
+	case o.Failure != upstream.BadStatus, status < http.StatusBadGateway, status > http.StatusGatewayTimeout:
 		return false
 	}
-	if said := ParseEnvoyFailure(o.errorText()); said != backend.NoFailure {
-		return said == backend.BrokenConnection
+	if said := ParseEnvoyFailure(o.errorText()); said != upstream.NoFailure {
+		return said == upstream.BrokenConnection
 	}
 	return o.Took >= minWorkTime || o.Status() == http.StatusBadGateway && o.Took >= minBreakTime
 }
 
 // ProxyLostEngine reports whether a proxy's connection to the engine has broken under the request.
 func (o *Outcome) ProxyLostEngine() bool {
-	return o.FailedLate() && (o.Status() == http.StatusBadGateway || ParseEnvoyFailure(o.errorText()) == backend.BrokenConnection)
+	return o.FailedLate() && (o.Status() == http.StatusBadGateway || ParseEnvoyFailure(o.errorText()) == upstream.BrokenConnection)
 }
 
 // CutAfter returns for how long an attempt has run that a proxy's time limit may have ended, and 0 for any other. Such a
@@ -381,7 +382,7 @@ func (o *Outcome) CutAfter() time.Duration {
 	switch {
 	case o.Status() == http.StatusGatewayTimeout && o.FailedLate():
 		return o.Took
-	case o.Err == ErrNoFirstOutput, a == nil, a.Failed, a.Aborted, a.Defect != answer.NoDefect, a.Err == backend.ErrLost, a.Err == backend.ErrPaused, o.End() != Broken:
+	case o.Err == ErrNoFirstOutput, a == nil, a.Failed, a.Aborted, a.Defect != answer.NoDefect, a.Err == upstream.ErrLost, a.Err == upstream.ErrPaused, o.End() != Broken:
 		return 0
 	}
 	return upstream.TimeAtBackend(o.RawBody)
@@ -406,7 +407,7 @@ const (
 type Recovery struct {
 	Step RecoveryStep
 	// Failed are the backends that the next attempt should avoid, as far as other backends can take their place.
-	Failed []*router.Backend
+	Failed []*fleet.Backend
 	// EndsSplitting says that the router must not split the request again.
 	EndsSplitting bool
 	// Exhausted says that the model's engines have had the request as often as a split request allows.
@@ -414,6 +415,6 @@ type Recovery struct {
 }
 
 // SendWhole is the recovery that routes the request again without splitting it.
-func SendWhole(failed ...*router.Backend) Recovery {
+func SendWhole(failed ...*fleet.Backend) Recovery {
 	return Recovery{Step: Reroute, Failed: failed, EndsSplitting: true}
 }

@@ -16,7 +16,9 @@ import (
 	"kvca/proxy/request/retry"
 	"kvca/proxy/request/waiting"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/plan"
+	"kvca/router/query"
 	"kvca/router/queue"
 	"kvca/router/queue/waitlist"
 )
@@ -181,7 +183,7 @@ func (b *Booker) lookupKVIndex() {
 
 // Explain returns the decision that the first attempt would get, and books nothing. room is the free slots of the request's
 // pool, nil without a queue. The error is that of router.Router.Explain, or an *apierror.Error.
-func (b *Booker) Explain() (d router.Decision, room *int, err error) {
+func (b *Booker) Explain() (d plan.Decision, room *int, err error) {
 	if err := b.checkCuts(); err != nil {
 		return d, nil, err
 	}
@@ -259,7 +261,7 @@ func (b *Booker) WithFallbacks(chosen *backend.Backend) []*backend.Backend {
 }
 
 // unfitAsFallback lists the chosen backend, and the backends that can't take a request which was written for it.
-func (b *Booker) unfitAsFallback(chosen *backend.Backend) (unfit []*router.Backend) {
+func (b *Booker) unfitAsFallback(chosen *backend.Backend) (unfit []*fleet.Backend) {
 	named, ranked := b.reservation.Ticket.Rank()
 	for _, facts := range b.candidates.Backends {
 		other := b.call.Env.Pool.Of(facts)
@@ -276,11 +278,11 @@ func (b *Booker) MoveReservation(ctx context.Context, served *backend.Backend) b
 	if served != nil {
 		q := &b.candidates.Request
 		q.Pin = served.Facts()
-		q.Tried = []*router.Backend{b.reservation.Ticket.Backend}
+		q.Tried = []*fleet.Backend{b.reservation.Ticket.Backend}
 		q.Excluded = nil
 		q.NeedsSlot = false
 		q.MayWait = false
-		b.candidates.Backends = []*router.Backend{q.Pin}
+		b.candidates.Backends = []*fleet.Backend{q.Pin}
 		b.call.Env.Metrics.Retries.Inc()
 		b.reservation.Ticket.Close()
 		if b.call.Env.Pool.Of(q.Pin) != nil && b.reserve(ctx) == nil {
@@ -300,7 +302,7 @@ const DefaultClass = 5
 // routes it once it is admitted. If that fails with a *router.FullError, the request waits on.
 type queueEntry struct{ booker *Booker }
 
-func (e queueEntry) Candidates() (*router.Request, []*router.Backend) {
+func (e queueEntry) Candidates() (*query.Request, []*fleet.Backend) {
 	c := &e.booker.candidates
 	c.ReadPreferred()
 	if e.booker.past.IsEmpty() { // prefill engines may have come or gone

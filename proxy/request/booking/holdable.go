@@ -5,7 +5,7 @@ import (
 
 	"kvca/proxy/request/waiting"
 	"kvca/proxy/tenant"
-	"kvca/router"
+	"kvca/router/place"
 )
 
 // This file says which requests --session-wait auto may hold. No operator has asked for that wait, so it must cost no request: neither
@@ -14,7 +14,7 @@ import (
 // maxKeepaliveGap is the longest interval of keep-alives that carries a held stream through the idle timeouts of load balancers.
 const maxKeepaliveGap = time.Minute
 
-// firstTokenTimeout returns router.Request.FirstTokenTimeout. It is 0 for a request that must not be held.
+// firstTokenTimeout returns query.Request.FirstTokenTimeout. It is 0 for a request that must not be held.
 func (b *Booker) firstTokenTimeout(w *Wait) time.Duration {
 	if w.KeepaliveGap == 0 || w.KeepaliveGap > maxKeepaliveGap || !mayHoldTurnsOf(b.call.Caller.Tenant) {
 		return 0
@@ -37,7 +37,7 @@ func mayHoldTurnsOf(t *tenant.Tenant) bool {
 			return false
 		}
 	}
-	return t.Limits.Concurrent == 0 && (t.QueueWait == 0 || t.QueueWait >= router.MaxAutoWait)
+	return t.Limits.Concurrent == 0 && (t.QueueWait == 0 || t.QueueWait >= place.MaxAutoWait)
 }
 
 func (e queueEntry) MayBeTooLong() bool { return e.booker.prompt.MayExceedAllContexts() }

@@ -6,7 +6,8 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/kvindex/kvlookup"
 	"kvca/proxy/request/waiting"
-	"kvca/router"
+	"kvca/router/query"
+	"kvca/router/ticket"
 )
 
 // This file holds and releases what one attempt has booked. The ticket is the router's reservation of load on a backend. Room is the
@@ -15,9 +16,9 @@ import (
 // Reservation is what one attempt holds: load on a backend, and room if the queue is on.
 type Reservation struct {
 	// Ticket names the backend. Its decision stays readable after the reservation is released.
-	Ticket *router.Ticket
+	Ticket *ticket.Ticket
 	// Routing is the request as the router got it.
-	Routing *router.Request
+	Routing *query.Request
 	// Query is nil unless the KV index was asked. Its methods may be called on nil.
 	Query *kvlookup.Query
 
@@ -92,7 +93,7 @@ func (r *Reservation) EndJob(b *backend.Backend, id string) {
 // backgroundJob is the reservation of a background response. It has two holders, the request that made
 // it and the backend's list of jobs, and ends when both have let go.
 type backgroundJob struct {
-	ticket   *router.Ticket
+	ticket   *ticket.Ticket
 	use      waiting.RoomUse
 	released atomic.Int32 // by how many holders
 }

@@ -6,7 +6,8 @@ import (
 	"sync/atomic"
 
 	"kvca/proxy/request/intake"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/ticket"
 )
 
 // modelLoads knows which backends are loading a model for a request of this node. The router counts a model as loaded from the
@@ -19,7 +20,7 @@ type modelLoads struct {
 }
 
 type modelLoad struct {
-	backend *router.Backend
+	backend *fleet.Backend
 	model   string
 	// cause is the request that has started the load.
 	cause *intake.Record
@@ -28,8 +29,8 @@ type modelLoad struct {
 func (l modelLoad) isFor(r *intake.Record) bool { return l.backend == r.Backend && l.model == r.Model }
 
 // join reports whether an attempt has to wait for its model. If it does, leave must follow.
-func (m *modelLoads) join(r *intake.Record, t *router.Ticket) bool {
-	starts := router.LoadsModel(t)
+func (m *modelLoads) join(r *intake.Record, t *ticket.Ticket) bool {
+	starts := ticket.LoadsModel(t)
 	if !starts && m.count.Load() == 0 {
 		return false
 	}

@@ -6,13 +6,15 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/intake"
 	"kvca/proxy/request/setup"
 	"kvca/proxy/status/accounting"
 	"kvca/proxy/status/backendstats"
 	"kvca/proxy/status/observe"
 	"kvca/proxy/status/trial"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 )
 
 // This file passes the record of a finished request to all that count or log it. A trial compares groups of backends that each get a
@@ -41,7 +43,7 @@ func (s *Service) Publish(r *intake.Record, span observe.Span) {
 	public := new(r.Record) // a copy, since observers may keep it
 	s.env.Metrics.CountRequest(public)
 	s.env.Metrics.CountUsage(public)
-	s.env.Accounts.Count(accounting.Request{Record: public, Computes: r.Work != router.WorkNone, IsFlex: r.IsFlex})
+	s.env.Accounts.Count(accounting.Request{Record: public, Computes: r.Work != query.WorkNone, IsFlex: r.IsFlex})
 	s.countForBackend(r)
 	s.env.Waiting.Ended(public, r.NamedTimeout)
 	if span != nil {
@@ -57,7 +59,7 @@ func (s *Service) Publish(r *intake.Record, span observe.Span) {
 func (s *Service) countForBackend(r *intake.Record) {
 	answered := r.End == observe.EndWhole
 	reached := answered || r.Abandoned || r.Broken || r.Status == observe.StatusClientGone
-	if reached && r.Backend != nil && r.Work != router.WorkNone {
+	if reached && r.Backend != nil && r.Work != query.WorkNone {
 		s.backendStats.CountRequest(&backendstats.Request{
 			Record: &r.Record, Answered: answered, Empty: r.Empty, WasCut: r.WasCut, LostTokens: r.LostTokens, Later: r.Later, SplitObstacle: r.SplitObstacle,
 		})
@@ -82,7 +84,7 @@ func logRequest(log *slog.Logger, r *observe.Record) {
 // readTrialLoad reads the load of a backend, for each of its ranks, just after this node has changed it by some requests. It returns none
 // while no backend has had a group. A trial compares times per token only at like load, and two such readings give the mean load during an
 // answer. The load includes the requests that bypass the gateway.
-func (s *Service) readTrialLoad(b *router.Backend, change int64) trial.LoadReading {
+func (s *Service) readTrialLoad(b *fleet.Backend, change int64) trial.LoadReading {
 	if !s.env.Pool.MayHaveGroups() {
 		return trial.LoadReading{}
 	}
@@ -99,7 +101,7 @@ func (s *Service) trialGroup(b *backend.Backend, model string) trial.Group {
 }
 
 // countFailure counts an attempt that has failed at a backend, for that and for its group.
-func (s *Service) countFailure(b *backend.Backend, f backend.Failure, from backend.Origin) {
+func (s *Service) countFailure(b *backend.Backend, f upstream.Failure, from backend.Origin) {
 	s.backendStats.CountError(b.ID(), f)
 	if s.env.Pool.MayHaveGroups() {
 		s.backendStats.Trials.AddError(s.trialGroup(b, from.Model), from.Conversation, time.Now())
@@ -117,7 +119,7 @@ func (s *Service) countForTrial(r *intake.Record) {
 	}
 	a := trial.Answer{Conversation: r.Conversation, InheritsSide: r.InheritsSide, OutputTokens: -1, Streamed: r.Streamed}
 	a.Writing, a.Load = end.Since(r.WritingSince)
-	if r.Work == router.WorkAnswer && !r.Background {
+	if r.Work == query.WorkAnswer && !r.Background {
 		a.OutputTokens = r.OutputTokens
 	}
 	if r.Streamed {

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/answer"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/attempt"
@@ -16,7 +18,9 @@ import (
 	"kvca/proxy/status/backendstats"
 	"kvca/proxy/status/observe"
 	"kvca/proxy/status/tokentime"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 	"kvca/state/chain"
 )
@@ -63,9 +67,9 @@ func (f *Reporter) NoteSent(at time.Time) {
 	if b := f.contextBackend(); b != nil {
 		b.ReportContextAsked(f.Prompt.Request.Model, f.Prompt.NumCtx())
 	}
-	r.Pace = router.UsualPace(f.Reservation.Ticket)
+	r.Pace = ticket.UsualPace(f.Reservation.Ticket)
 	r.Choices = f.Prompt.Parsed.Choices
-	r.Backlog = router.Backlog(f.Reservation.Ticket)
+	r.Backlog = ticket.Backlog(f.Reservation.Ticket)
 	f.meter.NoteSent(at.Sub(r.Began))
 	r.Attempts++
 	if r.Attempts == 1 {
@@ -77,7 +81,7 @@ func (f *Reporter) NoteSent(at time.Time) {
 
 // contextBackend returns the ticket's backend if the request may set or exceed a context there, and else nil.
 func (f *Reporter) contextBackend() *backend.Backend {
-	if !f.Call.Env.Pool.MayCutPrompts() || f.Prompt.Request.Work == router.WorkNone {
+	if !f.Call.Env.Pool.MayCutPrompts() || f.Prompt.Request.Work == query.WorkNone {
 		return nil
 	}
 	return f.servingBackend()
@@ -141,7 +145,7 @@ func (f *Reporter) noteResponseID(id string) {
 // NoteOpening limits the answer's pauses from its opening on, where the limit on the first output ends.
 func (f *Reporter) NoteOpening(o *attempt.Outcome) {
 	if o.Answer.Opened() {
-		backend.LimitPauses(o.RawBody, f.Call.Config.StreamIdle)
+		upstream.LimitPauses(o.RawBody, f.Call.Config.StreamIdle)
 	}
 	if o.Answer.ShowsFirstToken() {
 		f.meter.NoteFirstToken(time.Since(f.Call.Record.Began))
@@ -155,7 +159,7 @@ func (f *Reporter) NoteOpening(o *attempt.Outcome) {
 // place of the first output is a refusal.
 func (f *Reporter) NoteOutput(o *attempt.Outcome) {
 	a := o.Answer
-	if !a.HadOutput() && o.Cause == backend.UnknownCause {
+	if !a.HadOutput() && o.Cause == dialect.UnknownCause {
 		o.Cause = a.Cause
 		f.NoteCause(o)
 	}
@@ -176,7 +180,7 @@ func (f *Reporter) NoteOutput(o *attempt.Outcome) {
 		f.Call.Record.WritingSince = f.service.readTrialLoad(f.Reservation.Ticket.Backend, 0)
 	}
 	if !f.HasUnknownSource() {
-		backend.MarkOutput(o.RawBody)
+		upstream.MarkOutput(o.RawBody)
 	}
 	if b := f.servingBackend(); b != nil {
 		f.noteServed(b)
@@ -187,7 +191,7 @@ func (f *Reporter) NoteOutput(o *attempt.Outcome) {
 // sending has missed a burst.
 func (f *Reporter) noteBacklog() {
 	if r := &f.Call.Record; r.Backlog == 0 && !f.HasUnknownSource() {
-		r.Backlog = router.Backlog(f.Reservation.Ticket)
+		r.Backlog = ticket.Backlog(f.Reservation.Ticket)
 	}
 }
 
@@ -200,7 +204,7 @@ func (f *Reporter) servingBackend() *backend.Backend {
 }
 
 // ReportToBreaker tells the breaker of the ticket's backend how the request went.
-func (f *Reporter) ReportToBreaker(failure backend.Failure) {
+func (f *Reporter) ReportToBreaker(failure upstream.Failure) {
 	if b := f.servingBackend(); b != nil {
 		b.ReportEnd(failure, f.Prompt.Origin())
 	}
@@ -210,7 +214,7 @@ func (f *Reporter) ReportToBreaker(failure backend.Failure) {
 // so such an answer leaves the count of failures alone.
 func (f *Reporter) ReportSuccess() {
 	if f.Call.Client.Endpoint.Computes {
-		f.ReportToBreaker(backend.NoFailure)
+		f.ReportToBreaker(upstream.NoFailure)
 	}
 }
 
@@ -218,7 +222,7 @@ func (f *Reporter) ReportSuccess() {
 // addition was at fault.
 func (f *Reporter) noteServed(b *backend.Backend) {
 	b.ReportBegin()
-	if f.Prompt.Request.Work != router.WorkNone {
+	if f.Prompt.Request.Work != query.WorkNone {
 		b.ReportComputed()
 	}
 	b.ReportServed(f.Prompt.Kind())
@@ -244,7 +248,7 @@ func (f *Reporter) noteServed(b *backend.Backend) {
 func (f *Reporter) NoteFailure(o *attempt.Outcome) {
 	f.noteDefect(o)
 	failure := o.EngineFailure()
-	if failure == backend.NoFailure || o.Reported || o.Source == nil || f.Call.Client.IsCutOff() {
+	if failure == upstream.NoFailure || o.Reported || o.Source == nil || f.Call.Client.IsCutOff() {
 		return
 	}
 	o.Reported = true
@@ -354,15 +358,15 @@ func (f *Reporter) reportUnfit(b *backend.Backend, resp *http.Response) bool {
 func (f *Reporter) NoteCause(o *attempt.Outcome) {
 	switch {
 	case o.Source == nil:
-	case o.Cause == backend.QueueFull:
+	case o.Cause == dialect.QueueFull:
 		o.Source.ReportFullQueue(f.Call.Client.CredentialScope())
-	case o.Cause == backend.Paused:
+	case o.Cause == dialect.Paused:
 		o.Source.SuspectPause()
-	case o.Cause == backend.NoSuchRank && o.Answer != nil:
+	case o.Cause == dialect.NoSuchRank && o.Answer != nil:
 		o.Source.ReportRankRefusal(o.Answer.ErrorText)
-	case o.Cause == backend.LoadFailed:
+	case o.Cause == dialect.LoadFailed:
 		o.Source.ReportFailingModel(f.Prompt.Request.Model)
-	case o.Cause == backend.TooLong:
+	case o.Cause == dialect.TooLong:
 		f.noteTooLong(o.Source)
 	}
 }
@@ -383,7 +387,7 @@ func (f *Reporter) noteRefusedKey(b *backend.Backend, status int) bool {
 		return true
 	}
 	refusing := pool.Avoided(scope)
-	return slices.ContainsFunc(f.Prompt.CurrentBackends(), func(facts *router.Backend) bool {
+	return slices.ContainsFunc(f.Prompt.CurrentBackends(), func(facts *fleet.Backend) bool {
 		other := pool.Of(facts)
 		return other != nil && other.HasServed() && !slices.Contains(refusing, facts)
 	})
@@ -393,7 +397,7 @@ func (f *Reporter) noteRefusedKey(b *backend.Backend, status int) bool {
 // either length is unknown, only an answer from another backend shows that: see noteServed.
 func (f *Reporter) noteTooLong(refusing *backend.Backend) {
 	length := f.Prompt.LimitAt(refusing.Facts())
-	isLonger := func(b *router.Backend) bool { return f.Prompt.ContextLength(b) > length }
+	isLonger := func(b *fleet.Backend) bool { return f.Prompt.ContextLength(b) > length }
 	if length > 0 && slices.ContainsFunc(f.Prompt.CurrentBackends(), isLonger) {
 		f.avoidShortContext(refusing)
 	}
@@ -408,7 +412,7 @@ func (f *Reporter) avoidShortContext(b *backend.Backend) {
 
 // NoteChunk counts a stream's tokens, for pacing and for its time per token.
 func (f *Reporter) NoteChunk(a *answer.Scanner) {
-	if !a.Events || !a.HadOutput() || f.Prompt.Request.Work == router.WorkNone {
+	if !a.Events || !a.HadOutput() || f.Prompt.Request.Work == query.WorkNone {
 		return
 	}
 	if f.tokensPerEvent == 0 {
@@ -416,7 +420,7 @@ func (f *Reporter) NoteChunk(a *answer.Scanner) {
 	}
 	tokens := a.StreamedTokens(f.tokensPerEvent) / f.choices()
 	f.recordLater(f.meter.Add(tokens, time.Since(f.Call.Record.Began)))
-	router.NoteTokens(f.Reservation.Ticket, tokens)
+	ticket.NoteTokens(f.Reservation.Ticket, tokens)
 }
 
 // correctStreamedTokens corrects NoteChunk by the recorded usage of an answer that has ended, also for its backend's next streams.
@@ -442,7 +446,7 @@ func (f *Reporter) choices() float64 { return float64(max(f.Prompt.Parsed.Choice
 
 // RecordUsage writes the request's one usage into its record, from an answer that has ended, whole or cut off.
 func (f *Reporter) RecordUsage(a *answer.Scanner) {
-	if f.Prompt.Request.Work == router.WorkNone { // a stored response repeats the counts of the request that made it
+	if f.Prompt.Request.Work == query.WorkNone { // a stored response repeats the counts of the request that made it
 		f.recordJobOutput(a)
 		return
 	}
@@ -508,7 +512,7 @@ func (f *Reporter) recordChoices(u answer.ChoiceUsage) {
 
 // EstimatePrompt records the prompt of a request on which an engine has worked, and has not counted it.
 func (f *Reporter) EstimatePrompt() {
-	if r := &f.Call.Record; f.Prompt.Request.Work != router.WorkNone {
+	if r := &f.Call.Record; f.Prompt.Request.Work != query.WorkNone {
 		r.PromptTokens, r.PromptEstimated = f.Prompt.EstimateTokens(), true
 		r.Uncacheable = f.isUncacheable()
 		if !r.HadOutput { // its client has left while it waited
@@ -519,7 +523,7 @@ func (f *Reporter) EstimatePrompt() {
 
 // isUncacheable reports whether a request that computes has no use for a cache.
 func (f *Reporter) isUncacheable() bool {
-	return f.Prompt.Request.Work == router.WorkPrompt || f.Prompt.Request.SkipsCache
+	return f.Prompt.Request.Work == query.WorkPrompt || f.Prompt.Request.SkipsCache
 }
 
 // RecordAccount writes into the record what became of the recorded prompt's tokens. It follows LearnUsage, if that runs.
@@ -560,12 +564,12 @@ func (f *Reporter) LearnUsage(o *attempt.Outcome) {
 // isMeasuredBy reports whether the answer's counts are of work that the request has had done. A stored
 // response repeats old counts, and a queued one has none yet.
 func (f *Reporter) isMeasuredBy(a *answer.Scanner) bool {
-	return f.Prompt.Request.Work != router.WorkNone && !(a.WantsStatus && a.ResponseStatus() == answer.Running)
+	return f.Prompt.Request.Work != query.WorkNone && !(a.WantsStatus && a.ResponseStatus() == answer.Running)
 }
 
 // LearnOutput tells the router and the limiter the length of a whole answer, for each of its choices.
 func (f *Reporter) LearnOutput(a *answer.Scanner) {
-	if f.Prompt.Request.Work != router.WorkAnswer || !f.isMeasuredBy(a) {
+	if f.Prompt.Request.Work != query.WorkAnswer || !f.isMeasuredBy(a) {
 		return
 	}
 	wantsText := f.Prompt.Request.MaxOutputTokens != 1 && f.Call.Client.Endpoint.CBR != cbr.TokenIDs
@@ -574,7 +578,7 @@ func (f *Reporter) LearnOutput(a *answer.Scanner) {
 	if tokens := (f.Call.Record.OutputTokens + choices - 1) / choices; tokens > 0 {
 		f.Reservation.Ticket.ObserveOutput(tokens)
 		if a.Events {
-			router.ObserveTimePerToken(f.Reservation.Ticket, f.Call.Record.Later.Mean())
+			ticket.ObserveTimePerToken(f.Reservation.Ticket, f.Call.Record.Later.Mean())
 		}
 		if f.Prompt.HasPermit {
 			f.Call.Env.Limiter.LearnAnswer(f.Call.Caller.Tenant, f.Prompt.AskedAnswer(), tokens)

@@ -19,8 +19,10 @@ import (
 	"kvca/proxy/status/tokentime"
 	"kvca/proxy/status/trial"
 	"kvca/proxy/tenant"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/queue/waitlist"
+	"kvca/router/ticket"
 )
 
 // This file has the Call, which is one client request from its arrival to its end, and the Record of its outcome. A door is a way into
@@ -77,7 +79,7 @@ type Call struct {
 	Body   Body
 	// OutOfReach tells the backends that a data plane can't send the request to. It is nil where the gateway sends the request.
 	// A call with this function gets one attempt, and is never split.
-	OutOfReach func(*router.Backend) bool
+	OutOfReach func(*fleet.Backend) bool
 
 	// Record is what all reports on the request read. Every stage adds to it.
 	Record Record
@@ -213,7 +215,7 @@ func (call *Call) Close() {
 type Record struct {
 	observe.Record
 	// Work is what the request has asked of an engine. Background says that the engine answers before it has done that work.
-	Work       router.Work
+	Work       query.Work
 	Background bool
 	// NamedTimeout is after how long the client says that it gives up; 0 if it does not say so, and without a queue.
 	NamedTimeout time.Duration
@@ -229,13 +231,13 @@ type Record struct {
 	SplitObstacle string
 
 	// Backend got the last attempt. It is nil without an attempt, and if a data plane has used an unknown backend.
-	Backend *router.Backend
+	Backend *fleet.Backend
 	// WritingSince is that backend's load at a stream's first token, or else when the request was sent.
 	WritingSince trial.LoadReading
 	// Later gives a stream's time per token.
 	Later tokentime.Later
 	// Pace is the model's when the last attempt was sent. Choices is how many answers the engine writes side by side.
-	Pace    router.Pace
+	Pace    ticket.Pace
 	Choices int64
 	// HadOutput says that the backend has begun a successful answer, and Empty that the whole answer had no text.
 	HadOutput, Empty bool

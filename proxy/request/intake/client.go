@@ -20,7 +20,7 @@ import (
 	"kvca/proxy/request/setup"
 	"kvca/proxy/request/websocket"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/query"
 	"kvca/state/cbr"
 )
 
@@ -139,16 +139,16 @@ func (c *Client) ResponsePath() (id, below string) {
 }
 
 // Work returns what an engine has to do for the request.
-func (c *Client) Work() router.Work {
+func (c *Client) Work() query.Work {
 	switch e := c.Endpoint; {
 	case e.Socket:
-		return router.WorkAnswer
+		return query.WorkAnswer
 	case !e.Computes, c.Request.Method == http.MethodGet:
-		return router.WorkNone
+		return query.WorkNone
 	case e.PromptOnly:
-		return router.WorkPrompt
+		return query.WorkPrompt
 	}
-	return router.WorkAnswer
+	return query.WorkAnswer
 }
 
 // address returns the client's address: the last hop that is not a trusted proxy.

@@ -10,9 +10,11 @@ import (
 	"kvca/internal/timing"
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/control"
+	"kvca/proxy/backend/health"
 	"kvca/proxy/request/intake"
 	"kvca/proxy/request/prompt"
 	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file serves commands: control requests that go to all engines of a model, such as a flush, a pause or an abort. An abort must also
@@ -53,7 +55,7 @@ func (h *handler) tellNews(news *control.News) {
 	}
 }
 
-func (h *handler) inPool(targets []*router.Backend) (backends []*backend.Backend) {
+func (h *handler) inPool(targets []*fleet.Backend) (backends []*backend.Backend) {
 	for _, facts := range targets {
 		if b := h.call.Env.Pool.Of(facts); b != nil {
 			backends = append(backends, b)
@@ -83,7 +85,7 @@ func (h *handler) missedEngines() (missed []control.Result) {
 
 // broadcast answers with each engine's result, and with those of the engines that it misses. Only
 // operators learn which engine is which.
-func (h *handler) broadcast(command control.Command, targets []*router.Backend, missed ...control.Result) (*intake.Reply, error) {
+func (h *handler) broadcast(command control.Command, targets []*fleet.Backend, missed ...control.Result) (*intake.Reply, error) {
 	c := &h.call.Client
 	backends := h.inPool(targets)
 	h.call.Caller.PrepareHeader(c)
@@ -97,7 +99,7 @@ func (h *handler) broadcast(command control.Command, targets []*router.Backend, 
 		h.tellNews(&news)
 		return results
 	})
-	if command.Effect == backend.Resumes {
+	if command.Effect == health.Resumes {
 		h.awaitResumed(results)
 	}
 	h.call.Record.Attempts = len(backends)
@@ -278,7 +280,7 @@ func (h *handler) awaitResumed(results []control.Result) {
 func (s *Service) checkResumed(ids []string) (resumed bool) {
 	resumed = true
 	for _, id := range ids {
-		if b := s.env.Pool.Get(id); b != nil && b.Facts().Standing() == router.Unhealthy && !b.HasLostWeights() {
+		if b := s.env.Pool.Get(id); b != nil && b.Facts().Standing() == fleet.Unhealthy && !b.HasLostWeights() {
 			b.SuspectPause()
 			resumed = false
 		}

@@ -8,14 +8,14 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"kvca/proxy/backend"
 	"kvca/proxy/backend/control"
+	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/ollama"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/intake"
 	"kvca/proxy/request/prompt"
 	"kvca/proxy/request/setup"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file has the routes that the gateway answers itself, such as the lists of models. A call is the client's HTTP request. A command is
@@ -95,7 +95,7 @@ func (h *handler) listModels() (*intake.Reply, error) {
 	if !one {
 		return c.ReplyJSON(struct {
 			Object string              `json:"object"`
-			Data   []backend.ModelCard `json:"data"`
+			Data   []dialect.ModelCard `json:"data"`
 		}{"list", cards})
 	}
 	listed := name
@@ -138,7 +138,7 @@ func (s *Service) UnloadModel(p *prompt.Prompt) (*intake.Reply, error) {
 		down, _ := s.env.Pool.Model(asked)
 		return nil, prompt.NoBackend(down)
 	}
-	up := slices.DeleteFunc(slices.Clone(p.Backends), func(b *router.Backend) bool { return b.Standing() == router.Unhealthy })
+	up := slices.DeleteFunc(slices.Clone(p.Backends), func(b *fleet.Backend) bool { return b.Standing() == fleet.Unhealthy })
 	h := handler{service: s, call: p.Call, prompt: p}
 	return h.broadcast(control.Command{ChangesModels: true}, up)
 }

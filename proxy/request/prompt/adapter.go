@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"kvca/proxy/request/apierror"
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state/session"
 )
 
@@ -19,7 +19,7 @@ func (r *reader) identifyAdapter() {
 	names, _ := adapterNames(values[len(values)-1])
 	r.hasLoRAPath = len(names) > 0
 	pool, base := r.models.pool, r.Parsed.Model
-	holders := func(name string) []*router.Backend {
+	holders := func(name string) []*fleet.Backend {
 		list, _ := pool.Model(adapterModel(base, name))
 		return list
 	}
@@ -34,7 +34,7 @@ func (r *reader) identifyAdapter() {
 }
 
 // IgnoringAdapter lists those of the backends that would answer from the base model, although the request names an adapter.
-func (p *Prompt) IgnoringAdapter(backends []*router.Backend) (ignoring []*router.Backend) {
+func (p *Prompt) IgnoringAdapter(backends []*fleet.Backend) (ignoring []*fleet.Backend) {
 	pool, e := p.models.pool, p.Call.Client.Endpoint
 	if !p.modelIsAdapter && !p.hasLoRAPath || !e.Computes || e.Custom {
 		return nil

@@ -16,6 +16,8 @@ import (
 	"kvca/proxy/request/stored"
 	"kvca/proxy/request/waiting"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/state/cbr"
 	"kvca/state/chain"
 	"kvca/state/session"
@@ -67,7 +69,7 @@ func (r *reader) identifyConversation() {
 // request is taken to continue the one before.
 func (r *reader) identifyOpaqueSession() {
 	q := &r.Request
-	if !r.client.Endpoint.Custom || q.Work == router.WorkNone || r.sessionName() == "" {
+	if !r.client.Endpoint.Custom || q.Work == query.WorkNone || r.sessionName() == "" {
 		return
 	}
 	q.Session = r.identifyNamedSession(sessionScope(r.client.Config.Key, r.models.caller.Name(), r.Parsed.Model), r.sessionName())
@@ -77,7 +79,7 @@ func (r *reader) identifyOpaqueSession() {
 
 // identifySession finds the session by the name that the client gives it. A long conversation
 // without a name is known by its beginning.
-func (r *reader) identifySession(scope keyHasher) router.Session {
+func (r *reader) identifySession(scope keyHasher) query.Session {
 	outline, q := &r.parser.outline, &r.Request
 	name := r.sessionName()
 	if name == "" {
@@ -86,15 +88,15 @@ func (r *reader) identifySession(scope keyHasher) router.Session {
 			opening += len(part.Encoded)
 		}
 		key := router.UnnamedSessionKey(q.Conversation, q.Chain, opening, r.blockSize)
-		return router.Session{Key: key, Agent: key != 0 && outline.HasTools}
+		return query.Session{Key: key, Agent: key != 0 && outline.HasTools}
 	}
 	return r.identifyNamedSession(scope, name)
 }
 
-func (r *reader) identifyNamedSession(scope keyHasher, name string) router.Session {
+func (r *reader) identifyNamedSession(scope keyHasher, name string) query.Session {
 	header := r.client.Request.Header
 	named := scope.with([]byte(name))
-	s := router.Session{Key: named.key(), Agent: true}
+	s := query.Session{Key: named.key(), Agent: true}
 	if subagent := headers.First(header, subagentHeader); subagent != "" {
 		s.Key, s.Parent = named.with([]byte(subagent)).key(), s.Key
 	} else if parent := headers.First(header, parentHeaders...); parent != "" {
@@ -161,7 +163,7 @@ func (r *reader) conversationKey(scope keyHasher) uint64 {
 // preambleNotes keeps preamble.Notes among the sessions, each of which has a backend.
 type preambleNotes struct {
 	router  *router.Router
-	backend *router.Backend
+	backend *fleet.Backend
 }
 
 func (n preambleNotes) Put(key uint64) { n.router.PutNote(key, n.backend) }
@@ -195,10 +197,10 @@ func (r *reader) pinStoredResponse() error {
 		return stored.NotFound(id, param)
 	case b == nil:
 		return nil // an engine refuses it in its own words
-	case b.Standing() == router.Unhealthy, b.Standing() == router.Starting:
+	case b.Standing() == fleet.Unhealthy, b.Standing() == fleet.Starting:
 		return stored.Unavailable(id)
 	}
-	r.Backends, r.Request.Pin = []*router.Backend{b}, b
+	r.Backends, r.Request.Pin = []*fleet.Backend{b}, b
 	r.Request.PreviousResponse = ResponseKey(r.Call.Config.Key, id)
 	return nil
 }

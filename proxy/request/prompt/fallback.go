@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"kvca/proxy/request/apierror"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file chooses a fallback: another model that answers while the requested one can't. A model's members are its backends. A split
@@ -16,21 +16,21 @@ type Barred struct {
 	// Models have failed the request at all of their backends.
 	Models []string
 	// Backends gave the request no answer, and may still work on it.
-	Backends []*router.Backend
+	Backends []*fleet.Backend
 	// IsRetry bars the backends that lack the request's path, even if all backends do.
 	IsRetry bool
 }
 
 // isBarred reports whether the request can't use b with any model.
-func (m *ModelResolver) isBarred(b *router.Backend) bool {
+func (m *ModelResolver) isBarred(b *fleet.Backend) bool {
 	return m.call.OutOfReach != nil && m.call.OutOfReach(b) || slices.Contains(m.barred.Backends, b)
 }
 
 // WithoutPath returns the backends that lack the request's path. For a first attempt it returns nil if the other members can't
 // answer, so that the client gets an engine's own refusal.
-func (m *ModelResolver) WithoutPath(members []*router.Backend) []*router.Backend {
+func (m *ModelResolver) WithoutPath(members []*fleet.Backend) []*fleet.Backend {
 	lacking := m.pool.BackendsWithoutPath(m.call.Client.Endpoint.Path)
-	hasPath := func(b *router.Backend) bool { return !m.isBarred(b) && !slices.Contains(lacking, b) }
+	hasPath := func(b *fleet.Backend) bool { return !m.isBarred(b) && !slices.Contains(lacking, b) }
 	if len(lacking) == 0 || !m.barred.IsRetry && !canAnswer(members, hasPath) {
 		return nil
 	}
@@ -73,16 +73,16 @@ func (m *ModelResolver) usesTokenIDs() bool {
 
 // hasContextFor reports whether a fallback can serve without its backends that are too short for the prompt.
 func (m *ModelResolver) hasContextFor(model string) bool {
-	return m.CanServeWithout(model, func(b *router.Backend) bool { return m.isTooShort(b, model) })
+	return m.CanServeWithout(model, func(b *fleet.Backend) bool { return m.isTooShort(b, model) })
 }
 
 // mayFit reports whether a fallback has a backend that is not too short for the prompt, or has none to judge by.
 func (m *ModelResolver) mayFit(model string) bool {
 	members := m.membersOf(model)
-	return len(members) == 0 || slices.ContainsFunc(members, func(b *router.Backend) bool { return !m.isTooShort(b, model) })
+	return len(members) == 0 || slices.ContainsFunc(members, func(b *fleet.Backend) bool { return !m.isTooShort(b, model) })
 }
 
-func (m *ModelResolver) membersOf(model string) []*router.Backend {
+func (m *ModelResolver) membersOf(model string) []*fleet.Backend {
 	members, _ := m.pool.Model(model)
 	return members
 }
@@ -96,7 +96,7 @@ func (m *ModelResolver) whyNoFallback(model string) string {
 		case m.noFallback || !m.mayUse(other):
 		case slices.Contains(m.barred.Models, other):
 			return "A fallback model has refused the request."
-		case slices.ContainsFunc(m.membersOf(other), func(b *router.Backend) bool { return m.wouldCut(b, other) }) && !m.canServe(other):
+		case slices.ContainsFunc(m.membersOf(other), func(b *fleet.Backend) bool { return m.wouldCut(b, other) }) && !m.canServe(other):
 			return tooLittleContext
 		case !m.canServe(other):
 		case !m.mayFallBack(model, other):
@@ -122,33 +122,33 @@ func (p *Prompt) WithFallbackNote(err *apierror.Error) *apierror.Error {
 // canServe reports whether the model has eligible backends that can answer and whose traffic share is not 0, and has not failed
 // this request.
 func (m *ModelResolver) canServe(model string) bool {
-	return m.CanServeWithout(model, func(*router.Backend) bool { return false })
+	return m.CanServeWithout(model, func(*fleet.Backend) bool { return false })
 }
 
 // servesWell is canServe without the backends that keep failing this client's requests.
 func (m *ModelResolver) servesWell(model string) bool {
 	client := m.call.ClientName()
-	return m.CanServeWithout(model, func(b *router.Backend) bool { return m.pool.FailsClient(b, client) })
+	return m.CanServeWithout(model, func(b *fleet.Backend) bool { return m.pool.FailsClient(b, client) })
 }
 
 // CanServeWithout is canServe without some backends.
-func (m *ModelResolver) CanServeWithout(model string, without func(*router.Backend) bool) bool {
+func (m *ModelResolver) CanServeWithout(model string, without func(*fleet.Backend) bool) bool {
 	if slices.Contains(m.barred.Models, model) {
 		return false
 	}
 	members, _ := m.pool.Model(model)
 	lacking := m.WithoutPath(members)
 	members = m.cfg.Shares().Serving(members)
-	return canAnswer(members, func(b *router.Backend) bool {
+	return canAnswer(members, func(b *fleet.Backend) bool {
 		return IsAvailable(b) && !m.isBarred(b) && !slices.Contains(lacking, b) && !without(b) && !m.wouldCut(b, model)
 	})
 }
 
 // canAnswer reports whether the usable members can answer a request. An engine that takes only legs needs a partner.
-func canAnswer(members []*router.Backend, usable func(*router.Backend) bool) bool {
-	return slices.ContainsFunc(members, func(b *router.Backend) bool {
+func canAnswer(members []*fleet.Backend, usable func(*fleet.Backend) bool) bool {
+	return slices.ContainsFunc(members, func(b *fleet.Backend) bool {
 		role, transfer := b.Role()
-		isPartner := func(other *router.Backend) bool {
+		isPartner := func(other *fleet.Backend) bool {
 			otherRole, otherTransfer := other.Role()
 			return otherRole != role && otherTransfer == transfer && usable(other)
 		}

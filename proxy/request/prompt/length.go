@@ -4,7 +4,7 @@ import (
 	"math"
 
 	"kvca/proxy/backend"
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state/cbr"
 )
 
@@ -59,7 +59,7 @@ func (l length) clearlyExceeds(tokens int64) bool {
 }
 
 // contextAt returns what the request would find at a backend with a model. It is the zero value for a backend that was removed.
-func (m *ModelResolver) contextAt(facts *router.Backend, model string) backend.Context {
+func (m *ModelResolver) contextAt(facts *fleet.Backend, model string) backend.Context {
 	if b := m.pool.Of(facts); b != nil {
 		return b.ContextFor(model, m.needs.numCtx)
 	}
@@ -78,18 +78,18 @@ func (m *ModelResolver) mayBeCut(c backend.Context, model string) bool {
 }
 
 // isTooShort reports whether a backend would clearly refuse the prompt for its length, or may cut it.
-func (m *ModelResolver) isTooShort(b *router.Backend, model string) bool {
+func (m *ModelResolver) isTooShort(b *fleet.Backend, model string) bool {
 	c := m.contextAt(b, model)
 	return m.needs.length.clearlyExceeds(c.Tokens) || m.mayBeCut(c, model)
 }
 
 // ContextAt returns what the request would find at a backend.
-func (p *Prompt) ContextAt(b *router.Backend) backend.Context {
+func (p *Prompt) ContextAt(b *fleet.Backend) backend.Context {
 	return p.models.contextAt(b, p.Request.Model)
 }
 
 // ContextLength is that of the request at a backend, in tokens; 0 if unknown.
-func (p *Prompt) ContextLength(b *router.Backend) int64 { return p.ContextAt(b).Tokens }
+func (p *Prompt) ContextLength(b *fleet.Backend) int64 { return p.ContextAt(b).Tokens }
 
 // AskedBytes is the size of the prompt and the longest answer that it allows, in bytes of CBR. It is 0 if that says too little of its tokens.
 func (p *Prompt) AskedBytes() int64 {
@@ -103,7 +103,7 @@ func (p *Prompt) AskedBytes() int64 {
 
 // LimitAt is the context by which a backend can refuse the request. It is 0 if the backend tells none, or one that the request
 // surely fits into: a refusal then shows a lower limit, such as that of a proxy or of the engine's memory.
-func (p *Prompt) LimitAt(b *router.Backend) int64 {
+func (p *Prompt) LimitAt(b *fleet.Backend) int64 {
 	const fewestBytesPerToken = 2
 	length, size := p.ContextLength(b), p.AskedBytes()
 	if size > 0 && size/fewestBytesPerToken < length {
@@ -113,7 +113,7 @@ func (p *Prompt) LimitAt(b *router.Backend) int64 {
 }
 
 // WasRefusedAt reports whether a backend has lately refused a request for its length that was no longer than this one.
-func (p *Prompt) WasRefusedAt(facts *router.Backend) bool {
+func (p *Prompt) WasRefusedAt(facts *fleet.Backend) bool {
 	b := p.models.pool.Of(facts)
 	return b != nil && b.HasRefusedLength(p.Request.Model, p.AskedBytes())
 }

@@ -7,7 +7,7 @@ import (
 
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/tenant"
-	"kvca/router"
+	"kvca/router/query"
 )
 
 // This file checks a request against its tenant's limits on requests, tokens and concurrency. A reader fills one Prompt from the request.
@@ -57,7 +57,7 @@ func expectTokens(p *Prompt) tenant.Tokens {
 	if len(t.CachedTokenWeights) > 0 && !p.Request.SkipsCache {
 		tokens.Cached = int64(env.Router.CachedShare(&p.Request, p.Backends) * float64(tokens.Total))
 	}
-	if p.Request.Work == router.WorkAnswer {
+	if p.Request.Work == query.WorkAnswer {
 		tokens.Total += env.Limiter.ExpectedTokens(t, p.AskedAnswer())
 	}
 	return tokens

@@ -11,6 +11,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
 	"kvca/proxy/backend/control"
+	"kvca/proxy/backend/dialect"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/intake"
 	"kvca/proxy/request/setup"
@@ -178,15 +179,15 @@ func (m *ModelResolver) limitedNames(model string) (names []string) {
 
 // VisibleCards are the models' cards; an alias has the card of its model with the alias
 // for a name and the model for a root.
-func (m *ModelResolver) VisibleCards() []backend.ModelCard {
+func (m *ModelResolver) VisibleCards() []dialect.ModelCard {
 	cards := m.pool.ModelCards()
 	cards = append(cards, m.pool.ScaledToZeroCards()...)
 	mayUse := m.modelFilter()
-	cards = slices.DeleteFunc(cards, func(c backend.ModelCard) bool { return !mayUse(c.ID) })
+	cards = slices.DeleteFunc(cards, func(c dialect.ModelCard) bool { return !mayUse(c.ID) })
 	own := len(cards)
 	for alias := range m.cfg.Aliases {
 		model := m.ListedName(alias)
-		if i := slices.IndexFunc(cards[:own], func(c backend.ModelCard) bool { return c.ID == model }); i >= 0 {
+		if i := slices.IndexFunc(cards[:own], func(c dialect.ModelCard) bool { return c.ID == model }); i >= 0 {
 			card := cards[i]
 			card.ID, card.Root = alias, model
 			cards = append(cards, card)

@@ -5,13 +5,13 @@ import (
 	"slices"
 
 	"kvca/proxy/request/apierror"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // NoBackend is the error where none of these backends can take a request. It says how many
 // there are and what keeps them, and asks for another try only where that may soon help.
-func NoBackend(list []*router.Backend) *apierror.Error {
-	count := make(map[router.Standing]int)
+func NoBackend(list []*fleet.Backend) *apierror.Error {
+	count := make(map[fleet.Standing]int)
 	for _, b := range list {
 		count[b.Standing()]++
 	}
@@ -19,13 +19,13 @@ func NoBackend(list []*router.Backend) *apierror.Error {
 	switch {
 	case len(list) == 0:
 		message = "No inference server is running for this request, or none has been found. Try again later. Operators can see why with `kvca status`."
-	case count[router.Available] > 0:
+	case count[fleet.Available] > 0:
 		message = "No backend can take the request now. Try again shortly."
-	case count[router.Starting]+count[router.Broken] > 0:
+	case count[fleet.Starting]+count[fleet.Broken] > 0:
 		message = fmt.Sprintf("No backend is up yet: 0 of %d. Try again shortly.", len(list))
-	case count[router.Draining] == len(list):
+	case count[fleet.Draining] == len(list):
 		message = fmt.Sprintf("All backends are being drained (%d): they are stopping, or an operator has taken them out of service.", len(list))
-	case slices.ContainsFunc(list, (*router.Backend).IsBarred):
+	case slices.ContainsFunc(list, (*fleet.Backend).IsBarred):
 		message = fmt.Sprintf("No backend is up with the model's current weights: 0 of %d. Operators can see why with `kvca status`.", len(list))
 	default:
 		message = fmt.Sprintf("No backend is up: 0 of %d are healthy. Operators can see why with `kvca status`.", len(list))
@@ -34,7 +34,7 @@ func NoBackend(list []*router.Backend) *apierror.Error {
 }
 
 // noModels is the error where no model that the client may use is known to be served.
-func noModels(list []*router.Backend) *apierror.Error {
+func noModels(list []*fleet.Backend) *apierror.Error {
 	if slices.ContainsFunc(list, IsAvailable) {
 		return apierror.Unavailable("no_backend", "The backends that are up list no model that this client may use. Others may be down, or an operator has to configure the models.")
 	}
@@ -42,4 +42,4 @@ func noModels(list []*router.Backend) *apierror.Error {
 }
 
 // IsAvailable reports whether a backend is in service, and not only a last resort.
-func IsAvailable(b *router.Backend) bool { return b.Eligibility() == router.Eligible }
+func IsAvailable(b *fleet.Backend) bool { return b.Eligibility() == fleet.Eligible }

@@ -4,25 +4,25 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 func TestAnotherTryIsAskedForOnlyWhereItMayHelp(t *testing.T) {
 	for _, c := range []struct {
-		standings []router.Standing
+		standings []fleet.Standing
 		want      string
 		retry     bool
 	}{
 		{nil, "No inference server is running", true},
-		{[]router.Standing{router.Unhealthy, router.Unhealthy}, "0 of 2 are healthy", false},
-		{[]router.Standing{router.Unhealthy, router.Broken}, "0 of 2", true},
-		{[]router.Standing{router.Starting}, "0 of 1", true},
-		{[]router.Standing{router.Draining}, "drained", false},
-		{[]router.Standing{router.Available}, "take the request now", true},
+		{[]fleet.Standing{fleet.Unhealthy, fleet.Unhealthy}, "0 of 2 are healthy", false},
+		{[]fleet.Standing{fleet.Unhealthy, fleet.Broken}, "0 of 2", true},
+		{[]fleet.Standing{fleet.Starting}, "0 of 1", true},
+		{[]fleet.Standing{fleet.Draining}, "drained", false},
+		{[]fleet.Standing{fleet.Available}, "take the request now", true},
 	} {
-		var list []*router.Backend
+		var list []*fleet.Backend
 		for _, s := range c.standings {
-			b := new(router.Backend)
+			b := new(fleet.Backend)
 			b.SetStanding(s)
 			list = append(list, b)
 		}

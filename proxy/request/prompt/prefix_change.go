@@ -10,6 +10,7 @@ import (
 	"kvca/internal/collect"
 	"kvca/proxy/status/clusterstatus"
 	"kvca/router"
+	"kvca/router/ticket"
 	"kvca/state/prefixchange"
 )
 
@@ -55,14 +56,14 @@ func (p *PrefixChanges) observe(r *reader) {
 }
 
 // rewrittenParts has PrefixChange.Where for each cause.
-var rewrittenParts = map[router.RewriteCause]string{
-	router.MovedSystemText:  "the end of the system text",
-	router.DroppedReasoning: "the start of the last tool loop",
-	router.DroppedTools:     "the tools",
+var rewrittenParts = map[ticket.RewriteCause]string{
+	ticket.MovedSystemText:  "the end of the system text",
+	ticket.DroppedReasoning: "the start of the last tool loop",
+	ticket.DroppedTools:     "the tools",
 }
 
 // NoteRewrite counts what the engine's chat template has cost the prompt, unless the client has changed the prefix itself.
-func (p *Prompt) NoteRewrite(r router.Rewrite) {
+func (p *Prompt) NoteRewrite(r ticket.Rewrite) {
 	if r.LostTokens > 0 && p.Call.Record.LostTokens == 0 {
 		p.service.PrefixChanges.add(p, clusterstatus.PrefixChange{Cause: r.Cause, Where: rewrittenParts[r.Cause], LostTokens: r.LostTokens})
 	}

@@ -6,11 +6,13 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/intake"
 	"kvca/proxy/request/waiting"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/state/cbr"
 	"kvca/state/chain"
 )
@@ -27,9 +29,9 @@ type Prompt struct {
 	// ParsedAt is when the call's first prompt was read. The request's age in the queue counts from then.
 	ParsedAt time.Time
 	// Request describes the prompt to the router. It has nothing of attempts, the queue or the KV index.
-	Request router.Request
+	Request query.Request
 	// Backends served the model when the prompt was read; CurrentBackends reads them anew.
-	Backends []*router.Backend
+	Backends []*fleet.Backend
 	// Hasher owns the chain. It is nil unless a JSON body was parsed, and once the prompt is closed.
 	Hasher *chain.Hasher
 	// SideKey decides the conversation's side in a trial.
@@ -59,13 +61,13 @@ func (p *Prompt) Close() {
 
 // CurrentBackends lists the backends that may serve the prompt at this moment: only the one with its stored response, or else
 // those of its model, or all for a request without a model.
-func (p *Prompt) CurrentBackends() []*router.Backend {
+func (p *Prompt) CurrentBackends() []*fleet.Backend {
 	pool, pin := p.models.pool, p.Request.Pin
 	switch {
 	case pin != nil && pool.Of(pin) == nil:
 		return nil // the backend was removed, and another may have its number
 	case pin != nil:
-		return []*router.Backend{pin}
+		return []*fleet.Backend{pin}
 	case p.Request.Model == "":
 		return pool.All()
 	}
@@ -133,16 +135,16 @@ var ErrAborted = &apierror.Error{
 }
 
 // AbortTarget returns the model and the ids by which an abort command may name the request.
-func (p *Prompt) AbortTarget() backend.AbortTarget {
+func (p *Prompt) AbortTarget() upstream.AbortTarget {
 	ids := [...]string{p.Call.Client.ID, p.Parsed.RequestID, p.Parsed.RID, p.Call.ClientRID(p.Parsed.RID)}
-	return backend.AbortTarget{Arrival: p.Call.Aborts.Seen, Model: p.Request.Model, IDs: ids}
+	return upstream.AbortTarget{Arrival: p.Call.Aborts.Seen, Model: p.Request.Model, IDs: ids}
 }
 
 // IsAborted reports whether an abort has ended the request since it arrived. Waiters ask, and so does each
 // routing, so that no retry starts what an engine has aborted.
 func (p *Prompt) IsAborted() bool {
 	s, last := &p.Call.Aborts, p.Call.Env.Aborts.Last()
-	if s.Aborted || last == s.Seen || p.Request.Work == router.WorkNone {
+	if s.Aborted || last == s.Seen || p.Request.Work == query.WorkNone {
 		return s.Aborted
 	}
 	s.Aborted = p.Call.Env.HasAborted(new(p.AbortTarget()))

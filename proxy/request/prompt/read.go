@@ -21,7 +21,7 @@ import (
 	"kvca/proxy/request/preamble"
 	"kvca/proxy/request/setup"
 	"kvca/proxy/request/websocket"
-	"kvca/router"
+	"kvca/router/query"
 	"kvca/state/cbr"
 	"kvca/state/chain"
 )
@@ -134,7 +134,7 @@ func (r *reader) identifyByEndpoint() error {
 	e := r.client.Endpoint
 	switch {
 	case e.HasResponseID, e.AnyBackend:
-		r.Backends, r.Request = r.models.pool.All(), router.Request{Work: router.WorkNone, Unstreamed: true}
+		r.Backends, r.Request = r.models.pool.All(), query.Request{Work: query.WorkNone, Unstreamed: true}
 		return nil
 	case e.Socket:
 		return r.identifySocket()
@@ -155,8 +155,8 @@ func (r *reader) setModel(parsed cbr.Request, work int) {
 }
 
 // newRequest tells the router what a parsed request asks of an engine. It leaves out the prompt.
-func (r *reader) newRequest(parsed *cbr.Request) router.Request {
-	return router.Request{
+func (r *reader) newRequest(parsed *cbr.Request) query.Request {
+	return query.Request{
 		Model: parsed.Model, Phase: parsed.Phase, Work: r.client.Work(), Media: parsed.Media,
 		Unstreamed:    !r.client.Endpoint.StreamsFor(parsed),
 		PartialPrompt: parsed.PartialPrompt, MaxOutputTokens: parsed.MaxOutputTokens, EndsToolLoop: parsed.EndsToolLoop,

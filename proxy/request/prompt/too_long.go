@@ -6,7 +6,8 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/request/apierror"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 )
 
 // lowerBound is how many tokens a call's prompt has at least. Only that is evidence enough to keep the prompt from a backend for good.
@@ -86,7 +87,7 @@ func (m *ModelResolver) cannotTake(c backend.Context, model string) bool {
 }
 
 // wouldCut reports whether a backend must not get the prompt, because it would surely cut it.
-func (m *ModelResolver) wouldCut(b *router.Backend, model string) bool {
+func (m *ModelResolver) wouldCut(b *fleet.Backend, model string) bool {
 	if !m.forbidsCuts() {
 		return false
 	}
@@ -95,7 +96,7 @@ func (m *ModelResolver) wouldCut(b *router.Backend, model string) bool {
 }
 
 // WouldCut reports whether a backend must not get the prompt, because it would surely cut it.
-func (p *Prompt) WouldCut(b *router.Backend) bool { return p.models.wouldCut(b, p.Request.Model) }
+func (p *Prompt) WouldCut(b *fleet.Backend) bool { return p.models.wouldCut(b, p.Request.Model) }
 
 // WouldBeCut reports whether WouldCut is true for any backend of the prompt's model.
 func (p *Prompt) WouldBeCut() bool {
@@ -141,7 +142,7 @@ func (p *Prompt) tooLong(c backend.Context) *apierror.Error {
 // ExceedsAllContexts reports whether the prompt is clearly too long for every backend of its model, so that it will fill no cache.
 func (p *Prompt) ExceedsAllContexts() bool {
 	backends := p.CurrentBackends()
-	return len(backends) > 0 && !slices.ContainsFunc(backends, func(b *router.Backend) bool {
+	return len(backends) > 0 && !slices.ContainsFunc(backends, func(b *fleet.Backend) bool {
 		c := p.ContextAt(b)
 		return c.Cuts || !p.ClearlyExceeds(c.Tokens)
 	})
@@ -151,7 +152,7 @@ func (p *Prompt) ExceedsAllContexts() bool {
 // 10 % above the usual estimate. A limit on the answer that no prompt would fit beside is taken for one that engines lower.
 func (p *Prompt) MayExceedAllContexts() bool {
 	tokens := p.models.usualTokens(p.Request.Model) * 11 / 10
-	return !slices.ContainsFunc(p.CurrentBackends(), func(b *router.Backend) bool {
+	return !slices.ContainsFunc(p.CurrentBackends(), func(b *fleet.Backend) bool {
 		room := p.ContextAt(b).Tokens
 		if answer := p.Parsed.MaxOutputTokens; answer < room {
 			room -= answer
@@ -199,7 +200,7 @@ func (p *Prompt) LearnCount(c backend.Context, counted int64) (provesCut bool) {
 		return false
 	}
 	each := counted / m.needs.length.parts
-	leavesNoRoom := each == c.Tokens && p.Request.Work == router.WorkAnswer
+	leavesNoRoom := each == c.Tokens && p.Request.Work == query.WorkAnswer
 	provesCut = p.JudgeCut(c, counted) == WasCut && (leavesNoRoom || each < m.leastTokens(p.Request.Model))
 	if provesCut {
 		each = c.Tokens + 1

@@ -1,5 +1,5 @@
 // Package rank names a data-parallel rank in a request. The router chooses it: see
-// router.Ticket.ChooseRank.
+// ticket.Ticket.ChooseRank.
 //
 // A request whose prompt has a block or more gets the header X-Data-Parallel-Rank. For SGLang the rank is also
 // routed_dp_rank in the body of /generate, and decides the bootstrap_room of a prefill leg. The engine chooses for
@@ -21,7 +21,8 @@ import (
 	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/kvtransfer"
 	"kvca/proxy/request/attempt"
-	"kvca/router"
+	"kvca/router/query"
+	"kvca/router/ticket"
 )
 
 // The headers and members by which a client names a rank itself.
@@ -32,17 +33,17 @@ var (
 
 // Attempt is a routed request on its way to its ticket's backend.
 type Attempt struct {
-	Ticket  *router.Ticket
+	Ticket  *ticket.Ticket
 	Backend *backend.Backend
-	Routing *router.Request
+	Routing *query.Request
 	Path    string // of the endpoint
 }
 
 // Choose returns the rank for out. It returns false where the engine is to choose: it has one rank or takes
 // none at this path, the client has named one, or the request is a batch of prompts.
-func (a Attempt) Choose(out attempt.Request) (router.Rank, bool) {
+func (a Attempt) Choose(out attempt.Request) (ticket.Rank, bool) {
 	if !a.Ticket.HasRanks(a.Routing) || !a.Backend.TakesRank(a.Path) || namesRank(out) || kvtransfer.IsBatch(out.Body) {
-		return router.Rank{}, false
+		return ticket.Rank{}, false
 	}
 	return a.Ticket.ChooseRank(a.Routing)
 }

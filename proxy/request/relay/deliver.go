@@ -12,7 +12,8 @@ import (
 	"time"
 
 	"kvca/internal/printable"
-	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/answer"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/attempt"
@@ -36,12 +37,12 @@ import (
 // Deliver gives the client the try's outcome. An error means that the client has left, or is still to get that error.
 func (c *Responder) Deliver(t *Try) error {
 	o := &t.Outcome
-	if o.Response != nil && backend.IsIncompleteError(o.Response) {
+	if o.Response != nil && upstream.IsIncompleteError(o.Response) {
 		return IncompleteRefusal(o.Response)
 	}
 	t.awaitOutput()
 	switch {
-	case t.End == attempt.Aborted && (o.Err != nil || o.Retryable() || o.Cause == backend.TooLong): // another engine might have taken it
+	case t.End == attempt.Aborted && (o.Err != nil || o.Retryable() || o.Cause == dialect.TooLong): // another engine might have taken it
 		return t.AbortedError()
 	case o.Err != nil:
 		return ClientError(t.Prompt, o.Err)
@@ -287,7 +288,7 @@ func (t *Try) FinishAnswer(writeErr error) *apierror.Error {
 		t.Feedback.LearnUsage(o)
 		t.Feedback.LearnOutput(&a.Scanner)
 	case attempt.Refused:
-		t.Call.Record.Broken = a.Success && o.EngineFailure() != backend.NoFailure // its status does not show that
+		t.Call.Record.Broken = a.Success && o.EngineFailure() != upstream.NoFailure // its status does not show that
 	case attempt.Broken:
 		t.Call.Record.Broken = true
 		t.Call.Env.Metrics.BrokenStreams.Inc()
@@ -329,12 +330,12 @@ func attemptError(err error) *apierror.Error {
 	if why := stallReason(err); why != "" {
 		return &apierror.Error{Status: http.StatusGatewayTimeout, Code: "backend_timeout", Message: why}
 	}
-	switch backend.Classify(err, 0) {
-	case backend.HeaderTimeout:
+	switch upstream.Classify(err, 0) {
+	case upstream.HeaderTimeout:
 		return &apierror.Error{Status: http.StatusGatewayTimeout, Code: "backend_timeout", Message: "The backend did not answer in time."}
-	case backend.LocalFailure:
+	case upstream.LocalFailure:
 		return apierror.Unavailable("gateway_busy", "The gateway is out of connections. Try again shortly.")
-	case backend.ConnectFailure:
+	case upstream.ConnectFailure:
 		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_unreachable", Message: "The backend could not be reached. Try again."}
 	default:
 		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "The backend closed the connection before it answered. Try again."}
@@ -344,9 +345,9 @@ func attemptError(err error) *apierror.Error {
 // stallReason tells a client why the gateway stopped waiting for a backend; "" if it did not.
 func stallReason(err error) string {
 	switch {
-	case errors.Is(err, backend.ErrLost):
+	case errors.Is(err, upstream.ErrLost):
 		return "The backend stopped answering: it is frozen or makes no progress, its host is gone, or it needs a longer --lost-after. Try again."
-	case errors.Is(err, backend.ErrPaused):
+	case errors.Is(err, upstream.ErrPaused):
 		return "The backend's stream paused for longer than --stream-idle. Try again."
 	case errors.Is(err, attempt.ErrNoFirstOutput):
 		return "The backend sent no output within --first-output-timeout. Try again."

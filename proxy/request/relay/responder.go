@@ -7,7 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/upstream"
 	"kvca/proxy/listen"
 	"kvca/proxy/request/answer"
 	"kvca/proxy/request/apierror"
@@ -126,7 +127,7 @@ const maxRefusal = 64 << 10
 
 // refuseInStream sends an answer that is no stream to a client that already has a stream's headers:
 // as the API's error event, with the engine's own text.
-func (c *Responder) refuseInStream(a *answer.Reader, cause backend.Cause) {
+func (c *Responder) refuseInStream(a *answer.Reader, cause dialect.Cause) {
 	resp, first := a.Response, a.Take()
 	if a.Err == nil {
 		rest, _ := io.ReadAll(io.LimitReader(resp.Body, maxRefusal)) // a part of the text says more than none
@@ -197,14 +198,14 @@ func (c *Responder) tunnel(t *Try) error {
 	resp := t.Outcome.Response
 	end, ok := resp.Body.(io.ReadWriteCloser)
 	if !ok || !strings.EqualFold(resp.Header.Get("Upgrade"), "websocket") {
-		t.Feedback.ReportToBreaker(backend.BrokenConnection)
-		return ClientError(t.Prompt, &backend.Error{Backend: t.Reservation.Ticket.Backend.ID, Failure: backend.BrokenConnection, Err: errors.New("it switched to an unexpected protocol")})
+		t.Feedback.ReportToBreaker(upstream.BrokenConnection)
+		return ClientError(t.Prompt, &upstream.Error{Backend: t.Reservation.Ticket.Backend.ID, Failure: upstream.BrokenConnection, Err: errors.New("it switched to an unexpected protocol")})
 	}
 	c.call.Env.Metrics.Sockets.Inc()
 	defer c.call.Env.Metrics.Sockets.Dec()
 	t.Reservation.Ticket.IgnoreTimes() // a handshake computes nothing
 	t.Reservation.Ticket.Begin()
-	t.Feedback.ReportToBreaker(backend.NoFailure)
+	t.Feedback.ReportToBreaker(upstream.NoFailure)
 	c.call.Record.FirstByte = time.Since(c.call.Record.Began)
 	c.call.Env.Metrics.CountFallback(t.Prompt.FallbackFor())
 	c.call.Client.CopyHeader(resp.Header)

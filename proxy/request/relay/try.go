@@ -13,6 +13,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/kvtransfer"
 	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/answer"
@@ -25,7 +26,8 @@ import (
 	"kvca/proxy/request/rank"
 	"kvca/proxy/request/retry"
 	"kvca/proxy/request/split"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/state/cbr"
 )
 
@@ -49,7 +51,7 @@ type Try struct {
 
 	past       *retry.History
 	recovery   attempt.Recovery // of a pair of legs
-	work       backend.Work
+	work       upstream.Work
 	sentAt     time.Time
 	hasID      bool // the attempt has a request id of the gateway's
 	askedUsage bool // the gateway has asked for the stream's usage
@@ -204,7 +206,7 @@ func (t *Try) sendWhole(ctx context.Context) {
 	case t.Call.Caller.Trusted && b.Guarded() && t.Call.Client.Request.Method == http.MethodPost && kvtransfer.HasFields(out.Body):
 		// The client's own transfer parameters work only once, so the request is not retried if it may have reached the engine.
 		o.Response, o.Err = b.PostOnce(ctx, t.Prompt.Target(), out.Header, out.Body.Data)
-		o.Spent = backend.Classify(o.Err, 0) != backend.ConnectFailure
+		o.Spent = upstream.Classify(o.Err, 0) != upstream.ConnectFailure
 	default:
 		o.Response, o.Err = b.Do(ctx, t.Call.Client.Request.Method, t.Prompt.Target(), out.Header, out.Body.Data)
 	}
@@ -227,7 +229,7 @@ func (t *Try) awaitOutput() {
 	a.ReadHeld()
 	switch {
 	case !inTime:
-		o.Failure, o.Err = backend.StreamFailure, attempt.ErrNoFirstOutput
+		o.Failure, o.Err = upstream.StreamFailure, attempt.ErrNoFirstOutput
 	case a.Defect != answer.NoDefect:
 		o.Reject(&a.Scanner)
 	case a.LostEarly():
@@ -236,7 +238,7 @@ func (t *Try) awaitOutput() {
 		o.Cause = a.Cause
 		o.Took = upstream.TimeAtBackend(o.RawBody)
 	case t.Judge() == attempt.Broken && a.CanMove():
-		o.Failure, o.Err = backend.BrokenConnection, attempt.ErrStopped
+		o.Failure, o.Err = upstream.BrokenConnection, attempt.ErrStopped
 	case t.Call.Env.Pool.MayCutPrompts() && o.Began() && o.Source != nil:
 		t.withholdCutAnswer()
 	}
@@ -255,7 +257,7 @@ func (t *Try) withholdCutAnswer() {
 		counted = usage.Prompt
 	}
 	if refusal := t.Prompt.RefusalOfAnswer(o.Source, counted); refusal != nil {
-		o.Cause = backend.TooLong
+		o.Cause = dialect.TooLong
 		o.Err = refusal
 	}
 }
@@ -268,11 +270,11 @@ func (t *Try) noteLostEarly() {
 		o.Err = t.Call.Client.Request.Context().Err()
 	case o.DecodeLeg && errors.Is(a.Err, context.Canceled): // the prefill leg has failed
 		o.Err = a.Err
-	case o.CutMeansLostTransfer && a.Err != backend.ErrLost:
-		o.Failure, o.Err = backend.BrokenConnection, attempt.ErrTransferCut
+	case o.CutMeansLostTransfer && a.Err != upstream.ErrLost:
+		o.Failure, o.Err = upstream.BrokenConnection, attempt.ErrTransferCut
 		o.Reported = true
 	default:
-		o.Failure, o.Err = backend.BrokenConnection, a.Err
+		o.Failure, o.Err = upstream.BrokenConnection, a.Err
 	}
 }
 
@@ -467,15 +469,15 @@ func (t *Try) bodyID() string {
 // request leaves a stalled engine only once: it may be so long that it seems to stall every one.
 func (t *Try) WithWork(ctx context.Context) context.Context {
 	p := t.Prompt
-	if p.Request.Work == router.WorkNone {
+	if p.Request.Work == query.WorkNone {
 		return ctx
 	}
-	t.work = backend.Work{Target: t.Prompt.AbortTarget(), Waiter: &t.Call.Account}
+	t.work = upstream.Work{Target: t.Prompt.AbortTarget(), Waiter: &t.Call.Account}
 	if p.Request.Pin == nil && len(t.past.Barred().Backends) == 0 {
 		t.work.Model = p.Request.Model
 		t.work.Fallbacks = p.UsableFallbacks()
 	}
-	return backend.WithWork(ctx, &t.work)
+	return upstream.WithWork(ctx, &t.work)
 }
 
 // prepareUsage makes the body ask for its stream's usage if that is wanted at b, and else leaves it as the client wrote
@@ -498,7 +500,7 @@ func wantsUsage(p *prompt.Prompt, b *backend.Backend) bool {
 		return false
 	}
 	mayGoElsewhere := c.OutOfReach != nil && c.Config.PickerFallbacks > 0
-	return !mayGoElsewhere || !slices.ContainsFunc(p.CurrentBackends(), func(other *router.Backend) bool { return !takes(c.Env.Pool.Of(other)) })
+	return !mayGoElsewhere || !slices.ContainsFunc(p.CurrentBackends(), func(other *fleet.Backend) bool { return !takes(c.Env.Pool.Of(other)) })
 }
 
 // AnswerAPI says how the attempt's response is to be read.

@@ -11,7 +11,8 @@ import (
 	"kvca/proxy/backend/kvtransfer"
 	"kvca/proxy/request/prompt"
 	"kvca/proxy/request/waiting"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 )
 
 // This file finds the backends that may take a request's next attempt, and says why each other one is excluded.
@@ -22,16 +23,16 @@ import (
 
 // The reasons for which a request passes over a backend that it has not tried. /explain shows them.
 var (
-	excludedOutside    = router.Exclusion{Why: "out of the data plane's reach"}
-	excludedLost       = router.Exclusion{Why: "may still work on the request"}
-	excludedTooShort   = router.Exclusion{Why: "its context is too short"}
-	excludedCutting    = router.Exclusion{Why: "may cut the prompt to fit its context"}
-	excludedWouldCut   = router.Exclusion{Why: "would cut the prompt to fit its context"}
-	excludedNoAdapter  = router.Exclusion{Why: "would ignore the adapter at this path"}
-	excludedRefusing   = router.Exclusion{Why: "has refused such a request"}
-	excludedFailed     = router.Exclusion{Why: "has failed an earlier try of this request"}
-	excludedNotRefuser = router.Exclusion{Why: "another backend is to get the request without the gateway's additions"}
-	excludedNoFallback = router.Exclusion{Why: "no further fallback for the data plane"}
+	excludedOutside    = query.Exclusion{Why: "out of the data plane's reach"}
+	excludedLost       = query.Exclusion{Why: "may still work on the request"}
+	excludedTooShort   = query.Exclusion{Why: "its context is too short"}
+	excludedCutting    = query.Exclusion{Why: "may cut the prompt to fit its context"}
+	excludedWouldCut   = query.Exclusion{Why: "would cut the prompt to fit its context"}
+	excludedNoAdapter  = query.Exclusion{Why: "would ignore the adapter at this path"}
+	excludedRefusing   = query.Exclusion{Why: "has refused such a request"}
+	excludedFailed     = query.Exclusion{Why: "has failed an earlier try of this request"}
+	excludedNotRefuser = query.Exclusion{Why: "another backend is to get the request without the gateway's additions"}
+	excludedNoFallback = query.Exclusion{Why: "no further fallback for the data plane"}
 )
 
 // Candidates are the backends that may take a prompt's next attempt. Routing, the queue, retries and /explain all choose
@@ -39,9 +40,9 @@ var (
 type Candidates struct {
 	// Request is the router's input: the prompt, and the exclusions as they were read last. The holder may add a
 	// place, the KV index's answer and the queue's terms.
-	Request router.Request
+	Request query.Request
 	// Backends are those of the prompt's model, the excluded ones among them.
-	Backends []*router.Backend
+	Backends []*fleet.Backend
 
 	prompt *prompt.Prompt
 	past   *History
@@ -58,7 +59,7 @@ func (c *Candidates) Open(p *prompt.Prompt, past *History) {
 // ReadFleet lists the model's backends anew, since a wait or an attempt may outlast a rolling update. It excludes the
 // backends that must not get the request, even if no other is left. notAsFallback are further such backends, for a
 // data plane's list of fallbacks.
-func (c *Candidates) ReadFleet(notAsFallback ...*router.Backend) {
+func (c *Candidates) ReadFleet(notAsFallback ...*fleet.Backend) {
 	c.Backends = c.prompt.CurrentBackends()
 	c.Request.Adapter = c.prompt.AdapterKey()
 	c.Request.Excluded = nil
@@ -73,9 +74,9 @@ func (c *Candidates) ReadFleet(notAsFallback ...*router.Backend) {
 
 // ReadPreferred is ReadFleet for a routing decision. It also excludes the backends that should get the request only if no
 // other backend can.
-func (c *Candidates) ReadPreferred(notAsFallback ...*router.Backend) {
+func (c *Candidates) ReadPreferred(notAsFallback ...*fleet.Backend) {
 	c.ReadFleet(notAsFallback...)
-	if c.prompt.Call.Env.Pool.MayCutPrompts() && c.Request.Work != router.WorkNone {
+	if c.prompt.Call.Env.Pool.MayCutPrompts() && c.Request.Work != query.WorkNone {
 		c.applyContexts() // first, since the other reasons cost only time
 	}
 	c.excludeAvoided()
@@ -90,7 +91,7 @@ func (c *Candidates) ReadPreferred(notAsFallback ...*router.Backend) {
 	}
 }
 
-func (c *Candidates) exclude(backends []*router.Backend, why router.Exclusion) {
+func (c *Candidates) exclude(backends []*fleet.Backend, why query.Exclusion) {
 	for _, b := range backends {
 		c.Request.Exclude(b, why)
 	}
@@ -118,9 +119,9 @@ func (c *Candidates) applyHistory() {
 		q.MaySplit = q.MaySplit && !f.endsSplitting
 		switch f.verdict {
 		case backendRefused: // an engine's refusal is better for the client than any last resort
-			q.Rejects = router.LastResortFailing
+			q.Rejects = fleet.LastResortFailing
 		case backendLost: // an error at once is better than an engine that holds requests
-			q.Rejects = cmp.Or(q.Rejects, router.LastResortHolding)
+			q.Rejects = cmp.Or(q.Rejects, fleet.LastResortHolding)
 		case rankMissing, additionsRefused:
 			q.AnyRank = true
 		}
@@ -161,7 +162,7 @@ func (c *Candidates) excludeCutting() {
 func (c *Candidates) applyContexts() {
 	contexts := make([]backend.Context, len(c.Backends))
 	var longest int64
-	c.Request.Reloads = make(map[*router.Backend]time.Duration)
+	c.Request.Reloads = make(map[*fleet.Backend]time.Duration)
 	for i, b := range c.Backends {
 		contexts[i] = c.prompt.ContextAt(b)
 		if c.isEligible(b) {
@@ -171,7 +172,7 @@ func (c *Candidates) applyContexts() {
 			c.Request.Reloads[b] = time.Since(contexts[i].UsedAt)
 		}
 	}
-	var cutting []*router.Backend
+	var cutting []*fleet.Backend
 	for i, b := range c.Backends {
 		if c.prompt.MayBeCut(contexts[i]) && (contexts[i].Tokens < longest || c.prompt.ClearlyExceeds(longest)) {
 			cutting = append(cutting, b)
@@ -203,7 +204,7 @@ func (c *Candidates) excludeAvoided() {
 }
 
 // exceedsContext reports whether the prompt is clearly too long for b. The engine judges near cases.
-func (c *Candidates) exceedsContext(b *router.Backend) bool {
+func (c *Candidates) exceedsContext(b *fleet.Backend) bool {
 	length := c.prompt.ContextLength(b)
 	return c.prompt.WasRefusedAt(b) || length > 0 && len(c.Request.Chain) > 0 && c.Request.Bytes/prompt.MaxBytesPerToken > length
 }
@@ -213,13 +214,13 @@ func (c *Candidates) excludeAsShort() {
 	if len(c.past.TooShortFor(c.prompt)) == 0 {
 		return
 	}
-	short := slices.DeleteFunc(slices.Clone(c.Backends), func(b *router.Backend) bool { return !c.isEligible(b) || !c.prompt.WasRefusedAt(b) })
+	short := slices.DeleteFunc(slices.Clone(c.Backends), func(b *fleet.Backend) bool { return !c.isEligible(b) || !c.prompt.WasRefusedAt(b) })
 	c.exclude(c.replaceable(short...), excludedTooShort)
 }
 
 // avoidance is the exclusion of a backend that one of the scopes avoids.
-func (c *Candidates) avoidance(b *router.Backend, scopes ...backend.Scope) router.Exclusion {
-	return router.Exclusion{Why: "avoided", Reason: c.prompt.Call.Env.Pool.AvoidReason(b, scopes...)}
+func (c *Candidates) avoidance(b *fleet.Backend, scopes ...backend.Scope) query.Exclusion {
+	return query.Exclusion{Why: "avoided", Reason: c.prompt.Call.Env.Pool.AvoidReason(b, scopes...)}
 }
 
 // keepAtRefuser sends a bare request to the backend that has refused it with the gateway's additions. Only that backend can
@@ -243,7 +244,7 @@ func (c *Candidates) excludeRefusing() {
 	if !c.past.HasMovedOn() {
 		return
 	}
-	refusing := slices.DeleteFunc(slices.Clone(c.Backends), func(facts *router.Backend) bool {
+	refusing := slices.DeleteFunc(slices.Clone(c.Backends), func(facts *fleet.Backend) bool {
 		b := c.prompt.Call.Env.Pool.Of(facts)
 		return b == nil || !b.Refuses(c.prompt.Kind())
 	})
@@ -256,28 +257,28 @@ func (c *Candidates) excludeFailed() {
 	if len(ids) == 0 {
 		return
 	}
-	failed := slices.DeleteFunc(slices.Clone(c.Backends), func(b *router.Backend) bool { return !slices.Contains(ids, b.ID) || !c.isEligible(b) })
+	failed := slices.DeleteFunc(slices.Clone(c.Backends), func(b *fleet.Backend) bool { return !slices.Contains(ids, b.ID) || !c.isEligible(b) })
 	c.exclude(c.replaceable(failed...), excludedFailed)
 }
 
 // replaceable returns the unwanted backends for which a wanted, eligible backend can stand in.
-func (c *Candidates) replaceable(unwanted ...*router.Backend) (list []*router.Backend) {
+func (c *Candidates) replaceable(unwanted ...*fleet.Backend) (list []*fleet.Backend) {
 	if len(unwanted) == 0 {
 		return nil
 	}
-	others := slices.DeleteFunc(slices.Clone(c.Backends), func(b *router.Backend) bool {
+	others := slices.DeleteFunc(slices.Clone(c.Backends), func(b *fleet.Backend) bool {
 		return !c.isEligible(b) || slices.Contains(unwanted, b)
 	})
 	for _, b := range unwanted {
-		if slices.ContainsFunc(others, func(other *router.Backend) bool { return waiting.CanReplace(other, b) }) {
+		if slices.ContainsFunc(others, func(other *fleet.Backend) bool { return waiting.CanReplace(other, b) }) {
 			list = append(list, b)
 		}
 	}
 	return list
 }
 
-func (c *Candidates) isEligible(b *router.Backend) bool {
-	return c.Request.Eligibility(b) == router.Eligible
+func (c *Candidates) isEligible(b *fleet.Backend) bool {
+	return c.Request.Eligibility(b) == fleet.Eligible
 }
 
 func (c *Candidates) hasOtherModel() bool { return c.prompt.HasOtherModel(c.past.Barred()) }
@@ -294,8 +295,8 @@ func (c *Candidates) hasTriedAll() bool {
 	if len(q.Tried) == 0 {
 		return false
 	}
-	wasTried := func(b *router.Backend) bool { return slices.Contains(q.Tried, b) }
-	return q.BestEligibility(c.Backends) != router.Eligible || !c.prompt.ResolverWithout(c.past.Barred()).CanServeWithout(c.prompt.Parsed.Model, wasTried)
+	wasTried := func(b *fleet.Backend) bool { return slices.Contains(q.Tried, b) }
+	return q.BestEligibility(c.Backends) != fleet.Eligible || !c.prompt.ResolverWithout(c.past.Barred()).CanServeWithout(c.prompt.Parsed.Model, wasTried)
 }
 
 // CheckSplitting finds out whether the router may split the prompt among the backends that were read last. The call's record
@@ -315,8 +316,8 @@ func (c *Candidates) maySplit() (ok bool, obstacle string) {
 	for _, b := range c.Backends {
 		role, transfer := b.Role()
 		sglang = sglang || transfer.Required
-		vllm = vllm || role == router.RolePrefill && !transfer.Required
-		if role == router.RolePrefill && !returnsExperts {
+		vllm = vllm || role == fleet.RolePrefill && !transfer.Required
+		if role == fleet.RolePrefill && !returnsExperts {
 			engine := p.Call.Env.Pool.Of(b)
 			returnsExperts = engine != nil && engine.ReturnsExperts()
 		}

@@ -10,13 +10,14 @@ import (
 
 	"github.com/dchest/siphash"
 
-	"kvca/proxy/backend"
 	"kvca/proxy/backend/crash"
+	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/attempt"
 	"kvca/proxy/request/intake"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 )
 
 // This file finds requests that crash engines. An engine that fails under a request and then goes down is that request's victim. The
@@ -60,7 +61,7 @@ func crashKey(call *intake.Call) crash.Key {
 // countVictim counts an engine that the request may have crashed. A WebSocket's handshake is no work for an engine.
 func (d *decision) countVictim() {
 	o := d.Outcome
-	broke := o.Failure == backend.BrokenConnection || o.FailedLate()
+	broke := o.Failure == upstream.BrokenConnection || o.FailedLate()
 	if o.Source != nil && (broke && !d.call.Client.Endpoint.Socket || o.HasInternalError()) {
 		d.addVictim()
 	}
@@ -71,8 +72,8 @@ func (d *decision) countVictim() {
 func (d *decision) noteFailedBackend() {
 	o := d.Outcome
 	failure := o.EngineFailure()
-	hasFailed := failure != backend.NoFailure && failure != backend.ConnectFailure && failure != backend.LocalFailure
-	if hasFailed && o.Source != nil && d.Prompt.Request.Work != router.WorkNone {
+	hasFailed := failure != upstream.NoFailure && failure != upstream.ConnectFailure && failure != upstream.LocalFailure
+	if hasFailed && o.Source != nil && d.Prompt.Request.Work != query.WorkNone {
 		d.past.trail.AddFailedBackend(crashKey(d.call), o.Source.ID())
 	}
 }
@@ -97,7 +98,7 @@ const unreadResetTime = 100 * time.Millisecond
 func (d *decision) hasOtherCause() bool {
 	b, err := d.Outcome.Source, d.Outcome.Err
 	isReset := errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
-	wasUnread := errors.Is(err, backend.ErrStaleConnection) || isReset && time.Since(d.SentAt) < unreadResetTime
-	wasStopped := errors.Is(err, attempt.ErrStopped) || b.Facts().Standing() == router.Draining || d.call.Env.Pool.Of(b.Facts()) != b
-	return wasUnread || wasStopped || errors.Is(err, backend.ErrLost)
+	wasUnread := errors.Is(err, upstream.ErrStaleConnection) || isReset && time.Since(d.SentAt) < unreadResetTime
+	wasStopped := errors.Is(err, attempt.ErrStopped) || b.Facts().Standing() == fleet.Draining || d.call.Env.Pool.Of(b.Facts()) != b
+	return wasUnread || wasStopped || errors.Is(err, upstream.ErrLost)
 }

@@ -11,9 +11,10 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/crash"
+	"kvca/proxy/backend/dialect"
 	"kvca/proxy/request/prompt"
 	"kvca/proxy/request/setup"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file remembers a request's failed attempts, and bounds the retries of all requests by a budget. A call is the client's HTTP
@@ -75,7 +76,7 @@ type failedAttempt struct {
 
 	verdict verdict
 	// tried have failed the attempt, and tooShort have no longer context than the engine that found the prompt too long.
-	tried, tooShort []*router.Backend
+	tried, tooShort []*fleet.Backend
 	endsSplitting   bool // later attempts with this prompt are sent whole
 	endsModel       bool // no backend of the prompt's model is left for the call
 
@@ -91,7 +92,7 @@ type failedAttempt struct {
 // EarlierRefusal is an engine's error response, kept in memory for the client in case nothing better comes.
 type EarlierRefusal struct {
 	Response *http.Response
-	Cause    backend.Cause
+	Cause    dialect.Cause
 	// Prompt is that of the model which has refused.
 	Prompt *prompt.Prompt
 }

@@ -6,11 +6,15 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/answer"
 	"kvca/proxy/request/attempt"
 	"kvca/proxy/request/intake"
 	"kvca/proxy/request/prompt"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/ticket"
 )
 
 // This file decides what follows an attempt: the client's answer, a retry, or a fallback model.
@@ -40,7 +44,7 @@ const (
 // Result is an attempt as far as its first output, or its failure.
 type Result struct {
 	Prompt  *prompt.Prompt
-	Ticket  *router.Ticket
+	Ticket  *ticket.Ticket
 	Outcome *attempt.Outcome
 	// End is attempt.Open for an answer under way, and for a failed pair of legs with a recovery.
 	End      attempt.End
@@ -125,7 +129,7 @@ func (h *History) addFailure(r Result) *decision {
 // a stray 502 now and then, and a retry elsewhere would evict that host's model.
 func (d *decision) staysWithLoadedModel() bool {
 	o, failed := d.Outcome, d.Ticket.Backend
-	isStray := o.Status() == http.StatusBadGateway && o.Cause == backend.UnknownCause && !o.FailedLate()
+	isStray := o.Status() == http.StatusBadGateway && o.Cause == dialect.UnknownCause && !o.FailedLate()
 	if !isStray || !router.LoadsOnDemand(failed) || d.call.OutOfReach != nil || d.past.countedAttempts() > 0 {
 		return false
 	}
@@ -133,8 +137,8 @@ func (d *decision) staysWithLoadedModel() bool {
 		return false
 	}
 	d.fleet.ReadFleet()
-	isLoadedElsewhere := slices.ContainsFunc(d.fleet.Backends, func(b *router.Backend) bool {
-		return b != failed && d.fleet.isEligible(b) && router.HasLoaded(b, d.Prompt.Request.Model)
+	isLoadedElsewhere := slices.ContainsFunc(d.fleet.Backends, func(b *fleet.Backend) bool {
+		return b != failed && d.fleet.isEligible(b) && fleet.HasLoaded(b, d.Prompt.Request.Model)
 	})
 	return !isLoadedElsewhere && d.spendRetry(true)
 }
@@ -150,11 +154,11 @@ func (d *decision) decide() Step {
 		return GiveUp
 	case suspected == suspectAdditions:
 		return d.sendBare()
-	case d.past.trail.AtLimit(), !o.Retryable() && o.Cause != backend.TooLong && suspected != suspectEngine:
+	case d.past.trail.AtLimit(), !o.Retryable() && o.Cause != dialect.TooLong && suspected != suspectEngine:
 		return GiveUp
 	}
 	d.call.Env.Pool.AwaitReplacement(d.call.Client.Request.Context(), d.Prompt.Request.Model)
-	if o.Cause == backend.TooLong {
+	if o.Cause == dialect.TooLong {
 		return d.moveToLongerContext()
 	}
 	return d.moveOn(suspected)
@@ -181,12 +185,12 @@ func (d *decision) withholdMisleadingRefusal() {
 // has failed the request.
 func (d *decision) lacksLongerContext() bool {
 	o := d.Outcome
-	if o.Cause != backend.TooLong || o.Source == nil || o.Spent {
+	if o.Cause != dialect.TooLong || o.Source == nil || o.Spent {
 		return false
 	}
 	length := d.Prompt.ContextLength(o.Source.Facts())
 	d.fleet.ReadFleet()
-	return length > 0 && slices.ContainsFunc(d.fleet.Backends, func(b *router.Backend) bool {
+	return length > 0 && slices.ContainsFunc(d.fleet.Backends, func(b *fleet.Backend) bool {
 		other := d.Prompt.ContextAt(b)
 		mayTake := other.Tokens > length && !d.Prompt.ClearlyExceeds(other.Tokens) && !d.Prompt.IsLikelyCut(other)
 		return mayTake && (!prompt.IsAvailable(b) || slices.Contains(d.fleet.Request.Tried, b))
@@ -202,14 +206,14 @@ func (d *decision) leavesModel() bool {
 	if !isModelsFault || o.End() != attempt.Refused || o.Retryable() || o.Spent || d.past.trail.AtLimit() {
 		return false
 	}
-	return d.fleet.hasOtherModel() && (o.EngineFailure() == backend.NoFailure || d.spendRetry(true))
+	return d.fleet.hasOtherModel() && (o.EngineFailure() == upstream.NoFailure || d.spendRetry(true))
 }
 
 // sendBare has further attempts go without the gateway's rank and id. That needs no budget: the engine has done no work, and a
 // request is sent bare once.
 func (d *decision) sendBare() Step {
 	d.failure.verdict = additionsRefused
-	if d.Outcome.Cause == backend.NoSuchRank {
+	if d.Outcome.Cause == dialect.NoSuchRank {
 		d.failure.verdict = rankMissing
 	}
 	return SameModel
@@ -226,7 +230,7 @@ func (d *decision) moveToLongerContext() Step {
 	length := d.Prompt.LimitAt(refusing)
 	mayGuess := len(d.past.TooShortFor(d.Prompt))+1 < maxLengthRefusals
 	d.fleet.ReadFleet()
-	short := slices.DeleteFunc(slices.Clone(d.fleet.Backends), func(b *router.Backend) bool {
+	short := slices.DeleteFunc(slices.Clone(d.fleet.Backends), func(b *fleet.Backend) bool {
 		switch other := d.Prompt.ContextAt(b); {
 		case b == refusing:
 			return false
@@ -242,7 +246,7 @@ func (d *decision) moveToLongerContext() Step {
 	if !slices.Contains(short, refusing) {
 		return GiveUp
 	}
-	d.failure.tried = []*router.Backend{refusing}
+	d.failure.tried = []*fleet.Backend{refusing}
 	d.failure.tooShort = short
 	return SameModel
 }
@@ -253,7 +257,7 @@ func (d *decision) moveOn(suspected suspect) Step {
 	d.fleet.ReadFleet()
 	attempts, best := d.past.countedAttempts(), d.fleet.Request.BestEligibility(d.fleet.Backends)
 	next := d.chooseMove(best, attempts < d.call.Config.Attempts && !d.Recovery.Exhausted)
-	if suspected == suspectEngine && (next != SameModel || best != router.Eligible) {
+	if suspected == suspectEngine && (next != SameModel || best != fleet.Eligible) {
 		return GiveUp // only an engine that serves the same model can show whose fault the refusal was
 	}
 	if next == GiveUp || !d.spendRetry(attempts == 1 || next == OtherModel) {
@@ -270,8 +274,8 @@ func (d *decision) markTried(suspected suspect) {
 	if suspected == suspectEngine {
 		failed = o.Source.Facts() // which may be the prefill engine
 	}
-	d.failure.tried = []*router.Backend{failed}
-	if o.Cause == backend.LoadFailed { // a try at each host that is known to fail too would evict all their models
+	d.failure.tried = []*fleet.Backend{failed}
+	if o.Cause == dialect.LoadFailed { // a try at each host that is known to fail too would evict all their models
 		d.failure.tried = append(d.failure.tried, d.call.Env.Pool.Avoided(backend.Scope{Model: d.Prompt.Request.Model})...)
 	}
 	d.failure.verdict = backendLost
@@ -281,13 +285,13 @@ func (d *decision) markTried(suspected suspect) {
 }
 
 // chooseMove prefers an eligible backend, then another model, then a last resort. best is the best eligibility that is left.
-func (d *decision) chooseMove(best router.Eligibility, attemptsLeft bool) Step {
+func (d *decision) chooseMove(best fleet.Eligibility, attemptsLeft bool) Step {
 	switch {
-	case attemptsLeft && best == router.Eligible:
+	case attemptsLeft && best == fleet.Eligible:
 		return SameModel
 	case d.fleet.hasOtherModel():
 		return OtherModel
-	case attemptsLeft && best != router.Ineligible:
+	case attemptsLeft && best != fleet.Ineligible:
 		return SameModel
 	}
 	return GiveUp
@@ -301,7 +305,7 @@ func (d *decision) chooseMove(best router.Eligibility, attemptsLeft bool) Step {
 // be the client's fault leaves half.
 func (d *decision) spendRetry(first bool) bool {
 	o, budget, headroom := d.Outcome, &d.past.service.budget, d.call.Headroom()
-	failed := o.EngineFailure() != backend.NoFailure
+	failed := o.EngineFailure() != upstream.NoFailure
 	if !failed && !o.Retryable() {
 		headroom = max(headroom, clientErrorHeadroom)
 	}
@@ -319,10 +323,10 @@ func (d *decision) spendRetry(first bool) bool {
 // is one for length: the request goes on only to a longer context, whose failure says more.
 func (d *decision) keepRefusal() {
 	o := d.Outcome
-	if o.Response == nil || o.Cause == backend.NoSuchRank || o.Cause == backend.TooLong {
+	if o.Response == nil || o.Cause == dialect.NoSuchRank || o.Cause == dialect.TooLong {
 		return
 	}
-	if copied := backend.CopyError(o.Response); copied != nil {
+	if copied := upstream.CopyError(o.Response); copied != nil {
 		d.failure.refusal = &EarlierRefusal{Response: copied, Cause: o.Cause, Prompt: d.Prompt}
 	}
 }

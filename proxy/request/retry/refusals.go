@@ -5,10 +5,12 @@ import (
 	"slices"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/attempt"
 	"kvca/proxy/request/prompt"
 	"kvca/proxy/request/waiting"
-	"kvca/router"
+	"kvca/router/query"
 	"kvca/state/cbr"
 )
 
@@ -36,19 +38,19 @@ func IsUnexplained(p *prompt.Prompt, o *attempt.Outcome) bool {
 	if o.Retryable() || o.Status() == http.StatusUnauthorized || o.Status()/100 == 2 && (o.Answer == nil || !o.Answer.CanMove()) {
 		return false
 	}
-	return o.Cause == backend.UnknownCause || o.Cause == backend.BadRequest
+	return o.Cause == dialect.UnknownCause || o.Cause == dialect.BadRequest
 }
 
 // findSuspect returns what a further attempt is to test. It tells the pool of the refusal, so call it once.
 func (d *decision) findSuspect() suspect {
 	switch o := d.Outcome; {
-	case o.Cause == backend.NoSuchRank && d.HadRank:
+	case o.Cause == dialect.NoSuchRank && d.HadRank:
 		return suspectAdditions
 	case !IsUnexplained(d.Prompt, o):
 		return suspectRequest
-	case d.Prompt.Request.Work != router.WorkNone:
+	case d.Prompt.Request.Work != query.WorkNone:
 		return d.noteUnexplained()
-	case o.EngineFailure() != backend.NoFailure: // counting tokens may move, but does not show how a backend serves
+	case o.EngineFailure() != upstream.NoFailure: // counting tokens may move, but does not show how a backend serves
 		return suspectEngine
 	}
 	return suspectRequest
@@ -83,7 +85,7 @@ func (d *decision) noteUnexplained() suspect {
 	doubted := othersServe && (refusal.InARow > 1 || !b.HasServed())
 	suspectsID := d.HadID && (doubted || long || o.MentionsID())
 	switch {
-	case o.EngineFailure() != backend.NoFailure:
+	case o.EngineFailure() != upstream.NoFailure:
 		return suspectEngine
 	case d.past.HasMovedOn():
 		return suspectRequest

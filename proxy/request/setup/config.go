@@ -18,6 +18,7 @@ import (
 	"kvca/proxy/backend/group"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state"
 	"kvca/state/cbr"
 	"kvca/state/chain"
@@ -129,7 +130,7 @@ type Config struct {
 	// MaxActive is how many requests a backend of weight 1 may have at the same
 	// time. Requests for which no backend has such a slot free wait in Queue. 0: none
 	// waits. Less than an engine runs at once wastes it, much more lets a flood
-	// queue up in the engine, which knows no tenants. router.AutoMaxActive goes by
+	// queue up in the engine, which knows no tenants. fleet.AutoMaxActive goes by
 	// each engine's memory, prefill and slots in place of a number.
 	MaxActive int
 	// TimePerToken is the goal of requests whose tenant has no tenant.Tenant.TimePerToken, and of those without a tenant. Too
@@ -183,7 +184,7 @@ func (c *Config) Validate() error {
 	faults.Want(c.StreamIdle >= 0, "stream_idle: %v must not be negative", c.StreamIdle)
 	faults.Want(c.FirstOutputTimeout >= 0, "first_output_timeout: %v must not be negative", c.FirstOutputTimeout)
 	faults.Want(c.PickerFallbacks >= 0, "picker_fallbacks: %d must not be negative", c.PickerFallbacks)
-	faults.Want(c.MaxActive >= router.AutoMaxActive, "max_active: %d must not be negative, except for router.AutoMaxActive", c.MaxActive)
+	faults.Want(c.MaxActive >= fleet.AutoMaxActive, "max_active: %d must not be negative, except for router.AutoMaxActive", c.MaxActive)
 	faults.Want(c.SessionWait >= 0 && c.SessionWait <= MaxSessionWait || c.SessionWait == router.AutoSessionWait,
 		"session_wait: %v is neither between 0s and %v, nor router.AutoSessionWait", c.SessionWait, MaxSessionWait)
 	faults.Want(c.ClientTimeout >= 0, "client_timeout: %v must not be negative", c.ClientTimeout)

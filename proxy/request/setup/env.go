@@ -13,6 +13,7 @@ import (
 	"kvca/internal/panics"
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/control"
+	"kvca/proxy/backend/upstream"
 	"kvca/proxy/kvindex/kvlookup"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/stored"
@@ -23,6 +24,8 @@ import (
 	"kvca/proxy/status/observe"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/router/query"
+	"kvca/router/queue"
 )
 
 // Env holds the parts of a node that more than one stage uses. It lives as long as the node, and is safe for concurrent use.
@@ -85,7 +88,7 @@ func (e *Env) Allows(t *tenant.Tenant, model string) bool {
 }
 
 // HasAborted reports whether an abort command since the request's arrival has named the request.
-func (e *Env) HasAborted(t *backend.AbortTarget) bool {
+func (e *Env) HasAborted(t *upstream.AbortTarget) bool {
 	return e.Aborts.Ended(t, func(model string) bool {
 		return model == t.Model || e.Pool.SlotSharing(model).Pool == e.Pool.SlotSharing(t.Model).Pool
 	})
@@ -120,9 +123,9 @@ type Services struct {
 	// Limiter holds tenants to their limits.
 	Limiter *tenant.Limiter
 	// Queue holds the requests beyond Config.MaxActive.
-	Queue *tenant.Queue
+	Queue *queue.Queue
 	// SessionQueue holds the turns that wait under Config.SessionWait; see NewSessionQueue.
-	SessionQueue *tenant.Queue
+	SessionQueue *queue.Queue
 	KVIndex      KVIndex
 	// PeerBackends lists the backends of the other nodes, and reports whether all have listed theirs. A
 	// control request fails if it misses one.
@@ -166,5 +169,5 @@ type Tenants interface {
 type KVIndex interface {
 	// Lookup notes in route what each backend holds of the prompt, or why that is unknown. The
 	// caller closes the query, which may be nil.
-	Lookup(ctx context.Context, p kvlookup.Prompt, route *router.Request) *kvlookup.Query
+	Lookup(ctx context.Context, p kvlookup.Prompt, route *query.Request) *kvlookup.Query
 }

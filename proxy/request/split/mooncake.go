@@ -9,7 +9,7 @@ import (
 	"kvca/proxy/backend/kvtransfer"
 	"kvca/proxy/request/attempt"
 	"kvca/proxy/request/rank"
-	"kvca/router"
+	"kvca/router/ticket"
 )
 
 // This file makes the prefill leg for vLLM's Mooncake connector. The rest of such a split is NIXL's with a push. The decode leg must
@@ -33,7 +33,7 @@ func (p *vllmPair) newMooncakePrefill(ctx context.Context, transferID string) *l
 		p.noEngineID = err
 		return nil
 	}
-	var chosen router.Rank
+	var chosen ticket.Rank
 	if ranks := len(server.EngineIDs); ranks > 1 {
 		if chosen, p.noEngineID = s.chooseMooncakeRank(b, out, ranks); p.noEngineID != nil {
 			return nil
@@ -49,9 +49,9 @@ func (p *vllmPair) newMooncakePrefill(ctx context.Context, transferID string) *l
 }
 
 // chooseMooncakeRank returns the router's choice among the prefill engine's ranks, or any rank if the router has none.
-func (s *Splitter) chooseMooncakeRank(b *backend.Backend, out attempt.Request, ranks int) (router.Rank, error) {
+func (s *Splitter) chooseMooncakeRank(b *backend.Backend, out attempt.Request, ranks int) (ticket.Rank, error) {
 	if !b.TakesRank(s.request.Path) {
-		return router.Rank{}, errNoRank
+		return ticket.Rank{}, errNoRank
 	}
 	if chosen, ok := s.rankAttempt(s.ticket.Prefill, b).Choose(out); ok && chosen.Local < ranks {
 		return chosen, nil

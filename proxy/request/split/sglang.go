@@ -8,8 +8,9 @@ import (
 	"time"
 
 	"kvca/internal/panics"
-	"kvca/proxy/backend"
+	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/kvtransfer"
+	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/attempt"
 	"kvca/proxy/request/rank"
@@ -112,14 +113,14 @@ func (p *sglangPair) Finish(o *attempt.Outcome) attempt.Recovery {
 		return attempt.Recovery{}
 	}
 	s.endPrefill(0)
-	if result != splitPrefillFailed || o.Status()/100 != 2 || o.Cause != backend.UnknownCause {
+	if result != splitPrefillFailed || o.Status()/100 != 2 || o.Cause != dialect.UnknownCause {
 		return s.recoverPair(o, result)
 	}
 	// The prefill engine's stream is no answer for the client, but its words are. The log gets none of them.
 	*o = attempt.Outcome{Err: o.Why()}
 	recovery := s.recoverPair(o, result)
 	if text := run.result.errorText; text != nil {
-		message := apierror.ParseEngine(http.StatusBadGateway, text, backend.UnknownCause).Message
+		message := apierror.ParseEngine(http.StatusBadGateway, text, dialect.UnknownCause).Message
 		o.Err = &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: message}
 	}
 	return recovery
@@ -134,7 +135,7 @@ func (s *Splitter) recoverPair(o *attempt.Outcome, result splitResult) attempt.R
 		return attempt.Recovery{}
 	}
 	s.count(result, o.Why())
-	if s.client.Err() != nil || o.Failure == backend.HeaderTimeout || !s.hasPrefillLeft() {
+	if s.client.Err() != nil || o.Failure == upstream.HeaderTimeout || !s.hasPrefillLeft() {
 		// The request counts as exhausted, so the ordinary retry rules send it to no further engine of this model either.
 		s.decodes = maxLegs
 		return attempt.Recovery{}

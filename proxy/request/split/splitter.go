@@ -18,11 +18,14 @@ import (
 	"kvca/internal/ratelog"
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/backend/upstream"
 	"kvca/proxy/kvindex/kvlookup"
 	"kvca/proxy/request/answer"
 	"kvca/proxy/request/attempt"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
+	"kvca/router/ticket"
 )
 
 // This file has what the protocols for split requests share: vLLM's NIXL and Mooncake, and SGLang's own. A split request is sent as two
@@ -30,7 +33,7 @@ import (
 // cache between them. A ticket is the router's reservation of a backend.
 //
 // With vLLM the prefill leg ends first. Its engine keeps the blocks for the time of a lease, and either the decode engine fetches them or
-// the prefill engine pushes them. With SGLang both legs run at once, and its engines have router.Transfer.Required set. A plain request is
+// the prefill engine pushes them. With SGLang both legs run at once, and its engines have fleet.Transfer.Required set. A plain request is
 // the whole request, sent to one engine. If vLLM's transfer seems lost, a plain request follows, and its success blames the prefill engine.
 
 // maxLegs is how often engines may get each leg of a split request. A plain request in place of
@@ -43,7 +46,7 @@ type Splitter struct {
 	service  *Service
 	client   context.Context
 	request  Request
-	ticket   *router.Ticket // of the current attempt
+	ticket   *ticket.Ticket // of the current attempt
 	protocol string         // of the current pair, as metrics name it
 
 	prefills, decodes int // legs so far
@@ -56,7 +59,7 @@ type Splitter struct {
 
 // Begin begins the attempt with a ticket, and reports whether that attempt is a pair of legs: NewPair follows then. Otherwise the
 // caller sends the request whole, and NoteWhole follows. A transfer that has expired meanwhile is not used.
-func (s *Splitter) Begin(ticket *router.Ticket) (isPair bool) {
+func (s *Splitter) Begin(ticket *ticket.Ticket) (isPair bool) {
 	s.ticket = ticket
 	if !s.unsent.fits(ticket.Backend) {
 		s.unsent = nil
@@ -66,7 +69,7 @@ func (s *Splitter) Begin(ticket *router.Ticket) (isPair bool) {
 
 // NewPair returns the attempt's pair of legs, by the protocol of the decode engine's kind of transfer. out is the request
 // without its client's transfer fields.
-func (s *Splitter) NewPair(kind router.Transfer, out attempt.Request) Pair {
+func (s *Splitter) NewPair(kind fleet.Transfer, out attempt.Request) Pair {
 	unsent := s.unsent
 	s.unsent = nil
 	s.protocol = backend.ProtocolOf(kind)
@@ -86,7 +89,7 @@ func (s *Splitter) NoteWhole(o *attempt.Outcome) {
 
 // countDecode counts a request for the answer, unless it reached no engine.
 func (s *Splitter) countDecode(o *attempt.Outcome) {
-	if o.Failure != backend.ConnectFailure {
+	if o.Failure != upstream.ConnectFailure {
 		s.decodes++
 	}
 }
@@ -115,7 +118,7 @@ func (s *Splitter) Close() {
 // request's goroutine changes, so any one goroutine may send it.
 type leg struct {
 	attempt.Request
-	ticket  *router.Ticket
+	ticket  *ticket.Ticket
 	backend *backend.Backend // nil if it was removed
 	api     answer.API
 	target  string
@@ -124,7 +127,7 @@ type leg struct {
 }
 
 // newLeg prepares the leg of a ticket, and begins its span. id is its X-Request-Id, "" for none.
-func (s *Splitter) newLeg(ticket *router.Ticket, out attempt.Request, id string) *leg {
+func (s *Splitter) newLeg(ticket *ticket.Ticket, out attempt.Request, id string) *leg {
 	l := &leg{
 		Request: attempt.Request{Header: maps.Clone(out.Header), Body: out.Body}, ticket: ticket, backend: s.service.pool.Of(ticket.Backend),
 		api: s.request.API, target: s.request.Target, origin: s.request.Origin,
@@ -156,7 +159,7 @@ func (l *leg) post(ctx context.Context) (o attempt.Outcome) {
 
 // reportFailure tells the backend's breaker of a failure, unless the gateway ended the leg.
 func (l *leg) reportFailure(ctx context.Context, o *attempt.Outcome) {
-	if l.backend != nil && o.Failure != backend.NoFailure && ctx.Err() == nil && !errors.Is(o.Err, backend.ErrStaleConnection) {
+	if l.backend != nil && o.Failure != upstream.NoFailure && ctx.Err() == nil && !errors.Is(o.Err, upstream.ErrStaleConnection) {
 		l.backend.ReportEndWithCause(o.Failure, l.origin, o.FailureCause())
 	}
 }
@@ -170,7 +173,7 @@ func (s *Splitter) postDecode(ctx context.Context, l *leg) attempt.Outcome {
 	if _, transfer := l.ticket.Backend.Role(); transfer.Required || o.Status() != http.StatusInternalServerError {
 		l.reportFailure(ctx, &o)
 	}
-	o.Reported = o.Failure != backend.NoFailure
+	o.Reported = o.Failure != upstream.NoFailure
 	s.countDecode(&o)
 	return o
 }
@@ -202,29 +205,29 @@ func (l *leg) prefill(ctx context.Context) (r prefillResult) {
 	}
 	if !r.ok {
 		l.reportFailure(ctx, &r.Outcome)
-		r.Reported = r.Failure != backend.NoFailure
+		r.Reported = r.Failure != upstream.NoFailure
 		return r
 	}
 	l.ticket.Begin()
 	l.ticket.Observe(r.usage.Prompt, r.usage.Cached)
-	l.backend.ReportEnd(backend.NoFailure, l.origin)
+	l.backend.ReportEnd(upstream.NoFailure, l.origin)
 	return r
 }
 
 // read reads the response, up to limit bytes, and judges it.
 func (r *prefillResult) read(api answer.API, limit int64) {
-	if backend.IsIncompleteError(r.Response) {
+	if upstream.IsIncompleteError(r.Response) {
 		return // its status says enough
 	}
-	refusal := backend.CopyError(r.Response)
+	refusal := upstream.CopyError(r.Response)
 	text, err := io.ReadAll(io.LimitReader(r.Response.Body, limit))
 	r.Response.Body.Close()
 	if err != nil {
-		r.Outcome = attempt.Outcome{Source: r.Source, Err: err, Failure: backend.BrokenConnection}
+		r.Outcome = attempt.Outcome{Source: r.Source, Err: err, Failure: upstream.BrokenConnection}
 		return
 	}
 	r.text, r.Response.Body = text, io.NopCloser(bytes.NewReader(text))
-	if refusal != nil && !backend.IsIncompleteError(refusal) { // only such a response shows a missing path or model
+	if refusal != nil && !upstream.IsIncompleteError(refusal) { // only such a response shows a missing path or model
 		r.Response = refusal
 	}
 	a := answer.NewScanner(r.Response, api)
@@ -348,7 +351,7 @@ type Request struct {
 	NamedID func() (id string, isNamed bool)
 
 	// Routing is the request as the router gets it.
-	Routing *router.Request
+	Routing *query.Request
 
 	// The splitter reports to these. Query and Span may be nil.
 	Record *observe.Record

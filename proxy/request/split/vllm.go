@@ -9,11 +9,14 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/kvtransfer"
+	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/answer"
 	"kvca/proxy/request/attempt"
 	"kvca/proxy/request/rank"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 )
 
@@ -30,7 +33,7 @@ type transfer struct {
 	attempt.Request                  // the decode leg, with the parameters
 	id              string           // the X-Request-Id of the decode leg, "" for none
 	prefill         *backend.Backend // holds the blocks
-	group           router.Transfer  // of the engines that can fetch it
+	group           fleet.Transfer   // of the engines that can fetch it
 	deadline        time.Time        // by which a decode engine must have the leg
 	push            bool             // the prefill engine sends the blocks
 	mayReadLate     bool             // see kvtransfer.Params
@@ -39,9 +42,9 @@ type transfer struct {
 }
 
 // fits reports whether a backend can still fetch the transfer. It may be called on nil.
-func (t *transfer) fits(b *router.Backend) bool {
+func (t *transfer) fits(b *fleet.Backend) bool {
 	role, group := b.Role()
-	return t != nil && role != router.RolePrefill && group == t.group && time.Now().Before(t.deadline)
+	return t != nil && role != fleet.RolePrefill && group == t.group && time.Now().Before(t.deadline)
 }
 
 var errLeaseOver = errors.New("the legs took more than two thirds of --kv-lease: raise it together with the engines' kv_lease_duration")
@@ -83,7 +86,7 @@ func (p *vllmPair) Prefill(ctx context.Context) {
 	if p.out.Body, p.badBody = kvtransfer.WithResponseID(s.request.Path, p.out.Body, unique); p.badBody != nil {
 		return
 	}
-	if s.protocol == backend.TransferMooncake {
+	if s.protocol == dialect.TransferMooncake {
 		p.prefill = p.newMooncakePrefill(limited, "xfer-"+unique)
 	} else {
 		p.prefill = p.newNIXLPrefill("xfer-" + unique)
@@ -164,7 +167,7 @@ func (p *vllmPair) completeTransfer(ctx context.Context, o *attempt.Outcome) (fa
 }
 
 // newRankedLeg is newLeg for the data-parallel rank that holds the prompt.
-func (s *Splitter) newRankedLeg(ticket *router.Ticket, out attempt.Request, id string) *leg {
+func (s *Splitter) newRankedLeg(ticket *ticket.Ticket, out attempt.Request, id string) *leg {
 	l := s.newLeg(ticket, out, id)
 	if l.backend != nil {
 		s.request.Query.SetBackend(l.backend)
@@ -175,7 +178,7 @@ func (s *Splitter) newRankedLeg(ticket *router.Ticket, out attempt.Request, id s
 	return l
 }
 
-func (s *Splitter) rankAttempt(ticket *router.Ticket, b *backend.Backend) rank.Attempt {
+func (s *Splitter) rankAttempt(ticket *ticket.Ticket, b *backend.Backend) rank.Attempt {
 	return rank.Attempt{Ticket: ticket, Backend: b, Routing: s.request.Routing, Path: s.request.Path}
 }
 
@@ -191,8 +194,8 @@ func (s *Splitter) recoverPrefill(o *attempt.Outcome) attempt.Recovery {
 	s.count(splitPrefillFailed, o.Why())
 	// A request is given up after it may have crashed two engines. So after a broken connection it goes whole to an engine that can
 	// answer it, and not to another prefill engine.
-	if (o.Retryable() || o.Failure == backend.BadStatus) && !o.BrokeUnderRequest() && s.hasPrefillLeft() {
-		return attempt.Recovery{Step: attempt.OtherPrefill, Failed: []*router.Backend{s.ticket.Prefill.Backend}}
+	if (o.Retryable() || o.Failure == upstream.BadStatus) && !o.BrokeUnderRequest() && s.hasPrefillLeft() {
+		return attempt.Recovery{Step: attempt.OtherPrefill, Failed: []*fleet.Backend{s.ticket.Prefill.Backend}}
 	}
 	return attempt.SendWhole(s.ticket.Prefill.Backend)
 }
@@ -220,7 +223,7 @@ func (p *vllmPair) PrepareAnswer(o *attempt.Outcome) bool {
 		return false
 	}
 	o.CutMeansLostTransfer = cbr.EndpointOf(p.splitter.request.Path) == cbr.Responses && p.splitter.request.Stream
-	if o.Response != nil && !backend.IsIncompleteError(o.Response) {
+	if o.Response != nil && !upstream.IsIncompleteError(o.Response) {
 		kvtransfer.Redact(o.Response)
 	}
 	return o.Status()/100 == 2 && o.Response.Header.Get("Content-Encoding") == ""
@@ -263,9 +266,9 @@ func (p *vllmPair) Finish(o *attempt.Outcome) attempt.Recovery {
 func (s *Splitter) recoverDecode(o *attempt.Outcome, t *transfer) attempt.Recovery {
 	s.count(splitDecodeFailed, o.Why())
 	switch {
-	case o.Failure == backend.ConnectFailure:
+	case o.Failure == upstream.ConnectFailure:
 		s.unsent = t // no decode engine has got the leg, so the next attempt may use the transfer
-	case errors.Is(o.Err, backend.ErrStaleConnection):
+	case errors.Is(o.Err, upstream.ErrStaleConnection):
 		return attempt.SendWhole(s.ticket.Backend)
 	case o.Err == attempt.ErrTransferCut, o.Response != nil && !o.Retryable(): // the transfer may be all that failed
 		s.suspect = t.prefill

@@ -28,7 +28,7 @@ import (
 	"kvca/internal/panics"
 	"kvca/proxy/backend"
 	"kvca/proxy/request/apierror"
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state/chain"
 )
 
@@ -78,14 +78,14 @@ func (p *Locator) isAbsent(response string, now time.Time) bool {
 }
 
 // cachedBackend returns the backend that is remembered for a response, or nil if it is not among these.
-func (p *Locator) cachedBackend(response string, among []*router.Backend) *router.Backend {
+func (p *Locator) cachedBackend(response string, among []*fleet.Backend) *fleet.Backend {
 	of, _ := p.cache.Get(response) // no backend has an empty ID
 	return backendByID(among, of.backend)
 }
 
 // backendByID returns the backend with that ID, or nil.
-func backendByID(among []*router.Backend, id string) *router.Backend {
-	if i := slices.IndexFunc(among, func(b *router.Backend) bool { return b.ID == id }); i >= 0 {
+func backendByID(among []*fleet.Backend, id string) *fleet.Backend {
+	if i := slices.IndexFunc(among, func(b *fleet.Backend) bool { return b.ID == id }); i >= 0 {
 		return among[i]
 	}
 	return nil
@@ -167,13 +167,13 @@ func (v searchResult) String() string { return [...]string{"absent", "found", "u
 // Query asks where a response is.
 type Query struct {
 	ID, Tenant string
-	Among      []*router.Backend
+	Among      []*fleet.Backend
 	Header     http.Header // for the backends that are asked
 }
 
 // Find returns the backend that stores a response, or nil if none does. It returns an error
 // if a backend that may have it does not answer.
-func (p *Locator) Find(ctx context.Context, q Query) (*router.Backend, error) {
+func (p *Locator) Find(ctx context.Context, q Query) (*fleet.Backend, error) {
 	id, among := q.ID, q.Among
 	if b := p.cachedBackend(id, among); b != nil {
 		return b, nil
@@ -200,7 +200,7 @@ func (p *Locator) Find(ctx context.Context, q Query) (*router.Backend, error) {
 }
 
 // search asks the backends, several at a time, until one has the response.
-func (p *Locator) search(ctx context.Context, id string, among []*router.Backend, header http.Header) (*router.Backend, searchResult) {
+func (p *Locator) search(ctx context.Context, id string, among []*fleet.Backend, header http.Header) (*fleet.Backend, searchResult) {
 	ctx, cancel := context.WithTimeout(ctx, searchTime)
 	defer cancel()
 	select {
@@ -218,7 +218,7 @@ func (p *Locator) search(ctx context.Context, id string, among []*router.Backend
 	var (
 		next    atomic.Int64
 		doubt   atomic.Bool
-		found   atomic.Pointer[router.Backend]
+		found   atomic.Pointer[fleet.Backend]
 		askers  panics.Group
 		ask     = "/v1/responses/" + url.PathEscape(id)
 		workers = min(searchParallel, len(among))
@@ -251,7 +251,7 @@ func askForResponse(ctx context.Context, b *backend.Backend, path, id string, he
 	if b == nil {
 		return responseAbsent
 	}
-	if s := b.Facts().Standing(); s == router.Unhealthy || s == router.Starting {
+	if s := b.Facts().Standing(); s == fleet.Unhealthy || s == fleet.Starting {
 		return searchFailed
 	}
 	resp, err := b.DoCommand(ctx, http.MethodGet, path, header, nil)

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"kvca/internal/headers"
-	"kvca/router"
+	"kvca/router/place"
 )
 
 // codexTimeout is when Codex sends a request again, whatever keep-alives it gets. It names no timeout.
@@ -31,7 +31,7 @@ func FirstTokenTimeout(h http.Header, stated time.Duration) time.Duration {
 	case headers.First(h, "X-Stainless-Raw-Response") == "true":
 		return 0 // LiteLLM calls the SDK so. It names its own timeout, and by default passes no keep-alive on to its client.
 	case headers.First(h, "X-Stainless-Lang") != "":
-		return min(own, router.MinAutoTimeout) // an SDK, around which LangChain allows that much silence
+		return min(own, place.MinAutoTimeout) // an SDK, around which LangChain allows that much silence
 	}
 	return own // of a header that the client's author has set
 }

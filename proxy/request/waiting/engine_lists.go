@@ -4,7 +4,8 @@ import (
 	"slices"
 	"strings"
 
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/queue"
 	"kvca/router/queue/admission"
 	"kvca/router/queue/room"
@@ -22,9 +23,9 @@ const maxSubsets = 256
 // usableEngines are the backends of a view that have the best eligibility.
 type usableEngines struct {
 	list     queue.EngineList
-	backends []*router.Backend // in the order of list.Usable
+	backends []*fleet.Backend // in the order of list.Usable
 	// subsets has the results of backendsIn for a large pool. The view's lock guards it.
-	subsets map[*queue.Subset][]*router.Backend
+	subsets map[*queue.Subset][]*fleet.Backend
 }
 
 // usableIn returns the engines to which this node would send the requests of a pool. There are none while it waits for one to start.
@@ -36,10 +37,10 @@ func (s *Service) usableIn(p Pool, v *view) *usableEngines {
 	}
 	u := new(usableEngines)
 	if v.isLarge() {
-		u.subsets = make(map[*queue.Subset][]*router.Backend)
+		u.subsets = make(map[*queue.Subset][]*fleet.Backend)
 	}
-	best := new(router.Request).BestEligibility(v.backends)
-	hasAny := best == router.Eligible || best != router.Ineligible && !s.lacksEngines(p)
+	best := new(query.Request).BestEligibility(v.backends)
+	hasAny := best == fleet.Eligible || best != fleet.Ineligible && !s.lacksEngines(p)
 	for _, b := range v.backends {
 		if hasAny && b.Eligibility() <= best {
 			u.backends = append(u.backends, b)
@@ -54,7 +55,7 @@ func (s *Service) usableIn(p Pool, v *view) *usableEngines {
 }
 
 // backendsIn returns the usable backends of a pool on which the waiters of a subset may run. The result must not be changed.
-func (l engineLists) backendsIn(p Pool, subset *queue.Subset) []*router.Backend {
+func (l engineLists) backendsIn(p Pool, subset *queue.Subset) []*fleet.Backend {
 	v := l.viewOf(p)
 	u := l.usableIn(p, v)
 	v.mu.Lock()
@@ -63,7 +64,7 @@ func (l engineLists) backendsIn(p Pool, subset *queue.Subset) []*router.Backend 
 	if isKnown {
 		return backends
 	}
-	var others []*router.Backend
+	var others []*fleet.Backend
 	for i, b := range u.backends {
 		if subset.Has(u.list.Usable[i]) {
 			backends = append(backends, b)
@@ -76,11 +77,11 @@ func (l engineLists) backendsIn(p Pool, subset *queue.Subset) []*router.Backend 
 	}
 	// Room is judged on the engines that write answers, and places on those that keep the prompts.
 	wantsPrefill := l.isForPlaces && l.cfg.Router.SplitsAll(u.backends)
-	if !slices.ContainsFunc(backends, func(b *router.Backend) bool { return isPrefill(b) == wantsPrefill }) {
+	if !slices.ContainsFunc(backends, func(b *fleet.Backend) bool { return isPrefill(b) == wantsPrefill }) {
 		backends = nil
 	}
 	if wantsPrefill {
-		backends = slices.DeleteFunc(backends, func(b *router.Backend) bool { return !isPrefill(b) })
+		backends = slices.DeleteFunc(backends, func(b *fleet.Backend) bool { return !isPrefill(b) })
 	}
 	if v.isLarge() && len(u.subsets) < maxSubsets {
 		u.subsets[subset] = backends
@@ -90,9 +91,9 @@ func (l engineLists) backendsIn(p Pool, subset *queue.Subset) []*router.Backend 
 
 // withPartners adds those of others without which engines can't work: prefill engines if there is none among them, and decode engines if
 // there are only prefill engines. Under --max-active auto, a grant names both legs of a request.
-func withPartners(engines, others []*router.Backend) []*router.Backend {
+func withPartners(engines, others []*fleet.Backend) []*fleet.Backend {
 	hasPrefill := slices.ContainsFunc(engines, isPrefill)
-	hasAnswering := slices.ContainsFunc(engines, func(b *router.Backend) bool { return !isPrefill(b) })
+	hasAnswering := slices.ContainsFunc(engines, func(b *fleet.Backend) bool { return !isPrefill(b) })
 	for _, b := range others {
 		_, transfer := b.Role()
 		if isPrefill(b) && !hasPrefill || !isPrefill(b) && transfer.Required && hasPrefill && !hasAnswering {
@@ -102,9 +103,9 @@ func withPartners(engines, others []*router.Backend) []*router.Backend {
 	return engines
 }
 
-func isPrefill(b *router.Backend) bool {
+func isPrefill(b *fleet.Backend) bool {
 	role, _ := b.Role()
-	return role == router.RolePrefill
+	return role == fleet.RolePrefill
 }
 
 // roomLimit returns the kind of limit under which a pool's requests wait, or 0 if they don't.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/router/queue"
 	"kvca/state/queuemsg"
 	"kvca/state/ring"
@@ -23,11 +23,11 @@ func TestListHasTheEnginesThatWouldGetARequest(t *testing.T) {
 	s := newService(t, 2)
 	s.Apply(Settings{MaxActive: 4})
 	lists, all := engineLists{Service: s}, s.cfg.Fleet.All()
-	all[1].SetStanding(router.Unhealthy)
+	all[1].SetStanding(fleet.Unhealthy)
 	if got := lists.List("m"); !slices.Equal(got.Usable, keysOf("0")) || !slices.Equal(got.Down, keysOf("1")) {
 		t.Errorf("with one engine down: %+v", got)
 	}
-	all[0].SetStanding(router.Unhealthy)
+	all[0].SetStanding(fleet.Unhealthy)
 	if got := lists.List("m"); !slices.Equal(got.Usable, keysOf("0", "1")) {
 		t.Errorf("with only last resorts: %+v", got)
 	}
@@ -52,9 +52,9 @@ func TestSchedulerNeedsTheSameKindOfLimitAndAnEngine(t *testing.T) {
 
 func TestSubsetOfPrefillAndDecodeEnginesCanServeARequest(t *testing.T) {
 	s := newService(t, 4)
-	s.Apply(Settings{MaxActive: router.AutoMaxActive})
+	s.Apply(Settings{MaxActive: fleet.AutoMaxActive})
 	for i, b := range s.cfg.Fleet.All() {
-		b.SetRole([]router.Role{router.RolePrefill, router.RoleDecode}[i/2], router.Transfer{Group: "x", Required: true})
+		b.SetRole([]fleet.Role{fleet.RolePrefill, fleet.RoleDecode}[i/2], fleet.Transfer{Group: "x", Required: true})
 	}
 	for name, c := range map[string]struct {
 		ids                  []string

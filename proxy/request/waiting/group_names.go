@@ -48,13 +48,13 @@ func (all *adoptions) adopt(own string, next adoption) {
 	all.byOwn.Store(&byOwn)
 }
 
-func (s fleet) GroupModel(pool string) (own, adopted string, until time.Time) {
+func (s queueFleet) GroupModel(pool string) (own, adopted string, until time.Time) {
 	own = s.cfg.Fleet.SlotSharing(ParsePool(pool).Model).Group
 	a := s.adoptions.find(own)
 	return own, a.model, a.until
 }
 
-func (s fleet) AdoptGroupModel(pool, model string, until time.Time) {
+func (s queueFleet) AdoptGroupModel(pool, model string, until time.Time) {
 	if shared, isServed := (*s.cfg.Fleet.SharingTable())[ParsePool(pool).Model]; isServed {
 		s.adoptions.adopt(shared.Group, adoption{model, until})
 	}

@@ -9,7 +9,7 @@ import (
 
 func TestGroupTakesTheFirstNameOfAnyNodeForATime(t *testing.T) {
 	later, past := time.Now().Add(time.Hour), time.Now().Add(-time.Second)
-	f := fleet{newService(t, 1)}
+	f := queueFleet{newService(t, 1)}
 	for _, step := range []struct {
 		pool, model string
 		until       time.Time

@@ -12,6 +12,9 @@ import (
 
 	"kvca/internal/collect"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/place"
+	"kvca/router/query"
 	"kvca/router/queue"
 	"kvca/state"
 	"kvca/state/queuemsg"
@@ -42,7 +45,7 @@ func (s *Service) ReleaseSessions() {
 // LongestHold returns for how long a turn may be held under a value of Settings.SessionWait.
 func LongestHold(sessionWait time.Duration) time.Duration {
 	if sessionWait == router.AutoSessionWait {
-		return router.MaxAutoWait
+		return place.MaxAutoWait
 	}
 	return sessionWait
 }
@@ -73,7 +76,7 @@ func (s *Service) PlaceRoomForPeer(name string, bytes int64) (free int, known bo
 }
 
 // PlaceCounts sums up the places of a model on all sides. They are 0 for a model that another one stands for.
-func (s *Service) PlaceCounts(model string) router.PlaceCounts {
+func (s *Service) PlaceCounts(model string) place.PlaceCounts {
 	sum := s.cfg.Router.PlaceCounts(model)
 	for name := range s.settings.Load().Shares {
 		side := s.cfg.Router.PlaceCounts(Pool{Model: model, Side: name}.Name())
@@ -84,7 +87,7 @@ func (s *Service) PlaceCounts(model string) router.PlaceCounts {
 	return sum
 }
 
-// takePlace sets the request's router.Request.Place. If it may be held, it holds a session's turn until a cache has room for
+// takePlace sets the request's query.Request.Place. If it may be held, it holds a session's turn until a cache has room for
 // it, for Settings.SessionWait at most, or until the request must leave. A turn whose pool changes asks again in the new
 // one, and keeps its age. The only error is the context's.
 func (w *waiter) takePlace(ctx context.Context, needs Needs) error {
@@ -130,12 +133,12 @@ type hold struct {
 	byAuto   bool
 	cutShort string
 	pool     Pool
-	place    *router.Place
+	place    *place.Place
 	moves    bool // the last wait ended because the turn belongs in another pool
 }
 
 // placePool returns the pool in whose caches the request's session belongs at this moment.
-func (h *hold) placePool() (Pool, *router.Request, []*router.Backend) {
+func (h *hold) placePool() (Pool, *query.Request, []*fleet.Backend) {
 	q, backends := h.request.Candidates()
 	return h.sideOf(q.Model, h.cfg.Router.Choices(q, backends)), q, backends
 }

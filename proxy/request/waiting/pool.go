@@ -8,6 +8,8 @@ import (
 
 	"kvca/proxy/backend/group"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/queue/room"
 )
 
@@ -61,10 +63,10 @@ func ParsePool(name string) (p Pool) {
 }
 
 // Backends returns the backends of a pool. The result must not be changed.
-func (s *Service) Backends(p Pool) []*router.Backend {
+func (s *Service) Backends(p Pool) []*fleet.Backend {
 	if p.Only != "" {
 		if b := s.cfg.Fleet.Get(p.Only); b != nil {
-			return []*router.Backend{b.Facts()}
+			return []*fleet.Backend{b.Facts()}
 		}
 		return nil
 	}
@@ -76,16 +78,16 @@ func (s *Service) Backends(p Pool) []*router.Backend {
 }
 
 // without returns the backends that a Pool's except leaves.
-func without(backends []*router.Backend, except string) []*router.Backend {
+func without(backends []*fleet.Backend, except string) []*fleet.Backend {
 	if except == "" {
 		return backends
 	}
 	ids := strings.Split(except, idSeparator)
-	return slices.DeleteFunc(slices.Clone(backends), func(b *router.Backend) bool { return slices.Contains(ids, b.ID) })
+	return slices.DeleteFunc(slices.Clone(backends), func(b *fleet.Backend) bool { return slices.Contains(ids, b.ID) })
 }
 
 // sideOf returns the pool of the model's side on which routing would give a request one of choices.
-func (s *Service) sideOf(model string, choices []*router.Backend) Pool {
+func (s *Service) sideOf(model string, choices []*fleet.Backend) Pool {
 	p := Pool{Model: s.cfg.Fleet.SlotSharing(model).Pool}
 	if model != "" && len(choices) > 0 {
 		p.Side = s.settings.Load().Shares.SideOf(choices[0])
@@ -95,7 +97,7 @@ func (s *Service) sideOf(model string, choices []*router.Backend) Pool {
 
 // poolOf narrows sideOf to the choices. A request without any is in the pool of the whole model. The pool leaves out the backends that
 // are down only with avoidsDown, since its name would else change with each engine's health.
-func (s *Service) poolOf(model string, choices []*router.Backend, avoidsDown bool) Pool {
+func (s *Service) poolOf(model string, choices []*fleet.Backend, avoidsDown bool) Pool {
 	p := s.sideOf(model, choices)
 	if len(choices) == 0 {
 		return p
@@ -104,7 +106,7 @@ func (s *Service) poolOf(model string, choices []*router.Backend, avoidsDown boo
 	if v.hasSlotsPerModel && slices.ContainsFunc(choices, router.HasSlotsPerModel) { // models with the same backends then have different room
 		p.Model = model
 	}
-	takesAny := slices.Equal(choices, v.backends) || slices.Equal(choices, s.cfg.Router.Choices(&router.Request{MaySplit: true}, v.backends))
+	takesAny := slices.Equal(choices, v.backends) || slices.Equal(choices, s.cfg.Router.Choices(&query.Request{MaySplit: true}, v.backends))
 	switch {
 	case takesAny && !avoidsDown:
 		return p
@@ -112,7 +114,7 @@ func (s *Service) poolOf(model string, choices []*router.Backend, avoidsDown boo
 		p.Only = choices[0].ID
 		return p
 	}
-	isChoice := make(map[*router.Backend]bool, len(choices))
+	isChoice := make(map[*fleet.Backend]bool, len(choices))
 	for _, b := range choices {
 		isChoice[b] = true
 	}
@@ -126,7 +128,7 @@ func (s *Service) poolOf(model string, choices []*router.Backend, avoidsDown boo
 }
 
 // pinAmong returns the one backend of a pool with Only, or nil.
-func (p Pool) pinAmong(backends []*router.Backend) *router.Backend {
+func (p Pool) pinAmong(backends []*fleet.Backend) *fleet.Backend {
 	if p.Only == "" || len(backends) == 0 {
 		return nil
 	}
@@ -147,7 +149,7 @@ func (s *Service) room(p Pool, need room.Need) int {
 		return 0
 	}
 	v := s.viewOf(p)
-	request := &router.Request{Model: p.Model, Pin: p.pinAmong(v.backends)}
+	request := &query.Request{Model: p.Model, Pin: p.pinAmong(v.backends)}
 	if most <= 0 {
 		return v.roomForNeed(need, func() int { return s.cfg.Router.RoomForNeed(request, v.backends, need) })
 	}
@@ -187,5 +189,5 @@ func (s *Service) AwaitsEngine(model string) bool {
 		return false
 	}
 	members, _ := s.cfg.Fleet.Model(model)
-	return new(router.Request).BestEligibility(members) > router.LastResortFailing
+	return new(query.Request).BestEligibility(members) > fleet.LastResortFailing
 }

@@ -5,7 +5,8 @@ import (
 	"time"
 
 	"kvca/proxy/tenant"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/queue"
 	"kvca/router/queue/room"
 )
@@ -73,9 +74,9 @@ func TestRequestHasItsTenantsGoalOrElseTheCommonOne(t *testing.T) {
 	s := newService(t, 1)
 	roster := tenant.NewRoster([]*tenant.Tenant{{Name: "with", TimePerToken: own}, {Name: "without"}})
 	s.cfg.Roster = func() *tenant.Roster { return roster }
-	s.Apply(Settings{MaxActive: router.AutoMaxActive, TimePerToken: common})
+	s.Apply(Settings{MaxActive: fleet.AutoMaxActive, TimePerToken: common})
 	for name, want := range map[string]time.Duration{"with": own, "without": common, "": common} {
-		q := router.Request{Model: "m"}
+		q := query.Request{Model: "m"}
 		s.SetPriority(&q, &queue.Waiter{Tenant: name})
 		if q.TimePerToken != want {
 			t.Errorf("tenant %q: got %v, want %v", name, q.TimePerToken, want)

@@ -13,6 +13,7 @@ import (
 	"kvca/proxy/backend/group"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/router/queue"
 	"kvca/router/queue/admission"
 	"kvca/router/queue/room"
@@ -46,7 +47,7 @@ type Config struct {
 
 // Settings are what a reload may change. They hold for requests that wait already.
 type Settings struct {
-	// MaxActive is the slots of a backend of weight 1; 0 is no limit. It may be router.AutoMaxActive.
+	// MaxActive is the slots of a backend of weight 1; 0 is no limit. It may be fleet.AutoMaxActive.
 	MaxActive int
 	// TimePerToken is the goal of requests whose tenant has none, or 0 for the default.
 	TimePerToken time.Duration
@@ -90,7 +91,7 @@ func New(cfg Config) *Service {
 	s.settings.Store(new(Settings))
 	cfg.Fleet.ObserveChoices(s.Wake)
 	if cfg.Queue != nil {
-		cfg.Queue.SetFleet(fleet{s})
+		cfg.Queue.SetFleet(queueFleet{s})
 		cfg.Queue.SetEngineLists(engineLists{Service: s})
 		s.Priorities.users = &cfg.Queue.Users
 	}
@@ -143,7 +144,7 @@ func (s *Service) unsubscribe(changed chan struct{}) {
 }
 
 // fleet is the queue's view of a Service: it implements queue.Fleet, queue.GroupNames and admission.ChangeLog.
-type fleet struct{ *Service }
+type queueFleet struct{ *Service }
 
 // changeLog is where the scheduler stands in the changes of the fleet. The queue's lock guards it.
 type changeLog struct {
@@ -154,7 +155,7 @@ type changeLog struct {
 
 // AppendChanged appends the keys of the engines whose load has changed since the last call, so that the scheduler reads only those again,
 // by ReadEngine. isComplete is false if it has to read all.
-func (s fleet) AppendChanged(to []uint64) (keys []uint64, isComplete bool) {
+func (s queueFleet) AppendChanged(to []uint64) (keys []uint64, isComplete bool) {
 	log := &s.changeLog
 	seen := log.changes
 	log.changes = s.changes.Load()
@@ -162,24 +163,24 @@ func (s fleet) AppendChanged(to []uint64) (keys []uint64, isComplete bool) {
 	return keys, isComplete && log.changes == seen
 }
 
-func (s fleet) ReadEngine(pool string, key uint64) (admission.Engine, bool) {
+func (s queueFleet) ReadEngine(pool string, key uint64) (admission.Engine, bool) {
 	return s.cfg.Router.ReadEngine(key, ParsePool(pool).Model)
 }
 
-func (s fleet) View(pool string) queue.View {
+func (s queueFleet) View(pool string) queue.View {
 	v := s.viewOf(ParsePool(pool))
 	return queue.View{WithHealth: v.withHealth(), LacksMany: fewDown*len(v.down) > len(v.backends)}
 }
 
 // Group returns the same name for all pools that have backends in common.
-func (s fleet) Group(pool string) string {
+func (s queueFleet) Group(pool string) string {
 	p := ParsePool(pool)
 	return s.GroupName(s.cfg.Fleet.SlotSharing(p.Model).Group, p.Side)
 }
 
 // AppendEngines appends the state of each of a pool's engines. isLimited is false if there is nothing to wait for. It follows the limit of
 // the moment: under an earlier, lower one, later requests would keep a waiter out for good.
-func (s fleet) AppendEngines(to []admission.Engine, pool string) (engines []admission.Engine, isLimited bool) {
+func (s queueFleet) AppendEngines(to []admission.Engine, pool string) (engines []admission.Engine, isLimited bool) {
 	p := ParsePool(pool)
 	switch {
 	case !s.isLimited(p.Model):
@@ -196,13 +197,13 @@ func (s fleet) AppendEngines(to []admission.Engine, pool string) (engines []admi
 func (s *Service) hasPool(pool string) bool {
 	p := ParsePool(pool)
 	members, _ := s.cfg.Fleet.Model(p.Model)
-	hasOnly := p.Only == "" || slices.ContainsFunc(members, func(b *router.Backend) bool { return b.ID == p.Only })
+	hasOnly := p.Only == "" || slices.ContainsFunc(members, func(b *fleet.Backend) bool { return b.ID == p.Only })
 	return s.isLimited(p.Model) && len(members) > 0 && hasOnly
 }
 
-func (s fleet) Reserves(pool string) []waitlist.Reserves { return s.Service.Reserves.ofPool(pool) }
+func (s queueFleet) Reserves(pool string) []waitlist.Reserves { return s.Service.Reserves.ofPool(pool) }
 
-func (s fleet) ReserveScope(pool string) string { return s.Service.Reserves.scopeOf(pool) }
+func (s queueFleet) ReserveScope(pool string) string { return s.Service.Reserves.scopeOf(pool) }
 
 const (
 	// maxViewAge is for how long a view of a large pool is kept, unless the fleet changes.
@@ -215,7 +216,7 @@ const (
 
 // view is a pool as this node sees it at one moment. Only the fields behind its lock change.
 type view struct {
-	backends         []*router.Backend
+	backends         []*fleet.Backend
 	hasSlotsPerModel bool
 	// members is the same on the nodes that have the same backends in the pool, and the same kind of limit.
 	members uint64
@@ -303,7 +304,7 @@ func (s *Service) newView(p Pool) *view {
 		v.members += perModelMark
 	}
 	for _, b := range v.backends {
-		if b.Eligibility() != router.Eligible {
+		if b.Eligibility() != fleet.Eligible {
 			v.down = append(v.down, ring.Key(b.ID))
 			v.downSum += ring.Key(b.ID)
 		}

@@ -18,8 +18,12 @@ import (
 	"kvca/proxy/backend/group"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/queue"
 	"kvca/router/queue/room"
+	"kvca/router/tables"
+	"kvca/router/ticket"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
 )
@@ -41,13 +45,13 @@ func newService(b testing.TB, engines int) *Service {
 	}
 	blocks, err := blockmap.New(blockmap.Config{MaxBytes: 16 << 20, TTL: time.Minute})
 	check(err)
-	routes, err := router.New(router.DefaultConfig(), router.LocalLoads(ledger.New(), "node"), blocks)
+	routes, err := router.New(router.DefaultConfig(), tables.LocalLoads(ledger.New(), "node"), blocks)
 	check(err)
-	fleet, err := backend.NewPool(backend.PoolConfig{
+	pool, err := backend.NewPool(backend.PoolConfig{
 		HealthInterval: time.Hour, ScrapeInterval: time.Hour, SlowStart: -1, Logger: slog.New(slog.DiscardHandler),
 	}, routes)
 	check(err)
-	b.Cleanup(fleet.Close)
+	b.Cleanup(pool.Close)
 	for i := range engines {
 		engine := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 		b.Cleanup(engine.Close)
@@ -55,7 +59,7 @@ func newService(b testing.TB, engines int) *Service {
 		if i%10 == 0 {
 			c.Group = "next"
 		}
-		check(fleet.Add(c))
+		check(pool.Add(c))
 	}
 	var tenants []*tenant.Tenant
 	for i := range benchReserves {
@@ -63,13 +67,13 @@ func newService(b testing.TB, engines int) *Service {
 	}
 	roster := tenant.NewRoster(tenants)
 	s := New(Config{
-		Router: routes, Fleet: fleet, HasTenants: func() bool { return true },
-		Queue:  tenant.NewQueue(tenant.QueueConfig{MaxWaiting: 2 * benchWaiters, MaxWait: time.Hour}, nil),
+		Router: routes, Fleet: pool, HasTenants: func() bool { return true },
+		Queue:  queue.New(queue.Config{MaxWaiting: 2 * benchWaiters, MaxWait: time.Hour}, nil),
 		Roster: func() *tenant.Roster { return roster }, Allows: func(*tenant.Tenant, string) bool { return true },
 	})
 	s.Apply(Settings{MaxActive: benchSlots, Shares: group.Shares{"next": 10}})
 	await(b, "all engines are healthy", func() bool {
-		return !slices.ContainsFunc(fleet.All(), func(b *router.Backend) bool { return b.Standing() != router.Available })
+		return !slices.ContainsFunc(pool.All(), func(b *fleet.Backend) bool { return b.Standing() != fleet.Available })
 	})
 	return s
 }
@@ -79,7 +83,7 @@ func underBothLimits(b *testing.B, run func(*testing.B, *Service)) {
 	for i, name := range []string{"number", "auto"} {
 		b.Run(name, func(b *testing.B) {
 			s := newService(b, benchEngines)
-			s.Apply(Settings{MaxActive: [...]int{benchSlots, router.AutoMaxActive}[i], Shares: s.settings.Load().Shares})
+			s.Apply(Settings{MaxActive: [...]int{benchSlots, fleet.AutoMaxActive}[i], Shares: s.settings.Load().Shares})
 			run(b, s)
 		})
 	}
@@ -98,8 +102,8 @@ type benchRequest struct {
 	service *Service
 	tenant  string
 	side    SideKey
-	pin     *router.Backend
-	ticket  *router.Ticket
+	pin     *fleet.Backend
+	ticket  *ticket.Ticket
 }
 
 func (*benchRequest) MustLeave() bool { return false }
@@ -112,10 +116,10 @@ func (*benchRequest) RefusalBeforeWait() error { return nil }
 
 func (r *benchRequest) Waiter() queue.Waiter { return queue.Waiter{Tenant: r.tenant, Weight: 1} }
 
-func (r *benchRequest) Candidates() (*router.Request, []*router.Backend) {
-	q := &router.Request{Model: "m", Pin: r.pin}
+func (r *benchRequest) Candidates() (*query.Request, []*fleet.Backend) {
+	q := &query.Request{Model: "m", Pin: r.pin}
 	if r.pin != nil {
-		return q, []*router.Backend{r.pin}
+		return q, []*fleet.Backend{r.pin}
 	}
 	backends, _ := r.service.cfg.Fleet.Model(q.Model)
 	r.service.KeepOnSide(q, backends, r.side)

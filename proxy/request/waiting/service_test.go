@@ -7,7 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 )
 
 // leavesWhenAdmitted is a request that is aborted at the moment of its admission.
@@ -41,10 +42,10 @@ func TestRetryKeepsItsPoolWhileAnotherEngineIsDown(t *testing.T) {
 	s.Apply(Settings{MaxActive: 4})
 	all := s.cfg.Fleet.All()
 	poolOf := func(avoidsDown bool) string {
-		return s.poolOf("m", s.cfg.Router.Choices(&router.Request{Tried: all[:1]}, all), avoidsDown).except
+		return s.poolOf("m", s.cfg.Router.Choices(&query.Request{Tried: all[:1]}, all), avoidsDown).except
 	}
 	before := poolOf(false)
-	all[1].SetStanding(router.Unhealthy)
+	all[1].SetStanding(fleet.Unhealthy)
 	if after, avoiding := poolOf(false), poolOf(true); before != "\n0" || after != before || avoiding != "\n0\n1" {
 		t.Errorf("its pool leaves out %q, then %q, and %q if it avoids what is down", before, after, avoiding)
 	}

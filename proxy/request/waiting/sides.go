@@ -4,15 +4,16 @@ import (
 	"slices"
 
 	"kvca/proxy/backend/group"
-	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 )
 
 // This file keeps a conversation on its side. In a trial, groups of backends get shares of a model's conversations. A side is one such
 // group, or all other backends together.
 
 var (
-	excludedOtherGroup = router.Exclusion{Why: "in another group"}
-	excludedNoShare    = router.Exclusion{Why: "its group has the share 0"}
+	excludedOtherGroup = query.Exclusion{Why: "in another group"}
+	excludedNoShare    = query.Exclusion{Why: "its group has the share 0"}
 )
 
 // SideKey decides the side of a request's conversation, alike on all nodes and in all turns.
@@ -24,7 +25,7 @@ type SideKey struct {
 
 // sidesOf divides a request's backends by the shares of this moment, so that a rollback also reaches the requests that
 // wait. It returns nil if no share concerns the request.
-func (s *Service) sidesOf(q *router.Request, backends []*router.Backend) []group.Side {
+func (s *Service) sidesOf(q *query.Request, backends []*fleet.Backend) []group.Side {
 	shares := s.settings.Load().Shares
 	if len(shares) == 0 || q.Model == "" || q.Pin != nil {
 		return nil
@@ -34,20 +35,20 @@ func (s *Service) sidesOf(q *router.Request, backends []*router.Backend) []group
 
 // ExcludeWithoutShare makes the groups with the share 0 a last resort. They serve if no other backend is eligible,
 // no fallback model can, and no engine has answered yet.
-func (s *Service) ExcludeWithoutShare(q *router.Request, backends []*router.Backend, hasFallback func() bool) {
+func (s *Service) ExcludeWithoutShare(q *query.Request, backends []*fleet.Backend, hasFallback func() bool) {
 	var takers takers
-	var idle []*router.Backend
+	var idle []*fleet.Backend
 	for _, side := range s.sidesOf(q, backends) {
 		if side.Percent == 0 {
 			idle = append(idle, side.Backends...)
 		} else {
-			takers.add(q, side.Backends, router.Eligible)
+			takers.add(q, side.Backends, fleet.Eligible)
 		}
 	}
 	if len(idle) == 0 {
 		return
 	}
-	barred := len(idle) < len(backends) && q.Rejects == router.LastResortFailing || hasFallback()
+	barred := len(idle) < len(backends) && q.Rejects == fleet.LastResortFailing || hasFallback()
 	for _, b := range idle {
 		if barred || takers.replace(b) {
 			q.Exclude(b, excludedNoShare)
@@ -58,7 +59,7 @@ func (s *Service) ExcludeWithoutShare(q *router.Request, backends []*router.Back
 // KeepOnSide keeps the request on the first of its sides that has a backend of the best eligibility. A side
 // without prefill or decode engines of its own uses those of the next. It reports whether the request inherits the side of
 // an earlier turn whatever its key: it continues a stored response, or extends a prompt.
-func (s *Service) KeepOnSide(q *router.Request, backends []*router.Backend, key SideKey) (inheritsSide bool) {
+func (s *Service) KeepOnSide(q *query.Request, backends []*fleet.Backend, key SideKey) (inheritsSide bool) {
 	sides := s.sidesOf(q, backends)
 	if len(sides) < 2 {
 		return q.Pin != nil
@@ -83,7 +84,7 @@ func (s *Service) KeepOnSide(q *router.Request, backends []*router.Backend, key 
 }
 
 // homeFirst puts the side of home first. home has the prompt that a request extends, and may be nil.
-func homeFirst(sides []group.Side, home *router.Backend) []group.Side {
+func homeFirst(sides []group.Side, home *fleet.Backend) []group.Side {
 	i := slices.IndexFunc(sides, func(side group.Side) bool { return slices.Contains(side.Backends, home) })
 	if i <= 0 {
 		return sides
@@ -92,29 +93,29 @@ func homeFirst(sides []group.Side, home *router.Backend) []group.Side {
 }
 
 // takers are backends that can take a request, one for each role.
-type takers []*router.Backend
+type takers []*fleet.Backend
 
-func (t *takers) add(q *router.Request, backends []*router.Backend, want router.Eligibility) {
+func (t *takers) add(q *query.Request, backends []*fleet.Backend, want fleet.Eligibility) {
 	for _, b := range backends {
-		if q.Eligibility(b) == want && !slices.ContainsFunc(*t, func(other *router.Backend) bool { return SameRole(other, b) }) {
+		if q.Eligibility(b) == want && !slices.ContainsFunc(*t, func(other *fleet.Backend) bool { return SameRole(other, b) }) {
 			*t = append(*t, b)
 		}
 	}
 }
 
 // replace reports whether one of them can take the place of b.
-func (t takers) replace(b *router.Backend) bool {
-	return slices.ContainsFunc(t, func(other *router.Backend) bool { return CanReplace(other, b) })
+func (t takers) replace(b *fleet.Backend) bool {
+	return slices.ContainsFunc(t, func(other *fleet.Backend) bool { return CanReplace(other, b) })
 }
 
 // CanReplace reports whether other has the role of b, or serves whole requests.
-func CanReplace(other, b *router.Backend) bool {
+func CanReplace(other, b *fleet.Backend) bool {
 	role, transfer := other.Role()
-	return SameRole(other, b) || role != router.RolePrefill && !transfer.Required
+	return SameRole(other, b) || role != fleet.RolePrefill && !transfer.Required
 }
 
 // SameRole reports whether two backends take the same half of a request, by the same kind of transfer.
-func SameRole(a, b *router.Backend) bool {
+func SameRole(a, b *fleet.Backend) bool {
 	role, transfer := a.Role()
 	otherRole, otherTransfer := b.Role()
 	return role == otherRole && transfer == otherTransfer

@@ -11,6 +11,8 @@ import (
 	"kvca/internal/timing"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/queue"
 	"kvca/router/queue/admission"
 	"kvca/router/queue/room"
@@ -28,7 +30,7 @@ import (
 // Request is a request that asks for room with one model. Take calls it on the caller's goroutine.
 type Request interface {
 	// Candidates reads the fleet anew, and returns the request and its backends as routing is to get them.
-	Candidates() (*router.Request, []*router.Backend)
+	Candidates() (*query.Request, []*fleet.Backend)
 	// MustLeave reports whether the request waits in vain, because it has ended or another model should serve it.
 	MustLeave() bool
 	// CrowdsBodyBudget reports whether keeping the request's body for long may leave others no room.
@@ -52,8 +54,8 @@ type Needs struct {
 	// Model is that of the router's request.
 	Model string
 	// Routing and Backends are what Request.Candidates has last returned. Only a request that needs a place must have them.
-	Routing  *router.Request
-	Backends []*router.Backend
+	Routing  *query.Request
+	Backends []*fleet.Backend
 	// Room is false for a request that computes nothing, such as a cancellation.
 	Room bool
 	// Place is false once it has one. MayBeHeld is false once it has been let in, if only for another model.
@@ -62,7 +64,7 @@ type Needs struct {
 
 // Terms are those on which a request is admitted.
 type Terms struct {
-	// These are for the fields of router.Request. NeedsSlot keeps it from full backends. MayWait lets routing refuse it, so that it waits
+	// These are for the fields of query.Request. NeedsSlot keeps it from full backends. MayWait lets routing refuse it, so that it waits
 	// for a full backend that has its prompt. Grant has the engines on which the scheduler found room, and is nil without one.
 	NeedsSlot, MayWait bool
 	Grant              admission.Grant
@@ -128,7 +130,7 @@ func (w *Wait) Held() time.Duration { return w.held }
 
 // Take waits for a place in a cache, then for room, and books the request. The errors are ErrLeave, queue.ErrFull,
 // queue.ErrWaited, the context's and those of the Request. Without an error, the room must be released.
-// The place stays in router.Request.Place for the request's retries, and must be closed in any case.
+// The place stays in query.Request.Place for the request's retries, and must be closed in any case.
 func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) (RoomUse, error) {
 	w := waiter{Service: s, request: r, Wait: wait}
 	use, err := w.take(ctx, needs)
@@ -149,13 +151,13 @@ func (s *Service) isLimited(model string) bool {
 	if s.settings.Load().MaxActive != 0 {
 		return true
 	}
-	return s.cfg.Fleet.MayFailWhenFull() && slices.ContainsFunc(s.members(model), func(b *router.Backend) bool {
-		return router.FailsWhenFull(b) && b.Eligibility() == router.Eligible
+	return s.cfg.Fleet.MayFailWhenFull() && slices.ContainsFunc(s.members(model), func(b *fleet.Backend) bool {
+		return fleet.FailsWhenFull(b) && b.Eligibility() == fleet.Eligible
 	})
 }
 
 // members returns all backends of a model, on any side of a trial.
-func (s *Service) members(model string) []*router.Backend {
+func (s *Service) members(model string) []*fleet.Backend {
 	if model == "" {
 		return s.cfg.Fleet.All()
 	}
@@ -184,8 +186,8 @@ type waiter struct {
 	*Service
 	*Wait
 	request  Request
-	routing  *router.Request // of the last findPool
-	priority room.Priority   // of the last try
+	routing  *query.Request // of the last findPool
+	priority room.Priority  // of the last try
 	// avoidsDown says that the scheduler has granted it an engine that is down for this node, and would do that again.
 	avoidsDown bool
 	overdue    overdueWatch
@@ -221,14 +223,14 @@ func (w *waiter) takeRoom(ctx context.Context) (RoomUse, error) {
 // off what they have queued themselves. No priority gets past that, so all share the longer wait from that moment.
 //
 // Embeddings and reranking get the longer wait too. A client sends all chunks of a document at once, and one refusal fails them all.
-func (s *Service) maxWait(described *queue.Waiter, q *router.Request) time.Duration {
+func (s *Service) maxWait(described *queue.Waiter, q *query.Request) time.Duration {
 	t, backlogSince := s.cfg.Roster().Named(described.Tenant), s.backlogSince.Load()
 	switch {
 	case !s.LimitsRoom(): // the engine's own queue would have refused nothing either
 		return tenant.MaxQueueWait
 	case t != nil && t.QueueWait > 0:
 		return t.QueueWait
-	case q.Work == router.WorkPrompt, s.Priorities.givesWay(described, q.Model):
+	case q.Work == query.WorkPrompt, s.Priorities.givesWay(described, q.Model):
 		return s.cfg.Queue.MaxLowPriorityWait()
 	case backlogSince != nil:
 		return max(s.cfg.Queue.MaxWait(), s.cfg.Queue.MaxLowPriorityWait()-time.Since(*backlogSince))
@@ -399,7 +401,7 @@ func (w *waiter) book(ctx context.Context, use RoomUse, terms Terms) (booked Roo
 	return use, nil
 }
 
-func (s *Service) isAuto() bool { return s.settings.Load().MaxActive == router.AutoMaxActive }
+func (s *Service) isAuto() bool { return s.settings.Load().MaxActive == fleet.AutoMaxActive }
 
 // estimate returns what the request would take at this moment.
 func (w *waiter) estimate() router.Estimate { return w.cfg.Router.Estimate(w.request.Candidates()) }
@@ -421,7 +423,7 @@ func (w *waiter) addDemand(described *queue.Waiter) {
 }
 
 // SetPriority gives a request its tenant, its priority and its goal under --max-active auto.
-func (s *Service) SetPriority(q *router.Request, described *queue.Waiter) {
+func (s *Service) SetPriority(q *query.Request, described *queue.Waiter) {
 	if !s.isAuto() {
 		return
 	}

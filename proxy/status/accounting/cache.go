@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"kvca/router"
+	"kvca/router/ticket"
 )
 
-// This file sums up the requests' accounts (router.Account) by model: since the start for Prometheus, and in steps of ten
+// This file sums up the requests' accounts (ticket.Account) by model: since the start for Prometheus, and in steps of ten
 // seconds for GET /cache. Steps begin at the same time of day on all nodes. Peers' steps are added by their age, so a clock
 // that is wrong shifts a node's part by less than one step.
 //
@@ -50,7 +50,7 @@ const (
 // accountNames are the label values of the counts that add up to the prompts.
 var accountNames = [...]string{
 	cachedTokens: "cached", newTokens: "new",
-	evictedTokens: string(router.MissEvicted), elsewhereTokens: string(router.MissElsewhere), lostTokens: string(router.MissLost),
+	evictedTokens: string(ticket.MissEvicted), elsewhereTokens: string(ticket.MissElsewhere), lostTokens: string(ticket.MissLost),
 }
 
 // cacheCounts is a sum of accounts.
@@ -294,7 +294,7 @@ type ModelCache struct {
 
 // Remedy says what an operator can do about one cause of misses.
 type Remedy struct {
-	Cause router.MissCause `json:"cause"`
+	Cause ticket.MissCause `json:"cause"`
 	Text  string           `json:"text"`
 }
 
@@ -305,7 +305,7 @@ type CachePoint struct {
 	CacheSums
 }
 
-// CacheSums is a sum of router.Account. The pointers are nil if no engine has said what was cached.
+// CacheSums is a sum of ticket.Account. The pointers are nil if no engine has said what was cached.
 type CacheSums struct {
 	// PromptTokens is the sum of the cached, new and missed ones. Without those, it is UnreportedTokens.
 	PromptTokens int64         `json:"prompt_tokens"`
@@ -323,7 +323,7 @@ type CacheSums struct {
 	FollowUpsKept    int64 `json:"follow_ups_kept"`
 }
 
-// MissedTokens has the members of router.Account with the same names.
+// MissedTokens has the members of ticket.Account with the same names.
 type MissedTokens struct {
 	Evicted   int64 `json:"evicted"`
 	Elsewhere int64 `json:"elsewhere"`
@@ -331,12 +331,12 @@ type MissedTokens struct {
 }
 
 // Account returns the tokens as one account. It is not Counted if no engine has said what was cached.
-func (s *CacheSums) Account() router.Account {
+func (s *CacheSums) Account() ticket.Account {
 	if s.CachedTokens == nil {
-		return router.Account{}
+		return ticket.Account{}
 	}
 	m := s.MissedTokens
-	return router.Account{
+	return ticket.Account{
 		Cached: *s.CachedTokens, New: *s.NewTokens, Evicted: m.Evicted, Elsewhere: m.Elsewhere, Lost: m.Lost, Changed: *s.ChangedTokens,
 		Busy: s.BusyTokens, Forgotten: s.ForgottenTokens, Counted: true,
 	}

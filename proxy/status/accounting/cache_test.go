@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest"
-	"kvca/router"
+	"kvca/router/ticket"
 )
 
 // typicalAccount has the 1,000 prompt tokens of answered.
-var typicalAccount = router.Account{Cached: 600, New: 100, Evicted: 200, Elsewhere: 70, Lost: 30, Changed: 40, Counted: true, FollowUp: true, Kept: true}
+var typicalAccount = ticket.Account{Cached: 600, New: 100, Evicted: 200, Elsewhere: 70, Lost: 30, Changed: 40, Counted: true, FollowUp: true, Kept: true}
 
 func accounted(model string) Request {
 	r := answered("a", model, time.Second)
@@ -25,7 +25,7 @@ func accounted(model string) Request {
 func unreported(model string) Request {
 	r := answered("a", model, time.Second)
 	r.CachedTokens = -1
-	r.Account = router.Account{FollowUp: true}
+	r.Account = ticket.Account{FollowUp: true}
 	return r
 }
 

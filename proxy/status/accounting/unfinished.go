@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 // progress is the part of a request's record that other goroutines may read while the request runs.
@@ -75,7 +75,7 @@ func (e *Entry) unfinished(now int64) observe.Unfinished {
 		u.Tenant = e.pair.Tenant
 	}
 	if f.backend != "" {
-		u.Decision = &router.Decision{Backend: f.backend}
+		u.Decision = &plan.Decision{Backend: f.backend}
 	}
 	switch waitsSince := e.waitsSince.Load(); {
 	case f.sent == 0:

@@ -4,13 +4,13 @@ import (
 	"testing"
 
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 func TestPeerLearnsTheUsualSplitObstacle(t *testing.T) {
 	own, peer := NewTracker(), NewTracker()
 	for _, obstacle := range []string{"rare", "usual", "usual", "", "usual", "rare"} {
-		own.CountRequest(&Request{Record: &observe.Record{Decision: &router.Decision{Backend: "d"}}, Answered: true, SplitObstacle: obstacle})
+		own.CountRequest(&Request{Record: &observe.Record{Decision: &plan.Decision{Backend: "d"}}, Answered: true, SplitObstacle: obstacle})
 	}
 	peer.SetPeers(map[string][]byte{"own": own.Report(nil, Lag{}, NodeFaults{})})
 	minute, _ := peer.LastMinute()

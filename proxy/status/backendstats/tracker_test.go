@@ -8,13 +8,13 @@ import (
 	"kvca/proxy/backend/upstream"
 	"kvca/proxy/status/observe"
 	"kvca/proxy/status/tokentime"
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 // answer is a streamed answer of the backend a to a prompt of 1,000 tokens.
 func answer(cached int64, firstToken time.Duration) *Request {
 	return &Request{Answered: true, Later: tokentime.Later{Tokens: 9, Took: time.Second - firstToken}, Record: &observe.Record{
-		Decision: &router.Decision{Backend: "a"}, Attempts: 1, Streamed: true, FirstByte: firstToken, Duration: time.Second,
+		Decision: &plan.Decision{Backend: "a"}, Attempts: 1, Streamed: true, FirstByte: firstToken, Duration: time.Second,
 		PromptTokens: 1000, CachedTokens: cached, OutputTokens: 10,
 	}}
 }

@@ -9,6 +9,9 @@ import (
 
 	"kvca/proxy/status/accounting"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/place"
+	"kvca/router/ticket"
 )
 
 // This file explains to operators why prompt tokens were not found in a cache, and what to do about each large cause. An account divides
@@ -29,9 +32,9 @@ const (
 
 // missWords has the words for each part of the missed tokens.
 var missWords = [...]struct {
-	cause router.MissCause
+	cause ticket.MissCause
 	words string
-}{{router.MissEvicted, "evicted"}, {router.MissElsewhere, "on another engine"}, {router.MissLost, "lost by an engine"}}
+}{{ticket.MissEvicted, "evicted"}, {ticket.MissElsewhere, "on another engine"}, {ticket.MissLost, "lost by an engine"}}
 
 // DescribeCache puts each model's sums into words, and adds the remedies.
 func (s *Sources) DescribeCache(o *accounting.CacheOverview) {
@@ -88,29 +91,29 @@ func describeSums(s *accounting.CacheSums) string {
 }
 
 // largeCauses returns the causes with at least so many tokens, the largest first.
-func largeCauses(a *router.Account, least int64) []router.MissCause {
-	causes := []router.MissCause{router.MissEvicted, router.MissElsewhere, router.MissLost, router.MissChanged}
-	slices.SortStableFunc(causes, func(x, y router.MissCause) int { return cmp.Compare(a.Tokens(y), a.Tokens(x)) })
-	return slices.DeleteFunc(causes, func(c router.MissCause) bool { return a.Tokens(c) < least })
+func largeCauses(a *ticket.Account, least int64) []ticket.MissCause {
+	causes := []ticket.MissCause{ticket.MissEvicted, ticket.MissElsewhere, ticket.MissLost, ticket.MissChanged}
+	slices.SortStableFunc(causes, func(x, y ticket.MissCause) int { return cmp.Compare(a.Tokens(y), a.Tokens(x)) })
+	return slices.DeleteFunc(causes, func(c ticket.MissCause) bool { return a.Tokens(c) < least })
 }
 
 // remedy says what to do about one cause of a model's account, the cheapest step first. It returns "" if nothing would help.
-func (s *Sources) remedy(model string, cause router.MissCause, a *router.Account) (text string) {
+func (s *Sources) remedy(model string, cause ticket.MissCause, a *ticket.Account) (text string) {
 	members, _ := s.Pool.Model(model)
 	switch policy := s.Router.PolicyOf(model); {
-	case cause == router.MissChanged:
+	case cause == ticket.MissChanged:
 		return "Tools, system text or reasoning change from one request to the next. Remove a line such as a time stamp with --drop-system-line, or move what changes into the last message."
-	case cause == router.MissLost && s.hasCache(model, members, router.CacheCheckpoints):
+	case cause == ticket.MissLost && s.hasCache(model, members, fleet.CacheCheckpoints):
 		text = "This model resumes a prompt only at checkpoints, so it misses some with any cache size. Engines that restarted or were flushed count here too."
-	case cause == router.MissLost:
+	case cause == ticket.MissLost:
 		text = "Engines that held these prompts restarted, were flushed or took no requests. Unless that was planned, look at their health and their logs."
-	case cause == router.MissElsewhere && 2*a.Forgotten > a.Elsewhere:
+	case cause == ticket.MissElsewhere && 2*a.Forgotten > a.Elsewhere:
 		return "KVCA had forgotten which engines held these prompts. Restart it with a longer --ttl if users pause for longer than that, or else with a larger --max-index-bytes."
 	case policy != "cost" && len(members) > 1:
 		return fmt.Sprintf("The policy %s does not weigh a cached prompt against load. Use --policy cost.", policy)
-	case cause == router.MissElsewhere && 2*a.Busy > a.Elsewhere:
+	case cause == ticket.MissElsewhere && 2*a.Busy > a.Elsewhere:
 		return "The engines that held these prompts were busy, so computing them again was quicker. To save that work, let the engines share a KV store."
-	case cause == router.MissElsewhere: // such as a zone, or the first copies of a shared prompt
+	case cause == ticket.MissElsewhere: // such as a zone, or the first copies of a shared prompt
 		return ""
 	default:
 		text = s.evictionRemedy(model, members, a)
@@ -122,18 +125,18 @@ func (s *Sources) remedy(model string, cause router.MissCause, a *router.Account
 }
 
 // hasCache reports whether one of a model's backends has that kind of cache.
-func (s *Sources) hasCache(model string, members []*router.Backend, kind router.CacheKind) bool {
-	return slices.ContainsFunc(members, func(b *router.Backend) bool { return s.Router.Capacity(b, model).Kind.Value == kind })
+func (s *Sources) hasCache(model string, members []*fleet.Backend, kind fleet.CacheKind) bool {
+	return slices.ContainsFunc(members, func(b *fleet.Backend) bool { return s.Router.Capacity(b, model).Kind.Value == kind })
 }
 
 // hasInferredTier reports whether only hits suggest that one of a model's backends has a tier. Chance hits can do that for a moment.
-func (s *Sources) hasInferredTier(model string, members []*router.Backend) bool {
-	inferred := router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromTraffic}
-	return slices.ContainsFunc(members, func(b *router.Backend) bool { return s.Router.Capacity(b, model).Kind == inferred })
+func (s *Sources) hasInferredTier(model string, members []*fleet.Backend) bool {
+	inferred := fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers, From: fleet.FromTraffic}
+	return slices.ContainsFunc(members, func(b *fleet.Backend) bool { return s.Router.Capacity(b, model).Kind == inferred })
 }
 
 // evictionRemedy is remedy for evicted tokens. members are the model's backends.
-func (s *Sources) evictionRemedy(model string, members []*router.Backend, a *router.Account) string {
+func (s *Sources) evictionRemedy(model string, members []*fleet.Backend, a *ticket.Account) string {
 	isScattered := 2*a.Elsewhere > a.Evicted // more engines would scatter the prompts further
 	orEngines := ", or add engines."
 	if isScattered {
@@ -141,15 +144,15 @@ func (s *Sources) evictionRemedy(model string, members []*router.Backend, a *rou
 	}
 	step := "Give the engines a CPU tier" + orEngines
 	switch {
-	case s.hasCache(model, members, router.CacheSlots):
+	case s.hasCache(model, members, fleet.CacheSlots):
 		return "Conversations overwrite each other's slots. Restart the servers with more: --parallel or --cache-ram for llama.cpp, OLLAMA_NUM_PARALLEL for Ollama. Or add servers."
 	case s.hasInferredTier(model, members):
 		step = "Give the engines a CPU tier or a larger one" + orEngines
-	case s.hasCache(model, members, router.CacheTiers):
+	case s.hasCache(model, members, fleet.CacheTiers):
 		step = "Make the engines' CPU tier larger" + orEngines
-	case s.hasCache(model, members, router.CacheCheckpoints) && isScattered:
+	case s.hasCache(model, members, fleet.CacheCheckpoints) && isScattered:
 		return ""
-	case s.hasCache(model, members, router.CacheCheckpoints):
+	case s.hasCache(model, members, fleet.CacheCheckpoints):
 		step = "Add engines. This model resumes a prompt only at checkpoints, so some misses remain with any cache size."
 	}
 	if o := s.Router.Overload(model); o.Overloaded && o.HoldingPays {
@@ -162,7 +165,7 @@ func (s *Sources) evictionRemedy(model string, members []*router.Backend, a *rou
 
 // AdviceToHoldMore names the settings with which more of a model's sessions would take turns, each with its condition. It is for a node
 // with those values of --session-wait and --max-active, and "" if no setting would hold more.
-func AdviceToHoldMore(sessionWait time.Duration, maxActive int, turns router.Turns) string {
+func AdviceToHoldMore(sessionWait time.Duration, maxActive int, turns place.Turns) string {
 	const stateTimeout = "--client-timeout 10m, or a tenant's client_timeout, if those clients and all proxies in front wait that long for a first token"
 	holdAll := "--session-wait 4m"
 	if maxActive == 0 {

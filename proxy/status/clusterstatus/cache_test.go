@@ -6,6 +6,9 @@ import (
 	"time"
 
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/tables"
+	"kvca/router/ticket"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
 )
@@ -13,19 +16,19 @@ import (
 func TestAdviceTakesOnlyAReportedTierForCertain(t *testing.T) {
 	const gpuTokens = 10_000
 	for _, c := range []struct {
-		kind          router.CacheKind
+		kind          fleet.CacheKind
 		learnedTokens int64
 		want          string
 	}{
-		{router.CacheBlocks, gpuTokens, "Give the engines a CPU tier, or add engines."},
-		{router.CacheBlocks, 3 * gpuTokens, "Give the engines a CPU tier or a larger one, or add engines."},
-		{router.CacheTiers, 3 * gpuTokens, "Make the engines' CPU tier larger, or add engines."},
+		{fleet.CacheBlocks, gpuTokens, "Give the engines a CPU tier, or add engines."},
+		{fleet.CacheBlocks, 3 * gpuTokens, "Give the engines a CPU tier or a larger one, or add engines."},
+		{fleet.CacheTiers, 3 * gpuTokens, "Make the engines' CPU tier larger, or add engines."},
 	} {
 		blocks, err := blockmap.New(blockmap.Config{MaxBytes: 16 << 20, TTL: time.Hour})
 		if err != nil {
 			t.Fatal(err)
 		}
-		r, err := router.New(router.DefaultConfig(), router.LocalLoads(ledger.New(), "node"), blocks)
+		r, err := router.New(router.DefaultConfig(), tables.LocalLoads(ledger.New(), "node"), blocks)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -33,10 +36,10 @@ func TestAdviceTakesOnlyAReportedTierForCertain(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		b.Describe(router.Capacity{Kind: router.Sourced[router.CacheKind]{Value: c.kind, From: router.FromEngine}, GPUTokens: gpuTokens})
+		b.Describe(fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: c.kind, From: fleet.FromEngine}, GPUTokens: gpuTokens})
 		r.SetLearnedCache(b.Slot, c.learnedTokens)
 		s := Sources{Router: r}
-		if got := s.evictionRemedy("m", []*router.Backend{b}, new(router.Account)); !strings.HasSuffix(got, c.want) {
+		if got := s.evictionRemedy("m", []*fleet.Backend{b}, new(ticket.Account)); !strings.HasSuffix(got, c.want) {
 			t.Errorf("%s with %d learned tokens: got %q, want %q", c.kind, c.learnedTokens, got, c.want)
 		}
 	}

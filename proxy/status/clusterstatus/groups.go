@@ -12,7 +12,7 @@ import (
 	"kvca/proxy/status/backendstats"
 	"kvca/proxy/status/finding"
 	"kvca/proxy/status/trial"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file describes the groups of backends, and how each has done. In a trial, groups of backends get shares of a model's
@@ -31,7 +31,7 @@ type GroupStatus struct {
 	Backends int `json:"backends"`
 	Eligible int `json:"eligible"`
 	// LastMinute is what they have answered for all nodes, whichever model was asked for.
-	LastMinute BackendFigures `json:"last_minute"`
+	LastMinute backendstats.Figures `json:"last_minute"`
 	// Trial is what they have answered of this model since the shares were set, and the verdict.
 	Trial trial.Result `json:"trial"`
 }
@@ -44,7 +44,7 @@ func (s *Sources) Groups(minute map[string]backendstats.Tally) (list []GroupStat
 	records := s.Stats.Trials.Records()
 	for _, model := range s.Pool.BaseModels() {
 		members, _ := s.Pool.Model(model)
-		if !slices.ContainsFunc(members, func(b *router.Backend) bool { return b.Group() != "" }) {
+		if !slices.ContainsFunc(members, func(b *fleet.Backend) bool { return b.Group() != "" }) {
 			continue
 		}
 		sides := s.Shares.Divide(members)
@@ -68,7 +68,7 @@ func trialSides(sides []group.Side) (list []trial.Side) {
 
 // describeGroups returns the groups of one side.
 func describeGroups(model string, side group.Side, minute map[string]backendstats.Tally, results map[string]trial.Result) (list []GroupStatus) {
-	byName := make(map[string][]*router.Backend)
+	byName := make(map[string][]*fleet.Backend)
 	for _, b := range side.Backends {
 		byName[b.Group()] = append(byName[b.Group()], b)
 	}
@@ -77,7 +77,7 @@ func describeGroups(model string, side group.Side, minute map[string]backendstat
 		var sum backendstats.Tally
 		for _, b := range backends {
 			sum.Add(new(minute[b.ID]))
-			if b.Eligibility() == router.Eligible {
+			if b.Eligibility() == fleet.Eligible {
 				g.Eligible++
 			}
 		}
@@ -149,7 +149,7 @@ func (s *Sources) GroupsOfModels() map[string][]string {
 	return groups
 }
 
-func groupNames(backends []*router.Backend) []string {
+func groupNames(backends []*fleet.Backend) []string {
 	names := make([]string, len(backends))
 	for i, b := range backends {
 		names[i] = b.Group()

@@ -16,7 +16,10 @@ import (
 	"kvca/proxy/status/finding"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/queue"
 	"kvca/router/queue/waitlist"
+	"kvca/state/queuemsg"
 )
 
 // This file describes what waits in the gateway and why: the tenants' shares of the slots, their priorities, and the sessions that are
@@ -60,7 +63,7 @@ type SlotShare struct {
 
 // QueueStatus returns the state of the queue.
 func (s *Sources) QueueStatus() queueStatus {
-	status := queueStatus{Problem: s.Roster.ReserveProblem(s.MaxActive), Auto: s.MaxActive == router.AutoMaxActive}
+	status := queueStatus{Problem: s.Roster.ReserveProblem(s.MaxActive), Auto: s.MaxActive == fleet.AutoMaxActive}
 	if s.Queue == nil {
 		return status
 	}
@@ -90,7 +93,7 @@ func (s *Sources) QueueStatus() queueStatus {
 }
 
 // QueueFallback returns why this node stays outside one of its shared queues, or the zero value. Any queue may be nil.
-func QueueFallback(queues ...*tenant.Queue) (f backendstats.QueueFallback) {
+func QueueFallback(queues ...*queue.Queue) (f backendstats.QueueFallback) {
 	for _, q := range queues {
 		if q != nil {
 			f = cmp.Or(f, backendstats.QueueFallback(q.Fallback()))
@@ -99,12 +102,12 @@ func QueueFallback(queues ...*tenant.Queue) (f backendstats.QueueFallback) {
 	return f
 }
 
-func (s *Sources) backendsByGroup() map[string]map[*router.Backend]bool {
-	groups := make(map[string]map[*router.Backend]bool)
+func (s *Sources) backendsByGroup() map[string]map[*fleet.Backend]bool {
+	groups := make(map[string]map[*fleet.Backend]bool)
 	for _, model := range s.Pool.Models() {
 		group := s.Pool.SlotSharing(model).Group
 		if groups[group] == nil {
-			groups[group] = make(map[*router.Backend]bool)
+			groups[group] = make(map[*fleet.Backend]bool)
 		}
 		members, _ := s.Pool.Model(model)
 		for _, b := range members {
@@ -115,19 +118,19 @@ func (s *Sources) backendsByGroup() map[string]map[*router.Backend]bool {
 }
 
 // slotShares returns the shares of one group of models on one side.
-func (s *Sources) slotShares(group, side string, reserves tenant.Reserves, usage []tenant.TenantUsage) []SlotShare {
+func (s *Sources) slotShares(group, side string, reserves waitlist.Reserves, usage []queuemsg.TenantUsage) []SlotShare {
 	idle := maps.Clone(reserves.Percent)
 	for _, u := range usage {
 		delete(idle, u.Tenant)
 	}
 	for name := range idle {
-		usage = append(usage, tenant.TenantUsage{Tenant: name})
+		usage = append(usage, queuemsg.TenantUsage{Tenant: name})
 	}
 	shares, demands := make([]SlotShare, len(usage)), make([]waitlist.Demand, len(usage))
 	for i, u := range usage {
 		t := cmp.Or(s.Roster.Named(u.Tenant), &tenant.Tenant{Class: s.DefaultClass, Weight: 1})
 		demands[i] = waitlist.Demand{Tenant: u.Tenant, Class: t.Class, Weight: t.Weight, Requests: u.Held + u.Waiting}
-		if s.MaxActive == router.AutoMaxActive && u.Waiting > 0 { // peers don't tell the sizes of their waiters
+		if s.MaxActive == fleet.AutoMaxActive && u.Waiting > 0 { // peers don't tell the sizes of their waiters
 			demands[i].Requests = reserves.Slots
 		}
 		shares[i] = SlotShare{
@@ -146,9 +149,9 @@ const unfairWait = 2 * time.Second
 
 // roomOf returns a backend's room for the last class that may use it. It is nil without --max-active auto, and for a
 // backend that takes no requests, whatever room it has.
-func (s *Sources) roomOf(b *BackendStatus) *router.RoomStatus {
+func (s *Sources) roomOf(b *BackendStatus) *fleet.RoomStatus {
 	own := s.Pool.Get(b.ID)
-	if s.MaxActive != router.AutoMaxActive || own == nil || own.Facts().Standing() != router.Available || len(b.Models) == 0 {
+	if s.MaxActive != fleet.AutoMaxActive || own == nil || own.Facts().Standing() != fleet.Available || len(b.Models) == 0 {
 		return nil
 	}
 	return s.Router.RoomStatus(own.Facts(), s.Waiting.Priorities.Last(b.Models[0]))
@@ -185,7 +188,7 @@ func RoomCollector(sources func() *Sources) prometheus.Collector {
 			if b.Room == nil {
 				return
 			}
-			for _, resource := range router.RoomLimits() {
+			for _, resource := range fleet.RoomLimits() {
 				emit(resource, collect.Bool(b.Room.Full && b.Room.Limit == resource))
 			}
 		})
@@ -207,7 +210,7 @@ func (s *Sources) unfairQueues(backends []finding.Backend) (ids []string) {
 }
 
 func (s *Sources) hasUnfairQueue(b *BackendStatus) bool {
-	hasQueue := s.MaxActive != router.AutoMaxActive && b.engineWait() >= unfairWait || b.hasHiddenQueue()
+	hasQueue := s.MaxActive != fleet.AutoMaxActive && b.engineWait() >= unfairWait || b.hasHiddenQueue()
 	return hasQueue && s.Roster.IsRanked()
 }
 

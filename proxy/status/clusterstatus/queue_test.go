@@ -8,8 +8,9 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/status/accounting"
+	"kvca/proxy/status/backendstats"
 	"kvca/proxy/tenant"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 func TestEnginesQueueIsUnfairOnlyToRankedTenantsWithoutAuto(t *testing.T) {
@@ -23,10 +24,10 @@ func TestEnginesQueueIsUnfairOnlyToRankedTenantsWithoutAuto(t *testing.T) {
 		"weights under a number": {tenant.Tenant{Weight: 3}, 64, 5000, true},
 		"equal tenants":          {tenant.Tenant{}, 0, 5000, false},
 		"a short wait":           {tenant.Tenant{Class: 9}, 0, 500, false},
-		"auto":                   {tenant.Tenant{Class: 9}, router.AutoMaxActive, 5000, false},
+		"auto":                   {tenant.Tenant{Class: 9}, fleet.AutoMaxActive, 5000, false},
 	} {
 		s := Sources{MaxActive: c.maxActive, Roster: tenant.NewRoster([]*tenant.Tenant{{Name: "first"}, &c.second})}
-		b := BackendStatus{Status: backend.Status{Waiting: 20}, LastMinute: BackendFigures{TTFT: &c.waitMs}}
+		b := BackendStatus{Status: backend.Status{Waiting: 20}, LastMinute: backendstats.Figures{TTFT: &c.waitMs}}
 		if got := s.hasUnfairQueue(&b); got != c.want {
 			t.Errorf("%s: got %t", name, got)
 		}

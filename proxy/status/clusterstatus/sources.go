@@ -21,6 +21,9 @@ import (
 	"kvca/proxy/status/finding"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/queue"
+	"kvca/router/ticket"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
@@ -35,7 +38,7 @@ type Sources struct {
 	Stats    *backendstats.Tracker
 	Accounts *accounting.Book
 	// Queue and Roster may be nil.
-	Queue  *tenant.Queue
+	Queue  *queue.Queue
 	Roster *tenant.Roster
 	// ShareCaches is the flag of that name.
 	ShareCaches bool
@@ -185,9 +188,6 @@ type Status struct {
 // MaxListed bounds the limits and the shares of slots that status lists.
 const MaxListed = 1000
 
-// BackendFigures are what a backend has answered in the last minute, over the whole cluster.
-type BackendFigures = backendstats.Figures
-
 // BackendStatus is a backend as this node and its cluster see it.
 type BackendStatus struct {
 	backend.Status
@@ -200,11 +200,11 @@ type BackendStatus struct {
 	// Peers is the backend's health as each peer sees it.
 	Peers map[string]string `json:"peers"`
 	// LastMinute is what it has answered for all nodes; zero if it was idle.
-	LastMinute BackendFigures `json:"last_minute,omitzero"`
+	LastMinute backendstats.Figures `json:"last_minute,omitzero"`
 	// Notes are sentences on what the engine does not report, and which flag it lacks for that.
 	Notes []string `json:"notes,omitempty"`
 	// Room is nil without --max-active auto.
-	Room *router.RoomStatus `json:"room,omitempty"`
+	Room *fleet.RoomStatus `json:"room,omitempty"`
 }
 
 type blockMapStatus struct {
@@ -231,7 +231,7 @@ type PrefixChange struct {
 	Model  string `json:"model"`
 	Tenant string `json:"tenant,omitempty"`
 	// Cause is what the engine has changed, and "" for a change by the client.
-	Cause router.RewriteCause `json:"cause,omitempty"`
+	Cause ticket.RewriteCause `json:"cause,omitempty"`
 	// Where is the place of the latest change, such as "byte 79 of the system text".
 	Where      string    `json:"where"`
 	Requests   int64     `json:"requests"`
@@ -276,7 +276,7 @@ func (s *Sources) diagnose(backends []backend.Status, minute map[string]backends
 		Trials:     s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects, RefusedByPeers: s.Stats.RefusedByPeers(),
 		Node: notes.Node, Losses: notes.Losses, Settings: notes.Settings, Differences: notes.Differences, Lags: s.Stats.Lags(notes.Node, notes.Lag),
 		TimeLimit: s.Stats.TimeLimits.Find(time.Now()), NodeFaults: s.Stats.NodeFaults(notes.Node, notes.Faults),
-		Paces: s.paces(s.Accounts.SamplePaces()), IsAuto: s.MaxActive == router.AutoMaxActive,
+		Paces: s.paces(s.Accounts.SamplePaces()), IsAuto: s.MaxActive == fleet.AutoMaxActive,
 	}
 	fleet.EmptyGroups, fleet.UnsharedGroups = s.unmatchedGroups()
 	for i := range backends {

@@ -210,12 +210,6 @@ func (l *History) ServeDecisions(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, map[string]any{"newest": newest, "kept": keptDecisions, "decisions": list})
 }
 
-// RequestList is the body of /requests.
-type RequestList = requestlog.List
-
-// Request is one of a RequestList.
-type Request = requestlog.Request
-
 // ServeRequests answers the recent requests of all nodes that match the URL's parameters.
 func (l *History) ServeRequests(w http.ResponseWriter, r *http.Request) {
 	q, fault := requestlog.ParseQuery(r.URL.Query(), l.cfg.Now())
@@ -235,11 +229,8 @@ func (l *History) RequestsReport(query []byte) []byte {
 	return l.requests.Report(query, l.cfg.Node, l.cfg.Now())
 }
 
-// KeyUses say when each API key was last used.
-type KeyUses = requestlog.KeyUses
-
 // KeyUses returns those of all nodes.
-func (l *History) KeyUses(ctx context.Context) *KeyUses {
+func (l *History) KeyUses(ctx context.Context) *requestlog.KeyUses {
 	uses := l.requests.KeyUses()
 	if l.cfg.AskRequests != nil {
 		uses.AddPeers(l.cfg.AskRequests(ctx, []byte(requestlog.KeyUsesQuery)))

@@ -12,7 +12,7 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 // get asks a handler and reads its JSON into v.
@@ -62,7 +62,7 @@ func TestAnAnswerNeverHasMoreThanTenMinutes(t *testing.T) {
 func TestDecisionsAreAnsweredInPages(t *testing.T) {
 	l, _ := newLive()
 	r := sampleRecord()
-	r.Decision.Candidates = []router.Candidate{{Backend: "b"}}
+	r.Decision.Candidates = []plan.Candidate{{Backend: "b"}}
 	for range 300 {
 		l.Ended(r)
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 // This file keeps a node's latest routing decisions for /decisions. A decision's candidates are the backends that the router compared.
@@ -43,7 +43,7 @@ type Decision struct {
 	CachedTokens int64 `json:"cached_tokens"`
 	OutputTokens int64 `json:"output_tokens"`
 	// Decision has candidates only if details were requested.
-	Decision router.Decision `json:"decision"`
+	Decision plan.Decision `json:"decision"`
 	// Listed is how many candidates are kept, LeftOut how many there were beyond.
 	Listed  int `json:"candidates_listed"`
 	LeftOut int `json:"candidates_left_out"`
@@ -78,7 +78,7 @@ func (d *decisionRing) add(r *observe.Record) {
 }
 
 // keepCandidates copies the first keptCandidates into room, always including the chosen one.
-func keepCandidates(room []router.Candidate, d *router.Decision) []router.Candidate {
+func keepCandidates(room []plan.Candidate, d *plan.Decision) []plan.Candidate {
 	all := d.Candidates
 	room = append(room, all[:min(len(all), keptCandidates)]...)
 	for i := len(room); i < len(all); i++ {
@@ -97,7 +97,7 @@ func (d *decisionRing) get(seq uint64, detail bool, k *Decision) bool {
 	}
 	*k = d.ring[seq%keptDecisions]
 	kept := k.Decision.Candidates
-	k.Decision.Candidates = []router.Candidate{}
+	k.Decision.Candidates = []plan.Candidate{}
 	if detail {
 		k.Decision.Candidates = append(k.Decision.Candidates, kept...)
 	}

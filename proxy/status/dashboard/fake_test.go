@@ -17,7 +17,7 @@ import (
 	"kvca/proxy/status/accounting"
 	"kvca/proxy/status/clusterstatus"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 // fakeNode answers as a node of a cluster does, with traffic of its own.
@@ -100,22 +100,22 @@ func (f *fakeNode) beat() {
 	f.live.ServeLive(w, httptest.NewRequest(http.MethodGet, "/live?since=9000000000", nil))
 }
 
-var fakeReasons = []router.Reason{
-	router.ReasonHit, router.ReasonHit, router.ReasonHit, router.ReasonHit, router.ReasonHit, router.ReasonHit, router.ReasonHit, router.ReasonHit,
-	router.ReasonMiss, router.ReasonMiss, router.ReasonLoadOverride, router.ReasonNoChain, router.ReasonPinned,
+var fakeReasons = []plan.Reason{
+	plan.ReasonHit, plan.ReasonHit, plan.ReasonHit, plan.ReasonHit, plan.ReasonHit, plan.ReasonHit, plan.ReasonHit, plan.ReasonHit,
+	plan.ReasonMiss, plan.ReasonMiss, plan.ReasonLoadOverride, plan.ReasonNoChain, plan.ReasonPinned,
 }
 
 func (f *fakeNode) request() *observe.Record {
 	n := f.random.Uint64()
 	chosen := backendName(f.random.IntN(f.backends))
 	blocks := 4 + f.random.IntN(60)
-	d := &router.Decision{
+	d := &plan.Decision{
 		Phase: "follow-up", Policy: "cost", Reason: fakeReasons[f.random.IntN(len(fakeReasons))], ChainBlocks: blocks,
 		Backend: chosen, Owner: nodeName(f.random.IntN(f.nodes)), BlockUnit: "cbr",
 	}
 	switch d.Reason {
-	case router.ReasonMiss:
-	case router.ReasonNoChain:
+	case plan.ReasonMiss:
+	case plan.ReasonNoChain:
 		d.ChainBlocks = 0
 	default:
 		d.MatchedBlocks = blocks - f.random.IntN(3)
@@ -139,16 +139,16 @@ func (f *fakeNode) request() *observe.Record {
 	return r
 }
 
-func (f *fakeNode) candidates(d *router.Decision, n int) []router.Candidate {
-	list := []router.Candidate{{Backend: d.Backend, Eligible: true, Why: "chosen", MatchedBlocks: d.MatchedBlocks, Index: "map", Load: 21_000, Cost: 24_000}}
-	list[0].Terms = router.CostTerms{Queue: 21_000, Prefill: 1000, Decode: 5000, Session: -3000}
+func (f *fakeNode) candidates(d *plan.Decision, n int) []plan.Candidate {
+	list := []plan.Candidate{{Backend: d.Backend, Eligible: true, Why: "chosen", MatchedBlocks: d.MatchedBlocks, Index: "map", Load: 21_000, Cost: 24_000}}
+	list[0].Terms = plan.CostTerms{Queue: 21_000, Prefill: 1000, Decode: 5000, Session: -3000}
 	for i := 0; len(list) < n; i++ {
 		if name := backendName(i); name != d.Backend {
-			c := router.Candidate{Backend: name, Eligible: i%9 != 5, Why: "costs more", MatchedBlocks: d.MatchedBlocks * (i % 3) / 3, Index: "map", Load: float64(9000 * (i % 7))}
+			c := plan.Candidate{Backend: name, Eligible: i%9 != 5, Why: "costs more", MatchedBlocks: d.MatchedBlocks * (i % 3) / 3, Index: "map", Load: float64(9000 * (i % 7))}
 			c.Cost = c.Load + float64(512*(d.ChainBlocks-c.MatchedBlocks)) + 25_000
-			c.Terms = router.CostTerms{Queue: c.Load, Prefill: c.Cost - c.Load - 25_000, Decode: 15_000, Loading: 10_000}
+			c.Terms = plan.CostTerms{Queue: c.Load, Prefill: c.Cost - c.Load - 25_000, Decode: 15_000, Loading: 10_000}
 			if !c.Eligible {
-				c.Why, c.Cost, c.Terms = "unhealthy", 0, router.CostTerms{}
+				c.Why, c.Cost, c.Terms = "unhealthy", 0, plan.CostTerms{}
 			}
 			list = append(list, c)
 		}
@@ -227,7 +227,7 @@ func (f *fakeNode) explain(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	d := f.request().Decision
-	d.Reason, d.ChainBlocks, d.MatchedBlocks, d.NovelBlocks = router.ReasonHit, 14, 12, 2
+	d.Reason, d.ChainBlocks, d.MatchedBlocks, d.NovelBlocks = plan.ReasonHit, 14, 12, 2
 	d.Candidates = f.candidates(d, f.backends)
 	json.NewEncoder(w).Encode(d)
 }

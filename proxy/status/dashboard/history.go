@@ -14,7 +14,7 @@ import (
 	"kvca/proxy/status/accounting"
 	"kvca/proxy/status/observe"
 	"kvca/proxy/status/requestlog"
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 // HistoryConfig supplies what request records lack.
@@ -205,9 +205,9 @@ func (s *histogram) quantile(q float64) time.Duration {
 const window = 600
 
 // reasons are those that a decision may have, in the order of bucket.reasons.
-var reasons = [...]router.Reason{
-	router.ReasonHit, router.ReasonMiss, router.ReasonLoadOverride, router.ReasonNoChain,
-	router.ReasonPinned, router.ReasonLastResort, router.ReasonPolicy,
+var reasons = [...]plan.Reason{
+	plan.ReasonHit, plan.ReasonMiss, plan.ReasonLoadOverride, plan.ReasonNoChain,
+	plan.ReasonPinned, plan.ReasonLastResort, plan.ReasonPolicy,
 }
 
 // bucket holds one second's finished requests and its peak concurrency.

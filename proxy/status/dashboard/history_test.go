@@ -15,7 +15,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 // clock is a clock that a test sets.
@@ -32,7 +32,7 @@ func sampleRecord() *observe.Record {
 	return &observe.Record{
 		ID: "req-1", Endpoint: "/v1/chat/completions", Model: "m", Tenant: "t", Status: 200, Attempts: 1,
 		Streamed: true, FirstByte: 50 * time.Millisecond, Duration: time.Second, PromptTokens: 100, CachedTokens: 60, OutputTokens: 10,
-		Decision: &router.Decision{Reason: router.ReasonHit, Backend: "b", ChainBlocks: 4, MatchedBlocks: 3},
+		Decision: &plan.Decision{Reason: plan.ReasonHit, Backend: "b", ChainBlocks: 4, MatchedBlocks: 3},
 	}
 }
 
@@ -43,7 +43,7 @@ func TestASecondCountsWhatEndedInIt(t *testing.T) {
 	silent.CachedTokens, silent.Status, silent.FirstByte, silent.Decision = -1, 503, 0, nil
 	l.Ended(silent)
 	left := sampleRecord()
-	left.Status, left.Decision.Reason, left.Decision.Degraded = 499, router.ReasonMiss, true
+	left.Status, left.Decision.Reason, left.Decision.Degraded = 499, plan.ReasonMiss, true
 	l.Ended(left)
 	c.at = c.at.Add(time.Second)
 	l.Ended(sampleRecord())
@@ -147,7 +147,7 @@ func TestTheLastDecisionsAreKeptAsTheyWere(t *testing.T) {
 		chosen := rapid.IntRange(0, max(wide-1, 0)).Draw(t, "chosen")
 		r.Decision.Backend = fmt.Sprint("b", chosen)
 		for c := range wide {
-			r.Decision.Candidates = append(r.Decision.Candidates, router.Candidate{Backend: fmt.Sprint("b", c)})
+			r.Decision.Candidates = append(r.Decision.Candidates, plan.Candidate{Backend: fmt.Sprint("b", c)})
 		}
 		for i := range n {
 			r.ID = fmt.Sprint("req-", i+1)
@@ -169,7 +169,7 @@ func TestTheLastDecisionsAreKeptAsTheyWere(t *testing.T) {
 			if k.Seq != seq || k.RequestID != fmt.Sprint("req-", seq) || k.Listed+k.LeftOut != wide || k.Listed > keptCandidates {
 				t.Fatalf("decision %d: %+v", seq, k)
 			}
-			held := slices.IndexFunc(k.Decision.Candidates, func(c router.Candidate) bool { return c.Backend == r.Decision.Backend })
+			held := slices.IndexFunc(k.Decision.Candidates, func(c plan.Candidate) bool { return c.Backend == r.Decision.Backend })
 			if wide > 0 && (held < 0 || k.Decision.Candidates[held].MatchedBlocks != int(seq)-1) {
 				t.Fatalf("decision %d lacks its chosen candidate: %+v", seq, k.Decision.Candidates)
 			}
@@ -219,7 +219,7 @@ func TestManyGoroutinesMayTellAndAsk(t *testing.T) {
 	for range 8 {
 		all.Go(func() {
 			r := sampleRecord()
-			r.Decision.Candidates = make([]router.Candidate, 3)
+			r.Decision.Candidates = make([]plan.Candidate, 3)
 			for range 200 {
 				l.Ended(r)
 				l.WantsDetail()
@@ -241,7 +241,7 @@ func TestManyGoroutinesMayTellAndAsk(t *testing.T) {
 
 func TestEndedAllocatesAtMostOnce(t *testing.T) {
 	l, r := NewHistory(HistoryConfig{}), sampleRecord()
-	r.Decision.Candidates = make([]router.Candidate, 8)
+	r.Decision.Candidates = make([]plan.Candidate, 8)
 	for range 12_000 { // every decision has room for candidates then, and every request for its ID
 		l.Ended(r)
 	}
@@ -254,7 +254,7 @@ func BenchmarkEnded(b *testing.B) {
 	for _, candidates := range []int{0, 8, 1000} {
 		b.Run(fmt.Sprintf("candidates=%d", candidates), func(b *testing.B) {
 			l, r := NewHistory(HistoryConfig{}), sampleRecord()
-			r.Decision.Candidates = make([]router.Candidate, candidates)
+			r.Decision.Candidates = make([]plan.Candidate, candidates)
 			b.ReportAllocs()
 			for b.Loop() {
 				l.Ended(r)

@@ -15,9 +15,11 @@ import (
 
 	"kvca/proxy"
 	"kvca/proxy/backend"
+	"kvca/proxy/request/setup"
 	"kvca/proxy/status/dashboard"
 	"kvca/proxy/status/observe"
 	"kvca/router"
+	"kvca/router/tables"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
 )
@@ -50,15 +52,15 @@ func realNode(t *testing.T) string {
 	log := slog.New(slog.DiscardHandler)
 	blocks, err := blockmap.New(blockmap.Config{MaxBytes: 16 << 20, TTL: time.Minute})
 	check(err)
-	routes, err := router.New(router.DefaultConfig(), router.LocalLoads(loads, "gw-1"), blocks)
+	routes, err := router.New(router.DefaultConfig(), tables.LocalLoads(loads, "gw-1"), blocks)
 	check(err)
 	pool, err := backend.NewPool(backend.PoolConfig{HealthInterval: 50 * time.Millisecond, SlowStart: -1, Logger: log, Registerer: registry}, routes)
 	check(err)
 	t.Cleanup(pool.Close)
 	seen := dashboard.NewHistory(dashboard.HistoryConfig{})
-	cfg := proxy.DefaultConfig()
+	cfg := setup.DefaultConfig()
 	cfg.Node = "gw-1"
-	p, err := proxy.New(cfg, proxy.Services{Router: routes, Pool: pool, Logger: log, Registerer: registry, Observers: []observe.Observer{seen}})
+	p, err := proxy.New(cfg, setup.Services{Router: routes, Pool: pool, Logger: log, Registerer: registry, Observers: []observe.Observer{seen}})
 	check(err)
 	for i := range 2 {
 		e := httptest.NewServer(http.HandlerFunc(engine))

@@ -13,7 +13,8 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/plan"
+	"kvca/router/ticket"
 )
 
 const clientMarkup = `<img src=x onerror="alert(1)">`
@@ -38,8 +39,8 @@ func withSlowRequest(f *fakeNode) {
 		Began: f.clock.Add(-time.Minute), Status: 200, Streamed: true, Attempts: 2, LoadsModel: true,
 		Retried: &observe.FailedAttempt{Backend: "gpu-002", Status: 503, Took: 100 * time.Millisecond},
 		Queued:  500 * time.Millisecond, Sent: 600 * time.Millisecond, FirstByte: 8 * time.Second, Duration: 10 * time.Second,
-		PromptTokens: 900, OutputTokens: 80, Account: router.Account{Counted: true, Evicted: 800, New: 100},
-		Decision: &router.Decision{Backend: "gpu-001", Reason: router.ReasonHit},
+		PromptTokens: 900, OutputTokens: 80, Account: ticket.Account{Counted: true, Evicted: 800, New: 100},
+		Decision: &plan.Decision{Backend: "gpu-001", Reason: plan.ReasonHit},
 	})
 }
 

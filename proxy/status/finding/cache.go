@@ -7,7 +7,7 @@ import (
 
 	"kvca/proxy/backend/dialect"
 	stats "kvca/proxy/status/backendstats"
-	"kvca/router"
+	"kvca/router/ticket"
 )
 
 // This file has the findings about prefix caches: engines that don't cache, caches that are too small, prompts that change between turns,
@@ -127,13 +127,13 @@ func (c *Change) describe() (problem, advice string) {
 		whose += " from the tenant " + c.Tenant
 	}
 	switch c.Cause {
-	case router.MovedSystemText:
+	case ticket.MovedSystemText:
 		return fmt.Sprintf("Conversations for %s get further system or developer messages, and the engine moves each to the top of the prompt.", whose),
 			"Have the client send none after the first turn. For Claude Code, set CLAUDE_CODE_MODEL_CAPABILITIES=-mid_conv_system."
-	case router.DroppedReasoning:
+	case ticket.DroppedReasoning:
 		return fmt.Sprintf("Conversations for %s miss the cache when the user speaks after tool calls. The chat template probably drops the reasoning of those steps.", whose),
 			`If the template can keep reasoning, have clients send "chat_template_kwargs": {"preserve_thinking": true}, or restart the engines with that default.`
-	case router.DroppedTools:
+	case ticket.DroppedTools:
 		return fmt.Sprintf("Conversations for %s miss the cache when tool_choice is none or names a tool. The engine probably leaves the other tools out of the prompt.", whose),
 			`Have clients keep tool_choice at "auto" or "required", and ask for the rest in their last message.`
 	}

@@ -15,7 +15,7 @@ import (
 	"kvca/proxy/backend/control"
 	"kvca/proxy/backend/crash"
 	"kvca/proxy/status/backendstats"
-	"kvca/router"
+	"kvca/router/ticket"
 )
 
 // Finding is one thing that is wrong. Its JSON form is part of /cluster/status. Programs compare findings with ==.
@@ -93,7 +93,7 @@ type Overload struct {
 type Change struct {
 	Model, Tenant, Where string
 	// Cause is "" for a change by the client.
-	Cause      router.RewriteCause
+	Cause      ticket.RewriteCause
 	LostTokens int64
 }
 

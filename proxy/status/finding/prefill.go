@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"kvca/proxy/status/backendstats"
-	"kvca/router"
+	"kvca/router/fleet"
 )
 
 // This file finds the models whose prefill engines stand idle because their requests can't be split.
@@ -21,7 +21,7 @@ const (
 )
 
 func isPrefill(b Backend) bool {
-	return b.Role == router.RolePrefill.String() && len(b.RoleWaitsFor) == 0
+	return b.Role == fleet.RolePrefill.String() && len(b.RoleWaitsFor) == 0
 }
 
 func idlePrefills(f *Fleet) (found []Finding) {

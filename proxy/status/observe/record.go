@@ -10,7 +10,9 @@ import (
 	"net/netip"
 	"time"
 
-	"kvca/router"
+	"kvca/router/plan"
+	"kvca/router/query"
+	"kvca/router/ticket"
 	"kvca/state/chain"
 )
 
@@ -82,7 +84,7 @@ type Record struct {
 	// It counts in no hit rate.
 	Uncacheable bool
 	// Account says what became of the prompt's tokens. It is zero without an answer, and for an uncacheable request.
-	Account router.Account
+	Account ticket.Account
 	// Streamed is whether the answer was a stream of events.
 	Streamed bool
 	// Abandoned says that the client left during the answer, and Broken that the backend did not finish
@@ -92,7 +94,7 @@ type Record struct {
 	End string
 	// Decision is how it was routed, nil where no backend was chosen. It has no
 	// candidates unless details were asked for.
-	Decision *router.Decision
+	Decision *plan.Decision
 	// Chunks counts the pieces of a stream.
 	Chunks int64
 	// Prompt is nil unless prompts were asked for, and engines cache this one.
@@ -200,5 +202,5 @@ type Prompt struct {
 	// Marks are the ends of the last messages, also those that fall on a block's end.
 	Marks    []chain.Mark
 	FollowUp bool
-	Session  router.Session
+	Session  query.Session
 }

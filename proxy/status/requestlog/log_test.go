@@ -11,7 +11,7 @@ import (
 	"unicode/utf8"
 
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 var noon = time.Date(2030, 1, 31, 12, 0, 0, 0, time.UTC)
@@ -20,7 +20,7 @@ var noon = time.Date(2030, 1, 31, 12, 0, 0, 0, time.UTC)
 func answered(id string, second int, took time.Duration) *observe.Record {
 	return &observe.Record{
 		ID: id, Model: "m", Endpoint: "/v1/chat/completions", Began: noon.Add(time.Duration(second) * time.Second), Status: 200, Attempts: 1,
-		Sent: 1, Duration: took, PromptTokens: -1, CachedTokens: -1, OutputTokens: -1, Decision: &router.Decision{Backend: "gpu-1"},
+		Sent: 1, Duration: took, PromptTokens: -1, CachedTokens: -1, OutputTokens: -1, Decision: &plan.Decision{Backend: "gpu-1"},
 	}
 }
 

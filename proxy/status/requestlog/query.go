@@ -13,7 +13,7 @@ import (
 	"kvca/internal/document"
 	"kvca/proxy/status/accounting"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/ticket"
 )
 
 // This file parses the parameters of /requests, and tests whether an entry of the log of recent requests meets them.
@@ -30,7 +30,7 @@ const (
 	unfinished = "unfinished"
 )
 
-var missCauses = []string{string(router.MissEvicted), string(router.MissElsewhere), string(router.MissLost), string(router.MissChanged)}
+var missCauses = []string{string(ticket.MissEvicted), string(ticket.MissElsewhere), string(ticket.MissLost), string(ticket.MissChanged)}
 
 // Query is a search for requests. A request must meet all of its conditions.
 type Query struct {

@@ -8,7 +8,8 @@ import (
 
 	"kvca/proxy/status/accounting"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/plan"
+	"kvca/router/ticket"
 )
 
 // Request is a request that has finished, waits or runs. Its JSON form is part of /requests.
@@ -57,9 +58,9 @@ type Request struct {
 	FailedAttempts []FailedAttempt `json:"failed_attempts,omitempty"`
 	// Reason, MatchedBlocks and ChainBlocks are those of the last decision: why it chose the backend, how many of the prompt's blocks that
 	// was believed to hold, and how many the prompt has.
-	Reason        router.Reason `json:"reason,omitempty"`
-	MatchedBlocks int           `json:"matched_blocks"`
-	ChainBlocks   int           `json:"chain_blocks"`
+	Reason        plan.Reason `json:"reason,omitempty"`
+	MatchedBlocks int         `json:"matched_blocks"`
+	ChainBlocks   int         `json:"chain_blocks"`
 
 	// Token counts are null if they are unknown. Estimated says that the prompt's or the output's count is the gateway's.
 	PromptTokens *int64 `json:"prompt_tokens"`
@@ -69,7 +70,7 @@ type Request struct {
 	// MissCause says why tokens that were sent before were computed again, and is "" without a miss. They were evicted from all caches,
 	// elsewhere (on another backend that could have taken the request), lost (on one that has restarted, was flushed or could not take it),
 	// or behind a changed beginning. MissedTokens are those of the first three causes, and ChangedTokens those of the last.
-	MissCause     router.MissCause `json:"miss_cause,omitempty"`
+	MissCause     ticket.MissCause `json:"miss_cause,omitempty"`
 	MissedTokens  int64            `json:"missed_tokens,omitempty"`
 	ChangedTokens int64            `json:"changed_tokens,omitempty"`
 }
@@ -135,8 +136,8 @@ type entry struct {
 	endpoint, code, backend, prefillBackend string
 	key                                     string
 	stage                                   string // "" for a finished request
-	reason                                  router.Reason
-	missCause                               router.MissCause
+	reason                                  plan.Reason
+	missCause                               ticket.MissCause
 	failedAttempts                          []FailedAttempt
 
 	result                     accounting.Counter

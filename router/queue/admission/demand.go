@@ -12,17 +12,6 @@ import (
 // the engines that have room. A need is what the request takes of one engine: KV memory for its Prompt and its Answer, and the Prefill that
 // has to be computed, which is a part of its Length. Sizes are in bytes of prompt.
 
-// These parts of a Demand and a Grant go to peers as they are.
-type (
-	// Home is an engine on which a request starts sooner than on others, because it has the prompt cached or the model loaded. Prefill is
-	// what is left to compute there, and Saves the time that this gains.
-	Home = queuemsg.Home
-	// Prefix is a beginning of the prompt that other requests may keep in memory.
-	Prefix = queuemsg.Prefix
-	// GrantedEngine is an engine that has room for a request.
-	GrantedEngine = queuemsg.GrantedEngine
-)
-
 // Demand describes a request so that any node can compute its need on any engine. It is immutable.
 type Demand struct {
 	// Need holds for an engine that is no home, and whose running requests have none of the Prefixes in memory.
@@ -30,8 +19,8 @@ type Demand struct {
 	// Homes has queuemsg.MaxHomes at most, the best first. In a large pool the last ones may save nothing. They are favorites: the engines
 	// that routing would choose if all had room, named so that the scheduler looks at them. Prefixes has queuemsg.MaxPrefixes at most, the
 	// longest first.
-	Homes    []Home
-	Prefixes []Prefix
+	Homes    []queuemsg.Home
+	Prefixes []queuemsg.Prefix
 	// MaySplit says that a prefill engine could compute its prompt.
 	MaySplit bool
 }
@@ -61,7 +50,7 @@ func (d *Demand) NeedOn(e *Engine) room.Need {
 func (d *Demand) isSplitOn(e *Engine) bool { return d.MaySplit && e.Role == Decode }
 
 func (d *Demand) homeIndex(key uint64) int {
-	return slices.IndexFunc(d.Homes, func(h Home) bool { return h.Key == key })
+	return slices.IndexFunc(d.Homes, func(h queuemsg.Home) bool { return h.Key == key })
 }
 
 // WithoutWait returns the demand of a request that takes any engine with room.
@@ -105,7 +94,7 @@ func (d *Demand) Outdates(earlier *Demand) bool {
 // LosesHome reports whether a request should give back the grant g, which it got for an earlier demand, and ask anew. It should if d
 // Outdates that demand, and no granted engine saves half as much as d's best home.
 func (d *Demand) LosesHome(earlier *Demand, g Grant) bool {
-	isGood := func(e GrantedEngine) bool { return 2*d.savesOn(e.Key) >= d.Homes[0].Saves }
+	isGood := func(e queuemsg.GrantedEngine) bool { return 2*d.savesOn(e.Key) >= d.Homes[0].Saves }
 	return g != nil && len(d.Homes) > 0 && d.Outdates(earlier) && !slices.ContainsFunc(g, isGood)
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"kvca/router/queue/room"
 	"kvca/router/queue/waitlist"
+	"kvca/state/queuemsg"
 )
 
 // fakeFleet has a scheduler, and engines whose keys are letters. A pool's name lists its engines, such as "ab".
@@ -66,7 +67,7 @@ func (f *fakeFleet) add(name, pool string, size int64, edits ...func(*Waiter)) *
 }
 
 func withHome(key uint64, saves time.Duration) func(*Waiter) {
-	return func(w *Waiter) { w.Demand.Homes = append(w.Demand.Homes, Home{Key: key, Saves: saves}) }
+	return func(w *Waiter) { w.Demand.Homes = append(w.Demand.Homes, queuemsg.Home{Key: key, Saves: saves}) }
 }
 
 func maySplit(w *Waiter) { w.Demand.MaySplit = true }

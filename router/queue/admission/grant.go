@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvca/router/queue/room"
+	"kvca/state/queuemsg"
 )
 
 // This file finds the engines that have room for one request, and decides whether it should wait for a full home instead. A home is an
@@ -19,12 +20,12 @@ import (
 // until its request shows in the loads, and e.likely has the needs of those that will probably go to e.
 
 // Grant has the engines among which the router chooses, sorted by key. Prefill engines are among them under --max-active auto.
-type Grant []GrantedEngine
+type Grant []queuemsg.GrantedEngine
 
 // Find returns an engine's limit, if the grant has the engine. That is the number of the gateway's requests at which the engine's owner,
 // the node that books them, refuses this one. 0 is no limit.
 func (g Grant) Find(key uint64) (limit int, isGranted bool) {
-	i, isGranted := slices.BinarySearchFunc(g, key, func(e GrantedEngine, key uint64) int { return cmp.Compare(e.Key, key) })
+	i, isGranted := slices.BinarySearchFunc(g, key, func(e queuemsg.GrantedEngine, key uint64) int { return cmp.Compare(e.Key, key) })
 	if !isGranted {
 		return 0, false
 	}
@@ -39,10 +40,10 @@ func (g Grant) Has(key uint64) bool {
 
 // GrantAlone returns the grant of a request while no other one waits, or nil if no engine has room. awaited is a full home that should
 // have room within waitFactor times what it saves against the granted engines, or nil.
-func GrantAlone(d *Demand, engines []Engine, waitFactor float64) (g Grant, awaited *Home) {
+func GrantAlone(d *Demand, engines []Engine, waitFactor float64) (g Grant, awaited *queuemsg.Home) {
 	r := request{Demand: d, pool: poolOf(engines)}
 	if home, saves := r.awaitedHome(waitFactor); home != nil {
-		awaited = &Home{Key: home.Key, Saves: saves}
+		awaited = &queuemsg.Home{Key: home.Key, Saves: saves}
 	}
 	return r.findRoom(nil).grant(), awaited
 }
@@ -227,9 +228,9 @@ func (all options) grant(claims ...claim) (g Grant) {
 		if limit > 0 { // the engine's owner counts the requests of all models
 			limit += int(o.OtherRequests)
 		}
-		g = append(g, GrantedEngine{Key: o.Key, Limit: limit})
+		g = append(g, queuemsg.GrantedEngine{Key: o.Key, Limit: limit})
 	}
-	slices.SortFunc(g, func(a, b GrantedEngine) int { return cmp.Compare(a.Key, b.Key) })
+	slices.SortFunc(g, func(a, b queuemsg.GrantedEngine) int { return cmp.Compare(a.Key, b.Key) })
 	return g
 }
 
@@ -261,7 +262,7 @@ func (r *request) awaitedHome(factor float64) (awaited *Engine, saves time.Durat
 	return awaited, saves
 }
 
-func (r *request) fitsAtHome(h Home) bool {
+func (r *request) fitsAtHome(h queuemsg.Home) bool {
 	e := r.pool.find(h.Key)
 	return e != nil && r.mayUse(e) && r.hasRoomAtHome(e)
 }

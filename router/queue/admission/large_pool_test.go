@@ -11,6 +11,7 @@ import (
 
 	"kvca/router/queue/room"
 	"kvca/router/queue/waitlist"
+	"kvca/state/queuemsg"
 )
 
 // largeFleet is a fakeFleet with a ChangeLog. Its pool all has every engine.
@@ -303,7 +304,7 @@ func TestLargePoolGrantsOnlyRoomThatExistsAndLeavesNoneIdle(t *testing.T) {
 		schedule := func() {
 			for _, a := range f.scheduler.Schedule("group", f.now, nil) {
 				delete(waiting, a.Waiter)
-				room := slices.IndexFunc(a.Grant, func(e GrantedEngine) bool { return f.engines[rune(e.Key)].Prompts <= usable-100 })
+				room := slices.IndexFunc(a.Grant, func(e queuemsg.GrantedEngine) bool { return f.engines[rune(e.Key)].Prompts <= usable-100 })
 				if room < 0 {
 					r.Fatalf("no engine of the grant %q has room", keysOf(a.Grant))
 				}
@@ -317,8 +318,8 @@ func TestLargePoolGrantsOnlyRoomThatExistsAndLeavesNoneIdle(t *testing.T) {
 			"arrive": func(r *rapid.T) {
 				w := f.add("", "*", 100, ofTenant(rapid.SampledFrom([]string{"x", "y"}).Draw(r, "tenant")), func(w *Waiter) {
 					w.Class = rapid.IntRange(5, 6).Draw(r, "class")
-					home := Home{Key: uint64(engine.Draw(r, "home")), Prefill: 100, Saves: time.Duration(rapid.IntRange(0, 3).Draw(r, "saves")) * time.Second}
-					w.Demand.Homes = []Home{home}
+					home := queuemsg.Home{Key: uint64(engine.Draw(r, "home")), Prefill: 100, Saves: time.Duration(rapid.IntRange(0, 3).Draw(r, "saves")) * time.Second}
+					w.Demand.Homes = []queuemsg.Home{home}
 				})
 				waiting[w] = true
 			},

@@ -7,6 +7,7 @@ import (
 
 	"kvca/router/queue/room"
 	"kvca/router/queue/waitlist"
+	"kvca/state/queuemsg"
 )
 
 func TestGrantHasEachEngineWithRoomAndItsLimit(t *testing.T) {
@@ -161,7 +162,7 @@ func (p runningPrefix) Runs(hash uint64) bool { return uint64(p) == hash }
 func TestRunningPrefixNeedsNoMemory(t *testing.T) {
 	f := newFleet(t, 150, 150)
 	f.engines['a'].Prefixes, f.engines['b'].Prefixes = runningPrefix(1), runningPrefix(2)
-	f.add("one", "ab", 500, func(w *Waiter) { w.Demand.Prefixes = []Prefix{{Hash: 2, Bytes: 400}} })
+	f.add("one", "ab", 500, func(w *Waiter) { w.Demand.Prefixes = []queuemsg.Prefix{{Hash: 2, Bytes: 400}} })
 	f.expect("one:b")
 }
 
@@ -298,7 +299,7 @@ func TestSecondHomeWithRoomSavesTheWait(t *testing.T) {
 func TestGrantAloneNamesAHomeThatIsWorthTheWait(t *testing.T) {
 	for saves, isWorth := range map[time.Duration]bool{time.Second / 2: false, 2 * time.Second: true} {
 		engines, _ := newFleet(t, 0, 900).AppendEngines(nil, "ab")
-		d := &Demand{Need: room.Need{Prompt: 100, Rank: room.Last}, Homes: []Home{{Key: 'a', Saves: saves}}}
+		d := &Demand{Need: room.Need{Prompt: 100, Rank: room.Last}, Homes: []queuemsg.Home{{Key: 'a', Saves: saves}}}
 		if g, home := GrantAlone(d, engines, 1); keysOf(g) != "b" || (home != nil) != isWorth {
 			t.Errorf("with a home that saves %v: granted %q, awaited %v", saves, keysOf(g), home)
 		}
@@ -332,7 +333,7 @@ func TestOnlyALoneTenantsCachedAgentGoesOnInAFullFleet(t *testing.T) {
 		f := newFleet(t, -5000, -5000)
 		f.add("turn", "ab", 100, func(w *Waiter) {
 			w.Demand.Need.Rank, w.Demand.Need.IsAgent = c.priority, true
-			w.Demand.Homes = []Home{{Key: 'a', Prefill: c.prefill, Saves: time.Second}}
+			w.Demand.Homes = []queuemsg.Home{{Key: 'a', Prefill: c.prefill, Saves: time.Second}}
 		})
 		f.expect(c.want)
 	}

@@ -71,7 +71,7 @@ type Need struct {
 	Prefill int64
 	// Sequences counts its choices or inputs, each of which takes a slot. 0 stands for one.
 	Sequences int64
-	// Rank has a released name, as in router.Request.
+	// Rank has a released name, as in query.Request.
 	Rank Priority
 	// IsAgent says that it is an agent's turn, whose later turns will need the cache of the engine that it goes to.
 	IsAgent bool

@@ -26,7 +26,7 @@ import (
 	"kvca/proxy/status/observe/accesslog"
 	"kvca/proxy/status/observe/trace"
 	"kvca/proxy/tenant"
-	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/state"
 	"kvca/state/chain"
 )
@@ -101,7 +101,7 @@ func (s *Settings) checkTenants() {
 		s.warn("keys_file: %s", problem)
 	}
 	p := &s.Proxy
-	node := tenant.NodeFeatures{Queues: p.MaxActive != 0 || p.SessionWait > 0, Paces: p.MaxActive == router.AutoMaxActive, EnginePriority: p.EnginePriority}
+	node := tenant.NodeFeatures{Queues: p.MaxActive != 0 || p.SessionWait > 0, Paces: p.MaxActive == fleet.AutoMaxActive, EnginePriority: p.EnginePriority}
 	for _, warning := range tenants.Roster().Warnings(node) {
 		s.warn("keys_file: %s", warning)
 	}
@@ -112,7 +112,7 @@ func (s *Settings) checkTimePerToken() {
 	if s.Proxy.TimePerToken == 0 {
 		return
 	}
-	if s.Proxy.MaxActive != router.AutoMaxActive {
+	if s.Proxy.MaxActive != fleet.AutoMaxActive {
 		s.warn("time_per_token holds no lower priority back without --max-active auto")
 	}
 	if document.IsBareNumber(s.given["time_per_token"][0].Text) {

@@ -13,10 +13,14 @@ import (
 
 	"kvca/bench/sim/engine"
 	"kvca/internal/printable"
-	"kvca/proxy"
+	"kvca/proxy/request/setup"
 	"kvca/proxy/status/observe/accesslog"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/router/fleet"
+	"kvca/router/policy"
+	"kvca/router/queue"
+	"kvca/router/reserve"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
 	"kvca/state/chain"
@@ -87,7 +91,7 @@ func (s *Settings) addressOptions() []*Option {
 
 func (s *Settings) routingOptions() []*Option {
 	return []*Option{
-		newOption("policy", "how a backend is chosen: "+strings.Join(router.PolicyNames(), ", ")).
+		newOption("policy", "how a backend is chosen: "+strings.Join(policy.PolicyNames(), ", ")).
 			anyCase().value("POLICY", store(&s.Router.Policy, readPolicy)).withDefault("cost").reloadable(),
 		newOption("model-policy", "policy of one model").
 			pairs("MODEL", "POLICY", true, func(model, policy string) (bool, error) {
@@ -170,7 +174,7 @@ func (s *Settings) requestOptions() []*Option {
 			}).reloadable(),
 		newOption("path", "extra engine path to open to clients, without patterns; a control path such as /flush_cache goes to all engines").
 			list("/PATH", func(v string) error {
-				if err := proxy.CheckPath(v); err != nil {
+				if err := setup.CheckPath(v); err != nil {
 					return err
 				}
 				s.Proxy.Paths = append(s.Proxy.Paths, v)
@@ -178,7 +182,7 @@ func (s *Settings) requestOptions() []*Option {
 			}).reloadable(),
 		newOption("path-prefix", "prefix that clients may put before any path, such as /llm; a last segment * stands for any name").
 			list("/PREFIX", func(v string) error {
-				if err := proxy.CheckPathPrefix(v); err != nil {
+				if err := setup.CheckPathPrefix(v); err != nil {
 					return err // and not kept, or the proxy's own validation would repeat the fault
 				}
 				s.Proxy.PathPrefixes = append(s.Proxy.PathPrefixes, v)
@@ -337,7 +341,7 @@ func (s *Settings) fieldsText() string {
 func (s *Settings) splitOptions() []*Option {
 	return []*Option{
 		newOption("split", "when to compute the prompt on a vLLM backend with the role prefill: cost, always, never").
-			anyCase().text("WHEN", (*string)(&s.Router.Split.Mode), oneOf(string(router.SplitByCost), string(router.SplitAlways), string(router.SplitNever))).withDefault("cost"),
+			anyCase().text("WHEN", (*string)(&s.Router.Split.Mode), oneOf(string(reserve.SplitByCost), string(reserve.SplitAlways), string(reserve.SplitNever))).withDefault("cost"),
 		newOption("transfer-rate", "KV cache transfer rate between two engines, in GB/s").
 			value("GB", store(&s.Router.Split.TransferRate, func(v string) (float64, error) {
 				gigabytes, err := between(readFloat, 0.001, 100_000)(v)
@@ -412,10 +416,10 @@ func NewLogger(w io.Writer, format string, level slog.Leveler) *slog.Logger {
 
 const mostMaxActive = 1 << 20
 
-// ParseMaxActive reads a value of --max-active: a number, or "auto" for router.AutoMaxActive.
+// ParseMaxActive reads a value of --max-active: a number, or "auto" for fleet.AutoMaxActive.
 func ParseMaxActive(text string) (int, error) {
 	if strings.EqualFold(text, "auto") {
-		return router.AutoMaxActive, nil
+		return fleet.AutoMaxActive, nil
 	}
 	n, err := between(readCount, 0, mostMaxActive)(text)
 	if err != nil {
@@ -426,7 +430,7 @@ func ParseMaxActive(text string) (int, error) {
 
 // FormatMaxActive is the reverse of ParseMaxActive.
 func FormatMaxActive(n int) string {
-	if n == router.AutoMaxActive {
+	if n == fleet.AutoMaxActive {
 		return "auto"
 	}
 	return strconv.Itoa(n)
@@ -437,12 +441,12 @@ func (o *Option) maxActive(to *int) *Option {
 	return o.value("N|auto", store(to, ParseMaxActive))
 }
 
-// ParseSessionWait reads a value of --session-wait: a duration up to proxy.MaxSessionWait, or auto for router.AutoSessionWait.
+// ParseSessionWait reads a value of --session-wait: a duration up to setup.MaxSessionWait, or auto for router.AutoSessionWait.
 func ParseSessionWait(text string) (time.Duration, error) {
 	if strings.EqualFold(text, "auto") {
 		return router.AutoSessionWait, nil
 	}
-	d, err := durationBetween(0, proxy.MaxSessionWait)(text)
+	d, err := durationBetween(0, setup.MaxSessionWait)(text)
 	if err != nil {
 		return 0, fmt.Errorf("%w, or auto", err)
 	}
@@ -467,7 +471,7 @@ const (
 )
 
 // queueWait reads one wait for all requests, or "auto" for waits that go by priority and by the kind of request.
-func (o *Option) queueWait(to *tenant.QueueConfig) *Option {
+func (o *Option) queueWait(to *queue.Config) *Option {
 	setWait := store(&to.MaxWait, durationBetween(time.Millisecond, tenant.MaxQueueWait))
 	return formatted(o, &to.MaxWait).value("DURATION", func(text string) error {
 		if strings.EqualFold(text, "auto") {
@@ -484,7 +488,7 @@ func (o *Option) queueWait(to *tenant.QueueConfig) *Option {
 }
 
 // streamKeepalive reads a fixed interval, or "auto" for the default interval that waits for the queue.
-func (o *Option) streamKeepalive(to *proxy.Config) *Option {
+func (o *Option) streamKeepalive(to *setup.Config) *Option {
 	o.current = func() string {
 		if to.KeepaliveWaitsForQueue {
 			return "auto"
@@ -495,7 +499,7 @@ func (o *Option) streamKeepalive(to *proxy.Config) *Option {
 	return o.value("DURATION", func(text string) error {
 		to.KeepaliveWaitsForQueue = strings.EqualFold(text, "auto")
 		if to.KeepaliveWaitsForQueue {
-			to.StreamKeepalive = proxy.DefaultConfig().StreamKeepalive
+			to.StreamKeepalive = setup.DefaultConfig().StreamKeepalive
 		} else if err := setInterval(text); err != nil {
 			return fmt.Errorf("%w, or auto", err)
 		}

@@ -12,10 +12,11 @@ import (
 
 	"kvca/internal/document"
 	"kvca/internal/filewatch"
-	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/request/setup"
 	"kvca/proxy/tenant"
+	"kvca/router/queue"
 )
 
 // Access holds the settings of listeners, authentication and the queue.
@@ -37,7 +38,7 @@ type Access struct {
 	// and then answers 502. Envoy keeps one for an hour, Cloudflare for 15 minutes, and Google Cloud for 10.
 	ClientIdle     time.Duration
 	maxConnections int // autoConnections, or 0 for no bound
-	Queue          tenant.QueueConfig
+	Queue          queue.Config
 	// ListenWhenReady is no default, since a probe of /healthz at the clients' port would end a node that only waits for its peers.
 	ListenWhenReady bool
 }
@@ -55,7 +56,7 @@ func (s *Settings) tenantOptions() []*Option {
 		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change; only a restart switches keys off").
 			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("the cluster's tenants, if it has any; else no API key is needed").reloadable(),
 		newOption("tenant-header", "header in which a --trusted-proxy names the tenant, in place of an API key; that proxy must remove the client's own").
-			text("NAME", &s.Proxy.TenantHeader, proxy.CheckTenantHeader).defaultNote("none").reloadable(),
+			text("NAME", &s.Proxy.TenantHeader, setup.CheckTenantHeader).defaultNote("none").reloadable(),
 		newOption("trusted-listen", "address for trusted clients, which need no key and may steer engines and change the fleet; let no other client reach it").
 			text("HOST:PORT", &s.Access.TrustedListen, checkAddress).defaultNote("none"),
 		newOption("share-responses", "let tenants retrieve and continue each other's stored responses").
@@ -99,7 +100,7 @@ func (s *Settings) queueOptions() []*Option {
 	return []*Option{
 		newOption("session-header", "further header that names a request's session, such as a chat page's id of a chat; the same on all nodes").
 			list("NAME", func(name string) error {
-				if err := proxy.CheckSessionHeader(name); err != nil {
+				if err := setup.CheckSessionHeader(name); err != nil {
 					return err
 				}
 				s.Proxy.SessionHeaders = append(s.Proxy.SessionHeaders, name)

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/proxy"
+	"kvca/proxy/request/setup"
 	"kvca/router"
 )
 
@@ -54,7 +54,7 @@ func TestDefaultsAreThoseOfTheParts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, p := router.DefaultConfig(), proxy.DefaultConfig()
+	r, p := router.DefaultConfig(), setup.DefaultConfig()
 	for what, pair := range map[string][2]any{
 		"block size":     {s.Router.BlockSize, r.BlockSize},
 		"policy":         {s.Router.Policy, r.Policy},

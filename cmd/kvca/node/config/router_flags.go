@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"kvca/internal/document"
-	"kvca/proxy/backend"
-	"kvca/router"
+	"kvca/proxy/backend/dialect"
+	"kvca/router/policy"
 )
 
 // This file lets `kvca serve` take the command line of sglang-router or vllm-router, "the routers". An alias is a flag of theirs that
@@ -151,7 +151,7 @@ func backendsWithRole(role string) func([]string) []document.Value {
 // readPolicy reads a policy by its own name, or by a router's.
 func readPolicy(name string) (string, error) {
 	name = cmp.Or(routerPolicies[name], name)
-	return name, router.CheckPolicy(name)
+	return name, policy.CheckPolicy(name)
 }
 
 // foreignFlag is the hidden flag by which JoinRouterArguments passes on the names of foreignFlags.
@@ -241,7 +241,7 @@ func (r *resolver) reportForeignFlags(src *Sources) {
 func (r *resolver) checkConnector(src *Sources) {
 	for _, name := range src.Flags[connectorFlag] {
 		switch {
-		case name != backend.TransferMooncake:
+		case name != dialect.TransferMooncake:
 			text := fmt.Sprintf("%.40q is not supported: want nixl or mooncake, and engines with vLLM's connector of that name", name)
 			r.faults = append(r.faults, fault{origin{position: "--" + connectorFlag}, "", text})
 		case src.Flags["prefill"] == nil || src.Flags["decode"] == nil || src.Flags["discover"] != nil:
@@ -252,12 +252,12 @@ func (r *resolver) checkConnector(src *Sources) {
 
 // withConnector adds kv_transfer to the backends that have a role, if the start line asks for Mooncake.
 func (src *Sources) withConnector(backends []document.Value) []document.Value {
-	if !slices.Contains(src.Flags[connectorFlag], backend.TransferMooncake) {
+	if !slices.Contains(src.Flags[connectorFlag], dialect.TransferMooncake) {
 		return backends
 	}
 	for i := range backends {
 		if b := &backends[i]; b.Kind == document.Mapping { // only backendsWithRole makes those
-			b.Fields = append(b.Fields, scalarField("kv_transfer", backend.TransferMooncake))
+			b.Fields = append(b.Fields, scalarField("kv_transfer", dialect.TransferMooncake))
 		}
 	}
 	return backends

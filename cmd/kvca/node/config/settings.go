@@ -17,8 +17,8 @@ import (
 
 	"kvca/bench/sim/engine"
 	"kvca/internal/document"
-	"kvca/proxy"
 	"kvca/proxy/backend"
+	"kvca/proxy/request/setup"
 	"kvca/router"
 	"kvca/state"
 	"kvca/state/blockmap"
@@ -30,7 +30,7 @@ import (
 type Settings struct {
 	Listen, Admin string
 	Router        router.Config
-	Proxy         proxy.Config
+	Proxy         setup.Config
 	Pool          backend.PoolConfig
 	BlockMap      blockmap.Config
 	Backends      []backend.Config
@@ -72,7 +72,7 @@ type Settings struct {
 
 // newSettings returns the components' defaults, before any option is applied.
 func newSettings() *Settings {
-	s := &Settings{Router: router.DefaultConfig(), Proxy: proxy.DefaultConfig(), fields: make(map[string]*cbr.Options), given: make(map[string][]document.Value), origins: make(map[string]origin)}
+	s := &Settings{Router: router.DefaultConfig(), Proxy: setup.DefaultConfig(), fields: make(map[string]*cbr.Options), given: make(map[string][]document.Value), origins: make(map[string]origin)}
 	s.Proxy.Node = hostName()
 	s.Router.Policies = make(map[string]string)
 	s.Proxy.Aliases, s.Proxy.Fallbacks = make(map[string]string), make(map[string][]string)
@@ -112,11 +112,11 @@ func (s *Settings) finish() []error {
 	if n := len(s.Backends) + s.Simulate; n > state.MaxSlots {
 		faults = append(faults, fmt.Errorf("backend: %d are listed or simulated: want at most %d, the limit of a node", n, state.MaxSlots))
 	}
-	if slices.Contains(s.Proxy.Paths, proxy.VideoJobsPath) {
-		s.warn("--path %s creates video jobs that can't be polled or downloaded through the gateway: use %[1]s/sync", proxy.VideoJobsPath)
+	if slices.Contains(s.Proxy.Paths, setup.VideoJobsPath) {
+		s.warn("--path %s creates video jobs that can't be polled or downloaded through the gateway: use %[1]s/sync", setup.VideoJobsPath)
 	}
 	for _, path := range s.Proxy.Paths {
-		if err := proxy.CheckPathEffect(path); err != nil {
+		if err := setup.CheckPathEffect(path); err != nil {
 			s.warn("--path %v", err)
 		}
 	}

@@ -14,7 +14,8 @@ import (
 	"kvca/cmd/kvca/node"
 	"kvca/cmd/kvca/test/nodetest"
 	"kvca/cmd/kvca/test/simtest"
-	"kvca/proxy"
+	"kvca/proxy/status/accounting"
+	"kvca/proxy/status/clusterstatus"
 )
 
 func TestMain(m *testing.M) { simtest.RunAndCheckLeaks(m) }
@@ -30,7 +31,7 @@ type world struct {
 // outcome is what the engines know of one run, and what a node says of it.
 type outcome struct {
 	truth
-	told proxy.ModelCache
+	told accounting.ModelCache
 	// advice has the remedies of the account, and those of the findings that status had meanwhile.
 	advice []string
 }
@@ -60,14 +61,14 @@ func play(t *testing.T, d *draw, f fleet) (o outcome) {
 			})
 		}
 		time.Sleep(startsWithin)
-		var status proxy.Status
+		var status clusterstatus.Status
 		w.ask("/cluster/status", &status)
 		for _, finding := range status.Findings {
 			o.advice = append(o.advice, finding.Advice)
 		}
 		clients.Wait()
 		time.Sleep(time.Second)
-		var overview proxy.CacheOverview
+		var overview accounting.CacheOverview
 		w.ask("/cache?series=false", &overview)
 		o.truth = engines.truth
 		if len(overview.Models) != 1 || overview.Models[0].PromptTokens != o.prompt || *overview.Models[0].CachedTokens != o.cached {

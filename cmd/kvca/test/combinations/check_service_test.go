@@ -6,10 +6,10 @@ import (
 	"strings"
 	"time"
 
+	"kvca/bench/sim/engine"
 	"kvca/cmd/kvca/node/config"
 	"kvca/router"
-
-	"kvca/bench/sim/engine"
+	"kvca/router/place"
 )
 
 const (
@@ -54,7 +54,7 @@ func (w *world) longestHold(r *request) (longest time.Duration) {
 		d, err := config.ParseSessionWait(value)
 		w.must(err)
 		if d == router.AutoSessionWait && (r.header.Get(timeoutHeader) != "" || w.longest("client-timeout", "0s") > 0) {
-			d = router.MaxAutoWait
+			d = place.MaxAutoWait
 		}
 		longest = max(longest, d)
 	}

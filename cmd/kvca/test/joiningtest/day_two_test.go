@@ -7,7 +7,7 @@ import (
 
 	"kvca/cmd/kvca/node"
 	"kvca/cmd/kvca/test/nodetest"
-	"kvca/proxy/status/dashboard"
+	"kvca/proxy/status/requestlog"
 )
 
 func TestAnyNodeTellsWhenAKeyWasLastUsedOnAnother(t *testing.T) {
@@ -29,7 +29,7 @@ func TestAnyNodeTellsWhenAKeyWasLastUsedOnAnother(t *testing.T) {
 			t.Fatalf("%+v", list)
 		}
 		for _, k := range list.Keys {
-			var found dashboard.RequestList
+			var found requestlog.List
 			joined.admin(http.MethodGet, "/requests?key="+k.Fingerprint, &found)
 			if !k.LastUsed.Equal(used[k.Note]) || (found.Matched == 1) == used[k.Note].IsZero() {
 				t.Errorf("%+v has %d requests, want its last use at %v", k, found.Matched, used[k.Note])

@@ -21,7 +21,7 @@ import (
 	"kvca/cmd/kvca/node/config"
 	"kvca/cmd/kvca/test/nodetest"
 	"kvca/cmd/kvca/test/simtest"
-	"kvca/proxy"
+	"kvca/proxy/status/clusterstatus"
 )
 
 func TestMain(m *testing.M) {
@@ -337,7 +337,7 @@ func (g *gateway) admin(method, path string, into any) {
 	}
 }
 
-func (g *gateway) status() (s proxy.Status) {
+func (g *gateway) status() (s clusterstatus.Status) {
 	g.w.t.Helper()
 	g.admin(http.MethodGet, "/cluster/status", &s)
 	return s

@@ -11,9 +11,6 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// Raced reports whether the race detector is on.
-const Raced = longtest.Raced
-
 var (
 	mu       sync.Mutex
 	inside   int // bubbles that run now, from parallel tests
@@ -30,7 +27,7 @@ var (
 // happens at the same time.
 func Test(t *testing.T, f func(*testing.T)) {
 	t.Helper()
-	if Raced {
+	if longtest.Raced {
 		oneProcessor()
 		defer asBefore()
 	}

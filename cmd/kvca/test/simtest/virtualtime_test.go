@@ -52,7 +52,7 @@ func TestParallelBubblesShareTheProcessor(t *testing.T) {
 				Test(t, func(t *testing.T) {
 					time.Sleep(time.Hour)
 					synctest.Wait()
-					if n := runtime.GOMAXPROCS(0); Raced && n != 1 {
+					if n := runtime.GOMAXPROCS(0); longtest.Raced && n != 1 {
 						t.Errorf("%d processors in a bubble under the race detector", n)
 					}
 				})

@@ -22,7 +22,8 @@ import (
 
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/plan"
+	"kvca/router/ticket"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -44,8 +45,8 @@ func full() *observe.Record {
 		Began: time.Date(2026, 1, 2, 3, 4, 5, 678e6, time.FixedZone("", 3600)), Duration: 1500 * time.Millisecond,
 		FirstByte: 61 * time.Millisecond, Gateway: 120 * time.Microsecond, Queued: 2 * time.Millisecond,
 		Status: 200, Code: "stream_broken", End: observe.EndBroken, BodyBytes: 2048, Attempts: 2, PromptTokens: 500, CachedTokens: 400, OutputTokens: 100, Streamed: true,
-		Decision: &router.Decision{
-			Phase: "follow-up", Policy: "cost", Reason: router.ReasonHit, ChainBlocks: 10, MatchedBlocks: 8, NovelBlocks: 2, Backend: "gpu-1",
+		Decision: &plan.Decision{
+			Phase: "follow-up", Policy: "cost", Reason: plan.ReasonHit, ChainBlocks: 10, MatchedBlocks: 8, NovelBlocks: 2, Backend: "gpu-1",
 			Owner: "gw-2", Degraded: true, BlockUnit: "cbr", Index: "fallback", Fallback: "deadline", PredictedTokens: 300,
 		},
 	}
@@ -114,7 +115,7 @@ func TestLineHasAllThatIsKnown(t *testing.T) {
 
 func TestLineNamesTheCauseOfAMiss(t *testing.T) {
 	r := full()
-	r.Account = router.Account{New: 90, Evicted: 100, Lost: 200, Changed: 50, Counted: true}
+	r.Account = ticket.Account{New: 90, Evicted: 100, Lost: 200, Changed: 50, Counted: true}
 	if got, want := lineOf(t, r, nil), `"missed_tokens":300,"changed_tokens":50,"miss_cause":"lost"`; !strings.Contains(got, want) {
 		t.Errorf("got %swant %s", got, want)
 	}

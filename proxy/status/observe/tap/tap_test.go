@@ -10,7 +10,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 func TestEachRequestIsDeliveredOrCountedAsLost(t *testing.T) {
@@ -21,7 +21,7 @@ func TestEachRequestIsDeliveredOrCountedAsLost(t *testing.T) {
 		serve := func(requests, blocks int) {
 			prompt := &observe.Prompt{Chain: slices.Repeat([]uint64{math.MaxUint64}, blocks)}
 			for range requests {
-				tap.Ended(&observe.Record{Status: 200, Decision: new(router.Decision), Prompt: prompt})
+				tap.Ended(&observe.Record{Status: 200, Decision: new(plan.Decision), Prompt: prompt})
 			}
 		}
 		want := func(what string, delivered, lost int) {

@@ -26,7 +26,7 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -155,8 +155,8 @@ func ended() *observe.Record {
 		ID: "req-1", Method: "POST", Endpoint: "/v1/chat/completions", Model: "llama", Alias: "best", Tenant: "acme",
 		Duration: 1500 * time.Millisecond, FirstByte: 61 * time.Millisecond, Gateway: 120 * time.Microsecond, Queued: 2 * time.Millisecond,
 		Status: 200, Attempts: 2, PromptTokens: 500, CachedTokens: 400, OutputTokens: 100, Streamed: true,
-		Decision: &router.Decision{
-			Phase: "follow-up", Policy: "cost", Reason: router.ReasonHit, ChainBlocks: 10, MatchedBlocks: 8, NovelBlocks: 2,
+		Decision: &plan.Decision{
+			Phase: "follow-up", Policy: "cost", Reason: plan.ReasonHit, ChainBlocks: 10, MatchedBlocks: 8, NovelBlocks: 2,
 			Backend: "gpu-1", Owner: "gw-2", Degraded: true, BlockUnit: "cbr", PredictedTokens: 300,
 		},
 	}

@@ -18,7 +18,7 @@ import (
 	otel "go.opentelemetry.io/otel/trace"
 
 	"kvca/proxy/status/observe"
-	"kvca/router"
+	"kvca/router/plan"
 )
 
 // Tracer implements observe.Tracer.
@@ -319,7 +319,7 @@ func (a *attributes) genAI(r *observe.Record) {
 	a.known("gen_ai.usage.cache_read.input_tokens", r.CachedTokens)
 }
 
-func (a *attributes) decision(d *router.Decision) {
+func (a *attributes) decision(d *plan.Decision) {
 	a.text("kvca.phase", d.Phase)
 	a.text("kvca.policy", d.Policy)
 	a.text("kvca.reason", string(d.Reason))
