@@ -214,7 +214,7 @@ func TestWhatComesToNothingIsRetracted(t *testing.T) {
 			}
 			return d.MatchedBlocks
 		}
-		if got := fronts[1].walk(req.Chain).Expected(ticket.Backend.Slot); got != 15 || matched(fronts[1]) != 0 {
+		if got := fronts[1].walk(req.Chain).Expected(ticket.Backend.Number); got != 15 || matched(fronts[1]) != 0 {
 			t.Errorf("a peer expects %d of 15 blocks of a request under way, and has learned %d", got, matched(fronts[1]))
 		}
 		ticket.Close()

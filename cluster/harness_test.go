@@ -232,7 +232,7 @@ func (n *testNode) order(backends, holder int) *ledger.Order {
 		ActiveBytes: 512, LoadScale: 1, Tie: n.w.rng.Uint64(),
 	}
 	for i := range backends {
-		c := ledger.Candidate{Slot: n.fleet.number(backendID(i)), Slowness: 1, Novel: 4096, Cost: 16384}
+		c := ledger.Candidate{Backend: n.fleet.number(backendID(i)), Slowness: 1, Novel: 4096, Cost: 16384}
 		if i == holder {
 			c.Novel, c.Cost = 512, 2048
 		}

@@ -78,7 +78,7 @@ func BenchmarkReservation(b *testing.B) {
 				call := func(n *testNode) {
 					o := &ledger.Order{ID: ledger.ID{ids.Add(1), 9}, ActiveBytes: 512, LoadScale: 1, Tie: rand.Uint64()}
 					for i := range backends {
-						o.Candidates = append(o.Candidates, ledger.Candidate{Slot: state.BackendNumber(i), Slowness: 1, Novel: 4096, Cost: 16384})
+						o.Candidates = append(o.Candidates, ledger.Candidate{Backend: state.BackendNumber(i), Slowness: 1, Novel: 4096, Cost: 16384})
 					}
 					n.loads.Reserve(context.Background(), o)
 					n.loads.Prefilled(o.ID)

@@ -77,8 +77,8 @@ func TestNodeOwnsTheCandidatesThatItsViewLacks(t *testing.T) {
 				removed := state.BackendNumber(len(view.ownerOf))
 				f.loads.Reset(removed)
 				for i, b := range f.members {
-					gone := ledger.Candidate{Slot: removed, Slowness: 1, Cost: cost}
-					known := ledger.Candidate{Slot: b.Slot, Slowness: 1, Cost: 2 * step}
+					gone := ledger.Candidate{Backend: removed, Slowness: 1, Cost: cost}
+					known := ledger.Candidate{Backend: b.Number, Slowness: 1, Cost: 2 * step}
 					order := &ledger.Order{ID: ledger.ID{uint64(view.self), uint64(i + 1)}, Candidates: []ledger.Candidate{gone, known}, ActiveBytes: step, LoadScale: 1, Contested: true}
 					grant := f.loads.Reserve(context.Background(), order)
 					if !grant.Booked || grant.Degraded || cost == 0 && grant.Index != 0 || grant.Index == 0 && grant.Owner != view.names[view.self] {

@@ -200,7 +200,7 @@ func (a *attempt) releaseUncertain(g ledger.Grant, decided bool) {
 		return
 	}
 	if decided && !g.Full {
-		a.uncertain &^= 1 << a.v.owner(a.o.Candidates[g.Index].Slot)
+		a.uncertain &^= 1 << a.v.owner(a.o.Candidates[g.Index].Backend)
 	}
 	for ownerIndex, p := range a.v.peers {
 		if a.uncertain&(1<<ownerIndex) != 0 {
@@ -237,7 +237,7 @@ func (a *attempt) step(c *ledger.Candidate) float64 {
 // cheapestOwner returns the index of the owner with the lowest score, and the second-lowest score. Ties
 // are weighted by the owners' numbers of equal candidates, so each candidate is equally likely.
 func (a *attempt) cheapestOwner() (ownerIndex int, bound float64) {
-	ownerIndex, bound = a.v.owner(a.o.Candidates[0].Slot), math.Inf(1)
+	ownerIndex, bound = a.v.owner(a.o.Candidates[0].Backend), math.Inf(1)
 	score, equal, tie := math.Inf(1), uint64(0), a.o.Tie
 	for i := range a.s.best {
 		b := &a.s.best[i]
@@ -285,7 +285,7 @@ func (a *attempt) collectForOwner(ownerIndex int) {
 	s.order = *a.o
 	s.order.Candidates, s.index = candidates, s.index[:0]
 	for i := range a.o.Candidates {
-		if c := &a.o.Candidates[i]; a.v.owner(c.Slot) == ownerIndex && c.Novel <= a.maxNovel && !isExcluded(c) {
+		if c := &a.o.Candidates[i]; a.v.owner(c.Backend) == ownerIndex && c.Novel <= a.maxNovel && !isExcluded(c) {
 			s.order.Candidates = append(s.order.Candidates, *c)
 			s.index = append(s.index, int32(i))
 		}
@@ -311,8 +311,8 @@ func (a *attempt) reserveLocal(bound float64) (ledger.Grant, bool) {
 // bookAndNotify books candidate i, which this node has chosen, and tells its owner.
 func (l *Loads) bookAndNotify(v *View, o *ledger.Order, i int, degraded string) ledger.Grant {
 	cand := &o.Candidates[i]
-	h := ledger.Held{ID: o.ID, Slot: cand.Slot, Novel: max(cand.Novel, 0)}
-	g := ledger.Grant{Index: i, Score: l.cfg.Ledger.Score(o, i), Owner: v.names[v.owner(cand.Slot)]}
+	h := ledger.Held{ID: o.ID, Backend: cand.Backend, Novel: max(cand.Novel, 0)}
+	g := ledger.Grant{Index: i, Score: l.cfg.Ledger.Score(o, i), Owner: v.names[v.owner(cand.Backend)]}
 	g.Booked = l.cfg.Ledger.Adopt(ledger.Self, h)
 	l.notifyHeld(v, h)
 	if degraded != "" {
@@ -355,13 +355,13 @@ func (a *attempt) reserveDegraded(why string) ledger.Grant {
 func (l *Loads) Peek(o *ledger.Order) ledger.Grant {
 	g := l.cfg.Ledger.Peek(o)
 	v := l.owners.view.Load()
-	g.Owner = v.names[v.owner(o.Candidates[g.Index].Slot)]
+	g.Owner = v.names[v.owner(o.Candidates[g.Index].Backend)]
 	return g
 }
 
 // Prefilled releases a reservation's prefill load, here and at its owner.
 func (l *Loads) Prefilled(id ledger.ID) bool {
-	s, held := l.cfg.Ledger.SlotOf(id)
+	s, held := l.cfg.Ledger.BackendOf(id)
 	ok := l.cfg.Ledger.Prefilled(id)
 	if held && ok {
 		l.notifyOwner(s, wire.OpPrefilled, id)
@@ -371,7 +371,7 @@ func (l *Loads) Prefilled(id ledger.ID) bool {
 
 // Release ends a reservation, here and at its owner.
 func (l *Loads) Release(id ledger.ID) bool {
-	s, held := l.cfg.Ledger.SlotOf(id)
+	s, held := l.cfg.Ledger.BackendOf(id)
 	ok := l.cfg.Ledger.Release(id)
 	if l.leftovers.release(id) { // all peers have its hold
 		for _, p := range l.peers.all() {
@@ -456,7 +456,7 @@ const (
 )
 
 func (l *Loads) notifyHeld(v *View, h ledger.Held) {
-	if p, e := v.peer(h.Slot), l.backends.withNumber(h.Slot); p != nil && e != nil {
+	if p, e := v.peer(h.Backend), l.backends.withNumber(h.Backend); p != nil && e != nil {
 		l.queueChange(p, wire.OpHeld, &wire.Hold{ID: h.ID, Key: e.key, Novel: h.Novel, Prefilled: h.Prefilled})
 	}
 }
@@ -500,7 +500,7 @@ func (l *Loads) holdsAt(p *Peer, v *View) []wire.Hold {
 	defer l.listing.RUnlock()
 	holds := l.leftovers.holds()
 	for _, h := range l.cfg.Ledger.Holds(ledger.Self, nil, func(s state.BackendNumber) bool { return v.peer(s) == p }) {
-		if key, isListed := l.backends.keyAt(h.Slot); isListed {
+		if key, isListed := l.backends.keyAt(h.Backend); isListed {
 			holds = append(holds, wire.Hold{ID: h.ID, Key: key, Novel: h.Novel, Prefilled: h.Prefilled})
 		}
 	}

@@ -199,7 +199,7 @@ func (a *attempt) applyAnswer(ownerIndex int, k *call) (g ledger.Grant, done boo
 		return g, false, ReasonDisputed
 	}
 	cand := &a.o.Candidates[i]
-	booked := a.loads.cfg.Ledger.Adopt(ledger.Self, ledger.Held{ID: a.o.ID, Slot: cand.Slot, Novel: max(cand.Novel, 0)})
+	booked := a.loads.cfg.Ledger.Adopt(ledger.Self, ledger.Held{ID: a.o.ID, Backend: cand.Backend, Novel: max(cand.Novel, 0)})
 	a.loads.metrics.reservations.granted.Inc()
 	return ledger.Grant{Index: i, Score: k.answer.Score, Booked: booked, Owner: a.v.names[ownerIndex]}, true, ""
 }
@@ -210,7 +210,7 @@ func (a *attempt) candidateIndex(key uint64) int {
 	if e == nil {
 		return -1
 	}
-	return slices.IndexFunc(a.o.Candidates, func(c ledger.Candidate) bool { return c.Slot == e.number })
+	return slices.IndexFunc(a.o.Candidates, func(c ledger.Candidate) bool { return c.Backend == e.number })
 }
 
 // maxOffers bounds the candidates sent to an owner. More would cost more time than the wider choice
@@ -230,7 +230,7 @@ func (a *attempt) encodeRequest(bound float64) {
 	b := wire.AppendAsk(a.s.frame[:0], &ask, len(offers))
 	for i := range offers {
 		cand := &offers[i]
-		key, _ := a.loads.backends.keyAt(cand.Slot)
+		key, _ := a.loads.backends.keyAt(cand.Backend)
 		b = wire.AppendOffer(b, &wire.Offer{
 			Key: key, Cost: cand.Cost, Slowness: cand.Slowness, Bypass: cand.Bypass, Novel: cand.Novel,
 		})

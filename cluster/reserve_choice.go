@@ -114,7 +114,7 @@ func (a *attempt) clearWinner() (index int, ok bool) {
 		spare -= (clearMargin - cachedMargin + nodes) * step // an idle backend attracts the requests of all nodes
 	}
 	cfg := &a.loads.cfg
-	return best.Index, a.loads.unasked.add(cand.Slot, step, leadShare*spare/nodes, cfg.Now(), 2*cfg.FlushEvery)
+	return best.Index, a.loads.unasked.add(cand.Backend, step, leadShare*spare/nodes, cfg.Now(), 2*cfg.FlushEvery)
 }
 
 // leadsByCost reports whether candidate i would win without any load.
@@ -218,7 +218,7 @@ func (a *attempt) copyOrder() {
 	now := a.loads.cfg.Now()
 	for i := range candidates {
 		c := &candidates[i]
-		if slices.Contains(s.excluded, c.Slot) || a.v.owner(c.Slot) == a.v.self && a.loads.isTooNew(c, now) {
+		if slices.Contains(s.excluded, c.Backend) || a.v.owner(c.Backend) == a.v.self && a.loads.isTooNew(c, now) {
 			a.exclude(i)
 		}
 	}
@@ -227,7 +227,7 @@ func (a *attempt) copyOrder() {
 // exclude makes candidate i full, so that it scores +Inf and is not offered again.
 func (a *attempt) exclude(i int) {
 	makeFull(&a.o.Candidates[i])
-	a.s.excluded = append(a.s.excluded, a.o.Candidates[i].Slot)
+	a.s.excluded = append(a.s.excluded, a.o.Candidates[i].Backend)
 }
 
 // makeFull makes a candidate full at any load.
@@ -391,14 +391,14 @@ func (a *attempt) collectAlternatives(best int) (ceiling float64) {
 	ceiling = math.Inf(1)
 	for i := range a.o.Candidates {
 		c := &a.o.Candidates[i]
-		owner := a.v.owner(c.Slot)
+		owner := a.v.owner(c.Backend)
 		score, step := max(s.scores[i], s.best[owner].Score), a.step(c)
 		if math.IsInf(score, 1) {
 			continue // it is full
 		}
 		if step > 0 && c.Novel <= lead.Novel && 2*c.Novel >= lead.Novel && c.Cost <= lead.Cost+step {
 			s.alternatives = append(s.alternatives, alternative{score, step, owner})
-		} else if owner != a.v.owner(lead.Slot) || c.Novel > a.maxNovel {
+		} else if owner != a.v.owner(lead.Backend) || c.Novel > a.maxNovel {
 			ceiling = min(ceiling, score)
 		}
 	}

@@ -30,10 +30,10 @@ func TestShortcutsSaveTheCallToAnOwner(t *testing.T) {
 			view := f.loads.owners.view.Load()
 			numbers := map[bool]state.BackendNumber{}
 			for _, b := range f.members {
-				numbers[view.owner(b.Slot) == view.self] = b.Slot
+				numbers[view.owner(b.Number) == view.self] = b.Number
 			}
-			c.own.Slot, c.own.Slowness = numbers[true], 1
-			c.other.Slot, c.other.Slowness = numbers[false], 1
+			c.own.Backend, c.own.Slowness = numbers[true], 1
+			c.other.Backend, c.other.Slowness = numbers[false], 1
 			began := time.Now()
 			grant := f.loads.Reserve(context.Background(), &ledger.Order{
 				ID: ledger.ID{1, 2}, Candidates: []ledger.Candidate{c.own, c.other}, ActiveBytes: step, LoadScale: 1,
@@ -69,7 +69,7 @@ func (n *testNode) limitedOrder(slots int32, backends ...int) *ledger.Order {
 	o := n.order(0, -1)
 	for i, b := range backends {
 		o.Candidates = append(o.Candidates, ledger.Candidate{
-			Slot: n.fleet.number(backendID(b)), Slowness: 1, Novel: 512, Cost: 1e6 * float64(min(i, 1)), MaxActive: slots,
+			Backend: n.fleet.number(backendID(b)), Slowness: 1, Novel: 512, Cost: 1e6 * float64(min(i, 1)), MaxActive: slots,
 		})
 	}
 	return o
@@ -206,7 +206,7 @@ func TestSilentOwnerCostsNeitherASlotNorTheNextOwnersTime(t *testing.T) {
 			o := asker.limitedOrder(1, first, second)
 			o.Tie = tie
 			for _, c := range o.Candidates {
-				asker.l.Note(c.Slot, ledger.Load{Active: 1})
+				asker.l.Note(c.Backend, ledger.Load{Active: 1})
 			}
 			if g := asker.loads.Reserve(context.Background(), o); !g.Booked || g.Degraded || g.Index != 1 {
 				t.Errorf("tie %d: %+v, want the live owner's grant", tie, g)

@@ -43,7 +43,7 @@ func (l *Loads) isTooNew(c *ledger.Candidate, now time.Duration) bool {
 	if c.MaxActive == 0 || int64(now) >= l.anyNewUntil.Load() {
 		return false
 	}
-	e := l.backends.withNumber(c.Slot)
+	e := l.backends.withNumber(c.Backend)
 	return e != nil && int64(now) < e.newUntil.Load()
 }
 
@@ -81,7 +81,7 @@ func (a *attempt) pickFreeCandidate() (i int, isFree bool) {
 	if g.Full {
 		return best.Index, true
 	}
-	return slices.IndexFunc(collected.Candidates, func(c ledger.Candidate) bool { return c.Slot == pair.Candidates[g.Index].Slot }), true
+	return slices.IndexFunc(collected.Candidates, func(c ledger.Candidate) bool { return c.Backend == pair.Candidates[g.Index].Backend }), true
 }
 
 // drawGoodPair returns two random collected candidates that cost little more than the best one.
@@ -106,15 +106,15 @@ func (a *attempt) bookWithinShare(i int) (ledger.Grant, bool) {
 	only.Candidates = only.Candidates[i : i+1]
 	c := &only.Candidates[0]
 	if c.MaxActive > 0 {
-		free := int64(c.MaxActive) - c.Bypass - l.cfg.Ledger.Load(c.Slot).Active
+		free := int64(c.MaxActive) - c.Bypass - l.cfg.Ledger.Load(c.Backend).Active
 		share := max(free/int64(2*a.v.Size()), 1)
-		if !l.degradedSlots.add(c.Slot, 1, float64(share-1), l.cfg.Now(), flushesPerStep*l.cfg.FlushEvery) {
+		if !l.degradedSlots.add(c.Backend, 1, float64(share-1), l.cfg.Now(), flushesPerStep*l.cfg.FlushEvery) {
 			return ledger.Grant{}, false
 		}
 	}
 	g, ok := l.cfg.Ledger.ReserveFor(ledger.Self, &only, math.Inf(1))
 	if ok {
-		l.notifyHeld(a.v, ledger.Held{ID: a.o.ID, Slot: c.Slot, Novel: max(c.Novel, 0)})
+		l.notifyHeld(a.v, ledger.Held{ID: a.o.ID, Backend: c.Backend, Novel: max(c.Novel, 0)})
 		g.Index = int(a.s.index[i])
 	}
 	return g, ok

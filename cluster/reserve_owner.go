@@ -36,7 +36,7 @@ func (l *Loads) handleReserve(p *Peer, conn peerLink, r *wire.Reader) {
 			continue
 		}
 		p.order.Candidates = append(p.order.Candidates, ledger.Candidate{
-			Slot: e.number, Cost: o.Cost, Slowness: o.Slowness, Bypass: o.Bypass, Novel: o.Novel, Ref: int32(i),
+			Backend: e.number, Cost: o.Cost, Slowness: o.Slowness, Bypass: o.Bypass, Novel: o.Novel, Ref: int32(i),
 		})
 		p.keys = append(p.keys, e)
 	}
@@ -132,7 +132,7 @@ func (l *Loads) handleChanges(p *Peer, r *wire.Reader) {
 }
 
 func held(e *backendState, h *wire.Hold) ledger.Held {
-	return ledger.Held{ID: h.ID, Slot: e.number, Novel: h.Novel, Prefilled: h.Prefilled}
+	return ledger.Held{ID: h.ID, Backend: e.number, Novel: h.Novel, Prefilled: h.Prefilled}
 }
 
 // handleHeldSet collects the parts of a peer's held set. The last part replaces the ledger's record.

@@ -27,7 +27,7 @@ func (l *Loads) changedLoads() []byte {
 func (l *Loads) figuresOf(list []ledger.Subtotal) []wire.Figure {
 	figures := make([]wire.Figure, 0, len(list))
 	for _, s := range list {
-		if e := l.backends.withNumber(s.Slot); e != nil {
+		if e := l.backends.withNumber(s.Backend); e != nil {
 			figures = append(figures, wire.Figure{Key: e.key, Load: s.Load})
 		}
 	}
@@ -39,7 +39,7 @@ func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool, unlisted 
 	var figures, batches, memories, prefills, models, windows []byte
 	n := 0
 	anyMemory := func(has func(ledger.Memory) bool) bool {
-		return slices.ContainsFunc(list, func(s ledger.Subtotal) bool { return has(l.cfg.Ledger.SentMemory(s.Slot)) })
+		return slices.ContainsFunc(list, func(s ledger.Subtotal) bool { return has(l.cfg.Ledger.SentMemory(s.Backend)) })
 	}
 	// A list needs all lists before it.
 	hasMemory := anyMemory(func(m ledger.Memory) bool { return m != ledger.Memory{} })
@@ -64,12 +64,12 @@ func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool, unlisted 
 		add(f, ledger.Batch{}, ledger.Memory{})
 	}
 	for _, s := range list {
-		if e := l.backends.withNumber(s.Slot); e != nil {
+		if e := l.backends.withNumber(s.Backend); e != nil {
 			var memory ledger.Memory
 			if hasMemory {
-				memory = l.cfg.Ledger.SentMemory(s.Slot)
+				memory = l.cfg.Ledger.SentMemory(s.Backend)
 			}
-			add(wire.Figure{Key: e.key, Load: s.Load}, l.cfg.Ledger.SentBatch(s.Slot), memory)
+			add(wire.Figure{Key: e.key, Load: s.Load}, l.cfg.Ledger.SentBatch(s.Backend), memory)
 		}
 	}
 	return slices.Concat(wire.AppendSubtotals(nil, complete, n), figures, batches, memories, prefills, models, windows)

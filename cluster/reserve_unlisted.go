@@ -63,7 +63,7 @@ func (o *leftovers) handBack(books *ledger.Ledger, e *backendState) (wasReported
 	delete(o.changed, e.key)
 	for id, key := range o.keyOf {
 		if key == e.key {
-			books.Adopt(ledger.Self, ledger.Held{ID: id, Slot: e.number, Prefilled: true})
+			books.Adopt(ledger.Self, ledger.Held{ID: id, Backend: e.number, Prefilled: true})
 		}
 	}
 	return wasReported

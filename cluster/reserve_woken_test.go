@@ -139,7 +139,7 @@ func TestOwnerCountsSubtotalsOverANewLinkAndOfAPeerThatIsNoMember(t *testing.T) 
 			owner, busy, asking := w.ownerAndPeers()
 			disturb(owner, busy)
 			for range 5 {
-				busy.l.Adopt(ledger.Self, ledger.Held{ID: busy.order(1, 0).ID, Slot: busy.fleet.number(backendID(0))})
+				busy.l.Adopt(ledger.Self, ledger.Held{ID: busy.order(1, 0).ID, Backend: busy.fleet.number(backendID(0))})
 			}
 			state.Wake(busy.c.flushDue)
 			time.Sleep(10 * time.Millisecond)

@@ -96,7 +96,7 @@ func TestNothingIsLearnedBeforeTheFirstOutput(t *testing.T) {
 		done <- read(t, g.post("/v1/responses", `{"model":"m","stream":true,"input":"`+long(1, 1500)+`"}`))
 	}()
 	simtest.Receive(t, opened)
-	if load, n := g.ledger.Load(g.facts("e0").Slot), g.blocks.Stats().Locations; load.Novel == 0 || n != 0 {
+	if load, n := g.ledger.Load(g.facts("e0").Number), g.blocks.Stats().Locations; load.Novel == 0 || n != 0 {
 		t.Errorf("before any output: load %+v, %d locations", load, n)
 	}
 	close(goOn)

@@ -479,7 +479,7 @@ func TestOtherEndpointsAreRoutedAndCounted(t *testing.T) {
 	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.Paths = []string{"/v1/audio/transcriptions"} })
 	var active int64
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		active = g.ledger.Load(g.facts("e0").Slot).Active
+		active = g.ledger.Load(g.facts("e0").Number).Active
 		io.WriteString(w, saying(r.URL.Path))
 	})
 	for path, body := range map[string]string{

@@ -50,7 +50,7 @@ func newIndexRig(t *testing.T, engines int, edit func(*kvlookup.Config), options
 	})...)
 	for _, b := range g.pool.All() {
 		b.SetPrecise(true)
-		s, err := x.Open(kvindex.Origin{Slot: b.Slot, Model: "m"})
+		s, err := x.Open(kvindex.Origin{Backend: b.Number, Model: "m"})
 		if err != nil {
 			t.Fatal(err)
 		}

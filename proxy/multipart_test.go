@@ -46,7 +46,7 @@ func TestAFormGoesToItsModelAndPassesByteForByte(t *testing.T) {
 			b, _ := io.ReadAll(r.Body)
 			text := string(b)
 			got.Store(&text)
-			active.Store(g.ledger.Load(g.facts(e.id).Slot).Active)
+			active.Store(g.ledger.Load(g.facts(e.id).Number).Active)
 			io.WriteString(w, "a text")
 		})
 	}

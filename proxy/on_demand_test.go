@@ -146,7 +146,7 @@ func TestLoadedModelEvictsTheOtherUnlessTheHostKeepsSeveral(t *testing.T) {
 			h.with(func() { h.loaded = []string{"a"} })
 			time.Sleep(10 * time.Second)
 			f.want(f.ask(chatPath, chatFor("b", 0)), 200)
-			if !fleet.HasLoaded(f.facts("host"), "a") {
+			if !f.facts("host").HasLoaded("a") {
 				f.Error("a counts as evicted")
 			}
 		})

@@ -93,7 +93,7 @@ func TestPickerBelievesTheEndpointThatServed(t *testing.T) {
 			plane.SendTo = func([]string) []string { return []string{f.pool.Get("other").PlainAddress()} }
 			moved := f.begin(api.path, api.body(long(1, 4000)))
 			time.Sleep(time.Second)
-			if picked, other := f.ledger.Load(f.facts("picked").Slot), f.ledger.Load(f.facts("other").Slot); picked.Active != 0 || other.Active != 1 {
+			if picked, other := f.ledger.Load(f.facts("picked").Number), f.ledger.Load(f.facts("other").Number); picked.Active != 0 || other.Active != 1 {
 				f.Errorf("the picked backend has the load %+v, and the one that serves %+v", picked, other)
 			}
 			f.want(<-moved, 200, api.ending)

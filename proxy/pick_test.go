@@ -68,7 +68,7 @@ func TestPickerChoosesAddresses(t *testing.T) {
 		turns := []string{long(1, 4000), "yes", long(2, 4000)}
 		moved := f.begin(chatPath, chat(turns...))
 		time.Sleep(time.Second)
-		if onA, onB := f.ledger.Load(f.facts("a").Slot), f.ledger.Load(f.facts("b").Slot); onA.Active != 0 || onB.Active != 1 {
+		if onA, onB := f.ledger.Load(f.facts("a").Number), f.ledger.Load(f.facts("b").Number); onA.Active != 0 || onB.Active != 1 {
 			f.Errorf("a has the load %+v, and b %+v", onA, onB)
 		}
 		f.want(<-moved, 200, api.ending)

@@ -117,7 +117,7 @@ func TestFullEngineFailsNoRequestBesideAFreeOne(t *testing.T) {
 				f.add("free", delayed(time.Second, api.sends(api.whole(), nil)))
 				request := func(i int) <-chan reply { return f.begin(api.path, api.body(long(i, 600))) }
 				failed := f.flood(130, 20*time.Millisecond, api.ending, request)
-				if learned := f.blocks.Held(f.facts("full").Slot); failed > 0 || learned > 0 || f.breakerOpened() {
+				if learned := f.blocks.Held(f.facts("full").Number); failed > 0 || learned > 0 || f.breakerOpened() {
 					f.Errorf("%d failed, %d blocks learned, breaker opened: %t", failed, learned, f.breakerOpened())
 				}
 				e.answer(chatAnswer)

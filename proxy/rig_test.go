@@ -242,7 +242,7 @@ func (g *rig) atRest() {
 		g.Errorf("%d reservations leaked", held)
 	}
 	for _, b := range g.pool.All() {
-		if load := g.ledger.Load(b.Slot); load != (ledger.Load{}) {
+		if load := g.ledger.Load(b.Number); load != (ledger.Load{}) {
 			g.Errorf("load %+v left on %s", load, b.ID)
 		}
 	}

@@ -55,7 +55,7 @@ func newSimulated(t *testing.T, cfg engine.ServerConfig) *simulated {
 			return []events.Backend{{ID: "sim", Host: "127.0.0.1", Events: "auto", Do: g.askEngine}}
 		},
 		Open: func(_ string, rank int) (events.Source, error) {
-			s, err := g.index.Open(kvindex.Origin{Slot: facts.Slot, Rank: rank, Model: "m"})
+			s, err := g.index.Open(kvindex.Origin{Backend: facts.Number, Rank: rank, Model: "m"})
 			return eventSource{s}, err
 		},
 	})
@@ -234,7 +234,7 @@ func TestHitsThatTheEngineRoundsDownAreNoEviction(t *testing.T) {
 	}
 	g.await("engine available", func() bool { return g.facts("e").Standing() == fleet.Available })
 	g.facts("e").SetPrecise(true)
-	source, err := g.index.Open(kvindex.Origin{Slot: g.facts("e").Slot})
+	source, err := g.index.Open(kvindex.Origin{Backend: g.facts("e").Number})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -48,7 +48,7 @@ func TestASplitRequestGetsTheDecodeEnginesAnswer(t *testing.T) {
 				}
 			}
 			for _, b := range g.pool.All() {
-				if g.blocks.Held(b.Slot) == 0 {
+				if g.blocks.Held(b.Number) == 0 {
 					t.Errorf("nothing was learned of %s", b.ID)
 				}
 			}
@@ -101,7 +101,7 @@ func TestEachFailureOfAVLLMPairHasItsAnswer(t *testing.T) {
 // reserved returns the decode engine that has a request booked.
 func (g *splitRig) reserved() string {
 	all := g.pool.All()
-	return all[slices.IndexFunc(all, func(b *fleet.Backend) bool { return b.ID[0] == 'd' && g.ledger.Load(b.Slot).Active > 0 })].ID
+	return all[slices.IndexFunc(all, func(b *fleet.Backend) bool { return b.ID[0] == 'd' && g.ledger.Load(b.Number).Active > 0 })].ID
 }
 
 func TestParametersThatReachedNoEngineGoToTheNext(t *testing.T) {
@@ -137,7 +137,7 @@ func TestParametersDoNotWaitForAConnectionBeyondTheLease(t *testing.T) {
 		}})
 		go func() { defer close(done); g.expect(200, chatPath, splitChat(1, false)) }()
 		<-busy
-		if load := g.ledger.Load(g.facts("p0").Slot); load.Active != 0 || g.ledger.Held() != 1 {
+		if load := g.ledger.Load(g.facts("p0").Number); load.Active != 0 || g.ledger.Held() != 1 {
 			t.Errorf("during the decode leg the prefill engine has the load %+v", load)
 		}
 		g.expect(200, chatPath, splitChat(2, false))

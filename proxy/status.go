@@ -165,11 +165,11 @@ func (p *Proxy) RegisterState(reg prometheus.Registerer, m *blockmap.Map, l *led
 
 	loads := collect.Rows(p.env.Pool.All, func(b *fleet.Backend) []string { return []string{b.ID} }, "backend")
 	loads.Gauge("kvca_backend_active_requests", "Unfinished requests that all nodes have reserved on the backend, as far as this node knows.",
-		func(b *fleet.Backend) float64 { return float64(l.Load(b.Slot).Active) })
+		func(b *fleet.Backend) float64 { return float64(l.Load(b.Number).Active) })
 	loads.Gauge("kvca_backend_own_requests", "Unfinished requests that this node has reserved on the backend; sum it over nodes.",
-		func(b *fleet.Backend) float64 { return float64(l.Own(b.Slot).Active) })
+		func(b *fleet.Backend) float64 { return float64(l.Own(b.Number).Active) })
 	loads.Gauge("kvca_backend_novel_bytes", "Novel-block load of the backend: prefill work in bytes of CBR that is reserved and has no output yet.",
-		func(b *fleet.Backend) float64 { return float64(l.Load(b.Slot).Novel) })
+		func(b *fleet.Backend) float64 { return float64(l.Load(b.Number).Novel) })
 	findings := clusterstatus.FindingsCollector(func() []finding.Finding { return p.currentFindings(m) })
 	return errors.Join(reg.Register(build), reg.Register(blocks), reg.Register(reserved), reg.Register(loads), reg.Register(p.demandCollector()),
 		reg.Register(clusterstatus.SessionsCollector(p.statusSources)), reg.Register(p.backendStats.Collector()), reg.Register(findings),

@@ -101,7 +101,7 @@ func TestAStreamBeginsWithItsFirstByte(t *testing.T) {
 	done := make(chan string)
 	go func() { done <- read(t, g.post("/v1/chat/completions", streamed(chat(long(1, 1500))))) }()
 	simtest.Receive(t, headersOut)
-	number := g.facts("e0").Slot
+	number := g.facts("e0").Number
 	if load, n := g.ledger.Load(number), g.blocks.Stats().Locations; load.Novel == 0 || n != 0 {
 		t.Errorf("after the headers: load %+v, %d locations; neither given back nor learned was right", load, n)
 	}

@@ -104,7 +104,7 @@ func TestAWebSocketPassesAndIsCountedForItsLife(t *testing.T) {
 	if _, err := io.ReadFull(r, back); err != nil || string(back) != want {
 		t.Fatalf("%q came back, %v", back, err)
 	}
-	number := g.facts(resp.Header.Get("X-KVCA-Backend")).Slot
+	number := g.facts(resp.Header.Get("X-KVCA-Backend")).Number
 	if load := g.ledger.Load(number); load.Active != 1 || load.Novel != 0 {
 		t.Errorf("an open WebSocket is counted as %+v", load)
 	}

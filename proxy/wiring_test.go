@@ -78,7 +78,7 @@ func TestAnswersTeach(t *testing.T) {
 			io.WriteString(w, `{"usage":{"prompt_tokens":4000,"completion_tokens":1}}`)
 		})
 		before, done := f.router.Tokens("m", 8000), f.begin(chatPath, chat(long(1, 8000)))
-		learned := f.blocks.Held(f.facts("a").Slot)
+		learned := f.blocks.Held(f.facts("a").Number)
 		<-done
 		synctest.Wait()
 		if after := f.router.Tokens("m", 8000); learned == 0 || after <= before {

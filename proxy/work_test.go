@@ -202,7 +202,7 @@ func TestChunkWithOnlyTheRoleIsNoOutput(t *testing.T) {
 		f.add("a", api.sends(roleChunk, delayed(2*time.Second, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, rest) })))
 		done := f.begin(chatPath, api.body(long(1, 40_000)))
 		time.Sleep(time.Second)
-		if load := f.ledger.Load(f.facts("a").Slot); load.Novel == 0 {
+		if load := f.ledger.Load(f.facts("a").Number); load.Novel == 0 {
 			f.Errorf("load %+v behind the role; want the prompt still booked", load)
 		}
 		if r := <-done; r.text != roleChunk+rest {

@@ -11,7 +11,7 @@ import (
 // before that request can still be on its way.
 func TestOwnersLateAnswerFreesNoSlot(t *testing.T) {
 	g := routertest.New(t, 1, nil)
-	number := g.Members[0].Slot
+	number := g.Members[0].Number
 	g.Ledger.SetRole(number, ledger.Follower)
 	g.Ledger.SetPeerLoad(1, number, ledger.Load{Active: 1})
 	g.Ledger.Note(number, ledger.Load{})

@@ -39,7 +39,7 @@ func TestSlotCounterFollowsTheLoads(t *testing.T) {
 func TestDemandSaysWhetherAnAgentAsks(t *testing.T) {
 	g := routertest.NewAuto(t, 2)
 	for _, isAgent := range []bool{true, false} {
-		req := routertest.OfRank(room.Alone, routertest.Text(1, 2000))
+		req := routertest.OfPriority(room.Alone, routertest.Text(1, 2000))
 		req.Session.Agent = isAgent
 		if got := g.Estimate(req, g.Members).Demand.Need.IsAgent; got != isAgent {
 			t.Errorf("an agent asks: %t, but the demand says %t", isAgent, got)
@@ -55,10 +55,10 @@ func TestFavoritesAreTheEnginesThatRoutingWouldChoose(t *testing.T) {
 			if !isFavorite {
 				s.Loads[pace.Level(room.Last)].Duty = 0.9
 			}
-			fleet.AccountOf(b).SetPaceState(s)
+			b.Account().SetPaceState(s)
 		},
 	} {
-		g, req := routertest.NewAuto(t, 100), routertest.OfRank(room.First, routertest.Text(1, 2000))
+		g, req := routertest.NewAuto(t, 100), routertest.OfPriority(room.First, routertest.Text(1, 2000))
 		for i, b := range g.Members {
 			prefer(b, i >= 60)
 		}

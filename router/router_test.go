@@ -159,15 +159,15 @@ func TestARemovedBackendLeavesNothingToItsSlot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if next.Slot != old.Slot {
-		t.Fatalf("slot %d, want the free one, %d", next.Slot, old.Slot)
+	if next.Number != old.Number {
+		t.Fatalf("slot %d, want the free one, %d", next.Number, old.Number)
 	}
 	next.SetStanding(fleet.Available)
 	g.Members = []*fleet.Backend{next}
 	ticket.Close()
 	d, err := g.Explain(req, g.Members)
-	if err != nil || d.MatchedBlocks != 0 || g.Ledger.Load(next.Slot) != (ledger.Load{}) {
-		t.Errorf("the new backend inherited: %+v, %+v, %v", d, g.Ledger.Load(next.Slot), err)
+	if err != nil || d.MatchedBlocks != 0 || g.Ledger.Load(next.Number) != (ledger.Load{}) {
+		t.Errorf("the new backend inherited: %+v, %+v, %v", d, g.Ledger.Load(next.Number), err)
 	}
 }
 
@@ -176,7 +176,7 @@ func TestPromptsWithMediaTeachNoRatio(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	b := g.Members[0]
 	g.SetCache(b, 1280, 16)
-	held := func() int { return g.Blocks.Held(b.Slot) }
+	held := func() int { return g.Blocks.Held(b.Number) }
 	for i := range 20 {
 		g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(i, 2100)))
 	}
@@ -272,7 +272,7 @@ func BenchmarkRoute(b *testing.B) {
 				if hot { // every backend holds the prefix
 					chain := routertest.Request(cbr.Bootstrap, prefix).Chain
 					for _, m := range g.Members {
-						g.Blocks.Learn(m.Slot, g.Blocks.Generation(m.Slot), chain, 0)
+						g.Blocks.Learn(m.Number, g.Blocks.Generation(m.Number), chain, 0)
 					}
 				}
 				req := routertest.Request(cbr.FollowUp, prefix, routertest.Text(2, 300))

@@ -70,7 +70,7 @@ func (r *Router) SkipPlace(req *query.Request, members []*fleet.Backend, owner f
 	}
 	if req.Session.Agent {
 		turn := r.turnOf(req, owner())
-		turn.Unheld = !query.IsHoldable(req)
+		turn.Unheld = !req.IsHoldable()
 		req.Place = r.places.Defer(req.Model, members, &turn)
 	}
 	return req.Place != nil
@@ -88,7 +88,7 @@ func (r *Router) AskPlace(req *query.Request, members []*fleet.Backend, a Applic
 	if !a.Auto {
 		return r.places.Ask(a.Pool, req.Model, members, &turn)
 	}
-	turn.Unheld = !query.IsHoldable(req)
+	turn.Unheld = !req.IsHoldable()
 	return r.places.AskAuto(a.Pool, members, &turn, r.clientOf(req))
 }
 
@@ -138,7 +138,7 @@ func (r *Router) endSession(key session.Key) {
 // PutNote puts a hash among the sessions, where all nodes find it until it has not been put for session.MaxIdle or
 // gives way to newer sessions. It counts as no load. Peers take it only if they know the backend b.
 func (r *Router) PutNote(hash uint64, b *fleet.Backend) {
-	r.tables.PutNote(session.NoteKey(hash), b.Slot)
+	r.tables.PutNote(session.NoteKey(hash), b.Number)
 }
 
 // FindNote reports whether any node has put that note, and how long ago that last happened.

@@ -7,13 +7,7 @@ package state
 // BackendNumber is the small dense number by which the core knows a backend. The router
 // hands out these numbers and may use one again after it has voided the block map's
 // locations and the ledger's load of the backend that had it before.
-type BackendNumber = Slot
-
-// Slot is the released name of BackendNumber. It is unrelated to an engine's slots, the requests that it runs at once.
-type Slot uint16
+type BackendNumber uint16
 
 // MaxBackends bounds how many backends one node can know.
 const MaxBackends = 1 << 14
-
-// MaxSlots is the released name of MaxBackends.
-const MaxSlots = MaxBackends

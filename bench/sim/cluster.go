@@ -175,7 +175,7 @@ func (m *productCluster) lost(backend int) {
 func (m *productCluster) back(backend int) {
 	m.onAll(func(l *clusterNode) {
 		if b := l.node.members[backend]; b != nil {
-			l.step.Restarted(b.Slot)
+			l.step.Restarted(b.Number)
 			b.SetStanding(fleet.Available)
 			l.node.slowStart(&m.sim.loop, backend)
 		}
@@ -185,7 +185,7 @@ func (m *productCluster) back(backend int) {
 func (m *productCluster) flushed(backend int) {
 	m.onAll(func(l *clusterNode) {
 		if b := l.node.members[backend]; b != nil {
-			l.step.Restarted(b.Slot)
+			l.step.Restarted(b.Number)
 		}
 	})
 }
@@ -303,8 +303,8 @@ func (m *productCluster) newClusterNode(number int) (*clusterNode, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.opened = func(b *fleet.Backend) { l.step.Open(b.Slot, b.ID) }
-	cfg.closed = func(b *fleet.Backend) { l.step.Close(b.Slot) }
+	cfg.opened = func(b *fleet.Backend) { l.step.Open(b.Number, b.ID) }
+	cfg.closed = func(b *fleet.Backend) { l.step.Close(b.Number) }
 	if l.node, err = newNode(cfg, l.step.Loads(), l.step.Locations()); err != nil {
 		return nil, err
 	}

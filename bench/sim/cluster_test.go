@@ -49,7 +49,7 @@ func (m *productCluster) settled(t *testing.T) (why string) {
 	}
 	m.each(func(l *clusterNode) {
 		for _, b := range l.node.present {
-			if load := l.step.Loads().Load(b.Slot); load != (ledger.Load{}) {
+			if load := l.step.Loads().Load(b.Number); load != (ledger.Load{}) {
 				why = fmt.Sprintf("%s sees %+v on %s", l.name, load, b.ID)
 			}
 		}

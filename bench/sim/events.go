@@ -165,7 +165,7 @@ func newNodeIndex(backends int) *nodeIndex {
 
 // open makes the source of a backend.
 func (h *nodeIndex) open(number int, backendNumber state.BackendNumber) error {
-	s, err := h.index.Open(kvindex.Origin{Slot: backendNumber, Model: model})
+	s, err := h.index.Open(kvindex.Origin{Backend: backendNumber, Model: model})
 	if err != nil {
 		return err
 	}

@@ -73,7 +73,7 @@ func TestTierRaisesTheHitsOfAHybrid(t *testing.T) {
 }
 
 // plainSlots hides what a router learns, so that a backend's status has only what its engine tells.
-type plainSlots struct{ backend.Slots }
+type plainSlots struct{ backend.Registry }
 
 // scrapedCapacity returns what the gateway reads from the metrics of a simulated server.
 func scrapedCapacity(t *testing.T, cfg engine.ServerConfig) fleet.Capacity {

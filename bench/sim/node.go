@@ -113,7 +113,7 @@ func (n *node) add(number int) error {
 		return nil
 	}
 	b.SetPrecise(true)
-	if err := n.index.open(number, b.Slot); err != nil {
+	if err := n.index.open(number, b.Number); err != nil {
 		return err
 	}
 	n.cfg.events.recall(n, number)

@@ -149,7 +149,7 @@ func (q *queue) requestOf(j *job) (*node, *query.Request) {
 	r := n.routerRequest(j)
 	r.Tenant = t.Name
 	r.TimePerToken = t.TimePerToken
-	r.Rank = q.classes.PriorityOf(t.Class)
+	r.Priority = q.classes.PriorityOf(t.Class)
 	return n, r
 }
 

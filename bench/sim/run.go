@@ -471,7 +471,7 @@ func (s *simulation) firstEngine(j *job) int {
 	}
 	j.split, j.prefilling = true, true
 	s.figures.split++
-	return int(t.Prefill.Backend.Slot) // its number, since runs with roles remove no backend
+	return int(t.Prefill.Backend.Number) // its number, since runs with roles remove no backend
 }
 
 // handOver follows the prefill engine's answer. It ends the reservation there, and submits the request to the decode engine once the tokens

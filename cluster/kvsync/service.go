@@ -197,7 +197,7 @@ func (x *Service) origin(id wire.SourceID, model string) (kvindex.Origin, bool) 
 	if !ok {
 		return kvindex.Origin{}, false
 	}
-	o := kvindex.Origin{Slot: number, Rank: id.Rank, Model: model}
+	o := kvindex.Origin{Backend: number, Rank: id.Rank, Model: model}
 	if x.cfg.EngineHash != nil {
 		o.Named, o.BlockSize = x.cfg.EngineHash(backend)
 	}

@@ -197,7 +197,7 @@ func TestAnOlderOwnerIsDoneWithout(t *testing.T) {
 	for i := range state.BackendNumber(32) {
 		if id := simcluster.BackendID(int(i)); n.host.View().OwnerName(id) == "peer" {
 			n.Open(i, id)
-			order.Candidates = append(order.Candidates, ledger.Candidate{Slot: i, Slowness: 1})
+			order.Candidates = append(order.Candidates, ledger.Candidate{Backend: i, Slowness: 1})
 		}
 	}
 	n.Loads().Reserve(context.Background(), order)

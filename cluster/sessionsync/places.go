@@ -138,7 +138,7 @@ func (s *Places) encode(places []session.Place, withLandmarks bool) [][]byte {
 		for _, p := range part {
 			p.At = now - p.At
 			p.Since = now - p.Since
-			backend, _ := s.host.BackendKey(p.Slot) // peers find no backend for 0
+			backend, _ := s.host.BackendKey(p.Backend) // peers find no backend for 0
 			frame = wire.AppendPlace(frame, &wire.Place{Place: p, Backend: backend})
 			if withLandmarks {
 				frame = wire.AppendLandmarks(frame, p.Landmarks)
@@ -198,8 +198,8 @@ func (s *Places) localPlace(told *wire.Place, now time.Duration) session.Place {
 	p.At = now - p.At
 	p.Since = now - p.Since
 	var known bool
-	_, p.Slot, known = s.host.Backend(told.Backend)
-	p.Generation = s.host.Generation(p.Slot)
+	_, p.Backend, known = s.host.Backend(told.Backend)
+	p.Generation = s.host.Generation(p.Backend)
 	if !known && p.Stage != session.Waiting {
 		p.Stage = session.Ended
 	}

@@ -91,7 +91,7 @@ func (n *placesNode) run(d time.Duration) {
 func (n *placesNode) place(id uint64, stage session.Stage) session.Place {
 	return session.Place{
 		ID: id, Model: 2, Conversation: 3, Session: session.Key(id), Owner: session.Owner{Tenant: 5, Class: 6, Weight: 7},
-		Turn: 8, Stage: stage, Stay: 9, Probe: session.Probe{Index: 10, Hash: 11}, Cache: session.Cache{Slot: n.number, Rank: 3}, PromptBytes: 12, Bytes: 13,
+		Turn: 8, Stage: stage, Stay: 9, Probe: session.Probe{Index: 10, Hash: 11}, Cache: session.Cache{Backend: n.number, Rank: 3}, PromptBytes: 12, Bytes: 13,
 		At: n.now, Since: n.now - 3*time.Hour, Keep: time.Minute, Evidence: session.Miss, Landmarks: "abcdefgh", Unheld: id%2 == 1,
 	}
 }
@@ -204,7 +204,7 @@ func FuzzPlacesFrame(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
 		b.core.Deliver("a", wire.Places, body)
-		if u := b.Usages(nil, []session.Cache{{Slot: b.number, Rank: 3}}, b.now)[0]; u.Bytes < 0 || u.Running < 0 || u.Running > u.Sessions {
+		if u := b.Usages(nil, []session.Cache{{Backend: b.number, Rank: 3}}, b.now)[0]; u.Bytes < 0 || u.Running < 0 || u.Running > u.Sessions {
 			t.Errorf("usage %+v", u)
 		}
 	})

@@ -89,7 +89,7 @@ func (s *Service) flush() func(*cluster.Peer) {
 func (s *Service) encode(turns []session.Turn) (frame []byte) {
 	now := s.host.Now()
 	for _, t := range turns {
-		if backend, ok := s.host.BackendKey(t.Slot); ok && t.Generation == s.locations.Generation(t.Slot) {
+		if backend, ok := s.host.BackendKey(t.Backend); ok && t.Generation == s.locations.Generation(t.Backend) {
 			frame = wire.AppendSession(frame, wire.Session{Key: uint64(t.Key), Backend: backend, Bytes: t.Bytes, Idle: now - t.At})
 		}
 	}
@@ -106,7 +106,7 @@ func (s *Service) handle(from *cluster.Peer, kind byte, body []byte) {
 		}
 		if _, number, ok := s.host.Backend(t.Backend); ok && t.Idle <= session.MaxIdle {
 			s.Table.Record(session.Turn{
-				Key: session.Key(t.Key), Slot: number, Generation: s.locations.Generation(number), Bytes: t.Bytes, At: now - t.Idle,
+				Key: session.Key(t.Key), Backend: number, Generation: s.locations.Generation(number), Bytes: t.Bytes, At: now - t.Idle,
 			})
 		}
 	}

@@ -94,7 +94,7 @@ func (n *testNode) run(d time.Duration) {
 
 // turn returns a turn that the known backend has just served.
 func (n *testNode) turn(key session.Key) session.Turn {
-	return session.Turn{Key: key, Slot: backendNumber, Generation: n.sessions.locations.Generation(backendNumber), Bytes: 1000, At: n.now}
+	return session.Turn{Key: key, Backend: backendNumber, Generation: n.sessions.locations.Generation(backendNumber), Bytes: 1000, At: n.now}
 }
 
 func (n *testNode) wantTable(want ...session.Turn) {
@@ -196,7 +196,7 @@ func TestPeerWithAnotherCBRVersionGetsNothing(t *testing.T) {
 
 func TestTurnOfLostBackendOrCacheIsNotSent(t *testing.T) {
 	n := newTestNode(t)
-	n.sessions.Record(session.Turn{Key: 1, Slot: backendNumber + 1, At: n.now})
+	n.sessions.Record(session.Turn{Key: 1, Backend: backendNumber + 1, At: n.now})
 	n.sessions.Record(n.turn(2))
 	n.sessions.locations.Void(backendNumber)
 	n.sessions.Record(n.turn(3))

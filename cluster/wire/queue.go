@@ -132,13 +132,13 @@ func (r *Reader) engineKeys() (keys []uint64) {
 }
 
 func appendNeed(b []byte, n *queuemsg.Need) []byte {
-	b = appendAmount(append(b, n.Rank), int64(n.Units))
+	b = appendAmount(append(b, n.Priority), int64(n.Units))
 	b = appendAmount(appendAmount(appendAmount(b, n.Prompt), n.Answer), n.Prefill)
 	return appendAmount(b, n.Sequences)
 }
 
 func (r *Reader) need() queuemsg.Need {
-	n := queuemsg.Need{Rank: r.U8(), Units: r.bounded(queuemsg.MaxRequests), Prompt: r.Amount(), Answer: r.Amount(), Prefill: r.Amount()}
+	n := queuemsg.Need{Priority: r.U8(), Units: r.bounded(queuemsg.MaxRequests), Prompt: r.Amount(), Answer: r.Amount(), Prefill: r.Amount()}
 	n.Sequences = int64(r.bounded(queuemsg.MaxRequests))
 	return n
 }

@@ -61,7 +61,7 @@ func TestSlotUsageIsReadWholeOrNotAtAll(t *testing.T) {
 func TestNeedThatIsCutOffIsMalformed(t *testing.T) {
 	want := queuemsg.Message{Op: queuemsg.Wait, Leased: true, Urgent: true}
 	head := len(AppendQueueMessage(nil, &want))
-	want.Need = queuemsg.Need{Units: 700, Prompt: 40_000, Answer: 1200, Prefill: 900, Rank: 3}
+	want.Need = queuemsg.Need{Units: 700, Prompt: 40_000, Answer: 1200, Prefill: 900, Priority: 3}
 	want.Need.Sequences = 8
 	whole := AppendQueueMessage(nil, &want)
 	for n := head; n <= len(whole); n++ {

@@ -46,7 +46,7 @@ func listKeys(c *cli.Context) error {
 	return writeKeyList(c.App.Writer, &list)
 }
 
-var keyColumns = []statusview.RankedColumn[node.UsedKey]{
+var keyColumns = []statusview.ListColumn[node.UsedKey]{
 	{Title: "TENANT", Cell: func(k *node.UsedKey) string { return k.Tenant }},
 	{Title: "KEY", Cell: func(k *node.UsedKey) string { return k.Fingerprint }},
 	{Title: "LINE", Cell: func(k *node.UsedKey) string {
@@ -65,7 +65,7 @@ func writeKeyList(w io.Writer, list *node.KeyList) error {
 		_, err := fmt.Fprintln(w, "The node has no such API keys.")
 		return err
 	}
-	if err := statusview.WriteRanked(w, list.Keys, keyColumns, 0); err != nil {
+	if err := statusview.WriteList(w, list.Keys, keyColumns, 0); err != nil {
 		return err
 	}
 	_, err := fmt.Fprintf(w, "\nAll uses are known since %s, when the youngest node started. For earlier ones, run kvca usage --by tenant,key,day.\n",

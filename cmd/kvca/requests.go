@@ -143,21 +143,21 @@ func writeGaps(w io.Writer, list *requestlog.List) {
 }
 
 // requestColumns are those of the list. A narrow terminal keeps the ID whole for as long as it can, since that leads to the details.
-var requestColumns = []statusview.RankedColumn[requestlog.Request]{
-	{Title: "TIME", Rank: 2, Cell: func(r *requestlog.Request) string { return r.Time.Local().Format(time.TimeOnly) }},
+var requestColumns = []statusview.ListColumn[requestlog.Request]{
+	{Title: "TIME", Order: 2, Cell: func(r *requestlog.Request) string { return r.Time.Local().Format(time.TimeOnly) }},
 	{Title: "ID", Cell: func(r *requestlog.Request) string { return r.RequestID }},
-	{Title: "NODE", Rank: 9, Cell: func(r *requestlog.Request) string { return r.Node }},
-	{Title: "MODEL", Rank: 3, Cell: func(r *requestlog.Request) string { return cmp.Or(r.Model, r.Alias) }},
-	{Title: "TENANT", Rank: 6, Cell: func(r *requestlog.Request) string { return r.Tenant }},
-	{Title: "BACKEND", Rank: 4, Cell: func(r *requestlog.Request) string { return r.Backend }},
+	{Title: "NODE", Order: 9, Cell: func(r *requestlog.Request) string { return r.Node }},
+	{Title: "MODEL", Order: 3, Cell: func(r *requestlog.Request) string { return cmp.Or(r.Model, r.Alias) }},
+	{Title: "TENANT", Order: 6, Cell: func(r *requestlog.Request) string { return r.Tenant }},
+	{Title: "BACKEND", Order: 4, Cell: func(r *requestlog.Request) string { return r.Backend }},
 	{Title: "STATUS", Cell: statusText},
-	{Title: "PROMPT", Rank: 7, Cell: func(r *requestlog.Request) string { return tokenCount(r.PromptTokens) }},
-	{Title: "CACHED", Rank: 8, Cell: func(r *requestlog.Request) string { return tokenCount(r.CachedTokens) }},
-	{Title: "MISS", Rank: 5, Cell: func(r *requestlog.Request) string { return string(r.MissCause) }},
-	{Title: "TTFT", Rank: 1, Cell: firstTokenText},
+	{Title: "PROMPT", Order: 7, Cell: func(r *requestlog.Request) string { return tokenCount(r.PromptTokens) }},
+	{Title: "CACHED", Order: 8, Cell: func(r *requestlog.Request) string { return tokenCount(r.CachedTokens) }},
+	{Title: "MISS", Order: 5, Cell: func(r *requestlog.Request) string { return string(r.MissCause) }},
+	{Title: "TTFT", Order: 1, Cell: firstTokenText},
 	{Title: "TOOK", Cell: func(r *requestlog.Request) string { return durationText(r.Duration) }},
 	{Title: "MAIN DELAY", Cell: func(r *requestlog.Request) string { return r.MainDelay }},
-	{Title: "HELD", Rank: 1, Cell: heldText},
+	{Title: "HELD", Order: 1, Cell: heldText},
 }
 
 // writeRequestList prints a line for each request. The width 0 is unlimited.
@@ -167,7 +167,7 @@ func writeRequestList(w io.Writer, list *requestlog.List, width int) error {
 		writeLeftOut(w, list)
 		return err
 	}
-	err := statusview.WriteRanked(w, list.Requests, requestColumns, width)
+	err := statusview.WriteList(w, list.Requests, requestColumns, width)
 	writeLeftOut(w, list)
 	return err
 }

@@ -33,7 +33,7 @@ func (a *API) kvQuery(r *http.Request) (f kvindex.Filter, cursor uint64, limit i
 		if b == nil {
 			return f, 0, 0, &apierror.Error{Status: http.StatusNotFound, Code: "backend_not_found", Param: "worker", Message: "There is no backend " + apierror.Quote(worker) + "."}
 		}
-		f.Slot, f.BySlot = b.Facts().Slot, true
+		f.Backend, f.ByBackend = b.Facts().Number, true
 	}
 	if tier := q.Get("tier"); tier != "" {
 		t, known := kvindex.TierOf(tier)

@@ -183,7 +183,7 @@ func BenchmarkModelLookup(b *testing.B) {
 	p := &Pool{}
 	served := map[string]modelRole{"m": {known: true, served: true}}
 	for i := range 100 {
-		backend := &Backend{facts: &fleet.Backend{ID: fmt.Sprint(i), Slot: state.BackendNumber(i)}}
+		backend := &Backend{facts: &fleet.Backend{ID: fmt.Sprint(i), Number: state.BackendNumber(i)}}
 		p.directory.add(backend)
 		p.directory.setModels(backend, nil, served)
 	}

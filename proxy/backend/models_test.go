@@ -13,6 +13,6 @@ func TestPeersModelListEndsWhatANodeHasAssumedOfLoadedModels(t *testing.T) {
 	}
 	inProbingCluster(t, 2, swaps, func(c *probingCluster) {
 		c.nodes[1].facts.Describe(fleet.Capacity{Loaded: dialect.FromEngine([]string{"b"})})
-		c.await("the listed model", 2*modelsInterval, c.nodes, func(n *probingNode) bool { return fleet.HasLoaded(n.facts, "a") })
+		c.await("the listed model", 2*modelsInterval, c.nodes, func(n *probingNode) bool { return n.facts.HasLoaded("a") })
 	})
 }

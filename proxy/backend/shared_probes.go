@@ -18,7 +18,6 @@ import (
 	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/health"
 	"kvca/proxy/backend/observation"
-	"kvca/router"
 	"kvca/state/ring"
 )
 
@@ -384,7 +383,7 @@ func (w *watcher) takeModels(r *received) {
 		return
 	}
 	w.nextModels = w.cover(r, modelsInterval)
-	if router.LoadsOnDemand(w.facts) {
+	if w.facts.LoadsOnDemand() {
 		w.publishCapacity() // like this node's own reading, it ends what the router has assumed of loaded models
 	}
 	askedAt := r.at.Add(-r.Took - leastModelsGap) // at the earliest, since the link takes time too

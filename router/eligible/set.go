@@ -74,7 +74,7 @@ func (s *Set) limitSlots() {
 		return
 	}
 	for i, b := range s.Backends {
-		allowed := int32(fleet.AllowedSlots(b, most))
+		allowed := int32(b.AllowedSlots(most))
 		s.Facts[i].Slots = min(cmp.Or(s.Facts[i].Slots, allowed), allowed)
 	}
 }
@@ -111,8 +111,8 @@ func (s *Set) findEligible(members []*fleet.Backend) {
 	req := s.req
 	for _, b := range members {
 		switch {
-		case b.Standing() != fleet.Available || query.PassesOver(&req.Request, b): // as Request.Eligibility, but inlined
-		case fleet.AnswersAlone(b) || req.PrefillLeg || b == req.Pin:
+		case b.Standing() != fleet.Available || req.Request.PassesOver(b): // as Request.Eligibility, but inlined
+		case b.AnswersAlone() || req.PrefillLeg || b == req.Pin:
 			s.addEligible(b)
 		default:
 			s.pairable = append(s.pairable, b)
@@ -161,7 +161,7 @@ func (s *Set) addPairable() {
 func (s *Set) addUnpaired(members []*fleet.Backend, level fleet.Eligibility) {
 	for _, wantPrefill := range [...]bool{false, true} {
 		for _, b := range members {
-			if fleet.IsPrefillEngine(b) == wantPrefill && s.req.Eligibility(b) == level && !s.needsPair(b) {
+			if b.IsPrefillEngine() == wantPrefill && s.req.Eligibility(b) == level && !s.needsPair(b) {
 				s.addEligible(b)
 			}
 		}

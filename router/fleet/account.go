@@ -140,7 +140,7 @@ func (e AccountEntry) AddFirstOutput(b *Booking, booked, now time.Duration) (was
 
 // AddSample takes the sample of a stream's timer.
 func (e AccountEntry) AddSample(timer *pace.Timer, now time.Duration) {
-	a := AccountOf(e.backend)
+	a := e.backend.Account()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	timer.MoveSample(&a.pace.work)

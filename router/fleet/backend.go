@@ -27,8 +27,8 @@ type Backend struct {
 	// cache misses take most of the time.
 
 	standing atomic.Uint32
-	// Slot is its number in the block map and the ledger.
-	Slot     state.BackendNumber
+	// Number is its number in the block map and the ledger.
+	Number   state.BackendNumber
 	precise  atomic.Bool   // the KV index covers it
 	remote   atomic.Bool   // it runs in another zone than this node
 	slotted  atomic.Bool   // its kind of cache is CacheSlots
@@ -73,7 +73,7 @@ func (s Standing) String() string { return standingNames[s] }
 
 // NewBackend makes the facts of a backend that is starting. Router.Add also registers them.
 func NewBackend(id string, number state.BackendNumber) *Backend {
-	b := &Backend{ID: id, Slot: number, queue: new(engineQueue), capacity: &capacityState{key: ring.Key(id)}}
+	b := &Backend{ID: id, Number: number, queue: new(engineQueue), capacity: &capacityState{key: ring.Key(id)}}
 	b.Describe(Capacity{})
 	b.SetStanding(Starting)
 	b.SetSpeed(1)
@@ -87,10 +87,10 @@ func (b *Backend) Standing() Standing { return Standing(b.standing.Load()) }
 func (b *Backend) SetStanding(s Standing) { b.standing.Store(uint32(s)) }
 
 // Speed is the backend's speed relative to others: 1 for an ordinary one.
-func (b *Backend) Speed() float64 { return 1 / Slowness(b) }
+func (b *Backend) Speed() float64 { return 1 / b.Slowness() }
 
 // Slowness is 1 over the speed, which decisions multiply loads by.
-func Slowness(b *Backend) float64 { return math.Float64frombits(b.slow.Load()) }
+func (b *Backend) Slowness() float64 { return math.Float64frombits(b.slow.Load()) }
 
 // SetSpeed sets the relative speed, clamped to [0.01, 1000]. Load counts for
 // less on a faster backend; a slow start is a speed that grows to its weight.
@@ -201,7 +201,7 @@ func (b *Backend) Describe(c Capacity) {
 }
 
 // Described returns what Describe has recorded. The caller must not change it.
-func Described(b *Backend) *Capacity { return b.capacity.described.Load() }
+func (b *Backend) Described() *Capacity { return b.capacity.described.Load() }
 
 // SetGroup names the backend's group, "" for none. Decisions don't read it: their caller excludes other groups.
 func (b *Backend) SetGroup(name string) { b.group.Store(&name) }
@@ -216,7 +216,7 @@ func (b *Backend) Group() string {
 
 // SetLockstep names the backends with which this one takes every step, "" for none. They are paced as one engine.
 func (b *Backend) SetLockstep(name string) {
-	a := AccountOf(b)
+	a := b.Account()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.pace.lockstep = name
@@ -225,48 +225,54 @@ func (b *Backend) SetLockstep(name string) {
 // AddWaiters changes how many requests wait for a slot of just this backend, for callers with a queue of their own.
 func (b *Backend) AddWaiters(n int) { b.capacity.waiters.Add(int64(n)) }
 
-// AccountOf returns what this node has booked of b's room.
-func AccountOf(b *Backend) *Account { return &b.capacity.account }
+// HasSlotsPerModel returns Capacity.SlotsPerModel.
+func (b *Backend) HasSlotsPerModel() bool { return b.Described().SlotsPerModel }
 
-// SlotCacheOf returns what this node has put into b's slots.
-func SlotCacheOf(b *Backend) *SlotCache { return &b.capacity.occupancy }
+// LoadsOnDemand reports whether the engine tells which of its models it has in memory.
+func (b *Backend) LoadsOnDemand() bool { return b.Described().Loaded.From != "" }
 
-// RanksOf returns the loads of b's data-parallel ranks.
-func RanksOf(b *Backend) *RankLoads { return &b.capacity.ranks }
+// Account returns what this node has booked of b's room.
+func (b *Backend) Account() *Account { return &b.capacity.account }
+
+// SlotCache returns what this node has put into b's slots.
+func (b *Backend) SlotCache() *SlotCache { return &b.capacity.occupancy }
+
+// RankLoads returns the loads of b's data-parallel ranks.
+func (b *Backend) RankLoads() *RankLoads { return &b.capacity.ranks }
 
 // GrantKey names b in a grant.
-func GrantKey(b *Backend) uint64 { return b.capacity.key }
+func (b *Backend) GrantKey() uint64 { return b.capacity.key }
 
 // CacheUsage is what SetUsage has recorded.
-func CacheUsage(b *Backend) float64 { return math.Float64frombits(b.usage.Load()) }
+func (b *Backend) CacheUsage() float64 { return math.Float64frombits(b.usage.Load()) }
 
 // MirrorBlocks is the bound on b's locations, 0 for none.
-func MirrorBlocks(b *Backend) int64 { return int64(b.mirror.Load()) }
+func (b *Backend) MirrorBlocks() int64 { return int64(b.mirror.Load()) }
 
 // SlotCount is how many requests b runs at once, 0 if that is unknown.
-func SlotCount(b *Backend) int { return int(b.slots.Load()) }
+func (b *Backend) SlotCount() int { return int(b.slots.Load()) }
 
 // SlotSeconds is the time from the end of one request to the next, while all slots are taken.
-func SlotSeconds(b *Backend) *estimate.Mean { return &b.queue.secondsPerSlot }
+func (b *Backend) SlotSeconds() *estimate.Mean { return &b.queue.secondsPerSlot }
 
 // IsSlotted reports whether b's kind of cache is CacheSlots.
-func IsSlotted(b *Backend) bool { return b.slotted.Load() }
+func (b *Backend) IsSlotted() bool { return b.slotted.Load() }
 
 // IsSlow reports whether b was slow at its last answer.
-func IsSlow(b *Backend) bool { return b.wasSlow.Load() }
+func (b *Backend) IsSlow() bool { return b.wasSlow.Load() }
 
 // ReportsHits says that an answer has reported cached tokens.
-func ReportsHits(b *Backend) bool { return b.capacity.countsCached.Load() }
+func (b *Backend) ReportsHits() bool { return b.capacity.countsCached.Load() }
 
 // ReportsPrefillTime says that an answer has reported the time of its prefill.
-func ReportsPrefillTime(b *Backend) bool { return b.capacity.timesPrefill.Load() }
+func (b *Backend) ReportsPrefillTime() bool { return b.capacity.timesPrefill.Load() }
 
 // NotePrefillTime makes ReportsPrefillTime true.
-func NotePrefillTime(b *Backend) { b.capacity.timesPrefill.Store(true) }
+func (b *Backend) NotePrefillTime() { b.capacity.timesPrefill.Store(true) }
 
 // AssumeLoaded counts a model as loaded until b is described again. The model replaces the others, unless b can keep several.
-func AssumeLoaded(b *Backend, name string) {
-	was := Described(b)
+func (b *Backend) AssumeLoaded(name string) {
+	was := b.Described()
 	if was.NoAutoload || slices.Contains(was.Loaded.Value, name) {
 		return
 	}
@@ -279,8 +285,8 @@ func AssumeLoaded(b *Backend, name string) {
 }
 
 // HasLoaded reports whether b has a model in memory. It is true if b does not tell.
-func HasLoaded(b *Backend, model string) bool {
-	loaded := Described(b).Loaded
+func (b *Backend) HasLoaded(model string) bool {
+	loaded := b.Described().Loaded
 	return loaded.From == "" || slices.Contains(loaded.Value, model)
 }
 
@@ -288,28 +294,28 @@ func HasLoaded(b *Backend, model string) bool {
 // it has served last, as mlx-lm does.
 func (b *Backend) SetSeveralModels(on bool) {
 	b.capacity.hasSeveralModels.Store(on)
-	if f := Of(b); on && f != nil {
+	if f := b.Fleet(); on && f != nil {
 		f.hadSeveralModels.Store(true)
 	}
 }
 
 // NoteLastModel records that b gets a request for a model.
-func NoteLastModel(b *Backend, m *Model) {
+func (b *Backend) NoteLastModel(m *Model) {
 	if b.capacity.hasSeveralModels.Load() {
 		b.capacity.lastModel.Store(m)
 	}
 }
 
 // MaySwapModel reports whether b does not tell its loaded models, and may have to load this one. evicts says that it has last served another.
-func MaySwapModel(b *Backend, m *Model) (may, evicts bool) {
+func (b *Backend) MaySwapModel(m *Model) (may, evicts bool) {
 	last := b.capacity.lastModel.Load()
-	may = b.capacity.hasSeveralModels.Load() && last != m && Described(b).Loaded.From == ""
+	may = b.capacity.hasSeveralModels.Load() && last != m && b.Described().Loaded.From == ""
 	return may, may && last != nil
 }
 
 // HasNoModel reports whether the backend is known to have no model loaded.
-func HasNoModel(b *Backend) bool {
-	loaded := Described(b).Loaded
+func (b *Backend) HasNoModel() bool {
+	loaded := b.Described().Loaded
 	return loaded.From != "" && len(loaded.Value) == 0
 }
 
@@ -412,13 +418,13 @@ func (b *Backend) Role() (Role, Transfer) {
 }
 
 // AnswersAlone reports whether the backend is meant for whole requests.
-func AnswersAlone(b *Backend) bool {
+func (b *Backend) AnswersAlone() bool {
 	p := b.pairing.Load()
 	return p == nil || p.role != RolePrefill && !p.transfer.Required
 }
 
 // IsPrefillEngine reports whether b has RolePrefill.
-func IsPrefillEngine(b *Backend) bool {
+func (b *Backend) IsPrefillEngine() bool {
 	role, _ := b.Role()
 	return role == RolePrefill
 }
@@ -437,6 +443,6 @@ func (f *Fleet) RoleWithPartner(t Transfer) admission.Role {
 // SplitsAll reports whether prefill engines compute all prompts of a model with these backends. Only their caches
 // can then save any work.
 func (f *Fleet) SplitsAll(members []*Backend) bool {
-	return slices.ContainsFunc(members, IsPrefillEngine) &&
-		(f.cfg.SplitsAlways || !slices.ContainsFunc(members, AnswersAlone))
+	return slices.ContainsFunc(members, (*Backend).IsPrefillEngine) &&
+		(f.cfg.SplitsAlways || !slices.ContainsFunc(members, (*Backend).AnswersAlone))
 }

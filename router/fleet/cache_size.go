@@ -52,14 +52,14 @@ func (m *Mirrors) SetCache(b *Backend, tokens int) {
 }
 
 // LearnsSize reports whether answers may correct the size. A miss in a slot says nothing of it.
-func LearnsSize(b *Backend) bool {
-	return !IsSlotted(b) && (b.capacity.size.told.Load() == 0 || Described(b).Tokens.From == FromEngine)
+func (b *Backend) LearnsSize() bool {
+	return !b.IsSlotted() && (b.capacity.size.told.Load() == 0 || b.Described().Tokens.From == FromEngine)
 }
 
 // CacheTokens returns the best knowledge of the cache's size.
-func CacheTokens(b *Backend) Sourced[int] {
-	c, size := Described(b), &b.capacity.size
-	if !LearnsSize(b) {
+func (b *Backend) CacheTokens() Sourced[int] {
+	c, size := b.Described(), &b.capacity.size
+	if !b.LearnsSize() {
 		return Count(int(size.told.Load()), cmp.Or(c.Tokens.From, FromConfig))
 	}
 	told := b.toldTokens()
@@ -73,24 +73,24 @@ func CacheTokens(b *Backend) Sourced[int] {
 }
 
 // HasTiers reports whether the cache is believed to be larger than the GPU's.
-func HasTiers(b *Backend) bool {
-	c := Described(b)
+func (b *Backend) HasTiers() bool {
+	c := b.Described()
 	gpu := c.poolTokens()
 	if c.Kind.Value == CacheTiers {
 		gpu = b.gpuTokens()
 	}
-	return gpu > 0 && CacheTokens(b).Value > gpu
+	return gpu > 0 && b.CacheTokens().Value > gpu
 }
 
 // CountCheckpoints learns how many tokens come with each checkpoint in b's cache, from a prompt with so many tokens beyond its shared
 // prefix. A conversation keeps those at the ends of its last two turns. vLLM also keeps that at a prompt's end, which is another one if the
 // answer fills a block.
-func CountCheckpoints(b *Backend, m *Model, ownTokens int64, isFollowUp bool) {
+func (b *Backend) CountCheckpoints(m *Model, ownTokens int64, isFollowUp bool) {
 	checkpoints := 1.0
 	if isFollowUp {
 		checkpoints++
 	}
-	layout := &Described(b).Layout
+	layout := &b.Described().Layout
 	if answerTokens, isKnown := m.Answers.Mean(); isKnown && layout.CheckpointTokens > 0 {
 		checkpoints += min(answerTokens/float64(max(layout.BlockTokens, 1)), 1)
 	}
@@ -100,7 +100,7 @@ func CountCheckpoints(b *Backend, m *Model, ownTokens int64, isFollowUp bool) {
 // gpuTokens is how many tokens b's GPU holds of prompts like the latest; 0 is unknown. Engines tell it for their longest prompts, where
 // checkpoints hardly count. Say a pool has 100,000 tokens, and a checkpoint takes 1,500. With one for each 1,000 tokens, it holds 40,000.
 func (b *Backend) gpuTokens() int {
-	c := Described(b)
+	c := b.Described()
 	layout := &c.Layout
 	if !layout.Checkpoints || !b.capacity.tokensPerCheckpoint.Known() {
 		return c.GPUTokens
@@ -117,7 +117,7 @@ func (b *Backend) gpuTokens() int {
 
 // toldTokens is gpuTokens for the largest tier that has told its size. Checkpoints take the same share of it as of the GPU.
 func (b *Backend) toldTokens() int {
-	c, told := Described(b), int(b.capacity.size.told.Load())
+	c, told := b.Described(), int(b.capacity.size.told.Load())
 	if !c.Layout.Checkpoints || c.GPUTokens == 0 || c.Tokens.From != FromEngine {
 		return told
 	}
@@ -126,7 +126,7 @@ func (b *Backend) toldTokens() int {
 
 // fillTokens is the fewest tokens of prompts that can fill the cache which b has told of; 0 is unknown.
 func (b *Backend) fillTokens() int {
-	if layout := &Described(b).Layout; layout.Checkpoints && layout.CheckpointTokens == 0 && layout.MaxCheckpoints == 0 {
+	if layout := &b.Described().Layout; layout.Checkpoints && layout.CheckpointTokens == 0 && layout.MaxCheckpoints == 0 {
 		return b.toldTokens() / maxCheckpointFactor // what its checkpoints take is not told
 	}
 	return b.toldTokens()
@@ -134,7 +134,7 @@ func (b *Backend) fillTokens() int {
 
 // leastTokens is the size below which no answer takes b's cache.
 func (b *Backend) leastTokens() int {
-	c, tokens := Described(b), b.gpuTokens()
+	c, tokens := b.Described(), b.gpuTokens()
 	if c.hasUnsizedTier() {
 		tokens = b.toldTokens()
 	}
@@ -149,7 +149,7 @@ func (b *Backend) plausible(learned int) int {
 	if learned == 0 {
 		return 0
 	}
-	c := Described(b)
+	c := b.Described()
 	if pool := c.poolTokens(); c.Kind.Value != CacheTiers && float64(learned) <= minTierFactor*float64(pool) {
 		learned = min(learned, pool)
 	}
@@ -157,9 +157,9 @@ func (b *Backend) plausible(learned int) int {
 }
 
 // MayShrink reports whether a miss could make b's cache smaller. It can't where full attention has only the GPU.
-func MayShrink(b *Backend) bool {
-	tokens := CacheTokens(b).Value
-	return LearnsSize(b) && (tokens == 0 || tokens > b.leastTokens())
+func (b *Backend) MayShrink() bool {
+	tokens := b.CacheTokens().Value
+	return b.LearnsSize() && (tokens == 0 || tokens > b.leastTokens())
 }
 
 // Return is a prompt that has come back to the backend that had it.
@@ -175,7 +175,7 @@ type Return struct {
 // LearnSize corrects the size of a backend's cache by a prompt that has returned, and tells the peers. The caller leaves out the misses
 // that something else explains.
 func (m *Mirrors) LearnSize(b *Backend, r Return) {
-	if !LearnsSize(b) {
+	if !b.LearnsSize() {
 		return
 	}
 	tokens, hasChanged := m.correctSize(b, r)
@@ -184,7 +184,7 @@ func (m *Mirrors) LearnSize(b *Backend, r Return) {
 	}
 	m.Resize(b, 0)
 	if m.cfg.OnCacheLearned != nil {
-		m.cfg.OnCacheLearned(b.Slot, int64(tokens))
+		m.cfg.OnCacheLearned(b.Number, int64(tokens))
 	}
 }
 
@@ -198,8 +198,8 @@ func (m *Mirrors) correctSize(b *Backend, r Return) (tokens int, hasChanged bool
 	}
 	perBlock := m.cfg.MirrorShare / m.blocksPerToken(size.bytesPerToken)
 	depth := float64(r.Depth) * perBlock
-	sent := float64(m.tables.Locations.Held(b.Slot)) * perBlock
-	was := cmp.Or(float64(CacheTokens(b).Value), max(sent, depth))
+	sent := float64(m.tables.Locations.Held(b.Number)) * perBlock
+	was := cmp.Or(float64(b.CacheTokens().Value), max(sent, depth))
 	mayBeFull := sent >= fullShare*m.cfg.MirrorShare*min(was, float64(b.fillTokens()))
 	size.votes.add(r, depth, !mayBeFull || depth < shallowShare*was)
 
@@ -207,7 +207,7 @@ func (m *Mirrors) correctSize(b *Backend, r Return) (tokens int, hasChanged bool
 	switch {
 	case r.Hit && depth > was:
 		next = size.votes.larger(was)
-		if next > max(was, minTierFactor*float64(Described(b).poolTokens())) {
+		if next > max(was, minTierFactor*float64(b.Described().poolTokens())) {
 			next = size.votes.beforeMisses(next)
 		}
 	case !r.Hit && depth <= was && mayBeFull:
@@ -222,16 +222,16 @@ func (m *Mirrors) correctSize(b *Backend, r Return) (tokens int, hasChanged bool
 }
 
 // CountWritten notes that b has put so many tokens into its cache for this node.
-func CountWritten(b *Backend, tokens int64) { b.capacity.size.written.Add(tokens) }
+func (b *Backend) CountWritten(tokens int64) { b.capacity.size.written.Add(tokens) }
 
 // MayHaveFilled reports whether b may have evicted a prompt that it got from one of so many nodes. That is so once it has computed half
 // of its cache, since running requests and uneven nodes hide some of its work. It is always so for slots, and if the size is unknown.
-func MayHaveFilled(b *Backend, nodes int) bool {
+func (b *Backend) MayHaveFilled(nodes int) bool {
 	tokens := b.fillTokens()
-	if c := Described(b); c.GPUTokens > 0 && (c.Layout.Checkpoints || c.Tokens.From == FromConfig) { // such a size may be far too large
+	if c := b.Described(); c.GPUTokens > 0 && (c.Layout.Checkpoints || c.Tokens.From == FromConfig) { // such a size may be far too large
 		tokens = b.leastTokens()
 	}
-	return IsSlotted(b) || 2*b.capacity.size.written.Load()*int64(nodes) >= int64(tokens)
+	return b.IsSlotted() || 2*b.capacity.size.written.Load()*int64(nodes) >= int64(tokens)
 }
 
 // OutgrowsMirrors reports whether the model's engines mostly keep what their mirrors have evicted, as with a tier that none reports. Only

@@ -163,7 +163,7 @@ func TestOnlyHitsFarBeyondTheGPUShowATier(t *testing.T) {
 
 func TestPeersSizeStaysWithinThePool(t *testing.T) {
 	e := newOneEngine(t, checkpointCache(97_814, fleet.Layout{PoolTokens: 108_800}))
-	e.SetLearnedCache(e.Members[0].Slot, 150_000)
+	e.SetLearnedCache(e.Members[0].Number, 150_000)
 	if got := e.size().Tokens.Value; got != 108_800 {
 		t.Errorf("the size is %d", got)
 	}

@@ -63,7 +63,7 @@ func TestLearnedCacheSizeEndsWithANewSetup(t *testing.T) {
 	for told, want := range map[int]int{gpu: learned, 2 * gpu: 2 * gpu} {
 		g := routertest.New(t, 1, nil)
 		g.DescribeAll(fleet.Capacity{Tokens: fleet.Count(gpu, fleet.FromEngine), GPUTokens: gpu})
-		g.SetLearnedCache(g.Members[0].Slot, learned)
+		g.SetLearnedCache(g.Members[0].Number, learned)
 		g.DescribeAll(fleet.Capacity{Tokens: fleet.Count(told, fleet.FromEngine), GPUTokens: told})
 		if got := g.Capacity(g.Members[0], "m").Tokens; got.Value != want {
 			t.Errorf("after the engine reported %d tokens: %v, want %d", told, got, want)
@@ -137,7 +137,7 @@ func TestFullMirrorStaysFullAfterAFollowUp(t *testing.T) {
 		g.Answer(c.Next(), -1)
 		g.Answer(c.Next(), -1)
 	}
-	if _, full := g.Blocks.Age(g.Members[0].Slot, g.Clock); !full {
-		t.Errorf("a mirror of %d blocks has room after 40 prompts", fleet.MirrorBlocks(g.Members[0]))
+	if _, full := g.Blocks.Age(g.Members[0].Number, g.Clock); !full {
+		t.Errorf("a mirror of %d blocks has room after 40 prompts", g.Members[0].MirrorBlocks())
 	}
 }

@@ -266,7 +266,7 @@ func (f *drawnFleet) handle(e *drawnEngine, event engine.Event) {
 func (f *drawnFleet) observe(e *drawnEngine, c *conversation, cached int) {
 	c.ticket.Observe(int64(c.request.PromptTokens), int64(cached))
 	c.ticket.ObserveOutput(int64(c.request.OutputTokens))
-	size, told := fleet.CacheTokens(e.backend), fleet.ToldTokens(e.backend)
+	size, told := e.backend.CacheTokens(), fleet.ToldTokens(e.backend)
 	if e.hasFilled || size.From != fleet.FromTraffic || size.Value >= told {
 		return
 	}

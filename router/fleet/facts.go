@@ -35,10 +35,10 @@ func ReadFacts(scratch []Facts, backends []*Backend) (facts []Facts, slotted boo
 	facts = slices.Grow(scratch[:0], len(backends))[:len(backends)]
 	for i, b := range backends {
 		f := &facts[i]
-		f.Slowness = Slowness(b)
+		f.Slowness = b.Slowness()
 		f.pressure = b.pressure.Load()
 		f.Bypass = b.Bypass()
-		f.Number = b.Slot
+		f.Number = b.Number
 		f.Room = int64(b.room.Load())
 		f.Mirrored = b.mirror.Load() != 0
 		f.Precise = b.precise.Load()
@@ -85,7 +85,7 @@ func pressureLevel(filled float64, age, scale time.Duration) uint8 {
 
 // RenewPressure works out b's pressure for later decisions, and returns it.
 func (m *Mirrors) RenewPressure(b *Backend, scale, now time.Duration) float64 {
-	filled, age := m.tables.Fill(b.Slot, now)
+	filled, age := m.tables.Fill(b.Number, now)
 	level := pressureLevel(filled, age, scale)
 	b.pressure.Store(PressureStamp(now)<<8 | uint64(level))
 	return float64(level) / maxPressure
@@ -93,8 +93,8 @@ func (m *Mirrors) RenewPressure(b *Backend, scale, now time.Duration) float64 {
 
 // ExpirePressure has the next decision work b's pressure out again, if so many new blocks change it. Idle backends differ in nothing
 // else, so a lone client's prompts would all go to the one that had the least.
-func ExpirePressure(b *Backend, newBlocks int) {
-	if int64(newBlocks)*maxPressure >= MirrorBlocks(b) {
+func (b *Backend) ExpirePressure(newBlocks int) {
+	if int64(newBlocks)*maxPressure >= b.MirrorBlocks() {
 		b.pressure.Store(0)
 	}
 }

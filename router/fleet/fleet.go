@@ -62,8 +62,8 @@ func New(cfg Config, t *tables.Tables) *Fleet {
 	return f
 }
 
-// Of returns the fleet that has added b, or nil for a backend of NewBackend.
-func Of(b *Backend) *Fleet { return b.capacity.fleet }
+// Fleet returns the fleet that has added b, or nil for a backend of NewBackend.
+func (b *Backend) Fleet() *Fleet { return b.capacity.fleet }
 
 // MaySwapModels is false if MaySwapModel is for all backends.
 func (f *Fleet) MaySwapModels() bool { return f.hadSeveralModels.Load() }
@@ -134,7 +134,7 @@ func (f *Fleet) Add(id string) (*Backend, error) {
 	b := NewBackend(id, s)
 	b.capacity.fleet = f
 	f.registry.backends.Store(s, b)
-	f.registry.byKey.Store(GrantKey(b), b)
+	f.registry.byKey.Store(b.GrantKey(), b)
 	publishSlots(b)
 	return b, nil
 }
@@ -142,19 +142,19 @@ func (f *Fleet) Add(id string) (*Backend, error) {
 // Remove voids b's locations and load, and frees its number.
 func (f *Fleet) Remove(b *Backend) {
 	b.SetStanding(Draining)
-	AccountOf(b).leaveLockstep(&f.pacers, GrantKey(b))
-	f.tables.Locations.Void(b.Slot)
-	f.tables.Loads.Reset(b.Slot)
-	f.registry.backends.Delete(b.Slot)
-	f.registry.byKey.CompareAndDelete(GrantKey(b), b)
-	f.registry.releaseNumber(b.Slot)
+	b.Account().leaveLockstep(&f.pacers, b.GrantKey())
+	f.tables.Locations.Void(b.Number)
+	f.tables.Loads.Reset(b.Number)
+	f.registry.backends.Delete(b.Number)
+	f.registry.byKey.CompareAndDelete(b.GrantKey(), b)
+	f.registry.releaseNumber(b.Number)
 }
 
 // Void forgets all that b has cached.
-func (f *Fleet) Void(b *Backend) { f.tables.Locations.Void(b.Slot) }
+func (f *Fleet) Void(b *Backend) { f.tables.Locations.Void(b.Number) }
 
 // Active is the number of requests that all nodes have booked on b.
-func (f *Fleet) Active(b *Backend) int64 { return f.tables.Loads.Load(b.Slot).Active }
+func (f *Fleet) Active(b *Backend) int64 { return f.tables.Loads.Load(b.Number).Active }
 
 // SetMaxActive sets the limit for a backend of speed 1: a number of requests, 0 for none, or AutoMaxActive.
 func (f *Fleet) SetMaxActive(requests int) {
@@ -191,14 +191,14 @@ func (f *Fleet) countOrphans(s state.BackendNumber, requests int64) {
 
 // Capacity returns b's description, completed by what answers have taught of it and of a model.
 func (f *Fleet) Capacity(b *Backend, m *Model) Capacity {
-	c := *Described(b)
-	c.Tokens = CacheTokens(b)
+	c := *b.Described()
+	c.Tokens = b.CacheTokens()
 	c.Slots = publishSlots(b)
 	c.Kind = cmp.Or(c.Kind, Sourced[CacheKind]{CacheBlocks, FromDefault})
 	c.GPUTokens = b.gpuTokens()
 	switch {
 	case c.Kind.Value != CacheBlocks && c.Kind.Value != CacheCheckpoints:
-	case HasTiers(b):
+	case b.HasTiers():
 		c.Kind = Sourced[CacheKind]{CacheTiers, FromTraffic}
 	case c.Kind.Value == CacheCheckpoints:
 		c.GPUTokens = c.Tokens.Value
@@ -206,7 +206,7 @@ func (f *Fleet) Capacity(b *Backend, m *Model) Capacity {
 	speed := m.PrefillSpeed()
 	slowness := m.SlownessOf(b, f.tables.Now())
 	c.Prefill = Count(int(speed.Value/slowness/m.BytesPerToken()), speed.From)
-	if Slowness(b) == 1 && slowness > 1 {
+	if b.Slowness() == 1 && slowness > 1 {
 		c.Slowness = slowness
 	}
 	c.AnswerTokens = roundedCount(m.Answers.Mean())
@@ -260,7 +260,7 @@ func (f *Fleet) takeReading(b *Backend, reading room.Reading) {
 	reading.At = f.tables.Now()
 	f.Prefills.EndDueAt(reading.At)
 	e := bookedRoom(b, new(f.Occupancy(b)))
-	reading.Booked = f.tables.Batches.Totals(b.Slot, 0).Novel // the time is only for the other total
+	reading.Booked = f.tables.Batches.Totals(b.Number, 0).Novel // the time is only for the other total
 	reading.Late = e.late
 	a := &b.capacity.account
 	a.mu.Lock()
@@ -275,9 +275,9 @@ func (f *Fleet) takeReading(b *Backend, reading room.Reading) {
 // learnPace lets b's pacer take a reading.
 func (f *Fleet) learnPace(b *Backend) {
 	f.ReadRoom(b) // which passes the pacer its work
-	a := AccountOf(b)
+	a := b.Account()
 	if p := a.pace.pacer.Load(); p != nil {
-		a.SetPaceState(p.read(GrantKey(b)))
+		a.SetPaceState(p.read(b.GrantKey()))
 	}
 }
 

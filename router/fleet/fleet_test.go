@@ -8,13 +8,12 @@ import (
 	"kvca/router/query"
 	"kvca/router/queue/room"
 	"kvca/router/routertest"
-	"kvca/router/ticket"
 )
 
 func TestCounterEndsAPrefillAheadOfItsTimer(t *testing.T) {
 	withAndWithoutStream(t, func(t *testing.T, isUnstreamed bool) {
 		g := routertest.NewAuto(t, 1)
-		b, req := g.Members[0], routertest.OfRank(room.Last, routertest.Text(1, 60_000))
+		b, req := g.Members[0], routertest.OfPriority(room.Last, routertest.Text(1, 60_000))
 		g.LearnRoom(b, fleet.EngineMetrics{Known: true})
 		req.Unstreamed = isUnstreamed
 		defer g.MustRoute(req).Close()
@@ -33,9 +32,9 @@ func TestLateChatHoldsTheBatchBackOnAnEngineWithoutMetrics(t *testing.T) {
 	hasRoom := func() bool {
 		g.Clock += time.Second
 		g.Fleet.LearnFromAnswers(true)
-		return g.RoomForNeed(&query.Request{}, g.Members, room.Need{Rank: room.Last}) > 0
+		return g.RoomForNeed(&query.Request{}, g.Members, room.Need{Priority: room.Last}) > 0
 	}
-	chat := g.MustRoute(routertest.OfRank(room.First, "a"))
+	chat := g.MustRoute(routertest.OfPriority(room.First, "a"))
 	defer chat.Close()
 	if hasRoom() {
 		t.Error("the batch has room beside a late chat")
@@ -44,7 +43,7 @@ func TestLateChatHoldsTheBatchBackOnAnEngineWithoutMetrics(t *testing.T) {
 	if !hasRoom() {
 		t.Error("the batch has no room after the chat's first token")
 	}
-	defer g.MustRoute(routertest.OfRank(room.First, "b")).Close()
+	defer g.MustRoute(routertest.OfPriority(room.First, "b")).Close()
 	if !hasRoom() {
 		t.Error("a chat is late after the time of the engine's quickest")
 	}
@@ -52,8 +51,8 @@ func TestLateChatHoldsTheBatchBackOnAnEngineWithoutMetrics(t *testing.T) {
 
 func TestTenantsAndPrioritiesHaveTheirOwnAnswerLengths(t *testing.T) {
 	g := routertest.NewAuto(t, 1)
-	of := func(tenant string, rank room.Priority) *query.Request {
-		req := routertest.OfRank(rank, "a")
+	of := func(tenant string, priority room.Priority) *query.Request {
+		req := routertest.OfPriority(priority, "a")
 		req.Tenant = tenant
 		return req
 	}
@@ -62,16 +61,16 @@ func TestTenantsAndPrioritiesHaveTheirOwnAnswerLengths(t *testing.T) {
 	ticket.Close()
 	for req, want := range map[*query.Request]int64{of("a", room.Equal): 40, of("b", room.Equal): 1200, of("a", room.Last): 1200} {
 		if got := g.Estimate(req, g.Members).Least.Answer; got != want {
-			t.Errorf("%s at rank %d: %d bytes, want %d", req.Tenant, req.Rank, got, want)
+			t.Errorf("%s at rank %d: %d bytes, want %d", req.Tenant, req.Priority, got, want)
 		}
 	}
 }
 
 func TestQuestionFollowsItsDocumentWhileThatIsComputed(t *testing.T) {
 	g := routertest.NewAuto(t, 2)
-	first := g.MustRoute(routertest.OfRank(room.Last, routertest.Text(1, 60_000)+routertest.Text(2, 500)))
+	first := g.MustRoute(routertest.OfPriority(room.Last, routertest.Text(1, 60_000)+routertest.Text(2, 500)))
 	defer first.Close()
-	if got := g.Serve(routertest.OfRank(room.Last, routertest.Text(1, 60_000)+routertest.Text(3, 500))); got != first.Backend.ID {
+	if got := g.Serve(routertest.OfPriority(room.Last, routertest.Text(1, 60_000)+routertest.Text(3, 500))); got != first.Backend.ID {
 		t.Errorf("it went to %s, want %s", got, first.Backend.ID)
 	}
 }
@@ -81,7 +80,7 @@ func TestChoicesUseTheRemaindersOfSeveralEngines(t *testing.T) {
 	for _, b := range g.Members {
 		b.Describe(fleet.Capacity{Slots: fleet.Count(4, fleet.FromEngine)})
 	}
-	req := routertest.OfRank(room.Last, "a")
+	req := routertest.OfPriority(room.Last, "a")
 	req.Sequences = 2
 	for range 3 {
 		g.Decoding(req)
@@ -95,7 +94,7 @@ func TestNewPromptAvoidsARankThatComputesOne(t *testing.T) {
 	g := routertest.NewAuto(t, 1)
 	g.Members[0].SetRanks(0, []int64{0, 8})
 	for want := range 2 {
-		req := routertest.OfRank(room.Last, routertest.Text(want, 4000))
+		req := routertest.OfPriority(room.Last, routertest.Text(want, 4000))
 		ticket := g.MustRoute(req)
 		defer ticket.Close()
 		if rank, _ := ticket.ChooseRank(req); rank.Local != want {
@@ -108,7 +107,7 @@ func TestMetricsThatStandStillBesideAnswersAreIgnored(t *testing.T) {
 	g := routertest.NewAuto(t, 1)
 	b := g.Members[0]
 	b.SetUsage(0.99, 1)
-	g.Decoding(routertest.OfRank(room.Last, routertest.Text(1, 10_000)))
+	g.Decoding(routertest.OfPriority(room.Last, routertest.Text(1, 10_000)))
 	usedAfter := func(tokens float64, answers bool) float64 {
 		for range 90 {
 			g.Clock += time.Second
@@ -127,7 +126,7 @@ func TestMetricsThatStandStillBesideAnswersAreIgnored(t *testing.T) {
 
 func TestUnusuallyLongAnswerIsLateOnlyBriefly(t *testing.T) {
 	g := routertest.NewAuto(t, 1)
-	req := routertest.OfRank(room.Last, "a")
+	req := routertest.OfPriority(room.Last, "a")
 	req.Unstreamed = true
 	defer g.MustRoute(req).Close() // it keeps the answers from being known
 	short := g.Decoding(req)
@@ -151,9 +150,9 @@ func withAndWithoutStream(t *testing.T, test func(t *testing.T, isUnstreamed boo
 func TestOvertakenStreamIsNotLateAndTeachesNoSpeed(t *testing.T) {
 	for _, isOvertaken := range []bool{false, true} {
 		g := routertest.NewAuto(t, 1)
-		silent := g.MustRoute(routertest.OfRank(room.First, routertest.Text(1, 20_000)))
+		silent := g.MustRoute(routertest.OfPriority(room.First, routertest.Text(1, 20_000)))
 		if isOvertaken {
-			g.Decoding(routertest.OfRank(room.First, "b"))
+			g.Decoding(routertest.OfPriority(room.First, "b"))
 		}
 		g.Clock += 3 * time.Second
 		g.Fleet.LearnFromAnswers(false)
@@ -172,17 +171,17 @@ func TestOvertakenStreamIsNotLateAndTeachesNoSpeed(t *testing.T) {
 func TestStreamsThatWroteUnseenTeachNoSpeedAndAreNotLate(t *testing.T) {
 	for tokens, wroteUnseen := range map[int64]bool{100: false, 500: true} {
 		g := routertest.NewAuto(t, 1)
-		first := g.MustRoute(routertest.OfRank(room.Equal, routertest.Text(1, 20_000)))
+		first := g.MustRoute(routertest.OfPriority(room.Equal, routertest.Text(1, 20_000)))
 		g.Clock += time.Second
 		first.Begin()
 		g.Clock += time.Second
 		first.ObserveOutput(tokens)
-		ticket.ObserveTimePerToken(first, 10*time.Millisecond)
+		first.ObserveTimePerToken(10 * time.Millisecond)
 		first.Close()
 		if rate, _ := g.Fleet.Model("m").PrefillRate(); (rate == 20_000) == wroteUnseen {
 			t.Errorf("after 100 visible tokens of %d, the speed of prefill is %.0f bytes a second", tokens, rate)
 		}
-		t.Cleanup(g.MustRoute(routertest.OfRank(room.Equal, routertest.Text(2, 20_000))).Close)
+		t.Cleanup(g.MustRoute(routertest.OfPriority(room.Equal, routertest.Text(2, 20_000))).Close)
 		g.Clock += 4 * time.Second
 		g.Fleet.LearnFromAnswers(false)
 		if late := g.Ledger.Occupancy(0).LateRequests; (late == 0) != wroteUnseen {
@@ -199,14 +198,14 @@ func TestSilenceDoesNotSlowTheNextBurstOnAnEngineWithoutMetrics(t *testing.T) {
 			g.Fleet.LearnFromAnswers(true)
 		}
 	}
-	silent := g.MustRoute(routertest.OfRank(room.Equal, routertest.Text(1, 20_000)))
+	silent := g.MustRoute(routertest.OfPriority(room.Equal, routertest.Text(1, 20_000)))
 	wait(10)
 	silent.Begin()
 	silent.Close() // without a count of its tokens
 	wait(2)
-	defer g.MustRoute(routertest.OfRank(room.Equal, routertest.Text(2, 20_000))).Close()
+	defer g.MustRoute(routertest.OfPriority(room.Equal, routertest.Text(2, 20_000))).Close()
 	wait(1)
-	if g.FullError(routertest.OfRank(room.Equal, "b")) != nil {
+	if g.FullError(routertest.OfPriority(room.Equal, "b")) != nil {
 		t.Error("a prompt of 5,000 tokens keeps another user out for over a second")
 	}
 }

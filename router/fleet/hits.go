@@ -54,7 +54,7 @@ type Hit struct {
 // JudgeHit decides whether a hit shows an eviction. Whatever corrects the block map, the KV index or the
 // room of sessions asks it.
 func (b *Backend) JudgeHit(h Hit) Verdict {
-	layout := &Described(b).Layout
+	layout := &b.Described().Layout
 	block := b.blockTokens()
 	least := h.Expected / block * block
 	if layout.Drafts {
@@ -80,7 +80,7 @@ type flushWatch struct {
 
 // AddLookup notes whether a conversation has found its previous prompt. It reports whether that is a miss which a flush may
 // explain, and which so says nothing of the cache's size.
-func AddLookup(b *Backend, l session.Lookup) (mayBeFlushed bool) {
+func (b *Backend) AddLookup(l session.Lookup) (mayBeFlushed bool) {
 	w := &b.capacity.flushes
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -92,7 +92,7 @@ const maxBlockTokens = 4096
 
 // blockTokens is the step in which the backend's hits grow, as it tells or else as its hits show. It is at least 1.
 func (b *Backend) blockTokens() int64 {
-	if told := Described(b).Layout.BlockTokens; told > 0 {
+	if told := b.Described().Layout.BlockTokens; told > 0 {
 		return int64(told)
 	}
 	if step := b.capacity.hitStep.Load(); step > 0 && step <= maxBlockTokens {
@@ -102,17 +102,17 @@ func (b *Backend) blockTokens() int64 {
 }
 
 // HitStep is the step in which b's hits grow, in tokens. It is at least 1. Hits that all have the same length show no step.
-func HitStep(b *Backend) int64 {
-	if Described(b).Layout.BlockTokens == 0 && !b.capacity.hitsDiffer.Load() {
+func (b *Backend) HitStep() int64 {
+	if b.Described().Layout.BlockTokens == 0 && !b.capacity.hitsDiffer.Load() {
 		return 1
 	}
 	return b.blockTokens()
 }
 
 // LongestHit returns how many tokens b can reuse of a cached prefix of that length.
-func LongestHit(b *Backend, tokens int64) int64 {
-	step := HitStep(b)
-	if Described(b).Layout.Drafts {
+func (b *Backend) LongestHit(tokens int64) int64 {
+	step := b.HitStep()
+	if b.Described().Layout.Drafts {
 		tokens -= step
 	}
 	return tokens / step * step
@@ -120,7 +120,7 @@ func LongestHit(b *Backend, tokens int64) int64 {
 
 // CountHit notes that so many tokens of a prompt were cached, above 0. A hit of the whole prompt shows no step, since
 // all prompts may have the same length. A race loses one hit.
-func CountHit(b *Backend, prompt, cached int64) {
+func (b *Backend) CountHit(prompt, cached int64) {
 	b.capacity.countsCached.Store(true)
 	if prompt-cached < MinEvidenceTokens {
 		return

@@ -29,15 +29,15 @@ func (m *Mirrors) Resize(b *Backend, bytesPerToken float64) {
 	size.bytesPerToken = cmp.Or(bytesPerToken, size.bytesPerToken, estimate.DefaultBytesPerToken)
 	blocks := int64(0)
 	// How many prompts an engine saves beside its slots is unknown.
-	if tokens := CacheTokens(b); tokens.Value > 0 && (!Described(b).SavesSlots || tokens.From == FromConfig) {
+	if tokens := b.CacheTokens(); tokens.Value > 0 && (!b.Described().SavesSlots || tokens.From == FromConfig) {
 		blocks = int64(min(max(float64(tokens.Value)*m.blocksPerToken(size.bytesPerToken), 1), math.MaxInt32))
 	}
-	was := MirrorBlocks(b)
+	was := b.MirrorBlocks()
 	if blocks == was || max(blocks-was, was-blocks)*50 < was {
 		return // within 2 %: not worth an eviction
 	}
 	b.mirror.Store(int32(blocks))
-	m.tables.Locations.SetMirror(b.Slot, int(blocks))
+	m.tables.Locations.SetMirror(b.Number, int(blocks))
 }
 
 // blocksPerToken is how much of the mirror stands for one token of the cache.
@@ -47,32 +47,32 @@ func (m *Mirrors) blocksPerToken(bytesPerToken float64) float64 {
 
 // CacheSize returns what one of a backend's ranks holds, as holding.Cache has it.
 func (m *Mirrors) CacheSize(b *Backend, model *Model) session.Usage {
-	told := Described(b)
+	told := b.Described()
 	// An engine that may save overwritten prompts is taken to do so while at least half of such conversations were still cached.
 	saves := told.SavesSlots && model.Survival[ByLackOfSlots].With(1, 1) >= 0.5
-	if IsSlotted(b) && !saves {
+	if b.IsSlotted() && !saves {
 		return session.Usage{Sessions: int(b.slots.Load())}
 	}
-	bytes := MirrorBlocks(b) * int64(m.tables.BlockSize) / int64(b.Ranks())
+	bytes := b.MirrorBlocks() * int64(m.tables.BlockSize) / int64(b.Ranks())
 	return session.Usage{Bytes: int64(float64(bytes) * b.sureShare())}
 }
 
 // sureShare is the part of CacheTokens that CacheSize counts. The mirror errs towards a large tier where its size is not told. Sessions that
 // fill a small one keep the GPU busy already.
 func (b *Backend) sureShare() float64 {
-	if !HasTiers(b) || !LearnsSize(b) {
+	if !b.HasTiers() || !b.LearnsSize() {
 		return 1
 	}
 	sure := max(minTierFactor*float64(b.gpuTokens()), float64(b.toldTokens()))
-	return min(sure/float64(CacheTokens(b).Value), 1)
+	return min(sure/float64(b.CacheTokens().Value), 1)
 }
 
 // assumedSlotsDoubt is the SizeDoubt of slots whose number is not told. Ollama is taken to have one, and is often given four.
 const assumedSlotsDoubt = 3
 
 // SizeDoubt is how much b may hold beyond CacheSize, as a multiple of that. It is 0 if the size is known.
-func SizeDoubt(b *Backend) float64 {
-	if IsSlotted(b) && Described(b).Slots.From == FromDefault {
+func (b *Backend) SizeDoubt() float64 {
+	if b.IsSlotted() && b.Described().Slots.From == FromDefault {
 		return assumedSlotsDoubt
 	}
 	if share := b.sureShare(); share > 0 {

@@ -24,7 +24,7 @@ func TestCoarseHitsShowTheBlockSize(t *testing.T) {
 			last = req.Bytes / 4
 		}
 	}
-	if size := fleet.CacheTokens(g.Members[0]); size.Value != 0 {
+	if size := g.Members[0].CacheTokens(); size.Value != 0 {
 		t.Errorf("an engine that evicts nothing is taken to hold %v", size)
 	}
 }
@@ -35,14 +35,14 @@ func TestTheMirrorFollowsTheCacheAndTheRatio(t *testing.T) {
 	for i := range 20 {
 		g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(i, 2100)))
 	}
-	if n := g.Blocks.Held(g.Members[0].Slot); n != 9 {
+	if n := g.Blocks.Held(g.Members[0].Number); n != 9 {
 		t.Errorf("%d locations in a mirror of 9", n)
 	}
 	ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(99, 2100)))
 	ticket.Begin()
 	ticket.Observe(1050, 0) // two bytes a token: half as many blocks
 	ticket.Close()
-	if n := g.Blocks.Held(g.Members[0].Slot); n != 4 {
+	if n := g.Blocks.Held(g.Members[0].Number); n != 4 {
 		t.Errorf("%d locations after the ratio halved, want 4", n)
 	}
 }
@@ -52,7 +52,7 @@ func TestTheMirrorLearnsTheSizeOfACache(t *testing.T) {
 	longtest.SkipIfRaced(t)
 	const cacheBlocks = 400
 	g := routertest.New(t, 1, nil)
-	number := g.Members[0].Slot
+	number := g.Members[0].Number
 	engine := newLRU(cacheBlocks)
 	prompts := make([]*query.Request, 80)
 	for i := range prompts {
@@ -78,7 +78,7 @@ func TestALearnedMirrorSurvivesMixedTextsAndLies(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)
 	g := routertest.New(t, 1, nil)
-	number := g.Members[0].Slot
+	number := g.Members[0].Number
 	prompts := make([]*query.Request, 50)
 	for i := range prompts {
 		prompts[i] = routertest.Request(cbr.Bootstrap, routertest.Text(i, 512*20))
@@ -143,7 +143,7 @@ func TestOneFlushIsNoSignOfASmallCache(t *testing.T) {
 		"thrashing": {func(round int) bool { return round >= 3 }, true},
 	} {
 		g := routertest.New(t, 1, nil)
-		g.SetLearnedCache(g.Members[0].Slot, learned)
+		g.SetLearnedCache(g.Members[0].Number, learned)
 		var chats []*routertest.Chat
 		for user := range 30 {
 			chats = append(chats, routertest.NewChat(user, routertest.Text(user, 20_000)))
@@ -161,7 +161,7 @@ func TestOneFlushIsNoSignOfASmallCache(t *testing.T) {
 				recomputed = max(recomputed, g.Fleet.Model("m").Overload(1, g.Clock).Recomputed)
 			}
 		}
-		size := fleet.CacheTokens(g.Members[0]).Value
+		size := g.Members[0].CacheTokens().Value
 		if size < learned*9/10 != c.isSmall || recomputed > 0.1 != c.isSmall {
 			t.Errorf("%s: the cache is taken to hold %d tokens, and %.2f of the prompts to be computed again", name, size, recomputed)
 		}

@@ -87,7 +87,7 @@ func (m *Model) BytesWorthKeeping() int64 { return int64(maxMoveSeconds * m.Pref
 // SlownessOf returns how many times as long b takes as an ordinary backend. A configured weight or a slow start sets a Slowness other than
 // 1, and that holds. For any other backend it is what its answers have shown, against those of the model's fastest backend.
 func (m *Model) SlownessOf(b *Backend, now time.Duration) float64 {
-	if set := Slowness(b); set != 1 {
+	if set := b.Slowness(); set != 1 {
 		return set
 	}
 	return b.capacity.slowness.At(now, math.Float64frombits(m.fastest.Load()))
@@ -98,7 +98,7 @@ func (m *Model) SlownessOf(b *Backend, now time.Duration) float64 {
 func (m *Model) FindFastest(members []*Backend, now time.Duration) {
 	fastest := math.Inf(1)
 	for _, b := range members {
-		if Slowness(b) != 1 || b.Standing() != Available {
+		if b.Slowness() != 1 || b.Standing() != Available {
 			continue
 		}
 		if !b.wasSlow.Load() {
@@ -114,15 +114,15 @@ func (m *Model) FindFastest(members []*Backend, now time.Duration) {
 
 // LearnSlowness counts that b took so many seconds where an ordinary backend takes `ordinary`. weight is that of this sample. It does
 // nothing for a backend whose speed is set.
-func LearnSlowness(b *Backend, seconds, ordinary, weight float64, now time.Duration) {
-	if Slowness(b) == 1 {
+func (b *Backend) LearnSlowness(seconds, ordinary, weight float64, now time.Duration) {
+	if b.Slowness() == 1 {
 		b.capacity.slowness.Add(seconds, ordinary, weight, now)
 		b.wasSlow.Store(b.capacity.slowness.At(now, 0) > 1)
 	}
 }
 
 // NoteSessionModel records that a session of m has its place on b.
-func NoteSessionModel(b *Backend, m *Model) {
+func (b *Backend) NoteSessionModel(m *Model) {
 	if _, learned := m.PrefillRate(); learned || b.capacity.sessionModel.Load() == nil {
 		b.capacity.sessionModel.Store(m)
 	}
@@ -140,8 +140,8 @@ func SessionModel(backends ...*Backend) *Model {
 }
 
 // SavesPrompts reports whether the backend keeps prompts beside its slots, as it tells or as its answers show.
-func SavesPrompts(b *Backend) bool {
-	return Described(b).SavesSlots || b.capacity.occupancy.Saved.With(0, 1) > 0.5
+func (b *Backend) SavesPrompts() bool {
+	return b.Described().SavesSlots || b.capacity.occupancy.Saved.With(0, 1) > 0.5
 }
 
 // Pauses is pace.Pauses behind a lock.

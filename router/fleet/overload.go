@@ -189,9 +189,9 @@ func (s *repeats) pausesPay(nodes int) bool {
 var keptShareKind = estimate.Kind{Memory: 16, Max: 1}
 
 // CountRepeat adds a request that b has answered to its KeptShare.
-func CountRepeat(b *Backend, one *RepeatSample) {
+func (b *Backend) CountRepeat(one *RepeatSample) {
 	b.capacity.keptShare.AddRatio(keptShareKind, float64(one.Repeated-one.Lost), float64(one.Repeated), 1)
 }
 
 // KeptShare is how much b has had cached of the latest prompts that this node has sent again, 0 to 1. It is 1 before the first.
-func KeptShare(b *Backend) float64 { return b.capacity.keptShare.Or(1) }
+func (b *Backend) KeptShare() float64 { return b.capacity.keptShare.Or(1) }

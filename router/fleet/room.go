@@ -40,9 +40,9 @@ type EngineRoom struct {
 // Occupancy returns all that the nodes have booked on b.
 func (f *Fleet) Occupancy(b *Backend) ledger.Occupancy {
 	if f.tables.Memory == nil {
-		return ledger.Occupancy{Load: f.tables.Loads.Load(b.Slot)}
+		return ledger.Occupancy{Load: f.tables.Loads.Load(b.Number)}
 	}
-	return f.tables.Memory.Occupancy(b.Slot)
+	return f.tables.Memory.Occupancy(b.Number)
 }
 
 // ReadRoom returns b's state, with what its engine has taught.
@@ -54,7 +54,7 @@ func (f *Fleet) ReadRoom(b *Backend) EngineRoom {
 	e := bookedRoom(b, &o)
 	a.learner.Complete(&e.Engine, now)
 	if o.Work != (ledger.Work{}) || a.pace.lockstep != "" || a.pace.pacer.Load() != nil {
-		e.Pacing, e.IsSilent = f.pacers.assign(&a.pace.pacerChoice, GrantKey(b)).limit(GrantKey(b), &e.Engine, &o.Work, now)
+		e.Pacing, e.IsSilent = f.pacers.assign(&a.pace.pacerChoice, b.GrantKey()).limit(b.GrantKey(), &e.Engine, &o.Work, now)
 		e.IsSilent = !a.progress.isRecent(now) && e.IsSilent
 	}
 	return e
@@ -62,12 +62,12 @@ func (f *Fleet) ReadRoom(b *Backend) EngineRoom {
 
 // bookedRoom returns b's state by its description and the ledger alone.
 func bookedRoom(b *Backend, o *ledger.Occupancy) (e EngineRoom) {
-	m, c := b.capacity.account.lastModel(), Described(b)
+	m, c := b.capacity.account.lastModel(), b.Described()
 	e.Memory = int64(float64(c.memoryTokens()) * m.BytesPerToken())
-	layout := RoomLayout(b)
+	layout := b.RoomLayout()
 	e.Overhead = layout.Overhead(m.BytesPerToken())
 	e.FailsWhenFull = layout.FailsWhenFull
-	e.Slots = int64(AllowedSlots(b, AutoMaxActive))
+	e.Slots = int64(b.AllowedSlots(AutoMaxActive))
 	e.HasWindows = layout.HasWindows
 	e.Replicas = b.Ranks()
 	speed := m.PrefillSpeed()
@@ -101,28 +101,28 @@ func (f *Fleet) RunningLength(b *Backend) int64 {
 }
 
 // RoomLayout returns what decides a request's size in b's memory.
-func RoomLayout(b *Backend) room.Layout {
-	c := Described(b)
+func (b *Backend) RoomLayout() room.Layout {
+	c := b.Described()
 	return room.Layout{
 		BlockTokens: c.Layout.BlockTokens, StateTokens: c.Layout.CheckpointTokens,
 		HasWindows:    c.Layout.Checkpoints && c.Layout.CheckpointTokens == 0,
-		FailsWhenFull: FailsWhenFull(b), ContextTokens: c.SharedContext.Value,
+		FailsWhenFull: b.FailsWhenFull(), ContextTokens: c.SharedContext.Value,
 	}
 }
 
 // FailsWhenFull reports whether b's slots share a context, so that all its requests fail if they outgrow that together. Such a backend's
 // memory limits its requests even without a limit of SetMaxActive.
-func FailsWhenFull(b *Backend) bool { return IsSlotted(b) && Described(b).SharedContext.Value > 0 }
+func (b *Backend) FailsWhenFull() bool { return b.IsSlotted() && b.Described().SharedContext.Value > 0 }
 
 // ReadEngine returns b's room for a model under that argument of SetMaxActive.
 func (f *Fleet) ReadEngine(b *Backend, model string, most int) admission.Engine {
 	_, transfer := b.Role()
-	e := admission.Engine{Key: GrantKey(b), Transfer: transfer.Group, HasSlotsOnly: most > 0, HomeWaiters: b.capacity.waiters.Load()}
+	e := admission.Engine{Key: b.GrantKey(), Transfer: transfer.Group, HasSlotsOnly: most > 0, HomeWaiters: b.capacity.waiters.Load()}
 	e.Model = modelKey(b, model, most)
 	if e.HasSlotsOnly {
-		e.Slots = int64(AllowedModelSlots(b, model, most))
+		e.Slots = int64(b.AllowedModelSlots(model, most))
 		e.OtherRequests = f.OtherRequests(b, model, most)
-		e.Requests = max(f.tables.MostActive(b.Slot)-e.OtherRequests, 0)
+		e.Requests = max(f.tables.MostActive(b.Number)-e.OtherRequests, 0)
 		e.Foreign = b.Bypass()
 	} else {
 		read := f.ReadModelRoom(b, model)
@@ -134,10 +134,10 @@ func (f *Fleet) ReadEngine(b *Backend, model string, most int) admission.Engine 
 	if most == 0 {
 		e.Engine = e.OnlyFailingMemory()
 	}
-	if most == AutoMaxActive && !IsSlotted(b) {
+	if most == AutoMaxActive && !b.IsSlotted() {
 		e.Prefixes = backendPrefixes{f, b}
 	}
-	e.SecondsPerEnd = SlotSeconds(b).Or(1 / float64(max(e.Requests, 1)))
+	e.SecondsPerEnd = b.SlotSeconds().Or(1 / float64(max(e.Requests, 1)))
 	return e
 }
 
@@ -149,7 +149,7 @@ type backendPrefixes struct {
 
 func (p backendPrefixes) Runs(hash uint64) bool {
 	lastBlock := []uint64{hash}
-	return AccountOf(p.backend).RunningBlocks(lastBlock) > 0 || p.fleet.PeersWithPrefix(p.backend, lastBlock) > 0
+	return p.backend.Account().RunningBlocks(lastBlock) > 0 || p.fleet.PeersWithPrefix(p.backend, lastBlock) > 0
 }
 
 // PeersWithPrefix returns how many other nodes keep a prefix in b's memory.
@@ -157,7 +157,7 @@ func (f *Fleet) PeersWithPrefix(b *Backend, prefix []uint64) int {
 	if f.tables.Memory == nil || len(prefix) == 0 {
 		return 0
 	}
-	return f.tables.Memory.PeersWithPrefix(b.Slot, PrefixHash(prefix))
+	return f.tables.Memory.PeersWithPrefix(b.Number, PrefixHash(prefix))
 }
 
 // SlotsAndFree returns all of b's slots for a model and the free ones, under that argument of SetMaxActive. Under AutoMaxActive both
@@ -167,7 +167,7 @@ func (f *Fleet) SlotsAndFree(b *Backend, model string, most int) (slots, free in
 		e := f.ReadModelRoom(b, model)
 		return room.Units, room.Units - e.Used()
 	}
-	return AllowedModelSlots(b, model, most), f.FreeSlots(b, model, most)
+	return b.AllowedModelSlots(model, most), f.FreeSlots(b, model, most)
 }
 
 // RoomLimits returns all values of RoomStatus.Limit. Metrics have a series for each.
@@ -190,17 +190,17 @@ type RoomStatus struct {
 }
 
 // RoomStatus returns b's room for one more request like the running ones. It is nil without AutoMaxActive.
-func (f *Fleet) RoomStatus(b *Backend, rank room.Priority) *RoomStatus {
+func (f *Fleet) RoomStatus(b *Backend, priority room.Priority) *RoomStatus {
 	if !f.IsAuto() {
 		return nil
 	}
 	e := f.ReadRoom(b)
 	requests := max(e.requests, 1)
-	if Described(b).SlotsPerModel {
+	if b.Described().SlotsPerModel {
 		e.keepBusiestModel(b)
 	}
-	fits, scarcest := e.Fits(e.MeanNeed(requests, rank))
-	s := &RoomStatus{Limit: string(scarcest), Full: fits == 0, PrefillSeconds: e.PrefillTime(rank, 0, e.Prefill).Round(time.Millisecond).Seconds(), Slots: e.KnownSlots()}
+	fits, scarcest := e.Fits(e.MeanNeed(requests, priority))
+	s := &RoomStatus{Limit: string(scarcest), Full: fits == 0, PrefillSeconds: e.PrefillTime(priority, 0, e.Prefill).Round(time.Millisecond).Seconds(), Slots: e.KnownSlots()}
 	if e.Memory > 0 {
 		s.Memory = new(math.Round(1000*e.UsedMemory()) / 1000)
 	}
@@ -216,7 +216,7 @@ func (f *Fleet) RoomStatus(b *Backend, rank room.Priority) *RoomStatus {
 // modelKey names the slots that a model's requests take on b, under that argument of SetMaxActive. It is 0 if they are those of the whole
 // backend. A number limits the whole backend, unless configured slots replace it.
 func modelKey(b *Backend, model string, most int) uint64 {
-	c := Described(b)
+	c := b.Described()
 	if !c.SlotsPerModel || model == "" || most > 0 && c.Slots.From != FromConfig {
 		return 0
 	}
@@ -224,13 +224,13 @@ func modelKey(b *Backend, model string, most int) uint64 {
 }
 
 // AllowedModelSlots is AllowedSlots for the requests of one model.
-func AllowedModelSlots(b *Backend, model string, most int) int {
-	return LimitToModel(b, model, most, AllowedSlots(b, most))
+func (b *Backend) AllowedModelSlots(model string, most int) int {
+	return b.LimitToModel(model, most, b.AllowedSlots(most))
 }
 
 // LimitToModel lowers a number of b's slots, 0 for any, to the model's entry in Capacity.ModelSlots.
-func LimitToModel(b *Backend, model string, most, slots int) int {
-	own := Described(b).ModelSlots[model]
+func (b *Backend) LimitToModel(model string, most, slots int) int {
+	own := b.Described().ModelSlots[model]
 	if own <= 0 || modelKey(b, model, most) == 0 {
 		return slots
 	}
@@ -250,7 +250,7 @@ func (f *Fleet) OtherRequests(b *Backend, model string, most int) int64 {
 // IsSwapping reports whether b has a request for another model that it does not list as loaded. A peer's request is then making it load that
 // model, which the next description will show. It is false if b does not tell what it has loaded.
 func (f *Fleet) IsSwapping(b *Backend, model string) bool {
-	loaded := Described(b).Loaded
+	loaded := b.Described().Loaded
 	return loaded.From != "" && slices.ContainsFunc(f.Occupancy(b).Models.All(), func(m ledger.ModelLoad) bool {
 		return m.Key != ring.Key(model) && !slices.ContainsFunc(loaded.Value, func(name string) bool { return ring.Key(name) == m.Key })
 	})
@@ -261,7 +261,7 @@ func (f *Fleet) IsSwapping(b *Backend, model string) bool {
 func (f *Fleet) ReadModelRoom(b *Backend, model string) EngineRoom {
 	e := f.ReadRoom(b)
 	e.keepModel(modelKey(b, model, AutoMaxActive))
-	e.Slots = int64(LimitToModel(b, model, AutoMaxActive, int(e.Slots)))
+	e.Slots = int64(b.LimitToModel(model, AutoMaxActive, int(e.Slots)))
 	return e
 }
 
@@ -285,9 +285,9 @@ func (e *EngineRoom) keepBusiestModel(b *Backend) {
 		}
 	}
 	e.keepModel(busiest.Key)
-	for model := range Described(b).ModelSlots {
+	for model := range b.Described().ModelSlots {
 		if ring.Key(model) == busiest.Key {
-			e.Slots = int64(AllowedModelSlots(b, model, AutoMaxActive))
+			e.Slots = int64(b.AllowedModelSlots(model, AutoMaxActive))
 		}
 	}
 }
@@ -299,6 +299,6 @@ func (e AccountEntry) AddModelLoad(change ledger.ModelLoad) {
 
 // FreeSlots returns how many of b's slots for a model no request has: of this node, of its peers, or past the gateway.
 func (f *Fleet) FreeSlots(b *Backend, model string, most int) int {
-	active := max(f.tables.MostActive(b.Slot)-f.OtherRequests(b, model, most), 0)
-	return max(AllowedModelSlots(b, model, most)-int(active+b.Bypass()), 0)
+	active := max(f.tables.MostActive(b.Number)-f.OtherRequests(b, model, most), 0)
+	return max(b.AllowedModelSlots(model, most)-int(active+b.Bypass()), 0)
 }

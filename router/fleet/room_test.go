@@ -20,7 +20,7 @@ func TestAutoCountsASharedPrefixOnceUntilItsLastRequestEnds(t *testing.T) {
 	g := routertest.NewAuto(t, 1)
 	var tickets []*ticket.Ticket
 	for i := range 10 {
-		tickets = append(tickets, g.Decoding(routertest.OfRank(room.Last, routertest.Text(0, 50_000)+routertest.Text(i+1, 1000))))
+		tickets = append(tickets, g.Decoding(routertest.OfPriority(room.Last, routertest.Text(0, 50_000)+routertest.Text(i+1, 1000))))
 	}
 	if first, last := tickets[0].Units(), tickets[9].Units(); first != last || last < 600 || last > 750 {
 		t.Errorf("the first request pays %d units, and the tenth %d, want a question and a tenth of the document", first, last)
@@ -29,7 +29,7 @@ func TestAutoCountsASharedPrefixOnceUntilItsLastRequestEnds(t *testing.T) {
 		t.Errorf("a request pays %d units at its first token, and %d after 10 kB", begun, grown)
 	}
 	for i, ticket := range tickets {
-		if g.FullError(routertest.OfRank(room.Last, routertest.Text(99, 40_000))) == nil {
+		if g.FullError(routertest.OfPriority(room.Last, routertest.Text(99, 40_000))) == nil {
 			t.Fatalf("another document has room after %d ends", i)
 		}
 		ticket.Close()
@@ -44,12 +44,12 @@ func TestAutoCountsASharedPrefixOnceUntilItsLastRequestEnds(t *testing.T) {
 func TestAutoEndsASilentPrefillByItsTime(t *testing.T) {
 	withAndWithoutStream(t, func(t *testing.T, isUnstreamed bool) {
 		g := routertest.NewAuto(t, 1)
-		req := routertest.OfRank(room.Last, routertest.Text(1, 40_000)) // one second at the assumed speed
+		req := routertest.OfPriority(room.Last, routertest.Text(1, 40_000)) // one second at the assumed speed
 		req.Unstreamed = isUnstreamed
 		defer g.MustRoute(req).Close()
 		for _, want := range []bool{false, true} {
 			g.Clock += 600 * time.Millisecond
-			if free := g.RoomForNeed(&query.Request{}, g.Members, room.Need{Rank: room.Last}); (free > 0) != want {
+			if free := g.RoomForNeed(&query.Request{}, g.Members, room.Need{Priority: room.Last}); (free > 0) != want {
 				t.Errorf("after %v there is room for %d", g.Clock, free)
 			}
 		}
@@ -72,11 +72,11 @@ func TestAutoFollowsTheGauge(t *testing.T) {
 	b.SetUsage(0.85, 3)
 	b.SetBypass(3)
 	g.LearnRoom(b, fleet.EngineMetrics{Known: true})
-	if g.FullError(routertest.OfRank(room.Last, routertest.Text(1, 90_000))) != nil {
+	if g.FullError(routertest.OfPriority(room.Last, routertest.Text(1, 90_000))) != nil {
 		t.Error("foreign requests shut the gateway out")
 	}
-	g.Decoding(routertest.OfRank(room.Last, routertest.Text(2, 30_000)))
-	if g.FullError(routertest.OfRank(room.Last, routertest.Text(3, 10_000))) == nil || g.FullError(routertest.OfRank(room.First, "b")) != nil {
+	g.Decoding(routertest.OfPriority(room.Last, routertest.Text(2, 30_000)))
+	if g.FullError(routertest.OfPriority(room.Last, routertest.Text(3, 10_000))) == nil || g.FullError(routertest.OfPriority(room.First, "b")) != nil {
 		t.Error("want room only for the first class beside foreign requests")
 	}
 	if s := g.RoomStatus(b, room.Last); s.Limit != "memory" || !s.Full || *s.Memory != 1.15 {
@@ -191,7 +191,7 @@ func TestSilentPeersRequestsKeepAllTheirSlotsUnderAuto(t *testing.T) {
 // afterQuestions makes each document a shared prefix, behind one system prompt of 10 kB, and returns their questions.
 func afterQuestions(g *routertest.Rig, documents int) (question func(document, number int) *query.Request) {
 	question = func(document, number int) *query.Request {
-		return routertest.OfRank(room.Last, routertest.Text(0, 10_000)+routertest.Text(document+1, 20_000)+routertest.Text(100*document+number+100, 1000))
+		return routertest.OfPriority(room.Last, routertest.Text(0, 10_000)+routertest.Text(document+1, 20_000)+routertest.Text(100*document+number+100, 1000))
 	}
 	for document := range documents {
 		for number := range 3 {
@@ -248,7 +248,7 @@ func TestQuestionWaitsForTheEngineThatRunsItsDocument(t *testing.T) {
 	home := g.Decoding(routertest.NeedingSlot(routertest.Text(1, 95_000))).Backend
 	g.Decoding(routertest.NeedingSlot(routertest.Text(2, 50_000)))
 	for document, want := range map[int]*fleet.Backend{1: home, 3: nil} {
-		question := routertest.OfRank(room.Last, routertest.Text(document, 95_000)+routertest.Text(9, 1000))
+		question := routertest.OfPriority(room.Last, routertest.Text(document, 95_000)+routertest.Text(9, 1000))
 		question.MayWait = true
 		if full := g.FullError(question); full == nil || full.Backend != want {
 			t.Errorf("document %d: got %v", document, full)
@@ -277,7 +277,7 @@ func TestSlotsAreLearnedFromASteadyQueue(t *testing.T) {
 		for _, r := range c.readings {
 			b.SetQueue(r[0], r[1])
 		}
-		if got := int32(fleet.SlotCount(b)); got != c.want {
+		if got := int32(b.SlotCount()); got != c.want {
 			t.Errorf("%s: %d slots, want %d", name, got, c.want)
 		}
 	}
@@ -294,7 +294,7 @@ func TestQueueBeforeAFullCacheTellsNoSlots(t *testing.T) {
 			b.SetUsage(c.usage, c.running)
 			b.SetQueue(c.running, 10)
 		}
-		if got := int32(fleet.SlotCount(b)); got != c.want {
+		if got := int32(b.SlotCount()); got != c.want {
 			t.Errorf("%+v: %d slots", c, got)
 		}
 	}
@@ -335,7 +335,7 @@ func TestSlotsAreLearnedOnceUnderEachLimit(t *testing.T) {
 			g := routertest.New(t, 1, nil)
 			b := g.Members[0]
 			g.SetMaxActive(limit)
-			if got := fleet.SlotCount(b); got != max(limit, 0) {
+			if got := b.SlotCount(); got != max(limit, 0) {
 				t.Errorf("limit %d stands for %d slots", limit, got)
 			}
 			for range 2 {
@@ -343,7 +343,7 @@ func TestSlotsAreLearnedOnceUnderEachLimit(t *testing.T) {
 				scrape(g)
 				g.Fleet.LearnFromAnswers(true)
 			}
-			if got := fleet.SlotCount(b); got != 16 {
+			if got := b.SlotCount(); got != 16 {
 				t.Errorf("%s under limit %d: decisions go by %d slots, want 16", way, limit, got)
 			}
 			if status := g.RoomStatus(b, room.Last); status != nil && status.Slots != 16 {
@@ -361,7 +361,7 @@ func TestQueueBehindALongPromptTeachesNoSlots(t *testing.T) {
 		for range 2 {
 			g.Members[0].ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: 16, Waiting: 9}, KVUsage: 0.8})
 		}
-		if got := fleet.SlotCount(g.Members[0]); got != want {
+		if got := g.Members[0].SlotCount(); got != want {
 			t.Errorf("with a fifth of the memory free, and a prompt of %d bytes: %d slots, want %d", bytes, got, want)
 		}
 	}
@@ -375,7 +375,7 @@ func TestKeptShareFollowsRepeatedPrompts(t *testing.T) {
 			req := talk.Next()
 			g.Answer(req, max(int64(hits*float64(req.Bytes)/4), 16))
 		}
-		if got := fleet.KeptShare(g.Members[0]); got > 0.5 != isKept {
+		if got := g.Members[0].KeptShare(); got > 0.5 != isKept {
 			t.Errorf("with a hit rate of %v, the kept share is %.2f", hits, got)
 		}
 	}
@@ -388,8 +388,8 @@ func TestFrozenMetricsTeachNoSlots(t *testing.T) {
 			b.NoteComputed()
 			b.ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: 4, Waiting: 1}, Work: work})
 		}
-		if b.HasFrozenMetrics() != wantFrozen || (fleet.SlotCount(b) == 0) != wantFrozen {
-			t.Errorf("with a counter at %v: frozen is %v, with %d slots", work, b.HasFrozenMetrics(), fleet.SlotCount(b))
+		if b.HasFrozenMetrics() != wantFrozen || (b.SlotCount() == 0) != wantFrozen {
+			t.Errorf("with a counter at %v: frozen is %v, with %d slots", work, b.HasFrozenMetrics(), b.SlotCount())
 		}
 	}
 }
@@ -401,7 +401,7 @@ func TestQueueOfSeveralModelsTellsNoSlots(t *testing.T) {
 		for range 3 {
 			b.ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: 6, Waiting: 9}})
 		}
-		if got := fleet.SlotCount(b); got != want {
+		if got := b.SlotCount(); got != want {
 			t.Errorf("with slots for each model (%v): %d slots, want %d", perModel, got, want)
 		}
 	}
@@ -417,7 +417,7 @@ func newHybrid(t *testing.T) *routertest.Rig {
 func TestShortPromptOnAHybridTakesABlockAndAStateThatNoneShares(t *testing.T) {
 	g := newHybrid(t)
 	request := func(i int) *query.Request {
-		return routertest.OfRank(room.Equal, routertest.Text(0, 2000)+routertest.Text(i+1, 400))
+		return routertest.OfPriority(room.Equal, routertest.Text(0, 2000)+routertest.Text(i+1, 400))
 	}
 	var last *ticket.Ticket
 	for i := range 10 {
@@ -429,7 +429,7 @@ func TestShortPromptOnAHybridTakesABlockAndAStateThatNoneShares(t *testing.T) {
 	if begun, grown := last.UnitsAt(0), last.UnitsAt(1000); begun != 400 || grown != 400 {
 		t.Errorf("a request pays %d units, and %d with an answer within its block; want 400", begun, grown)
 	}
-	if n := g.Estimate(routertest.OfRank(room.Equal, routertest.Text(99, 2400)), g.Members).Least; n.IsMostlyCached() {
+	if n := g.Estimate(routertest.OfPriority(room.Equal, routertest.Text(99, 2400)), g.Members).Least; n.IsMostlyCached() {
 		t.Errorf("a new prompt with the need %+v counts as cached", n)
 	}
 }

@@ -49,7 +49,7 @@ func (b *Backend) ApplyScrape(s Scrape) {
 	case !booksRoom(b):
 		learnSlots(b, &reading)
 	case reading.HasGauges: // without them, LearnFromAnswers takes the readings
-		Of(b).takeReading(b, reading)
+		b.Fleet().takeReading(b, reading)
 	}
 	recordQueue(b, s.Running)
 }
@@ -66,7 +66,7 @@ func recordBypass(b *Backend, s *Scrape) {
 	q.mu.Unlock()
 	var booked int64
 	if least > 0 { // the ledger calls countOrphans under its own lock, so it is read without the queue's
-		booked = max(Of(b).Sequences(b)-max(s.BookedSince, 0), 0)
+		booked = max(b.Fleet().Sequences(b)-max(s.BookedSince, 0), 0)
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -86,21 +86,21 @@ func recordBypass(b *Backend, s *Scrape) {
 // SetQueue is the part of ApplyScrape that learns the slots, from how many requests the engine runs and how many may be waiting
 // for a slot. Call SetUsage first: a queue before a nearly full cache tells nothing of the slots.
 func (b *Backend) SetQueue(running, waiting int64) {
-	if !booksRoom(b) || !AccountOf(b).hasGauges.Load() { // else LearnRoom brings the same reading
-		learnSlots(b, &room.Reading{HasGauges: true, Usage: CacheUsage(b), Running: running, Waiting: waiting})
+	if !booksRoom(b) || !b.Account().hasGauges.Load() { // else LearnRoom brings the same reading
+		learnSlots(b, &room.Reading{HasGauges: true, Usage: b.CacheUsage(), Running: running, Waiting: waiting})
 	}
 	recordQueue(b, running)
 }
 
-func booksRoom(b *Backend) bool { return Of(b) != nil && Of(b).IsAuto() }
+func booksRoom(b *Backend) bool { return b.Fleet() != nil && b.Fleet().IsAuto() }
 
 // checkScrape records whether a scrape's gauges can be believed. It returns a reading without gauges if not. Call SetUsage first.
 func checkScrape(b *Backend, s *Scrape) room.Reading {
-	a, usage := AccountOf(b), CacheUsage(b)
+	a, usage := b.Account(), b.CacheUsage()
 	a.progress.readCounter(s.Work)
 	hasCounter := s.Work > 0 || s.CountsPrefill
 	b.capacity.freeze.read(metricsFigures{s.Running, s.Waiting, usage, s.Work}, hasCounter && s.ComputedTokens == 0)
-	hasGauges := s.Known && !b.HasFrozenMetrics() && !Described(b).SlotsPerModel // a sum does not tell which model's requests wait
+	hasGauges := s.Known && !b.HasFrozenMetrics() && !b.Described().SlotsPerModel // a sum does not tell which model's requests wait
 	a.hasGauges.Store(hasGauges)
 	if !hasGauges {
 		return room.Reading{}
@@ -115,24 +115,24 @@ func checkScrape(b *Backend, s *Scrape) room.Reading {
 // readLongestPrompt returns room.Reading.LongestPrompt, and lets it fade by half in about a minute of scrapes.
 func readLongestPrompt(b *Backend) float64 {
 	const fade = 0.99
-	a, tokens := AccountOf(b), Described(b).memoryTokens()
+	a, tokens := b.Account(), b.Described().memoryTokens()
 	bytes := a.longestPrompt.Load()
 	a.longestPrompt.CompareAndSwap(bytes, int64(fade*float64(bytes)))
 	if tokens == 0 {
 		return 0
 	}
 	bytesPerToken := a.lastModel().BytesPerToken()
-	return float64(bytes+RoomLayout(b).Overhead(bytesPerToken)) / bytesPerToken / float64(tokens)
+	return float64(bytes+b.RoomLayout().Overhead(bytesPerToken)) / bytesPerToken / float64(tokens)
 }
 
 // learnSlots is takeReading where no room is booked.
 func learnSlots(b *Backend, r *room.Reading) {
-	e := room.Engine{Slots: int64(AllowedSlots(b, AutoMaxActive)), Replicas: b.Ranks(), Sequences: r.Running + r.Waiting}
-	if f := Of(b); f != nil {
+	e := room.Engine{Slots: int64(b.AllowedSlots(AutoMaxActive)), Replicas: b.Ranks(), Sequences: r.Running + r.Waiting}
+	if f := b.Fleet(); f != nil {
 		e.Sequences = max(e.Sequences, f.Sequences(b))
-		e.Prefill = f.tables.Loads.Load(b.Slot).Novel
+		e.Prefill = f.tables.Loads.Load(b.Number).Novel
 	}
-	a := AccountOf(b)
+	a := b.Account()
 	e.PrefillRate = a.lastModel().PrefillSpeed().Value * b.Speed() * float64(e.Replicas)
 	a.mu.Lock()
 	defer a.mu.Unlock()

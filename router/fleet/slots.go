@@ -40,13 +40,13 @@ type engineQueue struct {
 // engineSlots returns the first of these that is known: the slots as told, as learned, as a number of SetMaxActive implies,
 // and as assumed. The caller holds the queue's lock.
 func engineSlots(b *Backend) Sourced[int] {
-	described := Described(b).Slots
+	described := b.Described().Slots
 	if described.From != "" && described.From != FromDefault {
 		return described
 	}
 	var implied Sourced[int]
-	if f := Of(b); f != nil {
-		implied = Count(AllowedSlots(b, f.MaxActive()), FromMaxActive)
+	if f := b.Fleet(); f != nil {
+		implied = Count(b.AllowedSlots(f.MaxActive()), FromMaxActive)
 	}
 	if b.queue.mostRunning > int64(implied.Value) {
 		implied = Sourced[int]{}
@@ -65,8 +65,8 @@ func publishSlots(b *Backend) Sourced[int] {
 
 // AllowedSlots returns how many requests b may have at once under that argument of SetMaxActive. Slots that are only learned
 // or assumed limit nothing, so under AutoMaxActive it is 0 unless they are told.
-func AllowedSlots(b *Backend, most int) int {
-	told := Described(b).Slots
+func (b *Backend) AllowedSlots(most int) int {
+	told := b.Described().Slots
 	share := int(min(math.Ceil(float64(max(most, 0))*b.Speed()), MaxRunning))
 	switch {
 	case told.From == FromConfig, told.From == FromEngine && most == AutoMaxActive:
@@ -80,7 +80,7 @@ func AllowedSlots(b *Backend, most int) int {
 // recordQueue takes the running requests of a scrape, and the slots that the scrapes have taught.
 func recordQueue(b *Backend, running int64) {
 	defer publishSlots(b)
-	a, q := AccountOf(b), b.queue
+	a, q := b.Account(), b.queue
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	q.mu.Lock()
@@ -91,4 +91,4 @@ func recordQueue(b *Backend, running int64) {
 }
 
 // LastWaiting returns how many requests waited inside b's engine at its last scrape, or 0 if it does not tell. It takes no lock.
-func LastWaiting(b *Backend) int64 { return b.queue.waiting.Load() }
+func (b *Backend) LastWaiting() int64 { return b.queue.waiting.Load() }

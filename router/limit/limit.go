@@ -89,15 +89,15 @@ func (l *Limits) readLimits() {
 	for i, b := range l.set.Backends {
 		f, bypass := &l.bounds[i], l.set.Facts[i].Bypass
 		if l.req.Grant == nil {
-			f.limit = int32(min(int64(fleet.AllowedModelSlots(b, l.req.Model, most))+l.fleet.OtherRequests(b, l.req.Model, most), fleet.MaxRunning))
+			f.limit = int32(min(int64(b.AllowedModelSlots(l.req.Model, most))+l.fleet.OtherRequests(b, l.req.Model, most), fleet.MaxRunning))
 		} else {
-			limit, isGranted := l.req.Grant.Find(fleet.GrantKey(b))
+			limit, isGranted := l.req.Grant.Find(b.GrantKey())
 			f.isDenied = !isGranted
 			if limit > 0 {
 				f.limit = int32(min(int64(limit)+bypass, fleet.MaxRunning))
 			}
 		}
-		f.Full = f.isDenied || f.limit > 0 && l.tables.MostActive(b.Slot)+bypass >= int64(f.limit)
+		f.Full = f.isDenied || f.limit > 0 && l.tables.MostActive(b.Number)+bypass >= int64(f.limit)
 		if f.Full {
 			l.WithRoom--
 		}
@@ -152,7 +152,7 @@ func (l *Limits) gather(isGranted bool, most int) {
 	}
 	m := l.req.Estimates
 	g.pause = m.Pauses.Longest(l.req.Now)
-	split := pace.Gather(g.candidates, pace.Stream{Level: pace.Level(l.req.Rank), Goal: l.req.TimePerToken, Pause: g.pause})
+	split := pace.Gather(g.candidates, pace.Stream{Level: pace.Level(l.req.Priority), Goal: l.req.TimePerToken, Pause: g.pause})
 	if split.Needed == len(g.candidates) && split.Overloaded == 0 {
 		return
 	}
@@ -175,7 +175,7 @@ func (l *Limits) draw(candidates []pace.Candidate, n int) []pace.Candidate {
 }
 
 func engineKey(b *fleet.Backend) uint64 {
-	return cmp.Or(fleet.AccountOf(b).LockstepKey(), fleet.GrantKey(b))
+	return cmp.Or(b.Account().LockstepKey(), b.GrantKey())
 }
 
 // addBackend makes the eligible backend i a candidate, or a further rank of one.
@@ -185,8 +185,8 @@ func (g *Gathering) addBackend(i int, b *fleet.Backend) {
 		g.otherRanks[key] = append(ranks, i)
 		return
 	}
-	g.candidates = append(g.candidates, pace.Candidate{State: fleet.AccountOf(b).PaceState(), Key: key, Ref: i})
-	if key == fleet.GrantKey(b) {
+	g.candidates = append(g.candidates, pace.Candidate{State: b.Account().PaceState(), Key: key, Ref: i})
+	if key == b.GrantKey() {
 		return
 	}
 	if g.otherRanks == nil {
@@ -226,7 +226,7 @@ func (l *Limits) appendWithRoom(to []int, c pace.Candidate) []int {
 		}
 		// A conversation's cached turns take memory again while it runs. Only a prefix that others share is likely to be there.
 		e := l.fleet.ReadModelRoom(l.set.Backends[i], l.req.Model)
-		need := e.NeedOf(room.Length(l.req.Bytes), l.req.Rank).BehindPrefix(room.Length(min(l.match.Held[i], l.match.Shared)))
+		need := e.NeedOf(room.Length(l.req.Bytes), l.req.Priority).BehindPrefix(room.Length(min(l.match.Held[i], l.match.Shared)))
 		if !e.IsSilent && e.StartsAtOnce(need) {
 			to = append(to, i)
 		}
@@ -237,7 +237,7 @@ func (l *Limits) appendWithRoom(to []int, c pace.Candidate) []int {
 // denyOthers marks all backends as full except the chosen ones, and those that hold much more of the prompt than any of them. It denies
 // none if no chosen backend has the model loaded.
 func (l *Limits) denyOthers(m *fleet.Model, chosen []int) {
-	if !slices.ContainsFunc(chosen, func(i int) bool { return query.FindsModelLoaded(&l.req.Request, l.set.Backends[i]) }) {
+	if !slices.ContainsFunc(chosen, func(i int) bool { return l.req.Request.FindsModelLoaded(l.set.Backends[i]) }) {
 		return
 	}
 	var held int64

@@ -95,17 +95,17 @@ func gatherOnLast(g *routertest.Rig) {
 		var s pace.State
 		s.Loads[pace.Level(room.First)].Duty = float64(i) / 100
 		s.Loads[pace.Level(room.Last)].Duty = 0.9
-		fleet.AccountOf(b).SetPaceState(s)
+		b.Account().SetPaceState(s)
 	}
 }
 
 // silenceLast gives the last backend two streams that have got nothing for seconds. It returns a batch's request there.
 func silenceLast(g *routertest.Rig) *ticket.Ticket {
-	job := routertest.OfRank(room.Last, "job")
+	job := routertest.OfPriority(room.Last, "job")
 	job.Pin = g.Members[2]
 	batch := g.MustRoute(job)
 	g.Cleanup(batch.Close)
-	chat := routertest.OfRank(room.First, "hi")
+	chat := routertest.OfPriority(room.First, "hi")
 	chat.Pin = g.Members[2]
 	g.Decoding(chat)
 	g.Decoding(chat).Units()
@@ -122,7 +122,7 @@ func setLocksteps(g *routertest.Rig, names ...string) {
 
 func TestExplainShowsWhereAStreamGathers(t *testing.T) {
 	serveOnFirst := func(g *routertest.Rig, bytes int) {
-		req := routertest.OfRank(room.First, routertest.Text(1, 40_000)[:bytes])
+		req := routertest.OfPriority(room.First, routertest.Text(1, 40_000)[:bytes])
 		req.Pin = g.Members[0]
 		g.Serve(req)
 	}
@@ -135,17 +135,17 @@ func TestExplainShowsWhereAStreamGathers(t *testing.T) {
 		"a long one stays":           {func(g *routertest.Rig, _ *query.Request) { serveOnFirst(g, 30_000) }, []string{"b"}},
 		"in its own zone":            {func(g *routertest.Rig, _ *query.Request) { g.Members[2].SetRemote(true) }, []string{"a", "c"}},
 		"where it starts at once": {func(g *routertest.Rig, _ *query.Request) {
-			other := routertest.OfRank(room.First, routertest.Text(2, 70_000))
+			other := routertest.OfPriority(room.First, routertest.Text(2, 70_000))
 			other.Pin = g.Members[2]
 			g.Decoding(other)
 		}, []string{"a", "c"}},
 		"not on an engine that hangs": {func(g *routertest.Rig, _ *query.Request) {
 			g.Members[2].ApplyScrape(fleet.Scrape{Work: 1})
-			ticket.NoteTokens(silenceLast(g), 0) // a comment of the engine
+			silenceLast(g).NoteTokens(0) // a comment of the engine
 			g.Members[2].ApplyScrape(fleet.Scrape{Work: 1})
 		}, []string{"a", "c"}},
 		"beside silent streams, if a batch's stream flows": {func(g *routertest.Rig, _ *query.Request) {
-			ticket.NoteTokens(silenceLast(g), 1)
+			silenceLast(g).NoteTokens(1)
 		}, []string{"a", "b"}},
 		"beside silent streams, if a batch is answered": {func(g *routertest.Rig, _ *query.Request) {
 			silenceLast(g).Begin()
@@ -160,9 +160,9 @@ func TestExplainShowsWhereAStreamGathers(t *testing.T) {
 			setLocksteps(g, "", "", "x")
 		}, []string{"a", "b"}},
 		"no stream": {func(_ *routertest.Rig, req *query.Request) { req.Unstreamed = true }, nil},
-		"the batch": {func(_ *routertest.Rig, req *query.Request) { req.Rank = room.Last }, nil},
+		"the batch": {func(_ *routertest.Rig, req *query.Request) { req.Priority = room.Last }, nil},
 	} {
-		g, req := routertest.NewAuto(t, 3), routertest.OfRank(room.First, routertest.Text(1, 40_000))
+		g, req := routertest.NewAuto(t, 3), routertest.OfPriority(room.First, routertest.Text(1, 40_000))
 		c.change(g, req)
 		gatherOnLast(g)
 		d, err := g.Explain(req, g.Members)

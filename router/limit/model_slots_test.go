@@ -34,7 +34,7 @@ func TestPeersRequestTakesASlotOfEachModelUnlessItsModelIsTold(t *testing.T) {
 			g.SetMaxActive(most)
 			g.DescribeAll(slotsPerModel(1, "m", "other"))
 			const peer = ledger.Self + 1
-			number := g.Members[0].Slot
+			number := g.Members[0].Number
 			g.Ledger.SetRole(number, ledger.Follower)
 			g.Ledger.SetPeerLoad(peer, number, ledger.Load{Active: 1})
 			if told != "" {

@@ -46,8 +46,8 @@ func (m *Match) readIndexAnswer() {
 	}
 }
 
-// ValidateTiers returns all faults of w, or nil.
-func ValidateTiers(w TierWeights) error {
+// Validate returns all faults of w, or nil.
+func (w TierWeights) Validate() error {
 	var faults state.Faults
 	for t, v := range w {
 		faults.Want(v >= 0 && v <= 1, "tier_weights: %v is %v: want 0 to 1", kvindex.Tier(t), v)

@@ -26,7 +26,7 @@ func indexed(g *routertest.Rig, p *kvindex.Prompt, held []map[kvindex.Tier]int, 
 		if tiers == nil {
 			continue
 		}
-		s, err := x.Open(kvindex.Origin{Slot: b.Slot})
+		s, err := x.Open(kvindex.Origin{Backend: b.Number})
 		if err != nil {
 			g.Fatal(err)
 		}

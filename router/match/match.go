@@ -234,7 +234,7 @@ func (m *Match) SharedChain(i int, size *room.Size) []uint64 {
 	if m.req.SkipsCache || m.set.Facts[i].Slotted {
 		return nil
 	}
-	sharable := size.SharableMemory(fleet.RoomLayout(m.set.Backends[i]))
+	sharable := size.SharableMemory(m.set.Backends[i].RoomLayout())
 	return m.req.Chain[:min(len(m.req.Chain), int(sharable)/m.tables.BlockSize)]
 }
 
@@ -287,7 +287,7 @@ func (m *Match) IdleOn(i int) time.Duration {
 
 // IsOnlyHolder reports whether the eligible backend i has the longest known prefix, and no other backend has.
 func (m *Match) IsOnlyHolder(i int) bool {
-	return len(m.Walk.Replicas) == 1 && m.Walk.Replicas[0] == m.set.Backends[i].Slot
+	return len(m.Walk.Replicas) == 1 && m.Walk.Replicas[0] == m.set.Backends[i].Number
 }
 
 // holdings is what Find has found of a prompt, as the input of Session and reachFinder. They only read it. Lengths are bytes of CBR.

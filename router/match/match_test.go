@@ -322,7 +322,7 @@ func TestModelIsLoadedOnlyWhenThatPaysOff(t *testing.T) {
 		for user := range 10 {
 			loads = loads || g.Serve(routertest.NewChat(user, "system").Next()) == "b"
 		}
-		if loads != c.wantLoad || fleet.HasLoaded(g.Members[1], "m") != loads {
+		if loads != c.wantLoad || g.Members[1].HasLoaded("m") != loads {
 			t.Errorf("%s: loads is %v", name, loads)
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"kvca/router/eligible"
-	"kvca/router/fleet"
 	"kvca/router/query"
 	"kvca/router/tables"
 	"kvca/state"
@@ -123,7 +122,7 @@ func (f *reachFinder) longestElsewhere() (longest int64) {
 		}
 		if facts := &f.set.Facts[j]; facts.Slotted && (isOnlyShared(f.req, held, f.shared) || f.isSlotLost) {
 			idle := max(int64(facts.Slots), 1) - requestsOn(f.tables, facts)
-			blocks := fleet.SlotCacheOf(f.set.Backends[j]).FindIdle(f.req.Chain, int(idle))
+			blocks := f.set.Backends[j].SlotCache().FindIdle(f.req.Chain, int(idle))
 			held = min(held, int64(blocks*f.tables.BlockSize))
 		}
 		longest = max(longest, held)

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"kvca/router/eligible"
-	"kvca/router/fleet"
 	"kvca/router/query"
 	"kvca/router/tables"
 	"kvca/state/blockmap"
@@ -78,7 +77,7 @@ func (s *Session) find(req *query.Query, set *eligible.Set, h holdings) {
 // mayKeepEvicted reports whether the eligible backend i may hold what its mirror has evicted.
 func (s *Session) mayKeepEvicted(i int) bool {
 	b := s.set.Backends[i]
-	return fleet.LearnsSize(b) && (fleet.HasTiers(b) || s.req.Estimates.OutgrowsMirrors())
+	return b.LearnsSize() && (b.HasTiers() || s.req.Estimates.OutgrowsMirrors())
 }
 
 // findDropped stands in for the session table where a conversation is too short for it: the block map recalls who had its evicted blocks.
@@ -97,7 +96,7 @@ func (s *Session) findDropped(h holdings) {
 
 // mayHaveMadeRoom reports whether a full block map explains that a session's last turn is missing, while its backend's mirror does not.
 func (s *Session) mayHaveMadeRoom(last session.Turn) bool {
-	_, mirrorIsFull := s.tables.Locations.Age(last.Slot, s.req.Now)
+	_, mirrorIsFull := s.tables.Locations.Age(last.Backend, s.req.Now)
 	return s.Idle >= blockmap.RecentIdle && !mirrorIsFull
 }
 
@@ -120,10 +119,10 @@ func opensConversation(req *query.Query, mark *Mark) bool {
 // if there is none, or the backend has lost its cache since.
 func (s *Session) lastTurn(key session.Key) (session.Turn, int) {
 	last, ok := s.tables.Sessions.Last(key, s.req.Now)
-	if !ok || last.Generation != s.tables.Locations.Generation(last.Slot) {
+	if !ok || last.Generation != s.tables.Locations.Generation(last.Backend) {
 		return last, -1
 	}
-	return last, s.set.IndexOf(last.Slot)
+	return last, s.set.IndexOf(last.Backend)
 }
 
 // Outcome is Decision.Session for the eligible backend i.
@@ -153,7 +152,7 @@ func (s *Session) OthersSince(i int, at time.Duration) int {
 		return 0
 	}
 	number := s.set.Facts[i].Number
-	return turns.CountSince(session.Turn{Key: s.req.SlotKey(), Slot: number, Generation: s.tables.Locations.Generation(number), At: at})
+	return turns.CountSince(session.Turn{Key: s.req.SlotKey(), Backend: number, Generation: s.tables.Locations.Generation(number), At: at})
 }
 
 // adapterTracker is implemented by Sessions that keep the uses of adapters, as session.Table does.
@@ -172,6 +171,6 @@ func (s *Session) AdapterMemory(i int) (memory session.AdapterMemory, tracked bo
 		return memory, false
 	}
 	b := s.set.Backends[i]
-	use := session.Turn{Key: s.req.Adapter, Slot: b.Slot, Generation: s.tables.Locations.Generation(b.Slot)}
-	return tracker.AdapterMemory(use, cmp.Or(fleet.Described(b).MaxAdapters, defaultMaxAdapters)), true
+	use := session.Turn{Key: s.req.Adapter, Backend: b.Number, Generation: s.tables.Locations.Generation(b.Number)}
+	return tracker.AdapterMemory(use, cmp.Or(b.Described().MaxAdapters, defaultMaxAdapters)), true
 }

@@ -43,7 +43,7 @@ func (m *Match) correctForSlots() {
 		hadMost := m.Held[i] == longest && longest > shared
 		switch {
 		case !m.set.Facts[i].Slotted:
-		case !query.FindsModelLoaded(&m.req.Request, m.set.Backends[i]):
+		case !m.req.Request.FindsModelLoaded(m.set.Backends[i]):
 			m.Held[i] = 0
 		case view.Known && i != view.Home:
 			m.Held[i] = min(m.heldInSlots(i, true), shared)
@@ -81,7 +81,7 @@ func (m *Match) findHome(shared int64) {
 		o.Cause = fleet.BySimilarPrompt
 	case max(others, int(requestsOn(m.tables, &m.set.Facts[i]))) >= int(max(m.set.Facts[i].Slots, 1)):
 		o.Cause = fleet.ByLackOfSlots
-		if fleet.Described(m.set.Backends[i]).SavesSlots {
+		if m.set.Backends[i].Described().SavesSlots {
 			guess = 1
 		}
 	default:
@@ -103,12 +103,12 @@ func (m *Match) heldInSlots(i int, isShared bool) int64 {
 	if m.Held[i] < int64(m.tables.BlockSize) {
 		return m.Held[i]
 	}
-	match, hasPrompts := fleet.SlotCacheOf(b).Find(m.req.Chain)
+	match, hasPrompts := b.SlotCache().Find(m.req.Chain)
 	upTo := func(blocks int) int64 { return min(m.Held[i], int64(blocks*m.tables.BlockSize)) }
 	held := m.Held[i]
 	// What is in none of the slots that this node knows of is lost, unless a peer has put it there or the engine has saved it.
 	missing := m.Walk.Expected(f.Number) > match.Blocks
-	if missing && !m.tables.HasPeers() && !fleet.SavesPrompts(b) {
+	if missing && !m.tables.HasPeers() && !b.SavesPrompts() {
 		held, missing = upTo(match.Blocks), false
 	}
 	switch requests := requestsOn(m.tables, f); {

@@ -158,7 +158,7 @@ func (a *Auto) mayAllFit(f *holding.Fleet) bool {
 		return false
 	}
 	if f.HasWaiters() || f.ExceedsDoubt() || a.fleet.Model(a.model).EvictsSessions(f.Now) {
-		a.putNote(noteEvicts, a.key, f.Caches[0].Name.Slot)
+		a.putNote(noteEvicts, a.key, f.Caches[0].Name.Backend)
 		return false
 	}
 	return !a.hasNote(noteEvicts, a.key)
@@ -241,7 +241,7 @@ func (a *Auto) hasNote(kind noteKind, subject session.Key) bool {
 // countTurn learns from a turn that has asked f for a place.
 func (a *Auto) countTurn(f *holding.Fleet, t *holding.Turn) {
 	if t.Waits() {
-		a.putNote(noteNeeded, a.key, t.Cache().Slot)
+		a.putNote(noteNeeded, a.key, t.Cache().Backend)
 		if !a.isActive.Load() {
 			a.review(f.Now)
 		}
@@ -260,7 +260,7 @@ func (a *Auto) countTurn(f *holding.Fleet, t *holding.Turn) {
 	}
 	a.isCrowded = isCrowded
 	if isCrowded && f.Now-a.crowdedSince >= crowdedFor {
-		a.putNote(noteCrowded, a.key, t.Cache().Slot)
+		a.putNote(noteCrowded, a.key, t.Cache().Backend)
 	}
 }
 

@@ -53,7 +53,7 @@ func (s *Service) watchFill(auto *Auto, members []*fleet.Backend) {
 	defer s.placing.Unlock()
 	f := s.readFleet(auto.model, members)
 	if auto.forecast.update(s.tables, f, auto.deferred.promptBytes()) >= recordFrom {
-		auto.putNote(noteFilling, auto.key, f.Caches[0].Name.Slot)
+		auto.putNote(noteFilling, auto.key, f.Caches[0].Name.Backend)
 		auto.review(f.Now)
 	}
 }

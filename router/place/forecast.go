@@ -81,11 +81,11 @@ func (v *forecast) estimate(t *tables.Tables, f *holding.Fleet) float64 {
 		if c.Name.Rank > 0 { // the first one stands for its backend
 			return u
 		}
-		load := t.Loads.Load(c.Name.Slot)
+		load := t.Loads.Load(c.Name.Backend)
 		u = session.Usage{Sessions: int(load.Active), Bytes: load.Novel}
-		if int(c.Name.Slot) < len(v.residents) {
-			u.Sessions += int(v.residents[c.Name.Slot].Sessions)
-			u.Bytes += int64(v.residents[c.Name.Slot].Bytes)
+		if int(c.Name.Backend) < len(v.residents) {
+			u.Sessions += int(v.residents[c.Name.Backend].Sessions)
+			u.Bytes += int64(v.residents[c.Name.Backend].Bytes)
 		}
 		return u
 	})

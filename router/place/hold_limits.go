@@ -69,7 +69,7 @@ func (a *Auto) willWait(f *holding.Fleet, req *holding.Request, c Client) bool {
 	}
 	// A proxy such as LiteLLM keeps a request open after its client has left, so only the retry shows that.
 	if first, found := f.EqualWaiter(req); found && f.Now-first.At >= minRetryGap {
-		a.countLeaver(clientKey(req), first.Slot)
+		a.countLeaver(clientKey(req), first.Backend)
 		return false
 	}
 	canWait := a.limits.longestHold(c.Timeout) > 0

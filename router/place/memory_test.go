@@ -25,7 +25,7 @@ func TestSessionsEnterByTheMemoryThatAutoHasBooked(t *testing.T) {
 		"running turns count once": {func(*placeRig) {}, agentsThatEnter},
 		"short prompts": {func(g *placeRig) {
 			for i := range 20 {
-				g.Decoding(routertest.OfRank(room.Alone, routertest.Text(100+i, 1000)))
+				g.Decoding(routertest.OfPriority(room.Alone, routertest.Text(100+i, 1000)))
 			}
 		}, agentsThatEnter - 1},
 		"a peer's requests":     {func(g *placeRig) { g.Ledger.SetPeerMemory(1, 0, ledger.Memory{Prompts: agentBytes}) }, agentsThatEnter - 1},

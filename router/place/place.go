@@ -74,7 +74,7 @@ func (p *Place) MaxWait() time.Duration {
 // NoteClientLeft tells that the client has left before the first token. Call it before Close. It does nothing on nil.
 func (p *Place) NoteClientLeft() {
 	if p != nil && p.wasHeld {
-		p.auto.countLeaver(p.client, p.turn.Cache().Slot)
+		p.auto.countLeaver(p.client, p.turn.Cache().Backend)
 	}
 }
 
@@ -98,18 +98,18 @@ func (p *Place) Enter(members []*fleet.Backend) {
 }
 
 // Settle moves the place to the backend of an attempt, unless that is for the other leg of a split request.
-func Settle(p *Place, a Attempt, isPrefillLeg bool) {
+func (p *Place) Settle(a Attempt, isPrefillLeg bool) {
 	if isPrefillLeg != p.atPrefill {
 		return
 	}
 	b, m := a.Target()
 	p.attempt = a
 	p.backend = b
-	fleet.NoteSessionModel(b, m)
+	b.NoteSessionModel(m)
 	if p.deferral != nil && !p.auto.deferred.settle(p) {
 		return
 	}
-	if p.turn.Cache().Slot == b.Slot {
+	if p.turn.Cache().Backend == b.Number {
 		return
 	}
 	p.service.placing.Lock()
@@ -118,7 +118,7 @@ func Settle(p *Place, a Attempt, isPrefillLeg bool) {
 }
 
 // SettleRank moves the place to another rank of its backend.
-func SettleRank(p *Place, rank int) {
+func (p *Place) SettleRank(rank int) {
 	if p.turn.Cache().Rank != rank && rank < p.backend.Ranks() {
 		p.turn.SettleRank(rank)
 	}
@@ -149,7 +149,7 @@ func (p *Place) Close(answered bool) {
 
 // evidence says whether the place that the session has kept did hold its prompt.
 func (p *Place) evidence() session.Evidence {
-	expected := p.turn.ExpectedBytes(p.service.tables.Locations.Generation(p.backend.Slot))
+	expected := p.turn.ExpectedBytes(p.service.tables.Locations.Generation(p.backend.Number))
 	if expected == 0 {
 		return session.NoEvidence
 	}
@@ -163,12 +163,12 @@ func (p *Place) evidence() session.Evidence {
 }
 
 // IsSettledBy reports whether the place is at the backend of that attempt.
-func IsSettledBy(p *Place, a Attempt) bool { return p.turn != nil && p.attempt == a }
+func (p *Place) IsSettledBy(a Attempt) bool { return p.turn != nil && p.attempt == a }
 
 // Evicted returns cost.Input.Evicted in the memory of dst, which is empty: how many bytes of the residents' prompts the session would evict
 // on each backend, at the rank where that is least. novel returns the bytes that backend i would have to compute. The result is empty
 // unless holding turns back pays, and this leg is the one that has the place.
-func Evicted(p *Place, dst []float64, backends []*fleet.Backend, isPrefillLeg bool, novel func(i int) int64) []float64 {
+func (p *Place) Evicted(dst []float64, backends []*fleet.Backend, isPrefillLeg bool, novel func(i int) int64) []float64 {
 	if p == nil || p.passes || !p.turn.Pays() || isPrefillLeg != p.atPrefill {
 		return dst
 	}
@@ -178,7 +178,7 @@ func Evicted(p *Place, dst []float64, backends []*fleet.Backend, isPrefillLeg bo
 	k := 0
 	for i, b := range backends {
 		least := math.Inf(1)
-		for ; k < len(f.Caches) && f.Caches[k].Name.Slot == b.Slot; k++ {
+		for ; k < len(f.Caches) && f.Caches[k].Name.Backend == b.Number; k++ {
 			c := &f.Caches[k]
 			least = min(least, p.turn.Evicted(f, c)*float64(p.turn.Added(f, c, novel(i))))
 		}
@@ -189,7 +189,7 @@ func Evicted(p *Place, dst []float64, backends []*fleet.Backend, isPrefillLeg bo
 
 // EvictedOnRanks returns holding.Turn.Evicted for each of count ranks of the place's backend. It returns nil if no
 // session is held, or the backend has no such ranks.
-func EvictedOnRanks(p *Place, count int) (evicted []float64) {
+func (p *Place) EvictedOnRanks(count int) (evicted []float64) {
 	p.service.placing.Lock()
 	defer p.service.placing.Unlock()
 	f := p.service.readCaches(p.pool, p.backend)
@@ -280,7 +280,7 @@ func (s *Service) readFleet(pool string, members []*fleet.Backend) *holding.Flee
 	}
 	atPrefill := s.fleet.SplitsAll(members)
 	return s.readCaches(pool, slices.DeleteFunc(slices.Clone(members), func(b *fleet.Backend) bool {
-		return b.Eligibility() != usable || fleet.IsPrefillEngine(b) != atPrefill
+		return b.Eligibility() != usable || b.IsPrefillEngine() != atPrefill
 	})...)
 }
 
@@ -294,11 +294,11 @@ func (s *Service) readCaches(pool string, backends ...*fleet.Backend) *holding.F
 	f.Caches = f.Caches[:0]
 	for _, b := range backends {
 		c := holding.Cache{
-			Size: s.fleet.Mirrors.CacheSize(b, m), SizeDoubt: fleet.SizeDoubt(b),
-			Generation: s.tables.Locations.Generation(b.Slot), RunningLength: s.fleet.RunningLength(b) / int64(b.Ranks()),
+			Size: s.fleet.Mirrors.CacheSize(b, m), SizeDoubt: b.SizeDoubt(),
+			Generation: s.tables.Locations.Generation(b.Number), RunningLength: s.fleet.RunningLength(b) / int64(b.Ranks()),
 		}
 		for rank := range b.Ranks() {
-			c.Name = session.Cache{Slot: b.Slot, Rank: rank}
+			c.Name = session.Cache{Backend: b.Number, Rank: rank}
 			f.Caches = append(f.Caches, c)
 		}
 	}

@@ -42,7 +42,7 @@ func TestNewSessionTakesTheRankWithRoom(t *testing.T) {
 	for rank := range 2 { // sessions that other nodes serve
 		g.Config.Places.Record(session.Place{
 			ID: uint64(rank), Model: session.NameKey("m"), Stage: session.Running, At: g.Clock,
-			Cache: session.Cache{Slot: b.Slot, Rank: rank}, Bytes: rankAgentBytes,
+			Cache: session.Cache{Backend: b.Number, Rank: rank}, Bytes: rankAgentBytes,
 		})
 	}
 	b.SetRanks(0, []int64{0, 0, 2})

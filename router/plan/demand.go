@@ -31,7 +31,7 @@ func (p *Plan) Demand(histories *query.Histories) (d *admission.Demand, size roo
 		var layout room.Layout
 		d.Need = size.NeedOn(layout)
 		for _, b := range p.Eligible.Backends {
-			if next := fleet.RoomLayout(b); next != layout {
+			if next := b.RoomLayout(); next != layout {
 				layout = next
 				n := size.NeedOn(layout)
 				d.Need.Prompt = max(d.Need.Prompt, n.Prompt)
@@ -66,7 +66,7 @@ func (p *Plan) findHomes(m *fleet.Model) (homes []queuemsg.Home, elsewhere int64
 		if !p.Policy.UsesPrompt() {
 			saves = 0
 		}
-		homes = append(homes, queuemsg.Home{Key: fleet.GrantKey(p.Eligible.Backends[i]), Prefill: p.Match.NovelOn(i), Saves: saves})
+		homes = append(homes, queuemsg.Home{Key: p.Eligible.Backends[i].GrantKey(), Prefill: p.Match.NovelOn(i), Saves: saves})
 	}
 	return homes, p.Match.NovelOn(last.index)
 }
@@ -110,7 +110,7 @@ func (p *Plan) findPrefixes(size *room.Size) (prefixes []queuemsg.Prefix) {
 	}
 	best := slices.Index(p.Match.Held, p.Match.Longest)
 	chain := p.Match.SharedChain(best, size)
-	running := fleet.AccountOf(p.Eligible.Backends[best]).RunningBlocks(chain)
+	running := p.Eligible.Backends[best].Account().RunningBlocks(chain)
 	shared := len(p.Match.SharedPrefixOf(chain))
 	for _, blocks := range slices.Compact([]int{max(running, shared), min(running, shared)}) {
 		if blocks > 0 {

@@ -2,7 +2,6 @@ package plan
 
 import (
 	"kvca/router/fleet"
-	"kvca/router/query"
 	"kvca/state"
 	"kvca/state/ledger"
 )
@@ -20,7 +19,7 @@ import (
 func (p *Plan) Decision(g ledger.Grant, i int) Decision {
 	b, matched := p.Eligible.Backends[i], 0
 	if !p.Query.SkipsCache {
-		matched = p.Match.Walk.Matched(b.Slot)
+		matched = p.Match.Walk.Matched(b.Number)
 	}
 	d := Decision{
 		Phase: p.Match.Phase.String(), Policy: p.policyName, Reason: p.reason(i),
@@ -84,35 +83,35 @@ func (p *Plan) tokenBlocks(d *Decision, i int) {
 func (p *Plan) Candidates(members []*fleet.Backend, chosen string) []Candidate {
 	offered := make(map[state.BackendNumber]*ledger.Candidate, len(p.Offer.Order.Candidates))
 	for i := range p.Offer.Order.Candidates {
-		offered[p.Offer.Order.Candidates[i].Slot] = &p.Offer.Order.Candidates[i]
+		offered[p.Offer.Order.Candidates[i].Backend] = &p.Offer.Order.Candidates[i]
 	}
 	list := make([]Candidate, 0, len(members))
 	for _, b := range members {
-		list = append(list, p.candidate(b, offered[b.Slot], b.ID == chosen))
+		list = append(list, p.candidate(b, offered[b.Number], b.ID == chosen))
 	}
 	return list
 }
 
 // candidate explains one member. offer is nil if a stage has left it out, and each such cause needs its case here.
 func (p *Plan) candidate(b *fleet.Backend, offer *ledger.Candidate, chosen bool) Candidate {
-	c := Candidate{Backend: b.ID, Load: p.Offer.LoadOf(b.Slot, b.Bypass(), fleet.Slowness(b))}
+	c := Candidate{Backend: b.ID, Load: p.Offer.LoadOf(b.Number, b.Bypass(), b.Slowness())}
 	p.describeMatch(&c, b)
 	c.Eligible, c.Why = offer != nil, "costs more"
 	switch {
 	case chosen:
 		c.Why = "chosen"
-	case query.HasTried(&p.Query.Request, b):
+	case p.Query.Request.HasTried(b):
 		c.Why = "tried before"
 	case offer == nil && b.Standing() != fleet.Available:
 		c.Why = b.Standing().String()
-	case query.Excludes(&p.Query.Request, b):
+	case p.Query.Request.Excludes(b):
 		c.Why = p.Query.Excluded[b].Why
 		c.Reason = p.Query.Excluded[b].Reason
-	case offer == nil && p.Eligible.IndexOf(b.Slot) >= 0 && p.Limits.BoundOf(p.Eligible.IndexOf(b.Slot)).LeftToLower:
+	case offer == nil && p.Eligible.IndexOf(b.Number) >= 0 && p.Limits.BoundOf(p.Eligible.IndexOf(b.Number)).LeftToLower:
 		c.Why = "left to lower priorities"
-	case offer == nil && p.Eligible.IndexOf(b.Slot) >= 0 && p.Limits.BoundOf(p.Eligible.IndexOf(b.Slot)).Full:
+	case offer == nil && p.Eligible.IndexOf(b.Number) >= 0 && p.Limits.BoundOf(p.Eligible.IndexOf(b.Number)).Full:
 		c.Why = "has no free slot"
-	case offer == nil && !fleet.AnswersAlone(b):
+	case offer == nil && !b.AnswersAlone():
 		role, _ := b.Role()
 		c.Why = "has the role " + role.String()
 	case offer == nil:
@@ -132,12 +131,12 @@ func (p *Plan) candidate(b *fleet.Backend, offer *ledger.Candidate, chosen bool)
 
 // describeMatch says what is known of the prompt at a member, and from where.
 func (p *Plan) describeMatch(c *Candidate, b *fleet.Backend) {
-	c.MatchedBlocks, c.Index = p.Match.Walk.Matched(b.Slot), "map"
+	c.MatchedBlocks, c.Index = p.Match.Walk.Matched(b.Number), "map"
 	if p.Query.Index == nil || p.Query.SkipsCache || !b.Precise() {
 		return
 	}
 	c.MatchedBlocks, c.Index = 0, "unheard"
-	if m, heard := p.Query.Index.Held.Of(b.Slot); heard {
+	if m, heard := p.Query.Index.Held.Of(b.Number); heard {
 		c.MatchedBlocks, c.Index = m.Tokens/max(m.BlockSize, 1), "index"
 	}
 }

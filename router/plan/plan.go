@@ -82,7 +82,7 @@ func (p *Plan) ReadFavorites(d *admission.Demand) []admission.Engine {
 		return p.ReadEngines()
 	}
 	for _, h := range d.Homes {
-		if b := p.Fleet.ByKey(h.Key); b != nil && p.Eligible.IndexOf(b.Slot) >= 0 && !slices.Contains(backends, b) {
+		if b := p.Fleet.ByKey(h.Key); b != nil && p.Eligible.IndexOf(b.Number) >= 0 && !slices.Contains(backends, b) {
 			backends = append(backends, b)
 		}
 	}

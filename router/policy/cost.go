@@ -12,7 +12,6 @@ import (
 	"kvca/router/estimate"
 	"kvca/router/fleet"
 	"kvca/router/match"
-	"kvca/router/place"
 	"kvca/router/query"
 	"kvca/state/cbr"
 	"kvca/state/session"
@@ -103,8 +102,8 @@ func DefaultCost() CostConfig {
 	}
 }
 
-// ValidateCost returns the first fault of c, or nil.
-func ValidateCost(c *CostConfig) error {
+// Validate returns the first fault of c, or nil.
+func (c *CostConfig) Validate() error {
 	if c.NovelFactor < 0 || c.FanHalf <= 0 || c.Pressure <= 0 || c.Evict < 0 || c.Slow < 0 {
 		return fmt.Errorf("cost: novel factor %v, evict %v and slow %v must not be negative, fan half %v and pressure %v must be above zero",
 			c.NovelFactor, c.Evict, c.Slow, c.FanHalf, c.Pressure)
@@ -187,13 +186,13 @@ func (o *Offer) readInput(c *CostConfig, m *fleet.Model) {
 		Home: o.match.Session.Backend, Expired: o.match.Session.Expired, LastBytes: o.match.Session.LastBytes,
 	}
 	if s := &in.Session; s.Continues && s.Expired == 0 && !o.set.Facts[s.Home].Slotted {
-		s.HomeBytes = fleet.MirrorBlocks(o.set.Backends[s.Home]) * int64(o.tables.BlockSize)
+		s.HomeBytes = o.set.Backends[s.Home].MirrorBlocks() * int64(o.tables.BlockSize)
 	}
 	o.readCandidates(c.Pressure)
 	o.readResidents(m)
 	o.readSlotCaches(m)
 	o.readLoading(m)
-	in.Evicted = place.Evicted(o.req.Place, in.Evicted[:0], o.set.Backends, o.req.PrefillLeg, o.match.NovelOn)
+	in.Evicted = o.req.Place.Evicted(in.Evicted[:0], o.set.Backends, o.req.PrefillLeg, o.match.NovelOn)
 }
 
 // readCandidates fills the input's candidates, and LeastQueued. pressure is CostConfig.Pressure.
@@ -207,7 +206,7 @@ func (o *Offer) readCandidates(pressure time.Duration) {
 		c, f, load := &candidates[i], &facts[i], &loads[i]
 		*c = cost.Candidate{}
 		c.Slowness = f.Slowness
-		if b := o.set.Backends[i]; fleet.IsSlow(b) {
+		if b := o.set.Backends[i]; b.IsSlow() {
 			c.Slowness = o.req.Estimates.SlownessOf(b, o.req.Now)
 		}
 		c.Held = held[i]
@@ -217,28 +216,28 @@ func (o *Offer) readCandidates(pressure time.Duration) {
 		c.KnownContexts = load.Requests
 		c.ContextBytes = load.ContextBytes
 		c.Slots = f.Slots
-		if f.Slotted && f.Slots > 0 && query.FindsModelLoaded(&o.req.Request, o.set.Backends[i]) { // loading may have to wait for other models
-			c.Slots = int32(fleet.LimitToModel(o.set.Backends[i], o.req.Model, o.fleet.MaxActive(), int(f.Slots)))
+		if f.Slotted && f.Slots > 0 && o.req.Request.FindsModelLoaded(o.set.Backends[i]) { // loading may have to wait for other models
+			c.Slots = int32(o.set.Backends[i].LimitToModel(o.req.Model, o.fleet.MaxActive(), int(f.Slots)))
 			c.Slots += int32(o.fleet.OtherRequests(o.set.Backends[i], o.req.Model, o.fleet.MaxActive()))
 		}
-		if f.Room > 0 && c.Active > f.Room && !fleet.HasTiers(o.set.Backends[i]) {
+		if f.Room > 0 && c.Active > f.Room && !o.set.Backends[i].HasTiers() {
 			c.Room = int32(f.Room)
 		}
 		c.Remote = f.Remote
 		if c.Ahead() > 0 {
 			answerSeconds := max(o.Input.Request.OutputTokens*o.Input.Model.StepSeconds, 1) // until a request has waited there
-			c.SecondsPerSlot = fleet.SlotSeconds(o.set.Backends[i]).Or(answerSeconds / float64(f.Slots))
+			c.SecondsPerSlot = o.set.Backends[i].SlotSeconds().Or(answerSeconds / float64(f.Slots))
 		}
 		if f.Mirrored {
 			c.Pressure = f.CachePressure()
 			if !f.HasFreshPressure(stamp) {
 				c.Pressure = o.fleet.Mirrors.RenewPressure(o.set.Backends[i], pressure, o.req.Now)
 			}
-			if b := o.set.Backends[i]; c.Pressure > 0 && o.req.Session.Agent && !fleet.HasTiers(b) {
-				c.Kept = fleet.KeptShare(b)
+			if b := o.set.Backends[i]; c.Pressure > 0 && o.req.Session.Agent && !b.HasTiers() {
+				c.Kept = b.KeptShare()
 				c.Missed = 1 - c.Kept
 			}
-			c.Pinned = fleet.CacheUsage(o.set.Backends[i])
+			c.Pinned = o.set.Backends[i].CacheUsage()
 		}
 	}
 	o.Input.Candidates = candidates
@@ -304,12 +303,12 @@ const answerTokens = 256
 // backend i share. Requests that this node did not route are taken to be as long as this one.
 func (o *Offer) overfills(i int, m *fleet.Model) bool {
 	b := o.set.Backends[i]
-	context := fleet.Described(b).SharedContext.Value
+	context := b.Described().SharedContext.Value
 	requests := o.Input.Candidates[i].Active + 1
 	if context == 0 || requests == 1 {
 		return false
 	}
-	own, ownBytes := fleet.SlotCacheOf(b).Running()
+	own, ownBytes := b.SlotCache().Running()
 	bytes := ownBytes + max(requests-own, 1)*o.req.Bytes
 	each := float64(bytes)/float64(requests)/m.BytesPerToken() + answerTokens
 	return each*float64(min(requests, int64(o.set.Facts[i].Slots))) > float64(context)
@@ -346,7 +345,7 @@ const guessedLoadSeconds = 0.01
 
 // guessedLoad prefers the backend that has served the model last, and then one that has served none.
 func guessedLoad(b *fleet.Backend, m *fleet.Model) cost.Load {
-	switch may, evicts := fleet.MaySwapModel(b, m); {
+	switch may, evicts := b.MaySwapModel(m); {
 	case evicts:
 		return cost.Load{Seconds: 2 * guessedLoadSeconds}
 	case may:
@@ -358,18 +357,18 @@ func guessedLoad(b *fleet.Backend, m *fleet.Model) cost.Load {
 // modelLoad says what b has to load for the request.
 func (o *Offer) modelLoad(b *fleet.Backend, m *fleet.Model) cost.Load {
 	switch {
-	case query.FindsModelLoaded(&o.req.Request, b):
+	case o.req.Request.FindsModelLoaded(b):
 		return cost.Load{}
-	case fleet.Described(b).NoAutoload:
+	case b.Described().NoAutoload:
 		return cost.Load{Refuses: true}
 	case o.req.Work == query.WorkNone:
 		return cost.Load{}
 	}
 	load := cost.Load{Seconds: m.LoadSeconds.Or(defaultLoadSeconds)}
 	switch {
-	case fleet.HasLoaded(b, o.req.Model): // with another context
+	case b.HasLoaded(o.req.Model): // with another context
 		load.Evicts = chanceOfUse(o.req.Reloads[b])
-	case !fleet.HasNoModel(b):
+	case !b.HasNoModel():
 		load.Evicts = 1
 	}
 	return load

@@ -164,9 +164,9 @@ func TestAbsurdLoadsOfPeersLeaveCostsFinite(t *testing.T) {
 	g := routertest.New(t, 300, nil)
 	defer g.Ledger.Drop(1)
 	for _, b := range g.Members {
-		g.Ledger.SetRole(b.Slot, ledger.Follower)
-		g.Ledger.SetPeerBatch(1, b.Slot, ledger.Batch{Requests: 1, ContextBytes: math.MaxInt64}, 0)
-		g.Ledger.SetPeerLoad(1, b.Slot, ledger.Load{Active: math.MaxInt64})
+		g.Ledger.SetRole(b.Number, ledger.Follower)
+		g.Ledger.SetPeerBatch(1, b.Number, ledger.Batch{Requests: 1, ContextBytes: math.MaxInt64}, 0)
+		g.Ledger.SetPeerLoad(1, b.Number, ledger.Load{Active: math.MaxInt64})
 	}
 	g.Start(routertest.Request(cbr.Bootstrap, routertest.Text(1, 20_000)), g.Members[0]).Close()
 	for _, terms := range terms(g, routertest.Request(cbr.FollowUp, routertest.Text(1, 20_000), routertest.Text(2, 900))) {

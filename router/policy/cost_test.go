@@ -27,7 +27,7 @@ func TestNovelWorkGoesWhereThereIsRoom(t *testing.T) {
 	}
 	roomy.SetStanding(fleet.Available)
 	g.Clock += pressureCacheTime
-	if _, isFull := g.Blocks.Age(full.Slot, g.Clock); !isFull {
+	if _, isFull := g.Blocks.Age(full.Number, g.Clock); !isFull {
 		t.Fatal("the first backend's cache has room")
 	}
 	for i := range 20 {
@@ -207,7 +207,7 @@ func TestRequestWithoutWorkNeitherPaysForNorCountsAsALoad(t *testing.T) {
 		t.Errorf("decision %v, error %v: want no cost for loading", &d, err)
 	}
 	g.Serve(show)
-	if fleet.HasLoaded(g.Members[0], "m") {
+	if g.Members[0].HasLoaded("m") {
 		t.Error("the model counts as loaded")
 	}
 }

@@ -96,7 +96,7 @@ func (o *Offer) addCandidate(i int, cost float64) {
 	n := len(o.Order.Candidates)
 	o.Order.Candidates = o.Order.Candidates[:n+1] // filling it in place is faster than appending a literal
 	c := &o.Order.Candidates[n]
-	c.Slot = f.Number
+	c.Backend = f.Number
 	c.Ref = int32(i)
 	c.Cost = cost
 	c.Slowness = f.Slowness

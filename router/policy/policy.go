@@ -212,7 +212,7 @@ func (p twoPhase) addReplicas(o *Offer) {
 	for i, b := range o.set.Backends {
 		switch {
 		case known && o.match.Held[i] > 0 && o.match.Held[i] == o.match.Longest,
-			!known && !o.req.LoadOnly && o.match.IsReplica(b.Slot):
+			!known && !o.req.LoadOnly && o.match.IsReplica(b.Number):
 			o.addCandidate(i, 0)
 		}
 	}
@@ -239,8 +239,8 @@ type Weights struct {
 // DefaultWeights favour the cache.
 func DefaultWeights() Weights { return Weights{Cache: 0.5, Tier: 0.3, Load: 0.2, MinBlocks: 1} }
 
-// ValidateWeights returns all faults of w, or nil.
-func ValidateWeights(w Weights) error {
+// Validate returns all faults of w, or nil.
+func (w Weights) Validate() error {
 	var faults state.Faults
 	names := []string{"cache", "tier", "load"}
 	for i, value := range []float64{w.Cache, w.Tier, w.Load} {
@@ -285,7 +285,7 @@ func (p weighted) order(o *Offer) {
 // the next request takes. A slower backend's requests count for more.
 func (o *Offer) idleScore(i int) (idle, slope float64) {
 	f := &o.set.Facts[i]
-	free := 1 - fleet.CacheUsage(o.set.Backends[i])
+	free := 1 - o.set.Backends[i].CacheUsage()
 	requests := float64(o.tables.Loads.Load(f.Number).Active+f.Bypass) * f.Slowness
 	idle = free / (1 + requests)
 	return idle, idle - free/(1+requests+f.Slowness)
@@ -296,7 +296,7 @@ func (o *Offer) idleScore(i int) (idle, slope float64) {
 func (o *Offer) subtractCurrentLoad() {
 	for i := range o.Order.Candidates {
 		c := &o.Order.Candidates[i]
-		load := float64(o.tables.Loads.Load(c.Slot).Active+c.Bypass) * c.Slowness
+		load := float64(o.tables.Loads.Load(c.Backend).Active+c.Bypass) * c.Slowness
 		c.Cost -= o.Order.LoadScale * load
 	}
 }
@@ -329,16 +329,16 @@ func (g Guard) trips(o *Offer) bool {
 	}
 	candidates, least := math.Inf(1), math.Inf(1)
 	for _, c := range o.Order.Candidates {
-		candidates = min(candidates, o.LoadOf(c.Slot, c.Bypass, c.Slowness))
+		candidates = min(candidates, o.LoadOf(c.Backend, c.Bypass, c.Slowness))
 	}
 	for _, b := range o.set.Backends {
-		least = min(least, o.LoadOf(b.Slot, b.Bypass(), fleet.Slowness(b)))
+		least = min(least, o.LoadOf(b.Number, b.Bypass(), b.Slowness()))
 	}
 	return candidates-least > g.Absolute*o.cfg.ActiveBytes && candidates > g.Relative*least
 }
 
-// ValidateGuard returns all faults of g, or nil.
-func ValidateGuard(g Guard) error {
+// Validate returns all faults of g, or nil.
+func (g Guard) Validate() error {
 	var faults state.Faults
 	faults.Want(g.Absolute >= 0, "guard: REQUESTS is %v: want a number of 0 or more, 0 for no guard", g.Absolute)
 	faults.Want(g.Relative >= 0, "guard: FACTOR is %v: want a number of 0 or more, such as 1.1", g.Relative)

@@ -15,7 +15,7 @@ func TestFollowUpGoesToLeastLoadedReplica(t *testing.T) {
 	g := routertest.New(t, 4, func(c *router.Config) { c.Policy = "two-phase" })
 	prefix := routertest.Text(1, 4096)
 	for _, b := range g.Members[1:3] { // two replicas
-		g.Blocks.Learn(b.Slot, g.Blocks.Generation(b.Slot), routertest.Request(cbr.Bootstrap, prefix).Chain, 0)
+		g.Blocks.Learn(b.Number, g.Blocks.Generation(b.Number), routertest.Request(cbr.Bootstrap, prefix).Chain, 0)
 	}
 	busy := g.MustRoute(routertest.Request(cbr.FollowUp, prefix, routertest.Text(2, 600)))
 	next := g.MustRoute(routertest.Request(cbr.FollowUp, prefix, routertest.Text(3, 600)))

@@ -47,7 +47,7 @@ func (h *Histories) find(req *Query) *room.History {
 		h.sweptAt = req.Now
 		maps.DeleteFunc(h.byKind, func(_ requestKind, one *room.History) bool { return one.IsIdle(req.Now) })
 	}
-	kind := requestKind{req.Estimates, req.Tenant, req.Class(), req.Work, req.Media, req.Rank.LeavesHeadroom()}
+	kind := requestKind{req.Estimates, req.Tenant, req.Class(), req.Work, req.Media, req.Priority.LeavesHeadroom()}
 	if found := h.byKind[kind]; found != nil {
 		return found
 	}
@@ -66,7 +66,7 @@ func (h *Histories) expect(req *Query) room.Forecast {
 	usual, _ := req.ExpectedAnswer()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.find(req).Expect(req.Rank, req.answerLimit(), usual, req.Now)
+	return h.find(req).Expect(req.Priority, req.answerLimit(), usual, req.Now)
 }
 
 // Begin counts a booked request until End.
@@ -91,7 +91,7 @@ const maxUnchainedPrompt = 8 << 10
 func (h *Histories) SizeOf(req *Query) room.Size {
 	m := req.Estimates
 	d := room.Size{
-		Length: room.Length(req.Bytes), HasMedia: req.Media, Limit: req.answerLimit(), Sequences: min(max(req.Sequences, 1), fleet.MaxRunning), Rank: req.Rank,
+		Length: room.Length(req.Bytes), HasMedia: req.Media, Limit: req.answerLimit(), Sequences: min(max(req.Sequences, 1), fleet.MaxRunning), Priority: req.Priority,
 		Forecast: h.expect(req), BytesPerToken: m.BytesPerToken(), KnowsBytesPerToken: m.KnowsBytesPerToken(),
 	}
 	if len(req.Chain) == 0 { // an upload or a list of inputs is never in memory as a whole, so the engine's KV usage has to tell

@@ -136,7 +136,7 @@ type Request struct {
 	OthersWait bool
 	// Rank is its priority, and has nothing to do with data-parallel ranks. Under AutoMaxActive it decides how much of an engine the
 	// request leaves free for higher priorities.
-	Rank room.Priority
+	Priority room.Priority
 	// Tenant names whose answers tell the length of this one under AutoMaxActive. It may be empty.
 	Tenant string
 	// TimePerToken is its tenant's goal under AutoMaxActive, beside lower priorities. 0 is a little under twice the time without them, and
@@ -145,27 +145,27 @@ type Request struct {
 }
 
 // IsHoldable reports whether --session-wait auto may hold the request: it is an agent's, and its client will wait.
-func IsHoldable(r *Request) bool {
+func (r *Request) IsHoldable() bool {
 	return r.Session.Agent && r.FirstTokenTimeout >= place.MinAutoTimeout
 }
 
 // HasTried reports whether the request has failed on b.
-func HasTried(r *Request, b *fleet.Backend) bool { return slices.Contains(r.Tried, b) }
+func (r *Request) HasTried(b *fleet.Backend) bool { return slices.Contains(r.Tried, b) }
 
 // FindsModelLoaded reports whether b can serve the request without loading its model.
-func FindsModelLoaded(r *Request, b *fleet.Backend) bool {
+func (r *Request) FindsModelLoaded(b *fleet.Backend) bool {
 	_, reloads := r.Reloads[b]
-	return !reloads && fleet.HasLoaded(b, r.Model)
+	return !reloads && b.HasLoaded(r.Model)
 }
 
 // PassesOver reports whether the request has tried b, or excludes it. It is the one filter that all backends pass: healthy
 // ones, last resorts and prefill engines.
-func PassesOver(r *Request, b *fleet.Backend) bool {
-	return HasTried(r, b) || len(r.Excluded) > 0 && Excludes(r, b)
+func (r *Request) PassesOver(b *fleet.Backend) bool {
+	return r.HasTried(b) || len(r.Excluded) > 0 && r.Excludes(b)
 }
 
 // Excludes reports whether the request's caller keeps it from b.
-func Excludes(r *Request, b *fleet.Backend) bool {
+func (r *Request) Excludes(b *fleet.Backend) bool {
 	_, excluded := r.Excluded[b]
 	return excluded
 }
@@ -184,7 +184,7 @@ func (r *Request) Exclude(b *fleet.Backend, why Exclusion) {
 	if r.Excluded == nil {
 		r.Excluded = make(map[*fleet.Backend]Exclusion)
 	}
-	if !Excludes(r, b) {
+	if !r.Excludes(b) {
 		r.Excluded[b] = why
 	}
 }
@@ -206,7 +206,7 @@ func (r *Request) Eligibility(b *fleet.Backend) fleet.Eligibility {
 	if b == r.Pin && !b.IsBarred() {
 		e = min(e, fleet.LastResortHolding)
 	}
-	if e >= cmp.Or(r.Rejects, fleet.Ineligible) || PassesOver(r, b) {
+	if e >= cmp.Or(r.Rejects, fleet.Ineligible) || r.PassesOver(b) {
 		return fleet.Ineligible
 	}
 	return e
@@ -259,7 +259,7 @@ func (q *Query) SlotKey() session.Key { return cmp.Or(q.Session.Key, q.Conversat
 
 // IsPaced reports whether the request is a stream that could be kept quick.
 func (q *Query) IsPaced() bool {
-	return q.Work == WorkAnswer && !q.Unstreamed && q.Sequences <= 1 && q.Rank != room.Last
+	return q.Work == WorkAnswer && !q.Unstreamed && q.Sequences <= 1 && q.Priority != room.Last
 }
 
 // MaxOutputTokens is more than any answer has. A greater count is a fault of the engine.

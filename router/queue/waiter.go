@@ -157,7 +157,7 @@ func (e *entry) waitMessage(now time.Time) *queuemsg.Message {
 		Op: queuemsg.Wait, Pool: e.pool, ID: e.id.Number, Tenant: e.Tenant, User: e.User, Class: uint8(e.Class), Weight: e.Weight,
 		Waited: now.Sub(e.Since), Left: e.Deadline.Sub(now), HeadStart: e.headStart, Overdue: e.Overdue,
 		Limit: e.Limit, Backends: e.Backends, Members: e.Members, Size: e.Size, Leased: e.Lease != nil,
-		Need: queuemsg.Need{Units: e.Units, Prompt: n.Prompt, Answer: n.Answer, Prefill: n.Prefill, Sequences: n.Sequences, Rank: uint8(n.Rank)},
+		Need: queuemsg.Need{Units: e.Units, Prompt: n.Prompt, Answer: n.Answer, Prefill: n.Prefill, Sequences: n.Sequences, Priority: uint8(n.Priority)},
 	}
 	if d := e.Demand; d != nil {
 		m.Demand = &queuemsg.Demand{
@@ -175,7 +175,7 @@ func waiterOf(m *queuemsg.Message, now time.Time) Waiter {
 	if d := m.Demand; d != nil {
 		need := room.Need{
 			Prompt: d.Prompt, Answer: n.Answer, Prefill: d.Prefill, Length: room.Length(d.Length), Sequences: n.Sequences,
-			Rank: room.Priority(n.Rank), IsAgent: d.IsAgent,
+			Priority: room.Priority(n.Priority), IsAgent: d.IsAgent,
 		}
 		demand = &admission.Demand{Need: need, Homes: d.Homes, Prefixes: d.Prefixes, MaySplit: d.MaySplit}
 	}

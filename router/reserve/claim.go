@@ -58,7 +58,7 @@ type placement struct {
 // no lock, if one of them has been placed during this decision.
 func (r *Reservation) lockPlacement(isSplit bool) bool {
 	p := r.plan
-	chosen := p.Offer.Order.Candidates[r.Grant.Index].Slot
+	chosen := p.Offer.Order.Candidates[r.Grant.Index].Backend
 	index, large := r.blockToClaim(p.Match.Walk.Expected(chosen))
 	// In a cluster a prefill leg may wait for its owner, which must not happen under the lock.
 	if !large || isSplit && p.Tables.HasPeers() {
@@ -147,7 +147,7 @@ func (r *Reservation) reserveUpTo(ctx context.Context, maxNovel int64) (ledger.G
 // reserveReplica is reserveAmongCopies where the holders of a prefix are so busy that target is to
 // compute it again.
 func (r *Reservation) reserveReplica(ctx context.Context, target ledger.Candidate) (ledger.Grant, bool) {
-	index, large := r.blockToClaim(r.plan.Match.Walk.Expected(target.Slot))
+	index, large := r.blockToClaim(r.plan.Match.Walk.Expected(target.Backend))
 	if !large {
 		return r.plan.Offer.Reserve(ctx), true
 	}
@@ -156,7 +156,7 @@ func (r *Reservation) reserveReplica(ctx context.Context, target ledger.Candidat
 	}
 	// Copies wait for the replica, so a small change of the loads must not cancel it.
 	for i := range r.plan.Offer.Order.Candidates {
-		if holder := &r.plan.Offer.Order.Candidates[i]; r.plan.Match.Walk.Expected(holder.Slot) > index {
+		if holder := &r.plan.Offer.Order.Candidates[i]; r.plan.Match.Walk.Expected(holder.Backend) > index {
 			r.plan.Offer.AddCost(i, r.plan.Offer.Order.LoadScale*float64(max(target.Novel-holder.Novel, 0))/2)
 		}
 	}

@@ -50,8 +50,8 @@ func DefaultSplit() SplitConfig {
 	return SplitConfig{Mode: SplitByCost, TransferRate: 10e9, TokenBytes: 320 << 10, Overhead: 40 * time.Millisecond, MaxPrefill: 15 * time.Second}
 }
 
-// ValidateSplit returns the first fault of c, or nil.
-func ValidateSplit(c *SplitConfig) error {
+// Validate returns the first fault of c, or nil.
+func (c *SplitConfig) Validate() error {
 	if c.Mode != SplitByCost && c.Mode != SplitAlways && c.Mode != SplitNever {
 		return fmt.Errorf("split: %q: want cost, always or never", c.Mode)
 	}
@@ -131,7 +131,7 @@ func planLeg(p *plan.Plan, g *eligible.PrefillGroup) prefillLeg {
 		leg.lacksRoom = !among.Offer.LimitOrder() && p.Fleet.IsAuto()
 		leg.best = p.Tables.Loads.Peek(&among.Offer.Order)
 		best := &among.Offer.Order.Candidates[leg.best.Index]
-		leg.bytes = float64(p.Tables.Loads.Load(best.Slot).Novel+best.Novel) * best.Slowness
+		leg.bytes = float64(p.Tables.Loads.Load(best.Backend).Novel+best.Novel) * best.Slowness
 	}
 	return leg
 }
@@ -204,11 +204,11 @@ func (p *pairs) splitFor(b *fleet.Backend, alone float64, novel int64) pair {
 func (p *pairs) wantsSplit(b *fleet.Backend, g *prefillLeg, novel int64) bool {
 	q := p.plan.Query
 	isLegFree := p.plan.Fleet.IsAuto() && g.bytes < shortLegQueue*float64(novel)
-	if !q.Rank.LeavesHeadroom() && !isLegFree { // which spares other requests the account's lock
+	if !q.Priority.LeavesHeadroom() && !isLegFree { // which spares other requests the account's lock
 		return false
 	}
 	e := p.plan.Fleet.ReadRoom(b)
-	need := e.NeedOf(room.Length(q.Bytes), q.Rank)
+	need := e.NeedOf(room.Length(q.Bytes), q.Priority)
 	need.Prefill = novel
 	delay := g.bytes + p.handoverSeconds(novel)*p.plan.Offer.Input.Model.PrefillRate
 	return e.WantsSplit(need) || isLegFree && e.SplitSavesMemory(need, delay)

@@ -68,7 +68,7 @@ func TestBatchUsesThePrefillEngineBeforeItWaits(t *testing.T) {
 		g.SetMaxActive(fleet.AutoMaxActive)
 		got := ""
 		for i := range 3 {
-			req := routertest.OfRank(room.Last, routertest.Text(i+1, 20_000))
+			req := routertest.OfPriority(room.Last, routertest.Text(i+1, 20_000))
 			req.MaySplit = true
 			switch ticket, err := g.Route(t.Context(), req, g.Members); {
 			case err != nil:
@@ -90,7 +90,7 @@ func TestBatchUsesThePrefillEngineBeforeItWaits(t *testing.T) {
 func TestPrefillLegIsPendingUntilItIsClearlyLate(t *testing.T) {
 	g := newPair(t, fleet.Transfer{Group: "nixl"}, func(c *router.Config) { c.Split.Mode = reserve.SplitAlways })
 	g.SetMaxActive(fleet.AutoMaxActive)
-	req := routertest.OfRank(room.Last, routertest.Text(1, 20_000)) // 0.5 s at the assumed speed
+	req := routertest.OfPriority(room.Last, routertest.Text(1, 20_000)) // 0.5 s at the assumed speed
 	req.MaySplit = true
 	defer g.MustRoute(req).Close()
 	for _, isPending := range []bool{true, false} {
@@ -104,7 +104,7 @@ func TestPrefillLegIsPendingUntilItIsClearlyLate(t *testing.T) {
 
 func TestRequestThatFillsTheMemoryUsesAFreePrefillEngine(t *testing.T) {
 	for name, c := range map[string]struct {
-		rank         room.Priority
+		priority     room.Priority
 		memory       int
 		transferRate float64
 		atPrefill    int // bytes
@@ -120,14 +120,14 @@ func TestRequestThatFillsTheMemoryUsesAFreePrefillEngine(t *testing.T) {
 		g.SetMaxActive(fleet.AutoMaxActive)
 		g.DescribeAll(fleet.Capacity{GPUTokens: c.memory})
 		for i := range 5 {
-			g.Decoding(routertest.OfRank(c.rank, routertest.Text(i+1, 20_000)))
+			g.Decoding(routertest.OfPriority(c.priority, routertest.Text(i+1, 20_000)))
 		}
 		if c.atPrefill > 0 {
-			pending := routertest.OfRank(c.rank, routertest.Text(8, c.atPrefill))
+			pending := routertest.OfPriority(c.priority, routertest.Text(8, c.atPrefill))
 			pending.Pin = g.Members[0]
 			t.Cleanup(g.MustRoute(pending).Close)
 		}
-		req := routertest.OfRank(c.rank, routertest.Text(9, 20_000))
+		req := routertest.OfPriority(c.priority, routertest.Text(9, 20_000))
 		req.MaySplit = true
 		ticket := g.MustRoute(req)
 		if got := ticket.Prefill != nil; got != c.want {
@@ -200,7 +200,7 @@ type busierAtOwner struct{ tables.Loads }
 
 func (l busierAtOwner) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {
 	g := l.Loads.Reserve(ctx, o)
-	if o.Candidates[g.Index].Slot == 0 {
+	if o.Candidates[g.Index].Backend == 0 {
 		g.Score += 1e9
 	}
 	return g

@@ -89,7 +89,7 @@ func newRig(t testing.TB, backends int, edit func(*router.Config), wrap func(tab
 		if err != nil {
 			t.Fatal(err)
 		}
-		g.Fleet = fleet.Of(b)
+		g.Fleet = b.Fleet()
 		b.SetStanding(fleet.Available)
 		g.Members = append(g.Members, b)
 	}
@@ -103,7 +103,7 @@ func (g *Rig) atRest() {
 		g.Errorf("%d reservations leaked", n)
 	}
 	for _, b := range g.Members {
-		if load := g.Ledger.BackendLoads(nil, []state.BackendNumber{b.Slot})[0]; load != (ledger.BackendLoad{}) {
+		if load := g.Ledger.BackendLoads(nil, []state.BackendNumber{b.Number})[0]; load != (ledger.BackendLoad{}) {
 			g.Errorf("load %+v left on %s", load, b.ID)
 		}
 	}
@@ -166,10 +166,10 @@ func NeedingSlot(prompt string) *query.Request {
 	return req
 }
 
-// OfRank is NeedingSlot with a priority, for an answer of up to 300 tokens.
-func OfRank(rank room.Priority, prompt string) *query.Request {
+// OfPriority is NeedingSlot with a priority, for an answer of up to 300 tokens.
+func OfPriority(priority room.Priority, prompt string) *query.Request {
 	req := NeedingSlot(prompt)
-	req.Rank = rank
+	req.Priority = priority
 	req.MaxOutputTokens = 300
 	return req
 }

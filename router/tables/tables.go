@@ -79,7 +79,7 @@ func (t *Tables) AllTakePlaces() bool {
 
 // PutNote puts a session.NoteKey among the sessions of all nodes that know backend s.
 func (t *Tables) PutNote(key session.Key, s state.BackendNumber) {
-	t.Sessions.Record(session.Turn{Key: key, Slot: s, Generation: t.Locations.Generation(s), At: t.Now()})
+	t.Sessions.Record(session.Turn{Key: key, Backend: s, Generation: t.Locations.Generation(s), At: t.Now()})
 }
 
 // NoteAge returns how long ago any node last put a note, and whether one has.

@@ -156,7 +156,7 @@ func (t *Ticket) learnLacked(evicted, tested int64) {
 // mayLackCheckpoint reports whether a miss on the ticket's backend is better explained by a missing checkpoint than by an eviction. A model
 // with linear attention or a sliding window resumes only where it has kept its state, and keeps none where two prompts will part.
 func (t *Ticket) mayLackCheckpoint() bool {
-	return fleet.Described(t.Backend).Layout.Checkpoints && t.reach.IsFresh && t.reach.TurnHash == 0 && t.reach.Added == 0
+	return t.Backend.Described().Layout.Checkpoints && t.reach.IsFresh && t.reach.TurnHash == 0 && t.reach.Added == 0
 }
 
 // leavesBusyHolders reports whether the request goes to the eligible backend i, because all that hold more of its prompt have requests.
@@ -181,6 +181,6 @@ type computedPart struct {
 // takeUpTo returns the tokens that a hit on a prefix of that length would have saved, and no earlier call has taken.
 func (p *computedPart) takeUpTo(tokens int64) int64 {
 	from := p.at
-	p.at = min(max(from, fleet.LongestHit(p.backend, tokens)), p.end)
+	p.at = min(max(from, p.backend.LongestHit(tokens)), p.end)
 	return p.at - from
 }

@@ -7,7 +7,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/router/fleet"
-	"kvca/router/place"
 	"kvca/router/plan"
 	"kvca/router/policy"
 	"kvca/router/query"
@@ -93,7 +92,7 @@ func (r *planReader) newTicket(g ledger.Grant) *Ticket {
 		t.Decision.Candidates = r.Candidates(r.Eligible.Backends, b.ID)
 	}
 	if !req.SkipsCache {
-		t.matched = r.Match.Walk.Matched(b.Slot)
+		t.matched = r.Match.Walk.Matched(b.Number)
 	}
 	if t.cacheable {
 		t.reach = r.Match.ReachOn(chosen)
@@ -120,7 +119,7 @@ func (r *planReader) newTicket(g ledger.Grant) *Ticket {
 	r.noteAdapter(t, chosen, g.Score)
 	t.repeat = r.findRepeat()
 	if req.Place != nil {
-		place.Settle(req.Place, (*placedTicket)(t), req.PrefillLeg)
+		req.Place.Settle((*placedTicket)(t), req.PrefillLeg)
 	}
 	return t
 }
@@ -193,9 +192,9 @@ func (r *planReader) addForgone(m *fleet.Model, score float64) {
 // be loaded counts as loaded there until the backend is described again.
 func (r *planReader) noteLoading(t *Ticket, i int) {
 	b := t.Backend
-	if query.FindsModelLoaded(&r.Query.Request, b) {
+	if r.Query.Request.FindsModelLoaded(b) {
 		t.expectation.loadsModel = r.Fleet.IsSwapping(b, r.Query.Model)
-		if r.Offer.Priced() && slices.ContainsFunc(r.Eligible.Backends, fleet.HasNoModel) {
+		if r.Offer.Priced() && slices.ContainsFunc(r.Eligible.Backends, (*fleet.Backend).HasNoModel) {
 			t.model.Forgone.Add(r.forgoneOn(i))
 		}
 		return
@@ -203,7 +202,7 @@ func (r *planReader) noteLoading(t *Ticket, i int) {
 	t.expectation.loads = true
 	t.expectation.loadsModel = true
 	t.model.Forgone.Store(0)
-	fleet.AssumeLoaded(b, r.Query.Model)
+	b.AssumeLoaded(r.Query.Model)
 }
 
 // forgoneOn is what the request loses by sharing the eligible backend i, in bytes of CBR.
@@ -218,7 +217,7 @@ func (r *planReader) forgoneOn(i int) int64 {
 // expectLocations makes the request's blocks tentative on the ticket's backend at the peers. Here it does so only if no block
 // has matched, or more than ExpectAbove are new.
 func (r *planReader) expectLocations(t *Ticket) {
-	l, number := &t.locations, t.Backend.Slot
+	l, number := &t.locations, t.Backend.Number
 	*l = locations{tables: r.Tables, backend: number, generation: r.Tables.Locations.Generation(number), chain: r.Query.Chain}
 	if marks := r.Query.Marks; len(marks) > 0 {
 		l.mark = marks[len(marks)-1].Hash
@@ -259,16 +258,16 @@ func (r *planReader) occupySlot(t *Ticket, i int) {
 		use.conversation = key
 		t.locations.recordTurn(key, t.bytes, r.Query.Now)
 	}
-	slot, blocks := fleet.SlotCacheOf(t.Backend).Occupy(r.Query.Chain, t.bytes, int(r.Eligible.Facts[i].Slots))
+	slot, blocks := t.Backend.SlotCache().Occupy(r.Query.Chain, t.bytes, int(r.Eligible.Facts[i].Slots))
 	blockSize := int64(r.Tables.BlockSize)
-	use.evicted = fleet.Overwrite{Cause: fleet.ByLackOfSlots, From: int64(blocks) * blockSize, To: int64(r.Match.Walk.Matched(t.Backend.Slot)) * blockSize}
+	use.evicted = fleet.Overwrite{Cause: fleet.ByLackOfSlots, From: int64(blocks) * blockSize, To: int64(r.Match.Walk.Matched(t.Backend.Number)) * blockSize}
 	use.slot = slot
 }
 
 // enter gives a slot to a request that has waited for one, as its answer begins. chain is nil for a prompt that is not cached.
 func (u *slotUse) enter(chain []uint64) {
 	if u.backend != nil && u.slot == nil {
-		u.slot = fleet.SlotCacheOf(u.backend).Enter(chain, fleet.SlotCount(u.backend))
+		u.slot = u.backend.SlotCache().Enter(chain, u.backend.SlotCount())
 	}
 }
 
@@ -280,14 +279,14 @@ func (u *slotUse) leave(l *locations, wasAnswered bool, now time.Duration) {
 	if wasAnswered && u.conversation != 0 {
 		l.recordTurn(u.conversation, u.bytes, now)
 	}
-	fleet.SlotCacheOf(u.backend).Leave(u.slot, u.bytes)
+	u.backend.SlotCache().Leave(u.slot, u.bytes)
 }
 
 // learnSaved learns from an answer that had so many bytes of CBR cached whether overwritten prompts survive.
 func (u *slotUse) learnSaved(m *fleet.Model, cached int64) {
 	if u.backend != nil {
 		u.overwrite.Learn(&m.Survival[u.overwrite.Cause], cached)
-		u.evicted.Learn(&fleet.SlotCacheOf(u.backend).Saved, cached)
+		u.evicted.Learn(&u.backend.SlotCache().Saved, cached)
 	}
 }
 
@@ -295,9 +294,9 @@ func (u *slotUse) learnSaved(m *fleet.Model, cached int64) {
 // the request runs.
 func (r *planReader) bookModel(t *Ticket) {
 	if r.Query.Work != query.WorkNone {
-		fleet.NoteLastModel(t.Backend, t.model)
+		t.Backend.NoteLastModel(t.model)
 	}
-	if c := fleet.Described(t.Backend); c.SlotsPerModel || c.Loaded.From != "" {
+	if c := t.Backend.Described(); c.SlotsPerModel || c.Loaded.From != "" {
 		t.modelKey = ring.Key(r.Query.Model)
 		t.entry().AddModelLoad(ledger.ModelLoad{Key: t.modelKey, Requests: 1, ExtraSequences: t.extraSequences})
 	}

@@ -17,12 +17,12 @@ func TestLearningWaitsForTheAnswer(t *testing.T) {
 		t.Fatalf("%d locations were learned from a request that was never answered", n)
 	}
 	served := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(1, 2000)))
-	if load := g.Ledger.Load(served.Backend.Slot); load != (ledger.Load{Novel: 2000, Active: 1}) {
+	if load := g.Ledger.Load(served.Backend.Number); load != (ledger.Load{Novel: 2000, Active: 1}) {
 		t.Errorf("routed: %+v", load)
 	}
 	served.Begin()
 	served.Begin()
-	if load := g.Ledger.Load(served.Backend.Slot); load != (ledger.Load{Active: 1}) {
+	if load := g.Ledger.Load(served.Backend.Number); load != (ledger.Load{Active: 1}) {
 		t.Errorf("begun: %+v", load)
 	}
 	if n := g.Blocks.Stats().Locations; n != 4 { // three blocks and the mark
@@ -39,8 +39,8 @@ func TestRequestsThatSkipTheCacheTeachNothing(t *testing.T) {
 	req := routertest.Request(cbr.Bootstrap, routertest.Text(1, 2000))
 	req.SkipsCache = true
 	ticket := g.MustRoute(req)
-	if ticket.Decision.MatchedBlocks != 0 || g.Ledger.Load(ticket.Backend.Slot).Novel != 2000 {
-		t.Errorf("decision %+v, load %+v", ticket.Decision, g.Ledger.Load(ticket.Backend.Slot))
+	if ticket.Decision.MatchedBlocks != 0 || g.Ledger.Load(ticket.Backend.Number).Novel != 2000 {
+		t.Errorf("decision %+v, load %+v", ticket.Decision, g.Ledger.Load(ticket.Backend.Number))
 	}
 	ticket.Begin()
 	ticket.Close()

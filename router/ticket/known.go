@@ -74,7 +74,7 @@ func (t *Ticket) newHitReader(prompt, cached int64) hitReader {
 // reaches reports whether the hit is as long as a prefix of so many tokens lets it be. A template may render the end of a turn differently
 // once it is history, so the hit may be 10 % shorter, up to minMissTokens.
 func (h *hitReader) reaches(tokens int64) bool {
-	return h.cached >= fleet.LongestHit(h.Backend, tokens-min(tokens/10, minMissTokens))
+	return h.cached >= h.Backend.LongestHit(tokens-min(tokens/10, minMissTokens))
 }
 
 // doubt returns how many times denser than expected the rest of the prompt may be.
@@ -98,7 +98,7 @@ func (h *hitReader) firstDoubt() float64 {
 
 // mayHaveFilled reports whether the backend may have evicted anything yet.
 func (t *Ticket) mayHaveFilled() bool {
-	return fleet.MayHaveFilled(t.Backend, t.issuer.tables.NodeCount())
+	return t.Backend.MayHaveFilled(t.issuer.tables.NodeCount())
 }
 
 // density returns what is learned of the new text in prompts like this one.
@@ -158,7 +158,7 @@ func (h *hitReader) measureReach(scale *ruler, end point, hasHere bool) knownTok
 	if r.IsEvictedHere {
 		sure = r.Here
 	}
-	k.tested = fleet.LongestHit(h.Backend, k.seen) - fleet.LongestHit(h.Backend, at(sure))
+	k.tested = h.Backend.LongestHit(k.seen) - h.Backend.LongestHit(at(sure))
 	return k
 }
 
@@ -276,7 +276,7 @@ func (h *hitReader) learnFromWholeHit(scale *ruler, end int64, isCounted bool) {
 		h.issuer.counts.put(h.hitHash(), end, 0)
 	}
 	if !isCounted && h.bytes-end >= minSampleBytes {
-		h.density().Mean.Add(scale.splitAt(point{end, h.cached + fleet.HitStep(h.Backend)/2}))
+		h.density().Mean.Add(scale.splitAt(point{end, h.cached + h.Backend.HitStep()/2}))
 	}
 }
 
@@ -298,7 +298,7 @@ func (h *hitReader) learnCachedAnswer() {
 	if h.turn == 0 || !h.reach.IsFresh && h.reach.Added == 0 || !h.reaches(h.turn) {
 		return
 	}
-	without, with := fleet.LongestHit(h.Backend, h.turn), fleet.LongestHit(h.Backend, h.turn+h.answerTokens())
+	without, with := h.Backend.LongestHit(h.turn), h.Backend.LongestHit(h.turn+h.answerTokens())
 	if with-without >= minAnswerTokens {
 		h.model.CachedAnswer.AddChance(h.cached > without)
 	}
@@ -306,7 +306,7 @@ func (h *hitReader) learnCachedAnswer() {
 
 // remember keeps the engine's counts for the conversation's next turn.
 func (h *hitReader) remember() {
-	fleet.CountWritten(h.Backend, h.prompt-h.cached+h.timing.outputTokens)
+	h.Backend.CountWritten(h.prompt - h.cached + h.timing.outputTokens)
 	if h.extraSequences == 0 { // else the counts may be sums
 		h.issuer.counts.put(h.locations.mark, h.prompt, h.timing.outputTokens)
 		h.issuer.counts.put(uint64(h.response), h.prompt, h.timing.outputTokens)

@@ -91,5 +91,5 @@ func (l *locations) retract() {
 
 // recordTurn puts a turn of so many bytes of CBR into the session table.
 func (l *locations) recordTurn(key session.Key, bytes int64, now time.Duration) {
-	l.tables.Sessions.Record(session.Turn{Key: key, Slot: l.backend, Generation: l.generation, Bytes: bytes, At: now})
+	l.tables.Sessions.Record(session.Turn{Key: key, Backend: l.backend, Generation: l.generation, Bytes: bytes, At: now})
 }

@@ -103,7 +103,7 @@ func (v *rankView) indexedRanks(req *query.Request, b *fleet.Backend) []kvindex.
 	if v.bytesPerToken == 0 || req.Index == nil {
 		return nil
 	}
-	matches := req.Index.Held.AppendRanks(nil, b.Slot)
+	matches := req.Index.Held.AppendRanks(nil, b.Number)
 	if len(matches) > 0 && matches[0].Rank != 0 && b.Ranks() == 1 {
 		return nil // without metrics, only rank 0 shows where the server's numbers begin
 	}
@@ -120,7 +120,7 @@ func (t *Ticket) ChooseRank(req *query.Request) (Rank, bool) {
 		return t.ranks.rank, t.ranks.chosen
 	}
 	c := t.newRankChoice(req)
-	best := c.reserve(fleet.RanksOf(t.Backend), t.issuer.tables)
+	best := c.reserve(t.Backend.RankLoads(), t.issuer.tables)
 	t.ranks.rank = Rank{Local: best, Reported: c.first + best, Count: len(c.held)}
 	t.ranks.chosen = true
 	t.Decision.Rank = &t.ranks.rank.Local
@@ -130,7 +130,7 @@ func (t *Ticket) ChooseRank(req *query.Request) (Rank, bool) {
 	}
 	t.expectOfRank(c, best)
 	if c.place != nil {
-		place.SettleRank(c.place, best)
+		c.place.SettleRank(best)
 	}
 	return t.ranks.rank, true
 }
@@ -189,7 +189,7 @@ type rankChoice struct {
 }
 
 func (t *Ticket) newRankChoice(req *query.Request) *rankChoice {
-	v, loads := &t.ranks, fleet.RanksOf(t.Backend)
+	v, loads := &t.ranks, t.Backend.RankLoads()
 	matches, count := t.ranks.indexedRanks(req, t.Backend), t.Backend.Ranks()
 	c := &rankChoice{bytes: float64(req.Bytes), sequences: t.extraSequences + 1, agent: req.Session.Agent}
 	if req.PreviousResponse != 0 {
@@ -221,9 +221,9 @@ func (t *Ticket) newRankChoice(req *query.Request) *rankChoice {
 		c.prefilling = t.issuer.fleet.Occupancy(t.Backend).PrefillingRanks
 		c.prefillingCost = prefillingWeight * max(c.bytes-slices.Max(c.held), 0)
 	}
-	if req.Place != nil && place.IsSettledBy(req.Place, (*placedTicket)(t)) {
+	if req.Place != nil && req.Place.IsSettledBy((*placedTicket)(t)) {
 		c.place = req.Place
-		c.evicted = place.EvictedOnRanks(c.place, count)
+		c.evicted = c.place.EvictedOnRanks(count)
 	}
 	return c
 }

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
-	"kvca/router/fleet"
 	"kvca/router/query"
 	"kvca/router/routertest"
 	"kvca/router/ticket"
@@ -174,7 +173,7 @@ func TestMissOnAnotherRankDoesNotShrinkTheCache(t *testing.T) {
 		next.Begin()
 		next.Observe(2000, 0)
 		next.Close()
-		if size := fleet.CacheTokens(b); size.Value != 0 {
+		if size := b.CacheTokens(); size.Value != 0 {
 			t.Errorf("named %v: a size of %+v was learned", named, size)
 		}
 	}

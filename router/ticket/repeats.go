@@ -7,7 +7,6 @@ import (
 
 	"kvca/router/fleet"
 	"kvca/router/holding"
-	"kvca/router/query"
 	"kvca/state/cbr"
 )
 
@@ -64,7 +63,7 @@ func roundBlocks(n int) int {
 // findRepeat looks for a recent prompt that the request begins with, and remembers the request's own.
 func (r *planReader) findRepeat() repeat {
 	chain, recent := r.Query.Chain, &r.issuer.recent
-	found := repeat{holdable: query.IsHoldable(&r.Query.Request), followUp: r.Query.Phase == cbr.FollowUp}
+	found := repeat{holdable: r.Query.Request.IsHoldable(), followUp: r.Query.Phase == cbr.FollowUp}
 	if len(chain) < minRepeatBlocks || r.Query.SkipsCache || r.Query.PrefillLeg {
 		return found
 	}
@@ -87,11 +86,11 @@ func (r *planReader) findRepeat() repeat {
 // chain is learned. An unstreamed answer tells nothing, since it begins long after its prefill.
 func (t *Ticket) wasEvictedWaiting() bool {
 	b := t.Backend
-	if t.repeat.bytes == 0 || t.matched == 0 || t.timing.ahead == 0 || t.timing.beginsLate || fleet.ReportsHits(b) || fleet.IsSlotted(b) {
+	if t.repeat.bytes == 0 || t.matched == 0 || t.timing.ahead == 0 || t.timing.beginsLate || b.ReportsHits() || b.IsSlotted() {
 		return false
 	}
 	// The block in the middle of the match stands for all of it.
-	return !t.issuer.tables.Holds(b.Slot, t.locations.chain[min(t.matched, len(t.locations.chain))/2])
+	return !t.issuer.tables.Holds(b.Number, t.locations.chain[min(t.matched, len(t.locations.chain))/2])
 }
 
 // countRepeat adds a request that ends to its model's sums: what it has computed, what it has repeated, and how much of that was lost to
@@ -115,7 +114,7 @@ func (t *Ticket) countRepeat() {
 	}
 	s := fleet.RepeatSample{
 		Computed: max(t.bytes-cached, 0), Repeated: t.repeat.bytes, Pause: t.repeat.pause,
-		Queued: t.timing.waited, Holdable: t.repeat.holdable, FollowUp: t.repeat.followUp, Backend: t.Backend.Slot,
+		Queued: t.timing.waited, Holdable: t.repeat.holdable, FollowUp: t.repeat.followUp, Backend: t.Backend.Number,
 	}
 	isShortHit := t.repeat.bytes > cached && !t.missedNothing.Load()
 	if evicted || isShortHit && t.judgeHit(t.repeat.bytes) == fleet.HitEvicted {
@@ -125,5 +124,5 @@ func (t *Ticket) countRepeat() {
 		s.Refill = holding.Refill(t.issuer.fleet.Mirrors.CacheSize(t.Backend, t.model), t.model.PrefillSpeed().Value)
 	}
 	t.model.AddRepeat(&s, now)
-	fleet.CountRepeat(t.Backend, &s)
+	t.Backend.CountRepeat(&s)
 }

@@ -27,9 +27,9 @@ func (r *planReader) findReturn(t *Ticket, i int) returnedPrompt {
 	switch {
 	case !t.cacheable || reach.IsArriving:
 	case reach.IsEvictedHere || reach.IsExpiredHere:
-		return returnedPrompt{from: r.Match.HeldBy(t.Backend.Slot), to: reach.Seen, depth: reach.DroppedDepth}
-	case r.Match.IsOnlyHolder(i) && fleet.ReportsHits(t.Backend) && fleet.MayShrink(t.Backend):
-		p := returnedPrompt{to: int64(t.matched * r.Tables.BlockSize), depth: r.Tables.Depth(t.Backend.Slot, r.Query.Now-r.Match.Walk.Idle)}
+		return returnedPrompt{from: r.Match.HeldBy(t.Backend.Number), to: reach.Seen, depth: reach.DroppedDepth}
+	case r.Match.IsOnlyHolder(i) && t.Backend.ReportsHits() && t.Backend.MayShrink():
+		p := returnedPrompt{to: int64(t.matched * r.Tables.BlockSize), depth: r.Tables.Depth(t.Backend.Number, r.Query.Now-r.Match.Walk.Idle)}
 		if r.Match.Shared < p.to {
 			p.from = r.Match.Shared
 		}
@@ -51,7 +51,7 @@ func (t *Ticket) learnSize(tokens func(bytes int64) int64) {
 		return
 	}
 	isHit := t.Backend.JudgeHit(hit) != fleet.HitEvicted // one that ends at an earlier checkpoint has found the conversation too
-	if t.reach.IsEvictedHere && !t.reach.IsEdge && t.expectation.followUp && fleet.LearnsSize(t.Backend) {
+	if t.reach.IsEvictedHere && !t.reach.IsEdge && t.expectation.followUp && t.Backend.LearnsSize() {
 		hits := 0.0
 		if isHit {
 			hits = 1

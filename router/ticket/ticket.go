@@ -111,7 +111,7 @@ func (t *Ticket) Begin() {
 		chain = t.locations.chain
 		t.evictedWaiting = t.wasEvictedWaiting()
 		t.locations.learn(now)
-		fleet.ExpirePressure(t.Backend, len(chain)-t.matched)
+		t.Backend.ExpirePressure(len(chain) - t.matched)
 	}
 	if t.session != 0 {
 		t.locations.recordTurn(t.session, t.bytes, now)
@@ -164,7 +164,7 @@ func (t *Ticket) Close() {
 	t.measureEnd()
 	t.countRepeat()
 	if t.ranks.chosen {
-		fleet.RanksOf(t.Backend).Release(t.ranks.rank.Local, t.extraSequences+1)
+		t.Backend.RankLoads().Release(t.ranks.rank.Local, t.extraSequences+1)
 	}
 	t.releaseRoom()
 	t.issuer.tables.Loads.Release(t.id)
@@ -227,8 +227,8 @@ func (r *planReader) expect(t *Ticket, i int, load ledger.Load) {
 	e.routedAt = r.Query.Now
 	e.idle = r.Match.Session.Idle
 	e.heldIdle = r.Match.IdleOn(i)
-	e.rewrite = findPossibleRewrite(r.Query, r.Match.HeldBy(t.Backend.Slot), t.noteNarrowedTools(r.Query))
-	if fleet.Described(t.Backend).Layout.Checkpoints {
+	e.rewrite = findPossibleRewrite(r.Query, r.Match.HeldBy(t.Backend.Number), t.noteNarrowedTools(r.Query))
+	if t.Backend.Described().Layout.Checkpoints {
 		f := &r.Eligible.Facts[i]
 		e.crowded = f.Room > 0 && f.Requests(load) > f.Room
 		e.shared = r.Match.Shared
@@ -241,7 +241,7 @@ func (r *planReader) expect(t *Ticket, i int, load ledger.Load) {
 }
 
 // LoadsModel reports whether the ticket's request makes its backend load the model.
-func LoadsModel(t *Ticket) bool { return t.expectation.loadsModel }
+func (t *Ticket) LoadsModel() bool { return t.expectation.loadsModel }
 
 // Observe tells what the engine reported of the prompt: its length and how much of it came from the cache, in tokens;
 // cached is -1 where it did not say.
@@ -265,12 +265,12 @@ func (t *Ticket) Observe(prompt, cached int64) {
 	tokens := func(bytes int64) int64 {
 		return min(int64(float64(bytes)*float64(prompt)/float64(max(t.bytes, 1))), prompt)
 	}
-	if t.cacheable && fleet.Described(t.Backend).Layout.Checkpoints {
-		fleet.CountCheckpoints(t.Backend, t.model, prompt-tokens(t.expectation.shared), t.expectation.followUp)
+	if t.cacheable && t.Backend.Described().Layout.Checkpoints {
+		t.Backend.CountCheckpoints(t.model, prompt-tokens(t.expectation.shared), t.expectation.followUp)
 	}
 	t.issuer.fleet.Mirrors.Resize(t.Backend, t.model.BytesPerToken())
 	believedBytes := int64(t.matched * t.issuer.tables.BlockSize)
-	if fleet.IsSlotted(t.Backend) {
+	if t.Backend.IsSlotted() {
 		believedBytes = t.expectation.held
 	}
 	believed := tokens(believedBytes)
@@ -280,10 +280,10 @@ func (t *Ticket) Observe(prompt, cached int64) {
 		t.issuer.Metrics.countTokens(cached, believed)
 	}
 	if cached > 0 {
-		fleet.CountHit(t.Backend, prompt, cached)
+		t.Backend.CountHit(prompt, cached)
 	}
 	// Some engines report a constant zero, which is no evidence.
-	if !t.knowsLength() || !t.knowsCache() || cached < 0 || !t.cacheable || !fleet.ReportsHits(t.Backend) {
+	if !t.knowsLength() || !t.knowsCache() || cached < 0 || !t.cacheable || !t.Backend.ReportsHits() {
 		return
 	}
 	t.cached.Store(int64(math.Ceil(float64(cached) / float64(prompt) * float64(t.bytes))))
@@ -320,7 +320,7 @@ func (t *Ticket) mayBeFlushed(v fleet.Verdict) bool {
 	}
 	l := session.Lookup{PreviousEnded: e.routedAt - idle, Began: e.routedAt, Missed: v == fleet.HitEvicted}
 	l.PreviousBegan = l.PreviousEnded - (t.issuer.tables.Now() - e.routedAt)
-	return fleet.AddLookup(t.Backend, l)
+	return t.Backend.AddLookup(l)
 }
 
 // knowsLength reports whether the ticket's bytes stand for all the tokens of its prompt.
@@ -337,7 +337,7 @@ func (t *Ticket) ObservePrefill(computed int64, took time.Duration) {
 	if took <= 0 {
 		return
 	}
-	fleet.NotePrefillTime(t.Backend)
+	t.Backend.NotePrefillTime()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.measurePrefill(bytes, bytes, took)
@@ -393,11 +393,11 @@ func (r *planReader) bookContext(t *Ticket, i int, novel int64) {
 	if r.Query.Work == query.WorkNone {
 		return
 	}
-	fleet.AccountOf(t.Backend).NoteRequest(t.model, r.Query.Bytes)
+	t.Backend.Account().NoteRequest(t.model, r.Query.Bytes)
 	switch {
 	case r.Fleet.IsAuto():
 		r.bookRoom(t, i, novel)
-	case r.Fleet.MaxActive() == 0 && fleet.FailsWhenFull(t.Backend):
+	case r.Fleet.MaxActive() == 0 && t.Backend.FailsWhenFull():
 		r.bookSharedContext(t)
 	}
 }
@@ -406,7 +406,7 @@ func (r *planReader) bookContext(t *Ticket, i int, novel int64) {
 func (r *planReader) bookSharedContext(t *Ticket) {
 	d := r.issuer.Histories.SizeOf(r.Query)
 	d.IsLenient = true
-	n := d.NeedOn(fleet.RoomLayout(t.Backend))
+	n := d.NeedOn(t.Backend.RoomLayout())
 	t.context = &bookedContext{size: d, entry: r.issuer.Histories.Begin(r.Query)}
 	t.context.Context = room.Context{PromptMemory: n.Prompt, AnswerMemory: n.Answer}
 	t.context.Prefill = &fleet.BookedPrefill{ID: t.id}
@@ -416,15 +416,15 @@ func (r *planReader) bookSharedContext(t *Ticket) {
 // bookRoom books all that the request takes of the eligible backend i.
 func (r *planReader) bookRoom(t *Ticket, i int, novel int64) {
 	d := r.issuer.Histories.SizeOf(r.Query)
-	n := d.NeedOn(fleet.RoomLayout(t.Backend))
+	n := d.NeedOn(t.Backend.RoomLayout())
 	n.Prefill = novel
 	prefill, prefillEnds := r.newPrefill(t, n, &d.Forecast)
-	c := &bookedContext{held: d.HeldOn(fleet.RoomLayout(t.Backend)), seconds: d.Forecast.Seconds, size: d, entry: r.issuer.Histories.Begin(r.Query)}
+	c := &bookedContext{held: d.HeldOn(t.Backend.RoomLayout()), seconds: d.Forecast.Seconds, size: d, entry: r.issuer.Histories.Begin(r.Query)}
 	c.Context = room.Context{Chain: slices.Clone(r.Match.SharedChain(i, &d)), PromptMemory: n.Prompt, AnswerMemory: n.Answer}
 	c.Prefill = prefill
 	c.held.Prefill = d.TruePrefill(n.Prefill)
 	c.Prefix = r.Match.SharedPrefixOf(c.Chain)
-	if fleet.RoomLayout(t.Backend).HasWindows {
+	if t.Backend.RoomLayout().HasWindows {
 		c.Windows = n.BehindPrefix(room.Length(len(c.Prefix) * r.Tables.BlockSize)).Windows()
 	}
 	c.Work = r.newWork(t.Backend, &d)
@@ -442,7 +442,7 @@ func (r *planReader) bookRoom(t *Ticket, i int, novel int64) {
 // part of a shared prefix.
 func (t *Ticket) paidMemory() int64 {
 	c := t.context
-	byOthers := fleet.AccountOf(t.Backend).PaidByOthers(c.Chain)
+	byOthers := t.Backend.Account().PaidByOthers(c.Chain)
 	peers := float64(t.issuer.fleet.PeersWithPrefix(t.Backend, c.Prefix))
 	byOthers += max(float64(len(c.Prefix))-byOthers, 0) * peers / (peers + 1)
 	return c.held.Prompt - int64(byOthers*float64(t.issuer.tables.BlockSize))
@@ -460,7 +460,7 @@ func (t *Ticket) UnitsAt(answerBytes int64) int {
 	e := t.issuer.fleet.ReadRoom(t.Backend)
 	held := t.context.held
 	held.Prompt = t.paidMemory()
-	held.Answer = max(held.Answer, t.context.size.AnswerMemory(fleet.RoomLayout(t.Backend), answerBytes))
+	held.Answer = max(held.Answer, t.context.size.AnswerMemory(t.Backend.RoomLayout(), answerBytes))
 	return e.Share(held, t.context.seconds)
 }
 
@@ -495,7 +495,7 @@ func (t *Ticket) outcome(now time.Duration) room.Outcome {
 // newPrefill times the prefill of a ticket whose load is booked.
 func (r *planReader) newPrefill(t *Ticket, n room.Need, expected *room.Forecast) (p *fleet.BookedPrefill, end time.Duration) {
 	e := r.Fleet.ReadRoom(t.Backend)
-	end = r.Query.Now + min(e.PrefillTime(n.Rank, n.Prefill, e.Prefill), unstreamedMemory)
+	end = r.Query.Now + min(e.PrefillTime(n.Priority, n.Prefill, e.Prefill), unstreamedMemory)
 	isAnswer := r.Query.Work == query.WorkAnswer
 	p = &fleet.BookedPrefill{ID: t.id, Pending: n.Sequences, IsTimed: isAnswer || r.Query.PrefillLeg}
 	tokens := 1 + expected.SilentTokens
@@ -524,10 +524,10 @@ func (r *planReader) bookSequences(t *Ticket) {
 // newWork returns the request's part of the work by which lower priorities are paced. It returns nil where all requests have one priority:
 // the values below room.First say that this node knows no other class. Flex requests at another node show only in the ledger.
 func (r *planReader) newWork(b *fleet.Backend, size *room.Size) *fleet.BookedWork {
-	if size.Rank < room.First && pace.SequencesBelow(new(r.Fleet.Occupancy(b).Work), 0) == 0 {
+	if size.Priority < room.First && pace.SequencesBelow(new(r.Fleet.Occupancy(b).Work), 0) == 0 {
 		return nil
 	}
-	w := &fleet.BookedWork{Level: pace.Level(size.Rank), Sequences: size.Sequences, Contexts: int64(size.TrueLength()) * size.Sequences}
+	w := &fleet.BookedWork{Level: pace.Level(size.Priority), Sequences: size.Sequences, Contexts: int64(size.TrueLength()) * size.Sequences}
 	if r.Query.IsPaced() {
 		w.Timer = new(pace.Timer)
 		w.Goal = r.Query.TimePerToken
@@ -557,12 +557,12 @@ func (t *Ticket) TimesEvents() bool {
 }
 
 // NoteEvents is NoteTokens for a stream with one token in each event.
-func (t *Ticket) NoteEvents(events int64) { NoteTokens(t, float64(events)) }
+func (t *Ticket) NoteEvents(events int64) { t.NoteTokens(float64(events)) }
 
 // NoteTokens is ticket.NoteTokens.
-func NoteTokens(t *Ticket, tokens float64) {
+func (t *Ticket) NoteTokens(tokens float64) {
 	if t.context != nil && t.streamed.Swap(int64(tokens)) < int64(tokens) {
-		fleet.AccountOf(t.Backend).NoteProgress()
+		t.Backend.Account().NoteProgress()
 	}
 	if !t.TimesEvents() {
 		return
@@ -570,7 +570,7 @@ func NoteTokens(t *Ticket, tokens float64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	timer, now := t.context.Work.Timer, t.issuer.tables.Now()
-	if t.closed || !timer.Add(pace.Mark{Tokens: tokens, Beats: fleet.AccountOf(t.Backend).Beats(), At: now}) {
+	if t.closed || !timer.Add(pace.Mark{Tokens: tokens, Beats: t.Backend.Account().Beats(), At: now}) {
 		return
 	}
 	t.entry().AddSample(timer, now)

@@ -76,7 +76,7 @@ func (r *planReader) startTiming(i int, m *fleet.Model, load ledger.BackendLoad)
 	}
 	t := timing{
 		routed: r.Query.Now, novel: r.Match.NovelOn(i), beginsLate: req.Unstreamed && req.Work == query.WorkAnswer,
-		totals: r.Tables.Batches.Totals(f.Number, r.Query.Now), slowness: fleet.Slowness(r.Eligible.Backends[i]), outputLimit: req.MaxOutputTokens,
+		totals: r.Tables.Batches.Totals(f.Number, r.Query.Now), slowness: r.Eligible.Backends[i].Slowness(), outputLimit: req.MaxOutputTokens,
 		class: req.Class(),
 	}
 	if t.beginsLate {
@@ -101,7 +101,7 @@ func (r *planReader) startTiming(i int, m *fleet.Model, load ledger.BackendLoad)
 	// The load of an unstreamed request stays booked long after its prefill.
 	knownQueue := load.Novel <= t.novel || r.Query.Now >= time.Duration(m.UnstreamedUntil.Load())
 	// Metrics show a full cache up to a second late, which is nothing against an answer but much against a prefill.
-	mirror := fleet.MirrorBlocks(r.Eligible.Backends[i]) * int64(r.Tables.BlockSize)
+	mirror := r.Eligible.Backends[i].MirrorBlocks() * int64(r.Tables.BlockSize)
 	surelyFits := mirror == 0 || active <= 1 || load.ContextBytes <= mirror
 	if startsAtOnce && surelyFits && knownWork && knownQueue && !t.beginsLate {
 		t.prefill = load.Novel
@@ -135,20 +135,20 @@ func (t *Ticket) measureBegin(now time.Duration) {
 // measureEnd learns from a request that is about to be released. The caller holds the ticket's lock.
 func (t *Ticket) measureEnd() {
 	now := t.issuer.tables.Now()
-	totals := t.issuer.tables.Batches.Totals(t.Backend.Slot, now)
+	totals := t.issuer.tables.Batches.Totals(t.Backend.Number, now)
 	t.expectation.slot.leave(&t.locations, t.begun, now) // on an engine with a cache for each slot, another prompt may overwrite this one
 	t.measureLength()
 	if !t.begun || t.expectation.loads {
 		return
 	}
 	if t.timing.departures > 0 && now > t.timing.routed {
-		fleet.SlotSeconds(t.Backend).AddRatio(estimate.Duration, (now - t.timing.routed).Seconds(), float64(t.timing.departures), 1)
+		t.Backend.SlotSeconds().AddRatio(estimate.Duration, (now - t.timing.routed).Seconds(), float64(t.timing.departures), 1)
 	}
 	// An answer that ends as it begins may have been buffered on its way. After a short prompt, most of its time was then
 	// no prefill.
 	took := t.timing.began - t.timing.routed
 	buffered := now-t.timing.began < took/4 && t.timing.novel < estimate.WholePromptBytes
-	if t.timing.prefill > 0 && !buffered && t.timing.beginShowsPrefill(now) && !fleet.ReportsPrefillTime(t.Backend) {
+	if t.timing.prefill > 0 && !buffered && t.timing.beginShowsPrefill(now) && !t.Backend.ReportsPrefillTime() {
 		t.measurePrefill(float64(t.timing.prefill), float64(t.timing.novel), took)
 	}
 	t.measureSteps(now, totals)
@@ -175,13 +175,13 @@ func (t *Ticket) measurePrefill(bytes, own float64, took time.Duration) {
 	sample := estimate.PrefillSample{Bytes: bytes, OwnBytes: own, Seconds: took.Seconds() / t.model.SlownessOf(b, now)}
 	// Steps say more: a byte of prefill takes longer in a long prompt, and backends differ in the prompts that they get.
 	if rate, learned := t.model.PrefillRate(); learned && t.work == query.WorkPrompt {
-		fleet.LearnSlowness(b, took.Seconds(), bytes/rate, sample.Weight(), now)
+		b.LearnSlowness(took.Seconds(), bytes/rate, sample.Weight(), now)
 	}
 	t.model.AddPrefill(sample)
 }
 
 // ObserveTimePerToken is ticket.ObserveTimePerToken.
-func ObserveTimePerToken(t *Ticket, mean time.Duration) {
+func (t *Ticket) ObserveTimePerToken(mean time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.timing.perToken = mean
@@ -231,7 +231,7 @@ func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
 	if !start.steps || steps+1 < minStepTokens || took <= 0 || contextSeconds <= 0 {
 		return
 	}
-	if start.slowness != fleet.Slowness(t.Backend) { // a slow start is no true speed
+	if start.slowness != t.Backend.Slowness() { // a slow start is no true speed
 		return
 	}
 	sample := estimate.StepSample{
@@ -243,11 +243,11 @@ func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
 	// An unstreamed answer has waited for prompts that were booked before it, and not for the last ones booked after it. Doubt is by how
 	// much the two differ, and so by how much Prefill may be wrong.
 	if start.beginsLate {
-		behind := t.issuer.tables.Batches.BackendLoads(make([]ledger.BackendLoad, 0, 1), []state.BackendNumber{t.Backend.Slot})[0].Novel
+		behind := t.issuer.tables.Batches.BackendLoads(make([]ledger.BackendLoad, 0, 1), []state.BackendNumber{t.Backend.Number})[0].Novel
 		sample.Doubt = math.Abs(float64(behind-start.ahead)) / steps
 	}
 	ordinary, weight := t.model.AddStep(sample)
-	fleet.LearnSlowness(t.Backend, sample.Seconds, ordinary, weight, now)
+	t.Backend.LearnSlowness(sample.Seconds, ordinary, weight, now)
 }
 
 // expectPrefillEnd times the prefill of an unstreamed request on the eligible backend i, which has so many bytes of CBR to

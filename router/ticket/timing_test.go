@@ -22,7 +22,7 @@ func taught(g *routertest.Rig) (names []string) {
 		"ratio":      m.BytesPerToken() != estimate.DefaultBytesPerToken,
 		"prefill":    m.PrefillSpeed().From != fleet.FromDefault,
 		"loading":    m.LoadSeconds.Known(),
-		"departures": fleet.SlotSeconds(b).Known(),
+		"departures": b.SlotSeconds().Known(),
 		"output":     knowsOutput,
 		"step":       m.KnowsSteps(),
 	} {
@@ -60,7 +60,7 @@ func TestEstimatesLearnOnlyFromRequestsThatMeasureThem(t *testing.T) {
 		g.DescribeAll(c.capacity)
 		prefix := routertest.Request(cbr.Bootstrap, routertest.Text(1, 8000))
 		g.Blocks.Learn(0, g.Blocks.Generation(0), prefix.Chain, 0)
-		fleet.CountHit(g.Members[0], 1, 1)
+		g.Members[0].CountHit(1, 1)
 		req := routertest.Request(cbr.Bootstrap, routertest.Text(1, 8000), routertest.Text(2, 32_000))
 		c.edit(req)
 		ticket := g.MustRoute(req)
@@ -202,7 +202,7 @@ func TestHiddenTokensTeachNoStepTime(t *testing.T) {
 		booked := g.Decoding(routertest.Request(cbr.Bootstrap, routertest.Text(1, 4000)))
 		g.Clock += time.Second
 		booked.ObserveOutput(500)
-		ticket.ObserveTimePerToken(booked, perToken)
+		booked.ObserveTimePerToken(perToken)
 		booked.Close()
 		if slices.Contains(taught(g), "step") != want {
 			t.Errorf("a second at %v a token taught %v", perToken, taught(g))
@@ -222,7 +222,7 @@ func TestFirstOutputTeachesPrefillUnlessSilentTokensTookMostOfItsTime(t *testing
 		booked.Begin()
 		g.Clock += 100 * time.Millisecond
 		booked.ObserveOutput(c.tokens)
-		ticket.ObserveTimePerToken(booked, c.perToken)
+		booked.ObserveTimePerToken(c.perToken)
 		booked.Close()
 		if slices.Contains(taught(g), "prefill") != c.want {
 			t.Errorf("%d tokens at %v taught %v", c.tokens, c.perToken, taught(g))

@@ -2,8 +2,6 @@ package ticket
 
 import (
 	"time"
-
-	"kvca/router/fleet"
 )
 
 // This file has figures for the report on one request: what its work usually takes, and what it has waited behind. Nothing here takes a lock.
@@ -15,7 +13,7 @@ type Pace struct {
 }
 
 // UsualPace returns the pace that answers have shown so far of a ticket's model.
-func UsualPace(t *Ticket) Pace {
+func (t *Ticket) UsualPace() Pace {
 	// A prompt's tokens are computed together, so none takes longer than a step. That bound stands in while all prompts are too short to time.
 	step := t.model.StepSeconds()
 	prompt := step
@@ -27,4 +25,4 @@ func UsualPace(t *Ticket) Pace {
 }
 
 // Backlog returns how many requests wait inside a ticket's engine: by its last scrape, or by its slots when the ticket was issued.
-func Backlog(t *Ticket) int64 { return max(fleet.LastWaiting(t.Backend), t.timing.beyondSlots) }
+func (t *Ticket) Backlog() int64 { return max(t.Backend.LastWaiting(), t.timing.beyondSlots) }

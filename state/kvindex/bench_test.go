@@ -40,7 +40,7 @@ func openAll(b *testing.B, x *Index, n int) []*Source {
 	b.Helper()
 	sources := make([]*Source, n)
 	for i := range sources {
-		s, err := x.Open(Origin{Slot: state.BackendNumber(i)})
+		s, err := x.Open(Origin{Backend: state.BackendNumber(i)})
 		if err != nil {
 			b.Fatal(err)
 		}

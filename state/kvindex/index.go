@@ -171,12 +171,12 @@ func (s *Source) Stats() SourceStats {
 
 // Filter chooses blocks; its zero value chooses all.
 type Filter struct {
-	Model string // empty: of any
-	Slot  state.BackendNumber
-	// BySlot and ByTier enable filtering by Slot and Tier.
-	BySlot bool
-	Tier   Tier
-	ByTier bool
+	Model   string // empty: of any
+	Backend state.BackendNumber
+	// ByBackend and ByTier enable filtering by Backend and Tier.
+	ByBackend bool
+	Tier      Tier
+	ByTier    bool
 }
 
 // Block is a block with those of its holders that a filter chose.
@@ -251,7 +251,7 @@ func (b *Block) add(n sourceID, tiers uint8, sources []*Source, f *Filter) {
 		return
 	}
 	o := &sources[n].origin
-	if f.Model != "" && f.Model != o.Model || f.BySlot && f.Slot != o.Slot ||
+	if f.Model != "" && f.Model != o.Model || f.ByBackend && f.Backend != o.Backend ||
 		f.ByTier && (f.Tier >= Tiers || tiers>>f.Tier&1 == 0) {
 		return
 	}

@@ -254,7 +254,7 @@ func TestIndexIsWhatItsModelIs(t *testing.T) {
 		used := uint64(1)<<rapid.SampledFrom([]int{0, 30, groupSize - 3}).Draw(t, "used") - 1
 		w.x.ids.taken[0], w.copied.ids.taken[0] = used, used
 		for i := range rapid.IntRange(1, 30).Draw(t, "sources") {
-			w.open(t, Origin{Slot: state.BackendNumber(i % 7), Rank: i / 7, Model: fmt.Sprint("m", i%2)})
+			w.open(t, Origin{Backend: state.BackendNumber(i % 7), Rank: i / 7, Model: fmt.Sprint("m", i%2)})
 			if rapid.IntRange(0, 3).Draw(t, "live") > 0 {
 				w.sources[i].SetLive(true)
 				w.copies[i].SetLive(true)

@@ -385,18 +385,18 @@ func (x *Index) publishView() {
 		if s == nil || !s.live {
 			continue
 		}
-		v.sources[n] = sourceRef{number: s.origin.Slot, rank: int32(s.origin.Rank), checkpoints: &s.checkpoints}
-		severalRanks = severalRanks || v.hasLiveSource(s.origin.Slot)
-		for len(v.backends) <= int(s.origin.Slot/64) {
+		v.sources[n] = sourceRef{number: s.origin.Backend, rank: int32(s.origin.Rank), checkpoints: &s.checkpoints}
+		severalRanks = severalRanks || v.hasLiveSource(s.origin.Backend)
+		for len(v.backends) <= int(s.origin.Backend/64) {
 			v.backends = append(v.backends, 0)
 		}
-		v.backends[s.origin.Slot/64] |= 1 << (s.origin.Slot % 64)
+		v.backends[s.origin.Backend/64] |= 1 << (s.origin.Backend % 64)
 		if size := int(s.blockSize.Load()); size > 0 {
 			v.join(s, size, sourceID(n))
-			for len(v.layouts) <= int(s.origin.Slot) {
+			for len(v.layouts) <= int(s.origin.Backend) {
 				v.layouts = append(v.layouts, layout{})
 			}
-			v.layouts[s.origin.Slot] = layout{int32(size), &s.checkpoints}
+			v.layouts[s.origin.Backend] = layout{int32(size), &s.checkpoints}
 		}
 	}
 	if severalRanks {
@@ -412,9 +412,9 @@ func (v *view) listRanks(sources []*Source) {
 		if s == nil || !s.live {
 			continue
 		}
-		list := v.ranks[s.origin.Slot]
+		list := v.ranks[s.origin.Backend]
 		if at, found := slices.BinarySearch(list, s.origin.Rank); !found {
-			v.ranks[s.origin.Slot] = slices.Insert(list, at, s.origin.Rank)
+			v.ranks[s.origin.Backend] = slices.Insert(list, at, s.origin.Rank)
 		}
 	}
 	for n := range v.sources {

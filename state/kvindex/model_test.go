@@ -228,8 +228,8 @@ func (m *model) lookup(p *Prompt) map[state.BackendNumber]Match {
 		if now.Tokens == 0 {
 			now = Match{}
 		}
-		if old, ok := all[s.origin.Slot]; !ok || modelBetter(&now, &old) {
-			all[s.origin.Slot] = now
+		if old, ok := all[s.origin.Backend]; !ok || modelBetter(&now, &old) {
+			all[s.origin.Backend] = now
 		}
 	}
 	return all

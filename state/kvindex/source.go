@@ -52,7 +52,7 @@ type Source struct {
 
 // Origin identifies a source.
 type Origin struct {
-	Slot state.BackendNumber
+	Backend state.BackendNumber
 	// Rank is the data-parallel rank within the backend.
 	Rank int
 	// Model is shown by the admin API.
@@ -123,7 +123,7 @@ func (x *Index) Open(o Origin) (*Source, error) {
 
 func (o *Origin) check() error {
 	var faults state.Faults
-	faults.Want(o.Slot < state.MaxSlots, "open source: slot %d, want less than %d", o.Slot, state.MaxSlots)
+	faults.Want(o.Backend < state.MaxBackends, "open source: slot %d, want less than %d", o.Backend, state.MaxBackends)
 	faults.Want(o.Rank >= 0 && o.Rank <= 1<<30, "open source: rank %d, want 0 to %d", o.Rank, 1<<30)
 	if o.Named != nil && (o.BlockSize < 1 || o.BlockSize > MaxBlockSize) {
 		faults.Add("open source: block size %d, want 1 to %d where the engine's own hashes are matched", o.BlockSize, MaxBlockSize)

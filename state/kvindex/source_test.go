@@ -48,7 +48,7 @@ func TestConfigNamesWhatIsWrong(t *testing.T) {
 		t.Error(err)
 	}
 	x := newIndex(t, MinBytes)
-	_, err := x.Open(Origin{Slot: state.MaxSlots, Rank: -1, Named: &enginehash.Chain{}})
+	_, err := x.Open(Origin{Backend: state.MaxBackends, Rank: -1, Named: &enginehash.Chain{}})
 	for _, want := range []string{"slot 16384", "rank -1", "block size 0"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v does not say %q", err, want)
@@ -117,8 +117,8 @@ func TestEnginesOwnHashesAreMatched(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := open(t, x, Origin{Slot: 1, Named: chain, BlockSize: 16})
-	open(t, x, Origin{Slot: 2, Named: other, BlockSize: 16})
+	s := open(t, x, Origin{Backend: 1, Named: chain, BlockSize: 16})
+	open(t, x, Origin{Backend: 2, Named: other, BlockSize: 16})
 	p := &Prompt{Tokens: make([]uint32, 80), Salt: "s", LoRA: "l"}
 	hashes := chain.Append(nil, &enginehash.Prompt{Tokens: p.Tokens, Salt: "s", LoRA: "l"}, 16)
 	if err := s.Store(&Stored{Hashes: hashes[:3], HasParent: true, Parent: 99}); err != nil {
@@ -199,7 +199,7 @@ func TestNothingIsTakenAtTheBoundAndMemoryIsUsedAgain(t *testing.T) {
 
 func TestClosedSourceTakesNothing(t *testing.T) {
 	x := newIndex(t, MinBytes)
-	s := open(t, x, Origin{Slot: 3})
+	s := open(t, x, Origin{Backend: 3})
 	s.Store(stored(1, 2))
 	s.Close()
 	s.Close()
@@ -222,7 +222,7 @@ func TestNumbersAreUsedAgain(t *testing.T) {
 	x := newIndex(t, 8<<20)
 	sources := make([]*Source, MaxSources)
 	for i := range sources {
-		s, err := x.Open(Origin{Slot: state.BackendNumber(i % state.MaxSlots), Rank: i / state.MaxSlots})
+		s, err := x.Open(Origin{Backend: state.BackendNumber(i % state.MaxBackends), Rank: i / state.MaxBackends})
 		if err != nil {
 			t.Fatal(i, err)
 		}
@@ -238,17 +238,17 @@ func TestNumbersAreUsedAgain(t *testing.T) {
 		if err := last.Store(stored(1, 2)); err != nil {
 			t.Fatal(err)
 		}
-		if got := tokensOf(x, p, last.origin.Slot); got != 4 {
+		if got := tokensOf(x, p, last.origin.Backend); got != 4 {
 			t.Fatalf("%d tokens", got)
 		}
 		last.Reset()
-		if got := tokensOf(x, p, last.origin.Slot); got != 0 {
+		if got := tokensOf(x, p, last.origin.Backend); got != 0 {
 			t.Fatalf("%d tokens after Reset", got)
 		}
 	}
 	sources[5].Store(stored(1, 2))
 	sources[5].Close()
-	s := open(t, x, Origin{Slot: 7})
+	s := open(t, x, Origin{Backend: 7})
 	if got := tokensOf(x, p, 7); got != 0 || s.id != 5 {
 		t.Errorf("number %d holds %d tokens of the source before", s.id, got)
 	}
@@ -321,7 +321,7 @@ func TestCopyByPagesAndChanges(t *testing.T) {
 func TestLookupsWhileEverythingChanges(t *testing.T) {
 	longtest.SkipIfShort(t)
 	x := newIndex(t, 4<<20)
-	steady := open(t, x, Origin{Slot: 1})
+	steady := open(t, x, Origin{Backend: 1})
 	e := &Stored{BlockSize: 2}
 	for i := range 300 {
 		e.Hashes = append(e.Hashes, uint64(i))
@@ -360,7 +360,7 @@ func TestLookupsWhileEverythingChanges(t *testing.T) {
 			for cursor, more := uint64(0), true; more; more = cursor != 0 {
 				found := 0
 				var page []Block
-				page, cursor = x.List(Filter{Slot: 1, BySlot: true}, cursor, 100, nil)
+				page, cursor = x.List(Filter{Backend: 1, ByBackend: true}, cursor, 100, nil)
 				if found += len(page); cursor == 0 && found > 300 {
 					t.Errorf("%d blocks are listed", found)
 				}
@@ -381,7 +381,7 @@ func TestLookupsWhileEverythingChanges(t *testing.T) {
 
 func feedWildly(t *testing.T, x *Index, p *Prompt, e *Stored, f int) {
 	r := rand.New(rand.NewPCG(uint64(f), 9))
-	s, err := x.Open(Origin{Slot: 2, Rank: f})
+	s, err := x.Open(Origin{Backend: 2, Rank: f})
 	if err != nil {
 		t.Error(err)
 		return
@@ -392,7 +392,7 @@ func feedWildly(t *testing.T, x *Index, p *Prompt, e *Stored, f int) {
 			s.Reset()
 		case 1:
 			s.Close()
-			if s, err = x.Open(Origin{Slot: 2, Rank: f}); err != nil {
+			if s, err = x.Open(Origin{Backend: 2, Rank: f}); err != nil {
 				t.Error(err)
 				return
 			}
@@ -436,7 +436,7 @@ func TestEnginesHashesStayApart(t *testing.T) {
 // there is no memory for that, it is forgotten, never believed to have more than it has.
 func TestHolderLeftInFewerTiersIsForgottenAtTheBound(t *testing.T) {
 	x := newIndex(t, MinBytes)
-	a, b, c := open(t, x, Origin{}), open(t, x, Origin{Slot: 1}), open(t, x, Origin{Slot: 2})
+	a, b, c := open(t, x, Origin{}), open(t, x, Origin{Backend: 1}), open(t, x, Origin{Backend: 2})
 	told := map[uint64]uint8{}
 	b.Watch(func(_ int, changes []Held, _ bool) {
 		for _, h := range changes {
@@ -487,7 +487,7 @@ func TestHolderLeftInFewerTiersIsForgottenAtTheBound(t *testing.T) {
 // An engine that is gone sends no events, on whose way memory is given back otherwise.
 func TestTidyGivesBackWhatResetSourcesHeld(t *testing.T) {
 	x := newIndex(t, MinBytes)
-	s := open(t, x, Origin{Slot: 1})
+	s := open(t, x, Origin{Backend: 1})
 	for i := range uint32(1000) {
 		if err := s.Store(&Stored{Hashes: []uint64{uint64(i) + 1}, BlockSize: 1, Tokens: []uint32{i}}); err != nil {
 			t.Fatal(err)

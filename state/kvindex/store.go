@@ -491,7 +491,7 @@ func (x *Index) liveSource(s state.BackendNumber, rank int) (found *Source) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, o := range x.ids.holders {
-		if o != nil && o.live && o.origin.Slot == s && o.origin.Rank == rank {
+		if o != nil && o.live && o.origin.Backend == s && o.origin.Rank == rank {
 			found = o
 		}
 	}

@@ -12,7 +12,7 @@ import (
 func manyCandidates(n int) *Order {
 	o := order(0)
 	for s := range n {
-		o.Candidates = append(o.Candidates, Candidate{Slot: state.BackendNumber(s), Slowness: 1, Novel: 1000})
+		o.Candidates = append(o.Candidates, Candidate{Backend: state.BackendNumber(s), Slowness: 1, Novel: 1000})
 	}
 	return o
 }
@@ -54,7 +54,7 @@ func BenchmarkReassert(b *testing.B) {
 	for _, n := range []int{100, 10_000} {
 		held := make([]Held, n)
 		for i := range held {
-			held[i] = Held{ID: ID{ring.Mix(uint64(i)), 1}, Slot: state.BackendNumber(i % 256), Novel: 1000}
+			held[i] = Held{ID: ID{ring.Mix(uint64(i)), 1}, Backend: state.BackendNumber(i % 256), Novel: 1000}
 		}
 		b.Run(fmt.Sprintf("Replace/holds=%d", n), func(b *testing.B) {
 			l := New()

@@ -16,7 +16,7 @@ func TestPeersAndOwnRequestsDoNotDisturbEachOther(t *testing.T) {
 	for h := Holder(1); h <= 4; h++ {
 		held := make([]Held, 2*adoptBatch)
 		for i := range held {
-			held[i] = Held{ID: ID{uint64(i), uint64(h)}, Slot: state.BackendNumber(i % 4), Novel: 10}
+			held[i] = Held{ID: ID{uint64(i), uint64(h)}, Backend: state.BackendNumber(i % 4), Novel: 10}
 		}
 		wg.Go(func() {
 			for i := range uint64(20) {
@@ -35,7 +35,7 @@ func TestPeersAndOwnRequestsDoNotDisturbEachOther(t *testing.T) {
 				o := order(w<<32+i, 0, 1, 2, 3)
 				l.BestPerOwner(o, nil, nil)
 				l.Reserve(o)
-				l.Note(o.Candidates[0].Slot, Load{})
+				l.Note(o.Candidates[0].Backend, Load{})
 				l.Prefilled(o.ID)
 				l.Release(o.ID)
 				l.NextEpoch()

@@ -115,9 +115,9 @@ func (l *Ledger) addLoad(h Holder, t *holder, s state.BackendNumber, d Load) {
 	l.updateView(s)
 }
 
-// SlotOf is the backend that this node's own reservation of that id is booked on;
+// BackendOf is the backend that this node's own reservation of that id is booked on;
 // false where there is none.
-func (l *Ledger) SlotOf(id ID) (state.BackendNumber, bool) {
+func (l *Ledger) BackendOf(id ID) (state.BackendNumber, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	n, ok := l.holders[Self].holds[id]
@@ -213,7 +213,7 @@ const adoptBatch = 512
 // Held is one live reservation as its holder knows it.
 type Held struct {
 	ID        ID
-	Slot      state.BackendNumber
+	Backend   state.BackendNumber
 	Novel     int64 // bytes of CBR
 	Prefilled bool
 }
@@ -232,7 +232,7 @@ func (l *Ledger) adopt(h Holder, d *Held) bool {
 	if t == nil {
 		return false
 	}
-	n := l.newHold(d.Slot, d.Novel)
+	n := l.newHold(d.Backend, d.Novel)
 	n.prefilled = d.Prefilled
 	was, held := t.holds[d.ID]
 	if held && was.number == n.number && was.incarnation == n.incarnation {
@@ -268,7 +268,7 @@ func (l *Ledger) BackendsLosingHolds(h Holder, held []Held, pending []ID) (losin
 	keep := idsOf(held, pending)
 	for _, booked := range l.Holds(h, nil, nil) {
 		if _, isKept := keep[booked.ID]; !isKept {
-			losing = append(losing, booked.Slot)
+			losing = append(losing, booked.Backend)
 		}
 	}
 	slices.Sort(losing)
@@ -304,7 +304,7 @@ func (l *Ledger) adoptAll(h Holder, held []Held) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := range held {
-		if t, s := l.findHolder(h), held[i].Slot; t != nil && at(t.awaited, s) > 0 {
+		if t, s := l.findHolder(h), held[i].Backend; t != nil && at(t.awaited, s) > 0 {
 			l.setAwaited(t, s, 0)
 			l.updateView(s)
 		}
@@ -325,7 +325,7 @@ func (l *Ledger) Holds(h Holder, dst []Held, keep func(state.BackendNumber) bool
 	}
 	for id, n := range t.holds {
 		if l.isCurrent(n) && (keep == nil || keep(n.number)) {
-			dst = append(dst, Held{ID: id, Slot: n.number, Novel: n.novel, Prefilled: n.prefilled})
+			dst = append(dst, Held{ID: id, Backend: n.number, Novel: n.novel, Prefilled: n.prefilled})
 		}
 	}
 	return dst

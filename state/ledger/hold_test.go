@@ -9,7 +9,7 @@ import (
 
 func TestAdoptMakesTheHoldWhatItsHolderSays(t *testing.T) {
 	l := New()
-	d := Held{ID: ID{1, 2}, Slot: 0, Novel: 70}
+	d := Held{ID: ID{1, 2}, Backend: 0, Novel: 70}
 	for _, step := range []struct {
 		name string
 		edit func()
@@ -20,7 +20,7 @@ func TestAdoptMakesTheHoldWhatItsHolderSays(t *testing.T) {
 		{"of another size", func() { d.Novel = 90 }, [2]Load{{90, 1}, {}}},
 		{"prefilled", func() { d.Prefilled = true }, [2]Load{{0, 1}, {}}},
 		{"still prefilled, since this is older", func() { d.Prefilled = false }, [2]Load{{0, 1}, {}}},
-		{"moved", func() { d.Slot = 1 }, [2]Load{{}, {90, 1}}},
+		{"moved", func() { d.Backend = 1 }, [2]Load{{}, {90, 1}}},
 	} {
 		step.edit()
 		if !l.Adopt(3, d) || l.Load(0) != step.want[0] || l.Load(1) != step.want[1] || l.HeldBy(3) != 1 {
@@ -32,14 +32,14 @@ func TestAdoptMakesTheHoldWhatItsHolderSays(t *testing.T) {
 func TestAdoptAfterTheReleaseBooksNothing(t *testing.T) {
 	l := New()
 	l.Release(ID{1, 1})
-	if l.Adopt(Self, Held{ID: ID{1, 1}, Slot: 0, Novel: 5}) || l.Load(0) != (Load{}) {
+	if l.Adopt(Self, Held{ID: ID{1, 1}, Backend: 0, Novel: 5}) || l.Load(0) != (Load{}) {
 		t.Errorf("the client had left, yet %+v is booked", l.Load(0))
 	}
 }
 
 func TestAdoptBooksOnTheBackendThatIsThereNow(t *testing.T) {
 	l := New()
-	d := Held{ID: ID{1, 2}, Slot: 0, Novel: 70}
+	d := Held{ID: ID{1, 2}, Backend: 0, Novel: 70}
 	l.Adopt(1, d)
 	l.PrefilledFor(1, d.ID)
 	l.Reset(0)
@@ -89,7 +89,7 @@ func TestReplaceTakesSetsOfAnySize(t *testing.T) {
 	for _, n := range []int{1, adoptBatch, 3*adoptBatch + 1, 0} {
 		held := make([]Held, n)
 		for i := range held {
-			held[i] = Held{ID: ID{uint64(i), 2}, Slot: state.BackendNumber(i % 7), Novel: 2}
+			held[i] = Held{ID: ID{uint64(i), 2}, Backend: state.BackendNumber(i % 7), Novel: 2}
 		}
 		l.Replace(4, held, nil)
 		var sum Load
@@ -110,7 +110,7 @@ func TestHoldsAreListedByHolderAndSlot(t *testing.T) {
 	grantTo(t, l, 1, 3, 1)
 	first := Held{ID: ID{9, 9}}
 	got := l.Holds(Self, []Held{first}, func(s state.BackendNumber) bool { return s == 1 })
-	want := []Held{first, {ID: ID{2, 1}, Slot: 1, Novel: 1000, Prefilled: true}}
+	want := []Held{first, {ID: ID{2, 1}, Backend: 1, Novel: 1000, Prefilled: true}}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}

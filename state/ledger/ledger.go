@@ -388,7 +388,7 @@ func (l *Ledger) DropAt(h Holder, now time.Duration) {
 
 // Subtotal is what this node itself holds on one backend.
 type Subtotal struct {
-	Slot state.BackendNumber
+	Backend state.BackendNumber
 	Load
 }
 

@@ -14,7 +14,7 @@ import (
 func order(id uint64, numbers ...state.BackendNumber) *Order {
 	o := &Order{ID: ID{id, 1}, ActiveBytes: 512, LoadScale: 1, Tie: id}
 	for _, s := range numbers {
-		o.Candidates = append(o.Candidates, Candidate{Slot: s, Slowness: 1, Novel: 1000})
+		o.Candidates = append(o.Candidates, Candidate{Backend: s, Slowness: 1, Novel: 1000})
 	}
 	return o
 }
@@ -24,7 +24,7 @@ func TestReserveChoosesTheLeastLoaded(t *testing.T) {
 	seen := map[state.BackendNumber]int{}
 	for i := range uint64(40) {
 		o := order(i, 0, 1, 2, 3)
-		seen[o.Candidates[l.Reserve(o).Index].Slot]++
+		seen[o.Candidates[l.Reserve(o).Index].Backend]++
 	}
 	for s := range state.BackendNumber(4) {
 		if seen[s] != 10 {
@@ -117,10 +117,10 @@ func TestReleaseBeforeReserveBooksNothing(t *testing.T) {
 func TestReserveTwiceAnswersTheSame(t *testing.T) {
 	l := New()
 	first := order(1, 0, 1, 2, 3)
-	number := first.Candidates[l.Reserve(first).Index].Slot
+	number := first.Candidates[l.Reserve(first).Index].Backend
 	again := order(1, 3, 2, 1, 0)
 	again.Tie = 99
-	if got := again.Candidates[l.Reserve(again).Index].Slot; got != number {
+	if got := again.Candidates[l.Reserve(again).Index].Backend; got != number {
 		t.Errorf("the same id got slot %d, then %d", number, got)
 	}
 	if l.Load(number).Active != 1 {
@@ -252,7 +252,7 @@ func TestReplaceTakesThePlaceOfWhatWasHeld(t *testing.T) {
 	l := New()
 	l.Reserve(order(1, 0))
 	l.Reserve(order(2, 0))
-	held := []Held{{ID: ID{2, 1}, Slot: 0, Novel: 7, Prefilled: true}, {ID: ID{3, 1}, Slot: 1, Novel: 9}, {ID: ID{3, 1}, Slot: 1, Novel: 9}}
+	held := []Held{{ID: ID{2, 1}, Backend: 0, Novel: 7, Prefilled: true}, {ID: ID{3, 1}, Backend: 1, Novel: 9}, {ID: ID{3, 1}, Backend: 1, Novel: 9}}
 	for range 2 {
 		l.Replace(Self, held, nil)
 		if l.Load(0) != (Load{Active: 1}) || l.Load(1) != (Load{Novel: 9, Active: 1}) {
@@ -280,7 +280,7 @@ func BenchmarkReserveRelease(b *testing.B) {
 			l := New()
 			o := order(0)
 			for s := range n {
-				o.Candidates = append(o.Candidates, Candidate{Slot: state.BackendNumber(s), Slowness: 1, Novel: 1000})
+				o.Candidates = append(o.Candidates, Candidate{Backend: state.BackendNumber(s), Slowness: 1, Novel: 1000})
 			}
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {
@@ -359,14 +359,14 @@ func TestSubtotalsAndChangesAddUpToTheLoad(t *testing.T) {
 		l, peer := New(), New()
 		report := func(list []Subtotal) {
 			for _, s := range list {
-				peer.SetPeerLoad(1, s.Slot, s.Load)
+				peer.SetPeerLoad(1, s.Backend, s.Load)
 			}
 		}
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			id := ID{rapid.Uint64Range(0, 5).Draw(t, "id"), 1}
 			switch rapid.IntRange(0, 4).Draw(t, "step") {
 			case 0:
-				l.Adopt(Self, Held{ID: id, Slot: state.BackendNumber(id[0] % 3), Novel: 7})
+				l.Adopt(Self, Held{ID: id, Backend: state.BackendNumber(id[0] % 3), Novel: 7})
 			case 1:
 				l.Prefilled(id)
 			case 2:
@@ -392,7 +392,7 @@ func TestChangeLogNamesEachBackendWhoseOccupancyChanges(t *testing.T) {
 	const peer = Self + 1
 	l := New()
 	l.SetRole(3, Follower)
-	order := &Order{ID: ID{1}, LoadScale: 1, Candidates: []Candidate{{Slot: 3, Slowness: 1, Novel: 100}}}
+	order := &Order{ID: ID{1}, LoadScale: 1, Candidates: []Candidate{{Backend: 3, Slowness: 1, Novel: 100}}}
 	_, since, _ := l.AppendChanged(nil, 0)
 	for i, change := range []func(){
 		func() { l.Reserve(order) },

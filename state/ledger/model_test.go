@@ -80,8 +80,8 @@ func anyCalls(t *rapid.T, l *Ledger) map[string]func() {
 		"reset":  func() { l.Reset(backendNumber()) },
 		"report changes": func() {
 			for _, sub := range l.Changes(nil) {
-				if own := l.Own(sub.Slot); sub.Load != own {
-					t.Fatalf("slot %d: reported %+v of %+v", sub.Slot, sub.Load, own)
+				if own := l.Own(sub.Backend); sub.Load != own {
+					t.Fatalf("slot %d: reported %+v of %+v", sub.Backend, sub.Load, own)
 				}
 			}
 		},
@@ -219,7 +219,7 @@ func (p *peer) ask() {
 		if !ok {
 			return
 		}
-		s := o.Candidates[g.Index].Slot
+		s := o.Candidates[g.Index].Backend
 		others := p.owner.Others(p.h, s)
 		p.send(func() { p.answered(id, s, others) })
 	})
@@ -231,7 +231,7 @@ func (p *peer) answered(id ID, s state.BackendNumber, others Load) {
 		return
 	}
 	p.ledger.Note(s, others)
-	if !p.ledger.Adopt(Self, Held{ID: id, Slot: s, Novel: 1000}) {
+	if !p.ledger.Adopt(Self, Held{ID: id, Backend: s, Novel: 1000}) {
 		p.send(func() { p.owner.ReleaseFor(p.h, id) })
 	}
 }
@@ -241,7 +241,7 @@ func (p *peer) decideAlone(id ID) {
 	p.stopWaiting(id)
 	o := p.newOrder(id)
 	g := p.ledger.Reserve(o)
-	d := Held{ID: id, Slot: o.Candidates[g.Index].Slot, Novel: 1000}
+	d := Held{ID: id, Backend: o.Candidates[g.Index].Backend, Novel: 1000}
 	p.send(func() { p.owner.Adopt(p.h, d) })
 }
 
@@ -275,7 +275,7 @@ func (p *peer) reportChanges() {
 	subtotals := p.ledger.Changes(nil)
 	p.send(func() {
 		for _, sub := range subtotals {
-			p.owner.SetPeerLoad(p.h, sub.Slot, sub.Load)
+			p.owner.SetPeerLoad(p.h, sub.Backend, sub.Load)
 		}
 	})
 }

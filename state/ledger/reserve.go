@@ -26,7 +26,7 @@ type Candidate struct {
 	// Ref is for the caller's use; the ledger ignores it.
 	Ref int32
 	// Slot is the backend's number.
-	Slot state.BackendNumber
+	Backend state.BackendNumber
 }
 
 // Order asks for one reservation.
@@ -96,7 +96,7 @@ func (l *Ledger) ReserveFor(h Holder, o *Order, bound float64) (Grant, bool) {
 		return g, false
 	}
 	c := &o.Candidates[g.Index]
-	g.Booked = l.setHold(h, t, o.ID, l.newHold(c.Slot, c.Novel), was, held)
+	g.Booked = l.setHold(h, t, o.ID, l.newHold(c.Backend, c.Novel), was, held)
 	if g.Booked {
 		l.counters.granted(h)
 	}
@@ -139,7 +139,7 @@ func (l *Ledger) choose(o *Order) Grant {
 
 // isFull reports whether the candidate has no free slot.
 func isFull(views []Load, c *Candidate) bool {
-	return c.MaxActive > 0 && at(views, c.Slot).Active+c.Bypass >= int64(c.MaxActive)
+	return c.MaxActive > 0 && at(views, c.Backend).Active+c.Bypass >= int64(c.MaxActive)
 }
 
 // score is the candidate's cost and its load's, and +Inf for a full one.
@@ -152,7 +152,7 @@ func score(views []Load, o *Order, c *Candidate) float64 {
 
 // freeScore is the score of a candidate that has a free slot.
 func freeScore(views []Load, o *Order, c *Candidate) float64 {
-	load := at(views, c.Slot)
+	load := at(views, c.Backend)
 	load.Active += c.Bypass
 	weight := float64(load.Active)
 	if !o.ByRequests {
@@ -163,7 +163,7 @@ func freeScore(views []Load, o *Order, c *Candidate) float64 {
 
 func indexOf(candidates []Candidate, s state.BackendNumber) int {
 	for i := range candidates {
-		if candidates[i].Slot == s {
+		if candidates[i].Backend == s {
 			return i
 		}
 	}
@@ -194,8 +194,8 @@ func (l *Ledger) BestPerOwnerOr(o *Order, ownerOf []uint8, fallback uint8, best 
 	for i := range o.Candidates {
 		c := &o.Candidates[i]
 		owner := fallback
-		if int(c.Slot) < len(ownerOf) {
-			owner = ownerOf[c.Slot]
+		if int(c.Backend) < len(ownerOf) {
+			owner = ownerOf[c.Backend]
 		}
 		for int(owner) >= len(best) {
 			best = append(best, Best{Index: -1})

@@ -78,10 +78,10 @@ func TestWhereIsAskedOfOwnReservations(t *testing.T) {
 	l := New()
 	l.Reserve(order(1, 6))
 	id := grantTo(t, l, 1, 1, 5)
-	if s, ok := l.SlotOf(ID{1, 1}); !ok || s != 6 {
+	if s, ok := l.BackendOf(ID{1, 1}); !ok || s != 6 {
 		t.Errorf("own: slot %d, %v", s, ok)
 	}
-	if s, ok := l.SlotOf(id); ok {
+	if s, ok := l.BackendOf(id); ok {
 		t.Errorf("a peer's is found on slot %d", s)
 	}
 }
@@ -185,7 +185,7 @@ func TestChoosingAllocatesNothing(t *testing.T) {
 	o := order(1)
 	ownerOf, best := make([]uint8, 100), make([]Best, 0, 8)
 	for s := range state.BackendNumber(100) {
-		o.Candidates = append(o.Candidates, Candidate{Slot: s, Slowness: 1})
+		o.Candidates = append(o.Candidates, Candidate{Backend: s, Slowness: 1})
 		ownerOf[s] = uint8(s % 8)
 	}
 	if n := testing.AllocsPerRun(100, func() {
@@ -232,7 +232,7 @@ func TestShortlistHoldsTheCheapest(t *testing.T) {
 		l, o := New(), &Order{ActiveBytes: 512, LoadScale: 1}
 		costs := rapid.SliceOfN(rapid.IntRange(0, 30), 1, 200).Draw(t, "costs")
 		for i, c := range costs {
-			o.Candidates = append(o.Candidates, Candidate{Slot: state.BackendNumber(i), Slowness: 1, Cost: float64(c)})
+			o.Candidates = append(o.Candidates, Candidate{Backend: state.BackendNumber(i), Slowness: 1, Cost: float64(c)})
 		}
 		n := rapid.IntRange(0, 80).Draw(t, "n")
 		got := l.Shortlist(o, n, rapid.IntRange(0, len(costs)-1).Draw(t, "begin"), nil)
@@ -264,7 +264,7 @@ func TestBatchLosesARequestHoweverItEnds(t *testing.T) {
 		"nothing":            {func(*Ledger) {}, Batch{3, 900}},
 		"joined twice":       {func(l *Ledger) { l.JoinBatch(ID{1, 1}, 5, 0) }, Batch{3, 900}},
 		"prefilled":          {func(l *Ledger) { l.Prefilled(ID{1, 1}) }, Batch{3, 900}},
-		"adopted again":      {func(l *Ledger) { l.Adopt(Self, Held{ID: ID{1, 1}, Slot: 2, Prefilled: true}) }, Batch{3, 900}},
+		"adopted again":      {func(l *Ledger) { l.Adopt(Self, Held{ID: ID{1, 1}, Backend: 2, Prefilled: true}) }, Batch{3, 900}},
 		"released":           {func(l *Ledger) { l.Release(ID{1, 1}) }, Batch{2, 800}},
 		"the peer's report":  {func(l *Ledger) { l.SetPeerBatch(1, 2, Batch{1, 50}, 0) }, Batch{2, 150}},
 		"a negative report":  {func(l *Ledger) { l.SetPeerBatch(1, 2, Batch{-1, -50}, 0) }, Batch{1, 100}},

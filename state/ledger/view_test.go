@@ -84,7 +84,7 @@ func TestOwnHoldsComeAndGoBesideANote(t *testing.T) {
 	l := New()
 	l.SetRole(0, Follower)
 	l.Note(0, Load{Novel: 10, Active: 2})
-	l.Adopt(Self, Held{ID: ID{1, 1}, Slot: 0, Novel: 30})
+	l.Adopt(Self, Held{ID: ID{1, 1}, Backend: 0, Novel: 30})
 	if got := l.Load(0); got != (Load{Novel: 40, Active: 3}) {
 		t.Errorf("with the granted hold: %+v", got)
 	}
@@ -194,11 +194,11 @@ func TestClaimsOfPeersNeverOverflow(t *testing.T) {
 	huge := Load{Novel: math.MaxInt64, Active: math.MaxInt64}
 	for h := Holder(1); h < MaxHolders; h++ {
 		l.SetPeerLoad(h, 0, huge)
-		l.Adopt(h, Held{ID: ID{uint64(h), 0}, Slot: 0, Novel: math.MaxInt64})
+		l.Adopt(h, Held{ID: ID{uint64(h), 0}, Backend: 0, Novel: math.MaxInt64})
 	}
 	l.SetPeerLoad(Self, 0, huge)
 	l.SetPeerLoad(MaxHolders, 0, huge)
-	l.Adopt(Self, Held{ID: ID{1, 1}, Slot: 0, Novel: math.MaxInt64})
+	l.Adopt(Self, Held{ID: ID{1, 1}, Backend: 0, Novel: math.MaxInt64})
 	for _, note := range []bool{false, true} {
 		if note {
 			l.Note(0, huge)

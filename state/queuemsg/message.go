@@ -139,8 +139,8 @@ type Need struct {
 	Units int
 	// Prompt is the KV memory for its prompt, and Answer what is kept free for its answer. Prefill is the uncached part of the prompt.
 	Prompt, Answer, Prefill int64
-	// Rank is its room.Priority: where its class stands among those on the same engines. It is no data-parallel rank.
-	Rank uint8
+	// Priority is a room.Priority: where its class stands among those on the same engines.
+	Priority uint8
 	// Sequences counts its choices or inputs. 0 stands for one.
 	Sequences int64
 }

@@ -53,10 +53,10 @@ type adapterTable struct {
 func (t *adapterTable) record(turn Turn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if missing := int(turn.Slot) + 1 - len(t.byBackend); missing > 0 {
+	if missing := int(turn.Backend) + 1 - len(t.byBackend); missing > 0 {
 		t.byBackend = append(t.byBackend, make([]adapterList, missing)...)
 	}
-	l := &t.byBackend[turn.Slot]
+	l := &t.byBackend[turn.Backend]
 	if turn.Generation > l.generation {
 		*l = adapterList{generation: turn.Generation}
 	}
@@ -84,11 +84,11 @@ func (t *Table) AdapterMemory(use Turn, capacity int) AdapterMemory {
 	a := &t.adapters
 	a.mu.RLock()
 	defer a.mu.RUnlock()
-	if int(use.Slot) >= len(a.byBackend) || a.byBackend[use.Slot].generation != use.Generation {
+	if int(use.Backend) >= len(a.byBackend) || a.byBackend[use.Backend].generation != use.Generation {
 		return AdapterMemory{}
 	}
 	capacity = min(max(capacity, 1), MaxAdapters)
-	for i, u := range a.byBackend[use.Slot].uses {
+	for i, u := range a.byBackend[use.Backend].uses {
 		switch {
 		case u.key == use.Key:
 			return AdapterMemory{Loaded: true, LastUse: u.at}
@@ -106,7 +106,7 @@ func (t *adapterTable) recent(n int) (turns []Turn) {
 	for rank := range MaxAdapters {
 		for number, l := range t.byBackend {
 			if rank < len(l.uses) && len(turns) < n {
-				turns = append(turns, Turn{Key: l.uses[rank].key, Slot: state.BackendNumber(number), Generation: l.generation, At: l.uses[rank].at})
+				turns = append(turns, Turn{Key: l.uses[rank].key, Backend: state.BackendNumber(number), Generation: l.generation, At: l.uses[rank].at})
 			}
 		}
 	}

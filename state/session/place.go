@@ -86,8 +86,8 @@ type Owner struct {
 
 // Cache names one KV cache: a backend, and its data-parallel rank from 0 to MaxRanks-1.
 type Cache struct {
-	Slot state.BackendNumber
-	Rank int
+	Backend state.BackendNumber
+	Rank    int
 }
 
 // Evidence says whether a session that had kept its place found its prompt in the cache. The values

@@ -33,7 +33,7 @@ func TestCacheCountsASharedPrefixOnce(t *testing.T) {
 			prompts += p.PromptBytes
 		}
 		found, want := table.SharedBytes(&places[0], nil, 0), int64(shared*512)
-		if found > want || found < want*8/9 || table.SharedBytes(&places[0], &Cache{Slot: 1}, 0) != 0 {
+		if found > want || found < want*8/9 || table.SharedBytes(&places[0], &Cache{Backend: 1}, 0) != 0 {
 			t.Fatalf("%d of %d bytes count as shared, or another cache has some", found, want)
 		}
 		if got := table.Usages(nil, []Cache{{}}, 0)[0].Bytes; got != prompts-int64(len(places)-1)*found {

@@ -96,13 +96,13 @@ func (c *cachePlaces) count(p *Place, sign int) {
 
 // placesOf returns the places of one cache. The result is valid until the next call.
 func (t *Places) placesOf(c Cache) *cachePlaces {
-	if missing := int(c.Slot) + 1 - len(t.caches); missing > 0 {
+	if missing := int(c.Backend) + 1 - len(t.caches); missing > 0 {
 		t.caches = append(t.caches, make([][]cachePlaces, missing)...)
 	}
-	if missing := c.Rank + 1 - len(t.caches[c.Slot]); missing > 0 {
-		t.caches[c.Slot] = append(t.caches[c.Slot], make([]cachePlaces, missing)...)
+	if missing := c.Rank + 1 - len(t.caches[c.Backend]); missing > 0 {
+		t.caches[c.Backend] = append(t.caches[c.Backend], make([]cachePlaces, missing)...)
 	}
-	return &t.caches[c.Slot][c.Rank]
+	return &t.caches[c.Backend][c.Rank]
 }
 
 // Record stores a place of this node's, unless a later record of it is known.

@@ -15,7 +15,7 @@ func drawPlace(t *rapid.T) Place {
 	id, turn, stage := rapid.Uint64Range(1, 6).Draw(t, "id"), rapid.Uint32Range(0, 3).Draw(t, "turn"), Stage(rapid.IntRange(0, 3).Draw(t, "stage"))
 	return Place{ // one record for each ID, turn and stage
 		ID: id, Conversation: Key(id % 2), Session: Key(id), Owner: Owner{Tenant: Key(id % 3), Weight: 1}, Turn: turn, Stage: stage, Stay: 1,
-		Cache: Cache{Slot: state.BackendNumber((id + uint64(turn)) % 2)}, Bytes: int64(100*id) + int64(turn), Keep: time.Minute,
+		Cache: Cache{Backend: state.BackendNumber((id + uint64(turn)) % 2)}, Bytes: int64(100*id) + int64(turn), Keep: time.Minute,
 	}
 }
 
@@ -35,12 +35,12 @@ func TestTablesAgreeOnPlacesInAnyOrder(t *testing.T) {
 			var waiters Usage
 			for _, p := range latest {
 				if p.IsResident(now) {
-					want[p.Slot].add(&p, 1)
+					want[p.Backend].add(&p, 1)
 				} else if p.Stage == Waiting {
 					waiters.add(&p, 1)
 				}
 			}
-			got := table.Usages(nil, []Cache{{Slot: 0}, {Slot: 1}}, now)
+			got := table.Usages(nil, []Cache{{Backend: 0}, {Backend: 1}}, now)
 			if got[0].Usage != want[0] || got[1].Usage != want[1] || table.Model(0, 0, now).Waiters != waiters {
 				t.Fatalf("at %v got %+v, want %+v and the waiters %+v", now, got, want, waiters)
 			}
@@ -55,7 +55,7 @@ func TestPlacesAreBounded(t *testing.T) {
 	for id := range uint64(MaxPlaces + 1000) {
 		table.Record(Place{
 			ID: id, Model: Key(id), Conversation: Key(id % 2 * id), Session: Key(id), Owner: Owner{Tenant: Key(id)},
-			Cache: Cache{Slot: state.BackendNumber(id % 1000)}, Stage: Stage(id % 4), Keep: time.Hour,
+			Cache: Cache{Backend: state.BackendNumber(id % 1000)}, Stage: Stage(id % 4), Keep: time.Hour,
 		})
 	}
 	for name, n := range map[string]int{

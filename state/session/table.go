@@ -52,7 +52,7 @@ func NameKey(name string) Key {
 type Turn struct {
 	Key Key
 	// Slot is the backend, and Generation its generation in the block map at that time.
-	Slot       state.BackendNumber
+	Backend    state.BackendNumber
 	Generation uint64
 	// Bytes is the prompt's length in bytes of CBR; at most FullBytes until an answer has begun.
 	Bytes int64
@@ -156,17 +156,17 @@ func (t *Table) addRecent(turn *Turn) {
 	if t.recent == nil {
 		t.recent = make(map[state.BackendNumber][]*Turn)
 	}
-	turns := t.recent[turn.Slot]
+	turns := t.recent[turn.Backend]
 	if len(turns) == maxRecent {
 		turns = slices.Delete(turns, 0, 1)
 	}
-	t.recent[turn.Slot] = append(turns, turn)
+	t.recent[turn.Backend] = append(turns, turn)
 }
 
 func (t *Table) removeRecent(turn *Turn) {
-	turns := t.recent[turn.Slot]
+	turns := t.recent[turn.Backend]
 	if i := slices.Index(turns, turn); i >= 0 {
-		t.recent[turn.Slot] = slices.Delete(turns, i, i+1)
+		t.recent[turn.Backend] = slices.Delete(turns, i, i+1)
 	}
 }
 
@@ -176,7 +176,7 @@ func (t *Table) CountSince(since Turn) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n := 0
-	for _, turn := range t.recent[since.Slot] {
+	for _, turn := range t.recent[since.Backend] {
 		if turn.Key != since.Key && turn.Generation == since.Generation && turn.At >= since.At {
 			n++
 		}
@@ -217,14 +217,14 @@ type residentSums struct {
 func (t *Table) count(turn *Turn, sign float64) {
 	for i, fadeTime := range fadeTimes {
 		sums := &t.residents[i]
-		if missing := int(turn.Slot) + 1 - len(sums.byBackend); missing > 0 {
+		if missing := int(turn.Backend) + 1 - len(sums.byBackend); missing > 0 {
 			sums.byBackend = append(sums.byBackend, make([]Residents, missing)...)
 		}
 		if turn.At-sums.base > fadeTime { // before new weights would grow beyond a float's precision
 			scale(sums.byBackend, fade(turn.At-sums.base, fadeTime))
 			sums.base = turn.At
 		}
-		sums.byBackend[turn.Slot].add(turn, sign*fade(sums.base-turn.At, fadeTime))
+		sums.byBackend[turn.Backend].add(turn, sign*fade(sums.base-turn.At, fadeTime))
 	}
 }
 
@@ -256,7 +256,7 @@ func (t *Table) ResidentsWithin(scratch []Residents, except Key, fadeTime, now t
 	scratch = append(scratch[:0], sums.byBackend...)
 	if e := t.byKey[except]; e != nil {
 		turn := e.Value.(*Turn)
-		scratch[turn.Slot].add(turn, -fade(sums.base-turn.At, fadeTimes[i]))
+		scratch[turn.Backend].add(turn, -fade(sums.base-turn.At, fadeTimes[i]))
 	}
 	scale(scratch, fade(now-sums.base, fadeTimes[i]))
 	return scratch

@@ -19,7 +19,7 @@ func TestOrderAndRepetitionOfTurnsDoNotMatter(t *testing.T) {
 		for range rapid.IntRange(1, 30).Draw(t, "turns") {
 			now += time.Duration(rapid.IntRange(1, 1200).Draw(t, "gap")) * time.Second
 			turn := Turn{
-				Key: Key(rapid.IntRange(1, 6).Draw(t, "key")), Slot: state.BackendNumber(rapid.IntRange(0, 2).Draw(t, "slot")),
+				Key: Key(rapid.IntRange(1, 6).Draw(t, "key")), Backend: state.BackendNumber(rapid.IntRange(0, 2).Draw(t, "slot")),
 				Bytes: rapid.Int64Range(0, 1<<20).Draw(t, "bytes"), At: now,
 			}
 			turns, last[turn.Key] = append(turns, turn, turn), turn
@@ -34,8 +34,8 @@ func TestOrderAndRepetitionOfTurnsDoNotMatter(t *testing.T) {
 				t.Fatalf("last turn %+v, want %+v", got, turn)
 			}
 			weight := math.Exp(-(now - turn.At).Minutes() / 10)
-			want[turn.Slot].Sessions += weight * min(float64(turn.Bytes)/FullBytes, 1)
-			want[turn.Slot].Bytes += weight * float64(turn.Bytes)
+			want[turn.Backend].Sessions += weight * min(float64(turn.Bytes)/FullBytes, 1)
+			want[turn.Backend].Bytes += weight * float64(turn.Bytes)
 		}
 		for number, got := range table.Residents(nil, 0, now) {
 			if math.Abs(got.Sessions-want[number].Sessions) > 1e-6 || math.Abs(got.Bytes-want[number].Bytes) > 1 {
@@ -69,7 +69,7 @@ func TestNewGenerationStartsWithoutResidents(t *testing.T) {
 	var table Table
 	table.Record(Turn{Key: 1, Bytes: 100})
 	table.Record(Turn{Key: 2, Bytes: 30_000, Generation: 1})
-	table.Record(Turn{Key: 1, Bytes: 100, Slot: 1})
+	table.Record(Turn{Key: 1, Bytes: 100, Backend: 1})
 	if got := table.Residents(nil, 0, 0)[0]; got != (Residents{Sessions: 1, Bytes: 30_000, Generation: 1}) {
 		t.Errorf("residents %+v", got)
 	}
@@ -95,7 +95,7 @@ func TestCountSinceCountsOtherSessionsOfOneBackend(t *testing.T) {
 		{Key: 3, At: 6},
 		{Key: 3, At: 7},
 		{Key: 4, At: 7},
-		{Key: 4, At: 8, Slot: 1},
+		{Key: 4, At: 8, Backend: 1},
 		{Key: 5, At: 9, Generation: 1},
 	} {
 		table.Record(turn)
@@ -125,7 +125,7 @@ func TestResidentsFadeInTheTimeThatIsAskedFor(t *testing.T) {
 }
 
 func useOf(adapter int, number state.BackendNumber, at time.Duration) Turn {
-	return Turn{Key: AdapterKey(fmt.Sprint("adapter-", adapter)), Slot: number, At: at}
+	return Turn{Key: AdapterKey(fmt.Sprint("adapter-", adapter)), Backend: number, At: at}
 }
 
 func TestAdapterKeyIsTheSameInEveryVersion(t *testing.T) {

@@ -112,11 +112,11 @@ func newRoutingFleet(backends, blocks int) (*routingFleet, error) {
 		}
 		b.SetStanding(fleet.Available)
 		f.backends = append(f.backends, b)
-		locations.Learn(b.Slot, locations.Generation(b.Slot), f.hot, cfg.Now())
+		locations.Learn(b.Number, locations.Generation(b.Number), f.hot, cfg.Now())
 	}
 	for i := range max(blocks/chainBlocks, 1) {
 		f.chains = append(f.chains, extendChain(nil))
-		number := f.backends[rand.IntN(backends)].Slot
+		number := f.backends[rand.IntN(backends)].Number
 		locations.Learn(number, locations.Generation(number), f.chains[i], cfg.Now())
 	}
 	return f, nil

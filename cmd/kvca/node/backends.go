@@ -27,25 +27,25 @@ type clusterRegistry struct {
 func (s clusterRegistry) Add(id string) (*fleet.Backend, error) {
 	b, err := s.Router.Add(id)
 	if err == nil {
-		s.cluster.Open(b.Slot, id)
+		s.cluster.Open(b.Number, id)
 	}
 	return b, err
 }
 
 // Remove stops the peers' updates for a backend before its slot can be reused.
 func (s clusterRegistry) Remove(b *fleet.Backend) {
-	s.cluster.Close(b.Slot)
+	s.cluster.Close(b.Number)
 	s.Router.Remove(b)
 }
 
 // Void forgets a restarted backend's cache on all nodes.
 func (s clusterRegistry) Void(b *fleet.Backend) {
-	s.cluster.Restarted(b.Slot)
+	s.cluster.Restarted(b.Number)
 	s.read.Void(b.ID)
 }
 
 // Flushed forgets a backend's locations on all nodes. The KV index learns of a flush by its event.
-func (s clusterRegistry) Flushed(b *fleet.Backend) { s.cluster.Flushed(b.Slot) }
+func (s clusterRegistry) Flushed(b *fleet.Backend) { s.cluster.Flushed(b.Number) }
 
 // localRegistry registers the pool's backends on a node without peers.
 type localRegistry struct {

@@ -90,7 +90,7 @@ func (k *kvIndex) openSource(id string, rank int) (events.Source, error) {
 		return k.peers.Feed(id, rank, model)
 	}
 	chain, tokens := k.settings.Index.HashesOf(id)
-	s, err := k.index.Open(kvindex.Origin{Slot: b.Facts().Slot, Rank: rank, Model: model, Named: chain, BlockSize: tokens})
+	s, err := k.index.Open(kvindex.Origin{Backend: b.Facts().Number, Rank: rank, Model: model, Named: chain, BlockSize: tokens})
 	return localSource{s}, err
 }
 
@@ -140,7 +140,7 @@ const coverageInterval = 500 * time.Millisecond
 // not, and those with a live source elsewhere.
 func (k *kvIndex) updateCoverage() {
 	for _, b := range k.pool.Backends() {
-		b.Facts().SetPrecise(k.settings.Index.EventsOf(b.ID(), b.Config().Events) != "" || k.index.HasLiveSource(b.Facts().Slot))
+		b.Facts().SetPrecise(k.settings.Index.EventsOf(b.ID(), b.Config().Events) != "" || k.index.HasLiveSource(b.Facts().Number))
 	}
 }
 

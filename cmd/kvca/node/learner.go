@@ -54,7 +54,7 @@ func newLearner(n *Node) *learner {
 // offerSettings offers the peers the values that this node has from its flags, variables and file.
 func (l *learner) offerSettings(s *config.Settings) {
 	values := s.ForPeers()
-	own := settingsync.Own{Rank: l.rank(s), IsBlank: len(values.Values) == 0, IsPartial: l.isOn && s.Access.KeysFile == ""}
+	own := settingsync.Own{Precedence: l.precedence(s), IsBlank: len(values.Values) == 0, IsPartial: l.isOn && s.Access.KeysFile == ""}
 	// Having no values is an offer too, unless the node means to learn them all. Taking the last one out of the file is an edit.
 	l.hasOfferedSettings = l.hasOfferedSettings || !own.IsBlank || !l.isOn && !s.HasNoBackends()
 	if l.hasOfferedSettings {
@@ -71,9 +71,9 @@ func (l *learner) offerTenants(s *config.Settings) {
 	if tenants == nil || s.Access.KeysFile == "" {
 		return
 	}
-	own := settingsync.Own{Text: tenants.Export(), Rank: l.rank(s), File: s.Access.KeysFile}
-	if own.Rank == settingsync.LearnsWithBackends { // a keys file is whole, whatever else the node learns
-		own.Rank = settingsync.Configured
+	own := settingsync.Own{Text: tenants.Export(), Precedence: l.precedence(s), File: s.Access.KeysFile}
+	if own.Precedence == settingsync.LearnsWithBackends { // a keys file is whole, whatever else the node learns
+		own.Precedence = settingsync.Configured
 	}
 	if err := l.sync.SetOwn(settingsync.Tenants, own); err != nil {
 		l.node.log.Error("cannot offer the tenants to other nodes: give each node the keys file", "error", err)
@@ -92,7 +92,7 @@ func (l *learner) offerEngines(s *config.Settings) {
 	l.sync.SetEngines(append(names, sourcesWithoutFiles(s)...))
 }
 
-func (l *learner) rank(s *config.Settings) settingsync.Rank {
+func (l *learner) precedence(s *config.Settings) settingsync.Precedence {
 	switch {
 	case s.HasNoBackends():
 		return settingsync.Joined

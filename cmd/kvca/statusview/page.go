@@ -1,5 +1,5 @@
 // Package statusview lays out a node's status for a terminal: once ([Write]), or as a frame of kvca status --watch ([Screen]).
-// [WriteRanked] fits other lists to a terminal. It prints texts as they are, so the caller must have escaped them.
+// [WriteList] fits other lists to a terminal. It prints texts as they are, so the caller must have escaped them.
 package statusview
 
 import (

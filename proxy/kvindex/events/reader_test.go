@@ -77,7 +77,7 @@ func newRig(t *testing.T, replay string, room func(*kvindex.Index) func() bool) 
 
 func open(t *testing.T, x *kvindex.Index, number state.BackendNumber) *kvindex.Source {
 	t.Helper()
-	s, err := x.Open(kvindex.Origin{Slot: number})
+	s, err := x.Open(kvindex.Origin{Backend: number})
 	if err != nil {
 		t.Fatal(err)
 	}

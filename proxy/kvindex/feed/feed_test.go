@@ -354,7 +354,7 @@ func TestAnIndexIsFed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	source, err := x.Open(kvindex.Origin{Slot: 3, Model: "m"})
+	source, err := x.Open(kvindex.Origin{Backend: 3, Model: "m"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -86,7 +86,7 @@ func (q *Query) run(ctx context.Context, p *Prompt) (fallback string) {
 	switch {
 	case p.Parsed.PrivateKey:
 		return privateKey
-	case !slices.ContainsFunc(p.Backends, func(b *fleet.Backend) bool { return b.Precise() && c.cfg.Index.HasLiveSource(b.Slot) }):
+	case !slices.ContainsFunc(p.Backends, func(b *fleet.Backend) bool { return b.Precise() && c.cfg.Index.HasLiveSource(b.Number) }):
 		return noSource
 	case p.Parsed.PreviousResponseID != "", p.Path != p.Endpoint.String():
 		return tokens.UnsupportedEndpoint // the body is not the prompt that the engine computes
@@ -145,7 +145,7 @@ func (q *Query) SetBackend(b *backend.Backend) {
 	if q == nil || q.answer.Held == nil {
 		return
 	}
-	q.backend, q.ranks = b, q.held.AppendRanks(q.ranks[:0], b.Facts().Slot)
+	q.backend, q.ranks = b, q.held.AppendRanks(q.ranks[:0], b.Facts().Number)
 }
 
 const (
@@ -189,7 +189,7 @@ func (q *Query) noteMiscount(counted, lookedUp int64) {
 // the index: the block may have come or gone while the request waited.
 func (q *Query) compare(ticket *ticket.Ticket, predicted, cached int64) {
 	c, b := q.client, ticket.Backend
-	m, live := q.held.Of(b.Slot)
+	m, live := q.held.Of(b.Number)
 	severalRanks, alignment := q.backend.CacheLayout()
 	if rank, chosen := ticket.Rank(); chosen {
 		m.Rank = rank.Reported
@@ -207,7 +207,7 @@ func (q *Query) compare(ticket *ticket.Ticket, predicted, cached int64) {
 	switch {
 	case verdict == fleet.HitEvicted && cached+block <= predicted:
 		// The event of the eviction was lost, or came after the lookup.
-		c.cfg.Index.ForgetStale(&q.held, b.Slot, m.Rank, &q.tokens.Prompt, int(cached))
+		c.cfg.Index.ForgetStale(&q.held, b.Number, m.Rank, &q.tokens.Prompt, int(cached))
 		c.metrics.wrong.WithLabelValues(b.ID, "less").Inc()
 		one.Less = 1
 	case predicted+block <= cached:

@@ -132,7 +132,7 @@ func (c *Client) disconnectedModels(sources []Source) []string {
 }
 
 func (c *Client) anyLive(backends []*fleet.Backend) bool {
-	return slices.ContainsFunc(backends, func(b *fleet.Backend) bool { return c.cfg.Index.HasLiveSource(b.Slot) })
+	return slices.ContainsFunc(backends, func(b *fleet.Backend) bool { return c.cfg.Index.HasLiveSource(b.Number) })
 }
 
 // Page is the answer of /internal/kv-index. Scripts rely on its names.
@@ -162,7 +162,7 @@ func (c *Client) List(filter kvindex.Filter, cursor uint64, limit int) Page {
 	}
 	names := make(map[int]string)
 	for _, b := range c.cfg.Pool.All() {
-		names[int(b.Slot)] = b.ID
+		names[int(b.Number)] = b.ID
 	}
 	list, next := c.cfg.Index.List(filter, cursor, limit, nil)
 	for i := range list {
@@ -186,7 +186,7 @@ func rowsOf(b *kvindex.Block, names map[int]string, f *kvindex.Filter) (rows []B
 		}
 		row := Block{Tier: t.String(), TokenCount: b.BlockSize, TokenSample: sampleOf(b)}
 		for _, h := range b.Holders {
-			if name := names[int(h.Origin.Slot)]; h.Tiers&(1<<t) != 0 && name != "" {
+			if name := names[int(h.Origin.Backend)]; h.Tiers&(1<<t) != 0 && name != "" {
 				row.Model = h.Origin.Model
 				row.Workers = append(row.Workers, name)
 			}

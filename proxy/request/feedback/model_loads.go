@@ -30,7 +30,7 @@ func (l modelLoad) isFor(r *intake.Record) bool { return l.backend == r.Backend 
 
 // join reports whether an attempt has to wait for its model. If it does, leave must follow.
 func (m *modelLoads) join(r *intake.Record, t *ticket.Ticket) bool {
-	starts := ticket.LoadsModel(t)
+	starts := t.LoadsModel()
 	if !starts && m.count.Load() == 0 {
 		return false
 	}

@@ -20,7 +20,6 @@ import (
 	"kvca/proxy/status/tokentime"
 	"kvca/router/fleet"
 	"kvca/router/query"
-	"kvca/router/ticket"
 	"kvca/state/cbr"
 	"kvca/state/chain"
 )
@@ -67,9 +66,9 @@ func (f *Reporter) NoteSent(at time.Time) {
 	if b := f.contextBackend(); b != nil {
 		b.ReportContextAsked(f.Prompt.Request.Model, f.Prompt.NumCtx())
 	}
-	r.Pace = ticket.UsualPace(f.Reservation.Ticket)
+	r.Pace = f.Reservation.Ticket.UsualPace()
 	r.Choices = f.Prompt.Parsed.Choices
-	r.Backlog = ticket.Backlog(f.Reservation.Ticket)
+	r.Backlog = f.Reservation.Ticket.Backlog()
 	f.meter.NoteSent(at.Sub(r.Began))
 	r.Attempts++
 	if r.Attempts == 1 {
@@ -191,7 +190,7 @@ func (f *Reporter) NoteOutput(o *attempt.Outcome) {
 // sending has missed a burst.
 func (f *Reporter) noteBacklog() {
 	if r := &f.Call.Record; r.Backlog == 0 && !f.HasUnknownSource() {
-		r.Backlog = ticket.Backlog(f.Reservation.Ticket)
+		r.Backlog = f.Reservation.Ticket.Backlog()
 	}
 }
 
@@ -420,7 +419,7 @@ func (f *Reporter) NoteChunk(a *answer.Scanner) {
 	}
 	tokens := a.StreamedTokens(f.tokensPerEvent) / f.choices()
 	f.recordLater(f.meter.Add(tokens, time.Since(f.Call.Record.Began)))
-	ticket.NoteTokens(f.Reservation.Ticket, tokens)
+	f.Reservation.Ticket.NoteTokens(tokens)
 }
 
 // correctStreamedTokens corrects NoteChunk by the recorded usage of an answer that has ended, also for its backend's next streams.
@@ -578,7 +577,7 @@ func (f *Reporter) LearnOutput(a *answer.Scanner) {
 	if tokens := (f.Call.Record.OutputTokens + choices - 1) / choices; tokens > 0 {
 		f.Reservation.Ticket.ObserveOutput(tokens)
 		if a.Events {
-			ticket.ObserveTimePerToken(f.Reservation.Ticket, f.Call.Record.Later.Mean())
+			f.Reservation.Ticket.ObserveTimePerToken(f.Call.Record.Later.Mean())
 		}
 		if f.Prompt.HasPermit {
 			f.Call.Env.Limiter.LearnAnswer(f.Call.Caller.Tenant, f.Prompt.AskedAnswer(), tokens)

@@ -12,7 +12,6 @@ import (
 	"kvca/proxy/request/attempt"
 	"kvca/proxy/request/intake"
 	"kvca/proxy/request/prompt"
-	"kvca/router"
 	"kvca/router/fleet"
 	"kvca/router/ticket"
 )
@@ -130,7 +129,7 @@ func (h *History) addFailure(r Result) *decision {
 func (d *decision) staysWithLoadedModel() bool {
 	o, failed := d.Outcome, d.Ticket.Backend
 	isStray := o.Status() == http.StatusBadGateway && o.Cause == dialect.UnknownCause && !o.FailedLate()
-	if !isStray || !router.LoadsOnDemand(failed) || d.call.OutOfReach != nil || d.past.countedAttempts() > 0 {
+	if !isStray || !failed.LoadsOnDemand() || d.call.OutOfReach != nil || d.past.countedAttempts() > 0 {
 		return false
 	}
 	if d.call.Config.Attempts <= 2 { // the last attempt belongs to another host
@@ -138,7 +137,7 @@ func (d *decision) staysWithLoadedModel() bool {
 	}
 	d.fleet.ReadFleet()
 	isLoadedElsewhere := slices.ContainsFunc(d.fleet.Backends, func(b *fleet.Backend) bool {
-		return b != failed && d.fleet.isEligible(b) && fleet.HasLoaded(b, d.Prompt.Request.Model)
+		return b != failed && d.fleet.isEligible(b) && b.HasLoaded(d.Prompt.Request.Model)
 	})
 	return !isLoadedElsewhere && d.spendRetry(true)
 }

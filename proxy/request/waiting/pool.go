@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"kvca/proxy/backend/group"
-	"kvca/router"
 	"kvca/router/fleet"
 	"kvca/router/query"
 	"kvca/router/queue/room"
@@ -103,7 +102,7 @@ func (s *Service) poolOf(model string, choices []*fleet.Backend, avoidsDown bool
 		return p
 	}
 	v := s.viewOf(p)
-	if v.hasSlotsPerModel && slices.ContainsFunc(choices, router.HasSlotsPerModel) { // models with the same backends then have different room
+	if v.hasSlotsPerModel && slices.ContainsFunc(choices, (*fleet.Backend).HasSlotsPerModel) { // models with the same backends then have different room
 		p.Model = model
 	}
 	takesAny := slices.Equal(choices, v.backends) || slices.Equal(choices, s.cfg.Router.Choices(&query.Request{MaySplit: true}, v.backends))

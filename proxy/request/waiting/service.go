@@ -252,7 +252,7 @@ func (v *view) roomForNeed(n room.Need, count func() int) int {
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	class := needClass{n.Rank, bits.Len64(uint64(n.Prompt + n.Answer))}
+	class := needClass{n.Priority, bits.Len64(uint64(n.Prompt + n.Answer))}
 	if _, isKnown := v.rooms[class]; !isKnown {
 		v.rooms[class] = count()
 	}
@@ -299,7 +299,7 @@ func (s *Service) newView(p Pool) *view {
 	if s.isAuto() {
 		v.members = ring.Mix(v.members)
 	}
-	v.hasSlotsPerModel = slices.ContainsFunc(v.backends, router.HasSlotsPerModel)
+	v.hasSlotsPerModel = slices.ContainsFunc(v.backends, (*fleet.Backend).HasSlotsPerModel)
 	if v.hasSlotsPerModel {
 		v.members += perModelMark
 	}

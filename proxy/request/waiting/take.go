@@ -152,7 +152,7 @@ func (s *Service) isLimited(model string) bool {
 		return true
 	}
 	return s.cfg.Fleet.MayFailWhenFull() && slices.ContainsFunc(s.members(model), func(b *fleet.Backend) bool {
-		return fleet.FailsWhenFull(b) && b.Eligibility() == fleet.Eligible
+		return b.FailsWhenFull() && b.Eligibility() == fleet.Eligible
 	})
 }
 
@@ -270,7 +270,7 @@ func (w *waiter) try(ctx context.Context) (RoomUse, error) {
 		described = byArrival(described)
 	}
 	w.SetPriority(w.routing, &described)
-	w.priority = w.routing.Rank
+	w.priority = w.routing.Priority
 	if w.deadline.IsZero() {
 		w.limit = w.maxWait(&described, w.routing)
 		if w.heldByAuto {
@@ -330,7 +330,7 @@ func (w *waiter) bookAfterWait(ctx context.Context, use RoomUse, pool Pool, desc
 		return RoomUse{}, queue.ErrRequeue
 	}
 	if admitted.Grant() == nil && admitted.IsUrgent() {
-		w.routing.Rank = described.Need.Urgent().Rank
+		w.routing.Priority = described.Need.Urgent().Priority
 	}
 	w.Reserves.countForModel(use.lease, described.Tenant, pool)
 	booked, err := w.book(ctx, use, Terms{NeedsSlot: true, Grant: admitted.Grant()})
@@ -428,7 +428,7 @@ func (s *Service) SetPriority(q *query.Request, described *queue.Waiter) {
 		return
 	}
 	s.Priorities.note(described, q.Model)
-	q.Rank = s.Priorities.priorityOf(described, q.Model)
+	q.Priority = s.Priorities.priorityOf(described, q.Model)
 	q.Tenant = described.Tenant
 	q.TimePerToken = s.settings.Load().TimePerToken
 	if t := s.cfg.Roster().Named(described.Tenant); t != nil && t.TimePerToken > 0 {

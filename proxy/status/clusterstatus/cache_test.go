@@ -37,7 +37,7 @@ func TestAdviceTakesOnlyAReportedTierForCertain(t *testing.T) {
 			t.Fatal(err)
 		}
 		b.Describe(fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: c.kind, From: fleet.FromEngine}, GPUTokens: gpuTokens})
-		r.SetLearnedCache(b.Slot, c.learnedTokens)
+		r.SetLearnedCache(b.Number, c.learnedTokens)
 		s := Sources{Router: r}
 		if got := s.evictionRemedy("m", []*fleet.Backend{b}, new(ticket.Account)); !strings.HasSuffix(got, c.want) {
 			t.Errorf("%s with %d learned tokens: got %q, want %q", c.kind, c.learnedTokens, got, c.want)

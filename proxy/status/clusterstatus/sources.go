@@ -110,7 +110,7 @@ func (s *Sources) backends(all []backend.Status, minute map[string]backendstats.
 	blockSize := int64(s.Router.BlockSize())
 	novelOf := make(map[string]int64, len(all))
 	for _, b := range s.Pool.All() {
-		novelOf[b.ID] = f.Ledger.Load(b.Slot).Novel
+		novelOf[b.ID] = f.Ledger.Load(b.Number).Novel
 	}
 	list := make([]BackendStatus, 0, len(all))
 	for _, own := range all {

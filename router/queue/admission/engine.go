@@ -141,7 +141,7 @@ func (e *Engine) with(n room.Need, further []room.Need) room.Engine {
 
 // isOpen reports whether the smallest request of that priority would fit.
 func (e *Engine) isOpen(p room.Priority) bool {
-	return e.Role != Prefill && e.fits(room.Need{Rank: p}, e.likely, notQueued) > 0
+	return e.Role != Prefill && e.fits(room.Need{Priority: p}, e.likely, notQueued) > 0
 }
 
 // rivalOf returns the priority at which a request competes for an engine. A greater value is a lower priority. room.Alone, room.Equal and

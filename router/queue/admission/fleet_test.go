@@ -56,7 +56,7 @@ func (f *fakeFleet) add(name, pool string, size int64, edits ...func(*Waiter)) *
 	f.waiters++
 	w := &Waiter{
 		Entry:  waitlist.Entry{Pool: pool, Group: "group", Tenant: "team", Class: 5, Weight: 1, Since: f.now, Deadline: f.now.Add(time.Hour)},
-		Demand: &Demand{Need: room.Need{Prompt: size, Length: room.Length(size), Prefill: size, Rank: room.Last}},
+		Demand: &Demand{Need: room.Need{Prompt: size, Length: room.Length(size), Prefill: size, Priority: room.Last}},
 		ID:     WaiterID{Number: f.waiters}, Request: name,
 	}
 	for _, edit := range edits {

@@ -14,7 +14,7 @@ import (
 // its next room. Headroom is what a lower priority leaves free for higher ones. A claim is the room that a grant takes until its request
 // shows in the loads.
 //
-// A Demand describes the request. Its Need is what it takes of an engine's memory, prefill and slots, and Need.Rank is its priority. A pass
+// A Demand describes the request. Its Need is what it takes of an engine's memory, prefill and slots, and Need.Priority is its priority. A pass
 // is one walk of the scheduler through the waiters, and a parked waiter waits for just one engine. A split request has its prompt computed
 // by a Prefill engine and its answer by another one with the same Transfer. An engine with the role Either can do both. A grant is pending
 // until its request shows in the loads, and e.likely has the needs of those that will probably go to e.
@@ -77,13 +77,13 @@ func (r *request) mayUse(e *Engine) bool {
 
 // isNextOn reports whether no other waiter comes first on e.
 func (r *request) isNextOn(e *Engine) bool {
-	return !r.isBlockedOn(e) && !isBehind(e.parked, r.class, r.Need.Rank)
+	return !r.isBlockedOn(e) && !isBehind(e.parked, r.class, r.Need.Priority)
 }
 
 // isBlockedOn reports whether a waiter that this pass has met keeps the request off e.
 func (r *request) isBlockedOn(e *Engine) bool {
-	blocks := func(p *pool) bool { return p.block.stops(r.Need.Rank) && p.find(e.Key) == e }
-	return e.block.stops(r.Need.Rank) || slices.ContainsFunc(r.blockedPools, blocks)
+	blocks := func(p *pool) bool { return p.block.stops(r.Need.Priority) && p.find(e.Key) == e }
+	return e.block.stops(r.Need.Priority) || slices.ContainsFunc(r.blockedPools, blocks)
 }
 
 // lendSlots chooses the one engine on which a request with several sequences may take slots of the headroom. Such requests leave a
@@ -93,7 +93,7 @@ func (r *request) lendSlots(candidates []*Engine) {
 	var borrower *Engine
 	for _, e := range candidates {
 		e.BorrowsSlots = false
-		if r.Need.Sequences <= 1 || !r.Need.Rank.LeavesHeadroom() || e.Role == Prefill {
+		if r.Need.Sequences <= 1 || !r.Need.Priority.LeavesHeadroom() || e.Role == Prefill {
 			continue
 		}
 		state := e.with(r.Need, e.likely)
@@ -107,7 +107,7 @@ func (r *request) lendSlots(candidates []*Engine) {
 		return
 	}
 	if r.pool.isLarge {
-		all = r.pool.spareSlots(r.class, r.Need.Rank)
+		all = r.pool.spareSlots(r.class, r.Need.Priority)
 	}
 	borrower.BorrowsSlots = all >= r.Need.Sequences
 }
@@ -185,7 +185,7 @@ func (r *request) findRoom(scratch options) options {
 // mayQueue reports whether the request may wait inside an engine on which it has that need: if the engine has most of its prompt,
 // if it competes with no other waiter and no other class, or if it may join any queue.
 func (r *request) mayQueue(n room.Need) bool {
-	isUncontested := (n.Rank == room.Alone || n.Rank == room.Equal) && !r.hasRivals
+	isUncontested := (n.Priority == room.Alone || n.Priority == room.Equal) && !r.hasRivals
 	return isUncontested || n.MayJoinAnyQueue() || n.IsMostlyCached()
 }
 

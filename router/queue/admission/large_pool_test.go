@@ -126,7 +126,7 @@ func TestParkedWaiterKeepsLaterOnesOffItsHomeInAllPools(t *testing.T) {
 	f.expect("")
 	f.add("small", "*", 100)
 	f.add("pinned", "k", 100)
-	f.add("chat", "k", 10, func(w *Waiter) { w.Class, w.Demand.Need.Rank = 1, room.First })
+	f.add("chat", "k", 10, func(w *Waiter) { w.Class, w.Demand.Need.Priority = 1, room.First })
 	f.expect("chat:k")
 	f.scheduler.Drop(parked)
 	f.expect("small:k")

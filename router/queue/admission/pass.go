@@ -20,7 +20,7 @@ import (
 // A waiter's pool is the engines that it may use, and pools that share engines are walked as one group. A pool of more than MaxSmallPool
 // engines is large. There the first request would be parked on its home: later passes leave it out, or visit it last.
 //
-// A waiter's Demand says what it needs on an engine, and Need.Rank is its priority. A waiter without a Demand asks for no engine: its Room
+// A waiter's Demand says what it needs on an engine, and Need.Priority is its priority. A waiter without a Demand asks for no engine: its Room
 // function tells how many like it may go. An urgent waiter may use the room that is kept free for higher priorities, so that its tenant
 // does not starve.
 
@@ -114,7 +114,7 @@ func (p *pass) blockForStopped(stopped *waitlist.Entry) {
 	}
 	r := p.requestOf(w)
 	if e := r.emptiest(false); e != nil {
-		p.block(e, w.Demand.Need.Rank)
+		p.block(e, w.Demand.Need.Priority)
 	}
 }
 
@@ -151,7 +151,7 @@ func (p *pass) visit(w *Waiter) (*Waiter, options) {
 	switch {
 	case pool.isUnlimited:
 		return w, nil
-	case pool.block.stops(w.Demand.Need.Rank) && !w.IsUrgent():
+	case pool.block.stops(w.Demand.Need.Priority) && !w.IsUrgent():
 		p.walk.SkipClass()
 		return nil, nil
 	case !w.isParked() && p.letsOthersPass(w):
@@ -233,7 +233,7 @@ func (p *pass) homeToAwait(w *Waiter, r *request, factor float64) (home *Engine,
 
 func (p *pass) blockHome(w *Waiter, home *Engine) {
 	home.HomeWaiters++
-	p.block(home, w.Demand.Need.Rank)
+	p.block(home, w.Demand.Need.Priority)
 }
 
 // findLeavingHome is for room that no waiter of the class has taken. The room would idle or go to a later class, so a home is
@@ -269,7 +269,7 @@ func (p *pass) findLeavingHome() (*Waiter, options) {
 
 // blockEngines keeps later waiters from the engine on which w will fit first, and likewise from a prefill engine.
 func (p *pass) blockEngines(w *Waiter) {
-	r, priority := p.requestOf(w), w.Demand.Need.Rank
+	r, priority := p.requestOf(w), w.Demand.Need.Priority
 	for _, isPrefill := range [...]bool{false, true} {
 		if e := r.emptiest(isPrefill); e != nil {
 			p.block(e, priority)

@@ -13,7 +13,7 @@ import (
 // looks only at a few of those and at its homes. A home is an engine where it starts sooner, mostly because its prompt is cached there. A
 // parked waiter waits for just one engine.
 //
-// A waiter is a request in the gateway's queue. Its class is its tenant's, and a lower one goes first. Its priority (Need.Rank) is where
+// A waiter is a request in the gateway's queue. Its class is its tenant's, and a lower one goes first. Its priority (Need.Priority) is where
 // that class stands among the other tenants'. Room is KV memory, time for prefill and slots, or only slots "under a number" as
 // --max-active. A split request has its prompt computed on a prefill engine and its answer on another. Engines with the same Transfer can
 // be such a pair, and one with the role Either can also do both parts.
@@ -142,7 +142,7 @@ func (r *request) candidates() []*Engine {
 	}
 	for _, kind := range p.kinds {
 		if r.MaySplit || !kind.isPrefill && !kind.asSplit {
-			all = r.appendRoomiest(all, p.roomyList(roomyKey{kind, class, r.Need.Rank}))
+			all = r.appendRoomiest(all, p.roomyList(roomyKey{kind, class, r.Need.Priority}))
 		}
 	}
 	p.candidates = all
@@ -238,7 +238,7 @@ type rating struct {
 // will probably go there. Its argument saved is the prefill that a request saves on e, for which it may wait in the engine's own queue;
 // notQueued forbids that. Used is in parts of room.Units.
 func (k *roomyKey) rate(e *Engine) rating {
-	r, smallest := rating{engine: e}, room.Need{Rank: k.priority}
+	r, smallest := rating{engine: e}, room.Need{Priority: k.priority}
 	if !k.kind.has(e) {
 		return r
 	}

@@ -207,7 +207,7 @@ func (w *Waiter) parkingAt(now time.Time) waitlist.Parking {
 
 // isBehind reports whether one of the parked waiters keeps a waiter of that class and priority off their engine.
 func isBehind(parked []*Waiter, class int, p room.Priority) bool {
-	return slices.ContainsFunc(parked, func(w *Waiter) bool { return w.Class <= class && rivalOf(w.Demand.Need.Rank) <= rivalOf(p) })
+	return slices.ContainsFunc(parked, func(w *Waiter) bool { return w.Class <= class && rivalOf(w.Demand.Need.Priority) <= rivalOf(p) })
 }
 
 // park lets w wait for a home on which it starts sooner by saves. The caller tells the List. After each change of an engine's parked
@@ -262,7 +262,7 @@ func (s *Scheduler) reviewHome(e *Engine, now time.Time) {
 // hasRoomForParked reports whether one of e's parked waiters fits there, and is behind no other.
 func (s *Scheduler) hasRoomForParked(e *Engine) bool {
 	for i, w := range e.parked {
-		if !w.IsUrgent() && isBehind(e.parked[:i], w.Class, w.Demand.Need.Rank) {
+		if !w.IsUrgent() && isBehind(e.parked[:i], w.Class, w.Demand.Need.Priority) {
 			continue
 		}
 		s.Work.WaitersVisited++

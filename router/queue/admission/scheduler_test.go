@@ -18,7 +18,7 @@ func TestGrantHasEachEngineWithRoomAndItsLimit(t *testing.T) {
 	f.expectLimit(a, 'c', 1+1)
 }
 
-func TestGrantWithoutChoiceIsLimitedOnlyBySlots(t *testing.T) {
+func TestGrantWithoutChoiceIsLimitedOnlyByBackends(t *testing.T) {
 	f := newFleet(t, 150)
 	f.engines['a'].Slots = 64
 	f.add("one", "a", 100)
@@ -76,13 +76,13 @@ func TestBlockedEngineIsClosedToOtherPools(t *testing.T) {
 func TestBlockedEngineIsOpenToAHigherPriority(t *testing.T) {
 	f := newFleet(t, 400, 200)
 	f.add("large", "a", 500)
-	f.add("chat", "ab", 100, func(w *Waiter) { w.Demand.Need.Rank = room.Middle })
+	f.add("chat", "ab", 100, func(w *Waiter) { w.Demand.Need.Priority = room.Middle })
 	f.expect("chat:ab")
 }
 
 func TestBlockedEngineIsClosedToALowerPriority(t *testing.T) {
 	f := newFleet(t, 200, 200)
-	f.add("large", "a", 500, func(w *Waiter) { w.Demand.Need.Rank = room.Middle })
+	f.add("large", "a", 500, func(w *Waiter) { w.Demand.Need.Priority = room.Middle })
 	f.add("batch", "ab", 100)
 	f.expect("batch:b")
 }
@@ -90,7 +90,7 @@ func TestBlockedEngineIsClosedToALowerPriority(t *testing.T) {
 func TestTenantBelowItsReserveUsesTheHeadroomOfABlockedEngine(t *testing.T) {
 	f := newFleet(t, 0)
 	f.reserves = []waitlist.Reserves{{Slots: 100, Free: 50, Percent: map[string]float64{"reserved": 10}}}
-	f.add("large", "a", 500, func(w *Waiter) { w.Class, w.Demand.Need.Rank = 1, room.Equal })
+	f.add("large", "a", 500, func(w *Waiter) { w.Class, w.Demand.Need.Priority = 1, room.Equal })
 	f.add("urgent", "a", 100, func(w *Waiter) { w.Tenant, w.Units = "reserved", 1 })
 	if !f.expect("urgent:a")[0].UsesHeadroom {
 		t.Error("the admission does not say that it uses the headroom")
@@ -170,7 +170,9 @@ func TestOnlyACachedPromptJoinsAFullEnginesQueueWhateverItsMemory(t *testing.T) 
 	for _, priority := range []room.Priority{room.Equal, room.First} {
 		for prefill, want := range map[int64]string{20: "one:a two:a", 5: "one:ab two:ab"} {
 			f := newFleet(t, 900, -300)
-			short := func(w *Waiter) { w.Demand.Need = room.Need{Prompt: 100, Length: 20, Prefill: prefill, Rank: priority} }
+			short := func(w *Waiter) {
+				w.Demand.Need = room.Need{Prompt: 100, Length: 20, Prefill: prefill, Priority: priority}
+			}
 			for _, name := range []string{"one", "two", "rival"} {
 				f.add(name, "ab", 0, short)
 			}
@@ -299,7 +301,7 @@ func TestSecondHomeWithRoomSavesTheWait(t *testing.T) {
 func TestGrantAloneNamesAHomeThatIsWorthTheWait(t *testing.T) {
 	for saves, isWorth := range map[time.Duration]bool{time.Second / 2: false, 2 * time.Second: true} {
 		engines, _ := newFleet(t, 0, 900).AppendEngines(nil, "ab")
-		d := &Demand{Need: room.Need{Prompt: 100, Rank: room.Last}, Homes: []queuemsg.Home{{Key: 'a', Saves: saves}}}
+		d := &Demand{Need: room.Need{Prompt: 100, Priority: room.Last}, Homes: []queuemsg.Home{{Key: 'a', Saves: saves}}}
 		if g, home := GrantAlone(d, engines, 1); keysOf(g) != "b" || (home != nil) != isWorth {
 			t.Errorf("with a home that saves %v: granted %q, awaited %v", saves, keysOf(g), home)
 		}
@@ -309,7 +311,7 @@ func TestGrantAloneNamesAHomeThatIsWorthTheWait(t *testing.T) {
 func TestOnlyAWaiterWithoutRivalsMayQueueInAFullEngine(t *testing.T) {
 	f := newFleet(t, -250, 900)
 	for _, name := range []string{"one", "last"} {
-		f.add(name, "ab", 100, func(w *Waiter) { w.Demand.Need.Rank = room.Equal })
+		f.add(name, "ab", 100, func(w *Waiter) { w.Demand.Need.Priority = room.Equal })
 	}
 	f.expect("one:b last:ab")
 }
@@ -318,7 +320,7 @@ func TestLoneTenantsAgentsMayQueueAnywhereWhileAnEngineHasRoom(t *testing.T) {
 	for free, want := range map[int64]string{900: "one:ab last:ab", -5000: ""} {
 		f := newFleet(t, -5000, free)
 		for _, name := range []string{"one", "last"} {
-			f.add(name, "ab", 100, func(w *Waiter) { w.Demand.Need.Rank, w.Demand.Need.IsAgent = room.Alone, true })
+			f.add(name, "ab", 100, func(w *Waiter) { w.Demand.Need.Priority, w.Demand.Need.IsAgent = room.Alone, true })
 		}
 		f.expect(want)
 	}
@@ -332,7 +334,7 @@ func TestOnlyALoneTenantsCachedAgentGoesOnInAFullFleet(t *testing.T) {
 	}{{room.Alone, 10, "turn:ab"}, {room.Alone, 60, ""}, {room.Equal, 10, ""}} {
 		f := newFleet(t, -5000, -5000)
 		f.add("turn", "ab", 100, func(w *Waiter) {
-			w.Demand.Need.Rank, w.Demand.Need.IsAgent = c.priority, true
+			w.Demand.Need.Priority, w.Demand.Need.IsAgent = c.priority, true
 			w.Demand.Homes = []queuemsg.Home{{Key: 'a', Prefill: c.prefill, Saves: time.Second}}
 		})
 		f.expect(c.want)

@@ -100,7 +100,7 @@ func (s *State) loadBelow(level int) (size float64) {
 	return size
 }
 
-func (s *State) keepingRank() int {
+func (s *State) keepingOrder() int {
 	if s.KeepsCache {
 		return 1
 	}
@@ -182,7 +182,7 @@ func Gather(all []Candidate, s Stream) (split Split) {
 
 func (s Stream) compare(a, b Candidate) int {
 	return cmp.Or(
-		b.keepingRank()-a.keepingRank(),
+		b.keepingOrder()-a.keepingOrder(),
 		cmp.Compare(min(a.loadBelow(s.Level), leastLowerLoad), min(b.loadBelow(s.Level), leastLowerLoad)),
 		cmp.Compare(b.Loads[s.Level].size(), a.Loads[s.Level].size()),
 		cmp.Compare(a.Key, b.Key),

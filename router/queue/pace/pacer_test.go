@@ -55,7 +55,7 @@ func (r *rig) pacing() room.Pacing { return r.Limit(0, &r.engine, &r.work, r.now
 func (r *rig) admits(p room.Priority) bool {
 	e := r.engine
 	e.Pacing = r.pacing()
-	fits, _ := e.Fits(room.Need{Prefill: r.prompt, Rank: p})
+	fits, _ := e.Fits(room.Need{Prefill: r.prompt, Priority: p})
 	return fits > 0
 }
 

@@ -139,7 +139,7 @@ type Pacing struct {
 // fits returns how many requests with that need the pacing allows. A greater Rank is a lower priority, and only priorities lower than Below
 // are paced.
 func (p *Pacing) fits(n Need) float64 {
-	if p.Below == 0 || n.Rank <= p.Below {
+	if p.Below == 0 || n.Priority <= p.Below {
 		return math.Inf(1)
 	}
 	return math.Ceil(min(p.Prefill/float64(max(n.Prefill, 1)), p.Sequences/float64(max(n.Sequences, 1))))
@@ -151,20 +151,20 @@ func (e *Engine) Fits(n Need) (requests int, scarcest Resource) {
 	if n.NeedsNoRoom() {
 		return e.fits(n, &anyQueue)
 	}
-	return e.fits(n, n.Rank.limits())
+	return e.fits(n, n.Priority.limits())
 }
 
 // FitsQueued is Fits for a request that could run elsewhere, but is better off in this engine's own queue, since it has
 // so much less prefill here. A request that has to leave headroom may only exceed the bound on prefill, by twice that saving.
 // One that MayJoinAnyQueue is bound only by the slots that the engine tells, and by a memory that FailsWhenFull.
 func (e *Engine) FitsQueued(n Need, saved int64) int {
-	l := *n.Rank.limits()
+	l := *n.Priority.limits()
 	switch {
-	case n.Rank.LeavesHeadroom():
+	case n.Priority.LeavesHeadroom():
 		l.prefillSeconds += 2 * float64(max(saved, 0)) / e.PrefillRate
 	case n.MayJoinAnyQueue():
 		l = anyQueue
-		n.Rank = Alone // which learned slots do not bound
+		n.Priority = Alone // which learned slots do not bound
 	default:
 		l = limitsOf[First]
 		l.queued = queuedMemory
@@ -229,14 +229,14 @@ func (e *Engine) fitsPrefill(n Need, l *limits) float64 {
 // of a lower priority, with a mostly uncached prompt for which it would have to wait here. The bound on prefill keeps this
 // engine's queue so short that the cost alone would leave the prefill engines idle.
 func (e *Engine) WantsSplit(n Need) bool {
-	return n.Rank.LeavesHeadroom() && n.isMostlyNew() && e.fitsPrefill(n, n.Rank.limits()) <= 0
+	return n.Priority.LeavesHeadroom() && n.isMostlyNew() && e.fitsPrefill(n, n.Priority.limits()) <= 0
 }
 
 // SplitSavesMemory reports whether a request takes the last of this engine's memory, and leaves more to those behind it if it is split.
 // Its prompt would stall all sequences here. A split makes only this one wait, for as long as a prefill of delay bytes takes.
 // The highest of several priorities waits for no other.
 func (e *Engine) SplitSavesMemory(n Need, delay float64) bool {
-	return n.Rank != First && e.Memory > 0 && e.fitsMemory(n, n.Rank.limits()) <= 1 && delay < float64(e.Sequences*n.Prefill)
+	return n.Priority != First && e.Memory > 0 && e.fitsMemory(n, n.Priority.limits()) <= 1 && delay < float64(e.Sequences*n.Prefill)
 }
 
 // rateFor returns the speed for requests with those limits. PrefillRate is tested only by the requests that it holds back. For the
@@ -275,8 +275,8 @@ func (e *Engine) Deadline(prefillEnd time.Duration, tokens float64) (at time.Dur
 
 // fitsSlots is infinite if nothing bounds the sequences.
 func (e *Engine) fitsSlots(n Need) float64 {
-	slots, taken, size := e.allowedSlots(n.Rank), e.takenSlots(), float64(max(n.Sequences, 1))
-	if !n.Rank.LeavesHeadroom() {
+	slots, taken, size := e.allowedSlots(n.Priority), e.takenSlots(), float64(max(n.Sequences, 1))
+	if !n.Priority.LeavesHeadroom() {
 		return math.Ceil((slots - taken) / size)
 	}
 	fits := math.Floor((slots - taken) / max(min(size, (1-nearlyEmpty)*slots), 1))
@@ -304,7 +304,7 @@ func (e *Engine) SpareSlots(n Need) (spare int64, couldBorrow bool) {
 	if e.KnownSlots() == 0 {
 		return 0, false
 	}
-	spare = int64(e.allowedSlots(n.Rank) - e.takenSlots())
+	spare = int64(e.allowedSlots(n.Priority) - e.takenSlots())
 	return spare, 0 < spare && spare < n.Sequences && int64(e.takenSlots())+n.Sequences <= e.KnownSlots()
 }
 
@@ -333,7 +333,7 @@ func (e *Engine) Add(n Need) {
 	e.AddMemory(n, 1)
 	e.Prefill += n.Prefill
 	e.Sequences += max(n.Sequences, 1)
-	if n.Rank > e.Pacing.Below {
+	if n.Priority > e.Pacing.Below {
 		e.Pacing.Prefill -= float64(n.Prefill)
 		e.Pacing.Sequences -= float64(max(n.Sequences, 1))
 	}
@@ -348,13 +348,13 @@ func (e *Engine) AddMemory(n Need, requests int64) {
 
 // NeedOf estimates the need of a single prompt by its length alone, as if nothing of it were cached.
 func (e *Engine) NeedOf(prompt Length, p Priority) Need {
-	return Need{Prompt: int64(prompt) + e.Overhead, Length: prompt, Prefill: int64(prompt), Rank: p}
+	return Need{Prompt: int64(prompt) + e.Overhead, Length: prompt, Prefill: int64(prompt), Priority: p}
 }
 
 // MeanNeed returns the need of a new request like the running ones, which are so many. requests is above 0.
 func (e *Engine) MeanNeed(requests int64, p Priority) Need {
 	length := Length(max(e.Prompts-e.Sequences*e.Overhead, 0) / requests)
-	return Need{Prompt: e.Prompts / requests, Answer: e.Answers / requests, Length: length, Prefill: int64(length), Rank: p}
+	return Need{Prompt: e.Prompts / requests, Answer: e.Answers / requests, Length: length, Prefill: int64(length), Priority: p}
 }
 
 // pendingMemory is the part of Prompts that the engine may not have handed out yet, since it has not computed those tokens.

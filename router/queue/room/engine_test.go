@@ -13,30 +13,30 @@ func TestFitsGoesByTheScarcestResource(t *testing.T) {
 		by     Resource
 	}{
 		"the last one need not fit":        {Engine{Memory: 1000, Prompts: 750, Sequences: 1}, Need{Prompt: 100}, 3, Memory},
-		"among equals it must":             {Engine{Memory: 1000, Prompts: 750, Sequences: 1}, Need{Prompt: 100, Rank: Equal}, 2, Memory},
+		"among equals it must":             {Engine{Memory: 1000, Prompts: 750, Sequences: 1}, Need{Prompt: 100, Priority: Equal}, 2, Memory},
 		"full":                             {Engine{Memory: 1000, Prompts: 1000, Sequences: 1}, Need{Prompt: 1}, 0, Memory},
-		"the last class leaves headroom":   {Engine{Memory: 1000, Prompts: 790, Sequences: 1}, Need{Prompt: 100, Rank: Last}, 0, Memory},
-		"a middle class leaves less":       {Engine{Memory: 1000, Prompts: 790, Sequences: 1}, Need{Prompt: 100, Rank: Middle}, 1, Memory},
-		"less beside shared prefixes":      {Engine{Memory: 1000, Prompts: 750, Shared: 400, Sequences: 9}, Need{Prompt: 100, Rank: Last}, 1, Memory},
-		"but half of it at least":          {Engine{Memory: 1000, Prompts: 820, Shared: 800, Sequences: 9}, Need{Prompt: 100, Rank: Last}, 0, Memory},
-		"answers will grow":                {Engine{Memory: 1000, Prompts: 100, Answers: 800, Sequences: 1}, Need{Prompt: 50, Answer: 100, Rank: Last}, 0, Memory},
-		"a huge one beside a few chats":    {Engine{Memory: 1000, Prompts: 150, Sequences: 3}, Need{Prompt: 5000, Rank: Last}, 1, Memory},
-		"an empty engine takes any":        {Engine{Slots: 1}, Need{Rank: Last}, 1, Slots},
-		"prefill holds the last class":     {Engine{Prefill: 300, Sequences: 1}, Need{Prefill: 10, Rank: Last}, 0, Prefill},
-		"each rank gets a prompt":          {Engine{Replicas: 4, Prefill: 5000, Sequences: 1}, Need{Prefill: 5000, Rank: Last}, 3, Prefill},
-		"each choice takes a slot":         {Engine{Slots: 48, Sequences: 16}, Need{Sequences: 8, Rank: Last}, 2, Slots},
-		"more choices than slots":          {Engine{Slots: 48, Sequences: 2}, Need{Sequences: 99, Rank: Last}, 1, Slots},
+		"the last class leaves headroom":   {Engine{Memory: 1000, Prompts: 790, Sequences: 1}, Need{Prompt: 100, Priority: Last}, 0, Memory},
+		"a middle class leaves less":       {Engine{Memory: 1000, Prompts: 790, Sequences: 1}, Need{Prompt: 100, Priority: Middle}, 1, Memory},
+		"less beside shared prefixes":      {Engine{Memory: 1000, Prompts: 750, Shared: 400, Sequences: 9}, Need{Prompt: 100, Priority: Last}, 1, Memory},
+		"but half of it at least":          {Engine{Memory: 1000, Prompts: 820, Shared: 800, Sequences: 9}, Need{Prompt: 100, Priority: Last}, 0, Memory},
+		"answers will grow":                {Engine{Memory: 1000, Prompts: 100, Answers: 800, Sequences: 1}, Need{Prompt: 50, Answer: 100, Priority: Last}, 0, Memory},
+		"a huge one beside a few chats":    {Engine{Memory: 1000, Prompts: 150, Sequences: 3}, Need{Prompt: 5000, Priority: Last}, 1, Memory},
+		"an empty engine takes any":        {Engine{Slots: 1}, Need{Priority: Last}, 1, Slots},
+		"prefill holds the last class":     {Engine{Prefill: 300, Sequences: 1}, Need{Prefill: 10, Priority: Last}, 0, Prefill},
+		"each rank gets a prompt":          {Engine{Replicas: 4, Prefill: 5000, Sequences: 1}, Need{Prefill: 5000, Priority: Last}, 3, Prefill},
+		"each choice takes a slot":         {Engine{Slots: 48, Sequences: 16}, Need{Sequences: 8, Priority: Last}, 2, Slots},
+		"more choices than slots":          {Engine{Slots: 48, Sequences: 2}, Need{Sequences: 99, Priority: Last}, 1, Slots},
 		"foreign load counts as half":      {Engine{Slots: 8, Sequences: 1, Foreign: 50}, Need{}, 3, Slots},
 		"foreign memory too":               {Engine{Memory: 1000, Sequences: 1, gauge: gauge{foreign: 990}}, Need{Prompt: 100}, 5, Memory},
 		"all must fit or all fail":         {Engine{Memory: 1000, FailsWhenFull: true, Prompts: 50, Answers: 50, Sequences: 1}, Need{Prompt: 800, Answer: 90}, 0, Memory},
 		"they enter one by one":            {Engine{Memory: 1000, FailsWhenFull: true, Sequences: 1}, Need{Prompt: 10}, 1, Memory},
-		"the first class passes a prefill": {Engine{Prefill: 10_000, hasQueue: true, Sequences: 2}, Need{Prefill: 10_000, Rank: First}, 2, Prefill},
+		"the first class passes a prefill": {Engine{Prefill: 10_000, hasQueue: true, Sequences: 2}, Need{Prefill: 10_000, Priority: First}, 2, Prefill},
 		"a backlog of prefill":             {Engine{Prefill: 10_000, hasQueue: true, Sequences: 2}, Need{Prefill: 10}, 0, Prefill},
 		"one that the engine denies":       {Engine{Prefill: 10_000, Sequences: 2}, Need{Prefill: 10}, maxFits, Prefill},
 		"slots":                            {Engine{Memory: 1000, Slots: 4, Sequences: 3}, Need{Prompt: 1}, 1, Slots},
-		"slots with headroom":              {Engine{Slots: 4, Sequences: 3}, Need{Rank: Last}, 0, Slots},
-		"learned slots may be too few":     {Engine{untold: slotBounds{ceiling: 4}, Sequences: 4}, Need{Rank: Equal}, 2, Slots},
-		"a later release's priority":       {Engine{Slots: 4, Sequences: 3}, Need{Rank: 200}, 0, Slots},
+		"slots with headroom":              {Engine{Slots: 4, Sequences: 3}, Need{Priority: Last}, 0, Slots},
+		"learned slots may be too few":     {Engine{untold: slotBounds{ceiling: 4}, Sequences: 4}, Need{Priority: Equal}, 2, Slots},
+		"a later release's priority":       {Engine{Slots: 4, Sequences: 3}, Need{Priority: 200}, 0, Slots},
 	} {
 		c.engine.PrefillRate = 1000
 		if got, by := c.engine.Fits(c.need); got != c.want || by != c.by {
@@ -55,7 +55,7 @@ func TestShareIsThatOfMemoryOrSlots(t *testing.T) {
 	}
 }
 
-func TestRankDependsOnTheOtherClasses(t *testing.T) {
+func TestPriorityDependsOnTheOtherClasses(t *testing.T) {
 	three := Classes{}.With(1).With(5).With(9)
 	got := [...]Priority{Classes{}.With(5).PriorityOf(5), three.PriorityOf(1), three.PriorityOf(5), three.LastPriority(), Classes{}.LastPriority(), Classes{}.With(5).With(5).PriorityOf(5)}
 	if want := [...]Priority{Alone, First, Middle, Last, Alone, Equal}; got != want {
@@ -80,7 +80,7 @@ func TestOnlyALoneTenantQueuesBeyondSlotsAndOnlyBeyondLearnedOnes(t *testing.T) 
 			e.Slots = 0
 			e.untold.ceiling = 4
 		}
-		if got := e.FitsQueued(Need{Prompt: 10, Rank: c.priority}, 0); (got > 0) != c.queues {
+		if got := e.FitsQueued(Need{Prompt: 10, Priority: c.priority}, 0); (got > 0) != c.queues {
 			t.Errorf("%+v: %d fit", c, got)
 		}
 	}
@@ -93,18 +93,18 @@ func TestWhoMayJoinAnyQueue(t *testing.T) {
 		// fits says that it needs no other engine to have room.
 		queues, fits bool
 	}{
-		"a lone tenant's cached agent":  {need: Need{Rank: Alone, Prefill: 1, IsAgent: true}, queues: true, fits: true},
-		"a cached agent among equals":   {need: Need{Rank: Equal, Prefill: 1, IsAgent: true}, queues: true},
-		"a lone tenant's cached turn":   {need: Need{Rank: Alone, Prefill: 1}, queues: true},
-		"a cached turn among equals":    {need: Need{Rank: Equal, Prefill: 1}, queues: true},
-		"a lone tenant's lost agent":    {need: Need{Rank: Alone, Prefill: 100, IsAgent: true}, queues: true},
-		"a lone tenant's new prompt":    {need: Need{Rank: Alone, Prefill: 100}},
-		"a lost agent among equals":     {need: Need{Rank: Equal, Prefill: 100, IsAgent: true}},
-		"a cached turn of a batch":      {need: Need{Rank: Last, Prefill: 1}},
-		"a cached turn above a batch":   {need: Need{Rank: First, Prefill: 1}},
-		"an answer of a split request":  {need: Need{Rank: Alone, IsAgent: true}},
-		"an engine that tells slots":    {need: Need{Rank: Alone, Prefill: 1, IsAgent: true}, edit: func(e *Engine) { e.Slots = 30 }},
-		"a memory that fails when full": {need: Need{Rank: Alone, Prefill: 1, IsAgent: true}, edit: func(e *Engine) { e.FailsWhenFull = true }},
+		"a lone tenant's cached agent":  {need: Need{Priority: Alone, Prefill: 1, IsAgent: true}, queues: true, fits: true},
+		"a cached agent among equals":   {need: Need{Priority: Equal, Prefill: 1, IsAgent: true}, queues: true},
+		"a lone tenant's cached turn":   {need: Need{Priority: Alone, Prefill: 1}, queues: true},
+		"a cached turn among equals":    {need: Need{Priority: Equal, Prefill: 1}, queues: true},
+		"a lone tenant's lost agent":    {need: Need{Priority: Alone, Prefill: 100, IsAgent: true}, queues: true},
+		"a lone tenant's new prompt":    {need: Need{Priority: Alone, Prefill: 100}},
+		"a lost agent among equals":     {need: Need{Priority: Equal, Prefill: 100, IsAgent: true}},
+		"a cached turn of a batch":      {need: Need{Priority: Last, Prefill: 1}},
+		"a cached turn above a batch":   {need: Need{Priority: First, Prefill: 1}},
+		"an answer of a split request":  {need: Need{Priority: Alone, IsAgent: true}},
+		"an engine that tells slots":    {need: Need{Priority: Alone, Prefill: 1, IsAgent: true}, edit: func(e *Engine) { e.Slots = 30 }},
+		"a memory that fails when full": {need: Need{Priority: Alone, Prefill: 1, IsAgent: true}, edit: func(e *Engine) { e.FailsWhenFull = true }},
 	} {
 		e := Engine{Memory: 1000, Prompts: 3000, Prefill: 60_000, Sequences: 30, PrefillRate: 1000, hasQueue: true}
 		e.untold.ceiling = 10

@@ -92,7 +92,7 @@ func (l *Learner) LearnedSlots() int64 { return l.slots.ceiling }
 // AddBooking counts a request that this node has booked with so much prefill. isTimed says that a timer may end that prefill.
 func (l *Learner) AddBooking(d *Size, prefill int64, isTimed bool) {
 	l.speed.mix.add(d, prefill, isTimed)
-	if d.Rank.LeavesHeadroom() {
+	if d.Priority.LeavesHeadroom() {
 		l.slots.setRequestTime(d.Forecast.Seconds)
 	}
 }

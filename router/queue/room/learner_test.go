@@ -39,7 +39,7 @@ func (w *watched) sendUnstreamed() int64 {
 	e := w.complete()
 	sent := max(int64(e.PrefillRate)-e.Prefill, 0)
 	w.booked += sent
-	w.AddBooking(&Size{Length: promptSize, Sequences: 1, BytesPerToken: 4, Rank: Last}, promptSize, true)
+	w.AddBooking(&Size{Length: promptSize, Sequences: 1, BytesPerToken: 4, Priority: Last}, promptSize, true)
 	return sent
 }
 
@@ -125,7 +125,7 @@ func TestBoundOnPrefillWidensOnlyWhileTheEngineIsNotBusy(t *testing.T) {
 	promptsAfter := func(r Reading, most int64) int64 {
 		for range 25 {
 			w.Prefill = 0
-			w.Prefill = promptSize * w.room(Need{Prefill: promptSize, Rank: Equal})
+			w.Prefill = promptSize * w.room(Need{Prefill: promptSize, Priority: Equal})
 			w.booked += min(w.Prefill/2, most*promptSize)
 			w.read(r)
 		}
@@ -144,13 +144,13 @@ func TestBoundOnPrefillWidensOnlyWhileTheEngineIsNotBusy(t *testing.T) {
 
 func TestLowerPrioritiesFindUntoldSlotsAndStayBelowThem(t *testing.T) {
 	w := watched{Engine: Engine{PrefillRate: 1e6}}
-	w.AddBooking(&Size{Rank: Last, BytesPerToken: 4, Forecast: Forecast{Seconds: 10}}, 0, false)
+	w.AddBooking(&Size{Priority: Last, BytesPerToken: 4, Forecast: Forecast{Seconds: 10}}, 0, false)
 	w.read(Reading{HasGauges: true})
 	for _, slots := range []int64{64, 200, 48} { // the engine is set up anew
 		var full, used int64
 		for second := range 600 {
 			w.Sequences -= min(w.Sequences, slots) / 20
-			w.Sequences += w.room(Need{Rank: Last})
+			w.Sequences += w.room(Need{Priority: Last})
 			running := min(w.Sequences, slots)
 			w.read(Reading{HasGauges: true, Running: running, Waiting: w.Sequences - running})
 			if second >= 100 {
@@ -169,7 +169,7 @@ func TestLastingQueueStopsOnlyLowerPriorities(t *testing.T) {
 	w.read(Reading{HasGauges: true, Running: 100})
 	for _, want := range []bool{true, false} {
 		w.read(Reading{HasGauges: true, Running: 10, Waiting: 2})
-		if last, first := w.room(Need{Rank: Last}), w.room(Need{Rank: First}); (last > 0) != want || first == 0 {
+		if last, first := w.room(Need{Priority: Last}), w.room(Need{Priority: First}); (last > 0) != want || first == 0 {
 			t.Errorf("after %v, %d of the last class fit, and %d of the first", w.now, last, first)
 		}
 	}
@@ -178,14 +178,14 @@ func TestLastingQueueStopsOnlyLowerPriorities(t *testing.T) {
 func TestBatchEntersAsFastAsItsRequestsEnd(t *testing.T) {
 	for seconds, want := range map[float64]int64{0: 5, 10: 21, 0.5: 101} {
 		w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 100}}
-		w.AddBooking(&Size{Rank: Last, BytesPerToken: 4, Forecast: Forecast{Seconds: seconds}}, 0, false)
+		w.AddBooking(&Size{Priority: Last, BytesPerToken: 4, Forecast: Forecast{Seconds: seconds}}, 0, false)
 		w.read(Reading{HasGauges: true, Running: 100})
-		if got := w.room(Need{Rank: Last}); got != want {
+		if got := w.room(Need{Priority: Last}); got != want {
 			t.Errorf("requests of %v s: %d more fit, want %d", seconds, got, want)
 		}
 		w.Sequences += want
 		w.read(Reading{HasGauges: true, Running: 100, Waiting: want})
-		if got := w.room(Need{Rank: Last}); got != 0 {
+		if got := w.room(Need{Priority: Last}); got != 0 {
 			t.Errorf("requests of %v s: %d more fit beside the first queue", seconds, got)
 		}
 	}
@@ -262,7 +262,7 @@ func TestCeilingOutlastsBriefWaitsAndLostMetrics(t *testing.T) {
 		for range c.readings {
 			w.read(c.Reading)
 		}
-		if e := w.complete(); e.KnownSlots() != 32 || (e.fitsSlots(Need{Rank: Last}) > 0) != c.hasRoom {
+		if e := w.complete(); e.KnownSlots() != 32 || (e.fitsSlots(Need{Priority: Last}) > 0) != c.hasRoom {
 			t.Errorf("%s: the bounds are %+v", name, e.untold)
 		}
 	}
@@ -287,7 +287,7 @@ func TestFailedProbeDoublesTheRest(t *testing.T) {
 			w.read(Reading{HasGauges: true, Running: 100, Waiting: 2})
 		}
 		rest := 0
-		for ; rest < 1000 && w.room(Need{Rank: Last}) == 0; rest++ {
+		for ; rest < 1000 && w.room(Need{Priority: Last}) == 0; rest++ {
 			w.read(Reading{HasGauges: true, Running: 80})
 		}
 		if rest != want {
@@ -311,7 +311,7 @@ func TestLaggingCounterHoldsPromptsBackOnlyWhileTheyFillTheSteps(t *testing.T) {
 		r.HasGauges = true
 		r.HasCounter = true
 		w.read(r)
-		if fits, rate := w.room(Need{Rank: Last}), w.complete().PrefillRate; (fits == 0) != c.isHeld || (rate > 40_000) != c.isFaster {
+		if fits, rate := w.room(Need{Priority: Last}), w.complete().PrefillRate; (fits == 0) != c.isHeld || (rate > 40_000) != c.isFaster {
 			t.Errorf("%s: %d fit at a speed of %v", name, fits, rate)
 		}
 	}
@@ -323,7 +323,7 @@ func TestRatioOfMemoryFadesOnceAnswersExplainTheGauge(t *testing.T) {
 		w.read(Reading{HasGauges: true, Running: 1, Usage: 0.4})
 		w.Answers = 500
 	}
-	if got := w.room(Need{Prompt: 90, Rank: Last}); got != 2 {
+	if got := w.room(Need{Prompt: 90, Priority: Last}); got != 2 {
 		t.Errorf("%d more fit, want 2", got)
 	}
 }

@@ -16,10 +16,7 @@ import (
 
 // Priority is where a request's class stands among those of the tenants that use the same engines. Its values are part of the
 // peer protocol.
-type Priority = Rank
-
-// Rank is the name under which released signatures have Priority.
-type Rank uint8
+type Priority uint8
 
 // The priorities.
 const (
@@ -72,7 +69,7 @@ type Need struct {
 	// Sequences counts its choices or inputs, each of which takes a slot. 0 stands for one.
 	Sequences int64
 	// Rank has a released name, as in query.Request.
-	Rank Priority
+	Priority Priority
 	// IsAgent says that it is an agent's turn, whose later turns will need the cache of the engine that it goes to.
 	IsAgent bool
 }
@@ -94,18 +91,18 @@ func (n Need) BehindPrefix(prefix Length) Need {
 // would cost a cache, and keep no order that a higher priority needs. That holds for a prompt that the engine mostly has. Where no
 // other tenant has a share to keep, it also holds for each turn of an agent: on an engine with room it might evict several others.
 func (n Need) MayJoinAnyQueue() bool {
-	isLoneAgent := n.Rank == Alone && n.IsAgent && n.Prefill > 0
-	return isLoneAgent || (n.Rank == Alone || n.Rank == Equal) && n.IsMostlyCached()
+	isLoneAgent := n.Priority == Alone && n.IsAgent && n.Prefill > 0
+	return isLoneAgent || (n.Priority == Alone || n.Priority == Equal) && n.IsMostlyCached()
 }
 
 // NeedsNoRoom reports whether the request may join the engine's queue even while all engines are full. That is the turn of a lone tenant's
 // agent on the engine that has most of its prompt. Holding it back would keep no order that anybody needs, and its cache would age.
 // A turn that has lost its cache does wait, since it would evict others from a full fleet.
-func (n Need) NeedsNoRoom() bool { return n.Rank == Alone && n.IsAgent && n.IsMostlyCached() }
+func (n Need) NeedsNoRoom() bool { return n.Priority == Alone && n.IsAgent && n.IsMostlyCached() }
 
 // Urgent returns the need of a request that may use the headroom of all classes.
 func (n Need) Urgent() Need {
-	n.Rank = First
+	n.Priority = First
 	return n
 }
 
@@ -127,7 +124,7 @@ type Size struct {
 	Limit int64
 	// Sequences is at least 1.
 	Sequences int64
-	Rank      Priority
+	Priority  Priority
 	Forecast  Forecast
 	// BytesPerToken is its model's, above 0. It is an assumption unless an answer has taught it.
 	BytesPerToken      float64
@@ -241,7 +238,7 @@ func (s *Size) price(l Layout, promptTokens, answerTokens float64) Need {
 		Answer:    bytes(s.Sequences * ((inLastBlock + int64(answerTokens) - 1) / block * block)),
 		Length:    s.Length,
 		Sequences: s.Sequences,
-		Rank:      s.Rank,
+		Priority:  s.Priority,
 	}
 }
 

@@ -57,7 +57,7 @@ func TestFewSmallPicturesLeaveRoomForLargerOnes(t *testing.T) {
 var hybridLayout = Layout{BlockTokens: 1000, StateTokens: 3000}
 
 func sizeOf(prompt Length) *Size {
-	return &Size{Length: prompt, Sequences: 1, BytesPerToken: 1, Rank: Last}
+	return &Size{Length: prompt, Sequences: 1, BytesPerToken: 1, Priority: Last}
 }
 
 func TestMostlyCachedGoesByLengthWhateverTheMemory(t *testing.T) {

@@ -32,7 +32,7 @@ func TestShortAndLongPromptsPayForTheirOwnWindows(t *testing.T) {
 
 func TestBurstOfShortPromptsFitsOnlyWithItsWindows(t *testing.T) {
 	// 195,200 bytes are free.
-	if got := withFiveWindows().room(Need{Prompt: 500, Answer: 1500, Rank: Equal}); got != 16 {
+	if got := withFiveWindows().room(Need{Prompt: 500, Answer: 1500, Priority: Equal}); got != 16 {
 		t.Errorf("%d requests of 12,000 bytes fit, want 16", got)
 	}
 }

@@ -413,8 +413,8 @@ func (s *Settings) checkDiscoveryFiles() {
 		found = append(found, list[:taken]...)
 		allKnown = allKnown && err == nil && strings.HasPrefix(spec, "file:")
 	}
-	if n := len(s.Backends) + s.Simulate + len(found); len(found) > 0 && n > state.MaxSlots {
-		s.warn("discover: the files bring the backends to %d: want at most %d, the limit of a node", n, state.MaxSlots)
+	if n := len(s.Backends) + s.Simulate + len(found); len(found) > 0 && n > state.MaxBackends {
+		s.warn("discover: the files bring the backends to %d: want at most %d, the limit of a node", n, state.MaxBackends)
 	}
 	if allKnown {
 		s.warnGroupsWithoutBackend(slices.Concat(s.Backends, found))

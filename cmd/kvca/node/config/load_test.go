@@ -244,7 +244,7 @@ func TestLongConfigurationIsWarnedOf(t *testing.T) {
 func TestMoreBackendsThanANodeKnowsAreRefused(t *testing.T) {
 	for extra, refused := range []bool{false, true} {
 		s := newSettings()
-		s.Simulate, s.Backends = 1, make([]backend.Config, state.MaxSlots-1+extra)
+		s.Simulate, s.Backends = 1, make([]backend.Config, state.MaxBackends-1+extra)
 		if err := errors.Join(s.finish()...); strings.Contains(fmt.Sprint(err), "want at most 16384") != refused {
 			t.Errorf("%d backends and a simulated one: %.300v", len(s.Backends), err)
 		}

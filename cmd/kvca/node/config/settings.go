@@ -109,8 +109,8 @@ func (s *Settings) finish() []error {
 			faults = append(faults, fmt.Errorf("backend: %s is also the id of a simulated backend: want another one", SimulatedID(i)))
 		}
 	}
-	if n := len(s.Backends) + s.Simulate; n > state.MaxSlots {
-		faults = append(faults, fmt.Errorf("backend: %d are listed or simulated: want at most %d, the limit of a node", n, state.MaxSlots))
+	if n := len(s.Backends) + s.Simulate; n > state.MaxBackends {
+		faults = append(faults, fmt.Errorf("backend: %d are listed or simulated: want at most %d, the limit of a node", n, state.MaxBackends))
 	}
 	if slices.Contains(s.Proxy.Paths, setup.VideoJobsPath) {
 		s.warn("--path %s creates video jobs that can't be polled or downloaded through the gateway: use %[1]s/sync", setup.VideoJobsPath)

@@ -17,12 +17,12 @@ const (
 	kinds = 2
 )
 
-// Rank says what a node's own documents are meant for. The lowest counts most.
-type Rank uint8
+// Precedence says what a node's own documents are meant for. The lowest counts most.
+type Precedence uint8
 
 const (
 	// Configured is a node with backends of its own.
-	Configured Rank = iota
+	Configured Precedence = iota
 	// LearnsWithBackends is a node with backends of its own under --learn-settings.
 	LearnsWithBackends
 	// Apart is a node under --learn-settings=false. It differs from its cluster on purpose.
@@ -47,12 +47,12 @@ const (
 type decision struct {
 	blob
 	// Source is the node that has the document from its own flags and files.
-	Source  string  `json:"source"`
-	Rank    Rank    `json:"rank"`
-	Lineage string  `json:"lineage"`
-	Epoch   uint64  `json:"epoch"`
-	Support support `json:"support"`
-	// Yields says that a node of a better rank may take over while the source is live. That source has only come first, or has resigned.
+	Source     string     `json:"source"`
+	Precedence Precedence `json:"rank"`
+	Lineage    string     `json:"lineage"`
+	Epoch      uint64     `json:"epoch"`
+	Support    support    `json:"support"`
+	// Yields says that a node of a better precedence may take over while the source is live. That source has only come first, or has resigned.
 	Yields bool `json:"yields,omitempty"`
 	// Stamp is version.Stamp.
 	Stamp int64 `json:"stamp"`
@@ -63,7 +63,7 @@ func (d *decision) isBetter(other *decision, h *history) bool {
 	return cmp.Or(
 		compareLineages(d, other, h),
 		cmp.Compare(d.Epoch, other.Epoch),
-		cmp.Compare(other.Rank, d.Rank),
+		cmp.Compare(other.Precedence, d.Precedence),
 		strings.Compare(other.Source, d.Source),
 		strings.Compare(other.Digest, d.Digest),
 		strings.Compare(other.Lineage, d.Lineage),

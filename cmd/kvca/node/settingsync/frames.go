@@ -52,9 +52,9 @@ type offer struct {
 type version struct {
 	blob
 	// Source is the node that has the document from its own flags and files. Boot is when that node started, in Unix nanoseconds.
-	Source string `json:"source"`
-	Boot   uint64 `json:"boot"`
-	Rank   uint8  `json:"rank"`
+	Source     string `json:"source"`
+	Boot       uint64 `json:"boot"`
+	Precedence uint8  `json:"rank"`
 	// Stamp orders copies. It is when the source put the document in force, in Unix milliseconds.
 	Stamp int64 `json:"stamp"`
 	// IsOriginal says that the holder is the source. Any other holder has a copy.
@@ -65,16 +65,16 @@ type version struct {
 func (s *Service) versionOf(kind Kind) *version {
 	k := &s.kinds[kind]
 	if own := k.own; own != nil && (!s.cfg.Learns[kind] || k.inForce != nil && k.inForce.Digest == own.Digest) {
-		return &version{blob: own.blob, Source: own.node, Boot: own.boot, Rank: versionRanks[own.rank], Stamp: own.stamp, IsOriginal: true}
+		return &version{blob: own.blob, Source: own.node, Boot: own.boot, Precedence: versionPrecedences[own.precedence], Stamp: own.stamp, IsOriginal: true}
 	}
 	if d := k.inForce; d != nil && s.cfg.Learns[kind] {
-		return &version{blob: d.blob, Source: d.Source, Rank: versionRanks[d.Rank], Stamp: d.Stamp}
+		return &version{blob: d.blob, Source: d.Source, Precedence: versionPrecedences[d.Precedence], Stamp: d.Stamp}
 	}
 	return nil
 }
 
-// versionRanks has the values of version.Rank.
-var versionRanks = [...]uint8{Configured: 0, LearnsWithBackends: 1, Apart: 0, Joined: 2}
+// versionPrecedences has the values of version.Precedence.
+var versionPrecedences = [...]uint8{Configured: 0, LearnsWithBackends: 1, Apart: 0, Joined: 2}
 
 // report is what a node tells of one kind of document.
 type report struct {
@@ -94,7 +94,7 @@ type report struct {
 
 func (r *report) isValid() bool {
 	d := r.InForce
-	return (r.History == blob{} || r.History.isValid()) && (d == nil || d.isValid() && d.Source != "" && d.Rank <= Joined && len(d.Lineage) <= sha256.Size)
+	return (r.History == blob{} || r.History.isValid()) && (d == nil || d.isValid() && d.Source != "" && d.Precedence <= Joined && len(d.Lineage) <= sha256.Size)
 }
 
 // readOffer returns nil for a malformed frame.

@@ -19,9 +19,9 @@ type document struct {
 // candidate is a document that a node has from its own flags and files.
 type candidate struct {
 	*document
-	node string
-	boot uint64
-	rank Rank
+	node       string
+	boot       uint64
+	precedence Precedence
 	// engines has the short digests of the node's engines, sorted.
 	engines []string
 	// isBlank says that the document sets nothing. That two nodes have it says nothing about them.
@@ -75,7 +75,7 @@ func (r *record) consider(c *candidate, live reach) {
 	r.noteRole(c)
 	switch {
 	case c.node == r.inForce.Source && r.isSource(c):
-		if c.Digest != r.inForce.Digest || c.rank != r.inForce.Rank {
+		if c.Digest != r.inForce.Digest || c.precedence != r.inForce.Precedence {
 			r.putInForce(c)
 		}
 		r.restoreKeys(c)
@@ -95,7 +95,7 @@ func (r *record) consider(c *candidate, live reach) {
 func (r *record) beginLineage(c *candidate) {
 	r.document = c.document
 	r.inForce = &decision{
-		blob: c.blob, Source: c.node, Rank: c.rank, Lineage: shortDigestOf(fmt.Sprint(c.node, " ", c.boot)), Yields: c.rank != Configured, Stamp: c.stamp,
+		blob: c.blob, Source: c.node, Precedence: c.precedence, Lineage: shortDigestOf(fmt.Sprint(c.node, " ", c.boot)), Yields: c.precedence != Configured, Stamp: c.stamp,
 	}
 }
 
@@ -106,17 +106,19 @@ func (r *record) noteRole(c *candidate) {
 	switch {
 	case c.node == d.Source:
 		h.raiseRole(d.Lineage, c.node, source)
-	case !r.allowsRank(c.rank):
+	case !r.allowsPrecedence(c.precedence):
 		h.raiseRole(d.Lineage, c.node, outsider)
-	case hasHadDocument, r.isRelated(c) && (!c.isPartial || d.Rank != Configured):
+	case hasHadDocument, r.isRelated(c) && (!c.isPartial || d.Precedence != Configured):
 		h.raiseRole(d.Lineage, c.node, source)
 	case r.knowsEngines():
 		h.raiseRole(d.Lineage, c.node, outsider)
 	}
 }
 
-// allowsRank is false for a node that keeps its rules to itself, unless the cluster's source is of that sort too.
-func (r *record) allowsRank(rank Rank) bool { return rank < Apart || rank <= r.inForce.Rank }
+// allowsPrecedence is false for a node that keeps its rules to itself, unless the cluster's source is of that sort too.
+func (r *record) allowsPrecedence(precedence Precedence) bool {
+	return precedence < Apart || precedence <= r.inForce.Precedence
+}
 
 // knowsEngines reports whether the source has told its engines.
 func (r *record) knowsEngines() bool {
@@ -130,7 +132,7 @@ func (r *record) isRelated(c *candidate) bool {
 			return true
 		}
 	}
-	return c.rank == Joined || slices.ContainsFunc(r.history.Files[r.inForce.Source].Engines, func(engine string) bool {
+	return c.precedence == Joined || slices.ContainsFunc(r.history.Files[r.inForce.Source].Engines, func(engine string) bool {
 		_, isShared := slices.BinarySearch(c.engines, engine)
 		return isShared
 	})
@@ -140,15 +142,15 @@ func (r *record) isRelated(c *candidate) bool {
 // longer one. A node counts as one while the engines are not known.
 func (r *record) isSource(c *candidate) bool {
 	if c.node == r.inForce.Source {
-		return c.rank != Joined || r.inForce.Rank == Joined
+		return c.precedence != Joined || r.inForce.Precedence == Joined
 	}
-	return r.allowsRank(c.rank) && r.history.role(r.inForce.Lineage, c.node) != outsider
+	return r.allowsPrecedence(c.precedence) && r.history.role(r.inForce.Lineage, c.node) != outsider
 }
 
 // outranksSource reports whether a candidate takes over from a source that yields.
 func (r *record) outranksSource(c *candidate) bool {
 	d := r.inForce
-	return d.Yields && c.rank < d.Rank && (d.Rank == Joined || !r.history.isReplaced(c.Digest)) && (d.Rank != LearnsWithBackends || r.isSource(c))
+	return d.Yields && c.precedence < d.Precedence && (d.Precedence == Joined || !r.history.isReplaced(c.Digest)) && (d.Precedence != LearnsWithBackends || r.isSource(c))
 }
 
 // succeedsSource reports whether a candidate takes over from a source that is gone. A file with a revoked key is an old one, even if the
@@ -166,8 +168,8 @@ func (r *record) succeedsSource(c *candidate, live reach) bool {
 func (r *record) putInForce(c *candidate) {
 	h, before := r.history, r.inForce
 	next := &decision{
-		blob: c.blob, Source: c.node, Rank: c.rank, Lineage: before.Lineage, Epoch: before.Epoch + 1, Support: before.Support,
-		Yields: c.rank != Configured && (before.Yields || c.rank == Apart), Stamp: max(c.stamp, before.Stamp+1),
+		blob: c.blob, Source: c.node, Precedence: c.precedence, Lineage: before.Lineage, Epoch: before.Epoch + 1, Support: before.Support,
+		Yields: c.precedence != Configured && (before.Yields || c.precedence == Apart), Stamp: max(c.stamp, before.Stamp+1),
 	}
 	if c.Digest != before.Digest {
 		h.replace(before.Digest, c.Digest)

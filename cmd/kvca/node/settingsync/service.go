@@ -117,8 +117,8 @@ func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 // Own is a document that this node has from its own flags and files.
 type Own struct {
 	// Text is nil for none. That of tenants is from tenant.Directory.Export.
-	Text []byte
-	Rank Rank
+	Text       []byte
+	Precedence Precedence
 	// IsBlank says that the document sets nothing.
 	IsBlank bool
 	// IsPartial says that the node learns most of its rules. Listing an engine of the cluster does not make it a source then.
@@ -144,7 +144,7 @@ func (s *Service) SetOwn(kind Kind, own Own) error {
 	if text != nil {
 		doc := &document{blob: blobOf(text), text: text, keys: s.keysOf(kind, own.Text)}
 		next = &candidate{
-			document: doc, node: s.cfg.Node, boot: s.cfg.Boot, rank: own.Rank, isBlank: own.IsBlank, isPartial: own.IsPartial, stamp: time.Now().UnixMilli(),
+			document: doc, node: s.cfg.Node, boot: s.cfg.Boot, precedence: own.Precedence, isBlank: own.IsBlank, isPartial: own.IsPartial, stamp: time.Now().UnixMilli(),
 		}
 	}
 	s.mu.Lock()

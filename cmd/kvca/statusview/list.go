@@ -13,27 +13,27 @@ import (
 // maxCellRunes bounds a cell of such a list. A UUID fits.
 const maxCellRunes = 36
 
-// RankedColumn is a column of WriteRanked.
-type RankedColumn[T any] struct {
+// ListColumn is a column of WriteList.
+type ListColumn[T any] struct {
 	Title string
-	// Rank says which columns get the room first, from 1 on. Those of the rank 0 are always shown, and are cut if they must be.
-	Rank int
+	// Order says which columns get the room first, from 1 on. Those with 0 are always shown, and are cut if they must be.
+	Order int
 	// Cell returns "" for nothing to show.
 	Cell func(*T) string
 }
 
 // filledColumn has a column's title and cells, and the width at which it is shown. That is 0 if it is left out.
 type filledColumn struct {
-	cells       []string
-	rank, width int
+	cells        []string
+	order, width int
 }
 
-// WriteRanked prints a list as a table of the columns that fit a width, and names the others. Empty columns give way silently.
+// WriteList prints a list as a table of the columns that fit a width, and names the others. Empty columns give way silently.
 // The width 0 is unlimited, and has all columns.
-func WriteRanked[T any](out io.Writer, list []T, columns []RankedColumn[T], width int) error {
+func WriteList[T any](out io.Writer, list []T, columns []ListColumn[T], width int) error {
 	var filled []*filledColumn
 	for _, c := range columns {
-		f := &filledColumn{cells: []string{c.Title}, rank: c.Rank}
+		f := &filledColumn{cells: []string{c.Title}, order: c.Order}
 		for i := range list {
 			f.cells = append(f.cells, cmp.Or(c.Cell(&list[i]), unknown))
 		}
@@ -60,8 +60,8 @@ func WriteRanked[T any](out io.Writer, list []T, columns []RankedColumn[T], widt
 func fitColumns(columns []*filledColumn, width int) (leftOut []string) {
 	var shown []*filledColumn
 	room := width + gap
-	for _, c := range slices.SortedStableFunc(slices.Values(columns), func(a, b *filledColumn) int { return cmp.Compare(a.rank, b.rank) }) {
-		if c.rank > 0 && c.width+gap > room {
+	for _, c := range slices.SortedStableFunc(slices.Values(columns), func(a, b *filledColumn) int { return cmp.Compare(a.order, b.order) }) {
+		if c.order > 0 && c.width+gap > room {
 			c.width = 0
 			leftOut = append(leftOut, c.cells[0])
 			continue
