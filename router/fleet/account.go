@@ -176,11 +176,8 @@ func (f *Fleet) changeAccount(b *Backend, id ledger.ID, change func(*Account)) {
 
 // publishAccount passes the sums of an account on to the ledger, by one of its reservations. The caller holds the account's lock.
 func (f *Fleet) publishAccount(a *Account, id ledger.ID) {
-	if f.tables.Memory == nil {
-		return
-	}
 	prompts, answers := a.contexts.Sums(f.tables.BlockSize)
-	f.tables.Memory.SetMemory(id, ledger.Memory{
+	f.tables.Loads.SetMemory(id, ledger.Memory{
 		Prompts: prompts, Answers: answers, ExtraSequences: a.extraSequences, Prefixes: a.prefixes.list(f.tables.BlockSize),
 		PendingSequences: a.prefills.pending, LateRequests: a.prefills.late, PrefillingRanks: a.prefills.ranks(), Work: a.pace.work,
 		Models: a.models, Windows: ledger.Windows(a.contexts.Windows()),

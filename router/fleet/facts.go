@@ -85,7 +85,7 @@ func pressureLevel(filled float64, age, scale time.Duration) uint8 {
 
 // RenewPressure works out b's pressure for later decisions, and returns it.
 func (m *Mirrors) RenewPressure(b *Backend, scale, now time.Duration) float64 {
-	filled, age := m.tables.Fill(b.Number, now)
+	filled, age := m.tables.Locations.Fill(b.Number, now)
 	level := pressureLevel(filled, age, scale)
 	b.pressure.Store(PressureStamp(now)<<8 | uint64(level))
 	return float64(level) / maxPressure

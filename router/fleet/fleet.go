@@ -54,11 +54,7 @@ type Fleet struct {
 func New(cfg Config, t *tables.Tables) *Fleet {
 	f := &Fleet{Mirrors: Mirrors{cfg: cfg, tables: t}, cfg: cfg, tables: t, models: NewByModel(func(string) *Model { return new(Model) })}
 	f.Prefills.fleet = f
-	if shared, ok := t.Loads.(interface {
-		OnDrop(func(state.BackendNumber, int64))
-	}); ok {
-		shared.OnDrop(f.countOrphans)
-	}
+	t.Loads.OnDrop(f.countOrphans)
 	return f
 }
 
@@ -260,7 +256,7 @@ func (f *Fleet) takeReading(b *Backend, reading room.Reading) {
 	reading.At = f.tables.Now()
 	f.Prefills.EndDueAt(reading.At)
 	e := bookedRoom(b, new(f.Occupancy(b)))
-	reading.Booked = f.tables.Batches.Totals(b.Number, 0).Novel // the time is only for the other total
+	reading.Booked = f.tables.Loads.Totals(b.Number, 0).Novel // the time is only for the other total
 	reading.Late = e.late
 	a := &b.capacity.account
 	a.mu.Lock()

@@ -48,7 +48,7 @@ func (o *oldMisses) add(usedAt time.Duration, missed bool) (until time.Duration,
 // LearnLoss takes the answer to a request that was routed at a time, when its prompt had been idle for so long on b.
 func (m *Mirrors) LearnLoss(b *Backend, e Evidence, routedAt, idle time.Duration) {
 	// Ranks and slots have caches of their own, which don't drop prompts in one order.
-	if idle < blockmap.RecentIdle || m.tables.Forgetter == nil || b.Ranks() > 1 || b.IsSlotted() {
+	if idle < blockmap.RecentIdle || b.Ranks() > 1 || b.IsSlotted() {
 		return
 	}
 	// An error of the estimate explains the loss of a small part.
@@ -57,6 +57,6 @@ func (m *Mirrors) LearnLoss(b *Backend, e Evidence, routedAt, idle time.Duration
 		return
 	}
 	if until, isLost := b.capacity.oldMisses.add(routedAt-idle, missed); isLost {
-		m.tables.Forgetter.ForgetUnusedSince(b.Number, until)
+		m.tables.Locations.ForgetUnusedSince(b.Number, until)
 	}
 }

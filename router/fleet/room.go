@@ -39,10 +39,7 @@ type EngineRoom struct {
 
 // Occupancy returns all that the nodes have booked on b.
 func (f *Fleet) Occupancy(b *Backend) ledger.Occupancy {
-	if f.tables.Memory == nil {
-		return ledger.Occupancy{Load: f.tables.Loads.Load(b.Number)}
-	}
-	return f.tables.Memory.Occupancy(b.Number)
+	return f.tables.Loads.Occupancy(b.Number)
 }
 
 // ReadRoom returns b's state, with what its engine has taught.
@@ -122,7 +119,7 @@ func (f *Fleet) ReadEngine(b *Backend, model string, most int) admission.Engine 
 	if e.HasSlotsOnly {
 		e.Slots = int64(b.AllowedModelSlots(model, most))
 		e.OtherRequests = f.OtherRequests(b, model, most)
-		e.Requests = max(f.tables.MostActive(b.Number)-e.OtherRequests, 0)
+		e.Requests = max(f.tables.Loads.MostActive(b.Number)-e.OtherRequests, 0)
 		e.Foreign = b.Bypass()
 	} else {
 		read := f.ReadModelRoom(b, model)
@@ -154,10 +151,10 @@ func (p backendPrefixes) Runs(hash uint64) bool {
 
 // PeersWithPrefix returns how many other nodes keep a prefix in b's memory.
 func (f *Fleet) PeersWithPrefix(b *Backend, prefix []uint64) int {
-	if f.tables.Memory == nil || len(prefix) == 0 {
+	if len(prefix) == 0 {
 		return 0
 	}
-	return f.tables.Memory.PeersWithPrefix(b.Number, PrefixHash(prefix))
+	return f.tables.Loads.PeersWithPrefix(b.Number, PrefixHash(prefix))
 }
 
 // SlotsAndFree returns all of b's slots for a model and the free ones, under that argument of SetMaxActive. Under AutoMaxActive both
@@ -299,6 +296,6 @@ func (e AccountEntry) AddModelLoad(change ledger.ModelLoad) {
 
 // FreeSlots returns how many of b's slots for a model no request has: of this node, of its peers, or past the gateway.
 func (f *Fleet) FreeSlots(b *Backend, model string, most int) int {
-	active := max(f.tables.MostActive(b.Number)-f.OtherRequests(b, model, most), 0)
+	active := max(f.tables.Loads.MostActive(b.Number)-f.OtherRequests(b, model, most), 0)
 	return max(b.AllowedModelSlots(model, most)-int(active+b.Bypass()), 0)
 }

@@ -180,7 +180,7 @@ func (f *Fleet) firstStay(req *Request) uint32 {
 			return kin.Stay + 1
 		}
 	}
-	if j, ok := f.Table.(Judge); ok && !j.OpeningsGoOn(f.Model, req.Owner.Tenant, f.Refill()) {
+	if !f.Table.OpeningsGoOn(f.Model, req.Owner.Tenant, f.Refill()) {
 		return 0
 	}
 	return 1

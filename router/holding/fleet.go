@@ -39,10 +39,7 @@ type Table interface {
 	UsageAhead(p *session.Place, now time.Duration) session.Usage
 	OwesPlace(p *session.Place) bool
 	Model(model session.Key, refill, now time.Duration) session.ModelState
-}
-
-// Judge is a Table that knows whose first turns are followed up. See session.Places.OpeningsGoOn.
-type Judge interface {
+	Watch(p *session.Place, bytes int64, changed chan struct{}) (stop func())
 	OpeningsGoOn(model, tenant session.Key, refill time.Duration) bool
 	HasSurplusOpenings(model, tenant session.Key, refill time.Duration) bool
 }

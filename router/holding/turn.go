@@ -70,18 +70,9 @@ func (t *Turn) NeedsNoRoom(now time.Duration) bool {
 	return isShort(t.place.PromptBytes-shared, t.cacheBytes)
 }
 
-// Watcher is a Table that can tell when residents get a prefix. See session.Places.Watch.
-type Watcher interface {
-	Watch(p *session.Place, bytes int64, changed chan struct{}) (stop func())
-}
-
-// Watch signals changed when NeedsNoRoom may have become true, until stop. It does nothing unless the table is a Watcher.
+// Watch signals changed when NeedsNoRoom may have become true, until stop.
 func (t *Turn) Watch(changed chan struct{}) (stop func()) {
-	w, ok := t.table.(Watcher)
-	if !ok {
-		return func() {}
-	}
-	return w.Watch(&t.place, t.place.PromptBytes-shortBelow(t.cacheBytes)+1, changed)
+	return t.table.Watch(&t.place, t.place.PromptBytes-shortBelow(t.cacheBytes)+1, changed)
 }
 
 // Precedence says how far the turn should go ahead of others that wait, from 0 to 1. A session in the midst of
@@ -199,8 +190,7 @@ func (t *Turn) Pause(at time.Duration, prefillRate float64, e session.Evidence) 
 // isSurplusOpening reports whether this is an agent's first turn that has entered without needing room, while its tenant has many residents
 // and its first turns are not known to be followed up. Any number of those may come, so they keep their place only through a short pause.
 func (t *Turn) isSurplusOpening(refill time.Duration) bool {
-	j, ok := t.table.(Judge)
-	return ok && t.place.Opens && t.neededNoRoom && j.HasSurplusOpenings(t.place.Model, t.place.Owner.Tenant, refill)
+	return t.place.Opens && t.neededNoRoom && t.table.HasSurplusOpenings(t.place.Model, t.place.Owner.Tenant, refill)
 }
 
 // End frees the place of a turn that was not answered.

@@ -97,7 +97,7 @@ func (l *Limits) readLimits() {
 				f.limit = int32(min(int64(limit)+bypass, fleet.MaxRunning))
 			}
 		}
-		f.Full = f.isDenied || f.limit > 0 && l.tables.MostActive(b.Number)+bypass >= int64(f.limit)
+		f.Full = f.isDenied || f.limit > 0 && l.tables.Loads.MostActive(b.Number)+bypass >= int64(f.limit)
 		if f.Full {
 			l.WithRoom--
 		}

@@ -95,10 +95,8 @@ func (f *reachFinder) find() Reach {
 		r.IsFresh = !isFull || f.walk.Idle < age/2
 	}
 	r.Kept = max(f.mappedOnChosen, f.held[f.chosen]) >= r.Seen
-	if f.tables.Recaller != nil {
-		f.recallBlocks(&r)
-		f.recallMarks(&r)
-	}
+	f.recallBlocks(&r)
+	f.recallMarks(&r)
 	r.IsEdge = r.IsEvictedHere && !r.OnSlots && f.held[f.chosen] > f.longestElsewhere()
 	if f.req.Phase == cbr.FollowUp {
 		f.findPreviousTurn(&r)
@@ -142,7 +140,7 @@ func (f *reachFinder) hasEligibleHolder() bool {
 // recallBlocks extends a reach by the blocks that the map has dropped.
 func (f *reachFinder) recallBlocks(r *Reach) {
 	size := f.tables.BlockSize
-	ghosts := f.tables.Recaller.Recall(f.req.Chain, int(r.Seen)/size, f.set.Facts[f.chosen].Number)
+	ghosts := f.tables.Locations.Recall(f.req.Chain, int(r.Seen)/size, f.set.Facts[f.chosen].Number)
 	f.addGhosts(r, &ghosts, func(blocks int) int64 { return int64(blocks * size) })
 }
 
@@ -156,7 +154,7 @@ func (f *reachFinder) recallMarks(r *Reach) {
 			return
 		}
 		f.markHash[0] = mark.Hash
-		ghosts := f.tables.Recaller.Recall(f.markHash[:], 0, f.set.Facts[f.chosen].Number)
+		ghosts := f.tables.Locations.Recall(f.markHash[:], 0, f.set.Facts[f.chosen].Number)
 		f.addGhosts(r, &ghosts, func(int) int64 { return mark.Bytes })
 	}
 }

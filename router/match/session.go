@@ -83,11 +83,11 @@ func (s *Session) mayKeepEvicted(i int) bool {
 // findDropped stands in for the session table where a conversation is too short for it: the block map recalls who had its evicted blocks.
 func (s *Session) findDropped(h holdings) {
 	req := s.req
-	if req.Phase != cbr.FollowUp || h.longest > h.shared || req.SkipsCache || req.LoadOnly || s.tables.Recaller == nil || !req.Estimates.OutgrowsMirrors() {
+	if req.Phase != cbr.FollowUp || h.longest > h.shared || req.SkipsCache || req.LoadOnly || !req.Estimates.OutgrowsMirrors() {
 		return
 	}
 	size := s.tables.BlockSize
-	last := s.tables.Recaller.Recall(req.Chain, int(h.longest)/size, 0).Deepest[blockmap.Evicted]
+	last := s.tables.Locations.Recall(req.Chain, int(h.longest)/size, 0).Deepest[blockmap.Evicted]
 	if i := s.set.IndexOf(last.Backend); last.Blocks > 0 && i >= 0 && s.mayKeepEvicted(i) && !h.isIndexed(&s.set.Facts[i]) {
 		s.Backend = i
 		s.Expired = int64(last.Blocks * size)
@@ -140,24 +140,10 @@ func (s *Session) Outcome(i int) string {
 	return "parent"
 }
 
-// turnCounter is implemented by Sessions that are built on session.Table.
-type turnCounter interface {
-	CountSince(since session.Turn) int
-}
-
 // OthersSince counts the other conversations that used the eligible backend i from a time on.
 func (s *Session) OthersSince(i int, at time.Duration) int {
-	turns, ok := s.tables.Sessions.(turnCounter)
-	if !ok {
-		return 0
-	}
 	number := s.set.Facts[i].Number
-	return turns.CountSince(session.Turn{Key: s.req.SlotKey(), Backend: number, Generation: s.tables.Locations.Generation(number), At: at})
-}
-
-// adapterTracker is implemented by Sessions that keep the uses of adapters, as session.Table does.
-type adapterTracker interface {
-	AdapterMemory(use session.Turn, capacity int) session.AdapterMemory
+	return s.tables.Sessions.CountSince(session.Turn{Key: s.req.SlotKey(), Backend: number, Generation: s.tables.Locations.Generation(number), At: at})
 }
 
 // defaultMaxAdapters is how many adapters an engine keeps if it does not say: SGLang's default.
@@ -166,11 +152,10 @@ const defaultMaxAdapters = 8
 // AdapterMemory looks the request's adapter up on the eligible backend i. tracked is false if the
 // request loads no adapter there. Caches of slots list their loaded models themselves.
 func (s *Session) AdapterMemory(i int) (memory session.AdapterMemory, tracked bool) {
-	tracker, ok := s.tables.Sessions.(adapterTracker)
-	if !ok || s.req.Adapter == 0 || s.req.Work == query.WorkNone || s.set.Facts[i].Slotted {
+	if s.req.Adapter == 0 || s.req.Work == query.WorkNone || s.set.Facts[i].Slotted {
 		return memory, false
 	}
 	b := s.set.Backends[i]
 	use := session.Turn{Key: s.req.Adapter, Backend: b.Number, Generation: s.tables.Locations.Generation(b.Number)}
-	return tracker.AdapterMemory(use, cmp.Or(b.Described().MaxAdapters, defaultMaxAdapters)), true
+	return s.tables.Sessions.AdapterMemory(use, cmp.Or(b.Described().MaxAdapters, defaultMaxAdapters)), true
 }

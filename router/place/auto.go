@@ -203,7 +203,7 @@ func (a *Auto) isNeeded() bool {
 }
 
 func (a *Auto) thrashing(now time.Duration) fleet.Thrashing {
-	return a.fleet.Model(a.model).Thrashing(a.tables.NodeCount(), now)
+	return a.fleet.Model(a.model).Thrashing(a.tables.Loads.NodeCount(), now)
 }
 
 // putNote does nothing if the note is fresh. Peers take it only if they know the backend.
@@ -251,7 +251,7 @@ func (a *Auto) countTurn(f *holding.Fleet, t *holding.Turn) {
 	if f.Now < a.settledAt {
 		t.ExpectNoHit()
 	}
-	if saved := t.SavedPrefill(f).Seconds() * float64(a.tables.NodeCount()); saved > 0 {
+	if saved := t.SavedPrefill(f).Seconds() * float64(a.tables.Loads.NodeCount()); saved > 0 {
 		a.saved = fading{a.saved.read(f.Now) + saved, f.Now}
 	}
 	isCrowded := (t.Waits() || f.HasWaiters()) && f.UnheldShare() > maxUnheld

@@ -61,7 +61,7 @@ func (v *forecast) update(t *tables.Tables, f *holding.Fleet, runningBytes int64
 		v.headroom = math.MaxInt64
 		return 0
 	}
-	nodes := float64(t.NodeCount())
+	nodes := float64(t.Loads.NodeCount())
 	// The shared tables lack a turn that waits in the queue, and forget one whose answer takes long.
 	estimate := max(v.estimate(t, f), float64(runningBytes)*nodes/f.Bytes())
 	v.overcount = min(v.overcount, estimate)
@@ -76,7 +76,7 @@ func (v *forecast) update(t *tables.Tables, f *holding.Fleet, runningBytes int64
 
 // estimate returns about the most that the sessions in use take of f's caches, as a share of them. The caller holds v.mu.
 func (v *forecast) estimate(t *tables.Tables, f *holding.Fleet) float64 {
-	v.residents = t.ResidentsWithin(v.residents, 0, max(f.Refill(), usualPause), f.Now)
+	v.residents = t.Sessions.ResidentsWithin(v.residents, 0, max(f.Refill(), usualPause), f.Now)
 	return f.FillBy(func(c *holding.Cache) (u session.Usage) {
 		if c.Name.Rank > 0 { // the first one stands for its backend
 			return u

@@ -287,7 +287,7 @@ func (s *Service) readFleet(pool string, members []*fleet.Backend) *holding.Flee
 // readCaches is readFleet for exactly these backends.
 func (s *Service) readCaches(pool string, backends ...*fleet.Backend) *holding.Fleet {
 	f, m := &s.caches, fleet.SessionModel(backends...)
-	f.Table = holdingTable(s.tables.Places)
+	f.Table = s.tables.Places
 	f.Model = session.NameKey(pool)
 	f.Now = s.tables.Now()
 	f.PrefillRate = m.PrefillSpeed().Value
@@ -338,16 +338,4 @@ type PlaceCounts struct {
 func (s *Service) PlaceCounts(pool string) PlaceCounts {
 	sums := s.tables.Places.Model(session.NameKey(pool), 0, s.tables.Now())
 	return PlaceCounts{Residents: sums.Residents.Sessions, Waiters: sums.Waiters.Sessions, LongestWait: sums.LongestWait}
-}
-
-// unsharedPlaces is a table that can't tell what prompts share.
-type unsharedPlaces struct{ tables.Places }
-
-func (unsharedPlaces) SharedBytes(*session.Place, *session.Cache, time.Duration) int64 { return 0 }
-
-func holdingTable(p tables.Places) holding.Table {
-	if table, ok := p.(holding.Table); ok {
-		return table
-	}
-	return unsharedPlaces{p}
 }

@@ -97,7 +97,7 @@ func (p *Plan) readEngines(backends []*fleet.Backend) []admission.Engine {
 // Favorites returns the indexes of up to n eligible backends that would cost least if all had room. There are none in a small
 // pool, for a pinned request, or under a policy other than cost, whose choice may differ with each call.
 func (p *Plan) Favorites(n int) (indexes []int) {
-	if len(p.Eligible.Backends) <= admission.MaxSmallPool || p.Query.Pin != nil || !policy.IsByCost(p.Policy) || p.Tables.Search == nil {
+	if len(p.Eligible.Backends) <= admission.MaxSmallPool || p.Query.Pin != nil || !policy.IsByCost(p.Policy) {
 		return nil
 	}
 	p.Match.Find(p.Query, &p.Eligible, nil)
@@ -108,7 +108,7 @@ func (p *Plan) Favorites(n int) (indexes []int) {
 	if len(order.Candidates) == 0 {
 		return nil
 	}
-	for _, k := range p.Tables.Search.Shortlist(order, n, int(order.Tie%uint64(len(order.Candidates))), nil) {
+	for _, k := range p.Tables.Loads.Shortlist(order, n, int(order.Tie%uint64(len(order.Candidates))), nil) {
 		indexes = append(indexes, int(order.Candidates[k].Ref))
 	}
 	return indexes

@@ -197,7 +197,7 @@ func (o *Offer) readInput(c *CostConfig, m *fleet.Model) {
 
 // readCandidates fills the input's candidates, and LeastQueued. pressure is CostConfig.Pressure.
 func (o *Offer) readCandidates(pressure time.Duration) {
-	o.loads = o.tables.Batches.BackendLoads(o.loads[:0], o.set.Numbers)
+	o.loads = o.tables.Loads.BackendLoads(o.loads[:0], o.set.Numbers)
 	leastQueued := int64(math.MaxInt64)
 	facts, loads, held := o.set.Facts, o.loads, o.match.Held
 	stamp := fleet.PressureStamp(o.req.Now)
@@ -251,7 +251,7 @@ func (o *Offer) readResidents(m *fleet.Model) {
 	if !in.Session.Starts && !in.Session.Continues {
 		return
 	}
-	o.residents = o.tables.ResidentsWithin(o.residents, o.req.Session.Key, residentTurns*m.TurnInterval(), o.req.Now)
+	o.residents = o.tables.Sessions.ResidentsWithin(o.residents, o.req.Session.Key, residentTurns*m.TurnInterval(), o.req.Now)
 	for i := range o.set.Facts {
 		var others session.Residents
 		if s := o.set.Facts[i].Number; int(s) < len(o.residents) && o.residents[s].Generation == o.tables.Locations.Generation(s) {

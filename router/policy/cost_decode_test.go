@@ -100,7 +100,7 @@ func TestPrefillAvoidsStallingAnswers(t *testing.T) {
 func TestTermsAddUpToWhatTheLedgerCompares(t *testing.T) {
 	var peeked peekedOrder
 	g := routertest.NewOnLoads(t, 3, nil, func(l tables.Loads) tables.Loads {
-		peeked.Loads, peeked.Batches = l, l.(tables.Batches)
+		peeked.Loads = l
 		return &peeked
 	})
 	g.Members[1].SetRemote(true)
@@ -122,17 +122,6 @@ func TestTermsAddUpToWhatTheLedgerCompares(t *testing.T) {
 	}
 	if terms := d.Candidates[1].Terms; terms.Zone != policy.DefaultCost().CrossZone {
 		t.Errorf("a move to another zone has the terms %+v", terms)
-	}
-}
-
-func TestLoadsWithoutBatchesStillSpreadLongAnswers(t *testing.T) {
-	g := routertest.NewOnLoads(t, 2, nil, func(l tables.Loads) tables.Loads { return struct{ tables.Loads }{l} })
-	g.TeachAnswers(2000)
-	for user := range 8 {
-		g.Start(routertest.Request(cbr.Bootstrap, routertest.Text(0, 48_000), routertest.Text(1+user, 200)), nil)
-	}
-	if got := running(g); got[0] != 4 {
-		t.Errorf("eight answers run as %v, want four on each backend", got)
 	}
 }
 
@@ -183,7 +172,6 @@ func sum(t plan.CostTerms) float64 {
 // peekedOrder keeps the last order that was explained.
 type peekedOrder struct {
 	tables.Loads
-	tables.Batches
 	order ledger.Order
 }
 

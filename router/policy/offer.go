@@ -190,6 +190,6 @@ func (o *Offer) Chosen(g ledger.Grant) int { return int(o.Order.Candidates[g.Ind
 
 // BookedLoad reads the load of the eligible backend i anew, so that it includes the request once that is booked.
 func (o *Offer) BookedLoad(i int) ledger.BackendLoad {
-	o.loads = o.tables.Batches.BackendLoads(o.loads[:0], o.set.Numbers[i:i+1])
+	o.loads = o.tables.Loads.BackendLoads(o.loads[:0], o.set.Numbers[i:i+1])
 	return o.loads[0]
 }

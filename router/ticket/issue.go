@@ -107,7 +107,7 @@ func (r *planReader) newTicket(g ledger.Grant) *Ticket {
 	r.bookSequences(t)
 	r.bookModel(t)
 	_, contextBytes := req.ExpectedAnswer()
-	r.Tables.Batches.JoinBatch(t.id, int64(contextBytes), r.Query.Now)
+	r.Tables.Loads.JoinBatch(t.id, int64(contextBytes), r.Query.Now)
 	if r.Match.Samples > 0 {
 		m.AddSample(r.Match.Samples)
 	}

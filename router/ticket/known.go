@@ -98,7 +98,7 @@ func (h *hitReader) firstDoubt() float64 {
 
 // mayHaveFilled reports whether the backend may have evicted anything yet.
 func (t *Ticket) mayHaveFilled() bool {
-	return t.Backend.MayHaveFilled(t.issuer.tables.NodeCount())
+	return t.Backend.MayHaveFilled(t.issuer.tables.Loads.NodeCount())
 }
 
 // density returns what is learned of the new text in prompts like this one.

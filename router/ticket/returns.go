@@ -29,7 +29,7 @@ func (r *planReader) findReturn(t *Ticket, i int) returnedPrompt {
 	case reach.IsEvictedHere || reach.IsExpiredHere:
 		return returnedPrompt{from: r.Match.HeldBy(t.Backend.Number), to: reach.Seen, depth: reach.DroppedDepth}
 	case r.Match.IsOnlyHolder(i) && t.Backend.ReportsHits() && t.Backend.MayShrink():
-		p := returnedPrompt{to: int64(t.matched * r.Tables.BlockSize), depth: r.Tables.Depth(t.Backend.Number, r.Query.Now-r.Match.Walk.Idle)}
+		p := returnedPrompt{to: int64(t.matched * r.Tables.BlockSize), depth: r.Tables.Locations.Depth(t.Backend.Number, r.Query.Now-r.Match.Walk.Idle)}
 		if r.Match.Shared < p.to {
 			p.from = r.Match.Shared
 		}

@@ -76,7 +76,7 @@ func (r *planReader) startTiming(i int, m *fleet.Model, load ledger.BackendLoad)
 	}
 	t := timing{
 		routed: r.Query.Now, novel: r.Match.NovelOn(i), beginsLate: req.Unstreamed && req.Work == query.WorkAnswer,
-		totals: r.Tables.Batches.Totals(f.Number, r.Query.Now), slowness: r.Eligible.Backends[i].Slowness(), outputLimit: req.MaxOutputTokens,
+		totals: r.Tables.Loads.Totals(f.Number, r.Query.Now), slowness: r.Eligible.Backends[i].Slowness(), outputLimit: req.MaxOutputTokens,
 		class: req.Class(),
 	}
 	if t.beginsLate {
@@ -135,7 +135,7 @@ func (t *Ticket) measureBegin(now time.Duration) {
 // measureEnd learns from a request that is about to be released. The caller holds the ticket's lock.
 func (t *Ticket) measureEnd() {
 	now := t.issuer.tables.Now()
-	totals := t.issuer.tables.Batches.Totals(t.Backend.Number, now)
+	totals := t.issuer.tables.Loads.Totals(t.Backend.Number, now)
 	t.expectation.slot.leave(&t.locations, t.begun, now) // on an engine with a cache for each slot, another prompt may overwrite this one
 	t.measureLength()
 	if !t.begun || t.expectation.loads {
@@ -243,7 +243,7 @@ func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
 	// An unstreamed answer has waited for prompts that were booked before it, and not for the last ones booked after it. Doubt is by how
 	// much the two differ, and so by how much Prefill may be wrong.
 	if start.beginsLate {
-		behind := t.issuer.tables.Batches.BackendLoads(make([]ledger.BackendLoad, 0, 1), []state.BackendNumber{t.Backend.Number})[0].Novel
+		behind := t.issuer.tables.Loads.BackendLoads(make([]ledger.BackendLoad, 0, 1), []state.BackendNumber{t.Backend.Number})[0].Novel
 		sample.Doubt = math.Abs(float64(behind-start.ahead)) / steps
 	}
 	ordinary, weight := t.model.AddStep(sample)

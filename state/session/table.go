@@ -237,11 +237,6 @@ func scale(residents []Residents, factor float64) {
 	}
 }
 
-// Residents is ResidentsWithin ten minutes.
-func (t *Table) Residents(scratch []Residents, except Key, now time.Duration) []Residents {
-	return t.ResidentsWithin(scratch, except, fadeTimes[len(fadeTimes)-1], now)
-}
-
 // ResidentsWithin returns the residents of all backends by Turn.Slot, in the memory of scratch. Backends beyond the
 // result's end have none. The session except is left out. A session counts 37 % once it has been idle for about
 // fadeTime: within a factor of two, from 2.4 seconds to ten minutes.

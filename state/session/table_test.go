@@ -37,7 +37,7 @@ func TestOrderAndRepetitionOfTurnsDoNotMatter(t *testing.T) {
 			want[turn.Backend].Sessions += weight * min(float64(turn.Bytes)/FullBytes, 1)
 			want[turn.Backend].Bytes += weight * float64(turn.Bytes)
 		}
-		for number, got := range table.Residents(nil, 0, now) {
+		for number, got := range table.ResidentsWithin(nil, 0, 10*time.Minute, now) {
 			if math.Abs(got.Sessions-want[number].Sessions) > 1e-6 || math.Abs(got.Bytes-want[number].Bytes) > 1 {
 				t.Fatalf("slot %d has %+v, want %+v", number, got, want[number])
 			}
@@ -54,7 +54,7 @@ func TestFullTableDropsTheLeastRecentlyUsed(t *testing.T) {
 	table.Record(Turn{Key: MaxSessions + 1, Bytes: FullBytes})
 	_, first := table.Last(1, 0)
 	_, second := table.Last(2, 0)
-	if n := table.Residents(nil, 0, 0)[0].Sessions; !first || second || n != MaxSessions {
+	if n := table.ResidentsWithin(nil, 0, 10*time.Minute, 0)[0].Sessions; !first || second || n != MaxSessions {
 		t.Errorf("first kept: %v, second kept: %v, %v residents", first, second, n)
 	}
 	if got := table.Recent(2); got[0].Key != 1 || got[1].Key != MaxSessions+1 {
@@ -70,7 +70,7 @@ func TestNewGenerationStartsWithoutResidents(t *testing.T) {
 	table.Record(Turn{Key: 1, Bytes: 100})
 	table.Record(Turn{Key: 2, Bytes: 30_000, Generation: 1})
 	table.Record(Turn{Key: 1, Bytes: 100, Backend: 1})
-	if got := table.Residents(nil, 0, 0)[0]; got != (Residents{Sessions: 1, Bytes: 30_000, Generation: 1}) {
+	if got := table.ResidentsWithin(nil, 0, 10*time.Minute, 0)[0]; got != (Residents{Sessions: 1, Bytes: 30_000, Generation: 1}) {
 		t.Errorf("residents %+v", got)
 	}
 }
