@@ -81,17 +81,13 @@ func (r *redactor) pass(b []byte) int {
 	if last := bytes.LastIndexAny(b, ",{"); last >= 0 {
 		b = b[:last]
 	}
-	at := r.position
-	for _, c := range b {
-		at = at.behind(c)
-	}
-	r.position = at
+	r.position = r.behind(b)
 	return len(b)
 }
 
 func (r *redactor) filter(c byte) {
 	outside := r.state == betweenStrings
-	r.position = r.behind(c)
+	r.position = r.behind([]byte{c})
 	space := outside && c <= ' '
 	switch {
 	case r.dropDepth > 0:
@@ -141,10 +137,16 @@ const (
 	inEscape
 )
 
-// behind returns the position behind one more byte. It has no branch, since those could not be predicted in dense JSON.
-func (p position) behind(c byte) position {
-	step := steps[c] >> (p.state & 63)
-	return position{depth: max(p.depth+int(int8(step>>8)), 0), state: step & 63}
+// behind returns the position behind more bytes. It has no branch, since those could not be predicted in dense JSON. Brackets that close
+// nothing are ignored.
+func (p position) behind(b []byte) position {
+	state, depth, least := p.state, p.depth, 0
+	for _, c := range b {
+		state = steps[c] >> (state & 63)
+		depth += int(int8(state >> 8))
+		least = min(least, depth)
+	}
+	return position{depth: depth - least, state: state & 63}
 }
 
 // steps is nextState as a table: for each state a byte with the next one, and a byte with the change of depth.
