@@ -22,8 +22,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/experimental"
 	health "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 
 	"kvca/internal/panics"
@@ -62,6 +64,12 @@ type Config struct {
 	TLS *tls.Config
 	// WriteIdle returns how long the data plane may take nothing from a stream.
 	WriteIdle func() time.Duration
+}
+
+// gRPC clears a whole buffer for each message, and by default has none between 32 KiB and 1 MiB. It takes another pool only at the start.
+func init() {
+	pool, _ := mem.NewBinaryTieredBufferPool(8, 12, 14, 15, 16, 17, 18, 19, 20) // powers of two; only those above 63 fail
+	experimental.SetDefaultBufferPool(pool)
 }
 
 // Server is an endpoint picker's gRPC server.
