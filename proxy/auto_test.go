@@ -29,7 +29,7 @@ func TestStreamPaysForTheTextThatItHasSoFar(t *testing.T) {
 		time.Sleep(time.Second / 2)
 		for _, want := range []int{500, 900} {
 			time.Sleep(4 * time.Second)
-			if held := (*f.proxy.statusSources().QueueStatus().Shares)[0].Held; held < want || held > want+10 {
+			if held := f.proxy.statusSources().QueueStatus().Shares[0].Held; held < want || held > want+10 {
 				f.Errorf("the team holds %d units, want about %d", held, want)
 			}
 		}

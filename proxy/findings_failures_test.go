@@ -161,7 +161,7 @@ func TestManyFindingsOfOneKindAreOne(t *testing.T) {
 		d.hold(talk{sessions: 6, turns: 1, document: 400, unstreamed: true})
 		time.Sleep(3 * diagnoseEvery)
 		found := d.status().Findings
-		if len(found) != 1 || len(found[0].Backends.IDs()) != 6 || !strings.Contains(found[0].Problem, "5 more backends have the same finding: e1, e2, e3 and others.") {
+		if len(found) != 1 || len(found[0].Backends) != 6 || !strings.Contains(found[0].Problem, "5 more backends have the same finding: e1, e2, e3 and others.") {
 			d.Errorf("got %+v", found)
 		}
 		if !strings.Contains(d.get("/metrics"), `kvca_findings{kind="prefix_caching_off"} 6`) || strings.Count(d.log.String(), "msg=finding ") != 1 {

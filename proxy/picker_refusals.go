@@ -11,7 +11,7 @@ import (
 
 	"kvca/internal/collect"
 	"kvca/internal/ratelog"
-	"kvca/proxy/status/clusterstatus"
+	"kvca/proxy/status/finding"
 )
 
 // This file reports the gRPC streams that the endpoint picker has refused. A data plane is another proxy, such as Envoy, that carries the
@@ -22,7 +22,7 @@ const pickerRefusalTime = 10 * time.Minute
 
 // timedRefusal is a PickerRefusal with the time of its latest stream.
 type timedRefusal struct {
-	clusterstatus.PickerRefusal
+	finding.PickerRefusal
 	last time.Time
 }
 
@@ -51,7 +51,7 @@ func (p *Proxy) NoteRefusedStream(reason, from, message string) {
 	r, now := p.pickerRefusals, time.Now()
 	r.mu.Lock()
 	streams := r.byReason[reason].Streams + 1
-	r.byReason[reason] = timedRefusal{clusterstatus.PickerRefusal{Reason: reason, Streams: streams, From: from, Message: message}, now}
+	r.byReason[reason] = timedRefusal{finding.PickerRefusal{Reason: reason, Streams: streams, From: from, Message: message}, now}
 	r.mu.Unlock()
 	r.streams.WithLabelValues(reason).Inc()
 	if r.lines.Allow(reason, now) {
@@ -61,7 +61,7 @@ func (p *Proxy) NoteRefusedStream(reason, from, message string) {
 }
 
 // list returns the recent refusals, sorted by reason.
-func (r *pickerRefusals) list() (recent []clusterstatus.PickerRefusal) {
+func (r *pickerRefusals) list() (recent []finding.PickerRefusal) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, refusal := range r.byReason {
@@ -69,6 +69,6 @@ func (r *pickerRefusals) list() (recent []clusterstatus.PickerRefusal) {
 			recent = append(recent, refusal.PickerRefusal)
 		}
 	}
-	slices.SortFunc(recent, func(a, b clusterstatus.PickerRefusal) int { return cmp.Compare(a.Reason, b.Reason) })
+	slices.SortFunc(recent, func(a, b finding.PickerRefusal) int { return cmp.Compare(a.Reason, b.Reason) })
 	return recent
 }

@@ -14,7 +14,7 @@ import (
 	"kvca/bench/sim/engine"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/status/clusterstatus"
+	"kvca/proxy/status/finding"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -124,7 +124,7 @@ func TestHeldTurnIsServedWhenItsWaitEnds(t *testing.T) {
 		inFullCache(t, name, 1<<30, func(f *fullCache) {
 			pending := f.session("usual", "held", "")
 			time.Sleep(at)
-			want := clusterstatus.ModelSessions{Model: "m", Running: 2, Waiting: 1, LongestWaitS: 60}
+			want := finding.ModelSessions{Model: "m", Running: 2, Waiting: 1, LongestWaitS: 60}
 			if got := f.proxy.Sessions().Models; len(got) != 1 || got[0] != want || f.pool.Demands()["m"] != 3 {
 				f.Errorf("status %+v, demand %v", got, f.pool.Demands())
 			}

@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -13,7 +12,6 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
 	"kvca/proxy/request/retry"
-	"kvca/proxy/status/clusterstatus"
 	"kvca/proxy/tenant"
 	"kvca/router/fleet"
 )
@@ -58,7 +56,7 @@ func (f *virtualFleet) beginAs(n int, name, model string) (await func()) {
 func (f *virtualFleet) wantShares(want ...string) {
 	f.Helper()
 	var got []string
-	for _, s := range *cmp.Or(f.proxy.statusSources().QueueStatus().Shares, new([]clusterstatus.SlotShare)) {
+	for _, s := range f.proxy.statusSources().QueueStatus().Shares {
 		of := strings.TrimSpace(s.Model + " " + s.Group)
 		got = append(got, fmt.Sprintf("%s: %s holds %d of %d, reserved %d, waiting %d, due %g", of, s.Tenant, s.Held, s.Slots, s.Reserved, s.Waiting, s.Due))
 	}

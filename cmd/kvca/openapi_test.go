@@ -24,7 +24,6 @@ import (
 	"kvca/proxy/kvindex/kvlookup"
 	"kvca/proxy/status/clusterstatus"
 	"kvca/proxy/status/dashboard"
-	"kvca/proxy/status/finding"
 	"kvca/proxy/status/requestlog"
 	"kvca/router/plan"
 )
@@ -321,8 +320,6 @@ func fill(v reflect.Value) {
 		v.Set(reflect.ValueOf(time.Unix(1, 0)))
 	case v.Type() == reflect.TypeFor[json.RawMessage]():
 		v.SetBytes([]byte(`"text"`))
-	case v.Type() == reflect.TypeOf(finding.Finding{}.Backends):
-		json.Unmarshal([]byte(`["text"]`), v.Addr().Interface())
 	case v.Kind() == reflect.Struct:
 		for field, value := range v.Fields() {
 			if (field.IsExported() || field.Anonymous) && field.Tag.Get("json") != "-" {

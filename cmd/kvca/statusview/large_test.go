@@ -72,7 +72,7 @@ func TestLargeFleetFitsAScreenWhateverIsWrong(t *testing.T) {
 	for i := range 100 {
 		s.Backends[i].Health, s.Backends[i].LastError = "unhealthy", "connection refused"
 		s.Findings = append(s.Findings, finding.Finding{Kind: "slow_engine", Backend: s.Backends[100+i].ID, Problem: "It is slow.", Advice: "Drain it."})
-		s.Sessions.Models = append(s.Sessions.Models, clusterstatus.ModelSessions{Model: fmt.Sprint("model-", i)})
+		s.Sessions.Models = append(s.Sessions.Models, finding.ModelSessions{Model: fmt.Sprint("model-", i)})
 	}
 	text := written(t, s, Options{Width: 80})
 	if strings.Count(text, "\n") >= defaultHeight || !strings.Contains(text, "Drain it.") || !strings.Contains(text, "more backends that need attention") {

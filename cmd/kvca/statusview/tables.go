@@ -14,6 +14,7 @@ import (
 	"kvca/proxy/kvindex/kvlookup"
 	"kvca/proxy/status/accounting"
 	"kvca/proxy/status/clusterstatus"
+	"kvca/proxy/status/finding"
 	"kvca/router/fleet"
 	"kvca/state"
 )
@@ -278,10 +279,10 @@ func (p *page) trial(groups []clusterstatus.GroupStatus) {
 // shares adds the tenants' settings, and what they hold of each model's engines. Under --max-active auto a slot means nothing
 // to an operator, so all is in percent.
 func (p *page) shares(s *clusterstatus.Status) {
-	if s.Queue.Shares == nil {
+	if len(s.Queue.Shares) == 0 {
 		return
 	}
-	p.table("TENANT\tROOM OF\tCLASS\tWEIGHT\tRESERVED\tHELD\tWAITING", rowsOf(*s.Queue.Shares, func(t *clusterstatus.SlotShare) string {
+	p.table("TENANT\tROOM OF\tCLASS\tWEIGHT\tRESERVED\tHELD\tWAITING", rowsOf(s.Queue.Shares, func(t *clusterstatus.SlotShare) string {
 		part := func(slots int) string {
 			if s.Queue.Auto {
 				return percent(new(float64(slots) / float64(max(t.Slots, 1))))
@@ -373,7 +374,7 @@ func (p *page) sessions(s *clusterstatus.SessionsStatus) {
 	if s.Auto {
 		limit = "auto"
 	}
-	p.limitedTable("SESSIONS OF\tRUNNING\tWAITING\tLONGEST WAIT\tLIMIT\tRECOMPUTED", rowsOf(s.Models, func(m *clusterstatus.ModelSessions) string {
+	p.limitedTable("SESSIONS OF\tRUNNING\tWAITING\tLONGEST WAIT\tLIMIT\tRECOMPUTED", rowsOf(s.Models, func(m *finding.ModelSessions) string {
 		return fmt.Sprintf("%s\t%d\t%d\t%v\t%v\t%.0f%%",
 			m.Model, m.Running, m.Waiting, seconds(m.LongestWaitS).Round(100*time.Millisecond), limit, 100*m.Recomputed)
 	}), p.maxRows, "models")

@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/internal/collect"
-	"kvca/proxy/status/clusterstatus"
+	"kvca/proxy/status/finding"
 	"kvca/router"
 	"kvca/router/ticket"
 	"kvca/state/prefixchange"
@@ -30,7 +30,7 @@ type PrefixChanges struct {
 	lostTokens *prometheus.CounterVec
 
 	mu     sync.Mutex
-	recent []clusterstatus.PrefixChange // the latest first
+	recent []finding.PrefixChange // the latest first
 }
 
 func newPrefixChanges(r *router.Router, reg prometheus.Registerer) *PrefixChanges {
@@ -52,7 +52,7 @@ func (p *PrefixChanges) observe(r *reader) {
 		return
 	}
 	r.Request.ReplacedBytes = int64(change.ReplacedBytes)
-	p.add(r.Prompt, clusterstatus.PrefixChange{Where: change.Where, LostTokens: p.router.Tokens(r.Parsed.Model, int64(change.LostBytes))})
+	p.add(r.Prompt, finding.PrefixChange{Where: change.Where, LostTokens: p.router.Tokens(r.Parsed.Model, int64(change.LostBytes))})
 }
 
 // rewrittenParts has PrefixChange.Where for each cause.
@@ -65,12 +65,12 @@ var rewrittenParts = map[ticket.RewriteCause]string{
 // NoteRewrite counts what the engine's chat template has cost the prompt, unless the client has changed the prefix itself.
 func (p *Prompt) NoteRewrite(r ticket.Rewrite) {
 	if r.LostTokens > 0 && p.Call.Record.LostTokens == 0 {
-		p.service.PrefixChanges.add(p, clusterstatus.PrefixChange{Cause: r.Cause, Where: rewrittenParts[r.Cause], LostTokens: r.LostTokens})
+		p.service.PrefixChanges.add(p, finding.PrefixChange{Cause: r.Cause, Where: rewrittenParts[r.Cause], LostTokens: r.LostTokens})
 	}
 }
 
 // add counts the change of one prompt. c has its cause, its place and its cost.
-func (p *PrefixChanges) add(of *Prompt, c clusterstatus.PrefixChange) {
+func (p *PrefixChanges) add(of *Prompt, c finding.PrefixChange) {
 	c.Model = of.Parsed.Model
 	c.Tenant = of.Call.Caller.Name()
 	c.Requests = 1
@@ -80,7 +80,7 @@ func (p *PrefixChanges) add(of *Prompt, c clusterstatus.PrefixChange) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.dropOld()
-	if i := slices.IndexFunc(p.recent, func(o clusterstatus.PrefixChange) bool {
+	if i := slices.IndexFunc(p.recent, func(o finding.PrefixChange) bool {
 		return o.Model == c.Model && o.Tenant == c.Tenant && o.Cause == c.Cause
 	}); i >= 0 {
 		c.Requests += p.recent[i].Requests
@@ -92,11 +92,11 @@ func (p *PrefixChanges) add(of *Prompt, c clusterstatus.PrefixChange) {
 
 // dropOld removes what is no longer shown. The caller holds mu.
 func (p *PrefixChanges) dropOld() {
-	p.recent = slices.DeleteFunc(p.recent, func(c clusterstatus.PrefixChange) bool { return time.Since(c.Last) > prefixChangeShown })
+	p.recent = slices.DeleteFunc(p.recent, func(c finding.PrefixChange) bool { return time.Since(c.Last) > prefixChangeShown })
 }
 
 // List returns the recent changes, the latest first.
-func (p *PrefixChanges) List() []clusterstatus.PrefixChange {
+func (p *PrefixChanges) List() []finding.PrefixChange {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.dropOld()

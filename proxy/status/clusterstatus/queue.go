@@ -5,7 +5,6 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -36,8 +35,7 @@ type queueStatus struct {
 	// Auto says that --max-active is auto. Each backend then has 10,000 slots, and a request holds its share of them.
 	Auto bool `json:"auto,omitempty"`
 	// Shares has the tenants that hold slots, wait for some, or have a reserve; MaxListed at most.
-	// It is nil for none. A pointer keeps the type comparable, as it is released.
-	Shares *[]SlotShare `json:"shares,omitempty"`
+	Shares []SlotShare `json:"shares,omitempty"`
 	// Problem says why the tenants' reserves have no effect.
 	Problem string `json:"problem,omitempty"`
 }
@@ -86,9 +84,7 @@ func (s *Sources) QueueStatus() queueStatus {
 	slices.SortFunc(shares, func(a, b SlotShare) int {
 		return cmp.Or(cmp.Compare(a.Model, b.Model), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Class, b.Class), cmp.Compare(a.Tenant, b.Tenant))
 	})
-	if len(shares) > 0 {
-		status.Shares = new(shares[:min(len(shares), MaxListed)])
-	}
+	status.Shares = shares[:min(len(shares), MaxListed)]
 	return status
 }
 
@@ -144,9 +140,6 @@ func (s *Sources) slotShares(group, side string, reserves waitlist.Reserves, usa
 	return shares
 }
 
-// unfairWait is the wait inside an engine from which tenants notice that their classes and weights don't hold.
-const unfairWait = 2 * time.Second
-
 // roomOf returns a backend's room for the last class that may use it. It is nil without --max-active auto, and for a
 // backend that takes no requests, whatever room it has.
 func (s *Sources) roomOf(b *BackendStatus) *fleet.RoomStatus {
@@ -197,50 +190,13 @@ func RoomCollector(sources func() *Sources) prometheus.Collector {
 	return table
 }
 
-// unfairQueues names the engines in which requests wait although tenants differ in class or weight. Under --max-active auto
-// that can last only where the gateway can't see the engine's queue.
-func (s *Sources) unfairQueues(backends []finding.Backend) (ids []string) {
-	for i := range backends {
-		b := BackendStatus{Status: *backends[i].Status, LastMinute: backends[i].Minute.Figures()}
-		if s.hasUnfairQueue(&b) {
-			ids = append(ids, b.ID)
-		}
-	}
-	return ids
-}
-
-func (s *Sources) hasUnfairQueue(b *BackendStatus) bool {
-	hasQueue := s.MaxActive != fleet.AutoMaxActive && b.engineWait() >= unfairWait || b.hasHiddenQueue()
-	return hasQueue && s.Roster.IsRanked()
-}
-
 // SessionsStatus says whether sessions fit the caches. Its JSON form is part of /cluster/status.
 type SessionsStatus struct {
 	// WaitS is for how long --session-wait holds a turn at most, in seconds. Auto says that its value is auto.
 	WaitS float64 `json:"wait_s"`
 	Auto  bool    `json:"auto,omitempty"`
 	// Models are those that have sessions with a place or waiting for one, or are overloaded.
-	Models []ModelSessions `json:"models,omitempty"`
-}
-
-// ModelSessions describes the sessions of one model. Models with the same backends, such as adapters, have
-// their sessions counted under one of them.
-type ModelSessions struct {
-	Model string `json:"model"`
-	// Running sessions have a place in a cache, also between two turns. Waiting ones are held. Both are of
-	// the whole cluster, and 0 while no session asks for a place.
-	Running      int     `json:"running"`
-	Waiting      int     `json:"waiting"`
-	LongestWaitS float64 `json:"longest_wait_s"`
-	// TakingTurns says that --session-wait auto has found too many sessions, and holds turns where the caches have no room. Gain then estimates
-	// how many times as long the engines would work otherwise, and is 0 if that is unknown.
-	TakingTurns bool    `json:"taking_turns,omitempty"`
-	Gain        float64 `json:"gain,omitempty"`
-	// Recomputed is the share of this node's recently sent prompts that engines computed again, 0 to 1.
-	Recomputed float64 `json:"recomputed"`
-	// Overloaded says that this takes much of the fleet's time and will not end by itself, and Advice what to do then.
-	Overloaded bool   `json:"overloaded"`
-	Advice     string `json:"advice,omitempty"`
+	Models []finding.ModelSessions `json:"models,omitempty"`
 }
 
 // Sessions returns the state of the models' sessions.
@@ -254,10 +210,10 @@ func (s *Sources) Sessions() SessionsStatus {
 	return status
 }
 
-func (s *Sources) modelSessions() (list []ModelSessions) {
+func (s *Sources) modelSessions() (list []finding.ModelSessions) {
 	for _, model := range s.Pool.Models() {
 		places, overload := s.Waiting.PlaceCounts(model), s.Router.Overload(model)
-		m := ModelSessions{
+		m := finding.ModelSessions{
 			Model: model, Running: places.Residents, Waiting: places.Waiters, LongestWaitS: places.LongestWait.Seconds(),
 			Recomputed: overload.Recomputed,
 		}
@@ -268,6 +224,7 @@ func (s *Sources) modelSessions() (list []ModelSessions) {
 		}
 		if overload.Overloaded {
 			m.Advice = s.OverloadAdvice(model, overload.HoldingPays)
+			m.OtherPolicy = s.Router.PolicyOf(model) != "cost"
 		}
 		m.Overloaded = m.Advice != ""
 		list = append(list, m)
@@ -277,18 +234,18 @@ func (s *Sources) modelSessions() (list []ModelSessions) {
 
 // SessionsCollector returns the gauges of the sessions. It calls sources at each scrape.
 func SessionsCollector(sources func() *Sources) prometheus.Collector {
-	rows := func() []ModelSessions { return sources().modelSessions() }
-	table := collect.Rows(rows, func(m ModelSessions) []string { return []string{m.Model} }, "model")
+	rows := func() []finding.ModelSessions { return sources().modelSessions() }
+	table := collect.Rows(rows, func(m finding.ModelSessions) []string { return []string{m.Model} }, "model")
 	table.Gauge("kvca_sessions_running", "Sessions that have a place in a cache under --session-wait, in the whole cluster; take the maximum over the nodes.",
-		func(m ModelSessions) float64 { return float64(m.Running) })
+		func(m finding.ModelSessions) float64 { return float64(m.Running) })
 	table.Gauge("kvca_sessions_waiting", "Sessions whose next turn --session-wait holds, in the whole cluster; take the maximum over the nodes.",
-		func(m ModelSessions) float64 { return float64(m.Waiting) })
+		func(m finding.ModelSessions) float64 { return float64(m.Waiting) })
 	table.Gauge("kvca_sessions_taking_turns", "1 while --session-wait auto lets the model's agents take turns, because they have outgrown the caches.",
-		func(m ModelSessions) float64 { return collect.Bool(m.TakingTurns) })
+		func(m finding.ModelSessions) float64 { return collect.Bool(m.TakingTurns) })
 	table.Gauge("kvca_sessions_recomputed_ratio", "Share of this node's recently sent prompts that engines computed again.",
-		func(m ModelSessions) float64 { return m.Recomputed })
+		func(m finding.ModelSessions) float64 { return m.Recomputed })
 	table.Gauge("kvca_sessions_overloaded", "1 while the model's engines are busy computing the same sessions again and again; see --session-wait.",
-		func(m ModelSessions) float64 { return collect.Bool(m.Overloaded) })
+		func(m finding.ModelSessions) float64 { return collect.Bool(m.Overloaded) })
 	return table
 }
 
@@ -365,17 +322,14 @@ func (s *Sources) markLowerPriorities(usage *accounting.Overview) {
 
 // setShares sets each tenant's RoomShare, which is the part that it holds, and its DueShare, which is the part that it should hold. Both
 // are parts of what all tenants hold together, and not of the engines' size. A busy engine is seldom held in full, since the gateway keeps
-// room free for higher priorities, and slows lower ones down. shares may be nil.
-func setShares(tenants []accounting.Row, shares *[]SlotShare) {
-	if shares == nil {
-		return
-	}
+// room free for higher priorities, and slows lower ones down.
+func setShares(tenants []accounting.Row, shares []SlotShare) {
 	rows := make(map[string]accounting.Row, len(tenants))
 	for _, row := range tenants {
 		rows[row.Name] = row
 	}
 	pools := make(map[[2]string][]SlotShare)
-	for _, s := range *shares {
+	for _, s := range shares {
 		if key := [2]string{s.Model, s.Group}; s.Held+s.Waiting > 0 {
 			s.Tenant = cmp.Or(s.Tenant, accounting.NoTenant)
 			pools[key] = append(pools[key], s)

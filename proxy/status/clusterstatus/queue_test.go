@@ -6,33 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/proxy/backend"
 	"kvca/proxy/status/accounting"
-	"kvca/proxy/status/backendstats"
 	"kvca/proxy/tenant"
-	"kvca/router/fleet"
 )
-
-func TestEnginesQueueIsUnfairOnlyToRankedTenantsWithoutAuto(t *testing.T) {
-	for name, c := range map[string]struct {
-		second    tenant.Tenant
-		maxActive int
-		waitMs    float64
-		want      bool
-	}{
-		"classes":                {tenant.Tenant{Class: 9}, 0, 5000, true},
-		"weights under a number": {tenant.Tenant{Weight: 3}, 64, 5000, true},
-		"equal tenants":          {tenant.Tenant{}, 0, 5000, false},
-		"a short wait":           {tenant.Tenant{Class: 9}, 0, 500, false},
-		"auto":                   {tenant.Tenant{Class: 9}, fleet.AutoMaxActive, 5000, false},
-	} {
-		s := Sources{MaxActive: c.maxActive, Roster: tenant.NewRoster([]*tenant.Tenant{{Name: "first"}, &c.second})}
-		b := BackendStatus{Status: backend.Status{Waiting: 20}, LastMinute: backendstats.Figures{TTFT: &c.waitMs}}
-		if got := s.hasUnfairQueue(&b); got != c.want {
-			t.Errorf("%s: got %t", name, got)
-		}
-	}
-}
 
 func rankedTenants() *Sources {
 	return &Sources{Allows: (*tenant.Tenant).Allows, Roster: tenant.NewRoster([]*tenant.Tenant{
@@ -115,7 +91,7 @@ func TestShareAndDueArePartsOfWhatTheTenantsOfAModelHold(t *testing.T) {
 	} {
 		c.chat.Name = "chat"
 		rows := []accounting.Row{c.chat, {Name: "a", Running: 4, Waiting: 50}, {Name: "b", Running: 4, Waiting: 50}}
-		setShares(rows, &[]SlotShare{
+		setShares(rows, []SlotShare{
 			{Model: "m", Slots: 30000, Tenant: "chat", Class: 1, Weight: 1, Held: 1000, Waiting: 4},
 			{Model: "m", Slots: 30000, Tenant: "a", Class: 9, Weight: 3, Held: 2000, Waiting: 50},
 			{Model: "m", Slots: 30000, Tenant: "b", Class: 9, Weight: 1, Held: 2000, Waiting: 50, Reserved: c.reserved},
@@ -128,6 +104,14 @@ func TestShareAndDueArePartsOfWhatTheTenantsOfAModelHold(t *testing.T) {
 		}
 		if got != c.want {
 			t.Errorf("%s: shares and dues are %s, want %s", name, got, c.want)
+		}
+	}
+}
+
+func TestTenantsAreRankedByClassOrWeight(t *testing.T) {
+	for second, want := range map[*tenant.Tenant]bool{{Class: 9}: true, {Weight: 3}: true, {}: false} {
+		if got := tenant.NewRoster([]*tenant.Tenant{{Name: "first"}, second}).IsRanked(); got != want {
+			t.Errorf("beside %+v: got %t", second, got)
 		}
 	}
 }

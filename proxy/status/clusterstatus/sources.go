@@ -1,8 +1,9 @@
-// Package clusterstatus describes a node and its cluster to operators: the answer of /cluster/status, the summary that
-// kvca status and the dashboard begin with, and the findings. It only reads, and no request waits for it.
+// Package clusterstatus describes a node and its cluster to operators, in the answer of /cluster/status. It gathers the facts, and
+// package finding says what is wrong with them. It only reads, and no request waits for it.
 package clusterstatus
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -23,7 +24,6 @@ import (
 	"kvca/router"
 	"kvca/router/fleet"
 	"kvca/router/queue"
-	"kvca/router/ticket"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
@@ -91,6 +91,20 @@ func (s *Sources) Complete(status *Status, f *Fleet) {
 	status.Summary = Summarize(status)
 }
 
+// Summarize sums up a status. It ignores the status's own summary.
+func Summarize(s *Status) *finding.Summary {
+	parts := finding.Status{
+		Node: s.Node, Ready: s.Ready, NotReady: s.NotReady, Members: s.Members, RefusedNodes: s.RefusedNodes, SlowNodes: s.SlowNodes,
+		Discovery: s.Discovery, Unpaired: s.Unpaired, PickerRefusals: s.PickerRefusals, QueueProblem: s.Queue.Problem,
+		Usage: *cmp.Or(s.Usage, new(accounting.Overview)), Findings: s.Findings, Index: s.Index, Sessions: s.Sessions.Models,
+	}
+	for i := range s.Backends {
+		b := &s.Backends[i]
+		parts.Backends = append(parts.Backends, finding.Backend{Status: &b.Status, Figures: b.LastMinute, Peers: b.Peers})
+	}
+	return finding.Summarize(&parts)
+}
+
 func (s *Status) setCluster(cluster *state.ClusterStatus, loads *ledger.Ledger) {
 	s.Members = cluster.Members
 	if len(s.Members) > 0 {
@@ -144,23 +158,23 @@ func describeBlockMap(m *blockmap.Map) blockMapStatus {
 // Status is the answer of /cluster/status; its names are part of the
 // interface that scripts rely on.
 type Status struct {
-	Node          string           `json:"node"`
-	Cluster       string           `json:"cluster"`
-	Version       string           `json:"version"`
-	Ready         bool             `json:"ready"`
-	InFlight      int64            `json:"in_flight"`
-	Members       []state.Member   `json:"members"`
-	Backends      []BackendStatus  `json:"backends"`
-	BlockMap      blockMapStatus   `json:"block_map"`
-	Index         kvlookup.Status  `json:"index"`
-	Reservations  reservations     `json:"reservations"`
-	Divergence    map[string]int64 `json:"divergence"`
-	Limits        []quota.Status   `json:"limits,omitempty"`
-	Queue         queueStatus      `json:"queue"`
-	Sessions      SessionsStatus   `json:"sessions"`
-	PrefixChanges []PrefixChange   `json:"prefix_changes,omitempty"`
+	Node          string                 `json:"node"`
+	Cluster       string                 `json:"cluster"`
+	Version       string                 `json:"version"`
+	Ready         bool                   `json:"ready"`
+	InFlight      int64                  `json:"in_flight"`
+	Members       []state.Member         `json:"members"`
+	Backends      []BackendStatus        `json:"backends"`
+	BlockMap      blockMapStatus         `json:"block_map"`
+	Index         kvlookup.Status        `json:"index"`
+	Reservations  reservations           `json:"reservations"`
+	Divergence    map[string]int64       `json:"divergence"`
+	Limits        []quota.Status         `json:"limits,omitempty"`
+	Queue         queueStatus            `json:"queue"`
+	Sessions      SessionsStatus         `json:"sessions"`
+	PrefixChanges []finding.PrefixChange `json:"prefix_changes,omitempty"`
 	// Summary says whether all is well.
-	Summary *Summary `json:"summary,omitempty"`
+	Summary *finding.Summary `json:"summary,omitempty"`
 	// Usage is what tenants have used of the models in the last minute, on all nodes.
 	Usage *accounting.Overview `json:"usage,omitempty"`
 	// Cache is what became of the prompt tokens, as in /cache without the series.
@@ -174,7 +188,7 @@ type Status struct {
 	// SlowNodes names the nodes that can't keep up with their work.
 	SlowNodes []string `json:"slow_nodes,omitempty"`
 	// PickerRefusals has the reasons for which the endpoint picker has recently refused streams.
-	PickerRefusals []PickerRefusal `json:"picker_refusals,omitempty"`
+	PickerRefusals []finding.PickerRefusal `json:"picker_refusals,omitempty"`
 	// RefusedNodes are those with which this node can't form a cluster.
 	RefusedNodes []state.RefusedNode `json:"refused_nodes,omitempty"`
 	// Discovery has the node's discovery sources.
@@ -225,37 +239,12 @@ type reservations struct {
 	Degraded uint64 `json:"degraded"` // of this node's, decided without an owner
 }
 
-// PrefixChange sums up the recent turns of one tenant and model whose tools or system text differed
-// from those of the turn before. Its JSON form is part of /cluster/status.
-type PrefixChange struct {
-	Model  string `json:"model"`
-	Tenant string `json:"tenant,omitempty"`
-	// Cause is what the engine has changed, and "" for a change by the client.
-	Cause ticket.RewriteCause `json:"cause,omitempty"`
-	// Where is the place of the latest change, such as "byte 79 of the system text".
-	Where      string    `json:"where"`
-	Requests   int64     `json:"requests"`
-	LostTokens int64     `json:"lost_tokens"`
-	Last       time.Time `json:"-"` // of the latest request
-}
-
-// PickerRefusal sums up the streams of data planes that the endpoint picker has refused for one reason.
-// Its JSON form is part of /cluster/status.
-type PickerRefusal struct {
-	Reason string `json:"reason"`
-	// Streams counts them since the node started.
-	Streams int64 `json:"streams"`
-	// From is the data plane's address, and Message what it was told, for the latest one.
-	From    string `json:"from"`
-	Message string `json:"message"`
-}
-
 // Notes are what the request path and the node have noted for the findings. See finding.Fleet for each.
 type Notes struct {
 	Node          string
 	Suspects      []crash.Suspect
 	Losses        []control.Loss
-	PrefixChanges []PrefixChange
+	PrefixChanges []finding.PrefixChange
 	Settings      finding.SettingsReport
 	Differences   map[string][]string
 	Lag           backendstats.Lag
@@ -276,26 +265,17 @@ func (s *Sources) diagnose(backends []backend.Status, minute map[string]backends
 		Trials:     s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects, RefusedByPeers: s.Stats.RefusedByPeers(),
 		Node: notes.Node, Losses: notes.Losses, Settings: notes.Settings, Differences: notes.Differences, Lags: s.Stats.Lags(notes.Node, notes.Lag),
 		TimeLimit: s.Stats.TimeLimits.Find(time.Now()), NodeFaults: s.Stats.NodeFaults(notes.Node, notes.Faults),
-		Paces: s.paces(s.Accounts.SamplePaces()), IsAuto: s.MaxActive == fleet.AutoMaxActive,
+		Paces: s.paces(s.Accounts.SamplePaces()), IsAuto: s.MaxActive == fleet.AutoMaxActive, HasRankedTenants: s.Roster.IsRanked(), Changes: notes.PrefixChanges,
 	}
 	fleet.EmptyGroups, fleet.UnsharedGroups = s.unmatchedGroups()
 	for i := range backends {
-		fleet.Backends[i] = finding.Backend{Status: &backends[i], Minute: minute[backends[i].ID]}
+		tally := minute[backends[i].ID]
+		fleet.Backends[i] = finding.Backend{Status: &backends[i], Minute: tally, Figures: tally.Figures()}
 	}
-	for _, model := range s.modelSessions() {
-		if model.Overloaded {
-			fleet.Overloads = append(fleet.Overloads, finding.Overload{
-				Model: model.Model, Advice: model.Advice, Recomputed: model.Recomputed, OtherPolicy: s.Router.PolicyOf(model.Model) != "cost",
-			})
-		}
-	}
-	for _, c := range notes.PrefixChanges {
-		fleet.Changes = append(fleet.Changes, finding.Change{Model: c.Model, Tenant: c.Tenant, Where: c.Where, Cause: c.Cause, LostTokens: c.LostTokens})
-	}
+	fleet.Overloads = slices.DeleteFunc(s.modelSessions(), func(m finding.ModelSessions) bool { return !m.Overloaded })
 	if s.Pool.MayHaveRoles() && !s.Router.SplitsNever() {
 		fleet.SplitObstacles = s.Stats.SplitObstacles()
 	}
-	fleet.UnfairQueues = s.unfairQueues(fleet.Backends)
 	return finding.Diagnose(&fleet)
 }
 
@@ -305,7 +285,7 @@ func FindingsCollector(findings func() []finding.Finding) prometheus.Collector {
 	table.GaugeVec("kvca_findings", "Findings that kvca status lists, by kind, and once for each backend that they name; take the maximum over the nodes.", "kind", func(list []finding.Finding, emit collect.Emit) {
 		counts := make(map[string]float64)
 		for _, f := range list {
-			counts[f.Kind] += float64(max(len(f.Backends.IDs()), 1))
+			counts[f.Kind] += float64(max(len(f.Backends), 1))
 		}
 		for _, kind := range finding.Kinds() {
 			emit(kind, counts[kind])

@@ -67,7 +67,7 @@ func TestSummaryNamesTheWorstProblem(t *testing.T) {
 		"half a pair":                  {func(s *Status) { s.Unpaired = []string{"m"} }, "Fault: 1 model without a pair of a prefill and a decode engine: m"},
 		"a finding":                    {func(s *Status) { s.Findings = []finding.Finding{{Kind: finding.SlowEngine}} }, "Warning: 1 finding: slow_engine"},
 		"a good trial":                 {func(s *Status) { s.Findings = []finding.Finding{{Kind: finding.BetterGroup}} }, well},
-		"sessions that take turns":     {func(s *Status) { s.Sessions.Models = []ModelSessions{{Model: "m", Waiting: 2}} }, well},
+		"sessions that take turns":     {func(s *Status) { s.Sessions.Models = []finding.ModelSessions{{Model: "m", Waiting: 2}} }, well},
 		"a service that is not needed": {func(s *Status) {
 			s.Discovery = []state.SourceStatus{{Source: "k8s://b", State: state.SourceMissing, Error: "no service"}}
 		}, well},
@@ -76,7 +76,12 @@ func TestSummaryNamesTheWorstProblem(t *testing.T) {
 			s.Members[1].Link = "down"
 			s.SlowNodes = []string{"gw-2"}
 		}, "Fault: gw-2 can't keep up with its work: see the finding slow_node (1 of 2 problems)"},
-		"an earlier release": {func(s *Status) { s.Usage = nil }, well},
+		"a good trial and a bad certificate": {func(s *Status) {
+			s.Findings = []finding.Finding{{Kind: finding.InvalidCertificate}, {Kind: finding.BetterGroup}}
+		}, "Fault: 2 findings: invalid_certificate, better_group"},
+		"a quoted finding": {func(s *Status) {
+			s.Findings = []finding.Finding{{Kind: finding.NotJoined, Problem: "gw-1 is alone."}}
+		}, "Warning: gw-1 is alone"},
 	} {
 		s := calmStatus()
 		c.change(s)
@@ -103,7 +108,7 @@ func TestSummaryCountsTheProblemsThatItDoesNotList(t *testing.T) {
 	for i := range 40 {
 		s.Members = append(s.Members, state.Member{Name: fmt.Sprint("n", i), State: "dead"})
 	}
-	if got := Summarize(s); len(got.Problems) != maxProblems || got.Text != "Fault: n0 is dead (1 of 40 problems)" {
+	if got := Summarize(s); len(got.Problems) != 12 || got.Text != "Fault: n0 is dead (1 of 40 problems)" {
 		t.Errorf("got %q with %d problems", got.Text, len(got.Problems))
 	}
 }

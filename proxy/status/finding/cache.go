@@ -102,7 +102,7 @@ func thrashing(f *Fleet) (found []Finding) {
 
 // changingPrompts reports the costliest change of each model whose engines lose much by such changes.
 func changingPrompts(f *Fleet) (found []Finding) {
-	byCost := func(a, b Change) int { return cmp.Compare(b.LostTokens, a.LostTokens) }
+	byCost := func(a, b PrefixChange) int { return cmp.Compare(b.LostTokens, a.LostTokens) }
 	for _, c := range slices.SortedStableFunc(slices.Values(f.Changes), byCost) {
 		var t stats.Tally
 		for _, b := range f.serving(c.Model) {
@@ -121,7 +121,7 @@ func changingPrompts(f *Fleet) (found []Finding) {
 	return found
 }
 
-func (c *Change) describe() (problem, advice string) {
+func (c *PrefixChange) describe() (problem, advice string) {
 	whose := c.Model
 	if c.Tenant != "" {
 		whose += " from the tenant " + c.Tenant

@@ -1,15 +1,18 @@
-// Package finding diagnoses a fleet. It is the one place that decides what is wrong with caches and
-// engines, and puts that into words. Status, the dashboard, the log and the metric kvca_findings all show
-// what [Diagnose] returns.
+// Package finding diagnoses a fleet. It is the one place that decides what is wrong with engines, caches, nodes and requests, and puts
+// that into words. rules.go lists all that can be wrong.
+//
+// [Diagnose] returns the findings, each with its cost and its advice. Status, the dashboard, the log and the metric kvca_findings show them.
+// [Summarize] returns the short lines with which kvca status and the dashboard begin. They name the findings, and plain states such as a
+// dead node.
 //
 // A false alarm costs more than a late one, so each rule asks for evidence that uneven traffic does not
 // give. The rules look at the last minute, ten for restarts and time limits, or a whole trial, and keep no state.
 package finding
 
 import (
-	"encoding/json"
 	"fmt"
 	"strings"
+	"time"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/control"
@@ -18,14 +21,14 @@ import (
 	"kvca/router/ticket"
 )
 
-// Finding is one thing that is wrong. Its JSON form is part of /cluster/status. Programs compare findings with ==.
+// Finding is one thing that is wrong. Its JSON form is part of /cluster/status.
 type Finding struct {
 	Kind string `json:"kind"`
 	// Backend or Model says where. A finding about the node itself has neither.
 	Backend string `json:"backend,omitempty"`
 	Model   string `json:"model,omitempty"`
 	// Backends lists all that have this finding, if there are too many for one each. The texts describe Backend, the first.
-	Backends BackendList `json:"backends,omitzero"`
+	Backends []string `json:"backends,omitempty"`
 	// Problem, Cost and Advice are whole sentences: what is wrong and where, what that costs, and what to do.
 	Problem string `json:"problem"`
 	Cost    string `json:"cost"`
@@ -42,16 +45,16 @@ type Fleet struct {
 	// Losses are the engines that lack adapters or weights that commands have set.
 	Losses []control.Loss
 	// Overloads are the models whose sessions evict each other.
-	Overloads []Overload
-	// UnfairQueues are the backends in which requests wait, out of the reach of their tenants' classes and weights.
-	UnfairQueues []string
+	Overloads []ModelSessions
+	// HasRankedTenants says that tenants differ in class or weight.
+	HasRankedTenants bool
 	// SplitObstacles names, by backend, what has kept most of its UnsplittableAnswers from being split. It is nil under --split never.
 	SplitObstacles map[string]string
 	// Paces are the tenants' times per token. IsAuto says that --max-active is auto.
 	Paces  []Pace
 	IsAuto bool
 	// Changes are the recent changes of tools or system texts, the latest first.
-	Changes []Change
+	Changes []PrefixChange
 	// EmptyGroups have a share of the conversations, and no backend. UnsharedGroups have backends, and no share.
 	EmptyGroups, UnsharedGroups []string
 	// UndividedModels names, for each group whose share divides no model's traffic, one model that it serves.
@@ -78,23 +81,89 @@ type Fleet struct {
 // Backend is one engine, and what it has done for the whole cluster in the last minute.
 type Backend struct {
 	*backend.Status
-	Minute backendstats.Tally
+	// The findings read Minute and Figures, which sum it up. The summary reads Figures, and the health that each of Peers sees.
+	Minute  backendstats.Tally
+	Figures backendstats.Figures
+	Peers   map[string]string
 }
 
-// Overload is a model whose engines compute a share of the recent prompts again, and what would end that.
-type Overload struct {
-	Model, Advice string
-	Recomputed    float64
-	// OtherPolicy says that its policy is not cost, and may be the cause.
-	OtherPolicy bool
+// hidesLoad reports whether nothing says when the engine is full.
+func (b *Backend) hidesLoad() bool { return b.LoadUnknown && b.Capacity.Slots.Value == 0 }
+
+// hasHiddenQueue reports whether an engine with unknown load and slots has several requests, and late first tokens.
+func (b *Backend) hasHiddenQueue() bool {
+	firstToken := b.Figures.TTFT
+	return b.hidesLoad() && b.Active > 1 && firstToken != nil && *firstToken >= float64(longWait.Milliseconds())
 }
 
-// Change says where the prompts of a tenant and model have recently changed between turns.
-type Change struct {
-	Model, Tenant, Where string
-	// Cause is "" for a change by the client.
-	Cause      ticket.RewriteCause
-	LostTokens int64
+// backlog is how many requests wait inside the engine. If it does not say, they are those beyond its slots.
+func (b *Backend) backlog() float64 {
+	if slots := int64(b.Capacity.Slots.Value); b.LoadUnknown && slots > 0 {
+		return float64(max(b.Active-slots, 0))
+	}
+	return b.Waiting
+}
+
+// engineWait estimates how long requests wait inside the engine, and is 0 while none does. Streams show it in their first
+// token. Other answers spend the same part of their time waiting as the waiting requests are of all.
+func (b *Backend) engineWait() time.Duration {
+	var ms float64
+	switch f := &b.Figures; {
+	case b.backlog() < 1:
+	case f.TTFT != nil:
+		ms = *f.TTFT
+	case f.Answer != nil && b.LoadUnknown:
+		ms = *f.Answer * b.backlog() / float64(b.Active)
+	case f.Answer != nil:
+		ms = *f.Answer * b.Waiting / (b.Waiting + b.Running)
+	}
+	return time.Duration(ms * float64(time.Millisecond))
+}
+
+// idsOf returns the ids of the backends that are in some state.
+func idsOf(backends []Backend, holds func(*Backend) bool) (ids []string) {
+	for i := range backends {
+		if holds(&backends[i]) {
+			ids = append(ids, backends[i].ID)
+		}
+	}
+	return ids
+}
+
+// ModelSessions describes the sessions of one model. Models with the same backends, such as adapters, have
+// their sessions counted under one of them.
+type ModelSessions struct {
+	Model string `json:"model"`
+	// Running sessions have a place in a cache, also between two turns. Waiting ones are held. Both are of
+	// the whole cluster, and 0 while no session asks for a place.
+	Running      int     `json:"running"`
+	Waiting      int     `json:"waiting"`
+	LongestWaitS float64 `json:"longest_wait_s"`
+	// TakingTurns says that --session-wait auto has found too many sessions, and holds turns where the caches have no room. Gain then estimates
+	// how many times as long the engines would work otherwise, and is 0 if that is unknown.
+	TakingTurns bool    `json:"taking_turns,omitempty"`
+	Gain        float64 `json:"gain,omitempty"`
+	// Recomputed is the share of this node's recently sent prompts that engines computed again, 0 to 1.
+	Recomputed float64 `json:"recomputed"`
+	// Overloaded says that this takes much of the fleet's time and will not end by itself, and Advice what to do then.
+	Overloaded bool   `json:"overloaded"`
+	Advice     string `json:"advice,omitempty"`
+	// OtherPolicy says that an overloaded model's policy is not cost, and may be the cause.
+	OtherPolicy bool `json:"-"`
+}
+
+// PrefixChange sums up the recent turns of one tenant and model whose tools or system text differed
+// from those of the turn before. Its JSON form is part of /cluster/status.
+type PrefixChange struct {
+	Model  string `json:"model"`
+	Tenant string `json:"tenant,omitempty"`
+	// Cause is what the engine has changed, and "" for a change by the client.
+	Cause ticket.RewriteCause `json:"cause,omitempty"`
+	// Where is the place of the latest change, such as "byte 79 of the system text".
+	Where      string    `json:"where"`
+	Requests   int64     `json:"requests"`
+	LostTokens int64     `json:"lost_tokens"`
+	Last       time.Time `json:"-"` // of the latest request
 }
 
 // Diagnose returns all that is wrong with a fleet, which is nothing for a healthy one. It is never nil.
@@ -113,42 +182,6 @@ func Diagnose(f *Fleet) []Finding {
 // sentence gives a phrase its capital letter and its full stop. A flag stays as it is.
 func sentence(phrase string) string {
 	return strings.ToUpper(phrase[:min(len(phrase), 1)]) + phrase[min(len(phrase), 1):] + "."
-}
-
-// BackendList is a list of backends' ids that, unlike a slice, can be compared with ==. The zero value is empty.
-// Its JSON form is an array of strings.
-type BackendList struct {
-	encoded string // as JSON, "" for none
-}
-
-// ListBackends returns the list of these ids.
-func ListBackends(ids ...string) BackendList {
-	if len(ids) == 0 {
-		return BackendList{}
-	}
-	encoded, _ := json.Marshal(ids) // strings: can't fail
-	return BackendList{string(encoded)}
-}
-
-// IDs returns a copy of the ids, nil for none.
-func (l BackendList) IDs() (ids []string) {
-	if l.encoded != "" {
-		_ = json.Unmarshal([]byte(l.encoded), &ids) // ListBackends has encoded it
-	}
-	return ids
-}
-
-// MarshalJSON implements json.Marshaler.
-func (l BackendList) MarshalJSON() ([]byte, error) { return json.Marshal(l.IDs()) }
-
-// UnmarshalJSON implements json.Unmarshaler.
-func (l *BackendList) UnmarshalJSON(data []byte) error {
-	var ids []string
-	if err := json.Unmarshal(data, &ids); err != nil {
-		return err
-	}
-	*l = ListBackends(ids...)
-	return nil
 }
 
 // maxSeparate is how many backends may have a finding of their own with one kind and advice. It is also how
@@ -170,7 +203,7 @@ func mergeAlike(findings []Finding) []Finding {
 		case len(ids) <= maxSeparate:
 			merged = append(merged, f)
 		case f.Backend == ids[0]:
-			f.Backends = ListBackends(ids...)
+			f.Backends = ids
 			f.Problem += fmt.Sprintf(" %d more backends have the same finding: %s.", len(ids)-1, listSome(ids[1:]))
 			merged = append(merged, f)
 		}

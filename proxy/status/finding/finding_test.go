@@ -1,12 +1,12 @@
 package finding
 
 import (
-	"encoding/json"
 	"strings"
 	"testing"
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/status/backendstats"
 )
 
 func TestConnectionLimitAdvisesAutoOnlyWhereItIsOff(t *testing.T) {
@@ -19,18 +19,20 @@ func TestConnectionLimitAdvisesAutoOnlyWhereItIsOff(t *testing.T) {
 	}
 }
 
-func TestFindingEqualsItselfAfterJSON(t *testing.T) {
-	for member, sent := range map[string]Finding{
-		`"kind":"k","backends":["a","b,c"],`: {Kind: "k", Backends: ListBackends("a", "b,c")},
-		`"kind":"k","problem"`:               {Kind: "k"},
+func TestEnginesQueueIsUnfairOnlyToRankedTenantsWithoutAuto(t *testing.T) {
+	for name, c := range map[string]struct {
+		fleet  Fleet
+		waitMs float64
+		want   int
+	}{
+		"ranked tenants": {Fleet{HasRankedTenants: true}, 5000, 1},
+		"equal tenants":  {Fleet{}, 5000, 0},
+		"a short wait":   {Fleet{HasRankedTenants: true}, 500, 0},
+		"auto":           {Fleet{HasRankedTenants: true, IsAuto: true}, 5000, 0},
 	} {
-		text, err := json.Marshal(sent)
-		if err != nil || !strings.Contains(string(text), member) {
-			t.Errorf("JSON is %s, error %v: want %s", text, err, member)
-		}
-		var got Finding
-		if err := json.Unmarshal(text, &got); err != nil || got != sent {
-			t.Errorf("got %v, error %v: want %v", got, err, sent)
+		c.fleet.Backends = []Backend{{Status: &backend.Status{ID: "a", Waiting: 20}, Figures: backendstats.Figures{TTFT: &c.waitMs}}}
+		if found := unfairQueues(&c.fleet); len(found) != c.want {
+			t.Errorf("%s: got %v", name, found)
 		}
 	}
 }

@@ -26,7 +26,7 @@ func (l *Log) Write(to *slog.Logger, findings []Finding, now time.Time) {
 	maps.DeleteFunc(l.written, func(_ [3]string, at time.Time) bool { return now.Sub(at) >= logGap })
 	for _, f := range findings {
 		key := [3]string{f.Kind, f.Backend, f.Model}
-		if f.Backends != (BackendList{}) {
+		if len(f.Backends) > 0 {
 			key[1] = "many" // the first of them may change
 		}
 		if _, written := l.written[key]; !written {

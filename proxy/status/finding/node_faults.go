@@ -15,20 +15,14 @@ import (
 // This file has the findings about the nodes' own certificates, logs and traces.
 
 // certificateFaults has one finding for all nodes that share a certificate. An invalid one comes before one that expires soon.
-func certificateFaults(f *Fleet) (found []Finding) {
-	nodes := make(map[Finding][]string)
+func certificateFaults(f *Fleet) []Finding {
+	var all sharedFindings
 	for _, node := range slices.Sorted(maps.Keys(f.NodeFaults)) {
 		for _, c := range f.NodeFaults[node].Certificates {
-			one := describeCertificate(c)
-			if nodes[one] == nil {
-				found = append(found, one)
-			}
-			nodes[one] = append(nodes[one], node)
+			all.add(node, describeCertificate(c))
 		}
 	}
-	for i, one := range found {
-		found[i].Problem = fmt.Sprintf("On %s, %s", listSome(nodes[one]), one.Problem)
-	}
+	found := all.list(func(nodes []string) string { return "On " + listSome(nodes) + ", " })
 	order := []string{InvalidCertificate, ExpiringCertificate}
 	slices.SortStableFunc(found, func(a, b Finding) int { return slices.Index(order, a.Kind) - slices.Index(order, b.Kind) })
 	return found

@@ -13,6 +13,41 @@ import (
 // This file has the findings about the gateway's own nodes: they differ from each other, can't keep up, or have settings that are not in
 // force.
 
+// sharedFindings merges the findings that are the same at several nodes.
+type sharedFindings []sharedFinding
+
+type sharedFinding struct {
+	Finding
+	nodes []string
+}
+
+// add takes a finding whose Problem does not name the node.
+func (s *sharedFindings) add(node string, f Finding) {
+	i := slices.IndexFunc(*s, func(known sharedFinding) bool { return known.Problem == f.Problem && known.Cost == f.Cost })
+	if i < 0 {
+		i = len(*s)
+		*s = append(*s, sharedFinding{Finding: f})
+	}
+	(*s)[i].nodes = append((*s)[i].nodes, node)
+}
+
+// list returns the findings, each with a beginning that names its nodes.
+func (s *sharedFindings) list(beginning func(nodes []string) string) (found []Finding) {
+	for _, f := range *s {
+		f.Problem = beginning(f.nodes) + f.Problem
+		found = append(found, f.Finding)
+	}
+	return found
+}
+
+// subject begins a sentence with some nodes and the verb that fits their number, as in "gw-1, gw-2 have ".
+func subject(nodes []string, ofOne, ofMany string) string {
+	if len(nodes) > 1 {
+		return listSome(nodes) + " " + ofMany + " "
+	}
+	return listSome(nodes) + " " + ofOne + " "
+}
+
 // differingNodes has one finding for all peers that differ in the same parts.
 func differingNodes(f *Fleet) (found []Finding) {
 	peersByParts := make(map[string][]string)
@@ -23,10 +58,7 @@ func differingNodes(f *Fleet) (found []Finding) {
 	}
 	for _, parts := range slices.Sorted(maps.Keys(peersByParts)) {
 		peers := peersByParts[parts]
-		verb, cost := "differs", "How a request is served depends on the node that it reaches."
-		if len(peers) > 1 {
-			verb = "differ"
-		}
+		cost := "How a request is served depends on the node that it reaches."
 		switch differences := f.Differences[peers[0]]; {
 		case slices.Contains(differences, "keys"):
 			cost = "A revoked key may still work at some nodes, and a new one may be refused there."
@@ -37,7 +69,7 @@ func differingNodes(f *Fleet) (found []Finding) {
 		}
 		found = append(found, Finding{
 			Kind:    NodesDiffer,
-			Problem: fmt.Sprintf("%s %s from %s in: %s.", listSome(peers), verb, f.Node, parts),
+			Problem: subject(peers, "differs", "differ") + fmt.Sprintf("from %s in: %s.", f.Node, parts),
 			Cost:    cost,
 			Advice:  "Give all nodes the same files and flags. kvca config running shows what a node has in force.",
 		})
@@ -119,29 +151,18 @@ func unknownModels(f *Fleet) []Finding {
 }
 
 // refusedFiles has one finding for all nodes that have refused the same file for the same reason.
-func refusedFiles(f *Fleet) (found []Finding) {
-	nodes := make(map[Finding][]string)
+func refusedFiles(f *Fleet) []Finding {
+	var all sharedFindings
 	add := func(node string, files backendstats.RefusedFiles) {
 		for _, flag := range slices.Sorted(maps.Keys(files)) {
-			refusal := describeRefusal(flag, files[flag])
-			if nodes[refusal] == nil {
-				found = append(found, refusal)
-			}
-			nodes[refusal] = append(nodes[refusal], node)
+			all.add(node, describeRefusal(flag, files[flag]))
 		}
 	}
 	add(f.Node+" (this node)", f.Settings.Refusals)
 	for _, peer := range slices.Sorted(maps.Keys(f.RefusedByPeers)) {
 		add(peer, f.RefusedByPeers[peer])
 	}
-	for i, refusal := range found {
-		verb := "has"
-		if len(nodes[refusal]) > 1 {
-			verb = "have"
-		}
-		found[i].Problem = fmt.Sprint(listSome(nodes[refusal]), " ", verb, " ", refusal.Problem)
-	}
-	return found
+	return all.list(func(nodes []string) string { return subject(nodes, "has", "have") })
 }
 
 // describeRefusal returns a finding whose Problem is to follow "NODE has".

@@ -1,15 +1,13 @@
 package finding
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 )
-
-// This file has the table of all findings, and the rules that are too short for a file of their own. Diagnose, the series of kvca_findings
-// and the kinds in the OpenAPI file follow from the table, and tests hold the alerts and docs/troubleshoot.md to it.
 
 // The kinds of finding.
 const (
@@ -64,8 +62,23 @@ type rule struct {
 	kinds []kind
 }
 
-// kind is one kind of finding, with the alert of deploy/prometheus/alerts.yaml that reports it.
-type kind struct{ name, alert string }
+// kind is one kind of finding, with the alert of deploy/prometheus/alerts.yaml that reports it, and its mention in the summary.
+type kind struct {
+	name, alert string
+	mention     mention
+}
+
+// mention says with which level the summary has a finding, and whether it quotes its Problem or only counts it.
+type mention struct {
+	level    string
+	isQuoted bool
+}
+
+var (
+	fault, quotedFault     = mention{Fault, false}, mention{Fault, true}
+	warning, quotedWarning = mention{Warning, false}, mention{Warning, true}
+	note                   = mention{Note, false}
+)
 
 const (
 	// commonAlert fires for all kinds except those that it lists. A new kind with this alert needs no change to the alerts.
@@ -74,47 +87,89 @@ const (
 	goodNews = "none"
 )
 
-// rules is in the order in which status lists the findings.
+// rules is in the order in which status lists the findings. The series of kvca_findings and the kinds in the OpenAPI file follow from it,
+// and tests hold the alerts and the manual to it.
 var rules = []rule{
 	{membershipFaults, []kind{
-		{KeysNotInForce, commonAlert},
-		{NotJoined, commonAlert},
-		{RefusedSettings, commonAlert},
-		{MissingEngineKey, commonAlert},
-		{NoLiveSource, commonAlert},
+		{KeysNotInForce, commonAlert, quotedFault},
+		{NotJoined, commonAlert, quotedWarning},
+		{RefusedSettings, commonAlert, warning},
+		{MissingEngineKey, commonAlert, quotedFault},
+		{NoLiveSource, commonAlert, warning},
 	}},
-	{certificateFaults, []kind{{InvalidCertificate, commonAlert}, {ExpiringCertificate, "KVCACertificateExpires"}}},
-	{slowNodes, []kind{{SlowNode, commonAlert}}},
-	{nodesOutsideQueue, []kind{{OutsideQueue, commonAlert}}},
-	{crashingRequests, []kind{{CrashingRequest, commonAlert}}},
-	{ofBackends(failingEngines), []kind{{EngineErrors, commonAlert}, {CutStreams, commonAlert}, {EmptyAnswers, commonAlert}}},
-	{proxyTimeLimit, []kind{{ProxyTimeLimit, commonAlert}}},
-	{ofBackends(restartingEngines), []kind{{RepeatedRestarts, commonAlert}}},
-	{lostWeights, []kind{{LostWeights, "KVCABackendLostState"}}},
-	{lostAdapters, []kind{{LostAdapter, "KVCABackendLostState"}}},
-	{ofBackends(cutPrompts), []kind{{CutPrompts, commonAlert}}},
-	{thrashing, []kind{{Thrashing, "KVCASessionsOverloaded"}}},
-	{unfairQueues, []kind{{UnfairQueue, commonAlert}}},
-	{connectionLimits, []kind{{ConnectionLimit, commonAlert}}},
-	{ofBackends(cachingOff), []kind{{PrefixCachingOff, commonAlert}}},
-	{ofBackends(balancers), []kind{{BalancerBackend, commonAlert}}},
-	{func(f *Fleet) []Finding { return slowEngines(f.Backends, f.Paces) }, []kind{{SlowEngine, commonAlert}}},
-	{idlePrefills, []kind{{IdlePrefill, commonAlert}}},
-	{changingPrompts, []kind{{ChangingPrompt, commonAlert}}},
-	{fullMap, []kind{{BlockMapFull, "KVCAMemoryNearBound"}}},
-	{ofBackends(avoided), []kind{{BackendAvoided, commonAlert}}},
-	{emptyGroups, []kind{{EmptyGroup, commonAlert}}},
-	{differingGroupModels, []kind{{GroupModelDiffers, commonAlert}}},
-	{worseSides, []kind{{WorseGroup, commonAlert}, {BetterGroup, goodNews}}},
-	{missedShares, []kind{{GroupShareMissed, commonAlert}}},
-	{refusedFiles, []kind{{RefusedFile, "KVCAReloadFailed"}}},
-	{differingNodes, []kind{{NodesDiffer, "KVCANodesDiffer"}}},
-	{ignoredSalts, []kind{{CacheSaltIgnored, commonAlert}}},
-	{missedTokenGoals, []kind{{TokenGoalMissed, commonAlert}}},
-	{func(f *Fleet) []Finding { return slowTokens(f, slowEngines(f.Backends, f.Paces)) }, []kind{{SlowTokens, commonAlert}}},
-	{ofBackends(staleMetrics), []kind{{StaleMetrics, commonAlert}}},
-	{unknownModels, []kind{{UnknownModel, commonAlert}}},
-	{lostOutputs, []kind{{LostAccessLog, "KVCATelemetryLost"}, {LostLog, "KVCATelemetryLost"}, {LostTraces, "KVCATelemetryLost"}}},
+	{certificateFaults, []kind{{InvalidCertificate, commonAlert, fault}, {ExpiringCertificate, "KVCACertificateExpires", warning}}},
+	{slowNodes, []kind{{SlowNode, commonAlert, warning}}},
+	{nodesOutsideQueue, []kind{{OutsideQueue, commonAlert, warning}}},
+	{crashingRequests, []kind{{CrashingRequest, commonAlert, warning}}},
+	{ofBackends(failingEngines), []kind{{EngineErrors, commonAlert, warning}, {CutStreams, commonAlert, warning}, {EmptyAnswers, commonAlert, warning}}},
+	{proxyTimeLimit, []kind{{ProxyTimeLimit, commonAlert, warning}}},
+	{ofBackends(restartingEngines), []kind{{RepeatedRestarts, commonAlert, warning}}},
+	{lostWeights, []kind{{LostWeights, "KVCABackendLostState", warning}}},
+	{lostAdapters, []kind{{LostAdapter, "KVCABackendLostState", warning}}},
+	{ofBackends(cutPrompts), []kind{{CutPrompts, commonAlert, warning}}},
+	{thrashing, []kind{{Thrashing, "KVCASessionsOverloaded", warning}}},
+	{unfairQueues, []kind{{UnfairQueue, commonAlert, warning}}},
+	{connectionLimits, []kind{{ConnectionLimit, commonAlert, warning}}},
+	{ofBackends(cachingOff), []kind{{PrefixCachingOff, commonAlert, warning}}},
+	{ofBackends(balancers), []kind{{BalancerBackend, commonAlert, warning}}},
+	{func(f *Fleet) []Finding { return slowEngines(f.Backends, f.Paces) }, []kind{{SlowEngine, commonAlert, warning}}},
+	{idlePrefills, []kind{{IdlePrefill, commonAlert, warning}}},
+	{changingPrompts, []kind{{ChangingPrompt, commonAlert, warning}}},
+	{fullMap, []kind{{BlockMapFull, "KVCAMemoryNearBound", warning}}},
+	{ofBackends(avoided), []kind{{BackendAvoided, commonAlert, warning}}},
+	{emptyGroups, []kind{{EmptyGroup, commonAlert, warning}}},
+	{differingGroupModels, []kind{{GroupModelDiffers, commonAlert, warning}}},
+	{worseSides, []kind{{WorseGroup, commonAlert, warning}, {BetterGroup, goodNews, note}}},
+	{missedShares, []kind{{GroupShareMissed, commonAlert, warning}}},
+	{refusedFiles, []kind{{RefusedFile, "KVCAReloadFailed", warning}}},
+	{differingNodes, []kind{{NodesDiffer, "KVCANodesDiffer", warning}}},
+	{ignoredSalts, []kind{{CacheSaltIgnored, commonAlert, warning}}},
+	{missedTokenGoals, []kind{{TokenGoalMissed, commonAlert, warning}}},
+	{func(f *Fleet) []Finding { return slowTokens(f, slowEngines(f.Backends, f.Paces)) }, []kind{{SlowTokens, commonAlert, warning}}},
+	{ofBackends(staleMetrics), []kind{{StaleMetrics, commonAlert, warning}}},
+	{unknownModels, []kind{{UnknownModel, commonAlert, warning}}},
+	{lostOutputs, []kind{{LostAccessLog, "KVCATelemetryLost", warning}, {LostLog, "KVCATelemetryLost", warning}, {LostTraces, "KVCATelemetryLost", warning}}},
+}
+
+// summaryRules is in the order in which the summary lists the problems of one level. about is their Problem.About.
+var summaryRules = []struct {
+	about string
+	check func(*Status, *problems)
+}{
+	{"members", refusalProblems},
+	{"members", memberProblems},
+	{"discovery", discoveryProblems},
+	{"backends", backendProblems},
+	{"backends", backendsThat(Fault, "unhealthy", func(b *Backend) bool { return b.Health == "unhealthy" })},
+	{"backends", backendsThat(Warning, "paused or on trial after failures", func(b *Backend) bool {
+		return b.Health == "healthy" && (b.Standing == "broken" || cmp.Or(b.Breaker, "closed") != "closed")
+	})},
+	{"backends", backendsThat(Warning, "starting", func(b *Backend) bool { return b.Health == "starting" })},
+	{"backends", backendsThat(Warning, "draining", func(b *Backend) bool { return b.Health == "draining" })},
+	{"backends", backendsThat(Warning, "with a role that not all nodes know", func(b *Backend) bool { return len(b.RoleWaitsFor) > 0 })},
+	{"backends", backendsThat(Warning, "with KV transfers that fail", func(b *Backend) bool { return b.TransfersPaused })},
+	{"backends", backendsThat(Warning, "that another node sees as unhealthy", func(b *Backend) bool {
+		return b.Health == "healthy" && slices.Contains(slices.Collect(maps.Values(b.Peers)), "unhealthy")
+	})},
+	{"members", pickerProblems},
+	{"usage", unansweredRequests},
+	{"usage", gatewayWaits},
+	{"backends", engineWaits},
+	{"backends", hiddenQueues},
+	{"queue", queueProblem},
+	{"findings", countedFindings},
+	{"index", indexProblems},
+	{"usage", sessionNotes},
+}
+
+// mentionOf returns how the summary has a kind of finding.
+func mentionOf(name string) mention {
+	for _, r := range rules {
+		if i := slices.IndexFunc(r.kinds, func(k kind) bool { return k.name == name }); i >= 0 {
+			return r.kinds[i].mention
+		}
+	}
+	return warning
 }
 
 // ofBackends adapts a rule that reads only the backends.
@@ -144,23 +199,27 @@ func fullMap(f *Fleet) []Finding {
 	}}
 }
 
+// unfairWait is the wait inside an engine from which tenants notice that their classes and weights don't hold.
+const unfairWait = 2 * time.Second
+
+// unfairQueues finds the engines in which requests wait although tenants differ in class or weight. Under --max-active auto
+// that can last only where the gateway can't see the engine's queue.
 func unfairQueues(f *Fleet) []Finding {
-	if len(f.UnfairQueues) == 0 {
+	hasQueue := func(b *Backend) bool { return !f.IsAuto && b.engineWait() >= unfairWait || b.hasHiddenQueue() }
+	ids := idsOf(f.Backends, hasQueue)
+	if len(ids) == 0 || !f.HasRankedTenants {
 		return nil
 	}
 	var advice []string
 	if !f.IsAuto {
 		advice = append(advice, "Set --max-active auto on all nodes, so that requests wait in KVCA while an engine is full.")
 	}
-	hidesQueue := func(b Backend) bool {
-		return b.LoadUnknown && b.Capacity.Slots.Value == 0 && slices.Contains(f.UnfairQueues, b.ID)
-	}
-	if slices.ContainsFunc(f.Backends, hidesQueue) {
+	if slices.ContainsFunc(f.Backends, func(b Backend) bool { return b.hidesLoad() && hasQueue(&b) }) {
 		advice = append(advice, "KVCA can't see when an engine without metrics is full: set the backend's slots to the number of requests that it runs at once.")
 	}
 	return []Finding{{
 		Kind:    UnfairQueue,
-		Problem: fmt.Sprintf("Tenants have classes or weights, but requests wait inside %s, where those have no effect.", listSome(f.UnfairQueues)),
+		Problem: fmt.Sprintf("Tenants have classes or weights, but requests wait inside %s, where those have no effect.", listSome(ids)),
 		Cost:    "Important requests wait behind all others, and the tenant with the longest prompts gets most of the fleet.",
 		Advice:  strings.Join(advice, " "),
 	}}

@@ -55,6 +55,7 @@ func TestTableHasEachKindOfTheSourceOnce(t *testing.T) {
 	for _, file := range slices.DeleteFunc(files, func(name string) bool { return strings.HasSuffix(name, "_test.go") }) {
 		declared = append(declared, captures(`(?m)(?:^(?:const |\t)[A-Z]\w+ += |\bKind: +)"([a-z_]+)"`, readText(t, file))...)
 	}
+	declared = slices.DeleteFunc(declared, func(name string) bool { return name == Well || slices.Contains(worstFirst, name) })
 	if got, want := slices.Sorted(slices.Values(Kinds())), slices.Sorted(slices.Values(declared)); !slices.Equal(got, want) {
 		t.Errorf("the table of rules has\n%v\nand the source has\n%v", got, want)
 	}

@@ -104,7 +104,7 @@ func TestTimePerTokenIsJudgedByTheGoalOrElseTheUsualTime(t *testing.T) {
 }
 
 func TestSlowTokensAreLeftToTheFindingThatHasTheirCause(t *testing.T) {
-	f := Fleet{Overloads: []Overload{{Model: "thrashing"}}, Backends: []Backend{{Status: &backend.Status{ID: "a", Models: []string{"throttled"}}}}}
+	f := Fleet{Overloads: []ModelSessions{{Model: "thrashing"}}, Backends: []Backend{{Status: &backend.Status{ID: "a", Models: []string{"throttled"}}}}}
 	for _, model := range []string{"thrashing", "throttled", "unexplained"} {
 		f.Paces = append(f.Paces, Pace{Pace: accounting.Pace{Pair: accounting.Pair{Model: model}, Tokens: 900, TimePerToken: time.Second, Usual: time.Millisecond}})
 	}

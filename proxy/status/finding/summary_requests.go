@@ -1,38 +1,26 @@
-package clusterstatus
+package finding
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"kvca/proxy/status/accounting"
 )
 
-// This file finds the problems of requests for the status summary: long waits, in the gateway or in an engine, and requests without a
-// whole answer. A stray request had no valid key or an unknown path, or asked for no work. A flex request has asked to give way to all
-// others.
-
 // longWait is a wait that is not well, in the gateway or in an engine. The alert KVCALongWaits has the same.
 const longWait = 10 * time.Second
 
-// requestProblems says whether requests go unanswered or wait long.
-func requestProblems(s *Status) []Problem {
-	p := problems{about: "usage"}
-	if s.Usage != nil {
-		p.addUnanswered(s.Usage)
-		p.addGatewayWaits(s.Usage)
+func queueProblem(s *Status, p *problems) {
+	if s.QueueProblem != "" {
+		p.add(Warning, "%s", s.QueueProblem)
 	}
-	queue := problems{about: "queue"}
-	if s.Queue.Problem != "" {
-		queue.add(Warning, "%s", s.Queue.Problem)
-	}
-	return slices.Concat(p.list, engineWaits(s.Backends), hiddenQueues(s.Backends), queue.list)
 }
 
-// addGatewayWaits names the tenants that wait long, or the models where clients have no tenant. Work that gives way to higher
+// gatewayWaits names the tenants that wait long, or the models where clients have no tenant. Work that gives way to higher
 // priorities is meant to wait, so it gets only a note while it makes progress. The note does not blame the higher priorities: they may
 // hold nearly nothing, while the work fills the engines by itself.
-func (p *problems) addGatewayWaits(usage *accounting.Overview) {
+func gatewayWaits(s *Status, p *problems) {
+	usage := &s.Usage
 	rows := usage.Tenants
 	if !usage.HasTenants() {
 		rows = usage.Models
@@ -76,15 +64,14 @@ func (w *longWaits) report(to *problems, level, how string) {
 }
 
 // engineWaits names the engines in whose own queues requests wait long, as they do without --max-active.
-func engineWaits(backends []BackendStatus) []Problem {
-	p := problems{about: "backends"}
+func engineWaits(s *Status, p *problems) {
 	var (
 		ids     []string
 		waiting int64
 		longest time.Duration
 	)
-	for i := range backends {
-		if b := &backends[i]; b.engineWait() >= longWait {
+	for i := range s.Backends {
+		if b := &s.Backends[i]; b.engineWait() >= longWait {
 			ids = append(ids, b.ID)
 			waiting += int64(b.backlog())
 			longest = max(longest, b.engineWait())
@@ -93,65 +80,30 @@ func engineWaits(backends []BackendStatus) []Problem {
 	if len(ids) > 0 {
 		p.add(Warning, "%s waiting inside engines, for about %.0f s: %s", plural(waiting, "request"), longest.Seconds(), someNames(ids))
 	}
-	return p.list
 }
 
 // hiddenQueues names the engines in which requests seem to wait long, although their number is unknown.
-func hiddenQueues(backends []BackendStatus) []Problem {
-	p := problems{about: "backends"}
+func hiddenQueues(s *Status, p *problems) {
 	var ids []string
 	var longestMS float64
-	for i := range backends {
-		if b := &backends[i]; b.hasHiddenQueue() {
+	for i := range s.Backends {
+		if b := &s.Backends[i]; b.hasHiddenQueue() {
 			ids = append(ids, b.ID)
-			longestMS = max(longestMS, *b.LastMinute.TTFT)
+			longestMS = max(longestMS, *b.Figures.TTFT)
 		}
 	}
 	if len(ids) > 0 {
 		p.add(Warning, "first tokens take about %.0f s on busy engines without metrics, where requests may wait unseen: %s", longestMS/1000, someNames(ids))
 	}
-	return p.list
 }
 
-// hasHiddenQueue reports whether an engine with unknown load and slots has several requests, and late first tokens.
-func (b *BackendStatus) hasHiddenQueue() bool {
-	firstToken := b.LastMinute.TTFT
-	return b.LoadUnknown && b.Capacity.Slots.Value == 0 && b.Active > 1 && firstToken != nil && *firstToken >= float64(longWait.Milliseconds())
-}
-
-// backlog is how many requests wait inside the engine. If it does not say, they are those beyond its slots.
-func (b *BackendStatus) backlog() float64 {
-	if slots := int64(b.Capacity.Slots.Value); b.LoadUnknown && slots > 0 {
-		return float64(max(b.Active-slots, 0))
-	}
-	return b.Waiting
-}
-
-// engineWait estimates how long requests wait inside the engine, and is 0 while none does. Streams show it in their first
-// token. Other answers spend the same part of their time waiting as the waiting requests are of all.
-func (b *BackendStatus) engineWait() time.Duration {
-	var ms float64
-	switch f := &b.LastMinute; {
-	case b.backlog() < 1:
-	case f.TTFT != nil:
-		ms = *f.TTFT
-	case f.Answer != nil && b.LoadUnknown:
-		ms = *f.Answer * b.backlog() / float64(b.Active)
-	case f.Answer != nil:
-		ms = *f.Answer * b.Waiting / (b.Waiting + b.Running)
-	}
-	return time.Duration(ms * float64(time.Millisecond))
-}
-
-func sessionNotes(s *Status) []Problem {
-	p := problems{about: "usage"}
-	for _, m := range s.Sessions.Models {
+func sessionNotes(s *Status, p *problems) {
+	for _, m := range s.Sessions {
 		if m.Waiting > 0 {
 			p.add(Note, "sessions of %s take turns at the caches: %d running, %d waiting, the longest for %.0f s. %s More cache ends the waits: "+
 				"give the engines a CPU tier or a larger one, or add engines", m.Model, m.Running, m.Waiting, m.LongestWaitS, gainOfTurns(m.Gain))
 		}
 	}
-	return p.list
 }
 
 // minShownGain is the least ModelSessions.Gain that is worth a figure.
@@ -181,9 +133,9 @@ var queueRemedies = map[string]string{
 	"queue_full":    "add engines, or raise queue_size and queue_bytes in the --config file",
 }
 
-// addUnanswered says what clients got, unless nearly all got a whole answer and none a failure.
-func (p *problems) addUnanswered(usage *accounting.Overview) {
-	total := &usage.Total
+// unansweredRequests says what clients got, unless nearly all got a whole answer and none a failure.
+func unansweredRequests(s *Status, p *problems) {
+	usage, total := &s.Usage, &s.Usage.Total
 	u := countUnanswered(usage, true)
 	if u.unanswered < minStray || u.share() <= .5 {
 		u = countUnanswered(usage, false)

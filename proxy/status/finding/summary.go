@@ -1,17 +1,15 @@
-package clusterstatus
+package finding
 
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
-	"kvca/proxy/status/finding"
+	"kvca/proxy/kvindex/kvlookup"
+	"kvca/proxy/status/accounting"
 	"kvca/state"
 )
-
-// This file sums up a Status in one line and a short list of problems, with which kvca status and the dashboard begin.
 
 // The levels of a Summary and of a Problem, the worst first. A note does not keep all from being well.
 const (
@@ -20,6 +18,12 @@ const (
 	Note    = "note"
 	Well    = "well"
 )
+
+var worstFirst = []string{Fault, Warning, Note}
+
+func compareLevels(a, b string) int {
+	return cmp.Compare(slices.Index(worstFirst, a), slices.Index(worstFirst, b))
+}
 
 // maxProblems bounds those that a Summary lists.
 const maxProblems = 12
@@ -37,23 +41,48 @@ type Summary struct {
 // Problem is a state that an operator should look at.
 type Problem struct {
 	Level string `json:"level"`
-	// About is the member of Status that has more: usage, findings, members, backends, discovery, queue or index.
+	// About is the member of /cluster/status that has more: usage, findings, members, backends, discovery, queue or index.
 	About string `json:"about"`
 	Text  string `json:"text"`
 }
 
-// Summarize sums up a status. It ignores the status's own summary.
+// Status has the parts of /cluster/status that a Summary sums up.
+type Status struct {
+	Node, NotReady, QueueProblem string
+	Ready                        bool
+	Members                      []state.Member
+	RefusedNodes                 []state.RefusedNode
+	SlowNodes, Unpaired          []string
+	Discovery                    []state.SourceStatus
+	Backends                     []Backend
+	PickerRefusals               []PickerRefusal
+	Usage                        accounting.Overview
+	Findings                     []Finding
+	Index                        kvlookup.Status
+	Sessions                     []ModelSessions
+}
+
+// PickerRefusal sums up the streams of data planes that the endpoint picker has refused for one reason.
+// Its JSON form is part of /cluster/status.
+type PickerRefusal struct {
+	Reason string `json:"reason"`
+	// Streams counts them since the node started.
+	Streams int64 `json:"streams"`
+	// From is the data plane's address, and Message what it was told, for the latest one.
+	From    string `json:"from"`
+	Message string `json:"message"`
+}
+
+// Summarize applies the summary's rules to a status.
 func Summarize(s *Status) *Summary {
-	problems := slices.Concat(
-		refusalProblems(s), memberProblems(s), discoveryProblems(s), backendProblems(s), pickerProblems(s),
-		requestProblems(s), findingProblems(s), indexProblems(s), sessionNotes(s),
-	)
-	levels := []string{Fault, Warning, Note}
-	slices.SortStableFunc(problems, func(a, b Problem) int {
-		return cmp.Compare(slices.Index(levels, a.Level), slices.Index(levels, b.Level))
-	})
-	summary := &Summary{Problems: append([]Problem{}, problems[:min(len(problems), maxProblems)]...)}
-	serious := slices.DeleteFunc(problems, func(p Problem) bool { return p.Level == Note })
+	var p problems
+	for _, r := range summaryRules {
+		p.about = r.about
+		r.check(s, &p)
+	}
+	slices.SortStableFunc(p.list, func(a, b Problem) int { return compareLevels(a.Level, b.Level) })
+	summary := &Summary{Problems: append([]Problem{}, p.list[:min(len(p.list), maxProblems)]...)}
+	serious := slices.DeleteFunc(p.list, func(p Problem) bool { return p.Level == Note })
 	if len(serious) == 0 {
 		summary.Level = Well
 		summary.Text = fmt.Sprintf("All is well: %s, %s.", plural(len(s.Backends), "backend"), plural(aliveMembers(s), "node"))
@@ -82,7 +111,7 @@ func aliveMembers(s *Status) (n int) {
 	return n
 }
 
-// problems collects those that are about one member of Status.
+// problems collects what the rules find. about is that of the rule that runs.
 type problems struct {
 	about string
 	list  []Problem
@@ -90,6 +119,13 @@ type problems struct {
 
 func (p *problems) add(level, format string, args ...any) {
 	p.list = append(p.list, Problem{Level: level, About: p.about, Text: fmt.Sprintf(format, args...)})
+}
+
+// addFor adds a problem of some backends, unless there are none. format has a place for their count, and one for their ids.
+func (p *problems) addFor(ids []string, level, format string) {
+	if len(ids) > 0 {
+		p.add(level, format, plural(len(ids), "backend"), someNames(ids))
+	}
 }
 
 func plural[N int | int64](n N, noun string) string {
@@ -109,8 +145,7 @@ func someNames(names []string) string {
 }
 
 // refusalProblems has a fault only for an address that this node has called itself, so no other host can raise one.
-func refusalProblems(s *Status) []Problem {
-	p := problems{about: "members"}
+func refusalProblems(s *Status, p *problems) {
 	for _, n := range s.RefusedNodes {
 		switch n.Relation {
 		case state.RelationWanted:
@@ -121,26 +156,19 @@ func refusalProblems(s *Status) []Problem {
 			p.add(Note, "gossip from %s is refused (%s): if that node belongs to this cluster, %s", n.Address, n.Reason, n.Remedy)
 		}
 	}
-	return p.list
 }
 
-// membershipLevels has the findings that the summary quotes.
-var membershipLevels = map[string]string{
-	finding.KeysNotInForce: Fault, finding.MissingEngineKey: Fault, finding.NotJoined: Warning,
-}
-
-func memberProblems(s *Status) []Problem {
-	p := problems{about: "members"}
+func memberProblems(s *Status, p *problems) {
 	if !s.Ready {
 		p.add(Fault, "%s is not ready: %s", s.Node, cmp.Or(s.NotReady, "it gets no requests from a load balancer"))
 	}
 	for _, f := range s.Findings {
-		if level := membershipLevels[f.Kind]; level != "" {
-			p.add(level, "%s", strings.TrimSuffix(f.Problem, "."))
+		if how := mentionOf(f.Kind); how.isQuoted {
+			p.add(how.level, "%s", strings.TrimSuffix(f.Problem, "."))
 		}
 	}
 	for _, name := range s.SlowNodes {
-		p.add(Fault, "%s can't keep up with its work: see the finding %s", name, finding.SlowNode)
+		p.add(Fault, "%s can't keep up with its work: see the finding %s", name, SlowNode)
 	}
 	for _, m := range s.Members {
 		switch {
@@ -159,7 +187,6 @@ func memberProblems(s *Status) []Problem {
 			p.add(Note, "%s has missed updates and is being repaired", m.Name)
 		}
 	}
-	return p.list
 }
 
 func fallbackOf(m *state.Member) string {
@@ -170,8 +197,8 @@ func fallbackOf(m *state.Member) string {
 }
 
 // discoveryProblems has a missing service only while the node lacks backends, because the chart looks for two by default.
-func discoveryProblems(s *Status) []Problem {
-	p := problems{about: "discovery"}
+func discoveryProblems(s *Status, p *problems) {
+	before := len(p.list)
 	lacksBackends := len(s.Backends) == 0 || s.NotReady != ""
 	for _, source := range s.Discovery {
 		switch {
@@ -182,92 +209,61 @@ func discoveryProblems(s *Status) []Problem {
 			p.add(Fault, "%s: %s", source.Source, source.Error)
 		}
 	}
-	if len(s.Discovery) > 0 && len(s.Backends) == 0 && len(p.list) == 0 {
+	if len(s.Discovery) > 0 && len(s.Backends) == 0 && len(p.list) == before {
 		p.add(Warning, "no discovery source lists a ready backend")
 	}
-	return p.list
 }
 
-// backendStates are those that need attention. Each text follows a count of backends.
-var backendStates = []struct {
-	level, text string
-	holds       func(*BackendStatus) bool
-}{
-	{Fault, "unhealthy", func(b *BackendStatus) bool { return b.Health == "unhealthy" }},
-	{Warning, "paused or on trial after failures", func(b *BackendStatus) bool {
-		return b.Health == "healthy" && (b.Standing == "broken" || cmp.Or(b.Breaker, "closed") != "closed")
-	}},
-	{Warning, "starting", func(b *BackendStatus) bool { return b.Health == "starting" }},
-	{Warning, "draining", func(b *BackendStatus) bool { return b.Health == "draining" }},
-	{Warning, "with a role that not all nodes know", func(b *BackendStatus) bool { return len(b.RoleWaitsFor) > 0 }},
-	{Warning, "with KV transfers that fail", func(b *BackendStatus) bool { return b.TransfersPaused }},
-	{Warning, "that another node sees as unhealthy", func(b *BackendStatus) bool {
-		return b.Health == "healthy" && slices.Contains(slices.Collect(maps.Values(b.Peers)), "unhealthy")
-	}},
-}
-
-func backendProblems(s *Status) []Problem {
-	p := problems{about: "backends"}
+func backendProblems(s *Status, p *problems) {
 	if len(s.Backends) == 0 && len(s.Discovery) == 0 {
 		p.add(Warning, "there is no backend yet: add one with --backend or kvca backend add, or on a joined node check --join")
 	}
 	if len(s.Unpaired) > 0 {
 		p.add(Fault, "%s without a pair of a prefill and a decode engine: %s", plural(len(s.Unpaired), "model"), someNames(s.Unpaired))
 	}
-	for _, state := range backendStates {
-		var ids []string
-		for i := range s.Backends {
-			if state.holds(&s.Backends[i]) {
-				ids = append(ids, s.Backends[i].ID)
-			}
-		}
-		if len(ids) > 0 {
-			p.add(state.level, "%s %s: %s", plural(len(ids), "backend"), state.text, someNames(ids))
-		}
-	}
-	return p.list
 }
 
-func pickerProblems(s *Status) []Problem {
-	p := problems{about: "members"}
+// backendsThat returns the rule for one state of backends. text follows their count.
+func backendsThat(level, text string, holds func(*Backend) bool) func(*Status, *problems) {
+	return func(s *Status, p *problems) { p.addFor(idsOf(s.Backends, holds), level, "%s "+text+": %s") }
+}
+
+func pickerProblems(s *Status, p *problems) {
 	for _, r := range s.PickerRefusals {
 		p.add(Fault, "the picker refused %s as %s, the latest from %s: %s", plural(r.Streams, "stream"), r.Reason, r.From, r.Message)
 	}
-	return p.list
 }
 
-func findingProblems(s *Status) []Problem {
-	p := problems{about: "findings"}
+// countedFindings has one problem for all findings that the summary does not quote, with the level of the worst.
+func countedFindings(s *Status, p *problems) {
 	var kinds []string
-	unquoted := slices.DeleteFunc(slices.Clone(s.Findings), func(f finding.Finding) bool { return membershipLevels[f.Kind] != "" })
-	for _, f := range unquoted {
+	count, level := 0, Note
+	for _, f := range s.Findings {
+		how := mentionOf(f.Kind)
+		if how.isQuoted {
+			continue
+		}
+		count++
+		if compareLevels(how.level, level) < 0 {
+			level = how.level
+		}
 		if !slices.Contains(kinds, f.Kind) {
 			kinds = append(kinds, f.Kind)
 		}
 	}
-	switch {
-	case len(kinds) == 0:
-	case slices.Contains(kinds, finding.InvalidCertificate):
-		p.add(Fault, "%s: %s", plural(len(unquoted), "finding"), someNames(kinds))
-	case len(kinds) == 1 && kinds[0] == finding.BetterGroup:
-		p.add(Note, "%s: %s", plural(len(unquoted), "finding"), kinds[0])
-	default:
-		p.add(Warning, "%s: %s", plural(len(unquoted), "finding"), someNames(kinds))
+	if count > 0 {
+		p.add(level, "%s: %s", plural(count, "finding"), someNames(kinds))
 	}
-	return p.list
 }
 
-func indexProblems(s *Status) []Problem {
-	p := problems{about: "index"}
+func indexProblems(s *Status, p *problems) {
 	var troubled []string
 	for _, source := range s.Index.Sources {
 		if (source.Problem != "" || source.State == "degraded") && !slices.Contains(troubled, source.Backend) {
 			troubled = append(troubled, source.Backend)
 		}
 	}
-	if len(troubled) > 0 {
-		p.add(Warning, "the KV events of %s are in trouble: %s", plural(len(troubled), "backend"), someNames(troubled))
-	}
+	p.addFor(troubled, Warning, "the KV events of %s are in trouble: %s")
 	for _, model := range s.Index.Lost {
 		p.add(Fault, "the KV events for %s have stopped: the block map decides", model)
 	}
@@ -279,5 +275,4 @@ func indexProblems(s *Status) []Problem {
 			p.add(Warning, "prompts of %s can't be tokenized: %s", t.Model, cmp.Or(t.Problem, "no way has worked yet"))
 		}
 	}
-	return p.list
 }
