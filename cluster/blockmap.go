@@ -13,19 +13,6 @@ import (
 	"kvca/state/blockmap"
 )
 
-// blockSync sends changes of the block map to the peers, and applies theirs. A run is a path of block hashes on one backend, and a delta is
-// the numbered frame with the runs of one flush. A peer that has missed a delta is dirty until it repairs. A mirror is the block map's
-// estimate of one backend's cache: its locations, bounded by the cache's size. A generation counts how often the backend has lost its
-// cache.
-//
-// The block map says which backends hold which blocks of prompts, and a location is one block on one backend. A chain is the block hashes
-// of one prompt. A link is the connection to a peer, and its lanes are its queues of frames. The flush sends the collected updates every
-// few milliseconds, and the beat does periodic work. To repair is to fetch missing locations from a peer. A backend's owner is the node
-// that counts its load.
-//
-// A request's new blocks are sent as a numbered announcement when it is routed, and peers keep them as tentative locations. A confirmation
-// moves them into the map once the engine answers. applyStep applies a run of any of these steps.
-
 // blockSync replicates the block map: it sends and applies deltas, and repairs what they missed.
 type blockSync struct {
 	*shared

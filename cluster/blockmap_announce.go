@@ -10,18 +10,6 @@ import (
 	"kvca/state/blockmap"
 )
 
-// A node tells its peers of a request as soon as it is routed, so that they send a copy of its prompt to the same backend.
-//
-// Say node A routes a prompt of 40 blocks to gpu-1, which has the first 30. The prefill will take 2 s.
-//
-//  1. A sends announcement 7 at once, with the hashes of the last 10 blocks. Such a message is a run.
-//  2. Node B expects those blocks on gpu-1. It routes by them, but does not pass them on when nodes compare their maps.
-//  3. At the first output, A sends only "7 is confirmed", and B learns the blocks for good. If the request fails, A retracts 7, and B
-//     drops them. If A says nothing more, the announcement expires.
-//
-// A chain is the hashes of all of a prompt's blocks. A backend's generation grows each time that it loses its cache, and a request that was
-// routed before that announces nothing.
-
 const (
 	// maxAnnouncedBytes bounds this node's open announcements. Peers learn of further requests when
 	// they are answered.
@@ -69,9 +57,18 @@ func (o *ownAnnouncements) take(s state.BackendNumber, generation uint64, chain 
 	return list[0], true
 }
 
-// Announce tells the peers that s is about to hold chain, whose first known blocks it holds already.
-// They count the blocks as tentative locations. If it returns true, one call of Confirm or Retract
-// must follow.
+// Announce tells the peers that s is about to hold chain, whose first known blocks it holds already, so that they send a copy of
+// the prompt there too. They count the blocks as tentative locations. If it returns true, one call of Confirm or Retract must
+// follow.
+//
+// Say node A routes a prompt of 40 blocks to gpu-1, which has the first 30. The prefill will take 2 s.
+//
+//  1. A sends announcement 7 at once, with the hashes of the last 10 blocks. Such a message is a run.
+//  2. Node B expects those blocks on gpu-1. It routes by them, but does not pass them on when nodes compare their maps.
+//  3. At the first output, A sends only "7 is confirmed", and B learns the blocks for good. If the request fails, A retracts 7, and B
+//     drops them. If A says nothing more, the announcement expires.
+//
+// A backend's generation grows each time that it loses its cache, and a request that was routed before that announces nothing.
 func (l *Locations) Announce(s state.BackendNumber, generation uint64, chain []uint64, known int) bool {
 	if l.Map.Generation(s) != generation {
 		return false

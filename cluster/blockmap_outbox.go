@@ -9,10 +9,6 @@ import (
 	"kvca/state"
 )
 
-// The outbox gathers changes of the block map until the next flush, which sends them to each peer as one delta. A run is a path of block
-// hashes on one backend. Its step says whether the blocks are learned, announced (their request is routed and not yet answered), or
-// whether it confirms or retracts an announcement. A dirty peer has missed runs, and must repair its map.
-
 const (
 	// flushBytes is the size of the pending updates at which they are flushed early.
 	flushBytes = 32 << 10

@@ -14,10 +14,6 @@ import (
 	"kvca/state/blockmap"
 )
 
-// A node answers a peer that repairs its block map. The peer sends a digest, which has one sum for each bucket of hashes, and gets the
-// locations in the buckets that differ, in frames called pages. A round is one such exchange. A run is a path of block hashes on one
-// backend, and a backend's horizon is the idle time beyond which its locations are about to be evicted.
-
 // pageWindow tracks how many bytes of pages a peer has applied.
 type pageWindow struct {
 	mu       sync.Mutex

@@ -16,16 +16,6 @@ import (
 	"kvca/state/ring"
 )
 
-// Repair (anti-entropy) fetches the locations that this node lacks. It sends a peer a digest of its block map, and the peer answers with
-// pages of its locations in the buckets that differ. One such exchange is a round; a snapshot is a round that asks for everything. A
-// source is a peer that has the cluster's map, as its roster (its list of backends) says. A backend's horizon is the idle time beyond
-// which its locations are about to be evicted. The beat is the node's periodic work, every 50 ms.
-//
-// A location says that one backend holds one block of a prompt, and a run is a path of such blocks. The digest sums up the locations by
-// buckets of blocks. A link is the connection to a peer, and a boot number tells the peer's processes apart. startRepairs sends the
-// digests, applyPage takes each page of an answer, and handlePageEnd ends the round. For a backend, requested says that all peers are due
-// to be asked for its locations, and fetched that one has sent them all, or all have been asked.
-
 const (
 	// repairEvery is the interval of routine repairs with a random peer, with a jitter of half.
 	repairEvery = 10 * time.Second

@@ -5,7 +5,8 @@
 // Gossip finds the members. A link is the TCP connection to one of them, which is then a peer, and a lane is one of its queues of frames.
 // A backend's owner is the node that books requests on it. The ledger has all nodes' loads, and a hold is one reservation in it. A held
 // set lists a node's holds at one owner, and a subtotal is a node's own load on one backend. The block map says which backend has which
-// block of a prompt: a location is one such entry, and a mirror the part for one backend.
+// block of a prompt: a location is one such entry, and a mirror the part for one backend. A boot number tells the processes of one node
+// apart.
 //
 // # Parts
 //
@@ -58,10 +59,12 @@
 //
 // # Reservations and loads
 //
-// Rendezvous hashing over the live nodes that have a backend gives it an owner. The routing node asks
-// an owner to choose and book in one step; [Loads.Reserve] lists the shortcuts and what happens
-// without an answer. Every answer, even a refusal, carries the current loads of the candidates that
-// the node owns. Before the router places a large unknown prompt, it calls [Loads.Claim].
+// Rendezvous hashing over the live nodes that have a backend gives it an owner. The routing node asks an owner to choose and book
+// in one step; [Loads.Reserve] lists the shortcuts and what happens without an answer. An order (ledger.Order) lists the
+// candidates with their costs. A score is a cost plus the load, and the bound is the score above which an owner refuses. A grant
+// is degraded if this node has made it in place of an unavailable owner. Every answer, even a refusal, carries figures: the
+// current loads of the candidates that the node owns, without the share of the asking node, which knows that best. Before the
+// router places a large unknown prompt, it calls [Loads.Claim].
 //
 // A backend with a limit (ledger.Candidate.MaxActive) is booked only by its owner, as long as that
 // answers in time. If no owner has a free slot, the grant is Full: see reserve_choice.go. reserve_contested.go has the rules for a
@@ -93,10 +96,9 @@
 // within the last second. But peers may have dropped an old prefix, so the router announces the whole chain if its known part has been
 // idle for 30 s, or for half the map's TTL if that is shorter.
 //
-// A peer that missed a delta is dirty. It sees the gap and repairs: it sends a digest of 4,096
-// buckets and receives the locations in those that differ, newest first over all backends, in
-// acknowledged pages. Repair only adds locations and never extends their lifetime. What it asks for
-// follows from why it runs (blockmap_repair.go):
+// A peer that missed a delta is dirty. It sees the gap and repairs: it sends a digest of 4,096 buckets and receives the locations
+// in those that differ, newest first over all backends, in acknowledged pages. One such exchange is a round. Repair only adds
+// locations and never extends their lifetime. What it asks for follows from why it runs (blockmap_repair.go):
 //
 //	a first link            all locations: a snapshot; 16,384 if one of the two has just joined
 //	a new backend           all locations of that backend

@@ -11,13 +11,6 @@ import (
 	"kvca/state"
 )
 
-// The fallback keeps peers informed while their link, the direct connection between two nodes, is down. A location says that a backend holds a
-// block of a prompt, and a run is a path of such blocks. An announcement is a run that is tentative until the engine answers. A load, or
-// subtotal, is one node's own requests on one backend. A lease is the 1.5 s for which that counts.
-//
-// The flush, which sends the collected updates every few milliseconds, calls send. The beat, the node's periodic work, calls maintain. Boot
-// identifies one run of a node's process, and CBR the version of the bytes from which it hashes prompts.
-
 // gossipFallback sends locations and loads in gossip packets to a live member whose link is down, and applies such packets. They are
 // not acknowledged: loads are repeated, and the repair on the next link fetches lost locations.
 type gossipFallback struct {

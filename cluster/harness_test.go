@@ -19,16 +19,14 @@ import (
 	"kvca/state/ring"
 )
 
-// The harness runs real nodes (membership, links, ledgers, block maps) in virtual
-// time over a simulated network. Routing is reduced to orders and chains.
-
 const (
 	gossipPort = 7946
 	linkPort   = 7947
 	testTTL    = 10 * time.Minute
 )
 
-// world is a cluster under test and what surrounds it.
+// world is a cluster under test and what surrounds it. It runs real nodes (membership, links, ledgers, block maps) in virtual
+// time over a simulated network. Routing is reduced to orders and chains.
 type world struct {
 	t     *testing.T
 	net   *simtest.Network

@@ -12,16 +12,14 @@ import (
 	"kvca/state/ring"
 )
 
-// Each backend has one owner, the node that others ask before they reserve on it, so that simultaneous requests see each other's load. A
-// node books without asking only if the choice is clear or the owner is unavailable, and then tells the owner. The owners
-// follow from the live nodes. This node's role for a backend is Follower if another node owns it, Learning just after it took the backend
-// over, and then Owner.
-
 // handover is how long a new owner relies on peers' subtotals, and a former owner keeps answering. It is one lease: the time for which
 // a peer's load counts after its last frame on the link, the direct connection to it.
 const handover = lease
 
 // ownership maintains the view, and this node's role for each backend.
+//
+// This node's role for a backend is Follower if another node owns it, Learning just after it took the backend over, and then
+// Owner.
 type ownership struct {
 	*shared
 	mu   sync.Mutex // serializes changes of the view, and guards the backends' roles

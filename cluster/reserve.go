@@ -15,13 +15,6 @@ import (
 	"kvca/state/ring"
 )
 
-// In a reservation, the routing node books the request, and tells the backend's owner of each later change. An order
-// (ledger.Order) lists the candidate backends with their costs, and a score is a cost plus the load. A hold is one reservation, and a held
-// set lists all of this node's holds at one owner.
-//
-// Each backend has one owner, the node that decides among concurrent bookings on it. The View says which node that is. An order has limits
-// if a candidate has a MaxActive, and only then can candidates be full.
-
 // Loads books the router's requests with the owners of the backends.
 //
 // A node keeps all its own reservations in its ledger and is the authority on them. Owners have
@@ -125,6 +118,9 @@ func (l *Loads) ReserveUpTo(ctx context.Context, o *ledger.Order, maxNovel int64
 }
 
 // attempt is one reservation in progress.
+//
+// It may call several owners, and its calls share one deadline. An owner that did not answer may have booked the request. The
+// attempt releases it there when it ends, unless that owner's backend was chosen.
 type attempt struct {
 	loads    *Loads
 	v        *View
@@ -132,6 +128,8 @@ type attempt struct {
 	original *ledger.Order // the caller's
 	limited  bool          // a candidate has MaxActive
 	s        *scratch
+	// A candidate with more novel work than maxNovel is not booked, because the caller must first find out whether another request is
+	// placing the same prompt.
 	maxNovel int64
 	reprice  func()
 	bytes    int64         // its share of contenders.bytes

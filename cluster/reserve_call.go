@@ -11,15 +11,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// A call goes to the owner of some backends, which chooses among them and books the request. The bound is the score (cost plus
-// load) above which it refuses. The answer carries figures: the current loads of those backends, without this node's own share. A held set
-// is the periodic list of all of this node's reservations at one owner.
-//
-// An attempt is one reservation, which may call several owners. Its order (a.o) has the request's id and its candidates, and a.s is reused
-// memory. It is limited if a candidate has a limit on its active requests. a.deadline is shared by its calls, and a.reported has the score
-// with which each owner has refused. a.uncertain has a bit for each owner that did not answer and may have booked the request. The attempt
-// releases it there when it ends, unless that owner's backend was chosen.
-
 // The reasons for deciding without an owner. They are label values.
 const (
 	ReasonDown     = "down"     // there is no link to the owner

@@ -12,18 +12,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// An attempt decides here whether to ask an owner, and which one. The parts, in this order: when to try again after a refusal, the
-// shortcuts that need no call, backends that are full, and spreading simultaneous requests over the owners.
-//
-// An attempt is one reservation in progress. A score is a candidate's cost plus its load, a step is what this request adds to it, and the
-// bound is the score above which an owner refuses. Novel work is the part of the prompt that a backend would have to compute, in bytes.
-//
-// Each backend has an owner, the node that books requests on it. The order, a.o, lists the candidate backends. A survey puts each owner's
-// cheapest candidate into a.s.best, by place. collectForOwner copies one owner's candidates into a.s.order, and their indexes in a.o into
-// a.s.index. A candidate with more novel work than a.maxNovel is not booked, because the caller must first find out whether another request
-// is placing the same prompt. A flush is a node's batch of updates to its peers, normally every 5 ms, and a beat lasts 50 ms. A grant is
-// degraded if this node has made it in place of an unavailable owner.
-
 const (
 	// maxRefusals bounds the calls of one reservation: the call after so many has no bound.
 	maxRefusals = 12

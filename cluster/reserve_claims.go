@@ -11,13 +11,6 @@ import (
 	"kvca/state"
 )
 
-// A claim keeps copies of a large new prompt that arrive at different nodes from going to different backends. Each request claims the
-// prompt at its home, the node that rendezvous hashing picks for the claim's first key. The first request goes ahead. The later ones wait
-// until it is announced, which tells them its backend. A claim's keys are hashes of the prompt.
-//
-// keys[0] stands for the new text and identifies the claim. The further keys are of ever longer prefixes, so their counts show how much of
-// the prompt the earlier claims share. A request is announced when its node tells the peers where it has been routed.
-
 const (
 	// maxClaimedKeys bounds a home's table. While it is full, every new claim counts as the first.
 	maxClaimedKeys = 1 << 15
@@ -28,6 +21,10 @@ const (
 )
 
 // claimTable counts the recent claims whose home is this node.
+//
+// A claim keeps copies of a large new prompt that arrive at different nodes from going to different backends. A claim's keys are
+// hashes of the prompt. keys[0] stands for the new text and identifies the claim. The further keys are of ever longer prefixes,
+// so their counts show how much of the prompt the earlier claims share.
 type claimTable struct {
 	mu     sync.Mutex
 	counts map[claimKey]claimCount

@@ -10,14 +10,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// Normally only a backend's owner gives away its free slots. In two situations several nodes could each give
-// away the same ones. Take an engine with 8 free slots, and four nodes at which requests wait:
-//
-//   - The engine is new. Each node takes itself for the owner until it has the others' lists of backends, so it would get 32 requests.
-//     A new backend's owner therefore calls it full until those lists have gone round.
-//   - The owner does not answer. Each other node decides by the loads that it knows, so the engine would get 24. They therefore take the
-//     slots a few at a time, and hear of each other's in between. The engine gets 10 at most.
-
 const (
 	// rosterMargin is how long a list of backends may take from its turn to be sent until the peers act on it.
 	rosterMargin = 2 * wire.RosterEvery
@@ -29,6 +21,14 @@ const (
 )
 
 // newOwnerWait returns how long a node with so many backends gives away no slot of one that it has just got.
+//
+// Normally only a backend's owner gives away its free slots. In two situations several nodes could each give away the same ones.
+// Take an engine with 8 free slots, and four nodes at which requests wait:
+//
+//   - The engine is new. Each node takes itself for the owner until it has the others' lists of backends, so it would get 32 requests.
+//     A new backend's owner therefore calls it full until those lists have gone round.
+//   - The owner does not answer. Each other node decides by the loads that it knows, so the engine would get 24. They therefore take the
+//     slots a few at a time, and hear of each other's in between. The engine gets 10 at most.
 func newOwnerWait(backends int) time.Duration { return wire.RosterPause(backends) + rosterMargin }
 
 // markNew starts that wait for a backend.

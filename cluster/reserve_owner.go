@@ -6,15 +6,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// The owner chooses among the backends that a peer offers, books the request in its
-// ledger, and keeps that copy up to date. A hold is one reservation, and a held set lists all of a peer's holds here. A figure is the
-// current load of one backend without the share of the asking peer, which knows that best.
-//
-// A reservation books a request's load on a backend, and the owner is the node that decides on all reservations of that backend. It takes
-// the offer with the least score, which is the backend's load plus the peer's cost for it. It refuses if all are full, or if that score is
-// above the peer's Bound. p.holder is the peer's number in the ledger. p.order and p.keys are its scratch: the candidates of the current
-// frame, and their backends in the same order.
-
 // maxFigures bounds the current loads that an answer carries. A refusal as full has up to maxOffers,
 // since they name the backends that it is about.
 const maxFigures = 16

@@ -9,10 +9,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// Each flush broadcasts this node's subtotals: its own load on each backend where that has changed. From them every node knows the load
-// of the whole cluster. A figure is one backend's key with its load. Further lists follow the
-// figures, each with one element a backend: the running batch, the KV memory, the prefills and the models.
-
 // changedLoads returns a Subtotals frame with the changes since the last call, or nil. Only the
 // flush calls it.
 func (l *Loads) changedLoads() []byte {

@@ -11,14 +11,14 @@ import (
 	"kvca/state/ledger"
 )
 
-// A node keeps the load on backends that this node does not list, since a request counts on its engine until it ends. The ledger has
-// rows only for listed backends, so such loads wait here under the backend's key. Say nodes read an edit of their files a second apart:
+// leftovers are this node's running requests on backends that it has dropped. They are safe for concurrent use. The ledger bounds them,
+// since it keeps each one's hold until its release.
+//
+// A request counts on its engine until it ends, whichever nodes list the backend. The ledger has rows only for listed backends, so
+// other loads wait under the backend's key. Say nodes read an edit of their files a second apart:
 //
 //   - gw-1 drops e first, while 8 of its requests run there. It goes on reporting them, so gw-2 sends e no further 8.
 //   - gw-1 adds e first, and fills it. gw-2 keeps those reports, and books them as soon as it has e too.
-
-// leftovers are this node's running requests on backends that it has dropped. They are safe for concurrent use. The ledger bounds them,
-// since it keeps each one's hold until its release.
 type leftovers struct {
 	count atomic.Int64 // of keyOf, and one more during collect. At 0, requests take no lock here.
 

@@ -10,10 +10,6 @@ import (
 	"kvca/cluster/member"
 )
 
-// A node that wakes from a hang must not give away slots that its peers have taken meanwhile. Say gw-1 is stopped for 10 s.
-// The others take over its backends and fill them, while its own ledger still shows free slots. So after a hang it catches up first: it
-// books no backend with a limit, for itself or for a peer, until it has each peer's present loads. A node that starts does the same.
-
 const (
 	// shortestHang is the time without a beat that counts as a hang.
 	shortestHang = 4 * BeatEvery
@@ -23,6 +19,11 @@ const (
 )
 
 // catchUp notices this node's hangs, and knows whether it has heard its peers since. It is safe for concurrent use.
+//
+// A node that wakes from a hang must not give away slots that its peers have taken meanwhile. Say gw-1 is stopped for 10 s. The
+// others take over its backends and fill them, while its own ledger still shows free slots. So after a hang it catches up first:
+// it books no backend with a limit, for itself or for a peer, until it has each peer's present loads. A node that starts does the
+// same.
 type catchUp struct {
 	*shared
 	lastBeat atomic.Int64 // by Config.Now; 0 without a beatLoop, as in a SimNode

@@ -18,9 +18,6 @@ import (
 	"kvca/state/blockmap"
 )
 
-// This file collects the peers' figures, and logs the findings: what is wrong with the fleet, and what to do about it. Under
-// --session-wait, a session's request (a turn) is held until the session has a place, which is room in an engine's cache.
-
 const (
 	// diagnoseEvery is how often the peers are asked for their figures, and findings are logged.
 	diagnoseEvery = 5 * time.Second

@@ -3,8 +3,8 @@
 //
 // # One path
 //
-// request.run (request.go) is the whole path: the order of the stages, the retry and the fallback. Each stage is a
-// package under internal, which imports only earlier ones:
+// request.run (request.go) is the whole path: the order of the stages, the retry and the fallback. Each stage is a package under
+// proxy/request, which imports only earlier ones:
 //
 //	setup     settings, the table of paths, the node's shared parts
 //	intake    HTTP request -> Call
@@ -23,10 +23,11 @@
 // # Three doors
 //
 //   - door_http.go serves the gateway's own listeners. Retries, splits and WebSockets pass by this door only.
-//   - door_picker.go serves a request that another gateway carries. Package picker speaks Envoy's protocol for it.
+//   - door_picker.go serves a request that a data plane carries. Package picker speaks Envoy's protocol for it.
 //   - door_explain.go stops at the decision, and books nothing.
 //
-// The other files connect the admin API, status and metrics to the node.
+// A data plane is another proxy, such as Envoy, that carries the bytes and asks KVCA only for the backend. The other files
+// connect the admin API, status and metrics to the node.
 //
 // # Tests
 //
@@ -65,7 +66,7 @@
 //   - Attempts: Config.Attempts a request; retries are a fifth of the traffic at most.
 //   - WebSockets: MaxSockets, handshakes included; silent for SocketIdle at most.
 //   - Stored responses: a bounded cache; 32 searches at a time, each for 3 s and with 16 requests
-//     in flight (internal/stored).
+//     in flight (package stored).
 //   - Background responses: see backend.Backend.HoldJob.
 //   - Waiters: the bounds of Services.Queue.
 package proxy

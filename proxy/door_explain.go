@@ -18,8 +18,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// This file serves /explain, which shows how a request would be routed and sends nothing. A door is a way into the request path.
-
 // readOnlyKey marks the contexts of admin requests whose caller may only read.
 type readOnlyKey struct{}
 

@@ -10,11 +10,6 @@ import (
 	"kvca/proxy/request/setup"
 )
 
-// A door is a way into the request path: it carries a request to a backend, and the answer to the client. request.run drives it. That calls
-// reply if the gateway answers by itself. Otherwise it calls prepare once before the request waits for a backend, send for each attempt (a
-// relay.Try), and deliver for the outcome that the client gets. An engine's failure is part of that outcome, and no error of send. A split
-// sends a request to a prefill engine and to a decode engine.
-
 // httpDoor is the door of the gateway's own listeners. The gateway carries the bytes, so only this door has retries, splits
 // and WebSockets.
 type httpDoor struct {

@@ -23,15 +23,8 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file routes the requests of a data plane: another proxy, such as Envoy, that carries the bytes and asks KVCA only for the backend.
-// A door is a way into the request path. A try is one attempt at a backend, and its ticket is the router's reservation there.
-//
-// request.run drives the door. It calls reply for an answer of the gateway's own. Otherwise it calls prepare, waits for a backend, and
-// calls send, which leaves the response's headers or the failure in the try's Outcome. deliver then passes the answer on. fail gets the
-// error that any step has returned. Only the data plane retries, since it has the body. The try's Feedback is how the gateway learns from
-// an answer, such as what a backend has cached and whether it is healthy.
-
-// pickerDoor is the door of the endpoint picker: it names a request's backend to a data plane, and watches the answer pass.
+// pickerDoor is the door of the endpoint picker: it names a request's backend to a data plane, and watches the answer pass. Only
+// the data plane retries, since it has the body.
 type pickerDoor struct {
 	request     request
 	plane       dataplane.Stream

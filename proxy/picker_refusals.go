@@ -14,9 +14,6 @@ import (
 	"kvca/proxy/status/finding"
 )
 
-// This file reports the gRPC streams that the endpoint picker has refused. A data plane is another proxy, such as Envoy, that carries the
-// request and asks KVCA only for the backend.
-
 // pickerRefusalTime is how long status lists a reason after its latest stream.
 const pickerRefusalTime = 10 * time.Minute
 

@@ -31,10 +31,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// This file has the Proxy, and all that the rest of a node calls on it: settings, queues, the peers' messages and usage reports. A held
-// turn is a session's request that waits under --session-wait until a cache has room. The CBR (canonical byte representation) encodes all
-// of a request that can change its prompt.
-
 // Proxy serves the client API. It is an http.Handler; its methods may be called
 // from any goroutine.
 type Proxy struct {

@@ -18,10 +18,6 @@ import (
 	"kvca/router"
 )
 
-// This file is the path of one request, from its checks to its answer. A call is the client's HTTP request, a prompt is that call as one
-// model gets it, and a try is one attempt at a backend. A grant is the reservation of that backend. A split request is sent as two legs:
-// one to a prefill engine, which computes the prompt, and one to a decode engine, which writes the answer.
-
 // stages are the services of the request path, in the order in which a request meets them.
 type stages struct {
 	env      *setup.Env
@@ -34,6 +30,10 @@ type stages struct {
 }
 
 // door is a way into the request path. It carries the request to a backend, and the answer to the client.
+//
+// request.run drives it. That calls reply if the gateway answers by itself. Otherwise it calls prepare once before the request
+// waits for a backend, send for each attempt (a relay.Try), and deliver for the outcome that the client gets. An engine's failure
+// is part of that outcome, and no error of send. fail gets the error that any step has returned.
 type door interface {
 	// reply gives the client an answer of the gateway's own.
 	reply(*intake.Reply) error

@@ -23,7 +23,7 @@ import (
 )
 
 // BenchmarkRequest sends chats of 2 kB through a whole gateway. Its client and its engines only move bytes, so nearly all
-// allocations and instructions are the gateway's. It uses only released names, and so runs in an earlier release's tree too.
+// allocations and instructions are the gateway's.
 func BenchmarkRequest(b *testing.B) {
 	const usage = `"usage":{"prompt_tokens":500,"completion_tokens":1}`
 	const whole = `{"choices":[{"index":0,"message":{"content":"hi"},"finish_reason":"stop"}],` + usage + `}`

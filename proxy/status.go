@@ -21,8 +21,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// This file answers /cluster/status and /cache, and registers the metrics of the node's state. Package clusterstatus has the content.
-
 // Sessions returns the state of the models' sessions.
 func (p *Proxy) Sessions() clusterstatus.SessionsStatus { return p.statusSources().Sessions() }
 

@@ -12,8 +12,7 @@ import (
 	"kvca/proxy/backend"
 )
 
-// The fakes of this file follow the sources of TGI 3.3 and TensorRT-LLM, and the manuals of NIM 1 and 2.
-
+// The fakes follow the sources of TGI 3.3 and TensorRT-LLM, and the manuals of NIM 1 and 2.
 const (
 	tgiCard      = `{"id":"m","object":"model","created":0,"owned_by":"m"}`
 	tensorRTCard = `{"id":"m","object":"model","created":1798281372,"owned_by":"tensorrt_llm"}`

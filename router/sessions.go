@@ -11,14 +11,6 @@ import (
 	"kvca/state/session"
 )
 
-// This file is the router's interface for sessions: it names and ends them, keeps notes among them, and gives them places. A place is the
-// room that a session keeps in a backend's cache between its turns, under --session-wait. A turn that finds no room waits. CBR is the
-// canonical byte representation of a prompt.
-//
-// A session is the turns of one conversation or agent, and a chain is the block hashes of a prompt. A backend's residents are the sessions
-// whose last turn went there. A note is a hash that uses the table of sessions only to reach all nodes, such as one that says that a
-// background response has been counted.
-
 // UnnamedSessionKey names a session by its conversation and by the chain up to the end of its first message,
 // at openingBytes of CBR. It is 0 without a conversation, and for a prompt below MinSessionBytes.
 func UnnamedSessionKey(conversation session.Key, chain []uint64, openingBytes, blockSize int) session.Key {
@@ -135,8 +127,9 @@ func (r *Router) endSession(key session.Key) {
 	}
 }
 
-// PutNote puts a hash among the sessions, where all nodes find it until it has not been put for session.MaxIdle or
-// gives way to newer sessions. It counts as no load. Peers take it only if they know the backend b.
+// PutNote puts a hash among the sessions, where all nodes find it until it has not been put for session.MaxIdle or gives way to
+// newer sessions. It counts as no load. Peers take it only if they know the backend b. Such a note may say, for example, that a
+// background response has been counted.
 func (r *Router) PutNote(hash uint64, b *fleet.Backend) {
 	r.tables.PutNote(session.NoteKey(hash), b.Number)
 }

@@ -10,10 +10,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file simulates the clients, which send a trace's requests. A `job` is one request on its way. With "lanes", a fixed number of
-// sessions run at once. Otherwise each starts at its own time. A "stage" is a part of the trace that begins when the one before has
-// ended. A "hop" is the network's delay, one way.
-
 // clients hold the trace's sessions: each request goes to a random node of those
 // that are up, when the answer that it waits for is there.
 type clients struct {

@@ -17,14 +17,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// This file runs a cluster of KVCA's nodes, the "product", in virtual time. A `job` is one request on its way. A "beat" is a node's
-// periodic heartbeat, and "news" are the changes that it sends to peers. A "digest" sums up a block map, so that a peer can send what
-// is missing. To "settle" a node is to resume its waiting code and schedule its news.
-//
-// The simulation drives a productCluster through the interface gateway. For a request it calls route, then begin at the first token, and
-// end in any case. Of a backend it tells that it is unreachable (lost), up again with an empty cache (back), told to clear its cache
-// (flushed), or taken out of the configuration or put back (removed, added). killed and started are about nodes.
-
 // productCluster is the product on many nodes: each a router, a ledger, a block map and a
 // cluster.SimNode, with a network of the simulation between them.
 type productCluster struct {
@@ -194,7 +186,7 @@ func (m *productCluster) removed(backend int) {
 	m.onAll(func(l *clusterNode) { l.node.remove(backend) })
 }
 
-// added can't fail: there is a slot, since there was one before.
+// added can't fail: there is a free backend number, since there was one before.
 func (m *productCluster) added(backend int) {
 	m.onAll(func(l *clusterNode) { _ = l.node.add(backend) })
 }

@@ -18,10 +18,6 @@ import (
 	sessions "kvca/state/session"
 )
 
-// This file describes and checks one run of the simulator. The "product" is KVCA's own code. A "rival" is a model of another router. A
-// "unit" is 128 tokens of a trace. "News" are the changes that a node sends to its peers, and a "mirror" is a node's estimate of one
-// backend's cache.
-
 // Config is one run. Zero fields take the defaults that they name.
 type Config struct {
 	// Policy is a policy of the product or the name of a rival, one of Policies.

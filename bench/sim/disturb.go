@@ -7,9 +7,6 @@ import (
 	"time"
 )
 
-// This file injects faults and changes into a simulation: backends and nodes that restart, leave or join, and caches that are flushed.
-// `gate` is the simulated gateway with all its nodes. A "hop" is the network's delay, one way.
-
 // Disturbance is something that happens to a node or a backend at a time.
 type Disturbance struct {
 	At   time.Duration

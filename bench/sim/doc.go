@@ -3,12 +3,11 @@
 //
 // # What is real in it
 //
-// The decisions. The product's router, ledger, block map and cluster run as they
-// do in `kvca serve`, with a clock and a source of randomness that are the
-// simulation's (Router.Config.Now and Rand, cluster.SimNode). Requests and
-// sessions wait in the order of its queues (router/queue/waitlist). Rivals run the
-// rules of bench/sim/rival. Engines are those of bench/sim/engine. What is left out are HTTP and
-// the reading of bodies: the names of a trace stand for the hashes of a prompt.
+// The decisions. The product's router, ledger, block map and cluster run as they do in `kvca serve`, with a clock and a source of
+// randomness that are the simulation's (Router.Config.Now and Rand, cluster.SimNode). Requests and sessions wait in the order of
+// its queues (router/queue/waitlist). Rivals run the rules of bench/sim/rival. Engines are those of bench/sim/engine. "The
+// product" is KVCA's own code, and a rival is a model of another router. What is left out are HTTP and the reading of bodies: the
+// names of a trace stand for the hashes of a prompt.
 //
 // # How it runs
 //
@@ -17,6 +16,9 @@
 // decides anything; each kind of chance has a seeded source of its own. Code of
 // the product that waits for another node is a coroutine that the loop resumes
 // (tasks).
+//
+// Between the nodes of a cluster, news are the changes that a node sends to its peers. To settle a node is to resume its waiting
+// code and schedule its news.
 //
 //	clients   hold the sessions, in an open or a closed loop; each request goes to
 //	          a random node of those that are up
@@ -34,9 +36,8 @@
 //
 // # What a trace becomes
 //
-// Engines cache the trace's units, by their names. For the product's router a unit is
-// one block, 512 canonical bytes (chains). Messages' ends become marks
-// where the trace knows them.
+// Engines cache the trace's units of 128 tokens, by their names, which stand for hashes. For the product's router a unit is one
+// block, 512 canonical bytes (chains). Messages' ends become marks where the trace knows them.
 //
 // # What fails, and how
 //

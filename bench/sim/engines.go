@@ -8,14 +8,11 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// This file connects the simulated engines to the simulation's clock. A `job` is one request on its way. The "agenda" is the
-// simulation's queue of timed events. A "unit" is 128 tokens of a trace.
-//
-// A job with `split` is submitted twice. While it is `prefilling`, one engine computes its prompt and one token. After handOver, another
-// engine gets that prompt as fetched, and writes the answer.
-
 // engines are the backends: state machines that the loop wakes when they have
 // something to do.
+//
+// A job with split is submitted twice. While it is prefilling, one engine computes its prompt and one token. After handOver,
+// another engine gets that prompt as fetched, and writes the answer.
 type engines struct {
 	sim     *simulation
 	servers []*server

@@ -12,13 +12,8 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file carries the simulated engines' KV events into the KV index of each KVCA node, the "product". A "hearer" is a node that
-// gets the events, and a block's "name" is its hash. A "checkpoint" is a block at which a hit can end, in a model with linear
-// attention or sliding windows. A "hop" is the network's delay, one way.
-
-// events are what the engines publish of their caches, one hop away from every node of
-// the product that lives. A node that starts is told all there is, as the engines'
-// replay sockets would.
+// events are what the engines publish of their caches, one hop away from every node of the product that lives. A node that starts
+// is told all there is, as the engines' replay sockets would. A hearer is a node that gets them.
 type events struct {
 	sim         *simulation
 	held        []map[uint64]publishedBlock // by backend: what it has published

@@ -9,9 +9,6 @@ import (
 	"kvca/router/queue/waitlist"
 )
 
-// This file runs --session-wait in the simulator: sessions' turns wait for a "place", which is room in a cache. The "product" is KVCA's
-// own code, and a `job` is one request on its way.
-
 // heldPollEvery is how often held turns look for room besides when a request ends. The product does so
 // more often, which makes no difference to turns of seconds.
 const heldPollEvery = 100 * time.Millisecond

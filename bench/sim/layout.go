@@ -10,9 +10,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file describes the caches of models with linear attention or sliding windows, as engines report them. Such layers form "groups",
-// and a hit must end at a "checkpoint", where their state was saved. A "unit" is 128 tokens of a trace, and its "name" is its hash.
-
 // Layout is the kind of attention of the engines' model. It has the values of engine.Attention.
 type Layout int
 

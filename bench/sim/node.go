@@ -19,11 +19,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// This file runs one node of KVCA, the "product", in the simulator: its real router, with stand-ins for the pool that watches
-// backends. A `job` is one request on its way. A "ticket" is the router's reservation for it. A backend's "number" is its index in the
-// simulation, and its "slot" is its index in the router. "Loads" count the requests on each backend, and "locations" say which backend
-// holds which block of a prompt.
-
 // node is what the product runs on one node to decide: its own router on the
 // loads and locations that it is given, and the backends as that node sees them.
 // Nothing in it knows whether loads and locations are shared with other nodes.
@@ -302,10 +297,8 @@ func (n *node) readMetrics(v *server) fleet.Scrape {
 // product is the product on one node: the router on a ledger and a block map of
 // its own, as `kvca serve` runs it without peers.
 //
-// It implements the interface gateway. The simulation calls route for a request, begin at its first token, and end once for each decision.
-// lost and back say that a backend has stopped answering, or answers again with an empty cache. removed and added are the operator's
-// changes to the backends, and killed and started concern the node itself. nodeAt, run and settle implement productNodes for the queues;
-// run and settle have work to do only where a node has peers.
+// It implements the interface gateway. nodeAt, run and settle implement productNodes for the queues; run and settle have work to do only
+// where a node has peers.
 type product struct {
 	sim    *simulation
 	node   *node
@@ -372,7 +365,7 @@ func (p *product) flushed(backend int) { p.node.void(backend) }
 
 func (p *product) removed(backend int) { p.node.remove(backend) }
 
-// added can't fail: there is a slot, since there was one before.
+// added can't fail: there is a free backend number, since there was one before.
 func (p *product) added(backend int) { _ = p.node.add(backend) }
 
 func (p *product) killed(int) { p.node.end() }

@@ -15,13 +15,6 @@ import (
 	"kvca/router/ticket"
 )
 
-// This file runs KVCA's queue in the simulator, in which requests wait for an engine (--max-active). The "product" is KVCA's own code.
-// A `job` is one request on its way. A "grant" names the engines that the scheduler lets a request book, and "units" measure the room
-// that it takes there.
-//
-// A waiter's "demand" tells the scheduler how much room it needs, and names its "homes": the engines on which it would start sooner,
-// such as those that have its prompt cached.
-
 // pollInterval is how often the product's queue looks for room that peers or the end of a prefill have freed.
 const pollInterval = 20 * time.Millisecond
 
@@ -142,8 +135,7 @@ func (s *simulation) enqueue(j *job) {
 	}
 }
 
-// requestOf returns j's node and the request for its router. Request.Rank is the priority of the tenant's class among all classes, and no
-// data-parallel rank.
+// requestOf returns j's node and the request for its router. Request.Priority is that of the tenant's class among all classes.
 func (q *queue) requestOf(j *job) (*node, *query.Request) {
 	n, t := q.nodes.nodeAt(j.node), q.sim.tenantOf(j)
 	r := n.routerRequest(j)

@@ -8,10 +8,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file counts what happens in a run of the simulator, and sums it up. The "product" is KVCA's own code, and a node is one gateway. A
-// `job` is one request of the trace, and a follow-up is a later turn of a conversation. A "place" is the room that a session is given in an
-// engine's cache. A split request has a "prefill leg", in which another engine computes its prompt.
-
 // Result is what a run came to. Its JSON form is what `kvca simulate` prints;
 // everything in it but WallS depends on the configuration and the trace alone.
 type Result struct {

@@ -10,13 +10,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file lets the models of other routers, the "rivals" of package rival, act as the simulation's gateway. A `job` is one request
-// on its way.
-//
-// Both types implement the interface gateway. The simulation calls route for a job, and route passes the chosen backend to decided, at once
-// or later, with a value that comes back as j.ticket. begin follows at the first token, if there is one, and end once for each decision.
-// lost and back tell of a backend's outage, removed and added of the operator's changes, and killed and started of a node's restart.
-
 // rivals are nodes that decide by another router's rule.
 type rivals struct {
 	sim   *simulation

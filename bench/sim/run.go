@@ -23,10 +23,6 @@ import (
 	sessions "kvca/state/session"
 )
 
-// This file runs one simulation, and takes each request, a `job`, from its client through a gateway to an engine and back. The
-// "product" is KVCA's own code. A "rival" is a model of another router. A "unit" is 128 tokens of a trace, and its "name" stands for a
-// block's hash. A "mark" is the hash at the end of a message.
-
 // Run plays a trace in virtual time. It returns early only where ctx ends.
 func Run(ctx context.Context, cfg Config, t *trace.Trace) (*Result, error) {
 	began := time.Now()
@@ -502,6 +498,12 @@ func (s *simulation) handOver(j *job) {
 // gateway is the system under test as the simulation sees it: all its nodes, be
 // they the product's or a rival's. The simulation brings requests to it and tells
 // it what comes of them. All calls come from the loop, at its virtual time.
+//
+// For a request the simulation calls route, which passes the chosen backend to decided, at once or later, with a value that comes
+// back as j.ticket. begin follows at the first token, if there is one, and end once for each decision.
+//
+// Of a backend it tells that it is unreachable (lost), up again with an empty cache (back), or taken out of the configuration or
+// put back (removed, added). killed and started are about nodes.
 type gateway interface {
 	// route chooses a backend for j, which is at node j.node and has failed on
 	// j.tried. It calls decided once, in the loop, now or later in virtual time,

@@ -7,8 +7,6 @@ import (
 	"kvca/router/place"
 )
 
-// This file lets simulated clients leave when their first token takes too long, and ask again. A `job` is one request on its way.
-
 // Timeout is how long one kind of client waits for a first token.
 type Timeout struct {
 	// After is when it leaves and asks again, 0 for never. A request fails once it has been left MaxTries times.

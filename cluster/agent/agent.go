@@ -19,10 +19,6 @@ import (
 	"kvca/state/ring"
 )
 
-// An agent reads the KV cache events of some engines in place of the gateway's nodes. It keeps a "replica" for each data-parallel rank of a
-// backend: a record of the blocks in that rank's cache. It streams the replicas to one node over a "link", which is one authenticated
-// connection. This file creates the replicas and keeps a link open; a `stream` handles the messages of one link.
-
 // The versions of the protocol between agents and nodes that this agent speaks.
 const (
 	minProtocol = 1

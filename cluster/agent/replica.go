@@ -9,10 +9,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// A replica follows the events of one engine, and encodes for a node what that node still lacks. A tier is where a block lies, such as
-// GPU or CPU memory. A ghost is an evicted block that stays because it has children. The offer tells the node that the replica exists and
-// whether it is current, and a part is one numbered frame of changes.
-
 // Replica is the agent's copy of the cache of one backend's rank. It is safe for concurrent use.
 type Replica struct {
 	backend string

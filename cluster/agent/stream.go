@@ -10,12 +10,6 @@ import (
 	"kvca/cluster/wire"
 )
 
-// An agent is a process beside the engines that keeps a copy of which blocks they have cached. A replica, also called a source, is that
-// copy for one data-parallel rank of a backend. This file sends the replicas to one gateway node, over a TCP connection called a link.
-//
-// The agent offers each source, the node subscribes with KVWant, and the agent then sends numbered frames, called parts: first all blocks,
-// then the changes. Each subscription starts over under a new number, its epoch, so that acknowledgements of an earlier one are ignored.
-
 // stream is one link with a node. It is the link's receiver.
 type stream struct {
 	a    *Agent

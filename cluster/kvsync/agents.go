@@ -11,13 +11,6 @@ import (
 	"kvca/state/ring"
 )
 
-// An agent is a process beside an engine that streams the engine's KV cache events to one node. This file is that node's side. The agent
-// offers sources, each the cache of one rank of a backend, and sends their events in numbered frames, called parts. The node applies them
-// to a Feed, which publishes them to its peers.
-//
-// A link is the agent's connection. Several agents and peers may offer the same source. The node subscribes to one of those offers at most,
-// which is o.state.chosen, and drops the parts of the others.
-
 // agentLink is a connected agent. The link's reader applies its frames directly, since nothing else
 // uses that link.
 type agentLink struct {

@@ -9,13 +9,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// A source is the part of the KV index for one rank of one backend. The node that reads its events offers it to the peers. A peer that
-// subscribes gets a full copy, and then the changes that this file collects for each flush.
-//
-// A flush is when the node sends what it has collected to its peers. The events come from the engine, or from an agent, which is a process
-// beside the engine. Several nodes may offer the same source. Its sourceState (`pl`) has their offers and this node's own feed, and
-// choosePublisher subscribes to the best offer unless the own feed is usable.
-
 // Feed is a source that this node reads and publishes. It has the write methods of kvindex.Source,
 // and replicates each change to the subscribed peers.
 type Feed struct {

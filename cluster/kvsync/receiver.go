@@ -10,15 +10,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file receives a source, the part of the KV index for one rank of one backend, from the peer or agent that offers it. The stream
-// consists of numbered frames, called parts: a full copy, and then changes. After a gap the receiver asks for a new copy, which has a
-// higher epoch.
-//
-// The KV index has the blocks that engines report as cached. An agent is a process outside the cluster that reads an engine's reports for
-// it. An `offer` is one source as one peer or agent publishes it, and embeds a receiver. Of a source's offers, choosePublisher picks one,
-// and calls begin and requestCopy for it. A link's reader calls handleFrame, and the worker of the peer's mailbox calls handlePart for each
-// queued part.
-
 // receiver is the incoming stream of one source.
 type receiver struct {
 	mu     sync.Mutex

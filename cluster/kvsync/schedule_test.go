@@ -68,7 +68,7 @@ func (s *simSchedule) feedsOf(e *fakeEngine) (list []*Feed) {
 	return list
 }
 
-// closeBackend takes a backend away from a node, or gives it back in another slot.
+// closeBackend takes a backend away from a node, or gives it back under another number.
 func (s *simSchedule) closeBackend(n *simNode, b int) {
 	if number, ok := n.number(simcluster.BackendID(b)); ok {
 		s.note("%s loses %s", n.name, simcluster.BackendID(b))

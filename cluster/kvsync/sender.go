@@ -11,14 +11,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file streams sources to the peers that subscribe. A source is the part of the KV index for one rank of one backend. A stream
-// consists of numbered frames, called parts, and a page is a part with blocks of the full copy. A lane is one of a link's queues: frames
-// keep their order only within a lane.
-//
-// A Feed is a source that this node publishes. The node first offers it to each peer. A peer that wants it subscribes, and gets a stream: a
-// copy of all its blocks, and its changes from then on. Each stream has a new epoch, so that acknowledgements of an earlier one are
-// ignored. Nothing is sent at once: the handlers only mark a sender as due, and the node's next flush sends for all peers.
-
 // A stream mixes pages of a copy with changes. For each block, the last update to arrive must be
 // the current one. Two rules ensure that:
 //

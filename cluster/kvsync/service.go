@@ -20,14 +20,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file chooses where the node gets each source from. A source is the part of the KV index for one rank of one backend. Its publisher
-// is this node's own Feed, which reads the engine's events, or else a peer or an agent (a process beside the engine) that has sent an
-// offer.
-//
-// To subscribe is to ask one publisher for a full copy of the source, and for its changes from then on. Lookups see the source once the
-// copy is complete, and while the publisher reports it as live. What an agent sends goes through a Feed too, which offers it to the peers.
-// A backend is open while the cluster has given it a number on this node.
-
 // Config describes the KV index that a node shares.
 type Config struct {
 	// Index is the node's KV index. Without one the service ignores what peers offer.
@@ -108,7 +100,8 @@ func (x *Service) flush() func(*cluster.Peer) {
 	}
 }
 
-// sourceState lists the publishers of one source, and the one that this node uses.
+// sourceState lists the publishers of one source, and the one that this node uses. The node subscribes to one offer at most,
+// unless its own feed is usable, and drops the parts of the others.
 type sourceState struct {
 	id wire.SourceID
 	// own is this node's feed.

@@ -11,12 +11,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file reports the sources of the KV index, and counts their streams. A source has the blocks of one rank of one backend.
-//
-// This node has a source by a Feed of its own (own), which reads the engine's events, or by an offer of a peer or an agent. Of several
-// offers it receives one (chosen). That stream begins with a full copy of the source and goes on with its changes. copied says that the
-// copy is complete, and lost that a part of the stream is missing.
-
 // Ways by which this node has a source.
 const (
 	ViaFeed  = "events" // a feed of its own

@@ -13,16 +13,7 @@ import (
 	"kvca/state/ring"
 )
 
-// Each key (a tenant, or a tenant's model) has one owner, the node that hands out parts of its limit. This file has the owner's answers,
-// and the reports in which the other nodes, its holders, return unused quota and say what they still hold. A claim is the owner's record
-// of that. A slot is one concurrent request of the limit.
-//
-// Of a quotaKey k, k.share is the quota that this node has been granted, and k.fallback limits while the owner is unavailable. If k.own is
-// set, this node is the owner and k.ownerState has the claims; otherwise k.owner is the owning peer. A new owner is "learning" until the
-// holders have reported their slots. A key is "busy" while its share may have something to return. A view is the set of live nodes. The
-// cluster calls tick every 50 ms, and dropClaims when a peer has been silent for too long, has restarted or is gone.
-
-// learnFor bounds how long a new owner rations slots while it waits for the holders' reports.
+// learnFor bounds how long a new owner rations permits while it waits for the holders' reports.
 const learnFor = time.Second
 
 // reportStamp records when a peer last sent a complete report, and for which set of members. sum is the hash of that set, as in
@@ -90,8 +81,7 @@ func (q *Quotas) handleAsk(p *peer, r *wire.Reader) {
 	p.Send(link.Urgent, wire.QuotaGrant, s.frame)
 }
 
-// grant answers a holder, and recalls unused slots from others if they are scarce. The caller holds
-// s.mu.
+// grant answers a holder, and recalls unused permits from others if they are scarce. The caller holds s.mu.
 func (q *Quotas) grant(s *quotaShard, k *quotaKey, now time.Duration, holder ledger.Holder, a *quota.Ask) quota.Grant {
 	v := q.host.View()
 	if k.ownerState.Learning() && q.allReported(v, now) {

@@ -10,9 +10,6 @@ import (
 	"kvca/state/ring"
 )
 
-// A request waits at the node that received it. For each pool of backends one node, the scheduler, decides which request is next. This
-// file only carries their messages.
-
 // Queue is the node's request queue. Its methods are called from the readers of links, and must not wait.
 type Queue interface {
 	// HandleMessage receives a message from a node, and may keep it.

@@ -20,15 +20,10 @@ import (
 	"kvca/state/ring"
 )
 
-// This file admits a request against a limit that all nodes share. A key is a tenant, or a tenant's model. Its owner is the node that hands
-// out the limit, and its share is the part that this node has got. An ask requests more, and a grant answers it. A decision without the
-// owner is degraded.
-//
-// A caller books a request with Acquire, corrects its estimate of tokens with Settle, and ends it with Release, or with Cancel if it never
-// started. A report tells the owner how many permits a node holds, and gives back what it has not used. A debt is tokens that were used and
-// that the owner has yet to hear of. A view is one set of live nodes, which decides the owners, and its term is its number.
-
 // Quotas enforces limits over all nodes. It is safe for concurrent use.
+//
+// A caller books a request with Acquire, corrects its estimate of tokens with Settle, and ends it with Release, or with Cancel if
+// it never started.
 type Quotas struct {
 	host    *cluster.Host
 	peer    func(*cluster.Peer) *peer

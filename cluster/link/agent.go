@@ -13,9 +13,6 @@ import (
 	"time"
 )
 
-// An agent is a process beside an engine that streams its KV cache events to a node. This file has both sides of an agent's link. In the
-// handshake each side proves that it knows the agent's token, without sending it.
-
 // maxAgents bounds the agents that are linked at a time.
 const maxAgents = 256
 

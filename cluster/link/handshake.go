@@ -10,9 +10,6 @@ import (
 	"time"
 )
 
-// A handshake turns a connection into a link. After TLS, each side sends a hello, which describes it, and a verdict, which accepts or
-// refuses the other's hello.
-
 var errTLS = errors.New("TLS")
 
 // handshake is a connection that is not yet a link.

@@ -13,12 +13,6 @@ import (
 	"kvca/internal/ratelog"
 )
 
-// This file keeps one link to each target, a node that membership reports as live. Of two nodes, the one with the lower name dials. A
-// link is confirmed once membership knows the process at its other end, which a boot number identifies.
-//
-// A Peer is one link, from its handshake until it is down. An agent is a process beside an engine that streams KV cache events to this
-// node; it connects to the same listener, but is no member. Lease is how long a peer may be silent before its link is closed.
-
 // maxUnknownNodes bounds links of nodes that membership does not know: far fewer than
 // the nodes that a cluster has room for.
 const maxUnknownNodes = 16

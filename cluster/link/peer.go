@@ -11,9 +11,6 @@ import (
 	"time"
 )
 
-// This file reads, writes and watches one link. Frames wait in three lanes by urgency, and are written in chunks of whole frames. The
-// link ends when the peer has been silent for a Lease.
-
 // Peer is one link to a peer, from Up to Down. Its methods may be called by any
 // goroutine, and after Down too.
 type Peer struct {

@@ -20,8 +20,6 @@ import (
 	"kvca/internal/filewatch"
 )
 
-// Over real sockets, where a sender writes by itself.
-
 func secretSource(tb testing.TB, content string) *secret.Source {
 	tb.Helper()
 	path := filepath.Join(tb.TempDir(), "secret")

@@ -15,9 +15,8 @@
 // name as a label, which labelTransport checks before memberlist sees them. Every refusal is
 // counted, and logged once for each peer and text. Status reports the current ones (admit.go).
 //
-// At most MaxMembers nodes are active (events.go). Gossip tracks up to 256; those that started
-// last wait. Every node computes the same waiting set from the member list, so the limit needs no
-// messages.
+// At most MaxMembers nodes are active (events.go). Gossip tracks up to 256; those that started last wait, and serve alone. Every
+// node computes the same waiting set from the member list, so the limit needs no messages.
 //
 // # Joining
 //

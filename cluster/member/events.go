@@ -15,13 +15,6 @@ import (
 	"kvca/state"
 )
 
-// This file handles what the gossip library, memberlist, reports: nodes that join, leave or are refused, and one name at two addresses.
-// It also picks the active members. Those beyond Config.MaxMembers have no place in the cluster: they wait, and serve alone.
-//
-// Gossip also carries two kinds of our own messages. A fact is a small entry that every node should know, of which the latest version wins.
-// An update is for a peer whose link, the direct connection between two nodes, is down. A node's Boot is the start time of its process.
-// The joiner is the loop that contacts the join addresses and lost members.
-
 // handleJoin records a live node.
 func (m *Members) handleJoin(n *memberlist.Node, what string) {
 	meta, err := decodeMeta(n.Meta)

@@ -11,13 +11,13 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// An address is no identity: when a member is killed, a node of another cluster may get its address, and may have the same
-// cluster name and secret. One exchange of member lists with that node, or one gossiped join, would make the two clusters one.
-
 // errOtherNode is for a member's address at which another node listens.
 var errOtherNode = errors.New("another node has this address")
 
 // identityTransport keeps what is meant for a member from other nodes at its address.
+//
+// An address is no identity: when a member is killed, a node of another cluster may get its address, and may have the same
+// cluster name and secret. One exchange of member lists with that node, or one gossiped join, would make the two clusters one.
 type identityTransport struct {
 	*labelTransport
 	m *Members

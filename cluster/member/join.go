@@ -17,9 +17,6 @@ import (
 	"kvca/internal/random"
 )
 
-// A round calls the addresses that should be members and are not: the join addresses, and those of lost members. A node is displaced
-// while peers list its name at another address.
-
 // joiner keeps looking for other nodes. Only its own goroutine uses it.
 type joiner struct {
 	m         *Members

@@ -17,11 +17,6 @@ import (
 	"kvca/state"
 )
 
-// This file runs the gossip library, memberlist, and delivers the changes of members, facts and updates. A fact is a small versioned
-// entry that every node gets. The table has the winning version of each. A link is the direct connection between two nodes, apart from
-// gossip, and an update goes to one member whose link is down. A waiting member has no place in the cluster, because that has
-// Config.MaxMembers already.
-
 // Members is this node's membership.
 type Members struct {
 	config   Config

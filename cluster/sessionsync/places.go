@@ -12,9 +12,6 @@ import (
 	"kvca/state/session"
 )
 
-// A place is the room that one session has in a backend's cache, or waits for. It is open while the session's turn waits or runs, and
-// paused between turns. Its landmarks are hashes of some blocks of its prompt, which show what it shares with other sessions.
-
 // placesPerFrame keeps a frame below 16 KiB. A frame with fewer places ends a list of them.
 const placesPerFrame = 32
 
@@ -23,6 +20,9 @@ const placesPerFrame = 32
 //
 // A node sends each change with the next flush. It is the authority on the places that wait or run there:
 // it sends them all every two seconds, and they go with its link. Paused places expire by themselves.
+//
+// A place is the room that one session has in a backend's cache, or waits for. It is open while the session's turn waits or runs,
+// and paused between turns. Its landmarks are hashes of some blocks of its prompt, which show what it shares with other sessions.
 type Places struct {
 	session.Places
 	// DiffersIn reports whether a peer has another value for a setting. Without it no peer has. Set it before the first use.

@@ -14,7 +14,7 @@ import (
 	"kvca/state/session"
 )
 
-// placesNode is one of two linked nodes, and its own environment. Their clocks and slots differ.
+// placesNode is one of two linked nodes, and its own environment. Their clocks and backend numbers differ.
 type placesNode struct {
 	*Places
 	ranks  *Ranks

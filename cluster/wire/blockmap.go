@@ -7,13 +7,6 @@ import (
 	"kvca/state/blockmap"
 )
 
-// This file encodes the frames that replicate the block map. A delta carries one node's recent changes as runs. In a round of repair, a
-// node sends a digest of its map, and gets the locations that differ in pages. A key names a backend, and its generation counts how often
-// it has lost its cache.
-//
-// The block map is a node's estimate of the engines' caches. A location says that one backend holds one block of a prompt, and a backend's
-// mirror is all its locations. A digest has a checksum for each bucket of blocks, so only the buckets that differ are sent.
-
 // MaxRun is the maximum number of hashes in a run (32 KiB).
 const MaxRun = 4096
 

@@ -8,9 +8,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file encodes the frames that replicate the KV index, and the learned sizes of caches. A source is the blocks of one rank of one
-// backend. A node or an agent offers it, a node subscribes with KVWant, and gets numbered parts: a full copy, and then changes.
-
 // Limits on the description of a source. A frame that exceeds them is malformed.
 const (
 	// MaxRank is more than any engine's data-parallel ranks.

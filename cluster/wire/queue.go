@@ -6,9 +6,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// Package queuemsg describes the fields of the queue's messages.
-// Optional parts follow the fixed ones, each announced by a flag.
-
 // The flags of a queue message.
 const (
 	leasedBit = 1 << iota
@@ -30,7 +27,8 @@ const (
 	lengthBit
 )
 
-// AppendQueueMessage appends a QueueMessage, SlotUsage or UserSeen frame.
+// AppendQueueMessage appends a QueueMessage, SlotUsage or UserSeen frame. Package queuemsg describes the fields of the queue's
+// messages. Optional parts follow the fixed ones, each announced by a flag.
 func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	b = AppendBytes(append(b, byte(m.Op)), m.Pool)
 	b = AppendBytes(binary.AppendUvarint(b, m.ID), m.Tenant)

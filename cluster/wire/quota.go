@@ -6,13 +6,6 @@ import (
 	"kvca/state/quota"
 )
 
-// This file encodes the frames of limits that all nodes share. A key is a tenant, or a tenant's model. A node asks the key's owner for a
-// part of the limit, gets a grant, and reports what it holds and returns.
-//
-// The owner is the one node that divides the key's limit. An ask has what a waiting request lacks (Need), and that together with what is
-// expected next (Want). A grant gives nothing, or all of Need and a part of Want; Why names what has run out, and Scarce asks for unused
-// permits back. Seq numbers a node's asks for a key, and a report is Applied if the permits that it holds include the grant for that Seq.
-
 // MaxQuotaKey is the maximum length of a quota key, in bytes.
 const MaxQuotaKey = 512
 

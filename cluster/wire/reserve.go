@@ -8,14 +8,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// This file encodes the frames about load: a request to the owner of some backends and its answer, the claim of a new prompt at its home
-// node, later changes of reservations, and subtotals. A subtotal is the sender's own load on one backend. A held set lists all of the
-// sender's reservations at one owner. A key names a backend, except in a claim, where it is a hash of the prompt.
-//
-// A Subtotals frame has up to five lists, each with one item for each backend: figures, batches, memories, prefills and models. A batch is
-// the requests whose contexts are known, with the sum of those. A memory is what requests take of the KV memory, and prefills and models
-// are further fields of ledger.Memory. An amount is a number that is not negative, as a varint.
-
 // Ask is a Reserve frame without its candidates. The owner picks the candidate with the lowest score, which is its cost plus its load. The
 // fields are those of ledger.Order: ActiveBytes is what one active request adds to a load, LoadScale multiplies the load, ByRequests
 // measures it in requests instead of bytes, and Tie is a random number that decides among equals.
@@ -77,7 +69,7 @@ func (r *Reader) Offer() Offer {
 }
 
 // AppendMaxActive appends one candidate's number of slots: the requests that it may have at once, 0 for no limit. A Reserve frame may end
-// with one for each of its candidates, in their order. Releases without slots send none, and skip them.
+// with one for each of its candidates, in their order.
 func AppendMaxActive(b []byte, maxActive int32) []byte { return appendAmount(b, int64(maxActive)) }
 
 // MaxActive reads one candidate's number of slots, capped at the largest int32.

@@ -8,9 +8,6 @@ import (
 	"kvca/state/session"
 )
 
-// This file encodes what nodes share about sessions: each one's last turn, its place (the room that it has in a cache, or waits for), and
-// the data-parallel ranks that have computed a prefix. Landmarks are hashes of some blocks of a place's prompt.
-
 // Session is the last turn of one session. A Sessions frame is a list of them.
 type Session struct {
 	Key     uint64
@@ -39,7 +36,7 @@ const (
 	HasLandmarks byte = 4
 )
 
-// Place is a session.Place as it travels. Its Slot and Generation are not sent, and its At and Since are ages.
+// Place is a session.Place as it travels. Its Backend and Generation are not sent, and its At and Since are ages.
 type Place struct {
 	session.Place
 	Backend uint64 // the backend's key

@@ -28,9 +28,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file is `kvca agent`, a process on an engine's host that reads the engine's KV cache events and streams its blocks to a node.
-// If the command line names an engine to start, a supervisor (agent_supervisor.go) keeps that engine running.
-
 func agentCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "agent",

@@ -19,9 +19,6 @@ import (
 	"kvca/internal/printable"
 )
 
-// This file is the command line of `kvca bench`: it checks the flags, runs package benchmark and prints the report. A run compares two
-// "sides" in front of the same engines, KVCA and another balancer. bench_sides.go sets them up.
-
 func benchCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "bench",

@@ -22,10 +22,8 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file sets up the two "sides" that `kvca bench` compares on the same engines. Side 0 is KVCA, whose nodes run in this process.
-// Side 1 is the user's balancer (--against), or else a further node with the policy least-request.
-
-// benchSides owns the nodes and the connections of a benchmark.
+// benchSides owns the nodes and the connections of a benchmark. Side 0 is KVCA, whose nodes run in this process. Side 1 is the
+// user's balancer (--against), or else a further node with the policy least-request.
 type benchSides struct {
 	setup   benchmark.Setup
 	closers []func()

@@ -14,10 +14,6 @@ import (
 	"kvca/state/chain"
 )
 
-// This file is `kvca chain`, which hashes a request as a gateway would, to show why two prompts do or don't match. The prompt is turned
-// into its CBR, the canonical byte representation, and cut into blocks. The chain is their hashes, each of which also covers all blocks
-// before it. The phase is bootstrap for a conversation's first request, and follow-up for a later one.
-
 func chainCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "chain",
@@ -48,7 +44,8 @@ func chainCommand() *cli.Command {
 // maxInput bounds a request that is read from a file or standard input.
 const maxInput = cbr.MaxBody
 
-// chainReport is the output of `kvca chain`; scripts rely on its names.
+// chainReport is the output of `kvca chain`; scripts rely on its names. The chain is their hashes, each of which also covers all
+// blocks before it. The phase is bootstrap for a conversation's first request, and follow-up for a later one.
 type chainReport struct {
 	Endpoint  string   `json:"endpoint"`
 	Phase     string   `json:"phase"`

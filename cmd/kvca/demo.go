@@ -26,9 +26,6 @@ import (
 	"kvca/internal/timing"
 )
 
-// This file is `kvca demo`. It runs two gateways in one process, a KVCA cluster and a round-robin node, each with simulated backends
-// of its own. A "player" holds the same conversations with each gateway, and the "board" is the table that compares them.
-
 // demoSettings holds the settings of `kvca demo`.
 type demoSettings struct {
 	// listen and admin are the first node's addresses. All other nodes use free ports.
@@ -187,7 +184,8 @@ func (g *demoGateway) clientURLs() (urls []string) {
 	return urls
 }
 
-// demoFleet holds the demo's gateways. The first is KVCA, whose address is shown.
+// demoFleet holds the demo's gateways. The first is KVCA, whose address is shown. A player holds the same conversations with
+// each.
 type demoFleet struct {
 	gateways []demoGateway
 	log      slog.LevelVar

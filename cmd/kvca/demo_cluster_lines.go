@@ -11,9 +11,6 @@ import (
 	"kvca/cmd/kvca/node"
 )
 
-// This file writes the lines below the table of `kvca demo`, from the nodes' metrics: calls between nodes, the KV index, and requests
-// whose prefill and decode were split. A backend's owner is the node that the others ask to book load on it.
-
 // ownerCalls is the histogram of how long owners took to answer.
 const ownerCalls = "kvca_cluster_owner_call_seconds"
 

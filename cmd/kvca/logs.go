@@ -11,8 +11,6 @@ import (
 	"kvca/internal/logbuffer"
 )
 
-// This file keeps `kvca serve` and `kvca agent` running, and lets them stop, when the reader of their output has ended or stalled.
-
 const (
 	// logBufferBytes holds about 20,000 lines, such as those of a start with thousands of backends.
 	logBufferBytes = 4 << 20

@@ -29,9 +29,6 @@ import (
 	"kvca/router/reserve"
 )
 
-// This file is `kvca simulate`: it reads or generates a trace, plays it in the simulator once for each policy, and prints the figures.
-// A "rival" is a model of another router's rule. A "fit" gives the simulated engines the speeds and cache size that a recording shows.
-
 // simulateSettings holds the settings of `kvca simulate`.
 type simulateSettings struct {
 	file, workload  string // one of them

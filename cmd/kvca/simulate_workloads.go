@@ -10,9 +10,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file generates the traces of `kvca simulate --workload`. A "ladder" is llm-d's benchmark of shared prefixes, and a "rung" one
-// of its request rates.
-
 // workloads are the generators, which take a seed and a speed factor. Each keeps eight 70b backends
 // (32b for ladder73) busy.
 var workloads = map[string]func(seed uint64, speed float64) *trace.Trace{

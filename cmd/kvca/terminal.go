@@ -8,10 +8,9 @@ import (
 	"kvca/internal/printable"
 )
 
-// A node's answers hold text from engines, peers and clients. It is escaped so that it can't send
-// commands to the terminal.
-
 // readAnswer decodes a node's JSON answer and escapes all its strings.
+//
+// A node's answers hold text from engines, peers and clients. It is escaped so that it can't send commands to the terminal.
 func readAnswer(raw []byte, into any) error {
 	var answer any
 	d := json.NewDecoder(bytes.NewReader(raw))

@@ -12,9 +12,6 @@ import (
 	"kvca/cmd/kvca/node/config"
 )
 
-// This file has the flags that `kvca plan` and `kvca simulate` share: how to read a file of traffic (a trace), and what the engines
-// that served it are like. `kvca bench --trace` takes some of them too.
-
 // defaultTTFTGoal is the default of --ttft-p90. kvca simulate judges a fit by it, so that it agrees with kvca plan.
 const defaultTTFTGoal = 2 * time.Second
 

@@ -18,9 +18,6 @@ import (
 	gateway "sigs.k8s.io/gateway-api/apis/v1"
 )
 
-// This file finds mistakes in a `Set`, the Kubernetes objects that the chart or the manifests render. A "fault" is a selector, port or
-// name that leads nowhere, a required setting that is missing, or a pod that breaks the restricted security profile.
-
 // Outside is what a set may refer to that is not in it.
 type Outside struct {
 	Secrets map[string][]string // keys by the secret's name

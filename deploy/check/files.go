@@ -11,9 +11,6 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// This file checks that the files which a pod's arguments and settings name are mounted in it. A `Set` is the Kubernetes objects that
-// the chart or the manifests render, and `Outside` is what they may use without containing it.
-
 // mounted is where a pod's files of settings and secrets are.
 const mounted = "/etc/kvca/"
 

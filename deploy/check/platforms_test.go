@@ -16,8 +16,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
-// This file tests the chart and the unit where other tools install them: Flux, a parent chart, OpenShift and the Prometheus operator.
-
 func writeFile(t *testing.T, path, text string) {
 	t.Helper()
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {

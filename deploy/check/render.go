@@ -14,8 +14,6 @@ import (
 	"sigs.k8s.io/kustomize/kyaml/filesys"
 )
 
-// This file renders the Kustomize manifests and the Helm chart to YAML, with those tools' libraries.
-
 // noComponents is the line of kustomization.yaml that an operator changes to
 // switch components on.
 const noComponents = "components: []"

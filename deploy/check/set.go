@@ -21,8 +21,6 @@ import (
 	gateway "sigs.k8s.io/gateway-api/apis/v1"
 )
 
-// This file decodes rendered manifests into Kubernetes' own types. An unknown kind or field is an error.
-
 // Object is what every object of Kubernetes is.
 type Object interface {
 	runtime.Object

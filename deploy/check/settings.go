@@ -13,9 +13,6 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// This file checks the settings in a `Set`, the Kubernetes objects that the chart or the manifests render. Their flags must be in the
-// documentation's tables, and a pod's memory and grace period must fit them.
-
 // otherFlags are flags of kvca that are no settings; the last two are those of
 // kvca status.
 var otherFlags = []string{"--config", "--env", "--token-file", "--ca-file"}

@@ -8,8 +8,6 @@ import (
 	"path/filepath"
 )
 
-// This file writes the software bill of materials (SBOM) of each released program. A `release` is one run of make release.
-
 // bill writes what a program is made of, as CycloneDX JSON.
 func (r *release) bill(ctx context.Context, p platform) error {
 	raw := filepath.Join(r.work, "bill.json")

@@ -12,8 +12,6 @@ import (
 	"strings"
 )
 
-// This file collects the licences of all modules in the released programs into one file. A `release` is one run of make release.
-
 // noticeFile has the licences of everything that the programs are made of.
 const noticeFile = "NOTICE"
 

@@ -12,8 +12,6 @@ import (
 	"kvca/internal/filewatch"
 )
 
-// This file reads keys, authorities and client certificates.
-
 const (
 	// maxKeyBytes bounds a file of keys.
 	maxKeyBytes = 64 << 10

@@ -12,8 +12,6 @@ import (
 	"sync"
 )
 
-// This file shares followed files among backends.
-
 // Store follows each file once, for as long as a backend names it. So it holds at most four files for each backend. Its methods may
 // be called from any goroutine.
 type Store struct {

@@ -11,10 +11,6 @@ import (
 	"kvca/internal/timing"
 )
 
-// This file keeps the answers of name servers, so that callers need not wait for a lookup and survive a failed one. Each name in use is
-// looked up again every refreshEvery. The embedded `background` has two semaphores: `urgent` for lookups that a caller waits for, and
-// `refresh` for the periodic ones.
-
 // cache holds the last good answer for each name in use.
 type cache[T any] struct {
 	background

@@ -6,8 +6,6 @@ import (
 	"slices"
 )
 
-// This file finds ${NAME} in values. Other gateways replace that by an environment variable, and KVCA does not.
-
 // reference matches the beginning of ${NAME}, and of forms such as ${NAME:-default} and ${env:NAME}.
 var reference = regexp.MustCompile(`\$\{([A-Za-z_][A-Za-z0-9_]*)[}:?.-]`)
 
@@ -16,7 +14,7 @@ const maxVariableWarnings = 20
 
 // VariableWarnings returns a warning for each text within the value that refers to a variable, up to 20. place is the file, flag or
 // variable that has the value, and key is the value's own key, if any. A warning quotes only the variable's name, since the rest may
-// be secret.
+// be secret. Other gateways replace ${NAME} by an environment variable, and KVCA does not.
 func (v Value) VariableWarnings(position, key string) []string {
 	w := variableSearch{position: position}
 	w.visit(v, key)

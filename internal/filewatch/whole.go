@@ -9,11 +9,6 @@ import (
 	"kvca/internal/timing"
 )
 
-// This file reads changed files once they are whole, also if a job rewrites them so often that they never rest.
-//
-// Say a job copies a file of two lines every second, and pauses after the first. Looks at the file then find "a", "a b", "a", "a b".
-// "a" is the beginning of another content, so it is half a file. "a b" is not, and two writes have ended with it, so it is whole.
-
 // lookEvery is the time between two looks at changed files.
 const lookEvery = 50 * time.Millisecond
 
@@ -37,6 +32,10 @@ type sighting struct {
 // ReadWhole returns the contents of changed files of at most maxBytes each, once they have not been written for quiet, which is at most
 // Interval. Of files that are written more often it returns the latest contents that a write has ended with, within two Intervals. ok is
 // false if it can't tell any, or if ctx ends first. The caller then tries again later.
+//
+// That also works if a job rewrites the files so often that they never rest. Say a job copies a file of two lines every second, and
+// pauses after the first. Looks at the file then find "a", "a b", "a", "a b". "a" is the beginning of another content, so it is half a
+// file. "a b" is not, and two writes have ended with it, so it is whole.
 func ReadWhole(ctx context.Context, quiet time.Duration, maxBytes int64, paths ...string) (whole Version, ok bool) {
 	seen := addSighting(nil, readVersion(StampOf(paths...), maxBytes, paths)) // the latest last
 	var rested time.Duration

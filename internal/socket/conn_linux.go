@@ -11,9 +11,6 @@ import (
 	"unsafe"
 )
 
-// This file reads and writes TCP sockets by "direct" system calls, which Go's scheduler is not told of. That saves CPU, and is safe
-// because the sockets never block. Waiting and deadlines stay with package net.
-
 // Supported says whether Wrap, HasInput and SendAndAwait do anything on this system.
 const Supported = true
 

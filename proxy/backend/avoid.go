@@ -13,9 +13,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file keeps some requests away from a backend that serves all others, such as those for a path that it lacks. A Scope says which
-// requests, and the avoid list says for how long.
-
 // Scope names the requests that avoid a backend which is in service for all others. Scopes are
 // compared as a whole; unused fields stay zero.
 type Scope struct {

@@ -7,9 +7,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file tells the router a backend's capacity: the size and kind of its cache, and how many requests it runs at once. The values come
-// from the configuration and from the engine. Slots is the pool's interface to the router.
-
 // reportedCache is what metrics say of a cache. Unlike the load, it outlasts failed scrapes.
 type reportedCache struct {
 	gpuTokens, hostTokens, blockTokens int // 0 unknown
@@ -35,8 +32,6 @@ func (w *watcher) publishCache(load dialect.Load) {
 // capacityOf merges what configuration, an engine's properties and its metrics say, in that order of precedence. Most figures of a
 // fleet.Capacity are a Value with its origin, From: the configuration, the engine, or a default that is assumed for such an engine.
 // fleet.Count makes such a pair, or the zero value for a figure of 0, which is unknown.
-//
-// Capacity.Slots is how many requests the engine runs at once, and has nothing to do with the interface Slots.
 func capacityOf(config *Config, engine *engineState) fleet.Capacity {
 	c := engine.properties
 	cache := engine.cache
@@ -93,7 +88,7 @@ func (b *Backend) publishCapacity() {
 	b.pool.registry.SetCache(b.facts, c.Tokens.Value, blockTokens)
 }
 
-// capacityReader is implemented by Slots that add what they learn from traffic, as the router does.
+// capacityReader is implemented by a Registry that adds what it learns from traffic, as the router does.
 type capacityReader interface {
 	Capacity(b *fleet.Backend, model string) fleet.Capacity
 }

@@ -12,16 +12,8 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file follows what commands do to an engine. A command is a control request, such as a flush of the cache, a pause or an update of
-// the weights. An engine that stands still for a command must not be taken for one that hangs.
-//
-// A command's Effect is what it does to the engine's scheduler: it pauses it, resumes it, or occupies it until the answer. A
-// health.PauseState adds up the commands of all nodes and what the engine says of itself. Its Commands are those of this node that have no
-// answer yet, and Doubted says that the next health check is to ask the engine whether it is paused.
-
-// flushRecorder is implemented by Slots that tell a flush from a restart. Several nodes may notice one
-// restart, but each flush is a new one. Slots is the pool's interface to the router, which knows a backend by its "facts" (b.facts) and by
-// a number, its slot.
+// flushRecorder is implemented by a Registry that tells a flush from a restart. Several nodes may notice one restart, but each flush is a
+// new one.
 type flushRecorder interface {
 	Flushed(b *fleet.Backend)
 }
@@ -29,7 +21,7 @@ type flushRecorder interface {
 // ReportFlush voids what is known of the engine's cache, on all nodes.
 func (b *Backend) ReportFlush() {
 	if b.pool.Of(b.facts) != b {
-		return // removed, and its slot may be another backend's
+		return // removed, and its number may be another backend's
 	}
 	b.mu.Lock()
 	b.engine.generation++

@@ -359,8 +359,8 @@ func (p *Pool) Change(c Config) error {
 	return nil
 }
 
-// applyChange holds the pool's lock throughout: a backend that is taken out meanwhile
-// gives its slot to another one. Unless it fails, the backend owns set afterwards.
+// applyChange holds the pool's lock throughout: a backend that is taken out meanwhile gives its number to another one. Unless it
+// fails, the backend owns set afterwards.
 func (p *Pool) applyChange(c Config, set *credentials.Set) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

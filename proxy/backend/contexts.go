@@ -9,14 +9,6 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// This file knows which context a request would get at a backend. Most engines have one context, and list it with the model.
-//
-// Ollama has one for each load of a model. A request may ask for it by num_ctx, and another value than the loaded one makes Ollama load
-// the model again. A request without num_ctx gets the server's default, which Ollama does not tell: it only tells what is loaded.
-//
-// Say a server shows 4,096 tokens, which is taken for its default. A request with num_ctx 32,768 goes there, and the server then shows
-// 32,768. The default is still 4,096, so a request without num_ctx would cause a load, and get no more than that.
-
 // Context is what a request would find at a backend.
 type Context struct {
 	// Tokens is the length of prompt and answer that the engine takes; 0 if unknown.
@@ -35,6 +27,13 @@ type Context struct {
 const maxLoadTime = time.Minute
 
 // modelContext is what is known of one model's context at an engine that loads models on demand. Lengths are tokens, and 0 is unknown.
+//
+// Ollama has one context for each load of a model. A request may ask for it by num_ctx, and another value than the loaded one makes
+// Ollama load the model again. A request without num_ctx gets the server's default, which Ollama does not tell: it only tells what is
+// loaded.
+//
+// Say a server shows 4,096 tokens, which is taken for its default. A request with num_ctx 32,768 goes there, and the server then shows
+// 32,768. The default is still 4,096, so a request without num_ctx would cause a load, and get no more than that.
 type modelContext struct {
 	// loaded is the context in memory, and loadedFor the num_ctx that has led to it, 0 for none.
 	loaded, loadedFor int64

@@ -13,13 +13,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file answers which backends serve a model, and under which names. A backend's facts are its fleet.Backend, which routing
-// decisions read. A source is a discovery source, such as a Kubernetes service. A card is a model's entry in /v1/models.
-//
-// A backend's standing says whether it may be chosen, and if not, why. It is ejected while its circuit breaker is open. A pair is a prefill
-// and a decode engine that can exchange their KV cache. The avoid list keeps some kinds of request from a backend for a while. The
-// SharingTable says which models have backends in common, and so compete for them.
-
 // directory says which backends there are and which of them serve a model. Readers get
 // sorted lists that never change, mostly without a lock.
 //

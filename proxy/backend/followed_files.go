@@ -13,9 +13,8 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// This file puts renewed keys and certificates in force at running backends, which keep their health and what is known of their caches.
-
-// followedFiles are the files that a pool's backends name, and the goroutine that polls them.
+// followedFiles are the files that a pool's backends name, and the goroutine that polls them. Renewed keys and certificates come
+// into force at running backends, which keep their health and what is known of their caches.
 type followedFiles struct {
 	*credentials.Store
 	stop    context.CancelFunc // nil until a backend names a file; guarded by Pool.mu

@@ -10,9 +10,6 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// This file tells which adapters an engine holds, and since when it runs, so that package control can find an engine that has lost some. A command is
-// a control request, such as one that loads a LoRA adapter.
-
 // Inventory is what an engine holds that commands can change, as this node has last seen it.
 type Inventory struct {
 	// Bases are the names of its base model, in the engine's order.

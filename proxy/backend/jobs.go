@@ -7,9 +7,6 @@ import (
 	"time"
 )
 
-// This file keeps the load of background responses reserved. An engine goes on computing such a response after it has answered the
-// request that created it.
-
 const (
 	// maxJobs bounds the jobs of a pool. Further ones count only as far as the engine's metrics show them.
 	maxJobs = 1 << 14
@@ -20,7 +17,7 @@ const (
 	jobLag = 2 * time.Second
 )
 
-// job is work that an engine goes on with after it has answered: a background response.
+// job is work that an engine goes on with after it has answered: a background response. Its load stays reserved meanwhile.
 type job struct {
 	id            string
 	began, polled time.Time

@@ -8,11 +8,6 @@ import (
 	"kvca/internal/credentials"
 )
 
-// This file chooses which API key an engine gets while its key is rotated.
-//
-// Say the key file changes from A to B, and four engines then restart in turn. Each backend keeps A, and tests B once with its model
-// list. An engine that has restarted answers A with 401, before any work. That request goes out again with B, and the backend keeps B.
-
 // apiKey is a key in the form in which it is sent.
 type apiKey struct {
 	secret string
@@ -37,6 +32,10 @@ func (k *apiKey) equal(other *apiKey) bool {
 }
 
 // keyChoice is one version of a backend's keys, and which of them the engine takes. A change of the key file makes a new one.
+//
+// Say the key file changes from A to B, and four engines then restart in turn. Each backend keeps A, and tests B once with its
+// model list. An engine that has restarted answers A with 401, before any work. That request goes out again with B, and the
+// backend keeps B.
 type keyChoice struct {
 	// keys has those of the file, and then the one that was in use when the file changed: three at most. It is empty for an engine without a key.
 	keys []*apiKey

@@ -10,9 +10,6 @@ import (
 	"time"
 )
 
-// This file detects a backend whose address leads back to this gateway. Each request gets the gateway's name in a header, so the gateway
-// recognizes one that returns.
-
 // loopHeader lists the gateways that a request has passed, each by a name that no other
 // one has (RFC 8586). A backend that leads back to this gateway is found out by it.
 const loopHeader = "Cdn-Loop"

@@ -19,9 +19,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file reads each engine's list of models, and merges the lists for clients. A card is a model's entry in /v1/models. The watcher is
-// the goroutine that probes one backend.
-
 // fetchCards reads the engine's model list. One that has none answers an empty
 // list: its models are configured.
 func (w *watcher) fetchCards(ctx context.Context) ([]dialect.ModelCard, error) {

@@ -17,10 +17,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file asks the bootstrap server of a vLLM prefill engine with Mooncake for the ids of the engine's data-parallel ranks. A decode
-// leg names the rank that holds its prompt by that id. With a wrong id the decode engine waits eight minutes, and each start of an
-// engine makes new ones.
-
 const (
 	// bootstrapTTL is how long an answer or a failure is kept. No engine restarts that fast. The server runs in the process that
 	// drives the first GPU, so it is not asked for each request.
@@ -30,6 +26,9 @@ const (
 )
 
 // MooncakeBootstrap is a prefill engine's bootstrap server, and what it has said.
+//
+// It tells the ids of the engine's data-parallel ranks. A decode leg names the rank that holds its prompt by that id. With a
+// wrong id the decode engine waits eight minutes, and each start of an engine makes new ones.
 type MooncakeBootstrap struct {
 	URL string
 	// EngineIDs has at least one id, in the order of the ranks. It must not be changed.

@@ -11,10 +11,6 @@ import (
 	"kvca/router/ticket"
 )
 
-// This file follows an engine's data-parallel ranks: how many it has, how requests name them, and how busy each is. A rank is one
-// data-parallel replica inside an engine, with a cache of its own. A backend's "facts" are its fleet.Backend, which routing decisions
-// read. The watcher is the goroutine that probes one backend.
-
 // rankRange is the data-parallel ranks of one engine, by its own numbers. The zero value is a single rank.
 type rankRange struct{ first, count int }
 

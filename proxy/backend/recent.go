@@ -7,8 +7,6 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// This file keeps an engine's recent figures for status: the growth of its counters, a peak, and the times of events such as restarts.
-
 // The last minute is the slice under way and the eleven before it, as for the figures that come from answers.
 const (
 	counterSlice  = 5 * time.Second

@@ -12,9 +12,6 @@ import (
 	"kvca/proxy/backend/upstream"
 )
 
-// This file reads why an engine has refused a request. It also finds an engine that keeps refusing what others serve, so that such
-// requests avoid it. A request is bare if the gateway has added neither a request id nor a data-parallel rank to it.
-
 // LacksPath reports whether an answer of Do says that the engine lacks the path, or has it switched off.
 func LacksPath(resp *http.Response) bool {
 	text, ok := upstream.ErrorText(resp)
@@ -105,6 +102,8 @@ type streak struct {
 
 // refusalStreaks finds an engine that refuses what others serve, whatever its status and its words. Such an engine
 // has the least load, so it would draw most requests.
+//
+// A request is bare if the gateway has added neither a request id nor a data-parallel rank to it.
 type refusalStreaks struct {
 	backend *Backend
 	count   atomic.Int32 // of byKind; written under mu

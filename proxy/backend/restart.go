@@ -6,13 +6,6 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// This file detects from an engine's metrics that it has restarted, and so has lost its cache. Each restart begins a new generation of
-// the backend. The watcher is the goroutine that probes one backend.
-//
-// Two figures of a scrape (dialect.Load) show a restart. Start is when the engine's process began, in seconds since 1970, and 0 if the
-// engine does not tell. Work is a total of tokens or requests, which falls only at a restart. The watcher keeps the latest Start that it
-// has accepted in start, and the last Work in work.
-
 // markRestarted starts a new generation: what was learned of the cache is void.
 func (w *watcher) markRestarted(sign string) {
 	w.mu.Lock()

@@ -15,11 +15,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file scrapes an engine's metrics, and passes its load to the router. The watcher is the goroutine that probes one backend. A
-// backend's facts are its fleet.Backend, which routing decisions read. Bypass is the requests that reach the engine without passing the
-// gateway. Nodes share their scrapes: a kind of probe is "covered" while a peer does it for this node. A backend's cards are the entries of
-// its model list, and its dialect describes its kind of engine.
-
 // scrape reads the engine's metrics into the facts that decisions read. The result says whether the engine's process is the same as at the
 // last scrape, a new one, or unknown.
 func (w *watcher) scrape(ctx context.Context) process {
@@ -196,7 +191,7 @@ func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 	})
 }
 
-// sequenceCounter is implemented by Slots that count a request's inputs and choices, as router.Router does.
+// sequenceCounter is implemented by a Registry that counts a request's inputs and choices, as router.Router does.
 type sequenceCounter interface {
 	Sequences(b *fleet.Backend) int64
 }

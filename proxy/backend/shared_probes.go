@@ -21,14 +21,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file lets one node of a cluster probe an engine for all. It sends each result to its peers as an observation. A node that gets
-// those is covered: it leaves out its own probe until a report is late, and only tests its own network path to the engine. The watcher is
-// the goroutine that probes one backend. The package comment has the rules.
-//
-// There are three kinds of probe: the health check, the scrape of the metrics, and the reading of the model list. A digest is a number that
-// stands for a result, so that a peer can tell whether it has seen the same. The beat is a tick to which all watchers round the times of
-// their probes.
-
 const (
 	// maxObservations bounds those that wait for a busy watcher. Further ones are dropped, which costs a probe at most.
 	maxObservations = 8

@@ -7,8 +7,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file finds the models that compete for the same engines, so that the queue can order their requests together.
-
 // SlotSharing says with which other models a model competes for its engines' slots. Each name is that
 // of a model, a base model where possible, and is the same on all nodes that have the same backends.
 type SlotSharing struct {
@@ -18,7 +16,8 @@ type SlotSharing struct {
 	Group string
 }
 
-// SharingTable has the SlotSharing of each model that a backend serves. It must not be changed.
+// SharingTable has the SlotSharing of each model that a backend serves. It must not be changed. By it the queue orders the
+// requests of models that compete for the same engines together.
 type SharingTable map[string]SlotSharing
 
 // SlotSharing returns the model's pool and group. Both are its own name if no backend serves it.

@@ -18,13 +18,6 @@ import (
 	"kvca/proxy/backend/upstream"
 )
 
-// This file has the loop that probes one backend: it checks the health, scrapes the metrics and reads the model list, each when it is due.
-// A beat is a step of time to which all watchers round their sleep.
-//
-// The nodes of a cluster share this work. An observation is the result of a peer's probe, and can stand in for this node's own; the methods
-// named share... pass this node's results on. The backend's condition, cond, says whether it may get requests, and its dialect which kind
-// of engine it is.
-
 const (
 	// An unhealthy backend is asked each downInterval, later each downSlow, so that
 	// one that returns serves within 5 s.
@@ -533,9 +526,8 @@ func isMissingPath(status int) bool {
 	return status == http.StatusNotFound || status == http.StatusMethodNotAllowed
 }
 
-// withProbePermit runs work when a slot is free, or at once when ctx has ended. The wait is no part
-// of the deadlines that work sets. The slots bound how many of the pool's watchers probe at once. Work that outlasts the limiter's limit
-// gives its slot back and goes on.
+// withProbePermit runs work when a slot is free, or at once when ctx has ended. The wait is no part of the deadlines that work sets. The
+// slots bound how many of the pool's watchers probe at once. Work that outlasts the limiter's limit gives its permit back and goes on.
 func (w *watcher) withProbePermit(ctx context.Context, work func(context.Context)) {
 	t := w.pool.probeLimiter
 	positions := t.others

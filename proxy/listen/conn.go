@@ -15,9 +15,6 @@ import (
 	"kvca/internal/socket"
 )
 
-// This file has a client's connection. It does the TLS handshake, checks for request smuggling, and tells its Listener when it is idle. A
-// connection holds one of the Listener's permits.
-
 // Bounds on how long a client may take.
 const (
 	// HeaderTimeout is for the header of a request, and for a TLS handshake, each from

@@ -20,8 +20,6 @@ import (
 	"kvca/state"
 )
 
-// This file loads a listener's TLS certificates, reloads them when their files change, and warns before they expire.
-
 const (
 	maxFile = 1 << 20 // bytes; a CA bundle may be long
 	// Expiry warnings begin warnBefore ahead and repeat daily.

@@ -1,6 +1,7 @@
-// Package picker serves Envoy's external processing protocol as an endpoint picker of the Gateway API
-// Inference Extension. It only translates: each gRPC stream becomes an http.Request and a
-// dataplane.Stream, and the request path of package proxy makes all decisions.
+// Package picker serves Envoy's external processing protocol as an endpoint picker of the Gateway API Inference Extension. The
+// data plane is the proxy, such as Envoy, that carries the request and asks KVCA only for the backend. This package only
+// translates: each gRPC stream becomes an http.Request and a dataplane.Stream, and the request path of package proxy makes all
+// decisions.
 //
 // # What answers teach
 //

@@ -32,9 +32,6 @@ import (
 	"kvca/proxy/picker/dataplane"
 )
 
-// This file has the gRPC server of the endpoint picker, with its health service and TLS. A data plane is another proxy, such as Envoy,
-// that carries the request and asks KVCA only for the backend.
-
 const (
 	// maxMessageBytes holds a body of the default limit in one piece.
 	maxMessageBytes = 40 << 20

@@ -27,9 +27,6 @@ import (
 	"kvca/proxy/picker/dataplane"
 )
 
-// This file turns one gRPC stream of Envoy's external processing protocol into an HTTP request and its response. A data plane is another
-// proxy, such as Envoy, that carries the request and asks KVCA only for the backend.
-
 // Why a stream ends. After a clean end the data plane goes on alone, so a request that has no
 // destination yet must end with an error.
 var (

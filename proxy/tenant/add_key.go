@@ -14,9 +14,6 @@ import (
 	"kvca/internal/filewatch"
 )
 
-// This file adds an API key to the keys file by editing its text, so that comments and layout stay. It builds several "candidates", each
-// the whole text with the key inserted at a likely place, and takes the first that parses to the intended result.
-
 // KeyAddition is a key for AddKey.
 type KeyAddition struct {
 	// Hash is a result of the function Hash. Note may be "".
@@ -28,6 +25,9 @@ type KeyAddition struct {
 // AddKey adds a key to the keys file at path. It creates the file, readable only by its owner, and the tenant if they are missing.
 // All other text stays as it is. It returns an error and changes nothing if the file has faults, has the key already, is being
 // changed by another call, or has a layout that can't be extended.
+//
+// It builds several candidates, each the whole text with the key inserted at a likely place, and takes the first that parses to
+// the intended result.
 func AddKey(path string, a KeyAddition) error {
 	if err := new(Tenant).setName(a.Tenant); err != nil {
 		return fmt.Errorf("tenant: %w", err)

@@ -6,8 +6,6 @@ import (
 	"sync"
 )
 
-// This file predicts how long an answer will be, so that a limit on tokens can book it before it is written.
-
 const (
 	// recentAnswers is how many lengths are kept of each kind of answer.
 	recentAnswers = 4
@@ -29,7 +27,8 @@ type answerKind struct {
 	limitBits     int
 }
 
-// answerLengths has the latest lengths of each kind of answer, in tokens of one choice.
+// answerLengths has the latest lengths of each kind of answer, in tokens of one choice. They predict the next one, so that a
+// limit on tokens can book it before it is written.
 type answerLengths struct {
 	mu     sync.Mutex
 	recent map[answerKind][recentAnswers]int64

@@ -18,9 +18,6 @@ import (
 	"kvca/state/quota"
 )
 
-// This file describes the tenants of the keys file without their secrets: as digests to compare, for /config, and as the changes of a
-// reload. A snapshot is one version of that file.
-
 // SecretDigests stand for what is secret in a keys file. Each is the same for the same secrets in any order.
 type SecretDigests struct {
 	// Keys covers each key with its tenant and expiry. KeyCount is their number.

@@ -1,5 +1,9 @@
 // Package tenant authenticates requests and enforces each tenant's limits.
 //
+// A tenant is one customer of the gateway, and the keys file lists them with their API keys and settings. Its class is its
+// priority in the queue, where 0 comes first, and its weight is its share beside the others of that class. Its reserve is the
+// part of the engines that other tenants can't take. Its cache salt keeps its prompts apart from theirs in the engines' caches.
+//
 // # Keys
 //
 // A Directory holds the tenants of the keys file and the hashes of their keys. It never holds a
@@ -27,10 +31,6 @@
 // output costs no tokens. One whose client leaves while an engine has it costs the estimate, and the endpoint picker
 // can't tell that from a stream that Envoy cuts. The limit on concurrency counts open requests only, and so no
 // background responses.
-//
-// # Queue
-//
-// Queue and the names around it forward to package kvca/router/queue.
 //
 // # Bounds
 //

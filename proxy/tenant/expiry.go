@@ -8,9 +8,6 @@ import (
 	"time"
 )
 
-// This file reads a key's expires. It takes the forms of a date that people and spreadsheets write, if they can mean only one day:
-// 2027-01-31, 2027/1/31, 31 Jan 2027, January 31, 2027, 31.01.2027 and 01/31/2027. It refuses 01/02/2027, and 31.01.27.
-
 const wantExpiry = "a day such as 2027-01-31, through which the key is valid, or a time such as 2027-01-31T18:00:00Z"
 
 // errNoDate does not quote the text, which may be a key in the wrong place.
@@ -39,7 +36,9 @@ func (k *key) setExpiry(text string) (err error) {
 	return err
 }
 
-// parseExpiry reads a text in upper case with single spaces.
+// parseExpiry reads a text in upper case with single spaces. It takes the forms of a date that people and spreadsheets write, if
+// they can mean only one day: 2027-01-31, 2027/1/31, 31 Jan 2027, January 31, 2027, 31.01.2027 and 01/31/2027. It refuses
+// 01/02/2027, and 31.01.27.
 func parseExpiry(text string) (time.Time, error) {
 	clock := ""
 	if parts := dayAndTime.FindStringSubmatch(text); parts != nil {

@@ -16,14 +16,6 @@ import (
 	"kvca/internal/document"
 )
 
-// This file passes the tenants that are in force to a node without a keys file. They travel as a keys file in JSON, with each salt in
-// place of its file:
-//
-//	{"tenants":[{"name":"acme","keys":[{"hash":"sha256:9f86..."}],"cache_salt":"0123abcd","limits":{"concurrent":2}}]}
-//
-// The receiver reads that by the rules of the keys file. A field is written only if it is set, so a node of an earlier release refuses
-// only the tenants that use a field which it does not know.
-
 // exportedFile is the top level of an export.
 type exportedFile struct {
 	Tenants   []*exportedTenant `json:"tenants"`
@@ -48,6 +40,13 @@ type exportedKey struct {
 
 // Export returns the version in force for Import. The same tenants give the same bytes. They hold salts and the hashes of keys, so they
 // must pass only over an authenticated, encrypted connection.
+//
+// The tenants travel as a keys file in JSON, with each salt in place of its file:
+//
+//	{"tenants":[{"name":"acme","keys":[{"hash":"sha256:9f86..."}],"cache_salt":"0123abcd","limits":{"concurrent":2}}]}
+//
+// The receiver reads that by the rules of the keys file. A field is written only if it is set, so a node of an earlier release refuses
+// only the tenants that use a field which it does not know.
 func (d *Directory) Export() []byte {
 	s := d.snapshot.Load()
 	keys := make(map[*Tenant][]exportedKey)

@@ -16,10 +16,10 @@ import (
 	"kvca/state"
 )
 
-// This file parses the keys file, which lists the tenants and the hashes of their API keys. It collects all faults, so that the good
-// entries can still be used. A salt keeps a tenant's prompts apart in the engines' caches.
-
 // parsedFile is a parsed keys file with all its faults. merge turns it into a snapshot.
+//
+// Its readers return no errors. Each records its faults with r.fault and goes on, so that the good entries can still be used, and
+// a rise of r.faultCount() shows that a part was faulty.
 type parsedFile struct {
 	decoder
 	refused    bool           // the file can't be used at all

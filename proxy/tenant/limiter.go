@@ -12,9 +12,6 @@ import (
 	"kvca/state/quota"
 )
 
-// This file holds tenants to their limits on requests, tokens and concurrency. An admitted request gets a Permit. It books an estimate of
-// its tokens, and settles the true number later.
-
 // Quotas enforces limits, over the cluster or on a single node.
 type Quotas interface {
 	// Acquire books one request with an estimate of its tokens.

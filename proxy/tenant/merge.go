@@ -5,8 +5,6 @@ import (
 	"sync/atomic"
 )
 
-// This file decides what takes effect of a keys file that has faulty entries, by merging it with the version before.
-
 // snapshot is an immutable version of the keys file.
 type snapshot struct {
 	tenants   []*Tenant // in the order of the file, the anonymous one last

@@ -8,10 +8,6 @@ import (
 	"kvca/internal/document"
 )
 
-// A tenant is one customer of the gateway, and the keys file lists them with their API keys and settings. Its class is its priority in the
-// queue, where 0 comes first, and its weight is its share beside the others of that class. Its reserve is the part of the engines that
-// other tenants can't take. Its cache salt keeps its prompts apart from theirs in the engines' caches.
-
 // Roster is the tenants of one version of the keys file. It is immutable. Its methods take nil for
 // a node without tenants.
 type Roster struct {

@@ -15,11 +15,6 @@ import (
 	"kvca/state/quota"
 )
 
-// This file reads and checks the fields of one tenant in the keys file: its name, API keys, models and limits.
-//
-// The readers return no errors. Each records its faults with r.fault and goes on, so a rise of r.faultCount() shows that a part was
-// faulty. A decodeFunc reads one YAML value, and a position is that value's line and path of keys.
-
 const (
 	maxTenants      = 5_000
 	maxKeys         = 10_000

@@ -7,6 +7,17 @@
 //
 // The cost is the sum of the rules in rules.go. No rule reads another's price, so their order does not matter.
 //
+// # What the rules read
+//
+// An Input has a Candidate for each backend. Take a prompt of 10,000 bytes, and a candidate that has cached the first 8,000. That
+// is its Held, and the other 2,000 bytes are novel. The request also waits for Queued, the novel bytes that the backend has yet
+// to compute for others. Both take twice as long at a Slowness of 2. The engine then writes one token of each running answer in a
+// step, so the request and its neighbors slow each other.
+//
+// Further rules price what the choice costs the later turns of sessions. A session's home is the backend of its last turn, or
+// else of its parent's. A backend's residents are the other sessions whose last turn ran there, and they fade while they idle. An
+// agent is a session that is expected to go on.
+//
 // # Add a rule
 //
 // Look first whether an existing rule is wrong, and repair that. Otherwise:

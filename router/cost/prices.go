@@ -5,19 +5,6 @@ import (
 	"slices"
 )
 
-// This file prices each candidate backend for one request. Each price function is one rule, and adds its part to the costs. A cost is a
-// time, given as the bytes of prompt that the model prefills in that time. Novel bytes are those that a backend has not cached. A step
-// writes one token of each running answer. Residents are the other sessions whose last turn ran on a backend, and a session's home is the
-// backend of its own last turn.
-//
-// Of a candidate, Held is the leading bytes of the prompt that it has cached, Queued the novel bytes that it has yet to compute (its
-// novel-block load), and Slowness 1 over its speed. Ahead is how many requests must end before it has a free slot. Pinned is the share of
-// its cache that running requests hold, and Room how many of them fill that cache. Pressure goes from 0, for an empty or idle cache, to 1, for
-// one that evicts blocks in use. Its mirror is the gateway's estimate of its cache.
-//
-// Prefix.Longest is the most that any candidate holds. Prefix.Shared is the length of what other conversations begin with too, and Sharers
-// is how many those are. A copy is that prefix on one more backend.
-
 // Prices are the costs of one Input. The zero value is ready, and may be used for one Input after another
 // without allocating.
 type Prices struct {

@@ -1,9 +1,5 @@
 package cost
 
-// This file lists the rules whose prices add up to the cost of sending a request to a candidate, which is one backend. A cost is the time
-// that this adds to the request and to those beside it, given as the bytes of prompt that the model prefills in that time. No rule reads
-// another's price, so their order does not matter. Each price function says what it charges for.
-
 // Term is the part of a cost under which explanations list a rule.
 type Term uint8
 

@@ -2,16 +2,6 @@ package cost
 
 import "math"
 
-// These rules price what a choice of backend costs the later turns of sessions. A cost is a time, given as the bytes of prompt that the
-// model prefills in that time. A session's home is the backend of its last turn, or else of its parent. A backend's residents are the
-// other sessions whose last turn ran there; they fade while they idle. An agent is a session that is expected to go on.
-//
-// Each rule adds to costs, which has an entry for each candidate backend. A candidate's Held is the leading bytes of the prompt that it has
-// cached, Prefix.Longest is the greatest Held, and Prefix.Shared is the part that other conversations begin with too. A novel byte is one
-// that must be computed, at the price perNovel. Session.Starts marks a first turn without a known parent, and Continues a later turn whose
-// last one ran on Home. Expired is the leading bytes that Home may still hold although the block map, the gateway's estimate of the caches,
-// has forgotten them.
-
 const (
 	// SessionGrowth is by how many bytes a session is expected to grow, so that one that has just begun counts too.
 	SessionGrowth = 100_000

@@ -1,8 +1,8 @@
 // Package eligible is the first stage of a decision. It lists the backends that can take a request, and reads their facts.
 //
 // A model has the backends a, b and c. If b is unhealthy and the request has just failed on c, the set is a. If a then drains,
-// the set is b, as a last resort. This package adds the roles of prefill and decode engines to Request.Eligibility.
-// A further filter belongs in query.PassesOver.
+// the set is b, as a last resort. This package adds the roles of prefill and decode engines to Request.Eligibility. A further
+// filter belongs in query.Request.PassesOver.
 package eligible
 
 import (

@@ -6,11 +6,6 @@ import (
 	"time"
 )
 
-// This file has what the router learns of a model from its answers. A Mean is a moving mean, and Or gives a guess while it has no samples.
-// Its Kind says over about how many samples it goes (Memory), and between which bounds a sample counts. Lengths of prompts are in bytes,
-// and a time "in bytes of prefill" is the prompt that the model computes in that time. A backend's slowness is 1 over its relative speed,
-// and 1 is ordinary. step is a least-squares fit of the time per output token to the prefill and the contexts that a backend has beside it.
-
 // Model is what is learned of one model.
 type Model struct {
 	// Answers are the lengths of its answers.

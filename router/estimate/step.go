@@ -6,14 +6,6 @@ import (
 	"sync/atomic"
 )
 
-// An engine writes one token of each running answer in a step. This file learns how long that takes,
-// from whole answers, as
-//
-//	seconds per output token = base + perContext * contexts in the batch + perPrefill * prefill per token
-//
-// The last part is there because prefill stalls the steps, and busy backends have more of both. For
-// unstreamed answers it is also the only measure of the speed of prefill.
-
 const (
 	// defaultContextShare is perContext over perPrefill until answers show better. Dense models of 8B to
 	// 70B on H100 have 0.0022 to 0.0004.
@@ -86,6 +78,13 @@ func (f *stepFit) certainty(s StepSample) float64 {
 func square(x float64) float64 { return x * x }
 
 // stepTime is a moving least-squares fit for one model. The zero value has no samples.
+//
+// An engine writes one token of each running answer in a step. The fit learns how long that takes, from whole answers, as
+//
+//	seconds per output token = base + perContext * contexts in the batch + perPrefill * prefill per token
+//
+// The last part is there because prefill stalls the steps, and busy backends have more of both. For unstreamed answers it is also
+// the only measure of the speed of prefill.
 type stepTime struct {
 	fit atomic.Pointer[stepFit] // nil without samples
 

@@ -14,11 +14,8 @@ import (
 	"kvca/state/ledger"
 )
 
-// An account sums up what this node's requests take of one backend: memory, prefill and running streams. Each change goes to the ledger,
-// the table of loads that all nodes share. A chain is the block hashes of a prompt. A pacer limits lower priorities so that the streams
-// of higher ones stay fast, and backends in lockstep share one.
-
-// Account is what this node knows of a backend's room, beside the ledger. Its lock comes before the ledger's.
+// Account is what this node knows of a backend's room, beside the ledger. Its lock comes before the ledger's. It sums up the
+// memory, prefill and running streams of this node's requests.
 type Account struct {
 	mu       sync.Mutex
 	contexts room.Contexts

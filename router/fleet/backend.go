@@ -12,13 +12,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file has what the router knows of one backend: whether it may be chosen, its speed, its cache and its role. The field Slot is the
-// backend's number; elsewhere a slot is one of the requests that an engine runs at once. The mirror is the block map's estimate of the
-// backend's cache. Bypass counts the requests that reach the engine without passing the gateway.
-//
-// The block map's locations say which backend holds which block, as learned from answers; the KV index knows that from the engines' own
-// events. The ledger counts each backend's load. A grant lets a waiting request go, and a place is a session's room in a cache.
-
 // Backend is what a decision needs to know of one backend. Its owner (the pool
 // that watches the engine) writes the facts, any number of decisions read them
 // at the same time.

@@ -8,12 +8,6 @@ import (
 	"kvca/router/estimate"
 )
 
-// This file knows how many tokens of prompts a backend's cache holds. It begins with what the engine tells, and corrects that by the
-// prompts that return to the engine: see size_votes.go.
-//
-// A tier is CPU memory or storage behind the GPU. A checkpoint is a saved state of layers with linear attention or a sliding window, and
-// takes room beside the tokens. The mirror is the block map's estimate of the cache. Described(b) is what the engine and the settings say.
-
 const (
 	// minTierFactor is by how much a learned size must exceed the GPU's pool to reveal a tier. Engine
 	// and mirror evict in slightly different orders, which looks like a small tier.

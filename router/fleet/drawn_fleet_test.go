@@ -19,9 +19,6 @@ import (
 	"kvca/state/session"
 )
 
-// This file plays a cacheDraw in virtual time: conversations, a whole router, and simulated engines. Unlike in package sim, the router and
-// the engines see different prompts. The router has the client's bytes, and an engine has the tokens of its chat template.
-
 const (
 	// cacheFills is how often a draw's traffic fills the caches.
 	cacheFills = 12
@@ -86,6 +83,9 @@ type drawnEngine struct {
 	hasFilled bool
 }
 
+// drawnFleet plays a cacheDraw in virtual time: conversations, a whole router, and simulated engines. Unlike in package sim, the
+// router and the engines see different prompts. The router has the client's bytes, and an engine has the tokens of its chat
+// template.
 type drawnFleet struct {
 	*routertest.Rig
 	draw    *cacheDraw

@@ -9,18 +9,14 @@ import (
 	"kvca/state/ledger"
 )
 
-// A decision copies the changing fields of each backend once, so that it reads them fast. The mirror is the block map's estimate of a
-// backend's cache. Pressure goes from 0, for an empty or idle cache, to 1, for a full one that evicts blocks which were just used. A cache of
-// slots holds one whole prompt for each request that the engine runs at once.
-
-// Facts is what one decision has read of a backend.
+// Facts is what one decision has read of a backend. A decision copies the changing fields once, so that it reads them fast.
 type Facts struct {
 	Slowness float64             // 1 over Backend.Speed
 	pressure uint64              // a PressureStamp << 8, and the level in the low byte
 	Bypass   int64               // requests that reach the engine without the gateway
 	Room     int64               // requests that its cache holds at once, 0 for no limit
 	Slots    int32               // requests that it runs at once, 0 unknown
-	Number   state.BackendNumber // Backend.Slot
+	Number   state.BackendNumber // in the block map and the ledger
 	Mirrored bool                // its mirror has a bound, and may be full
 	Precise  bool                // its KV events tell what it holds
 	Remote   bool                // in another zone
@@ -67,7 +63,7 @@ func (f *Facts) HasFreshPressure(stamp uint64) bool {
 	return was != 0 && stamp-was < uint64(pressureCacheTime/time.Millisecond)
 }
 
-// CachePressure returns the pressure, from 0 to 1.
+// CachePressure goes from 0, for an empty or idle cache, to 1, for a full one that evicts blocks which were just used.
 func (f *Facts) CachePressure() float64 { return float64(uint8(f.pressure)) / maxPressure }
 
 // pressureLevel is the pressure of a cache of which a share is filled, and whose oldest block has been idle for age. It falls to 37 % at

@@ -1,8 +1,29 @@
 // Package fleet is all that a router knows of its backends and models. It knows no request, and no other package takes its
 // locks.
 //
-// Package router has Backend under an alias, so each exported method of Backend is promised for good. What only the stages
-// need is therefore a function.
+// Package router explains the terms that all stages share. Lengths are bytes of CBR, unless they are called tokens.
+//
+// # Caches
+//
+// A backend's mirror is the block map's estimate of its cache: the blocks that the backend was sent, up to the size of that
+// cache. Mirrors turns that size from tokens into blocks. The size begins with what the engine and the settings say
+// (Backend.Described), and the prompts that return to the engine correct it.
+//
+// Not every cache is a plain list of blocks. A tier is CPU memory or storage behind the GPU. A checkpoint is a saved state of
+// layers with linear attention or a sliding window: it takes room beside the tokens, and a hit can end there. A cache of slots,
+// as in llama.cpp, keeps one whole prompt in each slot.
+//
+// # Room
+//
+// Room is KV memory, time for prefill, and slots. An argument named most is the value of --max-active: the requests for a backend
+// of speed 1, 0 for no limit, or AutoMaxActive. Only under AutoMaxActive is each request booked against all three, in its
+// backend's Account. In the other modes only the slots are learned.
+//
+// An account learns from readings, which compare what is booked with the engine's gauges: its metrics of running and waiting
+// requests. Without gauges, late requests show a queue: those whose first output is overdue.
+//
+// A pacer limits the work of lower priorities on an engine, so that the streams of higher ones keep their goal: the time per
+// token that their tenant asks for. Backends in lockstep take every step together, and so share one pacer.
 package fleet
 
 import (
@@ -17,14 +38,6 @@ import (
 	"kvca/router/tables"
 	"kvca/state"
 )
-
-// A location says that a backend holds one block of a prompt, and a mirror is a backend's locations, bounded to the size of its cache. The
-// ledger (tables.Loads) has the requests that all nodes have booked on each backend. Bypass is the requests that an engine runs beyond
-// those.
-//
-// Under AutoMaxActive, a backend's account is what this node knows of its room. It learns from readings, which compare what is booked with
-// the engine's gauges, its metrics of running and waiting requests. Without gauges, late requests show a queue: those whose first output is
-// overdue. A pacer holds an engine's lower priorities back, so that its streams stay fast.
 
 // Config has the fields of router.Config that a Fleet reads.
 type Config struct {
@@ -67,8 +80,8 @@ func (f *Fleet) MaySwapModels() bool { return f.hadSeveralModels.Load() }
 // Model returns what answers have taught of a model.
 func (f *Fleet) Model(name string) *Model { return f.models.Get(name) }
 
-// registry hands out the numbers of backends (Backend.Slot), the lowest free one first, so that tables
-// indexed by them stay short.
+// registry hands out the numbers of backends (Backend.Number), the lowest free one first, so that tables indexed by them stay
+// short.
 type registry struct {
 	mu    sync.Mutex
 	taken []bool

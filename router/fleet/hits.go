@@ -6,11 +6,6 @@ import (
 	"kvca/state/session"
 )
 
-// This file judges the cached tokens that an answer reports. A hit may be shorter than expected although the engine has evicted nothing.
-// Say a chat's last turn had 2,000 tokens, and the engine's blocks have 1,056. A hit of 1,056 tokens is then a whole one.
-//
-// A checkpoint is a saved state at which a hit can end, in models with linear attention or a sliding window.
-
 const (
 	// MinHitShare is the share of the expected tokens that a whole hit has at least. Bytes tell tokens only roughly.
 	MinHitShare = 0.9
@@ -53,6 +48,9 @@ type Hit struct {
 
 // JudgeHit decides whether a hit shows an eviction. Whatever corrects the block map, the KV index or the
 // room of sessions asks it.
+//
+// A hit may be shorter than expected although the engine has evicted nothing. Say a chat's last turn had 2,000 tokens, and the
+// engine's blocks have 1,056. A hit of 1,056 tokens is then a whole one.
 func (b *Backend) JudgeHit(h Hit) Verdict {
 	layout := &b.Described().Layout
 	block := b.blockTokens()

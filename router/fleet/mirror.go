@@ -9,12 +9,6 @@ import (
 	"kvca/state/session"
 )
 
-// A mirror is the block map's estimate of one backend's cache: the blocks that the backend was sent, up to the size of that cache. This
-// file turns that size, which is in tokens, into blocks of CBR, the canonical byte representation of a prompt.
-//
-// A tier is CPU memory or storage behind the GPU. A "slotted" cache keeps one prompt in each of the engine's slots, as in llama.cpp; b.Slot,
-// however, is the backend's number. MirrorShare is the part of a cache that its mirror stands for.
-
 // Mirrors keeps the locations of each backend within what its cache holds, so that evicted blocks are not believed in.
 type Mirrors struct {
 	cfg    Config

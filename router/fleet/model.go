@@ -11,11 +11,6 @@ import (
 	"kvca/router/queue/pace"
 )
 
-// This file holds what the router learns about each model from its answers. Sizes are in bytes of CBR, the canonical byte representation of
-// a prompt. A Sourced value says where it comes from. Slowness(b) is 1 over the speed that is set for a backend. Its Excess is measured:
-// the logarithm of its times over the expected ones. Streams gather when those of a high priority are kept on few backends, so that the
-// others are free for lower priorities. A session's place is the room that is kept for it in a backend's cache.
-
 // Model is what answers have taught of one model.
 type Model struct {
 	estimate.Model

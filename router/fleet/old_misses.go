@@ -7,16 +7,17 @@ import (
 	"kvca/state/blockmap"
 )
 
-// This file learns from answers that an engine has lost its older prompts: by a restart that its metrics don't show, or to clients
-// that bypass the gateway. Say three prompts miss that were last used 5, 3 and 2 hours ago. An engine drops the least recently used first,
-// so all that has been idle for 2 hours is gone, and the block map forgets it. What was used later stays.
-//
-// Only prompts that have been idle for blockmap.RecentIdle count. A younger one can miss for many reasons, such as its chat template.
-
 // minOldMisses is how many such prompts must miss, without a hit that contradicts them.
 const minOldMisses = 3
 
-// oldMisses are those of one backend at this node.
+// oldMisses are the misses of long idle prompts on one backend, as this node has seen them. They show that an engine has lost its
+// older prompts: by a restart that its metrics don't show, or to clients that bypass the gateway.
+//
+// Say three prompts miss that were last used 5, 3 and 2 hours ago. An engine drops the least recently used first, so all that has
+// been idle for 2 hours is gone, and the block map forgets it. What was used later stays.
+//
+// Only prompts that have been idle for blockmap.RecentIdle count. A younger one can miss for many reasons, such as its chat
+// template.
 type oldMisses struct {
 	mu    sync.Mutex
 	count int

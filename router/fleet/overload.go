@@ -10,9 +10,6 @@ import (
 	"kvca/state/session"
 )
 
-// A fleet is overloaded when it is busy computing prompts that it has just had. A node tells that from its own requests, whether or not
-// --session-wait lets sessions wait for room in a cache. CBR is the canonical byte representation of a prompt.
-
 const (
 	// repeatMemory is over about how many requests the sums go. They need minRepeats prompts that were
 	// recent, the last of them within repeatsValidFor.
@@ -114,7 +111,9 @@ func (s *repeats) add(one *RepeatSample, now time.Duration) {
 	s.backend = one.Backend
 }
 
-// Overload is what a node's latest requests show of one model's caches.
+// Overload is what a node's latest requests show of one model's caches. A fleet is overloaded when it is busy computing prompts
+// that it has just had. A node tells that from its own requests, whether or not --session-wait lets sessions wait for room in a
+// cache.
 type Overload struct {
 	// Recomputed is the share of recently sent prompts that engines computed again, 0 to 1. It is 0 while there
 	// are too few of them to tell.

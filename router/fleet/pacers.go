@@ -12,14 +12,6 @@ import (
 	"kvca/state/ring"
 )
 
-// A pacer limits the work of lower priorities on an engine, so that the streams of higher ones keep their time per token. This file gives
-// each backend its pacer, and counts this node's work for it. A lockstep names backends that take every step together, and so share one
-// pacer. A goal is the time per token that a stream's tenant asks for.
-//
-// An Account is what this node knows of one backend's room, and a ticket is one request's booking there. The ledger shares each node's
-// ledger.Work, the sums of its requests by priority, with the peers. In those sums Streams are the requests whose time per token is
-// measured, and Unstated those of them without a goal.
-
 // sharedPacer paces one backend, or all with the same lockstep. Its lock comes after that of an Account.
 type sharedPacer struct {
 	name  string // of the lockstep, or ""

@@ -9,9 +9,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// This file follows the prefills that this node has booked, and ends them by a timer where no output shows their end. The novel-block
-// load is the prefill work that is booked on a backend. AutoMaxActive is --max-active auto.
-
 // BookedPrefill follows a request under AutoMaxActive from its booking to its first output. The lock of its backend's account
 // guards it.
 type BookedPrefill struct {

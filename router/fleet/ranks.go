@@ -10,14 +10,11 @@ import (
 	"kvca/state/session"
 )
 
-// An engine with data-parallel ranks has a cache and a batch for each. This file counts the load of each rank, so that a request can be
-// given the cheapest one. Novel work is the part of a prompt that a rank has to compute, in bytes of CBR, the canonical byte representation
-// of a prompt.
-
 // placedFade is the time after which work that was placed on a rank counts 37 % towards its cache's fill.
 const placedFade = 10 * time.Minute
 
-// RankLoads has the loads of one backend's data-parallel ranks.
+// RankLoads has the loads of one backend's data-parallel ranks. Each rank has a cache and a batch of its own, so a request can be
+// given the cheapest one.
 type RankLoads struct {
 	count atomic.Int32 // of ranks, as the engine tells; below 2 for a single one
 

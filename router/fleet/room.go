@@ -12,13 +12,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file reads how much room a backend has, from what all nodes have booked there and what its engine has taught. Room is KV memory,
-// time for prefill, and slots. The argument most is the limit of SetMaxActive. CBR is the canonical byte representation of a prompt.
-//
-// That limit is --max-active: a number of requests for each backend, 0 for none, or AutoMaxActive. The ledger has the loads that all nodes
-// have booked. A backend's owner is the node that grants its reservations. Described(b) is what the engine and the configuration say of b.
-// Pacing holds lower priorities back so that the streams of higher ones stay fast, and backends in lockstep are paced as one.
-
 // AutoMaxActive is the argument of SetMaxActive that limits each backend by its KV memory, its outstanding prefill and its
 // slots, by the rules of package kvca/router/queue/room.
 const AutoMaxActive = -1

@@ -4,13 +4,6 @@ import (
 	"kvca/router/queue/room"
 )
 
-// A scrape is one reading of an engine's metrics. This file records it, and learns from it how much room the engine has. Room is booked
-// only under AutoMaxActive.
-//
-// AutoMaxActive is --max-active auto, under which an engine's KV memory, pending prefill and slots limit its requests. To book room is to
-// count each request against those. In the other modes only the slots are learned. AccountOf(b) has b's bookings and what was learned, and
-// Of(b) is its fleet, or nil. Metrics are frozen if they stand still although the engine answers.
-
 // EngineMetrics is what one scrape says of an engine's room.
 type EngineMetrics struct {
 	// Known is false if the engine has no gauges of its requests, or has stopped answering for them.

@@ -12,9 +12,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// These tests draw a cache, a tier and traffic from a seed, and compare the size that the router learns with what the simulated engines
-// hold in the end. drawn_fleet_test.go plays a draw.
-
 var firstSizeDraw = flag.Uint64("first-draw", 1001, "the first seed of TestStudyLearnedSizesAreNearTheTruth; the rule was made on those below 1000")
 
 // sizeTolerance is by how much of the truth a learned size may differ.

@@ -6,13 +6,6 @@ import (
 	"kvca/router/estimate"
 )
 
-// This file has the rule that learns a cache's size: the size is the depth at which returning prompts stop hitting. A prompt's depth is how
-// many tokens of prompts its engine has been sent since it last had that one. An engine evicts the deepest first.
-//
-// Say a cache is taken to hold 400,000 tokens. Prompts that return from depths of 90,000 and 140,000 hit, and those from 210,000, 260,000
-// and 330,000 miss. The size falls to just below 210,000. Had the one from 140,000 missed and the deeper ones hit, the size would stay: whatever has
-// lost that prompt, it was no lack of room. A hit counts at the depth of its prompt, so it proves no room by going on into the last answer.
-
 const (
 	// binsPerDoubling divides depths into steps of 9 %.
 	binsPerDoubling = 8
@@ -33,6 +26,14 @@ const (
 )
 
 // sizeVotes has the outcomes of the prompts that have returned to one cache. The zero value has none. It has no lock.
+//
+// The size of a cache is the depth at which returning prompts stop hitting. A prompt's depth is how many tokens of prompts its
+// engine has been sent since it last had that one. An engine evicts the deepest first.
+//
+// Say a cache is taken to hold 400,000 tokens. Prompts that return from depths of 90,000 and 140,000 hit, and those from 210,000,
+// 260,000 and 330,000 miss. The size falls to just below 210,000. Had the one from 140,000 missed and the deeper ones hit, the
+// size would stay: whatever has lost that prompt, it was no lack of room. A hit counts at the depth of its prompt, so it proves
+// no room by going on into the last answer.
 type sizeVotes struct {
 	// majority is by how much hits outweigh misses at each depth.
 	majority [depthBins]float32

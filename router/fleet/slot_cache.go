@@ -8,10 +8,8 @@ import (
 	"kvca/router/estimate"
 )
 
-// Engines such as llama.cpp keep one whole prompt in each slot, and the slot's next request overwrites it. This file follows which
-// prompts this node has put into those slots. A chain is the block hashes of a prompt, and CBR is its canonical byte representation.
-
-// SlotCache is what this node has put into the slots of one backend.
+// SlotCache is what this node has put into the slots of one backend. Engines such as llama.cpp keep one whole prompt in each
+// slot, and the slot's next request overwrites it.
 type SlotCache struct {
 	mu              sync.Mutex
 	requests, bytes int64 // that are not over; bytes of CBR

@@ -9,19 +9,6 @@ import (
 	"kvca/router/estimate"
 )
 
-// An engine runs a limited number of requests at once: its slots. Further ones wait in its own queue, however little they have
-// to compute. A backend has two such numbers:
-//
-//   - engineSlots is what the engine runs, as far as is known. It prices the wait in the engine.
-//   - AllowedSlots is what the gateway lets it have. It keeps requests in the gateway's queue.
-//
-// Take a vLLM that tells no number, under --max-active 32. Both are 32 at first. If requests then queue behind 16 running ones,
-// its engineSlots become 16, and its AllowedSlots stay.
-//
-// A Sourced value says where it is From, and its zero value is unknown. Described has the slots that the configuration or the engine has
-// told (FromConfig, FromEngine), or else those that are assumed for such an engine (FromDefault). The argument of SetMaxActive is
-// --max-active: the requests for a backend of speed 1, 0 for no limit, or AutoMaxActive.
-
 // engineQueue is what the scrapes have shown of one engine's requests. The bypass are those that no node has booked there.
 // Its lock comes after that of the backend's account of memory.
 type engineQueue struct {
@@ -39,6 +26,14 @@ type engineQueue struct {
 
 // engineSlots returns the first of these that is known: the slots as told, as learned, as a number of SetMaxActive implies,
 // and as assumed. The caller holds the queue's lock.
+//
+// Requests beyond an engine's slots wait in its own queue, however little they have to compute. A backend has two such numbers:
+//
+//   - engineSlots is what the engine runs, as far as is known. It prices the wait in the engine.
+//   - AllowedSlots is what the gateway lets it have. It keeps requests in the gateway's queue.
+//
+// Take a vLLM that tells no number, under --max-active 32. Both are 32 at first. If requests then queue behind 16 running ones,
+// its engineSlots become 16, and its AllowedSlots stay.
 func engineSlots(b *Backend) Sourced[int] {
 	described := b.Described().Slots
 	if described.From != "" && described.From != FromDefault {

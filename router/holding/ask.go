@@ -6,16 +6,6 @@ import (
 	"kvca/state/session"
 )
 
-// This file decides whether a turn runs at once, or waits for a place: room for its prompt in a cache. A resident is a session that has a
-// place, its home is that cache, and it yields when it gives the place up. A question is a single request that is not expected to go on. A
-// stay is the turns in a row for which a session has claimed its place, so a Stay of 0 marks a question. The refill time is how long an
-// engine takes to compute as much as its cache holds. Keeping a place pays if the pause is short against that time. CBR is the canonical
-// byte representation of a prompt.
-//
-// The Fleet is one model's caches at this moment, and its Table has the places. Fleet.Pays says that keeping places pays for this model. A
-// chain is the hashes of a prompt's blocks. A probe is one of those blocks: a later prompt that has it continues the session. A paused
-// session keeps its place for the time Keep.
-
 const (
 	// A session has minStay turns before it yields to another tenant, and maxStay before it yields to any
 	// waiter. Each change costs a whole prefill, and delays the sessions that end a batch: by 4 % at a

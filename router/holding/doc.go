@@ -11,6 +11,10 @@
 // rest of its prompt, and must leave some for the residents' growth, which is measured. Their share of a cache falls when they miss
 // it, and rises while they hit it and others wait. Misses after a flush don't count: see session.FlushFilter.
 //
+// A question is a single request that is not expected to go on. A stay is the turns in a row for which a session has claimed its
+// place, so a Stay of 0 marks a question. A resident's home is the cache of its place. Its probe is one block of its prompt: a
+// later prompt that has this block continues the session.
+//
 // Under --max-active auto, the queue's account says how much memory all running requests use, and paused sessions come on
 // top. What has no place takes questionShare of the residents' share at most. Nothing holds such requests, so a batch of them
 // would otherwise keep out the sessions of an earlier class.
@@ -38,7 +42,7 @@
 //     judged. Beyond those that it takes to judge it, they keep their place only through a short pause.
 //   - Holding a single question saves nothing for itself either, but questions could take all the room. While
 //     others wait, they have questionShare of the caches, and beyond that wait too.
-//   - A resident runs on until it has to yield: the residents of its cache have outgrown that, its tenant has more
+//   - A resident runs on until it has to yield, or give its place up: the residents of its cache have outgrown that, its tenant has more
 //     than its share, or it has had its stay while others wait. A stay ends early where waiters near the end of their hold.
 //   - Any other turn waits until a cache has room, or its engine has idled for longer than the turn can cost. Questions
 //     that are not held leave each cache at least one session.

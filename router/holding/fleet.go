@@ -7,11 +7,6 @@ import (
 	"kvca/state/session"
 )
 
-// This file reads how full the caches of one model are, and whether a waiting session may enter. A place is a session's room in a cache.
-// A resident has one: its turn runs, or it has paused and keeps the place. A question is a single request that is not expected to go on.
-// The refill time is how long an engine takes to compute as much as its cache holds. Holding pays if the sessions' pauses are short
-// against that time. CBR is the canonical byte representation of a prompt.
-
 const (
 	// A newcomer leaves the residents room to grow for growthTurns turns. Otherwise they would soon overfill the engine, and evict each other.
 	growthTurns = 3

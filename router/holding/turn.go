@@ -7,16 +7,10 @@ import (
 	"kvca/state/session"
 )
 
-// Under --session-wait, each turn of a session needs a place: room for its prompt in a cache. This file follows a turn after Fleet.Ask. A
-// resident is a session that has a place, because it runs or has paused. A question is a single request that is not expected to go on. A
-// stay is the turns in a row for which a session has claimed its place. The refill time is how long an engine takes to compute as much as
-// its cache holds. Keeping a place pays if the pause is short against that time. CBR is the canonical byte representation of a prompt.
-//
-// A Fleet is a reading of one model's caches, and the Table has the places of all sessions. A turn that Waits goes on with Enter. Settle
-// moves its place to one of the caches that it is given. Pause keeps the place for the next turn, and End frees it. A cache's generation
-// counts how often it has lost its contents.
-
 // Turn is one turn's part of a cache, from Fleet.Ask until Pause or End. It belongs to one goroutine.
+//
+// A turn that Waits goes on with Enter. Settle moves its place to one of the caches that it is given. Pause keeps the place for
+// the next turn, and End frees it.
 type Turn struct {
 	table Table
 	place session.Place

@@ -2,6 +2,9 @@
 //
 // Without --max-active all of them have, except a llama.cpp whose shared context is full. With --max-active 4, a backend that runs four requests is full. Under auto, a scheduler
 // has judged the room, and the request brings its grant.
+//
+// Gathering keeps the streams of a high priority on few engines, and leaves the others to lower priorities. Backends in lockstep take every step
+// together, and count as one engine.
 package limit
 
 import (
@@ -18,9 +21,6 @@ import (
 	"kvca/router/queue/room"
 	"kvca/router/tables"
 )
-
-// A grant lists the backends on which a scheduler has found room for the request. Gathering keeps the streams of a high priority on few
-// engines, and leaves the others to lower priorities. Backends in lockstep take every step together, and count as one engine.
 
 // Limits says which of the eligible backends have room for a request.
 type Limits struct {

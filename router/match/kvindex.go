@@ -7,14 +7,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file works out what each backend holds of a prompt by the KV index, which has what engines report in their cache events. The block
-// map is only the gateway's estimate of that. A tier is where a block lies, such as GPU or CPU memory. A checkpoint is a saved state at
-// which a hit can end, in models with linear attention or a sliding window.
-//
-// m.set.Facts describes the backends that may take the request, the eligible. Precise marks those that are routed by the index. m.Ratio is
-// the prompt's bytes for each token. m.Walk is the block map's answer: Matched is the leading blocks that a backend holds, and Expected
-// adds those of requests in flight.
-
 // TierWeights are what a block counts for in each tier, against one that must be
 // computed: to load it from a slower one takes time too. Indexed by kvindex.Tier.
 type TierWeights [kvindex.Tiers]float64

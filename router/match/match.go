@@ -5,6 +5,11 @@
 //
 // The figures come from the block map, or from the KV index where that covers a backend. The session table adds where the
 // conversation was served last (session.go). A Reach keeps what was known of the prompt, to explain a miss afterwards (reach.go).
+//
+// In this package, i is an index among the eligible backends, and s is a backend's number on this node. A backend is expected to
+// hold the blocks of the requests that are on their way to it. A block's fan counts the different blocks that have followed it,
+// so a large fan marks a shared prefix. A backend's generation grows whenever it loses its cache. Packages router and fleet
+// explain the other terms.
 package match
 
 import (
@@ -20,15 +25,6 @@ import (
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
 )
-
-// CBR is the canonical byte representation of a prompt, and its chain is the hashes of its blocks. A mark is the hash at the end of a
-// message. A block's fan counts the different blocks that have followed it. A backend is expected to hold the blocks of the requests that
-// are on their way to it.
-//
-// The block map (tables.Locations) is the router's own record of which backend holds which block, and forgets a block after its TTL. The KV
-// index has what engines themselves report. The eligible backends are those that can take the request. An i is an index among them, and an
-// s is a backend's number on this node, which Backend.Slot and Turn.Slot hold too. A cache of slots (Slotted) is another thing: it keeps
-// one whole prompt in each slot, as llama.cpp does. A backend's generation grows whenever it loses its cache.
 
 // Match is what the eligible backends hold of a request's prompt.
 type Match struct {

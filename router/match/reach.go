@@ -11,18 +11,12 @@ import (
 	"kvca/state/cbr"
 )
 
-// This file records how far a prompt was known when its backend was chosen, so that the router can tell later why the request has missed
-// the cache. Lengths are bytes of CBR, the canonical byte representation of a prompt.
-//
-// A chat's first turn of 8,000 bytes went to backend a. That is busy, so the second turn goes to b, which holds only the system prompt of
-// 2,000. Here is then 2,000, and Eligible and Seen are 8,000: the choice of b has cost 6,000 bytes. Had a restarted, Eligible would be
-// 2,000 and Gone 8,000.
-//
-// A mark is the hash at the end of a message. A ghost is a block that the block map has dropped and still remembers, with its fate: why it
-// was dropped. Slots are caches that keep one prompt each.
-
 // Reach says how far a prompt was known in four places when its backend was chosen, in leading bytes of CBR. It explains the
 // request's miss afterwards, and no decision reads it.
+//
+// A chat's first turn of 8,000 bytes went to backend a. That is busy, so the second turn goes to b, which holds only the system
+// prompt of 2,000. Here is then 2,000, and Eligible and Seen are 8,000: the choice of b has cost 6,000 bytes. Had a restarted,
+// Eligible would be 2,000 and Gone 8,000.
 type Reach struct {
 	// Here is on the chosen backend, and Eligible on any that could take the request. With OnSlots, Eligible leaves the chosen one out.
 	Here, Eligible int64
@@ -62,7 +56,8 @@ type Reach struct {
 	OnSlots bool
 }
 
-// reachFinder works out one Reach, from what the decision knew and from the ghosts. It changes none of its inputs.
+// reachFinder works out one Reach, from what the decision knew and from the ghosts. It changes none of its inputs. A ghost is a
+// block that the block map has dropped and still remembers, with its fate: why it was dropped.
 type reachFinder struct {
 	tables *tables.Tables
 	req    *query.Query

@@ -12,15 +12,11 @@ import (
 	"kvca/state/session"
 )
 
-// This file looks a request up in the session table, which has each conversation's last turn from all nodes. The table still knows a
-// conversation's backend when the block map has forgotten its blocks.
-//
-// An agent returns after a long pause with 50,000 bytes of CBR. Its last turn had 48,000 and went to the third eligible backend, but the
-// block map has only the system prompt left. Known and PastTTL are then true, Backend is 2, and Expired is 48,000.
-//
-// An i is an index among the eligible backends. The field Slot of a turn is a backend's number.
-
 // Session is what the session table knows of one request: where its conversation was served last, and what else has used a backend.
+//
+// The table still knows a conversation's backend when the block map has forgotten its blocks. An agent returns after a long pause
+// with 50,000 bytes of CBR. Its last turn had 48,000 and went to the third eligible backend, but the block map has only the system
+// prompt left. Known and PastTTL are then true, Backend is 2, and Expired is 48,000.
 type Session struct {
 	tables *tables.Tables
 	req    *query.Query

@@ -9,17 +9,11 @@ import (
 	"kvca/state/cbr"
 )
 
-// The block map believes that all continuations of a prefix stay cached. For backends of the kind
-// CacheSlots, this file corrects that belief by the conversations that used them since. The
-// session table has those, from all nodes.
-
-// A cache of slots, as in llama.cpp, holds one whole prompt in each slot, and the slot's next request overwrites it. A conversation's
-// home is the backend of its last turn. The field Slot of a turn is a backend's number.
-//
-// Lengths are bytes of CBR, the canonical byte representation of a prompt. Match.Held[i] is how much of the prompt the eligible backend i
-// need not compute, and Longest is the most of those. Match.Shared is the prefix that many conversations begin with.
-
 // SlotView is what one decision knows of the request's conversation on caches of slots.
+//
+// The block map believes that all continuations of a prefix stay cached. A cache of slots, as in llama.cpp, holds one whole
+// prompt in each slot, and the slot's next request overwrites it. So the conversations that have used such a backend since
+// correct that belief. The session table has those, from all nodes.
 type SlotView struct {
 	// Known says that the last turn went to the eligible backend Home, so long ago as Pause.
 	Known     bool

@@ -14,19 +14,6 @@ import (
 	"kvca/state/session"
 )
 
-// This file decides when a model's agents take turns under --session-wait auto, and for how long one may be held.
-//
-// Say 40 agents begin, and need twice the cache that the engines have. At first no request asks for a place, which is its session's part
-// of a cache. When the first dozen have come, a node sees that the caches fill (see forecast), and puts a note that all nodes find. From
-// then on every request takes a place. The first agent that finds no room waits, and puts a second note: the agents take turns. Each hold
-// renews that note, so they do until an hour after the last one.
-//
-// That needs the caches' size. Where it is in doubt, agents wait only after the first evictions. Where the caches hold less than they
-// should, the turns begin once a node measures that the engines thrash.
-//
-// Two other notes stop that where it harms. Requests that can't be held may take the places, so that the agents only wait. Or held clients
-// may leave, such as behind a proxy with a short timeout. A note is a hash in the table of sessions, whose age all nodes know.
-
 const (
 	// settlesIn is how long it takes until the requests from before a thrashing have left the caches, if none of them had a place. A miss in
 	// that time does not show that the sessions with a place take too much.
@@ -96,6 +83,19 @@ type Turns struct {
 }
 
 // Auto is the state of --session-wait auto for one model. It is safe for concurrent use.
+//
+// Say 40 agents begin, and need twice the cache that the engines have. At first no request asks for a place, which is its
+// session's part of a cache. When the first dozen have come, a node sees that the caches fill (see forecast), and puts a note
+// that all nodes find. From then on every request takes a place. The first agent that finds no room waits, and puts a second
+// note: the agents take turns. Each hold renews that note, so they do until an hour after the last one.
+//
+// That needs the caches' size. Where it is in doubt, agents wait only after the first evictions. Where the caches hold less than
+// they should, the turns begin once a node measures that the engines thrash.
+//
+// Two other notes stop that where it harms. Requests that can't be held may take the places, so that the agents only wait. Or
+// held clients may leave, such as behind a proxy with a short timeout.
+//
+// A note is a hash in the table of sessions, whose age all nodes know.
 type Auto struct {
 	tables *tables.Tables
 	fleet  *fleet.Fleet

@@ -1,5 +1,6 @@
-// Package place gives sessions their places in the caches, under --session-wait. Package holding has the rules, and auto.go
-// says when they apply under the value auto.
+// Package place gives sessions their places in the caches, under --session-wait. Package holding has the rules, and auto.go says
+// when they apply under the value auto. A place is the room that a session keeps in a backend's cache between its turns, and a
+// resident is a session that has one.
 package place
 
 import (
@@ -13,9 +14,6 @@ import (
 	"kvca/router/tables"
 	"kvca/state/session"
 )
-
-// A place is the room that a session keeps in a backend's cache between its turns. A resident is a session that has one. Holding a turn
-// back pays if the sessions' pauses are short enough to keep their places. CBR is the canonical byte representation of a prompt.
 
 // Attempt is what a place needs to know of the ticket that has used it.
 type Attempt interface {

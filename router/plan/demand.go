@@ -12,14 +12,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// A demand tells the scheduler of the queue what a request needs. Its homes are the backends on which it would start sooner than
-// elsewhere, because they have its prompt cached or its model loaded.
-//
-// A Plan is one routing decision in the making. Eligible has the backends that can take the request, and its Groups are the available
-// prefill engines. Match has what each backend holds of the prompt: Longest is the most, and NovelOn what is left to compute, both in
-// bytes. Offer has their prices. A need is the memory for the prompt and the answer, and the prefill. The memory depends on the layout of
-// an engine's cache.
-
 // Demand describes the request for a scheduler, which sees neither its prompt nor the block map. The size is not set under a number.
 // Where the engines' layouts differ, the need is the largest. Call LookUp first, and only Close, ReadEngines or ReadFavorites afterwards.
 func (p *Plan) Demand(histories *query.Histories) (d *admission.Demand, size room.Size) {

@@ -6,15 +6,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// This file turns a plan into the Decision that people read: the chosen backend, the reason, and what became of each other member, which
-// is a backend of the model. The KV index has what engines report of their caches; the block map is the gateway's estimate.
-//
-// A plan has the result of each stage of routing. Eligible lists the backends that can take the request, and i is an index into that list.
-// Match is what they hold of the prompt: Held in bytes, Walk in blocks of the block map, and IndexMatches in tokens of the KV index. Limits
-// says which have room, and Offer has the candidates with their costs. The chain is the hashes of the blocks of the prompt's canonical byte
-// representation (CBR). A backend is Precise if the KV index decides what it holds. A pin is the only backend that can answer, and a grant
-// is the booking by the owner, the node that keeps the backend's load.
-
 // Decision records that the eligible backend i was chosen.
 func (p *Plan) Decision(g ledger.Grant, i int) Decision {
 	b, matched := p.Eligible.Backends[i], 0

@@ -1,5 +1,8 @@
 // Package plan holds the values of one decision, from the request to the offer. It explains them to people as a Decision,
 // and to a scheduler as a demand.
+//
+// A demand's homes are the backends on which the request would start sooner than elsewhere, because they have its prompt cached
+// or its model loaded. In this package, i is an index among the eligible backends.
 package plan
 
 import (

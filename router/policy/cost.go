@@ -17,17 +17,6 @@ import (
 	"kvca/state/session"
 )
 
-// This file has the settings of the default policy, and gathers the facts that package cost prices. A cost is a time, given as the bytes
-// of CBR (the canonical byte representation of a prompt) that the model prefills in that time. Novel bytes are those that a backend has
-// not cached. Residents are the sessions whose last turn ran on a backend. A slot is one of the requests that an engine runs at once, and
-// a cache of slots keeps one whole prompt in each.
-//
-// An Offer is what a policy writes for one decision. Its Order lists the eligible backends, each with its cost beyond its load, and the
-// request goes where the sum of both is least. The policy's method order fills o.Input from the request (o.req), the eligible backends
-// (o.set) and what they hold of the prompt (o.match), and has o.Prices price it. A mirror is the router's estimate of a backend's cache.
-// Its pressure goes from 0, while it is empty or idle, to 1, where it evicts blocks in use. A session's home is the backend of its last turn or,
-// failing that, of its parent's.
-
 // CostConfig are the constants of the cost policy. The zero value is not
 // usable: start from DefaultCost.
 type CostConfig struct {

@@ -16,17 +16,6 @@ import (
 	"kvca/state/session"
 )
 
-// An order (ledger.Order) lists the backends among which their owner chooses: it adds each one's load to its cost, and books the least
-// sum. A candidate's Slot is the backend's number, and its Ref is its index among the eligible backends. A free slot is room for one more
-// request on an engine. CBR is the canonical byte representation of a prompt.
-//
-// A backend's owner is the node that counts its load for the cluster. Eligible backends are those that could take the request, and a pin
-// binds it to one of them. Novel is the prefill that a backend would have to compute, Bypass counts its requests from outside the gateway,
-// and Slowness is 1 over its relative speed.
-//
-// A decision calls Reset, Fill, LimitOrder and Reserve, in that order. The grant names the booked candidate, and Cancel gives it back.
-// limits says which backends are offered: those with room, or if all seem full, those that the request may use.
-
 // Config has the fields of router.Config that policies read.
 type Config struct {
 	ActiveBytes float64
@@ -35,7 +24,9 @@ type Config struct {
 	Guard       Guard
 }
 
-// Offer is the order that a policy writes: the candidates, and what each costs beyond its load.
+// Offer is the order that a policy writes: the candidates, and what each costs beyond its load. A decision calls Reset, Fill,
+// LimitOrder and Reserve, in that order. The grant names the booked candidate, and Cancel gives it back. limits says which
+// backends are offered: those with room, or if all seem full, those that the request may use.
 type Offer struct {
 	tables *tables.Tables
 	fleet  *fleet.Fleet

@@ -10,10 +10,6 @@ import (
 	"kvca/router/queue/room"
 )
 
-// Under --max-active auto a request books memory before the length of its answer is known. This file forecasts that from earlier requests
-// of the same kind. A room.History has what those have taken: the tokens of their answers, their time, and the tokens for each byte of
-// their prompts. CBR is the canonical byte representation of a prompt, and its chain is the hashes of its blocks.
-
 // maxHistories bounds the kinds of requests that are learned apart, at about 1 kB each. Further ones share one history.
 const maxHistories = 1 << 13
 
@@ -27,7 +23,8 @@ type requestKind struct {
 	hasMedia, leavesHeadroom bool
 }
 
-// Histories has what each tenant's requests have taken, under AutoMaxActive.
+// Histories has what each tenant's requests have taken, under AutoMaxActive. A request books memory before the length of its
+// answer is known, so earlier requests of the same kind forecast it.
 type Histories struct {
 	mu      sync.Mutex
 	byKind  map[requestKind]*room.History

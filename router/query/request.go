@@ -134,8 +134,7 @@ type Request struct {
 	// OthersWait says that a request which is no less important would take the slot that this one leaves. It is for callers
 	// with a queue of their own.
 	OthersWait bool
-	// Rank is its priority, and has nothing to do with data-parallel ranks. Under AutoMaxActive it decides how much of an engine the
-	// request leaves free for higher priorities.
+	// Priority decides, under AutoMaxActive, how much of an engine the request leaves free for higher priorities.
 	Priority room.Priority
 	// Tenant names whose answers tell the length of this one under AutoMaxActive. It may be empty.
 	Tenant string

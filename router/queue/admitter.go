@@ -8,18 +8,18 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// Two requests of the pools aya and llama have ended, and both pools are of one group. The round asks the scheduler once for that group.
-// It names a waiter of this node and one of gw-2. The first is woken, and gw-2 gets a message for the second.
-//
-// A poll is a round that a timer starts for all pools with waiters. A pool is in fallback while this node stands in for the node that
-// should schedule it. Only polls admit waiters in fallback. Otherwise a node would refill each of its slots the moment it is free, and its
-// peers would never get one.
-
 // maxAdmissionsPerRound bounds the time for which a round holds the lock, and for which a new chat waits behind a burst. It is the
 // scheduler's MaxAdmissions.
 const maxAdmissionsPerRound = 64
 
 // admitter turns the events of a round into admissions. It has no lock, timer or goroutine: its caller holds Queue.mu.
+//
+// Say two requests of the pools aya and llama have ended, and both pools are of one group. The round asks the scheduler once for
+// that group. It names a waiter of this node and one of gw-2. The first is woken, and gw-2 gets a message for the second.
+//
+// A poll is a round that a timer starts for all pools with waiters. A pool is in fallback while this node stands in for the node
+// that should schedule it. Only polls admit waiters in fallback. Otherwise a node would refill each of its slots the moment it is
+// free, and its peers would never get one.
 type admitter struct {
 	local     *waitlist.List       // this node's waiters
 	scheduler *admission.Scheduler // the waiters that this node schedules, its peers' included

@@ -8,15 +8,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// Nodes talk by the messages of package queuemsg. A waiter's node sends Wait to the scheduler, and Leave if the waiter goes. The scheduler
-// answers Admit, or Decline if it can't schedule that waiter. Started then says that the request shows in the backend's load, and Finished
-// that a request has ended. The scheduler also announces which pools have waiters (QueueNonEmpty, QueueEmpty), so that arrivals at other
-// nodes don't overtake them. Such a pool is contended there.
-//
-// An entry is one waiter. A local one always stands in Queue.local, by e.listed. It also stands in this node's Queue.scheduler, by
-// e.scheduled, unless a peer schedules it and has all of this node's engines (engine_lists.go). A peer's waiter stands only there. An
-// Admission is the room that a request was given, until the router has booked the request on a backend.
-
 const (
 	// maxContended bounds the pools with remote waiters that are tracked.
 	maxContended = 4096
@@ -38,6 +29,15 @@ type Peers interface {
 }
 
 // cluster gives this node's waiters to their schedulers, and passes the peers' messages to its parts. Queue.mu guards it.
+//
+// Nodes talk by the messages of package queuemsg. A waiter's node sends Wait to the scheduler, and Leave if the waiter goes. The
+// scheduler answers Admit, or Decline if it can't schedule that waiter. Started then says that the request shows in the backend's
+// load, and Finished that a request has ended. The scheduler also announces which pools have waiters (QueueNonEmpty, QueueEmpty),
+// so that arrivals at other nodes don't overtake them. Such a pool is contended there.
+//
+// An entry is one waiter. A local one always stands in Queue.local, by e.listed. It also stands in this node's Queue.scheduler,
+// by e.scheduled, unless a peer schedules it and has all of this node's engines (engine_lists.go). A peer's waiter stands only
+// there.
 type cluster struct {
 	queue *Queue
 	peers Peers // nil on a single node

@@ -30,13 +30,12 @@
 // deadlines. The scheduler has the waiters of the pools that this node schedules. On a
 // single node both hold the same waiters.
 //
-// After Share, each group has one scheduler in the cluster, which has the waiters
-// of all nodes (state/queuemsg has the messages). A request's memory and deadline stay with its own
-// node. That node schedules the waiter itself if the scheduler is unreachable, is silent for announceTTL, or
-// declines, for example because it has no engine of the pool. Two nodes may then briefly schedule one pool and admit too many, but no
-// waiter is lost. Queue.Fallback tells if that lasts. The scheduler
-// drops a remote waiter when its link ends, or five seconds after its deadline. Other nodes learn
-// within a tick that a pool has waiters; until then their requests can overtake.
+// After Share, each group has one scheduler in the cluster, which has the waiters of all nodes (package queuemsg has the messages). A
+// request's memory and deadline stay with its own node. That node schedules the waiter itself if the scheduler is unreachable, is
+// silent for announceTTL, or declines, for example because it has no engine of the pool. Two nodes may then briefly schedule one pool
+// and admit too many, but no waiter is lost. Queue.Fallback tells if that lasts. The scheduler drops a remote waiter when its link
+// ends, or five seconds after its deadline. Other nodes learn within a tick that a pool has waiters; until then their requests can
+// overtake.
 //
 // Nodes need not list or reach the same engines. The scheduler admits a waiter only onto engines that its node can use, and that node
 // fills the engines which the scheduler lacks (engine_lists.go). A passing difference in an engine's health moves no waiter. Nodes that

@@ -10,19 +10,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// Nodes may list or reach different engines. For example, the
-// scheduler can use the engines A and B, and gw-2 can use B and C. The scheduler's announcements and admissions carry
-// a fingerprint of {A, B}. gw-2 has another one, so it asks for the list, and finds two differences:
-//
-//   - It lacks A, and tells the scheduler. Its waiters keep their turn there, but are admitted only onto B.
-//   - C is extra: the scheduler can't see its room. So gw-2's waiters also stand in gw-2's own scheduler, for C alone. Whichever of
-//     the two admits a waiter first withdraws it from the other.
-//
-// Several nodes may have the same extra engine. Each gives it its first waiter, and only at polls, so that none keeps the engine by
-// refilling it at once. A node that is lucky there has younger waiters left, so the scheduler serves the others first.
-//
-// While the lists are equal, all this costs one comparison for each admission. A list is sent only after a change.
-
 const (
 	// disagreeFor is for how long two nodes must differ about an engine's health before that counts. With the default health checks, nodes
 	// notice a silent engine up to 6.6 s apart. An engine that one of them does not list counts at once.
@@ -74,6 +61,19 @@ func (c *cluster) fingerprint(pool string) uint64 {
 }
 
 // comparisons has the pools in which this node has other engines than their scheduler.
+//
+// Nodes may list or reach different engines. For example, the scheduler can use the engines A and B, and gw-2 can use B and C.
+// The scheduler's announcements and admissions carry a fingerprint of {A, B}. gw-2 has another one, so it asks for the list, and
+// finds two differences:
+//
+//   - It lacks A, and tells the scheduler. Its waiters keep their turn there, but are admitted only onto B.
+//   - C is extra: the scheduler can't see its room. So gw-2's waiters also stand in gw-2's own scheduler, for C alone. Whichever of
+//     the two admits a waiter first withdraws it from the other.
+//
+// Several nodes may have the same extra engine. Each gives it its first waiter, and only at polls, so that none keeps the engine
+// by refilling it at once. A node that is lucky there has younger waiters left, so the scheduler serves the others first.
+//
+// While the lists are equal, all this costs one comparison for each admission. A list is sent only after a change.
 type comparisons struct {
 	cluster *cluster
 	byPool  map[string]*comparison

@@ -5,9 +5,6 @@ import (
 	"time"
 )
 
-// In fallback a node admits its own waiters, and tries the scheduler again
-// after fallbackFor. That bridges a reload or a pause. If it lasts, the node's clients get only the room that the scheduler's leave.
-
 const (
 	// lastingFallback is for how long a node must keep falling back before it counts as outside the queue.
 	lastingFallback = 10 * time.Second
@@ -17,6 +14,9 @@ const (
 )
 
 // Fallback says why a node admits its own waiters. The zero value is a node that shares the queue.
+//
+// In fallback a node admits its own waiters, and tries the scheduler again after fallbackFor. That bridges a reload or a pause.
+// If it lasts, the node's clients get only the room that the scheduler's leave.
 type Fallback struct {
 	// Scheduler is the node that should admit them.
 	Scheduler string

@@ -6,18 +6,16 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// Nodes must agree on a group's name, which decides its scheduler. A group is
-// named after its first model. A node that lacks an engine may lack that model.
-//
-// For example, one engine serves the models aya and llama, and all others only llama. gw-2 lacks that engine, so it calls the group llama,
-// and its peers call it aya. Waits, admissions and announcements name the group's model, and a node adopts one that sorts before its
-// own. So gw-2 takes aya, and sends its waiters to the same scheduler as its peers.
-
 // adoptFor is for how long a node keeps a peer's name, from the last message of a node whose own name that is. Each change of the name
 // moves all waiters, so it must outlast the pauses between a quiet node's requests.
 const adoptFor = time.Minute
 
 // GroupNames is implemented by a Fleet whose nodes may each have another name for a group.
+//
+// Nodes must agree on a group's name, which decides its scheduler. A group is named after its first model. A node that lacks an
+// engine may lack that model. For example, one engine serves the models aya and llama, and all others only llama. gw-2 lacks that
+// engine, so it calls the group llama, and its peers call it aya. Waits, admissions and announcements name the group's model, and
+// a node adopts one that sorts before its own. So gw-2 takes aya, and sends its waiters to the same scheduler as its peers.
 type GroupNames interface {
 	// GroupModel returns the model after which this node would name the pool's group. It also returns the one that it has adopted
 	// instead, and until when, or "".

@@ -9,10 +9,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// Say a request waits at gw-2, and this node schedules its pool. gw-2 sends Wait, and
-// the waiter joins this node's own in Queue.scheduler. When its turn comes, gw-2 gets Admit. Meanwhile this node announces that the pool
-// has waiters, so that no arrival at a third node overtakes it. cluster.go has gw-2's side.
-
 const (
 	// maxRemoteWaiters bounds the remote waiters that this node schedules.
 	maxRemoteWaiters = 65536
@@ -21,6 +17,10 @@ const (
 )
 
 // remoteWaiters are the peers' waiters that this node schedules. Queue.mu guards it.
+//
+// Say a request waits at gw-2, and this node schedules its pool. gw-2 sends Wait, and the waiter joins this node's own in
+// Queue.scheduler. When its turn comes, gw-2 gets Admit. Meanwhile this node announces that the pool has waiters, so that no
+// arrival at a third node overtakes it. The type cluster has gw-2's side.
 type remoteWaiters struct {
 	cluster *cluster
 	waiters map[admission.WaiterID]*entry

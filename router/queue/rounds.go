@@ -11,10 +11,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// A request ends and finds no round running, so its goroutine runs one. Meanwhile 50 requests arrive and a peer sends 20 messages. All
-// of them go into the inbox, and no caller waits. The first goroutine returns to its request after its round, and a new one handles the 70
-// events in a single round.
-
 // rounds runs a function on batches of events, one batch at a time. It knows nothing of waiters, and holds no lock during that function.
 // Its methods may be called from any goroutine.
 type rounds struct {
@@ -104,6 +100,10 @@ func (e *events) addPool(pool string, isPoll bool) {
 }
 
 // inbox collects events for rounds, of which one runs at a time. No call waits for a round.
+//
+// Say a request ends and finds no round running, so its goroutine runs one. Meanwhile 50 requests arrive and a peer sends 20
+// messages. All of them go into the inbox, and no caller waits. The first goroutine returns to its request after its round, and a
+// new one handles the 70 events in a single round.
 type inbox struct {
 	mu     sync.Mutex
 	events events

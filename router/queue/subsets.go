@@ -10,11 +10,11 @@ import (
 	"kvca/state/ring"
 )
 
-// The scheduler admits some waiters onto only a part of their pool's engines. Such a part is a subset. It stands in the
-// scheduler as one more pool of the same group, so its waiters keep their place in the common order, and block no engine that they can't
-// use. Its name never leaves this node. engine_lists.go decides which waiters get one.
-
 // Subset selects some of a pool's engines. It is immutable.
+//
+// The scheduler admits some waiters onto only a part of their pool's engines. Such a subset stands in the scheduler as one more
+// pool of the same group, so its waiters keep their place in the common order, and block no engine that they can't use. Its name
+// never leaves this node. engine_lists.go decides which waiters get one.
 type Subset struct {
 	keys []uint64 // sorted
 	// isExtra says that keys has the selected engines, which the pool's scheduler lacks. Otherwise it has those that are left out.

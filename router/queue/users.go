@@ -8,8 +8,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// An end user is a person behind a tenant's key, as the request names them.
-
 const (
 	// userMemory is for how long after its last request an end user counts as a rival of the others.
 	userMemory = 5 * time.Minute

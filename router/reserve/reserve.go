@@ -4,7 +4,7 @@
 //
 //   - Ten copies of a new prompt arrive together. Each would take an idle backend, and the prompt would be computed ten times.
 //     So the first claims the prompt, and the other nine decide again once they know its backend. See claim.go.
-//   - A prefill engine can compute the prompt for less. The request then books a second leg there. See split.go.
+//   - A prefill engine can compute the prompt for less. The request then books a second leg there, and the engine that writes the answer fetches the cache. See split.go.
 package reserve
 
 import (
@@ -18,12 +18,6 @@ import (
 	"kvca/router/plan"
 	"kvca/state/ledger"
 )
-
-// The plan's offer lists the candidate backends with their costs; LimitOrder makes it heed which of them are full. To claim a prompt is to
-// say that this request is about to place it on a backend. A placement is the lock by which copies at the same node wait for that. A pair
-// is a candidate with the prefill engine, if any, that would compute its prompt.
-//
-// A request calls Open once, and then BeginDecision, Book and EndDecision for each decision.
 
 // The errors of Book. Nothing is booked after any of them.
 var (
@@ -41,7 +35,7 @@ type Service struct {
 	placements placements
 }
 
-// NewService returns a service for a configuration that ValidateSplit accepts.
+// NewService returns a service for a configuration that SplitConfig.Validate accepts.
 func NewService(split SplitConfig) *Service {
 	s := new(Service)
 	s.split.Store(&split)
@@ -71,6 +65,8 @@ func (s *Service) Peek(p *plan.Plan, needsRoom bool) (grant ledger.Grant, prefil
 }
 
 // Reservation is the load that one request has booked. A request may need several decisions, and keeps this value over all of them.
+//
+// A request calls Open once, and then BeginDecision, Book and EndDecision for each decision.
 type Reservation struct {
 	// Began is when the request arrived, on the router's clock.
 	Began time.Duration

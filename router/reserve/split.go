@@ -15,10 +15,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// A split request has two legs: a prefill engine computes the prompt, and a decode engine fetches that cache and writes the answer. This
-// file decides for each candidate whether such a pair costs less than working alone. The handover is the second request and the transfer.
-// Costs are times, given as the bytes of CBR (the canonical byte representation of a prompt) that the model prefills in that time.
-
 // SplitMode says when a request is split between a prefill and a decode engine.
 type SplitMode string
 
@@ -30,6 +26,9 @@ const (
 )
 
 // SplitConfig prices a split request. Start from DefaultSplit.
+//
+// The handover is the second request and the transfer. Costs are times, given as the bytes of CBR that the model prefills in that
+// time.
 type SplitConfig struct {
 	Mode SplitMode
 	// TransferRate is the bytes of KV cache a second between two engines. Too high, and

@@ -195,7 +195,7 @@ func TestEngineWithoutItsPartner(t *testing.T) {
 	}
 }
 
-// busierAtOwner grants the backend in slot 0 at a score that this node did not know of.
+// busierAtOwner grants backend number 0 at a score that this node did not know of.
 type busierAtOwner struct{ tables.Loads }
 
 func (l busierAtOwner) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {

@@ -1,4 +1,4 @@
-// Package routertest has a whole router in virtual time, for the tests of its stages.
+// Package routertest has a whole router in virtual time, for the tests of its stages. Package router explains the terms.
 package routertest
 
 import (
@@ -26,10 +26,6 @@ import (
 	"kvca/state/ledger"
 	"kvca/state/session"
 )
-
-// The ledger holds the backends' loads, and the block map which blocks of prompts each is believed to have cached. A backend's part of that
-// map is its mirror. Routing returns a ticket, which stands for the booked request: Begin marks the start of its answer, Observe and
-// ObserveOutput report its tokens, and Close gives its load back. The phase cbr.Bootstrap is a conversation's first turn.
 
 // Rig is a router with its real ledger and block map, in virtual time.
 type Rig struct {

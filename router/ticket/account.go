@@ -2,19 +2,18 @@ package ticket
 
 import "kvca/router/fleet"
 
-// Every token of a prompt is cached, new, or missed for a cause. The engine counts the cached ones. The rest is divided by how
-// far the prompt was known in each place at the decision: see match.Reach.
-//
-// A prompt has 10,000 tokens. Its engine reports 2,000 as cached, another engine holds 5,000, and the previous turn with its
-// answer had 8,000. So 2,000 are cached, 3,000 elsewhere, 3,000 evicted and 2,000 new.
-//
-// A miss on the chosen backend is an eviction only if its cache may have filled. An engine that has room and lacks a prompt has lost it.
-//
-// A node finds a changed prompt only if it has seen an earlier one, and takes what was evicted before its start for new.
-// A node knows only the prompts that it has put into slots itself. In a cluster, whether a shared prefix was in another
-// backend's idle slot is therefore an estimate, which is right in the sum and not for each request.
-
 // Account says what became of a prompt's tokens. Cached, New, Evicted, Elsewhere and Lost add up to the prompt.
+//
+// The engine counts the cached ones. The rest is divided by how far the prompt was known in each place at the decision: see
+// match.Reach. Say a prompt has 10,000 tokens. Its engine reports 2,000 as cached, another engine holds 5,000, and the previous
+// turn with its answer had 8,000. So 2,000 are cached, 3,000 elsewhere, 3,000 evicted and 2,000 new.
+//
+// A miss on the chosen backend is an eviction only if its cache may have filled. An engine that has room and lacks a prompt has
+// lost it.
+//
+// A node finds a changed prompt only if it has seen an earlier one, and takes what was evicted before its start for new. A node
+// knows only the prompts that it has put into slots itself. In a cluster, whether a shared prefix was in another backend's idle
+// slot is therefore an estimate, which is right in the sum and not for each request.
 type Account struct {
 	// Cached is the engine's count, and New were in no earlier request.
 	Cached, New int64

@@ -18,17 +18,6 @@ import (
 	"kvca/state/session"
 )
 
-// This file makes the ticket of a booked request, and records the request's first effects: its tentative blocks, its session, the model
-// or adapter that it loads, and its slot in a cache that keeps one prompt a slot. Forgone is the time that requests have lost because no
-// further backend has their model. A leg is one half of a request that is split between a prefill and a decode engine. CBR is the
-// canonical byte representation of a prompt.
-//
-// A ticket is a request's reservation on one backend. It keeps what was believed at routing, so that the router can learn from the answer,
-// and frees the load when it is closed. A plan is the working state of one decision: the request (Query), the backends that could take it
-// (Eligible), what each has cached (Match), and their costs (Offer). The grant says which candidate was booked, and at what score, its load
-// plus its cost. Tentative blocks count as on their way to a backend until it answers. A mark is the hash at the end of a message.
-// recordTurn notes for all nodes that a key was last used on the ticket's backend: a session's, or an adapter's.
-
 // Config has the fields of router.Config that tickets read.
 type Config struct {
 	ExpectAbove int
@@ -169,8 +158,9 @@ func (r *planReader) noteAdapter(t *Ticket, i int, score float64) {
 	t.locations.recordTurn(r.Query.Adapter, 0, r.Query.Now)
 }
 
-// addForgone compares the score of a request that stays with its adapter to that of a random candidate,
-// as if that had the adapter too. Gains count against losses, so chance differences of load cancel out.
+// addForgone compares the score of a request that stays with its adapter to that of a random candidate, as if that had the
+// adapter too. Gains count against losses, so chance differences of load cancel out. Forgone is the time that requests have lost
+// because no further backend has their model.
 func (r *planReader) addForgone(m *fleet.Model, score float64) {
 	if !policy.IsByCost(r.Policy) || !r.Offer.Priced() {
 		return

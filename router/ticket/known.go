@@ -2,20 +2,20 @@ package ticket
 
 import "kvca/router/fleet"
 
-// This file works out how many of a prompt's tokens were cached somewhere in the fleet, and how far the engine's hit went. It begins with
-// the ticket's match.Reach, which has those lengths in bytes of CBR, the canonical byte representation of the prompt:
+// knownTokens is a match.Reach in tokens. Only what exceeds the hit explains a miss, so the zero value says that nothing was missed.
+//
+// A Reach has these lengths in bytes of CBR:
 //
 //	| system prompt | earlier turns        | previous answer | new message |
 //	0               Shared    Here         Seen              Seen+Answer   bytes
 //
-// The chosen backend was believed to hold the prompt up to Here, and some request has sent it up to Seen. A ruler converts bytes to tokens
-// between the points at which an engine has counted them.
+// The chosen backend was believed to hold the prompt up to Here, and some request has sent it up to Seen. A ruler converts bytes to
+// tokens between the points at which an engine has counted them.
 //
-// A hit that is shorter than expected may only show that the estimate was wrong. So each length has a least number of tokens, for which
-// the rest of the prompt is taken to be far denser. Instructions of 5,000 bytes and a record of 4,000 have 3,000 tokens. If the record
-// is 3 times as dense, the instructions have 882. A hit of 992 is then a whole one, although an even spread would give them 1,667.
-
-// knownTokens is a match.Reach in tokens. Only what exceeds the hit explains a miss, so the zero value says that nothing was missed.
+// A hit that is shorter than expected may only show that the estimate was wrong. So each length has a least number of tokens, for
+// which the rest of the prompt is taken to be far denser. Instructions of 5,000 bytes and a record of 4,000 have 3,000 tokens. If
+// the record is 3 times as dense, the instructions have 882. A hit of 992 is then a whole one, although an even spread would give
+// them 1,667.
 type knownTokens struct {
 	here     int64 // on the chosen backend; 0 if the hit covers that
 	eligible int64 // on any backend that could take the request

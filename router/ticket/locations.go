@@ -8,9 +8,6 @@ import (
 	"kvca/state/session"
 )
 
-// A chain is the hashes of a prompt's blocks, and a mark is the hash at the end of the request. The mirror is the block map's estimate of
-// a backend's cache. An announcement tells the peers of a request that is routed and not yet answered.
-
 // locations are a request's blocks in the block map. They are tentative from the booking on, and are learned as the answer
 // begins. Ticket.mu guards the last three fields.
 type locations struct {

@@ -15,23 +15,6 @@ import (
 	"kvca/state/session"
 )
 
-// An engine with data-parallel ranks has a cache for each, and its own balancer looks only at their load. So a
-// request that has its backend gets a rank there, the one with the least cost in bytes of CBR. That is the part
-// of the prompt which the rank has to compute, and:
-//
-//   - for a follow-up, the requests by which the rank is overloaded. Short conversations leave first.
-//   - for new work, the rank's requests and how full its cache is. A shared prefix is copied once its holder has
-//     had more work than the copy costs.
-//   - under --session-wait, the sessions that it would evict.
-//
-// The prices of package cost do not fit here. They are for engines that step apart, and that each have a known queue of
-// prefill and a mirror. Ranks have neither, and often step together.
-//
-// CBR is the canonical byte representation of a prompt. A Ticket is a request's reservation on its backend. The block map says which
-// backends hold which blocks, and its mirror is its estimate of one backend's cache; the KV index knows each rank's blocks from the
-// engine's events. A mark is the hash at the end of a request or message, and a place is a session's room in a cache. Novel work is what
-// has to be computed.
-
 const (
 	// A rank is overloaded when it has more requests than the least loaded one by both margins. Ranks of one
 	// engine often step together, so one that is far ahead slows all.
@@ -168,6 +151,18 @@ func (t *Ticket) expectOfRank(c *rankChoice, rank int) {
 }
 
 // rankChoice is one choice among the ranks of a backend. The slices are by rank, and lengths are bytes of CBR.
+//
+// An engine with data-parallel ranks has a cache for each, and its own balancer looks only at their load. So a request that has
+// its backend gets a rank there, the one with the least cost in bytes of CBR. That is the part of the prompt which the rank has
+// to compute, and:
+//
+//   - for a follow-up, the requests by which the rank is overloaded. Short conversations leave first.
+//   - for new work, the rank's requests and how full its cache is. A shared prefix is copied once its holder has
+//     had more work than the copy costs.
+//   - under --session-wait, the sessions that it would evict.
+//
+// The prices of package cost do not fit here. They are for engines that step apart, and that each have a known queue of prefill
+// and a mirror. Ranks have neither, and often step together.
 type rankChoice struct {
 	bytes     float64   // of the prompt
 	sequences int64     // of the request, each of which the engine counts

@@ -10,13 +10,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// This file measures how much of the recently sent prompts the engines compute again, which shows whether a model's caches are
-// overloaded. A chain is the hashes of a prompt's blocks, and CBR is its canonical byte representation.
-//
-// A Ticket follows one routed request. Its matched is how many blocks the backend was believed to hold, and timing.ahead the prefill that
-// others had booked there. The block map, which tables.Holds reads, is this node's estimate of the caches. It learns a request's chain at
-// the first output.
-
 const (
 	// recentPromptCount is the size of the table of recent prompts, at 8 bytes each. A prompt counts as
 	// recent for recentFor.
@@ -45,7 +38,8 @@ func (r *recentPrompts) age(hash uint64, now time.Duration) (time.Duration, bool
 	return age, entry>>stampBits == hash>>stampBits && age <= recentFor
 }
 
-// repeat says what a request repeats of a prompt that this node has routed a short while ago.
+// repeat says what a request repeats of a prompt that this node has routed a short while ago. How much of such prompts the
+// engines compute again shows whether a model's caches are overloaded.
 type repeat struct {
 	bytes int64         // of CBR, 0 for nothing
 	pause time.Duration // since that prompt's answer

@@ -5,16 +5,14 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file finds the prompts that put a cache's size to a test: those that return to the backend which had them. Such a prompt's depth is
-// how many blocks the backend has been sent in between. Package fleet learns the size from the depths at which they hit and miss.
-//
-// The mirror is the block map's estimate of a backend's cache. It knows the depth of what it holds, and estimates that of what it has
-// dropped. Lengths are bytes of CBR, the canonical byte representation of a prompt.
-
 // minTestedShare is the part of a prompt that must be tested. Errors in the ratio of bytes to tokens explain a smaller one.
 const minTestedShare = 0.125
 
 // returnedPrompt is what a request has of an earlier one on its backend. The zero value is nothing.
+//
+// A prompt that returns to the backend which had it puts the cache's size to a test. Its depth is how many blocks the backend has
+// been sent in between. The mirror knows the depth of what it holds, and estimates that of what it has dropped. Package fleet
+// learns the size from the depths at which they hit and miss.
 type returnedPrompt struct {
 	// The part from..to is tested. What comes before it has been used more recently, such as a system prompt.
 	from, to int64

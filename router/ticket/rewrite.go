@@ -8,9 +8,6 @@ import (
 	"kvca/router/query"
 )
 
-// An engine may compute a conversation again although it has evicted nothing, because its chat template renders earlier turns
-// differently than last time. Such a miss must not shrink what is known of the cache, and the operator needs its cause.
-
 // RewriteCause says why an engine's prompt changes where the client's does not.
 type RewriteCause string
 
@@ -26,6 +23,9 @@ const (
 )
 
 // Rewrite is a miss that a chat template explains. The zero value is none.
+//
+// An engine may compute a conversation again although it has evicted nothing, because its chat template renders earlier turns
+// differently than last time. Such a miss must not shrink what is known of the cache, and the operator needs its cause.
 type Rewrite struct {
 	Cause RewriteCause
 	// LostTokens were sent before, and computed again.

@@ -2,17 +2,17 @@ package ticket
 
 import "sync/atomic"
 
-// The router knows a prompt in bytes of CBR, its canonical byte representation, and the engine counts tokens. Tokens are not spread evenly:
-// prose has about 5 bytes a token, JSON 2, and an image counts as 4,096 bytes whether it has 250 tokens or 4,000. This file converts a place
-// in a prompt from bytes to tokens, by the places at which an engine has counted.
-//
-// Instructions of 5,000 bytes and a record of 4,000 have 3,000 tokens. Spread evenly, 1,667 would belong to the instructions. If the record
-// is 2.5 times as dense, they have 1,000. Once the engine has reported a hit of 992 tokens on these instructions, that count is used.
-
 // point is one place in a prompt, as the length of all before it.
 type point struct{ bytes, tokens int64 }
 
 // ruler has the places in one prompt whose tokens are known, in their order. The first is its start, and the last its end.
+//
+// It converts a place in the prompt from bytes to tokens. Tokens are not spread evenly: prose has about 5 bytes a token, JSON 2,
+// and an image counts as 4,096 bytes whether it has 250 tokens or 4,000.
+//
+// Say instructions of 5,000 bytes and a record of 4,000 have 3,000 tokens. Spread evenly, 1,667 would belong to the instructions.
+// If the record is 2.5 times as dense, they have 1,000. Once the engine has reported a hit of 992 tokens on these instructions,
+// that count is used.
 type ruler struct {
 	points [maxPoints]point
 	count  int

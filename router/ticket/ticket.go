@@ -1,6 +1,12 @@
 // Package ticket is the last stage of a decision. A ticket follows a booked request to its end: it gives the load back, and
 // learns from the answer.
 //
+// Its steps are Begin at the first output, the Observe methods at the end of a whole answer, and Close in any case. The prompt's
+// blocks are expected on the backend from the booking on, and are learned by Begin. If the request ends without Begin, Close
+// retracts them at the peers.
+//
+// Lengths are bytes of CBR, unless they are called tokens. Packages router and fleet explain the other terms.
+//
 // The plan's memory serves the next request at once, so Issue copies all that the ticket will need.
 package ticket
 
@@ -22,15 +28,6 @@ import (
 	"kvca/state/ledger"
 	"kvca/state/session"
 )
-
-// This file has the steps of a ticket, what it learns from the engine's token counts, and the memory that it books under AutoMaxActive.
-// CBR is the canonical byte representation of a prompt, and its chain is the hashes of its blocks. The novel-block load is the prefill
-// work that is booked on a backend. The mirror is the block map's estimate of a backend's cache. A place is a session's room in a cache.
-//
-// The steps are Begin at the first output, the Observe methods at the end of a whole answer, and Close in any case. The locations are the
-// prompt's blocks in the block map. They are expected on the backend from the booking on, and are learned by Begin. If the request ends
-// without Begin, Close retracts them at the peers. A verdict says whether the engine has kept or evicted what was expected in its cache, or
-// that this is unclear. A planReader fills a new ticket from the plan of its decision.
 
 // Ticket is one reservation and what is still owed for it. Its methods may be
 // called from any goroutine; each step is taken at most once.
@@ -559,7 +556,8 @@ func (t *Ticket) TimesEvents() bool {
 // NoteEvents is NoteTokens for a stream with one token in each event.
 func (t *Ticket) NoteEvents(events int64) { t.NoteTokens(float64(events)) }
 
-// NoteTokens is ticket.NoteTokens.
+// NoteTokens tells that the stream has had about so many tokens in all. Call it as its events arrive. It does nothing without
+// AutoMaxActive.
 func (t *Ticket) NoteTokens(tokens float64) {
 	if t.context != nil && t.streamed.Swap(int64(tokens)) < int64(tokens) {
 		t.Backend.Account().NoteProgress()

@@ -11,14 +11,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// A ticket follows one routed request. Its "begin" is the first output. A step writes one token of each running answer, and a slot is room
-// for one running request; Backend.Slot, however, is the backend's number. Prompts are measured in bytes of their canonical byte
-// representation (CBR), and "novel" bytes are those that the backend has to compute. Slowness is 1 over a backend's relative speed. Bypass
-// counts the requests that reach an engine without the gateway, and the mirror is the gateway's estimate of its cache. t.expectation.loads
-// says that the backend has to load the model first.
-//
-// startTiming runs when the request is booked, measureBegin at its begin, and measureEnd when it is released.
-
 // minStepTokens is the shortest answer whose time says more of steps than of overheads.
 const minStepTokens = 8
 
@@ -34,6 +26,9 @@ const minStepTokens = 8
 // Answers' token counts teach the rest: see ticket.go.
 
 // timing is what a ticket needs to measure its engine. Ticket.mu guards it.
+//
+// A request's begin is its first output. startTiming runs when the request is booked, measureBegin at its begin, and measureEnd
+// when it is released.
 type timing struct {
 	routed, began time.Duration
 	// prefill is the backend's novel-block load with this request's, in bytes of CBR; 0
@@ -180,7 +175,8 @@ func (t *Ticket) measurePrefill(bytes, own float64, took time.Duration) {
 	t.model.AddPrefill(sample)
 }
 
-// ObserveTimePerToken is ticket.ObserveTimePerToken.
+// ObserveTimePerToken tells how long the tokens of the whole stream took, or 0 if the stream did not show that. Without this
+// call, all tokens of ObserveOutput count as written after Begin, which is wrong for hidden reasoning.
 func (t *Ticket) ObserveTimePerToken(mean time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

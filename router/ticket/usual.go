@@ -4,8 +4,6 @@ import (
 	"time"
 )
 
-// This file has figures for the report on one request: what its work usually takes, and what it has waited behind. Nothing here takes a lock.
-
 // Pace is the usual time for one token of a model. A time is 0 until answers have shown it.
 type Pace struct {
 	// Prompt is for a token that is not cached, on the ticket's backend. Output is for a token of an answer, on an ordinary backend.

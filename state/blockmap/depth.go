@@ -6,12 +6,6 @@ import (
 	"kvca/state"
 )
 
-// This file tells how deep a block lies in its backend's cache: its depth is the number of blocks that the backend has used since. An
-// engine evicts the least recently used first, so a cache of 1,000 blocks holds a block of depth 900, and has lost one of depth 1,100.
-//
-// Counting them along the backend's list would take too long. So each list has a histogram of its locations by their deadlines, which
-// are their last use plus the TTL.
-
 const (
 	// spanCount is the most spans of a histogram.
 	spanCount = 16
@@ -20,6 +14,10 @@ const (
 )
 
 // histogram counts the locations of one list in spans of deadlines, the oldest span first. The zero value is that of an empty list.
+//
+// A block's depth is the number of blocks that its backend has used since. An engine evicts the least recently used first, so a
+// cache of 1,000 blocks holds a block of depth 900, and has lost one of depth 1,100. Counting them along the backend's list would
+// take too long.
 type histogram struct {
 	// from is the earliest deadline of a span. That of the first span is not set: it has all that is older than the second.
 	from, count [spanCount]uint32

@@ -2,6 +2,11 @@
 // prompt cache: hash -> locations, each with an idle TTL. It is best effort: a
 // wrong entry costs a slower answer, never a wrong one.
 //
+// A location says that one backend holds one block, until its deadline. A chain is the block hashes of a prompt, from its root to
+// its leaf, and a walk is the lookup of a chain. A backend's mirror is all its locations, bounded to the size of its cache. When
+// it loses its cache, its generation grows and its locations are void. A block whose last location goes leaves a ghost, which
+// explains later misses.
+//
 // # Data
 //
 // There is one kind of record, the entry, and it is a location. The first
@@ -13,7 +18,7 @@
 // and has 8 more in the index: 44 bytes a location, whether a block
 // has one of them or a thousand.
 //
-// Each entry is on up to three lists:
+// Blocks and locations are numbers of entries, with 0 for none. Each entry is on up to three lists:
 //
 //   - the locations of its block;
 //   - the locations of its backend, least recently used first, which is the
@@ -27,10 +32,9 @@
 // in one go (see index.go). Entries and buckets have no pointers; their memory is taken as the
 // map fills, and is kept.
 //
-// An incarnation holds a backend's locations between two calls of Void, which invalidates them all.
-// Void marks it dead and queues it, in constant time; walks skip what is dead, and the memory comes
-// back a piece at a time. A heap of incarnations by the deadline of their oldest location finds
-// what is next to expire. Its keys are only corrected at the top.
+// An incarnation (inc in the code) holds a backend's locations between two calls of Void, which invalidates them all. Void marks
+// it dead and queues it, in constant time; walks skip what is dead, and the memory comes back a piece at a time. A heap of
+// incarnations by the deadline of their oldest location finds what is next to expire. Its keys are only corrected at the top.
 //
 // Tentative locations (routed, unanswered requests) are a separate, smaller radix tree with a lock
 // of its own. It has whole chains for this node's requests, and suffixes for those of peers. Digest
@@ -60,10 +64,10 @@
 // blocks is learned in pieces from its end, so for some microseconds its end is known and its root
 // is not. No walk sees that, since walks begin at the root.
 //
-// Merge keeps the rule where it can: a delta refreshes its known ancestors, and a repaired block
-// never outlives its parent. If a run arrives without its prefix, the parent is marked in the same
-// way. A block with an unknown parent is linked to it once a chain contains both. MergeLazily
-// treats most turns of a long conversation as repairs, which leaves their ancestors untouched.
+// Peers send deltas, with blocks that were just used, and repairs, with blocks that this node may have missed. Merge keeps the
+// rule where it can: a delta refreshes its known ancestors, and a repaired block never outlives its parent. If a run arrives
+// without its prefix, the parent is marked in the same way. A block with an unknown parent, an orphan, is linked to it once a
+// chain contains both. MergeLazily treats most turns of a long conversation as repairs, which leaves their ancestors untouched.
 //
 // Fan-out is the number of children present in the map, kept in the parent. A child knows its
 // parent by entry and version, so a parent that went first is not mistaken for the block that has

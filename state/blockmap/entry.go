@@ -1,8 +1,5 @@
 package blockmap
 
-// This file stores the block map's locations. A location says that one backend holds one block of a prompt, until its deadline. An
-// incarnation has a backend's locations since it last lost its cache. The index is the hash table that finds entries.
-
 // entry is one location. The first location of a block also carries the block;
 // further ones refer to it. So there are exactly as many entries as locations,
 // one pool serves both, and removing any location frees one entry. 36 bytes;

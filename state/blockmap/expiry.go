@@ -4,9 +4,6 @@ import (
 	"time"
 )
 
-// This file finds and removes the locations whose time is over. A location says that one backend holds one block. An incarnation has a
-// backend's locations since it last lost its cache; after such a loss the earlier ones are void.
-
 // expiryHeap is a heap of the incarnations that have locations, by the deadline of the oldest. Its
 // keys are lazy: an incarnation's oldest location is refreshed or removed without telling the heap,
 // which can only make the true deadline later, and the key is set right when it comes to the top.

@@ -6,25 +6,6 @@ import (
 	"kvca/state"
 )
 
-// A prompt that an engine has evicted looks like a new one, since the map has dropped it too. To tell them apart, a block
-// leaves a ghost of 8 bytes when its last location goes. Ghosts explain misses, and show how large a cache is. Decisions read
-// them only while caches are found to be larger than their mirrors.
-//
-// The table has one position for each hash, and a newer ghost overwrites an older one. That costs little, because any ghost
-// that survives proves all the blocks before it.
-//
-// For the same reason most blocks of a long chain need no ghost, which would cost each a cache miss. Those leave one at which a
-// chain has ended or branched, those that a peer has reported, and milestones: the first 16 blocks, then every 2nd, from block 32
-// every 4th, from 64 every 8th, and from 128 every 16th. A prompt that leaves a dropped chain between two milestones is
-// recalled up to the earlier one, which is at most 11 % short.
-//
-// A location says that one backend holds one block; it is void once that backend has lost its cache. A mirror is a backend's locations,
-// bounded to the size of its cache.
-//
-// Each location is an entry, whose inc names an incarnation: one backend's locations between two losses of its cache. A dead one is void.
-// backendState.added counts all locations that a backend has ever got, and so serves as the clock of its evictions. backendState.mirror is the
-// mirror's bound in blocks, and the generation grows with each loss of the cache.
-
 const (
 	// maxGhostBytes holds half a million ghosts, which are 67 million tokens in blocks of 512 bytes.
 	maxGhostBytes = 4 << 20
@@ -106,6 +87,18 @@ type Recalled struct {
 }
 
 // Ghosts is what the map remembers of a chain's dropped blocks.
+//
+// A prompt that an engine has evicted looks like a new one, since the map has dropped it too. To tell them apart, a block leaves
+// a ghost of 8 bytes when its last location goes. Ghosts explain misses, and show how large a cache is. Decisions read them only
+// while caches are found to be larger than their mirrors.
+//
+// The table has one position for each hash, and a newer ghost overwrites an older one. That costs little, because any ghost that
+// survives proves all the blocks before it.
+//
+// For the same reason most blocks of a long chain need no ghost, which would cost each a cache miss. Those leave one at which a
+// chain has ended or branched, those that a peer has reported, and milestones: the first 16 blocks, then every 2nd, from block 32
+// every 4th, from 64 every 8th, and from 128 every 16th. A prompt that leaves a dropped chain between two milestones is recalled
+// up to the earlier one, which is at most 11 % short.
 type Ghosts struct {
 	// Deepest is indexed by Fate.
 	Deepest [fates]Recalled

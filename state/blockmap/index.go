@@ -7,9 +7,6 @@ import (
 	"unsafe"
 )
 
-// An entry is the record that one backend holds one block. A block's first entry is found by its hash. Each further location of it is
-// found by that hash and its incarnation, which stands for the backend since it last lost its cache.
-
 // index finds entries by a 32-bit key. It is a hash table with open addressing, in shards that
 // double one by one, so no call rehashes more than one shard. Adding an entry, removing one and
 // looking for an unknown key each touch one cache line in most cases, and no other entry.

@@ -6,16 +6,6 @@ import (
 	"kvca/state"
 )
 
-// This file records that a backend holds a chain, the block hashes of a prompt from its first block (root) to its last (leaf). A location
-// says that one backend holds one block. Its generation counts the losses of its cache, and its incarnation has the locations of the
-// current one; earlier ones are void. Its mirror bounds them to the cache's size.
-//
-// Blocks and locations are numbers of entries, with 0 for none. A block's first location also stands for the block, and the others are
-// "further" ones. An entry's fan counts the blocks that follow it. The flag incompletePrefix says that a backend may hold such a block
-// without this one, so a walk (the lookup of a chain) must not skip it. Deadlines are in ticks, the map's unit of time. A ghost is a trace
-// that a dropped block leaves, to explain later misses. Learning gives one to a chain's last block, and to milestones: blocks at growing
-// distances from the root. The prefetch and lookahead calls only warm the CPU's cache.
-
 // Learn records that s, in generation gen, holds every block of chain, refreshes the blocks that
 // were known, and returns what has changed. It does nothing if gen is not the current generation of
 // s.

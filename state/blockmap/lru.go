@@ -1,12 +1,5 @@
 package blockmap
 
-// This file keeps each backend's locations in the order of their last use. A location says that the backend holds one block, until its
-// deadline. An incarnation has a backend's locations since it last lost its cache. A merged location comes from a peer.
-//
-// Each location is an entry, and the lists link entries by their indexes, with 0 for none. A block's parent is the block before it in the
-// prompt. It is kept newer than its descendants, so that a prompt is evicted from its end. m.expiry is a heap of the incarnations, by when
-// each next has a location to expire, and in.at is 0 for one that is not in it.
-
 // append makes entry i the most recently used location of its incarnation.
 func (m *Map) append(i uint32, e *entry) {
 	in := m.incs.at(uint32(e.inc))

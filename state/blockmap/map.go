@@ -9,10 +9,6 @@ import (
 	"kvca/state"
 )
 
-// This file has the map and what it keeps for each backend. A location says that one backend holds one block of a prompt; it is tentative
-// while its request is not answered. Its generation counts the losses of its cache, and each loss makes its locations void. Its mirror is
-// its locations, bounded to the size of its cache. A ghost remembers a dropped block.
-
 // Map says which backend is believed to hold which block. It is safe for
 // concurrent use; readers don't block each other.
 type Map struct {

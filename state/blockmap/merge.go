@@ -7,16 +7,6 @@ import (
 	"kvca/state"
 )
 
-// This file applies what peers send: a delta has blocks that were just used, and a repair has blocks that this node may have missed. A
-// location says that one backend holds one block. Its generation counts the losses of its cache, and its incarnation has the locations of
-// the current one. Its mirror bounds them to the cache's size. A location expires at its deadline, which a refresh moves to one TTL after
-// the use. A piece is as many blocks as are written in one hold of the lock.
-//
-// Blocks and locations are both uint32 indexes into m.entries, with 0 for none. A block's entry is also its first location, and addFurther
-// adds others. Each incarnation keeps its locations in a list by deadline, unless it is marked unsorted. An orphan is a block whose parent
-// is not known. Learn is what records this node's own requests, and a walk is the lookup of a prompt's chain of blocks. Times are in ticks
-// of about a millisecond.
-
 // Run is a path of blocks that one backend holds, in the form that nodes exchange.
 type Run struct {
 	// Parent is the block before the first one; 0 for a root, or if unknown.

@@ -7,21 +7,6 @@ import (
 	"kvca/state"
 )
 
-// This file lets two nodes compare their maps. A digest has one sum for each bucket of block hashes. Where the sums differ, Page lists
-// which blocks of those buckets a backend holds. Each such pair of a block and a backend is a location.
-//
-// Page must not hold the lock for long, so the map changes between its calls. Say a backend has the blocks A to F, linked from the newest
-// to the oldest:
-//
-//	A → B → C → D → E → F
-//
-// The first call emits A, B and C, and the Cursor marks C. The next call goes on at D. But if a request has used C meanwhile, C has moved
-// to the front, and its link leads to A again. The mark notices that, since C's deadline has changed. Paging then goes back to an earlier
-// mark, or to the front, and skips the locations that expire later than C did. So it emits D, E and F.
-//
-// A deadline is a location's last use plus the TTL. The list is that of an incarnation: all that a backend has got since it last lost
-// its cache. A list that is unsorted may have a later deadline behind an earlier one, so it must be read to its end.
-
 const (
 	// pagePiece is how many locations are looked at for each hold of the lock.
 	pagePiece = 128
@@ -34,6 +19,15 @@ const (
 )
 
 // Cursor is a position in one backend's locations, for Page. The zero Cursor is before the newest one.
+//
+// Page must not hold the lock for long, so the map changes between its calls. Say a backend has the blocks A to F, linked from
+// the newest to the oldest:
+//
+//	A → B → C → D → E → F
+//
+// The first call emits A, B and C, and the Cursor marks C. The next call goes on at D. But if a request has used C meanwhile, C
+// has moved to the front, and its link leads to A again. The mark notices that, since C's deadline has changed. Paging then goes
+// back to an earlier mark, or to the front, and skips the locations that expire later than C did. So it emits D, E and F.
 type Cursor struct {
 	marks    [marks]pageMark // positions passed, in this order
 	n        int

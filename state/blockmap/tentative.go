@@ -9,8 +9,6 @@ import (
 	"kvca/state"
 )
 
-// A chain is the block hashes of a prompt. A backend's generation counts how often it was voided, which means that it lost its cache.
-
 // tentative keeps the blocks of requests that are routed but not yet answered, in a radix tree.
 // Adding or removing a chain takes one step for each branch on its way, not one for each block.
 type tentative struct {

@@ -7,14 +7,6 @@ import (
 	"kvca/state"
 )
 
-// This file finds which backends hold how much of a chain, the block hashes of a prompt. A location says that one backend holds one block.
-// It is tentative while its request is not answered, and void once the backend has lost its cache. A block's fan-out counts the different
-// blocks that have followed it.
-//
-// Each location is an entry. A block's first entry also stands for the block, counts its locations, and links the others by more. An
-// entry's inc names an incarnation: one backend's locations between two losses of its cache. All those of a dead incarnation are void.
-// Tentative locations are kept apart, in a radix tree whose segments are runs of blocks that the same requests have.
-
 // walkPiece is how many blocks a walk looks up for each hold of the read lock.
 const walkPiece = 1024
 

@@ -5,10 +5,6 @@ import (
 	"strings"
 )
 
-// This file positions an answer's format and the choice of tools. Most engines make a grammar of them and leave the prompt alone, so five
-// questions about one document share its cache, whatever their JSON schemas. These members therefore stand behind the messages, except
-// for the models that are known to render them.
-
 // answerFormats are the top-level members that hold nothing else.
 var answerFormats = namesOf([]string{"response_format", "tool_choice", "parallel_tool_calls"})
 

@@ -6,17 +6,17 @@
 //
 // # Included members and their order
 //
-// Members that engines are known to render (rules.go) come before the messages, since changing one
-// can change the prompt from its start. Members known not to affect the prompt are left out:
-// sampling, output, transport and accounting. Unknown members follow the last message as one
-// digest, so one that changes with each request costs the last block, not the conversation. Options
-// lets an operator move any member for a model. There are two exceptions to what is left out:
-// kv_transfer_params is included when it carries prompt_token_ids, which replace the prompt; and
-// max_tokens and max_completion_tokens are included when truncate_prompt_tokens is negative,
-// because the prompt is then cut to leave room for them.
+// Members that engines are known to render (rules.go) come before the messages, since changing one can change the prompt from its
+// start. They are the configuration. Members known not to affect the prompt are left out: sampling, output, transport and
+// accounting. Unknown members follow the last message as one digest, so one that changes with each request costs the last block,
+// not the conversation. Options lets an operator move any member for a model. There are two exceptions to what is left out:
+// kv_transfer_params is included when it carries prompt_token_ids, which replace the prompt; and max_tokens and
+// max_completion_tokens are included when truncate_prompt_tokens is negative, because the prompt is then cut to leave room for
+// them.
 //
-// An answer's format and the choice of tools are in that digest too, unless the model is known to
-// render them (answer_format.go).
+// An answer's format and the choice of tools are in that digest too, unless the model is known to render them (answer_format.go).
+// Most engines make a grammar of them and leave the prompt alone, so five questions about one document share its cache, whatever
+// their JSON schemas.
 //
 // Some nested members are left out because no engine renders them: a content part's cache_control
 // and prompt_cache_breakpoint, which clients move to the newest message on each turn; the status of
@@ -115,6 +115,10 @@
 // The members of the top level stay where they are and are written to the destination in order.
 // After the JSON syntax, the model is the first thing to be validated. The same pass notes where the
 // long top-level values lie in the body (LongValues), so that no later reader walks through them again.
+//
+// The Encoder reads from e.body and appends to e.out. A method that reads returns false for a faulty body, and leaves the error
+// in e.err. e.members locates the members of the open objects in e.out: those of an object f begin at f.base, and are dropped
+// from that list when it ends. A value is framed if it stands between a tag byte and the end byte.
 //
 // # Bounds
 //

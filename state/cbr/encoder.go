@@ -6,10 +6,6 @@ import (
 	"io"
 )
 
-// This file reads the top level of a JSON request, on the way to its canonical byte representation (CBR): an encoding of everything that
-// can change the prompt. It also has the errors for a bad body, and notes where the messages end. A member is one key of a JSON object
-// with its value. The head is the leading system messages.
-
 // Encoder reads requests. It is made to be kept and used again, by one goroutine
 // at a time; the zero value is ready.
 type Encoder struct {

@@ -1,8 +1,5 @@
 package cbr
 
-// The canonical form is the canonical byte representation (CBR) of a request, and its chain is the hashes of that form's blocks. A
-// bootstrap request begins a conversation, and a follow-up has an earlier answer in it.
-
 // Endpoint is a client endpoint whose requests have a canonical form.
 type Endpoint uint8
 

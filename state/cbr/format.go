@@ -1,7 +1,5 @@
 package cbr
 
-// This file has the bytes that frame a request's canonical byte representation (CBR), and reads values that are already encoded.
-
 // The framing bytes of a CBR. None of them occurs in UTF-8, nor in the three-byte
 // form that stands for a lone surrogate, so text needs no escapes and no length
 // before it. Package documentation has the grammar.

@@ -6,14 +6,6 @@ import (
 	"github.com/dchest/siphash"
 )
 
-// In a request's canonical byte representation (CBR), each image, sound, video or file stands as a digest: a short hash of its content.
-// Padding then makes it as long as a text with as many tokens. This file finds media, and estimates their tokens.
-//
-// The Encoder reads JSON and appends to e.out; its reading methods return false for malformed input. In the encoding, bytes from tagFirst
-// on are tags, and never part of a text. A string is tagString, its text and tagEnd, and a member of an object is its bare key followed by
-// its value. e.members[f.base:] are the members of the object f, as offsets into e.out. Other stands for any endpoint whose schema is
-// unknown.
-
 // mediaKind is a kind of media, by the letter that stands for it in a CBR.
 type mediaKind byte
 

@@ -7,9 +7,6 @@ import (
 	"slices"
 )
 
-// This file reads JSON objects and puts their members in a canonical order, so that equal requests give equal bytes. A member is one key
-// with its value. The output is the request's canonical byte representation (CBR) so far.
-
 // member is a member of an object still being read, by offsets into the output:
 // its key is out[key:value], its encoded value out[value:end].
 type member struct{ key, value, end uint32 }

@@ -5,14 +5,6 @@ import (
 	"fmt"
 )
 
-// This file encodes the messages of a conversation and their content for the canonical byte representation (CBR), and notes whether the
-// request is a follow-up. It also keeps the Outline, which tells a caller where the tools, the system text and the messages lie.
-//
-// The Encoder reads JSON and appends to e.out in one pass. A method that reads returns false after a fault, which is then in e.err. Tags
-// are the bytes from tagFirst on, which frame values and occur in no text. e.members locates the members of the open objects in e.out;
-// those of an object f begin at f.base, and are dropped from that list when it ends. A shape names the schema of an object. Media stand in
-// the CBR as a digest of their content.
-
 // message reads one message, or one item of a responses input. Nothing in its
 // encoding depends on what comes before or after it.
 func (e *Encoder) message() bool {

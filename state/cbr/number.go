@@ -5,9 +5,6 @@ import (
 	"strconv"
 )
 
-// This file reads JSON numbers, and writes them as the client did or in one canonical spelling. Framed means between a tag byte and an
-// end byte.
-
 // decimal is a JSON number in its parts, as slices of the body.
 type decimal struct {
 	whole, frac, exp      []byte // digits only

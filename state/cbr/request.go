@@ -7,15 +7,6 @@ import (
 	"strconv"
 )
 
-// This file reads the top-level members of a body that need special care. Some describe the request, such as stream and max_tokens.
-// Others go into its canonical byte representation (CBR) in a changed form: the prompt, the system text and thinking. Other is any
-// endpoint without a CBR, such as embeddings.
-//
-// The Encoder reads JSON from e.body and appends its encoded form to e.out. A method that reads a value returns false for a faulty body,
-// and leaves the error in e.err. An encoded value begins with a tag byte that no UTF-8 text has, such as tagString, and tagEnd closes a
-// string, number, array or object. tagPrompt stands before the prompt; the members that are not the prompt are "configuration".
-// e.members[f.base:] are the members of the open object f, as offsets into e.out. e.ends records where messages end.
-
 // Request is what the encoder found in a body, besides its CBR.
 type Request struct {
 	Endpoint Endpoint

@@ -7,9 +7,6 @@ import (
 	"strings"
 )
 
-// This file decides where each top-level member of a request stands in its canonical byte representation (CBR): before the messages,
-// behind them, or nowhere. A member is rendered if an engine's chat template makes it part of the prompt.
-
 // builtinOut names the top-level members that cannot change the rendered prompt. The
 // names come from the request models of vLLM, SGLang, TGI, llama.cpp and the OpenAI
 // client, and from what coding agents send; a trailing * stands for any ending.

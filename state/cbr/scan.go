@@ -1,9 +1,5 @@
 package cbr
 
-// This file is the JSON parser: it checks each value of the body and appends its encoded form to the output in the same step. Framed
-// means between a tag byte and an end byte. A method returns false once it has recorded a fault. The output is the canonical byte
-// representation (CBR), in which two spellings of one prompt are equal, so that their hashes show a shared prefix.
-
 // MaxDepth is how deeply arrays and objects may nest, the body's own object
 // included.
 const MaxDepth = 256

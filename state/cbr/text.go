@@ -6,8 +6,6 @@ import (
 	"unicode/utf8"
 )
 
-// This file decodes JSON strings into the output, several bytes at a time, and checks their escapes and their UTF-8.
-
 const (
 	ones  = 0x0101010101010101
 	highs = 0x8080808080808080

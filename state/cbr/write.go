@@ -9,13 +9,6 @@ import (
 	"kvca/state/chain"
 )
 
-// This file writes the canonical byte representation (CBR) of a request that the Encoder has read. A member is one key of the JSON body
-// with its value. The configuration is the members that can change the prompt from its start, such as the model. A digest is a short hash
-// that stands for a piece of media, or for the members that no engine is known to render.
-//
-// The Encoder has already encoded each member, and f is the body's top-level object. Bytes from tagDigest upwards occur only as framing.
-// The encoded prompt begins with the byte tagPrompt, and e.ends has the offsets in it at which messages end. e.swap is scratch memory.
-
 // write writes the CBR and returns its length: what the encoding starts with, the
 // configuration in order, tools and system text, the messages, and the digest of
 // unknown members.

@@ -7,9 +7,6 @@ import (
 	"github.com/dchest/siphash"
 )
 
-// A chain has one hash for each full block of a prompt's canonical bytes. That hash, the block's name, covers the block and the name
-// before it, so it stands for the whole prefix. A segment is a run of blocks whose hashes a Cache can return at once.
-
 // Bounds of a block size, in bytes. Below the lower one a block is shorter than
 // the name of the block before it; above the upper one few prompts have a block.
 const (

@@ -5,8 +5,6 @@ import (
 	"sync/atomic"
 )
 
-// A source is the cache of one rank of a backend, as its events describe it. A key is this index's own hash of a block.
-
 // HitEnd says whether a cache hit can end with a block. Layers with linear attention or a sliding
 // window can go on only from a checkpoint: a block at whose end their state was kept.
 type HitEnd uint8

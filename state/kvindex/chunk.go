@@ -6,8 +6,6 @@ import (
 	"unsafe"
 )
 
-// This file hands out the memory of the index's hash tables in small pieces, and counts them against one bound.
-
 // Chunks are small, so that a table's partly filled ones waste little. They are allocated in pairs,
 // since a pair of either kind exactly fills one of Go's size classes.
 const (

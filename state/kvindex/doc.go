@@ -1,6 +1,9 @@
 // Package kvindex knows exactly which engine holds which block of which prompt: it is fed by the
 // engines' KV events, directly or through peers.
 //
+// A source is the cache of one rank of a backend, as its events describe it. A tier is where a source keeps a block, such as GPU
+// or CPU memory.
+//
 // # Keys
 //
 // An engine's hash of a block means nothing outside the engine. So each block gets
@@ -9,10 +12,9 @@
 //	root  = SipHash(key; "kv" | block size | length of LoRA name | LoRA name | salt)
 //	key_i = SipHash(key; key_{i-1} | tokens, 4 bytes each | extras)
 //
-// all little-endian, where the extras (MixExtra) are 8 bytes, and none where the block
-// depends on nothing else. The keys of a prompt are computed in the same way, so
-// a lookup needs no engine hash. Where events carry no tokens, the engine's hashes
-// are computed from the prompt instead (package enginehash), and the key is
+// all little-endian, where the extras (MixExtra) are 8 bytes, for what a block depends on besides its tokens, such as an image,
+// and none where it depends on nothing else. The keys of a prompt are computed in the same way, so a lookup needs no engine hash.
+// Where events carry no tokens, the engine's hashes are computed from the prompt instead (package enginehash), and the key is
 // SipHash(key; engine's hash | what tells the algorithm and its seed apart).
 //
 // # Data

@@ -11,14 +11,6 @@ import (
 	"kvca/state/chain"
 )
 
-// This file has the KV index, which knows the blocks that engines report, with its listing and the sweep that frees its memory. A source is
-// the cache of one rank of a backend. An entry names its sources by number, in groups of 48. A source that is reset or closed leaves a dead
-// number, which the sweep takes out of all entries.
-//
-// A block's entries lie side by side in its shard's table, under the same hash. The first is its "head", with one source and the block's
-// first two tokens (the sample). Each further one is a group, with one bit for each source. A tier is where a source keeps the block, such
-// as GPU or CPU memory. Lookups see only the sources that are set "live".
-
 // Index says which source holds which block. It is safe for concurrent use.
 type Index struct {
 	key    chain.Key

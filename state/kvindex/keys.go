@@ -10,9 +10,6 @@ import (
 	"kvca/state/enginehash"
 )
 
-// An engine's hash of a block means nothing outside that engine. So the index computes its own, the key, which is the same for all
-// engines and nodes. Extras are what a block depends on besides its tokens, such as an image.
-
 // keyer computes the keys of a run of blocks: each is a hash of the one before, the block's tokens,
 // and what else its identity depends on. Without extras the hashed input is shorter, so the
 // encoding is unambiguous.

@@ -8,14 +8,6 @@ import (
 	"kvca/state/enginehash"
 )
 
-// This file finds how much of a prompt each source holds. A source is the cache of one rank of a backend, and a key is this index's own
-// hash of a block. A block's entries name its holders: the head has one, and each group has up to 48 with neighbouring numbers. A tier is
-// where a block lies, such as GPU or CPU memory.
-//
-// A block's entries lie side by side in its shard's table, the head first. The head also has the block's first two tokens, in the bits of
-// sampleBoth. A checkpoint is a saved state at which a hit can end, in models with linear attention or a sliding window. For other models
-// all matched blocks are usable.
-
 // batch is how many blocks are looked up or prefetched at a time: enough to overlap their cache
 // misses, and few enough to take about a microsecond.
 const batch = 16

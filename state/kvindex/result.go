@@ -7,9 +7,6 @@ import (
 	"kvca/state/enginehash"
 )
 
-// A source is the cache of one rank of a backend. A tier is where a block lies, such as GPU or CPU memory. A checkpoint is a saved state at
-// which a hit can end, in models with linear attention or a sliding window.
-
 // Match is how much of a prompt a backend holds.
 type Match struct {
 	// Tokens are the leading tokens held, whole blocks of them, and never the last

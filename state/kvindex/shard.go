@@ -5,9 +5,6 @@ import (
 	"sync"
 )
 
-// This file records which sources hold a block. A source is the cache of one rank of a backend. A tier is where it keeps the block, such as
-// GPU or CPU memory.
-
 // A block's holders are entries of its shard's table, side by side under its key.
 // The first is its head: one holder, and the block's first two tokens. Every other
 // is a group: up to 48 holders whose numbers are neighbours and that have the block

@@ -9,15 +9,6 @@ import (
 	"kvca/state/enginehash"
 )
 
-// This file opens, resets and closes a source, lists its blocks for peers, and prefetches memory for its events. The feeder is the
-// goroutine that applies those events. An engine names a block by its own hash, and the index by a key that is the same on all nodes. A
-// tier is where a block lies, such as GPU or CPU memory. The sweep removes the entries of a retired id.
-//
-// The index says which engines have which blocks in their KV caches, by the events that they publish. Its entries lie in shards, and each
-// names its source by an id. Store and Remove feed a source from events, and Put from a peer's copy. A table keeps its entries in the order
-// of their hashes, so a hash can serve as a cursor. hashAt is 0 for an empty position of a table. A checkpoint is a block at which a model
-// with linear attention or sliding windows can resume.
-
 // Source is one stream of events: a backend's, or one of its data-parallel ranks. Store, Remove,
 // SetCheckpoint, Put, Reset, SetLive and Close are called by its feeder, one at a time; all else by any
 // goroutine. Concurrent changes are safe too, but their order is undefined.

@@ -7,15 +7,6 @@ import (
 	"kvca/state/enginehash"
 )
 
-// This file applies stored and removed blocks to a source, the cache of one rank of a backend. An engine names a block by its own hash,
-// and the index by a key that is the same on all nodes. A tier is where a block lies, such as GPU or CPU memory. The watcher passes each
-// change on to peers. The sweep frees the entries of sources that were reset or closed.
-//
-// The source's table known maps each engine hash to its key and its number of copies. A block whose key can't be computed is there with
-// the key 0, so that its removal is no error. A key from tokens depends on the key of the block before, which the keyer holds in last. A
-// source with origin.Named is of an engine whose events have no tokens: its keys come from the engine's hashes, which Named computes for a
-// prompt.
-
 // Store takes blocks that the source holds now.
 //
 // It returns nil if all blocks were accepted. An event without tokens and block size, as offloading

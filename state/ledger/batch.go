@@ -7,13 +7,6 @@ import (
 	"kvca/state"
 )
 
-// This file sums up over all nodes what the running requests take of each backend: their contexts (Batch) and their KV memory (Memory). A
-// hold is one live reservation, and its holder is the node that routed the request. CBR is the canonical byte representation of a prompt.
-//
-// The ledger keeps each holder's part by backend number, and adds every change of a part to the sums in l.batches and l.rows. This node's parts
-// (Self) come from its holds, and a peer's from its reports. l.views has each backend's load as this node sees it. A hold is current while
-// its backend still has its number. at reads a table, and gives the zero value beyond its end.
-
 // Batch is the requests on one backend whose contexts are known. An engine reads all contexts of
 // its batch in every step. Requests may be below Load.Active.
 type Batch struct {

@@ -1,6 +1,5 @@
-// Package ledger books the load of backends: how much prefill work and how many
-// active requests this node has promised to each, and what it knows of other nodes'
-// promises.
+// Package ledger books the load of backends: how much prefill work and how many active requests this node has promised to each,
+// and what it knows of other nodes' promises. Prompts are measured in bytes of CBR, their canonical byte representation.
 //
 // Reserve chooses the candidate that costs least and adds the request's load to
 // it in one critical section, so that of a thousand requests that arrive at once

@@ -8,17 +8,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file books and releases holds, and records the loads that peers report. A hold is one live reservation, and its holder is the node
-// that routed the request; Self is this node. A backend number's incarnation changes when another backend gets that number. A note is the
-// owner's latest figure for the load of all other nodes. CBR is the canonical byte representation of a prompt.
-//
-// A backend's owner is the node that books the holds of all nodes on it. A Load is the bytes of prompt that are still to be computed
-// (Novel), and the number of requests (Active). A Batch counts the requests whose context is known, and sums up those contexts.
-//
-// A backend's row has three figures for the load of other nodes: granted sums up their holds here, reported is what they say of themselves,
-// and the third is the note. The backend's view is the load that decisions read: this node's own plus one of these. The owner takes granted,
-// or while it is new the greater of granted and reported. Other nodes take the note while it is valid, and else reported.
-
 // hold is one live reservation: 24 bytes, since there are many.
 type hold struct {
 	novel        int64

@@ -7,10 +7,6 @@ import (
 	"kvca/state"
 )
 
-// A hold is one live reservation, and its holder is the node that routed the request. A backend's view is its load as this node sees it. A
-// subtotal is one node's own load there, and a note is the owner's latest figure for all other nodes. A batch sums up the running requests'
-// contexts. CBR is the canonical byte representation of a prompt.
-
 // Ledger is the load of every backend and the reservations it consists of. Its
 // methods may be called from any goroutine.
 type Ledger struct {

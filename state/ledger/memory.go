@@ -7,9 +7,6 @@ import (
 	"kvca/state"
 )
 
-// This file has what each node reports of a backend beside its load: KV memory, requests by model, shared prefixes, and work by priority.
-// The ledger sums them up in batch.go. CBR is the canonical byte representation of a prompt.
-
 // Memory is what requests take of a backend's KV memory.
 type Memory struct {
 	// Prompts counts a prefix once, however many requests share it. Answers is what is kept free for those. Both

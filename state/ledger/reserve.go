@@ -7,9 +7,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file chooses the cheapest backend for a request, and books it in the same step. A view is a backend's load as this node sees it. A
-// hold is one live reservation, and its holder is the node that routed the request. CBR is the canonical byte representation of a prompt.
-
 // Candidate is one backend that a reservation may go to.
 type Candidate struct {
 	// Cost is what choosing this backend costs beyond its load, in bytes of CBR.
@@ -25,7 +22,7 @@ type Candidate struct {
 	MaxActive int32
 	// Ref is for the caller's use; the ledger ignores it.
 	Ref int32
-	// Slot is the backend's number.
+	// Backend is the backend's number.
 	Backend state.BackendNumber
 }
 

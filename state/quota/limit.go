@@ -8,10 +8,6 @@ import (
 	"time"
 )
 
-// This file has the limit of a key (a tenant, or a tenant's model), its token buckets, and the messages about it. The key's owner is the
-// node that hands the limit out, and a holder is a node that has a part of it. A permit allows one concurrent request, and released names
-// say Slots for it.
-
 // Limit is what one key may use over the whole cluster. A field that is zero
 // bounds nothing.
 type Limit struct {
@@ -108,7 +104,7 @@ type Verdict struct {
 // Amount is a quantity of quota.
 type Amount struct {
 	Requests, Tokens int64
-	Slots            int
+	Slots            int // permits, each for one concurrent request
 }
 
 // has reports whether the amount includes any of that kind.

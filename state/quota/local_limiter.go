@@ -4,14 +4,11 @@ import (
 	"time"
 )
 
-// A key is a tenant, or a tenant's model. Its owner is the node that hands out its limit to the others. A debt is the tokens that a key
-// has used beyond its limit.
-//
-// A limit has two token buckets, for requests and for the model's tokens, each refilled at its rate. A request is admitted while both hold
-// at least 1, however many tokens it takes. So the level may fall below 0, which is the debt. A rate of 0 limits nothing.
-
 // LocalLimiter enforces one key's limit without an owner: on a single node, or as a node's share while the
 // owner is unreachable. It is not safe for concurrent use.
+//
+// A request is admitted while both buckets hold at least 1, however many tokens it takes. So the level may fall below 0, which is
+// the debt.
 type LocalLimiter struct {
 	requests, tokens bucket
 	last             time.Duration

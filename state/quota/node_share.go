@@ -5,16 +5,12 @@ import (
 	"time"
 )
 
-// A key is a tenant, or a tenant's model, and its owner is the node that hands out its limit. A node asks the owner for a slice, enough for
-// about 100 ms, and admits requests from that without a call. A debt is the tokens that the key has used beyond what it was granted.
-//
-// For each request the caller uses RecordDemand, and then Take. If that fails and there is no CachedRefusal, it sends the owner an Ask,
-// passes the Grant to Apply, and tries again. Settle corrects the tokens of an admitted request, and Release ends it. Return gives back
-// what is not needed, in a Report for the owner. Permits are scarce while the owner is short of them, and a recall is its request to have
-// the free ones back.
-
 // NodeShare is the part of one key's quota that the owner has granted to this node. It is not safe for
 // concurrent use.
+//
+// For each request the caller uses RecordDemand, and then Take. If that fails and there is no CachedRefusal, it sends the owner
+// an Ask, passes the Grant to Apply, and tries again. Settle corrects the tokens of an admitted request, and Release ends it.
+// Return gives back what is not needed, in a Report for the owner.
 type NodeShare struct {
 	configured Limit // as configured here
 	limit      Limit // as the owner has it

@@ -5,13 +5,6 @@ import (
 	"time"
 )
 
-// This file hands out the limit of a key (a tenant, or a tenant's model) to the nodes that ask for it, its holders. Requests and tokens
-// come from token buckets. Holders report how many permits they have. A debt is the tokens that the key has used beyond its limit.
-//
-// One node owns each key. A holder sends it an Ask, whose Need is what a waiting request lacks, and whose Want also covers the requests
-// that it expects next. Seq numbers its asks, and Held is the permits that it has. A Report states Held too, and gives unused quota Back,
-// where negative tokens are a debt. Its Applied says that Held includes the grant for Seq.
-
 // Owner is the state of one key on the node that owns it. It is not safe for concurrent use.
 type Owner struct {
 	limit Limit

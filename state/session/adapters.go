@@ -9,9 +9,6 @@ import (
 	"kvca/state"
 )
 
-// A Table also knows which LoRA adapters each backend has used last. A use is recorded and sent to
-// peers as a Turn of no bytes whose key is the adapter's.
-
 const (
 	// MaxAdapters is how many adapters are remembered for one backend, in 16 bytes each.
 	MaxAdapters = 128
@@ -44,7 +41,8 @@ type adapterList struct {
 	uses       []adapterUse
 }
 
-// adapterTable has its own lock, since a decision reads it once for each backend.
+// adapterTable knows which LoRA adapters each backend has used last. A use is recorded and sent to peers as a Turn of no bytes
+// whose key is the adapter's. The table has its own lock, since a decision reads it once for each backend.
 type adapterTable struct {
 	mu        sync.RWMutex
 	byBackend []adapterList
@@ -78,8 +76,8 @@ func (l *adapterList) add(use adapterUse) {
 	l.uses = l.uses[:min(len(l.uses), MaxAdapters)]
 }
 
-// AdapterMemory looks up the adapter use.Key on the backend use.Slot in use.Generation. capacity is how many adapters the backend has room
-// for, and it is taken to keep those that it has used last. capacity is clamped to 1 to MaxAdapters.
+// AdapterMemory looks up the adapter use.Key on use.Backend in use.Generation. capacity is how many adapters the backend has room for, and
+// it is taken to keep those that it has used last. capacity is clamped to 1 to MaxAdapters.
 func (t *Table) AdapterMemory(use Turn, capacity int) AdapterMemory {
 	a := &t.adapters
 	a.mu.RLock()

@@ -5,11 +5,12 @@ import (
 	"time"
 )
 
-// This file learns, for one model, how long a paused session should keep its room in a cache. That room is the session's place.
+// modelPlaces is what is known of the sessions of one model. Places.mu guards it.
 //
-// Say an engine needs 46 s to compute as much as its cache holds: its refill time. An agent has a tenth of the cache, and calls a tool.
-// Keeping its place for 5 s leaves a tenth of the engine idle for 5 s, and saves 4.6 s of prefill if the agent comes back. So short pauses
-// are worth the wait, and a pause of a minute is not. Pauses.BestKeep finds the limit from the pauses so far.
+// It learns how long a paused session should keep its place. Say an engine needs 46 s to compute as much as its cache holds: its
+// refill time. An agent has a tenth of the cache, and calls a tool. Keeping its place for 5 s leaves a tenth of the engine idle
+// for 5 s, and saves 4.6 s of prefill if the agent comes back. So short pauses are worth the wait, and a pause of a minute is
+// not. Pauses.BestKeep finds the limit from the pauses so far.
 //
 // Three kinds of turn have their own pauses, since they come back at different rates:
 //
@@ -17,10 +18,8 @@ import (
 //	an opening   is a first turn that announces more, such as by its tools
 //	a question   is any other first turn, and usually the only one
 //
-// The file also learns how much of the caches the residents, the sessions with a place, may take. That share falls by 1 % when a
-// resident has lost its prompt, and creeps up while other sessions wait. Sizes are in bytes of CBR, the canonical form of a prompt.
-
-// modelPlaces is what is known of the sessions of one model. Places.mu guards it.
+// It also learns how much of the caches the residents may take. That share falls by 1 % when a resident has lost its prompt, and
+// creeps up while other sessions wait.
 type modelPlaces struct {
 	entries int // in the table, counted or not
 	tenantPlaces

@@ -5,8 +5,6 @@ import (
 	"time"
 )
 
-// A place is the room that a session keeps in a cache between its turns. This file works out from past pauses for how long that pays.
-
 // Pauses is how long sessions stay away between their turns. Older pauses count less. The zero value has none.
 type Pauses struct {
 	// counted is the weight of the pauses that have ended, or have outlasted their place. samples is their number, up to

@@ -8,9 +8,6 @@ import (
 	"kvca/state"
 )
 
-// A resident is a session that has its place: its turn runs, or it has paused and keeps the place. A question is a single request that is
-// not expected to go on. A chain is the block hashes of a prompt, and CBR is its canonical byte representation.
-
 // Place is the part of a backend's cache that one session has, or waits for.
 type Place struct {
 	// ID is random, and stays from turn to turn.

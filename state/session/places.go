@@ -12,14 +12,6 @@ import (
 	"kvca/state"
 )
 
-// A place is a session's room in a cache. A resident has one: its turn runs, or it has paused and keeps the place. A question is a single
-// request that is not expected to go on. A probe is the block by which a session's next turn finds its place. Landmarks are hashes of a
-// prompt's prefixes, which show what prompts share. CBR is the canonical byte representation of a prompt.
-//
-// A place is recorded anew at each Stage of a turn: Waiting in a gateway, Running, and then Paused or Ended, in ascending order. At is when
-// the stage began, Keep for how long a paused session keeps its place, and Since when its unbroken stay began. A Cache is one rank of the
-// backend with the number Slot. A promptUnion is a set of prompts in which a common prefix counts once.
-
 // Places knows which sessions take room in the backends' caches, and which wait for it. Every node
 // records the same places, so all of them learn the same of each model's sessions.
 //
@@ -106,6 +98,8 @@ func (t *Places) placesOf(c Cache) *cachePlaces {
 }
 
 // Record stores a place of this node's, unless a later record of it is known.
+//
+// A place is recorded anew at each Stage of a turn: Waiting in a gateway, Running, and then Paused or Ended, in ascending order.
 func (t *Places) Record(p Place) { t.RecordFrom("", p) }
 
 // RecordFrom is Record for a place that the peer of that name has recorded.

@@ -5,8 +5,12 @@
 // an engine with room keeps its cache as long. One small entry a session bridges that gap.
 // An entry is a hint: a wrong one costs a slower answer, never a wrong one.
 //
-// Places is a second table, for overload. It has the sessions that take room in the caches at this
-// moment, and those that wait for it.
+// A turn is one request of a session. In the Table, a backend's residents are the sessions whose last turn ran there, and its
+// generation counts the losses of its cache. Sizes are in bytes of CBR, the canonical byte representation of a prompt.
+//
+// Places is a second table, for overload. It has the sessions that take room in the caches at this moment, and those that wait
+// for it. Here a resident is a session that has its place: its turn runs, or it has paused and keeps the place. A question is a
+// single request that is not expected to go on.
 //
 // The tables start no goroutine and read no clock. All methods are safe for concurrent use.
 package session
@@ -21,9 +25,6 @@ import (
 
 	"kvca/state"
 )
-
-// A turn is one request of a session. A backend's residents are the sessions whose last turn ran there. Its generation counts the losses of
-// its cache. CBR is the canonical byte representation of a prompt.
 
 const (
 	// MaxSessions bounds the table, to about 8 MiB. Beyond it the least recently used
@@ -51,7 +52,7 @@ func NameKey(name string) Key {
 // Turn is the last request of a session.
 type Turn struct {
 	Key Key
-	// Slot is the backend, and Generation its generation in the block map at that time.
+	// Backend has served it, and Generation is that backend's generation in the block map at that time.
 	Backend    state.BackendNumber
 	Generation uint64
 	// Bytes is the prompt's length in bytes of CBR; at most FullBytes until an answer has begun.
@@ -209,7 +210,7 @@ func (r *Residents) add(turn *Turn, weight float64) {
 // residentSums are the residents of all backends for one of fadeTimes. All sums are as of the time base, so that
 // reading thousands of them takes one exponential.
 type residentSums struct {
-	byBackend []Residents // indexed by Turn.Slot
+	byBackend []Residents // indexed by Turn.Backend
 	base      time.Duration
 }
 
@@ -237,9 +238,9 @@ func scale(residents []Residents, factor float64) {
 	}
 }
 
-// ResidentsWithin returns the residents of all backends by Turn.Slot, in the memory of scratch. Backends beyond the
-// result's end have none. The session except is left out. A session counts 37 % once it has been idle for about
-// fadeTime: within a factor of two, from 2.4 seconds to ten minutes.
+// ResidentsWithin returns the residents of all backends by Turn.Backend, in the memory of scratch. Backends beyond the result's
+// end have none. The session except is left out. A session counts 37 % once it has been idle for about fadeTime: within a factor
+// of two, from 2.4 seconds to ten minutes.
 func (t *Table) ResidentsWithin(scratch []Residents, except Key, fadeTime, now time.Duration) []Residents {
 	i := 0
 	for i < len(fadeTimes)-1 && fadeTime > 2*fadeTimes[i] {

@@ -21,9 +21,6 @@ import (
 	"kvca/internal/timing"
 )
 
-// This file reads what a kvca program offers, so that a release can be compared with this version: commands and flags from its help,
-// and routes and metrics from a running node. A "tree" is the program's source folder, and `names` is a set of the things found.
-
 const (
 	// requestLimit bounds a node's start, and each request to it.
 	requestLimit = 30 * time.Second

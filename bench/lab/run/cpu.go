@@ -15,10 +15,6 @@ import (
 	"kvca/bench/sim/load"
 )
 
-// This file is the command `cpu`: it measures the CPU time of a request in kvca and in other gateways, or in clusters of several
-// sizes. Here a "peer" is another cache-aware gateway, and the "floor" is a bare Go reverse proxy, called plain. A "slice" is one
-// gateway's time with one workload in a round. A "paced" stream sends its tokens at a real engine's speed.
-
 // contender is a gateway under measurement.
 type contender struct {
 	*testbed.Gateway
@@ -45,6 +41,9 @@ type cpuRun struct {
 
 // runCPU measures the CPU time of a request: the gateways take turns, so that other load on the
 // machine affects them equally.
+//
+// Here a "peer" is another cache-aware gateway, and the "floor" is a bare Go reverse proxy, called plain. A "slice" is one
+// gateway's time with one workload in a round. A "paced" stream sends its tokens at a real engine's speed.
 func runCPU(ctx context.Context, args []string) (err error) {
 	c := &cpuRun{settings: newSettings("cpu", "all")}
 	c.flags.IntVar(&c.rounds, "rounds", 5, "rounds, of which the median is taken")

@@ -14,11 +14,6 @@ import (
 	"kvca/bench/sim/load"
 )
 
-// This file has the commands `drills` and `partition`, which kill, stop or cut off a node and time the cluster's recovery. A
-// `scenario` is one command of bench/lab/run, and the `rig` has its report, backends and kvca processes.
-//
-// A backend's "owner" is the node that keeps the count of its load for the cluster.
-
 // A drill takes the first node out of a busy cluster and brings it back. Its load is of two kinds.
 // Short requests at a fixed rate show whether clients are failed or delayed. Streams that are held
 // open are a load that stands still, so that each node's view of it can be compared with what the

@@ -11,8 +11,6 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// This file has the commands that keep a cluster busy while something happens to it: random faults, and rolling restarts.
-
 // endure keeps a cluster busy while one thing after the other goes wrong.
 func endure(f *flag.FlagSet) scenario {
 	lasts := f.Duration("time", time.Minute, "how long faults are done")

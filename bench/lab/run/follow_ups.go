@@ -21,12 +21,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// This file measures whether follow-ups stay on their backend: in a steady cluster (affinity), at a node that has just joined (ready),
-// beside nodes of an earlier version (mixed), and after restarts (restarts). A `scenario` is one command of bench/lab/run, and the `rig`
-// has its report, backends and kvca processes.
-//
-// A node's "block map" says which backends hold which blocks of prompts. A "location" is one entry of it: one block on one backend.
-
 // mix is one kind of conversation.
 type mix struct {
 	name        string

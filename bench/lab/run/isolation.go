@@ -14,10 +14,6 @@ import (
 	"kvca/bench/sim/load"
 )
 
-// This file measures how little nodes depend on each other: the CPU that an idle node spends on a busy peer (bystander), and the
-// follow-ups that stay on their backend while only gossip connects the nodes (unlinked). A `scenario` is one command of bench/lab/run, and
-// the `rig` has its report, backends and kvca processes.
-
 const (
 	// A long conversation grows by turnBytes to conversationBytes, so its mean prompt has 200 kB.
 	turnBytes         = 4 << 10

@@ -11,8 +11,6 @@ import (
 	"kvca/bench/sim/load"
 )
 
-// This file lets clients disconnect at each stage of a request, and looks for what they leave behind.
-
 const (
 	// cancelTime is how soon a backend must see that the client has gone.
 	cancelTime = 50 * time.Millisecond

@@ -18,10 +18,6 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// This file is the command `limits`: it floods a cluster as one tenant, and checks that tenant's limits and another tenant's latency.
-// A limit's "owner" is the node that counts it. A `scenario` is one command of bench/lab/run, and the `rig` has its report, backends and
-// kvca processes.
-
 const (
 	limitNodes = 8
 	// limitWarm is left out of measurements: a quiet tenant has saved up a burst.

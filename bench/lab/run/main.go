@@ -4,6 +4,9 @@
 // Most commands need bin/kvca. Everything listens on 127.0.0.1 or in network namespaces that the
 // command makes, and ends with the program. The exit status is 1 if a check fails, such as
 // for a failed request or a leak. Times and rates are goals, which are printed with their distance and fail nothing.
+//
+// Most commands are a scenario, which runs on a rig: its report, fake backends and real kvca processes. Packages router and
+// cluster explain the terms of what is measured.
 package main
 
 import (

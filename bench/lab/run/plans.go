@@ -22,10 +22,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file is the command `plans`, which checks kvca plan against real nodes: it records a workload, asks for a plan, and plays the
-// workload on the planned fleet and on smaller ones. A `scenario` is one command of bench/lab/run, and the `rig` has its report, backends
-// and kvca processes.
-
 // leastRate is the share of the recorded requests a second that a planned fleet must serve.
 const leastRate = 0.95
 

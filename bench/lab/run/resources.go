@@ -12,9 +12,6 @@ import (
 	"kvca/bench/sim/load"
 )
 
-// This file has the commands that measure what nodes use: memory, idle CPU, traffic between nodes, and CPU for large fleets.
-// A `scenario` is one command of bench/lab/run, and the `rig` has its report, backends and kvca processes.
-
 // memory sends distinct prompts to one node.
 func memory(f *flag.FlagSet) scenario {
 	count := f.Int64("count", 20_000, "distinct prompts")

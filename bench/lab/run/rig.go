@@ -16,9 +16,6 @@ import (
 	"kvca/bench/sim/load"
 )
 
-// This file is what the measurements of bench/lab/run share: it starts and stops fake backends and real kvca processes, and sends them
-// load. A "place" is the name and the addresses of one node.
-
 // rig is a report, fake backends and the nodes in front of them. close ends all of it.
 type rig struct {
 	*report.Writer

@@ -25,13 +25,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// This file is the command `routing`, which times the router's decision alone in large fleets. A `scenario` is one command of
-// bench/lab/run, and the `rig` has its report, backends and kvca processes.
-//
-// A "chain" is the hashes of a prompt's blocks. The router "walks" it through the block map, which says which backends hold which blocks.
-// It then chooses a backend, and "reserves" the request there in the ledger, which counts each backend's load. The `Ticket` is that
-// reservation: Begin stands for the first output, at which the map learns the chain, and Close for the end of the request.
-
 const (
 	// chainBlocks is the length of a prompt, and hotBlocks that of a prefix which every backend holds.
 	chainBlocks, hotBlocks = 64, 16
@@ -149,6 +142,9 @@ func (f *routingFleet) medianRound(ctx context.Context, kind routingKind, gorout
 
 // measure times count decisions. As many requests as there are backends are open at any time, so
 // that loads are not all zero.
+//
+// The router walks a prompt's chain through the block map, chooses a backend, and reserves the request there. Ticket.Begin stands
+// for the first output, at which the map learns the chain, and Close for the end of the request.
 func (f *routingFleet) measure(ctx context.Context, kind routingKind, goroutines, count int) (*load.Histogram, error) {
 	results := make([]load.Result, goroutines)
 	var running sync.WaitGroup

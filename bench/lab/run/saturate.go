@@ -10,8 +10,6 @@ import (
 	"kvca/bench/sim/load"
 )
 
-// This file measures how many requests one node can take, and the latency that it adds.
-
 // saturate finds how much one node can take, and what latency it adds at half of that.
 func saturate(f *flag.FlagSet) scenario {
 	lasts := f.Duration("time", 10*time.Second, "how long each is measured")

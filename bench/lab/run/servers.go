@@ -20,9 +20,6 @@ import (
 	"kvca/bench/sim/load"
 )
 
-// This file has the commands of bench/lab/run that measure nothing. They serve fake backends, simulated engines or a bare proxy, or send
-// garbage, in a process of their own for other commands and scripts.
-
 // runFake serves fake backends until it is ended, after it has printed their
 // base URLs, one a line.
 func runFake(ctx context.Context, args []string) error {

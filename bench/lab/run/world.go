@@ -21,9 +21,6 @@ import (
 	"kvca/router"
 )
 
-// This file is the command `world`, which checks the simulator: it must find the same cache hit rate as real processes do. A `scenario` is
-// one command of bench/lab/run, and the `rig` has its report, backends and kvca processes.
-
 // worldCase is one workload that is played twice: by real kvca processes in front of engines that
 // answer over HTTP, and by the simulator.
 //

@@ -21,9 +21,6 @@ import (
 	"kvca/bench/sim/load"
 )
 
-// This file is the traffic of the soak test, which runs a cluster under load while faults are injected. Workers send a random mix of
-// good and bad requests, check each answer, and record the failures in a History.
-
 // Clients are the traffic. Their requests go to nodes that are ready.
 type Clients struct {
 	Model string

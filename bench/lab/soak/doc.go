@@ -23,6 +23,8 @@
 // A World may have a joined node beside two sources. Its faults are then an operator's too: restarts, edits of the backends, revoked keys
 // and stale files. A revoked key must stay refused.
 //
-// A World belongs to one goroutine, Clients have one each. Failures are kept up to
-// maxFailures, then only counted.
+// A node is a real kvca process, and its handles are its goroutines and file descriptors. A World's lab is a set of network
+// namespaces, which some faults need.
+//
+// A World belongs to one goroutine, Clients have one each. Failures are kept up to maxFailures, then only counted.
 package soak

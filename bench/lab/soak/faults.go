@@ -23,9 +23,6 @@ import (
 	"kvca/proxy/status/clusterstatus"
 )
 
-// This file has the faults that the soak test injects, one at a time. A `World` is the real kvca processes ("nodes"), their fake
-// backends and the clients. Its "lab" is a set of network namespaces, which some faults need. An `Event` records one fault.
-
 // nodeStopped is the fault of a node that hangs. It excuses no failure.
 const nodeStopped = "a node is stopped and goes on"
 

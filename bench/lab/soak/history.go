@@ -6,9 +6,6 @@ import (
 	"time"
 )
 
-// This file records the soak test's faults and failed requests, and judges the failures at the end. An "excuse" is a rule by which a
-// fault explains a failure. A failure without one fails the test.
-
 // Event is one fault that was done.
 type Event struct {
 	Fault string

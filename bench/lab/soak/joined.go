@@ -17,9 +17,6 @@ import (
 	"kvca/bench/sim/load"
 )
 
-// This file has what World.HasJoinedNode adds: an operator's faults, and the checks of API keys. The first two nodes are sources, with a
-// keys file each, and the last has only --join. The clients send no key, which the files allow. Keys are only tried, and revoked one by one.
-
 const (
 	sourceCount = nodeCount - 1
 	// keyCount bounds the keys that a run can revoke.

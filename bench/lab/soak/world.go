@@ -25,9 +25,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file starts the cluster of the soak test, injects faults under load, and checks that the cluster heals and leaks nothing. A
-// "node" is a real kvca process, and its "handles" are its goroutines and file descriptors.
-
 // World is a cluster, its backends and its clients, prepared for every fault.
 type World struct {
 	Cluster *testbed.Cluster

@@ -9,10 +9,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file has the study's sections "answers" and "unstreamed", and generates workloads in which decoding takes most of the time. A
-// `setup` is one simulation, and a `place` is a workload on a profile of engine. p.play(rate, limit) makes a setup. rate speeds up the
-// arrivals, or is the number of sessions at once for a workload in lanes. limit bounds the requests, and 0 plays all.
-
 const (
 	answersIntro = `Every policy on workloads in which decoding takes most of the time. The section "nodes" has them on
 eight nodes.

@@ -7,9 +7,6 @@ import (
 	"kvca/bench/lab/report"
 )
 
-// This file compares pairs of setups for the study's report, and prints whether the second is too much worse. A `setup` is one
-// simulation, and a `sample` is its results, one for each seed. A `metric` reads one figure from a result.
-
 // comparisons is a table with two setups in each row, and the verdicts below it.
 type comparisons struct {
 	*runner

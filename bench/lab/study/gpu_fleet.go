@@ -15,12 +15,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file replays nine runs on real GPUs, and compares the simulator's figures with the real ones. Six vLLM 0.28 engines with eight B200
-// and a CPU tier each served long agents behind three routers. A `setup` is one simulation.
-//
-// The measurements are the llm-d project's: "The KV Cache-Miss Tax", 2026-11-24 (llm-d/llm-d.github.io, commit b683136a), and its kit
-// (kaushikmitr/llm-d, docs/blog/kv-cache-serving-efficiency/reproduce). Only each run's summary is published.
-
 // longAgentsWorkload is trace.LongAgents. The seed 1 gives the published draw for the setup's number of agents.
 const longAgentsWorkload = "long-agents"
 
@@ -88,6 +82,10 @@ var fleetRuns = []fleetRun{
 const turnTolerance, hitRateTolerance = 0.2, 0.07
 
 // ReplayGPUFleet simulates the published runs side by side, and writes their figures beside the real ones. It fails if ctx ends.
+//
+// Six vLLM 0.28 engines with eight B200 and a CPU tier each served long agents behind three routers. The measurements are the
+// llm-d project's: "The KV Cache-Miss Tax", 2026-11-24 (llm-d/llm-d.github.io, commit b683136a), and its kit (kaushikmitr/llm-d,
+// docs/blog/kv-cache-serving-efficiency/reproduce). Only each run's summary is published.
 func ReplayGPUFleet(ctx context.Context, out *report.Writer) error {
 	simulated := make([]fleetFigures, len(fleetRuns))
 	work, ctx := errgroup.WithContext(ctx)

@@ -8,11 +8,8 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file has the study's section "ladders", which checks the simulator against llm-d's published measurements. A "ladder" sends the
-// same prompts in stages of rising rates. "cost" is KVCA's default policy. A `sample` is a simulation's results, one for each seed.
-
-// climb is one of llm-d's published cases: a ladder of rates under several
-// policies. Source: llm-d/llm-d-kv-cache, benchmarking/37-capacity and 73-capacity.
+// climb is one of llm-d's published cases: a ladder of rates under several policies. Source: llm-d/llm-d-kv-cache,
+// benchmarking/37-capacity and 73-capacity. A ladder sends the same prompts in stages of rising rates.
 type climb struct {
 	workload, profile string
 	backends          int

@@ -9,9 +9,6 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// This file has the study's sections "long-agents" and "quiet". In the first, agents with long contexts outgrow the caches. In the second,
-// the caches keep a conversation for hours. A `setup` is one simulation, and a `sample` is several results.
-
 const (
 	longAgentsIntro = `Agents whose contexts outgrow the caches. The queue has the default --queue-wait, and a turn is overdue if the product would
 refuse it for that. "Done" is the time until all work is done. Figures are geometric means of a table's runs.`

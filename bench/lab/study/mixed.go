@@ -13,10 +13,6 @@ import (
 	"kvca/router/reserve"
 )
 
-// This file has the study's section "mixed", which tries --session-wait ("the flag") on fleets that serve several kinds of client. A
-// `setup` is one simulation, and a `sample` is its results, one for each seed. ThunderAgent is a rival rule that also holds sessions
-// back.
-
 const mixedIntro = `Does ` + "`--session-wait`" + ` help where sessions are not all alike, and do no harm where it can't help? Each gateway
 starts with its workload. "Work" is the time that the batch takes, or else the whole run. It is checked against the
 better of no flag and ThunderAgent's rule, which is told each session's name and end. People's p90 of the first token

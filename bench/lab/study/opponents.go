@@ -12,10 +12,6 @@ import (
 	"kvca/router/policy"
 )
 
-// This file has the study's section "opponents", and ranks routing policies for other sections too. "cost" is KVCA's default policy, an
-// "opponent" is another router's rule, and the "oracle" knows the engines' true state. A `setup` is one simulation, and a `sample` is its
-// results, one for each seed. A scenario is a workload on a profile of engine. Promises are printed as goals.
-
 const opponentsIntro = `Every policy at 80 % of the rate that saturates the default one, cost. Opponents are all but cost,
 two-phase and the oracle. The oracle knows the true caches, the engines' speeds and the length of each
 answer, but not the requests to come. Where most of a prompt is cached, a few long new prompts decide

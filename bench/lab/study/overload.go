@@ -11,14 +11,6 @@ import (
 	"kvca/bench/sim/rival"
 )
 
-// This file has the study's sections "overload" and "session-wait". They measure --session-wait, which holds back the turns of some
-// sessions while the caches can't keep all. "cost" is KVCA's default policy, and ThunderAgent is a rival rule. A `setup` is one
-// simulation, and a `sample` is its results, one for each seed. The "best fixed number" is the number of sessions at once that
-// finishes first without waiting.
-//
-// A scenario is a workload on a profile of engine, and its play(rate, requests) makes the setup. For agent workloads the rate is the number
-// of sessions at once. A `promise` has a name, a metric, and the share and the absolute margin by which that may exceed a base.
-
 const (
 	overloadIntro = `The same 9,000 requests of recorded agents, with pauses of at most 10 s, on four backends. Rows differ in
 how many sessions go on side by side. "Done" is the time until all work is done. ThunderAgent's rule has Dynamo's defaults

@@ -17,10 +17,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file has the study's sections "random" and "auto", which both run on draws. A "draw" is random traffic on a random fleet, made
-// from its number alone. "random" compares the default policy with the best other rule, and "auto" compares --max-active auto with no
-// queue. A `setup` is one simulation, and a `sample` is its results, one for each seed.
-
 const randomIntro = `Traffic and fleets that nobody chose. A draw has one to three applications (chats, agents, questions about documents, or
 samples of a batch), 2 to 12 engines, a kind of cache, one or three nodes, and a load of 2 to 40 running requests for each engine.
 Every other draw has the timing of a random mixture of experts, and a quarter of those decode with drafts.

@@ -5,8 +5,6 @@ import (
 	"kvca/bench/sim"
 )
 
-// This file has the study's section "random-hybrids": the draws of random.go, each on a model with linear attention or sliding windows.
-
 const randomHybridsIntro = `The section "random" on hybrid models alone. Every third draw has sliding windows, and the others have linear
 attention. One in five has a CPU tier, and one in eight with linear attention keeps its checkpoints as SGLang does.`
 

@@ -8,10 +8,6 @@ import (
 	"kvca/router/policy"
 )
 
-// This file has the study's section "rules", which shows that each term of the default policy's cost is needed. A `setup` is one
-// simulation. p.play(rate, limit) makes one of a workload. rate is its speed-up, its new sessions a second, or its sessions at once.
-// limit bounds the requests, and 0 plays all. p.at(load) sets the rate to a share of that which saturates the fleet.
-
 const rulesIntro = `Each rule of the default policy is left out in turn, on the workload that needs it. A rule has earned its place if
 the mean last token then comes 2 % later, or a p99 is 5 % higher, by more than a standard error of the seeds' differences.
 

@@ -12,17 +12,6 @@ import (
 	"kvca/router/reserve"
 )
 
-// This file lists the sections of the study's report, and has those that compare pairs of setups. A `setup` is one simulation, and a
-// `place` is a workload on a profile of engine. A `promise` says by what share a figure may exceed that of the pair's first setup.
-//
-// p.play(rate, limit) is the default policy on eight backends, for at most limit requests (0 for all). Its rate is the speed-up of the
-// conversation trace, the number of agent sessions that run at once, or the new sessions a second of a generated workload.
-// p.at(load) is the same at a share of the rate that saturates the backends: at(0.8) is 80 % of it.
-//
-// s.with(edits...) is a changed copy of a setup. c.add(change, before, after, promises...) simulates two setups, adds their row to the
-// section's table, and checks the promises. A promise's two numbers are the allowed rise as a share, and an absolute margin that is allowed
-// in any case. "cost" is KVCA's default policy, and an "opponent" is a model of another router.
-
 // sections are all there are, in the report's order.
 var sections = []section{
 	{"opponents", opponentsIntro, opponents},

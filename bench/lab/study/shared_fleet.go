@@ -11,12 +11,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file has the study's section "shared-fleet", which measures how well the gateway's queue (--max-active) protects chats from a
-// batch, and shares engines by the tenants' weights. A `setup` is one simulation.
-//
-// A lower class goes first in the queue. --max-active is a number of requests ("slots") for each engine, 0 for no queue, or auto, which
-// goes by the engine's memory, prefill and slots. r.run simulates a setup once for each seed.
-
 const sharedFleetIntro = `Tenants share two 70b engines with 131,072 tokens of KV memory each. A chat of class 1 arrives
 each second, beside a batch of class 9. "Chunks" is vLLM's --long-prefill-token-threshold 512. A batch's throughput is against that
 without a queue and without chunks. Under a number, the chats also reserve 10 % of the slots.`

@@ -20,10 +20,6 @@ import (
 	"kvca/router"
 )
 
-// This file runs the study: it simulates what the sections ask for, and writes their report. A "section" is one question with its tables
-// and checks. A `setup` is one simulation, and a `sample` is its results, one for each seed. A scenario is a workload on a profile of
-// engine.
-
 // Options say what to study.
 type Options struct {
 	// Only names sections; empty for all.

@@ -12,10 +12,6 @@ import (
 	"kvca/router"
 )
 
-// This file has the study's sections on --session-wait auto, the default, under which overloaded agents take turns. "The flag" is
-// --session-wait 4m. A `setup` is one simulation, and a `sample` is several results. A `family` is a kind of model: with full attention,
-// or hybrid.
-
 const (
 	turnsIntro = `Do overloaded agents gain from the default, --session-wait auto, what they gain from 4m? Recorded agents play with all their turns on
 four engines. Hybrids have linear attention and sliding windows in turn; the latter hold more, and get 1.4 times the agents. Figures are

@@ -12,12 +12,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file turns the name of a workload into its trace: it opens a recorded one, varies one, or has one generated. A `traceKey` has
-// the name, the seed and a limit of requests. A "slice" is a part of the recorded agent sessions.
-//
-// A trace with "lanes" is a closed loop: that many sessions run at once. A request's Names identify the blocks of its prompt, so equal
-// names stand for equal text.
-
 // open reads or generates a workload. Generated ones have one session a second.
 func (o Options) open(k traceKey) (*trace.Trace, error) {
 	switch k.workload {

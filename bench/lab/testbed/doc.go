@@ -7,10 +7,9 @@
 //
 // # Gateways
 //
-// [StartGateway] starts the gateways that are compared, each in front of the
-// same backends: kvca, the bare reverse proxy that is the floor, and peers where
-// they are installed. It knows the command line of each, and asks kvca for what
-// it says of itself.
+// [StartGateway] starts the gateways that are compared, each in front of the same backends: kvca, the bare reverse proxy that is
+// the floor, and peers, which are other projects' cache-aware routers, where they are installed. It knows the command line of
+// each, and asks kvca for what it says of itself.
 //
 // # Clusters
 //

@@ -26,9 +26,6 @@ import (
 	"kvca/proxy/status/clusterstatus"
 )
 
-// This file installs, starts and queries the gateways that benchmarks compare. A `recipe` makes the command line of one. A "peer" is
-// another project's cache-aware router, and "plain" is a bare reverse proxy in Go.
-
 // Gateway is a started gateway. Close ends it.
 type Gateway struct {
 	Name string

@@ -19,9 +19,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file gives the nodes of a test cluster a network that can fail. Each node runs in a Linux network namespace. The `wire` carries
-// the packets between them, and can delay, lose or block them.
-
 // Lab is namespaces and the wire between them. Close ends it.
 type Lab struct {
 	lock *os.File

@@ -20,9 +20,6 @@ import (
 	"github.com/prometheus/common/model"
 )
 
-// This file starts a cluster of real kvca processes ("nodes") for tests and benchmarks, and a balancer that tells clients which nodes
-// are ready. A `Place` is where one node runs and listens.
-
 // StartTime is how long a cluster may take until its nodes are ready and see
 // each other.
 const StartTime = 60 * time.Second

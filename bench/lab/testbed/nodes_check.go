@@ -12,12 +12,6 @@ import (
 	"kvca/state"
 )
 
-// This file waits until the nodes of a test cluster have reached a state, such as seeing each other or having the same block maps. It
-// judges by the status that each node reports.
-//
-// A backend's "owner" is the node that keeps the count of its load for the cluster. A "link" is the direct connection between two nodes,
-// beside gossip. A block map's "locations" are its entries: one block of a prompt on one backend.
-
 // SettleTime is how long nodes may take to recover from a fault, or to come to rest.
 const SettleTime = 30 * time.Second
 

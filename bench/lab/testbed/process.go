@@ -17,8 +17,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file runs the child processes of tests and benchmarks, finds free ports for them, and reads what they use of the machine.
-
 // Child is a running program in a process group of its own. Close ends it.
 type Child struct {
 	PID     int

@@ -4,6 +4,10 @@
 // give its speeds. It sizes the load from those speeds, the caches and the duration. It plays rounds, in each of
 // which both sides play the same sessions to their end, with words of their own. Then it judges the rounds.
 //
+// Side 0 ("ours") is KVCA, and side 1 ("theirs") the other balancer. sideTime is the time that is planned for one side in a
+// round. The judged requests are those that the verdict is on: all but a batch that runs beside them. The engines' counters of
+// tokens show whether a side's requests have reached exactly the listed engines.
+//
 // Requests of one round wait for each other, so they are no independent samples. The verdict's interval comes
 // from the differences between rounds.
 package benchmark

@@ -11,15 +11,6 @@ import (
 	"kvca/bench/sim/load"
 )
 
-// This file fits the load of `kvca bench` into the run's duration, and estimates how long a round will take. The two "sides" are KVCA and
-// the balancer that it is compared with. In a round, each side in turn plays the same sessions. The "check" is the probing of the engines
-// before the first round, which gives their speeds. A workload has a fixedSize if it does not shrink to fit the duration. It is timed if
-// its clients begin at set times, and not all at once.
-//
-// A `fleet` describes the engines by the check. Its cacheTokens and slots (requests at once) are of one engine, and 0 if unknown. Its
-// speeds are in tokens a second, overhead is a short prompt's time to its first token, and sharedStep is the time per token while a few
-// requests run. A rank is one data-parallel part of an engine. A piece is a part of a prompt, and equal pieces are equal text.
-
 // MinDuration and MaxDuration bound Benchmark.Duration.
 const MinDuration, MaxDuration = 5 * time.Second, 24 * time.Hour
 

@@ -9,8 +9,6 @@ import (
 	"kvca/proxy/backend"
 )
 
-// This file makes the HTTP clients of the two "sides" of a benchmark: KVCA, and the balancer that it is compared with.
-
 // Endpoint takes chats: an engine, a node or a balancer.
 type Endpoint struct {
 	Name string

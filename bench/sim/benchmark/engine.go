@@ -14,9 +14,6 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// This file reads what a real engine says of itself, and its counters of tokens. The counters show whether a side's requests reached
-// exactly the listed engines. The two "sides" are KVCA and the balancer that it is compared with.
-
 // Engine is an inference server behind both sides.
 type Engine struct {
 	Endpoint

@@ -11,9 +11,6 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// This file sums up the engines' measured speeds and caches, and says how much load fits them. A "side" is KVCA or the balancer that
-// it is compared with, and sideTime is the time planned for one side in a round. A rank is one data-parallel part of an engine.
-
 // fleet describes the engines by their medians, and by the shortest context.
 type fleet struct {
 	engines, ranks int

@@ -16,9 +16,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file is the "check" before a benchmark's first round: a few requests to each engine measure its prefill and decode speeds, and
-// show whether it caches a repeated prompt.
-
 // EngineCheck is what the check found of one engine.
 type EngineCheck struct {
 	ID string `json:"id"`

@@ -11,10 +11,6 @@ import (
 	"kvca/proxy/backend"
 )
 
-// This file turns the rounds of `kvca bench` into figures, a verdict and warnings. The two "sides" are KVCA and the balancer that it
-// is compared with. Side 0 ("ours") is KVCA, and side 1 ("theirs") the balancer. In a round, each side in turn plays the same
-// sessions.
-
 // Report is the result of a run, and the JSON of `kvca bench --json`. A figure that is unknown is nil.
 type Report struct {
 	// Verdict is on KVCA: better, worse or undecided.

@@ -14,10 +14,6 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// This file counts what the clients and the engines saw during a benchmark. The two "sides" are KVCA and the balancer that it is
-// compared with. In a round, each side in turn plays the same sessions. The "judged" requests are those that the verdict is on: all
-// but a batch that runs beside them.
-
 // tally is one side's part of a round.
 type tally struct {
 	side  string

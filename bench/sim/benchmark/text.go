@@ -12,9 +12,6 @@ import (
 	"kvca/internal/printable"
 )
 
-// This file writes the plan and the report of `kvca bench` for a terminal. The two "sides" are KVCA and the balancer that it is
-// compared with.
-
 const (
 	lineWidth = 100
 	unknown   = "-"

@@ -14,10 +14,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file turns a file of recorded traffic into the load of `kvca bench --trace`. The file has no texts. It has a "name", or id, for
-// each "unit" of 128 tokens, and equal names become equal words. A "lane" is a client that plays one session after another. sideTime
-// is the time that KVCA, and then the other balancer, has in one round.
-
 // maxTraceRequests bounds the lines of a file that are played, and sessionPause is the time between a client's sessions.
 const (
 	maxTraceRequests = 50_000
@@ -152,7 +148,8 @@ func (c *converter) warnings(r *recording.Recording) (list warningList) {
 // at once, and the name of a prompt's last block changes as it fills up.
 const looseUnits = 4
 
-// converter turns a trace, which names the units of each prompt, into sessions that repeat real answers.
+// converter turns a trace, which names the units of each prompt, into sessions that repeat real answers. The trace has no texts.
+// It has an id for each unit of 128 tokens, and equal ids become equal words.
 type converter struct {
 	fleet          fleet
 	longestAnswer  int  // tokens

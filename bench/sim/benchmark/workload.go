@@ -13,15 +13,6 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// This file generates the traffic of `kvca bench`, sized for the engines. The two "sides" are KVCA and the balancer that it is
-// compared with. In a round, each side in turn plays the same sessions, and sideTime is the time planned for one side's turn. The
-// "judged" requests are those that the verdict is on: all but a batch. A rank is one data-parallel part of an engine, with a cache of
-// its own.
-//
-// A `fleet` describes the engines. Its cacheTokens and slots (requests at once) are of one engine, and 0 if unknown, and its speeds are in
-// tokens a second. f.budgetTokens is how much context one rank's sessions may have together, by its cache and by what it can prefill in
-// sideTime.
-
 // Load is the traffic that the user asks for.
 type Load struct {
 	// Workload is one of Workloads. Trace, unless it is nil, takes its place.

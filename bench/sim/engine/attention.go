@@ -6,10 +6,6 @@ import (
 	"slices"
 )
 
-// This file defines the kinds of attention that the simulator and the simulated server offer, and the sizes that an engine tells of
-// such a cache. For example, vLLM logs 400,000 tokens for a model with linear attention and a context of 131,072. A prompt of that
-// length takes 256 blocks of 512 tokens, and 6 more for its states. So the pool has 400,000 / 131,072 * 262 = 800 blocks.
-
 // Attention is a model's kind of attention.
 type Attention int
 
@@ -118,7 +114,9 @@ func (a Attention) InSGLang(p Profile, maxModelLen int) Layout {
 	return l
 }
 
-// PoolBlocks is the number of blocks on the GPU.
+// PoolBlocks is the number of blocks on the GPU. For example, vLLM logs 400,000 tokens for a model with linear attention and a
+// context of 131,072. A prompt of that length takes 256 blocks of 512 tokens, and 6 more for its states. So the pool has 400,000
+// / 131,072 * 262 = 800 blocks.
 func (l Layout) PoolBlocks() int { return l.Profile.KVTokens / l.Profile.BlockTokens }
 
 // CheckpointTokens is how much of the pool one checkpoint takes. It is 0 for full attention, and for states in a pool of their own.

@@ -14,10 +14,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file routes the simulated server's HTTP requests, and has what all its endpoints share: reading the body, checking it, running
-// the answers and reporting errors. A `call` is one HTTP request. A `job` is one answer that the simulated engine generates. A "rank"
-// is one of the server's data-parallel engines. A "leg" is the prefill or the decode half of a request that two engines share.
-
 // call is one request on its way through a handler.
 type call struct {
 	s         *Server

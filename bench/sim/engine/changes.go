@@ -4,9 +4,6 @@ import (
 	"time"
 )
 
-// This file reports what changes in the simulated engine's cache to the caller of Engine.Watch, which makes KV events of it. A block's
-// "name" is its hash, and a "run" is consecutive blocks of one request. A `seq` is a request inside the engine.
-
 // ChangeKind says what a Change reports.
 type ChangeKind uint8
 

@@ -5,8 +5,6 @@ import (
 	"strconv"
 )
 
-// This file is the simulated server's /v1/chat/completions. A `call` is one HTTP request.
-
 type chatRequest struct {
 	sampling
 	Messages           []chatMessage   `json:"messages"`

@@ -1,17 +1,13 @@
 package engine
 
-// This file has what all simulated caches with linear attention or sliding windows have in common. A "checkpoint" is the saved state of
-// such layers at the end of a block, and a hit must end at one. A "junction" is the place where a prompt parts from the cached blocks
-// of full attention, if there is no checkpoint yet. For example, the first two prompts behind one document compute all of it. The
-// second one finds the junction at the document's end, and saves a checkpoint there. The third one hits that.
-//
-// checkpoints_vllm.go and checkpoints_sglang.go have the rules of the two engines. A `seq` is a request inside the engine, and a
-// block's "name" is its hash.
-
 // Checkpoints describes the layers of a model that have linear attention or a sliding window. As in vLLM 0.36, they form groups that
 // take their blocks from the same pool as the layers of full attention. A checkpoint is saved at a prompt's last whole block, and where
 // the prompt parts from a cached one. Linear layers also save one at the answer's last whole block. A hit ends at the last place that
 // all groups hold. Attention.InVLLM and Attention.InSGLang return those of common models.
+//
+// A junction is the place where a prompt parts from the cached blocks of full attention, if there is no checkpoint yet. For example,
+// the first two prompts behind one document compute all of it. The second one finds the junction at the document's end, and saves a
+// checkpoint there. The third one hits that. groupBlocks and slotPool have the rules of vLLM and SGLang.
 type Checkpoints struct {
 	// Groups is the number of such groups, up to 255; 0 for full attention only.
 	Groups int

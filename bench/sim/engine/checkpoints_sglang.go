@@ -1,13 +1,5 @@
 package engine
 
-// This file has the rules of SGLang 1.0.1 for linear attention, as read in srt/mem_cache/unified_cache/components/mamba.py. States have
-// a pool of "slots" to themselves. A request saves a checkpoint only at its junction and at its end, and its blocks of full attention
-// are cached only together with a checkpoint.
-//
-// For example, a prompt of 1,300 tokens gets an answer of 800. Nothing of it can be hit while it runs. Then the state at 2,048 is
-// cached, the last multiple of 256. A next turn that repeats the answer goes on from there. One that drops the answer's reasoning hits
-// nothing, and saves a checkpoint at the junction. Each new checkpoint frees the older ones of its conversation, unless prompts part there.
-
 const (
 	// runningSlots is what a running request holds: its live state, and two copies from which the last checkpoint is taken.
 	runningSlots = 3
@@ -20,6 +12,14 @@ const (
 )
 
 // slotPool is SGLang's pool of linear states.
+//
+// It follows SGLang 1.0.1, as read in srt/mem_cache/unified_cache/components/mamba.py. A request saves a checkpoint only at its
+// junction and at its end, and its blocks of full attention are cached only together with a checkpoint.
+//
+// For example, a prompt of 1,300 tokens gets an answer of 800. Nothing of it can be hit while it runs. Then the state at 2,048 is
+// cached, the last multiple of 256. A next turn that repeats the answer goes on from there. One that drops the answer's reasoning
+// hits nothing, and saves a checkpoint at the junction. Each new checkpoint frees the older ones of its conversation, unless
+// prompts part there.
 type slotPool struct {
 	*pool
 	isFork []bool // by slot: several prompts go on from its checkpoint

@@ -5,18 +5,19 @@ import (
 	"slices"
 )
 
-// This file has the rules of vLLM 0.36 for layers with linear attention or sliding windows (v1/core/single_type_kv_cache_manager.py).
-// Such layers form "further groups", which share the pool with full attention. `make cache-fidelity` compares the two caches.
-//
-// A request takes blocks step by step, and gives up those of the further groups that it has passed. For example, with linear attention
-// and blocks of 512 tokens, a prompt of 1,300 tokens is computed in two steps. The first ends at 1,024, and its state is cached as a
-// checkpoint. The second takes another block in each group for the live state, and the checkpoint becomes evictable. The answer takes
-// a new block at 1,536 and at 2,048, and holds on to the one before. If it ends at 2,100, the state at 2,048 is cached too.
-//
-// A window's layers take a block for every block of a chunk, so a long prompt evicts several times its length. Only the windows before
-// checkpoints are cached. The other blocks are free memory once they are passed.
-
 // groupBlocks are the blocks that a request holds in the further groups.
+//
+// Those are the layers with linear attention or sliding windows, which share the pool with full attention. Their rules are those
+// of vLLM 0.36 (v1/core/single_type_kv_cache_manager.py), and `make cache-fidelity` compares the two caches. A request takes
+// blocks step by step, and gives up those of the further groups that it has passed.
+//
+// For example, with linear attention and blocks of 512 tokens, a prompt of 1,300 tokens is computed in two steps. The first ends
+// at 1,024, and its state is cached as a checkpoint. The second takes another block in each group for the live state, and the
+// checkpoint becomes evictable. The answer takes a new block at 1,536 and at 2,048, and holds on to the one before. If it ends at
+// 2,100, the state at 2,048 is cached too.
+//
+// A window's layers take a block for every block of a chunk, so a long prompt evicts several times its length. Only the windows
+// before checkpoints are cached. The other blocks are free memory once they are passed.
 type groupBlocks struct {
 	positions []int   // in prompt and answer, counted in blocks and ascending
 	blocks    []int32 // for each place, one block of each group

@@ -5,8 +5,6 @@ import (
 	"strconv"
 )
 
-// This file is the simulated server's /v1/completions. A `call` is one HTTP request.
-
 type completionRequest struct {
 	sampling
 	Prompt json.RawMessage `json:"prompt"`

@@ -7,6 +7,10 @@
 // is; the engine takes every step that has ended by then and reports what came of it. The same state machine serves the
 // simulator, which runs hundreds of engines much faster than time passes, and the HTTP shell below.
 //
+// Inside the engine a request is a seq. The pool is the KV cache on the GPU. A block's name is its hash, which covers all blocks
+// before it, and a chain is the names of one prompt. The front end is the API server, in which a request spends Profile.Overhead
+// before the scheduler sees it.
+//
 // A step is what a real engine does between two looks at its queue: each running sequence decodes one token, and what is left of
 // the token budget goes to prompts, in chunks. Profile gives its cost. The model follows vLLM where routing can tell the
 // difference:
@@ -55,6 +59,10 @@
 // the tokens with which it was generated. The answer depends on the prompt and the seed only. It is decided before the first
 // step, so the cache knows which blocks it will fill.
 //
+// A call is one HTTP request, and a job is one answer that is being generated for it. Each data-parallel rank has a driver, which
+// runs its Engine on the real clock, and leaves a job's progress in the job's ticket. The core is vLLM's engine process, behind its
+// API server.
+//
 // With ServerConfig.Events it publishes the changes as a real engine does, through package publish:
 // one batch a step, in the form of vLLM's current release, with the ids of the simulated
 // tokenizer, the cache salt of a run that begins a prompt, and each model but the first as an
@@ -86,9 +94,10 @@
 //
 // # Split requests
 //
-// Servers that share a Fabric take the legs of split requests: by vLLM's NIXL connector, pull or push, by its Mooncake
-// connector, or by SGLang's rooms (transfer.go). They are stricter than real engines. Where those would answer wrongly, hang or die, these
-// refuse the request and record a violation, which Fabric.Check returns to the test. A transfer takes the time of the whole
+// A split request has two legs: one computes the prompt, and the other fetches its KV cache and writes the answer. vLLM keeps that cache
+// under a lease, and SGLang's legs meet in a room. Servers that share a Fabric take such legs: by vLLM's NIXL connector, pull or push, by
+// its Mooncake connector, or by SGLang's rooms (transfer.go). They are stricter than real engines. Where those would answer wrongly, hang
+// or die, these refuse the request and record a violation, which Fabric.Check returns to the test. A transfer takes the time of the whole
 // prompt, and leased blocks are not pinned in the prefill engine's cache.
 //
 // # Files

@@ -7,10 +7,6 @@ import (
 	"time"
 )
 
-// This file runs the simulated Engine, which has only virtual time, on the real clock for the HTTP server. A `job` is one answer as
-// its handler sees it, and its `ticket` is the progress that the engine reports. The "core" is vLLM's engine process, behind its API
-// server.
-
 // driver runs an Engine against the clock. Its goroutine takes the steps as they fall due; handlers enter and withdraw requests
 // under the lock and are woken through a channel of one element, so that a slow reader costs no memory.
 type driver struct {

@@ -11,10 +11,8 @@ import (
 	"kvca/state/ring"
 )
 
-// This file is the simulated server's endpoints that write no text: embeddings, rerank and score. Their results are made up from hashes of
-// the input. A `call` is one HTTP request.
-
-// embeddings costs the engine its prefill, without the cache.
+// embeddings costs the engine its prefill, without the cache. Like rerank and score, it makes its results up from hashes of the
+// input.
 func (c *call) embeddings() error {
 	var q struct {
 		Model      string          `json:"model"`

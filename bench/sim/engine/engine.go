@@ -6,13 +6,6 @@ import (
 	"time"
 )
 
-// This file has the simulated engine's state and what callers ask of it. A "step" is one pass of the model, and a `run` is the step under
-// way, or several decode steps that are taken as one. The `pool` is the KV cache, and a block's "name" is its hash. The "front end" is the
-// API server, in which a request spends Profile.Overhead before the scheduler sees it.
-//
-// A "checkpoint" is a block at whose end the state of layers with linear attention or a sliding window is cached. In a model with such
-// layers a hit can end only there, and a request holds blocks for those `states` too.
-
 // Engine is one simulated inference server as a state machine in virtual time. It has no goroutine and no clock: the caller says
 // what time it is, and times never go back. It is not safe for concurrent use.
 type Engine struct {
@@ -40,9 +33,9 @@ type Engine struct {
 	slots     *slotCache    // nil: requests share their blocks
 
 	checkpoints   Checkpoints
-	turns         map[uint64]turnEnd // by the name of a linear state; bounded by the pool's size
-	stateSlots    *slotPool          // nil: checkpoints are in the pool, as in vLLM
-	sharesContext bool
+	turns         map[uint64]turnEnd  // by the name of a linear state; bounded by the pool's size
+	stateSlots    *slotPool           // nil: checkpoints are in the pool, as in vLLM
+	sharesContext bool                // a lack of blocks fails all running requests, as in llama.cpp
 	accounts      map[string]*Account // by owner
 }
 
@@ -138,6 +131,8 @@ func (e *Engine) Next() (time.Duration, bool) {
 }
 
 // Advance runs every step that ends at or before now, and reports what happened in them in the order of time.
+//
+// It calls plan, then progress while the planned steps are under way, and finish when they are over.
 func (e *Engine) Advance(now time.Duration, emit func(Event)) {
 	e.reject(now, emit)
 	for {

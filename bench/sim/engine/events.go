@@ -10,9 +10,6 @@ import (
 	"kvca/proxy/kvindex/kvevent"
 )
 
-// This file publishes the changes of the simulated engine's cache as KV events over ZeroMQ, in one batch for each step. A "rank" is one of
-// the server's data-parallel engines, and has its own sockets. A "run" is consecutive blocks of one request.
-
 // Events says how a server announces what its cache holds: what --kv-events-config says to vLLM's.
 type Events struct {
 	// Endpoint is where batches are published. One with a * for the host, as tcp://*:5557, is bound; any other is connected to, by

@@ -12,10 +12,6 @@ import (
 	"kvca/bench/sim/publish"
 )
 
-// This file lets a test order the simulated server to fail, stall or disturb its KV events, through /sim/fail, /sim/events and request
-// headers. A `call` is one HTTP request. A `job` is one answer that the simulated engine generates. A "leg" is the prefill or the
-// decode half of a split request.
-
 // faults is what has been ordered to go wrong.
 type faults struct {
 	mu        sync.Mutex

@@ -11,9 +11,6 @@ import (
 	"testing"
 )
 
-// This file holds the simulated cache to the real one of vLLM 0.36. bench/lab/e2e/record_cache.py makes the recordings, and
-// `make cache-fidelity` runs it on seeds that testdata lacks.
-
 var recordings = flag.String("recordings", "testdata/vllm-0.36", "the folder with the files of record_cache.py")
 
 // cacheRecording is what a real vLLM told of its cache, and what it hit when it got requests one at a time.
@@ -98,6 +95,8 @@ func (r *cacheRecording) differences(cached []int) (n int) {
 	return n
 }
 
+// bench/lab/e2e/record_cache.py makes the recordings of vLLM 0.36, and `make cache-fidelity` runs it on seeds that testdata
+// lacks.
 func TestCacheHitsAsRecordedOfVLLM(t *testing.T) {
 	for _, r := range readRecordings(t) {
 		cfg, total := r.server(t), len(r.Requests)

@@ -8,10 +8,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file makes up the simulated model's answers. An endpoint turns its request into a generationRequest: a prompt in tokens, and a length.
-// Each generationRequest becomes a `job`, whose text depends only on the prompt and the seed. The engine then decides when each token is due, and
-// leaves that in the job's `ticket`.
-
 // job is one answer being generated: what was asked for, what will be said, and how far it has come.
 type job struct {
 	index  int

@@ -4,8 +4,6 @@ import (
 	"encoding/json"
 )
 
-// This file is the simulated server's /v1/messages, Anthropic's API. A `call` is one HTTP request.
-
 // messagesRequest is Anthropic's shape.
 type messagesRequest struct {
 	Model       string             `json:"model"`

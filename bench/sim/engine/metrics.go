@@ -8,8 +8,6 @@ import (
 	"sync/atomic"
 )
 
-// This file writes the simulated server's /metrics under vLLM's names. A "rank" is one of the server's data-parallel engines.
-
 // endings counts how requests end.
 type endings struct {
 	stop, length, aborted, failed atomic.Uint64

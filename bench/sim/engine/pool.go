@@ -2,9 +2,6 @@ package engine
 
 import "slices"
 
-// This file is the simulated engine's KV cache on the GPU; tier.go has the CPU tier behind it. A block's "name" is its hash, which
-// covers all blocks before it, and a "chain" is the names of one prompt. The "journal" collects changes for KV events.
-
 // pool is the cache: a fixed number of blocks, found by the chained hash of their content. Blocks that were never used exist
 // only as a number, so a big cache costs memory only once it is filled.
 type pool struct {

@@ -7,8 +7,6 @@ import (
 	"sync"
 )
 
-// This file is the simulated server's /v1/responses, with its store of earlier responses. A `call` is one HTTP request.
-
 type responsesRequest struct {
 	Model           string          `json:"model"`
 	Instructions    string          `json:"instructions"`

@@ -6,9 +6,6 @@ import (
 	"encoding/json"
 )
 
-// This file reads the parts of a request that the simulated server's APIs share: sampling parameters, message contents and tools. It also
-// counts an answer's usage. A `call` is one HTTP request.
-
 // sampling is what chat and completions share: what is asked for, apart from the prompt.
 type sampling struct {
 	Model               string         `json:"model"`

@@ -7,16 +7,6 @@ import (
 	"time"
 )
 
-// This file is the simulated engine's scheduler. It plans each "step", one pass of the model in which every running request decodes a token
-// or computes a chunk of its prompt, and books the result. A `seq` is a request inside the engine. To "name" a block is to enter its hash
-// in the cache. "Drafts" are the guessed tokens of speculative decoding. s.target is how many tokens s must have computed before it
-// decodes, s.computed how many it has, s.chunk how many this step adds, and s.held its blocks.
-//
-// Engine.Advance calls plan, then progress while the planned steps are under way, and finish when they are over. e.stuck says that the head
-// of the queue did not fit, and no room has been freed since. Two options imitate llama.cpp: with e.slots the cache keeps whole prompts in
-// place of named blocks, and with e.sharesContext a lack of blocks fails all running requests. e.journal, unless it is nil, collects the
-// changes of the cache.
-
 // batch sums up the step that is being put together.
 type batch struct {
 	start    time.Duration

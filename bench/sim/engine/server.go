@@ -14,10 +14,6 @@ import (
 	"time"
 )
 
-// This file puts the simulated Engine behind an HTTP server, the "shell", and has its routes that need no generation. A `rank` is one
-// data-parallel engine, and its `driver` runs it on the real clock. A `call` is one HTTP request, and a `job` is one answer that is being
-// generated. A split request has two "legs": one for a prefill engine, and one for a decode engine.
-
 // ServerConfig describes a simulated inference server.
 type ServerConfig struct {
 	// Model is the name it serves; "sim" by default. It labels the metrics.

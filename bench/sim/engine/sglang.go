@@ -13,10 +13,6 @@ import (
 	"strings"
 )
 
-// This file has all in which the simulated server differs when it plays SGLang in place of vLLM. A `call` is one HTTP request. A `job`
-// is one answer that the simulated engine generates. A "rank" is one data-parallel engine. A "room" is the number by which the prefill
-// and the decode half of a split request find each other.
-
 // SGLang makes a server answer as SGLang 1.0.1 does: its routes, metrics, events, keys and ways of refusing. Successful answers
 // of the vendors' APIs and of /tokenize keep vLLM's members.
 type SGLang struct {

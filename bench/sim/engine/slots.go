@@ -4,9 +4,6 @@ import (
 	"slices"
 )
 
-// This file simulates the cache of llama.cpp and Ollama, which Engine.UseSlots turns on. A "slot" runs one request at a time, and
-// keeps the prompt of its last one.
-
 // slotCache is a cache of whole prompts, as llama.cpp and Ollama have. A prompt is the hashes of
 // its blocks. The prompts of running requests are in neither list.
 type slotCache struct {

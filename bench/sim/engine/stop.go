@@ -10,10 +10,6 @@ import (
 	"time"
 )
 
-// This file simulates how vLLM stops work: at a signal, a pause or an abort. vLLM has an API server, and a "core" process that runs
-// the model. A `call` is one HTTP request. A `job` is one answer that the simulated engine generates. Its `ticket` has the job's
-// progress, and the `driver` runs the engine on the clock.
-
 // StopWay is a way in which an engine's processes end.
 type StopWay string
 

@@ -5,9 +5,6 @@ import (
 	"net/http"
 )
 
-// This file sends the simulated server's streamed answers. A `call` is one HTTP request. A `job` is one answer that the simulated
-// engine generates.
-
 // stream writes server-sent events. Each write is flushed, as a real server's are.
 type stream struct {
 	c     *call

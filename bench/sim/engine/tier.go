@@ -5,10 +5,6 @@ import (
 	"time"
 )
 
-// This file is the simulated engine's CPU tier: copies of blocks in host memory, from which a prompt loads what the GPU has evicted. A
-// block's "name" is its hash, which covers all blocks before it, and a "chain" is the names of one prompt. The "journal" collects changes
-// for KV events.
-
 // tier holds the names of the blocks in CPU memory, and evicts the least recently used. It keeps them as idle blocks of a pool.
 type tier struct {
 	*pool

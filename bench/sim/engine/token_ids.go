@@ -5,9 +5,6 @@ import (
 	"strconv"
 )
 
-// This file is the simulated vLLM's /inference/v1/generate, which takes and answers token ids. It is a completion in another shape. A
-// `call` is one HTTP request. A `job` is one answer that the simulated engine generates.
-
 const (
 	tokenIDsPath   = "/inference/v1/generate"
 	tokenAbortPath = "/inference/v1/abort_requests"

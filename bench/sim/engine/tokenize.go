@@ -5,9 +5,6 @@ import (
 	"strconv"
 )
 
-// This file is the simulated server's endpoints that show a prompt's tokens without running it: /tokenize, /detokenize and vLLM's /render.
-// A `call` is one HTTP request.
-
 // tokenizeRequest has a prompt or a chat.
 type tokenizeRequest struct {
 	chatRequest

@@ -10,8 +10,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file is the simulated server's tokenizer and chat template, and the hashes by which its cache knows a prompt's blocks.
-
 // tokenBytes is how much text a token of the simulated tokenizer holds. English averages about that in real ones.
 const tokenBytes = 4
 

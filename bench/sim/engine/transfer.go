@@ -16,11 +16,6 @@ import (
 	"time"
 )
 
-// This file simulates requests that are split between two engines. One "leg" computes the prompt, and the other fetches its KV cache
-// and writes the answer. vLLM keeps the cache under a "lease", and SGLang's legs meet in a "room". The Fabric connects the engines,
-// and records each mistake of the gateway as a "violation". A `call` is one HTTP request. A `job` is one answer that the simulated
-// engine generates.
-
 // Role says which leg of a split request an engine takes.
 type Role string
 

@@ -8,9 +8,6 @@ import (
 	"strconv"
 )
 
-// This file simulates vLLM's MooncakeConnector, for legs that come in turn. One "leg" of a split request computes the prompt, and the
-// other gets its KV cache and writes the answer. The gateway makes the parameters of both. A `call` is one HTTP request.
-
 // mooncakeEngineID names one rank of one start of an engine.
 func (s *Server) mooncakeEngineID(r *rank) string {
 	return fmt.Sprintf("%p-%d_dp%d", s, s.born.UnixNano(), slices.Index(s.ranks, r))
@@ -31,6 +28,8 @@ func (s *Server) addMooncakeRoutes(mux *http.ServeMux) {
 }
 
 // receiveMooncakeDecode checks a decode leg's parameters against the lease of their transfer.
+//
+// vLLM's MooncakeConnector is simulated for legs that come in turn. The gateway makes the parameters of both.
 func (f *Fabric) receiveMooncakeDecode(transferID string, raw []byte) (leg, error) {
 	const status = http.StatusInternalServerError
 	var params struct {

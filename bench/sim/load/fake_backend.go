@@ -16,10 +16,6 @@ import (
 	"time"
 )
 
-// This file is a fake inference server that costs almost no CPU, so that a benchmark measures the gateway in front of it. It sends
-// prepared answers. A "marker" in a prompt names its conversation and turn. On request it sends "garbage", which is a faulty response,
-// or stops computing.
-
 // fakeBackend is one of a fleet: a handler and its counts.
 type fakeBackend struct {
 	cfg       FakeConfig

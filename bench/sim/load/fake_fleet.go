@@ -18,10 +18,6 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// This file runs fake backends, which compute nothing and count what they are asked. A request is "marked" if its text has markers such as
-// [[conv=7 turn=2]]; the last one names its conversation and turn. That shows which backend got each turn, and lets a backend pretend to
-// have cached the earlier ones. "Garbage" is a kind of faulty response that a backend can be told to give.
-
 // FakeConfig is how the backends of a fleet behave. They all behave the same.
 type FakeConfig struct {
 	// Host is the address that they listen on.

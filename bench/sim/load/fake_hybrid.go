@@ -7,14 +7,13 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// This file lets a fake backend play vLLM with a hybrid model. Its metrics tell the layout of the cache, and its hits end at a
-// checkpoint. Take blocks of 512 tokens, and a turn of 900 tokens with an answer of 175. With linear attention the next turn hits
-// 1,024 tokens, which is more than that turn had. With sliding windows an answer leaves no checkpoint.
-
 // hybridCacheTokens is the size that such a backend tells. It evicts nothing, so this is more than minutes of a benchmark can fill.
 const hybridCacheTokens = 32 << 20
 
 // hybridCache is the layout of a fake backend's cache. The zero value is full attention, of which the metrics tell nothing.
+//
+// Its hits end at a checkpoint. Take blocks of 512 tokens, and a turn of 900 tokens with an answer of 175. With linear attention
+// the next turn hits 1,024 tokens, which is more than that turn had. With sliding windows an answer leaves no checkpoint.
 type hybridCache struct {
 	attention engine.Attention
 	layout    engine.Layout

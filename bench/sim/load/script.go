@@ -5,9 +5,6 @@ import (
 	"slices"
 )
 
-// This file writes conversations for fake backends, and measures how well a gateway kept each on one backend. A marker in each
-// question names its conversation and turn, and the backends log it.
-
 // Script describes conversations.
 type Script struct {
 	Model                string

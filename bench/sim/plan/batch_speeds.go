@@ -9,9 +9,6 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// This file reads and writes the value of --batch-speeds. A "growth" is how an engine's step gets longer with its load, and a
-// "penalty" is how badly a growth explains the given speeds.
-
 // BatchSpeed is how fast an engine writes for each of several requests that run at once.
 type BatchSpeed struct {
 	Requests int `json:"requests"`

@@ -9,9 +9,6 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// This file says how far a sized plan can be trusted. It lowers the plan's match where the answer rests on something that the file does
-// not show, and adds a note. A "caveat" is the few words that stand for such a note beside the number of engines.
-
 // The caveats of a plan, beside those of its recording.
 const (
 	caveatPoorMatch = "poor match"
@@ -40,6 +37,8 @@ func (p *Plan) caveat(applies bool, caveat string) {
 
 // judgeAnswer keeps the match good only if it has tested what this answer depends on, and adds the caveats of
 // the fit and of the file.
+//
+// A caveat is the few words that stand for a note beside the number of engines.
 func (p *Plan) judgeAnswer(r *recording.Recording, f *Fit, w *sizing) {
 	if misses := f.missesTPOT(); p.Match == "good" && p.TargetTPOT > 0 && misses != nil {
 		p.Match = "poor"

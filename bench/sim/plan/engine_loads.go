@@ -11,10 +11,6 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// This file tests a "growth", how an engine's step gets longer with its load, on a file that says which engine wrote each answer. Such a
-// file shows what ran beside each answer. Say that tokens took 20 ms beside 10 other answers, and 26 ms beside 20, after the stalls for
-// prompts are taken off. That rules out a growth whose step gets only 10 % longer there.
-
 // countEngines returns how many engines the answered lines name, and how many of those lines name none.
 func countEngines(lines []*recording.Line) (engines, unnumbered int) {
 	numbers := make(map[int]bool)
@@ -85,6 +81,10 @@ var (
 )
 
 // timesByLoad has a file's times per token in bands of similar loads.
+//
+// A file that says which engine wrote each answer shows what ran beside that answer. Say that tokens took 20 ms beside 10 other
+// answers, and 26 ms beside 20, after the stalls for prompts are taken off. That rules out a growth whose step gets only 10 %
+// longer there.
 type timesByLoad struct {
 	answers []loadedAnswer
 	bands   []band

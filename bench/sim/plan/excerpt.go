@@ -8,9 +8,6 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// This file chooses the part of a recording that a plan plays, and says when a file is too short. A "line" is one recorded request,
-// and the "peak" is the time with the most work for the engines.
-
 // excerpt is the part of a recording that a plan plays.
 type excerpt struct {
 	lines []*recording.Line

@@ -12,8 +12,6 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// This file runs the simulator for a plan, and sums up recorded or simulated answers as hit rates and times.
-
 // Figures sum up a recording or a run. Times are in seconds.
 type Figures struct {
 	// HitRate is the cached share of the prompt tokens, and ComputedTokens the rest.

@@ -15,11 +15,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file fits simulated engines to a recording: it replays the recording, and adjusts the engines' speeds and cache size until the
-// simulated figures match the recorded ones. A profile is a simulated engine's costs and sizes. A step is one pass of the model over all
-// running requests, and its "growth" is how it gets longer with the load. A "stall" is the delay that a prefill causes to other answers.
-// The "batch" is the most that one recorded engine decoded at once.
-
 const (
 	speedRounds = 3
 	// maxCorrection bounds the factor of one round. Queues amplify a change, so larger steps oscillate.

@@ -13,15 +13,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file is the part of a fit that chooses the model's kind of attention. A "hybrid" has linear attention or sliding windows, and its
-// hits end only at "checkpoints". The user or the engines may name the kind. Otherwise a file's cached tokens can show it in two ways:
-//
-//   - Hits of 1,088, 1,632 and 3,264 tokens are whole blocks of 544. Only linear attention has such large blocks.
-//   - The second question about a document "forks" from the middle of the first one's prompt. With full attention it hits if it reaches
-//     the same engine. A hybrid has no checkpoint there yet, so no such question ever hits.
-//
-// A "unit" is 128 tokens, and its "name" is an id that equal prefixes share.
-
 const (
 	// slackUnits is how exactly a file knows where two prompts part.
 	slackUnits = 2
@@ -45,6 +36,13 @@ var attentionWords = map[engine.Attention]string{
 }
 
 // hitPattern is where the hits of a file end.
+//
+// A hybrid model has linear attention or sliding windows, and its hits end only at checkpoints. If neither the user nor the
+// engines name the kind of attention, a file's cached tokens can show it in two ways:
+//
+//   - Hits of 1,088, 1,632 and 3,264 tokens are whole blocks of 544. Only linear attention has such large blocks.
+//   - The second question about a document "forks" from the middle of the first one's prompt. With full attention it hits if it reaches
+//     the same engine. A hybrid has no checkpoint there yet, so no such question ever hits.
 type hitPattern struct {
 	// blockTokens is the block of linear attention that the hits show, 0 for none.
 	blockTokens int

@@ -8,9 +8,6 @@ import (
 	"kvca/bench/sim"
 )
 
-// This file finds the largest batch in a recording: the requests that one engine decoded at once. The batch shows how many requests an
-// engine admits, and the least size of its cache.
-
 // batch is the most that one recorded engine decoded at once, if all engines had equal parts.
 type batch struct {
 	// tokens leaves out those that came from the cache, which the requests may have shared.

@@ -8,9 +8,6 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// This file is the part of a fit that explains a recording's hit rate: by its router, by the size of the GPU cache, and by a CPU tier.
-// The "batch" is the most that one recorded engine decoded at once.
-
 const (
 	cacheRounds = 6
 	// maxCacheRequests bounds an unknown GPU cache, in multiples of the longest request, unless

@@ -12,14 +12,6 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// This file fits the costs that only long prompts or a CPU tier bring out. Take an agent's turn of 130,000 tokens on eight B200, of which
-// 3,000 are new. It spends 1 s in the front end, which reads all of it. Its new tokens take 0.07 s, and 0.11 s more for their attention to
-// the cached ones. If those come from a CPU tier, loading them stalls the engine's other answers by 0.3 s.
-//
-// Each cost shows in a difference between two groups of answers. The fit measures that difference in the recording and in a simulation,
-// and moves the cost by the gap, for several rounds. What queues add to both measurements so cancels out. A prefill's "depth" is the mean
-// position of its tokens in their prompt.
-
 const (
 	// minLengthGap is by how many tokens two groups of prompts must differ, to show a cost that depends on the length.
 	minLengthGap = 16_000
@@ -184,6 +176,14 @@ func (f *Fit) guessCosts(e Engines) {
 }
 
 // fitCosts corrects all costs together, and keeps the round that is most like the recording. The recording has been simulated.
+//
+// Take an agent's turn of 130,000 tokens on eight B200, of which 3,000 are new. It spends 1 s in the front end, which reads all
+// of it. Its new tokens take 0.07 s, and 0.11 s more for their attention to the cached ones. If those come from a CPU tier,
+// loading them stalls the engine's other answers by 0.3 s.
+//
+// Each cost shows in a difference between two groups of answers. The fit measures that difference in the recording and in a
+// simulation, and moves the cost by the gap, for several rounds. What queues add to both measurements so cancels out. A prefill's
+// "depth" is the mean position of its tokens in their prompt.
 func (f *Fit) fitCosts(s *simulator, e Engines) {
 	f.judgeMatch()
 	if f.routerIsGuessed && f.Config.Policy == "cost" {

@@ -11,12 +11,6 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// This file reads an engine's prefill and decode speeds from recorded answers, for the fit of simulated engines to a recording. In a quiet
-// fleet, it compares the first tokens of small and large prompts. In an overloaded one, it searches the speeds at which the simulation has
-// the recorded times. A profile is a simulated engine's costs, and a step one pass of the model over all running requests. The functions
-// computed, ttft, tpot and duration read one answer: its uncached prompt tokens, and its seconds to the first token, for each further one,
-// and in all. Fit.Sources says of each speed whether the user has given it, or it is fitted or assumed.
-
 const (
 	// minStreamed is how many streamed answers a fit of speeds needs.
 	minStreamed = 20
@@ -43,6 +37,9 @@ var hardware = map[string]string{
 }
 
 // speeds are in seconds: the fixed part of a time to the first token, and the time of one token.
+//
+// In a quiet fleet, the fit reads them from the first tokens of small and large prompts. In an overloaded one, it searches the
+// speeds at which the simulation has the recorded times.
 type speeds struct{ fixed, promptToken, outputToken float64 }
 
 // bySize returns the streamed answers that computed least, and those that computed most.

@@ -11,14 +11,6 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// This file finds how an engine's step, one pass of the model over all running requests, gets longer with the load: its "growth". It
-// searches the growth whose simulated times per token vary as the recorded ones do. A "pattern" (token_times.go) sums up those times:
-// its "level" is their mean, and its "spreads" compare percentiles. "Experts" are the parts of a mixture-of-experts model.
-//
-// A Fit adjusts simulated engines until they behave as in a recorded traffic file, "the file". Speeds are "given" if the user has stated
-// them. The "lone step" is the profile's DecodeStep. A pattern's level is a logarithm. Its last figure, loadSlope, says how the times rise
-// with the requests in the whole fleet.
-
 // load is what one engine decodes at a time, on average.
 type load struct {
 	requests float64 // at least 1

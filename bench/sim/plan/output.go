@@ -16,9 +16,6 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// This file writes a plan, as text for a terminal and as an HTML page with charts. A set-up is one way to run the fleet, such as KVCA
-// or round-robin. The "match" says how well the simulated engines reproduce the recording.
-
 func seconds(s float64) string {
 	switch {
 	case s == 0:

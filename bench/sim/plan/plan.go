@@ -1,6 +1,11 @@
 // Package plan sizes a fleet for recorded traffic. It fits the simulator's engines to the recording, and
 // then searches the number of engines and of users that meet the targets. Equal input gives equal results.
 //
+// A line is one recorded request. A profile is a simulated engine's costs and sizes. A step is one pass of the model over all
+// running requests, and its growth is how it gets longer with the load. A stall is the delay that a prefill causes to other
+// answers. A penalty says how badly a growth explains the evidence. The plan's match says how well the simulated engines
+// reproduce the recording.
+//
 // A plan plays the peak of a recording: about 2,500 requests for each engine, and 20,000 for a small fleet, or
 // more if answers take long. With prompts of over 40,000 tokens it plays fewer. What the recorded caches held is put into the simulated ones first, and the first
 // tenth of the requests is not counted. Searches end at eight times today's engines, or 512 if today's are

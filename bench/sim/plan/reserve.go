@@ -6,9 +6,6 @@ import (
 	"strings"
 )
 
-// This file names the engines to add to a fleet that relies on a busy CPU tier. Real fleets of that kind served less than their
-// simulations: see make gpu-fleet.
-
 // The share of a fleet to add.
 const (
 	// reserveShare covers the 11 to 17 % by which the simulator overrated busy tiers although it charged for their loads.
@@ -18,6 +15,8 @@ const (
 )
 
 // nameReserve sets Reserve for a set-up that has been sized.
+//
+// Real fleets that rely on a busy CPU tier served less than their simulations: see make gpu-fleet.
 func (u *Setup) nameReserve() {
 	size := u.Needed + u.Useful
 	if size == 0 || u.find(size).TierHitRate < busyTierShare {

@@ -7,8 +7,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file measures which share of the recorded request rate a simulated fleet serves.
-
 // edgeShare is the part of the answers at either end of a run whose time does not count. The fleet fills and
 // empties there, which takes as long in a short run as in a long one.
 const edgeShare = 0.1

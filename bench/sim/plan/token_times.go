@@ -8,9 +8,6 @@ import (
 	"kvca/bench/sim"
 )
 
-// This file sums up how the answers' times per output token vary with the load, so that a recording and a simulation can be compared.
-// The fit uses that to find the "growth": how an engine's step gets longer as more requests run at once.
-
 const (
 	// maxTokenTimes bounds the answers that each growth is tried on.
 	maxTokenTimes = 2000
@@ -154,7 +151,9 @@ const (
 	patternFigures
 )
 
-// pattern sums up how times per token vary. It needs no answer's engine, so a file shows it too.
+// pattern sums up how times per token vary. It needs no answer's engine, so a file shows it too. Its level is the logarithm of
+// their mean, and its spreads compare percentiles. Its last figure, loadSlope, says how the times rise with the requests in the
+// whole fleet.
 type pattern [patternFigures]float64
 
 func (times tokenTimes) pattern() pattern {

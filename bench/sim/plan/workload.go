@@ -11,10 +11,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file turns a recording's lines into a trace for the simulator, and multiplies or repeats that trace. A "unit" is 128 tokens,
-// and its "name" is an id that equal prefixes share. A copy multiplies its names by a "salt", so that it shares no cache with the
-// original.
-
 // workload is a trace, and what the caches hold when it starts.
 type workload struct {
 	*trace.Trace
@@ -222,7 +218,8 @@ type sessionCopy struct {
 	conversation conversation
 }
 
-// copyOf returns a session that starts later. Unless salt is 1, its units have other names, but for the kept ones.
+// copyOf returns a session that starts later. Unless salt is 1, its units have other names, but for the kept ones. A copy
+// multiplies the names of its units by a salt, so that it shares no cache with the original.
 func (w workload) copyOf(session int, later time.Duration, salt uint64, kept map[uint64]bool) sessionCopy {
 	c := sessionCopy{w.Sessions[session], len(w.cachedNames(session)), w.conversationOf(session)}
 	c.conversation.salt *= salt

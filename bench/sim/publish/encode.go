@@ -6,8 +6,6 @@ import (
 	"kvca/proxy/kvindex/kvevent"
 )
 
-// This file writes KV cache events in MessagePack, in the forms that the releases of vLLM and SGLang publish.
-
 // Batch is what one message says.
 type Batch struct {
 	Time    float64

@@ -13,9 +13,6 @@ import (
 	"kvca/proxy/kvindex/zmtp"
 )
 
-// This file publishes a simulated engine's KV cache events as vLLM does, over ZeroMQ. A PUB socket sends numbered batches, and a
-// ROUTER socket "replays" the latest ones to a subscriber that has missed some. A test can "arm" faults, such as lost batches.
-
 // Publisher is a simulated engine's event sockets. Its methods are safe from any
 // goroutine.
 type Publisher struct {

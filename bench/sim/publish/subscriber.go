@@ -12,9 +12,6 @@ import (
 	"kvca/proxy/kvindex/zmtp"
 )
 
-// This file serves the connections of a simulated engine's ZeroMQ event sockets: subscribers of the PUB socket, and clients of the
-// ROUTER socket, which "replays" missed batches. `life` is a context that ends when the publisher restarts or closes.
-
 // subscriber is one connection of the PUB.
 type subscriber struct {
 	wake chan struct{} // holds one token where the queue has grown

@@ -18,13 +18,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// This file reads KVCA's own access log as traffic to simulate. The log has no prompts, so shared prefixes are guessed from the cached
-// tokens. An "entry" is one request while its file is read.
-//
-// The reader calls parse for each line, and then finish with a model's entries in the order of time. keep says that the line is a request
-// to simulate. A skipError says why it is not, and its noLoad that the line was no work for engines. A token count that a line lacks is
-// read as -1.
-
 // accessLog reads the log of kvca serve --access-log.
 type accessLog struct {
 	clock  clock

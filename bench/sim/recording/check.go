@@ -12,11 +12,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file checks the requests of a traffic file before they are simulated. It drops repeated lines, spreads rounded times, forgets
-// impossible durations, and warns of what it can't repair. An "entry" is one request while its file is read. A "unit" is 128 tokens, and
-// its "name" is an id that equal prefixes share. An entry has its names as runs: pairs of a first id, and how many consecutive ones there
-// are. "Ties" are entries with the same time.
-
 // Caveats are a few words that stand beside a plan's numbers. A warning explains each.
 const (
 	CaveatCoarseTimes = "coarse times"

@@ -10,8 +10,6 @@ import (
 	"time"
 )
 
-// This file reads the times in a traffic file, which may be dates or numbers in any unit, and the values of --from and --to.
-
 // clock turns the times of one file into milliseconds. Those of dates count from 1970.
 type clock struct {
 	// given is the user's unit of numbers, and usual the format's; 0 for none. Times since 1970 need neither.

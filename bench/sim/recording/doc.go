@@ -41,5 +41,8 @@
 // that is cut off is read up to the cut. A row that lacks only its output tokens gets an answer as long as the others.
 // With BurstGPT's "Elapsed time", a turn waits for the answer before it.
 //
-// A reader only turns lines into entries. check.go compares those of every format with the file's own evidence.
+// An entry is one request while its file is read. A unit is 128 tokens, and its name is an id that equal prefixes share. A reader
+// only turns lines into entries. check.go compares those of every format with the file's own evidence. It drops repeated lines,
+// spreads rounded times, forgets impossible durations, and warns of what it can't repair. Where a file has no prompts, shared
+// prefixes are guessed from its sessions or from its cached tokens.
 package recording

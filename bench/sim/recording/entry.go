@@ -9,10 +9,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file has the entry: one request of a traffic file, as a format's reader fills it in. A "unit" is 128 tokens, and its "name" is an id
-// that equal prefixes share. A Run is a first id, and how many consecutive ones there are. A "demand" is a request's work for the engines,
-// and the memory that it takes here.
-
 // entry is a line while its file is read. In the Line, Input and Output are the tokens of the prompt and the answer, and Units names the
 // units of both together, or with PromptOnly those of the prompt. HashIDs are the hashes of the prompt's blocks in a Mooncake trace, and
 // prompt.Chain is the same for a request body.
@@ -72,7 +68,7 @@ func (e *entry) shareNothing() {
 // prefixEntries is the size of a recentPrefixes: 4 MiB, for a quarter of a billion of Mooncake's tokens.
 const prefixEntries = 1 << 19
 
-// recentPrefixes has the hashes of the latest prompts' blocks. A new one replaces the one in its slot.
+// recentPrefixes has the hashes of the latest prompts' blocks. A new one replaces the one at its position.
 type recentPrefixes []uint64
 
 // setRepeated estimates how many of the entry's prompt tokens a recent prompt began with, as its Repeated, and remembers its prompt.

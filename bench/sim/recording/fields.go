@@ -11,8 +11,6 @@ import (
 	"strings"
 )
 
-// This file finds a request's fields in a line of JSON or a row of CSV, under the names that different tools give them.
-
 // object is a JSON object whose members are decoded when they are asked for. Where a method takes several
 // names, the first that the object has counts, and null is as good as absent.
 type object map[string]json.RawMessage

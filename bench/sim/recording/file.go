@@ -14,15 +14,9 @@ import (
 	"strings"
 )
 
-// This file detects the format of a traffic file, and reads its requests in bounded memory. An "entry" is one request while its file
-// is read. The "survey" counts the work in each stretch of time, and the "part" is the stretch that is kept. A "remark" counts the
-// lines that were skipped or completed for one reason.
-//
-// The calls come in this order: detect, firstPass with the line that detect returns, and recording, which makes the second pass if one is
-// needed. A "damaged" line is one that can't be read.
-
-// file reads the requests of a file. The first pass checks and surveys all lines. A second one, if it is
-// needed, fetches those that are wanted.
+// file reads the requests of a file. The first pass checks and surveys all lines. A second one, if it is needed, fetches those
+// that are wanted. The calls come in this order: detect, firstPass with the line that detect returns, and recording, which makes
+// the second pass if one is needed.
 type file struct {
 	options Options
 	// again is the file, nil if it is a pipe.

@@ -8,9 +8,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file says how the recorded engines arrange their caches: as they report it, or as far as a file's cached tokens show it.
-// A model with linear attention or sliding windows can resume a prompt only at a "checkpoint", where the state of those layers was saved.
-
 // Layout is what an engine reports of its cache, beside its size. Each member is zero if the engine does not tell it.
 type Layout struct {
 	// Attention is a name that engine.AttentionNamed takes. SGLang does not tell which kind its checkpoints are of.

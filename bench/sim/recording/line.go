@@ -11,9 +11,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file defines a line of the trace that `kvca record` writes. Every other format is read into such lines too. A "unit" is 128
-// tokens and has one id, which equal prefixes share.
-
 // Line is one request. Its first four members are Mooncake's. Times are in milliseconds.
 type Line struct {
 	Timestamp int64    `json:"timestamp"`

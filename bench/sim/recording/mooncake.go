@@ -11,9 +11,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file reads Mooncake's traces, which have a hash id for each block of a prompt, and turns those ids into names of units. A
-// "unit" is 128 tokens, and its "name" is an id that equal prefixes share. An "entry" is one request while its file is read.
-
 // mooncake reads Mooncake's traces, and Bailian's, which have a "chat_id" and count in seconds. It implements format: parse is called for
 // each line, and then finish with one model's entries in the order of time. The files don't say how many tokens a hash id stands for, so
 // parse narrows that down, and only finish can name the units.

@@ -6,8 +6,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file finds the peak of recorded traffic: the stretch of time with the most work for the engines, which is what a plan plays.
-
 const (
 	// MinRequests is how many requests a reliable 90th percentile needs.
 	MinRequests = 200

@@ -7,11 +7,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file guesses which requests begin alike in a traffic file that has no prompts: from their sessions (sessions.go), or from their cached tokens. An
-// "entry" is one request while its file is read. A "unit" is 128 tokens, and its "name" is an id that equal prefixes share. A Run is a
-// range of consecutive ids. An entry's group is its session in a table, and its backend in an access log. nameAfter gives an entry's first
-// tokens the names of a prefix, and the rest names of its own.
-
 const (
 	// engineBlockTokens is by how much a cached prefix may fall short of the request that left it.
 	engineBlockTokens = 64

@@ -16,9 +16,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file opens a traffic file, and has the Recording that results, and the reader for the files of `kvca record`. A Line is one
-// request, and an "entry" is a line while its file is read. The "peak" is the time with the most work for the engines.
-
 // Recording is one model's part of a trace.
 type Recording struct {
 	// Format says in words how the file was read. Model is "" if the file names none.

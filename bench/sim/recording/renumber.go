@@ -8,11 +8,9 @@ import (
 	"kvca/proxy/status/observe/tap"
 )
 
-// This file replaces the hashes of a prompt by small ids, so that a trace shows which prompts begin alike and nothing of their text. A
-// "unit" is 128 tokens and has one id, and a Run is a range of consecutive ids. A "mark" is the hash at the end of a message.
-
-// renumberer turns requests into lines. Hashes stand for bytes and ids for tokens, so a request takes
-// its first ids from the earlier one with which it shares most, and gets new ones for the rest.
+// renumberer turns requests into lines. Hashes stand for bytes and ids for tokens, so a request takes its first ids from the
+// earlier one with which it shares most, and gets new ones for the rest. The trace so shows which prompts begin alike, and
+// nothing of their text.
 type renumberer struct {
 	lastRequest, lastUnit, lastSession uint64
 	byBlock, byEnd                     recent[*earlier] // the latest request with that block or mark; with that last mark

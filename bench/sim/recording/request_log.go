@@ -15,9 +15,6 @@ import (
 	"kvca/state/chain"
 )
 
-// This file reads logs of request bodies. It hashes each prompt as a gateway would, to learn which prompts begin alike. An "entry" is
-// one request while its file is read. A "unit" is 128 tokens, and its "name" is an id that equal prefixes share.
-
 // requestLog reads JSON lines of request bodies with times, as LiteLLM and others log them. parse is called for each line, and reports
 // whether that is a request to keep. finish then gets one model's entries in the order of time, and names their units.
 //

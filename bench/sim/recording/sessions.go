@@ -6,12 +6,6 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// This file joins the turns of the sessions that a traffic file names, where it lacks their prompts. An "entry" is one request while its
-// file is read, and its group is its session. A "unit" is 128 tokens, and its "name" is an id that equal prefixes share.
-//
-// Take a session whose turns have 10,000, 12,000 and 14,000 tokens, with 2,000, 0 and 12,500 of them cached. The first begins with a system
-// prompt of 2,000 tokens, which other sessions share. The second still begins with the first: its router missed that, and another may not.
-
 // turn is a request of a session.
 type turn struct {
 	*entry
@@ -22,6 +16,10 @@ type turn struct {
 
 // joinSessions names the units of the turns that are not hashed. A turn begins with the one before it, and with its answer, as far as
 // it is long enough. It returns the entries that have no session, or one without further turns.
+//
+// Take a session whose turns have 10,000, 12,000 and 14,000 tokens, with 2,000, 0 and 12,500 of them cached. The first begins with a
+// system prompt of 2,000 tokens, which other sessions share. The second still begins with the first: its router missed that, and
+// another may not.
 func joinSessions(entries []*entry, hasCachedTokens bool) (alone []*entry) {
 	cached := func(e *entry) int {
 		if hasCachedTokens {

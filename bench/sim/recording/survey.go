@@ -8,9 +8,6 @@ import (
 	"slices"
 )
 
-// This file counts the requests of a traffic file by model and time, and chooses the part to keep if memory can't hold them all. A
-// "demand" is the work that requests mean for the engines, and their memory here. The "peak" is the time with the most work.
-
 // survey is what the first pass over a file learns of its requests. Its memory does not grow with the file:
 // the buckets of a longer one are wider.
 type survey struct {

@@ -17,10 +17,6 @@ import (
 	"kvca/proxy/status/observe/tap"
 )
 
-// This file reads traffic from CSV files. An "entry" is one request while its file is read. A "column" is a field's number in fields.go,
-// and its "place" is its position in the CSV's header. The columns before modelColumn are required: the time and the two token counts. A
-// "spend log" is LiteLLM's table of requests.
-
 // table reads CSV files with a row for each request. findHeader gets the leading lines until it has set header. Then the table serves as a
 // format: parse gets each row, perhaps a second time, and finish gets the entries of one model, by ascending time.
 type table struct {

@@ -15,10 +15,9 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file writes the trace of `kvca record`. The recorder polls the nodes, and each answers with a "batch" of its finished requests. A
-// "cursor" says how far a node has been read, and its Boot changes when that node restarts.
-
-// Writer turns the nodes' batches into a trace. Times count from the recording's start.
+// Writer turns the nodes' batches into a trace. Times count from the recording's start. The recorder polls the nodes, and each
+// answers with a batch of its finished requests. A cursor says how far a node has been read, and its Boot changes when that node
+// restarts.
 type Writer struct {
 	// Cursors is the body of the next poll.
 	Cursors map[string]tap.Cursor

@@ -7,9 +7,6 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// This file estimates an engine's prefill and decode times for the "oracle": a simulated router that knows each engine's true state
-// and each answer's length, and so shows what a router could gain at best.
-
 // batch is the requests that one engine has been sent and has not ended, as the oracle sees them.
 // Its times are in seconds.
 type batch struct {

@@ -5,10 +5,6 @@ import (
 	"time"
 )
 
-// This file models what another router, a "rival", remembers of the engines' caches, and when it forgets. A "unit" is 128 tokens of a
-// prompt, and its "name" is an id that equal prefixes share. An "entry" says that one backend holds one unit, and `path` is the
-// index's nodes for the prompt that was last looked up.
-
 // belief is what a router takes to be in the engines' caches.
 type belief struct {
 	*index

@@ -4,9 +4,6 @@ import (
 	"time"
 )
 
-// This file models the load that another router's gateways count for each backend, and how late they hear of each other's. A "unit" is
-// 128 tokens of a prompt, and its "name" is an id that equal prefixes share.
-
 // books are the loads as the gateways know them: each its own at once, and those
 // of the others after the delay where they are shared, else never.
 type books struct {

@@ -7,13 +7,6 @@ import (
 	"time"
 )
 
-// This file lists the other routers that the simulator models, the "rivals". A design is a router's rule, with what the router knows.
-// Its "belief" is what it takes to be in the engines' caches, counted in "units" of 128 tokens.
-//
-// A rule's method choose gets a selection, the input of one decision, and returns one of its live backends. selection.match has, for each
-// backend, how many of the prompt's leading units it is believed to hold. A retention says how many units a router remembers, and for how
-// long.
-
 // design is what a router is made of, besides its rule.
 type design struct {
 	name string

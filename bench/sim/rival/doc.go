@@ -43,6 +43,7 @@
 //
 // Rules with events see an engine's CPU tier. Dynamo's cost in blocks counts three quarters of a unit there, and the others a whole one.
 //
-// Smaller blocks than the simulator's unit are taken as units, at equal tokens kept. A router whose
-// list has no order in the source (a hash map) breaks ties at random.
+// A unit is 128 tokens of a prompt, and its name is an id that equal prefixes share. A pod or a worker is a backend. Smaller
+// blocks than the simulator's unit are taken as units, at equal tokens kept. A router whose list has no order in the source (a
+// hash map) breaks ties at random.
 package rival

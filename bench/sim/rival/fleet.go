@@ -8,10 +8,6 @@ import (
 	"time"
 )
 
-// This file runs a model of another router, a "rival", for the simulator. Here a "fleet" is that router's gateways, and not the
-// engines. A gateway's "belief" is what it takes to be cached, and its "books" are the loads that it has counted. A "unit" is 128
-// tokens of a prompt, and its "name" is an id that equal prefixes share. The "oracle" is a rival that knows the engines' true state.
-
 // Fleet is the gateways of one router, in virtual time. Its methods and those of
 // its tickets belong to one goroutine, and time must not go back.
 type Fleet struct {

@@ -8,9 +8,6 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// This file finds which backends hold the beginning of a prompt, for the models of other routers. A "unit" is 128 tokens of a prompt,
-// and its "name" is an id that equal prefixes share.
-
 // index maps each unit to a set of backends. It uses pointer-free slices and one hash lookup per
 // unit, so a walk's cost depends on the length of the known prefix, not on the number of backends.
 type index struct {

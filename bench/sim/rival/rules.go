@@ -9,16 +9,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file has other routers' rules for choosing a backend, each written from its published source. A rule gets a `selection`, q,
-// with what its router knows of each backend b: q.match[b] is the cached beginning of the prompt, in "units" of 128 tokens, q.loads[b]
-// the router's own counts, and q.figures[b] the engine's metrics. A "pod" or "worker" is a backend. A `retention` says how long a
-// router remembers a prompt.
-//
-// q.live are the backends to choose from, and q.cheapest picks the one with the lowest cost, at random among equals. q.spread is the fewest
-// and the most requests at one of them. q.request.Names has a hash for each whole unit of the prompt, and q.busy[b] is how many of its
-// leading units other requests at b use. In q.loads[b], prefill is the tokens to compute for the requests without a first token, and blocks
-// is the units that all its requests use, each counted once.
-
 // affinity is the filter of llm-d's guides. If some pods hold most of the prompt, only they compete, unless
 // the best of them has over penalty tokens more in flight than the best other pod. The rule
 // chooses among those that compete.

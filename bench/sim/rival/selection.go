@@ -5,9 +5,6 @@ import (
 	"slices"
 )
 
-// This file has what a model of another router knows when it chooses a backend, and the helpers that its rules share. A "unit" is 128
-// tokens of a prompt. The "oracle" is the rule that knows the engines' true state.
-
 // selection is the input of one routing decision. Fields that the rule does not use are not filled
 // in.
 type selection struct {

@@ -9,10 +9,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file reads recorded sessions of coding agents, one request a line, into a Trace. A "chain" is the requests of one agent or
-// sub-agent, and a "think" is the client's pause before a request. A prompt has no text, only a "name" for each "unit" of 128 tokens:
-// a hash of the prompt up to there.
-
 // agents reads one file. Read calls line for each line until that reports done, which means that Options.Limit is reached, and then end. A
 // session's requests collect in open. When the next session begins they are kept, unless they would exceed the limit.
 type agents struct {

@@ -8,12 +8,6 @@ import (
 	"time"
 )
 
-// This file draws random applications (chats, agents, questions about documents, batches) and generates their traffic. A `speaker`
-// writes the turns of one session, and a `draw` is a random source. A `text` builds a prompt.
-//
-// d.between(low, high) and its rounded form d.count are uniform in the logarithm. d.tokens(median, spread, most) is log-normal, with
-// spread as the standard deviation of the logarithm. s.turn(pause, new tokens, answer tokens) adds a request to a session.
-
 // Application is one kind of client of a fleet. Its lengths and times are medians of log-normal distributions.
 type Application struct {
 	// Kind is what it resembles: chats, agents, documents or a batch. It is its requests' Client.

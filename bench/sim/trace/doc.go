@@ -44,6 +44,10 @@
 // Mixed puts several kinds of client on one fleet, and says of each request which kind has sent it (Request.Client).
 // Applications does so for clients that DrawApplications has drawn at random.
 //
+// A generator takes its numbers from a draw, which is a random source. A text builds a prompt from contents: numbers that stand for messages, so that
+// equal contents are equal text. mix hashes several numbers into one content, so its arguments decide which prompts share that message. A speaker
+// writes the turns of one session.
+//
 // Each depends on its options and seed only, and each session draws from a generator of its own: the same seed at another
 // rate or for a longer time has the same sessions, closer together or more of them. Their prompts say where messages end (Marks),
 // which is what gateways that look at messages go by.

@@ -8,9 +8,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file generates the long agents with which the llm-d project measured a fleet of 48 B200: "The KV Cache-Miss Tax", 2026-11-24.
-// The distributions and the seeds are that project's. A prompt has no text, only a "name" for each "unit" of 128 tokens.
-
 // LongAgentOptions describes agents that start together. Each has 20 turns, and prompts of about 130,000 tokens.
 type LongAgentOptions struct {
 	// Agents is their number. One engine of ProfileQwen3Coder480B with a CPU tier of 1.82 times its cache is busy with 40.
@@ -47,6 +44,9 @@ const (
 )
 
 // LongAgents returns one session for each agent. No answer is found in a cache again: the generator puts a blank before it.
+//
+// The llm-d project measured a fleet of 48 B200 with them: "The KV Cache-Miss Tax", 2026-11-24. The distributions and the seeds
+// are that project's.
 func LongAgents(o LongAgentOptions) *Trace {
 	// The order of these draws is the generator's. It plans hundreds of turns for each agent, and sends the first ones.
 	random := newNumpyRandom(o.Seed)

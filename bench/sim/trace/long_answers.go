@@ -1,8 +1,5 @@
 package trace
 
-// This file generates workloads of single questions with long answers. A `text` builds a prompt from numbers that stand for its
-// messages.
-
 // LongAnswerOptions describes a reasoning service: single questions behind a few long shared
 // prompts, whose answers take far longer than their prefill.
 type LongAnswerOptions struct {

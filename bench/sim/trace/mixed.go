@@ -6,16 +6,6 @@ import (
 	"time"
 )
 
-// This file generates workloads in which several kinds of client share one fleet: people, agents and batches. A `speaker` writes the
-// turns of one session, and a `draw` is a random source. A `text` builds a prompt.
-//
-// The numbers are the arguments of these calls. s.turn(pause, new tokens, answer tokens) adds a request, and s.read(tokens) adds a
-// message to the next one's prompt. d.tokens(median, spread, most) and d.logNormal(median, spread) are log-normal, with spread as the
-// standard deviation of the logarithm. d.pareto(least, shape, most) has a heavy tail, and d.around(5, 3) is uniform from 2 to 8.
-//
-// s.named() makes the speaker send session headers. s.restart(t) drops its history and begins a new prompt with t. s.spawn(t) returns a
-// sub-agent that begins with t after the parent's latest answer. s.last is the request whose answer the next turn waits for.
-
 // The kinds of client of Mixed, as Request.Client has them.
 const (
 	// ChatClient is a person who asks about a document, without a session name, and reads for 45 s between turns.

@@ -9,9 +9,6 @@ import (
 	"time"
 )
 
-// This file reads Mooncake's published traces, one request a line, into a Trace. A prompt has no text, only a "name" for each "unit"
-// of 128 tokens: a hash of the prompt up to there.
-
 const (
 	mooncakeBlock = 512                        // tokens that one hash id stands for
 	blockUnits    = mooncakeBlock / UnitTokens // units in it

@@ -6,12 +6,11 @@ import (
 	"sync"
 )
 
-// This file draws the same numbers as numpy.random.default_rng(seed). Published runs name their seeds, and a replay needs their very
-// draws: for 300 long agents, three seeds gave mean turns of 47, 67 and 74 s.
-//
-// The algorithms are O'Neill's PCG64 and seed sequence, Marsaglia and Tsang's ziggurat, and Lemire's bounded integers.
-
 // numpyRandom is PCG64 with the output function XSL-RR. Go's rand.PCG has another one.
+//
+// It draws the same numbers as numpy.random.default_rng(seed). Published runs name their seeds, and a replay needs their very
+// draws: for 300 long agents, three seeds gave mean turns of 47, 67 and 74 s. The algorithms are O'Neill's PCG64 and seed
+// sequence, Marsaglia and Tsang's ziggurat, and Lemire's bounded integers.
 type numpyRandom struct {
 	state, increment uint128
 }

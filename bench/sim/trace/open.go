@@ -15,9 +15,6 @@ import (
 	"time"
 )
 
-// This file opens a recorded trace, recognises its format, and reads its lines within bounds. mooncake.go and agents.go parse the
-// lines. "Lanes" are the sessions that run at once, and a "think" is a client's pause before a request.
-
 // Open reads a trace file, Mooncake's or agent sessions, packed by gzip or not.
 func Open(path string, o Options) (*Trace, error) {
 	f, err := os.Open(path)

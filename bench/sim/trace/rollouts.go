@@ -4,11 +4,8 @@ import (
 	"time"
 )
 
-// This file generates the workloads of reinforcement learning. A "rollout" or "sample" is one attempt at a prompt, and a "group" is
-// the samples of one prompt. A `text` builds a prompt, and a `speaker` writes the turns of one session.
-
-// RolloutOptions describes a batch of reinforcement learning: several samples of each prompt, as
-// separate requests, with long answers.
+// RolloutOptions describes a batch of reinforcement learning: several samples of each prompt, as separate requests, with long
+// answers. A rollout, or sample, is one attempt at a prompt.
 type RolloutOptions struct {
 	Name string
 	Seed uint64

@@ -7,9 +7,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file builds the prompts and sessions of generated workloads. A prompt has no text, only a "name" for each "unit" of 128 tokens:
-// a hash of the prompt up to there. A "content" is a number that stands for a text, and a `draw` is a random source.
-
 // text builds a prompt piece by piece. Its name is a hash of all pieces so far.
 type text struct {
 	name   uint64 // of all that has been written; before that, of where it begins

@@ -6,9 +6,6 @@ import (
 	"time"
 )
 
-// This file defines a trace, the requests that simulated clients send, and sums one up. A prompt has no text, only a "name" for each
-// "unit" of 128 tokens: a hash of the prompt up to there. Two prompts share a prefix as far as their names are equal.
-
 // Trace is a workload.
 type Trace struct {
 	Name string

@@ -8,17 +8,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file generates four workloads with long prefixes: a burst on a new prefix, llm-d's "ladder" (the same prompts at rising rates),
-// long sessions of agents, and conversations of many tenants. A `text` builds a prompt from numbers that stand for its messages, and a
-// `draw` is a random source.
-//
-// p.message(content, tokens) appends a message, and equal contents are equal text. mix hashes several numbers into one content, so its
-// arguments decide which prompts share that message. A name is the hash of a prompt up to the end of one of its units of 128 tokens. A
-// request's Answer has the names that its answer adds. It is sent Think after the end of its session's request with the index After.
-//
-// seeded(seed, n) is the seed's n-th random source. d.arrivals gives the times of a Poisson process, and d.filling a fixed number of times
-// of which the last is at the duration. d.size(mean) is log-normal, and d.around(mean, most) is uniform within mean ± most.
-
 // BurstOptions describes steady background traffic plus a new prefix that many requests use at
 // once, such as a shared document or a batch job.
 type BurstOptions struct {

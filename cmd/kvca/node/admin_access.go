@@ -13,9 +13,6 @@ import (
 	"kvca/proxy"
 )
 
-// This file decides which requests the admin API accepts: by bearer token, or without a token by the client's address and the Host
-// header.
-
 // guardByToken requires a bearer token: all permits everything, reading only reads.
 func guardByToken(h http.Handler, all, reading func(token string) bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -13,9 +13,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file connects the pool, which holds a node's backends and their health, to the router and the cluster. The registries pass the
-// pool's changes on, and poolAdapter applies those of peers. A "learned" backend is one that only a peer has configured.
-
 // clusterRegistry registers the pool's backends with the router and the cluster.
 type clusterRegistry struct {
 	*router.Router
@@ -32,7 +29,7 @@ func (s clusterRegistry) Add(id string) (*fleet.Backend, error) {
 	return b, err
 }
 
-// Remove stops the peers' updates for a backend before its slot can be reused.
+// Remove stops the peers' updates for a backend before its number can be reused.
 func (s clusterRegistry) Remove(b *fleet.Backend) {
 	s.cluster.Close(b.Number)
 	s.Router.Remove(b)

@@ -39,10 +39,6 @@ import (
 	"kvca/state/quota"
 )
 
-// This file joins a node to its cluster: it opens the ports, loads the secrets, and registers the services that share state with
-// peers. Gossip is the protocol of membership, and a link is the TCP connection to a peer. A peer's "fleet" is its list of backends.
-// The table of "places" says which sessions have room in the caches, for --session-wait.
-
 // peers is the node's cluster membership. Its sockets are open from the start, so it must be run or
 // closed.
 type peers struct {

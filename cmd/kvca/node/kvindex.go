@@ -25,12 +25,11 @@ import (
 	"kvca/state/kvindex"
 )
 
-// The KV index records which blocks the engines report in their cache events, where the block map only estimates that. A source is the part
-// of the index for one data-parallel rank of one backend. It is filled from that engine's events by this node, or by a peer or a `kvca
-// agent`. The index covers a backend (Precise) if routing goes by it there. It is keyed by tokens, so prompts have to be tokenized.
-
 // kvIndex has a node's parts for routing by KV cache events: the index, the reader that fills it, and the lookup with its tokenizers.
 // Every node has one, because peers and agents may fill the index.
+//
+// The KV index records which blocks the engines report in their cache events, where the block map only estimates that. It is keyed by
+// tokens, so prompts have to be tokenized. The index covers a backend (Precise) if routing goes by it there.
 type kvIndex struct {
 	settings *config.Settings
 	log      *slog.Logger

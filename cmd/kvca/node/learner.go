@@ -17,11 +17,10 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// This file makes a node a full member of its cluster. Each node offers its own settings and tenants to its peers. One under
-// --learn-settings puts theirs in force, and serves no client before it has done so. A node without a keys file takes their tenants
-// by default. Package settingsync chooses and fetches them.
-
 // learner is a node's side of package settingsync. Only a node with peers has one.
+//
+// Each node offers its own settings and tenants to its peers. One under --learn-settings puts theirs in force, and serves no
+// client before it has done so. A node without a keys file takes their tenants by default.
 type learner struct {
 	node *Node
 	sync *settingsync.Service

@@ -28,9 +28,6 @@ import (
 	"kvca/proxy/request/setup"
 )
 
-// This file opens and guards a node's ports: those for clients, for trusted clients, for the admin API, and for the endpoint picker,
-// which tells a proxy such as Envoy (the "data plane") where to send a request. A listener is known by the flag that sets its address.
-
 // listenerSet holds the node's HTTP listeners.
 type listenerSet struct {
 	all     []*listener

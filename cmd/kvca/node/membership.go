@@ -7,8 +7,6 @@ import (
 	"kvca/proxy/status/finding"
 )
 
-// This file tells the findings in what a node falls short of being a full member of its cluster.
-
 const (
 	// unjoinedGrace is how long a node may fail to reach --join without a finding. Its peers may start a little later.
 	unjoinedGrace = 20 * time.Second

@@ -17,8 +17,6 @@ import (
 	"kvca/proxy/status/observe/trace"
 )
 
-// This file connects what watches finished requests: the dashboard's history, the access log, traces and kvca record.
-
 // observers receive a record of every finished request.
 type observers struct {
 	history   *dashboard.History

@@ -13,8 +13,6 @@ import (
 	"kvca/proxy/status/backendstats"
 )
 
-// This file tells the findings what is wrong with the node itself: its certificates expire, or its logs and traces are lost.
-
 // ownParts are the certificates and the log that a node reports on.
 type ownParts struct {
 	// chains returns each certificate in use with its chain, by the flag of its file. It is complete before the admin API opens.

@@ -18,8 +18,6 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// These tests give three nodes equal clients, and let the nodes list or reach different engines.
-
 // queueLimit is a setting under which requests wait, with a load that makes them.
 type queueLimit struct {
 	setting string

@@ -14,10 +14,9 @@ import (
 	"kvca/state"
 )
 
-// This file keeps a node from being ready while it can't serve what its peers serve, so that a wrong setting stops a rollout at its
-// first node. A peer's "fleet" is its list of backends, and a "source" is one value of --discover.
-
 // whyNotReady says what the node lacks of its cluster's rules or backends, or returns "".
+//
+// A node is not ready while it can't serve what its peers serve, so that a wrong setting stops a rollout at its first node.
 func (n *Node) whyNotReady() string {
 	if n.learner == nil {
 		return ""

@@ -17,8 +17,6 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// This file follows the three procedures of docs/operate.md that rotate the engines' key, their authority and the client certificate.
-
 // engineSecrets are what an engine reads at its start.
 type engineSecrets struct {
 	key     string
@@ -143,6 +141,8 @@ func (f *rotatedFleet) startNodes() {
 	})
 }
 
+// The test follows the three procedures of docs/operate.md that rotate the engines' key, their authority and the client
+// certificate.
 func TestRotationsByTheManualFailNoRequestAndMoveNoConversation(t *testing.T) {
 	inOperatedFleet(t, func(operated *operatedFleet) {
 		f := &rotatedFleet{operatedFleet: operated, stops: make(map[string]func()), homes: make(map[string]string)}

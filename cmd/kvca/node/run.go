@@ -17,9 +17,6 @@ import (
 	"kvca/state"
 )
 
-// This file is a node's life: Run starts its goroutines, waits for its backends and serves, and at the end drains. To drain is to
-// refuse new requests and let the running ones finish.
-
 // EnableReload makes the node load src again on SIGHUP and when its file changes. A reload
 // sets level to the configured log level. Call it before Run.
 func (n *Node) EnableReload(src config.Sources, level *slog.LevelVar) {

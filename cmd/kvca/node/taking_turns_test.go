@@ -14,8 +14,6 @@ import (
 	"kvca/proxy/status/requestlog"
 )
 
-// This file tests --session-wait auto, the default, on whole nodes. One engine caches five agents' prompts, and gets twice as many or more.
-
 // overloadTime suffices to measure the thrashing, and for turns to reach the limit of a hold.
 const overloadTime = 8 * time.Minute
 

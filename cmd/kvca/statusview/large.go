@@ -12,9 +12,6 @@ import (
 	"kvca/proxy/status/finding"
 )
 
-// This file lays out the status of a large fleet on one screen: what is wrong first, and then a row for each model in place of
-// one for each backend.
-
 const (
 	// maxListedBackends is the largest fleet whose backends are all listed without Options.All.
 	maxListedBackends = 20

@@ -8,8 +8,6 @@ import (
 	"unicode/utf8"
 )
 
-// This file prints a list with one line for each element, however narrow the terminal is.
-
 // maxCellRunes bounds a cell of such a list. A UUID fits.
 const maxCellRunes = 36
 

@@ -19,10 +19,6 @@ import (
 	"kvca/state"
 )
 
-// This file adds the tables of `kvca status` to a page, which collects lines for a terminal: members, backends, groups, tenants,
-// sessions and the router's internals. A group is a set of backends with a share of the traffic, such as a canary, and its "trial"
-// compares its answers with the others'. "Room" is what an engine can still take under --max-active auto.
-
 const memberTitles = "MEMBER\tSTATE\tREADY\tVERSION\tLINK\tADDRESS"
 
 func memberRow(m *state.Member) string {

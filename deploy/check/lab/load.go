@@ -15,9 +15,6 @@ import (
 	"time"
 )
 
-// This file sends chat requests to the gateways of a `Lab`, a Kubernetes cluster on one machine, and counts those that fail. It stands
-// in for a service's load balancer.
-
 const (
 	requestTimeout = 5 * time.Minute
 	maxLoadTime    = 20 * time.Minute

@@ -15,9 +15,6 @@ import (
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// This file stands in for the only Kubernetes node of a `Lab`, a cluster with a real control plane on one machine. It starts and stops
-// pods, follows the services' endpoints, and answers DNS queries.
-
 const nodeName = "lab"
 
 // startNode registers the only node, and begins to run its pods and to answer their name lookups.

@@ -20,9 +20,6 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 )
 
-// This file runs a pod as a local process with its own network namespace. A `Lab` is a real Kubernetes control plane on one machine,
-// without a kubelet or a scheduler.
-
 const (
 	// restartBackoff is the least time between two starts of a container.
 	restartBackoff = 10 * time.Second

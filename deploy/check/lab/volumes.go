@@ -16,9 +16,6 @@ import (
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// This file writes a pod's root folder as a kubelet would: the image's program, the resolver's files and the volumes. A `pod` is a
-// local process in the `Lab`, a Kubernetes cluster on one machine.
-
 // entrypoint is where every image has its program.
 const entrypoint = "/kvca"
 

@@ -18,9 +18,6 @@ import (
 	"kvca/state/session"
 )
 
-// This file carries out the commands that abort requests. It reads which requests a command names, records that for the requests which
-// wait in the gateway, and ends those that engines leave running.
-
 // Abort says which requests a command ends. The zero value ends none. Nodes send it to each other as JSON.
 type Abort struct {
 	// All ends every request for the engines of Model, or of the fleet if that is empty.

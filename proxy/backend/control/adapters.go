@@ -11,9 +11,6 @@ import (
 	"kvca/proxy/backend"
 )
 
-// This file judges the results of commands that load or unload a LoRA adapter, and records them. An engine that refuses because it is in
-// the wanted state already counts as a success. A target is an engine that gets the command.
-
 // AdapterAction is what a command does with the adapter that its body names in lora_name.
 type AdapterAction uint8
 
@@ -40,8 +37,9 @@ func readAdapter(a Arguments) adapterArguments {
 	return adapterArguments{name: a.text("lora_name"), files: a.text("lora_path")}
 }
 
-// finishLoad corrects the results of a load, and records it for the models of the engines that list the adapter afterwards.
-// So an engine that later lacks the adapter can be found. It takes askTimeout at most.
+// finishLoad corrects the results of a load, and records it for the models of the engines that list the adapter afterwards. So an
+// engine that later lacks the adapter can be found. It takes askTimeout at most. An engine that refuses because it is in the
+// wanted state already counts as a success.
 func (t *StateTracker) finishLoad(ctx context.Context, targets []target, adapter adapterArguments, results []Result) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()

@@ -19,9 +19,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file sends a command to several engines at once, and makes one answer of their results. A command is a control request, such as a
-// flush of the cache or an update of the weights.
-
 const (
 	// timeout bounds a command. Loading the weights of a large model takes minutes.
 	timeout = 30 * time.Minute

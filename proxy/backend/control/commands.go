@@ -1,5 +1,5 @@
-// Package control sends a request that changes an engine's state to all engines of a model, and
-// reports each engine's result.
+// Package control sends a command, which is a request that changes an engine's state, to all engines of a model, and reports each
+// engine's result.
 //
 // Of each result 16 KiB are kept. All nodes forget an engine's cache when a command with its arguments clears
 // that (CacheEffect). If the request names a model, an engine that has not listed its models counts as missed. An abort knows

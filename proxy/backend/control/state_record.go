@@ -10,9 +10,6 @@ import (
 	"kvca/proxy/backend"
 )
 
-// This file records which adapters and weights commands have set for each model, and compares an engine with that record. A command is a
-// control request, such as one that loads a LoRA adapter.
-
 // Bounds of a stateRecord. With them its JSON stays below the 1 MiB that one node can send to another.
 const (
 	maxAdapters      = 1024 // beyond, unloaded ones go first, and then the oldest

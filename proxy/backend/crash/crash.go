@@ -9,6 +9,9 @@
 // and its repeats are refused for a while.
 //
 // A repeat also avoids every backend that has failed the request in any way, while another one is left.
+//
+// A try is one HTTP request of the client, with all of the gateway's own retries. A repeat is a further try with the same body. A
+// victim is an engine that has failed under a try, and it counts as crashed once it is seen to be down or restarted.
 package crash
 
 import (
@@ -26,9 +29,6 @@ import (
 	"kvca/internal/timing"
 	"kvca/proxy/backend"
 )
-
-// A try is one HTTP request of the client, with all of the gateway's own retries. A repeat is a further try with the same body. A victim is
-// an engine that has failed under a try, and it counts as crashed once it is seen to be down or restarted.
 
 const (
 	// maxVictims is after how many failed engines the gateway does not retry a request.

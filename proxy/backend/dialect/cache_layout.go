@@ -7,9 +7,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// No engine says outright that its model has linear attention or sliding windows. This file works it out from
-// the sizes in its metrics. Such a model can resume a cached prompt only at a checkpoint, where the state of those layers was kept.
-
 const (
 	// vllmLiveStates is how many states vLLM sets aside at least in each linear group, for a request that does not draft.
 	vllmLiveStates = 2

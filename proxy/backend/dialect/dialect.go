@@ -6,6 +6,9 @@
 // read with the words of all dialects, because they may come before the engine is known, or through a
 // proxy that hides it.
 //
+// A card is a model's entry in /v1/models, and an exposition is the text of one page of metrics. No engine says outright that its
+// model has linear attention or sliding windows, so cache_layout.go works that out from the sizes in its metrics.
+//
 // # Add an engine
 //
 //  1. Describe it in one file, and add it to the list all. lm_studio.go is a short example.

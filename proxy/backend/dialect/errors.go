@@ -9,9 +9,6 @@ import (
 	"strings"
 )
 
-// This file finds the cause of an engine's error from its status and its text. A Dialect describes one kind of engine, and has the words
-// of its errors.
-
 // Cause is why an engine answered with an error, as far as its status and text tell.
 type Cause uint8
 

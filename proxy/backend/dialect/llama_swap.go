@@ -6,8 +6,6 @@ import (
 	"slices"
 )
 
-// This file describes llama-swap. A card is a model's entry in /v1/models.
-
 const llamaSwapOwner = "llama-swap"
 
 // llamaSwap starts a server for the model that a request names, usually llama.cpp, and stops another for it. Its metrics say

@@ -9,14 +9,12 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file describes llama.cpp's server. In its router mode, one address serves several models and loads them on demand. A slot runs one
-// request and keeps that prompt cached. A card is a model's entry in /v1/models.
-
 // llamaDefaultSlots is what llama.cpp has without --parallel. Only then do its slots share one context
 // by default.
 const llamaDefaultSlots = 4
 
-// llamaCpp is llama-server, with one model or in its router mode.
+// llamaCpp is llama-server, with one model or in its router mode. In that mode, one address serves several models and loads them
+// on demand. A slot runs one request and keeps that prompt cached.
 var llamaCpp = &Dialect{
 	Name:  "llama.cpp",
 	owner: "llamacpp",

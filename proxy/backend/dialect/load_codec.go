@@ -9,8 +9,6 @@ import (
 	"slices"
 )
 
-// This file encodes a Load, which is one reading of an engine's metrics, so that a node can pass it to its peers.
-
 // LoadFormat names what AppendLoad writes. Raise it when Load gains a field or one changes its meaning: a node must not take the
 // zeros of another release for the engine's word.
 const LoadFormat = 4

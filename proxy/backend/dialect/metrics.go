@@ -14,9 +14,6 @@ import (
 	"kvca/router/queue/room"
 )
 
-// This file parses an engine's Prometheus metrics into a Load. An exposition is the text of one such page. A Dialect describes one kind
-// of engine, and names the metrics to read.
-
 // Load is what an engine's metrics say. Engines run several schedulers
 // behind one address (data parallel ranks): counts and sizes are their sums, use
 // is their mean.

@@ -7,8 +7,6 @@ import (
 	"slices"
 )
 
-// This file reads the entries of an engine's /v1/models, called cards, and finds the names that stand for the same model.
-
 // maxCardBytes bounds what is kept of a card beyond the members that all engines share.
 const maxCardBytes = 8 << 10
 

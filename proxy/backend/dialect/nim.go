@@ -1,9 +1,5 @@
 package dialect
 
-// A Dialect describes how one kind of engine differs from the others. Its metricPrefixes are how the names of its metrics begin, metrics
-// has a reader for each one that matters, and signs say how to read its answers. MayBeNIM lets the gateway try NIMMetricsPath after a 404.
-// A model card is an entry of /v1/models.
-
 // NIMMetricsPath is where NVIDIA's NIM has its metrics. NIM 2 is a proxy that passes the answers of the vLLM or SGLang inside it on
 // as they are, so it has that engine's dialect. It answers 404 at most other paths, /metrics among them.
 const NIMMetricsPath = "/v1/metrics"

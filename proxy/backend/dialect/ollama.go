@@ -9,9 +9,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file describes Ollama: how it is recognized, how it spells models, and which of them it has loaded. A slot runs one request at a
-// time. A card is a model's entry in /v1/models.
-
 // What Ollama adds to a model's name that lacks it.
 const (
 	// DefaultTag follows the name.

@@ -10,9 +10,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file describes SGLang: its paths, its metrics and the words of its errors. A rank is one data-parallel replica inside an engine,
-// with a cache of its own.
-
 const (
 	sglangOwner = "sglang"
 	// sglangLoadsPath answers also without --enable-metrics.

@@ -9,12 +9,6 @@ import (
 	"strings"
 )
 
-// This file describes vLLM: its paths, its metrics and the words of its errors. A connector moves KV blocks to a tier behind the GPU or to
-// another engine. A rank is one data-parallel replica inside an engine, with a cache of its own.
-//
-// A scraper reads one page of metrics into s.load, and what it learns of the pool of KV blocks into s.pool. It calls the function in
-// `metrics` for each line of that metric, so once for each rank. rest is the line behind the name: its labels and its value.
-
 var vllm = &Dialect{
 	Name:          "vllm",
 	CachingAdvice: "Start it with --enable-prefix-caching, and without --no-enable-prefix-caching.",

@@ -14,9 +14,6 @@ import (
 	"kvca/proxy/backend"
 )
 
-// This file finds backends in DNS, by a name's addresses or its SRV records. A spec is the text that names a source, such as
-// dns://NAME:PORT. Its query has the options, among them the settings that all its backends share: the backendTemplate.
-
 // dnsSource polls name servers.
 type dnsSource struct {
 	sourceStatus

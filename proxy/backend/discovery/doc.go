@@ -1,9 +1,10 @@
 // Package discovery finds backends in a file, in DNS or in Kubernetes EndpointSlices, and keeps the
 // pool in step with them.
 //
-// [Parse] makes a [Source], which reports its whole list whenever that changes. The [Reconciler]
-// applies the lists of all sources to the pool. Its planner (reconcile_plan.go) is a pure state
-// machine that returns the steps to take.
+// A spec is the text that names a source, such as dns://NAME:PORT?KEY=VALUE. Its query has the settings that all the source's
+// backends share. [Parse] turns a spec into a [Source], which reports its whole list whenever that changes. The [Reconciler]
+// applies the lists of all sources to the pool. Its planner (reconcile_plan.go) is a pure state machine that returns the steps to
+// take.
 //
 // # Rules
 //
@@ -29,9 +30,9 @@
 // An empty answer counts only after 30 s, because a DNS glitch must not empty a fleet and health
 // checks find dead backends sooner. It counts at once if all backends are unhealthy. mergeList handles invalid elements of a file.
 //
-// A source keeps its models known while it has no backend. One that has been unreachable
-// since the start uses a peer's list, with this node's own settings and keys (peers.go). To forget a model,
-// take its source out or restart the nodes.
+// A source keeps its models known while it has no backend. One that has been unreachable since the start borrows the list of a
+// peer, the lender, with this node's own settings and keys (peers.go). To forget a model, take its source out or restart the
+// nodes.
 //
 // # Kubernetes without client-go
 //

@@ -13,8 +13,6 @@ import (
 	"kvca/state"
 )
 
-// This file parses one backend as a YAML file has it: either [ID=]URL, or a mapping of keys.
-
 // entry is a backend being parsed.
 type entry struct{ config backend.Config }
 

@@ -16,8 +16,6 @@ import (
 	"kvca/state"
 )
 
-// This file finds backends in a YAML or JSON file, and follows its changes. A spec is the text that names a source, here file:PATH.
-
 const (
 	// rereadFaulty is how often an unchanged file with errors is reread: the key files it names may
 	// have been fixed.

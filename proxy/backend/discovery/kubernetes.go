@@ -16,9 +16,6 @@ import (
 	"kvca/proxy/backend"
 )
 
-// This file finds backends in Kubernetes: it lists and watches a service's EndpointSlices, and reads the pods' roles from their labels. A
-// spec is the text that names a source, such as k8s://NAMESPACE/SERVICE.
-
 const (
 	// relistEvery is the time between full lists, which recover events that a watch missed.
 	relistEvery  = 10 * time.Minute

@@ -22,8 +22,6 @@ import (
 	"kvca/internal/timing"
 )
 
-// This file is a small client of the Kubernetes API. It lists and watches objects with the pod's service account.
-
 const (
 	accountFolder = "/var/run/secrets/kubernetes.io/serviceaccount/"
 

@@ -15,8 +15,6 @@ import (
 	"kvca/state"
 )
 
-// This file turns the EndpointSlices of a Kubernetes service into backends. A backendTemplate has the settings that all of them share.
-
 // endpointSlice is what is needed of an EndpointSlice of discovery.k8s.io/v1. Pods are read into it too.
 type endpointSlice struct {
 	Metadata    objectMeta  `json:"metadata"`

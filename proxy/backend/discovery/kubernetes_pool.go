@@ -15,12 +15,6 @@ import (
 	"kvca/proxy/backend"
 )
 
-// This file finds the backends of an InferencePool of the Gateway API Inference Extension: one for each active port of each running pod
-// that the pool selects.
-//
-// It reuses the source for Services: each pod is decoded into an endpointSlice, of which only Metadata and Status are filled, and the pods
-// are then turned into one real slice for each port. Clearing s.version, from which the watch resumes, has the pods listed anew.
-
 const (
 	// poolInterval is the time between two readings of a pool. Its pods are watched in between.
 	poolInterval = 10 * time.Second
@@ -29,6 +23,10 @@ const (
 )
 
 // poolSpec is what is needed of an InferencePool of inference.networking.k8s.io/v1.
+//
+// A pool has one backend for each active port of each running pod that it selects. It reuses the source for Services: each pod is
+// decoded into an endpointSlice, of which only Metadata and Status are filled, and the pods are then turned into one real slice
+// for each port.
 type poolSpec struct {
 	Selector struct {
 		MatchLabels map[string]string `json:"matchLabels"`

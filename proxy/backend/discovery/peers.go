@@ -9,9 +9,6 @@ import (
 	"kvca/state"
 )
 
-// This file shares discovery between nodes. A source finds backends, such as in DNS or Kubernetes. A node that has never reached a source
-// borrows the list of a peer, the lender.
-
 // Peers are the other nodes of a cluster. The methods must not block or call the Reconciler.
 type Peers interface {
 	// PeerSources returns what each linked peer has from the source with this key, sorted by node.

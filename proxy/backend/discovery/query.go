@@ -19,8 +19,6 @@ import (
 	"kvca/state"
 )
 
-// This file parses the options of a discovery source. A spec is the text that names a source, such as dns://NAME:PORT?KEY=VALUE.
-
 // query is the part of a spec after "?". Keys that no source reads are errors.
 type specOptions struct {
 	values url.Values

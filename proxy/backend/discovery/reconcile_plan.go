@@ -10,9 +10,6 @@ import (
 	"kvca/proxy/backend"
 )
 
-// This file plans the steps that make the pool of backends match what the sources list: add, change, drain and remove. A source finds
-// backends in a file, in DNS or in Kubernetes.
-
 const (
 	// emptyGrace is how long a source must stay empty before its backends are drained.
 	emptyGrace = 30 * time.Second

@@ -21,13 +21,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file runs the discovery sources, and applies their lists to the pool of backends. A source finds backends in a file, in DNS or in
-// Kubernetes, and its spec is the text that names it. The planner decides the steps.
-//
-// Each Reconcile updates the sources' models, borrows a peer's list for a source that has been unreachable since the start, and lets a
-// backend that an operator has removed come back if a source lists it anew. The planner then compares the lists with the pool. Its managed
-// backends are those that a source has added, and a conflict is an ID that is taken already.
-
 // Pool is the part of the backend pool that the Reconciler uses.
 type Pool interface {
 	Add(c backend.Config) error
@@ -170,8 +163,9 @@ func (r *Reconciler) handleAnswer(source int, list []backend.Config) {
 	state.Wake(r.changed)
 }
 
-// Reconcile makes the pool agree with the sources and the peers at once; Run does so every second.
-// The pool is called without r.mu, since removing a backend waits for its watcher.
+// Reconcile makes the pool agree with the sources and the peers at once; Run does so every second. It also updates the sources'
+// models, borrows a peer's list for a source that has been unreachable since the start, and lets a backend that an operator has
+// removed come back if a source lists it anew. The pool is called without r.mu, since removing a backend waits for its watcher.
 func (r *Reconciler) Reconcile() {
 	r.reconciling.Lock()
 	defer r.reconciling.Unlock()

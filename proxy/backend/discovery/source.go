@@ -18,9 +18,6 @@ import (
 	"kvca/state"
 )
 
-// This file has what all discovery sources share: their interface, the parsing of the spec that names one, and the reports of failed
-// lookups.
-
 const (
 	// maxFound bounds the backends of one source.
 	maxFound     = 4096

@@ -6,9 +6,6 @@ import (
 	"kvca/proxy/backend/upstream"
 )
 
-// This file has a backend's circuit breaker, which opens after several failed requests in a row. A chain is a fingerprint of a prompt. A
-// trial is the next request that may test a backend which has failed.
-
 const (
 	minBreakerBackoff = time.Second // how long a breaker stays open the first time
 	// MaxBreakerBackoff is how long it stays open at most.
@@ -33,9 +30,9 @@ func (s BreakerState) String() string { return breakerNames[s] }
 // breaker is a backend's circuit breaker. It is a plain state machine: the caller holds the lock
 // and passes the time.
 //
-// Failures count since the last success. Those a prompt may cause count toward
-// opening only once prompts of two different chains have failed, so that one
-// prompt that fails everywhere opens nothing.
+// Failures count since the last success. Those a prompt may cause count toward opening only once prompts of two different chains
+// have failed, so that one prompt that fails everywhere opens nothing. A chain is a fingerprint of a prompt. A trial is the next
+// request that may test a backend which has failed.
 type breaker struct {
 	state          BreakerState
 	failures       int

@@ -1,8 +1,5 @@
 package health
 
-// This file tracks whether an engine stands still on purpose. A command is a control request, such as /pause or an update of the weights.
-// A progress gap is a time in which requests wait and the engine shows no progress.
-
 // Effect is what a control request does to an engine's scheduler.
 type Effect uint8
 

@@ -1,5 +1,6 @@
-// Package kvtransfer writes and reads the bodies by which a prefill engine hands a prompt's KV cache
-// to a decode engine. It does no network I/O: package proxy sends the two legs.
+// Package kvtransfer writes and reads the bodies by which a prefill engine hands a prompt's KV cache to a decode engine. Such a
+// split request has two legs: the prefill leg computes the prompt, and the decode leg writes the answer. The package does no
+// network I/O: package split sends the legs.
 //
 //	nixl.go        vLLM's NIXL: the prefill leg answers with parameters, which the decode leg carries
 //	mooncake.go    vLLM's Mooncake: the gateway makes the parameters of both legs

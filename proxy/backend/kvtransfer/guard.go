@@ -6,10 +6,8 @@ import (
 	"kvca/proxy/backend/bodyfilter"
 )
 
-// This file finds and removes the members of a request's body that make an engine send or fetch a KV cache. They name hosts and blocks,
-// so an untrusted client must not set them.
-
-// fields are the members that start a transfer, or choose the rank that takes part in one.
+// fields are the members that start a transfer, or choose the rank that takes part in one. They name hosts and blocks, so an
+// untrusted client must not set them.
 var fields = []string{paramsField, "ec_transfer_params", "bootstrap_*", "routed_dp_rank", "data_parallel_rank", "disagg_prefill_dp_rank"}
 
 // carriers are the members whose own members vLLM passes to its connector.

@@ -8,11 +8,8 @@ import (
 	"kvca/proxy/backend/bodyfilter"
 )
 
-// This file writes the bodies for vLLM's MooncakeConnector. A split request is sent as two legs: one to a prefill engine, which computes
-// the prompt, and one to a decode engine, which writes the answer. The first leg's answer has no parameters, so the gateway makes those
-// of both legs. The decode engine looks up the prefill engine at that one's bootstrap server, and asks it to send the KV blocks.
-
-// Mooncake is one transfer by vLLM's MooncakeConnector.
+// Mooncake is one transfer by vLLM's MooncakeConnector. The first leg's answer has no parameters, so the gateway makes those of
+// both legs. The decode engine looks up the prefill engine at that one's bootstrap server, and asks it to send the KV blocks.
 type Mooncake struct {
 	// ID pairs the legs. No other transfer may have it.
 	ID string

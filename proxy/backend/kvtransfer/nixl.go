@@ -9,10 +9,6 @@ import (
 	"kvca/proxy/backend/bodyfilter"
 )
 
-// This file writes the bodies for vLLM's NIXL protocol. A split request is sent as two legs: one to a prefill engine, which computes the
-// prompt, and one to a decode engine, which writes the answer. The first leg's answer has the parameters by which the decode engine gets
-// the KV blocks.
-
 const paramsField = "kv_transfer_params"
 
 // keepBlocks asks the prefill engine to keep the prompt's blocks. Old versions want the first six members.

@@ -8,10 +8,6 @@ import (
 	"kvca/proxy/backend/bodyfilter"
 )
 
-// This file writes the body of a request that is split between two SGLang engines: one computes the prompt, and the other writes the
-// answer. Both get the same body, and find each other by a random number in it, the "room". A rank is one data-parallel replica inside an
-// engine.
-
 // maxRoom keeps rooms well inside the engine's signed 64-bit integers.
 const maxRoom = 1<<63 - 1<<32
 
@@ -21,7 +17,7 @@ var promptMembers = []string{"prompt", "text", "input_ids"}
 // IsBatch reports whether a body has several prompts, which an engine spreads over its ranks.
 func IsBatch(body bodyfilter.Text) bool { return batchSize(body, promptMembers...) > 1 }
 
-// Room says where two SGLang engines meet for a transfer.
+// Room says where two SGLang engines meet for a transfer. Both get the same body, and find each other by a random number in it.
 type Room struct {
 	// Host and Port are those of the prefill engine's bootstrap server.
 	Host string

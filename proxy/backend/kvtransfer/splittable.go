@@ -8,9 +8,6 @@ import (
 	"kvca/proxy/backend/bodyfilter"
 )
 
-// This file says which requests can be split between a prefill engine and a decode engine, by vLLM's protocols or by SGLang's, and
-// names the obstacle of the others. A room is the number by which two SGLang engines find each other.
-
 // The paths whose requests can be split.
 const (
 	chatPath        = "/v1/chat/completions"

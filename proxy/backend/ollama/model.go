@@ -11,9 +11,6 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// This file has an entry of Ollama's lists. The gateway reads the members that it merges or fills in, and passes all others on, such
-// as capabilities: clients switch tools and images on by those.
-
 const (
 	// digestShown is how many characters of a digest Ollama's program prints. It panics on fewer.
 	digestShown = 12
@@ -21,7 +18,9 @@ const (
 	maxEntryBytes = 8 << 10
 )
 
-// Model is an entry of /api/tags or /api/ps. It lacks the members that can hold an address or a path.
+// Model is an entry of /api/tags or /api/ps. It lacks the members that can hold an address or a path. The gateway reads the
+// members that it merges or fills in, and passes all others on, such as capabilities: clients switch tools and images on by
+// those.
 type Model struct {
 	Name       string    `json:"name"`
 	Model      string    `json:"model"`

@@ -11,9 +11,6 @@ import (
 	"time"
 )
 
-// This file names the ways in which a request to a backend fails, and keeps the body of an error response in memory. Do is the Client's
-// method that sends a request.
-
 // Failure is the kind of a failed request, for the circuit breaker and for retries.
 type Failure uint8
 

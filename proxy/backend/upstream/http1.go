@@ -24,9 +24,6 @@ import (
 	"kvca/internal/socket"
 )
 
-// This file is a client for plain HTTP/1.1 that writes and reads on its caller's goroutine, which costs less CPU than http.Transport. An
-// http1Call is one request on one connection, and an http1Pool keeps the connections to one backend.
-
 // http1Conn is a connection of an http1Pool.
 type http1Conn struct {
 	timedConn

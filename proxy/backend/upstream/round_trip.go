@@ -17,11 +17,10 @@ import (
 	"time"
 )
 
-// This file follows one request to a backend, from its connection to the end of its response. The stall watch is the timer that ends
-// requests whose backend has fallen silent. Each read tells it two things: any byte shows that the backend is alive, and data after the
-// first output shows that the engine makes progress.
-
 // roundTrip is one attempt at a request, and how far it has come. It becomes the response's body.
+//
+// Each read tells the stallWatch two things: any byte shows that the backend is alive, and data after the first output shows that
+// the engine makes progress.
 type roundTrip struct {
 	method string
 	url    url.URL

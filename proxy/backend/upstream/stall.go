@@ -17,12 +17,6 @@ import (
 	"kvca/internal/socket"
 )
 
-// This file ends the requests that wait in vain: their backend is silent, computes nothing, or a command has aborted them. A progress gap is a
-// time in which requests wait and the engine shows no progress. To evict a request is to end it, so that another backend can take it.
-//
-// A roundTrip is one request to the backend, and also the body of its response. This file only measures a progress gap. The backend's watcher
-// judges it, and orders evictions by setting ProgressGap.Evict through UpdateProgressGap.
-
 // Errors of Do, and of reading its response, for a wait that the gateway has ended.
 var (
 	// ErrLost says that the engine is frozen or makes no progress, or that its host is gone.
@@ -316,6 +310,9 @@ const (
 const abandonAfterTicks = 2
 
 // ProgressGap is what has happened at a backend since its last progress.
+//
+// This package only measures a gap. The backend's watcher judges it, and orders evictions by setting Evict through
+// UpdateProgressGap. To evict a request is to end it, so that another backend can take it.
 type ProgressGap struct {
 	Epoch     uint64        // grows with each progress
 	Waited    time.Duration // for so long at least one request has waited

@@ -12,16 +12,14 @@ import (
 	"time"
 )
 
-// This file opens TLS connections to a backend, and tells when a client certificate is why one has failed.
-//
-// With TLS 1.3 the client's handshake ends before the server has checked the client's certificate. A server that refuses it
-// just closes the connection, and the request sees a broken pipe. So each connection records whether the server has asked for a
-// certificate, and whether it has sent anything since that shows its consent.
-
 // errHandshakeTimeout counts as a late answer, so that a busy engine's health check is excused.
 var errHandshakeTimeout = fmt.Errorf("no answer to the TLS handshake within --lost-after: %w", os.ErrDeadlineExceeded)
 
 // handshake is what a connection's TLS handshake has shown.
+//
+// With TLS 1.3 the client's handshake ends before the server has checked the client's certificate. A server that refuses it just
+// closes the connection, and the request sees a broken pipe. So each connection records whether the server has asked for a
+// certificate, and whether it has sent anything since that shows its consent.
 type handshake struct {
 	certificate *tls.Certificate // the client's; nil for none
 	asked       atomic.Bool      // the server has asked for one

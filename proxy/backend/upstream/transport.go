@@ -14,8 +14,6 @@ import (
 	"kvca/internal/socket"
 )
 
-// This file makes the connections to one backend. Plain HTTP/1.1 uses this package's own client, and all else uses http.Transport.
-
 const (
 	// writeBufferBytes holds the headers and a small body, so that these are one write.
 	writeBufferBytes = 8 << 10

@@ -10,13 +10,6 @@ import (
 	"kvca/internal/timing"
 )
 
-// This file repeats a request that an HTTP/2 server has handed back unprocessed. nginx, for example, ends a connection after
-// 1,000 requests, and its GOAWAY frame names the last request that it has taken. Later ones are safe to send again, however
-// late that frame comes.
-//
-// net/http would repeat them itself if a request had GetBody. But it would then also repeat one whose stream was reset with
-// PROTOCOL_ERROR, on which the engine may have worked for minutes.
-
 const (
 	// maxRepeats bounds how often one request is repeated. A server that hands it back once more counts as unreachable.
 	maxRepeats = 8
@@ -25,6 +18,10 @@ const (
 )
 
 // sendUntilProcessed sends a request through net/http, and again while it comes back unprocessed.
+//
+// nginx, for example, ends a connection after 1,000 requests, and its GOAWAY frame names the last request that it has taken.
+// Later ones are safe to send again, however late that frame comes. net/http would repeat them itself if a request had GetBody.
+// But it would then also repeat one whose stream was reset with PROTOCOL_ERROR, on which the engine may have worked for minutes.
 func sendUntilProcessed(ctx context.Context, t *http.Transport, e *roundTrip) (*http.Response, error) {
 	var pause time.Duration
 	for repeats := 0; ; repeats++ {

@@ -16,9 +16,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file keeps a subscription to the KV cache events of each backend. A feed reads the events of one data-parallel rank, and a source
-// is that rank's part of the KV index. A replay asks the engine for past events again.
-
 // Backend is a backend whose events are to be read.
 type Backend struct {
 	ID string

@@ -16,9 +16,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file reads the KV cache events of one backend. A feed reads those of one data-parallel rank, and a source is that rank's part of
-// the KV index. A replay asks the engine for past events again.
-
 // subscription is one backend that is read.
 type subscription struct {
 	reader  *Reader

@@ -7,9 +7,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file applies an engine's KV cache events to the sink, which is that engine's part of the KV index. A model may have several cache
-// groups of layers. The main group's blocks say how long a cached prefix is, and a checkpoint is a block at which a hit can end.
-
 // applier decodes batches and applies them to the sink. It belongs to the worker.
 type applier struct {
 	sink        Sink

@@ -16,9 +16,6 @@ import (
 	"kvca/proxy/kvindex/zmtp"
 )
 
-// This file asks an engine where it publishes its KV cache events. Each data-parallel rank has an event socket, and may have a replay
-// socket that sends past events again.
-
 // Do sends a request without a body to the engine and returns the response's body and status. The
 // implementation bounds the body.
 type Do func(ctx context.Context, method, target string) (body []byte, status int, err error)

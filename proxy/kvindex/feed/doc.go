@@ -2,6 +2,9 @@
 // engine's KV cache events, recovers lost batches from the replay socket, detects restarts, and
 // forgets blocks that it can't be sure of.
 //
+// Events come in numbered batches. A batch is live if the engine has just published it. A replay asks the engine for past batches
+// again, of which it keeps the latest in a ring. The sink is that engine's part of the KV index, and a reset empties it.
+//
 // # Correctness
 //
 // A sink holds a subset of the blocks that the engine has announced and not removed, except during

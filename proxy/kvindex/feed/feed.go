@@ -17,10 +17,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file reads one engine's KV cache events into a sink, which is that engine's part of the KV index. The listener puts batches of
-// events into an inbox, and the worker passes them to the machine, which decides what to apply. A replay asks the engine for past batches
-// again.
-
 // Feed reads one engine's events into one sink.
 type Feed struct {
 	config   Config

@@ -7,9 +7,6 @@ import (
 	"kvca/state"
 )
 
-// This file queues what a feed's sockets receive, for the one goroutine that applies it. A batch is one message of KV cache events. It is
-// live if the engine has just published it, or else part of a replay of past batches.
-
 // kind is what an item of the inbox is.
 type kind uint8
 

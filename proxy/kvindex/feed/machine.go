@@ -6,11 +6,6 @@ import (
 	"time"
 )
 
-// This file has the state machine that keeps a source, one engine's part of the KV index, in step with that engine's events. Events come in
-// numbered batches. A replay asks the engine for missed batches again. If a gap can't be filled, the source is reset, which empties it. A
-// replay has one of three purposes: fill brings missing batches, verify begins with the last applied batch to see whether the same process
-// still publishes, and fresh brings all that the engine has kept.
-
 // mode is what a machine is doing.
 type mode uint8
 
@@ -71,6 +66,9 @@ func newBatch(seq uint64, payload []byte) batch {
 
 // machine decides which batches to apply, when to request a replay, and when to reset the source.
 // It has no goroutine and no clock: times are arguments.
+//
+// startReplay makes the fetcher ask the engine, and the results return to handleReplayed, handleReplayEnd and handleReplayError.
+// goLive lets lookups see the source, and live batches are applied as they come from then on.
 type machine struct {
 	config  *Config
 	effects effects

@@ -14,17 +14,6 @@ import (
 	"kvca/proxy/kvindex/zmtp"
 )
 
-// This file recovers missed batches of KV cache events by a replay: the engine keeps its latest batches in a ring, and sends them again
-// on request. Live batches, which are newly published, wait meanwhile. The source is the engine's part of the KV index.
-//
-// Batches are numbered. The machine's next is the number to apply next, and is valid only if begun is set. sum is the checksum of the
-// batch before it. needsReplay asks for a full replay after the cool-down, a pause that follows a replay which did not help. incomplete
-// tells the operator why blocks may be missing.
-//
-// The machine has no goroutine and no clock, and acts through its effects. startReplay makes the fetcher ask the engine, and the results
-// return to handleReplayed, handleReplayEnd and handleReplayError. reset empties the source. goLive lets lookups see it, and live batches
-// are applied as they come from then on.
-
 var errStalled = errors.New("no answer in time")
 
 // outOfOrderError is an answer in which no batch had the number that came next.
@@ -40,6 +29,9 @@ type recovery struct {
 }
 
 // purpose is what a replay is for.
+//
+// fill brings missing batches, verify begins with the last applied batch to see whether the same process still publishes, and
+// fresh brings all that the engine has kept.
 type purpose uint8
 
 const (

@@ -6,9 +6,6 @@ import (
 	"time"
 )
 
-// This file describes a feed, which reads one engine's KV cache events into a source of the KV index. A replay asks the engine for past
-// batches of events again, and a reset empties the source.
-
 // Status is what a feed knows about itself.
 type Status struct {
 	State   string    // connecting, replaying, live or degraded

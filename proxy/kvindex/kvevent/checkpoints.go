@@ -6,9 +6,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file finds the checkpoints of a hybrid model: the blocks at which a cache hit can end. A cache group is the layers with one kind
-// of attention, and the main group has full attention. A source is one engine's stream of KV cache events.
-
 // maxTracked bounds the blocks that Checkpoints follows, over all groups, at about 100 bytes each.
 // Further ones count as not stored.
 const maxTracked = 1 << 20

@@ -12,14 +12,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file decodes the MessagePack batches of KV cache events that engines publish. A block's extra keys are what identifies it beside
-// its tokens: the adapter, the cache salt and media.
-//
-// An event stores blocks, removes them or clears the cache, as its tag says. It comes as a map of named fields, or as an array: the tag,
-// and then the fields in the order of positions. An event of an unknown kind is skipped, and one that can't be read counts as damaged; the
-// batch keeps the others. The helpers, such as arrayHead, text, count and skip, read one value from the start of b, and return the bytes
-// behind it and whether they could.
-
 // Decoder reads batches. The zero value is ready; it serves one goroutine.
 type Decoder struct {
 	batch Batch

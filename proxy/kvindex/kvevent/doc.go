@@ -58,6 +58,9 @@
 // back. A payload has at most MaxBatch bytes, and a batch at most MaxEvents events; those beyond
 // count as damaged. Nesting costs no stack.
 //
+// The functions that read one MessagePack value take the bytes at it, and return the value, the bytes behind it, and whether it
+// was valid.
+//
 // # Groups
 //
 // Hybrid models have several groups of layers, each with blocks of its own under

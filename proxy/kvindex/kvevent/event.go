@@ -4,8 +4,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file has the decoded form of an engine's KV cache events, which say what blocks it has stored or removed.
-
 // Batch is one decoded message.
 type Batch struct {
 	// Time is the engine's clock in seconds since 1970.

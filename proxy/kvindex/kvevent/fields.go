@@ -6,9 +6,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file names the fields of a KV cache event, and holds their values while the event is decoded. An engine sends an event as a map,
-// or as an array with the fields in a fixed order.
-
 // field is a field of an event, in whatever form.
 type field uint8
 

@@ -8,9 +8,6 @@ import (
 	"github.com/tinylib/msgp/msgp"
 )
 
-// This file reads single MessagePack values. Most functions take the bytes at a value, and return that value, the bytes behind it, and
-// whether it was valid.
-
 // First bytes of MessagePack objects that are told apart here.
 const (
 	nilByte    = 0xc0

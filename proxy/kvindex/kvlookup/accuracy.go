@@ -7,9 +7,6 @@ import (
 	"time"
 )
 
-// This file stops the use of the KV index for a model whose predictions of cached tokens are often wrong. It also notices models that the
-// index has ceased to cover. The KV index holds what engines say they have cached, and a source is one engine's stream of such events.
-
 // The index is not used for a model if over a quarter of its last predictions were wrong, out of at
 // least minPredictions and at most accuracyWindow. A wrong template or tokenizer errs every time, a
 // thrashing cache only now and then.

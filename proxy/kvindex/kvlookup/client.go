@@ -19,9 +19,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file has the Client and its metrics. The KV index holds what engines say they have cached, and a source is one stream of such
-// events. The block map is the gateway's own estimate, which routing uses where the index can't answer.
-
 // Config configures a Client. Index, Prompts and Pool are required.
 type Config struct {
 	Index *kvindex.Index

@@ -6,8 +6,11 @@
 //	Query.Observe     checks the prediction against the engine's answer
 //	Query.Close
 //
-// A lookup never fails a request. If the index can't answer, the router gets the reason and uses
-// the block map. The same holds for a model whose predictions are often wrong (accuracy.go).
+// The KV index holds what engines say they have cached, and a source is one stream of such events. The block map is the gateway's
+// own estimate. A model is covered if the index is set up for one of its backends.
+//
+// A lookup never fails a request. If the index can't answer, the router gets the reason and uses the block map. The same holds
+// for a model whose predictions are often wrong (accuracy.go).
 //
 // A request waits for its tokens for --token-budget, or 3 % of its expected prefill if that is longer. It is then routed
 // by the tokens of an earlier turn, or by the block map. A distrusted model is tried again after a minute, and then at

@@ -18,9 +18,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file asks the KV index which backends hold a request's prompt, and later checks that prediction against the engine's answer. The
-// KV index holds what engines say they have cached. A rank is one data-parallel replica inside an engine, with a cache of its own.
-
 // Why the index was not asked. With the reasons for missing tokens they form a closed set.
 const (
 	noSource   = "no_source"   // no engine of the model is sending events

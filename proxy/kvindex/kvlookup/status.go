@@ -8,13 +8,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file describes the KV index for the admin API: its sources of events, its tokenizers and its blocks. The KV index holds what
-// engines say they have cached.
-//
-// A model is covered if the index is set up for one of its backends. The block map is the gateway's own estimate of the caches, from the
-// requests that it has routed. Engines send their events in numbered batches, and a replay asks for missed ones again. A tier is where a
-// block lies, such as GPU or CPU memory.
-
 // Source is the event stream of one rank of a backend. Scripts rely on its names.
 type Source struct {
 	Backend string `json:"backend"`

@@ -1,5 +1,6 @@
-// Package template renders a chat request to the text that an engine would make of
-// it: the model's own chat template, given what vLLM gives it.
+// Package template renders a chat request to the text that an engine would make of it: the model's own chat template, given what
+// vLLM gives it. "vLLM's models" are its request classes, which reorder and drop members. Where the code tests for particular
+// values, it repeats what vLLM does.
 //
 // # What the template sees
 //

@@ -9,8 +9,6 @@ import (
 	"kvca/proxy/kvindex/template/jinja"
 )
 
-// This file rewrites the messages of a chat request as vLLM does before it passes them to the model's chat template.
-
 // conversation is the messages as the template sees them.
 func (t *Template) conversation(request *jinja.Dict) (*jinja.List, error) {
 	list, ok := request.Value("messages").(*jinja.List)

@@ -13,9 +13,6 @@ import (
 	"kvca/proxy/kvindex/template/jinja"
 )
 
-// This file renders a chat request with the model's chat template, to the same text as vLLM does. "vLLM's models" are its request classes,
-// which reorder and drop members. The tests for particular values below repeat what vLLM does.
-
 // ErrUnsupported means that a request's prompt can't be rendered here.
 var ErrUnsupported = errors.New("prompt can't be rendered here")
 

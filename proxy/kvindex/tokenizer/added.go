@@ -6,8 +6,6 @@ import (
 	"unicode/utf8"
 )
 
-// This file finds added tokens in a text. Those are fixed strings such as <|im_end|>, which are cut out before the rest is tokenized.
-
 // addedToken is an added token, as its file describes it. With SingleWord it does not match inside a word. With LStrip or RStrip it takes
 // in the white space on that side. With Normalized it is looked for after Unicode normalization.
 type addedToken struct {

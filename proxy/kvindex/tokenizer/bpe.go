@@ -8,10 +8,8 @@ import (
 	"sync/atomic"
 )
 
-// This file implements byte-pair encoding (BPE). A word begins as one symbol for each byte, and neighbours are merged in the order of the
-// model's list of merges. A merge's rank is its position in that list.
-
-// bpe merges the bytes of a word into tokens.
+// bpe merges the bytes of a word into tokens. A word begins as one symbol for each byte, and neighbours are merged in the order
+// of the model's list of merges. A merge's rank is its position in that list.
 type bpe struct {
 	bytes  [256]uint32 // the token of each byte, none where it has none
 	merges pairs

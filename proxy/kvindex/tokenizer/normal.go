@@ -7,9 +7,6 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// This file puts text into a Unicode normal form, such as NFC. It does that by hand for long runs of combining marks, which Go's library
-// would change.
-
 // maxMarks is the longest run of combining marks that is safe to pass to the library. It inserts
 // joiners after 30 marks, counted after decomposition, and no character decomposes into more than
 // four.

@@ -12,9 +12,6 @@ import (
 	"golang.org/x/text/unicode/rangetable"
 )
 
-// This file cuts text into the words that are then merged into tokens. A model's tokenizer.json gives a regular expression for that. The
-// patterns of known models are written out by hand, and any other runs in a regular expression engine.
-
 // step is one pre-tokenizer: it cuts a piece into parts, in order.
 type step func(piece string, part func(string)) error
 

@@ -19,9 +19,6 @@ import (
 	"kvca/state/enginehash"
 )
 
-// This file parses an engine's answer to a request for a prompt's token ids. A renderer is vLLM's endpoint that returns a request's
-// tokens and media without running it.
-
 // Limits on the size of an engine's answer, in bytes. The parser holds a whole string at a time,
 // wanted or not, so this bounds the memory of a call too.
 const (

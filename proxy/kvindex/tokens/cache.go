@@ -9,8 +9,6 @@ import (
 	"kvca/state/enginehash"
 )
 
-// This file remembers the tokens of recent prompts. A method is one way to find tokens, and is dropped when it proves wrong.
-
 // entry is a prompt whose tokens are known. It is never changed.
 type entry struct {
 	key    uint64 // Request.Key

@@ -15,9 +15,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// This file asks an engine for a prompt's token ids. A method is one way to do that: vLLM's renderer, which takes the request itself, or
-// the tokenizing endpoints of vLLM, SGLang, llama.cpp and TGI.
-
 // call is one tokenization request to one engine.
 type call struct {
 	engine   Engine

@@ -16,11 +16,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file runs one tokenization, called a flight, for all requests that have the same prompt. It tries the methods in turn. A method is
-// one way to find tokens: an endpoint of an engine, or the local tokenizer. A renderer is an endpoint that takes the whole request.
-// agentMethods has the renderers for /v1/messages and /v1/responses. A mismatch is a method whose tokens have been found to differ from the
-// engine's. A member is a top-level field of the request's JSON.
-
 // flight is one tokenization in progress, shared by all requests with the same prompt. Without
 // waiters it continues in the background, within Config.MaxBackground.
 type flight struct {

@@ -8,9 +8,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// This file tracks which methods work for each model. A method is one way to find a prompt's tokens: an endpoint of an engine, or the
-// local tokenizer. It is absent if the engine lacks it, and dropped if its tokens were wrong.
-
 // method is a method of finding tokens, in the order in which they are tried.
 type method int
 

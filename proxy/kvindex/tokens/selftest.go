@@ -13,9 +13,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// This file checks that the methods of finding a prompt's tokens agree: the engines' endpoints, and the local tokenizer. A probe is a
-// sample request. A method whose tokens differ is dropped, and no request uses it.
-
 // trial holds one method's results for the probes.
 type trial struct {
 	ids     [][]uint32 // by probe, nil if the engine refused it

@@ -19,10 +19,6 @@ import (
 	"kvca/state/kvindex"
 )
 
-// This file has the Service that finds a request's token ids within a time budget, for the lookup in the KV index. A method is one way to
-// find them: an endpoint of an engine, or the local tokenizer. A flight is one tokenization in progress. The CBR (canonical byte
-// representation) encodes all of a request that can change its prompt.
-
 // maxModels bounds the models whose methods are tracked.
 const maxModels = 1024
 

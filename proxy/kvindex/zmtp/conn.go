@@ -17,9 +17,6 @@ import (
 	"time"
 )
 
-// This file has one connection of ZMTP, the wire protocol of ZeroMQ: its handshake, messages and heartbeats. PUB, SUB, DEALER and ROUTER
-// are ZeroMQ's types of socket.
-
 const (
 	readBuffer = 32 << 10
 	// Up to this a message is sent in one write, copied together.

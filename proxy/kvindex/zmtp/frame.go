@@ -8,9 +8,6 @@ import (
 	"slices"
 )
 
-// This file reads and writes the frames of ZMTP, the wire protocol of ZeroMQ. A frame has flags, a length and a body. It is a command, or
-// one part of a message.
-
 const (
 	flagMore    = 1 << 0
 	flagLong    = 1 << 1

@@ -20,10 +20,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file describes how one attempt at a backend has ended, and whose fault a failure is. Retries, circuit breakers and metrics go by
-// that. A split request is sent as two legs: one to a prefill engine, which computes the prompt, and one to a decode engine, which writes
-// the answer. Those two engines are a pair.
-
 // Request is a request as one backend gets it.
 type Request struct {
 	Header http.Header

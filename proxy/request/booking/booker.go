@@ -23,10 +23,6 @@ import (
 	"kvca/router/queue/waitlist"
 )
 
-// A place is a session's room in an engine's cache, under --session-wait. A slot is room for one running request, under --max-active. A
-// ticket is the router's reservation of a backend. A data plane is another proxy, such as Envoy, that carries the request and asks KVCA
-// only for the backend.
-
 // Booker books backends for one prompt, one attempt at a time. It owns what the prompt holds of the fleet: the current reservation,
 // the session's place in a cache, the KV index's answer, and its count in the model's demand.
 type Booker struct {

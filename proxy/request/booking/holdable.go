@@ -8,9 +8,6 @@ import (
 	"kvca/router/place"
 )
 
-// This file says which requests --session-wait auto may hold. No operator has asked for that wait, so it must cost no request: neither
-// the one that is held, nor another that needs what it takes meanwhile.
-
 // maxKeepaliveGap is the longest interval of keep-alives that carries a held stream through the idle timeouts of load balancers.
 const maxKeepaliveGap = time.Minute
 
@@ -28,6 +25,9 @@ func (b *Booker) firstTokenTimeout(w *Wait) time.Duration {
 
 // mayHoldTurnsOf is false for a tenant that has asked for shorter waits, and for one with a limit on concurrent requests. Held turns
 // would use that limit up, and its other requests would be refused. t may be nil.
+//
+// No operator has asked for the wait of --session-wait auto, so it must cost no request: neither the one that is held, nor another
+// that needs what it takes meanwhile.
 func mayHoldTurnsOf(t *tenant.Tenant) bool {
 	if t == nil {
 		return true

@@ -10,9 +10,6 @@ import (
 	"kvca/router/ticket"
 )
 
-// This file holds and releases what one attempt has booked. The ticket is the router's reservation of load on a backend. Room is the
-// request's part of an engine under --max-active, and the tenant's charge is how much of that counts against its share.
-
 // Reservation is what one attempt holds: load on a backend, and room if the queue is on.
 type Reservation struct {
 	// Ticket names the backend. Its decision stays readable after the reservation is released.

@@ -17,9 +17,6 @@ import (
 	"kvca/router/query"
 )
 
-// This file passes the record of a finished request to all that count or log it. A trial compares groups of backends that each get a
-// share of the conversations.
-
 // Service counts what the requests of a node show of its backends. It is safe for concurrent use.
 type Service struct {
 	env          *setup.Env

@@ -24,21 +24,16 @@ import (
 	"kvca/state/chain"
 )
 
-// A call is the client's HTTP request, and an attempt sends it to one backend. A ticket is the router's reservation of a backend. A job
-// is a background response. A data plane is another proxy, such as Envoy, that carries the request and asks KVCA only for the backend.
-//
-// The ticket takes what the router learns. Ticket.Begin says that the answer has begun, so the backend holds the prompt and its prefill is
-// over. Ticket.Observe passes the engine's token counts, where -1 is unknown. Ticket.IgnoreTimes keeps the request's times out of the
-// router's estimates. The request's Work is WorkAnswer if it generates tokens, WorkPrompt if it only computes a prompt, as for embeddings,
-// and WorkNone if it does not run the model.
-//
-// An attempt that succeeds calls NoteSent, NoteOutcome at its status, NoteHeaders, NoteOpening, NoteOutput at its first output, and
-// NoteChunk for each piece. At its end come RecordUsage, ReportSuccess, LearnUsage, LearnOutput and RecordAccount. One that fails calls
-// NoteFailure, and NoteRetry if another follows. The pool has the backends and their circuit breakers. A stream opens with its first event
-// that is more than a greeting such as response.created. The gateway's additions to a request are its id and a data-parallel rank.
-
 // Reporter tells the pool, the router, the KV index and the call's record what one attempt shows. It decides nothing about
 // the request.
+//
+// An attempt that succeeds calls NoteSent, NoteOutcome at its status, NoteHeaders, NoteOpening, NoteOutput at its first output,
+// and NoteChunk for each piece. At its end come RecordUsage, ReportSuccess, LearnUsage, LearnOutput and RecordAccount. One that
+// fails calls NoteFailure, and NoteRetry if another follows. A stream opens with its first event that is more than a greeting
+// such as response.created.
+//
+// Ticket.Begin says that the answer has begun, so the backend holds the prompt and its prefill is over. Ticket.Observe passes the
+// engine's token counts, where -1 is unknown. Ticket.IgnoreTimes keeps the request's times out of the router's estimates.
 type Reporter struct {
 	service     *Service
 	Call        *intake.Call

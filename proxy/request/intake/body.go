@@ -16,9 +16,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// This file holds a request's body in memory, edits it for backends, and counts its bytes against the node's budget for all bodies. To
-// book bytes is to take them from that budget.
-
 // A request's body is held whole: it is hashed before it is sent, and it may be sent again. Buffers
 // from minBuffer to maxPooledBuffer are pooled by powers of two. Larger ones have the size that is
 // needed, so that they waste no budget and don't stay in memory.

@@ -25,14 +25,6 @@ import (
 	"kvca/router/ticket"
 )
 
-// This file has the Call, which is one client request from its arrival to its end, and the Record of its outcome. A door is a way into
-// the request path: HTTP, the endpoint picker or /explain. A data plane is another proxy, such as Envoy, that carries the request and
-// asks KVCA only for the backend.
-//
-// A tenant's class is its priority, and a flex request has asked to give way to all classes. Headroom is the part of the node's shared
-// limits that a request must leave to more important tenants. A trial compares groups of a model's backends, its sides, such as a new
-// engine version and the old one.
-
 // Service holds what all calls of a node share. It is safe for concurrent use.
 type Service struct {
 	// Sockets are the node's WebSockets.

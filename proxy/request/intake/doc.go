@@ -3,4 +3,6 @@
 //
 // A Call lasts as long as the request. It owns the body, the tenant's permit and the request's [Record]. It knows
 // nothing of models or attempts.
+//
+// Package setup explains the terms that all stages share.
 package intake

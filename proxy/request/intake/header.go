@@ -10,9 +10,6 @@ import (
 	"kvca/proxy/request/apierror"
 )
 
-// This file turns a client's headers into those that backends get, and a backend's into those that the client gets. It also passes the
-// tenant's priority to engines. A flex request has asked to give way to all others.
-
 // HopByHop headers belong to one connection (RFC 9110, 7.6.1), in either
 // direction. Those that Connection names are added to them.
 var HopByHop = []string{

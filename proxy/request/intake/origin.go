@@ -13,8 +13,6 @@ import (
 	"kvca/proxy/request/websocket"
 )
 
-// This file decides which web pages may use the API from a browser. It checks a request's Origin, and sets the CORS headers.
-
 const (
 	maxAskedHeaders = 4 << 10 // of what a preflight asks for
 	preflightAge    = "600"   // seconds for which a browser need not ask again

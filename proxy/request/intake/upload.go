@@ -12,8 +12,6 @@ import (
 	"kvca/proxy/request/setup"
 )
 
-// This file reads a request's body from the client, within the limits of size and time.
-
 // ErrClientGone ends a request whose client has closed its connection or stream.
 var ErrClientGone = errors.New("the client left")
 

@@ -17,9 +17,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file serves commands: control requests that go to all engines of a model, such as a flush, a pause or an abort. An abort must also
-// end requests at the other nodes, and a resume waits until those nodes find the engines in service.
-
 // serveCommand sends a control request to all engines of its model, or of the fleet.
 func (h *handler) serveCommand() (*intake.Reply, error) {
 	if err := h.call.ReadFilteredBody(); err != nil {

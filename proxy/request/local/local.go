@@ -18,10 +18,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file has the routes that the gateway answers itself, such as the lists of models. A call is the client's HTTP request. A command is
-// a control request that goes to several engines, such as one that loads an adapter. The worker routes are those by which scripts for
-// sglang-router and vllm-router list and change the backends. A session's place is the room that is kept for it in an engine's cache.
-
 // Service answers the requests that are not routed to one backend. It is safe for concurrent use.
 type Service struct {
 	env               *setup.Env

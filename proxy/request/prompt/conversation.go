@@ -23,10 +23,6 @@ import (
 	"kvca/state/session"
 )
 
-// This file finds what a request belongs to: its session, its end user, its stored response and its side. A session is the turns of one
-// conversation. In a trial, groups of backends get shares of a model's conversations. A side is one such group, or all other backends
-// together. A preamble is the opening messages that many conversations have in common.
-
 // parentHeaders are the headers by which a subagent names its parent's session. The first one that is set counts.
 var parentHeaders = []string{"X-Codex-Parent-Thread-Id", "X-Opencode-Parent-Session-Id", "X-Parent-Session-Id"}
 

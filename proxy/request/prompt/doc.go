@@ -3,4 +3,7 @@
 // limits.
 //
 // The result is a [Prompt], which later stages only read. A request that falls back to another model gets a new Prompt.
+//
+// A preamble is the opening messages that many conversations have in common. A stored response is one that an engine keeps for
+// /v1/responses. A dry run is a call of /explain. Package setup explains the terms that all stages share.
 package prompt

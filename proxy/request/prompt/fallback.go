@@ -8,9 +8,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file chooses a fallback: another model that answers while the requested one can't. A model's members are its backends. A split
-// request is sent as two legs: one to a prefill engine, which computes the prompt, and one to a decode engine, which writes the answer.
-
 // Barred is what a request can't use, whichever model serves it. The zero value bars nothing.
 type Barred struct {
 	// Models have failed the request at all of their backends.

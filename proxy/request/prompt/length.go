@@ -8,11 +8,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// This file compares a prompt with a backend's context. Only the engine counts tokens, so there are three estimates.
-//
-// Take 12,000 bytes of English. They are at least 2,000 tokens, usually 3,000, and at most about 4,200. An engine that refuses long
-// prompts is ruled out by the lowest figure, since it judges near cases itself. An engine that cuts them is avoided by the highest.
-
 const (
 	// MaxBytesPerToken is more bytes of CBR than a token of ordinary text has.
 	MaxBytesPerToken = 6
@@ -22,6 +17,10 @@ const (
 
 // length is the size of a call's prompt, whichever model gets it. Of several prompts or inputs it is the mean. The zero value is
 // unknown, and fits everywhere.
+//
+// Only the engine counts tokens, so there are three estimates. Take 12,000 bytes of English. They are at least 2,000 tokens,
+// usually 3,000, and at most about 4,200. An engine that refuses long prompts is ruled out by the lowest figure, since it judges
+// near cases itself. An engine that cuts them is avoided by the highest.
 type length struct {
 	bytes int64 // of CBR
 	parts int64 // prompts or inputs

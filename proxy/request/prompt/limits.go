@@ -10,8 +10,6 @@ import (
 	"kvca/router/query"
 )
 
-// This file checks a request against its tenant's limits on requests, tokens and concurrency. A reader fills one Prompt from the request.
-
 // checkLimits books the request against its tenant's limits, once for each model. Only the engine counts tokens, so it
 // books an estimate of the prompt and the answer, which the call corrects when it is closed.
 func (r *reader) checkLimits() error {

@@ -18,9 +18,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// A card is a model's entry in /v1/models. A command is a control request, such as one that loads an adapter. The CBR (canonical byte
-// representation) encodes all of a request that can change its prompt.
-
 // ModelResolver turns the name that a client uses into the model that serves the request. It
 // applies aliases, the tenant's rights and fallback models.
 type ModelResolver struct {

@@ -17,10 +17,6 @@ import (
 	"kvca/state/chain"
 )
 
-// A call is the client's HTTP request. The chain is the hashes of its prompt's blocks, by which the router finds cached prefixes. In a
-// trial, groups of backends get shares of a model's conversations. A side is one such group, or all other backends together. Marks are
-// hashes of the prompt up to the end of each message. A ticket is the router's reservation of a backend, and a dry run is a call of /explain.
-
 // Prompt is a call as one model gets it: the model's name, the chain of the prompt, and the session. A request that falls
 // back to another model gets a new value. Later stages only read it, and its names stay valid after it is closed.
 type Prompt struct {

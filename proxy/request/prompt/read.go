@@ -26,14 +26,6 @@ import (
 	"kvca/state/chain"
 )
 
-// This file reads a call, which is the client's HTTP request, into a Prompt: it finds the model and hashes the body. The CBR (canonical
-// byte representation) encodes all of a request that can change its prompt. The chain is the hashes of the CBR's blocks, and a mark is
-// the end of a message in it.
-//
-// Prompt.Parsed is what the body says, and Prompt.Request what the router needs of that. A side is the group of backends that gets the
-// conversation while groups have shares. A stored response is one that an engine keeps for /v1/responses. An endpoint whose CBR is
-// cbr.Other has no known prompt, and so no chain.
-
 // Service holds what a node has learned from the prompts of all calls. It is safe for concurrent use.
 type Service struct {
 	PrefixChanges *PrefixChanges

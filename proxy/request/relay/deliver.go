@@ -22,18 +22,6 @@ import (
 	"kvca/router"
 )
 
-// This file copies a backend's answer to the client, and judges how it has ended. A Try is one attempt at a backend, and a Responder
-// writes the client's response. An engine's error event or abort is withheld until it is judged, since the gateway may send its own error
-// in that place.
-//
-// An attempt is Open until it ends in one of four ways. Whole is a complete, successful answer. Refused means that the engine was not
-// reached, sent an error before any output, or blames the request. Aborted was ended by a command, or by a client that left. Broken was
-// accepted and not finished, for any other reason. While an answer is Suspended, its error event or abort waits for Try.Judge.
-//
-// Keep-alives are lines without data for a client that waits for a stream. The first one sends the status 200 and a stream's headers, so a
-// later refusal can only be an error event. keepalive.stop and keepalive.pause report whether that has happened. Feedback passes on what an
-// answer shows, for routing, health and accounting.
-
 // Deliver gives the client the try's outcome. An error means that the client has left, or is still to get that error.
 func (c *Responder) Deliver(t *Try) error {
 	o := &t.Outcome

@@ -10,8 +10,6 @@ import (
 	"kvca/proxy/request/intake"
 )
 
-// This file keeps the connection of a streamed request open while the request has no output.
-
 // emptyLines is one keep-alive. A comment would break readers that trim each piece which they receive, as vLLM's load tool
 // does. With two lines, readers that split a stream at empty lines stay in step.
 var emptyLines = []byte("\n\n")

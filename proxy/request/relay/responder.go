@@ -18,12 +18,10 @@ import (
 	"kvca/proxy/request/websocket"
 )
 
-// This file writes to the client of a call, which is one HTTP request. The handler calls Open first and Close last. In between comes Send
-// for an answer of the gateway's own, Deliver for that of a try (one attempt at a backend), or Fail, which may also follow either. A
-// keep-alive sends the headers of a stream before any backend has answered. keepalive.stop reports whether that has happened, and an error
-// must then go out as an event.
-
 // Responder writes the response of an HTTP request, and knows how far it has come.
+//
+// The handler calls Open first and Close last. In between comes Send for an answer of the gateway's own, Deliver for that of a
+// try (one attempt at a backend), or Fail, which may also follow either.
 type Responder struct {
 	call *intake.Call
 	w    http.ResponseWriter

@@ -31,14 +31,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// This file sends one attempt to its backend, and reads the answer up to its first output. A ticket is the router's reservation of a
-// backend. A split request is sent as two legs: one to a prefill engine, which computes the prompt, and one to a decode engine, which
-// writes the answer.
-//
-// A recovery is what should follow a failure that only a pair of legs has, such as another prefill engine. The chain is the hashes of the
-// prompt's blocks, which the router needs until it has learned where they are cached. An engine is Guarded if it would act on a request's
-// fields for KV transfers.
-
 // Try is one attempt at a backend, from its reservation to the end of its answer. It owns the backend's response.
 type Try struct {
 	Call        *intake.Call

@@ -15,12 +15,6 @@ import (
 	"kvca/router/query"
 )
 
-// This file finds the backends that may take a request's next attempt, and says why each other one is excluded.
-//
-// Say a model has gpu-1, gpu-2 and gpu-3. The first attempt has failed on gpu-1, and the prompt is too long for gpu-2's context. ReadFleet
-// excludes both, since they must not get the request. ReadPreferred also excludes a backend that is only a poor choice, such as one that
-// has just refused similar requests, but only while another is left. So gpu-3 gets the next attempt in any case.
-
 // The reasons for which a request passes over a backend that it has not tried. /explain shows them.
 var (
 	excludedOutside    = query.Exclusion{Why: "out of the data plane's reach"}
@@ -37,6 +31,10 @@ var (
 
 // Candidates are the backends that may take a prompt's next attempt. Routing, the queue, retries and /explain all choose
 // among them, so a new reason to exclude a backend is one more filter in ReadFleet or ReadPreferred.
+//
+// Say a model has gpu-1, gpu-2 and gpu-3. The first attempt has failed on gpu-1, and the prompt is too long for gpu-2's context.
+// ReadFleet excludes both, since they must not get the request. ReadPreferred also excludes a backend that is only a poor choice,
+// such as one that has just refused similar requests, but only while another is left. So gpu-3 gets the next attempt in any case.
 type Candidates struct {
 	// Request is the router's input: the prompt, and the exclusions as they were read last. The holder may add a
 	// place, the KV index's answer and the queue's terms.

@@ -20,9 +20,6 @@ import (
 	"kvca/router/query"
 )
 
-// This file finds requests that crash engines. An engine that fails under a request and then goes down is that request's victim. The
-// trail has the engines that have failed under a call, and under the client's earlier tries of it. At its limit no further engine is risked.
-
 // Recall takes over the engines that have failed under the client's earlier tries of a call whose prompt has been read. It
 // returns the refusal of a request that has crashed engines. Its status is 400, since LangChain retries a 422.
 func (h *History) Recall(call *intake.Call) error {

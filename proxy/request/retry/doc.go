@@ -2,5 +2,9 @@
 // are the backends that may take the next attempt, which may be the first. [History.Next] decides what follows an
 // attempt: the client's answer, another backend, or another model.
 //
-// The comment of package attempt lists the rules by what the engine does.
+// Say gpu-1 answers 503. Next adds that failure to the History, and moves on: the next routing reads the History, and leaves
+// gpu-1 out. If no backend is left, the call goes to a fallback model, or as a last resort to a backend that is out of service.
+//
+// The comment of package attempt lists the rules by what the engine does, and that of package crash those for requests that may
+// crash engines. Package setup explains the terms that all stages share.
 package retry

@@ -17,9 +17,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file remembers a request's failed attempts, and bounds the retries of all requests by a budget. A call is the client's HTTP
-// request. The gateway's additions are the request id and the data-parallel rank that it may add; a bare request has neither.
-
 // Service holds the limits that the retries of all calls share. It is safe for concurrent use.
 type Service struct {
 	// Crashes counts the engines that fail under a request.

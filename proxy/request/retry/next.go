@@ -16,15 +16,6 @@ import (
 	"kvca/router/ticket"
 )
 
-// This file decides what follows an attempt: the client's answer, a retry, or a fallback model.
-//
-// Say gpu-1 answers 503. Next adds that failure to the History of the client's call, and moves on: the next routing reads the History,
-// and leaves gpu-1 out. If no backend is left, the call goes to a fallback model, or as a last resort to a backend that is out of service.
-// Two kinds of failure have files of their own: those that may be a crash (crashes.go), and refusals without a known cause (refusals.go).
-//
-// A split request has two legs, one to a prefill engine and one to a decode engine. A Recovery is what a failed pair of legs asks for.
-// A data plane is an outside proxy that sends the request itself, and only asks the gateway where.
-
 // Step is what follows an attempt.
 type Step uint8
 

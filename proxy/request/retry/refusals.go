@@ -14,10 +14,10 @@ import (
 	"kvca/state/cbr"
 )
 
-// A refusal without a known cause may be the fault of the request, of the engine, or of the rank and the id that the
-// gateway has added. Its status and its words don't tell which, so further attempts do.
-
 // suspect is what a further attempt is to test.
+//
+// A refusal without a known cause may be the fault of the request, of the engine, or of the rank and the id that the gateway has
+// added. Its status and its words don't tell which, so further attempts do.
 type suspect uint8
 
 const (

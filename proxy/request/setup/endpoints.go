@@ -15,10 +15,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// This file has the table of the client API's paths, and finds the Endpoint of a request. The table says how each path is parsed, routed
-// and answered. The CBR (canonical byte representation) encodes all of a request that can change its prompt. A data plane is another
-// proxy, such as Envoy, that carries the request and asks KVCA only for the backend.
-
 // The beginnings of the paths that end in an id or a name.
 const (
 	ModelsPrefix    = "/v1/models/"

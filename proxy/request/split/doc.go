@@ -1,11 +1,16 @@
-// Package split sends a request as a prefill leg and a decode leg, by vLLM's or SGLang's protocol, and
-// recovers from the failures that only a pair of engines has. Package kvtransfer writes the bodies.
+// Package split sends a request as a prefill leg and a decode leg, by vLLM's or SGLang's protocol, and recovers from the failures
+// that only a pair of engines has. The prefill leg has one engine compute the prompt, a transfer moves its KV cache, and the
+// decode leg has another engine write the answer. Package kvtransfer writes the bodies.
+//
+// The Splitter's ticket is the router's reservation on the decode engine, and ticket.Prefill that on the prefill engine. A
+// failure returns an attempt.Recovery, which tells the caller what to try next.
 //
 // # vLLM
 //
-// A prefill is used only if the decode leg can start within two thirds of the lease, counted from the start of the
-// prefill. So a request whose prefill is expected to take over half of the lease is not split. Only engines of the same
-// version are paired. When a split fails, the decode engine usually gets the whole request:
+// The prefill leg ends first. Its engine keeps the blocks for the time of a lease, and either the decode engine fetches them or
+// the prefill engine pushes them. A prefill is used only if the decode leg can start within two thirds of the lease, counted from
+// the start of the prefill. So a request whose prefill is expected to take over half of the lease is not split. Only engines of
+// the same version are paired. When a split fails, the decode engine usually gets the whole request:
 //
 //   - The prefill engine finds fault with the request (400, 413, 422): the client gets that error. Responses and
 //     messages are sent whole instead.
@@ -28,9 +33,9 @@
 //
 // # SGLang
 //
-// Both legs go out at once. If one fails before the first output, the other is cancelled and another pair is tried,
-// which counts twice in the retry budget. If the request itself is at fault, the client gets the engine's error. A
-// changed role counts as a restart.
+// Both legs go out at once, and name the same room: a number by which the two engines find each other. If one fails before the
+// first output, the other is cancelled and another pair is tried, which counts twice in the retry budget. If the request itself
+// is at fault, the client gets the engine's error. A changed role counts as a restart.
 //
 // A trusted request with transfer fields or routing headers of its own is never split, and is retried only if it
 // reached no engine.

@@ -12,9 +12,6 @@ import (
 	"kvca/router/ticket"
 )
 
-// This file makes the prefill leg for vLLM's Mooncake connector. The rest of such a split is NIXL's with a push. The decode leg must
-// name the data-parallel rank that has computed the prompt, and no answer tells that rank. So the prefill engine never chooses it.
-
 var (
 	errNoRank         = errors.New("the prefill engine has several data-parallel ranks, and takes none by name for this request")
 	errPrefillRemoved = errors.New("the prefill engine was removed")
@@ -49,6 +46,9 @@ func (p *vllmPair) newMooncakePrefill(ctx context.Context, transferID string) *l
 }
 
 // chooseMooncakeRank returns the router's choice among the prefill engine's ranks, or any rank if the router has none.
+//
+// The decode leg must name the data-parallel rank that has computed the prompt, and no answer tells that rank. So the prefill
+// engine never chooses it.
 func (s *Splitter) chooseMooncakeRank(b *backend.Backend, out attempt.Request, ranks int) (ticket.Rank, error) {
 	if !b.TakesRank(s.request.Path) {
 		return ticket.Rank{}, errNoRank

@@ -16,11 +16,6 @@ import (
 	"kvca/proxy/request/rank"
 )
 
-// This file splits a request by SGLang's protocol. The prefill leg has one engine compute the prompt, and the decode leg has another
-// write the answer. Both legs go out at once, and name the same room: a number by which the two engines find each other. The Splitter's
-// ticket is the router's reservation on the decode engine, and ticket.Prefill that on the prefill engine. A recovery tells the caller what
-// to try after a failure; the zero value asks for nothing.
-
 // prefillRun is a prefill leg on a goroutine of its own, which Splitter.endPrefill waits for.
 type prefillRun struct {
 	leg    *leg

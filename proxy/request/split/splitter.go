@@ -28,14 +28,6 @@ import (
 	"kvca/router/ticket"
 )
 
-// This file has what the protocols for split requests share: vLLM's NIXL and Mooncake, and SGLang's own. A split request is sent as two
-// legs: one to a prefill engine, which computes the prompt, and one to a decode engine, which writes the answer. A transfer moves the KV
-// cache between them. A ticket is the router's reservation of a backend.
-//
-// With vLLM the prefill leg ends first. Its engine keeps the blocks for the time of a lease, and either the decode engine fetches them or
-// the prefill engine pushes them. With SGLang both legs run at once, and its engines have fleet.Transfer.Required set. A plain request is
-// the whole request, sent to one engine. If vLLM's transfer seems lost, a plain request follows, and its success blames the prefill engine.
-
 // maxLegs is how often engines may get each leg of a split request. A plain request in place of
 // the decode leg counts as one.
 const maxLegs = 2

@@ -20,14 +20,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// This file splits a request between vLLM engines. The prefill leg has one engine compute the prompt. The decode leg then has another
-// engine take over those KV blocks and write the answer. The lease is how long the prefill engine keeps the blocks.
-//
-// The decode engine usually fetches the blocks. With a push, the prefill engine sends them instead. A failure returns an attempt.Recovery,
-// which says what the caller does next. SendWhole routes the request again without a split, and avoids the backends that it names.
-// EndsSplitting alone leaves the failure to the ordinary retry rules. The splitter's suspect is a prefill engine whose transfer seems lost,
-// and is blamed if the whole request then succeeds.
-
 // transfer is a prompt whose blocks a vLLM prefill engine holds for one decode leg.
 type transfer struct {
 	attempt.Request                  // the decode leg, with the parameters

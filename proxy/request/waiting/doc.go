@@ -17,6 +17,10 @@
 // Without --max-active, a request waits only if it would overflow the shared context of each llama.cpp that could take it. Such waiters go
 // by arrival, and the queue refuses none for an hour.
 //
+// A request's priority says where its tenant's class stands among its rivals: Alone without any, Equal if all have its class, and else
+// First, Middle or Last. The last two leave headroom, a part of each engine that stays free for higher priorities. A reserve is the part
+// of a model's slots that is kept for one tenant, and a lease is a tenant's hold on room, from the admission to the end of the answer.
+//
 // A request waits in the Pool of the backends that can take it. For most requests those are the backends of a model on
 // one side of a trial. A retry has fewer, and a stored conversation has one. Pools that have backends in common form a group, which
 // one node of the cluster schedules (packages kvca/router/queue and kvca/router/queue/admission).

@@ -13,10 +13,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file tells the queues which engines of a pool this node can use, and how much room some of those have. Nodes that list or reach
-// different engines need that to share a queue. A view is a pool's backends at one moment. That of a large pool is kept, and with it all
-// that this file works out.
-
 // maxSubsets bounds the subsets whose backends a view keeps.
 const maxSubsets = 256
 

@@ -6,9 +6,6 @@ import (
 	"time"
 )
 
-// This file keeps the names of groups that this node has adopted from its peers, and implements queue.GroupNames. A group is the models
-// that have backends in common, and is named after the first of them.
-
 // adoptions has the adopted names by this node's own, so it has no more entries than the node has had models of late. The map is replaced
 // and never changed. Only the queue does that, under its lock.
 type adoptions struct {

@@ -21,14 +21,6 @@ import (
 	"kvca/state/session"
 )
 
-// This file holds back a session's request, called a turn, until the session has a place: its part of an engine's cache. Under
-// --session-wait that keeps sessions from evicting each other.
-//
-// Say the caches hold 16 sessions, and a turn of a 17th arrives. takePlace asks the router for a place, and gets none. The turn then waits
-// in Config.SessionQueue, with the other turns for the same backends (their Pool). When one of the 16 ends or has to give way, the queue
-// admits the turn, and it enters that place. If its longest hold is over first, it goes on without one. During a canary trial, the canary's
-// backends and the others are two sides, each with a Pool of its own. Sizes are in bytes of the prompt.
-
 // placePoolPrefix stands before the name of a pool in the queue of sessions. No model's name has it. It is part of the
 // peer protocol.
 const placePoolPrefix = "\nsessions\n"
@@ -90,6 +82,10 @@ func (s *Service) PlaceCounts(model string) place.PlaceCounts {
 // takePlace sets the request's query.Request.Place. If it may be held, it holds a session's turn until a cache has room for
 // it, for Settings.SessionWait at most, or until the request must leave. A turn whose pool changes asks again in the new
 // one, and keeps its age. The only error is the context's.
+//
+// Say the caches hold 16 sessions, and a turn of a 17th arrives. takePlace asks the router for a place, and gets none. The turn
+// then waits in Config.SessionQueue, with the other turns for the same backends (their Pool). When one of the 16 ends or has to
+// give way, the queue admits the turn, and it enters that place. If its longest hold is over first, it goes on without one.
 func (w *waiter) takePlace(ctx context.Context, needs Needs) error {
 	sessionWait := w.sessionWait()
 	byAuto := sessionWait == router.AutoSessionWait

@@ -12,13 +12,6 @@ import (
 	"kvca/router/queue/room"
 )
 
-// This file finds the set of backends for which a request waits, and counts its free slots. In a trial, groups of backends get shares of a
-// model's conversations. A side is one such group, or all other backends together.
-//
-// A request's choices are the backends among which routing would choose for it. A view is a pool's backends at one moment. A backend's
-// Eligibility is 0 while it is in service, and higher the worse its state is. A source is a means of discovering backends, such as a
-// Kubernetes service.
-
 // Pool is a set of backends for whose slots requests wait. Pools are comparable.
 type Pool struct {
 	// Model stands for all models that have the same backends, unless those have slots for each model. It is "" for all backends.

@@ -11,13 +11,6 @@ import (
 	"kvca/router/queue/room"
 )
 
-// This file gives a waiting request its priority. A class is a tenant's order in the queue, and 0 comes first. A lone tenant shares its
-// engines with no other. A flex request has asked to give way to all others.
-//
-// A priority says where a request stands among its rivals: Alone without any, Equal if all have its class, and else First, Middle or Last.
-// The last two leave headroom, a part of each engine that stays free for higher priorities. A group is the models that are connected by
-// common backends, and the roster is the current list of tenants.
-
 // Priorities finds where a request's class stands among those that use the same engines.
 type Priorities struct {
 	cfg     *Config

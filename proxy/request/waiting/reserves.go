@@ -11,15 +11,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file finds which reserves a request must leave free. A reserve is the part of a model's slots that is kept for one tenant, and a
-// lease is the slots that a running request holds. A pool is the set of backends for which a request waits, and a group is the pools that
-// have backends in common. A side is a part of the backends with its own share of the conversations.
-//
-// The SharingTable gives each model two names, both of models. Its Pool stands for all models with exactly the same backends. Its Group,
-// the group's "first" model, stands for all that common backends connect. For example, a base model runs on four engines, and its adapter
-// on two of them. The adapter's set is then within the base model's. If a tenant with a reserve may use only the adapter, that set is also
-// narrow, and nested in the base model's. A pin is the ID of a pool's only backend, and a trial is what divides backends into sides.
-
 // Reserves finds the tenants' reserves that bind a pool.
 type Reserves struct {
 	service *Service
@@ -37,6 +28,11 @@ type reserveTable struct {
 }
 
 // reserveSet is the reserves in the backends of one model, and of all models that have the same.
+//
+// The SharingTable gives each model two names, both of models. Its Pool stands for all models with exactly the same backends. Its
+// Group, the group's "first" model, stands for all that common backends connect. For example, a base model runs on four engines,
+// and its adapter on two of them. The adapter's set is then within the base model's. If a tenant with a reserve may use only the
+// adapter, that set is also narrow, and nested in the base model's.
 type reserveSet struct {
 	model    string
 	backends map[string]bool // by ID

@@ -22,14 +22,6 @@ import (
 	"kvca/state/ring"
 )
 
-// This file has the Service that lets requests wait, and shows the fleet to the queue. A request may wait for a place, which is its
-// session's room in a cache, and then for room to run on an engine. A pool is the set of backends for which it waits. The scheduler is
-// the part of the queue that decides which waiter is next.
-//
-// The queue knows a pool by a name, which ParsePool reads: a model, a side (the group of its backends that gets a share of the traffic),
-// and perhaps Only one backend. A fingerprint is a hash by which nodes check that they see a pool alike. Reserves are room that is kept for
-// certain tenants.
-
 // Config has the parts that a Service works with for as long as it lives.
 type Config struct {
 	Router *router.Router

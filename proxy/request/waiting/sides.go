@@ -8,9 +8,6 @@ import (
 	"kvca/router/query"
 )
 
-// This file keeps a conversation on its side. In a trial, groups of backends get shares of a model's conversations. A side is one such
-// group, or all other backends together.
-
 var (
 	excludedOtherGroup = query.Exclusion{Why: "in another group"}
 	excludedNoShare    = query.Exclusion{Why: "its group has the share 0"}

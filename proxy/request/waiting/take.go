@@ -19,14 +19,6 @@ import (
 	"kvca/state"
 )
 
-// This file is the wait of one request. It may wait for a place, which is its session's room in a cache, and then for room to run on an
-// engine. It is then booked: routed, and added to a backend's load. A pool is the set of backends for which it waits. The scheduler
-// decides which waiter is next, and its grant names the engines that have room.
-//
-// A lease is a tenant's hold on room, from the admission to the end of the answer. A waiter's demand tells the scheduler what it needs, and
-// its homes: the engines on which it would start sooner. A waiter is overdue once its client will probably leave before the answer ends.
-// The queue keeps a waiter as it was described, so after any change it leaves with queue.ErrRequeue, and takeRoom tries again.
-
 // Request is a request that asks for room with one model. Take calls it on the caller's goroutine.
 type Request interface {
 	// Candidates reads the fleet anew, and returns the request and its backends as routing is to get them.
@@ -203,6 +195,8 @@ const (
 )
 
 // takeRoom waits until the request is booked, for one maxWait over all its models.
+//
+// The queue keeps a waiter as it was described, so after any change it leaves with queue.ErrRequeue, and takeRoom tries again.
 func (w *waiter) takeRoom(ctx context.Context) (RoomUse, error) {
 	for !w.request.MustLeave() {
 		use, err := w.try(ctx)

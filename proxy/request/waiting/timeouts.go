@@ -16,9 +16,6 @@ import (
 	"kvca/state"
 )
 
-// A waiting request whose answer would come too late gives way to others, so the queue needs to know after how long clients give up.
-// A leaver is a client that has left before its answer.
-
 const (
 	// maxClientKinds bounds the kinds of clients whose timeouts are kept. The one that has not waited for longest is forgotten.
 	maxClientKinds = 4096
@@ -103,6 +100,9 @@ func (c *clientTimes) addLeaver(age time.Duration, now time.Time) (isNew bool) {
 }
 
 // timeoutTable has the clientTimes of this node's tenants. Its methods may be called from any goroutine.
+//
+// A waiting request whose answer would come too late gives way to others, so the queue needs to know after how long clients give
+// up. A leaver is a client that has left before its answer.
 type timeoutTable struct {
 	mu     sync.Mutex
 	byKind *simplelru.LRU[clientKind, *clientTimes]

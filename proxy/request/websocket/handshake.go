@@ -8,8 +8,6 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// This file reads and edits a WebSocket's handshake: its query, its subprotocols, and the API key that a browser sends among those.
-
 // IsRequested reports whether the request asks for a WebSocket in the way of HTTP/1.1.
 func IsRequested(r *http.Request) bool {
 	return r.ProtoMajor == 1 && strings.EqualFold(r.Header.Get("Upgrade"), "websocket") && httpguts.HeaderValuesContainsToken(r.Header["Connection"], "upgrade")

@@ -8,11 +8,7 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// A demand is what a waiting request tells the scheduler, which does not see its prompt. The scheduler answers with a grant, which lists
-// the engines that have room. A need is what the request takes of one engine: KV memory for its Prompt and its Answer, and the Prefill that
-// has to be computed, which is a part of its Length. Sizes are in bytes of prompt.
-
-// Demand describes a request so that any node can compute its need on any engine. It is immutable.
+// Demand describes a request so that any node can compute its need on any engine. It is immutable. Sizes are in bytes of prompt.
 type Demand struct {
 	// Need holds for an engine that is no home, and whose running requests have none of the Prefixes in memory.
 	Need room.Need

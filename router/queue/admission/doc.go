@@ -1,8 +1,11 @@
 // Package admission decides which waiting request runs next, and on which engines it may. The gateway and the simulator both run
 // it, under --max-active auto and under a number. It has no clock and no lock.
 //
-// One Scheduler has the waiters of all nodes for a group of engines. The decision is in pass.findNext. Package
-// kvca/router/queue/waitlist gives it the order of the waiters, and kvca/router/queue/room says what fits on one engine.
+// A waiter's pool is the engines that it may use, and the pools that share engines are a group. One Scheduler has the waiters of
+// all nodes for a group. It does not see their prompts. A Demand tells it what a request needs of an engine's KV memory, prefill
+// and slots, and names its homes: the engines where it starts sooner, mostly because its prompt is cached there. The decision is
+// in pass.findNext. Package kvca/router/queue/waitlist gives it the order of the waiters, and kvca/router/queue/room says what
+// fits on one engine.
 //
 //   - A waiter that fits gets a Grant, which names all engines that have room for it. The router chooses among them by its
 //     policy, and does not judge their room again. A narrower grant would send a chat behind a long prompt while another engine is
@@ -32,5 +35,10 @@
 // # Words
 //
 // A slot is an engine's room for one sequence. Units are what a tenant holds: see room.Units. A class is the number that orders
-// tenants, and a priority is where that class stands among those on the same engines.
+// tenants, and a priority is where that class stands among those on the same engines. Of both, the lower number goes first.
+// Headroom is what a lower priority leaves free for higher ones, and reserves are the parts of the engines that are kept for
+// certain tenants.
+//
+// A reading is the state of one engine at one moment, with the pending grants added. A split request has its prompt computed by a
+// Prefill engine, and its answer by another one with the same Transfer. An engine with the role Either can do both.
 package admission

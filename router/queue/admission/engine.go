@@ -7,10 +7,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// This file has the scheduler's picture of one engine, and counts how many requests fit there. A grant is pending until its request shows
-// in the loads, and its claim is the room that it takes meanwhile. A pass is one walk through the waiters. A parked waiter waits for just
-// this engine.
-
 // Role is an engine's part in a request that may be split.
 type Role uint8
 

@@ -9,16 +9,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// This file finds the engines that have room for one request, and decides whether it should wait for a full home instead. A home is an
-// engine where the request starts sooner, mostly because its prompt is cached there. An engine is blocked while an earlier waiter needs
-// its next room. Headroom is what a lower priority leaves free for higher ones. A claim is the room that a grant takes until its request
-// shows in the loads.
-//
-// A Demand describes the request. Its Need is what it takes of an engine's memory, prefill and slots, and Need.Priority is its priority. A pass
-// is one walk of the scheduler through the waiters, and a parked waiter waits for just one engine. A split request has its prompt computed
-// by a Prefill engine and its answer by another one with the same Transfer. An engine with the role Either can do both. A grant is pending
-// until its request shows in the loads, and e.likely has the needs of those that will probably go to e.
-
 // Grant has the engines among which the router chooses, sorted by key. Prefill engines are among them under --max-active auto.
 type Grant []queuemsg.GrantedEngine
 

@@ -8,23 +8,21 @@ import (
 	"kvca/router/queue/waitlist"
 )
 
-// This file finds the waiting request that goes next. Say three engines are nearly full, and three requests wait:
+// pass is one walk through the waiters of a group. It ends at the first that may go, since that changes their order.
+//
+// Say three engines are nearly full, and three requests wait:
 //
 //  1. The first has its prompt cached on gpu-1, which is its home, and full. It gains more by waiting for gpu-1 than by starting
 //     elsewhere. So the pass lets others go first, and blocks gpu-1: no later waiter of this pass may take room there.
 //  2. The second is large, and fits nowhere. The pass blocks gpu-2 for it, so that small requests can't keep all engines too full.
 //  3. The third is small, and fits on gpu-3. It goes, and that ends the pass.
 //
-// Scheduler.Schedule calls newPass, findNext and end, and begins again as long as a waiter goes or the pass owes a walk.
+// Scheduler.Schedule calls newPass, findNext and end, and begins again as long as a waiter goes or the pass owes a walk. In a
+// large pool the first request would be parked on its home: later passes leave it out, or visit it last, and a review checks
+// whether it still has to wait.
 //
-// A waiter's pool is the engines that it may use, and pools that share engines are walked as one group. A pool of more than MaxSmallPool
-// engines is large. There the first request would be parked on its home: later passes leave it out, or visit it last.
-//
-// A waiter's Demand says what it needs on an engine, and Need.Priority is its priority. A waiter without a Demand asks for no engine: its Room
-// function tells how many like it may go. An urgent waiter may use the room that is kept free for higher priorities, so that its tenant
-// does not starve.
-
-// pass is one walk through the waiters of a group. It ends at the first that may go, since that changes their order.
+// A waiter without a Demand asks for no engine: its Room function tells how many like it may go. An urgent waiter may use the
+// room that is kept free for higher priorities, so that its tenant does not starve.
 type pass struct {
 	*Scheduler
 	group string

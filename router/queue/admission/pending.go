@@ -8,10 +8,6 @@ import (
 	"kvca/router/queue/room"
 )
 
-// The scheduler admits a waiting request with a grant: the engines that have room for it. The request shows in an engine's load only once
-// the router has chosen one of them and booked it there. Until then the grant is pending, and this file counts it, so that its room is not
-// given out twice. A pool is the engines that a request may use, and a group is the pools that share engines.
-
 // GrantTimeout ends a pending grant whose booking is never reported. It must outlast routing, which may wait for a copy of the
 // prompt and for peers.
 const GrantTimeout = time.Second
@@ -33,6 +29,9 @@ type pendingGrant struct {
 }
 
 // Pending has the requests that are admitted, but may not show in any load yet. The zero value has none.
+//
+// The request shows in an engine's load only once the router has chosen one of them and booked it there. Until then its grant is
+// pending, and is counted here, so that its room is not given out twice.
 type Pending struct {
 	grants []pendingGrant // the oldest first
 	// These count the grants, and the requests that have entered without a wait, by name. They have no entries of 0.

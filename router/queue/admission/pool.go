@@ -9,15 +9,6 @@ import (
 	"kvca/router/queue/room"
 )
 
-// A waiter looks at all engines of a small pool. For a large pool, this file keeps lists of the engines with most room, so that a waiter
-// looks only at a few of those and at its homes. A home is an engine where it starts sooner, mostly because its prompt is cached there. A
-// parked waiter waits for just one engine.
-//
-// A waiter is a request in the gateway's queue. Its class is its tenant's, and a lower one goes first. Its priority (Need.Priority) is where
-// that class stands among the other tenants'. Room is KV memory, time for prefill and slots, or only slots "under a number" as
-// --max-active. A split request has its prompt computed on a prefill engine and its answer on another. Engines with the same Transfer can
-// be such a pair, and one with the role Either can also do both parts.
-
 // MaxSmallPool is the most engines of a pool in which a request looks at all of them. Only a test in a process of its own lowers it,
 // to check the rules of large pools on few engines.
 var MaxSmallPool = 32

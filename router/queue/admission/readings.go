@@ -5,14 +5,6 @@ import (
 	"time"
 )
 
-// A reading is the state of one engine at one moment. This file keeps the scheduler's readings, and renews only those that have changed
-// where a pool is large. A claim is the room that a grant takes until its request shows in the loads. A parked waiter waits for just one
-// engine, and a review checks whether it still has to.
-//
-// The scheduler decides which waiting requests, the waiters, may go, and gives each a grant. A pool is the engines that some requests may
-// use. It is large with more than MaxSmallPool engines, and then keeps lists of its roomy engines: those on which a waiter could start, the
-// roomiest first. An engine with slots for each model has one reading for each of them, named by a slotsID.
-
 const (
 	// maxReadingAge is after how long a large pool is read whole again. That finds what no load shows: the engines' metrics, and
 	// the time that pacing has waited for.

@@ -9,15 +9,6 @@ import (
 	"kvca/router/queue/waitlist"
 )
 
-// The scheduler decides which waiting request goes next, and gives it a grant: the engines that have room for it. A pass is one walk
-// through the waiters. A home is an engine where a request starts sooner, mostly because its prompt is cached there. Reserves are the
-// parts of the engines that are kept for certain tenants. Headroom is what a lower priority leaves free for higher ones.
-//
-// A reading is an Engine value: one engine's load, with the pending grants added. A grant is pending from the admission until its request
-// shows in that load, which the caller reports by Pending.Settle. Meanwhile its claim counts on the engine that the router will probably
-// choose. A waiter's Demand has what it needs and its homes, and its options are the engines that have room for it. Of classes and
-// priorities, the lower number goes first.
-
 // Fleet is what a Scheduler reads of the engines. A pool is the name of the engines that a request may use.
 type Fleet interface {
 	// AppendEngines appends a reading of each of a pool's engines. isLimited is false if there is nothing to wait for.

@@ -4,6 +4,9 @@
 // A token takes one step of its engine, and a part of the stalls in which the engine computes prompts. A Timer measures both: the
 // median time of a stream's tokens is the step, and the rest of their mean is stalls. No formula says how a step grows with its load.
 //
+// A step writes one token of each running answer. The idle step is its time without lower priorities, and the goal is the time that a
+// token may take. A level is the index of a priority, 0 for the highest. A Pacer learns in readings, which come about once a second.
+//
 // Say a chat's token takes 10 ms alone, so its goal is the least one, 25 ms. Beside 18 sequences of a batch, a step takes 20 ms.
 //
 //   - Those sequences add 10 ms, and 15 ms are allowed. So the Pacer lets about 1.5 times as many run, and measures again (steps.go).

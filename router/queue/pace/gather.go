@@ -9,14 +9,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// Lower priorities lose as much throughput beside one fast stream as beside many. So this file gathers the streams of a high priority on
-// as few engines as their goal allows. The goal is the time that a token may take. A step writes one token of each running answer, and
-// the idle step is its time without lower priorities. A level is the index of a priority, 0 for the highest.
-//
-// Pacing holds lower priorities back on an engine so that its streams meet their goal, and a Pacer does that for one engine. A stated goal
-// of more than farBelow times the measured time needs no pacing. The default goal is slowdown times a token's time alone, and at least
-// leastGoal seconds.
-
 const (
 	// Gathered streams take up to gatheredGoal of their goal by themselves. They take up to gatheredDuty of an engine's time for
 	// their prefill, or first tokens would queue, and up to gatheredFill of its memory or slots.

@@ -8,9 +8,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// A pacer limits the work of lower priorities on an engine, so that the streams of a higher one keep their time per token. A step writes
-// one token of each running answer, and a stall is the time in which a prompt stops the steps.
-
 // Lockstep paces backends that take every step together as one engine. Most have just one backend. The zero value has none.
 //
 // Each backend gets an equal part of what lower priorities may add, and any part admits one request. So their prompts start

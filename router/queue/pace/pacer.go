@@ -9,18 +9,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// This file limits the prompts and sequences of lower priorities, so that the streams of a higher one meet their goal: the time that a
-// token may take. A step writes one token of each running answer, and the idle step is its time without lower priorities. A stall is the
-// time in which a prompt stops the steps. Duty is the part of the time that goes to prompts. A level is the index of a priority, 0 for
-// the highest. A reading is one round of learning, about once a second.
-//
-// A Lockstep, which stands for the backends that take their steps together, calls limit to learn what may be admitted, and read for each
-// reading. p.engine has the engine's latest figures. p.steps keeps the measured steps, and p.loads what each priority takes of the engine.
-// p.stalls has the streams' times per token: its speed is the bytes of prefill that stall them for one second, and unread is the seconds
-// that they have run since their last timed tokens. Prefill and memory are in bytes of prompt. In p.streams, Unstated counts the streams
-// that state no goal, Pause is how long their conversations may pause, and GatheredPercent is the part of the engines that the router
-// gathers them on.
-
 // Pacer limits the lower priorities on one engine. A Lockstep feeds it. The zero value limits nothing.
 type Pacer struct {
 	engine engine

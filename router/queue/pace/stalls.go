@@ -5,9 +5,6 @@ import (
 	"math"
 )
 
-// A step writes one token of each running answer, and a stall is the time in which a prompt stops the steps. This file learns from the
-// streams' tokens how many bytes of prompts cause one second of stalls. A reading comes about once a second.
-
 const (
 	// stallMemory is over how many seconds of streaming the stalls are measured.
 	stallMemory = 12.0

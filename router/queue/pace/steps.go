@@ -2,9 +2,6 @@ package pace
 
 import "cmp"
 
-// A step writes one token of each running answer. This file estimates how long an engine's step takes without prompts, and how many
-// sequences of lower priorities fit into a given time. The idle step is its time without them. A reading comes about once a second.
-
 const (
 	// keptReadings is how long a step is kept to tell stalls from steps, since for some seconds all steps may have prompts.
 	keptReadings = 12

@@ -8,9 +8,6 @@ import (
 	"kvca/state/ledger"
 )
 
-// A step of an engine writes one token of each running answer. The median gap between a stream's tokens shows the step, and the mean also
-// has the stalls that prompts cause. Beats count the moments at which any stream of the engine got tokens.
-
 const (
 	// A sample ends after sampleGaps gaps between events, or after sampleTime.
 	sampleGaps = 15

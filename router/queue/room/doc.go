@@ -8,7 +8,9 @@
 // # The engine has the last word
 //
 // A request's Need is an estimate. Its tenant's History forecasts it, and its Size is priced by the engine's Layout. A Learner
-// compares the sum of those estimates with each Reading of the engine, and corrects each resource in both directions:
+// compares the sum of those estimates with each Reading of the engine, and corrects each resource in both directions. Readings
+// come about once a second, and have the engine's gauges: its metrics of memory in use, and of running and waiting sequences.
+// Those include foreign requests, which bypass the gateway.
 //
 //	memory    learner.go   the ratio of the memory in use to the booked one
 //	          windows.go   the memory of sliding windows, which no engine tells
@@ -48,6 +50,10 @@
 //
 // A size is either a length (Need.Length, Prefill) or memory (Need.Prompt, Answer, Engine.Memory). Whole blocks and states make the memory
 // larger than the length, and a shared prefix smaller. So the two are never compared, and a test looks for code that does.
+//
+// Take a prompt of 300 tokens on a model with linear attention, blocks of 1,000 tokens and a state of 3,000. Its length is 300, as is its
+// prefill, and its memory is 4,000. Behind a document of 50,000 tokens that running requests have, its memory is still 4,000, but its
+// length is 50,300.
 //
 // # Limits
 //

@@ -6,14 +6,6 @@ import (
 	"time"
 )
 
-// This file says how many more requests fit on an engine, and what share of it one request holds. A need is what a request takes of KV
-// memory, prefill and slots. Headroom is what a lower priority leaves free for higher ones. Foreign requests bypass the gateway. The gauge
-// is the engine's report of its memory in use. Sizes are in bytes of prompt.
-//
-// gauge.scale turns booked memory into what the engine really takes for it. gauge.inUse does that for prompts, and adds what their answers
-// had taken at the last reading of the engine's metrics. untold.allowed is up to how many sequences a priority may enter by the learned
-// number of slots. untold.next, unless it is 0, is a further bound for lower priorities until the next reading.
-
 // Engine is the state of one engine, with the requests of all nodes.
 type Engine struct {
 	// Memory is the size of its KV memory, 0 if that is unknown.
@@ -109,8 +101,8 @@ type limits struct {
 	prefillSeconds float64
 }
 
-// limitsOf has the limits of each priority, which a Need carries as its Rank. A request is Alone without another tenant or end user, and
-// Equal if all others have its class. Among several classes it is First, Middle or Last.
+// limitsOf has the limits of each priority. A request is Alone without another tenant or end user, and Equal if all others have its
+// class. Among several classes it is First, Middle or Last.
 var limitsOf = [...]limits{
 	Alone:  {fill: 1, prefillSeconds: 4},
 	Equal:  {fill: 1, mustFit: true, prefillSeconds: 0.25}, // a tenant also pays for a wait inside the engine
@@ -136,8 +128,8 @@ type Pacing struct {
 	Prefill, Sequences float64
 }
 
-// fits returns how many requests with that need the pacing allows. A greater Rank is a lower priority, and only priorities lower than Below
-// are paced.
+// fits returns how many requests with that need the pacing allows. A greater value is a lower priority, and only priorities lower than
+// Below are paced.
 func (p *Pacing) fits(n Need) float64 {
 	if p.Below == 0 || n.Priority <= p.Below {
 		return math.Inf(1)

@@ -5,12 +5,6 @@ import (
 	"time"
 )
 
-// The gateway books an estimate for each request. This file corrects those estimates by the engine's readings. Gauges are its metrics of
-// memory in use and of running and waiting sequences. Foreign requests bypass the gateway. Sizes are in bytes of prompt.
-//
-// An Engine has the sums of what is booked on it. Prompts and Answers are the memory that its requests need for those, Prefill is what it
-// has yet to compute, and Sequences counts the gateway's own. Memory is the size of its KV memory.
-
 // Reading is what an engine has shown at one moment, usually by its metrics.
 type Reading struct {
 	// At is the time, on any clock that the calls of one Learner share.

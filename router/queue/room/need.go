@@ -7,13 +7,6 @@ import (
 	"time"
 )
 
-// This file works out what a request takes of an engine, and its priority. A class is the number that orders tenants, 0 first. Headroom is
-// what a lower priority leaves free for higher ones. Sizes are in bytes of prompt, unless a name says tokens.
-//
-// A prompt's length and its memory have the same unit, but are different quantities. Take a prompt of 300 tokens on a model with linear
-// attention, blocks of 1,000 tokens and a state of 3,000. Its length is 300, as is its prefill, and its memory is 4,000. Behind a document
-// of 50,000 tokens that running requests have, its memory is still 4,000, but its length is 50,300.
-
 // Priority is where a request's class stands among those of the tenants that use the same engines. Its values are part of the
 // peer protocol.
 type Priority uint8
@@ -60,15 +53,15 @@ type Length int64
 
 // Need is what a request would take of an engine.
 type Need struct {
-	// Prompt is the KV memory for its prompt: whole blocks and states, without what it shares with running requests. Answer is the
-	// memory that is kept free for its answers to grow into. Both have released names, which don't say that they are memory.
+	// Prompt is the KV memory for its prompt: whole blocks and states, without what it shares with running requests. Answer is
+	// the memory that is kept free for its answers to grow into.
 	Prompt, Answer int64
 	// Length is that of its whole prompt. Prefill is the part of that length which is not cached.
 	Length  Length
 	Prefill int64
 	// Sequences counts its choices or inputs, each of which takes a slot. 0 stands for one.
 	Sequences int64
-	// Rank has a released name, as in query.Request.
+	// Priority decides how much it leaves free for other requests.
 	Priority Priority
 	// IsAgent says that it is an agent's turn, whose later turns will need the cache of the engine that it goes to.
 	IsAgent bool

@@ -5,15 +5,6 @@ import (
 	"time"
 )
 
-// This file learns how fast an engine computes prompts. A timer ends a request's booked prefill when that should be over at the learned
-// speed. A reading, about once a second, shows whether the engine lags behind the timers: by its gauges of waiting sequences, or by its
-// counter of computed tokens.
-//
-// A request books its prefill, in bytes of the prompt, when it is routed to an engine. That is pending (Engine.Prefill) until its first
-// output or its timer, and further requests wait in the gateway while too much is pending. The bound is some seconds of prefill at the
-// learned speed: Last.limits().prefillSeconds is that of the lowest priority. Foreign sequences have bypassed the gateway. In a Reading,
-// PromptsFillSteps says that prefill is what the waiting sequences wait for, and Late counts the requests whose first output is overdue.
-
 const (
 	// The speed rises by firstRise of itself with each reading until the engine has fallen behind once. From then on it rises
 	// by leastRise, and by riseGrowth times as much with each further reading.
@@ -53,6 +44,11 @@ const (
 // prefillSpeed searches for the speed at which an engine computes prompts, as TCP does for a link. That speed sizes the bound
 // on pending prefill, and ends the prefill of an answer that has had no output by then. It rises while it is in use and the
 // engine keeps up. It falls when the engine still has prompts to compute that the timers have ended.
+//
+// A request books its prefill when it is routed to an engine. That is pending (Engine.Prefill) until its first output or its
+// timer, and further requests wait in the gateway while too much is pending. The bound is some seconds of prefill at the learned
+// speed: Last.limits().prefillSeconds is that of the lowest priority. A reading shows whether the engine lags behind the timers:
+// by its gauges of waiting sequences, or by its counter of computed tokens.
 type prefillSpeed struct {
 	rate float64 // in bytes a second; 0 until a reading has moved it
 	rise float64 // its next step, as a part of it; 0 until the engine has fallen behind

@@ -10,8 +10,6 @@ import (
 	"testing"
 )
 
-// Need.Prompt is memory and Need.Prefill a length, but both were released as int64. This file stands in for the compiler.
-
 var (
 	memoryFields  = []string{"Prompt", "Prompts", "Answer", "Answers", "Memory", "Overhead", "PromptMemory", "AnswerMemory"}
 	prefillFields = []string{"Prefill", "Length"}
@@ -21,6 +19,7 @@ var (
 	foldersWithNeeds = []string{".", "../admission", "../pace", "../..", "../../*", "../../../proxy/request/waiting"}
 )
 
+// Need.Prompt is memory and Need.Prefill a length, but both are int64. This test stands in for the compiler.
 func TestMemoryAndPrefillAreNeverComparedAddedOrAssigned(t *testing.T) {
 	for _, folder := range foldersWithNeeds {
 		paths, _ := filepath.Glob(folder + "/*.go")

@@ -5,15 +5,6 @@ import (
 	"math"
 )
 
-// This file learns an engine's slots, the sequences that it can run at once, from readings of its metrics about once a second. The
-// ceiling is how many ran while others had to queue. A probe lets a few more in, to test whether that still holds. Headroom is what a
-// lower priority leaves free for higher ones.
-//
-// A Priority is where a request's class stands among those of the other tenants. Alone has no others, and Last comes after all. A
-// priority's fill is the part of the slots that it may take. The Engine has the gateway's own counts: its Sequences, the PendingSequences
-// that are still in prefill, and the Foreign ones that bypass the gateway. Its Slots are what the engine says of itself, 0 if it does not,
-// and its Replicas are data-parallel ranks. The Reading has the engine's gauges of Running and Waiting sequences.
-
 const (
 	// On an engine whose slots are unknown, lower priorities begin with firstSequences for each data-parallel rank. With each
 	// reading they go beyond the most that it has run by as many as end in entrySeconds. One step too many then keeps higher
@@ -61,6 +52,8 @@ func (b *slotBounds) allowed(r Priority) float64 {
 }
 
 // slotSearch finds an engine's slotBounds. It does not ask what the engine lacks: slots, adapters, or room for states.
+//
+// The ceiling is how many sequences ran while others had to queue. A probe lets a few more in, to test whether that still holds.
 type slotSearch struct {
 	slotBounds
 	peak               float64 // the most running sequences of late

@@ -1,12 +1,5 @@
 package room
 
-// This file prices the layers of a model that have a sliding window. They keep only the end of each sequence, so they make a short
-// sequence far dearer than its length says, and a long one hardly. Take five such layers for each one of full attention, and a window
-// of 1,000 tokens. A sequence of 500 tokens then takes the memory of 3,000, and one of 10,000 that of 15,000.
-//
-// No engine tells those five, the "window factor". So needs leave the windows out, the nodes add up how much of their sequences lies within
-// a window, and the gauge learns the factor from the memory in use.
-
 const (
 	// usualWindow is the length of a sliding window, which no engine tells either: 1,024 tokens.
 	usualWindow = 4096
@@ -16,6 +9,12 @@ const (
 )
 
 // Windows is the part of the memory of some prompts and answers that lies within the window of its sequence.
+//
+// Layers with a sliding window keep only the end of each sequence, so they make a short sequence far dearer than its length says,
+// and a long one hardly. Take five such layers for each one of full attention, and a window of 1,000 tokens. A sequence of 500
+// tokens then takes the memory of 3,000, and one of 10,000 that of 15,000. No engine tells those five, the "window factor". So
+// needs leave the windows out, the nodes add up how much of their sequences lies within a window, and the gauge learns the factor
+// from the memory in use.
 type Windows struct{ Prompts, Answers int64 }
 
 // Windows returns those of the request. An answer adds none once the window is full.

@@ -5,15 +5,12 @@ import (
 	"time"
 )
 
-// This file shares slots between the tenants of one class by their weights. A request takes one slot, or under --max-active auto as many as
-// its Entry.Units. A pool is the backends that a request may use, and a group is the pools that share backends. A flow is one tenant's
-// waiters in one class of a pool, and a turn is one admission. A slot is charged only if another tenant waited when it was taken.
-
 // account is what one tenant has had of a group's slots, in one class.
 //
-// Its tag grows by the tenant's charged slots, each second, divided by its weight. Nothing tells how long an answer
-// will last, so its score adds a usual duration for each slot that the tenant holds. Otherwise a tenant that is a little
-// behind would get every slot that becomes free, and the tenants would have the whole fleet in turns.
+// Its tag grows by the tenant's charged slots, each second, divided by its weight. Nothing tells how long an answer will last, so
+// its score adds a usual duration for each slot that the tenant holds. Otherwise a tenant that is a little behind would get every
+// slot that becomes free, and the tenants would have the whole fleet in turns. The tenant with the lowest score goes first. To
+// settle an account is to count its slots' time up to a moment.
 type account struct {
 	tenant string
 	class  *class

@@ -5,6 +5,8 @@
 // caller goes on a Walk through a group, admits the first that has room, and reports with AddHeld when a
 // slot is given back.
 //
+// A pool keeps its waiters in heaps: by class (a line), by tenant (a flow), and by end user (a lane). A turn is one admission.
+//
 // # Order
 //
 //   - Lower classes go first.

@@ -4,13 +4,6 @@ import (
 	"time"
 )
 
-// This file describes a request that waits for room on a backend, and orders it among the other waiters of its tenant. Room is counted in
-// slots. A request takes one slot, except under --max-active auto: there a slot is a small part of an engine, and a request takes several.
-//
-// A pool is the backends that a request may use, and a group is the pools that share backends. An entry is old after half of the longest
-// wait, and may then get an old turn: an admission ahead of earlier classes. A reserve is the slots that are kept for a tenant. A tenant's
-// end users take turns, one request each in a round.
-
 // Entry is one request that waits. Its exported fields must not change while it is in a List.
 type Entry struct {
 	// Pool is where it waits, and Group the group of that pool at its arrival.

@@ -1,9 +1,5 @@
 package waitlist
 
-// A full list makes room for an arrival by evicting other waiters. This file keeps the waiters in that order, so that a flood evicts its
-// own requests: the last class first, there the tenant with the most waiters, and of those the last request of the end user and model that
-// have the most. An Exempt waiter is outside the list's bounds, and is never evicted.
-
 // maxEvictions bounds the waiters that one arrival can evict.
 const maxEvictions = 8
 

@@ -9,15 +9,6 @@ import (
 	"time"
 )
 
-// This file adds, admits and removes waiters, and counts the slots that each tenant holds. A request takes one slot, or under --max-active
-// auto as many as its Entry.Units. A pool is the backends that a request may use, and a group is the pools that share backends. A class
-// orders tenants, 0 first, and an account has what a tenant has used in its class. An old turn is an admission out of order, for a request
-// that has waited long. A slot is charged to the account if another tenant waited when it was taken.
-//
-// Accounts make the order fair: one grows by its tenant's charged slots each second, divided by the tenant's weight, and in a class the
-// lowest goes next. A flow is one tenant's waiters of one class in a pool, and a lane is one end user's among those. An Exempt entry does
-// not count towards the list's bounds. A Timed entry's slots count as its tenant's from Admit until AddHeld gives them back.
-
 // List holds the waiters of any number of pools. It is not safe for concurrent use.
 type List struct {
 	maxWaiting int

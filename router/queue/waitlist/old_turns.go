@@ -1,13 +1,10 @@
 package waitlist
 
-// Class 0 is served first, so a steady stream of early classes could starve the later ones. Against that, a request that is old, having
-// waited for half of the longest wait, may get an old turn: an admission ahead of earlier classes. A turn is one admission. Turns and slots
-// are counted for a group, which is the pools of backends that have some in common.
-
 // oldTurnEvery bounds a group's old turns to one in so many, and to that part of the slots' time.
 const oldTurnEvery = 10
 
-// oldTurns is what a group has given to old requests out of order, so that no class starves.
+// oldTurns is what a group has given to old requests out of order, so that no class starves. Class 0 is served first, so a steady
+// stream of early classes could otherwise starve the later ones.
 type oldTurns struct {
 	last uint64 // the group's count of turns at the last one
 	held int    // slots that they hold

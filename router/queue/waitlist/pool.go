@@ -4,14 +4,6 @@ import (
 	"slices"
 )
 
-// A pool is the backends that a request may use. This file keeps its waiters in order: by class (line), by tenant (flow), and by end user
-// (lane). The tenant whose account has the lowest score goes first. A waiter is old after half of the longest wait, and parked while it
-// wants one particular engine. A reserve is the slots that are kept for a tenant, and a bar stops the others from taking them.
-//
-// A group is the pools that share backends. It has an account for each waiting tenant in each class. The score grows with the slots that
-// the tenant has held and holds, and with their time, divided by its weight. To settle an account is to count that time up to a moment.
-// bar.tight lists the reserves that leave no free slot to other tenants.
-
 // pool holds the waiters of one pool. It ends with its last waiter.
 type pool struct {
 	name    string

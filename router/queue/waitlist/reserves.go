@@ -5,10 +5,6 @@ import (
 	"slices"
 )
 
-// This file keeps a part of the slots free for the tenants that have a reserve and do not use it. A request takes one slot, or under
-// --max-active auto as many as its Entry.Units. A pool is the backends that a request may use, and a group is the pools that share
-// backends. A flow is one tenant's waiters in one class of a pool.
-
 // maxReserveUses bounds the sums that a group keeps up to date, one for each ReserveTable and number of slots.
 const maxReserveUses = 64
 

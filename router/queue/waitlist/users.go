@@ -5,8 +5,6 @@ import (
 	"time"
 )
 
-// An account has one tenant's use of the backends in one class, and a flow has its waiters in one pool. A turn is one admission.
-
 // rounds lets the end users of one account take turns: each user that waits has one turn in a round. A user is kept only
 // while it has waiters, so the list's bounds hold for users too.
 type rounds struct {

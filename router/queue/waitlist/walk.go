@@ -6,15 +6,6 @@ import (
 	"time"
 )
 
-// A pool is the backends that a request may use, and a group is the pools that share backends. A pool keeps its waiters in heaps: by
-// class (line), by tenant (flow), and by end user (lane). A reserve is the slots that are kept for a tenant. An old turn lets a request
-// that has waited long go out of order. A parked waiter wants one particular engine.
-//
-// A line has a heap of flows for each kind, which is a set of the bits hasOld, belowReserve, softParked and hardParked. A range over
-// hardParked thus visits the kinds without that bit, whose waiters a Walk may return. An account is what a tenant has had of the slots. It
-// orders the flows, and settling it brings it up to date. A pool's bar says which tenants may take a free slot. Its list tight has the
-// reserves that leave none for other tenants. Entry.Units is the slots that a waiter takes, or 0 where each takes one.
-
 // Walk goes through the waiters of a group in their order, and leaves out those that a reserve stops. It looks only at as
 // many as it returns. A change of the List ends it.
 type Walk struct {

@@ -10,11 +10,6 @@ import (
 	"kvca/state"
 )
 
-// This file compares a running node's settings with those that a reload has read, and decides whether they need a restart.
-//
-// Settings.given has each option's values as they were written, and Settings.origins where they came from: a flag, a variable, the file or
-// the default. Settings.file.bare lists the file's keys of lists that have no value at all, not even [].
-
 // Changes are the options that a reload changes.
 type Changes []change
 

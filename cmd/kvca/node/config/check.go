@@ -31,9 +31,6 @@ import (
 	"kvca/state/chain"
 )
 
-// This file checks settings against the host and warns of unsafe ones: files that can't be read, addresses that can't be bound or that
-// collide, open cluster ports, and secrets that every user can read. A fault stops a node from starting, and a warning does not.
-
 // checkStart tries the files and addresses that a node opens at startup, as the current user and
 // without side effects. Each fault begins with its key. Problems that would not stop a node become
 // warnings.

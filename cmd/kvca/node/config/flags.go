@@ -10,8 +10,6 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// This file turns options into the command line's flags, and writes the help of `kvca serve`.
-
 // optionFlag is an option's cli.Flag. It only collects text, so that flags, variables and files are
 // parsed by the same code.
 type optionFlag struct {

@@ -10,9 +10,6 @@ import (
 	"kvca/router"
 )
 
-// This file says how each option behaves in a cluster, and puts the values of a peer in force. An option's value comes from the first of
-// flag, variable, file, cluster and default. A list counts as one value: a node with one alias of its own learns no other.
-
 // Each option is in one of these three lists, and a test holds that. A name that ends in - stands for all that begin so.
 var (
 	// hostOptions belong to one host: its addresses and names, its limits, its logs, and what only it reaches. They are neither learned nor

@@ -7,10 +7,10 @@ import (
 	"kvca/internal/document"
 )
 
-// This file lets a setting's fixed words, such as auto or json, have any letter case. A value is changed to lower case before anything
-// reads it, so a reload and a comparison of nodes take JSON and json for the same. Names of models, backends and files keep their case.
-
 // anyCase marks an option whose value has only fixed words and numbers.
+//
+// A value is changed to lower case before anything reads it, so a reload and a comparison of nodes take JSON and json for the
+// same. Names of models, backends and files keep their case.
 func (o *Option) anyCase() *Option { return o.anyCaseIn(strings.ToLower) }
 
 // anyCaseIn marks an option whose value has names beside its fixed words. lower changes only the words.

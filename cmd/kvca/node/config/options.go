@@ -35,13 +35,11 @@ type Group struct {
 // Groups returns the table of all options, for help and the manual.
 func Groups() []Group { return newSettings().groups() }
 
-// This file has the table of all options of `kvca serve`, and declares the groups that have no options_*.go file. Each entry names a
-// flag, says how its value is parsed, and points to the field of Settings that gets it.
-
 // day is the upper bound of most durations.
 const day = 24 * time.Hour
 
-// groups returns the table with options that write to s.
+// groups returns the table with options that write to s. Each entry names a flag, says how its value is parsed, and points to the
+// field of Settings that gets it.
 func (s *Settings) groups() []Group {
 	return []Group{
 		{"Addresses and names", s.addressOptions()},

@@ -13,9 +13,6 @@ import (
 	"kvca/proxy/backend/discovery"
 )
 
-// This file declares and checks the options that list backends, discover them and bound the connections to them. A group is a named
-// set of backends, such as a canary, and its share is the percentage of each model's conversations that it gets.
-
 // MaxKeyBytes bounds files that hold a key.
 const MaxKeyBytes = 64 << 10
 

@@ -23,9 +23,6 @@ import (
 	"kvca/state/cbr"
 )
 
-// This file declares and checks the options by which nodes form a cluster. Gossip is the protocol of membership. A link is the TCP
-// connection over which peers reserve load and share state. An agent is a `kvca agent`, which sends an engine's KV events over a link.
-
 // Off is the address of a port that is not opened.
 const Off = "off"
 

@@ -10,11 +10,6 @@ import (
 	"strings"
 )
 
-// This file finds the address that a node tells its peers, if a cluster port binds every interface and --advertise is not given.
-//
-// Say a host has 10.0.0.2 and Docker's 172.17.0.1. With --join 10.0.0.1:7946 it takes 10.0.0.2, since its route to that peer starts
-// there. Without --join it can't choose between the two, and refuses to start. It does so too if its own address is a public one.
-
 // maxJoinRoutes bounds the addresses of one name in --join whose routes are looked up.
 const maxJoinRoutes = 16
 
@@ -56,6 +51,9 @@ func (c *Cluster) wildcard() (key, address string) {
 
 // FindAdvertise returns the address to use in place of --advertise, or "" if the node needs none. It takes up to ten seconds for the
 // names in --join. The error lists the candidates if the choice is not clear.
+//
+// Say a host has 10.0.0.2 and Docker's 172.17.0.1. With --join 10.0.0.1:7946 it takes 10.0.0.2, since its route to that peer starts
+// there. Without --join it can't choose between the two, and refuses to start. It does so too if its own address is a public one.
 func (c *Cluster) FindAdvertise(ctx context.Context) (string, error) {
 	key, _ := c.wildcard()
 	if key == "" {

@@ -13,9 +13,6 @@ import (
 	"kvca/router/policy"
 )
 
-// This file lets `kvca serve` take the command line of sglang-router or vllm-router, "the routers". An alias is a flag of theirs that
-// sets one of KVCA's options. A foreign flag has no counterpart, and is ignored with a warning or refused with advice.
-
 // routerFlag is a flag of sglang-router or vllm-router that stands for one of the options.
 type routerFlag struct {
 	name        string

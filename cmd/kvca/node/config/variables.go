@@ -8,8 +8,6 @@ import (
 	"kvca/internal/filewatch"
 )
 
-// This file warns of ${NAME} in settings and in the files that they name. KVCA takes such a value as it is written.
-
 // warnOfVariables checks the values that are in force for an option.
 func (s *Settings) warnOfVariables(o *Option, given sourceValues) {
 	warnings := document.Value{List: given.items}.VariableWarnings(given.position, o.key())

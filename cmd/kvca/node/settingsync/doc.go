@@ -22,5 +22,10 @@
 // makes a decision for it, and the others take the better of two decisions (decision.go). Every node also holds a history, which merges
 // without conflicts (history.go). rule.go applies the rule to both, without I/O or a clock. Nothing is stored on disk, and no clock is compared.
 //
-// Nodes offer each other digests (frames.go), and fetch what they lack in parts (transfer.go).
+// Nodes offer each other digests (frames.go), and fetch what they lack in parts (transfer.go). The frames have integers as uvarints, and texts
+// behind their length:
+//
+//	SettingsOffer  an offer in JSON
+//	SettingsWant   kind (u8), digest, offset
+//	SettingsPart   kind (u8), digest, offset, up to partBytes of the document or history from there
 package settingsync

@@ -9,12 +9,6 @@ import (
 	"kvca/cluster/wire"
 )
 
-// The frames, with integers as uvarints and texts behind their length:
-//
-//	SettingsOffer  an offer in JSON
-//	SettingsWant   kind (u8), digest, offset
-//	SettingsPart   kind (u8), digest, offset, up to partBytes of the document or history from there
-
 const (
 	// maxBytes bounds a document, and a history. A keys file of 1 MiB takes up to 3 MiB with the salts of its files.
 	maxBytes = 16 << 20

@@ -8,9 +8,6 @@ import (
 	"strings"
 )
 
-// A history is what a cluster remembers of one kind of document. Histories merge in any order to the same result, since every entry
-// only grows.
-
 // The bounds of a history. Beyond them the entries go that were changed longest ago.
 const (
 	// maxRevocations bounds the revoked keys. A full table takes about 4 MiB as it passes between nodes.
@@ -21,7 +18,8 @@ const (
 	maxEngines = 32
 )
 
-// history is not safe for concurrent use.
+// history is what a cluster remembers of one kind of document. Histories merge in any order to the same result, since every entry
+// only grows. A history is not safe for concurrent use.
 type history struct {
 	// Documents has each document that the cluster has seen and moved past, by its short digest. The count is 0 for one that was never
 	// in force, odd for one that was replaced, and even for one that an edit has brought back.

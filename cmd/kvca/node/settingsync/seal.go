@@ -8,10 +8,11 @@ import (
 	"errors"
 )
 
-// The tenants and the histories are encrypted with a key that only nodes have. A secure link is not enough: an event agent's host has a certificate
-// for links, and could call itself a node. It lacks the hash key, so it can neither read the tenants nor make up any.
-
 // sealer is AES-256-GCM. The nonce is a keyed hash of the text, so all nodes with the same tenants offer the same bytes.
+//
+// The tenants and the histories are encrypted with a key that only nodes have. A secure link is not enough: an event agent's host
+// has a certificate for links, and could call itself a node. It lacks the hash key, so it can neither read the tenants nor make
+// up any.
 type sealer struct {
 	aead     cipher.AEAD
 	nonceKey []byte

@@ -12,9 +12,6 @@ import (
 	"slices"
 )
 
-// This file builds the last release's gateway into this version's test. Both then play the same draws on the same simulated engines, so
-// a figure can differ only by the gateway. The release's own test would have its own engines, whose caches may behave otherwise.
-
 // harnessFolders are taken from this version, with all below them. The release's tree has the rest.
 var harnessFolders = []string{"bench/sim/engine", "bench/sim/publish", "cmd/kvca/test/admissiontest"}
 
@@ -23,6 +20,9 @@ const moduleRoot = "../../../.."
 
 // buildRelease writes its program into the folder scratch. It changes no file of the release's tree, but keeps the figures there, so
 // that a repeat plays only this version. Another program gets another file for them.
+//
+// Both versions then play the same draws on the same simulated engines, so a figure can differ only by the gateway. The release's
+// own test would have its own engines, whose caches may behave otherwise.
 func buildRelease(ctx context.Context, tree, scratch string) (player, error) {
 	replaced, err := listReplacedFiles(tree)
 	if err != nil {

@@ -16,8 +16,6 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// The vendors' own clients must be able to read what the simulated engine writes.
-
 func startSimulatedEngine(t *testing.T) (url string, client *http.Client) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -7,8 +7,6 @@ import (
 	"strconv"
 )
 
-// This file draws engines and fallbacks with different contexts, and checks what clients are told of their prompts' length.
-
 // shortModel is a first fallback, which takes only some of the prompts. No client asks for it.
 const shortModel = "short"
 

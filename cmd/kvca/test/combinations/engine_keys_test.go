@@ -9,8 +9,6 @@ import (
 	"kvca/cmd/kvca/test/nodetest"
 )
 
-// This file has engines require a key, and rotates it under the traffic. No check excuses a 401 of an engine.
-
 const (
 	engineKeyFile = "engine.key"
 	oldEngineKey  = "old-engine-key"

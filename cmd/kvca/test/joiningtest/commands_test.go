@@ -12,8 +12,6 @@ import (
 	"kvca/cmd/kvca/test/nodetest"
 )
 
-// This file checks that a command to add or remove a backend lasts until the files agree with it, and no longer.
-
 func (g *gateway) add(entry settings) {
 	g.w.t.Helper()
 	body, _ := json.Marshal(entry)

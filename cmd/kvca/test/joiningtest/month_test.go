@@ -13,9 +13,6 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// This file plays months of an operator's work and mistakes, drawn from a seed. Unlike in schedule_test.go, each source has files of its
-// own, which may be out of date.
-
 func TestMonths(t *testing.T) { playMonths(t, *firstSeed, *seedCount) }
 
 func TestStudyOfMonths(t *testing.T) {

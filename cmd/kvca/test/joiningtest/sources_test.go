@@ -9,8 +9,6 @@ import (
 	"kvca/cmd/kvca/test/nodetest"
 )
 
-// This file plays one situation for each part of the rule by which a cluster follows a source.
-
 // goneTime is how long after a node's death all its peers have noticed.
 const goneTime = 3 * time.Second
 

@@ -14,9 +14,6 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// A simulation's seed hardly changes the result of a recorded trace. Its standard error would be far too small, and any change of
-// routing could look like a regression. So each seed plays another part of the trace.
-
 const (
 	traces = "../../../../bench/sim/trace/testdata/"
 	// partRequests is the size of a part.

@@ -10,9 +10,6 @@ import (
 	"time"
 )
 
-// This file is TCP for the network in memory that tests use: connections, listeners and dialing, with delays, partitions and resets. A
-// "stream" is one connection, and a `pipe` one of its two directions.
-
 // conn is one end of a stream.
 type conn struct {
 	net           *Network

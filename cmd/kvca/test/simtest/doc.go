@@ -3,9 +3,9 @@
 //
 // # Data
 //
-// A Network has Hosts, each with a name and an address of 10.0.0.0/16; either is
-// dialled. A host has ports: memberlist transports and listeners. A stream is two
-// pipes, one a direction, each a queue of segments that carry when they arrive.
+// A Network has Hosts, each with a name and an address of 10.0.0.0/16; either is dialled. A host has ports: memberlist transports
+// and listeners. Packets stand for UDP, which gossip uses, and streams for TCP. A stream is two pipes, one a direction, each a
+// queue of segments that carry when they arrive.
 //
 // # Who owns what
 //

@@ -24,8 +24,6 @@ import (
 	"go.uber.org/goleak"
 )
 
-// This file has what tests of a whole node share: running it, asking it, and making its certificates and files.
-
 // Gateway is a whole kvca node.
 type Gateway interface {
 	Run(context.Context) error

@@ -12,8 +12,6 @@ import (
 	"time"
 )
 
-// This file runs Python scripts on the real ZeroMQ library, so that tests can check KVCA's own ZeroMQ code against it.
-
 // ZMQScript is a running script.
 type ZMQScript struct {
 	t     testing.TB

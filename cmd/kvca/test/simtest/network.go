@@ -16,9 +16,6 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// This file has an in-memory network for tests, and the faults that can be put into it. "Packets" stand for UDP, which gossip uses, and
-// "streams" for TCP. A `conn` is one end of a stream: c.in is what it reads, and c.out what it writes.
-
 // Network connects hosts.
 type Network struct {
 	mu      sync.Mutex

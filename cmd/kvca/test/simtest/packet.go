@@ -10,9 +10,6 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// This file is UDP for the network in memory that tests use, in the form of a transport for memberlist's gossip. Packets can be lost,
-// doubled, delayed and reordered. A paused host stands for a process under SIGSTOP. "Lock held" means the Network's mutex.
-
 const maxPackets = 1024 // that wait at a port
 
 // packetPort is memberlist's transport on a host.

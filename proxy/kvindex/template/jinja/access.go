@@ -2,12 +2,6 @@ package jinja
 
 import "unicode/utf8"
 
-// This file implements a template's access to values as in Python: v.name, v[key], slices, iteration and length.
-//
-// A List also stands for Python's other sequences. Its kinds are, in order, list, tuple, dict view and generator, so `kind > tuple` means
-// one of the last two, which have no subscripts. fail ends the rendering by a panic, which Render returns as an error. f.run.step counts
-// work against the rendering's limit.
-
 // attribute is v.name: a method or member of the type first, then a key.
 func attribute(v Value, name string) Value {
 	if found, ok := memberOf(v, name); ok {

@@ -11,13 +11,6 @@ import (
 	"unicode"
 )
 
-// This file has Jinja's built-ins: the table of filters (v | name), the tests (v is name) and the global functions. A frame is the scope
-// in which they run.
-//
-// a.or(n, name, default) and a.must(n, name) return the argument at position n or of that name, and a.atMost refuses surplus arguments.
-// f.run.step and f.run.chargeBytes count work against the rendering's limits. fail ends the rendering by a panic, which Render returns as
-// an error.
-
 // filter is what "v | name(arguments)" gives.
 type filter func(f *frame, v Value, a arguments) Value
 

@@ -8,10 +8,6 @@ import (
 	"time"
 )
 
-// This file compiles and renders the Jinja chat templates of models. The parser makes a tree of statements and expressions, which a
-// rendering walks. Errors travel as a panic with a fault, which Compile and Render recover. The "survey" is the parser's record of a
-// template's assignments, loops, macros and calls; it answers IteratesContent.
-
 // Template is a compiled template. Any number of goroutines may render it.
 type Template struct {
 	body     body

@@ -8,8 +8,6 @@ import (
 	"unicode/utf8"
 )
 
-// This file cuts a Jinja template into tokens, and applies its rules for white space.
-
 // kind is what a token is.
 type kind uint8
 

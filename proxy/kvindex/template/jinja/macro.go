@@ -2,11 +2,6 @@ package jinja
 
 import "slices"
 
-// This file parses and runs macros. The bodies of call blocks and of generation blocks are macros too, without a name.
-//
-// Jinja gives a macro the hidden parameters caller, varargs and kwargs if its body reads those names. The parser notes where they are read
-// and set. Only caller is supported: in {% call m() %}text{% endcall %}, it is the function by which m gets "text".
-
 // parameters are those of a macro or of the body of a call block.
 type parameters struct {
 	names    []string
@@ -52,6 +47,9 @@ func (ps *parameters) bind(f *frame, a arguments) {
 }
 
 // hiddenParameters are the names that Jinja treats specially within a macro.
+//
+// Jinja gives a macro the hidden parameters caller, varargs and kwargs if its body reads those names. Only caller is supported:
+// in {% call m() %}text{% endcall %}, it is the function by which m gets "text".
 var hiddenParameters = []string{"caller", "varargs", "kwargs"}
 
 // nameUse is a place where the source reads or sets a name.
@@ -77,7 +75,7 @@ func (p *parser) boundName(what string) string {
 	return n
 }
 
-// macro is a body that can be called.
+// macro is a body that can be called. The bodies of call blocks and of generation blocks are macros too, without a name.
 type macro struct {
 	parameters
 	body body

@@ -7,13 +7,6 @@ import (
 	"unicode/utf8"
 )
 
-// This file implements a template's arithmetic operators as Python does, also on strings and lists.
-//
-// A List also stands for Python's other sequences. Its kinds are, in order, list, tuple, dict view and generator, so `kind > tuple` means
-// one of the last two, which can't be added or repeated. Markup is a string that the template has declared safe. fail ends the rendering
-// by a panic, which Render returns as an error. f.run.chargeBytes counts memory against the rendering's limits, at 16 bytes for an item of
-// a list. The functions on integers return false at an overflow.
-
 // operators are the binary ones; what Python has no meaning for fails.
 var operators = map[string]func(f *frame, a, b Value) Value{
 	"+": add,

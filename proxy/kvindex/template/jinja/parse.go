@@ -6,10 +6,6 @@ import (
 	"strings"
 )
 
-// This file parses Jinja's expressions. Each function reads one level of precedence, and returns an `expr` that evaluates itself in a
-// frame, which is a scope of variables. The `survey` notes calls, loops and assignments, to find out whether the template loops over a
-// message's content. fail panics, and Compile or Render returns that as an error.
-
 // parser reads tokens by recursive descent, in the structure of Jinja's own grammar.
 type parser struct {
 	tokens []token

@@ -8,11 +8,6 @@ import (
 	"unicode"
 )
 
-// This file prints a template's values as Python's str and repr do.
-//
-// A List also stands for Python's other sequences. Its kinds are, in order, list, tuple, dict view and generator, so `kind > tuple` means
-// one of the last two, which are refused. fail ends the rendering by a panic, which Render returns as an error.
-
 // str is str(v), as {{ v }} prints it.
 func str(v Value) string {
 	switch v := v.(type) {

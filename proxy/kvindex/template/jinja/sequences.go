@@ -6,12 +6,6 @@ import (
 	"strings"
 )
 
-// This file has Jinja's filters on lists and dicts, such as join, sort, map and select. A frame is the scope in which they run.
-//
-// a.or(n, name, default) and a.must(n, name) return the argument at position n or of that name, and a.atMost refuses surplus arguments.
-// f.run.step and f.run.chargeBytes count work against the rendering's limits. Where Jinja returns a generator, the result is a List of
-// that kind, which is empty after one pass. fail ends the rendering by a panic, which Render returns as an error.
-
 // path returns a getter for a dotted attribute path, such as "a.0.b".
 func path(name Value) func(v Value) Value { return pathOr(name, nil) }
 

@@ -4,11 +4,6 @@ import (
 	"slices"
 )
 
-// This file parses and runs Jinja's statements, such as if, for and set; macros are in macro.go. A frame is a scope of variables.
-//
-// Each parser method returns a `stmt`, mostly a closure, that runs at each rendering. Its `flow` result passes a break or continue up to
-// the loop. p.survey notes assignments, macros and loops, to find out whether the template loops over a message's content.
-
 // body parses statements up to a tag with one of these names, and leaves that name unread.
 func (p *parser) body(ends ...string) body {
 	defer p.enterNested()()

@@ -2,9 +2,6 @@ package jinja
 
 import "slices"
 
-// This file finds out whether a chat template loops over the content of a message. Such a template must get the content as a list of
-// parts, and any other as one text.
-
 // survey is what a template does with the messages, gathered while parsing.
 type survey struct {
 	assigns []assignment

@@ -11,13 +11,6 @@ import (
 	"golang.org/x/text/language"
 )
 
-// This file has the Python methods that a template may call: mostly those of strings, such as split and strip, and a few of lists and
-// dicts.
-//
-// a.or(n, name, default) and a.must(n, name) return the argument at position n or of that name, and a.atMost refuses surplus arguments.
-// f.run.chargeBytes counts memory against the rendering's limits, at 16 bytes for an item of a list. fail ends the rendering by a panic,
-// which Render returns as an error.
-
 func lowered(s string) string {
 	if isASCII(s) {
 		return strings.ToLower(s)

@@ -11,11 +11,6 @@ import (
 	"unicode/utf8"
 )
 
-// This file implements the filter tojson, byte for byte as Python writes JSON.
-//
-// A List also stands for Python's other sequences. Its kinds are, in order, list, tuple, dict view and generator, so `kind > tuple` means
-// one of the last two, which Python can't write as JSON either. fail ends the rendering by a panic, which Render returns as an error.
-
 // jsonWriter writes as json.dumps(ensure_ascii=False) does.
 type jsonWriter struct {
 	strings.Builder
