@@ -67,7 +67,7 @@
 // router places a large unknown prompt, it calls [Loads.Claim].
 //
 // A backend with a limit (ledger.Candidate.MaxActive) is booked only by its owner, as long as that
-// answers in time. If no owner has a free slot, the grant is Full: see reserve_choice.go. reserve_contested.go has the rules for a
+// answers in time. If no owner has a free slot, the grant is Full: see reserve_choice.go. reserve_owner.go has the rules for a
 // backend that is new, and for one whose owner does not answer.
 //
 // The routing node is the authority on its reservations, and owners have copies. It sends changes
@@ -76,7 +76,7 @@
 //
 // Each node also broadcasts subtotals (reserve_subtotals.go): its own load on each backend where that has changed. A new
 // owner uses the greater of these and its own grants for one lease, and a former owner keeps
-// answering for as long. A load counts until its request ends, whichever nodes list the backend (reserve_unlisted.go).
+// answering for as long. A load counts until its request ends, whichever nodes list the backend.
 //
 // A node that starts, or wakes from a hang, books no backend with a limit until it has each peer's present loads, or for at most 3 s
 // (reserve_woken.go). An owner counts subtotals as a new one does after a peer's new link, while that peer is no member, and after

@@ -181,7 +181,7 @@ func (a *attempt) preferLocal() (g ledger.Grant, ok bool) {
 //   - Backends that an owner calls full are excluded for the rest of the reservation.
 //   - If all others look full, their owners are still asked, since the loads here may be a flush old.
 //   - In place of an unavailable owner, this node books only that owner's backends, and only one that
-//     has a free slot by the loads here. See reserve_contested.go.
+//     has a free slot by the loads here. See reserve_owner.go.
 
 func hasLimits(o *ledger.Order) bool {
 	for i := range o.Candidates {

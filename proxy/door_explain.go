@@ -11,7 +11,6 @@ import (
 	"kvca/proxy/kvindex/kvlookup"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/intake"
-	"kvca/proxy/request/prompt"
 	"kvca/proxy/request/relay"
 	"kvca/proxy/tenant"
 	"kvca/router/plan"
@@ -78,16 +77,6 @@ func (r *request) explain(query url.Values) (e explanation, err error) {
 	}
 	e.PrefixChange = p.PrefixChange
 	return e, nil
-}
-
-// addHealthReasons says why candidates are out of service.
-func (p *Proxy) addHealthReasons(candidates []plan.Candidate) {
-	for i := range candidates {
-		c := &candidates[i]
-		if b := p.env.Pool.Get(c.Backend); b != nil && !prompt.IsAvailable(b.Facts()) {
-			c.Reason = b.Status().Reason
-		}
-	}
 }
 
 // tenantLister is implemented by Tenants that can be searched by name.

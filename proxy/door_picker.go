@@ -20,6 +20,7 @@ import (
 	"kvca/proxy/request/intake"
 	"kvca/proxy/request/prompt"
 	"kvca/proxy/request/relay"
+	"kvca/proxy/status/finding"
 	"kvca/router/fleet"
 )
 
@@ -49,6 +50,21 @@ func (p *Proxy) Pick(r *http.Request, plane dataplane.Stream) {
 	}
 	d.request.open(&p.stages, p.config(), intake.Arrival{Request: r, ResponseHeader: make(http.Header), Upload: plane})
 	d.request.serve(d.run, d.fail)
+}
+
+// NoteRefusedStream records a stream that the endpoint picker has refused, and logs each reason once a
+// minute at most. It is for package picker.
+func (p *Proxy) NoteRefusedStream(reason, from, message string) {
+	r, now := p.pickerRefusals, time.Now()
+	r.mu.Lock()
+	streams := r.byReason[reason].Streams + 1
+	r.byReason[reason] = timedRefusal{finding.PickerRefusal{Reason: reason, Streams: streams, From: from, Message: message}, now}
+	r.mu.Unlock()
+	r.streams.WithLabelValues(reason).Inc()
+	if r.lines.Allow(reason, now) {
+		r.log.Warn("picker refused a stream: its request fails, or passes unchecked if the data plane fails open",
+			"reason", reason, "from", from, "error", message, "streams", streams)
+	}
 }
 
 func (d *pickerDoor) run() error {

@@ -42,21 +42,6 @@ func newPickerRefusals(log *slog.Logger, reg prometheus.Registerer) *pickerRefus
 	}
 }
 
-// NoteRefusedStream records a stream that the endpoint picker has refused, and logs each reason once a
-// minute at most. It is for package picker.
-func (p *Proxy) NoteRefusedStream(reason, from, message string) {
-	r, now := p.pickerRefusals, time.Now()
-	r.mu.Lock()
-	streams := r.byReason[reason].Streams + 1
-	r.byReason[reason] = timedRefusal{finding.PickerRefusal{Reason: reason, Streams: streams, From: from, Message: message}, now}
-	r.mu.Unlock()
-	r.streams.WithLabelValues(reason).Inc()
-	if r.lines.Allow(reason, now) {
-		r.log.Warn("picker refused a stream: its request fails, or passes unchecked if the data plane fails open",
-			"reason", reason, "from", from, "error", message, "streams", streams)
-	}
-}
-
 // list returns the recent refusals, sorted by reason.
 func (r *pickerRefusals) list() (recent []finding.PickerRefusal) {
 	r.mu.Lock()

@@ -31,44 +31,6 @@ type Feed struct {
 	listed    bool // in Service.changed
 }
 
-// openFeed opens a source and offers it to all peers. The caller holds Service.mu.
-func (x *Service) openFeed(pl *sourceState, backend, model, agent string) (*Feed, error) {
-	origin, ok := x.origin(pl.id, model)
-	if !ok {
-		return nil, errNoBackend
-	}
-	source, err := x.cfg.Index.Open(origin)
-	if err != nil {
-		return nil, err
-	}
-	f := &Feed{x: x, state: pl, backend: backend, model: model, agent: agent, Source: source, liveSince: x.host.Now()}
-	source.Watch(f.onChange)
-	x.feeds[pl.id] = f
-	for _, p := range x.host.Peers() {
-		if p.Linked() {
-			x.peer(p).senders.add(f)
-		}
-	}
-	x.host.ScheduleFlush()
-	return f, nil
-}
-
-// closeFeed closes a source and withdraws its offers. The caller holds Service.mu.
-func (x *Service) closeFeed(f *Feed) {
-	f.mu.Lock()
-	f.ended, f.batch = true, nil
-	f.mu.Unlock()
-	f.Source.Close()
-	if x.feeds[f.state.id] != f {
-		return
-	}
-	delete(x.feeds, f.state.id)
-	for _, p := range x.host.Peers() {
-		x.peer(p).senders.remove(f)
-	}
-	x.host.ScheduleFlush()
-}
-
 // SetLive sets whether the feed reflects the engine's current cache.
 func (f *Feed) SetLive(on bool) {
 	f.x.mu.Lock()
@@ -227,17 +189,4 @@ func (f *Feed) takeChanges() feedChanges {
 type changedFeeds struct {
 	mu   sync.Mutex
 	list []*Feed
-}
-
-// takeChanges returns and clears the changes of all feeds.
-func (x *Service) takeChanges() (all []feedChanges) {
-	n := &x.changed
-	n.mu.Lock()
-	list := n.list
-	n.list = nil
-	n.mu.Unlock()
-	for _, f := range list {
-		all = append(all, f.takeChanges())
-	}
-	return all
 }

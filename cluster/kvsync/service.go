@@ -1,6 +1,7 @@
 package kvsync
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -8,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/cluster"
 	"kvca/cluster/agent"
@@ -182,6 +185,57 @@ func (x *Service) Feed(backend string, rank int, model string) (*Feed, error) {
 	pl.own = f
 	x.choosePublisher(pl)
 	return f, nil
+}
+
+// openFeed opens a source and offers it to all peers. The caller holds Service.mu.
+func (x *Service) openFeed(pl *sourceState, backend, model, agent string) (*Feed, error) {
+	origin, ok := x.origin(pl.id, model)
+	if !ok {
+		return nil, errNoBackend
+	}
+	source, err := x.cfg.Index.Open(origin)
+	if err != nil {
+		return nil, err
+	}
+	f := &Feed{x: x, state: pl, backend: backend, model: model, agent: agent, Source: source, liveSince: x.host.Now()}
+	source.Watch(f.onChange)
+	x.feeds[pl.id] = f
+	for _, p := range x.host.Peers() {
+		if p.Linked() {
+			x.peer(p).senders.add(f)
+		}
+	}
+	x.host.ScheduleFlush()
+	return f, nil
+}
+
+// closeFeed closes a source and withdraws its offers. The caller holds Service.mu.
+func (x *Service) closeFeed(f *Feed) {
+	f.mu.Lock()
+	f.ended, f.batch = true, nil
+	f.mu.Unlock()
+	f.Source.Close()
+	if x.feeds[f.state.id] != f {
+		return
+	}
+	delete(x.feeds, f.state.id)
+	for _, p := range x.host.Peers() {
+		x.peer(p).senders.remove(f)
+	}
+	x.host.ScheduleFlush()
+}
+
+// takeChanges returns and clears the changes of all feeds.
+func (x *Service) takeChanges() (all []feedChanges) {
+	n := &x.changed
+	n.mu.Lock()
+	list := n.list
+	n.list = nil
+	n.mu.Unlock()
+	for _, f := range list {
+		all = append(all, f.takeChanges())
+	}
+	return all
 }
 
 // origin describes a source to the index. It returns false if the backend is not open.
@@ -380,4 +434,92 @@ func (x *Service) warn(topic, message string, err error) {
 	if x.logLimit.Allow(topic, time.Time{}.Add(x.host.Now())) {
 		x.host.Logger.Warn(message, "error", err)
 	}
+}
+
+// Ways by which this node has a source.
+const (
+	ViaFeed  = "events" // a feed of its own
+	ViaAgent = "agent"  // an agent streams to it
+	ViaPeer  = "peer"   // another node tells it
+)
+
+// SourceStatus is one source of the KV index as this node has it.
+type SourceStatus struct {
+	Backend string
+	Rank    int
+	Model   string
+	// Via is ViaFeed, ViaAgent or ViaPeer; Publisher names the agent or the node.
+	Via, Publisher string
+	// Live is whether lookups see it; Whole is false while a copy is in flight.
+	Live, Whole bool
+	// Problem is the publisher's explanation of why the source does not work.
+	Problem string
+	// Epoch numbers the publisher's streams; 0 for a local feed.
+	Epoch uint64
+	kvindex.SourceStats
+}
+
+// Sources lists the sources by backend and rank.
+func (x *Service) Sources() (list []SourceStatus) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, pl := range x.sources {
+		if pl.own != nil {
+			list = append(list, pl.own.status())
+		}
+		if o := pl.chosen; o != nil {
+			list = append(list, o.status(x.backendName(pl.id)))
+		}
+	}
+	slices.SortFunc(list, func(a, b SourceStatus) int {
+		return cmp.Or(strings.Compare(a.Backend, b.Backend), a.Rank-b.Rank, strings.Compare(a.Via, b.Via))
+	})
+	return list
+}
+
+func (f *Feed) status() SourceStatus {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return SourceStatus{
+		Backend: f.backend, Rank: f.state.id.Rank, Model: f.model, Via: ViaFeed,
+		Live: f.live, Whole: true, Problem: f.problem, SourceStats: f.Source.Stats(),
+	}
+}
+
+// status describes a chosen offer. The caller holds Service.mu.
+func (o *offer) status(backend string) SourceStatus {
+	h := &o.receiver
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s := SourceStatus{
+		Backend: backend, Rank: o.state.id.Rank, Model: o.model, Via: ViaPeer, Publisher: o.publisher(),
+		Live: o.live && h.copied, Whole: h.copied && !h.lost, Problem: o.problem, Epoch: h.epoch, SourceStats: h.source.Stats(),
+	}
+	if o.agent != nil {
+		s.Via = ViaAgent
+	}
+	return s
+}
+
+// streamMetrics counts the traffic of streams.
+type streamMetrics struct {
+	copies                 struct{ first, again, overflow prometheus.Counter }
+	copyBytes, changeBytes prometheus.Counter
+	gaps                   prometheus.Counter
+	agents                 prometheus.Gauge
+	dropped                *prometheus.CounterVec
+}
+
+func newStreamMetrics(f collect.Factory) (m streamMetrics) {
+	copies := f.CounterVec("kvca_index_copies_total",
+		"Full copies of KV index sources that peers needed, by cause: first (first request), again (the peer missed a part), overflow (a part could not be sent).", "cause")
+	m.copies.first, m.copies.again, m.copies.overflow = copies.WithLabelValues("first"), copies.WithLabelValues("again"), copies.WithLabelValues("overflow")
+	bytes := f.CounterVec("kvca_index_told_bytes_total",
+		"Bytes of KV index blocks sent, summed over peers, by kind: copy, changes.", "kind")
+	m.copyBytes, m.changeBytes = bytes.WithLabelValues("copy"), bytes.WithLabelValues("changes")
+	m.gaps = f.Counter("kvca_index_gaps_total", "Gaps in the KV index streams of peers and agents: each needs another copy.")
+	m.agents = f.Gauge("kvca_agents", "Agents that are linked with this node.")
+	m.dropped = f.CounterBy("kvca_agent_dropped_total",
+		"Frames of agents that were dropped, by reason.", "reason", agentDrops...)
+	return m
 }

@@ -10,6 +10,8 @@ import (
 	"kvca/router/plan"
 	"kvca/router/policy"
 	"kvca/router/query"
+	"kvca/router/queue/pace"
+	"kvca/router/queue/room"
 	"kvca/router/reserve"
 	"kvca/router/tables"
 	"kvca/state/cbr"
@@ -204,6 +206,19 @@ func (r *planReader) forgoneOn(i int) int64 {
 	return bytes
 }
 
+// leavesBusyHolders reports whether the request goes to the eligible backend i, because all that hold more of its prompt have requests.
+func (r *planReader) leavesBusyHolders(i int) bool {
+	if r.Match.Held[i] >= r.Match.Longest || !r.Offer.Priced() {
+		return false
+	}
+	for j, held := range r.Match.Held {
+		if held == r.Match.Longest && r.Offer.Input.Candidates[j].Active == 0 {
+			return false
+		}
+	}
+	return true
+}
+
 // expectLocations makes the request's blocks tentative on the ticket's backend at the peers. Here it does so only if no block
 // has matched, or more than ExpectAbove are new.
 func (r *planReader) expectLocations(t *Ticket) {
@@ -289,5 +304,135 @@ func (r *planReader) bookModel(t *Ticket) {
 	if c := t.Backend.Described(); c.SlotsPerModel || c.Loaded.From != "" {
 		t.modelKey = ring.Key(r.Query.Model)
 		t.entry().AddModelLoad(ledger.ModelLoad{Key: t.modelKey, Requests: 1, ExtraSequences: t.extraSequences})
+	}
+}
+
+// expect notes in a ticket what is believed of the eligible backend i. load includes the request.
+func (r *planReader) expect(t *Ticket, i int, load ledger.Load) {
+	e := &t.expectation
+	e.held = r.Match.Held[i]
+	t.cached.Store(e.held)
+	e.followUp = r.Query.Phase == cbr.FollowUp
+	e.routedAt = r.Query.Now
+	e.idle = r.Match.Session.Idle
+	e.heldIdle = r.Match.IdleOn(i)
+	e.rewrite = findPossibleRewrite(r.Query, r.Match.HeldBy(t.Backend.Number), t.noteNarrowedTools(r.Query))
+	if t.Backend.Described().Layout.Checkpoints {
+		f := &r.Eligible.Facts[i]
+		e.crowded = f.Room > 0 && f.Requests(load) > f.Room
+		e.shared = r.Match.Shared
+	}
+	e.returned = r.findReturn(t, i)
+	if r.Eligible.Facts[i].Slotted && r.Query.Work != query.WorkNone {
+		r.occupySlot(t, i)
+		r.noteLoading(t, i)
+	}
+}
+
+// bookContext adds the request to the memory of the eligible backend i, where that limits its requests. novel is its prefill there.
+// Under any limit it notes what the learning of slots needs.
+func (r *planReader) bookContext(t *Ticket, i int, novel int64) {
+	if r.Query.Work == query.WorkNone {
+		return
+	}
+	t.Backend.Account().NoteRequest(t.model, r.Query.Bytes)
+	switch {
+	case r.Fleet.IsAuto():
+		r.bookRoom(t, i, novel)
+	case r.Fleet.MaxActive() == 0 && t.Backend.FailsWhenFull():
+		r.bookSharedContext(t)
+	}
+}
+
+// bookSharedContext books only the request's memory, on a backend that fails when that is full.
+func (r *planReader) bookSharedContext(t *Ticket) {
+	d := r.issuer.Histories.SizeOf(r.Query)
+	d.IsLenient = true
+	n := d.NeedOn(t.Backend.RoomLayout())
+	t.context = &bookedContext{size: d, entry: r.issuer.Histories.Begin(r.Query)}
+	t.context.Context = room.Context{PromptMemory: n.Prompt, AnswerMemory: n.Answer}
+	t.context.Prefill = &fleet.BookedPrefill{ID: t.id}
+	t.entry().Book(&t.context.Booking, &d, 0)
+}
+
+// bookRoom books all that the request takes of the eligible backend i.
+func (r *planReader) bookRoom(t *Ticket, i int, novel int64) {
+	d := r.issuer.Histories.SizeOf(r.Query)
+	n := d.NeedOn(t.Backend.RoomLayout())
+	n.Prefill = novel
+	prefill, prefillEnds := r.newPrefill(t, n, &d.Forecast)
+	c := &bookedContext{held: d.HeldOn(t.Backend.RoomLayout()), seconds: d.Forecast.Seconds, size: d, entry: r.issuer.Histories.Begin(r.Query)}
+	c.Context = room.Context{Chain: slices.Clone(r.Match.SharedChain(i, &d)), PromptMemory: n.Prompt, AnswerMemory: n.Answer}
+	c.Prefill = prefill
+	c.held.Prefill = d.TruePrefill(n.Prefill)
+	c.Prefix = r.Match.SharedPrefixOf(c.Chain)
+	if t.Backend.RoomLayout().HasWindows {
+		c.Windows = n.BehindPrefix(room.Length(len(c.Prefix) * r.Tables.BlockSize)).Windows()
+	}
+	c.Work = r.newWork(t.Backend, &d)
+	t.context = c
+	if t.TimesEvents() {
+		r.learnPause()
+	}
+	t.entry().Book(&c.Booking, &d, n.Prefill)
+	if prefill.IsTimed {
+		r.Fleet.Prefills.Add(fleet.PrefillEnd{At: prefillEnds, ID: t.id, Booked: prefill, Backend: t.Backend})
+	}
+}
+
+// newPrefill times the prefill of a ticket whose load is booked.
+func (r *planReader) newPrefill(t *Ticket, n room.Need, expected *room.Forecast) (p *fleet.BookedPrefill, end time.Duration) {
+	e := r.Fleet.ReadRoom(t.Backend)
+	end = r.Query.Now + min(e.PrefillTime(n.Priority, n.Prefill, e.Prefill), unstreamedMemory)
+	isAnswer := r.Query.Work == query.WorkAnswer
+	p = &fleet.BookedPrefill{ID: t.id, Pending: n.Sequences, IsTimed: isAnswer || r.Query.PrefillLeg}
+	tokens := 1 + expected.SilentTokens
+	if isAnswer && r.Query.Unstreamed {
+		tokens = expected.SeenTokens
+	}
+	p.Deadline, p.HasDeadline = e.Deadline(end, tokens)
+	if r.Query.PrefillLeg {
+		// No parser delays its answer, and its engine's gauges would not correct a timer that is early. So this one is late on purpose,
+		// and ends only a leg that the engine defers.
+		end = p.Deadline
+	}
+	return p, end
+}
+
+// bookSequences counts a request's inputs and choices until releaseRoom.
+func (r *planReader) bookSequences(t *Ticket) {
+	if sequences := r.Query.Sequences; sequences > 1 {
+		t.extraSequences = min(sequences, fleet.MaxRunning) - 1
+		t.entry().AddSequences(t.extraSequences)
+	}
+}
+
+// newWork returns the request's part of the work by which lower priorities are paced. It returns nil where all requests have one priority:
+// the values below room.First say that this node knows no other class. Flex requests at another node show only in the ledger.
+func (r *planReader) newWork(b *fleet.Backend, size *room.Size) *fleet.BookedWork {
+	if size.Priority < room.First && pace.SequencesBelow(new(r.Fleet.Occupancy(b).Work), 0) == 0 {
+		return nil
+	}
+	w := &fleet.BookedWork{Level: pace.Level(size.Priority), Sequences: size.Sequences, Contexts: int64(size.TrueLength()) * size.Sequences}
+	if r.Query.IsPaced() {
+		w.Timer = new(pace.Timer)
+		w.Goal = r.Query.TimePerToken
+		w.Pause = r.Limits.Gathering.PauseOn(b)
+		w.GatheredPercent = r.Limits.Gathering.Percent
+	}
+	return w
+}
+
+// learnPause counts a booked stream if it continues a long conversation.
+func (r *planReader) learnPause() {
+	if r.Match.Phase != cbr.FollowUp {
+		return
+	}
+	p, long := &r.Query.Estimates.Pauses, r.Query.Estimates.BytesWorthKeeping()
+	switch {
+	case r.Match.Longest-r.Match.Shared > long:
+		p.AddHit(r.Match.Walk.Idle, r.Query.Now)
+	case r.Match.Novel(r.Match.Longest) > long && r.Match.Mark.Bytes == 0:
+		p.AddMiss(r.Query.Now)
 	}
 }

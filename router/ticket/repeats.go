@@ -5,8 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/router/fleet"
-	"kvca/router/holding"
 	"kvca/state/cbr"
 )
 
@@ -75,48 +73,33 @@ func (r *planReader) findRepeat() repeat {
 	return found
 }
 
-// wasEvictedWaiting reports whether the prompts ahead in the engine's queue have pushed this one out. It stands
-// in for the cached tokens of an engine that has reported no hit, as under total overload. Call it before the
-// chain is learned. An unstreamed answer tells nothing, since it begins long after its prefill.
-func (t *Ticket) wasEvictedWaiting() bool {
-	b := t.Backend
-	if t.repeat.bytes == 0 || t.matched == 0 || t.timing.ahead == 0 || t.timing.beginsLate || b.ReportsHits() || b.IsSlotted() {
-		return false
-	}
-	// The block in the middle of the match stands for all of it.
-	return !t.issuer.tables.Holds(b.Number, t.locations.chain[min(t.matched, len(t.locations.chain))/2])
+// minTestedShare is the part of a prompt that must be tested. Errors in the ratio of bytes to tokens explain a smaller one.
+const minTestedShare = 0.125
+
+// returnedPrompt is what a request has of an earlier one on its backend. The zero value is nothing.
+//
+// A prompt that returns to the backend which had it puts the cache's size to a test. Its depth is how many blocks the backend has
+// been sent in between. The mirror knows the depth of what it holds, and estimates that of what it has dropped. Package fleet
+// learns the size from the depths at which they hit and miss.
+type returnedPrompt struct {
+	// The part from..to is tested. What comes before it has been used more recently, such as a system prompt.
+	from, to int64
+	depth    int
 }
 
-// countRepeat adds a request that ends to its model's sums: what it has computed, what it has repeated, and how much of that was lost to
-// eviction. A miss after a flush of the cache is left out. Refill is the time in which an engine computes a whole cache. The caller holds
-// the ticket's lock.
-func (t *Ticket) countRepeat() {
-	if !t.begun || !t.cacheable || t.Prefill != nil {
-		return
+// findReturn looks at a request that goes to the eligible backend i. The ticket has its reach.
+func (r *planReader) findReturn(t *Ticket, i int) returnedPrompt {
+	reach := &t.reach
+	switch {
+	case !t.cacheable || reach.IsArriving:
+	case reach.IsEvictedHere || reach.IsExpiredHere:
+		return returnedPrompt{from: r.Match.HeldBy(t.Backend.Number), to: reach.Seen, depth: reach.DroppedDepth}
+	case r.Match.IsOnlyHolder(i) && t.Backend.ReportsHits() && t.Backend.MayShrink():
+		p := returnedPrompt{to: int64(t.matched * r.Tables.BlockSize), depth: r.Tables.Locations.Depth(t.Backend.Number, r.Query.Now-r.Match.Walk.Idle)}
+		if r.Match.Shared < p.to {
+			p.from = r.Match.Shared
+		}
+		return p
 	}
-	now := t.issuer.tables.Now()
-	if t.repeat.hash != 0 {
-		t.issuer.recent.add(t.repeat.hash, now)
-	}
-	if t.flushed.Load() {
-		return
-	}
-	cached := t.cached.Load()
-	evicted := t.evictedWaiting && t.promptTokens.Load() == 0
-	if evicted {
-		cached = 0
-	}
-	s := fleet.RepeatSample{
-		Computed: max(t.bytes-cached, 0), Repeated: t.repeat.bytes, Pause: t.repeat.pause,
-		Queued: t.timing.waited, Holdable: t.repeat.holdable, FollowUp: t.repeat.followUp, Backend: t.Backend.Number,
-	}
-	isShortHit := t.repeat.bytes > cached && !t.missedNothing.Load()
-	if evicted || isShortHit && t.judgeHit(t.repeat.bytes) == fleet.HitEvicted {
-		s.Lost = t.repeat.bytes - cached
-	}
-	if t.repeat.bytes > 0 {
-		s.Refill = holding.Refill(t.issuer.fleet.Mirrors.CacheSize(t.Backend, t.model), t.model.PrefillSpeed().Value)
-	}
-	t.model.AddRepeat(&s, now)
-	t.Backend.CountRepeat(&s)
+	return returnedPrompt{}
 }

@@ -73,19 +73,6 @@ func findPossibleRewrite(q *query.Query, held int64, wasNarrowed bool) (r possib
 // narrowedSalt turns the mark of a turn into the name under which tokenCounts remember that it has narrowed the tools.
 const narrowedSalt = 0x6e6172726f776564
 
-// noteNarrowedTools lets the conversation's next turn at this node know that this one narrows the tools. It reports whether the last one did.
-func (t *Ticket) noteNarrowedTools(q *query.Query) (wasNarrowed bool) {
-	if q.NarrowsTools && t.locations.mark != 0 {
-		t.model.HasNarrowedTools.Store(true)
-		t.issuer.counts.put(t.locations.mark^narrowedSalt, 1, 0)
-	}
-	if t.reach.TurnHash == 0 || !t.model.HasNarrowedTools.Load() {
-		return false
-	}
-	noted, _ := t.issuer.counts.get(t.reach.TurnHash ^ narrowedSalt)
-	return noted > 0
-}
-
 // learnFromHit learns from a hit of so many bytes of CBR that a late system message or a choice of tools has left the prompt alone.
 func (r possibleRewrite) learnFromHit(m *fleet.Model, v fleet.Verdict, cached int64, now time.Duration) {
 	if v != fleet.HitKept {

@@ -13,18 +13,18 @@ package ticket
 import (
 	"cmp"
 	"math"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"kvca/router/estimate"
 	"kvca/router/fleet"
+	"kvca/router/holding"
 	"kvca/router/match"
 	"kvca/router/plan"
 	"kvca/router/query"
 	"kvca/router/queue/pace"
 	"kvca/router/queue/room"
-	"kvca/state/cbr"
 	"kvca/state/ledger"
 	"kvca/state/session"
 )
@@ -215,28 +215,6 @@ type expectation struct {
 	rewrite  possibleRewrite
 }
 
-// expect notes in a ticket what is believed of the eligible backend i. load includes the request.
-func (r *planReader) expect(t *Ticket, i int, load ledger.Load) {
-	e := &t.expectation
-	e.held = r.Match.Held[i]
-	t.cached.Store(e.held)
-	e.followUp = r.Query.Phase == cbr.FollowUp
-	e.routedAt = r.Query.Now
-	e.idle = r.Match.Session.Idle
-	e.heldIdle = r.Match.IdleOn(i)
-	e.rewrite = findPossibleRewrite(r.Query, r.Match.HeldBy(t.Backend.Number), t.noteNarrowedTools(r.Query))
-	if t.Backend.Described().Layout.Checkpoints {
-		f := &r.Eligible.Facts[i]
-		e.crowded = f.Room > 0 && f.Requests(load) > f.Room
-		e.shared = r.Match.Shared
-	}
-	e.returned = r.findReturn(t, i)
-	if r.Eligible.Facts[i].Slotted && r.Query.Work != query.WorkNone {
-		r.occupySlot(t, i)
-		r.noteLoading(t, i)
-	}
-}
-
 // LoadsModel reports whether the ticket's request makes its backend load the model.
 func (t *Ticket) LoadsModel() bool { return t.expectation.loadsModel }
 
@@ -372,6 +350,88 @@ func (t *Ticket) hitOn(expected int64) fleet.Hit {
 	return h
 }
 
+// noteNarrowedTools lets the conversation's next turn at this node know that this one narrows the tools. It reports whether the last one did.
+func (t *Ticket) noteNarrowedTools(q *query.Query) (wasNarrowed bool) {
+	if q.NarrowsTools && t.locations.mark != 0 {
+		t.model.HasNarrowedTools.Store(true)
+		t.issuer.counts.put(t.locations.mark^narrowedSalt, 1, 0)
+	}
+	if t.reach.TurnHash == 0 || !t.model.HasNarrowedTools.Load() {
+		return false
+	}
+	noted, _ := t.issuer.counts.get(t.reach.TurnHash ^ narrowedSalt)
+	return noted > 0
+}
+
+// wasEvictedWaiting reports whether the prompts ahead in the engine's queue have pushed this one out. It stands
+// in for the cached tokens of an engine that has reported no hit, as under total overload. Call it before the
+// chain is learned. An unstreamed answer tells nothing, since it begins long after its prefill.
+func (t *Ticket) wasEvictedWaiting() bool {
+	b := t.Backend
+	if t.repeat.bytes == 0 || t.matched == 0 || t.timing.ahead == 0 || t.timing.beginsLate || b.ReportsHits() || b.IsSlotted() {
+		return false
+	}
+	// The block in the middle of the match stands for all of it.
+	return !t.issuer.tables.Holds(b.Number, t.locations.chain[min(t.matched, len(t.locations.chain))/2])
+}
+
+// countRepeat adds a request that ends to its model's sums: what it has computed, what it has repeated, and how much of that was lost to
+// eviction. A miss after a flush of the cache is left out. Refill is the time in which an engine computes a whole cache. The caller holds
+// the ticket's lock.
+func (t *Ticket) countRepeat() {
+	if !t.begun || !t.cacheable || t.Prefill != nil {
+		return
+	}
+	now := t.issuer.tables.Now()
+	if t.repeat.hash != 0 {
+		t.issuer.recent.add(t.repeat.hash, now)
+	}
+	if t.flushed.Load() {
+		return
+	}
+	cached := t.cached.Load()
+	evicted := t.evictedWaiting && t.promptTokens.Load() == 0
+	if evicted {
+		cached = 0
+	}
+	s := fleet.RepeatSample{
+		Computed: max(t.bytes-cached, 0), Repeated: t.repeat.bytes, Pause: t.repeat.pause,
+		Queued: t.timing.waited, Holdable: t.repeat.holdable, FollowUp: t.repeat.followUp, Backend: t.Backend.Number,
+	}
+	isShortHit := t.repeat.bytes > cached && !t.missedNothing.Load()
+	if evicted || isShortHit && t.judgeHit(t.repeat.bytes) == fleet.HitEvicted {
+		s.Lost = t.repeat.bytes - cached
+	}
+	if t.repeat.bytes > 0 {
+		s.Refill = holding.Refill(t.issuer.fleet.Mirrors.CacheSize(t.Backend, t.model), t.model.PrefillSpeed().Value)
+	}
+	t.model.AddRepeat(&s, now)
+	t.Backend.CountRepeat(&s)
+}
+
+// learnSize passes the outcome of a returned prompt on. It leaves a prompt out, hit or miss, if something else than an eviction could
+// have explained its miss. tokens converts a length of this prompt.
+func (t *Ticket) learnSize(tokens func(bytes int64) int64) {
+	p := &t.expectation.returned
+	hit := t.hitOn(int64(fleet.MinHitShare * float64(p.to)))
+	hit.AtCheckpoint = p.to <= t.expectation.shared // the engine saves one where prompts part
+	hit.Rewritten = t.expectation.rewrite.cause != ""
+	lost := hit
+	lost.Cached = tokens(p.from) + max(fleet.MinEvidenceTokens, int64(minTestedShare*float64(hit.Expected)))
+	if t.Backend.JudgeHit(lost) != fleet.HitEvicted {
+		return
+	}
+	isHit := t.Backend.JudgeHit(hit) != fleet.HitEvicted // one that ends at an earlier checkpoint has found the conversation too
+	if t.reach.IsEvictedHere && !t.reach.IsEdge && t.expectation.followUp && t.Backend.LearnsSize() {
+		hits := 0.0
+		if isHit {
+			hits = 1
+		}
+		t.model.DroppedHits.Add(estimate.Share, hits)
+	}
+	t.issuer.fleet.Mirrors.LearnSize(t.Backend, fleet.Return{Depth: p.depth, Hit: isHit, FollowUp: t.expectation.followUp})
+}
+
 // bookedContext is a ticket's part of its backend's memory.
 type bookedContext struct {
 	fleet.Booking
@@ -382,57 +442,6 @@ type bookedContext struct {
 	entry   query.HistoryEntry
 	// promptTokens is the engine's count, 0 until it has told one.
 	promptTokens atomic.Int64
-}
-
-// bookContext adds the request to the memory of the eligible backend i, where that limits its requests. novel is its prefill there.
-// Under any limit it notes what the learning of slots needs.
-func (r *planReader) bookContext(t *Ticket, i int, novel int64) {
-	if r.Query.Work == query.WorkNone {
-		return
-	}
-	t.Backend.Account().NoteRequest(t.model, r.Query.Bytes)
-	switch {
-	case r.Fleet.IsAuto():
-		r.bookRoom(t, i, novel)
-	case r.Fleet.MaxActive() == 0 && t.Backend.FailsWhenFull():
-		r.bookSharedContext(t)
-	}
-}
-
-// bookSharedContext books only the request's memory, on a backend that fails when that is full.
-func (r *planReader) bookSharedContext(t *Ticket) {
-	d := r.issuer.Histories.SizeOf(r.Query)
-	d.IsLenient = true
-	n := d.NeedOn(t.Backend.RoomLayout())
-	t.context = &bookedContext{size: d, entry: r.issuer.Histories.Begin(r.Query)}
-	t.context.Context = room.Context{PromptMemory: n.Prompt, AnswerMemory: n.Answer}
-	t.context.Prefill = &fleet.BookedPrefill{ID: t.id}
-	t.entry().Book(&t.context.Booking, &d, 0)
-}
-
-// bookRoom books all that the request takes of the eligible backend i.
-func (r *planReader) bookRoom(t *Ticket, i int, novel int64) {
-	d := r.issuer.Histories.SizeOf(r.Query)
-	n := d.NeedOn(t.Backend.RoomLayout())
-	n.Prefill = novel
-	prefill, prefillEnds := r.newPrefill(t, n, &d.Forecast)
-	c := &bookedContext{held: d.HeldOn(t.Backend.RoomLayout()), seconds: d.Forecast.Seconds, size: d, entry: r.issuer.Histories.Begin(r.Query)}
-	c.Context = room.Context{Chain: slices.Clone(r.Match.SharedChain(i, &d)), PromptMemory: n.Prompt, AnswerMemory: n.Answer}
-	c.Prefill = prefill
-	c.held.Prefill = d.TruePrefill(n.Prefill)
-	c.Prefix = r.Match.SharedPrefixOf(c.Chain)
-	if t.Backend.RoomLayout().HasWindows {
-		c.Windows = n.BehindPrefix(room.Length(len(c.Prefix) * r.Tables.BlockSize)).Windows()
-	}
-	c.Work = r.newWork(t.Backend, &d)
-	t.context = c
-	if t.TimesEvents() {
-		r.learnPause()
-	}
-	t.entry().Book(&c.Booking, &d, n.Prefill)
-	if prefill.IsTimed {
-		r.Fleet.Prefills.Add(fleet.PrefillEnd{At: prefillEnds, ID: t.id, Booked: prefill, Backend: t.Backend})
-	}
 }
 
 // paidMemory is the part of the memory of the ticket's prompt that no other running request pays for. Each node's requests pay an equal
@@ -489,64 +498,7 @@ func (t *Ticket) outcome(now time.Duration) room.Outcome {
 	return o
 }
 
-// newPrefill times the prefill of a ticket whose load is booked.
-func (r *planReader) newPrefill(t *Ticket, n room.Need, expected *room.Forecast) (p *fleet.BookedPrefill, end time.Duration) {
-	e := r.Fleet.ReadRoom(t.Backend)
-	end = r.Query.Now + min(e.PrefillTime(n.Priority, n.Prefill, e.Prefill), unstreamedMemory)
-	isAnswer := r.Query.Work == query.WorkAnswer
-	p = &fleet.BookedPrefill{ID: t.id, Pending: n.Sequences, IsTimed: isAnswer || r.Query.PrefillLeg}
-	tokens := 1 + expected.SilentTokens
-	if isAnswer && r.Query.Unstreamed {
-		tokens = expected.SeenTokens
-	}
-	p.Deadline, p.HasDeadline = e.Deadline(end, tokens)
-	if r.Query.PrefillLeg {
-		// No parser delays its answer, and its engine's gauges would not correct a timer that is early. So this one is late on purpose,
-		// and ends only a leg that the engine defers.
-		end = p.Deadline
-	}
-	return p, end
-}
-
 func (t *Ticket) entry() fleet.AccountEntry { return t.issuer.fleet.EntryOf(t.Backend, t.id) }
-
-// bookSequences counts a request's inputs and choices until releaseRoom.
-func (r *planReader) bookSequences(t *Ticket) {
-	if sequences := r.Query.Sequences; sequences > 1 {
-		t.extraSequences = min(sequences, fleet.MaxRunning) - 1
-		t.entry().AddSequences(t.extraSequences)
-	}
-}
-
-// newWork returns the request's part of the work by which lower priorities are paced. It returns nil where all requests have one priority:
-// the values below room.First say that this node knows no other class. Flex requests at another node show only in the ledger.
-func (r *planReader) newWork(b *fleet.Backend, size *room.Size) *fleet.BookedWork {
-	if size.Priority < room.First && pace.SequencesBelow(new(r.Fleet.Occupancy(b).Work), 0) == 0 {
-		return nil
-	}
-	w := &fleet.BookedWork{Level: pace.Level(size.Priority), Sequences: size.Sequences, Contexts: int64(size.TrueLength()) * size.Sequences}
-	if r.Query.IsPaced() {
-		w.Timer = new(pace.Timer)
-		w.Goal = r.Query.TimePerToken
-		w.Pause = r.Limits.Gathering.PauseOn(b)
-		w.GatheredPercent = r.Limits.Gathering.Percent
-	}
-	return w
-}
-
-// learnPause counts a booked stream if it continues a long conversation.
-func (r *planReader) learnPause() {
-	if r.Match.Phase != cbr.FollowUp {
-		return
-	}
-	p, long := &r.Query.Estimates.Pauses, r.Query.Estimates.BytesWorthKeeping()
-	switch {
-	case r.Match.Longest-r.Match.Shared > long:
-		p.AddHit(r.Match.Walk.Idle, r.Query.Now)
-	case r.Match.Novel(r.Match.Longest) > long && r.Match.Mark.Bytes == 0:
-		p.AddMiss(r.Query.Now)
-	}
-}
 
 // TimesEvents reports whether NoteEvents times the tokens: under AutoMaxActive, for a stream beside lower priorities.
 func (t *Ticket) TimesEvents() bool {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 
 	"kvca/bench/lab/report"
 	"kvca/bench/sim/rival"
@@ -93,28 +92,6 @@ func hasEvents(name string) bool { return rival.HasEvents(name) }
 // default policy does.
 func lacksEvents(name string) bool {
 	return name != "cost" && name != "two-phase" && name != "oracle" && !hasEvents(name)
-}
-
-// runPolicies simulates a setup under each policy with the first seed, and under the finalists with all.
-func (r *runner) runPolicies(s setup, names []string) ranking {
-	results := r.runEach(s.with(oneSeed), names)
-	maps.Copy(results, r.runEach(s, results.finalists()))
-	return results
-}
-
-// runEach simulates a setup under several policies side by side.
-func (r *runner) runEach(s setup, names []string) ranking {
-	samples := make([]sample, len(names))
-	var running sync.WaitGroup
-	for i, name := range names {
-		running.Go(func() { samples[i] = r.run(s.with(withPolicy(name))) })
-	}
-	running.Wait()
-	results := ranking{}
-	for i, name := range names {
-		results[name] = samples[i]
-	}
-	return results
 }
 
 // nearlyBest is how far, as a share, least-request may be behind the best opponent and still be a finalist.

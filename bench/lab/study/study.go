@@ -3,6 +3,7 @@ package study
 import (
 	"context"
 	"fmt"
+	"maps"
 	"math"
 	"runtime"
 	"slices"
@@ -170,6 +171,28 @@ func (r *runner) simulate(s setup) (_ *sim.Result, err error) {
 		shuffleFirstSessions(t, s.Seed)
 	}
 	return sim.Run(r.ctx, s.Config, t)
+}
+
+// runPolicies simulates a setup under each policy with the first seed, and under the finalists with all.
+func (r *runner) runPolicies(s setup, names []string) ranking {
+	results := r.runEach(s.with(oneSeed), names)
+	maps.Copy(results, r.runEach(s, results.finalists()))
+	return results
+}
+
+// runEach simulates a setup under several policies side by side.
+func (r *runner) runEach(s setup, names []string) ranking {
+	samples := make([]sample, len(names))
+	var running sync.WaitGroup
+	for i, name := range names {
+		running.Go(func() { samples[i] = r.run(s.with(withPolicy(name))) })
+	}
+	running.Wait()
+	results := ranking{}
+	for i, name := range names {
+		results[name] = samples[i]
+	}
+	return results
 }
 
 // setup is one simulation, except for the seed.

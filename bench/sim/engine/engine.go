@@ -237,6 +237,22 @@ func (e *Engine) Clear() {
 	}
 }
 
+// clearCache drops the content of all tiers.
+func (e *Engine) clearCache() {
+	e.pool.clear()
+	clear(e.turns)
+	if e.stateSlots != nil {
+		e.stateSlots.clear()
+	}
+	if e.slots != nil {
+		clear(e.slots.idle)
+		e.slots.saved = nil
+	}
+	if e.offloaded != nil {
+		e.offloaded.purge()
+	}
+}
+
 // Restart drops the cache's content like Clear but reports nothing, as a process that begins anew.
 // Live requests go on.
 func (e *Engine) Restart() {

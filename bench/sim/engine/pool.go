@@ -284,19 +284,3 @@ func (p *pool) unlink(i int32) {
 	}
 	p.lru--
 }
-
-// clearCache drops the content of all tiers.
-func (e *Engine) clearCache() {
-	e.pool.clear()
-	clear(e.turns)
-	if e.stateSlots != nil {
-		e.stateSlots.clear()
-	}
-	if e.slots != nil {
-		clear(e.slots.idle)
-		e.slots.saved = nil
-	}
-	if e.offloaded != nil {
-		e.offloaded.purge()
-	}
-}

@@ -59,6 +59,12 @@ func (e *entry) nameAfter(prefix []Run, sharedTokens int) {
 	e.Units = append(e.Units, Run{ring.Mix(e.ID), own})
 }
 
+// nameAfterSystemPrompt begins an entry with a made-up prefix of so many tokens. That is named by its length alone, so all requests with
+// that many cached tokens share it.
+func (e *entry) nameAfterSystemPrompt(tokens int) {
+	e.nameAfter([]Run{{ring.Mix(^uint64(tokens)), uint64(Units(tokens))}}, tokens)
+}
+
 // shareNothing gives an entry a prompt that no other has.
 func (e *entry) shareNothing() {
 	e.PromptOnly = true

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"kvca/bench/sim/trace"
-	"kvca/state/ring"
 )
 
 const (
@@ -99,10 +98,4 @@ func hitEndsOf(entries []*entry) func(tokens int) []int {
 		}
 		return slices.Compact([]int{tokens / trace.UnitTokens, (tokens - engineBlockTokens) / trace.UnitTokens})
 	}
-}
-
-// nameAfterSystemPrompt begins an entry with a made-up prefix of so many tokens. That is named by its length alone, so all requests with
-// that many cached tokens share it.
-func (e *entry) nameAfterSystemPrompt(tokens int) {
-	e.nameAfter([]Run{{ring.Mix(^uint64(tokens)), uint64(Units(tokens))}}, tokens)
 }

@@ -6,11 +6,14 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"net/http"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"kvca/internal/headers"
+	"kvca/proxy/backend"
+	"kvca/proxy/backend/bodyfilter"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/setup"
 	"kvca/proxy/request/websocket"
@@ -166,6 +169,17 @@ func (call *Call) Accept(defaultClass int) {
 	call.Env.Accounts.Open(&call.Account, call.Caller.Name(), call.Record.Model, class)
 }
 
+// ClientName is the request's tenant, or for an anonymous one the client's address. Breakers tell clients apart by this name.
+func (call *Call) ClientName() string {
+	switch {
+	case call.Caller.HasKey, call.Caller.isNamed:
+		return call.Caller.Name()
+	case len(call.Config.TrustedProxies) == 0:
+		return remoteHost(call.Client.Request)
+	}
+	return call.Client.address().String()
+}
+
 // AcquireSocketPermit counts a WebSocket toward Config.MaxSockets. It runs before the queue and the backend,
 // so that concurrent handshakes stay within the bound, and none waits in vain.
 func (call *Call) AcquireSocketPermit() error {
@@ -299,6 +313,20 @@ func (call *Call) ClaimBodyID(id string) bool {
 	}
 	call.heldID = id
 	return true
+}
+
+// SetBodyPriority gives the body the tenant's priority, where b's engine reads no header for that. The error is a 400 for a body
+// that could be read in several ways.
+func (call *Call) SetBodyPriority(body *bodyfilter.Draft, b *backend.Backend) error {
+	if !call.Config.EnginePriority || call.Caller.Tenant == nil || call.Caller.Trusted || b == nil {
+		return nil
+	}
+	value, ok := b.Dialect().BodyPriority(call.Client.Endpoint.Path, call.Caller.priority())
+	if !ok {
+		return nil
+	}
+	rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: "priority", Value: strconv.Itoa(value), Raw: true}}}
+	return apierror.FromFilter(body.Apply(&rules))
 }
 
 // releaseBodyID undoes ClaimBodyID.

@@ -210,17 +210,6 @@ func (c *Client) trustsProxy(addr netip.Addr) bool {
 	return slices.ContainsFunc(c.Config.TrustedProxies, func(p netip.Prefix) bool { return p.Contains(addr) })
 }
 
-// ClientName is the request's tenant, or for an anonymous one the client's address. Breakers tell clients apart by this name.
-func (call *Call) ClientName() string {
-	switch {
-	case call.Caller.HasKey, call.Caller.isNamed:
-		return call.Caller.Name()
-	case len(call.Config.TrustedProxies) == 0:
-		return remoteHost(call.Client.Request)
-	}
-	return call.Client.address().String()
-}
-
 // ReadsAsJSON reports whether the body is parsed. Engines parse JSON whatever its Content-Type, so
 // the gateway parses all but forms. At the paths of --path it parses what claims to be JSON or
 // begins like it.

@@ -5,9 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
-	"kvca/proxy/request/apierror"
 )
 
 // HopByHop headers belong to one connection (RFC 9110, 7.6.1), in either
@@ -94,20 +92,6 @@ func (cl *Caller) priority() int {
 		return 0
 	}
 	return cl.Tenant.Priority
-}
-
-// SetBodyPriority gives the body the tenant's priority, where b's engine reads no header for that. The error is a 400 for a body
-// that could be read in several ways.
-func (call *Call) SetBodyPriority(body *bodyfilter.Draft, b *backend.Backend) error {
-	if !call.Config.EnginePriority || call.Caller.Tenant == nil || call.Caller.Trusted || b == nil {
-		return nil
-	}
-	value, ok := b.Dialect().BodyPriority(call.Client.Endpoint.Path, call.Caller.priority())
-	if !ok {
-		return nil
-	}
-	rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: "priority", Value: strconv.Itoa(value), Raw: true}}}
-	return apierror.FromFilter(body.Apply(&rules))
 }
 
 // CopyHeader gives the client the backend's headers, apart from those of its

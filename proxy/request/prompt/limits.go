@@ -68,16 +68,3 @@ var limitNames = map[string]string{
 
 // bytesPerToken is that of English text in the large vocabularies.
 const bytesPerToken = 4
-
-// EstimateTokens estimates the request's tokens from its prefill work.
-func (p *Prompt) EstimateTokens() int64 {
-	if !p.Call.Client.Endpoint.Computes {
-		return 1
-	}
-	return max(p.Request.Bytes/bytesPerToken, 1)
-}
-
-// AskedAnswer describes the answer that the request asks for.
-func (p *Prompt) AskedAnswer() tenant.Answer {
-	return tenant.Answer{Model: p.Parsed.Model, MaxTokens: p.Parsed.MaxOutputTokens, Choices: p.Parsed.Choices}
-}

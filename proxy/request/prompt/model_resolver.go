@@ -278,18 +278,6 @@ func modelNotAllowed(model string) *apierror.Error {
 		"The model "+apierror.Quote(model)+" is not allowed for this client. GET /v1/models lists the allowed models.", "model")
 }
 
-// ReadCommand fills a zero prompt with the model and the backends of a control request, and books the request against its
-// tenant's limits. The error is an *apierror.Error. Such a prompt has no chain, and need not be closed.
-func (p *Prompt) ReadCommand(c *intake.Call) error {
-	r := p.newReader(nil, c)
-	err := r.identifyCommand()
-	p.NameInRecord()
-	if err != nil {
-		return err
-	}
-	return r.checkLimits()
-}
-
 // checkAdapterCommand lets a tenant with a model list load and unload only adapters that are on it. model
 // is the one whose engines get the command. The error is a 403.
 func (m *ModelResolver) checkAdapterCommand(command *control.Command, model string, body []byte) error {

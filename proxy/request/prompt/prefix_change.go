@@ -62,13 +62,6 @@ var rewrittenParts = map[ticket.RewriteCause]string{
 	ticket.DroppedTools:     "the tools",
 }
 
-// NoteRewrite counts what the engine's chat template has cost the prompt, unless the client has changed the prefix itself.
-func (p *Prompt) NoteRewrite(r ticket.Rewrite) {
-	if r.LostTokens > 0 && p.Call.Record.LostTokens == 0 {
-		p.service.PrefixChanges.add(p, finding.PrefixChange{Cause: r.Cause, Where: rewrittenParts[r.Cause], LostTokens: r.LostTokens})
-	}
-}
-
 // add counts the change of one prompt. c has its cause, its place and its cost.
 func (p *PrefixChanges) add(of *Prompt, c finding.PrefixChange) {
 	c.Model = of.Parsed.Model

@@ -10,11 +10,14 @@ import (
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/intake"
 	"kvca/proxy/request/waiting"
+	"kvca/proxy/status/finding"
 	"kvca/proxy/status/observe"
 	"kvca/router/fleet"
 	"kvca/router/query"
+	"kvca/router/ticket"
 	"kvca/state/cbr"
 	"kvca/state/chain"
+	"kvca/state/session"
 )
 
 // Prompt is a call as one model gets it: the model's name, the chain of the prompt, and the session. A request that falls
@@ -97,6 +100,28 @@ func (p *Prompt) Kind() backend.RequestKind {
 	return backend.RequestKind{Model: q.Model, Path: p.Call.Client.Endpoint.Path, Stream: !q.Unstreamed, Tools: p.hasTools, Media: q.Media}
 }
 
+// IgnoringAdapter lists those of the backends that would answer from the base model, although the request names an adapter.
+func (p *Prompt) IgnoringAdapter(backends []*fleet.Backend) (ignoring []*fleet.Backend) {
+	pool, e := p.models.pool, p.Call.Client.Endpoint
+	if !p.modelIsAdapter && !p.hasLoRAPath || !e.Computes || e.Custom {
+		return nil
+	}
+	for _, facts := range backends {
+		if b := pool.Of(facts); b != nil && b.Dialect().IgnoresAdapter(e.Path, p.modelIsAdapter, p.hasLoRAPath) {
+			ignoring = append(ignoring, facts)
+		}
+	}
+	return ignoring
+}
+
+// AdapterKey is the router's name for the request's adapter, 0 for a base model.
+func (p *Prompt) AdapterKey() session.Key {
+	if p.models.pool.Adapter(p.Request.Model) == "" {
+		return 0
+	}
+	return session.AdapterKey(p.Request.Model)
+}
+
 // NameInRecord makes the call's record name this prompt's model and work.
 func (p *Prompt) NameInRecord() {
 	r := &p.Call.Record
@@ -121,6 +146,13 @@ func (p *Prompt) RecordHashes() {
 		if p.Hasher != nil {
 			p.Call.Record.Prompt.Marks = slices.Clone(p.Hasher.Ends())
 		}
+	}
+}
+
+// NoteRewrite counts what the engine's chat template has cost the prompt, unless the client has changed the prefix itself.
+func (p *Prompt) NoteRewrite(r ticket.Rewrite) {
+	if r.LostTokens > 0 && p.Call.Record.LostTokens == 0 {
+		p.service.PrefixChanges.add(p, finding.PrefixChange{Cause: r.Cause, Where: rewrittenParts[r.Cause], LostTokens: r.LostTokens})
 	}
 }
 

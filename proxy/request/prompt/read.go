@@ -102,6 +102,18 @@ func (p *Prompt) ReadFallback(s *Service, previous *Prompt, bar Barred) error {
 	return r.checkLimits()
 }
 
+// ReadCommand fills a zero prompt with the model and the backends of a control request, and books the request against its
+// tenant's limits. The error is an *apierror.Error. Such a prompt has no chain, and need not be closed.
+func (p *Prompt) ReadCommand(c *intake.Call) error {
+	r := p.newReader(nil, c)
+	err := r.identifyCommand()
+	p.NameInRecord()
+	if err != nil {
+		return err
+	}
+	return r.checkLimits()
+}
+
 // identify finds the model, the chain, the session and the side.
 func (r *reader) identify() error {
 	if err := r.acceptOldModelName(); err != nil {

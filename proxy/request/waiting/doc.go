@@ -1,7 +1,7 @@
 // Package waiting lets a request wait until it may run. A request calls Service.Take for each attempt and model, and passes three
 // things in it:
 //
-//  1. Its side. In a trial, only the backends of its conversation's side may take it (sides.go, and package group).
+//  1. Its side. In a trial, only the backends of its conversation's side may take it (pool.go, and package group).
 //  2. Its place. Under --session-wait, a session's turn waits until a cache of that side has room for it (places.go). The
 //     router decides that, and under auto also whether and for how long the turn may be held, by its client's timeout (client_timeout.go).
 //     The place lasts for all attempts.

@@ -5,12 +5,10 @@ import (
 	"strings"
 
 	"kvca/router/fleet"
-	"kvca/router/query"
 	"kvca/router/queue"
 	"kvca/router/queue/admission"
 	"kvca/router/queue/room"
 	"kvca/state/queuemsg"
-	"kvca/state/ring"
 )
 
 // maxSubsets bounds the subsets whose backends a view keeps.
@@ -22,32 +20,6 @@ type usableEngines struct {
 	backends []*fleet.Backend // in the order of list.Usable
 	// subsets has the results of backendsIn for a large pool. The view's lock guards it.
 	subsets map[*queue.Subset][]*fleet.Backend
-}
-
-// usableIn returns the engines to which this node would send the requests of a pool. There are none while it waits for one to start.
-func (s *Service) usableIn(p Pool, v *view) *usableEngines {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.usable != nil {
-		return v.usable
-	}
-	u := new(usableEngines)
-	if v.isLarge() {
-		u.subsets = make(map[*queue.Subset][]*fleet.Backend)
-	}
-	best := new(query.Request).BestEligibility(v.backends)
-	hasAny := best == fleet.Eligible || best != fleet.Ineligible && !s.lacksEngines(p)
-	for _, b := range v.backends {
-		if hasAny && b.Eligibility() <= best {
-			u.backends = append(u.backends, b)
-			u.list.Usable = append(u.list.Usable, ring.Key(b.ID))
-		} else {
-			u.list.Down = append(u.list.Down, ring.Key(b.ID))
-		}
-	}
-	u.list.Fingerprint = queue.Fingerprint(u.list.Usable)
-	v.usable = u
-	return u
 }
 
 // backendsIn returns the usable backends of a pool on which the waiters of a subset may run. The result must not be changed.
@@ -102,17 +74,6 @@ func withPartners(engines, others []*fleet.Backend) []*fleet.Backend {
 func isPrefill(b *fleet.Backend) bool {
 	role, _ := b.Role()
 	return role == fleet.RolePrefill
-}
-
-// roomLimit returns the kind of limit under which a pool's requests wait, or 0 if they don't.
-func (s *Service) roomLimit(p Pool) queuemsg.Limit {
-	switch {
-	case s.settings.Load().MaxActive > 0:
-		return queuemsg.SlotLimit
-	case s.isLimited(p.Model):
-		return queuemsg.AutoLimit
-	}
-	return 0
 }
 
 // engineLists implements queue.EngineLists, for Config.SessionQueue if it isForPlaces, and else for Config.Queue.

@@ -14,11 +14,13 @@ import (
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/router/fleet"
+	"kvca/router/query"
 	"kvca/router/queue"
 	"kvca/router/queue/admission"
 	"kvca/router/queue/room"
 	"kvca/router/queue/waitlist"
 	"kvca/state"
+	"kvca/state/queuemsg"
 	"kvca/state/ring"
 )
 
@@ -316,4 +318,41 @@ func (s *Service) slots(in Pool, model string) (slots, free int) {
 		v.counters[model] = s.cfg.Router.NewSlotCounter(model, v.backends, most)
 	}
 	return v.counters[model].Slots()
+}
+
+// usableIn returns the engines to which this node would send the requests of a pool. There are none while it waits for one to start.
+func (s *Service) usableIn(p Pool, v *view) *usableEngines {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.usable != nil {
+		return v.usable
+	}
+	u := new(usableEngines)
+	if v.isLarge() {
+		u.subsets = make(map[*queue.Subset][]*fleet.Backend)
+	}
+	best := new(query.Request).BestEligibility(v.backends)
+	hasAny := best == fleet.Eligible || best != fleet.Ineligible && !s.lacksEngines(p)
+	for _, b := range v.backends {
+		if hasAny && b.Eligibility() <= best {
+			u.backends = append(u.backends, b)
+			u.list.Usable = append(u.list.Usable, ring.Key(b.ID))
+		} else {
+			u.list.Down = append(u.list.Down, ring.Key(b.ID))
+		}
+	}
+	u.list.Fingerprint = queue.Fingerprint(u.list.Usable)
+	v.usable = u
+	return u
+}
+
+// roomLimit returns the kind of limit under which a pool's requests wait, or 0 if they don't.
+func (s *Service) roomLimit(p Pool) queuemsg.Limit {
+	switch {
+	case s.settings.Load().MaxActive > 0:
+		return queuemsg.SlotLimit
+	case s.isLimited(p.Model):
+		return queuemsg.AutoLimit
+	}
+	return 0
 }

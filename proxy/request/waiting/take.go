@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/internal/timing"
+	"kvca/proxy/status/observe"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/router/fleet"
@@ -428,6 +429,17 @@ func (s *Service) SetPriority(q *query.Request, described *queue.Waiter) {
 	if t := s.cfg.Roster().Named(described.Tenant); t != nil && t.TimePerToken > 0 {
 		q.TimePerToken = t.TimePerToken
 	}
+}
+
+// Ended learns the clients' timeouts from the record of a request and its NamedTimeout. It does not keep r.
+func (s *Service) Ended(r *observe.Record, named time.Duration) {
+	if r.Queued > 0 && s.LimitsRoom() && s.timeouts.add(r, named, time.Now()) {
+		s.Wake()
+	}
+}
+
+func (s *Service) watchOverdue(w *queue.Waiter, changed chan struct{}) overdueWatch {
+	return overdueWatch{timeouts: s.timeouts, tenant: w.Tenant, named: w.Timeout, since: w.Since, deadline: w.Deadline, changed: changed}
 }
 
 // hasNewPriority reports whether a second user or a reload has changed the request's priority while it waited. A backlog that

@@ -12,7 +12,6 @@ import (
 
 	"kvca/internal/headers"
 	"kvca/proxy/status/observe"
-	"kvca/router/queue"
 	"kvca/state"
 )
 
@@ -142,13 +141,6 @@ func (t *timeoutTable) lookup(tenant string, named time.Duration, now time.Time)
 	return min(cmp.Or(named, learned), cmp.Or(learned, named)), c.answer
 }
 
-// Ended learns the clients' timeouts from the record of a request and its NamedTimeout. It does not keep r.
-func (s *Service) Ended(r *observe.Record, named time.Duration) {
-	if r.Queued > 0 && s.LimitsRoom() && s.timeouts.add(r, named, time.Now()) {
-		s.Wake()
-	}
-}
-
 // A waiter is overdue when its client would probably leave before the end of the answer. If such waiters got the slots,
 // no answer would be finished, and the clients' retries would keep the queue that long for good. So an overdue waiter
 // gives way to its tenant's others. It is not refused, since its timeout may be a wrong guess.
@@ -180,10 +172,6 @@ type overdueWatch struct {
 	since, deadline time.Time
 	changed         chan struct{}
 	timer           *time.Timer // nil while nothing can change before the deadline
-}
-
-func (s *Service) watchOverdue(w *queue.Waiter, changed chan struct{}) overdueWatch {
-	return overdueWatch{timeouts: s.timeouts, tenant: w.Tenant, named: w.Timeout, since: w.Since, deadline: w.Deadline, changed: changed}
 }
 
 // check reports whether the waiter is overdue, and has changed signalled when that may be different.

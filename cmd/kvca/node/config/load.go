@@ -189,18 +189,6 @@ func (src *Sources) valuesOf(o *Option, inFile map[string]sourceValues) (given [
 	return given
 }
 
-func (o *Option) splitVariable(text string) (values []string) {
-	if !o.Repeats {
-		return []string{text}
-	}
-	for v := range strings.SplitSeq(text, ",") {
-		if v = strings.TrimSpace(v); v != "" { // a comma at the end
-			values = append(values, v)
-		}
-	}
-	return values
-}
-
 func scalars(values []string) []document.Value {
 	items := make([]document.Value, len(values))
 	for i, v := range values {

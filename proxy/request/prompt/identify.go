@@ -5,12 +5,14 @@ import (
 	"cmp"
 	"encoding/json"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/dchest/siphash"
 
 	"kvca/internal/headers"
+	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/intake"
 	"kvca/proxy/request/preamble"
 	"kvca/proxy/request/stored"
@@ -237,4 +239,54 @@ func withoutSession(name string) string {
 		return user
 	}
 	return name
+}
+
+// identifyAdapter makes the engines that list the adapter of SGLang's lora_path the candidates. Of a
+// batch's adapters the rarest decides. An unknown one is left for the engine to refuse.
+func (r *reader) identifyAdapter() {
+	values, _ := r.body.Find("lora_path") // the body has been parsed
+	if len(values) == 0 {
+		return
+	}
+	names, _ := adapterNames(values[len(values)-1])
+	r.hasLoRAPath = len(names) > 0
+	pool, base := r.models.pool, r.Parsed.Model
+	holders := func(name string) []*fleet.Backend {
+		list, _ := pool.Model(adapterModel(base, name))
+		return list
+	}
+	if i := slices.IndexFunc(names, func(name string) bool { return len(holders(name)) == 0 }); i >= 0 {
+		pool.SearchModel(names[i], func() bool { return len(holders(names[i])) > 0 })
+	}
+	for _, name := range names {
+		if list := holders(name); len(list) > 0 && len(list) <= len(r.Backends) {
+			r.Request.Model, r.Backends = adapterModel(base, name), list
+		}
+	}
+}
+
+// checkAdapterApplies refuses a request whose adapter all its backends would ignore.
+func (r *reader) checkAdapterApplies() error {
+	r.modelIsAdapter = r.models.pool.Adapter(r.Parsed.Model) != ""
+	if n := len(r.IgnoringAdapter(r.Backends)); n == 0 || n < len(r.Backends) {
+		return nil
+	}
+	if asked := r.FallbackFor(); asked != "" { // the client's own model may serve it later
+		down, _ := r.models.pool.Model(asked)
+		return NoBackend(down)
+	}
+	return apierror.BadRequest("adapter_ignored", "At "+r.client.Endpoint.Path+" this model's engines would ignore the adapter, and answer from the base model. "+
+		`Name the adapter as the model at /v1/chat/completions, or in "lora_path" at SGLang's /generate.`, "model")
+}
+
+// adapterModel is the name under which SGLang's adapter of a base model is served.
+func adapterModel(base, adapter string) string { return base + ":" + adapter }
+
+// adapterNames reads a member that holds a name, a list of names, or null.
+func adapterNames(value []byte) (names []string, ok bool) {
+	names = make([]string, 1)
+	if json.Unmarshal(value, &names[0]) != nil && json.Unmarshal(value, &names) != nil {
+		return nil, false
+	}
+	return slices.DeleteFunc(names, func(name string) bool { return name == "" }), true
 }
