@@ -28,6 +28,7 @@ import (
 	"time"
 
 	"kvca/proxy/status/observe"
+	"kvca/proxy/status/window"
 	"kvca/router/queue/waitlist"
 )
 
@@ -70,7 +71,7 @@ type Book struct {
 	pairs    int // the accounts that count toward MaxPairs
 	times    map[Pair]*times
 	open     []*Entry // in no order; bounded by the requests in flight
-	minute   minute
+	minute   window.Ring[period]
 
 	caches      map[string]*modelCache // by model
 	savedTokens int64                  // the cached tokens of all models, gone ones included
@@ -87,7 +88,7 @@ type account struct {
 func NewBook() *Book {
 	return &Book{
 		started: time.Now(), charged: make(map[string]int64), accounts: make(map[Pair]*account), times: make(map[Pair]*times),
-		caches: make(map[string]*modelCache),
+		minute: window.New[period](sliceCount), caches: make(map[string]*modelCache),
 	}
 }
 
@@ -107,7 +108,7 @@ func (b *Book) Count(r Request) {
 	if r.Attempts > 0 || r.Queued > 0 {
 		b.timesOf(pair).observe(r)
 	}
-	b.minute.count(ended.Sub(b.started), pair, &counts, r)
+	b.periodAt(ended.Sub(b.started)).count(pair, &counts, r)
 	b.countCache(r, ended)
 }
 
@@ -135,7 +136,7 @@ func (b *Book) accountOf(pair Pair) *account {
 	if pair.Model != Others {
 		b.pairs++
 	}
-	b.accounts[pair] = new(account)
+	b.accounts[pair] = &account{pace: pace{minute: window.New[laterTokens](sliceCount)}}
 	return b.accounts[pair]
 }
 
@@ -397,7 +398,7 @@ func (b *Book) countStream(e *Entry) {
 	a.add(&counts)
 	a.used = b.started.Add(now)
 	a.pace.add(added, e.class, now)
-	for _, t := range b.minute.sliceAt(now).of(pair) {
+	for _, t := range b.periodAt(now).of(pair) {
 		t.Counts.add(&counts)
 	}
 }

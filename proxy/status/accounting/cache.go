@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/proxy/status/window"
 	"kvca/router/ticket"
 )
 
@@ -24,7 +25,7 @@ const (
 	// cacheSteps are ten minutes, and the step under way.
 	cacheSteps  = 61
 	cacheWindow = (cacheSteps - 1) * cacheStep
-	// maxCacheModels bounds the accounts of a node to 1.2 MB. Further models count as Others.
+	// maxCacheModels bounds the accounts of a node to 1.6 MB. Further models count as Others.
 	maxCacheModels = 250
 	// maxListedModels bounds a CacheOverview, and keeps a report with all steps within a link's frame.
 	maxListedModels = 100
@@ -96,28 +97,14 @@ func (c *cacheCounts) countedTokens() (n int64) {
 type modelCache struct {
 	total cacheCounts
 	used  time.Time
-	// steps is a ring whose latest step has the number newest.
-	steps  [cacheSteps]cacheCounts
-	newest int64
-}
-
-// add counts an account in a step. One that is late goes into the newest step.
-func (m *modelCache) add(step int64, c *cacheCounts) {
-	for n := max(m.newest, step-cacheSteps) + 1; n <= step; n++ {
-		m.steps[n%cacheSteps] = cacheCounts{}
-	}
-	m.newest = max(m.newest, step)
-	m.steps[m.newest%cacheSteps].add(c)
-	m.total.add(c)
+	steps window.Ring[cacheCounts]
 }
 
 // history returns the ten minutes up to a step.
 func (m *modelCache) history(step int64) cacheHistory {
 	h := make(cacheHistory, cacheSteps)
-	for age := range h {
-		if n := step - int64(age); n >= 0 && n <= m.newest && n > m.newest-cacheSteps {
-			h[age] = m.steps[n%cacheSteps]
-		}
+	for age, counts := range m.steps.ByAge(step) {
+		h[age] = *counts
 	}
 	return h
 }
@@ -164,12 +151,18 @@ func (r *cacheReport) isValid() bool {
 	return true
 }
 
-func (r *cacheReport) add(other *cacheReport) {
+// addPeer adds a peer's report, as window.Merge asks.
+func (r *cacheReport) addPeer(_ string, m *cacheMessage) bool {
+	other := m.Cache
+	if !other.isValid() {
+		return false
+	}
 	r.Saved += other.Saved
 	r.Unseen = max(min(r.Unseen, other.Unseen), 0)
 	for model, h := range other.Models {
 		r.Models[model] = r.Models[model].plus(h)
 	}
+	return true
 }
 
 // busiestFirst returns the models by their prompt tokens, and Others last.
@@ -209,7 +202,8 @@ func (b *Book) countCache(r Request, ended time.Time) {
 		return
 	}
 	m, counts := b.cacheOf(r.Model), r.cacheCounts()
-	m.add(b.stepAt(ended), &counts)
+	m.steps.At(b.stepAt(ended)).add(&counts)
+	m.total.add(&counts)
 	m.used = ended
 	b.savedTokens += counts[cachedTokens]
 }
@@ -222,7 +216,7 @@ func (b *Book) cacheOf(model string) *modelCache {
 	if len(b.caches) >= maxCacheModels && model != Others {
 		return b.cacheOf(Others)
 	}
-	b.caches[model] = new(modelCache)
+	b.caches[model] = &modelCache{steps: window.New[cacheCounts](cacheSteps)}
 	return b.caches[model]
 }
 
@@ -361,14 +355,7 @@ func sumsOf(c cacheCounts) CacheSums {
 func (b *Book) CacheOverview(reports map[string][]byte, withSeries bool) *CacheOverview {
 	o := &CacheOverview{WindowS: cacheWindow.Seconds(), StepS: cacheStep.Seconds(), Models: []ModelCache{}}
 	step, sum := b.stepAt(time.Now()), b.ownCache(withSeries)
-	for _, node := range slices.Sorted(maps.Keys(reports)) {
-		var m cacheMessage
-		if json.Unmarshal(reports[node], &m) != nil || !m.Cache.isValid() {
-			o.Lacks = append(o.Lacks, node)
-			continue
-		}
-		sum.add(m.Cache)
-	}
+	o.Lacks = window.Merge(reports, sum.addPeer)
 	sum.keepBusiest(maxListedModels)
 	o.SavedTokens = sum.Saved
 	o.CoveredS = o.WindowS - float64(sum.Unseen)

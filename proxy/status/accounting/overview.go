@@ -7,6 +7,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"kvca/proxy/status/window"
 )
 
 // This file sums up the last minute's requests and tokens by tenant and by model, over all nodes, for /cluster/status. The Book has this
@@ -122,14 +124,13 @@ func (b *Book) Report() []byte {
 // or malformed is missing.
 func (b *Book) Overview(reports map[string][]byte) *Overview {
 	sum, o := b.lastMinute(), new(Overview)
-	for _, node := range slices.Sorted(maps.Keys(reports)) {
-		var r report
-		if json.Unmarshal(reports[node], &r) != nil || !r.Usage.Tenants.isValid() || !r.Usage.Models.isValid() || !r.Usage.Unanswered.isValid() {
-			o.Lacks = append(o.Lacks, node)
-			continue
+	o.Lacks = window.Merge(reports, func(_ string, r *report) bool {
+		isValid := r.Usage.Tenants.isValid() && r.Usage.Models.isValid() && r.Usage.Unanswered.isValid()
+		if isValid {
+			sum.add(r.Usage)
 		}
-		sum.add(r.Usage)
-	}
+		return isValid
+	})
 	var total tally
 	for _, t := range sum.Models {
 		total.add(t)
@@ -324,29 +325,23 @@ func (p period) add(other period) {
 	}
 }
 
-// minute is a ring of slices. Its times count from the book's start.
-type minute struct {
-	slices [sliceCount]period
-	number [sliceCount]int64
-}
+// sliceOf returns the number of the slice that has a time since the book's start.
+func sliceOf(at time.Duration) int64 { return int64(at / sliceLength) }
 
-// sliceAt returns the slice in which something that happens at that time is counted.
-func (m *minute) sliceAt(at time.Duration) period {
-	number := int64(max(at, 0) / sliceLength)
-	i := number % sliceCount
-	if m.number[i] < number || m.slices[i].Tenants == nil {
-		m.number[i] = number
-		m.slices[i] = newPeriod()
+// periodAt returns the slice in which something that happens at that time is counted. b.mu is held.
+func (b *Book) periodAt(at time.Duration) period {
+	p := b.minute.At(sliceOf(at))
+	if p.Tenants == nil {
+		*p = newPeriod()
 	}
-	return m.slices[i]
+	return *p
 }
 
 // count counts a request.
-func (m *minute) count(at time.Duration, pair Pair, counts *Counts, r Request) {
-	slice := m.sliceAt(at)
-	slice.Unanswered.add(r.outcome())
+func (p period) count(pair Pair, counts *Counts, r Request) {
+	p.Unanswered.add(r.outcome())
 	firstToken := r.firstToken()
-	for _, t := range slice.of(pair) {
+	for _, t := range p.of(pair) {
 		t.Counts.add(counts)
 		if firstToken > 0 {
 			t.addFirstTokens(binOf(firstToken), 1)
@@ -357,11 +352,11 @@ func (m *minute) count(at time.Duration, pair Pair, counts *Counts, r Request) {
 // lastMinute returns this node's last minute, with the requests in flight. It holds the lock for one slice at a time.
 func (b *Book) lastMinute() period {
 	b.countStreams()
-	sum, oldest := newPeriod(), int64(time.Since(b.started)/sliceLength)-sliceCount+1
-	for i := range sliceCount {
+	sum, now := newPeriod(), sliceOf(time.Since(b.started))
+	for age := range int64(sliceCount) {
 		b.mu.Lock()
-		if b.minute.number[i] >= oldest {
-			sum.add(b.minute.slices[i])
+		if p := b.minute.Get(now - age); p != nil {
+			sum.add(*p)
 		}
 		b.mu.Unlock()
 	}

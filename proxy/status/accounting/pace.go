@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"kvca/proxy/status/tokentime"
+	"kvca/proxy/status/window"
 )
 
 // This file measures the pace of each pair of a tenant and a model: the mean time per token of its streams. Later tokens are those behind
@@ -49,8 +50,7 @@ func (l *laterTokens) mean() time.Duration { return l.took / time.Duration(max(l
 
 // pace is what a pair's streams have shown of late. Its moments count from the book's start.
 type pace struct {
-	slices [sliceCount]laterTokens
-	number [sliceCount]int64
+	minute window.Ring[laterTokens]
 	class  int // of the latest stream
 	// besideLowerUntil is when the last minute will be free of lower priorities.
 	besideLowerUntil time.Duration
@@ -58,21 +58,13 @@ type pace struct {
 }
 
 func (p *pace) add(l laterTokens, class int, now time.Duration) {
-	number := int64(now / sliceLength)
-	i := number % sliceCount
-	if p.number[i] != number {
-		p.number[i] = number
-		p.slices[i] = laterTokens{}
-	}
-	p.slices[i].add(l)
+	p.minute.At(sliceOf(now)).add(l)
 	p.class = class
 }
 
 func (p *pace) lastMinute(now time.Duration) (sum laterTokens) {
-	for i, slice := range p.slices {
-		if p.number[i] > int64(now/sliceLength)-sliceCount {
-			sum.add(slice)
-		}
+	for _, slice := range p.minute.ByAge(sliceOf(now)) {
+		sum.add(*slice)
 	}
 	return sum
 }

@@ -14,6 +14,7 @@ import (
 	"kvca/proxy/backend/upstream"
 	"kvca/proxy/status/observe"
 	"kvca/proxy/status/trial"
+	"kvca/proxy/status/window"
 )
 
 // This file keeps each backend's counters, and exchanges the last minute's with the peers. A Tally is one set of counters. A node's
@@ -32,8 +33,7 @@ const (
 // history is one backend's counters on this node.
 type history struct {
 	total  Tally
-	slices [sliceCount]Tally
-	number [sliceCount]int64 // of each slice, since the tracker's start
+	minute window.Ring[Tally]
 	// tokensPerEvent is a mean over so many streams.
 	tokensPerEvent, streams float64
 	obstacle                usualObstacle
@@ -139,7 +139,7 @@ func (t *Tracker) AddTokensPerEvent(id string, tokens float64) {
 func (t *Tracker) historyOf(id string) *history {
 	h := t.own[id]
 	if h == nil && len(t.own) < maxBackends {
-		h = new(history)
+		h = &history{minute: window.New[Tally](sliceCount)}
 		t.own[id] = h
 	}
 	return h
@@ -151,16 +151,11 @@ func (t *Tracker) add(id string, tally *Tally) {
 	if h == nil {
 		return
 	}
-	now := t.slice()
-	i := now % sliceCount
-	if h.number[i] != now {
-		h.number[i] = now
-		h.slices[i] = Tally{}
-	}
-	h.slices[i].Add(tally)
+	slice := h.minute.At(t.slice())
+	slice.Add(tally)
 	// Summed over the minute, these two count the slices that had anything, and those that had an error.
-	h.slices[i][Slices] = 1
-	h.slices[i][ErrorSlices] = min(h.slices[i][Errors], 1)
+	slice[Slices] = 1
+	slice[ErrorSlices] = min(slice[Errors], 1)
 	h.total.Add(tally)
 	if g, counted := t.GroupOf(id); counted {
 		if t.groups[g] == nil {
@@ -192,15 +187,14 @@ func (t *Tracker) Forget(isGone func(id string) bool) {
 func (t *Tracker) ownMinute() map[string]Tally {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	minute, oldest := make(map[string]Tally), t.slice()-sliceCount+1
+	minute, now := make(map[string]Tally), t.slice()
 	for id, h := range t.own {
 		var sum Tally
-		for i := range h.slices {
-			switch {
-			case h.number[i] >= oldest+sliceCount/2:
-				sum.AddRecent(&h.slices[i])
-			case h.number[i] >= oldest:
-				sum.Add(&h.slices[i])
+		for age, slice := range h.minute.ByAge(now) {
+			if age < sliceCount/2 {
+				sum.AddRecent(slice)
+			} else {
+				sum.Add(slice)
 			}
 		}
 		if sum[Slices] > 0 {
@@ -240,25 +234,22 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 	lags := make(map[string]Lag)
 	nodeFaults := make(map[string]NodeFaults)
 	obstacles := make(map[string]string)
-	var missing []string
 	var trials []trial.Report
-	for node, text := range reports {
-		var r report
-		if json.Unmarshal(text, &r) != nil || r.Backends == nil || len(r.Backends) > maxBackends {
-			missing = append(missing, node)
-			continue
+	missing := window.Merge(reports, func(node string, r *report) bool {
+		if r.Backends == nil || len(r.Backends) > maxBackends {
+			return false
 		}
 		addNode(sum, r.Backends)
-		addSplitObstacles(obstacles, &r)
+		addSplitObstacles(obstacles, r)
 		trials = append(trials, r.Trials)
 		lags[node] = r.Lag
 		nodeFaults[node] = r.Faults
 		if len(r.RefusedFiles) > 0 {
 			refusedFiles[node] = ExplainRefusals(r.RefusedFiles, r.Refusals)
 		}
-	}
+		return true
+	})
 	t.Trials.SetPeers(trials)
-	slices.Sort(missing)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.peers, t.missing = sum, missing

@@ -11,6 +11,7 @@ import (
 	"strconv"
 
 	"kvca/proxy/status/requestlog"
+	"kvca/proxy/status/window"
 )
 
 // This file serves the dashboard's data as JSON: /live, /decisions and /requests. A History keeps the node's recent traffic, in one
@@ -125,20 +126,15 @@ func (l *History) ServeLive(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	now := l.sample()
-	seconds := uint16(min(max(now-int64(since)+1, 0), window))
+	seconds := uint16(min(max(now-int64(since)+1, 0), keptSeconds))
 	// The percentiles of the oldest second that is asked for take in the nine seconds before it.
-	needed := min(seconds+recentSeconds-1, window)
+	needed := min(seconds+recentSeconds-1, keptSeconds)
 	sum := l.ownReport(now, needed)
-	a := liveResponse{Now: now, Window: window, Nodes: 1}
+	a := liveResponse{Now: now, Window: keptSeconds, Nodes: 1}
 	if scope == "cluster" && l.cfg.AskPeers != nil {
-		for node, text := range l.cfg.AskPeers(r.Context(), needed) {
-			if sum.addPeer(text) {
-				a.Nodes++
-			} else {
-				a.MissingNodes = append(a.MissingNodes, node)
-			}
-		}
-		slices.Sort(a.MissingNodes)
+		reports := l.cfg.AskPeers(r.Context(), needed)
+		a.MissingNodes = window.Merge(reports, sum.addPeer)
+		a.Nodes += len(reports) - len(a.MissingNodes)
 	}
 	a.setTraffic(sum, seconds)
 	writeJSON(w, a)

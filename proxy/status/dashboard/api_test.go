@@ -48,13 +48,13 @@ func TestLiveAnswersFromASecondOn(t *testing.T) {
 
 func TestAnAnswerNeverHasMoreThanTenMinutes(t *testing.T) {
 	l, c := newLive()
-	for range 2 * window {
+	for range 2 * keptSeconds {
 		l.Ended(sampleRecord())
 		c.at = c.at.Add(time.Second)
 	}
 	var a liveResponse
 	get(t, l.ServeLive, "/live", &a)
-	if len(a.List) != window || a.Minute.Over != 60 || a.Minute.Requests != 60 {
+	if len(a.List) != keptSeconds || a.Minute.Over != 60 || a.Minute.Requests != 60 {
 		t.Errorf("%d seconds, minute %+v", len(a.List), a.Minute)
 	}
 }

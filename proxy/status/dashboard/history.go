@@ -14,6 +14,7 @@ import (
 	"kvca/proxy/status/accounting"
 	"kvca/proxy/status/observe"
 	"kvca/proxy/status/requestlog"
+	"kvca/proxy/status/window"
 	"kvca/router/plan"
 )
 
@@ -43,8 +44,7 @@ type History struct {
 
 	traffic struct {
 		sync.Mutex
-		bucketRing
-		models modelTraffic
+		recentTraffic
 	}
 	recent struct {
 		sync.Mutex
@@ -67,7 +67,7 @@ func NewHistory(c HistoryConfig) *History {
 		c.Now = time.Now
 	}
 	l := &History{cfg: c, requests: requestlog.New(c.Now(), c.Unfinished)}
-	l.traffic.models = make(modelTraffic)
+	l.traffic.recentTraffic = newRecentTraffic()
 	return l
 }
 
@@ -78,9 +78,7 @@ func (l *History) Ended(r *observe.Record) {
 	l.requests.Add(r)
 	at := l.cfg.Now().Unix()
 	l.traffic.Lock()
-	b := l.traffic.now(at)
-	b.add(r)
-	l.traffic.models.add(b.at, r)
+	l.traffic.add(at, r)
 	l.traffic.Unlock()
 	if r.Decision == nil {
 		return
@@ -118,22 +116,27 @@ func (l *History) tick() {
 	l.detail.Store(details)
 }
 
-// sample records the current request counts and returns the Unix second.
+// sample records the current request counts, forgets idle models, and returns the Unix second.
 func (l *History) sample() int64 {
 	at, inFlight, queued := l.cfg.Now().Unix(), l.cfg.InFlight(), l.cfg.Queued()
 	l.traffic.Lock()
 	defer l.traffic.Unlock()
 	b := l.traffic.now(at)
 	b.inFlight, b.queued = max(b.inFlight, inFlight), max(b.queued, queued)
-	l.traffic.models.dropIdle(b.at)
-	return b.at
+	now := l.traffic.all.Newest()
+	maps.DeleteFunc(l.traffic.models, func(_ string, m *window.Ring[bucket]) bool { return m.Newest() < now-minuteSeconds })
+	return now
 }
 
 // second copies one second's bucket.
 func (l *History) second(at int64, b *bucket) bool {
 	l.traffic.Lock()
 	defer l.traffic.Unlock()
-	return l.traffic.get(at, b)
+	kept := l.traffic.all.Get(at)
+	if kept != nil {
+		*b = *kept
+	}
+	return kept != nil
 }
 
 // decision copies one decision.
@@ -201,8 +204,8 @@ func (s *histogram) quantile(q float64) time.Duration {
 	return 0
 }
 
-// window is how many seconds are kept.
-const window = 600
+// keptSeconds is the length of the history.
+const keptSeconds = 600
 
 // reasons are those that a decision may have, in the order of bucket.reasons.
 var reasons = [...]plan.Reason{
@@ -212,7 +215,6 @@ var reasons = [...]plan.Reason{
 
 // bucket holds one second's finished requests and its peak concurrency.
 type bucket struct {
-	at int64 // since 1970; 0 for none
 	// errors are the requests that failed, and refused those that were refused, invalid or abandoned. degraded counts the decisions that
 	// were made without an answer from the node that owns the backend.
 	requests, errors, refused, degraded uint32
@@ -265,36 +267,6 @@ func (s *bucket) merge(o *bucket) {
 	s.firstByte.merge(&o.firstByte)
 }
 
-// bucketRing is the ring of the last ten minutes.
-type bucketRing struct {
-	newest int64
-	ring   [window]bucket
-}
-
-// now returns the bucket for the second at. If the clock went back a little, it returns the newest
-// bucket. If it went back beyond the window, it clears the ring.
-func (s *bucketRing) now(at int64) *bucket {
-	at = max(at, 1)
-	if at <= s.newest-window {
-		*s = bucketRing{}
-	}
-	s.newest = max(s.newest, at)
-	b := &s.ring[s.newest%window]
-	if b.at != s.newest {
-		*b = bucket{at: s.newest}
-	}
-	return b
-}
-
-// get copies the bucket of the second at into b, or returns false.
-func (s *bucketRing) get(at int64, b *bucket) bool {
-	if at < 1 || at > s.newest || at <= s.newest-window {
-		return false
-	}
-	*b = s.ring[at%window]
-	return b.at == at
-}
-
 const (
 	// maxModels bounds the models that a node counts apart, at 50 kB each. Further ones count under
 	// the empty name, with the requests that have no model.
@@ -302,37 +274,37 @@ const (
 	minuteSeconds = 60
 )
 
-// modelRing holds one model's last minute and the second under way.
-type modelRing struct {
-	newest int64
-	ring   [minuteSeconds + 1]bucket
+// recentTraffic is a node's last ten minutes, with a bucket for each second of Unix time.
+type recentTraffic struct {
+	all window.Ring[bucket]
+	// models has those with a request in the last minute, by name. Each has that minute, and the second under way.
+	models map[string]*window.Ring[bucket]
 }
 
-// modelTraffic has the models with a request in the last minute, by name.
-type modelTraffic map[string]*modelRing
+func newRecentTraffic() recentTraffic {
+	return recentTraffic{window.New[bucket](keptSeconds), make(map[string]*window.Ring[bucket])}
+}
 
-// add counts a request that ended in the Unix second at.
-func (t modelTraffic) add(at int64, r *observe.Record) {
+// now returns the bucket for the second at. If the clock went back a little, it returns the newest
+// bucket. If it went back beyond the window, it starts afresh.
+func (t *recentTraffic) now(at int64) *bucket {
+	if at <= t.all.Newest()-keptSeconds {
+		*t = newRecentTraffic()
+	}
+	return t.all.At(at)
+}
+
+// add counts a request that ended in the second at.
+func (t *recentTraffic) add(at int64, r *observe.Record) {
+	t.now(at).add(r)
 	name := r.Model
-	if len(t) >= maxModels && t[name] == nil {
+	if len(t.models) >= maxModels && t.models[name] == nil {
 		name = ""
 	}
-	m := t[name]
-	if m == nil {
-		m = new(modelRing)
-		t[name] = m
+	if t.models[name] == nil {
+		t.models[name] = new(window.New[bucket](minuteSeconds + 1))
 	}
-	m.newest = at
-	b := &m.ring[at%int64(len(m.ring))]
-	if b.at != at {
-		*b = bucket{at: at}
-	}
-	b.add(r)
-}
-
-// dropIdle forgets the models without a request in the minute up to now.
-func (t modelTraffic) dropIdle(now int64) {
-	maps.DeleteFunc(t, func(_ string, m *modelRing) bool { return m.newest < now-minuteSeconds || m.newest > now })
+	t.models[name].At(t.all.Newest()).add(r)
 }
 
 // modelMinutes sums up each model's 60 seconds before now. It holds the lock for one model at a time.
@@ -344,8 +316,8 @@ func (l *History) modelMinutes(now int64) map[string]bucket {
 	for name, m := range models {
 		var sum bucket
 		l.traffic.Lock()
-		for i := range m.ring {
-			if b := &m.ring[i]; b.at >= now-minuteSeconds && b.at < now {
+		for age, b := range m.ByAge(now) {
+			if age > 0 {
 				sum.merge(b)
 			}
 		}

@@ -69,35 +69,18 @@ func TestASecondCountsWhatEndedInIt(t *testing.T) {
 	}
 }
 
-// TestSecondsAreAsIfNoneWereEverDropped compares the ring with a map that keeps
-// everything, while the clock jumps.
-func TestSecondsAreAsIfNoneWereEverDropped(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		var ring bucketRing
-		all := map[int64]uint32{}
-		newest, at := int64(0), int64(1_764_000_000)
-		for range rapid.IntRange(1, 100).Draw(t, "steps") {
-			at = max(at+rapid.Int64Range(-700, 700).Draw(t, "jump"), -3)
-			if at <= newest-window {
-				clear(all)
-				newest = 0
-			}
-			newest = max(newest, at, 1)
-			all[newest]++
-			ring.now(at).requests++
+func TestHistoryStartsAfreshOnlyIfTheClockGoesBackBeyondIt(t *testing.T) {
+	for back, want := range map[time.Duration]uint32{time.Minute: 2, time.Hour: 1} {
+		l, c := newLive()
+		l.Ended(sampleRecord())
+		c.at = c.at.Add(-back)
+		l.Ended(sampleRecord())
+		var s bucket
+		now := l.sample()
+		if ofModel := l.modelMinutes(now + 1)["m"]; !l.second(now, &s) || s.requests != want || ofModel.requests != want {
+			t.Errorf("%v back: %d requests, and %d of the model; want %d", back, s.requests, ofModel.requests, want)
 		}
-		var b bucket
-		for s := newest - window - 2; s <= newest+2; s++ {
-			had := ring.get(s, &b)
-			want := all[s]
-			if s <= newest-window {
-				want = 0
-			}
-			if had != (want > 0) || had && b.requests != want {
-				t.Fatalf("second %d of %d: %v, %d requests, want %d", s, newest, had, b.requests, want)
-			}
-		}
-	})
+	}
 }
 
 func TestQuantilesAreWithinASixteenth(t *testing.T) {

@@ -30,7 +30,7 @@ func (l *History) Report(seconds uint16) []byte {
 func (l *History) ownReport(now int64, seconds uint16) *report {
 	r := &report{Seconds: make(map[int64]bucket), Models: l.modelMinutes(now)}
 	var b bucket
-	for age := range int64(min(max(seconds, minuteSeconds+1), window)) {
+	for age := range int64(min(max(seconds, minuteSeconds+1), keptSeconds)) {
 		if !l.second(now-age, &b) {
 			continue
 		}
@@ -45,11 +45,9 @@ func (l *History) ownReport(now int64, seconds uint16) *report {
 	return r
 }
 
-// addPeer adds a peer's encoded report. If that is missing or malformed, it changes nothing and
-// returns false.
-func (r *report) addPeer(text []byte) bool {
-	var peer report
-	if json.Unmarshal(text, &peer) != nil || len(peer.Seconds) > window || len(peer.Models) > maxModels+1 {
+// addPeer adds a peer's report, as window.Merge asks.
+func (r *report) addPeer(_ string, peer *report) bool {
+	if len(peer.Seconds) > keptSeconds || len(peer.Models) > maxModels+1 {
 		return false
 	}
 	for age, b := range peer.Seconds {

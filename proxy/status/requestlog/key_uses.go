@@ -1,10 +1,11 @@
 package requestlog
 
 import (
-	"encoding/json"
 	"maps"
 	"slices"
 	"time"
+
+	"kvca/proxy/status/window"
 )
 
 // KeyUsesQuery asks a peer's Log.Report for its KeyUses.
@@ -53,17 +54,16 @@ func (l *Log) KeyUses() *KeyUses {
 
 // AddPeers merges the peers' answers to KeyUsesQuery, by their names. An answer is nil for a peer that gave none.
 func (u *KeyUses) AddPeers(reports map[string][]byte) {
-	for _, node := range slices.Sorted(maps.Keys(reports)) {
-		var peer KeyUses
-		if json.Unmarshal(reports[node], &peer) != nil || peer.Last == nil {
-			u.MissingNodes = append(u.MissingNodes, node)
-			continue
+	u.MissingNodes = window.Merge(reports, func(_ string, peer *KeyUses) bool {
+		if peer.Last == nil {
+			return false
 		}
 		u.KnownSince = later(u.KnownSince, peer.KnownSince)
 		for key, at := range peer.Last {
 			u.Last[key] = later(u.Last[key], at)
 		}
-	}
+		return true
+	})
 }
 
 func later(a, b time.Time) time.Time {
