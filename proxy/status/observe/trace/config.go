@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp"
 	"golang.org/x/net/http/httpguts"
 
 	"kvca/internal/document"
@@ -84,11 +85,11 @@ const defaultTimeout = 10 * time.Second
 // environment holds the exporter's settings from OpenTelemetry's variables. Platforms often set
 // those for all programs, so unusable values cause warnings and never stop the node.
 type environment struct {
-	endpoint *url.URL // nil for none
-	header   http.Header
-	gzip     bool
-	timeout  time.Duration
-	faults   []error // without values that may be secret
+	endpoint    *url.URL          // nil for none
+	headers     map[string]string // by their canonical names
+	compression otlptracehttp.Compression
+	timeout     time.Duration
+	faults      []error // without values that may be secret
 }
 
 // variable returns an exporter variable, preferring the one for traces, and its name.
@@ -108,7 +109,7 @@ func switchedOff() bool {
 
 // readEnvironment reads the variables, except the endpoint if ownEndpoint is set.
 func readEnvironment(ownEndpoint bool) *environment {
-	e := &environment{header: make(http.Header), timeout: defaultTimeout}
+	e := &environment{headers: make(map[string]string), timeout: defaultTimeout}
 	if !ownEndpoint {
 		e.readEndpoint()
 		if e.endpoint == nil {
@@ -123,7 +124,7 @@ func readEnvironment(ownEndpoint bool) *environment {
 	e.readHeaders()
 	switch compression, from := variable("COMPRESSION"); compression {
 	case "gzip":
-		e.gzip = true
+		e.compression = otlptracehttp.GzipCompression
 	case "", "none":
 	default:
 		e.fault("%s: %q is not gzip or none", from, compression)
@@ -178,7 +179,7 @@ func parseEndpoint(text string) (*url.URL, error) {
 // readHeaders takes all headers or none.
 func (e *environment) readHeaders() {
 	text, from := variable("HEADERS")
-	headers := make(http.Header)
+	headers := make(map[string]string)
 	for pair := range strings.SplitSeq(text, ",") {
 		if strings.TrimSpace(pair) == "" {
 			continue
@@ -193,9 +194,9 @@ func (e *environment) readHeaders() {
 			e.fault("%s: %s %v", from, name, err)
 			return
 		}
-		headers.Set(name, value)
+		headers[http.CanonicalHeaderKey(name)] = value
 	}
-	e.header = headers
+	e.headers = headers
 }
 
 // newClient returns the collector's client, or nil if there is none. Settings override variables.
@@ -221,11 +222,7 @@ func newClient(cfg *Config) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &client{url: target.String(), header: e.header, gzip: e.gzip, timeout: e.timeout, files: files}
-	c.header.Set("Content-Type", "application/x-protobuf")
-	c.header.Set("User-Agent", cmp.Or(c.header.Get("User-Agent"), "kvca/"+cfg.Version))
-	if c.gzip {
-		c.header.Set("Content-Encoding", "gzip")
-	}
-	return c, nil
+	e.headers["User-Agent"] = cmp.Or(e.headers["User-Agent"], "kvca/"+cfg.Version)
+	c := &client{url: target, timeout: e.timeout, files: files}
+	return c, c.start(e)
 }

@@ -29,15 +29,6 @@
 //   - OTEL_SERVICE_NAME, OTEL_RESOURCE_ATTRIBUTES, OTEL_BSP_* and OTEL_SPAN_*_LIMIT
 //   - OTEL_SDK_DISABLED=true and OTEL_TRACES_EXPORTER=none, which switch traces off
 //
-// # Why not otlptracehttp
-//
-// OpenTelemetry's own HTTP client (v1.48.0) can't keep three things that operators rely on:
-//
-//   - The counts of sent and dropped spans. Its error has the number of rejected spans only in an internal type, and
-//     a collector's mere warning is an error too.
-//   - The endpoint as it was given. It drops the URL's query.
-//   - One log. It always reads the variables itself, and by default prints their faults past Config.Logger.
-//
 // # States and bounds
 //
 // A Tracer owns the SDK's one exporting goroutine and ends it in Close. Spans that have ended wait in a

@@ -2,12 +2,15 @@ package trace
 
 import (
 	"io"
-	"log/slog"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"kvca/cmd/kvca/test/simtest"
 )
 
 func TestFailedExportNamesItsCauseButNotTheURL(t *testing.T) {
@@ -21,14 +24,57 @@ func TestFailedExportNamesItsCauseButNotTheURL(t *testing.T) {
 			}
 		}))
 		defer server.Close()
-		c, err := newClient(&Config{Endpoint: server.URL + "/?key=s3cret", Logger: slog.New(slog.DiscardHandler)})
-		if err != nil {
-			t.Fatal(err)
+		t.Setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "200") // too short for a retry
+		if cause := causeOfLoss(t, server.URL+"/s3cret?key=s3cret"); !strings.Contains(cause, want) || strings.Contains(cause, "s3cret") {
+			t.Errorf("got %q, want %q", cause, want)
 		}
-		err = c.post(t.Context(), nil)
-		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "s3cret") {
-			t.Errorf("got %v, want %q", err, want)
+	}
+}
+
+// causeOfLoss sends one span, and returns why it was lost, or "".
+func causeOfLoss(t *testing.T, endpoint string) string {
+	t.Helper()
+	tracer := begin(t, &collector{Server: &httptest.Server{URL: endpoint}}, nil)
+	tracer.Start(request(), time.Now()).End(ended())
+	if err := tracer.Close(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return tracer.RecentLoss().Cause
+}
+
+func TestOnlyTheStatusAndRejectedSpansOfAnAnswerCount(t *testing.T) {
+	for name, c := range map[string]struct {
+		status     int
+		body, want string
+	}{
+		"a warning":      {http.StatusOK, "\x0a\x04\x12\x02hm", ""},
+		"a broken body":  {http.StatusOK, "\x0a\x7f", ""},
+		"a quoted key":   {http.StatusUnauthorized, "no such key: s3cret", "the collector answered 401 Unauthorized"},
+		"a redirect":     {http.StatusTemporaryRedirect, "", "the collector answered 307 Temporary Redirect"},
+		"a long absence": {http.StatusServiceUnavailable, "", "the collector answered 503 Service Unavailable"},
+	} {
+		var requests atomic.Int64
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			requests.Add(1)
+			if r.URL.RequestURI() != "/v1/traces?key=s3cret" || r.UserAgent() != "kvca/1.2.3" {
+				t.Errorf("%s asks for %s", r.UserAgent(), r.URL)
+			}
+			maps.Copy(w.Header(), http.Header{"Content-Type": {"application/x-protobuf"}, "Location": {"/elsewhere"}, "Retry-After": {"60"}})
+			w.WriteHeader(c.status)
+			io.WriteString(w, c.body)
+		}))
+		defer server.Close()
+		if got := causeOfLoss(t, server.URL+"?key=s3cret"); got != c.want || requests.Load() != 1 {
+			t.Errorf("%s: got %q after %d requests, want %q after one", name, got, requests.Load(), c.want)
 		}
+	}
+}
+
+func TestVariablesForOtherProgramsDoNotReachTheExporter(t *testing.T) {
+	t.Setenv("OTEL_EXPORTER_OTLP_CERTIFICATE", simtest.WriteFile(t, "pem", simtest.NewAuthority(t, "unused").PEM))
+	t.Setenv("OTEL_EXPORTER_OTLP_PROTOCOL", "http/json")
+	if cause := causeOfLoss(t, newCollector(t).URL); cause != "" {
+		t.Error(cause)
 	}
 }
 

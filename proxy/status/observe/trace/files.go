@@ -18,12 +18,11 @@ import (
 	"kvca/internal/filewatch"
 )
 
-// This file follows the files that the collector's client needs: its headers, its authorities and its certificate.
-
 // headersFlag names Config.HeadersFile in logs and in status.
 const headersFlag = "--trace-headers-file"
 
-// collectorFiles holds what those files say, and the HTTP client that fits them. Each file may be nil.
+// collectorFiles follows the files with the collector's headers and authorities and with this node's certificate. It has the transport that
+// fits them. Each file may be nil.
 type collectorFiles struct {
 	headers     *credentials.File[http.Header]
 	authorities *credentials.File[x509.CertPool]
@@ -31,7 +30,7 @@ type collectorFiles struct {
 	bySetting   map[string]credentials.Follower
 
 	mu           sync.Mutex // guards what follows
-	http         *http.Client
+	http         *http.Transport
 	certificates credentials.Snapshot // that http was made with
 }
 
@@ -81,7 +80,7 @@ func (f *collectorFiles) parseHeadersFile(paths []string, contents [][]byte) (*h
 	for name, value := range values {
 		header.Set(name, value)
 	}
-	header.Del("Content-Type") // the client sets both for its own encoding
+	header.Del("Content-Type") // the exporter sets both for its own encoding
 	header.Del("Content-Encoding")
 	return &header, nil
 }
@@ -93,8 +92,8 @@ func (f *collectorFiles) addHeaders(h http.Header) {
 	}
 }
 
-// client returns an HTTP client with the current certificates.
-func (f *collectorFiles) client() *http.Client {
+// transport returns one with the current certificates.
+func (f *collectorFiles) transport() *http.Transport {
 	now := credentials.Snapshot{Authorities: f.authorities.Load(), Certificate: f.certificate.Load()}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -104,11 +103,9 @@ func (f *collectorFiles) client() *http.Client {
 	if f.http != nil {
 		f.http.CloseIdleConnections()
 	}
-	transport := http.DefaultTransport.(*http.Transport).Clone()
-	transport.TLSClientConfig = now.TLS()
-	transport.MaxConnsPerHost = 2
-	// Redirects could leak a key in the headers.
-	f.http = &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	f.http = http.DefaultTransport.(*http.Transport).Clone()
+	f.http.TLSClientConfig = now.TLS()
+	f.http.MaxConnsPerHost = 2
 	f.certificates = now
 	return f.http
 }

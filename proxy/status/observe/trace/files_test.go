@@ -3,6 +3,7 @@ package trace
 import (
 	"io"
 	"log"
+	"net/http"
 	"net/http/httptest"
 	"os"
 	"slices"
@@ -68,7 +69,7 @@ func TestCollectorsCertificatesAreFollowed(t *testing.T) {
 		t.Setenv(name, simtest.WriteFile(t, "pem", text))
 	}
 	tracer := begin(t, c, nil)
-	if _, err := tracer.files.client().Get(c.URL); err == nil {
+	if _, err := (&http.Client{Transport: tracer.files.transport()}).Get(c.URL); err == nil {
 		t.Fatal("the old certificates are accepted")
 	}
 	for name, text := range files(renewed) {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
-	"errors"
 	"io"
 	"log/slog"
 	"net/http"
@@ -533,16 +532,6 @@ func TestEndpointOfAVariableThatCannotBeUsedMeansNoTraces(t *testing.T) {
 			t.Errorf("%s, protocol %q: tracer %v, error %v, log\n%s", c.endpoint, c.protocol, tracer, err, &log)
 		}
 	}
-}
-
-func FuzzRejected(f *testing.F) {
-	f.Add([]byte{0x0a, 0x06, 0x08, 0x02, 0x12, 0x02, 'n', 'o'})
-	f.Fuzz(func(t *testing.T, answer []byte) {
-		var some *rejectedError
-		if err := partialFailure(answer); err != nil && (!errors.As(err, &some) || some.spans < 1 || len(some.message) > maxValue) {
-			t.Errorf("%v", err)
-		}
-	})
 }
 
 func FuzzParseHeaders(f *testing.F) {

@@ -11,7 +11,6 @@ import (
 
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/codes"
-	"go.opentelemetry.io/otel/exporters/otlp/otlptrace"
 	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/sdk/resource"
 	sdk "go.opentelemetry.io/otel/sdk/trace"
@@ -45,7 +44,7 @@ func New(cfg Config) (*Tracer, error) {
 		return nil, nil
 	}
 	metrics := newMetrics(cfg.Registerer)
-	e := newExporter(otlptrace.NewUnstarted(client), cfg.Logger, metrics)
+	e := newExporter(client, cfg.Logger, metrics)
 	q := newQueue(e, metrics)
 	options := []sdk.TracerProviderOption{
 		sdk.WithSpanProcessor(q), sdk.WithResource(newResource(&cfg)), sdk.WithRawSpanLimits(limits()),
