@@ -2,7 +2,6 @@ package node
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -10,7 +9,6 @@ import (
 	"net"
 	"slices"
 	"sync/atomic"
-	"time"
 
 	"kvca/cluster"
 	"kvca/cluster/agent"
@@ -28,7 +26,6 @@ import (
 	"kvca/cmd/kvca/node/probesync"
 	"kvca/internal/filewatch"
 	"kvca/internal/socket"
-	"kvca/internal/timing"
 	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/control"
@@ -321,45 +318,4 @@ func (p *peers) peerBackends() (list []control.PeerBackend, complete bool) {
 		}
 	}
 	return list, complete
-}
-
-// Nodes with different values of --max-active would not share the engines: the one with the higher limit takes all room that
-// becomes free, and the other's clients get no answer. So all nodes use the value of one of them.
-
-const (
-	// followsMaxActive is a compared setting without a value. Peers of release 0.12.0 let a node without it lead.
-	followsMaxActive = "follows max-active"
-	// followEvery is how soon a node notices another value.
-	followEvery = 250 * time.Millisecond
-)
-
-// followMaxActive keeps the cluster's --max-active in force, until ctx ends.
-func (n *Node) followMaxActive(ctx context.Context) {
-	for range timing.Ticks(ctx, followEvery) {
-		n.useLeadingMaxActive()
-	}
-}
-
-func (n *Node) useLeadingMaxActive() {
-	n.applying.Lock()
-	defer n.applying.Unlock()
-	cfg := n.current.Load().Proxy
-	peer := ""
-	cfg.MaxActive, peer = n.leadingMaxActive(cfg.MaxActive)
-	if cfg.MaxActive != n.proxy.MaxActive() && n.proxy.Reconfigure(cfg) == nil { // the rest of cfg is in force, and so valid
-		n.log.Info("using the cluster's max-active", "max_active", config.FormatMaxActive(cfg.MaxActive), "of_node", cmp.Or(peer, cfg.Node))
-	}
-}
-
-// leadingMaxActive returns the value that is to be in force, and the peer that has set it, or "" for this node's own.
-func (n *Node) leadingMaxActive(own int) (value int, peer string) {
-	if n.peers == nil {
-		return own, ""
-	}
-	peer, text := n.peers.Settings.LeadingSetting("max-active")
-	value, err := config.ParseMaxActive(cmp.Or(text, "0"))
-	if peer == "" || err != nil {
-		return own, ""
-	}
-	return value, peer
 }

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -101,17 +100,6 @@ func (l *learner) precedence(s *config.Settings) settingsync.Precedence {
 		return settingsync.Apart
 	}
 	return settingsync.Configured
-}
-
-// hasClustersMaxActive reports whether the node's --max-active is that of the cluster's settings.
-func (l *learner) hasClustersMaxActive(s *config.Settings) bool {
-	text, isOwn := l.sync.SettingsInForce()
-	var inForce config.Learned
-	if isOwn || json.Unmarshal(text, &inForce) != nil {
-		return isOwn
-	}
-	value, err := config.ParseMaxActive(cmp.Or(strings.Join(inForce.Values["max-active"], ""), "0"))
-	return err == nil && value == s.Proxy.MaxActive
 }
 
 // conflictGrace is how long a source's keys file may differ from the tenants in force without a finding. Two nodes read the same edit up

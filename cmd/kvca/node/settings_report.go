@@ -257,7 +257,6 @@ func (r *settingsReporter) publish(withFleet bool) {
 	if tenants := r.node.tenants.Load(); tenants != nil {
 		current.tenants = tenants.Roster()
 	}
-	// Of the nodes that have the cluster's --max-active, the oldest leads. So a node with rules of its own never does.
 	mayLead := learner.hasClustersMaxActive(current.settings)
 	if current == r.published && mayLead == r.mayLead && !withFleet {
 		return

@@ -1,0 +1,65 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"strings"
+	"time"
+
+	"kvca/cmd/kvca/node/config"
+	"kvca/internal/timing"
+)
+
+const (
+	// followsMaxActive is a compared setting without a value. Peers of release 0.12.0 let a node without it lead.
+	followsMaxActive = "follows max-active"
+	// followEvery is how soon a node notices another value.
+	followEvery = 250 * time.Millisecond
+)
+
+// followMaxActive keeps the cluster's --max-active in force, until ctx ends. Nodes with different values would not share the engines: the
+// one with the higher limit takes all room that becomes free, and the other's clients get no answer.
+//
+// Package settingsync decides whose files count. Each node tells its peers whether its own value is that of those files, and all take the
+// value of the oldest node that has it. Only if no live node has it, as after the source has left for good, does the oldest of all decide.
+func (n *Node) followMaxActive(ctx context.Context) {
+	for range timing.Ticks(ctx, followEvery) {
+		n.useLeadingMaxActive()
+	}
+}
+
+func (n *Node) useLeadingMaxActive() {
+	n.applying.Lock()
+	defer n.applying.Unlock()
+	cfg := n.current.Load().Proxy
+	peer := ""
+	cfg.MaxActive, peer = n.leadingMaxActive(cfg.MaxActive)
+	if cfg.MaxActive != n.proxy.MaxActive() && n.proxy.Reconfigure(cfg) == nil { // the rest of cfg is in force, and so valid
+		n.log.Info("using the cluster's max-active", "max_active", config.FormatMaxActive(cfg.MaxActive), "of_node", cmp.Or(peer, cfg.Node))
+	}
+}
+
+// leadingMaxActive returns the value that is to be in force, and the peer that has set it, or "" for this node's own.
+func (n *Node) leadingMaxActive(own int) (value int, peer string) {
+	if n.peers == nil {
+		return own, ""
+	}
+	peer, text := n.peers.Settings.LeadingSetting("max-active")
+	value, err := config.ParseMaxActive(cmp.Or(text, "0"))
+	if peer == "" || err != nil {
+		return own, ""
+	}
+	return value, peer
+}
+
+// hasClustersMaxActive reports whether the node's --max-active is that of the cluster's settings.
+func (l *learner) hasClustersMaxActive(s *config.Settings) bool {
+	text, isOwn := l.sync.SettingsInForce()
+	var inForce config.Learned
+	if isOwn || json.Unmarshal(text, &inForce) != nil {
+		return isOwn
+	}
+	value, err := config.ParseMaxActive(cmp.Or(strings.Join(inForce.Values["max-active"], ""), "0"))
+	return err == nil && value == s.Proxy.MaxActive
+}
