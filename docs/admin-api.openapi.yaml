@@ -1299,7 +1299,7 @@ components:
               timeline: { type: array, items: { $ref: "#/components/schemas/Span" } }
         nodes: { type: integer, description: How many were searched. }
         missing_nodes: { type: array, items: { type: string } }
-        outdated_nodes: { type: array, items: { type: string }, description: Missing nodes whose release can't search. }
+        outdated_nodes: { type: array, items: { type: string }, description: Never set. Every node of a cluster can search. }
     RecentRequest:
       type: object
       required: [request_id, node, time, endpoint, model, result, status, streamed, duration_ms, main_delay, timeline, backend, attempts,

@@ -179,9 +179,6 @@ func (h *handshake) callNode(token []byte) (*Peer, error) {
 	} else if theirs != nil {
 		return nil, theirs
 	}
-	if node.nonce == (nonce{}) {
-		return nil, fmt.Errorf("node %s does not support agents: it runs an older version", node.Node)
-	}
 	version, err := negotiateVersion(&h.self, node)
 	if err != nil {
 		return nil, err

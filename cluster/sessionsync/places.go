@@ -39,8 +39,6 @@ type Places struct {
 type placesPeer struct {
 	// toldOpen says that it may believe that this node has open places.
 	toldOpen atomic.Bool
-	// takesLandmarks says that it has sent wire.TakesLandmarks over its present link.
-	takesLandmarks atomic.Bool
 	// isListing says that the list of all its open places has begun, and not ended.
 	isListing atomic.Bool
 }
@@ -54,12 +52,9 @@ func (s *Places) Register(host *cluster.Host) cluster.Hooks {
 	s.peer = cluster.PeerState(host, func(*cluster.Peer) *placesPeer { return new(placesPeer) })
 	return cluster.Hooks{
 		Kinds: []byte{wire.Places}, Handle: s.handle, Flush: s.flush, Resync: s.resync,
-		// An empty frame tells the peer what this node can read.
-		LinkUp: func(p *cluster.Peer) { s.send(p, 0, s.encoder(nil)) },
-		LinkDown: func(p *cluster.Peer) {
-			s.peer(p).takesLandmarks.Store(false)
-			s.DropOpen(p.Name(), host.Now())
-		},
+		// A peer of release 0.12.0 sends no landmarks before it has had a frame.
+		LinkUp:   func(p *cluster.Peer) { s.send(p, 0, s.encode(nil)) },
+		LinkDown: func(p *cluster.Peer) { s.DropOpen(p.Name(), host.Now()) },
 	}
 }
 
@@ -97,7 +92,7 @@ func (s *Places) flush() func(*cluster.Peer) {
 	if len(pending) == 0 {
 		return nil
 	}
-	frames := s.encoder(pending)
+	frames := s.encode(pending)
 	return func(to *cluster.Peer) {
 		s.peer(to).toldOpen.Store(true)
 		s.send(to, 0, frames)
@@ -108,26 +103,12 @@ func (s *Places) flush() func(*cluster.Peer) {
 func (s *Places) resync(to *cluster.Peer, _ bool, _ time.Duration) {
 	open := s.Open()
 	if s.peer(to).toldOpen.Swap(len(open) > 0) || len(open) > 0 {
-		s.send(to, wire.ReplacesOpen, s.encoder(open[:min(len(open), maxPending)]))
-	}
-}
-
-// placeFrames returns the frames of some places, with or without their landmarks.
-type placeFrames func(withLandmarks bool) [][]byte
-
-// encoder encodes each form once, when a peer needs it.
-func (s *Places) encoder(places []session.Place) placeFrames {
-	forms := make(map[bool][][]byte)
-	return func(withLandmarks bool) [][]byte {
-		if forms[withLandmarks] == nil {
-			forms[withLandmarks] = s.encode(places, withLandmarks)
-		}
-		return forms[withLandmarks]
+		s.send(to, wire.ReplacesOpen, s.encode(open[:min(len(open), maxPending)]))
 	}
 }
 
 // encode returns the bodies of at least one frame, without their flags.
-func (s *Places) encode(places []session.Place, withLandmarks bool) [][]byte {
+func (s *Places) encode(places []session.Place) [][]byte {
 	if len(places) == 0 {
 		return [][]byte{nil}
 	}
@@ -140,9 +121,7 @@ func (s *Places) encode(places []session.Place, withLandmarks bool) [][]byte {
 			p.Since = now - p.Since
 			backend, _ := s.host.BackendKey(p.Backend) // peers find no backend for 0
 			frame = wire.AppendPlace(frame, &wire.Place{Place: p, Backend: backend})
-			if withLandmarks {
-				frame = wire.AppendLandmarks(frame, p.Landmarks)
-			}
+			frame = wire.AppendLandmarks(frame, p.Landmarks)
 		}
 		frames = append(frames, frame)
 	}
@@ -150,15 +129,12 @@ func (s *Places) encode(places []session.Place, withLandmarks bool) [][]byte {
 }
 
 // send gives the first frame the flags. The lane is that of the queue's messages, which must not overtake.
-func (s *Places) send(to *cluster.Peer, flags byte, frames placeFrames) {
+func (s *Places) send(to *cluster.Peer, flags byte, frames [][]byte) {
 	if !to.Linked() {
 		return
 	}
-	flags |= wire.TakesLandmarks
-	if s.peer(to).takesLandmarks.Load() {
-		flags |= wire.HasLandmarks
-	}
-	for _, frame := range frames(flags&wire.HasLandmarks != 0) {
+	flags |= wire.TakesLandmarks | wire.HasLandmarks
+	for _, frame := range frames {
 		to.Send(link.Urgent, wire.Places, []byte{flags}, frame)
 		flags &^= wire.ReplacesOpen
 	}
@@ -167,7 +143,6 @@ func (s *Places) send(to *cluster.Peer, flags byte, frames placeFrames) {
 func (s *Places) handle(from *cluster.Peer, kind byte, body []byte) {
 	now, r := s.host.Now(), wire.NewReader(body)
 	flags, peer := r.U8(), s.peer(from)
-	peer.takesLandmarks.Store(flags&wire.TakesLandmarks != 0)
 	if flags&wire.ReplacesOpen != 0 {
 		if peer.isListing.Swap(true) { // the last list ended with a full frame
 			s.DropStale(from.Name(), now)

@@ -113,12 +113,12 @@ func TestPeerGetsAPlaceInItsOwnTimeAndSlots(t *testing.T) {
 	}
 }
 
-func TestPeerOfAnEarlierReleaseGetsNoLandmarks(t *testing.T) {
-	a, b := newPlacesNodes(t)
-	b.run(cluster.BeatEvery)
-	a.core.Deliver("b", wire.Places, []byte{wire.ReplacesOpen}) // as 0.4.0 sends it
-	a.Record(a.place(1, session.Paused))
-	a.run(cluster.BeatEvery)
+// A node of release 0.12.0 sends such frames until it has had one from its peer.
+func TestPlaceWithoutLandmarksIsRead(t *testing.T) {
+	_, b := newPlacesNodes(t)
+	place := wire.Place{Place: session.Place{ID: 1, Model: 2, Session: 1, Owner: session.Owner{Weight: 1}, Stage: session.Paused, Keep: time.Minute}}
+	place.Backend, _ = b.host.BackendKey(b.number)
+	b.core.Deliver("a", wire.Places, wire.AppendPlace([]byte{wire.TakesLandmarks}, &place))
 	if got, ok := b.Resident(1, b.now); !ok || got.Landmarks != "" {
 		t.Errorf("got %+v, want a place without landmarks", got)
 	}
@@ -200,7 +200,7 @@ func TestLostEndOfATurnIsRepaired(t *testing.T) {
 func FuzzPlacesFrame(f *testing.F) {
 	a, b := newPlacesNodes(f)
 	for stage := range session.Ended {
-		f.Add(append([]byte{wire.ReplacesOpen | wire.HasLandmarks}, a.encode([]session.Place{a.place(1, stage)}, true)[0]...))
+		f.Add(append([]byte{wire.ReplacesOpen | wire.HasLandmarks}, a.encode([]session.Place{a.place(1, stage)})[0]...))
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
 		b.core.Deliver("a", wire.Places, body)

@@ -32,7 +32,7 @@ const (
 	ReplacesOpen byte = 1
 	// TakesLandmarks says that the sender can read frames that have HasLandmarks. It is always set.
 	TakesLandmarks byte = 2
-	// HasLandmarks says that each place is followed by its landmarks.
+	// HasLandmarks says that each place is followed by its landmarks. Only the first frames from release 0.12.0 lack it.
 	HasLandmarks byte = 4
 )
 

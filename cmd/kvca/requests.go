@@ -134,11 +134,7 @@ func writeGaps(w io.Writer, list *requestlog.List) {
 			list.CompleteSince.Local().Format(timeWithZone))
 	}
 	for _, node := range list.MissingNodes {
-		why := "did not answer"
-		if slices.Contains(list.OutdatedNodes, node) {
-			why = "runs a release that can't list them"
-		}
-		fmt.Fprintf(w, "The requests of %s are missing: it %s.\n", node, why)
+		fmt.Fprintf(w, "The requests of %s are missing: it did not answer.\n", node)
 	}
 }
 

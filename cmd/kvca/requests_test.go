@@ -12,7 +12,7 @@ import (
 	"kvca/proxy/status/requestlog"
 )
 
-const aSlowRequest = `{"matched":1,"missing_nodes":["gw-2","gw-3"],"outdated_nodes":["gw-3"],"requests":[{"request_id":"ticket-4711","node":"gw-1",
+const aSlowRequest = `{"matched":1,"missing_nodes":["gw-2","gw-3"],"requests":[{"request_id":"ticket-4711","node":"gw-1",
 	"model":"llama","result":"answered","status":200,"backend":"gpu-1","attempts":2,"failed_attempts":[{"backend":"gpu-2","status":503,"failure":"status","duration_ms":12}],
 	"prompt_tokens":900,"cached_tokens":0,"output_tokens":null,"miss_cause":"evicted","missed_tokens":800,"duration_ms":9000,"first_token_ms":6600,"backlog":3,
 	"held_ms":5000,"main_delay":"queue",
@@ -33,7 +33,7 @@ took         9.0 s, main delay: queue
   prefill    ....................##........   600 ms
   decode     ......................########    2.4 s
 `
-	const missing = "The requests of gw-2 are missing: it did not answer.\nThe requests of gw-3 are missing: it runs a release that can't list them.\n"
+	const missing = "The requests of gw-2 are missing: it did not answer.\nThe requests of gw-3 are missing: it did not answer.\n"
 	if out, errs, _ := kvca(t, "", "requests", "ticket-4711", "--admin", node.URL); !strings.HasSuffix(out, want) || errs != missing {
 		t.Errorf("printed:\n%s%s", out, errs)
 	}

@@ -36,10 +36,11 @@ func TestRequestsAreOrderedAndRenumbered(t *testing.T) {
 	w := NewWriter(&out, func(string) Fleet { return Fleet{Engines: 2} })
 	w.Add(map[string]*tap.Batch{
 		"a":      {Cursor: tap.Cursor{Boot: "a"}, Now: 5 * time.Second, Requests: []*tap.Request{request(3, 600, -1, []uint64{101, 202}), request(1, 600, 0, []uint64{101, 102}, end)}},
-		"older":  {Cursor: tap.Cursor{Boot: "b"}, Now: 65 * time.Second, Lost: 2, Requests: []*tap.Request{request(62, 1024, 800, []uint64{101, 102, 103}, end, chain.Mark{Bytes: 4090, Hash: 901})}},
+		"b":      {Cursor: tap.Cursor{Boot: "b"}, Now: 65 * time.Second, Lost: 2, Requests: []*tap.Request{request(62, 1024, 800, []uint64{101, 102, 103}, end, chain.Mark{Bytes: 4090, Hash: 901})}},
 		"silent": nil,
 	}, 5*time.Second)
-	if err := w.Flush(); err != nil || out.String() != version1 {
+	want := strings.Replace(version1, `"cost"`, `"cost","with_unanswered":true`, 1)
+	if err := w.Flush(); err != nil || out.String() != want {
 		t.Errorf("error %v, and the trace:\n%s", err, &out)
 	}
 }

@@ -86,7 +86,6 @@ func (w *Writer) Add(batches map[string]*tap.Batch, now time.Duration) (more boo
 		w.gateway.MaxActive = b.MaxActive
 		w.gateway.SessionWait = b.SessionWait.Milliseconds() // 0 for auto
 		w.gateway.AutoSessionWait = b.SessionWait == router.AutoSessionWait
-		w.gateway.WithUnanswered = w.gateway.WithUnanswered && b.Unanswered != nil // it is nil only from earlier releases
 		w.Unanswered += len(b.Unanswered)
 		for _, r := range slices.Concat(b.Requests, b.Unanswered) {
 			r.Began = max(r.Began+w.offsets[node], 0)

@@ -209,7 +209,7 @@ type report struct {
 	Backends     map[string]Tally `json:"backends"`
 	Trials       trial.Report     `json:"trials"`
 	RefusedFiles []string         `json:"refused_files,omitempty"`
-	// Refusals has the same files with their reasons.
+	// Refusals has the same files with their reasons. Peers of release 0.12.0 need both.
 	Refusals RefusedFiles `json:"refusals,omitempty"`
 	Lag      Lag          `json:"lag,omitzero"`
 	Faults   NodeFaults   `json:"faults,omitzero"`
@@ -244,8 +244,8 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 		trials = append(trials, r.Trials)
 		lags[node] = r.Lag
 		nodeFaults[node] = r.Faults
-		if len(r.RefusedFiles) > 0 {
-			refusedFiles[node] = ExplainRefusals(r.RefusedFiles, r.Refusals)
+		if len(r.Refusals) > 0 {
+			refusedFiles[node] = r.Refusals
 		}
 		return true
 	})

@@ -20,10 +20,10 @@ import (
 const clientMarkup = `<img src=x onerror="alert(1)">`
 
 // withSlowRequest adds a model whose engines report no cached tokens and load it on demand. Its one request, ticket-4711, has waited
-// for that, and its client has chosen long names with markup. The node gw-2 is silent, and gw-3 is of an earlier release.
+// for that, and its client has chosen long names with markup. The node gw-2 is silent.
 func withSlowRequest(f *fakeNode) {
 	f.accounts = []object{f.account("qwen", nil)}
-	f.peerRequests = map[string][]byte{"gw-2": nil, "gw-3": []byte(`{"seconds":{}}`)}
+	f.peerRequests = map[string][]byte{"gw-2": nil}
 	backends := f.backendList()
 	for i, loaded := range [][]string{{"qwen"}, nil} {
 		backends[i]["models"] = []string{"qwen", "phi"}
@@ -69,7 +69,7 @@ func TestPictureSearchAndDetailsOnADeskAndAPhone(t *testing.T) {
 		`$('.model + .model > div').innerText`:             "qwen | Loaded on gpu-001 | 90 % | of follow-ups kept | on their engine, which reports no cached tokens.",
 		`$('.model + .model .remedies strong').innerText`:  "Model load: 74 % of the time.",
 		`$('#backend-list tbody tr').cells[12].innerText`:  "qwen loaded | phi not loaded",
-		`$('#requests-lack').innerText`:                    "No answer from gw-2. The release on gw-3 can’t list requests.",
+		`$('#requests-lack').innerText`:                    "No answer from gw-2.",
 		`$('.model').getBoundingClientRect().bottom < 900`: "true",
 	})
 	for _, v := range []view{{width: 1300, height: 900}, {width: 390, height: 800, dark: true}} {

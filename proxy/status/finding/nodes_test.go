@@ -28,8 +28,8 @@ func TestAnotherMaxActiveHasNoEffect(t *testing.T) {
 
 func TestFileThatPeersHaveRefusedIsAFinding(t *testing.T) {
 	stats := backendstats.NewTracker()
-	ofEarlierRelease := []byte(`{"backends":{},"refused_files":["--keys-file"]}`)
-	stats.SetPeers(map[string][]byte{"b": stats.Report(backendstats.RefusedFiles{"--keys-file": {}}, backendstats.Lag{}, backendstats.NodeFaults{}), "c": stats.Report(nil, backendstats.Lag{}, backendstats.NodeFaults{}), "d": ofEarlierRelease})
+	refusing := stats.Report(backendstats.RefusedFiles{"--keys-file": {}}, backendstats.Lag{}, backendstats.NodeFaults{})
+	stats.SetPeers(map[string][]byte{"b": refusing, "c": stats.Report(nil, backendstats.Lag{}, backendstats.NodeFaults{}), "d": refusing})
 	found := Diagnose(&Fleet{RefusedByPeers: stats.RefusedByPeers()})
 	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "b, d have refused the latest changes from --keys-file") {
 		t.Errorf("got %+v", found)

@@ -3,12 +3,13 @@ package requestlog
 import (
 	"cmp"
 	"encoding/json"
-	"maps"
 	"math"
 	"net/url"
 	"slices"
 	"strings"
 	"time"
+
+	"kvca/proxy/status/window"
 )
 
 // This file searches a node's log of recent requests for /requests, and merges the peers' results.
@@ -34,8 +35,7 @@ type List struct {
 	IsPartial     bool      `json:"partial,omitempty"`
 	// Delays sum up the matches that have ended in the last ten minutes, by the model's name.
 	Delays []ModelDelays `json:"delays"`
-	// Nodes counts the nodes that were searched. MissingNodes are the others. OutdatedNodes are those of them whose
-	// release can't search.
+	// Nodes counts the nodes that were searched. MissingNodes are the others. OutdatedNodes is always empty.
 	Nodes         int      `json:"nodes"`
 	MissingNodes  []string `json:"missing_nodes,omitempty"`
 	OutdatedNodes []string `json:"outdated_nodes,omitempty"`
@@ -155,15 +155,9 @@ func (l *Log) Report(query []byte, node string, now time.Time) []byte {
 func (l *List) AddPeers(q *Query, reports map[string][]byte) {
 	delays, limit := delaySums{}, q.limit
 	delays.addList(l.Delays)
-	for _, node := range slices.Sorted(maps.Keys(reports)) {
-		var peer List
-		err := json.Unmarshal(reports[node], &peer)
-		if err != nil || peer.Requests == nil {
-			l.MissingNodes = append(l.MissingNodes, node)
-			if err == nil { // it has taken the query for another one
-				l.OutdatedNodes = append(l.OutdatedNodes, node)
-			}
-			continue
+	l.MissingNodes = window.Merge(reports, func(_ string, peer *List) bool {
+		if peer.Requests == nil {
+			return false
 		}
 		if peer.Matched > len(peer.Requests) { // a longer list could lack some of this peer's requests
 			limit = min(limit, len(peer.Requests))
@@ -175,7 +169,8 @@ func (l *List) AddPeers(q *Query, reports map[string][]byte) {
 		l.Requests = append(l.Requests, peer.Requests...)
 		l.keepFirst(q, limit)
 		delays.addList(peer.Delays)
-	}
+		return true
+	})
 	l.Delays = delays.list()
 }
 

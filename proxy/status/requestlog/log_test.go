@@ -308,13 +308,13 @@ func TestPeersAreMergedAndSilentOnesNamed(t *testing.T) {
 	own.Add(&observe.Record{ID: "typo", Model: "unknown", Status: 404, Began: noon})
 	q := parse(t, "limit=3")
 	list := own.Find(q, "gw-1", noon)
-	list.AddPeers(q, map[string][]byte{"gw-2": peer.Report(q.Encode(), "gw-2", noon), "silent": nil, "0.9.0": []byte(`{"seconds":{},"over_s":60}`)})
+	list.AddPeers(q, map[string][]byte{"gw-2": peer.Report(q.Encode(), "gw-2", noon), "silent": nil, "empty": []byte(`{}`)})
 	if got := ids(list); got != "9 8 7" || list.Requests[0].Node != "gw-2" {
 		t.Errorf("the list has %q, the first from %s", got, list.Requests[0].Node)
 	}
 	list.Requests = nil
 	const want = `{"requests":null,"matched":12,"unfinished":0,"complete_since":"0001-01-01T00:00:00Z","delays":[{"model":"m","requests":10,"timeline":[{"stage":"engine","ms":10000}]}],` +
-		`"nodes":2,"missing_nodes":["0.9.0","silent"],"outdated_nodes":["0.9.0"]}`
+		`"nodes":2,"missing_nodes":["empty","silent"]}`
 	if got, _ := json.Marshal(list); string(got) != want {
 		t.Errorf("got %s\nwant %s", got, want)
 	}

@@ -8,7 +8,7 @@ import { causes, causeTitle, partsOf, showRequest, stages, stageTitle, statusOf 
 
 /**
  * @typedef {import('./request.js').Request} Request
- * @typedef {{requests: Request[], matched: number, unfinished?: number, nodes: number, missing_nodes?: string[], outdated_nodes?: string[]}} RequestList
+ * @typedef {{requests: Request[], matched: number, unfinished?: number, nodes: number, missing_nodes?: string[]}} RequestList
  */
 
 // The list has the first of these lengths, and the next one at each "Show more".
@@ -58,12 +58,8 @@ const choices = (label, parameter, titles) => h('optgroup', { label },
  * Says whose requests a list lacks, or returns ''.
  * @param {RequestList} list
  */
-function lacking({ missing_nodes: missing = [], outdated_nodes: outdated = [] }) {
-  const silent = missing.filter((node) => !outdated.includes(node));
-  return [
-    silent.length && `No answer from ${names(silent)}.`,
-    outdated.length && `The release on ${names(outdated)} can’t list requests.`,
-  ].filter(Boolean).join(' ');
+function lacking({ missing_nodes: missing = [] }) {
+  return missing.length ? `No answer from ${names(missing)}.` : '';
 }
 
 export class Requests {
