@@ -22,9 +22,13 @@
 //
 // # Why not pires/go-proxyproto
 //
-// That library (v0.15.0) refuses headers that this package accepts: a line of version 1 that arrives
-// in pieces, and in version 2 an unspecified family, a balancer's own connection with an unknown
-// family, and, by default, extensions of up to 64 KiB.
+// That library (v0.16.0) reads what nginx and Envoy send, but fails this package's tests:
+//
+//   - Its one deadline starts before the first byte. AWS's balancer sends the header only with the client's
+//     first bytes, and a header that comes after the deadline passes as the client's text.
+//   - It refuses a line of version 1 that arrives in pieces.
+//   - In version 2 it refuses an unspecified family, and a balancer's own connection with an unknown
+//     family. It accepts a header for UDP on a TCP connection.
 //
 // # Bounds
 //
