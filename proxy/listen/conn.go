@@ -26,7 +26,7 @@ const (
 )
 
 // Conn is a client connection with TLS terminated. net/http sees plain HTTP/1 or prior-knowledge
-// HTTP/2, which lets Conn inspect the bytes. Attach restores the TLS state.
+// HTTP/2, which lets Conn inspect the bytes. Attach restores the TLS state. It holds one of its Listener's permits.
 type Conn struct {
 	net.Conn // the plain text
 	listener *Listener

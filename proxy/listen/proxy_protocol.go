@@ -19,13 +19,11 @@ import (
 	"kvca/internal/ratelog"
 )
 
-// This file reads the PROXY protocol's header, by which a load balancer passes on the client's address at the start of a connection.
-
 // proxyHeaderTimeout is the deadline for a PROXY header, from its first byte on. Some balancers, such as AWS's, send
 // the header only with the client's first bytes, so until then the connection is idle like any other.
 const proxyHeaderTimeout = 5 * time.Second
 
-// ProxyProtocol wraps l to read client addresses from PROXY headers, version 1 or 2. The header is
+// ProxyProtocol wraps l to read the PROXY header, version 1 or 2, by which a load balancer passes on the client's address. The header is
 // optional from the trusted networks, and closes the connection from any other. Use it below TLS.
 func ProxyProtocol(l net.Listener, trusted []netip.Prefix, log *slog.Logger) net.Listener {
 	log = cmp.Or(log, slog.New(slog.DiscardHandler))

@@ -2,10 +2,13 @@
 // nothing, and counts tenants with and without limits alike.
 //
 // A [Book] has the totals since the node's start, for Prometheus, and the last minute, for status. It also
-// has each model's last ten minutes of cached, new and missed tokens.
+// has each model's last ten minutes of cached, new and missed tokens, which are sums of ticket.Account.
+//
+// A flex request has asked to give way to all others. A class is a tenant's priority, and a lower number goes first.
 //
 // # Time per token
 //
+// A stream's later tokens are those behind its first output, and a [Pace] is the time per token that they have shown of late.
 // A stream that crawls may take minutes to end, so streams count while they run. For each chunk the request only stores
 // its number of events, without a lock or a clock. The book collects those numbers when it is read, and when the stream ends.
 //
@@ -24,16 +27,11 @@ import (
 	"slices"
 	"strconv"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"kvca/proxy/status/observe"
 	"kvca/proxy/status/window"
-	"kvca/router/queue/waitlist"
 )
-
-// A class is a tenant's priority, and a lower number goes first. A flex request has asked to give way to all others. A stream's later
-// tokens are those behind its first output, and a pace is the time per token that they have shown of late.
 
 const (
 	// NoTenant is the name of the clients that have no tenant. Others stands for tenants or models beyond a bound.
@@ -260,21 +258,6 @@ func (r Request) firstToken() time.Duration {
 	return r.FirstByte
 }
 
-// Entry is a request in flight. The zero value is not open, and its methods do nothing. They belong to the request's goroutine.
-type Entry struct {
-	book   *Book
-	pair   Pair
-	class  int
-	stream stream
-	// index is its place in Book.open, which Book.mu guards.
-	index int
-	// waitsSince is the time since the book's start, and at least 1. It is 0 while the request does not wait.
-	waitsSince atomic.Int64
-	// heldSince is the same for the part of that wait in which the turn is held.
-	heldSince atomic.Int64
-	progress  progress
-}
-
 // Open counts a request as in flight, until e.Close. class is its tenant's, or waitlist.FlexClass.
 func (b *Book) Open(e *Entry, tenant, model string, class int) {
 	e.class = class
@@ -286,32 +269,18 @@ func (b *Book) Open(e *Entry, tenant, model string, class int) {
 	b.open = append(b.open, e)
 }
 
-func (e *Entry) isFlex() bool { return e.class == waitlist.FlexClass }
+// sinceStart returns the time for an Entry's atomic fields.
+func (b *Book) sinceStart() int64 { return max(int64(time.Since(b.started)), 1) }
 
-// BeginWait counts the request as waiting in the gateway, until EndWait.
-func (e *Entry) BeginWait() {
-	if e.book != nil {
-		e.waitsSince.CompareAndSwap(0, e.book.sinceStart())
-	}
-}
-
-// EndWait ends what BeginWait has begun.
-func (e *Entry) EndWait() { e.waitsSince.Store(0) }
-
-// Close ends what Book.Open has begun.
-func (e *Entry) Close() {
-	b := e.book
-	if b == nil {
-		return
-	}
-	e.book = nil
+// Unfinished returns the requests that wait or run.
+func (b *Book) Unfinished() []observe.Unfinished {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.countStream(e)
-	last := len(b.open) - 1
-	b.open[last].index = e.index
-	b.open[e.index] = b.open[last]
-	b.open = slices.Delete(b.open, last, last+1)
+	list := make([]observe.Unfinished, len(b.open))
+	for i, e := range b.open {
+		list[i] = e.unfinished(b.sinceStart())
+	}
+	return list
 }
 
 // shortestWait is more than routing takes, so that a request counts as waiting only if something holds it.

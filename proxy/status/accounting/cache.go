@@ -11,15 +11,6 @@ import (
 	"kvca/router/ticket"
 )
 
-// This file sums up the requests' accounts (ticket.Account) by model: since the start for Prometheus, and in steps of ten
-// seconds for GET /cache. Steps begin at the same time of day on all nodes. Peers' steps are added by their age, so a clock
-// that is wrong shifts a node's part by less than one step.
-//
-// An account divides a prompt's tokens. They were cached, or new (in no earlier request), or missed for one of three causes: evicted from
-// all backends, elsewhere (on another backend that could have taken the request), or lost (on one that has restarted, was flushed or could
-// not take it). Changed tokens repeat a conversation behind a changed beginning. A follow-up is kept if it went to the backend of its
-// previous turn. The Book has all of a node's counts.
-
 const (
 	cacheStep = 10 * time.Second
 	// cacheSteps are ten minutes, and the step under way.
@@ -191,7 +182,8 @@ func (r *cacheReport) keepBusiest(most int) {
 	}
 }
 
-// stepAt returns the number of the step that has a time. A later change of the clock moves no step.
+// stepAt returns the number of the step that has a time. A later change of the clock moves no step. Steps begin at the same time of day
+// on all nodes. Peers' steps are added by their age, so a clock that is wrong shifts a node's part by less than one step.
 func (b *Book) stepAt(t time.Time) int64 {
 	return int64(time.Duration(b.started.UnixNano())+t.Sub(b.started)) / int64(cacheStep)
 }

@@ -11,8 +11,6 @@ import (
 	"kvca/internal/collect"
 )
 
-// This file exports the Book's counts to Prometheus. The Book counts a node's requests and tokens for each pair of a tenant and a model.
-
 // The upper bounds of the histograms' buckets, in seconds. They are round numbers, such as a goal would name.
 var (
 	firstTokenBounds = [...]float64{.05, .1, .2, .5, 1, 2, 3, 5, 10, 20, 30, 60, 120, 300}

@@ -11,9 +11,6 @@ import (
 	"kvca/proxy/status/window"
 )
 
-// This file sums up the last minute's requests and tokens by tenant and by model, over all nodes, for /cluster/status. The Book has this
-// node's counts, and each peer sends a report of its own. A flex request has asked to give way to all others.
-
 const (
 	// maxReportBytes keeps a report within a link's frame.
 	maxReportBytes = 900 << 10

@@ -1,15 +1,10 @@
 package accounting
 
 import (
-	"sync/atomic"
 	"time"
 
-	"kvca/proxy/status/tokentime"
 	"kvca/proxy/status/window"
 )
-
-// This file measures the pace of each pair of a tenant and a model: the mean time per token of its streams. Later tokens are those behind
-// a stream's first output. An Entry is a request in flight, and a higher class is a lower priority.
 
 const (
 	// minUsualTokens is how many tokens a minute needs to set Pace.Usual.
@@ -17,23 +12,6 @@ const (
 	// keepUsual is how long the quickest minute stays the usual one. After that, slower engines may have come to stay.
 	keepUsual = 24 * time.Hour
 )
-
-// stream is the output of an Entry.
-type stream struct {
-	// tokens and took are those of the last call of NoteLater.
-	tokens, took atomic.Int64
-	// counted is the part of them that is in the book. Book.mu guards it.
-	counted laterTokens
-}
-
-// NoteLater takes all that a stream has had so far. The number of tokens may fall, but what the book has counted stays.
-func (e *Entry) NoteLater(l tokentime.Later) {
-	if e.book == nil || e.isFlex() {
-		return
-	}
-	e.stream.took.Store(int64(l.Took))
-	e.stream.tokens.Store(l.Tokens)
-}
 
 // laterTokens are tokens behind the first output of their streams, and the sum of those streams' times.
 type laterTokens struct {

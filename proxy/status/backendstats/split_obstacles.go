@@ -2,8 +2,6 @@ package backendstats
 
 import "maps"
 
-// This file remembers, for each backend, the usual reason why its requests could not be split between a prefill and a decode engine.
-
 const (
 	// maxObstacleLead is after how many requests, at most, a new obstacle replaces an old one.
 	maxObstacleLead = 20
@@ -11,7 +9,8 @@ const (
 	maxObstacleBytes = 300
 )
 
-// usualObstacle is the obstacle that most of the recent requests had, if there is such a one. It is a majority vote.
+// usualObstacle is what has kept most of a backend's recent requests from being split between a prefill and a decode engine, if they
+// have one such reason. It is a majority vote.
 type usualObstacle struct {
 	text string
 	lead int

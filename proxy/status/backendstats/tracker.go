@@ -17,9 +17,6 @@ import (
 	"kvca/proxy/status/window"
 )
 
-// This file keeps each backend's counters, and exchanges the last minute's with the peers. A Tally is one set of counters. A node's
-// report to its peers also names the settings files that it has refused, and its lag: how late its own work is.
-
 const (
 	// The last minute is the slice under way and the eleven before it.
 	sliceLength = 5 * time.Second

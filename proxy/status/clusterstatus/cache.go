@@ -14,13 +14,6 @@ import (
 	"kvca/router/ticket"
 )
 
-// This file explains to operators why prompt tokens were not found in a cache, and what to do about each large cause. An account divides
-// a model's prompt tokens into cached, new and missed ones.
-//
-// Engines count only the cached tokens, so the causes are estimates. A short hit is no miss if dense text, images or the engine's blocks
-// explain it. While no prompt hits at all, missed prose before JSON or images counts too high. A stored history, as with
-// previous_response_id, counts as sent before. A stopped node's counts leave all totals.
-
 const (
 	// A cause gets a remedy from minRemedyShare of a model's prompt tokens on.
 	minRemedyShare = 0.05
@@ -37,6 +30,10 @@ var missWords = [...]struct {
 }{{ticket.MissEvicted, "evicted"}, {ticket.MissElsewhere, "on another engine"}, {ticket.MissLost, "lost by an engine"}}
 
 // DescribeCache puts each model's sums into words, and adds the remedies.
+//
+// Engines count only the cached tokens, so the causes are estimates. A short hit is no miss if dense text, images or the engine's blocks
+// explain it. While no prompt hits at all, missed prose before JSON or images counts too high. A stored history, as with
+// previous_response_id, counts as sent before. A stopped node's counts leave all totals.
 func (s *Sources) DescribeCache(o *accounting.CacheOverview) {
 	for i := range o.Models {
 		m := &o.Models[i]

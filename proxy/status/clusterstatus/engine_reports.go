@@ -7,14 +7,6 @@ import (
 	stats "kvca/proxy/status/backendstats"
 )
 
-// This file tells operators which figures an engine does not report. Where its answers have no count of cached tokens, the hit rate comes
-// from its metrics.
-//
-// Each backend has two sources for its last minute. RecentCounters come from the engine's metrics: Queries are the prompt tokens that it
-// has looked up, and Hits those that it found. A Tally comes from the answers that the gateway has passed on. Its SentTokens are all prompt
-// tokens, and ComputedTokens those that were not cached, by the router's estimate if need be. Its PromptTokens and CachedTokens cover only
-// the answers with a count of cached tokens, so PromptTokens of 0 means that none had one.
-
 // minUncountedAnswers is how many answers must lack cached tokens for a note. Engines leave out a count of 0.
 const minUncountedAnswers = 10
 
@@ -49,6 +41,8 @@ type lookups struct {
 	byCounters bool
 }
 
+// lookupsOf prefers the answers that the gateway has passed on. PromptTokens of 0 means that none of them had a count of cached tokens.
+// The engine's metrics then stand in: Queries are the prompt tokens that it has looked up, and Hits those that it found.
 func lookupsOf(b *backend.Status, minute *stats.Tally) lookups {
 	generates := minute[stats.OutputTokens] > 0 && b.Role != "decode" || b.Role == "prefill" // embeddings count in no hit rate
 	if c := b.RecentCounters; minute[stats.PromptTokens] == 0 && minute[stats.SentTokens] > 0 && c.Queries > 0 && generates {

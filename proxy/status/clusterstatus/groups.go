@@ -15,9 +15,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file describes the groups of backends, and how each has done. In a trial, groups of backends get shares of a model's
-// conversations. A side is one such group, or all other backends together.
-
 // GroupStatus describes the backends of one model that are in one group. Its JSON form is part of /cluster/status.
 type GroupStatus struct {
 	Model string `json:"model"`

@@ -21,14 +21,6 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// This file describes what waits in the gateway and why: the tenants' shares of the slots, their priorities, and the sessions that are
-// held. A reserve is the slots that are kept for one tenant. A place is a session's room in an engine's cache. A side is a group of
-// backends with a share of the conversations, or all other backends together.
-//
-// A class is a tenant's priority, and a lower number goes first. "Group" has two meanings here. A group of models is those that share
-// backends, and so compete for the same slots; SlotShare.Model names it. A group of backends is one that the operator has named, such as a
-// new engine version; SlotShare.Group names it.
-
 // queueStatus is what waits in this node, and how the tenants share the slots.
 type queueStatus struct {
 	Waiting int64 `json:"waiting"`

@@ -1,5 +1,9 @@
 // Package clusterstatus describes a node and its cluster to operators, in the answer of /cluster/status. It gathers the facts, and
 // package finding says what is wrong with them. It only reads, and no request waits for it.
+//
+// A group of backends is one that the operator has named, such as a new engine version. In a trial, such groups get shares of a model's
+// conversations. A side is one of them, or all other backends together. A group of models is those that share backends, and so compete
+// for the same slots.
 package clusterstatus
 
 import (

@@ -14,9 +14,6 @@ import (
 	"kvca/proxy/status/window"
 )
 
-// This file serves the dashboard's data as JSON: /live, /decisions and /requests. A History keeps the node's recent traffic, in one
-// bucket of counts for each second.
-
 // Second is one second's traffic.
 type Second struct {
 	// Second is the Unix time.

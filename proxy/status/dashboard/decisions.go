@@ -8,8 +8,6 @@ import (
 	"kvca/router/plan"
 )
 
-// This file keeps a node's latest routing decisions for /decisions. A decision's candidates are the backends that the router compared.
-
 // Limits of the decision history.
 const (
 	keptDecisions  = 200

@@ -13,8 +13,6 @@ import (
 	"time"
 )
 
-// This file serves the dashboard's page, scripts and styles, which are embedded in the program.
-
 //go:embed static
 var static embed.FS
 

@@ -7,9 +7,6 @@ import (
 	"errors"
 )
 
-// This file exchanges recent traffic between nodes, so that the dashboard can show the whole cluster. A bucket counts the requests of one
-// second, or of several.
-
 // report is the recent traffic of one node, or the sum of several. Nodes exchange it as JSON.
 type report struct {
 	// Seconds are keyed by their age, 0 for the one under way, so the nodes' clocks need not agree.

@@ -10,13 +10,6 @@ import (
 	"kvca/router/ticket"
 )
 
-// This file has the findings about prefix caches: engines that don't cache, caches that are too small, prompts that change between turns,
-// and several engines behind one address. An engine's like are the other engines that get the same requests.
-//
-// The rules read a backend's counters of the last minute (Backend.Minute). ExpectedHits are the prompts of which the router expected a part
-// to be cached there, and ExpectedTokens the size of those parts. CachedTokens is what the engine reported as cached. FoundTokens of
-// SoughtTokens is the same comparison, without hits beyond the expected ones. SentTokens are all prompt tokens.
-
 const (
 	// minMisses is how many expected hits an engine must miss, without one cached token, to count as not caching.
 	minMisses = 10

@@ -8,8 +8,6 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// This file has the findings about an engine's own state: it ignores cache salts, has lost weights or adapters, or has stale metrics.
-
 // ignoredSalts finds the engines that ignore or refuse cache_salt in some or all requests, if their tenants rely on salts.
 func ignoredSalts(f *Fleet) (found []Finding) {
 	for _, b := range f.Backends {

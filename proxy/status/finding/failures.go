@@ -10,9 +10,6 @@ import (
 	stats "kvca/proxy/status/backendstats"
 )
 
-// This file has the findings about failures: errors, cut or empty answers, restarts, a proxy's time limit, and requests that crash
-// engines. An engine's like are the other engines that get the same requests.
-
 // An engine fails too often if at least minFailures and minFailedShare of its requests fail, that share is
 // failureFactor times that of its like, and chance does not explain it: the count lies chanceDeviations
 // standard deviations above theirs. What fails everywhere is the fault of the requests.
@@ -25,7 +22,7 @@ const (
 	minRestarts = 3
 )
 
-// likeness is equal for engines that get the same requests, whatever their software and speed. With a group
+// likeness is equal for engines that get the same requests, whatever their software and speed. Those are an engine's like. With a group
 // it names only those that are in it.
 type likeness struct{ models, role, group string }
 

@@ -7,6 +7,7 @@
 //
 // A false alarm costs more than a late one, so each rule asks for evidence that uneven traffic does not
 // give. The rules look at the last minute, ten for restarts and time limits, or a whole trial, and keep no state.
+// Most compare an engine with its like: the other engines that get the same requests. backendstats.Counter explains the numbers.
 package finding
 
 import (

@@ -9,9 +9,6 @@ import (
 	"kvca/state"
 )
 
-// This file has the findings about a node that is no full member of its cluster. Such a node has reached no peer, lacks its cluster's
-// keys or settings, or goes by what a node has told it that is gone.
-
 // Membership is what a node tells the findings about its place in the cluster. The zero value is a full member's.
 type Membership struct {
 	// KeysConflict is set if a source's keys file has not been in force for a while.

@@ -12,8 +12,6 @@ import (
 	"kvca/proxy/status/backendstats"
 )
 
-// This file has the findings about the nodes' own certificates, logs and traces.
-
 // certificateFaults has one finding for all nodes that share a certificate. An invalid one comes before one that expires soon.
 func certificateFaults(f *Fleet) []Finding {
 	var all sharedFindings

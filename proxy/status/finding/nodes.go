@@ -10,9 +10,6 @@ import (
 	"kvca/proxy/status/backendstats"
 )
 
-// This file has the findings about the gateway's own nodes: they differ from each other, can't keep up, or have settings that are not in
-// force.
-
 // sharedFindings merges the findings that are the same at several nodes.
 type sharedFindings []sharedFinding
 

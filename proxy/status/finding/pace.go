@@ -9,9 +9,6 @@ import (
 	"kvca/proxy/status/accounting"
 )
 
-// This file finds the tenants whose streams are too slow. A pace is a tenant's mean time per token on one model. It is judged by the
-// tenant's goal, or else by its usual time.
-
 const (
 	// minPaceTime is how long the tokens of the last minute must have taken together, so that one short pause makes no finding.
 	// Their number does not matter: the slower they are, the fewer there are.

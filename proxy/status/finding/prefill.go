@@ -8,8 +8,6 @@ import (
 	"kvca/router/fleet"
 )
 
-// This file finds the models whose prefill engines stand idle because their requests can't be split.
-
 const (
 	// minUnsplittable is how many requests of a minute must have had an obstacle.
 	minUnsplittable = 10

@@ -9,11 +9,6 @@ import (
 	stats "kvca/proxy/status/backendstats"
 )
 
-// This file finds an engine that is much slower than others of its kind, where more work does not explain that.
-//
-// The times come from a backend's counters of the last minute (Backend.Minute). That minute has twelve parts of five seconds, and the
-// counter Slices says in how many of them the backend was busy.
-
 // An engine is slow if it takes slowFactor times as long as the median of its kind. More work explains a
 // longer time, and queues make times grow faster than work, so the factor rises with the square of the work.
 const (

@@ -7,10 +7,8 @@ import (
 	"kvca/proxy/status/trial"
 )
 
-// This file has the findings about trials. In a trial, groups of backends get shares of a model's conversations. A side is one such
-// group, or all other backends together.
-
-// Trial is a group that has a share of a model's conversations, and a comparison with another side.
+// Trial is a group that has a share of a model's conversations, and a comparison with another side. A side is one such group,
+// or all other backends together.
 type Trial struct {
 	Model, Group string
 	SharePercent float64

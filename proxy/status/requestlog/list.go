@@ -12,8 +12,6 @@ import (
 	"kvca/proxy/status/window"
 )
 
-// This file searches a node's log of recent requests for /requests, and merges the peers' results.
-
 const (
 	// delayWindow is the period over which a list sums up where the requests' time went.
 	delayWindow = 10 * time.Minute

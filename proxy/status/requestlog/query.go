@@ -16,8 +16,6 @@ import (
 	"kvca/router/ticket"
 )
 
-// This file parses the parameters of /requests, and tests whether an entry of the log of recent requests meets them.
-
 const (
 	// A search returns defaultLimit requests unless it asks for up to maxLimit.
 	defaultLimit = 50

@@ -7,11 +7,6 @@ import (
 	"kvca/proxy/status/observe"
 )
 
-// This file divides a finished request's time into stages, such as queue, prefill and decode, to show why it was slow.
-//
-// A delay is time that the client did not ask for. Say a stream waits 4 s in the queue, and is then written for 6 s, which is usual for
-// its 300 tokens. Its longest stage is decode, but its delay is 4 s, and its main delay the queue.
-
 // stage is a part of a request's time.
 type stage uint8
 
@@ -142,7 +137,8 @@ func (t *timeline) total() (sum time.Duration) {
 	return sum
 }
 
-// delays returns the request's timeline without the time for writing its answer at the usual pace.
+// delays returns the request's timeline without the time for writing its answer at the usual pace. Say a stream waits 4 s in the queue,
+// and is then written for 6 s, which is usual for its 300 tokens. Its longest stage is decode, but its main delay is the queue.
 func (t *timeline) delays(r *observe.Record) timeline {
 	d := *t
 	d[prefill] = max(t[prefill]-upperUsual(r.Usual.Hidden), 0)

@@ -8,14 +8,6 @@ import (
 	"time"
 )
 
-// This file judges one side of a trial against another, by errors, length of answers and time per token. In a trial, groups of backends
-// get shares of a model's conversations. A side is one such group, or all other backends together.
-//
-// A side's Sums keep errors and lengths in 16 batches, each with some of the conversations, and the spread between the batches gives the
-// uncertainty. Times per token are kept by load, which is the number of requests on the engine. A loadStep sums up the answers of one
-// narrow range of loads: their Count, their Loads, the Logs of their times, and the Squares of those logarithms. Lengths and times are
-// compared as logarithms of ratios, and errors as a difference of shares.
-
 // Verdict says how a side compares with another one.
 type Verdict string
 
@@ -84,7 +76,7 @@ var summaries = map[Verdict]string{
 	Worse: "worse", Undecided: "can't tell yet", Longer: "no worse, but its answers are longer", Better: "better", Alike: "neither better nor worse",
 }
 
-// Compare judges a side against another one.
+// Compare judges a side against another one. Lengths and times are compared as logarithms of ratios, and errors as a difference of shares.
 func Compare(side, other *Sums) Comparison {
 	if min(side.errors().total().Count, other.errors().total().Count) < MinAttempts {
 		summary := fmt.Sprintf("can't tell yet: too few answers, each side needs %d", MinAttempts)

@@ -7,9 +7,6 @@ import (
 	"time"
 )
 
-// This file adds up what each group of backends has answered in a trial, at this node and its peers. In a trial, each group gets a share
-// of a model's conversations, so that the groups can be compared.
-
 // maxGroups bounds the groups of all models that are counted, at 3 kB each. Further ones have no answers.
 const maxGroups = 128
 

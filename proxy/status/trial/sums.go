@@ -1,5 +1,5 @@
 // Package trial compares the sides of a trial, such as a new engine version and the old one, and says which is worse,
-// or that it can't tell yet.
+// or that it can't tell yet. A side is a group of backends with a share of a model's conversations, or all other backends together.
 //
 // A [Recorder] adds up what each group has answered since the shares were set, here and at the peers. [Compare] judges
 // two such [Sums] by their errors, the length of their answers and their time per token. Nothing here reads a clock.
@@ -85,8 +85,8 @@ type batch struct {
 // timesByLoad has one step for each range of loads.
 type timesByLoad [loadSteps]loadStep
 
-// loadStep sums up answers that were written at like load. A time is kept as the logarithm of its ratio to
-// minTokenSeconds, so that a few stalls hardly move the mean.
+// loadStep sums up answers that were written at like load, which is the number of requests on the engine. A time is kept
+// as the logarithm of its ratio to minTokenSeconds, so that a few stalls hardly move the mean.
 type loadStep struct {
 	Count   float64 `json:"count,omitzero"`
 	Loads   float64 `json:"loads,omitzero"`

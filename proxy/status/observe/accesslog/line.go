@@ -17,8 +17,6 @@ import (
 	"kvca/proxy/status/observe"
 )
 
-// This file formats one request as a line of the access log, in JSON or as key=value pairs.
-
 // maxValue bounds untrusted values, in bytes. maxLine is enough for a whole escaped line.
 const (
 	maxValue = 256

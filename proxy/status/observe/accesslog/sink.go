@@ -18,8 +18,6 @@ import (
 	"kvca/internal/logbuffer"
 )
 
-// This file writes the access log's lines in batches, and reopens the log file after it has been rotated.
-
 // checkEvery is the minimum time between checks for rotation.
 const checkEvery = time.Second
 

@@ -1,12 +1,76 @@
 package accounting
 
 import (
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"kvca/proxy/status/observe"
+	"kvca/proxy/status/tokentime"
 	"kvca/router/plan"
+	"kvca/router/queue/waitlist"
 )
+
+// Entry is a request in flight. The zero value is not open, and its methods do nothing. They belong to the request's goroutine.
+type Entry struct {
+	book   *Book
+	pair   Pair
+	class  int
+	stream stream
+	// index is its place in Book.open, which Book.mu guards.
+	index int
+	// waitsSince is the time since the book's start, and at least 1. It is 0 while the request does not wait.
+	waitsSince atomic.Int64
+	// heldSince is the same for the part of that wait in which the turn is held.
+	heldSince atomic.Int64
+	progress  progress
+}
+
+func (e *Entry) isFlex() bool { return e.class == waitlist.FlexClass }
+
+// BeginWait counts the request as waiting in the gateway, until EndWait.
+func (e *Entry) BeginWait() {
+	if e.book != nil {
+		e.waitsSince.CompareAndSwap(0, e.book.sinceStart())
+	}
+}
+
+// EndWait ends what BeginWait has begun.
+func (e *Entry) EndWait() { e.waitsSince.Store(0) }
+
+// Close ends what Book.Open has begun.
+func (e *Entry) Close() {
+	b := e.book
+	if b == nil {
+		return
+	}
+	e.book = nil
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.countStream(e)
+	last := len(b.open) - 1
+	b.open[last].index = e.index
+	b.open[e.index] = b.open[last]
+	b.open = slices.Delete(b.open, last, last+1)
+}
+
+// stream is the output of an Entry.
+type stream struct {
+	// tokens and took are those of the last call of NoteLater.
+	tokens, took atomic.Int64
+	// counted is the part of them that is in the book. Book.mu guards it.
+	counted laterTokens
+}
+
+// NoteLater takes all that a stream has had so far. The number of tokens may fall, but what the book has counted stays.
+func (e *Entry) NoteLater(l tokentime.Later) {
+	if e.book == nil || e.isFlex() {
+		return
+	}
+	e.stream.took.Store(int64(l.Took))
+	e.stream.tokens.Store(l.Tokens)
+}
 
 // progress is the part of a request's record that other goroutines may read while the request runs.
 type progress struct {
@@ -46,20 +110,6 @@ func (e *Entry) SetHeld(isHeld bool) {
 	} else {
 		e.heldSince.Store(0)
 	}
-}
-
-// sinceStart returns the time for an Entry's atomic fields.
-func (b *Book) sinceStart() int64 { return max(int64(time.Since(b.started)), 1) }
-
-// Unfinished returns the requests that wait or run.
-func (b *Book) Unfinished() []observe.Unfinished {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	list := make([]observe.Unfinished, len(b.open))
-	for i, e := range b.open {
-		list[i] = e.unfinished(b.sinceStart())
-	}
-	return list
 }
 
 func (e *Entry) unfinished(now int64) observe.Unfinished {
