@@ -151,5 +151,7 @@
 // own load and the engines' metrics. Repair can bring back a location that one node dropped, until
 // it expires.
 //
-// A backend can get more requests than its limit while it has two owners, or while its owner does not answer.
+// A backend can get more requests than its limit while it has two owners, or while its owner does not answer. Without an answer, each other node
+// may take the last slot: 11 requests on 8 slots with 4 nodes. In a partition, each side may fill the limit. A hanging node's requests keep
+// their slots for as long as the engine's metrics show them, and without metrics until its lease ends.
 package cluster

@@ -7,7 +7,12 @@
 //
 // A backend's mirror is the block map's estimate of its cache: the blocks that the backend was sent, up to the size of that
 // cache. Mirrors turns that size from tokens into blocks. The size begins with what the engine and the settings say
-// (Backend.Described), and the prompts that return to the engine correct it.
+// (Backend.Described), and the prompts that return to the engine correct it. These change no size:
+//
+//   - A hit that is longer than the last prompt, because the engine has cached its own answer too.
+//   - A miss that a chat template, a missing checkpoint or a flush explains.
+//   - A miss while older prompts still hit, or while recent ones miss just as often. A lack of room would take the oldest first.
+//   - A miss before the engine has been sent enough to fill the size that it tells.
 //
 // Not every cache is a plain list of blocks. A tier is CPU memory or storage behind the GPU. A checkpoint is a saved state of
 // layers with linear attention or a sliding window: it takes room beside the tokens, and a hit can end there. A cache of slots,

@@ -16,6 +16,8 @@
 //   - gw-2's host is replaced by gw-4, whose file lacks another key. The cluster has never seen that document, so gw-3 follows gw-4.
 //   - gw-4 restarts without a keys file. It has no tenants to offer, so the copies stay in force.
 //
+// An edit on another source also counts if the followed one dies within about 3 s of it.
+//
 // # How nodes agree
 //
 // Every node holds the latest decision with its document, whether it learns or not. Only the node that has a document in its files
