@@ -5,7 +5,7 @@ info:
   version: "1"
   license: { name: Apache-2.0, identifier: Apache-2.0 }
   description: >-
-    Status, metrics and changes of the fleet; admin-api.md explains them. Any operation that is not
+    Status, metrics and changes of the fleet; api.md explains them. Any operation that is not
     open to all may also answer 401 or 403 with an Error. Each GET also takes HEAD. Later versions
     may add members.
 servers:
@@ -354,7 +354,7 @@ components:
             content: { application/json: { schema: { $ref: "#/components/schemas/FlatError" } } }
     Control:
       post:
-        summary: Send a control request to the engines; see migrate.md
+        summary: Send a control request to the engines; see training.md
         parameters:
           - { name: local, in: query, description: Leave out the engines that only other nodes have., schema: { type: boolean } }
         requestBody: { required: false, content: { application/json: { schema: { $ref: "#/components/schemas/AnyObject" } } } }

@@ -47,8 +47,8 @@ func TestMonthlyBillHasTheUsageThatClientsSaw(t *testing.T) {
 	want.chatTwice(t, filepath.Join(logs, "gw-1.log"))
 	want.chatTwice(t, filepath.Join(logs, "gw-2.log"))
 
-	_, section, _ := strings.Cut(readPage(t, repository+"docs/reporting.md"), "## Write a monthly bill")
-	section, _, _ = strings.Cut(section, "\n## ")
+	_, section, _ := strings.Cut(readPage(t, repository+"docs/keys-and-usage.md"), "### Write a monthly bill")
+	section, _, _ = strings.Cut(section, "\n#")
 	command := regexp.MustCompile(`--since \S+ --until \S+`).ReplaceAllString(codeBlocks(section, "sh"), "--since 2001-02 --until 2001-03")
 	// The requests move into that month. One log is rotated, and a copy of the other belongs to the next month. One line is cut.
 	printed := runScript(t, `kvca() { bin/kvca "$@"; }

@@ -1,10 +1,14 @@
 package main
 
 import (
+	"cmp"
+	"io"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/urfave/cli/v2"
 )
 
 // otherProgramsFlags are those of engines, routers and tools that the manual's prose names.
@@ -14,16 +18,15 @@ const otherProgramsFlags = `
 --enable-feature --enable-hierarchical-cache --enable-metrics --enable-prefix-caching --enable-priority-scheduling
 --enable-prompt-tokens-details --enable-response-store --enable-scale-out --exclude-tools-when-tool-choice-none --kv-offloading-size --kv-unified
 --long-prefill-token-threshold --lora-modules --lora-paths --metrics --migration-limit --models-dir --models-preset --no-models-autoload
---no-router-kv-events --out --parallel --prefix-match-unit --reset-then-reuse-values
---router-decode-active-request-weight --router-mode --router-prefill-load-scale --router-queue-threshold
---router-replica-sync --routing-logic --scheduling-policy --served-model-name --session-key --shutdown-timeout
+--out --parallel --prefix-match-unit --reset-then-reuse-values
+--router-mode --routing-logic --scheduling-policy --served-model-name --session-key --shutdown-timeout
 --slot-prompt-similarity --speculative-config --static-aliases --static-backends --static-models --storage
---trust-request-chat-template
+--trust-request-chat-template --extra_llm_api_options
 --client-cert-path --decode-selector --enable-return-routed-experts --epd-config --pd-pair --prefill-selector --selector
 --service-discovery --session-affinity`
 
 func TestManualNamesFlagsThatExist(t *testing.T) {
-	const flag = `--[a-z][a-z0-9-]+`
+	const flag = `--[a-z][a-z0-9_-]+`
 	reference := readPage(t, repository+"docs/flags.md") + readPage(t, repository+"docs/commands.md")
 	known := regexp.MustCompile(flag).FindAllString(reference+otherProgramsFlags, -1)
 	quotedFlag := regexp.MustCompile("`" + flag)
@@ -35,5 +38,36 @@ func TestManualNamesFlagsThatExist(t *testing.T) {
 				t.Errorf("%s: kvca has no flag %s: correct it, or add it to otherProgramsFlags", page, name)
 			}
 		}
+	}
+}
+
+// Most examples name hosts that no test has, so they can't be run.
+func TestManualGivesEachCommandOnlyItsOwnFlags(t *testing.T) {
+	commands := leafCommands("kvca", newApp(nil, io.Discard, io.Discard).Commands)
+	call := regexp.MustCompile("(?m)(?:^ *|[`(]|\\$ |bin/|sudo (?:-u kvca )?|-- /)(kvca [a-z][^`|#\n]*)")
+	count := 0
+	for _, page := range append(manualPages(t), repository+"README.md") {
+		for _, found := range call.FindAllStringSubmatch(strings.ReplaceAll(readPage(t, page), "\\\n", ""), -1) {
+			line, _, _ := strings.Cut(found[1], " -- ")
+			words := append(strings.Fields(line), "")
+			c := cmp.Or(commands["kvca "+words[1]], commands["kvca "+words[1]+" "+words[2]])
+			if c == nil {
+				if !slices.Contains([]string{"backend", "config"}, words[1]) || words[2] != "" {
+					t.Errorf("%s: %s: no such command", page, line)
+				}
+				continue
+			}
+			count++
+			for _, word := range words {
+				name, isFlag := strings.CutPrefix(word, "--")
+				name, _, _ = strings.Cut(name, "=")
+				if isFlag && name != "help" && !slices.ContainsFunc(c.Flags, func(f cli.Flag) bool { return slices.Contains(f.Names(), name) }) {
+					t.Errorf("%s: %s: this command has no flag %s", page, line, word)
+				}
+			}
+		}
+	}
+	if count == 0 {
+		t.Error("found no commands")
 	}
 }

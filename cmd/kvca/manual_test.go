@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -73,7 +74,7 @@ func TestManualListsFlags(t *testing.T) {
 			fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", strings.TrimSpace("--"+o.Name+" "+strings.ReplaceAll(o.Placeholder, "|", `\|`)), def, reload, tableCell(o.Usage))
 		}
 	}
-	fmt.Fprintf(&b, "\n## %s\n\nThese are flags only. See [Migrate](migrate.md).\n\n| flag | what it does |\n|---|---|\n", config.RouterFlagsTitle)
+	fmt.Fprintf(&b, "\n## %s\n\nThese are flags only. See [Replace another router](replace-a-router.md).\n\n| flag | what it does |\n|---|---|\n", config.RouterFlagsTitle)
 	for _, o := range config.RouterOptions() {
 		fmt.Fprintf(&b, "| `--%s %s` | %s |\n", o.Name, o.Placeholder, o.Usage)
 	}
@@ -81,19 +82,19 @@ func TestManualListsFlags(t *testing.T) {
 }
 
 func TestManualListsSteeringFields(t *testing.T) {
-	page := readPage(t, repository+"docs/tenants.md")
+	page := readPage(t, repository+"docs/security.md")
 	for _, field := range bodyfilter.SteeringFields() {
 		if !strings.Contains(page, "`"+field+"`") {
-			t.Errorf("docs/tenants.md does not list the steering field %s", field)
+			t.Errorf("docs/security.md does not list the steering field %s", field)
 		}
 	}
 }
 
 func TestManualListsTheKeysOfABackend(t *testing.T) {
-	page := readPage(t, repository+"docs/backends.md")
+	page := readPage(t, repository+"docs/engines.md")
 	for _, key := range discovery.BackendKeys() {
 		if !regexp.MustCompile("(?m)^\\| [^|]*`" + key + "`").MatchString(page) {
-			t.Errorf("docs/backends.md has no row for the key %s", key)
+			t.Errorf("docs/engines.md has no row for the key %s", key)
 		}
 	}
 }
@@ -183,12 +184,17 @@ func TestManualLinksResolve(t *testing.T) {
 			} else if link[1] != "" {
 				target = filepath.Join(filepath.Dir(page), link[1])
 			}
-			if _, err := os.Stat(target); err != nil {
-				t.Errorf("%s: %v", page, err)
-			} else if anchor != "" && !slices.Contains(anchors(readPage(t, target)), anchor) {
-				t.Errorf("%s: %s has no heading #%s", page, target, anchor)
-			}
+			checkLink(t, page, target, anchor)
 		}
+	}
+}
+
+func checkLink(t *testing.T, from, target, anchor string) {
+	t.Helper()
+	if _, err := os.Stat(target); err != nil {
+		t.Errorf("%s: %v", from, err)
+	} else if anchor != "" && !slices.Contains(anchors(readPage(t, target)), anchor) {
+		t.Errorf("%s: %s has no heading #%s", from, target, anchor)
 	}
 }
 
@@ -246,14 +252,44 @@ func TestManualHasTheRunbookOfEachAlert(t *testing.T) {
 	if len(alerts) == 0 {
 		t.Fatal("found no alerts")
 	}
-	runbook := regexp.MustCompile(`runbook_url: "file:///usr/share/doc/kvca/([^"#]+)#?([^"]*)"`)
 	for _, alert := range alerts {
-		name, _, _ := strings.Cut(alert, "\n")
-		link := runbook.FindStringSubmatch(alert)
-		if link == nil {
+		if name, _, _ := strings.Cut(alert, "\n"); !strings.Contains(alert, `runbook_url: "file:///usr/share/doc/kvca/docs/`) {
 			t.Errorf("%s has no runbook_url like the others", name)
-		} else if headings := anchors(readPage(t, repository+link[1])); link[2] != "" && !slices.Contains(headings, link[2]) {
-			t.Errorf("%s: %s has no heading #%s", name, link[1], link[2])
 		}
+	}
+}
+
+// That covers the program's messages, the alerts, both dashboards, the examples in deploy, and the comments of code and scripts.
+func TestManualHasEachPageThatAnotherFileNames(t *testing.T) {
+	longtest.SkipIfShort(t)
+	longtest.SkipIfRaced(t)
+	pageName := regexp.MustCompile(`docs/([a-z-]+\.md)(?:#([\w-]+))?`)
+	extensions := strings.Fields(".go .tmpl .js .html .json .yaml .tpl .txt .service .py .sh")
+	count := 0
+	for _, folder := range strings.Fields("bench cluster cmd deploy internal proxy router state") {
+		err := filepath.WalkDir(repository+folder, func(file string, entry fs.DirEntry, err error) error {
+			switch {
+			case err != nil:
+				return err
+			case entry.IsDir() && (entry.Name() == "testdata" || strings.HasPrefix(entry.Name(), ".")):
+				return fs.SkipDir
+			case !slices.Contains(extensions, filepath.Ext(file)):
+				return nil
+			}
+			for _, link := range pageName.FindAllStringSubmatch(readPage(t, file), -1) {
+				count++
+				checkLink(t, file, repository+"docs/"+link[1], link[2])
+			}
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if count == 0 {
+		t.Error("found no file that names a page")
+	}
+	for _, name := range regexp.MustCompile(`[a-z-]+\.md`).FindAllString(readPage(t, repository+openAPIFile), -1) {
+		checkLink(t, openAPIFile, repository+"docs/"+name, "")
 	}
 }

@@ -24,7 +24,7 @@ const (
 		"qwen3.5-397b, on eight H200, has experts and linear attention."
 	rivalsHelp = "Other routers are models of their rules. dynamo-events is Dynamo's default, with KV events, and dynamo the same\n" +
 		"without them. llm-d is the default of llm-d's Helm chart; its guides deploy llm-d-affinity, or llm-d-precise with KV\n" +
-		"events. docs/plan.md describes these and the tuned variants."
+		"events. docs/plan-capacity.md#policies says how to compare with them."
 )
 
 // Bounds of what the user may say of engines and files.

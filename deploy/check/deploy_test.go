@@ -14,7 +14,7 @@ const (
 	chartDir       = "../helm/kvca"
 	flagTable      = "../../docs/flags.md"
 	metricTable    = "../../docs/metrics.md"
-	clusterPage    = "../../docs/first-cluster.md"
+	clusterPage    = "../../docs/cluster.md"
 	productionPage = "../../docs/production.md"
 	installPage    = "../../docs/install.md"
 	recipe         = "../Containerfile"

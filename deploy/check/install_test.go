@@ -17,7 +17,7 @@ func TestMakeInstallStagesItsFilesAndUninstallRemovesThem(t *testing.T) {
 	if err := os.Symlink(filepath.Dir(program), filepath.Join(checkout, "bin")); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.CopyFS(filepath.Join(checkout, "docs"), fstest.MapFS{"failures.md": {Data: []byte("a page")}}); err != nil {
+	if err := os.CopyFS(filepath.Join(checkout, "docs"), fstest.MapFS{"troubleshoot.md": {Data: []byte("a page")}}); err != nil {
 		t.Fatal(err)
 	}
 	makefile, err := filepath.Abs("../../Makefile")
@@ -36,7 +36,7 @@ func TestMakeInstallStagesItsFilesAndUninstallRemovesThem(t *testing.T) {
 	runMake("install")
 	want := `bin/kvca -rwxr-xr-x
 share/bash-completion/completions/kvca -rw-r--r--
-share/doc/kvca/docs/failures.md -rw-r--r--
+share/doc/kvca/docs/troubleshoot.md -rw-r--r--
 share/fish/vendor_completions.d/kvca.fish -rw-r--r--
 share/man/man1/kvca.1 -rw-r--r--
 share/zsh/site-functions/_kvca -rw-r--r--`

@@ -9,7 +9,7 @@ import (
 )
 
 func TestValuesForProductionStackWithAnAPIKeyRender(t *testing.T) {
-	_, section, _ := strings.Cut(string(read(t, "../../docs/migrate.md")), "\n## From production-stack\n")
+	_, section, _ := strings.Cut(string(read(t, "../../docs/replace-a-router.md")), "\n## From production-stack\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	var text string
 	for _, block := range regexp.MustCompile("(?s)```yaml\n(.*?) *```").FindAllStringSubmatch(section, -1) {

@@ -158,7 +158,7 @@ func (s *Set) Overruled(recipe string) (faults []string, err error) {
 	return faults, nil
 }
 
-// What docs/sizing.md says of sizing, beside what settings bound: the program itself, tokens that are
+// What docs/install.md says of sizing, beside what settings bound: the program itself, tokens that are
 // remembered, and the working copies of one body that may exceed the body budget.
 const (
 	programBytes = 25 << 20

@@ -1,5 +1,5 @@
 # Scales the engines of one model by KVCA's demand, down to zero. Set the Deployment, the model and
-# Prometheus' address, and apply it in the engines' namespace. docs/scaling.md explains the numbers.
+# Prometheus' address, and apply it in the engines' namespace. docs/kubernetes.md#autoscale-engines explains the numbers.
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata:

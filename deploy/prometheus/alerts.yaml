@@ -15,7 +15,7 @@ groups:
           summary: "{{ $labels.instance }} can't be scraped"
           meaning: "The node is gone, or its admin port is unreachable. If it is gone, its peers have taken over its backends and keep serving."
           action: "Check the node's log and its supervisor, and try `curl http://{{ $labels.instance }}/healthz`. Make sure that the load balancer has removed it (/readyz)."
-          runbook_url: "file:///usr/share/doc/kvca/docs/first-cluster.md#when-a-node-fails"
+          runbook_url: "file:///usr/share/doc/kvca/docs/cluster.md#when-a-node-fails"
       - alert: KVCAAllNodesDown
         # This also fires if stopped nodes vanish from the targets, as in Kubernetes.
         expr: group by (job) (last_over_time(kvca_build_info[1d])) unless on (job) group by (job) (kvca_build_info)
@@ -48,7 +48,7 @@ groups:
           summary: "{{ $value | humanizePercentage }} of requests for {{ $labels.model }} get 502 or 503"
           meaning: "No backend of the model can take requests, or the gateway has no room for them."
           action: "Run `kvca status`. If no backend of the model is healthy, start or undrain one. If all are healthy and KVCAQueueShed also fires, the fleet is too small."
-          runbook_url: "file:///usr/share/doc/kvca/docs/failures.md#health"
+          runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#a-backend-is-out-of-service"
       - alert: KVCAAllBackendsDown
         expr: max by (job, instance) (kvca_backend_up) == 0
         for: 1m
@@ -57,7 +57,7 @@ groups:
           summary: "{{ $labels.instance }} has no usable backend"
           meaning: "This node sees every backend as starting, unhealthy, broken or draining. It still tries one."
           action: "If other nodes see the backends as healthy, check this node's network. Otherwise check the engines. `kvca status` shows the state of each."
-          runbook_url: "file:///usr/share/doc/kvca/docs/failures.md#health"
+          runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#a-backend-is-out-of-service"
       - alert: KVCABackendDown
         expr: |
           max by (job, backend) (kvca_backend_up) == 0
@@ -68,7 +68,7 @@ groups:
           summary: "backend {{ $labels.backend }} is down for every node"
           meaning: "Its health checks fail or its breaker is open. Its requests go to other backends, which must prefill them again."
           action: "Check the engine's log and `curl BACKEND/health`. It is used again within 5 s of becoming healthy. If it is gone for good, remove it."
-          runbook_url: "file:///usr/share/doc/kvca/docs/failures.md#health"
+          runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#a-backend-is-out-of-service"
       - alert: KVCABackendViewsDiffer
         expr: max by (job, backend) (kvca_backend_health_differs) > 0
         for: 5m
@@ -77,7 +77,7 @@ groups:
           summary: "nodes disagree on the health of {{ $labels.backend }}"
           meaning: "Some nodes reach the backend and some do not, so its load is uneven."
           action: "Run `kvca status` on each node to find those that can't reach it. Check the route and firewall between those nodes and the backend."
-          runbook_url: "file:///usr/share/doc/kvca/docs/first-cluster.md#backends-in-a-cluster"
+          runbook_url: "file:///usr/share/doc/kvca/docs/cluster.md#settings-that-must-match"
       - alert: KVCABreakerOpens
         expr: sum by (job, backend) (increase(kvca_backend_breaker_opens_total[10m])) > 3
         labels: { severity: warning }
@@ -85,7 +85,7 @@ groups:
           summary: "the breaker of {{ $labels.backend }} opened {{ $value | humanize }} times in 10 minutes"
           meaning: "The backend passes health checks but fails requests. Usual causes: out of memory, a broken worker, or a short keep-alive timeout."
           action: "The label reason of kvca_backend_breaker_opens_total says how it fails. Read the engine's log, and drain the backend if the failures continue."
-          runbook_url: "file:///usr/share/doc/kvca/docs/failures.md#circuit-breakers"
+          runbook_url: "file:///usr/share/doc/kvca/docs/how-it-works.md#circuit-breakers"
       - alert: KVCABackendFailsClient
         expr: sum by (job, backend) (increase(kvca_backend_avoided_total{reason="client_failures"}[10m])) > 3
         labels: { severity: warning }
@@ -93,7 +93,7 @@ groups:
           summary: "{{ $labels.backend }} keeps failing the requests of a client"
           meaning: "The breaker stays closed, since only one client has failed. Either that client sends bad requests, or it sends most of the traffic and the engine is broken."
           action: "The gateway's log names the client. Read the engine's log, and drain the backend if the engine is at fault."
-          runbook_url: "file:///usr/share/doc/kvca/docs/failures.md#avoided-backends"
+          runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#avoided-backends"
       - alert: KVCABackendLostState
         expr: max by (job, backend, kind) (kvca_backend_lost_state) > 0
         for: 2m
@@ -101,8 +101,8 @@ groups:
         annotations:
           summary: "{{ $labels.backend }} lacks {{ $labels.kind }} that were loaded through the gateway"
           meaning: "An engine that restarts or joins has only what its start line loads. With old weights it gets no requests, and an adapter's clients get 404 once no engine has it."
-          action: "`kvca status` names the model and the adapters. Send the load or the update again; see docs/troubleshoot.md."
-          runbook_url: "file:///usr/share/doc/kvca/docs/control-requests.md#after-an-engine-restarts"
+          action: "`kvca status` names the model and the adapters. Send the load or the update again; see docs/training.md."
+          runbook_url: "file:///usr/share/doc/kvca/docs/training.md#after-an-engine-restarts"
       - alert: KVCARetriesDenied
         expr: sum by (job) (increase(kvca_retries_denied_total[5m])) > 0
         for: 5m
@@ -111,7 +111,7 @@ groups:
           summary: "{{ $value | humanize }} requests were not retried: the retry budget is spent"
           meaning: "More than a fifth of requests fail at their first backend, so clients see errors that a retry might have avoided."
           action: "Find the failing backends: see KVCABackendDown, KVCABreakerOpens, and 429 from engines. The fleet is more often full than broken: add backends or set limits."
-          runbook_url: "file:///usr/share/doc/kvca/docs/failures.md#retries"
+          runbook_url: "file:///usr/share/doc/kvca/docs/how-it-works.md#retries"
       - alert: KVCABrokenResponses
         expr: |
           sum by (job) (rate(kvca_broken_responses_total[10m]))
@@ -122,7 +122,7 @@ groups:
           summary: "{{ $value | humanizePercentage }} of answers break off"
           meaning: "Engines end streams before they are complete; clients see an error event and a cut connection."
           action: "Look for engines that are killed (out of memory) or restarted without a drain, and for a proxy before the engines with a response timeout."
-          runbook_url: "file:///usr/share/doc/kvca/docs/failures.md"
+          runbook_url: "file:///usr/share/doc/kvca/docs/how-it-works.md#when-an-engine-fails"
       - alert: KVCAPanics
         expr: sum by (job, instance) (increase(kvca_panics_total[1h])) > 0
         labels: { severity: critical }
@@ -140,7 +140,7 @@ groups:
           summary: "1 % of requests spend {{ $value | humanizeDuration }} or more in the gateway itself"
           meaning: "Hashing, tokenizing, routing or connecting is slow. The node is short of CPU, or waits for tokens or for backend owners."
           action: "See which of kvca_decision_seconds, kvca_index_tokens_seconds and kvca_cluster_owner_call_seconds has grown. If none has, give the node more CPU."
-          runbook_url: "file:///usr/share/doc/kvca/docs/sizing.md#cpu"
+          runbook_url: "file:///usr/share/doc/kvca/docs/install.md#cpu"
 
   - name: kvca-cluster
     rules:
@@ -163,7 +163,7 @@ groups:
           summary: "{{ $labels.instance }} has started and does not become ready"
           meaning: "The node lacks the backends that its peers have, or can reach none of them, so /readyz is 503. A rollout stops here."
           action: "The log and `not_ready` in /cluster/status say what it lacks. Check its --backend and --discover settings, and its route to the engines."
-          runbook_url: "file:///usr/share/doc/kvca/docs/first-cluster.md#readiness"
+          runbook_url: "file:///usr/share/doc/kvca/docs/cluster.md#readiness"
       - alert: KVCALinkDown
         expr: kvca_link_up == 0
         for: 5m
@@ -172,7 +172,7 @@ groups:
           summary: "{{ $labels.instance }} has no link with {{ $labels.peer }}"
           meaning: "The nodes see each other by gossip but have no TCP link. Reservations between them are degraded, and their block maps drift apart."
           action: "Check the --link port (TCP) between the two, and their certificates and secrets. kvca_link_handshake_failures_total and the log give the cause."
-          runbook_url: "file:///usr/share/doc/kvca/docs/first-cluster.md#when-a-link-is-down"
+          runbook_url: "file:///usr/share/doc/kvca/docs/cluster.md#when-a-link-is-down"
       - alert: KVCADegraded
         expr: |
           sum by (job) (rate(kvca_decisions_degraded_total[5m]))
@@ -183,7 +183,7 @@ groups:
           summary: "{{ $value | humanizePercentage }} of decisions are made without the owner"
           meaning: "Backend owners are down, hung or slow, so several nodes may pick the same idle backend at once. No request fails, but load is less even."
           action: "Check kvca_cluster_degraded_total by reason. `timeout` and `hung` mean a node short of CPU or a slow network (see --owner-budget). `down` means a broken link."
-          runbook_url: "file:///usr/share/doc/kvca/docs/first-cluster.md#owners"
+          runbook_url: "file:///usr/share/doc/kvca/docs/how-it-works.md#owners"
       - alert: KVCADivergence
         expr: |
           max by (job, instance, peer) (kvca_cluster_divergence_locations) > 1000
@@ -196,7 +196,7 @@ groups:
           summary: "{{ $labels.instance }} lacked {{ $value | humanize }} locations that {{ $labels.peer }} had"
           meaning: "Block map updates between the two nodes keep getting lost, so they route differently."
           action: "Check kvca_cluster_delta_overflows_total, kvca_cluster_frames_dropped_total and kvca_link_dropped_frames_total. The link is too slow for the updates, or a node is short of CPU."
-          runbook_url: "file:///usr/share/doc/kvca/docs/first-cluster.md#how-a-cluster-works"
+          runbook_url: "file:///usr/share/doc/kvca/docs/how-it-works.md#how-a-cluster-works"
       - alert: KVCAPeerDirty
         expr: kvca_cluster_peer_dirty == 1
         for: 5m
@@ -205,7 +205,7 @@ groups:
           summary: "{{ $labels.peer }} has missed block map updates from {{ $labels.instance }}"
           meaning: "The automatic repair should take seconds, and has not finished."
           action: "Check that the link is up (kvca_link_up) and that kvca_cluster_comparisons_total grows. Restart the peer if it hangs."
-          runbook_url: "file:///usr/share/doc/kvca/docs/first-cluster.md#when-a-link-is-down"
+          runbook_url: "file:///usr/share/doc/kvca/docs/cluster.md#when-a-link-is-down"
       - alert: KVCANameConflict
         expr: sum by (job) (increase(kvca_cluster_name_conflicts_total[10m])) > 0
         labels: { severity: critical }
@@ -225,8 +225,8 @@ groups:
         annotations:
           summary: "the gateway finds {{ $labels.kind }}"
           meaning: "For most of ten minutes, status has named a fault of an engine, a node, a tenant's service or the settings. Troubleshooting has a section for each kind."
-          action: "`kvca status` names the backend or model, what it costs and what to do; see docs/troubleshoot.md."
-          runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#findings"
+          action: "`kvca status` names the backend or model, what it costs and what to do; see docs/findings.md."
+          runbook_url: "file:///usr/share/doc/kvca/docs/findings.md"
       - alert: KVCAGroupSharesDiffer
         expr: max by (job, model, group) (kvca_group_share_ratio) != min by (job, model, group) (kvca_group_share_ratio)
         for: 10m
@@ -235,7 +235,7 @@ groups:
           summary: "nodes give the group {{ $labels.group }} different shares of {{ $labels.model }}"
           meaning: "Conversations change sides from node to node and lose their caches. After a rollback, some nodes still send traffic to the trial."
           action: "Compare kvca_group_share_ratio by instance, and give every node the same --group-share."
-          runbook_url: "file:///usr/share/doc/kvca/docs/changing-engines.md#try-a-new-version"
+          runbook_url: "file:///usr/share/doc/kvca/docs/make-changes.md#try-a-new-version"
       - alert: KVCAPredictionDrift
         expr: |
           abs(sum by (job) (rate(kvca_predicted_cached_tokens_total[30m])) - sum by (job) (rate(kvca_reported_cached_tokens_total[30m])))
@@ -246,7 +246,7 @@ groups:
           summary: "predicted and reported cached tokens differ by {{ $value | humanizePercentage }} of all prompt tokens"
           meaning: "The gateway's estimate of the caches is wrong. Engines evict sooner than it expects (predicted is higher), or later (predicted is lower)."
           action: "If predicted is higher, look in `kvca status` for a backend that caches less than the others, check its cache_tokens, lower --ttl, and look for traffic that bypasses the gateway. If it is lower, raise --ttl or --max-index-bytes. KV events (--events) replace the estimate."
-          runbook_url: "file:///usr/share/doc/kvca/docs/caches.md"
+          runbook_url: "file:///usr/share/doc/kvca/docs/engines.md#caches"
       - alert: KVCAIndexFallback
         expr: |
           sum by (job) (rate(kvca_index_fallback_total{reason!~"unsupported_endpoint|private_key"}[10m]))
@@ -256,8 +256,8 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of requests fall back from the KV index to the block map"
           meaning: "The KV index can't be used: tokens arrive too late, there is no event source, or its predictions are wrong."
-          action: "Check kvca_index_fallback_total by reason. docs/kv-index.md explains each reason."
-          runbook_url: "file:///usr/share/doc/kvca/docs/kv-index.md#what-is-not-indexed"
+          action: "Check kvca_index_fallback_total by reason. docs/kv-events.md explains each reason."
+          runbook_url: "file:///usr/share/doc/kvca/docs/kv-events.md#what-is-not-indexed"
       - alert: KVCAEventsSilent
         expr: max by (job, backend, rank) (kvca_events_live) == 0
         for: 5m
@@ -266,7 +266,7 @@ groups:
           summary: "no KV cache events arrive from {{ $labels.backend }}"
           meaning: "The KV index treats this engine's cache as empty while other engines of its model send events."
           action: "The PROBLEM column of `kvca status --details` gives the cause. Check the event socket, its port and the engine's --kv-events-config."
-          runbook_url: "file:///usr/share/doc/kvca/docs/kv-index.md#check-that-it-works"
+          runbook_url: "file:///usr/share/doc/kvca/docs/kv-events.md#check-that-it-works"
       - alert: KVCAMemoryNearBound
         # The block map keeps an eighth of its limit for unanswered requests, so it is full at about 0.87.
         expr: |
@@ -277,8 +277,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the memory limit of its block map or KV index"
           meaning: "Entries are dropped early, so follow-ups miss caches that still exist."
-          action: "Raise --max-index-bytes (the block map) or --max-kv-index-bytes (the KV index) on all nodes; see docs/sizing.md."
-          runbook_url: "file:///usr/share/doc/kvca/docs/sizing.md#memory"
+          action: "Raise --max-index-bytes (the block map) or --max-kv-index-bytes (the KV index) on all nodes; see docs/install.md."
+          runbook_url: "file:///usr/share/doc/kvca/docs/install.md#memory"
 
   - name: kvca-tenants
     rules:
@@ -290,7 +290,7 @@ groups:
           summary: "the engines of {{ $labels.model }} compute the same sessions again and again"
           meaning: "The sessions in use need more KV cache than the fleet has, so each evicts the others. Throughput falls to half or less."
           action: "Add engines or a CPU tier. `kvca status` says why agents do not take turns, and whether a duration for --session-wait would help."
-          runbook_url: "file:///usr/share/doc/kvca/docs/shared-fleet.md#too-many-agents"
+          runbook_url: "file:///usr/share/doc/kvca/docs/too-many-agents.md"
 
       - alert: KVCALongWaits
         # A batch job that is meant to wait can be left out: add {tenant!="batch"}.
@@ -301,7 +301,7 @@ groups:
           summary: "requests of {{ $labels.tenant }} wait in the gateway for up to {{ $value | humanizeDuration }}"
           meaning: "For ten minutes, some have waited longer than 10 s for a slot, or for room in a cache while agents take turns."
           action: "`kvca status` shows each team's share, and what limits each engine. Add engines or cache, give this team a higher priority or a reserve, or limit another one."
-          runbook_url: "file:///usr/share/doc/kvca/docs/monitoring.md#why-requests-wait"
+          runbook_url: "file:///usr/share/doc/kvca/docs/busy-fleet.md#why-requests-wait"
       - alert: KVCAWaitsBesideIdleEngine
         expr: |
           sum by (job, backend) (kvca_backend_queued_requests) > 0
@@ -313,7 +313,7 @@ groups:
           summary: "{{ $value | humanize }} requests wait in the gateway while {{ $labels.backend }} says that it is idle"
           meaning: "The engine serves their model, and reports no request most of the time. More engines would not help."
           action: "`kvca status` shows what limits the backend, and whether its metrics are stale. Check its slots and cache_tokens, its group's share, and the tenants' reserved_percent."
-          runbook_url: "file:///usr/share/doc/kvca/docs/monitoring.md#why-requests-wait"
+          runbook_url: "file:///usr/share/doc/kvca/docs/busy-fleet.md#why-requests-wait"
       - alert: KVCAQueueShed
         expr: sum by (job, reason) (rate(kvca_queue_shed_total{reason!="client_gone"}[5m])) > 0
         for: 2m
@@ -322,7 +322,7 @@ groups:
           summary: "the queue rejects {{ $value | humanize }} requests a second ({{ $labels.reason }})"
           meaning: "Demand has exceeded the fleet's capacity for longer than the queue can absorb. Requests of the lowest-priority class, and of the tenant with the most waiting, are rejected first."
           action: "kvca_queue_waiting shows which classes wait. Add backends, or limit the busiest tenant. A longer queue only adds latency."
-          runbook_url: "file:///usr/share/doc/kvca/docs/engine-room.md#the-queue"
+          runbook_url: "file:///usr/share/doc/kvca/docs/busy-fleet.md#the-queue"
 
   - name: kvca-operation
     rules:
@@ -333,7 +333,7 @@ groups:
           summary: "the certificate of {{ $labels.listener }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           meaning: "The certificate has not been renewed, or the new one could not be read."
           action: "Replace the certificate and key files. The node loads both within seconds, without a restart, and logs the fingerprint and expiry."
-          runbook_url: "file:///usr/share/doc/kvca/docs/operate.md#replace-a-key-or-certificate"
+          runbook_url: "file:///usr/share/doc/kvca/docs/security.md#replace-a-key-or-certificate"
       - alert: KVCACertificateExpiresSoon
         expr: kvca_tls_certificate_expiry_seconds - time() < 2 * 86400
         labels: { severity: critical }
@@ -341,7 +341,7 @@ groups:
           summary: "the certificate of {{ $labels.listener }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           meaning: "Clients will refuse to connect once it expires."
           action: "Replace the files now. kvca_tls_reload_total shows whether they were loaded."
-          runbook_url: "file:///usr/share/doc/kvca/docs/operate.md#replace-a-key-or-certificate"
+          runbook_url: "file:///usr/share/doc/kvca/docs/security.md#replace-a-key-or-certificate"
       - alert: KVCAReloadFailed
         expr: kvca_findings{kind="refused_file"} > 0
         for: 1m
@@ -350,7 +350,7 @@ groups:
           summary: "{{ $labels.instance }} has refused a changed file"
           meaning: "The file is invalid or needs a restart, so the node keeps its previous settings, keys or certificate. A restart may fail."
           action: "`kvca status` names the file, and the log each error with its line. `kvca config check FILE` finds the same errors before you install a file."
-          runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#refused_file"
+          runbook_url: "file:///usr/share/doc/kvca/docs/findings.md"
       - alert: KVCANodesDiffer
         # Kubernetes takes up to two minutes to bring a changed file to all pods.
         expr: max by (job) (kvca_findings{kind="nodes_differ"}) > 0
@@ -360,7 +360,7 @@ groups:
           summary: "the nodes have different keys, tenants, settings or backends in force"
           meaning: "A node has missed a change. How a request is served depends on its node, and a revoked key may still work."
           action: "`kvca status` names the node and the part. `kvca config running` shows what a node has in force."
-          runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#nodes_differ"
+          runbook_url: "file:///usr/share/doc/kvca/docs/findings.md"
       - alert: KVCADiscoveryFails
         expr: increase(kvca_discovery_errors_total[5m]) > 0
         for: 15m
@@ -378,7 +378,7 @@ groups:
           summary: "{{ $labels.instance }} can't look up {{ $value }} names"
           meaning: "DNS lookups fail, so the node uses the last good addresses of backends and peers. It can't find those that move, and after a restart it can't find any."
           action: "The log has one of the names and its error. Query that name at the name servers in the host's resolv.conf."
-          runbook_url: "file:///usr/share/doc/kvca/docs/backends.md#host-names"
+          runbook_url: "file:///usr/share/doc/kvca/docs/engines.md#host-names"
       - alert: KVCATelemetryLost
         expr: |
           increase(kvca_trace_spans_dropped_total{reason!="closed"}[15m]) > 0

@@ -19,7 +19,7 @@ func example(t *testing.T, version string) *release {
 	t.Helper()
 	r := &release{root: t.TempDir(), out: t.TempDir(), work: t.TempDir(), version: version, date: time.Unix(1790000000, 0).UTC(), platforms: platforms}
 	files := map[string][]string{
-		r.root: {"LICENSE", "README.md", "CHANGELOG.md", "docs/backends.md", "deploy/kvca.service", "deploy/kvca.yaml", "deploy/grafana/kvca.json", "deploy/prometheus/alerts.yaml", "deploy/prometheus/alerts_test.yaml", "deploy/kubernetes/tls/patch.yaml", "deploy/helm/kvca/Chart.yaml", "deploy/keda/values.yaml", "deploy/envoy/envoy.yaml", "bench/lab/results/cpu.txt", "bench/lab/versus/README.md", "bench/sim/trace/testdata/README.md"},
+		r.root: {"LICENSE", "README.md", "CHANGELOG.md", "docs/engines.md", "deploy/kvca.service", "deploy/kvca.yaml", "deploy/grafana/kvca.json", "deploy/prometheus/alerts.yaml", "deploy/prometheus/alerts_test.yaml", "deploy/kubernetes/tls/patch.yaml", "deploy/helm/kvca/Chart.yaml", "deploy/keda/values.yaml", "deploy/envoy/envoy.yaml", "bench/lab/results/cpu.txt", "bench/lab/versus/README.md", "bench/sim/trace/testdata/README.md"},
 		r.work: {noticeFile, manPageFile, "kvca.bash", "_kvca", "kvca.fish", "linux_amd64/kvca", "darwin_arm64/kvca"},
 	}
 	for dir, names := range files {
@@ -63,7 +63,7 @@ func TestArchiveHasOneFolderWithThePlatformsFiles(t *testing.T) {
 		}
 		folder := "kvca_1.2.3_" + p.os + "_" + p.arch + "/"
 		names := entries(t, r.result(p, ".tar.gz"), folder)
-		if slices.Contains(names, "kvca.service") != (p.os == "linux") || !slices.Contains(names, "completions/_kvca") || !slices.Contains(names, "docs/backends.md") ||
+		if slices.Contains(names, "kvca.service") != (p.os == "linux") || !slices.Contains(names, "completions/_kvca") || !slices.Contains(names, "docs/engines.md") ||
 			!slices.Contains(names, "deploy/helm/kvca/Chart.yaml") || slices.Contains(names, "deploy/prometheus/alerts_test.yaml") || names[0] != "kvca" {
 			t.Errorf("archive for %v has %q", p, names)
 		}

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -322,5 +323,28 @@ func FuzzParse(f *testing.F) {
 func TestKeyWithAnEmptyNoteIsValid(t *testing.T) {
 	if s := mustRead(t, "tenants:\n- name: a\n  keys:\n  - hash: "+someHash(1)+"\n    note:\n"); len(s.keys) != 1 {
 		t.Errorf("%d keys, want 1", len(s.keys))
+	}
+}
+
+// The refusal of an unknown key lists the known ones.
+func TestManualNamesEachKeyOfTheFile(t *testing.T) {
+	page, err := os.ReadFile("../../docs/keys-and-usage.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(page), "\n## The keys file\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	for _, text := range []string{"zzz: 1", "tenants: [{zzz: 1}]", "tenants: [{limits: {zzz: 1}}]", "tenants: [{keys: [{zzz: 1}]}]"} {
+		_, err := read(t, text)
+		refusal := fmt.Sprint(err)
+		known := regexp.MustCompile(`no such key: want one of (\w+(?:, \w+)*)`).FindStringSubmatch(refusal)
+		if known == nil {
+			t.Fatalf("%s: the refusal lists no keys: %s", text, refusal)
+		}
+		for key := range strings.SplitSeq(known[1], ", ") {
+			if !regexp.MustCompile(`\b` + key + "[:`]").MatchString(section) {
+				t.Errorf("docs/keys-and-usage.md does not name the key %s", key)
+			}
+		}
 	}
 }

@@ -1,4 +1,4 @@
-"""Part K: the scripts of docs/changing-engines.md, as they are written, under load on three nodes and simulated engines.
+"""Part K: the scripts of docs/make-changes.md, as they are written, under load on three nodes and simulated engines.
 
 Their `ssh` is a stand-in: it edits a node's file here, and restarts an engine's process.
 """
@@ -20,7 +20,7 @@ from pathlib import Path
 from checks import Checks, until, want
 from node import Node, Process, ports
 
-PAGE = Path(__file__).parents[3] / "docs" / "changing-engines.md"
+PAGE = Path(__file__).parents[3] / "docs" / "make-changes.md"
 CONVERSATIONS = 2000  # for each share
 CLIENTS = 12
 TURNS = 3

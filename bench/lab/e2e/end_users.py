@@ -1,6 +1,6 @@
 """Part N: real LiteLLM before three nodes, while one of its users floods the fleet.
 
-It runs without the settings of docs/reporting.md that name LiteLLM's users, and with them.
+It runs without the settings of docs/clients.md that name LiteLLM's users, and with them.
 """
 
 import argparse
@@ -22,7 +22,7 @@ from checks import Checks, until, want
 from node import Process, ports
 from three_nodes import answers, cluster, new_parser, simulated_engine
 
-PAGE = Path(__file__).parents[3] / "docs" / "reporting.md"
+PAGE = Path(__file__).parents[3] / "docs" / "clients.md"
 KEY = "sk-of-this-check-0123456789abcdef"
 FLOOD_REQUESTS = 150  # open at a time
 FLOOD_BYTES, CHAT_BYTES = 24_000, 24_000

@@ -91,7 +91,7 @@ def play_burst(bed: Testbed) -> str:
 
 
 def start_vllm(bed: Testbed, port: int) -> Process:
-    """Start vLLM with the flags of docs/backends.md, and a model without weights."""
+    """Start vLLM with the flags of docs/engines.md, and a model without weights."""
     model = bed.scratch / "model"
     model.mkdir()
     (model / "config.json").symlink_to(HERE / "model/config.json")

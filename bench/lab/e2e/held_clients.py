@@ -1,6 +1,6 @@
 """Part T: real clients at their defaults, at a node whose agents take turns. None may raise an error.
 
-Each sends one turn directly, and one through nginx at its defaults. LiteLLM also runs with the recipe of docs/reporting.md, before a second node.
+Each sends one turn directly, and one through nginx at its defaults. LiteLLM also runs with the recipe of docs/clients.md, before a second node.
 """
 
 import argparse

@@ -126,7 +126,7 @@ func returnWithOldKeys(ctx context.Context, w *World, r *mathrand.Rand, e *Event
 	return testbed.AwaitNodes(ctx, w.Cluster.Nodes, w.keysFollowed)
 }
 
-// checkExcess checks the most requests that an engine has had at once, if a fault has raised that. docs/failures.md has the bound: each
+// checkExcess checks the most requests that an engine has had at once, if a fault has raised that. docs/cluster.md has the bound: each
 // other node may take the last slot too.
 func (w *World) checkExcess(ctx context.Context) error {
 	before, slots := w.peak(), int64(w.MaxActive)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs three nodes among what surrounds gateways elsewhere, each part in a network namespace of its own.
 
-    check.py balancers [SECONDS]   HAProxy as in docs/load-balancers.md, and nginx as kvca init writes it: no node is taken out, but the one that drains
+    check.py balancers [SECONDS]   HAProxy as in docs/production.md, and nginx as kvca init writes it: no node is taken out, but the one that drains
     check.py restarts [SECONDS]    that nginx: the nodes are restarted in turn for SECONDS, and no request fails
     check.py names [SECONDS]       backends, peers and sources by name: name servers are silent, then they fail, SECONDS each
     check.py nginx | envoy         that proxy before each engine: a rolling restart, requests that are too long, and one that crashes engines
@@ -57,7 +57,7 @@ def start_engines(p, numbers):
 
 def manual(language):
     """The configuration for a balancer in the manual."""
-    with open("docs/load-balancers.md") as f:
+    with open("docs/production.md") as f:
         return re.search(f"```{language}\n(.*?)```", f.read(), re.DOTALL)[1]
 
 

@@ -170,7 +170,7 @@ def runs(p: Processes, prompt: str) -> int:
 
 
 def restart_in_turn(p: Processes, proxy: str, nodes: Nodes) -> list[str]:
-    """Restarts each engine as docs/changing-engines.md says."""
+    """Restarts each engine as docs/make-changes.md says."""
     traffic = Traffic([(f"10.0.0.{n}", 8080) for n in nodes], clients=12, pause=0.05)
     for n in ENGINES:
         command = [

@@ -173,7 +173,7 @@ func TestEachRowOfAHybridsPlanIsWhatTheTrueEnginesGive(t *testing.T) {
 	}
 }
 
-// This is the recipe of docs/plan.md.
+// This is the recipe of docs/plan-capacity.md.
 func TestTrafficFactorGivesTheFleetForTwiceTheUsers(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)

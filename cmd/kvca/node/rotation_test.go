@@ -83,7 +83,7 @@ func (f *rotatedFleet) setDrained(engine string) {
 	f.drained = engine
 }
 
-// restartInTurn is restart.sh of docs/changing-engines.md.
+// restartInTurn is restart.sh of docs/make-changes.md.
 func (f *rotatedFleet) restartInTurn(secrets engineSecrets) {
 	for _, name := range rotatedEngines {
 		f.setDrained(name)
@@ -141,7 +141,7 @@ func (f *rotatedFleet) startNodes() {
 	})
 }
 
-// The test follows the three procedures of docs/operate.md that rotate the engines' key, their authority and the client
+// The test follows the three procedures of docs/security.md that rotate the engines' key, their authority and the client
 // certificate.
 func TestRotationsByTheManualFailNoRequestAndMoveNoConversation(t *testing.T) {
 	inOperatedFleet(t, func(operated *operatedFleet) {

@@ -14,7 +14,7 @@
 //  1. Describe it in one file, and add it to the list all. lm_studio.go is a short example.
 //  2. Save its model list, metrics and some errors in testdata/NAME, with the values that KVCA is to read from them.
 //  3. If its requests have members that don't change the prompt, list them in package state/cbr.
-//  4. Give it a start line in docs/engines.md, and say in docs/tested.md whether it was run.
+//  4. Give it a start line in docs/engines.md, and say in docs/limits.md whether it was run.
 package dialect
 
 import (

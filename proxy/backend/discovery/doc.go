@@ -8,7 +8,7 @@
 //
 // # Rules
 //
-// docs/backends.md lists the sources. A backend's ID is address:port from DNS, target:port from SRV records and
+// docs/engines.md lists the sources. A backend's ID is address:port from DNS, target:port from SRV records and
 // POD.NAMESPACE:PORT from Kubernetes. DNS gives A records, or AAAA if there are none. Without a port in the spec, a
 // service's only port counts, or the one named http.
 //

@@ -1,7 +1,9 @@
 package finding
 
 import (
+	"cmp"
 	"flag"
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -10,12 +12,12 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the kinds into the OpenAPI file")
+var update = flag.Bool("update", false, "write the kinds into the manual and the OpenAPI file")
 
 const (
-	alertsFile       = "../../../deploy/prometheus/alerts.yaml"
-	openAPIFile      = "../../../docs/admin-api.openapi.yaml"
-	troubleshootFile = "../../../docs/troubleshoot.md"
+	alertsFile   = "../../../deploy/prometheus/alerts.yaml"
+	openAPIFile  = "../../../docs/admin-api.openapi.yaml"
+	findingsFile = "../../../docs/findings.md"
 )
 
 func readText(t *testing.T, path string) string {
@@ -79,23 +81,42 @@ func TestEachKindHasAnAlert(t *testing.T) {
 	expectSameKinds(t, "the list of exceptions of "+commonAlert, strings.Split(exceptions, "|"), uncommon)
 }
 
+// The kinds, their order and their alerts come from the table of rules. The meanings and remedies are written in the page, and -update keeps them.
 func TestManualExplainsEachKind(t *testing.T) {
-	headings := strings.Join(captures("(?m)^### (`.*)", readText(t, troubleshootFile)), " ")
-	expectSameKinds(t, troubleshootFile, captures("`(\\w+)`", headings), Kinds())
+	const header = "| finding | alert | meaning | what to do |\n|---|---|---|---|\n"
+	text := readText(t, findingsFile)
+	current, _, _ := strings.Cut(text, header)
+	current += header
+	for _, r := range rules {
+		for _, k := range r.kinds {
+			explanation := strings.Join(captures("(?m)^\\| `"+k.name+"` \\| \\w+ \\| (\\S.* \\| \\S.*) \\|$", text), "")
+			if explanation == "" {
+				t.Errorf("%s does not explain %s: run make docs and fill in its row", findingsFile, k.name)
+			}
+			current += fmt.Sprintf("| `%s` | %s | %s |\n", k.name, k.alert, cmp.Or(explanation, " | "))
+		}
+	}
+	expectCurrent(t, findingsFile, current)
 }
 
 func TestManualListsEachKindInTheOpenAPIFile(t *testing.T) {
 	const start = "A later version may add kinds. This one has: "
 	text := readText(t, openAPIFile)
-	current := regexp.MustCompile(start+`[^"]*`).ReplaceAllString(text, start+strings.Join(Kinds(), ", ")+".")
+	if !strings.Contains(text, start) {
+		t.Fatalf("%s lacks %q", openAPIFile, start)
+	}
+	expectCurrent(t, openAPIFile, regexp.MustCompile(start+`[^"]*`).ReplaceAllString(text, start+strings.Join(Kinds(), ", ")+"."))
+}
+
+// expectCurrent compares a file with what the table of rules makes of it. With -update it writes that.
+func expectCurrent(t *testing.T, file, current string) {
+	t.Helper()
 	switch {
-	case !strings.Contains(text, start):
-		t.Errorf("%s lacks %q", openAPIFile, start)
-	case current == text:
+	case current == readText(t, file):
 	case !*update:
-		t.Errorf("%s has other kinds of finding than the table of rules: run make docs", openAPIFile)
+		t.Errorf("%s differs from the table of rules: run make docs", file)
 	default:
-		if err := os.WriteFile(openAPIFile, []byte(current), 0o600); err != nil {
+		if err := os.WriteFile(file, []byte(current), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -8,7 +8,7 @@ groups:
         }}/healthz`. Make sure that the load balancer has removed it (/readyz).
       meaning: The node is gone, or its admin port is unreachable. If it is gone,
         its peers have taken over its backends and keep serving.
-      runbook_url: file:///usr/share/doc/kvca/docs/first-cluster.md#when-a-node-fails
+      runbook_url: file:///usr/share/doc/kvca/docs/cluster.md#when-a-node-fails
       summary: '{{ $labels.instance }} can''t be scraped'
     expr: up == 0 and on (job) group by (job) (last_over_time(kvca_build_info[1d]))
     for: 2m
@@ -48,7 +48,7 @@ groups:
         one. If all are healthy and KVCAQueueShed also fires, the fleet is too small.
       meaning: No backend of the model can take requests, or the gateway has no room
         for them.
-      runbook_url: file:///usr/share/doc/kvca/docs/failures.md#health
+      runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#a-backend-is-out-of-service
       summary: '{{ $value | humanizePercentage }} of requests for {{ $labels.model
         }} get 502 or 503'
     expr: |
@@ -63,7 +63,7 @@ groups:
         Otherwise check the engines. `kvca status` shows the state of each.
       meaning: This node sees every backend as starting, unhealthy, broken or draining.
         It still tries one.
-      runbook_url: file:///usr/share/doc/kvca/docs/failures.md#health
+      runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#a-backend-is-out-of-service
       summary: '{{ $labels.instance }} has no usable backend'
     expr: max by (job, instance) (kvca_backend_up) == 0
     for: 1m
@@ -75,7 +75,7 @@ groups:
         5 s of becoming healthy. If it is gone for good, remove it.
       meaning: Its health checks fail or its breaker is open. Its requests go to other
         backends, which must prefill them again.
-      runbook_url: file:///usr/share/doc/kvca/docs/failures.md#health
+      runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#a-backend-is-out-of-service
       summary: backend {{ $labels.backend }} is down for every node
     expr: |
       max by (job, backend) (kvca_backend_up) == 0
@@ -88,7 +88,7 @@ groups:
       action: Run `kvca status` on each node to find those that can't reach it. Check
         the route and firewall between those nodes and the backend.
       meaning: Some nodes reach the backend and some do not, so its load is uneven.
-      runbook_url: file:///usr/share/doc/kvca/docs/first-cluster.md#backends-in-a-cluster
+      runbook_url: file:///usr/share/doc/kvca/docs/cluster.md#settings-that-must-match
       summary: nodes disagree on the health of {{ $labels.backend }}
     expr: max by (job, backend) (kvca_backend_health_differs) > 0
     for: 5m
@@ -100,7 +100,7 @@ groups:
         Read the engine's log, and drain the backend if the failures continue.
       meaning: 'The backend passes health checks but fails requests. Usual causes:
         out of memory, a broken worker, or a short keep-alive timeout.'
-      runbook_url: file:///usr/share/doc/kvca/docs/failures.md#circuit-breakers
+      runbook_url: file:///usr/share/doc/kvca/docs/how-it-works.md#circuit-breakers
       summary: the breaker of {{ $labels.backend }} opened {{ $value | humanize }}
         times in 10 minutes
     expr: sum by (job, backend) (increase(kvca_backend_breaker_opens_total[10m]))
@@ -114,7 +114,7 @@ groups:
       meaning: The breaker stays closed, since only one client has failed. Either
         that client sends bad requests, or it sends most of the traffic and the engine
         is broken.
-      runbook_url: file:///usr/share/doc/kvca/docs/failures.md#avoided-backends
+      runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#avoided-backends
       summary: '{{ $labels.backend }} keeps failing the requests of a client'
     expr: sum by (job, backend) (increase(kvca_backend_avoided_total{reason="client_failures"}[10m]))
       > 3
@@ -123,11 +123,11 @@ groups:
   - alert: KVCABackendLostState
     annotations:
       action: '`kvca status` names the model and the adapters. Send the load or the
-        update again; see docs/troubleshoot.md.'
+        update again; see docs/training.md.'
       meaning: An engine that restarts or joins has only what its start line loads.
         With old weights it gets no requests, and an adapter's clients get 404 once
         no engine has it.
-      runbook_url: file:///usr/share/doc/kvca/docs/control-requests.md#after-an-engine-restarts
+      runbook_url: file:///usr/share/doc/kvca/docs/training.md#after-an-engine-restarts
       summary: '{{ $labels.backend }} lacks {{ $labels.kind }} that were loaded through
         the gateway'
     expr: max by (job, backend, kind) (kvca_backend_lost_state) > 0
@@ -141,7 +141,7 @@ groups:
         set limits.'
       meaning: More than a fifth of requests fail at their first backend, so clients
         see errors that a retry might have avoided.
-      runbook_url: file:///usr/share/doc/kvca/docs/failures.md#retries
+      runbook_url: file:///usr/share/doc/kvca/docs/how-it-works.md#retries
       summary: '{{ $value | humanize }} requests were not retried: the retry budget
         is spent'
     expr: sum by (job) (increase(kvca_retries_denied_total[5m])) > 0
@@ -154,7 +154,7 @@ groups:
         a drain, and for a proxy before the engines with a response timeout.
       meaning: Engines end streams before they are complete; clients see an error
         event and a cut connection.
-      runbook_url: file:///usr/share/doc/kvca/docs/failures.md
+      runbook_url: file:///usr/share/doc/kvca/docs/how-it-works.md#when-an-engine-fails
       summary: '{{ $value | humanizePercentage }} of answers break off'
     expr: |
       sum by (job) (rate(kvca_broken_responses_total[10m]))
@@ -179,7 +179,7 @@ groups:
         has grown. If none has, give the node more CPU.
       meaning: Hashing, tokenizing, routing or connecting is slow. The node is short
         of CPU, or waits for tokens or for backend owners.
-      runbook_url: file:///usr/share/doc/kvca/docs/sizing.md#cpu
+      runbook_url: file:///usr/share/doc/kvca/docs/install.md#cpu
       summary: 1 % of requests spend {{ $value | humanizeDuration }} or more in the
         gateway itself
     expr: |
@@ -212,7 +212,7 @@ groups:
         its --backend and --discover settings, and its route to the engines.
       meaning: The node lacks the backends that its peers have, or can reach none
         of them, so /readyz is 503. A rollout stops here.
-      runbook_url: file:///usr/share/doc/kvca/docs/first-cluster.md#readiness
+      runbook_url: file:///usr/share/doc/kvca/docs/cluster.md#readiness
       summary: '{{ $labels.instance }} has started and does not become ready'
     expr: kvca_cluster_lacks_backends == 1 or kvca_cluster_ready == 0
     for: 2m
@@ -224,7 +224,7 @@ groups:
         and secrets. kvca_link_handshake_failures_total and the log give the cause.
       meaning: The nodes see each other by gossip but have no TCP link. Reservations
         between them are degraded, and their block maps drift apart.
-      runbook_url: file:///usr/share/doc/kvca/docs/first-cluster.md#when-a-link-is-down
+      runbook_url: file:///usr/share/doc/kvca/docs/cluster.md#when-a-link-is-down
       summary: '{{ $labels.instance }} has no link with {{ $labels.peer }}'
     expr: kvca_link_up == 0
     for: 5m
@@ -237,7 +237,7 @@ groups:
         broken link.
       meaning: Backend owners are down, hung or slow, so several nodes may pick the
         same idle backend at once. No request fails, but load is less even.
-      runbook_url: file:///usr/share/doc/kvca/docs/first-cluster.md#owners
+      runbook_url: file:///usr/share/doc/kvca/docs/how-it-works.md#owners
       summary: '{{ $value | humanizePercentage }} of decisions are made without the
         owner'
     expr: |
@@ -253,7 +253,7 @@ groups:
         or a node is short of CPU.
       meaning: Block map updates between the two nodes keep getting lost, so they
         route differently.
-      runbook_url: file:///usr/share/doc/kvca/docs/first-cluster.md#how-a-cluster-works
+      runbook_url: file:///usr/share/doc/kvca/docs/how-it-works.md#how-a-cluster-works
       summary: '{{ $labels.instance }} lacked {{ $value | humanize }} locations that
         {{ $labels.peer }} had'
     expr: |
@@ -269,7 +269,7 @@ groups:
       action: Check that the link is up (kvca_link_up) and that kvca_cluster_comparisons_total
         grows. Restart the peer if it hangs.
       meaning: The automatic repair should take seconds, and has not finished.
-      runbook_url: file:///usr/share/doc/kvca/docs/first-cluster.md#when-a-link-is-down
+      runbook_url: file:///usr/share/doc/kvca/docs/cluster.md#when-a-link-is-down
       summary: '{{ $labels.peer }} has missed block map updates from {{ $labels.instance
         }}'
     expr: kvca_cluster_peer_dirty == 1
@@ -290,11 +290,11 @@ groups:
   - alert: KVCAFinding
     annotations:
       action: '`kvca status` names the backend or model, what it costs and what to
-        do; see docs/troubleshoot.md.'
+        do; see docs/findings.md.'
       meaning: For most of ten minutes, status has named a fault of an engine, a node,
         a tenant's service or the settings. Troubleshooting has a section for each
         kind.
-      runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#findings
+      runbook_url: file:///usr/share/doc/kvca/docs/findings.md
       summary: the gateway finds {{ $labels.kind }}
     expr: max by (job, kind) (avg_over_time(kvca_findings{kind!~"expiring_certificate|lost_weights|lost_adapter|thrashing|block_map_full|refused_file|nodes_differ|lost_access_log|lost_log|lost_traces|better_group"}[10m]))
       > 0.5
@@ -307,7 +307,7 @@ groups:
         same --group-share.
       meaning: Conversations change sides from node to node and lose their caches.
         After a rollback, some nodes still send traffic to the trial.
-      runbook_url: file:///usr/share/doc/kvca/docs/changing-engines.md#try-a-new-version
+      runbook_url: file:///usr/share/doc/kvca/docs/make-changes.md#try-a-new-version
       summary: nodes give the group {{ $labels.group }} different shares of {{ $labels.model
         }}
     expr: max by (job, model, group) (kvca_group_share_ratio) != min by (job, model,
@@ -323,7 +323,7 @@ groups:
         KV events (--events) replace the estimate.
       meaning: The gateway's estimate of the caches is wrong. Engines evict sooner
         than it expects (predicted is higher), or later (predicted is lower).
-      runbook_url: file:///usr/share/doc/kvca/docs/caches.md
+      runbook_url: file:///usr/share/doc/kvca/docs/engines.md#caches
       summary: predicted and reported cached tokens differ by {{ $value | humanizePercentage
         }} of all prompt tokens
     expr: |
@@ -334,11 +334,11 @@ groups:
       severity: warning
   - alert: KVCAIndexFallback
     annotations:
-      action: Check kvca_index_fallback_total by reason. docs/kv-index.md explains
+      action: Check kvca_index_fallback_total by reason. docs/kv-events.md explains
         each reason.
       meaning: 'The KV index can''t be used: tokens arrive too late, there is no event
         source, or its predictions are wrong.'
-      runbook_url: file:///usr/share/doc/kvca/docs/kv-index.md#what-is-not-indexed
+      runbook_url: file:///usr/share/doc/kvca/docs/kv-events.md#what-is-not-indexed
       summary: '{{ $value | humanizePercentage }} of requests fall back from the KV
         index to the block map'
     expr: |
@@ -353,7 +353,7 @@ groups:
         the event socket, its port and the engine's --kv-events-config.
       meaning: The KV index treats this engine's cache as empty while other engines
         of its model send events.
-      runbook_url: file:///usr/share/doc/kvca/docs/kv-index.md#check-that-it-works
+      runbook_url: file:///usr/share/doc/kvca/docs/kv-events.md#check-that-it-works
       summary: no KV cache events arrive from {{ $labels.backend }}
     expr: max by (job, backend, rank) (kvca_events_live) == 0
     for: 5m
@@ -362,9 +362,9 @@ groups:
   - alert: KVCAMemoryNearBound
     annotations:
       action: Raise --max-index-bytes (the block map) or --max-kv-index-bytes (the
-        KV index) on all nodes; see docs/sizing.md.
+        KV index) on all nodes; see docs/install.md.
       meaning: Entries are dropped early, so follow-ups miss caches that still exist.
-      runbook_url: file:///usr/share/doc/kvca/docs/sizing.md#memory
+      runbook_url: file:///usr/share/doc/kvca/docs/install.md#memory
       summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the
         memory limit of its block map or KV index'
     expr: |
@@ -381,7 +381,7 @@ groups:
         turns, and whether a duration for --session-wait would help.
       meaning: The sessions in use need more KV cache than the fleet has, so each
         evicts the others. Throughput falls to half or less.
-      runbook_url: file:///usr/share/doc/kvca/docs/shared-fleet.md#too-many-agents
+      runbook_url: file:///usr/share/doc/kvca/docs/too-many-agents.md
       summary: the engines of {{ $labels.model }} compute the same sessions again
         and again
     expr: max by (job, model) (avg_over_time(kvca_sessions_overloaded[10m])) > 0.5
@@ -395,7 +395,7 @@ groups:
         another one.'
       meaning: For ten minutes, some have waited longer than 10 s for a slot, or for
         room in a cache while agents take turns.
-      runbook_url: file:///usr/share/doc/kvca/docs/monitoring.md#why-requests-wait
+      runbook_url: file:///usr/share/doc/kvca/docs/busy-fleet.md#why-requests-wait
       summary: requests of {{ $labels.tenant }} wait in the gateway for up to {{ $value
         | humanizeDuration }}
     expr: max by (job, tenant) (max_over_time(kvca_tenant_longest_wait_seconds[2m]))
@@ -410,7 +410,7 @@ groups:
         reserved_percent.'
       meaning: The engine serves their model, and reports no request most of the time.
         More engines would not help.
-      runbook_url: file:///usr/share/doc/kvca/docs/monitoring.md#why-requests-wait
+      runbook_url: file:///usr/share/doc/kvca/docs/busy-fleet.md#why-requests-wait
       summary: '{{ $value | humanize }} requests wait in the gateway while {{ $labels.backend
         }} says that it is idle'
     expr: |
@@ -427,7 +427,7 @@ groups:
       meaning: Demand has exceeded the fleet's capacity for longer than the queue
         can absorb. Requests of the lowest-priority class, and of the tenant with
         the most waiting, are rejected first.
-      runbook_url: file:///usr/share/doc/kvca/docs/engine-room.md#the-queue
+      runbook_url: file:///usr/share/doc/kvca/docs/busy-fleet.md#the-queue
       summary: the queue rejects {{ $value | humanize }} requests a second ({{ $labels.reason
         }})
     expr: sum by (job, reason) (rate(kvca_queue_shed_total{reason!="client_gone"}[5m]))
@@ -442,7 +442,7 @@ groups:
       action: Replace the certificate and key files. The node loads both within seconds,
         without a restart, and logs the fingerprint and expiry.
       meaning: The certificate has not been renewed, or the new one could not be read.
-      runbook_url: file:///usr/share/doc/kvca/docs/operate.md#replace-a-key-or-certificate
+      runbook_url: file:///usr/share/doc/kvca/docs/security.md#replace-a-key-or-certificate
       summary: the certificate of {{ $labels.listener }} on {{ $labels.instance }}
         expires in {{ $value | humanizeDuration }}
     expr: kvca_tls_certificate_expiry_seconds - time() < 14 * 86400
@@ -453,7 +453,7 @@ groups:
       action: Replace the files now. kvca_tls_reload_total shows whether they were
         loaded.
       meaning: Clients will refuse to connect once it expires.
-      runbook_url: file:///usr/share/doc/kvca/docs/operate.md#replace-a-key-or-certificate
+      runbook_url: file:///usr/share/doc/kvca/docs/security.md#replace-a-key-or-certificate
       summary: the certificate of {{ $labels.listener }} on {{ $labels.instance }}
         expires in {{ $value | humanizeDuration }}
     expr: kvca_tls_certificate_expiry_seconds - time() < 2 * 86400
@@ -465,7 +465,7 @@ groups:
         `kvca config check FILE` finds the same errors before you install a file.'
       meaning: The file is invalid or needs a restart, so the node keeps its previous
         settings, keys or certificate. A restart may fail.
-      runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#refused_file
+      runbook_url: file:///usr/share/doc/kvca/docs/findings.md
       summary: '{{ $labels.instance }} has refused a changed file'
     expr: kvca_findings{kind="refused_file"} > 0
     for: 1m
@@ -477,7 +477,7 @@ groups:
         what a node has in force.'
       meaning: A node has missed a change. How a request is served depends on its
         node, and a revoked key may still work.
-      runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#nodes_differ
+      runbook_url: file:///usr/share/doc/kvca/docs/findings.md
       summary: the nodes have different keys, tenants, settings or backends in force
     expr: max by (job) (kvca_findings{kind="nodes_differ"}) > 0
     for: 5m
@@ -503,7 +503,7 @@ groups:
       meaning: DNS lookups fail, so the node uses the last good addresses of backends
         and peers. It can't find those that move, and after a restart it can't find
         any.
-      runbook_url: file:///usr/share/doc/kvca/docs/backends.md#host-names
+      runbook_url: file:///usr/share/doc/kvca/docs/engines.md#host-names
       summary: '{{ $labels.instance }} can''t look up {{ $value }} names'
     expr: kvca_dns_stale_names > 0
     for: 5m

@@ -75,14 +75,41 @@ func needBashAndCurl(t *testing.T) {
 	}
 }
 
-func TestTutorialPrintsWhatItShows(t *testing.T) {
+func TestManualFirstRequestPrintsWhatItShows(t *testing.T) {
 	longtest.SkipIfShort(t)
 	t.Parallel()
 	needBashAndCurl(t)
-	page := readPage(t, repository+"docs/tutorial.md")
+	page := readPage(t, repository+"docs/first-request.md")
 	got, want := runScript(t, withFreePorts(t, codeBlocks(page, "sh"))), codeBlocks(page, "text")
+	answer := regexp.MustCompile(`(?m)^\{.*"message":\{"role":"assistant","content":".*\}\n?`).FindString(got)
+	if answer == "" {
+		t.Errorf("the commands print no chat's answer:\n%s", got)
+	}
+	got = strings.Replace(got, answer, "", 1)
 	anyBackend := regexp.MustCompile(`sim-\d`)
 	if anyBackend.ReplaceAllString(got, "") != anyBackend.ReplaceAllString(want, "") || want == "" {
 		t.Errorf("the commands print\n%s\nand the page shows\n%s", got, want)
+	}
+}
+
+func TestManualRevokesALeakedKey(t *testing.T) {
+	longtest.SkipIfShort(t)
+	t.Parallel()
+	needBashAndCurl(t)
+	page, _, _ := strings.Cut(readPage(t, repository+"docs/keys-and-usage.md"), "\n## Rotate a key")
+	start, revoke, _ := strings.Cut(page, "\n## Revoke a leaked key")
+	steps, check, _ := strings.Cut(revoke, "**3. ")
+	serve := regexp.MustCompile(`kvca serve --backend \S+(.*)`).ReplaceAllString(codeBlocks(start, "sh"),
+		"bin/kvca serve --simulate 1 --listen 127.0.0.1:8080 $1 2>log &")
+	got := runScript(t, withFreePorts(t, `kvca() { bin/kvca "$@"; }
+		export KVCA_ADMIN=127.0.0.1:8081
+		`+serve+`
+		until curl -sf -o /dev/null $KVCA_ADMIN/readyz; do kill -0 $!; sleep 0.2; done
+		cp acme.key leaked.key
+		`+codeBlocks(check, "sh")+codeBlocks(steps, "sh")+`
+		until grep -q 'keys file changed' log; do kill -0 $!; sleep 0.2; done
+		`+codeBlocks(check, "sh")+"kill $!; wait"))
+	if !regexp.MustCompile(`(?ms)\A200$.*^4: +- "sha256:.*^acme +\w+ +4 .*^401$`).MatchString(got) {
+		t.Errorf("want 200, the key's line in the file and in the list, and then 401:\n%s", got)
 	}
 }
