@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
-	"kvca/router"
 	"kvca/router/fleet"
 )
 
@@ -268,7 +267,7 @@ func TestLlamaSwapsAliasReachesItUnchanged(t *testing.T) {
 				f.want(f.ask(chatPath, chatFor("qwen:high", i)), 200, `"model":"qwen:high"`)
 			}
 			list := f.request(http.MethodGet, "http://gateway/v1/models", "")
-			if list.has(200, `"id": "qwen:high"`) != isListed || f.pool.MainName("qwen:high") != "qwen" || router.HasSlotsPerModel(f.facts("with")) {
+			if list.has(200, `"id": "qwen:high"`) != isListed || f.pool.MainName("qwen:high") != "qwen" || f.facts("with").HasSlotsPerModel() {
 				f.Errorf("%v; the main name is %s", list, f.pool.MainName("qwen:high"))
 			}
 		})
