@@ -29,7 +29,7 @@ type recordedAnswer struct {
 
 // recordedAnswers reads a file of answers. Their names begin with the API, and with whole or stream.
 func recordedAnswers(t *testing.T, file string) (answers map[string]recordedAnswer) {
-	text, err := os.ReadFile("internal/dialect/testdata/sglang/" + file)
+	text, err := os.ReadFile("backend/dialect/testdata/sglang/" + file)
 	if err == nil {
 		err = json.Unmarshal(text, &answers)
 	}
