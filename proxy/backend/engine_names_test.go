@@ -18,7 +18,7 @@ func TestCodeNamesNoEngine(t *testing.T) {
 		t.Fatalf("found %d files: %v", len(files), err)
 	}
 	for _, name := range files {
-		if name == "aliases.go" || strings.HasSuffix(name, "_test.go") {
+		if strings.HasSuffix(name, "_test.go") {
 			continue
 		}
 		source, err := os.ReadFile(name)

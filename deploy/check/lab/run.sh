@@ -36,8 +36,8 @@ for release in 0.6.0=4e2830e 0.7.0=c8e19d6a; do
 done
 ln -s "$PWD"/{deploy,docs} "$lab"
 cp bin/kvca "$lab/images"
-CGO_ENABLED=0 "$go" -C deploy/check build -trimpath -o "$lab/images/engine" ./internal/lab/engine
-"$go" -C deploy/check test -c -o "$lab/lab.test" ./internal/lab
+CGO_ENABLED=0 "$go" -C deploy/check build -trimpath -o "$lab/images/engine" ./lab/engine
+"$go" -C deploy/check test -c -o "$lab/lab.test" ./lab
 
 KUBE_LAB=$lab PATH=$lab/images:$tools/bin:$PATH exec unshare --net --pid --mount-proc --kill-child \
   "$lab/lab.test" -test.v -test.parallel 3 -test.timeout 40m "$@"

@@ -14,6 +14,7 @@ import (
 	"kvca/internal/refresh"
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/backend/dialect"
 	"kvca/router/fleet"
 )
 
@@ -91,7 +92,7 @@ func (l *List) fetch(pool *backend.Pool) map[string]Model {
 	answers := make([]struct{ Models []Model }, len(backends))
 	var asking panics.Group
 	for i, b := range backends {
-		if b.IsOllama() && b.Facts().Standing() != fleet.Unhealthy {
+		if b.Dialect() == dialect.Ollama && b.Facts().Standing() != fleet.Unhealthy {
 			asking.Go(func() { _, _ = b.GetJSON(ctx, l.Path, &answers[i]) }) // its health check reports a failure
 		}
 	}
