@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"kvca/cluster/link"
@@ -16,13 +15,8 @@ import (
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/chain"
+	"kvca/state/ledger"
 	"kvca/state/ring"
-)
-
-// The versions of the protocol between nodes that this one speaks.
-const (
-	minProtocol = 1
-	maxProtocol = 1
 )
 
 // Cluster is this node's part of the cluster. It assembles the parts that the package documentation lists, and drives them by a
@@ -38,32 +32,6 @@ type Cluster struct {
 	readiness *readiness
 	fallback  *gossipFallback
 	status    *statusReader
-}
-
-// shared is what all parts of the core use.
-type shared struct {
-	cfg          Config
-	metrics      *metrics
-	members      membership
-	links        linkManager
-	services     services
-	waiter       waiter
-	peers        peerTable
-	backends     backendTable
-	flushDue     chan struct{}                   // wakes flushLoop
-	live         atomic.Pointer[[]member.Member] // the other live members
-	keysRequired atomic.Bool                     // see Cluster.KeysRequired
-}
-
-// liveMember returns the other live member of that name, or nil.
-func (s *shared) liveMember(name string) *member.Member {
-	live := *s.live.Load()
-	for i := range live {
-		if live[i].Name == name {
-			return &live[i]
-		}
-	}
-	return nil
 }
 
 // New opens this node's gossip sockets. Until Run is called, it acts as a cluster of one.
@@ -229,10 +197,6 @@ func (c *Cluster) Leave(ctx context.Context) {
 	}
 }
 
-// BeatEvery is the interval of periodic work. Each beat and each flush also begins a new epoch in the ledger. That ages its notes, the
-// loads that owners have sent with their answers: a note expires after two epochs, so after two beats at the latest.
-const BeatEvery = 50 * time.Millisecond
-
 // beatLoop runs periodic work until ctx ends.
 func (c *Cluster) beatLoop(ctx context.Context) {
 	tick := time.NewTicker(BeatEvery)
@@ -376,71 +340,67 @@ func (c *Cluster) flush() {
 	}
 }
 
-// Each interface here has a real implementation and one for SimNode.
-
-// membership is the part of member.Members that the core uses.
-type membership interface {
-	Refusals() []state.RefusedNode
-	JoinFailure() state.JoinFailure
-	UnreachedJoin() string
-	SetKeyPolicy(p member.KeyPolicy)
-	Run(ctx context.Context)
-	Leave(timeout time.Duration) error
-	Members() []member.Member
-	Joined() <-chan struct{}
-	Address() string
-	Publish(f member.Fact)
-	SendUpdate(to *member.Member, u *member.Update) error
-	Facts() []member.Fact
-	Learn(facts []member.Fact)
-}
-
-// linkManager is the part of link.Links that the core uses.
-type linkManager interface {
-	Run(ctx context.Context)
-	SetPeers(targets []link.Target)
-}
-
-// peerLink is one link, as link.Peer describes it.
-type peerLink interface {
-	Name() string
-	Boot() uint64
-	Hello() link.Hello
-	Send(lane link.Lane, kind byte, parts ...[]byte) bool
-	Queued(lane link.Lane) int
-	Hold()
-	Flush()
-	Silence() time.Duration
-	RTT() time.Duration
-	Ping()
-	Lag() time.Duration
-	Close(reason error)
-}
-
-// waiter waits until a channel is signalled, at most for limit.
-type waiter interface {
-	wait(ctx context.Context, signal <-chan struct{}, limit time.Duration) WaitResult
-}
-
-// WaitResult is how a wait ended.
-type WaitResult int
-
-const (
-	Signalled WaitResult = iota
-	TimedOut
-	Cancelled
-)
-
-// clockWaiter waits by the clock.
-type clockWaiter struct{}
-
-func (clockWaiter) wait(ctx context.Context, signal <-chan struct{}, limit time.Duration) WaitResult {
-	select {
-	case <-signal:
-		return Signalled
-	case <-time.After(limit):
-		return TimedOut
-	case <-ctx.Done():
-		return Cancelled
+// Open registers a backend under a number. Call it after the router has taken the number and before the
+// backend can be chosen.
+func (c *Cluster) Open(s state.BackendNumber, id string) {
+	e := c.loads.openBackend(s, id)
+	if e == nil {
+		c.cfg.Logger.Error("backend is not shared with the cluster: another one has its key; rename it", "backend", id)
+		return
 	}
+	e.generation.Store(c.facts.generation(id))
+	if c.Ready() { // a starting node's backends are not new to the cluster
+		c.loads.markNew(e)
+	}
+	c.owners.assignOwner(e)
+	if owner := c.owners.view.Load().peer(s); owner != nil && c.cfg.Ledger.Own(s).Active > 0 {
+		c.loads.scheduleHeldSet(owner)
+	}
+	c.services.changed()
+	for _, s := range c.services {
+		notify(s.BackendOpened, e.key)
+	}
+	for _, p := range c.peers.all() {
+		p.repair.requestNewBackends() // earlier deltas for this backend were dropped
+	}
+	e.requested.Store(true)
+}
+
+// Close removes the backend with a number. Its running requests go on counting at the peers. Call it before the router frees the number.
+func (c *Cluster) Close(s state.BackendNumber) {
+	e := c.backends.withNumber(s)
+	if e != nil {
+		c.loads.closeBackend(e)
+		for _, s := range c.services {
+			notify(s.BackendClosed, e.key)
+		}
+	}
+	c.cfg.Ledger.SetRole(s, ledger.Owner)
+	c.services.changed()
+}
+
+// Restarted starts a new generation of a backend on all nodes, because its engine lost its cache.
+// It does nothing if a peer has already reported the same restart.
+func (c *Cluster) Restarted(s state.BackendNumber) {
+	e := c.backends.withNumber(s)
+	if e == nil {
+		c.cfg.Map.Void(s)
+		return
+	}
+	now := c.cfg.Now()
+	if at := e.adopted.Swap(0); at != 0 && now-time.Duration(at) < sameRestart {
+		return
+	}
+	next := e.generation.Add(1)
+	c.cfg.Map.Void(s)
+	c.facts.publishGeneration(e.id, next)
+}
+
+// Flushed starts a new generation of a backend on all nodes, because this node has had its cache
+// cleared. Unlike a restart, no peer can have reported that already.
+func (c *Cluster) Flushed(s state.BackendNumber) {
+	if e := c.backends.withNumber(s); e != nil {
+		e.adopted.Store(0)
+	}
+	c.Restarted(s)
 }

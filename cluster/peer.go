@@ -335,3 +335,19 @@ func (t *OwnerHealth) RecordAnswer() {
 	defer t.mu.Unlock()
 	t.misses = 0
 }
+
+// peerLink is one link, as link.Peer describes it.
+type peerLink interface {
+	Name() string
+	Boot() uint64
+	Hello() link.Hello
+	Send(lane link.Lane, kind byte, parts ...[]byte) bool
+	Queued(lane link.Lane) int
+	Hold()
+	Flush()
+	Silence() time.Duration
+	RTT() time.Duration
+	Ping()
+	Lag() time.Duration
+	Close(reason error)
+}

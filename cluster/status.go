@@ -5,7 +5,10 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"kvca/cluster/member"
+	"kvca/internal/collect"
 	"kvca/state"
 	"kvca/state/ledger"
 	"kvca/state/ring"
@@ -115,4 +118,24 @@ func (r *statusReader) configDifferences(m *member.Member) string {
 		list = append(list, fmt.Sprintf("protocol up to %d, here %d", m.Meta.MaxProtocol, maxProtocol))
 	}
 	return strings.Join(list, "; ")
+}
+
+// registerState adds what is read when metrics are gathered.
+func (r *statusReader) registerState(reg prometheus.Registerer) {
+	if reg == nil {
+		return
+	}
+	node := collect.One(func() *statusReader { return r })
+	node.Gauge("kvca_cluster_ready", "1 once the initial sync with peers has finished or timed out.",
+		func(r *statusReader) float64 { return collect.Bool(r.readiness.ready.Load()) })
+	node.Gauge("kvca_cluster_owned_backends", "Backends that this node owns.",
+		func(r *statusReader) float64 { return float64(r.owners.countOwned()) })
+	peers := collect.Rows(r.peers.all, func(p *Peer) []string { return []string{p.name} }, "peer")
+	peers.Gauge("kvca_cluster_lag_seconds", "Time from learning a location until the peer applied it, for the latest delta.",
+		func(p *Peer) float64 { return float64(p.out.lag.Load()) / 1e9 })
+	peers.Gauge("kvca_cluster_peer_dirty", "1 if the peer missed a delta, until its next repair.",
+		func(p *Peer) float64 { return collect.Bool(p.out.dirty.Load()) })
+	peers.Gauge("kvca_cluster_peer_reservations", "Reservations that the peer holds on backends that this node owns.",
+		func(p *Peer) float64 { return float64(r.cfg.Ledger.HeldBy(p.holder)) })
+	reg.MustRegister(node, peers)
 }
