@@ -1,6 +1,7 @@
 package ticket
 
 import (
+	"cmp"
 	"math"
 	"time"
 
@@ -257,17 +258,20 @@ func (r *planReader) expectPrefillEnd(i int, m *fleet.Model, bytes int64) {
 	r.Fleet.Prefills.Add(fleet.PrefillEnd{At: r.Query.Now + time.Duration(min(seconds, unstreamedMemory.Seconds())*float64(time.Second)), ID: r.Offer.Order.ID})
 }
 
-// Pace is the usual time for one token of a model. A time is 0 until answers have shown it.
+// Pace is the usual time for one token of a model. Output is 0 until answers have shown it.
 type Pace struct {
 	// Prompt is for a token that is not cached, on the ticket's backend. Output is for a token of an answer, on an ordinary backend.
 	Prompt, Output time.Duration
 }
 
+// slowestStep stands in for a model's step until an answer has shown that. Few models are slower, even on a CPU.
+const slowestStep = 100 * time.Millisecond
+
 // UsualPace returns the pace that answers have shown so far of a ticket's model.
 func (t *Ticket) UsualPace() Pace {
 	// A prompt's tokens are computed together, so none takes longer than a step. That bound stands in while all prompts are too short to time.
 	step := t.model.StepSeconds()
-	prompt := step
+	prompt := cmp.Or(step, slowestStep.Seconds())
 	if rate, learned := t.model.PrefillRate(); learned {
 		prompt = t.model.BytesPerToken() / rate
 	}

@@ -303,3 +303,12 @@ func TestUnstreamedPromptLeavesTheQueueWhenItShouldBeComputed(t *testing.T) {
 		ticket.Close()
 	}
 }
+
+// Without a pace, a short prompt's wait inside an engine would count as its prefill.
+func TestUsualPaceBoundsAPromptBeforeAnyAnswer(t *testing.T) {
+	g := routertest.New(t, 1, nil)
+	pace := g.Decoding(routertest.Request(cbr.Bootstrap, routertest.Text(1, 40))).UsualPace()
+	if pace.Prompt <= 0 || 10*pace.Prompt > time.Second || pace.Output != 0 {
+		t.Errorf("the pace is %+v, want up to a second for ten tokens of a prompt, and none for an answer", pace)
+	}
+}
