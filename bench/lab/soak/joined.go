@@ -53,7 +53,8 @@ func (w *World) giveFilesToSources(places []testbed.Place) (err error) {
 	for i := range places {
 		places[i].Flags = append(places[i].Flags, common...)
 		if i < sourceCount {
-			places[i].Flags = append(places[i].Flags, "--config", w.configFile(), "--keys-file", w.keysFile(i))
+			// The engines compare each body with its client's checksum, so none may get a cache salt.
+			places[i].Flags = append(places[i].Flags, "--config", w.configFile(), "--keys-file", w.keysFile(i), "--share-caches")
 			err = errors.Join(err, w.writeKeys(i))
 		}
 	}
