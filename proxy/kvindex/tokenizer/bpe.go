@@ -282,31 +282,31 @@ func (p *pairs) get(a, b uint32) uint64 {
 // Byte-level vocabularies spell each byte as a printable character: itself where it
 // is one in Latin-1, else one from U+0100 on.
 
-// byteOf is the byte of each such character, byte 0 being U+0100.
-var byteOf = func() map[rune]byte {
-	m := make(map[rune]byte, 256)
+// spelling is that character for each byte. byteOf is the byte of each character, plus one, so that 0 marks the other characters.
+var spelling, byteOf = func() (spelling [256]rune, byteOf [2 * 256]uint16) {
 	next := rune(0x100)
-	for b := range 256 {
+	for b := range spelling {
 		r := rune(b)
 		if printable := r >= '!' && r <= '~' || r >= 0xa1 && r <= 0xac || r >= 0xae; !printable {
 			r = next
 			next++
 		}
-		m[r] = byte(b)
+		spelling[b] = r
+		byteOf[r] = uint16(b) + 1
 	}
-	return m
+	return spelling, byteOf
 }()
 
 // bytesOf decodes a vocabulary entry into bytes. It returns false if the entry is not byte-level
 // encoded, which a special token need not be.
 func bytesOf(name string) (string, bool) {
 	var b strings.Builder
+	b.Grow(len(name))
 	for _, r := range name {
-		v, ok := byteOf[r]
-		if !ok {
+		if int(r) >= len(byteOf) || byteOf[r] == 0 {
 			return "", false
 		}
-		b.WriteByte(v)
+		b.WriteByte(byte(byteOf[r] - 1))
 	}
 	return b.String(), true
 }
@@ -317,10 +317,10 @@ func newBPE(vocab map[string]uint32, merges []merge) (*bpe, error) {
 	for i := range b.bytes {
 		b.bytes[i] = none
 	}
-	for r, v := range byteOf {
+	for v, r := range spelling {
 		if id, ok := vocab[string(r)]; ok {
 			b.bytes[v] = id
-		} else if occursInUTF8(v) {
+		} else if occursInUTF8(byte(v)) {
 			return nil, fmt.Errorf("vocabulary without a token for byte 0x%02x: not BPE over bytes", v)
 		}
 	}
