@@ -170,7 +170,7 @@ func manualPages(t *testing.T) []string {
 // experimentPages describe experiments beside their code, and their results.
 var experimentPages = []string{
 	repository + "bench/lab/results/README.md", repository + "bench/lab/study/README.md", repository + "bench/lab/versus/README.md",
-	repository + "bench/lab/results/more-figures.md", repository + "bench/README.md", repository + "cmd/kvca/test/admissiontest/README.md",
+	repository + "bench/README.md", repository + "cmd/kvca/test/admissiontest/README.md",
 }
 
 func TestManualLinksResolve(t *testing.T) {
@@ -206,7 +206,7 @@ func TestManualResultsNameTheirCommits(t *testing.T) {
 			t.Errorf("found no results %s", pattern)
 		}
 		for _, file := range files {
-			isOutput := filepath.Base(file) != "README.md" && filepath.Base(file) != "more-figures.md"
+			isOutput := filepath.Base(file) != "README.md"
 			if isOutput && !commit.MatchString(readPage(t, file)) {
 				t.Errorf("%s names no commit: measure a binary that make has built", file)
 			}
