@@ -41,6 +41,7 @@ type Backend struct {
 	ID string
 
 	holdsRequests atomic.Bool
+	hasTiers      atomic.Bool // as of the last Resize
 	group         atomic.Pointer[string]
 	wasSlow       atomic.Bool // at its last answer. Decisions need not look at the others' capacity.
 	barred        atomic.Bool // with it the backend fills whole cache lines, so that none is shared

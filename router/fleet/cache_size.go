@@ -67,13 +67,16 @@ func (b *Backend) CacheTokens() Sourced[int] {
 }
 
 // HasTiers reports whether the cache is believed to be larger than the GPU's.
-func (b *Backend) HasTiers() bool {
+func (b *Backend) HasTiers() bool { return b.hasTiers.Load() }
+
+// exceedsGPU reports whether a cache of so many tokens is larger than that of b's GPU, which must be known.
+func (b *Backend) exceedsGPU(tokens int) bool {
 	c := b.Described()
 	gpu := c.poolTokens()
 	if c.Kind.Value == CacheTiers {
 		gpu = b.gpuTokens()
 	}
-	return gpu > 0 && b.CacheTokens().Value > gpu
+	return gpu > 0 && tokens > gpu
 }
 
 // CountCheckpoints learns how many tokens come with each checkpoint in b's cache, from a prompt with so many tokens beyond its shared

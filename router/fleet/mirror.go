@@ -15,15 +15,19 @@ type Mirrors struct {
 	tables *tables.Tables
 }
 
-// Resize sets b's mirror to what its cache holds, at a ratio of CBR to tokens; 0 is the last ratio.
+// Resize sets b's mirror to what its cache holds, at a ratio of CBR to tokens; 0 is the last ratio. It also renews HasTiers.
 func (m *Mirrors) Resize(b *Backend, bytesPerToken float64) {
 	size := &b.capacity.size
 	size.mu.Lock()
 	defer size.mu.Unlock()
 	size.bytesPerToken = cmp.Or(bytesPerToken, size.bytesPerToken, estimate.DefaultBytesPerToken)
+	tokens := b.CacheTokens()
+	if hasTiers := b.exceedsGPU(tokens.Value); hasTiers != b.HasTiers() { // a store would take the line from the other cores' caches
+		b.hasTiers.Store(hasTiers)
+	}
 	blocks := int64(0)
 	// How many prompts an engine saves beside its slots is unknown.
-	if tokens := b.CacheTokens(); tokens.Value > 0 && (!b.Described().SavesSlots || tokens.From == FromConfig) {
+	if tokens.Value > 0 && (!b.Described().SavesSlots || tokens.From == FromConfig) {
 		blocks = int64(min(max(float64(tokens.Value)*m.blocksPerToken(size.bytesPerToken), 1), math.MaxInt32))
 	}
 	was := b.MirrorBlocks()
