@@ -214,13 +214,16 @@ func (m *model) supported() error {
 	return nil
 }
 
+// lenient lets the last of two equal names count, as the engines' library does. To refuse them, the decoder would keep a second vocabulary.
+var lenient = json.JoinOptions(jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
+
 // Read takes a tokenizer.json apart.
 func Read(data []byte) (*Tokenizer, error) {
 	if len(data) > MaxFile {
 		return nil, fmt.Errorf("larger than %d MiB", MaxFile>>20)
 	}
 	var f file
-	if err := json.Unmarshal(data, &f, jsontext.AllowInvalidUTF8(true)); err != nil {
+	if err := json.Unmarshal(data, &f, lenient); err != nil {
 		return nil, fmt.Errorf("not a tokenizer.json: %w", err)
 	}
 	if err := f.Model.supported(); err != nil {
@@ -255,7 +258,7 @@ func (t *Tokenizer) readModel(m *model) error {
 	if len(m.Vocab) == 0 {
 		return fmt.Errorf("model without vocab")
 	}
-	if err := json.Unmarshal(m.Vocab, &vocab, jsontext.AllowInvalidUTF8(true)); err != nil {
+	if err := json.Unmarshal(m.Vocab, &vocab, lenient); err != nil {
 		return fmt.Errorf("model.vocab: %w", err)
 	}
 	for name, id := range vocab {
