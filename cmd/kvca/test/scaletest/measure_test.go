@@ -26,6 +26,8 @@ type figures struct {
 	Waiters float64
 	// Ownerless is the share of the bookings that were made without the backend's owner.
 	Ownerless, LostLinks float64
+	// Traffic is the bytes that the nodes send each other on their links, for each answer.
+	Traffic float64
 	// Series is the most that one node gives Prometheus.
 	Series float64
 	// Busy is the part of the time in which the busiest node has scheduled.
@@ -48,6 +50,9 @@ type loadFigures struct {
 func (f figures) String() string {
 	text := fmt.Sprintf("%-9s output %.1f tokens/s, cached %.1f%%, scrapes %.1f/s, probes %.1f/s, ownerless %.2f%%, lost links %.0f, series %.0f",
 		f.Phase, f.Output, 100*f.Cached, f.Scrapes, f.Probes, 100*f.Ownerless, f.LostLinks, f.Series)
+	if f.Traffic > 0 {
+		text += fmt.Sprintf(", traffic %.1f kB an answer", f.Traffic/1000)
+	}
 	if f.Entries > 0 {
 		text += fmt.Sprintf("\n%9s %.0f waiters, scheduler busy %.0f%%; for an answer: entries %.2f, engines read %.1f, waiters visited %.1f",
 			"", f.Waiters, 100*f.Busy, f.Entries, f.EnginesRead, f.WaitersVisited)
@@ -174,6 +179,7 @@ func (w *world) since(before snapshot, phase string) figures {
 	if w.Nodes > 1 {
 		ownerless := growth.of("kvca_cluster_degraded_total")
 		f.Ownerless = ownerless / max(ownerless+growth.of("kvca_cluster_reservations_total"), 1)
+		f.Traffic = growth.of("kvca_link_sent_bytes_total") / max(answers, 1)
 		f.LostLinks = growth["kvca_link_closes_total"] // it has no series until a link closes
 	}
 	return f
