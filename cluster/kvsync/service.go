@@ -512,14 +512,14 @@ type streamMetrics struct {
 
 func newStreamMetrics(f collect.Factory) (m streamMetrics) {
 	copies := f.CounterVec("kvca_index_copies_total",
-		"Full copies of KV index sources that peers needed, by cause: first (first request), again (the peer missed a part), overflow (a part could not be sent).", "cause")
+		"Full copies of KV event streams that peers needed, by cause: first (first request), again (the peer missed a part), overflow (a part could not be sent).", "cause")
 	m.copies.first, m.copies.again, m.copies.overflow = copies.WithLabelValues("first"), copies.WithLabelValues("again"), copies.WithLabelValues("overflow")
 	bytes := f.CounterVec("kvca_index_told_bytes_total",
 		"Bytes of KV index blocks sent, summed over peers, by kind: copy, changes.", "kind")
 	m.copyBytes, m.changeBytes = bytes.WithLabelValues("copy"), bytes.WithLabelValues("changes")
-	m.gaps = f.Counter("kvca_index_gaps_total", "Gaps in the KV index streams of peers and agents: each needs another copy.")
-	m.agents = f.Gauge("kvca_agents", "Agents that are linked with this node.")
+	m.gaps = f.Counter("kvca_index_gaps_total", "Gaps in the KV index streams of peers and forwarders: each needs another copy.")
+	m.agents = f.Gauge("kvca_agents", "Forwarders (kvca agent) that are linked with this node.")
 	m.dropped = f.CounterBy("kvca_agent_dropped_total",
-		"Frames of agents that were dropped, by reason.", "reason", agentDrops...)
+		"Frames of forwarders (kvca agent) that were dropped, by reason.", "reason", agentDrops...)
 	return m
 }

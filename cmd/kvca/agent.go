@@ -39,14 +39,14 @@ func agentCommand() *cli.Command {
 		) + "\n\n" +
 			"Use it if the nodes can't or should not reach the engines' event sockets. It streams the engines' cached blocks to\n" +
 			"one node, which shares them with its peers, and fails over to the next node.\n\n" +
-			"A command after --, such as vllm serve ..., is started and kept running as the backend --backend. The agent adds\n" +
+			"A command after --, such as vllm serve ..., is started and kept running as the backend --backend. The forwarder adds\n" +
 			"--kv-events-config with free loopback ports, and --enable-prefix-caching for vLLM, unless they are given. The engine\n" +
-			"stops with the agent, on Linux even if the agent is killed.\n\n" +
-			"The nodes' --agents-file lists the agent's token and backends. The token itself is never sent.",
+			"stops with the forwarder, on Linux even if that is killed.\n\n" +
+			"The nodes' --agents-file lists the forwarder's token and backends. The token itself is never sent.",
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{Name: "node", Usage: "a node's --link address, `HOST:PORT`; repeatable", EnvVars: []string{"KVCA_NODE"}},
-			&cli.StringFlag{Name: "name", Usage: "the agent's `NAME` in the nodes' --agents-file", DefaultText: "the host's name", EnvVars: []string{"KVCA_NAME"}},
-			&cli.StringFlag{Name: "token-file", Usage: "`FILE` with the agent's token", EnvVars: []string{"KVCA_TOKEN_FILE"}},
+			&cli.StringFlag{Name: "name", Usage: "this forwarder's `NAME` in the nodes' --agents-file", DefaultText: "the host's name", EnvVars: []string{"KVCA_NAME"}},
+			&cli.StringFlag{Name: "token-file", Usage: "`FILE` with its token", EnvVars: []string{"KVCA_TOKEN_FILE"}},
 			&cli.StringSliceFlag{Name: "events", Usage: "`ID=ENDPOINT[,REPLAY]` of a backend, as in kvca serve; repeatable", EnvVars: []string{"KVCA_EVENTS"}},
 			&cli.StringSliceFlag{Name: "engine", Usage: "`ID=URL` of a backend's engine, needed for --events ID=auto; repeatable", EnvVars: []string{"KVCA_ENGINE"}},
 			&cli.StringFlag{Name: "backend", Usage: "`ID` of the engine that the command starts", EnvVars: []string{"KVCA_BACKEND"}},

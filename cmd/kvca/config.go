@@ -95,7 +95,7 @@ func showCommand() *cli.Command {
 	flags, given := config.HiddenFlags()
 	return &cli.Command{
 		Name:  "show",
-		Usage: "print the settings that `kvca serve` would use, and the source of each",
+		Usage: "print the settings that `kvca serve` would use, and where each was set",
 		Description: examples("kvca config show --config /etc/kvca/kvca.yaml --changed") + "\n\n" +
 			"Give it the flags, the variables and the --config of the node. What it prints can be used as a configuration file;\n" +
 			"a comment gives each value's flag, variable or line. Secrets are shown only as file names.",

@@ -102,7 +102,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 // registerState adds the metrics of the index's size and its sources, and of the events that this node reads itself.
 func (c *Client) registerState(reg prometheus.Registerer) error {
 	size := collect.One(c.cfg.Index.Stats)
-	size.Gauge("kvca_index_entries", "Entries of the KV index: blocks, once for each source that holds them.",
+	size.Gauge("kvca_index_entries", "Entries of the KV index: blocks, once for each stream of KV events that holds them.",
 		func(s kvindex.Stats) float64 { return float64(s.Entries) })
 	size.Gauge("kvca_index_blocks", "Distinct blocks in the KV index.",
 		func(s kvindex.Stats) float64 { return float64(s.Blocks) })
@@ -163,12 +163,12 @@ func (c *Client) sourceTotals() []sourceTotals {
 
 func (c *Client) sourceMetrics() prometheus.Collector {
 	m := collect.Rows(c.sourceTotals, func(t sourceTotals) []string { return []string{t.via} }, "via")
-	m.GaugeVec("kvca_index_sources", "Sources of the KV index, by how this node receives them and whether lookups use them.", "state",
+	m.GaugeVec("kvca_index_sources", "Streams of KV events in the index, by how this node receives them and whether lookups use them.", "state",
 		func(t sourceTotals, emit collect.Emit) {
 			emit("live", t.live)
 			emit("down", t.down)
 		})
-	m.Gauge("kvca_index_source_blocks", "Blocks in all sources, by how this node receives them.",
+	m.Gauge("kvca_index_source_blocks", "Blocks of all streams of KV events, by how this node receives them.",
 		func(t sourceTotals) float64 { return t.blocks })
 	return m
 }

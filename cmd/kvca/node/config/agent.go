@@ -96,7 +96,7 @@ func (s *Agent) check() map[string]error {
 		}
 	}
 	if s.TokenFile == "" {
-		wrong["token-file"] = errors.New("missing: want a file with the agent's token")
+		wrong["token-file"] = errors.New("missing: want a file with the forwarder's token")
 	}
 	switch {
 	case len(s.Command) > 0 && s.Backend == "":
@@ -106,12 +106,12 @@ func (s *Agent) check() map[string]error {
 	case len(s.Command) == 0 && len(s.Events) == 0:
 		wrong["events"] = errors.New("missing: want ID=ENDPOINT, or an engine's command after --")
 	case len(s.Command) > 0 && s.Events[s.Backend] != "":
-		wrong["events"] = fmt.Errorf("%s: the agent chooses the endpoint of the engine that it starts: leave it out", s.Backend)
+		wrong["events"] = fmt.Errorf("%s: kvca agent chooses the endpoint of the engine that it starts: leave it out", s.Backend)
 	}
 	for id, spec := range s.Events {
 		switch {
 		case id == EveryBackend:
-			wrong["events"] = errors.New("an agent needs its backends by name: want their ids instead of *")
+			wrong["events"] = errors.New("kvca agent needs its backends by name: want their ids instead of *")
 		case spec == "auto" && s.Engines[id] == "":
 			wrong["engine"] = fmt.Errorf("missing for %s: want %s=URL to ask where its events are", id, id)
 		}

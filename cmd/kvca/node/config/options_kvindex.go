@@ -58,7 +58,7 @@ func (x *KVIndex) finish(backends []backend.Config) (faults []error) {
 
 func (s *Settings) indexOptions() []*Option {
 	return []*Option{
-		newOption("events", "a backend's KV event source (* for all): a tcp:// endpoint, bind:tcp://... to let the engine connect, or auto to ask it").
+		newOption("events", "a backend's stream of KV events (* for all): a tcp:// endpoint, bind:tcp://... to let the engine connect, or auto to ask it").
 			anyCaseIn(lowerAuto).list("ID=ENDPOINT[,REPLAY]", s.addEvents),
 		newOption("block-hashes", "hash algorithm (sha256_cbor, sha256, xxhash_cbor or xxhash), block size and PYTHONHASHSEED of an engine whose events carry no tokens; * for all backends").
 			anyCaseIn(lowerAlgorithm).list("ID=ALGORITHM/TOKENS[/SEED]", s.addHashes),
