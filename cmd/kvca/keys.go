@@ -68,7 +68,7 @@ func writeKeyList(w io.Writer, list *node.KeyList) error {
 	if err := statusview.WriteList(w, list.Keys, keyColumns, 0); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(w, "\nAll uses are known since %s, when the youngest node started. For earlier ones, run kvca usage --by tenant,key,day.\n",
+	_, err := fmt.Fprintf(w, "\nAll uses are known since %s, when the youngest node started. For earlier ones, run kvca usage --by tenant,key,day on the access logs.\n",
 		timeText(list.KnownSince))
 	return err
 }

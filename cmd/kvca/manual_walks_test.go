@@ -99,6 +99,7 @@ func TestManualRevokesALeakedKey(t *testing.T) {
 	page, _, _ := strings.Cut(readPage(t, repository+"docs/keys-and-usage.md"), "\n## Rotate a key")
 	start, revoke, _ := strings.Cut(page, "\n## Revoke a leaked key")
 	steps, check, _ := strings.Cut(revoke, "**3. ")
+	check, renew, _ := strings.Cut(check, "**4. ")
 	serve := regexp.MustCompile(`kvca serve --backend \S+(.*)`).ReplaceAllString(codeBlocks(start, "sh"),
 		"bin/kvca serve --simulate 1 --listen 127.0.0.1:8080 $1 2>log &")
 	got := runScript(t, withFreePorts(t, `kvca() { bin/kvca "$@"; }
@@ -108,8 +109,8 @@ func TestManualRevokesALeakedKey(t *testing.T) {
 		cp acme.key leaked.key
 		`+codeBlocks(check, "sh")+codeBlocks(steps, "sh")+`
 		until grep -q 'keys file changed' log; do kill -0 $!; sleep 0.2; done
-		`+codeBlocks(check, "sh")+"kill $!; wait"))
-	if !regexp.MustCompile(`(?ms)\A200$.*^4: +- "sha256:.*^acme +\w+ +4 .*^401$`).MatchString(got) {
-		t.Errorf("want 200, the key's line in the file and in the list, and then 401:\n%s", got)
+		`+codeBlocks(check, "sh")+codeBlocks(renew, "sh")+"kill $!; wait"))
+	if !regexp.MustCompile(`(?ms)\A200$.*^4: +- "sha256:.*^acme +\w+ +4 .*^401$.*^kvca-`).MatchString(got) {
+		t.Errorf("want 200, the key's line in the file and in the list, 401, and a new key:\n%s", got)
 	}
 }
