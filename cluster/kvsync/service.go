@@ -518,8 +518,8 @@ func newStreamMetrics(f collect.Factory) (m streamMetrics) {
 		"Bytes of KV index blocks sent, summed over peers, by kind: copy, changes.", "kind")
 	m.copyBytes, m.changeBytes = bytes.WithLabelValues("copy"), bytes.WithLabelValues("changes")
 	m.gaps = f.Counter("kvca_index_gaps_total", "Gaps in the KV index streams of peers and forwarders: each needs another copy.")
-	m.agents = f.Gauge("kvca_agents", "Forwarders (kvca agent) that are linked with this node.")
+	m.agents = f.Gauge("kvca_agents", "Forwarders of KV events that are linked with this node.")
 	m.dropped = f.CounterBy("kvca_agent_dropped_total",
-		"Frames of forwarders (kvca agent) that were dropped, by reason.", "reason", agentDrops...)
+		"Frames of forwarders of KV events that were dropped, by reason.", "reason", agentDrops...)
 	return m
 }

@@ -63,7 +63,7 @@ func (s *Settings) clusterOptions() []*Option {
 			text("FILE", &s.Cluster.KeyFile, func(v string) error { return cmp.Or(checkFile(v), CheckSecretFile(v)) }).defaultNote("derived from the secret"),
 		newOption("cluster-ca", "authorities that must have signed the peers' certificates").
 			text("FILE", &s.Cluster.CAFile, checkFile).defaultNote("none"),
-		newOption("agents-file", "file of permitted forwarders (kvca agent), one NAME TOKEN BACKEND[,BACKEND...] per line; reloaded on change").
+		newOption("agents-file", "file of permitted forwarders of KV events, one NAME TOKEN BACKEND[,BACKEND...] per line; reloaded on change").
 			value("FILE", s.setAgentsFile).defaultNote("none"),
 		newOption("learn-backends", "also route to the backends of peers; their API keys and CA files are not shared").
 			value("", func(v string) error {
