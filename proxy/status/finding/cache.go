@@ -35,7 +35,7 @@ func mayEvictCheckpoints(b *Backend) bool {
 func cachingOff(backends []Backend) (found []Finding) {
 	hitting := make(map[kindOfEngine]bool)
 	for i := range backends {
-		if t := &backends[i].Minute; t[stats.CachedTokens] > 0 && float64(t[stats.CachedTokens]) >= minHitShare*float64(t[stats.ExpectedTokens]) {
+		if t := &backends[i].Minute; t[stats.FoundTokens] > 0 && float64(t[stats.FoundTokens]) >= minHitShare*float64(t[stats.ExpectedTokens]) {
 			hitting[kindOf(&backends[i])] = true
 		}
 	}

@@ -27,6 +27,25 @@ func TestBusyCacheWithCheckpointsIsNotBlamedForHavingNoHit(t *testing.T) {
 			b.Minute[stats.ExpectedTokens] = 50_000
 		}
 		backends[0].Minute[stats.CachedTokens] = 50_000
+		backends[0].Minute[stats.FoundTokens] = 50_000
+		if found := cachingOff(backends); len(found) != c.want {
+			t.Errorf("%s: found %v, want %d findings", name, found, c.want)
+		}
+	}
+}
+
+func TestOnlyHitsThatWereExpectedSpeakAgainstAnotherEngine(t *testing.T) {
+	for name, c := range map[string]struct {
+		witness stats.Tally
+		want    int
+	}{
+		"it has had only first turns": {stats.Tally{stats.CachedTokens: 600}, 0},
+		"its follow-up has missed":    {stats.Tally{stats.CachedTokens: 600, stats.ExpectedTokens: 1000, stats.FoundTokens: 10}, 0},
+		"its follow-up has hit":       {stats.Tally{stats.CachedTokens: 900, stats.ExpectedTokens: 1000, stats.FoundTokens: 900}, 1},
+	} {
+		backends := []Backend{{Status: new(backend.Status)}, {Status: new(backend.Status)}}
+		backends[0].Minute = c.witness
+		backends[1].Minute = stats.Tally{stats.ExpectedHits: 2 * minMisses, stats.ExpectedTokens: 50_000}
 		if found := cachingOff(backends); len(found) != c.want {
 			t.Errorf("%s: found %v, want %d findings", name, found, c.want)
 		}
