@@ -78,6 +78,7 @@ func checkNoSteadyAgentLoses(t *testing.T, cfg Config) {
 func TestNoSteadyAgentGetsFewerAnswersThanWithoutTurns(t *testing.T) {
 	longtest.SkipIfShort(t)
 	checkNoSteadyAgentLoses(t, Config{Nodes: 1, Backends: 1, Profile: engine.Profile32B, Seed: 1})
+	checkNoSteadyAgentLoses(t, Config{Nodes: 1, Backends: 1, Profile: engine.Profile70B, Layout: LinearAttention, Seed: 1081})
 }
 
 func TestStudyNoSteadyAgentGetsFewerAnswersThanWithoutTurns(t *testing.T) {

@@ -16,8 +16,12 @@ const (
 	// shortPausesPerRefill of them, and no person reads an answer within maxShortPause.
 	shortPausesPerRefill = 8
 	maxShortPause        = 5 * time.Second
-	// rotationLead is about how long a resident takes to come back for its next turn, and so to give its place up.
+	// rotationLead is about how long a resident takes to come back for its next turn, and so to give its place up. A longer lead
+	// would take the places of sessions that are about to end.
 	rotationLead = 20 * time.Second
+	// missedFill is the fill above which a cache is overfull for a resident that has missed. Engines that compute prompts again need
+	// more memory, hybrid ones above all, so a cache goes on thrashing at a fill at which it has worked.
+	missedFill = 0.75
 	// questionShare is how much of the caches single questions may take ahead of the waiters.
 	questionShare = 0.25
 	// A miss in a cache that is fuller than evidenceUpToFill is due to turns that ran without room.
@@ -156,6 +160,7 @@ func (t *Turn) continueFrom(f *Fleet, last *session.Place, blockSize int) {
 	}
 	t.moveTo(home)
 	t.home = &Cache{Name: last.Cache, Generation: last.Generation}
+	t.hasMissed = last.Evidence == session.Miss
 	p.Since = last.Since
 	if fill <= evidenceUpToFill {
 		t.expectedBytes = int64(last.Probe.Index * blockSize)
@@ -204,21 +209,24 @@ func (t *Turn) yields(f *Fleet, rotateWithin time.Duration) bool {
 		return true
 	}
 	home := f.find(p.Cache)
-	if home.fill(home.usage.With(p.Bytes)) <= 1 {
+	most := 1.0
+	if t.hasMissed {
+		most = home.mostFill(missedFill)
+	}
+	if home.fill(home.usage.With(p.Bytes)) <= most {
 		return false
 	}
 	ahead := f.Table.UsageAhead(p, f.Now)
-	return ahead.Sessions > 0 && home.fill(ahead.With(p.Bytes)) > 1
+	return ahead.Sessions > 0 && home.fill(ahead.With(p.Bytes)) > most
 }
 
 // rotates reports whether a resident makes room, so that the waiters have places within a time. Call it only while some wait.
 //
-// Say 30 agents of a burst wait, and their holds end together after four minutes. They would then evict all residents and each other. If
-// their prompts take 60 s to compute, the residents begin to leave 80 s earlier instead: one after the other, the longest stay first.
+// Say 30 agents of a burst wait, and their holds end together after four minutes. They would then evict all residents and each other. The
+// residents begin to leave 20 s earlier instead: one after the other, the longest stay first.
 func (t *Turn) rotates(f *Fleet, within time.Duration) bool {
 	p, s := &t.place, &f.state
-	lead := min(f.WaitersPrefill()+rotationLead, within/2)
-	if within == 0 || s.LongestWait <= within-lead || s.LongestWaitClass > p.Owner.Class {
+	if within == 0 || s.LongestWait <= within-rotationLead || s.LongestWaitClass > p.Owner.Class {
 		return false
 	}
 	home := f.find(p.Cache)

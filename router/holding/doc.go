@@ -8,8 +8,8 @@
 //
 // A cache holds the prompts of its residents: turns that run, single questions among them, and sessions that
 // have paused and keep their place. A prefix that residents share counts once. A newcomer needs room for the
-// rest of its prompt, and must leave some for the residents' growth, which is measured. Their share of a cache falls when they miss
-// it, and rises while they hit it and others wait. Misses after a flush don't count: see session.FlushFilter.
+// rest of its prompt, and must leave some for the residents' growth: more if that is measured to be quick, and less once turns have waited.
+// Their share of a cache falls when they miss it, and rises while they hit it and others wait. Misses after a flush don't count: see session.FlushFilter.
 //
 // A question is a single request that is not expected to go on. A stay is the turns in a row for which a session has claimed its
 // place, so a Stay of 0 marks a question. A resident's home is the cache of its place. Its probe is one block of its prompt: a
@@ -44,6 +44,7 @@
 //     others wait, they have questionShare of the caches, and beyond that wait too.
 //   - A resident runs on until it has to yield, or give its place up: the residents of its cache have outgrown that, its tenant has more
 //     than its share, or it has had its stay while others wait. A stay ends early where waiters near the end of their hold.
+//     One that has missed yields before its cache is full.
 //   - Any other turn waits until a cache has room, or its engine has idled for longer than the turn can cost. Questions
 //     that are not held leave each cache at least one session.
 //   - Under --session-wait auto, some turns can't be held. They take their places at once, and residents yield to them.

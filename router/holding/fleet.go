@@ -12,6 +12,9 @@ const (
 	growthTurns = 3
 	// So it may fill from minEntryFill to maxEntryFill of the residents' share of a cache.
 	minEntryFill, maxEntryFill = 0.6, 0.85
+	// growthRoomLasts is the wait, as a share of the refill time, by which newcomers may fill maxEntryFill in any case. Until then the engines
+	// are busy with a burst's first prompts, so waiting costs little. A longer wait would hold sessions that fit.
+	growthRoomLasts = 0.75
 	// maxNeed is the most that a waiter needs of a cache, as a share of it. Residents yield the rest once it runs.
 	// Otherwise it would hold up the line until a cache is empty.
 	maxNeed = 0.5
@@ -68,14 +71,17 @@ func (c *Cache) fill(u session.Usage) float64 {
 	return 0
 }
 
-// excess returns how far a newcomer of so many bytes would overfill the cache beside others, as a multiple
-// of its own size. Slots may all be filled, since sessions do not outgrow them.
-func (c *Cache) excess(others session.Usage, bytes int64) float64 {
-	most := c.entryFill
+// mostFill returns a bound of the fill. Slots may all be filled whatever the bound, since sessions do not outgrow them.
+func (c *Cache) mostFill(bound float64) float64 {
 	if c.limit.Sessions > 0 {
-		most = 1
+		return 1
 	}
-	if over := c.fill(others.With(bytes)) - most; over > 0 {
+	return bound
+}
+
+// excess returns how far a newcomer of so many bytes would overfill the cache beside others, as a multiple of its own size.
+func (c *Cache) excess(others session.Usage, bytes int64) float64 {
+	if over := c.fill(others.With(bytes)) - c.mostFill(c.entryFill); over > 0 {
 		return over / c.fill(session.Usage{}.With(max(bytes, 1)))
 	}
 	return 0
@@ -109,14 +115,22 @@ func (f *Fleet) Read() {
 		f.names = append(f.names, f.Caches[i].Name)
 	}
 	f.usages = f.Table.Usages(f.usages[:0], f.names, f.Now)
+	entryFill := f.entryFill()
 	for i := range f.Caches {
 		c := &f.Caches[i]
 		c.usage = f.usages[i]
-		c.entryFill = min(max(1-growthTurns*f.state.Growth, minEntryFill), maxEntryFill)
+		c.entryFill = entryFill
 		c.limit.Sessions = int(math.Round(f.state.Share * float64(c.Size.Sessions)))
 		c.limit.Bytes = int64(f.state.Share * float64(c.Size.Bytes))
 		c.limit.Bytes -= min(c.unplacedBytes(), int64(questionShare*float64(c.limit.Bytes)))
 	}
+}
+
+// entryFill returns Cache.entryFill. With quick growth and a refill time of 40 s, it is 0.6 until a turn waits, and 0.85 once one has for 30 s.
+func (f *Fleet) entryFill() float64 {
+	fill := min(max(1-growthTurns*f.state.Growth, minEntryFill), maxEntryFill)
+	waited := float64(f.state.LongestWait) / max(growthRoomLasts*float64(f.Refill()), 1)
+	return fill + (maxEntryFill-fill)*min(waited, 1)
 }
 
 // unplacedBytes is the length of what runs, and what no place stands for: answers, short prompts and requests past the gateway.

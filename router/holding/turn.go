@@ -21,6 +21,8 @@ type Turn struct {
 	// is how much of the prompt that should still have, 0 if a miss would say nothing of the residents' share.
 	home          *Cache
 	expectedBytes int64
+	// hasMissed says that its last turn did not find its prompt at home.
+	hasMissed bool
 	// hasYielded says that it has given up its place, and entered anew.
 	hasYielded bool
 	// neededNoRoom says that residents had nearly all of its prompt when it entered.

@@ -169,19 +169,36 @@ func TestCacheOfAnUntoldSizeHoldsNothingUntilItIsKnownToBeFull(t *testing.T) {
 	}
 }
 
+// teachGrowth plays sessions whose second turn adds so many bytes.
+func (g *placeRig) teachGrowth(added int) {
+	for range 30 {
+		a := g.agent(agentBytes)
+		a.turn()
+		a.messages[1] += routertest.Text(-g.agents, added)
+		a.turn()
+		g.FinishSession(a.session.Key)
+	}
+}
+
 func TestNewcomersLeaveRoomForTheGrowthThatWasMeasured(t *testing.T) {
 	for added, want := range map[int]int{0: agentsThatEnter, agentBytes: agentsThatEnter - 1} {
 		g := newPlaceRig(t, 1)
-		for range 30 {
-			a := g.agent(agentBytes)
-			a.turn()
-			a.messages[1] += routertest.Text(-g.agents, added)
-			a.turn()
-			g.FinishSession(a.session.Key)
-		}
+		g.teachGrowth(added)
 		if got := len(g.beginUntilOneWaits(tooManyAgents, nil)); got != want {
 			t.Errorf("%d enter where a turn adds %d bytes, want %d", got, added, want)
 		}
+	}
+}
+
+func TestRoomForGrowthEndsOnceNewcomersHaveWaited(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	g.teachGrowth(agentBytes)
+	g.beginUntilOneWaits(tooManyAgents, nil)
+	if g.Clock += placeRigRefill / 10; g.hasPlace() {
+		t.Error("the waiter takes the room for growth at once")
+	}
+	if g.Clock += placeRigRefill; !g.hasPlace() {
+		t.Error("the waiter is still held, although it fits")
 	}
 }
 
@@ -192,10 +209,10 @@ func TestLongestStayMakesRoomBeforeAHoldEnds(t *testing.T) {
 		auto    bool
 		rotates bool
 	}{
-		"the hold nears its end":       {220 * time.Second, 0, true, true},
-		"the hold has time left":       {200 * time.Second, 0, true, false},
-		"the waiter has a later class": {220 * time.Second, 1, true, false},
-		"the wait is a duration":       {220 * time.Second, 0, false, false},
+		"the hold nears its end":       {225 * time.Second, 0, true, true},
+		"the hold has time left":       {219500 * time.Millisecond, 0, true, false},
+		"the waiter has a later class": {225 * time.Second, 1, true, false},
+		"the wait is a duration":       {225 * time.Second, 0, false, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := newAutoRig(t, nil)

@@ -20,6 +20,7 @@ const (
 	agentBytes      = 20_000
 	placeRigTokens  = 28_000
 	agentsThatEnter = 4
+	placeRigRefill  = 5600 * time.Millisecond
 )
 
 // What package holding promises.
@@ -29,7 +30,7 @@ const (
 	maxStay = 512
 )
 
-// placeRig is a rig whose sessions are known to come back after 1.2 s. It refills a cache in 5.6 s.
+// placeRig is a rig whose sessions are known to come back after 1.2 s.
 type placeRig struct {
 	*routertest.Rig
 	pool   string
@@ -142,6 +143,11 @@ func (g *placeRig) addUntoldTier() {
 	tiers := fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers, From: fleet.FromEngine}
 	g.Members[0].Describe(fleet.Capacity{Kind: tiers, Tokens: fleet.Count(placeRigTokens, fleet.FromEngine), GPUTokens: placeRigTokens})
 	g.SetCache(g.Members[0], placeRigTokens, 0)
+}
+
+// giveSlots lets the first backend have so many slots in place of a shared cache.
+func (g *placeRig) giveSlots(slots int) {
+	g.Members[0].Describe(fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheSlots, From: fleet.FromEngine}, Slots: fleet.Count(slots, fleet.FromEngine)})
 }
 
 func (g *placeRig) hasPlace() bool { return g.HasPlace("m", g.Members, agentBytes) }
@@ -296,7 +302,7 @@ func TestNothingIsHeldWhereItCannotPay(t *testing.T) {
 
 func TestSessionTakesOneSlotWhateverItsSize(t *testing.T) {
 	g := newPlaceRig(t, 1)
-	g.Members[0].Describe(fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheSlots, From: fleet.FromEngine}, Slots: fleet.Count(8, fleet.FromEngine)})
+	g.giveSlots(8)
 	g.fill()
 	g.fill()
 	if g.hasPlace() {
@@ -366,6 +372,39 @@ func TestLongestStayYieldsWhenResidentsOutgrowTheCache(t *testing.T) {
 		t.Error("the oldest does not wait, or has no head start")
 	}
 	residents[2].turn()
+}
+
+func TestResidentThatHasMissedYieldsBeforeItsCacheIsFull(t *testing.T) {
+	for name, c := range map[string]struct{ misses, inSlots, yields bool }{
+		"it has hit":              {false, false, false},
+		"it has missed":           {true, false, true},
+		"it has missed in a slot": {true, true, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newPlaceRig(t, 1)
+			if c.inSlots {
+				g.giveSlots(agentsThatEnter)
+			}
+			oldest := g.agent(agentBytes * 5 / 4)
+			oldest.begin()
+			g.Clock += time.Minute
+			for range agentsThatEnter - 1 {
+				other := g.agent(agentBytes)
+				other.begin()
+				defer other.end()
+			}
+			oldest.end()
+			oldest.begin()
+			cached := oldest.request.Bytes / 4
+			if c.misses {
+				cached = 1
+			}
+			oldest.ticket.Observe(oldest.request.Bytes/4, cached)
+			if oldest.end(); oldest.ask() != c.yields {
+				t.Errorf("want yields=%v", c.yields)
+			}
+		})
+	}
 }
 
 func TestSessionsTakeTurnsWithoutEnd(t *testing.T) {
