@@ -284,3 +284,15 @@ func TestStatusNamesNodesOutsideTheQueueUntilTheyAreBack(t *testing.T) {
 		}
 	})
 }
+
+func TestDrainingSchedulerStillOrdersHeldTurns(t *testing.T) {
+	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
+		c := startUnevenCluster(t, v, queueLimits["session-wait"])
+		c.nodes[c.scheduler].proxy.ReleaseSessions()
+		defer c.startClients(t, 1, time.Second)(0)
+		time.Sleep(25 * time.Second)
+		if got := c.outsideQueue(t, c.other); got != "" {
+			t.Errorf("status says %q", got)
+		}
+	})
+}

@@ -92,7 +92,7 @@ func (l engineLists) List(name string) queue.EngineList {
 }
 
 func (l engineLists) CanSchedule(name string, limit queuemsg.Limit) bool {
-	hasLimit := limit == queuemsg.PlaceLimit && l.sessionWait() != 0
+	hasLimit := limit == queuemsg.PlaceLimit && l.schedulesPlaces()
 	if !l.isForPlaces {
 		hasLimit = limit == l.roomLimit(l.parse(name)) && l.hasPool(name)
 	}
@@ -119,7 +119,7 @@ func (l engineLists) RoomIn(name string, subset *queue.Subset, bytes int64) int 
 		return l.room(p, room.Need{})
 	}
 	backends := l.backendsIn(p, subset)
-	if l.sessionWait() == 0 || len(backends) > 0 && l.cfg.Router.HasPlace(p.Name(), backends, bytes) {
+	if !l.schedulesPlaces() || len(backends) > 0 && l.cfg.Router.HasPlace(p.Name(), backends, bytes) {
 		return 1
 	}
 	return 0

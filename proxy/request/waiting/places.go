@@ -42,12 +42,17 @@ func LongestHold(sessionWait time.Duration) time.Duration {
 	return sessionWait
 }
 
-// sessionWait is Settings.SessionWait, or 0 once no further turn is held.
+// sessionWait is Settings.SessionWait, or 0 once this node holds no further turn.
 func (s *Service) sessionWait() time.Duration {
-	if s.cfg.SessionQueue == nil || s.released.Load() {
+	if !s.schedulesPlaces() || s.released.Load() {
 		return 0
 	}
 	return s.settings.Load().SessionWait
+}
+
+// schedulesPlaces reports whether this node can order held turns. It also can during its drain, since its peers go on holding theirs.
+func (s *Service) schedulesPlaces() bool {
+	return s.cfg.SessionQueue != nil && s.settings.Load().SessionWait != 0
 }
 
 // placeRoom lets one session of so many bytes of CBR enter at a time.
@@ -61,7 +66,7 @@ func (s *Service) placeRoom(pool Pool, bytes int64) int {
 // PlaceRoomForPeer is the function of queue.Queue.Share. Its results are like those of RoomForPeer.
 func (s *Service) PlaceRoomForPeer(name string, bytes int64) (free int, known bool) {
 	pool := ParsePool(strings.TrimPrefix(name, placePoolPrefix))
-	if s.sessionWait() == 0 || len(s.Backends(pool)) == 0 {
+	if !s.schedulesPlaces() || len(s.Backends(pool)) == 0 {
 		return 0, false
 	}
 	return s.placeRoom(pool, bytes), true
