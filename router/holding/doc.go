@@ -8,7 +8,7 @@
 //
 // A cache holds the prompts of its residents: turns that run, single questions among them, and sessions that
 // have paused and keep their place. A prefix that residents share counts once. A newcomer needs room for the
-// rest of its prompt, and must leave some for the residents' growth: more if that is measured to be quick, and less once turns have waited.
+// rest of its prompt, and must leave some for the residents' growth, which is measured: see Fleet.entryFill.
 // Their share of a cache falls when they miss it, and rises while they hit it and others wait. Misses after a flush don't count: see session.FlushFilter.
 //
 // A question is a single request that is not expected to go on. A stay is the turns in a row for which a session has claimed its

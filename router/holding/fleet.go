@@ -10,7 +10,7 @@ import (
 const (
 	// A newcomer leaves the residents room to grow for growthTurns turns. Otherwise they would soon overfill the engine, and evict each other.
 	growthTurns = 3
-	// So it may fill from minEntryFill to maxEntryFill of the residents' share of a cache.
+	// So it may fill from minEntryFill to maxEntryFill of the residents' share of a cache, and more only if no session then has to wait.
 	minEntryFill, maxEntryFill = 0.6, 0.85
 	// growthRoomLasts is the wait, as a share of the refill time, by which newcomers may fill maxEntryFill in any case. Until then the engines
 	// are busy with a burst's first prompts, so waiting costs little. A longer wait would hold sessions that fit.
@@ -127,10 +127,20 @@ func (f *Fleet) Read() {
 }
 
 // entryFill returns Cache.entryFill. With quick growth and a refill time of 40 s, it is 0.6 until a turn waits, and 0.85 once one has for 30 s.
+// With a growth of 1 % a turn it is 0.97 while that has room for all sessions, and 0.85 otherwise.
 func (f *Fleet) entryFill() float64 {
-	fill := min(max(1-growthTurns*f.state.Growth, minEntryFill), maxEntryFill)
+	fill := max(1-growthTurns*f.state.Growth, minEntryFill)
+	if fill > maxEntryFill && f.allFitWithin(fill) {
+		return fill
+	}
+	fill = min(fill, maxEntryFill)
 	waited := float64(f.state.LongestWait) / max(growthRoomLasts*float64(f.Refill()), 1)
 	return fill + (maxEntryFill-fill)*min(waited, 1)
+}
+
+// allFitWithin reports whether residents and waiters together take at most that fill of the residents' share of all caches.
+func (f *Fleet) allFitWithin(fill float64) bool {
+	return float64(f.state.Residents.Bytes+f.state.Waiters.Bytes) <= fill*f.state.Share*f.Bytes()
 }
 
 // unplacedBytes is the length of what runs, and what no place stands for: answers, short prompts and requests past the gateway.

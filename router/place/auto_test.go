@@ -16,7 +16,7 @@ import (
 func newAutoRig(t *testing.T, edit func(*router.Config)) *placeRig {
 	g := &placeRig{Rig: routertest.New(t, 1, edit), pool: "m", auto: true}
 	g.SetCache(g.Members[0], placeRigTokens, 0)
-	g.teachSlowGrowth()
+	g.teachUsualGrowth()
 	t.Cleanup(g.MustRoute(&query.Request{Model: "m", Bytes: 5000}).Close)
 	return g
 }

@@ -181,8 +181,8 @@ func (g *placeRig) teachGrowth(added int) {
 }
 
 func TestNewcomersLeaveRoomForTheGrowthThatWasMeasured(t *testing.T) {
-	for added, want := range map[int]int{0: agentsThatEnter, agentBytes: agentsThatEnter - 1} {
-		g := newPlaceRig(t, 1)
+	for added, want := range map[int]int{0: agentsThatEnter + 1, agentBytes / 16: agentsThatEnter, agentBytes: agentsThatEnter - 1} {
+		g := newRigWithoutGrowth(t, 1)
 		g.teachGrowth(added)
 		if got := len(g.beginUntilOneWaits(tooManyAgents, nil)); got != want {
 			t.Errorf("%d enter where a turn adds %d bytes, want %d", got, added, want)
@@ -191,7 +191,7 @@ func TestNewcomersLeaveRoomForTheGrowthThatWasMeasured(t *testing.T) {
 }
 
 func TestRoomForGrowthEndsOnceNewcomersHaveWaited(t *testing.T) {
-	g := newPlaceRig(t, 1)
+	g := newRigWithoutGrowth(t, 1)
 	g.teachGrowth(agentBytes)
 	g.beginUntilOneWaits(tooManyAgents, nil)
 	if g.Clock += placeRigRefill / 10; g.hasPlace() {
@@ -199,6 +199,20 @@ func TestRoomForGrowthEndsOnceNewcomersHaveWaited(t *testing.T) {
 	}
 	if g.Clock += placeRigRefill; !g.hasPlace() {
 		t.Error("the waiter is still held, although it fits")
+	}
+}
+
+func TestNewcomerFillsTheCacheOnlyIfNoSessionThenWaits(t *testing.T) {
+	for waiters, want := range map[int]bool{1: true, 2: false} {
+		g := newRigWithoutGrowth(t, 1)
+		g.SetCache(g.Members[0], placeRigTokens*9/10, 0)
+		g.fill()
+		for range waiters {
+			g.agent(agentBytes).ask()
+		}
+		if g.SetCache(g.Members[0], placeRigTokens, 0); g.PlaceCounts("m").Waiters != waiters || g.hasPlace() != want {
+			t.Errorf("%+v have a further place: %v; want %d waiters, and %v", g.PlaceCounts("m"), g.hasPlace(), waiters, want)
+		}
 	}
 }
 

@@ -52,6 +52,13 @@ type agent struct {
 }
 
 func newPlaceRig(t *testing.T, backends int) *placeRig {
+	g := newRigWithoutGrowth(t, backends)
+	g.teachUsualGrowth()
+	return g
+}
+
+// newRigWithoutGrowth returns a placeRig whose sessions are not known to grow.
+func newRigWithoutGrowth(t *testing.T, backends int) *placeRig {
 	g := &placeRig{Rig: routertest.New(t, backends, nil), pool: "m"}
 	for _, b := range g.Members {
 		g.SetCache(b, placeRigTokens, 0)
@@ -86,10 +93,14 @@ func (g *placeRig) fill() (running []*agent) {
 	return running
 }
 
-// teachSlowGrowth lets the sessions of the rig's pool be known to grow slowly, so that agentsThatEnter do.
-func (g *placeRig) teachSlowGrowth() {
-	for turn := range uint32(20) {
-		g.Config.Places.Record(session.Place{ID: uint64(session.NameKey(g.pool)), Model: session.NameKey(g.pool), Turn: turn, Stage: session.Ended})
+// teachUsualGrowth lets the sessions of the rig's pool be known to grow by 4 % a turn, so that agentsThatEnter do. The session that
+// shows it is so large that a test's own turns change nothing.
+func (g *placeRig) teachUsualGrowth() {
+	const bytes = 1000 * agentBytes
+	p := session.Place{ID: uint64(session.NameKey(g.pool)), Model: session.NameKey(g.pool), Bytes: bytes, Stage: session.Ended}
+	for ; p.Turn < 200; p.Turn++ {
+		p.PromptBytes += bytes / 25
+		g.Config.Places.Record(p)
 	}
 }
 
