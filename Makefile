@@ -285,7 +285,7 @@ restarts: build ## [long] Grow a cluster with a full block map, and restart ever
 # The last release. Its names must stay, and its nodes must run beside this version's.
 EARLIER ?= 42a45537
 # make regressions builds today's tests into this commit, so it must have today's folders.
-BASELINE ?= b8fbdf10
+BASELINE ?= be49066d
 # $(call tree_of,NAME) is a folder with that source and its program. It is named for the commit, so that a branch that moves gets a new one.
 tree_of = $(TOOLS)/releases/$(shell git rev-parse -q --short=8 $1 2>/dev/null || echo $1)
 EARLIER_TREE := $(call tree_of,$(EARLIER))
