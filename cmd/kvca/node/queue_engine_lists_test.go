@@ -294,5 +294,8 @@ func TestDrainingSchedulerStillOrdersHeldTurns(t *testing.T) {
 		if got := c.outsideQueue(t, c.other); got != "" {
 			t.Errorf("status says %q", got)
 		}
+		if got := c.nodes[c.other].router.PlaceCounts("sim"); got.LongestWait < time.Second {
+			t.Errorf("the peers hold no turn: %+v", got)
+		}
 	})
 }
