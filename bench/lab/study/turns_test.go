@@ -29,8 +29,8 @@ func TestStudyOverloadedAgentsGainMostOfTheFlagByDefault(t *testing.T) {
 		ofFlag, ofNone := auto.times(r.runAll(runs, sessionWait(minutesOfWait)), meanLastToken), auto.times(r.runAll(runs), meanLastToken)
 		_, second := r.compareBursts(f.runs(burstLoads[:4], twoBursts))
 		t.Logf("%s: %.2f times as long as with 4m, and %.2f times as with 0; a second burst %.2f times as with 4m", f.name, ofFlag, ofNone, second)
-		if ofFlag > 1.4 || ofNone > 0.85 || second > 1.07 {
-			t.Errorf("%s: want at most 1.4, 0.85 and 1.07", f.name)
+		if ofFlag > 1.4 || ofNone > 0.85 || second > goalOfFlag {
+			t.Errorf("%s: want at most 1.4, 0.85 and %.2f", f.name, goalOfFlag)
 		}
 	}
 }
