@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -33,6 +34,7 @@ type fakeSlots struct {
 	voids   map[string]int
 	caches  map[string][2]int
 	active  map[string]int64
+	prefill atomic.Int64 // of all backends
 }
 
 func newFakeSlots() *fakeSlots {
@@ -70,6 +72,8 @@ func (s *fakeSlots) Active(b *fleet.Backend) int64 {
 	defer s.mu.Unlock()
 	return s.active[b.ID]
 }
+
+func (s *fakeSlots) BookedPrefill(*fleet.Backend) int64 { return s.prefill.Load() }
 
 func (s *fakeSlots) setActive(id string, n int64) {
 	s.mu.Lock()

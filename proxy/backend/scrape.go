@@ -34,11 +34,12 @@ func (w *watcher) scrape(ctx context.Context) process {
 }
 
 // fetchMetrics asks the engine for its metrics, or for its load if it has none. With an error, the Status is 0. Booked is how many
-// sequences the gateway had there when it asked. MetricsStatus is that of the metrics page, and differs from Status only if the load came
+// sequences the gateway had there when it asked, or has had only in between. MetricsStatus is that of the metrics page, and differs from Status only if the load came
 // from another path.
 func (w *watcher) fetchMetrics(ctx context.Context) (observation.Scrape, error) {
 	d := w.Dialect()
 	s := observation.Scrape{Booked: w.ownSequences()}
+	prefillBefore := w.pool.registry.BookedPrefill(w.facts)
 	status, err := w.readMetrics(ctx, w.getStream, &s.Load)
 	s.MetricsStatus = status
 	if noMetrics(status) && d.LoadsPath != "" {
@@ -46,6 +47,10 @@ func (w *watcher) fetchMetrics(ctx context.Context) (observation.Scrape, error) 
 	}
 	if err == nil {
 		s.Status = status
+	}
+	// A lone client's request may have begun and ended meanwhile. As a bypass, it would keep that client off the engine until the next scrape.
+	if s.Booked == 0 && w.ownSequences() == 0 && w.pool.registry.BookedPrefill(w.facts) != prefillBefore {
+		s.Booked = 1
 	}
 	return s, err
 }

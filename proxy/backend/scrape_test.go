@@ -75,6 +75,18 @@ func TestRequestsThatEndDuringAScrapeAreNoBypass(t *testing.T) {
 	})
 }
 
+func TestRequestThatBeginsAndEndsDuringAScrapeIsNoBypass(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
+		f.engines["a"].set(func(e *engine) {
+			e.metrics = vllm(1, 1, 0, 0)
+			e.onScrape = func(http.ResponseWriter) { f.slots.prefill.Add(1000) }
+		})
+		if got := f.watchBypass("a", time.Minute); !slices.Equal(got, []int64{0}) {
+			t.Errorf("bypass went through %v, want none", got)
+		}
+	})
+}
+
 func TestBypassFadesWhileScrapesFail(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.engines["a"].set(func(e *engine) { e.metrics = vllm(1, 8, 0, 0) })
