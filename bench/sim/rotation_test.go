@@ -52,8 +52,8 @@ func countSteadyAnswers(t *testing.T, cfg Config) []int {
 	return answers
 }
 
-// checkNoSteadyAgentLoses fails if more than knownLosers agents get fewer answers than without turns.
-func checkNoSteadyAgentLoses(t *testing.T, cfg Config, knownLosers int) {
+// checkNoSteadyAgentLoses fails if an agent gets fewer answers than without turns.
+func checkNoSteadyAgentLoses(t *testing.T, cfg Config) {
 	cfg.Policy, cfg.Delay = "cost", time.Millisecond
 	none := countSteadyAnswers(t, cfg)
 	cfg.SessionWait = router.AutoSessionWait
@@ -68,7 +68,7 @@ func checkNoSteadyAgentLoses(t *testing.T, cfg Config, knownLosers int) {
 		}
 	}
 	report := t.Logf
-	if losers > knownLosers {
+	if losers > 0 {
 		report = t.Errorf
 	}
 	report("%s, %v, %d engines, %d nodes: %d to %d answers, and %d to %d with 0; %d of %d agents lose, the worst gets %.2f times as many, all %.2f (%d)",
@@ -78,23 +78,25 @@ func checkNoSteadyAgentLoses(t *testing.T, cfg Config, knownLosers int) {
 
 func TestNoSteadyAgentGetsFewerAnswersThanWithoutTurns(t *testing.T) {
 	longtest.SkipIfShort(t)
-	checkNoSteadyAgentLoses(t, Config{Nodes: 1, Backends: 1, Profile: engine.Profile32B, Seed: 1}, 0)
-	checkNoSteadyAgentLoses(t, Config{Nodes: 1, Backends: 1, Profile: engine.Profile70B, Layout: LinearAttention, Seed: 1081}, 0)
+	checkNoSteadyAgentLoses(t, Config{Nodes: 1, Backends: 1, Profile: engine.Profile32B, Seed: 1})
+	checkNoSteadyAgentLoses(t, Config{Nodes: 1, Backends: 1, Profile: engine.Profile70B, Layout: LinearAttention, Seed: 1081})
+	checkNoSteadyAgentLoses(t, Config{Nodes: 1, Backends: 1, Profile: engine.Profile70B, Layout: LinearAttention, Seed: 2036})
 }
 
 func TestStudyNoSteadyAgentGetsFewerAnswersThanWithoutTurns(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
-	// A known miss: with linear attention, about one agent in 750 loses. When holds end together, such a cache thrashes for minutes, and
-	// an agent may have its stays only then. Here one of 98 gets 7 answers in place of 9.
-	knownLosers := map[uint64]int{104: 1}
 	seed := uint64(100)
 	for _, name := range []string{"70b", "deepseek-v3"} {
 		profile, _ := engine.ProfileNamed(name)
 		for _, layout := range []Layout{FullAttention, LinearAttention} {
 			for _, nodes := range []int{1, 3} {
 				seed++
-				checkNoSteadyAgentLoses(t, Config{Nodes: nodes, Backends: nodes, Profile: profile, Layout: layout, Seed: seed}, knownLosers[seed])
+				checkNoSteadyAgentLoses(t, Config{Nodes: nodes, Backends: nodes, Profile: profile, Layout: layout, Seed: seed})
 			}
 		}
+	}
+	// With linear attention, a cache thrashes for minutes once holds end together. Whether that leaves an agent behind shows only in many fleets.
+	for seed := range uint64(60) {
+		checkNoSteadyAgentLoses(t, Config{Nodes: 1, Backends: 1, Profile: engine.Profile70B, Layout: LinearAttention, Seed: 2000 + seed})
 	}
 }

@@ -140,6 +140,7 @@ func ownProbe(chain []uint64, sharedBlocks int) session.Probe {
 func (t *Turn) continueFrom(f *Fleet, last *session.Place, blockSize int) {
 	p := &t.place
 	p.Turn = last.Turn + 1
+	p.Lag = last.Lag
 	if last.Model == p.Model {
 		p.ID = last.ID
 	} else { // a place never changes its pool, so a new one succeeds it
@@ -223,7 +224,7 @@ func (t *Turn) yields(f *Fleet, rotateWithin time.Duration) bool {
 // rotates reports whether a resident makes room, so that the waiters have places within a time. Call it only while some wait.
 //
 // Say 30 agents of a burst wait, and their holds end together after four minutes. They would then evict all residents and each other. The
-// residents begin to leave 20 s earlier instead: one after the other, the longest stay first.
+// residents begin to leave 20 s earlier instead: one after the other, in the order of Table.UsageAhead.
 func (t *Turn) rotates(f *Fleet, within time.Duration) bool {
 	p, s := &t.place, &f.state
 	if within == 0 || s.LongestWait <= within-rotationLead || s.LongestWaitClass > p.Owner.Class {

@@ -44,7 +44,8 @@
 //     others wait, they have questionShare of the caches, and beyond that wait too.
 //   - A resident runs on until it has to yield, or give its place up: the residents of its cache have outgrown that, its tenant has more
 //     than its share, or it has had its stay while others wait. A stay ends early where waiters near the end of their hold.
-//     One that has missed yields before its cache is full.
+//     One that has missed yields before its cache is full. One that lags, because its answers have not made up for its holds, is the
+//     last to yield and the first to come back.
 //   - Any other turn waits until a cache has room, or its engine has idled for longer than the turn can cost. Questions
 //     that are not held leave each cache at least one session.
 //   - Under --session-wait auto, some turns can't be held. They take their places at once, and residents yield to them.

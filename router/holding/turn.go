@@ -71,10 +71,13 @@ func (t *Turn) Watch(changed chan struct{}) (stop func()) {
 	return t.table.Watch(&t.place, t.place.PromptBytes-shortBelow(t.cacheBytes)+1, changed)
 }
 
-// Precedence says how far the turn should go ahead of others that wait, from 0 to 1. A session in the midst of
-// its stay has more than half, or the longest sessions would wait most often and end last. Apart from that, a
-// small one has more: it fits sooner, and costs less to compute.
+// Precedence says how far the turn should go ahead of others that wait, from 0 to 1. A session that lags has the most. One in the midst
+// of its stay has more than half, or the longest sessions would wait most often and end last. Apart from that, a small one has more: it
+// fits sooner, and costs less to compute.
 func (t *Turn) Precedence() float64 {
+	if t.place.Lags() {
+		return 1
+	}
 	precedence := 0.5 / (1 + float64(t.place.Bytes)/usualSessionBytes)
 	if t.place.Stay > 1 {
 		precedence += 0.5

@@ -480,6 +480,25 @@ func TestSubagentAndThenSmallSessionHavePrecedence(t *testing.T) {
 	}
 }
 
+func TestSessionThatLagsHasMostPrecedence(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	residents, held, small := g.fill(), g.agent(2*agentBytes), g.agent(agentBytes)
+	held.owner = session.Owner{Tenant: 2, Class: 1, Weight: 1} // so it waits again, once its place has expired
+	held.ask()
+	g.Clock += 4 * time.Minute
+	held.request.Place.Enter(g.Members)
+	held.run()
+	held.end()
+	g.Clock += time.Hour
+	small.session.Parent = residents[0].session.Key
+	if !small.ask() || !held.ask() {
+		t.Fatal("the full cache admits a session")
+	}
+	if lagging, other := held.request.Place.Precedence(), small.request.Place.Precedence(); lagging <= other {
+		t.Errorf("one answer after a long hold gives the precedence %v, and a smaller subagent has %v", lagging, other)
+	}
+}
+
 func TestSessionGoesToTheBackendThatHasRoom(t *testing.T) {
 	g := newPlaceRig(t, 2)
 	g.Members[1].SetStanding(fleet.Unhealthy)

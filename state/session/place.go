@@ -39,6 +39,8 @@ type Place struct {
 
 	// At is when the stage began, and Since when the stay did, as times since the node's epoch.
 	At, Since time.Duration
+	// Lag is for how long the session has been held, less answerWorth for each answer. Each node's table works it out from the records.
+	Lag time.Duration
 	// Keep is for how long a paused session keeps its place.
 	Keep time.Duration
 	// Evidence is what the answer of a paused session has shown.

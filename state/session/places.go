@@ -119,6 +119,7 @@ func (t *Places) RecordFrom(node string, p Place) {
 	case e.isBefore(&p):
 		t.learn(e, &p)
 	}
+	p.Lag = e.Lag
 	e.isStale = false
 	if e.node == node && e.isCountedLike(&p) {
 		return
@@ -140,6 +141,7 @@ func (t *Places) RecordFrom(node string, p Place) {
 // finishes in time costs nothing.
 func (t *Places) learn(last *placeEntry, next *Place) {
 	m := t.models[next.Model]
+	last.Lag = last.lagAfter(next)
 	if next.Turn > last.Turn {
 		m.learnPause(last, next.At)
 		m.growth.add(&last.Place, next)
@@ -401,13 +403,11 @@ func (t *Places) Usages(dst []CacheUsage, caches []Cache, now time.Duration) []C
 }
 
 // UsageAhead sums up the residents of p's cache that keep their place in preference to p: questions and unheld turns, which can't
-// give way, and those that have stayed less long for their size. So each session's stay is in proportion to what
-// its return costs. A prefix that p shares counts too, so the result With p.Bytes is what p and they take together.
+// give way, and others by Place.isPreferredTo. A prefix that p shares counts too, so the result With p.Bytes is what p and they take together.
 func (t *Places) UsageAhead(p *Place, now time.Duration) (u Usage) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.expire(now)
-	stayPerByte := func(p *Place) float64 { return float64(now-p.Since) / float64(p.Bytes+1) }
 	ranked := p
 	if last := t.byID[p.ID]; last != nil { // or, of sessions that grow in step, each would be the largest at its turn
 		ranked = &last.Place
@@ -415,7 +415,7 @@ func (t *Places) UsageAhead(p *Place, now time.Duration) (u Usage) {
 	var prompts promptUnion
 	u.Bytes = prompts.add(p, 1) - p.Bytes
 	for _, e := range t.placesOf(p.Cache).residents {
-		if e.ID != p.ID && (e.IsQuestion() || e.Unheld || cmp.Or(cmp.Compare(stayPerByte(&e.Place), stayPerByte(ranked)), cmp.Compare(e.ID, p.ID)) < 0) {
+		if e.ID != p.ID && (e.IsQuestion() || e.Unheld || e.isPreferredTo(ranked, now)) {
 			u = u.With(prompts.add(&e.Place, 1))
 		}
 	}
