@@ -68,7 +68,7 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	if isLate && !req.Agent {
 		p.Stay = 0
 	}
-	t.pays = f.Pays() && (!p.IsQuestion() || f.hasSessions())
+	t.pays = f.Pays() && (!p.IsQuestion() || f.state.HasSessions)
 	shared := f.Table.SharedBytes(p, nil, f.Now)
 	p.Bytes = max(req.Bytes-shared, 0)
 	t.neededNoRoom = isShort(p.Bytes, f.meanBytes)

@@ -11,7 +11,7 @@ const (
 	// A newcomer leaves the residents room to grow for growthTurns turns. Otherwise they would soon overfill the engine, and evict each other.
 	growthTurns = 3
 	// So it may fill from minEntryFill to maxEntryFill of the residents' share of a cache, and more only if no session then has to wait.
-	minEntryFill, maxEntryFill = 0.6, 0.85
+	minEntryFill, maxEntryFill = 0.6, session.MaxEntryFill
 	// growthRoomLasts is the wait, as a share of the refill time, by which newcomers may fill maxEntryFill in any case. Until then the engines
 	// are busy with a burst's first prompts, so waiting costs little. A longer wait would hold sessions that fit.
 	growthRoomLasts = 0.75
@@ -279,7 +279,7 @@ func (f *Fleet) find(name session.Cache) *Cache {
 
 // Admits reports whether the next waiter may enter, which needs so many bytes of CBR.
 func (f *Fleet) Admits(bytes int64) bool {
-	onlyQuestionsWait := !f.hasSessions() && f.state.Waiters.Sessions > 0
+	onlyQuestionsWait := !f.state.HasSessions && f.state.Waiters.Sessions > 0
 	return !f.Pays() || onlyQuestionsWait || f.hasRoom(bytes) || f.questionsKeepSessionsOut()
 }
 
@@ -288,12 +288,6 @@ func (f *Fleet) Admits(bytes int64) bool {
 func (f *Fleet) questionsKeepSessionsOut() bool {
 	s := &f.state
 	return s.Waiters.Sessions > 0 && s.WaitingQuestions.Sessions == 0 && s.Residents.Sessions-s.Questions.Sessions < len(f.Caches)
-}
-
-// hasSessions reports whether any resident or waiter is more than a question. Only then is there a prompt to protect.
-func (f *Fleet) hasSessions() bool {
-	s := &f.state
-	return s.Residents.Sessions+s.Waiters.Sessions > s.Questions.Sessions+s.WaitingQuestions.Sessions
 }
 
 // hasRoom reports whether a cache has room for a newcomer of so many bytes. It also has once its backend has idled for

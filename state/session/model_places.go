@@ -48,6 +48,11 @@ const (
 	minShare = 0.5
 	// maxShare leaves room for a large tier, and for prefixes that sessions share unnoticed.
 	maxShare = 4
+	// MaxEntryFill is how much of the share newcomers may fill while sessions wait. The rest is for the residents to grow.
+	MaxEntryFill = 0.85
+	// provenShare is the share from which newcomers fill more than a cache's size. A smaller gain has only taken up room that the residents
+	// did not grow into. It ends with the last session, since the next burst may grow faster.
+	provenShare = 1 / MaxEntryFill
 	// The steps, as parts of the share. It settles where one resident's turn in a hundred misses.
 	missStep = 0.01
 	hitStep  = 0.0001
@@ -81,6 +86,9 @@ func (m *modelPlaces) count(p *Place, sign int) {
 	if p.IsQuestion() {
 		m.questions.add(p, sign)
 	}
+	if !m.hasSessions() && m.share < provenShare {
+		m.share = min(m.share, 1)
+	}
 	if p.Unheld {
 		m.unheld.add(p, sign)
 	}
@@ -102,6 +110,11 @@ func (m *modelPlaces) count(p *Place, sign int) {
 	if t.residents.Sessions == 0 {
 		delete(m.tenants, key)
 	}
+}
+
+// hasSessions reports whether any resident or waiter is more than a question.
+func (m *modelPlaces) hasSessions() bool {
+	return m.residents.Sessions+m.waiters.Sessions > m.questions.residents.Sessions+m.questions.waiters.Sessions
 }
 
 // saved is the prefill that places save for each cache's worth of their own bytes: from 1 to SavingMargin times refill.
@@ -184,6 +197,8 @@ type ModelState struct {
 	Residents, Waiters Usage
 	// Questions are the residents that are not known to be sessions, and WaitingQuestions such waiters.
 	Questions, WaitingQuestions Usage
+	// HasSessions says that any resident or waiter is more than a question. Only then is there a prompt to protect.
+	HasSessions bool
 	// Unheld are the residents with Place.Unheld.
 	Unheld Usage
 	// Share is how much of each cache the residents may take.
@@ -215,6 +230,7 @@ func (t *Places) Model(model Key, refill, now time.Duration) ModelState {
 		Unheld: m.unheld, Share: m.share, Keep: m.keep(refill), QuestionKeep: m.afterQuestion.BestKeep(refill),
 	}
 	s.QuestionsGoOn = s.QuestionKeep > 0
+	s.HasSessions = m.hasSessions()
 	s.Growth = m.growth.share()
 	if len(m.held) > 0 {
 		s.LongestWait = max(now-m.held[0].At, 0)

@@ -103,3 +103,32 @@ func TestOneOfSessionsThatGrowInStepHasAllOthersAhead(t *testing.T) {
 		t.Errorf("at most %d are ahead of any, so none gives way in a cache that holds four", most)
 	}
 }
+
+func TestNextBurstInheritsOnlyAProvenShare(t *testing.T) {
+	for name, c := range map[string]struct {
+		evidence Evidence
+		turns    uint32
+		isKept   bool
+	}{
+		"hits while room was left for growth": {Hit, 1000, false},
+		"hits beyond the cache's size":        {Hit, 3000, true},
+		"misses":                              {Miss, 10, true},
+	} {
+		var table Places
+		waiter, resident := running(1, 0, 0, 64), running(2, 0, 0, 64)
+		waiter.Stage, resident.Stage, resident.Keep, resident.Evidence = Waiting, Paused, time.Hour, c.evidence
+		table.Record(waiter)
+		for resident.Turn = range c.turns {
+			table.Record(resident)
+		}
+		learned, want := table.Model(0, testRefill, 0).Share, 1.0
+		if c.isKept {
+			want = learned
+		}
+		waiter.Stage = Ended
+		table.Record(waiter)
+		if got := table.Model(0, testRefill, 2*time.Hour).Share; got != want || learned == 1 {
+			t.Errorf("%s: a share of %.2f is %.2f once the sessions have gone, want %.2f", name, learned, got, want)
+		}
+	}
+}

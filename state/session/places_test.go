@@ -106,7 +106,7 @@ func TestShareGrowsOnlyWhileSessionsWait(t *testing.T) {
 	if got := share(Hit, 1000); got != 1 {
 		t.Errorf("%v without a waiter", got)
 	}
-	table.Record(Place{ID: 2, Stage: Waiting})
+	table.Record(Place{ID: 2, Stage: Waiting, Stay: 1})
 	if got := share(Hit, 1000); got < 1.1 {
 		t.Errorf("%v with a waiter", got)
 	}
