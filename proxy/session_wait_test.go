@@ -260,6 +260,16 @@ func TestHeldTurnMovesToTheFallbackModel(t *testing.T) {
 	})
 }
 
+func TestHeldTurnWithoutABackendCountsAsReleased(t *testing.T) {
+	inFullCache(t, "its engine is drained", 1<<30, func(c *fullCache) {
+		held := c.session("usual", "late", "")
+		time.Sleep(10 * time.Second)
+		c.must(c.pool.Drain("a"))
+		c.want(<-held, 503)
+		c.wantWaits("released", 1)
+	})
+}
+
 func TestAutoHoldsNoTurnOfThePicker(t *testing.T) {
 	longtest.SkipIfShort(t)
 	withAuto := with(func(c *rigConfig) {

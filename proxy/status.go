@@ -263,7 +263,8 @@ func (p *Proxy) logTurns(before []string) (models []string) {
 		case turns.Active && !wasActive:
 			p.env.Logger.Info("agents take turns at the caches", "model", model)
 		case wasActive && !turns.Active:
-			p.env.Logger.Info("agents no longer take turns", "model", model, "clients_left", turns.ClientsLeft, "peer_differs", turns.PeerDiffers)
+			p.env.Logger.Info("agents no longer take turns", "model", model,
+				"clients_left", turns.ClientsLeft, "crowded_out", turns.CrowdedOut, "peer_differs", turns.PeerDiffers)
 		}
 	}
 	return models

@@ -78,6 +78,8 @@ type Turns struct {
 	HoldsAreShort bool
 	// ClientsLeft says that turns are stopped because held clients have left.
 	ClientsLeft bool
+	// CrowdedOut says that turns are stopped because requests that can't be held have taken the places.
+	CrowdedOut bool
 	// PeerDiffers says that no turns can be taken, because a peer has another --session-wait.
 	PeerDiffers bool
 }
@@ -216,7 +218,7 @@ func (a *Auto) putNote(kind noteKind, subject session.Key, backend state.Backend
 // Turns returns the model's state for people.
 func (a *Auto) Turns() Turns {
 	now := a.tables.Now()
-	turns := Turns{Active: a.IsActive(), ClientsLeft: a.hasLeft(a.key), PeerDiffers: !a.tables.AllTakePlaces()}
+	turns := Turns{Active: a.IsActive(), ClientsLeft: a.hasLeft(a.key), CrowdedOut: a.hasNote(noteCrowded, a.key), PeerDiffers: !a.tables.AllTakePlaces()}
 	turns.HoldsAreShort = turns.Active && int64(now) < a.limits.shortUntil.Load()
 	if t := a.thrashing(now); t.HoldingWouldCure && !turns.ClientsLeft {
 		turns.DurationHoldsMore = !turns.Active || t.Holdable < nearlyAllHoldable

@@ -69,6 +69,9 @@ func (p *Place) MaxWait() time.Duration {
 	return p.auto.maxWait(p.timeout)
 }
 
+// TurnsHaveStopped reports whether the turn has asked under router.AutoSessionWait, and the agents take turns no more.
+func (p *Place) TurnsHaveStopped() bool { return p.auto != nil && !p.auto.IsActive() }
+
 // NoteClientLeft tells that the client has left before the first token. Call it before Close. It does nothing on nil.
 func (p *Place) NoteClientLeft() {
 	if p != nil && p.wasHeld {

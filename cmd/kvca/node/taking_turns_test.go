@@ -285,6 +285,21 @@ func (f *operatedFleet) beginUpload(bytes int) io.Closer {
 	return conn
 }
 
+// Each further agent makes the first tokens later, until no time is left for a hold.
+func TestHoldThatHasNoTimeLeftEndsAtItsLimit(t *testing.T) {
+	inOperatedFleet(t, func(f *operatedFleet) {
+		n := f.startWithSmallCache("client_timeout: 2m")
+		f.keepSending(patientAgents("", 10))
+		f.awaitHeldTurns(n)
+		for id := range uint64(100) {
+			f.clients.Go(func() { f.ask(patientAgents("", 1), id, 0) })
+		}
+		time.Sleep(5 * time.Second)
+		const waits = "kvca_session_waits_total{reason=%q} 0\n"
+		f.expectWords(getAdmin(n.Node, "/metrics").Body.String(), fmt.Sprintf(waits, "released"), "!"+fmt.Sprintf(waits, "limit"))
+	})
+}
+
 func TestAutoStopsHoldingWhenHeldClientsLeave(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		n := f.startWithSmallCache("")
@@ -298,6 +313,7 @@ func TestAutoStopsHoldingWhenHeldClientsLeave(t *testing.T) {
 		if s := f.statusOf(n).Sessions; len(s.Models) > 0 && (s.Models[0].TakingTurns || s.Models[0].Waiting > 0) {
 			f.Errorf("turns are still held: %+v", s)
 		}
+		f.expectWords(fmt.Sprint(f.statusOf(n).Summary), "take no turns for an hour")
 		f.awaitFinding("thrashing", true)
 		f.expectWords(f.finding("thrashing"), "held clients have left")
 		f.expectNoFailure()

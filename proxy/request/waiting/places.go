@@ -229,10 +229,10 @@ func (h *hold) mustEnd(arrived time.Time, review *time.Timer) bool {
 
 // whyAutoEnds returns the reason for which router.AutoSessionWait holds the turn no longer, or "".
 func (h *hold) whyAutoEnds(arrived time.Time) string {
-	switch limit := h.place.MaxWait(); {
-	case limit <= 0:
+	switch {
+	case h.place.TurnsHaveStopped():
 		return waitReleased
-	case time.Since(arrived) >= limit:
+	case time.Since(arrived) >= h.place.MaxWait():
 		return waitLimit
 	case h.request.CrowdsBodyBudget():
 		return waitFull
@@ -243,6 +243,8 @@ func (h *hold) whyAutoEnds(arrived time.Time) string {
 // reasonOf names the result of queue.Queue.Enter.
 func (h *hold) reasonOf(err error) string {
 	switch {
+	case err == nil && len(h.cfg.Router.Choices(h.request.Candidates())) == 0:
+		return waitReleased // it was admitted so that it fails
 	case err == nil, errors.Is(err, queue.ErrRequeue) && h.place.NeedsNoRoom():
 		return waitPlace
 	case errors.Is(err, queue.ErrWaited):
@@ -276,7 +278,7 @@ func newHeldTurns(reg prometheus.Registerer) *heldTurns {
 	f := collect.With(reg)
 	return &heldTurns{
 		ended: f.CounterBy("kvca_session_waits_total",
-			"Requests delayed by --session-wait, by what ended the wait: a free place, the limit, full (too many were held), released (a drain, a reload, an abort, or auto has stopped), or client_gone.",
+			"Requests delayed by --session-wait, by what ended the wait: a free place, the limit, full (too many were held), released (a drain, a reload, an abort, no backend is left, or auto has stopped), or client_gone.",
 			"reason", waitPlace, waitLimit, waitFull, waitReleased, waitClientGone),
 		seconds: f.Histogram("kvca_session_wait_seconds", "Time for which --session-wait has held a turn.",
 			[]float64{.1, .5, 1, 2.5, 5, 10, 30, 60, 120, 240, 600, 1800, 3600}),

@@ -93,6 +93,16 @@ func TestSummaryNamesTheWorstProblem(t *testing.T) {
 	}
 }
 
+func TestSummaryClaimsNoGainOfTurnsWhileTheFleetThrashes(t *testing.T) {
+	for _, thrashes := range []bool{false, true} {
+		s := calmStatus()
+		s.Sessions.Models = []finding.ModelSessions{{Model: "m", Waiting: 2, Gain: 2, Overloaded: thrashes}}
+		if got := fmt.Sprint(Summarize(s).Problems); strings.Contains(got, "Otherwise") == thrashes {
+			t.Errorf("thrashes: %v; got %s", thrashes, got)
+		}
+	}
+}
+
 // Gossip takes a few seconds to notice a killed node, whose link breaks at once.
 func TestSummaryDoesNotCallAPeerWithoutALinkAlive(t *testing.T) {
 	s := calmStatus()

@@ -99,9 +99,12 @@ func hiddenQueues(s *Status, p *problems) {
 
 func sessionNotes(s *Status, p *problems) {
 	for _, m := range s.Sessions {
-		if m.Waiting > 0 {
+		switch {
+		case m.ClientsLeft:
+			p.add(Note, "agents of %s take no turns for an hour, because held clients have left: check the timeouts of those clients, and of proxies in front", m.Model)
+		case m.Waiting > 0:
 			p.add(Note, "sessions of %s take turns at the caches: %d running, %d waiting, the longest for %.0f s. %s More cache ends the waits: "+
-				"give the engines a CPU tier or a larger one, or add engines", m.Model, m.Running, m.Waiting, m.LongestWaitS, gainOfTurns(m.Gain))
+				"give the engines a CPU tier or a larger one, or add engines", m.Model, m.Running, m.Waiting, m.LongestWaitS, effectOfTurns(&m))
 		}
 	}
 }
@@ -109,11 +112,14 @@ func sessionNotes(s *Status, p *problems) {
 // minShownGain is the least ModelSessions.Gain that is worth a figure.
 const minShownGain = 1.05
 
-func gainOfTurns(gain float64) string {
-	if gain < minShownGain {
+func effectOfTurns(m *ModelSessions) string {
+	switch {
+	case m.Overloaded:
+		return "They still evict each other."
+	case m.Gain < minShownGain:
 		return "Otherwise they would evict each other."
 	}
-	return fmt.Sprintf("Otherwise they would evict each other, and the engines would work about %.1f times as long.", gain)
+	return fmt.Sprintf("Otherwise they would evict each other, and the engines would work about %.1f times as long.", m.Gain)
 }
 
 const (
