@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/bits"
 	"slices"
+	"time"
 
 	"kvca/internal/document"
 )
@@ -112,6 +113,8 @@ type NodeFeatures struct {
 	Queues, Paces bool
 	// EnginePriority is the flag of that name.
 	EnginePriority bool
+	// HoldsAgents reports whether --session-wait auto holds all agents of a tenant with that Tenant.ClientTimeout.
+	HoldsAgents func(clientTimeout time.Duration) bool
 }
 
 // Warnings describes the valid keys that probably don't do what was meant on such a node. See also ReserveProblem.
@@ -129,7 +132,9 @@ func (r *Roster) Warnings(node NodeFeatures) (warnings []string) {
 	}
 	if !node.Queues && r.IsRanked() {
 		warn("class or weight of %s orders no requests without a queue: set --max-active auto",
-			func(t *Tenant) bool { return t.Class != defaultClass || t.Weight != 1 })
+			func(t *Tenant) bool {
+				return (t.Class != defaultClass || t.Weight != 1) && !node.HoldsAgents(t.ClientTimeout)
+			})
 	}
 	warn("priority of %s has no effect without --engine-priority: for the priority in the queue, set class: 0 (highest) to 9",
 		func(t *Tenant) bool { return t.Priority != 0 && !node.EnginePriority })
@@ -137,5 +142,7 @@ func (r *Roster) Warnings(node NodeFeatures) (warnings []string) {
 		func(t *Tenant) bool { return t.TimePerToken > 0 && !node.Paces })
 	warn("time_per_token of %s has no unit, and so means seconds: want one, as in 80ms",
 		func(t *Tenant) bool { return t.goalLacksUnit })
+	warn("client_timeout of %s has no unit, and so means seconds: want one, as in 10m",
+		func(t *Tenant) bool { return t.timeoutLacksUnit && !node.HoldsAgents(t.ClientTimeout) })
 	return warnings
 }

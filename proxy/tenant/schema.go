@@ -60,7 +60,7 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 		"class":            r.integer(&t.Class, 0, lowestClass),
 		"time_per_token":   r.timePerToken(t),
 		"queue_wait":       r.duration(&t.QueueWait, time.Millisecond, MaxQueueWait),
-		"client_timeout":   r.duration(&t.ClientTimeout, time.Second, MaxClientTimeout),
+		"client_timeout":   r.clientTimeout(t),
 		"priority":         r.scalar("0 or 100", t.setPriority),
 		"weight":           r.number(&t.Weight, queue.MinWeight, queue.MaxWeight),
 		"reserved_percent": noting(&e.reserve, r.percent(&t.ReservedPercent)),
@@ -145,10 +145,19 @@ func (r *parsedFile) models(t *Tenant, n document.Value, p position) {
 }
 
 func (r *parsedFile) timePerToken(t *Tenant) decodeFunc {
-	return inRange(&r.decoder, &t.TimePerToken, MinTimePerToken, MaxTimePerToken, "a duration from %v to %v, such as 80ms", func(text string) (time.Duration, error) {
-		t.goalLacksUnit = document.IsBareNumber(text)
+	return inRange(&r.decoder, &t.TimePerToken, MinTimePerToken, MaxTimePerToken, "a duration from %v to %v, such as 80ms", durationParser(&t.goalLacksUnit))
+}
+
+func (r *parsedFile) clientTimeout(t *Tenant) decodeFunc {
+	return inRange(&r.decoder, &t.ClientTimeout, time.Second, MaxClientTimeout, "a duration from %v to %v, such as 10m", durationParser(&t.timeoutLacksUnit))
+}
+
+// durationParser returns a document.Duration that also notes whether its text is a bare number.
+func durationParser(lacksUnit *bool) func(string) (time.Duration, error) {
+	return func(text string) (time.Duration, error) {
+		*lacksUnit = document.IsBareNumber(text)
 		return document.Duration(text)
-	})
+	}
 }
 
 func (r *parsedFile) salt(t *Tenant) decodeFunc {

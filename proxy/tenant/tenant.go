@@ -69,7 +69,8 @@ type Tenant struct {
 	// Trusted is whether its requests may hold fields that steer the engine.
 	Trusted bool
 
-	goalLacksUnit bool // the file has its TimePerToken as a bare number
+	// These say that the file has its TimePerToken, and its ClientTimeout, as a bare number.
+	goalLacksUnit, timeoutLacksUnit bool
 }
 
 // Allows reports whether the tenant may use the model.

@@ -26,7 +26,9 @@ import (
 	"kvca/proxy/status/observe/accesslog"
 	"kvca/proxy/status/observe/trace"
 	"kvca/proxy/tenant"
+	"kvca/router"
 	"kvca/router/fleet"
+	"kvca/router/place"
 	"kvca/state"
 	"kvca/state/chain"
 )
@@ -59,6 +61,7 @@ func (s *Settings) checkStart() (faults []error) {
 		s.checkTenants()
 	}
 	s.checkTimePerToken()
+	s.checkClientTimeout()
 	if s.Telemetry.AccessLog.Path != "" {
 		note("access_log", accesslog.Check(s.Telemetry.AccessLog.Path))
 	}
@@ -98,7 +101,9 @@ func (s *Settings) checkTenants() {
 		s.warn("keys_file: %s", problem)
 	}
 	p := &s.Proxy
-	node := tenant.NodeFeatures{Queues: p.MaxActive != 0 || p.SessionWait > 0, Paces: p.MaxActive == fleet.AutoMaxActive, EnginePriority: p.EnginePriority}
+	node := tenant.NodeFeatures{
+		Queues: p.MaxActive != 0 || p.SessionWait > 0, Paces: p.MaxActive == fleet.AutoMaxActive, EnginePriority: p.EnginePriority, HoldsAgents: s.holdsAgents,
+	}
 	for _, warning := range tenants.Roster().Warnings(node) {
 		s.warn("keys_file: %s", warning)
 	}
@@ -115,6 +120,18 @@ func (s *Settings) checkTimePerToken() {
 	if document.IsBareNumber(s.given["time_per_token"][0].Text) {
 		s.warn("time_per_token has no unit, and so means seconds: want one, as in 80ms")
 	}
+}
+
+// checkClientTimeout warns of --client-timeout 10, which was probably meant as minutes.
+func (s *Settings) checkClientTimeout() {
+	if s.Proxy.ClientTimeout > 0 && document.IsBareNumber(s.given["client_timeout"][0].Text) && !s.holdsAgents(s.Proxy.ClientTimeout) {
+		s.warn("client_timeout has no unit, and so means seconds: want one, as in 10m")
+	}
+}
+
+// holdsAgents is tenant.NodeFeatures.HoldsAgents.
+func (s *Settings) holdsAgents(clientTimeout time.Duration) bool {
+	return s.Proxy.SessionWait == router.AutoSessionWait && cmp.Or(clientTimeout, s.Proxy.ClientTimeout) >= place.MinAutoTimeout
 }
 
 // checkTLS loads a listener's certificates. It reports an unreadable file under that file's key.
