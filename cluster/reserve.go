@@ -388,6 +388,9 @@ func (l *Loads) Load(s state.BackendNumber) ledger.Load { return l.cfg.Ledger.Lo
 // MostActive returns the requests that take a backend's slots; see ledger.Ledger.MostActive.
 func (l *Loads) MostActive(s state.BackendNumber) int64 { return l.cfg.Ledger.MostActive(s) }
 
+// TakePeak returns the most sequences that a backend has had since the last call, as known here.
+func (l *Loads) TakePeak(s state.BackendNumber) int64 { return l.cfg.Ledger.TakePeak(s) }
+
 // JoinBatch adds a reservation to its backend's batch, and tells the peers with the next flush.
 func (l *Loads) JoinBatch(id ledger.ID, contextBytes int64, now time.Duration) {
 	if l.leftovers.has(id) { // its memory is not booked, so it must count as a request of unknown size

@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -34,11 +33,11 @@ type fakeSlots struct {
 	voids   map[string]int
 	caches  map[string][2]int
 	active  map[string]int64
-	prefill atomic.Int64 // of all backends
+	peaks   map[string]int64
 }
 
 func newFakeSlots() *fakeSlots {
-	return &fakeSlots{voids: map[string]int{}, caches: map[string][2]int{}, active: map[string]int64{}}
+	return &fakeSlots{voids: map[string]int{}, caches: map[string][2]int{}, active: map[string]int64{}, peaks: map[string]int64{}}
 }
 
 func (s *fakeSlots) Add(id string) (*fleet.Backend, error) {
@@ -73,12 +72,19 @@ func (s *fakeSlots) Active(b *fleet.Backend) int64 {
 	return s.active[b.ID]
 }
 
-func (s *fakeSlots) BookedPrefill(*fleet.Backend) int64 { return s.prefill.Load() }
+func (s *fakeSlots) TakePeak(b *fleet.Backend) int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	peak := s.peaks[b.ID]
+	s.peaks[b.ID] = s.active[b.ID]
+	return peak
+}
 
 func (s *fakeSlots) setActive(id string, n int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.active[id] = n
+	s.peaks[id] = max(s.peaks[id], n)
 }
 
 func (s *fakeSlots) voided(id string) int {

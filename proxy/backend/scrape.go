@@ -34,12 +34,12 @@ func (w *watcher) scrape(ctx context.Context) process {
 }
 
 // fetchMetrics asks the engine for its metrics, or for its load if it has none. With an error, the Status is 0. Booked is how many
-// sequences the gateway had there when it asked, or has had only in between. MetricsStatus is that of the metrics page, and differs from Status only if the load came
-// from another path.
+// sequences the gateway had there when it asked, or more if the gauges may count some that have ended. MetricsStatus is that of the
+// metrics page, and differs from Status only if the load came from another path.
 func (w *watcher) fetchMetrics(ctx context.Context) (observation.Scrape, error) {
 	d := w.Dialect()
 	s := observation.Scrape{Booked: w.ownSequences()}
-	prefillBefore := w.pool.registry.BookedPrefill(w.facts)
+	w.peaks.add(w.pool.registry.TakePeak(w.facts))
 	status, err := w.readMetrics(ctx, w.getStream, &s.Load)
 	s.MetricsStatus = status
 	if noMetrics(status) && d.LoadsPath != "" {
@@ -48,9 +48,11 @@ func (w *watcher) fetchMetrics(ctx context.Context) (observation.Scrape, error) 
 	if err == nil {
 		s.Status = status
 	}
-	// A lone client's request may have begun and ended meanwhile. As a bypass, it would keep that client off the engine until the next scrape.
-	if s.Booked == 0 && w.ownSequences() == 0 && w.pool.registry.BookedPrefill(w.facts) != prefillBefore {
-		s.Booked = 1
+	// The load may count any number of ours up to the peak. Take the one that leaves the bypass as it is, or making room for
+	// foreign requests would hide them.
+	peak := w.peaks.behind(&s.Load, w.pool.registry.TakePeak(w.facts))
+	if counted := min(peak, reportedRequests(&s.Load)-w.facts.Bypass()); counted > w.ownSequences() {
+		s.Booked = max(s.Booked, counted)
 	}
 	return s, err
 }
@@ -171,8 +173,8 @@ func (w *watcher) applyMetrics(load dialect.Load, activeBefore int64) process {
 	return p
 }
 
-// publishLoad passes a reading to the router. The engine took it at some time during the scrape, so only
-// requests beyond the gateway's own at both ends of the scrape count as bypass.
+// publishLoad passes a reading to the router. Only requests beyond the gateway's own count as bypass, both those
+// that the reading may include and those of now.
 func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 	w.mu.Lock()
 	metrics := load.RoomSince(&w.engine.load)
@@ -184,8 +186,7 @@ func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 	w.engine.load = load
 	w.engine.kvUsage.add(load.KVUsage, time.Now())
 	w.mu.Unlock()
-	const most = 1 << 20 // requests; what is beyond is no number to route by
-	reported := int64(min(load.Running+load.Waiting, most))
+	reported := reportedRequests(&load)
 	if load.Known {
 		w.releaseFinishedJobs(w.pool.registry.Active(w.facts)-reported, time.Now())
 	}
@@ -194,6 +195,11 @@ func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 	w.facts.ApplyScrape(fleet.Scrape{
 		EngineMetrics: metrics, KVUsage: load.KVUsage, Work: load.Work, Bypass: reported - max(activeBefore, active), BookedSince: active - activeBefore,
 	})
+}
+
+func reportedRequests(load *dialect.Load) int64 {
+	const most = 1 << 20 // what is beyond is no number to route by
+	return int64(min(load.Running+load.Waiting, most))
 }
 
 // sequenceCounter is implemented by a Registry that counts a request's inputs and choices, as router.Router does.

@@ -79,10 +79,64 @@ func TestRequestThatBeginsAndEndsDuringAScrapeIsNoBypass(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.engines["a"].set(func(e *engine) {
 			e.metrics = vllm(1, 1, 0, 0)
-			e.onScrape = func(http.ResponseWriter) { f.slots.prefill.Add(1000) }
+			e.onScrape = func(http.ResponseWriter) {
+				f.slots.setActive("a", 1)
+				f.slots.setActive("a", 0)
+			}
 		})
 		if got := f.watchBypass("a", time.Minute); !slices.Equal(got, []int64{0}) {
 			t.Errorf("bypass went through %v, want none", got)
+		}
+	})
+}
+
+func sglangGauges(running int, usage float64) string {
+	return fmt.Sprintf("sglang:num_running_reqs %d\nsglang:num_queue_reqs 0\nsglang:token_usage %v\n", running, usage)
+}
+
+func TestEndedRequestsInLaggingGaugesAreNoBypass(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
+		show := func(running int, usage float64) {
+			f.engines["a"].set(func(e *engine) { e.metrics = sglangGauges(running, usage) })
+		}
+		expectBypass := func(when string, want ...int64) {
+			t.Helper()
+			if got := f.watchBypass("a", 10*time.Second); !slices.Equal(got, want) {
+				t.Errorf("%s, bypass went through %v, want %v", when, got, want)
+			}
+		}
+		f.slots.setActive("a", 6)
+		show(8, 0.5)
+		time.Sleep(2 * time.Minute)
+
+		f.slots.setActive("a", 3)
+		expectBypass("after three of ours ended", 2)
+
+		f.slots.setActive("a", 5)
+		show(7, 0.4)
+		f.slots.setActive("a", 1)
+		expectBypass("after two began and four ended between scrapes", 2)
+
+		show(7, 0.6)
+		expectBypass("after new gauges with as many requests", 2, 6)
+
+		f.slots.setActive("a", 0)
+		show(6, 0.5)
+		expectBypass("after ours made room for the foreign ones", 6)
+
+		show(0, 0.5)
+		expectBypass("after the foreign requests ended", 6, 0)
+	})
+}
+
+func TestForeignRequestsThatReplaceOursShowAtOnceInLiveGauges(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
+		f.slots.setActive("a", 6)
+		f.engines["a"].set(func(e *engine) { e.metrics = vllm(1, 6, 0, 0) })
+		time.Sleep(2 * time.Minute)
+		f.slots.setActive("a", 2)
+		if got := f.watchBypass("a", 1500*time.Millisecond); !slices.Equal(got, []int64{0, 4}) {
+			t.Errorf("bypass went through %v, want 0, 4", got)
 		}
 	})
 }

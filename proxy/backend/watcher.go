@@ -78,6 +78,7 @@ type watcher struct {
 
 	byMetrics *dialect.Dialect // see dialect.Load.Dialect; it outlasts failed scrapes
 
+	peaks  bookedPeaks
 	shared sharedProbes
 
 	check           progressCheck

@@ -93,6 +93,8 @@ type Loads interface {
 	Reset(s state.BackendNumber)
 	// MostActive is the number of active requests by the highest figure that this node has.
 	MostActive(s state.BackendNumber) int64
+	// TakePeak returns the most sequences that a backend has had since the last call.
+	TakePeak(s state.BackendNumber) int64
 	// OnDrop names a function that learns of the requests which a lost node had booked.
 	OnDrop(dropped func(s state.BackendNumber, requests int64))
 	// NodeCount is how many nodes route requests.

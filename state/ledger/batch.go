@@ -215,6 +215,7 @@ func (l *Ledger) setMemory(t *holder, s state.BackendNumber, m Memory) {
 	sum.ExtraSequences += m.ExtraSequences - was.ExtraSequences
 	sum.PendingSequences += m.PendingSequences - was.PendingSequences
 	sum.LateRequests += m.LateRequests - was.LateRequests
+	l.raisePeak(s)
 	if m.PrefillingRanks != was.PrefillingRanks {
 		sum.PrefillingRanks = l.prefillingRanks(s)
 	}

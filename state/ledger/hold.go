@@ -95,6 +95,7 @@ func (l *Ledger) addLoad(h Holder, t *holder, s state.BackendNumber, d Load) {
 	t.booked[s].add(d)
 	if h == Self {
 		l.views[s].add(d)
+		l.raisePeak(s)
 		l.changeLog.add(s)
 		l.batches[s].totals.Novel += max(d.Novel, 0)
 		l.markChanged(s)

@@ -76,6 +76,24 @@ func (l *Ledger) MostActive(s state.BackendNumber) int64 {
 	return active
 }
 
+// TakePeak returns the most sequences that backend s has had since the last call, as seen here. A request counts once for
+// each of its inputs and choices.
+func (l *Ledger) TakePeak(s state.BackendNumber) int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	r := l.row(s)
+	peak := r.peak
+	r.peak = 0
+	l.raisePeak(s)
+	return peak
+}
+
+// raisePeak follows each change that may add sequences to backend s, which has a row.
+func (l *Ledger) raisePeak(s state.BackendNumber) {
+	r := &l.rows[s]
+	r.peak = max(r.peak, l.views[s].Active+r.memory.ExtraSequences)
+}
+
 // Own is the part of Load that this node itself holds.
 func (l *Ledger) Own(s state.BackendNumber) Load {
 	l.mu.Lock()
@@ -122,6 +140,7 @@ func (l *Ledger) Reset(s state.BackendNumber) {
 	l.forgetAwaited(s)
 	r.granted, r.reported, r.noteLeft = Load{}, Load{}, 0
 	l.batches[s].Batch = Batch{}
+	r.peak = 0
 	r.incarnation++
 	l.updateView(s)
 }
@@ -208,6 +227,7 @@ type row struct {
 	granted     Load   // sum of what peers hold here
 	reported    Load   // sum of what peers reported of themselves
 	awaited     int64  // sum of the peers' holds that are still to come: see AwaitHolds
+	peak        int64  // see TakePeak
 	note        Load   // what the owner said of others
 	sent        Load   // Self's subtotal at the last Changes
 	sentBatch   Batch  // and its part of the batch
@@ -290,6 +310,7 @@ func (l *Ledger) row(s state.BackendNumber) *row {
 // updateView renews the view of backend s, which has a row. It follows every change.
 func (l *Ledger) updateView(s state.BackendNumber) {
 	l.views[s] = at(l.holders[Self].booked, s).plus(l.rows[s].others())
+	l.raisePeak(s)
 	l.changeLog.add(s)
 }
 

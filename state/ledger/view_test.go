@@ -218,3 +218,30 @@ func TestClaimsOfPeersNeverOverflow(t *testing.T) {
 		t.Errorf("negative claims count: %+v, %+v", l.Load(1), l.Load(2))
 	}
 }
+
+func TestPeakHasAllSequencesSinceItWasLastTaken(t *testing.T) {
+	l := New()
+	expectPeak := func(of string, want int64) {
+		t.Helper()
+		if got := l.TakePeak(0); got != want {
+			t.Errorf("the peak of %s is %d, want %d", of, got, want)
+		}
+	}
+	first, second := order(1, 0), order(2, 0)
+	l.Reserve(first)
+	l.Reserve(second)
+	l.Release(second.ID)
+	expectPeak("two requests", 2)
+	expectPeak("the one that stays", 1)
+
+	grantTo(t, l, 1, 3, 0)
+	l.Release(first.ID)
+	expectPeak("that and a peer's", 2)
+
+	l.SetPeerMemory(1, 0, Memory{ExtraSequences: 4})
+	l.SetPeerMemory(1, 0, Memory{})
+	expectPeak("a request with five choices", 5)
+
+	l.Reset(0)
+	expectPeak("a new backend", 0)
+}

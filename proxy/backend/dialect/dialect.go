@@ -94,6 +94,8 @@ type Dialect struct {
 	// metrics has a reader for each metric that matters. readOtherMetric gets the names of the rest.
 	metrics         map[string]sampleReader
 	readOtherMetric func(s *scraper, name []byte)
+	// GaugesLag says that the gauges of its metrics may still count requests that have ended many steps ago.
+	GaugesLag bool
 	// counters names the metrics that count tokens.
 	counters counterNames
 	// LoadsPath is where it reports its load if it has no metrics, in the form that ParseLoads reads.

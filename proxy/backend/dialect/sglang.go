@@ -59,6 +59,7 @@ var sglang = &Dialect{
 		"sglang:max_total_num_tokens_swa":  func(s *scraper, rest []byte) { s.pools.windowTokens.add(rest) },
 		"sglang:spec_num_steps":            func(s *scraper, rest []byte) { s.pools.draftSteps.add(rest) },
 	},
+	GaugesLag: true, // it sets them at a prefill, and then every 40 steps (--decode-log-interval)
 	counters: counterNames{
 		prompt: "sglang:prompt_tokens_total", generated: "sglang:generation_tokens_total", cached: "sglang:cached_tokens_total",
 		omitsZero: true,

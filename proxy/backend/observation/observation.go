@@ -44,7 +44,7 @@ type Scrape struct {
 	MetricsStatus, Status int
 	// Load is valid if Status is 200.
 	Load dialect.Load
-	// Booked is the sequences that the cluster had on the engine during the scrape.
+	// Booked is how many of the cluster's sequences Load may count.
 	Booked int64
 	// Every is the sender's interval between scrapes, which grows while the engine is idle.
 	Every time.Duration
