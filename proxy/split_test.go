@@ -255,8 +255,11 @@ func (g *splitRig) sendWithRandomFailures(r *rand.Rand, i int) {
 	}
 	calls := slices.DeleteFunc(g.settle(), func(c *engineCall) bool { return !strings.HasPrefix(c.header.Get("X-Request-Id"), id+"-") })
 	sent := kinds(calls)
+	isWhole := strings.Count(sent, "plain") == len(calls) // as when no decode engine is in service
 	switch prefills := strings.Count(sent, "P"); {
-	case prefills > 2 || len(calls)-prefills > 2:
+	case isWhole && len(calls) > g.proxy.config().Attempts:
+		g.Errorf("%s: more attempts than a request has: %s", id, sent)
+	case !isWhole && (prefills > 2 || len(calls)-prefills > 2):
 		g.Errorf("%s: more than one retry of a leg: %s", id, sent)
 	case len(slices.DeleteFunc(slices.Clone(calls), func(c *engineCall) bool { return !strings.Contains(c.body, "remote_request_id") })) > 1:
 		g.Errorf("%s: parameters were sent twice: %s", id, sent)
@@ -277,6 +280,15 @@ func TestPlainRequestsGoToAPrefillEngineLast(t *testing.T) {
 			t.Errorf("engines got %s, first %s; want one plain request at %s", kinds(calls), calls[0].backend, want)
 		}
 		g.kill("d0")
+	}
+}
+
+func TestAWholeRequestHasThreeAttemptsAtPrefillEngines(t *testing.T) {
+	g := newSplitRig(t, engine.NIXLPull, "p0 p1 p2 p3")
+	g.fail(slices.Repeat([]fault{refuses(503)}, 4), nil)
+	g.expect(503, chatPath, splitChat(1, false))
+	if sent := kinds(g.settle()); sent != "plain plain plain" {
+		t.Errorf("engines got %s", sent)
 	}
 }
 
