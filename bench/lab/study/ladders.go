@@ -92,9 +92,6 @@ func ladders(r *runner, out *report.Writer) {
 		for _, p := range c.published {
 			t.Header, results = append(t.Header, p.policy), append(results, r.run(s.with(withPolicy(p.policy))))
 		}
-		if r.ctx.Err() != nil {
-			return // the results have no stages
-		}
 		for i, stage := range c.stages[1:] {
 			p90 := func(r *sim.Result) float64 { return r.Stages[i+1].TTFT.P90 }
 			tokens := func(r *sim.Result) float64 { return r.Stages[i+1].TokensPerS }

@@ -8,7 +8,6 @@ import (
 	"runtime"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"kvca/bench/lab/report"
@@ -98,18 +97,12 @@ func (m match) standardError() float64 {
 
 // playDraws plays a few draws at a time, so that their traces stay in the runner's cache.
 func (r *runner) playDraws(draw func(number uint64) drawnSetup, first, count uint64) []match {
-	matches := make([]match, count)
 	underWay := make(chan struct{}, runtime.GOMAXPROCS(0))
-	var running sync.WaitGroup
-	for i := range matches {
+	return sideBySide(r, int(count), func(i int) match {
 		underWay <- struct{}{}
-		running.Go(func() {
-			matches[i] = r.playDraw(draw(first + uint64(i)))
-			<-underWay
-		})
-	}
-	running.Wait()
-	return matches
+		defer func() { <-underWay }()
+		return r.playDraw(draw(first + uint64(i)))
+	})
 }
 
 // drawRange returns the draws that the options ask for, or else the reported ones.

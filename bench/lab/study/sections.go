@@ -304,9 +304,6 @@ func steps(r *runner, out *report.Writer) {
 	for _, p := range []scenario{{trace.ReasoningSteps.Name, "32b"}, {episodeSteps.Name, "8b"}} {
 		s := p.play(1, 0)
 		theirs, ours := r.run(s.with(withPolicy("least-request"))), r.run(s)
-		if r.ctx.Err() != nil {
-			return
-		}
 		for i := range ours[0].Stages {
 			end := func(r *sim.Result) float64 { return r.Stages[i].DurationS }
 			t.Add(s, i+1, theirs.cell(end), ours.cell(end), percent(ours.above(theirs, end)))

@@ -93,6 +93,7 @@ A goal allows one standard error of the seeds' differences, and fails nothing. T
 `
 
 // runner simulates setups, as many at a time as there are cores. It is safe for concurrent use.
+// After a failure its methods end the calling goroutine, and the cause of ctx is the error.
 type runner struct {
 	Options
 	ctx     context.Context
@@ -121,18 +122,32 @@ func newRunner(ctx context.Context, o Options) *runner {
 	return r
 }
 
-// run returns a setup's results. After a failure they are zero, and the report is dropped.
-func (r *runner) run(s setup) sample {
-	results := make(sample, r.Seeds)
-	if s.oneSeed {
-		results = results[:1]
+// exitIfFailed ends the calling goroutine once a simulation has failed, so that no section computes with missing results.
+func (r *runner) exitIfFailed() {
+	if r.ctx.Err() != nil {
+		runtime.Goexit()
 	}
+}
+
+// sideBySide returns what play returns for each number below count.
+func sideBySide[T any](r *runner, count int, play func(i int) T) []T {
+	results := make([]T, count)
 	var running sync.WaitGroup
 	for i := range results {
-		running.Go(func() { results[i] = r.runSeed(s, uint64(i+1)) })
+		running.Go(func() { results[i] = play(i) })
 	}
 	running.Wait()
+	r.exitIfFailed()
 	return results
+}
+
+// run returns a setup's results.
+func (r *runner) run(s setup) sample {
+	seeds := r.Seeds
+	if s.oneSeed {
+		seeds = 1
+	}
+	return sideBySide(r, seeds, func(i int) *sim.Result { return r.runSeed(s, uint64(i+1)) })
 }
 
 // runSeed is run for one seed.
@@ -142,14 +157,16 @@ func (r *runner) runSeed(s setup, seed uint64) *sim.Result {
 		result, err := r.simulate(s)
 		if err != nil {
 			r.fail(fmt.Errorf("%s on %v, seed %d: %w", s.Policy, s, s.Seed, err))
-			return &sim.Result{}
+			return nil
 		}
 		if s.Policy == "cost" && len(s.Disturb) == 0 && len(s.Timeouts) == 0 {
 			r.failedRequests.Add(int64(result.Failed))
 		}
 		return result
 	}))
-	return once.(func() *sim.Result)()
+	result := once.(func() *sim.Result)()
+	r.exitIfFailed()
+	return result
 }
 
 func (r *runner) simulate(s setup) (_ *sim.Result, err error) {
@@ -182,12 +199,7 @@ func (r *runner) runPolicies(s setup, names []string) ranking {
 
 // runEach simulates a setup under several policies side by side.
 func (r *runner) runEach(s setup, names []string) ranking {
-	samples := make([]sample, len(names))
-	var running sync.WaitGroup
-	for i, name := range names {
-		running.Go(func() { samples[i] = r.run(s.with(withPolicy(name))) })
-	}
-	running.Wait()
+	samples := sideBySide(r, len(names), func(i int) sample { return r.run(s.with(withPolicy(names[i]))) })
 	results := ranking{}
 	for i, name := range names {
 		results[name] = samples[i]

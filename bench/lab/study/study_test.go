@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"math"
 	"strings"
+	"sync"
 	"testing"
 
 	"go.uber.org/goleak"
@@ -127,5 +128,29 @@ func TestFailureLeavesNoReport(t *testing.T) {
 	cancel()
 	if err := Run(ctx, excerpts, &out); !errors.Is(err, context.Canceled) || out.String() != "" {
 		t.Errorf("interrupted: %v, report %q", err, &out)
+	}
+}
+
+func TestSectionEndsAtItsFirstFailedSimulation(t *testing.T) {
+	s := conversations.play(1, 50)
+	for name, play := range map[string]func(*runner){
+		"runSeed": func(r *runner) { r.runSeed(s, 1) },
+		"run":     func(r *runner) { r.run(s) },
+		"runEach": func(r *runner) { r.runEach(s, []string{"cost"}) },
+		"runAll":  func(r *runner) { r.runAll([]setup{s}) },
+		"playDraws": func(r *runner) {
+			r.playDraws(func(uint64) drawnSetup { return drawnSetup{setup: s} }, 1, uint64(2*cap(r.cores)))
+		},
+	} {
+		r := newRunner(t.Context(), Options{Seeds: 1}) // has no traces
+		var section sync.WaitGroup
+		section.Go(func() {
+			play(r)
+			t.Errorf("%s: the section goes on without results", name)
+		})
+		section.Wait()
+		if err := context.Cause(r.ctx); !errors.Is(err, fs.ErrNotExist) {
+			t.Errorf("%s: the cause is %v", name, err)
+		}
 	}
 }

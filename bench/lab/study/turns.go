@@ -3,7 +3,6 @@ package study
 import (
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"kvca/bench/lab/report"
@@ -72,13 +71,7 @@ func withTier(agents int) setup    { return wholeAgents(agents, turnsTier) }
 
 // runAll plays runs with some changes, each with its own seed.
 func (r *runner) runAll(runs []setup, edits ...func(*setup)) sample {
-	got := make(sample, len(runs))
-	var running sync.WaitGroup
-	for i, s := range runs {
-		running.Go(func() { got[i] = r.runSeed(s.with(edits...), s.Seed) })
-	}
-	running.Wait()
-	return got
+	return sideBySide(r, len(runs), func(i int) *sim.Result { return r.runSeed(runs[i].with(edits...), runs[i].Seed) })
 }
 
 // times is the geometric mean of a figure, as a multiple of that of base.
@@ -193,7 +186,7 @@ type unhelpedDraw struct {
 
 // playUnhelped returns the first count such draws from a number on, and how many it has passed over.
 func (r *runner) playUnhelped(f family, number, count uint64) (draws []unhelpedDraw, helped int) {
-	for ; uint64(len(draws)) < count && r.ctx.Err() == nil; number++ {
+	for ; uint64(len(draws)) < count; number++ {
 		d := f.draw(number)
 		d.workload = namedAgentsWorkload
 		d = r.findLoad(d)
