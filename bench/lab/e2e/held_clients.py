@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 
 from busy_clients import Clients, list_clients
@@ -21,12 +22,13 @@ from overload import OverloadedNode
 from three_nodes import answers, new_parser
 
 PROMPT_TOKENS = 5_000  # a much shorter prompt is never held
+# Prompts differ by more than any client adds, so the access log tells the turns apart.
+STEP_TOKENS = 100
 TOKENS = 20
 CALL_SECONDS = 500
 # The clients start one by one, so that those which are not held don't take the whole cache.
 START_GAP_SECONDS = 6
-# Without a hold, a turn takes a few seconds.
-HELD_SECONDS = 30
+NGINX_SILENCE_SECONDS = 60
 PROVIDERS = ("openai", "hosted_vllm")
 # These name ten minutes, and so are held.
 HELD = ("OpenAI for Python", "Anthropic for Node", "LangChain for Python, timeout=600")
@@ -46,7 +48,7 @@ http {{
 
 @contextmanager
 def nginx(args: argparse.Namespace, upstream: str) -> Iterator[str]:
-    """Runs nginx, which gives up after 60 s of silence, and yields its URL."""
+    """Runs nginx, which gives up after NGINX_SILENCE_SECONDS, and yields its URL."""
     (port,) = ports(1)
     url, name = f"http://127.0.0.1:{port}", f"nginx-{port}"
     file = Path(args.work, name + ".conf").resolve()
@@ -60,10 +62,9 @@ def nginx(args: argparse.Namespace, upstream: str) -> Iterator[str]:
         proxy.end()
 
 
-def send_turn(client: list[str], url: str) -> float:
-    """Wants a whole answer to a new agent's turn, and returns its seconds."""
-    prompt = random.randbytes(8).hex() + " abc" * PROMPT_TOKENS
-    began = time.monotonic()
+def send_turn(client: list[str], url: str, prompt_tokens: int) -> None:
+    """Wants a whole answer to a new agent's turn."""
+    prompt = random.randbytes(8).hex() + " abc" * prompt_tokens
     done = subprocess.run(
         [*client, url, prompt, str(TOKENS), KEY],
         capture_output=True,
@@ -72,13 +73,39 @@ def send_turn(client: list[str], url: str) -> float:
         check=False,
     )
     want(done.returncode == 0 and done.stdout.strip(), done.stderr[-400:] or "no text")
-    return time.monotonic() - began
 
 
-def check_turn(turn: Future[float], is_held: bool) -> str:
-    seconds = turn.result()
-    want(seconds > HELD_SECONDS or not is_held, f"not held: {seconds:.0f} s")
-    return f"answered after {seconds:.0f} s"
+@dataclass
+class Turn:
+    """One client's request."""
+
+    answer: Future[None]
+    node: OverloadedNode
+    prompt_tokens: int
+    must_be_held: bool
+    is_behind_nginx: bool
+    held_seconds: float = 0
+
+
+def check_turn(turn: Turn) -> str:
+    """A hold ends when the places rotate, which may be at any time. So only the access log shows it."""
+    turn.answer.result()
+    holds = [
+        line.get("held", 0)
+        for line in turn.node.served()
+        if 0 <= line.get("prompt_tokens", 0) - turn.prompt_tokens < STEP_TOKENS
+    ]
+    want(len(holds) == 1, "want one request, got holds of", holds)
+    turn.held_seconds = holds[0]
+    want(turn.held_seconds > 0 or not turn.must_be_held, "not held")
+    return f"answered after a hold of {turn.held_seconds:.0f} s"
+
+
+def check_hold_outlasts_nginx(turns: list[Turn]) -> str:
+    longest = max(turn.held_seconds for turn in turns if turn.is_behind_nginx)
+    text = f"{longest:.0f} s"
+    want(longest > NGINX_SILENCE_SECONDS, text, "needs no keep-alive")
+    return text
 
 
 def check_still_held(node: OverloadedNode) -> str:
@@ -111,32 +138,43 @@ def main() -> None:
             ),
         }
         entering = [pool.submit(stack.enter_context, n) for n in nodes.values()]
-        plain, stated = (n.node.base for n in nodes.values())
+        plain, stated = nodes.values()
 
-        # Each route has a name, a client, its URL, and whether it must be held.
+        # Each route has a name, a client, its URL, its node, and whether it must be held.
         routes = []
         for provider in PROVIDERS:
-            config = MODELS % (provider, stated) + recipe
+            config = MODELS % (provider, stated.node.base) + recipe
             url = stack.enter_context(litellm(args, config))
-            routes.append((f"LiteLLM's {provider}/ by the manual", sdk, url, True))
-        routes += [(name, c, plain, name in HELD) for name, c in clients.items()]
+            name = f"LiteLLM's {provider}/ by the manual"
+            routes.append((name, sdk, url, stated, True))
+        for name, client in clients.items():
+            routes.append((name, client, plain.node.base, plain, name in HELD))
         for provider in PROVIDERS:
-            url = stack.enter_context(litellm(args, MODELS % (provider, plain)))
-            routes.append((f"LiteLLM's {provider}/", sdk, url, False))
-        for node in entering:
-            node.result()
+            config = MODELS % (provider, plain.node.base)
+            url = stack.enter_context(litellm(args, config))
+            routes.append((f"LiteLLM's {provider}/", sdk, url, plain, False))
+        for entered in entering:
+            entered.result()
 
-        turns = {}
-        for name, client, url, is_held in routes:
+        turns: dict[str, Turn] = {}
+        for name, client, url, node, must_be_held in routes:
             proxy = stack.enter_context(nginx(args, url))
             for way, entrance in (("directly", url), ("behind nginx", proxy)):
-                turn = pool.submit(send_turn, client, entrance)
-                turns[f"{name}, {way}"] = turn, is_held
+                tokens = PROMPT_TOKENS + STEP_TOKENS * len(turns)
+                answer = pool.submit(send_turn, client, entrance, tokens)
+                turns[f"{name}, {way}"] = Turn(
+                    answer, node, tokens, must_be_held, entrance == proxy
+                )
                 time.sleep(START_GAP_SECONDS)
-        for name, (turn, is_held) in turns.items():
-            checks.run(name, check_turn, turn, is_held, seconds=CALL_SECONDS)
-        for name, overloaded in nodes.items():
-            checks.run(f"the node {name}", check_still_held, overloaded)
+        for name, turn in turns.items():
+            checks.run(name, check_turn, turn, seconds=CALL_SECONDS)
+        checks.run(
+            "the longest hold behind nginx",
+            check_hold_outlasts_nginx,
+            [*turns.values()],
+        )
+        for name, node in nodes.items():
+            checks.run(f"the node {name}", check_still_held, node)
     sys.exit(checks.failed > 0)
 
 
