@@ -311,7 +311,7 @@ func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 	if wait == router.AutoSessionWait {
 		turns = p.env.Router.Turns(model)
 	}
-	holds, holdMore := wait > 0 || turns.Active, clusterstatus.AdviceToHoldMore(wait, p.MaxActive(), turns)
+	holds, holdMore := wait > 0 || turns.Active, clusterstatus.AdviceToHoldMore(wait, p.MaxActive(), turns, holdingPays)
 	// A turn is served without a place when its wait reaches --session-wait (at the limit), or when the node can hold no more (full).
 	lastAtLimit, lastFull := p.env.Waiting.ServedWithoutPlace()
 	switch policy := p.env.Router.PolicyOf(model); {

@@ -152,8 +152,8 @@ func (s *Sources) evictionRemedy(model string, members []*fleet.Backend, a *tick
 	case s.hasCache(model, members, fleet.CacheCheckpoints):
 		step = "Add engines. This model resumes a prompt only at checkpoints, so some misses remain with any cache size."
 	}
-	if o := s.Router.Overload(model); o.Overloaded && o.HoldingPays {
-		if advice := AdviceToHoldMore(s.SessionWait, s.MaxActive, s.Router.Turns(model)); advice != "" {
+	if o := s.Router.Overload(model); o.Overloaded {
+		if advice := AdviceToHoldMore(s.SessionWait, s.MaxActive, s.Router.Turns(model), o.HoldingPays); advice != "" {
 			step = "First let agents take turns: " + advice + ". " + step
 		}
 	}
@@ -161,8 +161,9 @@ func (s *Sources) evictionRemedy(model string, members []*fleet.Backend, a *tick
 }
 
 // AdviceToHoldMore names the settings with which more of a model's sessions would take turns, each with its condition. It is for a node
-// with those values of --session-wait and --max-active, and "" if no setting would hold more.
-func AdviceToHoldMore(sessionWait time.Duration, maxActive int, turns place.Turns) string {
+// with those values of --session-wait and --max-active, and "" if no setting would hold more or holding does not pay. holdingPays is
+// this node's estimate, which counts only until turns are taken: then the places of all nodes tell.
+func AdviceToHoldMore(sessionWait time.Duration, maxActive int, turns place.Turns, holdingPays bool) string {
 	const stateTimeout = "--client-timeout 10m, or a tenant's client_timeout, if those clients and all proxies in front wait that long for a first token"
 	holdAll := "--session-wait 4m"
 	if maxActive == 0 {
@@ -170,6 +171,8 @@ func AdviceToHoldMore(sessionWait time.Duration, maxActive int, turns place.Turn
 	}
 	holdAll = "; for requests that are no agents' streams, set " + holdAll + " if all clients wait that long"
 	switch isAuto := sessionWait == router.AutoSessionWait; {
+	case !holdingPays && !turns.Active:
+		return ""
 	case sessionWait == 0:
 		return "set --session-wait auto, and also " + stateTimeout + holdAll
 	case isAuto && turns.DurationHoldsMore:
