@@ -189,9 +189,15 @@ func TestUnsureAgentsGetTheirFirstTokenWithinTwoMinutes(t *testing.T) {
 			f.keepSending(g)
 			time.Sleep(overloadTime)
 			f.expectNoFailure()
-			slowest := f.slowestRequests(n, "")[0]
-			f.Logf("%d agents: %d answers, %d held, the slowest took %v ms", agents, f.answered.Load(), f.heldTurns(), slowest.Duration)
-			if slowest.Duration >= 120_000 || agents == 10 && f.heldTurns() == 0 {
+			requests := f.slowestRequests(n, "")
+			slowest := requests[0]
+			for _, r := range requests {
+				if r.FirstToken > slowest.FirstToken {
+					slowest = r
+				}
+			}
+			f.Logf("%d agents: %d answers, %d held, the latest first token took %v ms", agents, f.answered.Load(), f.heldTurns(), slowest.FirstToken)
+			if slowest.FirstToken >= 120_000 || agents == 10 && f.heldTurns() == 0 {
 				f.Errorf("of %d agents, %d turns were held, and the slowest is %+v", agents, f.heldTurns(), slowest)
 			}
 		})
