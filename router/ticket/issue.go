@@ -52,7 +52,7 @@ func (i *Issuer) Issue(p *plan.Plan, booked *reserve.Reservation) *Ticket {
 	t.Prefill = prefill
 	t.Decision.Prefill = prefill.Backend.ID
 	t.predicted = unpredicted
-	t.timing.prefill = 0
+	t.timing.timesPrefill = false
 	t.timing.steps = t.timing.steps && !t.timing.beginsLate // that time includes the other leg
 	return t
 }

@@ -146,7 +146,7 @@ func (t *Ticket) expectOfRank(c *rankChoice, rank int) {
 		t.expectation.held = min(t.expectation.held, held)
 		t.expectation.returned = returnedPrompt{}
 		t.cached.Store(t.expectation.held)
-		t.timing.prefill = 0 // it computes more than was booked
+		t.timing.timesPrefill = false // it computes more than was booked
 	}
 }
 

@@ -136,7 +136,7 @@ func (t *Ticket) endPrefill(now time.Duration) {
 	if t.context != nil {
 		wasHeldUp := t.entry().AddFirstOutput(&t.context.Booking, t.timing.routed, now)
 		if wasHeldUp {
-			t.timing.prefill = 0
+			t.timing.timesPrefill = false
 		}
 	}
 	t.issuer.tables.Loads.Prefilled(t.id)

@@ -12,8 +12,12 @@ import (
 	"kvca/state/ledger"
 )
 
-// minStepTokens is the shortest answer whose time says more of steps than of overheads.
-const minStepTokens = 8
+const (
+	// minStepTokens is the shortest answer whose time says more of steps than of overheads.
+	minStepTokens = 8
+	// maxDoubtShare is how much of a prefill may be in doubt, for its length to count as known.
+	maxDoubtShare = 0.125
+)
 
 // A ticket times its request, and each estimate takes only the times that measure it:
 //
@@ -32,10 +36,12 @@ const minStepTokens = 8
 // when it is released.
 type timing struct {
 	routed, began time.Duration
-	// prefill is the backend's novel-block load with this request's, in bytes of CBR; 0
-	// if the time to the first output is no sample of the prefill rate.
-	prefill int64
-	novel   int64 // the request's own share of it
+	// timesPrefill says that the time to the first output is that of a prefill: of the request's own, and of what is ahead.
+	timesPrefill bool
+	// novel is the request's own prefill as it was booked, in bytes of CBR.
+	novel int64
+	// expired is match.Session.Expired.
+	expired int64
 	// departures is how many requests a full engine ends in the time that this one takes;
 	// 0 if its slots are unknown.
 	departures int64
@@ -73,7 +79,7 @@ func (r *planReader) startTiming(i int, m *fleet.Model, load ledger.BackendLoad)
 	t := timing{
 		routed: r.Query.Now, novel: r.Match.NovelOn(i), beginsLate: req.Unstreamed && req.Work == query.WorkAnswer,
 		totals: r.Tables.Loads.Totals(f.Number, r.Query.Now), slowness: r.Eligible.Backends[i].Slowness(), outputLimit: req.MaxOutputTokens,
-		class: req.Class(),
+		class: req.Class(), expired: r.Match.Session.Expired,
 	}
 	if t.beginsLate {
 		m.UnstreamedUntil.Store(int64(r.Query.Now + unstreamedMemory))
@@ -93,15 +99,12 @@ func (r *planReader) startTiming(i int, m *fleet.Model, load ledger.BackendLoad)
 		r.expectPrefillEnd(i, m, load.Novel)
 	}
 
-	knownWork := r.Match.Session.Expired == 0 && !req.PartialPrompt && !req.Media
 	// The load of an unstreamed request stays booked long after its prefill.
 	knownQueue := load.Novel <= t.novel || r.Query.Now >= time.Duration(m.UnstreamedUntil.Load())
 	// Metrics show a full cache up to a second late, which is nothing against an answer but much against a prefill.
 	mirror := r.Eligible.Backends[i].MirrorBlocks() * int64(r.Tables.BlockSize)
 	surelyFits := mirror == 0 || active <= 1 || load.ContextBytes <= mirror
-	if startsAtOnce && surelyFits && knownWork && knownQueue && !t.beginsLate {
-		t.prefill = load.Novel
-	}
+	t.timesPrefill = startsAtOnce && surelyFits && knownQueue && !t.beginsLate
 	return t
 }
 
@@ -111,7 +114,7 @@ func (r *planReader) startTiming(i int, m *fleet.Model, load ledger.BackendLoad)
 func (t *Ticket) IgnoreTimes() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.timing.prefill = 0
+	t.timing.timesPrefill = false
 	t.timing.departures = 0
 	t.timing.steps = false
 	t.expectation.loads = false
@@ -143,11 +146,27 @@ func (t *Ticket) measureEnd() {
 	// An answer that ends as it begins may have been buffered on its way. After a short prompt, most of its time was then
 	// no prefill.
 	took := t.timing.began - t.timing.routed
-	buffered := now-t.timing.began < took/4 && t.timing.novel < estimate.WholePromptBytes
-	if t.timing.prefill > 0 && !buffered && t.timing.beginShowsPrefill(now) && !t.Backend.ReportsPrefillTime() {
-		t.measurePrefill(float64(t.timing.prefill), float64(t.timing.novel), took)
+	own, isKnown := t.computedBytes()
+	buffered := now-t.timing.began < took/4 && own < estimate.WholePromptBytes
+	if t.timing.timesPrefill && isKnown && !buffered && t.timing.beginShowsPrefill(now) && !t.Backend.ReportsPrefillTime() {
+		t.measurePrefill(float64(t.timing.ahead+own), float64(own), took)
 	}
 	t.measureSteps(now, totals)
+}
+
+// computedBytes returns how much of the prompt the engine has computed, in bytes of CBR. Without the engine's count that is the booked
+// prefill, unless the engine may have held much of it: its own last answer, or a prompt that only the block map has dropped.
+// A hit that was timed as a prefill would make the engine seem many times as quick as it is.
+func (t *Ticket) computedBytes() (bytes int64, isKnown bool) {
+	if t.promptTokens.Load() > 0 {
+		return max(t.bytes-t.cached.Load(), 0), true
+	}
+	mayHold := t.timing.expired
+	if r := &t.reach; r.Kept || r.IsEvictedHere || r.IsExpiredHere {
+		mayHold = max(mayHold, r.Seen+r.Answer)
+	}
+	doubt := mayHold - (t.bytes - t.timing.novel)
+	return t.timing.novel, t.knowsLength() && float64(doubt) <= maxDoubtShare*float64(t.timing.novel)
 }
 
 // streamsAnswer reports whether the request's answer is written between its begin and its end.
