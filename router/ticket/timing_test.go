@@ -270,48 +270,54 @@ func TestPromptsThatWereNearlyDoneRaiseNoPrefillSpeed(t *testing.T) {
 	}
 }
 
-// A chat's first turn has 16,000 bytes, and its second adds an answer and a question of 8,000. The engine holds more or less than is believed.
+// An agent's first turn has 16,000 bytes, and its next request ends with a question of 8,000. The engine holds more or less than is believed.
 func TestPrefillSpeedIsOfWhatTheEngineHasComputed(t *testing.T) {
 	const bytesPerSecond = 40_000
+	first, question := routertest.Text(1, 16_000), routertest.Text(3, 8000)
+	followUp := func(answerBytes int) *query.Request {
+		return routertest.AgentRequest(1, cbr.FollowUp, first, routertest.Text(2, answerBytes), question)
+	}
+	opaque := routertest.AgentRequest(1, cbr.FollowUp, routertest.Text(4, 16_000), routertest.Text(2, 100), question)
+	opaque.Session.Opaque = true
 	for name, c := range map[string]struct {
-		answerBytes        int
-		isDropped, isCount bool
-		cachedBytes        int64
-		isSample           bool
+		next        *query.Request
+		isDropped   bool // the block map has dropped the first turn
+		cachedBytes int64
+		needsCount  bool
 	}{
-		"a hit, counted":                   {100, false, true, 16_100, true},
-		"a hit, uncounted":                 {100, false, false, 16_100, true},
-		"an unexpected miss, counted":      {100, false, true, 0, true},
-		"a dropped prompt hits, counted":   {100, true, true, 16_100, true},
-		"a dropped prompt hits, uncounted": {100, true, false, 16_100, false},
-		"a long answer hits, counted":      {12_000, false, true, 28_000, true},
-		"a long answer hits, uncounted":    {12_000, false, false, 28_000, false},
+		"a hit":                 {followUp(100), false, 16_100, false},
+		"a dropped turn hits":   {followUp(100), true, 16_100, true},
+		"a dropped prefix hits": {routertest.Request(cbr.Bootstrap, first, question), true, 16_000, true},
+		"a long answer hits":    {followUp(12_000), false, 28_000, true},
+		"a long answer misses":  {followUp(12_000), false, 0, true},
+		"an opaque turn hits":   {opaque, false, 16_100, true},
 	} {
-		g := routertest.New(t, 1, nil)
-		g.DescribeAll(fleet.Capacity{Tokens: fleet.Count(20_000, fleet.FromConfig), Layout: fleet.Layout{BlockTokens: 1}})
-		g.Members[0].CountHit(1, 1)
-		first := routertest.Text(1, 16_000)
-		earlier := []string{first}
-		if c.isDropped {
-			earlier = append(earlier, routertest.Text(9, 200_000))
-		}
-		for _, prompt := range earlier {
-			untimed := g.MustRoute(routertest.Request(cbr.Bootstrap, prompt))
-			untimed.IgnoreTimes()
-			answer(untimed, int64(len(prompt)/4), 0)
+		for _, isCounted := range []bool{true, false} {
+			g := routertest.New(t, 1, nil)
+			g.DescribeAll(fleet.Capacity{Tokens: fleet.Count(20_000, fleet.FromConfig), Layout: fleet.Layout{BlockTokens: 1}})
+			g.Members[0].CountHit(1, 1)
+			earlier := []*query.Request{routertest.AgentRequest(1, cbr.Bootstrap, first)}
+			if c.isDropped {
+				earlier = append(earlier, routertest.Request(cbr.Bootstrap, routertest.Text(9, 200_000)))
+			}
+			for _, req := range earlier {
+				untimed := g.MustRoute(req)
+				untimed.IgnoreTimes()
+				answer(untimed, req.Bytes/4, 0)
+				g.Clock += time.Second
+			}
+			timed := g.MustRoute(c.next)
+			g.Clock += time.Duration(c.next.Bytes-c.cachedBytes) * time.Second / bytesPerSecond
+			timed.Begin()
 			g.Clock += time.Second
-		}
-		req := routertest.Request(cbr.FollowUp, first, routertest.Text(2, c.answerBytes), routertest.Text(3, 8000))
-		second := g.MustRoute(req)
-		g.Clock += time.Duration(req.Bytes-c.cachedBytes) * time.Second / bytesPerSecond
-		second.Begin()
-		g.Clock += time.Second
-		if c.isCount {
-			second.Observe(req.Bytes/4, c.cachedBytes/4)
-		}
-		second.Close()
-		if rate, learned := g.Fleet.Model("m").PrefillRate(); learned != c.isSample || !routertest.Within(rate, bytesPerSecond, 0.05) {
-			t.Errorf("%s: the speed is %.0f bytes a second, and learned: %v", name, rate, learned)
+			if isCounted {
+				timed.Observe(c.next.Bytes/4, c.cachedBytes/4)
+			}
+			timed.Close()
+			rate, isLearned := g.Fleet.Model("m").PrefillRate()
+			if isLearned != (isCounted || !c.needsCount) || !routertest.Within(rate, bytesPerSecond, 0.05) {
+				t.Errorf("%s, counted: %v: the speed is %.0f bytes a second, learned: %v", name, isCounted, rate, isLearned)
+			}
 		}
 	}
 }
