@@ -255,6 +255,7 @@ type auditedLoad struct {
 	trace        *trace.Trace
 	backends     int
 	roomy, small int
+	restarts     int
 	restartEvery time.Duration
 }
 
@@ -271,14 +272,15 @@ func auditedLoads(t *testing.T, seed uint64) []auditedLoad {
 	burst := trace.BurstOptions{Background: chats, At: time.Minute, Over: 2 * time.Second, Requests: 200, PrefixTokens: 12_000, QuestionTokens: 200, OutputTokens: 200}
 	rollouts := trace.RolloutBatch
 	rollouts.Seed = seed
-	shortChats := trace.LongSessionOptions{Seed: seed, Sessions: 300, Over: 20 * time.Minute, ContextTokens: 18, Turns: 4, Think: 30 * time.Second, QuestionTokens: 50, AnswerTokens: 500}
+	// These chats have few tokens. In 20 minutes of them, chance alone moves the error by a point.
+	shortChats := trace.LongSessionOptions{Seed: seed, Sessions: 1800, Over: 2 * time.Hour, ContextTokens: 18, Turns: 4, Think: 30 * time.Second, QuestionTokens: 50, AnswerTokens: 500}
 	return []auditedLoad{
-		{"agents", open("agent_sessions", trace.Options{Limit: 2000, Lanes: 24, MaxThink: 20 * time.Minute}), 4, 3_000_000, 300_000, 10 * time.Minute},
-		{"mooncake", open("mooncake_conversation", trace.Options{Limit: 4000}), 8, 5_000_000, 300_000, 100 * time.Second},
-		{"tenants", trace.Tenants(chats), 8, 2_000_000, 50_000, 20 * time.Second},
-		{"burst", trace.Burst(burst), 8, 2_000_000, 40_000, 20 * time.Second},
-		{"rollouts", trace.Rollouts(rollouts), 8, 2_000_000, 60_000, 10 * time.Second},
-		{"short-chats", trace.LongSessions(shortChats), 4, 2_000_000, 10_000, 100 * time.Second},
+		{"agents", open("agent_sessions", trace.Options{Limit: 2000, Lanes: 24, MaxThink: 20 * time.Minute}), 4, 3_000_000, 300_000, 12, 10 * time.Minute},
+		{"mooncake", open("mooncake_conversation", trace.Options{Limit: 4000}), 8, 5_000_000, 300_000, 12, 100 * time.Second},
+		{"tenants", trace.Tenants(chats), 8, 2_000_000, 50_000, 12, 20 * time.Second},
+		{"burst", trace.Burst(burst), 8, 2_000_000, 40_000, 12, 20 * time.Second},
+		{"rollouts", trace.Rollouts(rollouts), 8, 2_000_000, 60_000, 12, 10 * time.Second},
+		{"short-chats", trace.LongSessions(shortChats), 4, 2_000_000, 10_000, 72, 100 * time.Second},
 	}
 }
 
@@ -286,7 +288,7 @@ func TestStudyAccountAgreesWithTruth(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	t.Logf("seed %d", *accountSeed)
 	for _, load := range auditedLoads(t, *accountSeed) {
-		restarting := func(c *Config) { c.Disturb = restarts(12, load.backends, load.restartEvery) }
+		restarting := func(c *Config) { c.Disturb = restarts(load.restarts, load.backends, load.restartEvery) }
 		for _, engines := range []struct {
 			name        string
 			cacheTokens int
