@@ -41,10 +41,11 @@ func (f *commentFilter) hasData(b []byte) (found bool) {
 			*f = atLineStart
 			break
 		}
-		var ended bool
-		if _, b, ended = bytes.Cut(b, []byte("\n")); ended {
-			*f = atLineStart
+		end := bytes.IndexAny(b, "\r\n")
+		if end < 0 {
+			break
 		}
+		b, *f = b[end+1:], atLineStart
 	}
 	return found
 }

@@ -11,6 +11,7 @@ func TestCommentFilterFindsDataAcrossReads(t *testing.T) {
 		": pi|ng\n|\n|data: 1\n\n":            "---d",
 		"data: {\"a\"|:1}\n\n|: ping\n\n":     "dd-",
 		"data: 1\n\n: pi|ng\n\n|da|ta: 2\n\n": "d-dd",
+		": ping\r\r|data: 1\r\r|: ping\r\r":   "-d-",
 		": ping\n\ndata: 1\n\n|":              "d-",
 	} {
 		f, got := atLineStart, ""
