@@ -130,10 +130,105 @@ func TestAnswerWhoseUsageProvesACutIsWithheld(t *testing.T) {
 		f.want(f.ask(chatPath, document), 400)
 		s.wantAnswers(f, 1)
 	})
-	inVirtualFleet(t, "a stream tells too late, and teaches", func(f *virtualFleet) {
+	inVirtualFleet(t, "a short stream that arrives at once", func(f *virtualFleet) {
 		f.addConfirmedServer("a", 4096)
-		f.want(f.ask(chatPath, withMembers(document, asStream)), 200)
-		f.want(f.ask(chatPath, withMembers(chat(append(aboutDocument(1, 4400), "ok", "And then?")...), asStream)), 400)
+		f.want(f.ask(chatPath, withMembers(document, asStream)), 400, "context_length_exceeded")
+	})
+	inVirtualFleet(t, "with an image", func(f *virtualFleet) {
+		f.addConfirmedServer("a", 4096).answer(answersJSON(`{"choices":[{"text":"ok"}],"usage":{"prompt_tokens":600,"completion_tokens":1}}`))
+		withImage := func(tokens int) string {
+			return fmt.Sprintf(`{"model":"m","messages":[{"role":"user","content":[{"type":"text","text":%q},`+
+				`{"type":"image_url","image_url":{"url":"data:image/png;base64,%s"}}]}]}`, long(1, 4*tokens), strings.Repeat("AbCd", 50_000))
+		}
+		f.want(f.ask(chatPath, withImage(500)), 200)
+		f.want(f.ask(chatPath, withImage(4400)), 400, "context_length_exceeded")
+	})
+}
+
+// countingStreams has the last events of each API's stream, for a count of prompt tokens. Ollama opens a message with an estimate.
+var countingStreams = map[string]struct{ opening, ending, errorEvent string }{
+	"chat": {"", `data: {"choices":[],"usage":{"prompt_tokens":%d,"completion_tokens":1}}` + "\n\ndata: [DONE]\n\n", `data: {"error"`},
+	"messages": {
+		"event: message_start\n" + `data: {"message":{"usage":{"input_tokens":1}}}` + "\n\n",
+		"event: message_delta\n" + `data: {"delta":{"stop_reason":"end_turn"},"usage":{"input_tokens":%d,"output_tokens":1}}` + "\n\nevent: message_stop\ndata: {}\n\n", "event: error",
+	},
+	"responses": {"", "event: response.completed\n" + `data: {"response":{"usage":{"input_tokens":%d,"output_tokens":1}}}` + "\n\n", "event: response.failed"},
+}
+
+// chinese returns so many varied characters.
+func chinese(length int) string {
+	text := make([]rune, length)
+	for i := range text {
+		text[i] = 0x4e00 + rune(i*37%4000)
+	}
+	return string(text)
+}
+
+func TestStreamWhoseUsageProvesTruncationEndsWithAnError(t *testing.T) {
+	for name, events := range countingStreams {
+		for language, text := range map[string]string{"English": long(1, 4*4400), "Chinese": chinese(7000)} {
+			atBothDoors(t, name+" in "+language, func(f *virtualFleet) {
+				s, api := f.addConfirmedServer("a", 4096), streamAPIs[name]
+				s.answer(api.sends(events.opening+api.token+fmt.Sprintf(events.ending, 4000), nil))
+				if r := f.ask(api.path, api.body(text)); r.status != 200 || r.err != nil || strings.Contains(r.text, events.errorEvent) {
+					f.Errorf("a prompt that fits: %v", r)
+				}
+				s.answer(api.sends(events.opening+api.token+fmt.Sprintf(events.ending, 1500), nil))
+				r := f.ask(api.path, api.body("Again: "+text))
+				before, after, _ := strings.Cut(r.text, events.errorEvent)
+				if before != events.opening+api.token || !strings.Contains(after, "prompt is too long") || strings.Contains(after, "[DONE]") {
+					f.Errorf("a truncated prompt: %v", r)
+				}
+				f.want(f.ask(api.path, api.body("Again: "+text)), 400, "prompt is too long")
+				if f.breakerOpened() {
+					f.Error("the breaker has opened")
+				}
+			})
+		}
+	}
+}
+
+func TestChinesePromptThatFitsNowhereReachesNoServer(t *testing.T) {
+	inVirtualFleet(t, "4,096 tokens", func(f *virtualFleet) {
+		s := f.addConfirmedServer("a", 4096)
+		f.want(f.ask(chatPath, chat(chinese(13_000))), 400, "context_length_exceeded")
+		s.wantAnswers(f, 0)
+	})
+}
+
+func TestEmbeddingOfATruncatedInputIsWithheld(t *testing.T) {
+	counts := func(tokens int) http.HandlerFunc { // the vector is longer than what is held back of other embeddings
+		return answersJSON(fmt.Sprintf(`{"data":[{"embedding":[%s0]}],"usage":{"prompt_tokens":%d}}`, strings.Repeat("0.0123456789,", 4096), tokens))
+	}
+	for name, c := range map[string]struct {
+		path, input   string
+		counted, want int
+	}{
+		"truncated to the batch size":    {"/v1/embeddings", long(1, 16_000), 2048, 400},
+		"read whole":                     {"/v1/embeddings", long(1, 16_000), 4000, 200},
+		"exactly the batch size":         {"/v1/embeddings", long(1, 8192), 2048, 200},
+		"words that the model lacks":     {"/v1/embeddings", strings.Repeat(strings.Repeat("กข", 100)+" ", 30), 32, 200},
+		"Ollama's API allows truncation": {"/api/embed", long(1, 16_000), 2048, 200},
+	} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			f.addConfirmedServer("a", 8192).answer(counts(c.counted))
+			r := f.ask(c.path, fmt.Sprintf(`{"model":"m","input":%q}`, c.input))
+			if r.status != c.want || r.err != nil || c.want == 400 && !strings.Contains(r.text, "num_batch") {
+				f.Errorf("%.300v", r)
+			}
+		})
+	}
+}
+
+func TestOllamasRefusalOfAMessageMovesToALongerContext(t *testing.T) {
+	inVirtualFleet(t, "unknown context", func(f *virtualFleet) {
+		refusal := `{"type":"error","error":{"type":"invalid_request_error","message":"prompt is too long"}}`
+		short := f.addListing("short", `{"id":"m:latest","owned_by":"library"}`, answers(400, "application/json", refusal))
+		f.addLimited("long", "m:latest", 32768).answer(delayed(time.Second, chatAnswer))
+		failed := f.flood(6, 0, "choices", func(i int) <-chan reply { return f.begin("/v1/messages", chat(long(i, 400))) })
+		if failed > 0 || short.served.Load() == 0 {
+			f.Errorf("%d of 6 failed, and the short server got %d", failed, short.served.Load())
+		}
 	})
 }
 

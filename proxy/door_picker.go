@@ -127,6 +127,7 @@ func (d *pickerDoor) send(ctx context.Context, t *relay.Try) error {
 	if d.plane.Forward(to) != nil {
 		return intake.ErrClientGone
 	}
+	t.Prompt.MeasureIfNearContext(b)
 	t.Call.Body.Checksum() // names the request if its engine crashes
 	t.Call.Body.Release()
 	d.awaitResponse(t.WithWork(ctx), t, offered)
@@ -169,6 +170,7 @@ func (d *pickerDoor) passAnswer(t *relay.Try) error {
 	a := answer.NewReader(o.Response, t.AnswerAPI())
 	o.Answer = a
 	t.Feedback.NoteHeaders(&a.Scanner)
+	t.WatchForTruncation()
 	t.Call.Record.Status, d.started = o.Status(), true
 	t.Call.Env.Metrics.CountFallback(t.Prompt.FallbackFor())
 	t.SetAnswerHeader(o.Response.Header, a.Events)
@@ -291,7 +293,7 @@ func (d *pickerDoor) awaitResponse(ctx context.Context, t *relay.Try, offered []
 			b = d.followDataPlane(ctx, t, b, served)
 		}
 		watch := b.Delegate(ctx) // ends with the body
-		watch.SetBody(o.Response, d.plane.ResponseBody(watch.Context()))
+		watch.SetBody(o.Response, d.plane.ResponseBody(watch.Context()), t.Call.Client.Request.Header)
 	}
 	o.Classify(b)
 	if !d.moved { // else the data plane has spent some of the time elsewhere

@@ -19,10 +19,13 @@ import (
 )
 
 // keepAsking sends eight different chats a second until the test ends, whatever becomes of them.
-func (d *diagnosed) keepAsking() {
+func (d *diagnosed) keepAsking() { d.keepAskingWith("") }
+
+// keepAskingWith begins each body with further fields.
+func (d *diagnosed) keepAskingWith(fields string) {
 	d.clients.Go(func() {
 		for i := 0; d.ctx.Err() == nil; i++ {
-			d.request(http.MethodPost, "http://gateway"+chatPath, streamAPIs["chat"].body(long(i, 100)))
+			d.request(http.MethodPost, "http://gateway"+chatPath, "{"+fields+streamAPIs["chat"].body(long(i, 100))[1:])
 			time.Sleep(time.Second / 8)
 		}
 	})
@@ -66,6 +69,36 @@ func TestAFailingEngineIsFoundAgainstItsLike(t *testing.T) {
 			d.add("b", everyThird(c.failure, whole))
 			d.keepAsking()
 			d.wantNone(time.Minute)
+		}, roundRobin)
+	}
+}
+
+func TestEngineThatRepeatsOneTokenIsFound(t *testing.T) {
+	longtest.SkipIfShort(t)
+	api := streamAPIs["chat"]
+	normal := answersJSON(`{"choices":[{"message":{"content":"The ships lay in the harbour."}}]}`)
+	repeats := api.sends(strings.Repeat(api.token, 40)+api.ending, nil)
+	for name, c := range map[string]struct {
+		suspect, others http.HandlerFunc
+		members         string
+		isFound         bool
+	}{
+		"in streams":               {repeats, normal, "", true},
+		"in whole responses":       {answersJSON(`{"choices":[{"text":"` + strings.Repeat("<unk>", 99) + `"}]}`), normal, "", true},
+		"all engines, as fakes do": {repeats, repeats, "", false},
+		"for some prompts":         {everyThird(repeats, normal), normal, "", false},
+		"under ignore_eos":         {repeats, normal, `"ignore_eos":true,`, false},
+		"a single token":           {api.sends(api.whole(), nil), normal, "", false},
+	} {
+		inDiagnosedFleet(t, name, func(d *diagnosed) {
+			d.add("a", c.others)
+			d.add("bad", c.suspect)
+			d.keepAskingWith(c.members)
+			if c.isFound {
+				d.wantOnly(finding.RepeatedToken, "bad", "one repeated token")
+			} else {
+				d.wantNone(time.Minute)
+			}
 		}, roundRobin)
 	}
 }

@@ -18,8 +18,10 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/request/setup"
+	"kvca/proxy/status/observe"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/state/quota"
 )
 
 const handshake = "Connection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
@@ -116,6 +118,40 @@ func TestAWebSocketPassesAndIsCountedForItsLife(t *testing.T) {
 	g.await("it is counted", func() bool { // that follows the release of its load
 		return strings.Contains(g.metrics(), `kvca_requests_total{code="101",endpoint="/v1/realtime",model="m"} 1`)
 	})
+}
+
+func TestWebSocketTokensAreChargedAsTheyAreReported(t *testing.T) {
+	records, quotas := new(book), newPurse()
+	g := newRig(t, 1, with(func(c *rigConfig) {
+		c.Observers = []observe.Observer{records}
+		c.Limiter = tenant.NewLimiter(quotas, nil)
+		c.Tenants = people{"key": {Name: "acme", Limits: quota.Limit{Tokens: 100}}}
+	}))
+	messages := frame(`{"type":"session.updated","session":{"usage":{"input_tokens":9999}}}`) +
+		frame(`{"type":"transcription.done","usage":{"prompt_tokens":300,"completion_tokens":20}}`) +
+		frame(`{"response":{"usage":{"input_tokens":100,"output_tokens":5,"input_token_details":{"cached_tokens":64}}}}`)
+	g.engines[0].answer(socketEngine(func(a accepted) {
+		if a.request.Header["Sec-Websocket-Extensions"] != nil {
+			t.Error("the engine may compress its messages")
+		}
+		io.WriteString(a, messages)
+		echo(a)
+	}))
+	conn, r, _ := g.dial("/v1/realtime?model=m", "Authorization: Bearer key\r\nSec-WebSocket-Extensions: permessage-deflate\r\n", "")
+	got := make([]byte, len(messages))
+	if _, err := io.ReadFull(r, got); err != nil || string(got) != messages {
+		t.Fatalf("the client got %q, %v", got, err)
+	}
+	if charged, _ := quotas.spent("acme"); charged != 425 {
+		t.Errorf("the open socket is charged %d tokens, want 425", charged)
+	}
+	conn.Close()
+	if r := records.last(g, 1); r.PromptTokens != 400 || r.CachedTokens != 64 || r.OutputTokens != 25 {
+		t.Errorf("the record is %+v", r)
+	}
+	if want := `kvca_tenant_output_tokens_total{model="m",tenant="acme"} 25`; !strings.Contains(g.metrics(), want) {
+		t.Errorf("the metrics lack %s", want)
+	}
 }
 
 func TestTheEndOfEitherHalfIsPassedOn(t *testing.T) {

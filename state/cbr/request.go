@@ -65,6 +65,8 @@ type Request struct {
 	User string
 	// Flex says that service_tier is "flex".
 	Flex bool
+	// IgnoresEOS says that the engine goes on generating after the model has ended its response, as benchmarks ask.
+	IgnoresEOS bool
 	// SkipsCache says that the engine will compute the prompt even where it holds
 	// it, since its log probabilities are wanted.
 	SkipsCache bool
@@ -109,6 +111,8 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 			metadataUser = idOf(field(value, "user_id"))
 		case "service_tier":
 			req.Flex = string(textOf(value)) == "flex"
+		case "ignore_eos":
+			req.IgnoresEOS = isSet(value)
 		case "prompt_logprobs":
 			req.SkipsCache = isSet(value)
 		case "cache_salt":

@@ -37,7 +37,7 @@ var Ollama = &Dialect{
 
 	signs: Signs{NeverAborts: true},
 	errors: errorWords{
-		tooLong:    []string{"prompt is longer than the context length", "input length exceeds the context length"},
+		tooLong:    []string{"prompt is longer than the context length", "input length exceeds the context length", "prompt is too long"},
 		badRequest: []string{"required for image input", "image: unknown format"},
 		loadFailed: []string{
 			"process has terminated", "timed out waiting for llama", "error starting llama-server", "error loading model",

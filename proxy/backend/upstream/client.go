@@ -247,8 +247,10 @@ func (c *Client) LimitHeaderWait(ctx context.Context) (context.Context, context.
 	return context.WithTimeoutCause(ctx, limit, &Error{Backend: c.config.Backend, Failure: HeaderTimeout, Err: os.ErrDeadlineExceeded})
 }
 
-// SetBody gives resp a body that behaves as one of Do. Reads of body must fail when Context ends.
-func (d *Delegated) SetBody(resp *http.Response, body io.Reader) {
+// SetBody gives resp a body that behaves as one of Do. Reads of body must fail when Context ends. request is the header that
+// the backend was sent.
+func (d *Delegated) SetBody(resp *http.Response, body io.Reader, request http.Header) {
+	d.trip.header = request
 	resp.Body = io.NopCloser(body)
 	d.trip.adopt(resp)
 }

@@ -188,6 +188,7 @@ func (e *roundTrip) adopt(resp *http.Response) {
 	e.watch.markAlive()
 	e.succeeded = resp.StatusCode/100 == 2
 	e.hasLength.Store(resp.ContentLength >= 0)
+	decompress(resp, e.header)
 	e.comments = newCommentFilter(resp.Header)
 	e.responseBody, resp.Body = resp.Body, e
 	if resp.StatusCode >= http.StatusBadRequest {

@@ -82,7 +82,9 @@ func (w *Scanner) beginJSON() {
 // readJSON adds the next piece of an event's data, or of an unstreamed answer, to the facts.
 func (w *Scanner) readJSON(b []byte) {
 	hadID := w.ResponseID != ""
+	w.piece = b
 	w.walker.Feed(b, w.readValue)
+	w.piece = nil
 	if !hadID && w.ResponseID != "" && w.OnResponseID != nil && w.Defect == NoDefect {
 		w.OnResponseID(w.ResponseID)
 	}
@@ -186,6 +188,7 @@ func (w *Scanner) readValue(v jsonwalk.Value) {
 func (w *Scanner) addText(v jsonwalk.Value) {
 	if v.Size > 0 {
 		w.facts.textBytes += int64(v.Size)
+		w.sample.add(w.piece[v.Start:v.End])
 		w.pattern.addGap(v)
 	}
 }
@@ -209,14 +212,15 @@ func (f *facts) hasOnlyRole() bool {
 // hasNoChoice reports whether the chunk's list of choices is empty, as is that of the chunk with the usage.
 func (f *facts) hasNoChoice() bool { return f.hasChoices && f.choices == 0 }
 
+// isEmpty reports whether a value is one that the Python SDKs treat as absent. Servers that write all fields of a struct send such values.
 func isEmpty(v jsonwalk.Value) bool {
 	switch v.Kind {
 	case jsonwalk.String:
 		return len(v.Text) == 0
 	case jsonwalk.Literal:
-		return string(v.Text) == "null" || string(v.Text) == "false"
+		return string(v.Text) == "null" || string(v.Text) == "false" || string(v.Text) == "0"
 	}
-	return string(v.Text) == "[]"
+	return len(v.Text) >= 2 && len(v.Text) < jsonwalk.MaxText && len(bytes.TrimSpace(v.Text[1:len(v.Text)-1])) == 0
 }
 
 // maxNumber is more tokens than any prompt has, and more nanoseconds than a prefill takes.
@@ -266,11 +270,14 @@ const (
 	NoResult
 	// OtherModel was written by another model of the fleet.
 	OtherModel
+	// TruncatedPrompt is a response to only a part of the prompt, as its usage proves.
+	TruncatedPrompt
 )
 
 var defectTexts = [...]string{
 	NotJSON: "a body that is no whole JSON", OnlyError: "an error under a status of success",
 	NoResult: "JSON that is no answer of this API", OtherModel: "another model's answer",
+	TruncatedPrompt: "a response to a truncated prompt",
 }
 
 // String says what the backend has sent, without any words of its own.

@@ -3,6 +3,7 @@ package answer
 import (
 	"net/http"
 	"strings"
+	"time"
 
 	"kvca/internal/headers"
 	"kvca/proxy/backend"
@@ -118,6 +119,13 @@ type API struct {
 	HasText bool
 	// OneValue says that answers are one JSON value without generated text, such as embeddings or a count of tokens.
 	OneValue bool
+	// Stream says that the request asks for a stream.
+	Stream bool
+	// HoldsSpaceUntil is until when a Reader holds back white space that comes before a non-streaming response. The request can move
+	// to another backend only until the client is sent something.
+	HoldsSpaceUntil time.Time
+	// MayBeTruncated says that the usage may prove a truncated prompt, so a Reader holds back long embeddings too.
+	MayBeTruncated bool
 	// Background says that the request asks for a response that the engine goes on with after it has answered.
 	Background bool
 	// Model is the model that was asked for, and Engine judges an answer that names another. Either may be zero.
@@ -138,18 +146,30 @@ func (api API) At(b *backend.Backend) API {
 	return api
 }
 
+func (api API) requestedFraming() framing {
+	switch {
+	case !api.Stream:
+		return oneValue
+	case api.Style == apierror.Ollama:
+		return jsonLines
+	}
+	return serverSentEvents
+}
+
 // NewScanner returns the scanner for a response. It does not read its body.
 func NewScanner(resp *http.Response, api API) Scanner {
 	kind, coding := headers.First(resp.Header, "Content-Type"), headers.First(resp.Header, "Content-Encoding")
 	w := Scanner{Success: resp.StatusCode/100 == 2, style: api.Style, Native: api.Native, knownEvents: api.KnownEvents, hasText: api.HasText}
 	w.signs = api.Signs
 	w.hidesUsage = api.HidesUsage
-	w.jsonLines = strings.HasPrefix(kind, "application/x-ndjson")
-	w.Events = w.jsonLines || strings.HasPrefix(kind, "text/event-stream")
+	w.compressed = coding != "" && coding != "identity"
+	d := &w.detector
+	d.declared, d.requested = framingOfType(kind), api.requestedFraming()
+	d.isFixed = !w.Success || w.compressed || !api.HasText || api.Stream && d.declared == d.requested
+	w.setFraming(d.expected())
 	// complete says that a stream may end at this point. One of an unknown API may end anywhere, except that a resumed response needs an
 	// event if only the closing of the connection marks its end.
 	w.complete = !w.Native && !w.knownEvents && !(api.Resumes && endsByClosing(resp))
-	w.compressed = coding != "" && coding != "identity"
 	// guarded says that the scanner understands the answer well enough to withhold an error or an abort from the client.
 	w.guarded = w.Success && !w.compressed && (w.Events && (w.knownEvents || w.Native) || !w.Events && (w.hasText || api.OneValue))
 	isBinary := api.OneValue && strings.HasPrefix(kind, "application/") && !strings.Contains(kind, "json") // as vLLM's embeddings may be
@@ -188,8 +208,12 @@ func (w *Scanner) StoppedShort() bool {
 func (w *Scanner) TakesComments() bool { return w.Success && w.Events && !w.jsonLines && !w.compressed }
 
 // ErrorEvent returns the event that ends a broken stream, on lines of its own even if the backend was
-// lost inside an event. It returns nil for an answer that can't take one.
+// lost inside an event. For a non-streaming response of which the client has only white space, it returns the error's JSON. It returns
+// nil for any other response.
 func (w *Scanner) ErrorEvent(fault *apierror.Error, requestID string) []byte {
+	if !w.Events && w.body.spaceWentAhead && !w.body.hasPassedText {
+		return fault.Body(w.style, requestID)
+	}
 	if !w.Events || w.compressed {
 		return nil
 	}

@@ -118,3 +118,23 @@ func TestStreamedTokensCountWhatEachEventCarries(t *testing.T) {
 		}
 	}
 }
+
+func TestRepeatsOneTokenNeedsTheSameShortTextThroughout(t *testing.T) {
+	for name, c := range map[string]struct {
+		stream string
+		want   bool
+	}{
+		"one sign":                 {chatStream(40, "!"), true},
+		"varying tokens per event": {chatStream(40, "!", "!!!", "!!"), true},
+		"a special token":          {chatStream(40, "<｜begin▁of▁sentence｜>"), true},
+		"a short response":         {chatStream(8, "0"), false},
+		"a rule above a text":      {chatStream(40, "=") + chatStream(3, "Title"), false},
+		"a repeated sentence":      {chatStream(40, "The ships lay in the harbour for a week. "), false},
+	} {
+		w := newScannerOf(eventStream, chatAPI)
+		w.Feed([]byte(c.stream))
+		if got := w.RepeatsOneToken(); got != c.want {
+			t.Errorf("%s: got %t", name, got)
+		}
+	}
+}

@@ -66,25 +66,28 @@ func (p *eventPattern) set(data []byte) {
 }
 
 // match reports whether an event has the pattern, and puts the values of its gaps into the last event's facts. Those are spoiled
-// if it reports false.
-func (p *eventPattern) match(data []byte, f *facts) bool {
+// if it reports false. text is the event's last piece of generated text.
+func (p *eventPattern) match(data []byte, f *facts) (text []byte, ok bool) {
 	if p.size == 0 {
-		return false
+		return nil, false
 	}
 	f.textBytes = 0
 	var from int32
 	for _, g := range p.gaps[:p.count] {
 		rest, found := bytes.CutPrefix(data, p.bytes[from:g.start])
 		if !found {
-			return false
+			return nil, false
 		}
 		length := g.read(rest, f)
 		if length <= 0 {
-			return false
+			return nil, false
+		}
+		if g.isText {
+			text = rest[:length]
 		}
 		data, from = rest[length:], g.start
 	}
-	return bytes.Equal(data, p.bytes[from:p.size])
+	return text, bytes.Equal(data, p.bytes[from:p.size])
 }
 
 // read puts the value with which b begins into the facts. It returns the value's length, or less than 1 if there is none.

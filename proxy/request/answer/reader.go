@@ -1,6 +1,7 @@
 package answer
 
 import (
+	"bytes"
 	"io"
 	"net/http"
 	"sync"
@@ -35,12 +36,19 @@ type Reader struct {
 	taken    int
 	heldBack bool  // see CanMove
 	length   int64 // bytes so far
+
+	holdsSpaceUntil time.Time // see API.HoldsSpaceUntil
+	holdsWhole      bool      // see API.MayBeTruncated
+	firstHidden     [1]span   // saves the usageFilter an allocation
 }
 
 // NewReader prepares the reading of a response. Call Release at the end.
 func NewReader(resp *http.Response, api API) *Reader {
 	a := &Reader{Scanner: NewScanner(resp, api), Response: resp, body: resp.Body, pooled: chunkBuffers.Get().(*[chunkBytes]byte)}
 	a.buf = a.pooled[:0]
+	a.filter.hidden = a.firstHidden[:0]
+	a.holdsSpaceUntil = api.HoldsSpaceUntil
+	a.holdsWhole = api.MayBeTruncated
 	// A background response goes on without its connection: its client needs the id at once, and
 	// no other backend may make it again.
 	a.heldBack = a.guarded && !api.Background
@@ -110,11 +118,19 @@ func (a *Reader) grownSize(kept int) int {
 func (a *Reader) Take() []byte {
 	end := max(len(a.buf)-a.withheldBytes(), a.taken)
 	piece := a.buf[a.taken:end]
+	offset := a.length - int64(len(a.buf)-a.taken)
 	a.taken = end
-	if a.filter.active {
-		return a.filter.apply(piece)
+	if len(a.filter.hidden) > 0 {
+		return a.filter.apply(piece, offset)
 	}
 	return piece
+}
+
+// DropByteOrderMark is for a stream that follows keep-alives, since a client skips the mark only at the very start. Call it before Take.
+func (a *Reader) DropByteOrderMark() {
+	if bytes.HasPrefix(a.buf, []byte(byteOrderMark)) {
+		a.taken = len(byteOrderMark)
+	}
 }
 
 // Delivered reports whether the client has all that it waits for.
@@ -165,14 +181,18 @@ func (a *Reader) ReadHeld() {
 	}
 }
 
-// holdsOn reports whether more is to be read before the client gets anything. White space before an unstreamed
-// answer is there to keep the client's connection open, and reports of progress are of no use afterwards.
+// holdsOn reports whether more is to be read before the client gets anything. Reports of progress are of no use
+// afterwards. Providers send white space before a non-streaming response to keep the client's connection open, so that is passed on
+// once the client has waited for long.
 func (a *Reader) holdsOn() bool {
 	most := MaxHeldBytes
-	if !a.Events && !a.hasText { // embeddings are often long, and are not worth a larger buffer
+	if !a.Events && !a.hasText && !a.holdsWhole { // embeddings are often long, and are not worth a larger buffer
 		most = chunkBytes / 2
 	}
-	if len(a.buf) > most || a.hadProgress && !a.suspended || !a.Events && len(a.buf) > 0 && a.withheld == 0 && a.Err == nil {
+	if a.heldBack && !a.Events && a.hasOnlySpace() && a.Err == nil && !time.Now().Before(a.holdsSpaceUntil) {
+		a.Scanner.body.spaceWentAhead = true
+	}
+	if len(a.buf) > most || a.hadProgress && !a.suspended || a.Scanner.body.spaceWentAhead {
 		a.heldBack = false
 	}
 	return a.CanMove() && a.Err == nil && !a.suspended

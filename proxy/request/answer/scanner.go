@@ -10,7 +10,6 @@ import (
 	"bytes"
 	"cmp"
 	"net/http"
-	"slices"
 
 	"kvca/internal/jsonwalk"
 	"kvca/proxy/backend/dialect"
@@ -38,7 +37,7 @@ type Scanner struct {
 
 	style       apierror.Style
 	signs       dialect.Signs
-	Events      bool // a stream of events, else one JSON value
+	Events      bool // a stream of events, else one JSON value; only an expectation until the first text arrives
 	jsonLines   bool // each line is an event, a JSON value
 	Native      bool // usage stands under an engine's own names
 	compressed  bool // encoded: can't be read
@@ -46,12 +45,16 @@ type Scanner struct {
 	hasText     bool // see API.HasText
 	hidesUsage  bool // see API.HidesUsage
 	filter      usageFilter
+	detector    framingDetector
 	engine      Engine
 	askedModel  string // "" once the answer has named its model, or if none is to be compared
 	// WantsStatus says that the client asks how far a response is, so a cancelled one is no abort.
 	WantsStatus bool
 	// OnResponseID is called with the id of a stored response; may be nil.
 	OnResponseID func(id string)
+	// ProvesTruncation is called with the engine's count of prompt tokens, and may be nil. If it returns true, the response has the
+	// defect TruncatedPrompt.
+	ProvesTruncation func(promptTokens int64) bool
 
 	streamEnd
 	withholding
@@ -69,6 +72,13 @@ type Scanner struct {
 	Defect      Defect
 	Chunks      int64 // pieces of a stream so far
 
+	scanned    int64  // bytes of a stream so far
+	lineStart  int64  // the offset of the current line
+	dataStart  int64  // the offset of the current event's first line of data
+	afterCR    bool   // the last piece ended with a CR, so an LF that follows ends no further line
+	dataGoesOn bool   // the event's data lines so far are only the beginning of a JSON value
+	data       []byte // those lines, cut to maxLine
+
 	midEvent    bool      // the whole lines so far end inside an event
 	partialLine []byte    // an event line whose end has not come yet
 	overlong    bool      // the line exceeds maxLine
@@ -79,21 +89,29 @@ type Scanner struct {
 	ending      bool      // the event that is being read is the last one
 	ended       bool      // End or Abandon has run
 
-	shape    *shape
-	walker   jsonwalk.Walker
-	facts    facts // of the latest event, or of an unstreamed answer so far
-	reported Usage // by usage objects
-	batch    batchUsage
-	choices  ChoiceUsage
-	output   outputSize // of a stream
-	body     wholeBody
-	pattern  eventPattern
+	shape          *shape
+	walker         jsonwalk.Walker
+	facts          facts  // of the latest event, or of an unstreamed answer so far
+	piece          []byte // what the walker is reading
+	reported       Usage  // by usage objects
+	countedPrompt  int64  // see CountedPrompt
+	hadCacheCounts bool   // an earlier usage object had cached tokens apart from its input_tokens
+	batch          batchUsage
+	choices        ChoiceUsage
+	output         outputSize // of a stream
+	body           wholeBody
+	pattern        eventPattern
+	sample         textSample
 }
 
 // Feed takes the next bytes of the answer. They are not kept.
 func (w *Scanner) Feed(b []byte) {
-	if !w.compressed {
+	switch {
+	case w.compressed:
+	case w.detector.isDone:
 		w.feedText(b)
+	default:
+		w.feedText(w.readStart(b, false))
 	}
 	if w.Events && !w.guarded { // it is unknown which events carry output
 		w.markOutput()
@@ -101,20 +119,12 @@ func (w *Scanner) Feed(b []byte) {
 }
 
 func (w *Scanner) feedText(b []byte) {
-	if !w.Events {
+	switch {
+	case len(b) == 0:
+	case w.Events:
+		w.feedLines(b)
+	default:
 		w.feedBody(b)
-		return
-	}
-	for len(b) > 0 {
-		end := bytes.IndexByte(b, '\n')
-		if end < 0 {
-			w.withheld += len(b)
-			w.bufferLine(b)
-			return
-		}
-		w.withheld += end + 1
-		w.endLine(b[:end])
-		b = b[end+1:]
 	}
 }
 
@@ -129,11 +139,15 @@ func (w *Scanner) markOutput() {
 func (w *Scanner) endStream() {
 	line := w.partialLine
 	w.partialLine = nil
-	if w.overlong || !isWholeLine(line) {
-		w.cutInEvent = (w.knownEvents || w.Native || w.style == apierror.Responses) && !w.sawLast
+	isKnown := w.knownEvents || w.Native || w.style == apierror.Responses
+	if w.overlong || !w.dataGoesOn && !isWholeLine(line) {
+		w.cutInEvent = isKnown && !w.sawLast
 	} else if len(line) > 0 {
 		w.scanLine(line)
 		w.midEvent = true
+	}
+	if w.dataGoesOn {
+		w.cutInEvent = isKnown && !w.sawLast
 	}
 	if !w.cutInEvent && (!w.awaitsData || w.sawLast) {
 		w.passLines()
@@ -142,6 +156,7 @@ func (w *Scanner) endStream() {
 
 // End takes the regular end of the answer. It does nothing after another End, or after Abandon.
 func (w *Scanner) End() {
+	w.endStart()
 	if !w.ended && !w.Events {
 		w.endBody()
 		w.ended = true
@@ -170,7 +185,9 @@ func (w *Scanner) bufferLine(b []byte) {
 		w.overlong = true
 		b, w.longData = w.dataOf(w.partialLine)
 		w.partialLine = nil
-		w.beginJSON()
+		if !w.dataGoesOn {
+			w.beginJSON()
+		}
 	}
 	if w.longData { // vLLM joins the tokens of a slow reader into one event
 		w.readJSON(b)
@@ -193,11 +210,12 @@ func (w *Scanner) endLine(b []byte) {
 	if !w.overlong {
 		w.scanLine(b)
 	} else if w.longData {
-		w.takeEvent(nil)
+		w.endDataLine(nil)
 	}
+	w.lineStart = w.scanned
 	w.midEvent = !w.jsonLines && (w.overlong || len(bytes.TrimSpace(b)) > 0)
 	w.partialLine, w.overlong = w.partialLine[:0], false
-	if !w.awaitsData {
+	if !w.awaitsData && (!w.dataGoesOn || w.withheld > maxLine) {
 		w.passLines()
 	}
 }
@@ -220,8 +238,12 @@ func (w *Scanner) scanLine(b []byte) {
 	} else if text, ok := bytes.CutPrefix(b, []byte("error:")); ok { // llama.cpp's
 		w.takeError(bytes.TrimSpace(text))
 	} else if len(b) < 2 { // the empty line behind an event
+		w.endData()
+		w.filter.extend(w.lineStart, w.scanned)
 		w.named = false
 		w.sawLast = w.sawLast || w.ending
+	} else { // a comment or an id, which is hidden with its event
+		w.filter.extend(w.lineStart, w.scanned)
 	}
 }
 
@@ -242,18 +264,61 @@ func (w *Scanner) eventKind() eventKind {
 
 func (w *Scanner) scanData(b []byte) {
 	if string(b) == "[DONE]" {
+		w.endData()
 		w.complete, w.sawLast = true, true
 		if !w.begun && !w.Failed {
 			w.markAborted()
 		}
 		return
 	}
-	if !w.pattern.match(b, &w.facts) {
-		w.beginJSON()
+	if w.dataGoesOn {
 		w.readJSON(b)
+		w.endDataLine(b)
+		return
+	}
+	if len(b) == 0 && !w.named { // a keep-alive
+		return
+	}
+	w.dataStart = w.lineStart
+	if text, ok := w.pattern.match(b, &w.facts); ok {
+		w.sample.add(text)
+		w.takeEvent(b)
+		return
+	}
+	w.beginJSON()
+	w.readJSON(b)
+	if w.walker.IsWhole() {
 		w.pattern.set(b)
 	}
-	w.takeEvent(b)
+	w.endDataLine(b)
+}
+
+// endDataLine takes the end of a line of data that the walker has read. b is nil if the line was too long to keep.
+//
+// An event may spread its JSON over several data lines. It is taken as soon as the JSON is complete, since some servers leave out the
+// empty line after an event.
+func (w *Scanner) endDataLine(b []byte) {
+	isComplete := w.jsonLines || w.walker.IsWhole() || w.walker.IsMalformed()
+	if isComplete && !w.dataGoesOn {
+		w.takeEvent(b)
+		return
+	}
+	w.dataGoesOn = true
+	w.data = append(w.data, b[:min(len(b), maxLine-len(w.data))]...)
+	if isComplete {
+		w.endData()
+		return
+	}
+	w.readJSON([]byte("\n"))
+}
+
+// endData takes an event of several data lines, if one is being read.
+func (w *Scanner) endData() {
+	if w.dataGoesOn {
+		w.dataGoesOn = false
+		w.takeEvent(w.data)
+		w.data = w.data[:0]
+	}
 }
 
 // takeEvent takes the facts of an event. data is nil if the event was too long to keep.
@@ -321,12 +386,12 @@ func (w *Scanner) takeEnd() {
 	switch {
 	case w.ending, w.Failed:
 		w.complete = true
-		aborted = w.style == apierror.Responses && !w.begun && !w.Failed && f.counts.get(outputTokens, 0) == 0
+		aborted = w.style == apierror.Responses && !w.begun && !w.Failed && f.counts.output(0) == 0
 	case w.Native: // an unknown event may be the last
 		w.complete = !f.goesOn
 	case w.style != apierror.OpenAI && w.named:
 		w.complete = false
-		aborted = w.nameKind == reasonKind && (f.hasNullStopReason || !w.begun && f.counts.get(outputTokens, -1) == 0)
+		aborted = w.nameKind == reasonKind && (f.hasNullStopReason || !w.begun && f.counts.output(-1) == 0)
 	case w.style != apierror.OpenAI:
 		w.complete = w.complete || f.kind == lastKind
 	case w.knownEvents:
@@ -489,9 +554,10 @@ func (w *Scanner) MidEvent() bool { return w.passedMidEvent || !w.guarded && w.w
 
 // wholeBody is what a Scanner keeps of an answer that is not streamed, beside its facts.
 type wholeBody struct {
-	wantsJSON bool   // anything but an answer in JSON is a defect
-	hadText   bool   // it has had more than white space
-	beginning []byte // of a body that may be an error, cut to maxErrorText
+	wantsJSON bool // anything but an answer in JSON is a defect
+	// spaceWentAhead says that the client was sent the status and leading white space, and hasPassedText that it may have more.
+	spaceWentAhead, hasPassedText bool
+	beginning                     []byte // of a body that may be an error, cut to maxErrorText
 }
 
 // bodyTailBytes is how much of an unstreamed answer waits for its end. A member that shows an abort is shorter.
@@ -500,11 +566,6 @@ const bodyTailBytes = 64
 // feedBody takes the next piece of an unstreamed answer.
 func (w *Scanner) feedBody(b []byte) {
 	body, f := &w.body, &w.facts
-	if !body.hadText {
-		b = bytes.TrimLeft(b, " \t\r\n")
-		body.hadText = len(b) > 0
-		body.wantsJSON = body.wantsJSON && !beginsEvent(b)
-	}
 	w.readJSON(b)
 	if body.wantsJSON && w.walker.IsMalformed() {
 		w.markDefect(NotJSON)
@@ -516,17 +577,11 @@ func (w *Scanner) feedBody(b []byte) {
 		w.markAborted()
 	}
 	w.withheld += len(b)
-	if !w.suspended {
-		w.withheld = min(w.withheld, bodyTailBytes)
+	mayBeError := body.wantsJSON && !f.hasAnswer() && w.withheld <= maxErrorText
+	if !w.suspended && !mayBeError && w.withheld > bodyTailBytes {
+		w.withheld = bodyTailBytes
+		body.hasPassedText = true
 	}
-}
-
-// beginsEvent reports whether a body may be a stream of events under a wrong Content-Type, which clients read all the same.
-func beginsEvent(b []byte) bool {
-	return len(b) > 0 && slices.ContainsFunc([]string{"data:", "event:", ":"}, func(prefix string) bool {
-		n := min(len(b), len(prefix))
-		return string(b[:n]) == prefix[:n]
-	})
 }
 
 // hasAnswer reports whether a body has any member that an error would lack.
@@ -562,7 +617,7 @@ func (w *Scanner) endBody() {
 	case w.body.wantsJSON && w.lacksResult():
 		w.markDefect(NoResult)
 	case w.style == apierror.Anthropic && f.kind == messageKind && !f.hasStopReason,
-		w.style == apierror.Responses && !w.WantsStatus && f.counts.get(outputTokens, -1) == 0:
+		w.style == apierror.Responses && !w.WantsStatus && f.counts.output(-1) == 0:
 		w.markAborted()
 	}
 	if !w.suspended {

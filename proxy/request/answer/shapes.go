@@ -13,11 +13,15 @@ const (
 	_ jsonwalk.Field = iota
 
 	// The numbers of a usage object, or of an engine's own API.
+	// Each name has its own field, since a proxy may write the names of several APIs side by side.
 	promptTokens
+	inputTokens
+	completionTokens
 	outputTokens
 	cachedTokens
+	inputCachedTokens
 	totalTokens
-	cacheReadTokens  // Anthropic's, which promptTokens leaves out
+	cacheReadTokens  // Anthropic's, which its inputTokens leaves out
 	cacheWriteTokens // likewise
 	prefillNanos     // Ollama's
 	// The numbers of llama.cpp's timings.
@@ -83,11 +87,12 @@ func answerOf(own ...jsonwalk.Member) *shape {
 }
 
 var (
-	cacheDetails = object(field("cached_tokens", cachedTokens))
+	inputDetails = object(field("cached_tokens", inputCachedTokens))
 	usageCounts  = members{
-		field("prompt_tokens", promptTokens), field("completion_tokens", outputTokens), field("total_tokens", totalTokens),
-		field("input_tokens", promptTokens), field("output_tokens", outputTokens), field("cached_tokens", cachedTokens),
-		at("prompt_tokens_details", cacheDetails), at("input_tokens_details", cacheDetails),
+		field("prompt_tokens", promptTokens), field("completion_tokens", completionTokens), field("total_tokens", totalTokens),
+		field("input_tokens", inputTokens), field("output_tokens", outputTokens), field("cached_tokens", cachedTokens),
+		at("prompt_tokens_details", object(field("cached_tokens", cachedTokens))),
+		at("input_tokens_details", inputDetails), at("input_token_details", inputDetails), // the latter in the Realtime API
 		field("cache_read_input_tokens", cacheReadTokens), field("cache_creation_input_tokens", cacheWriteTokens),
 	}
 	usageMember   = at("usage", &shape{Field: usageField, Measured: true, Members: usageCounts})
@@ -152,6 +157,9 @@ var (
 		at("token", object(text("text"))), measured("generated_text", wholeTextField),
 	)
 	nativeShape = &shape{Members: nativeAnswer.Members, Elements: &shape{Field: batchAnswerField, Members: nativeAnswer.Members}}
+
+	// realtimeShape is that of a WebSocket's messages. A transcript has its usage at the top, and response.done in its response.
+	realtimeShape = object(usageMember, at("response", object(usageMember)))
 
 	errorShape = object(field("code", codeField))
 	// noticeShape has the members in which proxies and API gateways say how a request has gone.

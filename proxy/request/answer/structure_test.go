@@ -247,6 +247,7 @@ func factsBehind(api API, events ...string) facts {
 	w := newScannerOf(eventStream, api)
 	for _, data := range events {
 		w.scanData([]byte(data))
+		w.endData()
 	}
 	return w.facts
 }
@@ -261,7 +262,7 @@ func FuzzFactsOfAnEventIgnoreTheOneBefore(f *testing.F) {
 	f.Add(`[{"content":"a","tokens_evaluated":1}]`, `[{"content":"b","tokens_evaluated":2}]`, uint8(7))
 	f.Fuzz(func(t *testing.T, before, event string, which uint8) {
 		api := templates[int(which)%len(templates)].api
-		if alone, behind := factsBehind(api, event), factsBehind(api, before, event); event != "[DONE]" && !reflect.DeepEqual(alone, behind) {
+		if alone, behind := factsBehind(api, event), factsBehind(api, before, event); event != "[DONE]" && event != "" && !reflect.DeepEqual(alone, behind) {
 			t.Errorf("alone %+v, behind the other %+v", alone, behind)
 		}
 	})

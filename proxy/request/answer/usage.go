@@ -1,10 +1,10 @@
 package answer
 
 import (
-	"bytes"
 	"time"
 
 	"kvca/internal/jsonwalk"
+	"kvca/proxy/backend/dialect"
 	"kvca/proxy/request/apierror"
 )
 
@@ -15,13 +15,22 @@ type Usage struct {
 	Completion int64
 }
 
+// add adds the usage of another response.
+func (u *Usage) add(v Usage) {
+	u.Prompt += v.Prompt
+	u.Completion += v.Completion
+	if v.Cached >= 0 {
+		u.Cached = max(u.Cached, 0) + v.Cached
+	}
+}
+
 // merge takes a later report of the same stream. Its counts hold, since the first event may have
-// an estimate; what it leaves out stays.
-func (u *Usage) merge(v Usage) {
+// an estimate; what it leaves out stays. hadCacheCounts says that u's prompt includes tokens that were read from a cache or written to it.
+func (u *Usage) merge(v Usage, hadCacheCounts bool) {
 	u.Completion = max(u.Completion, v.Completion)
 	switch {
 	case v.Prompt == 0:
-	case v.Cached < 0 && u.Cached > 0: // it may count only what was not cached
+	case v.Cached < 0 && hadCacheCounts: // it may count only what was not cached
 		u.Prompt = max(u.Prompt, v.Prompt)
 	default:
 		u.Prompt = v.Prompt
@@ -60,13 +69,34 @@ func (c *counts) update(later *counts) {
 	c.seen |= later.seen
 }
 
-// usage returns what a usage object says. Anthropic's prompt leaves out what was read from the cache or written to it, and OpenAI's
-// includes that.
-func (c *counts) usage() Usage {
-	u := Usage{Prompt: c.get(promptTokens, 0), Cached: c.get(cachedTokens, c.get(cacheReadTokens, -1)), Completion: c.get(outputTokens, 0)}
-	if c.has(cacheReadTokens) {
-		u.Prompt += c.get(cacheReadTokens, 0) + c.get(cacheWriteTokens, 0)
+// output returns the generated tokens under either vendor's name, or absent.
+func (c *counts) output(absent int64) int64 {
+	if n := max(c.get(completionTokens, -1), c.get(outputTokens, -1)); n >= 0 {
+		return n
 	}
+	return absent
+}
+
+// prompt returns the whole prompt's tokens. OpenAI's counts include the tokens that were read from a cache or written to it:
+// prompt_tokens always, and input_tokens in the Responses API. Anthropic's input_tokens leaves them out.
+func (c *counts) prompt(style apierror.Style) int64 {
+	inCache := c.get(cacheReadTokens, 0) + c.get(cacheWriteTokens, 0)
+	switch prompt, input := c.get(promptTokens, 0), c.get(inputTokens, -1); {
+	case prompt > 0:
+		return max(prompt, inCache)
+	case input < 0:
+		return 0
+	case style == apierror.Responses:
+		return max(input, inCache)
+	default:
+		return input + inCache
+	}
+}
+
+// usage returns what a usage object says.
+func (c *counts) usage(style apierror.Style) Usage {
+	cached := max(c.get(cachedTokens, -1), c.get(inputCachedTokens, -1), c.get(cacheReadTokens, -1))
+	u := Usage{Prompt: c.prompt(style), Cached: cached, Completion: c.output(0)}
 	if u.Prompt == 0 && u.Completion == 0 { // a reranker writes nothing, and reports only its total
 		u.Prompt = c.get(totalTokens, 0)
 	}
@@ -77,11 +107,11 @@ func (c *counts) usage() Usage {
 // nativeUsage returns what an engine says under its own names, with llama.cpp's timings for what those leave out.
 func (c *counts) nativeUsage() Usage {
 	cached := c.get(cachedTokens, c.get(timedCachedTokens, -1))
-	prompt := c.get(promptTokens, 0)
+	prompt := c.get(promptTokens, c.get(inputTokens, 0))
 	if !c.has(promptTokens) && c.has(timedPromptTokens) {
 		prompt = c.get(timedPromptTokens, 0) + max(cached, 0)
 	}
-	return Usage{Prompt: prompt, Cached: min(cached, prompt), Completion: c.get(outputTokens, c.get(timedOutputTokens, 0))}
+	return Usage{Prompt: prompt, Cached: min(cached, prompt), Completion: c.output(c.get(timedOutputTokens, 0))}
 }
 
 // timings returns only llama.cpp's timings.
@@ -105,18 +135,37 @@ func (w *Scanner) takeCounts() {
 			w.choices.add(w.batch.current.nativeUsage())
 		}
 	}
-	u := f.counts.usage()
-	if u.Prompt == 0 && !f.counts.has(outputTokens) {
+	u := f.counts.usage(w.style)
+	if u.Prompt == 0 && f.counts.output(-1) < 0 {
 		return
 	}
 	w.output.counted = w.output.events
 	if w.style == apierror.OpenAI || w.reported == (Usage{}) { // the last one says most
 		w.reported = u
 	} else {
-		w.reported.merge(u)
+		w.reported.merge(u, w.hadCacheCounts)
 	}
-	w.filter.active = w.filter.active || w.hidesUsage && w.Events && f.hasNoChoice()
+	w.hadCacheCounts = w.hadCacheCounts || u.Cached > 0 || f.counts.get(cacheWriteTokens, 0) > 0
+	if w.hidesUsage && w.Events && f.hasNoChoice() && !w.overlong {
+		w.filter.hide(w.dataStart, w.scanned)
+	}
+	if u.Prompt > 0 && w.eventKind() != preludeKind { // Ollama's message_start has an estimate
+		w.checkPrompt(w.reported.Prompt)
+	}
 }
+
+// checkPrompt takes a count of the prompt's tokens. Some streams repeat it in each event.
+func (w *Scanner) checkPrompt(tokens int64) {
+	isNew := tokens != w.countedPrompt
+	w.countedPrompt = tokens
+	if isNew && w.ProvesTruncation != nil && !w.Failed && w.Defect == NoDefect && w.ProvesTruncation(tokens) {
+		w.Cause = dialect.TooLong
+		w.markDefect(TruncatedPrompt)
+	}
+}
+
+// CountedPrompt returns the prompt tokens that the engine has counted so far, or 0. Unlike Usage, it leaves out an engine's estimate.
+func (w *Scanner) CountedPrompt() int64 { return w.countedPrompt }
 
 // ChoiceUsage adds up the counts of an engine that reports each choice apart, as llama.cpp does.
 type ChoiceUsage struct {
@@ -184,11 +233,7 @@ func (b *batchUsage) add(index int64, c counts) {
 func (b *batchUsage) usage() Usage {
 	sum := b.current.nativeUsage()
 	for _, u := range b.others {
-		sum.Prompt += u.Prompt
-		sum.Completion += u.Completion
-		if u.Cached >= 0 {
-			sum.Cached = max(sum.Cached, 0) + u.Cached
-		}
+		sum.add(u)
 	}
 	return sum
 }
@@ -196,31 +241,34 @@ func (b *batchUsage) usage() Usage {
 // usageFilter keeps the event with a stream's usage from a client that has not asked for it. Such a client may read
 // the first choice of every event, and that event has none.
 type usageFilter struct {
-	active  bool // the event has been scanned; nothing before it needs a look
-	inEvent bool // its empty line is still to come
+	hidden []span // what the Reader has yet to drop, in order; the last one stays, since it may grow
 }
 
-// isUsageEvent reports whether a line is a chunk with token counts and no choice.
-func isUsageEvent(line []byte) bool {
-	data, isData := bytes.CutPrefix(line, []byte("data:"))
-	if !isData || !bytes.Contains(data, []byte(`_tokens"`)) { // which spares most lines a second reading
-		return false
-	}
-	w := Scanner{shape: openAIShape}
-	w.beginJSON()
-	w.readJSON(data)
-	return w.facts.hasNoChoice() && w.facts.counts.seen != 0
+// span is a range of a stream's bytes.
+type span struct{ start, end int64 }
+
+// hide takes the data lines of an event.
+func (f *usageFilter) hide(start, end int64) {
+	f.hidden = append(f.hidden, span{start, end})
 }
 
-// apply removes the event from a piece, in place. The piece has whole lines, since a line is withheld until its end.
-func (f *usageFilter) apply(piece []byte) []byte {
-	kept := piece[:0]
-	for line := range bytes.Lines(piece) {
-		endsEvent := f.inEvent && len(bytes.TrimSpace(line)) == 0
-		f.inEvent = isUsageEvent(line)
-		if !f.inEvent && !endsEvent {
-			kept = append(kept, line...)
-		}
+// extend hides a line without data if it directly follows hidden ones.
+func (f *usageFilter) extend(start, end int64) {
+	if last := len(f.hidden) - 1; last >= 0 && f.hidden[last].end == start {
+		f.hidden[last].end = end
 	}
-	return kept
+}
+
+// apply removes the hidden bytes from a piece that begins at an offset of the stream, in place.
+func (f *usageFilter) apply(piece []byte, offset int64) []byte {
+	within := func(at int64) int64 { return min(max(at-offset, 0), int64(len(piece))) }
+	kept, from := piece[:0], int64(0)
+	for _, s := range f.hidden {
+		kept = append(kept, piece[from:within(s.start)]...)
+		from = within(s.end)
+	}
+	for len(f.hidden) > 1 && f.hidden[0].end <= offset+int64(len(piece)) {
+		f.hidden = f.hidden[1:]
+	}
+	return append(kept, piece[from:]...)
 }

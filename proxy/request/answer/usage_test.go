@@ -126,3 +126,37 @@ func TestUsageInALongEventIsCounted(t *testing.T) {
 		t.Errorf("found %+v, %v; last event over: %v", u, ok, w.sawLast)
 	}
 }
+
+func TestEachTokenCountsOnceWhateverNamesTheUsageHas(t *testing.T) {
+	const cache = `"cache_read_input_tokens":800,"cache_creation_input_tokens":100`
+	for name, c := range map[string]struct {
+		api    API
+		usage  string
+		cached int64
+	}{
+		"both vendors in a chat":     {chatAPI, `"prompt_tokens":1000,"completion_tokens":50,` + cache, 800},
+		"both vendors in a message":  {messagesAPI, `"prompt_tokens":1000,"input_tokens":100,"output_tokens":50,` + cache, 800},
+		"both vendors in a response": {responsesAPI, `"input_tokens":1000,"output_tokens":50,` + cache, 800},
+		"Anthropic's in a chat":      {chatAPI, `"input_tokens":100,"output_tokens":50,` + cache, 800},
+		"no count of reads":          {messagesAPI, `"input_tokens":100,"cache_creation_input_tokens":900,"output_tokens":50`, -1},
+		"a null count of reads":      {messagesAPI, `"input_tokens":100,"cache_creation_input_tokens":900,"cache_read_input_tokens":null,"output_tokens":50`, -1},
+		"zeros under the other names": {chatAPI, `"prompt_tokens":1000,"completion_tokens":50,"prompt_tokens_details":{"cached_tokens":800},` +
+			`"input_tokens":0,"output_tokens":0,"input_tokens_details":{"cached_tokens":0}`, 800},
+	} {
+		w := newScannerOf("", c.api)
+		w.Feed([]byte(`{"usage":{` + c.usage + `}}`))
+		w.End()
+		if got, _ := w.Usage(); got != (Usage{1000, c.cached, 50}) {
+			t.Errorf("%s: %+v", name, got)
+		}
+	}
+}
+
+func TestTokensWrittenToACacheStayCountedWhenALaterEventOmitsThem(t *testing.T) {
+	w := newScannerOf(eventStream, messagesAPI)
+	w.Feed([]byte(`data: {"type":"message_start","message":{"usage":{"input_tokens":100,"cache_creation_input_tokens":900}}}` + "\n\n" +
+		`data: {"type":"message_delta","usage":{"input_tokens":100,"output_tokens":50}}` + "\n\n"))
+	if got, _ := w.Usage(); got != (Usage{1000, -1, 50}) {
+		t.Errorf("%+v", got)
+	}
+}

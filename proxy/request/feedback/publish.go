@@ -58,7 +58,8 @@ func (s *Service) countForBackend(r *intake.Record) {
 	reached := answered || r.Abandoned || r.Broken || r.Status == observe.StatusClientGone
 	if reached && r.Backend != nil && r.Work != query.WorkNone {
 		s.backendStats.CountRequest(&backendstats.Request{
-			Record: &r.Record, Answered: answered, Empty: r.Empty, WasCut: r.WasCut, LostTokens: r.LostTokens, Later: r.Later, SplitObstacle: r.SplitObstacle,
+			Record: &r.Record, Answered: answered, Empty: r.Empty, RepeatsToken: r.RepeatsToken, WasCut: r.WasCut,
+			LostTokens: r.LostTokens, Later: r.Later, SplitObstacle: r.SplitObstacle,
 		})
 		s.countForTrial(r)
 	}

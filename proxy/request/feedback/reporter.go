@@ -18,6 +18,7 @@ import (
 	"kvca/proxy/status/backendstats"
 	"kvca/proxy/status/observe"
 	"kvca/proxy/status/tokentime"
+	"kvca/proxy/tenant"
 	"kvca/router/fleet"
 	"kvca/router/query"
 	"kvca/state/cbr"
@@ -106,14 +107,19 @@ func (f *Reporter) NoteOutcome(o *attempt.Outcome) {
 	o.EndSpan(f.Call.Span)
 }
 
-// NoteHeaders takes an answer whose body is about to be scanned. One that is not streamed begins for
-// the router here.
+// NoteHeaders takes an answer whose body is about to be scanned.
 func (f *Reporter) NoteHeaders(a *answer.Scanner) {
-	f.Call.Record.Streamed = a.Events
 	if a.Success && f.Call.Client.Endpoint.Style == apierror.Responses { // a client may leave and ask for it again
 		a.OnResponseID = f.noteResponseID
 		a.WantsStatus = f.Prompt.Parsed.Background || f.Call.Client.Endpoint.HasResponseID
 	}
+	f.noteFraming(a)
+}
+
+// noteFraming takes whether a response is a stream: as expected at its headers, and again once its first bytes have shown that. A
+// non-streaming response begins for the router here.
+func (f *Reporter) noteFraming(a *answer.Scanner) {
+	f.Call.Record.Streamed = a.Events
 	// Times mislead if the answer is streamed although the request said otherwise, or the reverse, or if it is only a job's receipt.
 	if a.Events == f.Prompt.Request.Unstreamed || f.Prompt.Parsed.Background && !a.Events {
 		f.Reservation.Ticket.IgnoreTimes()
@@ -138,6 +144,7 @@ func (f *Reporter) noteResponseID(id string) {
 
 // NoteOpening limits the answer's pauses from its opening on, where the limit on the first output ends.
 func (f *Reporter) NoteOpening(o *attempt.Outcome) {
+	f.noteFraming(&o.Answer.Scanner)
 	if o.Answer.Opened() {
 		upstream.LimitPauses(o.RawBody, f.Call.Config.StreamIdle)
 	}
@@ -475,6 +482,15 @@ func (f *Reporter) recordTokens(a *answer.Scanner) {
 	}
 }
 
+// RecordSocketUsage takes a WebSocket's usage so far, and charges it to the tenant's limits at once, since a socket may last for hours.
+// It is called by the goroutine that reads the engine's messages, while the request's own goroutine leaves the record alone.
+func (f *Reporter) RecordSocketUsage(u answer.Usage) {
+	r := &f.Call.Record
+	r.PromptTokens, r.CachedTokens, r.OutputTokens = u.Prompt, u.Cached, u.Completion
+	r.Uncacheable = true // the gateway sees no prompt, so it can't route for a cache
+	f.Call.Caller.Permit.SettleTokens(tenant.Tokens{Total: r.Tokens(), Cached: max(u.Cached, 0)})
+}
+
 // recordCut judges whether the engine has cut the recorded prompt. Such a prompt begins elsewhere with each turn, so no cache helps it.
 func (f *Reporter) recordCut() {
 	r := &f.Call.Record
@@ -568,6 +584,7 @@ func (f *Reporter) LearnOutput(a *answer.Scanner) {
 	}
 	wantsText := f.Prompt.Request.MaxOutputTokens != 1 && f.Call.Client.Endpoint.CBR != cbr.TokenIDs
 	f.Call.Record.Empty = wantsText && a.LacksText()
+	f.Call.Record.RepeatsToken = !f.Prompt.Parsed.IgnoresEOS && a.RepeatsOneToken()
 	choices := max(f.Prompt.Parsed.Choices, a.Answers())
 	if tokens := (f.Call.Record.OutputTokens + choices - 1) / choices; tokens > 0 {
 		f.Reservation.Ticket.ObserveOutput(tokens)

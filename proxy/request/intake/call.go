@@ -247,6 +247,8 @@ type Record struct {
 	Choices int64
 	// HadOutput says that the backend has begun a successful answer, and Empty that the whole answer had no text.
 	HadOutput, Empty bool
+	// RepeatsToken says that the response was one token over and over, although the model was free to end it.
+	RepeatsToken bool
 	// IsFlex is as in Caller, for a request that was accepted.
 	IsFlex bool
 }

@@ -11,9 +11,11 @@ import (
 // textSize is what a body surely has of prompt. The gateway refuses requests by it, so it counts only the texts that every chat template
 // renders. The length of the CBR would not do: it has reasoning that templates drop, and runs of spaces that are one token.
 type textSize struct {
-	// words counts a word as one token, and a long one as one for every 8 letters. English has about 30 % more tokens than that.
+	// words counts a word as one token, and a long one as one for every 10 letters. English has about 30 % more tokens than that.
 	words int64
 	chars int64
+	// syllables are the chars of Chinese, Japanese and Korean. They are in no word, and syllableTokens is their lower bound.
+	syllables, syllableTokens int64
 	// reasoningChars is the length of the model's earlier reasoning, which an engine may count in one turn and drop in the next.
 	reasoningChars int64
 	// asksForCut says that the client wants a long prompt to be shortened.
@@ -21,8 +23,14 @@ type textSize struct {
 }
 
 const (
-	maxLettersPerToken = 8
+	maxLettersPerToken = 10
 	maxCharsPerToken   = 6
+	// maxHanPerToken is for Chinese characters. In ordinary text, the largest vocabularies have under 2 in a token.
+	maxHanPerToken = 3
+	// maxKanaPerToken is for Japanese kana and Korean syllables, of which those vocabularies have under 2.5 in a token.
+	maxKanaPerToken = 4
+	// maxRepeatedPhrase is the length of the longest such phrase whose repetitions count nothing. A common phrase may be one token.
+	maxRepeatedPhrase = 16
 )
 
 var (
@@ -35,7 +43,9 @@ var (
 )
 
 // leastTokens is a count that the prompt has with any usual vocabulary.
-func (s textSize) leastTokens() int64 { return min(s.words, s.chars/maxCharsPerToken) }
+func (s textSize) leastTokens() int64 {
+	return min(s.words, (s.chars-s.syllables)/maxCharsPerToken) + s.syllableTokens
+}
 
 // measureText reads a JSON body that the parser has accepted, which also bounds its depth. withTools is false if an engine may leave
 // the tools out.
@@ -61,6 +71,8 @@ func measureText(body []byte, withTools bool) (size textSize) {
 func (s *textSize) add(other textSize) {
 	s.words += other.words
 	s.chars += other.chars
+	s.syllables += other.syllables
+	s.syllableTokens += other.syllableTokens
 	s.reasoningChars += other.reasoningChars
 }
 
@@ -128,14 +140,48 @@ func measureString(text string) (size textSize) {
 		}
 		letters = 0
 	}
+	var syllables syllableCounter
+	var previous rune
 	for _, c := range text {
 		size.chars++
-		if unicode.IsLetter(c) || unicode.IsDigit(c) || unicode.IsMark(c) {
-			letters++
-		} else {
+		switch {
+		case !unicode.IsLetter(c) && !unicode.IsDigit(c) && !unicode.IsMark(c), syllables.add(c):
 			endWord()
+		case c != previous: // a long run of one letter has few tokens
+			letters++
 		}
+		previous = c
 	}
 	endWord()
+	size.syllables = syllables.all
+	size.syllableTokens = syllables.han/maxHanPerToken + syllables.kana/maxKanaPerToken
 	return size
+}
+
+// syllableCounter counts the characters of the scripts in which a character is a syllable.
+type syllableCounter struct {
+	all       int64
+	han, kana int64 // without those that repeat a recent one; kana includes Korean
+	recent    [maxRepeatedPhrase]rune
+}
+
+// add counts a letter, and reports whether it is such a character.
+func (s *syllableCounter) add(c rune) bool {
+	var count *int64
+	switch {
+	case c <= unicode.MaxLatin1:
+		return false
+	case unicode.Is(unicode.Han, c):
+		count = &s.han
+	case unicode.In(c, unicode.Hiragana, unicode.Katakana, unicode.Hangul), c == 'ー': // Unicode gives the long vowel mark no script
+		count = &s.kana
+	default:
+		return false
+	}
+	if !slices.Contains(s.recent[:], c) {
+		*count++
+	}
+	s.recent[s.all%maxRepeatedPhrase] = c
+	s.all++
+	return true
 }

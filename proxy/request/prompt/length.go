@@ -1,6 +1,7 @@
 package prompt
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -165,17 +166,50 @@ const (
 // JudgeCut compares the prompt with the tokens that an engine with that context has counted. An engine counts only what it has kept:
 // it either fills the context, or drops whole messages.
 func (p *Prompt) JudgeCut(c backend.Context, counted int64) Cut {
+	if p.Request.Work == query.WorkPrompt {
+		return p.judgeInputs(c, counted)
+	}
 	counted /= max(p.Parsed.Prompts, p.Parsed.Inputs, 1)
 	if !p.MayBeCut(c) || counted > c.Tokens { // a greater count shows that the context has grown
 		return NotCut
 	}
 	usual := p.models.usualTokens(p.Request.Model)
+	isLong := usual > c.Tokens
+	if p.Parsed.Media { // the tokens of an image are unknown, so only the text is evidence
+		usual = p.models.leastTokens(p.Request.Model)
+	}
 	lacksAFifth, lacksMost := 5*counted < 4*usual, 3*counted < usual
 	switch {
-	case counted == c.Tokens, !p.Parsed.Media && (lacksMost || usual > c.Tokens && lacksAFifth):
+	case counted == c.Tokens, lacksMost, isLong && lacksAFifth:
 		return WasCut
-	case usual > c.Tokens:
+	case isLong:
 		return PerhapsCut
+	}
+	return NotCut
+}
+
+const (
+	// defaultBatchTokens is Ollama's default num_batch for embedding models. Ollama truncates each input to num_batch if that is below
+	// the context, and does not report the setting.
+	defaultBatchTokens = 2048
+	// maxSpecialTokens is how many tokens at the start and the end of an input an engine may leave out of its count.
+	maxSpecialTokens = 2
+)
+
+// inputLimit returns the length above which an engine with that context may truncate an input of an embedding, in tokens.
+func inputLimit(c backend.Context) int64 {
+	return min(cmp.Or(c.Tokens, defaultBatchTokens), defaultBatchTokens)
+}
+
+// judgeInputs is JudgeCut for embeddings. An engine keeps the beginning of a long input, so a count below the limit is no truncation,
+// however long the text is. Small vocabularies have a single token for an unknown word.
+func (p *Prompt) judgeInputs(c backend.Context, counted int64) Cut {
+	if !p.isNear(c) || counted < inputLimit(c)-maxSpecialTokens {
+		return NotCut
+	}
+	each := counted / p.models.needs.length.parts
+	if each < p.models.leastTokens(p.Request.Model) || each == c.Tokens {
+		return WasCut
 	}
 	return NotCut
 }
@@ -347,18 +381,38 @@ func (p *Prompt) RefusalOfAnswer(b *backend.Backend, counted int64) error {
 		b.ReadLoadedContext(model)
 		c = p.ContextAt(b.Facts())
 	}
-	if !p.isNear(c) {
-		return nil
-	}
-	m.leastTokens(model) // measures the body, which has gone when a stream's count comes
-	if p.LearnCount(c, counted) || m.cannotTake(c, model) {
-		return p.tooLong(c)
+	if p.MeasureIfNearContext(b) && (p.LearnCount(c, counted) || m.cannotTake(c, model)) {
+		return p.TruncationError(b)
 	}
 	return nil
 }
 
-// isNear reports whether the prompt may fill half of a context that cuts, so that its next turn may fill all.
+// MeasureIfNearContext reports whether a backend's count of tokens might prove a truncation that the API forbids. It then measures the
+// body, which is released before a stream's count arrives. b may be nil.
+func (p *Prompt) MeasureIfNearContext(b *backend.Backend) bool {
+	if b == nil || !p.models.forbidsCuts() || !p.isNear(p.ContextAt(b.Facts())) {
+		return false
+	}
+	p.models.leastTokens(p.Request.Model)
+	return true
+}
+
+// TruncationError is the client's error for a prompt that a backend has truncated.
+func (p *Prompt) TruncationError(b *backend.Backend) *apierror.Error {
+	c := p.ContextAt(b.Facts())
+	if p.Request.Work != query.WorkPrompt || inputLimit(c) == c.Tokens || p.models.exceeds(c, p.Request.Model) {
+		return p.tooLong(c)
+	}
+	return apierror.BadRequest(apierror.CodeTooLong, "The input is too long: the server truncated it, so the result would cover only its beginning. "+
+		"Split the input. An operator can raise the server's batch size and context (num_batch and num_ctx in Ollama), or allow truncation with --cut-prompts.", "")
+}
+
+// isNear reports whether the prompt may fill half of a context that cuts, so that its next turn may fill all. For embeddings, it reports
+// whether an input may exceed inputLimit.
 func (p *Prompt) isNear(c backend.Context) bool {
+	if l := p.models.needs.length; p.Request.Work == query.WorkPrompt {
+		return c.Cuts && l.mostTokens*l.parts > inputLimit(c)
+	}
 	return p.MayBeCut(backend.Context{Tokens: c.Tokens / 2, Cuts: c.Cuts})
 }
 

@@ -63,6 +63,7 @@ func (c *Responder) sendHeader(t *Try) {
 	c.call.Record.Status, c.started = a.Response.StatusCode, true
 	c.call.Env.Metrics.CountFallback(t.Prompt.FallbackFor())
 	if c.keepalive.pause() {
+		a.DropByteOrderMark()
 		return
 	}
 	t.SetAnswerHeader(a.Response.Header, a.Events)
@@ -360,6 +361,8 @@ func (t *Try) endError(a *answer.Reader) *apierror.Error {
 		return intake.ShuttingDown()
 	case t.End == attempt.Aborted:
 		return prompt.ErrAborted
+	case a.Defect == answer.TruncatedPrompt:
+		return t.Prompt.TruncationError(t.Outcome.Source)
 	case a.Defect != answer.NoDefect:
 		return attempt.DefectError(&a.Scanner)
 	}

@@ -226,6 +226,7 @@ func (c *Responder) tunnel(t *Try) error {
 	}
 	c.call.Service.Sockets.Carry(websocket.Ends{
 		Client: conn, Backend: end, Header: head, Early: early, Idle: c.call.Config.SocketIdle, WriteIdle: c.call.Config.WriteIdle, KeyValid: keyValid,
+		Messages: answer.NewSocketScanner(t.Feedback.RecordSocketUsage),
 	})
 	return nil
 }

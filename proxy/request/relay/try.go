@@ -3,7 +3,6 @@ package relay
 import (
 	"context"
 	"errors"
-	"io"
 	"maps"
 	"math/rand/v2"
 	"net/http"
@@ -26,6 +25,7 @@ import (
 	"kvca/proxy/request/rank"
 	"kvca/proxy/request/retry"
 	"kvca/proxy/request/split"
+	"kvca/proxy/request/websocket"
 	"kvca/router/fleet"
 	"kvca/router/query"
 	"kvca/state/cbr"
@@ -192,6 +192,7 @@ func (t *Try) sendWhole(ctx context.Context) {
 	}
 	switch {
 	case t.Call.Client.Endpoint.Socket:
+		delete(out.Header, websocket.ExtensionsHeader)
 		o.Response, o.Err = b.Upgrade(ctx, t.Prompt.Target(), out.Header)
 	case t.Call.Client.Endpoint.HasResponseID && t.Call.Client.Request.Method != http.MethodGet: // it cancels or deletes a response
 		o.Response, o.Err = b.DoCommand(ctx, t.Call.Client.Request.Method, t.Prompt.Target(), out.Header, out.Body.Data)
@@ -213,7 +214,9 @@ func (t *Try) awaitOutput() {
 	if o.Err != nil || o.Response == nil || o.Answer != nil || o.Status() == http.StatusSwitchingProtocols {
 		return
 	}
-	a := answer.NewReader(o.Response, t.AnswerAPI())
+	api := t.AnswerAPI()
+	api.MayBeTruncated = t.Prompt.MeasureIfNearContext(o.Source)
+	a := answer.NewReader(o.Response, api)
 	o.Answer = a
 	t.Feedback.NoteHeaders(&a.Scanner)
 	inTime := a.ReadOpening(t.Call.Config.FirstOutputTimeout)
@@ -243,14 +246,21 @@ func (t *Try) awaitOutput() {
 // withholdCutAnswer makes the outcome a refusal for length if the engine has cut a prompt that it must not cut.
 func (t *Try) withholdCutAnswer() {
 	o := &t.Outcome
-	var counted int64
-	if a := o.Answer; !a.Events && a.Err == io.EOF {
-		usage, _ := a.Usage()
-		counted = usage.Prompt
-	}
-	if refusal := t.Prompt.RefusalOfAnswer(o.Source, counted); refusal != nil {
+	if refusal := t.Prompt.RefusalOfAnswer(o.Source, o.Answer.CountedPrompt()); refusal != nil {
 		o.Cause = dialect.TooLong
 		o.Err = refusal
+		return
+	}
+	t.WatchForTruncation()
+}
+
+// WatchForTruncation makes the response end with an error if a usage that is still to come proves a truncated prompt.
+func (t *Try) WatchForTruncation() {
+	b := t.Outcome.Source
+	if t.Prompt.MeasureIfNearContext(b) {
+		t.Outcome.Answer.ProvesTruncation = func(counted int64) bool {
+			return t.Prompt.LearnCount(t.Prompt.ContextAt(b.Facts()), counted)
+		}
 	}
 }
 
@@ -499,6 +509,8 @@ func wantsUsage(p *prompt.Prompt, b *backend.Backend) bool {
 func (t *Try) AnswerAPI() answer.API {
 	api := t.Call.Client.Endpoint.API().At(t.Outcome.Source)
 	api.HidesUsage = t.askedUsage
+	api.Stream = !t.Prompt.Request.Unstreamed
+	api.HoldsSpaceUntil = t.Call.Record.Began.Add(t.Call.Config.StreamKeepalive)
 	api.Background = t.Prompt.Parsed.Background
 	api.Model = t.Prompt.Parsed.Model
 	return api

@@ -33,6 +33,10 @@ const KeyProtocol = "openai-insecure-api-key."
 // ProtocolHeader is the header in which a client offers subprotocols, and an engine chooses one.
 const ProtocolHeader = "Sec-Websocket-Protocol"
 
+// ExtensionsHeader is the header in which a client offers extensions. The gateway removes it, because it can't read the usage in
+// compressed messages.
+const ExtensionsHeader = "Sec-Websocket-Extensions"
+
 // ChooseProtocol is the subprotocol to answer with where the engine chose none: browsers close
 // a WebSocket when none of what they offered is chosen. It is "" where none was offered, and
 // one with a key only where there is no other.

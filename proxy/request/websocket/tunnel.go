@@ -23,7 +23,7 @@ const bufferBytes = 32 << 10
 // closeGrace is how long a WebSocket may live on once one side has ended its half.
 const closeGrace = 10 * time.Second
 
-// socketTunnel is an open WebSocket: bytes pass between its two ends, unparsed. Two goroutines
+// socketTunnel is an open WebSocket: bytes pass between its two ends, unchanged. Two goroutines
 // carry it, and Carry waits for both.
 type socketTunnel struct {
 	client     net.Conn
@@ -106,6 +106,8 @@ type Ends struct {
 	Idle, WriteIdle time.Duration
 	// KeyValid reports whether the tenant may keep it open; nil without tenants.
 	KeyValid func() bool
+	// Messages reads the backend's text messages.
+	Messages MessageReader
 }
 
 // Carry completes the handshake and copies both ways. It returns when both connections are closed.
@@ -115,7 +117,7 @@ func (s *Set) Carry(e Ends) {
 	s.add(t)
 	defer s.remove(t)
 	if t.sendHandshake(e.Header, e.Early, e.WriteIdle) {
-		t.run(e.WriteIdle)
+		t.run(e.WriteIdle, e.Messages)
 	}
 }
 
@@ -180,9 +182,10 @@ func (s *socketTunnel) sendHandshake(head http.Header, early []byte, limit time.
 }
 
 // run carries bytes both ways until both sides have ended.
-func (s *socketTunnel) run(writeIdle time.Duration) {
+func (s *socketTunnel) run(writeIdle time.Duration, messages MessageReader) {
+	fromBackend := io.TeeReader(s.backend, &frameReader{messages: messages})
 	var other panics.Group
-	other.Go(func() { s.copyOneWay(&timedWriter{s.client, writeIdle, time.Time{}}, s.backend) })
+	other.Go(func() { s.copyOneWay(&timedWriter{s.client, writeIdle, time.Time{}}, fromBackend) })
 	s.copyOneWay(s.backend, s.client)
 	other.Wait()
 }

@@ -69,6 +69,8 @@ const (
 	CutPrompts
 	// UnsplittableAnswers are the Answers whose requests had a Request.SplitObstacle.
 	UnsplittableAnswers
+	// RepetitiveAnswers are the Answers that are one token over and over.
+	RepetitiveAnswers
 	counters
 )
 
@@ -144,6 +146,8 @@ type Request struct {
 	Answered bool
 	// Empty says that it had no text, although text was asked for.
 	Empty bool
+	// RepeatsToken says that its text was one token over and over.
+	RepeatsToken bool
 	// WasCut says that the engine has shortened its prompt.
 	WasCut bool
 	// LostTokens is what a change of its tools or system text has cost, 0 without one.
@@ -194,6 +198,9 @@ func (r *Request) answerTally() (t Tally) {
 	}
 	if r.Empty {
 		t[EmptyAnswers] = 1
+	}
+	if r.RepeatsToken {
+		t[RepetitiveAnswers] = 1
 	}
 	if r.WasCut {
 		t[CutPrompts] = 1

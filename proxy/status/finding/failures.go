@@ -69,6 +69,8 @@ type failureRule struct {
 	count func(*stats.Tally) int64
 	// spread counts the parts of the minute with such failures. One crash ends many requests at once.
 	spread stats.Counter
+	// minShare is the share of its requests that an engine must fail in this way, where minFailedShare is too low.
+	minShare float64
 	// problem takes the backend, its failures and its requests.
 	problem, cost, advice string
 }
@@ -95,6 +97,14 @@ var failureRules = []failureRule{
 		cost:    "Clients get no error for those, and an engine that is done at once draws more requests.",
 		advice:  "Drain it, and compare its weights, chat template and parsers with those of the others.",
 	},
+	{
+		// A healthy model repeats a token now and then, for example for random prompts. A broken engine does so for every prompt.
+		kind: RepeatedToken, spread: stats.Slices, minShare: 0.5,
+		count:   func(t *stats.Tally) int64 { return t[stats.RepetitiveAnswers] },
+		problem: "%s answered %.0f of %.0f requests with one repeated token in the last minute",
+		cost:    "Clients get nonsense without an error, and each such response runs until its token limit.",
+		advice:  "Drain it and restart it. Look for NaN values in its log, and check its GPUs if that happens again.",
+	},
 }
 
 func failingEngines(backends []Backend) (found []Finding) {
@@ -114,7 +124,7 @@ func (r *failureRule) find(backends []Backend) (found []Finding) {
 		b := &backends[i]
 		own := r.of(b)
 		others := all.others(b, own)
-		if b.Minute[r.spread] < minSlices || !failsTooOften(own, others) {
+		if b.Minute[r.spread] < minSlices || own.share() < r.minShare || !failsTooOften(own, others) {
 			continue
 		}
 		problem := fmt.Sprintf(r.problem, b.ID, own.part, own.whole)

@@ -28,6 +28,7 @@ const (
 	CutStreams          = "cut_streams"
 	ProxyTimeLimit      = "proxy_time_limit"
 	EmptyAnswers        = "empty_answers"
+	RepeatedToken       = "repeated_token"
 	CrashingRequest     = "crashing_request"
 	RepeatedRestarts    = "repeated_restarts"
 	BalancerBackend     = "balancer_backend"
@@ -101,7 +102,9 @@ var rules = []rule{
 	{slowNodes, []kind{{SlowNode, commonAlert, warning}}},
 	{nodesOutsideQueue, []kind{{OutsideQueue, commonAlert, warning}}},
 	{crashingRequests, []kind{{CrashingRequest, commonAlert, warning}}},
-	{ofBackends(failingEngines), []kind{{EngineErrors, commonAlert, warning}, {CutStreams, commonAlert, warning}, {EmptyAnswers, commonAlert, warning}}},
+	{ofBackends(failingEngines), []kind{
+		{EngineErrors, commonAlert, warning}, {CutStreams, commonAlert, warning}, {EmptyAnswers, commonAlert, warning}, {RepeatedToken, commonAlert, warning},
+	}},
 	{proxyTimeLimit, []kind{{ProxyTimeLimit, commonAlert, warning}}},
 	{ofBackends(restartingEngines), []kind{{RepeatedRestarts, commonAlert, warning}}},
 	{lostWeights, []kind{{LostWeights, "KVCABackendLostState", warning}}},

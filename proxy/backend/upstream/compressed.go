@@ -1,0 +1,52 @@
+package upstream
+
+import (
+	"compress/gzip"
+	"compress/zlib"
+	"io"
+	"net/http"
+	"strings"
+
+	"kvca/internal/headers"
+)
+
+// decoders has the content codings that the standard library can read.
+var decoders = map[string]func(io.Reader) (io.Reader, error){
+	"gzip":    func(r io.Reader) (io.Reader, error) { return gzip.NewReader(r) },
+	"deflate": func(r io.Reader) (io.Reader, error) { return zlib.NewReader(r) },
+}
+
+// decompress gives a response the identity coding if its request has asked for that. Some proxies compress regardless, which would
+// hide the response's usage and errors.
+func decompress(resp *http.Response, request http.Header) {
+	coding := headers.First(resp.Header, "Content-Encoding")
+	if coding == "" || headers.First(request, "Accept-Encoding") != "identity" {
+		return
+	}
+	open := decoders[strings.ToLower(coding)]
+	if open == nil {
+		return
+	}
+	resp.Body = &decodedBody{ReadCloser: resp.Body, open: open}
+	resp.ContentLength, resp.TransferEncoding = -1, []string{"chunked"} // the decoder notices a body that stops short
+	delete(resp.Header, "Content-Length")
+	delete(resp.Header, "Content-Encoding")
+}
+
+// decodedBody opens its decoder at the first read, because that waits for the body's first bytes.
+type decodedBody struct {
+	io.ReadCloser
+	open    func(io.Reader) (io.Reader, error)
+	decoder io.Reader
+	err     error // of open
+}
+
+func (b *decodedBody) Read(p []byte) (int, error) {
+	if b.decoder == nil && b.err == nil {
+		b.decoder, b.err = b.open(b.ReadCloser)
+	}
+	if b.err != nil {
+		return 0, b.err
+	}
+	return b.decoder.Read(p)
+}

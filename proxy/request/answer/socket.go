@@ -1,0 +1,44 @@
+package answer
+
+import (
+	"kvca/internal/jsonwalk"
+	"kvca/proxy/request/apierror"
+)
+
+// SocketScanner adds up the usage in an engine's WebSocket messages. Each usage covers one response or transcript. It keeps no message.
+type SocketScanner struct {
+	onUsage func(total Usage)
+	walker  jsonwalk.Walker
+	counts  counts // of the current message
+	total   Usage
+}
+
+// NewSocketScanner returns a scanner that calls onUsage with the total after each message that has a usage.
+func NewSocketScanner(onUsage func(total Usage)) *SocketScanner {
+	s := &SocketScanner{onUsage: onUsage, total: Usage{Cached: -1}}
+	s.walker.Reset(realtimeShape)
+	return s
+}
+
+// ReadText takes the next piece of a text message.
+func (s *SocketScanner) ReadText(b []byte) {
+	s.walker.Feed(b, func(v jsonwalk.Value) {
+		if v.Field >= endOfCounts {
+			return
+		}
+		if n, ok := number(v); ok {
+			s.counts.set(v.Field, n)
+		}
+	})
+}
+
+// EndMessage takes the end of a text message.
+func (s *SocketScanner) EndMessage() {
+	u := s.counts.usage(apierror.Responses)
+	s.counts = counts{}
+	s.walker.Reset(realtimeShape)
+	if u.Prompt > 0 || u.Completion > 0 {
+		s.total.add(u)
+		s.onUsage(s.total)
+	}
+}
