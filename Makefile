@@ -116,6 +116,7 @@ check: format vet staticcheck lint interfaces deploy-check sdk-check race-short 
 .PHONY: slow
 slow: ## [sets] Check a release, or a change to routing or admission.
 	$(MAKE) regressions
+	$(MAKE) replay
 	$(MAKE) studies
 	$(MAKE) race
 	$(MAKE) combinations FROM=$(FIXED_FROM) ARGS='-seeds 180'
@@ -283,9 +284,9 @@ restarts: build ## [long] Grow a cluster with a full block map, and restart ever
 	$(GO) run ./bench/lab/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
 
 # The last release. Its names must stay, and its nodes must run beside this version's.
-EARLIER ?= 42a45537
+EARLIER ?= 8d81aad7
 # make regressions builds today's tests into this commit, so it must have today's folders.
-BASELINE ?= be49066d
+BASELINE ?= 8d81aad7
 # $(call tree_of,NAME) is a folder with that source and its program. It is named for the commit, so that a branch that moves gets a new one.
 tree_of = $(TOOLS)/releases/$(shell git rev-parse -q --short=8 $1 2>/dev/null || echo $1)
 EARLIER_TREE := $(call tree_of,$(EARLIER))
@@ -301,6 +302,10 @@ $(TOOLS)/releases/%/kvca:
 .PHONY: interfaces
 interfaces: build $(EARLIER_TREE)/kvca ## [checks] Compare flags, routes and metrics with the last release.
 	$(GO) run ./bench/lab/compat -release $(EARLIER_TREE)/kvca -release-tree $(EARLIER_TREE)
+
+.PHONY: replay
+replay: build $(EARLIER_TREE)/kvca ## [checks] Send ordinary traffic through this version and the last release, and compare; ARGS=-help shows the options.
+	$(GO) run ./bench/lab/replay -release $(EARLIER_TREE)/kvca -commit $(notdir $(EARLIER_TREE)) $(ARGS)
 
 .PHONY: mixed
 mixed: interfaces ## [long] Run clusters with nodes of the last release, and upgrade from it and back under load.
