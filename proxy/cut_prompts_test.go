@@ -220,18 +220,6 @@ func TestEmbeddingOfATruncatedInputIsWithheld(t *testing.T) {
 	}
 }
 
-func TestOllamasRefusalOfAMessageMovesToALongerContext(t *testing.T) {
-	inVirtualFleet(t, "unknown context", func(f *virtualFleet) {
-		refusal := `{"type":"error","error":{"type":"invalid_request_error","message":"prompt is too long"}}`
-		short := f.addListing("short", `{"id":"m:latest","owned_by":"library"}`, answers(400, "application/json", refusal))
-		f.addLimited("long", "m:latest", 32768).answer(delayed(time.Second, chatAnswer))
-		failed := f.flood(6, 0, "choices", func(i int) <-chan reply { return f.begin("/v1/messages", chat(long(i, 400))) })
-		if failed > 0 || short.served.Load() == 0 {
-			f.Errorf("%d of 6 failed, and the short server got %d", failed, short.served.Load())
-		}
-	})
-}
-
 func TestGrowingChatIsRefusedAtItsFirstTurnThatDoesNotFit(t *testing.T) {
 	inVirtualFleet(t, "streams", func(f *virtualFleet) {
 		s := f.addConfirmedServer("a", 4096)

@@ -30,3 +30,10 @@ func TestSGLangsRefusalOfAWholeRequestIsNoFailureOfTheEngine(t *testing.T) {
 		t.Errorf("cause %d, want %d", got, BadRequest)
 	}
 }
+
+func TestOllamasRefusalOfALongMessageIsOneForLength(t *testing.T) {
+	const body = `{"type":"error","error":{"type":"invalid_request_error","message":"prompt is too long"}}`
+	if _, got := Ollama.ReadError(400, []byte(body)); got != TooLong {
+		t.Errorf("cause %d, want %d", got, TooLong)
+	}
+}
