@@ -61,6 +61,8 @@ type Config struct {
 	// SharedSecret says that Keys and TLS come from the same secret. With TLS and without this, gossip
 	// proves less than a link, so it carries no loads or locations while a link is down.
 	SharedSecret bool
+	// OnLoopback says that only programs of this host can reach the gossip and link ports.
+	OnLoopback bool
 
 	// MaxNodes bounds the active nodes, and must be the same on all. The default and maximum is
 	// ledger.MaxHolders.

@@ -84,8 +84,8 @@ func (h *Host) BackendKey(number state.BackendNumber) (key uint64, ok bool) {
 // Generation returns the generation of the backend with a number, as this node's block map has it.
 func (h *Host) Generation(number state.BackendNumber) uint64 { return h.c.cfg.Map.Generation(number) }
 
-// HasSecureLinks reports whether the links are encrypted and authenticated, by a secret or by certificates.
-func (h *Host) HasSecureLinks() bool { return h.c.cfg.TLS != nil }
+// HasSecureLinks reports whether no unknown host can be a peer or read the links: they use a secret or certificates, or never leave this host.
+func (h *Host) HasSecureLinks() bool { return h.c.cfg.TLS != nil || h.c.cfg.OnLoopback }
 
 // SharesLocations reports whether a peer is linked and names prompts as this node does.
 func (h *Host) SharesLocations(p *Peer) bool { return h.c.sharesWith(p) }

@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"cmp"
-	"context"
 	"crypto/rand"
 	"net/http"
 	"net/url"
@@ -16,15 +15,6 @@ import (
 	"kvca/router/plan"
 	"kvca/state/cbr"
 )
-
-// readOnlyKey marks the contexts of admin requests whose caller may only read.
-type readOnlyKey struct{}
-
-// WithReadOnlyAccess marks a request to the admin API as that of a caller who may only read. /explain
-// then hides what is cached of tenants' prompts, or the caller could probe for them.
-func WithReadOnlyAccess(r *http.Request) *http.Request {
-	return r.WithContext(context.WithValue(r.Context(), readOnlyKey{}, true))
-}
 
 // explanation is a decision, with the KV index's accuracy for each backend that it covers.
 type explanation struct {
@@ -95,7 +85,7 @@ func explainedTenant(c *intake.Call, name string) (t *tenant.Tenant, note string
 	}
 	isSalted := len(all) > 0 && !c.Config.ShareCaches || t != nil && t.CacheSalt != ""
 	switch {
-	case isSalted && c.Client.Request.Context().Value(readOnlyKey{}) != nil: // also without a name: the body may have a tenant's salt
+	case isSalted && accessOf(c.Client.Request) != fullAccess: // also without a name: the body may have a tenant's salt
 		stranger := *cmp.Or(t, &tenant.Tenant{Trusted: true})
 		stranger.Name = rand.Text() // which has no sessions or earlier turns
 		stranger.CacheSalt = rand.Text()

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -252,6 +253,10 @@ func TestStatusOfASingleNodeListsTheLimitsInUse(t *testing.T) {
 	var s struct{ Limits []quota.Status }
 	if err := json.Unmarshal([]byte(text), &s); err != nil || len(s.Limits) != 2 {
 		t.Fatalf("%v, limits %+v, want 2", err, s.Limits)
+	}
+	w := httptest.NewRecorder()
+	if g.admin.Config.Handler.ServeHTTP(w, WithStatusAccess(httptest.NewRequest("GET", "/cluster/status", nil))); w.Code != 200 || strings.Contains(w.Body.String(), `"limits"`) {
+		t.Errorf("an unknown caller gets %d %s", w.Code, w.Body)
 	}
 	whole, ofModel := s.Limits[0], s.Limits[1]
 	if whole.Tenant != "acme" || whole.Limit.Requests != 2 || whole.Cluster.Requests <= 0 || ofModel.Model != "m" || ofModel.Limit.Concurrent != 3 {

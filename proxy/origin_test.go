@@ -105,7 +105,8 @@ func TestWebPagesNeedPermission(t *testing.T) {
 				h.Set("Authorization", "Bearer ada")
 			}
 			w := g.askFrom(c.address, c.path, c.host, h)
-			refused := w.Code == http.StatusForbidden && strings.Contains(w.Body.String(), `"code":"foreign_origin"`) && strings.Contains(w.Body.String(), "--allow-origin")
+			refused := w.Code == http.StatusForbidden && strings.Contains(w.Body.String(), `"code":"foreign_origin"`) && strings.Contains(w.Body.String(), "--allow-origin") &&
+				strings.Contains(w.Body.String(), "$http_host")
 			if refused != c.refused || g.engines[0].served.Load() == 1 != (!c.refused && c.path == posts) {
 				t.Errorf("%d %s; the engine was asked %d times", w.Code, w.Body, g.engines[0].served.Load())
 			}

@@ -84,7 +84,9 @@ func (c *AdminConfig) serveStatus(w http.ResponseWriter, r *http.Request) {
 	s.Usage = p.env.Accounts.Overview(reports)
 	s.Cache = p.env.Accounts.CacheOverview(reports, false)
 	s.Index = c.KVIndex.Status()
-	s.Limits = c.Cluster.Limits(clusterstatus.MaxListed)
+	if accessOf(r) != statusAccess {
+		s.Limits = c.Cluster.Limits(clusterstatus.MaxListed)
+	}
 	p.statusSources().Complete(&s, &clusterstatus.Fleet{Cluster: c.Cluster.Status(), Map: c.Map, Ledger: c.Ledger, Notes: p.statusNotes()})
 	apierror.WriteJSON(w, http.StatusOK, s)
 }

@@ -32,7 +32,8 @@ func guardByToken(h http.Handler, all, reading func(token string) bool) http.Han
 }
 
 // guardByAddress protects an admin API without a token, served at the address at. Other hosts get
-// only status, or under --admin-open all that is read-only. The Host header is checked against DNS rebinding.
+// only status, or under --admin-open all that is read-only. A request that a proxy has forwarded counts as
+// another host's. The Host header is checked against DNS rebinding.
 func guardByAddress(h http.Handler, s *config.Settings, at string) http.Handler {
 	names := allowedHosts{local: config.IsLoopback(at), known: make(map[string]bool)}
 	host, _ := os.Hostname() //nolint:errcheck // a host without a name has none to permit
@@ -40,15 +41,22 @@ func guardByAddress(h http.Handler, s *config.Settings, at string) http.Handler 
 		names.known[config.CanonicalHost(name)] = true
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		isLocal, note := config.IsLoopback(r.RemoteAddr), ""
+		if sign := signOfProxy(r); isLocal && sign != "" {
+			isLocal = false
+			note = " This request counts as another host's, because " + sign + " shows that a proxy has forwarded it."
+		}
 		switch {
 		case r.URL.Path != "/metrics" && !names.permit(r):
 			refuseAdmin(w, http.StatusForbidden, "foreign_host", "This admin API has no token and the request's Host is not a name of this host: use an address or localhost, or set --admin-name NAME or --admin-token-file.")
-		case config.IsLoopback(r.RemoteAddr):
+		case isLocal:
 			h.ServeHTTP(w, r)
 		case !isReadOnly(r):
-			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This admin API has no token, so other hosts get no changes, recordings, profiles, /config or /keys: set --admin-token-file, or send this from the node's own host to 127.0.0.1 or localhost.")
+			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This admin API has no token, so other hosts get no changes, recordings, profiles, /config or /keys: set --admin-token-file, or send this from the node's own host to 127.0.0.1 or localhost."+note)
 		case !s.Access.AdminOpen && !isStatus(r):
-			refuseAdmin(w, http.StatusForbidden, "admin_status_only", "This admin API has no token, so other hosts get only probes, metrics and status: set --admin-token-file or --admin-open, or send this from the node's own host to 127.0.0.1 or localhost.")
+			refuseAdmin(w, http.StatusForbidden, "admin_status_only", "This admin API has no token, so other hosts get only probes, metrics and status: set --admin-token-file or --admin-open, or send this from the node's own host to 127.0.0.1 or localhost."+note)
+		case !s.Access.AdminOpen:
+			h.ServeHTTP(w, proxy.WithStatusAccess(r))
 		default:
 			h.ServeHTTP(w, proxy.WithReadOnlyAccess(r))
 		}

@@ -114,7 +114,7 @@ func (n *Node) openPeers() error {
 		MixedBlockSizes: c.MixedBlockSizes, OwnerBudget: c.OwnerBudget,
 		KeyPolicy: n.learner.keyPolicy(),
 		Client:    n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
-		Keys: keys, TLS: tls, SharedSecret: c.CertFile == "",
+		Keys: keys, TLS: tls, SharedSecret: c.CertFile == "", OnLoopback: c.IsOnLoopback(),
 		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, FleetKnown: n.started,
 		// The queue's messages follow the places that they tell of.
 		Services: []cluster.Service{p.Service, places, p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, ranks, sizes, p.probes, n.learner.sync},

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/status/accounting"
 	"kvca/proxy/status/clusterstatus"
@@ -29,6 +30,16 @@ func TestLiveWithClusterScopeCountsAPeersRequests(t *testing.T) {
 		json.Unmarshal(getAdmin(idle.Node, "/live?scope=cluster").Body.Bytes(), &live)
 		return live.Nodes == 2 && len(live.Models) == 1 && live.Models[0].Model == "sim"
 	})
+}
+
+func TestNodesOnLoopbackShareTheirTenantsWithoutASecret(t *testing.T) {
+	longtest.SkipIfShort(t)
+	t.Parallel()
+	anyPort := []string{"127.0.0.1:0"}
+	keys := simtest.WriteFile(t, "keys.yaml", `tenants: [{name: acme, keys: ["sha256:`+strings.Repeat("ab", 32)+`"]}]`)
+	first := run(t, map[string][]string{"simulate": {"1"}, "node-name": {"a"}, "gossip": anyPort, "link": anyPort, "keys-file": {keys}})
+	joined := run(t, map[string][]string{"node-name": {"b"}, "gossip": anyPort, "link": anyPort, "join": {first.GossipAddress()}})
+	awaitCondition(t, "the peer's tenants", func() bool { return joined.tenants.Load() != nil })
 }
 
 func TestStatusHasTheUsageOfAllNodes(t *testing.T) {

@@ -310,7 +310,7 @@ func (l *learner) whyNoKeys() string {
 	switch learned := l.sync.State(settingsync.Tenants); {
 	case learned.Err != nil:
 		return fmt.Sprintf("%s: %s: upgrade this node, %s", problem, firstLine(learned.Err), otherwise)
-	case cluster.SecretFile == "" && cluster.CertFile == "":
+	case cluster.SecretFile == "" && cluster.CertFile == "" && !cluster.IsOnLoopback():
 		return fmt.Sprintf("%s: keys pass only over secure links: set --cluster-secret-file on all nodes, %s", problem, otherwise)
 	}
 	return fmt.Sprintf("%s: no linked node offers them: check the link to the node with the keys file and upgrade that node, %s", problem, otherwise)

@@ -452,6 +452,28 @@ func TestAdminAPIWithoutATokenGivesOtherHostsOnlyStatus(t *testing.T) {
 	}
 }
 
+func TestAdminAPIWithoutATokenTakesAForwardedRequestForAnotherHosts(t *testing.T) {
+	h := guardByAddress(letsIn, standaloneSettings(t, nil), "0.0.0.0:8081")
+	header := func(name string) func(*http.Request) { return func(r *http.Request) { r.Header.Set(name, "x") } }
+	for sign, forward := range map[string]func(*http.Request){
+		"X-Forwarded-For": header("x-forwarded-for"), "X-Forwarded-Proto": header("X-Forwarded-Proto"), "Forwarded": header("Forwarded"),
+		"X-Real-Ip": header("X-Real-IP"), "Via": header("Via"), "X-Envoy-Internal": header("x-envoy-internal"), "Cf-Ray": header("CF-Ray"),
+		"HTTP/1.0":        func(r *http.Request) { r.ProtoMinor = 0 },
+		"127.0.0.6":       func(r *http.Request) { r.RemoteAddr = "127.0.0.6:50000" },
+		"network address": func(r *http.Request) { r.Host = "10.0.0.1:8081" },
+	} {
+		for request, want := range map[string]int{"POST /backends": 403, "GET /config": 403, "GET /requests": 403, "GET /cluster/status": 200} {
+			method, path, _ := strings.Cut(request, " ")
+			r, w := httptest.NewRequest(method, path, nil), httptest.NewRecorder()
+			r.RemoteAddr, r.Host = "127.0.0.1:50000", "127.0.0.1:8081"
+			forward(r)
+			if h.ServeHTTP(w, r); w.Code != want || want == 403 && !strings.Contains(w.Body.String(), sign) {
+				t.Errorf("%s with %s: %d %s, want %d", request, sign, w.Code, w.Body, want)
+			}
+		}
+	}
+}
+
 // A browser holds the name against the certificate, so a page can't take it over.
 func TestAdminAPIAnswersToTheNameOfItsCertificate(t *testing.T) {
 	h := guardByAddress(letsIn, standaloneSettings(t, nil), "0.0.0.0:8081")

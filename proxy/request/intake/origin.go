@@ -83,7 +83,8 @@ func (c *Client) checkOrigin(caller *Caller) error {
 	}
 	if !c.maySend(origin, caller) {
 		return apierror.Forbidden("foreign_origin",
-			"Pages of the origin "+apierror.Quote(origin)+" may not use this gateway. Its operator can permit them with --allow-origin.", "")
+			"Pages of the origin "+apierror.Quote(origin)+" may not use this gateway. Its operator can permit them with --allow-origin. "+
+				"If a proxy serves the page and the API under one origin, it must pass Host with its port: in nginx, proxy_set_header Host $http_host.", "")
 	}
 	delete(c.Request.Header, "Origin")
 	return nil

@@ -104,7 +104,7 @@ func variable(name string) (value, from string) {
 
 // switchedOff reports whether the variables disable tracing.
 func switchedOff() bool {
-	return strings.EqualFold(os.Getenv("OTEL_SDK_DISABLED"), "true") || os.Getenv("OTEL_TRACES_EXPORTER") == "none"
+	return strings.EqualFold(os.Getenv("OTEL_SDK_DISABLED"), "true") || strings.EqualFold(os.Getenv("OTEL_TRACES_EXPORTER"), "none")
 }
 
 // readEnvironment reads the variables, except the endpoint if ownEndpoint is set.
@@ -118,7 +118,7 @@ func readEnvironment(ownEndpoint bool) *environment {
 	} else if protocol, from := variable("PROTOCOL"); protocol != "" && protocol != overHTTP {
 		e.fault("%s: %q is not supported: want %s", from, protocol, overHTTP)
 	}
-	if exporter := os.Getenv("OTEL_TRACES_EXPORTER"); exporter != "" && exporter != "otlp" {
+	if exporter := os.Getenv("OTEL_TRACES_EXPORTER"); exporter != "" && !strings.EqualFold(exporter, "otlp") {
 		e.fault("OTEL_TRACES_EXPORTER: %q is not supported: want otlp or none", exporter)
 	}
 	e.readHeaders()

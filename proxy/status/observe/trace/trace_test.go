@@ -384,6 +384,7 @@ func TestWhetherThereIsACollector(t *testing.T) {
 		{"OTEL_EXPORTER_OTLP_ENDPOINT", "", false},
 		{"OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://127.0.0.1:4318", true},
 		{"OTEL_TRACES_EXPORTER", "none", false},
+		{"OTEL_TRACES_EXPORTER", "NONE", false},
 		{"OTEL_TRACES_EXPORTER", "", true},
 		{"OTEL_SDK_DISABLED", "true", false},
 	} {

@@ -1,0 +1,33 @@
+package proxy
+
+import (
+	"context"
+	"net/http"
+)
+
+// access is what the caller of the admin API may see. The node has already rejected the routes that the caller may not use.
+type access uint8
+
+const (
+	fullAccess access = iota
+	readOnlyAccess
+	statusAccess
+)
+
+type accessKey struct{}
+
+// WithReadOnlyAccess marks a request to the admin API as that of a caller who may only read. /explain
+// then hides what is cached of tenants' prompts, or the caller could probe for them.
+func WithReadOnlyAccess(r *http.Request) *http.Request { return withAccess(r, readOnlyAccess) }
+
+// WithStatusAccess marks a request to the admin API as that of an unknown caller. Status then leaves out the tenants' limits.
+func WithStatusAccess(r *http.Request) *http.Request { return withAccess(r, statusAccess) }
+
+func withAccess(r *http.Request, a access) *http.Request {
+	return r.WithContext(context.WithValue(r.Context(), accessKey{}, a))
+}
+
+func accessOf(r *http.Request) access {
+	a, _ := r.Context().Value(accessKey{}).(access)
+	return a
+}
