@@ -516,7 +516,7 @@ components:
             type: object
             required: [kind, problem, cost, advice]
             properties:
-              kind: { type: string, description: "A later version may add kinds. This one has: keys_not_in_force, not_joined, refused_settings, missing_engine_key, no_live_source, invalid_certificate, expiring_certificate, slow_node, outside_queue, crashing_request, engine_errors, cut_streams, empty_answers, repeated_token, proxy_time_limit, repeated_restarts, lost_weights, lost_adapter, cut_prompts, thrashing, unfair_queue, connection_limit, prefix_caching_off, balancer_backend, slow_engine, idle_prefill, changing_prompt, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed, refused_file, nodes_differ, cache_salt_ignored, time_per_token_missed, slow_tokens, stale_metrics, unknown_model, lost_access_log, lost_log, lost_traces." }
+              kind: { type: string, description: "A later version may add kinds. This one has: keys_not_in_force, not_joined, refused_settings, missing_engine_key, no_live_source, invalid_certificate, expiring_certificate, slow_node, outside_queue, crashing_request, engine_errors, cut_streams, empty_answers, repeated_token, rejected_requests, proxy_time_limit, repeated_restarts, lost_weights, lost_adapter, cut_prompts, thrashing, unfair_queue, connection_limit, prefix_caching_off, balancer_backend, slow_engine, idle_prefill, changing_prompt, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed, refused_file, nodes_differ, cache_salt_ignored, time_per_token_missed, slow_tokens, stale_metrics, unknown_model, lost_access_log, lost_log, lost_traces." }
               backend: { type: string }
               backends: { type: array, items: { type: string }, description: "All that have this finding, if they are more than three. The texts describe the first." }
               model: { type: string }
@@ -680,6 +680,7 @@ components:
         reason: { type: string }
         zone: { type: string }
         lockstep: { type: string, description: Backends with the same name take each step together. }
+        kind: { type: string, enum: [engine, provider], description: A provider is a hosted API outside your network. Status omits this field for an engine. }
         group: { type: string }
         weight: { type: number }
         speed: { type: number }
@@ -811,6 +812,7 @@ components:
         reason: { type: string }
         zone: { type: string }
         lockstep: { type: string, description: Backends with the same name take each step together. }
+        kind: { type: string, enum: [engine, provider], description: A provider is a hosted API outside your network. Status omits this field for an engine. }
         group: { type: string }
         weight: { type: number }
         speed: { type: number }
@@ -1160,6 +1162,7 @@ components:
         events: { type: string }
         zone: { type: string }
         lockstep: { type: string, description: Backends with the same name take each step together. }
+        kind: { type: string, enum: [engine, provider], description: A provider is a hosted API outside your network. Status omits this field for an engine. }
         group: { type: string }
         role: { type: string }
         kv_transfer: { type: string }

@@ -113,7 +113,7 @@ func (d *pickerDoor) send(ctx context.Context, t *relay.Try) error {
 		return err
 	}
 	offered := d.request.model.booker.WithFallbacks(b)
-	to := dataplane.Destination{Body: out.Body.Data}
+	to := dataplane.Destination{Body: out.Body.Data, HidesClient: b.IsProvider()}
 	to.Target, to.Header = b.Outgoing(t.Prompt.Target(), out.Header)
 	if d.wouldLeakKey(b) { // a reload has brought the key since the decision
 		return errPickerExposed
@@ -173,6 +173,9 @@ func (d *pickerDoor) passAnswer(t *relay.Try) error {
 	t.WatchForTruncation()
 	t.Call.Record.Status, d.started = o.Status(), true
 	t.Call.Env.Metrics.CountFallback(t.Prompt.FallbackFor())
+	if o.Source != nil {
+		o.Source.FilterResponseHeader(o.Response.Header)
+	}
 	t.SetAnswerHeader(o.Response.Header, a.Events)
 	err := d.plane.WriteHeader(o.Status(), t.Call.Client.Header)
 	if err == nil {
@@ -181,7 +184,7 @@ func (d *pickerDoor) passAnswer(t *relay.Try) error {
 	for err == nil && a.Err == nil && !a.Suspended() {
 		err = d.passChunk(t)
 	}
-	rest, last := a.Take(), a.Err == io.EOF
+	rest, last := t.Take(), a.Err == io.EOF
 	fault := t.FinishAnswer(err)
 	if !d.foreign && !d.moved {
 		d.request.past.NoteFinalRefusal(t.Result())
@@ -227,11 +230,11 @@ func (d *pickerDoor) passChunk(t *relay.Try) (err error) {
 	}
 	t.Feedback.NoteChunk(&a.Scanner)
 	if a.Suspended() { // what stands before an error event or an abort does not wait for the judgement
-		err = d.passPiece(a.Take())
+		err = d.passPiece(t.Take())
 		t.Judge()
 	}
 	if err == nil && a.Err == nil {
-		err = d.passPiece(a.Take())
+		err = d.passPiece(t.Take())
 	}
 	return err
 }

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -77,6 +79,7 @@ func (p *Proxy) Reconfigure(cfg setup.Config) error {
 }
 
 func (p *Proxy) apply(cfg setup.Config) {
+	p.env.Pool.SetFallbackModels(slices.Concat(slices.Collect(maps.Values(cfg.Fallbacks))...))
 	p.current.Store(setup.NewActiveConfig(cfg))
 	p.backendStats.Trials.SetShares(cfg.GroupShares, time.Now())
 	p.env.Waiting.Apply(waiting.Settings{MaxActive: cfg.MaxActive, TimePerToken: cfg.TimePerToken, SessionWait: cfg.SessionWait, Shares: cfg.GroupShares})

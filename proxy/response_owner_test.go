@@ -46,11 +46,10 @@ func TestStoredResponsesBelongToTheirTenant(t *testing.T) {
 		own     bool // ids are the engines' own
 		options []rigOption
 		other   int // what another tenant is answered
-		later   int // what the tenant is answered by a node that has seen nothing
 	}{
-		{"ids that carry a mark", false, []rigOption{tenants}, 404, 200},
-		{"ids of the engine's own", true, []rigOption{tenants}, 404, 404},
-		{"shared", true, []rigOption{tenants, shared}, 200, 200},
+		{"ids that carry a mark", false, []rigOption{tenants}, 404},
+		{"ids of the engine's own", true, []rigOption{tenants}, 404},
+		{"shared", true, []rigOption{tenants, shared}, 200},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			g := newRig(t, 2, c.options...)
@@ -87,8 +86,11 @@ func TestStoredResponsesBelongToTheirTenant(t *testing.T) {
 				if got := ask(g.client.URL, "a", q.method, q.path, q.body); got != 200 {
 					t.Errorf("%s %s of its tenant: %d", q.method, q.path, got)
 				}
-				if got := ask(later, "a", q.method, q.path, q.body); got != c.later {
-					t.Errorf("%s %s through another node: %d, want %d", q.method, q.path, got, c.later)
+				if got := ask(later, "a", q.method, q.path, q.body); got != 200 {
+					t.Errorf("%s %s through another node: %d", q.method, q.path, got)
+				}
+				if got := ask(later, "b", q.method, q.path, q.body); got != c.other {
+					t.Errorf("%s %s of another tenant through another node: %d, want %d", q.method, q.path, got, c.other)
 				}
 			}
 		})

@@ -141,34 +141,43 @@ func TestShareCachesLeavesOnlyTheSaltsOfTheKeysFile(t *testing.T) {
 func refusesSalts(in *inbox, refusals *int) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		if member(string(body), "cache_salt") != "" {
-			*refusals++
-			answers(422, "application/json", `{"detail":[{"type":"extra_forbidden","loc":["body","cache_salt"]}]}`)(w, r)
-			return
+		for _, field := range []string{"cache_salt", "request_id"} {
+			if member(string(body), field) != "" {
+				*refusals++
+				answers(422, "application/json", `{"detail":[{"type":"extra_forbidden","loc":["body","`+field+`"]}]}`)(w, r)
+				return
+			}
 		}
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		in.serve(w, r)
 	}
 }
 
-func TestAnEngineThatRefusesSaltsIsServedWithout(t *testing.T) {
+func TestAnEngineThatRejectsAnAddedFieldIsServedWithout(t *testing.T) {
 	inVirtualFleet(t, "unknown engine", func(f *virtualFleet) {
 		var in inbox
 		refusals := 0
 		f.add("e", refusesSalts(&in, &refusals))
-		in.sent(f, "a", chatPath, chat("what is a cache_salt?")) // an error may repeat those words, so this teaches nothing
-		for range 3 {
-			in.sent(f, "a", chatPath, chat("hi"))
+		wantRefusals := func(want int) {
+			f.Helper()
+			if refusals != want {
+				f.Errorf("%d refusals, want %d", refusals, want)
+			}
+			refusals = 0
 		}
-		if refusals != 2 {
-			f.Errorf("%d refusals, want 2", refusals)
+		for _, name := range []string{"a", "a", "b"} {
+			in.sent(f, name, chatPath, chat("hi"))
 		}
+		wantRefusals(2) // the first request, and the gateway's test
+		for _, name := range []string{"a", "b"} {
+			in.sent(f, name, "/v1/responses", `{"model":"m","input":"hi"}`)
+		}
+		wantRefusals(4)
 		f.want(f.ask(chatPath, `{"model":"m","cache_salt":"user"}`, "Authorization", "a"), 422)
+		wantRefusals(1)
 		time.Sleep(time.Hour)
 		in.sent(f, "a", chatPath, chat("hi"))
-		if refusals != 4 {
-			f.Errorf("%d refusals after an hour, want 4", refusals)
-		}
+		wantRefusals(2)
 	}, withSomeTenants(nil))
 }
 
@@ -181,20 +190,31 @@ func TestBehindADataPlaneTheClientsRetryGoesWithoutARefusedSalt(t *testing.T) {
 	}, withSomeTenants(nil))
 }
 
-func TestNoErrorTakesASaltAwayThatTheEngineHeeds(t *testing.T) {
-	for _, c := range []struct{ owner, text, keeps string }{
-		{"vllm", "can't fetch http://host/cache_salt", "a"},
-		{"sglang", "can't fetch http://host/cache_salt", "a"},
-		{"unknown", "can't fetch http://host/cache_salt", "b"},
-		{"unknown", `invalid input: {'model': 'm', 'cache_salt': '0123'}`, "a"},
-	} {
-		inVirtualFleet(t, c.owner, func(f *virtualFleet) {
-			var in inbox
-			e := f.addListing("e", `{"id":"m","owned_by":"`+c.owner+`"}`, answers(400, "application/json", `{"message":"`+c.text+`"}`))
-			f.want(f.ask(chatPath, chat("hi"), "Authorization", "a"), 400)
-			e.route(chatPath, in.serve)
-			if got := in.sent(f, c.keeps, chatPath, chat("hi")); member(got, "cache_salt") == "" {
-				f.Errorf("after %q, %s has no salt: %s", c.text, c.keeps, got)
+func TestNoRequestTakesItsSaltAway(t *testing.T) {
+	for _, owner := range []string{"vllm", "sglang", "unknown"} {
+		atBothDoors(t, owner, func(f *virtualFleet) {
+			var salts []string
+			f.addListing("e", `{"id":"m","owned_by":"`+owner+`"}`, func(w http.ResponseWriter, r *http.Request) {
+				body, _ := io.ReadAll(r.Body)
+				salt := member(string(body), "cache_salt")
+				salts = append(salts, salt)
+				switch {
+				case member(string(body), "input") == "": // as pydantic words it
+					answers(400, "application/json", `{"message":"missing: input", "input": `+string(body)+`}`)(w, r)
+				case strings.HasPrefix(salt, "["), member(string(body), "image") != "":
+					answers(400, "application/json", `{"message":"cache_salt: not a string, or can't fetch http://host/cache_salt"}`)(w, r)
+				default:
+					chatAnswer(w, r)
+				}
+			})
+			for _, path := range []string{chatPath, "/v1/embeddings"} {
+				for _, odd := range []string{`"cache_salt":[[]]`, `"cache_salt":[[[]],[]]`, `"image":"http://host/cache\u005fsalt"`} {
+					f.want(f.ask(path, `{"model":"m","input":"hi",`+odd+`}`, "Authorization", "a"), 400)
+					f.want(f.ask(path, `{"model":"m","input":"hi"}`, "Authorization", "a"), 200)
+				}
+			}
+			if slices.ContainsFunc(salts, func(salt string) bool { return !strings.Contains(salt, `"`) || strings.Contains(salt, "[]") }) {
+				f.Errorf("the engine got the salts %q", salts)
 			}
 		}, withSomeTenants(nil))
 	}
@@ -228,11 +248,18 @@ func TestMediaUUIDsAreEachTenantsOwn(t *testing.T) {
 				f.Errorf("%s: a's image is %s and then %s", c.members, first, again)
 			}
 		}
-		const prompt = `{"model":"m","documents":[{"uuid":"d"}],"tools":[{"input_schema":{"properties":{"uuid":{"type":"string"}}}}],` +
+		const prompt = `{"model":"m","documents":[{"uuid":"d","content":[{"uuid":"d"}]}],"chat_template_kwargs":{"content":{"uuid":"k"}},` +
+			`"metadata":{"output":{"uuid":"o"}},"tools":[{"input_schema":{"properties":{"uuid":{"type":"string"}}}}],` +
 			`"messages":[{"role":"assistant","content":[{"type":"tool_use","input":{"uuid":"u","content":[{"uuid":"v"}]}}]}]`
 		if got := in.sent(f, "a", "/v1/messages", prompt+"}"); !strings.HasPrefix(got, prompt) {
 			f.Errorf("the prompt has changed: %s", got)
 		}
+		const state = `{"model":"m","state":{"content":{"uuid":"s"}}`
+		if got := in.sent(f, "a", "/v1/systemone", state+"}"); !strings.HasPrefix(got, state) {
+			f.Errorf("the state has changed: %s", got)
+		}
+		many := `{"model":"m","messages":[{"content":[` + strings.Repeat(`{"uuid":"u"},`, 1<<16) + `{"uuid":"u"}]}]}`
+		f.want(f.ask(chatPath, many, "Authorization", "a"), 400, "too_many_ids", "65536")
 	}, withSomeTenants(nil))
 }
 
@@ -344,9 +371,9 @@ func TestStatusNamesThePathsAtWhichAnEngineLacksSalts(t *testing.T) {
 	for _, c := range []struct{ owner, route, page, path string }{
 		{"vllm", "/version", `{"version":"0.34.1"}`, "/v1/messages"},
 		{"vllm", "/version", `{"version":"0.35.0"}`, ""},
-		{"sglang", "/server_info", `{"frontend":"rust"}`, "/v1/completions"},
-		{"sglang", "/server_info", `{"frontend":"python"}`, ""},
-		{"strict", "/none", "", "/v1/completions and /v1/messages"},
+		{"sglang", "/server_info", `{"frontend":"rust"}`, "/v1/completions and /v1/embeddings"},
+		{"sglang", "/server_info", `{"frontend":"python"}`, "/v1/embeddings"},
+		{"strict", "/none", "", "/v1/completions and /v1/embeddings and /v1/messages"},
 	} {
 		inVirtualFleet(t, c.owner, func(f *virtualFleet) {
 			e := f.start("e", chatAnswer)
@@ -359,7 +386,7 @@ func TestStatusNamesThePathsAtWhichAnEngineLacksSalts(t *testing.T) {
 			if found := f.proxy.currentFindings(f.blocks); len(found) > 0 {
 				f.Errorf("%+v, before any request: %+v", c, found)
 			}
-			for _, path := range []string{"/v1/messages", "/v1/completions"} {
+			for _, path := range []string{"/v1/messages", "/v1/completions", "/v1/embeddings"} {
 				f.want(f.ask(path, `{"model":"m"}`, "Authorization", "a"), 200)
 			}
 			found := f.proxy.currentFindings(f.blocks)

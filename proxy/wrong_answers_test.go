@@ -173,6 +173,8 @@ func TestOtherNamesOfAModelAreHarmless(t *testing.T) {
 		"llama-swap's upstream":      {cards: `{"id":"m","owned_by":"llama-swap"},{"id":"large","owned_by":"llama-swap"}`, answered: "large"},
 		"renamed":                    {cards: `{"id":"large"}`, answered: "large", configured: []string{"m"}, beside: `{"id":"large"}`},
 		"renamed like a served name": {cards: `{"id":"large"}`, answered: "large", configured: []string{"m"}, beside: `{"id":"large"},{"id":"m","root":"large"}`},
+		"both listed and configured": {cards: `{"id":"m"},{"id":"large"}`, answered: "large", configured: []string{"m", "large"}, beside: `{"id":"large"}`},
+		"a dated snapshot":           {cards: `{"id":"m"},{"id":"m-2026-08-06"}`, answered: "m-2026-08-06", beside: `{"id":"large"}`},
 		"both names configured":      {cards: `{"id":"large"}`, answered: "large", configured: []string{"m", "large"}, beside: `{"id":"m"}`},
 	} {
 		inVirtualFleet(t, name, func(f *virtualFleet) {

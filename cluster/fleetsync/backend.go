@@ -44,6 +44,7 @@ type Fleet interface {
 type Backend struct {
 	ID          string   `json:"id"`
 	URL         string   `json:"url"`
+	Kind        string   `json:"kind,omitempty"`
 	Models      []string `json:"models,omitempty"`
 	Weight      float64  `json:"weight,omitempty"`
 	CacheTokens int      `json:"cache_tokens,omitempty"`

@@ -45,6 +45,7 @@ func backendCommand() *cli.Command {
 					&cli.IntFlag{Name: "slots", Usage: "how many requests it runs at once, `N`", DefaultText: "what the engine reports"},
 					&cli.IntFlag{Name: "cache-tokens", Usage: "size of its KV cache in tokens, `N`", DefaultText: "what the engine reports"},
 					&cli.StringSliceFlag{Name: "model", Usage: "`NAME` of a model that it serves, overriding its own list; may be repeated"},
+					&cli.StringFlag{Name: "kind", Usage: "its `KIND`: engine, or provider for a hosted API outside your network", DefaultText: "engine"},
 					&cli.StringFlag{Name: "role", Usage: "its `ROLE` in split requests: prefill, decode or both"},
 					&cli.StringFlag{Name: "kv-transfer", Usage: "`PROTOCOL` of its KV transfers, nixl, mooncake or sglang, in place of the detected one"},
 					&cli.IntFlag{Name: "bootstrap-port", Usage: "bootstrap `PORT` of an SGLang prefill engine", DefaultText: "8998"},
@@ -116,6 +117,7 @@ func addBackendByAdmin(c *cli.Context) error {
 	}
 	b.Weight, b.Models, b.Zone, b.Events = c.Float64("weight"), c.StringSlice("model"), c.String("zone"), c.String("events")
 	b.Role, b.KVTransfer, b.BootstrapPort = c.String("role"), c.String("kv-transfer"), c.Int("bootstrap-port")
+	b.Kind = c.String("kind")
 	b.Slots = c.Int("slots")
 	b.CacheTokens = c.Int("cache-tokens")
 	b.Group = c.String("group")

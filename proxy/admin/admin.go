@@ -135,6 +135,7 @@ func (a *API) addBackend(w http.ResponseWriter, r *http.Request) {
 	var c struct {
 		ID            string   `json:"id"`
 		URL           string   `json:"url"`
+		Kind          string   `json:"kind"`
 		Weight        float64  `json:"weight"`
 		Models        []string `json:"models"`
 		CacheTokens   int      `json:"cache_tokens"`
@@ -155,7 +156,7 @@ func (a *API) addBackend(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	b, err := backend.Config{
-		ID: c.ID, URL: c.URL, Weight: c.Weight, Models: c.Models, CacheTokens: c.CacheTokens, Slots: c.Slots, Events: c.Events, Zone: c.Zone,
+		ID: c.ID, URL: c.URL, Kind: c.Kind, Weight: c.Weight, Models: c.Models, CacheTokens: c.CacheTokens, Slots: c.Slots, Events: c.Events, Zone: c.Zone,
 		Group: c.Group, Lockstep: c.Lockstep, Role: c.Role, KVTransfer: c.KVTransfer, BootstrapPort: c.BootstrapPort,
 	}.Complete()
 	if err == nil {

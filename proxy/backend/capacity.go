@@ -19,6 +19,7 @@ type reportedCache struct {
 
 // publishCache passes on what a scrape says of the cache, if that is new.
 func (w *watcher) publishCache(load dialect.Load) {
+	w.saltGaps.store.Store(uint32(load.SaltlessStore))
 	cache := reportedCache{load.CacheTokens, load.HostTokens, load.BlockTokens, load.MaxAdapters, load.Offloads, load.HasFurtherTier, load.PrefixCachingOff, ranksInMetrics(&load), load.Layout}
 	w.mu.Lock()
 	changed := cache != w.engine.cache

@@ -33,6 +33,11 @@ type Config struct {
 	// (HTTP/2 without TLS), a host, an optional port and base path.
 	URL string `json:"url"`
 
+	// Kind is KindProvider for a hosted API outside the operator's network, or KindEngine. Default: as Backend.IsProvider
+	// detects. A provider that is taken for an engine gets the clients' headers and addresses. An engine that is taken for a
+	// provider gets no cache salts.
+	Kind string `json:"kind,omitempty"`
+
 	// Weight is the backend's speed relative to the others. Default 1. Load
 	// counts for less on a faster backend: 2 draws about twice the work of 1.
 	Weight float64 `json:"weight,omitempty"`
@@ -139,6 +144,7 @@ func (c Config) Tunable(next Config) bool {
 // copyTunable copies the settings that can change while a backend runs. It is the only list of them, and writes no
 // other field: those are read without a lock.
 func (c *Config) copyTunable(from *Config) {
+	c.Kind = from.Kind
 	c.Weight = from.Weight
 	c.Models = slices.Clone(from.Models)
 	c.CacheTokens = from.CacheTokens
@@ -218,6 +224,7 @@ func (c Config) resolve() (Config, *url.URL, error) {
 		faults.Add("lockstep: %w", err)
 	}
 	faults.Want(!slices.Contains([]string{"true", "false"}, c.Lockstep), "lockstep: %s is no name: want one name for the ranks of each engine, or host", c.Lockstep)
+	faults.Want(c.Kind == "" || c.Kind == KindEngine || c.Kind == KindProvider, "kind: %.40q is unknown: want engine or provider", c.Kind)
 	faults.Want(c.CacheTokens >= 0 && c.CacheTokens < maxCacheTokens,
 		"cache_tokens: %d is out of range: want the size in tokens, less than %d, or 0 to scrape it", c.CacheTokens, maxCacheTokens)
 	faults.Want(c.Slots >= 0 && c.Slots <= maxSlots, "slots: %d is out of range: want 1 to %d, or 0 to ask the engine", c.Slots, maxSlots)
@@ -374,6 +381,7 @@ func (p *Pool) applyChange(c Config, set *credentials.Set) error {
 	b.mu.Lock()
 	roleChanged := b.config.Role != c.Role || b.config.KVTransfer != c.KVTransfer
 	b.config.copyTunable(&c)
+	b.kind.Store(&c.Kind)
 	b.credentials.Close()
 	b.credentials = set
 	credentialChange := b.loadCredentials()

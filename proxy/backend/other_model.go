@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 
@@ -12,10 +13,10 @@ import (
 // the name in the answer. TabbyAPI, llama.cpp and SGLang answer any request from the model that they have loaded.
 //
 // Two names often stand for one model, so only a name counts that the fleet serves and the engine itself lists. A file's path, a version, or
-// the name behind a proxy's alias is harmless. The first answer with such a name may wait up to 2 s for the engine's list.
+// the name behind a proxy's alias is harmless. So are two names that the operator has both listed in Config.Models. The first answer with such a name may wait up to 2 s for the engine's list.
 func (b *Backend) IsOtherModel(asked, answered string) bool {
 	p := b.pool
-	if b.Dialect().ChoosesByName {
+	if b.Dialect().ChoosesByName || b.IsProvider() {
 		return false
 	}
 	answered = p.ListedName(answered)
@@ -25,14 +26,15 @@ func (b *Backend) IsOtherModel(asked, answered string) bool {
 	if p.Adapter(asked) != "" || p.Adapter(answered) != "" || p.MainName(asked) == p.MainName(answered) {
 		return false
 	}
-	if !b.listsModel(answered) {
+	configured := b.Config().Models
+	if slices.Contains(configured, asked) && slices.Contains(configured, answered) || !b.listsModel(answered) {
 		return false
 	}
 	cards := b.cards()
 	if own := findCard(cards, asked); own.ID != "" {
 		return !namesOneModel(own, findCard(cards, answered))
 	}
-	return !b.renames(asked, findCard(cards, answered))
+	return !slices.Contains(configured, asked) || b.isNameOfOtherWeights(asked, findCard(cards, answered))
 }
 
 // listsModel reports whether the engine lists a name of the fleet. Its list is read once more for a name that is new in its answers,
@@ -57,10 +59,13 @@ func (b *Backend) listsModel(name string) bool {
 	return isListed()
 }
 
-// isVariant reports whether a name is another one, or that with a suffix such as Ollama's :latest or LM Studio's :2 for a second instance.
+// variantSuffix matches what may follow a model's name: nothing, a tag such as Ollama's :latest, or the date of a snapshot.
+var variantSuffix = regexp.MustCompile(`^(:.*|[-@]20\d\d-?\d\d-?\d\d)?$`)
+
+// isVariant reports whether a name is the base name with a variantSuffix.
 func isVariant(name, base string) bool {
 	suffix, found := strings.CutPrefix(strings.ToLower(name), strings.ToLower(base))
-	return found && (suffix == "" || suffix[0] == ':')
+	return found && variantSuffix.MatchString(suffix)
 }
 
 // namesOneModel reports whether two cards are those of the same weights.
@@ -71,25 +76,21 @@ func namesOneModel(a, b dialect.ModelCard) bool {
 	return a.Root != "" && a.Root == b.Root || leadsTo(a, b) || leadsTo(b, a)
 }
 
-// renames reports whether the operator has given the engine's model, which has that card, a name that the engine does not list. That is
-// so unless another engine lists this name for other weights. A backend that has both names in its models is believed even then.
-func (b *Backend) renames(name string, own dialect.ModelCard) bool {
-	configured := b.Config().Models
-	if !slices.Contains(configured, name) {
-		return false
-	}
+// isNameOfOtherWeights reports whether other engines list a name, and all of them for other weights than those of the card own.
+// The operator has then not renamed that model to this name.
+func (b *Backend) isNameOfOtherWeights(name string, own dialect.ModelCard) bool {
 	members, _ := b.pool.Model(name)
 	isTaken := false
 	for _, facts := range members {
 		if other := b.pool.Of(facts); other != nil {
 			card := findCard(other.cards(), name)
 			if card.ID != "" && namesOneModel(card, own) {
-				return true
+				return false
 			}
 			isTaken = isTaken || card.ID != ""
 		}
 	}
-	return !isTaken || slices.Contains(configured, own.ID)
+	return isTaken
 }
 
 // ReportOtherModel has a model's requests avoid a backend that has answered one of them from another model. Its list is read again soon,

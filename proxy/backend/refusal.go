@@ -197,6 +197,7 @@ func (r *refusalStreaks) Refuses(kind RequestKind) (refuses bool) {
 func (r *refusalStreaks) ReportServed(kind RequestKind) {
 	r.servedAt.Store(time.Now().UnixNano())
 	r.backend.noteServedPath(kind.Path)
+	r.backend.clearRejections()
 	if r.count.Load() > 0 {
 		r.update(kind, func(s *streak) { *s = streak{} })
 	}

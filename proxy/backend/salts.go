@@ -5,25 +5,35 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"kvca/proxy/backend/dialect"
 )
 
-// unsaltedTime is how long status names a path at which a tenant's request has gone without the effect of its salt.
+// unsaltedTime is how long status names a path at which nothing has kept a tenant's prompt apart from those of others.
 const unsaltedTime = time.Hour
 
-// saltGaps are the paths at which an engine does not keep tenants apart, although its kind may.
+// saltGaps has what weakens the cache salts of one engine, although engines of its kind use them.
 type saltGaps struct {
 	ignored atomic.Pointer[[]string] // see dialect.Properties.IgnoresSaltAt
-	usedAt  sync.Map                 // the time of the last such request, by the path of an endpoint
+	store   atomic.Uint32            // the dialect.SaltlessStore of its last metrics
+	usedAt  sync.Map                 // the time of the last request that met a gap, by the path of an endpoint
 }
 
-// NoteSalt is told of each attempt of a tenant with a cache salt. isSent is false if the salt was left out.
-func (g *saltGaps) NoteSalt(path string, isSent bool) {
-	if ignored := g.ignored.Load(); !isSent || ignored != nil && slices.Contains(*ignored, path) {
-		g.usedAt.Store(path, time.Now())
-	}
+// SaltlessStore returns the engine's KV store if that finds prompts without regard to their salts.
+func (g *saltGaps) SaltlessStore() dialect.SaltlessStore {
+	return dialect.SaltlessStore(g.store.Load())
 }
 
-// unsaltedPaths lists the gaps that tenants have lately met, sorted.
+// IgnoresSaltAt reports whether this engine's version or frontend is known to ignore cache salts at a path.
+func (g *saltGaps) IgnoresSaltAt(path string) bool {
+	ignored := g.ignored.Load()
+	return ignored != nil && slices.Contains(*ignored, path)
+}
+
+// ReportUnsalted records that a tenant's request at a path has used a cache that other tenants share.
+func (g *saltGaps) ReportUnsalted(path string) { g.usedAt.Store(path, time.Now()) }
+
+// unsaltedPaths lists the paths that ReportUnsalted has lately recorded, sorted.
 func (g *saltGaps) unsaltedPaths() (paths []string) {
 	for path, at := range g.usedAt.Range {
 		if time.Since(at.(time.Time)) < unsaltedTime {

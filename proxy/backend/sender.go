@@ -19,6 +19,8 @@ type sender struct {
 	client *upstream.Client
 	loops  loopMarker
 
+	isProvider func() bool // see Backend.IsProvider
+
 	// Backend.loadCredentials replaces these when a file or a setting changes.
 	keys      atomic.Pointer[keyChoice]
 	adminKeys atomic.Pointer[credentials.Keys] // nil for none
@@ -36,6 +38,7 @@ func (s *sender) acceptedKey() *apiKey { return s.keys.Load().accepted.Load() }
 
 // sendWithKeys calls send with the outgoing header, and again for each further key while the engine answers 401. It returns the last answer.
 func (s *sender) sendWithKeys(header http.Header, send func(http.Header) (*http.Response, error)) (resp *http.Response, err error) {
+	header = s.filterRequestHeader(header)
 	s.keys.Load().try(refusesRequestKey, func(key *apiKey) int {
 		if resp != nil {
 			_ = resp.Body.Close()
@@ -43,6 +46,9 @@ func (s *sender) sendWithKeys(header http.Header, send func(http.Header) (*http.
 		resp, err = send(s.headerWithKey(header, key))
 		return statusOf(resp)
 	})
+	if resp != nil {
+		s.FilterResponseHeader(resp.Header)
+	}
 	return resp, err
 }
 
@@ -123,7 +129,7 @@ func (s *sender) PlainAddress() string { return s.client.PlainAddress() }
 
 // Outgoing returns the target and the header as Do would send them. It does not change header.
 func (s *sender) Outgoing(target string, header http.Header) (string, http.Header) {
-	return s.client.RequestURI(target), s.outgoingHeader(header)
+	return s.client.RequestURI(target), s.outgoingHeader(s.filterRequestHeader(header))
 }
 
 // outgoingHeader is the header as this backend is sent it: with the gateway's mark against
@@ -154,9 +160,9 @@ func (s *sender) headerWithKey(header http.Header, key *apiKey) http.Header {
 	return header
 }
 
-// clientSecrets are the headers that carry clients' credentials. A backend with a key of its own
-// has no use for them.
-var clientSecrets = [...]string{"Authorization", "X-Api-Key", "Api-Key", "Cookie"}
+// clientSecrets are the headers that carry clients' credentials, or name the account that those belong to. A backend with a
+// key of its own has no use for them.
+var clientSecrets = [...]string{"Authorization", "X-Api-Key", "Api-Key", "Cookie", "Openai-Organization", "Openai-Project"}
 
 // CountRunning returns how many of this node's requests the engine has not ended, of those that match accepts. match
 // must not call the backend.

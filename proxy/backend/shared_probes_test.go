@@ -301,7 +301,7 @@ func TestRanksAndAdaptersReachAllNodes(t *testing.T) {
 		c.await("ranks and adapters in use", 1300*time.Millisecond, c.nodes, func(n *probingNode) bool {
 			return n.facts.Ranks() == 2 && slices.Equal(n.load().LoRA, []string{"sql"})
 		})
-		c.await("the adapter", modelsInterval*11/10+leastModelsGap, c.nodes, func(n *probingNode) bool { return slices.Contains(n.modelNames(), "sql") })
+		c.await("the adapter", modelsInterval*11/10+leastModelsGap, c.nodes, func(n *probingNode) bool { return slices.Contains(n.ModelNames(), "sql") })
 		time.Sleep(10 * time.Second)
 		c.wantRates(map[string]float64{"/metrics": 1.1, "/v1/models": 0.25})
 		c.await("a recent list", 0, c.nodes, func(n *probingNode) bool { return time.Since(n.Inventory().ListedAt) < 7*time.Second })
@@ -395,7 +395,7 @@ func TestSuspicionAndARefusedModelNeedANodesOwnReadings(t *testing.T) {
 		n := c.nodes[15]
 		for range 12 {
 			n.ReportMissingModel("m")
-			c.await("its own list", 1200*time.Millisecond, c.nodes[15:], func(n *probingNode) bool { return len(n.modelNames()) == 1 })
+			c.await("its own list", 1200*time.Millisecond, c.nodes[15:], func(n *probingNode) bool { return len(n.ModelNames()) == 1 })
 		}
 	})
 }

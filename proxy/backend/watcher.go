@@ -296,7 +296,7 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 		w.pool.log.Debug("cannot read backend models", "backend", w.config.ID, "error", err)
 		w.modelsRetry = min(max(2*w.modelsRetry, downInterval), modelsSlow)
 		w.nextModels = time.Now().Add(timing.Jitter(w.modelsRetry))
-		if len(w.modelNames()) == 0 {
+		if len(w.ModelNames()) == 0 {
 			w.updateCondition(func(c *health.Condition, _ time.Time) { c.SetModelListError(err.Error()) })
 		}
 		return
@@ -334,12 +334,13 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 		w.pool.updateModels(w.Backend)
 	}
 	if names {
-		w.pool.log.Info("backend models changed", "backend", w.config.ID, "models", w.modelNames())
+		w.pool.log.Info("backend models changed", "backend", w.config.ID, "models", w.ModelNames())
 	}
 	w.shareModels()
 }
 
-func (b *Backend) modelNames() []string {
+// ModelNames returns the names that the backend serves. The list must not be changed.
+func (b *Backend) ModelNames() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.engine.models
@@ -506,7 +507,7 @@ func recycle(buf *bytes.Buffer) {
 // classifyProbe classifies the answer to a health check.
 func classifyProbe(status int, err error) (health.ProbeResult, error) {
 	switch {
-	case err == nil && status/100 == 2:
+	case err == nil && (status/100 == 2 || status == http.StatusTooManyRequests): // a rate limit shows a server that runs
 		return health.ProbeOK, nil
 	case err == nil && status == http.StatusServiceUnavailable:
 		return health.ProbeLoading, errors.New("health check answered 503: the engine is loading, paused or has failed")

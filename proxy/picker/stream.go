@@ -371,8 +371,10 @@ func (s *stream) Forward(to dataplane.Destination) error {
 	}
 	addresses := strings.Join(to.Addresses, ",")
 	to.Header.Set(destinationKey, addresses) // which replaces a client's own
-	for _, name := range dataPlaneHeaders {
-		to.Header[name] = s.request.header[name]
+	if !to.HidesClient {
+		for _, name := range dataPlaneHeaders {
+			to.Header[name] = s.request.header[name]
+		}
 	}
 	if to.Target != "" && to.Target != s.target {
 		to.Header[":path"] = []string{to.Target}

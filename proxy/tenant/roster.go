@@ -18,6 +18,8 @@ type Roster struct {
 	// levels has a bit for each level of importance that a tenant has. A lower class is more important, and within a class a tenant
 	// with a reserve comes first.
 	levels uint32
+	// saltsDiffer says that not all tenants have the same Tenant.CacheSalt.
+	saltsDiffer bool
 }
 
 // NewRoster returns the roster of tenants with different names.
@@ -27,6 +29,7 @@ func NewRoster(tenants []*Tenant) *Roster {
 		r.byName[t.Name] = t
 		r.names = append(r.names, t.Name)
 		r.levels |= 1 << t.level()
+		r.saltsDiffer = r.saltsDiffer || t.CacheSalt != tenants[0].CacheSalt
 		if t.ReservedPercent > 0 {
 			r.reserving = append(r.reserving, t)
 		}
@@ -34,21 +37,32 @@ func NewRoster(tenants []*Tenant) *Roster {
 	return r
 }
 
-// NeedsSalts reports whether the tenants that may use these models rely on cache salts: one has a salt in the keys file, or there are
-// several, and they don't share caches on purpose.
-func (r *Roster) NeedsSalts(models []string, shareCaches bool) bool {
-	users := 0
-	for _, name := range r.Names() {
-		t := r.Named(name)
-		if !slices.ContainsFunc(models, t.Allows) {
-			continue
-		}
-		users++
-		if t.CacheSalt != "" || users > 1 && !shareCaches {
+// KeepsApart reports whether any two tenants must not share a cache. shareCaches is the flag of that name.
+func (r *Roster) KeepsApart(shareCaches bool) bool {
+	return r != nil && (r.saltsDiffer || !shareCaches && len(r.names) > 1 && r.Named(r.names[0]).CacheSalt == "")
+}
+
+// KeepsApartAt is KeepsApart for the tenants that may use one of a backend's models, as allows says.
+func (r *Roster) KeepsApartAt(models []string, shareCaches bool, allows func(*Tenant, string) bool) bool {
+	if !r.KeepsApart(shareCaches) {
+		return false
+	}
+	var first *Tenant
+	for _, name := range r.names {
+		switch t := r.byName[name]; {
+		case !slices.ContainsFunc(models, func(model string) bool { return allows(t, model) }):
+		case first == nil:
+			first = t
+		case t.CacheSalt != first.CacheSalt, t.CacheSalt == "" && !shareCaches:
 			return true
 		}
 	}
 	return false
+}
+
+// OwnsFleet reports whether t is the only tenant, and may use all models. No other client needs protection from such a tenant.
+func (r *Roster) OwnsFleet(t *Tenant) bool {
+	return t != nil && len(r.Names()) == 1 && len(t.Models) == 0
 }
 
 // IsRanked reports whether the tenants differ in class or weight.

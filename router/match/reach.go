@@ -20,6 +20,8 @@ import (
 type Reach struct {
 	// Here is on the chosen backend, and Eligible on any that could take the request. With OnSlots, Eligible leaves the chosen one out.
 	Here, Eligible int64
+	// SentHere is what earlier requests have brought to the chosen backend, whether or not it still has that.
+	SentHere int64
 	// Mapped is the part of Eligible that the decision knew of. The map had dropped the rest.
 	Mapped int64
 	// Gone is on a backend that has restarted, or could not take the request.
@@ -76,6 +78,7 @@ func (f *reachFinder) find() Reach {
 	own := f.set.Facts[f.chosen].Number
 	mapped := int64(f.walk.Divergence * f.tables.BlockSize)
 	r := Reach{Here: f.held[f.chosen], Eligible: f.longest, Seen: max(f.longestSent, mapped, f.mark.Bytes)}
+	r.SentHere = max(f.mappedOnChosen, r.Here)
 	if r.Seen > f.longestSent && !f.req.PrefillLeg && !f.hasEligibleHolder() { // decode engines hold a prefill leg's blocks too
 		r.Gone = r.Seen
 	}
@@ -166,6 +169,9 @@ func (f *reachFinder) addGhosts(r *Reach, ghosts *blockmap.Ghosts, bytesOf func(
 		if fate == blockmap.Evicted && holder >= 0 && !f.set.Facts[holder].Mirrored { // without a mirror, blocks only expire
 			fate = blockmap.Unused
 		}
+		if holder == f.chosen {
+			r.SentHere = max(r.SentHere, bytes)
+		}
 		isHeld := fate == blockmap.Unused && holder >= 0 && f.keepsUnused(holder)
 		if bytes > r.Seen {
 			r.Seen = bytes
@@ -216,7 +222,7 @@ func (f *reachFinder) findPreviousTurn(r *Reach) {
 // extend moves the end of all places that reach as far as Seen.
 func (r *Reach) extend(bytes int64) {
 	seen := r.Seen
-	for _, field := range [...]*int64{&r.Here, &r.Mapped, &r.Eligible, &r.Gone, &r.Seen} {
+	for _, field := range [...]*int64{&r.Here, &r.SentHere, &r.Mapped, &r.Eligible, &r.Gone, &r.Seen} {
 		if *field >= seen {
 			*field = bytes
 		}

@@ -189,7 +189,7 @@ func (f *poolAdapter) SetRoleWaits(w fleetsync.RoleWaits) { f.pool.SetRoleWaits(
 // toPeer returns the settings that pass between nodes. Keys and the names of files never do.
 func toPeer(c *backend.Config) fleetsync.Backend {
 	return fleetsync.Backend{
-		ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens, Slots: c.Slots,
+		ID: c.ID, URL: c.URL, Kind: c.Kind, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens, Slots: c.Slots,
 		Zone: c.Zone, Group: c.Group, Lockstep: c.Lockstep, Events: c.Events,
 		ServerName: c.ServerName, InsecureSkipVerify: c.InsecureSkipVerify,
 		BackendRole: fleetsync.BackendRole{Role: c.Role, KVTransfer: c.KVTransfer, BootstrapPort: c.BootstrapPort},
@@ -200,7 +200,7 @@ func toPeer(c *backend.Config) fleetsync.Backend {
 // fromPeer is the reverse of toPeer. A backend that the peer drains begins drained.
 func fromPeer(b *fleetsync.Backend) backend.Config {
 	return backend.Config{
-		ID: b.ID, URL: b.URL, Models: b.Models, Weight: b.Weight, CacheTokens: b.CacheTokens, Slots: b.Slots,
+		ID: b.ID, URL: b.URL, Kind: b.Kind, Models: b.Models, Weight: b.Weight, CacheTokens: b.CacheTokens, Slots: b.Slots,
 		Zone: b.Zone, Group: b.Group, Lockstep: b.Lockstep, Events: b.Events,
 		ServerName: b.ServerName, InsecureSkipVerify: b.InsecureSkipVerify,
 		Role: b.Role, KVTransfer: b.KVTransfer, BootstrapPort: b.BootstrapPort,
@@ -212,6 +212,7 @@ func fromPeer(b *fleetsync.Backend) backend.Config {
 type ListedBackend struct {
 	ID          string   `json:"id"`
 	URL         string   `json:"url"`
+	Kind        string   `json:"kind,omitempty"`
 	Weight      float64  `json:"weight,omitempty"`
 	Models      []string `json:"models,omitempty"`
 	CacheTokens int      `json:"cache_tokens,omitempty"`
@@ -236,7 +237,7 @@ type ListedBackend struct {
 
 func listedBackend(c *backend.Config) ListedBackend {
 	return ListedBackend{
-		ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens, Slots: c.Slots,
+		ID: c.ID, URL: c.URL, Kind: c.Kind, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens, Slots: c.Slots,
 		Zone: c.Zone, Group: c.Group, Lockstep: c.Lockstep, Events: c.Events,
 		ServerName: c.ServerName, InsecureSkipVerify: c.InsecureSkipVerify,
 		Role: c.Role, KVTransfer: c.KVTransfer, BootstrapPort: c.BootstrapPort,
@@ -254,6 +255,9 @@ func digestOfBackends(list []ListedBackend) string {
 			b.ID, b.URL, b.Weight, b.Models, b.CacheTokens, b.Slots, b.Zone, b.Group, b.Role)
 		if b.Lockstep != "" {
 			text += " Lockstep:" + b.Lockstep
+		}
+		if b.Kind != "" {
+			text += " Kind:" + b.Kind
 		}
 		entries[i] = "{" + text + "}"
 	}

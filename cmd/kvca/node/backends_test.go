@@ -91,7 +91,7 @@ func TestDigestOfBackendsIsThatOfEarlierReleases(t *testing.T) {
 
 func TestLearnedBackendFollowsItsSourceBackAndForth(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
-		const tuned = "weight: 3, models: [sim, other], cache_tokens: 5000, slots: 7, zone: west, group: next, lockstep: ranks, " +
+		const tuned = "kind: engine, weight: 3, models: [sim, other], cache_tokens: 5000, slots: 7, zone: west, group: next, lockstep: ranks, " +
 			"role: prefill, kv_transfer: sglang, bootstrap_port: 9000"
 		f.addEngines(engine.Profile8B, "old", "new")
 		source := f.start("backend: [{id: gpu, url: $old}]")

@@ -3,7 +3,6 @@ package bodyfilter
 import (
 	"bytes"
 	"encoding/json"
-	"fmt"
 	"slices"
 
 	"kvca/state/cbr"
@@ -11,6 +10,9 @@ import (
 
 // maxRewrites bounds the values that are replaced in one body, since each may grow.
 const maxRewrites = 1 << 16
+
+// CodeTooManyIDs is the Error.Code of a body with more than maxRewrites such values.
+const CodeTooManyIDs = "too_many_ids"
 
 // Apply returns a short text as the rules want it: body itself where they change nothing, else a new one. refused and the error
 // are those of Draft.Collect.
@@ -118,17 +120,18 @@ func (c *collector) member(r *Rules, k *key, o *object) (keep, ok bool) {
 	case a.within == nil:
 		return true, c.value()
 	}
-	ok = c.change(&a)
+	ok = c.change(&a, false)
 	if c.refused == "*" { // that names no member
 		c.refused = a.rule
 	}
 	return true, ok
 }
 
-// change moves past a value, and rewrites it or applies rules within it. It does that for each element of a list.
-func (c *collector) change(a *action) bool {
+// change moves past a value, and rewrites it or applies rules within it. It does that for each element of a list. A list inside
+// a list is rewritten as one value, since it may have no element at all.
+func (c *collector) change(a *action, isElement bool) bool {
 	switch {
-	case c.isAt('['):
+	case c.isAt('[') && (a.rewrite == nil || !isElement):
 		if !c.enter() {
 			return false
 		}
@@ -136,7 +139,7 @@ func (c *collector) change(a *action) bool {
 			c.skipFlatList()
 		}
 		for more := !c.isAt(']'); more; more = c.comma() {
-			if !c.change(a) {
+			if !c.change(a, true) {
 				return false
 			}
 		}
@@ -160,7 +163,7 @@ func (c *collector) skipFlatList() {
 func (c *collector) rewrite(w *Rewrite) bool {
 	start := c.pos
 	if c.rewrites++; c.rewrites > maxRewrites {
-		return c.fail(cbr.CodeInvalidJSON, fmt.Sprintf("at most %d ids and salts", maxRewrites))
+		return c.fail(CodeTooManyIDs, "")
 	}
 	if !c.value() {
 		return false

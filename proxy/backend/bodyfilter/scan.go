@@ -15,6 +15,9 @@ type Error struct {
 }
 
 func (e *Error) Error() string {
+	if e.Code == CodeTooManyIDs {
+		return fmt.Sprintf("the request has more than %d media uuids, request ids and cache salts: split it into smaller requests", maxRewrites)
+	}
 	return fmt.Sprintf("the request body is ambiguous or malformed: expected %s at byte %d; send one JSON object in UTF-8", e.Want, e.Offset)
 }
 

@@ -17,7 +17,7 @@ type Steering struct {
 
 // The values of Steering.Mode.
 const (
-	// SteeringAuto keeps a tenant within its own request. Without tenants it is SteeringPass.
+	// SteeringAuto keeps a tenant within its own request. It is SteeringPass where there is nobody to protect from the client.
 	SteeringAuto = "auto"
 	// SteeringPass leaves everything to the engine.
 	SteeringPass = "pass"
@@ -61,14 +61,24 @@ func SteeringFields() []string {
 	return slices.Concat(placementFields, privilegedFields, extensionFields, answerFields, []string{keepAliveField})
 }
 
-// Restricts reports whether Rules and StripHeaders apply to an untrusted client.
-func (s Steering) Restricts(isTenant bool) bool {
-	return s.Mode == SteeringStrip || s.Mode == SteeringRefuse || isTenant && s.Mode != SteeringPass
+// PlacementFields lists the built-in members that say where and when an engine computes a request, and leave the response as it is.
+func PlacementFields() []string { return slices.Concat(placementFields, []string{keepAliveField}) }
+
+// Restricts reports whether Rules and StripHeaders apply to an untrusted client. ownsFleet says that the client belongs to the only
+// tenant, which may use all models.
+func (s Steering) Restricts(isTenant, ownsFleet bool) bool {
+	switch s.Mode {
+	case SteeringStrip, SteeringRefuse:
+		return true
+	case SteeringPass:
+		return false
+	}
+	return isTenant && (!ownsFleet || len(s.Fields) > 0)
 }
 
 // Rules returns the rules for a restricted client's body. They remove no built-in member that shapes the answer.
 func (s Steering) Rules() Rules {
-	r := Rules{Strip: slices.Concat(placementFields, []string{keepAliveField})}
+	r := Rules{Strip: PlacementFields()}
 	switch s.Mode {
 	case SteeringRefuse:
 		r.Refuse = slices.Concat(placementFields, privilegedFields, extensionFields, answerFields, s.Fields)

@@ -54,8 +54,11 @@ type Dialect struct {
 	ContextAdvice string
 	// metricsFlag switches its metrics on, and cachedTokensFlag the count of cached tokens in its answers.
 	metricsFlag, cachedTokensFlag string
-	// TakesCacheSalt says that it refuses no cache_salt at the APIs that generate text.
-	TakesCacheSalt bool
+	// UsesCacheSalt says that requests with different values of cache_salt share nothing in its cache. An unknown engine
+	// has neither this nor IgnoresCacheSalt.
+	UsesCacheSalt bool
+	// CacheSwitch is the field of a request whose value false makes it compute the whole prompt; "" for none.
+	CacheSwitch string
 	// IgnoresCacheSalt says that requests with different values of cache_salt share its cache. SaltScope is a phrase that says
 	// for which requests, and is "" for all.
 	IgnoresCacheSalt bool
@@ -242,8 +245,10 @@ func (d *Dialect) owns(c ModelCard) bool {
 // CountsIfAsked reports whether the engine is known to take stream_options.include_usage at a path, and to need it.
 func (d *Dialect) CountsIfAsked(path string) bool { return slices.Contains(d.usagePaths, path) }
 
-// RefusesCacheSalt reports whether a request with the member cache_salt fails at a path.
-func (d *Dialect) RefusesCacheSalt(path string) bool { return slices.Contains(d.refusesSaltAt, path) }
+// RejectsField reports whether a request with a field that the gateway adds is known to fail at a path.
+func (d *Dialect) RejectsField(field, path string) bool {
+	return field == "cache_salt" && slices.Contains(d.refusesSaltAt, path)
+}
 
 // IgnoresAdapter reports whether the engine answers from the base model at a path, although the request names an adapter: as its
 // model, in the member lora_path, or in both. An unknown engine may apply either, and so may one that wraps others.
@@ -424,6 +429,23 @@ const (
 	MooncakeConnector
 	NIXLConnector
 )
+
+// SaltlessStore is a KV store behind an engine that finds a prompt by its tokens alone, whatever its cache salt is.
+type SaltlessStore uint8
+
+// The stores that vLLM's metrics show.
+const (
+	NoSaltlessStore SaltlessStore = iota
+	// LMCache is LMCacheConnectorV1, which runs inside vLLM. LMCache's own server does use salts.
+	LMCache
+	// HF3FS is the connector for DeepSeek's 3FS.
+	HF3FS
+)
+
+// LMCacheTag is a field of kv_transfer_params that LMCache makes a part of its keys.
+const LMCacheTag = "lmcache.tag.tenant"
+
+func (s SaltlessStore) String() string { return [...]string{"", "LMCache", "3FS"}[s] }
 
 // WithTransfer returns the dialect of the engine that has only this protocol, or else d. A protocol in a
 // backend's configuration thereby names an engine that its model list hides.

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -192,4 +193,17 @@ func SaysNoModel(body []byte, model string) bool {
 	return slices.ContainsFunc([]string{"`", "'", `"`}, func(quote string) bool {
 		return model != "" && strings.Contains(r.Message, quote+model+quote)
 	})
+}
+
+// quotedValue follows a field's name in a copy of the request or among the error's own fields, as JSON or as Python prints it.
+var quotedValue = regexp.MustCompile(`^\\*["']: ?\\*["']`)
+
+// BlamesField reports whether an error with the status 400 or 422 complains about a field of the request whose value is a string.
+// An error that only quotes the request does not.
+func BlamesField(status int, text []byte, field string) bool {
+	if status != http.StatusBadRequest && status != http.StatusUnprocessableEntity {
+		return false
+	}
+	behindName := bytes.Split(text, []byte(field))[1:]
+	return slices.ContainsFunc(behindName, func(rest []byte) bool { return !quotedValue.Match(rest) })
 }

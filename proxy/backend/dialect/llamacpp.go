@@ -21,6 +21,7 @@ var llamaCpp = &Dialect{
 
 	metricsFlag:      "--metrics",
 	IgnoresCacheSalt: true,
+	CacheSwitch:      "cache_prompt",
 
 	modelMetricsPaths: llamaMetricsPaths,
 

@@ -11,7 +11,7 @@ import (
 
 // LoadFormat names what AppendLoad writes. Raise it when Load gains a field or one changes its meaning: a node must not take the
 // zeros of another release for the engine's word.
-const LoadFormat = 4
+const LoadFormat = 5
 
 var errBadLoad = errors.New("the load is cut off, or a figure is out of bounds")
 
@@ -54,6 +54,7 @@ func AppendLoad(b []byte, l *Load) []byte {
 	}
 	b = binary.AppendUvarint(b, flags)
 	b = binary.AppendUvarint(b, uint64(l.Connector))
+	b = binary.AppendUvarint(b, uint64(l.SaltlessStore))
 	var name string
 	if l.Dialect != nil {
 		name = l.Dialect.Name
@@ -100,6 +101,7 @@ func ReadLoad(b []byte) (Load, error) {
 		*v = flags&(1<<i) != 0
 	}
 	l.Connector = Connector(r.number(uint64(NIXLConnector)))
+	l.SaltlessStore = SaltlessStore(r.number(uint64(HF3FS)))
 	if name := r.text(); name != "" {
 		l.Dialect = Named(name)
 	}

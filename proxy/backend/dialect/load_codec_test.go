@@ -8,7 +8,7 @@ import (
 
 // fullLoad has a different value in every field, so that one which the encoding lacks or mixes up fails a test.
 func fullLoad(t testing.TB) Load {
-	load := Load{Dialect: vllm, LoRA: []string{"a", "b"}, RankRequests: RankValues{2: 0, 3: 7}, RankSteps: RankValues{2: 90.5, 3: 0}, Connector: NIXLConnector, isCacheDerived: true}
+	load := Load{Dialect: vllm, LoRA: []string{"a", "b"}, RankRequests: RankValues{2: 0, 3: 7}, RankSteps: RankValues{2: 90.5, 3: 0}, Connector: NIXLConnector, SaltlessStore: HF3FS, isCacheDerived: true}
 	n := 0
 	var fill func(name string, v reflect.Value)
 	fill = func(name string, v reflect.Value) {

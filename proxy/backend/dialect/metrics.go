@@ -38,6 +38,7 @@ type Load struct {
 	Work           float64 // tokens or requests ever processed: falls only at a restart
 	Asleep         bool    // its weights are not in use: requests wait until it is woken
 	Connector      Connector
+	SaltlessStore  SaltlessStore
 	// CountsSteps says that Work or KVUsage changes with every step of the scheduler, as vLLM's do.
 	CountsSteps bool
 	// RankRequests are the running and waiting requests of each rank; nil for a single rank.

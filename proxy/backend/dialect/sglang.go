@@ -31,7 +31,7 @@ var sglang = &Dialect{
 	// With SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION=false, /health answers without asking the scheduler.
 	TestRequest: &TestRequest{Path: "/health_generate"},
 
-	TakesCacheSalt: true,
+	UsesCacheSalt: true,
 	// As of 1.0.1. Elsewhere it answers from the base model.
 	adapterPaths: []string{
 		"/v1/chat/completions", "/v1/completions", "/v1/messages", "/v1/embeddings", "/v2/embed", "/v1/score", "/v1/decisions", "/v1/systemone",
@@ -128,9 +128,9 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 	if len(info.Schedulers) > 0 {
 		slots = min(int(info.Schedulers[0].Slots)*max(ranks, 1), MaxSlots)
 	}
-	var ignoresSaltAt []string
+	ignoresSaltAt := []string{"/v1/embeddings", "/v1/classify", "/classify", "/v1/score", "/v1/rerank"}
 	if info.Frontend == "rust" { // as of 1.0.1
-		ignoresSaltAt = []string{"/v1/completions"}
+		ignoresSaltAt = append(ignoresSaltAt, "/v1/completions")
 	}
 	return Properties{
 		IgnoresSaltAt:  ignoresSaltAt,

@@ -25,7 +25,7 @@ var vllm = &Dialect{
 	WeightsPath:        "/weight_info",
 	KeepsCacheAtUpdate: true,
 
-	TakesCacheSalt: true,
+	UsesCacheSalt:  true,
 	readProperties: readVLLMProperties,
 
 	MayBeNIM:       true,
@@ -317,10 +317,16 @@ func readVLLMConnector(s *scraper, name []byte) {
 		s.load.Connector = NIXLConnector
 	case has("vllm:mooncake_xfer_"), has("vllm:mooncake_num_"): // Mooncake's store, which splits nothing, has other metrics
 		s.load.Connector = max(s.load.Connector, MooncakeConnector)
-	case has("vllm:kv_offload"), has("vllm:simple_kv_offload"), has("lmcache:"):
+	case has("vllm:kv_offload"), has("vllm:simple_kv_offload"), has("vllm:lmcache_mp_"):
 		s.noteTierConnector()
-	case has("vllm:mooncake_"), has("vllm:hf3fs_"):
+	case has("lmcache:"):
+		s.noteTierConnector()
+		s.load.SaltlessStore = max(s.load.SaltlessStore, LMCache)
+	case has("vllm:mooncake_"):
 		s.load.Connector = max(s.load.Connector, OtherConnector)
+	case has("vllm:hf3fs_"):
+		s.load.Connector = max(s.load.Connector, OtherConnector)
+		s.load.SaltlessStore = HF3FS
 	}
 }
 

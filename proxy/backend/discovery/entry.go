@@ -28,6 +28,7 @@ func (e *entry) fields() []entryField {
 	return []entryField{
 		{"id", scalar(&c.ID, asText)},
 		{"url", scalar(&c.URL, asText)},
+		{"kind", scalar(&c.Kind, asWord)},
 		{"weight", scalar(&c.Weight, readWeight)},
 		{"models", e.setModels},
 		{"cache_tokens", scalar(&c.CacheTokens, readCacheTokens)},

@@ -40,4 +40,6 @@ type Destination struct {
 	Target string
 	Header http.Header
 	Body   []byte
+	// HidesClient says that the data plane's own headers about the client are removed too.
+	HidesClient bool
 }

@@ -170,12 +170,9 @@ func (o *Outcome) RefusesServiceTier() bool {
 	return o.isInvalid() && bytes.Contains(o.errorText(), []byte("service_tier"))
 }
 
-// quotedCacheSalt matches the member in a quotation of the request, in JSON or in Python's form.
-var quotedCacheSalt = regexp.MustCompile(`cache_salt\\*["']: ?\\*["']`)
-
-// RefusesCacheSalt reports whether a 400 or 422 speaks of the member cache_salt. One that only quotes the request does not.
-func (o *Outcome) RefusesCacheSalt() bool {
-	return o.isInvalid() && bytes.Contains(quotedCacheSalt.ReplaceAll(o.errorText(), nil), []byte("cache_salt"))
+// BlamesField reports whether the engine's error complains about a field of the request. See dialect.BlamesField.
+func (o *Outcome) BlamesField(field string) bool {
+	return o.isInvalid() && dialect.BlamesField(o.Status(), o.errorText(), field)
 }
 
 func (o *Outcome) isInvalid() bool {

@@ -135,6 +135,7 @@ func (f *Reporter) noteResponseID(id string) {
 		f.Call.Env.Responses.Put(id, "", f.Call.Caller.Name())
 		return
 	}
+	f.Prompt.ShareOwner(id, f.Reservation.Ticket.Backend)
 	f.Call.Env.Responses.Put(id, f.Reservation.Ticket.Backend.ID, f.Call.Caller.Name())
 	f.Reservation.Ticket.NameResponse(prompt.ResponseKey(f.Call.Config.Key, id))
 	if f.Prompt.Parsed.Background && f.Call.Client.Endpoint.Computes {
@@ -335,6 +336,10 @@ const RefusedKeyTime = 10 * time.Second
 func (f *Reporter) NoteRefusal(o *attempt.Outcome) {
 	o.Unfit = o.Unfit || o.Response != nil && f.reportUnfit(o.Source, o.Response)
 	f.noteDefect(o)
+	isRejection := o.Status()/100 == 4 && !o.Unfit && o.Cause != dialect.TooLong && f.Call.Client.Endpoint.Computes
+	if isRejection && (f.Prompt.FallbackFor() != "" || o.Source.IsProvider()) {
+		o.Source.ReportRejection(o.Status())
+	}
 }
 
 func (f *Reporter) reportUnfit(b *backend.Backend, resp *http.Response) bool {

@@ -24,8 +24,7 @@ type Caller struct {
 	HasKey  bool           // a key was checked; false for the anonymous tenant
 	Trusted bool           // it may steer engines and set its own priority
 
-	// AddedSalt says that the body's cache_salt is the tenant's alone: the client has sent none.
-	AddedSalt bool
+	AddedFields AddedFields
 
 	// UserKey is a keyed hash of the end user's name, the same at all nodes; 0 if the request names none.
 	UserKey uint64
@@ -38,6 +37,8 @@ type Caller struct {
 	// Subprotocols are those of a WebSocket, keys included.
 	Subprotocols []string
 
+	// ownsFleet is as in tenant.Roster.OwnsFleet.
+	ownsFleet bool
 	// isNamed says that a trusted proxy has named the tenant.
 	isNamed bool
 	// sentKeys has the values of KeyHeaders, to check them again.

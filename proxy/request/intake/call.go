@@ -137,6 +137,7 @@ func (call *Call) CheckAccess() error {
 	if err := call.Caller.authenticate(c, call.Env); err != nil {
 		return err
 	}
+	call.Caller.ownsFleet = call.Env.Roster().OwnsFleet(call.Caller.Tenant)
 	return c.checkOrigin(&call.Caller)
 }
 
@@ -231,6 +232,8 @@ type Record struct {
 	InheritsSide bool
 	// LostTokens is what a change of the conversation's tools or system text has cost in cached tokens.
 	LostTokens int64
+	// OwnPrefix limits the cached tokens that the tenant may learn of. It is nil unless other tenants share the backend's cache.
+	OwnPrefix *ticket.OwnPrefix
 	// WasCut says that the engine has shortened the prompt to fit its context.
 	WasCut bool
 	// SplitObstacle names what has kept the request from its model's prefill engines, such as "the member n", or is "".
@@ -258,6 +261,9 @@ func (r *Record) usedTokens() tenant.Tokens {
 	used := tenant.Tokens{Total: r.Tokens(), Cached: r.CachedTokens}
 	if d := r.Decision; used.Cached < 0 && d != nil && d.ChainBlocks > 0 {
 		used.Cached = observe.MatchedTokens(r.PromptTokens, int64(d.MatchedBlocks), int64(d.ChainBlocks))
+	}
+	if r.OwnPrefix != nil { // the tenant can read its remaining limit
+		used.Cached = min(used.Cached, r.OwnPrefix.Tokens(r.PromptTokens))
 	}
 	return used
 }

@@ -16,7 +16,7 @@ import (
 
 // IsRestricted reports whether the caller may not steer engines, or act on more than its own request.
 func (cl *Caller) IsRestricted(cfg *setup.ActiveConfig) bool {
-	return !cl.Trusted && cfg.Steering.Restricts(cl.Tenant != nil)
+	return !cl.Trusted && cfg.Steering.Restricts(cl.Tenant != nil, cl.ownsFleet)
 }
 
 // UnloadsModel reports whether the call is that of `ollama stop`.

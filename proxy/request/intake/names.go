@@ -9,7 +9,10 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/dchest/siphash"
+
 	"kvca/internal/headers"
+	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
 	"kvca/proxy/request/stored"
 	"kvca/state/cbr"
@@ -57,6 +60,40 @@ func (call *Call) HasSalt() bool {
 	return t != nil && (t.CacheSalt != "" || !call.Config.ShareCaches)
 }
 
+// IsKeptApart reports whether the caller is a tenant of a gateway whose tenants don't all share one cache.
+func (call *Call) IsKeptApart() bool {
+	return call.Caller.Tenant != nil && call.Env.Roster().KeepsApart(call.Config.ShareCaches)
+}
+
+// SharesBackend reports whether tenants that must not share a cache may use the backend.
+func (call *Call) SharesBackend(b *backend.Backend) bool {
+	return call.Env.Roster().KeepsApartAt(b.ModelNames(), call.Config.ShareCaches, call.Env.Allows)
+}
+
+// ChainKey returns the key for hashing the prompt's blocks. Where the body can't carry the tenant's salt, the key has the salt instead.
+// So the router never takes one tenant's prompt for another's.
+func (call *Call) ChainKey() chain.Key {
+	key := call.Config.Key
+	if !call.Client.Endpoint.AcceptsCacheSalt() && call.HasSalt() && call.IsKeptApart() {
+		key.K0 = siphash.Hash(key.K0, key.K1, []byte(call.tenantSalt()))
+	}
+	return key
+}
+
+// CacheTag returns a body's cache salt as 32 hex digits, which are safe in the keys and file names of any KV store.
+func (call *Call) CacheTag(salt string) string {
+	return namespace{key: call.Config.Key, isSalt: true}.name([]byte(salt))
+}
+
+// AddedFields has the names of the fields that the gateway has added to a body, and that the client has not asked for. An unused
+// entry is "". An engine that rejects such a field gets the request without it.
+type AddedFields [2]string
+
+const (
+	addedSalt = iota
+	addedResponseID
+)
+
 // vLLM refuses a salt that is longer than maxSaltLength, or has one of notInSalt.
 const (
 	maxSaltLength = 128
@@ -69,7 +106,7 @@ func (call *Call) tenantSalt() string {
 	case salt == "":
 		return call.namespace().name([]byte("cache salt"))
 	case len(salt) > maxSaltLength || strings.ContainsAny(salt, notInSalt):
-		return namespace{key: call.Config.Key, isSalt: true}.name([]byte(salt))
+		return call.CacheTag(salt)
 	default:
 		return salt
 	}
@@ -79,7 +116,7 @@ func (call *Call) tenantSalt() string {
 func (call *Call) saltRule() bodyfilter.Rewrite {
 	salts := namespace{key: call.Config.Key, owner: call.tenantSalt(), isSalt: true}
 	rule := bodyfilter.Rewrite{Name: "cache_salt", To: func(own []byte) []byte {
-		call.Caller.AddedSalt = false
+		call.Caller.AddedFields[addedSalt] = ""
 		return salts.rename(own)
 	}}
 	switch inHeader := headers.First(call.Client.Request.Header, saltHeader); {
@@ -88,7 +125,7 @@ func (call *Call) saltRule() bodyfilter.Rewrite {
 		rule.Default = salts.name([]byte(inHeader))
 	default:
 		rule.Default = salts.owner
-		call.Caller.AddedSalt = true
+		call.Caller.AddedFields[addedSalt] = "cache_salt"
 	}
 	return rule
 }
@@ -99,13 +136,28 @@ func (call *Call) addTenantNames(rules *bodyfilter.Rules) {
 	if call.HasSalt() {
 		rules.Rewrite = append(rules.Rewrite, call.saltRule())
 	}
-	// Only parts are renamed. A uuid in a tool's schema, in its arguments or in a document belongs to the prompt.
-	part := &bodyfilter.Rules{Rewrite: []bodyfilter.Rewrite{{Name: "uuid", To: call.namespace().rename}}}
-	message := &bodyfilter.Rules{Within: []bodyfilter.Within{{Name: "content", Rules: part}, {Name: "output", Rules: part}}}
-	rules.Within = append(rules.Within, bodyfilter.Within{Name: "content_parts", Rules: part}, bodyfilter.Within{Name: "*", Rules: message})
+	call.addUUIDRules(rules)
 	// The engine stores the response under this id, from which any node can tell the tenant that owns it.
 	if call.Client.Endpoint.CBR == cbr.Responses {
 		rules.Set = append(rules.Set, bodyfilter.Member{Name: "request_id", Value: stored.NewID(call.Config.Key, call.Caller.Name())})
+		call.Caller.AddedFields[addedResponseID] = "request_id"
+	}
+}
+
+// scoringInputs are the fields in which vLLM's score and rerank APIs take content parts.
+var scoringInputs = []string{"query", "queries", "documents", "items", "text_1", "text_2", "data_1", "data_2"}
+
+// addUUIDRules renames the uuid of each content part, under which vLLM caches media. A uuid anywhere else belongs to the prompt, as
+// in a tool's arguments, a chat's documents or a template's arguments.
+func (call *Call) addUUIDRules(rules *bodyfilter.Rules) {
+	part := &bodyfilter.Rules{Rewrite: []bodyfilter.Rewrite{{Name: "uuid", To: call.namespace().rename}}}
+	message := &bodyfilter.Rules{Within: []bodyfilter.Within{{Name: "content", Rules: part}, {Name: "output", Rules: part}}}
+	rules.Within = append(rules.Within,
+		bodyfilter.Within{Name: "messages", Rules: message}, bodyfilter.Within{Name: "input", Rules: message}, bodyfilter.Within{Name: "content_parts", Rules: part})
+	if e := call.Client.Endpoint; e.PromptOnly || e.Custom && e.AcceptsCacheSalt() {
+		for _, name := range scoringInputs {
+			rules.Within = append(rules.Within, bodyfilter.Within{Name: name, Rules: message})
+		}
 	}
 }
 

@@ -184,7 +184,7 @@ func (r *reader) pinStoredResponse() error {
 	if err := r.checkLimits(); err != nil { // a search is work for the backends
 		return err
 	}
-	if !r.Call.Config.ShareResponses && r.Call.Caller.Tenant != nil && !r.Call.Env.Responses.Owns(r.Call.Config.Key, r.Call.Caller.Name(), id) {
+	if !r.Call.Config.ShareResponses && r.Call.Caller.Tenant != nil && !r.ownsResponse(id) {
 		return stored.NotFound(id, param)
 	}
 	b, err := r.Call.Env.Responses.Find(r.client.Request.Context(), stored.Query{ID: id, Tenant: r.Call.Caller.Name(), Among: r.Backends, Header: r.client.SearchHeader()})
@@ -201,6 +201,28 @@ func (r *reader) pinStoredResponse() error {
 	r.Backends, r.Request.Pin = []*fleet.Backend{b}, b
 	r.Request.PreviousResponse = ResponseKey(r.Call.Config.Key, id)
 	return nil
+}
+
+// ownsResponse reports whether the caller's tenant has made a stored response, through any node.
+func (p *Prompt) ownsResponse(id string) bool {
+	c := p.Call
+	if c.Env.Responses.Owns(c.Config.Key, c.Caller.Name(), id) {
+		return true
+	}
+	_, isShared := c.Env.Router.FindNote(p.ownerNote(id))
+	return isShared
+}
+
+// ShareOwner tells the other nodes that the caller's tenant has made a response at b, unless the id itself shows that. A provider
+// chooses its own ids.
+func (p *Prompt) ShareOwner(id string, b *fleet.Backend) {
+	if p.Call.Caller.Tenant != nil && !p.ownsResponse(id) {
+		p.Call.Env.Router.PutNote(p.ownerNote(id), b)
+	}
+}
+
+func (p *Prompt) ownerNote(id string) uint64 {
+	return keyHasher(p.Call.Config.Key).with([]byte("owner")).with([]byte(p.Call.Caller.Name())).with([]byte(id)).K0
 }
 
 // ResponseKey is the key under which the router remembers the rank of a stored response.

@@ -362,7 +362,7 @@ func (r *reader) parse() (cbr.Request, error) {
 		return cbr.Request{}, err
 	}
 	defer r.body.ReleaseCopies()
-	r.Hasher.Reset(r.client.Config.Key, r.blockSize)
+	r.Hasher.Reset(r.Call.ChainKey(), r.blockSize)
 	parsed, err := r.parser.encoder.Encode(r.client.Endpoint.CBR, r.body.Data, r.parser.resolve, r.Hasher)
 	r.parser.outline = r.parser.encoder.TakeOutline()
 	r.body.Long = r.parser.encoder.LongValues()

@@ -97,17 +97,17 @@ func (c *Responder) copyBody(t *Try) error {
 func (c *Responder) sendChunk(t *Try, out *clientWriter) error {
 	a := t.Outcome.Answer
 	t.Feedback.NoteChunk(&a.Scanner)
-	err := c.sendPiece(a, out)
+	err := c.sendPiece(t, out)
 	if err != nil || !a.Suspended() {
 		return err
 	}
 	t.Judge()
-	return c.sendPiece(a, out)
+	return c.sendPiece(t, out)
 }
 
 // sendPiece sends what the client may have. Keep-alives may come between a stream's events.
-func (c *Responder) sendPiece(a *answer.Reader, out *clientWriter) error {
-	piece := a.Take()
+func (c *Responder) sendPiece(t *Try, out *clientWriter) error {
+	a, piece := t.Outcome.Answer, t.Take()
 	if len(piece) == 0 {
 		return nil
 	}
@@ -147,7 +147,9 @@ func (t *Try) SetAnswerHeader(from http.Header, stream bool) {
 	t.setRoutingHeaders(c.Header)
 	if stream {
 		c.Header[nginxBufferingHeader] = []string{"no"}
-		delete(c.Header, "Content-Length") // keep-alives or an error event may be added
+	}
+	if stream || t.countLimit != nil { // keep-alives or an error event may be added, or counts changed
+		delete(c.Header, "Content-Length")
 	}
 }
 

@@ -13,10 +13,8 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
 	"kvca/proxy/backend/dialect"
-	"kvca/proxy/backend/kvtransfer"
 	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/answer"
-	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/attempt"
 	"kvca/proxy/request/booking"
 	"kvca/proxy/request/feedback"
@@ -47,12 +45,15 @@ type Try struct {
 	sentAt     time.Time
 	hasID      bool // the attempt has a request id of the gateway's
 	askedUsage bool // the gateway has asked for the stream's usage
-	sentSalt   bool // the body has a cache salt that the gateway has added
+
+	addedFields intake.AddedFields // those that the backend gets
+	countLimit  *answer.CountLimit // nil unless tenants share the backend's cache
 }
 
 // Open begins an attempt in a value that is zero or closed. The caller must close the try.
 func (t *Try) Open(f feedback.Reporter) {
 	*t = Try{Call: f.Call, Prompt: f.Prompt, Reservation: f.Reservation, past: f.Past, Feedback: f}
+	t.Call.Record.OwnPrefix = nil
 	t.setEnd(attempt.Open)
 }
 
@@ -63,7 +64,7 @@ func (t *Try) Close() { t.Outcome.Close() }
 func (t *Try) Result() retry.Result {
 	return retry.Result{
 		Prompt: t.Prompt, Ticket: t.Reservation.Ticket, Outcome: &t.Outcome, End: t.End, Recovery: t.recovery, SentAt: t.sentAt,
-		HadRank: t.Reservation.NamedRank(), HadID: t.hasID, AskedUsage: t.askedUsage, SentSalt: t.sentSalt,
+		HadRank: t.Reservation.NamedRank(), HadID: t.hasID, AskedUsage: t.askedUsage, AddedFields: t.addedFields,
 	}
 }
 
@@ -196,7 +197,7 @@ func (t *Try) sendWhole(ctx context.Context) {
 		o.Response, o.Err = b.Upgrade(ctx, t.Prompt.Target(), out.Header)
 	case t.Call.Client.Endpoint.HasResponseID && t.Call.Client.Request.Method != http.MethodGet: // it cancels or deletes a response
 		o.Response, o.Err = b.DoCommand(ctx, t.Call.Client.Request.Method, t.Prompt.Target(), out.Header, out.Body.Data)
-	case t.Call.Caller.Trusted && b.Guarded() && t.Call.Client.Request.Method == http.MethodPost && kvtransfer.HasFields(out.Body):
+	case b.Guarded() && t.Call.Client.Request.Method == http.MethodPost && t.hasOwnTransfer():
 		// The client's own transfer parameters work only once, so the request is not retried if it may have reached the engine.
 		o.Response, o.Err = b.PostOnce(ctx, t.Prompt.Target(), out.Header, out.Body.Data)
 		o.Spent = upstream.Classify(o.Err, 0) != upstream.ConnectFailure
@@ -317,6 +318,7 @@ func (s *Sender) sendPair(ctx context.Context, t *Try) attempt.Recovery {
 		}
 		return attempt.SendWhole()
 	}
+	t.separateLegs()
 	t.CountAttempt()
 	pair := s.splitter.NewPair(transfer, out)
 	defer pair.Close()
@@ -380,32 +382,14 @@ func (t *Try) BeginAttempt(b *backend.Backend) (out attempt.Request, err error) 
 	if err := t.Call.SetBodyPriority(&body, b); err != nil {
 		return out, err
 	}
-	if err := t.removeRefusedMembers(&body, b); err != nil {
-		return out, err
-	}
 	t.Reservation.Query.SetBackend(b)
 	ranked := rank.Attempt{Ticket: t.Reservation.Ticket, Backend: b, Routing: t.Reservation.Routing, Path: t.Call.Client.Endpoint.Path}
 	out.Header = ranked.Name(out.Header, &body)
+	if err := t.adaptBody(&body, b); err != nil {
+		return out, err
+	}
 	out.Body = body.Text
 	return out, t.Call.Body.BookVariant(body.Data)
-}
-
-// removeRefusedMembers removes two members if b's engine would refuse them: the service tier "flex", which is meant for the gateway,
-// and the tenant's cache salt, of whose loss status warns. A client's own salt stays, so that the client sees the refusal.
-func (t *Try) removeRefusedMembers(body *bodyfilter.Draft, b *backend.Backend) error {
-	var refused bodyfilter.Rules
-	if t.Prompt.Parsed.Flex && (!t.past.MaySendFlex() || b.Dialect().RefusesServiceTier) {
-		refused.Strip = append(refused.Strip, "service_tier")
-	}
-	t.sentSalt = t.Call.Caller.AddedSalt && t.past.MaySendSalt(t.Call, b)
-	dropsSalt := t.Call.Caller.AddedSalt && !t.sentSalt
-	if dropsSalt {
-		refused.Strip = append(refused.Strip, "cache_salt")
-	}
-	if t.Call.HasSalt() {
-		b.NoteSalt(t.Call.Client.Endpoint.Path, !dropsSalt)
-	}
-	return apierror.FromFilter(body.Apply(&refused))
 }
 
 // CountAttempt counts the request as sent to one more backend.
@@ -438,7 +422,7 @@ func (t *Try) attemptID(b *backend.Backend) string {
 		return id
 	}
 	c, inBody := &t.Call.Client, t.bodyID()
-	if inBody == "" && (t.past.SendsBare() || !b.TakesID()) {
+	if inBody == "" && (t.past.SendsBare() || !b.TakesID() || b.IsProvider()) {
 		return ""
 	}
 	t.hasID = inBody == ""
@@ -497,7 +481,9 @@ func (t *Try) prepareUsage(b *backend.Backend) error {
 // the question for it.
 func wantsUsage(p *prompt.Prompt, b *backend.Backend) bool {
 	c := p.Call
-	takes := func(b *backend.Backend) bool { return b != nil && b.Dialect().CountsIfAsked(c.Client.Endpoint.Path) }
+	takes := func(b *backend.Backend) bool {
+		return b != nil && b.Dialect().CountsIfAsked(c.Client.Endpoint.Path) && !b.IsProvider()
+	}
 	if !p.Parsed.Stream || p.Parsed.IncludeUsage || c.Config.KeepStreamOptions || c.Client.IsForm() || !takes(b) {
 		return false
 	}

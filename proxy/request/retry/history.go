@@ -7,8 +7,6 @@ import (
 	"sync"
 	"time"
 
-	lru "github.com/hashicorp/golang-lru/v2"
-
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/crash"
 	"kvca/proxy/backend/dialect"
@@ -20,15 +18,13 @@ import (
 // Service holds the limits that the retries of all calls share. It is safe for concurrent use.
 type Service struct {
 	// Crashes counts the engines that fail under a request.
-	Crashes      *crash.Detector
-	budget       retryBudget
-	saltRefusals *lru.Cache[saltRefusal, time.Time]
+	Crashes *crash.Detector
+	budget  retryBudget
 }
 
 // NewService returns a service with an unused retry budget.
 func NewService(e *setup.Env) *Service {
-	saltRefusals, _ := lru.New[saltRefusal, time.Time](maxSaltRefusals) // it fails only for a size of 0
-	return &Service{Crashes: crash.NewDetector(e.Pool, e.Logger, e.ReportCrash), saltRefusals: saltRefusals}
+	return &Service{Crashes: crash.NewDetector(e.Pool, e.Logger, e.ReportCrash)}
 }
 
 // CountRequest adds a request that the gateway sends itself to the traffic of which retries may be a fifth.
@@ -60,7 +56,6 @@ const (
 	additionsRefused                // the gateway's rank or request id may have caused the engine's refusal
 	usageRefused                    // the engine has refused the gateway's question for the stream's usage
 	flexRefused                     // the engine has refused the member service_tier
-	saltRefused                     // the engine has refused the tenant's cache salt
 )
 
 // failedAttempt is one entry of a history.
@@ -202,7 +197,7 @@ func (h *History) LastError() error {
 
 // WithheldRefusal returns the error that the client gets in place of the latest attempt's response, or nil.
 func (h *History) WithheldRefusal() error {
-	if n := len(h.failures); n > 0 && (h.failures[n-1].err == prompt.ErrLongerContextAway || h.failures[n-1].err == errSaltRefused) {
+	if n := len(h.failures); n > 0 && (h.failures[n-1].err == prompt.ErrLongerContextAway || h.failures[n-1].err == errFieldRejected) {
 		return h.failures[n-1].err
 	}
 	return nil

@@ -44,8 +44,8 @@ type Result struct {
 	HadRank, HadID bool
 	// AskedUsage says that the gateway has changed the body's stream_options.
 	AskedUsage bool
-	// SentSalt says that the body had a cache salt that the gateway has added.
-	SentSalt bool
+	// AddedFields are those of the gateway's fields that this attempt's body had.
+	AddedFields intake.AddedFields
 }
 
 // Next decides what follows an attempt, and adds a failed attempt to the history. It may wait for some seconds, to see
@@ -63,12 +63,12 @@ func (h *History) Next(r Result) Step {
 		return SameModel
 	}
 	d.noteFailedBackend()
-	isSaltRefused := d.noteRefusedSalt()
+	isFieldRejected := d.rejectsAddedField()
 	if d.call.OutOfReach != nil { // a data plane has the body, so only the data plane can retry
 		d.countVictim()
 		d.withholdMisleadingRefusal()
-		if isSaltRefused {
-			d.failure.err = errSaltRefused
+		if isFieldRejected {
+			d.failure.err = errFieldRejected
 		}
 		return GiveUp
 	}
@@ -83,7 +83,7 @@ func (h *History) Next(r Result) Step {
 		d.failure.verdict = flexRefused
 		return SameModel
 	}
-	if isSaltRefused { // likewise, once for each backend
+	if isFieldRejected { // likewise, once for each backend and field
 		return SameModel
 	}
 	next := d.decide()

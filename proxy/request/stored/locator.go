@@ -2,7 +2,7 @@
 //
 // A node that does not know the backend asks all of them. If none has the response, a retrieval gets 404 and a
 // follow-up the engine's own error. For vLLM and SGLang the tenant is marked in the id, by request_id. For other
-// engines only the node that forwarded the response knows its tenant.
+// backends the locator knows only the responses that its own node has forwarded: see prompt.Prompt.ShareOwner.
 package stored
 
 import (

@@ -265,7 +265,7 @@ func (s *Sources) diagnose(backends []backend.Status, minute map[string]backends
 	blocks := m.Stats()
 	fleet := finding.Fleet{
 		Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes,
-		NeedsSalts: func(models []string) bool { return s.Roster.NeedsSalts(models, s.ShareCaches) },
+		NeedsSalts: func(models []string) bool { return s.Roster.KeepsApartAt(models, s.ShareCaches, s.Allows) },
 		Trials:     s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects, RefusedByPeers: s.Stats.RefusedByPeers(),
 		Node: notes.Node, Losses: notes.Losses, Settings: notes.Settings, Differences: notes.Differences, Lags: s.Stats.Lags(notes.Node, notes.Lag),
 		TimeLimit: s.Stats.TimeLimits.Find(time.Now()), NodeFaults: s.Stats.NodeFaults(notes.Node, notes.Faults),

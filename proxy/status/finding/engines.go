@@ -2,28 +2,59 @@ package finding
 
 import (
 	"fmt"
+	"net/http"
 	"strings"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/dialect"
 )
 
-// ignoredSalts finds the engines that ignore or refuse cache_salt in some or all requests, if their tenants rely on salts.
+// ignoredSalts finds the backends whose cache is shared, in some or all requests, by tenants that are to be kept apart.
 func ignoredSalts(f *Fleet) (found []Finding) {
 	for _, b := range f.Backends {
-		d := dialect.Named(b.Engine)
-		scope := d.SaltScope
-		if !d.IgnoresCacheSalt {
-			scope = "at " + strings.Join(b.UnsaltedPaths, " and ")
-		}
-		if (d.IgnoresCacheSalt || len(b.UnsaltedPaths) > 0) && f.NeedsSalts != nil && f.NeedsSalts(b.Models) {
+		if problem := describeSaltGap(b.Status); problem != "" && f.NeedsSalts != nil && f.NeedsSalts(b.Models) {
 			found = append(found, Finding{
-				Kind: CacheSaltIgnored, Backend: b.ID,
-				Problem: strings.TrimSpace(fmt.Sprintf("%s runs %s, which ignores the tenants' cache salts %s", b.ID, b.Engine, scope)) + ".",
-				Cost:    "Tenants share its cache, so one can tell by cached tokens and times which prompts another has sent.",
-				Advice:  "Serve those tenants with vLLM 0.35 or later, or with SGLang's Python server, or give each its own engines. If they may share a cache, set --share-caches and remove their salts.",
+				Kind: CacheSaltIgnored, Backend: b.ID, Problem: problem,
+				Cost:   "KVCA hides other tenants' cached tokens in responses, but a fast first token can still show a tenant that another one has sent the same prompt.",
+				Advice: "Serve those tenants with vLLM 0.35 or later, or with SGLang's Python server, or give each its own backends. If they may share a cache, set --share-caches and remove their salts.",
 			})
 		}
+	}
+	return found
+}
+
+// describeSaltGap returns "" for a backend that keeps tenants apart, as far as that is known.
+func describeSaltGap(b *backend.Status) string {
+	d, paths := dialect.Named(b.Engine), strings.Join(b.UnsaltedPaths, " and ")
+	switch {
+	case d.IgnoresCacheSalt:
+		return strings.TrimSpace(fmt.Sprintf("%s runs %s, which ignores the tenants' cache salts %s", b.ID, b.Engine, d.SaltScope)) + "."
+	case paths == "":
+		return ""
+	case b.Kind == backend.KindProvider:
+		return fmt.Sprintf("%s is an outside provider, which gets no cache salts, so all tenants share the cache of your account there.", b.ID)
+	case b.SaltlessStore != dialect.NoSaltlessStore:
+		return fmt.Sprintf("%s keeps prompts in %s, which ignores the tenants' cache salts at %s.", b.ID, b.SaltlessStore, paths)
+	}
+	return fmt.Sprintf("%s runs %s, which ignores the tenants' cache salts at %s.", b.ID, b.Engine, paths)
+}
+
+// minRejections is how many rejections in a row make a finding. Fewer may be the fault of one client's requests.
+const minRejections = 5
+
+// rejectingBackends finds the providers and fallbacks that serve nothing. The status 402 is never the fault of a request.
+func rejectingBackends(backends []Backend) (found []Finding) {
+	for _, b := range backends {
+		r := b.Rejections
+		if r.Count < minRejections && r.Status != http.StatusPaymentRequired {
+			continue
+		}
+		found = append(found, Finding{
+			Kind: RejectedRequests, Backend: b.ID,
+			Problem: fmt.Sprintf("%s has answered its last request with %d %s, and has rejected %d in a row.", b.ID, r.Status, http.StatusText(r.Status), r.Count),
+			Cost:    "Those requests fail. Where this backend is a fallback, clients see only the error of the model that they asked for.",
+			Advice:  "Check the account's credit, quota and spending limit. To read the backend's own error, send a request that names its model.",
+		})
 	}
 	return found
 }

@@ -29,6 +29,7 @@ const (
 	ProxyTimeLimit      = "proxy_time_limit"
 	EmptyAnswers        = "empty_answers"
 	RepeatedToken       = "repeated_token"
+	RejectedRequests    = "rejected_requests"
 	CrashingRequest     = "crashing_request"
 	RepeatedRestarts    = "repeated_restarts"
 	BalancerBackend     = "balancer_backend"
@@ -105,6 +106,7 @@ var rules = []rule{
 	{ofBackends(failingEngines), []kind{
 		{EngineErrors, commonAlert, warning}, {CutStreams, commonAlert, warning}, {EmptyAnswers, commonAlert, warning}, {RepeatedToken, commonAlert, warning},
 	}},
+	{ofBackends(rejectingBackends), []kind{{RejectedRequests, commonAlert, quotedWarning}}},
 	{proxyTimeLimit, []kind{{ProxyTimeLimit, commonAlert, warning}}},
 	{ofBackends(restartingEngines), []kind{{RepeatedRestarts, commonAlert, warning}}},
 	{lostWeights, []kind{{LostWeights, "KVCABackendLostState", warning}}},

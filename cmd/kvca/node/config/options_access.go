@@ -63,7 +63,7 @@ func (s *Settings) tenantOptions() []*Option {
 			toggle(&s.Proxy.ShareResponses).reloadable(),
 		newOption("share-caches", "let tenants without a cache_salt share cached prompts; each can then tell which prompts the others have sent").
 			toggle(&s.Proxy.ShareCaches).reloadable(),
-		newOption("steering", "what to do with request fields that steer engines (kv_transfer_params, input_ids, chat_template and others); auto: keep each untrusted tenant within its own request; pass: allow all; strip: remove them, or refuse with 403 where the answer would change; refuse: 403").
+		newOption("steering", "what to do with request fields that steer engines (kv_transfer_params, input_ids, chat_template and others); auto: keep each untrusted tenant within its own request, if there are several; pass: allow all; strip: remove them, or refuse with 403 where the answer would change; refuse: 403").
 			anyCase().text("WHAT", &s.Proxy.Steering.Mode, oneOf(bodyfilter.SteeringAuto, bodyfilter.SteeringPass, bodyfilter.SteeringStrip, bodyfilter.SteeringRefuse)).
 			withDefault(bodyfilter.SteeringAuto).reloadable(),
 		newOption("steering-field", "extra top-level field that steers engines; a trailing * matches any suffix").

@@ -191,7 +191,9 @@ func (c *Cluster) portsWithoutSecret() []boundAddress {
 }
 
 // IsOnLoopback reports whether only programs of this host can be peers.
-func (c *Cluster) IsOnLoopback() bool { return IsLoopback(c.Gossip) && IsLoopback(c.Link) && !c.insecure }
+func (c *Cluster) IsOnLoopback() bool {
+	return IsLoopback(c.Gossip) && IsLoopback(c.Link) && !c.insecure
+}
 
 // checkReachable refuses addresses that peers could not reach this node by.
 func (c *Cluster) checkReachable() (faults state.Faults) {

@@ -268,12 +268,14 @@ func (w *world) checkVisits(r *request) {
 			Knob  any    `json:"engine_knob"`
 		}
 		json.Unmarshal(v.body, &body) // a malformed one has nothing forbidden
-		t := r.tenant
+		t, isProvider := r.tenant, v.engine.keys["kind"] == "provider"
 		w.judge(promiseRights)
 		switch {
 		case t != nil && v.header.Get("Authorization") != "":
 			w.fail(promiseRights, "the engine got the tenant's key: %v", r)
-		case t != nil && r.api != nil && r.api.salted && r.refusals == nil && !w.isSaltOf(t, body.Salt):
+		case isProvider && body.Salt+v.header.Get("X-Forwarded-For")+v.header.Get("X-Request-Id") != "":
+			w.fail(promiseRights, "the provider got the salt %q and the headers %v: %v", body.Salt, v.header, r)
+		case !isProvider && t != nil && r.api != nil && r.api.salted && r.refusals == nil && !w.isSaltOf(t, body.Salt):
 			w.fail(promiseRights, "the salt is %q: %v", body.Salt, r)
 		case body.Model != "" && !mayUse(t, body.Model):
 			w.fail(promiseRights, "the model is %q: %v", body.Model, r)

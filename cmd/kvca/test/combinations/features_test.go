@@ -101,6 +101,14 @@ var fleetFeatures = []feature{
 			e.keys["lockstep"] = oneOf(d, "a", "a", "b", "host")
 		}
 	}},
+	{"provider", 1, func(s *scenario, d dice) {
+		s.addSpareModel(d)
+		for _, e := range s.engines {
+			if e.model == spareModel {
+				e.keys["kind"] = "provider"
+			}
+		}
+	}},
 	{"groups", 2, drawGroups},
 	{"contexts", 1.5, drawContexts},
 	{"short-context", 1, func(s *scenario, d dice) { oneOf(d, s.engines...).context = 2000 }},

@@ -1,0 +1,98 @@
+package relay
+
+import (
+	"encoding/json"
+	"slices"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/backend/bodyfilter"
+	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/kvtransfer"
+	"kvca/proxy/request/answer"
+	"kvca/proxy/request/apierror"
+	"kvca/router/ticket"
+	"kvca/state/cbr"
+)
+
+// adaptBody makes the last edits to an attempt's body: those that depend on what backend b accepts, and on how it separates tenants.
+func (t *Try) adaptBody(body *bodyfilter.Draft, b *backend.Backend) error {
+	var rules bodyfilter.Rules
+	isProvider, path := b.IsProvider(), t.Call.Client.Endpoint.Path
+	if isProvider {
+		rules = t.Call.ProviderRules()
+	} else {
+		t.addedFields = t.Call.Caller.AddedFields
+	}
+	for i, field := range t.addedFields {
+		if field != "" && b.RejectsField(field, path) {
+			rules.Strip = append(rules.Strip, field)
+			t.addedFields[i] = ""
+		}
+	}
+	if t.Prompt.Parsed.Flex && (!t.past.MaySendFlex() || b.Dialect().RefusesServiceTier) { // that tier is meant for the gateway
+		rules.Strip = append(rules.Strip, "service_tier")
+	}
+	rules.Set = t.separateTenant(b, !slices.Contains(rules.Strip, "cache_salt"), !isProvider)
+	if isProvider && t.Call.Client.IsForm() {
+		t.Call.HideFormUser(body)
+		return nil
+	}
+	return apierror.FromFilter(body.Apply(&rules))
+}
+
+// separateTenant keeps the tenant's prompts apart from those of others in b's cache, where a salt alone does not. It returns the
+// fields by which b can be told so, and limits the cached tokens that the response will show. getsSalt is false if the salt is
+// removed for b, and takesFields is false if the caller can't add any.
+func (t *Try) separateTenant(b *backend.Backend, getsSalt, takesFields bool) (fields []bodyfilter.Member) {
+	c, e, d := t.Call, t.Call.Client.Endpoint, b.Dialect()
+	if !c.IsKeptApart() || !e.Computes && !e.HasResponseID {
+		return nil
+	}
+	store := b.SaltlessStore()
+	losesSalt := !getsSalt || b.IgnoresSaltAt(e.Path)
+	if d.UsesCacheSalt && !losesSalt && store == dialect.NoSaltlessStore || !c.SharesBackend(b) {
+		return nil
+	}
+	own := t.Reservation.Ticket.OwnPrefix()
+	if !e.PromptOnly {
+		c.Record.OwnPrefix = &own
+		t.countLimit = answer.NewCountLimit(own.Tokens)
+	}
+	takesFields = takesFields && e.CBR != cbr.Other && e.Computes
+	if takesFields && d.CacheSwitch != "" && own.IsEmpty() {
+		return []bodyfilter.Member{{Name: d.CacheSwitch, Value: "false", Raw: true}}
+	}
+	if store == dialect.LMCache && takesFields && !losesSalt && !t.hasOwnTransfer() {
+		tags, _ := json.Marshal(map[string]string{dialect.LMCacheTag: c.CacheTag(t.Prompt.Parsed.CacheSalt)}) // texts: can't fail
+		return []bodyfilter.Member{{Name: "kv_transfer_params", Value: string(tags), Raw: true}}
+	}
+	if e.AcceptsCacheSalt() && (losesSalt || store != dialect.NoSaltlessStore) {
+		b.ReportUnsalted(e.Path)
+	}
+	return nil
+}
+
+// separateLegs is separateTenant for disaggregated prefill, whose legs need kv_transfer_params for the transfer itself.
+func (t *Try) separateLegs() {
+	for _, leg := range [...]*ticket.Ticket{t.Reservation.Ticket, t.Reservation.Ticket.Prefill} {
+		if leg == nil {
+			continue
+		}
+		if b := t.Call.Env.Pool.Of(leg.Backend); b != nil {
+			t.separateTenant(b, true, false)
+		}
+	}
+}
+
+// hasOwnTransfer reports whether a trusted client has sent its own parameters for a KV transfer, which reach the engine as they are.
+func (t *Try) hasOwnTransfer() bool {
+	return t.Call.Caller.Trusted && kvtransfer.HasFields(t.Call.Body.Text)
+}
+
+// Take returns the next piece of the response that the client may have. See answer.Reader.Take.
+func (t *Try) Take() []byte {
+	if t.countLimit == nil {
+		return t.Outcome.Answer.Take()
+	}
+	return t.countLimit.Take(t.Outcome.Answer)
+}
