@@ -32,6 +32,7 @@ func TestStreamIsReadInAnyValidFormUnderAnyContentType(t *testing.T) {
 		}
 		before += drawEvent(t, `{"choices":[{"index":0,"delta":{},"finish_reason":"stop"}]}`, lineEnd)
 		usage, done := drawEvent(t, `{"choices":[],`+someUsage+`}`, lineEnd), drawEvent(t, "[DONE]", lineEnd)
+		done = strings.ReplaceAll(rapid.SampledFrom([]string{"", "id: 7\n", ": ping\n\n"}).Draw(t, "after the usage"), "\n", lineEnd) + done
 		want := before + usage + done
 		if api.HidesUsage {
 			want = before + done

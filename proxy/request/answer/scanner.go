@@ -239,11 +239,9 @@ func (w *Scanner) scanLine(b []byte) {
 		w.takeError(bytes.TrimSpace(text))
 	} else if len(b) < 2 { // the empty line behind an event
 		w.endData()
-		w.filter.extend(w.lineStart, w.scanned)
+		w.filter.endEvent(w.lineStart, w.scanned)
 		w.named = false
 		w.sawLast = w.sawLast || w.ending
-	} else { // a comment or an id, which is hidden with its event
-		w.filter.extend(w.lineStart, w.scanned)
 	}
 }
 

@@ -241,7 +241,8 @@ func (b *batchUsage) usage() Usage {
 // usageFilter keeps the event with a stream's usage from a client that has not asked for it. Such a client may read
 // the first choice of every event, and that event has none.
 type usageFilter struct {
-	hidden []span // what the Reader has yet to drop, in order; the last one stays, since it may grow
+	hidden  []span // what the Reader has yet to drop, in order; the last one stays, since it may grow
+	inEvent bool   // the hidden event's empty line is still to come
 }
 
 // span is a range of a stream's bytes.
@@ -250,9 +251,18 @@ type span struct{ start, end int64 }
 // hide takes the data lines of an event.
 func (f *usageFilter) hide(start, end int64) {
 	f.hidden = append(f.hidden, span{start, end})
+	f.inEvent = true
 }
 
-// extend hides a line without data if it directly follows hidden ones.
+// endEvent takes an empty line, and hides it if it ends a hidden event.
+func (f *usageFilter) endEvent(start, end int64) {
+	if f.inEvent {
+		f.inEvent = false
+		f.extend(start, end)
+	}
+}
+
+// extend hides further bytes if they directly follow hidden ones.
 func (f *usageFilter) extend(start, end int64) {
 	if last := len(f.hidden) - 1; last >= 0 && f.hidden[last].end == start {
 		f.hidden[last].end = end
