@@ -15,7 +15,8 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// saltlessEngine caches prompts whatever their salt is, and reports the cached tokens exactly. A token is four bytes of the messages.
+// saltlessEngine caches prompts whatever their salt is, and reports the cached tokens exactly. A token is four bytes of the messages,
+// and each § adds four more.
 type saltlessEngine struct {
 	prompts []string
 	// body and cached belong to the last request.
@@ -46,10 +47,11 @@ func (e *saltlessEngine) serve(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	e.prompts = append(e.prompts, prompt)
-	usage := fmt.Sprintf(`"usage":{"prompt_tokens":%d,"completion_tokens":1,"prompt_tokens_details":{"cached_tokens":%d}}`, len(prompt)/4, e.cached)
+	tokens := len(prompt)/4 + 4*strings.Count(prompt, "§")
+	usage := fmt.Sprintf(`"usage":{"prompt_tokens":%d,"completion_tokens":1,"prompt_tokens_details":{"cached_tokens":%d}}`, tokens, e.cached)
 	switch {
 	case r.URL.Path == "/api/chat":
-		answersJSON(fmt.Sprintf(`{"message":{"content":"ok"},"done":true,"prompt_eval_count":%d,"prompt_eval_cached_count":%d}`, len(prompt)/4, e.cached))(w, r)
+		answersJSON(fmt.Sprintf(`{"message":{"content":"ok"},"done":true,"prompt_eval_count":%d,"prompt_eval_cached_count":%d}`, tokens, e.cached))(w, r)
 	case request.Stream:
 		answers(200, eventStream, `data: {"choices":[{"delta":{"content":"ok"},"finish_reason":"stop"}],`+usage+"}\n\ndata: [DONE]\n\n")(w, r)
 	default:
@@ -108,6 +110,11 @@ func TestNoResponseShowsAnotherTenantsCachedTokens(t *testing.T) {
 			}
 			if got := shown("b", known+secret); got > len(known)/4 || got < len(known)/4*3/4 || engine.cached != len(known+secret)/4 {
 				f.Errorf("a guess behind %d own tokens shows %d of the engine's %d", len(known)/4, got, engine.cached)
+			}
+			shown("a", secret+known)
+			shown("b", secret)
+			if got := shown("b", secret+known+strings.Repeat("§", 4000)); got > len(secret)/4 {
+				f.Errorf("with many tokens behind it, a guess shows %d cached tokens", got)
 			}
 		}, withTwoTenants)
 	}

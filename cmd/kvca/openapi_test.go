@@ -113,7 +113,7 @@ type adminCall struct {
 // adminCalls use each operation, in this order. Added backends are at url.
 func adminCalls(url string) []adminCall {
 	added := `{"id":"extra","url":"` + url + `","weight":2,"models":["other"],"cache_tokens":1000,"slots":1,` +
-		`"events":"","zone":"a","lockstep":"host","group":"next","role":"both","kv_transfer":"sglang","bootstrap_port":8998}`
+		`"kind":"provider","events":"","zone":"a","lockstep":"host","group":"next","role":"both","kv_transfer":"sglang","bootstrap_port":8998}`
 	return []adminCall{
 		{"GET /", "", "", 200},
 		{"GET /healthz", "", "", 200},

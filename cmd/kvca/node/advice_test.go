@@ -97,12 +97,15 @@ func TestAdviceOnAnAliasAmongATenantsModelsEndsItsFinding(t *testing.T) {
 func TestAdviceOnFilesEndsItsFinding(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		f.serve("e1", f.newEngine(engine.ServerConfig{Profile: fewSlots(2), LlamaCpp: true}))
-		f.writeKeys("chat, cache_salt: secret")
+		f.writeKeys("chat, cache_salt: secret", "batch")
 		f.start(oneEngine + withKeys + "policy: p2c")
 		f.start(oneEngine + withKeys)
 		f.keepSending(fewChats)
 		f.followAdvice("nodes_differ", "the same files", f.editing(oneEngine+withKeys))
-		f.followAdvice("cache_salt_ignored", "remove their salts", func() { f.writeKeys("chat") })
+		f.followAdvice("cache_salt_ignored", "remove their salts", func() {
+			f.writeKeys("chat", "batch")
+			f.edit(oneEngine + withKeys + "share_caches: true")
+		})
 		f.edit(oneEngine)
 		f.followAdvice("refused_file", "Restore keys_file", f.editing(oneEngine+withKeys))
 	})
