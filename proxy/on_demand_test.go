@@ -346,15 +346,29 @@ func TestQueueOfOneModelInRouterModeKeepsNoOtherModelWaiting(t *testing.T) {
 	}
 }
 
-func TestOllamaRunsSomeFamiliesOneAtATime(t *testing.T) {
+func TestOllamaRunsOneRequestAtATimeOnlyWhereItsVersionDoes(t *testing.T) {
 	const stored = `{"models":[{"name":"hybrid:9b","details":{"family":"qwen35"}},{"name":"plain:8b","details":{"family":"qwen3"},"capabilities":["completion"]},` +
-		`{"name":"embed:1b","details":{"family":"qwen3"},"capabilities":["embedding"]}]}`
+		`{"name":"embed:1b","details":{"family":"qwen3"},"capabilities":["embedding"]},{"name":"mlx:8b","details":{"format":"safetensors"}}]}`
 	for _, most := range []int{fleet.AutoMaxActive, 8} {
-		for model, want := range map[string]int{"hybrid:9b": 1, "embed:1b": 1, "plain:8b": 3} {
-			inVirtualFleet(t, fmt.Sprint(model, " under ", most), func(f *virtualFleet) {
+		for _, c := range []struct {
+			model, version string
+			want           int
+		}{
+			{"hybrid:9b", "", 1},
+			{"hybrid:9b", "0.40.14", 1},
+			{"hybrid:9b", "0.40.15", 3},
+			{"hybrid:9b", "0.41.0-rc1", 3},
+			{"mlx:8b", "0.40.16", 1},
+			{"mlx:8b", "0.40.17", 3},
+			{"embed:1b", "0.41.0", 1},
+			{"plain:8b", "0.24.0", 3},
+		} {
+			model, want := c.model, c.want
+			inVirtualFleet(t, fmt.Sprint(c, " under ", most), func(f *virtualFleet) {
 				var inEngine peakCounter
 				e := f.start("ollama", inEngine.answers(chatAnswer))
-				e.route("/v1/models", answersJSON(`{"data":[{"id":"hybrid:9b","owned_by":"library"},{"id":"plain:8b"},{"id":"embed:1b"}]}`))
+				e.route("/v1/models", answersJSON(`{"data":[{"id":"hybrid:9b","owned_by":"library"},{"id":"plain:8b"},{"id":"embed:1b"},{"id":"mlx:8b"}]}`))
+				e.route("/api/version", answersJSON(`{"version":"`+c.version+`"}`))
 				e.route("/api/ps", answersJSON(`{"models":[]}`))
 				e.route("/api/tags", answersJSON(stored))
 				f.register(backend.Config{ID: "ollama", Slots: 3})

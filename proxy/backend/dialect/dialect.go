@@ -23,6 +23,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"time"
 
 	"kvca/router/fleet"
 )
@@ -193,6 +194,8 @@ type Properties struct {
 	Fixed bool
 	// MaxTokens bounds the prompt and answer of a request, whatever context its cards list; 0 if it does not say.
 	MaxTokens int64
+	// StepLimit is how long one step may take before the engine ends itself; 0 if it does not say.
+	StepLimit time.Duration
 	// CutsPrompts says that it shortens a prompt that exceeds its context, and answers it.
 	CutsPrompts bool
 	// Contexts has its models by name, loaded or not, if it sets a context at each load. It has up to 2*MaxModels entries.
@@ -340,12 +343,12 @@ func (d *Dialect) BodyPriority(path string, priority int) (value int, ok bool) {
 // RankHeader tells an engine which of its data-parallel ranks is to compute a request.
 const RankHeader = "X-Data-Parallel-Rank"
 
-// version is an engine's major and minor version.
-type version [2]int
+// version is an engine's major, minor and patch version.
+type version [3]int
 
 // parseVersion returns the zero value for a text that is no version.
 func parseVersion(text string) (v version) {
-	if _, err := fmt.Sscanf(text, "%d.%d", &v[0], &v[1]); err != nil {
+	if n, _ := fmt.Sscanf(text, "%d.%d.%d", &v[0], &v[1], &v[2]); n < 2 {
 		return version{}
 	}
 	return v

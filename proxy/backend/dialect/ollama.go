@@ -76,25 +76,46 @@ type ollamaModel struct {
 	}
 }
 
-// oneSlotFamilies get one slot whatever OLLAMA_NUM_PARALLEL is, as of August 2026 (server/sched.go).
+// The versions of Ollama from which more models follow OLLAMA_NUM_PARALLEL (server/sched.go).
+var (
+	allFamiliesParallelSince = version{0, 40, 15}
+	mlxParallelSince         = version{0, 40, 17}
+)
+
+// oneSlotFamilies get one slot before allFamiliesParallelSince, whatever OLLAMA_NUM_PARALLEL is.
 var oneSlotFamilies = []string{
 	"mllama", "qwen3vl", "qwen3vlmoe", "qwen35", "qwen35moe", "qwen3next", "lfm2", "lfm2moe", "nemotron_h", "nemotron_h_moe", "nemotron_h_omni",
-	"bert", "nomic-bert", "nomic-bert-moe", // so do all models that can't generate text
 }
 
-// runsOnMLX reports whether Ollama runs the model with MLX, which has one slot and cuts no prompt (server/routes.go).
+// embeddingFamilies cannot generate text. They identify such models where Ollama lists no capabilities.
+var embeddingFamilies = []string{"bert", "nomic-bert", "nomic-bert-moe"}
+
+// runsOnMLX reports whether Ollama runs the model with MLX, which cuts no prompt (server/routes.go).
 func (m *ollamaModel) runsOnMLX() bool { return m.Details.Format == "safetensors" }
 
-func (m *ollamaModel) hasOneSlot() bool {
-	onlyEmbeds := len(m.Capabilities) > 0 && !slices.Contains(m.Capabilities, "completion")
-	return m.RemoteHost == "" && (onlyEmbeds || m.runsOnMLX() || slices.Contains(oneSlotFamilies, m.Details.Family))
+// hasOneSlot reports whether that version of Ollama runs one request of the model at a time. An unknown version counts as old.
+func (m *ollamaModel) hasOneSlot(v version) bool {
+	switch {
+	case m.RemoteHost != "":
+		return false
+	case m.runsOnMLX():
+		return v.isBefore(mlxParallelSince)
+	case slices.Contains(oneSlotFamilies, m.Details.Family) && v.isBefore(allFamiliesParallelSince):
+		return true
+	}
+	return len(m.Capabilities) > 0 && !slices.Contains(m.Capabilities, "completion") || slices.Contains(embeddingFamilies, m.Details.Family)
 }
 
-// ollamaModelSlots returns those of the models that have one slot.
-func ollamaModelSlots(models []ollamaModel) map[string]int {
+// readOllamaModelSlots returns the models that have one slot. It asks for the version only if an old one would give any model one slot.
+func readOllamaModelSlots(get Getter, models []ollamaModel) map[string]int {
+	var server struct{ Version string }
+	if slices.ContainsFunc(models, func(m ollamaModel) bool { return m.hasOneSlot(version{}) }) {
+		_ = get("/api/version", &server) // it then stays unknown
+	}
+	v := parseVersion(server.Version)
 	slots := make(map[string]int)
 	for _, model := range models {
-		if model.hasOneSlot() && len(slots) < 2*MaxModels {
+		if model.hasOneSlot(v) && len(slots) < 2*MaxModels {
 			slots[model.Name] = 1
 			slots[strings.TrimSuffix(model.Name, DefaultTag)] = 1 // a configured name may lack the tag
 		}
@@ -130,7 +151,7 @@ func readOllamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 		Loaded: FromEngine(names),
 
 		SlotsPerModel:      true,
-		ModelSlots:         ollamaModelSlots(models),
+		ModelSlots:         readOllamaModelSlots(get, models),
 		KeepsSeveralModels: len(names) > 1,
 	}}
 	for _, model := range models {
