@@ -444,6 +444,11 @@ versus-ollama: build ## [versus] Real Ollama: two models on one server, and serv
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/ollama_contexts.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/ollama_slots.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
+.PHONY: versus-llama
+versus-llama: build ## [versus] Real llama.cpp: four slots with a context each, and with a shared one; takes five minutes.
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" llama small-models
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/llama_slots.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+
 .PHONY: versus-probes
 versus-probes: build ## [versus] The CPU of real vLLM's API process behind one node and behind 16; takes five minutes.
 	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"net/http"
@@ -18,6 +19,8 @@ type rankedEngine struct {
 	steps      [2]atomic.Int64
 	isHung     [2]atomic.Bool
 	answerTime time.Duration
+	// stream serves the requests that ask for one.
+	stream http.HandlerFunc
 }
 
 func (f *virtualFleet) addTwoRanks(id string, answerTime time.Duration) *rankedEngine {
@@ -34,7 +37,10 @@ func (f *virtualFleet) addTwoRanks(id string, answerTime time.Duration) *rankedE
 }
 
 func (e *rankedEngine) answer(w http.ResponseWriter, r *http.Request) {
-	io.Copy(io.Discard, r.Body)
+	if body, _ := io.ReadAll(r.Body); bytes.Contains(body, []byte(`"stream":true`)) {
+		e.stream(w, r)
+		return
+	}
 	rank, _ := strconv.Atoi(r.Header.Get("X-Data-Parallel-Rank"))
 	for done := time.Duration(0); done < e.answerTime; {
 		select {
@@ -87,6 +93,33 @@ func TestHungRankHoldsNoRequestAndGetsNoNewOnes(t *testing.T) {
 			f.Errorf("the rank works again, and the reason is %q", s.Reason)
 		}
 	})
+}
+
+func TestRunningStreamHasTheEnginesLimitForAStepOfItsRank(t *testing.T) {
+	for pause, want := range map[time.Duration]string{stepLimit - 10*time.Second: "[DONE]", stepLimit + 20*time.Second: "stream_broken"} {
+		inVirtualFleet(t, pause.String(), func(f *virtualFleet) {
+			api := streamAPIs["chat"]
+			e := f.addTwoRanks("a", time.Second)
+			time.Sleep(5 * time.Second)
+			e.stream = func(w http.ResponseWriter, r *http.Request) {
+				rank, _ := strconv.Atoi(r.Header.Get("X-Data-Parallel-Rank"))
+				e.isHung[rank].Store(true)
+				api.sends(api.token, func(w http.ResponseWriter, _ *http.Request) {
+					for began := time.Now(); time.Since(began) < pause; time.Sleep(time.Second) {
+						e.steps[1-rank].Add(1)
+					}
+					io.WriteString(w, api.whole())
+				})(w, r)
+			}
+			begun := f.begin(api.path, api.body("hi"))
+			time.Sleep(time.Minute)
+			if reason := f.pool.Get("a").Status().Reason; reason != "rank_stalled" {
+				f.Errorf("the rank has paused for a minute, and the reason is %q", reason)
+			}
+			f.want(<-begun, 200, want)
+			time.Sleep(time.Minute) // until the engine's handler has ended
+		})
+	}
 }
 
 func TestSlowRanksAndAHungEngineAreNoHungRank(t *testing.T) {

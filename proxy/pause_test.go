@@ -137,7 +137,7 @@ func TestHangIsFoundAfterACommand(t *testing.T) {
 			for _, path := range commands {
 				f.command(path)
 			}
-			if r := <-begun; !r.has(200, "stream_broken") || r.took > time.Minute {
+			if r := <-begun; !r.has(200, "stream_broken") || r.took > stepLimit+10*time.Second {
 				f.Error(r)
 			}
 			f.wantReason("stalled")
@@ -183,7 +183,7 @@ func TestKeepAliveCommentsHideNoHang(t *testing.T) {
 		why    string
 		within time.Duration
 	}{
-		"from the test request": {(*scheduler).asVLLM, "no progress", time.Minute},
+		"from the test request": {(*scheduler).asVLLM, "no progress", stepLimit + 10*time.Second},
 		"from --stream-idle":    {nil, "--stream-idle", 11 * time.Minute},
 	} {
 		atBothDoors(t, name, func(f *virtualFleet) {

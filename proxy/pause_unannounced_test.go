@@ -110,7 +110,7 @@ func TestRequestsLeaveAStoppedEngineOnlyForOneThatWorks(t *testing.T) {
 			f.register(backend.Config{ID: "b"})
 			time.Sleep(3 * time.Second)
 			var others []<-chan reply
-			for i := range 30 {
+			for i := range int(stepLimit/(4*time.Second)) + 5 {
 				if c.other == "working" {
 					b.tokens.Add(1)
 				}

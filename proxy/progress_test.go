@@ -151,6 +151,44 @@ func TestRequestLeavesAHungScheduler(t *testing.T) {
 	}
 }
 
+// stepLimit is how long the engines allow one step by default.
+const stepLimit = 5 * time.Minute
+
+func TestRunningStreamHasTheEnginesLimitForAStep(t *testing.T) {
+	longtest.SkipIfShort(t)
+	withWatchdog := func(seconds int) func(*scheduler) {
+		return func(s *scheduler) {
+			s.asSGLang()
+			s.route("/server_info", answersJSON(fmt.Sprintf(`{"dp_size":1,"watchdog_timeout":%d.0}`, seconds)))
+		}
+	}
+	for name, c := range map[string]struct {
+		kind  func(*scheduler)
+		pause time.Duration
+		want  string
+	}{
+		"vllm":                   {(*scheduler).asVLLM, 290 * time.Second, "[DONE]"},
+		"sglang":                 {(*scheduler).asSGLang, 290 * time.Second, "[DONE]"},
+		"within a longer limit":  {withWatchdog(500), 490 * time.Second, "[DONE]"},
+		"beyond a shorter limit": {withWatchdog(100), 110 * time.Second, "stream_broken"},
+		"beyond the usual limit": {(*scheduler).asVLLM, 310 * time.Second, "stream_broken"},
+	} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			s := f.addScheduler(c.kind)
+			begun := f.beginStream(s)
+			s.stopped.Store(true)
+			f.add("b", chatAnswer)
+			time.Sleep(time.Minute)
+			if health := f.pool.Get("a").Status().Health; health == "healthy" {
+				f.Error("the engine still gets new requests")
+			}
+			time.Sleep(c.pause - time.Minute)
+			s.stopped.Store(false)
+			f.want(<-begun, 200, c.want)
+		})
+	}
+}
+
 func TestHungSchedulerIsAvoidedUntilItWorks(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
@@ -162,7 +200,7 @@ func TestHungSchedulerIsAvoidedUntilItWorks(t *testing.T) {
 			time.Sleep(time.Second)
 			s.stopped.Store(true)
 			f.add("b", chatAnswer)
-			if r := <-begun; !r.has(200, api.token, "stream_broken", "no progress") || r.took > time.Minute {
+			if r := <-begun; !r.has(200, api.token, "stream_broken", "no progress") || r.took > stepLimit+10*time.Second {
 				f.Error(r)
 			}
 			time.Sleep(10 * time.Minute)

@@ -54,6 +54,9 @@ func (s *fakeSlots) Remove(b *fleet.Backend) {
 	s.removed = append(s.removed, b.ID)
 }
 
+// LockContext is never called, since only the router makes requests wait for a context.
+func (s *fakeSlots) LockContext(context.Context, *fleet.Backend) *fleet.ContextLock { return nil }
+
 func (s *fakeSlots) Void(b *fleet.Backend) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -367,8 +367,9 @@ func (w *watcher) readProperties(ctx context.Context, cards []dialect.ModelCard)
 	w.setContexts(&properties, w.modelsAt)
 	w.saltGaps.ignored.Store(&properties.IgnoresSaltAt)
 	w.maySleep = properties.MaySleep
+	w.reportedStepLimit = properties.StepLimit
 	w.propertiesFixed = properties.Fixed
-	c := w.withOwnContexts(ctx, properties.Capacity)
+	c := w.contextCheck.apply(properties.Capacity)
 	if c.Loaded.From != "" {
 		c.Loaded.Value = append(c.Loaded.Value, w.otherLoadedNames(c.Loaded.Value, cards)...)
 	}
@@ -384,22 +385,6 @@ func (w *watcher) readProperties(ctx context.Context, cards []dialect.ModelCard)
 	if changed {
 		w.publishCapacity()
 	}
-}
-
-// withOwnContexts drops the assumption that the engine's slots share a context, once they have held more than that. Only a busy engine
-// is asked, since the question keeps it awake.
-func (w *watcher) withOwnContexts(ctx context.Context, c fleet.Capacity) fleet.Capacity {
-	if c.SharedContext.From != fleet.FromDefault {
-		return c
-	}
-	if !w.hasOwnContexts && w.pool.registry.Active(w.facts) > 0 {
-		w.hasOwnContexts = dialect.SlotsHoldMore(w.getter(ctx), c.SharedContext.Value)
-	}
-	if w.hasOwnContexts {
-		c.Tokens = dialect.FromEngine(c.Slots.Value * c.SharedContext.Value)
-		c.SharedContext = fleet.Sourced[int]{}
-	}
-	return c
 }
 
 // otherLoadedNames returns the configured names that count as loaded too: Ollama's without their

@@ -11,6 +11,7 @@ import (
 
 	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/health"
+	"kvca/proxy/backend/upstream"
 )
 
 // rankCheck finds a data-parallel rank that computes nothing while others of its engine work, which hides it from the progressCheck.
@@ -96,7 +97,10 @@ func (w *watcher) judgeRank(ctx context.Context, local int, now time.Time) bool 
 		r.isStalled = true
 		w.pool.log.Warn("a data-parallel rank makes no progress, so it gets no requests: restart the engine", "backend", w.config.ID, "rank", local)
 		w.facts.SetRankStalled(local, true) // before its requests are sent again
-		w.client.EvictRank(number)
+		w.client.EvictRank(number, upstream.EvictMovable)
+	}
+	if r.isStalled && w.evictionAfter(quiet) == upstream.EvictBegun {
+		w.client.EvictRank(number, upstream.EvictBegun)
 	}
 	w.facts.SetRankStalled(local, r.isStalled)
 	return r.isStalled

@@ -14,7 +14,8 @@ func (w *watcher) markRestarted(sign string) {
 	w.engine.rankLimit = rankLimit{}
 	w.mu.Unlock()
 	w.returnsExperts.Store(false)
-	w.hasOwnContexts = false
+	w.contextCheck.stop()
+	w.contextCheck = contextCheck{}
 	w.propertiesFixed = false
 	w.shared.modelsDigest = 0
 	w.pool.registry.Void(w.facts)

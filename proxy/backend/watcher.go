@@ -47,7 +47,6 @@ type watcher struct {
 	generates       bool // a health check has the engine generate something
 	maySleep        bool // it can unload its model when idle
 	propertiesFixed bool // they need not be read again: see dialect.Properties.Fixed
-	hasOwnContexts  bool // its slots have shown that they share no context
 	warned          bool // that it lists no models
 	returning       bool // is being inspected after an outage
 	healthAsked     bool // the next health check was asked for, so no peer's stands in for it
@@ -76,6 +75,8 @@ type watcher struct {
 	kvUsage      float64
 	countsSteps  bool // see dialect.Load.CountsSteps
 
+	reportedStepLimit time.Duration // see dialect.Properties.StepLimit
+
 	byMetrics *dialect.Dialect // see dialect.Load.Dialect; it outlasts failed scrapes
 
 	peaks  bookedPeaks
@@ -83,6 +84,7 @@ type watcher struct {
 
 	check           progressCheck
 	rankCheck       rankCheck
+	contextCheck    contextCheck
 	testRequest     *testRequest // nil unless one was started and has not been collected
 	nextTestRequest time.Time
 	pauseVersion    uint64 // of the PauseState at the last check
@@ -95,6 +97,7 @@ func (b *Backend) watch(ctx context.Context) {
 	w := &watcher{Backend: b, healthPath: dialect.HealthPath, scrapeEvery: b.pool.config.ScrapeInterval}
 	defer w.awaitTestRequest()
 	defer w.rankCheck.tests.Wait()
+	defer w.contextCheck.stop()
 	w.withProbePermit(ctx, w.firstProbe)
 	close(b.checked)
 	timer := time.NewTimer(w.untilNext())
@@ -114,11 +117,14 @@ func (b *Backend) watch(ctx context.Context) {
 			w.takeObservation(ctx, r)
 			w.advanceTime(time.Now())
 			w.checkProgress(ctx)
+		case result := <-w.contextCheck.running:
+			w.finishContextCheck(result, time.Now())
 		case <-timer.C:
 			w.takeWaitingObservations(ctx)
 			w.withProbePermit(ctx, w.tick)
 			w.checkProgress(ctx)
 		}
+		w.checkContexts(ctx, time.Now())
 		timer.Reset(w.untilNext())
 	}
 }

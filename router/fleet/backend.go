@@ -178,6 +178,8 @@ type capacityState struct {
 	freeze       freezeDetector
 	// waiters counts the requests of this node that wait for a slot of just this backend.
 	waiters atomic.Int64
+	// hadContextWait is for TakeContextWait.
+	hadContextWait atomic.Bool
 	// key names the backend in a grant.
 	key     uint64
 	account Account

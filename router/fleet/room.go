@@ -2,6 +2,7 @@ package fleet
 
 import (
 	"cmp"
+	"context"
 	"math"
 	"slices"
 	"time"
@@ -103,6 +104,44 @@ func (b *Backend) RoomLayout() room.Layout {
 // FailsWhenFull reports whether b's slots share a context, so that all its requests fail if they outgrow that together. Such a backend's
 // memory limits its requests even without a limit of SetMaxActive.
 func (b *Backend) FailsWhenFull() bool { return b.IsSlotted() && b.Described().SharedContext.Value > 0 }
+
+// NoteContextWait is for a request that waits for b. It records whether b's shared context is the cause, and not a number of slots.
+func (f *Fleet) NoteContextWait(b *Backend) {
+	if b.FailsWhenFull() && f.MaxActive() <= 0 && f.Active(b) < int64(b.Described().Slots.Value) {
+		b.capacity.hadContextWait.Store(true)
+	}
+}
+
+// TakeContextWait reports whether b's shared context has made a request of this node wait since the last call.
+func (b *Backend) TakeContextWait() bool { return b.capacity.hadContextWait.Swap(false) }
+
+// ContextLock keeps new requests away from a backend that FailsWhenFull. It is a reservation without a prompt, whose answer fills the whole
+// context, so nodes of any release respect it. Several nodes may hold one at the same time.
+type ContextLock struct {
+	entry  AccountEntry
+	memory room.Context
+}
+
+// LockContext does not wait for the requests that run already. The caller must call Unlock.
+func (f *Fleet) LockContext(ctx context.Context, b *Backend) *ContextLock {
+	order := ledger.Order{ID: f.tables.NewID(), Candidates: []ledger.Candidate{{Backend: b.Number, Slowness: 1}}}
+	f.tables.Loads.Reserve(ctx, &order)
+	const margin = 4 // other nodes may have learned more bytes for a token
+	l := &ContextLock{entry: f.EntryOf(b, order.ID), memory: room.Context{AnswerMemory: margin * f.ReadRoom(b).Memory}}
+	f.changeAccount(b, order.ID, func(a *Account) { a.contexts.Add(&l.memory) })
+	f.tables.Loads.JoinBatch(order.ID, 0, f.tables.Now())
+	return l
+}
+
+// IsIdle reports whether no node has a prompt in the context.
+func (l *ContextLock) IsIdle() bool { return l.entry.fleet.Occupancy(l.entry.backend).Prompts == 0 }
+
+// Unlock lets requests in again.
+func (l *ContextLock) Unlock() {
+	e := l.entry
+	e.fleet.changeAccount(e.backend, e.id, func(a *Account) { a.contexts.Remove(&l.memory) })
+	e.fleet.tables.Loads.Release(e.id)
+}
 
 // ReadEngine returns b's room for a model under that argument of SetMaxActive.
 func (f *Fleet) ReadEngine(b *Backend, model string, most int) admission.Engine {

@@ -18,22 +18,34 @@ const (
 	llamaAnswerTime = 40 * time.Second
 )
 
-// llamaServer has four slots and counts four bytes as a token. A prompt that overflows their shared context fails.
-type llamaServer struct {
-	hasOwnContexts bool // as with --parallel 4
-	free           chan int
-	overflows      atomic.Int64
-
-	mu     sync.Mutex
-	tokens [4]int
-	busy   [4]bool
+// llamaFlags says how a llamaServer was started. The zero value is the default of an older build.
+type llamaFlags struct {
+	hasOwnContexts bool // --parallel 4
+	keepsIdleSlots bool // --cache-ram 0
+	build          int
 }
 
-func (f *operatedFleet) addLlama(name string, hasOwnContexts bool) *llamaServer {
-	s := &llamaServer{hasOwnContexts: hasOwnContexts, free: make(chan int, 4)}
-	for slot := range 4 {
-		s.free <- slot
-	}
+// llamaServer has four slots and counts four bytes as a token. All running requests fail when they overflow a shared context, unless the
+// build is one that pauses a request. Completions are the clients' requests, and chats are KVCA's tests, which take a second.
+type llamaServer struct {
+	llamaFlags
+	slots chan struct{}
+	// overflows counts the clients' requests that have failed. tests counts KVCA's requests, and longTests those that fill half a context.
+	overflows, tests, longTests atomic.Int64
+
+	mu      sync.Mutex
+	running map[*llamaTask]bool
+	// kept has the prompt of each idle slot that a request has named.
+	kept map[int]string
+}
+
+type llamaTask struct {
+	tokens    int
+	hasFailed bool
+}
+
+func (f *operatedFleet) addLlama(name string, flags llamaFlags) *llamaServer {
+	s := &llamaServer{llamaFlags: flags, slots: make(chan struct{}, 4), running: map[*llamaTask]bool{}, kept: map[int]string{}}
 	f.serve(name, s)
 	return s
 }
@@ -44,49 +56,69 @@ func (s *llamaServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "/v1/models":
 		io.WriteString(w, `{"data":[{"id":"m","owned_by":"llamacpp"}]}`)
 	case "/props":
-		fmt.Fprintf(w, `{"total_slots":4,"default_generation_settings":{"n_ctx":%d}}`, llamaContext)
-	case "/slots":
-		json.NewEncoder(w).Encode(s.slots())
+		fmt.Fprintf(w, `{"total_slots":4,"default_generation_settings":{"n_ctx":%d},"build_info":"b%d-3c585b3"}`, llamaContext, s.build)
 	case "/metrics":
 		w.WriteHeader(http.StatusNotImplemented)
 	case "/v1/completions":
-		s.complete(w, r)
+		if !s.run(w, r, llamaAnswerTime) {
+			s.overflows.Add(1)
+		}
+	case "/v1/chat/completions":
+		s.tests.Add(1)
+		if r.ContentLength/4 > llamaContext/2 {
+			s.longTests.Add(1)
+		}
+		s.run(w, r, time.Second)
 	}
 }
 
-func (s *llamaServer) slots() (slots []map[string]any) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for i := range s.tokens {
-		slots = append(slots, map[string]any{"n_prompt_tokens": s.tokens[i], "is_processing": s.busy[i]})
-	}
-	return slots
-}
-
-func (s *llamaServer) complete(w http.ResponseWriter, r *http.Request) {
+// run serves one request, and reports whether it succeeded.
+func (s *llamaServer) run(w http.ResponseWriter, r *http.Request, duration time.Duration) bool {
 	body, _ := io.ReadAll(r.Body)
-	slot := <-s.free
-	defer func() { s.free <- slot }()
-	defer s.setSlot(slot, len(body)/4, false)
-	if s.setSlot(slot, len(body)/4, true) > llamaContext && !s.hasOwnContexts {
-		s.overflows.Add(1)
+	s.slots <- struct{}{}
+	defer func() { <-s.slots }()
+	task, cached := s.begin(body)
+	time.Sleep(duration)
+	s.mu.Lock()
+	delete(s.running, task)
+	s.mu.Unlock()
+	if task.hasFailed {
 		http.Error(w, `{"error":{"code":500,"message":"Context size has been exceeded.","type":"server_error"}}`, http.StatusInternalServerError)
-		return
+		return false
 	}
-	time.Sleep(llamaAnswerTime)
-	fmt.Fprintf(w, `{"choices":[{"text":"x","finish_reason":"stop"}],"usage":{"prompt_tokens":%d,"completion_tokens":20}}`, len(body)/4)
+	fmt.Fprintf(w, `{"choices":[{"text":"x","finish_reason":"stop"}],"usage":{"prompt_tokens":%d,"completion_tokens":20},"timings":{"cache_n":%d}}`,
+		task.tokens, cached)
+	return true
 }
 
-// setSlot returns the tokens of all slots. An idle slot gives up its part of a shared context.
-func (s *llamaServer) setSlot(slot, tokens int, isBusy bool) (all int) {
+func (s *llamaServer) begin(body []byte) (task *llamaTask, cached int) {
+	var request struct {
+		Slot *int `json:"id_slot"`
+	}
+	json.Unmarshal(body, &request)
+	task = &llamaTask{tokens: len(body) / 4}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.busy[slot] = isBusy
-	s.tokens[slot] = tokens
-	if !isBusy && !s.hasOwnContexts {
-		s.tokens[slot] = 0
+	if request.Slot != nil && s.kept[*request.Slot] == string(body) {
+		cached = task.tokens - 1
 	}
-	return s.tokens[0] + s.tokens[1] + s.tokens[2] + s.tokens[3]
+	if !s.hasOwnContexts && !s.keepsIdleSlots {
+		clear(s.kept)
+	}
+	if request.Slot != nil {
+		s.kept[*request.Slot] = string(body)
+	}
+	s.running[task] = true
+	all := 0
+	for other := range s.running {
+		all += other.tokens
+	}
+	if all > llamaContext && !s.hasOwnContexts && s.build < 13487 {
+		for other := range s.running {
+			other.hasFailed = true
+		}
+	}
+	return task, cached
 }
 
 // sendTogether sends n prompts of so many tokens at once, to the nodes in turn. It returns how many rounds of answers they took.
@@ -107,34 +139,63 @@ func (f *operatedFleet) sendTogether(n, tokens int, members string) (rounds int)
 	return int(time.Since(began).Round(llamaAnswerTime) / llamaAnswerTime)
 }
 
-func TestSharedContextDoesNotOverflowWithDefaultSettings(t *testing.T) {
+// onOneNodeAndThree runs a test with a cluster of each size. start starts the nodes with a configuration.
+func onOneNodeAndThree(t *testing.T, test func(f *operatedFleet, start func(config string))) {
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
 			inOperatedFleet(t, func(f *operatedFleet) {
-				one, two := f.addLlama("one", false), f.addLlama("two", false)
-				f.start("backend: [one=$one, two=$two]")
-				for range nodes - 1 {
-					f.start("")
-				}
-				time.Sleep(10 * time.Second)
-				f.sendTogether(6, 1500, "")
-				if rounds := f.sendTogether(12, 1500, `"max_tokens":32000,`); rounds != 3 { // each server holds two
-					f.Errorf("twelve long prompts took %d rounds, want 3", rounds)
-				}
-				if rounds := f.sendTogether(24, 100, `"max_tokens":32000,`); rounds != 3 {
-					f.Errorf("short prompts with a high limit took %d rounds, want 3 as without a guard", rounds)
-				}
-				if n := one.overflows.Load() + two.overflows.Load(); n > 0 {
-					f.Errorf("the contexts overflowed %d times", n)
-				}
+				test(f, func(config string) {
+					f.start(config)
+					for range nodes - 1 {
+						f.start("")
+					}
+					time.Sleep(10 * time.Second)
+				})
 			})
 		})
 	}
 }
 
+func TestSharedContextDoesNotOverflowWithDefaultSettings(t *testing.T) {
+	onOneNodeAndThree(t, func(f *operatedFleet, start func(string)) {
+		one := f.addLlama("one", llamaFlags{})
+		two := f.addLlama("two", llamaFlags{})
+		start("backend: [one=$one, two=$two]")
+		f.sendTogether(6, 1500, "")
+		if rounds := f.sendTogether(12, 1500, `"max_tokens":32000,`); rounds != 3 { // each server holds two
+			f.Errorf("twelve long prompts took %d rounds, want 3", rounds)
+		}
+		if rounds := f.sendTogether(24, 100, `"max_tokens":32000,`); rounds != 3 {
+			f.Errorf("short prompts with a high limit took %d rounds, want 3 as without a guard", rounds)
+		}
+		if n := one.overflows.Load() + two.overflows.Load(); n > 0 {
+			f.Errorf("%d requests failed", n)
+		}
+		// The short tests of several nodes can refill a slot for each other.
+		if n := one.longTests.Load() + two.longTests.Load(); n > 0 && len(f.nodes) == 1 {
+			f.Errorf("servers that clear their idle slots got %d long tests", n)
+		}
+	})
+}
+
+func TestContextCheckFailsNoRequest(t *testing.T) {
+	onOneNodeAndThree(t, func(f *operatedFleet, start func(string)) {
+		llama := f.addLlama("llama", llamaFlags{keepsIdleSlots: true})
+		start("backend: [llama=$llama]")
+		f.sendTogether(9, 1500, "")
+		f.sendTogether(9, 1500, "")
+		tested := llama.longTests.Load()
+		time.Sleep(time.Hour)
+		f.sendTogether(9, 1500, "")
+		if llama.overflows.Load() > 0 || tested == 0 || llama.longTests.Load() > int64(2*len(f.nodes)) {
+			f.Errorf("%d requests failed, with %d long tests", llama.overflows.Load(), llama.longTests.Load())
+		}
+	})
+}
+
 func TestRequestThatOverflowsOneServerGoesToAnotherKindAtOnce(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
-		llama := f.addLlama("llama", false)
+		llama := f.addLlama("llama", llamaFlags{})
 		f.addTrained("other")
 		f.start("policy: round-robin\nbackend: [llama=$llama, other=$other]")
 		if rounds := f.sendTogether(40, 1500, ""); rounds > 1 || llama.overflows.Load() > 0 {
@@ -144,12 +205,31 @@ func TestRequestThatOverflowsOneServerGoesToAnotherKindAtOnce(t *testing.T) {
 }
 
 func TestSlotsWithContextsOfTheirOwnAreNotGuardedForLong(t *testing.T) {
-	inOperatedFleet(t, func(f *operatedFleet) {
-		f.addLlama("llama", true)
-		f.start("backend: [llama=$llama]")
-		f.sendTogether(2, 3000, "")
-		if rounds := f.sendTogether(4, 3000, ""); rounds != 1 {
-			f.Errorf("four requests on four slots took %d rounds", rounds)
-		}
-	})
+	for _, flag := range []string{"", "max_active: auto\n"} {
+		onOneNodeAndThree(t, func(f *operatedFleet, start func(string)) {
+			llama := f.addLlama("llama", llamaFlags{hasOwnContexts: true})
+			start(flag + "queue_wait: 10m\nbackend: [llama=$llama]")
+			f.sendTogether(1, 3000, `"max_tokens":20,`)
+			if n := llama.tests.Load(); n > 0 {
+				f.Errorf("no request has waited, and the server got %d tests", n)
+			}
+			f.sendTogether(6, 3000, `"max_tokens":20,`)
+			f.sendTogether(6, 3000, `"max_tokens":20,`)
+			if rounds := f.sendTogether(4, 3000, `"max_tokens":20,`); rounds != 1 {
+				f.Errorf("four requests on four slots took %d rounds", rounds)
+			}
+		})
+	}
+}
+
+func TestBuildThatPausesRequestsIsNotGuarded(t *testing.T) {
+	for build, want := range map[int]int{13486: 4, 13487: 1} {
+		inOperatedFleet(t, func(f *operatedFleet) {
+			f.addLlama("llama", llamaFlags{build: build})
+			f.start("backend: [llama=$llama]")
+			if rounds := f.sendTogether(4, 3000, ""); rounds != want {
+				f.Errorf("four requests on build %d took %d rounds, want %d", build, rounds, want)
+			}
+		})
+	}
 }

@@ -3,6 +3,7 @@ package dialect
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"net/url"
 	"slices"
 
@@ -12,6 +13,9 @@ import (
 // llamaDefaultSlots is what llama.cpp has without --parallel. Only then do its slots share one context
 // by default.
 const llamaDefaultSlots = 4
+
+// llamaPausesSince is the first build of llama.cpp that does not fail all running requests when their shared context is full.
+const llamaPausesSince = 13487
 
 // llamaCpp is llama-server, with one model or in its router mode. In that mode, one address serves several models and loads them
 // on demand. A slot runs one request and keeps that prompt cached.
@@ -61,9 +65,10 @@ var llamaCpp = &Dialect{
 // before it overwrites it, and SharedContext is how many tokens all slots have together. Only versions that can sleep have is_sleeping.
 func readLlamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 	var props struct {
-		Slots    int   `json:"total_slots"`
-		Sleeping *bool `json:"is_sleeping"`
-		Autoload *bool `json:"models_autoload"`
+		Slots    int    `json:"total_slots"`
+		Build    string `json:"build_info"`
+		Sleeping *bool  `json:"is_sleeping"`
+		Autoload *bool  `json:"models_autoload"`
 		// MaxModels is the router mode's --models-max, where 0 is any number.
 		MaxModels *int `json:"max_instances"`
 		Slot      struct {
@@ -87,7 +92,7 @@ func readLlamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 		c.Slots = FromEngine(props.Slots)
 		c.Tokens = fleet.Count(props.Slots*int(props.Slot.Context), fleet.FromEngine)
 	}
-	if props.Slots == llamaDefaultSlots {
+	if props.Slots == llamaDefaultSlots && !pausesWhenFull(props.Build) { // see TestSlotContexts
 		c.SharedContext = fleet.Count(int(props.Slot.Context), fleet.FromDefault)
 		c.Tokens = c.SharedContext
 	}
@@ -98,25 +103,12 @@ func readLlamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 	return Properties{Capacity: c, MaySleep: maySleep}, nil
 }
 
-// SlotsHoldMore reports whether llama.cpp's slots hold more than so many tokens together. That tells --parallel 4 from the default, whose
-// /props are the same. Of the busy slots only one counts, since a request's choices share their prompt. Older builds don't tell.
-func SlotsHoldMore(get Getter, tokens int) bool {
-	var slots []struct {
-		Tokens uint32 `json:"n_prompt_tokens"`
-		IsBusy bool   `json:"is_processing"`
-	}
-	if get("/slots", &slots) != nil {
-		return false
-	}
-	var idle, busy int
-	for _, s := range slots {
-		if s.IsBusy {
-			busy = max(busy, int(s.Tokens))
-		} else {
-			idle += int(s.Tokens)
-		}
-	}
-	return idle+busy > tokens
+// pausesWhenFull reports whether a build_info, such as b13500-1a2b3c4, names a build that pauses one request when a shared context is full.
+// Some packages call every build b1, and so count as old.
+func pausesWhenFull(buildInfo string) bool {
+	var build int
+	_, _ = fmt.Sscanf(buildInfo, "b%d", &build) // it stays 0 for another text
+	return build >= llamaPausesSince
 }
 
 // maxRouterModels bounds the loaded models of one router that are asked for their slots and their metrics.

@@ -6,12 +6,15 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"time"
 
 	"kvca/router/fleet"
 )
 
 const (
 	sglangOwner = "sglang"
+	// maxStepLimit bounds a --watchdog-timeout that is set very high to switch the watchdog off.
+	maxStepLimit = time.Hour
 	// sglangLoadsPath answers also without --enable-metrics.
 	sglangLoadsPath = "/v1/loads"
 	// sglangInterrupted ends a chat of Kimi K3 at a full queue, a failure or an abort. Its streams have no error events.
@@ -110,14 +113,15 @@ func readSGLangAdapterSlots(s *scraper, rest []byte) {
 // attention. The answer waits for the scheduler, so it is asked for only once.
 func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 	var info struct {
-		Replicas      uint16 `json:"dp_size"`
-		Groups        uint16 `json:"attn_dp_size"`
-		BootstrapPort uint16 `json:"disaggregation_bootstrap_port"`
-		MaxTokens     uint32 `json:"max_req_len"` // the smaller of its context and its KV pool
-		CutsPrompts   bool   `json:"allow_auto_truncate"`
-		HasTiers      bool   `json:"enable_hierarchical_cache"` // a storage backend may be attached at any time
-		HasLMCache    bool   `json:"enable_lmcache"`
-		Frontend      string `json:"frontend"`
+		Replicas        uint16  `json:"dp_size"`
+		Groups          uint16  `json:"attn_dp_size"`
+		BootstrapPort   uint16  `json:"disaggregation_bootstrap_port"`
+		MaxTokens       uint32  `json:"max_req_len"` // the smaller of its context and its KV pool
+		CutsPrompts     bool    `json:"allow_auto_truncate"`
+		HasTiers        bool    `json:"enable_hierarchical_cache"` // a storage backend may be attached at any time
+		HasLMCache      bool    `json:"enable_lmcache"`
+		Frontend        string  `json:"frontend"`
+		WatchdogSeconds float64 `json:"watchdog_timeout"`
 		CheckpointPool
 		Schedulers []struct {
 			Slots uint32 `json:"effective_max_running_requests_per_dp"`
@@ -139,6 +143,7 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 		Ranks:          ranks,
 		BootstrapPort:  int(info.BootstrapPort),
 		MaxTokens:      int64(info.MaxTokens),
+		StepLimit:      time.Duration(min(max(info.WatchdogSeconds, 0), maxStepLimit.Seconds()) * float64(time.Second)),
 		CutsPrompts:    info.CutsPrompts,
 		HasStorage:     info.HasTiers || info.HasLMCache,
 		Fixed:          info.Replicas > 0 || info.BootstrapPort > 0,

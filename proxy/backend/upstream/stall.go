@@ -383,12 +383,13 @@ func (w *stallWatch) mustLeave(e *roundTrip, evict Eviction) bool {
 	return e.work.Model != "" && (hasOther(e.work.Model) || slices.ContainsFunc(e.work.Fallbacks, hasOther))
 }
 
-// EvictRank ends the waiting requests that name a data-parallel rank with ErrLost. The engine's other ranks may make progress.
-func (c *Client) EvictRank(rank string) {
+// EvictRank ends the waiting requests that name a data-parallel rank with ErrLost. The engine's other ranks may make progress,
+// so all requests without output can move. Those with output end only at EvictBegun.
+func (c *Client) EvictRank(rank string, evict Eviction) {
 	c.stalls.mu.Lock()
 	defer c.stalls.mu.Unlock()
 	for e := range c.stalls.requests {
-		if e.rank == rank && e.waited.Load() != notWaiting {
+		if e.rank == rank && e.waited.Load() != notWaiting && (evict == EvictBegun || !e.hasOutput.Load()) {
 			e.cancel(ErrLost)
 		}
 	}

@@ -405,6 +405,9 @@ func (w *waiter) estimate() router.Estimate { return w.cfg.Router.Estimate(w.req
 func (w *waiter) addDemand(described *queue.Waiter) {
 	q, backends := w.request.Candidates()
 	e := w.cfg.Router.Estimate(q, backends)
+	if w.cfg.Fleet.MayFailWhenFull() {
+		w.cfg.Router.NoteWait(backends)
+	}
 	described.Demand = e.Demand
 	if len(backends) > admission.MaxSmallPool && w.cfg.Queue.WaitingInClass(described.Class) < admission.ShortQueue {
 		described.Demand = w.cfg.Router.WithFavorites(e.Demand, q, backends)
