@@ -19,6 +19,8 @@ type outcome struct {
 type difference struct {
 	exchange                       *exchange
 	name, release, current, direct string
+	// currentRecord has all values of this version.
+	currentRecord record
 }
 
 func (o outcome) differences() (all []difference) {
@@ -26,7 +28,7 @@ func (o outcome) differences() (all []difference) {
 	maps.Copy(names, o.current)
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		if o.release[name] != o.current[name] {
-			all = append(all, difference{o.exchange, name, o.release[name], o.current[name], o.direct[name]})
+			all = append(all, difference{o.exchange, name, o.release[name], o.current[name], o.direct[name], o.current})
 		}
 	}
 	return all

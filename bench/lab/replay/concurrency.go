@@ -19,15 +19,16 @@ const (
 	slotCount = 4
 	// generationTime is how long a request runs unless all slots become busy.
 	generationTime = 250 * time.Millisecond
-	// concurrencyTimeout is how long the clients keep asking a gateway that does not fill the slots.
-	concurrencyTimeout = 10 * time.Second
+	// concurrencyTimeout is how long the clients keep asking a gateway that does not fill the slots. A gateway may need a few seconds
+	// to test an engine.
+	concurrencyTimeout = 15 * time.Second
 )
 
 // slots follows llama.cpp with --parallel 4: each slot has its own context, and keeps its last prompt.
 type slots struct {
-	mu     sync.Mutex
-	tokens [slotCount]int
-	isBusy [slotCount]bool
+	mu      sync.Mutex
+	prompts [slotCount]string
+	isBusy  [slotCount]bool
 	// peak is the most slots that were busy at once.
 	peak int
 }
@@ -37,29 +38,33 @@ func (s *slots) page() (page []object) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i := range slotCount {
-		page = append(page, object{"id": i, "n_ctx": contextTokens, "is_processing": s.isBusy[i], "n_prompt_tokens": s.tokens[i]})
+		page = append(page, object{"id": i, "n_ctx": contextTokens, "is_processing": s.isBusy[i], "n_prompt_tokens": len(s.prompts[i]) / bytesPerToken})
 	}
 	return page
 }
 
-// take gives a request the slot that it asks for, or else an idle one. All prompts here have the same beginning, so llama.cpp would prefer
-// a slot that has been used. Each client has one request at a time, so a slot is always idle.
-func (s *slots) take(wanted, tokens int) (slot, busy int) {
+// take gives a request the idle slot that it asks for, or else the one with the most similar prompt. The slot is -1 if all are busy.
+func (s *slots) take(wanted int, prompt string) (slot, cachedBytes int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	slot = -1
+	busy := 1
 	for i := range slotCount {
+		common := commonPrefix(prompt, s.prompts[i])
 		switch {
 		case s.isBusy[i]:
 			busy++
-		case slot < 0 || i == wanted || slot != wanted && s.tokens[i] > s.tokens[slot]:
+		case slot < 0 || i == wanted || slot != wanted && common > cachedBytes:
 			slot = i
+			cachedBytes = common
 		}
 	}
-	s.isBusy[slot] = true
-	s.tokens[slot] = tokens
-	s.peak = max(s.peak, busy+1)
-	return slot, busy + 1
+	if slot >= 0 {
+		s.isBusy[slot] = true
+		s.prompts[slot] = prompt
+		s.peak = max(s.peak, busy)
+	}
+	return slot, cachedBytes
 }
 
 func (s *slots) release(slot int) {
@@ -89,12 +94,21 @@ func measureConcurrency(ctx context.Context, program string, x *exchange) (recor
 	defer stopAsking()
 	engine = newEngine(x.setup.dialect, func(w http.ResponseWriter, r *http.Request) {
 		asked := struct {
-			Slot int `json:"id_slot"`
-		}{-1}
-		body, _ := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes))
-		_ = json.Unmarshal(body, &asked) // other exchanges check the body
-		slot, busy := engine.slots.take(asked.Slot, x.result().prompt)
-		if busy == slotCount {
+			Slot     int `json:"id_slot"`
+			Messages [1]struct{ Content string }
+		}{Slot: -1}
+		err := json.NewDecoder(io.LimitReader(r.Body, maxBodyBytes)).Decode(&asked)
+		if err != nil {
+			errorResponse(http.StatusBadRequest, "invalid_request_error", err.Error()).write(w)
+			return
+		}
+		prompt := asked.Messages[0].Content
+		slot, cachedBytes := engine.slots.take(asked.Slot, prompt)
+		if slot < 0 {
+			errorResponse(http.StatusServiceUnavailable, "server_error", "The server is overloaded.").write(w)
+			return
+		}
+		if engine.slots.mostBusy() == slotCount {
 			stopAsking()
 		}
 		select {
@@ -102,7 +116,10 @@ func measureConcurrency(ctx context.Context, program string, x *exchange) (recor
 		case <-time.After(generationTime):
 		}
 		engine.slots.release(slot)
-		x.response(false).write(w)
+		computed := x.result()
+		computed.prompt = len(prompt)/bytesPerToken + templateTokens
+		computed.cached = cachedBytes / bytesPerToken
+		jsonResponse(http.StatusOK, chatResponse(computed)).write(w)
 	})
 	defer engine.Close()
 	g, err := startGateway(ctx, program, x.setup, engine)

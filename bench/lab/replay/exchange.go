@@ -194,10 +194,16 @@ func encodeForm(fields object) []byte {
 	return body.Bytes()
 }
 
-// result returns what the engine computes for the exchange. A token has about four bytes.
+// How the engines count a prompt: its text, and what the chat template adds.
+const (
+	bytesPerToken  = 4
+	templateTokens = 8
+)
+
+// result returns what the engine computes for the exchange.
 func (x *exchange) result() result {
 	d := x.setup.dialect
-	r := result{id: x.id, model: cmp.Or(d.reportedModel, d.model), words: x.words, prompt: len(x.text())/4 + 8, output: len(x.words)}
+	r := result{id: x.id, model: cmp.Or(d.reportedModel, d.model), words: x.words, prompt: len(x.text())/bytesPerToken + templateTokens, output: len(x.words)}
 	for _, v := range x.variants {
 		if v.result != nil {
 			v.result(&r)

@@ -2,62 +2,191 @@ package main
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 )
 
 // The commits of the releases.
 const (
 	release012 = "42a45537"
+	release013 = "8d81aad7"
 )
 
-var only012 = []string{release012}
+var (
+	only012 = []string{release012}
+	only013 = []string{release013}
+	both    = []string{release012, release013}
+)
+
+// wholeResponse names all that changes when a request that used to fail is served.
+var wholeResponse = []string{"engine.attempts", "client.*", "bill.*"}
 
 // intended lists every difference from a release that is meant. Remove the entries of a release once nothing is compared with it.
 var intended = []*change{
+	// Tenants.
 	{
-		reason: "Each of several tenants has its own cache salt.",
+		reason: "Each tenant has its own cache salt.",
 		from:   only012, names: []string{"engine.body.cache_salt"},
-		where: func(x *exchange) bool { return hasTenants(x) },
-		now:   matches(`^"[0-9a-f]{32}"$`),
+		where: func(x *exchange) bool { return hasTenants(x) && !isAtProvider(x) },
+		now:   func(d difference) bool { return hash.ReplaceAllString(d.current, "") == `""` },
 	},
 	{
-		reason: "Each of several tenants has its own names for the images that an engine caches.",
+		reason: "Each tenant has its own names for the images that an engine caches.",
 		from:   only012, names: []string{"engine.body.messages"},
 		where: func(x *exchange) bool { return hasTenants(x) && x.has(imageWithUUID) },
-		now:   func(d difference) bool { return hashed.ReplaceAllString(d.current, "photo-1") == d.direct },
+		now:   func(d difference) bool { return hash.ReplaceAllString(d.current, "photo-1") == d.direct },
+	},
+	{
+		reason: "A uuid that names no image or other medium reaches the engine unchanged.",
+		from:   only013, names: []string{"engine.body.chat_template_kwargs"},
+		where: hasVariant(uuidInTemplateArgument), now: isAsWithoutGateway,
 	},
 	{
 		reason: "One of several tenants cannot set an engine's priority, or how long Ollama keeps a model.",
 		from:   only012, names: []string{"engine.body.priority", "engine.body.keep_alive"},
-		where: hasTenants, now: isAbsent,
+		where: hasSeveralTenants, now: is(""),
 	},
 	{
+		reason: "A gateway's only tenant may set those fields.",
+		from:   only013, names: []string{"engine.body.priority", "engine.body.keep_alive"},
+		where: func(x *exchange) bool { return x.setup.tenancy == oneTenant }, now: isAsWithoutGateway,
+	},
+	{
+		reason: "With several tenants, llama.cpp does not use its cache for a prompt that is new for the tenant.",
+		from:   both, names: []string{"engine.body.cache_prompt"},
+		where: func(x *exchange) bool { return hasSeveralTenants(x) && x.setup.dialect.hasSlots }, now: is("false"),
+	},
+	{
+		reason: "Where an engine may ignore salts, a tenant sees no cached tokens that its own prompts do not explain.",
+		from:   both, names: []string{"client.body"},
+		where: func(x *exchange) bool {
+			return hasSeveralTenants(x) && x.has(cachedTokens) && !slices.Contains([]string{"vllm", "sglang"}, x.setup.dialect.name)
+		},
+		now: func(d difference) bool {
+			return !someCachedTokens.MatchString(d.current) && number.ReplaceAllString(d.current, "") == number.ReplaceAllString(d.direct, "")
+		},
+	},
+
+	// Hosted providers.
+	{
+		reason: "A provider gets no identity, no client address, no header that its API does not need, and no field that KVCA adds.",
+		from:   both,
+		names: []string{
+			"engine.header.X-Forwarded-*", "engine.header.X-Request-Id", "engine.header.X-Stainless-*", "engine.header.X-Openwebui-*",
+			"engine.header.Openai-Organization", "engine.body.user", "engine.body.request_id",
+		},
+		where: isAtProvider, now: is(""),
+	},
+	{
+		reason: "A provider sees KVCA as the user agent.",
+		from:   both, names: []string{"engine.header.User-Agent"},
+		where: isAtProvider, now: is("kvca"),
+	},
+	{
+		reason: "Clients get no cookie and no account header from a provider.",
+		from:   both, names: []string{"client.header.Set-Cookie", "client.header.Openai-Organization", "client.header.X-Ratelimit-*"},
+		where: isAtProvider, now: is(""),
+	},
+	{
+		reason: "A provider no longer rejects a tenant's request for a field that KVCA has added.",
+		from:   both, names: []string{"engine.attempts"},
+		where: func(x *exchange) bool { return isAtProvider(x) && hasTenants(x) }, now: is("1"),
+	},
+	{
+		reason: "A provider serves /v1/responses to tenants.",
+		from:   both, names: wholeResponse,
+		where: func(x *exchange) bool { return isAtProvider(x) && hasTenants(x) && x.api == responses }, now: isServed,
+	},
+	{
+		reason: "A provider may respond under a dated name of the model.",
+		from:   only013, names: wholeResponse,
+		where: func(x *exchange) bool { return x.setup.dialect.reportedModel != "" }, now: isServed,
+	},
+
+	// Responses and bills.
+	{
 		reason: `An event with "error": null is no error.`,
-		from:   only012, names: []string{"engine.attempts", "bill.*"},
-		where: hasVariant(nullError), now: isAsWithoutGateway,
+		from:   only012, names: wholeResponse,
+		where: hasVariant(nullError), now: isServed,
+	},
+	{
+		reason: `An event with "error": {} is no error, and a response may begin with a byte order mark.`,
+		from:   only013, names: wholeResponse,
+		where: hasVariant(emptyError, responseWithBOM), now: isServed,
+	},
+	{
+		reason: "A stream is read whatever its Content-Type, with any line ending, and with events of several lines.",
+		from:   both, names: wholeResponse,
+		where: func(x *exchange) bool {
+			return x.isStream && x.has(streamAsText, streamAsJSON, withoutContentType, crLines, severalDataLines)
+		},
+		now: isServed,
+	},
+	{
+		reason: "A usage object with both vendors' field names is billed once.",
+		from:   both, names: []string{"bill.prompt_tokens"},
+		where: hasVariant(bothVendorsUsage), now: isAsWithoutGateway,
+	},
+	{
+		reason: "The tokens of a WebSocket are billed.",
+		from:   both, names: []string{"bill.*_tokens"},
+		where: func(x *exchange) bool { return x.api.isSocket }, now: isAsWithoutGateway,
 	},
 	{
 		reason: "A prompt that the engine's usage proves to be truncated gets 400.",
-		from:   only012, names: []string{"client.*", "bill.*"},
-		where: func(x *exchange) bool { return x.has(truncatedPrompt) && !x.isStream },
-		now:   func(d difference) bool { return !strings.HasSuffix(d.name, ".status") || d.current == "400" },
+		from:   both, names: []string{"client.*", "bill.*"},
+		where: hasVariant(truncatedPrompt),
+		now:   func(d difference) bool { return d.currentRecord["client.status"] == "400" },
+	},
+
+	// Concurrency.
+	{
+		reason: "llama.cpp with --parallel 4 gets four requests at once. 0.12.0 limited it only with --max-active auto.",
+		from:   both, names: []string{"engine.concurrency"},
+		where: func(x *exchange) bool { return x.setup.dialect.hasSlots }, now: isAsWithoutGateway,
+	},
+	{
+		reason: "Ollama runs Qwen3.5 in parallel since its version 0.40.15.",
+		from:   both, names: []string{"engine.concurrency"},
+		where: func(x *exchange) bool { return x.setup.dialect.name == "ollama" }, now: isAsWithoutGateway,
 	},
 }
 
-var hashed = regexp.MustCompile(`[0-9a-f]{32}`)
+var (
+	hash             = regexp.MustCompile(`[0-9a-f]{32}`)
+	number           = regexp.MustCompile(`\d+`)
+	someCachedTokens = regexp.MustCompile(`"(cached_tokens|cache_read_input_tokens|cache_n)": ?[1-9]`)
+)
 
-func hasTenants(x *exchange) bool { return x.setup.tenancy != noTenants }
+func hasTenants(x *exchange) bool        { return x.setup.tenancy != noTenants }
+func hasSeveralTenants(x *exchange) bool { return x.setup.tenancy == severalTenants }
+func isAtProvider(x *exchange) bool      { return x.setup.dialect.isProvider }
 
 func hasVariant(variants ...*variant) func(*exchange) bool {
 	return func(x *exchange) bool { return x.has(variants...) }
 }
 
-func isAbsent(d difference) bool { return d.current == "" }
+// is accepts one value, where "" stands for an absent one.
+func is(value string) func(difference) bool {
+	return func(d difference) bool { return d.current == value }
+}
 
 // isAsWithoutGateway accepts what a client and an engine see when they talk directly, and a bill with the engine's counts.
 func isAsWithoutGateway(d difference) bool { return d.current == d.direct }
 
-func matches(pattern string) func(difference) bool {
-	compiled := regexp.MustCompile(pattern)
-	return func(d difference) bool { return compiled.MatchString(d.current) }
+// isServed is isAsWithoutGateway, apart from what a gateway adds to any response that it serves.
+func isServed(d difference) bool {
+	x := d.exchange
+	lacksUsage := !x.api.billsPrompt || x.has(withoutUsage) || x.isStream && hasChoices(x) && d.currentRecord["engine.body.stream_options"] == ""
+	switch {
+	case d.name == "client.header.X-Accel-Buffering":
+		return x.isStream && d.current == "no"
+	case d.name == "client.header.Content-Type" && x.has(withoutContentType): // net/http guesses one
+		return strings.HasPrefix(d.current, "text/plain")
+	case d.name == "client.header.X-Kvca-Model":
+		return x.has(throughFallback) && d.current == x.setup.dialect.model
+	case strings.HasSuffix(d.name, "_tokens") && lacksUsage:
+		return d.current == estimate
+	}
+	return isAsWithoutGateway(d)
 }

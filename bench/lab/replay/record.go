@@ -65,11 +65,14 @@ type logLine struct {
 	OutputEstimated bool   `json:"output_estimated"`
 }
 
+// estimate stands for a count that the gateway has estimated.
+const estimate = "an estimate"
+
 // addBill records one line of the access log. The size of an estimate is left out, since it depends on what the gateway has learned.
 func (r record) addBill(line logLine) {
 	count := func(tokens int, isEstimate bool) string {
 		if isEstimate {
-			return "an estimate"
+			return estimate
 		}
 		return strconv.Itoa(tokens)
 	}

@@ -10,7 +10,7 @@ func TestOnlyListedDifferencesPass(t *testing.T) {
 	const salt = "engine.body.cache_salt"
 	withoutSalt := &change{
 		reason: "One tenant needs no salt.", from: []string{"old"}, names: []string{"engine.body.*_salt"},
-		where: func(x *exchange) bool { return x.setup.tenancy == oneTenant }, now: isAbsent,
+		where: func(x *exchange) bool { return x.setup.tenancy == oneTenant }, now: is(""),
 	}
 	for name, c := range map[string]struct {
 		release     string
