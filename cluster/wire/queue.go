@@ -25,6 +25,7 @@ const (
 	enginesBit
 	groupModelBit
 	lengthBit
+	personBit
 )
 
 // AppendQueueMessage appends a QueueMessage, SlotUsage or UserSeen frame. Package queuemsg describes the fields of the queue's
@@ -60,7 +61,7 @@ func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 func appendFurtherFields(b []byte, m *queuemsg.Message) []byte {
 	hasLength := m.Demand != nil && m.Demand.Length > 0
 	flags := flag(m.Limit != 0, limitBit) | flag(m.Fingerprint != 0, fingerprintBit) | flag(m.Engines != nil, enginesBit) |
-		flag(m.GroupModel != "", groupModelBit) | flag(hasLength, lengthBit)
+		flag(m.GroupModel != "", groupModelBit) | flag(hasLength, lengthBit) | flag(m.Person != 0, personBit)
 	if flags == 0 {
 		return b
 	}
@@ -80,6 +81,9 @@ func appendFurtherFields(b []byte, m *queuemsg.Message) []byte {
 	if hasLength {
 		b = appendAmount(b, m.Demand.Length)
 	}
+	if m.Person != 0 {
+		b = appendU64(b, m.Person)
+	}
 	return b
 }
 
@@ -97,9 +101,15 @@ func (r *Reader) furtherFields(m *queuemsg.Message) {
 	if flags&groupModelBit != 0 {
 		m.GroupModel = r.text(queuemsg.MaxName)
 	}
-	if flags&lengthBit == 0 {
-		return
+	if flags&lengthBit != 0 {
+		r.demandLength(m)
 	}
+	if flags&personBit != 0 {
+		m.Person = r.U64()
+	}
+}
+
+func (r *Reader) demandLength(m *queuemsg.Message) {
 	if m.Demand == nil {
 		r.fail()
 		return

@@ -19,8 +19,8 @@ const (
 type Waiter struct {
 	// Tenant shares the engines with others of its class, by Weight.
 	Tenant string
-	// User is a hash of the name of the tenant's end user, or 0 for none. A tenant's users take turns.
-	User uint64
+	// Person and User are as in waitlist.Entry. A tenant's persons take turns, and so do the end users of each person.
+	Person, User uint64
 	// Model is what the request asks for. A full queue refuses the user and model with the most waiters.
 	Model string
 	// Class is 0 for first to 9 for last.
@@ -116,7 +116,7 @@ func newEntry(pool string, w Waiter, room Room) *entry {
 // listEntry describes e to a list, as exempt from its bounds: only Queue.local has any.
 func (e *entry) listEntry(group string) waitlist.Entry {
 	return waitlist.Entry{
-		Pool: e.pool, Group: group, Tenant: e.Tenant, User: e.User, Model: e.Model, Class: e.Class, Weight: e.Weight, Exempt: true,
+		Pool: e.pool, Group: group, Tenant: e.Tenant, Person: e.Person, User: e.User, Model: e.Model, Class: e.Class, Weight: e.Weight, Exempt: true,
 		Since: e.Since, Deadline: e.Deadline, HeadStart: e.headStart, Overdue: e.Overdue, Timed: e.isLeased, Units: e.Units, Owner: e,
 	}
 }
@@ -154,7 +154,7 @@ func couldTakeRoom(e *waitlist.Entry) bool { return e.Units > 0 || ownerOf(e).ro
 func (e *entry) waitMessage(now time.Time) *queuemsg.Message {
 	n := &e.Need
 	m := &queuemsg.Message{
-		Op: queuemsg.Wait, Pool: e.pool, ID: e.id.Number, Tenant: e.Tenant, User: e.User, Class: uint8(e.Class), Weight: e.Weight,
+		Op: queuemsg.Wait, Pool: e.pool, ID: e.id.Number, Tenant: e.Tenant, Person: e.Person, User: e.User, Class: uint8(e.Class), Weight: e.Weight,
 		Waited: now.Sub(e.Since), Left: e.Deadline.Sub(now), HeadStart: e.headStart, Overdue: e.Overdue,
 		Limit: e.Limit, Backends: e.Backends, Members: e.Members, Size: e.Size, Leased: e.Lease != nil,
 		Need: queuemsg.Need{Units: e.Units, Prompt: n.Prompt, Answer: n.Answer, Prefill: n.Prefill, Sequences: n.Sequences, Priority: uint8(n.Priority)},
@@ -180,7 +180,7 @@ func waiterOf(m *queuemsg.Message, now time.Time) Waiter {
 		demand = &admission.Demand{Need: need, Homes: d.Homes, Prefixes: d.Prefixes, MaySplit: d.MaySplit}
 	}
 	return Waiter{
-		Tenant: m.Tenant, User: m.User, Class: int(m.Class), IsFlex: m.Class == waitlist.FlexClass, Weight: m.Weight,
+		Tenant: m.Tenant, Person: m.Person, User: m.User, Class: int(m.Class), IsFlex: m.Class == waitlist.FlexClass, Weight: m.Weight,
 		Overdue: m.Overdue, Since: now.Add(-m.Waited), Deadline: now.Add(m.Left), Units: n.Units, Demand: demand,
 	}.clamped()
 }

@@ -12,10 +12,10 @@ import (
 // slot that becomes free, and the tenants would have the whole fleet in turns. The tenant with the lowest score goes first. To
 // settle an account is to count its slots' time up to a moment.
 type account struct {
-	tenant string
-	class  *class
-	flows  map[*pool]*flow
-	rounds rounds
+	tenant  string
+	class   *class
+	flows   map[*pool]*flow
+	persons rotation[person]
 	// since and seq are those of the request with which it began to wait.
 	since time.Time
 	seq   uint64

@@ -5,7 +5,8 @@
 // caller goes on a Walk through a group, admits the first that has room, and reports with AddHeld when a
 // slot is given back.
 //
-// A pool keeps its waiters in heaps: by class (a line), by tenant (a flow), and by end user (a lane). A turn is one admission.
+// A pool keeps its waiters in heaps: by class (a line), by tenant (a flow), by person, and by end user (a lane). A person is an API key,
+// or a name from a trusted proxy. An end user is a name from the client. A turn is one admission.
 //
 // # Order
 //
@@ -17,7 +18,7 @@
 //     to the group, so the order is the same within a pool and between pools.
 //   - A slot is charged only if another tenant of the class waited when it was taken. A tenant that waits for
 //     full backends saves up one usual answer on each slot of the group at most.
-//   - A tenant's end users take turns, one request each in a round (users.go).
+//   - A tenant's persons take turns, one request each in a round. A person's end users share its turns in the same way (users.go).
 //   - Within a round, and among a user's requests, old ones go first. Apart from that they go by arrival, less
 //     their HeadStart. Those that are Overdue go after all others of their tenant.
 //   - A waiter that the caller has parked goes after the rest of its class, or not at all. See Parking.
@@ -32,13 +33,13 @@
 //
 // # Eviction
 //
-// A full list evicts from the last class first, and there from the tenant with the most waiters. It takes the last
-// request of the user and model that have the most of them, so a flood evicts its own requests. An arrival evicts at
+// A full list evicts from the last class first, and there from the tenant and then the person with the most waiters. It takes the last
+// request of that person's user and model that have the most of them, so a flood evicts its own requests. An arrival evicts at
 // most maxEvictions others, and only if that makes room for it.
 //
 // # Cost
 //
-// A step looks at each pool of its group once. Waiters, users and tenants are in heaps, and add only their logarithm.
+// A step looks at each pool of its group once. Waiters, users, persons and tenants are in heaps, and add only their logarithm.
 // That needs Reserves from a ReserveTable; a new table or number of slots costs one pass over the tenants. At
 // most maxIdle accounts without waiters are kept for each class of a group.
 package waitlist

@@ -9,8 +9,9 @@ type Entry struct {
 	// Pool is where it waits, and Group the group of that pool at its arrival.
 	Pool, Group string
 	Tenant      string
-	// User stands for one of the tenant's end users. All requests without one have 0, and count as one user.
-	User uint64
+	// Person stands for one of the tenant's API keys, or for a person whom a trusted proxy has named. User stands for one of that person's
+	// end users. In both fields, all requests with 0 count as one.
+	Person, User uint64
 	// Model is what it asks for. Only eviction reads it.
 	Model string
 	// Class is 0 to Classes-1. Weight is the tenant's share of its class, above 0.
@@ -87,20 +88,24 @@ func (e *Entry) IsUrgent() bool {
 // reorder moves e to its place after a change of what goesBefore reads.
 func (e *Entry) reorder() {
 	e.lane.waiters.fix(e)
-	e.flow.lanes.fix(e.lane)
+	e.lane.parent.lanes.fix(e.lane)
+	e.flow.persons.fix(e.lane.parent)
 	e.flow.refile()
 }
 
-// goesBefore reports whether e is served before another waiter of its tenant and class. A user's round is the one in which it has its next
-// turn.
+// goesBefore reports whether e is served before another waiter of its tenant and class.
 func (e *Entry) goesBefore(other *Entry) bool {
-	switch round, otherRound := e.lane.user.round, other.lane.user.round; {
+	round, userRound := e.lane.rounds()
+	otherRound, otherUserRound := other.lane.rounds()
+	switch {
 	case e.parking != other.parking:
 		return e.parking < other.parking
 	case e.Overdue != other.Overdue:
 		return other.Overdue
 	case round != otherRound:
 		return round < otherRound
+	case userRound != otherUserRound:
+		return userRound < otherUserRound
 	case e.old != other.old && !e.Overdue:
 		return e.old
 	}

@@ -19,20 +19,39 @@ type backlog struct {
 type evictable struct {
 	backlog *backlog
 	class   int
-	sources map[sourceKey]*source
-	largest heap[*source, largestFirst]
+	persons map[uint64]*personBacklog
+	largest heap[*personBacklog, largestPersonFirst]
 	index   int // in backlogs.victims
 }
 
-// source is the part of an evictable that one user has sent for one model.
+// personBacklog is the part of an evictable that one person has sent. A flood under many users' names is still one person's.
+type personBacklog struct {
+	waiting int
+	sources map[sourceKey]*source
+	largest heap[*source, largestFirst]
+	index   int // in evictable.largest
+}
+
+// source is the part of a personBacklog that one user has sent for one model.
 type source struct {
 	waiters heap[*Entry, lastFirst]
-	index   int // in evictable.largest
+	index   int // in personBacklog.largest
 }
 
 type sourceKey struct {
 	user  uint64
 	model string
+}
+
+type largestPersonFirst struct{}
+
+func (largestPersonFirst) position(p *personBacklog) *int { return &p.index }
+
+func (largestPersonFirst) before(a, b *personBacklog) bool {
+	if a.waiting != b.waiting {
+		return a.waiting > b.waiting
+	}
+	return b.victim().isAheadOf(a.victim())
 }
 
 type largestFirst struct{}
@@ -46,32 +65,60 @@ func (largestFirst) before(a, b *source) bool {
 	return b.waiters[0].isAheadOf(a.waiters[0])
 }
 
-// victim returns the last waiter of the largest source.
-func (v *evictable) victim() *Entry { return v.largest[0].waiters[0] }
+// victim returns the victim of the person with the most waiters.
+func (v *evictable) victim() *Entry { return v.largest[0].victim() }
 
 func (v *evictable) add(e *Entry) {
-	key := sourceKey{e.User, e.Model}
-	s := v.sources[key]
-	if s == nil {
-		s = new(source)
-		v.sources[key] = s
+	p := v.persons[e.Person]
+	if p == nil {
+		p = &personBacklog{sources: make(map[sourceKey]*source)}
+		v.persons[e.Person] = p
 	} else {
-		v.largest.remove(s)
+		v.largest.remove(p)
 	}
-	s.waiters.push(e)
-	v.largest.push(s)
+	p.add(e)
+	v.largest.push(p)
 }
 
 func (v *evictable) remove(e *Entry) {
-	key := sourceKey{e.User, e.Model}
-	s := v.sources[key]
-	s.waiters.remove(e)
-	if len(s.waiters) > 0 {
-		v.largest.fix(s)
+	p := v.persons[e.Person]
+	p.remove(e)
+	if p.waiting > 0 {
+		v.largest.fix(p)
 		return
 	}
-	v.largest.remove(s)
-	delete(v.sources, key)
+	v.largest.remove(p)
+	delete(v.persons, e.Person)
+}
+
+// victim returns the last waiter of the largest source.
+func (p *personBacklog) victim() *Entry { return p.largest[0].waiters[0] }
+
+func (p *personBacklog) add(e *Entry) {
+	key := sourceKey{e.User, e.Model}
+	s := p.sources[key]
+	if s == nil {
+		s = new(source)
+		p.sources[key] = s
+	} else {
+		p.largest.remove(s)
+	}
+	s.waiters.push(e)
+	p.largest.push(s)
+	p.waiting++
+}
+
+func (p *personBacklog) remove(e *Entry) {
+	key := sourceKey{e.User, e.Model}
+	s := p.sources[key]
+	s.waiters.remove(e)
+	p.waiting--
+	if len(s.waiters) > 0 {
+		p.largest.fix(s)
+		return
+	}
+	p.largest.remove(s)
+	delete(p.sources, key)
 }
 
 // worstFirst puts the last class first, and there the tenant with the most waiters.
@@ -104,7 +151,7 @@ func (all *backlogs) add(e *Entry) {
 			return
 		}
 		if b.class[e.Class] == nil {
-			b.class[e.Class] = &evictable{backlog: b, class: e.Class, sources: make(map[sourceKey]*source)}
+			b.class[e.Class] = &evictable{backlog: b, class: e.Class, persons: make(map[uint64]*personBacklog)}
 		}
 		b.class[e.Class].add(e)
 	})
@@ -117,7 +164,7 @@ func (all *backlogs) remove(e *Entry) {
 			return
 		}
 		b.class[e.Class].remove(e)
-		if len(b.class[e.Class].sources) == 0 {
+		if len(b.class[e.Class].persons) == 0 {
 			b.class[e.Class] = nil
 		}
 	})

@@ -407,7 +407,7 @@ func (l *List) Admit(e *Entry, now time.Time) bool {
 	at := l.advance(g, now)
 	isOld := p.countTurn(e)
 	isCharged := e.flow.account.chargeTurn(e, at)
-	e.flow.account.rounds.countTurn(e.lane.user, now)
+	e.lane.countTurn(now)
 	h := g.holdings[e.Tenant]
 	if e.Timed {
 		h = h.withTurn(e.slots(), isOld, isCharged)

@@ -63,8 +63,13 @@ func (l *List) audit() error {
 		return errors.New("a heap of the list is out of order")
 	}
 	for _, v := range l.backlogs.victims {
-		if !v.largest.isOrdered() || len(v.largest) != len(v.sources) {
-			return errors.New("a tenant's sources are out of order")
+		if !v.largest.isOrdered() || len(v.largest) != len(v.persons) {
+			return errors.New("a tenant's persons are out of order")
+		}
+		for _, p := range v.largest {
+			if !p.largest.isOrdered() || len(p.largest) != len(p.sources) {
+				return errors.New("a person's sources are out of order")
+			}
 		}
 	}
 	counted := make(map[string]int)
@@ -107,8 +112,10 @@ func (p *pool) audit() error {
 		if a.flows[p] != f || a.class.accounts[a.tenant] != a || a.holding != p.group.holdings[a.tenant] || f.first().old != (f.kind&hasOld != 0) {
 			return fmt.Errorf("the flow of %s is torn", a.tenant)
 		}
-		if !f.lanes.isOrdered() || slices.ContainsFunc(f.lanes, func(l *lane) bool { return !l.waiters.isOrdered() }) {
-			return fmt.Errorf("the waiters of %s are out of order", a.tenant)
+		for l := range f.lanes {
+			if !f.persons.isOrdered() || !l.parent.lanes.isOrdered() || !l.waiters.isOrdered() {
+				return fmt.Errorf("the waiters of %s are out of order", a.tenant)
+			}
 		}
 		waiting += f.waiting
 	}
@@ -135,6 +142,7 @@ func (s *listModel) arrive(t *rapid.T) {
 		rapid.SampledFrom([]string{"a", "b", "c", "d"}).Draw(t, "tenant"), rapid.SampledFrom([]string{"p", "q"}).Draw(t, "pool"),
 		rapid.IntRange(0, 9).Draw(t, "class"), rapid.SampledFrom([]float64{0.01, 0.5, 1, 3, 1000}).Draw(t, "weight"))
 	e.User, e.Model = rapid.Uint64Max(3).Draw(t, "user"), e.Pool
+	e.Person = rapid.Uint64Max(3).Draw(t, "person")
 	e.Bytes = rapid.SampledFrom([]int64{0, 1, 40, 101}).Draw(t, "bytes")
 	e.Deadline = s.now.Add(time.Duration(rapid.IntRange(1, 100).Draw(t, "patience")) * time.Second)
 	e.Timed = rapid.Bool().Draw(t, "timed")
@@ -172,7 +180,7 @@ func (s *listModel) takeNext(t *rapid.T) {
 			t.Fatal("someone waits, nobody is next")
 		case w.Class < e.Class && s.now.Sub(e.Since) < s.o.oldAfter():
 			t.Fatalf("class %d is next while %d waits", e.Class, w.Class)
-		case w.Tenant == e.Tenant && w.Class == e.Class && w.User == e.User && w.seq < e.seq:
+		case w.Tenant == e.Tenant && w.Class == e.Class && w.Person == e.Person && w.User == e.User && w.seq < e.seq:
 			t.Fatalf("%d of %s is next before %d", e.seq, e.Tenant, w.seq)
 		}
 	}

@@ -32,7 +32,7 @@ func (p *pool) flows(yield func(*flow) bool) {
 // entries yields the pool's waiters, in no particular order.
 func (p *pool) entries(yield func(*Entry) bool) {
 	for f := range p.flows {
-		for _, l := range f.lanes {
+		for l := range f.lanes {
 			for _, e := range l.waiters {
 				if !yield(e) {
 					return
@@ -99,7 +99,7 @@ type flow struct {
 	account *account
 	pool    *pool
 	line    *line
-	lanes   heap[*lane, byFirstWaiter]
+	persons heap[*personLane, byFirstLane]
 	waiting int
 	kind    flowKind
 	index   int // in line.byKind[kind]
@@ -110,31 +110,29 @@ type byScore struct{}
 func (byScore) before(a, b *flow) bool { return a.account.compare(b.account) < 0 }
 func (byScore) position(f *flow) *int  { return &f.index }
 
-func (f *flow) first() *Entry { return f.lanes[0].waiters[0] }
+func (f *flow) first() *Entry { return f.persons[0].first() }
+
+// lanes yields the flow's lanes, in no particular order.
+func (f *flow) lanes(yield func(*lane) bool) {
+	for _, p := range f.persons {
+		for _, l := range p.lanes {
+			if !yield(l) {
+				return
+			}
+		}
+	}
+}
 
 // add puts e into its user's lane. A call of refile must follow.
 func (f *flow) add(e *Entry) {
-	l := f.account.rounds.join(e).laneIn(f)
-	e.flow, e.lane = f, l
-	l.waiters.push(e)
-	if len(l.waiters) == 1 {
-		f.lanes.push(l)
-	} else {
-		f.lanes.fix(l)
-	}
+	e.flow, e.lane = f, f.laneFor(e)
+	e.lane.add(e)
 	f.waiting++
 }
 
 // remove undoes add.
 func (f *flow) remove(e *Entry) {
-	l := e.lane
-	l.waiters.remove(e)
-	if len(l.waiters) == 0 {
-		f.lanes.remove(l)
-		f.account.rounds.leave(e)
-	} else {
-		f.lanes.fix(l)
-	}
+	e.lane.remove(e)
 	e.flow, e.lane = nil, nil
 	f.waiting--
 }

@@ -5,90 +5,182 @@ import (
 	"time"
 )
 
-// rounds lets the end users of one account take turns: each user that waits has one turn in a round. A user is kept only
-// while it has waiters, so the list's bounds hold for users too.
-type rounds struct {
-	users   map[uint64]*user // by Entry.User
-	unnamed user             // the user 0, apart so that requests without a name need no map
+// rotation lets its members take turns: each one that waits has one turn in a round. The persons of an account form a rotation, and so do
+// the end users of each person. A member is kept only while it has waiters, so the list's bounds hold for members too.
+type rotation[T any] struct {
+	named   map[uint64]*T // by Entry.Person or Entry.User
+	unnamed T             // the member 0, apart so that requests without a name need no map
 	current uint64
 	began   time.Time // the first turn of the current round
 }
 
+// member returns the member with an id, which is new if it has no waiters.
+func (r *rotation[T]) member(id uint64) *T {
+	if id == 0 {
+		return &r.unnamed
+	}
+	if r.named == nil {
+		r.named = make(map[uint64]*T)
+	}
+	if r.named[id] == nil {
+		r.named[id] = new(T)
+	}
+	return r.named[id]
+}
+
+// firstRound returns the round of a member whose only waiter is e. A newcomer waits for the next round, or ever new names would keep a
+// round from ending. A request that only enters the list again has been there for the current one.
+func (r *rotation[T]) firstRound(e *Entry) uint64 {
+	if e.Since.Before(r.began) {
+		return r.current
+	}
+	return r.current + 1
+}
+
+// countTurn records the turn of a member in a round, and returns the round of its next turn.
+func (r *rotation[T]) countTurn(round uint64, now time.Time) (next uint64) {
+	if round > r.current {
+		r.current, r.began = round, now
+	}
+	return r.current + 1
+}
+
+// person is an API key or a named person with waiters. Its end users divide its turns, so more names gain it no more turns.
+type person struct {
+	round uint64 // of its next turn
+	users rotation[user]
+	lanes []*personLane // one for each pool in which it waits
+}
+
 // user is an end user with waiters.
 type user struct {
-	round uint64  // of its next turn
+	round uint64  // of its next turn among the users of its person
 	lanes []*lane // one for each pool in which it waits
 }
 
-// lane is the waiters of one user in a flow.
+// personLane is the waiters of one person in a flow.
+type personLane struct {
+	person *person
+	flow   *flow
+	lanes  heap[*lane, byFirstWaiter]
+	index  int // in flow.persons
+}
+
+// lane is the waiters of one user in a personLane.
 type lane struct {
 	user    *user
-	flow    *flow
+	parent  *personLane
 	waiters heap[*Entry, byTurn]
-	index   int // in flow.lanes
+	index   int // in parent.lanes
 }
+
+func (p *personLane) first() *Entry { return p.lanes[0].waiters[0] }
+
+type byFirstLane struct{}
+
+func (byFirstLane) before(a, b *personLane) bool { return a.first().goesBefore(b.first()) }
+func (byFirstLane) position(p *personLane) *int  { return &p.index }
 
 type byFirstWaiter struct{}
 
 func (byFirstWaiter) before(a, b *lane) bool { return a.waiters[0].goesBefore(b.waiters[0]) }
 func (byFirstWaiter) position(l *lane) *int  { return &l.index }
 
-// join returns the user of e. A newcomer waits for the next round, or ever new names would keep a round from ending. A request
-// that only enters the list again has been there for the current one.
-func (r *rounds) join(e *Entry) *user {
-	u := r.userOf(e)
-	switch {
-	case len(u.lanes) > 0:
-	case e.Since.Before(r.began):
-		u.round = r.current
-	default:
-		u.round = r.current + 1
+// laneFor returns the lane in which e is to wait. The lane and its parent are empty and in no heap if they are new.
+func (f *flow) laneFor(e *Entry) *lane {
+	persons := &f.account.persons
+	p := persons.member(e.Person)
+	if len(p.lanes) == 0 {
+		p.round = persons.firstRound(e)
 	}
-	return u
+	u := p.users.member(e.User)
+	if len(u.lanes) == 0 {
+		u.round = p.users.firstRound(e)
+	}
+	return u.laneIn(p.laneIn(f))
 }
 
-func (r *rounds) userOf(e *Entry) *user {
-	if e.User == 0 {
-		return &r.unnamed
-	}
-	if r.users == nil {
-		r.users = make(map[uint64]*user)
-	}
-	if r.users[e.User] == nil {
-		r.users[e.User] = new(user)
-	}
-	return r.users[e.User]
-}
-
-// countTurn moves a user that has had its turn to the next round.
-func (r *rounds) countTurn(u *user, now time.Time) {
-	if u.round > r.current {
-		r.current, r.began = u.round, now
-	}
-	u.round = r.current + 1
-	for _, l := range u.lanes {
-		l.flow.lanes.fix(l)
-		l.flow.refile()
-	}
-}
-
-// laneIn returns the user's lane in a flow, which is new and empty if the user does not wait there.
-func (u *user) laneIn(f *flow) *lane {
-	for _, l := range u.lanes {
+func (p *person) laneIn(f *flow) *personLane {
+	for _, l := range p.lanes {
 		if l.flow == f {
 			return l
 		}
 	}
-	l := &lane{user: u, flow: f}
+	l := &personLane{person: p, flow: f}
+	p.lanes = append(p.lanes, l)
+	return l
+}
+
+func (u *user) laneIn(parent *personLane) *lane {
+	for _, l := range u.lanes {
+		if l.parent == parent {
+			return l
+		}
+	}
+	l := &lane{user: u, parent: parent}
 	u.lanes = append(u.lanes, l)
 	return l
 }
 
-// leave drops the lane whose last waiter was e, and its user with its last lane.
-func (r *rounds) leave(e *Entry) {
-	u := e.lane.user
-	u.lanes = slices.DeleteFunc(u.lanes, func(l *lane) bool { return l == e.lane })
-	if len(u.lanes) == 0 {
-		delete(r.users, e.User)
+// add puts e into the lane, and the lane and its parent in their places.
+func (l *lane) add(e *Entry) {
+	parent := l.parent
+	isNewParent := len(parent.lanes) == 0
+	l.waiters.push(e)
+	if len(l.waiters) == 1 {
+		parent.lanes.push(l)
+	} else {
+		parent.lanes.fix(l)
 	}
+	if isNewParent {
+		parent.flow.persons.push(parent)
+	} else {
+		parent.flow.persons.fix(parent)
+	}
+}
+
+// remove undoes add. It forgets a user and a person with their last waiter.
+func (l *lane) remove(e *Entry) {
+	parent, u := l.parent, l.user
+	p, f := parent.person, parent.flow
+	l.waiters.remove(e)
+	if len(l.waiters) > 0 {
+		parent.lanes.fix(l)
+	} else {
+		parent.lanes.remove(l)
+		u.lanes = slices.DeleteFunc(u.lanes, func(other *lane) bool { return other == l })
+	}
+	if len(parent.lanes) > 0 {
+		f.persons.fix(parent)
+	} else {
+		f.persons.remove(parent)
+		p.lanes = slices.DeleteFunc(p.lanes, func(other *personLane) bool { return other == parent })
+	}
+	if len(u.lanes) == 0 {
+		delete(p.users.named, e.User)
+	}
+	if len(p.lanes) == 0 {
+		delete(f.account.persons.named, e.Person)
+	}
+}
+
+// countTurn moves the lane's user and its person, who have had their turn, to their next rounds.
+func (l *lane) countTurn(now time.Time) {
+	u, p := l.user, l.parent.person
+	u.round = p.users.countTurn(u.round, now)
+	p.round = l.parent.flow.account.persons.countTurn(p.round, now)
+	for _, each := range u.lanes {
+		each.parent.lanes.fix(each)
+	}
+	for _, each := range p.lanes {
+		each.flow.persons.fix(each)
+		each.flow.refile()
+	}
+}
+
+// rounds returns when the lane's next turn comes: in which round of its person, and how many rounds of that person's users from now. The
+// second figure is relative, so that it can be compared with that of another person's user.
+func (l *lane) rounds() (ofPerson uint64, ofUser int64) {
+	p := l.parent.person
+	return p.round, int64(l.user.round) - int64(p.users.current)
 }

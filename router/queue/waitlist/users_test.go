@@ -1,6 +1,7 @@
 package waitlist
 
 import (
+	"slices"
 	"testing"
 	"time"
 )
@@ -94,18 +95,59 @@ func TestRequestThatEntersAgainKeepsItsRound(t *testing.T) {
 	}
 }
 
-func TestUsersWithoutWaitersAreForgotten(t *testing.T) {
+func TestPersonsAndUsersWithoutWaitersAreForgotten(t *testing.T) {
 	const size = 16
 	q := newUserQueue(size)
 	for name := range uint64(20_000) {
-		q.send("x", func(e *Entry) { e.User = name })
+		q.send("x", func(e *Entry) { e.Person, e.User = name%2*name, name })
 		if name%3 == 2 {
 			q.serve(1)
 		}
 	}
-	users, sources := len(q.groups["m"].class[5].accounts["team"].rounds.users), len(q.backlogs.victims[0].sources)
-	if users > size || sources > size {
-		t.Errorf("%d users and %d sources are kept for %d waiters", users, sources, size)
+	persons, backlog := &q.groups["m"].class[5].accounts["team"].persons, q.backlogs.victims[0]
+	kept := []int{len(persons.named), len(persons.unnamed.users.named), len(backlog.persons), len(backlog.persons[0].sources)}
+	if slices.Max(kept) > size {
+		t.Errorf("%v persons, users, backlogs and sources are kept for %d waiters", kept, size)
+	}
+}
+
+func byPerson(id uint64) func(*Entry) { return func(e *Entry) { e.Person = id } }
+
+func TestPersonsShareEquallyWhateverNamesTheySend(t *testing.T) {
+	for name, c := range map[string]struct{ flood, want string }{
+		"one name":                {"ffffff", "fxfxfxfff"},
+		"two names":               {"aaabbb", "axbxaxbab"},
+		"a name for each request": {"123456", "1x2x3x456"},
+	} {
+		q := newUserQueue(100)
+		q.send(c.flood, byPerson(1))
+		q.send("xxx", byPerson(2))
+		if got := q.serve(9); got != c.want {
+			t.Errorf("beside a flood with %s the order is %s, want %s", name, got, c.want)
+		}
+	}
+}
+
+func TestUsersWhoLeaveCostTheirPersonNoTurns(t *testing.T) {
+	q := newUserQueue(100)
+	var leavers []*Entry
+	q.send("123456789", byPerson(1), func(e *Entry) { leavers = append(leavers, e) })
+	q.send("ab", byPerson(1))
+	q.send("xxxx", byPerson(2))
+	for _, e := range leavers {
+		q.Drop(e)
+	}
+	if got := q.serve(6); got != "axbxxx" {
+		t.Errorf("the order is %s, want axbxxx", got)
+	}
+}
+
+func TestFullListEvictsFromThePersonWithMostWaiters(t *testing.T) {
+	q := newUserQueue(8)
+	q.send("xx", byPerson(2))
+	q.send("123456", byPerson(1))
+	if refused := q.send("7", byPerson(1)) + q.send("x", byPerson(2)); refused != "76" {
+		t.Errorf("refused %s, want the last two requests of the flood", refused)
 	}
 }
 

@@ -107,7 +107,7 @@ func (e *Entry) leavesReserves() bool {
 	return p.bar.allows(a) && (e.Units == 0 || p.group.barOf(p.reserves, e.Units).allows(a))
 }
 
-// addChildren adds the waiters that follow the last one in the heaps of flows, of lanes and of waiters.
+// addChildren adds the waiters that follow the last one in the heaps of flows, of persons, of lanes and of waiters.
 func (w *Walk) addChildren() {
 	e := w.last
 	w.last = candidate{}
@@ -123,9 +123,15 @@ func (w *Walk) addChildren() {
 	if !e.leavesReserves() {
 		return
 	}
+	parent := e.lane.parent
+	if e.Entry == parent.first() {
+		for _, child := range f.persons.children(parent.index) {
+			w.add(child.first())
+		}
+	}
 	// index.turn is the waiter's position in its lane's heap. Only the first of a lane leads on to further lanes.
 	if e.index.turn == 0 {
-		for _, child := range f.lanes.children(e.lane.index) {
+		for _, child := range parent.lanes.children(e.lane.index) {
 			w.add(child.waiters[0])
 		}
 	}

@@ -39,6 +39,7 @@ func drawWaiter(t *rapid.T, now time.Time) *Entry {
 		Group: "group", Tenant: string(rune('a' + tenant)), Weight: float64(1 + tenant%3), Since: now, Deadline: now.Add(time.Hour),
 		Pool:      rapid.SampledFrom([]string{"base", "adapter"}).Draw(t, "pool"),
 		Class:     rapid.IntRange(0, 1).Draw(t, "class"),
+		Person:    rapid.Uint64Range(0, 3).Draw(t, "person"),
 		User:      rapid.Uint64Range(0, 3).Draw(t, "user"),
 		HeadStart: time.Duration(rapid.IntRange(0, 20).Draw(t, "head start")) * time.Second,
 		Overdue:   rapid.Bool().Draw(t, "overdue"),
