@@ -3,7 +3,7 @@
 //
 // # Quotas
 //
-// Each key (a tenant, or a tenant's model) has one owner, chosen by rendezvous hashing. The owner hands the limit out in slices
+// Each key (a tenant, or one of its models or persons) has one owner, chosen by rendezvous hashing. The owner hands the limit out in slices
 // (see state/quota), and a node admits requests from its slice, or share. The nodes that have one are the key's holders. A debt
 // is tokens that were used and that the owner has yet to hear of. When that runs short the node asks the owner, with one call in
 // flight for each key. If the owner does not answer in time, the node decides alone and marks the decision as degraded. A key

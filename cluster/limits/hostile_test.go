@@ -1,6 +1,7 @@
 package limits
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"math"
@@ -203,5 +204,27 @@ func TestAnOlderOwnerIsDoneWithout(t *testing.T) {
 	n.Loads().Reserve(context.Background(), order)
 	if !slices.ContainsFunc(n.heard, func(f frameOf) bool { return f.kind == wire.Reserve }) {
 		t.Error("it is not asked for reservations any more")
+	}
+}
+
+func TestIdlePersonsCauseNoReportsAndAreForgotten(t *testing.T) {
+	n := newScriptedNode(t)
+	limit := quota.Limit{Requests: 5, Tokens: 1000, Concurrent: 2}
+	for person := range uint64(1000) {
+		key := quota.PersonKey("acme", person)
+		n.Acquire(t.Context(), key, limit, 100)
+		n.Settle(key, 50)
+		n.Release(key)
+	}
+	n.pass(5 * time.Second)
+	n.heard = nil
+	n.pass(quotaIdle + 10*time.Second)
+	for _, frame := range n.heard {
+		if bytes.Contains(frame.body, []byte("acme")) {
+			t.Fatalf("the peer still gets frames about idle persons: %q", frame.body)
+		}
+	}
+	if got := n.count.Load(); got != 0 {
+		t.Errorf("%d idle persons are still known", got)
 	}
 }

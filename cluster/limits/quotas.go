@@ -4,7 +4,6 @@ import (
 	"context"
 	"hash/maphash"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -531,8 +530,10 @@ func (q *Quotas) Status(most int) []quota.Status {
 	now, v := q.host.Now(), q.host.View()
 	var list []quota.Status
 	q.eachKey(func(_ *quotaShard, k *quotaKey) {
-		q.updateOwner(k, v, now)
-		list = append(list, k.status(v, now))
+		if _, _, isListed := quota.SplitKey(k.name); isListed {
+			q.updateOwner(k, v, now)
+			list = append(list, k.status(v, now))
+		}
 	})
 	return quota.Busiest(list, most)
 }
@@ -540,7 +541,7 @@ func (q *Quotas) Status(most int) []quota.Status {
 func (k *quotaKey) status(v *cluster.View, now time.Duration) quota.Status {
 	l := k.share.Limit()
 	s := quota.Status{Owner: v.OwnerName(k.name), Here: k.share.Used(now), Degraded: k.isDegraded(now)}
-	s.Tenant, s.Model, _ = strings.Cut(k.name, "\n")
+	s.Tenant, s.Model, _ = quota.SplitKey(k.name)
 	if k.ownerState != nil {
 		if own := k.ownerState.Limit(); !own.None() {
 			l = own

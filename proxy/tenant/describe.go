@@ -72,6 +72,7 @@ type Description struct {
 	Trusted         bool                         `json:"trusted,omitempty"`
 	Limits          LimitsDescription            `json:"limits,omitzero"`
 	PerModel        map[string]LimitsDescription `json:"per_model,omitempty"`
+	PerUser         LimitsDescription            `json:"per_user,omitzero"`
 }
 
 // KeyDescription is a key without its hash.
@@ -162,6 +163,7 @@ func (t *Tenant) describe(keys []KeyDescription) Description {
 		Name: t.Name, Keys: append([]KeyDescription{}, keys...), Models: t.Models, HasCacheSalt: t.CacheSalt != "",
 		Class: t.Class, Weight: t.Weight, ReservedPercent: t.ReservedPercent, Priority: t.Priority, Trusted: t.Trusted,
 		Limits: t.describeLimits("", t.Limits), PerModel: make(map[string]LimitsDescription, len(t.PerModel)),
+		PerUser: t.describeLimits(perUserName, t.PerUser),
 	}
 	if t.TimePerToken > 0 {
 		d.TimePerToken = t.TimePerToken.String()
@@ -237,6 +239,7 @@ func (t *Tenant) changedFields(was *Tenant) (fields []string) {
 		{"limits", t.Limits != was.Limits},
 		{"cached_token_weight", !maps.Equal(t.CachedTokenWeights, was.CachedTokenWeights)},
 		{"per_model", !maps.Equal(t.PerModel, was.PerModel)},
+		{"per_user", t.PerUser != was.PerUser},
 	} {
 		if f.differs {
 			fields = append(fields, f.name)

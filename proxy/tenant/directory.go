@@ -287,7 +287,7 @@ func (d *Directory) warn(before, s *snapshot) {
 	switch a := s.anonymous; {
 	case len(s.tenants) == 0:
 		d.log.Warn("keys file has no tenant: every request is refused, and a node that starts with this file ends at once", slog.String("file", d.path))
-	case a != nil && (len(a.Models) == 0 || slices.Contains(a.Models, "*")) && a.Limits == (quota.Limit{}) && len(a.PerModel) == 0:
+	case a != nil && (len(a.Models) == 0 || slices.Contains(a.Models, "*")) && a.Limits == (quota.Limit{}) && len(a.PerModel) == 0 && a.PerUser.None():
 		d.log.Warn("anyone may use every model without a key or a limit: if that is not intended, set models or limits under anonymous in the keys file", slog.String("file", d.path))
 	}
 	if why := permissionProblem(d.path, s.salted); why != "" {

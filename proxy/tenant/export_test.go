@@ -30,6 +30,7 @@ tenants:
   trusted: true
   limits: {requests_per_second: 0.0001, tokens_per_second: 1000000000, concurrent: 1000000, burst: 2s, cached_token_weight: 0}
   per_model: {large: {concurrent: 2, cached_token_weight: 0.1}}
+  per_user: {requests_per_second: 2, tokens_per_second: 500, concurrent: 2, burst: 1m, cached_token_weight: 0.5}
 - name: keyless
 `), nil)
 	if err != nil || source.HasFaults() {

@@ -26,7 +26,7 @@ type Quotas interface {
 	Cancel(key string, tokens int64)
 }
 
-// Limiter enforces each tenant's overall limits and its limits for single models.
+// Limiter enforces each tenant's overall limits, and its limits for single models and persons.
 type Limiter struct {
 	quotas  Quotas
 	metrics *limiterMetrics
@@ -49,6 +49,31 @@ type Refusal struct {
 	RetryAfter time.Duration
 	// Why is requests, tokens or concurrency.
 	Why string
+	// Scope says whose limit was reached.
+	Scope Scope
+}
+
+// Scope is the set of requests to which a limit applies.
+type Scope int
+
+// The scopes, in the order in which a request is booked. The person comes first, so that requests beyond a person's limits never touch
+// the limits that colleagues share.
+const (
+	PersonScope Scope = iota // Tenant.PerUser
+	TenantScope              // Tenant.Limits
+	ModelScope               // Tenant.PerModel
+	scopes
+)
+
+// Request describes a request to the limiter.
+type Request struct {
+	Tenant *Tenant
+	Person Person
+	// Model is the canonical name. Aliases, which may be nil, returns the other names that the keys file may use.
+	Model   string
+	Aliases func(model string) []string
+	// Tokens is an estimate.
+	Tokens Tokens
 }
 
 // NewLimiter makes a limiter that books with q.
@@ -56,65 +81,77 @@ func NewLimiter(q Quotas, reg prometheus.Registerer) *Limiter {
 	return &Limiter{quotas: q, metrics: newLimiterMetrics(reg), keys: make(map[modelKey]string)}
 }
 
-// Admit books one request, with an estimate of its tokens, against all limits that apply or against
-// none. model is the canonical name; others, which may be nil, returns the aliases that the keys
-// file may use. The permit of a refused or unlimited request does nothing.
-func (l *Limiter) Admit(ctx context.Context, t *Tenant, model string, others func(model string) []string, tokens int64) (Permit, *Refusal) {
-	return l.admit(ctx, t, model, others, Tokens{Total: tokens})
+// Book books a request against all limits that apply, or against none. p is the zero value at first. The permit of a refused or unlimited
+// request does nothing.
+//
+// A request that moves to another model passes its permit again. It then gives back what it has booked for its previous model, and stays
+// admitted to the limits of its tenant and its person, whatever they would say now. That permit must be closed also after a refusal. No
+// other goroutine may use it meanwhile.
+func (l *Limiter) Book(ctx context.Context, p Permit, r Request) (Permit, *Refusal) {
+	if p.permit == nil {
+		return l.admit(ctx, r)
+	}
+	p.cancel(ModelScope)
+	name, limit := r.Tenant.limitsOf(r.Model, r.Aliases)
+	if v := p.acquire(ctx, ModelScope, &r, limit, name); !v.OK {
+		return p, p.refusal(ModelScope, v)
+	}
+	return p, nil
 }
 
-func (l *Limiter) admit(ctx context.Context, t *Tenant, model string, others func(model string) []string, tokens Tokens) (Permit, *Refusal) {
-	name, part := t.limitsOf(model, others)
-	whole := t.Limits
-	if whole.None() && part.None() {
+func (l *Limiter) admit(ctx context.Context, r Request) (Permit, *Refusal) {
+	t := r.Tenant
+	modelName, modelLimit := t.limitsOf(r.Model, r.Aliases)
+	if t.PerUser.None() && t.Limits.None() && modelLimit.None() {
 		return Permit{}, nil
 	}
+	limits := [scopes]quota.Limit{PersonScope: t.PerUser, TenantScope: t.Limits, ModelScope: modelLimit}
+	names := [scopes]string{PersonScope: perUserName, ModelScope: modelName}
 	p := &permit{l: l, m: l.metrics.of(t.Name)}
-	p.expect(0, tokens, t.cachedWeight(""))
-	p.expect(1, tokens, t.cachedWeight(name))
-	if !whole.None() {
-		p.keys[0] = t.Name
+	degraded := false
+	for s := range scopes {
+		v := p.acquire(ctx, s, &r, limits[s], names[s])
+		if v.OK {
+			degraded = degraded || v.Degraded
+			continue
+		}
+		for booked := range s {
+			p.cancel(booked)
+		}
+		if s == TenantScope {
+			return Permit{}, p.refusal(l.longerRefusal(ctx, v, &r, modelLimit))
+		}
+		return Permit{}, p.refusal(s, v)
 	}
-	if !part.None() {
-		p.keys[1] = l.key(t.Name, model)
-	}
-	v := p.acquire(ctx, whole, part)
-	l.metrics.decided(p.m, v)
-	if !v.OK {
-		return Permit{}, &Refusal{RetryAfter: wholeSeconds(v.RetryAfter), Why: v.Why.String()}
-	}
+	l.metrics.decided(p.m, quota.Verdict{OK: true, Degraded: degraded})
 	return Permit{p}, nil
 }
 
-// Move is Admit for a request that may have a permit for another model. It stays admitted to the tenant's
-// overall limits, whatever they would say now. The permit must be closed also after a refusal. No other
-// goroutine may use it meanwhile.
-func (l *Limiter) Move(ctx context.Context, p Permit, t *Tenant, model string, others func(model string) []string, tokens int64) (Permit, *Refusal) {
-	return l.Book(ctx, p, t, model, others, Tokens{Total: tokens})
+// longerRefusal returns the tenant's refusal, or that of its model's limits if it lasts longer. Otherwise a client
+// that has waited as it was told would be refused again.
+func (l *Limiter) longerRefusal(ctx context.Context, ofTenant quota.Verdict, r *Request, modelLimit quota.Limit) (Scope, quota.Verdict) {
+	if modelLimit.None() {
+		return TenantScope, ofTenant
+	}
+	key := l.keyOf(ModelScope, r)
+	ofModel := l.quotas.Acquire(ctx, key, modelLimit, 1)
+	if ofModel.OK {
+		l.quotas.Cancel(key, 1)
+	} else if ofModel.RetryAfter > ofTenant.RetryAfter {
+		return ModelScope, ofModel
+	}
+	return TenantScope, ofTenant
 }
 
-// Book is Move for a request of which some tokens are expected to be cached. It cancels what p has booked with its previous model's limits
-// (index 1 of the permit), and books with the new model's.
-func (l *Limiter) Book(ctx context.Context, p Permit, t *Tenant, model string, others func(model string) []string, tokens Tokens) (Permit, *Refusal) {
-	if p.permit == nil {
-		return l.admit(ctx, t, model, others, tokens)
+// keyOf returns the key in Quotas of the request's limits in a scope.
+func (l *Limiter) keyOf(s Scope, r *Request) string {
+	switch s {
+	case PersonScope:
+		return quota.PersonKey(r.Tenant.Name, uint64(r.Person))
+	case ModelScope:
+		return l.key(r.Tenant.Name, r.Model)
 	}
-	if p.keys[1] != "" {
-		l.quotas.Cancel(p.keys[1], p.tokens[1])
-		p.keys[1] = ""
-	}
-	name, part := t.limitsOf(model, others)
-	if part.None() {
-		return p, nil
-	}
-	key := l.key(t.Name, model)
-	p.expect(1, tokens, t.cachedWeight(name))
-	if v := l.quotas.Acquire(ctx, key, part, p.tokens[1]); !v.OK {
-		l.metrics.decided(p.m, v)
-		return p, &Refusal{RetryAfter: wholeSeconds(v.RetryAfter), Why: v.Why.String()}
-	}
-	p.keys[1] = key
-	return p, nil
+	return r.Tenant.Name
 }
 
 // limitsOf returns the limits under the model's canonical name, or else under its first alias that
@@ -131,8 +168,7 @@ func (t *Tenant) limitsOf(model string, others func(model string) []string) (str
 	return "", quota.Limit{}
 }
 
-// key returns the key of a tenant's model. Names of tenants have no line breaks, so that no
-// two pairs make the same one.
+// key returns the key of a tenant's model, without an allocation.
 func (l *Limiter) key(tenant, model string) string {
 	m := modelKey{tenant, model}
 	l.mu.RLock()
@@ -146,7 +182,7 @@ func (l *Limiter) key(tenant, model string) string {
 	if len(l.keys) >= maxModelKeys {
 		clear(l.keys)
 	}
-	key = tenant + "\n" + model
+	key = quota.ModelKey(tenant, model)
 	l.keys[m] = key
 	return key
 }
@@ -160,62 +196,45 @@ func wholeSeconds(d time.Duration) time.Duration {
 // request without limits.
 type Permit struct{ *permit }
 
-// permit has what a request has booked. In its arrays, index 0 is for the tenant's overall limits, called whole in this file, and index 1
-// for its limits on the request's model, called part. A key names one such set of limits in Quotas, and is no API key.
+// permit has what a request has booked in each Scope. A key names one set of limits in Quotas, and is no API key.
 type permit struct {
 	l       *Limiter
 	m       *tenantMetrics
-	keys    [2]string  // "": no limits of that kind
-	weights [2]float64 // of a cached token, for each key
+	keys    [scopes]string  // "": nothing is booked
+	weights [scopes]float64 // of a cached token
 
 	mu     sync.Mutex
-	tokens [2]int64 // that are booked, for each key
+	tokens [scopes]int64 // that are booked
 	closed atomic.Bool
 }
 
-// expect sets what is to be booked with the key i.
-func (p *permit) expect(i int, tokens Tokens, cachedWeight float64) {
-	p.weights[i] = cachedWeight
-	p.tokens[i] = max(tokens.weighted(cachedWeight), 1)
-}
-
-// acquire books with both keys or with none. The verdict is Degraded if either was: the node that owns the key was unavailable, and this
-// node used its own share of the limit.
-func (p *permit) acquire(ctx context.Context, limits ...quota.Limit) (v quota.Verdict) {
-	v.OK = true
-	degraded := false
-	for i, key := range p.keys {
-		if key == "" {
-			continue
-		}
-		if v = p.l.quotas.Acquire(ctx, key, limits[i], p.tokens[i]); !v.OK {
-			if i == 0 {
-				return p.longerRefusal(ctx, v, limits[1])
-			}
-			if p.keys[0] != "" {
-				p.l.quotas.Cancel(p.keys[0], p.tokens[0])
-			}
-			return v
-		}
-		degraded = degraded || v.Degraded
+// acquire books the request in one scope, unless the limit is empty. name is the limit's name in Tenant.CachedTokenWeights.
+func (p *permit) acquire(ctx context.Context, s Scope, r *Request, limit quota.Limit, name string) quota.Verdict {
+	if limit.None() {
+		return quota.Verdict{OK: true}
 	}
-	v.Degraded = degraded
+	key := p.l.keyOf(s, r)
+	p.weights[s] = r.Tenant.cachedWeight(name)
+	p.tokens[s] = max(r.Tokens.weighted(p.weights[s]), 1)
+	v := p.l.quotas.Acquire(ctx, key, limit, p.tokens[s])
+	if v.OK {
+		p.keys[s] = key
+	}
 	return v
 }
 
-// longerRefusal returns the tenant's refusal, or that of its model's limits if it lasts longer. Otherwise a client
-// that has waited as it was told would be refused again.
-func (p *permit) longerRefusal(ctx context.Context, whole quota.Verdict, limits quota.Limit) quota.Verdict {
-	if p.keys[1] == "" {
-		return whole
+// cancel undoes acquire.
+func (p *permit) cancel(s Scope) {
+	if p.keys[s] != "" {
+		p.l.quotas.Cancel(p.keys[s], p.tokens[s])
+		p.keys[s] = ""
 	}
-	part := p.l.quotas.Acquire(ctx, p.keys[1], limits, 1)
-	if part.OK {
-		p.l.quotas.Cancel(p.keys[1], 1)
-	} else if part.RetryAfter > whole.RetryAfter {
-		return part
-	}
-	return whole
+}
+
+// refusal counts and describes a negative verdict.
+func (p *permit) refusal(s Scope, v quota.Verdict) *Refusal {
+	p.l.metrics.decided(p.m, v)
+	return &Refusal{RetryAfter: wholeSeconds(v.RetryAfter), Why: v.Why.String(), Scope: s}
 }
 
 // Settle records the total tokens that the request has used so far. Without a call, the estimate is
@@ -227,7 +246,10 @@ func (p Permit) SettleTokens(used Tokens) {
 	if p.permit == nil {
 		return
 	}
-	actual := [...]int64{used.weighted(p.weights[0]), used.weighted(p.weights[1])}
+	var actual [scopes]int64
+	for s, weight := range p.weights {
+		actual[s] = used.weighted(weight)
+	}
 	p.mu.Lock()
 	booked := p.tokens
 	p.tokens = actual
@@ -264,7 +286,7 @@ func (t Tokens) weighted(cachedWeight float64) int64 {
 	return total - cached + int64(math.Round(cachedWeight*float64(cached)))
 }
 
-// cachedWeight returns what a cached token counts for in the limits under a name of PerModel, or under "" in Limits.
+// cachedWeight returns what a cached token counts for in the limits with a name of CachedTokenWeights.
 func (t *Tenant) cachedWeight(name string) float64 {
 	for _, name := range [...]string{name, ""} {
 		if weight, ok := t.CachedTokenWeights[name]; ok {
@@ -314,7 +336,9 @@ func (a Answer) kind(t *Tenant) answerKind {
 }
 
 // mayLimitTokens reports whether a limit on tokens may apply to the tenant.
-func (t *Tenant) mayLimitTokens() bool { return t.Limits.Tokens > 0 || len(t.PerModel) > 0 }
+func (t *Tenant) mayLimitTokens() bool {
+	return t.Limits.Tokens > 0 || t.PerUser.Tokens > 0 || len(t.PerModel) > 0
+}
 
 // ExpectedTokens returns the output tokens to book for an answer, over all its choices. A guess that is too high
 // refuses a tenant within its limit, while one that is too low only becomes a debt. So it is the shortest of the last

@@ -43,6 +43,10 @@ func (q *countingQuotas) Cancel(key string, tokens int64) {
 	q.tokens[key] -= tokens
 }
 
+func admit(l *Limiter, t *Tenant, model string, tokens int64) (Permit, *Refusal) {
+	return l.Book(context.Background(), Permit{}, Request{Tenant: t, Model: model, Tokens: Tokens{Total: tokens}})
+}
+
 func limited() *Tenant {
 	return &Tenant{
 		Name: "acme", Limits: quota.Limit{Requests: 10},
@@ -53,7 +57,7 @@ func limited() *Tenant {
 func TestATenantAndItsModelAreBothBooked(t *testing.T) {
 	q := newCountingQuotas()
 	l := NewLimiter(q, nil)
-	p, refusal := l.Admit(context.Background(), limited(), "big", nil, 100)
+	p, refusal := admit(l, limited(), "big", 100)
 	if refusal != nil || len(q.requests) != 2 || q.tokens["acme"] != 100 {
 		t.Fatalf("%v, booked %v", refusal, q)
 	}
@@ -69,7 +73,7 @@ func TestATenantAndItsModelAreBothBooked(t *testing.T) {
 	}
 	for _, model := range []string{"small", "free"} {
 		before := len(q.requests)
-		if _, refusal := l.Admit(context.Background(), limited(), model, nil, 1); refusal != nil || len(q.requests) != before {
+		if _, refusal := admit(l, limited(), model, 1); refusal != nil || len(q.requests) != before {
 			t.Errorf("%s has no limits of its own, booked %v", model, q.requests)
 		}
 	}
@@ -80,7 +84,7 @@ func TestWhatIsRefusedByTheModelIsNotBookedForTheTenant(t *testing.T) {
 	q.refuse = "acme\nbig"
 	reg := prometheus.NewPedanticRegistry()
 	l := NewLimiter(q, reg)
-	p, refusal := l.Admit(context.Background(), limited(), "big", nil, 100)
+	p, refusal := admit(l, limited(), "big", 100)
 	if refusal == nil || refusal.Why != "tokens" || refusal.RetryAfter != 2*time.Second {
 		t.Fatalf("refusal %+v, want tokens and 2s: whole seconds, rounded up", refusal)
 	}
@@ -102,7 +106,7 @@ func TestWhoHasNoLimitsCostsNothing(t *testing.T) {
 	l := NewLimiter(q, nil)
 	free := &Tenant{Name: "free", PerModel: map[string]quota.Limit{"other": {Concurrent: 1}}}
 	if n := testing.AllocsPerRun(100, func() {
-		p, refusal := l.Admit(context.Background(), free, "model", nil, 10)
+		p, refusal := admit(l, free, "model", 10)
 		if refusal != nil {
 			t.Fatal("refused")
 		}
@@ -117,7 +121,7 @@ func TestDegradedDecisionsAreCounted(t *testing.T) {
 	q := newCountingQuotas()
 	q.degraded = true
 	l := NewLimiter(q, nil)
-	p, _ := l.Admit(context.Background(), limited(), "x", nil, 7)
+	p, _ := admit(l, limited(), "x", 7)
 	if n := testutil.ToFloat64(l.metrics.decisions[1][quota.Nothing]); n != 1 {
 		t.Errorf("%v decisions without an owner counted", n)
 	}
@@ -197,7 +201,7 @@ func BenchmarkAdmitWithoutLimits(b *testing.B) {
 	l, t := NewLimiter(newCountingQuotas(), nil), &Tenant{Name: "free"}
 	b.ReportAllocs()
 	for b.Loop() {
-		p, _ := l.Admit(context.Background(), t, "model", nil, 10)
+		p, _ := admit(l, t, "model", 10)
 		p.Close()
 	}
 }
@@ -208,7 +212,7 @@ func BenchmarkAdmitAtALoneNode(b *testing.B) {
 	t := &Tenant{Name: "acme", Limits: quota.Limit{Requests: 1e9, Tokens: 1e12, Concurrent: 10}}
 	b.ReportAllocs()
 	for b.Loop() {
-		p, refusal := l.Admit(context.Background(), t, "model", nil, 10)
+		p, refusal := admit(l, t, "model", 10)
 		if refusal != nil {
 			b.Fatal(refusal)
 		}
@@ -240,8 +244,8 @@ func TestExpectedAnswerFollowsTheTenantsAnswersOfItsKind(t *testing.T) {
 func TestRetryAfterIsThatOfTheLongerLimit(t *testing.T) {
 	l := NewLimiter(NewLocal(func() time.Duration { return 0 }), nil)
 	team := &Tenant{Name: "team", Limits: quota.Limit{Tokens: 1000}, PerModel: map[string]quota.Limit{"big": {Tokens: 10}}}
-	l.Admit(t.Context(), team, "big", nil, 100_000)
-	if _, refusal := l.Admit(t.Context(), team, "big", nil, 10); refusal == nil || refusal.RetryAfter != 9999*time.Second {
+	admit(l, team, "big", 100_000)
+	if _, refusal := admit(l, team, "big", 10); refusal == nil || refusal.RetryAfter != 9999*time.Second || refusal.Scope != ModelScope {
 		t.Errorf("got %+v, want the 9,999 s of the model's limit", refusal)
 	}
 }
@@ -256,7 +260,7 @@ func TestCachedTokensCountByTheWeightOfEachLimit(t *testing.T) {
 `).roster.Named(defaultAnonName)
 	for model, want := range map[string][2]int64{"alike": {190, 750}, "free": {100, 700}, "full": {1000, 1200}} {
 		q, key := newCountingQuotas(), team.Name+"\n"+model
-		p, _ := NewLimiter(q, nil).Book(t.Context(), Permit{}, team, model, nil, Tokens{Total: 1000, Cached: 900})
+		p, _ := NewLimiter(q, nil).Book(t.Context(), Permit{}, Request{Tenant: team, Model: model, Tokens: Tokens{Total: 1000, Cached: 900}})
 		if q.tokens[team.Name] != 190 || q.tokens[key] != want[0] {
 			t.Errorf("%s: booked %v", model, q.tokens)
 		}
@@ -272,5 +276,83 @@ func TestCachedTokenWeightIsFromZeroToOne(t *testing.T) {
 		if _, err := read(t, "anonymous: {limits: {cached_token_weight: "+weight+"}}"); err == nil || !strings.Contains(err.Error(), "from 0 to 1") {
 			t.Errorf("%s: got %v", weight, err)
 		}
+	}
+}
+
+func TestRequestBeyondAPersonsLimitTouchesNoSharedLimit(t *testing.T) {
+	team, q := limited(), newCountingQuotas()
+	team.PerUser = quota.Limit{Tokens: 10}
+	q.refuse = quota.PersonKey(team.Name, 7)
+	_, refusal := NewLimiter(q, nil).Book(t.Context(), Permit{}, Request{Tenant: team, Person: 7, Model: "big"})
+	if refusal == nil || refusal.Scope != PersonScope || len(q.requests) != 0 {
+		t.Errorf("got %+v, and booked %v", refusal, q.requests)
+	}
+}
+
+func TestRequestThatASharedLimitRefusesCostsThePersonNothing(t *testing.T) {
+	for key, scope := range map[string]Scope{"acme": TenantScope, quota.ModelKey("acme", "big"): ModelScope} {
+		team, q := limited(), newCountingQuotas()
+		team.PerUser = quota.Limit{Tokens: 10}
+		q.refuse = key
+		_, refusal := NewLimiter(q, nil).Book(t.Context(), Permit{}, Request{Tenant: team, Person: 7, Model: "big", Tokens: Tokens{Total: 100}})
+		own := quota.PersonKey(team.Name, 7)
+		if refusal == nil || refusal.Scope != scope || q.requests[own] != 0 || q.under[own] != 0 || q.tokens[own] != 0 {
+			t.Errorf("%q: got %+v, and the person is left with %+v", key, refusal, q)
+		}
+	}
+}
+
+func TestPersonIsBookedOnceWithItsOwnWeightOverAllModels(t *testing.T) {
+	team := mustRead(t, `anonymous:
+  limits: {cached_token_weight: 0.5}
+  per_user: {tokens_per_second: 10, cached_token_weight: 0.1}
+  per_model: {big: {concurrent: 1}}
+`).roster.Named(defaultAnonName)
+	q, own := newCountingQuotas(), quota.PersonKey(team.Name, 7)
+	l, r := NewLimiter(q, nil), Request{Tenant: team, Person: 7, Model: "big", Tokens: Tokens{Total: 1000, Cached: 900}}
+	p, _ := l.Book(t.Context(), Permit{}, r)
+	r.Model = "fallback"
+	p, _ = l.Book(t.Context(), p, r)
+	if q.requests[own] != 1 || q.tokens[own] != 190 {
+		t.Errorf("booked %+v", q)
+	}
+	p.SettleTokens(Tokens{Total: 1200, Cached: 500})
+	p.Close()
+	if q.under[own] != 0 || q.tokens[own] != 750 {
+		t.Errorf("settled %+v", q)
+	}
+}
+
+func TestAnswersAreExpectedUnderAPersonsLimitOnTokens(t *testing.T) {
+	l, team := NewLimiter(newCountingQuotas(), nil), &Tenant{Name: "team", PerUser: quota.Limit{Tokens: 1000}}
+	for range recentAnswers {
+		l.LearnAnswer(team, Answer{Model: "m"}, 300)
+	}
+	if got := l.ExpectedTokens(team, Answer{Model: "m"}); got != 300 {
+		t.Errorf("%d tokens are expected, want 300", got)
+	}
+}
+
+func TestALoneNodeListsNoPersonsLimits(t *testing.T) {
+	l, team := NewLimiter(NewLocal(func() time.Duration { return 0 }), nil), limited()
+	team.PerUser = quota.Limit{Concurrent: 1}
+	l.Book(t.Context(), Permit{}, Request{Tenant: team, Person: 7, Model: "big"})
+	if got := l.LocalStatus("gw-1", 10); len(got) != 2 || got[0].Tenant != "acme" || got[1].Model != "big" {
+		t.Errorf("status lists %+v, want the tenant and its model", got)
+	}
+}
+
+func BenchmarkAdmitOneOfManyPersons(b *testing.B) {
+	began := time.Now()
+	l := NewLimiter(NewLocal(func() time.Duration { return time.Since(began) }), nil)
+	r := Request{Tenant: &Tenant{Name: "acme", PerUser: quota.Limit{Requests: 1e9, Tokens: 1e12, Concurrent: 10}}}
+	b.ReportAllocs()
+	for b.Loop() {
+		r.Person = (r.Person + 1) % maxKeys
+		p, refusal := l.Book(b.Context(), Permit{}, r)
+		if refusal != nil {
+			b.Fatal(refusal)
+		}
+		p.Close()
 	}
 }

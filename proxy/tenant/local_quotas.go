@@ -2,7 +2,6 @@ package tenant
 
 import (
 	"context"
-	"strings"
 	"sync"
 	"time"
 
@@ -10,7 +9,7 @@ import (
 )
 
 // Local implements Quotas for a node without a cluster. It is safe for concurrent use. A key names one set of limits: a tenant's, or a
-// tenant's for one model.
+// tenant's for one model or one person.
 type Local struct {
 	now func() time.Duration
 
@@ -99,9 +98,12 @@ func (q *Local) status(node string) (list []quota.Status) {
 	defer q.mu.Unlock()
 	q.sweep(now)
 	for name, k := range q.keys {
+		tenant, model, isListed := quota.SplitKey(name)
+		if !isListed {
+			continue
+		}
 		use := k.use.Rates(now, k.inUse)
-		s := quota.Status{Owner: node, Here: use, Cluster: &use}
-		s.Tenant, s.Model, _ = strings.Cut(name, "\n")
+		s := quota.Status{Tenant: tenant, Model: model, Owner: node, Here: use, Cluster: &use}
 		s.Limit = quota.Rates{Requests: k.limit.Requests, Tokens: k.limit.Tokens, Concurrent: k.limit.Concurrent}
 		list = append(list, s)
 	}

@@ -66,6 +66,7 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 		"reserved_percent": noting(&e.reserve, r.percent(&t.ReservedPercent)),
 		"trusted":          r.boolean(&t.Trusted),
 		"limits":           func(n document.Value, p position) { t.Limits = r.limits(t, "", n, p) },
+		"per_user":         func(n document.Value, p position) { t.PerUser = r.limits(t, perUserName, n, p) },
 		"per_model":        func(n document.Value, p position) { r.perModel(t, n, p) },
 	}
 	if !r.isImported {
@@ -273,9 +274,9 @@ func (k *key) setNote(text string) error {
 	return nil
 }
 
-// limits reads those of a model, or under "" those of the tenant. It refuses zero, which means "unlimited" in Limits but reads as "nothing
-// allowed".
-func (r *parsedFile) limits(t *Tenant, model string, n document.Value, p position) quota.Limit {
+// limits reads one set of limits, whose name is as in Tenant.CachedTokenWeights. It refuses zero, which means "unlimited" in Limits but
+// reads as "nothing allowed".
+func (r *parsedFile) limits(t *Tenant, name string, n document.Value, p position) quota.Limit {
 	var l quota.Limit
 	before := r.faultCount()
 	var burst position
@@ -288,7 +289,7 @@ func (r *parsedFile) limits(t *Tenant, model string, n document.Value, p positio
 		"cached_token_weight": r.number(&weight, 0, 1),
 	})
 	if weight >= 0 {
-		t.setCachedWeight(model, weight)
+		t.setCachedWeight(name, weight)
 	}
 	rated := l.Requests > 0 || l.Tokens > 0
 	if burst.path != "" && !rated && r.faultCount() == before {

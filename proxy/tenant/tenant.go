@@ -62,8 +62,11 @@ type Tenant struct {
 	// beside those of the whole.
 	PerModel map[string]quota.Limit
 
-	// CachedTokenWeights has what a cached token counts for, from 0 to 1: in Limits under the name "", and in
-	// PerModel under its names. A model without one has the tenant's, and the default is 1.
+	// PerUser are the limits of each Person of the tenant. They hold beside the other limits.
+	PerUser quota.Limit
+
+	// CachedTokenWeights has what a cached token counts for, from 0 to 1: in Limits under the name "", in PerUser under
+	// perUserName, and in PerModel under its names. Limits without a weight have the tenant's, and the default is 1.
 	CachedTokenWeights map[string]float64
 
 	// Trusted is whether its requests may hold fields that steer the engine.
@@ -72,6 +75,9 @@ type Tenant struct {
 	// These say that the file has its TimePerToken, and its ClientTimeout, as a bare number.
 	goalLacksUnit, timeoutLacksUnit bool
 }
+
+// perUserName stands for Tenant.PerUser in Tenant.CachedTokenWeights. Tenant.PerModel can't have this name.
+const perUserName = "*"
 
 // Allows reports whether the tenant may use the model.
 func (t *Tenant) Allows(model string) bool {

@@ -1,4 +1,4 @@
-// Package quota limits a key (a tenant, or a tenant's model) over all nodes: requests per second,
+// Package quota limits a key (a tenant, or one of its models or persons) over all nodes: requests per second,
 // tokens per second, and concurrent requests. It has no clock, goroutine or lock; time is an
 // argument.
 //

@@ -22,6 +22,7 @@ import (
 	"kvca/proxy/status/backendstats"
 	"kvca/proxy/status/finding"
 	"kvca/proxy/tenant"
+	"kvca/state/quota"
 )
 
 // settingsReporter tells what is in force on a node: to its findings, to GET /config, and to its peers, which compare that with their own.
@@ -174,6 +175,9 @@ func digestOfTenants(tenants []*tenant.Tenant) string {
 		}
 		if t.ClientTimeout > 0 {
 			lines[i] += fmt.Sprintln("client_timeout", t.ClientTimeout)
+		}
+		if t.PerUser != (quota.Limit{}) {
+			lines[i] += fmt.Sprintln("per_user", t.PerUser)
 		}
 	}
 	slices.Sort(lines)

@@ -322,6 +322,7 @@ func (e queueEntry) Waiter() queue.Waiter {
 	if t := b.call.Caller.Tenant; t != nil {
 		w = queue.Waiter{Tenant: t.Name, Class: t.Class, Weight: t.Weight}
 	}
+	w.Person = uint64(b.call.Caller.Person)
 	w.User = b.call.Caller.UserKey
 	w.Model = b.prompt.Parsed.Model
 	w.IsFlex = b.call.Caller.IsFlex

@@ -37,7 +37,7 @@ func mayHoldTurnsOf(t *tenant.Tenant) bool {
 			return false
 		}
 	}
-	return t.Limits.Concurrent == 0 && (t.QueueWait == 0 || t.QueueWait >= place.MaxAutoWait)
+	return t.Limits.Concurrent == 0 && t.PerUser.Concurrent == 0 && (t.QueueWait == 0 || t.QueueWait >= place.MaxAutoWait)
 }
 
 func (e queueEntry) MayBeTooLong() bool { return e.booker.prompt.MayExceedAllContexts() }

@@ -26,7 +26,11 @@ type Caller struct {
 
 	AddedFields AddedFields
 
-	// UserKey is a keyed hash of the end user's name, the same at all nodes; 0 if the request names none.
+	// Person is the person whom a trusted proxy has named, or else the API key. PersonName is that name, or "".
+	Person     tenant.Person
+	PersonName string
+	// UserKey is a keyed hash of the end user's name that the client has sent, the same at all nodes; 0 if the request names none. It only
+	// orders the requests of one Person.
 	UserKey uint64
 	// IsFlex says that the request has asked to give way to all others, on a node with a queue.
 	IsFlex bool
@@ -55,7 +59,10 @@ func (cl *Caller) Name() string {
 
 // authenticate finds the request's tenant. It removes the key, so that backends do not see it.
 func (cl *Caller) authenticate(c *Client, env *setup.Env) error {
-	tenants, names := env.CurrentTenants(), c.takeTenantNames()
+	tenants, names := env.CurrentTenants(), c.takeProxyHeader(c.Config.TenantHeader)
+	if err := cl.acceptPerson(c); err != nil {
+		return err
+	}
 	if c.Endpoint.Socket {
 		cl.Subprotocols = c.Request.Header[websocket.ProtocolHeader]
 	}
@@ -81,7 +88,11 @@ func (cl *Caller) authenticate(c *Client, env *setup.Env) error {
 		return &apierror.Error{Status: http.StatusUnauthorized, Code: "invalid_api_key", Message: apierror.Sentence(err)}
 	}
 	cl.Tenant, cl.Trusted = match.Tenant, match.Trusted
+	if cl.PersonName == "" {
+		cl.Person = match.Person(c.Config.Key)
+	}
 	c.record.Key = match.Fingerprint(c.Config.DigestSecret)
+	c.record.KeyNote = match.Note()
 	for i, name := range KeyHeaders {
 		cl.sentKeys[i] = c.Request.Header[name]
 		cl.HasKey = cl.HasKey || cl.sentKeys[i] != nil
@@ -90,18 +101,35 @@ func (cl *Caller) authenticate(c *Client, env *setup.Env) error {
 	return nil
 }
 
-// takeTenantNames removes the header of Config.TenantHeader, and returns its values if a trusted proxy has sent it. An empty value,
-// as a proxy sets for a client that has not signed in, names no tenant.
-func (c *Client) takeTenantNames() []string {
-	if c.Config.TenantHeader == "" {
+// takeProxyHeader removes Config.TenantHeader or Config.UserHeader, and returns its values if a trusted proxy has sent it. An empty value,
+// as a proxy sets for a client that has not signed in, counts as no value.
+func (c *Client) takeProxyHeader(header string) []string {
+	if header == "" {
 		return nil
 	}
-	names := c.Request.Header.Values(c.Config.TenantHeader)
-	c.Request.Header.Del(c.Config.TenantHeader)
+	names := c.Request.Header.Values(header)
+	c.Request.Header.Del(header)
 	if !c.trustsProxy(parseAddr(remoteHost(c.Request))) || len(names) == 1 && names[0] == "" {
 		return nil
 	}
 	return names
+}
+
+// acceptPerson makes the caller the person whom a trusted proxy has named, if there is one. It rejects several names, since the proxy
+// has then kept the client's own header.
+func (cl *Caller) acceptPerson(c *Client) error {
+	names := c.takeProxyHeader(c.Config.UserHeader)
+	if len(names) == 0 {
+		return nil
+	}
+	if len(names) > 1 {
+		return apierror.Forbidden("ambiguous_user",
+			"The request has the header "+c.Config.UserHeader+" more than once: the proxy must replace the client's own header.", "")
+	}
+	cl.PersonName = names[0]
+	cl.Person = tenant.NamedPerson(c.Config.Key, cl.PersonName)
+	c.record.User = cl.PersonName
+	return nil
 }
 
 // acceptName makes the caller the tenant that a trusted proxy has named. The caller has no key: the proxy may go by a cookie, which

@@ -243,7 +243,7 @@ func (r *reader) identifyUser() {
 		name = withoutSession(r.Parsed.User)
 	}
 	if name != "" {
-		r.Call.Record.User = name
+		r.Call.Record.User = cmp.Or(caller.PersonName, name)
 		caller.UserKey = keyHasher(r.client.Config.Key).with([]byte(name)).K0
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvca/proxy/request/apierror"
+	"kvca/proxy/request/intake"
 	"kvca/proxy/tenant"
 	"kvca/router/query"
 )
@@ -17,16 +18,33 @@ func (r *reader) checkLimits() error {
 	if cl.Tenant == nil || limiter == nil || r.HasPermit || r.Call.DryRun {
 		return nil
 	}
-	permit, refusal := limiter.Book(r.client.Request.Context(), cl.Permit, cl.Tenant, r.limitedModel(), r.models.limitedNames, expectTokens(r.Prompt))
+	request := tenant.Request{Tenant: cl.Tenant, Person: cl.Person, Model: r.limitedModel(), Aliases: r.models.limitedNames, Tokens: expectTokens(r.Prompt)}
+	permit, refusal := limiter.Book(r.client.Request.Context(), cl.Permit, request)
 	if refusal != nil {
 		return &apierror.Error{
 			Status: http.StatusTooManyRequests, Code: "rate_limit_exceeded", RetryAfter: int(refusal.RetryAfter / time.Second),
-			Message: "The limit of " + limitNames[refusal.Why] + " is reached for this key. Try again later.",
+			Message: "The limit of " + limitNames[refusal.Why] + " is reached for " + describeScope(refusal.Scope, cl, request.Model) + ". Try again later.",
 		}
 	}
 	cl.Permit = permit
 	r.HasPermit = true
 	return nil
+}
+
+// describeScope says whose limit has rejected a caller's request for a model.
+func describeScope(scope tenant.Scope, cl *intake.Caller, model string) string {
+	ofTenant := "the tenant " + apierror.Quote(cl.Name())
+	switch {
+	case scope == tenant.TenantScope:
+		return ofTenant + " as a whole"
+	case scope == tenant.ModelScope:
+		return ofTenant + " on the model " + apierror.Quote(model)
+	case cl.PersonName != "":
+		return "the user " + apierror.Quote(cl.PersonName)
+	case cl.Person != 0:
+		return "this key"
+	}
+	return "the unidentified clients of " + ofTenant + ", which count as one user"
 }
 
 // limitedModel returns the model whose limits hold for the request. That is its adapter or its own model if the tenant

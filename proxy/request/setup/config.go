@@ -121,6 +121,8 @@ type Config struct {
 	TrustedProxies []netip.Prefix
 	// TenantHeader is the header in which those proxies may name a request's tenant, in place of a key. "" for none.
 	TenantHeader string
+	// UserHeader is the header in which those proxies may name the person who sends a request. "" for none.
+	UserHeader string
 	// Steering is what is done with fields that steer engines.
 	Steering bodyfilter.Steering
 	// ShareCaches gives no cache salt to the tenants that have none in the keys file.
@@ -199,7 +201,7 @@ func (c *Config) Validate() error {
 	}
 	faults.Want(c.MaxSockets >= 0 && c.SocketIdle > 0,
 		"max_websockets %d must not be negative and websocket_idle %v must be above zero", c.MaxSockets, c.SocketIdle)
-	faults = append(faults, c.fallbackFaults(), CheckTenantHeader(c.TenantHeader), group.Shares(c.GroupShares).Validate(), c.originFaults())
+	faults = append(faults, c.fallbackFaults(), c.proxyHeaderFaults(), group.Shares(c.GroupShares).Validate(), c.originFaults())
 	for _, prefix := range c.PathPrefixes {
 		faults = append(faults, CheckPathPrefix(prefix))
 	}
@@ -231,11 +233,24 @@ func (c *Config) fallbackFaults() error {
 }
 
 // CheckTenantHeader returns an error unless name can be Config.TenantHeader.
-func CheckTenantHeader(name string) error {
+func CheckTenantHeader(name string) error { return checkProxyHeader(name, "tenant", "X-Tenant") }
+
+// CheckUserHeader returns an error unless name can be Config.UserHeader.
+func CheckUserHeader(name string) error { return checkProxyHeader(name, "user", "X-User") }
+
+func checkProxyHeader(name, subject, example string) error {
 	if name != "" && (!httpguts.ValidHeaderFieldName(name) || slices.Contains(tenant.KeyHeaders[:], http.CanonicalHeaderKey(name))) {
-		return fmt.Errorf("%q can't name a tenant: want the name of a header that carries no API key, such as X-Tenant", name)
+		return fmt.Errorf("%q can't name a %s: want the name of a header that carries no API key, such as %s", name, subject, example)
 	}
 	return nil
+}
+
+// proxyHeaderFaults are the faults of Config.TenantHeader and Config.UserHeader.
+func (c *Config) proxyHeaderFaults() error {
+	if c.UserHeader != "" && strings.EqualFold(c.UserHeader, c.TenantHeader) {
+		return fmt.Errorf("user_header and tenant_header are both %q: want two different headers", c.UserHeader)
+	}
+	return errors.Join(CheckTenantHeader(c.TenantHeader), CheckUserHeader(c.UserHeader))
 }
 
 // originFaults are the faults of Config.AllowedOrigins.

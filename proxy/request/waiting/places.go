@@ -173,7 +173,7 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 
 	service, pool, bytes := h.Service, h.pool, h.place.Bytes()
 	name, described := placePoolPrefix+pool.Name(), h.request.Waiter()
-	described.User = 0 // turns of users would override the order that keeps sessions cached
+	described.Person, described.User = 0, 0 // their turns would override the order that keeps sessions cached
 	described.Size = bytes
 	described.Limit = queuemsg.PlaceLimit
 	described.Backends = h.cfg.Fleet.Fingerprint(pool.Model)

@@ -96,7 +96,7 @@ func (p *Priorities) note(described *queue.Waiter, model string) {
 	case described.IsFlex:
 		table.flex.note(group)
 	case table.priorityOfTenant(described, group) == room.Alone:
-		p.users.Add(group, described.User)
+		p.users.Add(group, described.Person^described.User) // both are hashes, so each pair is another user
 	}
 }
 

@@ -43,7 +43,10 @@ type Record struct {
 	Tenant string
 	// Key is the fingerprint of the API key, "" without a valid one.
 	Key string
-	// User is the end user that the client has named, or "". It may be a personal detail, and only the header's size bounds it.
+	// KeyNote is the operator's note on that key, or "".
+	KeyNote string
+	// User is the person whom a trusted proxy has named, or else the end user that the client has named, or "". It may be a personal
+	// detail, and only the header's size bounds it.
 	User string
 	// Began is when its headers had been read.
 	Began time.Time

@@ -36,7 +36,7 @@ var learnedExamples = map[string][]string{
 	"allow-origin": {"*"}, "path": {"/generate"}, "path-prefix": {"/llm"}, "session-header": {"X-Chat"}, "session-wait": {"20s"},
 	"client-timeout": {"10m"}, "max-active": {"auto"}, "time-per-token": {"80ms"}, "queue-size": {"7"}, "queue-bytes": {"2MiB"}, "queue-wait": {"9s"}, "policy": {"p2c"},
 	"model-policy": {"m=random"}, "group-share": {"next=10"}, "alias": {"a=m", "b=m"}, "fallback": {"m=x", "m=y"}, "picker-fallbacks": {"2"},
-	"same-vocabulary": {"m=x"}, "overflow": {"m"}, "tenant-header": {"X-Tenant"},
+	"same-vocabulary": {"m=x"}, "overflow": {"m"}, "tenant-header": {"X-Tenant"}, "user-header": {"X-User"},
 	"kv-lease": {"8s"}, "drop-system-line": {"Time:"}, "cbr-out": {"o"}, "cbr-in": {"m=i"}, "cbr-behind": {"b"}, "cbr-order": {"m=tools-first"},
 	"max-body-bytes": {"1MiB"}, "upload-idle": {"30m"}, "write-idle": {"3s"}, "stream-keepalive": {"4s"}, "stream-idle": {"5s"},
 	"first-output-timeout": {"6s"}, "max-websockets": {"3"}, "websocket-idle": {"7s"}, "keep-stream-options": {"true"}, "cut-prompts": {"true"},

@@ -518,4 +518,7 @@ func (s *Settings) warnUnpairedOptions() {
 	if s.Proxy.TenantHeader != "" && len(s.Proxy.TrustedProxies) == 0 {
 		s.warn("tenant_header counts only from a trusted proxy: want --trusted-proxy with that proxy's address")
 	}
+	if s.Proxy.UserHeader != "" && len(s.Proxy.TrustedProxies) == 0 {
+		s.warn("user_header counts only from a trusted proxy: want --trusted-proxy with that proxy's address")
+	}
 }

@@ -57,6 +57,8 @@ func (s *Settings) tenantOptions() []*Option {
 			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("the cluster's tenants, if it has any; else no API key is needed").reloadable(),
 		newOption("tenant-header", "header in which a --trusted-proxy names the tenant, in place of an API key; that proxy must remove the client's own").
 			text("NAME", &s.Proxy.TenantHeader, setup.CheckTenantHeader).defaultNote("none").reloadable(),
+		newOption("user-header", "header in which a --trusted-proxy names the person, for per_user limits and fair queueing; that proxy must remove the client's own").
+			text("NAME", &s.Proxy.UserHeader, setup.CheckUserHeader).defaultNote("none; each API key counts as one person").reloadable(),
 		newOption("trusted-listen", "address for trusted clients, which need no key and may steer engines and change the fleet; let no other client reach it").
 			text("HOST:PORT", &s.Access.TrustedListen, checkAddress).defaultNote("none"),
 		newOption("share-responses", "let tenants retrieve and continue each other's stored responses").
