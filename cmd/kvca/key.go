@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -78,11 +79,23 @@ func addToKeysFile(c *cli.Context, hash, note string) error {
 	if c.IsSet("class") {
 		addition.Class = new(c.Int("class"))
 	}
-	if err := tenant.AddKey(c.String("keys-file"), addition); err != nil {
+	tenantsBefore, err := tenant.AddKey(c.String("keys-file"), addition)
+	if err != nil {
 		return err
+	}
+	if !slices.Contains(tenantsBefore, addition.Tenant) {
+		reportNewTenant(c.App.ErrWriter, addition.Tenant, tenantsBefore)
 	}
 	fmt.Fprintf(c.App.ErrWriter, "added a key of the tenant %s to %s\n", addition.Tenant, c.String("keys-file"))
 	return nil
+}
+
+// reportNewTenant says that a tenant was created. Its name may be a typo, which would give the key more access than was intended.
+func reportNewTenant(out io.Writer, name string, others []string) {
+	fmt.Fprintf(out, "created the tenant %s, with all models and no limits\n", name)
+	if similar := tenant.SimilarNames(name, others); len(similar) > 0 {
+		fmt.Fprintf(out, "kvca: key: warning: did you mean %s? If so, move the new key there, and remove the tenant %s\n", strings.Join(similar, " or "), name)
+	}
 }
 
 // hashKey returns the hash of the key on standard input. No error shows the key.

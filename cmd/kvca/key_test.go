@@ -96,3 +96,14 @@ func TestKeyAddsTenantsToAFileAndPrintsOnlyTheKey(t *testing.T) {
 		t.Errorf("without a file: code %d, output %q", code, out)
 	}
 }
+
+func TestKeySaysWhenItCreatesATenant(t *testing.T) {
+	const created = "with all models and no limits"
+	for name, want := range map[string]struct{ isCreated, isSimilar bool }{"devs": {}, "finance": {true, false}, "dev": {true, true}} {
+		file := simtest.WriteFile(t, "keys.yaml", "tenants:\n- name: devs\n  models: [small]\n")
+		_, errs, code := kvca(t, "", "key", "--keys-file", file, "--tenant", name)
+		if code != 0 || strings.Contains(errs, created) != want.isCreated || strings.Contains(errs, "did you mean devs?") != want.isSimilar {
+			t.Errorf("%s: code %d, messages %q", name, code, errs)
+		}
+	}
+}

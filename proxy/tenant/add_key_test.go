@@ -7,6 +7,9 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"golang.org/x/text/encoding"
+	"golang.org/x/text/encoding/unicode"
 )
 
 // addToText returns the file's text after AddKey. OLD and NEW stand for two quoted hashes, and "" for no file.
@@ -17,7 +20,7 @@ func addToText(t *testing.T, text string, a KeyAddition) (string, error) {
 		rewrite(t, path, strings.NewReplacer("OLD", oldHash, "NEW", newHash).Replace(text))
 	}
 	a.Hash = Hash("new")
-	err := AddKey(path, a)
+	_, err := AddKey(path, a)
 	after, _ := os.ReadFile(path)
 	return strings.NewReplacer(oldHash, "OLD", newHash, "NEW").Replace(string(after)), err
 }
@@ -28,7 +31,12 @@ func TestAddKeyKeepsTheRestOfTheFile(t *testing.T) {
 		"anonymous: {}<\ntenants:\n- name: b\n  keys:\n  - NEW\n>",
 		"tenants: # ours\n  - name: a\n\n    keys: [OLD]\n<  - name: b\n    keys:\n    - NEW\n>\n# guests\nanonymous: {}\n",
 		"tenants:\n- name: b\n  keys:\n    - OLD # Ada\n<    - NEW\n>  class: 1\n",
-		"tenants:\r\n- keys:\r\n  - OLD\r\n<  - NEW\n>  name: b\r\n",
+		"tenants:\r\n- keys:\r\n  - OLD\r\n<  - NEW\r\n>  name: b\r\n",
+		"tenants:\r- name: b\r  keys:\r  - OLD\r<  - NEW\r>",
+		"tenants:\n\u00a0\u00a0- name: b\n\u00a0 \u00a0 keys:\n\u00a0 \u00a0 - OLD\n<    - NEW\n>",
+		"tenants:\n- name: b\n  limits:\n    concurrent: 2\n<  keys:\n  - NEW\n>- name: a\n",
+		`tenants: [{name: a}, {<"keys": [NEW], >name: b}]`,
+		`{<"tenants": [{"name": "b", "keys": [NEW]}], >"anonymous": {}}`,
 		"tenants:\n- name: b\n  keys:\n<  - NEW\n>- name: a\n  keys: [OLD]\n",
 		"tenants:\n- {name: b, keys: [<NEW, >OLD]}\n",
 		`tenants: [<{"name": "b", "keys": [NEW]}>]`,
@@ -38,6 +46,25 @@ func TestAddKeyKeepsTheRestOfTheFile(t *testing.T) {
 		addition, tail, _ := strings.Cut(rest, ">")
 		if got, err := addToText(t, head+tail, KeyAddition{Tenant: "b"}); err != nil || got != head+addition+tail {
 			t.Errorf("got %q and %v, want %q", got, err, marked)
+		}
+	}
+}
+
+func TestAddKeyKeepsTheFilesEncoding(t *testing.T) {
+	const before = "tenants: # für 😀\r\n- name: a\r\n  keys: []\r\n"
+	after := before + "- name: b\r\n  keys:\r\n  - {\"hash\": " + strconv.Quote(Hash("new")) + ", \"note\": \"Zoë\"}\r\n"
+	for name, e := range map[string]encoding.Encoding{
+		"UTF-8 with a byte order mark": unicode.UTF8BOM,
+		"UTF-16LE":                     unicode.UTF16(unicode.LittleEndian, unicode.UseBOM),
+		"UTF-16BE":                     unicode.UTF16(unicode.BigEndian, unicode.UseBOM),
+	} {
+		path := filepath.Join(t.TempDir(), "keys.yaml")
+		content, _ := e.NewEncoder().String(before)
+		rewrite(t, path, content)
+		_, err := AddKey(path, KeyAddition{Tenant: "b", Hash: Hash("new"), Note: "Zoë"})
+		got, _ := os.ReadFile(path)
+		if want, _ := e.NewEncoder().String(after); err != nil || string(got) != want {
+			t.Errorf("%s: got %q and %v, want %q", name, got, err, want)
 		}
 	}
 }
@@ -74,7 +101,7 @@ func TestAddKeyNamesTheLimitThatItWouldPass(t *testing.T) {
 		"1048576 bytes": "#" + strings.Repeat("x", maxFileBytes-100) + "\ntenants:\n- name: a\n  keys: []\n",
 	} {
 		addition := KeyAddition{Tenant: "new", Hash: "sha256:" + strings.Repeat("f", 64)}
-		if _, err := addition.extend("keys.yaml", text); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := addition.extend(readText("keys.yaml", []byte(text))); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want the limit of %s", err, want)
 		}
 	}

@@ -97,7 +97,8 @@ func (s *Setup) writeNode(n Node, secrets folder, keyHash string) (err error) {
 	if err := files.write(path); err != nil {
 		return err
 	}
-	return tenant.AddKey(filepath.Join(path, "keys.yaml"), tenant.KeyAddition{Tenant: s.Tenant, Hash: keyHash})
+	_, err = tenant.AddKey(filepath.Join(path, "keys.yaml"), tenant.KeyAddition{Tenant: s.Tenant, Hash: keyHash})
+	return err
 }
 
 func (s *Setup) writeProxy() error {
