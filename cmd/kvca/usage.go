@@ -30,7 +30,7 @@ func usageCommand() *cli.Command {
 			"kvca usage --by month,tenant --price uncached=2,cached=0.2,output=8 --csv gw-*.log*",
 		) + "\n\n" +
 			"FILE is a node's --access-log, also rotated or gzipped, or - for standard input. Give it the files of all nodes.\n" +
-			"A count with ~ includes estimates of KVCA, as for a cancelled stream.",
+			"A count with ~ includes estimates of KVCA, as for a cancelled stream. Rows by key end with the key's note.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "by", Value: "tenant,model", Usage: "`COLUMNS` that make a row, out of " + strings.Join(usage.Columns, ", ")},
 			&cli.StringFlag{Name: "since", Usage: "count requests that came since `TIME`: yesterday, today, 2030-01, 2030-01-31, 2030-01-31T14:00:00Z or 24h"},

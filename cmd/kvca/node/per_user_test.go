@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -29,7 +31,7 @@ var teamNodes = []string{"a", "b", "c"}
 
 // inTeamCluster takes the fields that devs and the anonymous tenant both have, and further settings of the nodes.
 func inTeamCluster(t *testing.T, tenantFields, settings string, test func(*testing.T, *teamCluster)) {
-	keys := simtest.WriteFile(t, "keys.yaml", fmt.Sprintf("anonymous: {%s}\ntenants:\n- {name: devs, keys: [%q, %q], %[1]s}\n",
+	keys := simtest.WriteFile(t, "keys.yaml", fmt.Sprintf("anonymous: {%s}\ntenants:\n- {name: devs, keys: [{hash: %q, note: Ann}, %q], %[1]s}\n",
 		tenantFields, nodetest.KeyHash("ann"), nodetest.KeyHash("bob")))
 	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
 		c := &teamCluster{virtualCluster: v, t: t}
@@ -184,4 +186,15 @@ func TestPersonsShareTheQueueAcrossNodesWhateverNamesTheySend(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestAccessLogHasTheKeysNote(t *testing.T) {
+	log := filepath.Join(t.TempDir(), "access.log")
+	inTeamCluster(t, "class: 5", "access_log: "+log+"\n", func(t *testing.T, c *teamCluster) {
+		wantFailures(t, "ann", c.begin("ann", 1, sender{"client", []string{"Authorization", keyOf("ann")}})(), 0, "", "")
+		time.Sleep(time.Second)
+		if text, err := os.ReadFile(log); !strings.Contains(string(text), `"key_note":"Ann"`) {
+			t.Errorf("the log has %s, error %v", text, err)
+		}
+	})
 }

@@ -9,6 +9,7 @@ import (
 // line has the members of one line of the access log that count, as they stand: a string may have its quotes and escapes. A missing one is nil.
 type line struct {
 	time, kept, tenant, model, key, user, end, status []byte
+	keyNote                                           []byte
 	prompt, cached, output                            []byte
 	promptEstimated, outputEstimated                  []byte
 	predicted, matchedBlocks, chainBlocks             []byte
@@ -27,6 +28,8 @@ func (l *line) member(name []byte) *[]byte {
 		return &l.model
 	case "key":
 		return &l.key
+	case "key_note":
+		return &l.keyNote
 	case "user":
 		return &l.user
 	case "end":

@@ -1,6 +1,7 @@
 package usage
 
 import (
+	"cmp"
 	"encoding/csv"
 	"encoding/json"
 	"fmt"
@@ -35,12 +36,15 @@ func (r *Report) WriteTable(out io.Writer, prices *Prices) error {
 	if prices != nil {
 		titles = append(titles, "cost")
 	}
+	if isByKey(r.By) {
+		titles = append(titles, "note")
+	}
 	fmt.Fprintln(w, strings.ToUpper(strings.Join(titles, "\t")))
 	for _, row := range r.Rows {
 		total.add(&row.Tokens)
-		fmt.Fprintln(w, strings.Join(row.tableCells(prices), "\t"))
+		fmt.Fprintln(w, r.tableLine(&row, prices))
 	}
-	fmt.Fprintln(w, strings.Join(total.tableCells(prices), "\t"))
+	fmt.Fprintln(w, r.tableLine(&total, prices))
 	if total.EstimatedPrompt+total.EstimatedCached+total.EstimatedOutput > 0 {
 		fmt.Fprintf(w, "\n~ includes KVCA's estimates: in all, %d prompt, %d cached and %d output tokens.\n",
 			total.EstimatedPrompt, total.EstimatedCached, total.EstimatedOutput)
@@ -48,12 +52,19 @@ func (r *Report) WriteTable(out io.Writer, prices *Prices) error {
 	return w.Flush()
 }
 
+func (r *Report) tableLine(row *Row, prices *Prices) string {
+	cells := row.tableCells(prices)
+	if isByKey(r.By) {
+		cells = append(cells, textCell(row.Note))
+	}
+	return strings.Join(cells, "\t")
+}
+
+func textCell(text string) string { return printable.Line(cmp.Or(text, "-")) }
+
 func (r *Row) tableCells(prices *Prices) (cells []string) {
 	for _, name := range r.Names {
-		if name == "" {
-			name = "-"
-		}
-		cells = append(cells, printable.Line(name))
+		cells = append(cells, textCell(name))
 	}
 	marked := func(tokens, estimated int64) string {
 		if estimated > 0 {
@@ -72,6 +83,9 @@ func (r *Row) tableCells(prices *Prices) (cells []string) {
 var figureNames = []string{
 	"requests", "prompt_tokens", "cached_tokens", "output_tokens", "estimated_prompt_tokens", "estimated_cached_tokens", "estimated_output_tokens", "cost",
 }
+
+// noteName is the name of Row.Note in JSON and CSV. It is the last column, so that the figures keep their positions.
+const noteName = "key_note"
 
 // figures returns the row's numbers. The cost is left out without prices.
 func (r *Row) figures(prices *Prices) (list []string) {
@@ -95,6 +109,9 @@ func (r *Report) WriteJSON(out io.Writer, prices *Prices) error {
 		for j, figure := range row.figures(prices) {
 			list[i][figureNames[j]] = json.Number(figure)
 		}
+		if isByKey(r.By) {
+			list[i][noteName] = row.Note
+		}
 	}
 	return json.NewEncoder(printable.Writer{Out: out}).Encode(list)
 }
@@ -102,6 +119,9 @@ func (r *Report) WriteJSON(out io.Writer, prices *Prices) error {
 // WriteCSV prints the rows for a spreadsheet. prices may be nil.
 func (r *Report) WriteCSV(out io.Writer, prices *Prices) error {
 	lines := [][]string{slices.Concat(r.By, figureNames[:len(new(Row).figures(prices))])}
+	if isByKey(r.By) {
+		lines[0] = append(lines[0], noteName)
+	}
 	for _, row := range r.Rows {
 		cells := slices.Clone(row.Names)
 		for i, column := range r.By {
@@ -109,7 +129,11 @@ func (r *Report) WriteCSV(out io.Writer, prices *Prices) error {
 				cells[i] = asText(cells[i])
 			}
 		}
-		lines = append(lines, append(cells, row.figures(prices)...))
+		cells = append(cells, row.figures(prices)...)
+		if isByKey(r.By) {
+			cells = append(cells, asText(row.Note))
+		}
+		lines = append(lines, cells)
 	}
 	return csv.NewWriter(out).WriteAll(lines)
 }

@@ -2,6 +2,7 @@ package usage
 
 import (
 	"bytes"
+	"cmp"
 	"strings"
 	"time"
 
@@ -15,8 +16,9 @@ const logTime = "2006-01-02T15:04:05.000Z"
 type table struct {
 	Options
 	since, until string // in the layout logTime; "" for none
+	hasNotes     bool   // the rows are by key
 	// rows are found by the values of Options.By as they stand, each with a line break behind it.
-	rows    map[string]*Tokens
+	rows    map[string]*tally
 	lines   int64
 	damaged damage
 
@@ -27,6 +29,22 @@ type table struct {
 	day    []byte
 }
 
+// tally is the sums of one row, and the note on its key. The note does not tell rows apart: a key stays one row if its note has changed,
+// or if a part of its lines is from a release that logged no notes.
+type tally struct {
+	Tokens
+	// note is as it stands in the latest line that has one, and notedAt is that line's time.
+	note, notedAt []byte
+}
+
+// keepLatestNote takes the note of a line with that time. The result does not depend on the order of the lines.
+func (t *tally) keepLatestNote(note, at []byte) {
+	if len(note) > 0 && cmp.Or(bytes.Compare(at, t.notedAt), bytes.Compare(note, t.note)) > 0 {
+		t.note = append(t.note[:0], note...)
+		t.notedAt = append(t.notedAt[:0], at...)
+	}
+}
+
 func newTable(o Options) *table {
 	bound := func(t time.Time) string {
 		if t.IsZero() {
@@ -34,7 +52,7 @@ func newTable(o Options) *table {
 		}
 		return t.UTC().Format(logTime)
 	}
-	return &table{Options: o, since: bound(o.Since), until: bound(o.Until), rows: make(map[string]*Tokens)}
+	return &table{Options: o, since: bound(o.Since), until: bound(o.Until), hasNotes: isByKey(o.By), rows: make(map[string]*tally)}
 }
 
 func (t *table) addChunk(c chunk) {
@@ -84,10 +102,17 @@ func (t *table) addRequest() bool {
 	for _, column := range t.By {
 		t.key = append(append(t.key, t.value(column)...), '\n')
 	}
-	if row := t.rows[string(t.key)]; row != nil {
-		row.add(&tokens)
-	} else if len(t.rows) <= maxRows {
-		t.rows[string(t.key)] = new(tokens)
+	row := t.rows[string(t.key)]
+	if row == nil {
+		if len(t.rows) > maxRows {
+			return true
+		}
+		row = new(tally)
+		t.rows[string(t.key)] = row
+	}
+	row.add(&tokens)
+	if t.hasNotes {
+		row.keepLatestNote(l.keyNote, came)
 	}
 	return true
 }

@@ -60,7 +60,12 @@ func (t *Tokens) add(other *Tokens) {
 type Row struct {
 	Names []string
 	Tokens
+	// Note is the latest note on the row's key. It is "" unless the rows are by key.
+	Note string
 }
+
+// isByKey reports whether rows with these columns belong to one key each, and so show its note.
+func isByKey(columns []string) bool { return slices.Contains(columns, "key") }
 
 // Report is the usage in some logs.
 type Report struct {
@@ -207,8 +212,14 @@ func (r *reader) read(f File, number int) error {
 	return err
 }
 
+// namedTally is a row while the tables are merged.
+type namedTally struct {
+	names []string
+	tally
+}
+
 func merge(tables []*table, files []File, warnings []string) (*Report, error) {
-	report, rows := &Report{By: tables[0].By, Warnings: warnings}, make(map[string]*Row)
+	report, rows := &Report{By: tables[0].By, Warnings: warnings}, make(map[string]*namedTally)
 	var damaged damage
 	for _, t := range tables {
 		if len(t.rows) > maxRows {
@@ -216,17 +227,18 @@ func merge(tables []*table, files []File, warnings []string) (*Report, error) {
 		}
 		report.Lines += t.lines
 		damaged.add(t.damaged)
-		for key, tokens := range t.rows {
+		for key, part := range t.rows {
 			names := splitKey(key)
 			plain := fmt.Sprintf("%q", names) // the formats spell a name differently
 			if rows[plain] == nil {
-				rows[plain] = &Row{Names: names}
+				rows[plain] = &namedTally{names: names}
 			}
-			rows[plain].add(tokens)
+			rows[plain].add(&part.Tokens)
+			rows[plain].keepLatestNote(part.note, part.notedAt)
 		}
 	}
 	for row := range maps.Values(rows) {
-		report.Rows = append(report.Rows, *row)
+		report.Rows = append(report.Rows, Row{Names: row.names, Tokens: row.Tokens, Note: unquote(string(row.note))})
 	}
 	slices.SortFunc(report.Rows, func(a, b Row) int { return slices.CompareFunc(a.Names, b.Names, strings.Compare) })
 	if damaged.lines > 0 {

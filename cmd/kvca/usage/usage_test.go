@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"encoding/csv"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -83,8 +84,9 @@ func TestAnyNameHasItsOwnRowInBothFormats(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		record := answered("acme", 100, 60, 7)
 		record.User = strings.Join(rapid.SliceOfN(odd, 0, 5).Draw(r, "user"), "")
-		got := sum(t, Options{By: []string{"user"}}, logged(t, accesslog.JSON, record), logged(t, accesslog.Text, record))
-		if want := []Row{{[]string{record.User}, Tokens{Requests: 2, Prompt: 200, Cached: 120, Output: 14}}}; !reflect.DeepEqual(got.Rows, want) || got.Warnings != nil {
+		record.KeyNote = strings.Join(rapid.SliceOfN(odd, 0, 5).Draw(r, "note"), "")
+		got := sum(t, Options{By: []string{"user", "key"}}, logged(t, accesslog.JSON, record), logged(t, accesslog.Text, record))
+		if want := []Row{{[]string{record.User, record.Key}, Tokens{Requests: 2, Prompt: 200, Cached: 120, Output: 14}, record.KeyNote}}; !reflect.DeepEqual(got.Rows, want) || got.Warnings != nil {
 			r.Fatalf("%+v", got)
 		}
 	})
@@ -137,9 +139,9 @@ func TestCancelledStreamIsBilledByWhatWasExpectedCached(t *testing.T) {
 	indexed.Tenant, indexed.Decision = "indexed", &plan.Decision{PredictedTokens: 960}
 	got := sum(t, byTenant, logged(t, accesslog.JSON, cancelled, indexed, unreported, answered("refused", -1, -1, -1)))
 	want := []Row{
-		{[]string{"cancelled"}, Tokens{1, 1000, 800, 5, 1000, 800, 5}},
-		{[]string{"indexed"}, Tokens{1, 1000, 960, 5, 1000, 960, 5}},
-		{[]string{"unreported"}, Tokens{Requests: 1, Prompt: 1000, Output: 5}},
+		{Names: []string{"cancelled"}, Tokens: Tokens{1, 1000, 800, 5, 1000, 800, 5}},
+		{Names: []string{"indexed"}, Tokens: Tokens{1, 1000, 960, 5, 1000, 960, 5}},
+		{Names: []string{"unreported"}, Tokens: Tokens{Requests: 1, Prompt: 1000, Output: 5}},
 	}
 	var table strings.Builder
 	got.WriteTable(&table, &Prices{Uncached: 1000, Cached: 100, Output: 2000})
@@ -209,5 +211,30 @@ func TestCopiesOfALogAreCountedOnce(t *testing.T) {
 		if r.Lines != 5002 || r.Rows[0].Prompt != 5001 || len(r.Warnings) != 1 || !strings.Contains(r.Warnings[0], "copies of one log") {
 			t.Errorf("%+v", r)
 		}
+	}
+}
+
+func TestKeyHasOneRowWithItsLatestNote(t *testing.T) {
+	noted := func(note string, hour time.Duration) string {
+		r := answered("acme", 100, 60, 7)
+		r.KeyNote, r.Began = note, noon.Add(hour*time.Hour)
+		return logged(t, accesslog.JSON, r)
+	}
+	report := sum(t, Options{By: []string{"key"}}, noted("", 0), noted("=Ada", 2), noted("Zoe", 1), noted("", 3))
+	var table, sheet, list strings.Builder
+	if err := errors.Join(report.WriteTable(&table, nil), report.WriteCSV(&sheet, nil), report.WriteJSON(&list, nil)); err != nil {
+		t.Fatal(err)
+	}
+	for got, want := range map[string]string{
+		table.String(): "OUTPUT  NOTE\n5c1e09b7  4         400     240     28      =Ada\n(all)",
+		sheet.String(): "estimated_output_tokens,key_note\n'5c1e09b7,4,400,240,28,0,0,0,'=Ada\n",
+		list.String():  `"key_note":"=Ada"`,
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("got\n%s\nwant in it\n%s", got, want)
+		}
+	}
+	if rows := sum(t, byTenant, noted("Ada", 0)).Rows; rows[0].Note != "" {
+		t.Errorf("a tenant's row has the note of one of its keys: %+v", rows)
 	}
 }

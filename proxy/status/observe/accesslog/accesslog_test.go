@@ -155,6 +155,7 @@ func TestWhateverOthersChoseIsOneLineOfJSON(t *testing.T) {
 		r := full()
 		r.Model, r.ID, r.Alias = any.Draw(rt, "model"), any.Draw(rt, "id"), rapid.String().Draw(rt, "alias")
 		r.Decision.Backend = rapid.String().Draw(rt, "backend")
+		r.KeyNote = any.Draw(rt, "note")
 		line := l.format(nil, r, keptSample)
 		if !json.Valid(line) || bytes.Count(line, []byte{'\n'}) != 1 || len(line) > maxLine {
 			rt.Fatalf("%d bytes: %q", len(line), line)

@@ -37,6 +37,7 @@ func (l *Log) format(b []byte, r *observe.Record, kept string) []byte {
 	e.text("alias", r.Alias)
 	e.text("tenant", r.Tenant)
 	e.text("key", r.Key)
+	e.text("key_note", r.KeyNote)
 	if l.cfg.User {
 		e.text("user", r.User)
 	}
