@@ -46,6 +46,11 @@ class TimedEngine:
 
     def arguments(self, model: Path, flags: Sequence[str]) -> str:
         """Return vLLM's arguments as a JSON list. flags override ARGUMENTS."""
+        own = self.own_arguments()
+        return json.dumps([f"--model={model}", *ARGUMENTS, *own, *flags])
+
+    def own_arguments(self) -> list[str]:
+        """Return the arguments for this engine's ports, and for what routers can use."""
         events = {
             "enable_kv_cache_events": True,
             "publisher": "zmq",
@@ -57,7 +62,7 @@ class TimedEngine:
         own = [f"--port={self.port}"]
         if not self.default_flags:
             own += [*ROUTER_ARGUMENTS, f"--kv-events-config={json.dumps(events)}"]
-        return json.dumps([f"--model={model}", *ARGUMENTS, *own, *flags])
+        return own
 
     def warm_up(self) -> bool:
         """Make the first requests, which load code and would slow the first run. Raise OSError."""

@@ -130,7 +130,7 @@ def chat_figures(clients: TenantClients, begin: float, end: float) -> dict[str, 
     figures = {
         "median": round(median(waits), 2),
         "p90": round(quantiles(waits, n=10)[-1], 2),
-        "chat_seconds": round(mean(answers), 1),
+        "chat_seconds": round(mean(answers), 2),
         "unfinished": sum(chat.last_token > now for chat in chats),
     }
     token_seconds = [
