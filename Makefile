@@ -418,6 +418,18 @@ versus-leads: build ## [versus] README's table: KVCA, nginx, vllm-router and the
 	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx smg vllm-router llm-d envoy
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" --table leads --out $(RESULTS)/versus-leads.jsonl $(ARGS)'
 
+PIECE_MB ?= 45
+
+.PHONY: versus-gpu
+versus-gpu: build ## [versus] README's rows and KVCA's assumptions, on real vLLM engines that share one NVIDIA GPU; timed engines if there is none.
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" gpu
+	PATH="$(VERSUS_TOOLS)/gpu-python/bin:$$PATH" unshare --map-root-user --net python3 -B bench/lab/versus/versus_gpu.py --tools "$(VERSUS_TOOLS)/gpu" $(ARGS)
+
+.PHONY: versus-gpu-pack
+versus-gpu-pack: build ## [versus] Pack RUN=gpu into bin/gpu-pack for a machine without a network, in pieces of PIECE_MB=45 megabytes.
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" gpu
+	bash bench/lab/versus/gpu_pack.sh "$(VERSUS_TOOLS)" bin/kvca bin/gpu-pack "$(PIECE_MB)"
+
 .PHONY: versus-bench
 versus-bench: build ## [versus] kvca bench against nginx, on real vLLM with a GPU's timing and default flags; takes about 35 minutes.
 	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx
