@@ -117,6 +117,7 @@ check: format vet staticcheck lint interfaces deploy-check sdk-check race-short 
 slow: ## [sets] Check a release, or a change to routing or admission.
 	$(MAKE) regressions
 	$(MAKE) replay
+	$(MAKE) revocation
 	$(MAKE) studies
 	$(MAKE) race
 	$(MAKE) combinations FROM=$(FIXED_FROM) ARGS='-seeds 180'
@@ -311,6 +312,10 @@ replay: build $(EARLIER_TREE)/kvca ## [checks] Send ordinary traffic through thi
 mixed: interfaces ## [long] Run clusters with nodes of the last release, and upgrade from it and back under load.
 	$(GO) run ./bench/lab/run mixed -nodes $(NODES) -earlier $(EARLIER_TREE)/kvca
 	unshare -rn sh -c 'ip link set lo up && PYTHONPATH=bench/lab/versus exec python3 -B bench/lab/e2e/upgrade.py $(EARLIER_TREE)/kvca bin/kvca'
+
+.PHONY: revocation
+revocation: build ## [long] Create and revoke keys on three real nodes, and kill them all.
+	unshare -rn sh -c 'ip link set lo up && PYTHONPATH=bench/lab/versus exec python3 -B bench/lab/e2e/revocation.py bin/kvca'
 
 # Checks play the same seeds each time, unless FROM names others.
 FIXED_FROM = $(or $(filter-out 0,$(FROM)),1)

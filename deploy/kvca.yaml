@@ -34,6 +34,8 @@ admin: 127.0.0.1:8081
 # Who may use the gateway; without it whoever reaches listen, unless the node learns
 # its cluster's tenants. `kvca key` makes keys.
 #keys_file: /etc/kvca/keys.yaml
+# The node saves the tenants and keys here, including those of `kvca key create`.
+state_dir: /var/lib/kvca
 # Each tenant has its own cache in the engines. Let them share it, if they may learn of each other's prompts.
 #share_caches: true
 # HTTPS for clients, and a token for the admin API; files are read again.

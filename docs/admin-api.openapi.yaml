@@ -182,6 +182,23 @@ paths:
         - { name: tenant, in: query, schema: { type: string } }
       responses:
         "200": { description: By tenant and line., content: { application/json: { schema: { $ref: "#/components/schemas/KeyList" } } } }
+    post:
+      summary: Create an API key on all nodes
+      requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/NewKey" } } } }
+      responses:
+        "201": { description: Created., content: { application/json: { schema: { $ref: "#/components/schemas/KeyChange" } } } }
+        "400": { description: The body is invalid., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
+        "404": { description: There is no such tenant., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
+        "409": { description: "The key exists, there are too many, or no node can save it.", content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
+  /keys/{key}:
+    delete:
+      summary: Revoke an API key on all nodes
+      parameters:
+        - { name: key, in: path, required: true, schema: { type: string }, description: The key's fingerprint or hash. }
+      responses:
+        "200": { description: Revoked., content: { application/json: { schema: { $ref: "#/components/schemas/KeyChange" } } } }
+        "404": { description: There is no such key., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
+        "409": { description: Several keys have this fingerprint., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
   /record:
     post:
       summary: For kvca record only; its members may change
@@ -516,7 +533,7 @@ components:
             type: object
             required: [kind, problem, cost, advice]
             properties:
-              kind: { type: string, description: "A later version may add kinds. This one has: keys_not_in_force, not_joined, refused_settings, missing_engine_key, no_live_source, invalid_certificate, expiring_certificate, slow_node, outside_queue, crashing_request, engine_errors, cut_streams, empty_answers, repeated_token, rejected_requests, proxy_time_limit, repeated_restarts, lost_weights, lost_adapter, cut_prompts, thrashing, unfair_queue, connection_limit, prefix_caching_off, balancer_backend, slow_engine, idle_prefill, changing_prompt, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed, refused_file, nodes_differ, cache_salt_ignored, time_per_token_missed, slow_tokens, stale_metrics, unknown_model, lost_access_log, lost_log, lost_traces." }
+              kind: { type: string, description: "A later version may add kinds. This one has: state_fault, keys_not_in_force, not_joined, refused_settings, missing_engine_key, no_live_source, invalid_certificate, expiring_certificate, slow_node, outside_queue, crashing_request, engine_errors, cut_streams, empty_answers, repeated_token, rejected_requests, proxy_time_limit, repeated_restarts, lost_weights, lost_adapter, cut_prompts, thrashing, unfair_queue, connection_limit, prefix_caching_off, balancer_backend, slow_engine, idle_prefill, changing_prompt, block_map_full, backend_avoided, empty_group, group_model_differs, worse_group, better_group, group_share_missed, refused_file, nodes_differ, cache_salt_ignored, time_per_token_missed, slow_tokens, stale_metrics, unknown_model, lost_access_log, lost_log, lost_traces." }
               backend: { type: string }
               backends: { type: array, items: { type: string }, description: "All that have this finding, if they are more than three. The texts describe the first." }
               model: { type: string }
@@ -841,7 +858,6 @@ components:
         added: { type: array, items: { type: string }, description: "The backends that were added by command, and that no file lists." }
         removed: { type: array, items: { type: string }, description: The listed backends that were removed by command. }
         learned: { type: array, items: { type: string }, description: The backends that come from peers. }
-        tenants_from: { type: string, description: The node that the tenants are learned from. }
         refused: { type: array, items: { type: string }, description: The flags whose files have changes that are not in force. }
     Cache:
       type: object
@@ -1264,6 +1280,26 @@ components:
         newest: { type: integer }
         kept: { type: integer }
         decisions: { type: array, items: { $ref: "#/components/schemas/RecentDecision" } }
+    NewKey:
+      type: object
+      required: [tenant]
+      properties:
+        tenant: { type: string }
+        hash: { type: string, description: "sha256: and the hash of a key that you have made. Without it the node makes a key." }
+        note: { type: string }
+        expires: { type: string, description: "The last day on which the key works, or a time." }
+    KeyChange:
+      type: object
+      required: [tenant, fingerprint, confirmed, saved]
+      properties:
+        key: { type: string, description: The new key if the node has made it. It is shown only once. }
+        tenant: { type: string }
+        fingerprint: { type: string }
+        note: { type: string }
+        confirmed: { type: array, items: { type: string }, description: The nodes that have applied the change. }
+        saved: { type: array, items: { type: string }, description: Those of them that have saved it in a state directory. }
+        unconfirmed: { type: array, items: { type: string }, description: The nodes that get the change when they are reached again. }
+        separate: { type: array, items: { type: string }, description: The nodes that share no keys with this one. }
     KeyList:
       type: object
       required: [keys, known_since]

@@ -51,7 +51,7 @@ type AdminConfig struct {
 	// InForce answers GET /config; nil for no such route.
 	InForce http.HandlerFunc
 	// Keys answers GET /keys; nil for no such route.
-	Keys http.HandlerFunc
+	Keys admin.KeyHandlers
 }
 
 // NewAdmin makes the handler of the admin listener.

@@ -82,10 +82,12 @@ const (
 	UserSeen
 	// Observation has what one probe of an engine has found.
 	Observation
-	// SettingsOffer names the settings and tenants that the sender has.
+	// SettingsOffer names the settings that the sender has.
 	SettingsOffer
 	// SettingsWant asks for a part of what SettingsOffer has named.
 	SettingsWant
 	// SettingsPart answers SettingsWant.
 	SettingsPart
+	// Keys carries changes of the cluster's tenants and API keys, or acknowledges them.
+	Keys
 )

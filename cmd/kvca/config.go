@@ -163,9 +163,6 @@ func writeInForce(w io.Writer, f *node.InForce) error {
 	if len(f.Learned) > 0 {
 		fmt.Fprintf(&b, "# Backends learned from peers: %s\n", strings.Join(f.Learned, ", "))
 	}
-	if f.TenantsFrom != "" {
-		fmt.Fprintf(&b, "# The tenants are learned from %s.\n", f.TenantsFrom)
-	}
 	b.WriteString(f.Settings)
 	writeDocument(&b, "backends", f.Backends)
 	writeDocument(&b, "tenants", f.Tenants)

@@ -88,7 +88,7 @@ func TestInitWritesSettingsThatPassTheStrictCheck(t *testing.T) {
 		folder, _ := initSetup(t, flags...)
 		for _, node := range []string{"gw-1", "b"} {
 			own := filepath.Join(folder, node)
-			text := strings.NewReplacer("/etc/kvca", own, "/var/log/kvca", own).Replace(readPage(t, filepath.Join(own, "kvca.yaml")))
+			text := strings.NewReplacer("/etc/kvca", own, "/var/log/kvca", own, "/var/lib/kvca", own).Replace(readPage(t, filepath.Join(own, "kvca.yaml")))
 			// The check of a host whose peers are on loopback can't find its address.
 			if out, errs, code := kvca(t, "", "config", "check", "--strict", "--advertise=127.0.0.1", simtest.WriteFile(t, "kvca.yaml", text)); code != 0 {
 				t.Errorf("code %d, output %q, errors %q, for\n%s", code, out, errs, text)

@@ -16,14 +16,17 @@ import (
 
 func keyCommand() *cli.Command {
 	return &cli.Command{
-		Name:  "key",
-		Usage: "generate an API key for a tenant, or hash an existing one",
+		Name:        "key",
+		Usage:       "create, revoke or list API keys in a running cluster, or add one to a keys file",
+		Subcommands: []*cli.Command{keyCreateCommand(), keyRevokeCommand(), keyListCommand("list", "key list")},
 		Description: examples(
+			"kvca key create --tenant chat --note alice > alice.key",
 			"kvca key --keys-file keys.yaml --tenant chat --class 1 > chat.key",
 			"kvca key --note alice",
 			"kvca key --hash < existing.key",
 		) + "\n\n" +
-			"Prints a new key. Give it to the tenant: it is shown only once. With --keys-file its hash is added to that file, and the\n" +
+			"Without a subcommand it needs no running node.\n" +
+			"It prints a new key. Give it to the tenant: it is shown only once. With --keys-file its hash is added to that file, and the\n" +
 			"file and the tenant are created if they are missing. Otherwise a second line has the entry for the tenant's keys: list.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "keys-file", Usage: "add the key to this `FILE`"},
@@ -34,10 +37,10 @@ func keyCommand() *cli.Command {
 		},
 		Action: func(c *cli.Context) error {
 			if c.Args().Present() { // the error omits the argument, which may be a key
-				return errors.New("key: unexpected argument: pass the key on standard input, where other users can't see it: kvca key --hash < FILE")
+				return errors.New("key: unexpected argument: want create, revoke or list. Pass a key on standard input, where other users can't see it: kvca key --hash < FILE")
 			}
-			note, err := checkNote(c.String("note"))
-			if err != nil {
+			note := c.String("note")
+			if err := tenant.CheckNote(note); err != nil {
 				return fmt.Errorf("key: --note: %w", err)
 			}
 			if err := issueKey(c, note); err != nil {
@@ -98,8 +101,8 @@ func reportNewTenant(out io.Writer, name string, others []string) {
 	}
 }
 
-// hashKey returns the hash of the key on standard input. No error shows the key.
-func hashKey(c *cli.Context) (string, error) {
+// readKey returns the key on standard input. No error shows the key.
+func readKey(c *cli.Context) (string, error) {
 	// Read one byte more than the longest key, plus CRLF.
 	line, err := bufio.NewReader(io.LimitReader(c.App.Reader, tenant.MaxKeyBytes+3)).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -111,6 +114,15 @@ func hashKey(c *cli.Context) (string, error) {
 	}
 	if err := tenant.ValidateKeyFormat(plain); err != nil {
 		return "", fmt.Errorf("standard input: %w", err)
+	}
+	return plain, nil
+}
+
+// hashKey returns the hash of the key on standard input.
+func hashKey(c *cli.Context) (string, error) {
+	plain, err := readKey(c)
+	if err != nil {
+		return "", err
 	}
 	if len(plain) < minSafeKeyLength {
 		fmt.Fprintf(c.App.ErrWriter, "kvca: key: warning: a key of %d characters can be guessed from its hash: want %d or more random ones, as `kvca key` generates\n", len(plain), minSafeKeyLength)
@@ -124,12 +136,4 @@ func keyEntry(hash, note string) string {
 		return fmt.Sprintf("- %q", hash)
 	}
 	return fmt.Sprintf("- {hash: %q, note: %q}", hash, note)
-}
-
-// checkNote validates a note so that it survives being written to YAML.
-func checkNote(note string) (string, error) {
-	if len(note) > tenant.MaxNoteBytes || strings.IndexFunc(note, func(r rune) bool { return r < ' ' || r == 0x7f || r == '\ufffd' }) >= 0 {
-		return "", fmt.Errorf("%.40q can't be used: want one line of at most %d bytes", note, tenant.MaxNoteBytes)
-	}
-	return note, nil
 }

@@ -15,13 +15,14 @@ import (
 	"kvca/cmd/kvca/statusview"
 )
 
-func keysCommand() *cli.Command {
+// keyListCommand is both kvca key list and kvca keys. path is how it is typed.
+func keyListCommand(name, path string) *cli.Command {
 	return &cli.Command{
-		Name:  "keys",
-		Usage: "list the API keys in force, and when each was last used on any node",
-		Description: examples("kvca keys", "kvca keys --tenant acme") + "\n\n" +
+		Name:  name,
+		Usage: "list the cluster's API keys, and when each was last used on any node",
+		Description: examples("kvca "+path, "kvca "+path+" --tenant acme") + "\n\n" +
 			"KEY is the key's fingerprint, as in kvca requests, kvca usage and the access log. LINE is its line in the node's\n" +
-			"keys file. A token that may only read is not enough.",
+			"keys file, if it is in that file. A token that may only read is not enough.",
 		Flags:  append(adminFlags(), &cli.StringFlag{Name: "tenant", Usage: "only this tenant `NAME`"}),
 		Action: withoutArguments(listKeys),
 	}

@@ -41,7 +41,7 @@ var subcommands = []func() *cli.Command{
 	simulateEngineCommand,
 	configCommand,
 	keyCommand,
-	keysCommand,
+	func() *cli.Command { return keyListCommand("keys", "keys") },
 	completionCommand,
 	manCommand,
 	versionCommand,

@@ -108,11 +108,11 @@ func TestVersionBeginsWithTheChangelogsLatestRelease(t *testing.T) {
 	}
 }
 
-// leafCommands returns the commands that have no subcommands, by their whole names.
+// leafCommands returns the commands that are more than a group of subcommands, by their whole names.
 func leafCommands(before string, commands []*cli.Command) map[string]*cli.Command {
 	all := map[string]*cli.Command{}
 	for _, c := range commands {
-		if len(c.Subcommands) == 0 {
+		if !isOnlyGroup(c) {
 			all[before+" "+c.Name] = c
 		}
 		for name, sub := range leafCommands(before+" "+c.Name, c.Subcommands) {

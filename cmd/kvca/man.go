@@ -73,7 +73,7 @@ func (p *manPage) command(before string, c *cli.Command) {
 		return
 	}
 	name := before + c.Name
-	if len(c.Subcommands) == 0 {
+	if !isOnlyGroup(c) {
 		p.item(strings.TrimSpace(name+" "+c.ArgsUsage), c.Usage+".")
 		p.description(c.Description)
 		own := slices.DeleteFunc(slices.Clone(c.Flags), func(f cli.Flag) bool { return config.IsOption(f) || f.Names()[0] == "help" })
@@ -88,6 +88,11 @@ func (p *manPage) command(before string, c *cli.Command) {
 	for _, sub := range c.Subcommands {
 		p.command(name+" ", sub)
 	}
+}
+
+// isOnlyGroup is false for kvca key, which has subcommands and also works by itself.
+func isOnlyGroup(c *cli.Command) bool {
+	return len(c.Subcommands) > 0 && !slices.ContainsFunc(c.Flags, func(f cli.Flag) bool { return f.Names()[0] != "help" })
 }
 
 // description adds a command's description to its item. Examples keep their own lines.

@@ -21,7 +21,7 @@ const otherProgramsFlags = `
 --out --parallel --prefix-match-unit --reset-then-reuse-values
 --router-mode --routing-logic --scheduling-policy --served-model-name --session-key --shutdown-timeout
 --slot-prompt-similarity --speculative-config --static-aliases --static-backends --static-models --storage
---trust-request-chat-template --extra_llm_api_options
+--trust-request-chat-template --watchdog-timeout --extra_llm_api_options
 --client-cert-path --decode-selector --enable-return-routed-experts --epd-config --pd-pair --prefill-selector --selector
 --service-discovery --session-affinity`
 
@@ -50,7 +50,7 @@ func TestManualGivesEachCommandOnlyItsOwnFlags(t *testing.T) {
 		for _, found := range call.FindAllStringSubmatch(strings.ReplaceAll(readPage(t, page), "\\\n", ""), -1) {
 			line, _, _ := strings.Cut(found[1], " -- ")
 			words := append(strings.Fields(line), "")
-			c := cmp.Or(commands["kvca "+words[1]], commands["kvca "+words[1]+" "+words[2]])
+			c := cmp.Or(commands["kvca "+words[1]+" "+append(words, "")[2]], commands["kvca "+words[1]])
 			if c == nil {
 				if !slices.Contains([]string{"backend", "config"}, words[1]) || words[2] != "" {
 					t.Errorf("%s: %s: no such command", page, line)

@@ -97,9 +97,7 @@ func TestManualRevokesALeakedKey(t *testing.T) {
 	t.Parallel()
 	needBashAndCurl(t)
 	page, _, _ := strings.Cut(readPage(t, repository+"docs/keys-and-usage.md"), "\n## Rotate a key")
-	start, revoke, _ := strings.Cut(page, "\n## Revoke a leaked key")
-	steps, check, _ := strings.Cut(revoke, "**3. ")
-	check, renew, _ := strings.Cut(check, "**4. ")
+	start, steps, _ := strings.Cut(page, "\n## Create a key")
 	serve := regexp.MustCompile(`kvca serve --backend \S+(.*)`).ReplaceAllString(codeBlocks(start, "sh"),
 		"bin/kvca serve --simulate 1 --listen 127.0.0.1:8080 $1 2>log &")
 	got := runScript(t, withFreePorts(t, `kvca() { bin/kvca "$@"; }
@@ -107,10 +105,10 @@ func TestManualRevokesALeakedKey(t *testing.T) {
 		`+serve+`
 		until curl -sf -o /dev/null $KVCA_ADMIN/readyz; do kill -0 $!; sleep 0.2; done
 		cp acme.key leaked.key
-		`+codeBlocks(check, "sh")+codeBlocks(steps, "sh")+`
-		until grep -q 'keys file changed' log; do kill -0 $!; sleep 0.2; done
-		`+codeBlocks(check, "sh")+codeBlocks(renew, "sh")+"kill $!; wait"))
-	if !regexp.MustCompile(`(?ms)\A200$.*^4: +- "sha256:.*^acme +\w+ +4 .*^401$.*^kvca-`).MatchString(got) {
-		t.Errorf("want 200, the key's line in the file and in the list, 401, and a new key:\n%s", got)
+		try() { curl -sS -o /dev/null -w '%{http_code}\n' -H "Authorization: Bearer $(cat $1)" 127.0.0.1:8080/v1/models; }
+		try leaked.key
+		`+codeBlocks(steps, "sh")+"try leaked.key; try alice.key; kvca key list; kill $!; wait"))
+	if !regexp.MustCompile(`(?ms)\A200$.*^Revoked the key .*^401\n200$.*^acme +\w+ .*alice +2099-0`).MatchString(got) {
+		t.Errorf("want 200, the revocation, 401, 200 for the new key, and that key in the list:\n%s", got)
 	}
 }

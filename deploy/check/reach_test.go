@@ -306,7 +306,7 @@ func ofInit(t *testing.T, name, dir, folder string, flags ...string) *setUp {
 	}
 	own := filepath.Join(setup, "gw-1")
 	file := filepath.Join(own, "kvca.yaml")
-	text := strings.NewReplacer("/etc/kvca", own, "/var/log/kvca", own).Replace(string(read(t, file)))
+	text := strings.NewReplacer("/etc/kvca", own, "/var/log/kvca", own, "/var/lib/kvca", own).Replace(string(read(t, file)))
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -180,6 +180,16 @@ func StampOf(paths ...string) Stamp {
 	return s
 }
 
+// Modified returns when the latest of the files was written, or the zero time.
+func (s Stamp) Modified() (latest time.Time) {
+	for _, info := range s {
+		if info != nil && info.ModTime().After(latest) {
+			latest = info.ModTime()
+		}
+	}
+	return latest
+}
+
 // Equal reports whether no file was written, replaced, created or removed between the stamps.
 func (s Stamp) Equal(other Stamp) bool {
 	return slices.EqualFunc(s, other, func(a, b fs.FileInfo) bool {

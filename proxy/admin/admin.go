@@ -30,6 +30,13 @@ type Cluster interface {
 	Removed(id string)
 }
 
+// KeyHandlers list, create and revoke API keys.
+type KeyHandlers interface {
+	List(http.ResponseWriter, *http.Request)
+	Create(http.ResponseWriter, *http.Request)
+	Revoke(http.ResponseWriter, *http.Request)
+}
+
 // API is what the admin API shows and changes. KVIndex, Live, Record, InForce and Keys may be nil.
 type API struct {
 	Pool     *backend.Pool
@@ -39,7 +46,7 @@ type API struct {
 	Live     *dashboard.History
 	Record   http.HandlerFunc
 	InForce  http.HandlerFunc
-	Keys     http.HandlerFunc
+	Keys     KeyHandlers
 	Logger   *slog.Logger
 
 	// Ready reports whether the node may be sent requests.
@@ -77,7 +84,9 @@ func (a *API) Handler() http.Handler {
 		mux.HandleFunc("GET /config", a.InForce)
 	}
 	if a.Keys != nil {
-		mux.HandleFunc("GET /keys", a.Keys)
+		mux.HandleFunc("GET /keys", a.Keys.List)
+		mux.HandleFunc("POST /keys", a.Keys.Create)
+		mux.HandleFunc("DELETE /keys/{key}", a.Keys.Revoke)
 	}
 	if a.Live != nil {
 		mux.HandleFunc("GET /live", a.Live.ServeLive)

@@ -6,13 +6,10 @@ import (
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -107,17 +104,15 @@ func (k *key) fingerprint(secret []byte) string {
 type ListedKey struct {
 	Tenant string `json:"tenant"`
 	KeyDescription
-	// Line is that of the keys file, and 0 on a node that has learned its keys.
+	// Line is that of the keys file, and 0 for a key that this node's file does not have.
 	Line int `json:"line,omitempty"`
 }
 
 // Keys returns the keys that are in force, by tenant and line. secret is as for Digests.
 func (d *Directory) Keys(secret []byte) []ListedKey {
-	list, revoked := []ListedKey{}, d.revoked.Load()
+	list := []ListedKey{}
 	for _, k := range d.snapshot.Load().sortedKeys() {
-		if !revoked.has(k) {
-			list = append(list, ListedKey{k.tenant.Name, k.describe(secret), k.line})
-		}
+		list = append(list, ListedKey{k.tenant.Name, k.describe(secret), k.line})
 	}
 	slices.SortStableFunc(list, func(a, b ListedKey) int { return cmp.Or(cmp.Compare(a.Tenant, b.Tenant), cmp.Compare(a.Line, b.Line)) })
 	return list
@@ -260,208 +255,13 @@ func (s *snapshot) keysByTenant() map[*Tenant]map[digest]string {
 	return all
 }
 
-func (d *Directory) logDifference(before, after *snapshot) {
+// logDifference logs nothing, and returns false, for equal snapshots.
+func (d *Directory) logDifference(message string, before, after *snapshot, more ...any) (differs bool) {
 	diff := diffSnapshots(before, after)
-	what, where := "keys file changed", slog.String("file", d.path)
-	if d.source != "" {
-		what, where = "the cluster's tenants changed", slog.String("source", d.source)
-	}
 	if len(diff.added)+len(diff.removed)+len(diff.changed) == 0 {
-		d.log.Info("keys file read again, the tenants and keys in force stay the same", where)
-		return
+		return false
 	}
-	d.log.Info(what, where, slog.Int("tenants", len(after.tenants)), slog.Int("keys", len(after.keys)),
-		slog.String("added", document.JoinNames(diff.added)), slog.String("removed", document.JoinNames(diff.removed)), slog.String("changed", document.JoinNames(diff.changed)))
-}
-
-// exportedFile is the top level of an export.
-type exportedFile struct {
-	Tenants   []*exportedTenant `json:"tenants"`
-	Anonymous *exportedTenant   `json:"anonymous,omitempty"`
-}
-
-// exportedTenant is a Description with the tenant's secrets. Its fields hide those of the Description that have the same name. Name and
-// Models are among them only to keep the members' order, since nodes tell exports apart by a digest of their bytes.
-type exportedTenant struct {
-	Name      string        `json:"name"`
-	Keys      []exportedKey `json:"keys,omitempty"`
-	Models    []string      `json:"models,omitempty"`
-	CacheSalt string        `json:"cache_salt,omitempty"`
-	Description
-}
-
-type exportedKey struct {
-	Hash    string `json:"hash"`
-	Expires string `json:"expires,omitempty"`
-	Note    string `json:"note,omitempty"`
-}
-
-// Export returns the version in force for Import. The same tenants give the same bytes. They hold salts and the hashes of keys, so they
-// must pass only over an authenticated, encrypted connection.
-//
-// The tenants travel as a keys file in JSON, with each salt in place of its file:
-//
-//	{"tenants":[{"name":"acme","keys":[{"hash":"sha256:9f86..."}],"cache_salt":"0123abcd","limits":{"concurrent":2}}]}
-//
-// The receiver reads that by the rules of the keys file. A field is written only if it is set, so a node of an earlier release refuses
-// only the tenants that use a field which it does not know.
-func (d *Directory) Export() []byte {
-	s := d.snapshot.Load()
-	keys := make(map[*Tenant][]exportedKey)
-	for _, k := range s.sortedKeys() {
-		keys[k.tenant] = append(keys[k.tenant], exportedKey{hashPrefix + hex.EncodeToString(k.digest[:]), formatExpiry(k.expires), k.note})
-	}
-	file := exportedFile{Tenants: []*exportedTenant{}}
-	for _, t := range s.tenants {
-		if t == s.anonymous {
-			file.Anonymous = t.export(nil)
-		} else {
-			file.Tenants = append(file.Tenants, t.export(keys[t]))
-		}
-	}
-	text, _ := json.Marshal(file) // texts and finite numbers: can't fail
-	return text
-}
-
-func (t *Tenant) export(keys []exportedKey) *exportedTenant {
-	d := t.describe(nil)
-	d.HasCacheSalt = false // a keys file has no such key
-	return &exportedTenant{Name: t.Name, Keys: keys, Models: t.Models, CacheSalt: t.CacheSalt, Description: d}
-}
-
-func formatExpiry(expires time.Time) string {
-	const lastYear = 9999 // that a time can be written with
-	switch {
-	case expires.IsZero():
-		return ""
-	case expires.Year() > lastYear: // the end of 9999-12-31
-		return expires.AddDate(0, 0, -1).Format(time.DateOnly)
-	}
-	return expires.Format(time.RFC3339Nano)
-}
-
-// Import returns a directory of the tenants that a peer's Export has written. It follows no file, and opens none. source names that peer in
-// logs and errors.
-//
-// A tenant with a fault is left out, and its keys are not known. That includes a field of a later release, which may be a restriction.
-// refused joins those faults. err is for a text that can't be used at all, and the directory is then nil.
-func Import(text []byte, source string, log *slog.Logger) (d *Directory, refused, err error) {
-	top, err := readJSON(text)
-	if err != nil {
-		return nil, nil, fmt.Errorf("the tenants of %s: %w", source, err)
-	}
-	for _, field := range top.Fields {
-		if field.Key != "tenants" && field.Key != "anonymous" {
-			return nil, nil, fmt.Errorf("the tenants of %s: no such key: %s", source, shorten(field.Key))
-		}
-	}
-	if top.Of("tenants").Kind != document.Sequence {
-		return nil, nil, fmt.Errorf("the tenants of %s: want a list under tenants", source)
-	}
-	r := &parsedFile{decoder: decoder{path: "the tenants of " + source}, isImported: true, nameLines: make(map[string]int), digestLine: make(map[digest]int)}
-	for _, entry := range top.Of("tenants").List {
-		r.entries = append(r.entries, r.importTenant(entry, false))
-	}
-	if entry := top.Of("anonymous"); entry.Kind != document.Nothing {
-		r.anonymous = r.importTenant(entry, true)
-	}
-	refused = r.err()
-	d = &Directory{source: source, log: cmp.Or(log, slog.New(slog.DiscardHandler)), now: time.Now, metrics: newAuthMetrics(), replaced: make(chan struct{}, 1)}
-	d.snapshot.Store(cmp.Or(r.merge(nil), &snapshot{roster: NewRoster(nil)}))
-	return d, refused, nil
-}
-
-// importTenant reads one tenant. Its faults begin with its name, since they have no line.
-func (r *parsedFile) importTenant(entry document.Value, anonymous bool) *tenantEntry {
-	return r.tenant(entry, position{path: shorten(entry.Of("name").Text)}, anonymous)
-}
-
-// readJSON is document.Read for an export, which may be larger than a keys file.
-func readJSON(text []byte) (document.Value, error) {
-	decoder := json.NewDecoder(bytes.NewReader(text))
-	decoder.UseNumber()
-	var top map[string]any
-	if decoder.Decode(&top) != nil {
-		return document.Value{}, errors.New("are no JSON object") // the decoder's error may quote a salt
-	}
-	return valueOf(top), nil
-}
-
-func valueOf(decoded any) (v document.Value) {
-	switch x := decoded.(type) {
-	case map[string]any:
-		v.Kind = document.Mapping
-		for _, key := range slices.Sorted(maps.Keys(x)) {
-			v.Fields = append(v.Fields, document.Field{Key: key, Value: valueOf(x[key])})
-		}
-	case []any:
-		v.Kind = document.Sequence
-		for _, element := range x {
-			v.List = append(v.List, valueOf(element))
-		}
-	case string:
-		v = document.Value{Kind: document.Scalar, Text: x}
-	case json.Number:
-		v = document.Value{Kind: document.Scalar, Text: x.String()}
-	case bool:
-		v = document.Value{Kind: document.Scalar, Text: strconv.FormatBool(x)}
-	default:
-		v.Kind = document.Nothing
-	}
-	return v
-}
-
-// AnonymousKey stands among the hashes of keys for the access without a key.
-const AnonymousKey = "anonymous"
-
-// ExportedKeys returns the hashes of the keys in what Export has written, and AnonymousKey if it has that tenant. It returns nil for
-// any other text.
-func ExportedKeys(text []byte) (hashes []string) {
-	var file struct {
-		Tenants   []struct{ Keys []struct{ Hash string } }
-		Anonymous *struct{}
-	}
-	if json.Unmarshal(text, &file) != nil {
-		return nil
-	}
-	for _, t := range file.Tenants {
-		for _, k := range t.Keys {
-			hashes = append(hashes, k.Hash)
-		}
-	}
-	if file.Anonymous != nil {
-		hashes = append(hashes, AnonymousKey)
-	}
-	return hashes
-}
-
-// ExportWithout returns what Export has written, without those of its ExportedKeys that are revoked. It keeps the fields of a later
-// release. It returns nil, which Import refuses, for any other text.
-func ExportWithout(text []byte, isRevoked func(hash string) bool) []byte {
-	decoder := json.NewDecoder(bytes.NewReader(text))
-	decoder.UseNumber()
-	var top map[string]any
-	if decoder.Decode(&top) != nil {
-		return nil
-	}
-	if isRevoked(AnonymousKey) {
-		delete(top, "anonymous")
-	}
-	tenants, _ := top["tenants"].([]any)
-	for _, entry := range tenants {
-		fields, _ := entry.(map[string]any)
-		keys, _ := fields["keys"].([]any)
-		keys = slices.DeleteFunc(keys, func(key any) bool {
-			keyFields, _ := key.(map[string]any)
-			hash, _ := keyFields["hash"].(string)
-			return isRevoked(hash)
-		})
-		if len(keys) == 0 {
-			delete(fields, "keys")
-		} else {
-			fields["keys"] = keys
-		}
-	}
-	text, _ = json.Marshal(top) // it was JSON before
-	return text
+	d.log.Info(message, append(more, slog.Int("tenants", len(after.tenants)), slog.Int("keys", len(after.keys)),
+		slog.String("added", document.JoinNames(diff.added)), slog.String("removed", document.JoinNames(diff.removed)), slog.String("changed", document.JoinNames(diff.changed)))...)
+	return true
 }

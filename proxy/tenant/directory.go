@@ -23,34 +23,43 @@ import (
 	"kvca/state/quota"
 )
 
-// Directory maps API keys to tenants, as the keys file defines them. It is safe for concurrent use.
+// Directory maps API keys to tenants, and follows the node's keys file. By itself it uses that file's tenants. After Share it passes
+// each version of the file to the keyring, and uses what the keyring has. It is safe for concurrent use.
 type Directory struct {
 	log      *slog.Logger
 	now      func() time.Time
 	metrics  *authMetrics
-	snapshot atomic.Pointer[snapshot]
-	revoked  atomic.Pointer[revokedKeys] // nil for none
-	faulty   atomic.Bool                 // the last read refused the file or an entry
-	replaced chan struct{}               // wakes WatchKeys
+	snapshot atomic.Pointer[snapshot] // what requests are checked against
+	file     atomic.Pointer[snapshot] // what the keys file has; nil without one
+	faulty   atomic.Bool              // the last read refused the file or an entry
+	replaced chan struct{}            // wakes WatchKeys
+	shared   *sharing                 // nil until Share
 
 	mu         sync.Mutex      // guards reloading, not requests
-	path       string          // "" for tenants from Import
-	source     string          // the peer that those are from
+	path       string          // "" without a keys file
 	faultLines []int           // of the last read
 	files      []string        // the files of the last read, successful or not
 	used       filewatch.Stamp // at the last read
+}
+
+// NewDirectory returns one without a keys file and without tenants. log may be nil.
+func NewDirectory(log *slog.Logger) *Directory {
+	d := &Directory{log: cmp.Or(log, slog.New(slog.DiscardHandler)), now: time.Now, metrics: newAuthMetrics(), replaced: make(chan struct{}, 1)}
+	d.snapshot.Store(&snapshot{roster: NewRoster(nil)})
+	return d
 }
 
 // Open reads the keys file. Single entries with faults are logged and not served. A file
 // that can't be used at all, or that has no good entry, is an error: it joins everything
 // that is wrong with the file, one error for each fault, with the line where it has one.
 func Open(path string, log *slog.Logger) (*Directory, error) {
-	log = cmp.Or(log, slog.New(slog.DiscardHandler))
-	d := &Directory{path: path, log: log, now: time.Now, files: []string{path}, metrics: newAuthMetrics(), replaced: make(chan struct{}, 1)}
+	d := NewDirectory(log)
+	d.path, d.files = path, []string{path}
 	s, err := d.read(nil, filewatch.Version{})
 	if s == nil {
 		return nil, err
 	}
+	d.file.Store(s)
 	d.snapshot.Store(s)
 	d.faulty.Store(err != nil)
 	d.logFaults(err)
@@ -59,8 +68,8 @@ func Open(path string, log *slog.Logger) (*Directory, error) {
 }
 
 // Register registers the directory's metrics.
-func (d *Directory) Register(reg prometheus.Registerer) error {
-	return errors.Join(reg.Register(d.metrics.results), reg.Register(d.metrics.reloads))
+func (d *Directory) Register(reg prometheus.Registerer) {
+	reg.MustRegister(d.metrics.results, d.metrics.reloads)
 }
 
 // Tenants are all tenants, in the order of the file and the anonymous one last.
@@ -69,12 +78,19 @@ func (d *Directory) Tenants() []*Tenant { return slices.Clone(d.snapshot.Load().
 // Roster returns the tenants of the version that is in force.
 func (d *Directory) Roster() *Roster { return d.snapshot.Load().roster }
 
-// Source returns the peer that the tenants were imported from, or "" for those of a file.
-func (d *Directory) Source() string {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.source
+// NamesWithKeys returns the names of all tenants except the anonymous one.
+func (d *Directory) NamesWithKeys() (names []string) {
+	s := d.snapshot.Load()
+	for _, t := range s.tenants {
+		if t != s.anonymous {
+			names = append(names, t.Name)
+		}
+	}
+	return names
 }
+
+// KeyCount returns the number of keys, including the expired ones.
+func (d *Directory) KeyCount() int { return len(d.snapshot.Load().keys) }
 
 // HasFaults reports whether the latest version of the file was refused, wholly or in part.
 func (d *Directory) HasFaults() bool { return d.faulty.Load() }
@@ -134,7 +150,7 @@ func (d *Directory) reload(v filewatch.Version) error {
 	if d.path == "" {
 		return nil
 	}
-	before := d.snapshot.Load()
+	before := d.file.Load()
 	s, err := d.read(before, v)
 	d.metrics.reloaded(err)
 	d.faulty.Store(err != nil)
@@ -142,7 +158,7 @@ func (d *Directory) reload(v filewatch.Version) error {
 		d.revokeByRefused(before, v)
 		return err
 	}
-	d.putInForce(s)
+	d.useFile(s)
 	d.logFaults(err)
 	d.warn(before, s)
 	return nil
@@ -158,54 +174,40 @@ func (d *Directory) revokeByRefused(before *snapshot, v filewatch.Version) {
 		text, _ = filewatch.Read(d.path, maxRefusedBytes) // a missing file changes nothing
 	}
 	if s := before.afterRefused(text); s != nil {
-		d.putInForce(s)
+		d.useFile(s)
 	}
 }
 
-// SwitchTo puts the tenants of another directory in force, and follows that one's file from here on. other must come
-// straight from Open or Import, and is not to be used afterwards.
+// SwitchTo takes another directory's file as the next version of the keys file, and follows it from here on. other must come
+// straight from Open, and is not to be used afterwards.
 func (d *Directory) SwitchTo(other *Directory) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.path = other.path
-	d.source = other.source
 	d.files = other.files
 	d.used = other.used
 	d.faulty.Store(other.HasFaults())
 	d.faultLines = other.faultLines
-	d.putInForce(other.snapshot.Load())
+	d.useFile(other.file.Load())
 }
 
-// putInForce replaces the snapshot. d.mu is held.
-func (d *Directory) putInForce(s *snapshot) {
-	d.logDifference(d.snapshot.Swap(s), s)
-	state.Wake(d.replaced)
-}
-
-// revokedKeys are refused whatever the snapshot says. The methods take nil for none.
-type revokedKeys struct {
-	keys      map[digest]bool
-	anonymous bool
-}
-
-func (r *revokedKeys) has(k *key) bool { return r != nil && r.keys[k.digest] }
-
-func (r *revokedKeys) hasAnonymous() bool { return r != nil && r.anonymous }
-
-// SetRevoked names the keys that are refused although the file has them, as ExportedKeys does. It replaces those of the call before.
-// Export and Describe still go by the file.
-func (d *Directory) SetRevoked(hashes []string) {
-	var revoked *revokedKeys
-	if len(hashes) > 0 {
-		revoked = &revokedKeys{keys: make(map[digest]bool), anonymous: slices.Contains(hashes, AnonymousKey)}
+// useFile takes a new version of the keys file. d.mu is held.
+func (d *Directory) useFile(s *snapshot) {
+	before := d.file.Swap(s)
+	if d.shared == nil {
+		d.use(s)
+	} else {
+		d.shared.passFile(s, d.used.Modified())
 	}
-	for _, hash := range hashes {
-		if sum, err := parseHash(hash); err == nil {
-			revoked.keys[sum] = true
-		}
+	if before != nil && !d.logDifference("keys file changed", before, s, slog.String("file", d.path)) {
+		d.log.Info("keys file read again, the tenants and keys in force stay the same", slog.String("file", d.path))
 	}
-	d.revoked.Store(revoked)
-	state.Wake(d.replaced)
+}
+
+// use makes requests go by a snapshot, and returns the previous one.
+func (d *Directory) use(s *snapshot) *snapshot {
+	defer state.Wake(d.replaced)
+	return d.snapshot.Swap(s)
 }
 
 // WatchKeys calls mayHaveEnded after each change of the tenants, and whenever a key expires, until ctx ends. A directory has one watcher.
@@ -378,27 +380,27 @@ func (d *Directory) FindAgain(h http.Header) (*Tenant, error) {
 func (d *Directory) find(h http.Header) (Match, authResult, error) {
 	var room [maxSentKeys]string
 	sent, err := appendKeys(room[:0], h)
-	s, revoked := d.snapshot.Load(), d.revoked.Load()
+	s := d.snapshot.Load()
 	switch {
 	case errors.Is(err, ErrTwoKeys):
 		return Match{}, authAmbiguous, err
 	case err != nil:
 		return Match{}, authUnknown, err
 	case len(sent) > 0:
-		return s.findByKeys(sent, revoked, d.now())
-	case s.anonymous == nil, revoked.hasAnonymous():
+		return s.findByKeys(sent, d.now())
+	case s.anonymous == nil:
 		return Match{}, authMissing, ErrNoKey
 	}
 	return Match{Tenant: s.anonymous}, authAnonymous, nil
 }
 
 // findByKeys returns the one tenant that the valid keys among the sent ones belong to, and the first of those keys.
-func (s *snapshot) findByKeys(sent []string, revoked *revokedKeys, now time.Time) (Match, authResult, error) {
+func (s *snapshot) findByKeys(sent []string, now time.Time) (Match, authResult, error) {
 	var found *key
 	hasExpired := false
 	for _, plain := range sent {
 		switch k := s.key(plain); {
-		case k == nil, revoked.has(k):
+		case k == nil:
 		case k.expired(now):
 			hasExpired = true
 		case found == nil:

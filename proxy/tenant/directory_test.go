@@ -382,9 +382,7 @@ func TestKeyCountsUntilItExpires(t *testing.T) {
 func TestEachResultIsCounted(t *testing.T) {
 	d := open(t, twoTenants(""))
 	reg := prometheus.NewPedanticRegistry()
-	if err := d.Register(reg); err != nil {
-		t.Fatal(err)
-	}
+	d.Register(reg)
 	for _, h := range []http.Header{
 		{"X-Api-Key": {acmeKey}}, {"X-Api-Key": {otherKey}}, {}, {"X-Api-Key": {"wrong"}}, {"X-Api-Key": {oldKey}}, {"X-Api-Key": {acmeKey, otherKey}},
 	} {

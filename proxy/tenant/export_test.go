@@ -2,13 +2,32 @@ package tenant
 
 import (
 	"bytes"
+	"errors"
 	"net/http"
 	"reflect"
 	"strings"
 	"testing"
 
 	"kvca/cmd/kvca/test/simtest"
+	"kvca/state/keyring"
 )
+
+func newShared(secret string, onFile func(*keyring.File)) *Directory {
+	d := NewDirectory(nil)
+	d.Share([]byte(secret), onFile)
+	return d
+}
+
+func fromExport(text []byte) (*Directory, error) {
+	d := newShared("x", nil)
+	return d, d.UseExport(text, func(string) bool { return false })
+}
+
+// contentsOf returns what a directory from Open passes to the keyring.
+func contentsOf(file *Directory) (c keyring.Contents) {
+	newShared("x", func(f *keyring.File) { c = f.Contents }).SwitchTo(file)
+	return c
+}
 
 func TestImportedTenantsEqualTheExportedOnes(t *testing.T) {
 	source, err := Open(simtest.WriteFile(t, "keys.yaml", `
@@ -42,20 +61,23 @@ tenants:
 			t.Errorf("the example lacks %s, so the test can't tell whether peers get it", field.Name)
 		}
 	}
-	imported, refused, err := Import(source.Export(), "gw-1", nil)
-	if refused != nil || err != nil {
-		t.Fatal(refused, err)
+	released, err := fromExport(source.Export())
+	peer := newShared("x", nil)
+	if err := errors.Join(err, peer.Use(contentsOf(source))); err != nil {
+		t.Fatal(err)
 	}
 	secret := []byte("x")
-	if !reflect.DeepEqual(imported.Tenants(), source.Tenants()) || imported.Digests(secret) != source.Digests(secret) || !bytes.Equal(imported.Export(), source.Export()) {
-		t.Errorf("exported\n%s\nimported\n%s", source.Export(), imported.Export())
-	}
-	if found, err := imported.Find(http.Header{}); err != nil || found.Name != "anonymous" || imported.Reload() != nil {
-		t.Errorf("without a key: %v, %v", found, err)
+	for _, imported := range []*Directory{released, peer} {
+		if !reflect.DeepEqual(imported.Tenants(), source.Tenants()) || imported.Digests(secret) != source.Digests(secret) || !bytes.Equal(imported.Export(), source.Export()) {
+			t.Errorf("exported\n%s\nimported\n%s", source.Export(), imported.Export())
+		}
+		if found, err := imported.Find(http.Header{}); err != nil || found.Name != "anonymous" || imported.Reload() != nil {
+			t.Errorf("without a key: %v, %v", found, err)
+		}
 	}
 }
 
-// Nodes of earlier releases read these members, and tell exports apart by a digest of their bytes.
+// Nodes of earlier releases read these members. The keyring's values are stored, and another text for the same tenant would look like an edit.
 func TestExportKeepsItsMembersAndTheirOrder(t *testing.T) {
 	d, err := Open(simtest.WriteFile(t, "keys.yaml", `
 tenants:
@@ -83,6 +105,16 @@ tenants:
 	if got := string(d.Export()); got != want {
 		t.Errorf("exported\n%s\nwant\n%s", got, want)
 	}
+	c := contentsOf(d)
+	want = `{"name":"acme","models":["large"],"cache_salt":"UQjKfAD3MK/1oB5C3HGibsHJX4qmFNx2Vg02BsJVbk8j6w","class":0,"time_per_token":"80ms","queue_wait":"9s",` +
+		`"weight":2,"reserved_percent":10,"priority":100,"trusted":true,"limits":{"concurrent":4},"per_model":{"large":{"concurrent":2}}}`
+	if c.Tenants["acme"] != want || c.Keys[Hash("one")] != `{"tenant":"acme","note":"Ann"}` {
+		t.Errorf("the keyring gets %+v", c)
+	}
+	rekeyed := newShared("another hash key", nil)
+	if err := rekeyed.Use(c); err != nil || rekeyed.Roster().Named("acme").CacheSalt == "" {
+		t.Errorf("under another hash key the tenant loses its salt: %v", err)
+	}
 }
 
 func TestImportRefusesOnlyTheTenantsThatItDoesNotUnderstand(t *testing.T) {
@@ -95,9 +127,9 @@ func TestImportRefusesOnlyTheTenantsThatItDoesNotUnderstand(t *testing.T) {
 		key("odd", "") + `,"weight":-1`:                      "odd.weight",
 		key("odd", `,"from":"2030-01-01"`):                   "odd.keys: no such key",
 	} {
-		d, refused, err := Import([]byte(`{"tenants":[{"name":"odd",`+fields+`},{"name":"plain",`+key("plain", "")+`}]}`), "gw-1", nil)
-		if err != nil || refused == nil || !strings.Contains(refused.Error(), "the tenants of gw-1: "+want) {
-			t.Fatalf("%s: refused %v, error %v, want %q", fields, refused, err, want)
+		d, err := fromExport([]byte(`{"tenants":[{"name":"odd",` + fields + `},{"name":"plain",` + key("plain", "") + `}]}`))
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Fatalf("%s: error %v, want %q", fields, err, want)
 		}
 		_, oddErr := d.Find(http.Header{"Api-Key": {"odd"}})
 		if _, plainErr := d.Find(http.Header{"Api-Key": {"plain"}}); oddErr == nil || plainErr != nil {
@@ -108,20 +140,27 @@ func TestImportRefusesOnlyTheTenantsThatItDoesNotUnderstand(t *testing.T) {
 
 func TestImportWithoutAGoodTenantRefusesEveryKey(t *testing.T) {
 	for _, text := range []string{`{"tenants":[]}`, `{"tenants":[null,3],"anonymous":{"later":true}}`} {
-		d, _, err := Import([]byte(text), "gw-1", nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		d, _ := fromExport([]byte(text))
 		if found, err := d.Find(http.Header{}); err == nil {
 			t.Errorf("%s serves a client without a key as %+v", text, found)
 		}
 	}
 }
 
-func TestImportRefusesWhatIsNoListOfTenants(t *testing.T) {
-	for _, text := range []string{``, `[]`, `{}`, `{"tenants":{}}`, `{"tenants":[],"deny":["10.0.0.0/8"]}`} {
-		if d, _, err := Import([]byte(text), "gw-1", nil); d != nil || err == nil {
-			t.Errorf("%q is taken", text)
+func TestUseLeavesOutOnlyWhatItCannotRead(t *testing.T) {
+	d := newShared("x", nil)
+	err := d.Use(keyring.Contents{
+		Tenants: map[string]string{"a": `{"name":"a","reserved_percent":60}`, "b": `{"name":"b","reserved_percent":60}`, "later": `{"name":"later","networks":[]}`},
+		Keys: map[string]string{
+			Hash("k1"): `{"tenant":"b"}`, Hash("k2"): `{"tenant":"later"}`, Hash("k3"): `{"tenant":"a","from":"2030-01-01"}`, Hash("k4"): `{"tenant":"removed"}`,
+		},
+	})
+	if got := servedKeys(d); got != "k1" || d.Roster().Named("a").ReservedPercent != 60 || d.Roster().Named("b").ReservedPercent != 0 {
+		t.Errorf("serves %q, with the tenants %+v", got, d.Describe(nil))
+	}
+	for _, want := range []string{"later.networks", `"from"`, "the tenant b has no reserve"} {
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("the error lacks %q: %v", want, err)
 		}
 	}
 }
@@ -129,12 +168,9 @@ func TestImportRefusesWhatIsNoListOfTenants(t *testing.T) {
 func FuzzImport(f *testing.F) {
 	f.Add(`{"tenants":[{"name":"a","keys":[{"hash":"` + Hash("a") + `"}],"limits":{"concurrent":2},"reserved_percent":60}],"anonymous":{"name":"a"}}`)
 	f.Fuzz(func(t *testing.T, text string) {
-		d, _, err := Import([]byte(text), "gw-1", nil)
-		if err != nil {
-			return
-		}
-		if _, refused, err := Import(d.Export(), "gw-2", nil); refused != nil || err != nil {
-			t.Errorf("its own export is refused: %v, %v", refused, err)
+		d, _ := fromExport([]byte(text))
+		if _, err := fromExport(d.Export()); err != nil {
+			t.Errorf("its own export is refused: %v", err)
 		}
 	})
 }

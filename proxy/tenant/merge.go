@@ -12,8 +12,13 @@ type snapshot struct {
 	keys      map[digest]*key
 	roster    *Roster
 	salted    bool   // a salt stands in the keys file itself
-	text      []byte // of the keys file; nil for tenants from a peer
+	text      []byte // of the keys file; nil for tenants from the keyring
+	// unread has the names and hashes that the file lists in entries which are not served, because of their faults.
+	unread []string
 }
+
+// maxReserved is what the tenants' reserves must stay below together, in percent. It allows for rounding.
+const maxReserved = 100 - 1e-9
 
 // merger builds a snapshot from a file that may have faulty entries. A faulty entry neither grants
 // nor removes anything:
@@ -67,6 +72,7 @@ func (r *parsedFile) merge(before *snapshot) *snapshot {
 		m.after.tenants = append(m.after.tenants, anonymous)
 	}
 	m.checkReserves()
+	m.noteUnread()
 	m.after.roster = NewRoster(m.after.tenants)
 	// A file without tenants is accepted only at a reload, and only if it says `tenants: []` and has no fault.
 	if len(m.after.tenants) > 0 || r.noTenants && !start && r.faultCount() == 0 {
@@ -78,6 +84,26 @@ func (r *parsedFile) merge(before *snapshot) *snapshot {
 	return nil
 }
 
+// noteUnread sets snapshot.unread.
+func (m *merger) noteUnread() {
+	if m.faultCount() == 0 {
+		return
+	}
+	if m.anonymous != nil && m.after.anonymous == nil {
+		m.after.unread = append(m.after.unread, AnonymousKey, m.anonymous.tenant.Name)
+	}
+	for _, e := range m.entries {
+		if e.faulty {
+			m.after.unread = append(m.after.unread, e.tenant.Name)
+		}
+		for _, l := range e.keys {
+			if m.after.keys[l.digest] == nil {
+				m.after.unread = append(m.after.unread, l.digest.String())
+			}
+		}
+	}
+}
+
 // checkReserves refuses reserves of 100 % or more together. No single tenant is at fault, so all stay served, with
 // the reserves that they had before.
 func (m *merger) checkReserves() {
@@ -85,8 +111,7 @@ func (m *merger) checkReserves() {
 	for _, t := range m.after.tenants {
 		sum += t.ReservedPercent
 	}
-	const rounding = 1e-9
-	if sum < 100-rounding {
+	if sum < maxReserved {
 		return
 	}
 	var last position

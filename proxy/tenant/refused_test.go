@@ -67,7 +67,7 @@ func TestRefusedFileRevokesWhatHasLeftItsText(t *testing.T) {
 			if got := servedKeys(d); got != c.want {
 				t.Errorf("serves %q, want %q", got, c.want)
 			}
-			peer, _, err := Import(d.Export(), "source", nil)
+			peer, err := fromExport(d.Export())
 			if err != nil || servedKeys(peer) != c.want {
 				t.Errorf("a peer serves %q, with the error %v", servedKeys(peer), err)
 			}

@@ -143,8 +143,10 @@ def watch_engines(engines: list[int], done: threading.Event) -> int:
     return most
 
 
-def upgrade_and_roll_back(earlier: Path, current: Path, max_active: str) -> bool:
-    """Report whether no request has failed, and no limit has doubled."""
+def upgrade_and_roll_back(
+    earlier: Path, current: Path, max_active: str, step: int
+) -> bool:
+    """Report whether no request has failed, and no limit has doubled. With the step -1 the joined node goes first."""
     with testbed(current.parent, current, SGLANG_MODEL) as bed:
         engines = [next(PORTS), next(PORTS)]
         nodes, done = make_nodes(bed, engines, max_active), threading.Event()
@@ -159,7 +161,7 @@ def upgrade_and_roll_back(earlier: Path, current: Path, max_active: str) -> bool
             watcher = pool.submit(watch_engines, engines, done)
             try:
                 for program in (current, earlier):
-                    for node in nodes:
+                    for node in nodes[::step]:
                         time.sleep(STAY_SECONDS)
                         process = node.restart(bed, program, nodes)
                         process.wait_until(partial(linked, node.admin, len(nodes)))
@@ -181,7 +183,8 @@ def upgrade_and_roll_back(earlier: Path, current: Path, max_active: str) -> bool
 
 def main() -> None:
     earlier, current = (Path(path).resolve() for path in sys.argv[1:])
-    passed = [upgrade_and_roll_back(earlier, current, m) for m in ("auto", str(SLOTS))]
+    runs = (("auto", 1), (str(SLOTS), 1), ("auto", -1))
+    passed = [upgrade_and_roll_back(earlier, current, *run) for run in runs]
     sys.exit(not all(passed))
 
 

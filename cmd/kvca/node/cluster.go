@@ -117,7 +117,7 @@ func (n *Node) openPeers() error {
 		Keys: keys, TLS: tls, SharedSecret: c.CertFile == "", OnLoopback: c.IsOnLoopback(),
 		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, FleetKnown: n.started,
 		// The queue's messages follow the places that they tell of.
-		Services: []cluster.Service{p.Service, places, p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, ranks, sizes, p.probes, n.learner.sync},
+		Services: []cluster.Service{p.Service, places, p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, ranks, sizes, p.probes, n.keys, n.learner.sync},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	}
 	if n.network != nil {

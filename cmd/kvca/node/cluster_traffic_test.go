@@ -39,7 +39,7 @@ func TestNodesOnLoopbackShareTheirTenantsWithoutASecret(t *testing.T) {
 	keys := simtest.WriteFile(t, "keys.yaml", `tenants: [{name: acme, keys: ["sha256:`+strings.Repeat("ab", 32)+`"]}]`)
 	first := run(t, map[string][]string{"simulate": {"1"}, "node-name": {"a"}, "gossip": anyPort, "link": anyPort, "keys-file": {keys}})
 	joined := run(t, map[string][]string{"node-name": {"b"}, "gossip": anyPort, "link": anyPort, "join": {first.GossipAddress()}})
-	awaitCondition(t, "the peer's tenants", func() bool { return joined.tenants.Load() != nil })
+	awaitCondition(t, "the peer's tenants", func() bool { return joined.tenants() != nil })
 }
 
 func TestStatusHasTheUsageOfAllNodes(t *testing.T) {

@@ -4,13 +4,9 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"sync"
-	"sync/atomic"
 
 	"kvca/cmd/kvca/node/config"
-	"kvca/internal/collect"
 	"kvca/internal/filewatch"
-	"kvca/proxy/tenant"
 )
 
 // followedFiles are the files beside --config that a node reads again while it runs. They are all registered before Run.
@@ -70,39 +66,4 @@ func (f *followedFiles) follow(flag, path string, apply func(content []byte) err
 		w.Run(ctx, f.log, func(contents [][]byte) error { return apply(contents[0]) })
 	})
 	return nil
-}
-
-// keysFile holds the tenants of --keys-file. It holds nil until the node has such a file, which a reload may name.
-type keysFile struct {
-	atomic.Pointer[tenant.Directory]
-	isSet chan struct{} // closed by setFirst
-}
-
-// setFirst puts the node's first keys file in force. Later ones replace its content, by tenant.Directory.SwitchTo.
-func (k *keysFile) setFirst(tenants *tenant.Directory, metrics *collect.Registry) error {
-	if err := tenants.Register(metrics); err != nil {
-		return fmt.Errorf("--keys-file: %w", err)
-	}
-	k.Store(tenants)
-	close(k.isSet)
-	return nil
-}
-
-func (k *keysFile) reload() error {
-	if tenants := k.Load(); tenants != nil {
-		return tenants.Reload()
-	}
-	return nil
-}
-
-// follow follows the keys file from when there is one, until ctx ends. It calls recheck whenever a key may have ended.
-func (k *keysFile) follow(ctx context.Context, recheck func()) {
-	select {
-	case <-k.isSet:
-		var watching sync.WaitGroup
-		defer watching.Wait()
-		watching.Go(func() { k.Load().WatchKeys(ctx, recheck) })
-		k.Load().Run(ctx)
-	case <-ctx.Done():
-	}
 }

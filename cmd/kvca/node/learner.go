@@ -13,39 +13,30 @@ import (
 	"kvca/cluster/member"
 	"kvca/cmd/kvca/node/config"
 	"kvca/cmd/kvca/node/settingsync"
-	"kvca/proxy/tenant"
 )
 
 // learner is a node's side of package settingsync. Only a node with peers has one.
 //
-// Each node offers its own settings and tenants to its peers. One under --learn-settings puts theirs in force, and serves no
-// client before it has done so. A node without a keys file takes their tenants by default.
+// Each node offers its own settings to its peers. One under --learn-settings applies theirs, and serves no client before it has
+// done so and has its cluster's API keys.
 type learner struct {
 	node *Node
 	sync *settingsync.Service
 	// isOn is --learn-settings, as the node started with it.
 	isOn bool
-	// learnsTenants is also true for a node that starts with backends and without a keys file, unless it is open on purpose.
-	learnsTenants bool
 	// awaitsSettings is true until the node has a backend, and has first had all that its peers offer in force.
 	awaitsSettings atomic.Bool
 	// lacksClientCA says that the source of the settings admits clients by certificate, and that other hosts reach this node without one.
 	lacksClientCA atomic.Bool
 	// hasOfferedSettings belongs to offerSettings.
 	hasOfferedSettings bool
-	// conflictSince is nil while all sources' keys files are in force.
-	conflictSince atomic.Pointer[time.Time]
 }
 
 func newLearner(n *Node) *learner {
 	s := n.settings
 	l := &learner{node: n, isOn: s.LearnsSettings() && !s.Cluster.AgentsOnly}
-	l.learnsTenants = l.isOn || s.Access.KeysFile == "" && !s.MeansToDiffer()
 	l.awaitsSettings.Store(l.isOn)
-	cfg := settingsync.Config{Node: s.Proxy.Node, Boot: n.boot, Secret: n.reporter.digestSecret(), Apply: l.apply, Revoke: l.revoke}
-	cfg.Learns[settingsync.Settings] = l.isOn
-	cfg.Learns[settingsync.Tenants] = l.learnsTenants
-	l.sync = settingsync.New(cfg)
+	l.sync = settingsync.New(settingsync.Config{Node: s.Proxy.Node, Boot: n.boot, Secret: n.reporter.digestSecret(), Learns: l.isOn, Apply: l.apply, Keys: n.keys})
 	return l
 }
 
@@ -58,23 +49,8 @@ func (l *learner) offerSettings(s *config.Settings) {
 	if l.hasOfferedSettings {
 		own.Text, _ = json.Marshal(values) // texts: can't fail
 	}
-	if err := l.sync.SetOwn(settingsync.Settings, own); err != nil {
+	if err := l.sync.SetOwn(own); err != nil {
 		l.node.log.Error("cannot offer the settings to other nodes: give each node the file", "error", err)
-	}
-}
-
-// offerTenants offers the peers the tenants of this node's keys file, if it has one.
-func (l *learner) offerTenants(s *config.Settings) {
-	tenants := l.node.tenants.Load()
-	if tenants == nil || s.Access.KeysFile == "" {
-		return
-	}
-	own := settingsync.Own{Text: tenants.Export(), Precedence: l.precedence(s), File: s.Access.KeysFile}
-	if own.Precedence == settingsync.LearnsWithBackends { // a keys file is whole, whatever else the node learns
-		own.Precedence = settingsync.Configured
-	}
-	if err := l.sync.SetOwn(settingsync.Tenants, own); err != nil {
-		l.node.log.Error("cannot offer the tenants to other nodes: give each node the keys file", "error", err)
 	}
 }
 
@@ -102,19 +78,6 @@ func (l *learner) precedence(s *config.Settings) settingsync.Precedence {
 	return settingsync.Configured
 }
 
-// conflictGrace is how long a source's keys file may differ from the tenants in force without a finding. Two nodes read the same edit up
-// to 2.2 s apart.
-const conflictGrace = 5 * time.Second
-
-// watchConflict notes since when a source's keys file has not been in force.
-func (l *learner) watchConflict() {
-	if l.sync.TenantsConflict().Followed.Node == "" {
-		l.conflictSince.Store(nil)
-	} else {
-		l.conflictSince.CompareAndSwap(nil, new(time.Now()))
-	}
-}
-
 // keysRequired reports whether any peer has required API keys since this node started.
 func (l *learner) keysRequired() bool {
 	return l.node.peers != nil && l.node.peers.KeysRequired() || l.sync.KeysRequired()
@@ -123,7 +86,7 @@ func (l *learner) keysRequired() bool {
 // keyPolicy returns what the node gossips about its clients' keys.
 func (l *learner) keyPolicy() member.KeyPolicy {
 	switch {
-	case l.node.tenants.Load() != nil, l.lacksKeys():
+	case l.node.tenants() != nil, l.lacksKeys():
 		return member.KeysRequired
 	case l.node.settings.MeansToDiffer():
 		return member.KeysUndeclared
@@ -145,14 +108,7 @@ func (l *learner) tellKeys() {
 }
 
 // apply is settingsync.Config.Apply.
-func (l *learner) apply(kind settingsync.Kind, source string, text []byte) error {
-	if kind == settingsync.Tenants {
-		err := l.applyTenants(source, text)
-		if err != nil {
-			l.node.log.Error("the cluster's tenants are refused, wholly or in part", "source", source, "error", err)
-		}
-		return err
-	}
+func (l *learner) apply(source string, text []byte) error {
 	err := l.applySettings(source, text)
 	if err != nil && !errors.Is(err, errStopped) {
 		l.node.log.Error("the cluster's settings are refused; settings are unchanged", "source", source, "error", err)
@@ -182,38 +138,9 @@ func (l *learner) applySettings(source string, text []byte) error {
 	return nil
 }
 
-// applyTenants does nothing on a node with a keys file of its own.
-func (l *learner) applyTenants(source string, text []byte) error {
-	n := l.node
-	if n.current.Load().Access.KeysFile != "" {
-		return nil
-	}
-	tenants, refused, err := tenant.Import(text, source, n.log)
-	if err != nil {
-		return err
-	}
-	n.applying.Lock()
-	defer n.applying.Unlock()
-	if n.current.Load().Access.KeysFile != "" { // a reload has named one meanwhile
-		return nil
-	}
-	if n.tenants.Load() == nil {
-		n.log.Info("the cluster's tenants are in force", "source", source, "tenants", len(tenants.Roster().Names()))
-	}
-	return errors.Join(n.useTenants(tenants), refused)
-}
-
-// revoke is settingsync.Config.Revoke. A node that offers tenants has them in force.
-func (l *learner) revoke(hashes []string) {
-	l.node.tenants.Load().SetRevoked(hashes)
-	if len(hashes) > 0 {
-		l.node.log.Warn("the keys file has keys that the cluster has revoked, and they stay refused: take them out", "keys", len(hashes))
-	}
-}
-
 // lacksKeys reports whether the node knows that its cluster requires keys, and has none to check.
 func (l *learner) lacksKeys() bool {
-	return l.learnsTenants && l.node.tenants.Load() == nil && l.keysRequired()
+	return !l.node.settings.MeansToDiffer() && l.node.tenants() == nil && l.keysRequired()
 }
 
 // isFetching is what lacksRules says while a peer's offer is on its way.
@@ -221,7 +148,7 @@ const isFetching = "it is fetching its cluster's settings"
 
 // isOpenBesideCertificates reports whether the node would serve anyone, where its cluster has certificates in place of keys.
 func (l *learner) isOpenBesideCertificates() bool {
-	return l.lacksClientCA.Load() && l.node.tenants.Load() == nil
+	return l.lacksClientCA.Load() && l.node.tenants() == nil
 }
 
 const needsClientCA = "its cluster admits clients by certificate, which a node can't learn: give this node --tls-client-ca, " + otherwise
@@ -237,13 +164,18 @@ func (l *learner) lacksRules() string {
 	if !l.awaitsSettings.Load() || l.node.discovering() {
 		return ""
 	}
+	return l.endWaitForSettings()
+}
+
+// endWaitForSettings clears awaitsSettings if the node has all that its peers offer. Otherwise it says what is missing.
+func (l *learner) endWaitForSettings() string {
 	// A peer's backends come after its link, so the pool is read first.
 	if len(l.node.pool.All()) == 0 && l.node.settings.HasNoBackends() {
 		return ""
 	}
 	doubt := l.doubtsKeyPolicy()
-	isCurrent := l.sync.IsCurrent()
-	learned := l.sync.State(settingsync.Settings)
+	isCurrent := l.sync.IsCurrent() && l.node.keys.HasHeardPeers()
+	learned := l.sync.State()
 	switch {
 	case !isCurrent:
 		return isFetching
@@ -266,7 +198,7 @@ func (l *learner) lacksRules() string {
 // Say gw-1 has the keys file, gw-2 has an engine and --learn-settings, and gw-3 has only --join. All stop, and gw-1 returns last. Until
 // then gw-2 lacks an answer from gw-1, and says so. gw-3 has learned gw-2's engine, and waits with gw-2.
 func (l *learner) doubtsKeyPolicy() string {
-	if l.node.tenants.Load() != nil {
+	if l.node.tenants() != nil {
 		return ""
 	}
 	const problem = "it does not know whether its cluster requires API keys"
@@ -307,13 +239,10 @@ const otherwise = "or give this node --keys-file; --learn-settings=false serves 
 func (l *learner) whyNoKeys() string {
 	const problem = "its cluster requires API keys, and it has none"
 	cluster := &l.node.settings.Cluster
-	switch learned := l.sync.State(settingsync.Tenants); {
-	case learned.Err != nil:
-		return fmt.Sprintf("%s: %s: upgrade this node, %s", problem, firstLine(learned.Err), otherwise)
-	case cluster.SecretFile == "" && cluster.CertFile == "" && !cluster.IsOnLoopback():
+	if cluster.SecretFile == "" && cluster.CertFile == "" && !cluster.IsOnLoopback() {
 		return fmt.Sprintf("%s: keys pass only over secure links: set --cluster-secret-file on all nodes, %s", problem, otherwise)
 	}
-	return fmt.Sprintf("%s: no linked node offers them: check the link to the node with the keys file and upgrade that node, %s", problem, otherwise)
+	return fmt.Sprintf("%s: no linked node offers them: check the link to the node with the keys file, %s", problem, otherwise)
 }
 
 // refusal is setup.Services.Refusal.
@@ -323,7 +252,7 @@ func (l *learner) refusal(needsBackend bool) (code, message string) {
 			"Operators can see why with `kvca status`, and --learn-settings=false makes a node serve without them."
 	}
 	// The first backend may come while the request's body does, and with it rules that the request has passed.
-	if needsBackend && l.awaitsSettings.Load() && l.node.tenants.Load() == nil {
+	if needsBackend && l.awaitsSettings.Load() && l.node.tenants() == nil {
 		return "no_backend", "No inference server has been found yet. Try again later. Operators can see why with `kvca status`."
 	}
 	return "", ""
@@ -352,7 +281,7 @@ func (n *Node) awaitPeers(ctx context.Context) {
 	defer cancel()
 	pollUntil(ctx, peersTimeout, func() bool {
 		_, hasRosters := n.peers.PeerFleets()
-		return hasRosters && n.learner.sync.HasHeardPeers()
+		return hasRosters && n.learner.sync.HasHeardPeers() && n.keys.HasHeardPeers()
 	})
 	n.learner.sync.StartDeciding()
 	pollUntil(ctx, peersTimeout, n.learner.sync.IsCurrent)
@@ -361,5 +290,5 @@ func (n *Node) awaitPeers(ctx context.Context) {
 		pollUntil(ctx, peersTimeout, n.pool.Ready)
 	}
 	// This ends awaitsSettings, so that the first clients don't get 503 for a later offer.
-	pollUntil(ctx, peersTimeout, func() bool { return n.learner.lacksRules() != isFetching })
+	pollUntil(ctx, peersTimeout, func() bool { return !n.learner.awaitsSettings.Load() || n.learner.endWaitForSettings() != isFetching })
 }

@@ -46,7 +46,7 @@ type Node struct {
 	picker    *pickerListener // nil without --picker
 	observers observers
 	files     followedFiles
-	tenants   keysFile
+	keys      *apiKeys
 
 	metrics   *collect.Registry
 	resolver  *dns.Resolver // of backends and peers
@@ -90,16 +90,16 @@ func New(s *config.Settings, log *slog.Logger) (*Node, error) { return NewOn(nil
 func NewOn(network Network, s *config.Settings, log *slog.Logger) (*Node, error) {
 	own := *s
 	n := &Node{
-		settings: &own, log: log, network: network, boot: bootOn(network), created: time.Now(),
+		settings: &own, log: log, network: network, boot: uint64(clockOf(network)().UnixNano()), created: time.Now(),
 		failed: make(chan error, maxListeners+2), started: make(chan struct{}), heard: make(chan struct{}),
-		files: followedFiles{log: log}, tenants: keysFile{isSet: make(chan struct{})}, kv: kvIndex{settings: &own, log: log},
+		files: followedFiles{log: log}, kv: kvIndex{settings: &own, log: log},
 	}
 	n.reloader.node = n
 	n.reporter.node = n
 	n.current.Store(n.settings)
 	n.openMetrics()
 	n.resolver = dns.New(dns.Config{Logger: log, Registerer: n.metrics})
-	for _, step := range []func() error{n.findAddress, n.openListeners, n.openTenants, n.openSimulated, n.openState, n.openPeers, n.assemble} {
+	for _, step := range []func() error{n.findAddress, n.openListeners, n.openKeys, n.openSimulated, n.openState, n.openPeers, n.assemble} {
 		if err := step(); err != nil {
 			n.Close()
 			return nil, err
@@ -113,20 +113,6 @@ func (n *Node) openMetrics() {
 	n.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	n.own.registerMetrics(n.metrics)
 	n.reloader.reloads = collect.With(n.metrics).CounterBy("kvca_config_reload_total", "Reloads of the configuration by result: ok, error.", "result", "ok", "error")
-}
-
-// openTenants reads the keys file that the node starts with, if there is one.
-func (n *Node) openTenants() error {
-	n.files.onHangup = append(n.files.onHangup, n.tenants.reload)
-	if n.settings.Access.KeysFile == "" {
-		return nil
-	}
-	tenants, err := tenant.Open(n.settings.Access.KeysFile, n.log)
-	if err != nil {
-		return fmt.Errorf("--keys-file: %w", err)
-	}
-	n.services.Tenants = tenants
-	return n.tenants.setFirst(tenants, n.metrics)
 }
 
 func (n *Node) openSimulated() error {
@@ -252,7 +238,7 @@ func (n *Node) adminConfig() proxy.AdminConfig {
 		Proxy: n.proxy, Map: n.locations, Ledger: n.loads, Gatherer: n.metrics,
 		KVIndex: n.kv.lookup, Live: n.observers.history, Awaits: n.isUnopened, Draining: n.draining.Load, Boot: strconv.FormatUint(n.boot, 10),
 		Client: n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
-		Discovery: n.discovery.Status, LacksBackends: n.whyNotReady, Record: n.serveRecord, InForce: n.reporter.serveInForce, Keys: n.serveKeys,
+		Discovery: n.discovery.Status, LacksBackends: n.whyNotReady, Record: n.serveRecord, InForce: n.reporter.serveInForce, Keys: keysAPI{n},
 	}
 	if n.peers != nil {
 		c.Cluster = n.peers
@@ -297,12 +283,12 @@ type Network interface {
 	Gossip(address string) memberlist.Transport
 }
 
-// bootOn returns the time by the host's clock, in Unix nanoseconds. A Network with a method Now has a clock of its own.
-func bootOn(network Network) uint64 {
+// clockOf returns the host's clock. A Network with a method Now has a clock of its own.
+func clockOf(network Network) func() time.Time {
 	if clock, hasOwn := network.(interface{ Now() time.Time }); hasOwn {
-		return uint64(clock.Now().UnixNano())
+		return clock.Now
 	}
-	return uint64(time.Now().UnixNano())
+	return time.Now
 }
 
 // listen opens a port.

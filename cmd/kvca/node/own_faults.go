@@ -52,9 +52,9 @@ func (p *ownParts) registerMetrics(metrics *collect.Registry) {
 	metrics.MustRegister(table)
 }
 
-// ownFaults returns what is wrong with the node's certificates, logs and traces.
+// ownFaults returns what is wrong with the node's certificates, logs, traces and keys.
 func (n *Node) ownFaults() backendstats.NodeFaults {
-	faults := backendstats.NodeFaults{AccessLog: n.observers.accessLog.RecentLoss()}
+	faults := backendstats.NodeFaults{AccessLog: n.observers.accessLog.RecentLoss(), Keys: n.keys.faults()}
 	if log := n.own.log.Load(); log != nil {
 		faults.Log = log.RecentLoss()
 	}

@@ -123,20 +123,10 @@ func (r *reloader) applyFiles(next *config.Settings, changes config.Changes) (er
 			return next.FaultOf("access_log", err)
 		}
 	}
-	if tenants == nil {
-		return nil
+	if tenants != nil {
+		r.node.keys.directory.SwitchTo(tenants)
 	}
-	return r.node.useTenants(tenants)
-}
-
-// useTenants puts tenants from a file or from a peer in force. The caller holds n.applying.
-func (n *Node) useTenants(tenants *tenant.Directory) error {
-	if inForce := n.tenants.Load(); inForce != nil {
-		inForce.SwitchTo(tenants)
-		return nil
-	}
-	n.proxy.RequireKeys(tenants)
-	return n.tenants.setFirst(tenants, n.metrics)
+	return nil
 }
 
 // listenForReloads returns the loop that reloads, which must be run. From its return on, a SIGHUP does not end the process.

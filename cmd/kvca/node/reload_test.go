@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/node/config"
-	"kvca/cmd/kvca/node/settingsync"
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
@@ -199,7 +198,7 @@ func TestStatusNamesARefusedFileUntilItIsCorrected(t *testing.T) {
 	} {
 		for _, text := range []string{f.bad, f.good} {
 			overwrite(t, f.file, text)
-			_ = c.tenants.Load().Reload() // status tells the result
+			_ = c.tenants().Reload() // status tells the result
 			c.reloader.reloadLogged("test")
 			status := getAdmin(c.Node, "/cluster/status").Body.String()
 			named := strings.Contains(status, `"refused_file"`) && strings.Contains(status, "from "+f.flag+",")
@@ -216,7 +215,7 @@ func TestSettingsThatComeAsTheNodeStopsAreNoError(t *testing.T) {
 	c.isClosed = true
 	c.applying.Unlock()
 	c.reloader.reloadLogged("test")
-	if err := (&learner{node: c.Node}).apply(settingsync.Settings, "peer", []byte("{}")); err == nil {
+	if err := (&learner{node: c.Node}).apply("peer", []byte("{}")); err == nil {
 		t.Error("a stopped node has put settings in force")
 	}
 	if log := c.log.String(); strings.Contains(log, "settings are unchanged") {

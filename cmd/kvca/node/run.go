@@ -47,7 +47,7 @@ func (n *Node) Run(ctx context.Context) error {
 	if n.discovery != nil {
 		work.Go(func() { n.discovery.Run(background) })
 	}
-	work.Go(func() { n.tenants.follow(background, n.proxy.RecheckKeys) })
+	work.Go(func() { n.keys.run(background) })
 	work.Go(func() { n.warnQueueProblem(background) })
 	for _, follow := range n.files.watchers {
 		work.Go(func() { follow(background) })
@@ -64,6 +64,7 @@ func (n *Node) Run(ctx context.Context) error {
 		n.reporter.publish(false) // only now does the node know whether its --max-active is the cluster's
 		work.Go(func() { n.followMaxActive(background) })
 	}
+	n.keys.Start()
 	close(n.heard)
 	if n.discovery != nil {
 		n.awaitDiscovery(ctx)

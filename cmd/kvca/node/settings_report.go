@@ -53,7 +53,7 @@ func (r *settingsReporter) refusedFiles() (flags []string) {
 	if r.node.reloader.lastReloadError() != nil {
 		flags = append(flags, "--config")
 	}
-	if tenants := r.node.tenants.Load(); tenants != nil && tenants.HasFaults() {
+	if tenants := r.node.tenants(); tenants != nil && tenants.HasFaults() {
 		flags = append(flags, "--keys-file")
 	}
 	flags = append(flags, r.node.files.refused()...)
@@ -71,7 +71,7 @@ func (r *settingsReporter) refusals() map[string]backendstats.FileRefusal {
 	if faults, ok := errors.AsType[config.Faults](err); ok {
 		refusals["--config"] = backendstats.FileRefusal{Faults: faults.Places()}
 	}
-	if tenants := r.node.tenants.Load(); tenants != nil && tenants.HasFaults() {
+	if tenants := r.node.tenants(); tenants != nil && tenants.HasFaults() {
 		var places []string
 		for _, line := range tenants.FaultLines() {
 			places = append(places, fmt.Sprint("line ", line))
@@ -93,8 +93,6 @@ type InForce struct {
 	Removed []string `json:"removed,omitempty"`
 	// Tenants is nil on a node that checks no keys.
 	Tenants []tenant.Description `json:"tenants,omitempty"`
-	// TenantsFrom is the node that the tenants were learned from, or "" for those of the keys file.
-	TenantsFrom string `json:"tenants_from,omitempty"`
 	// Learned are the IDs of the backends that come from peers.
 	Learned []string `json:"learned,omitempty"`
 	// Refused are the flags whose files have changes that are not in force.
@@ -140,9 +138,8 @@ func (r *settingsReporter) serveInForce(w http.ResponseWriter, request *http.Req
 	var settings strings.Builder
 	_ = own.ShowInForce(&settings, request.URL.Query().Get("changed") == "true", overrides) // a Builder never fails
 	answer.Settings = settings.String()
-	if tenants := r.node.tenants.Load(); tenants != nil {
+	if tenants := r.node.tenants(); tenants != nil {
 		answer.Tenants = tenants.Describe(r.digestSecret())
-		answer.TenantsFrom = tenants.Source()
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
@@ -152,7 +149,7 @@ func (r *settingsReporter) serveInForce(w http.ResponseWriter, request *http.Req
 // comparedSettings returns the settings in force that should be equal on all nodes.
 func (r *settingsReporter) comparedSettings() map[string]string {
 	settings := r.node.current.Load().ComparedWithPeers()
-	if tenants := r.node.tenants.Load(); tenants != nil {
+	if tenants := r.node.tenants(); tenants != nil {
 		settings[fleetsync.KeysSetting] = digestOfTenants(tenants.Tenants())
 	}
 	return settings
@@ -188,7 +185,7 @@ func digestOfTenants(tenants []*tenant.Tenant) string {
 // secretSettings returns the digests of the keys and the salts, which status does not show.
 func (r *settingsReporter) secretSettings() map[string]string {
 	d := tenant.SecretDigests{}
-	if tenants := r.node.tenants.Load(); tenants != nil {
+	if tenants := r.node.tenants(); tenants != nil {
 		d = tenants.Digests(r.digestSecret())
 	}
 	return map[string]string{
@@ -242,7 +239,6 @@ func (r *settingsReporter) compareWithPeers(ctx context.Context) {
 	for range timing.Ticks(ctx, followEvery) {
 		isDue := time.Since(compared) >= filewatch.Interval
 		r.publish(isDue)
-		r.node.learner.watchConflict()
 		if isDue {
 			compared = time.Now()
 			r.differences.update(compared, r.node.peers.Settings.DifferingSettings())
@@ -258,7 +254,7 @@ func (r *settingsReporter) publish(withFleet bool) {
 	learner := r.node.learner
 	learner.tellKeys()
 	current := version{settings: r.node.current.Load()}
-	if tenants := r.node.tenants.Load(); tenants != nil {
+	if tenants := r.node.tenants(); tenants != nil {
 		current.tenants = tenants.Roster()
 	}
 	mayLead := learner.hasClustersMaxActive(current.settings)
@@ -271,7 +267,6 @@ func (r *settingsReporter) publish(withFleet bool) {
 	if current != r.published {
 		r.published = current
 		learner.offerSettings(current.settings)
-		learner.offerTenants(current.settings)
 		r.node.peers.Settings.SetSettings(r.comparedSettings())
 		r.reloaded = current.settings.MoreComparedWithPeers()
 		maps.Copy(r.reloaded, r.secretSettings())
@@ -330,7 +325,7 @@ func (r *settingsReporter) unknownModels() []string {
 		return nil
 	}
 	var tenants []*tenant.Tenant
-	if directory := r.node.tenants.Load(); directory != nil {
+	if directory := r.node.tenants(); directory != nil {
 		tenants = directory.Tenants()
 	}
 	return findUnknownModels(r.node.current.Load(), tenants, func(model string) bool {

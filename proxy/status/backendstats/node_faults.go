@@ -6,7 +6,7 @@ import (
 	"kvca/internal/logbuffer"
 )
 
-// NodeFaults is what is wrong with one node's own certificates, logs and queue. The zero value is nothing. Its JSON form is part of the
+// NodeFaults is what is wrong with one node's own certificates, logs, queue and keys. The zero value is nothing. Its JSON form is part of the
 // peer protocol.
 type NodeFaults struct {
 	// Certificates has those that are invalid, or soon will be.
@@ -17,6 +17,21 @@ type NodeFaults struct {
 	Traces    logbuffer.Loss `json:"traces,omitzero"`
 	// QueueFallback is set while the node stays outside the shared queue.
 	QueueFallback QueueFallback `json:"queue_fallback,omitzero"`
+	Keys          KeyFaults     `json:"keys,omitzero"`
+}
+
+// KeyFaults is what is wrong with a node's copy of the cluster's tenants and keys.
+type KeyFaults struct {
+	// Unusable is the first fault of the entries that the node can't use.
+	Unusable string `json:"unusable,omitempty"`
+	// Unsaved says why it can't write its state directory. DamagedFile is the path of a state file that it has found damaged.
+	Unsaved     string `json:"unsaved,omitempty"`
+	DamagedFile string `json:"damaged_file,omitempty"`
+	// These count the changes of its keys file that its start has not applied, because the file seemed to be an old one: keys that have
+	// left the file, revoked keys that have entered it, and tenants.
+	StillValid   int `json:"still_valid,omitempty"`
+	StillRevoked int `json:"still_revoked,omitempty"`
+	OtherTenants int `json:"other_tenants,omitempty"`
 }
 
 // QueueFallback says why a node admits its own waiting requests. It has the fields of queue.Fallback.

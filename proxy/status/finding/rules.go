@@ -43,6 +43,7 @@ const (
 	SlowNode            = "slow_node"
 	UnknownModel        = "unknown_model"
 	KeysNotInForce      = "keys_not_in_force"
+	StateFault          = "state_fault"
 	NotJoined           = "not_joined"
 	RefusedSettings     = "refused_settings"
 	MissingEngineKey    = "missing_engine_key"
@@ -93,7 +94,8 @@ const (
 // and tests hold the alerts and the manual to it.
 var rules = []rule{
 	{membershipFaults, []kind{
-		{KeysNotInForce, commonAlert, quotedFault},
+		{StateFault, commonAlert, quotedFault},
+		{KeysNotInForce, commonAlert, quotedWarning},
 		{NotJoined, commonAlert, quotedWarning},
 		{RefusedSettings, commonAlert, warning},
 		{MissingEngineKey, commonAlert, quotedFault},

@@ -16,7 +16,7 @@ var (
 	// compared.
 	hostOptions = []string{
 		"listen", "listen-when-ready", "admin", "admin-", "trusted-listen", "picker", "picker-open", "picker-tls-", "tls-", "node-name", "zone",
-		"gossip", "link", "advertise", "join", "learn-backends", "learn-settings", "mixed-block-sizes", "agents-file", "cluster-", "insecure-cluster", "hash-key-file",
+		"gossip", "link", "advertise", "join", "learn-backends", "learn-settings", "mixed-block-sizes", "agents-file", "cluster-", "insecure-cluster", "hash-key-file", "state-dir",
 		"body-budget", "max-client-connections", "client-idle", "proxy-protocol", "proxy-protocol-", "drain-", "debug-headers",
 		"log-", "access-log", "access-log-", "trace-", "simulate", "simulate-", "events", "block-hashes", "tokenizer",
 	}

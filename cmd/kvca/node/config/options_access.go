@@ -28,6 +28,7 @@ type Access struct {
 	AdminOpen             bool     // without a token, other hosts may read more than status
 	AdminNames            []string // extra Host names of the admin API
 	KeysFile              string
+	StateDir              string
 	TrustedListen         string // address of the listener for trusted clients
 	Picker                string // address of the endpoint picker
 	pickerOpen            bool   // the operator lets only the data plane reach the picker
@@ -55,6 +56,8 @@ func (s *Settings) tenantOptions() []*Option {
 	return []*Option{
 		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change; only a restart switches keys off").
 			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("the cluster's tenants, if it has any; else no API key is needed").reloadable(),
+		newOption("state-dir", "directory in which the node saves the cluster's tenants and key hashes, so that changes survive when all nodes stop").
+			text("DIR", &s.Access.StateDir, notEmpty).defaultNote("none"),
 		newOption("tenant-header", "header in which a --trusted-proxy names the tenant, in place of an API key; that proxy must remove the client's own").
 			text("NAME", &s.Proxy.TenantHeader, setup.CheckTenantHeader).defaultNote("none").reloadable(),
 		newOption("user-header", "header in which a --trusted-proxy names the person, for per_user limits and fair queueing; that proxy must remove the client's own").

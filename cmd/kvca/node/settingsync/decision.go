@@ -5,19 +5,7 @@ import (
 	"strings"
 )
 
-// Kind names one of the documents that nodes pass on.
-type Kind uint8
-
-const (
-	// Settings are the values of the options that a node may learn.
-	Settings Kind = iota
-	// Tenants are those of a keys file, with their salts and the hashes of their keys. They pass only over secure links, and encrypted.
-	Tenants
-
-	kinds = 2
-)
-
-// Precedence says what a node's own documents are meant for. The lowest counts most.
+// Precedence says what a node's own settings are meant for. The lowest counts most.
 type Precedence uint8
 
 const (
@@ -54,8 +42,6 @@ type decision struct {
 	Support    support    `json:"support"`
 	// Yields says that a node of a better precedence may take over while the source is live. That source has only come first, or has resigned.
 	Yields bool `json:"yields,omitempty"`
-	// Stamp is version.Stamp.
-	Stamp int64 `json:"stamp"`
 }
 
 // isBetter reports whether a node should rather hold d than other. Nodes with the same history choose the same.

@@ -10,14 +10,23 @@ import (
 )
 
 const (
-	// maxBytes bounds a document, and a history. A keys file of 1 MiB takes up to 3 MiB with the salts of its files.
+	// maxBytes bounds a document, and a history.
 	maxBytes = 16 << 20
 	// partBytes is what one frame carries. A receiver asks for the next part when it has one, so no lane fills.
 	partBytes = 256 << 10
 	// maxOfferBytes bounds an offer.
 	maxOfferBytes = 4 << 10
-	// maxFileBytes is how much of a file's path an offer has.
-	maxFileBytes = 200
+)
+
+// kind says what a report or a transfer is about.
+type kind uint8
+
+const (
+	settingsKind kind = iota
+	// tenantsKind passes only to and from nodes of release 0.13.0.
+	tenantsKind
+
+	kinds = 2
 )
 
 // blob names a document or a history.
@@ -35,55 +44,24 @@ func (b blob) isValid() bool {
 
 // offer is what a node tells its peers whenever it changes.
 type offer struct {
-	Settings *version `json:"settings,omitempty"`
-	Tenants  *version `json:"tenants,omitempty"`
+	// SharesKeys says whether the sender takes part in the keyring. It is nil from a node of release 0.13.0.
+	SharesKeys *bool `json:"shares_keys,omitempty"`
 	// KeysRequired says that the sender's backends come from a cluster with API keys, even if it has no tenants to offer.
 	KeysRequired bool          `json:"keys_required,omitempty"`
 	Reports      [kinds]report `json:"reports"`
 }
-
-// version describes a document in an offer. No node reads it: it keeps the offer as release 0.12.0 sends it.
-type version struct {
-	blob
-	// Source is the node that has the document from its own flags and files. Boot is when that node started, in Unix nanoseconds.
-	Source     string `json:"source"`
-	Boot       uint64 `json:"boot"`
-	Precedence uint8  `json:"rank"`
-	// Stamp orders copies. It is when the source put the document in force, in Unix milliseconds.
-	Stamp int64 `json:"stamp"`
-	// IsOriginal says that the holder is the source. Any other holder has a copy.
-	IsOriginal bool `json:"original,omitempty"`
-}
-
-// versionOf returns nil, this node's own document, or else the one that it has learned. s.mu is held.
-func (s *Service) versionOf(kind Kind) *version {
-	k := &s.kinds[kind]
-	if own := k.own; own != nil && (!s.cfg.Learns[kind] || k.inForce != nil && k.inForce.Digest == own.Digest) {
-		return &version{blob: own.blob, Source: own.node, Boot: own.boot, Precedence: versionPrecedences[own.precedence], Stamp: own.stamp, IsOriginal: true}
-	}
-	if d := k.inForce; d != nil && s.cfg.Learns[kind] {
-		return &version{blob: d.blob, Source: d.Source, Precedence: versionPrecedences[d.Precedence], Stamp: d.Stamp}
-	}
-	return nil
-}
-
-// versionPrecedences has the values of version.Precedence.
-var versionPrecedences = [...]uint8{Configured: 0, LearnsWithBackends: 1, Apart: 0, Joined: 2}
 
 // report is what a node tells of one kind of document.
 type report struct {
 	// InForce is the decision that it holds, or nil. It has that document.
 	InForce *decision `json:"in_force,omitempty"`
 	History blob      `json:"history,omitzero"`
-	// Own is the digest of its own document if it is a source of the cluster, and File the path of that.
-	Own  string `json:"own,omitempty"`
-	File string `json:"file,omitempty"`
+	// Own is the digest of its own document if it is a source of the cluster.
+	Own string `json:"own,omitempty"`
 	// IsUndecided says that it is starting, and has a document to which it has yet to apply the rule.
 	IsUndecided bool `json:"undecided,omitempty"`
 	// SeesSource says that it has a link to the source of InForce.
 	SeesSource bool `json:"sees_source,omitempty"`
-	// Learns says that it goes by InForce alone.
-	Learns bool `json:"learns,omitempty"`
 }
 
 func (r *report) isValid() bool {
@@ -97,8 +75,8 @@ func readOffer(body []byte) *offer {
 	if len(body) > maxOfferBytes || json.Unmarshal(body, o) != nil {
 		return nil
 	}
-	for kind := range Kind(kinds) {
-		if !o.Reports[kind].isValid() {
+	for _, r := range o.Reports {
+		if !r.isValid() {
 			return nil
 		}
 	}
@@ -112,7 +90,7 @@ func digestOf(text []byte) string {
 
 // position is a place in a document or a history. It is the whole of a SettingsWant, and the start of a SettingsPart.
 type position struct {
-	kind   Kind
+	kind   kind
 	digest string
 	offset int
 }
@@ -124,7 +102,7 @@ func (p position) encode() []byte {
 // readPosition also returns the rest of the frame, which aliases body. ok is false for a malformed frame.
 func readPosition(body []byte) (p position, rest []byte, ok bool) {
 	r := wire.NewReader(body)
-	p.kind = Kind(r.U8())
+	p.kind = kind(r.U8())
 	p.digest = string(r.Bytes())
 	offset := r.Uvarint()
 	if r.Bad() || p.kind >= kinds || offset >= maxBytes {

@@ -10,15 +10,13 @@ import (
 
 // The bounds of a history. Beyond them the entries go that were changed longest ago.
 const (
-	// maxRevocations bounds the revoked keys. A full table takes about 4 MiB as it passes between nodes.
-	maxRevocations = 1 << 16
-	// maxEntries bounds each of the other tables.
+	// maxEntries bounds each table.
 	maxEntries = 4096
 	// maxEngines is how many of a node's engines are remembered. Another node must list one of them to share an engine.
 	maxEngines = 32
 )
 
-// history is what a cluster remembers of one kind of document. Histories merge in any order to the same result, since every entry
+// history is what a cluster remembers of its settings. Histories merge in any order to the same result, since every entry
 // only grows. A history is not safe for concurrent use.
 type history struct {
 	// Documents has each document that the cluster has seen and moved past, by its short digest. The count is 0 for one that was never
@@ -31,9 +29,6 @@ type history struct {
 	Settled counters `json:"settled,omitempty"`
 	// Roles has a role by "LINEAGE NODE".
 	Roles counters `json:"roles,omitempty"`
-	// Revocations has revoked or restored by "KEY DECISION NODE". NODE is empty unless that node has dropped the key by its start. An edit
-	// restores only the revocations that its node knows, so a key stays revoked if one side of a partition has revoked it.
-	Revocations counters `json:"revocations,omitempty"`
 
 	// changes is the highest Change of all entries. isDirty says that an entry has changed since encode.
 	changes uint64
@@ -66,14 +61,8 @@ const (
 	source
 )
 
-// The counts in history.Revocations.
-const (
-	revoked  = 0
-	restored = 1
-)
-
 func newHistory() *history {
-	return &history{Documents: counters{}, Files: map[string]nodeFile{}, Edits: counters{}, Settled: counters{}, Roles: counters{}, Revocations: counters{}}
+	return &history{Documents: counters{}, Files: map[string]nodeFile{}, Edits: counters{}, Settled: counters{}, Roles: counters{}}
 }
 
 // short returns 64 bits of a digest, which is enough to tell the entries of one cluster apart.
@@ -146,43 +135,6 @@ func (h *history) raiseRole(lineage, node string, r role) {
 	h.raise(h.Roles, lineage+" "+node, uint64(r))
 }
 
-// revoke notes that a decision has dropped a key. startOf is the node whose start has done that, or "" for an edit on a running node.
-func (h *history) revoke(key, decisionID, startOf string) {
-	h.raise(h.Revocations, key+" "+decisionID+" "+startOf, revoked)
-}
-
-// restore ends the revocations that match.
-func (h *history) restore(matches func(key, startOf string) bool) {
-	for _, name := range slices.Sorted(maps.Keys(h.Revocations)) {
-		key, rest, _ := strings.Cut(name, " ")
-		if _, startOf, _ := strings.Cut(rest, " "); matches(key, startOf) {
-			h.raise(h.Revocations, name, restored)
-		}
-	}
-}
-
-// revokedAmong returns those of the keys that are revoked.
-func (h *history) revokedAmong(keys keySet) keySet {
-	found := keySet{}
-	for name, entry := range h.Revocations {
-		if key, _, _ := strings.Cut(name, " "); entry.Count == revoked && keys[key] {
-			found[key] = true
-		}
-	}
-	return found
-}
-
-// revokedByEdits returns the keys that an edit on a running node has revoked.
-func (h *history) revokedByEdits() keySet {
-	found := keySet{}
-	for name, entry := range h.Revocations {
-		if key, _, _ := strings.Cut(name, " "); entry.Count == revoked && strings.HasSuffix(name, " ") {
-			found[key] = true
-		}
-	}
-	return found
-}
-
 // merge adds what another history has.
 func (h *history) merge(other *history) {
 	h.isDirty = true
@@ -203,16 +155,15 @@ func (h *history) merge(other *history) {
 	}
 }
 
-func (h *history) counterTables() [5]counters {
-	return [...]counters{h.Documents, h.Edits, h.Settled, h.Roles, h.Revocations}
+func (h *history) counterTables() [4]counters {
+	return [...]counters{h.Documents, h.Edits, h.Settled, h.Roles}
 }
 
 // encode trims the history to its bounds, and returns the same bytes for the same entries.
 func (h *history) encode() []byte {
-	for _, table := range []counters{h.Documents, h.Edits, h.Settled, h.Roles} {
+	for _, table := range h.counterTables() {
 		keepLatest(table, maxEntries, func(c counter) uint64 { return c.Change })
 	}
-	keepLatest(h.Revocations, maxRevocations, func(c counter) uint64 { return c.Change })
 	keepLatest(h.Files, maxEntries, func(f nodeFile) uint64 { return f.Change })
 	h.isDirty = false
 	text, _ := json.Marshal(h) // texts and numbers: can't fail

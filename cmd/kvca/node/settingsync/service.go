@@ -15,7 +15,7 @@ import (
 	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
-	"kvca/proxy/tenant"
+	"kvca/internal/seal"
 	"kvca/state"
 )
 
@@ -24,31 +24,43 @@ type Config struct {
 	// Node is its name. Boot tells its runs apart, and is its start in Unix nanoseconds.
 	Node string
 	Boot uint64
-	// Secret encrypts the tenants and the histories. It must be the same on all nodes, and unknown to event agents.
+	// Secret encrypts the histories. It must be the same on all nodes, and unknown to event agents.
 	Secret []byte
-	// Learns says which kinds of document the node takes from its cluster.
-	Learns [kinds]bool
-	// Apply puts such a document in force. It is called on Run's goroutine, whenever the document or its source changes. Tenants come
-	// without the revoked keys. An error shows in State, and the document is handed on all the same.
-	Apply func(kind Kind, source string, text []byte) error
-	// Revoke names those keys of the node's own tenants that its cluster has revoked, as tenant.ExportedKeys does. It is called on Run's
-	// goroutine whenever they change, and may be nil.
-	Revoke func(hashes []string)
+	// Learns says that the node takes its settings from its cluster.
+	Learns bool
+	// Apply makes a document the node's settings. It is called on Run's goroutine, whenever the document or its source changes. An error
+	// shows in State, and the document is handed on all the same.
+	Apply func(source string, text []byte) error
+	Keys  Keys
+}
+
+// Keys is the node's keyring. The offers tell which nodes take part in it, and carry its tenants to nodes of release 0.13.0.
+type Keys interface {
+	// Shares reports whether this node takes part, and SetPeerShares takes a peer's word on that.
+	Shares() bool
+	SetPeerShares(p *cluster.Peer, shares bool)
+	// IsEmpty reports whether the keyring has never had a tenant.
+	IsEmpty() bool
+	// Export and UseExport are those of tenant.Directory. UseExport does nothing unless IsEmpty.
+	Export() []byte
+	UseExport(text []byte, isRevoked func(hash string) bool)
+	// AdoptRevocations is that of keyring.Replica.
+	AdoptRevocations(isRevoked func(hash string) bool)
 }
 
 // Service is safe for concurrent use.
 type Service struct {
 	cfg          Config
-	sealer       sealer
+	sealer       seal.Sealer
 	host         *cluster.Host
 	peerOf       func(*cluster.Peer) *peerState
 	wake         chan struct{}
 	keysRequired atomic.Bool
 
 	mu         sync.Mutex // guards what follows, and each peerState
-	kinds      [kinds]kindState
+	settings   settingsState
+	released   releasedState
 	engines    []string // candidate.engines
-	ownRevoked keySet   // as last passed to Config.Revoke
 	isDeciding bool     // StartDeciding was called
 	tellsKeys  bool     // offer.KeysRequired
 	offer      []byte   // as it is sent
@@ -64,22 +76,20 @@ type peerState struct {
 	withheld   [kinds]blob // the history that it has failed to send over this link
 }
 
-// report needs a peer that has made an offer.
-func (p *peerState) report(kind Kind) report { return p.offer.Reports[kind] }
+// report returns that of the settings. It needs a peer that has made an offer.
+func (p *peerState) report() report { return p.offer.Reports[settingsKind] }
 
-// kindState is what a node has of one kind of document.
-type kindState struct {
+// settingsState is what a node has of the settings.
+type settingsState struct {
 	record
+	downloads
 	own        *candidate // nil if its flags and files have none
-	file       string     // Own.File
 	hasDecided bool       // the rule has been applied since StartDeciding
 
 	// openEdits has since when the source has known each of them.
 	openEdits map[openEdit]time.Time
 
-	download      *download       // nil unless it fetches a text
-	sealedHistory document        // as peers fetch it
-	merged        map[string]bool // the digests of histories that add nothing
+	sealedHistory document // as peers fetch it
 
 	applied appliedDocument
 	err     error // of Apply
@@ -88,25 +98,20 @@ type kindState struct {
 }
 
 // appliedDocument is what was last passed to Config.Apply, or would have been on a node that learns.
-type appliedDocument struct {
-	digest, source string
-	revoked        keySet   // of the document's keys
-	revokedLabels  []string // for Conflict.RevokedKeys
-}
+type appliedDocument struct{ digest, source string }
 
 // New returns a service that offers nothing of its own until SetOwn and StartDeciding are called.
 func New(cfg Config) *Service {
-	s := &Service{cfg: cfg, sealer: newSealer(cfg.Secret), wake: make(chan struct{}, 1), offer: []byte(`{"reports":[{},{}]}`)}
-	for i := range s.kinds {
-		s.kinds[i].history = newHistory()
-		s.kinds[i].merged = make(map[string]bool)
-	}
+	s := &Service{cfg: cfg, sealer: seal.New(cfg.Secret), wake: make(chan struct{}, 1)}
+	s.settings.history, s.settings.downloads = newHistory(), newDownloads(settingsKind)
+	s.released.downloads = newDownloads(tenantsKind)
 	return s
 }
 
 // Register implements [cluster.Service].
 func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 	s.host = host
+	s.updateOffer()
 	s.peerOf = cluster.PeerState(host, func(p *cluster.Peer) *peerState { return &peerState{Peer: p} })
 	return cluster.Hooks{
 		Kinds:  []byte{wire.SettingsOffer, wire.SettingsWant, wire.SettingsPart},
@@ -116,48 +121,29 @@ func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 
 // Own is a document that this node has from its own flags and files.
 type Own struct {
-	// Text is nil for none. That of tenants is from tenant.Directory.Export.
+	// Text is nil for none.
 	Text       []byte
 	Precedence Precedence
 	// IsBlank says that the document sets nothing.
 	IsBlank bool
 	// IsPartial says that the node learns most of its rules. Listing an engine of the cluster does not make it a source then.
 	IsPartial bool
-	// File is the path that an operator would edit, for the status of all nodes. It may be "".
-	File string
 }
 
-// SetOwn sets this node's own document, and keeps its text. It does nothing for tenants unless the links are secure. It returns an error
-// for a document of over 16 MiB.
-func (s *Service) SetOwn(kind Kind, own Own) error {
-	if kind == Tenants && !s.host.HasSecureLinks() {
-		return nil
-	}
-	text := own.Text
-	if kind == Tenants && text != nil {
-		text = s.sealer.seal(text)
-	}
-	if len(text) > maxBytes {
-		return fmt.Errorf("they have %d bytes, and at most %d pass between nodes", len(text), maxBytes)
+// SetOwn sets this node's own document, and keeps its text. It returns an error for a document of over 16 MiB.
+func (s *Service) SetOwn(own Own) error {
+	if len(own.Text) > maxBytes {
+		return fmt.Errorf("they have %d bytes, and at most %d pass between nodes", len(own.Text), maxBytes)
 	}
 	var next *candidate
-	if text != nil {
-		doc := &document{blob: blobOf(text), text: text, keys: s.keysOf(kind, own.Text)}
+	if own.Text != nil {
 		next = &candidate{
-			document: doc, node: s.cfg.Node, boot: s.cfg.Boot, precedence: own.Precedence, isBlank: own.IsBlank, isPartial: own.IsPartial, stamp: time.Now().UnixMilli(),
+			document: newDocument(own.Text), node: s.cfg.Node, boot: s.cfg.Boot, precedence: own.Precedence, isBlank: own.IsBlank, isPartial: own.IsPartial,
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	k := &s.kinds[kind]
-	if next == nil && k.own == nil {
-		return nil
-	}
-	if next != nil && k.own != nil {
-		next.followEdit(k.own)
-	}
-	k.own = next
-	k.file = own.File[max(len(own.File)-maxFileBytes, 0):]
+	s.settings.own = next
 	if !s.isDeciding {
 		s.updateOffer() // the first link must find it
 	}
@@ -202,14 +188,12 @@ func (s *Service) TellKeysRequired() {
 // KeysRequired reports whether any peer has told that since this node started.
 func (s *Service) KeysRequired() bool { return s.keysRequired.Load() }
 
-// Reapply passes the documents that Apply has refused to it again. They may fit the node's own settings after a reload.
+// Reapply passes a document that Apply has refused to it again. It may fit the node's own settings after a reload.
 func (s *Service) Reapply() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for i := range s.kinds {
-		if k := &s.kinds[i]; k.err != nil {
-			k.applied.digest = ""
-		}
+	if s.settings.err != nil {
+		s.settings.applied.digest = ""
 	}
 	s.noteEvent()
 }
@@ -236,36 +220,31 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-// followOffers takes a step for each kind of document, and reports whether nothing is left to do.
+// followOffers takes a step, and reports whether nothing is left to do.
 func (s *Service) followOffers() (isDone bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	events := s.events
-	isDone = true
-	// Tenants come last. Until a node has them it serves no client of a cluster with keys, so none is served by half of its rules.
-	for _, kind := range []Kind{Settings, Tenants} {
-		if s.mergeHistories(kind) && s.adoptBest(kind) {
-			s.decide(kind)
-		} else {
-			isDone = false
-		}
-		s.updateOffer()
-		s.applyInForce(kind)
+	if isDone = s.mergeHistories() && s.adoptBest(); isDone {
+		s.decide()
 	}
-	s.revokeOwnKeys()
+	s.updateOffer()
+	s.applyInForce()
+	isDone = s.followReleasedPeers() && isDone
+	s.updateOffer()
 	if isDone {
 		s.handled = events
 	}
-	return isDone && len(s.kinds[Settings].openEdits)+len(s.kinds[Tenants].openEdits) == 0
+	return isDone && len(s.settings.openEdits) == 0
 }
 
 // adoptBest takes the best of the peers' decisions, and reports whether the node has it. s.mu is held.
-func (s *Service) adoptBest(kind Kind) (isDone bool) {
-	k := &s.kinds[kind]
+func (s *Service) adoptBest() (isDone bool) {
+	k := &s.settings
 	best := k.inForce
 	var holder *peerState
 	for peer := range s.offeringPeers() {
-		theirs := peer.report(kind).InForce
+		theirs := peer.report().InForce
 		if theirs == nil {
 			continue
 		}
@@ -276,16 +255,16 @@ func (s *Service) adoptBest(kind Kind) (isDone bool) {
 			best, holder = theirs, peer
 		}
 	}
-	return holder == nil || s.adopt(kind, best, holder)
+	return holder == nil || s.adopt(best, holder)
 }
 
 // adopt takes a peer's decision once the node has its document, and reports whether it has. s.mu is held.
-func (s *Service) adopt(kind Kind, theirs *decision, holder *peerState) (isDone bool) {
-	doc := s.fetchDocument(kind, theirs.blob, holder)
+func (s *Service) adopt(theirs *decision, holder *peerState) (isDone bool) {
+	k, next := &s.settings, *theirs
+	doc := k.fetchDocument(theirs.blob, holder, k.document, documentOf(k.own))
 	if doc == nil {
 		return false
 	}
-	k, next := &s.kinds[kind], *theirs
 	if k.inForce != nil && k.inForce.Lineage == next.Lineage {
 		next.Support = max(next.Support, k.inForce.Support)
 	}
@@ -295,24 +274,24 @@ func (s *Service) adopt(kind Kind, theirs *decision, holder *peerState) (isDone 
 }
 
 // decide applies the rule to this node's document. s.mu is held.
-func (s *Service) decide(kind Kind) {
+func (s *Service) decide() {
 	if !s.isDeciding {
 		return
 	}
-	k := &s.kinds[kind]
+	k := &s.settings
 	if k.own != nil {
 		k.own.engines = s.engines
-		k.consider(k.own, s.reach(kind))
+		k.consider(k.own, s.reach())
 	}
 	k.hasDecided = true
-	k.download = nil
+	k.current = nil
 	if k.inForce == nil {
 		return
 	}
-	s.passOverOthers(kind)
+	s.passOverOthers()
 	switch {
 	case k.inForce.Source == s.cfg.Node:
-	case s.cfg.Learns[kind]:
+	case s.cfg.Learns:
 		k.inForce.Support = byLearner
 	default:
 		k.inForce.Support = max(k.inForce.Support, byPeer)
@@ -331,11 +310,11 @@ type openEdit struct {
 
 // passOverOthers passes over the other nodes' documents if this node is the source. That proves that the source has outlived them.
 // s.mu is held.
-func (s *Service) passOverOthers(kind Kind) {
-	k := &s.kinds[kind]
+func (s *Service) passOverOthers() {
+	k := &s.settings
 	before := k.openEdits
 	k.openEdits = make(map[openEdit]time.Time)
-	if live, isLive := s.sourceNamed(kind, k.inForce.Source); !isLive || live.Node != s.cfg.Node {
+	if k.inForce.Source != s.cfg.Node || !s.isLiveSource(s.cfg.Node) {
 		return
 	}
 	for _, node := range slices.Sorted(maps.Keys(k.history.Files)) {
@@ -349,130 +328,59 @@ func (s *Service) passOverOthers(kind Kind) {
 }
 
 // reach also counts the followed source as live if only a peer has a link to it. s.mu is held.
-func (s *Service) reach(kind Kind) reach {
-	d := s.kinds[kind].inForce
-	if d == nil || s.seesSource(kind) {
+func (s *Service) reach() reach {
+	d := s.settings.inForce
+	if d == nil || s.seesSource() {
 		return followedIsLive
 	}
 	for peer := range s.offeringPeers() {
-		if r := peer.report(kind); r.SeesSource && r.InForce != nil && r.InForce.Source == d.Source {
+		if r := peer.report(); r.SeesSource && r.InForce != nil && r.InForce.Source == d.Source {
 			return followedIsLive
 		}
 	}
-	if _, isLive := s.liveHolder(kind); isLive {
+	if _, isLive := s.liveHolder(); isLive {
 		return twinIsLive
 	}
 	return noneIsLive
 }
 
 // seesSource reports whether the source of the decision in force is this node or a linked one, and has a document. s.mu is held.
-func (s *Service) seesSource(kind Kind) bool {
-	d := s.kinds[kind].inForce
+func (s *Service) seesSource() bool {
+	d := s.settings.inForce
 	if d == nil {
 		return false
 	}
-	if p := s.peerOf(s.host.Peer(d.Source)); p != nil && (p.awaitsMore && p.Linked() || p.offer != nil && p.report(kind).IsUndecided) {
+	if p := s.peerOf(s.host.Peer(d.Source)); p != nil && (p.awaitsMore && p.Linked() || p.offer != nil && p.report().IsUndecided) {
 		return true
 	}
-	_, isLive := s.sourceNamed(kind, d.Source)
-	return isLive
+	return s.isLiveSource(d.Source)
 }
 
 // applyInForce passes the document in force to Config.Apply if it has changed. s.mu is held, and released during that call.
-func (s *Service) applyInForce(kind Kind) {
-	k := &s.kinds[kind]
+func (s *Service) applyInForce() {
+	k := &s.settings
 	if k.inForce == nil {
 		return
 	}
-	holder, isLive := s.liveHolder(kind)
+	holder, isLive := s.liveHolder()
 	if isLive {
 		k.orphaned = time.Time{}
 	} else if k.orphaned.IsZero() {
 		k.orphaned = time.Now()
 	}
-	next := appliedDocument{digest: k.inForce.Digest, source: holder, revoked: k.history.revokedAmong(k.document.keys)}
-	if next.digest == k.applied.digest && next.source == k.applied.source && maps.Equal(next.revoked, k.applied.revoked) {
+	next := appliedDocument{digest: k.inForce.Digest, source: holder}
+	if next == k.applied {
 		return
 	}
-	next.revokedLabels = s.labelKeys(k.document, next.revoked)
 	k.applied = next
-	if !s.cfg.Learns[kind] {
+	if !s.cfg.Learns {
 		return
 	}
 	text := k.document.text
 	s.mu.Unlock() // Apply may take half a second, and the links' readers must not wait for it
-	err := s.apply(kind, next, text)
+	err := s.cfg.Apply(holder, text)
 	s.mu.Lock()
 	k.err = err
-}
-
-// revokeOwnKeys calls Config.Revoke if its keys have changed. s.mu is held, and released during that call.
-func (s *Service) revokeOwnKeys() {
-	k := &s.kinds[Tenants]
-	var revoked keySet
-	if _, isSource := s.ownSource(Tenants); isSource {
-		revoked = k.revokedAtSource(k.own)
-	}
-	if s.cfg.Revoke == nil || maps.Equal(revoked, s.ownRevoked) {
-		return
-	}
-	s.ownRevoked = revoked
-	var hashes []string
-	if len(revoked) > 0 {
-		hashes = s.hashesOf(k.own.document, revoked)
-	}
-	s.mu.Unlock()
-	defer s.mu.Lock()
-	s.cfg.Revoke(hashes)
-}
-
-func (s *Service) apply(kind Kind, d appliedDocument, text []byte) error {
-	text, err := s.open(kind, text)
-	if err != nil {
-		return err
-	}
-	if len(d.revoked) > 0 {
-		text = tenant.ExportWithout(text, func(key string) bool { return d.revoked[shortDigestOf(key)] })
-	}
-	return s.cfg.Apply(kind, d.source, text)
-}
-
-// open returns a document as its source has given it to SetOwn.
-func (s *Service) open(kind Kind, text []byte) ([]byte, error) {
-	if kind == Tenants {
-		return s.sealer.open(text)
-	}
-	return text, nil
-}
-
-// anonymousKey stands in a keySet for the access without a key.
-var anonymousKey = shortDigestOf(tenant.AnonymousKey)
-
-func (s *Service) keysOf(kind Kind, plain []byte) keySet {
-	keys := keySet{}
-	if kind == Tenants {
-		for _, key := range tenant.ExportedKeys(plain) {
-			keys[shortDigestOf(key)] = true
-		}
-	}
-	return keys
-}
-
-// labelKeys returns the first four digits of the hashes of some keys of the tenants. They find a key in its file, and tell too little to guess it.
-func (s *Service) labelKeys(tenants *document, keys keySet) (labels []string) {
-	for _, hash := range s.hashesOf(tenants, keys) {
-		labels = append(labels, hash[:min(len(hash), len("sha256:")+4)])
-	}
-	return labels
-}
-
-// hashesOf returns some keys of the tenants as tenant.ExportedKeys names them.
-func (s *Service) hashesOf(tenants *document, keys keySet) []string {
-	if len(keys) == 0 {
-		return nil
-	}
-	plain, _ := s.open(Tenants, tenants.text) // a document that has keys was opened before
-	return slices.DeleteFunc(tenant.ExportedKeys(plain), func(hash string) bool { return !keys[shortDigestOf(hash)] })
 }
 
 // offeringPeers yields the peers that have made an offer, by name. s.mu is held.
@@ -488,8 +396,7 @@ func (s *Service) offeringPeers() iter.Seq[*peerState] {
 
 // updateOffer tells the peers of what has changed. s.mu is held.
 func (s *Service) updateOffer() {
-	o := offer{Settings: s.versionOf(Settings), Tenants: s.versionOf(Tenants), KeysRequired: s.tellsKeys}
-	o.Reports = [kinds]report{s.ownReport(Settings), s.ownReport(Tenants)}
+	o := offer{SharesKeys: new(s.cfg.Keys.Shares()), KeysRequired: s.tellsKeys, Reports: [kinds]report{s.ownReport(), s.released.report()}}
 	text, _ := json.Marshal(o) // texts and numbers: can't fail
 	if string(text) == string(s.offer) {
 		return
@@ -500,17 +407,16 @@ func (s *Service) updateOffer() {
 	}
 }
 
-// ownReport also seals the history, so that a decision never reaches a peer before the revocations that come with it. s.mu is held.
-func (s *Service) ownReport(kind Kind) report {
-	s.sealHistory(kind)
-	k := &s.kinds[kind]
+// ownReport also seals the history, so that a decision never reaches a peer before the history that comes with it. s.mu is held.
+func (s *Service) ownReport() report {
+	s.sealHistory()
+	k := &s.settings
 	r := report{
 		InForce: k.inForce, History: k.sealedHistory.blob, IsUndecided: k.own != nil && !k.hasDecided,
-		SeesSource: s.seesSource(kind), Learns: s.cfg.Learns[kind] && k.own == nil,
+		SeesSource: s.seesSource(),
 	}
-	if own, isSource := s.ownSource(kind); isSource {
+	if own, isSource := s.ownSource(); isSource {
 		r.Own = own.digest
-		r.File = own.File
 	}
 	return r
 }
@@ -566,12 +472,11 @@ func (s *Service) handleOffer(from *cluster.Peer, body []byte) (ok bool) {
 	if o.KeysRequired {
 		s.keysRequired.Store(true)
 	}
-	if !s.host.HasSecureLinks() { // anyone could have sent tenants
-		o.Reports[Tenants] = report{}
-	}
+	s.cfg.Keys.SetPeerShares(from, o.SharesKeys != nil && *o.SharesKeys)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	peer := s.peerOf(from)
+	s.released.isStale = s.released.isStale || peer.offer == nil && o.SharesKeys == nil
 	peer.offer = o
 	peer.awaitsMore = false
 	s.noteEvent()

@@ -18,23 +18,28 @@ import (
 
 func TestMain(m *testing.M) { simtest.RunAndCheckLeaks(m) }
 
+type unsharedKeys struct{ Keys }
+
+func (unsharedKeys) Shares() bool                      { return false }
+func (unsharedKeys) SetPeerShares(*cluster.Peer, bool) {}
+
 // testNode learns, unless it is n0. Its links have no secret.
 type testNode struct {
 	simcluster.Node
 	service *Service
 
 	mu      sync.Mutex
-	applied [kinds][]byte
+	applied []byte
 }
 
 func (n *testNode) NewServices() []cluster.Service {
-	cfg := Config{Node: n.Name, Boot: uint64(time.Now().UnixNano())}
+	cfg := Config{Node: n.Name, Boot: uint64(time.Now().UnixNano()), Keys: unsharedKeys{}}
 	if n.Name != "n0" {
-		cfg.Learns = [kinds]bool{true, true}
-		cfg.Apply = func(kind Kind, _ string, text []byte) error {
+		cfg.Learns = true
+		cfg.Apply = func(_ string, text []byte) error {
 			n.mu.Lock()
 			defer n.mu.Unlock()
-			n.applied[kind] = text
+			n.applied = text
 			return nil
 		}
 	}
@@ -42,12 +47,12 @@ func (n *testNode) NewServices() []cluster.Service {
 	return []cluster.Service{n.service}
 }
 
-func (n *testNode) has(kind Kind, want []byte) func() string {
+func (n *testNode) has(want []byte) func() string {
 	return func() string {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		if !bytes.Equal(n.applied[kind], want) {
-			return fmt.Sprintf("%s has %d bytes: %.20q", n.Name, len(n.applied[kind]), n.applied[kind])
+		if !bytes.Equal(n.applied, want) {
+			return fmt.Sprintf("%s has %d bytes: %.20q", n.Name, len(n.applied), n.applied)
 		}
 		return ""
 	}
@@ -73,44 +78,25 @@ func TestLargeDocumentArrivesAcrossABrokenLinkAndAnEdit(t *testing.T) {
 	inPair(t, func(w *simcluster.World[*testNode], source, learner *testNode) {
 		w.Net.SetStreams(5*time.Millisecond, 0)
 		first, second := bytes.Repeat([]byte("first"), 3*partBytes/5), bytes.Repeat([]byte("second"), partBytes)
-		source.service.SetOwn(Settings, Own{Text: first})
+		source.service.SetOwn(Own{Text: first})
 		time.Sleep(40 * time.Millisecond)
 		if learner.service.IsCurrent() {
 			t.Error("it is current in the midst of a download")
 		}
-		source.service.SetOwn(Settings, Own{Text: second})
+		source.service.SetOwn(Own{Text: second})
 		time.Sleep(80 * time.Millisecond)
 		w.Net.CutStreams("n0", "n1")
-		w.Eventually("learned", 5*time.Second, learner.has(Settings, second))
-		if state := learner.service.State(Settings); state.Source != "n0" || !state.Orphaned.IsZero() {
+		w.Eventually("learned", 5*time.Second, learner.has(second))
+		if state := learner.service.State(); state.Source != "n0" || !state.Orphaned.IsZero() {
 			t.Errorf("its state is %+v", state)
 		}
-	})
-}
-
-func TestTenantsNeitherLeaveNorArriveOverOpenLinks(t *testing.T) {
-	inPair(t, func(w *simcluster.World[*testNode], source, learner *testNode) {
-		secret := []byte("salts")
-		source.service.SetOwn(Tenants, Own{Text: secret})
-		source.service.mu.Lock()
-		if source.service.kinds[Tenants].own != nil {
-			t.Error("any host that asks would get the tenants")
-		}
-		// A host that poses as a node offers them all the same.
-		secret = source.service.sealer.seal(secret)
-		source.service.kinds[Tenants].own = &candidate{document: &document{blob: blobOf(secret), text: secret}, node: "n0"}
-		source.service.noteEvent()
-		source.service.updateOffer()
-		source.service.mu.Unlock()
-		time.Sleep(5 * time.Second)
-		w.Eventually("without tenants", 0, learner.has(Tenants, nil))
 	})
 }
 
 func TestDocumentThatDoesNotMatchItsDigestIsNotApplied(t *testing.T) {
 	inPair(t, func(w *simcluster.World[*testNode], source, learner *testNode) {
 		source.service.mu.Lock()
-		source.service.kinds[Settings].beginLineage(&candidate{document: &document{blob: blobOf([]byte("right")), text: []byte("wrong")}, node: "n0"})
+		source.service.settings.beginLineage(&candidate{document: &document{blob: blobOf([]byte("right")), text: []byte("wrong")}, node: "n0"})
 		source.service.updateOffer()
 		source.service.mu.Unlock()
 		peer := source.service.host.Peer("n1")
@@ -118,39 +104,22 @@ func TestDocumentThatDoesNotMatchItsDigestIsNotApplied(t *testing.T) {
 			peer.Send(link.Deltas, frame, []byte("?"))
 		}
 		time.Sleep(5 * time.Second)
-		w.Eventually("without settings", 0, learner.has(Settings, nil))
-		source.service.SetOwn(Settings, Own{Text: []byte("other")})
-		w.Eventually("learned", 2*time.Second, learner.has(Settings, []byte("other")))
+		w.Eventually("without settings", 0, learner.has(nil))
+		source.service.SetOwn(Own{Text: []byte("other")})
+		w.Eventually("learned", 2*time.Second, learner.has([]byte("other")))
 	})
 }
 
-func TestTenantsAreOfNoUseWithoutTheSecret(t *testing.T) {
-	text, nodes, agent := []byte("the salts"), newSealer([]byte("hash key")), newSealer([]byte("a guess"))
-	sealed := nodes.seal(text)
-	if opened, err := nodes.open(sealed); err != nil || !bytes.Equal(opened, text) || !bytes.Equal(nodes.seal(text), sealed) || bytes.Contains(sealed, text) {
-		t.Errorf("sealed %q, opened %q, error %v", sealed, opened, err)
-	}
-	if _, err := agent.open(sealed); err == nil {
-		t.Error("another secret opens them")
-	}
-	learner := New(Config{Secret: []byte("hash key"), Learns: [kinds]bool{true, true}, Apply: func(Kind, string, []byte) error { return nil }})
-	for _, forged := range [][]byte{agent.seal(text), text, nil} {
-		if learner.apply(Tenants, appliedDocument{}, forged) == nil {
-			t.Errorf("%q is put in force", forged)
-		}
-	}
-}
-
 func FuzzFrames(f *testing.F) {
-	f.Add(position{Tenants, "digest", 300}.encode())
-	f.Add([]byte(`{"settings":{"digest":"` + strings.Repeat("a", 64) + `","bytes":5,"source":"n0"},"keys_required":true}`))
+	f.Add(position{tenantsKind, "digest", 300}.encode())
+	f.Add([]byte(`{"reports":[{"history":{"digest":"` + strings.Repeat("a", 64) + `","bytes":5}},{}],"keys_required":true}`))
 	f.Add([]byte(`{"reports":[{"in_force":{"digest":"` + strings.Repeat("a", 64) + `","bytes":5,"source":"n0","rank":3}},{}]}`))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		if at, _, ok := readPosition(body); ok && (at.kind >= kinds || at.offset < 0 || at.offset >= maxBytes) {
 			t.Errorf("took %+v", at)
 		}
-		if o := readOffer(body); o != nil && o.Settings != nil && o.Settings.Bytes > maxBytes {
-			t.Errorf("took %+v", o.Settings)
+		if o := readOffer(body); o != nil && o.Reports[settingsKind].History.Bytes > maxBytes {
+			t.Errorf("took %+v", o)
 		}
 	})
 }

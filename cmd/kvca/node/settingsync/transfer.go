@@ -18,7 +18,16 @@ const (
 	maxMerged = 1024
 )
 
-// download is a text that is on its way. A node has one at a time for each kind.
+// downloads fetches the documents and histories of one kind, one at a time. Service.mu guards it.
+type downloads struct {
+	kind    kind
+	current *download       // nil for none
+	merged  map[string]bool // the digests of histories that add nothing
+}
+
+func newDownloads(k kind) downloads { return downloads{kind: k, merged: make(map[string]bool)} }
+
+// download is a text that is on its way.
 type download struct {
 	blob
 	from            *peerState
@@ -26,16 +35,15 @@ type download struct {
 	askedAt, grewAt time.Time
 }
 
-// fetch returns a text. Until the node has all of it, fetch asks a peer for the rest and returns nil. s.mu is held.
-func (s *Service) fetch(kind Kind, wanted blob, from *peerState) []byte {
-	k := &s.kinds[kind]
-	if k.download == nil || k.download.blob != wanted {
-		k.download = &download{blob: wanted, grewAt: time.Now()}
+// fetch returns a text. Until the node has all of it, fetch asks a peer for the rest and returns nil.
+func (d *downloads) fetch(wanted blob, from *peerState) []byte {
+	if d.current == nil || d.current.blob != wanted {
+		d.current = &download{blob: wanted, grewAt: time.Now()}
 	}
-	load := k.download
+	load := d.current
 	if len(load.text) == load.Bytes {
 		if digestOf(load.text) == load.Digest {
-			k.download = nil
+			d.current = nil
 			return load.text
 		}
 		load.from.Malformed(wire.SettingsPart)
@@ -43,33 +51,27 @@ func (s *Service) fetch(kind Kind, wanted blob, from *peerState) []byte {
 	}
 	if load.from != from || time.Since(load.askedAt) >= retryEvery {
 		load.from = from
-		load.askForRest(kind)
+		load.askForRest(d.kind)
 	}
 	return nil
 }
 
-func (d *download) askForRest(kind Kind) {
+func (d *download) askForRest(k kind) {
 	d.askedAt = time.Now()
-	d.from.Send(link.Deltas, wire.SettingsWant, position{kind, d.Digest, len(d.text)}.encode())
+	d.from.Send(link.Deltas, wire.SettingsWant, position{k, d.Digest, len(d.text)}.encode())
 }
 
-// fetchDocument is fetch for a document, which the node may have already. s.mu is held.
-func (s *Service) fetchDocument(kind Kind, wanted blob, from *peerState) *document {
-	k := &s.kinds[kind]
-	for _, known := range []*document{k.document, documentOf(k.own)} {
-		if known != nil && known.blob == wanted {
-			return known
+// fetchDocument is fetch for a document, which may be one of those that the node has already.
+func (d *downloads) fetchDocument(wanted blob, from *peerState, known ...*document) *document {
+	for _, doc := range known {
+		if doc != nil && doc.blob == wanted {
+			return doc
 		}
 	}
-	text := s.fetch(kind, wanted, from)
-	if text == nil {
-		return nil
+	if text := d.fetch(wanted, from); text != nil {
+		return &document{wanted, text}
 	}
-	doc := &document{blob: wanted, text: text}
-	if plain, err := s.open(kind, text); err == nil { // State shows the error once the document is in force
-		doc.keys = s.keysOf(kind, plain)
-	}
-	return doc
+	return nil
 }
 
 func documentOf(c *candidate) *document {
@@ -79,49 +81,57 @@ func documentOf(c *candidate) *document {
 	return c.document
 }
 
-// mergeHistories merges the peers' histories into this node's, and reports whether it has had them all. s.mu is held.
-func (s *Service) mergeHistories(kind Kind) (isDone bool) {
-	k := &s.kinds[kind]
-	if len(k.merged) >= maxMerged {
-		clear(k.merged)
+// fetchHistories passes the peers' new histories to merge, and reports whether it has had them all. merge reports whether a history
+// is valid. s.mu is held.
+func (s *Service) fetchHistories(d *downloads, merge func(plain []byte) bool) (isDone bool) {
+	if len(d.merged) >= maxMerged {
+		clear(d.merged)
 	}
 	for peer := range s.offeringPeers() {
-		wanted := peer.report(kind).History
-		if wanted.Digest == "" || wanted == k.sealedHistory.blob || k.merged[wanted.Digest] || wanted == peer.withheld[kind] {
+		wanted := peer.offer.Reports[d.kind].History
+		if wanted.Digest == "" || d.merged[wanted.Digest] || wanted == peer.withheld[d.kind] {
 			continue
 		}
-		text := s.fetch(kind, wanted, peer)
-		if text == nil && time.Since(k.download.grewAt) < historyTimeout {
+		text := d.fetch(wanted, peer)
+		if text == nil && time.Since(d.current.grewAt) < historyTimeout {
 			return false
 		}
 		if text == nil {
-			peer.withheld[kind] = wanted
-			k.download = nil
+			peer.withheld[d.kind] = wanted
+			d.current = nil
 			continue
 		}
-		k.merged[wanted.Digest] = true
-		theirs := new(history)
-		if plain, err := s.sealer.open(text); err != nil || json.Unmarshal(plain, theirs) != nil {
+		d.merged[wanted.Digest] = true
+		if plain, err := s.sealer.Open(text); err != nil || !merge(plain) {
 			peer.Malformed(wire.SettingsPart)
-			continue
 		}
-		k.history.merge(theirs)
 	}
 	return true
 }
 
+// mergeHistories merges the peers' histories into this node's, and reports whether it has had them all. s.mu is held.
+func (s *Service) mergeHistories() (isDone bool) {
+	return s.fetchHistories(&s.settings.downloads, func(plain []byte) bool {
+		theirs := new(history)
+		if json.Unmarshal(plain, theirs) != nil {
+			return false
+		}
+		s.settings.history.merge(theirs)
+		return true
+	})
+}
+
 // sealHistory brings the history that peers can fetch up to date. s.mu is held.
-func (s *Service) sealHistory(kind Kind) {
-	if k := &s.kinds[kind]; k.history.isDirty {
-		text := s.sealer.seal(k.history.encode())
-		k.sealedHistory = document{blob: blobOf(text), text: text}
+func (s *Service) sealHistory() {
+	if k := &s.settings; k.history.isDirty {
+		k.sealedHistory = *newDocument(s.sealer.Seal(k.history.encode()))
 		k.merged[k.sealedHistory.Digest] = true
 	}
 }
 
 // handleWant ignores a request for a text that this node no longer holds. Its new offer is on the way.
 func (s *Service) handleWant(from *cluster.Peer, at position) (ok bool) {
-	text := s.textOf(at.kind, at.digest)
+	text := s.textOf(at.digest)
 	if text == nil {
 		return true
 	}
@@ -134,11 +144,11 @@ func (s *Service) handleWant(from *cluster.Peer, at position) (ok bool) {
 }
 
 // textOf returns nil unless this node offers a text with that digest.
-func (s *Service) textOf(kind Kind, digest string) []byte {
+func (s *Service) textOf(digest string) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	k := &s.kinds[kind]
-	for _, held := range []*document{k.document, documentOf(k.own), &k.sealedHistory} {
+	k := &s.settings
+	for _, held := range []*document{k.document, documentOf(k.own), &k.sealedHistory, s.released.offered} {
 		if held != nil && held.Digest == digest {
 			return held.text
 		}
@@ -150,7 +160,7 @@ func (s *Service) textOf(kind Kind, digest string) []byte {
 func (s *Service) handlePart(from *cluster.Peer, at position, part []byte) (ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	load := s.kinds[at.kind].download
+	load := [kinds]*download{s.settings.current, s.released.current}[at.kind]
 	if load == nil || load.from.Peer != from || load.Digest != at.digest || len(load.text) != at.offset {
 		return true
 	}

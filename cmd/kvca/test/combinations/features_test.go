@@ -178,6 +178,7 @@ var optionFeatures = []feature{
 		s.settings["cbr-behind"] = []string{"mood"}
 		s.settings["hash-key-file"] = s.file("hash.key", "00112233445566778899aabbccddeeff")
 	}},
+	{"state", 2, func(*scenario, dice) {}}, // see nodeSettings
 	{"keepalive", 2, func(s *scenario, d dice) { s.set(d, "stream-keepalive", "200ms", "1s", "0s", "auto") }},
 	{"timeouts", 1, func(s *scenario, d dice) {
 		s.set(d, "lost-after", "8s", "16s")

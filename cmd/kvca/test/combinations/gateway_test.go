@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/http"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -67,6 +68,9 @@ func (s *scenario) nodeSettings(index int, address func(host string) string) map
 	}
 	if len(s.tenants) > 0 && !s.has("late-keys") {
 		settings["keys-file"] = folder + keysFile
+	}
+	if s.has("state") {
+		settings["state-dir"] = filepath.Join(s.stateRoot, nodeName(index))
 	}
 	if !s.has("discovery") {
 		settings["backend"] = nil // see writeFiles

@@ -22,6 +22,8 @@ const (
 
 // scenario is what the features of a seed have drawn.
 type scenario struct {
+	// stateRoot has the nodes' state directories.
+	stateRoot string
 	seed     uint64
 	features []string
 

@@ -63,6 +63,7 @@ type incident struct {
 func (i *incident) String() string { return fmt.Sprintf("%s %s from %v", i.host, i.what, i.span) }
 
 func newWorld(t *testing.T, s *scenario) *world {
+	s.stateRoot = t.TempDir()
 	w := &world{
 		scenario: s, t: t, network: simtest.NewNetwork(s.seed), began: time.Now(),
 		fabric: engine.NewFabric(engine.FabricConfig{Protocol: s.protocol}), tally: newTally(), failures: map[promise]int{},

@@ -26,7 +26,7 @@ func TestRulesAndBackendsOutliveTheirSourceAndAreHandedOn(t *testing.T) {
 		time.Sleep(40 * time.Second)
 		c.wantChat("acme", "gpt", 200)
 		c.wantChat("", "m", 401)
-		w.wantIn("the finding", c.finding("no_live_source"), "the backends (e1, e2)", "the settings", "the tenants", "from a")
+		w.wantIn("the finding", c.finding("no_live_source"), "the backends (e1, e2)", "the settings", "from a")
 
 		a = w.start("a", nil) // its flags are lost
 		a.wantChat("acme", "gpt", 200)
@@ -35,7 +35,7 @@ func TestRulesAndBackendsOutliveTheirSourceAndAreHandedOn(t *testing.T) {
 		w.startReady("a", file)
 		time.Sleep(5 * time.Second)
 		c.wantChat("", "m", 401)
-		if problem := c.finding("no_live_source"); !strings.Contains(problem, "keeps the tenants that") {
+		if problem := c.finding("no_live_source"); problem != "" {
 			t.Errorf("beside a source without keys: %q", problem)
 		}
 	})

@@ -31,13 +31,12 @@ func playMonths(t *testing.T, first, count uint64) {
 const (
 	mistakesAMonth = 9
 	restartsAMonth = 4
-	// watchEvery is how often each joined node is asked for the keys that were taken out of a file.
+	// watchEvery is how often each joined node is asked whether it serves clients without a key.
 	watchEvery = 500 * time.Millisecond
 )
 
-// files are a node's own rules. Their slice is never changed in place.
+// files are a node's own settings.
 type files struct {
-	tenants   []string
 	alias     string
 	maxActive int
 }
@@ -50,8 +49,6 @@ type machine struct {
 	more settings // further settings
 	skew time.Duration
 	run  *gateway // nil while it is down
-	// accepted has the keys that this run has accepted. refused has those that it has then refused, after an edit had revoked them.
-	accepted, refused map[string]bool
 }
 
 type month struct {
@@ -63,10 +60,6 @@ type month struct {
 	side    *machine
 	// backups are all files that a source has had.
 	backups []files
-	// revoked has the keys that an edit has taken out of a source's file, and no edit has put back.
-	revoked map[string]bool
-	// restoredAt is when an edit has last put each key back.
-	restoredAt map[string]time.Time
 	// apart are the nodes that a partition cuts off from the others and from the client.
 	apart   []string
 	names   int
@@ -76,12 +69,11 @@ type month struct {
 
 func newMonth(w *world, seed uint64) *month {
 	m := &month{world: w, dice: rand.New(rand.NewPCG(seed, 2)), fleet: w.engines("e1"), began: time.Now()}
-	m.revoked, m.restoredAt = map[string]bool{}, map[string]time.Time{}
-	first := files{tenants: []string{"good", m.newName("key"), m.newName("key")}, alias: m.newName("alias"), maxActive: 4}
+	first := files{alias: m.newName("alias"), maxActive: 4}
 	m.backups = []files{first}
 	m.sources = []*machine{{name: "a", engines: m.fleet, files: first}, {name: "b", engines: m.fleet, files: first}}
 	m.joined = []*machine{{name: "c"}, {name: "d"}}
-	m.side = &machine{name: "side", engines: w.engines("own"), files: files{tenants: []string{"team"}, alias: "side"}}
+	m.side = &machine{name: "side", engines: w.engines("own"), files: files{alias: "side"}}
 	if m.dice.IntN(2) == 0 {
 		m.side.more = settings{"learn_settings": false}
 	}
@@ -114,7 +106,7 @@ func (m *month) writeFiles(one *machine) settings {
 	}
 	own := settings{}
 	if one.engines != nil {
-		own = settings{"backend": one.engines, "keys_file": m.keysOf(one.name, one.tenants...), "alias": settings{one.alias: "m"}, "max_active": one.maxActive}
+		own = settings{"backend": one.engines, "keys_file": m.keys("good"), "alias": settings{one.alias: "m"}, "max_active": one.maxActive}
 	}
 	maps.Copy(own, one.more)
 	return own
@@ -123,7 +115,6 @@ func (m *month) writeFiles(one *machine) settings {
 func (m *month) startMachine(one *machine) {
 	m.note("start", one.name, one.files, one.more)
 	one.run = m.startSkewed(one.name, m.writeFiles(one), one.skew)
-	one.accepted, one.refused = map[string]bool{}, map[string]bool{}
 }
 
 func (m *month) stopMachine(one *machine) {
@@ -142,42 +133,14 @@ func (m *month) stopMachine(one *machine) {
 // edit makes the same change to the files of one source, or of both.
 func (m *month) edit() {
 	edited := [][]*machine{m.sources, m.sources[:1], m.sources[1:]}[m.dice.IntN(3)]
-	change := m.drawChange(edited[0].files)
+	changed := files{alias: m.newName("alias"), maxActive: 4 + m.dice.IntN(4)}
 	for _, one := range edited {
-		one.tenants = slices.Clone(one.tenants)
-		change(&one.files)
+		one.files = changed
 		m.backups = append(m.backups, one.files)
 		m.note("edit", one.name, one.files)
 		if one.run != nil { // its --join must stay as it is
-			m.keysOf(one.name, one.tenants...)
 			one.run.reconfigure(settings{"alias": settings{one.alias: "m"}, "max_active": one.maxActive})
 		}
-	}
-}
-
-func (m *month) drawChange(now files) func(*files) {
-	switch action := m.dice.IntN(6); {
-	case action < 3 && len(now.tenants) > 1:
-		key := draw(m.dice, now.tenants[1:])
-		m.revoked[key] = true
-		return func(f *files) {
-			f.tenants = slices.DeleteFunc(f.tenants, func(other string) bool { return other == key })
-		}
-	case action == 3 && len(m.revoked) > 0:
-		key := draw(m.dice, slices.Sorted(maps.Keys(m.revoked)))
-		m.restoredAt[key] = time.Now()
-		delete(m.revoked, key)
-		return func(f *files) {
-			f.tenants = append(slices.DeleteFunc(f.tenants, func(other string) bool { return other == key }), key)
-		}
-	case action < 5:
-		key := m.newName("key")
-		return func(f *files) { f.tenants = append(f.tenants, key) }
-	}
-	alias, maxActive := m.newName("alias"), 4+m.dice.IntN(4)
-	return func(f *files) {
-		f.alias = alias
-		f.maxActive = maxActive
 	}
 }
 
@@ -245,52 +208,29 @@ func (m *month) partition() {
 	m.network.Partition(m.apart)
 }
 
-// watch lets time pass, and checks that no joined node accepts a key again that it has refused as revoked.
+// watch lets time pass, and checks that no joined node serves a client without a key.
 func (m *month) watch(length time.Duration, check func()) {
 	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(watchEvery) {
 		for _, one := range m.joined {
 			if one.run != nil && !slices.Contains(m.apart, one.name) && one.run.isReady() {
-				m.tryKeys(one)
+				m.tryWithoutKey(one)
 			}
 		}
 		check()
 	}
 }
 
-func (m *month) tryKeys(one *machine) {
+func (m *month) tryWithoutKey(one *machine) {
 	if one.run.accepts("") { // a node that has reached no peer lists its models, which are none
 		if status := one.run.chat("", "m"); status != http.StatusServiceUnavailable && status != http.StatusUnauthorized {
 			m.t.Errorf("after %v, %s answers %d to a client without a key", time.Since(m.began), one.name, status)
 		}
-		return
-	}
-	for key := range one.refused {
-		if !m.revoked[key] {
-			delete(one.refused, key)
-			delete(one.accepted, key)
-		}
-	}
-	for _, key := range slices.Sorted(maps.Keys(m.revoked)) {
-		isAccepted := one.run.accepts(key)
-		// An edit that has put the key back may still be on its way, or wait in a partition or on a stopped node.
-		if _, wasRestored := m.restoredAt[key]; isAccepted && one.refused[key] && !wasRestored {
-			m.t.Errorf("after %v, %s accepts the revoked %s again", time.Since(m.began), one.name, key)
-		}
-		one.refused[key] = !isAccepted && one.accepted[key]
-		one.accepted[key] = one.accepted[key] || isAccepted
 	}
 }
 
-// rulesOf returns a node's alias, --max-active and tenants.
+// rulesOf returns a node's alias and --max-active.
 func rulesOf(g *gateway) string {
-	running := g.inForce()
-	var tenants []string
-	for _, t := range running.Tenants {
-		if len(t.Keys) > 0 {
-			tenants = append(tenants, t.Name)
-		}
-	}
-	return fmt.Sprint(strings.Fields(strings.Join(learnedSettings.FindAllString(running.Settings, -1), " ")), tenants)
+	return fmt.Sprint(strings.Fields(strings.Join(learnedSettings.FindAllString(g.inForce().Settings, -1), " ")))
 }
 
 // settle ends the partition, starts all nodes, and checks the cluster after ten quiet seconds.
@@ -308,12 +248,6 @@ func (m *month) settle() {
 	rules := rulesOf(m.joined[0].run)
 	if other := rulesOf(m.joined[1].run); other != rules {
 		m.t.Errorf("%s has %s, and %s has %s", m.joined[0].name, rules, m.joined[1].name, other)
-	}
-	differs := slices.ContainsFunc(m.sources, func(one *machine) bool { return !strings.HasSuffix(rules, fmt.Sprint(one.tenants)) })
-	for _, one := range m.joined {
-		if found := one.run.finding("keys_not_in_force"); !strings.Contains(rules, "team") && differs != (found != "") {
-			m.t.Errorf("%s has %s, a source differs: %t, and the finding is %q", one.name, rules, differs, found)
-		}
 	}
 }
 

@@ -34,8 +34,8 @@ func TestJoinedNodeTreatsClientsAsItsSourceDoes(t *testing.T) {
 		b.wantChat("", "m", 401)
 		running := b.inForce()
 		w.wantIn("its running configuration", running.Settings, "steering: strip  # learned from a", "max_active: 2  # learned from a")
-		if running.TenantsFrom != "a" || !slices.Equal(running.Learned, []string{"e1"}) {
-			t.Errorf("it has its tenants from %q, and has learned %v", running.TenantsFrom, running.Learned)
+		if !slices.Equal(running.Learned, []string{"e1"}) {
+			t.Errorf("it has learned %v", running.Learned)
 		}
 
 		file["alias"] = settings{"other": "m"}
@@ -68,7 +68,7 @@ func TestOwnValuesWinOverTheClustersAlsoAfterAReload(t *testing.T) {
 		w.keys("acme", "beta")
 		time.Sleep(editTime)
 		b.wantChat("own", "gpt", 200)
-		b.wantChat("beta", "m", 401)
+		b.wantChat("beta", "m", 200)
 		c.wantChat("beta", "m", 200)
 		w.wantIn("its running configuration", b.inForce().Settings, "policy: p2c  # learned from a")
 

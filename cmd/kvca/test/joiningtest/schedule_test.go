@@ -18,8 +18,8 @@ import (
 )
 
 var (
-	firstSeed = flag.Uint64("seed", 1, "the first seed of TestSchedules and TestMonths")
-	seedCount = flag.Uint64("seeds", 4, "how many seeds TestSchedules and TestMonths play")
+	firstSeed = flag.Uint64("seed", 1, "the first seed of the random tests")
+	seedCount = flag.Uint64("seeds", 4, "how many seeds the random tests play")
 )
 
 func TestSchedules(t *testing.T) {

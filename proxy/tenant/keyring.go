@@ -1,0 +1,262 @@
+package tenant
+
+import (
+	"cmp"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kvca/internal/document"
+	"kvca/internal/seal"
+	"kvca/state/keyring"
+)
+
+// AnonymousKey stands among the hashes of keys for the access without a key.
+const AnonymousKey = "anonymous"
+
+// MaxKeys is how many keys a file may have. No command adds a key to a cluster that has as many.
+const MaxKeys = maxKeys
+
+func (d digest) String() string { return hashPrefix + hex.EncodeToString(d[:]) }
+
+// KeyValue is what the keyring has for a key. Its JSON form is stored, and passes between nodes.
+//
+// A tenant's value is its entry in Export, without keys and with an encrypted salt. A node compares values as texts to find what an edit
+// has changed, so the same tenant or key must keep the same text in later releases.
+type KeyValue struct {
+	Tenant  string `json:"tenant"`
+	Expires string `json:"expires,omitempty"`
+	Note    string `json:"note,omitempty"`
+}
+
+func (v KeyValue) String() string {
+	text, _ := json.Marshal(v) // texts: can't fail
+	return string(text)
+}
+
+// ReadKeyValue refuses a field of a later release, which may be a restriction.
+func ReadKeyValue(value string) (v KeyValue, err error) {
+	decoder := json.NewDecoder(strings.NewReader(value))
+	decoder.DisallowUnknownFields()
+	return v, decoder.Decode(&v)
+}
+
+// ParseExpiry reads a key's expiry as the keys file has it. It returns the zero time for "".
+func ParseExpiry(text string) (time.Time, error) {
+	var k key
+	if text == "" {
+		return k.expires, nil
+	}
+	err := k.setExpiry(text)
+	return k.expires, err
+}
+
+// CheckNote returns an error for a note that would not survive being written to a keys file.
+func CheckNote(note string) error {
+	if len(note) > MaxNoteBytes || strings.IndexFunc(note, func(r rune) bool { return r < ' ' || r == 0x7f || r == '\ufffd' }) >= 0 {
+		return fmt.Errorf("%.40q can't be used: want one line of at most %d bytes", note, MaxNoteBytes)
+	}
+	return nil
+}
+
+// NewKeyValue takes the zero time for a key that never expires.
+func NewKeyValue(tenant string, expires time.Time, note string) KeyValue {
+	return KeyValue{tenant, formatExpiry(expires), note}
+}
+
+// CanonicalHash returns a key's hash as the keyring names it. The error does not show the text.
+func CanonicalHash(text string) (string, error) {
+	sum, err := parseHash(text)
+	return sum.String(), err
+}
+
+// FingerprintOf returns the fingerprint of the key with a hash, or "" for a text that is no hash. secret is as for Digests.
+func FingerprintOf(hash string, secret []byte) string {
+	sum, err := parseHash(hash)
+	if err != nil {
+		return ""
+	}
+	return (&key{digest: sum}).computeFingerprint(secret)
+}
+
+// sharing connects a directory with the keyring.
+type sharing struct {
+	secret []byte
+	sealer seal.Sealer
+	onFile func(*keyring.File)
+
+	mu sync.Mutex
+	// fileTenants are those of the keys file, and usedTenants those of the last Use, by their values. They save parsing.
+	fileTenants, usedTenants map[string]*Tenant
+}
+
+// Share passes each later version of the keys file to onFile, which must lead to a call of Use. Call it on a new directory, before any
+// other method. secret is as for Digests.
+func (d *Directory) Share(secret []byte, onFile func(*keyring.File)) {
+	d.shared = &sharing{secret: secret, sealer: seal.New(secret), onFile: onFile}
+}
+
+func (sh *sharing) passFile(s *snapshot, modified time.Time) {
+	f := &keyring.File{Unread: s.unread, Modified: modified}
+	f.Tenants, f.Keys = make(map[string]string, len(s.tenants)), make(map[string]string, len(s.keys))
+	byValue := make(map[string]*Tenant, len(s.tenants))
+	for _, t := range s.tenants {
+		f.Tenants[t.Name] = sh.valueOf(t)
+		byValue[f.Tenants[t.Name]] = t
+	}
+	for sum, k := range s.keys {
+		f.Keys[sum.String()] = NewKeyValue(k.tenant.Name, k.expires, k.note).String()
+	}
+	if s.anonymous != nil {
+		f.Keys[AnonymousKey] = KeyValue{Tenant: s.anonymous.Name}.String()
+	}
+	sh.mu.Lock()
+	sh.fileTenants = byValue
+	sh.mu.Unlock()
+	sh.onFile(f)
+}
+
+func (sh *sharing) valueOf(t *Tenant) string {
+	exported := t.export(nil)
+	if t.CacheSalt != "" {
+		exported.CacheSalt = base64.RawStdEncoding.EncodeToString(sh.sealer.Seal([]byte(t.CacheSalt)))
+	}
+	text, _ := json.Marshal(exported) // texts and finite numbers: can't fail
+	return string(text)
+}
+
+// tenantOf reverses valueOf.
+func (sh *sharing) tenantOf(value string) (*Tenant, error) {
+	entry, err := readJSON([]byte(value))
+	if err != nil {
+		return nil, fmt.Errorf("a tenant's settings %w", err)
+	}
+	for i, field := range entry.Fields {
+		if field.Key == "cache_salt" {
+			entry.Fields[i].Value.Text = sh.openSalt(field.Value.Text)
+		}
+	}
+	r := newImport()
+	return r.importTenant(entry, false).tenant, r.err()
+}
+
+// openSalt returns a stand-in for a salt that was stored under another hash key. The tenant then still has a cache of its own.
+func (sh *sharing) openSalt(sealed string) string {
+	raw, _ := base64.RawStdEncoding.DecodeString(sealed) // a faulty one does not open
+	salt, err := sh.sealer.Open(raw)
+	if err != nil {
+		return hex.EncodeToString(sh.sealer.Seal([]byte(sealed))[:12])
+	}
+	return string(salt)
+}
+
+// Use makes requests go by the keyring's contents. It leaves out a tenant or a key that it can't read, such as one with a field of a later
+// release, and the error names those. A key whose tenant is missing does not work.
+func (d *Directory) Use(c keyring.Contents) error {
+	file := cmp.Or(d.file.Load(), &snapshot{})
+	byName, faults := d.shared.readTenants(c.Tenants)
+	s := &snapshot{keys: make(map[digest]*key, len(c.Keys))}
+	for hash, value := range c.Keys {
+		v, err := ReadKeyValue(value)
+		k := &key{tenant: byName[v.Tenant], note: v.Note, knownFingerprint: new(atomic.Pointer[string])}
+		if err == nil && hash != AnonymousKey {
+			k.digest, err = parseHash(hash)
+		}
+		if err == nil {
+			k.expires, err = ParseExpiry(v.Expires)
+		}
+		switch {
+		case err != nil:
+			faults = append(faults, fmt.Errorf("the key %s: %w", FingerprintOf(hash, d.shared.secret), err))
+		case k.tenant == nil:
+		case hash == AnonymousKey:
+			s.anonymous = k.tenant
+		default:
+			if listed := file.keys[k.digest]; listed != nil {
+				k.line = listed.line
+			}
+			s.keys[k.digest] = k
+		}
+	}
+	s.tenants = inFileOrder(byName, file, s.anonymous)
+	s.roster = NewRoster(s.tenants)
+	d.useShared(s)
+	slices.SortFunc(faults, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
+	return errors.Join(faults[:min(len(faults), maxFaults)]...)
+}
+
+// readTenants also keeps the reserves below 100 %, which edits on different nodes may exceed together.
+func (sh *sharing) readTenants(values map[string]string) (byName map[string]*Tenant, faults []error) {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	byName = make(map[string]*Tenant, len(values))
+	used, reserved := make(map[string]*Tenant, len(values)), 0.0
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		t := cmp.Or(sh.fileTenants[values[name]], sh.usedTenants[values[name]])
+		if t == nil {
+			var err error
+			if t, err = sh.tenantOf(values[name]); err != nil {
+				faults = append(faults, err)
+				continue
+			}
+		}
+		used[values[name]] = t
+		if reserved+t.ReservedPercent >= maxReserved {
+			faults = append(faults, fmt.Errorf("the tenant %s has no reserve, because the reserves of all keys files come to 100 %% or more", name))
+			t = new(*t)
+			t.ReservedPercent = 0
+		}
+		reserved += t.ReservedPercent
+		byName[name] = t
+	}
+	sh.usedTenants = used
+	return byName, faults
+}
+
+// inFileOrder returns the tenants that the file has, then the others by name, and then the anonymous one. It empties byName.
+func inFileOrder(byName map[string]*Tenant, file *snapshot, anonymous *Tenant) (list []*Tenant) {
+	take := func(name string) {
+		if t := byName[name]; t != nil && t != anonymous {
+			list = append(list, t)
+		}
+		delete(byName, name)
+	}
+	for _, t := range file.tenants {
+		take(t.Name)
+	}
+	for _, name := range slices.Sorted(maps.Keys(byName)) {
+		take(name)
+	}
+	if anonymous != nil {
+		list = append(list, anonymous)
+	}
+	return list
+}
+
+// useShared is use for tenants that may come from other nodes. It logs which keys have begun or ceased to work.
+func (d *Directory) useShared(s *snapshot) {
+	before := d.use(s)
+	if before.keys == nil { // the node is starting
+		return
+	}
+	onlyIn := func(a, b *snapshot) string {
+		var fingerprints []string
+		for sum, k := range a.keys {
+			if b.keys[sum] == nil {
+				fingerprints = append(fingerprints, k.fingerprint(d.shared.secret))
+			}
+		}
+		slices.Sort(fingerprints)
+		return document.JoinNames(fingerprints)
+	}
+	d.logDifference("tenants and keys changed", before, s, slog.String("added_keys", onlyIn(s, before)), slog.String("removed_keys", onlyIn(before, s)))
+}
