@@ -163,7 +163,7 @@ func TestHelpOfServeBeginsWithExamplesAndFitsTheScreen(t *testing.T) {
 
 func TestEachGroupOfCommandsHasAnExample(t *testing.T) {
 	for _, c := range newApp(nil, io.Discard, io.Discard).Commands {
-		if len(c.Subcommands) == 0 {
+		if !isOnlyGroup(c) {
 			continue
 		}
 		if out, _, _ := kvca(t, "", c.Name); !strings.Contains(out, "Examples:") {

@@ -183,6 +183,7 @@ var filledAnswers = map[string]reflect.Type{
 	"InForce":        reflect.TypeFor[node.InForce](),
 	"KeyList":        reflect.TypeFor[node.KeyList](),
 	"KeyChange":      reflect.TypeFor[node.KeyChange](),
+	"NewKey":         reflect.TypeFor[node.KeyRequest](),
 	"EngineResult":   reflect.TypeFor[control.Result](),
 	"KVIndexPage":    reflect.TypeFor[kvlookup.Page](),
 	"Second":         reflect.TypeFor[dashboard.Second](),

@@ -12,7 +12,7 @@ import (
 )
 
 // latestRelease is the newest release in CHANGELOG.md, which this source contains. The Makefile reads this line.
-const latestRelease = "0.12.0"
+const latestRelease = "0.13.0"
 
 // The linker sets the version, the commit and its Unix time. The latter two default to Go's build info.
 var version, commit, epoch string

@@ -34,4 +34,4 @@ configMapGenerator:
 images:
   - name: kvca
     newName: kvca
-    newTag: 0.12.0
+    newTag: 0.13.0

@@ -53,7 +53,9 @@ func (n *mixedNode) Export() (text []byte) {
 }
 
 func (n *mixedNode) UseExport(text []byte, isRevoked func(string) bool) {
-	n.locked(func() { n.used = fmt.Sprint(string(text), isRevoked("by edit"), isRevoked("by start"), isRevoked("restored")) })
+	n.locked(func() {
+		n.used = fmt.Sprint(string(text), isRevoked("by edit"), isRevoked("by start"), isRevoked("restored"))
+	})
 }
 
 func (n *mixedNode) AdoptRevocations(isRevoked func(string) bool) {

@@ -24,8 +24,8 @@ const (
 type scenario struct {
 	// stateRoot has the nodes' state directories.
 	stateRoot string
-	seed     uint64
-	features []string
+	seed      uint64
+	features  []string
 
 	nodes    int
 	settings map[string]any // of every node, by the name of the option
