@@ -19,6 +19,7 @@ import (
 
 // notPolled are the settings that name a file, and that TestEachSettingsFileIsFollowed leaves out, with the reason.
 var notPolled = map[string]string{
+	"state-dir":     "the node writes it, and reads it only at the start",
 	"hash-key-file": "read at the start: another key would void every block hash",
 	"tokenizer":     "read at the start: a tokenizer belongs to the weights that the engines have loaded",
 	"access-log":    "it is written, and SIGHUP reopens it",
