@@ -57,7 +57,10 @@ func (w *world) wasNearLimit(r *request) bool {
 		return false
 	}
 	if w.nodes > 1 && w.nodeChanged(r.span) {
-		return t.Limits != limits{} || t.PerModel != nil
+		return t.Limits != limits{} || t.PerModel != nil || t.PerUser != limits{}
+	}
+	if w.wasNearOwnLimit(r) {
+		return true
 	}
 	concurrent := 0
 	for _, other := range w.beside(r) {
@@ -136,6 +139,7 @@ func (w *world) peak(counts func(*request, *visit) bool) (most int, at time.Dura
 func (w *world) checkLimits() {
 	for _, t := range w.tenants {
 		w.checkModest(t)
+		w.checkPerUser(t)
 		w.checkConcurrency(t, "", t.Limits.Concurrent)
 		for model, l := range t.PerModel {
 			w.checkConcurrency(t, model, l.Concurrent)

@@ -18,7 +18,7 @@ func drawModestTenant(s *scenario, _ dice) {
 // burst. No incident excuses one.
 func (w *world) checkModest(t *tenantSpec) {
 	l := t.Limits
-	if l == (limits{}) || l.Concurrent > 0 || t.PerModel != nil {
+	if l == (limits{}) || l.Concurrent > 0 || t.PerModel != nil || t.PerUser != (limits{}) {
 		return
 	}
 	sent := slices.DeleteFunc(slices.Clone(w.requests), func(r *request) bool { return r.tenant != t || r.gateway == nil })

@@ -331,6 +331,11 @@ var eventFeatures = []feature{
 	{"proxies", 1.5, drawProxies},
 	{"large-pools", 3, func(s *scenario, _ dice) { s.hasLargePools = true }},
 	{"engine-key", 1.5, drawKeyRotation},
+	{"per-user-limits", 1.5, drawPerUserLimits},
+	{"user-header", 1.5, func(s *scenario, _ dice) {
+		s.settings["trusted-proxy"] = []string{"0.0.0.0/0"}
+		s.settings["user-header"] = userHeader
+	}},
 }
 
 // tenantHeader names the tenant of every second request, under the feature tenant-header.

@@ -34,6 +34,7 @@ var (
 	promiseExactUsage  = newPromise("a whole answer is logged with its engine's counts")
 	promiseLoggedUser  = newPromise("the log names the end user only with --access-log-user")
 	promiseSummary     = newPromise("the summary is not well while most requests get no whole answer")
+	promisePerUser     = newPromise("a limit on each person's concurrent requests holds")
 	promiseConcurrency = newPromise("a limit on concurrent requests holds")
 	promiseModest      = newPromise("a tenant under half of its rates and its burst is not refused while nodes change")
 	promiseRequestRate = newPromise("a rate of requests holds")

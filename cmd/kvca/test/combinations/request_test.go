@@ -185,9 +185,12 @@ func (w *world) sendTo(g *gateway, r *request, prefixed bool) {
 	if r.tenantName() != "" {
 		out.Header.Set("Authorization", "Bearer "+nodetest.Key(r.tenant.Name))
 	}
-	if w.settings["tenant-header"] != nil && r.tenantName() != "" && r.number%2 == 0 && r.header.Get("Authorization") == "" {
+	if w.isNamedByProxy(r) {
 		out.Header.Set(tenantHeader, r.tenant.Name)
 		out.Header.Set("Authorization", "Bearer a-token-for-the-proxy")
+	}
+	if name := w.signedInAs(r); name != "" {
+		out.Header.Set(userHeader, name)
 	}
 	maps.Copy(out.Header, r.header)
 	w.locked(func() { r.from = w.now() })

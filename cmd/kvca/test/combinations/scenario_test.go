@@ -93,6 +93,7 @@ type tenantSpec struct {
 	Reserved int               `json:"reserved_percent,omitempty"`
 	Limits   limits            `json:"limits,omitzero"`
 	PerModel map[string]limits `json:"per_model,omitempty"`
+	PerUser  limits            `json:"per_user,omitzero"`
 
 	QueueWait    int    `json:"queue_wait,omitempty"` // seconds
 	TimePerToken string `json:"time_per_token,omitempty"`

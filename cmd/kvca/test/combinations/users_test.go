@@ -1,6 +1,8 @@
 package combinations
 
 import (
+	"cmp"
+	"fmt"
 	"time"
 
 	"kvca/router/queue/waitlist"
@@ -58,7 +60,7 @@ func (w *world) checkLoggedUser(r *request) {
 	}
 	want := ""
 	if w.ever("access-log-user", true) {
-		want = r.user
+		want = cmp.Or(w.signedInAs(r), r.user)
 	}
 	w.expect(promiseLoggedUser, r.lines[0].User == want, "want the user %q: %v", want, r)
 }
@@ -74,5 +76,64 @@ func (h *sideHistory) checkUsers() {
 			return other.tenant == t.tenant && t.waiting.widened(-onItsWay, -onItsWay).contains(other.running.from)
 		})
 		h.expectAtMost(promiseUsers, float64(ahead), float64(1+h.nodes), "requests of its tenant that went ahead of %v", t.request)
+	}
+}
+
+// userHeader names the person of two requests in three, under the feature user-header.
+const userHeader = "X-User"
+
+// isNamedByProxy reports whether the request has tenantHeader in place of a key.
+func (w *world) isNamedByProxy(r *request) bool {
+	return w.settings["tenant-header"] != nil && r.tenantName() != "" && r.number%2 == 0 && r.header.Get("Authorization") == ""
+}
+
+// signedInAs returns the request's userHeader, or "".
+func (w *world) signedInAs(r *request) string {
+	if !w.has("user-header") || r.number%3 == 0 {
+		return ""
+	}
+	return fmt.Sprint("employee-", r.number%3)
+}
+
+// personOf returns whose per_user limits the request counts for, within its tenant. Each tenant has one key.
+func (w *world) personOf(r *request) string {
+	if w.isNamedByProxy(r) {
+		return cmp.Or(w.signedInAs(r), "unidentified clients")
+	}
+	return cmp.Or(w.signedInAs(r), "its key")
+}
+
+// drawPerUserLimits leaves out the second tenant, which may be the modest one.
+func drawPerUserLimits(s *scenario, d dice) {
+	for i, t := range s.withTenants() {
+		if i != 1 {
+			t.PerUser.Concurrent = d.between(1, 3)
+		}
+	}
+}
+
+// wasNearOwnLimit reports whether the traffic of the request's own person can explain a refusal.
+func (w *world) wasNearOwnLimit(r *request) bool {
+	concurrent := 0
+	for _, other := range w.beside(r) {
+		if other.tenant == r.tenant && w.personOf(other) == w.personOf(r) {
+			concurrent++
+		}
+	}
+	return r.tenant.PerUser.Concurrent > 0 && concurrent >= r.tenant.PerUser.Concurrent
+}
+
+func (w *world) checkPerUser(t *tenantSpec) {
+	limit, isChecked := t.PerUser.Concurrent, make(map[string]bool)
+	for _, first := range w.requests {
+		name := w.personOf(first)
+		if limit == 0 || first.tenant != t || isChecked[name] {
+			continue
+		}
+		isChecked[name] = true
+		most, at := w.peak(func(r *request, _ *visit) bool { return r.tenant == t && w.personOf(r) == name })
+		if most > 0 {
+			w.expect(promisePerUser, most <= limit, "%s of %s had %d requests at %v, want %d at most", name, t.Name, most, at, limit)
+		}
 	}
 }
