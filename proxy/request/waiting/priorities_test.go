@@ -59,6 +59,14 @@ func TestUsersOfALoneTenantAreEqualOnlyBesideARival(t *testing.T) {
 	}
 }
 
+func TestTwoKeysOfALoneTenantAreRivals(t *testing.T) {
+	s := newService(t, 1)
+	s.cfg.Roster = func() *tenant.Roster { return nil }
+	if first, second := arrive(s, &queue.Waiter{Person: 1}), arrive(s, &queue.Waiter{Person: 2}); first != room.Alone || second != room.Equal {
+		t.Errorf("the priorities are %d and %d, so the first key could fill the engines' own queues", first, second)
+	}
+}
+
 func TestStatusJudgesRoomForFlexRequestsOnceThereAreAny(t *testing.T) {
 	s := newService(t, 1)
 	s.cfg.Roster = func() *tenant.Roster { return nil }
