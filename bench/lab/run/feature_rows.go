@@ -38,6 +38,9 @@ var featureRows = []feature{
 		flags: withTenants + " --trusted-proxy 127.0.0.1/32 --tenant-header X-Tenant", header: [2]string{"X-Tenant", "team-1"},
 		sent: `"cache_salt"`, most: metric("kvca_tenant_requests_total", "tenant", "team-1"),
 	}},
+	// These two are compared with the same nodes and keys without per_user.
+	{"per-user", smallOnly, chatAPI.streamed(0).within(1.05), perUserLimits(1)},
+	{"per-user-cluster", smallOnly, chatAPI.streamed(0).within(1.05), perUserLimits(3)},
 	{"production", both, agentAPI.streamed(0), production},
 	{"production-messages", both, messagesAPI.streamed(0), production},
 	{"queue", both, chatAPI.streamed(0), setup{flags: "--max-active 1", clients: 6, slow: true, some: metric("kvca_queue_entries_total")}},
@@ -92,6 +95,20 @@ var (
 	}
 	inUse = setup{flags: withTenants + withLog, header: firstKey, history: true}
 )
+
+func perUserLimits(nodeCount int) setup {
+	without := setup{flags: withTenants, manyKeys: true, nodeCount: nodeCount}
+	with := without
+	with.perUser = "requests_per_second: 100, tokens_per_second: 100000, concurrent: 4"
+	with.most = metric("kvca_tenant_admitted_total")
+	with.baseline = &without
+	return with
+}
+
+func (u use) within(goal float64) use {
+	u.goal = goal
+	return u
+}
 
 func splitting(protocol engine.Protocol) setup {
 	return setup{flags: "--split always", split: true, protocol: protocol, most: metric("kvca_splits_total", "result", "ok")}

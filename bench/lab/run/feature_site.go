@@ -27,6 +27,7 @@ import (
 	"kvca/bench/lab/simenvoy"
 	"kvca/bench/lab/testbed"
 	"kvca/bench/sim/engine"
+	"kvca/proxy/tenant"
 )
 
 // setup is how the nodes and engines of a feature run. The zero value is one node without features, and two engines.
@@ -38,6 +39,8 @@ type setup struct {
 	door               door
 	header             [2]string // that clients send
 	model              string    // that clients name, if it is not the engines'
+	manyKeys           bool      // keys.yaml has one tenant with manyKeys keys, and each request has a random one
+	perUser            string    // that tenant's per_user, or ""
 	history            bool      // the node has served some requests, and others are unfinished
 
 	others      int  // engines that serve the model "other", beside a single one of the clients' model
@@ -48,6 +51,9 @@ type setup struct {
 	protocol    engine.Protocol
 	feed        eventFeed
 	hidesTokens bool // the engines tokenize for no client
+
+	// baseline is the setup that the row is compared with. nil is one node without features.
+	baseline *setup
 
 	// These show that the feature was in use.
 	sent       string   // is in each prompt that an engine gets
@@ -126,13 +132,9 @@ func (s *site) open(ctx context.Context, env *testbed.Env, size int) (err error)
 	if err != nil {
 		return err
 	}
-	tenants := 10
-	if s.history && size == large {
-		tenants = 2000
-	}
 	backends, events, errEngines := s.startEngines(ctx)
 	doorFlags, errDoor := s.openDoor(places[0])
-	if err := errors.Join(errEngines, errDoor, s.writeFile("keys.yaml", testbed.KeysFile(tenants))); err != nil {
+	if err := errors.Join(errEngines, errDoor, s.writeFile("keys.yaml", s.keysFile(size))); err != nil {
 		return err
 	}
 	flags := s.flags + doorFlags
@@ -170,6 +172,23 @@ func (s *site) open(ctx context.Context, env *testbed.Env, size int) (err error)
 		return s.makeHistory(ctx)
 	}
 	return nil
+}
+
+// manyKeys is the most keys that a keys file may have.
+const manyKeys = 10_000
+
+func (s *site) keysFile(size int) []byte {
+	switch {
+	case s.manyKeys:
+		text := fmt.Appendf(nil, "tenants:\n- name: team-0\n  per_user: {%s}\n  keys:\n", s.perUser)
+		for i := range manyKeys {
+			text = fmt.Appendf(text, "  - %s\n", tenant.Hash(testbed.TenantKey(i)))
+		}
+		return text
+	case s.history && size == large:
+		return testbed.KeysFile(2000)
+	}
+	return testbed.KeysFile(10)
 }
 
 // startEngines returns the URLs of simulated engines that take almost no time, and the flags that name their events.

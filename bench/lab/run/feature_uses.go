@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/net/websocket"
 
+	"kvca/bench/lab/testbed"
 	"kvca/bench/sim/engine"
 	"kvca/bench/sim/load"
 )
@@ -121,6 +122,9 @@ func (c *client) post(ctx context.Context, path string, body []byte, answerToken
 	req.Header.Set(engine.TokensPerWriteHeader, "1")
 	if name := c.site.header[0]; name != "" {
 		req.Header.Set(name, c.site.header[1])
+	}
+	if c.site.manyKeys {
+		req.Header.Set("Authorization", "Bearer "+testbed.TenantKey(c.chance.IntN(manyKeys)))
 	}
 	return c.site.ask(req, end, answerTokens*simulatedTokenBytes)
 }

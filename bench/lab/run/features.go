@@ -103,9 +103,9 @@ func (r *featureRun) reportRow(ctx context.Context, name string, f feature, size
 	if f.use.goal > 0 {
 		goal = f.use.goal
 	}
-	r.Printf("    %-28s %9.0f %9.0f %7.2f %6.1f\n", name, cost, chat, ratio, goal)
+	r.Printf("    %-28s %9.0f %9.0f %7.2f %6.2f\n", name, cost, chat, ratio, goal)
 	if ratio > goal {
-		verdicts.Goal(ratio, goal, "%s takes %.2f times the plain chat; at most %.1f", name, ratio, goal)
+		verdicts.Goal(ratio, goal, "%s takes %.2f times the plain chat; at most %.2f", name, ratio, goal)
 	}
 }
 
@@ -116,8 +116,15 @@ func (r *featureRun) measure(ctx context.Context, name string, f feature, size i
 		return 0, 0, 0, err
 	}
 	defer s.close()
+	baseline := r.plain
+	if f.setup.baseline != nil {
+		if baseline, err = r.openSite(ctx, *f.setup.baseline, size); err != nil {
+			return 0, 0, 0, err
+		}
+		defer baseline.close()
+	}
 	plainUse := chatAPI.streamed(f.use.answerTokens)
-	own, plain := r.newTrial(s, f.use, size), r.newTrial(r.plain, plainUse, size)
+	own, plain := r.newTrial(s, f.use, size), r.newTrial(baseline, plainUse, size)
 	var costs, chats, ratios []float64
 	for round := -1; round < featureRounds; round++ { // the first warms up
 		cost, errOwn := own.run(ctx, r.slice, f.setup)
