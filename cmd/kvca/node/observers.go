@@ -70,6 +70,7 @@ func (n *Node) applyAccessLog(c accesslog.Config) error {
 	c.Key = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, key.K0), key.K1)
 	c.MaxBytes = accesslog.DefaultConfig().MaxBytes
 	c.Output = n.settings.Telemetry.AccessLog.Output
+	c.Node = n.settings.Proxy.Node
 	c.Logger = n.log
 	c.Registerer = n.metrics
 	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)

@@ -156,7 +156,7 @@ func TestWhateverOthersChoseIsOneLineOfJSON(t *testing.T) {
 		r.Model, r.ID, r.Alias = any.Draw(rt, "model"), any.Draw(rt, "id"), rapid.String().Draw(rt, "alias")
 		r.Decision.Backend = rapid.String().Draw(rt, "backend")
 		r.KeyNote = any.Draw(rt, "note")
-		line := l.format(nil, r, keptSample)
+		line := l.format(nil, r, keptSample, 1)
 		if !json.Valid(line) || bytes.Count(line, []byte{'\n'}) != 1 || len(line) > maxLine {
 			rt.Fatalf("%d bytes: %q", len(line), line)
 		}
@@ -286,7 +286,7 @@ func TestFullBufferDropsAndCountsAndNeverWaits(t *testing.T) {
 		l.Ended(full())
 		time.Sleep(2 * flushAfter)
 		synctest.Wait() // the writer hangs with the first line
-		n := len(l.format(nil, full(), keptSample))
+		n := len(l.format(nil, full(), keptSample, 1))
 		const more = 10
 		fit := 2 * maxLine / n
 		for range fit + more {
@@ -475,8 +475,30 @@ func TestUserIsLoggedOnlyIfAskedForAndIsCut(t *testing.T) {
 	for asked, want := range map[bool]int{false: 0, true: maxValue} {
 		var line struct{ User string }
 		l := begin(t, new(buffer), func(c *Config) { c.User = asked })
-		if err := json.Unmarshal(l.format(nil, r, keptSample), &line); err != nil || len(line.User) != want {
+		if err := json.Unmarshal(l.format(nil, r, keptSample, 1), &line); err != nil || len(line.User) != want {
 			t.Errorf("asked %t: %d bytes of the name, want %d; error %v", asked, len(line.User), want, err)
 		}
 	}
+}
+
+func TestSequenceCountsRequestsWithoutALineAndSurvivesReloads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out buffer
+		var log Reloadable
+		on := DefaultConfig()
+		on.Path, on.Output, on.Node, on.Format = Stdout, &out, "gw-1", Text
+		errorsOnly := on
+		errorsOnly.Ratio = 0
+		for _, cfg := range []Config{on, errorsOnly, {}, on, {}} {
+			if err := log.Apply(t.Context(), cfg); err != nil {
+				t.Fatal(err)
+			}
+			log.Ended(&observe.Record{Status: 200})
+			time.Sleep(time.Second)
+		}
+		const node = " node=gw-1 node_started=946684800000 "
+		if lines := strings.Split(out.text(), "\n"); len(lines) != 3 || !strings.Contains(lines[0], node+"seq=1 ") || !strings.Contains(lines[1], node+"seq=4 ") {
+			t.Errorf("want the requests 1 and 4, got\n%s", out.text())
+		}
+	})
 }

@@ -24,10 +24,15 @@ const (
 )
 
 // format appends the request's line. kept says why the request is logged: "error", "slow" or "sample".
-func (l *Log) format(b []byte, r *observe.Record, kept string) []byte {
+func (l *Log) format(b []byte, r *observe.Record, kept string, seq int64) []byte {
 	e := encoder{b: b, json: l.cfg.Format == JSON}
 	e.open(r.Began)
 	e.text("kept", kept)
+	if l.cfg.Node != "" {
+		e.text("node", l.cfg.Node)
+		e.number("node_started", l.sequence.started)
+		e.number("seq", seq)
+	}
 	e.text("request_id", r.ID)
 	e.text("trace_id", r.Trace)
 	e.client("client", l.client, r)

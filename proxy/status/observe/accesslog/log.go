@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -19,13 +20,14 @@ import (
 
 // Log is an access log; it implements observe.Observer.
 type Log struct {
-	cfg     Config
-	client  *addressMask
-	sink    *sink
-	metrics *metrics
-	random  func() float64
-	unread  perSecondLimit // limits lines for requests refused on their headers
-	scratch sync.Pool      // of *[]byte: lines are formatted outside the lock
+	cfg      Config
+	client   *addressMask
+	sink     *sink
+	metrics  *metrics
+	sequence *sequence
+	random   func() float64
+	unread   perSecondLimit // limits lines for requests refused on their headers
+	scratch  sync.Pool      // of *[]byte: lines are formatted outside the lock
 
 	mu      sync.Mutex
 	pending []byte // lines that wait to be written
@@ -37,18 +39,25 @@ type Log struct {
 	done     chan struct{} // the writer has ended
 }
 
+// sequence numbers a node's requests from 1, in the order in which they end. A request without a line has a number too, so a reader of
+// the log can count what is missing.
+type sequence struct {
+	started int64 // when the numbering began, in Unix milliseconds
+	last    atomic.Int64
+}
+
 // Open begins to log.
 func Open(cfg Config) (*Log, error) {
 	s, err := openSink(cfg.Path, cfg.Output)
 	if err != nil {
 		return nil, fmt.Errorf("open access log: %w", err)
 	}
-	return start(cfg, s, newMetrics(cfg.Registerer)), nil
+	return start(cfg, s, newMetrics(cfg.Registerer), &sequence{started: time.Now().UnixMilli()}), nil
 }
 
-func start(cfg Config, s *sink, m *metrics) *Log {
+func start(cfg Config, s *sink, m *metrics, numbers *sequence) *Log {
 	l := &Log{
-		cfg: cfg, client: newAddressMask(cfg.Client, cfg.Key), sink: s, metrics: m, random: rand.Float64,
+		cfg: cfg, client: newAddressMask(cfg.Client, cfg.Key), sink: s, metrics: m, sequence: numbers, random: rand.Float64,
 		scratch: sync.Pool{New: func() any { b := make([]byte, 0, maxLine); return &b }},
 		wake:    make(chan struct{}, 1), halfFull: make(chan struct{}, 1),
 		stop: make(chan struct{}), done: make(chan struct{}),
@@ -59,12 +68,13 @@ func start(cfg Config, s *sink, m *metrics) *Log {
 
 // Ended implements observe.Observer. It never waits for the file.
 func (l *Log) Ended(r *observe.Record) {
+	seq := l.sequence.last.Add(1)
 	kept := l.reasonToLog(r)
 	if kept == "" {
 		return
 	}
 	b := l.scratch.Get().(*[]byte)
-	*b = l.format((*b)[:0], r, kept)
+	*b = l.format((*b)[:0], r, kept, seq)
 	l.enqueue(*b)
 	l.scratch.Put(b)
 }
@@ -189,6 +199,8 @@ const Stdout = "-"
 type Config struct {
 	// Path is the file that is appended to; "-" is standard output.
 	Path string
+	// Node is the node's name. If it is set, each line has the name and the request's sequence number.
+	Node string
 	// Format is "json" or "text". Default "json".
 	Format string
 	// Ratio is the share of requests without error that get a line, 0 to 1. A line
@@ -226,6 +238,8 @@ type Reloadable struct {
 	mu      sync.RWMutex
 	log     *Log     // nil while it is off
 	metrics *metrics // registered with the first log, and shared by all later ones
+	// sequence begins with the first Apply, and continues through all later ones.
+	sequence sequence
 }
 
 // Apply puts cfg in force; one without a Path switches the log off. It waits for the pending lines of the previous
@@ -249,13 +263,16 @@ func (r *Reloadable) swap(cfg Config, s *sink) (previous *Log) {
 	defer r.mu.Unlock()
 	previous = r.log
 	r.log = nil
+	if r.sequence.started == 0 {
+		r.sequence.started = time.Now().UnixMilli()
+	}
 	if s == nil {
 		return previous
 	}
 	if r.metrics == nil {
 		r.metrics = newMetrics(cfg.Registerer)
 	}
-	r.log = start(cfg, s, r.metrics)
+	r.log = start(cfg, s, r.metrics, &r.sequence)
 	return previous
 }
 
@@ -263,9 +280,11 @@ func (r *Reloadable) swap(cfg Config, s *sink) (previous *Log) {
 func (r *Reloadable) Ended(record *observe.Record) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if r.log != nil {
-		r.log.Ended(record)
+	if r.log == nil {
+		r.sequence.last.Add(1)
+		return
 	}
+	r.log.Ended(record)
 }
 
 // RecentLoss returns the lines that were lost in the last minutes, also under an earlier configuration.
