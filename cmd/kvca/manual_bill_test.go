@@ -50,19 +50,24 @@ func TestMonthlyBillHasTheUsageThatClientsSaw(t *testing.T) {
 	_, section, _ := strings.Cut(readPage(t, repository+"docs/keys-and-usage.md"), "### Write a monthly bill")
 	section, _, _ = strings.Cut(section, "\n#")
 	command := regexp.MustCompile(`--since \S+ --until \S+`).ReplaceAllString(codeBlocks(section, "sh"), "--since 2001-02 --until 2001-03")
-	// The requests move into that month. One log is rotated, and a copy of the other belongs to the next month. One line is cut.
+	// The requests move into that month. One log is rotated, and a copy of the other belongs to the next month. One line is cut,
+	// and one log is collected twice.
 	printed := runScript(t, `kvca() { bin/kvca "$@"; }
 		inMonth() { sed -E "s/\"time\":\"[0-9]{4}-[0-9]{2}-[0-9]{2}/\"time\":\"$1-03/" '`+logs+`'/$2; }
 		inMonth 2001-02 gw-1.log >gw-1.log
 		echo '{"time":"2001-02-03T04:05:06.000Z","prompt_tok' >>gw-1.log
 		inMonth 2001-03 gw-1.log >>gw-1.log
 		inMonth 2001-02 gw-2.log | gzip >gw-2.log.1.gz
+		inMonth 2001-02 gw-2.log | tail -n 1 >gw-2.log
 	`+command)
 
 	cost := (2*want.Uncached + 0.2*want.Cached + 8*want.Output) / 1e6
 	row := fmt.Sprintf("\n,sim,4,%v,%v,%v,0,0,0,%.6f\n", want.Uncached+want.Cached, want.Cached, want.Output, cost)
 	if !strings.HasSuffix(printed, row) || want.Cached == 0 {
 		t.Errorf("the bill is %s, want the row %s", printed, row)
+	}
+	if _, errs, _ := kvca(t, "", "usage", filepath.Join(logs, "gw-1.log")); !regexp.MustCompile(`^kvca: usage: read node \S+: 2 requests on [^\n]+\n$`).MatchString(errs) {
+		t.Errorf("want only the node and its day on standard error, got %q", errs)
 	}
 }
 
@@ -77,6 +82,7 @@ func TestUsageNamesWhatIsWrongWithItsArguments(t *testing.T) {
 		"- --timezone Mars":             "want a name",
 		"- --price uncached=2,5":        "decimal point",
 		"- --price uncached=2":          "output=8",
+		"- --price m:uncached=2,output=8 --price m:uncached=1,output=8": "repeats an earlier one",
 	} {
 		if _, errs, code := kvca(t, "", append([]string{"usage"}, strings.Fields(arguments)...)...); code != 1 || !strings.Contains(errs, want) {
 			t.Errorf("%q: exit code %d, %s", arguments, code, errs)

@@ -4,11 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
-	"math"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 	_ "time/tzdata" // for --timezone, which the image has no files for
@@ -28,15 +25,17 @@ func usageCommand() *cli.Command {
 		Description: examples(
 			"kvca usage --since yesterday --until today gw-*.log*",
 			"kvca usage --by month,tenant --price uncached=2,cached=0.2,output=8 --csv gw-*.log*",
+			"kvca usage --price llama:uncached=2,output=8 --price bge:uncached=0.1,output=0 gw-*.log*",
 		) + "\n\n" +
 			"FILE is a node's --access-log, also rotated or gzipped, or - for standard input. Give it the files of all nodes.\n" +
+			"A request counts once, also if files overlap. Standard error lists the nodes and days that were read, and warns of gaps.\n" +
 			"A count with ~ includes estimates of KVCA, as for a cancelled stream. Rows by key end with the key's note.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "by", Value: "tenant,model", Usage: "`COLUMNS` that make a row, out of " + strings.Join(usage.Columns, ", ")},
 			&cli.StringFlag{Name: "since", Usage: "count requests that came since `TIME`: yesterday, today, 2030-01, 2030-01-31, 2030-01-31T14:00:00Z or 24h"},
 			&cli.StringFlag{Name: "until", Usage: "count requests that came before `TIME`"},
 			&cli.StringFlag{Name: "timezone", Value: "UTC", Usage: "`ZONE` of days and months, such as Europe/Berlin or Local"},
-			&cli.StringFlag{Name: "price", Usage: "add the cost, by `PRICES` for a million tokens: uncached=2,cached=0.2,output=8"},
+			repeatedFlag("price", "add the cost, by `PRICES` for a million tokens: uncached=2,cached=0.2,output=8; repeat it with MODEL: in front for each model that has its own"),
 			&cli.BoolFlag{Name: "json", Usage: "print JSON", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "csv", Usage: "print CSV", DisableDefaultText: true},
 		},
@@ -52,29 +51,31 @@ func usageCommand() *cli.Command {
 func printUsage(c *cli.Context) error {
 	files, filesErr := usageFiles(c) // first, since it reads the flags behind the files
 	options, optionsErr := usageOptions(c, time.Now())
-	prices, pricesErr := parsePrices(c.String("price"))
+	prices, pricesErr := usage.ParsePrices(*c.Generic("price").(*repeatedValues))
 	if err := errors.Join(filesErr, optionsErr, pricesErr); err != nil {
 		return err
 	}
 	if c.Bool("json") && c.Bool("csv") {
 		return errors.New("want either --json or --csv")
 	}
+	options.Prices = prices
 	report, err := usage.Sum(files, options)
 	if err != nil {
 		return err
+	}
+	for _, node := range report.Read {
+		fmt.Fprintln(c.App.ErrWriter, "kvca: usage: read", printable.Line(node))
 	}
 	for _, warning := range report.Warnings {
 		fmt.Fprintln(c.App.ErrWriter, "kvca: usage: warning:", printable.Line(warning))
 	}
 	switch {
-	case report.Lines == 0:
-		return errors.New("the files have no line of an access log: want what kvca serve --access-log FILE writes")
 	case c.Bool("json"):
-		return report.WriteJSON(c.App.Writer, prices)
+		return report.WriteJSON(c.App.Writer)
 	case c.Bool("csv"):
-		return report.WriteCSV(c.App.Writer, prices)
+		return report.WriteCSV(c.App.Writer)
 	}
-	return report.WriteTable(c.App.Writer, prices)
+	return report.WriteTable(c.App.Writer)
 }
 
 // usageFiles returns each file of the arguments once, also if patterns overlap.
@@ -105,6 +106,7 @@ func usageFiles(c *cli.Context) (files []usage.File, err error) {
 }
 
 func usageOptions(c *cli.Context, now time.Time) (o usage.Options, err error) {
+	o.Now = now
 	for column := range strings.SplitSeq(c.String("by"), ",") {
 		column = strings.TrimSpace(column)
 		if !slices.Contains(usage.Columns, column) || slices.Contains(o.By, column) {
@@ -147,28 +149,4 @@ func parseMoment(text string, now time.Time) (time.Time, error) {
 		return now.Add(-ago), nil
 	}
 	return time.Time{}, fmt.Errorf("%q: want yesterday, today, 2030-01, 2030-01-31, 2030-01-31T14:00:00Z, or how long ago, such as 24h", text)
-}
-
-// parsePrices returns nil for "". Cached tokens cost as much as others unless they have a price.
-func parsePrices(text string) (*usage.Prices, error) {
-	if text == "" {
-		return nil, nil
-	}
-	fault := fmt.Errorf("--price %q: want prices for a million tokens, with a decimal point, as in uncached=2,cached=0.2,output=8", text)
-	prices := make(map[string]float64)
-	for part := range strings.SplitSeq(strings.ReplaceAll(text, " ", ""), ",") {
-		name, number, _ := strings.Cut(part, "=")
-		price, err := strconv.ParseFloat(number, 64)
-		if err != nil || !(price >= 0 && price < math.MaxInt32) {
-			return nil, fault
-		}
-		prices[name] = price
-	}
-	if _, ok := prices["cached"]; !ok {
-		prices["cached"] = prices["uncached"]
-	}
-	if !slices.Equal(slices.Sorted(maps.Keys(prices)), []string{"cached", "output", "uncached"}) {
-		return nil, fault
-	}
-	return &usage.Prices{Uncached: prices["uncached"], Cached: prices["cached"], Output: prices["output"]}, nil
 }

@@ -22,6 +22,12 @@ func StringEnd(b []byte) int {
 	}
 }
 
+// NestedEnd returns the length of the object or array with which b begins, or -1 if it does not end.
+func NestedEnd(b []byte) int {
+	s := skipper{opener: b[0]}
+	return s.nestedEnd(b)
+}
+
 func endsInEscape(b []byte) bool {
 	first := len(b)
 	for first > 0 && b[first-1] == '\\' {
@@ -67,8 +73,8 @@ func isSpace(c byte) bool { return c == ' ' || c == '\n' || c == '\r' || c == '\
 
 func closerOf(opener byte) byte { return opener + '}' - '{' } // which also leads from [ to ]
 
-// literalEnd returns the length of the literal with which b begins, or -1 if it may go on.
-func literalEnd(b []byte) int {
+// LiteralEnd returns the length of the literal with which b begins, or -1 if it may go on.
+func LiteralEnd(b []byte) int {
 	for i, c := range b {
 		if c == ',' || c == '}' || c == ']' || c == '"' || c <= ' ' && isSpace(c) {
 			return i

@@ -219,7 +219,7 @@ func (w *Walker) readToken(b []byte, start int, visit func(Value)) int {
 	var length, quotes int
 	switch kind {
 	case Literal:
-		length = literalEnd(b[start:])
+		length = LiteralEnd(b[start:])
 	case Nested:
 		length = w.skip.nestedEnd(b[start:])
 	default:

@@ -1,6 +1,7 @@
 package usage
 
 import (
+	"bufio"
 	"cmp"
 	"encoding/csv"
 	"encoding/json"
@@ -16,15 +17,8 @@ import (
 	"kvca/internal/printable"
 )
 
-// Prices are for a million tokens.
-type Prices struct{ Uncached, Cached, Output float64 }
-
-func (p *Prices) cost(t *Tokens) float64 {
-	return (float64(t.Prompt-t.Cached)*p.Uncached + float64(t.Cached)*p.Cached + float64(t.Output)*p.Output) / 1e6
-}
-
-// WriteTable prints the rows and their sum for a reader. prices may be nil.
-func (r *Report) WriteTable(out io.Writer, prices *Prices) error {
+// WriteTable prints the rows and their sum for a reader.
+func (r *Report) WriteTable(out io.Writer) error {
 	if len(r.Rows) == 0 {
 		_, err := fmt.Fprintln(out, "No request has used tokens in that time.")
 		return err
@@ -33,7 +27,7 @@ func (r *Report) WriteTable(out io.Writer, prices *Prices) error {
 	total.Names[0] = "(all)"
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	titles := append(slices.Clone(r.By), "requests", "prompt", "cached", "output")
-	if prices != nil {
+	if r.HasCosts {
 		titles = append(titles, "cost")
 	}
 	if isByKey(r.By) {
@@ -42,9 +36,10 @@ func (r *Report) WriteTable(out io.Writer, prices *Prices) error {
 	fmt.Fprintln(w, strings.ToUpper(strings.Join(titles, "\t")))
 	for _, row := range r.Rows {
 		total.add(&row.Tokens)
-		fmt.Fprintln(w, r.tableLine(&row, prices))
+		total.Cost += row.Cost
+		fmt.Fprintln(w, r.tableLine(&row))
 	}
-	fmt.Fprintln(w, r.tableLine(&total, prices))
+	fmt.Fprintln(w, r.tableLine(&total))
 	if total.EstimatedPrompt+total.EstimatedCached+total.EstimatedOutput > 0 {
 		fmt.Fprintf(w, "\n~ includes KVCA's estimates: in all, %d prompt, %d cached and %d output tokens.\n",
 			total.EstimatedPrompt, total.EstimatedCached, total.EstimatedOutput)
@@ -52,8 +47,8 @@ func (r *Report) WriteTable(out io.Writer, prices *Prices) error {
 	return w.Flush()
 }
 
-func (r *Report) tableLine(row *Row, prices *Prices) string {
-	cells := row.tableCells(prices)
+func (r *Report) tableLine(row *Row) string {
+	cells := row.tableCells(r.HasCosts)
 	if isByKey(r.By) {
 		cells = append(cells, textCell(row.Note))
 	}
@@ -62,7 +57,7 @@ func (r *Report) tableLine(row *Row, prices *Prices) string {
 
 func textCell(text string) string { return printable.Line(cmp.Or(text, "-")) }
 
-func (r *Row) tableCells(prices *Prices) (cells []string) {
+func (r *Row) tableCells(hasCost bool) (cells []string) {
 	for _, name := range r.Names {
 		cells = append(cells, textCell(name))
 	}
@@ -73,8 +68,8 @@ func (r *Row) tableCells(prices *Prices) (cells []string) {
 		return fmt.Sprint(tokens)
 	}
 	cells = append(cells, fmt.Sprint(r.Requests), marked(r.Prompt, r.EstimatedPrompt), marked(r.Cached, r.EstimatedCached), marked(r.Output, r.EstimatedOutput))
-	if prices != nil {
-		cells = append(cells, fmt.Sprintf("%.2f", prices.cost(&r.Tokens)))
+	if hasCost {
+		cells = append(cells, fmt.Sprintf("%.2f", r.Cost))
 	}
 	return cells
 }
@@ -88,40 +83,52 @@ var figureNames = []string{
 const noteName = "key_note"
 
 // figures returns the row's numbers. The cost is left out without prices.
-func (r *Row) figures(prices *Prices) (list []string) {
+func (r *Row) figures(hasCost bool) (list []string) {
 	for _, n := range []int64{r.Requests, r.Prompt, r.Cached, r.Output, r.EstimatedPrompt, r.EstimatedCached, r.EstimatedOutput} {
 		list = append(list, strconv.FormatInt(n, 10))
 	}
-	if prices != nil {
-		list = append(list, strconv.FormatFloat(prices.cost(&r.Tokens), 'f', 6, 64))
+	if hasCost {
+		list = append(list, strconv.FormatFloat(r.Cost, 'f', 6, 64))
 	}
 	return list
 }
 
-// WriteJSON prints a list with an object for each row. prices may be nil.
-func (r *Report) WriteJSON(out io.Writer, prices *Prices) error {
-	list := make([]map[string]any, len(r.Rows))
+// WriteJSON prints a list with an object for each row.
+func (r *Report) WriteJSON(out io.Writer) error {
+	w := bufio.NewWriter(out)
+	w.WriteString("[")
 	for i, row := range r.Rows {
-		list[i] = make(map[string]any)
+		fields := make(map[string]any)
 		for j, name := range row.Names {
-			list[i][r.By[j]] = name
+			fields[r.By[j]] = name
 		}
-		for j, figure := range row.figures(prices) {
-			list[i][figureNames[j]] = json.Number(figure)
+		for j, figure := range row.figures(r.HasCosts) {
+			fields[figureNames[j]] = json.Number(figure)
 		}
 		if isByKey(r.By) {
-			list[i][noteName] = row.Note
+			fields[noteName] = row.Note
 		}
+		object, err := json.Marshal(fields)
+		if err != nil {
+			return err
+		}
+		if i > 0 {
+			w.WriteString(",")
+		}
+		w.WriteString(printable.Line(string(object)))
 	}
-	return json.NewEncoder(printable.Writer{Out: out}).Encode(list)
+	w.WriteString("]\n")
+	return w.Flush() // it reports the error of any write
 }
 
-// WriteCSV prints the rows for a spreadsheet. prices may be nil.
-func (r *Report) WriteCSV(out io.Writer, prices *Prices) error {
-	lines := [][]string{slices.Concat(r.By, figureNames[:len(new(Row).figures(prices))])}
+// WriteCSV prints the rows for a spreadsheet.
+func (r *Report) WriteCSV(out io.Writer) error {
+	titles := slices.Concat(r.By, figureNames[:len(new(Row).figures(r.HasCosts))])
 	if isByKey(r.By) {
-		lines[0] = append(lines[0], noteName)
+		titles = append(titles, noteName)
 	}
+	w := csv.NewWriter(out)
+	w.Write(titles)
 	for _, row := range r.Rows {
 		cells := slices.Clone(row.Names)
 		for i, column := range r.By {
@@ -129,13 +136,14 @@ func (r *Report) WriteCSV(out io.Writer, prices *Prices) error {
 				cells[i] = asText(cells[i])
 			}
 		}
-		cells = append(cells, row.figures(prices)...)
+		cells = append(cells, row.figures(r.HasCosts)...)
 		if isByKey(r.By) {
 			cells = append(cells, asText(row.Note))
 		}
-		lines = append(lines, cells)
+		w.Write(cells)
 	}
-	return csv.NewWriter(out).WriteAll(lines)
+	w.Flush()
+	return w.Error() // it reports the error of any write
 }
 
 // asText puts an apostrophe before a name that a spreadsheet could take for a formula or a number, such as =1+2 or 12e34567. It also

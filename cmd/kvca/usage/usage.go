@@ -1,36 +1,42 @@
 // Package usage sums the tokens of access logs, for kvca usage.
 //
-// One goroutine reads the files in chunks of whole lines. A worker for each core sums chunks into a table of its own, and the tables are
-// merged at the end. So memory depends on the number of rows, and not on that of lines.
+// One goroutine reads the files in chunks of whole lines, and a worker for each core decodes them. Files may overlap in any way, so no
+// line is added to a sum at once. Each billed line goes into a spool, as a fingerprint of its request and its counts. At the end, the spool
+// gives back one line for each fingerprint. It keeps large logs in a temporary file, so memory depends mostly on the number of rows.
 package usage
 
 import (
 	"bytes"
 	"cmp"
-	"errors"
+	"context"
 	"fmt"
-	"io"
-	"maps"
 	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"time"
-
-	"kvca/bench/sim/recording"
 )
 
-// Options say which requests count, and what makes a row.
+// Options say which requests count, what makes a row, and what it costs.
 type Options struct {
 	// By are the columns that tell rows apart, out of Columns.
 	By []string
 	// Since and Until bound when a request came. Until is excluded, and the zero time is no bound.
 	Since, Until time.Time
+	// Now is the present. Days from then on are no gap in the logs.
+	Now time.Time
 	// Zone is the time zone of days and months.
-	Zone *time.Location
+	Zone   *time.Location
+	Prices Prices
 }
 
-// Columns are the values of Options.By. All but day and month are members of the access log.
+func (o *Options) includes(t time.Time) bool { return o.overlaps(t, t) }
+
+func (o *Options) overlaps(from, to time.Time) bool {
+	return !to.Before(o.Since) && (o.Until.IsZero() || from.Before(o.Until))
+}
+
+// Columns are the values of Options.By. All but day and month are fields of the access log.
 var Columns = []string{"tenant", "model", "key", "user", "end", "day", "month"}
 
 // Tokens are the sums of one row.
@@ -56,10 +62,25 @@ func (t *Tokens) add(other *Tokens) {
 	t.EstimatedOutput += other.EstimatedOutput
 }
 
+func (t *Tokens) addCharge(c charge) {
+	ifEstimated := func(count uint32, which estimates) int64 {
+		if c.estimated&which == 0 {
+			return 0
+		}
+		return int64(count)
+	}
+	t.add(&Tokens{
+		Requests: 1, Prompt: int64(c.prompt), Cached: int64(c.cached), Output: int64(c.output),
+		EstimatedPrompt: ifEstimated(c.prompt, promptEstimated), EstimatedCached: ifEstimated(c.cached, cachedEstimated), EstimatedOutput: ifEstimated(c.output, outputEstimated),
+	})
+}
+
 // Row is the usage of the requests that have the same Names, one for each of Options.By.
 type Row struct {
 	Names []string
 	Tokens
+	// Cost is 0 without prices.
+	Cost float64
 	// Note is the latest note on the row's key. It is "" unless the rows are by key.
 	Note string
 }
@@ -69,195 +90,187 @@ func isByKey(columns []string) bool { return slices.Contains(columns, "key") }
 
 // Report is the usage in some logs.
 type Report struct {
-	By []string
+	By       []string
+	HasCosts bool
 	// Rows are sorted by their names.
 	Rows []Row
-	// Lines counts those of an access log, also outside of the period.
-	Lines int64
-	// Warnings say what was skipped.
+	// Read has a sentence for each node, with its requests and days.
+	Read []string
+	// Warnings say what was skipped, and what seems to be missing.
 	Warnings []string
 }
 
-// File is a log, which may be gzipped.
-type File struct {
-	Name string
-	Open func() (io.ReadCloser, error)
+// limits bound the memory of Sum.
+type limits struct {
+	// rows bounds the tallies, and lines the billed lines with their copies. More of either is an error.
+	rows  int
+	lines int64
+	// nodeDays bounds the nodes plus the days of each. More is an error.
+	nodeDays int
+	// spans bounds the ranges of sequence numbers. With more, a warning replaces the list of gaps.
+	spans int
 }
 
-const (
-	// chunkBytes bounds a chunk, and so a line. A line of the access log has at most 10 KiB.
-	chunkBytes = 1 << 20
-	// maxWorkers bounds the chunks in memory. One reader can't feed more.
-	maxWorkers = 8
-	// maxRows bounds the table of each worker.
-	maxRows = 1 << 20
-)
+var defaultLimits = limits{rows: 1 << 20, lines: 1e9, nodeDays: 100_000, spans: 10_000}
 
-// chunk is some whole lines of a file.
-type chunk struct {
-	text   []byte
-	buffer []byte   // of which text is a part
-	at     position // of its first line
-}
+// maxWorkers bounds the chunks in memory. One reader can't feed more.
+const maxWorkers = 8
 
-// position is a line of a file. The line counts from 1.
-type position struct{ file, line int }
+// Sum reads the files, and counts each request once. It skips damaged lines and the rest of a file that is cut off, and says so in the report.
+func Sum(files []File, o Options) (*Report, error) { return sumWithin(defaultLimits, files, o) }
 
-// Sum reads the files. It skips damaged lines and the rest of a file that is cut off, and says so in the report.
-func Sum(files []File, o Options) (*Report, error) {
-	tables := make([]*table, min(runtime.GOMAXPROCS(0), maxWorkers))
-	r := reader{full: make(chan chunk, len(tables)), free: make(chan []byte, 2*len(tables)+1), logs: make(map[string]*readLog)}
-	for range cap(r.free) {
-		r.free <- make([]byte, chunkBytes)
+func sumWithin(bounds limits, files []File, o Options) (*Report, error) {
+	l := &ledger{
+		Options: o, limits: bounds, files: files, lines: make([]lineCounts, len(files)),
+		table:    table{indexes: make(map[string]uint32), maxRows: bounds.rows},
+		coverage: coverage{Options: o, limits: bounds, byName: make(map[string]*node)},
 	}
+	defer l.spool.close()
+	ctx, fail := context.WithCancelCause(context.Background())
+	defer fail(nil)
+	count := min(runtime.GOMAXPROCS(0), maxWorkers)
+	r := newReader(count)
 	var workers sync.WaitGroup
-	for i := range tables {
-		tables[i] = newTable(o)
+	for range count {
 		workers.Go(func() {
+			w := worker{decoder: decoder{Options: o}, ledger: l}
 			for c := range r.full {
-				tables[i].addChunk(c)
-				r.free <- c.buffer
+				if err := w.addChunk(c); err != nil {
+					fail(err)
+				}
+				r.free <- c.text
 			}
 		})
 	}
-	err := r.readAll(files)
+	err := r.readAll(ctx, files)
 	workers.Wait()
-	if err != nil {
+	if err := cmp.Or(err, context.Cause(ctx)); err != nil {
 		return nil, err
 	}
-	return merge(tables, files, r.warnings)
+	return l.report(r.warnings)
 }
 
-// reader hands chunks to the workers, which give their buffers back.
-type reader struct {
-	full chan chunk
-	free chan []byte
-	// logs has one entry for each file at most, by its first line.
-	logs     map[string]*readLog
-	warnings []string
+// worker decodes a whole chunk before it takes the ledger's lock.
+type worker struct {
+	decoder
+	ledger   *ledger
+	requests []request
 }
 
-// readLog is the longest copy of a log that has been read.
-type readLog struct {
-	name  string
-	bytes int64
+func (w *worker) addChunk(c chunk) error {
+	w.requests = w.requests[:0]
+	w.keys = w.keys[:0]
+	var counts lineCounts
+	number := c.at.line
+	for text := range bytes.Lines(c.text) {
+		switch kind := w.line.read(text); kind {
+		case accessLine, gluedLine:
+			r, ok := w.decode()
+			if ok {
+				w.requests = append(w.requests, r)
+				counts.requests++
+			}
+			if !ok || kind == gluedLine {
+				counts.addDamaged(number)
+			}
+		case ownLogLine:
+			counts.ownLog++
+		case tornLine:
+			counts.addDamaged(number)
+		case foreignLine:
+			counts.addDamaged(number)
+			counts.foreign++
+		case wrappedLine:
+			return fmt.Errorf("%s:%d: a log collector has wrapped this line: %s", w.ledger.files[c.at.file].Name, number, wantPlainLines)
+		}
+		number++
+	}
+	return w.ledger.add(c.at.file, counts, w.requests)
 }
 
-func (r *reader) readAll(files []File) error {
-	defer close(r.full)
-	for i, f := range files {
-		switch err := r.read(f, i); {
-		case errors.Is(err, io.ErrUnexpectedEOF):
-			r.warnings = append(r.warnings, fmt.Sprintf("%s is cut off: the lines before the cut are counted", f.Name))
-		case err != nil:
-			return fmt.Errorf("read %s: %w", f.Name, err)
+// ledger collects what the workers have decoded. Its lock guards the fields below it.
+type ledger struct {
+	Options
+	limits limits
+	files  []File
+
+	mu       sync.Mutex
+	lines    []lineCounts // for each file
+	table    table
+	coverage coverage
+	spool    spool
+}
+
+func (l *ledger) add(file int, counts lineCounts, requests []request) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.lines[file].add(counts)
+	for i := range requests {
+		if err := l.addRequest(&requests[i]); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-// logOf returns what has been read of the log that begins with some text. A log that is collected twice, before and after its
-// rotation, has two names and one first line. That line has a request's time and ID, so no other log begins alike.
-func (r *reader) logOf(name string, beginning []byte) *readLog {
-	first, _, _ := bytes.Cut(beginning, []byte("\n"))
-	if !bytes.Contains(first, []byte("request_id")) {
-		return new(readLog)
+func (l *ledger) addRequest(r *request) error {
+	n, err := l.coverage.add(r)
+	if err != nil || r.row == nil {
+		return err
 	}
-	if log := r.logs[string(first)]; log != nil {
-		r.warnings = append(r.warnings, fmt.Sprintf("%s and %s are copies of one log: their common lines are counted once", log.name, name))
-		return log
-	}
-	r.logs[string(first)] = &readLog{name: name}
-	return r.logs[string(first)]
-}
-
-func (r *reader) read(f File, number int) error {
-	file, err := f.Open()
+	row, err := l.table.indexOf(r.row)
 	if err != nil {
 		return err
 	}
-	defer file.Close()
-	text, err := recording.Unpack(file)
+	if isByKey(l.By) {
+		l.table.tallies[row].keepLatestNote(r.note, r.millis)
+	}
+	if l.spool.entries == l.limits.lines {
+		return fmt.Errorf("the period has more than %d lines: want a shorter one, by --since and --until", l.limits.lines)
+	}
+	return l.spool.add(r.fingerprint, entry{row, n.index, r.charge})
+}
+
+// report must run after the workers have ended.
+func (l *ledger) report(warnings []string) (*Report, error) {
+	damage, err := checkLines(l.files, l.lines)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	text = recording.Decode(text)
-	at, rest := position{number, 1}, []byte(nil)
-	var log *readLog
-	for offset := int64(0); err == nil; {
-		buffer := <-r.free
-		size := copy(buffer, rest)
-		for n := 0; size < len(buffer) && err == nil; size += n {
-			n, err = text.Read(buffer[size:])
-		}
-		end := bytes.LastIndexByte(buffer[:size], '\n') + 1
-		if err == io.EOF || end == 0 { // the last line may lack its break, and one that fills a chunk is damaged
-			end = size
-		}
-		rest = append(rest[:0], buffer[end:size]...)
-		if log == nil {
-			log = r.logOf(f.Name, buffer[:end])
-		}
-		known := int(min(max(log.bytes-offset, 0), int64(end)))
-		offset += int64(end)
-		log.bytes = max(log.bytes, offset)
-		at.line += bytes.Count(buffer[:known], []byte("\n"))
-		lines := bytes.Count(buffer[known:end], []byte("\n"))
-		r.full <- chunk{buffer[known:end], buffer, at}
-		at.line += lines
+	copies := l.spool.entries
+	err = l.spool.eachDistinct(func(e entry) {
+		l.table.tallies[e.row].addCharge(e.charge)
+		l.coverage.list[e.node].requests++
+		copies--
+	})
+	if err != nil {
+		return nil, err
 	}
-	if err == io.EOF {
-		return nil
+	if copies > 0 {
+		warnings = append(warnings, fmt.Sprintf("the files overlap, and each request is counted once: copies of lines were skipped: %d", copies))
 	}
-	return err
+	rows, pricedAs := l.table.rows(l.Prices)
+	unusedPrices, err := l.Prices.check(pricedAs)
+	if err != nil {
+		return nil, err
+	}
+	read, gaps := l.coverage.describe()
+	return &Report{By: l.By, HasCosts: len(l.Prices) > 0, Rows: rows, Read: read, Warnings: slices.Concat(warnings, damage, gaps, unusedPrices)}, nil
 }
 
-// namedTally is a row while the tables are merged.
-type namedTally struct {
-	names []string
-	tally
+func requestCount(n int64) string {
+	if n == 1 {
+		return "1 request"
+	}
+	return fmt.Sprintf("%d requests", n)
 }
 
-func merge(tables []*table, files []File, warnings []string) (*Report, error) {
-	report, rows := &Report{By: tables[0].By, Warnings: warnings}, make(map[string]*namedTally)
-	var damaged damage
-	for _, t := range tables {
-		if len(t.rows) > maxRows {
-			return nil, fmt.Errorf("the logs have more than %d rows: want fewer columns, or a shorter period", maxRows)
-		}
-		report.Lines += t.lines
-		damaged.add(t.damaged)
-		for key, part := range t.rows {
-			names := splitKey(key)
-			plain := fmt.Sprintf("%q", names) // the formats spell a name differently
-			if rows[plain] == nil {
-				rows[plain] = &namedTally{names: names}
-			}
-			rows[plain].add(&part.Tokens)
-			rows[plain].keepLatestNote(part.note, part.notedAt)
-		}
-	}
-	for row := range maps.Values(rows) {
-		report.Rows = append(report.Rows, Row{Names: row.names, Tokens: row.Tokens, Note: unquote(string(row.note))})
-	}
-	slices.SortFunc(report.Rows, func(a, b Row) int { return slices.CompareFunc(a.Names, b.Names, strings.Compare) })
-	if damaged.lines > 0 {
-		report.Warnings = append(report.Warnings,
-			fmt.Sprintf("damaged lines were skipped: %d, the first at %s:%d", damaged.lines, files[damaged.first.file].Name, damaged.first.line))
-	}
-	return report, nil
-}
+// maxListed bounds a list in a message.
+const maxListed = 20
 
-// damage counts the lines that can't be read.
-type damage struct {
-	lines int64
-	first position
-}
-
-func (d *damage) add(other damage) {
-	isEarlier := cmp.Or(other.first.file-d.first.file, other.first.line-d.first.line) < 0
-	if other.lines > 0 && (d.lines == 0 || isEarlier) {
-		d.first = other.first
+func shortList(items []string) string {
+	if len(items) > maxListed {
+		return fmt.Sprintf("%s and %d more", strings.Join(items[:maxListed], ", "), len(items)-maxListed)
 	}
-	d.lines += other.lines
+	return strings.Join(items, ", ")
 }
