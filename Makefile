@@ -488,7 +488,10 @@ release: $(TOOLS)/cyclonedx-gomod ## [release] Make archives, Debian packages, b
 deb: ## [install] Make a Debian package in bin/release.
 	$(RUN_RELEASE) -deb
 
-RUN_RELEASE = $(GO) -C deploy/release run . -root "$(CURDIR)" -out "$(abspath $(RELEASE))" -version "$(VERSION)" -commit "$(COMMIT)" -epoch "$(EPOCH)"
+# A package must not carry the number of another release than its source's.
+CHECK_VERSION = $(if $(filter $(LATEST_RELEASE) $(LATEST_RELEASE)+% $(LATEST_RELEASE)-%,$(VERSION)),,$(error VERSION=$(VERSION): this source is \
+  $(LATEST_RELEASE). To make a new release, first commit its number as latestRelease in cmd/kvca/version.go))
+RUN_RELEASE = $(CHECK_VERSION)$(GO) -C deploy/release run . -root "$(CURDIR)" -out "$(abspath $(RELEASE))" -version "$(VERSION)" -commit "$(COMMIT)" -epoch "$(EPOCH)"
 
 $(TOOLS)/cyclonedx-gomod:
 	GOBIN=$(TOOLS) $(GO) install $(CYCLONEDX)

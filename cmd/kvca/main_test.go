@@ -5,7 +5,6 @@ import (
 	"context"
 	"io"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -98,13 +97,6 @@ func TestCompletionOffersFlags(t *testing.T) {
 	out, _, _ := kvca(t, "", os.Args[1:]...)
 	if out != "--drain-delay\n--drain-timeout\n" {
 		t.Errorf("got %q", out)
-	}
-}
-
-func TestVersionBeginsWithTheChangelogsLatestRelease(t *testing.T) {
-	release := regexp.MustCompile(`(?m)^## (\d\S+)`).FindStringSubmatch(readPage(t, repository+"CHANGELOG.md"))[1]
-	if got := buildInfo().Version; !strings.HasPrefix(got, release+"+") {
-		t.Errorf("the version is %s, and the changelog's latest release %s: correct latestRelease", got, release)
 	}
 }
 
