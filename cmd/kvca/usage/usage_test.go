@@ -442,3 +442,11 @@ func TestShortcutsAgreeWithTheStandardLibrary(t *testing.T) {
 		}
 	})
 }
+
+func TestLineBehindATornOneTakesNoneOfItsFields(t *testing.T) {
+	torn, _, _ := strings.Cut(logged(t, accesslog.Text, answered("acme", 1, 0, 1)), "status=")
+	got := sum(t, byTenant, torn+logged(t, accesslog.Text, answered("", 100, 60, 17)))
+	if want := []Row{{Names: []string{""}, Tokens: tokensOf(1)}}; !reflect.DeepEqual(got.Rows, want) {
+		t.Errorf("%+v", got)
+	}
+}
