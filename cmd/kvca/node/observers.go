@@ -71,6 +71,9 @@ func (n *Node) applyAccessLog(c accesslog.Config) error {
 	c.MaxBytes = accesslog.DefaultConfig().MaxBytes
 	c.Output = n.settings.Telemetry.AccessLog.Output
 	c.Node = n.settings.Proxy.Node
+	if n.peers != nil {
+		c.ClusterSize = n.peers.Loads().NodeCount
+	}
 	c.Logger = n.log
 	c.Registerer = n.metrics
 	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)

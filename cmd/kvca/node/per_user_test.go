@@ -188,12 +188,12 @@ func TestPersonsShareTheQueueAcrossNodesWhateverNamesTheySend(t *testing.T) {
 	}
 }
 
-func TestAccessLogHasTheKeysNote(t *testing.T) {
+func TestAccessLogHasTheKeysNoteAndTheClustersSize(t *testing.T) {
 	log := filepath.Join(t.TempDir(), "access.log")
 	inTeamCluster(t, "class: 5", "access_log: "+log+"\n", func(t *testing.T, c *teamCluster) {
 		wantFailures(t, "ann", c.begin("ann", 1, sender{"client", []string{"Authorization", keyOf("ann")}})(), 0, "", "")
 		time.Sleep(time.Second)
-		if text, err := os.ReadFile(log); !strings.Contains(string(text), `"key_note":"Ann"`) {
+		if text, err := os.ReadFile(log); !strings.Contains(string(text), `"key_note":"Ann"`) || !strings.Contains(string(text), `"cluster_size":3,`) {
 			t.Errorf("the log has %s, error %v", text, err)
 		}
 	})

@@ -12,7 +12,7 @@ import (
 // coverage knows which nodes and days the logs have, and finds what they lack. There are three kinds of evidence:
 //
 //   - A node numbers its requests, so a missing number is a missing request.
-//   - A line names the node that owns its backend, so a node can be known although its own log is missing.
+//   - A line has the size of the cluster, so a day with the lines of fewer nodes may lack a node's log.
 //   - A day without any line is suspect, unless the numbers show that the nodes were idle. This also works for logs of 0.13.0.
 type coverage struct {
 	Options
@@ -30,18 +30,11 @@ type node struct {
 	index uint32
 	// requests counts the billed ones.
 	requests int64
-	// days has the days of the period on which the node appears, and how it appears.
-	days map[day]presence
+	// days has the days of the period on which the node has lines, each with the largest cluster that those lines report.
+	days map[day]int64
 	// runs has the numbers that were read, by the start time of the node's process. They are sorted, and no two spans touch.
 	runs map[int64][]span
 }
-
-type presence uint8
-
-const (
-	hasLines presence = 1 << iota
-	isOwner
-)
 
 // span is a range of sequence numbers without a gap.
 type span struct{ first, last mark }
@@ -60,10 +53,10 @@ func (c *coverage) add(r *request) (*node, error) {
 			c.spans += len(after) - len(before)
 		}
 	}
-	if r.isInPeriod {
-		c.addDay(n, r.day, hasLines)
-		if len(r.owner) > 0 && len(r.node) > 0 {
-			c.addDay(c.nodeNamed(r.owner), r.day, isOwner)
+	if size, isKnown := n.days[r.day]; r.isInPeriod && (!isKnown || r.clusterSize > size) {
+		n.days[r.day] = r.clusterSize
+		if !isKnown {
+			c.nodeDays++
 		}
 	}
 	if len(c.list)+c.nodeDays > c.limits.nodeDays {
@@ -75,21 +68,11 @@ func (c *coverage) add(r *request) (*node, error) {
 func (c *coverage) nodeNamed(name []byte) *node {
 	n := c.byName[string(name)]
 	if n == nil {
-		n = &node{name: string(name), index: uint32(len(c.list)), days: make(map[day]presence), runs: make(map[int64][]span)}
+		n = &node{name: string(name), index: uint32(len(c.list)), days: make(map[day]int64), runs: make(map[int64][]span)}
 		c.byName[n.name] = n
 		c.list = append(c.list, n)
 	}
 	return n
-}
-
-func (c *coverage) addDay(n *node, d day, how presence) {
-	known := n.days[d]
-	if known == 0 {
-		c.nodeDays++
-	}
-	if known&how == 0 {
-		n.days[d] = known | how
-	}
 }
 
 // withMark adds a number to sorted spans. It changes them in place if their count stays the same.
@@ -109,30 +92,25 @@ func withMark(spans []span, m mark) []span {
 	return spans
 }
 
-// daysWith returns the sorted days on which the node appears in that way.
-func (n *node) daysWith(how presence) []day {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(n.days)), func(d day) bool { return n.days[d]&how == 0 })
-}
-
 // describe returns a sentence for each node that has lines in the period, and the warnings about gaps.
 func (c *coverage) describe() (read, warnings []string) {
-	all := make(map[day]bool)
+	clusterSizes := make(map[day]int64) // for all days with lines
 	for _, name := range slices.Sorted(maps.Keys(c.byName)) {
 		n := c.byName[name]
-		days := n.daysWith(hasLines)
+		days := slices.Sorted(maps.Keys(n.days))
 		for _, d := range days {
-			all[d] = true
+			clusterSizes[d] = max(clusterSizes[d], n.days[d])
 		}
 		if len(days) > 0 {
 			read = append(read, fmt.Sprintf("%s: %s on %s", n.title(), requestCount(n.requests), strings.Join(dayRanges(days), ", ")))
 		}
-		warnings = slices.Concat(warnings, c.missingRequests(n), c.missingLog(n))
+		warnings = append(warnings, c.missingRequests(n)...)
 	}
 	if c.spans > c.limits.spans {
 		warnings = append(warnings, fmt.Sprintf("the nodes' sequence numbers have more than %d gaps, which are not listed: "+
 			"the logs are sampled by --access-log-ratio, filtered or shuffled", c.limits.spans))
 	}
-	return read, append(warnings, c.emptyDays(all)...)
+	return read, slices.Concat(warnings, c.missingNodes(clusterSizes), c.emptyDays(slices.Sorted(maps.Keys(clusterSizes))))
 }
 
 func (n *node) title() string {
@@ -170,22 +148,32 @@ func (c *coverage) missingRequests(n *node) []string {
 		requestCount(missing), n.title(), format(slices.Min(times)), format(slices.Max(times)))}
 }
 
-// missingLog warns of the days on which other nodes name a node that has no line.
-func (c *coverage) missingLog(n *node) []string {
-	complete, unnamed := c.completeDays(n), c.byName[""]
-	days := slices.DeleteFunc(n.daysWith(isOwner), func(d day) bool {
-		mayBeUnnamed := unnamed != nil && unnamed.days[d] != 0
-		return mayBeUnnamed || n.days[d]&hasLines != 0 || complete.contain(d)
-	})
-	if len(days) == 0 {
+// missingNodes warns of the days on which the cluster had more nodes than the files account for. It can't judge a day with lines of
+// unnamed nodes, since their number is unknown.
+func (c *coverage) missingNodes(clusterSizes map[day]int64) []string {
+	lacking := maps.Clone(clusterSizes)
+	for _, n := range c.list {
+		complete := c.completeDays(n)
+		for d := range lacking {
+			switch _, hasLines := n.days[d]; {
+			case hasLines && n.name == "":
+				lacking[d] = 0
+			case hasLines || complete.contain(d):
+				lacking[d]--
+			}
+		}
+	}
+	maps.DeleteFunc(lacking, func(_ day, nodes int64) bool { return nodes <= 0 })
+	if len(lacking) == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("%s was in the cluster on %s, but the files have none of its lines from then: add its log, unless it was idle", n.title(), shortList(dayRanges(days)))}
+	return []string{fmt.Sprintf("the files lack up to %d of the cluster's nodes on %s: add the logs of all nodes, unless the missing ones were idle",
+		slices.Max(slices.Collect(maps.Values(lacking))), shortList(dayRanges(slices.Sorted(maps.Keys(lacking)))))}
 }
 
-// emptyDays warns of the past days of the period that have no line. Without a bound, the period ends where the lines do.
-func (c *coverage) emptyDays(withLines map[day]bool) []string {
-	days := slices.Sorted(maps.Keys(withLines))
+// emptyDays warns of the past days of the period that are not among the sorted days with lines. Without a bound,
+// the period ends where the lines do.
+func (c *coverage) emptyDays(days []day) []string {
 	if len(days) == 0 {
 		return []string{"the files have no line in that time"}
 	}
@@ -199,7 +187,7 @@ func (c *coverage) emptyDays(withLines map[day]bool) []string {
 	complete := c.completeDays(c.list...)
 	var empty []day
 	for d := first; d <= last; d++ {
-		if !withLines[d] && !complete.contain(d) {
+		if _, hasLines := slices.BinarySearch(days, d); !hasLines && !complete.contain(d) {
 			empty = append(empty, d)
 		}
 	}

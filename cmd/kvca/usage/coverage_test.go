@@ -13,20 +13,20 @@ import (
 func january(day int) time.Time { return time.Date(2030, 1, day, 0, 0, 0, 0, time.UTC) }
 
 // dailyLines returns a node's line for noon of each of the days, numbered from first. The node has started on the first of January.
-func dailyLines(node, owner string, first int, days ...int) (log string) {
+func dailyLines(node string, clusterSize, first int, days ...int) (log string) {
 	for i, day := range days {
 		log += fmt.Sprintf("time=2030-01-%02dT12:00:00.000Z kept=sample", day)
 		if node != "" {
-			log += fmt.Sprintf(" node=%s node_started=%d seq=%d", node, january(1).UnixMilli(), first+i)
+			log += fmt.Sprintf(" node=%s node_started=%d seq=%d cluster_size=%d", node, january(1).UnixMilli(), first+i, clusterSize)
 		}
-		log += fmt.Sprintf(" request_id=%s status=200 prompt_tokens=1 owner=%s\n", node, owner)
+		log += fmt.Sprintf(" request_id=%s status=200 prompt_tokens=1\n", node)
 	}
 	return log
 }
 
 func TestReportListsNodesAndDays(t *testing.T) {
-	first := dailyLines("gw-1", "gw-1", 1, 1, 2, 3, 5)
-	got := sum(t, byTenant, dailyLines("gw-2", "gw-1", 1, 4), first, first, dailyLines("", "gw-1", 0, 1, 2)).Read
+	first := dailyLines("gw-1", 1, 1, 1, 2, 3, 5)
+	got := sum(t, byTenant, dailyLines("gw-2", 1, 1, 4), first, first, dailyLines("", 1, 0, 1, 2)).Read
 	want := []string{
 		"nodes of 0.13.0 or older, which do not log their names: 2 requests on 2030-01-01 to 2030-01-02",
 		"node gw-1: 4 requests on 2030-01-01 to 2030-01-03, 2030-01-05",
@@ -38,7 +38,7 @@ func TestReportListsNodesAndDays(t *testing.T) {
 }
 
 func TestGapsAreWarnedOfAndIdleDaysAreNot(t *testing.T) {
-	alone := func(first int, days ...int) string { return dailyLines("gw-1", "gw-1", first, days...) }
+	alone := func(first int, days ...int) string { return dailyLines("gw-1", 1, first, days...) }
 	restarted := strings.NewReplacer(fmt.Sprint(january(1).UnixMilli()), fmt.Sprint(january(2).UnixMilli())).Replace
 	for name, c := range map[string]struct {
 		log          string
@@ -53,11 +53,12 @@ func TestGapsAreWarnedOfAndIdleDaysAreNot(t *testing.T) {
 		"a missing start":            {log: alone(5, 2), since: 2, want: "lack 4 requests"},
 		"a restart":                  {log: alone(1, 1) + restarted(alone(1, 2))},
 		"a gap after a restart":      {log: alone(1, 1) + restarted(alone(2, 2)), want: "lack 1 request of"},
-		"a missing node":             {log: dailyLines("gw-1", "gw-2", 1, 1, 2), want: "node gw-2 was in the cluster on 2030-01-01 to 2030-01-02,"},
-		"a node's missing end":       {log: dailyLines("gw-1", "gw-2", 1, 1, 2) + dailyLines("gw-2", "gw-2", 1, 1), want: "node gw-2 was in the cluster on 2030-01-02,"},
-		"an idle node":               {log: dailyLines("gw-1", "gw-2", 1, 1, 2, 3) + dailyLines("gw-2", "gw-2", 1, 1, 3)},
-		"a node of 0.13.0":           {log: dailyLines("gw-1", "gw-2", 1, 1) + dailyLines("", "gw-1", 0, 1)},
-		"missing days of 0.13.0":     {log: dailyLines("", "gw-1", 0, 1, 4), want: "no line on 2030-01-02 to 2030-01-03:"},
+		"a missing node":             {log: dailyLines("gw-1", 2, 1, 1, 2), want: "lack up to 1 of the cluster's nodes on 2030-01-01 to 2030-01-02:"},
+		"a node's missing end":       {log: dailyLines("gw-1", 2, 1, 1, 2) + dailyLines("gw-2", 2, 1, 1), want: "nodes on 2030-01-02:"},
+		"a node that joins":          {log: alone(1, 1, 2) + dailyLines("gw-1", 3, 3, 2), want: "lack up to 2 of the cluster's nodes on 2030-01-02:"},
+		"an idle node":               {log: dailyLines("gw-1", 2, 1, 1, 2, 3) + dailyLines("gw-2", 2, 1, 1, 3)},
+		"a node of 0.13.0":           {log: dailyLines("gw-1", 3, 1, 1) + dailyLines("", 1, 0, 1)},
+		"missing days of 0.13.0":     {log: dailyLines("", 1, 0, 1, 4), want: "no line on 2030-01-02 to 2030-01-03:"},
 		"missing ends of the period": {log: alone(1, 2, 3), since: 1, until: 6, want: "no line on 2030-01-01, 2030-01-04 to 2030-01-05:"},
 		"days that are not over":     {log: alone(1, 19), until: 31},
 		"another period":             {log: alone(1, 1), since: 2, want: "no line in that time"},
@@ -80,7 +81,7 @@ func TestTooManyGapsGiveOneWarningAndTheWholeSum(t *testing.T) {
 	bounds.spans = 2
 	var log string
 	for i := range 5 {
-		log += dailyLines("gw-1", "gw-1", 2*i+1, 1)
+		log += dailyLines("gw-1", 1, 2*i+1, 1)
 	}
 	got, err := sumWithin(bounds, filesOf(log), byTenant)
 	if err != nil || got.Rows[0].Requests != 5 || len(got.Warnings) != 1 || !strings.Contains(got.Warnings[0], "more than 2 gaps") {

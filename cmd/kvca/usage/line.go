@@ -13,7 +13,7 @@ import (
 // line has the fields of one log line that a bill needs, without quotes and escapes. A missing field is nil.
 type line struct {
 	time, kept, requestID, status, end    []byte
-	node, nodeStarted, seq, owner         []byte
+	node, nodeStarted, seq, clusterSize   []byte
 	tenant, model, key, keyNote, user     []byte
 	duration, firstByte, gateway          []byte
 	prompt, cached, output                []byte
@@ -42,8 +42,8 @@ func (l *line) field(name []byte) *[]byte {
 		return &l.nodeStarted
 	case "seq":
 		return &l.seq
-	case "owner":
-		return &l.owner
+	case "cluster_size":
+		return &l.clusterSize
 	case "tenant":
 		return &l.tenant
 	case "model":

@@ -15,11 +15,10 @@ import (
 type request struct {
 	millis int64 // when it arrived, in Unix milliseconds
 	day    day
-	// node is empty in the logs of 0.13.0 and older, and nodeStarted and seq are 0 there.
-	node             []byte
-	nodeStarted, seq int64
-	owner            []byte
-	isInPeriod       bool
+	// node is empty in the logs of 0.13.0 and older, and the three numbers are 0 there.
+	node                          []byte
+	nodeStarted, seq, clusterSize int64
+	isInPeriod                    bool
 
 	// row is the key of the request's row. It is nil if the request is not billed, and the fields below are then unset.
 	row         []byte
@@ -89,7 +88,7 @@ func (d *decoder) decode() (r request, ok bool) {
 	d.isValid = at.UnmarshalText(l.time) == nil && at.Unix() >= 0 && (hasTokens || l.status != nil)
 	r = request{
 		millis: at.UnixMilli(), day: dayOf(at, d.Zone), isInPeriod: d.includes(at),
-		node: d.name(l.node), nodeStarted: d.integer(l.nodeStarted, maxSeq), seq: d.integer(l.seq, maxSeq), owner: d.name(l.owner),
+		node: d.name(l.node), nodeStarted: d.integer(l.nodeStarted, maxSeq), seq: d.integer(l.seq, maxSeq), clusterSize: d.integer(l.clusterSize, maxCount),
 	}
 	if hasTokens && r.isInPeriod {
 		r.charge = d.charge()

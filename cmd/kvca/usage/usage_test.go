@@ -327,7 +327,7 @@ func TestWholeLineWinsOverItsTruncatedCopy(t *testing.T) {
 }
 
 func TestSequenceNumbersTellEqualRequestsApart(t *testing.T) {
-	if got := sum(t, byTenant, loggedBy(t, "gw-1", accesslog.JSON, slices.Repeat(requests(1), 3)...)); got.Rows[0].Tokens != tokensOf(3) {
+	if got := sum(t, byTenant, loggedBy(t, "gw-1", accesslog.JSON, slices.Repeat(requests(1), 3)...)); got.Rows[0].Tokens != tokensOf(3) || got.Warnings != nil {
 		t.Errorf("%+v", got)
 	}
 }
@@ -363,10 +363,10 @@ func TestLimitsHoldForAllWorkersTogether(t *testing.T) {
 	}
 	log := loggedBy(t, "gw-1", accesslog.JSON, records...)
 	for want, bounds := range map[string]limits{
-		"<nil>":                {rows: 5000, lines: 5000, nodeDays: 4},
-		"more than 4999 rows":  {rows: 4999, lines: 5000, nodeDays: 4},
-		"more than 4999 lines": {rows: 5000, lines: 4999, nodeDays: 4},
-		"more than 3 nodes":    {rows: 5000, lines: 5000, nodeDays: 3},
+		"<nil>":                {rows: 5000, lines: 5000, nodeDays: 2},
+		"more than 4999 rows":  {rows: 4999, lines: 5000, nodeDays: 2},
+		"more than 4999 lines": {rows: 5000, lines: 4999, nodeDays: 2},
+		"more than 1 nodes":    {rows: 5000, lines: 5000, nodeDays: 1},
 	} {
 		if _, err := sumWithin(bounds, filesOf(log), byTenant); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("got %v, want %s", err, want)

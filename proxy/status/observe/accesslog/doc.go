@@ -5,7 +5,8 @@
 // Of requests that are refused on their headers alone, such as for an invalid key, ten a second count as errors and the
 // rest are sampled. To count requests, weight the lines with kept=sample by one over the ratio.
 //
-// Each line has the node's name, its start time and the request's sequence number. kvca usage finds gaps in a log by them.
+// Each line has the node's name, its start time, the request's sequence number and the size of the cluster. kvca usage finds missing
+// lines and missing nodes by them.
 //
 // Ended formats the line and appends it to a buffer of at most Config.MaxBytes. If it does not fit,
 // it is dropped and counted, so a stalled disk never delays a request. One goroutine, owned by the

@@ -33,6 +33,9 @@ func (l *Log) format(b []byte, r *observe.Record, kept string, seq int64) []byte
 		e.number("node_started", l.sequence.started)
 		e.number("seq", seq)
 	}
+	if l.cfg.ClusterSize != nil {
+		e.number("cluster_size", int64(l.cfg.ClusterSize()))
+	}
 	e.text("request_id", r.ID)
 	e.text("trace_id", r.Trace)
 	e.client("client", l.client, r)

@@ -201,6 +201,8 @@ type Config struct {
 	Path string
 	// Node is the node's name. If it is set, each line has the name and the request's sequence number.
 	Node string
+	// ClusterSize returns the number of live nodes, for each line. It must not block. It is nil for a node without a cluster.
+	ClusterSize func() int
 	// Format is "json" or "text". Default "json".
 	Format string
 	// Ratio is the share of requests without error that get a line, 0 to 1. A line
