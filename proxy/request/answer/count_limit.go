@@ -5,11 +5,13 @@ import (
 	"errors"
 	"slices"
 	"strconv"
+	"strings"
 
+	"kvca/internal/jsonwalk"
 	"kvca/proxy/backend/bodyfilter"
 )
 
-// maxLimitedBytes bounds the non-streaming response, or the line of a stream, that a CountLimit holds.
+// maxLimitedBytes bounds the non-streaming response, or the event of a stream, that a CountLimit holds.
 const maxLimitedBytes = 64 << 20
 
 // leadingSpace is what may stand before a JSON value, including a byte order mark.
@@ -20,12 +22,17 @@ var errTooLongToLimit = errors.New("the response is too long to check its counts
 // CountLimit lowers the cached tokens that a response reports to those that the client's own prompts explain. Without it, an engine
 // that ignores cache salts tells a tenant how much of a text another tenant has sent, exact to the token.
 //
+// Say an engine reports 900 of 1,000 tokens as cached, and the client's own prompts explain 100. The client gets 100 cached and 900
+// computed tokens, and 0 for the cost and the prefill time. A response whose count is within the limit passes unchanged.
+//
 // It changes only what the client gets. The Scanner, and so the router and the access log, see the engine's own counts.
 type CountLimit struct {
 	explained func(promptTokens int64) int64
-	limit     int64 // from the latest count of the prompt; a later event may have the cached tokens alone
-	held      []byte
-	isNoJSON  bool // the response is audio or another format without counts
+	// These tokens are from the latest events that had them, since a later event may have only some of the counts.
+	prompt, limit, shown int64
+	hasLowered           bool // all further reports are rewritten too
+	held                 []byte
+	isNoJSON             bool // the response is audio or another format without counts
 }
 
 // NewCountLimit takes a function that returns how many tokens of a prompt may be shown as cached.
@@ -33,7 +40,7 @@ func NewCountLimit(explained func(promptTokens int64) int64) *CountLimit {
 	return &CountLimit{explained: explained}
 }
 
-// Take replaces a.Take. It holds back each line of a stream until its end, and a non-streaming response until it is complete. A longer one
+// Take replaces a.Take. It holds back each event of a stream until its end, and a non-streaming response until it is complete. A longer one
 // than 64 MiB breaks the response. The result may have another length than the engine's bytes.
 func (l *CountLimit) Take(a *Reader) []byte {
 	piece := a.Take()
@@ -55,57 +62,34 @@ func (l *CountLimit) Take(a *Reader) []byte {
 		if end := bytes.LastIndexAny(piece, "\r\n"); end >= 0 {
 			ready = len(l.held) + end + 1
 		}
+		if a.dataGoesOn { // the event's JSON goes on in a further line
+			taken := int(a.scanned-a.dataStart) - a.withheldBytes()
+			ready = min(ready, max(len(l.held)+len(piece)-taken, 0))
+		}
 	}
 	if len(l.held) > 0 || ready < len(piece) {
 		l.held = append(l.held, piece...)
 		piece, l.held = l.held[:ready], l.held[ready:]
 	}
-	return l.lower(piece, a.Events)
+	return l.lower(piece, &a.Scanner)
 }
 
-// lower returns whole lines of a stream, or a whole response, with lowered counts.
-func (l *CountLimit) lower(text []byte, isStream bool) []byte {
-	if !bytes.Contains(text, []byte("cache")) { // each count has that word in its name
+// lower returns whole events of a stream, or a whole response, with lowered counts.
+func (l *CountLimit) lower(text []byte, w *Scanner) []byte {
+	mayHaveCount := bytes.Contains(text, []byte("cache")) || l.hasLowered && bytes.Contains(text, []byte("usage"))
+	if !mayHaveCount {
 		return text
 	}
 	e := countEditor{CountLimit: l, Draft: bodyfilter.Draft{Text: bodyfilter.Text{Data: text}}}
-	for rest := text; len(rest) > 0; {
-		value := rest
-		if end := bytes.IndexAny(rest, "\r\n"); isStream && end >= 0 {
-			value = rest[:end+1]
-		}
-		rest = rest[len(value):]
-		value = bytes.TrimPrefix(bytes.TrimLeft(value, leadingSpace), []byte("data:"))
-		e.visit(bytes.TrimLeft(value, leadingSpace))
+	if w.Events {
+		e.visitEvents(w)
+	} else {
+		e.visit(bytes.TrimLeft(text, leadingSpace), false)
 	}
+	e.Data = text
 	e.Write()
 	return e.Data
 }
-
-// countHolders are the fields below which engines report their own counts. Other fields may repeat what the client has sent.
-var countHolders = []string{"usage", "timings", "prompt_progress", "meta_info", "choices", "message", "response", "__verbose"}
-
-// countForm is one way in which an object reports cached tokens.
-type countForm struct {
-	// cached is the count's field. It stands in the object, or else in its field details.
-	details, cached string
-	// prompt counts the whole prompt. Where there is none, the prompt is the sum of cached, computed and written.
-	prompt, computed, written string
-}
-
-var countForms = []countForm{
-	{details: "prompt_tokens_details", cached: "cached_tokens", prompt: "prompt_tokens"},
-	{details: "input_tokens_details", cached: "cached_tokens", prompt: "input_tokens"},
-	{cached: "cached_tokens", prompt: "prompt_tokens"}, // SGLang, Kimi
-	{cached: "cache_read_input_tokens", prompt: "prompt_tokens", computed: "input_tokens", written: "cache_creation_input_tokens"},
-	{cached: "prompt_cache_hit_tokens", computed: "prompt_cache_miss_tokens"}, // DeepSeek
-	{cached: "prompt_eval_cached_count", prompt: "prompt_eval_count"},         // Ollama
-	{cached: "cache_n", computed: "prompt_n"},                                 // llama.cpp's timings
-	{cached: "cache", prompt: "total"},                                        // llama.cpp's progress
-}
-
-// progressStep is the precision of llama.cpp's progress reports for a limited client. The exact progress begins at the cached tokens.
-const progressStep = 1024
 
 // countEditor collects the edits of one text.
 type countEditor struct {
@@ -113,78 +97,197 @@ type countEditor struct {
 	bodyfilter.Draft
 }
 
-// fieldValues has the values of one object's fields, as parts of the editor's text.
-type fieldValues map[string][]byte
+// anyValue makes a walker find only the end of a JSON value.
+var anyValue = new(shape)
 
-// readFields returns no fields for a value that is no object.
-func readFields(object []byte) fieldValues {
-	values := make(fieldValues)
-	_ = bodyfilter.Text{Data: object}.EachMember(func(name string, value []byte) { values[name] = value })
-	return values
-}
-
-func (v fieldValues) count(name string) (n int64, ok bool) {
-	number, err := strconv.ParseFloat(string(v[name]), 64)
-	return int64(number), name != "" && err == nil
-}
-
-// visit lowers the counts in a JSON value and in its countHolders.
-func (e *countEditor) visit(value []byte) {
-	if len(value) > 0 && value[0] == '[' {
-		bodyfilter.EachElement(value, func(element []byte) bool {
-			e.visit(element)
-			return true
-		})
-		return
-	}
-	values := readFields(value)
-	for i := range countForms {
-		e.lowerCount(values, &countForms[i])
-	}
-	for name, inner := range values {
-		if slices.Contains(countHolders, name) {
-			e.visit(inner)
+// visitEvents visits the JSON of each event, which ends where the Scanner ends it. That JSON may span several data lines, so the editor
+// reads a copy of the text in which everything but the data is white space. All values keep their offsets.
+func (e *countEditor) visitEvents(w *Scanner) {
+	text := e.Data
+	e.Data = bytes.Repeat([]byte(" "), len(text))
+	var walker jsonwalk.Walker
+	walker.Reset(anyValue)
+	for start, end := 0, 0; end < len(text); {
+		line, length := firstLine(text[end:])
+		data, isData := w.dataOf(bytes.TrimLeft(line, leadingSpace))
+		if isData || bytes.HasPrefix(data, []byte("{")) { // a server may declare events, and send plain JSON
+			copy(e.Data[end+len(line)-len(data):], data)
+			walker.Feed(data, func(jsonwalk.Value) {})
+		}
+		end += length
+		if w.jsonLines || len(line) == 0 || walker.IsWhole() || walker.IsMalformed() {
+			e.visit(bytes.TrimLeft(e.Data[start:end], leadingSpace), false)
+			walker.Reset(anyValue)
+			start = end
 		}
 	}
 }
 
-// lowerCount lowers one form of count, and corrects the figures from which a client could work it out. It writes them in the
-// same way whether or not the count was too high.
-func (e *countEditor) lowerCount(values fieldValues, form *countForm) {
-	holder := values
-	if form.details != "" {
-		holder = readFields(values[form.details])
-	}
-	cached, ok := holder.count(form.cached)
-	if !ok {
-		return
-	}
-	computed, hasComputed := values.count(form.computed)
-	prompt, hasPrompt := values.count(form.prompt)
-	if written, _ := values.count(form.written); hasComputed && !hasPrompt {
-		prompt = cached + computed + written
-	}
-	if prompt > 0 {
-		e.limit = e.explained(prompt)
-	}
-	shown := min(cached, e.limit)
-	e.set(holder[form.cached], float64(shown))
-	if hasComputed && !(hasPrompt && computed == prompt) { // beside prompt_tokens, input_tokens may be the whole prompt too
-		computed += cached - shown
-		e.set(values[form.computed], float64(computed))
-	}
-	if took, err := strconv.ParseFloat(string(values["prompt_ms"]), 64); err == nil && took > 0 && computed > 0 {
-		e.set(values["prompt_per_token_ms"], took/float64(computed))
-		e.set(values["prompt_per_second"], 1000*float64(computed)/took)
-	}
-	if processed, ok := values.count("processed"); ok && processed < prompt {
-		e.set(values["processed"], float64(max(shown, processed/progressStep*progressStep)))
+// firstLine returns a text's first line, and its length including the LF, CR or CRLF.
+func firstLine(text []byte) (line []byte, length int) {
+	switch end := bytes.IndexAny(text, "\r\n"); {
+	case end < 0:
+		return text, len(text)
+	case bytes.HasPrefix(text[end:], []byte("\r\n")):
+		return text[:end], end + 2
+	default:
+		return text[:end], end + 1
 	}
 }
 
-// set replaces a value of the text, if it is there.
-func (e *countEditor) set(value []byte, number float64) {
-	if value != nil {
-		e.Replace(e.SpanOf(value), strconv.AppendFloat(nil, number, 'f', -1, 64))
+// A report is an object in which an engine gives its own counts. Other parts of a response may repeat what the client has sent.
+var (
+	// reportFields are the fields whose value is a report.
+	reportFields = []string{"usage", "timings", "prompt_progress", "meta_info"}
+	// reportHolders are the fields below which further reports stand.
+	reportHolders = []string{"choices", "message", "response", "__verbose"}
+	// inlineCounts make the object that has them a report. Ollama has its counts beside the message.
+	inlineCounts = []string{"prompt_eval_cached_count", "cached_tokens"}
+)
+
+// visit lowers the counts of all reports in a JSON value.
+func (e *countEditor) visit(value []byte, isReport bool) {
+	eachField(value, func(name string, inner []byte) {
+		switch {
+		case name == "", slices.Contains(reportHolders, name):
+			e.visit(inner, false)
+		case slices.Contains(reportFields, name):
+			e.visit(inner, true)
+		case slices.Contains(inlineCounts, name):
+			isReport = true
+		}
+	})
+	if !isReport {
+		return
+	}
+	counts := readCacheCounts(value)
+	if counts.prompt > 0 {
+		e.prompt = counts.prompt
+		e.limit = e.explained(counts.prompt)
+	}
+	if counts.cached >= 0 {
+		e.shown = min(counts.cached, e.limit)
+		e.hasLowered = e.hasLowered || counts.cached > e.limit
+	}
+	if e.hasLowered {
+		e.rewrite(value)
+	}
+}
+
+// progressStep is the precision of llama.cpp's progress in a rewritten report. The exact progress begins at the cached tokens.
+const progressStep = 1024
+
+// rewrite makes a report show only the cached tokens that the client may know of. Any number of an unknown meaning becomes 0, since
+// a cost, a time or a part of the prompt would reveal the real count. The fields stay, because typed clients require some of them.
+func (e *countEditor) rewrite(report []byte) {
+	eachNumber(report, false, func(n reportNumber) {
+		var shown int64
+		switch {
+		case isCachedCount(n.name):
+			shown = min(n.value, e.shown)
+		case n.isNested:
+		case slices.Contains(promptCounts, n.name), slices.Contains(unrelatedNumbers, n.name),
+			n.value == e.prompt && (n.name == "input_tokens" || n.name == "processed"):
+			return
+		case slices.Contains(computedCounts, n.name):
+			shown = e.prompt - e.shown
+		case n.name == "processed":
+			shown = max(e.shown, n.value/progressStep*progressStep)
+		}
+		e.Replace(e.SpanOf(n.text), strconv.AppendInt(nil, shown, 10))
+	})
+}
+
+// The numbers of a report, by their meaning.
+var (
+	// promptCounts count the whole prompt.
+	promptCounts = []string{"prompt_tokens", "prompt_eval_count", "total"}
+	// computedCounts count the tokens that were not cached. input_tokens does so only in Anthropic's API.
+	computedCounts = []string{"input_tokens", "prompt_n", "prompt_cache_miss_tokens"}
+	// unrelatedNumbers are the same with and without a cache hit.
+	unrelatedNumbers = []string{"total_tokens", "eval_count", "eval_duration", "index", "created"}
+	// outputWords are in the names of the fields that describe the output, which a cache hit does not change either.
+	outputWords = []string{"completion", "output", "predict", "reasoning", "draft", "logprob", "finish"}
+)
+
+// isCachedCount reports whether a number counts the tokens that were read from a cache. Each vendor has its own name for that, such as
+// cached_tokens, num_cached_tokens, cache_read_input_tokens, prompt_cache_hit_tokens or cache_n.
+func isCachedCount(name string) bool {
+	return strings.Contains(name, "cache") && !containsAny(name, "miss", "uncached", "writ", "creat")
+}
+
+func containsAny(name string, words ...string) bool {
+	return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(name, word) })
+}
+
+// cacheCounts is what a report says of a cache hit, in tokens.
+type cacheCounts struct {
+	cached int64 // -1 if the report does not say
+	prompt int64 // 0 if it does not say
+}
+
+func readCacheCounts(report []byte) cacheCounts {
+	c := cacheCounts{cached: -1}
+	var written int64
+	computed, hasOpenAICount := int64(-1), false
+	eachNumber(report, false, func(n reportNumber) {
+		switch {
+		case isCachedCount(n.name):
+			c.cached = max(c.cached, n.value)
+			hasOpenAICount = hasOpenAICount || n.name == "cached_tokens"
+		case n.isNested:
+		case slices.Contains(promptCounts, n.name):
+			c.prompt = n.value
+		case n.name == "cache_creation_input_tokens":
+			written = n.value
+		case slices.Contains(computedCounts, n.name):
+			computed = max(computed, n.value)
+		}
+	})
+	switch {
+	case c.prompt > 0, c.cached < 0, computed < 0:
+	case hasOpenAICount && computed >= c.cached: // input_tokens is the whole prompt
+		c.prompt = computed
+	default:
+		c.prompt = c.cached + computed + written
+	}
+	return c
+}
+
+// reportNumber is a field of a report whose value is a number.
+type reportNumber struct {
+	name     string
+	text     []byte // a part of the editor's text
+	value    int64
+	isNested bool // it stands in an object below the report
+}
+
+// eachNumber visits the numbers of a report at any depth. It skips what describes the output, further reports, and the numbers
+// in a list, which are token IDs or vectors.
+func eachNumber(value []byte, isNested bool, visit func(reportNumber)) {
+	eachField(value, func(name string, inner []byte) {
+		switch {
+		case containsAny(name, outputWords...), slices.Contains(reportHolders, name), slices.Contains(reportFields, name):
+		case inner[0] == '{', inner[0] == '[':
+			eachNumber(inner, true, visit)
+		case name != "" && inner[0] != '"':
+			if n, err := strconv.ParseFloat(string(inner), 64); err == nil {
+				visit(reportNumber{name: name, text: inner, value: int64(n), isNested: isNested})
+			}
+		}
+	})
+}
+
+// eachField visits the fields of an object, or the elements of a list under an empty name. Other values have none.
+func eachField(value []byte, visit func(name string, inner []byte)) {
+	switch {
+	case len(value) == 0:
+	case value[0] == '{':
+		_ = bodyfilter.Text{Data: value}.EachMember(visit) // the client gets a malformed rest as it is
+	case value[0] == '[':
+		bodyfilter.EachElement(value, func(element []byte) bool {
+			visit("", element)
+			return true
+		})
 	}
 }

@@ -186,6 +186,7 @@ func (w *Scanner) bufferLine(b []byte) {
 		b, w.longData = w.dataOf(w.partialLine)
 		w.partialLine = nil
 		if !w.dataGoesOn {
+			w.dataStart = w.lineStart
 			w.beginJSON()
 		}
 	}
