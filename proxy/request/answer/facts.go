@@ -122,7 +122,7 @@ func (w *Scanner) readValue(v jsonwalk.Value) {
 	case objectField:
 		f.isError = f.isError || string(v.Text) == "error"
 	case errorField, responseErrorField:
-		if !isEmpty(v) {
+		if !isEmpty(v) && !hasOnlyEmptyValues(v) {
 			f.isError = f.isError || v.Field == errorField
 			if v.Kind == jsonwalk.Nested {
 				f.errorObject = bytes.Clone(v.Text)
@@ -221,6 +221,18 @@ func isEmpty(v jsonwalk.Value) bool {
 		return string(v.Text) == "null" || string(v.Text) == "false" || string(v.Text) == "0"
 	}
 	return len(v.Text) >= 2 && len(v.Text) < jsonwalk.MaxText && len(bytes.TrimSpace(v.Text[1:len(v.Text)-1])) == 0
+}
+
+// hasOnlyEmptyValues reports whether a value is an object such as {"code": 0, "message": null}: a struct with nothing set.
+func hasOnlyEmptyValues(v jsonwalk.Value) bool {
+	if v.Kind != jsonwalk.Nested || v.Text[0] != '{' {
+		return false
+	}
+	var walker jsonwalk.Walker
+	walker.Reset(valuesShape)
+	areEmpty := true
+	walker.Feed(v.Text, func(inner jsonwalk.Value) { areEmpty = areEmpty && isEmpty(inner) })
+	return areEmpty && walker.IsWhole()
 }
 
 // maxNumber is more tokens than any prompt has, and more nanoseconds than a prefill takes.

@@ -26,7 +26,7 @@ func TestStreamIsReadInAnyValidFormUnderAnyContentType(t *testing.T) {
 		lineEnd := rapid.SampledFrom([]string{"\n", "\r\n", "\r"}).Draw(t, "line end")
 		before := rapid.SampledFrom([]string{"", byteOrderMark}).Draw(t, "mark") +
 			strings.ReplaceAll(rapid.SampledFrom([]string{"", "\n\n", "id: 1\n", "retry: 10\n\n", ": hello\n\n", "data:\n\n"}).Draw(t, "start"), "\n", lineEnd)
-		noError := `"error":` + rapid.SampledFrom([]string{"null", "{}", "{ }", `""`, "[]", "0"}).Draw(t, "error")
+		noError := `"error":` + rapid.SampledFrom([]string{"null", "{}", "{ }", `""`, "[]", "0", `{"message":null}`, `{"code":0,"message":"","details":[]}`}).Draw(t, "error")
 		for range 3 {
 			before += drawEvent(t, `{"model":"m",`+noError+`,"choices":[{"index":0,"delta":{"content":"ab"}}]}`, lineEnd)
 		}

@@ -20,6 +20,7 @@ const (
 	outputTokens
 	cachedTokens
 	inputCachedTokens
+	vendorCachedTokens // Mistral's or DeepSeek's
 	totalTokens
 	cacheReadTokens  // Anthropic's, which its inputTokens leaves out
 	cacheWriteTokens // likewise
@@ -94,6 +95,7 @@ var (
 		at("prompt_tokens_details", object(field("cached_tokens", cachedTokens))),
 		at("input_tokens_details", inputDetails), at("input_token_details", inputDetails), // the latter in the Realtime API
 		field("cache_read_input_tokens", cacheReadTokens), field("cache_creation_input_tokens", cacheWriteTokens),
+		field("num_cached_tokens", vendorCachedTokens), field("prompt_cache_hit_tokens", vendorCachedTokens),
 	}
 	usageMember   = at("usage", &shape{Field: usageField, Measured: true, Members: usageCounts})
 	timingsMember = at("timings", object(
@@ -162,6 +164,8 @@ var (
 	realtimeShape = object(usageMember, at("response", object(usageMember)))
 
 	errorShape = object(field("code", codeField))
+	// valuesShape has all values of an error object.
+	valuesShape = &shape{Members: errorShape.Members, Others: &shape{Field: detailField}}
 	// noticeShape has the members in which proxies and API gateways say how a request has gone.
 	noticeShape = object(
 		measured("message", detailField), measured("msg", detailField), measured("code", detailField), measured("status", detailField),

@@ -1,6 +1,7 @@
 package answer
 
 import (
+	"cmp"
 	"time"
 
 	"kvca/internal/jsonwalk"
@@ -25,9 +26,10 @@ func (u *Usage) add(v Usage) {
 }
 
 // merge takes a later report of the same stream. Its counts hold, since the first event may have
-// an estimate; what it leaves out stays. hadCacheCounts says that u's prompt includes tokens that were read from a cache or written to it.
+// an estimate; what it leaves out or gives as 0 stays.
+// hadCacheCounts says that u's prompt includes tokens that were read from a cache or written to it.
 func (u *Usage) merge(v Usage, hadCacheCounts bool) {
-	u.Completion = max(u.Completion, v.Completion)
+	u.Completion = cmp.Or(v.Completion, u.Completion)
 	switch {
 	case v.Prompt == 0:
 	case v.Cached < 0 && hadCacheCounts: // it may count only what was not cached
@@ -95,7 +97,7 @@ func (c *counts) prompt(style apierror.Style) int64 {
 
 // usage returns what a usage object says.
 func (c *counts) usage(style apierror.Style) Usage {
-	cached := max(c.get(cachedTokens, -1), c.get(inputCachedTokens, -1), c.get(cacheReadTokens, -1))
+	cached := max(c.get(cachedTokens, -1), c.get(inputCachedTokens, -1), c.get(vendorCachedTokens, -1), c.get(cacheReadTokens, -1))
 	u := Usage{Prompt: c.prompt(style), Cached: cached, Completion: c.output(0)}
 	if u.Prompt == 0 && u.Completion == 0 { // a reranker writes nothing, and reports only its total
 		u.Prompt = c.get(totalTokens, 0)
@@ -140,7 +142,7 @@ func (w *Scanner) takeCounts() {
 		return
 	}
 	w.output.counted = w.output.events
-	if w.style == apierror.OpenAI || w.reported == (Usage{}) { // the last one says most
+	if w.reported == (Usage{}) {
 		w.reported = u
 	} else {
 		w.reported.merge(u, w.hadCacheCounts)

@@ -138,6 +138,8 @@ func TestEachTokenCountsOnceWhateverNamesTheUsageHas(t *testing.T) {
 		"both vendors in a message":  {messagesAPI, `"prompt_tokens":1000,"input_tokens":100,"output_tokens":50,` + cache, 800},
 		"both vendors in a response": {responsesAPI, `"input_tokens":1000,"output_tokens":50,` + cache, 800},
 		"Anthropic's in a chat":      {chatAPI, `"input_tokens":100,"output_tokens":50,` + cache, 800},
+		"Mistral's":                  {chatAPI, `"prompt_tokens":1000,"completion_tokens":50,"num_cached_tokens":800`, 800},
+		"DeepSeek's":                 {chatAPI, `"prompt_tokens":1000,"completion_tokens":50,"prompt_cache_hit_tokens":800`, 800},
 		"no count of reads":          {messagesAPI, `"input_tokens":100,"cache_creation_input_tokens":900,"output_tokens":50`, -1},
 		"a null count of reads":      {messagesAPI, `"input_tokens":100,"cache_creation_input_tokens":900,"cache_read_input_tokens":null,"output_tokens":50`, -1},
 		"zeros under the other names": {chatAPI, `"prompt_tokens":1000,"completion_tokens":50,"prompt_tokens_details":{"cached_tokens":800},` +
@@ -158,5 +160,19 @@ func TestTokensWrittenToACacheStayCountedWhenALaterEventOmitsThem(t *testing.T) 
 		`data: {"type":"message_delta","usage":{"input_tokens":100,"output_tokens":50}}` + "\n\n"))
 	if got, _ := w.Usage(); got != (Usage{1000, -1, 50}) {
 		t.Errorf("%+v", got)
+	}
+}
+
+func TestLaterUsageReplacesOnlyTheCountsThatItHas(t *testing.T) {
+	for later, want := range map[string]Usage{
+		`"prompt_tokens":0,"completion_tokens":0,"total_tokens":0`: {700, 512, 3},
+		`"completion_tokens":5`:                     {700, 512, 5},
+		`"prompt_tokens":710,"completion_tokens":2`: {710, 512, 2},
+	} {
+		w := newScannerOf(eventStream, chatAPI)
+		w.Feed([]byte(`data: {"choices":[],` + someUsage + "}\n\n" + `data: {"choices":[],"usage":{` + later + "}}\n\n"))
+		if got, _ := w.Usage(); got != want {
+			t.Errorf("%s: %+v", later, got)
+		}
 	}
 }
