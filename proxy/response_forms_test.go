@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"compress/flate"
 	"compress/gzip"
 	"compress/zlib"
 	"io"
@@ -62,9 +63,10 @@ type compressor interface {
 // compresses sends the parts a second apart in a content coding, whatever the request accepts.
 func compresses(coding, contentType string, parts ...string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Content-Encoding", coding)
+		w.Header().Set("Content-Encoding", strings.TrimPrefix(coding, "raw "))
 		answers(200, contentType, "")(w, r)
-		packed := map[string]compressor{"gzip": gzip.NewWriter(w), "deflate": zlib.NewWriter(w)}[coding]
+		raw, _ := flate.NewWriter(w, flate.DefaultCompression)
+		packed := map[string]compressor{"gzip": gzip.NewWriter(w), "x-gzip": gzip.NewWriter(w), "deflate": zlib.NewWriter(w), "raw deflate": raw}[coding]
 		defer packed.Close()
 		for _, part := range parts {
 			io.WriteString(packed, part)
@@ -77,7 +79,7 @@ func compresses(coding, contentType string, parts ...string) http.HandlerFunc {
 
 func TestCompressedResponseIsDecodedAndBilled(t *testing.T) {
 	const body = `{"choices":[{"text":"x"}],"usage":{"prompt_tokens":700,"completion_tokens":2,"prompt_tokens_details":{"cached_tokens":512}}}`
-	for _, coding := range []string{"gzip", "deflate"} {
+	for _, coding := range []string{"gzip", "x-gzip", "deflate", "raw deflate"} {
 		var last lastRecord
 		atBothDoors(t, coding, func(f *virtualFleet) {
 			e := f.add("a", compresses(coding, "application/json", body))

@@ -1,8 +1,11 @@
 package upstream
 
 import (
+	"bufio"
+	"compress/flate"
 	"compress/gzip"
 	"compress/zlib"
+	"encoding/binary"
 	"io"
 	"net/http"
 	"strings"
@@ -12,8 +15,27 @@ import (
 
 // decoders has the content codings that the standard library can read.
 var decoders = map[string]func(io.Reader) (io.Reader, error){
-	"gzip":    func(r io.Reader) (io.Reader, error) { return gzip.NewReader(r) },
-	"deflate": func(r io.Reader) (io.Reader, error) { return zlib.NewReader(r) },
+	"gzip":    openGzip,
+	"x-gzip":  openGzip,
+	"deflate": openDeflate,
+}
+
+func openGzip(r io.Reader) (io.Reader, error) { return gzip.NewReader(r) }
+
+// openDeflate reads deflate with or without the zlib header that HTTP requires. Some servers leave it out, and clients accept that.
+func openDeflate(r io.Reader) (io.Reader, error) {
+	const method, checkDivisor = 8, 31 // RFC 1950, section 2.2
+	buffered := bufio.NewReader(r)
+	header, err := buffered.Peek(2)
+	switch {
+	case err == io.EOF:
+		return nil, io.ErrUnexpectedEOF
+	case err != nil:
+		return nil, err
+	case header[0]&0x0f == method && binary.BigEndian.Uint16(header)%checkDivisor == 0:
+		return zlib.NewReader(buffered)
+	}
+	return flate.NewReader(buffered), nil
 }
 
 // decompress gives a response the identity coding if its request has asked for that. Some proxies compress regardless, which would
