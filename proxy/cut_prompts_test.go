@@ -1,8 +1,10 @@
 package proxy
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -200,19 +202,28 @@ func TestEmbeddingOfATruncatedInputIsWithheld(t *testing.T) {
 	counts := func(tokens int) http.HandlerFunc { // the vector is longer than what is held back of other embeddings
 		return answersJSON(fmt.Sprintf(`{"data":[{"embedding":[%s0]}],"usage":{"prompt_tokens":%d}}`, strings.Repeat("0.0123456789,", 4096), tokens))
 	}
+	ids := func(count int) []int { return slices.Repeat([]int{15339}, count) }
 	for name, c := range map[string]struct {
-		path, input   string
+		path          string
+		input         any
 		counted, want int
 	}{
-		"truncated to the batch size":    {"/v1/embeddings", long(1, 16_000), 2048, 400},
-		"read whole":                     {"/v1/embeddings", long(1, 16_000), 4000, 200},
-		"exactly the batch size":         {"/v1/embeddings", long(1, 8192), 2048, 200},
-		"words that the model lacks":     {"/v1/embeddings", strings.Repeat(strings.Repeat("กข", 100)+" ", 30), 32, 200},
-		"Ollama's API allows truncation": {"/api/embed", long(1, 16_000), 2048, 200},
+		"truncated to the batch size":     {"/v1/embeddings", long(1, 16_000), 2048, 400},
+		"read whole":                      {"/v1/embeddings", long(1, 16_000), 4000, 200},
+		"exactly the batch size":          {"/v1/embeddings", long(1, 8192), 2048, 200},
+		"words that the model lacks":      {"/v1/embeddings", strings.Repeat(strings.Repeat("กข", 100)+" ", 30), 32, 200},
+		"Korean with few different words": {"/v1/embeddings", strings.Repeat("우리는 학교에서 공부를 합니다 ", 1250), 2048, 400},
+		"token IDs":                       {"/v1/embeddings", ids(2100), 2048, 400},
+		"token IDs read whole":            {"/v1/embeddings", ids(2100), 2100, 200},
+		"uncounted special tokens":        {"/v1/embeddings", ids(2050), 2048, 200},
+		"lists of token IDs":              {"/v1/embeddings", [][]int{ids(3000), ids(10)}, 2058, 400},
+		"lists of token IDs read whole":   {"/v1/embeddings", [][]int{ids(2000), ids(2000)}, 3996, 200},
+		"Ollama's API allows truncation":  {"/api/embed", long(1, 16_000), 2048, 200},
 	} {
 		inVirtualFleet(t, name, func(f *virtualFleet) {
 			f.addConfirmedServer("a", 8192).answer(counts(c.counted))
-			r := f.ask(c.path, fmt.Sprintf(`{"model":"m","input":%q}`, c.input))
+			input, _ := json.Marshal(c.input)
+			r := f.ask(c.path, fmt.Sprintf(`{"model":"m","input":%s}`, input))
 			if r.status != c.want || r.err != nil || c.want == 400 && !strings.Contains(r.text, "num_batch") {
 				f.Errorf("%.300v", r)
 			}

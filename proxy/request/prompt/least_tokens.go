@@ -14,8 +14,10 @@ type textSize struct {
 	// words counts a word as one token, and a long one as one for every 10 letters. English has about 30 % more tokens than that.
 	words int64
 	chars int64
-	// syllables are the chars of Chinese, Japanese and Korean. They are in no word, and syllableTokens is their lower bound.
+	// syllables are the chars of Chinese and Japanese, which have no spaces. They are in no word, and syllableTokens is their lower bound.
 	syllables, syllableTokens int64
+	// tokenIDs counts a prompt that lists its tokens by number, without the special ones that an engine may leave out of its count.
+	tokenIDs int64
 	// reasoningChars is the length of the model's earlier reasoning, which an engine may count in one turn and drop in the next.
 	reasoningChars int64
 	// asksForCut says that the client wants a long prompt to be shortened.
@@ -27,7 +29,7 @@ const (
 	maxCharsPerToken   = 6
 	// maxHanPerToken is for Chinese characters. In ordinary text, the largest vocabularies have under 2 in a token.
 	maxHanPerToken = 3
-	// maxKanaPerToken is for Japanese kana and Korean syllables, of which those vocabularies have under 2.5 in a token.
+	// maxKanaPerToken is for Japanese kana, of which those vocabularies have under 2.5 in a token.
 	maxKanaPerToken = 4
 	// maxRepeatedPhrase is the length of the longest such phrase whose repetitions count nothing. A common phrase may be one token.
 	maxRepeatedPhrase = 16
@@ -44,7 +46,7 @@ var (
 
 // leastTokens is a count that the prompt has with any usual vocabulary.
 func (s textSize) leastTokens() int64 {
-	return min(s.words, (s.chars-s.syllables)/maxCharsPerToken) + s.syllableTokens
+	return min(s.words, (s.chars-s.syllables)/maxCharsPerToken) + s.syllableTokens + s.tokenIDs
 }
 
 // measureText reads a JSON body that the parser has accepted, which also bounds its depth. withTools is false if an engine may leave
@@ -73,6 +75,7 @@ func (s *textSize) add(other textSize) {
 	s.chars += other.chars
 	s.syllables += other.syllables
 	s.syllableTokens += other.syllableTokens
+	s.tokenIDs += other.tokenIDs
 	s.reasoningChars += other.reasoningChars
 }
 
@@ -97,10 +100,20 @@ func (r textReader) measure(first json.Token, isText bool) (size textSize) {
 	case first == json.Delim('{'):
 		return r.measureObject()
 	case first == json.Delim('['):
-		for token, err := r.Token(); err == nil && token != json.Delim(']'); token, err = r.Token() {
-			size.add(r.measure(token, isText))
-		}
+		return r.measureList(isText)
 	}
+	return size
+}
+
+func (r textReader) measureList(isText bool) (size textSize) {
+	var numbers int64
+	for token, err := r.Token(); err == nil && token != json.Delim(']'); token, err = r.Token() {
+		if _, isNumber := token.(json.Number); isNumber {
+			numbers++
+		}
+		size.add(r.measure(token, isText))
+	}
+	size.tokenIDs += max(numbers-maxSpecialTokens, 0)
 	return size
 }
 
@@ -119,6 +132,7 @@ func (r textReader) measureObject() (size textSize) {
 			size.add(r.measure(first, slices.Contains(textMembers, name)))
 		}
 	}
+	size.tokenIDs = 0 // the numbers in a message or a tool are no tokens
 	switch {
 	case isDeferred:
 		return textSize{}
@@ -158,10 +172,10 @@ func measureString(text string) (size textSize) {
 	return size
 }
 
-// syllableCounter counts the characters of the scripts in which a character is a syllable.
+// syllableCounter counts the characters of Chinese and Japanese.
 type syllableCounter struct {
 	all       int64
-	han, kana int64 // without those that repeat a recent one; kana includes Korean
+	han, kana int64 // without those that repeat a recent one
 	recent    [maxRepeatedPhrase]rune
 }
 
@@ -173,7 +187,7 @@ func (s *syllableCounter) add(c rune) bool {
 		return false
 	case unicode.Is(unicode.Han, c):
 		count = &s.han
-	case unicode.In(c, unicode.Hiragana, unicode.Katakana, unicode.Hangul), c == 'ー': // Unicode gives the long vowel mark no script
+	case unicode.In(c, unicode.Hiragana, unicode.Katakana), c == 'ー': // Unicode gives the long vowel mark no script
 		count = &s.kana
 	default:
 		return false

@@ -1,6 +1,7 @@
 package prompt
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"math"
@@ -28,7 +29,7 @@ const (
 // usually 3,000, and at most about 4,200. An engine that refuses long prompts is ruled out by the lowest figure, since it judges
 // near cases itself. An engine that cuts them is avoided by the highest.
 type length struct {
-	bytes int64 // of CBR
+	bytes int64 // of CBR; 0 for token IDs
 	parts int64 // prompts or inputs
 	// mostTokens is 0 while no engine cuts prompts.
 	mostTokens int64
@@ -43,6 +44,9 @@ func (r *reader) measure(parsed *cbr.Request) length {
 	switch {
 	case !e.Computes, e.CBR == cbr.Other && !e.PromptOnly:
 		return length{}
+	case parsed.HasTokenIDs && e.PromptOnly && r.models.pool.MayCutPrompts():
+		ids := int64(bytes.Count(r.body.Data, []byte(","))) + 1
+		return length{parts: parts, mostTokens: ids / parts}
 	case parsed.HasTokenIDs && e.CBR != cbr.Chat: // a token takes more bytes as a number than as text
 		return length{}
 	case e.CBR == cbr.Other:

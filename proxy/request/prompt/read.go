@@ -307,7 +307,7 @@ func (r *reader) readNeeds(parsed *cbr.Request) (choosesAgain bool) {
 	m := &r.models
 	if !m.needs.isRead {
 		m.needs = needs{isRead: true, length: r.measure(parsed), hasTokenIDs: parsed.HasTokenIDs, narrowsTools: parsed.NarrowsTools}
-		if m.needs.length.bytes > 0 {
+		if m.needs.length.bytes > 0 || m.needs.length.mostTokens > 0 {
 			m.needs.least = &r.least
 		}
 		if r.client.Endpoint.Style == apierror.Ollama { // its other APIs ignore the option
