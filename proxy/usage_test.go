@@ -112,7 +112,11 @@ func TestStoredResponseIsCountedOnce(t *testing.T) {
 			for range 3 {
 				f.want(f.request(http.MethodGet, "http://gateway/v1/responses/resp_1", ""), 200)
 				time.Sleep(time.Second)
-				tokens += last.Load().Tokens()
+				r := last.Load()
+				tokens += r.Tokens()
+				if r.Tokens() > 0 && r.Model != "m" {
+					f.Errorf("%d tokens are billed to the model %q", r.Tokens(), r.Model)
+				}
 			}
 			if tokens <= 500 || tokens > 520 {
 				f.Errorf("%d tokens, want 500 and the prompt", tokens)

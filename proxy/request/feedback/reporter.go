@@ -306,7 +306,9 @@ func showsDeletion(method string, status int) bool {
 // hash that the router shares with all nodes, since the client may ask any of them for the result.
 func (f *Reporter) noteUncountedJob(a *answer.Scanner) {
 	if f.Prompt.Parsed.Background && a.ResponseStatus() == answer.Running && !(a.Events && a.HadOutput()) {
-		f.Call.Env.Router.PutNote(jobNote(f.Call.Config.Key, "uncounted", a.ResponseID), f.Reservation.Ticket.Backend)
+		notes, key := f.Call.Env.Router, f.Call.Config.Key
+		notes.PutNote(jobNote(key, "model "+f.Call.Record.Model, a.ResponseID), f.Reservation.Ticket.Backend)
+		notes.PutNote(jobNote(key, "uncounted", a.ResponseID), f.Reservation.Ticket.Backend)
 	}
 }
 
@@ -321,7 +323,19 @@ func (f *Reporter) recordJobOutput(a *answer.Scanner) {
 	if _, counted := notes.FindNote(jobNote(key, "counted", id)); wasUncounted && !counted {
 		notes.PutNote(jobNote(key, "counted", id), f.Reservation.Ticket.Backend)
 		f.Call.Record.OutputTokens = a.ReportedOutputTokens()
+		f.Call.Record.Model = f.findJobModel(id)
 	}
+}
+
+// findJobModel returns the model that a background response was requested from, or "" if no backend serves that any more. The response's
+// own name would not do, since a provider adds a date to it. A note holds no text, so each model's note is looked up.
+func (f *Reporter) findJobModel(id string) string {
+	for _, model := range f.Call.Env.Pool.Models() {
+		if _, found := f.Call.Env.Router.FindNote(jobNote(f.Call.Config.Key, "model "+model, id)); found {
+			return model
+		}
+	}
+	return ""
 }
 
 func jobNote(key chain.Key, state, id string) uint64 {
