@@ -167,6 +167,17 @@ func (c *Cluster) JoinRefusal() (by state.RefusedNode, isRefused bool) {
 // Status describes the cluster as this node sees it now.
 func (c *Cluster) Status() state.ClusterStatus { return c.status.read() }
 
+// LostNodes returns the other nodes whose counts of the last period are gone or out of reach; see member.Member.LostWithin.
+func (c *Cluster) LostNodes(period time.Duration) (names []string) {
+	now := time.Now()
+	for _, m := range c.members.Members() {
+		if m.Name != c.cfg.Node && m.LostWithin(period, now) {
+			names = append(names, m.Name)
+		}
+	}
+	return names
+}
+
 // Run takes part in the cluster until ctx ends, and waits for all its goroutines.
 func (c *Cluster) Run(ctx context.Context) error {
 	c.frames.workers.begin(ctx)

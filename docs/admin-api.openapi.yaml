@@ -426,6 +426,7 @@ components:
           required: [waiting]
           properties:
             waiting: { type: integer }
+            limited: { type: boolean, description: "--max-active is set, so shares lists the tenants whenever they have requests." }
             auto: { type: boolean, description: "--max-active is auto. Each backend then has 10,000 slots, and a request holds its share of them." }
             problem: { type: string, description: Why the tenants' reserves have no effect. }
             shares:
@@ -576,8 +577,8 @@ components:
                   name: { type: string, description: "An error code, client_left, engine_error_event, or engine_ and the engine's status." }
                   requests: { type: integer }
                   stray: { type: integer, description: "Those without a valid key, with an unknown path, or that asked for no work." }
-            lacks: { type: array, items: { type: string }, description: Peers whose requests are missing. }
-        last_minute_lacks: { type: array, items: { type: string }, description: Peers whose requests are missing from the backends' last_minute. }
+            lacks: { type: array, items: { type: string }, description: "Peers whose requests are missing: they did not answer, or have stopped or restarted within the last minute." }
+        last_minute_lacks: { type: array, items: { type: string }, description: "Peers whose requests are missing from the backends' last_minute, as in usage.lacks." }
         slow_nodes: { type: array, items: { type: string }, description: Nodes that can't keep up with their work. }
         refused_nodes:
           type: array
@@ -868,7 +869,7 @@ components:
         covered_s: { type: number, description: Less than window_s while all nodes are younger than that. Prompts from before their start count as new. }
         saved_tokens: { type: integer, description: Cached tokens since each running node's start. It falls when a node stops. }
         models: { type: array, items: { $ref: "#/components/schemas/ModelCache" }, description: "The busiest first. At most 100: the last, (others), has the rest." }
-        lacks: { type: array, items: { type: string }, description: Peers that gave no report. }
+        lacks: { type: array, items: { type: string }, description: "Peers that gave no report, or have stopped or restarted within the window." }
     ModelCache:
       type: object
       required: [model, prompt_tokens, cached_tokens, new_tokens, missed_tokens, changed_tokens, unreported_tokens, follow_ups, follow_ups_kept, text, remedies]
@@ -1164,7 +1165,7 @@ components:
         seconds: { type: array, items: { $ref: "#/components/schemas/Second" } }
         models: { type: array, items: { $ref: "#/components/schemas/ModelMinute" } }
         nodes: { type: integer }
-        missing_nodes: { type: array, items: { type: string }, description: Nodes that did not answer. }
+        missing_nodes: { type: array, items: { type: string }, description: "Nodes that did not answer, or have stopped or restarted within the period." }
     NewBackend:
       type: object
       required: [url]
@@ -1317,7 +1318,7 @@ components:
               line: { type: integer, description: In this node's keys file. }
               last_used: { type: string, description: When its last request came. }
         known_since: { type: string, description: When the youngest node has started. An earlier use may have been forgotten. }
-        missing_nodes: { type: array, items: { type: string } }
+        missing_nodes: { type: array, items: { type: string }, description: "Nodes that did not answer, or have stopped or restarted within ten minutes." }
     RequestList:
       type: object
       required: [requests, matched, unfinished, complete_since, delays, nodes]
@@ -1338,7 +1339,7 @@ components:
               requests: { type: integer }
               timeline: { type: array, items: { $ref: "#/components/schemas/Span" } }
         nodes: { type: integer, description: How many were searched. }
-        missing_nodes: { type: array, items: { type: string } }
+        missing_nodes: { type: array, items: { type: string }, description: "Nodes that did not answer, or have stopped or restarted within ten minutes." }
         outdated_nodes: { type: array, items: { type: string }, description: Never set. Every node of a cluster can search. }
     RecentRequest:
       type: object

@@ -10,6 +10,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/kvindex/kvlookup"
 	"kvca/proxy/status/dashboard"
+	"kvca/proxy/status/window"
 	"kvca/proxy/tenant"
 	"kvca/state"
 	"kvca/state/blockmap"
@@ -46,6 +47,8 @@ type AdminConfig struct {
 	AskUsage func(context.Context) map[string][]byte
 	// AskCache is AskUsage for Proxy.CacheReport.
 	AskCache func(context.Context) map[string][]byte
+	// LostNodes completes the lists of the nodes that a total lacks.
+	LostNodes window.LostNodes
 	// Record answers the polls of `kvca record`; nil for no such route.
 	Record http.HandlerFunc
 	// InForce answers GET /config; nil for no such route.

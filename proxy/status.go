@@ -19,6 +19,7 @@ import (
 	"kvca/proxy/request/booking"
 	"kvca/proxy/request/prompt"
 	"kvca/proxy/request/waiting"
+	"kvca/proxy/status/accounting"
 	"kvca/proxy/status/backendstats"
 	"kvca/proxy/status/clusterstatus"
 	"kvca/proxy/status/finding"
@@ -82,12 +83,13 @@ func (c *AdminConfig) serveStatus(w http.ResponseWriter, r *http.Request) {
 	}
 	p, s := c.Proxy, c.nodeStatus()
 	s.Usage = p.env.Accounts.Overview(reports)
-	s.Cache = p.env.Accounts.CacheOverview(reports, false)
+	s.Usage.Lacks = c.LostNodes.AddTo(s.Usage.Lacks, time.Minute)
+	s.Cache = c.cacheOverview(reports, false)
 	s.Index = c.KVIndex.Status()
 	if accessOf(r) != statusAccess {
 		s.Limits = c.Cluster.Limits(clusterstatus.MaxListed)
 	}
-	p.statusSources().Complete(&s, &clusterstatus.Fleet{Cluster: c.Cluster.Status(), Map: c.Map, Ledger: c.Ledger, Notes: p.statusNotes()})
+	p.statusSources().Complete(&s, &clusterstatus.Fleet{Cluster: c.Cluster.Status(), Map: c.Map, Ledger: c.Ledger, Notes: p.statusNotes(), LostNodes: c.LostNodes})
 	apierror.WriteJSON(w, http.StatusOK, s)
 }
 
@@ -101,9 +103,15 @@ func (c *AdminConfig) serveCache(w http.ResponseWriter, r *http.Request) {
 	if c.AskCache != nil {
 		reports = c.AskCache(r.Context())
 	}
-	overview := c.Proxy.env.Accounts.CacheOverview(reports, series == "true")
+	overview := c.cacheOverview(reports, series == "true")
 	c.Proxy.statusSources().DescribeCache(overview)
 	apierror.WriteJSON(w, http.StatusOK, overview)
+}
+
+func (c *AdminConfig) cacheOverview(reports map[string][]byte, withSeries bool) *accounting.CacheOverview {
+	overview := c.Proxy.env.Accounts.CacheOverview(reports, withSeries)
+	overview.Lacks = c.LostNodes.AddTo(overview.Lacks, accounting.CacheWindow)
+	return overview
 }
 
 // nodeStatus has the members of Status that only the node and its request path know.

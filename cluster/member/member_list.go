@@ -32,6 +32,8 @@ type Member struct {
 	Meta    Meta
 	State   State
 	Since   time.Time // of State
+	// Replaced is when the previous process of this name ended. It is zero unless this node has seen the member restart.
+	Replaced time.Time
 	// Waiting is whether a live member has no place in the cluster: see Config.MaxMembers.
 	Waiting bool
 }
@@ -83,6 +85,9 @@ func (r *memberList) markAlive(m Member, now time.Time) {
 	} else if m.Meta.Boot == old.Meta.Boot && m.Address == old.Address {
 		m.Since = old.Since
 	}
+	if old != nil {
+		m.Replaced = endOfEarlierProcess(old, m.Meta.Boot, now)
+	}
 	if r.members == nil {
 		r.members = map[string]*Member{}
 	}
@@ -90,6 +95,25 @@ func (r *memberList) markAlive(m Member, now time.Time) {
 	r.members[m.Name] = &m
 	r.changed = true
 	r.trim()
+}
+
+// endOfEarlierProcess returns Member.Replaced for a member that is now alive with this boot number.
+func endOfEarlierProcess(old *Member, boot uint64, now time.Time) time.Time {
+	switch {
+	case old.Meta.Boot == boot: // the same process, which may have been cut off for a while
+		return old.Replaced
+	case old.State.Live():
+		return now
+	}
+	return old.Since
+}
+
+// LostWithin reports whether the member's counts of the last period are out of reach. Counts live in the memory of a process, so they
+// are lost if it has stopped or restarted within the period. A dead member may only be cut off and still serve requests,
+// so its counts are missing for as long as it is listed.
+func (m *Member) LostWithin(period time.Duration, now time.Time) bool {
+	start := now.Add(-period)
+	return m.State == Dead || m.State == Left && m.Since.After(start) || m.Replaced.After(start)
 }
 
 // markGone records that a member is no longer live: State is Left or Dead.

@@ -133,8 +133,8 @@ func writeGaps(w io.Writer, list *requestlog.List) {
 		fmt.Fprintf(w, "This list is complete only since %s: nodes keep their last 10,000 requests until they stop. For more, see kvca usage and the access log.\n",
 			list.CompleteSince.Local().Format(timeWithZone))
 	}
-	for _, node := range list.MissingNodes {
-		fmt.Fprintf(w, "The requests of %s are missing: it did not answer.\n", node)
+	if len(list.MissingNodes) > 0 {
+		fmt.Fprintln(w, statusview.MissingRequests(list.MissingNodes))
 	}
 }
 

@@ -33,7 +33,7 @@ took         9.0 s, main delay: queue
   prefill    ....................##........   600 ms
   decode     ......................########    2.4 s
 `
-	const missing = "The requests of gw-2 are missing: it did not answer.\nThe requests of gw-3 are missing: it did not answer.\n"
+	const missing = "Requests of gw-2, gw-3 are missing (stopped, restarted or not answering).\n"
 	if out, errs, _ := kvca(t, "", "requests", "ticket-4711", "--admin", node.URL); !strings.HasSuffix(out, want) || errs != missing {
 		t.Errorf("printed:\n%s%s", out, errs)
 	}

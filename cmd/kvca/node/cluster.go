@@ -152,15 +152,9 @@ func (n *Node) queryHandlers() trafficquery.Handlers {
 	}
 }
 
-// askRequests asks the peers for their recent requests. A dead member counts as silent, since its requests are missing too.
+// askRequests asks the peers for their recent requests.
 func (p *peers) askRequests(ctx context.Context, query []byte) map[string][]byte {
-	reports := p.traffic.Ask(ctx, wire.Query{Topic: wire.RecentRequests, Body: query})
-	for _, m := range p.Status().Members {
-		if _, asked := reports[m.Name]; !asked && m.State == member.Dead.String() {
-			reports[m.Name] = nil
-		}
-	}
-	return reports
+	return p.traffic.Ask(ctx, wire.Query{Topic: wire.RecentRequests, Body: query})
 }
 
 // openSecrets loads the keys for gossip and links. Certificates, if given, replace the secret for

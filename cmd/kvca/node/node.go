@@ -244,6 +244,7 @@ func (n *Node) adminConfig() proxy.AdminConfig {
 		c.Cluster = n.peers
 		c.AskUsage = n.peers.traffic.Asker(wire.TenantUsage)
 		c.AskCache = n.peers.traffic.Asker(wire.CacheUsage)
+		c.LostNodes = n.peers.LostNodes
 	}
 	return c
 }

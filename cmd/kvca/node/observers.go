@@ -40,6 +40,7 @@ func (n *Node) openObservers() error {
 	if n.peers != nil {
 		history.AskPeers = n.peers.traffic.AskSeconds
 		history.AskRequests = n.peers.askRequests
+		history.LostNodes = n.peers.LostNodes
 	}
 	w.history, w.tap = dashboard.NewHistory(history), tap.New()
 	n.services.WantsPrompt = w.tap.On

@@ -263,9 +263,7 @@ func (p *page) cache(c *accounting.CacheOverview, most int) {
 	if len(models) > most {
 		p.text("... %d more models, less busy", len(models)-most)
 	}
-	if len(c.Lacks) > 0 {
-		p.text("That lacks the requests of %s.", strings.Join(c.Lacks, ", "))
-	}
+	p.lackingNodes(c.Lacks)
 }
 
 func (p *page) findings(s *clusterstatus.Status) {

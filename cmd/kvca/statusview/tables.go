@@ -356,8 +356,13 @@ func (p *page) tenants(u *accounting.Overview, most int) {
 
 func (p *page) lackingNodes(names []string) {
 	if len(names) > 0 {
-		p.text("This lacks the requests of %s: no answer.", strings.Join(names, ", "))
+		p.text("%s", MissingRequests(names))
 	}
+}
+
+// MissingRequests returns the sentence that follows a total or a list from which nodes are missing.
+func MissingRequests(nodes []string) string {
+	return "Requests of " + strings.Join(nodes, ", ") + " are missing (stopped, restarted or not answering)."
 }
 
 // sessions adds how many sessions run and wait.

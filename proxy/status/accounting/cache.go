@@ -14,8 +14,9 @@ import (
 const (
 	cacheStep = 10 * time.Second
 	// cacheSteps are ten minutes, and the step under way.
-	cacheSteps  = 61
-	cacheWindow = (cacheSteps - 1) * cacheStep
+	cacheSteps = 61
+	// CacheWindow is the period of a CacheOverview.
+	CacheWindow = (cacheSteps - 1) * cacheStep
 	// maxCacheModels bounds the accounts of a node to 1.6 MB. Further models count as Others.
 	maxCacheModels = 250
 	// maxListedModels bounds a CacheOverview, and keeps a report with all steps within a link's frame.
@@ -218,7 +219,7 @@ func (b *Book) ownCache(inSteps bool) *cacheReport {
 	b.mu.Lock()
 	r, models := &cacheReport{Saved: b.savedTokens, Models: make(map[string]cacheHistory)}, maps.Clone(b.caches)
 	b.mu.Unlock()
-	r.Unseen = int64(max(cacheWindow-time.Since(b.started), 0).Seconds())
+	r.Unseen = int64(max(CacheWindow-time.Since(b.started), 0).Seconds())
 	for model, m := range models {
 		b.mu.Lock()
 		h := m.history(step)
@@ -345,7 +346,7 @@ func sumsOf(c cacheCounts) CacheSums {
 // CacheOverview adds the peers' reports, by their names, to this node's last ten minutes. withSeries needs reports from
 // CacheReport; without it, those from Report will do. A report that is nil or malformed is missing.
 func (b *Book) CacheOverview(reports map[string][]byte, withSeries bool) *CacheOverview {
-	o := &CacheOverview{WindowS: cacheWindow.Seconds(), StepS: cacheStep.Seconds(), Models: []ModelCache{}}
+	o := &CacheOverview{WindowS: CacheWindow.Seconds(), StepS: cacheStep.Seconds(), Models: []ModelCache{}}
 	step, sum := b.stepAt(time.Now()), b.ownCache(withSeries)
 	o.Lacks = window.Merge(reports, sum.addPeer)
 	sum.keepBusiest(maxListedModels)

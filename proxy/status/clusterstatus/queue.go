@@ -24,6 +24,8 @@ import (
 // queueStatus is what waits in this node, and how the tenants share the slots.
 type queueStatus struct {
 	Waiting int64 `json:"waiting"`
+	// Limited says that --max-active is set, so that Shares lists the tenants whenever they have requests.
+	Limited bool `json:"limited,omitempty"`
 	// Auto says that --max-active is auto. Each backend then has 10,000 slots, and a request holds its share of them.
 	Auto bool `json:"auto,omitempty"`
 	// Shares has the tenants that hold slots, wait for some, or have a reserve; MaxListed at most.
@@ -53,7 +55,7 @@ type SlotShare struct {
 
 // QueueStatus returns the state of the queue.
 func (s *Sources) QueueStatus() queueStatus {
-	status := queueStatus{Problem: s.Roster.ReserveProblem(s.MaxActive), Auto: s.MaxActive == fleet.AutoMaxActive}
+	status := queueStatus{Problem: s.Roster.ReserveProblem(s.MaxActive), Limited: s.MaxActive != 0, Auto: s.MaxActive == fleet.AutoMaxActive}
 	if s.Queue == nil {
 		return status
 	}

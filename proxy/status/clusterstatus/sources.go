@@ -24,6 +24,7 @@ import (
 	"kvca/proxy/status/accounting"
 	"kvca/proxy/status/backendstats"
 	"kvca/proxy/status/finding"
+	"kvca/proxy/status/window"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/router/fleet"
@@ -67,6 +68,8 @@ type Fleet struct {
 	Map     *blockmap.Map
 	Ledger  *ledger.Ledger
 	Notes   Notes
+	// LostNodes completes Status.LastMinuteLacks.
+	LostNodes window.LostNodes
 }
 
 // Complete adds all that the sources and the fleet know to a status that describes only the node, and sums it up.
@@ -76,7 +79,7 @@ func (s *Sources) Complete(status *Status, f *Fleet) {
 	status.Backends = s.backends(backends, minute, f)
 	status.addEngineReports(minute, s.KeepsStreamOptions)
 	status.Unpaired = s.Pool.UnpairedModels()
-	status.LastMinuteLacks = missing
+	status.LastMinuteLacks = f.LostNodes.AddTo(missing, time.Minute)
 	status.SlowNodes = slices.Sorted(maps.Keys(s.Stats.Lags(f.Notes.Node, f.Notes.Lag)))
 	status.Findings = s.diagnose(backends, minute, f.Map, &f.Notes)
 	status.PrefixChanges = f.Notes.PrefixChanges

@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"time"
 
 	"kvca/proxy/status/requestlog"
 	"kvca/proxy/status/window"
@@ -98,7 +99,7 @@ type liveResponse struct {
 	List   []Second `json:"seconds"`
 	// Models divide the last minute. They are sorted by name, with the empty one last.
 	Models []modelMinute `json:"models"`
-	// Nodes counts the nodes whose traffic this is. MissingNodes were asked in vain.
+	// Nodes counts the nodes whose traffic this is. MissingNodes did not answer, or have stopped or restarted within the period.
 	Nodes        int      `json:"nodes"`
 	MissingNodes []string `json:"missing_nodes,omitempty"`
 }
@@ -130,8 +131,9 @@ func (l *History) ServeLive(w http.ResponseWriter, r *http.Request) {
 	a := liveResponse{Now: now, Window: keptSeconds, Nodes: 1}
 	if scope == "cluster" && l.cfg.AskPeers != nil {
 		reports := l.cfg.AskPeers(r.Context(), needed)
-		a.MissingNodes = window.Merge(reports, sum.addPeer)
-		a.Nodes += len(reports) - len(a.MissingNodes)
+		silent := window.Merge(reports, sum.addPeer)
+		a.Nodes += len(reports) - len(silent)
+		a.MissingNodes = l.cfg.LostNodes.AddTo(silent, max(time.Minute, time.Duration(seconds)*time.Second))
 	}
 	a.setTraffic(sum, seconds)
 	writeJSON(w, a)
@@ -203,6 +205,10 @@ func (l *History) ServeDecisions(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, map[string]any{"newest": newest, "kept": keptDecisions, "decisions": list})
 }
 
+// recentPeriod is for how long the lists of requests and of key uses name a node that has stopped or restarted. Those lists have no
+// period of their own, and the cluster remembers a stopped node for this long.
+const recentPeriod = 10 * time.Minute
+
 // ServeRequests answers the recent requests of all nodes that match the URL's parameters.
 func (l *History) ServeRequests(w http.ResponseWriter, r *http.Request) {
 	q, fault := requestlog.ParseQuery(r.URL.Query(), l.cfg.Now())
@@ -213,6 +219,7 @@ func (l *History) ServeRequests(w http.ResponseWriter, r *http.Request) {
 	list := l.requests.Find(q, l.cfg.Node, l.cfg.Now())
 	if l.cfg.AskRequests != nil {
 		list.AddPeers(q, l.cfg.AskRequests(r.Context(), q.Encode()))
+		list.MissingNodes = l.cfg.LostNodes.AddTo(list.MissingNodes, recentPeriod)
 	}
 	writeJSON(w, list)
 }
@@ -227,6 +234,7 @@ func (l *History) KeyUses(ctx context.Context) *requestlog.KeyUses {
 	uses := l.requests.KeyUses()
 	if l.cfg.AskRequests != nil {
 		uses.AddPeers(l.cfg.AskRequests(ctx, []byte(requestlog.KeyUsesQuery)))
+		uses.MissingNodes = l.cfg.LostNodes.AddTo(uses.MissingNodes, recentPeriod)
 	}
 	return uses
 }

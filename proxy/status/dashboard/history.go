@@ -33,6 +33,8 @@ type HistoryConfig struct {
 	Node string
 	// AskRequests returns each peer's History.RequestsReport for a query in the same way.
 	AskRequests func(ctx context.Context, query []byte) map[string][]byte
+	// LostNodes completes the lists of missing nodes.
+	LostNodes window.LostNodes
 }
 
 // History keeps a node's last ten minutes of traffic and its last 200 decisions in under 6 MiB, and its

@@ -33,7 +33,8 @@ type List struct {
 	IsPartial     bool      `json:"partial,omitempty"`
 	// Delays sum up the matches that have ended in the last ten minutes, by the model's name.
 	Delays []ModelDelays `json:"delays"`
-	// Nodes counts the nodes that were searched. MissingNodes are the others. OutdatedNodes is always empty.
+	// Nodes counts the nodes that were searched. MissingNodes did not answer, or have stopped or restarted recently.
+	// OutdatedNodes is always empty.
 	Nodes         int      `json:"nodes"`
 	MissingNodes  []string `json:"missing_nodes,omitempty"`
 	OutdatedNodes []string `json:"outdated_nodes,omitempty"`

@@ -1,7 +1,8 @@
 // Package window keeps recent traffic in steps of time, and merges that of several nodes.
 //
 // Say status shows the last minute in steps of ten seconds. Each node counts its own requests in a [Ring] of six steps, and reports their
-// sum to a peer that asks. That peer adds the reports to its own sum with [Merge].
+// sum to a peer that asks. That peer adds the reports to its own sum with [Merge]. A node that has stopped or restarted takes its counts
+// with it, so the total also names the [LostNodes] of that minute.
 //
 // The callers say what a step holds, number the steps, and hold the lock.
 package window
@@ -11,6 +12,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"time"
 )
 
 // Ring has a value for each of the latest steps. It allocates nothing after New.
@@ -74,4 +76,18 @@ func Merge[R any](reports map[string][]byte, add func(peer string, report *R) bo
 		}
 	}
 	return missing
+}
+
+// LostNodes returns the peers whose counts of the last period no report has, because they have stopped, restarted or
+// are out of reach. It is nil for a node without peers.
+type LostNodes func(period time.Duration) []string
+
+// AddTo returns all nodes that a total over the last period lacks, sorted. silent are the peers that Merge has returned.
+func (lost LostNodes) AddTo(silent []string, period time.Duration) []string {
+	if lost == nil {
+		return silent
+	}
+	missing := slices.Concat(silent, lost(period))
+	slices.Sort(missing)
+	return slices.Compact(missing)
 }

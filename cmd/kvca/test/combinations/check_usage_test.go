@@ -103,7 +103,7 @@ func (w *world) checkReportsAgree() {
 		}
 	}
 	u, shown := &w.usage, make(map[string]tokenSums)
-	if len(u.Lacks) > 0 {
+	if slices.ContainsFunc(u.nodes, func(g *gateway) bool { return slices.Contains(u.Lacks, g.name) }) {
 		return
 	}
 	for _, row := range u.Tenants {
