@@ -131,7 +131,7 @@ func TestEverythingIsReachedByKeyboard(t *testing.T) {
 	b := openFake(t, newFake(t, 3, 4), desk)
 	b.awaitLive()
 	b.js(`document.getElementById('hold').click(); document.body.focus()`, nil)
-	all := `[...document.querySelectorAll('a[href], button, input, select, textarea, summary, [tabindex="0"]')].filter((e) => !e.disabled && e.getClientRects().length && e.checkVisibility())`
+	all := `[...document.querySelectorAll('a[href], button, input, select, textarea, summary, [tabindex="0"]')].filter((e) => e.tabIndex >= 0 && e.getClientRects().length && e.checkVisibility())`
 	for step := 0; ; step++ {
 		b.do(chromedp.KeyEvent(kb.Tab))
 		var at *string

@@ -9,15 +9,19 @@ import (
 	"time"
 
 	"github.com/chromedp/chromedp"
-	"github.com/chromedp/chromedp/kb"
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // openQuick opens a fake's page, which asks ten times a second. Scripts can use $ for document.querySelector.
 func openQuick(t *testing.T, f *fakeNode, width int64) *tab {
+	return openQuickAt(t, f, width, "")
+}
+
+// openQuickAt is openQuick for an address with a hash.
+func openQuickAt(t *testing.T, f *fakeNode, width int64, hash string) *tab {
 	longtest.SkipIfShort(t)
-	b := openFake(t, f, view{width: width, height: 900, query: "?speed=10"})
+	b := openFake(t, f, view{width: width, height: 900, query: "?speed=10" + hash})
 	b.js(`window.$ = (s) => document.querySelector(s); window.texts = (s) => [...document.querySelectorAll(s)].map((e) => e.textContent).join()`, nil)
 	return b
 }
@@ -37,13 +41,9 @@ func TestBackendsComeAndGoWhileARowHasTheFocus(t *testing.T) {
 }
 
 func TestFiguresGoWithTheToken(t *testing.T) {
-	f := newFake(t, 1, 4, func(f *fakeNode) { f.token = "secret" })
-	b := openQuick(t, f, 1440)
-	b.await(`!$('#login').hidden`)
-	b.do(chromedp.SendKeys(chromedp.CSS("#token"), "secret"+kb.Enter))
-	b.awaitLive()
+	b := logIn(t)
 	b.js(`$('#backend-list tbody button').click()`, nil)
-	f.set(func() { f.token = "rotated" })
+	b.node.set(func() { b.node.token = "rotated" })
 	b.await(`!$('#login').hidden`)
 	b.expect("after a rotation", map[string]string{`/All is well|gpu-001|ready/.test(document.body.innerText)`: "false", `$('#dialog').open`: "false"})
 }

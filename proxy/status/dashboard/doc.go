@@ -20,8 +20,13 @@
 //	limits.js     slots, limits, index            theme.js    light, dark
 //	discovery.js  sources and their errors        usage.js    tenants and models
 //	findings.js   the node's diagnoses            nodes.js    the table of nodes
+//	rows.js       paused rows, arrow keys         missing.js  nodes that a total lacks
+//	links.js      links to sections and paths
 //
 // The page keeps ten minutes of seconds in arrays of fixed length, at most 200
-// requests, and the last status; tables show a page of rows at a time. One request of
-// each kind is under way at most, each with a deadline.
+// requests, and the last status; tables show a page of rows at a time. One round of
+// requests is under way at most, and each request has a deadline.
+//
+// Nothing stands still without saying so. Unless the last round has just succeeded, the page shows the time of the figures.
+// A table whose rows stay in place for the reader has a notice, and a total names the nodes that it lacks.
 package dashboard

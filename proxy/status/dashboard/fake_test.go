@@ -1,6 +1,7 @@
 package dashboard
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -27,9 +28,11 @@ type fakeNode struct {
 	nodes, backends int
 	stepped         bool // a second passes with each question for /live, not by the clock
 	token           string
+	explainedName   string // replaces the backend in a decision of /explain, and is the name of an unknown model
 
 	mu           sync.Mutex
 	down         bool
+	frozen       bool   // it takes requests, and never responds
 	statusOnly   bool   // it shows this browser no requests or decisions
 	refused      int    // for that reason
 	readOnly     bool   // it takes no changes from this browser
@@ -39,6 +42,7 @@ type fakeNode struct {
 	asked        int
 	extra        object            // replaces members of the status
 	peerRequests map[string][]byte // the peers' answers to any search
+	peerSeconds  map[string][]byte // the peers' reports for /live
 	accounts     []object          // the models of /cache after the first
 	drained      map[string]bool
 	random       *rand.Rand
@@ -59,6 +63,7 @@ func newFake(t testing.TB, nodes, backends int, options ...func(*fakeNode)) *fak
 	f.live = NewHistory(HistoryConfig{
 		Node:        nodeName(0),
 		AskRequests: func(context.Context, []byte) map[string][]byte { return f.peerRequests },
+		AskPeers:    func(context.Context, uint16) map[string][]byte { return f.peerSeconds },
 		Now:         func() time.Time { return f.clock },
 		InFlight:    func() int64 { return int64(20 + 8*f.wave(90) + f.random.Float64()*4) },
 		Queued:      func() int64 { return int64(max(0, 6*f.wave(200)-2)) },
@@ -160,6 +165,12 @@ func nodeName(i int) string    { return fmt.Sprintf("gw-%d", i+1) }
 func backendName(i int) string { return fmt.Sprintf("gpu-%03d", i+1) }
 
 func (f *fakeNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	var isFrozen bool
+	f.set(func() { isFrozen = f.frozen })
+	if isFrozen {
+		<-r.Context().Done()
+		return
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.missing != "" && r.URL.Path == f.missing {
@@ -226,7 +237,12 @@ func (f *fakeNode) explain(w http.ResponseWriter, r *http.Request) {
 		fakeError(w, http.StatusBadRequest, "invalid_json", "The body is not JSON: it ends early.")
 		return
 	}
+	if strings.Contains(string(b), `"unknown"`) {
+		fakeError(w, http.StatusNotFound, "model_not_found", "No backend serves "+f.explainedName+".")
+		return
+	}
 	d := f.request().Decision
+	d.Backend = cmp.Or(f.explainedName, d.Backend)
 	d.Reason, d.ChainBlocks, d.MatchedBlocks, d.NovelBlocks = plan.ReasonHit, 14, 12, 2
 	d.Candidates = f.candidates(d, f.backends)
 	json.NewEncoder(w).Encode(d)
@@ -249,7 +265,7 @@ func (f *fakeNode) status() object {
 			{"tenant": "research", "owner": "gw-2", "limit": object{"requests_per_second": 20, "tokens_per_second": 200_000, "concurrent": 64}, "here": object{"requests_per_second": 4.2, "tokens_per_second": 31_000, "concurrent": 12}},
 			{"tenant": "product", "model": "llama", "owner": "gw-1", "limit": object{"concurrent": 8}, "here": object{"concurrent": 2}, "cluster": object{"concurrent": 6}},
 		}
-		s["queue"] = object{"waiting": 2, "shares": []object{{"model": "llama", "slots": 32, "tenant": "research", "class": 5, "weight": 1, "reserved": 0, "held": 23, "waiting": 2, "due": 24}}}
+		s["queue"] = object{"waiting": 2, "limited": true, "shares": []object{{"model": "llama", "slots": 32, "tenant": "research", "class": 5, "weight": 1, "reserved": 0, "held": 23, "waiting": 2, "due": 24}}}
 		s["index"] = f.index()
 	}
 	s["usage"] = f.usage()

@@ -382,10 +382,7 @@ func TestAHiddenPageDoesNotAsk(t *testing.T) {
 	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 1, 4), view{width: 1440, height: 900, query: "?speed=20"})
 	b.awaitLive()
-	hide := func(hidden bool) {
-		b.js(fmt.Sprintf(`Object.defineProperty(document, 'hidden', { configurable: true, get: () => %v }); document.dispatchEvent(new Event('visibilitychange'))`, hidden), nil)
-	}
-	hide(true)
+	b.setHidden(true)
 	b.await(`document.getElementById('connection').dataset.state === 'paused'`)
 	b.js(`new Promise((done) => setTimeout(done, 100))`, nil) // what had been sent arrives
 	before := b.node.requests()
@@ -393,7 +390,7 @@ func TestAHiddenPageDoesNotAsk(t *testing.T) {
 	if after := b.node.requests(); after != before {
 		t.Errorf("%d requests while hidden", after-before)
 	}
-	hide(false)
+	b.setHidden(false)
 	b.awaitLive()
 	b.clean()
 }

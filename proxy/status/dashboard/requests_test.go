@@ -69,7 +69,7 @@ func TestPictureSearchAndDetailsOnADeskAndAPhone(t *testing.T) {
 		`$('.model + .model > div').innerText`:             "qwen | Loaded on gpu-001 | 90 % | of follow-ups kept | on their engine, which reports no cached tokens.",
 		`$('.model + .model .remedies strong').innerText`:  "Model load: 74 % of the time.",
 		`$('#backend-list tbody tr').cells[12].innerText`:  "qwen loaded | phi not loaded",
-		`$('#requests-lack').innerText`:                    "No answer from gw-2.",
+		`$('#requests-lack').innerText`:                    missingGw2,
 		`$('.model').getBoundingClientRect().bottom < 900`: "true",
 	})
 	for _, v := range []view{{width: 1300, height: 900}, {width: 390, height: 800, dark: true}} {

@@ -19,7 +19,7 @@ func TestPageLeadsWithTenantsThatWaitAndFoldsTheRouter(t *testing.T) {
 	batch := accounting.Row{Name: "batch", Requests: 20, PromptTokens: 1_200_000, CachedShare: new(.25), Running: 24, Waiting: 52, LongestWait: 130, Share: new(.75)}
 	batch.TimePerToken = new(170.)
 	batch.RoomShare, batch.DueShare = new(.6), new(.5)
-	queue := object{"auto": true, "shares": []object{{"model": "m", "tenant": "batch", "slots": 30000, "held": 6000}}}
+	queue := object{"auto": true, "limited": true, "shares": []object{{"model": "m", "tenant": "batch", "slots": 30000, "held": 6000}}}
 	backends := []object{{"id": "a", "url": "http://a", "owner": "gw-1", "health": "healthy", "active": 24, "kv_usage": .1, "room": object{"limit": "prefill", "full": true}}}
 	usage := accounting.Overview{Tenants: []accounting.Row{batch}, Models: []accounting.Row{{Name: markup}}, Total: batch, Lacks: []string{"gw-3"}}
 	for i := range 30 {
@@ -34,7 +34,7 @@ func TestPageLeadsWithTenantsThatWaitAndFoldsTheRouter(t *testing.T) {
 		`document.querySelector('#slots tbody tr').cells[5].textContent`:                     "20 %",
 		`document.querySelectorAll('#tenant-usage tbody tr').length`:                         "10",
 		`document.querySelector('#model-usage tbody th').textContent`:                        markup,
-		`document.getElementById('usage-note').textContent.includes('gw-3')`:                 "true",
+		`document.getElementById('usage-lack').textContent.includes('gw-3')`:                 "true",
 		`document.querySelectorAll('#tiles .value')[3].textContent`:                          "24",
 		`document.getElementById('explain').checkVisibility()`:                               "false",
 	} {

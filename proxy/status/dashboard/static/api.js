@@ -37,7 +37,7 @@ async function refusal(response) {
   return new Refused(response.status, fault?.code ?? '', fault?.message ?? `The node answered ${response.status} ${response.statusText}.`);
 }
 
-export async function ask(path, { method = 'GET', body, signal } = {}) {
+async function send(path, { method = 'GET', body, signal } = {}) {
   const headers = {};
   // A header takes bytes, and a pasted token may have any character.
   if (kept) headers.Authorization = `Bearer ${String.fromCharCode(...new TextEncoder().encode(kept))}`;
@@ -48,8 +48,15 @@ export async function ask(path, { method = 'GET', body, signal } = {}) {
     signal: signal ? AbortSignal.any([signal, timely]) : timely,
   });
   if (!response.ok) throw await refusal(response);
+  return response;
+}
+
+export async function ask(path, options) {
+  const response = await send(path, options);
   return response.status === 204 ? null : response.json();
 }
+
+export const askForText = async (path) => (await send(path)).text();
 
 // askIfThere is null where the node has no such path.
 export async function askIfThere(path, options) {

@@ -9,10 +9,12 @@ import { Discovery } from './discovery.js';
 import { $, fitTables, setAttr, setHidden, setText } from './dom.js';
 import { Explain } from './explain.js';
 import { showFindings } from './findings.js';
-import { names, timeOf } from './format.js';
+import { timeOf } from './format.js';
 import { Groups } from './groups.js';
 import { Limits } from './limits.js';
+import { handleLinks, scrollToLinkedSection } from './links.js';
 import { ClusterMap } from './map.js';
+import { showMissing } from './missing.js';
 import { Nodes } from './nodes.js';
 import { Poller } from './poll.js';
 import { Requests } from './requests.js';
@@ -30,7 +32,7 @@ const caches = new Caches((text, filter) => requests.find(text, filter));
 const discovery = new Discovery();
 const explain = new Explain();
 const limits = new Limits();
-const backends = new Backends((locked) => (locked ? lock() : poller.now()));
+const backends = new Backends((locked) => (locked ? poller.lock() : poller.now()));
 const groups = new Groups((words) => backends.find(words));
 const map = new ClusterMap((owner) => backends.find(`owner:${owner}`));
 
@@ -53,8 +55,10 @@ async function round(signal, turn) {
     recentAreDue(turn) ? caches.refresh(signal) : null,
     recentAreDue(turn) ? requests.refresh(signal) : null,
   ]);
+  const isFirst = !status;
   if (said) showStatus(said);
   if (live) showLive(live);
+  if (isFirst) requestAnimationFrame(scrollToLinkedSection); // after the tables have been fitted
 }
 
 function showStatus(said) {
@@ -80,22 +84,22 @@ function showStatus(said) {
 }
 
 function showLive(live) {
-  const missing = live.missing_nodes ?? [];
-  setText($('coverage'), `The charts lack the requests of ${names(missing)}.`);
-  setHidden($('coverage'), !missing.length);
   series.take(live, status.usage.total.cached_share);
   tiles.update(status.usage.total);
+  showMissing('coverage', status.usage.lacks, series.missingNodes());
 }
 
-const words = { live: 'Live', failing: 'No answer', locked: 'Token needed', paused: 'Paused' };
+const words = { live: 'Live', waiting: 'Waiting', failing: 'No answer', locked: 'Token needed', paused: 'Paused' };
 
 function tell(now) {
-  setText($('connection'), words[now.state]);
+  const isStale = now.state !== 'live' && Boolean(now.good);
+  // In an outage the banner has the time.
+  setText($('connection'), isStale && now.state !== 'failing' ? `As of ${timeOf(now.good)}` : words[now.state]);
   setAttr($('connection'), 'data-state', now.state);
-  setAttr(document.body, 'data-stale', now.state === 'failing' && now.good ? 'true' : null);
+  setAttr(document.body, 'data-stale', isStale);
   setHidden($('outage'), now.state !== 'failing');
   setHidden($('attention'), now.state === 'failing'); // what was well need not be
-  setHidden($('loading'), now.state !== 'live' && now.state !== 'paused');
+  setHidden($('loading'), now.state === 'failing' || now.state === 'locked');
   setHidden($('login'), now.state !== 'locked');
   setHidden($('forget'), !token() || now.state === 'locked');
   if (now.state === 'failing') setText($('outage-text'), outage(now));
@@ -110,17 +114,20 @@ function outage({ good, since, tries, next }) {
 
 function askForToken() {
   setText($('login-note'), token() ? 'The node did not take this token.' : 'It stays in this tab until you close it.');
-  setToken('');
-  // What the page shows can't be read any more.
-  status = null;
-  setAttr(document.body, 'data-loaded', null);
-  setText($('where'), '');
-  closeDetails();
+  dropToken();
 }
 
-// lock stops asking until there is a token.
-function lock() {
-  poller.stop('locked');
+// dropToken also takes from the screen all that the token has shown. It needs no response from the node.
+function dropToken() {
+  setToken('');
+  status = null;
+  setAttr(document.body, 'data-loaded', null);
+  document.title = 'KVCA';
+  setText($('node'), 'Node');
+  setAttr($('node'), 'title', null);
+  setText($('where'), '');
+  setText($('version'), 'KVCA');
+  closeDetails();
 }
 
 $('login').addEventListener('submit', (event) => {
@@ -130,17 +137,12 @@ $('login').addEventListener('submit', (event) => {
   poller.now();
 });
 $('forget').addEventListener('click', () => {
-  setToken('');
-  poller.now();
+  dropToken();
+  poller.restart();
 });
 $('retry').addEventListener('click', () => poller.now());
 
-// Not every browser opens a fold for a link into it.
-function openFoldOf(hash) {
-  if (document.getElementById(hash.slice(1))?.closest('#internals')) $('internals').open = true;
-}
-document.addEventListener('click', (event) => openFoldOf(event.target.closest('a')?.getAttribute('href') ?? ''));
-openFoldOf(location.hash);
+handleLinks();
 
 new MutationObserver(fitTables).observe(document.querySelector('main'), { subtree: true, childList: true, characterData: true, attributeFilter: ['open', 'hidden'] });
 addEventListener('resize', fitTables);

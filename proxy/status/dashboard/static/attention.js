@@ -39,7 +39,6 @@ export function showDown({ backends }, findBackends) {
     (item, row) => {
       setText(item.firstElementChild, row.name);
       setText(item.lastElementChild, row.why);
-      setAttr(item, 'title', row.why || null);
     });
   setHidden($('down'), !down.length);
 }

@@ -3,8 +3,10 @@
 import { ask, Refused } from './api.js';
 import { factList } from './decision.js';
 import { close, question, show } from './dialog.js';
-import { $, bar, classOf, h, keyed, setAttr, setBar, setHidden, setText, whole } from './dom.js';
+import { $, bar, classOf, h, isDisabled, keyed, setAttr, setBar, setDisabled, setHidden, setText, whole } from './dom.js';
 import { count, millis, names, none, plural, share, timeOf } from './format.js';
+import { showMissing } from './missing.js';
+import { addArrowKeys, RowPause } from './rows.js';
 
 const page = 25;
 const bad = { unhealthy: 0, starting: 1, draining: 2, healthy: 3 };
@@ -87,11 +89,14 @@ export class Backends {
       h('thead', null, h('tr', null, this.heads, h('th', { scope: 'col', class: 'end' }, 'Action'))), this.body);
     this.empty = h('div', { class: 'empty', hidden: true });
     $('backend-list').append(this.table, this.empty);
+    this.pause = new RowPause(this.body, 'Sorting');
+    addArrowKeys(this.body);
     this.showSort();
   }
 
   makePager() {
-    const turn = (by) => () => {
+    const turn = (by) => (event) => {
+      if (isDisabled(event.currentTarget)) return;
       this.at += by;
       this.render();
     };
@@ -131,11 +136,11 @@ export class Backends {
     this.discovers = Boolean(status.discovery?.length);
     const found = new Set((status.findings ?? []).flatMap((f) => f.backends ?? f.backend));
     this.list = status.backends.map((b) => ({ ...b, hasFinding: found.has(b.id) }));
-    setText($('backends-lack'), status.last_minute_lacks ? ` They lack the requests of ${names(status.last_minute_lacks)}.` : '');
+    showMissing('backends-lack', status.last_minute_lacks);
     this.table.classList.toggle('without-room', !status.queue?.auto);
     setHidden($('backends-full'), !status.queue?.auto);
     this.most = Math.max(...this.list.map((b) => b.active), 1);
-    this.render(this.body.contains(document.activeElement));
+    this.render(this.pause.reason());
   }
 
   chosen() {
@@ -146,11 +151,12 @@ export class Backends {
     return list.sort((a, b) => (down ? -1 : 1) * (compare(column.value(a), column.value(b)) || compare(a.id, b.id)));
   }
 
-  // With keepsOrder, rows stay where they are and new ones come last, since one of them has the focus.
-  render(keepsOrder = false) {
+  // With a reason for a pause, rows stay where they are and new ones come last.
+  render(pauseReason = '') {
+    this.pause.show(pauseReason);
     const list = this.chosen();
     const place = (b) => this.places.get(b.id) ?? this.places.size;
-    if (keepsOrder) list.sort((a, b) => place(a) - place(b));
+    if (pauseReason) list.sort((a, b) => place(a) - place(b));
     this.places = new Map(list.map((b, i) => [b.id, i]));
     this.at = Math.max(Math.min(this.at, Math.ceil(list.length / page) - 1), 0);
     const from = this.at * page;
@@ -158,8 +164,8 @@ export class Backends {
     setText($('backends-note'), list.length === this.list.length ? plural(list.length, 'backend') : `${count(list.length)} of ${plural(this.list.length, 'backend')}`);
     setHidden($('pager'), list.length <= page);
     setText(this.place, `${count(from + 1)} to ${count(Math.min(from + page, list.length))} of ${count(list.length)}`);
-    this.back.disabled = this.at === 0;
-    this.next.disabled = from + page >= list.length;
+    setDisabled(this.back, this.at === 0);
+    setDisabled(this.next, from + page >= list.length);
     this.showEmpty(list.length);
   }
 
@@ -260,7 +266,8 @@ export class Backends {
   }
 
   async change(id, verb, button, fault) {
-    button.disabled = true;
+    if (isDisabled(button)) return;
+    setDisabled(button, true);
     try {
       await ask(`/backends/${encodeURIComponent(id)}/${verb}`, { method: 'POST' });
       close();
@@ -270,7 +277,7 @@ export class Backends {
       if (locked) fault.textContent = 'The node asks for its admin token: close this and give it above.';
       else if (isRefused) fault.textContent = `Not done: ${error.message}`;
       else fault.textContent = `No answer came, so the ${verb} may have been done. Close this to see the backend’s health.`;
-      button.disabled = false;
+      setDisabled(button, false);
       this.changed(locked);
       return;
     }

@@ -4,6 +4,7 @@ import { askForRequests, askIfThere } from './api.js';
 import { $, h, keyed, setAttr, setHidden, setProse, setText } from './dom.js';
 import { millis, names, none, plural, share, short, timeOf } from './format.js';
 import { ShareHistory } from './history.js';
+import { showMissing } from './missing.js';
 import { setLegend, setStack, stack, sumOf, swatch } from './parts.js';
 import { causeTitle, partsOf } from './request.js';
 
@@ -115,7 +116,7 @@ class ModelCard {
    */
   constructor(model, findRequests) {
     this.findRequests = (filter) => findRequests(model, filter);
-    this.loaded = h('p', { class: 'note loaded' });
+    this.loaded = h('p', { class: 'note' });
     this.headline = [h('b'), h('span'), h('p', { class: 'note' })];
     this.history = new ShareHistory(() => this.showLegend());
     this.legendTitle = h('p', { class: 'caption' });
@@ -180,6 +181,7 @@ export class Caches {
     this.findRequests = findRequests;
     this.cache = null;
     this.delays = [];
+    this.delaysLack = [];
     this.backends = [];
     this.all = false;
     $('more-models').addEventListener('click', () => {
@@ -194,6 +196,7 @@ export class Caches {
     const [cache, list] = await Promise.all([askIfThere('/cache', { signal }), askForRequests('/requests?limit=1', { signal })]);
     this.cache = cache;
     this.delays = list?.delays ?? [];
+    this.delaysLack = list?.missing_nodes ?? [];
     this.render();
   }
 
@@ -214,7 +217,8 @@ export class Caches {
   render() {
     setHidden($('caches'), !this.cache);
     if (!this.cache) return;
-    const { saved_tokens: saved, window_s: windowS, covered_s: coveredS, lacks = [] } = this.cache;
+    const { saved_tokens: saved, window_s: windowS, covered_s: coveredS } = this.cache;
+    const lacks = [...this.cache.lacks ?? [], ...this.delaysLack];
     const models = this.models();
     const first = Math.min(Math.max(models.filter(hasRemedy).length, shown), 2 * shown);
     // By name, the cards stay where they are.
@@ -223,10 +227,10 @@ export class Caches {
       const card = new ModelCard(m.name, this.findRequests);
       return Object.assign(card.element, { card });
     }, ({ card }, m) => card.update({ ...m, loaded: whereLoaded(m.name, this.backends) }));
-    const covers = `The last ${plural(Math.round(windowS / 60), 'minute')}${lacks.length ? `, without the requests of ${names(lacks)}` : ' on all nodes'}.`;
+    const covers = `The last ${plural(Math.round(windowS / 60), 'minute')}${lacks.length ? '' : ' on all nodes'}.`;
     const young = coveredS < windowS ? ' KVCA started within that time, and counts prompts from before its start as new.' : '';
     setText($('caches-note'), models.length ? covers + young : `${covers} No prompt was answered.`);
-    setAttr($('caches-note'), 'class', lacks.length ? 'note warn' : 'note');
+    showMissing('caches-lack', lacks);
     setHidden($('saved'), !saved);
     setText($('saved').firstElementChild, `${short(saved)} tokens`);
     setHidden($('more-models'), models.length <= first);

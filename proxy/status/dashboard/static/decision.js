@@ -1,6 +1,6 @@
 // A decision as sentences and tables: for explanations and requests.
 
-import { bar, classOf, facts, h, setBar, table, whole } from './dom.js';
+import { bar, classOf, facts, h, setBar, setHidden, table, whole } from './dom.js';
 import { bytes, count, plural } from './format.js';
 
 const reasons = {
@@ -108,7 +108,7 @@ export function candidateTable(d) {
   function grow() {
     body.append(...list.slice(shown, shown + page).map((c) => candidateRow(c, d, dearest, terms)));
     shown = Math.min(shown + page, list.length);
-    more.hidden = shown >= list.length;
+    setHidden(more, shown >= list.length);
     more.textContent = `Show ${count(Math.min(page, list.length - shown))} more of ${count(list.length)}`;
   }
   grow();

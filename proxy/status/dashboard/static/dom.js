@@ -41,9 +41,20 @@ export function setAttr(element, name, value) {
   }
 }
 
+// setHidden passes the focus from what it hides to the surrounding section, so that the keyboard keeps its place.
 export function setHidden(element, hidden) {
-  if (element.hidden !== hidden) element.hidden = hidden;
+  if (element.hidden === hidden) return;
+  if (hidden && element.contains(document.activeElement)) {
+    const section = element.parentElement.closest('section') ?? $('main');
+    section.tabIndex = -1;
+    section.focus({ preventScroll: true });
+  }
+  element.hidden = hidden;
 }
+
+// setDisabled leaves a button its focus, which the attribute disabled would drop. The button's handler must check isDisabled.
+export const setDisabled = (button, disabled) => setAttr(button, 'aria-disabled', disabled);
+export const isDisabled = (button) => button.hasAttribute('aria-disabled');
 
 // keyed makes the children of parent those of items: made once a key, changed in
 // place, in the order of items.

@@ -2,6 +2,7 @@
 
 import { $, h, keyed, setHidden, setText, table, whole } from './dom.js';
 import { count, millis, none, share } from './format.js';
+import { showMissing } from './missing.js';
 
 /**
  * An element of `groups` in /cluster/status.
@@ -41,8 +42,9 @@ export class Groups {
     $('group-list').append(this.table.element);
   }
 
-  /** @param {{groups?: Group[]}} status */
-  update({ groups = [] }) {
+  /** @param {{groups?: Group[], last_minute_lacks?: string[]}} status */
+  update({ groups = [], last_minute_lacks: lacks }) {
+    showMissing('groups-lack', lacks);
     setHidden($('groups'), !groups.length);
     keyed(this.table.body, groups, (g) => `${g.group} ${g.model}`,
       (g) => h('tr', null,

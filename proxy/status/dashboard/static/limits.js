@@ -2,6 +2,7 @@
 
 import { $, facts, h, keyed, setHidden, setText, table, whole } from './dom.js';
 import { bytes, count, names, none, rate, share } from './format.js';
+import { showMissing } from './missing.js';
 
 const shown = 50;
 
@@ -48,15 +49,15 @@ export class Limits {
   }
 
   update(status) {
-    this.showSlots(status.queue?.shares ?? [], status.queue?.auto);
+    this.showSlots(status.queue ?? {});
     this.showTenants(status);
     this.showNode(status);
     this.showIndex(status.index ?? { status: 'disabled' });
   }
 
-  showSlots(shares, isAuto) {
+  showSlots({ shares = [], auto: isAuto, limited }) {
     const part = (n, { slots }) => (isAuto ? share(n / slots) : `${count(n)} of ${count(slots)}`);
-    setHidden($('slots'), !shares.length);
+    setHidden($('slots'), !limited);
     keyed(this.slots.body, shares.slice(0, 4 * shown), (s) => `${s.model}\n${s.group ?? ''}\n${s.tenant}`,
       (s) => h('tr', null, h('th', { scope: 'row', class: whole(s.tenant) }, s.tenant || '(none)'), h('td', null, s.group ? `${s.model} (${s.group})` : s.model),
         Array.from({ length: 5 }, () => h('td', { class: 'num' }))),
@@ -67,9 +68,10 @@ export class Limits {
   // A node without tenants that have limits has no such list.
   showTenants({ limits, queue, usage }) {
     const list = limits ?? [];
-    setHidden($('limits'), !list.length && !queue?.shares && !queue?.problem);
+    setHidden($('limits'), !list.length && !queue?.limited && !queue?.problem);
     setHidden($('tenants'), !list.length);
-    setText($('limits-note'), queue?.problem ?? (queue?.shares ? "Reserved and Held are parts of the engines' whole size." : ''));
+    showMissing('limits-lack', list.length ? usage.lacks : []);
+    setText($('limits-note'), queue?.problem ?? (queue?.limited ? "Reserved and Held are parts of the engines' whole size." : ''));
     keyed(this.tenants.body, list.slice(0, 4 * shown), (l) => `${l.tenant}\n${l.model ?? ''}`,
       (l) => h('tr', null, h('th', { scope: 'row' }, l.model ? `${l.tenant}, ${l.model}` : l.tenant), h('td', { class: 'minor' }), Array.from({ length: 3 }, () => h('td', { class: 'num' }))),
       (row, l) => {

@@ -3,7 +3,7 @@
 // seen before they are read; very many share squares.
 
 import { $, h, keyed, setAttr, setHidden, setText, svg, table, whole } from './dom.js';
-import { count, millis, plural } from './format.js';
+import { count, millis } from './format.js';
 
 const pad = 10;
 const headHeight = 38;

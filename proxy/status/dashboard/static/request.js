@@ -10,7 +10,7 @@ import { setStack, stack } from './parts.js';
  * A request of /requests, with the members that are read in several places.
  * @typedef {{stage: string, ms: number}} Span
  * @typedef {{request_id: string, node: string, time: string, model: string, tenant?: string, backend: string, result: string, status: number,
- *   code?: string, stage?: string, key?: string, duration_ms: number, first_token_ms?: number,
+ *   code?: string, stage?: string, isUnknown?: boolean, key?: string, duration_ms: number, first_token_ms?: number,
  *   backlog?: number, main_delay: string, timeline: Span[], prompt_tokens: ?number, cached_tokens: ?number,
  *   miss_cause?: string}} Request
  */
@@ -53,6 +53,7 @@ export const partsOf = (timeline) => timeline.map((span) => ({ key: span.stage, 
  * @param {Request} r
  */
 export function statusOf(r) {
+  if (r.isUnknown) return h('span', { class: 'warn' }, `unknown, was ${r.stage}`);
   if (r.stage) return h('span', null, r.stage);
   const text = [r.status, r.code || (r.result !== 'answered' && r.result)].filter(Boolean).join(' ');
   return h('span', { class: r.result !== 'answered' && (r.result === 'failed' ? 'bad' : 'warn') }, text);
@@ -61,7 +62,7 @@ export function statusOf(r) {
 /** @param {Request} r */
 function summary(r) {
   const main = r.timeline.find((span) => span.stage === r.main_delay);
-  const took = `It ${r.stage ? 'has not ended after' : 'took'} ${millis(r.duration_ms)}${main ? `, and spent ${millis(main.ms)} ${stages[main.stage]?.[1] ?? `in ${main.stage}`}` : ''}.`;
+  const took = `It ${r.stage ? `${r.isUnknown ? 'had' : 'has'} not ended after` : 'took'} ${millis(r.duration_ms)}${main ? `, and spent ${millis(main.ms)} ${stages[main.stage]?.[1] ?? `in ${main.stage}`}` : ''}.`;
   if (!r.miss_cause) return took;
   const tokens = plural((r.missed_tokens ?? 0) + (r.changed_tokens ?? 0), 'token');
   return `${took} ${tokens} were computed again: most ${causes[r.miss_cause]?.[1] ?? r.miss_cause}.`;
@@ -92,7 +93,8 @@ function failure(attempt) {
  * @param {Request} r
  */
 function factsOf(r) {
-  const tokens = (n, isExact = !r.tokens_estimated) => (n === null ? r.attempts > 0 && 'not reported' : `${isExact ? '' : 'about '}${count(n)}`);
+  const noCount = r.stage ? 'not known yet' : r.attempts > 0 && 'not reported';
+  const tokens = (n, isExact = !r.tokens_estimated) => (n === null ? noCount : `${isExact ? '' : 'about '}${count(n)}`);
   return [
     ['Time', timeOf(new Date(r.time))], ['Node', r.node], ['Status', statusOf(r).textContent], ['Endpoint', r.endpoint],
     ['Model', r.alias ? `${r.model || 'Unknown'}, asked for as ${r.alias}` : r.model], ['Tenant', r.tenant], ['User', r.user], ['Key', r.key],
@@ -107,7 +109,16 @@ function factsOf(r) {
 /**
  * Opens the dialog with a request's details.
  * @param {Request} r
+ * @returns {(later: Request) => void} a function that updates the details, and leaves the focus and the folded JSON as they are
  */
 export function showRequest(r) {
-  show(`Request ${r.request_id}`, h('p', { class: 'sentence' }, summary(r)), timeline(r), factList(factsOf(r)), rawJSON(r));
+  const details = h('div');
+  const json = rawJSON(r);
+  function update(now) {
+    details.replaceChildren(h('p', { class: 'sentence' }, summary(now)), timeline(now), factList(factsOf(now)));
+    json.lastChild.textContent = rawJSON(now).lastChild.textContent;
+  }
+  update(r);
+  show(`Request ${r.request_id}`, details, json);
+  return update;
 }

@@ -2,9 +2,11 @@
 
 import { askForRequests, whyNoRequests } from './api.js';
 import { $, classOf, h, keyed, setAttr, setHidden, setText, table } from './dom.js';
-import { count, millis, names, none, plural, share, short, timeOf } from './format.js';
+import { count, millis, none, plural, share, short, timeOf } from './format.js';
+import { showMissing } from './missing.js';
 import { setStack, stack, swatch } from './parts.js';
 import { causes, causeTitle, partsOf, showRequest, stages, stageTitle, statusOf } from './request.js';
+import { addArrowKeys, RowPause } from './rows.js';
 
 /**
  * @typedef {import('./request.js').Request} Request
@@ -14,6 +16,8 @@ import { causes, causeTitle, partsOf, showRequest, stages, stageTitle, statusOf 
 // The list has the first of these lengths, and the next one at each "Show more".
 const lengths = [12, 50, 200];
 const typingPauseMS = 200;
+// A paused list updates at most so many unfinished requests at each refresh, since each takes a search on all nodes.
+const followedAtOnce = 4;
 
 /** Shows a text that a client has chosen, cut to one line. */
 const clipped = (text, kind = '') => h('span', { class: `clipped ${kind}`.trim(), title: text }, text || none);
@@ -27,15 +31,9 @@ function tookCell(r) {
 
 const labelled = (key, title) => h('span', { class: 'labelled' }, swatch(key), title);
 
-/** @param {Request} r */
-function timeCell(r) {
-  const time = timeOf(new Date(r.time));
-  return h('button', { type: 'button', class: 'link whole', 'aria-label': `${time}, details`, on: { click: () => showRequest(r) } }, time);
-}
-
+// The columns after the first, which has the time.
 /** @type {{title: string, num?: boolean, minor?: boolean, class?: string, cell: (r: Request) => Node | string}[]} */
 const columns = [
-  { title: 'Time', cell: timeCell },
   { title: 'ID', minor: true, cell: (r) => clipped(r.request_id, 'id') },
   { title: 'Node', minor: true, cell: (r) => clipped(r.node) },
   { title: 'Model', cell: (r) => clipped(r.model || r.alias || '') },
@@ -55,11 +53,46 @@ const choices = (label, parameter, titles) => h('optgroup', { label },
   Object.entries(titles).map(([value, [title]]) => h('option', { value: `${parameter}=${value}` }, title)));
 
 /**
- * Says whose requests a list lacks, or returns ''.
- * @param {RequestList} list
+ * A client may use an ID twice, and a clock may give two requests one time.
+ * @param {Request} r
  */
-function lacking({ missing_nodes: missing = [] }) {
-  return missing.length ? `No answer from ${names(missing)}.` : '';
+const keyOf = (r) => [r.node, r.time, r.request_id].join(' ');
+
+/**
+ * Returns the present state of a request that had not ended. It is marked as unknown if its node does not report it.
+ * @param {Request} r
+ * @param {AbortSignal} signal
+ */
+async function askAgain(r, signal) {
+  const query = new URLSearchParams({ id: r.request_id, node: r.node, since: r.time, until: new Date(Date.parse(r.time) + 1).toISOString() });
+  const list = await askForRequests(`/requests?${query}`, { signal });
+  return list?.requests.find((found) => keyOf(found) === keyOf(r)) ?? { ...r, isUnknown: true };
+}
+
+/** One row, which keeps its button, and so the focus, when its request changes. */
+class Row {
+  /**
+   * @param {Request} request
+   * @param {(row: Row) => void} open
+   */
+  constructor(request, open) {
+    const time = timeOf(new Date(request.time));
+    const button = h('button', { type: 'button', class: 'link whole', 'aria-label': `${time}, details`, on: { click: () => open(this) } }, time);
+    this.cells = columns.map((c) => h('td', { class: classOf(c) }));
+    this.element = Object.assign(h('tr', null, h('td', null, button), this.cells), { row: this });
+    this.request = null;
+    this.updatedAt = 0;
+    this.updateDetails = null; // set once its details have been opened
+  }
+
+  /** @param {Request} request */
+  update(request) {
+    if (this.request && !this.request.stage) return; // a request that has ended does not change
+    this.request = request;
+    this.updatedAt = performance.now();
+    columns.forEach((c, i) => this.cells[i].replaceChildren(c.cell(request)));
+    this.updateDetails?.(request);
+  }
 }
 
 export class Requests {
@@ -69,9 +102,12 @@ export class Requests {
     this.asked = 0; // counts the searches, so that a late answer replaces no newer one
     this.shown = null; // the address of the list that is shown
     this.typing = 0;
-    this.table = table('Recent requests', columns);
+    this.opened = null; // the row whose details were opened last
+    this.table = table('Recent requests', [{ title: 'Time' }, ...columns]);
     this.empty = h('p', { class: 'empty', hidden: true });
     $('request-list').append(this.table.element, this.empty);
+    this.pause = new RowPause(this.table.body, 'The list');
+    addArrowKeys(this.table.body);
     $('request-filter').append(h('option', { value: '' }, 'all'), h('option', { value: 'result=unanswered' }, 'not answered'),
       h('option', { value: 'result=unfinished' }, 'held, queued or running'),
       choices('Main delay', 'main_delay', stages), choices('Cache miss', 'miss_cause', causes));
@@ -88,6 +124,7 @@ export class Requests {
     $('hold').addEventListener('click', () => {
       this.held = !this.held;
       setAttr($('hold'), 'aria-pressed', String(this.held));
+      this.pause.show(this.pauseReason());
     });
   }
 
@@ -116,18 +153,27 @@ export class Requests {
     return `/requests?${query}`;
   }
 
-  /** Rows must not move while they are read. */
-  isHeld() {
-    return this.held || $('dialog').open || $('request-list').contains(document.activeElement) || this.table.body.matches(':hover');
+  /** Returns why rows must neither move, come nor go, or ''. */
+  pauseReason() {
+    if (this.held) return 'until you press Hold again';
+    // On a touch screen, the last row that was tapped counts as hovered.
+    const isPointedAt = matchMedia('(hover: hover)').matches && this.table.body.matches(':hover');
+    return this.pause.reason() || (isPointedAt ? 'while you point at it' : '');
+  }
+
+  /** Reports whether the rows must stay as they are, and tells the reader. A new search gets its list even during a pause. */
+  keepsRows(path) {
+    const reason = path === this.shown ? this.pauseReason() : '';
+    this.pause.show(reason);
+    return Boolean(reason);
   }
 
   /**
-   * Asks for the list again, unless it is held.
+   * Asks for the list again. During a pause, it only updates the requests that have not ended.
    * @param {AbortSignal} signal
    */
   async refresh(signal) {
-    if (this.shown === this.path() && this.isHeld()) setText($('requests-note'), 'Held while you read.');
-    else await this.load(signal);
+    await (this.keepsRows(this.path()) ? this.followUnfinished(signal) : this.load(signal));
   }
 
   /** @param {AbortSignal} [signal] */
@@ -135,9 +181,25 @@ export class Requests {
     const [asked, path] = [++this.asked, this.path()];
     const list = await askForRequests(path, { signal });
     if (whyNoRequests()) this.showRefusal();
-    if (!list || asked !== this.asked || (path === this.shown && this.isHeld())) return;
+    if (!list || asked !== this.asked || this.keepsRows(path)) return;
     this.shown = path;
     this.render(list);
+  }
+
+  /**
+   * Updates some unfinished requests in place: the one whose details were opened last, then those that are most out of date.
+   * @param {AbortSignal} signal
+   */
+  async followUnfinished(signal) {
+    const rows = [...this.table.body.rows].map((element) => element.row).sort((a, b) => a.updatedAt - b.updatedAt);
+    const unfinished = [...new Set([this.opened, ...rows])].filter((row) => row?.request.stage);
+    await Promise.all(unfinished.slice(0, followedAtOnce).map(async (row) => row.update(await askAgain(row.request, signal))));
+  }
+
+  /** @param {Row} row */
+  open(row) {
+    this.opened = row;
+    row.updateDetails = showRequest(row.request);
   }
 
   showRefusal() {
@@ -152,16 +214,15 @@ export class Requests {
   render(list) {
     const { requests, matched } = list;
     const isSearch = Boolean($('request-search').value.trim() || $('request-filter').value);
-    // A client may use an ID twice, and a clock may give two requests one time. An unfinished request gets a new row as it ages.
-    const rows = [...new Map(requests.map((r) => [[r.node, r.time, r.request_id, r.stage && r.duration_ms].join(' '), r]))];
-    keyed(this.table.body, rows, ([key]) => key, ([, r]) => h('tr', null, columns.map((c) => h('td', { class: classOf(c) }, c.cell(r)))), () => {});
+    const rows = [...new Map(requests.map((r) => [keyOf(r), r])).values()];
+    keyed(this.table.body, rows, keyOf, (r) => new Row(r, (row) => this.open(row)).element, ({ row }, r) => row.update(r));
     this.table.element.classList.toggle('without-tenant', !requests.some((r) => r.tenant));
     setHidden(this.table.element, !rows.length);
     setHidden(this.empty, rows.length > 0);
     setText(this.empty, isSearch ? 'No recent request matches.' : 'No request has ended yet.');
     const unfinished = list.unfinished ? ` ${count(list.unfinished)} more wait or run.` : '';
     setText($('requests-note'), `${count(rows.length)} of ${plural(matched, isSearch ? 'match' : 'request', isSearch ? 'matches' : 'requests')} on ${plural(list.nodes, 'node')}.${unfinished}`);
-    setText($('requests-lack'), lacking(list));
+    showMissing('requests-lack', list.missing_nodes);
     setHidden($('more-requests'), matched <= requests.length || this.length === lengths.length - 1);
   }
 }

@@ -3,7 +3,7 @@
 export const WINDOW = 600;
 const smooth = 10; // seconds that a share or a mean is of: of one second it jumps
 
-const columns = ['requests', 'errors', 'refused', 'prompt', 'cached', 'minuteShare', 'p50', 'p90', 'inFlight', 'queued', 'running'];
+const columns = ['requests', 'errors', 'refused', 'prompt', 'cached', 'minuteShare', 'p50', 'p90', 'inFlight', 'queued', 'running', 'missing'];
 const smoothed = ['errors', 'refused'];
 
 export class Series {
@@ -22,10 +22,17 @@ export class Series {
     this.minuteShare.fill(minuteShare, WINDOW - elapsed);
     for (const s of answer.seconds) {
       const i = WINDOW - 1 - (answer.now - s.second);
-      if (i >= 0 && i < WINDOW) this.put(i, s, s.second === answer.now);
+      if (i < 0 || i >= WINDOW) continue;
+      this.put(i, s, s.second === answer.now);
+      this.missing[i] = answer.missing_nodes ?? null;
     }
     this.shares();
     for (const c of smoothed) mean(this[c], this[`${c}Smooth`]);
+  }
+
+  // missingNodes lists the nodes that any of the seconds lacks, with repetitions. A gap stays in the charts after its node is back.
+  missingNodes() {
+    return this.missing.flatMap((nodes) => nodes ?? []);
   }
 
   moveTo(now) {

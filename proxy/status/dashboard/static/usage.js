@@ -1,7 +1,8 @@
 // What each tenant and each model has used in the last minute, and how it was served.
 
 import { $, bar, h, keyed, setAttr, setBar, setHidden, setText, table, whole } from './dom.js';
-import { count, millis, names, none, plural, share, short } from './format.js';
+import { count, millis, none, plural, share, short } from './format.js';
+import { showMissing } from './missing.js';
 
 /**
  * A row of `usage` in /cluster/status.
@@ -20,11 +21,11 @@ const waitsLong = (r) => !r.behind_higher_priority && (r.flex?.others_longest_wa
 
 /** @type {{title: string, minor?: boolean, text: (row: Row) => string, mark?: (row: Row) => unknown}[]} */
 const figures = [
-  { title: 'Requests', minor: true, text: (r) => count(r.requests) },
+  { title: 'Requests', text: (r) => count(r.requests) },
   { title: 'Failed', minor: true, text: (r) => count(r.failed), mark: (r) => r.failed && 'bad' },
   { title: 'Refused', minor: true, text: (r) => count(r.refused + r.invalid) },
   { title: 'Client left', minor: true, text: (r) => count(r.abandoned) },
-  { title: 'Tokens', minor: true, text: (r) => short(r.prompt_tokens + r.output_tokens + r.estimated_tokens) },
+  { title: 'Tokens', text: (r) => short(r.prompt_tokens + r.output_tokens + r.estimated_tokens) },
   { title: 'Cached', minor: true, text: (r) => share(r.cached_share) },
   { title: 'First token, median', minor: true, text: (r) => millis(r.first_token_p50_ms) },
   { title: 'First token, p90', text: (r) => millis(r.first_token_p90_ms) },
@@ -82,19 +83,19 @@ export class Usage {
     this.foldedModels = new UsageTable('model-usage', 'Model', 'model');
   }
 
-  /** @param {{usage: {tenants: Row[], models: Row[], lacks?: string[]}, queue?: {shares?: object[]}}} status */
+  /** @param {{usage: {tenants: Row[], models: Row[], lacks?: string[]}, queue?: {limited?: boolean}}} status */
   update({ usage: { tenants, models, lacks = [] }, queue }) {
     const hasTenants = tenants.some((t) => t.name !== noTenant);
     this.tenants.update(hasTenants ? tenants : []);
     this.models.update(hasTenants ? [] : models);
     this.foldedModels.update(hasTenants ? models : []);
     setHidden($('by-model'), !hasTenants);
-    const hasDues = hasTenants && Boolean(queue?.shares);
+    const hasDues = hasTenants && Boolean(queue?.limited);
     $('tenant-usage').classList.toggle('without-room', !hasDues);
-    const meaning = hasDues ? 'Share is a tenant’s part of the engines’ use, and Due the part that the settings give it.' : 'Share is the part of all running requests.';
+    const meaning = hasDues ? 'Share is a tenant’s part of the engines’ use right now, and Due the part that the settings give it.' : 'Share is the part of the requests that run right now.';
     setText($('usage-title'), hasTenants ? 'Tenants' : 'Models');
-    const covers = lacks.length ? `The last minute, without the requests of ${names(lacks)}.` : 'The last minute on all nodes.';
-    setText($('usage-note'), models.length ? `${covers} ${meaning}` : `${covers} There was no request.`);
-    setAttr($('usage-note'), 'class', lacks.length ? 'note warn' : 'note');
+    const covers = lacks.length ? 'The last minute.' : 'The last minute on all nodes.';
+    setText($('usage-note'), models.length ? `${covers} ${meaning}` : `${covers} No request was counted.`);
+    for (const id of ['usage-lack', 'by-model-lack']) showMissing(id, lacks);
   }
 }
