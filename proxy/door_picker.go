@@ -114,7 +114,7 @@ func (d *pickerDoor) send(ctx context.Context, t *relay.Try) error {
 	}
 	offered := d.request.model.booker.WithFallbacks(b)
 	to := dataplane.Destination{Body: out.Body.Data, HidesClient: b.IsProvider()}
-	to.Target, to.Header = b.Outgoing(t.Prompt.Target(), out.Header)
+	to.Target, to.Header = b.Outgoing(t.Target(), out.Header)
 	if d.wouldLeakKey(b) { // a reload has brought the key since the decision
 		return errPickerExposed
 	}

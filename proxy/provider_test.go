@@ -156,3 +156,18 @@ func TestARateLimitOnTheHealthCheckIsNoOutage(t *testing.T) {
 		}
 	})
 }
+
+func TestAProviderGetsNoIdentityBesideTheHeadersAndTheBody(t *testing.T) {
+	atBothDoors(t, "tenants", func(f *virtualFleet) {
+		var in inbox
+		var target string
+		f.addProvider("", func(w http.ResponseWriter, r *http.Request) {
+			target = r.RequestURI
+			in.serve(w, r)
+		})
+		f.ask(chatPath+"?user=ada&api-version=1", `{"model":"big","input":"hi"}`, "Authorization", "a", "Sec-Websocket-Protocol", "realtime, openai-project.ada")
+		if protocols := in.header["Sec-Websocket-Protocol"]; target != chatPath+"?api-version=1" || strings.Contains(strings.Join(protocols, ""), "ada") {
+			f.Errorf("the provider got %s with the subprotocols %q", target, protocols)
+		}
+	}, withSomeTenants(withProviderAsFallback))
+}

@@ -3,7 +3,9 @@ package backend
 import (
 	"maps"
 	"net/http"
+	"net/url"
 	"slices"
+	"strings"
 
 	"kvca/proxy/backend/dialect"
 )
@@ -69,13 +71,41 @@ func (s *sender) filterRequestHeader(header http.Header) http.Header {
 		return header
 	}
 	kept := http.Header{"User-Agent": {"kvca"}}
+	hasKey := header.Get("Authorization")+header.Get("X-Api-Key")+header.Get("Api-Key") != "" // an organization belongs to a key
 	for name, values := range header {
-		isCredential := name != "Cookie" && slices.Contains(clientSecrets[:], name)
+		isCredential := hasKey && name != "Cookie" && slices.Contains(clientSecrets[:], name)
 		if isCredential || name == loopHeader || slices.Contains(providerRequestHeaders, name) {
 			kept[name] = values
 		}
 	}
+	if offered := kept["Sec-Websocket-Protocol"]; offered != nil {
+		kept["Sec-Websocket-Protocol"] = withoutAccounts(offered)
+	}
 	return kept
+}
+
+// withoutAccounts removes the subprotocols in which browsers send the headers OpenAI-Organization and OpenAI-Project.
+func withoutAccounts(offered []string) (kept []string) {
+	for protocol := range strings.SplitSeq(strings.Join(offered, ","), ",") {
+		if protocol = strings.TrimSpace(protocol); !strings.HasPrefix(protocol, "openai-organization.") && !strings.HasPrefix(protocol, "openai-project.") {
+			kept = append(kept, protocol)
+		}
+	}
+	return kept
+}
+
+// providerParameters are the query parameters that hosted APIs have.
+var providerParameters = []string{
+	"api-version", "beta", "model", "deployment", "intent", "call_id", "stream", "starting_after", "include", "include[]", "include_obfuscation",
+	"limit", "order", "after", "before",
+}
+
+// ProviderTarget returns a request's path with only those query parameters.
+func ProviderTarget(target string) string {
+	path, text, _ := strings.Cut(target, "?")
+	query, _ := url.ParseQuery(text) // a malformed parameter is dropped
+	maps.DeleteFunc(query, func(name string, _ []string) bool { return !slices.Contains(providerParameters, name) })
+	return strings.TrimSuffix(path+"?"+query.Encode(), "?")
 }
 
 // FilterResponseHeader removes a provider's cookies, account names, rate limits and other private headers from its response.

@@ -77,6 +77,9 @@ func (f *poolAdapter) Backends() []fleetsync.Backend {
 		entry.Health = b.Health()
 		entry.Command = commandNames[b.Effect()]
 		entry.Instance = c.Instance
+		if b.IsProvider() { // a node that learns the backend lacks its key, and could not tell
+			entry.Kind = backend.KindProvider
+		}
 		if !c.Learned && (c.APIKey != "" || c.CAFile != "" || c.ClientCertFile != "") {
 			describeGuard(&entry, b.Status())
 		}

@@ -18,7 +18,7 @@ import (
 func (t *Try) adaptBody(body *bodyfilter.Draft, b *backend.Backend) error {
 	var rules bodyfilter.Rules
 	isProvider, path := b.IsProvider(), t.Call.Client.Endpoint.Path
-	if isProvider {
+	if t.isProvider = isProvider; isProvider {
 		rules = t.Call.ProviderRules()
 	} else {
 		t.addedFields = t.Call.Caller.AddedFields
@@ -38,6 +38,14 @@ func (t *Try) adaptBody(body *bodyfilter.Draft, b *backend.Backend) error {
 		return nil
 	}
 	return apierror.FromFilter(body.Apply(&rules))
+}
+
+// Target returns the path and the query that the attempt's backend gets.
+func (t *Try) Target() string {
+	if t.isProvider {
+		return backend.ProviderTarget(t.Prompt.Target())
+	}
+	return t.Prompt.Target()
 }
 
 // separateTenant keeps the tenant's prompts apart from those of others in b's cache, where a salt alone does not. It returns the

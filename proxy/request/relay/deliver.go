@@ -89,7 +89,7 @@ func (c *Responder) copyBody(t *Try) error {
 	if c.call.Record.Abandoned {
 		return intake.ErrClientGone
 	}
-	c.finishResponse(a, out, fault)
+	c.finishResponse(t, out, fault)
 	return nil
 }
 
@@ -122,7 +122,8 @@ func (c *Responder) sendPiece(t *Try, out *clientWriter) error {
 
 // finishResponse ends the response as the backend did. With a fault, a stream gets its API's error event, and
 // then the connection is cut.
-func (c *Responder) finishResponse(a *answer.Reader, out *clientWriter, fault *apierror.Error) {
+func (c *Responder) finishResponse(t *Try, out *clientWriter, fault *apierror.Error) {
+	a := t.Outcome.Answer
 	if fault != nil {
 		out.write(a.ErrorEvent(fault, c.call.Client.ID)) // best effort: the connection is cut next
 		out.rc.Flush()
@@ -130,7 +131,7 @@ func (c *Responder) finishResponse(a *answer.Reader, out *clientWriter, fault *a
 		return
 	}
 	for name, values := range a.Response.Trailer {
-		if name != "Content-Length" && !slices.Contains(intake.HopByHop, name) {
+		if !t.isProvider && name != "Content-Length" && !slices.Contains(intake.HopByHop, name) {
 			c.call.Client.Header[http.TrailerPrefix+name] = values
 		}
 	}

@@ -46,6 +46,7 @@ type Try struct {
 	hasID      bool // the attempt has a request id of the gateway's
 	askedUsage bool // the gateway has asked for the stream's usage
 
+	isProvider  bool               // the backend is one
 	addedFields intake.AddedFields // those that the backend gets
 	countLimit  *answer.CountLimit // nil unless tenants share the backend's cache
 }
@@ -194,15 +195,15 @@ func (t *Try) sendWhole(ctx context.Context) {
 	switch {
 	case t.Call.Client.Endpoint.Socket:
 		delete(out.Header, websocket.ExtensionsHeader)
-		o.Response, o.Err = b.Upgrade(ctx, t.Prompt.Target(), out.Header)
+		o.Response, o.Err = b.Upgrade(ctx, t.Target(), out.Header)
 	case t.Call.Client.Endpoint.HasResponseID && t.Call.Client.Request.Method != http.MethodGet: // it cancels or deletes a response
-		o.Response, o.Err = b.DoCommand(ctx, t.Call.Client.Request.Method, t.Prompt.Target(), out.Header, out.Body.Data)
+		o.Response, o.Err = b.DoCommand(ctx, t.Call.Client.Request.Method, t.Target(), out.Header, out.Body.Data)
 	case b.Guarded() && t.Call.Client.Request.Method == http.MethodPost && t.hasOwnTransfer():
 		// The client's own transfer parameters work only once, so the request is not retried if it may have reached the engine.
-		o.Response, o.Err = b.PostOnce(ctx, t.Prompt.Target(), out.Header, out.Body.Data)
+		o.Response, o.Err = b.PostOnce(ctx, t.Target(), out.Header, out.Body.Data)
 		o.Spent = upstream.Classify(o.Err, 0) != upstream.ConnectFailure
 	default:
-		o.Response, o.Err = b.Do(ctx, t.Call.Client.Request.Method, t.Prompt.Target(), out.Header, out.Body.Data)
+		o.Response, o.Err = b.Do(ctx, t.Call.Client.Request.Method, t.Target(), out.Header, out.Body.Data)
 	}
 	o.Classify(b)
 	t.Feedback.NoteOutcome(o)

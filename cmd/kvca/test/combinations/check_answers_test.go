@@ -197,7 +197,7 @@ func (r *request) hasWholeAnswer() bool {
 	}
 	return slices.ContainsFunc(r.visits, func(v *visit) bool {
 		edited := v.engine.role != "" && answerID.Match(v.answer) && bytes.Equal(answerID.Find(v.answer), answerID.Find(r.answer))
-		return v.status == http.StatusOK && (edited || bytes.Equal(r.dueFrom(v), r.answer))
+		return v.status == http.StatusOK && (edited || bytes.Equal(r.comparable(v, r.dueFrom(v)), r.comparable(v, r.answer)))
 	})
 }
 
@@ -218,11 +218,11 @@ func (r *request) hasEnginesFailure() bool {
 		quoted, _ := json.Marshal(refusal.Error.Message + refusal.Message + refusal.Detail)
 		switch {
 		case r.err != nil: // a body that is no stream can't take an error event
-			return !v.whole && bytes.HasPrefix(r.dueFrom(v), r.answer)
+			return !v.whole && bytes.HasPrefix(r.comparable(v, r.dueFrom(v)), r.comparable(v, r.answer))
 		case v.status >= 400 && r.status == http.StatusOK:
 			return len(quoted) > 2 && bytes.Contains(r.answer, quoted)
 		}
-		return bytes.Equal(r.dueFrom(v), r.answer)
+		return bytes.Equal(r.comparable(v, r.dueFrom(v)), r.comparable(v, r.answer))
 	})
 }
 

@@ -21,6 +21,17 @@ func (r *request) dueFrom(v *visit) []byte {
 	return usageEvent.ReplaceAll(v.answer, nil)
 }
 
+var countsObject = regexp.MustCompile(`"(usage|meta_info)": ?\{(?:[^{}]|\{[^{}]*\})*\}`)
+
+// comparable returns an answer without its counts if the gateway hides other tenants' cached tokens in them. It does where salts have no
+// effect: at a provider, and at /v1/messages of the simulated version of vLLM.
+func (r *request) comparable(v *visit, answer []byte) []byte {
+	if v.engine.keys["kind"] != "provider" && r.path != "/v1/messages" {
+		return answer
+	}
+	return countsObject.ReplaceAll(answer, nil)
+}
+
 // checkExactUsage wants the counts of a whole answer in the log, whether or not its client has asked for them.
 func (w *world) checkExactUsage(r *request) {
 	v := w.answering(r)

@@ -46,6 +46,8 @@ func (w *world) findExcuse(r *request) excuse {
 	// An aborted request is not tried again, whatever its engine ends it with.
 	endsByAbort := strings.Contains(string(r.answer), `"abort"`) || w.hadIncident("", span{r.to - onItsWay, r.to}, aborting)
 	switch {
+	case code == "response_not_found" && w.has("provider") && r.model == spareModel && w.nodeChanged(span{0, r.to}):
+		return excuseIf(true, "a node's start", "it does not know who owns a provider's earlier responses")
 	case code == "request_aborted" || abort != nil && r.hasEnginesFailure() && endsByAbort:
 		return excuseIf(abort != nil, "an abort", abort)
 	case code == "rate_limit_exceeded":

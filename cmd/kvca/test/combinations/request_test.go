@@ -26,7 +26,7 @@ const (
 )
 
 const (
-	numberHeader  = "X-Request-Number"
+	numberHeader  = "Openai-Beta" // one that a provider gets too
 	timeoutHeader = "X-Stainless-Read-Timeout"
 	pathPrefix    = "/llm"
 	steeringField = "engine_knob"

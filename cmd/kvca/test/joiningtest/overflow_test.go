@@ -92,3 +92,16 @@ func TestFallbackTakesWhatTheQueueWouldRefuse(t *testing.T) {
 		})
 	}
 }
+
+func TestAJoinedNodeKnowsItsSourcesProvider(t *testing.T) {
+	inWorld(t, 31, func(w *world) {
+		hosted := w.engine("hosted", "big", "")
+		hosted["api_key_file"] = w.write("hosted.key", "the-operators-key")
+		w.startReady("a", settings{"backend": append(w.engines("e1"), hosted), "fallback": []string{"m=big"}, "keys_file": w.keys("acme", "beta")})
+		b := w.startReady("b", nil)
+		b.wantChat("acme", "big", 200)
+		if visits := w.takeVisits(); len(visits) != 1 || strings.Contains(visits[0].body, "salt") {
+			t.Errorf("the provider got %+v", visits)
+		}
+	})
+}
