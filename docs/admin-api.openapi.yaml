@@ -199,6 +199,15 @@ paths:
         "200": { description: Revoked., content: { application/json: { schema: { $ref: "#/components/schemas/KeyChange" } } } }
         "404": { description: There is no such key., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
         "409": { description: Several keys have this fingerprint., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
+  /keys/{key}/restore:
+    post:
+      summary: End an API key's revocation on all nodes
+      parameters:
+        - { name: key, in: path, required: true, schema: { type: string }, description: The key's fingerprint or hash. }
+      responses:
+        "200": { description: Restored., content: { application/json: { schema: { $ref: "#/components/schemas/KeyChange" } } } }
+        "404": { description: There is no such key., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
+        "409": { description: Several keys have this fingerprint., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
   /record:
     post:
       summary: For kvca record only; its members may change

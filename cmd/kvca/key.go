@@ -18,7 +18,7 @@ func keyCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "key",
 		Usage:       "create, revoke or list API keys in a running cluster, or add one to a keys file",
-		Subcommands: []*cli.Command{keyCreateCommand(), keyRevokeCommand(), keyListCommand("list", "key list")},
+		Subcommands: []*cli.Command{keyCreateCommand(), keyRevokeCommand(), keyRestoreCommand(), keyListCommand("list", "key list")},
 		Description: examples(
 			"kvca key create --tenant chat --note alice > alice.key",
 			"kvca key --keys-file keys.yaml --tenant chat --class 1 > chat.key",
@@ -37,7 +37,7 @@ func keyCommand() *cli.Command {
 		},
 		Action: func(c *cli.Context) error {
 			if c.Args().Present() { // the error omits the argument, which may be a key
-				return errors.New("key: unexpected argument: want create, revoke or list. Pass a key on standard input, where other users can't see it: kvca key --hash < FILE")
+				return errors.New("key: unexpected argument: want create, revoke, restore or list. Pass a key on standard input, where other users can't see it: kvca key --hash < FILE")
 			}
 			note := c.String("note")
 			if err := tenant.CheckNote(note); err != nil {
@@ -101,8 +101,8 @@ func reportNewTenant(out io.Writer, name string, others []string) {
 	}
 }
 
-// readKey returns the key on standard input. No error shows the key.
-func readKey(c *cli.Context) (string, error) {
+// hashKey returns the hash of the key on standard input. No error shows the key.
+func hashKey(c *cli.Context) (string, error) {
 	// Read one byte more than the longest key, plus CRLF.
 	line, err := bufio.NewReader(io.LimitReader(c.App.Reader, tenant.MaxKeyBytes+3)).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -114,15 +114,6 @@ func readKey(c *cli.Context) (string, error) {
 	}
 	if err := tenant.ValidateKeyFormat(plain); err != nil {
 		return "", fmt.Errorf("standard input: %w", err)
-	}
-	return plain, nil
-}
-
-// hashKey returns the hash of the key on standard input.
-func hashKey(c *cli.Context) (string, error) {
-	plain, err := readKey(c)
-	if err != nil {
-		return "", err
 	}
 	if len(plain) < minSafeKeyLength {
 		fmt.Fprintf(c.App.ErrWriter, "kvca: key: warning: a key of %d characters can be guessed from its hash: want %d or more random ones, as `kvca key` generates\n", len(plain), minSafeKeyLength)

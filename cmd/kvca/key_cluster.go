@@ -13,6 +13,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"kvca/cmd/kvca/node"
+	"kvca/internal/document"
 	"kvca/proxy/tenant"
 )
 
@@ -63,10 +64,11 @@ func keyRevokeCommand() *cli.Command {
 		ArgsUsage: "[FINGERPRINT | KEY]",
 		Description: examples("kvca key revoke 5d41402a", "kvca key revoke < leaked.key") + "\n\n" +
 			"Takes a fingerprint from kvca key list, a hash, or the key itself, which may be on standard input. It also revokes a key that\n" +
-			"is in a keys file. Repeat the command to see whether further nodes have confirmed it.",
+			"is in a keys file. The name anonymous stands for access without a key.\n" +
+			"Repeat the command to see whether further nodes have confirmed it.",
 		Flags: adminFlags(),
 		Action: func(c *cli.Context) error {
-			if err := revokeKey(c); err != nil {
+			if err := changeNamedKey(c, http.MethodDelete, "", "Revoked", "The key may still work there"); err != nil {
 				return fmt.Errorf("key revoke: %w", err)
 			}
 			return nil
@@ -74,35 +76,58 @@ func keyRevokeCommand() *cli.Command {
 	}
 }
 
-var fingerprintOrHash = regexp.MustCompile(`^(?i:[0-9a-f]{8}|sha256:[0-9a-f]{64})$`)
+func keyRestoreCommand() *cli.Command {
+	return &cli.Command{
+		Name:        "restore",
+		Usage:       "make a revoked API key work again on all nodes",
+		ArgsUsage:   "[FINGERPRINT | KEY]",
+		Description: examples("kvca key restore 5d41402a") + "\n\nTakes the same arguments as kvca key revoke.",
+		Flags:       adminFlags(),
+		Action: func(c *cli.Context) error {
+			if err := changeNamedKey(c, http.MethodPost, "/restore", "Restored", "The key does not work there"); err != nil {
+				return fmt.Errorf("key restore: %w", err)
+			}
+			return nil
+		},
+	}
+}
 
-func revokeKey(c *cli.Context) error {
+var fingerprintOrHash = regexp.MustCompile(`^(?i:[0-9a-f]{8}|sha256:[0-9a-f]{64}|anonymous)$`)
+
+// namedKey returns the fingerprint or the hash of the key that the argument or standard input names. No error shows the key.
+func namedKey(c *cli.Context) (string, error) {
 	names, err := arguments(c)
+	if err == nil && len(names) == 0 {
+		var text []byte
+		text, err = io.ReadAll(io.LimitReader(c.App.Reader, 4*tenant.MaxKeyBytes))
+		text, _ = document.Plain(text) // a damaged key is not found
+		names = strings.Fields(string(text))
+	}
+	switch {
+	case err != nil:
+		return "", err
+	case len(names) != 1:
+		return "", fmt.Errorf("got %d words: want one fingerprint or key", len(names))
+	case fingerprintOrHash.MatchString(names[0]):
+		return names[0], nil
+	}
+	return tenant.Hash(names[0]), nil // the key stays on this host
+}
+
+// changeNamedKey takes what follows the key in the path, and the arguments of describeKeyChange.
+func changeNamedKey(c *cli.Context, method, suffix, verb, consequence string) error {
+	name, err := namedKey(c)
 	if err != nil {
 		return err
 	}
-	var name string
-	switch len(names) {
-	case 0:
-		if name, err = readKey(c); err != nil {
-			return err
-		}
-	case 1:
-		name = names[0]
-	default: // the error omits the arguments, which may be keys
-		return errors.New("want one fingerprint or key")
-	}
-	if !fingerprintOrHash.MatchString(name) {
-		name = tenant.Hash(name) // the key stays on this host
-	}
-	change, err := changeKey(c, http.MethodDelete, "/keys/"+name, nil)
+	change, err := changeKey(c, method, "/keys/"+name+suffix, nil)
 	if err != nil {
 		return err
 	}
 	if c.Bool("json") {
 		return json.NewEncoder(c.App.Writer).Encode(change)
 	}
-	_, err = io.WriteString(c.App.Writer, describeKeyChange("Revoked", "The key may still work there", &change))
+	_, err = io.WriteString(c.App.Writer, describeKeyChange(verb, consequence, &change))
 	return err
 }
 
@@ -131,7 +156,7 @@ func describeKeyChange(verb, consequence string, change *node.KeyChange) string 
 			strings.Join(change.Separate, ", "), consequence)
 	}
 	if len(change.Saved) == 0 {
-		b.WriteString("Warning: no node has saved this in a --state-dir, so it is forgotten when all nodes stop. Remove the key from the keys files too.\n")
+		b.WriteString("Warning: no node has saved this in a --state-dir, so it is forgotten when all nodes stop. Make the same change in all keys files.\n")
 	}
 	return b.String()
 }

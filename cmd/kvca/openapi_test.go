@@ -140,6 +140,7 @@ func adminCalls(url string) []adminCall {
 		{"POST /keys", "", `{"tenant":"unknown","note":"Ann","expires":"2999-01-31"}`, 404},
 		{"POST /keys", "", "", 400},
 		{"DELETE /keys/{key}", "/keys/5c1e09b7", "", 404},
+		{"POST /keys/{key}/restore", "/keys/5c1e09b7/restore", "", 404},
 		{"POST /record", "", "{}", 200},
 		{"POST /record", "", "", 400},
 		{"GET /liveness", "", "", 200},

@@ -30,11 +30,12 @@ type Cluster interface {
 	Removed(id string)
 }
 
-// KeyHandlers list, create and revoke API keys.
+// KeyHandlers list, create, revoke and restore API keys.
 type KeyHandlers interface {
 	List(http.ResponseWriter, *http.Request)
 	Create(http.ResponseWriter, *http.Request)
 	Revoke(http.ResponseWriter, *http.Request)
+	Restore(http.ResponseWriter, *http.Request)
 }
 
 // API is what the admin API shows and changes. KVIndex, Live, Record, InForce and Keys may be nil.
@@ -87,6 +88,7 @@ func (a *API) Handler() http.Handler {
 		mux.HandleFunc("GET /keys", a.Keys.List)
 		mux.HandleFunc("POST /keys", a.Keys.Create)
 		mux.HandleFunc("DELETE /keys/{key}", a.Keys.Revoke)
+		mux.HandleFunc("POST /keys/{key}/restore", a.Keys.Restore)
 	}
 	if a.Live != nil {
 		mux.HandleFunc("GET /live", a.Live.ServeLive)

@@ -79,11 +79,11 @@ func CanonicalHash(text string) (string, error) {
 	return sum.String(), err
 }
 
-// FingerprintOf returns the fingerprint of the key with a hash, or "" for a text that is no hash. secret is as for Digests.
+// FingerprintOf returns the fingerprint of the key with a hash, or AnonymousKey for that. secret is as for Digests.
 func FingerprintOf(hash string, secret []byte) string {
 	sum, err := parseHash(hash)
 	if err != nil {
-		return ""
+		return hash
 	}
 	return (&key{digest: sum}).computeFingerprint(secret)
 }

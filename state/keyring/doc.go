@@ -5,10 +5,11 @@
 //
 // # Where changes come from
 //
-// A command creates or revokes one key.
+// A command creates, revokes or restores one key.
 //
 // An edit of a running node's keys file changes exactly the entries in which the new file differs from that node's previous one. The
-// files of different nodes therefore need not be equal. Only such an edit restores a revoked key.
+// files of different nodes therefore need not be equal. An edit that adds a revoked key restores it, unless the line is a leftover: it
+// stood in this file while the key was revoked, as when a typo is repaired, or the whole file is a copy of another node's.
 //
 // A start adds the entries that the cluster has never heard of. The file may also have been edited while the node was stopped, or it
 // may be an old backup. To tell these apart, the cluster remembers a digest of each version of a file, and a listing of each node's last

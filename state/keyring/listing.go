@@ -32,8 +32,11 @@ func (f *File) entries() map[string]string {
 // id is the hash of an Entry.Name.
 type id = uint64
 
-// maxDropped bounds listing.Dropped. It is what a full keys file has.
-const maxDropped = 10_000
+// The bounds of listing.Stale, which is what a full keys file has, and of listing.Earlier.
+const (
+	maxStale   = 10_000
+	maxEarlier = 64
+)
 
 // listing is what the cluster remembers of a node's file: enough to find what another version changes.
 type listing struct {
@@ -43,9 +46,11 @@ type listing struct {
 	Packed []byte `json:"entries"`
 	// Modified is File.Modified in Unix milliseconds.
 	Modified int64 `json:"modified"`
-	// Dropped are the latest keys that have left this node's file.
-	Dropped []id `json:"dropped,omitempty"`
-	// Ignored are the entries in which the file differed from the previous one at a start that did not count as an edit.
+	// Stale are the latest keys that were revoked already when they left this node's file.
+	Stale []id `json:"stale,omitempty"`
+	// Earlier are the latest versions that this node has had.
+	Earlier []string `json:"earlier,omitempty"`
+	// Ignored are the entries in which the file has changed without effect.
 	Ignored []id `json:"ignored,omitempty"`
 }
 
@@ -53,7 +58,8 @@ type listing struct {
 func newListing(f *File, before *listing, now int64) *listing {
 	l := &listing{values: make(map[id]uint64), Modified: min(f.Modified.UnixMilli(), now)}
 	if before != nil {
-		l.Dropped = slices.Clone(before.Dropped)
+		l.Stale, l.Ignored = slices.Clone(before.Stale), slices.Clone(before.Ignored)
+		l.Earlier = append(slices.Clone(before.Earlier[max(len(before.Earlier)+1-maxEarlier, 0):]), before.version())
 		for _, name := range f.Unread {
 			for _, unread := range [...]id{hashOf(tenantPrefix + name), hashOf(keyPrefix + name)} {
 				if value, wasListed := before.values[unread]; wasListed {
@@ -122,11 +128,11 @@ func (l *listing) isRelated(other *listing) bool {
 	return false
 }
 
-// noteDropped takes sorted keys.
-func (l *listing) noteDropped(keys []id) {
-	l.Dropped = append(slices.DeleteFunc(l.Dropped, func(earlier id) bool {
-		_, isRepeated := slices.BinarySearch(keys, earlier)
+// noteRemoved takes the keys that have left the file, sorted, and those of them that were revoked already.
+func (l *listing) noteRemoved(all, stale []id) {
+	l.Stale = append(slices.DeleteFunc(l.Stale, func(earlier id) bool {
+		_, isRepeated := slices.BinarySearch(all, earlier)
 		return isRepeated
-	}), keys...)
-	l.Dropped = l.Dropped[max(len(l.Dropped)-maxDropped, 0):]
+	}), stale...)
+	l.Stale = l.Stale[max(len(l.Stale)-maxStale, 0):]
 }

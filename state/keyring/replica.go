@@ -65,6 +65,9 @@ func (r *Replica) Revoke(hash string, now time.Time) {
 	r.trim()
 }
 
+// Restore ends a key's revocation by a command.
+func (r *Replica) Restore(hash string) { r.restore(hash) }
+
 // AdoptRevocations revokes those keys that isRevoked names, unless the keyring has revoked or restored them before.
 func (r *Replica) AdoptRevocations(isRevoked func(hash string) bool, now time.Time) {
 	for _, hash := range slices.Sorted(maps.Keys(r.Keys())) {
@@ -92,34 +95,49 @@ func (r *Replica) ReadFile(f *File, at time.Time) {
 	if next.version() == before.version() {
 		return
 	}
-	isCopy := r.isKnownVersion(next)
+	isCopy := r.isCopyFromPeer(next)
 	r.file, r.own = f, next
 	r.applyChanges(before, now, func(name, value string) {
 		r.set(name, value, now)
-		// A copy of an older file may arrive late, so it restores only what this node's own file has had and dropped.
-		if hash, isKey := strings.CutPrefix(name, keyPrefix); isKey && !before.has(hashOf(name)) && (!isCopy || slices.Contains(next.Dropped, hashOf(name))) {
+		switch hash, isKey := strings.CutPrefix(name, keyPrefix); {
+		case !isKey, before.has(hashOf(name)), !r.isRevoked(hash):
+		case isCopy, slices.Contains(next.Stale, hashOf(name)): // the line is a leftover, and nobody has meant to add the key
+			next.Ignored = append(next.Ignored, hashOf(name))
+		default:
 			r.restore(hash)
 		}
 	})
+	r.pruneIgnored()
 	r.record(now)
+}
+
+// isCopyFromPeer reports whether a file is that of another node, and this node has never had it.
+func (r *Replica) isCopyFromPeer(l *listing) bool {
+	if !r.isKnownVersion(l) || slices.Contains(l.Earlier, l.version()) {
+		return false
+	}
+	closest := r.closestFile(l)
+	return closest != nil && closest.version() == l.version()
 }
 
 // applyChanges revokes the keys that have left the node's file since a listing, and calls change for each other entry that differs.
 func (r *Replica) applyChanges(before *listing, now int64, change func(name, value string)) {
 	values, names := r.file.entries(), r.namesByID()
-	var dropped []id
+	var removed, stale []id
 	for _, entry := range r.own.changesSince(before) {
 		name := names[entry]
 		switch hash, isKey := strings.CutPrefix(name, keyPrefix); {
 		case name == "", r.own.has(entry) && values[name] == "": // trimmed, or unread
 		case isKey && !r.own.has(entry):
+			if removed = append(removed, entry); r.isRevoked(hash) {
+				stale = append(stale, entry)
+			}
 			r.revoke(hash, now)
-			dropped = append(dropped, entry)
 		default:
 			change(name, values[name])
 		}
 	}
-	r.own.noteDropped(dropped)
+	r.own.noteRemoved(removed, stale)
 }
 
 // namesByID covers the keyring and the node's file.
@@ -152,20 +170,24 @@ func (r *Replica) Settle(at time.Time) {
 		return
 	}
 	r.isSettled = true
+	r.sequence++ // Conflicts may have changed
 	now, previous := at.UnixMilli(), r.fileOf(r.node)
 	if previous == nil {
-		if closest := r.closestFile(); closest != nil && r.isEditOf(closest) {
+		if closest := r.closestFile(r.own); closest != nil && r.isEditOf(closest) {
 			r.predecessor = closest
 		}
 		r.record(now)
 		return
 	}
 	r.own = newListing(r.file, previous.listing, now)
-	r.own.Ignored = r.own.changesSince(previous.listing)
-	if len(r.own.Ignored) == 0 {
+	switch changed := r.own.changesSince(previous.listing); {
+	case len(changed) == 0:
 		r.own = previous.listing
-	} else if r.isEditOf(previous) {
+	case r.isEditOf(previous):
 		r.applyOfflineEdit(previous, now)
+	default:
+		r.own.Ignored = append(r.own.Ignored, changed...)
+		r.pruneIgnored() // another node may have had the same changes
 	}
 	r.record(now)
 }
@@ -179,13 +201,13 @@ func (r *Replica) fileOf(node string) *recordedFile {
 	return nil
 }
 
-// closestFile returns the recorded file that differs least from the node's own, or nil.
-func (r *Replica) closestFile() (closest *recordedFile) {
+// closestFile returns the recorded file that differs least from one, or nil.
+func (r *Replica) closestFile(to *listing) (closest *recordedFile) {
 	fewest := 0
 	for _, name := range slices.Sorted(maps.Keys(r.entries)) {
 		node, isFile := strings.CutPrefix(name, filePrefix)
 		if other := r.fileOf(node); isFile && other != nil {
-			changes := len(r.own.changesSince(other.listing))
+			changes := len(to.changesSince(other.listing))
 			if closest == nil || cmp.Or(cmp.Compare(fewest, changes), cmp.Compare(other.stamp, closest.stamp)) > 0 {
 				closest, fewest = other, changes
 			}
@@ -209,7 +231,6 @@ func (r *Replica) isEditOf(other *recordedFile) bool {
 func (r *Replica) applyOfflineEdit(before *recordedFile, now int64) {
 	stamp := max(r.own.Modified, before.stamp+1)
 	r.applyChanges(before.listing, now, func(name, value string) { r.merge(Entry{name, value, stamp}) })
-	r.own.Ignored = nil
 }
 
 // HasPredecessor reports whether ReplacePredecessor still has work to do.
@@ -229,30 +250,4 @@ func (r *Replica) ReplacePredecessor(running []string, now time.Time) {
 	r.applyOfflineEdit(r.predecessor, now.UnixMilli())
 	r.predecessor = nil
 	r.record(now.UnixMilli())
-}
-
-// Ignored counts what a start has not applied of the changes in its file, because the file seemed to be old or foreign.
-type Ignored struct {
-	// ValidKeys have left the file and are still valid, RevokedKeys have entered it and stay revoked, and Tenants differ from the file.
-	ValidKeys, RevokedKeys, Tenants int
-}
-
-// Ignored counts only the differences that still exist. The next edit of the file ends them all.
-func (r *Replica) Ignored() (count Ignored) {
-	if !r.isSettled || len(r.own.Ignored) == 0 {
-		return count
-	}
-	values, names := r.file.entries(), r.namesByID()
-	for _, entry := range r.own.Ignored {
-		name := names[entry]
-		switch hash, isKey := strings.CutPrefix(name, keyPrefix); {
-		case !isKey && r.get(name).Value != values[name]:
-			count.Tenants++
-		case isKey && r.own.has(entry) && r.isRevoked(hash):
-			count.RevokedKeys++
-		case isKey && !r.own.has(entry) && !r.isRevoked(hash):
-			count.ValidKeys++
-		}
-	}
-	return count
 }

@@ -98,8 +98,7 @@ func TestRevocationsOfAnEarlierReleaseDoNotUndoARestoration(t *testing.T) {
 	isRevoked := func(hash string) bool { return hash == "leaked" }
 	r.AdoptRevocations(isRevoked, noon)
 	wantKeys(t, r, "good")
-	r.ReadFile(fileWith(noon, "good"), noon)
-	r.ReadFile(fileWith(noon, "good", "leaked"), noon)
+	r.Restore("leaked")
 	r.AdoptRevocations(isRevoked, noon)
 	wantKeys(t, r, "good leaked")
 }
@@ -115,4 +114,64 @@ func TestOnlyTheOldestRevocationsAreForgotten(t *testing.T) {
 	if r.isRevoked("0") || !r.isRevoked("1") || len(r.entries) != 2*maxRemoved {
 		t.Errorf("it has %d entries", len(r.entries))
 	}
+}
+
+func TestAFileThatAPeerHasHadFirstIsNotReportedAsIgnored(t *testing.T) {
+	b := started("b", nil, fileWith(noon, "good"))
+	a := started("a", b, fileWith(noon, "good"))
+	a.ReadFile(fileWith(noon, "good", "new"), noon)
+	b = started("b", a, fileWith(noon, "good", "new"))
+	if b.Revoke("new", noon); fmt.Sprint(b.Conflicts()) != "{[] [] []}" {
+		t.Errorf("it reports %+v", b.Conflicts())
+	}
+}
+
+func wantConflicts(t *testing.T, r *Replica, want string) {
+	t.Helper()
+	if got := fmt.Sprint(r.Conflicts()); got != want {
+		t.Errorf("the conflicts are %s, want %s", got, want)
+	}
+}
+
+func TestRepairingAFileRestoresOnlyTheKeysThatItsFaultHasRevoked(t *testing.T) {
+	r := started("a", nil, fileWith(noon, "good", "leaked"))
+	r.Revoke("leaked", noon)
+	wantConflicts(t, r, "{[] [] []}")
+	r.ReadFile(fileWith(noon), noon)
+	r.ReadFile(fileWith(noon, "good", "leaked"), noon)
+	wantKeys(t, r, "good")
+	wantConflicts(t, r, "{[] [leaked] []}")
+}
+
+func TestACopyOfAPeersFileRestoresNoKeyButAnUndoDoes(t *testing.T) {
+	a := started("a", nil, fileWith(noon, "good", "leaked"))
+	b := started("b", a, fileWith(noon, "good", "leaked"))
+	b.ReadFile(fileWith(noon, "good"), noon)
+	b.ReadFile(fileWith(noon, "good", "leaked"), noon)
+	wantKeys(t, b, "good leaked")
+
+	b.ReadFile(fileWith(noon, "good"), noon)
+	a.ReadFile(fileWith(noon, "good", "leaked", "new"), noon)
+	b.Merge(a.Since(0), noon)
+	b.ReadFile(fileWith(noon, "good", "leaked", "new"), noon)
+	wantKeys(t, b, "good new")
+}
+
+func TestAnIgnoredRemovalIsReportedUntilTheKeyIsRevoked(t *testing.T) {
+	before := started("a", nil, fileWith(noon, "good"))
+	before.ReadFile(fileWith(noon, "good", "leaked"), noon)
+	r := started("a", before, fileWith(noon, "good"))
+	r.ReadFile(fileWith(noon, "good", "new"), noon)
+	r = started("a", r, fileWith(noon, "good", "new"))
+	wantConflicts(t, r, "{[leaked] [] []}")
+	r.Revoke("leaked", noon)
+	wantConflicts(t, r, "{[] [] []}")
+}
+
+func TestNodesThatStartWithDifferentFilesAreReportedInEitherOrder(t *testing.T) {
+	stale := started("a", nil, fileWith(noon, "good", "leaked"))
+	wantConflicts(t, started("b", stale, fileWith(noon, "good")), "{[leaked] [] []}")
+	current := started("b", nil, fileWith(noon, "good"))
+	current.Merge(started("a", current, fileWith(noon, "good", "leaked")).Since(0), noon)
+	wantConflicts(t, current, "{[leaked] [] []}")
 }

@@ -3,10 +3,12 @@ package node
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 
 	"kvca/cmd/kvca/node/keysync"
+	"kvca/internal/document"
 	"kvca/proxy/status/backendstats"
 	"kvca/proxy/tenant"
 	"kvca/state/keyring"
@@ -24,13 +26,19 @@ type apiKeys struct {
 }
 
 // openKeys reads the state directory and the keys file that the node starts with.
-func (n *Node) openKeys() error {
-	s := n.settings
+func (n *Node) openKeys() (err error) {
+	s, stateDir := n.settings, n.settings.Access.StateDir
+	if stateDir != "" && s.MeansToDiffer() { // the node may have been a member before, and must not keep the cluster's keys
+		stateDir = filepath.Join(stateDir, "separate")
+	}
 	k := &apiKeys{node: n, directory: tenant.NewDirectory(n.log)}
-	k.Service = keysync.New(keysync.Config{
-		Node: s.Proxy.Node, Secret: n.reporter.digestSecret(), StateDir: s.Access.StateDir, Shares: !s.MeansToDiffer() && !s.Cluster.AgentsOnly,
+	k.Service, err = keysync.New(keysync.Config{
+		Node: s.Proxy.Node, Secret: n.reporter.digestSecret(), StateDir: stateDir, Shares: !s.MeansToDiffer() && !s.Cluster.AgentsOnly,
 		Apply: k.apply, Now: clockOf(n.network), Logger: n.log,
 	})
+	if err != nil {
+		return fmt.Errorf("--state-dir: %w", err)
+	}
 	k.directory.Share(n.reporter.digestSecret(), k.ReadFile)
 	n.keys = k
 	n.files.onHangup = append(n.files.onHangup, k.directory.Reload)
@@ -113,6 +121,15 @@ func (k *apiKeys) faults() (f backendstats.KeyFaults) {
 	if found.Unsaved != nil {
 		f.Unsaved = firstLine(found.Unsaved)
 	}
-	f.StillValid, f.StillRevoked, f.OtherTenants = found.Ignored.ValidKeys, found.Ignored.RevokedKeys, found.Ignored.Tenants
+	f.StillValid, f.StillRevoked, f.OtherTenants = k.nameKeys(found.ValidKeys), k.nameKeys(found.RevokedKeys), document.JoinNames(found.Tenants)
 	return f
+}
+
+// nameKeys lists the first fingerprints of some keys, or returns "" for none.
+func (k *apiKeys) nameKeys(hashes []string) string {
+	names := make([]string, len(hashes))
+	for i, hash := range hashes {
+		names[i] = tenant.FingerprintOf(hash, k.node.reporter.digestSecret())
+	}
+	return document.JoinNames(names)
 }

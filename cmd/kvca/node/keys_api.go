@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -59,7 +60,7 @@ type KeyRequest struct {
 	Expires string `json:"expires,omitempty"`
 }
 
-// KeyChange is the response to the creation or revocation of a key.
+// KeyChange is the response to the creation, revocation or restoration of a key.
 type KeyChange struct {
 	// Key is set only if the node has made it.
 	Key         string `json:"key,omitempty"`
@@ -154,11 +155,21 @@ func (n keysAPI) refuseNewKey(w http.ResponseWriter, hash, name string) bool {
 
 // Revoke answers DELETE /keys/{key}, where key is a fingerprint or a hash. It may be repeated, to see which nodes have confirmed it.
 func (n keysAPI) Revoke(w http.ResponseWriter, r *http.Request) {
+	n.changeKey(w, r, "key revoked", n.keys.Revoke)
+}
+
+// Restore answers POST /keys/{key}/restore.
+func (n keysAPI) Restore(w http.ResponseWriter, r *http.Request) {
+	n.changeKey(w, r, "key restored", n.keys.Restore)
+}
+
+// changeKey changes the key that the path names, and logs that with a message.
+func (n keysAPI) changeKey(w http.ResponseWriter, r *http.Request, message string, change func(context.Context, string) keysync.Confirmation) {
 	name := strings.ToLower(r.PathValue("key"))
 	var hashes []string
 	all := n.keys.Keys()
 	for hash := range all {
-		if hash != tenant.AnonymousKey && (hash == name || tenant.FingerprintOf(hash, n.reporter.digestSecret()) == name) {
+		if hash == name || tenant.FingerprintOf(hash, n.reporter.digestSecret()) == name {
 			hashes = append(hashes, hash)
 		}
 	}
@@ -167,7 +178,7 @@ func (n keysAPI) Revoke(w http.ResponseWriter, r *http.Request) {
 		apierror.WriteAdmin(w, http.StatusNotFound, "key_not_found", "The cluster has no such key. kvca key list shows the fingerprints of all keys.")
 	case 1:
 		value, _ := tenant.ReadKeyValue(all[hashes[0]]) // a key of a later release can be revoked too
-		apierror.WriteJSON(w, http.StatusOK, n.reportChange("key revoked", r, hashes[0], value, n.keys.Revoke(r.Context(), hashes[0])))
+		apierror.WriteJSON(w, http.StatusOK, n.reportChange(message, r, hashes[0], value, change(r.Context(), hashes[0])))
 	default:
 		for i, hash := range hashes {
 			hashes[i] = hash + " " + all[hash]

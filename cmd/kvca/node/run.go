@@ -182,6 +182,9 @@ func (n *Node) Close() {
 		n.applying.Lock() // a reload under way could open another access log
 		n.isClosed = true
 		n.applying.Unlock()
+		if n.keys != nil {
+			n.keys.Close()
+		}
 		n.observers.close()
 		n.resolver.Close()
 	})

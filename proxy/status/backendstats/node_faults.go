@@ -27,11 +27,11 @@ type KeyFaults struct {
 	// Unsaved says why it can't write its state directory. DamagedFile is the path of a state file that it has found damaged.
 	Unsaved     string `json:"unsaved,omitempty"`
 	DamagedFile string `json:"damaged_file,omitempty"`
-	// These count the changes of its keys file that its start has not applied, because the file seemed to be an old one: keys that have
-	// left the file, revoked keys that have entered it, and tenants.
-	StillValid   int `json:"still_valid,omitempty"`
-	StillRevoked int `json:"still_revoked,omitempty"`
-	OtherTenants int `json:"other_tenants,omitempty"`
+	// These list keyring.Conflicts in words: the fingerprints of keys that work although the node's file lacks them, those of revoked keys
+	// that were added to it in vain, and tenants with other settings.
+	StillValid   string `json:"still_valid,omitempty"`
+	StillRevoked string `json:"still_revoked,omitempty"`
+	OtherTenants string `json:"other_tenants,omitempty"`
 }
 
 // QueueFallback says why a node admits its own waiting requests. It has the fields of queue.Fallback.

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"kvca/proxy/status/backendstats"
 )
@@ -46,26 +45,19 @@ func describeKeyFaults(k backendstats.KeyFaults) (found []Finding) {
 			Advice:  "Run the same release on all nodes, or correct that entry in any node's keys file. The node's log has all faults.",
 		})
 	}
-	if ignored := describeIgnored(k); ignored != "" {
-		found = append(found, Finding{
-			Kind:    KeysNotInForce,
-			Problem: fmt.Sprintf("the keys file looked like an old copy at the start, so its changes were not applied (%s).", ignored),
-			Cost:    "That is right for a restored backup. If you edited the file on purpose, your changes are missing.",
-			Advice:  "Compare the file with kvca key list. Then edit it while the node runs, or copy a current file over it.",
-		})
-	}
-	return found
-}
-
-func describeIgnored(k backendstats.KeyFaults) string {
-	var parts []string
-	for _, part := range []struct {
-		what  string
-		count int
-	}{{"removed keys that still work", k.StillValid}, {"added keys that stay revoked", k.StillRevoked}, {"tenants with other settings", k.OtherTenants}} {
-		if part.count > 0 {
-			parts = append(parts, fmt.Sprintf("%s: %d", part.what, part.count))
+	for _, c := range []struct{ names, problem, advice string }{
+		{k.StillValid, "the keys file lacks keys that still work", "Run kvca key revoke FINGERPRINT for each key that must not work, and add the others to this file."},
+		{k.StillRevoked, "revoked keys have returned to the keys file, and stay revoked", "Delete their lines, or run kvca key restore FINGERPRINT for a key that should work again."},
+		{k.OtherTenants, "the keys file has other settings than the cluster for some tenants", "kvca config running shows the cluster's settings. Edit those tenants in this file while the node runs, to what they should be."},
+	} {
+		if c.names != "" {
+			found = append(found, Finding{
+				Kind:    KeysNotInForce,
+				Problem: fmt.Sprintf("%s: %s.", c.problem, printable(c.names)),
+				Cost:    "The file looked like an old copy, or nodes have started with different files. So it does not say what is valid.",
+				Advice:  c.advice,
+			})
 		}
 	}
-	return strings.Join(parts, "; ")
+	return found
 }

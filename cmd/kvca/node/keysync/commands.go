@@ -46,6 +46,11 @@ func (s *Service) Revoke(ctx context.Context, hash string) Confirmation {
 	return s.awaitPeers(ctx, s.change(func(r *keyring.Replica, now time.Time) { r.Revoke(hash, now) }))
 }
 
+// Restore is like AddKey, and ends a key's revocation.
+func (s *Service) Restore(ctx context.Context, hash string) Confirmation {
+	return s.awaitPeers(ctx, s.change(func(r *keyring.Replica, _ time.Time) { r.Restore(hash) }))
+}
+
 // AdoptRevocations is keyring.Replica.AdoptRevocations.
 func (s *Service) AdoptRevocations(isRevoked func(hash string) bool) {
 	s.change(func(r *keyring.Replica, now time.Time) { r.AdoptRevocations(isRevoked, now) })

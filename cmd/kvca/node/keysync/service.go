@@ -54,24 +54,36 @@ type Service struct {
 type commit struct {
 	sequence, digest uint64
 	applyErr         error
+	conflicts        keyring.Conflicts
 	// saveErr says why it is not in the state directory, if there is one.
 	saveErr error
 }
 
-// New loads the state directory. A damaged or missing file is no error. Nothing is applied before Commit.
-func New(cfg Config) *Service {
+// New loads the state directory. A damaged or missing file is no error, but a directory that another node uses is. Nothing is applied
+// before Commit. The caller must call Close.
+func New(cfg Config) (*Service, error) {
 	s := &Service{cfg: cfg, sealer: seal.New(cfg.Secret), wake: make(chan struct{}, 1), replica: keyring.NewReplica(cfg.Node), progress: make(chan struct{})}
 	if cfg.StateDir == "" {
-		return s
+		return s, nil
 	}
 	s.store = &store{directory: cfg.StateDir}
+	if err := s.store.lock(); err != nil {
+		return nil, err
+	}
 	entries, err := s.store.load()
 	if err != nil {
 		cfg.Logger.Error("the state file is damaged, so keys that it has revoked may work again until a peer is heard: check kvca key list",
 			"file", s.store.path(damagedFile), "intact_entries", len(entries), "error", err)
 	}
 	s.replica.Merge(entries, cfg.Now())
-	return s
+	return s, nil
+}
+
+// Close lets another node use the state directory.
+func (s *Service) Close() {
+	if s.store != nil && s.store.locked != nil {
+		s.store.locked.Close()
+	}
 }
 
 // change runs a function on the replica, and applies and saves the result. It returns the replica's sequence behind the change.
@@ -128,6 +140,7 @@ func (s *Service) Commit() {
 		return
 	}
 	contents, entries := s.replica.Active(), s.replica.Stored()
+	next.conflicts = s.replica.Conflicts()
 	s.mu.Unlock()
 
 	next.applyErr = before.applyErr
@@ -180,7 +193,7 @@ type Faults struct {
 	Unusable, Unsaved error
 	// DamagedFile is the path of a damaged state file, until an operator removes it.
 	DamagedFile string
-	Ignored     keyring.Ignored
+	keyring.Conflicts
 }
 
 // Faults returns the present ones.
@@ -190,7 +203,7 @@ func (s *Service) Faults() (f Faults) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	f.Unusable, f.Unsaved, f.Ignored = s.committed.applyErr, s.committed.saveErr, s.replica.Ignored()
+	f.Unusable, f.Unsaved, f.Conflicts = s.committed.applyErr, s.committed.saveErr, s.committed.conflicts
 	return f
 }
 

@@ -22,11 +22,22 @@ const (
 // store is the state directory. It is not safe for concurrent use.
 type store struct {
 	directory string
+	locked    *os.File // the directory; nil if it could not be opened
 	// lines has the encoded entries of the last save, since most don't change.
 	lines map[keyring.Entry][]byte
 }
 
 func (s *store) path(name string) string { return filepath.Join(s.directory, name) }
+
+// lock returns an error only if another node has the directory. save reports any other fault.
+func (s *store) lock() error {
+	_ = os.MkdirAll(s.directory, 0o700)
+	if s.locked, _ = os.Open(s.directory); s.locked != nil && isLockedByOther(s.locked) {
+		s.locked.Close()
+		return fmt.Errorf("another node uses %s: give each node a directory of its own", s.directory)
+	}
+	return nil
+}
 
 // load returns the stored entries, and none at the first start. With an error it returns the intact ones, and has moved the file aside.
 func (s *store) load() ([]keyring.Entry, error) {

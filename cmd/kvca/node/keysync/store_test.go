@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 
 	"kvca/state/keyring"
 )
@@ -59,4 +60,16 @@ func TestAFullDiskLeavesThePreviousFile(t *testing.T) {
 	if entries, err := s.load(); saveErr == nil || err != nil || !slices.Equal(entries, stored) {
 		t.Errorf("saving gives %v, and loading %+v, %v", saveErr, entries, err)
 	}
+}
+
+func TestTwoNodesCannotShareADirectory(t *testing.T) {
+	cfg := Config{StateDir: t.TempDir(), Now: time.Now}
+	first, _ := New(cfg)
+	_, whileOpen := New(cfg)
+	first.Close()
+	second, err := New(cfg)
+	if whileOpen == nil || err != nil {
+		t.Fatalf("beside the first node: %v; after it: %v", whileOpen, err)
+	}
+	second.Close()
 }

@@ -115,7 +115,7 @@ func TestNoStartUndoesALaterChange(t *testing.T) {
 		a.wantChat("leaked", "m", 401) // its very first request
 		k.wantKeys("after a start from a backup", "good new")
 		time.Sleep(quietTime)
-		k.wantIn("the finding", c.finding("keys_not_in_force"), "On a,", "removed keys that still work: 1", "added keys that stay revoked: 1")
+		k.wantIn("the finding", c.finding("keys_not_in_force"), "On a,", "lacks keys that still work")
 
 		a.kill()
 		k.startReady("b", k.files("b", "good", "leaked", "team"))
@@ -179,7 +179,8 @@ func TestANodeThatDiffersOnPurposeKeepsItsOwnKeys(t *testing.T) {
 	inKeyed(t, 55, func(k *keyed) {
 		a := k.startReady("a", k.files("a", "good", "leaked"))
 		own := k.files("b", "team", "leaked")
-		own["learn_settings"] = false
+		k.startReady("b", k.saving("b", settings{})).kill() // its state directory has the cluster's keys
+		k.saving("b", own)["learn_settings"] = false
 		b := k.startReady("b", own)
 		_, change := a.revoke("leaked")
 		if !slices.Equal(change.Separate, []string{"b"}) || len(change.Saved) > 0 {
@@ -244,6 +245,10 @@ func TestCreateRefusesWhatWouldNotWorkOrLast(t *testing.T) {
 		if status, _, text := a.create("main", "new"); status != 201 || c.finding("state_fault") != "" {
 			t.Errorf("once the directory can be written: %d %s", status, text)
 		}
+
+		a.admin(http.MethodPost, "/keys/"+nodetest.KeyHash("leaked")+"/restore", nil)
+		k.wantKeys("after a restoration", "good leaked new")
+		a.revoke("leaked")
 
 		k.network.Partition([]string{"c"})
 		if _, change := a.revoke("new"); !slices.Equal(change.Unconfirmed, []string{"c"}) {

@@ -1,0 +1,7 @@
+//go:build !unix
+
+package keysync
+
+import "os"
+
+func isLockedByOther(*os.File) bool { return false }

@@ -1,0 +1,14 @@
+//go:build unix
+
+package keysync
+
+import (
+	"errors"
+	"os"
+	"syscall"
+)
+
+// isLockedByOther tries to lock a file until it is closed.
+func isLockedByOther(file *os.File) bool {
+	return errors.Is(syscall.Flock(int(file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB), syscall.EWOULDBLOCK)
+}
