@@ -154,6 +154,9 @@ func (c *Cluster) JoinFailure() state.JoinFailure { return c.members.JoinFailure
 // UnreachedJoin returns a join address at which no node has accepted this one yet, or "".
 func (c *Cluster) UnreachedJoin() string { return c.members.UnreachedJoin() }
 
+// SetJoin replaces Config.Join.
+func (c *Cluster) SetJoin(addresses []string) error { return c.members.SetJoin(addresses) }
+
 // JoinRefusal returns a node that this one wants to join, and that refuses it at present.
 func (c *Cluster) JoinRefusal() (by state.RefusedNode, isRefused bool) {
 	for _, node := range c.members.Refusals() {

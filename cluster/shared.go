@@ -47,6 +47,7 @@ type membership interface {
 	Refusals() []state.RefusedNode
 	JoinFailure() state.JoinFailure
 	UnreachedJoin() string
+	SetJoin(addresses []string) error
 	SetKeyPolicy(p member.KeyPolicy)
 	Run(ctx context.Context)
 	Leave(timeout time.Duration) error

@@ -228,6 +228,7 @@ func (simMembership) Refusals() []state.RefusedNode { return nil }
 
 func (simMembership) JoinFailure() state.JoinFailure { return state.JoinFailure{} }
 func (simMembership) UnreachedJoin() string          { return "" }
+func (simMembership) SetJoin([]string) error         { return nil }
 func (simMembership) SetKeyPolicy(member.KeyPolicy)  {}
 
 func (m simMembership) Joined() <-chan struct{} { return m.s.joined }

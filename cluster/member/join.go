@@ -10,20 +10,22 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
 
 	"kvca/internal/random"
+	"kvca/state"
 )
 
 // joiner keeps looking for other nodes. Only its own goroutine uses it.
 type joiner struct {
 	m         *Members
-	joins     []target
-	alone     int  // rounds in a row without another live node
-	missing   bool // the last round had a node to contact, or a name did not resolve
-	unsettled int  // rounds that still compare with a live member
+	joins     atomic.Pointer[[]target] // SetJoin replaces them
+	alone     int                      // rounds in a row without another live node
+	missing   bool                     // the last round had a node to contact, or a name did not resolve
+	unsettled int                      // rounds that still compare with a live member
 }
 
 const (
@@ -38,6 +40,16 @@ const (
 	settleRounds    = 3                      // after a change
 	displacedFor    = 40 * time.Second       // since that was last seen
 )
+
+// SetJoin replaces Config.Join. No member is dropped because its address has left the list.
+func (m *Members) SetJoin(addresses []string) error {
+	joins, err := (&Config{Join: addresses}).joins()
+	if err == nil {
+		m.joiner.joins.Store(&joins)
+		state.Wake(m.joinSoon)
+	}
+	return err
+}
 
 // run does rounds until ctx ends. The first is over when m.joined closes.
 func (j *joiner) run(ctx context.Context) {
@@ -189,7 +201,7 @@ func (j *joiner) logUnresolved(ctx context.Context, t target, err error) {
 
 // expandSRV puts the targets of SRV records in the place of their names. unresolved are the names without any.
 func (j *joiner) expandSRV(ctx context.Context) (joins []target, unresolved []string) {
-	for _, t := range j.joins {
+	for _, t := range *j.joins.Load() {
 		if !t.srv {
 			joins = append(joins, t)
 			continue

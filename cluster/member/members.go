@@ -86,7 +86,8 @@ func New(c Config) (*Members, error) {
 		return nil, fmt.Errorf("gossip keys: %w", err)
 	}
 	joins, _ := c.joins()
-	m.joiner = &joiner{m: m, joins: joins}
+	m.joiner = &joiner{m: m}
+	m.joiner.joins.Store(&joins)
 	for _, t := range joins {
 		m.unjoined.unreached = append(m.unjoined.unreached, t.String())
 	}

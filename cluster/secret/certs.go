@@ -5,12 +5,13 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
 	"sync/atomic"
+
+	"kvca/internal/pemtext"
 )
 
 // Certs are a node's certificate and the authority that must have issued its peers'. The authority
@@ -42,9 +43,6 @@ func Certificates(files Files, log *slog.Logger) (*Certs, error) {
 // Run looks at the files every two seconds until ctx ends.
 func (c *Certs) Run(ctx context.Context) {
 	c.watch.Run(ctx, c.log, func(contents [][]byte) error {
-		if err := c.watch.CheckPEM(contents); err != nil {
-			return err
-		}
 		configs, err := newCertConfigs(contents)
 		if err != nil {
 			return err
@@ -62,13 +60,13 @@ func (c *Certs) Server() *tls.Config { return c.current.Load().server }
 func (c *Certs) Client() *tls.Config { return c.current.Load().client }
 
 func newCertConfigs(contents [][]byte) (*certConfigs, error) {
-	cert, err := tls.X509KeyPair(contents[0], contents[1])
+	cert, err := pemtext.KeyPair(contents[0], contents[1])
 	if err != nil {
 		return nil, err
 	}
-	roots := x509.NewCertPool()
-	if !roots.AppendCertsFromPEM(contents[2]) {
-		return nil, errors.New("it contains no CA certificate")
+	roots, err := pemtext.Authorities(contents[2])
+	if err != nil {
+		return nil, fmt.Errorf("the authorities' file %w", err)
 	}
 	// A node both dials and accepts: better refused here than by every peer.
 	chain, err := x509.ParseCertificates(slices.Concat(cert.Certificate...))

@@ -102,7 +102,6 @@ type Files interface {
 	Paths() []string
 	Read() (contents [][]byte, err error)
 	Run(ctx context.Context, log *slog.Logger, apply func(contents [][]byte) error)
-	CheckPEM(contents [][]byte) error
 }
 
 // Open reads a secret file. Whoever can read it is a node of the cluster, so it

@@ -22,12 +22,15 @@ import (
 	"kvca/cmd/kvca/node/config"
 	"kvca/internal/document"
 	"kvca/internal/filewatch"
+	"kvca/internal/pemtext"
 	"kvca/internal/printable"
 )
 
 // adminClient is a client of a node's admin API. It rereads its token and CA files for each call.
 type adminClient struct {
 	base, tokenFile, caFile string
+	// serverName is what the node's certificate must be valid for, or "" for the host of base.
+	serverName string
 	// certFile is the node's own certificate, from its configuration file. caFile overrides it.
 	certFile string
 	// configErr says why that file can't be used. Each call fails with it.
@@ -42,17 +45,18 @@ const (
 
 func adminFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "config", Usage: "the node's configuration `FILE`, which has its address, token and certificate; the three flags below override it [$KVCA_CONFIG]"},
+		&cli.StringFlag{Name: "config", Usage: "the node's configuration `FILE`, which has its address, token and certificate; the flags below override it [$KVCA_CONFIG]"},
 		&cli.StringFlag{Name: "admin", Value: "http://127.0.0.1:8081", Usage: "`URL` or HOST[:PORT] of a node's admin API", EnvVars: []string{"KVCA_ADMIN"}},
 		&cli.StringFlag{Name: "token-file", Usage: "`FILE` with the admin API's token", EnvVars: []string{"KVCA_TOKEN_FILE"}},
 		&cli.StringFlag{Name: "ca-file", Usage: "`FILE` with CA certificates to verify the node, instead of the system's", EnvVars: []string{"KVCA_CA_FILE"}},
+		&cli.StringFlag{Name: "server-name", Usage: "`NAME` in the node's certificate, if --admin is an address or another name", EnvVars: []string{"KVCA_SERVER_NAME"}},
 		&cli.BoolFlag{Name: "json", Usage: "print the node's JSON answer", DisableDefaultText: true},
 	}
 }
 
 // newAdminClient returns the client that the flags describe.
 func newAdminClient(c *cli.Context) adminClient {
-	a := adminClient{base: c.String("admin"), tokenFile: c.String("token-file"), caFile: c.String("ca-file")}
+	a := adminClient{base: c.String("admin"), tokenFile: c.String("token-file"), caFile: c.String("ca-file"), serverName: c.String("server-name")}
 	file := configFile(c)
 	if file == "" || c.IsSet("admin") && !c.IsSet("config") { // KVCA_CONFIG alone sends no token to another node
 		return a
@@ -98,7 +102,7 @@ func (a adminClient) call(ctx context.Context, method, path string, body io.Read
 		return nil, err
 	}
 	transport := &http.Transport{DisableKeepAlives: true}
-	if transport.TLSClientConfig, err = a.tls(request.URL.Hostname()); err != nil {
+	if transport.TLSClientConfig, err = a.tls(cmp.Or(a.serverName, request.URL.Hostname())); err != nil {
 		return nil, err
 	}
 	answer, err := (&http.Client{Transport: transport}).Do(request)
@@ -125,7 +129,7 @@ func explainNoAnswer(err error, address string) error {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return fmt.Errorf("ask the node: nothing answers at %s: is a node running there? Want %s, or --admin HOST:PORT (%w)", address, wantConfig, errors.Unwrap(err))
 	case errors.As(err, new(x509.HostnameError)):
-		return fmt.Errorf("ask the node: %w: want --admin with a name of that certificate, or %s", err, wantConfig)
+		return fmt.Errorf("ask the node: %w: want --server-name with a name of that certificate, or %s", err, wantConfig)
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		return fmt.Errorf("ask the node: %w: want --ca-file FILE with that authority, or %s", err, wantConfig)
 	case errors.Is(err, http.ErrSchemeMismatch):
@@ -182,13 +186,13 @@ func (a adminClient) url() string {
 	if _, _, err := net.SplitHostPort(base); err != nil {
 		base = net.JoinHostPort(strings.Trim(base, "[]"), config.AdminPort)
 	}
-	if a.caFile != "" || a.certFile != "" {
+	if a.caFile != "" || a.certFile != "" || a.serverName != "" {
 		return "https://" + base
 	}
 	return "http://" + base
 }
 
-// tls returns how the node at host is verified: nil for the system's authorities.
+// tls returns how the node at host is verified.
 func (a adminClient) tls(host string) (*tls.Config, error) {
 	switch {
 	case a.caFile != "":
@@ -196,7 +200,7 @@ func (a adminClient) tls(host string) (*tls.Config, error) {
 		if err != nil {
 			return nil, fmt.Errorf("--ca-file: %w", err)
 		}
-		return &tls.Config{RootCAs: poolOf(authorities)}, nil
+		return &tls.Config{RootCAs: pemtext.Pool(authorities), ServerName: host}, nil
 	case a.certFile != "":
 		own, err := readCertificates(a.certFile)
 		if err != nil {
@@ -204,7 +208,7 @@ func (a adminClient) tls(host string) (*tls.Config, error) {
 		}
 		return trustCertificate(own[0], host), nil
 	}
-	return nil, nil
+	return &tls.Config{ServerName: host}, nil
 }
 
 // trustCertificate accepts a node that has the key of this very certificate, whatever its names and dates: the address that a node binds
@@ -215,7 +219,7 @@ func trustCertificate(own *x509.Certificate, host string) *tls.Config {
 		if shown[0].Equal(own) {
 			return nil
 		}
-		if _, err := shown[0].Verify(x509.VerifyOptions{DNSName: host, Intermediates: poolOf(shown[1:])}); err != nil {
+		if _, err := shown[0].Verify(x509.VerifyOptions{DNSName: host, Intermediates: pemtext.Pool(shown[1:])}); err != nil {
 			return fmt.Errorf("the node's certificate is not that of admin_tls_cert: %w", err)
 		}
 		return nil

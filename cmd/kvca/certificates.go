@@ -2,10 +2,10 @@ package main
 
 import (
 	"crypto/x509"
-	"encoding/pem"
 	"fmt"
 
 	"kvca/internal/filewatch"
+	"kvca/internal/pemtext"
 )
 
 // maxCertificateBytes holds a system's whole list of authorities.
@@ -17,29 +17,8 @@ func readCertificates(file string) (list []*x509.Certificate, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s %w", file, err)
 	}
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if certificate, err := x509.ParseCertificate(block.Bytes); err == nil { // the file may have a key too
-			list = append(list, certificate)
-		}
-	}
-	if len(list) == 0 {
-		return nil, fmt.Errorf("%s holds no PEM certificate", file)
+	if list, err = pemtext.Certificates(text); err != nil {
+		return nil, fmt.Errorf("%s %w", file, err)
 	}
 	return list, nil
-}
-
-func poolOf(list []*x509.Certificate) *x509.CertPool {
-	pool := x509.NewCertPool()
-	for _, certificate := range list {
-		pool.AddCert(certificate)
-	}
-	return pool
-}
-
-// encodeCertificates returns PEM, or nil for no certificates.
-func encodeCertificates(list []*x509.Certificate) (text []byte) {
-	for _, certificate := range list {
-		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Raw})...)
-	}
-	return text
 }

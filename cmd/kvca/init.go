@@ -13,6 +13,7 @@ import (
 	"kvca/cmd/kvca/node/config"
 	"kvca/cmd/kvca/production"
 	"kvca/internal/filewatch"
+	"kvca/internal/pemtext"
 )
 
 func initCommand() *cli.Command {
@@ -95,21 +96,24 @@ func readSetupTLS(certFile, keyFile, caFile string) (*production.TLS, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--tls-cert: %w", err)
 	}
-	t := &production.TLS{Chain: encodeCertificates(chain), Names: chain[0].DNSNames}
+	t := &production.TLS{Chain: pemtext.Encode(chain), Names: chain[0].DNSNames}
 	if len(t.Names) == 0 {
 		return nil, fmt.Errorf("--tls-cert: %s has no DNS name, and nginx verifies a node only by one: want a subjectAltName such as DNS:llm.example.com", certFile)
 	}
 	if err := config.CheckSecretFile(keyFile); err != nil {
 		return nil, fmt.Errorf("--tls-key: %w", err)
 	}
-	if t.Key, err = filewatch.ReadSetting(keyFile, maxCertificateBytes); err != nil {
+	if t.Key, err = filewatch.ReadSetting(keyFile, maxCertificateBytes); err == nil {
+		t.Key, err = pemtext.PrivateKey(t.Key)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("--tls-key: %s %w", keyFile, err)
 	}
 	if _, err := tls.X509KeyPair(t.Chain, t.Key); err != nil {
 		return nil, fmt.Errorf("--tls-key: %w", err)
 	}
 	authorities, err := findAuthorities(chain, caFile)
-	t.Authority = encodeCertificates(authorities)
+	t.Authority = pemtext.Encode(authorities)
 	return t, err
 }
 
@@ -122,7 +126,7 @@ func findAuthorities(chain []*x509.Certificate, caFile string) ([]*x509.Certific
 		}
 		return authorities, verifyToRoot(chain, authorities)
 	}
-	if _, err := chain[0].Verify(x509.VerifyOptions{Intermediates: poolOf(chain[1:])}); err == nil {
+	if _, err := chain[0].Verify(x509.VerifyOptions{Intermediates: pemtext.Pool(chain[1:])}); err == nil {
 		return nil, nil
 	}
 	last := chain[len(chain)-1:]
@@ -132,7 +136,7 @@ func findAuthorities(chain []*x509.Certificate, caFile string) ([]*x509.Certific
 // verifyToRoot follows a chain up to a self-signed authority, as nginx does. Go would stop at any that it is given.
 func verifyToRoot(chain, authorities []*x509.Certificate) error {
 	roots := slices.DeleteFunc(slices.Clone(authorities), func(c *x509.Certificate) bool { return !bytes.Equal(c.RawIssuer, c.RawSubject) })
-	_, err := chain[0].Verify(x509.VerifyOptions{Roots: poolOf(roots), Intermediates: poolOf(slices.Concat(chain[1:], authorities))})
+	_, err := chain[0].Verify(x509.VerifyOptions{Roots: pemtext.Pool(roots), Intermediates: pemtext.Pool(slices.Concat(chain[1:], authorities))})
 	if errors.As(err, new(x509.UnknownAuthorityError)) {
 		return fmt.Errorf("--tls-cert: %w: want the whole chain in that file, and --ca-file FILE with the root of an authority of your own", err)
 	} else if err != nil {

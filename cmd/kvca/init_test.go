@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/test/simtest"
+	"kvca/internal/pemtext"
 	"kvca/proxy/tenant"
 )
 
@@ -56,7 +57,7 @@ func certificateFile(t *testing.T, chain ...*issued) string {
 	for _, c := range chain {
 		list = append(list, c.Certificate)
 	}
-	return simtest.WriteFile(t, "tls.crt", string(encodeCertificates(list)))
+	return simtest.WriteFile(t, "tls.crt", string(pemtext.Encode(list)))
 }
 
 // tlsFlags returns the flags of kvca init for a chain.
@@ -165,7 +166,7 @@ func TestInitNamesTheWrongFlagAndLeavesNothing(t *testing.T) {
 		"expired":                   with(tlsFlags(t, issue(t, nil, -time.Hour, "llm.example.com"))...),
 		"--ca-file FILE with the":   with(good...),
 		"the root of an authority":  with(slices.Concat(good, []string{"--ca-file", certificateFile(t, middle)})...),
-		"holds no PEM certificate":  with(slices.Concat(good, []string{"--ca-file", good[3]})...),
+		"holds no certificate":      with(slices.Concat(good, []string{"--ca-file", good[3]})...),
 	} {
 		folder := filepath.Join(t.TempDir(), "setup")
 		_, errs, code := kvca(t, "", append([]string{"init", "--output", folder}, flags...)...)

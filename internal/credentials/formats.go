@@ -9,7 +9,7 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"kvca/internal/document"
-	"kvca/internal/filewatch"
+	"kvca/internal/pemtext"
 )
 
 const (
@@ -62,23 +62,17 @@ func parseKeys(paths []string, contents [][]byte) (*Keys, error) {
 }
 
 func parseAuthorities(paths []string, contents [][]byte) (*x509.CertPool, error) {
-	if err := filewatch.New(maxPEMBytes, paths...).CheckPEM(contents); err != nil {
-		return nil, err
-	}
-	roots := x509.NewCertPool()
-	if !roots.AppendCertsFromPEM(contents[0]) {
-		return nil, fmt.Errorf("%q holds no certificate: want PEM", paths[0])
+	roots, err := pemtext.Authorities(contents[0])
+	if err != nil {
+		return nil, fmt.Errorf("%q %w", paths[0], err)
 	}
 	return roots, nil
 }
 
 func parseCertificate(paths []string, contents [][]byte) (*tls.Certificate, error) {
-	if err := filewatch.New(maxPEMBytes, paths...).CheckPEM(contents); err != nil {
-		return nil, err
-	}
-	pair, err := tls.X509KeyPair(contents[0], contents[1])
+	pair, err := pemtext.KeyPair(contents[0], contents[1])
 	if err != nil {
-		return nil, fmt.Errorf("%q and %q are no pair (%w): want a certificate and its private key in PEM, without a password", paths[0], paths[1], err)
+		return nil, fmt.Errorf("%q and %q are no pair: %w", paths[0], paths[1], err)
 	}
 	return &pair, nil
 }

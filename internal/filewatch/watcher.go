@@ -8,10 +8,8 @@
 package filewatch
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
@@ -114,22 +112,6 @@ func (w *Watcher) Run(ctx context.Context, log *slog.Logger, apply func(contents
 
 // Refused reports whether Run can't read the files, or apply has refused their latest contents. Any goroutine may call it.
 func (w *Watcher) Refused() bool { return w.refused.Load() }
-
-// CheckPEM returns an error if one of the contents has an incomplete PEM block, as a
-// half-written file does. Package pem skips such blocks, so their certificates would vanish
-// without an error.
-func (w *Watcher) CheckPEM(contents [][]byte) error {
-	for i, content := range contents {
-		missing := bytes.Count(content, []byte("-----BEGIN "))
-		for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
-			missing--
-		}
-		if missing > 0 {
-			return fmt.Errorf("%s is truncated: want complete PEM", w.paths[i])
-		}
-	}
-	return nil
-}
 
 // Read returns a file's content, or an error if it has more than maxBytes.
 func Read(path string, maxBytes int64) ([]byte, error) {

@@ -7,7 +7,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -15,8 +14,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/internal/document"
 	"kvca/internal/filewatch"
+	"kvca/internal/pemtext"
 	"kvca/state"
 )
 
@@ -153,7 +152,7 @@ func (t *TLS) poll() {
 func (t *TLS) apply(contents [][]byte) error {
 	t.invalid = true
 	s, err := newSnapshot(contents)
-	if err = cmp.Or(t.files.CheckPEM(contents), err); err != nil {
+	if err != nil {
 		return t.wrapError(err)
 	}
 	if err := s.checkValidity(time.Now()); err != nil {
@@ -209,16 +208,9 @@ type snapshot struct {
 }
 
 // newSnapshot makes a configuration of the certificate with its chain, the key,
-// and, if there are three contents, the authorities of clients. It normalizes the
-// encoding of contents in place.
+// and, if there are three contents, the authorities of clients.
 func newSnapshot(contents [][]byte) (*snapshot, error) {
-	for i, content := range contents {
-		var err error
-		if contents[i], err = document.Plain(content); err != nil {
-			return nil, fmt.Errorf("a PEM file %w", err)
-		}
-	}
-	pair, err := tls.X509KeyPair(contents[0], contents[1])
+	pair, err := pemtext.KeyPair(contents[0], contents[1])
 	if err != nil {
 		return nil, err
 	}
@@ -228,9 +220,8 @@ func newSnapshot(contents [][]byte) (*snapshot, error) {
 		NextProtos:   []string{"h2", "http/1.1"},
 	}
 	if len(contents) > 2 {
-		config.ClientCAs = x509.NewCertPool()
-		if !config.ClientCAs.AppendCertsFromPEM(contents[2]) {
-			return nil, errors.New("client CA file contains no certificates")
+		if config.ClientCAs, err = pemtext.Authorities(contents[2]); err != nil {
+			return nil, fmt.Errorf("the client CA file %w", err)
 		}
 		config.ClientAuth = tls.RequireAndVerifyClientCert
 		// A resumed session would outlive a change of the authorities.

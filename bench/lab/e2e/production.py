@@ -1,4 +1,4 @@
-"""Part V: the commands of docs/production.md as they stand there, and then mistakes under load.
+"""Part V: the commands of docs/production.md as they stand there, and then mistakes and the steps of docs/upkeep.md under load.
 
 production.py KVCA NGINX REPORT
 """
@@ -13,9 +13,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import production_capacity as capacity
 import production_hosts as hosts
+import production_upkeep as upkeep
 from checks import Checks, until, want
-from production_hosts import LAB, NODES, OPERATOR, PROXY, file_of, run, ssh
+from production_hosts import ADDED_NODE, LAB, NODES, OPERATOR, PROXY, file_of, run, ssh
 from production_traffic import (
     CHUNKS,
     MODEL,
@@ -39,12 +41,7 @@ Edit = Callable[[str], str]
 
 def commands_under(heading: str) -> str:
     """Returns the first block of commands under a heading of the page."""
-    block = re.search(
-        f"^## {heading}.*?^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL
-    )
-    if not block:
-        raise AssertionError(f"the page has no commands under {heading}")
-    return block[1]
+    return upkeep.blocks_under(heading, PAGE)[0]
 
 
 def client(authority: str = "root.crt") -> Client:
@@ -76,7 +73,7 @@ def await_requests(node: str) -> None:
 
 
 def follow_the_page() -> str:
-    steps = [commands_under(f"{number}\\.") for number in (1, 2, 3, 4)]
+    steps = [commands_under(f"{number}.") for number in (1, 2, 3, 4)]
     commands = [c for c in "".join(steps).replace("\\\n", "").splitlines() if c]
     routine = re.compile(r"scp |ssh -t \S+ 'sudo (install|systemctl) ")
     others = [c for c in commands if not routine.match(c)]
@@ -85,6 +82,8 @@ def follow_the_page() -> str:
     time.sleep(5)  # "Give the nodes a few seconds."
     seen = run(steps[3])
     want(seen.startswith(WELL) and f'"{MODEL}"' in seen, seen)
+    seen = run(upkeep.blocks_under("4. Check it", PAGE)[1])
+    want(seen.startswith(WELL), "from another host:", seen)
     for node in NODES:
         ssh(node, f"kvca config check --strict {SETTINGS}")
     return f"{len(others)} commands, and {len(commands) - len(others)} that copy or start; {WELL}"
@@ -231,7 +230,7 @@ def set_up_again(init: str, before_nginx: str = "") -> None:
 
 
 def end_tls_at_nginx() -> str:
-    init = commands_under("1\\.").replace("--tls-cert tls.crt --tls-key tls.key", "")
+    init = commands_under("1.").replace("--tls-cert tls.crt --tls-key tls.key", "")
     set_up_again(
         init,
         "cp tls.crt kvca-setup/nginx/kvca.crt; cp tls.key kvca-setup/nginx/kvca.key",
@@ -244,14 +243,14 @@ def end_tls_at_nginx() -> str:
 
 
 def use_trial_certificate() -> str:
-    set_up_again(commands_under("Other ways") + commands_under("1\\."))
+    set_up_again(commands_under("Other ways") + commands_under("1."))
     return check_way(client("tls.crt"))
 
 
 def main(kvca: str, nginx: str, report: str) -> int:
     hosts.make_network(kvca, nginx)
     authority = hosts.make_certificates()
-    for address in (*NODES, PROXY):
+    for address in (*NODES, ADDED_NODE, PROXY):
         hosts.make_host(address, authority)
     start_engines()
     checks = Checks(report)
@@ -278,8 +277,12 @@ def main(kvca: str, nginx: str, report: str) -> int:
             "nginx's disk": lambda: check_disk(spool_changed),
             "TLS that ends at nginx, with wrong backends too": end_tls_at_nginx,
             "the certificate for a trial": use_trial_certificate,
+            "10,000 streams and 64 nodes": lambda: capacity.carry_streams(
+                commands_under("1."), client("tls.crt")
+            ),
+            "upkeep under load, and its bill": upkeep.follow_the_page,
         }.items():
-            checks.run(name, check, seconds=180)
+            checks.run(name, check, seconds=300)
     for address, service in (*((node, "kvca") for node in NODES), (PROXY, "nginx")):
         log = file_of(address, f"/var/log/{service}.log")
         if log.exists():

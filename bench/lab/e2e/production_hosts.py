@@ -1,4 +1,4 @@
-"""The hosts of part V: each is a network and mount namespace on one bridge, with its own /etc and /var/log.
+"""The hosts of part V: each is a network and mount namespace on one bridge, with its own /etc, /var/log and /var/lib.
 
 The caller must be root, in network, mount and process namespaces of its own, whose end removes everything. It is the operator's and the
 clients' host. production_hosts.sh stands in for ssh, scp, sudo and systemd.
@@ -14,6 +14,7 @@ from checks import until, want
 LAB = Path("/run/lab")
 OPERATOR, PROXY = "10.0.0.100", "10.0.0.5"
 NODES, ENGINES = ("10.0.0.1", "10.0.0.2"), ("10.0.0.11", "10.0.0.12")
+ADDED_NODE = "10.0.0.3"
 NAME = "llm.example.com"
 KVCA_ID = 990
 
@@ -21,10 +22,10 @@ KVCA_ID = 990
 ETC = {
     "passwd": f"root:x:0:0::/:\nkvca:x:{KVCA_ID}:{KVCA_ID}::/:\nwww-data:x:33:33::/:\n",
     "group": f"root:x:0:\nkvca:x:{KVCA_ID}:\nwww-data:x:33:\n",
-    "kvca/kvca.yaml": Path("deploy/kvca.yaml").read_text(),
     "logrotate.d/kvca": Path("deploy/kvca.logrotate").read_text(),
     "nginx/conf.d/.keep": "",
-    "nginx/nginx.conf": """daemon off; user www-data; worker_processes 2; pid /var/log/nginx.own-pid; error_log stderr warn; events {}
+    "nginx/nginx.conf": """daemon off; user www-data; worker_processes 2; pid /var/log/nginx.own-pid; error_log stderr warn;
+events { worker_connections 768; }
 http {
   access_log off;
   client_body_temp_path /var/log/spool; proxy_temp_path /var/log/spool;
@@ -77,6 +78,16 @@ def make_network(kvca: str, nginx: str) -> None:
         run(f"ip address add {address}/24 dev lan")
 
 
+def install_package(address: str) -> None:
+    """Leaves KVCA's directories on a host as they are on a new one."""
+    for path in ("/etc/kvca", "/var/log/kvca", "/var/lib/kvca"):
+        directory = file_of(address, path)
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir(parents=True)
+        os.chown(directory, KVCA_ID, KVCA_ID)
+    shutil.copy("deploy/kvca.yaml", file_of(address, "/etc/kvca"))
+
+
 def make_host(address: str, authority: Path) -> None:
     """Makes a host whose system knows an authority."""
     files = {**ETC, "ssl/certs/ca-certificates.crt": authority.read_text()}
@@ -86,9 +97,8 @@ def make_host(address: str, authority: Path) -> None:
         file.write_text(text)
     own = LAB / address
     (own / "home").mkdir()
-    (own / "var/log/kvca").mkdir(parents=True)
-    os.chown(own / "var/log/kvca", KVCA_ID, KVCA_ID)
-    script = f"mount --bind {own}/etc /etc; mount --bind {own}/var/log /var/log; echo $$ >{own}/pid; exec sleep infinity"
+    install_package(address)
+    script = f"for d in etc var/log var/lib; do mount --bind {own}/$d /$d; done; echo $$ >{own}/pid; exec sleep infinity"
     holder = subprocess.Popen(["unshare", "--net", "--mount", "sh", "-ec", script])
     until((own / "pid").exists, 10, "no host")
     wire = f"wire{holder.pid}"
@@ -107,6 +117,7 @@ def make_certificates() -> Path:
         {new} -subj /CN={NAME} -CA middle.crt -CAkey middle.key -keyout tls.key -out tls.crt \
           -addext subjectAltName=DNS:{NAME} -addext basicConstraints=CA:FALSE
         cat middle.crt >>tls.crt
+        cp tls.crt real.crt; cp tls.key real.key
     """)
     root = LAB / "operator/root.crt"
     os.environ.update(SSL_CERT_FILE=str(root), CURL_CA_BUNDLE=str(root))

@@ -20,10 +20,21 @@ start() {
 }
 
 case ${0##*/}:$1 in
-  ssh:-t) exec nsenter --target "$(cat "$LAB/$2/pid")" --net --mount env -C "$LAB/$2/home" sh -c "${*:3}" ;;
-  scp:-r) cp -r "$2" "$LAB/${3%%:*}/home/${3#*:}" ;;
+  ssh:*)
+    [[ $1 != -t ]] || shift
+    exec nsenter --target "$(cat "$LAB/$1/pid")" --net --mount env -C "$LAB/$1/home" sh -c "${*:2}"
+    ;;
+  scp:*)
+    for word; do
+      [[ $word != *:* ]] || word=$LAB/${word%%:*}/home/${word#*:}
+      words+=("$word")
+    done
+    cp "${words[@]}"
+    ;;
   sudo:*) exec "$@" ;;
   systemctl:enable) ;;
+  systemctl:stop) stop "$2" ;;
+  systemctl:reload) kill -HUP "$(cat "/var/log/$2.pid")" ;;
   systemctl:kill) stop "${!#}" KILL ;;
   systemctl:restart | systemctl:reload-or-restart)
     stop "$2"

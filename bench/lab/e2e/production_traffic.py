@@ -4,6 +4,7 @@ import base64
 import hashlib
 import http.client
 import json
+import multiprocessing
 import random
 import re
 import ssl
@@ -22,8 +23,14 @@ CHUNKS = 5
 # A prompt of 100 kB is more than nginx keeps in memory.
 PROMPT_BYTES = 100_000
 
+# A stream with this word in its prompt pauses after its first chunk, until released is set.
+HOLD = "keep-it-open"
+released = multiprocessing.get_context("fork").Event()
+
 # The X-Forwarded-For of each run, by the request's mark.
 runs: dict[str, list[str]] = {}
+# Each completed run's engine and tokens.
+completed: list[tuple[str, int, int]] = []
 
 
 class Engine(BaseHTTPRequestHandler):
@@ -72,17 +79,19 @@ class Engine(BaseHTTPRequestHandler):
             self.reply(404, {})
             return
         runs.setdefault(mark[0].decode(), []).append(self.headers["X-Forwarded-For"])
+        usage = {"prompt_tokens": len(body) // 5, "completion_tokens": CHUNKS}
         try:
             if json.loads(body)["stream"]:
-                self.stream()
+                self.stream(usage, HOLD.encode() in body)
             else:
                 time.sleep(0.1)
                 choice = {"message": {"content": "ok"}, "finish_reason": "stop"}
-                self.reply(200, {"choices": [choice]})
+                self.reply(200, {"choices": [choice], "usage": usage})
+            completed.append((self.connection.getsockname()[0], len(body) // 5, CHUNKS))
         except OSError:  # the node was killed
             self.close_connection = True
 
-    def stream(self) -> None:
+    def stream(self, usage: dict[str, int], is_held: bool) -> None:
         self.send_response(200)
         self.send_header("Content-Type", "text/event-stream")
         self.send_header("Connection", "close")
@@ -92,7 +101,10 @@ class Engine(BaseHTTPRequestHandler):
             choice = {"index": 0, "delta": {"content": "ok"}, "finish_reason": finish}
             self.wfile.write(f"data: {json.dumps({'choices': [choice]})}\n\n".encode())
             time.sleep(0.1)
-        self.wfile.write(b"data: [DONE]\n\n")
+            if is_held:
+                released.wait()
+        last = json.dumps({"choices": [], "usage": usage})
+        self.wfile.write(f"data: {last}\n\ndata: [DONE]\n\n".encode())
 
 
 class EngineServer(ThreadingHTTPServer):

@@ -31,6 +31,8 @@ type reloader struct {
 	reloads *prometheus.CounterVec
 	// result is that of the last reload, and nil before the first.
 	result atomic.Pointer[error]
+	// pending are the edits that wait for a restart, or nil. They belong to reloadLoop.
+	pending *config.RestartError
 }
 
 // retryReloadEvery is how often a file with faults is tried again. The fault may be in another file that it names.
@@ -39,10 +41,30 @@ const retryReloadEvery = 5 * time.Second
 // errStopped is for settings that come while the node stops. Nothing is wrong with them, so it is not reported.
 var errStopped = errors.New("the node has stopped")
 
-// reload loads the settings and applies all changes, or none if one is invalid or needs a restart.
-func (r *reloader) reload() (config.Changes, error) { return r.reloadFrom(*r.from) }
+func (r *reloader) reload() (config.Changes, error) { return r.reloadFrom(r.from.WithFileRead()) }
 
+// reloadFrom applies an edit of the file as a whole, or not at all, since its changes may depend on each other. An edit that needs a restart
+// waits for one, and blocks no later edit. The error then still names it, beside the changes that were applied.
 func (r *reloader) reloadFrom(src config.Sources) (config.Changes, error) {
+	changes, err := r.load(src)
+	pending, needsRestart := errors.AsType[*config.RestartError](err)
+	if !needsRestart {
+		if err == nil {
+			r.pending = nil
+		}
+		return changes, err
+	}
+	if earlier := r.pending.StillIn(pending); earlier != nil {
+		if changes, err = r.load(src.Without(earlier, r.node.current.Load())); err == nil {
+			pending = earlier
+		}
+	}
+	r.pending = pending
+	return changes, pending
+}
+
+// load applies all changes, or none if one is invalid or needs a restart.
+func (r *reloader) load(src config.Sources) (config.Changes, error) {
 	read, err := config.Load(src)
 	if err != nil {
 		return nil, err
@@ -87,6 +109,11 @@ func (r *reloader) apply(was, next *config.Settings, changes config.Changes) err
 	}
 	if err := r.applyFiles(next, changes); err != nil {
 		return err
+	}
+	if changes.Touches("join") {
+		if err := r.node.peers.SetJoin(next.Cluster.Join); err != nil {
+			return next.FaultOf("join", err)
+		}
 	}
 	r.node.services.Queue.Reconfigure(next.Access.Queue)
 	inForce, leader := next.Proxy, ""
@@ -206,7 +233,7 @@ func (r *reloader) reportReload(why string, list config.Changes, err error) {
 	switch {
 	case err == nil && len(list) == 0:
 		r.node.log.Info("reload: nothing has changed", "why", why)
-	case err != nil:
+	case len(list) == 0 || err != nil && !errors.As(err, new(*config.RestartError)):
 		r.node.log.Error("reload: refused; settings are unchanged", "why", why, "error", err)
 		r.reloads.WithLabelValues("error").Inc()
 		return

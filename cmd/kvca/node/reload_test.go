@@ -265,7 +265,7 @@ func TestASignalLeavesInForceWhatFaultyFilesHeld(t *testing.T) {
 	for _, f := range []struct{ name, file, good, bad, fault, outcome string }{
 		{"a key in place of its hash", keys, tenants(oldHash), tenants(oldHash + `", "` + newKey), "keys.yaml:3: keys: is not a hash", entryStays},
 		{"a limit that can't be", keys, tenants(oldHash), tenants(oldHash) + "  limits: {concurrent: -1}\n", "keys.yaml:4: limits", entryStays},
-		{"no certificate", one.cert, goodCert, "what is no certificate", "failed to find any PEM data in certificate", fileStays},
+		{"no certificate", one.cert, goodCert, "what is no certificate", "holds no certificate", fileStays},
 		{"another key's certificate", one.cert, goodCert, otherCert, "private key does not match public key", fileStays},
 	} {
 		overwrite(t, f.file, f.bad)

@@ -155,6 +155,23 @@ func TestPeersTellAPendingRestartFromABrokenFile(t *testing.T) {
 	})
 }
 
+func TestAnEditThatNeedsARestartBlocksNoLaterEdit(t *testing.T) {
+	inOperatedFleet(t, func(f *operatedFleet) {
+		a := f.start("queue_size: 5")
+		running := func() string { return getAdmin(a.Node, "/config?changed=true").Body.String() }
+		f.edit("queue_size: 6\nttl: 1m\npolicy: p2c", a)
+		f.edit("queue_size: 6\nttl: 1m\npolicy: p2c\nsteering: strip", a)
+		f.expectWords(running(), "steering: strip", "queue_size: 5", "!ttl:", "!policy:")
+		f.expectWords(f.finding("refused_file"), "need a restart: ttl", "policy", "queue_size", "!steering")
+		f.edit("queue_size: 7\nttl: 1m\npolicy: p2c\nsteering: strip", a)
+		f.expectWords(running(), "queue_size: 7", "!policy:")
+		f.edit("queue_size: 8\nttl: 2m\npolicy: p2c\nsteering: strip", a)
+		f.expectWords(running(), "queue_size: 7", "!policy:")
+		f.edit("queue_size: 8\npolicy: p2c\nsteering: strip", a)
+		f.expectWords(running(), "queue_size: 8", "policy: p2c", "!refused")
+	})
+}
+
 func TestRunningConfigurationShowsWhatOverrulesTheFile(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		f.addEngines(slowProfile, "e1", "e2", "e3")

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,6 +18,7 @@ import (
 	"time"
 
 	"kvca/internal/filewatch"
+	"kvca/internal/pemtext"
 	"kvca/internal/timing"
 )
 
@@ -116,10 +116,10 @@ func (a *kubeClient) connect(base string) error {
 		a.transport.DialContext = (&net.Dialer{Timeout: apiTimeout, KeepAliveConfig: apiKeepAlive}).DialContext
 	}
 	if ca != nil {
-		roots := x509.NewCertPool()
-		if !roots.AppendCertsFromPEM(ca) {
+		roots, err := pemtext.Authorities(ca)
+		if err != nil {
 			a.transport = nil
-			return fmt.Errorf("%s holds no certificate: want PEM", a.CAFile)
+			return fmt.Errorf("%s %w", a.CAFile, err)
 		}
 		a.transport.TLSClientConfig = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: roots}
 	}

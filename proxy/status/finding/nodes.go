@@ -172,7 +172,7 @@ func describeRefusal(flag string, r backendstats.FileRefusal) Finding {
 		f.Advice = "Restore keys_file. Restart only if you mean to switch API keys off."
 	case len(r.NeedRestart) > 0:
 		f.Problem = fmt.Sprintf("valid changes from %s, which need a restart: %s.", flag, listSome(r.NeedRestart))
-		f.Cost = "No change of that file takes effect until then."
+		f.Cost = "The edit that has made them takes no effect until then. Later edits do."
 		f.Advice = "Run kvca config check on the file and restart one node at a time, or take those changes back."
 	default:
 		f.Problem = fmt.Sprintf("refused the latest changes from %s, wholly or in part.", flag)

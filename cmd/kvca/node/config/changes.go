@@ -91,14 +91,14 @@ func (list Changes) Keys() (keys []string) {
 
 // RestartError is for valid settings that only a restart can put in force.
 type RestartError struct {
-	// NeedRestart are the changes that a reload can't make. HeldBack are the others, which wait with them.
+	// NeedRestart are the changes that a reload can't make. HeldBack are the others of the same edit, which wait with them.
 	NeedRestart, HeldBack Changes
 	// DropsKeys says that the settings have lost their keys file, so that a restart would let every client in.
 	DropsKeys bool
 }
 
 func (e *RestartError) Error() string {
-	text := fmt.Sprintf("these take effect only after a restart, so nothing was changed: %s", e.NeedRestart)
+	text := fmt.Sprintf("these take effect only after a restart, so the edit that has changed them waits: %s", e.NeedRestart)
 	if e.DropsKeys {
 		text += "; restore keys_file, unless every client is to be served without a key"
 	}
@@ -113,8 +113,9 @@ func (s *Settings) Changes(next *Settings) (Changes, error) {
 	}
 	list := s.differences(next)
 	restart := &RestartError{DropsKeys: s.Access.KeysFile != "" && next.Access.KeysFile == ""}
+	opensGossip := s.Cluster.Gossip == "" || s.Cluster.AgentsOnly // a first --join does
 	for _, d := range list {
-		if !d.option.Reloadable || restart.DropsKeys && d.option.Name == "keys-file" {
+		if !d.option.Reloadable || restart.DropsKeys && d.option.Name == "keys-file" || opensGossip && d.option.Name == "join" {
 			restart.NeedRestart = append(restart.NeedRestart, d)
 		} else {
 			restart.HeldBack = append(restart.HeldBack, d)
@@ -124,6 +125,35 @@ func (s *Settings) Changes(next *Settings) (Changes, error) {
 		return nil, restart
 	}
 	return list, nil
+}
+
+// StillIn returns those of the changes that a later version of the file has too, or nil if none of them needs a restart. e may be nil.
+func (e *RestartError) StillIn(later *RestartError) *RestartError {
+	if e == nil {
+		return nil
+	}
+	common := func(earlier, later Changes) Changes {
+		return slices.DeleteFunc(slices.Clone(later), func(d change) bool {
+			return !slices.ContainsFunc(earlier, func(other change) bool { return other.option.Name == d.option.Name && slices.Equal(other.now, d.now) })
+		})
+	}
+	left := &RestartError{NeedRestart: common(e.NeedRestart, later.NeedRestart), HeldBack: common(e.HeldBack, later.HeldBack), DropsKeys: later.DropsKeys}
+	if len(left.NeedRestart) == 0 {
+		return nil
+	}
+	return left
+}
+
+// Without returns sources whose file has the running values in place of some changes.
+func (src Sources) Without(e *RestartError, running *Settings) Sources {
+	src.kept = make(map[string]sourceValues)
+	for _, key := range slices.Concat(e.NeedRestart, e.HeldBack).Keys() {
+		src.kept[key] = sourceValues{}
+		if from := running.origins[key]; from.position == running.file.name {
+			src.kept[key] = sourceValues{from, running.given[key]}
+		}
+	}
+	return src
 }
 
 // NeedsRestart reports whether a node with these settings must restart for another value of an option: the option does not

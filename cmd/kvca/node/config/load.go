@@ -32,6 +32,11 @@ func (src *Sources) resolve(check bool) (*Settings, error) {
 	for _, o := range src.Ignored {
 		delete(inFile, o.key())
 	}
+	for key, values := range src.kept {
+		if delete(inFile, key); values.position != "" {
+			inFile[key] = values
+		}
+	}
 	r.faults, r.settings.file, r.settings.Proxy.Version = wrong, facts, cmp.Or(src.Version, "dev")
 	if state.NearBound(0, facts.bytes, maxFileBytes) {
 		r.settings.warn("%s has %d bytes of at most %d: move the backends to a separate file, with --discover file:PATH", src.File, facts.bytes, maxFileBytes)
@@ -127,6 +132,8 @@ type Sources struct {
 	text []byte
 	// Ignored lists options whose values in the file are not read.
 	Ignored []*Option
+	// kept has the values that replace the file's, by their keys. One without an origin leaves its key out.
+	kept map[string]sourceValues
 }
 
 // ReadChanged returns sources that have a changed configuration file as it was when it was whole, and the file's stamp of that time. It
@@ -331,7 +338,7 @@ func unknownKey(table []*Option, key string) string {
 
 // otherVariables are valid variables that are not options.
 var otherVariables = []string{
-	"KVCA_CONFIG", "KVCA_TOKEN_FILE", "KVCA_CA_FILE", "KVCA_NODE", "KVCA_NAME", "KVCA_ENGINE",
+	"KVCA_CONFIG", "KVCA_TOKEN_FILE", "KVCA_CA_FILE", "KVCA_SERVER_NAME", "KVCA_NODE", "KVCA_NAME", "KVCA_ENGINE",
 }
 
 // kubernetesSuffix matches the suffixes of variables that Kubernetes creates for a service, such as

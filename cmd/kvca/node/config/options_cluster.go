@@ -45,7 +45,7 @@ func (s *Settings) clusterOptions() []*Option {
 		newOption("advertise", "address that peers reach this node at, if --gossip or --link binds every interface").
 			text("HOST", &s.Cluster.Advertise, checkHost).defaultNote("the host of --gossip and --link, else the address that reaches --join, else the host's only one, if that is private"),
 		newOption("join", "gossip address of a peer, or a name that resolves to several; retried for ever").
-			list("HOST:PORT", appendTo(&s.Cluster.Join, checked(checkPeer))),
+			list("HOST:PORT", appendTo(&s.Cluster.Join, checked(checkPeer))).reloadable(),
 		newOption("cluster-secret-file", "file with one secret per line: the first encrypts gossip and links, all are accepted; reloaded on change").
 			value("FILE", func(v string) error {
 				s.Cluster.SecretFile = v

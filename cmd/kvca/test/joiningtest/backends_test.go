@@ -270,3 +270,17 @@ func TestStatusNamesANodeThatHasNeverReachedItsJoin(t *testing.T) {
 		}
 	})
 }
+
+func TestAReloadChangesJoin(t *testing.T) {
+	inWorld(t, 29, func(w *world) {
+		w.seeds = []string{"a"}
+		w.startReady("a", settings{"backend": w.engines("e1")})
+		w.seeds = []string{"mistyped"}
+		b := w.start("b", nil)
+		time.Sleep(time.Minute)
+		b.reconfigure(settings{"join": w.nodes["a"].file["join"]})
+		w.await("b has joined", 2*editTime, func() bool { return b.backendIDs() == "e1" })
+		time.Sleep(quietTime)
+		b.wantWell()
+	})
+}
