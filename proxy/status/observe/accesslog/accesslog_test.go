@@ -482,7 +482,7 @@ func TestUserIsLoggedOnlyIfAskedForAndIsCut(t *testing.T) {
 }
 
 func TestSequenceCountsRequestsWithoutALineAndSurvivesReloads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		var out buffer
 		var log Reloadable
 		on := DefaultConfig()
