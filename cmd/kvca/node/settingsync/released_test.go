@@ -76,6 +76,11 @@ func (n *mixedNode) Register(host *cluster.Host) cluster.Hooks {
 	}}
 }
 
+func (n *mixedNode) heardDecision() (d *decision) {
+	n.locked(func() { d = n.heard.InForce })
+	return d
+}
+
 func (n *mixedNode) offerTenants(isSource bool) {
 	doc := newDocument(seal.New(nil).Seal([]byte("theirs")))
 	history := newDocument(seal.New(nil).Seal(fmt.Appendf(nil, `{"revocations":{"%s 1 ":{"c":1},"%s 2 n1":{"c":2},"%s 3 ":{"n":1,"c":3}}}`,
@@ -108,12 +113,14 @@ func TestTenantsPassToAndFromTheEarlierRelease(t *testing.T) {
 
 		earlier.offerTenants(true)
 		setTenants("first")
-		if current.used != "theirstrue true false" || current.adopted != "true false false" || earlier.heard.InForce != nil {
-			t.Errorf("beside a source it has used %q, adopted %q and offered %+v", current.used, current.adopted, earlier.heard.InForce)
-		}
+		current.locked(func() {
+			if current.used != "theirstrue true false" || current.adopted != "true false false" || earlier.heardDecision() != nil {
+				t.Errorf("beside a source it has used %q, adopted %q and offered %+v", current.used, current.adopted, earlier.heardDecision())
+			}
+		})
 		earlier.offerTenants(false)
 		setTenants("second")
-		offered := earlier.heard.InForce
+		offered := earlier.heardDecision()
 		if offered == nil || offered.Lineage != "old" || offered.Epoch != 9 {
 			t.Fatalf("without a source it offers %+v", offered)
 		}
