@@ -168,6 +168,9 @@ func (w *world) faultsFor(r *request, models []string) (faults []fault, troubled
 			continue
 		}
 		i := w.incidentOf(e.id, r.widened(recoveryTime, 0))
+		if update := w.incidentOf(e.id, span{0, r.to}, updating); i == nil && update != nil {
+			i = w.incidentOf(e.id, span{update.from, r.to}, "killed", "terminate") // it has lost the new weights, and stays out of service
+		}
 		if i != nil {
 			troubled = append(troubled, e)
 		}

@@ -294,7 +294,8 @@ func TestIdleKeysCauseNoTraffic(t *testing.T) {
 		})
 		return bytes
 	}
-	if few, many := bytesIn(1), bytesIn(10_000); few == 0 || many > few*1.05 {
+	// The block map's digests have 33 kB each, and come at random times. One transfer of these keys has 2 MB.
+	if few, many := bytesIn(1), bytesIn(10_000); few == 0 || many > few+200_000 {
 		t.Errorf("in a minute a link carries %v bytes with one key, and %v with 10,000", few, many)
 	}
 }
