@@ -117,7 +117,7 @@ def check_bill(first_run: int) -> str:
     run(collect)
     rows = json.loads(run(report.replace("usage", "usage --json --by key")))
     row = next(row for row in rows if row.get("key_note") == "alice")
-    billed = (row["requests"], row["prompt_tokens"], row["completion_tokens"])
+    billed = (row["requests"], row["prompt_tokens"], row["output_tokens"])
     runs = completed[first_run:]
     counted = (len(runs), sum(r[1] for r in runs), sum(r[2] for r in runs))
     want(billed == counted, "billed", billed, "but the engines have counted", counted)
