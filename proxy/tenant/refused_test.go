@@ -127,3 +127,11 @@ func FuzzRefusedFileGrantsNothing(f *testing.F) {
 		}
 	})
 }
+
+func TestATypoInTheWordKeysRevokesOnlyTheKeysThatHaveLeft(t *testing.T) {
+	d, _ := openLogged(t, `{tenants: [{name: a, keys: ["`+Hash("k1")+`", "`+Hash("k2")+`"]}]}`)
+	rewrite(t, d.path, `{tenants: [{name: a, kyes: ["`+Hash("k1")+`", "`+Hash("k3")+`"]}]}`)
+	if err := d.Reload(); err != nil || !d.HasFaults() || servedKeys(d) != "k1" {
+		t.Errorf("serves %q, with the error %v", servedKeys(d), err)
+	}
+}

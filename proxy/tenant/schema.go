@@ -89,6 +89,11 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 	default:
 		r.mapping(n, p, takers)
 	}
+	for _, f := range n.Fields { // a typo in the word must not revoke all keys, on all nodes
+		if takers[f.Key] == nil && takers["keys"] != nil && misspelt(f.Key, "keys") {
+			eachHash(f.Value, "", func(d digest, line int) { e.keys = append(e.keys, listedKey{digest: d, line: line}) })
+		}
+	}
 	if salt.line > 0 && saltFile.line > 0 {
 		r.fault(saltFile, "cache_salt on line %d already sets it: keep one", salt.line)
 	}

@@ -8,8 +8,8 @@
 // A command creates, revokes or restores one key.
 //
 // An edit of a running node's keys file changes exactly the entries in which the new file differs from that node's previous one. The
-// files of different nodes therefore need not be equal. An edit that adds a revoked key restores it, unless the line is a leftover: it
-// stood in this file while the key was revoked, as when a typo is repaired, or the whole file is a copy of another node's.
+// files of different nodes therefore need not be equal. An edit that adds a revoked key restores it, unless a command has revoked it or the
+// line is a leftover: it stood in this file while the key was revoked, as when a typo is repaired, or the whole file is a copy of another node's.
 //
 // A start adds the entries that the cluster has never heard of. The file may also have been edited while the node was stopped, or it
 // may be an old backup. To tell these apart, the cluster remembers a digest of each version of a file, and a listing of each node's last

@@ -61,7 +61,7 @@ func (r *Replica) AddKey(hash, value string, now time.Time) {
 
 // Revoke revokes a key by a command.
 func (r *Replica) Revoke(hash string, now time.Time) {
-	r.revoke(hash, now.UnixMilli())
+	r.revoke(hash, now.UnixMilli(), true)
 	r.trim()
 }
 
@@ -72,7 +72,7 @@ func (r *Replica) Restore(hash string) { r.restore(hash) }
 func (r *Replica) AdoptRevocations(isRevoked func(hash string) bool, now time.Time) {
 	for _, hash := range slices.Sorted(maps.Keys(r.Keys())) {
 		if r.entries[revokedPrefix+hash] == nil && isRevoked(hash) {
-			r.revoke(hash, now.UnixMilli())
+			r.revoke(hash, now.UnixMilli(), false)
 		}
 	}
 }
@@ -101,7 +101,7 @@ func (r *Replica) ReadFile(f *File, at time.Time) {
 		r.set(name, value, now)
 		switch hash, isKey := strings.CutPrefix(name, keyPrefix); {
 		case !isKey, before.has(hashOf(name)), !r.isRevoked(hash):
-		case isCopy, slices.Contains(next.Stale, hashOf(name)): // the line is a leftover, and nobody has meant to add the key
+		case r.isRevokedByCommand(hash), isCopy, slices.Contains(next.Stale, hashOf(name)): // the line is a leftover, and nobody has meant to add the key
 			next.Ignored = append(next.Ignored, hashOf(name))
 		default:
 			r.restore(hash)
@@ -132,7 +132,7 @@ func (r *Replica) applyChanges(before *listing, now int64, change func(name, val
 			if removed = append(removed, entry); r.isRevoked(hash) {
 				stale = append(stale, entry)
 			}
-			r.revoke(hash, now)
+			r.revoke(hash, now, false)
 		default:
 			change(name, values[name])
 		}

@@ -107,7 +107,7 @@ func TestOnlyTheOldestRevocationsAreForgotten(t *testing.T) {
 	r := NewReplica("a")
 	for i := range maxRemoved + 1 {
 		r.AddKey(fmt.Sprint(i), "of main", noon)
-		r.revoke(fmt.Sprint(i), int64(i))
+		r.revoke(fmt.Sprint(i), int64(i), false)
 	}
 	r.trim()
 	wantKeys(t, r, "")
@@ -141,6 +141,18 @@ func TestRepairingAFileRestoresOnlyTheKeysThatItsFaultHasRevoked(t *testing.T) {
 	r.ReadFile(fileWith(noon, "good", "leaked"), noon)
 	wantKeys(t, r, "good")
 	wantConflicts(t, r, "{[] [leaked] []}")
+
+	r.ReadFile(fileWith(noon), noon)
+	r.Revoke("good", noon) // while the file is faulty
+	r.ReadFile(fileWith(noon, "good"), noon)
+	wantKeys(t, r, "")
+
+	a := started("a", nil, fileWith(noon, "good", "leaked"))
+	a.ReadFile(fileWith(noon, "good"), noon)
+	b := started("b", a, fileWith(noon, "good", "leaked"))
+	b.ReadFile(fileWith(noon), noon)
+	b.ReadFile(fileWith(noon, "good", "leaked"), noon)
+	wantKeys(t, b, "good")
 }
 
 func TestACopyOfAPeersFileRestoresNoKeyButAnUndoDoes(t *testing.T) {

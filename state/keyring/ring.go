@@ -26,7 +26,8 @@ const (
 	tenantPrefix = "tenant "
 	keyPrefix    = "key " // and the key's hash
 	// revokedPrefix is followed by a key's hash. The Stamp counts revocations and restorations, and is odd while the key is revoked. So
-	// no wrong clock can restore a key, and a revocation wins over a restoration that has not seen it. The Value is the time.
+	// no wrong clock can restore a key, and a revocation wins over a restoration that has not seen it. The Value is the time,
+	// followed by commandMark if a command has revoked the key.
 	revokedPrefix = "revoked "
 	// filePrefix is followed by a node's name. The Value is that node's listing.
 	filePrefix = "file "
@@ -96,9 +97,18 @@ func (r *ring) set(name, value string, now int64) {
 func (r *ring) isRevoked(hash string) bool { return r.get(revokedPrefix+hash).Stamp%2 == 1 }
 
 // revoke also counts for a key that is revoked already, since a node in another partition may have restored it.
-func (r *ring) revoke(hash string, now int64) {
-	count := r.get(revokedPrefix + hash).Stamp
-	r.merge(Entry{revokedPrefix + hash, strconv.FormatInt(now, 10), count + 1 + count%2})
+func (r *ring) revoke(hash string, now int64, isCommand bool) {
+	count, value := r.get(revokedPrefix+hash).Stamp, strconv.FormatInt(now, 10)
+	if isCommand || r.isRevokedByCommand(hash) {
+		value += commandMark
+	}
+	r.merge(Entry{revokedPrefix + hash, value, count + 1 + count%2})
+}
+
+const commandMark = " command"
+
+func (r *ring) isRevokedByCommand(hash string) bool {
+	return strings.HasSuffix(r.get(revokedPrefix+hash).Value, commandMark)
 }
 
 func (r *ring) restore(hash string) {
@@ -127,7 +137,7 @@ func (r *ring) trim() {
 	for name, e := range r.entries {
 		switch {
 		case e.IsRevocation():
-			at, _ := strconv.ParseInt(e.Value, 10, 64) // an unreadable one is the oldest
+			at, _ := strconv.ParseInt(strings.TrimSuffix(e.Value, commandMark), 10, 64) // an unreadable one is the oldest
 			revoked = append(revoked, aged{name, at})
 		case strings.HasPrefix(name, tenantPrefix) && e.Value == "":
 			removed = append(removed, aged{name, e.Stamp})
