@@ -220,7 +220,8 @@ func trustCertificate(own *x509.Certificate, host string) *tls.Config {
 			return nil
 		}
 		if _, err := shown[0].Verify(x509.VerifyOptions{DNSName: host, Intermediates: pemtext.Pool(shown[1:])}); err != nil {
-			return fmt.Errorf("the node's certificate is not that of admin_tls_cert: %w", err)
+			return fmt.Errorf("the node's certificate is not that of admin_tls_cert (%v). After a renewal, try again in a few seconds. "+
+				"If it lasts, the node has refused the new files, and its log says why", err)
 		}
 		return nil
 	}

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -109,7 +108,7 @@ func readSetupTLS(certFile, keyFile, caFile string) (*production.TLS, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--tls-key: %s %w", keyFile, err)
 	}
-	if _, err := tls.X509KeyPair(t.Chain, t.Key); err != nil {
+	if _, err := pemtext.KeyPair(t.Chain, t.Key); err != nil {
 		return nil, fmt.Errorf("--tls-key: %w", err)
 	}
 	authorities, err := findAuthorities(chain, caFile)

@@ -20,7 +20,7 @@ const certificateType = "CERTIFICATE"
 
 // readBlocks refuses an incomplete block, as a half-written file has. Package pem would skip it, and so lose a certificate in silence.
 func readBlocks(file []byte) (blocks []*pem.Block, err error) {
-	if _, err := asn1.Unmarshal(file, new(asn1.RawValue)); err == nil && file[0] == 0x30 && file[1] >= 0x80 {
+	if rest, err := asn1.Unmarshal(file, new(asn1.RawValue)); err == nil && len(rest) == 0 && file[0] == 0x30 {
 		return nil, errors.New("is binary, as DER and PKCS #12 are: want PEM, which openssl x509, pkey or pkcs12 writes")
 	}
 	text, err := document.Plain(file)
@@ -108,5 +108,9 @@ func KeyPair(certificateFile, keyFile []byte) (tls.Certificate, error) {
 	if err != nil {
 		return tls.Certificate{}, fmt.Errorf("the key's file %w", err)
 	}
-	return tls.X509KeyPair(Encode(chain), key)
+	pair, err := tls.X509KeyPair(Encode(chain), key)
+	if err != nil {
+		return pair, fmt.Errorf("%w: want the certificate's own key, of the type RSA (not RSA-PSS), Ed25519, or ECDSA with a named curve", err)
+	}
+	return pair, nil
 }

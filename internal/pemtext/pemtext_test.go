@@ -36,6 +36,7 @@ func TestAPairIsReadOrItsFaultIsNamed(t *testing.T) {
 		"in one file":        {"Bag Attributes\n" + key + chain, chain + block("EC PARAMETERS", nil, nil) + key, "2 <nil>"},
 		"with trust":         {block("TRUSTED CERTIFICATE", append(der, 0x30, 0), nil) + one, key, "2 <nil>"},
 		"in DER":             {string(der), key, "certificate's file is binary"},
+		"a key in DER":       {chain, string(keyDER), "key's file is binary"},
 		"truncated":          {chain[:len(chain)-40], key, "certificate's file is truncated"},
 		"joined in one line": {strings.TrimSpace(one) + one, key, "a line of its own"},
 		"swapped":            {key, chain, "holds no certificate"},

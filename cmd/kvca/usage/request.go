@@ -132,7 +132,11 @@ func (d *decoder) charge() charge {
 // token counts, so a line that was cut short still has them.
 func (d *decoder) fingerprint(r *request) xxh3.Uint128 {
 	l, b := &d.line, d.identity[:0]
-	for _, n := range [...]int64{r.millis, r.nodeStarted, r.seq, d.micros(l.duration), d.micros(l.firstByte), d.micros(l.gateway)} {
+	millis := r.millis
+	if r.seq > 0 { // a collector may have rounded the time, and a numbered line does not need it
+		millis = 0
+	}
+	for _, n := range [...]int64{millis, r.nodeStarted, r.seq, d.micros(l.duration), d.micros(l.firstByte), d.micros(l.gateway)} {
 		b = binary.LittleEndian.AppendUint64(b, uint64(n))
 	}
 	for _, name := range [...][]byte{l.requestID, l.tenant, l.key, l.model, l.user} {

@@ -332,6 +332,14 @@ func TestSequenceNumbersTellEqualRequestsApart(t *testing.T) {
 	}
 }
 
+func TestCopyWithOtherTimesCountsOnce(t *testing.T) {
+	log := loggedBy(t, "gw-1", accesslog.JSON, requests(3)...)
+	rounded := eachObject(t, log, func(line map[string]any) { line["time"] = line["time"].(string)[:len("2030-01-01T00")] + ":59:59Z" })
+	if got := sum(t, byTenant, log, rounded); got.Rows[0].Tokens != tokensOf(3) {
+		t.Errorf("%+v", got)
+	}
+}
+
 func TestSpoolRemovesCopiesThroughItsFile(t *testing.T) {
 	const count = 10_000 // in one partition, they fill several blocks
 	fill := func(s *spool) (err error) {

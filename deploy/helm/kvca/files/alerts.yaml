@@ -4,8 +4,8 @@ groups:
   rules:
   - alert: KVCANodeDown
     annotations:
-      action: Check the node's log and its supervisor, and try `curl http://{{ $labels.instance
-        }}/healthz`. Make sure that the load balancer has removed it (/readyz).
+      action: Check the node's log and its supervisor, and run `kvca status` on another
+        node. Make sure that the load balancer has removed it (/readyz).
       meaning: The node is gone, or its admin port is unreachable. If it is gone,
         its peers have taken over its backends and keep serving.
       runbook_url: file:///usr/share/doc/kvca/docs/cluster.md#when-a-node-fails
