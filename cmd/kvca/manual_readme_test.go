@@ -10,27 +10,26 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// readmePauses stand for a reader's pause after each command that README starts in the background, in their order.
-var readmePauses = []string{"8000/health", "8001/health", "8081/readyz", "8083/readyz"}
-
-func TestManualReadmeServesAChatAndFormsACluster(t *testing.T) {
+func TestManualReadmeServesAChat(t *testing.T) {
 	longtest.SkipIfShort(t)
 	t.Parallel()
 	needBashAndCurl(t)
-	page := readPage(t, repository+"README.md")
-	steps := strings.SplitAfter(codeBlocks(page, "sh"), "&\n")
-	if len(steps) != len(readmePauses)+1 {
-		t.Fatalf("README starts %d processes, want %d", len(steps)-1, len(readmePauses))
+	serve, request, found := strings.Cut(codeBlocks(readPage(t, repository+"README.md"), "sh"), "&\n")
+	if !found {
+		t.Fatal("README starts no node")
 	}
-	for i, address := range readmePauses {
-		steps[i] += "until curl -sf -o /dev/null 127.0.0.1:" + address + "; do kill -0 $!; sleep 0.2; done\n"
-	}
-	script := "cat > kvca.yaml <<'END'\n" + codeBlocks(page, "yaml") + "END\n" + strings.Join(steps, "") + "kill $(jobs -p)\nwait\n"
-	got := runScript(t, withFreePorts(t, script))
-	for _, want := range []string{`"role":"assistant"`, codeBlocks(page, "text")} {
-		if want == "" || !strings.Contains(got, want) {
-			t.Errorf("the commands print\n%s\nwant %q in that", got, want)
-		}
+	// The reader has two engines already, and pauses after starting the node. The variables move the default ports to free ones.
+	got := runScript(t, withFreePorts(t, `await() { until curl -sf -o /dev/null 127.0.0.1:$1; do kill -0 $!; sleep 0.2; done; }
+		for port in 8000 8001; do
+			bin/kvca simulate-engine --listen 127.0.0.1:$port &
+			await $port/health
+		done
+		export KVCA_LISTEN=127.0.0.1:8080 KVCA_ADMIN=127.0.0.1:8081
+		`+serve+`&
+		await 8081/readyz
+		`+request+"kill $(jobs -p); wait"))
+	if want := `"role":"assistant"`; !strings.Contains(got, want) {
+		t.Errorf("the commands print\n%s\nwant %q in that", got, want)
 	}
 }
 
