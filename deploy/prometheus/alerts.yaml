@@ -85,7 +85,7 @@ groups:
           summary: "the breaker of {{ $labels.backend }} opened {{ $value | humanize }} times in 10 minutes"
           meaning: "The backend passes health checks but fails requests. Usual causes: out of memory, a broken worker, or a short keep-alive timeout."
           action: "The label reason of kvca_backend_breaker_opens_total says how it fails. Read the engine's log, and drain the backend if the failures continue."
-          runbook_url: "file:///usr/share/doc/kvca/docs/how-it-works.md#circuit-breakers"
+          runbook_url: "file:///usr/share/doc/kvca/docs/failures.md#circuit-breakers"
       - alert: KVCABackendFailsClient
         expr: sum by (job, backend) (increase(kvca_backend_avoided_total{reason="client_failures"}[10m])) > 3
         labels: { severity: warning }
@@ -111,7 +111,7 @@ groups:
           summary: "{{ $value | humanize }} requests were not retried: the retry budget is spent"
           meaning: "More than a fifth of requests fail at their first backend, so clients see errors that a retry might have avoided."
           action: "Find the failing backends: see KVCABackendDown, KVCABreakerOpens, and 429 from engines. The fleet is more often full than broken: add backends or set limits."
-          runbook_url: "file:///usr/share/doc/kvca/docs/how-it-works.md#retries"
+          runbook_url: "file:///usr/share/doc/kvca/docs/failures.md#retries"
       - alert: KVCABrokenResponses
         expr: |
           sum by (job) (rate(kvca_broken_responses_total[10m]))
@@ -122,7 +122,7 @@ groups:
           summary: "{{ $value | humanizePercentage }} of answers break off"
           meaning: "Engines end streams before they are complete; clients see an error event and a cut connection."
           action: "Look for engines that are killed (out of memory) or restarted without a drain, and for a proxy before the engines with a response timeout."
-          runbook_url: "file:///usr/share/doc/kvca/docs/how-it-works.md#when-an-engine-fails"
+          runbook_url: "file:///usr/share/doc/kvca/docs/failures.md"
       - alert: KVCAPanics
         expr: sum by (job, instance) (increase(kvca_panics_total[1h])) > 0
         labels: { severity: critical }

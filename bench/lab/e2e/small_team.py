@@ -17,7 +17,7 @@ from processes import HOST, PORTS, Testbed, fetch
 
 Messages = list[dict[str, str]]
 
-MANUAL = Path(__file__).parents[3] / "docs/engines.md"
+MANUAL = Path(__file__).parents[3] / "docs/llama-cpp-and-ollama.md"
 WORDS = "time year people way day thing life child world school family group country hand".split()
 SIMILARITY = "--slot-prompt-similarity 0"
 TURNS = 6

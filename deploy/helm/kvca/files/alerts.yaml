@@ -100,7 +100,7 @@ groups:
         Read the engine's log, and drain the backend if the failures continue.
       meaning: 'The backend passes health checks but fails requests. Usual causes:
         out of memory, a broken worker, or a short keep-alive timeout.'
-      runbook_url: file:///usr/share/doc/kvca/docs/how-it-works.md#circuit-breakers
+      runbook_url: file:///usr/share/doc/kvca/docs/failures.md#circuit-breakers
       summary: the breaker of {{ $labels.backend }} opened {{ $value | humanize }}
         times in 10 minutes
     expr: sum by (job, backend) (increase(kvca_backend_breaker_opens_total[10m]))
@@ -141,7 +141,7 @@ groups:
         set limits.'
       meaning: More than a fifth of requests fail at their first backend, so clients
         see errors that a retry might have avoided.
-      runbook_url: file:///usr/share/doc/kvca/docs/how-it-works.md#retries
+      runbook_url: file:///usr/share/doc/kvca/docs/failures.md#retries
       summary: '{{ $value | humanize }} requests were not retried: the retry budget
         is spent'
     expr: sum by (job) (increase(kvca_retries_denied_total[5m])) > 0
@@ -154,7 +154,7 @@ groups:
         a drain, and for a proxy before the engines with a response timeout.
       meaning: Engines end streams before they are complete; clients see an error
         event and a cut connection.
-      runbook_url: file:///usr/share/doc/kvca/docs/how-it-works.md#when-an-engine-fails
+      runbook_url: file:///usr/share/doc/kvca/docs/failures.md
       summary: '{{ $value | humanizePercentage }} of answers break off'
     expr: |
       sum by (job) (rate(kvca_broken_responses_total[10m]))
