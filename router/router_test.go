@@ -283,6 +283,7 @@ func BenchmarkRoute(b *testing.B) {
 						b.Fatal(err)
 					}
 					t.Begin()
+					t.Observe(8000, 4000)
 					t.Account(8000, 4000, 0)
 					t.Close()
 				}

@@ -226,8 +226,8 @@ func begin(j *job) { j.ticket.(*ticket.Ticket).Begin() }
 func end(j *job) {
 	t := j.ticket.(*ticket.Ticket)
 	if j.answered {
-		t.Observe(int64(j.request.PromptTokens), int64(j.reported))
 		t.ObserveOutput(int64(j.request.OutputTokens))
+		t.Observe(int64(j.request.PromptTokens), int64(j.reported))
 	}
 	t.Close()
 	if j.answered {

@@ -26,7 +26,8 @@ const (
 type cacheSize struct {
 	told    atomic.Int64 // tokens, by SetCache; 0 unknown
 	learned atomic.Int64 // tokens, from the answers at all nodes; 0 while none has corrected told
-	written atomic.Int64 // tokens that the backend has computed for this node
+	// written is the tokens that the backend adds to its cache, per byte of CBR that its mirror gains. It includes media and responses.
+	written estimate.Ratio
 
 	mu            sync.Mutex // orders the changes of the mirror, and guards what follows
 	bytesPerToken float64    // of the last answer's model, 0 before the first
@@ -218,17 +219,24 @@ func (m *Mirrors) correctSize(b *Backend, r Return) (tokens int, hasChanged bool
 	return tokens, true
 }
 
-// CountWritten notes that b has put so many tokens into its cache for this node.
-func (b *Backend) CountWritten(tokens int64) { b.capacity.size.written.Add(tokens) }
+// CountWritten notes that a request has added so many tokens to b's cache, and so many bytes of CBR to its mirror.
+func (b *Backend) CountWritten(tokens, bytes int64) {
+	b.capacity.size.written.Add(float64(tokens), float64(max(bytes, 1)))
+}
 
-// MayHaveFilled reports whether b may have evicted a prompt that it got from one of so many nodes. That is so once it has computed half
-// of its cache, since running requests and uneven nodes hide some of its work. It is always so for slots, and if the size is unknown.
-func (b *Backend) MayHaveFilled(nodes int) bool {
-	tokens := b.fillTokens()
-	if c := b.Described(); c.GPUTokens > 0 && (c.Layout.Checkpoints || c.Tokens.From == FromConfig) { // such a size may be far too large
-		tokens = b.leastTokens()
+// HasRoomFor reports whether b's cache surely holds distinct prompts with so many bytes of CBR, beside its running requests. The reported
+// size may be far too large, so the prompts may take only half of it, or an eighth with checkpoints. It is false for slots, and if the size is unknown.
+func (b *Backend) HasRoomFor(bytes int64, m *Model) bool {
+	c, size := b.Described(), b.toldTokens()
+	if c.GPUTokens > 0 && c.Tokens.From == FromConfig {
+		size = b.gpuTokens()
 	}
-	return b.IsSlotted() || 2*b.capacity.size.written.Load()*int64(nodes) >= int64(tokens)
+	room := min(size, b.CacheTokens().Value) / 2
+	if c.Layout.Checkpoints {
+		room = min(room, size/maxCheckpointFactor)
+	}
+	tokens := float64(bytes) * b.capacity.size.written.Or(1/m.BytesPerToken())
+	return !b.IsSlotted() && tokens < float64(room)*(1-b.CacheUsage())
 }
 
 // OutgrowsMirrors reports whether the model's engines mostly keep what their mirrors have evicted, as with a tier that none reports. Only

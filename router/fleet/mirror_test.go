@@ -168,32 +168,6 @@ func TestOneFlushIsNoSignOfASmallCache(t *testing.T) {
 	}
 }
 
-func TestOnlyAnEvictionIsJudgedOne(t *testing.T) {
-	large, drafts, checkpoints := fleet.Layout{BlockTokens: 1056}, fleet.Layout{BlockTokens: 32, Drafts: true}, fleet.Layout{BlockTokens: 544, Checkpoints: true}
-	for name, c := range map[string]struct {
-		layout fleet.Layout
-		hit    fleet.Hit
-		want   fleet.Verdict
-	}{
-		"a short hit":                      {fleet.Layout{}, fleet.Hit{Expected: 2000, Cached: 1056}, fleet.HitEvicted},
-		"less than a large block is lost":  {large, fleet.Hit{Expected: 2000, Cached: 1056}, fleet.HitKept},
-		"a whole large block is lost":      {large, fleet.Hit{Expected: 2200, Cached: 1056}, fleet.HitEvicted},
-		"drafting drops a block":           {drafts, fleet.Hit{Expected: 1984, Cached: 1952}, fleet.HitKept},
-		"but not two":                      {drafts, fleet.Hit{Expected: 1984, Cached: 1920}, fleet.HitEvicted},
-		"a template rewrites":              {fleet.Layout{}, fleet.Hit{Expected: 4215, Cached: 1088, Rewritten: true}, fleet.HitUnclear},
-		"a shared prefix has no state":     {checkpoints, fleet.Hit{Expected: 1632}, fleet.HitUnclear},
-		"an edit goes back one checkpoint": {checkpoints, fleet.Hit{Expected: 9000, Own: 8000, Cached: 7616}, fleet.HitUnclear},
-		"a conversation is lost":           {checkpoints, fleet.Hit{Expected: 9000, Own: 8000, Cached: 544}, fleet.HitEvicted},
-		"a reported checkpoint is lost":    {checkpoints, fleet.Hit{Expected: 1632, AtCheckpoint: true}, fleet.HitEvicted},
-	} {
-		b := fleet.NewBackend("b", 0)
-		b.Describe(fleet.Capacity{Layout: c.layout})
-		if got := b.JudgeHit(c.hit); got != c.want {
-			t.Errorf("%s: verdict %d, want %d", name, got, c.want)
-		}
-	}
-}
-
 // checkpointCache is a cache of checkpoints as an engine tells it.
 func checkpointCache(tokens int, layout fleet.Layout) fleet.Capacity {
 	layout.Checkpoints = true

@@ -33,16 +33,16 @@ type Model struct {
 	Evictions estimate.Mean
 	// DroppedHits is how often a conversation that a mirror had evicted was still in that backend's cache.
 	DroppedHits estimate.Mean
-	// CachedAnswer is the share of the previous answer that a follow-up finds in the cache. No decision reads it.
+	// CachedAnswer is the share of the previous answer that a follow-up finds in the cache.
 	CachedAnswer estimate.Ratio
-	// NewText is how dense the part of a prompt is that no earlier request had, by the kind of prompt. No decision reads it.
+	// NewText is how dense the part of a prompt is that no earlier request had, by the kind of prompt.
 	NewText struct {
 		// These have its tokens per byte as a multiple of those of the text before it.
 		FirstTurns, FollowUps Densities
 		// This has its tokens per byte, behind a stored history.
 		StoredTurns Densities
 	}
-	// NewHeads is the share of the turns behind a stored history whose tools or system text differ from the last turn's. No decision reads it.
+	// NewHeads is the share of the turns behind a stored history whose tools or system text differ from the last turn's.
 	NewHeads estimate.Ratio
 	// Lacked is the share of a conversation's tokens that its engine had evicted, by what the block map believed: that it held them, that
 	// they had only expired, or that they were evicted. No decision reads it.

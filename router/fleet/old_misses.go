@@ -53,8 +53,8 @@ func (m *Mirrors) LearnLoss(b *Backend, e Evidence, routedAt, idle time.Duration
 		return
 	}
 	// An error of the estimate explains the loss of a small part.
-	missed := e.missed() && e.Believed-e.Cached >= e.Believed/3
-	if !missed && (e.Verdict != HitKept || e.Believed < MinEvidenceTokens) {
+	missed := e.Verdict.IsMiss() && e.Believed-e.Cached >= e.Believed/3
+	if e.Believed < MinEvidenceTokens || !missed && e.Verdict != HitKept {
 		return
 	}
 	if until, isLost := b.capacity.oldMisses.add(routedAt-idle, missed); isLost {

@@ -12,7 +12,7 @@ import (
 )
 
 // Reach says how far a prompt was known in four places when its backend was chosen, in leading bytes of CBR. It explains the
-// request's miss afterwards, and no decision reads it.
+// request's miss afterwards, and does not affect that request's routing.
 //
 // A chat's first turn of 8,000 bytes went to backend a. That is busy, so the second turn goes to b, which holds only the system
 // prompt of 2,000. Here is then 2,000, and Eligible and Seen are 8,000: the choice of b has cost 6,000 bytes. Had a restarted,

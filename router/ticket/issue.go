@@ -316,11 +316,11 @@ func (r *planReader) expect(t *Ticket, i int, load ledger.Load) {
 	e.routedAt = r.Query.Now
 	e.idle = r.Match.Session.Idle
 	e.heldIdle = r.Match.IdleOn(i)
+	e.isOnlyHolder = r.Match.IsOnlyHolder(i)
 	e.rewrite = findPossibleRewrite(r.Query, r.Match.HeldBy(t.Backend.Number), t.noteNarrowedTools(r.Query))
 	if t.Backend.Described().Layout.Checkpoints {
 		f := &r.Eligible.Facts[i]
 		e.crowded = f.Room > 0 && f.Requests(load) > f.Room
-		e.shared = r.Match.Shared
 	}
 	e.returned = r.findReturn(t, i)
 	if r.Eligible.Facts[i].Slotted && r.Query.Work != query.WorkNone {

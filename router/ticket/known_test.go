@@ -81,16 +81,6 @@ func TestDenseTextBehindAHitIsNoEviction(t *testing.T) {
 	}
 }
 
-func TestDenseTextBehindAHitIsNoOverload(t *testing.T) {
-	e := newUsedEngine(t, fleet.Layout{BlockTokens: 16})
-	for n := range 40 {
-		e.serve(routertest.Request(cbr.Bootstrap, routertest.Text(1, 16_400), routertest.Text(100+n, 3000)), 3280+1500, min(int64(n), 1)*3280)
-	}
-	if got := e.Overload("m"); got.Recomputed != 0 {
-		t.Errorf("got %+v", got)
-	}
-}
-
 // Each case first serves 20 stored turns that this node has counted. The next one follows another node's turn, and computes twice
 // the usual tokens.
 func TestCountedTurnsSetTheDoubtForOthers(t *testing.T) {
@@ -132,13 +122,13 @@ func TestDensityOfOnePrefixMeasuresAnother(t *testing.T) {
 	}
 }
 
-func TestHitOnTheSystemTextAloneShowsThatTheDocumentIsEvicted(t *testing.T) {
+func TestHitOnTheSystemTextAloneShowsThatTheDocumentIsMissed(t *testing.T) {
 	e := newUsedEngine(t, fleet.Layout{BlockTokens: 16})
 	e.serve(question(0), 2000, 0)
 	e.serve(question(1), 2000, 1200)
 	again := routertest.Request(cbr.Bootstrap, instructions, routertest.Text(101, 4000), routertest.Text(7, 600))
-	if got := e.serve(again, 2120, 1200); got.Evicted != 800 {
-		t.Errorf("got %+v, want 800 evicted", got)
+	if got := e.serve(again, 2120, 1200); got.Missed() != 800 {
+		t.Errorf("got %+v, want 800 missed", got)
 	}
 }
 
@@ -156,11 +146,11 @@ func TestOneLongerHitMakesNoEvictions(t *testing.T) {
 func TestMissEndsWithABlock(t *testing.T) {
 	first := []string{routertest.Text(1, 4000)}
 	second := append(first, "an answer", routertest.Text(2, 600))
-	for cached, evicted := range map[int64]int64{528: 0, 0: 528} {
+	for cached, missed := range map[int64]int64{528: 0, 0: 528} {
 		e := newUsedEngine(t, fleet.Layout{BlockTokens: 528})
 		e.serve(routertest.Request(cbr.Bootstrap, first...), 1000, 0)
-		if got := e.serve(routertest.Request(cbr.FollowUp, second...), 1152, cached); got.Evicted != evicted || got.Missed() != evicted {
-			t.Errorf("%d cached: got %+v, want %d evicted", cached, got, evicted)
+		if got := e.serve(routertest.Request(cbr.FollowUp, second...), 1152, cached); got.Missed() != missed {
+			t.Errorf("%d cached: got %+v, want %d missed", cached, got, missed)
 		}
 	}
 }
@@ -168,9 +158,12 @@ func TestMissEndsWithABlock(t *testing.T) {
 func TestMissingCheckpointIsNoEviction(t *testing.T) {
 	e := newUsedEngine(t, fleet.Layout{BlockTokens: 528, Checkpoints: true})
 	e.Clock += time.Minute
+	e.Members[0].SetUsage(1, 0) // so the cache may be full
 	e.serve(question(0), 2000, 0)
-	if got := e.serve(question(1), 2000, 0); got.Evicted != 0 || got.Lost == 0 {
-		t.Errorf("got %+v", got)
+	for n := 1; n < 4; n++ {
+		if got := e.serve(question(n), 2000, 0); got.Evicted != 0 || got.Lost == 0 {
+			t.Errorf("question %d: got %+v", n, got)
+		}
 	}
 }
 

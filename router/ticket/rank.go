@@ -145,6 +145,8 @@ func (t *Ticket) expectOfRank(c *rankChoice, rank int) {
 		t.matched = min(t.matched, int(held)/t.issuer.tables.BlockSize)
 		t.expectation.held = min(t.expectation.held, held)
 		t.expectation.returned = returnedPrompt{}
+		t.reach.Here = min(t.reach.Here, held)
+		t.reach.IsFresh = false
 		t.cached.Store(t.expectation.held)
 		t.timing.timesPrefill = false // it computes more than was booked
 	}

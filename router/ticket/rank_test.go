@@ -172,6 +172,9 @@ func TestMissOnAnotherRankDoesNotShrinkTheCache(t *testing.T) {
 		}
 		next.Begin()
 		next.Observe(2000, 0)
+		if got := next.Account(2000, 0, 0); named && got.Cause() != ticket.MissElsewhere {
+			t.Errorf("the move to another rank has the account %+v", got)
+		}
 		next.Close()
 		if size := b.CacheTokens(); size.Value != 0 {
 			t.Errorf("named %v: a size of %+v was learned", named, size)

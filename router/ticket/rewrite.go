@@ -73,8 +73,16 @@ func findPossibleRewrite(q *query.Query, held int64, wasNarrowed bool) (r possib
 // narrowedSalt turns the mark of a turn into the name under which tokenCounts remember that it has narrowed the tools.
 const narrowedSalt = 0x6e6172726f776564
 
-// learnFromHit learns from a hit of so many bytes of CBR that a late system message or a choice of tools has left the prompt alone.
-func (r possibleRewrite) learnFromHit(m *fleet.Model, v fleet.Verdict, cached int64, now time.Duration) {
+// learn takes the verdict on a follow-up that had so many bytes of CBR cached. It counts how often follow-ups miss that no template can
+// have changed. A long hit shows that a late system message or a choice of tools leaves the prompt alone.
+func (r possibleRewrite) learn(m *fleet.Model, v fleet.Verdict, cached int64, now time.Duration) {
+	switch {
+	case r.cause != "":
+	case v.IsMiss():
+		m.Evictions.Add(estimate.Share, 1)
+	default:
+		m.Evictions.Add(estimate.Share, 0)
+	}
 	if v != fleet.HitKept {
 		return
 	}
@@ -86,16 +94,8 @@ func (r possibleRewrite) learnFromHit(m *fleet.Model, v fleet.Verdict, cached in
 	}
 }
 
-// explain returns the rewrite behind a miss, if the model's other follow-ups hit. It counts those others in m.Evictions. The
-// verdict on a short hit is HitUnclear, and not HitEvicted, if the template may have caused it.
-func (r possibleRewrite) explain(m *fleet.Model, e *fleet.Evidence) Rewrite {
-	switch {
-	case e.Verdict == fleet.HitEvicted:
-		m.Evictions.Add(estimate.Share, 1)
-	case r.cause == "":
-		m.Evictions.Add(estimate.Share, 0)
-	case e.Verdict == fleet.HitUnclear && m.Evictions.With(0, assumedHits) <= maxEvictions:
-		return Rewrite{Cause: r.cause, LostTokens: e.Believed - e.Cached}
-	}
-	return Rewrite{}
+// explainsMiss reports whether the template is the likely cause of a miss. It is if the model's other follow-ups hit.
+func (r possibleRewrite) explainsMiss(m *fleet.Model, isFollowUp bool) bool {
+	applies := r.cause == DroppedTools || r.cause != "" && isFollowUp // without its tools, a first turn misses the shared prefix
+	return applies && m.Evictions.With(0, assumedHits) <= maxEvictions
 }

@@ -58,13 +58,14 @@ func (r *ruler) tokensAt(bytes int64, density float64) int64 {
 
 // splitAt returns the tokens from p to the next point, and how many those would be at the density of the text before p.
 // Their ratio is the density for which tokensAt gives p. Both are 0 if p is not between two points, or too few tokens lie before it to tell.
-func (r *ruler) splitAt(p point) (tokens, ifEven float64) {
+func (r *ruler) splitAt(p point) densitySample {
 	i := r.around(p.bytes)
 	before, after := r.points[i], r.points[i+1]
 	if p.bytes <= before.bytes || p.bytes >= after.bytes || p.tokens-before.tokens < minMissTokens/2 {
-		return 0, 0
+		return densitySample{}
 	}
-	return float64(after.tokens - p.tokens), float64(after.bytes-p.bytes) * float64(p.tokens-before.tokens) / float64(p.bytes-before.bytes)
+	ifEven := float64(after.bytes-p.bytes) * float64(p.tokens-before.tokens) / float64(p.bytes-before.bytes)
+	return densitySample{float64(after.tokens - p.tokens), ifEven}
 }
 
 const (

@@ -71,8 +71,6 @@ type Ticket struct {
 	repeat       repeat
 	// flushed says that the prompt has missed the cache, probably because of a flush.
 	flushed atomic.Bool
-	// missedNothing says that its Account has no miss.
-	missedNothing atomic.Bool
 	// streamed is the last argument of NoteTokens, under AutoMaxActive.
 	streamed atomic.Int64
 	// evictedWaiting says that the backend's mirror dropped the prompt between routing and the first output.
@@ -83,6 +81,9 @@ type Ticket struct {
 	prefilled bool // by Begin or EndPrefill
 	closed    bool
 	ranks     rankView
+	hit       cacheHit
+	// isHitReliable says that hit is based on a count that the engine has really reported, for a known cache.
+	isHitReliable bool
 }
 
 // unpredicted is a prediction that was not made.
@@ -185,12 +186,19 @@ func (p *placedTicket) Target() (*fleet.Backend, *fleet.Model) { return p.Backen
 
 func (p *placedTicket) PrefillEnd() time.Duration { return p.timing.began }
 
+// JudgeHit reports a lost prompt as HitEvicted too, since the session has missed its cache either way.
 func (p *placedTicket) JudgeHit(expected int64) fleet.Verdict {
 	t := (*Ticket)(p)
 	if !t.knowsCache() {
 		return fleet.HitUnclear
 	}
-	return t.judgeHit(expected)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	verdict := t.verdictOn(expected)
+	if verdict.IsMiss() {
+		return fleet.HitEvicted
+	}
+	return verdict
 }
 
 // expectation is what a decision believed of the chosen backend. The answer is compared with it.
@@ -208,9 +216,9 @@ type expectation struct {
 	routedAt, idle time.Duration
 	// heldIdle is for how long the held bytes had been unused, or 0 if the block map does not tell that of this backend.
 	heldIdle time.Duration
+	// isOnlyHolder says that no other backend had the held bytes, so that heldIdle is known.
+	isOnlyHolder bool
 
-	// What judgeHit needs of the request.
-	shared   int64 // bytes of CBR that many prompts begin with
 	followUp bool
 	rewrite  possibleRewrite
 }
@@ -218,11 +226,11 @@ type expectation struct {
 // LoadsModel reports whether the ticket's request makes its backend load the model.
 func (t *Ticket) LoadsModel() bool { return t.expectation.loadsModel }
 
-// Observe tells what the engine reported of the prompt: its length and how much of it came from the cache, in tokens;
-// cached is -1 where it did not say.
+// Observe takes what the engine reported of the prompt: its length and how much of it came from the cache, in tokens.
+// cached is -1 if the engine did not report it. Call it after ObserveOutput.
 //
-// It learns the model's ratio and corrects what is believed of the backend's cache. Prompts
-// with media teach neither, and nor do those whose body lacks a part.
+// It judges the cache hit, learns the model's bytes per token, and corrects what is believed of the backend's cache. A prompt
+// with media, or with a part that its body lacks, is only judged.
 func (t *Ticket) Observe(prompt, cached int64) {
 	if t.Prefill != nil {
 		cached = -1 // a decode engine counts what it received as cached
@@ -230,58 +238,71 @@ func (t *Ticket) Observe(prompt, cached int64) {
 	if prompt <= 0 || t.work == query.WorkNone {
 		return
 	}
-	if t.context != nil {
-		t.context.promptTokens.Store(prompt)
-	}
-	if t.knowsLength() {
-		t.model.AddPrompt(t.bytes, prompt)
-	}
-	// By the prompt's own ratio: texts differ more than models do.
-	tokens := func(bytes int64) int64 {
-		return min(int64(float64(bytes)*float64(prompt)/float64(max(t.bytes, 1))), prompt)
-	}
-	if t.cacheable && t.Backend.Described().Layout.Checkpoints {
-		t.Backend.CountCheckpoints(t.model, prompt-tokens(t.expectation.shared), t.expectation.followUp)
-	}
-	t.issuer.fleet.Mirrors.Resize(t.Backend, t.model.BytesPerToken())
+	t.learnPrompt(prompt)
 	believedBytes := int64(t.matched * t.issuer.tables.BlockSize)
 	if t.Backend.IsSlotted() {
 		believedBytes = t.expectation.held
 	}
-	believed := tokens(believedBytes)
 	if known, ok := t.Predicted(); ok {
 		t.issuer.Metrics.countTokens(cached, known)
 	} else {
-		t.issuer.Metrics.countTokens(cached, believed)
+		t.issuer.Metrics.countTokens(cached, scaled(prompt, believedBytes, t.bytes))
 	}
 	if cached > 0 {
 		t.Backend.CountHit(prompt, cached)
 	}
-	// Some engines report a constant zero, which is no evidence.
-	if !t.knowsLength() || !t.knowsCache() || cached < 0 || !t.cacheable || !t.Backend.ReportsHits() {
+	if cached < 0 || !t.cacheable {
 		return
 	}
-	t.cached.Store(int64(math.Ceil(float64(cached) / float64(prompt) * float64(t.bytes))))
-	t.promptTokens.Store(prompt)
-	t.expectation.slot.learnSaved(t.model, t.cached.Load())
-	if t.expectation.crowded {
+	hit := t.judgeOnce(prompt, min(cached, prompt))
+	if !t.knowsCache() || !t.Backend.ReportsHits() { // some engines report a constant zero, which is no evidence
 		return
 	}
-	verdict := t.judgeHit(int64(fleet.MinHitShare * float64(believedBytes)))
-	evidence := fleet.Evidence{Believed: believed, Cached: cached, Verdict: verdict}
-	t.issuer.fleet.Mirrors.LearnLoss(t.Backend, evidence, t.expectation.routedAt, t.expectation.heldIdle)
-	if believed > 0 && t.mayBeFlushed(verdict) {
-		t.flushed.Store(true)
-		evidence.Verdict = fleet.HitUnclear
-	} else {
-		t.learnSize(tokens)
+	t.mu.Lock()
+	t.isHitReliable = true
+	t.mu.Unlock()
+	if t.knowsLength() {
+		t.learnCache(&hit, cached, believedBytes)
 	}
+}
+
+// learnPrompt learns from the engine's count of the prompt's tokens.
+func (t *Ticket) learnPrompt(tokens int64) {
+	if t.context != nil {
+		t.context.promptTokens.Store(tokens)
+	}
+	if t.knowsLength() {
+		t.model.AddPrompt(t.bytes, tokens)
+	}
+	if t.cacheable && t.Backend.Described().Layout.Checkpoints {
+		t.Backend.CountCheckpoints(t.model, tokens-scaled(tokens, t.reach.Shared, t.bytes), t.expectation.followUp)
+	}
+	t.issuer.fleet.Mirrors.Resize(t.Backend, t.model.BytesPerToken())
+}
+
+// learnCache corrects what is believed of the backend's cache and of its chat template. The block map had believedBytes of the prompt there.
+func (t *Ticket) learnCache(hit *cacheHit, cached, believedBytes int64) {
 	e := &t.expectation
-	if e.followUp {
-		e.rewrite.learnFromHit(t.model, evidence.Verdict, min(t.cached.Load(), believedBytes), t.issuer.tables.Now())
+	t.cached.Store(int64(math.Ceil(float64(cached) / float64(hit.prompt) * float64(t.bytes))))
+	t.promptTokens.Store(hit.prompt)
+	e.slot.learnSaved(t.model, t.cached.Load())
+	if e.crowded {
+		return
 	}
-	if e.followUp || e.rewrite.cause == DroppedTools { // a first turn misses the prefix that it shares
-		t.Rewrite = e.rewrite.explain(t.model, &evidence)
+	verdict := hit.on(believedBytes)
+	evidence := fleet.Evidence{Believed: scaled(hit.prompt, believedBytes, t.bytes), Cached: cached, Verdict: verdict}
+	t.issuer.fleet.Mirrors.LearnLoss(t.Backend, evidence, e.routedAt, e.heldIdle)
+	if evidence.Believed > 0 && t.mayBeFlushed(verdict) {
+		t.flushed.Store(true)
+		verdict = fleet.HitUnclear
+	} else {
+		t.learnSize(hit)
+	}
+	if e.followUp {
+		e.rewrite.learn(t.model, verdict, min(t.cached.Load(), believedBytes), t.issuer.tables.Now())
+	}
+	if verdict == fleet.HitRewritten {
+		t.Rewrite = Rewrite{Cause: e.rewrite.cause, LostTokens: hit.known.here - cached}
 	}
 }
 
@@ -290,10 +311,10 @@ func (t *Ticket) Observe(prompt, cached int64) {
 func (t *Ticket) mayBeFlushed(v fleet.Verdict) bool {
 	e := &t.expectation
 	idle := cmp.Or(e.idle, t.repeat.pause)
-	if v == fleet.HitUnclear || idle == 0 {
+	if v != fleet.HitKept && !v.IsMiss() || idle == 0 {
 		return false
 	}
-	l := session.Lookup{PreviousEnded: e.routedAt - idle, Began: e.routedAt, Missed: v == fleet.HitEvicted}
+	l := session.Lookup{PreviousEnded: e.routedAt - idle, Began: e.routedAt, Missed: v.IsMiss()}
 	l.PreviousBegan = l.PreviousEnded - (t.issuer.tables.Now() - e.routedAt)
 	return t.Backend.AddLookup(l)
 }
@@ -328,26 +349,6 @@ func (t *Ticket) ObserveOutput(tokens int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.timing.outputTokens = tokens
-}
-
-// judgeHit is JudgeHit for a prefix of so many bytes of CBR.
-func (t *Ticket) judgeHit(expected int64) fleet.Verdict { return t.Backend.JudgeHit(t.hitOn(expected)) }
-
-// hitOn compares the cached tokens with a prefix of so many bytes of CBR. Without cached tokens in the answer it takes
-// what the decision believed.
-func (t *Ticket) hitOn(expected int64) fleet.Hit {
-	e, perByte := &t.expectation, 1/t.model.BytesPerToken()
-	if prompt := t.promptTokens.Load(); prompt > 0 {
-		perByte = float64(prompt) / float64(max(t.bytes, 1))
-	}
-	tokens := func(bytes int64) int64 { return int64(math.Round(float64(bytes) * perByte)) }
-	h := fleet.Hit{Expected: tokens(expected), Cached: tokens(t.cached.Load())}
-	// No template explains the loss of what the mirror has evicted too.
-	h.Rewritten = e.rewrite.cause != "" && 2*int64(t.matched*t.issuer.tables.BlockSize) >= expected
-	if e.followUp {
-		h.Own = tokens(max(expected-e.shared, 0))
-	}
-	return h
 }
 
 // noteNarrowedTools lets the conversation's next turn at this node know that this one narrows the tools. It reports whether the last one did.
@@ -389,18 +390,16 @@ func (t *Ticket) countRepeat() {
 	if t.flushed.Load() {
 		return
 	}
-	cached := t.cached.Load()
-	evicted := t.evictedWaiting && t.promptTokens.Load() == 0
-	if evicted {
-		cached = 0
+	cached, verdict := t.cached.Load(), t.verdictOn(t.repeat.bytes)
+	if t.evictedWaiting && !t.isHitReliable {
+		cached, verdict = 0, fleet.HitEvicted
 	}
 	s := fleet.RepeatSample{
 		Computed: max(t.bytes-cached, 0), Repeated: t.repeat.bytes, Pause: t.repeat.pause,
 		Queued: t.timing.waited, Holdable: t.repeat.holdable, FollowUp: t.repeat.followUp, Backend: t.Backend.Number,
 	}
-	isShortHit := t.repeat.bytes > cached && !t.missedNothing.Load()
-	if evicted || isShortHit && t.judgeHit(t.repeat.bytes) == fleet.HitEvicted {
-		s.Lost = t.repeat.bytes - cached
+	if verdict == fleet.HitEvicted {
+		s.Lost = max(t.repeat.bytes-cached, 0)
 	}
 	if t.repeat.bytes > 0 {
 		s.Refill = holding.Refill(t.issuer.fleet.Mirrors.CacheSize(t.Backend, t.model), t.model.PrefillSpeed().Value)
@@ -410,18 +409,17 @@ func (t *Ticket) countRepeat() {
 }
 
 // learnSize passes the outcome of a returned prompt on. It leaves a prompt out, hit or miss, if something else than an eviction could
-// have explained its miss. tokens converts a length of this prompt.
-func (t *Ticket) learnSize(tokens func(bytes int64) int64) {
-	p := &t.expectation.returned
-	hit := t.hitOn(int64(fleet.MinHitShare * float64(p.to)))
-	hit.AtCheckpoint = p.to <= t.expectation.shared // the engine saves one where prompts part
-	hit.Rewritten = t.expectation.rewrite.cause != ""
-	lost := hit
-	lost.Cached = tokens(p.from) + max(fleet.MinEvidenceTokens, int64(minTestedShare*float64(hit.Expected)))
-	if t.Backend.JudgeHit(lost) != fleet.HitEvicted {
+// have explained its miss.
+func (t *Ticket) learnSize(hit *cacheHit) {
+	p, e := &t.expectation.returned, &t.expectation
+	// An eviction would leave at most leftBytes. The prompt tests the size only if a hit of that length would be a clear miss.
+	leftBytes := p.from + max(scaled(t.bytes, fleet.MinEvidenceTokens, hit.prompt), int64(minTestedShare*float64(p.to)))
+	wholeHit := t.Backend.LongestHit(scaled(hit.prompt, int64(minHitShare*float64(p.to)), t.bytes))
+	if scaled(hit.prompt, leftBytes, t.bytes) >= wholeHit || e.rewrite.cause != "" ||
+		t.Backend.Described().Layout.Checkpoints && mayEndAtCheckpoint(&t.reach, leftBytes, e.followUp) {
 		return
 	}
-	isHit := t.Backend.JudgeHit(hit) != fleet.HitEvicted // one that ends at an earlier checkpoint has found the conversation too
+	isHit := !hit.on(p.to).IsMiss() // one that ends at an earlier checkpoint has found the conversation too
 	if t.reach.IsEvictedHere && !t.reach.IsEdge && t.expectation.followUp && t.Backend.LearnsSize() {
 		hits := 0.0
 		if isHit {

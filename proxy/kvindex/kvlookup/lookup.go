@@ -200,9 +200,10 @@ func (q *Query) compare(ticket *ticket.Ticket, predicted, cached int64) {
 	c.metrics.reported.WithLabelValues(b.ID).Add(float64(cached))
 	block, one := int64(max(m.BlockSize, alignment, minTolerance)), Predictions{Predicted: predicted, Reported: cached}
 	// A short hit need not mean an eviction: with linear attention or sliding windows, a hit can end only at a checkpoint.
-	verdict := b.JudgeHit(fleet.Hit{Expected: predicted, Cached: cached, AtCheckpoint: m.Checkpoints})
+	isShort := cached < b.LongestHit(predicted)
+	mayLackCheckpoint := b.Described().Layout.Checkpoints && !m.Checkpoints
 	switch {
-	case verdict == fleet.HitEvicted && cached+block <= predicted:
+	case isShort && !mayLackCheckpoint && cached+block <= predicted:
 		// The event of the eviction was lost, or came after the lookup.
 		c.cfg.Index.ForgetStale(&q.held, b.Number, m.Rank, &q.tokens.Prompt, int(cached))
 		c.metrics.wrong.WithLabelValues(b.ID, "less").Inc()
@@ -212,7 +213,7 @@ func (q *Query) compare(ticket *ticket.Ticket, predicted, cached int64) {
 		one.More = 1
 	}
 	c.predictions.add(b.ID, one)
-	if verdict == fleet.HitUnclear {
+	if isShort && mayLackCheckpoint {
 		return // the engine tells no checkpoints, so the prediction was an upper bound
 	}
 	q.recordAccuracy(max(predicted-cached, cached-predicted) > block, "cached tokens reported by engines differ from the index's prediction",

@@ -29,7 +29,7 @@ import (
 // the request.
 //
 // An attempt that succeeds calls NoteSent, NoteOutcome at its status, NoteHeaders, NoteOpening, NoteOutput at its first output,
-// and NoteChunk for each piece. At its end come RecordUsage, ReportSuccess, LearnUsage, LearnOutput and RecordAccount. One that
+// and NoteChunk for each piece. At its end come RecordUsage, ReportSuccess, LearnOutput, LearnUsage and RecordAccount. One that
 // fails calls NoteFailure, and NoteRetry if another follows. A stream opens with its first event that is more than a greeting
 // such as response.created.
 //

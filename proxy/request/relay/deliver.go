@@ -277,8 +277,8 @@ func (t *Try) FinishAnswer(writeErr error) *apierror.Error {
 	switch t.End {
 	case attempt.Whole:
 		t.Feedback.ReportSuccess()
-		t.Feedback.LearnUsage(o)
 		t.Feedback.LearnOutput(&a.Scanner)
+		t.Feedback.LearnUsage(o)
 	case attempt.Refused:
 		t.Call.Record.Broken = a.Success && o.EngineFailure() != upstream.NoFailure // its status does not show that
 	case attempt.Broken:

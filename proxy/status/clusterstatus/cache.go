@@ -96,14 +96,15 @@ func largeCauses(a *ticket.Account, least int64) []ticket.MissCause {
 
 // remedy says what to do about one cause of a model's account, the cheapest step first. It returns "" if nothing would help.
 func (s *Sources) remedy(model string, cause ticket.MissCause, a *ticket.Account) (text string) {
+	const hasRoom = "The engines miss prompts for which they have room. "
 	members, _ := s.Pool.Model(model)
 	switch policy := s.Router.PolicyOf(model); {
 	case cause == ticket.MissChanged:
 		return "Tools, system text or reasoning change from one request to the next. Remove a line such as a time stamp with --drop-system-line, or move what changes into the last message."
 	case cause == ticket.MissLost && s.hasCache(model, members, fleet.CacheCheckpoints):
-		text = "This model resumes a prompt only at checkpoints, so it misses some with any cache size. Engines that restarted or were flushed count here too."
+		text = hasRoom + "This model resumes a prompt only at checkpoints, so check the engines' prefix caching settings and version. Engines that restarted or were flushed count here too."
 	case cause == ticket.MissLost:
-		text = "Engines that held these prompts restarted, were flushed or took no requests. Unless that was planned, look at their health and their logs."
+		text = hasRoom + "They may have restarted, been flushed or drained, or had traffic that bypasses KVCA. Unless that was planned, look at their health and their logs."
 	case cause == ticket.MissElsewhere && 2*a.Forgotten > a.Elsewhere:
 		return "KVCA had forgotten which engines held these prompts. Restart it with a longer --ttl if users pause for longer than that, or else with a larger --max-index-bytes."
 	case policy != "cost" && len(members) > 1:
