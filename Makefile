@@ -63,7 +63,8 @@ bin/kvca:
 install: $(if $(shell command -v $(GO)),build,bin/kvca) ## [install] Install kvca under PREFIX=/usr/local.
 	umask 022; mkdir -p $(foreach folder,$(dir $(INSTALLED)) $(INSTALLED_PAGES),"$(DESTDIR)$(PREFIX)/$(folder)")
 	install -m 755 bin/kvca "$(DESTDIR)$(PREFIX)/$(INSTALLED_BINARY)"
-	install -m 644 docs/* "$(DESTDIR)$(PREFIX)/$(INSTALLED_PAGES)"
+	cp -R docs/. "$(DESTDIR)$(PREFIX)/$(INSTALLED_PAGES)"
+	chmod -R u=rwX,go=rX "$(DESTDIR)$(PREFIX)/$(INSTALLED_PAGES)"
 	$(call install_output,$(INSTALLED_MANUAL),man)
 	$(call install_output,$(INSTALLED_BASH),completion bash)
 	$(call install_output,$(INSTALLED_ZSH),completion zsh)

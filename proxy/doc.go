@@ -15,7 +15,7 @@
 //	feedback  tells the pool and the router what an attempt shows
 //	relay     Grant -> Try, and its answer to the client
 //
-// docs/architecture.md has a picture, and says where each kind of state lives.
+// docs/dev/architecture.md has a picture, and says where each kind of state lives.
 //
 // Every door runs its work in request.serve, which closes the stages' values on every way out. A panic ends its
 // request with 500, and is logged and counted. Goroutines that a request starts hand their panics to it (internal/panics).

@@ -161,16 +161,18 @@ func anchors(page string) (list []string) {
 func manualPages(t *testing.T) []string {
 	t.Helper()
 	pages, _ := filepath.Glob(repository + "docs/*.md")
-	if len(pages) == 0 {
+	developerPages, _ := filepath.Glob(repository + "docs/dev/*.md")
+	if len(pages) == 0 || len(developerPages) == 0 {
 		t.Fatal("found no pages")
 	}
-	return pages
+	return append(pages, developerPages...)
 }
 
 // experimentPages describe experiments beside their code, and their results.
 var experimentPages = []string{
 	repository + "bench/lab/results/README.md", repository + "bench/lab/study/README.md", repository + "bench/lab/versus/README.md",
 	repository + "bench/README.md", repository + "cmd/kvca/test/admissiontest/README.md",
+	repository + "bench/sim/benchmark/README.md", repository + "bench/sim/plan/README.md",
 }
 
 func TestManualLinksResolve(t *testing.T) {
@@ -227,14 +229,14 @@ func TestManualNamesPathsThatExist(t *testing.T) {
 func TestManualIndexLinksEveryPage(t *testing.T) {
 	index := readPage(t, repository+"docs/README.md")
 	for _, page := range manualPages(t) {
-		if name := filepath.Base(page); name != "README.md" && !strings.Contains(index, "("+name+")") {
+		if name := strings.TrimPrefix(page, repository+"docs/"); name != "README.md" && !strings.Contains(index, "("+name+")") {
 			t.Errorf("docs/README.md does not link to %s", name)
 		}
 	}
 }
 
 func TestManualListsDependencies(t *testing.T) {
-	page := readPage(t, repository+"docs/development.md")
+	page := readPage(t, repository+"docs/dev/development.md")
 	// Indirect requirements end in a comment. Submodules go by their first two elements.
 	direct := regexp.MustCompile(`(?m)^\t(?:github.com/)?([^/\s]+/(?:x/)?[^/\s]+)\S* v\S+$`).FindAllStringSubmatch(readPage(t, repository+"go.mod"), -1)
 	if len(direct) == 0 {
@@ -242,7 +244,7 @@ func TestManualListsDependencies(t *testing.T) {
 	}
 	for _, module := range direct {
 		if !strings.Contains(page, module[1]) {
-			t.Errorf("docs/development.md does not list the dependency %s", module[1])
+			t.Errorf("docs/dev/development.md does not list the dependency %s", module[1])
 		}
 	}
 }
@@ -263,7 +265,7 @@ func TestManualHasTheRunbookOfEachAlert(t *testing.T) {
 func TestManualHasEachPageThatAnotherFileNames(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)
-	pageName := regexp.MustCompile(`docs/([a-z-]+\.md)(?:#([\w-]+))?`)
+	pageName := regexp.MustCompile(`docs/((?:dev/)?[a-z-]+\.md)(?:#([\w-]+))?`)
 	extensions := strings.Fields(".go .tmpl .js .html .json .yaml .tpl .txt .service .py .sh")
 	count := 0
 	for _, folder := range strings.Fields("bench cluster cmd deploy internal proxy router state") {

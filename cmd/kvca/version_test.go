@@ -35,7 +35,7 @@ func TestEachReleasesCommitReportsItsOwnNumber(t *testing.T) {
 		source, err := exec.Command("git", "show", commit+":cmd/kvca/version.go").Output()
 		hasNumber := commit != "" && strings.Contains(string(source), `const latestRelease = "`+number+`"`)
 		if err != nil || hasNumber != (i < last) {
-			t.Errorf("the changelog names the commit %q as %s: want the commit that set latestRelease to that number, as docs/contributing.md says (git: %v)", commit, number, err)
+			t.Errorf("the changelog names the commit %q as %s: want the commit that set latestRelease to that number, as docs/dev/contributing.md says (git: %v)", commit, number, err)
 		}
 	}
 }

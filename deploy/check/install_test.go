@@ -17,7 +17,8 @@ func TestMakeInstallStagesItsFilesAndUninstallRemovesThem(t *testing.T) {
 	if err := os.Symlink(filepath.Dir(program), filepath.Join(checkout, "bin")); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.CopyFS(filepath.Join(checkout, "docs"), fstest.MapFS{"troubleshoot.md": {Data: []byte("a page")}}); err != nil {
+	pages := fstest.MapFS{"troubleshoot.md": {Data: []byte("a page")}, "dev/architecture.md": {Data: []byte("a page")}}
+	if err := os.CopyFS(filepath.Join(checkout, "docs"), pages); err != nil {
 		t.Fatal(err)
 	}
 	makefile, err := filepath.Abs("../../Makefile")
@@ -36,6 +37,7 @@ func TestMakeInstallStagesItsFilesAndUninstallRemovesThem(t *testing.T) {
 	runMake("install")
 	want := `bin/kvca -rwxr-xr-x
 share/bash-completion/completions/kvca -rw-r--r--
+share/doc/kvca/docs/dev/architecture.md -rw-r--r--
 share/doc/kvca/docs/troubleshoot.md -rw-r--r--
 share/fish/vendor_completions.d/kvca.fish -rw-r--r--
 share/man/man1/kvca.1 -rw-r--r--

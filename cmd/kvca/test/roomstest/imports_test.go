@@ -164,7 +164,7 @@ func listPackages(t *testing.T) map[string]*build.Package {
 }
 
 func TestThePictureShowsEachRoom(t *testing.T) {
-	page, err := os.ReadFile(repository + "/docs/architecture.md")
+	page, err := os.ReadFile(repository + "/docs/dev/architecture.md")
 	if err != nil {
 		t.Fatal(err)
 	}
