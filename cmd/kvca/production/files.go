@@ -50,7 +50,7 @@ func (s *Setup) Write(out io.Writer) error {
 
 func (s *Setup) fill() error {
 	key, hash := tenant.NewKey()
-	top := folder{keyFile: []byte(key + "\n"), ".gitignore": []byte("# All of this folder is secret.\n*\n")}
+	top := folder{keyFile: []byte(key + "\n"), ".gitignore": []byte("# Everything in this directory is secret.\n*\n")}
 	if err := top.writeInto(s.Folder); err != nil {
 		return err
 	}
