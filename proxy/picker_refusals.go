@@ -38,7 +38,7 @@ func newPickerRefusals(log *slog.Logger, reg prometheus.Registerer) *pickerRefus
 	return &pickerRefusals{
 		log: log, lines: ratelog.Limiter{Every: time.Minute}, byReason: make(map[string]timedRefusal),
 		streams: collect.With(reg).CounterVec("kvca_picker_refused_streams_total",
-			"Streams of data planes that the endpoint picker refused, by reason: no_path, wrong_mode, malformed, too_large, no_request, write_stalled.", "reason"),
+			"gRPC streams from Envoy or another gateway that the endpoint picker rejected, by reason: no_path, wrong_mode, malformed, too_large, no_request, write_stalled.", "reason"),
 	}
 }
 

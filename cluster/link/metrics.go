@@ -52,9 +52,9 @@ func makeMetrics(reg prometheus.Registerer) *metrics {
 		up:             f.GaugeVec("kvca_link_up", "Whether the link with a peer is up.", "peer"),
 		rtt: f.HistogramVec("kvca_link_rtt_seconds", "Time from a ping to its pong, queues included.",
 			prometheus.ExponentialBuckets(20e-6, 2.5, 12), "peer"),
-		connects:     f.CounterVec("kvca_link_connects_total", "Links that came up, by who dialled.", "direction"),
+		connects:     f.CounterVec("kvca_link_connects_total", "Links that came up, by which side connected.", "direction"),
 		closes:       f.CounterVec("kvca_link_closes_total", "Links that went down, by reason.", "reason"),
-		refused:      f.CounterVec("kvca_link_refused_total", "Handshakes that one side refused, by reason and side.", "reason", "by"),
+		refused:      f.CounterVec("kvca_link_refused_total", "Handshakes that one side rejected, by reason and side.", "reason", "by"),
 		failures:     f.CounterVec("kvca_link_handshake_failures_total", "Connections that ended before the handshake was over, by reason.", "reason"),
 		dialFailures: f.Counter("kvca_link_dial_failures_total", "Failed attempts to connect to peers."),
 	}

@@ -45,7 +45,7 @@ func newMetrics(reg prometheus.Registerer, m *Members) *metrics {
 	members(WaitingState, m.countWaiting)
 	return &metrics{
 		joins:     f.CounterBy("kvca_cluster_joins_total", "Membership exchanges that this node started, to join or to compare, by result.", "result", "ok", "failed"),
-		refused:   f.CounterBy("kvca_cluster_refused_total", "Nodes, packets and streams refused, by reason.", "reason", reasons...),
+		refused:   f.CounterBy("kvca_cluster_refused_total", "Nodes, packets and streams that were rejected, by reason.", "reason", reasons...),
 		sent:      f.Counter("kvca_cluster_facts_sent_total", "Facts queued for gossip: published here or forwarded."),
 		received:  f.Counter("kvca_cluster_facts_received_total", "Facts that came by gossip, known ones included."),
 		dropped:   f.CounterBy("kvca_cluster_facts_dropped_total", "Facts dropped, by reason.", "reason", dropMalformed, dropInbox, dropTable, dropQueue),

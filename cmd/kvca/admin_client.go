@@ -50,7 +50,7 @@ func adminFlags() []cli.Flag {
 		&cli.StringFlag{Name: "token-file", Usage: "`FILE` with the admin API's token", EnvVars: []string{"KVCA_TOKEN_FILE"}},
 		&cli.StringFlag{Name: "ca-file", Usage: "`FILE` with CA certificates to verify the node, instead of the system's", EnvVars: []string{"KVCA_CA_FILE"}},
 		&cli.StringFlag{Name: "server-name", Usage: "`NAME` in the node's certificate, if --admin is an address or another name", EnvVars: []string{"KVCA_SERVER_NAME"}},
-		&cli.BoolFlag{Name: "json", Usage: "print the node's JSON answer", DisableDefaultText: true},
+		&cli.BoolFlag{Name: "json", Usage: "print the node's JSON response", DisableDefaultText: true},
 	}
 }
 

@@ -27,8 +27,8 @@ func benchCommand() *cli.Command {
 			"kvca bench --backend http://gpu-1:8000 --backend http://gpu-2:8000 --against http://my-balancer",
 			"kvca bench --backend http://gpu-1:8000 --backend http://gpu-2:8000 --workload too-many-agents --nodes 3",
 			"kvca bench --simulate 4 --duration 2m") + "\n\n" +
-			"Checks the engines, and then sends them load through two sides in turn: a KVCA node in this process, and your\n" +
-			"balancer. It says whether answers come sooner with KVCA, and by how much. The load fills the engines' caches, so\n" +
+			"Checks the engines, and then sends them load alternately through two sides: a KVCA node in this process, and your\n" +
+			"balancer. It reports whether the latency is lower with KVCA, and by how much. The load fills the engines' caches, so\n" +
 			"take them out of production first. Ctrl-C stops the load and prints the result so far. See docs/benchmark.md.",
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringSliceFlag{Name: "backend", Usage: "an engine, as `[ID=]URL`; repeat it for each"},
@@ -36,15 +36,15 @@ func benchCommand() *cli.Command {
 			&cli.StringFlag{Name: "config", Usage: "`FILE` with the node's backends and routing settings, as for kvca serve"},
 			&cli.StringFlag{Name: "model", Usage: "`NAME` of the model", DefaultText: "the only one"},
 			&cli.StringFlag{Name: "workload", Usage: "`KIND` of load: " + strings.Join(benchmark.Workloads(), ", "), Value: "agents"},
-			&cli.StringFlag{Name: "trace", Usage: "play `FILE` in place of a workload: any file that kvca plan reads"},
+			&cli.StringFlag{Name: "trace", Usage: "replay `FILE` in place of a workload: any file that kvca plan reads"},
 			&cli.IntFlag{Name: "sessions", Usage: "`N` conversations at once", DefaultText: "as many as fit the engines"},
 			&cli.IntFlag{Name: "prompt-tokens", Usage: "the workload's prompts have about `N` tokens", DefaultText: "as fits the engines"},
-			&cli.IntFlag{Name: "answer-tokens", Usage: "the workload's answers have about `N` tokens", DefaultText: "as fits the engines"},
+			&cli.IntFlag{Name: "answer-tokens", Usage: "the workload's responses have about `N` tokens", DefaultText: "as fits the engines"},
 			&cli.DurationFlag{Name: "duration", Usage: "the whole run takes at most `DURATION`", DefaultText: "10m, or what too-many-agents and chats-and-batch announce"},
 			&cli.IntFlag{Name: "nodes", Usage: "run KVCA as a cluster of `N` nodes; each request goes to a random one", Value: 1},
 			&cli.StringFlag{Name: "api-key-file", Usage: "`FILE` with the API key of the listed engines"},
 			&cli.StringFlag{Name: "against-key-file", Usage: "`FILE` with the API key for the balancer"},
-			&cli.StringFlag{Name: "ca-file", Usage: "`FILE` with the authorities of the engines' and the balancer's certificates", DefaultText: "the system's"},
+			&cli.StringFlag{Name: "ca-file", Usage: "`FILE` with the CA certificates to verify the engines and the load balancer", DefaultText: "the system's"},
 			&cli.IntFlag{Name: "simulate", Usage: "use `N` simulated engines, to try the command without GPUs"},
 			&cli.BoolFlag{Name: "json", Usage: "print the report as one JSON object", DisableDefaultText: true},
 		}, benchTraceFlags(), benchServeFlags()),

@@ -122,13 +122,13 @@ func showCommand() *cli.Command {
 func runningCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "running",
-		Usage: "print the settings, backends and tenants that a running node has in force",
+		Usage: "print the settings, backends and tenants that a running node is using",
 		Description: examples(
 			"kvca config running --changed",
 			"kvca config running --admin gw-2:8081 --token-file admin.token",
 		) + "\n\n" +
-			"Asks the node's admin API, so a change that the node has missed or refused does not show. Keys appear only\n" +
-			"with a fingerprint, note and expiry. A token that may only read is not enough.",
+			"Asks the node's admin API, so a change that the node has missed or rejected is not shown. Keys appear only\n" +
+			"with a fingerprint, note and expiry. The read-only admin token is not enough.",
 		Flags: append(adminFlags(), &cli.BoolFlag{Name: "changed", Usage: "omit default values", DisableDefaultText: true}),
 		Action: func(c *cli.Context) error {
 			raw, err := newAdminClient(c).call(c.Context, http.MethodGet, fmt.Sprint("/config?changed=", c.Bool("changed")), nil)

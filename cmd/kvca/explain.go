@@ -31,7 +31,7 @@ func explainCommand() *cli.Command {
 			"and no load is reserved.",
 		Flags: append(adminFlags(),
 			&cli.StringFlag{Name: "endpoint", Value: cbr.Chat.String(), Usage: "`PATH` that the request is for"},
-			&cli.StringFlag{Name: "tenant", Usage: "`NAME` of the tenant whose settings, sessions and earlier turns count"}),
+			&cli.StringFlag{Name: "tenant", Usage: "`NAME` of the tenant whose settings, sessions and earlier requests apply"}),
 		Action: explain,
 	}
 }

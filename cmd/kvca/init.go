@@ -22,18 +22,18 @@ func initCommand() *cli.Command {
 		Description: examples(
 			"kvca init --node 10.0.0.1 --node 10.0.0.2 --nginx 10.0.0.5 --backend http://10.0.0.11:8000 --tls-cert tls.crt --tls-key tls.key",
 		) + "\n\n" +
-			"Writes a new folder that only you can read, and prints the commands that install it. It contacts no host.\n" +
+			"Writes a new directory that only you can read, and prints the commands that install it. It contacts no host.\n" +
 			"With --tls-cert, nginx and all nodes have that certificate. Without it, TLS ends at nginx, and you add its certificate.",
 		Flags: []cli.Flag{
 			repeatedFlag("node", "`[NAME=]HOST` of a gateway, as nginx and the other nodes reach it; repeat it for each"),
 			repeatedFlag("nginx", "IP `ADDRESS` from which nginx reaches the nodes; repeat it for each"),
 			repeatedFlag("backend", "`[ID=]URL` of an inference server; repeat it for each"),
-			repeatedFlag("discover", "`SPEC` of a source of backends, as for kvca serve"),
+			repeatedFlag("discover", "`SPEC` of service discovery for backends, as for kvca serve"),
 			&cli.StringFlag{Name: "tls-cert", Usage: "`FILE` with the certificate chain for the name that clients use, in PEM"},
 			&cli.StringFlag{Name: "tls-key", Usage: "`FILE` with the private key of --tls-cert"},
-			&cli.StringFlag{Name: "ca-file", Usage: "`FILE` with the authority of --tls-cert, if the system does not know it"},
+			&cli.StringFlag{Name: "ca-file", Usage: "`FILE` with the CA certificate for --tls-cert, if the system does not trust that CA"},
 			&cli.StringFlag{Name: "tenant", Usage: "`NAME` of the first key's tenant", Value: "main"},
-			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "new `FOLDER`", Value: "kvca-setup"},
+			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "new `DIRECTORY` to write", Value: "kvca-setup"},
 		},
 		Action: func(c *cli.Context) error {
 			setup, err := readSetup(c)

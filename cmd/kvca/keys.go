@@ -22,7 +22,7 @@ func keyListCommand(name, path string) *cli.Command {
 		Usage: "list the cluster's API keys, and when each was last used on any node",
 		Description: examples("kvca "+path, "kvca "+path+" --tenant acme") + "\n\n" +
 			"KEY is the key's fingerprint, as in kvca requests, kvca usage and the access log. LINE is its line in the node's\n" +
-			"keys file, if it is in that file. A token that may only read is not enough.",
+			"keys file, if it is in that file. The read-only admin token is not enough.",
 		Flags:  append(adminFlags(), &cli.StringFlag{Name: "tenant", Usage: "only this tenant `NAME`"}),
 		Action: withoutArguments(listKeys),
 	}

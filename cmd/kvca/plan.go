@@ -28,13 +28,13 @@ func planCommand() *cli.Command {
 			"kvca plan traffic.jsonl.gz --ttft-p90 2s --tpot-p90 30ms",
 			"kvca plan litellm.jsonl --profile 70b --cache-tokens 600000 --compare smg,llm-d",
 		) + "\n\n" +
-			"Plays the hour of a file that has the most work on simulated engines, and searches the smallest fleet that serves it\n" +
-			"at about its recorded rate and within the targets. It also tries a CPU tier, KV events, smaller prefill chunks and\n" +
+			"Replays the busiest hour of a traffic file on simulated engines, and searches for the smallest fleet that serves it\n" +
+			"at about its recorded rate and within the targets. It also tries CPU offloading, KV events, smaller prefill chunks and\n" +
 			"--session-wait. Needs no engine and no GPU.\n\n" +
 			traceFormatsHelp + "\n" + profilesHelp + "\n\n" + rivalsHelp,
 		Flags: append([]cli.Flag{
 			&cli.DurationFlag{Name: "ttft-p90", Usage: "target: 90 % of first tokens come within this `DURATION`", Value: defaultTTFTGoal},
-			&cli.DurationFlag{Name: "tpot-p90", Usage: "target: 90 % of answers take at most this `DURATION` for each further token", DefaultText: "none"},
+			&cli.DurationFlag{Name: "tpot-p90", Usage: "target: 90 % of responses take at most this `DURATION` for each further token", DefaultText: "none"},
 			&cli.Float64Flag{Name: "min-throughput", Usage: "target: the fleet serves this `SHARE` of the recorded requests a second, 0 to 1", Value: planThroughput},
 			&cli.StringSliceFlag{Name: "compare", Usage: "also size a fleet for the router or policy `NAME`, such as smg, llm-d or dynamo-events; kvca simulate --help lists all"},
 			&cli.DurationFlag{Name: "session-wait", Usage: "try kvca serve's flag with this `DURATION`", Value: planSessionWait},

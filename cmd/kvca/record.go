@@ -40,8 +40,8 @@ func recordCommand() *cli.Command {
 			"kvca plan traffic.jsonl.gz",
 		) + "\n\n" +
 			"Writes a trace in Mooncake's format: times, models, token counts, and renumbered ids of blocks and sessions.\n" +
-			"It has the requests of all nodes, also those that were refused or abandoned. It needs write access to the admin\n" +
-			"API. Ctrl-C stops it and leaves a whole file. A killed recording lacks its last two minutes.",
+			"It has the requests of all nodes, including rejected and abandoned ones. It needs write access to the admin\n" +
+			"API. Ctrl-C stops it and leaves a complete file. A killed recording lacks its last two minutes.",
 		Flags: append(connection,
 			&cli.StringFlag{Name: "for", Usage: "`DURATION` of the recording, such as 10m or 1d", Value: "1h"},
 			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "new `FILE`, gzipped if it ends in .gz; - for standard output", Value: "traffic.jsonl.gz"},

@@ -36,7 +36,7 @@ func requestsCommand() *cli.Command {
 		) + "\n\n" +
 			"ID is a request's X-Request-Id. With it, the command prints that request's timeline, and\n" +
 			"fails if no node has the request. TTFT is the time to a stream's first token. A delay is any time\n" +
-			"but that of writing the answer at the model's usual pace.",
+			"beyond generating the response at the model's usual speed.",
 		Flags:  append(flags, &cli.IntFlag{Name: "limit", Value: 20, Usage: "list at most `N` requests, up to 1000"}),
 		Action: findRequests,
 	}

@@ -68,18 +68,18 @@ type simulateSettings struct {
 func simulateCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "simulate",
-		Usage: "play a trace against a gateway and simulated backends, in virtual time",
+		Usage: "replay a trace against a gateway and simulated backends, in virtual time",
 		Description: examples(
 			"kvca simulate --workload tenants --policy cost,round-robin,smg",
 			"kvca simulate --trace traffic.jsonl.gz --backends 6",
 			"kvca simulate --workload tenants --attention linear --cpu-tier 2",
 		) + "\n\n" +
-			"Plays the requests of a trace file or of a generated workload against this gateway's own routing code, or another\n" +
+			"Replays the requests of a trace file or of a generated workload against this gateway's own routing code, or another\n" +
 			"router's rule, in front of simulated engines: an hour of traffic takes seconds, and the same seed gives the same\n" +
 			"figures. Needs no engine and no GPU.\n\n" +
 			traceFormatsHelp + "\nA recording brings its own engines, unless --profile names others.\n" + profilesHelp + "\n\n" +
 			"LAST TOKEN is the time from the gateway to the client's last token, and TTFT to its first. TPOT is the mean time per\n" +
-			"output token after the first. REQ/S is answers a second over the whole run.\n" +
+			"output token after the first. REQ/S is responses per second over the whole run.\n" +
 			"HIT is the share of prompt tokens that engines had cached, FOLLOW-UP HIT the same of later turns, KEPT the share of\n" +
 			"later turns that went where the turn before went; LOAD COV is the standard deviation of requests under way over their\n" +
 			"mean, MAX/MEAN the busiest backend's computed tokens over the mean; PEER B/S is what one node sends to others;\n" +
@@ -93,7 +93,7 @@ func simulateCommand() *cli.Command {
 			rivalsHelp + "\n\n" +
 			"Policies: " + strings.Join(sim.Policies(), ", ") + ".",
 		Flags: append([]cli.Flag{
-			&cli.StringFlag{Name: "trace", Usage: "`FILE` to play"},
+			&cli.StringFlag{Name: "trace", Usage: "`FILE` to replay"},
 			&cli.StringFlag{Name: "workload", Usage: "`WORKLOAD` to generate if there is no --trace: " + strings.Join(workloadNames(), ", ")},
 			&cli.StringSliceFlag{Name: "policy", Usage: "`NAME` of a policy or of another router's rule; repeatable or with commas, one run each", Value: cli.NewStringSlice("cost")},
 			&cli.IntFlag{Name: "nodes", Usage: "`N` nodes in the cluster", Value: 1},
@@ -104,8 +104,8 @@ func simulateCommand() *cli.Command {
 			&cli.Float64Flag{Name: "cpu-tier", Usage: "each backend has `X` times its GPU cache in CPU memory"},
 			&cli.Float64Flag{Name: "shared-tier", Usage: "pool the backends' --cpu-tier into one KV store, which they read at so many `GB` a second"},
 			&cli.IntFlag{Name: "slots", Usage: "each backend has `N` slots of one prompt each, as llama.cpp and Ollama do; 0 for a shared cache"},
-			&cli.BoolFlag{Name: "no-cached-tokens", Usage: "answers don't say how many tokens were cached", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "unstreamed", Usage: "answers come in one piece, so the first token arrives with the last", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "no-cached-tokens", Usage: "responses don't report how many tokens were cached", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "unstreamed", Usage: "requests are non-streaming, so the first token arrives with the last", DisableDefaultText: true},
 			&cli.Float64Flag{Name: "speed", Usage: "requests arrive `X` times as fast; a generated workload also has X times as many", Value: 1},
 			&cli.Uint64Flag{Name: "seed", Usage: "`SEED` for all random choices", Value: 1},
 			&cli.DurationFlag{Name: "delay", Usage: "one-way latency between two nodes, `DURATION`", Value: time.Millisecond},

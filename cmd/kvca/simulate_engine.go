@@ -25,7 +25,7 @@ func simulateEngineCommand() *cli.Command {
 			"kvca simulate-engine --listen 127.0.0.1:8001 --profile 70b",
 			"kvca simulate-engine --attention window --cpu-tier 2",
 		) + "\n\n" +
-			"It has vLLM's API, metrics and prefix cache, and answers with made-up words. A signal ends it at once, like a crash.",
+			"It has vLLM's API, metrics and prefix cache, and responds with random words. A signal ends it at once, like a crash.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "listen", Usage: "its address, `HOST:PORT`", Value: "127.0.0.1:8000"},
 			&cli.StringFlag{Name: "model", Usage: "`NAME` of the model that it serves", Value: "sim"},

@@ -25,22 +25,22 @@ import (
 func statusCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "status",
-		Usage: "show whether all is well, and how tenants, models and backends fare",
+		Usage: "show the health of the cluster, and the traffic of its tenants, models and backends",
 		Description: examples(
 			"kvca status",
 			"kvca status --admin gw-1:8081 --watch",
 			"kvca status --fail-on fault",
 		) + "\n\n" +
 			"Asks one node's admin API for the last minute of the whole cluster. CACHED is the share of prompt tokens that\n" +
-			"came from a cache, and SHARE a tenant's part of the engines' use. TTFT is the time to the first token, and TPOT\n" +
-			"that per output token. Each finding says what is wrong, what that costs and what to do.\n\n" +
-			"A fleet of over 20 backends is summed up by model, to fit the screen. There CACHED is of the last ten minutes,\n" +
-			"and ALLOWS is what an endless cache would have held.",
+			"came from a cache, and SHARE a tenant's share of the engine resources in use. TTFT is the time to the first token, and TPOT\n" +
+			"the time per output token. Each finding says what is wrong, what that costs and what to do.\n\n" +
+			"A fleet of over 20 backends is summed up by model, to fit the screen. There CACHED covers the last ten minutes,\n" +
+			"and ALLOWS is the hit rate that an unlimited cache would have had.",
 		Flags: append(adminFlags(),
 			&cli.BoolFlag{Name: "watch", Usage: "refresh every second", DisableDefaultText: true},
 			&cli.StringFlag{Name: "fail-on", Usage: "exit with 1 if the summary has this `LEVEL` or a worse one: fault or warning"},
 			&cli.BoolFlag{Name: "all", Usage: "list all backends, tenants and models, however many there are", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "details", Usage: "list all, and add further figures, addresses, capacities, owners, the block map and the KV index", DisableDefaultText: true}),
+			&cli.BoolFlag{Name: "details", Usage: "like --all, and also show more figures, addresses, capacities, owners, the block map and the KV index", DisableDefaultText: true}),
 		Action: func(c *cli.Context) error {
 			switch level := c.String("fail-on"); {
 			case c.IsSet("fail-on") && failingLevels[level] == nil:

@@ -22,7 +22,7 @@ const (
 	profilesHelp = "Profiles: 8b is an 8B model on one H100, 32b a 32B model on two, and 70b a 70B model on four. The mixtures of\n" +
 		"experts are qwen3-30b on one H100, gpt-oss-120b on two, deepseek-v3 on eight H200, and qwen3-coder-480b on eight B200.\n" +
 		"qwen3.5-397b, on eight H200, has experts and linear attention."
-	rivalsHelp = "Other routers are models of their rules. dynamo-events is Dynamo's default, with KV events, and dynamo the same\n" +
+	rivalsHelp = "Other routers are simulated by models of their policies. dynamo-events is Dynamo's default, with KV events, and dynamo the same\n" +
 		"without them. llm-d is the default of llm-d's Helm chart; its guides deploy llm-d-affinity, or llm-d-precise with KV\n" +
 		"events. docs/plan-capacity.md#policies says how to compare with them."
 )
@@ -48,7 +48,7 @@ func traceFlags() []cli.Flag {
 		&cli.Float64Flag{Name: "decode-speed", Usage: "an idle engine writes `N` tokens a second for one request", DefaultText: fromFile},
 		&cli.StringFlag{Name: "batch-speeds", Usage: "`LIST` of requests at once and the tokens a second of each, such as 16=60,64=38; needs --decode-speed", DefaultText: fromFile},
 		&cli.IntFlag{Name: "max-num-seqs", Usage: "one engine runs at most `N` requests at once", DefaultText: fromFile},
-		&cli.StringFlag{Name: "model", Usage: "`MODEL` whose requests are played, by its name in the file: no alias", DefaultText: "the busiest"},
+		&cli.StringFlag{Name: "model", Usage: "`MODEL` whose requests are replayed, by its name in the file and not by an alias", DefaultText: "the busiest"},
 		&cli.StringFlag{Name: "from", Usage: "leave out the requests before `TIME`: a date such as 2026-01-31T11:30, or 11h30m after the first request"},
 		&cli.StringFlag{Name: "to", Usage: "leave out the requests from `TIME` on"},
 		&cli.StringFlag{Name: "time-unit", Usage: "`UNIT` of the file's times: s, ms, us or ns", DefaultText: "by its format"},

@@ -213,7 +213,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		reloads:     f.CounterBy("kvca_tls_reload_total", "Times that changed certificate files were read, by result: ok or failed.", "result", "ok", "failed"),
 		connections: f.GaugeVec("kvca_client_connections", "Open connections of the listener.", "listener"),
 		closed: f.CounterVec("kvca_client_connections_closed_total",
-			"Idle connections that were closed to make room, by what had run out: connections or descriptors.", "listener", "reason"),
+			"Idle connections that were closed to accept new ones, by the limit that was reached: connections or descriptors.", "listener", "reason"),
 	}
 }
 

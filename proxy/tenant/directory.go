@@ -493,7 +493,7 @@ func newAuthMetrics() *authMetrics {
 		results: f.CounterVec("kvca_auth_total",
 			"Requests by result of authentication: ok, anonymous for none where that is allowed, else missing, unknown, expired, or ambiguous for keys of two tenants.", "result"),
 		reloads: f.CounterBy("kvca_keys_reload_total",
-			"Readings of a changed keys file by result: ok, or error where the file or an entry of it was refused; failed is an older name for error and counts the same.", "result", "ok", "error", "failed"),
+			"Reloads of a changed keys file by result: ok, or error if the file or one of its entries was rejected; failed is an older name for error and counts the same.", "result", "ok", "error", "failed"),
 	}
 	for i, name := range authNames {
 		m.auth[i] = m.results.WithLabelValues(name)

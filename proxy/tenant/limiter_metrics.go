@@ -64,7 +64,7 @@ func (m *limiterMetrics) tenantCollector() prometheus.Collector {
 	table := collect.Rows(m.all, func(t *tenantMetrics) []string { return []string{t.name} }, "tenant")
 	table.Counter("kvca_tenant_admitted_total", "Requests of the tenant that were within its limits; those of tenants without limits are not counted.",
 		func(t *tenantMetrics) float64 { return float64(t.decided[quota.Nothing].Load()) })
-	table.CounterVec("kvca_tenant_refused_total", "Requests of the tenant that were refused, by the limit that was hit: requests, tokens or concurrency.", "why",
+	table.CounterVec("kvca_tenant_refused_total", "Requests of the tenant that were rejected, by the rate limit that was hit: requests, tokens or concurrency.", "why",
 		func(t *tenantMetrics, emit collect.Emit) {
 			for _, why := range refusals {
 				emit(why.String(), float64(t.decided[why].Load()))

@@ -246,9 +246,9 @@ type sourceMetrics struct {
 // newCollector reads the Reconciler at each scrape. Its label values come from the configuration.
 func newCollector(r *Reconciler) prometheus.Collector {
 	t := collect.Rows(r.sourceMetrics, func(s sourceMetrics) []string { return []string{s.spec} }, "source")
-	t.Gauge("kvca_discovery_backends", "Backends that the source lists, including draining ones.", func(s sourceMetrics) float64 { return s.backends })
-	t.Counter("kvca_discovery_errors_total", "Failed lookups and unusable answers of the source.", func(s sourceMetrics) float64 { return s.failures })
-	t.Gauge("kvca_discovery_last_success_seconds", "When the source last answered, in seconds since 1970; 0 for never.", func(s sourceMetrics) float64 { return s.lastSuccess })
+	t.Gauge("kvca_discovery_backends", "Backends that the discovery source lists, including draining ones.", func(s sourceMetrics) float64 { return s.backends })
+	t.Counter("kvca_discovery_errors_total", "Failed lookups and invalid responses of the discovery source.", func(s sourceMetrics) float64 { return s.failures })
+	t.Gauge("kvca_discovery_last_success_seconds", "Unix time of the discovery source's last successful response; 0 for never.", func(s sourceMetrics) float64 { return s.lastSuccess })
 	return t
 }
 

@@ -86,11 +86,11 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer) *metrics {
 	f := collect.With(reg)
 	return &metrics{
-		tokens:     f.Histogram("kvca_index_tokens_seconds", "Time that a request waited for its tokens.", prometheus.ExponentialBuckets(5e-5, 2, 14)),
+		tokens:     f.Histogram("kvca_index_tokens_seconds", "Time that a request waited to be tokenized.", prometheus.ExponentialBuckets(5e-5, 2, 14)),
 		lookup:     f.Histogram("kvca_index_lookup_seconds", "Time to look a prompt up in the KV index, hashing included.", prometheus.ExponentialBuckets(2e-6, 2, 14)),
 		sources:    f.CounterBy("kvca_index_tokens_total", "Requests that were tokenized, by method.", "source", tokens.Sources[:]...),
-		predicted:  f.CounterVec("kvca_index_predicted_tokens_total", "Cached tokens that the KV index predicted, of answers that report them.", "backend"),
-		reported:   f.CounterVec("kvca_index_reported_tokens_total", "Cached tokens that engines reported of the same answers.", "backend"),
+		predicted:  f.CounterVec("kvca_index_predicted_tokens_total", "Cached tokens that the KV index predicted, for responses that report them.", "backend"),
+		reported:   f.CounterVec("kvca_index_reported_tokens_total", "Cached tokens that engines reported for the same responses.", "backend"),
 		wrong:      f.CounterVec("kvca_index_wrong_total", "Predictions that were off by a block or more, by whether the engine reported less (the index is then corrected) or more.", "backend", "reported"),
 		lengths:    f.Counter("kvca_index_length_mismatch_total", "Prompts whose token count at the engine differed from the one looked up."),
 		distrusted: f.Counter("kvca_index_distrusted_total", "Times that a model fell back to the block map because predictions were wrong."),
@@ -110,7 +110,7 @@ func (c *Client) registerState(reg prometheus.Registerer) error {
 		func(s kvindex.Stats) float64 { return float64(s.Bytes) })
 	size.Gauge("kvca_index_max_bytes", "Memory limit of the KV index.",
 		func(s kvindex.Stats) float64 { return float64(s.MaxBytes) })
-	size.Counter("kvca_index_dropped_total", "Blocks that the KV index had no room for.",
+	size.Counter("kvca_index_dropped_total", "Blocks that did not fit into the KV index's memory limit.",
 		func(s kvindex.Stats) float64 { return float64(s.Dropped) })
 
 	own := func() []Source {
@@ -135,7 +135,7 @@ func (c *Client) registerState(reg prometheus.Registerer) error {
 		})
 	events.Counter("kvca_events_damaged_total", "Batches that could not be read.",
 		func(s Source) float64 { return float64(s.Damaged) })
-	events.Counter("kvca_events_dropped_total", "Batches that this node had no room for; they are requested again.",
+	events.Counter("kvca_events_dropped_total", "Batches that this node had no buffer space for; they are requested again.",
 		func(s Source) float64 { return float64(s.Dropped) })
 	return errors.Join(reg.Register(size), reg.Register(events), reg.Register(c.sourceMetrics()))
 }

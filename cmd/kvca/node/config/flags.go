@@ -105,7 +105,7 @@ var commonFlags = []struct{ name, usage string }{
 	{"hash-key-file", "a secret for the hashes of prompts; the same on all nodes"},
 	{"keys-file", "tenants and their API keys; without it every client is served"},
 	{"join", "another node, to form a cluster with it"},
-	{"max-active", "queue by priority and share while the engines are full"},
+	{"max-active", "queue requests by priority while the engines are full"},
 	{"session-wait", "how long agents wait for their turn when their sessions outgrow the caches"},
 }
 

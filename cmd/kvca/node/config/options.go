@@ -54,7 +54,7 @@ func (s *Settings) groups() []Group {
 		{"TLS", s.listenerTLSOptions()},
 		{"Admin API", s.adminOptions()},
 		{"KV index", s.indexOptions()},
-		{"Prefill and decode apart", s.splitOptions()},
+		{"Disaggregated prefill", s.splitOptions()},
 		{"Endpoint picker", s.pickerOptions()},
 		{"Shutdown and log", s.shutdownOptions()},
 		{"Access log and traces", s.telemetryOptions()},
@@ -89,9 +89,9 @@ func (s *Settings) addressOptions() []*Option {
 
 func (s *Settings) routingOptions() []*Option {
 	return []*Option{
-		newOption("policy", "how a backend is chosen: "+strings.Join(policy.PolicyNames(), ", ")).
+		newOption("policy", "routing policy: "+strings.Join(policy.PolicyNames(), ", ")).
 			anyCase().value("POLICY", store(&s.Router.Policy, readPolicy)).withDefault("cost").reloadable(),
-		newOption("model-policy", "policy of one model").
+		newOption("model-policy", "routing policy for one model").
 			pairs("MODEL", "POLICY", true, func(model, policy string) (bool, error) {
 				_, again := s.Router.Policies[model]
 				policy, err := readPolicy(policy)
@@ -116,7 +116,7 @@ func (s *Settings) routingOptions() []*Option {
 
 func (s *Settings) promptOptions() []*Option {
 	return []*Option{
-		newOption("drop-system-line", "remove lines that start with this text, such as a time stamp, from system texts before they reach an engine").
+		newOption("drop-system-line", "remove lines that start with this text, such as a timestamp, from system prompts before they reach an engine").
 			list("TEXT", func(v string) error {
 				if v = strings.TrimLeft(v, " \t"); v == "" || strings.Contains(v, "\n") {
 					return fmt.Errorf("%q is not the start of a line: want a text such as \"Current time:\"", v)
@@ -130,9 +130,9 @@ func (s *Settings) promptOptions() []*Option {
 			list("[MODEL=]FIELD", s.addField(fieldIn)).reloadable(),
 		newOption("cbr-behind", "field to hash after the last message, like unknown fields, so that a change costs one block").
 			list("[MODEL=]FIELD", s.addField(fieldBehind)).reloadable(),
-		newOption("cbr-order", "what the model's chat template prints first, if the default for its name is wrong; the same on all nodes: "+strings.Join(cbr.OrderNames, " or ")).
+		newOption("cbr-order", "what the model's chat template prints first, if the default for its name is wrong; use the same value on all nodes: "+strings.Join(cbr.OrderNames, " or ")).
 			anyCaseIn(lowerAfterModel).list("[MODEL=]ORDER", s.setOrder).reloadable(),
-		newOption("block-size", "size of the blocks that prompts are cut into for matching; a multiple of 8, the same on all nodes").
+		newOption("block-size", "size of the blocks that prompts are divided into for prefix matching; a multiple of 8, the same on all nodes").
 			value("BYTES", store(&s.Router.BlockSize, func(v string) (int, error) {
 				n, err := readCount(v)
 				return n, cmp.Or(err, chain.CheckBlockSize(n))
@@ -148,24 +148,24 @@ func (s *Settings) requestOptions() []*Option {
 				s.Proxy.Aliases[name] = model
 				return again, nil
 			}).reloadable(),
-		newOption("fallback", "model that answers when no backend of MODEL can; several are tried in order").
+		newOption("fallback", "model that serves the requests for MODEL when none of its backends can; several are tried in order").
 			pairs("MODEL", "OTHER", true, func(model, other string) (bool, error) {
 				again := slices.Contains(s.Proxy.Fallbacks[model], other)
 				s.Proxy.Fallbacks[model] = append(s.Proxy.Fallbacks[model], other)
 				return again, nil
 			}).reloadable(),
-		newOption("overflow", "model whose --fallback also takes the requests that the queue would refuse").
+		newOption("overflow", "model whose --fallback also serves the requests that the queue would reject").
 			list("MODEL", func(model string) error {
 				s.Proxy.Overflows = append(s.Proxy.Overflows, model)
 				return nil
 			}).reloadable(),
-		newOption("same-vocabulary", "says that token ids mean the same in both models, so that requests with them may use --fallback").
+		newOption("same-vocabulary", "declare that both models have the same vocabulary, so that requests with token IDs may use --fallback").
 			pairs("MODEL", "OTHER", true, func(model, other string) (bool, error) {
 				again := slices.Contains(s.Proxy.SameVocabulary[model], other)
 				s.Proxy.SameVocabulary[model] = append(s.Proxy.SameVocabulary[model], other)
 				return again, nil
 			}).reloadable(),
-		newOption("allow-origin", "origin of web pages that may call the client API, such as https://chat.example.com; * for any").
+		newOption("allow-origin", "origin of web pages that may call the client API (CORS), such as https://chat.example.com; * for any").
 			list("ORIGIN", func(v string) error {
 				s.Proxy.AllowedOrigins = append(s.Proxy.AllowedOrigins, v)
 				return nil
@@ -190,13 +190,13 @@ func (s *Settings) requestOptions() []*Option {
 			size(&s.Proxy.MaxBodyBytes, 1<<10, 256<<30).withDefault("32MiB").reloadable(),
 		newOption("body-budget", "memory limit for all request bodies in flight and their copies").
 			size(&s.Proxy.BodyBudget, 1<<10, 1<<50).withDefault("1GiB"),
-		newOption("upload-idle", "how long a request's body may pause").
+		newOption("upload-idle", "timeout for a pause while a client uploads a request body").
 			duration(&s.Proxy.UploadIdle, time.Millisecond, time.Hour).withDefault("10s").reloadable(),
-		newOption("write-idle", "how long a client may stop reading its answer").
+		newOption("write-idle", "timeout for a client that stops reading its response").
 			duration(&s.Proxy.WriteIdle, time.Millisecond, day).withDefault("1m").reloadable(),
-		newOption("stream-keepalive", "interval of the empty lines that keep a silent stream alive; auto: 15s, but not while the queue may soon refuse the request; 0 for none").
+		newOption("stream-keepalive", "interval of the empty lines that keep a silent stream alive; auto: 15s, but not while the queue may soon reject the request; 0 for none").
 			streamKeepalive(&s.Proxy).withDefault("auto").reloadable(),
-		newOption("stream-idle", "longest pause in a backend's answer after its first output; 0 for no limit").
+		newOption("stream-idle", "timeout for a pause in a backend's response after its first output; 0 for no limit").
 			duration(&s.Proxy.StreamIdle, 0, day).withDefault("10m").reloadable(),
 		newOption("first-output-timeout", "timeout from a stream's headers to its first output, after which the request is retried elsewhere; 0 for none").
 			duration(&s.Proxy.FirstOutputTimeout, 0, day).withDefault("0s").reloadable(),
@@ -204,9 +204,9 @@ func (s *Settings) requestOptions() []*Option {
 			count(&s.Proxy.MaxSockets, 1, 1<<20).withDefault("1024").reloadable(),
 		newOption("websocket-idle", "how long a WebSocket may be silent in both directions").
 			duration(&s.Proxy.SocketIdle, time.Second, day).withDefault("10m").reloadable(),
-		newOption("debug-headers", "add X-KVCA-* headers with the routing decision to answers").
+		newOption("debug-headers", "add X-KVCA-* headers with the routing decision to responses").
 			toggle(&s.Proxy.DebugHeaders).reloadable(),
-		newOption("cut-prompts", "let a server such as Ollama cut a prompt that fits no context, instead of answering 400; for chat pages that never shorten their history").
+		newOption("cut-prompts", "let a server such as Ollama truncate a prompt that exceeds every backend's context length, instead of returning 400; for chat UIs that never shorten their history").
 			toggle(&s.Proxy.CutPrompts).reloadable(),
 		newOption("keep-stream-options", "don't add stream_options.include_usage to streamed requests; their tokens are then estimated").
 			toggle(&s.Proxy.KeepStreamOptions).reloadable(),
@@ -338,7 +338,7 @@ func (s *Settings) fieldsText() string {
 
 func (s *Settings) splitOptions() []*Option {
 	return []*Option{
-		newOption("split", "when to compute the prompt on a vLLM backend with the role prefill: cost, always, never").
+		newOption("split", "when to disaggregate a request to vLLM, so that a backend with the role prefill computes its prompt: cost, always, never").
 			anyCase().text("WHEN", (*string)(&s.Router.Split.Mode), oneOf(string(reserve.SplitByCost), string(reserve.SplitAlways), string(reserve.SplitNever))).withDefault("cost"),
 		newOption("transfer-rate", "KV cache transfer rate between two engines, in GB/s").
 			value("GB", store(&s.Router.Split.TransferRate, func(v string) (float64, error) {
@@ -350,9 +350,9 @@ func (s *Settings) splitOptions() []*Option {
 				size, err := sizeBetween(1, 1<<30)(v)
 				return float64(size), err
 			})).withDefault("320KiB"),
-		newOption("transfer-overhead", "fixed latency that a split adds to a request").
+		newOption("transfer-overhead", "fixed latency that disaggregation adds to a request").
 			duration(&s.Router.Split.Overhead, 0, time.Hour).withDefault("40ms"),
-		newOption("kv-lease", "kv_lease_duration of vLLM's prefill engines; a higher value than theirs risks wrong answers").
+		newOption("kv-lease", "kv_lease_duration of vLLM's prefill engines; a higher value than theirs can cause incorrect responses").
 			duration(&s.Proxy.KVLease, 100*time.Millisecond, time.Hour).withDefault("30s").reloadable(),
 	}
 }
@@ -376,7 +376,7 @@ func (s *Settings) telemetryOptions() []*Option {
 			duration(&s.Telemetry.AccessLog.Slow, 0, day).withDefault("0s").reloadable(),
 		newOption("access-log-client", "how to log the client's address: full, network (its /24 or /48), hash or none").
 			anyCase().text("HOW", &s.Telemetry.AccessLog.Client, oneOf(accesslog.ClientFull, accesslog.ClientNetwork, accesslog.ClientHash, accesslog.ClientNone)).withDefault(accesslog.ClientNetwork).reloadable(),
-		newOption("access-log-user", "show the end user that a request names in the access log and in kvca requests; it may be a personal detail").
+		newOption("access-log-user", "show each request's end user in the access log and in kvca requests; the name may be personal data").
 			toggle(&s.Telemetry.AccessLog.User).reloadable(),
 		newOption("trace-endpoint", "URL of an OpenTelemetry collector (OTLP over HTTP), such as http://otel:4318").
 			text("URL", &s.Telemetry.TraceEndpoint, notEmpty).defaultNote("OTEL_EXPORTER_OTLP_ENDPOINT, else none"),

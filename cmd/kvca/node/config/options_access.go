@@ -54,24 +54,24 @@ func (s *Settings) listenerTLSOptions() []*Option {
 
 func (s *Settings) tenantOptions() []*Option {
 	return []*Option{
-		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change; only a restart switches keys off").
+		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change; a node that starts without it still requires the keys that its peers or --state-dir have").
 			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("the cluster's tenants, if it has any; else no API key is needed").reloadable(),
 		newOption("state-dir", "directory in which the node saves the cluster's tenants and key hashes, so that changes survive when all nodes stop").
 			text("DIR", &s.Access.StateDir, notEmpty).defaultNote("none"),
-		newOption("tenant-header", "header in which a --trusted-proxy names the tenant, in place of an API key; that proxy must remove the client's own").
+		newOption("tenant-header", "header in which a --trusted-proxy sends the tenant's name, in place of an API key; that proxy must overwrite the header if a client sends it").
 			text("NAME", &s.Proxy.TenantHeader, setup.CheckTenantHeader).defaultNote("none").reloadable(),
-		newOption("user-header", "header in which a --trusted-proxy names the person, for per_user limits and fair queueing; that proxy must remove the client's own").
+		newOption("user-header", "header in which a --trusted-proxy sends the user's name, for per_user limits and fair queueing; that proxy must overwrite the header if a client sends it").
 			text("NAME", &s.Proxy.UserHeader, setup.CheckUserHeader).defaultNote("none; each API key counts as one person").reloadable(),
-		newOption("trusted-listen", "address for trusted clients, which need no key and may steer engines and change the fleet; let no other client reach it").
+		newOption("trusted-listen", "address for trusted clients, which need no API key, and may control the engines and change the backends; let no other client reach it").
 			text("HOST:PORT", &s.Access.TrustedListen, checkAddress).defaultNote("none"),
 		newOption("share-responses", "let tenants retrieve and continue each other's stored responses").
 			toggle(&s.Proxy.ShareResponses).reloadable(),
-		newOption("share-caches", "let tenants without a cache_salt share cached prompts; each can then tell which prompts the others have sent").
+		newOption("share-caches", "let tenants without a cache_salt share cached prompts; each tenant can then find out which prompts the others have sent").
 			toggle(&s.Proxy.ShareCaches).reloadable(),
-		newOption("steering", "what to do with request fields that steer engines (kv_transfer_params, input_ids, chat_template and others); auto: keep each untrusted tenant within its own request, if there are several; pass: allow all; strip: remove them, or refuse with 403 where the answer would change; refuse: 403").
+		newOption("steering", "what to do with request fields that control engine internals (kv_transfer_params, input_ids, chat_template and others); auto: with several tenants, block the fields that could affect other tenants; pass: allow all; strip: remove them, or return 403 if that would change the response; refuse: return 403").
 			anyCase().text("WHAT", &s.Proxy.Steering.Mode, oneOf(bodyfilter.SteeringAuto, bodyfilter.SteeringPass, bodyfilter.SteeringStrip, bodyfilter.SteeringRefuse)).
 			withDefault(bodyfilter.SteeringAuto).reloadable(),
-		newOption("steering-field", "extra top-level field that steers engines; a trailing * matches any suffix").
+		newOption("steering-field", "extra top-level request field for --steering to block; a trailing * matches any suffix").
 			list("FIELD", func(v string) error {
 				s.Proxy.Steering.Fields = append(s.Proxy.Steering.Fields, v)
 				if v == "" || v == "*" {
@@ -79,14 +79,14 @@ func (s *Settings) tenantOptions() []*Option {
 				}
 				return nil
 			}).reloadable(),
-		newOption("engine-priority", "send the tenant's priority to engines, in X-Gateway-Priority and the header or member of the body that vLLM or SGLang reads").
+		newOption("engine-priority", "send the tenant's priority to engines, in X-Gateway-Priority and the header or body field that vLLM or SGLang reads").
 			toggle(&s.Proxy.EnginePriority).reloadable(),
 	}
 }
 
 func (s *Settings) connectionOptions() []*Option {
 	return []*Option{
-		newOption("listen-when-ready", "refuse clients' connections while the node is not ready, for a load balancer that can't check /readyz, such as nginx; probes must then ask --admin").
+		newOption("listen-when-ready", "close the client port while the node is not ready, for a load balancer that can't check /readyz, such as nginx; health probes must then use --admin").
 			toggle(&s.Access.ListenWhenReady),
 		newOption("trusted-proxy", "network whose X-Forwarded-* headers are trusted").
 			list("CIDR", appendTo(&s.Proxy.TrustedProxies, readPrefix)).reloadable(),
@@ -103,7 +103,7 @@ func (s *Settings) connectionOptions() []*Option {
 
 func (s *Settings) queueOptions() []*Option {
 	return []*Option{
-		newOption("session-header", "further header that names a request's session, such as a chat page's id of a chat; the same on all nodes").
+		newOption("session-header", "extra header that carries a request's session ID, such as a chat UI's conversation ID; use the same value on all nodes").
 			list("NAME", func(name string) error {
 				if err := setup.CheckSessionHeader(name); err != nil {
 					return err
@@ -115,15 +115,15 @@ func (s *Settings) queueOptions() []*Option {
 			anyCase().sessionWait(&s.Proxy.SessionWait).withDefault("auto").reloadable(),
 		newOption("client-timeout", "how long all clients, and the proxies before them, wait for a stream's first token; --session-wait auto holds agents for a part of that; a tenant's client_timeout overrides it").
 			duration(&s.Proxy.ClientTimeout, time.Second, tenant.MaxClientTimeout).defaultNote("by each request's headers").reloadable(),
-		newOption("max-active", "when requests wait in the gateway; auto: while each engine's KV memory, prefill or slots are used up; N: the most requests that one engine of weight 1 runs at once; 0: no queue").
+		newOption("max-active", "queue requests in the gateway while the engines are full; auto: an engine is full when its KV memory, prefill capacity or slots are used up; N: the concurrency limit of an engine with weight 1; 0: no queue").
 			anyCase().maxActive(&s.Proxy.MaxActive).withDefault("0").reloadable(),
-		newOption("time-per-token", "under --max-active auto: how slow lower priorities may make each token of a stream, such as 80ms; a tenant's time_per_token overrides it").
-			duration(&s.Proxy.TimePerToken, tenant.MinTimePerToken, tenant.MaxTimePerToken).defaultNote("twice a token's time alone, at least 25ms").reloadable(),
-		newOption("queue-size", "limit on requests in this node's queue").
+		newOption("time-per-token", "under --max-active auto: target for a stream's time per output token, such as 80ms, which is met by throttling lower priorities; a tenant's time_per_token overrides it").
+			duration(&s.Proxy.TimePerToken, tenant.MinTimePerToken, tenant.MaxTimePerToken).defaultNote("twice the time per token without lower priorities, at least 25ms").reloadable(),
+		newOption("queue-size", "maximum number of requests in this node's queue; a full queue rejects requests with 429").
 			count(&s.Access.Queue.MaxWaiting, 1, 16384).withDefault("4096").reloadable(),
 		newOption("queue-bytes", "memory limit for the bodies of queued requests").
 			size(&s.Access.Queue.MaxBytes, 1<<20, 1<<40).withDefault("256MiB").reloadable(),
-		newOption("queue-wait", "how long a request may wait in the queue, unless its tenant has a queue_wait; auto: 30s, or 5m for lower priorities, flex, embeddings and reranking").
+		newOption("queue-wait", "how long a request may wait in the queue before it is rejected with 429, unless its tenant has a queue_wait; auto: 30s, or 5m for lower priorities, flex, embeddings and reranking").
 			queueWait(&s.Access.Queue).withDefault("auto").reloadable(),
 	}
 }
@@ -137,7 +137,7 @@ func tlsOptions(prefix, of string, t *TLSFiles) []*Option {
 				t.Key = v // even if invalid, to avoid a second fault for a missing key
 				return CheckSecretFile(v)
 			}).defaultNote("none"),
-		newOption(prefix+"-client-ca", "require client certificates signed by these authorities").
+		newOption(prefix+"-client-ca", "require client certificates (mutual TLS) that one of these CAs has signed").
 			text("FILE", &t.ClientCA, notEmpty).defaultNote("none"),
 	}
 }
@@ -235,9 +235,9 @@ func (s *Settings) pickerOptions() []*Option {
 	return append([]*Option{
 		newOption("picker", "address of the endpoint picker for Envoy, Istio and GKE's gateway; without HOST, loopback").
 			value("HOST:PORT", s.setPicker).defaultNote("none"),
-		newOption("picker-open", "hand the backends' API keys to whatever reaches --picker from another host, without a client certificate; for a port that only the data plane reaches").
+		newOption("picker-open", "give the backends' API keys to any program that reaches --picker from another host, without a client certificate; for a port that only the data plane reaches").
 			toggle(&s.Access.pickerOpen),
-		newOption("picker-fallbacks", "number of fallback addresses that the picker returns for the data plane's retries; Envoy's ORIGINAL_DST cluster takes none").
+		newOption("picker-fallbacks", "number of fallback addresses that the picker returns for the data plane's retries; Envoy's ORIGINAL_DST cluster supports none").
 			count(&s.Proxy.PickerFallbacks, 0, 8).withDefault("0").reloadable(),
 	}, secure...)
 }

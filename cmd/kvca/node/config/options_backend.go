@@ -123,13 +123,13 @@ func (s *Settings) backendOptions() []*Option {
 	return []*Option{
 		newOption("backend", "inference server to route to; in a file also a mapping of "+strings.Join(discovery.BackendKeys(), ", ")).
 			mappings("[ID=]URL", s.addBackend).reloadable(),
-		newOption("group-share", "percentage of each model's conversations for the backends of a group; the others get the rest; the same on all nodes").
+		newOption("group-share", "percentage of each model's conversations that a group of backends gets, for a canary release; the other backends get the rest; use the same value on all nodes").
 			pairs("GROUP", "PERCENT", false, s.addGroupShare).reloadable(),
 		newOption("max-connections", "limit on connections to one backend; control requests have their own").
 			count(&s.Pool.MaxConns, 1, 1<<20).withDefault("1024"),
 		newOption("health-interval", "time between two health checks of a backend").
 			duration(&s.Pool.HealthInterval, 10*time.Millisecond, time.Hour).withDefault("2s"),
-		newOption("connect-timeout", "timeout for each of a backend's name lookup and connect; a TLS handshake is the engine's work, and has --lost-after").
+		newOption("connect-timeout", "timeout for a backend's DNS lookup, and for connecting to it; the timeout for the TLS handshake is --lost-after").
 			duration(&s.Pool.ConnectTimeout, time.Millisecond, time.Hour).withDefault("2s"),
 		newOption("lost-after", "how long a backend may be unresponsive, even at /v1/models, or make no progress, before its requests are retried elsewhere or ended").
 			duration(&s.Pool.LostAfter, time.Second, day).withDefault("45s"),
@@ -140,7 +140,7 @@ func (s *Settings) backendOptions() []*Option {
 
 func (s *Settings) discoveryOptions() []*Option {
 	return []*Option{
-		newOption("discover", "source of backends: file:PATH, dns://NAME:PORT, srv://NAME, pool://[NAMESPACE/]NAME or k8s://[NAMESPACE/]SERVICE[:PORT]; common settings follow as ?KEY=VALUE").
+		newOption("discover", "service discovery for backends: file:PATH, dns://NAME:PORT, srv://NAME, pool://[NAMESPACE/]NAME or k8s://[NAMESPACE/]SERVICE[:PORT]; append settings for all its backends as ?KEY=VALUE").
 			list("SPEC", func(v string) error {
 				s.Discover = append(s.Discover, v)
 				_, err := discovery.Parse(v, discovery.Options{})
@@ -148,7 +148,7 @@ func (s *Settings) discoveryOptions() []*Option {
 			}),
 		newOption("zone", "this node's zone; backends in another zone cost --cross-zone-cost more").
 			text("NAME", &s.Pool.Zone, notEmpty).defaultNote("none"),
-		newOption("cross-zone-cost", "extra cost of a backend in another zone, in bytes of prompt").
+		newOption("cross-zone-cost", "extra routing cost of a backend in another zone, as the equivalent number of uncached prompt bytes").
 			value("BYTES", store(&s.Router.Cost.CrossZone, between(readFloat, 0, 1<<40))).withDefault("4096"),
 	}
 }

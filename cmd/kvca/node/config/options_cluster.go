@@ -44,7 +44,7 @@ func (s *Settings) clusterOptions() []*Option {
 			text("HOST:PORT", &s.Cluster.Link, checkAddress).withDefault("127.0.0.1:7947"),
 		newOption("advertise", "address that peers reach this node at, if --gossip or --link binds every interface").
 			text("HOST", &s.Cluster.Advertise, checkHost).defaultNote("the host of --gossip and --link, else the address that reaches --join, else the host's only one, if that is private"),
-		newOption("join", "gossip address of a peer, or a name that resolves to several; retried for ever").
+		newOption("join", "gossip address of a peer, or a name that resolves to several; retried indefinitely").
 			list("HOST:PORT", appendTo(&s.Cluster.Join, checked(checkPeer))).reloadable(),
 		newOption("cluster-secret-file", "file with one secret per line: the first encrypts gossip and links, all are accepted; reloaded on change").
 			value("FILE", func(v string) error {
@@ -55,13 +55,13 @@ func (s *Settings) clusterOptions() []*Option {
 				_, err := secret.Open(NewClusterSecretFile(v), slog.New(slog.DiscardHandler))
 				return err
 			}).defaultNote("none, which only loopback ports may have"),
-		newOption("insecure-cluster", "open the cluster's ports without a secret; whatever reaches them can join, change backends and read prompts").
+		newOption("insecure-cluster", "open the cluster's ports without a secret; any program that reaches them can join, change backends and read prompts").
 			toggle(&s.Cluster.insecure),
 		newOption("cluster-cert", "certificate of this node's links, in PEM; with --cluster-key and --cluster-ca").
 			text("FILE", &s.Cluster.CertFile, checkFile).defaultNote("derived from the secret"),
 		newOption("cluster-key", "private key of --cluster-cert").
 			text("FILE", &s.Cluster.KeyFile, func(v string) error { return cmp.Or(checkFile(v), CheckSecretFile(v)) }).defaultNote("derived from the secret"),
-		newOption("cluster-ca", "authorities that must have signed the peers' certificates").
+		newOption("cluster-ca", "CA certificates with which the peers' certificates are verified").
 			text("FILE", &s.Cluster.CAFile, checkFile).defaultNote("none"),
 		newOption("agents-file", "file of permitted forwarders of KV events, one NAME TOKEN BACKEND[,BACKEND...] per line; reloaded on change").
 			value("FILE", s.setAgentsFile).defaultNote("none"),
@@ -71,13 +71,13 @@ func (s *Settings) clusterOptions() []*Option {
 				s.Cluster.learn = &on
 				return err
 			}).defaultNote("true without --backend, --discover and --simulate"),
-		newOption("learn-settings", "take the peers' reloadable settings, where this node has none of its own; a node without --keys-file takes their tenants unless false is given").
+		newOption("learn-settings", "use the peers' reloadable settings wherever this node sets none itself; a node without --keys-file also uses their tenants, unless you set this flag to false").
 			value("", func(v string) error {
 				on, err := document.Bool(v)
 				s.Cluster.learnSettings = &on
 				return err
 			}).defaultNote("true without --backend, --discover and --simulate"),
-		newOption("owner-budget", "timeout for a reservation at a peer that has been hanging; a healthy peer gets eight times as long; after it the node decides alone").
+		newOption("owner-budget", "timeout for reserving load at a peer that has recently been unresponsive; a healthy peer gets eight times as long; after the timeout, this node routes the request on its own").
 			duration(&s.Cluster.OwnerBudget, 100*time.Microsecond, time.Second).withDefault("3ms"),
 		newOption("mixed-block-sizes", "accept peers with another --block-size, sharing loads but not block maps").
 			toggle(&s.Cluster.MixedBlockSizes),

@@ -64,15 +64,15 @@ func (s *Settings) indexOptions() []*Option {
 			anyCaseIn(lowerAlgorithm).list("ID=ALGORITHM/TOKENS[/SEED]", s.addHashes),
 		newOption("max-kv-index-bytes", "memory limit of the KV index, about 48 bytes per block").
 			size(&s.Index.MaxBytes, kvindex.MinBytes, kvindex.MaxBytes).withDefault("256MiB"),
-		newOption("tokenizer", "folder with a model's tokenizer.json and chat template, used once a self-test agrees with the engine").
+		newOption("tokenizer", "directory with a model's tokenizer.json and chat template; it is used only if it gives the same tokens as the engine in a self-test").
 			list("[MODEL=]DIR", s.addTokenizer),
 		newOption("tokens", "where prompts are tokenized: auto (a --tokenizer that agrees with the engine, else the engine), engine, or local (a --tokenizer, without waiting for the self-test)").
 			anyCase().text("WAY", (*string)(&s.Index.Prompts.Preference), oneOf(string(tokens.Auto), string(tokens.PreferEngine), string(tokens.PreferLocal))).withDefault(string(tokens.Auto)),
-		newOption("token-budget", "how long a request waits for its tokens, or 3 % of its expected prefill if that is longer; then the block map decides").
+		newOption("token-budget", "timeout for tokenizing a request, or 3 % of its expected prefill if that is longer; after the timeout, the request is routed by the block map").
 			duration(&s.Index.Prompts.Budget, time.Millisecond, 250*time.Millisecond).withDefault("20ms"),
-		newOption("index-fallback", "what decides when the KV index has no answer: map (the default) or load").
+		newOption("index-fallback", "how to route a request when the KV index can't be used: map (the default) or load").
 			anyCaseIn(lowerAfterModel).list("[MODEL=]WAY", s.addIndexFallback),
-		newOption("tier-weights", "value of a cached block in each storage tier").
+		newOption("tier-weights", "relative value of a cached block in GPU memory and in each offloaded cache").
 			value("TIER=X,...", func(v string) error {
 				parts := make(map[string]*float64)
 				for t := range kvindex.Tier(kvindex.Tiers) {
