@@ -66,6 +66,13 @@ func (d *Demand) urgent() *Demand {
 	return &next
 }
 
+// waitingForRoom returns the demand with room.Need.WaitsForRoom.
+func (d *Demand) waitingForRoom() *Demand {
+	next := *d
+	next.Need.WaitsForRoom = true
+	return &next
+}
+
 // ShortQueue is the number of a node's waiters of one class from which a further one names no favorite engines among its Homes. It would
 // wait for so long that routing has others by then.
 const ShortQueue = 32

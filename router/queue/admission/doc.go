@@ -13,6 +13,9 @@
 //   - A waiter that does not fit blocks the one engine that will have room for it first. Later waiters of any pool may use
 //     the other engines, and those of a higher priority may use all.
 //   - A waiter whose home is full lets others pass for as long as its cache is worth the wait (grant.go).
+//   - The cached turns of a lone tenant's agents need no room, so they can keep the engines overfilled for longer than others may
+//     wait. Once an old waiter has left without being admitted, those turns therefore need room too, for the length of one longest
+//     wait. The engines' own queues drain meanwhile, and the rejected client's retry gets in by order of arrival.
 //   - A grant is pending until its request shows in the loads, and takes room meanwhile (pending.go).
 //
 // While no request waits, a node asks no scheduler. It gives an arrival the grant of GrantAlone, by the same rules.

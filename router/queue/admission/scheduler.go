@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"maps"
 	"math"
 	"slices"
 	"time"
@@ -94,13 +95,18 @@ type Scheduler struct {
 	// Work only grows, unless the caller resets it.
 	Work Work
 
+	// now is the time of the last call of Schedule.
+	now time.Time
+	// starvedAt has the groups that an old waiter has left without being admitted, within the longest wait before now.
+	starvedAt map[string]time.Time
+
 	readings readings
 	options  options // kept for its memory
 }
 
 // NewScheduler returns a scheduler for requests that wait for maxWait at most.
 func NewScheduler(fleet Fleet, maxWait time.Duration) *Scheduler {
-	s := &Scheduler{Fleet: fleet, List: waitlist.New(math.MaxInt, math.MaxInt64, maxWait)}
+	s := &Scheduler{Fleet: fleet, List: waitlist.New(math.MaxInt, math.MaxInt64, maxWait), starvedAt: make(map[string]time.Time)}
 	s.readings = newReadings(&s.Pending, &s.Work)
 	return s
 }
@@ -113,22 +119,33 @@ func (s *Scheduler) Add(w *Waiter, now time.Time) {
 
 // Drop removes w without charging its tenant. It does nothing if w does not wait.
 func (s *Scheduler) Drop(w *Waiter) {
-	s.List.Drop(&w.Entry)
-	s.leaveHome(w)
+	if s.List.Drop(&w.Entry) {
+		s.leaveUnserved(w)
+	}
 }
 
 // Expire removes and returns the waiters whose deadline has passed.
 func (s *Scheduler) Expire(now time.Time) []*waitlist.Entry {
 	late := s.List.Expire(now)
 	for _, e := range late {
-		s.leaveHome(e.Owner.(*Waiter))
+		s.leaveUnserved(e.Owner.(*Waiter))
 	}
 	return late
+}
+
+// leaveUnserved is for a waiter that has left the List without being admitted.
+func (s *Scheduler) leaveUnserved(w *Waiter) {
+	s.leaveHome(w)
+	if w.IsOld() && w.Demand != nil {
+		s.starvedAt[w.Group] = s.now
+	}
 }
 
 // Schedule removes and returns the waiters of a group that may go, in their order. Each is pending until it is settled. The pools for
 // which isPaused is true are left out; it may be nil. If the result has MaxAdmissions, more may be able to go.
 func (s *Scheduler) Schedule(group string, now time.Time, isPaused func(pool string) bool) (admitted []Admission) {
+	s.now = now
+	maps.DeleteFunc(s.starvedAt, func(_ string, at time.Time) bool { return now.Sub(at) > s.List.MaxWait() })
 	s.Pending.expire(now)
 	s.readings.update(s.Fleet, now, func(pool string) bool { return s.List.CountInPool(pool) > 0 })
 	s.reviewParked(now)
@@ -166,6 +183,9 @@ func (s *Scheduler) requestOf(w *Waiter) request {
 	r := request{Demand: w.Demand, pool: s.poolNamed(w.Pool), class: w.Class, isUrgent: w.IsUrgent(), hasRivals: s.List.CountInPool(w.Pool) > 1}
 	if r.isUrgent {
 		r.Demand = r.urgent()
+	}
+	if _, isStarved := s.starvedAt[w.Group]; isStarved && r.Need.IsAgent {
+		r.Demand = r.waitingForRoom()
 	}
 	return r
 }

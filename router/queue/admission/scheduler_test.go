@@ -340,3 +340,29 @@ func TestOnlyALoneTenantsCachedAgentGoesOnInAFullFleet(t *testing.T) {
 		f.expect(c.want)
 	}
 }
+
+// The longest wait is an hour. A newcomer leaves the queue of an overfilled engine, and then an agent's cached turn arrives.
+func TestCachedAgentsNeedRoomForAWhileAfterAnOldWaiterHasLeft(t *testing.T) {
+	for name, c := range map[string]struct {
+		waited, since time.Duration
+		want          string
+	}{
+		"it left early":    {time.Minute, 0, "turn:a"},
+		"it was old":       {40 * time.Minute, 50 * time.Minute, ""},
+		"that is long ago": {40 * time.Minute, 70 * time.Minute, "turn:a"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFleet(t, -5000)
+			newcomer := f.add("newcomer", "a", 100, func(w *Waiter) { w.Demand.Need.Priority = room.Alone })
+			f.advance(c.waited)
+			f.expect("")
+			f.scheduler.Drop(newcomer)
+			f.advance(c.since)
+			f.add("turn", "a", 100, func(w *Waiter) {
+				w.Demand.Need.Priority, w.Demand.Need.IsAgent = room.Alone, true
+				w.Demand.Homes = []queuemsg.Home{{Key: 'a', Prefill: 10, Saves: time.Second}}
+			})
+			f.expect(c.want)
+		})
+	}
+}

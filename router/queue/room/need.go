@@ -65,6 +65,8 @@ type Need struct {
 	Priority Priority
 	// IsAgent says that it is an agent's turn, whose later turns will need the cache of the engine that it goes to.
 	IsAgent bool
+	// WaitsForRoom switches NeedsNoRoom off. A scheduler sets it while such turns shut other requests out.
+	WaitsForRoom bool
 }
 
 // IsMostlyCached reports whether the engine has over half of the prompt, and computes the rest itself.
@@ -91,7 +93,9 @@ func (n Need) MayJoinAnyQueue() bool {
 // NeedsNoRoom reports whether the request may join the engine's queue even while all engines are full. That is the turn of a lone tenant's
 // agent on the engine that has most of its prompt. Holding it back would keep no order that anybody needs, and its cache would age.
 // A turn that has lost its cache does wait, since it would evict others from a full fleet.
-func (n Need) NeedsNoRoom() bool { return n.Priority == Alone && n.IsAgent && n.IsMostlyCached() }
+func (n Need) NeedsNoRoom() bool {
+	return n.Priority == Alone && n.IsAgent && n.IsMostlyCached() && !n.WaitsForRoom
+}
 
 // Urgent returns the need of a request that may use the headroom of all classes.
 func (n Need) Urgent() Need {

@@ -19,7 +19,7 @@
 //   - A slot is charged only if another tenant of the class waited when it was taken. A tenant that waits for
 //     full backends saves up one usual answer on each slot of the group at most.
 //   - A tenant's persons take turns, one request each in a round. A person's end users share its turns in the same way (users.go).
-//   - Within a round, and among a user's requests, old ones go first. Apart from that they go by arrival, less
+//   - Within a round, and among a user's requests, old ones go first, in order of arrival. The others go by arrival, less
 //     their HeadStart. Those that are Overdue go after all others of their tenant.
 //   - A waiter that the caller has parked goes after the rest of its class, or not at all. See Parking.
 //   - A tenant is passed over while the only free slots are reserved for others (reserves.go). The unused

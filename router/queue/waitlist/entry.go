@@ -69,6 +69,9 @@ const (
 // Waits reports whether the entry is in a List.
 func (e *Entry) Waits() bool { return e.flow != nil }
 
+// IsOld reports whether the entry had waited for half of the longest wait at the last Walk.
+func (e *Entry) IsOld() bool { return e.old }
+
 func (e *Entry) slots() int { return max(e.Units, 1) }
 
 // IsUrgent reports whether a waiter may use the headroom: the part of each engine that later classes normally leave free for earlier ones.
@@ -108,6 +111,8 @@ func (e *Entry) goesBefore(other *Entry) bool {
 		return userRound < otherUserRound
 	case e.old != other.old && !e.Overdue:
 		return e.old
+	case e.old && !e.Overdue && !e.Since.Equal(other.Since): // with a HeadStart, later arrivals could pass it until its deadline
+		return e.Since.Before(other.Since)
 	}
 	return e.isAheadOf(other)
 }

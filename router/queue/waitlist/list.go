@@ -46,6 +46,9 @@ func (l *List) SetBounds(maxWaiting int, maxBytes int64) {
 	l.maxBytes = maxBytes
 }
 
+// MaxWait returns the longest wait.
+func (l *List) MaxWait() time.Duration { return l.maxWait }
+
 // oldAfter is the wait after which a request is old.
 func (l *List) oldAfter() time.Duration { return l.maxWait / 2 }
 

@@ -414,6 +414,9 @@ func TestWarmWaitersPassColdOnesOfTheirTenantForAWhile(t *testing.T) {
 	expect(15, cold, "the cold one, which has waited for half its time")
 	expect(16, late, "the second warm one")
 	expect(17, lukewarm, "the last one")
+	cold, warm = arrive(20, 0), arrive(30, 1)
+	expect(46, cold, "the earlier of two that have waited for half their time")
+	expect(47, warm, "the later one")
 }
 
 // A turn in a full queue: one leaves, one comes, all bounds are at their default.
