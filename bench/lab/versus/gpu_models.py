@@ -17,9 +17,11 @@ COMMON_CONFIG: dict[str, object] = {
 }
 # The fields of each model's config.json that determine its work and its KV cache.
 SHAPES: dict[str, dict[str, object]] = {
+    # These sizes fill Qwen3's layers, which add two small norms. vLLM 0.36 leaves Qwen2's to Transformers, which needs torch.compile to be fast.
     "Qwen2.5-1.5B": {
-        "architectures": ["Qwen2ForCausalLM"],
-        "model_type": "qwen2",
+        "architectures": ["Qwen3ForCausalLM"],
+        "model_type": "qwen3",
+        "head_dim": 128,
         "num_hidden_layers": 28,
         "hidden_size": 1536,
         "intermediate_size": 8960,
