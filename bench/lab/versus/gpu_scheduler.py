@@ -3,7 +3,7 @@
 * Random weights write no text and never stop. The GPU samples each token, and the scheduler then replaces it
   with the one that timed_executor.py would write, so that the same clients and workloads fit.
 * Each step is logged for gpu_steps.py and tenant_meter.py.
-* An idle engine can occupy its time slices, so that it does not speed up the others.
+* An engine can occupy all of its time slices, so that its load does not change the speed of the others.
 
 vLLM's --additional-config names the "directory" of the logs.
 """
@@ -30,11 +30,10 @@ AsyncScheduler: Any = import_module("vllm.v1.core.sched.async_scheduler").AsyncS
 tokenizers = import_module("tokenizers")
 torch = import_module("torch")
 
-# One idle kernel takes about 0.25 ms, which is the longest that it can delay a real one.
+# One idle kernel takes about 0.25 ms. It has a single thread, and runs beside the real ones.
 IDLE_KERNEL_CYCLES = 500_000
 # So many idle kernels are launched at a time. Up to three such groups are queued, which outlasts a time slice of 2 ms.
 IDLE_KERNELS = 4
-POLL_SECONDS = 0.002
 
 
 class GpuScheduler(AsyncScheduler):  # type: ignore[misc]
@@ -61,19 +60,17 @@ class GpuScheduler(AsyncScheduler):  # type: ignore[misc]
             Thread(target=self.hold_share, args=[switch], daemon=True).start()
 
     def hold_share(self, switch: Path) -> None:
-        """Once the file switch exists, run idle kernels whenever no request runs.
+        """Once the file switch exists, run idle kernels all the time.
 
         The driver gives equal time slices to the processes that have work for the GPU.
         If all of eight engines always have some, each gets an eighth of the GPU.
+        Busy engines need the kernels too. Without them, a token took 34 ms beside idle engines and 21 ms beside busy ones.
         """
         while not switch.exists():
             time.sleep(0.1)
         torch.cuda.set_stream(torch.cuda.Stream())
         queued: list[Any] = []
         while True:
-            if self.running:
-                time.sleep(POLL_SECONDS)
-                continue
             for _ in range(IDLE_KERNELS):
                 torch.cuda._sleep(IDLE_KERNEL_CYCLES)
             queued.append(torch.cuda.Event(blocking=True))

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from profile_timing import Profile, timing_named
 
-# While this file exists beside the logs, idle engines keep their shares of the GPU.
+# While this file exists beside the logs, the engines keep equal shares of the GPU.
 HOLD_SHARES_FILE = "hold-shares"
 
 
