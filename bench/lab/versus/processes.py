@@ -19,6 +19,8 @@ MODEL = "tiny:latest"
 START_SECONDS = 120
 # A run has its own network namespace, so every port is free.
 PORTS = itertools.count(20000)
+# Python 3.12 loads the CA certificates for each new opener, which would add 10 ms or more to a timed request.
+OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def fetch(
@@ -28,8 +30,7 @@ def fetch(
     data = None if body is None else json.dumps(body).encode()
     headers = {"Content-Type": "application/json"}
     request = urllib.request.Request(f"http://{HOST}:{port}{path}", data, headers)
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(request, timeout=seconds) as answer:
+    with OPENER.open(request, timeout=seconds) as answer:
         return str(answer.read().decode())
 
 
