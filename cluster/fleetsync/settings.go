@@ -53,8 +53,7 @@ func (s *Settings) replaceSettings(settings map[string]string) (changed bool) {
 }
 
 // SetMoreSettings sets further values that should be equal on all nodes. Unlike Config.Settings, each is compared only
-// with peers that have one of its name, so that a new version may add some. It takes precedence over one of Config.Settings
-// with its name, which can so keep the value that peers of release 0.12.0 expect. The caller must not change the map afterwards.
+// with peers that have one of its name, so that a new version may add some. The caller must not change the map afterwards.
 func (s *Settings) SetMoreSettings(settings map[string]string) {
 	s.mu.Lock()
 	changed := !maps.Equal(settings, s.moreSettings)
@@ -128,7 +127,7 @@ func (s *Settings) differences(p *cluster.Peer) (list []difference) {
 	names := maps.Clone(r.Settings)
 	maps.Copy(names, local)
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		if _, isInMore := more[name]; !isInMore && local[name] != r.Settings[name] {
+		if local[name] != r.Settings[name] {
 			list = append(list, difference{name, local[name], r.Settings[name]})
 		}
 	}

@@ -18,26 +18,3 @@ func TestSettingsAgreeAfterAChangeAndItsReversal(t *testing.T) {
 		}
 	})
 }
-
-// A changed default stands in the further settings. The first ones keep the earlier default, as release 0.12.0 does.
-func TestFurtherSettingTakesPrecedenceOverOneOfItsName(t *testing.T) {
-	type told struct{ first, further string }
-	inBubble(t, 12, func(w *world) {
-		w.start(2, 1, nil)
-		w.eventually("linked", 5*time.Second, w.together)
-		byDefault := told{"10m", "24h"}
-		for _, c := range []struct {
-			peer told
-			want string
-		}{{told{"10m", "10m"}, "ttl 10m, here 24h"}, {told{"24h", "24h"}, ""}} {
-			for i, ttl := range []told{byDefault, c.peer} {
-				w.nodes[i].c.Settings.SetSettings(map[string]string{"ttl": ttl.first})
-				w.nodes[i].c.Settings.SetMoreSettings(map[string]string{"ttl": ttl.further})
-			}
-			time.Sleep(5 * time.Second)
-			if got := w.nodes[0].Core.Status().Members[1].Differs; got != c.want {
-				t.Errorf("beside %+v: got %q, want %q", c.peer, got, c.want)
-			}
-		}
-	})
-}

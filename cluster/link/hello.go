@@ -33,11 +33,17 @@ type Hello struct {
 // new extension, and goes only to peers that have it.
 type Extensions uint64
 
-// Baseline has the extensions of release 0.12.0. A node that lacks one of them is refused.
-const Baseline Extensions = 0b111
+const (
+	// Baseline has the extensions of the oldest supported release. A node that lacks one of them is rejected.
+	Baseline Extensions = 0b111
+	// PlainSettings means that the node's roster has each compared setting once, with its true value. Release 0.13.0 lacks it.
+	PlainSettings Extensions = 0b1000
+	// AllExtensions are the extensions of this version.
+	AllExtensions = Baseline | PlainSettings
+)
 
-// allFeatures is a byte of the hello in which peers of release 0.12.0 want every bit set.
-const allFeatures = 0xff
+// reservedByte fills a byte of the hello that nodes skip.
+const reservedByte = 0xff
 
 // Role is what a side of a link is.
 type Role uint8
@@ -53,7 +59,7 @@ const (
 // bytes each). Integers are little endian. This layout never changes, whatever the protocol's version.
 //
 // A tail follows. In an agent's hello, and in the answer to it, that is a role (u8) and a nonce. In a node's it is
-// the version of its CBR, allFeatures (u8 each) and its extensions (uvarint). A node
+// the version of its CBR, reservedByte (u8 each) and its extensions (uvarint). A node
 // skips what follows the fields that it knows. Its tail must stay within 32 bytes: all releases take a longer one
 // for a role and a nonce.
 const (
@@ -95,7 +101,7 @@ func (h *Hello) append(b []byte) []byte {
 	if h.nonce != (nonce{}) {
 		return append(append(b, uint8(h.Role)), h.nonce[:]...)
 	}
-	return binary.AppendUvarint(append(b, h.CBR, allFeatures), uint64(h.Extensions))
+	return binary.AppendUvarint(append(b, h.CBR, reservedByte), uint64(h.Extensions))
 }
 
 func decodeHello(b []byte) (*Hello, error) {

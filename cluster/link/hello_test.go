@@ -27,7 +27,7 @@ func TestHelloEndsAsThatOfTheLastRelease(t *testing.T) {
 
 func TestHelloOfAnotherReleaseHasTheExtensionsThatItNames(t *testing.T) {
 	h := hello("a", 1)
-	head := bytes.TrimSuffix(h.append(nil), []byte{0, allFeatures, 0})
+	head := bytes.TrimSuffix(h.append(nil), []byte{0, reservedByte, 0})
 	for name, c := range map[string]struct {
 		tail []byte
 		want Extensions

@@ -20,8 +20,9 @@ type FactKind uint8
 const (
 	Generation FactKind = iota + 1 // of a backend
 	Drain                          // of a backend, by an operator
-	Digest                         // of a node's settings
+	_                              // the digest of release 0.13.0, which covers a false TTL
 	Fleet                          // an operator removed a backend (Value 0) or added it (1, with Text); 1 without Text cancels either
+	Digest                         // of a node's settings
 
 	// departure means that the node Subject, with boot Value, left on purpose. memberlist does not
 	// report that.

@@ -58,14 +58,11 @@ func (s *Places) Register(host *cluster.Host) cluster.Hooks {
 	}
 }
 
-// Nodes compare their --session-wait under two names. The first has 0s for auto too, and the second tells those apart.
-const waitSetting, autoSetting = "session-wait", "session-wait auto"
-
 // AllTakePlaces reports whether all linked peers follow this node's --session-wait auto. Any other peer's turns would fill the caches
 // unseen, and evict the sessions that have waited for them.
 func (s *Places) AllTakePlaces() bool {
 	return !slices.ContainsFunc(s.host.Peers(), func(p *cluster.Peer) bool {
-		differs := s.DiffersIn != nil && (s.DiffersIn(p, waitSetting) || s.DiffersIn(p, autoSetting))
+		differs := s.DiffersIn != nil && s.DiffersIn(p, "session-wait")
 		return p.Linked() && (differs || !s.host.SharesLocations(p))
 	})
 }

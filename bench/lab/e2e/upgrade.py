@@ -2,6 +2,7 @@
 
 Two nodes have the files, and the third has joined them. The clients stand for a load balancer that checks /readyz and repeats nothing.
 No request may fail, and neither a tenant's limit nor a fixed --max-active may double.
+No node may report that a peer has other settings.
 """
 
 import hashlib
@@ -143,10 +144,20 @@ def watch_engines(engines: list[int], done: threading.Event) -> int:
     return most
 
 
+def reported_differences(nodes: list[Node]) -> set[str]:
+    """Return the differences from its peers that each node's status shows."""
+    return {
+        f"{status['node']} on {member['name']}: {member['differs']}"
+        for status in (json.loads(fetch(n.admin, "/cluster/status")) for n in nodes)
+        for member in status["members"]
+        if member.get("differs")
+    }
+
+
 def upgrade_and_roll_back(
     earlier: Path, current: Path, max_active: str, step: int
 ) -> bool:
-    """Report whether no request has failed, and no limit has doubled. With the step -1 the joined node goes first."""
+    """Report whether no request has failed, no limit has doubled and no settings have differed. With the step -1 the joined node goes first."""
     with testbed(current.parent, current, SGLANG_MODEL) as bed:
         engines = [next(PORTS), next(PORTS)]
         nodes, done = make_nodes(bed, engines, max_active), threading.Event()
@@ -159,10 +170,12 @@ def upgrade_and_roll_back(
                 pool.submit(exceed_cap, nodes, done) for _ in range(CAPPED_CLIENTS)
             ]
             watcher = pool.submit(watch_engines, engines, done)
+            differences: set[str] = set()
             try:
                 for program in (current, earlier):
                     for node in nodes[::step]:
                         time.sleep(STAY_SECONDS)
+                        differences |= reported_differences(nodes)
                         process = node.restart(bed, program, nodes)
                         process.wait_until(partial(linked, node.admin, len(nodes)))
                 time.sleep(STAY_SECONDS)
@@ -175,10 +188,12 @@ def upgrade_and_roll_back(
     answered = ends.pop("answered", 0)
     print(
         f"upgrade and rollback with --max-active {max_active}: {answered} answered, failures: {dict(ends)}; "
-        f"at most {on_engine} requests on an engine, and {of_tenant} of a tenant with a limit of {CAP}"
+        f"at most {on_engine} requests on an engine, and {of_tenant} of a tenant with a limit of {CAP}; "
+        f"differences: {sorted(differences)}"
     )
     keeps_slots = max_active == "auto" or SLOTS <= on_engine < 2 * SLOTS
-    return answered > 0 and not ends and keeps_slots and CAP <= of_tenant < 2 * CAP
+    keeps_cap = CAP <= of_tenant < 2 * CAP
+    return answered > 0 and not ends and not differences and keeps_slots and keeps_cap
 
 
 def main() -> None:

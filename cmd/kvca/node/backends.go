@@ -249,7 +249,7 @@ func listedBackend(c *backend.Config) ListedBackend {
 	}
 }
 
-// digestOfBackends covers the settings that should be equal on all nodes. Peers of release 0.12.0 compare it, so the text must
+// digestOfBackends covers the settings that should be equal on all nodes. Nodes compare it during an upgrade, so the text must
 // stay as it is. A further setting may appear only in backends that have it, as Lockstep does.
 func digestOfBackends(list []ListedBackend) string {
 	entries := make([]string, len(list))

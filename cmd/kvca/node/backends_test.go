@@ -77,7 +77,7 @@ func TestListedBackendHasEachKeyOfTheFileAndNoSecret(t *testing.T) {
 	}
 }
 
-func TestDigestOfBackendsIsThatOfEarlierReleases(t *testing.T) {
+func TestDigestOfBackendsIsStableAcrossReleases(t *testing.T) {
 	list := []ListedBackend{
 		{ID: "a", URL: "http://a", Weight: 1.5, Models: []string{"m", "n"}, CacheTokens: 9, Slots: 2, Zone: "z", Group: "g", Role: "prefill", Lockstep: "host"},
 		{ID: "b", KVTransfer: "nixl", Events: "auto", APIKeyFile: "/key"},
@@ -85,7 +85,7 @@ func TestDigestOfBackendsIsThatOfEarlierReleases(t *testing.T) {
 	released := digestOf("[{ID:a URL:http://a Weight:1.5 Models:[m n] CacheTokens:9 Slots:2 Zone:z Group:g Role:prefill Lockstep:host} " +
 		"{ID:b URL: Weight:0 Models:[] CacheTokens:0 Slots:0 Zone: Group: Role:}]")
 	if got := digestOfBackends(list); got != released {
-		t.Errorf("got %s, and release 0.9.0 has %s", got, released)
+		t.Errorf("got %s, and release 0.13.0 has %s", got, released)
 	}
 }
 

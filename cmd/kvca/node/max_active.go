@@ -11,12 +11,8 @@ import (
 	"kvca/internal/timing"
 )
 
-const (
-	// followsMaxActive is a compared setting without a value. Peers of release 0.12.0 let a node without it lead.
-	followsMaxActive = "follows max-active"
-	// followEvery is how soon a node notices another value.
-	followEvery = 250 * time.Millisecond
-)
+// followEvery is how soon a node notices another value.
+const followEvery = 250 * time.Millisecond
 
 // followMaxActive keeps the cluster's --max-active in force, until ctx ends. Nodes with different values would not share the engines: the
 // one with the higher limit takes all room that becomes free, and the other's clients get no answer.

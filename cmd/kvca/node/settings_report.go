@@ -161,7 +161,7 @@ func digestOfTenants(tenants []*tenant.Tenant) string {
 	lines := make([]string, len(tenants))
 	for i, t := range tenants {
 		lines[i] = fmt.Sprintln(t.Name, t.Models, t.Class, t.Priority, t.Weight, t.ReservedPercent, t.Trusted, t.Limits, t.PerModel)
-		if len(t.CachedTokenWeights) > 0 { // the text must stay that of release 0.12.0
+		if len(t.CachedTokenWeights) > 0 { // the text must stay that of release 0.13.0
 			lines[i] += fmt.Sprintln(t.CachedTokenWeights)
 		}
 		if t.TimePerToken > 0 {
@@ -270,7 +270,6 @@ func (r *settingsReporter) publish(withFleet bool) {
 		r.node.peers.Settings.SetSettings(r.comparedSettings())
 		r.reloaded = current.settings.MoreComparedWithPeers()
 		maps.Copy(r.reloaded, r.secretSettings())
-		r.reloaded[followsMaxActive] = ""
 	}
 	more := maps.Clone(r.reloaded)
 	if !mayLead {

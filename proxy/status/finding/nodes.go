@@ -61,7 +61,7 @@ func differingNodes(f *Fleet) (found []Finding) {
 			cost = "A revoked key may still work at some nodes, and a new one may be refused there."
 		case slices.Contains(differences, "max-active"):
 			cost = "All nodes use the --max-active of the cluster's source, so the other value has no effect."
-		case slices.ContainsFunc(differences, func(part string) bool { return strings.HasPrefix(part, "session-wait") }):
+		case slices.Contains(differences, "session-wait"):
 			cost += " Those with --session-wait auto hold no turns, however overloaded the caches are."
 		}
 		found = append(found, Finding{

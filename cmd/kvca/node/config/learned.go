@@ -80,7 +80,7 @@ func (s *Settings) ForPeers() Learned {
 	for _, o := range Options() {
 		switch {
 		case !s.hasOwnValue(o):
-		case o.Name == "session-wait" && s.Proxy.SessionWait == router.AutoSessionWait: // the default, which release 0.12.0 leaves out too
+		case o.Name == "session-wait" && s.Proxy.SessionWait == router.AutoSessionWait: // the default, even if it is written out
 		case o.IsLearned():
 			l.Values[o.Name] = textsOf(s.given[o.key()])
 		case slices.Contains(guardOptions, o.Name):

@@ -264,11 +264,7 @@ func (s *Settings) ComparedWithPeers() map[string]string {
 		"cbr-in/cbr-out":     hex.EncodeToString(fields[:4]),
 		"cbr-order defaults": strconv.Itoa(cbr.DefaultOrders),
 	}
-	// Peers of release 0.12.0 have this value in their digest of these settings. The true one is in MoreComparedWithPeers.
-	if cmp.Or(s.origins["ttl"], byDefault) == byDefault {
-		settings["ttl"] = "10m0s"
-	}
-	// These are left out unless they are set, as in release 0.12.0.
+	// Optional settings are left out unless they are set.
 	if len(s.Proxy.GroupShares) > 0 {
 		settings["group-share"] = joinPairs(s.Proxy.GroupShares)
 	}

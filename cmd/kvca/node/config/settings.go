@@ -11,7 +11,6 @@ import (
 	"os"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -270,12 +269,6 @@ func (s *Settings) MoreComparedWithPeers() map[string]string {
 		values[o.Name] = text
 	}
 	values["queue-wait of lower priorities"] = s.Access.Queue.MaxLowPriorityWait.String()
-	values["ttl"] = s.BlockMap.TTL.String()
-	// Peers of release 0.12.0 expect 0s for auto too, and tell the two apart by a second name.
-	if s.Proxy.SessionWait <= 0 {
-		values["session-wait auto"] = strconv.FormatBool(s.Proxy.SessionWait == router.AutoSessionWait)
-		values["session-wait"] = "0s"
-	}
 	return values
 }
 

@@ -46,34 +46,28 @@ func TestOnlyWhatTheFileCanReloadNeedsNoRestart(t *testing.T) {
 	}
 }
 
-func TestDefaultTTLIsNoDifferenceToEarlierReleases(t *testing.T) {
-	for want, flags := range map[string]map[string][]string{"10m0s 24h0m0s": nil, "24h0m0s 24h0m0s": {"ttl": {"24h"}}} {
-		s, err := Load(Sources{Flags: flags})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := s.ComparedWithPeers()["ttl"] + " " + s.MoreComparedWithPeers()["ttl"]; got != want {
-			t.Errorf("with %v, earlier and later releases are told %s, want %s", flags, got, want)
-		}
+func TestDefaultTTLIsComparedByItsValue(t *testing.T) {
+	if got := loadFlags(t).ComparedWithPeers()["ttl"]; got != "24h0m0s" {
+		t.Errorf("got %s, want 24h0m0s", got)
 	}
 }
 
-func TestSessionWaitAutoIsNothingNewToEarlierReleases(t *testing.T) {
+func TestSessionWaitIsComparedAndLearnedByItsValue(t *testing.T) {
 	for given, want := range map[string]struct {
 		wait              time.Duration
 		compared, offered string
 	}{
-		"":     {router.AutoSessionWait, "0s true", ""},
-		"Auto": {router.AutoSessionWait, "0s true", ""},
-		"0":    {0, "0s false", "0"},
-		"4m":   {4 * time.Minute, "4m0s ", "4m"},
+		"":     {router.AutoSessionWait, "auto", ""},
+		"Auto": {router.AutoSessionWait, "auto", ""},
+		"0":    {0, "0s", "0"},
+		"4m":   {4 * time.Minute, "4m0s", "4m"},
 	} {
 		s := loadFlags(t)
 		if given != "" {
 			s = loadFlags(t, map[string][]string{"session-wait": {given}})
 		}
 		more := s.MoreComparedWithPeers()
-		compared, offered := more["session-wait"]+" "+more["session-wait auto"], strings.Join(s.ForPeers().Values["session-wait"], "")
+		compared, offered := more["session-wait"], strings.Join(s.ForPeers().Values["session-wait"], "")
 		if s.Proxy.SessionWait != want.wait || compared != want.compared || offered != want.offered {
 			t.Errorf("%q is %v, compared as %q and offered as %q: want %+v", given, s.Proxy.SessionWait, compared, offered, want)
 		}
