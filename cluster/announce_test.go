@@ -173,7 +173,7 @@ func (m *announceModel) end(t *rapid.T) {
 		r.node.Locations().Confirm(r.number, 0, r.chain, m.now)
 		m.lone.Learn(r.number, 0, r.chain, m.now)
 	} else {
-		r.node.Locations().Retract(r.number, 0, r.chain, 0)
+		r.node.Locations().Retract(r.number, 0, r.chain)
 	}
 }
 

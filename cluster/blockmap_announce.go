@@ -111,25 +111,21 @@ func (l *Locations) Confirm(s state.BackendNumber, generation uint64, chain []ui
 	// peers get a learned run instead, unless the backend has lost its cache. The retraction only closes the announcement, and drops no
 	// learned block.
 	l.blocks.queueLearned(s, chain, result)
-	l.blocks.queueRetraction(a.run, 0)
+	l.blocks.queueRetraction(a.run)
 }
 
 // Retract ends an announcement whose request failed. Learned locations stay on every node.
-func (l *Locations) Retract(s state.BackendNumber, generation uint64, chain []uint64, _ int) {
+func (l *Locations) Retract(s state.BackendNumber, generation uint64, chain []uint64) {
 	a, ok := l.blocks.announced.take(s, generation, chain)
-	if !ok {
-		return
+	if ok {
+		l.blocks.queueRetraction(a.run)
 	}
-	var w blockmap.Walk
-	l.Map.Walk(chain, l.blocks.cfg.Now(), &w)
-	l.blocks.queueRetraction(a.run, len(chain)-w.Matched(s))
 }
 
-// queueRetraction ends an announcement. A peer of a release without announcements has taken its blocks for learned ones. It drops the last
-// ones, as many as unconfirmed says.
-func (bs *blockSync) queueRetraction(run wire.Run, unconfirmed int) {
+// queueRetraction ends an announcement. Peers find the announcement by its number, so the run needs no hashes.
+func (bs *blockSync) queueRetraction(run wire.Run) {
 	run.Step = wire.Retracted
-	run.Hashes = run.Hashes[max(len(run.Hashes)-unconfirmed, 0):]
+	run.Hashes = nil
 	bs.queueRun(run)
 }
 

@@ -222,7 +222,7 @@ func (pm *peerManager) isWaiting(name string) bool {
 type linkHandler struct{ c *Cluster }
 
 // outdatedRelease is what logs and status say of a node that is too old for a link.
-const outdatedRelease = "runs a release before 0.12.0, and gets no link: upgrade all nodes to 0.12.0 first"
+const outdatedRelease = "runs a release that is too old for a link: upgrade all nodes one release at a time"
 
 // Check refuses incompatible nodes. Membership does the same, but a link can arrive without it.
 func (h linkHandler) Check(peer *link.Hello) error {

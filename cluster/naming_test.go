@@ -103,7 +103,7 @@ func TestNodeWithAnotherCBRGetsNoLocationsAndTeachesNone(t *testing.T) {
 	})
 }
 
-func TestPeerBeforeTheLastReleaseIsRefusedAndStatusSaysWhy(t *testing.T) {
+func TestPeerWithoutBaselineExtensionsIsRejectedAndStatusSaysWhy(t *testing.T) {
 	inBubble(t, 33, func(w *world) {
 		w.start(2, 1, nil)
 		w.eventually("together", 10*time.Second, w.together)
@@ -112,7 +112,7 @@ func TestPeerBeforeTheLastReleaseIsRefusedAndStatusSaysWhy(t *testing.T) {
 			t.Fatal(err)
 		}
 		hello.Extensions = 0b011 // as 0.11.0 has them
-		const remedy = "upgrade all nodes to 0.12.0 first"
+		const remedy = "upgrade all nodes one release at a time"
 		if err := (linkHandler{n.c}).Check(&hello); err == nil || !strings.Contains(err.Error(), remedy) {
 			t.Errorf("got %v, want a refusal with the remedy", err)
 		}

@@ -48,9 +48,6 @@ const (
 	KeysUndeclared
 )
 
-// rolesFlag is always set. Without it, peers of release 0.12.0 suspend the roles prefill and decode.
-const rolesFlag = 2
-
 // keyPolicyShift is where the two bits of a KeyPolicy stand in the flags.
 const keyPolicyShift = 3
 
@@ -77,7 +74,7 @@ func (m *Meta) fields() []*string {
 //
 // integers little-endian. It is at most memberlist.MetaMaxSize bytes, or an error.
 //
-// The flag bits are 1 for Mixed, 2 for rolesFlag and 4 for Updates. Those of 8 and 16 hold Keys.
+// The flag bits are 1 for Mixed and 4 for Updates. Bits 8 and 16 hold Keys. Bit 2 is ignored, and release 0.13.0 sets it.
 func (m *Meta) encode() ([]byte, error) {
 	b := make([]byte, 0, memberlist.MetaMaxSize)
 	b = append(b, metaLayout)
@@ -85,7 +82,7 @@ func (m *Meta) encode() ([]byte, error) {
 	b = append(b, m.MinProtocol, m.MaxProtocol)
 	b = binary.LittleEndian.AppendUint32(b, uint32(m.BlockSize))
 	b = binary.LittleEndian.AppendUint64(b, m.KeyCheck)
-	flags := byte(rolesFlag)
+	var flags byte
 	if m.Mixed {
 		flags |= 1
 	}

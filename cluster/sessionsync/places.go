@@ -52,8 +52,6 @@ func (s *Places) Register(host *cluster.Host) cluster.Hooks {
 	s.peer = cluster.PeerState(host, func(*cluster.Peer) *placesPeer { return new(placesPeer) })
 	return cluster.Hooks{
 		Kinds: []byte{wire.Places}, Handle: s.handle, Flush: s.flush, Resync: s.resync,
-		// A peer of release 0.12.0 sends no landmarks before it has had a frame.
-		LinkUp:   func(p *cluster.Peer) { s.send(p, 0, s.encode(nil)) },
 		LinkDown: func(p *cluster.Peer) { s.DropOpen(p.Name(), host.Now()) },
 	}
 }
@@ -130,7 +128,7 @@ func (s *Places) send(to *cluster.Peer, flags byte, frames [][]byte) {
 	if !to.Linked() {
 		return
 	}
-	flags |= wire.TakesLandmarks | wire.HasLandmarks
+	flags |= wire.HasLandmarks
 	for _, frame := range frames {
 		to.Send(link.Urgent, wire.Places, []byte{flags}, frame)
 		flags &^= wire.ReplacesOpen
@@ -149,9 +147,7 @@ func (s *Places) handle(from *cluster.Peer, kind byte, body []byte) {
 	places := 0
 	for ; r.Rest() > 0; places++ {
 		p := r.Place()
-		if flags&wire.HasLandmarks != 0 {
-			p.Landmarks = r.Landmarks()
-		}
+		p.Landmarks = r.Landmarks()
 		if !r.Bad() {
 			s.RecordFrom(from.Name(), s.localPlace(&p, now))
 		}

@@ -113,17 +113,6 @@ func TestPeerGetsAPlaceInItsOwnTimeAndSlots(t *testing.T) {
 	}
 }
 
-// A node of release 0.12.0 sends such frames until it has had one from its peer.
-func TestPlaceWithoutLandmarksIsRead(t *testing.T) {
-	_, b := newPlacesNodes(t)
-	place := wire.Place{Place: session.Place{ID: 1, Model: 2, Session: 1, Owner: session.Owner{Weight: 1}, Stage: session.Paused, Keep: time.Minute}}
-	place.Backend, _ = b.host.BackendKey(b.number)
-	b.core.Deliver("a", wire.Places, wire.AppendPlace([]byte{wire.TakesLandmarks}, &place))
-	if got, ok := b.Resident(1, b.now); !ok || got.Landmarks != "" {
-		t.Errorf("got %+v, want a place without landmarks", got)
-	}
-}
-
 func TestAllTakePlacesUnlessALinkedPeerNamesPromptsDifferently(t *testing.T) {
 	a, b := newPlacesNodes(t)
 	if !a.AllTakePlaces() {

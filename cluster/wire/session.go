@@ -26,13 +26,11 @@ func (r *Reader) Session() Session {
 	return Session{Key: r.U64(), Backend: r.U64(), Bytes: r.Amount(), Idle: time.Duration(r.Amount())}
 }
 
-// A Places frame is one byte of flags, and then a list of places.
+// A Places frame is one byte of flags, and then a list of places, each followed by its landmarks.
 const (
 	// ReplacesOpen says that the sender has no waiting or running places but those from this frame on.
 	ReplacesOpen byte = 1
-	// TakesLandmarks says that the sender can read frames that have HasLandmarks. It is always set.
-	TakesLandmarks byte = 2
-	// HasLandmarks says that each place is followed by its landmarks. Only the first frames from release 0.12.0 lack it.
+	// HasLandmarks is always set, because a peer of release 0.13.0 reads the landmarks only if it is.
 	HasLandmarks byte = 4
 )
 
@@ -85,7 +83,7 @@ func (r *Reader) Place() (p Place) {
 	return p
 }
 
-// AppendLandmarks appends what follows a place in a frame that has HasLandmarks.
+// AppendLandmarks appends the landmarks that follow a place.
 func AppendLandmarks(b []byte, l session.Landmarks) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(l))), l...)
 }

@@ -162,7 +162,7 @@ type Announcer interface {
 	// Confirm is Learn for what was announced.
 	Confirm(s state.BackendNumber, generation uint64, chain []uint64, now time.Duration)
 	// Retract takes an announcement back: the request came to nothing.
-	Retract(s state.BackendNumber, generation uint64, chain []uint64, known int)
+	Retract(s state.BackendNumber, generation uint64, chain []uint64)
 }
 
 // localLoads is a ledger that this node alone decides on.

@@ -19,9 +19,8 @@ type locations struct {
 	previousMark uint64 // of the request before, where this backend served it
 
 	expected bool // the chain is tentatively the backend's
-	// announced is whether peers were told of the chain from the block known on.
+	// announced is whether the chain was announced to the peers.
 	announced bool
-	known     int
 }
 
 // Peers get a chain as its new blocks, which is of no use to one that has just evicted or
@@ -43,7 +42,6 @@ func (l *locations) announce(known int, idle time.Duration) {
 	} else if known == len(l.chain) && (l.mark == 0 || l.tables.Holds(l.backend, l.mark)) {
 		return
 	}
-	l.known = known
 	l.announced = l.tables.Announcer.Announce(l.backend, l.generation, l.chainWithMark(), from)
 }
 
@@ -82,7 +80,7 @@ func (l *locations) unexpect() {
 // retract tells the peers that an announced request has come to nothing.
 func (l *locations) retract() {
 	if l.announced {
-		l.tables.Announcer.Retract(l.backend, l.generation, l.chainWithMark(), l.known)
+		l.tables.Announcer.Retract(l.backend, l.generation, l.chainWithMark())
 	}
 }
 

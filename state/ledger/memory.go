@@ -19,7 +19,7 @@ type Memory struct {
 	// PendingSequences is how many sequences Load.Novel is of. LateRequests have had no output long after that was due, on an
 	// engine without metrics.
 	PendingSequences, LateRequests int64
-	// PrefillingRanks has the bit n%64 for each data-parallel rank n with a pending sequence. Those releases don't tell it either.
+	// PrefillingRanks has the bit n%64 for each data-parallel rank n with a pending sequence.
 	PrefillingRanks uint64
 	Work            Work
 	// Models is booked only on backends that load models on demand.

@@ -71,7 +71,7 @@ type Message struct {
 
 	// The remaining fields describe the waiter, for Wait; Admit has its Tenant. Class 0 is first. Waited and Left
 	// are its elapsed and remaining time. Backends is the fingerprint of the pool's backends and their health.
-	// QueueNonEmpty has it too, if many are down. It is sent as release 0.12.0 does, and decides nothing.
+	// QueueNonEmpty has it too, if many are down. No node reads it.
 	Tenant       string
 	Class        uint8
 	Weight       float64
@@ -91,7 +91,7 @@ type Message struct {
 	Urgent bool
 	// User is a hash of the name of the tenant's end user, or 0.
 	User uint64
-	// Person, for Wait, stands for the request's API key or for the person whom a proxy has named. It is 0 from nodes of earlier releases.
+	// Person, for Wait, stands for the request's API key or for the person whom a proxy has named. It is 0 from nodes of release 0.13.0.
 	Person uint64
 	// Demand, for Wait, completes the Need. Grant, for Admit, names the backends that have room; without one, the waiter's
 	// node has to find room itself.

@@ -6,17 +6,8 @@ import (
 	"strings"
 )
 
-// The commits of the releases.
-const (
-	release012 = "42a45537"
-	release013 = "8d81aad7"
-)
-
-var (
-	only012 = []string{release012}
-	only013 = []string{release013}
-	both    = []string{release012, release013}
-)
+// only013 has the commit of release 0.13.0.
+var only013 = []string{"8d81aad7"}
 
 // wholeResponse names all that changes when a request that used to fail is served.
 var wholeResponse = []string{"engine.attempts", "client.*", "bill.*"}
@@ -25,26 +16,9 @@ var wholeResponse = []string{"engine.attempts", "client.*", "bill.*"}
 var intended = []*change{
 	// Tenants.
 	{
-		reason: "Each tenant has its own cache salt.",
-		from:   only012, names: []string{"engine.body.cache_salt"},
-		where: func(x *exchange) bool { return hasTenants(x) && !isAtProvider(x) },
-		now:   func(d difference) bool { return hash.ReplaceAllString(d.current, "") == `""` },
-	},
-	{
-		reason: "Each tenant has its own names for the images that an engine caches.",
-		from:   only012, names: []string{"engine.body.messages"},
-		where: func(x *exchange) bool { return hasTenants(x) && x.has(imageWithUUID) },
-		now:   func(d difference) bool { return hash.ReplaceAllString(d.current, "photo-1") == d.direct },
-	},
-	{
 		reason: "A uuid that names no image or other medium reaches the engine unchanged.",
 		from:   only013, names: []string{"engine.body.chat_template_kwargs"},
 		where: hasVariant(uuidInTemplateArgument), now: isAsWithoutGateway,
-	},
-	{
-		reason: "One of several tenants cannot set an engine's priority, or how long Ollama keeps a model.",
-		from:   only012, names: []string{"engine.body.priority", "engine.body.keep_alive"},
-		where: hasSeveralTenants, now: is(""),
 	},
 	{
 		reason: "A gateway's only tenant may set those fields.",
@@ -53,12 +27,12 @@ var intended = []*change{
 	},
 	{
 		reason: "With several tenants, llama.cpp does not use its cache for a prompt that is new for the tenant.",
-		from:   both, names: []string{"engine.body.cache_prompt"},
+		from:   only013, names: []string{"engine.body.cache_prompt"},
 		where: func(x *exchange) bool { return hasSeveralTenants(x) && x.setup.dialect.hasSlots }, now: is("false"),
 	},
 	{
 		reason: "Where an engine may ignore salts, a tenant sees no cached tokens that its own prompts do not explain.",
-		from:   both, names: []string{"client.body"},
+		from:   only013, names: []string{"client.body"},
 		where: func(x *exchange) bool {
 			return hasSeveralTenants(x) && x.has(cachedTokens) && !slices.Contains([]string{"vllm", "sglang"}, x.setup.dialect.name)
 		},
@@ -70,7 +44,7 @@ var intended = []*change{
 	// Hosted providers.
 	{
 		reason: "A provider gets no identity, no client address, no header that its API does not need, and no field that KVCA adds.",
-		from:   both,
+		from:   only013,
 		names: []string{
 			"engine.header.X-Forwarded-*", "engine.header.X-Request-Id", "engine.header.X-Stainless-*", "engine.header.X-Openwebui-*",
 			"engine.header.Openai-Organization", "engine.body.user", "engine.body.request_id",
@@ -79,22 +53,22 @@ var intended = []*change{
 	},
 	{
 		reason: "A provider sees KVCA as the user agent.",
-		from:   both, names: []string{"engine.header.User-Agent"},
+		from:   only013, names: []string{"engine.header.User-Agent"},
 		where: isAtProvider, now: is("kvca"),
 	},
 	{
 		reason: "Clients get no cookie and no account header from a provider.",
-		from:   both, names: []string{"client.header.Set-Cookie", "client.header.Openai-Organization", "client.header.X-Ratelimit-*"},
+		from:   only013, names: []string{"client.header.Set-Cookie", "client.header.Openai-Organization", "client.header.X-Ratelimit-*"},
 		where: isAtProvider, now: is(""),
 	},
 	{
 		reason: "A provider no longer rejects a tenant's request for a field that KVCA has added.",
-		from:   both, names: []string{"engine.attempts"},
+		from:   only013, names: []string{"engine.attempts"},
 		where: func(x *exchange) bool { return isAtProvider(x) && hasTenants(x) }, now: is("1"),
 	},
 	{
 		reason: "A provider serves /v1/responses to tenants.",
-		from:   both, names: wholeResponse,
+		from:   only013, names: wholeResponse,
 		where: func(x *exchange) bool { return isAtProvider(x) && hasTenants(x) && x.api == responses }, now: isServed,
 	},
 	{
@@ -105,18 +79,13 @@ var intended = []*change{
 
 	// Responses and bills.
 	{
-		reason: `An event with "error": null is no error.`,
-		from:   only012, names: wholeResponse,
-		where: hasVariant(nullError), now: isServed,
-	},
-	{
 		reason: `An event with "error": {} is no error, and a response may begin with a byte order mark.`,
 		from:   only013, names: wholeResponse,
 		where: hasVariant(emptyError, responseWithBOM), now: isServed,
 	},
 	{
 		reason: "A stream is read whatever its Content-Type, with any line ending, and with events of several lines.",
-		from:   both, names: wholeResponse,
+		from:   only013, names: wholeResponse,
 		where: func(x *exchange) bool {
 			return x.isStream && x.has(streamAsText, streamAsJSON, withoutContentType, crLines, severalDataLines)
 		},
@@ -124,36 +93,35 @@ var intended = []*change{
 	},
 	{
 		reason: "A usage object with both vendors' field names is billed once.",
-		from:   both, names: []string{"bill.prompt_tokens"},
+		from:   only013, names: []string{"bill.prompt_tokens"},
 		where: hasVariant(bothVendorsUsage), now: isAsWithoutGateway,
 	},
 	{
 		reason: "The tokens of a WebSocket are billed.",
-		from:   both, names: []string{"bill.*_tokens"},
+		from:   only013, names: []string{"bill.*_tokens"},
 		where: func(x *exchange) bool { return x.api.isSocket }, now: isAsWithoutGateway,
 	},
 	{
 		reason: "A prompt that the engine's usage proves to be truncated gets 400.",
-		from:   both, names: []string{"client.*", "bill.*"},
+		from:   only013, names: []string{"client.*", "bill.*"},
 		where: hasVariant(truncatedPrompt),
 		now:   func(d difference) bool { return d.currentRecord["client.status"] == "400" },
 	},
 
 	// Concurrency.
 	{
-		reason: "llama.cpp with --parallel 4 gets four requests at once. 0.12.0 limited it only with --max-active auto.",
-		from:   both, names: []string{"engine.concurrency"},
+		reason: "llama.cpp with --parallel 4 gets four requests at once.",
+		from:   only013, names: []string{"engine.concurrency"},
 		where: func(x *exchange) bool { return x.setup.dialect.hasSlots }, now: isAsWithoutGateway,
 	},
 	{
 		reason: "Ollama runs Qwen3.5 in parallel since its version 0.40.15.",
-		from:   both, names: []string{"engine.concurrency"},
+		from:   only013, names: []string{"engine.concurrency"},
 		where: func(x *exchange) bool { return x.setup.dialect.name == "ollama" }, now: isAsWithoutGateway,
 	},
 }
 
 var (
-	hash             = regexp.MustCompile(`[0-9a-f]{32}`)
 	number           = regexp.MustCompile(`\d+`)
 	someCachedTokens = regexp.MustCompile(`"(cached_tokens|cache_read_input_tokens|cache_n)": ?[1-9]`)
 )

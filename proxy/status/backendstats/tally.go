@@ -55,9 +55,10 @@ const (
 	ErrorSlices
 	// EmptyAnswers are the Answers that lack the text which was asked for.
 	EmptyAnswers
-	// FoundTokens are those of ExpectedTokens that were cached. SoughtTokens repeats ExpectedTokens, for peers of release 0.12.0.
+	// FoundTokens are those of ExpectedTokens that were cached.
 	FoundTokens
-	SoughtTokens
+	// expectedTokensFor013 repeats ExpectedTokens. Only peers of release 0.13.0 read it.
+	expectedTokensFor013
 	// These repeat the counts and logarithms of the three times for the recent half of the minute; see recentParts.
 	recentFirstTokens
 	recentFirstTokenLogs
@@ -167,7 +168,7 @@ func (r *Request) promptTally() (t Tally) {
 		t[PromptTokens], t[CachedTokens] = prompt, cached
 		if expected >= minExpectedTokens {
 			t[ExpectedHits], t[ExpectedTokens] = 1, expected
-			t[FoundTokens], t[SoughtTokens] = min(cached, expected), expected
+			t[FoundTokens], t[expectedTokensFor013] = min(cached, expected), expected
 		}
 	}
 	if cached < 0 {

@@ -203,10 +203,9 @@ func (t *Tracker) ownMinute() map[string]Tally {
 
 // report is what a node tells its peers.
 type report struct {
-	Backends     map[string]Tally `json:"backends"`
-	Trials       trial.Report     `json:"trials"`
-	RefusedFiles []string         `json:"refused_files,omitempty"`
-	// Refusals has the same files with their reasons. Peers of release 0.12.0 need both.
+	Backends map[string]Tally `json:"backends"`
+	Trials   trial.Report     `json:"trials"`
+	// Refusals has the files whose changes the node has rejected, with the reasons.
 	Refusals RefusedFiles `json:"refusals,omitempty"`
 	Lag      Lag          `json:"lag,omitzero"`
 	Faults   NodeFaults   `json:"faults,omitzero"`
@@ -218,7 +217,7 @@ type report struct {
 // and 2 kB for each group. The files that the node has refused, its lag and its faults go along, for the peers' findings.
 func (t *Tracker) Report(refused RefusedFiles, lag Lag, faults NodeFaults) []byte {
 	minute := t.ownMinute()
-	r := report{minute, t.Trials.Report(), slices.Sorted(maps.Keys(refused)), refused, lag, faults, t.ownSplitObstacles(minute)}
+	r := report{minute, t.Trials.Report(), refused, lag, faults, t.ownSplitObstacles(minute)}
 	text, _ := json.Marshal(r) // numbers and strings can't fail
 	return text
 }

@@ -158,7 +158,7 @@ const (
 // a matter for cachingOff, and one that was short of room misses for that reason.
 func balancers(backends []Backend) (found []Finding) {
 	hits := func(b *Backend) ratio {
-		return ratio{float64(b.Minute[stats.FoundTokens]), float64(b.Minute[stats.SoughtTokens])}
+		return ratio{float64(b.Minute[stats.FoundTokens]), float64(b.Minute[stats.ExpectedTokens])}
 	}
 	all := compare(backends, hits)
 	for i := range backends {
