@@ -215,7 +215,7 @@ func (a *attempt) cheapest() ledger.Best {
 
 // survey finds each owner's cheapest candidate by the latest loads.
 func (a *attempt) survey() {
-	a.s.best = a.loads.cfg.Ledger.BestPerOwnerOr(a.o, a.v.ownerOf, uint8(a.v.self), a.s.best)
+	a.s.best = a.loads.cfg.Ledger.BestPerOwner(a.o, a.v.ownerOf, uint8(a.v.self), a.s.best)
 	for i := range a.s.best {
 		if b := &a.s.best[i]; a.reported[i] > max(b.Score, 0) {
 			b.Score = a.reported[i]

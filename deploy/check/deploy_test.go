@@ -132,9 +132,3 @@ func TestManifestsHoldTogether(t *testing.T) {
 		holds(t, kustomized(t, on...))
 	}
 }
-
-func TestCommandsWithTheHiddenFolderWork(t *testing.T) {
-	if got, err := os.Readlink("../../.deploy"); err != nil || got != "deploy" {
-		t.Errorf(".deploy leads to %q (%v): want a symbolic link to deploy", got, err)
-	}
-}

@@ -24,18 +24,9 @@ func LacksModel(resp *http.Response, model string) bool {
 	return ok && resp.StatusCode == http.StatusNotFound && dialect.SaysNoModel(text, model)
 }
 
-// CauseOf returns the cause of an error response of Do, and UnknownCause for any other response.
-// It knows nothing of the backend: see Backend.ReadError.
-func CauseOf(resp *http.Response) dialect.Cause {
-	if resp.StatusCode < http.StatusBadRequest {
-		return dialect.UnknownCause
-	}
-	text, _ := upstream.ErrorText(resp)
-	return dialect.ParseCause(resp.StatusCode, text)
-}
-
-// ReadError is CauseOf for an answer of this backend. Where the engine has reported its own failure under
-// a client's status, it also corrects resp.StatusCode, so that the gateway and the client may try again.
+// ReadError returns the cause of an error response from this backend, and UnknownCause for any other response.
+// Where the engine has reported its own failure under a client's status,
+// it also corrects resp.StatusCode, so that the gateway and the client may try again.
 // Ranks that the engine says it lacks are dropped.
 func (b *Backend) ReadError(resp *http.Response) (cause dialect.Cause) {
 	if resp.StatusCode >= http.StatusBadRequest {
@@ -46,15 +37,6 @@ func (b *Backend) ReadError(resp *http.Response) (cause dialect.Cause) {
 		}
 	}
 	return cause
-}
-
-// ClassifyAnswer names the failure that an answer of Do is, by its status and its text: an engine
-// that has a full queue, or finds fault with the request, is well.
-func ClassifyAnswer(resp *http.Response) upstream.Failure {
-	if CauseOf(resp) != dialect.UnknownCause {
-		return upstream.NoFailure
-	}
-	return upstream.Classify(nil, resp.StatusCode)
 }
 
 // RequestKind names the requests that an engine serves or refuses alike, unless one of them is at fault.

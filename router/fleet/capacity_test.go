@@ -88,7 +88,7 @@ func TestSlotsComeFromTheBestOrigin(t *testing.T) {
 		g.SetMaxActive(c.maxActive)
 		g.DescribeAll(fleet.Capacity{Slots: c.described})
 		for range 6 {
-			g.Members[0].SetQueue(c.running, c.waiting)
+			g.Members[0].ApplyScrape(routertest.QueueScrape(c.running, c.waiting))
 		}
 		if got := g.Capacity(g.Members[0], "m").Slots; got != c.want {
 			t.Errorf("%+v: got %v", c, got)

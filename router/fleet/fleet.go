@@ -261,14 +261,6 @@ func (f *Fleet) LearnFromAnswers(isReadingDue bool) {
 	}
 }
 
-// LearnRoom is the part of ApplyScrape that compares what is booked on b with its engine's metrics, under AutoMaxActive.
-func (f *Fleet) LearnRoom(b *Backend, m EngineMetrics) {
-	reading := checkScrape(b, &Scrape{EngineMetrics: m})
-	if reading.HasGauges && f.IsAuto() {
-		f.takeReading(b, reading)
-	}
-}
-
 // takeReading adds the ledger's figures to a reading, and learns from it.
 func (f *Fleet) takeReading(b *Backend, reading room.Reading) {
 	reading.At = f.tables.Now()

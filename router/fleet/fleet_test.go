@@ -14,12 +14,12 @@ func TestCounterEndsAPrefillAheadOfItsTimer(t *testing.T) {
 	withAndWithoutStream(t, func(t *testing.T, isUnstreamed bool) {
 		g := routertest.NewAuto(t, 1)
 		b, req := g.Members[0], routertest.OfPriority(room.Last, routertest.Text(1, 60_000))
-		g.LearnRoom(b, fleet.EngineMetrics{Known: true})
+		b.ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true}})
 		req.Unstreamed = isUnstreamed
 		defer g.MustRoute(req).Close()
 		for _, tokens := range []float64{0, 15_000} {
 			g.Clock += 200 * time.Millisecond
-			g.LearnRoom(b, fleet.EngineMetrics{Known: true, Running: 1, CountsPrefill: true, ComputedTokens: tokens})
+			b.ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: 1, CountsPrefill: true, ComputedTokens: tokens}})
 			if o := g.Ledger.Occupancy(0); (o.Novel+o.PendingSequences == 0) != (tokens > 0) {
 				t.Errorf("after %v tokens: %+v", tokens, o)
 			}
@@ -106,7 +106,6 @@ func TestNewPromptAvoidsARankThatComputesOne(t *testing.T) {
 func TestMetricsThatStandStillBesideAnswersAreIgnored(t *testing.T) {
 	g := routertest.NewAuto(t, 1)
 	b := g.Members[0]
-	b.SetUsage(0.99, 1)
 	g.Decoding(routertest.OfPriority(room.Last, routertest.Text(1, 10_000)))
 	usedAfter := func(tokens float64, answers bool) float64 {
 		for range 90 {
@@ -114,7 +113,7 @@ func TestMetricsThatStandStillBesideAnswersAreIgnored(t *testing.T) {
 			if answers {
 				g.Serve(&query.Request{Model: "m"})
 			}
-			g.LearnRoom(b, fleet.EngineMetrics{Known: true, Running: 1, CountsPrefill: true, ComputedTokens: tokens})
+			b.ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: 1, CountsPrefill: true, ComputedTokens: tokens}, KVUsage: 0.99})
 			g.Fleet.LearnFromAnswers(true)
 		}
 		return *g.RoomStatus(b, room.Last).Memory

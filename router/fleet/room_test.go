@@ -69,9 +69,7 @@ func TestEqualRequestsGetEqualPrefillWhileTheSpeedIsLearned(t *testing.T) {
 func TestAutoFollowsTheGauge(t *testing.T) {
 	g := routertest.NewAuto(t, 1)
 	b := g.Members[0]
-	b.SetUsage(0.85, 3)
-	b.SetBypass(3)
-	g.LearnRoom(b, fleet.EngineMetrics{Known: true})
+	b.ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: 3}, KVUsage: 0.85, Bypass: 3})
 	if g.FullError(routertest.OfPriority(room.Last, routertest.Text(1, 90_000))) != nil {
 		t.Error("foreign requests shut the gateway out")
 	}
@@ -112,7 +110,7 @@ func TestSilentPeersRequestsKeepTheirSlotsWhereMetricsShowThem(t *testing.T) {
 	for running, want := range map[int64]int{3: 1, 0: 4} {
 		g := routertest.New(t, 1, nil)
 		g.Ledger.SetPeerLoad(1, 0, ledger.Load{Active: 3})
-		g.Members[0].SetQueue(running, 0)
+		g.Members[0].ApplyScrape(routertest.QueueScrape(running, 0))
 		g.Ledger.Drop(1)
 		if got := g.Room(g.Members, 4); got != want {
 			t.Errorf("with %d running in the metrics, %d slots are free, want %d", running, got, want)
@@ -159,7 +157,7 @@ func TestRequestsBookedDuringAScrapeEndNoRequestOfASilentPeer(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	g.Ledger.SetRole(0, ledger.Follower)
 	g.Ledger.SetPeerLoad(1, 0, ledger.Load{Active: 3})
-	g.Members[0].SetQueue(3, 0)
+	g.Members[0].ApplyScrape(routertest.QueueScrape(3, 0))
 	g.Ledger.Drop(1)
 	g.Ledger.SetPeerLoad(2, 0, ledger.Load{Active: 5})
 	defer g.Ledger.Drop(2)
@@ -275,7 +273,7 @@ func TestSlotsAreLearnedFromASteadyQueue(t *testing.T) {
 	} {
 		b := fleet.NewBackend("a", 0)
 		for _, r := range c.readings {
-			b.SetQueue(r[0], r[1])
+			b.ApplyScrape(routertest.QueueScrape(r[0], r[1]))
 		}
 		if got := int32(b.SlotCount()); got != c.want {
 			t.Errorf("%s: %d slots, want %d", name, got, c.want)
@@ -291,8 +289,7 @@ func TestQueueBeforeAFullCacheTellsNoSlots(t *testing.T) {
 	}{{0.98, 35, 0}, {0.75, 3, 0}, {0.75, 35, 35}} {
 		b := fleet.NewBackend("a", 0)
 		for range 2 {
-			b.SetUsage(c.usage, c.running)
-			b.SetQueue(c.running, 10)
+			b.ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: c.running, Waiting: 10}, KVUsage: c.usage})
 		}
 		if got := int32(b.SlotCount()); got != c.want {
 			t.Errorf("%+v: %d slots", c, got)
@@ -311,8 +308,8 @@ func TestPrefixIsCopiedWhenWaitingTakesLonger(t *testing.T) {
 			return ticket.Backend
 		}
 		holder := take(1, 2*time.Second) // the prefill
-		holder.SetQueue(1, 2)
-		holder.SetQueue(1, 2)
+		holder.ApplyScrape(routertest.QueueScrape(1, 2))
+		holder.ApplyScrape(routertest.QueueScrape(1, 2))
 		take(2, answerTime)
 		holder.SetBypass(2)
 		if copied := take(3, 0) != holder; copied != wantCopy {
@@ -323,32 +320,23 @@ func TestPrefixIsCopiedWhenWaitingTakesLonger(t *testing.T) {
 
 func TestSlotsAreLearnedOnceUnderEachLimit(t *testing.T) {
 	queue := fleet.EngineMetrics{Known: true, Running: 16, Waiting: 9}
-	for way, scrape := range map[string]func(*routertest.Rig){
-		"ApplyScrape": func(g *routertest.Rig) { g.Members[0].ApplyScrape(fleet.Scrape{EngineMetrics: queue}) },
-		"SetQueue":    func(g *routertest.Rig) { g.Members[0].SetQueue(16, 9) },
-		"SetQueue and LearnRoom": func(g *routertest.Rig) {
-			g.Members[0].SetQueue(16, 9)
-			g.LearnRoom(g.Members[0], queue)
-		},
-	} {
-		for _, limit := range []int{0, 32, fleet.AutoMaxActive} {
-			g := routertest.New(t, 1, nil)
-			b := g.Members[0]
-			g.SetMaxActive(limit)
-			if got := b.SlotCount(); got != max(limit, 0) {
-				t.Errorf("limit %d stands for %d slots", limit, got)
-			}
-			for range 2 {
-				g.Clock += time.Second
-				scrape(g)
-				g.Fleet.LearnFromAnswers(true)
-			}
-			if got := b.SlotCount(); got != 16 {
-				t.Errorf("%s under limit %d: decisions go by %d slots, want 16", way, limit, got)
-			}
-			if status := g.RoomStatus(b, room.Last); status != nil && status.Slots != 16 {
-				t.Errorf("%s: admission goes by %d slots, want 16", way, status.Slots)
-			}
+	for _, limit := range []int{0, 32, fleet.AutoMaxActive} {
+		g := routertest.New(t, 1, nil)
+		b := g.Members[0]
+		g.SetMaxActive(limit)
+		if got := b.SlotCount(); got != max(limit, 0) {
+			t.Errorf("limit %d stands for %d slots", limit, got)
+		}
+		for range 2 {
+			g.Clock += time.Second
+			b.ApplyScrape(fleet.Scrape{EngineMetrics: queue})
+			g.Fleet.LearnFromAnswers(true)
+		}
+		if got := b.SlotCount(); got != 16 {
+			t.Errorf("under limit %d: decisions go by %d slots, want 16", limit, got)
+		}
+		if status := g.RoomStatus(b, room.Last); status != nil && status.Slots != 16 {
+			t.Errorf("admission goes by %d slots, want 16", status.Slots)
 		}
 	}
 }

@@ -31,8 +31,7 @@ type Scrape struct {
 	BookedSince int64
 }
 
-// ApplyScrape records a reading, and learns from it. Call it about once a second, in place of SetUsage, SetQueue, SetBypass
-// and Router.LearnRoom.
+// ApplyScrape records a reading, and learns from it. Call it about once a second.
 func (b *Backend) ApplyScrape(s Scrape) {
 	b.SetUsage(s.KVUsage, s.Running)
 	recordBypass(b, &s)
@@ -74,15 +73,6 @@ func recordBypass(b *Backend, s *Scrape) {
 		q.orphans.Store(max(q.orphans.Load()-(least-q.leastBypass), 0)) // or lasting foreign requests would keep them for ever
 	}
 	b.SetBypass(max(s.Bypass, q.leastBypass))
-}
-
-// SetQueue is the part of ApplyScrape that learns the slots, from how many requests the engine runs and how many may be waiting
-// for a slot. Call SetUsage first: a queue before a nearly full cache tells nothing of the slots.
-func (b *Backend) SetQueue(running, waiting int64) {
-	if !booksRoom(b) || !b.Account().hasGauges.Load() { // else LearnRoom brings the same reading
-		learnSlots(b, &room.Reading{HasGauges: true, Usage: b.CacheUsage(), Running: running, Waiting: waiting})
-	}
-	recordQueue(b, running)
 }
 
 func booksRoom(b *Backend) bool { return b.Fleet() != nil && b.Fleet().IsAuto() }

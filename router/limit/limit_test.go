@@ -35,7 +35,7 @@ func TestSlotsOfABackend(t *testing.T) {
 		b.Describe(fleet.Capacity{Slots: c.told})
 		b.SetSpeed(c.speed)
 		for range 5 {
-			b.SetQueue(3, 1) // a learned number limits nothing
+			b.ApplyScrape(routertest.QueueScrape(3, 1)) // a learned number limits nothing
 		}
 		if slots, _ := g.Slots(g.Members, 8); slots != c.want {
 			t.Errorf("%s: %d slots, want %d", name, slots, c.want)
@@ -116,7 +116,7 @@ func silenceLast(g *routertest.Rig) *ticket.Ticket {
 func setLocksteps(g *routertest.Rig, names ...string) {
 	for i, b := range g.Members {
 		b.SetLockstep(names[i])
-		g.LearnRoom(b, fleet.EngineMetrics{Known: true})
+		b.ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true}})
 	}
 }
 

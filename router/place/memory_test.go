@@ -13,9 +13,7 @@ func TestSessionsEnterByTheMemoryThatAutoHasBooked(t *testing.T) {
 	foreign := func(usage float64) func(*placeRig) {
 		return func(g *placeRig) {
 			b := g.Members[0]
-			b.SetUsage(usage, 1)
-			b.SetBypass(1)
-			g.LearnRoom(b, fleet.EngineMetrics{Known: true})
+			b.ApplyScrape(fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: 1}, KVUsage: usage, Bypass: 1})
 		}
 	}
 	for name, c := range map[string]struct {

@@ -296,3 +296,8 @@ func (g *Rig) Serve(req *query.Request) string {
 	t.Close()
 	return t.Backend.ID
 }
+
+// QueueScrape returns the metrics of an engine with so many running and waiting requests.
+func QueueScrape(running, waiting int64) fleet.Scrape {
+	return fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: running, Waiting: waiting}}
+}

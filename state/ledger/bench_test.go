@@ -43,7 +43,7 @@ func BenchmarkSurvey(b *testing.B) {
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {
 				o.Tie = uint64(i)
-				best = l.BestPerOwner(o, ownerOf, best)
+				best = l.BestPerOwner(o, ownerOf, 0, best)
 			}
 		})
 	}

@@ -33,7 +33,7 @@ func TestPeersAndOwnRequestsDoNotDisturbEachOther(t *testing.T) {
 		wg.Go(func() {
 			for i := range uint64(500) {
 				o := order(w<<32+i, 0, 1, 2, 3)
-				l.BestPerOwner(o, nil, nil)
+				l.BestPerOwner(o, nil, 0, nil)
 				l.Reserve(o)
 				l.Note(o.Candidates[0].Backend, Load{})
 				l.Prefilled(o.ID)

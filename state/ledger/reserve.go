@@ -177,14 +177,9 @@ type Best struct {
 }
 
 // BestPerOwner finds, in one pass, the cheapest candidate of each owner as seen here. ownerOf numbers the
-// owner of each backend, 0 for those beyond its end. The result is indexed by these numbers and
+// owner of each backend, and fallback owns those beyond its end. The result is indexed by these numbers and
 // reaches to the highest one among the candidates; it reuses the memory of best. Nothing is booked.
-func (l *Ledger) BestPerOwner(o *Order, ownerOf []uint8, best []Best) []Best {
-	return l.BestPerOwnerOr(o, ownerOf, 0, best)
-}
-
-// BestPerOwnerOr is BestPerOwner with fallback as the owner of the backends beyond the end of ownerOf.
-func (l *Ledger) BestPerOwnerOr(o *Order, ownerOf []uint8, fallback uint8, best []Best) []Best {
+func (l *Ledger) BestPerOwner(o *Order, ownerOf []uint8, fallback uint8, best []Best) []Best {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	best, tie := best[:0], o.Tie

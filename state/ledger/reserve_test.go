@@ -147,7 +147,7 @@ func TestSurveyFindsTheCheapestOfEachOwner(t *testing.T) {
 	o := order(2, 0, 1, 2, 3, 9)
 	o.Candidates[0].Cost = 5
 	o.Candidates[3].Cost = 4
-	best := l.BestPerOwner(o, []uint8{2, 2, 0, 4}, make([]Best, 1, 8))
+	best := l.BestPerOwner(o, []uint8{2, 2, 0, 4}, 0, make([]Best, 1, 8))
 	none := math.Inf(1)
 	want := []Best{{best[0].Index, 0, 2, 0}, {Index: -1}, {0, 5, 1, 1512}, {Index: -1}, {3, 4, 1, none}}
 	if !slices.Equal(best, want) || best[0].Index != 2 && best[0].Index != 4 {
@@ -158,7 +158,7 @@ func TestSurveyFindsTheCheapestOfEachOwner(t *testing.T) {
 			t.Errorf("candidate %d: surveyed %g, scored %g", b.Index, b.Score, l.Score(o, b.Index))
 		}
 	}
-	if l.Held() != 1 || len(l.BestPerOwner(order(3), nil, best)) != 0 {
+	if l.Held() != 1 || len(l.BestPerOwner(order(3), nil, 0, best)) != 0 {
 		t.Error("a survey booked something, or found what was not offered")
 	}
 }
@@ -169,7 +169,7 @@ func TestSurveyBreaksTiesEvenly(t *testing.T) {
 	var best []Best
 	for i := range uint64(9000) {
 		o := order(i*7919, 0, 1, 2, 3, 4, 5)
-		best = l.BestPerOwner(o, ownerOf, best)
+		best = l.BestPerOwner(o, ownerOf, 0, best)
 		seen[best[0].Index]++
 		seen[best[1].Index]++
 	}
@@ -189,7 +189,7 @@ func TestChoosingAllocatesNothing(t *testing.T) {
 		ownerOf[s] = uint8(s % 8)
 	}
 	if n := testing.AllocsPerRun(100, func() {
-		best = l.BestPerOwner(o, ownerOf, best)
+		best = l.BestPerOwner(o, ownerOf, 0, best)
 		l.Peek(o)
 		l.Score(o, 3)
 		l.ReserveFor(1, o, -1)

@@ -117,14 +117,8 @@ func (s *fileSource) load(stamp filewatch.Stamp, text []byte) (err error) {
 	return nil
 }
 
-// CheckFile returns all errors in the file of a file:PATH spec. It does not check other sources,
-// which would need the network.
-func CheckFile(spec string) error {
-	_, _, err := ListFile(spec)
-	return err
-}
-
-// ListFile is CheckFile, and also returns the file's valid backends, and how many of the first ones a node takes.
+// ListFile returns the valid backends in the file of a file:PATH spec, how many of the first ones a node takes, and all errors in the
+// file. It does not check other sources, which would need the network.
 func ListFile(spec string) (list []backend.Config, taken int, err error) {
 	path, is := strings.CutPrefix(spec, "file:")
 	if !is {

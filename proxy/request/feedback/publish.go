@@ -28,7 +28,7 @@ type Service struct {
 func NewService(e *setup.Env, stats *backendstats.Tracker) *Service {
 	s := &Service{env: e, backendStats: stats}
 	stats.GroupOf = s.groupOfBackend
-	e.Pool.ObserveFailureOrigins(s.countFailure)
+	e.Pool.ObserveFailures(s.countFailure)
 	return s
 }
 
