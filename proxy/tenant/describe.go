@@ -38,7 +38,7 @@ func (d *Directory) Digests(secret []byte) SecretDigests {
 	s := d.snapshot.Load()
 	keys := hmac.New(sha256.New, secret)
 	for _, k := range s.sortedKeys() {
-		fmt.Fprintf(keys, "key %x %q %d\n", k.digest, k.tenant.Name, k.expires.Unix())
+		fmt.Fprintf(keys, "key %x %q %d\n", k.digest[:], k.tenant.Name, k.expires.Unix())
 	}
 	salts := hmac.New(sha256.New, secret)
 	for _, name := range slices.Sorted(slices.Values(s.roster.Names())) {
@@ -86,7 +86,7 @@ func (k *key) describe(secret []byte) KeyDescription {
 
 func (k *key) computeFingerprint(secret []byte) string {
 	mac := hmac.New(sha256.New, secret)
-	fmt.Fprintf(mac, "fingerprint %x", k.digest)
+	fmt.Fprintf(mac, "fingerprint %x", k.digest[:])
 	return hex.EncodeToString(mac.Sum(nil)[:4])
 }
 
