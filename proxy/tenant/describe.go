@@ -129,12 +129,9 @@ type LimitsDescription struct {
 }
 
 func (t *Tenant) describeLimits(name string, l quota.Limit) LimitsDescription {
-	d := LimitsDescription{Requests: l.Requests, Tokens: l.Tokens, Concurrent: l.Concurrent}
+	d := LimitsDescription{Requests: l.Requests, Tokens: l.Tokens, Concurrent: l.Concurrent, Burst: describeDuration(l.Burst)}
 	if weight, ok := t.CachedTokenWeights[name]; ok {
 		d.CachedTokenWeight = &weight
-	}
-	if l.Burst > 0 {
-		d.Burst = l.Burst.String()
 	}
 	return d
 }
@@ -154,25 +151,29 @@ func (d *Directory) Describe(secret []byte) []Description {
 }
 
 func (t *Tenant) describe(keys []KeyDescription) Description {
-	d := Description{
-		Name: t.Name, Keys: append([]KeyDescription{}, keys...), Models: t.Models, HasCacheSalt: t.CacheSalt != "",
-		Class: t.Class, Weight: t.Weight, ReservedPercent: t.ReservedPercent, Priority: t.Priority, Trusted: t.Trusted,
-		Limits: t.describeLimits("", t.Limits), PerModel: make(map[string]LimitsDescription, len(t.PerModel)),
-		PerUser: t.describeLimits(perUserName, t.PerUser),
-	}
-	if t.TimePerToken > 0 {
-		d.TimePerToken = t.TimePerToken.String()
-	}
-	if t.ClientTimeout > 0 {
-		d.ClientTimeout = t.ClientTimeout.String()
-	}
-	if t.QueueWait > 0 {
-		d.QueueWait = t.QueueWait.String()
-	}
-	for model, l := range t.PerModel {
-		d.PerModel[model] = t.describeLimits(model, l)
+	d := Description{Name: t.Name, Keys: append([]KeyDescription{}, keys...)}
+	for _, f := range fields {
+		if f.describe != nil {
+			f.describe(t, &d)
+		}
 	}
 	return d
+}
+
+func (t *Tenant) describePerModel() map[string]LimitsDescription {
+	limits := make(map[string]LimitsDescription, len(t.PerModel))
+	for model, l := range t.PerModel {
+		limits[model] = t.describeLimits(model, l)
+	}
+	return limits
+}
+
+// describeDuration returns "" for a duration that is not set.
+func describeDuration(d time.Duration) string {
+	if d <= 0 {
+		return ""
+	}
+	return d.String()
 }
 
 // difference lists what a reload changed. It holds names only, because values may be secrets.
@@ -196,15 +197,15 @@ func diffSnapshots(before, after *snapshot) difference {
 			d.added = append(d.added, t.Name)
 			continue
 		}
-		fields := t.changedFields(was)
+		changed := t.changedFields(was)
 		if !maps.Equal(oldKeys[was], newKeys[t]) {
-			fields = append(fields, "keys")
+			changed = append(changed, "keys")
 		}
 		if (was == before.anonymous) != (t == after.anonymous) {
-			fields = append(fields, "anonymous")
+			changed = append(changed, "anonymous")
 		}
-		if len(fields) > 0 {
-			d.changed = append(d.changed, t.Name+": "+strings.Join(fields, " "))
+		if len(changed) > 0 {
+			d.changed = append(d.changed, t.Name+": "+strings.Join(changed, " "))
 		}
 	}
 	for _, t := range before.tenants {
@@ -213,34 +214,6 @@ func diffSnapshots(before, after *snapshot) difference {
 		}
 	}
 	return d
-}
-
-// changedFields returns the names of the fields that differ, except keys.
-func (t *Tenant) changedFields(was *Tenant) (fields []string) {
-	for _, f := range []struct {
-		name    string
-		differs bool
-	}{
-		{"models", !slices.Equal(t.Models, was.Models)},
-		{"cache_salt", t.CacheSalt != was.CacheSalt},
-		{"class", t.Class != was.Class},
-		{"time_per_token", t.TimePerToken != was.TimePerToken},
-		{"queue_wait", t.QueueWait != was.QueueWait},
-		{"client_timeout", t.ClientTimeout != was.ClientTimeout},
-		{"priority", t.Priority != was.Priority},
-		{"weight", t.Weight != was.Weight},
-		{"reserved_percent", t.ReservedPercent != was.ReservedPercent},
-		{"trusted", t.Trusted != was.Trusted},
-		{"limits", t.Limits != was.Limits},
-		{"cached_token_weight", !maps.Equal(t.CachedTokenWeights, was.CachedTokenWeights)},
-		{"per_model", !maps.Equal(t.PerModel, was.PerModel)},
-		{"per_user", t.PerUser != was.PerUser},
-	} {
-		if f.differs {
-			fields = append(fields, f.name)
-		}
-	}
-	return fields
 }
 
 // keysByTenant returns each tenant's keys with their expiry and note.

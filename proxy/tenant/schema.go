@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"kvca/internal/document"
-	"kvca/router/queue"
 	"kvca/router/queue/waitlist"
 	"kvca/state/quota"
 )
@@ -53,22 +52,13 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 	named := p // where the name stands
 	var salt, saltFile position
 	inKeys := 0 // faults of keys
-	takers := map[string]decodeFunc{
-		"name":             noting(&named, r.scalar(wantName, t.setName)),
-		"models":           func(n document.Value, p position) { r.models(t, n, p) },
-		"cache_salt":       noting(&salt, r.salt(t)),
-		"class":            r.integer(&t.Class, 0, lowestClass),
-		"time_per_token":   r.timePerToken(t),
-		"queue_wait":       r.duration(&t.QueueWait, time.Millisecond, MaxQueueWait),
-		"client_timeout":   r.clientTimeout(t),
-		"priority":         r.scalar("0 or 100", t.setPriority),
-		"weight":           r.number(&t.Weight, queue.MinWeight, queue.MaxWeight),
-		"reserved_percent": noting(&e.reserve, r.percent(&t.ReservedPercent)),
-		"trusted":          r.boolean(&t.Trusted),
-		"limits":           func(n document.Value, p position) { t.Limits = r.limits(t, "", n, p) },
-		"per_user":         func(n document.Value, p position) { t.PerUser = r.limits(t, perUserName, n, p) },
-		"per_model":        func(n document.Value, p position) { r.perModel(t, n, p) },
+	takers := map[string]decodeFunc{"name": noting(&named, r.scalar(wantName, t.setName))}
+	for _, f := range fields {
+		if f.read != nil {
+			takers[f.key] = f.read(r, e)
+		}
 	}
+	takers["cache_salt"] = noting(&salt, takers["cache_salt"])
 	if !r.isImported {
 		takers["cache_salt_file"] = noting(&saltFile, r.saltFile(t))
 	}

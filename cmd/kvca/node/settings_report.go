@@ -22,7 +22,6 @@ import (
 	"kvca/proxy/status/backendstats"
 	"kvca/proxy/status/finding"
 	"kvca/proxy/tenant"
-	"kvca/state/quota"
 )
 
 // settingsReporter tells what is in force on a node: to its findings, to GET /config, and to its peers, which compare that with their own.
@@ -150,36 +149,9 @@ func (r *settingsReporter) serveInForce(w http.ResponseWriter, request *http.Req
 func (r *settingsReporter) comparedSettings() map[string]string {
 	settings := r.node.current.Load().ComparedWithPeers()
 	if tenants := r.node.tenants(); tenants != nil {
-		settings[fleetsync.KeysSetting] = digestOfTenants(tenants.Tenants())
+		settings[fleetsync.KeysSetting] = tenant.DigestSettings(tenants.Tenants())
 	}
 	return settings
-}
-
-// digestOfTenants returns eight hex digits that are the same for the same tenants, in any order.
-// Status shows it, so it leaves out keys and salts.
-func digestOfTenants(tenants []*tenant.Tenant) string {
-	lines := make([]string, len(tenants))
-	for i, t := range tenants {
-		lines[i] = fmt.Sprintln(t.Name, t.Models, t.Class, t.Priority, t.Weight, t.ReservedPercent, t.Trusted, t.Limits, t.PerModel)
-		if len(t.CachedTokenWeights) > 0 { // the text must stay that of release 0.13.0
-			lines[i] += fmt.Sprintln(t.CachedTokenWeights)
-		}
-		if t.TimePerToken > 0 {
-			lines[i] += fmt.Sprintln(t.TimePerToken)
-		}
-		if t.QueueWait > 0 {
-			lines[i] += fmt.Sprintln("queue_wait", t.QueueWait)
-		}
-		if t.ClientTimeout > 0 {
-			lines[i] += fmt.Sprintln("client_timeout", t.ClientTimeout)
-		}
-		if t.PerUser != (quota.Limit{}) {
-			lines[i] += fmt.Sprintln("per_user", t.PerUser)
-		}
-	}
-	slices.Sort(lines)
-	sum := sha256.Sum256([]byte(strings.Join(lines, "")))
-	return hex.EncodeToString(sum[:4])
 }
 
 // secretSettings returns the digests of the keys and the salts, which status does not show.

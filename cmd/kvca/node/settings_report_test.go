@@ -115,15 +115,15 @@ func (c *configured) awaitDifference(t *testing.T, pattern string) {
 
 func TestDigestOfTenantsIgnoresOrderAndSalts(t *testing.T) {
 	a, b, salted := &tenant.Tenant{Name: "a"}, &tenant.Tenant{Name: "b"}, &tenant.Tenant{Name: "b", CacheSalt: "secret"}
-	if one, other := digestOfTenants([]*tenant.Tenant{a, b}), digestOfTenants([]*tenant.Tenant{salted, a}); one != other {
+	if one, other := tenant.DigestSettings([]*tenant.Tenant{a, b}), tenant.DigestSettings([]*tenant.Tenant{salted, a}); one != other {
 		t.Errorf("the digests are %s and %s", one, other)
 	}
 }
 
 func TestDigestOfTenantsCoversEachFieldButTheSalt(t *testing.T) {
-	plain := digestOfTenants([]*tenant.Tenant{{}})
+	plain := tenant.DigestSettings([]*tenant.Tenant{{}})
 	for field, changed := range simtest.WithEachFieldSet[tenant.Tenant](t) {
-		if field != "CacheSalt" && digestOfTenants([]*tenant.Tenant{changed}) == plain {
+		if field != "CacheSalt" && tenant.DigestSettings([]*tenant.Tenant{changed}) == plain {
 			t.Errorf("the digest omits %s, so status would not show that nodes differ in it", field)
 		}
 	}
