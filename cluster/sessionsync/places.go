@@ -2,12 +2,12 @@ package sessionsync
 
 import (
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"kvca/cluster"
 	"kvca/cluster/link"
+	"kvca/cluster/tablesync"
 	"kvca/cluster/wire"
 	"kvca/state/session"
 )
@@ -28,11 +28,9 @@ type Places struct {
 	// DiffersIn reports whether a peer has another value for a setting. Without it no peer has. Set it before the first use.
 	DiffersIn func(p *cluster.Peer, setting string) bool
 
-	host *cluster.Host
-	peer func(*cluster.Peer) *placesPeer
-
-	mu      sync.Mutex
-	pending []session.Place // at most maxPending
+	host   *cluster.Host
+	peer   func(*cluster.Peer) *placesPeer
+	sender *tablesync.Sender[session.Place]
 }
 
 // placesPeer is what is known of one peer.
@@ -49,6 +47,7 @@ func NewPlaces() *Places { return new(Places) }
 // Register implements [cluster.Service].
 func (s *Places) Register(host *cluster.Host) cluster.Hooks {
 	s.host = host
+	s.sender = tablesync.NewSender(host, tablesync.Config[session.Place]{Append: s.appendPlace, EntriesPerFrame: placesPerFrame, MaxPending: maxPending})
 	s.peer = cluster.PeerState(host, func(*cluster.Peer) *placesPeer { return new(placesPeer) })
 	return cluster.Hooks{
 		Kinds: []byte{wire.Places}, Handle: s.handle, Flush: s.flush, Resync: s.resync,
@@ -68,26 +67,14 @@ func (s *Places) AllTakePlaces() bool {
 // Record stores a place here and at all peers.
 func (s *Places) Record(p session.Place) {
 	s.Places.Record(p)
-	if len(s.host.Peers()) == 0 {
-		return
-	}
-	s.mu.Lock()
-	if len(s.pending) < maxPending {
-		s.pending = append(s.pending, p)
-	}
-	s.mu.Unlock()
-	s.host.ScheduleFlush()
+	s.sender.Queue(p)
 }
 
 func (s *Places) flush() func(*cluster.Peer) {
-	s.mu.Lock()
-	pending := s.pending
-	s.pending = nil
-	s.mu.Unlock()
-	if len(pending) == 0 {
+	frames := s.sender.TakeFrames()
+	if len(frames) == 0 {
 		return nil
 	}
-	frames := s.encode(pending)
 	return func(to *cluster.Peer) {
 		s.peer(to).toldOpen.Store(true)
 		s.send(to, 0, frames)
@@ -97,30 +84,21 @@ func (s *Places) flush() func(*cluster.Peer) {
 // resync replaces what a peer knows of this node's open places.
 func (s *Places) resync(to *cluster.Peer, _ bool, _ time.Duration) {
 	open := s.Open()
-	if s.peer(to).toldOpen.Swap(len(open) > 0) || len(open) > 0 {
-		s.send(to, wire.ReplacesOpen, s.encode(open[:min(len(open), maxPending)]))
+	hadOpen := s.peer(to).toldOpen.Swap(len(open) > 0)
+	switch {
+	case len(open) > 0:
+		s.send(to, wire.ReplacesOpen, s.sender.Frames(open[:min(len(open), maxPending)]))
+	case hadOpen:
+		s.send(to, wire.ReplacesOpen, [][]byte{nil}) // one frame with an empty list
 	}
 }
 
-// encode returns the bodies of at least one frame, without their flags.
-func (s *Places) encode(places []session.Place) [][]byte {
-	if len(places) == 0 {
-		return [][]byte{nil}
-	}
-	var frames [][]byte
-	now := s.host.Now()
-	for part := range slices.Chunk(places, placesPerFrame) {
-		var frame []byte
-		for _, p := range part {
-			p.At = now - p.At
-			p.Since = now - p.Since
-			backend, _ := s.host.BackendKey(p.Backend) // peers find no backend for 0
-			frame = wire.AppendPlace(frame, &wire.Place{Place: p, Backend: backend})
-			frame = wire.AppendLandmarks(frame, p.Landmarks)
-		}
-		frames = append(frames, frame)
-	}
-	return frames
+func (s *Places) appendPlace(frame []byte, p session.Place, now time.Duration) []byte {
+	p.At = now - p.At
+	p.Since = now - p.Since
+	backend, _ := s.host.BackendKey(p.Backend) // peers find no backend for 0
+	frame = wire.AppendPlace(frame, &wire.Place{Place: p, Backend: backend})
+	return wire.AppendLandmarks(frame, p.Landmarks)
 }
 
 // send gives the first frame the flags. The lane is that of the queue's messages, which must not overtake.

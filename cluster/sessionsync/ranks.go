@@ -1,12 +1,10 @@
 package sessionsync
 
 import (
-	"slices"
-	"sync"
 	"time"
 
 	"kvca/cluster"
-	"kvca/cluster/link"
+	"kvca/cluster/tablesync"
 	"kvca/cluster/wire"
 	"kvca/state/session"
 )
@@ -21,11 +19,8 @@ import (
 // latest entries. Nothing is repaired: a lost frame costs a conversation its rank once.
 type Ranks struct {
 	session.Ranks
-	host *cluster.Host
-
-	mu        sync.Mutex
-	pending   []session.RankEntry
-	snapshots map[*cluster.Peer][]session.RankEntry // what is still to send to each linked peer
+	host   *cluster.Host
+	sender *tablesync.Sender[session.RankEntry]
 }
 
 const (
@@ -39,58 +34,42 @@ const (
 )
 
 // NewRanks returns an empty table.
-func NewRanks() *Ranks { return &Ranks{snapshots: map[*cluster.Peer][]session.RankEntry{}} }
+func NewRanks() *Ranks { return new(Ranks) }
 
 // Register implements [cluster.Service].
 func (s *Ranks) Register(host *cluster.Host) cluster.Hooks {
 	s.host = host
+	s.sender = tablesync.NewSender(host, tablesync.Config[session.RankEntry]{
+		Kind: wire.Ranks, Append: appendRankEntry, EntriesPerFrame: rankEntriesPerFrame, MaxPending: maxPendingRankEntries,
+		Snapshot:              func() []session.RankEntry { return s.Recent(maxRankSnapshot) },
+		SnapshotFramesPerTick: rankFramesPerTick,
+	})
 	return cluster.Hooks{
 		Kinds: []byte{wire.Ranks}, Handle: s.handle, Flush: s.flush,
-		BeforeSnapshot: s.startSnapshot, Tick: s.continueSnapshots, LinkDown: s.dropSnapshot,
+		BeforeSnapshot: s.sender.StartSnapshot, Tick: s.sender.ContinueSnapshots, LinkDown: s.sender.DropSnapshot,
 	}
 }
 
 // Record stores entries here and at all peers. It does not keep entries.
 func (s *Ranks) Record(entries []session.RankEntry) {
 	s.Ranks.Record(entries)
-	if len(s.host.Peers()) == 0 {
-		return
-	}
-	s.mu.Lock()
-	if len(s.pending) < maxPendingRankEntries {
-		s.pending = append(s.pending, entries...)
-	}
-	s.mu.Unlock()
-	s.host.ScheduleFlush()
+	s.sender.Queue(entries...)
 }
 
 func (s *Ranks) flush() func(*cluster.Peer) {
-	s.mu.Lock()
-	pending := s.pending
-	s.pending = nil
-	s.mu.Unlock()
-	if len(pending) == 0 {
+	frames := s.sender.TakeFrames()
+	if len(frames) == 0 {
 		return nil
 	}
-	var frames [][]byte
-	for entries := range slices.Chunk(pending, rankEntriesPerFrame) {
-		frames = append(frames, encodeRanks(entries))
-	}
 	return func(to *cluster.Peer) {
-		if !s.host.SharesLocations(to) {
-			return
-		}
-		for _, frame := range frames {
-			to.Send(link.Bulk, wire.Ranks, frame)
+		if s.host.SharesLocations(to) {
+			s.sender.Send(to, frames)
 		}
 	}
 }
 
-func encodeRanks(entries []session.RankEntry) (frame []byte) {
-	for _, e := range entries {
-		frame = wire.AppendRankEntry(frame, e)
-	}
-	return frame
+func appendRankEntry(frame []byte, e session.RankEntry, _ time.Duration) []byte {
+	return wire.AppendRankEntry(frame, e)
 }
 
 func (s *Ranks) handle(from *cluster.Peer, kind byte, body []byte) {
@@ -104,42 +83,4 @@ func (s *Ranks) handle(from *cluster.Peer, kind byte, body []byte) {
 		return
 	}
 	s.Ranks.Record(entries)
-}
-
-func (s *Ranks) startSnapshot(to *cluster.Peer) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.host.SharesLocations(to) && s.snapshots[to] == nil {
-		s.sendSnapshot(to, s.Recent(maxRankSnapshot))
-	}
-}
-
-func (s *Ranks) continueSnapshots(uint64, time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for to, rest := range s.snapshots {
-		s.sendSnapshot(to, rest)
-	}
-}
-
-// sendSnapshot sends the next frames of a snapshot, and keeps what is left of it. The caller holds s.mu.
-func (s *Ranks) sendSnapshot(to *cluster.Peer, rest []session.RankEntry) {
-	for range rankFramesPerTick {
-		n := min(len(rest), rankEntriesPerFrame)
-		if n == 0 || !to.Send(link.Bulk, wire.Ranks, encodeRanks(rest[:n])) {
-			break
-		}
-		rest = rest[n:]
-	}
-	if len(rest) == 0 || !s.host.SharesLocations(to) {
-		delete(s.snapshots, to)
-		return
-	}
-	s.snapshots[to] = rest
-}
-
-func (s *Ranks) dropSnapshot(to *cluster.Peer) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.snapshots, to)
 }

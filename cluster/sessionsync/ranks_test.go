@@ -37,17 +37,21 @@ func TestRanksGoWithASnapshot(t *testing.T) {
 	a, b := newPlacesNodes(t)
 	entries := rankEntries(3 * rankFramesPerTick * rankEntriesPerFrame)
 	a.ranks.Ranks.Record(entries)
-	a.ranks.startSnapshot(a.ranks.host.Peers()[0])
+	a.ranks.sender.StartSnapshot(a.ranks.host.Peers()[0])
 	a.run(time.Second)
 	wantRankEntries(t, b, entries)
-	if len(a.ranks.snapshots) != 0 {
-		t.Error("a complete snapshot is kept")
-	}
+
+	// A complete snapshot does not block the next one.
+	more := rankEntries(len(entries) + 1)
+	a.ranks.Ranks.Record(more)
+	a.ranks.sender.StartSnapshot(a.ranks.host.Peers()[0])
+	a.run(time.Second)
+	wantRankEntries(t, b, more)
 }
 
 func TestCutFrameOfRanksIsDropped(t *testing.T) {
 	_, b := newPlacesNodes(t)
-	frame := encodeRanks(rankEntries(3))
+	frame := b.ranks.sender.Frames(rankEntries(3))[0]
 	b.core.Deliver("a", wire.Ranks, frame[:len(frame)-1])
 	if got := b.ranks.Recent(3); got != nil {
 		t.Errorf("recorded %v", got)

@@ -6,12 +6,10 @@
 package sessionsync
 
 import (
-	"slices"
-	"sync"
 	"time"
 
 	"kvca/cluster"
-	"kvca/cluster/link"
+	"kvca/cluster/tablesync"
 	"kvca/cluster/wire"
 	"kvca/state/blockmap"
 	"kvca/state/session"
@@ -35,17 +33,7 @@ type Service struct {
 	session.Table
 	locations *blockmap.Map
 	host      *cluster.Host
-
-	mu        sync.Mutex
-	pending   []session.Turn
-	snapshots []*snapshot // at most one a linked peer
-}
-
-// snapshot is the table on its way over a new link.
-type snapshot struct {
-	to    *cluster.Peer
-	due   time.Duration
-	turns []session.Turn // still to send; nil until it is due
+	sender    *tablesync.Sender[session.Turn]
 }
 
 // New returns an empty table. The block map tells the backends' generations.
@@ -54,46 +42,37 @@ func New(locations *blockmap.Map) *Service { return &Service{locations: location
 // Register implements [cluster.Service].
 func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 	s.host = host
+	s.sender = tablesync.NewSender(host, tablesync.Config[session.Turn]{
+		Kind: wire.Sessions, Append: s.appendTurn, EntriesPerFrame: turnsPerFrame, MaxPending: maxPending,
+		Snapshot:      func() []session.Turn { return s.Recent(maxSnapshot) },
+		SnapshotDelay: snapshotDelay, SnapshotFramesPerTick: 1,
+	})
 	return cluster.Hooks{
 		Kinds: []byte{wire.Sessions}, Handle: s.handle, Flush: s.flush,
-		LinkUp: s.planSnapshot, LinkDown: s.dropSnapshot, Tick: s.sendSnapshots,
+		LinkUp: s.restartSnapshot, LinkDown: s.sender.DropSnapshot, Tick: s.sender.ContinueSnapshots,
 	}
 }
 
 // Record stores a turn here and at all peers.
 func (s *Service) Record(turn session.Turn) {
 	s.Table.Record(turn)
-	if len(s.host.Peers()) == 0 {
-		return
-	}
-	s.mu.Lock()
-	if len(s.pending) < maxPending {
-		s.pending = append(s.pending, turn)
-	}
-	s.mu.Unlock()
-	s.host.ScheduleFlush()
+	s.sender.Queue(turn)
 }
 
 func (s *Service) flush() func(*cluster.Peer) {
-	s.mu.Lock()
-	pending := s.pending
-	s.pending = nil
-	s.mu.Unlock()
-	for turns := range slices.Chunk(pending, turnsPerFrame) {
-		s.host.BroadcastSessions(s.encode(turns))
+	for _, frame := range s.sender.TakeFrames() {
+		s.host.BroadcastSessions(frame)
 	}
 	return nil
 }
 
-// encode leaves out turns whose backend is gone or has lost its cache.
-func (s *Service) encode(turns []session.Turn) (frame []byte) {
-	now := s.host.Now()
-	for _, t := range turns {
-		if backend, ok := s.host.BackendKey(t.Backend); ok && t.Generation == s.locations.Generation(t.Backend) {
-			frame = wire.AppendSession(frame, wire.Session{Key: uint64(t.Key), Backend: backend, Bytes: t.Bytes, Idle: now - t.At})
-		}
+// appendTurn skips a turn whose backend is gone or has lost its cache.
+func (s *Service) appendTurn(frame []byte, t session.Turn, now time.Duration) []byte {
+	backend, ok := s.host.BackendKey(t.Backend)
+	if !ok || t.Generation != s.locations.Generation(t.Backend) {
+		return frame
 	}
-	return frame
+	return wire.AppendSession(frame, wire.Session{Key: uint64(t.Key), Backend: backend, Bytes: t.Bytes, Idle: now - t.At})
 }
 
 func (s *Service) handle(from *cluster.Peer, kind byte, body []byte) {
@@ -112,35 +91,8 @@ func (s *Service) handle(from *cluster.Peer, kind byte, body []byte) {
 	}
 }
 
-func (s *Service) planSnapshot(to *cluster.Peer) {
-	s.dropSnapshot(to)
-	if s.host.SharesLocations(to) {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.snapshots = append(s.snapshots, &snapshot{to: to, due: s.host.Now() + snapshotDelay})
-	}
-}
-
-func (s *Service) dropSnapshot(to *cluster.Peer) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.snapshots = slices.DeleteFunc(s.snapshots, func(o *snapshot) bool { return o.to == to })
-}
-
-// sendSnapshots sends the next frame of each snapshot that is due, and drops the complete ones.
-func (s *Service) sendSnapshots(_ uint64, now time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.snapshots = slices.DeleteFunc(s.snapshots, func(o *snapshot) bool {
-		if now < o.due {
-			return false
-		}
-		if o.turns == nil {
-			o.turns = s.Recent(maxSnapshot)
-		}
-		if n := min(len(o.turns), turnsPerFrame); n > 0 && o.to.Send(link.Bulk, wire.Sessions, s.encode(o.turns[:n])) {
-			o.turns = o.turns[n:]
-		}
-		return len(o.turns) == 0
-	})
+// restartSnapshot starts again from the first turn, because the new link may replace one that has lost frames.
+func (s *Service) restartSnapshot(to *cluster.Peer) {
+	s.sender.DropSnapshot(to)
+	s.sender.StartSnapshot(to)
 }

@@ -7,13 +7,14 @@
 package sizesync
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"sync"
 	"time"
 
 	"kvca/cluster"
-	"kvca/cluster/link"
+	"kvca/cluster/tablesync"
 	"kvca/cluster/wire"
 	"kvca/state"
 )
@@ -25,14 +26,16 @@ const (
 )
 
 type size struct {
-	tokens int64
-	at     time.Duration // of the correction, since the node's epoch
+	backend uint64 // the backend's key
+	tokens  int64
+	at      time.Duration // of the correction, since the node's epoch
 }
 
 // Service holds the last learned size of each open backend. It is safe for concurrent use.
 type Service struct {
-	apply func(number state.BackendNumber, tokens int64)
-	host  *cluster.Host
+	apply  func(number state.BackendNumber, tokens int64)
+	host   *cluster.Host
+	sender *tablesync.Sender[size]
 
 	mu      sync.Mutex
 	sizes   map[uint64]size // by the backend's key
@@ -48,6 +51,7 @@ func New(apply func(number state.BackendNumber, tokens int64)) *Service {
 // Register implements [cluster.Service].
 func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 	s.host = host
+	s.sender = tablesync.NewSender(host, tablesync.Config[size]{Kind: wire.CacheSizes, Append: appendSize, EntriesPerFrame: sizesPerFrame})
 	return cluster.Hooks{Kinds: []byte{wire.CacheSizes}, Handle: s.handle, Tick: s.tick, BeforeSnapshot: s.sendAll, BackendClosed: s.forget}
 }
 
@@ -59,7 +63,7 @@ func (s *Service) Publish(number state.BackendNumber, tokens int64) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.sizes[key] = size{tokens, s.host.Now()}
+	s.sizes[key] = size{key, tokens, s.host.Now()}
 	s.pending[key] = s.sizes[key]
 }
 
@@ -70,37 +74,33 @@ func (s *Service) forget(key uint64) {
 	delete(s.pending, key)
 }
 
-func (s *Service) tick(n uint64, now time.Duration) {
+func (s *Service) tick(n uint64, _ time.Duration) {
 	peers := s.host.Peers()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.send(peers, s.pending, now)
+	s.send(peers, s.pending)
 	clear(s.pending)
 	if n%repairTicks == 0 && len(peers) > 0 {
 		next := n / repairTicks % uint64(len(peers))
-		s.send(peers[next:next+1], s.sizes, now)
+		s.send(peers[next:next+1], s.sizes)
 	}
 }
 
 func (s *Service) sendAll(to *cluster.Peer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.send([]*cluster.Peer{to}, s.sizes, s.host.Now())
+	s.send([]*cluster.Peer{to}, s.sizes)
 }
 
-func (s *Service) send(peers []*cluster.Peer, sizes map[uint64]size, now time.Duration) {
-	if len(sizes) == 0 {
-		return
+func (s *Service) send(peers []*cluster.Peer, sizes map[uint64]size) {
+	frames := s.sender.Frames(slices.SortedFunc(maps.Values(sizes), func(a, b size) int { return cmp.Compare(a.backend, b.backend) }))
+	for _, peer := range peers {
+		s.sender.Send(peer, frames)
 	}
-	for keys := range slices.Chunk(slices.Sorted(maps.Keys(sizes)), sizesPerFrame) {
-		var frame []byte
-		for _, key := range keys {
-			frame = wire.AppendCacheSize(frame, wire.CacheSize{Backend: key, Tokens: sizes[key].tokens, Age: max(now-sizes[key].at, 0)})
-		}
-		for _, peer := range peers {
-			peer.Send(link.Bulk, wire.CacheSizes, frame)
-		}
-	}
+}
+
+func appendSize(frame []byte, s size, now time.Duration) []byte {
+	return wire.AppendCacheSize(frame, wire.CacheSize{Backend: s.backend, Tokens: s.tokens, Age: max(now-s.at, 0)})
 }
 
 func (s *Service) handle(from *cluster.Peer, kind byte, body []byte) {
@@ -123,6 +123,6 @@ func (s *Service) merge(number state.BackendNumber, told wire.CacheSize) {
 	if own, known := s.sizes[told.Backend]; known && (own.at > at || own.tokens == told.Tokens) {
 		return
 	}
-	s.sizes[told.Backend] = size{told.Tokens, at}
+	s.sizes[told.Backend] = size{told.Backend, told.Tokens, at}
 	s.apply(number, told.Tokens)
 }
