@@ -283,13 +283,13 @@ func TestMetricsSayWhatEachSourceFinds(t *testing.T) {
 	k := NewReconciler(newPool(), []Source{s, s}, nil, reg)
 	k.handleAnswer(0, []backend.Config{config("a"), config("b!")})
 	want := `
-# HELP kvca_discovery_backends Backends that the source lists, including draining ones.
+# HELP kvca_discovery_backends Backends that the discovery source lists, including draining ones.
 # TYPE kvca_discovery_backends gauge
 kvca_discovery_backends{source="dns://fleet:80"} 2
-# HELP kvca_discovery_errors_total Failed lookups and unusable answers of the source.
+# HELP kvca_discovery_errors_total Failed lookups and invalid responses of the discovery source.
 # TYPE kvca_discovery_errors_total counter
 kvca_discovery_errors_total{source="dns://fleet:80"} 2
-# HELP kvca_discovery_last_success_seconds When the source last answered, in seconds since 1970; 0 for never.
+# HELP kvca_discovery_last_success_seconds Unix time of the discovery source's last successful response; 0 for never.
 # TYPE kvca_discovery_last_success_seconds gauge
 kvca_discovery_last_success_seconds{source="dns://fleet:80"} 0
 `
