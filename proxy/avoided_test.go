@@ -8,6 +8,7 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/reported"
 )
 
 func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
@@ -46,7 +47,7 @@ func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
 			if c := f.explain("?tenant=main", turn(9)).Candidates[0]; c.Eligible || c.Why != "avoided" || c.Reason != reason {
 				f.Errorf("explained as %+v", c)
 			}
-			time.Sleep(backend.ShortContextTime)
+			time.Sleep(reported.RejectionMemory)
 			if s := f.pool.Get("a").Status(); len(s.Avoided) > 0 {
 				f.Errorf("still avoided for %+v", s.Avoided)
 			}

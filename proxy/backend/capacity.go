@@ -96,8 +96,8 @@ type capacityReader interface {
 
 // learnedCapacity returns the description for status. The caller holds b.mu.
 func (b *Backend) learnedCapacity() fleet.Capacity {
-	if reader, ok := b.pool.registry.(capacityReader); ok && len(b.engine.models) > 0 {
-		return reader.Capacity(b.facts, b.engine.models[0])
+	if reader, ok := b.pool.registry.(capacityReader); ok && len(b.engine.models.Names()) > 0 {
+		return reader.Capacity(b.facts, b.engine.models.Names()[0])
 	}
 	return capacityOf(&b.config, &b.engine)
 }

@@ -17,6 +17,7 @@ import (
 	"kvca/internal/credentials"
 	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/health"
+	"kvca/proxy/backend/reported"
 	"kvca/proxy/kvindex/feed"
 	"kvca/state"
 )
@@ -385,7 +386,7 @@ func (p *Pool) applyChange(c Config, set *credentials.Set) error {
 	b.credentials.Close()
 	b.credentials = set
 	credentialChange := b.loadCredentials()
-	cards := b.engine.cards
+	cards := b.engine.models.Cards()
 	b.mu.Unlock()
 	p.startPolling(set)
 	b.finishCredentialChange(credentialChange)
@@ -398,7 +399,7 @@ func (p *Pool) applyChange(c Config, set *credentials.Set) error {
 	b.publishSettings(&c)
 	names := c.Models
 	if len(names) == 0 {
-		names = cardNames(cards)
+		names = reported.CardNames(cards)
 	}
 	b.setModels(names)
 	p.publishModels(b)

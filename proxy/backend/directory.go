@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/reported"
 	"kvca/router/fleet"
 	"kvca/state/ring"
 )
@@ -275,13 +276,13 @@ func (p *Pool) publishModels(b *Backend) {
 func (b *Backend) modelRoles() map[string]modelRole {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	roles := make(map[string]modelRole, len(b.engine.everServed))
-	for name := range b.engine.everServed {
-		_, served := slices.BinarySearch(b.engine.models, name)
-		roles[name] = modelRole{known: true, served: served}
+	models := &b.engine.models
+	roles := make(map[string]modelRole, len(models.Names()))
+	for name := range models.EverServed() {
+		roles[name] = modelRole{known: true, served: models.Serves(name)}
 	}
-	for _, c := range b.engine.cards {
-		if role, known := roles[c.ID]; known && c.Parent != "" && c.Parent != c.ID {
+	for _, c := range b.engine.models.Cards() {
+		if role, known := roles[c.ID]; known && reported.IsAdapter(c) {
 			role.adapter = true
 			roles[c.ID] = role
 		}
@@ -374,7 +375,7 @@ func (p *Pool) currentSpellings() *dialect.Spellings {
 func (b *Backend) listedCards() []dialect.ModelCard {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return slices.Clone(b.engine.cards)
+	return slices.Clone(b.engine.models.Cards())
 }
 
 // countBaseModels counts the served names that are no adapters.
@@ -389,7 +390,7 @@ func countBaseModels(roles map[string]modelRole) (n int) {
 
 // listsSeveralWeights reports whether an engine's base models are more than names for one.
 func listsSeveralWeights(cards []dialect.ModelCard) bool {
-	bases := slices.DeleteFunc(slices.Clone(cards), isAdapter)
+	bases := slices.DeleteFunc(slices.Clone(cards), reported.IsAdapter)
 	return slices.ContainsFunc(bases, func(c dialect.ModelCard) bool { return c.ID != bases[0].ID && !namesOneModel(c, bases[0]) })
 }
 

@@ -3,11 +3,11 @@ package backend
 import (
 	"context"
 	"maps"
-	"slices"
 	"strings"
 	"time"
 
 	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/reported"
 )
 
 // Inventory is what an engine holds that commands can change, as this node has last seen it.
@@ -40,17 +40,14 @@ func (b *Backend) Inventory() Inventory {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	h := &b.engine.history
-	return Inventory{Bases: bases, Adapters: adaptersOf(b.engine.cards), Unloaded: maps.Clone(h.unloaded), ListedAt: h.listedAt, StartedAt: h.startedAt}
+	return Inventory{Bases: bases, Adapters: adaptersOf(b.engine.models.Cards()), Unloaded: maps.Clone(h.unloaded), ListedAt: h.listedAt, StartedAt: h.startedAt}
 }
 
 // BaseNames returns Inventory.Bases. For an engine that lists nothing they are the configured names.
 func (b *Backend) BaseNames() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if len(b.engine.cards) == 0 {
-		return slices.Clone(b.engine.models)
-	}
-	return cardNames(slices.DeleteFunc(slices.Clone(b.engine.cards), isAdapter))
+	return b.engine.models.BaseNames()
 }
 
 // FetchAdapters asks the engine for Inventory.Adapters. It fails if the engine gives no list before ctx ends.
@@ -60,15 +57,13 @@ func (b *Backend) FetchAdapters(ctx context.Context) (map[string]string, error) 
 	return adaptersOf(list.Data), err
 }
 
-func isAdapter(c dialect.ModelCard) bool { return c.Parent != "" && c.Parent != c.ID }
-
 // AdapterName returns an adapter's own name. Some engines serve it as BASE:NAME.
 func AdapterName(base, name string) string { return strings.TrimPrefix(name, base+":") }
 
 func adaptersOf(cards []dialect.ModelCard) map[string]string {
 	adapters := make(map[string]string)
 	for _, c := range cards {
-		if isAdapter(c) {
+		if reported.IsAdapter(c) {
 			adapters[AdapterName(c.Parent, c.ID)] = c.Root
 		}
 	}

@@ -16,6 +16,7 @@ import (
 
 	"kvca/internal/refresh"
 	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/reported"
 	"kvca/router/fleet"
 )
 
@@ -68,116 +69,40 @@ func notAList(body []byte, err error) error {
 	return fmt.Errorf("the answer is not a list of models: %w", err)
 }
 
-func cardNames(cards []dialect.ModelCard) []string {
-	names := make([]string, 0, len(cards))
-	for _, c := range cards {
-		names = append(names, c.ID)
-	}
-	return names
-}
-
-// distinct sorts names and drops repeated ones.
-func distinct(names []string) []string {
-	slices.Sort(names)
-	return slices.Compact(names)
-}
-
 // cards returns what the engine listed last. The slice must not be changed.
 func (b *Backend) cards() []dialect.ModelCard {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.engine.cards
+	return b.engine.models.Cards()
 }
 
 // setCards records what the engine listed when it was asked at a time. names reports whether the served names have changed. bases is also
 // true if only the cards' IDs, parents or aliases have. A configured list is the list, whatever the engine says.
 func (b *Backend) setCards(cards []dialect.ModelCard, at time.Time) (names, bases bool) {
 	b.mu.Lock()
-	bases = !slices.EqualFunc(b.engine.cards, cards, func(a, b dialect.ModelCard) bool {
-		return a.ID == b.ID && a.Parent == b.Parent && slices.Equal(a.Aliases(), b.Aliases())
-	})
 	configured := len(b.config.Models) > 0
 	if !configured {
-		b.engine.forgetUnloadedAdapters(cards)
+		b.engine.models.ForgetUnloadedAdapters(cards)
 	}
-	b.engine.history.noteList(b.engine.cards, cards, at)
-	b.engine.setLists(cards, b.engine.models)
+	b.engine.history.noteList(b.engine.models.Cards(), cards, at)
+	bases = b.engine.models.SetCards(cards)
 	b.mu.Unlock()
-	names = !configured && b.setModels(cardNames(cards))
+	names = !configured && b.setModels(reported.CardNames(cards))
 	return names, names || bases
 }
 
-// forgetUnloadedAdapters forgets the adapters that the engine's new list lacks. Unlike a base model, an
-// adapter does not come back by itself, so its clients are to get 404. b.mu is held.
-func (e *engineState) forgetUnloadedAdapters(cards []dialect.ModelCard) {
-	listed := distinct(cardNames(cards))
-	for _, c := range e.cards {
-		if _, stays := slices.BinarySearch(listed, c.ID); !stays && isAdapter(c) {
-			delete(e.everServed, c.ID)
-		}
-	}
-}
-
-// isOtherEngine reports whether what the engine lists now comes from another engine
-// than what it listed before: none of its base models is left, or one of them has
-// other weights. Adapters come and go while an engine runs.
+// isOtherEngine reports whether a new model list comes from another engine than the last list.
 func (b *Backend) isOtherEngine(cards []dialect.ModelCard) bool {
 	b.mu.Lock()
-	before := baseModels(b.engine.cards)
-	b.mu.Unlock()
-	after := baseModels(cards)
-	if len(before) == 0 || len(after) == 0 {
-		return false
-	}
-	kept := false
-	for name, root := range after {
-		was, known := before[name]
-		if known && root != "" && was != "" && root != was {
-			return true
-		}
-		kept = kept || known
-	}
-	return !kept
+	defer b.mu.Unlock()
+	return b.engine.models.IsOtherEngine(cards)
 }
 
-// baseModels are the weights of the models that are no adapters, by name.
-func baseModels(cards []dialect.ModelCard) map[string]string {
-	roots := make(map[string]string)
-	for _, c := range cards {
-		if !isAdapter(c) {
-			roots[c.ID] = c.Root
-		}
-	}
-	return roots
-}
-
-// setModels sets the names that the backend serves and reports whether they changed.
-// Names once served stay known, so that clients of a model whose last backend is
-// away read 503, not 404; maxModels bounds them: beyond, one that is served no more
-// is forgotten for each new one, as adapters come and go for months.
+// setModels sets the names that the backend serves, and reports whether they have changed.
 func (b *Backend) setModels(names []string) bool {
-	names = distinct(slices.Clone(names))
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if slices.Equal(names, b.engine.models) {
-		return false
-	}
-	b.engine.setLists(b.engine.cards, names)
-	if b.engine.everServed == nil {
-		b.engine.everServed = make(map[string]bool)
-	}
-	for _, n := range names {
-		b.engine.everServed[n] = true
-	}
-	for n := range b.engine.everServed {
-		if len(b.engine.everServed) <= maxModels {
-			break
-		}
-		if _, served := slices.BinarySearch(names, n); !served {
-			delete(b.engine.everServed, n)
-		}
-	}
-	return true
+	return b.engine.models.SetNames(names)
 }
 
 // ModelCards merges what the backends list, by name: the first backend's card in
@@ -201,21 +126,7 @@ func (p *Pool) ModelCards() []dialect.ModelCard {
 func (b *Backend) servedCards() []dialect.ModelCard {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.engine.served
-}
-
-// setLists stores what the engine lists, and the sorted names that it serves. b.mu is held.
-func (e *engineState) setLists(cards []dialect.ModelCard, models []string) {
-	e.cards, e.models = cards, models
-	e.served = make([]dialect.ModelCard, len(models))
-	for i, name := range models {
-		e.served[i].ID = name
-	}
-	for _, card := range slices.Backward(cards) { // the first card of a name wins
-		if i, isServed := slices.BinarySearch(models, card.ID); isServed {
-			e.served[i] = card
-		}
-	}
+	return b.engine.models.ServedCards()
 }
 
 func mergeCards(a, b dialect.ModelCard) dialect.ModelCard {
@@ -265,13 +176,11 @@ func mergeExtra(a, b dialect.ModelCard) map[string]json.RawMessage {
 // adapter, and has the list read again soon. A configured list stays as it is.
 func (b *Backend) ReportMissingModel(model string) {
 	b.mu.Lock()
-	at := slices.Index(b.engine.models, model)
-	if at < 0 || len(b.config.Models) > 0 {
-		b.mu.Unlock()
+	isRemoved := len(b.config.Models) == 0 && b.engine.models.RemoveName(model)
+	b.mu.Unlock()
+	if !isRemoved {
 		return
 	}
-	b.engine.setLists(b.engine.cards, slices.Delete(slices.Clone(b.engine.models), at, at+1))
-	b.mu.Unlock()
 	b.pool.updateModels(b)
 	b.pool.log.Info("backend no longer serves a model", "backend", b.config.ID, "model", model)
 	b.relist.Store(true)
@@ -390,7 +299,7 @@ func (w *watcher) readProperties(ctx context.Context, cards []dialect.ModelCard)
 // otherLoadedNames returns the configured names that count as loaded too: Ollama's without their
 // default tag, and those that the engine does not list and so tells nothing about.
 func (w *watcher) otherLoadedNames(loaded []string, cards []dialect.ModelCard) []string {
-	listed := cardNames(cards)
+	listed := reported.CardNames(cards)
 	return slices.DeleteFunc(slices.Clone(w.Config().Models), func(name string) bool {
 		tagged := name + dialect.DefaultTag
 		return slices.Contains(listed, name) || slices.Contains(listed, tagged) && !slices.Contains(loaded, tagged)
@@ -418,12 +327,4 @@ func (w *watcher) letsSleep() bool {
 	busy := w.engine.load.Running+w.engine.load.Waiting > 0
 	w.mu.Unlock()
 	return w.maySleep && !busy && !w.servedSinceProbe.Load() && w.isHealthy() && w.pool.registry.Active(w.facts) == 0
-}
-
-// findCard returns the zero card if none has that ID.
-func findCard(cards []dialect.ModelCard, id string) dialect.ModelCard {
-	if i := slices.IndexFunc(cards, func(c dialect.ModelCard) bool { return c.ID == id }); i >= 0 {
-		return cards[i]
-	}
-	return dialect.ModelCard{}
 }

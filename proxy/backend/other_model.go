@@ -7,6 +7,7 @@ import (
 
 	"kvca/internal/refresh"
 	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/reported"
 )
 
 // IsOtherModel reports whether an answer of this backend is from another of the fleet's models than the one that was asked for. answered is
@@ -31,28 +32,25 @@ func (b *Backend) IsOtherModel(asked, answered string) bool {
 		return false
 	}
 	cards := b.cards()
-	if own := findCard(cards, asked); own.ID != "" {
-		return !namesOneModel(own, findCard(cards, answered))
+	if own := reported.FindCard(cards, asked); own.ID != "" {
+		return !namesOneModel(own, reported.FindCard(cards, answered))
 	}
-	return !slices.Contains(configured, asked) || b.isNameOfOtherWeights(asked, findCard(cards, answered))
+	return !slices.Contains(configured, asked) || b.isNameOfOtherWeights(asked, reported.FindCard(cards, answered))
 }
 
 // listsModel reports whether the engine lists a name of the fleet. Its list is read once more for a name that is new in its answers,
 // since it may just have changed its model.
 func (b *Backend) listsModel(name string) bool {
-	isListed := func() bool { return findCard(b.cards(), name).ID != "" }
+	isListed := func() bool { return reported.FindCard(b.cards(), name).ID != "" }
 	b.mu.Lock()
-	isKnown := b.engine.unlistedNames[name]
+	isKnown := b.engine.models.WasUnlisted(name)
 	b.mu.Unlock()
 	if !isKnown && !isListed() {
 		b.listGate.Run(refresh.Round{Read: func() bool {
 			ReadModels([]*Backend{b})
 			b.mu.Lock()
 			defer b.mu.Unlock()
-			if b.engine.unlistedNames == nil || len(b.engine.unlistedNames) == maxModels {
-				b.engine.unlistedNames = make(map[string]bool)
-			}
-			b.engine.unlistedNames[name] = findCard(b.engine.cards, name).ID == ""
+			b.engine.models.RecordResponseName(name)
 			return false
 		}})
 	}
@@ -83,7 +81,7 @@ func (b *Backend) isNameOfOtherWeights(name string, own dialect.ModelCard) bool 
 	isTaken := false
 	for _, facts := range members {
 		if other := b.pool.Of(facts); other != nil {
-			card := findCard(other.cards(), name)
+			card := reported.FindCard(other.cards(), name)
 			if card.ID != "" && namesOneModel(card, own) {
 				return false
 			}

@@ -352,7 +352,7 @@ func (w *watcher) shareModels() {
 func (w *watcher) digestModels() uint64 {
 	w.mu.Lock()
 	e := &w.engine
-	cards, properties := slices.Clone(e.cards), e.properties
+	cards, properties := slices.Clone(e.models.Cards()), e.properties
 	facts := []any{e.toldRanks, e.bootstrapPort, e.version, e.role.mode, e.role.version, w.maySleep}
 	w.mu.Unlock()
 	for i := range cards {
@@ -381,7 +381,7 @@ func (w *watcher) takeModels(r *received) {
 	askedAt := r.at.Add(-r.Took - leastModelsGap) // at the earliest, since the link takes time too
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(w.engine.cards) > 0 {
+	if len(w.engine.models.Cards()) > 0 {
 		w.listedAt = latest(w.listedAt, askedAt)
 		w.engine.history.listedAt = w.listedAt
 	}

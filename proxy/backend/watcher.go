@@ -349,7 +349,7 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 func (b *Backend) ModelNames() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.engine.models
+	return b.engine.models.Names()
 }
 
 // handleWake schedules the probe, and perhaps the reading of the model list, that was asked for.

@@ -7,6 +7,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/reported"
 	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/answer"
 	"kvca/proxy/request/apierror"
@@ -427,7 +428,7 @@ func (f *Reporter) noteTooLong(refusing *backend.Backend) {
 }
 
 func (f *Reporter) avoidShortContext(b *backend.Backend) {
-	f.Call.Env.Pool.Avoid(b.Facts(), backend.Scope{LongPrompts: f.Prompt.Request.Model}, backend.ShortContextTime)
+	f.Call.Env.Pool.Avoid(b.Facts(), backend.Scope{LongPrompts: f.Prompt.Request.Model}, reported.RejectionMemory)
 }
 
 // NoteChunk counts a stream's tokens, for pacing and for its time per token.

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/backend/reported"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/tenant"
 	"kvca/router/fleet"
@@ -68,11 +69,11 @@ func (l length) clearlyExceeds(tokens int64) bool {
 }
 
 // contextAt returns what the request would find at a backend with a model. It is the zero value for a backend that was removed.
-func (m *ModelResolver) contextAt(facts *fleet.Backend, model string) backend.Context {
+func (m *ModelResolver) contextAt(facts *fleet.Backend, model string) reported.Context {
 	if b := m.pool.Of(facts); b != nil {
 		return b.ContextFor(model, m.needs.numCtx)
 	}
-	return backend.Context{}
+	return reported.Context{}
 }
 
 // usualTokens estimates the prompt by the model's earlier answers.
@@ -82,7 +83,7 @@ func (m *ModelResolver) usualTokens(model string) int64 {
 
 // mayBeCut reports whether an engine with that context may cut the prompt. It leaves a margin of 10 % above the usual estimate, for
 // a vocabulary that is even smaller than mostTokens assumes.
-func (m *ModelResolver) mayBeCut(c backend.Context, model string) bool {
+func (m *ModelResolver) mayBeCut(c reported.Context, model string) bool {
 	return c.Cuts && c.Tokens > 0 && max(m.needs.length.mostTokens, m.usualTokens(model)*11/10) > c.Tokens
 }
 
@@ -93,7 +94,7 @@ func (m *ModelResolver) isTooShort(b *fleet.Backend, model string) bool {
 }
 
 // ContextAt returns what the request would find at a backend.
-func (p *Prompt) ContextAt(b *fleet.Backend) backend.Context {
+func (p *Prompt) ContextAt(b *fleet.Backend) reported.Context {
 	return p.models.contextAt(b, p.Request.Model)
 }
 
@@ -149,10 +150,10 @@ func (p *Prompt) ClearlyExceeds(tokens int64) bool {
 }
 
 // MayBeCut reports whether an engine with that context would cut the prompt, by the highest estimate.
-func (p *Prompt) MayBeCut(c backend.Context) bool { return p.models.mayBeCut(c, p.Request.Model) }
+func (p *Prompt) MayBeCut(c reported.Context) bool { return p.models.mayBeCut(c, p.Request.Model) }
 
 // IsLikelyCut is MayBeCut by the usual estimate.
-func (p *Prompt) IsLikelyCut(c backend.Context) bool {
+func (p *Prompt) IsLikelyCut(c reported.Context) bool {
 	return p.MayBeCut(c) && p.models.usualTokens(p.Request.Model) > c.Tokens
 }
 
@@ -169,7 +170,7 @@ const (
 
 // JudgeCut compares the prompt with the tokens that an engine with that context has counted. An engine counts only what it has kept:
 // it either fills the context, or drops whole messages.
-func (p *Prompt) JudgeCut(c backend.Context, counted int64) Cut {
+func (p *Prompt) JudgeCut(c reported.Context, counted int64) Cut {
 	if p.Request.Work == query.WorkPrompt {
 		return p.judgeInputs(c, counted)
 	}
@@ -201,13 +202,13 @@ const (
 )
 
 // inputLimit returns the length above which an engine with that context may truncate an input of an embedding, in tokens.
-func inputLimit(c backend.Context) int64 {
+func inputLimit(c reported.Context) int64 {
 	return min(cmp.Or(c.Tokens, defaultBatchTokens), defaultBatchTokens)
 }
 
 // judgeInputs is JudgeCut for embeddings. An engine keeps the beginning of a long input, so a count below the limit is no truncation,
 // however long the text is. Small vocabularies have a single token for an unknown word.
-func (p *Prompt) judgeInputs(c backend.Context, counted int64) Cut {
+func (p *Prompt) judgeInputs(c reported.Context, counted int64) Cut {
 	if !p.isNear(c) || counted < inputLimit(c)-maxSpecialTokens {
 		return NotCut
 	}
@@ -275,7 +276,7 @@ func (m *ModelResolver) leastTokens(model string) int64 {
 }
 
 // exceeds reports whether the prompt is surely longer than a known context.
-func (m *ModelResolver) exceeds(c backend.Context, model string) bool {
+func (m *ModelResolver) exceeds(c reported.Context, model string) bool {
 	least := m.needs.least
 	mayExceed := least != nil && m.needs.length.bytes/maxCharsPerToken+least.surplus > c.Tokens // saves measuring
 	return c.Tokens > 0 && mayExceed && m.leastTokens(model) > c.Tokens
@@ -290,7 +291,7 @@ func (m *ModelResolver) forbidsCuts() bool {
 //
 // An assumed context is no evidence, since the operator may have raised it. The request then goes there, and is judged before its first
 // output. A data plane delivers the answer by itself, so for its requests the assumption has to do.
-func (m *ModelResolver) cannotTake(c backend.Context, model string) bool {
+func (m *ModelResolver) cannotTake(c reported.Context, model string) bool {
 	return (!c.IsAssumed || m.call.OutOfReach != nil) && (!c.Cuts || m.forbidsCuts()) && m.exceeds(c, model)
 }
 
@@ -318,7 +319,7 @@ var ErrLongerContextAway = apierror.Unavailable("no_backend",
 // RefusalForLength returns an error if no backend of the prompt's model can take it, be it in service or not. That is
 // ErrLongerContextAway if the request is due for a fallback model, and that has a backend which might.
 func (p *Prompt) RefusalForLength() error {
-	var longest backend.Context
+	var longest reported.Context
 	for _, b := range p.CurrentBackends() {
 		c := p.ContextAt(b)
 		if !p.models.cannotTake(c, p.Request.Model) {
@@ -338,7 +339,7 @@ func (p *Prompt) RefusalForLength() error {
 }
 
 // tooLong has Anthropic's words, which Claude Code looks for, and OpenAI's, which LiteLLM does. Codex goes by the code.
-func (p *Prompt) tooLong(c backend.Context) *apierror.Error {
+func (p *Prompt) tooLong(c reported.Context) *apierror.Error {
 	tokens := max(p.models.leastTokens(p.Request.Model), p.models.usualTokens(p.Request.Model), c.Tokens+1)
 	message := fmt.Sprintf("This model's maximum context length is %d tokens, and the prompt is too long: %d tokens > %[1]d maximum, by an estimate. Shorten it.", c.Tokens, tokens)
 	if c.Cuts {
@@ -381,7 +382,7 @@ func (p *Prompt) RefusalOfAnswer(b *backend.Backend, counted int64) error {
 		return nil
 	}
 	c := p.ContextAt(b.Facts())
-	if c.Cuts && c.IsAssumed && (m.exceeds(c, model) || m.exceeds(backend.Context{Tokens: leastDefaultContext}, model)) {
+	if c.Cuts && c.IsAssumed && (m.exceeds(c, model) || m.exceeds(reported.Context{Tokens: leastDefaultContext}, model)) {
 		b.ReadLoadedContext(model)
 		c = p.ContextAt(b.Facts())
 	}
@@ -413,16 +414,16 @@ func (p *Prompt) TruncationError(b *backend.Backend) *apierror.Error {
 
 // isNear reports whether the prompt may fill half of a context that cuts, so that its next turn may fill all. For embeddings, it reports
 // whether an input may exceed inputLimit.
-func (p *Prompt) isNear(c backend.Context) bool {
+func (p *Prompt) isNear(c reported.Context) bool {
 	if l := p.models.needs.length; p.Request.Work == query.WorkPrompt {
 		return c.Cuts && l.mostTokens*l.parts > inputLimit(c)
 	}
-	return p.MayBeCut(backend.Context{Tokens: c.Tokens / 2, Cuts: c.Cuts})
+	return p.MayBeCut(reported.Context{Tokens: c.Tokens / 2, Cuts: c.Cuts})
 }
 
 // LearnCount takes the prompt tokens that an engine with that context has counted, for this call and for the chat's next turns. It
 // reports whether the count proves a cut.
-func (p *Prompt) LearnCount(c backend.Context, counted int64) (provesCut bool) {
+func (p *Prompt) LearnCount(c reported.Context, counted int64) (provesCut bool) {
 	m, least := &p.models, p.models.needs.least
 	if counted <= 0 || least == nil || !least.isMeasured || least.text.asksForCut || p.Parsed.Choices > 1 || !p.isNear(c) {
 		return false

@@ -9,6 +9,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
 	"kvca/proxy/backend/kvtransfer"
+	"kvca/proxy/backend/reported"
 	"kvca/proxy/request/prompt"
 	"kvca/proxy/request/waiting"
 	"kvca/router/fleet"
@@ -158,7 +159,7 @@ func (c *Candidates) excludeCutting() {
 // applyContexts excludes the backends that may cut the prompt while another has a longer context, and tells the router which would
 // load the model again. An unknown context counts as the longest. If the prompt clearly fits nowhere, the backends that cut are alike.
 func (c *Candidates) applyContexts() {
-	contexts := make([]backend.Context, len(c.Backends))
+	contexts := make([]reported.Context, len(c.Backends))
 	var longest int64
 	c.Request.Reloads = make(map[*fleet.Backend]time.Duration)
 	for i, b := range c.Backends {

@@ -1,0 +1,193 @@
+package reported
+
+import (
+	"iter"
+	"maps"
+	"slices"
+
+	"kvca/proxy/backend/dialect"
+)
+
+// Models has an engine's model list, and the names that its backend serves. The two differ if the configuration specifies the names.
+// The slices that Cards, Names and ServedCards return never change, and the caller must not change them.
+type Models struct {
+	cards      []dialect.ModelCard
+	names      []string            // sorted
+	served     []dialect.ModelCard // a card for each of names
+	everServed map[string]bool
+	unlisted   map[string]bool // names that occur in responses and not in cards; at most dialect.MaxModels
+}
+
+// Cards returns the engine's last model list.
+func (m *Models) Cards() []dialect.ModelCard { return m.cards }
+
+// Names returns the names that the backend serves, sorted.
+func (m *Models) Names() []string { return m.names }
+
+// ServedCards returns a card for each of Names, in the same order.
+func (m *Models) ServedCards() []dialect.ModelCard { return m.served }
+
+// EverServed returns the names that the backend serves or has served.
+func (m *Models) EverServed() iter.Seq[string] { return maps.Keys(m.everServed) }
+
+// Serves reports whether Names has a name.
+func (m *Models) Serves(name string) bool {
+	_, found := slices.BinarySearch(m.names, name)
+	return found
+}
+
+// BaseNames returns the base models in the engine's order, or the served names if the engine lists nothing.
+func (m *Models) BaseNames() []string {
+	if len(m.cards) == 0 {
+		return slices.Clone(m.names)
+	}
+	return CardNames(slices.DeleteFunc(slices.Clone(m.cards), IsAdapter))
+}
+
+// NamesWithoutAdapters returns the served names that have no parent model.
+func (m *Models) NamesWithoutAdapters() []string {
+	adapters := make(map[string]bool)
+	for _, c := range m.cards {
+		if IsAdapter(c) {
+			adapters[c.ID] = true
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(m.names), func(name string) bool { return adapters[name] })
+}
+
+// SetCards stores the engine's model list, and reports whether an ID, a parent or an alias has changed.
+func (m *Models) SetCards(cards []dialect.ModelCard) (changed bool) {
+	changed = !slices.EqualFunc(m.cards, cards, func(a, b dialect.ModelCard) bool {
+		return a.ID == b.ID && a.Parent == b.Parent && slices.Equal(a.Aliases(), b.Aliases())
+	})
+	m.cards = cards
+	m.updateServed()
+	return changed
+}
+
+// SetNames sets the names that the backend serves, and reports whether they have changed.
+//
+// A name stays in EverServed, so that clients get 503 and not 404 while a model's last backend is away. Adapters may come and go for
+// months, so beyond dialect.MaxModels names, each new name replaces one that is no longer served.
+func (m *Models) SetNames(names []string) (changed bool) {
+	names = distinct(slices.Clone(names))
+	if slices.Equal(names, m.names) {
+		return false
+	}
+	m.names = names
+	m.updateServed()
+	if m.everServed == nil {
+		m.everServed = make(map[string]bool)
+	}
+	for _, name := range names {
+		m.everServed[name] = true
+	}
+	for name := range m.everServed {
+		if len(m.everServed) <= dialect.MaxModels {
+			break
+		}
+		if !m.Serves(name) {
+			delete(m.everServed, name)
+		}
+	}
+	return true
+}
+
+// RemoveName stops serving a name, and reports whether it was served.
+func (m *Models) RemoveName(name string) bool {
+	at, found := slices.BinarySearch(m.names, name)
+	if found {
+		m.names = slices.Delete(slices.Clone(m.names), at, at+1)
+		m.updateServed()
+	}
+	return found
+}
+
+func (m *Models) updateServed() {
+	m.served = make([]dialect.ModelCard, len(m.names))
+	for i, name := range m.names {
+		m.served[i].ID = name
+	}
+	for _, card := range slices.Backward(m.cards) { // the first card of a name wins
+		if i, isServed := slices.BinarySearch(m.names, card.ID); isServed {
+			m.served[i] = card
+		}
+	}
+}
+
+// ForgetUnloadedAdapters removes the adapters that a new model list lacks from EverServed. Call it before SetCards. Unlike a base model, an
+// adapter does not come back by itself, so its clients should get 404.
+func (m *Models) ForgetUnloadedAdapters(cards []dialect.ModelCard) {
+	listed := distinct(CardNames(cards))
+	for _, c := range m.cards {
+		if _, stays := slices.BinarySearch(listed, c.ID); !stays && IsAdapter(c) {
+			delete(m.everServed, c.ID)
+		}
+	}
+}
+
+// IsOtherEngine reports whether a new model list comes from another engine than the last list: none of the base models is left, or one of
+// them has other weights. Adapters don't count, since they come and go while an engine runs.
+func (m *Models) IsOtherEngine(cards []dialect.ModelCard) bool {
+	before, after := baseModels(m.cards), baseModels(cards)
+	if len(before) == 0 || len(after) == 0 {
+		return false
+	}
+	kept := false
+	for name, root := range after {
+		was, known := before[name]
+		if known && root != "" && was != "" && root != was {
+			return true
+		}
+		kept = kept || known
+	}
+	return !kept
+}
+
+// RecordResponseName records whether the current model list lacks a name that a response has reported.
+func (m *Models) RecordResponseName(name string) {
+	if m.unlisted == nil || len(m.unlisted) == dialect.MaxModels {
+		m.unlisted = make(map[string]bool)
+	}
+	m.unlisted[name] = FindCard(m.cards, name).ID == ""
+}
+
+// WasUnlisted reports whether RecordResponseName has found a name missing from the model list.
+func (m *Models) WasUnlisted(name string) bool { return m.unlisted[name] }
+
+// baseModels returns the weights of each model that is not an adapter, by name.
+func baseModels(cards []dialect.ModelCard) map[string]string {
+	roots := make(map[string]string)
+	for _, c := range cards {
+		if !IsAdapter(c) {
+			roots[c.ID] = c.Root
+		}
+	}
+	return roots
+}
+
+// IsAdapter reports whether a card has another model as its parent.
+func IsAdapter(c dialect.ModelCard) bool { return c.Parent != "" && c.Parent != c.ID }
+
+// FindCard returns the card with an ID, or the zero card.
+func FindCard(cards []dialect.ModelCard, id string) dialect.ModelCard {
+	if i := slices.IndexFunc(cards, func(c dialect.ModelCard) bool { return c.ID == id }); i >= 0 {
+		return cards[i]
+	}
+	return dialect.ModelCard{}
+}
+
+// CardNames returns the IDs of cards, in their order.
+func CardNames(cards []dialect.ModelCard) []string {
+	names := make([]string, 0, len(cards))
+	for _, c := range cards {
+		names = append(names, c.ID)
+	}
+	return names
+}
+
+// distinct sorts names and drops repeated ones.
+func distinct(names []string) []string {
+	slices.Sort(names)
+	return slices.Compact(names)
+}
