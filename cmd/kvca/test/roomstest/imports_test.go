@@ -68,7 +68,7 @@ func below(folder string, names ...string) []string {
 }
 
 // clusterCore is all that a service of the cluster may import of that room. So the core knows no service, and no service another.
-var clusterCore = below("cluster", ".", "link", "member", "wire", "agent")
+var clusterCore = below("cluster", ".", "link", "member", "wire", "agent", "tablesync")
 
 // pureMayNotImport has the standard packages that wait, read a clock or do I/O.
 var pureMayNotImport = []string{"net", "os", "log", "context", "syscall"}
