@@ -31,6 +31,7 @@ type Limiter struct {
 	quotas  Quotas
 	metrics *limiterMetrics
 	answers answerLengths
+	paused  pausedCounts
 
 	mu   sync.RWMutex
 	keys map[modelKey]string
@@ -202,6 +203,9 @@ type permit struct {
 	m       *tenantMetrics
 	keys    [scopes]string  // "": nothing is booked
 	weights [scopes]float64 // of a cached token
+	limits  [scopes]quota.Limit
+	// pausedKeys has the keys that Pause has given back.
+	pausedKeys [scopes]string
 
 	mu     sync.Mutex
 	tokens [scopes]int64 // that are booked
@@ -214,6 +218,7 @@ func (p *permit) acquire(ctx context.Context, s Scope, r *Request, limit quota.L
 		return quota.Verdict{OK: true}
 	}
 	key := p.l.keyOf(s, r)
+	p.limits[s] = limit
 	p.weights[s] = r.Tenant.cachedWeight(name)
 	p.tokens[s] = max(r.Tokens.weighted(p.weights[s]), 1)
 	v := p.l.quotas.Acquire(ctx, key, limit, p.tokens[s])

@@ -1,0 +1,46 @@
+package tenant
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"kvca/state/quota"
+)
+
+func TestPausedPermitLeavesOnlyConcurrencyLimits(t *testing.T) {
+	q := newCountingQuotas()
+	l, model := NewLimiter(q, nil), quota.ModelKey("acme", "big")
+	first, _ := admit(l, limited(), "big", 100)
+	second, _ := admit(l, limited(), "big", 100)
+	first.Pause()
+	second.Pause() // beyond the limit of one
+	if q.under[model] != 1 || q.under["acme"] != 2 {
+		t.Errorf("%v requests count, want one for the model and both for the tenant's rate", q.under)
+	}
+	for _, p := range []Permit{first, second} {
+		if err := p.Resume(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if q.under[model] != 2 || q.requests[model] != 2 || q.tokens[model] != 200 || len(l.paused.byKey) > 0 {
+		t.Errorf("after the pause: %+v, and %v are paused; want each request booked once", q, l.paused.byKey)
+	}
+}
+
+func TestPermitThatCannotResumeBooksNothing(t *testing.T) {
+	q := newCountingQuotas()
+	l, model := NewLimiter(q, nil), quota.ModelKey("acme", "big")
+	p, _ := admit(l, limited(), "big", 100)
+	p.Pause()
+	q.refuse = model
+	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+	defer cancel()
+	if p.Resume(ctx) == nil {
+		t.Error("the request has passed a limit that is reached")
+	}
+	p.Close()
+	if q.under[model] != 0 || q.under["acme"] != 0 || len(l.paused.byKey) > 0 {
+		t.Errorf("%v requests count, and %v are paused", q.under, l.paused.byKey)
+	}
+}
