@@ -474,7 +474,6 @@ components:
                   longest_wait_s: { type: number }
                   taking_turns: { type: boolean, description: "--session-wait auto has found too many sessions, and holds turns where the caches have no room." }
                   gain: { type: number, description: "An estimate of how many times as long the engines would work if auto held no turns. Absent if unknown." }
-                  clients_left: { type: boolean, description: "auto holds no turn for an hour, because held clients have left." }
                   recomputed: { type: number, description: "Share of this node's recently sent prompts that engines computed again, 0 to 1." }
                   overloaded: { type: boolean, description: That takes much of the fleet's time. }
                   advice: { type: string, description: What to do about an overload. }

@@ -273,8 +273,7 @@ func (p *Proxy) logTurns(before []string) (models []string) {
 		case turns.Active && !wasActive:
 			p.env.Logger.Info("agents take turns at the caches", "model", model)
 		case wasActive && !turns.Active:
-			p.env.Logger.Info("agents no longer take turns", "model", model,
-				"clients_left", turns.ClientsLeft, "crowded_out", turns.CrowdedOut, "peer_differs", turns.PeerDiffers)
+			p.env.Logger.Info("agents no longer take turns", "model", model, "admitted_sessions_miss", turns.AdmittedMiss, "peer_differs", turns.PeerDiffers)
 		}
 	}
 	return models
@@ -333,8 +332,8 @@ func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 		return fmt.Sprintf("use --policy cost in place of %s, or add engines", policy)
 	case !holds && !holdingPays: // while turns are held, the places of all nodes tell
 		return "add engines or cache: sessions pause for too long against the time of a prefill, so holding their turns would not raise throughput"
-	case turns.ClientsLeft:
-		return "add engines or cache: agents take no turns for an hour, because held clients have left; check the timeouts of those clients, and of proxies in front"
+	case turns.AdmittedMiss:
+		return "check the engines' prefix caching: sessions miss the cache even when it has room for them, so queueing the others would save nothing"
 	case turns.DurationHoldsMore && turns.PeerDiffers:
 		return "give all nodes the same release and the same --session-wait, so that agents take turns, or add engines"
 	case holdMore != "":

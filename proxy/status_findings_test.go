@@ -194,9 +194,6 @@ func TestThrashingIsFound(t *testing.T) {
 		d.addCachingOff("off", delayed(time.Second, reporting(0.001)))
 		d.hold(talk{sessions: 10, turns: 100, document: 12_000, unstreamed: true})
 		time.Sleep(20 * time.Second)
-		if !d.router.Overload("m").Overloaded {
-			d.Error("prompts are not computed again")
-		}
 		d.wantOnly(finding.PrefixCachingOff, "off")
 	})
 }

@@ -34,14 +34,12 @@ type Applicant struct {
 
 const (
 	// AutoSessionWait is the session wait that holds turns only while the sessions outgrow the caches, and only those of agents whose
-	// clients will wait. See Router.TakesTurns.
+	// clients will wait. See package place.
 	AutoSessionWait time.Duration = -1
 )
 
-// TakesTurns reports whether a model's agents take turns under AutoSessionWait.
-func (r *Router) TakesTurns(model string) bool {
-	return r.places.Auto(model).IsActive() && r.PolicyOf(model) == placingPolicy
-}
+// MayHoldTurns reports whether any node may have queued requests of a model under AutoSessionWait.
+func (r *Router) MayHoldTurns(model string) bool { return r.places.Auto(model).Records() }
 
 // placingPolicy is the only policy that sends a session to a cache with room for it.
 const placingPolicy = "cost"
@@ -78,10 +76,13 @@ func (r *Router) AskPlace(req *query.Request, members []*fleet.Backend, a Applic
 	turn := r.turnOf(req, a.Owner)
 	turn.ID = r.tables.Rand()
 	if !a.Auto {
-		return r.places.Ask(a.Pool, req.Model, members, &turn)
+		return r.places.Ask(a.Pool, members, &turn)
 	}
 	turn.Unheld = !req.IsHoldable()
-	return r.places.AskAuto(a.Pool, members, &turn, r.clientOf(req))
+	if req.FirstTokenTimeout > 0 {
+		turn.Deadline = r.tables.Now() - req.Waited + place.UsableTime(req.FirstTokenTimeout)
+	}
+	return r.places.AskAuto(a.Pool, req.Model, members, &turn)
 }
 
 func takesRoom(req *query.Request) bool {
@@ -94,13 +95,6 @@ func (r *Router) turnOf(req *query.Request, owner session.Owner) holding.Request
 		Session:      req.Session.Key, Parent: req.Session.Parent, Agent: req.Session.Agent,
 		Owner: owner, Chain: req.Chain, BlockSize: r.tables.BlockSize, Bytes: req.Bytes,
 	}
-}
-
-func (r *Router) clientOf(req *query.Request) place.Client {
-	q := query.Query{Request: *req, Now: r.tables.Now(), Estimates: r.fleet.Model(req.Model)}
-	tokens, _ := q.ExpectedAnswer()
-	answerTime := time.Duration(tokens * q.Estimates.StepSeconds() * float64(time.Second))
-	return place.Client{Model: req.Model, Timeout: req.FirstTokenTimeout, AnswerTime: answerTime}
 }
 
 // FinishSession frees the place of a session on all nodes, and reports whether it had one.

@@ -6,12 +6,11 @@ import (
 	"kvca/router"
 	"kvca/router/place"
 	"kvca/router/queue/admission"
-	"kvca/router/queue/waitlist"
 )
 
 // heldPollEvery is how often held turns look for room besides when a request ends. The product does so
 // more often, which makes no difference to turns of seconds.
-const heldPollEvery = 100 * time.Millisecond
+const heldPollEvery = 500 * time.Millisecond // ZZ 100
 
 // releaseDelay is the time after which a held turn notices that it needs no room. The product wakes it at once; one look for all
 // turns of a burst keeps the simulation fast.
@@ -57,7 +56,8 @@ func (h *heldTurns) admit(j *job) {
 	}
 	j.holds++
 	j.heldSince = s.loop.now
-	w := s.newWaiter(j, waitlist.HeadStart(j.place.Precedence(), h.longestWait))
+	w := s.newWaiter(j, 0)
+	w.Since = w.Since.Add(-j.place.Urgency())
 	w.Room = func() int { return h.room(j) }
 	h.scheduler.Add(w, s.clock())
 	h.watchLimit(j, w)
@@ -71,7 +71,10 @@ func (h *heldTurns) watchLimit(j *job, w *admission.Waiter) {
 	}
 	limit, pause := h.longestWait, h.longestWait
 	if h.isAuto {
-		limit, pause = j.place.MaxWait(), limitEvery
+		pause = limitEvery
+		if j.place.IsDue() || j.place.TurnsHaveStopped() {
+			limit = 0
+		}
 	}
 	if left := j.heldSince + limit - h.sim.loop.now; left > 0 {
 		h.sim.loop.after(min(left, pause), func() { h.watchLimit(j, w) })

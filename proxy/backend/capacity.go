@@ -39,6 +39,7 @@ func capacityOf(config *Config, engine *engineState) fleet.Capacity {
 	cache.gpuTokens = engine.overAllRanks(cache.gpuTokens)
 	cache.hostTokens = engine.overAllRanks(cache.hostTokens)
 	c.MaxAdapters = cache.maxAdapters
+	c.PrefixCachingOff = cache.prefixCachingOff
 	c.Layout = cache.layout
 	c.Layout.BlockTokens = cache.blockTokens
 	c.Layout.PoolTokens = engine.overAllRanks(c.Layout.PoolTokens)

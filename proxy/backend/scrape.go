@@ -194,6 +194,7 @@ func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 	active := w.ownSequences()
 	w.facts.ApplyScrape(fleet.Scrape{
 		EngineMetrics: metrics, KVUsage: load.KVUsage, Work: load.Work, Bypass: reported - max(activeBefore, active), BookedSince: active - activeBefore,
+		NeverHits: load.Counters.Queries > 0 && load.Counters.Hits == 0,
 	})
 }
 

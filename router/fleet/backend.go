@@ -160,6 +160,7 @@ type capacityState struct {
 	ranks     RankLoads
 	// tokensPerCheckpoint is what CountCheckpoints has learned.
 	tokensPerCheckpoint estimate.Mean
+	hits                hitWatch
 	// countsCached says that an answer has reported cached tokens.
 	countsCached atomic.Bool
 	// hitStep divides the tokens of all hits that ended before their prompt did. It is 0 until there was one.

@@ -11,6 +11,8 @@ type Capacity struct {
 	GPUTokens int `json:"gpu_tokens,omitempty"`
 	// HasFurtherTier says that a tier of unknown size, such as a disk, lies behind those that Tokens counts.
 	HasFurtherTier bool `json:"-"`
+	// PrefixCachingOff says that the engine reports that it reuses no prompt.
+	PrefixCachingOff bool `json:"-"`
 	// Layout describes a cache of shared blocks further.
 	Layout Layout `json:"layout,omitzero"`
 	// Slots is how many requests the engine runs at once.

@@ -2,6 +2,8 @@ package fleet
 
 import (
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"kvca/state/session"
 )
@@ -89,4 +91,33 @@ func (b *Backend) CountHit(prompt, cached int64) {
 		step, rest = rest, step%rest
 	}
 	b.capacity.hitStep.Store(step)
+}
+
+// hitWatch finds an engine that never hits its cache. Zero cached tokens in a response don't show that, since some engines always report
+// zero. The engine's own counters do, once they were read after a hit was due. Both fields are a time.Duration, or 0.
+type hitWatch struct {
+	// scrapedAt is the time of the last scrape, if that showed lookups but no hit. dueAt is when the first hit was due since.
+	scrapedAt, dueAt atomic.Int64
+}
+
+func (b *Backend) noteNeverHits(neverHits bool) {
+	w := &b.capacity.hits
+	if neverHits && b.Fleet() != nil {
+		w.scrapedAt.Store(int64(b.Fleet().tables.Now()))
+		return
+	}
+	w.scrapedAt.Store(0)
+	w.dueAt.Store(0)
+}
+
+// NeverHits is for a response that began at a time, and whose prompt should have been cached. It reports whether the engine's counters
+// show that it has missed every such prompt.
+func (b *Backend) NeverHits(began time.Duration) bool {
+	w := &b.capacity.hits
+	scrapedAt := w.scrapedAt.Load()
+	if scrapedAt == 0 {
+		return false
+	}
+	w.dueAt.CompareAndSwap(0, int64(began))
+	return scrapedAt > w.dueAt.Load()
 }

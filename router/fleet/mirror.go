@@ -46,6 +46,9 @@ func (m *Mirrors) blocksPerToken(bytesPerToken float64) float64 {
 // CacheSize returns what one of a backend's ranks holds, as holding.Cache has it.
 func (m *Mirrors) CacheSize(b *Backend, model *Model) session.Usage {
 	told := b.Described()
+	if told.PrefixCachingOff && told.Kind.Value != CacheTiers {
+		return session.Usage{}
+	}
 	// An engine that may save overwritten prompts is taken to do so while at least half of such conversations were still cached.
 	saves := told.SavesSlots && model.Survival[ByLackOfSlots].With(1, 1) >= 0.5
 	if b.IsSlotted() && !saves {
@@ -65,16 +68,8 @@ func (b *Backend) sureShare() float64 {
 	return min(sure/float64(b.CacheTokens().Value), 1)
 }
 
-// assumedSlotsDoubt is the SizeDoubt of slots whose number is not told. Ollama is taken to have one, and is often given four.
-const assumedSlotsDoubt = 3
-
-// SizeDoubt is how much b may hold beyond CacheSize, as a multiple of that. It is 0 if the size is known.
-func (b *Backend) SizeDoubt() float64 {
-	if b.IsSlotted() && b.Described().Slots.From == FromDefault {
-		return assumedSlotsDoubt
-	}
-	if share := b.sureShare(); share > 0 {
-		return 1/share - 1
-	}
-	return 0
+// MayHoldMore reports whether CacheSize is only a lower bound. That is so for offloaded memory of an unreported size, and for slots whose
+// number is assumed: Ollama has one by default, and is often given four.
+func (b *Backend) MayHoldMore() bool {
+	return b.IsSlotted() && b.Described().Slots.From == FromDefault || b.sureShare() < 1
 }

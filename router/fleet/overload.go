@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"math"
 	"sync"
 	"time"
 
@@ -25,8 +24,6 @@ const (
 	// Thrashing begins earlier: when as many requests wait, the fleet computes thrashingLoss of the recent bytes again, and that is
 	// thrashingWaste of all that it computes.
 	thrashingLoss, thrashingWaste = 0.1, 0.2
-	// The first evictions are those of minEvicted recent prompts, which have lost firstLoss of the recent bytes. One alone may be chance.
-	minEvicted, firstLoss = 2, 0.05
 )
 
 // modelRepeats has the sums of one model. The zero value has none.
@@ -40,11 +37,11 @@ type modelRepeats struct {
 // repeats sums up the latest requests, in bytes of CBR.
 type repeats struct {
 	repeated, lost, computed float64
-	// requests are those that had repeated bytes. queued are those of them that waited, and evicted those that had lost over half.
-	requests, queued, evicted float64
-	last                      time.Duration  // when the latest of them ended
-	pauses                    session.Pauses // before each of them
-	pauseCount                int64          // since the node's start
+	// requests are those that had repeated bytes. queued are those of them that waited.
+	requests, queued float64
+	last             time.Duration  // when the latest of them ended
+	pauses           session.Pauses // before each of them
+	pauseCount       int64          // since the node's start
 	// refill is the time in which the latest one's backend computes as much as its cache holds, 0 if that is unknown.
 	refill time.Duration
 	// backend is the latest one's.
@@ -92,10 +89,6 @@ func (s *repeats) add(one *RepeatSample, now time.Duration) {
 	s.queued *= fade
 	if one.Queued {
 		s.queued++
-	}
-	s.evicted *= fade
-	if 2*one.Lost > one.Repeated {
-		s.evicted++
 	}
 	s.holdable *= 1 - 1.0/holdableMemory
 	s.unholdable *= 1 - 1.0/holdableMemory
@@ -161,14 +154,6 @@ func (m *Model) Thrashing(nodes int, now time.Duration) Thrashing {
 		return Thrashing{}
 	}
 	return Thrashing{HoldingWouldCure: true, Holdable: s.holdable / (s.holdable + s.unholdable), Backend: s.backend}
-}
-
-// EvictsSessions reports whether this node's latest requests show that the model's sessions have begun to evict each other.
-func (m *Model) EvictsSessions(now time.Duration) bool {
-	m.repeats.mu.Lock()
-	defer m.repeats.mu.Unlock()
-	s := &m.repeats.ofSessions
-	return math.Round(s.evicted) >= minEvicted && s.lost >= firstLoss*s.repeated && now-s.last <= repeatsValidFor
 }
 
 // areEnough reports whether the requests are many and recent enough to judge.

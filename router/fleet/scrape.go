@@ -27,6 +27,8 @@ type Scrape struct {
 	Work float64
 	// Bypass is how many sequences it has beyond the gateway's. A negative number counts as 0.
 	Bypass int64
+	// NeverHits says that the engine has looked prompts up in its cache, and has found none since its start.
+	NeverHits bool
 	// BookedSince is by how many sequences the gateway's have grown since the engine was asked. A negative number counts as 0.
 	BookedSince int64
 }
@@ -34,6 +36,7 @@ type Scrape struct {
 // ApplyScrape records a reading, and learns from it. Call it about once a second.
 func (b *Backend) ApplyScrape(s Scrape) {
 	b.SetUsage(s.KVUsage, s.Running)
+	b.noteNeverHits(s.NeverHits)
 	recordBypass(b, &s)
 	reading := checkScrape(b, &s)
 	b.queue.waiting.Store(reading.Waiting)

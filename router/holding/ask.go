@@ -16,16 +16,10 @@ const (
 	// shortPausesPerRefill of them, and no person reads an answer within maxShortPause.
 	shortPausesPerRefill = 8
 	maxShortPause        = 5 * time.Second
-	// rotationLead is about how long a resident takes to come back for its next turn, and so to give its place up. A longer lead
-	// would take the places of sessions that are about to end.
-	rotationLead = 20 * time.Second
-	// missedFill is the fill above which a cache is overfull for a resident that has missed. Engines that compute prompts again need
-	// more memory, hybrid ones above all, so a cache goes on thrashing at a fill at which it has worked.
-	missedFill = 0.75
+	// Under --session-wait auto, residents start to rotate once a request has been queued for rotateAfter.
+	rotateAfter = 220 * time.Second
 	// questionShare is how much of the caches single questions may take ahead of the waiters.
 	questionShare = 0.25
-	// A miss in a cache that is fuller than evidenceUpToFill is due to turns that ran without room.
-	evidenceUpToFill = 1.1
 )
 
 // Request is a turn that asks for a place.
@@ -38,11 +32,10 @@ type Request struct {
 	Agent bool
 	// Unheld is as in session.Place.
 	Unheld bool
-	// Passes says that no turns are taken yet, so the place is only recorded.
-	Passes bool
-	// RotateWithin is the time within which residents make room for a waiter, 0 for none.
-	RotateWithin time.Duration
-	Owner        session.Owner
+	// Deadline is when its first token is due, or 0. Schedule is the latest plan of the queue.
+	Deadline time.Duration
+	Schedule Schedule
+	Owner    session.Owner
 	// Chain is not empty, and its blocks have BlockSize bytes. Bytes is the prompt's length in bytes of CBR.
 	Chain     []uint64
 	BlockSize int
@@ -54,7 +47,7 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	if isShort(req.Bytes, f.meanBytes) {
 		return nil
 	}
-	t := &Turn{table: f.Table, cacheBytes: f.meanBytes}
+	t := &Turn{table: f.Table, cacheBytes: f.meanBytes, deadline: req.Deadline, schedule: req.Schedule}
 	p := &t.place
 	*p = f.newPlace(req, session.LandmarksOf(req.Chain, req.BlockSize))
 	isLate := false
@@ -76,11 +69,11 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	if t.home == nil {
 		t.moveTo(t.roomiest(f))
 	}
-	if req.Passes {
-		t.ExpectNoHit()
-	}
-	if req.Unheld || req.Passes || t.mayRun(f, isLate, req.RotateWithin) {
+	switch {
+	case req.Unheld, t.mayRun(f, isLate):
 		p.Stage = session.Running
+	case req.Deadline > 0:
+		p.Keep = req.Deadline - f.Now
 	}
 	f.Table.Record(*p)
 	return t
@@ -154,18 +147,15 @@ func (t *Turn) continueFrom(f *Fleet, last *session.Place, blockSize int) {
 	if home == nil || !last.IsResident(f.Now) {
 		return
 	}
-	// A fill above 1 means that the residents take more than their share of the cache.
-	fill := home.fill(home.usage.Usage)
-	if last.IsQuestion() && fill > 1 {
+	if last.IsQuestion() && home.fill(home.usage.Usage) > 1 {
 		return // a question has not waited, so its session must not displace another
 	}
 	t.moveTo(home)
 	t.home = &Cache{Name: last.Cache, Generation: last.Generation}
-	t.hasMissed = last.Evidence == session.Miss
+	t.hadRoom = home.usage.Bytes <= int64(tightFill*float64(home.Size.Bytes)) || home.usage.Sessions <= home.Size.Sessions
+	t.isCached = last.Stage == session.Running || f.Holds(last.Backend, last.Probe.Hash)
 	p.Since = last.Since
-	if fill <= evidenceUpToFill {
-		t.expectedBytes = int64(last.Probe.Index * blockSize)
-	}
+	t.expectedBytes = int64(last.Probe.Index * blockSize)
 }
 
 // firstStay is the Stay of an agent's prompt that continues no other. A sub-agent, and an agent that has compacted
@@ -183,14 +173,14 @@ func (f *Fleet) firstStay(req *Request) uint32 {
 }
 
 // mayRun reports whether the turn may begin at once. isLate says that it is back from a pause that did not pay.
-func (t *Turn) mayRun(f *Fleet, isLate bool, rotateWithin time.Duration) bool {
+func (t *Turn) mayRun(f *Fleet, isLate bool) bool {
 	p := &t.place
 	othersWait := f.state.Waiters.Sessions > 0
 	switch {
 	case !f.Pays(), t.neededNoRoom, !f.canEverHold(p.PromptBytes):
 		return true
 	case t.home != nil:
-		return !t.yields(f, rotateWithin)
+		return !t.yields(f)
 	case isLate:
 		return !f.Table.OwesPlace(p)
 	case p.IsQuestion():
@@ -200,37 +190,36 @@ func (t *Turn) mayRun(f *Fleet, isLate bool, rotateWithin time.Duration) bool {
 	return !othersWait && f.hasRoom(p.Bytes)
 }
 
-// yields reports whether a resident has to give up its place. While others wait, it does so at the end of its stay, which comes early if
-// its tenant has more than its share (OwesPlace) or the places rotate. It also does if its cache is overfull, and it does not fit beside the
-// residents that keep their places in preference to it.
-func (t *Turn) yields(f *Fleet, rotateWithin time.Duration) bool {
+// yields reports whether a resident has to give up its place, and wait like a newcomer.
+//
+// The engine decides which prompts it evicts, so a resident runs for as long as it would hit the cache. It would miss if its prompt is gone,
+// or if it has to wait in the engine while the running requests overwrite it. Computing the prompt again would then evict the next session,
+// and so on. Queueing the request ends that chain at its first link.
+func (t *Turn) yields(f *Fleet) bool {
 	p := &t.place
-	if f.state.Waiters.Sessions > 0 && (p.Stay > maxStay || p.Stay > minStay && (f.Table.OwesPlace(p) || t.rotates(f, rotateWithin))) {
+	if f.HasWaiters() && (p.Stay > maxStay || p.Stay > minStay && (f.Table.OwesPlace(p) || t.rotates(f))) {
 		p.Stay = 1
 		return true
 	}
 	home := f.find(p.Cache)
-	most := 1.0
-	if t.hasMissed {
-		most = home.mostFill(missedFill)
-	}
-	if home.fill(home.usage.With(p.Bytes)) <= most {
-		return false
-	}
-	ahead := f.Table.UsageAhead(p, f.Now)
-	return ahead.Sessions > 0 && home.fill(ahead.With(p.Bytes)) > most
+	running := session.Usage{Sessions: home.usage.Running, Bytes: home.usage.RunningBytes}
+	isEvicted := !t.isCached && home.fill(home.usage.Usage) > tightFill
+	return isEvicted || running.Sessions > 0 && home.fill(running.With(p.Bytes)) > 1
 }
 
-// rotates reports whether a resident makes room, so that the waiters have places within a time. Call it only while some wait.
+// rotates reports whether a resident makes room for a waiter, so that each session gets its share of the responses. Call it only while
+// requests are queued.
 //
-// Say 30 agents of a burst wait, and their holds end together after four minutes. They would then evict all residents and each other. The
-// residents begin to leave 20 s earlier instead: one after the other, in the order of Table.UsageAhead.
-func (t *Turn) rotates(f *Fleet, within time.Duration) bool {
+// Say 10 sessions are admitted, and 20 are queued. Each then stays for half of rotateAfter, which brings all 20 in within rotateAfter. A
+// stay lasts at least the refill time, or the engines would only compute prompts. A session that is larger than usual stays longer, since its
+// return costs more. It stays in any case until its responses have made up for its last wait.
+func (t *Turn) rotates(f *Fleet) bool {
 	p, s := &t.place, &f.state
-	if within == 0 || s.LongestWait <= within-rotationLead || s.LongestWaitClass > p.Owner.Class {
+	if t.deadline == 0 || p.Lag > 0 || s.LongestWait < rotateAfter || s.LongestWaitClass > p.Owner.Class {
 		return false
 	}
-	home := f.find(p.Cache)
-	isFull := home.excess(home.usage.Usage, s.Waiters.Bytes/int64(s.Waiters.Sessions)) > 0
-	return isFull && f.Table.UsageAhead(p, f.Now).Sessions >= home.usage.Sessions-1
+	usual := max(s.Waiters.Bytes/int64(s.Waiters.Sessions), 1)
+	admittedShare := min(float64(s.Residents.Bytes)/float64(s.Waiters.Bytes+1), 1)
+	stay := max(admittedShare*float64(rotateAfter), float64(f.Refill())) * max(float64(p.Bytes)/float64(usual), 1)
+	return float64(f.Now-p.Since) >= stay
 }

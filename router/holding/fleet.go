@@ -1,20 +1,22 @@
 package holding
 
 import (
+	"cmp"
 	"math"
 	"time"
 
+	"kvca/state"
 	"kvca/state/session"
 )
 
 const (
-	// A newcomer leaves the residents room to grow for growthTurns turns. Otherwise they would soon overfill the engine, and evict each other.
-	growthTurns = 3
-	// So it may fill from minEntryFill to maxEntryFill of the residents' share of a cache, and more only if no session then has to wait.
-	minEntryFill, maxEntryFill = 0.6, session.MaxEntryFill
-	// growthRoomLasts is the wait, as a share of the refill time, by which newcomers may fill maxEntryFill in any case. Until then the engines
-	// are busy with a burst's first prompts, so waiting costs little. A longer wait would hold sessions that fit.
-	growthRoomLasts = 0.75
+	// entryFill is how much of a cache newcomers may fill. The rest lets the residents grow.
+	entryFill = 0.9
+	// tightFill is the fill from which one more prefill evicts other sessions. A model with checkpoints needs extra memory to compute a
+	// prompt, so misses may lower the size of its cache to this share.
+	tightFill = 0.75
+	// maxUnheld is how much of the caches may belong to requests that can't be queued. Beyond it, the others would mostly wait.
+	maxUnheld = 0.5
 	// maxNeed is the most that a waiter needs of a cache, as a share of it. Residents yield the rest once it runs.
 	// Otherwise it would hold up the line until a cache is empty.
 	maxNeed = 0.5
@@ -34,7 +36,7 @@ type Table interface {
 	Resident(key session.Key, now time.Duration) (session.Place, bool)
 	SharedBytes(p *session.Place, cache *session.Cache, now time.Duration) int64
 	Usages(dst []session.CacheUsage, caches []session.Cache, now time.Duration) []session.CacheUsage
-	UsageAhead(p *session.Place, now time.Duration) session.Usage
+	Waiters(model session.Key) []session.Waiter
 	OwesPlace(p *session.Place) bool
 	Model(model session.Key, refill, now time.Duration) session.ModelState
 	Watch(p *session.Place, bytes int64, changed chan struct{}) (stop func())
@@ -47,17 +49,15 @@ type Cache struct {
 	Name session.Cache
 	// Size is what it holds, as either sessions or bytes of CBR. Both are 0 if that is unknown.
 	Size session.Usage
-	// SizeDoubt is how much it may hold beyond Size, as a multiple of that. It is 0 if the size is known.
-	SizeDoubt float64
+	// MayHoldMore says that Size is only a lower bound. MayHoldLess says that it is an estimate, because the model has checkpoints.
+	MayHoldMore, MayHoldLess bool
 	// Generation changes when the cache is emptied.
 	Generation uint64
 	// RunningLength is that of all running requests in bytes of CBR, by the account of package kvca/router/queue/room. It is 0 without one.
 	RunningLength int64
 
-	limit session.Usage // the residents' share of Size
+	limit session.Usage // what the residents may take; 0 for no limit
 	usage session.CacheUsage
-	// entryFill is how far a newcomer may fill limit.
-	entryFill float64
 }
 
 // fill returns how much of the limit a usage takes. It is above 1 for one that does not fit.
@@ -71,17 +71,13 @@ func (c *Cache) fill(u session.Usage) float64 {
 	return 0
 }
 
-// mostFill returns a bound of the fill. Slots may all be filled whatever the bound, since sessions do not outgrow them.
-func (c *Cache) mostFill(bound float64) float64 {
-	if c.limit.Sessions > 0 {
-		return 1
-	}
-	return bound
-}
-
 // excess returns how far a newcomer of so many bytes would overfill the cache beside others, as a multiple of its own size.
 func (c *Cache) excess(others session.Usage, bytes int64) float64 {
-	if over := c.fill(others.With(bytes)) - c.mostFill(c.entryFill); over > 0 {
+	most := entryFill
+	if c.limit.Sessions > 0 { // sessions do not outgrow their slots
+		most = 1
+	}
+	if over := c.fill(others.With(bytes)) - most; over > 0 {
 		return over / c.fill(session.Usage{}.With(max(bytes, 1)))
 	}
 	return 0
@@ -91,6 +87,8 @@ func (c *Cache) excess(others session.Usage, bytes int64) float64 {
 // used again for the next reading.
 type Fleet struct {
 	Table Table
+	// Holds reports whether the block map has a block on a backend.
+	Holds func(backend state.BackendNumber, hash uint64) bool
 	Model session.Key
 	// Caches are those that can take a session. The ranks of one backend follow each other.
 	Caches []Cache
@@ -100,7 +98,9 @@ type Fleet struct {
 
 	// meanBytes is the caches' mean size in bytes of CBR, 0 if the size of any is unknown.
 	meanBytes float64
-	state     session.ModelState
+	// room is what the residents of all caches may take, in bytes of CBR. A cache without a limit counts with its size.
+	room  float64
+	state session.ModelState
 
 	names  []session.Cache      // scratch
 	usages []session.CacheUsage // scratch
@@ -115,32 +115,50 @@ func (f *Fleet) Read() {
 		f.names = append(f.names, f.Caches[i].Name)
 	}
 	f.usages = f.Table.Usages(f.usages[:0], f.names, f.Now)
-	entryFill := f.entryFill()
+	shares, learned := 0.0, 0
 	for i := range f.Caches {
 		c := &f.Caches[i]
 		c.usage = f.usages[i]
-		c.entryFill = entryFill
-		c.limit.Sessions = int(math.Round(f.state.Share * float64(c.Size.Sessions)))
-		c.limit.Bytes = int64(f.state.Share * float64(c.Size.Bytes))
-		c.limit.Bytes -= min(c.unplacedBytes(), int64(questionShare*float64(c.limit.Bytes)))
+		if share := c.learnedShare(); share > 0 {
+			shares += share
+			learned++
+		}
+	}
+	f.room = 0
+	for i := range f.Caches {
+		c := &f.Caches[i]
+		// A cache that has had no miss is taken to be like those that have. Without a limit, it would draw all their sessions.
+		c.setLimit(cmp.Or(c.learnedShare(), shares/float64(max(learned, 1))))
+		f.room += bytesOf(cmp.Or(c.limit, c.Size))
 	}
 }
 
-// entryFill returns Cache.entryFill. With quick growth and a refill time of 40 s, it is 0.6 until a turn waits, and 0.85 once one has for 30 s.
-// With a growth of 1 % a turn it is 0.97 while that has room for all sessions, and 0.85 otherwise.
-func (f *Fleet) entryFill() float64 {
-	fill := max(1-growthTurns*f.state.Growth, minEntryFill)
-	if fill > maxEntryFill && f.allFitWithin(fill) {
-		return fill
+// learnedShare returns the cache's session.Capacity as a multiple of its Size, or 0 if either is unknown.
+func (c *Cache) learnedShare() float64 {
+	switch {
+	case c.Size.Sessions > 0:
+		return c.usage.Capacity.Sessions / float64(c.Size.Sessions)
+	case c.Size.Bytes > 0:
+		return c.usage.Capacity.Bytes / float64(c.Size.Bytes)
 	}
-	fill = min(fill, maxEntryFill)
-	waited := float64(f.state.LongestWait) / max(growthRoomLasts*float64(f.Refill()), 1)
-	return fill + (maxEntryFill-fill)*min(waited, 1)
+	return 0
 }
 
-// allFitWithin reports whether residents and waiters together take at most that fill of the residents' share of all caches.
-func (f *Fleet) allFitWithin(fill float64) bool {
-	return float64(f.state.Residents.Bytes+f.state.Waiters.Bytes) <= fill*f.state.Share*f.Bytes()
+// setLimit corrects the cache's size by a learnedShare, as far as that size is in doubt.
+func (c *Cache) setLimit(learned float64) {
+	least, share := 1.0, min(cmp.Or(learned, 1), 1)
+	if c.MayHoldLess {
+		least = tightFill
+	}
+	if c.MayHoldMore {
+		share = learned
+	}
+	if share > 0 { // otherwise the cache has no limit until its first miss
+		share = max(share, least)
+	}
+	c.limit.Sessions = int(math.Round(share * float64(c.Size.Sessions)))
+	c.limit.Bytes = int64(share * float64(c.Size.Bytes))
+	c.limit.Bytes -= min(c.unplacedBytes(), int64(questionShare*float64(c.limit.Bytes)))
 }
 
 // unplacedBytes is the length of what runs, and what no place stands for: answers, short prompts and requests past the gateway.
@@ -171,24 +189,15 @@ func Refill(size session.Usage, prefillRate float64) time.Duration {
 // Refill is the time in which an engine computes as much as a cache of the mean size holds.
 func (f *Fleet) Refill() time.Duration { return prefillTime(f.meanBytes, f.PrefillRate) }
 
-// Pays reports whether the pauses of the model's sessions are worth keeping a place for. They never are while the size
-// of a cache is unknown.
-func (f *Fleet) Pays() bool { return f.state.Keep > 0 }
+// Pays reports whether queueing has a benefit. The model's sessions must come back soon enough to keep a place for them, and requests that
+// can't be queued must leave them room. It is false while the size of a cache is unknown.
+func (f *Fleet) Pays() bool {
+	return f.state.Keep > 0 && float64(f.state.Unheld.Bytes) <= maxUnheld*f.room
+}
 
 // WaitersPrefill is the time in which the engines together compute the prompts of all waiters once.
 func (f *Fleet) WaitersPrefill() time.Duration {
 	return prefillTime(float64(f.state.Waiters.Bytes)/float64(max(len(f.Caches), 1)), f.PrefillRate)
-}
-
-// LongestFirstToken estimates how long a first token takes if all waiters go on at once. The engines then compute the prompts of all
-// sessions again, and those that don't fit wait for earlier answers, which take answerTime each.
-func (f *Fleet) LongestFirstToken(answerTime time.Duration) time.Duration {
-	bytes := float64(f.state.Waiters.Bytes+f.state.Residents.Bytes) / float64(max(len(f.Caches), 1))
-	rounds := 0.0
-	if f.meanBytes > 0 {
-		rounds = max(bytes/f.meanBytes-1, 0)
-	}
-	return prefillTime(bytes, f.PrefillRate) + time.Duration(rounds*float64(answerTime))
 }
 
 // HasWaiters reports whether any node holds a turn.
@@ -223,29 +232,6 @@ func (f *Fleet) FillBy(usage func(*Cache) session.Usage) float64 {
 	return taken / max(f.Bytes(), 1)
 }
 
-// HasSizeDoubt reports whether any cache has a SizeDoubt.
-func (f *Fleet) HasSizeDoubt() bool { return f.doubtfulBytes() > 0 }
-
-// ExceedsDoubt reports whether the residents take more than the caches hold at best.
-func (f *Fleet) ExceedsDoubt() bool { return (f.Fill()-1)*f.Bytes() > f.doubtfulBytes() }
-
-func (f *Fleet) doubtfulBytes() (bytes float64) {
-	for i := range f.Caches {
-		bytes += f.Caches[i].SizeDoubt * bytesOf(f.Caches[i].Size)
-	}
-	return bytes
-}
-
-// QuestionShare is how much of the residents' room belongs to single questions, 0 to 1.
-func (f *Fleet) QuestionShare() float64 {
-	return float64(f.state.Questions.Bytes) / float64(max(f.state.Residents.Bytes, 1))
-}
-
-// UnheldShare is how much of the residents' room belongs to turns that can't be held, 0 to 1.
-func (f *Fleet) UnheldShare() float64 {
-	return float64(f.state.Unheld.Bytes) / float64(max(f.state.Residents.Bytes, 1))
-}
-
 // isShort reports whether so many bytes of CBR take no room worth waiting for, in caches of cacheBytes or of
 // an unknown size.
 func isShort(bytes int64, cacheBytes float64) bool { return bytes < shortBelow(cacheBytes) }
@@ -260,7 +246,7 @@ func shortBelow(cacheBytes float64) int64 {
 // canEverHold reports whether some cache is large enough for a prompt of so many bytes of CBR.
 func (f *Fleet) canEverHold(bytes int64) bool {
 	for i := range f.Caches {
-		if c := &f.Caches[i]; c.Size.Bytes == 0 || bytes <= max(c.Size.Bytes, c.limit.Bytes) {
+		if c := &f.Caches[i]; c.limit.Bytes == 0 || bytes <= max(c.Size.Bytes, c.limit.Bytes) {
 			return true
 		}
 	}
@@ -290,16 +276,20 @@ func (f *Fleet) questionsKeepSessionsOut() bool {
 	return s.Waiters.Sessions > 0 && s.WaitingQuestions.Sessions == 0 && s.Residents.Sessions-s.Questions.Sessions < len(f.Caches)
 }
 
-// hasRoom reports whether a cache has room for a newcomer of so many bytes. It also has once its backend has idled for
-// minIdle, and for as long as it would take to compute what the newcomer evicts.
+// hasRoom reports whether any cache has room for a newcomer of so many bytes of CBR.
 func (f *Fleet) hasRoom(bytes int64) bool {
-	longIdle := f.Now - max(prefillTime(float64(bytes), f.PrefillRate), minIdle)
 	for i := range f.Caches {
-		c := &f.Caches[i]
-		need := min(bytes, int64(maxNeed*float64(c.limit.Bytes)))
-		if c.usage.Running == 0 && c.usage.IdleSince <= longIdle || c.excess(c.usage.Usage, need) == 0 {
+		if f.takes(&f.Caches[i], bytes) {
 			return true
 		}
 	}
 	return false
+}
+
+// takes reports whether a cache has room for a newcomer of so many bytes. It also has room once its engine has been idle for minIdle, and
+// for as long as it would take to compute what the newcomer evicts.
+func (f *Fleet) takes(c *Cache, bytes int64) bool {
+	longIdle := f.Now - max(prefillTime(float64(bytes), f.PrefillRate), minIdle)
+	need := min(bytes, int64(maxNeed*float64(c.limit.Bytes)))
+	return c.usage.Running == 0 && c.usage.IdleSince <= longIdle || c.excess(c.usage.Usage, need) == 0
 }

@@ -2,6 +2,7 @@ package holding
 
 import (
 	"math"
+	"slices"
 	"time"
 
 	"kvca/state/session"
@@ -17,24 +18,28 @@ type Turn struct {
 	// cacheBytes is the fleet's meanBytes when the turn asked.
 	cacheBytes float64
 	pays       bool
-	// home is the cache in which the session has kept its place since its last turn, or nil. expectedBytes
-	// is how much of the prompt that should still have, 0 if a miss would say nothing of the residents' share.
+	// deadline and schedule are those of its Request.
+	deadline time.Duration
+	schedule Schedule
+	// home is the cache in which the session has kept its place since its last turn, or nil. expectedBytes is how much of the prompt that
+	// cache should still have.
 	home          *Cache
 	expectedBytes int64
-	// hasMissed says that its last turn did not find its prompt at home.
-	hasMissed bool
-	// hasYielded says that it has given up its place, and entered anew.
-	hasYielded bool
+	// isCached says that the block map still has its last prompt at home. hadRoom says that that cache was not tight.
+	isCached, hadRoom bool
+	// wasQueued says that it has entered after a wait, and hasYielded that it has given up its place before that.
+	wasQueued, hasYielded bool
+	// rooms are the caches that had room for it when it left the queue.
+	rooms []session.Cache
 	// neededNoRoom says that residents had nearly all of its prompt when it entered.
 	neededNoRoom bool
 }
 
 const (
-	// usualSessionBytes is the size in bytes of CBR at which a waiter has half the precedence of a tiny one.
-	usualSessionBytes = 128 << 10
-	// maxEvicted bounds what a turn is charged for the residents that it evicts, as a multiple of its own
-	// prefill. Beyond it a cache is lost anyway.
+	// maxEvicted bounds what a turn is charged for the residents that it evicts, as a multiple of its own prefill. Beyond it a cache is lost anyway.
 	maxEvicted = 2
+	// wrongCacheCost, in bytes of prefill, outweighs a backend's slow start or zone, but not a certain failure.
+	wrongCacheCost = 1 << 26
 )
 
 // Waits reports whether the turn has to wait.
@@ -45,6 +50,12 @@ func (t *Turn) Bytes() int64 { return t.place.Bytes }
 
 // Cache is where the turn's place is.
 func (t *Turn) Cache() session.Cache { return t.place.Cache }
+
+// Lag is how long the session has been queued, beyond what its responses have made up for.
+func (t *Turn) Lag() time.Duration { return t.place.Lag }
+
+// HadRoom reports whether the session was resident in a cache with room to spare when the request arrived.
+func (t *Turn) HadRoom() bool { return t.hadRoom }
 
 // Pays reports whether the model had sessions, and they were worth holding, when the turn asked.
 func (t *Turn) Pays() bool { return t.pays }
@@ -71,20 +82,6 @@ func (t *Turn) Watch(changed chan struct{}) (stop func()) {
 	return t.table.Watch(&t.place, t.place.PromptBytes-shortBelow(t.cacheBytes)+1, changed)
 }
 
-// Precedence says how far the turn should go ahead of others that wait, from 0 to 1. A session that lags has the most. One in the midst
-// of its stay has more than half, or the longest sessions would wait most often and end last. Apart from that, a small one has more: it
-// fits sooner, and costs less to compute.
-func (t *Turn) Precedence() float64 {
-	if t.place.Lags() {
-		return 1
-	}
-	precedence := 0.5 / (1 + float64(t.place.Bytes)/usualSessionBytes)
-	if t.place.Stay > 1 {
-		precedence += 0.5
-	}
-	return precedence
-}
-
 // Enter ends the wait, whether or not a cache has room.
 func (t *Turn) Enter(f *Fleet) {
 	p := &t.place
@@ -94,6 +91,13 @@ func (t *Turn) Enter(f *Fleet) {
 	p.Since = f.Now
 	t.hasYielded = t.home != nil
 	t.home = nil
+	p.Keep = 0
+	t.wasQueued = true
+	for i := range f.Caches {
+		if c := &f.Caches[i]; !t.neededNoRoom && f.takes(c, p.Bytes) {
+			t.rooms = append(t.rooms, c.Name)
+		}
+	}
 	t.Settle(f)
 }
 
@@ -145,26 +149,29 @@ func (t *Turn) Evicted(f *Fleet, c *Cache) float64 {
 	return min(c.excess(others, need), maxEvicted)
 }
 
-// Added returns the bytes of CBR that the turn adds to the residents of a cache, where it has to compute novel bytes. One that
-// has given up its place adds all that it needs, also where the engine still has some of it.
-func (t *Turn) Added(f *Fleet, c *Cache, novel int64) int64 {
-	if !t.hasYielded {
-		return novel
+// EvictionCost is the routing cost of a cache where the request has to compute novel bytes, in bytes of prefill. It is what other sessions
+// have to compute again. A session that has yielded adds all that it needs, also where the engine still has some of it.
+//
+// A request that has left the queue because some cache had room must go there, unless another backend still has most of its prompt.
+// Otherwise that room would stay free, and would admit one request after the other into the full caches.
+func (t *Turn) EvictionCost(f *Fleet, c *Cache, novel int64) float64 {
+	if len(t.rooms) > 0 && !slices.Contains(t.rooms, c.Name) && 2*novel > t.place.Bytes {
+		return wrongCacheCost
 	}
-	return max(novel, t.needIn(f, c))
+	if t.hasYielded {
+		novel = max(novel, t.needIn(f, c))
+	}
+	return t.Evicted(f, c) * float64(novel)
 }
 
 // ExpectedBytes is how many bytes of CBR the turn should have found in its cache, which has that generation by now. It
-// is 0 unless the session has kept its place there, and a miss would show that the residents take too much.
+// is 0 unless the session has kept its place there.
 func (t *Turn) ExpectedBytes(generation uint64) int64 {
 	if t.home == nil || t.home.Name != t.place.Cache || t.home.Generation != generation {
 		return 0
 	}
 	return t.expectedBytes
 }
-
-// ExpectNoHit says that a miss of this turn would show nothing of the residents' share.
-func (t *Turn) ExpectNoHit() { t.expectedBytes = 0 }
 
 // Pause ends a turn that was answered at a time. The session keeps its place for as long as that pays.
 // prefillRate is as in Fleet: a new gateway knows it only from the first answers on.

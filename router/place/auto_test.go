@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"kvca/router"
+	"kvca/router/fleet"
 	"kvca/router/place"
 	"kvca/router/query"
 	"kvca/router/routertest"
@@ -16,7 +17,6 @@ import (
 func newAutoRig(t *testing.T, edit func(*router.Config)) *placeRig {
 	g := &placeRig{Rig: routertest.New(t, 1, edit), pool: "m", auto: true}
 	g.SetCache(g.Members[0], placeRigTokens, 0)
-	g.teachUsualGrowth()
 	t.Cleanup(g.MustRoute(&query.Request{Model: "m", Bytes: 5000}).Close)
 	return g
 }
@@ -69,30 +69,25 @@ func (a *agent) leave() {
 	a.request.Place.Close(false)
 }
 
-func TestThrashingBeginsTurnsOnlyWhereAgentsWillWaitAndHoldingPays(t *testing.T) {
+func TestThrashingBeginsAdmissionOnlyWhereAgentsWillWaitAndQueueingPays(t *testing.T) {
 	for name, c := range map[string]struct {
-		agents int
-		pause  time.Duration
-		edit   func(*agent)
-		policy string
-		want   place.Turns
+		agents              int
+		pause               time.Duration
+		edit                func(*agent)
+		begins, durationToo bool
 	}{
-		"they thrash":              {tooManyAgents, shortPause, nil, "cost", place.Turns{Active: true}},
-		"they fit":                 {agentsThatEnter, shortPause, nil, "cost", place.Turns{}},
-		"they pause for long":      {tooManyAgents, 20 * time.Second, nil, "cost", place.Turns{}},
-		"their timeout is short":   {tooManyAgents, shortPause, func(a *agent) { a.timeout = place.MinAutoTimeout - 1 }, "cost", place.Turns{DurationHoldsMore: true}},
-		"they are no agents":       {tooManyAgents, shortPause, func(a *agent) { a.session.Agent = false }, "cost", place.Turns{DurationHoldsMore: true}},
-		"the policy has no places": {tooManyAgents, shortPause, nil, "least-request", place.Turns{}},
-		"some will not wait": {
-			tooManyAgents, shortPause, func(a *agent) { a.timeout *= time.Duration(min(a.session.Key%4, 1)) }, "cost",
-			place.Turns{Active: true, DurationHoldsMore: true},
-		},
+		"they thrash":            {tooManyAgents, shortPause, nil, true, false},
+		"they fit":               {agentsThatEnter, shortPause, nil, false, false},
+		"they pause for long":    {tooManyAgents, 20 * time.Second, nil, false, false},
+		"their timeout is short": {tooManyAgents, shortPause, func(a *agent) { a.timeout = place.MinAutoTimeout - 1 }, false, true},
+		"they are no agents":     {tooManyAgents, shortPause, func(a *agent) { a.session.Agent = false }, false, true},
+		"some will not wait":     {tooManyAgents, shortPause, func(a *agent) { a.timeout *= time.Duration(min(a.session.Key%4, 1)) }, true, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			g := newAutoRig(t, func(cfg *router.Config) { cfg.Policy = c.policy })
+			g := newAutoRig(t, nil)
 			g.thrash(c.agents, c.pause, c.edit)
-			if got := g.Turns("m"); got != c.want {
-				t.Errorf("got %+v, want %+v", got, c.want)
+			if got := g.Turns("m"); g.MayHoldTurns("m") != c.begins || got.DurationHoldsMore != c.durationToo {
+				t.Errorf("requests ask for places: %v, and status has %+v", g.MayHoldTurns("m"), got)
 			}
 		})
 	}
@@ -115,120 +110,159 @@ func TestSingleCallsHideThrashingOnlyIfTheyAreMostOfThePrefill(t *testing.T) {
 	}
 }
 
-func TestTurnsLastForAnHourAfterTheLastHold(t *testing.T) {
-	g, _ := newTurnsRig(t)
-	g.Clock += 50 * time.Minute
-	g.hold().request.Place.Close(false)
-	if g.Clock += 59 * time.Minute; !g.TakesTurns("m") {
-		t.Error("the turns have ended early")
+// untilDue returns how long a queued request waits if no cache gets room.
+func (a *agent) untilDue() time.Duration {
+	began := a.g.Clock
+	for !a.request.Place.IsDue() {
+		a.g.Clock += time.Second
 	}
-	if g.Clock += time.Minute; g.TakesTurns("m") {
-		t.Error("the turns go on")
-	}
+	return a.g.Clock - began
 }
 
-func TestOnlyAgentsThatWillWaitAreHeldAndWithinTheirTimeout(t *testing.T) {
-	g, _ := newTurnsRig(t)
-	for timeout, want := range map[time.Duration]time.Duration{0: 0, time.Minute: 0, 5 * time.Minute: 2 * time.Minute, 10 * time.Minute: 4 * time.Minute, time.Hour: 4 * time.Minute} {
+func TestRequestIsQueuedForNearlyAllOfItsTimeout(t *testing.T) {
+	for timeout, want := range map[time.Duration]time.Duration{0: 0, time.Minute: 0, 2 * time.Minute: 92, 5 * time.Minute: 254, 10 * time.Minute: 524, time.Hour: 524} {
+		g, _ := newTurnsRig(t)
 		a := g.agent(agentBytes)
 		a.timeout = timeout
-		if waits := a.ask(); waits != (want > 0) || waits && a.request.Place.MaxWait() != want {
-			t.Errorf("with a timeout of %v it waits: %v, for %v; want %v", timeout, waits, a.request.Place.MaxWait(), want)
+		var got time.Duration
+		if a.ask() {
+			got = a.untilDue()
 		}
-		a.request.Place.Close(false)
+		if (got - want*time.Second).Abs() > time.Second {
+			t.Errorf("with a timeout of %v it waits for %v, want %d s", timeout, got, want)
+		}
 	}
 }
 
-func TestTurnsStopForAWhileWhenOthersTakeThePlaces(t *testing.T) {
-	for others, wantStop := range map[int]bool{agentsThatEnter - 1: false, agentsThatEnter + 1: true} {
+func TestRequestsAreReleasedEvenlyAndEarliestDeadlineFirst(t *testing.T) {
+	g, _ := newTurnsRig(t)
+	patient := g.hold()
+	var waiters []*agent
+	for range 30 {
+		g.Clock += time.Millisecond
+		a := g.agent(agentBytes)
+		a.timeout = 5 * time.Minute
+		a.ask()
+		waiters = append(waiters, a)
+	}
+	if waiters[0].request.Place.Urgency() < patient.request.Place.Urgency()+time.Minute {
+		t.Error("an earlier deadline gives no head start for free room")
+	}
+	waiters[0].untilDue()
+	if got := waiters[29].untilDue(); got < 28*time.Second || got > 31*time.Second || patient.request.Place.IsDue() {
+		t.Errorf("30 prompts of a second each are released within %v, and the later deadline too: %v", got, patient.request.Place.IsDue())
+	}
+}
+
+func TestPromptThatLeavesNoTimeToWaitIsNotQueued(t *testing.T) {
+	g := newAutoRig(t, nil)
+	g.SetCache(g.Members[0], 100*placeRigTokens, 0)
+	g.thrash(1, shortPause, nil)
+	g.beginUntilOneWaits(1000, nil)
+	for bytes, want := range map[int]bool{agentBytes: true, 100 * agentBytes: false} {
+		a := g.agent(bytes)
+		a.timeout = place.MinAutoTimeout
+		if got := a.ask(); got != want {
+			t.Errorf("a prompt of %d bytes waits: %v", bytes, got)
+		}
+	}
+}
+
+func TestReleasedRequestAvoidsAnEngineWhereItWouldBeLate(t *testing.T) {
+	g := newPlaceRig(t, 2)
+	g.auto = true
+	g.beginUntilOneWaits(2*agentsThatEnter, nil)
+	a := g.hold()
+	a.untilDue()
+	// The engine with the backlog of 30 s is otherwise the cheaper one.
+	defer g.MustRoute(&query.Request{Model: "m", Bytes: 30 * agentBytes, Pin: g.Members[0]}).Close()
+	a.request.Place.Enter(g.Members)
+	noNovelBytes := func(int) int64 { return 0 }
+	if costs := a.request.Place.Evicted(nil, g.Members, false, noNovelBytes); costs[0] < 30*agentBytes || costs[1] > 0 {
+		t.Errorf("the costs are %v, want one for the backlog alone", costs)
+	}
+}
+
+func TestSessionThatLosesItsPlaceEarlyGoesFirst(t *testing.T) {
+	g, _ := newTurnsRig(t)
+	a := g.hold()
+	g.Clock += 4 * time.Minute
+	a.request.Place.Enter(g.Members)
+	a.run()
+	a.end()
+	a.grow(2 * agentBytes)
+	if other := g.hold(); !a.ask() || a.request.Place.Urgency() < other.request.Place.Urgency()+3*time.Minute {
+		t.Error("after one response, it waits as long as a newcomer again")
+	}
+}
+
+func TestNothingIsQueuedWhileOthersTakeMostOfTheCache(t *testing.T) {
+	for others, want := range map[int]bool{2: true, 3: false} {
 		g, _ := newTurnsRig(t)
 		for range others {
 			a := g.agent(agentBytes)
 			a.timeout = 0
 			a.ask()
 		}
-		waiter := g.hold()
-		g.Clock += 29 * time.Second
-		g.hold()
-		if g.Clock += time.Second; !g.TakesTurns("m") {
-			t.Errorf("%d others: the turns have stopped at once", others)
-		}
-		g.hold()
-		g.Clock += time.Second
-		if stops := waiter.request.Place.MaxWait() == 0; stops != wantStop || g.TakesTurns("m") == wantStop {
-			t.Errorf("%d others: the turns have stopped: %v", others, stops)
-		}
-		if g.Clock += 10 * time.Minute; g.TakesTurns("m") == wantStop {
-			t.Errorf("%d others: want turns after a stop only once the engines thrash", others)
-		}
-		if g.thrash(tooManyAgents, shortPause, nil); !g.TakesTurns("m") {
-			t.Errorf("%d others: the turns do not begin again", others)
+		if got := g.agent(agentBytes).ask(); got != want || g.hasPlace() == want {
+			t.Errorf("beside %d requests that can't be queued, an agent waits: %v", others, got)
 		}
 	}
 }
 
-func TestClientThatHasLeftAHoldIsNotHeldAgain(t *testing.T) {
-	g, _ := newTurnsRig(t)
-	a := g.hold()
-	a.leave()
-	if a.ask() {
-		t.Error("its next try waits")
-	}
-	g.hold()
-}
-
-func TestTurnsStopWhenHeldClientsKeepLeaving(t *testing.T) {
-	for name, c := range map[string]struct {
-		between  func(*placeRig)
-		timeout  time.Duration
-		wantStop bool
-	}{
-		"one after the other":  {func(g *placeRig) { g.Clock += time.Minute }, time.Hour, true},
-		"all at once":          {func(*placeRig) {}, time.Hour, false},
-		"they were never held": {func(g *placeRig) { g.Clock += 3 * time.Second }, 0, false},
-		"among many that stay": {func(g *placeRig) {
-			g.Clock += time.Minute
-			for range 100 {
-				a := g.hold()
-				a.request.Place.Enter(g.Members)
-				a.run()
-				a.end()
-				g.FinishSession(a.session.Key)
+func TestDisconnectChangesOnlyItsOwnSessionAndOnlyIfItLooksLikeATimeout(t *testing.T) {
+	for after, wantHeld := range map[time.Duration]bool{time.Second: true, time.Minute: false, 10 * time.Minute: true} {
+		g, _ := newTurnsRig(t)
+		for range 10 {
+			a := g.hold()
+			g.Clock += after
+			a.leave()
+			if got := a.ask(); got != wantHeld {
+				t.Fatalf("after a disconnect at %v, the next attempt waits: %v", after, got)
 			}
-		}, time.Hour, false},
+			a.request.Place.Close(false)
+		}
+	}
+}
+
+func TestQueueingStopsWhileAdmittedSessionsMiss(t *testing.T) {
+	for name, c := range map[string]struct {
+		cached    int64 // as responses report it
+		neverHits bool  // by the engine's counters
+		wantStop  bool
+	}{
+		"responses show misses":              {1, false, true},
+		"responses always report zero":       {0, false, false},
+		"the engine's counters confirm that": {0, true, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			g, _ := newTurnsRig(t)
-			for range 3 {
-				c.between(g)
-				a := g.agent(agentBytes)
-				a.timeout = c.timeout
-				a.ask()
-				a.leave()
+			g := newAutoRig(t, nil)
+			a := g.fill()[0]
+			waiter := g.hold()
+			for range 70 {
+				a.ticket.Observe(a.request.Bytes/4, c.cached)
+				a.end()
+				g.Clock += shortPause
+				g.Members[0].ApplyScrape(fleet.Scrape{NeverHits: c.neverHits})
+				a.begin()
 			}
-			if g.Clock += time.Second; g.TakesTurns("m") == c.wantStop {
-				t.Errorf("the turns have stopped: %v", !c.wantStop)
+			g.Clock += time.Second
+			if got := waiter.request.Place.TurnsHaveStopped(); got != c.wantStop || g.Turns("m").AdmittedMiss != got {
+				t.Errorf("the queue is released: %v, and status has %+v", got, g.Turns("m"))
+			}
+			g.Clock += 10 * time.Minute
+			if g.Turns("m").AdmittedMiss {
+				t.Error("admission is not tried again")
 			}
 		})
 	}
 }
 
-func TestMissesLowerTheResidentsShareOnlyOnceTheTurnsHaveSettled(t *testing.T) {
-	for after, wantLower := range map[time.Duration]bool{0: false, 5 * time.Minute: true} {
-		g := newAutoRig(t, nil)
-		g.thrash(tooManyAgents, shortPause, nil)
-		g.TakesTurns("m")
-		g.Clock += after
-		a := g.agent(agentBytes)
-		for turn := range 20 {
-			a.begin()
-			a.ticket.Observe(a.request.Bytes/4, int64(turn%2)*a.request.Bytes/4)
-			a.end()
-			g.Clock += shortPause
-		}
-		if share := g.Config.Places.Model(session.NameKey("m"), 0, g.Clock).Share; (share < 1) != wantLower {
-			t.Errorf("after %v the share is %v", after, share)
-		}
+func TestNothingIsQueuedWithoutPrefixCaching(t *testing.T) {
+	g := newAutoRig(t, nil)
+	g.Members[0].Describe(fleet.Capacity{PrefixCachingOff: true})
+	if got := len(g.beginUntilOneWaits(tooManyAgents, nil)); got != tooManyAgents {
+		t.Errorf("only %d agents run", got)
 	}
 }
 
@@ -272,7 +306,7 @@ func TestNodeFollowsAPeersMeasurementWhileAllPeersDo(t *testing.T) {
 	measuring, idle := newAutoRig(t, share), newAutoRig(t, share)
 	measuring.thrash(tooManyAgents, shortPause, nil)
 	idle.Clock = measuring.Clock
-	if !measuring.TakesTurns("m") || !idle.TakesTurns("m") || idle.TakesTurns("other") {
+	if !measuring.MayHoldTurns("m") || !idle.MayHoldTurns("m") || idle.MayHoldTurns("other") {
 		t.Error("the nodes do not take turns on just that model")
 	}
 	places.follow = false

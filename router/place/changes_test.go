@@ -38,7 +38,6 @@ func TestSessionWaitsForANewPlaceOnOtherBackends(t *testing.T) {
 	moved.turn()
 	g.Members = both[1:]
 	g.pool = "m\tnext"
-	g.teachUsualGrowth()
 	g.fill()
 	if !moved.ask() || g.PlaceCounts(g.pool).Waiters != 1 || g.PlaceCounts("m").Residents != 0 {
 		t.Errorf("the old pool has %+v, and the new one %+v", g.PlaceCounts("m"), g.PlaceCounts(g.pool))

@@ -31,9 +31,9 @@ type forecast struct {
 	// The next estimate is due at dueAt, or once agents have sent further prompts of headroom bytes.
 	dueAt    time.Duration
 	headroom int64
-	// usual follows the estimates within trendTime, the last of them at usualAt. newShare is the part of that one above usual, 0 to 1.
-	usual, newShare float64
-	usualAt         time.Duration
+	// usual follows the estimates within trendTime, the last of them at usualAt.
+	usual   float64
+	usualAt time.Duration
 	// overcount is by how much the estimate has lately exceeded the recorded places. It counts a prefix once for each session that has it,
 	// and knows nothing of sessions that have ended. The two are next compared at compareAt.
 	overcount float64
@@ -68,8 +68,8 @@ func (v *forecast) update(t *tables.Tables, f *holding.Fleet, runningBytes int64
 	step := 1 - math.Exp(-min(f.Now-v.usualAt, reviewEvery).Seconds()/trendTime.Seconds())
 	v.usual = min(v.usual+step*(estimate-v.usual), estimate)
 	v.usualAt = f.Now
-	v.newShare = (estimate - v.usual) / max(estimate, leastHeadroom)
-	fill := (estimate - v.overcount) * (1 + v.newShare)
+	newShare := (estimate - v.usual) / max(estimate, leastHeadroom)
+	fill := (estimate - v.overcount) * (1 + newShare)
 	v.headroom = int64(max((recordFrom-fill)/2, leastHeadroom) * f.Bytes() / nodes)
 	return fill
 }
@@ -98,17 +98,12 @@ func (v *forecast) beginRecording(now time.Duration) {
 	v.compareAt = now + usualPause
 }
 
-// exactFill returns the forecast by the recorded places of f, and corrects the estimates by them.
-func (v *forecast) exactFill(t *tables.Tables, f *holding.Fleet) float64 {
+// correct compares the estimate with the recorded places of f, about once a second.
+func (v *forecast) correct(t *tables.Tables, f *holding.Fleet) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if f.Bytes() == 0 {
-		return 0
-	}
-	fill := f.Fill()
-	if f.Now >= v.compareAt {
+	if f.Bytes() > 0 && f.Now >= v.compareAt {
 		v.compareAt = f.Now + reviewEvery
-		v.overcount = max(v.estimate(t, f)-fill, 0)
+		v.overcount = max(v.estimate(t, f)-f.Fill(), 0)
 	}
-	return fill * (1 + v.newShare)
 }

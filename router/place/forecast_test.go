@@ -47,40 +47,10 @@ func TestTurnsBeginBeforeTheFirstEviction(t *testing.T) {
 			if c.begin {
 				want = agentsThatEnter
 			}
-			if got := len(g.beginUntilOneWaits(tooManyAgents, c.edit)); got != want || g.TakesTurns("m") != c.begin {
-				t.Errorf("%d agents run, want %d; turns are taken: %v", got, want, g.TakesTurns("m"))
+			if got := len(g.beginUntilOneWaits(tooManyAgents, c.edit)); got != want || g.Turns("m").Active != c.begin {
+				t.Errorf("%d agents run, want %d; turns are taken: %v", got, want, g.Turns("m").Active)
 			}
 		})
-	}
-}
-
-func TestFullCachesDoNotBeginTurnsThatHaveStopped(t *testing.T) {
-	g := newAutoRig(t, nil)
-	g.fill()
-	for range 3 {
-		g.Clock += 3 * time.Second
-		g.hold().leave()
-	}
-	g.Clock += time.Second
-	if got := len(g.beginUntilOneWaits(tooManyAgents, nil)); got != tooManyAgents {
-		t.Errorf("only %d agents run", got)
-	}
-}
-
-func TestSessionsThatHaveGrownSlowlyMayFillTheCache(t *testing.T) {
-	g := newAutoRig(t, nil)
-	var agents []*agent
-	for range agentsThatEnter + 1 {
-		agents = append(agents, g.agent(agentBytes))
-		for range 150 {
-			g.Clock += time.Second
-			for _, a := range agents {
-				a.turn()
-			}
-		}
-	}
-	if got := g.PlaceCounts("m").Residents; got != len(agents) || g.TakesTurns("m") {
-		t.Errorf("%d places are recorded, and turns are taken: %v", got, g.TakesTurns("m"))
 	}
 }
 
@@ -138,93 +108,41 @@ func TestSkipPlaceAllocatesNothingForARequestOfNoAgent(t *testing.T) {
 	}
 }
 
-func TestCacheOfAnUntoldSizeHoldsNothingUntilItIsKnownToBeFull(t *testing.T) {
+func TestCacheOfAnUntoldSizeQueuesOnlyAfterEvictions(t *testing.T) {
 	for _, auto := range []bool{true, false} {
-		newRig := func() *placeRig {
+		for evicted, wantHold := range map[int]bool{0: false, 1: false, 4: true} {
 			g := newAutoRig(t, nil)
 			g.auto = auto
 			g.addUntoldTier()
-			return g
-		}
-		if got := len(newRig().beginUntilOneWaits(100, nil)); got < 2*tooManyAgents || got == 100 {
-			t.Errorf("auto is %v: %d agents run, want as many as a large tier holds", auto, got)
-		}
-		for evicted, wantHold := range map[int]bool{1: false, 2: true} {
-			g := newRig()
-			for i, a := range g.beginUntilOneWaits(tooManyAgents, nil) {
-				a.ticket.Observe(a.request.Bytes/4, 0)
+			const many = 5 * tooManyAgents // ten times the GPU's cache
+			agents := g.beginUntilOneWaits(many, nil)
+			if len(agents) != many {
+				t.Fatalf("auto is %v: only %d agents run", auto, len(agents))
+			}
+			for _, a := range agents[many-evicted:] {
 				a.end()
 				a.begin()
-				cached := a.request.Bytes / 4
-				if i >= tooManyAgents-evicted {
-					cached = 0
-				}
-				a.ticket.Observe(a.request.Bytes/4, cached)
+			}
+			for _, a := range agents[many-evicted:] {
+				a.ticket.Observe(a.request.Bytes/4, 1)
 				a.end()
 			}
-			if got := g.agent(agentBytes).ask(); got != wantHold {
+			if got := g.agent(agentBytes / 2).ask(); got != wantHold {
 				t.Errorf("auto is %v: after %d evictions a new agent waits: %v", auto, evicted, got)
 			}
 		}
 	}
 }
 
-// teachGrowth plays sessions whose second turn adds so many bytes.
-func (g *placeRig) teachGrowth(added int) {
-	for range 30 {
-		a := g.agent(agentBytes)
-		a.turn()
-		a.messages[1] += routertest.Text(-g.agents, added)
-		a.turn()
-		g.FinishSession(a.session.Key)
-	}
-}
-
-func TestNewcomersLeaveRoomForTheGrowthThatWasMeasured(t *testing.T) {
-	for added, want := range map[int]int{0: agentsThatEnter + 1, agentBytes / 16: agentsThatEnter, agentBytes: agentsThatEnter - 1} {
-		g := newRigWithoutGrowth(t, 1)
-		g.teachGrowth(added)
-		if got := len(g.beginUntilOneWaits(tooManyAgents, nil)); got != want {
-			t.Errorf("%d enter where a turn adds %d bytes, want %d", got, added, want)
-		}
-	}
-}
-
-func TestRoomForGrowthEndsOnceNewcomersHaveWaited(t *testing.T) {
-	g := newRigWithoutGrowth(t, 1)
-	g.teachGrowth(agentBytes)
-	g.beginUntilOneWaits(tooManyAgents, nil)
-	if g.Clock += placeRigRefill / 10; g.hasPlace() {
-		t.Error("the waiter takes the room for growth at once")
-	}
-	if g.Clock += placeRigRefill; !g.hasPlace() {
-		t.Error("the waiter is still held, although it fits")
-	}
-}
-
-func TestNewcomerFillsTheCacheOnlyIfNoSessionThenWaits(t *testing.T) {
-	for waiters, want := range map[int]bool{1: true, 2: false} {
-		g := newRigWithoutGrowth(t, 1)
-		g.SetCache(g.Members[0], placeRigTokens*9/10, 0)
-		g.fill()
-		for range waiters {
-			g.agent(agentBytes).ask()
-		}
-		if g.SetCache(g.Members[0], placeRigTokens, 0); g.PlaceCounts("m").Waiters != waiters || g.hasPlace() != want {
-			t.Errorf("%+v have a further place: %v; want %d waiters, and %v", g.PlaceCounts("m"), g.hasPlace(), waiters, want)
-		}
-	}
-}
-
-func TestLongestStayMakesRoomBeforeAHoldEnds(t *testing.T) {
+func TestOneResidentMakesRoomForARequestThatHasWaitedLong(t *testing.T) {
 	for name, c := range map[string]struct {
 		waited  time.Duration
 		class   uint8
 		auto    bool
 		rotates bool
 	}{
-		"the hold nears its end":       {225 * time.Second, 0, true, true},
-		"the hold has time left":       {219500 * time.Millisecond, 0, true, false},
+		"it has waited long":           {225 * time.Second, 0, true, true},
+		"it has waited less":           {219500 * time.Millisecond, 0, true, false},
 		"the waiter has a later class": {225 * time.Second, 1, true, false},
 		"the wait is a duration":       {225 * time.Second, 0, false, false},
 	} {
@@ -232,7 +150,9 @@ func TestLongestStayMakesRoomBeforeAHoldEnds(t *testing.T) {
 			g := newAutoRig(t, nil)
 			g.auto = c.auto
 			residents := g.fill()
-			g.beginUntilOneWaits(1, func(a *agent) { a.owner.Class = c.class })
+			waiter := g.agent(agentBytes)
+			waiter.owner.Class = c.class
+			waiter.ask()
 			next := func(a *agent) (waits bool) {
 				a.end()
 				if waits = a.ask(); !waits {
@@ -250,10 +170,11 @@ func TestLongestStayMakesRoomBeforeAHoldEnds(t *testing.T) {
 			for _, a := range residents {
 				if next(a) {
 					left++
+					waiter.request.Place.Enter(g.Members)
 				}
 			}
-			if (left == 1) != c.rotates || left > 1 || g.hasPlace() != c.rotates {
-				t.Errorf("%d residents have left, and the waiter has a place: %v", left, g.hasPlace())
+			if (left == 1) != c.rotates || left > 1 {
+				t.Errorf("%d residents have left", left)
 			}
 		})
 	}

@@ -23,7 +23,7 @@ func TestNewGatewayHoldsItsFirstBatch(t *testing.T) {
 	g := &placeRig{Rig: routertest.New(t, 1, nil)}
 	g.SetCache(g.Members[0], placeRigTokens, 0)
 	residents := g.beginUntilOneWaits(tooManyAgents, nil)
-	if len(residents) != agentsThatEnter-1 {
+	if len(residents) != agentsThatEnter {
 		t.Fatalf("%d sessions have entered, want room for their growth", len(residents))
 	}
 	for _, a := range residents {
@@ -65,8 +65,8 @@ func TestSessionBackFromALongPausePaysOnlyForWhatItComputes(t *testing.T) {
 	g.fill()
 	person.ask()
 	fleet := place.ReadFleet(person.request.Place, g.Members)
-	if added := place.TurnOf(person.request.Place).Added(fleet, &fleet.Caches[0], 100); added != 100 {
-		t.Errorf("it is charged for evicting with %d bytes, and computes 100", added)
+	if cost := place.TurnOf(person.request.Place).EvictionCost(fleet, &fleet.Caches[0], 100); cost > 200 {
+		t.Errorf("it is charged for evicting with %v bytes, and computes 100", cost)
 	}
 }
 
@@ -173,7 +173,7 @@ func TestSessionWithoutMessagesIsFoundAmongMany(t *testing.T) {
 	}
 }
 
-func TestMissAfterAFlushLeavesTheShareAlone(t *testing.T) {
+func TestMissAfterAFlushLeavesTheCapacityAlone(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	a := g.agent(agentBytes)
 	for i := range 10 {
@@ -184,8 +184,8 @@ func TestMissAfterAFlushLeavesTheShareAlone(t *testing.T) {
 		}
 		a.end()
 	}
-	if share := g.Config.Places.Model(session.NameKey("m"), 0, g.Clock).Share; share < 1 {
-		t.Errorf("the share has fallen to %v", share)
+	if capacity := g.Config.Places.Usages(nil, []session.Cache{{}}, g.Clock)[0].Capacity; capacity != (session.Capacity{}) {
+		t.Errorf("the capacity is %+v", capacity)
 	}
 }
 

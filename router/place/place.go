@@ -30,10 +30,6 @@ type Attempt interface {
 // the turn. A pool is the name under which sessions share caches, and its members are the backends. A rank is one data-parallel engine of a
 // backend, with a cache of its own.
 
-// missBelow is the share of the expected bytes under which a turn has missed the cache. Those lack the
-// last eighth of the session's own prompt.
-const missBelow = 0.95
-
 // Place is one turn's part of a cache. It belongs to the goroutine that serves the request.
 type Place struct {
 	service *Service
@@ -41,7 +37,7 @@ type Place struct {
 	// turn is nil for as long as the place has a deferral: see Service.Defer.
 	turn     *holding.Turn
 	deferral *deferral
-	// passes is holding.Request.Passes. The place then has no say in routing.
+	// passes says that the place began with a deferral. It then has no say in routing.
 	passes bool
 	// atPrefill says that the place is in the cache of a prefill engine.
 	atPrefill bool
@@ -52,32 +48,15 @@ type Place struct {
 	// auto is nil unless the turn has asked under --session-wait auto. The other fields serve it.
 	auto    *Auto
 	client  session.Key
-	timeout time.Duration
-	wasHeld bool
+	members []*fleet.Backend
+	// askedAt is when the request has asked for its place. deadline is when its first token is due.
+	askedAt, deadline time.Duration
+	wasHeld           bool
 }
 
 // Waits reports whether the turn has to wait: until Router.HasPlace for its Bytes, until it NeedsNoRoom, or for the
 // caller's limit.
 func (p *Place) Waits() bool { return p.turn != nil && p.turn.Waits() }
-
-// MaxWait is for how long a turn that has asked under router.AutoSessionWait may be held, from the request's arrival. It falls to 0
-// once the agents take turns no more.
-func (p *Place) MaxWait() time.Duration {
-	if p.auto == nil {
-		return MaxAutoWait
-	}
-	return p.auto.maxWait(p.timeout)
-}
-
-// TurnsHaveStopped reports whether the turn has asked under router.AutoSessionWait, and the agents take turns no more.
-func (p *Place) TurnsHaveStopped() bool { return p.auto != nil && !p.auto.IsActive() }
-
-// NoteClientLeft tells that the client has left before the first token. Call it before Close. It does nothing on nil.
-func (p *Place) NoteClientLeft() {
-	if p != nil && p.wasHeld {
-		p.auto.countLeaver(p.client, p.turn.Cache().Backend)
-	}
-}
 
 // Bytes is the room that the turn needs, in bytes of CBR.
 func (p *Place) Bytes() int64 { return p.turn.Bytes() }
@@ -87,9 +66,6 @@ func (p *Place) NeedsNoRoom() bool { return p.turn.NeedsNoRoom(p.service.tables.
 
 // Watch signals changed, without blocking, when NeedsNoRoom may have become true. The caller must call stop.
 func (p *Place) Watch(changed chan struct{}) (stop func()) { return p.turn.Watch(changed) }
-
-// Precedence says how far the turn should go ahead of others that wait, from 0 to 1.
-func (p *Place) Precedence() float64 { return p.turn.Precedence() }
 
 // Enter ends the wait, whether or not one of members has room.
 func (p *Place) Enter(members []*fleet.Backend) {
@@ -138,37 +114,38 @@ func (p *Place) Close(answered bool) {
 		p.turn.End(p.service.tables.Now())
 		return
 	}
-	if p.wasHeld {
-		p.auto.countStayer()
+	verdict, evidence := p.judgeHit(), session.NoEvidence
+	switch {
+	case verdict == fleet.HitKept:
+		evidence = session.Hit
+	case verdict.IsMiss():
+		evidence = session.Miss
+	}
+	if p.auto != nil {
+		p.auto.countLookup(verdict, p.turn.HadRoom(), p.backend.Number)
 	}
 	pauseBegan := p.service.tables.Now()
 	if p.atPrefill { // it has had nothing to do for the session since
 		pauseBegan = p.attempt.PrefillEnd()
 	}
-	p.turn.Pause(pauseBegan, fleet.SessionModel(p.backend).PrefillSpeed().Value, p.evidence())
+	p.turn.Pause(pauseBegan, fleet.SessionModel(p.backend).PrefillSpeed().Value, evidence)
 }
 
-// evidence says whether the place that the session has kept did hold its prompt.
-func (p *Place) evidence() session.Evidence {
+// judgeHit says whether the place that the session has kept did hold its last prompt.
+func (p *Place) judgeHit() fleet.Verdict {
 	expected := p.turn.ExpectedBytes(p.service.tables.Locations.Generation(p.backend.Number))
 	if expected == 0 {
-		return session.NoEvidence
+		return fleet.HitUnclear
 	}
-	switch p.attempt.JudgeHit(int64(missBelow * float64(expected))) {
-	case fleet.HitEvicted:
-		return session.Miss
-	case fleet.HitKept:
-		return session.Hit
-	}
-	return session.NoEvidence
+	return p.attempt.JudgeHit(expected)
 }
 
 // IsSettledBy reports whether the place is at the backend of that attempt.
 func (p *Place) IsSettledBy(a Attempt) bool { return p.turn != nil && p.attempt == a }
 
-// Evicted returns cost.Input.Evicted in the memory of dst, which is empty: how many bytes of the residents' prompts the session would evict
-// on each backend, at the rank where that is least. novel returns the bytes that backend i would have to compute. The result is empty
-// unless holding turns back pays, and this leg is the one that has the place.
+// Evicted returns cost.Input.Evicted in the memory of dst, which is empty. For each backend, that is the cost of the residents that the
+// request would evict and of a late first token, at the rank where it is least. novel returns the bytes that backend i would have to
+// compute. The result is empty unless queueing pays, and this leg is the one that has the place.
 func (p *Place) Evicted(dst []float64, backends []*fleet.Backend, isPrefillLeg bool, novel func(i int) int64) []float64 {
 	if p == nil || p.passes || !p.turn.Pays() || isPrefillLeg != p.atPrefill {
 		return dst
@@ -178,10 +155,10 @@ func (p *Place) Evicted(dst []float64, backends []*fleet.Backend, isPrefillLeg b
 	f := p.service.readCaches(p.pool, backends...)
 	k := 0
 	for i, b := range backends {
-		least := math.Inf(1)
+		least, backlog := math.Inf(1), p.service.tables.Loads.Load(b.Number).Novel/int64(b.Ranks())
 		for ; k < len(f.Caches) && f.Caches[k].Name.Backend == b.Number; k++ {
 			c := &f.Caches[k]
-			least = min(least, p.turn.Evicted(f, c)*float64(p.turn.Added(f, c, novel(i))))
+			least = min(least, p.turn.EvictionCost(f, c, novel(i))+p.turn.Lateness(f, c, novel(i), backlog))
 		}
 		dst = append(dst, least)
 	}
@@ -211,25 +188,27 @@ type Service struct {
 	placing sync.Mutex
 	caches  holding.Fleet
 	auto    *fleet.ByModel[Auto]
+	// schedules has the plan of each pool's queue. placing guards its values.
+	schedules *fleet.ByModel[cachedSchedule]
 }
 
 // NewService returns the service for the caches of f.
 func NewService(t *tables.Tables, f *fleet.Fleet) *Service {
 	newAuto := func(model string) *Auto { return &Auto{tables: t, fleet: f, model: model, key: session.NameKey(model)} }
-	return &Service{tables: t, fleet: f, auto: fleet.NewByModel(newAuto)}
+	s := &Service{tables: t, fleet: f, auto: fleet.NewByModel(newAuto)}
+	s.schedules = fleet.NewByModel(func(string) *cachedSchedule { return new(cachedSchedule) })
+	s.caches.Holds = t.Holds
+	return s
 }
 
 // Auto returns the state of --session-wait auto for a model.
 func (s *Service) Auto(model string) *Auto { return s.auto.Get(model) }
 
 // Ask is for a duration of --session-wait. It returns nil for a turn that takes no room worth counting.
-func (s *Service) Ask(pool, model string, members []*fleet.Backend, req *holding.Request) *Place {
-	auto := s.Auto(model)
+func (s *Service) Ask(pool string, members []*fleet.Backend, req *holding.Request) *Place {
 	s.placing.Lock()
 	defer s.placing.Unlock()
-	f := s.readFleet(pool, members)
-	req.Passes = auto.mayAllFit(f)
-	return s.ask(f, pool, members, req)
+	return s.ask(s.readFleet(pool, members), pool, members, req)
 }
 
 func (s *Service) ask(f *holding.Fleet, pool string, members []*fleet.Backend, req *holding.Request) *Place {
@@ -237,29 +216,29 @@ func (s *Service) ask(f *holding.Fleet, pool string, members []*fleet.Backend, r
 	if turn == nil {
 		return nil
 	}
-	return &Place{service: s, pool: pool, turn: turn, passes: req.Passes, atPrefill: s.fleet.SplitsAll(members)}
+	return &Place{service: s, pool: pool, turn: turn, atPrefill: s.fleet.SplitsAll(members)}
 }
 
-// AskAuto is Ask under --session-wait auto, for a model whose Auto.Records. It sets req.Unheld unless the client will wait.
-func (s *Service) AskAuto(pool string, members []*fleet.Backend, req *holding.Request, c Client) *Place {
-	auto := s.Auto(c.Model)
+// AskAuto is Ask under --session-wait auto, for a model whose Auto.Records. It sets req.Unheld unless the client can wait.
+func (s *Service) AskAuto(pool, model string, members []*fleet.Backend, req *holding.Request) *Place {
+	auto := s.Auto(model)
 	s.placing.Lock()
 	defer s.placing.Unlock()
 	s.recordDeferred(&auto.deferred, pool, members)
+	req.Schedule = s.schedule(pool, members)
 	f := s.readFleet(pool, members)
-	req.Unheld = !auto.willWait(f, req, c)
-	req.Passes = !auto.IsActive() && !auto.foreseesOverflow(f)
-	req.RotateWithin = MaxAutoWait
+	auto.forecast.correct(s.tables, f)
+	req.Unheld = !auto.canWait(f, req)
 	p := s.ask(f, pool, members, req)
 	if p == nil {
 		return nil
 	}
-	if !req.Passes {
-		auto.countTurn(f, p.turn)
-	}
+	auto.countTurn(f, p.turn, req)
 	p.auto = auto
 	p.client = clientKey(req)
-	p.timeout = c.Timeout
+	p.members = members
+	p.deadline = req.Deadline
+	p.askedAt = f.Now
 	p.wasHeld = p.Waits()
 	return p
 }
@@ -295,7 +274,7 @@ func (s *Service) readCaches(pool string, backends ...*fleet.Backend) *holding.F
 	f.Caches = f.Caches[:0]
 	for _, b := range backends {
 		c := holding.Cache{
-			Size: s.fleet.Mirrors.CacheSize(b, m), SizeDoubt: b.SizeDoubt(),
+			Size: s.fleet.Mirrors.CacheSize(b, m), MayHoldMore: b.MayHoldMore(), MayHoldLess: b.Described().Layout.Checkpoints,
 			Generation: s.tables.Locations.Generation(b.Number), RunningLength: s.fleet.RunningLength(b) / int64(b.Ranks()),
 		}
 		for rank := range b.Ranks() {

@@ -52,13 +52,6 @@ type agent struct {
 }
 
 func newPlaceRig(t *testing.T, backends int) *placeRig {
-	g := newRigWithoutGrowth(t, backends)
-	g.teachUsualGrowth()
-	return g
-}
-
-// newRigWithoutGrowth returns a placeRig whose sessions are not known to grow.
-func newRigWithoutGrowth(t *testing.T, backends int) *placeRig {
 	g := &placeRig{Rig: routertest.New(t, backends, nil), pool: "m"}
 	for _, b := range g.Members {
 		g.SetCache(b, placeRigTokens, 0)
@@ -91,17 +84,6 @@ func (g *placeRig) fill() (running []*agent) {
 		g.Cleanup(func() { a.ticket.Close() })
 	}
 	return running
-}
-
-// teachUsualGrowth lets the sessions of the rig's pool be known to grow by 4 % a turn, so that agentsThatEnter do. The session that
-// shows it is so large that a test's own turns change nothing.
-func (g *placeRig) teachUsualGrowth() {
-	const bytes = 1000 * agentBytes
-	p := session.Place{ID: uint64(session.NameKey(g.pool)), Model: session.NameKey(g.pool), Bytes: bytes, Stage: session.Ended}
-	for ; p.Turn < 200; p.Turn++ {
-		p.PromptBytes += bytes / 25
-		g.Config.Places.Record(p)
-	}
 }
 
 // prepare makes the next turn's request.
@@ -321,18 +303,14 @@ func TestSessionTakesOneSlotWhateverItsSize(t *testing.T) {
 	}
 }
 
-func TestTierCountsAsSmallUnlessItsSizeIsTold(t *testing.T) {
-	g := newPlaceRig(t, 1)
-	b := g.Members[0]
-	g.addUntoldTier()
-	g.fill()
-	if !g.HasPlace("m", g.Members, 2*agentBytes) || g.HasPlace("m", g.Members, 4*agentBytes) {
-		t.Error("want room for one and a half times the GPU's cache")
-	}
+func TestTierCountsWithItsWholeSize(t *testing.T) {
 	for _, from := range []fleet.Origin{fleet.FromConfig, fleet.FromEngine} {
-		b.Describe(fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers, From: fleet.FromEngine}, Tokens: fleet.Count(4*placeRigTokens, from), GPUTokens: placeRigTokens})
-		if g.SetCache(b, 4*placeRigTokens, 0); !g.HasPlace("m", g.Members, 4*agentBytes) {
-			t.Errorf("a size from %q does not count", from)
+		g := newPlaceRig(t, 1)
+		tiers := fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers, From: fleet.FromEngine}
+		g.Members[0].Describe(fleet.Capacity{Kind: tiers, Tokens: fleet.Count(4*placeRigTokens, from), GPUTokens: placeRigTokens})
+		g.SetCache(g.Members[0], 4*placeRigTokens, 0)
+		if got := len(g.beginUntilOneWaits(100, nil)); got < 4*agentsThatEnter || got > 5*agentsThatEnter {
+			t.Errorf("with a size from %q, %d sessions run", from, got)
 		}
 	}
 }
@@ -364,57 +342,39 @@ func TestIdleBackendTakesASession(t *testing.T) {
 	}
 }
 
-func TestLongestStayYieldsWhenResidentsOutgrowTheCache(t *testing.T) {
+// grow lets the agent's next prompt be longer by so many bytes.
+func (a *agent) grow(bytes int) {
+	a.messages = append(a.messages, routertest.Text(-100-a.g.agents, bytes))
+}
+
+func TestOnlyTheResidentThatWasEvictedYields(t *testing.T) {
 	g := newPlaceRig(t, 1)
-	var residents []*agent
-	for range agentsThatEnter {
-		residents = append(residents, g.agent(agentBytes))
-		residents[len(residents)-1].begin()
-		g.Clock += time.Minute
-	}
+	residents := g.fill()
 	for _, a := range residents {
 		a.end()
 	}
-	oldest, grown := residents[0], residents[agentsThatEnter-1]
-	grown.messages = append(grown.messages, routertest.Text(0, 2*agentBytes))
-	grown.turn()
-	residents[1].turn()
-	if !oldest.ask() || oldest.request.Place.Precedence() < 0.5 {
-		t.Error("the oldest does not wait, or has no head start")
-	}
+	residents[0].turn()
 	residents[2].turn()
+	residents[3].grow(2 * agentBytes)
+	g.Clock += 100 * time.Millisecond
+	residents[0].turn()
+	residents[2].turn()
+	residents[3].turn()
+	residents[0].turn() // in an overfull cache
+	if !residents[1].ask() {
+		t.Error("the least recently used session computes its prompt again, and evicts the next one")
+	}
 }
 
-func TestResidentThatHasMissedYieldsBeforeItsCacheIsFull(t *testing.T) {
-	for name, c := range map[string]struct{ misses, inSlots, yields bool }{
-		"it has hit":              {false, false, false},
-		"it has missed":           {true, false, true},
-		"it has missed in a slot": {true, true, false},
-	} {
-		t.Run(name, func(t *testing.T) {
-			g := newPlaceRig(t, 1)
-			if c.inSlots {
-				g.giveSlots(agentsThatEnter)
-			}
-			oldest := g.agent(agentBytes * 5 / 4)
-			oldest.begin()
-			g.Clock += time.Minute
-			for range agentsThatEnter - 1 {
-				other := g.agent(agentBytes)
-				other.begin()
-				defer other.end()
-			}
-			oldest.end()
-			oldest.begin()
-			cached := oldest.request.Bytes / 4
-			if c.misses {
-				cached = 1
-			}
-			oldest.ticket.Observe(oldest.request.Bytes/4, cached)
-			if oldest.end(); oldest.ask() != c.yields {
-				t.Errorf("want yields=%v", c.yields)
-			}
-		})
+func TestResidentYieldsIfRunningRequestsWouldOverwriteIt(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	residents := g.fill()
+	paused, grown := residents[0], residents[1]
+	paused.end()
+	grown.end()
+	grown.grow(2 * agentBytes)
+	if grown.ask() || !paused.ask() {
+		t.Error("want the request queued whose prompt is cached, but does not fit beside the running ones")
 	}
 }
 
@@ -428,7 +388,7 @@ func TestSessionsTakeTurnsWithoutEnd(t *testing.T) {
 		a.begin()
 	}
 	a.end()
-	if !a.ask() || a.request.Place.Precedence() > 0.5 || !g.hasPlace() {
+	if !a.ask() || !g.hasPlace() {
 		t.Error("the session does not go to the end of the line")
 	}
 }
@@ -466,39 +426,6 @@ func TestResidentYieldsToATenantWithLessThanItsShare(t *testing.T) {
 	}
 }
 
-func TestSubagentAndThenSmallSessionHavePrecedence(t *testing.T) {
-	g := newPlaceRig(t, 1)
-	parent, child, stranger := g.fill()[0], g.agent(agentBytes), g.agent(agentBytes)
-	child.session.Parent = parent.session.Key
-	child.ask()
-	stranger.ask()
-	large := g.agent(3 * agentBytes)
-	large.ask()
-	first, second, third := child.request.Place.Precedence(), stranger.request.Place.Precedence(), large.request.Place.Precedence()
-	if first <= second || second <= third {
-		t.Errorf("the subagent has the precedence %v, a new session %v, and a larger one %v", first, second, third)
-	}
-}
-
-func TestSessionThatLagsHasMostPrecedence(t *testing.T) {
-	g := newPlaceRig(t, 1)
-	residents, held, small := g.fill(), g.agent(2*agentBytes), g.agent(agentBytes)
-	held.owner = session.Owner{Tenant: 2, Class: 1, Weight: 1} // so it waits again, once its place has expired
-	held.ask()
-	g.Clock += 4 * time.Minute
-	held.request.Place.Enter(g.Members)
-	held.run()
-	held.end()
-	g.Clock += time.Hour
-	small.session.Parent = residents[0].session.Key
-	if !small.ask() || !held.ask() {
-		t.Fatal("the full cache admits a session")
-	}
-	if lagging, other := held.request.Place.Precedence(), small.request.Place.Precedence(); lagging <= other {
-		t.Errorf("one answer after a long hold gives the precedence %v, and a smaller subagent has %v", lagging, other)
-	}
-}
-
 func TestSessionGoesToTheBackendThatHasRoom(t *testing.T) {
 	g := newPlaceRig(t, 2)
 	g.Members[1].SetStanding(fleet.Unhealthy)
@@ -513,22 +440,19 @@ func TestSessionGoesToTheBackendThatHasRoom(t *testing.T) {
 	}
 }
 
-func TestMissesInAnOverfullCacheLeaveTheShareAlone(t *testing.T) {
-	g := newPlaceRig(t, 1)
+func TestRequestThatLeavesTheQueueGoesToTheCacheWithRoom(t *testing.T) {
+	g := newPlaceRig(t, 2)
+	restarted := g.Members[1]
+	restarted.SetStanding(fleet.Unhealthy)
 	g.fill()
-	g.Clock += time.Minute
-	late := g.agent(3 * agentBytes)
-	late.ask()
-	late.request.Place.Enter(g.Members)
-	late.run()
-	for range 3 {
-		late.end()
-		late.begin()
-		late.ticket.Observe(late.request.Bytes/4, 1)
-	}
-	late.end()
-	if share := g.Config.Places.Model(session.NameKey("m"), 0, g.Clock).Share; share < 1 {
-		t.Errorf("the share has fallen to %v", share)
+	a := g.hold()
+	restarted.SetStanding(fleet.Available)
+	restarted.SetSpeed(0.01) // its slow start
+	a.request.Place.Enter(g.Members)
+	a.run()
+	defer a.end()
+	if a.ticket.Backend != restarted {
+		t.Error("it evicts the residents, and the room stays free for the next waiter")
 	}
 }
 
@@ -537,18 +461,23 @@ func TestEmptyBackendTakesASessionOfAnySize(t *testing.T) {
 	g.agent(10 * agentBytes).turn()
 }
 
-func TestReportedMissesLowerTheShareOfTheResidents(t *testing.T) {
-	g := newPlaceRig(t, 1)
-	a := g.agent(agentBytes)
-	for i := range 30 {
+// missRepeatedly lets a session have so many turns that find next to nothing in the cache.
+func (a *agent) missRepeatedly(turns int) {
+	for i := range turns {
 		a.begin()
 		a.ticket.Observe(a.request.Bytes/4, int64(i+1))
 		a.end()
 	}
-	for range 2 {
+}
+
+func TestMissesLowerOnlyASizeThatIsAnEstimate(t *testing.T) {
+	for _, hasCheckpoints := range []bool{false, true} {
+		g := newPlaceRig(t, 1)
+		g.Members[0].Describe(fleet.Capacity{Layout: fleet.Layout{Checkpoints: hasCheckpoints}})
+		g.agent(agentBytes).missRepeatedly(30)
 		g.agent(agentBytes).turn()
-	}
-	if g.hasPlace() {
-		t.Error("the cache still takes a fourth session")
+		if g.hasPlace() == hasCheckpoints {
+			t.Errorf("with checkpoints: %v, the cache takes a third session: %v", hasCheckpoints, g.hasPlace())
+		}
 	}
 }

@@ -61,7 +61,7 @@ type Request struct {
 	// of the prefill.
 	Unstreamed bool
 	// FirstTokenTimeout is for how long the client is sure to wait for the first token, from the request's arrival. It is 0 if that is
-	// unknown. Under AutoSessionWait, only a request with MinAutoTimeout or more is held.
+	// unknown. Under AutoSessionWait, only a request with place.MinAutoTimeout or more is queued.
 	FirstTokenTimeout time.Duration
 	// PartialPrompt says that the engine adds text which the body lacks, such as the history of a stored
 	// response. Its token counts then say nothing of Bytes.

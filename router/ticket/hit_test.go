@@ -39,7 +39,7 @@ func TestCacheWithRoomIsNeverCalledTooSmall(t *testing.T) {
 				}
 				chats[i] = append(chats[i], "an answer", routertest.Text(100*turn+i, 100))
 				verdict, account := e.verdictsOf(routertest.Request(cbr.FollowUp, chats[i]...), systemTokens, 49_000)
-				if verdict != fleet.HitEvicted || account.Evicted > 0 || account.Lost < 9000 {
+				if verdict != fleet.HitLost || account.Evicted > 0 || account.Lost < 9000 {
 					t.Fatalf("%s, turn %d: admission gets the verdict %d, and the account is %+v", name, turn, verdict, account)
 				}
 			}

@@ -186,7 +186,6 @@ func (p *placedTicket) Target() (*fleet.Backend, *fleet.Model) { return p.Backen
 
 func (p *placedTicket) PrefillEnd() time.Duration { return p.timing.began }
 
-// JudgeHit reports a lost prompt as HitEvicted too, since the session has missed its cache either way.
 func (p *placedTicket) JudgeHit(expected int64) fleet.Verdict {
 	t := (*Ticket)(p)
 	if !t.knowsCache() {
@@ -194,11 +193,10 @@ func (p *placedTicket) JudgeHit(expected int64) fleet.Verdict {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	verdict := t.verdictOn(expected)
-	if verdict.IsMiss() {
-		return fleet.HitEvicted
+	if !t.isHitReliable && t.Backend.NeverHits(t.timing.began) {
+		return fleet.HitLost
 	}
-	return verdict
+	return t.verdictOn(expected)
 }
 
 // expectation is what a decision believed of the chosen backend. The answer is compared with it.

@@ -1,9 +1,6 @@
 package session
 
-import (
-	"math"
-	"time"
-)
+import "time"
 
 // modelPlaces is what is known of the sessions of one model. Places.mu guards it.
 //
@@ -17,9 +14,6 @@ import (
 //	a turn       follows an earlier turn of its session
 //	an opening   is a first turn that announces more, such as by its tools
 //	a question   is any other first turn, and usually the only one
-//
-// It also learns how much of the caches the residents may take. That share falls by 1 % when a resident has lost its prompt, and
-// creeps up while other sessions wait.
 type modelPlaces struct {
 	entries int // in the table, counted or not
 	tenantPlaces
@@ -36,29 +30,9 @@ type modelPlaces struct {
 	// follow a question. afterOpening has those that follow an opening, for maxOpeningTenants tenants at most.
 	afterTurn, afterQuestion Pauses
 	afterOpening             map[Key]*Pauses
-	share                    float64
-	growth                   growth
 	// held has the waiters, the one that has waited longest on top.
 	held expiryHeap
 }
-
-// The share of a cache that residents may take. It starts at the whole cache, so that nothing is held
-// before a session has lost its prompt, and grows only while sessions wait.
-const (
-	minShare = 0.5
-	// maxShare leaves room for a large tier, and for prefixes that sessions share unnoticed.
-	maxShare = 4
-	// MaxEntryFill is how much of the share newcomers may fill while sessions wait. The rest is for the residents to grow.
-	MaxEntryFill = 0.85
-	// provenShare is the share from which newcomers fill more than a cache's size. A smaller gain has only taken up room that the residents
-	// did not grow into. It ends with the last session, since the next burst may grow faster.
-	provenShare = 1 / MaxEntryFill
-	// The steps, as parts of the share. It settles where one resident's turn in a hundred misses.
-	missStep = 0.01
-	hitStep  = 0.0001
-	// The steps shrink beyond so many residents. All of them miss for one cause, before a lower share can take effect.
-	fullStepResidents = 512
-)
 
 // maxOpeningTenants bounds the tenants whose openings are known, to 350 KiB a model. At the bound all are forgotten.
 const maxOpeningTenants = 1024
@@ -69,7 +43,7 @@ type tenantPlaces struct {
 }
 
 func newModelPlaces() *modelPlaces {
-	return &modelPlaces{tenants: make(map[Key]*tenantPlaces), waiting: make(map[Key]*tenantPlaces), share: 1}
+	return &modelPlaces{tenants: make(map[Key]*tenantPlaces), waiting: make(map[Key]*tenantPlaces)}
 }
 
 func (t *tenantPlaces) add(p *Place, sign int) {
@@ -85,9 +59,6 @@ func (m *modelPlaces) count(p *Place, sign int) {
 	m.add(p, sign)
 	if p.IsQuestion() {
 		m.questions.add(p, sign)
-	}
-	if !m.hasSessions() && m.share < provenShare {
-		m.share = min(m.share, 1)
 	}
 	if p.Unheld {
 		m.unheld.add(p, sign)
@@ -182,16 +153,6 @@ func (m *modelPlaces) learnPause(last *placeEntry, at time.Duration) {
 // room is how much the pause after a turn counts: the bytes of CBR that no other resident shares.
 func (p *Place) room() float64 { return float64(max(p.Bytes, 1)) }
 
-// learnShare takes the evidence of a turn that has ended. misses are those that count: see FlushFilter.Add.
-func (m *modelPlaces) learnShare(e Evidence, misses int) {
-	weight := fullStepResidents / float64(max(m.residents.Sessions, fullStepResidents))
-	m.share *= math.Pow(1-missStep, weight*float64(misses))
-	if e == Hit && m.waiters.Sessions > 0 {
-		m.share *= 1 + weight*hitStep
-	}
-	m.share = min(max(m.share, minShare), maxShare)
-}
-
 // ModelState is what is known of the sessions of one model, over all nodes.
 type ModelState struct {
 	Residents, Waiters Usage
@@ -201,10 +162,6 @@ type ModelState struct {
 	HasSessions bool
 	// Unheld are the residents with Place.Unheld.
 	Unheld Usage
-	// Share is how much of each cache the residents may take.
-	Share float64
-	// Growth is how much of its room a session has added with its last turn, on average, 0 to 1.
-	Growth float64
 	// LongestWait is for how long the oldest waiter has waited, and LongestWaitClass its Owner.Class. Both are 0 without waiters.
 	LongestWait      time.Duration
 	LongestWaitClass uint8
@@ -223,20 +180,41 @@ func (t *Places) Model(model Key, refill, now time.Duration) ModelState {
 	t.expire(now)
 	m := t.models[model]
 	if m == nil {
-		m = &modelPlaces{share: 1}
+		m = new(modelPlaces)
 	}
 	s := ModelState{
 		Residents: m.residents, Waiters: m.waiters, Questions: m.questions.residents, WaitingQuestions: m.questions.waiters,
-		Unheld: m.unheld, Share: m.share, Keep: m.keep(refill), QuestionKeep: m.afterQuestion.BestKeep(refill),
+		Unheld: m.unheld, Keep: m.keep(refill), QuestionKeep: m.afterQuestion.BestKeep(refill),
 	}
 	s.QuestionsGoOn = s.QuestionKeep > 0
 	s.HasSessions = m.hasSessions()
-	s.Growth = m.growth.share()
 	if len(m.held) > 0 {
 		s.LongestWait = max(now-m.held[0].At, 0)
 		s.LongestWaitClass = m.held[0].Owner.Class
 	}
 	return s
+}
+
+// Waiter is a queued request. Deadline is when its first token is due, or 0.
+type Waiter struct {
+	Deadline    time.Duration
+	PromptBytes int64
+}
+
+// Waiters returns the queued requests of a model on all nodes, in any order.
+func (t *Places) Waiters(model Key) (waiters []Waiter) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if m := t.models[model]; m != nil {
+		waiters = make([]Waiter, len(m.held))
+		for i, e := range m.held {
+			waiters[i].PromptBytes = e.PromptBytes
+			if e.Keep > 0 {
+				waiters[i].Deadline = e.At + e.Keep
+			}
+		}
+	}
+	return waiters
 }
 
 // OpeningsGoOn reports whether a tenant's first turns with Place.Opens are followed up soon enough to keep a place. They

@@ -39,9 +39,9 @@ type Place struct {
 
 	// At is when the stage began, and Since when the stay did, as times since the node's epoch.
 	At, Since time.Duration
-	// Lag is for how long the session has been held, less answerWorth for each answer. Each node's table works it out from the records.
+	// Lag is how long the session has been queued, less answerWorth for each response since. Each node works it out from the records.
 	Lag time.Duration
-	// Keep is for how long a paused session keeps its place.
+	// Keep is how long a paused session keeps its place. For a queued request, it is the time from At to the deadline of its first token, or 0.
 	Keep time.Duration
 	// Evidence is what the answer of a paused session has shown.
 	Evidence Evidence
@@ -138,6 +138,8 @@ type CacheUsage struct {
 	IdleSince time.Duration
 	// RunningBytes is the part of Bytes that the prompts of those turns take.
 	RunningBytes int64
+	// Capacity is learned from their hits and misses.
+	Capacity Capacity
 }
 
 const (

@@ -144,17 +144,15 @@ func (t *Places) learn(last *placeEntry, next *Place) {
 	last.Lag = last.lagAfter(next)
 	if next.Turn > last.Turn {
 		m.learnPause(last, next.At)
-		m.growth.add(&last.Place, next)
 		last.lookup = Lookup{PreviousBegan: last.lookup.Began, PreviousEnded: last.At, Began: next.At}
 	}
 	if next.Stage == Running {
 		last.lookup.Began = next.At
 	}
 	if next.Stage == Paused && next.Evidence != NoEvidence {
-		// Evidence says whether the turn found its prompt in the place that it had kept. Misses lower the share of a cache that the model's
-		// residents may fill, except those that the filter puts down to a flush.
 		last.lookup.Missed = next.Evidence == Miss
-		m.learnShare(next.Evidence, t.placesOf(next.Cache).flushes.Add(last.lookup))
+		c := t.placesOf(next.Cache)
+		c.Capacity.learn(c.Usage, next.Evidence, c.flushes.Add(last.lookup))
 	}
 }
 
@@ -310,11 +308,17 @@ func (t *Places) DropStale(node string, now time.Duration) {
 	}
 }
 
-// expiryHeap has paused residents, the first to lose its place on top. Or it has waiters, whose Keep is 0, so the oldest is on top.
+// expiryHeap has paused residents, with the first to lose its place on top. Or it has queued requests, with the oldest on top.
 type expiryHeap []*placeEntry
 
-func (h expiryHeap) Len() int           { return len(h) }
-func (h expiryHeap) Less(i, j int) bool { return h[i].At+h[i].Keep < h[j].At+h[j].Keep }
+func (h expiryHeap) Len() int { return len(h) }
+
+func (h expiryHeap) Less(i, j int) bool {
+	if h[i].Stage == Waiting {
+		return h[i].At < h[j].At
+	}
+	return h[i].At+h[i].Keep < h[j].At+h[j].Keep
+}
 
 func (h expiryHeap) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
@@ -400,26 +404,6 @@ func (t *Places) Usages(dst []CacheUsage, caches []Cache, now time.Duration) []C
 		dst = append(dst, t.placesOf(c).CacheUsage)
 	}
 	return dst
-}
-
-// UsageAhead sums up the residents of p's cache that keep their place in preference to p: questions and unheld turns, which can't
-// give way, and others by Place.isPreferredTo. A prefix that p shares counts too, so the result With p.Bytes is what p and they take together.
-func (t *Places) UsageAhead(p *Place, now time.Duration) (u Usage) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.expire(now)
-	ranked := p
-	if last := t.byID[p.ID]; last != nil { // or, of sessions that grow in step, each would be the largest at its turn
-		ranked = &last.Place
-	}
-	var prompts promptUnion
-	u.Bytes = prompts.add(p, 1) - p.Bytes
-	for _, e := range t.placesOf(p.Cache).residents {
-		if e.ID != p.ID && (e.IsQuestion() || e.Unheld || e.isPreferredTo(ranked, now)) {
-			u = u.With(prompts.add(&e.Place, 1))
-		}
-	}
-	return u
 }
 
 // Resident returns the latest place of a session, unless it has given that up or lost it.

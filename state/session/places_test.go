@@ -93,40 +93,6 @@ func TestNextTurnFindsThePlaceThatItContinues(t *testing.T) {
 	}
 }
 
-func TestShareGrowsOnlyWhileSessionsWait(t *testing.T) {
-	var table Places
-	turn := uint32(0)
-	share := func(e Evidence, turns int) float64 {
-		for range turns {
-			turn++
-			table.Record(Place{ID: 1, Turn: turn, Stage: Paused, Stay: 1, Evidence: e})
-		}
-		return table.Model(0, 0, 0).Share
-	}
-	if got := share(Hit, 1000); got != 1 {
-		t.Errorf("%v without a waiter", got)
-	}
-	table.Record(Place{ID: 2, Stage: Waiting, Stay: 1})
-	if got := share(Hit, 1000); got < 1.1 {
-		t.Errorf("%v with a waiter", got)
-	}
-	if low, high := share(Miss, 1000), share(Hit, 30_000); low != minShare || high != maxShare {
-		t.Errorf("the bounds are %v and %v", low, high)
-	}
-}
-
-func TestShareFallsNoFurtherOnALargerFleet(t *testing.T) {
-	afterMisses := func(residents int) float64 {
-		m := newModelPlaces()
-		m.residents.Sessions = residents
-		m.learnShare(Miss, residents/32)
-		return m.share
-	}
-	if few, many := afterMisses(fullStepResidents), afterMisses(8*fullStepResidents); few > 0.9 || many != few {
-		t.Errorf("the same part of the residents has missed, and the shares are %.2f and %.2f", few, many)
-	}
-}
-
 func TestKeepCoversThePausesThatPay(t *testing.T) {
 	const s = time.Second
 	for _, c := range []struct {

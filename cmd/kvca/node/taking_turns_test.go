@@ -100,8 +100,8 @@ func TestOnlyAgentsThatWillWaitAreHeld(t *testing.T) {
 		{"stated, client_timeout: 10m", func(g *clientGroup) { g.timeout = "" }, true},
 		{"stated-short, client_timeout: 1m", func(*clientGroup) {}, false},
 		{"unstreamed", func(g *clientGroup) { g.stream = false }, false},
-		{"limited, limits: {concurrent: 2}", func(*clientGroup) {}, false},
-		{"limited-model, per_model: {sim: {concurrent: 2}}", func(*clientGroup) {}, false},
+		{"limited, limits: {concurrent: 2}", func(*clientGroup) {}, true},
+		{"limited-model, per_model: {sim: {concurrent: 2}}", func(*clientGroup) {}, true},
 		{"hurried, queue_wait: 5s", func(*clientGroup) {}, false},
 	}
 	inOperatedFleet(t, func(f *operatedFleet) {
@@ -119,7 +119,11 @@ func TestOnlyAgentsThatWillWaitAreHeld(t *testing.T) {
 			kind.change(&g)
 			status := f.ask(g, uint64(i), 0)
 			time.Sleep(20 * time.Second)
-			if r := f.slowestRequests(n, name)[0]; status != http.StatusOK || (r.Held > 0) != kind.isHeld || r.Duration >= 300_000 {
+			timeoutMS := 600_000.0
+			if name == "codex" || name == "five-minutes" {
+				timeoutMS /= 2
+			}
+			if r := f.slowestRequests(n, name)[0]; status != http.StatusOK || (r.Held > 0) != kind.isHeld || r.FirstToken >= timeoutMS {
 				f.Errorf("%s: want it answered in time, and held: %v; got %+v", name, kind.isHeld, r)
 			}
 		}
@@ -130,7 +134,7 @@ func TestOnlyAgentsThatWillWaitAreHeld(t *testing.T) {
 func TestStatusSaysThatAgentsTakeTurns(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		n := f.startWithSmallCache("")
-		if s := f.statusOf(n).Sessions; !s.Auto || s.WaitS != 240 || s.Models != nil {
+		if s := f.statusOf(n).Sessions; !s.Auto || s.WaitS != 600 || s.Models != nil {
 			f.Errorf("an idle node says %+v", s)
 		}
 		f.keepSending(patientAgents("", 10))
@@ -157,7 +161,7 @@ func TestStatusAdvisesHoldingWithItsCondition(t *testing.T) {
 		advice, settings string
 	}{
 		"no timeout":    {func(g *clientGroup) { g.timeout = "" }, "set --client-timeout 10m", "client_timeout: 10m"},
-		"unsure agents": {func(g *clientGroup) { g.isSDK, g.clients = true, 30 }, "set --client-timeout 10m", ""},
+		"unsure agents": {func(g *clientGroup) { g.isSDK, g.clients = true, 60 }, "set --client-timeout 10m", ""},
 		"no agents":     {func(g *clientGroup) { g.isAgent = false }, "set --session-wait 4m", "session_wait: 4m"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -306,22 +310,46 @@ func TestHoldThatHasNoTimeLeftEndsAtItsLimit(t *testing.T) {
 	})
 }
 
-func TestAutoStopsHoldingWhenHeldClientsLeave(t *testing.T) {
+func TestDisconnectsChangeOnlyTheDeadlinesOfSimilarClients(t *testing.T) {
+	for leaveAfter, wantLearned := range map[time.Duration]bool{500 * time.Millisecond: false, 20 * time.Second: true} {
+		inOperatedFleet(t, func(f *operatedFleet) {
+			f.writeKeys("team", "other, class: 9")
+			n := f.startWithSmallCache(withKeys)
+			f.keepSending(patientAgents("team", 16))
+			f.awaitHeldTurns(n)
+			behindProxy := &operatedFleet{T: f.T, sending: f.sending, http: &http.Client{Transport: f.http.Transport, Timeout: leaveAfter}}
+			behindProxy.entrance.Store(f.entrance.Load())
+			for id := range uint64(3) {
+				behindProxy.ask(patientAgents("other", 1), id, 0)
+			}
+			if isServed := behindProxy.ask(patientAgents("other", 1), 3, 0) == http.StatusOK; isServed != wantLearned {
+				f.Errorf("after three clients have left at %v, a fourth is served in time: %v", leaveAfter, isServed)
+			}
+			if s := f.statusOf(n).Sessions.Models[0]; s.Waiting < 10 {
+				f.Errorf("the other tenant's requests are no longer queued: %+v", s)
+			}
+			f.expectNoFailure()
+		})
+	}
+}
+
+// Queued requests would otherwise use up the limit, and get the tenant's further requests rejected.
+func TestQueuedRequestsDoNotCountTowardAConcurrencyLimit(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
-		n := f.startWithSmallCache("")
-		f.keepSending(patientAgents("", 16))
+		f.writeKeys("team, limits: {concurrent: 12}")
+		n := f.startWithSmallCache(withKeys)
+		f.keepSending(patientAgents("team", 12))
 		f.awaitHeldTurns(n)
-		behindProxy := &operatedFleet{T: f.T, sending: f.sending, http: &http.Client{Transport: f.http.Transport, Timeout: 20 * time.Second}}
-		behindProxy.entrance.Store(f.entrance.Load())
-		for id := range uint64(5) {
-			behindProxy.ask(patientAgents("", 1), id, 0)
+		statuses := make(chan int, 6)
+		for id := range uint64(cap(statuses)) {
+			f.clients.Go(func() { statuses <- f.ask(clientGroup{key: "team", prompt: 100, answer: 12}, id, 0) })
 		}
-		if s := f.statusOf(n).Sessions; len(s.Models) > 0 && (s.Models[0].TakingTurns || s.Models[0].Waiting > 0) {
-			f.Errorf("turns are still held: %+v", s)
+		for range cap(statuses) {
+			if status := <-statuses; status != http.StatusOK {
+				f.Errorf("a short request beside the queued agents got the status %d", status)
+			}
 		}
-		f.expectWords(fmt.Sprint(f.statusOf(n).Summary), "take no turns for an hour")
-		f.awaitFinding("thrashing", true)
-		f.expectWords(f.finding("thrashing"), "held clients have left")
+		time.Sleep(overloadTime)
 		f.expectNoFailure()
 	})
 }

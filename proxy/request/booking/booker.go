@@ -384,6 +384,3 @@ func (b *Booker) queueError(ctx context.Context, err error) error {
 func overloaded(code, message string) *apierror.Error {
 	return &apierror.Error{Status: http.StatusTooManyRequests, Code: code, Message: message, RetryAfter: 2}
 }
-
-// SetHeld implements waiting.Request.
-func (e queueEntry) SetHeld(isHeld bool) { e.booker.call.Account.SetHeld(isHeld) }

@@ -1,43 +1,46 @@
 package booking
 
 import (
+	"cmp"
+	"context"
 	"time"
 
 	"kvca/proxy/request/waiting"
 	"kvca/proxy/tenant"
-	"kvca/router/place"
+	"kvca/router/queue"
 )
 
 // maxKeepaliveGap is the longest interval of keep-alives that carries a held stream through the idle timeouts of load balancers.
 const maxKeepaliveGap = time.Minute
 
-// firstTokenTimeout returns query.Request.FirstTokenTimeout. It is 0 for a request that must not be held.
+// firstTokenTimeout returns query.Request.FirstTokenTimeout. It is 0 for a request that must not be queued for a cache.
 func (b *Booker) firstTokenTimeout(w *Wait) time.Duration {
-	if w.KeepaliveGap == 0 || w.KeepaliveGap > maxKeepaliveGap || !mayHoldTurnsOf(b.call.Caller.Tenant) {
+	if w.KeepaliveGap == 0 || w.KeepaliveGap > maxKeepaliveGap {
 		return 0
 	}
-	stated := b.call.Config.ClientTimeout
-	if t := b.call.Caller.Tenant; t != nil && t.ClientTimeout > 0 {
-		stated = t.ClientTimeout
+	header, t := b.call.Client.Request.Header, b.call.Caller.Tenant
+	if t == nil {
+		return waiting.FirstTokenTimeout(header, b.call.Config.ClientTimeout)
 	}
-	return waiting.FirstTokenTimeout(b.call.Client.Request.Header, stated)
+	timeout := waiting.FirstTokenTimeout(header, cmp.Or(t.ClientTimeout, b.call.Config.ClientTimeout))
+	return min(timeout, cmp.Or(t.QueueWait, timeout))
 }
 
-// mayHoldTurnsOf is false for a tenant that has asked for shorter waits, and for one with a limit on concurrent requests. Held turns
-// would use that limit up, and its other requests would be refused. t may be nil.
-//
-// No operator has asked for the wait of --session-wait auto, so it must cost no request: neither the one that is held, nor another
-// that needs what it takes meanwhile.
-func mayHoldTurnsOf(t *tenant.Tenant) bool {
-	if t == nil {
-		return true
+// BeginHold implements waiting.Request.
+func (e queueEntry) BeginHold() {
+	e.booker.call.Account.SetHeld(true)
+	e.booker.call.Caller.Permit.Pause()
+}
+
+// EndHold implements waiting.Request.
+func (e queueEntry) EndHold(ctx context.Context) error {
+	defer e.booker.call.Account.SetHeld(false)
+	ctx, cancel := context.WithTimeout(ctx, tenant.MaxQueueWait)
+	defer cancel()
+	if e.booker.call.Caller.Permit.Resume(ctx) != nil {
+		return queue.ErrWaited
 	}
-	for _, limits := range t.PerModel {
-		if limits.Concurrent > 0 {
-			return false
-		}
-	}
-	return t.Limits.Concurrent == 0 && t.PerUser.Concurrent == 0 && (t.QueueWait == 0 || t.QueueWait >= place.MaxAutoWait)
+	return nil
 }
 
 func (e queueEntry) MayBeTooLong() bool { return e.booker.prompt.MayExceedAllContexts() }

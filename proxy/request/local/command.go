@@ -161,7 +161,7 @@ func (h *handler) sendAbort(abort control.Abort, send func() []control.Result) [
 func (h *handler) mayHaveWaiters() bool {
 	cfg, env := h.call.Config, h.call.Env
 	if cfg.MaxActive == 0 && cfg.SessionWait == router.AutoSessionWait {
-		return slices.ContainsFunc(env.Pool.Models(), env.Router.TakesTurns)
+		return slices.ContainsFunc(env.Pool.Models(), env.Router.MayHoldTurns)
 	}
 	return cfg.MaxActive != 0 || cfg.SessionWait != 0
 }

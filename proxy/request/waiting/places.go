@@ -84,29 +84,33 @@ func (s *Service) PlaceCounts(model string) place.PlaceCounts {
 	return sum
 }
 
-// takePlace sets the request's query.Request.Place. If it may be held, it holds a session's turn until a cache has room for
-// it, for Settings.SessionWait at most, or until the request must leave. A turn whose pool changes asks again in the new
-// one, and keeps its age. The only error is the context's.
+// takePlace sets the request's query.Request.Place. If the request may be queued, it waits until a cache has room for it, until its
+// deadline or Settings.SessionWait, or until it must leave. A request whose pool changes asks again in the new one, and keeps its age. The
+// errors are the context's and that of Request.EndHold.
 //
-// Say the caches hold 16 sessions, and a turn of a 17th arrives. takePlace asks the router for a place, and gets none. The turn
-// then waits in Config.SessionQueue, with the other turns for the same backends (their Pool). When one of the 16 ends or has to
-// give way, the queue admits the turn, and it enters that place. If its longest hold is over first, it goes on without one.
-func (w *waiter) takePlace(ctx context.Context, needs Needs) error {
+// Say the caches hold 16 sessions, and a request of a 17th arrives. takePlace asks the router for a place, and gets none. The request
+// then waits in Config.SessionQueue, with the other requests for the same backends (their Pool). When one of the 16 ends or has to
+// yield, the queue admits the request, and it enters that place. If its time is up first, it goes on although no cache has room.
+func (w *waiter) takePlace(ctx context.Context, needs Needs) (err error) {
 	sessionWait := w.sessionWait()
 	byAuto := sessionWait == router.AutoSessionWait
 	if sessionWait == 0 || byAuto && w.cfg.Router.SkipPlace(needs.Routing, needs.Backends, w.owner) {
 		return nil
 	}
 	h := hold{waiter: w, began: time.Now(), limit: LongestHold(sessionWait), byAuto: byAuto}
-	reason := ""
+	reason, hasBegun := "", false
 	for h.ask() {
 		if w.request.FillsNoCache() {
 			h.giveUpPlace()
 			break
 		}
-		if !needs.MayBeHeld || byAuto && (h.place.MaxWait() <= 0 || w.request.MayBeTooLong()) {
+		if !needs.MayBeHeld || byAuto && w.request.MayBeTooLong() {
 			h.place.Enter(w.Backends(h.pool))
 			break
+		}
+		if !hasBegun {
+			hasBegun = true
+			w.request.BeginHold()
 		}
 		if reason = h.wait(ctx); !h.moves {
 			break
@@ -114,10 +118,13 @@ func (w *waiter) takePlace(ctx context.Context, needs Needs) error {
 		h.place.Close(false)
 		reason = waitPlace
 	}
+	if hasBegun {
+		err = w.request.EndHold(ctx)
+	}
 	if reason != "" {
 		w.heldTurns.count(reason, time.Since(h.began))
 	}
-	return ctx.Err()
+	return cmp.Or(ctx.Err(), err)
 }
 
 func (w *waiter) owner() session.Owner {
@@ -148,6 +155,12 @@ func (h *hold) placePool() (Pool, *query.Request, []*fleet.Backend) {
 func (h *hold) ask() (waits bool) {
 	pool, q, backends := h.placePool()
 	applicant := router.Applicant{Pool: pool.Name(), Owner: h.owner(), Auto: h.byAuto}
+	described := h.request.Waiter()
+	q.Waited = time.Since(described.Since)
+	// A proxy on the way may give up sooner than the client says.
+	if learned := h.timeouts.learned(described.Tenant, described.Timeout, time.Now()); learned > 0 {
+		q.FirstTokenTimeout = min(q.FirstTokenTimeout, learned)
+	}
 	q.Place = h.cfg.Router.AskPlace(q, h.settings.Load().Shares.OnSide(backends, pool.Side), applicant)
 	h.pool = pool
 	h.place = q.Place
@@ -177,16 +190,13 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 	described.Size = bytes
 	described.Limit = queuemsg.PlaceLimit
 	described.Backends = h.cfg.Fleet.Fingerprint(pool.Model)
-	described.Cached = h.place.Precedence
-	arrived := described.Since
-	described.Since = h.began
+	described.Cached = nil
+	described.Since = h.began.Add(-h.place.Urgency())
 	described.Deadline = h.began.Add(h.limit)
 	described.Changed = changed
-	described.Requeue = func() bool { return h.mustEnd(arrived, review) }
+	described.Requeue = func() bool { return h.mustEnd(review) }
 	described.Admission = new(queue.Admission)
 	defer described.Admission.Release()
-	h.request.SetHeld(true)
-	defer h.request.SetHeld(false)
 	waited, err := h.cfg.SessionQueue.Enter(ctx, name, described, func() int { return service.placeRoom(pool, bytes) })
 	h.forPlace += waited
 	h.held += waited
@@ -200,12 +210,12 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 	return reason
 }
 
-// autoReviewGap is how often a turn reads its limit under router.AutoSessionWait, which falls to 0 when auto stops.
+// autoReviewGap is how often a request asks whether router.AutoSessionWait releases it.
 const autoReviewGap = time.Second
 
 // mustEnd reports whether the turn is to leave the queue without an admission. It sets the timer to the next time to ask: a limit that a
 // reload has lowered, or auto's next review.
-func (h *hold) mustEnd(arrived time.Time, review *time.Timer) bool {
+func (h *hold) mustEnd(review *time.Timer) bool {
 	if limit := LongestHold(h.sessionWait()); limit < h.limit {
 		left := limit - time.Since(h.began)
 		if left <= 0 {
@@ -214,10 +224,10 @@ func (h *hold) mustEnd(arrived time.Time, review *time.Timer) bool {
 		review.Reset(left)
 	}
 	if h.byAuto {
-		if h.cutShort = h.whyAutoEnds(arrived); h.cutShort != "" {
+		if h.cutShort = h.whyAutoEnds(); h.cutShort != "" {
 			return true
 		}
-		review.Reset(min(h.place.MaxWait()-time.Since(arrived), autoReviewGap))
+		review.Reset(autoReviewGap)
 	}
 	if h.request.MustLeave() || h.place.NeedsNoRoom() {
 		return true
@@ -228,11 +238,11 @@ func (h *hold) mustEnd(arrived time.Time, review *time.Timer) bool {
 }
 
 // whyAutoEnds returns the reason for which router.AutoSessionWait holds the turn no longer, or "".
-func (h *hold) whyAutoEnds(arrived time.Time) string {
+func (h *hold) whyAutoEnds() string {
 	switch {
 	case h.place.TurnsHaveStopped():
 		return waitReleased
-	case time.Since(arrived) >= h.place.MaxWait():
+	case h.place.IsDue():
 		return waitLimit
 	case h.request.CrowdsBodyBudget():
 		return waitFull

@@ -106,8 +106,9 @@ type benchRequest struct {
 	ticket  *ticket.Ticket
 }
 
-func (*benchRequest) MustLeave() bool { return false }
-func (*benchRequest) SetHeld(bool)    {}
+func (*benchRequest) MustLeave() bool               { return false }
+func (*benchRequest) BeginHold()                    {}
+func (*benchRequest) EndHold(context.Context) error { return nil }
 
 func (*benchRequest) CrowdsBodyBudget() bool   { return false }
 func (*benchRequest) FillsNoCache() bool       { return false }

@@ -13,6 +13,7 @@ import (
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/router/fleet"
+	"kvca/router/place"
 	"kvca/router/query"
 	"kvca/router/queue"
 	"kvca/router/queue/admission"
@@ -32,8 +33,10 @@ type Request interface {
 	FillsNoCache() bool
 	// MayBeTooLong reports whether they may. A held stream would have its status of 200 by then, and agents shorten a session only at a 400.
 	MayBeTooLong() bool
-	// SetHeld says whether the request waits for a place in a cache.
-	SetHeld(isHeld bool)
+	// BeginHold and EndHold enclose a wait for a place in a cache, during which the request does not count toward its tenant's
+	// concurrency limits. EndHold waits until those limits admit it again. Its only error is queue.ErrWaited.
+	BeginHold()
+	EndHold(ctx context.Context) error
 	// RefusalBeforeWait returns an error if no wait can help the request. Only a request that finds no room is asked.
 	RefusalBeforeWait() error
 	// Waiter describes the request to the queue: its tenant, memory, arrival and cached share.
@@ -436,7 +439,7 @@ func (s *Service) SetPriority(q *query.Request, described *queue.Waiter) {
 
 // Ended learns the clients' timeouts from the record of a request and its NamedTimeout. It does not keep r.
 func (s *Service) Ended(r *observe.Record, named time.Duration) {
-	if r.Queued > 0 && s.LimitsRoom() && s.timeouts.add(r, named, time.Now()) {
+	if (r.Queued > 0 && s.LimitsRoom() || r.Held >= place.MinTimeoutWait) && s.timeouts.add(r, named, time.Now()) {
 		s.Wake()
 	}
 }

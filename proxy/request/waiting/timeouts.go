@@ -128,6 +128,16 @@ func (t *timeoutTable) add(r *observe.Record, named time.Duration, now time.Time
 	return hasLeft && r.Queued >= earliestOverdue(r.Duration) && c.addLeaver(r.Duration, now)
 }
 
+// learned returns the timeout that similar clients have shown, or 0. They belong to the same tenant, and specify about the same timeout.
+func (t *timeoutTable) learned(tenant string, named time.Duration, now time.Time) time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if c, known := t.byKind.Peek(kindOf(tenant, named)); known {
+		return c.timeoutAt(now)
+	}
+	return 0
+}
+
 // lookup returns the timeout of a tenant's client that has named this one or 0, and the time of an answer. Each is 0 if
 // it is unknown.
 func (t *timeoutTable) lookup(tenant string, named time.Duration, now time.Time) (timeout, answer time.Duration) {

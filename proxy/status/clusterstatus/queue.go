@@ -197,7 +197,7 @@ type SessionsStatus struct {
 func (s *Sources) Sessions() SessionsStatus {
 	status := SessionsStatus{WaitS: waiting.LongestHold(s.SessionWait).Seconds(), Auto: s.SessionWait == router.AutoSessionWait}
 	for _, m := range s.modelSessions() {
-		if m.Running > 0 || m.Waiting > 0 || m.Overloaded || m.ClientsLeft {
+		if m.Running > 0 || m.Waiting > 0 || m.Overloaded {
 			status.Models = append(status.Models, m)
 		}
 	}
@@ -215,7 +215,6 @@ func (s *Sources) modelSessions() (list []finding.ModelSessions) {
 			turns := s.Router.Turns(model)
 			m.TakingTurns = turns.Active
 			m.Gain = turns.Gain
-			m.ClientsLeft = turns.ClientsLeft
 		}
 		if overload.Overloaded {
 			m.Advice = s.OverloadAdvice(model, overload.HoldingPays)

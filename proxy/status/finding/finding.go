@@ -144,8 +144,6 @@ type ModelSessions struct {
 	// how many times as long the engines would work otherwise, and is 0 if that is unknown.
 	TakingTurns bool    `json:"taking_turns,omitempty"`
 	Gain        float64 `json:"gain,omitempty"`
-	// ClientsLeft says that auto holds no turn for an hour, because held clients have left.
-	ClientsLeft bool `json:"clients_left,omitempty"`
 	// Recomputed is the share of this node's recently sent prompts that engines computed again, 0 to 1.
 	Recomputed float64 `json:"recomputed"`
 	// Overloaded says that this takes much of the fleet's time and will not end by itself, and Advice what to do then.

@@ -99,10 +99,7 @@ func hiddenQueues(s *Status, p *problems) {
 
 func sessionNotes(s *Status, p *problems) {
 	for _, m := range s.Sessions {
-		switch {
-		case m.ClientsLeft:
-			p.add(Note, "agents of %s take no turns for an hour, because held clients have left: check the timeouts of those clients, and of proxies in front", m.Model)
-		case m.Waiting > 0:
+		if m.Waiting > 0 {
 			p.add(Note, "sessions of %s take turns at the caches: %d running, %d waiting, the longest for %.0f s. %s More cache ends the waits: "+
 				"give the engines a CPU tier or a larger one, or add engines", m.Model, m.Running, m.Waiting, m.LongestWaitS, effectOfTurns(&m))
 		}

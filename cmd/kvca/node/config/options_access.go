@@ -111,9 +111,9 @@ func (s *Settings) queueOptions() []*Option {
 				s.Proxy.SessionHeaders = append(s.Proxy.SessionHeaders, name)
 				return nil
 			}).reloadable(),
-		newOption("session-wait", "how long a session's next turn may be held while the caches have no room for it; it is then served anyway; auto: up to 4m, once sessions outgrow the caches, and only agents whose clients will wait; 0: none is held").
+		newOption("session-wait", "session admission: how long a request may be queued while the KV caches have no room for its session; it is then served anyway; auto: queue only agents whose timeout is known, for up to 90 % of it; 0: off").
 			anyCase().sessionWait(&s.Proxy.SessionWait).withDefault("auto").reloadable(),
-		newOption("client-timeout", "how long all clients, and the proxies before them, wait for a stream's first token; --session-wait auto holds agents for a part of that; a tenant's client_timeout overrides it").
+		newOption("client-timeout", "how long all clients, and the proxies in front of KVCA, wait for a stream's first token; --session-wait auto queues agents for most of that time; a tenant's client_timeout overrides it").
 			duration(&s.Proxy.ClientTimeout, time.Second, tenant.MaxClientTimeout).defaultNote("by each request's headers").reloadable(),
 		newOption("max-active", "queue requests in the gateway while the engines are full; auto: an engine is full when its KV memory, prefill capacity or slots are used up; N: the concurrency limit of an engine with weight 1; 0: no queue").
 			anyCase().maxActive(&s.Proxy.MaxActive).withDefault("0").reloadable(),
