@@ -329,7 +329,7 @@ def taking_turns(sessions: list[Session], bench: str) -> str:
     """The agents work through a node without flags, beside more simulated agents than its engine can cache."""
     fleet = sessions[0].fleet
     with OverloadedNode(fleet.work, fleet.nodes[0].kvca, bench, "coder,small") as overloaded:
-        side_by_side(sessions, "read write", overloaded.node.base, seconds=900)
+        side_by_side(sessions, "read write", overloaded.node.base, seconds=1500)
         seen = [overloaded.holds_of(s.agent.name, AGENTS[s.agent.name][1], turns=3) for s in sessions]
         return "; ".join([*seen, overloaded.no_hold_of_impatient()])
 

@@ -25,7 +25,7 @@ PROMPT_TOKENS = 5_000  # a much shorter prompt is never held
 # Prompts differ by more than any client adds, so the access log tells the turns apart.
 STEP_TOKENS = 100
 TOKENS = 20
-CALL_SECONDS = 500
+CALL_SECONDS = 700
 # The clients start one by one, so that those which are not held don't take the whole cache.
 START_GAP_SECONDS = 6
 NGINX_SILENCE_SECONDS = 60
@@ -109,7 +109,7 @@ def check_hold_outlasts_nginx(turns: list[Turn]) -> str:
 
 
 def check_still_held(node: OverloadedNode) -> str:
-    """Turns stop once held clients leave, which would spare the later clients."""
+    """Clients that time out shorten the later clients' waits, which would hide a fault."""
     want(
         node.node.admin.metric("kvca_sessions_taking_turns") == 1, "turns have stopped"
     )

@@ -17,9 +17,9 @@ CACHE_TOKENS = 100_000
 PROMPT_TOKENS = 12_000
 PATIENT_AGENTS = 24
 # The longest hold of each real agent, which follows from its timeout.
-FULL_HOLD_SECONDS = {"claude": 240, "codex": 120}
-# Places rotate shortly before holds end, so a turn may run after this share of its longest hold.
-LONG_HOLD_SHARE = 0.6
+FULL_HOLD_SECONDS = {"claude": 540, "codex": 270}
+# Sessions rotate once any request has waited for minutes, so a request may start after this share of its longest hold.
+LONG_HOLD_SHARE = 0.2
 # Holds begin before the caches are full. Until the first answers have ended, a newcomer may still get a place.
 SETTLE_SECONDS = 25
 IMPATIENT = "impatient"
