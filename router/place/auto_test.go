@@ -174,11 +174,9 @@ func TestReleasedRequestAvoidsAnEngineWhereItWouldBeLate(t *testing.T) {
 	g.beginUntilOneWaits(2*agentsThatEnter, nil)
 	a := g.hold()
 	a.untilDue()
-	// The engine with the backlog of 30 s is otherwise the cheaper one.
-	defer g.MustRoute(&query.Request{Model: "m", Bytes: 30 * agentBytes, Pin: g.Members[0]}).Close()
 	a.request.Place.Enter(g.Members)
-	noNovelBytes := func(int) int64 { return 0 }
-	if costs := a.request.Place.Evicted(nil, g.Members, false, noNovelBytes); costs[0] < 30*agentBytes || costs[1] > 0 {
+	work := func(i int) (novel, backlog int64) { return 0, int64(1-i) * 30 * agentBytes } // 30 s at the first engine
+	if costs := a.request.Place.Evicted(nil, g.Members, false, work); costs[0] < 30*agentBytes || costs[1] > 0 {
 		t.Errorf("the costs are %v, want one for the backlog alone", costs)
 	}
 }

@@ -1,6 +1,6 @@
-// Package place gives sessions their places in the caches, under --session-wait. Package holding has the rules, and auto.go says
-// when they apply under the value auto. A place is the room that a session keeps in a backend's cache between its turns, and a
-// resident is a session that has one.
+// Package place connects the rules of session admission, which package holding has, with requests and backends. A place is the room that a
+// session keeps in a backend's cache between its turns, and a resident is a session that has one. Under --session-wait auto, Auto decides
+// when requests ask for places at all.
 package place
 
 import (
@@ -144,9 +144,9 @@ func (p *Place) judgeHit() fleet.Verdict {
 func (p *Place) IsSettledBy(a Attempt) bool { return p.turn != nil && p.attempt == a }
 
 // Evicted returns cost.Input.Evicted in the memory of dst, which is empty. For each backend, that is the cost of the residents that the
-// request would evict and of a late first token, at the rank where it is least. novel returns the bytes that backend i would have to
-// compute. The result is empty unless queueing pays, and this leg is the one that has the place.
-func (p *Place) Evicted(dst []float64, backends []*fleet.Backend, isPrefillLeg bool, novel func(i int) int64) []float64 {
+// request would evict and of a late first token, at the rank where it is least. work returns the bytes that backend i would have to
+// compute for the request, and those of other requests before it. The result is empty unless queueing pays, and this leg is the one that has the place.
+func (p *Place) Evicted(dst []float64, backends []*fleet.Backend, isPrefillLeg bool, work func(i int) (novel, backlog int64)) []float64 {
 	if p == nil || p.passes || !p.turn.Pays() || isPrefillLeg != p.atPrefill {
 		return dst
 	}
@@ -155,10 +155,11 @@ func (p *Place) Evicted(dst []float64, backends []*fleet.Backend, isPrefillLeg b
 	f := p.service.readCaches(p.pool, backends...)
 	k := 0
 	for i, b := range backends {
-		least, backlog := math.Inf(1), p.service.tables.Loads.Load(b.Number).Novel/int64(b.Ranks())
+		least := math.Inf(1)
+		novel, backlog := work(i)
 		for ; k < len(f.Caches) && f.Caches[k].Name.Backend == b.Number; k++ {
 			c := &f.Caches[k]
-			least = min(least, p.turn.EvictionCost(f, c, novel(i))+p.turn.Lateness(f, c, novel(i), backlog))
+			least = min(least, p.turn.EvictionCost(f, c, novel)+p.turn.Lateness(f, c, novel, backlog/int64(b.Ranks())))
 		}
 		dst = append(dst, least)
 	}

@@ -181,7 +181,9 @@ func (o *Offer) readInput(c *CostConfig, m *fleet.Model) {
 	o.readResidents(m)
 	o.readSlotCaches(m)
 	o.readLoading(m)
-	in.Evicted = o.req.Place.Evicted(in.Evicted[:0], o.set.Backends, o.req.PrefillLeg, o.match.NovelOn)
+	in.Evicted = o.req.Place.Evicted(in.Evicted[:0], o.set.Backends, o.req.PrefillLeg, func(i int) (novel, backlog int64) {
+		return o.match.NovelOn(i), in.Candidates[i].Queued
+	})
 }
 
 // readCandidates fills the input's candidates, and LeastQueued. pressure is CostConfig.Pressure.
