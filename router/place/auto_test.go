@@ -312,3 +312,22 @@ func TestNodeFollowsAPeersMeasurementWhileAllPeersDo(t *testing.T) {
 		t.Errorf("beside a peer that does not follow: %+v", measuring.Turns("m"))
 	}
 }
+
+func TestSessionRotatesOnlyOnceItsResponsesHaveMadeUpForItsWait(t *testing.T) {
+	g, residents := newTurnsRig(t)
+	a := g.hold()
+	g.hold()
+	g.Clock += 8 * time.Minute
+	residents[0].request.Place.Close(false)
+	a.request.Place.Enter(g.Members)
+	responses := 0
+	for waits := false; !waits && responses < 100; waits = a.ask() {
+		a.run()
+		g.Clock += time.Minute
+		a.end()
+		responses++
+	}
+	if responses != 12 {
+		t.Errorf("after a wait of 8 minutes it gets %d responses, want one for each 40 s", responses)
+	}
+}

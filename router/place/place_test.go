@@ -131,11 +131,13 @@ func (a *agent) turn() {
 	a.end()
 }
 
-// addUntoldTier gives the first backend a CPU tier whose size it does not tell.
+// addUntoldTier gives each backend a CPU tier whose size it does not tell.
 func (g *placeRig) addUntoldTier() {
 	tiers := fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers, From: fleet.FromEngine}
-	g.Members[0].Describe(fleet.Capacity{Kind: tiers, Tokens: fleet.Count(placeRigTokens, fleet.FromEngine), GPUTokens: placeRigTokens})
-	g.SetCache(g.Members[0], placeRigTokens, 0)
+	for _, b := range g.Members {
+		b.Describe(fleet.Capacity{Kind: tiers, Tokens: fleet.Count(placeRigTokens, fleet.FromEngine), GPUTokens: placeRigTokens})
+		g.SetCache(b, placeRigTokens, 0)
+	}
 }
 
 // giveSlots lets the first backend have so many slots in place of a shared cache.
@@ -475,9 +477,20 @@ func TestMissesLowerOnlyASizeThatIsAnEstimate(t *testing.T) {
 		g := newPlaceRig(t, 1)
 		g.Members[0].Describe(fleet.Capacity{Layout: fleet.Layout{Checkpoints: hasCheckpoints}})
 		g.agent(agentBytes).missRepeatedly(30)
-		g.agent(agentBytes).turn()
-		if g.hasPlace() == hasCheckpoints {
-			t.Errorf("with checkpoints: %v, the cache takes a third session: %v", hasCheckpoints, g.hasPlace())
+		for range 2 {
+			g.agent(agentBytes).turn()
 		}
+		if g.hasPlace() == hasCheckpoints {
+			t.Errorf("with checkpoints: %v, the cache takes a fourth session: %v", hasCheckpoints, g.hasPlace())
+		}
+	}
+}
+
+func TestEvictionsFromOneCacheOfAnUntoldSizeLimitTheOthers(t *testing.T) {
+	g := newPlaceRig(t, 2)
+	g.addUntoldTier()
+	g.agent(agentBytes).missRepeatedly(5)
+	if got := len(g.beginUntilOneWaits(100, nil)); got > 2*tooManyAgents {
+		t.Errorf("%d sessions run", got)
 	}
 }
