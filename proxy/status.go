@@ -18,7 +18,6 @@ import (
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/booking"
 	"kvca/proxy/request/prompt"
-	"kvca/proxy/request/waiting"
 	"kvca/proxy/status/accounting"
 	"kvca/proxy/status/backendstats"
 	"kvca/proxy/status/clusterstatus"
@@ -338,12 +337,13 @@ func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 		return "give all nodes the same release and the same --session-wait, so that agents take turns, or add engines"
 	case holdMore != "":
 		return "add engines or cache, or let more sessions take turns: " + holdMore
+	case turns.Active && time.Since(lastAtLimit) < cutShortMemory:
+		return "add engines or cache: there are so many sessions that requests reach their clients' timeouts before a cache has room"
 	case holds && time.Since(lastAtLimit) < cutShortMemory:
-		longest := waiting.LongestHold(wait)
-		enough := max(advisedPrefills*p.env.Router.WaitersPrefill(pool, members), 2*longest).Round(time.Second)
-		return fmt.Sprintf("a wait of %v is too short for this load, so turns are served before they have a place: raise --session-wait to %v if clients wait that long, or add engines", longest, enough)
+		enough := max(advisedPrefills*p.env.Router.WaitersPrefill(pool, members), 2*wait).Round(time.Second)
+		return fmt.Sprintf("a wait of %v is too short for this load, so turns are served before they have a place: raise --session-wait to %v if clients wait that long, or add engines", wait, enough)
 	case !p.env.Router.CanHold(pool, members):
-		return "--session-wait holds nothing, because the size of a cache is unknown or sessions pause for long: set the backends' cache_tokens, or add engines"
+		return "--session-wait holds nothing, because the size of a cache is unknown, sessions pause for long, or clients that can't wait fill the caches: set the backends' cache_tokens, or add engines"
 	case !holds:
 		return "add engines or cache"
 	}

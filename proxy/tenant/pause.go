@@ -44,6 +44,7 @@ func (c *pausedCounts) remove(key string) {
 // get the tenant's other requests rejected. The caller must call Resume.
 //
 // A limit of N lets each node pause N requests. Further ones keep counting, so the limit still bounds the memory that a tenant takes.
+// For those, Pause may be called again.
 func (p Permit) Pause() {
 	if p.permit == nil {
 		return

@@ -18,10 +18,16 @@ func TestPausedPermitLeavesOnlyConcurrencyLimits(t *testing.T) {
 	if q.under[model] != 1 || q.under["acme"] != 2 {
 		t.Errorf("%v requests count, want one for the model and both for the tenant's rate", q.under)
 	}
-	for _, p := range []Permit{first, second} {
-		if err := p.Resume(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+	if err := first.Resume(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	second.Pause()
+	second.Pause()
+	if q.under[model] != 1 {
+		t.Errorf("%v requests count, want the second one paused once the first has resumed", q.under)
+	}
+	if err := second.Resume(t.Context()); err != nil {
+		t.Fatal(err)
 	}
 	if q.under[model] != 2 || q.requests[model] != 2 || q.tokens[model] != 200 || len(l.paused.byKey) > 0 {
 		t.Errorf("after the pause: %+v, and %v are paused; want each request booked once", q, l.paused.byKey)

@@ -16,7 +16,7 @@ const (
 	// prompt, so misses may lower the size of its cache to this share.
 	tightFill = 0.75
 	// maxUnheld is how much of the caches may belong to requests that can't be queued. Beyond it, the others would mostly wait.
-	maxUnheld = 0.5
+	maxUnheld = 0.75
 	// maxNeed is the most that a waiter needs of a cache, as a share of it. Residents yield the rest once it runs.
 	// Otherwise it would hold up the line until a cache is empty.
 	maxNeed = 0.5

@@ -195,7 +195,7 @@ func TestSessionThatLosesItsPlaceEarlyGoesFirst(t *testing.T) {
 }
 
 func TestNothingIsQueuedWhileOthersTakeMostOfTheCache(t *testing.T) {
-	for others, want := range map[int]bool{2: true, 3: false} {
+	for others, want := range map[int]bool{3: true, 4: false} {
 		g, _ := newTurnsRig(t)
 		for range others {
 			a := g.agent(agentBytes)

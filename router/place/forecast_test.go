@@ -35,12 +35,12 @@ func TestTurnsBeginBeforeTheFirstEviction(t *testing.T) {
 		edit   func(*agent)
 		begin  bool
 	}{
-		"agents that will wait":      {begin: true},
-		"their timeout is short":     {edit: func(a *agent) { a.timeout = time.Minute }},
-		"half of them will wait":     {edit: func(a *agent) { a.timeout *= time.Duration(1 - a.session.Key%2) }},
-		"a third of them are agents": {edit: func(a *agent) { a.session.Agent = a.session.Key%3 == 0 }},
-		"the policy has no places":   {config: func(cfg *router.Config) { cfg.Policy = "least-request" }},
-		"a peer does not follow":     {config: func(cfg *router.Config) { cfg.Places = new(withPeers) }},
+		"agents that will wait":    {begin: true},
+		"their timeout is short":   {edit: func(a *agent) { a.timeout = time.Minute }},
+		"few of them will wait":    {edit: func(a *agent) { a.timeout *= time.Duration(a.session.Key / 8) }},
+		"few of them are agents":   {edit: func(a *agent) { a.session.Agent = a.session.Key >= 8 }},
+		"the policy has no places": {config: func(cfg *router.Config) { cfg.Policy = "least-request" }},
+		"a peer does not follow":   {config: func(cfg *router.Config) { cfg.Places = new(withPeers) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g, want := newAutoRig(t, c.config), tooManyAgents

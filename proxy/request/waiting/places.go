@@ -227,6 +227,7 @@ func (h *hold) mustEnd(review *time.Timer) bool {
 		if h.cutShort = h.whyAutoEnds(); h.cutShort != "" {
 			return true
 		}
+		h.request.BeginHold() // its tenant may have had too many paused requests before
 		review.Reset(autoReviewGap)
 	}
 	if h.request.MustLeave() || h.place.NeedsNoRoom() {

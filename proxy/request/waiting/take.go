@@ -34,7 +34,7 @@ type Request interface {
 	// MayBeTooLong reports whether they may. A held stream would have its status of 200 by then, and agents shorten a session only at a 400.
 	MayBeTooLong() bool
 	// BeginHold and EndHold enclose a wait for a place in a cache, during which the request does not count toward its tenant's
-	// concurrency limits. EndHold waits until those limits admit it again. Its only error is queue.ErrWaited.
+	// concurrency limits. BeginHold may be repeated. EndHold waits until those limits admit it again. Its only error is queue.ErrWaited.
 	BeginHold()
 	EndHold(ctx context.Context) error
 	// RefusalBeforeWait returns an error if no wait can help the request. Only a request that finds no room is asked.

@@ -106,7 +106,7 @@ func (e *Entry) Publish(r *observe.Record) {
 // SetHeld says whether the request's turn is held.
 func (e *Entry) SetHeld(isHeld bool) {
 	if isHeld && e.book != nil {
-		e.heldSince.Store(e.book.sinceStart())
+		e.heldSince.CompareAndSwap(0, e.book.sinceStart())
 	} else {
 		e.heldSince.Store(0)
 	}
