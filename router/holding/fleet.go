@@ -11,7 +11,7 @@ import (
 
 const (
 	// entryFill is how much of a cache newcomers may fill. The rest lets the residents grow.
-	entryFill = 0.9
+	entryFill = 0.85
 	// tightFill is the fill from which one more prefill evicts other sessions. A model with checkpoints needs extra memory to compute a
 	// prompt, so misses may lower the size of its cache to this share.
 	tightFill = 0.75

@@ -10,8 +10,8 @@ const (
 	missFactor = 0.9
 	hitFactor  = 1.002
 	// Hits raise a Capacity only to maxUnproven times what the residents take, since they prove nothing in an empty cache. The first miss
-	// starts from there too, so a single eviction queues no resident.
-	maxUnproven = 1.25
+	// starts from there too, so a single eviction queues no request.
+	maxUnproven = 1.35
 )
 
 // Capacity is how much the residents of one cache can take before they evict each other. It is learned like TCP's congestion window: each miss

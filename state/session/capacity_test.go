@@ -20,7 +20,7 @@ func TestCapacityFollowsHitsAndMisses(t *testing.T) {
 	if got := learn(Miss, 1, 1); got < 1000 {
 		t.Errorf("one miss gives %v, want room for all residents", got)
 	}
-	if got := learn(Miss, 1, 3); got > 850 || c.Sessions > 8.5 {
+	if got := learn(Miss, 1, 3); got > 900 || c.Sessions > 9 {
 		t.Errorf("four misses give %+v, want less than the residents take", c)
 	}
 	if got := learn(Hit, 0, 10_000); got != 1000*maxUnproven {
