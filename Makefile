@@ -238,6 +238,10 @@ sim: build ## [measure] Play traces in virtual time against other routers' rules
 	$(GO) run ./bench/lab/run study -out $(RESULTS)/sim $(if $(TRACES),-traces $(TRACES))
 	$(GO) run ./bench/lab/run world -out world.txt
 
+.PHONY: heuristics
+heuristics: ## [measure] Leave out each heuristic of the router in turn, and write what is lost; ARGS='-only NAME' selects.
+	$(GO) run -tags study ./bench/lab/run heuristics $(or $(ARGS),-out $(RESULTS)/heuristics)
+
 .PHONY: gpu-fleet
 gpu-fleet: ## [measure] Replay nine published runs on 48 B200 in the simulator, and compare the figures; takes half a minute.
 	$(GO) run ./bench/lab/run gpu-fleet -out gpu-fleet.txt

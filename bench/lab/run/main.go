@@ -60,7 +60,8 @@ var commands = []command{
 	onRig("endure", "one fault after another around a busy cluster", endure),
 	onRig("world", "one workload in the simulator and through real processes", world),
 	onRig("plans", "the fleets that kvca plan names, behind a real node", plans),
-	{"study", "policies, workloads and cluster sizes in the simulator", runStudy},
+	{"study", "policies, workloads and cluster sizes in the simulator", studyCommand("study", study.Run)},
+	{"heuristics", "what is lost without each heuristic; needs -tags study", studyCommand("heuristics", study.Heuristics)},
 	{"gpu-fleet", "published runs on 48 B200, beside their simulations", runGPUFleet},
 	{"engine", "serves one simulated engine", runEngine},
 	{"scripted", "serves simulated engines that call agents' tools", runScripted},
@@ -176,14 +177,21 @@ func runPeersInstall(ctx context.Context, args []string) error {
 	return ctx.Err()
 }
 
+// studyFunc writes one of package study's reports.
+type studyFunc func(context.Context, study.Options, *report.Writer) error
+
+func studyCommand(name string, write studyFunc) func(context.Context, []string) error {
+	return func(ctx context.Context, args []string) error { return runStudy(ctx, name, write, args) }
+}
+
 // runStudy simulates policies in virtual time and prints a report. It returns errBroken if a check
 // has failed.
-func runStudy(ctx context.Context, args []string) error {
+func runStudy(ctx context.Context, name string, write studyFunc, args []string) error {
 	var o study.Options
-	f := flag.NewFlagSet("study", flag.ContinueOnError)
+	f := flag.NewFlagSet(name, flag.ContinueOnError)
 	dir := f.String("out", "", "folder that also gets the report, as report.md")
 	traces := f.String("traces", "bench/sim/trace/testdata", "folder with mooncake_conversation.jsonl.gz and agent_sessions.jsonl.gz")
-	only := f.String("only", "", "sections, with commas between them; all if empty")
+	only := f.String("only", "", "sections or heuristics, with commas between them; all if empty")
 	f.IntVar(&o.Seeds, "seeds", 3, "seeds, 1 to 100")
 	f.Uint64Var(&o.FirstDraw, "first-draw", 1, "number of the first of -draws; tune with those below 10000")
 	f.Uint64Var(&o.Draws, "draws", 0, "how many draws the sections random, random-hybrids, random-idle, auto and turns-random play, up to 10000; 0 for the reported ones")
@@ -201,13 +209,13 @@ func runStudy(ctx context.Context, args []string) error {
 	if *dir != "" {
 		file = "report.md"
 	}
-	out, err := report.New(os.Stdout, *dir, file, "go run ./bench/lab/run study "+strings.Join(args, " "))
+	out, err := report.New(os.Stdout, *dir, file, "go run ./bench/lab/run "+name+" "+strings.Join(args, " "))
 	if err != nil {
 		return err
 	}
 	o.Conversations = filepath.Join(*traces, "mooncake_conversation.jsonl.gz")
 	o.Agents = filepath.Join(*traces, "agent_sessions.jsonl.gz")
-	if err := study.Run(ctx, o, out); err != nil {
+	if err := write(ctx, o, out); err != nil {
 		return err
 	}
 	return closeReport(out)

@@ -1,0 +1,4 @@
+package study
+
+// queueHeuristics are those of --max-active.
+var queueHeuristics = []heuristicNeed{}

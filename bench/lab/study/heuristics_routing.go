@@ -1,0 +1,4 @@
+package study
+
+// routingHeuristics are those of routing and session admission.
+var routingHeuristics = []heuristicNeed{}
