@@ -4,6 +4,8 @@ import (
 	"math"
 	"sync/atomic"
 	"time"
+
+	"kvca/state/average"
 )
 
 // Model is what is learned of one model.
@@ -11,16 +13,16 @@ type Model struct {
 	// Answers are the lengths of its answers.
 	Answers Answers
 	// LoadSeconds is the time that a backend takes to load the model.
-	LoadSeconds Mean
+	LoadSeconds average.Mean
 	// Forgone is the time that requests have lost since the last load, because no further backend had the
 	// model. It is in bytes of prefill.
 	Forgone atomic.Int64
 
-	bytesPerToken, prefillRate Mean
+	bytesPerToken, prefillRate average.Mean
 	samples                    atomic.Uint64 // see Samples; as float64 bits
 	step                       stepTime
-	agentsGoOn, chatsGoOn      Mean
-	logInterval                Mean // of the seconds between a session's turns
+	agentsGoOn, chatsGoOn      average.Mean
+	logInterval                average.Mean // of the seconds between a session's turns
 }
 
 // These hold until answers have taught better.
@@ -40,16 +42,18 @@ const (
 
 // The kinds of estimates.
 var (
-	bytesPerToken = Kind{Memory: 16, Min: 0.25, Max: 64}
-	prefillRate   = Kind{Memory: 16, Min: 1, Max: 1 << 26}
-	sessionGoesOn = Kind{Memory: 128, Max: 1}
-	logInterval   = Kind{Memory: 128, Min: -3, Max: 7} // from 50 ms to 18 minutes
+	bytesPerToken = average.Kind{Memory: 16, Min: 0.25, Max: 64}
+	prefillRate   = average.Kind{Memory: 16, Min: 1, Max: 1 << 26}
+	sessionGoesOn = average.Kind{Memory: 128, Max: 1}
+	logInterval   = average.Kind{Memory: 128, Min: -3, Max: 7} // from 50 ms to 18 minutes
 
 	// Duration is for times in seconds, and Share for chances.
-	Duration = Kind{Memory: 16, Min: 1e-6, Max: 3600}
-	Share    = Kind{Memory: 16, Max: 1}
+	Duration = average.Kind{Memory: 16, Min: 1e-6, Max: 3600}
+	Share    = average.Kind{Memory: 16, Max: 1}
+	// Ratio is for any amount per something else, such as tokens per byte.
+	Ratio = average.Kind{Memory: 64, Max: math.MaxFloat32}
 	// Tokens is for the lengths of prompts.
-	Tokens = Kind{Memory: 128, Max: 1 << 24}
+	Tokens = average.Kind{Memory: 128, Max: 1 << 24}
 )
 
 // Snapshot is a model's estimates at one moment.
@@ -173,7 +177,7 @@ func (m *Model) AddLaterTurn(agent bool, interval time.Duration) {
 	m.logInterval.Add(logInterval, math.Log(max(interval, time.Millisecond).Seconds()))
 }
 
-func (m *Model) goOn(agent bool) *Mean {
+func (m *Model) goOn(agent bool) *average.Mean {
 	if agent {
 		return &m.agentsGoOn
 	}

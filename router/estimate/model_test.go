@@ -1,23 +1,9 @@
 package estimate
 
 import (
-	"math"
 	"testing"
 	"time"
 )
-
-func TestMeanRecoversFromAnySample(t *testing.T) {
-	for _, wild := range []float64{0, -1, 1e300, math.Inf(1), math.NaN()} {
-		var m Mean
-		m.Add(Duration, wild)
-		for range 200 {
-			m.Add(Duration, 2)
-		}
-		if got := m.Or(0); !within(got, 2, 0.01) {
-			t.Errorf("after a sample of %v the mean is %v, want 2", wild, got)
-		}
-	}
-}
 
 func TestShortPromptsDoNotDisplaceLongOnes(t *testing.T) {
 	var m Model

@@ -4,6 +4,8 @@ import (
 	"math"
 	"sync/atomic"
 	"time"
+
+	"kvca/state/average"
 )
 
 // Slowness is how many times as long one backend takes as the ordinary ones of its models. These are the fast
@@ -12,7 +14,7 @@ type Slowness struct {
 	// measured is the logarithm of the slowness at the time last, as float64 bits.
 	measured atomic.Uint64
 	last     atomic.Int64
-	logs     Mean
+	logs     average.Mean
 }
 
 const (
@@ -27,14 +29,14 @@ const (
 )
 
 // logSlowness is the logarithm of a time over the ordinary one. One answer may be up to 20 times as slow.
-var logSlowness = Kind{Memory: 32, Min: -1, Max: 3}
+var logSlowness = average.Kind{Memory: 32, Min: -1, Max: 3}
 
 // Add counts a time that the backend took, against that of an ordinary one. weight is as for Mean.AddRatio.
 func (s *Slowness) Add(seconds, ordinary, weight float64, now time.Duration) {
 	if !(seconds > 0 && ordinary > 0) {
 		return
 	}
-	s.logs.fade(s.left(now))
+	s.logs.Decay(s.left(now))
 	s.logs.AddRatio(logSlowness, math.Log(seconds/ordinary), 1, weight)
 	measured := s.logs.With(0, ordinarySamples)
 	s.last.Store(int64(now))

@@ -9,6 +9,7 @@ import (
 	"kvca/router/estimate"
 	"kvca/router/queue/admission"
 	"kvca/state"
+	"kvca/state/average"
 	"kvca/state/ring"
 )
 
@@ -153,13 +154,13 @@ type capacityState struct {
 	fleet     *Fleet                   // or nil
 	described atomic.Pointer[Capacity] // never nil; the value is never changed
 	size      cacheSize
-	keptShare estimate.Mean // see KeptShare
+	keptShare average.Mean // see KeptShare
 	flushes   flushWatch
 	oldMisses oldMisses
 	occupancy SlotCache
 	ranks     RankLoads
 	// tokensPerCheckpoint is what CountCheckpoints has learned.
-	tokensPerCheckpoint estimate.Mean
+	tokensPerCheckpoint average.Mean
 	hits                hitWatch
 	// countsCached says that an answer has reported cached tokens.
 	countsCached atomic.Bool
@@ -250,7 +251,7 @@ func (b *Backend) MirrorBlocks() int64 { return int64(b.mirror.Load()) }
 func (b *Backend) SlotCount() int { return int(b.slots.Load()) }
 
 // SlotSeconds is the time from the end of one request to the next, while all slots are taken.
-func (b *Backend) SlotSeconds() *estimate.Mean { return &b.queue.secondsPerSlot }
+func (b *Backend) SlotSeconds() *average.Mean { return &b.queue.secondsPerSlot }
 
 // IsSlotted reports whether b's kind of cache is CacheSlots.
 func (b *Backend) IsSlotted() bool { return b.slotted.Load() }

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"kvca/router/estimate"
+	"kvca/state/average"
 )
 
 const (
@@ -27,7 +28,7 @@ type cacheSize struct {
 	told    atomic.Int64 // tokens, by SetCache; 0 unknown
 	learned atomic.Int64 // tokens, from the answers at all nodes; 0 while none has corrected told
 	// written is the tokens that the backend adds to its cache, per byte of CBR that its mirror gains. It includes media and responses.
-	written estimate.Ratio
+	written average.Mean
 
 	mu            sync.Mutex // orders the changes of the mirror, and guards what follows
 	bytesPerToken float64    // of the last answer's model, 0 before the first
@@ -221,7 +222,7 @@ func (m *Mirrors) correctSize(b *Backend, r Return) (tokens int, hasChanged bool
 
 // CountWritten notes that a request has added so many tokens to b's cache, and so many bytes of CBR to its mirror.
 func (b *Backend) CountWritten(tokens, bytes int64) {
-	b.capacity.size.written.Add(float64(tokens), float64(max(bytes, 1)))
+	b.capacity.size.written.AddRatio(estimate.Ratio, float64(tokens), float64(max(bytes, 1)), 1)
 }
 
 // HasRoomFor reports whether b's cache surely holds distinct prompts with so many bytes of CBR, beside its running requests. The reported

@@ -9,6 +9,7 @@ import (
 
 	"kvca/router/estimate"
 	"kvca/router/queue/pace"
+	"kvca/state/average"
 )
 
 // Model is what answers have taught of one model.
@@ -16,7 +17,7 @@ type Model struct {
 	estimate.Model
 	// Survival is for caches that keep one prompt in each slot: how often a conversation was still cached, by what should have overwritten
 	// it.
-	Survival [overwriteCauses]estimate.Mean
+	Survival [overwriteCauses]average.Mean
 	repeats  modelRepeats
 	Pauses   Pauses
 	// fastest is the estimate.Slowness.Excess of its fastest backend, as float64 bits.
@@ -30,11 +31,11 @@ type Model struct {
 	// HasNarrowedTools says that a request has had such a choice.
 	HasNarrowedTools atomic.Bool
 	// Evictions is how often a follow-up misses an expected hit although no template has changed it.
-	Evictions estimate.Mean
+	Evictions average.Mean
 	// DroppedHits is how often a conversation that a mirror had evicted was still in that backend's cache.
-	DroppedHits estimate.Mean
+	DroppedHits average.Mean
 	// CachedAnswer is the share of the previous answer that a follow-up finds in the cache.
-	CachedAnswer estimate.Ratio
+	CachedAnswer average.Mean
 	// NewText is how dense the part of a prompt is that no earlier request had, by the kind of prompt.
 	NewText struct {
 		// These have its tokens per byte as a multiple of those of the text before it.
@@ -43,10 +44,10 @@ type Model struct {
 		StoredTurns Densities
 	}
 	// NewHeads is the share of the turns behind a stored history whose tools or system text differ from the last turn's.
-	NewHeads estimate.Ratio
+	NewHeads average.Mean
 	// Lacked is the share of a conversation's tokens that its engine had evicted, by what the block map believed: that it held them, that
 	// they had only expired, or that they were evicted. No decision reads it.
-	Lacked struct{ Held, Expired, Evicted estimate.Ratio }
+	Lacked struct{ Held, Expired, Evicted average.Mean }
 }
 
 // Densities has one density for prompts with media, and one for the others.
@@ -54,11 +55,11 @@ type Densities struct{ Text, Media Density }
 
 // Density is how many tokens a kind of text has.
 type Density struct {
-	Mean estimate.Ratio
+	Mean average.Mean
 	// Spread is how many times Mean the densest samples have.
-	Spread estimate.Peak
+	Spread average.Peak
 	// Misses is the share of such prompts whose hit was short of a counted previous turn.
-	Misses estimate.Ratio
+	Misses average.Mean
 }
 
 // unknownModel has the defaults of all estimates, and learns nothing.

@@ -4,8 +4,8 @@ import (
 	"sync"
 	"time"
 
-	"kvca/router/estimate"
 	"kvca/state"
+	"kvca/state/average"
 	"kvca/state/session"
 )
 
@@ -170,7 +170,7 @@ func (s *repeats) pausesPay(nodes int) bool {
 	return s.pauses.Shortest(1/float64(nodes)).BestKeep(s.refill) > 0
 }
 
-var keptShareKind = estimate.Kind{Memory: 16, Max: 1}
+var keptShareKind = average.Kind{Memory: 16, Max: 1}
 
 // CountRepeat adds a request that b has answered to its KeptShare.
 func (b *Backend) CountRepeat(one *RepeatSample) {

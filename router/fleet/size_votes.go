@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"kvca/router/estimate"
+	"kvca/state/average"
 )
 
 const (
@@ -39,7 +40,7 @@ type sizeVotes struct {
 	majority [depthBins]float32
 	// These are the shares of hits among prompts far from eviction. They are low where a chat template rewrites prompts, or where a load
 	// balancer stands for several engines. Misses then say little at any depth.
-	shallowFollowUps, shallowFirstTurns estimate.Mean
+	shallowFollowUps, shallowFirstTurns average.Mean
 	count                               int
 }
 

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"kvca/router/estimate"
+	"kvca/state/average"
 )
 
 // SlotCache is what this node has put into the slots of one backend. Engines such as llama.cpp keep one whole prompt in each
@@ -14,7 +15,7 @@ type SlotCache struct {
 	mu              sync.Mutex
 	requests, bytes int64 // that are not over; bytes of CBR
 	// Saved is how often an answer had cached what none of prompts held.
-	Saved   estimate.Mean
+	Saved   average.Mean
 	prompts slotPrompts
 }
 
@@ -36,7 +37,7 @@ type Overwrite struct {
 }
 
 // Learn counts an answer that had so many bytes of CBR cached. What survives depends on flags that engines do not tell.
-func (o Overwrite) Learn(survival *estimate.Mean, cached int64) {
+func (o Overwrite) Learn(survival *average.Mean, cached int64) {
 	if o.Cause == notOverwritten || o.To-o.From < 2*estimate.MinPromptBytes {
 		return
 	}

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"kvca/router/estimate"
+	"kvca/state/average"
 )
 
 // engineQueue is what the scrapes have shown of one engine's requests. The bypass are those that no node has booked there.
@@ -19,9 +19,9 @@ type engineQueue struct {
 	leastBypass  int64 // the bypass when a peer fell silent, as far as each scrape since has confirmed it
 	lastUnbooked int64 // how much of leastBypass the last scrape showed
 
-	secondsPerSlot estimate.Mean // from the end of one request to the next, while all slots are taken
-	waiting        atomic.Int64  // at the last scrape
-	orphans        atomic.Int64  // the silent peers' part of leastBypass; written under mu
+	secondsPerSlot average.Mean // from the end of one request to the next, while all slots are taken
+	waiting        atomic.Int64 // at the last scrape
+	orphans        atomic.Int64 // the silent peers' part of leastBypass; written under mu
 }
 
 // engineSlots returns the first of these that is known: the slots as told, as learned, as a number of SetMaxActive implies,

@@ -1,6 +1,7 @@
 package ticket
 
 import (
+	"kvca/router/estimate"
 	"kvca/router/fleet"
 )
 
@@ -148,7 +149,7 @@ func (t *Ticket) learnLacked(evicted, tested int64) {
 	case r.Here < r.Seen:
 		return
 	}
-	share.Add(float64(min(evicted, tested)), float64(tested))
+	share.AddRatio(estimate.Ratio, float64(min(evicted, tested)), float64(tested), 1)
 }
 
 // computedPart hands out the tokens that a backend has computed, from the end of its hit on.

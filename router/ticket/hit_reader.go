@@ -3,6 +3,7 @@ package ticket
 import (
 	"math"
 
+	"kvca/router/estimate"
 	"kvca/router/fleet"
 )
 
@@ -41,6 +42,8 @@ const (
 	utmostDoubt = 16
 	// spreadMargin is by how much a text may exceed the densest of the latest ones.
 	spreadMargin = 1.25
+	// spreadMemory is about how many prompts that densest one is remembered for.
+	spreadMemory = 10
 	// commonMisses is the share of misses from which a short hit gets no benefit of the doubt.
 	commonMisses = 0.4
 	// minAnswerTokens is the least answer that shows whether engines keep answers.
@@ -325,9 +328,9 @@ func (h *hitReader) learn(hit *cacheHit) {
 	r := &h.reach
 	h.learnCachedAnswer()
 	h.learnCounted(hit.miss == fleet.HitRewritten)
-	h.density().Mean.Add(h.estimated.tokens, h.estimated.per)
+	h.density().Mean.AddRatio(estimate.Ratio, h.estimated.tokens, h.estimated.per, 1)
 	if r.Added > 0 && h.turn > 0 {
-		h.model.NewHeads.AddChance(r.HasNewHead)
+		h.model.NewHeads.AddChance(estimate.Ratio, r.HasNewHead)
 	}
 	if h.wholeHitEnd > 0 && r.PrefixHash != 0 {
 		h.issuer.counts.put(r.PrefixHash, max(h.prefix, h.cached), 0)
@@ -348,10 +351,10 @@ func (h *hitReader) learn(hit *cacheHit) {
 // called whole by that spread.
 func (h *hitReader) learnCounted(isRewritten bool) {
 	if d, s := h.density(), h.counted; s.tokens > 0 && s.per > 0 {
-		d.Mean.Add(s.tokens, s.per)
-		d.Spread.Add(s.tokens/s.per/d.Mean.Or(1), h.firstDoubt())
+		d.Mean.AddRatio(estimate.Ratio, s.tokens, s.per, 1)
+		d.Spread.Add(s.tokens/s.per/d.Mean.Or(1), h.firstDoubt(), spreadMemory)
 		if r := &h.reach; (r.Added > 0 || r.Here >= r.Seen) && !isRewritten { // a hit was expected
-			d.Misses.AddChance(!h.reaches(h.turn))
+			d.Misses.AddChance(estimate.Ratio, !h.reaches(h.turn))
 		}
 	}
 }
@@ -364,6 +367,6 @@ func (h *hitReader) learnCachedAnswer() {
 	}
 	without, with := h.Backend.LongestHit(h.turn), h.Backend.LongestHit(h.turn+h.answerTokens())
 	if with-without >= minAnswerTokens {
-		h.model.CachedAnswer.AddChance(h.cached > without)
+		h.model.CachedAnswer.AddChance(estimate.Ratio, h.cached > without)
 	}
 }
