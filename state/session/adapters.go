@@ -10,23 +10,25 @@ import (
 )
 
 const (
-	// MaxAdapters is how many adapters are remembered for one backend, in 16 bytes each.
+	// MaxAdapters is the number of LoRA adapters that are remembered for one backend. Each takes 16 bytes.
 	MaxAdapters = 128
-	// The keys of adapters have adapterTag in the bits of adapterMask. Nodes must agree on both.
+	// adapterTag marks the keys of adapters, in the bits of adapterMask. Both are part of the peer protocol.
 	adapterTag  Key = 0x4c6f52 << 40
 	adapterMask Key = 0xffffff << 40
 )
 
-// AdapterKey returns the key of the adapter that backends serve under this name. All nodes compute the same.
+// AdapterKey returns the key of the LoRA adapter that backends serve under a model name. All nodes compute the same
+// key.
 func AdapterKey(model string) Key { return adapterTag | NameKey(model)&^adapterMask }
 
 func (t *Turn) isAdapterUse() bool { return t.Bytes == 0 && t.Key&adapterMask == adapterTag }
 
-// AdapterMemory is what a backend's memory for adapters means for one of them.
+// AdapterMemory is the estimated state of one LoRA adapter on one backend.
 type AdapterMemory struct {
-	// Loaded says that the adapter is in memory, and Full that loading it would evict another.
+	// Loaded is true if the adapter is in memory. Full is true if loading it would evict another adapter.
 	Loaded, Full bool
-	// LastUse is when the adapter was used last if it is loaded, or else the one that would be evicted.
+	// LastUse is when the adapter was last used, if Loaded. If Full, it is when the adapter that would be evicted was
+	// last used.
 	LastUse time.Duration
 }
 
@@ -35,14 +37,15 @@ type adapterUse struct {
 	at  time.Duration
 }
 
-// adapterList has the adapters of one generation of a backend, the most recently used first.
+// adapterList lists the adapters that a backend has used in one generation, most recently used first.
 type adapterList struct {
 	generation uint64
 	uses       []adapterUse
 }
 
-// adapterTable knows which LoRA adapters each backend has used last. A use is recorded and sent to peers as a Turn of no bytes
-// whose key is the adapter's. The table has its own lock, since a decision reads it once for each backend.
+// adapterTable tracks the LoRA adapters that each backend has used most recently. A use is recorded and sent to peers
+// as a Turn with 0 bytes and the adapter's key. The table has its own lock, because a routing decision reads it once
+// for each backend.
 type adapterTable struct {
 	mu        sync.RWMutex
 	byBackend []adapterList
@@ -63,7 +66,7 @@ func (t *adapterTable) record(turn Turn) {
 	}
 }
 
-// add keeps the later of two uses of one adapter, so the order of calls does not matter.
+// add records a use. It keeps the later of two uses of one adapter, so the order of calls does not matter.
 func (l *adapterList) add(use adapterUse) {
 	if i := slices.IndexFunc(l.uses, func(u adapterUse) bool { return u.key == use.key }); i >= 0 {
 		use.at = max(use.at, l.uses[i].at)
@@ -76,8 +79,8 @@ func (l *adapterList) add(use adapterUse) {
 	l.uses = l.uses[:min(len(l.uses), MaxAdapters)]
 }
 
-// AdapterMemory looks up the adapter use.Key on use.Backend in use.Generation. capacity is how many adapters the backend has room for, and
-// it is taken to keep those that it has used last. capacity is clamped to 1 to MaxAdapters.
+// AdapterMemory looks up the adapter use.Key on use.Backend in use.Generation. It assumes that the backend keeps its
+// adapters in an LRU cache with capacity entries. capacity is clamped to the range from 1 to MaxAdapters.
 func (t *Table) AdapterMemory(use Turn, capacity int) AdapterMemory {
 	a := &t.adapters
 	a.mu.RLock()
@@ -97,7 +100,7 @@ func (t *Table) AdapterMemory(use Turn, capacity int) AdapterMemory {
 	return AdapterMemory{}
 }
 
-// recent returns at most n uses: the latest of every backend, then the next to latest, and so on.
+// recent returns at most n uses: first the latest use on every backend, then the second latest, and so on.
 func (t *adapterTable) recent(n int) (turns []Turn) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

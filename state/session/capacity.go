@@ -6,19 +6,22 @@ import (
 )
 
 const (
-	// With these factors, a Capacity settles where about one request in fifty misses.
+	// missFactor is the decrease for each miss, and hitFactor the increase for each hit. With these factors, a Capacity
+	// settles where about 2 % of requests miss.
 	missFactor = 0.9
 	hitFactor  = 1.002
-	// Hits raise a Capacity only to maxUnproven times what the residents take, since they prove nothing in an empty cache. The first miss
-	// starts from there too, so a single eviction queues no request.
+	// maxUnproven limits a Capacity to this multiple of the residents' current usage, because hits in a nearly empty
+	// cache do not show how much more would fit. The first miss also decreases from this limit, so a single eviction
+	// does not cause any request to be queued.
 	maxUnproven = 1.35
 )
 
-// Capacity is how much the residents of one cache can take before they evict each other. It is learned like TCP's congestion window: each miss
-// cuts it, and each hit raises it a little. The zero value means that no resident has missed.
+// Capacity is an estimate of how much the residents of one cache can use before they evict each other. It is learned by
+// feedback, much like TCP's congestion window: each miss lowers it by 10 %, and each hit raises it by 0.2 %. The zero
+// value means unknown, because no resident has missed yet.
 type Capacity struct{ Sessions, Bytes float64 }
 
-// learn takes the evidence of one response. misses are those that count now: see FlushFilter.Add.
+// learn updates the estimate with one response. misses is the result of FlushFilter.Add for that response.
 func (c *Capacity) learn(usage Usage, e Evidence, misses int) {
 	factor := math.Pow(missFactor, float64(misses))
 	if e == Hit {
@@ -28,7 +31,8 @@ func (c *Capacity) learn(usage Usage, e Evidence, misses int) {
 	c.Bytes = corrected(c.Bytes, float64(usage.Bytes), factor)
 }
 
-// corrected returns a capacity after a change by a factor. The result is 0 only if it is still unknown.
+// corrected returns capacity multiplied by factor, subject to maxUnproven. The result is 0 only while the capacity is
+// still unknown.
 func corrected(capacity, used, factor float64) float64 {
 	most := used * maxUnproven
 	if factor < 1 {

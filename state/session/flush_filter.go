@@ -2,50 +2,56 @@ package session
 
 import "time"
 
-// A trainer may empty a cache at the engine, where the gateway can't see it. Each prompt in that cache then misses once. With
-// 70 sessions those are 70 misses, and yet they say nothing about the cache's size.
-//
-// What tells such a flush from a cache that is too small is the time. After a flush, all prompts from before it miss, and all
-// later ones hit. In a cache that is too small, some older prompts survive, or later ones miss too.
 const (
-	// minFlushMisses is how many prompts must miss together to show a flush.
+	// minFlushMisses is the number of prompts that must miss together to confirm a flush.
 	minFlushMisses = 3
-	// minLaterHits is how many later prompts must hit, at least, to show that the cache works again. A quick session is back
-	// before the slow ones have missed.
+	// minLaterHits is the minimum number of prompts from after the flush that must hit to show that the cache works
+	// again. One hit is not enough, because a fast session returns before the slow sessions have had their misses.
 	minLaterHits = 8
-	// A suspected flush is ruled out once its doubts reach the number of its misses. A prompt that has survived it, or a later
-	// one that misses, is strongDoubt. One that was running may have been computed again by the engine, and is weakDoubt.
+	// Evidence against a suspected flush is counted in doubts, and the flush is ruled out when it has as many doubts as
+	// misses. strongDoubt is added if an older prompt survived the flush, or if a newer prompt misses. weakDoubt is
+	// added if the surviving prompt was running during the flush, since the engine may have recomputed it.
 	strongDoubt = 4
 	weakDoubt   = 1
-	// No flush is suspected unless recent lookups have hit more often than minHitRate. The rate is over about hitRateMemory
-	// lookups, and begins at firstHitRate, so that it takes seven hits to get there.
+	// A flush is suspected only if the recent hit rate is above minHitRate. That rate is an exponential moving average
+	// over about hitRateMemory lookups. It starts at firstHitRate, from which it takes 7 hits to pass minHitRate.
 	minHitRate    = 0.8
 	firstHitRate  = 0.75
 	hitRateMemory = 32
 )
 
-// Lookup is a turn that expected its session's previous prompt in a cache. Times are since the node's epoch.
+// Lookup describes a turn that expected to find its session's previous prompt in a cache.
 type Lookup struct {
 	PreviousBegan, PreviousEnded, Began time.Duration
 	Missed                              bool
 }
 
-// FlushFilter decides which misses of one cache show that it is too small. The zero value is ready. It has no lock.
+// FlushFilter separates the misses that show that a cache is too small from the misses that a cache flush has caused.
+//
+// An RL trainer, for example, may reset an engine's cache directly, where the gateway cannot see it. Each cached prompt
+// then misses once. With 70 sessions that makes 70 misses, none of which says anything about the cache's size.
+//
+// The filter distinguishes the two cases by timing. After a flush, all prompts from before the flush miss, and all
+// later prompts hit. In a cache that is too small, some older prompts survive, or later prompts miss too.
+//
+// The zero value is ready to use. A FlushFilter is not safe for concurrent use.
 type FlushFilter struct {
-	hitRateGain float64 // over firstHitRate
-	// flushedAt is the time of the latest flush that was confirmed, or 0.
+	hitRateGain float64 // the hit rate minus firstHitRate, so that the zero value works
+	// flushedAt is the time of the latest confirmed flush, or 0.
 	flushedAt time.Duration
 	suspected suspectedFlush
 }
 
-// suspectedFlush has no misses while there is none.
+// suspectedFlush collects the evidence for and against one flush. misses is 0 while no flush is suspected.
 type suspectedFlush struct {
-	at                        time.Duration // when the first of its misses began
+	at                        time.Duration // when the first turn that missed began
 	misses, doubts, laterHits int
 }
 
-// Add takes a lookup as its turn ends, and returns how many misses count from now on. That is 0 for a miss that a flush may
-// explain. It is more than 1 when such a flush is ruled out, and -1 when one is confirmed: its first miss has counted.
+// Add records a lookup when its turn ends, and returns the number of misses to count against the cache's capacity.
+//
+// The result is 0 for a miss that a flush may explain. When a suspected flush is ruled out, the result includes the
+// misses that were withheld. When a flush is confirmed, the result is -1, which takes back its first miss.
 func (f *FlushFilter) Add(l Lookup) (misses int) {
 	s := &f.suspected
 	switch {
@@ -68,14 +74,14 @@ func (f *FlushFilter) Add(l Lookup) (misses int) {
 	return misses
 }
 
-// weigh takes a lookup that the flush does not explain as a miss.
+// weigh updates the evidence with a hit, or with a miss that the flush does not explain.
 func (s *suspectedFlush) weigh(l Lookup) {
 	switch {
 	case l.Missed:
 		s.doubts += strongDoubt
 	case l.PreviousBegan >= s.at:
 		s.laterHits++
-	case l.Began < s.at: // it has looked before the flush
+	case l.Began < s.at: // the lookup came before the flush, so it is no evidence
 	case l.PreviousEnded < s.at:
 		s.doubts += strongDoubt
 	default:
@@ -83,7 +89,8 @@ func (s *suspectedFlush) weigh(l Lookup) {
 	}
 }
 
-// judge ends the suspicion if the evidence suffices, and returns the misses that count because of that.
+// judge confirms or rules out the suspected flush once there is enough evidence. It returns the resulting correction to
+// the number of misses.
 func (f *FlushFilter) judge() (misses int) {
 	s := f.suspected
 	worksAgain := s.laterHits >= max(s.misses/2, minLaterHits)

@@ -2,39 +2,37 @@ package session
 
 import "time"
 
-// modelPlaces is what is known of the sessions of one model. Places.mu guards it.
+// modelPlaces has the sums and statistics of one model's sessions. Places.mu guards it.
 //
-// It learns how long a paused session should keep its place. Say an engine needs 46 s to compute as much as its cache holds: its
-// refill time. An agent has a tenth of the cache, and calls a tool. Keeping its place for 5 s leaves a tenth of the engine idle
-// for 5 s, and saves 4.6 s of prefill if the agent comes back. So short pauses are worth the wait, and a pause of a minute is
-// not. Pauses.BestKeep finds the limit from the pauses so far.
+// It learns how long a paused session should keep its place. For example, the refill time is 46 s, and an agent that
+// uses 10 % of the cache calls a tool. Keeping its place for 5 s leaves 10 % of the engine idle for 5 s, and saves 4.6
+// s of prefill if the agent returns. So a short pause is worth waiting for, and a pause of a minute is not.
+// Pauses.BestKeep derives the limit from the observed pauses.
 //
-// Three kinds of turn have their own pauses, since they come back at different rates:
-//
-//	a turn       follows an earlier turn of its session
-//	an opening   is a first turn that announces more, such as by its tools
-//	a question   is any other first turn, and usually the only one
+// Pauses are tracked separately after questions, after openings and after later turns, because these are followed by
+// another turn at different rates.
 type modelPlaces struct {
-	entries int // in the table, counted or not
+	entries int // the model's entries in the table, counted or not
 	tenantPlaces
-	tenants map[Key]*tenantPlaces // that have counted places
-	// waiting are those of them that have waiters.
+	tenants map[Key]*tenantPlaces // only tenants with counted places
+	// waiting is the subset of tenants that have waiters.
 	waiting map[Key]*tenantPlaces
-	// prompts are those of the residents of all caches.
+	// prompts has the prompts of the residents of all caches.
 	prompts promptUnion
-	// questions are those residents and waiters that are questions.
+	// questions sums up the residents and waiters that are questions.
 	questions tenantPlaces
-	// unheld are the residents with Place.Unheld.
+	// unheld sums up the residents that have Place.Unheld set.
 	unheld Usage
-	// afterTurn are the pauses of sessions that have come back before, or have just done so. afterQuestion are those that
-	// follow a question. afterOpening has those that follow an opening, for maxOpeningTenants tenants at most.
+	// afterTurn has the pauses of sessions with more than one turn, including the pause before the second turn if the
+	// first was an opening. afterQuestion has the pauses after questions. afterOpening has the pauses after openings,
+	// by tenant.
 	afterTurn, afterQuestion Pauses
 	afterOpening             map[Key]*Pauses
-	// held has the waiters, the one that has waited longest on top.
+	// held has the waiters, with the longest-queued waiter on top.
 	held expiryHeap
 }
 
-// maxOpeningTenants bounds the tenants whose openings are known, to 350 KiB a model. At the bound all are forgotten.
+// maxOpeningTenants limits afterOpening to 350 KiB for each model. At the limit, the whole map is cleared.
 const maxOpeningTenants = 1024
 
 type tenantPlaces struct {
@@ -54,7 +52,7 @@ func (t *tenantPlaces) add(p *Place, sign int) {
 	}
 }
 
-// count adds a place to the sums, or with the sign -1 takes it away.
+// count adds a place to the sums if sign is 1, and subtracts it if sign is -1.
 func (m *modelPlaces) count(p *Place, sign int) {
 	m.add(p, sign)
 	if p.IsQuestion() {
@@ -83,20 +81,20 @@ func (m *modelPlaces) count(p *Place, sign int) {
 	}
 }
 
-// hasSessions reports whether any resident or waiter is more than a question.
+// hasSessions reports whether any resident or waiter is not a question.
 func (m *modelPlaces) hasSessions() bool {
 	return m.residents.Sessions+m.waiters.Sessions > m.questions.residents.Sessions+m.questions.waiters.Sessions
 }
 
-// saved is the prefill that places save for each cache's worth of their own bytes: from 1 to SavingMargin times refill.
-// It is more than refill where residents share prompts. A pause leaves only a session's own bytes idle, since others go
-// on using the rest.
+// saved returns the refill time, scaled up by a factor from 1 to SavingMargin where residents share prefixes. Shared
+// prefixes make a pause cheaper: only the session's own bytes sit idle, while other sessions keep using the shared
+// part.
 func (m *modelPlaces) saved(refill time.Duration) time.Duration {
 	roomPerOwnByte := float64(m.prompts.bytes) / float64(max(m.prompts.bytes-m.prompts.commonBytes, 1))
 	return time.Duration(float64(refill) * min(max(roomPerOwnByte, 1), SavingMargin))
 }
 
-// keep returns for how long a paused session should keep its place, or 0 if that does not pay.
+// keep returns how long a paused session should keep its place, or 0 if keeping it is not worthwhile.
 func (m *modelPlaces) keep(refill time.Duration) time.Duration {
 	saved := m.saved(refill)
 	switch {
@@ -108,7 +106,7 @@ func (m *modelPlaces) keep(refill time.Duration) time.Duration {
 	return m.afterTurn.BestKeep(saved)
 }
 
-// pausesAfter returns the pauses that follow turns like p.
+// pausesAfter returns the histogram of the pauses that follow turns of p's kind.
 func (m *modelPlaces) pausesAfter(p *Place) *Pauses {
 	switch {
 	case p.isOpening():
@@ -129,18 +127,18 @@ func (m *modelPlaces) afterOpeningsOf(tenant Key) *Pauses {
 	return m.afterOpening[tenant]
 }
 
-// learnPause takes the pause between the last record of a turn and the next turn, which began at a time.
+// learnPause records the pause between the last record of a turn and the next turn, which began at the given time.
 func (m *modelPlaces) learnPause(last *placeEntry, at time.Duration) {
 	if last.Stage != Running && last.Stage != Paused {
 		return
 	}
 	pause, room := at-last.At, last.room()
-	if last.Stage == Running { // the end of that turn is still on its way
+	if last.Stage == Running { // the record of that turn's end has not arrived yet
 		pause = 0
 	}
 	pauses := m.pausesAfter(&last.Place)
-	// A pause is counted once, and its length is added when it ends. One that has outlasted its place, so that the place is not counted any
-	// more, is among the pauses already.
+	// Each pause is counted once. If the place has expired, Places.expire has already counted the pause, and only its
+	// length is added here.
 	if last.Stage == Running || last.counted {
 		pauses.count(room)
 	}
@@ -150,30 +148,31 @@ func (m *modelPlaces) learnPause(last *placeEntry, at time.Duration) {
 	}
 }
 
-// room is how much the pause after a turn counts: the bytes of CBR that no other resident shares.
+// room returns the weight of the pause after a turn, which is the number of bytes that no other resident shares.
 func (p *Place) room() float64 { return float64(max(p.Bytes, 1)) }
 
-// ModelState is what is known of the sessions of one model, over all nodes.
+// ModelState is a snapshot of one model's sessions on all nodes.
 type ModelState struct {
 	Residents, Waiters Usage
-	// Questions are the residents that are not known to be sessions, and WaitingQuestions such waiters.
+	// Questions and WaitingQuestions are the parts of Residents and Waiters that are questions.
 	Questions, WaitingQuestions Usage
-	// HasSessions says that any resident or waiter is more than a question. Only then is there a prompt to protect.
+	// HasSessions is true if any resident or waiter is not a question. Otherwise no cached prompt needs protection.
 	HasSessions bool
-	// Unheld are the residents with Place.Unheld.
+	// Unheld sums up the residents that have Place.Unheld set.
 	Unheld Usage
-	// LongestWait is for how long the oldest waiter has waited, and LongestWaitClass its Owner.Class. Both are 0 without waiters.
+	// LongestWait is how long the oldest waiter has been queued, and LongestWaitClass is its priority class. Both are 0
+	// if there are no waiters.
 	LongestWait      time.Duration
 	LongestWaitClass uint8
-	// Keep is for how long a paused session should keep its place, 0 if that does not pay. Until their pauses are
-	// known, sessions are taken to come back soon.
+	// Keep is how long a paused session should keep its place, or 0 if keeping it is not worthwhile. Until enough
+	// pauses have been observed, sessions are assumed to return soon.
 	Keep time.Duration
-	// QuestionKeep is the same after a first question. QuestionsGoOn says that it is above 0.
+	// QuestionKeep is like Keep for the pause after a question. QuestionsGoOn is true if QuestionKeep is positive.
 	QuestionKeep  time.Duration
 	QuestionsGoOn bool
 }
 
-// Model returns the state of a model. refill is the time in which a backend computes as much as its cache holds.
+// Model returns the state of a model. refill is the refill time of its caches.
 func (t *Places) Model(model Key, refill, now time.Duration) ModelState {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -195,13 +194,13 @@ func (t *Places) Model(model Key, refill, now time.Duration) ModelState {
 	return s
 }
 
-// Waiter is a queued request. Deadline is when its first token is due, or 0.
+// Waiter describes a queued request. Deadline is when its first token is due, or 0 if it has no deadline.
 type Waiter struct {
 	Deadline    time.Duration
 	PromptBytes int64
 }
 
-// Waiters returns the queued requests of a model on all nodes, in any order.
+// Waiters returns the queued requests of a model on all nodes, in no particular order.
 func (t *Places) Waiters(model Key) (waiters []Waiter) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -217,8 +216,8 @@ func (t *Places) Waiters(model Key) (waiters []Waiter) {
 	return waiters
 }
 
-// OpeningsGoOn reports whether a tenant's first turns with Place.Opens are followed up soon enough to keep a place. They
-// are taken to be until their pauses are known. refill is as for Model.
+// OpeningsGoOn reports whether a tenant's openings are followed by a second turn soon enough to keep a place for them.
+// It assumes so until enough pauses have been observed. refill is the refill time.
 func (t *Places) OpeningsGoOn(model, tenant Key, refill time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -230,8 +229,8 @@ func (t *Places) OpeningsGoOn(model, tenant Key, refill time.Duration) bool {
 	return pauses == nil || !pauses.isKnown() || pauses.BestKeep(m.saved(refill)) > 0
 }
 
-// HasSurplusOpenings reports whether a tenant's openings are not known to go on, although it has more residents than it
-// takes to find that out. refill is as for Model.
+// HasSurplusOpenings reports whether a tenant has more residents than the minPauses samples that are needed to judge
+// its openings, while those openings are not yet known to be followed by a second turn. refill is the refill time.
 func (t *Places) HasSurplusOpenings(model, tenant Key, refill time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -243,8 +242,9 @@ func (t *Places) HasSurplusOpenings(model, tenant Key, refill time.Duration) boo
 	return pauses == nil || !pauses.isKnown() || pauses.BestKeep(m.saved(refill)) == 0
 }
 
-// OwesPlace reports whether a place's tenant has more than its share, while another one waits: one of
-// an earlier class, or one of the same class that has less for its weight even with one more place.
+// OwesPlace reports whether fairness requires p's tenant to give way to another tenant that has waiters. That is the
+// case if the other tenant has a higher priority class. It is also the case if the other tenant has the same priority
+// class and, even with one more place, would use no more bytes per weight than p's tenant uses without p.
 func (t *Places) OwesPlace(p *Place) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

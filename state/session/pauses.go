@@ -5,44 +5,49 @@ import (
 	"time"
 )
 
-// Pauses is how long sessions stay away between their turns. Older pauses count less. The zero value has none.
+// Pauses is a histogram of the time between a session's turns, in which older samples decay exponentially. The zero
+// value is empty.
 type Pauses struct {
-	// counted is the weight of the pauses that have ended, or have outlasted their place. samples is their number, up to
-	// minPauses.
+	// counted is the total weight of the pauses that have ended or have lasted until their place expired. samples is
+	// the number of these pauses, capped at minPauses.
 	counted float64
 	samples int
-	// ended[i] lasted up to pauseLimit(i). The others go on, or their sessions are over.
+	// ended[i] is the weight of the ended pauses in bucket i, whose upper bound is pauseLimit(i). The rest of counted
+	// belongs to sessions that are still paused or will never return.
 	ended [pauseBuckets]float64
 }
 
 const (
-	// Pauses are counted in buckets from minPause to maxPause, two for each doubling.
+	// The buckets are logarithmic, with two for each doubling from minPause to maxPause.
 	minPause     = time.Millisecond
 	pauseBuckets = 40
 	maxPause     = minPause << (pauseBuckets / 2)
-	// bucketMiddle is the usual pause of a bucket, as a share of its limit.
+	// bucketMiddle is the typical pause in a bucket, as a fraction of the bucket's upper bound.
 	bucketMiddle = 0.84
-	// pauseFade is what each pause leaves of the counts, so they are of about the last 512.
+	// pauseFade is the decay that each new sample applies, so the histogram reflects about the last 512 pauses.
 	pauseFade = 1 - 1.0/512
-	// minPauses is how many pauses it takes to judge a model's sessions.
+	// minPauses is the number of samples that are needed before the histogram is trusted.
 	minPauses = 32
-	// minReturning is the share of sessions that must be back in time. The others run at once, and would evict the few.
+	// minReturning is the fraction of sessions that must return before their place expires. Sessions that return later
+	// run without queueing, so a majority of them would evict the few residents.
 	minReturning = 0.5
 )
 
-// SavingMargin is how many times its cost a kept place must save. The cost leaves out the room that stays free for
-// growth and the ragged end of a batch, and without holding not every prompt would be lost.
+// SavingMargin is the ratio of saving to cost that is required to keep places. The margin is needed because the cost
+// ignores the space that stays free for growth and the stragglers at the end of a batch, and because not every prompt
+// would be evicted without session admission.
 const SavingMargin = 2.5
 
-// marginWithWaiters replaces SavingMargin while sessions wait. They would all enter at once if holding ended, and then nearly every prompt
-// is lost. Three times as many agents as fit break even at this margin.
+// marginWithWaiters replaces SavingMargin while sessions are queued. If session admission stopped, they would all start
+// at once, and nearly every prompt would be evicted. This margin is the break-even point for three times as many agents
+// as the caches can hold.
 const marginWithWaiters = 1.25
 
 func pauseLimit(bucket int) time.Duration {
 	return time.Duration(float64(minPause) * math.Exp2(float64(bucket+1)/2))
 }
 
-// Add counts a pause that has ended, with the weight 1.
+// Add records a pause that has ended, with a weight of 1.
 func (p *Pauses) Add(pause time.Duration) { p.add(pause, 1) }
 
 func (p *Pauses) add(pause time.Duration, weight float64) {
@@ -52,7 +57,7 @@ func (p *Pauses) add(pause time.Duration, weight float64) {
 
 func (p *Pauses) isKnown() bool { return p.samples == minPauses }
 
-// count adds a pause as one that goes on.
+// count records a pause whose length is not known yet.
 func (p *Pauses) count(weight float64) {
 	p.samples = min(p.samples+1, minPauses)
 	p.counted = p.counted*pauseFade + weight
@@ -61,14 +66,14 @@ func (p *Pauses) count(weight float64) {
 	}
 }
 
-// end records the length of a pause that was counted.
+// end records the length of a pause that was passed to count before.
 func (p *Pauses) end(pause time.Duration, weight float64) {
 	if pause < maxPause {
 		p.ended[int(2*math.Log2(float64(max(pause, minPause))/float64(minPause)))] += weight
 	}
 }
 
-// Shortest returns the shortest pauses, which are that share of all, from 0 to 1.
+// Shortest returns a histogram of only the shortest pauses. share is their fraction of all pauses, from 0 to 1.
 func (p *Pauses) Shortest(share float64) *Pauses {
 	shortest := &Pauses{counted: share * p.counted}
 	left := shortest.counted
@@ -79,17 +84,18 @@ func (p *Pauses) Shortest(share float64) *Pauses {
 	return shortest
 }
 
-// BestKeep returns for how long it pays to keep the place of a paused session, or 0 if it never does. refill is
-// the time in which a backend computes as much as its cache holds.
+// BestKeep returns how long a paused session should keep its place, or 0 if keeping it is never worthwhile. It chooses
+// the bucket bound with the highest saving minus cost. refill is the refill time.
 //
-// While sessions wait, a place of a tenth of a cache keeps a tenth of the engine's batch empty for as long as its
-// session is away. It saves a tenth of refill if the session comes back in time.
+// For example, while other sessions are queued, a place that takes 10 % of a cache leaves 10 % of the engine's batch
+// empty for the whole pause. That is the cost. If the session returns in time, the place saves 10 % of the refill time.
+// The size of the place cancels out.
 func (p *Pauses) BestKeep(refill time.Duration) time.Duration {
 	return p.bestKeep(refill, SavingMargin)
 }
 
 func (p *Pauses) bestKeep(refill time.Duration, margin float64) (keep time.Duration) {
-	var back, away, best float64 // sessions that are back, and the sum of their pauses
+	var back, away, best float64 // back: the sessions that return within limit; away: the sum of their pauses
 	for i, sessions := range p.ended {
 		limit := pauseLimit(i)
 		back += sessions

@@ -8,89 +8,92 @@ import (
 	"kvca/state"
 )
 
-// Place is the part of a backend's cache that one session has, or waits for.
+// Place is the space in a backend's cache that one session has reserved or is queued for.
 type Place struct {
-	// ID is random, and stays from turn to turn.
+	// ID is random, and stays the same from turn to turn.
 	ID uint64
-	// Model is the key of the model. Conversation is the key by which the next turn looks for the
-	// place, and Session the one by which the client ends it, or 0.
+	// Model is the key of the model. Conversation is the key by which the next turn finds the place. Session is the key
+	// by which the client can end the session, or 0.
 	Model, Conversation, Session Key
 	Owner                        Owner
 
-	// Turn counts the session's turns. With Stage it orders the records of one place.
+	// Turn counts the session's turns. Turn and Stage together order the records of one place.
 	Turn  uint32
 	Stage Stage
-	// Stay is for how many turns in a row the session has claimed its place. A question claims none: see IsQuestion.
+	// Stay is the number of consecutive turns for which the session has claimed its place. It is 0 for a question.
 	Stay uint32
-	// Opens says that this is a first turn whose client has announced more, by a session's name or by tools. Peers are not
-	// told it.
+	// Opens is true for an opening. The field is not sent to peers.
 	Opens bool
-	// Unheld says that the turn can't be held, so it takes its place even if there is no room.
+	// Unheld is true if the turn cannot be queued, so it gets its place even if the caches are full.
 	Unheld bool
 
 	Probe     Probe
 	Landmarks Landmarks
-	// Cache is where the place is, unless the turn is waiting.
+	// Cache is the cache that contains the place. It has no meaning while the turn is queued.
 	Cache
-	// Generation is that of the backend in this node's block map, when the turn began there.
+	// Generation is the backend's generation in this node's block map when the turn began on that backend.
 	Generation uint64
-	// PromptBytes is the prompt's length in bytes of CBR. Bytes is the part that no resident shared when the turn began.
+	// PromptBytes is the length of the prompt. Bytes is the part of it that no other resident shared when the turn
+	// began.
 	PromptBytes, Bytes int64
 
-	// At is when the stage began, and Since when the stay did, as times since the node's epoch.
+	// At is when the current stage began. Since is when the session was last admitted.
 	At, Since time.Duration
-	// Lag is how long the session has been queued, less answerWorth for each response since. Each node works it out from the records.
+	// Lag is the time that the session has spent in the queue, minus answerWorth for each later response. Each node
+	// computes it from the records that it receives.
 	Lag time.Duration
-	// Keep is how long a paused session keeps its place. For a queued request, it is the time from At to the deadline of its first token, or 0.
+	// Keep is how long a paused session keeps its place. For a queued turn, it is instead the time from At until the
+	// deadline for the first token, or 0 if there is no deadline.
 	Keep time.Duration
-	// Evidence is what the answer of a paused session has shown.
+	// Evidence is whether the last turn of a paused session hit the cache.
 	Evidence Evidence
 }
 
-// Stage says how far the latest turn of a session has come. The values are part of the peer protocol.
+// Stage is the progress of a session's latest turn. The values are part of the peer protocol.
 type Stage uint8
 
-// The stages, in the order in which a turn passes them. It may skip some.
+// A turn passes through the stages in this order, and may skip some of them.
 const (
-	// Waiting turns are held in a gateway.
+	// Waiting means that the turn is queued in a gateway.
 	Waiting Stage = iota
-	// Running turns are on their way to a backend, or being answered.
+	// Running means that the turn is being routed, or that a backend is serving it.
 	Running
-	// Paused sessions have had their answer, and may come back.
+	// Paused means that the response is complete, and the session may send another turn.
 	Paused
-	// Ended sessions will not come back, or have nothing in a cache.
+	// Ended means that the session will not return, or has nothing in a cache.
 	Ended
 )
 
-// Probe is one block of a prompt. A later prompt that has the same block continues it.
+// Probe is one block of a prompt. A later prompt that contains the same block is treated as its next turn.
 type Probe struct {
 	Index int
 	Hash  uint64
 }
 
-// ProbeOf returns the probe of a chain, which must not be empty. It leaves out the last eighth,
-// since clients rewrite their latest messages.
+// ProbeOf returns the probe of a chain, which must not be empty. The probe lies before the last eighth of the chain,
+// because clients often rewrite their latest messages.
 func ProbeOf(chain []uint64) Probe {
 	index := (len(chain) - 1) * 7 / 8
 	return Probe{index, chain[index]}
 }
 
-// Owner is the tenant of a session, with what decides its share of the caches.
+// Owner is the tenant of a session, with the settings that determine the tenant's share of the caches.
 type Owner struct {
 	Tenant Key
-	// Class is 0 for first to 9 for last. Weight orders the tenants of one class, and is above 0.
+	// Class is the priority class, from 0 (highest) to 9 (lowest). Weight is the tenant's relative share within its
+	// priority class, and must be positive.
 	Class  uint8
 	Weight float64
 }
 
-// Cache names one KV cache: a backend, and its data-parallel rank from 0 to MaxRanks-1.
+// Cache identifies one KV cache by its backend and its data-parallel rank, from 0 to MaxRanks-1.
 type Cache struct {
 	Backend state.BackendNumber
 	Rank    int
 }
 
-// Evidence says whether a session that had kept its place found its prompt in the cache. The values
-// are part of the peer protocol.
+// Evidence is whether a session that kept its place found its previous prompt in the cache. The values are part of the
+// peer protocol.
 type Evidence uint8
 
 // The kinds of evidence.
@@ -105,24 +108,24 @@ func (p *Place) isBefore(other *Place) bool {
 	return p.Turn < other.Turn || p.Turn == other.Turn && p.Stage < other.Stage
 }
 
-// IsQuestion reports whether the request is not expected to be followed up soon.
+// IsQuestion reports whether the request is not expected to have a next turn soon.
 func (p *Place) IsQuestion() bool { return p.Stay == 0 }
 
-// isOpening is Opens, as far as a peer's record shows it.
+// isOpening reports whether the turn is an opening. A peer's record lacks Opens, so it is inferred from Turn and Stay.
 func (p *Place) isOpening() bool { return p.Opens || p.Turn == 0 && !p.IsQuestion() }
 
-// IsResident reports whether the session runs, or has paused for less than it keeps its place.
+// IsResident reports whether the session is running, or is paused and its place has not expired.
 func (p *Place) IsResident(now time.Duration) bool {
 	return p.Stage == Running || p.Stage == Paused && now < p.At+p.Keep
 }
 
-// Usage sums up places.
+// Usage is the number and total size of a set of places.
 type Usage struct {
 	Sessions int
-	Bytes    int64 // of CBR
+	Bytes    int64
 }
 
-// With returns the usage with one more session of so many bytes.
+// With returns the usage after adding one session of the given size.
 func (u Usage) With(bytes int64) Usage { return Usage{u.Sessions + 1, u.Bytes + bytes} }
 
 func (u *Usage) add(p *Place, sign int) {
@@ -130,34 +133,35 @@ func (u *Usage) add(p *Place, sign int) {
 	u.Bytes += int64(sign) * p.Bytes
 }
 
-// CacheUsage is what the residents of one cache take. A prefix that they share counts once.
+// CacheUsage is the space that the residents of one cache use. A shared prefix counts once.
 type CacheUsage struct {
 	Usage
-	// Running is how many of them have a turn under way. IdleSince is when the last of those ended.
+	// Running is the number of residents with a running turn. IdleSince is when a running turn last ended.
 	Running   int
 	IdleSince time.Duration
-	// RunningBytes is the part of Bytes that the prompts of those turns take.
+	// RunningBytes is the part of Bytes that the prompts of the running turns use.
 	RunningBytes int64
-	// Capacity is learned from their hits and misses.
+	// Capacity is learned from the residents' hits and misses.
 	Capacity Capacity
 }
 
 const (
-	// MaxLandmarks bounds the landmarks of a prompt. The last one stands at 15 MiB of CBR.
+	// MaxLandmarks is the maximum number of landmarks of a prompt. The last landmark is at 15 MiB.
 	MaxLandmarks = 96
 	// LandmarkBytes is the size of one landmark in Landmarks.
 	LandmarkBytes = 4
 )
 
-// Landmarks name the prefixes of a prompt at fixed lengths: eight for each doubling, from 4 KiB of CBR on. Two
-// prompts share a prefix as far as their landmarks are equal, which is at most a ninth short of the truth.
+// Landmarks is a compact fingerprint of a prompt, from which the length of a shared prefix can be estimated.
 //
-// The string has 32 bits of the chain's hash for each landmark. It is empty for a short prompt.
+// A landmark is 32 bits of the chain's hash at a fixed offset. The offsets start at 4 KiB, with eight for each
+// doubling: 4, 4.5, 5, ... 8, 9, 10 KiB and so on. Two prompts share a prefix up to their last equal landmark, which
+// underestimates the true length by at most 11 %. A prompt shorter than 4 KiB has no landmarks.
 type Landmarks string
 
 // LandmarksOf returns the landmarks of a chain whose blocks have blockSize bytes.
 func LandmarksOf(chain []uint64, blockSize int) Landmarks {
-	hashes := make([]byte, 0, MaxLandmarks*LandmarkBytes) // on the stack
+	hashes := make([]byte, 0, MaxLandmarks*LandmarkBytes) // stays on the stack
 	for n := 1; n <= MaxLandmarks && prefixBytes(n) <= int64(len(chain)*blockSize); n++ {
 		block := (prefixBytes(n) - 1) / int64(blockSize)
 		hashes = binary.LittleEndian.AppendUint32(hashes, uint32(chain[block]))
@@ -165,7 +169,7 @@ func LandmarksOf(chain []uint64, blockSize int) Landmarks {
 	return Landmarks(hashes)
 }
 
-// prefixBytes is the length in bytes of CBR of the prefix that has n landmarks.
+// prefixBytes returns the offset of the nth landmark, which is the length of the prefix that n landmarks cover.
 func prefixBytes(n int) int64 {
 	if n == 0 {
 		return 0
@@ -175,21 +179,21 @@ func prefixBytes(n int) int64 {
 
 func (l Landmarks) count() int { return len(l) / LandmarkBytes }
 
-// key names landmark i among those of all prompts.
+// key returns a map key for landmark i, which combines its index and its hash.
 func (l Landmarks) key(i int) uint64 {
 	return uint64(i)<<32 | uint64(binary.LittleEndian.Uint32([]byte(l[i*LandmarkBytes:][:LandmarkBytes])))
 }
 
-// promptUnion is a set of prompts in which a common prefix counts once. The zero value is empty.
+// promptUnion measures the total size of a set of prompts, counting a shared prefix once. The zero value is empty.
 type promptUnion struct {
-	// prompts has the number of prompts for each landmark's key.
+	// prompts is a reference count for each landmark key.
 	prompts map[uint64]int32
-	// bytes is the size of the set in bytes of CBR. commonBytes is the part of it that several prompts have.
+	// bytes is the size of the set. commonBytes is the part of it that two or more prompts share.
 	bytes, commonBytes int64
 }
 
-// add puts a place's prompt into the set, or with the sign -1 takes it out. It returns by how many bytes of CBR
-// the set has grown, which is negative if it has shrunk.
+// add adds a place's prompt to the set if sign is 1, and removes it if sign is -1. It returns the change in the set's
+// size in bytes.
 func (u *promptUnion) add(p *Place, sign int) (grown int64) {
 	if u.prompts == nil {
 		u.prompts = make(map[uint64]int32)
@@ -220,8 +224,8 @@ func (u *promptUnion) add(p *Place, sign int) (grown int64) {
 	return grown
 }
 
-// sharedBytes returns the length of the longest prefix of a prompt that the set has. except is a prompt in the
-// set that does not count, or empty.
+// sharedBytes returns the length of the longest prefix of prompt that is in the set. except is a member of the set to
+// ignore, or is empty.
 func (u *promptUnion) sharedBytes(prompt, except Landmarks) int64 {
 	return prefixBytes(sort.Search(prompt.count(), func(i int) bool {
 		key := prompt.key(i)

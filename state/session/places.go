@@ -12,35 +12,36 @@ import (
 	"kvca/state"
 )
 
-// Places knows which sessions take room in the backends' caches, and which wait for it. Every node
-// records the same places, so all of them learn the same of each model's sessions.
+// Places tracks the sessions that have space reserved in the backends' caches, and the sessions that are queued for it.
+// Every node records the same places, so all nodes learn the same statistics about each model's sessions.
 //
-// The zero value is ready. All methods are safe for concurrent use.
+// The zero value is ready to use. All methods are safe for concurrent use. Unexported methods other than unwatch
+// require the caller to hold mu.
 type Places struct {
 	mu        sync.Mutex
 	byID      map[uint64]*placeEntry
 	byProbe   map[probeKey][]*placeEntry
-	bySession map[Key]*placeEntry // the one that changed last
-	order     list.List           // of *placeEntry, the latest change first
-	// Each counted entry is either open, because it waits or runs, or in expiry. The open ones are kept by placeEntry.node.
+	bySession map[Key]*placeEntry // the session's most recently changed entry
+	order     list.List           // of *placeEntry, most recently changed first
+	// Each counted entry is in either open or expiry. open has the queued and running entries, by placeEntry.node, and
+	// expiry has the paused entries.
 	open   map[string]map[*placeEntry]struct{}
 	expiry expiryHeap
-	caches [][]cachePlaces // by backend number and rank
+	caches [][]cachePlaces // indexed by backend number and rank
 	models map[Key]*modelPlaces
-	// watchers has the channels of Watch, by the key of a landmark.
+	// watchers has the channels passed to Watch, by landmark key.
 	watchers map[uint64]map[chan struct{}]struct{}
 }
 
 const (
-	// MaxPlaces bounds a Places table, to about 25 MiB. Beyond it the place that has not changed for
-	// longest is dropped.
+	// MaxPlaces limits a Places table to about 25 MiB. At the limit, the least recently changed place is dropped.
 	MaxPlaces = 1 << 15
-	// maxSiblings bounds the places that one probe can find: those of a conversation's samples, while their
-	// prompts are the same.
+	// maxSiblings limits the number of places under one probeKey. Several places share a key when a client requests
+	// several samples for the same prompt.
 	maxSiblings = 64
 )
 
-// probeKey is what a turn looks for, with each block of its prompt.
+// probeKey is the key by which a turn finds the place of its previous turn. The turn tries each block of its prompt.
 type probeKey struct {
 	conversation Key
 	hash         uint64
@@ -51,20 +52,20 @@ func (p *Place) probeKey() probeKey { return probeKey{p.Conversation, p.Probe.Ha
 // placeEntry is a place in the table.
 type placeEntry struct {
 	Place
-	node    string // that recorded it; empty for this one
+	node    string // the peer that recorded the place, or empty for this node
 	element *list.Element
-	lookup  Lookup // of its latest turn
-	// counted says that the sums of its backend and its model include it.
+	lookup  Lookup // describes the latest turn
+	// counted is true while the sums of the entry's cache and model include the entry.
 	counted bool
-	// isStale says that it has not been recorded since MarkStale.
+	// isStale is true if the place has not been recorded again since MarkStale.
 	isStale     bool
-	expiryIndex int // while it is counted, and pauses or waits
+	expiryIndex int // in Places.expiry while paused, and in modelPlaces.held while queued
 }
 
-// isCountedLike reports whether p only repeats an open entry.
+// isCountedLike reports whether p is a duplicate of this entry, and the entry is queued or running.
 func (e *placeEntry) isCountedLike(p *Place) bool {
 	repeated := *p
-	repeated.At, repeated.Since, repeated.Generation = e.At, e.Since, e.Generation // they depend on when a record arrives
+	repeated.At, repeated.Since, repeated.Generation = e.At, e.Since, e.Generation // these depend on when a record arrives
 	return e.counted && e.Stage != Paused && repeated == e.Place
 }
 
@@ -72,11 +73,11 @@ type cachePlaces struct {
 	CacheUsage
 	residents []*placeEntry
 	prompts   promptUnion
-	running   promptUnion // the part of prompts with a turn under way
+	running   promptUnion // the prompts of the running turns only
 	flushes   FlushFilter
 }
 
-// count adds a resident to the sums, or with the sign -1 takes it away.
+// count adds a resident to the sums if sign is 1, and subtracts it if sign is -1.
 func (c *cachePlaces) count(p *Place, sign int) {
 	c.Sessions += sign
 	c.Bytes += c.prompts.add(p, sign)
@@ -86,7 +87,7 @@ func (c *cachePlaces) count(p *Place, sign int) {
 	}
 }
 
-// placesOf returns the places of one cache. The result is valid until the next call.
+// placesOf returns the places in one cache. The pointer is valid only until the next call.
 func (t *Places) placesOf(c Cache) *cachePlaces {
 	if missing := int(c.Backend) + 1 - len(t.caches); missing > 0 {
 		t.caches = append(t.caches, make([][]cachePlaces, missing)...)
@@ -97,12 +98,12 @@ func (t *Places) placesOf(c Cache) *cachePlaces {
 	return &t.caches[c.Backend][c.Rank]
 }
 
-// Record stores a place of this node's, unless a later record of it is known.
+// Record stores a place of this node, unless the table has a later record of that place.
 //
-// A place is recorded anew at each Stage of a turn: Waiting in a gateway, Running, and then Paused or Ended, in ascending order.
+// The caller records the place again at each Stage of a turn: Waiting, Running, and then Paused or Ended.
 func (t *Places) Record(p Place) { t.RecordFrom("", p) }
 
-// RecordFrom is Record for a place that the peer of that name has recorded.
+// RecordFrom is like Record for a place that was recorded by the peer with the given name.
 func (t *Places) RecordFrom(node string, p Place) {
 	p.Bytes = min(max(p.Bytes, 0), maxBytes)
 	p.PromptBytes = min(p.PromptBytes, maxBytes)
@@ -125,7 +126,7 @@ func (t *Places) RecordFrom(node string, p Place) {
 		return
 	}
 	if e.Stage == Running && e.Turn == p.Turn && e.Cache == p.Cache {
-		p.Generation = e.Generation // a peer's records have the generation at their arrival
+		p.Generation = e.Generation // a peer's record only has the generation at the time of its arrival
 	}
 	t.uncount(e, p.At)
 	t.unindex(e)
@@ -136,9 +137,10 @@ func (t *Places) RecordFrom(node string, p Place) {
 	t.order.MoveToFront(e.element)
 }
 
-// learn takes what the step from one record of a place to a later one shows. A pause counts only once it has ended
-// or outlasted its place. So the first pauses of a batch do not look endless, and a session that its client
-// finishes in time costs nothing.
+// learn updates the statistics of lag, pauses and capacity from two successive records of a place.
+//
+// A pause is counted only when it ends or its place expires. This way the first pauses of a batch do not look endless,
+// and a session that its client finishes in time does not count as a pause at all.
 func (t *Places) learn(last *placeEntry, next *Place) {
 	m := t.models[next.Model]
 	last.Lag = last.lagAfter(next)
@@ -156,7 +158,7 @@ func (t *Places) learn(last *placeEntry, next *Place) {
 	}
 }
 
-// insert adds an entry for p that is not counted yet.
+// insert adds an entry for p, without counting it in the sums.
 func (t *Places) insert(p *Place) *placeEntry {
 	if t.byID == nil {
 		t.byID = make(map[uint64]*placeEntry)
@@ -190,7 +192,7 @@ func (t *Places) remove(e *placeEntry, now time.Duration) {
 	}
 }
 
-// index lets the session's next turn and its client find the entry.
+// index adds the entry to the maps by which the session's next turn and its client find it.
 func (t *Places) index(e *placeEntry) {
 	siblings := t.byProbe[e.probeKey()]
 	if len(siblings) == maxSiblings {
@@ -218,7 +220,8 @@ func without(entries []*placeEntry, e *placeEntry) []*placeEntry {
 	return slices.DeleteFunc(entries, func(other *placeEntry) bool { return other == e })
 }
 
-// count adds a place to the sums, unless it has ended. One that is not kept expires at the next call.
+// count adds a place to the sums, unless it has ended. A paused place with a Keep of 0 is counted until the next call
+// of expire.
 func (t *Places) count(e *placeEntry) {
 	e.counted = e.Stage != Ended
 	if !e.counted {
@@ -243,7 +246,7 @@ func (t *Places) count(e *placeEntry) {
 	t.wakeWatchers(&e.Place)
 }
 
-// uncount takes a place out of the sums.
+// uncount removes a place from the sums. The entry stays in the table, so that a late turn can still find it.
 func (t *Places) uncount(e *placeEntry, now time.Duration) {
 	if !e.counted {
 		return
@@ -269,7 +272,7 @@ func (t *Places) uncount(e *placeEntry, now time.Duration) {
 	}
 }
 
-// expire frees the places of sessions that have paused for too long.
+// expire frees the places of sessions that have been paused for longer than their Keep.
 func (t *Places) expire(now time.Duration) {
 	for len(t.expiry) > 0 && !t.expiry[0].IsResident(now) {
 		e := t.expiry[0]
@@ -278,7 +281,7 @@ func (t *Places) expire(now time.Duration) {
 	}
 }
 
-// DropOpen frees the places that wait or run at a peer, until it records them again.
+// DropOpen frees the places of a peer's queued and running turns, until the peer records them again.
 func (t *Places) DropOpen(node string, now time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -287,8 +290,8 @@ func (t *Places) DropOpen(node string, now time.Duration) {
 	}
 }
 
-// MarkStale begins a peer's list of all its places that wait or run. Its places keep their room while the list arrives, so
-// that no waiter takes it.
+// MarkStale starts a resynchronization, in which a peer sends all of its queued and running places again. The peer's
+// places stay reserved until DropStale, so that no waiter takes their space in the meantime.
 func (t *Places) MarkStale(node string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -297,7 +300,7 @@ func (t *Places) MarkStale(node string) {
 	}
 }
 
-// DropStale ends that list: it frees the places that the peer has not recorded since MarkStale.
+// DropStale ends a resynchronization. It frees the places that the peer has not recorded since MarkStale.
 func (t *Places) DropStale(node string, now time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -308,7 +311,8 @@ func (t *Places) DropStale(node string, now time.Duration) {
 	}
 }
 
-// expiryHeap has paused residents, with the first to lose its place on top. Or it has queued requests, with the oldest on top.
+// expiryHeap is a min-heap with two uses. In Places.expiry it orders paused residents by the time at which their place
+// expires. In modelPlaces.held it orders waiters by arrival time.
 type expiryHeap []*placeEntry
 
 func (h expiryHeap) Len() int { return len(h) }
@@ -341,15 +345,17 @@ func (h *expiryHeap) Pop() any {
 	return e
 }
 
-// Previous returns the place of the turn that a prompt continues. It prefers the longest match, and then
-// a paused session: the end of a running turn may be on its way, but so may that of a sibling.
+// Previous returns the place of the turn that a prompt continues. It prefers the longest match, and among equal matches
+// a paused session. A running turn can match too, because the record of its end may still be in transit from a peer,
+// but it may also be another sample of the same prompt.
 func (t *Places) Previous(conversation Key, chain []uint64, promptBytes int64) (Place, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, hash := range slices.Backward(chain) {
 		var best *placeEntry
 		for _, e := range t.byProbe[probeKey{conversation, hash}] {
-			// A running turn can only be the previous one if this prompt is longer. Otherwise it is a sibling, such as another sample.
+			// A running turn can be the previous turn only if this prompt is longer. Otherwise it is a parallel
+			// request, such as another sample.
 			over := e.Stage == Paused || e.Stage == Running && promptBytes > e.PromptBytes
 			if over && (best == nil || e.Stage > best.Stage || e.Stage == best.Stage && e.At > best.At) {
 				best = e
@@ -362,11 +368,12 @@ func (t *Places) Previous(conversation Key, chain []uint64, promptBytes int64) (
 	return Place{}, false
 }
 
-// Waiting returns the session's turn with the same prompt that has waited longest, and whether any waits. chain must not be empty.
+// Waiting returns the session's longest-queued turn that has the same prompt, and whether there is such a turn. chain
+// must not be empty.
 func (t *Places) Waiting(conversation, session Key, chain []uint64, promptBytes int64) (first Place, found bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, hash := range chain[ProbeOf(chain).Index:] { // a shared prefix moves a probe towards the end
+	for _, hash := range chain[ProbeOf(chain).Index:] { // a shared prefix moves the probe toward the end
 		for _, e := range t.byProbe[probeKey{conversation, hash}] {
 			if e.counted && e.Stage == Waiting && e.Session == session && e.PromptBytes == promptBytes && (!found || e.At < first.At) {
 				first, found = e.Place, true
@@ -376,8 +383,8 @@ func (t *Places) Waiting(conversation, session Key, chain []uint64, promptBytes 
 	return first, found
 }
 
-// SharedBytes returns the length in bytes of CBR of the longest prefix of p's prompt that another resident has: in
-// one cache, or with nil in any cache of its model.
+// SharedBytes returns the length of the longest prefix of p's prompt that another resident also has. It searches the
+// given cache, or all caches of p's model if cache is nil.
 func (t *Places) SharedBytes(p *Place, cache *Cache, now time.Duration) int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -406,7 +413,7 @@ func (t *Places) Usages(dst []CacheUsage, caches []Cache, now time.Duration) []C
 	return dst
 }
 
-// Resident returns the latest place of a session, unless it has given that up or lost it.
+// Resident returns the latest place of a session, unless that place is queued, has ended or has expired.
 func (t *Places) Resident(session Key, now time.Duration) (Place, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -416,7 +423,7 @@ func (t *Places) Resident(session Key, now time.Duration) (Place, bool) {
 	return Place{}, false
 }
 
-// Open returns this node's places that wait or run, in the order of their IDs.
+// Open returns the places of this node's queued and running turns, sorted by ID.
 func (t *Places) Open() (places []Place) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -427,8 +434,9 @@ func (t *Places) Open() (places []Place) {
 	return places
 }
 
-// Watch signals changed, without blocking, whenever a resident is recorded that has at least so many bytes of CBR of p's
-// prompt, as SharedBytes counts them. The caller must call stop, which also bounds the watchers.
+// Watch signals changed, without blocking, whenever a resident is recorded that shares at least the given number of
+// bytes with p's prompt, as SharedBytes measures them. The caller must call stop, since nothing else limits the number
+// of watchers.
 func (t *Places) Watch(p *Place, bytes int64, changed chan struct{}) (stop func()) {
 	count := p.Landmarks.count()
 	i := sort.Search(count, func(i int) bool { return prefixBytes(i+1) >= bytes })
@@ -457,7 +465,7 @@ func (t *Places) unwatch(key uint64, changed chan struct{}) {
 	}
 }
 
-// wakeWatchers signals the watchers of a resident's prefixes. t.mu is held.
+// wakeWatchers signals the watchers of each prefix of a resident's prompt.
 func (t *Places) wakeWatchers(p *Place) {
 	if len(t.watchers) == 0 {
 		return

@@ -2,36 +2,36 @@ package session
 
 import "sync"
 
-// Ranks remembers which data-parallel ranks of a backend have computed a prefix. The block map knows
-// only the backend. Recording the same entries again or in another order gives the same holders.
+// Ranks remembers which data-parallel ranks of a backend have computed a prefix, since the block map only knows the
+// backend. Recording is idempotent, and the order of the entries does not matter.
 //
-// The table is bounded by two generations. When the young one is full it becomes the old one, and what was
-// not recorded again since the last such change is dropped.
+// Two maps approximate LRU eviction. When the young map is full, it replaces the old map, which drops the entries that
+// were not recorded again since the previous swap.
 //
-// The zero value is ready. All methods are safe for concurrent use.
+// The zero value is ready to use. All methods are safe for concurrent use.
 type Ranks struct {
 	mu         sync.RWMutex
 	young, old rankGeneration
 }
 
 const (
-	// MaxRanks bounds the data-parallel ranks of one backend.
+	// MaxRanks is the maximum number of data-parallel ranks of one backend.
 	MaxRanks = 1024
-	// RanksPerEntry is how many ranks one RankEntry covers.
+	// RanksPerEntry is the number of ranks that one RankEntry covers.
 	RanksPerEntry = 64
-	// generationEntries bounds each of the two generations of a Ranks table, to about 13 MiB.
+	// generationEntries limits each of the two maps of a Ranks table to about 13 MiB.
 	generationEntries = 400_000
 )
 
-// RankEntry says which of RanksPerEntry ranks of one backend have computed a prefix.
+// RankEntry records which ranks of one backend, within a group of RanksPerEntry ranks, have computed a prefix.
 type RankEntry struct {
 	Key uint64 // from RankKey
-	// Holders has the bit rank % RanksPerEntry of each such rank.
+	// Holders is a bit set. Bit rank % RanksPerEntry is set for each rank that has computed the prefix.
 	Holders uint64
 }
 
-// RankKey returns the key of the entry that covers a rank. backend is the NameKey of the backend's ID, and
-// prefix a keyed hash. All nodes compute the same.
+// RankKey returns the key of the entry that covers a rank. backend is the NameKey of the backend's ID, and prefix is a
+// keyed hash of the prefix. All nodes compute the same key.
 func RankKey(backend Key, prefix uint64, rank int) uint64 {
 	const oddSpread = 0x9e3779b97f4a7c15
 	return prefix ^ (uint64(backend) + uint64(rank/RanksPerEntry)*oddSpread)
@@ -39,10 +39,10 @@ func RankKey(backend Key, prefix uint64, rank int) uint64 {
 
 type rankGeneration struct {
 	holders map[uint64]uint64
-	keys    []uint64 // in the order in which they came
+	keys    []uint64 // in insertion order
 }
 
-// Record adds the holders of each entry to those that are known. It does not keep entries.
+// Record adds the holders in each entry to the known holders of its key. It does not retain the slice.
 func (t *Ranks) Record(entries []RankEntry) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -66,14 +66,14 @@ func (t *Ranks) makeRoom() {
 	}
 }
 
-// Holders returns RankEntry.Holders for a key, 0 if it is unknown.
+// Holders returns RankEntry.Holders for a key, or 0 if the key is unknown.
 func (t *Ranks) Holders(key uint64) uint64 {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.young.holders[key] | t.old.holders[key]
 }
 
-// Recent returns the n entries that came last, the newest first.
+// Recent returns the n most recently inserted entries, newest first.
 func (t *Ranks) Recent(n int) (entries []RankEntry) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

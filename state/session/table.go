@@ -1,18 +1,31 @@
-// Package session remembers which backend served each session's last turn, and how much
-// recent work lives on each backend.
+// Package session tracks conversations and agent runs across their requests.
 //
-// The block map forgets a prompt after minutes, but an agent's session lasts for hours and
-// an engine with room keeps its cache as long. One small entry a session bridges that gap.
-// An entry is a hint: a wrong one costs a slower answer, never a wrong one.
+// A session is one conversation or agent run, and a turn is one request of a session. Sizes are in bytes of CBR, the
+// canonical byte representation of a prompt. A chain is the list of a prompt's block hashes, each of which covers the
+// whole prefix up to its block. Times are durations since the node's epoch. A backend's generation increases whenever
+// the backend loses its cache.
 //
-// A turn is one request of a session. In the Table, a backend's residents are the sessions whose last turn ran there, and its
-// generation counts the losses of its cache. Sizes are in bytes of CBR, the canonical byte representation of a prompt.
+// # Session affinity
 //
-// Places is a second table, for overload. It has the sessions that take room in the caches at this moment, and those that wait
-// for it. Here a resident is a session that has its place: its turn runs, or it has paused and keeps the place. A question is a
-// single request that is not expected to go on.
+// The block map forgets a prompt after minutes, but an agent's session can last for hours, and an engine with spare
+// memory keeps the prompt cached for just as long. Table bridges that gap: it stores the backend that served the last
+// turn of each session. An entry is only a hint. A wrong entry can make a response slower, but never incorrect. Ranks
+// does the same for the data-parallel ranks within a backend.
 //
-// The tables start no goroutine and read no clock. All methods are safe for concurrent use.
+// # Session admission
+//
+// When sessions need more KV cache than the engines have, the router admits some sessions and queues the others.
+// Package kvca/router/holding has the rules, and Places is the table behind them. It uses these terms:
+//
+//   - A place is a session's reservation of space in one cache.
+//   - A resident is an admitted session: its turn is running, or it is paused between two turns and still has its
+//     place. (The type Residents belongs to Table, and counts all recent sessions of a backend, admitted or not.)
+//   - A waiter is a turn that is queued for a place.
+//   - A question is a single request that is not expected to have a next turn.
+//   - An opening is a first turn for which more turns are expected, because the client sent a session ID or tools.
+//   - The refill time is the time that an engine needs to prefill as much as its cache holds.
+//
+// The tables start no goroutine and read no clock. Table, Places and Ranks are safe for concurrent use.
 package session
 
 import (
@@ -27,59 +40,57 @@ import (
 )
 
 const (
-	// MaxSessions bounds the table, to about 8 MiB. Beyond it the least recently used
-	// session is dropped.
+	// MaxSessions limits the table to about 8 MiB. At the limit, the least recently used session is dropped.
 	MaxSessions = 1 << 16
-	// MaxIdle is how long a session is remembered without a turn.
+	// MaxIdle is how long the table remembers a session after its last turn.
 	MaxIdle = 24 * time.Hour
-	// FullBytes is the length of CBR from which a session counts as a whole one. A request for a
-	// title occupies no engine.
+	// FullBytes is the prompt length from which a session counts as one whole session. A shorter prompt, such as a
+	// request for a chat's title, counts as a fraction, since it hardly occupies an engine.
 	FullBytes = 16 << 10
-	// maxBytes bounds the size of one prompt, whatever a peer reports.
+	// maxBytes limits the recorded size of one prompt, whatever a peer reports.
 	maxBytes = 1 << 30
 )
 
-// Key names a session of one tenant on one model. It is a keyed hash; 0 means no session.
+// Key identifies a session of one tenant on one model. It is a keyed hash, and 0 means no session.
 type Key uint64
 
-// NameKey returns the key of a model or a tenant, whose name is no secret. All nodes compute the same.
+// NameKey returns the key for a name that is not secret, such as a model's or a tenant's. All nodes compute the same
+// key.
 func NameKey(name string) Key {
 	h := fnv.New64a()
 	h.Write([]byte(name))
 	return Key(h.Sum64())
 }
 
-// Turn is the last request of a session.
+// Turn describes the most recent request of a session.
 type Turn struct {
 	Key Key
-	// Backend has served it, and Generation is that backend's generation in the block map at that time.
+	// Backend served the request. Generation is that backend's generation in the block map at the time.
 	Backend    state.BackendNumber
 	Generation uint64
-	// Bytes is the prompt's length in bytes of CBR; at most FullBytes until an answer has begun.
+	// Bytes is the prompt's length. It is capped at FullBytes until the response has begun.
 	Bytes int64
-	// At is the time since the node's epoch. It is negative for a turn that a peer
-	// served before this node started.
+	// At is the time of the request. It is negative if a peer served the request before this node started.
 	At time.Duration
 }
 
-// Table holds the last turn of each session. The zero value is ready.
+// Table stores the last turn of each session, with LRU eviction. The zero value is ready to use.
 type Table struct {
 	mu        sync.Mutex
 	byKey     map[Key]*list.Element
-	turns     list.List // of *Turn, the most recently used first
+	turns     list.List // of *Turn, most recently used first
 	residents [len(fadeTimes)]residentSums
-	// recent has the latest turns of each backend, in the order in which they were recorded.
+	// recent lists the latest turns of each backend, in the order in which they were recorded.
 	recent map[state.BackendNumber][]*Turn
 
 	adapters adapterTable
 }
 
-// Record stores a turn, unless a later one of its session is known. Recording the same
-// turns again or in another order gives the same result, while their times differ.
+// Record stores a turn, unless the table has a later turn of the same session. Recording is idempotent, and the order
+// of calls does not matter as long as the turns have different times.
 func (t *Table) Record(turn Turn) {
 	turn.Bytes = min(max(turn.Bytes, 0), maxBytes)
-	// A Turn of no bytes with a LoRA adapter's key says that the backend has used that adapter. Such keys have a tag in their top 24 bits,
-	// those of adapterMask.
+	// A Turn with 0 bytes and a LoRA adapter's key is not a session. It reports that the backend has used the adapter.
 	if turn.isAdapterUse() {
 		t.adapters.record(turn)
 		return
@@ -115,7 +126,8 @@ func (t *Table) remove(turn *Turn) {
 	delete(t.byKey, turn.Key)
 }
 
-// Last returns a session's last turn; false if it is unknown or idle for more than MaxIdle.
+// Last returns a session's last turn. It returns false if the session is unknown or has been idle for more than
+// MaxIdle.
 func (t *Table) Last(key Key, now time.Duration) (Turn, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -125,8 +137,8 @@ func (t *Table) Last(key Key, now time.Duration) (Turn, bool) {
 	return Turn{}, false
 }
 
-// Recent returns the last turns of the n most recently used sessions, the oldest first. Uses of
-// adapters follow them, and take up to half of n.
+// Recent returns up to n entries: the last turns of the most recently used sessions, oldest first, followed by the
+// latest uses of LoRA adapters. The adapter uses take at most half of n.
 func (t *Table) Recent(n int) []Turn {
 	uses := t.adapters.recent(n / 2)
 	t.mu.Lock()
@@ -138,21 +150,21 @@ func (t *Table) Recent(n int) []Turn {
 	return append(turns, uses...)
 }
 
-// A Table also holds notes: keys that say something by being there, on all nodes. A note is recorded and sent to peers
-// as a Turn of no bytes. It ages and is dropped like a session, but takes no room and no slot of its backend.
-
-// noteTag is what the keys of notes have in the bits of adapterMask. Nodes must agree on it.
+// noteTag marks the keys of notes, in the bits of adapterMask. It is part of the peer protocol.
 const noteTag Key = 0x4e6f74 << 40
 
-// NoteKey returns the key of a note. It keeps the lower 40 bits of hash.
+// NoteKey returns the key of a note, which keeps the lower 40 bits of hash.
+//
+// A note is a flag that all nodes share: the flag is set if its key is in the Table. It is recorded and sent to peers
+// as a Turn with 0 bytes. It expires and is evicted like a session, but does not count toward the load of its backend.
 func NoteKey(hash uint64) Key { return noteTag | Key(hash)&^adapterMask }
 
 func (t *Turn) isNote() bool { return t.Bytes == 0 && t.Key&adapterMask == noteTag }
 
-// maxRecent is how many sessions of one backend CountSince tells apart.
+// maxRecent is the number of turns that Table.recent keeps for each backend.
 const maxRecent = 32
 
-// addRecent lists a turn among the latest of its backend, in place of the oldest if need be.
+// addRecent adds a turn to the latest turns of its backend. It drops the oldest turn if the list is full.
 func (t *Table) addRecent(turn *Turn) {
 	if t.recent == nil {
 		t.recent = make(map[state.BackendNumber][]*Turn)
@@ -171,8 +183,8 @@ func (t *Table) removeRecent(turn *Turn) {
 	}
 }
 
-// CountSince returns how many other sessions had their last turn at since.At or later, on the same
-// backend and in the same generation. It counts up to 32.
+// CountSince returns how many other sessions had their last turn at since.At or later, on the same backend and in the
+// same generation. The count stops at 32.
 func (t *Table) CountSince(since Turn) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -185,15 +197,17 @@ func (t *Table) CountSince(since Turn) int {
 	return n
 }
 
-// fadeTimes are the idle times after which a session counts 37 % towards Residents. The table keeps a sum for each,
-// since a rollout's turns are seconds apart and a person's are minutes.
+// fadeTimes are the time constants of the exponential decay in Residents: a session that has been idle for that long
+// has a weight of 37 %. The table keeps a sum for each constant, because the turns of an RL rollout are seconds apart
+// and a person's turns are minutes apart.
 var fadeTimes = [...]time.Duration{2400 * time.Millisecond, 9400 * time.Millisecond, 37500 * time.Millisecond, 150 * time.Second, 10 * time.Minute}
 
-// Residents sums up the sessions of one backend. Each counts less the longer it is idle.
+// Residents is the sum of the sessions whose last turn ran on one backend. A session's weight decays exponentially
+// while the session is idle.
 type Residents struct {
 	Sessions float64
-	Bytes    float64 // of CBR
-	// Generation is the backend's generation that the sums belong to.
+	Bytes    float64
+	// Generation is the backend generation that the sums belong to. A newer generation resets them.
 	Generation uint64
 }
 
@@ -207,21 +221,21 @@ func (r *Residents) add(turn *Turn, weight float64) {
 	}
 }
 
-// residentSums are the residents of all backends for one of fadeTimes. All sums are as of the time base, so that
-// reading thousands of them takes one exponential.
+// residentSums has the Residents of all backends for one of fadeTimes. All sums are decayed to the same time, base, so
+// that reading thousands of backends takes only one call of math.Exp.
 type residentSums struct {
 	byBackend []Residents // indexed by Turn.Backend
 	base      time.Duration
 }
 
-// count adds a turn to its backend's residents, or with the sign -1 takes it away.
+// count adds a turn to the sums of its backend if sign is 1, and subtracts it if sign is -1. The caller holds t.mu.
 func (t *Table) count(turn *Turn, sign float64) {
 	for i, fadeTime := range fadeTimes {
 		sums := &t.residents[i]
 		if missing := int(turn.Backend) + 1 - len(sums.byBackend); missing > 0 {
 			sums.byBackend = append(sums.byBackend, make([]Residents, missing)...)
 		}
-		if turn.At-sums.base > fadeTime { // before new weights would grow beyond a float's precision
+		if turn.At-sums.base > fadeTime { // rebase before new weights outgrow a float's precision
 			scale(sums.byBackend, fade(turn.At-sums.base, fadeTime))
 			sums.base = turn.At
 		}
@@ -238,9 +252,11 @@ func scale(residents []Residents, factor float64) {
 	}
 }
 
-// ResidentsWithin returns the residents of all backends by Turn.Backend, in the memory of scratch. Backends beyond the result's
-// end have none. The session except is left out. A session counts 37 % once it has been idle for about fadeTime: within a factor
-// of two, from 2.4 seconds to ten minutes.
+// ResidentsWithin returns the Residents of all backends, indexed by Turn.Backend, and reuses the memory of scratch.
+// Backends beyond the end of the result have no sessions. The session with the key except is not counted.
+//
+// fadeTime is the wanted time constant of the decay. The nearest of the table's constants is used, which is within a
+// factor of 2 for values from 2.4 seconds to 10 minutes.
 func (t *Table) ResidentsWithin(scratch []Residents, except Key, fadeTime, now time.Duration) []Residents {
 	i := 0
 	for i < len(fadeTimes)-1 && fadeTime > 2*fadeTimes[i] {
