@@ -7,42 +7,45 @@ import (
 )
 
 const (
-	// A session has minStay turns before it yields to another tenant, and maxStay before it yields to any
-	// waiter. Each change costs a whole prefill, and delays the sessions that end a batch: by 4 % at a
-	// maxStay of 256.
+	// A resident runs minStay turns before it can be made to yield its place for fairness, and maxStay turns before it
+	// yields to any waiter. Each swap costs a full prefill and delays the last sessions of a batch: a maxStay of 256
+	// delayed them by 4 %.
 	minStay = 4
 	maxStay = 512
-	// A short pause shows a session, even if no place was kept for it. The refill time has room for
-	// shortPausesPerRefill of them, and no person reads an answer within maxShortPause.
+	// A request that follows a short pause counts as part of a session, even if no place was kept for it. A pause is
+	// short up to the refill time divided by shortPausesPerRefill, and at most up to maxShortPause, which is less than
+	// a person needs to read a response.
 	shortPausesPerRefill = 8
 	maxShortPause        = 5 * time.Second
-	// Under --session-wait auto, residents start to rotate once a request has been queued for rotateAfter.
+	// rotateAfter is how long a request must be queued under --session-wait auto before residents begin to rotate.
 	rotateAfter = 220 * time.Second
-	// questionShare is how much of the caches single questions may take ahead of the waiters.
+	// questionShare is the fraction of the caches that questions may use ahead of the waiters.
 	questionShare = 0.25
 )
 
-// Request is a turn that asks for a place.
+// Request describes a turn that asks for a place.
 type Request struct {
-	// ID is random. It names the place if the turn continues none.
+	// ID is a random number. It becomes the ID of the place if the turn does not continue an earlier one.
 	ID uint64
-	// Conversation and Session are as in session.Place. Parent is the session that started a sub-agent, or 0.
+	// Conversation and Session are as in session.Place. Parent is the session that started this sub-agent, or 0.
 	Conversation, Session, Parent session.Key
-	// Agent says that more turns are expected: the client has named the session, or offers tools.
+	// Agent is true if more turns are expected, because the client sent a session ID or tools.
 	Agent bool
-	// Unheld is as in session.Place.
+	// Unheld is true if the request cannot be queued.
 	Unheld bool
-	// Deadline is when its first token is due, or 0. Schedule is the latest plan of the queue.
+	// Deadline is when the first token is due, or 0. Schedule is the queue's latest release schedule.
 	Deadline time.Duration
 	Schedule Schedule
 	Owner    session.Owner
-	// Chain is not empty, and its blocks have BlockSize bytes. Bytes is the prompt's length in bytes of CBR.
+	// Chain has the prompt's block hashes and must not be empty. Each block has BlockSize bytes. Bytes is the length of
+	// the prompt.
 	Chain     []uint64
 	BlockSize int
 	Bytes     int64
 }
 
-// Ask records a turn as running or waiting. It returns nil for a prompt that takes no room worth counting.
+// Ask decides whether a turn runs now or is queued, and records its place accordingly. It returns nil if the prompt is
+// too short to need a place.
 func (f *Fleet) Ask(req *Request) *Turn {
 	if isShort(req.Bytes, f.meanBytes) {
 		return nil
@@ -86,21 +89,23 @@ func (f *Fleet) newPlace(req *Request, landmarks session.Landmarks) session.Plac
 	}
 }
 
-// Unasked is an agent's turn that runs without having asked for a place. It has no Chain, which may be reused before the turn ends.
+// Unasked is an agent's turn that is running without having asked for a place. Its Chain is nil, because the chain's
+// memory may be reused before the turn ends.
 type Unasked struct {
 	Request
 	landmarks session.Landmarks
 	probe     session.Probe
 }
 
-// NewUnasked keeps of req what Adopt needs.
+// NewUnasked copies the parts of req that Adopt needs.
 func NewUnasked(req *Request) Unasked {
 	u := Unasked{*req, session.LandmarksOf(req.Chain, req.BlockSize), session.ProbeOf(req.Chain)}
 	u.Chain = nil
 	return u
 }
 
-// Adopt records such a turn as the first of its session, in the roomiest cache of f. Its result is as for Ask.
+// Adopt records an Unasked turn as the running first turn of its session, in the least full cache of f. Like Ask, it
+// returns nil if the prompt is too short to need a place.
 func (f *Fleet) Adopt(u *Unasked) *Turn {
 	if isShort(u.Bytes, f.meanBytes) {
 		return nil
@@ -121,7 +126,7 @@ func shortPause(refill time.Duration) time.Duration {
 	return min(refill/shortPausesPerRefill, maxShortPause)
 }
 
-// ownProbe returns a probe behind the shared blocks of a chain, so that it finds no other session's place.
+// ownProbe returns a probe that lies after the shared blocks of a chain, so that it cannot match another session.
 func ownProbe(chain []uint64, sharedBlocks int) session.Probe {
 	from := min(sharedBlocks, len(chain)-1)
 	probe := session.ProbeOf(chain[from:])
@@ -129,14 +134,14 @@ func ownProbe(chain []uint64, sharedBlocks int) session.Probe {
 	return probe
 }
 
-// continueFrom takes over what the session's last turn has left.
+// continueFrom carries over the state of the session's previous turn, including its place if it still has one.
 func (t *Turn) continueFrom(f *Fleet, last *session.Place, blockSize int) {
 	p := &t.place
 	p.Turn = last.Turn + 1
 	p.Lag = last.Lag
 	if last.Model == p.Model {
 		p.ID = last.ID
-	} else { // a place never changes its pool, so a new one succeeds it
+	} else { // a place cannot move to another model, so end it and start a new one
 		ended := *last
 		ended.Stage = session.Ended
 		ended.At = f.Now
@@ -148,7 +153,7 @@ func (t *Turn) continueFrom(f *Fleet, last *session.Place, blockSize int) {
 		return
 	}
 	if last.IsQuestion() && home.fill(home.usage.Usage) > 1 {
-		return // a question has not waited, so its session must not displace another
+		return // a question was never queued, so its follow-up must not displace another session
 	}
 	t.moveTo(home)
 	t.home = &Cache{Name: last.Cache, Generation: last.Generation}
@@ -158,8 +163,9 @@ func (t *Turn) continueFrom(f *Fleet, last *session.Place, blockSize int) {
 	t.expectedBytes = int64(last.Probe.Index * blockSize)
 }
 
-// firstStay is the Stay of an agent's prompt that continues no other. A sub-agent, and an agent that has compacted
-// its history, go on with the stay of their session. Any other is a question if its tenant's like do not come back.
+// firstStay returns the Stay for an agent's prompt that continues no earlier prompt. A sub-agent continues its parent's
+// stay, and an agent that has compacted its history continues its own. Any other prompt starts at 1, or counts as a
+// question if its tenant's first turns are rarely followed by a second turn.
 func (f *Fleet) firstStay(req *Request) uint32 {
 	for _, key := range []session.Key{req.Session, req.Parent} {
 		if kin, ok := f.Table.Resident(key, f.Now); ok {
@@ -172,7 +178,8 @@ func (f *Fleet) firstStay(req *Request) uint32 {
 	return 1
 }
 
-// mayRun reports whether the turn may begin at once. isLate says that it is back from a pause that did not pay.
+// mayRun reports whether the turn may start without being queued. isLate is true if the session returns from a pause
+// that was too long to keep its place for.
 func (t *Turn) mayRun(f *Fleet, isLate bool) bool {
 	p := &t.place
 	othersWait := f.state.Waiters.Sessions > 0
@@ -190,11 +197,12 @@ func (t *Turn) mayRun(f *Fleet, isLate bool) bool {
 	return !othersWait && f.hasRoom(p.Bytes)
 }
 
-// yields reports whether a resident has to give up its place, and wait like a newcomer.
+// yields reports whether a resident must give up its place and be queued like a new session.
 //
-// The engine decides which prompts it evicts, so a resident runs for as long as it would hit the cache. It would miss if its prompt is gone,
-// or if it has to wait in the engine while the running requests overwrite it. Computing the prompt again would then evict the next session,
-// and so on. Queueing the request ends that chain at its first link.
+// Apart from fairness and rotation, a resident runs for as long as it would hit the cache, since the engine, and not
+// the gateway, chooses which prompts to evict. The resident would miss if its prompt is already evicted, or if it would
+// have to wait inside the engine while running requests overwrite the prompt. Recomputing the prompt would then evict
+// the next session, and so on. Queueing the request stops this cascade at its start.
 func (t *Turn) yields(f *Fleet) bool {
 	p := &t.place
 	if f.HasWaiters() && (p.Stay > maxStay || p.Stay > minStay && (f.Table.OwesPlace(p) || t.rotates(f))) {
@@ -207,12 +215,13 @@ func (t *Turn) yields(f *Fleet) bool {
 	return isEvicted || running.Sessions > 0 && home.fill(running.With(p.Bytes)) > 1
 }
 
-// rotates reports whether a resident makes room for a waiter, so that each session gets its share of the responses. Call it only while
-// requests are queued.
+// rotates reports whether a resident should give its place to a waiter, so that all sessions make progress in
+// round-robin fashion. Call it only while there are waiters.
 //
-// Say 10 sessions are admitted, and 20 are queued. Each then stays for half of rotateAfter, which brings all 20 in within rotateAfter. A
-// stay lasts at least the refill time, or the engines would only compute prompts. A session that is larger than usual stays longer, since its
-// return costs more. It stays in any case until its responses have made up for its last wait.
+// For example, 10 sessions are admitted and 20 are queued. Each resident then stays for half of rotateAfter, which
+// admits all 20 within rotateAfter. A stay lasts at least the refill time, because otherwise the engines would do
+// nothing but prefill. A larger session stays proportionally longer, because readmitting it costs more. A session never
+// rotates while it has lag from its last wait (see session.Place.Lag).
 func (t *Turn) rotates(f *Fleet) bool {
 	p, s := &t.place, &f.state
 	if t.deadline == 0 || p.Lag > 0 || s.LongestWait < rotateAfter || s.LongestWaitClass > p.Owner.Class {

@@ -10,26 +10,27 @@ import (
 )
 
 const (
-	// firstTokenMargin is how long a released request may wait in its engine, and still get its first token in time.
+	// firstTokenMargin is how long a released request can wait inside its engine and still meet its deadline.
 	firstTokenMargin = 15 * time.Second
-	// latenessWeight is the routing cost of a second by which a first token may be late, in seconds of prefill.
+	// latenessWeight is the routing cost, in seconds of prefill, of each second by which a first token may be late.
 	latenessWeight = 4
 )
 
-// Schedule says which queued requests must start now. The zero value releases none.
+// Schedule determines which queued requests must start now to meet their deadlines. The zero value releases none.
 //
-// Say one engine has three queued requests with a deadline at 270 s, and each prompt takes 10 s. The last one must start at 245 s,
-// which leaves firstTokenMargin. The one before it must start at 235 s, and the first at 225 s. Planning backward from the latest deadline
-// keeps each request queued for as long as possible, and never releases more than the engines can compute. If the deadlines can't all be
-// met, the start times are in the past, and the requests go to the engines as they would without session admission.
+// For example, one engine has three queued requests with a deadline at 270 s, and each prompt takes 10 s to prefill.
+// The last request must start at 245 s, which leaves firstTokenMargin. The second must start at 235 s, and the first at
+// 225 s. Scheduling backward from the latest deadline keeps each request queued for as long as possible, and does not
+// release requests faster than the engines can prefill them. If the deadlines cannot all be met, the start times lie in
+// the past, and the requests go to the engines as they would without session admission.
 type Schedule struct {
 	// DueBy is the latest deadline among the requests that must start now.
 	DueBy time.Duration
-	// usualBytes is the mean length of the model's prompts in bytes of CBR, weighted by length. It is 0 if there are none.
+	// usualBytes is the length-weighted mean length of the model's prompts, or 0 if there are no prompts.
 	usualBytes float64
 }
 
-// Schedule plans the release of the requests that are queued on any node.
+// Schedule computes the release schedule for the requests that are queued on all nodes.
 func (f *Fleet) Schedule() Schedule {
 	waiters := f.Table.Waiters(f.Model)
 	sum := float64(f.state.Residents.Bytes)
@@ -54,8 +55,9 @@ func (f *Fleet) Schedule() Schedule {
 	return s
 }
 
-// prefill estimates how long an engine takes to compute so many bytes of CBR. Fleet.PrefillRate holds for prompts of the usual length.
-// Attention makes a longer prompt slower per byte, by a factor between 1 and its relative length. The estimate takes the geometric mean.
+// prefill estimates how long an engine takes to prefill the given number of bytes. Fleet.PrefillRate applies to prompts
+// of about usualBytes. Attention makes a longer prompt slower per byte, by a factor between 1 and length/usualBytes.
+// The estimate uses the geometric mean of these two bounds.
 func (s Schedule) prefill(f *Fleet, bytes int64) time.Duration {
 	length := float64(bytes)
 	if s.usualBytes > 0 {
@@ -64,15 +66,17 @@ func (s Schedule) prefill(f *Fleet, bytes int64) time.Duration {
 	return prefillTime(length, f.PrefillRate)
 }
 
-// HasTimeToWait reports whether a request could be queued, and still get its first token by its deadline.
+// HasTimeToWait reports whether a request can be queued and still get its first token by its deadline.
 func (f *Fleet) HasTimeToWait(req *Request) bool {
 	return f.Now+req.Schedule.prefill(f, req.Bytes)+firstTokenMargin < req.Deadline
 }
 
-// Lateness is the routing cost, in bytes of prefill, of the risk that the request misses its deadline at a cache. The engine has to compute
-// backlog bytes first, and then novel bytes of the request. Running prompts that exceed the cache get evicted, and count as backlog too.
+// Lateness returns the routing cost, in bytes of prefill, of the risk that the request misses its deadline on a cache.
+// The engine must first prefill backlog bytes for other requests, and then the novel (uncached) bytes of this request.
+// If the running prompts exceed the cache, the excess is evicted and recomputed, so it counts as backlog too.
 //
-// The estimate is rough, so the cost begins at half of the time that is left. It is 0 unless some request is or was queued.
+// The estimate is rough, so the cost starts to rise when the prefill would take half of the remaining time. The cost is
+// 0 unless this request was queued or other requests are queued now.
 func (t *Turn) Lateness(f *Fleet, c *Cache, novel, backlog int64) float64 {
 	if t.deadline == 0 || !t.wasQueued && !f.HasWaiters() {
 		return 0

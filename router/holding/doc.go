@@ -1,35 +1,44 @@
-// Package holding has the rules of session admission: which requests --session-wait queues, and for how long. It has no clock, no lock
-// and no goroutine, and the caller does the waiting. Package session records the places, and learns from them.
+// Package holding has the rules of session admission: which requests --session-wait queues, and for how long. It has no
+// clock, lock or goroutine, and the caller does the waiting. Package session stores the state and learns from it.
 //
-// Sessions that need more cache than the fleet has evict each other, and the engines compute nearly every prompt again. So each request,
-// or turn, first asks for a place: its session's part of one cache. A session that has a place is admitted, or resident. It keeps the place
-// while it pauses between two turns. A question is a single request that is not expected to have a next turn.
+// When sessions need more KV cache than the fleet has, they evict each other, and the engines recompute nearly every
+// prompt. To prevent that, each turn (one request of a session) first asks for a place, which is a reservation of space
+// in one cache. A session that has a place is a resident, and it keeps the place while it pauses between two turns. A
+// turn that is queued for a place is a waiter. A question is a single request that is not expected to have a next turn.
 //
-// # Room
+// Sizes are in bytes of CBR, the canonical byte representation of a prompt. Times are durations since the node's epoch.
 //
-// A newcomer is admitted if its prompt fits a cache beside the residents, where a shared prefix counts once. It must then be routed to such
-// a cache (Turn.EvictionCost). A resident stays admitted for as long as it would hit the cache (Turn.yields). If a cache's size is in doubt,
-// the residents' hits and misses correct it (session.Capacity), and a cache that may be larger has no limit until the first miss.
+// # Capacity
 //
-// Under --max-active auto, the queue's account also shows what answers and short requests take, and that counts too.
+// A new session is admitted if its prompt fits into a cache beside the residents, with shared prefixes counted once. It
+// must then be routed to such a cache (Turn.EvictionCost). A resident stays admitted for as long as it would hit the
+// cache (Turn.yields). If a cache's size is uncertain, the residents' hits and misses correct it (session.Capacity). A
+// cache that may be larger than reported has no limit until the first miss.
 //
-// # Deadline
+// Under --max-active auto, the queue also tracks the memory that responses and short requests use, and that memory is
+// subtracted from the limit.
 //
-// Under --session-wait auto, a queued request has a deadline for its first token. Schedule releases it as late as possible, even if no
-// cache has room, and Turn.Lateness keeps it away from engines with a backlog. Before that, residents rotate to make room (Turn.rotates).
+// # Deadlines
+//
+// Under --session-wait auto, a waiter has a deadline for its first token. Schedule releases the waiter as late as
+// possible, even if no cache has space, and Turn.Lateness steers it away from engines with a backlog. Before it comes
+// to that, residents take turns giving up their places (Turn.rotates).
 //
 // # Benefit
 //
-// Say a session has a tenth of a cache. Keeping its place through a pause saves a tenth of the refill time, in which an engine computes as
-// much as its cache holds. It also leaves a tenth of the engine's batch empty for the length of the pause. The size cancels out, so queueing
-// pays if the pauses are short compared with the refill time (Fleet.Pays, session.Pauses).
+// The refill time is the time that an engine needs to prefill as much as its cache holds. Suppose that a session uses
+// 10 % of a cache. Keeping its place during a pause saves 10 % of the refill time, but also leaves 10 % of the engine's
+// batch empty for the length of the pause. The size cancels out, so queueing has a benefit if pauses are short compared
+// with the refill time (Fleet.Pays, session.Pauses).
 //
-// A request is never queued if its own session can't gain (Turn.mayRun). That is so after a long pause such as a person's, and for a prompt
-// that fits no cache or needs next to no room. Questions gain nothing either, but could take all the room. So they pass the queue only
-// until they have questionShare of the caches. A first turn with tools or a session's name counts as a question if its tenant's first
-// turns are seldom followed up.
+// A request is not queued for space if its own session cannot benefit (Turn.mayRun). This applies after a long pause,
+// such as a person's, and to a prompt that fits into no cache or needs almost no space. Questions do not benefit
+// either, but they could fill the caches, so they bypass the queue only until they use questionShare of the caches. A
+// first turn with tools or a session ID counts as a question if its tenant's first turns are rarely followed by a
+// second turn.
 //
-// # Locality
+// # Fairness
 //
-// Tenants share the places by their priority classes and weights (session.Places.OwesPlace). Package place handles clients that time out.
+// Tenants share the places by their priority classes and weights (session.Places.OwesPlace). Package place handles
+// clients that time out.
 package holding

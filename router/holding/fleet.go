@@ -10,25 +10,28 @@ import (
 )
 
 const (
-	// entryFill is how much of a cache newcomers may fill. The rest lets the residents grow.
+	// entryFill is the fraction of a cache up to which new sessions are admitted. The rest lets the residents grow.
 	entryFill = 0.85
-	// tightFill is the fill from which one more prefill evicts other sessions. A model with checkpoints needs extra memory to compute a
-	// prompt, so misses may lower the size of its cache to this share.
+	// tightFill is the fill above which one more prefill evicts other sessions. It is also the lowest fraction to which
+	// misses can reduce the limit of a model with state checkpoints, which needs extra memory during prefill.
 	tightFill = 0.75
-	// maxUnheld is how much of the caches may belong to requests that can't be queued. Beyond it, the others would mostly wait.
+	// maxUnheld is the largest fraction of the caches that requests which cannot be queued may use. Above it, queueing
+	// stops, because the other sessions would spend most of their time in the queue.
 	maxUnheld = 0.75
-	// maxNeed is the most that a waiter needs of a cache, as a share of it. Residents yield the rest once it runs.
-	// Otherwise it would hold up the line until a cache is empty.
+	// maxNeed caps the free space that a waiter needs, as a fraction of the cache. Residents yield the rest once the
+	// waiter runs. Without the cap, a large waiter would block the queue until a cache is empty.
 	maxNeed = 0.5
-	// A prompt is short below session.FullBytes, if a cache also holds shortPrompts of its like.
+	// A prompt is too short to need a place if it is below session.FullBytes and a cache could hold more than
+	// shortPrompts prompts of its length.
 	shortPrompts = 32
-	// slotBytes is the length of a prompt that is assumed where only the number of slots is known.
+	// slotBytes is the assumed prompt length for a cache of which only the number of slots is known.
 	slotBytes = 64 << 10
-	// minIdle is the shortest time for which a backend counts as staying idle. Sessions of one batch pause together.
+	// minIdle is the shortest time after which an engine counts as idle. A shorter gap means little, because the
+	// sessions of one batch often pause at the same time.
 	minIdle = time.Second
 )
 
-// Table is the table of places: a session.Places, or one that also tells the peers.
+// Table stores the places. It is a session.Places, or a wrapper that also sends each record to the peers.
 type Table interface {
 	Record(p session.Place)
 	Previous(conversation session.Key, chain []uint64, promptBytes int64) (session.Place, bool)
@@ -44,23 +47,25 @@ type Table interface {
 	HasSurplusOpenings(model, tenant session.Key, refill time.Duration) bool
 }
 
-// Cache is the cache of one backend, or of one of its ranks.
+// Cache is the KV cache of one backend, or of one of its data-parallel ranks.
 type Cache struct {
 	Name session.Cache
-	// Size is what it holds, as either sessions or bytes of CBR. Both are 0 if that is unknown.
+	// Size is the capacity, in either sessions or bytes. Both are 0 if the capacity is unknown.
 	Size session.Usage
-	// MayHoldMore says that Size is only a lower bound. MayHoldLess says that it is an estimate, because the model has checkpoints.
+	// MayHoldMore is true if Size is only a lower bound. MayHoldLess is true if Size may be too high, because the model
+	// also stores state checkpoints in the cache.
 	MayHoldMore, MayHoldLess bool
 	// Generation changes when the cache is emptied.
 	Generation uint64
-	// RunningLength is that of all running requests in bytes of CBR, by the account of package kvca/router/queue/room. It is 0 without one.
+	// RunningLength is the total length of all running requests in bytes, as package kvca/router/queue/room tracks it.
+	// It is 0 if that package is not in use.
 	RunningLength int64
 
-	limit session.Usage // what the residents may take; 0 for no limit
+	limit session.Usage // what the residents may use, or 0 for no limit
 	usage session.CacheUsage
 }
 
-// fill returns how much of the limit a usage takes. It is above 1 for one that does not fit.
+// fill returns a usage as a fraction of the limit. It is above 1 if the usage does not fit, and 0 without a limit.
 func (c *Cache) fill(u session.Usage) float64 {
 	switch {
 	case c.limit.Sessions > 0:
@@ -71,10 +76,11 @@ func (c *Cache) fill(u session.Usage) float64 {
 	return 0
 }
 
-// excess returns how far a newcomer of so many bytes would overfill the cache beside others, as a multiple of its own size.
+// excess returns how far a new session of the given size would overfill the cache beside others, as a multiple of the
+// session's own size.
 func (c *Cache) excess(others session.Usage, bytes int64) float64 {
 	most := entryFill
-	if c.limit.Sessions > 0 { // sessions do not outgrow their slots
+	if c.limit.Sessions > 0 { // a growing session still takes one slot, so no headroom is needed
 		most = 1
 	}
 	if over := c.fill(others.With(bytes)) - most; over > 0 {
@@ -83,30 +89,30 @@ func (c *Cache) excess(others session.Usage, bytes int64) float64 {
 	return 0
 }
 
-// Fleet is a reading of the caches of one model at one moment. Set the exported fields, and then call Read. It may be
-// used again for the next reading.
+// Fleet is a snapshot of the caches of one model. Set the exported fields, and then call Read. A Fleet can be reused
+// for the next snapshot.
 type Fleet struct {
 	Table Table
 	// Holds reports whether the block map has a block on a backend.
 	Holds func(backend state.BackendNumber, hash uint64) bool
 	Model session.Key
-	// Caches are those that can take a session. The ranks of one backend follow each other.
+	// Caches lists the caches that can accept a session. The ranks of one backend must be adjacent.
 	Caches []Cache
-	// PrefillRate is in bytes of CBR a second, and above 0.
+	// PrefillRate is one engine's prefill speed in bytes per second. It must be positive.
 	PrefillRate float64
 	Now         time.Duration
 
-	// meanBytes is the caches' mean size in bytes of CBR, 0 if the size of any is unknown.
+	// meanBytes is the mean size of the caches, or 0 if any size is unknown.
 	meanBytes float64
-	// room is what the residents of all caches may take, in bytes of CBR. A cache without a limit counts with its size.
+	// room is the sum of the caches' limits in bytes. A cache without a limit contributes its size.
 	room  float64
 	state session.ModelState
 
-	names  []session.Cache      // scratch
-	usages []session.CacheUsage // scratch
+	names  []session.Cache      // reused buffer
+	usages []session.CacheUsage // reused buffer
 }
 
-// Read looks up what the residents take.
+// Read loads the residents' usage from the table, and computes the limit of each cache.
 func (f *Fleet) Read() {
 	f.meanBytes = meanBytes(f.Caches)
 	f.state = f.Table.Model(f.Model, f.Refill(), f.Now)
@@ -127,7 +133,8 @@ func (f *Fleet) Read() {
 	f.room = 0
 	for i := range f.Caches {
 		c := &f.Caches[i]
-		// A cache that has had no miss is taken to be like those that have. Without a limit, it would draw all their sessions.
+		// A cache that has had no miss gets the mean correction of the other caches. Without a limit, it would attract
+		// all of their sessions.
 		c.setLimit(cmp.Or(c.learnedShare(), shares/float64(max(learned, 1))))
 		f.room += bytesOf(cmp.Or(c.limit, c.Size))
 	}
@@ -144,7 +151,8 @@ func (c *Cache) learnedShare() float64 {
 	return 0
 }
 
-// setLimit corrects the cache's size by a learnedShare, as far as that size is in doubt.
+// setLimit sets the limit to the cache's size times learned, a result of learnedShare. The limit differs from the size
+// only in a direction in which the size is uncertain.
 func (c *Cache) setLimit(learned float64) {
 	least, share := 1.0, min(cmp.Or(learned, 1), 1)
 	if c.MayHoldLess {
@@ -161,7 +169,8 @@ func (c *Cache) setLimit(learned float64) {
 	c.limit.Bytes -= min(c.unplacedBytes(), int64(questionShare*float64(c.limit.Bytes)))
 }
 
-// unplacedBytes is the length of what runs, and what no place stands for: answers, short prompts and requests past the gateway.
+// unplacedBytes returns the running bytes that no place accounts for: generated output, short prompts, and requests
+// that bypass the gateway.
 func (c *Cache) unplacedBytes() int64 { return max(c.RunningLength-c.usage.RunningBytes, 0) }
 
 func meanBytes(caches []Cache) (bytes float64) {
@@ -181,29 +190,30 @@ func prefillTime(bytes, rate float64) time.Duration {
 	return time.Duration(bytes / rate * float64(time.Second))
 }
 
-// Refill returns the time in which an engine computes as much as a cache of that size holds. prefillRate is as in Fleet.
+// Refill returns the refill time of a cache of the given size. prefillRate is in bytes per second.
 func Refill(size session.Usage, prefillRate float64) time.Duration {
 	return prefillTime(bytesOf(size), prefillRate)
 }
 
-// Refill is the time in which an engine computes as much as a cache of the mean size holds.
+// Refill returns the refill time of a cache of the mean size.
 func (f *Fleet) Refill() time.Duration { return prefillTime(f.meanBytes, f.PrefillRate) }
 
-// Pays reports whether queueing has a benefit. The model's sessions must come back soon enough to keep a place for them, and requests that
-// can't be queued must leave them room. It is false while the size of a cache is unknown.
+// Pays reports whether queueing has a benefit. The model's sessions must return soon enough to keep places for them,
+// and requests that cannot be queued must leave them enough space. Pays is false while the size of any cache is
+// unknown.
 func (f *Fleet) Pays() bool {
 	return f.state.Keep > 0 && float64(f.state.Unheld.Bytes) <= maxUnheld*f.room
 }
 
-// WaitersPrefill is the time in which the engines together compute the prompts of all waiters once.
+// WaitersPrefill returns the time that the engines together need to prefill the prompts of all waiters once.
 func (f *Fleet) WaitersPrefill() time.Duration {
 	return prefillTime(float64(f.state.Waiters.Bytes)/float64(max(len(f.Caches), 1)), f.PrefillRate)
 }
 
-// HasWaiters reports whether any node holds a turn.
+// HasWaiters reports whether a turn is queued on any node.
 func (f *Fleet) HasWaiters() bool { return f.state.Waiters.Sessions > 0 }
 
-// EqualWaiter returns the turn of the same session and with the same prompt that any node has held longest.
+// EqualWaiter returns the longest-queued turn, on any node, that has the same session and prompt as req.
 func (f *Fleet) EqualWaiter(req *Request) (first session.Place, found bool) {
 	if !f.HasWaiters() {
 		return first, false
@@ -211,15 +221,15 @@ func (f *Fleet) EqualWaiter(req *Request) (first session.Place, found bool) {
 	return f.Table.Waiting(req.Conversation, req.Session, req.Chain, req.Bytes)
 }
 
-// Bytes is the size of all caches together in bytes of CBR, 0 if that of any is unknown.
+// Bytes returns the total size of the caches, or 0 if any size is unknown.
 func (f *Fleet) Bytes() float64 { return f.meanBytes * float64(len(f.Caches)) }
 
-// Fill is how much the residents take of all caches together, as a share of their Size.
+// Fill returns the fraction of the caches' total size that the residents use.
 func (f *Fleet) Fill() float64 {
 	return f.FillBy(func(c *Cache) session.Usage { return c.usage.Usage })
 }
 
-// FillBy is Fill for another usage of each cache.
+// FillBy is like Fill, but gets the usage of each cache from a function.
 func (f *Fleet) FillBy(usage func(*Cache) session.Usage) float64 {
 	taken := 0.0
 	for i := range f.Caches {
@@ -232,8 +242,8 @@ func (f *Fleet) FillBy(usage func(*Cache) session.Usage) float64 {
 	return taken / max(f.Bytes(), 1)
 }
 
-// isShort reports whether so many bytes of CBR take no room worth waiting for, in caches of cacheBytes or of
-// an unknown size.
+// isShort reports whether the given number of bytes is too small to be worth queueing for. cacheBytes is the size of a
+// cache, or 0 if it is unknown.
 func isShort(bytes int64, cacheBytes float64) bool { return bytes < shortBelow(cacheBytes) }
 
 func shortBelow(cacheBytes float64) int64 {
@@ -243,7 +253,7 @@ func shortBelow(cacheBytes float64) int64 {
 	return min(session.FullBytes, int64(math.Ceil(cacheBytes/shortPrompts)))
 }
 
-// canEverHold reports whether some cache is large enough for a prompt of so many bytes of CBR.
+// canEverHold reports whether any cache is large enough for a prompt of the given length.
 func (f *Fleet) canEverHold(bytes int64) bool {
 	for i := range f.Caches {
 		if c := &f.Caches[i]; c.limit.Bytes == 0 || bytes <= max(c.Size.Bytes, c.limit.Bytes) {
@@ -253,7 +263,7 @@ func (f *Fleet) canEverHold(bytes int64) bool {
 	return false
 }
 
-// find returns the cache of that name, or nil if it can take no session.
+// find returns the cache with the given name, or nil if it is not among the caches that can accept a session.
 func (f *Fleet) find(name session.Cache) *Cache {
 	for i := range f.Caches {
 		if f.Caches[i].Name == name {
@@ -263,20 +273,21 @@ func (f *Fleet) find(name session.Cache) *Cache {
 	return nil
 }
 
-// Admits reports whether the next waiter may enter, which needs so many bytes of CBR.
+// Admits reports whether the next waiter, which needs the given number of bytes, can be admitted.
 func (f *Fleet) Admits(bytes int64) bool {
 	onlyQuestionsWait := !f.state.HasSessions && f.state.Waiters.Sessions > 0
 	return !f.Pays() || onlyQuestionsWait || f.hasRoom(bytes) || f.questionsKeepSessionsOut()
 }
 
-// questionsKeepSessionsOut reports whether a cache has no session although only sessions wait. Questions that need next to no room are
-// never held, and the prefix that they share may fill a small cache for as long as they keep coming.
+// questionsKeepSessionsOut reports whether there are fewer resident sessions than caches, not counting questions, while
+// all waiters are sessions. This guards against starvation: questions that need almost no space of their own are never
+// queued, and their shared prefix can fill a small cache for as long as they keep arriving.
 func (f *Fleet) questionsKeepSessionsOut() bool {
 	s := &f.state
 	return s.Waiters.Sessions > 0 && s.WaitingQuestions.Sessions == 0 && s.Residents.Sessions-s.Questions.Sessions < len(f.Caches)
 }
 
-// hasRoom reports whether any cache has room for a newcomer of so many bytes of CBR.
+// hasRoom reports whether any cache can accept a new session of the given size.
 func (f *Fleet) hasRoom(bytes int64) bool {
 	for i := range f.Caches {
 		if f.takes(&f.Caches[i], bytes) {
@@ -286,8 +297,8 @@ func (f *Fleet) hasRoom(bytes int64) bool {
 	return false
 }
 
-// takes reports whether a cache has room for a newcomer of so many bytes. It also has room once its engine has been idle for minIdle, and
-// for as long as it would take to compute what the newcomer evicts.
+// takes reports whether a cache can accept a new session of the given size. A full cache accepts it too if its engine
+// has been idle for at least minIdle, and for as long as it would take to recompute what the new session evicts.
 func (f *Fleet) takes(c *Cache, bytes int64) bool {
 	longIdle := f.Now - max(prefillTime(float64(bytes), f.PrefillRate), minIdle)
 	need := min(bytes, int64(maxNeed*float64(c.limit.Bytes)))

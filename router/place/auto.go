@@ -15,33 +15,36 @@ import (
 )
 
 const (
-	// reviewEvery is how often a node looks at a model's measurements and notes.
+	// reviewEvery is how often a node reevaluates a model's measurements and notes.
 	reviewEvery = time.Second
-	// renewEvery is how often a note is renewed while its cause lasts.
+	// renewEvery is how often a note is renewed while its condition is still true.
 	renewEvery = time.Minute
-	// nearlyAllHoldable is the share of the repeated prompts from which a duration, such as --session-wait 4m, would queue no more than auto.
+	// nearlyAllHoldable is a threshold for the fraction of repeated prompts that auto can queue. Above it, a fixed
+	// duration such as --session-wait 4m would queue hardly any more requests than auto does.
 	nearlyAllHoldable = 0.9
-	// Queueing stops once maxMisses admitted sessions in a row have missed a cache that had room for them.
+	// maxMisses is the number of consecutive cache misses of admitted sessions after which queueing stops. Evictions
+	// from a nearly full cache are not counted.
 	maxMisses = 64
-	// gainMemory is the time constant of the moving sum behind Turns.Gain.
+	// gainMemory is the time constant of the exponentially decaying sum behind Turns.Gain.
 	gainMemory = 5 * time.Minute
 )
 
-// A note is a flag that all nodes share: a hash in the table of sessions, whose age they know. noteKind is what a note says about its
-// subject, and for how long. The salts are part of the peer protocol.
+// noteKind is a type of note. A note is a flag about one model or session that all nodes share, stored as a key in the
+// session table. salt distinguishes the kinds and is part of the peer protocol. lasts is how long a note stays valid
+// without being renewed.
 type noteKind struct {
 	salt  session.Key
 	lasts time.Duration
 }
 
 var (
-	// noteFilling says that a model's sessions may soon outgrow its caches.
+	// noteFilling means that a model's sessions may soon outgrow its caches.
 	noteFilling = noteKind{session.NameKey("places are needed"), 2 * renewEvery}
-	// noteQueued says that a request of a model was queued.
+	// noteQueued means that a request for the model was queued.
 	noteQueued = noteKind{session.NameKey("turns are needed"), MaxAutoWait + renewEvery}
-	// noteMisses says that a model's admitted sessions miss the cache, so that queueing the others saves nothing.
+	// noteMisses means that a model's admitted sessions miss the cache, so queueing the other sessions saves nothing.
 	noteMisses = noteKind{session.NameKey("admitted sessions miss"), 10 * time.Minute}
-	// noteLeft says that the client of a session has timed out.
+	// noteLeft means that a session's client timed out while its request was queued.
 	noteLeft = noteKind{session.NameKey("held clients leave"), time.Hour}
 )
 
@@ -49,27 +52,30 @@ func (k noteKind) key(subject session.Key) session.Key {
 	return session.NoteKey(ring.Mix(uint64(k.salt ^ subject)))
 }
 
-// Turns is what --session-wait auto does for one model.
+// Turns is the status of --session-wait auto for one model.
 type Turns struct {
-	// Active says that requests have been queued in the last minutes.
+	// Active is true if requests have been queued in the last few minutes.
 	Active bool
-	// Gain estimates how many times as long the engines would work for the same requests otherwise. It is 0 if that is unknown.
+	// Gain estimates the speedup: the engines' time for the same requests without session admission, divided by their
+	// time with it. It is 0 if unknown.
 	Gain float64
-	// DurationHoldsMore says that the model thrashes, and that a duration would queue requests which auto does not.
+	// DurationHoldsMore is true if the model's caches are thrashing, and a fixed --session-wait would queue requests
+	// that auto does not queue.
 	DurationHoldsMore bool
-	// HoldsAreShort says that the last queued request had a timeout of only MinAutoTimeout.
+	// HoldsAreShort is true if the last queued request had a timeout of only MinAutoTimeout.
 	HoldsAreShort bool
-	// AdmittedMiss says that nothing is queued, because the admitted sessions have missed the cache too.
+	// AdmittedMiss is true if queueing is off because the admitted sessions missed the cache too.
 	AdmittedMiss bool
-	// PeerDiffers says that nothing is queued, because a peer has another --session-wait.
+	// PeerDiffers is true if queueing is off because a peer has a different --session-wait.
 	PeerDiffers bool
 }
 
 // Auto is the state of --session-wait auto for one model. It is safe for concurrent use.
 //
-// Places cost traffic between nodes, so none is recorded while the caches are far from full. Say 40 agents start, and need twice the
-// cache that the engines have. When the first dozen have arrived, one node sees that the caches are filling (see forecast), and puts
-// noteFilling. From then on, every request on every node asks for a place, and the rules of package holding decide which ones wait.
+// Recording places causes traffic between the nodes, so no places are recorded while the caches are far from full. For
+// example, 40 agents start and need twice as much cache as the engines have. After the first dozen have arrived, one
+// node's forecast shows that the caches are filling, and that node sets noteFilling. From then on, every request on
+// every node asks for a place, and the rules of package holding decide which requests are queued.
 type Auto struct {
 	tables *tables.Tables
 	fleet  *fleet.Fleet
@@ -83,16 +89,17 @@ type Auto struct {
 	deferred deferredTurns
 
 	mu sync.Mutex
-	// misses is how many admitted sessions in a row have missed the cache.
+	// misses is the number of consecutive cache misses of admitted sessions.
 	misses int
-	// saved is the moving sum of the prefill that admission has saved each engine since recordsSince, in seconds.
+	// saved is a decaying sum of the prefill time, in seconds per engine, that session admission has saved since
+	// recording began at recordsSince.
 	saved        fading
 	recordsSince time.Duration
-	// hasShortTimeout is Turns.HoldsAreShort.
+	// hasShortTimeout is the value for Turns.HoldsAreShort.
 	hasShortTimeout bool
 }
 
-// fading is a value that decays exponentially, to 37 % in gainMemory. The zero value is 0.
+// fading is a value that decays exponentially with the time constant gainMemory. The zero value reads as 0.
 type fading struct {
 	value float64
 	at    time.Duration
@@ -102,7 +109,8 @@ func (f fading) read(now time.Duration) float64 {
 	return f.value * math.Exp(-float64(now-f.at)/float64(gainMemory))
 }
 
-// Records reports whether the model's requests ask for places. Between reviews it only reads the clock.
+// Records reports whether places are being recorded for the model, so that its requests must ask for one. Between
+// reviews, a call only reads the clock and two atomic values.
 func (a *Auto) Records() bool {
 	now := a.tables.Now()
 	if due := a.reviewAt.Load(); int64(now) >= due && a.reviewAt.CompareAndSwap(due, int64(now+reviewEvery)) {
@@ -111,7 +119,8 @@ func (a *Auto) Records() bool {
 	return a.records.Load()
 }
 
-// review follows the notes of all nodes. Thrashing counts as full caches, since a cache may hold less than its engine reports.
+// review turns recording on or off according to the notes of all nodes. Thrashing is treated like full caches, because
+// a cache may hold less than its engine reports.
 func (a *Auto) review(now time.Duration) {
 	if t := a.thrashing(now); t.HoldingWouldCure && t.Holdable > 0 {
 		a.putNote(noteFilling, a.key, t.Backend)
@@ -131,7 +140,7 @@ func (a *Auto) thrashing(now time.Duration) fleet.Thrashing {
 	return a.fleet.Model(a.model).Thrashing(a.tables.Loads.NodeCount(), now)
 }
 
-// putNote does nothing if the note is fresh. Peers accept a note only if they know the backend.
+// putNote sets a note, unless it was set less than renewEvery ago. Peers accept the note only if they know the backend.
 func (a *Auto) putNote(kind noteKind, subject session.Key, backend state.BackendNumber) {
 	if age, found := a.tables.NoteAge(kind.key(subject)); !found || age >= renewEvery {
 		a.tables.PutNote(kind.key(subject), backend)
@@ -143,7 +152,7 @@ func (a *Auto) hasNote(kind noteKind, subject session.Key) bool {
 	return found && age < kind.lasts
 }
 
-// Turns returns the model's state for status.
+// Turns returns the model's current status.
 func (a *Auto) Turns() Turns {
 	now := a.tables.Now()
 	turns := Turns{Active: a.Records() && a.hasNote(noteQueued, a.key), AdmittedMiss: a.hasNote(noteMisses, a.key), PeerDiffers: !a.tables.AllTakePlaces()}
@@ -154,13 +163,13 @@ func (a *Auto) Turns() Turns {
 	defer a.mu.Unlock()
 	turns.HoldsAreShort = turns.Active && a.hasShortTimeout
 	if turns.Active && a.saved.value > 0 && now-a.recordsSince >= renewEvery {
-		seconds := gainMemory.Seconds() * (1 - fading{1, a.recordsSince}.read(now)) // the time that has passed, with the same decay
+		seconds := gainMemory.Seconds() * (1 - fading{1, a.recordsSince}.read(now)) // the elapsed time, with the same decay as the sum
 		turns.Gain = 1 + a.saved.read(now)/seconds
 	}
 	return turns
 }
 
-// countTurn learns from a request that has asked f for a place.
+// countTurn updates the notes and statistics for a request that has asked f for a place.
 func (a *Auto) countTurn(f *holding.Fleet, t *holding.Turn, req *holding.Request) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -173,7 +182,8 @@ func (a *Auto) countTurn(f *holding.Fleet, t *holding.Turn, req *holding.Request
 	}
 }
 
-// countLookup learns whether an admitted session has found its last prompt. An eviction from a tight cache says nothing of the benefit.
+// countLookup records whether an admitted session found its previous prompt in the cache. An eviction from a nearly
+// full cache is ignored, because it does not show that session admission is useless.
 func (a *Auto) countLookup(v fleet.Verdict, hadRoom bool, backend state.BackendNumber) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -10,26 +10,28 @@ import (
 )
 
 const (
-	// MaxAutoWait is the longest timeout that --session-wait auto makes use of. Claude Code has that timeout.
+	// MaxAutoWait is the longest client timeout that --session-wait auto makes use of. It is Claude Code's timeout.
 	MaxAutoWait = 10 * time.Minute
-	// MinAutoTimeout is the shortest timeout of a client that is queued.
+	// MinAutoTimeout is the shortest timeout that a client must have for its requests to be queued.
 	MinAutoTimeout = 2 * time.Minute
-	// MinTimeoutWait is how long a request must have been queued before a disconnect or a second copy counts as a timeout. Users cancel
-	// sooner than that, and a trainer's identical samples arrive together.
+	// MinTimeoutWait is how long a request must have been queued before a disconnect or a duplicate request counts as a
+	// client timeout. An earlier disconnect is probably a user who cancels, and an earlier duplicate is probably one of
+	// an RL trainer's identical samples.
 	MinTimeoutWait = 5 * time.Second
 )
 
-// UsableTime returns how long after its arrival a request's first token is due, for a client's timeout. The last tenth is a reserve.
+// UsableTime converts a client's timeout to the time from a request's arrival until its first token is due. It leaves
+// 10 % of the timeout as a safety margin.
 func UsableTime(timeout time.Duration) time.Duration { return min(timeout, MaxAutoWait) / 10 * 9 }
 
-// cachedSchedule is the plan of one pool's queue, which is valid until a time.
+// cachedSchedule is the release schedule of one pool's queue, with the time until which it is valid.
 type cachedSchedule struct {
 	holding.Schedule
 	until time.Duration
 }
 
-// schedule returns the plan of a pool's queue. Planning sorts all queued requests, so it is done once in reviewEvery. The caller holds
-// s.placing.
+// schedule returns the release schedule of a pool's queue. Computing a schedule sorts all queued requests, so the
+// result is cached for reviewEvery. The caller holds s.placing.
 func (s *Service) schedule(pool string, members []*fleet.Backend) holding.Schedule {
 	cached := s.schedules.Get(pool)
 	if now := s.tables.Now(); now >= cached.until {
@@ -38,16 +40,17 @@ func (s *Service) schedule(pool string, members []*fleet.Backend) holding.Schedu
 	return cached.Schedule
 }
 
-// IsDue reports whether a request that router.AutoSessionWait has queued must start now, so that it and those with later deadlines get
-// their first tokens in time.
+// IsDue reports whether a request that --session-wait auto has queued must start now, so that both it and the requests
+// with later deadlines get their first tokens in time.
 func (p *Place) IsDue() bool {
 	p.service.placing.Lock()
 	defer p.service.placing.Unlock()
 	return p.deadline <= p.service.schedule(p.pool, p.members).DueBy
 }
 
-// Urgency is by how much a queued request counts as older than it is. That orders a tenant's requests by earliest deadline first. A session
-// that has lost its place before its responses made up for its last wait goes ahead of all others.
+// Urgency returns the time to add to a queued request's age when the queue is ordered. It orders a tenant's requests by
+// earliest deadline first. A session that still has lag from an earlier wait (see session.Place.Lag) goes ahead of all
+// sessions without lag.
 func (p *Place) Urgency() time.Duration {
 	if p.auto == nil {
 		return 0
@@ -59,11 +62,13 @@ func (p *Place) Urgency() time.Duration {
 	return urgency
 }
 
-// TurnsHaveStopped reports whether the request has asked under router.AutoSessionWait, which has stopped queueing since.
+// TurnsHaveStopped reports whether the request asked for its place under --session-wait auto, and auto has since
+// stopped queueing requests for the model.
 func (p *Place) TurnsHaveStopped() bool { return p.auto != nil && !p.auto.Records() }
 
-// NoteClientLeft reports that the client has disconnected before the first token. If that looks like a timeout that is shorter than
-// the client has said, the session is not queued for a while. Call it before Close. It does nothing on nil.
+// NoteClientLeft records that the client disconnected before the first token. If the client's real timeout appears to
+// be shorter than its declared timeout, the session is not queued for the next hour. Call it before Close. It does
+// nothing if p is nil.
 func (p *Place) NoteClientLeft() {
 	if p == nil || !p.wasHeld {
 		return
@@ -73,12 +78,13 @@ func (p *Place) NoteClientLeft() {
 	}
 }
 
-// canWait reports whether a request's client will wait in the queue, and then for its first token.
+// canWait reports whether a request's client can be expected to wait in the queue and then for its first token.
 func (a *Auto) canWait(f *holding.Fleet, req *holding.Request) bool {
 	if req.Unheld || a.hasNote(noteLeft, clientKey(req)) {
 		return false
 	}
-	// A proxy such as LiteLLM keeps a request open after its client has timed out, so only the retry shows that.
+	// A proxy such as LiteLLM keeps a request open after its own client has timed out, so the client's retry is the
+	// only sign of the timeout.
 	if first, found := f.EqualWaiter(req); found && f.Now-first.At >= MinTimeoutWait {
 		a.putNote(noteLeft, clientKey(req), first.Backend)
 		return false
@@ -86,5 +92,5 @@ func (a *Auto) canWait(f *holding.Fleet, req *holding.Request) bool {
 	return f.HasTimeToWait(req)
 }
 
-// clientKey is the subject of noteLeft.
+// clientKey returns the key under which noteLeft is set for a request's client.
 func clientKey(req *holding.Request) session.Key { return cmp.Or(req.Session, req.Conversation) }

@@ -8,28 +8,30 @@ import (
 	"kvca/router/holding"
 )
 
-// deferredTurns are the agents' turns of one model that run on this node while no places are recorded. A burst fills the caches before its
-// first turns end, so those are recorded once the recording begins. The requests under way bound them.
+// deferredTurns lists the agent turns of one model that are running on this node while no places are being recorded. A
+// burst of agents fills the caches before its first turns end, so these turns are recorded retroactively when recording
+// begins. The list is bounded by the number of requests in flight.
 type deferredTurns struct {
 	mu    sync.Mutex
 	turns []*deferral
-	bytes int64 // of their prompts
+	bytes int64 // the total length of their prompts
 }
 
-// deferral is one such turn. deferredTurns.mu guards it.
+// deferral is one entry of deferredTurns. deferredTurns.mu guards it.
 type deferral struct {
 	unasked holding.Unasked
-	backend *fleet.Backend // nil until it is routed
-	index   int            // in deferredTurns.turns, while isListed
-	// isListed ends when the turn is recorded or ends.
+	backend *fleet.Backend // nil until the turn is routed
+	index   int            // position in deferredTurns.turns, while isListed
+	// isListed is true until the turn is recorded or ends.
 	isListed bool
-	// turn and pool are set when it is recorded. The turn stays nil if it takes no room worth counting.
+	// turn and pool are set when the turn is recorded. turn stays nil if the prompt is too short to need a place.
 	turn *holding.Turn
 	pool string
 }
 
-// Defer returns the place of an agent's turn that need not ask under --session-wait auto, or nil if it has to. Nothing of that place is
-// recorded unless the caches come near their size before the turn ends.
+// Defer returns a deferred place for an agent's turn under --session-wait auto. It returns nil if places are being
+// recorded, in which case the turn must ask for one. A deferred place is recorded only if the caches become nearly full
+// before the turn ends.
 func (s *Service) Defer(model string, members []*fleet.Backend, req *holding.Request) *Place {
 	auto := s.Auto(model)
 	if !req.Unheld && auto.forecast.isDue(req.Bytes, s.tables.Now()) {
@@ -47,7 +49,8 @@ func (s *Service) Defer(model string, members []*fleet.Backend, req *holding.Req
 	return &both.place
 }
 
-// watchFill tells all nodes to record places, if the sessions on members may soon outgrow them.
+// watchFill updates the forecast, and makes all nodes record places if the sessions may soon outgrow the caches of
+// members.
 func (s *Service) watchFill(auto *Auto, members []*fleet.Backend) {
 	s.placing.Lock()
 	defer s.placing.Unlock()
@@ -58,7 +61,8 @@ func (s *Service) watchFill(auto *Auto, members []*fleet.Backend) {
 	}
 }
 
-// recordDeferred records those turns in a pool that run on one of its members, or are not routed yet. The caller holds s.placing.
+// recordDeferred records in a pool the deferred turns that run on one of the pool's members or are not routed yet. The
+// caller holds s.placing.
 func (s *Service) recordDeferred(l *deferredTurns, pool string, members []*fleet.Backend) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -69,7 +73,7 @@ func (s *Service) recordDeferred(l *deferredTurns, pool string, members []*fleet
 			f = s.readFleet(pool, members)
 		case slices.Contains(members, d.backend):
 			f = s.readCaches(pool, d.backend)
-		default: // it is on another side of a trial
+		default: // the turn runs on the other side of a canary split
 			continue
 		}
 		l.remove(d)
@@ -94,7 +98,7 @@ func (l *deferredTurns) add(d *deferral) {
 	l.bytes += d.unasked.Bytes
 }
 
-// remove does nothing the second time. The caller holds l.mu.
+// remove removes d from the list, if it is still listed. The caller holds l.mu.
 func (l *deferredTurns) remove(d *deferral) {
 	if !d.isListed {
 		return
@@ -107,7 +111,7 @@ func (l *deferredTurns) remove(d *deferral) {
 	l.bytes -= d.unasked.Bytes
 }
 
-// settle notes the backend of a deferred place. Its result is that of takeTurn.
+// settle stores the backend of a deferred place, and reports whether its turn has been recorded in the meantime.
 func (l *deferredTurns) settle(p *Place) (isRecorded bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -115,7 +119,7 @@ func (l *deferredTurns) settle(p *Place) (isRecorded bool) {
 	return p.takeTurn()
 }
 
-// end forgets a deferred place. Its result is that of takeTurn.
+// end removes a deferred place from the list, and reports whether its turn has been recorded in the meantime.
 func (l *deferredTurns) end(p *Place) (isRecorded bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -123,7 +127,8 @@ func (l *deferredTurns) end(p *Place) (isRecorded bool) {
 	return p.takeTurn()
 }
 
-// takeTurn makes a deferred place an ordinary one, if its turn is recorded by now. The caller holds deferredTurns.mu.
+// takeTurn converts a deferred place to an ordinary place if its turn has been recorded, and reports whether it did so.
+// The caller holds deferredTurns.mu.
 func (p *Place) takeTurn() (isRecorded bool) {
 	d := p.deferral
 	if d.turn == nil {

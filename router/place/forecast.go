@@ -11,37 +11,44 @@ import (
 )
 
 const (
-	// recordFrom is the forecast from which places are recorded, as a share of the caches.
+	// recordFrom is the forecast fill, as a fraction of the caches, at which recording of places begins.
 	recordFrom = 0.9
-	// leastHeadroom is the share of the caches that agents may ask for between two estimates, however near recordFrom the last one was.
+	// leastHeadroom is the minimum for forecast.headroom on all nodes together, as a fraction of the caches. It limits
+	// how often the estimate is computed when the fill is close to recordFrom.
 	leastHeadroom = 0.02
-	// trendTime is how far back the estimates show a trend.
+	// trendTime is the time constant of the moving average against which growth is measured.
 	trendTime = 30 * time.Second
-	// usualPause is the time within which an agent that is in use comes back, unless its cache takes longer to refill.
+	// usualPause is the time within which an active agent is assumed to send its next turn. The caches' refill time is
+	// used instead if it is longer.
 	usualPause = 30 * time.Second
 )
 
-// forecast says how full one model's caches will soon be, at next to no cost for a request. It is safe for concurrent use.
+// forecast predicts how full one model's caches will soon be, at almost no cost per request. It is safe for concurrent
+// use.
 //
-// Places tell that exactly, but each is sent to all peers three times a turn. So a fleet with room records none, and estimates its fill from
-// what the nodes share anyway: the lengths of recent sessions, and the prefill that is booked. The forecast adds the trend. Caches that have
-// gone from empty to 45 % within seconds count as 90 % full, since the rest of such a burst comes before the peers have heard of it.
+// Recorded places would give the exact fill, but each place is sent to all peers three times per turn. So a fleet with
+// spare cache records no places, and estimates its fill from data that the nodes share anyway: the lengths of recent
+// sessions and the reserved prefill load. The forecast then extrapolates recent growth. For example, caches that went
+// from empty to 45 % within seconds count as 90 % full, because the rest of such a burst would arrive before the peers
+// learn of it.
 type forecast struct {
 	mu sync.Mutex
-	// The next estimate is due at dueAt, or once agents have sent further prompts of headroom bytes.
+	// The next estimate is due at dueAt, or earlier once agents have sent another headroom bytes of prompts.
 	dueAt    time.Duration
 	headroom int64
-	// usual follows the estimates within trendTime, the last of them at usualAt.
+	// usual is an exponential moving average of the estimates, capped at the latest estimate. usualAt is when it was
+	// last updated.
 	usual   float64
 	usualAt time.Duration
-	// overcount is by how much the estimate has lately exceeded the recorded places. It counts a prefix once for each session that has it,
-	// and knows nothing of sessions that have ended. The two are next compared at compareAt.
+	// overcount is how far the estimate exceeded the recorded places at the last comparison. The estimate tends to be
+	// too high, because it counts a shared prefix once per session and includes sessions that have ended. The next
+	// comparison is due at compareAt.
 	overcount float64
 	compareAt time.Duration
-	residents []session.Residents // scratch
+	residents []session.Residents // reused buffer
 }
 
-// isDue counts an agent's prompt of so many bytes of CBR, and reports whether to call update.
+// isDue counts an agent's prompt of the given length, and reports whether the caller should call update.
 func (v *forecast) isDue(bytes int64, now time.Duration) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -53,7 +60,8 @@ func (v *forecast) isDue(bytes int64, now time.Duration) bool {
 	return true
 }
 
-// update returns the forecast for f, as a share of its caches. runningBytes are the prompts of this node's turns that are under way.
+// update returns the forecast fill of f, as a fraction of its caches. runningBytes is the total prompt length of the
+// turns in flight on this node.
 func (v *forecast) update(t *tables.Tables, f *holding.Fleet, runningBytes int64) float64 {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -62,7 +70,8 @@ func (v *forecast) update(t *tables.Tables, f *holding.Fleet, runningBytes int64
 		return 0
 	}
 	nodes := float64(t.Loads.NodeCount())
-	// The shared tables lack a turn that waits in the queue, and forget one whose answer takes long.
+	// The shared tables omit turns that are queued, and forget turns with slow responses. So this node's turns in
+	// flight, extrapolated to all nodes, are a lower bound.
 	estimate := max(v.estimate(t, f), float64(runningBytes)*nodes/f.Bytes())
 	v.overcount = min(v.overcount, estimate)
 	step := 1 - math.Exp(-min(f.Now-v.usualAt, reviewEvery).Seconds()/trendTime.Seconds())
@@ -74,11 +83,12 @@ func (v *forecast) update(t *tables.Tables, f *holding.Fleet, runningBytes int64
 	return fill
 }
 
-// estimate returns about the most that the sessions in use take of f's caches, as a share of them. The caller holds v.mu.
+// estimate returns an approximate upper bound for the fraction of f's caches that active sessions use. The caller holds
+// v.mu.
 func (v *forecast) estimate(t *tables.Tables, f *holding.Fleet) float64 {
 	v.residents = t.Sessions.ResidentsWithin(v.residents, 0, max(f.Refill(), usualPause), f.Now)
 	return f.FillBy(func(c *holding.Cache) (u session.Usage) {
-		if c.Name.Rank > 0 { // the first one stands for its backend
+		if c.Name.Rank > 0 { // the whole backend is counted under rank 0
 			return u
 		}
 		load := t.Loads.Load(c.Name.Backend)
@@ -91,14 +101,15 @@ func (v *forecast) estimate(t *tables.Tables, f *holding.Fleet) float64 {
 	})
 }
 
-// beginRecording tells that places are recorded from now on. At first they lack the sessions that pause.
+// beginRecording delays the first comparison after recording begins, because the recorded places at first lack the
+// sessions that are paused.
 func (v *forecast) beginRecording(now time.Duration) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.compareAt = now + usualPause
 }
 
-// correct compares the estimate with the recorded places of f, about once a second.
+// correct updates overcount from the recorded places of f, at most once per reviewEvery.
 func (v *forecast) correct(t *tables.Tables, f *holding.Fleet) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -1,6 +1,20 @@
-// Package place connects the rules of session admission, which package holding has, with requests and backends. A place is the room that a
-// session keeps in a backend's cache between its turns, and a resident is a session that has one. Under --session-wait auto, Auto decides
-// when requests ask for places at all.
+// Package place applies session admission (--session-wait) to real requests and backends. Package holding has the
+// rules.
+//
+// A turn is one request of a session, such as an agent run. A place is the session's reservation of space in a
+// backend's KV cache, which it keeps between its turns, and a resident is a session that has a place. A pool is a set
+// of backends whose caches the same sessions share, and those backends are its members. Each data-parallel rank of a
+// backend has its own cache. Sizes are in bytes of CBR, the canonical byte representation of a prompt.
+//
+// A turn passes through these steps:
+//
+//	Service.Ask    asks for a place
+//	Place.Waits    if true, the caller queues the turn and then calls Place.Enter
+//	Place.Evicted  gives routing the cost of each backend
+//	Place.Settle   moves the place to the chosen backend, and again on each retry
+//	Place.Close    ends the turn
+//
+// Under --session-wait auto, Auto decides whether requests ask for places at all.
 package place
 
 import (
@@ -15,66 +29,60 @@ import (
 	"kvca/state/session"
 )
 
-// Attempt is what a place needs to know of the ticket that has used it.
+// Attempt is one try of a request on one backend. The router's tickets implement it.
 type Attempt interface {
 	Target() (*fleet.Backend, *fleet.Model)
 	PrefillEnd() time.Duration
-	// JudgeHit says whether so many leading bytes of CBR were cached.
+	// JudgeHit reports whether the first expected bytes of the prompt were cached.
 	JudgeHit(expected int64) fleet.Verdict
 }
 
-// A session asks for a place in a cache before each turn. A Place connects the rules with a request, and the Service with the backends.
-//
-// A turn begins with Service.Ask. If the place Waits, the caller holds the turn back, and then calls Enter. While the turn is routed,
-// Evicted prices each backend. Settle and SettleRank then move the place to the one that was chosen, again for each retry, and Close ends
-// the turn. A pool is the name under which sessions share caches, and its members are the backends. A rank is one data-parallel engine of a
-// backend, with a cache of its own.
-
-// Place is one turn's part of a cache. It belongs to the goroutine that serves the request.
+// Place is one turn's handle on its session's place. It belongs to the goroutine that serves the request.
 type Place struct {
 	service *Service
 	pool    string
-	// turn is nil for as long as the place has a deferral: see Service.Defer.
+	// turn is nil while the place is deferred. See Service.Defer.
 	turn     *holding.Turn
 	deferral *deferral
-	// passes says that the place began with a deferral. It then has no say in routing.
+	// passes is true if the place started out deferred. Such a place does not influence routing.
 	passes bool
-	// atPrefill says that the place is in the cache of a prefill engine.
+	// atPrefill is true if the place is in the cache of a prefill engine, under disaggregated prefill.
 	atPrefill bool
-	// These are of the last attempt at the backend that has the place.
+	// backend and attempt are set by the latest call of Settle that moved the place.
 	backend *fleet.Backend
 	attempt Attempt
 
-	// auto is nil unless the turn has asked under --session-wait auto. The other fields serve it.
+	// auto is nil except under --session-wait auto. The fields below it are used only in that mode.
 	auto    *Auto
 	client  session.Key
 	members []*fleet.Backend
-	// askedAt is when the request has asked for its place. deadline is when its first token is due.
+	// askedAt is when the request asked for its place. deadline is when its first token is due.
 	askedAt, deadline time.Duration
 	wasHeld           bool
 }
 
-// Waits reports whether the turn has to wait: until Router.HasPlace for its Bytes, until it NeedsNoRoom, or for the
-// caller's limit.
+// Waits reports whether the turn must be queued. It stays queued until Service.HasPlace is true for its Bytes, until
+// NeedsNoRoom is true, or until the caller's time limit.
 func (p *Place) Waits() bool { return p.turn != nil && p.turn.Waits() }
 
-// Bytes is the room that the turn needs, in bytes of CBR.
+// Bytes returns the cache space that the turn needs.
 func (p *Place) Bytes() int64 { return p.turn.Bytes() }
 
-// NeedsNoRoom reports whether a waiting turn may enter out of order, because others have brought its prompt.
+// NeedsNoRoom reports whether a queued turn may skip the queue, because residents now share nearly all of its prompt.
 func (p *Place) NeedsNoRoom() bool { return p.turn.NeedsNoRoom(p.service.tables.Now()) }
 
 // Watch signals changed, without blocking, when NeedsNoRoom may have become true. The caller must call stop.
 func (p *Place) Watch(changed chan struct{}) (stop func()) { return p.turn.Watch(changed) }
 
-// Enter ends the wait, whether or not one of members has room.
+// Enter admits a queued turn, whether or not one of members has space for it.
 func (p *Place) Enter(members []*fleet.Backend) {
 	p.service.placing.Lock()
 	defer p.service.placing.Unlock()
 	p.turn.Enter(p.service.readFleet(p.pool, members))
 }
 
-// Settle moves the place to the backend of an attempt, unless that is for the other leg of a split request.
+// Settle moves the place to the backend of an attempt. Under disaggregated prefill a request has a prefill leg and a
+// decode leg, and Settle ignores the leg that does not have the place.
 func (p *Place) Settle(a Attempt, isPrefillLeg bool) {
 	if isPrefillLeg != p.atPrefill {
 		return
@@ -101,8 +109,8 @@ func (p *Place) SettleRank(rank int) {
 	}
 }
 
-// Close ends the turn. The session keeps its place for a while if it was answered, and else frees it.
-// Close does nothing on nil.
+// Close ends the turn. If the turn got a response, the session keeps its place for a while. Otherwise the place is
+// freed. Close does nothing if p is nil.
 func (p *Place) Close(answered bool) {
 	if p == nil {
 		return
@@ -125,13 +133,13 @@ func (p *Place) Close(answered bool) {
 		p.auto.countLookup(verdict, p.turn.HadRoom(), p.backend.Number)
 	}
 	pauseBegan := p.service.tables.Now()
-	if p.atPrefill { // it has had nothing to do for the session since
+	if p.atPrefill { // for a prefill engine, the pause begins when the prefill ends
 		pauseBegan = p.attempt.PrefillEnd()
 	}
 	p.turn.Pause(pauseBegan, fleet.SessionModel(p.backend).PrefillSpeed().Value, evidence)
 }
 
-// judgeHit says whether the place that the session has kept did hold its last prompt.
+// judgeHit reports whether the session's previous prompt was still in the cache in which it kept its place.
 func (p *Place) judgeHit() fleet.Verdict {
 	expected := p.turn.ExpectedBytes(p.service.tables.Locations.Generation(p.backend.Number))
 	if expected == 0 {
@@ -140,12 +148,15 @@ func (p *Place) judgeHit() fleet.Verdict {
 	return p.attempt.JudgeHit(expected)
 }
 
-// IsSettledBy reports whether the place is at the backend of that attempt.
+// IsSettledBy reports whether a is the attempt that the place was last moved to.
 func (p *Place) IsSettledBy(a Attempt) bool { return p.turn != nil && p.attempt == a }
 
-// Evicted returns cost.Input.Evicted in the memory of dst, which is empty. For each backend, that is the cost of the residents that the
-// request would evict and of a late first token, at the rank where it is least. work returns the bytes that backend i would have to
-// compute for the request, and those of other requests before it. The result is empty unless queueing pays, and this leg is the one that has the place.
+// Evicted appends the values for cost.Input.Evicted to dst, which must be empty. The value for a backend is the cost of
+// evicting residents plus the cost of a late first token, on the backend's cheapest rank.
+//
+// work returns the bytes that backend i would have to prefill for this request, and the bytes that it must prefill for
+// other requests first. The result is empty if queueing has no benefit, or if this leg of the request does not have the
+// place.
 func (p *Place) Evicted(dst []float64, backends []*fleet.Backend, isPrefillLeg bool, work func(i int) (novel, backlog int64)) []float64 {
 	if p == nil || p.passes || !p.turn.Pays() || isPrefillLeg != p.atPrefill {
 		return dst
@@ -166,8 +177,8 @@ func (p *Place) Evicted(dst []float64, backends []*fleet.Backend, isPrefillLeg b
 	return dst
 }
 
-// EvictedOnRanks returns holding.Turn.Evicted for each of count ranks of the place's backend. It returns nil if no
-// session is held, or the backend has no such ranks.
+// EvictedOnRanks returns holding.Turn.Evicted for each rank of the place's backend. It returns nil if the place does
+// not influence routing, or if the backend does not have exactly count ranks.
 func (p *Place) EvictedOnRanks(count int) (evicted []float64) {
 	p.service.placing.Lock()
 	defer p.service.placing.Unlock()
@@ -181,15 +192,15 @@ func (p *Place) EvictedOnRanks(count int) (evicted []float64) {
 	return evicted
 }
 
-// Service gives out the places of one router.
+// Service assigns places to the requests of one router.
 type Service struct {
 	tables *tables.Tables
 	fleet  *fleet.Fleet
-	// placing makes one step of reading the caches and taking a place. caches is its scratch.
+	// placing makes reading the caches and taking a place one atomic step. It also guards caches, a reused buffer.
 	placing sync.Mutex
 	caches  holding.Fleet
 	auto    *fleet.ByModel[Auto]
-	// schedules has the plan of each pool's queue. placing guards its values.
+	// schedules has the release schedule of each pool's queue. placing guards the values.
 	schedules *fleet.ByModel[cachedSchedule]
 }
 
@@ -205,7 +216,8 @@ func NewService(t *tables.Tables, f *fleet.Fleet) *Service {
 // Auto returns the state of --session-wait auto for a model.
 func (s *Service) Auto(model string) *Auto { return s.auto.Get(model) }
 
-// Ask is for a duration of --session-wait. It returns nil for a turn that takes no room worth counting.
+// Ask asks for a place when --session-wait is a fixed duration. It returns nil if the prompt is too short to need a
+// place.
 func (s *Service) Ask(pool string, members []*fleet.Backend, req *holding.Request) *Place {
 	s.placing.Lock()
 	defer s.placing.Unlock()
@@ -220,7 +232,8 @@ func (s *Service) ask(f *holding.Fleet, pool string, members []*fleet.Backend, r
 	return &Place{service: s, pool: pool, turn: turn, atPrefill: s.fleet.SplitsAll(members)}
 }
 
-// AskAuto is Ask under --session-wait auto, for a model whose Auto.Records. It sets req.Unheld unless the client can wait.
+// AskAuto is like Ask under --session-wait auto. Call it only while Auto.Records is true for the model. It sets
+// req.Unheld if the client cannot wait.
 func (s *Service) AskAuto(pool, model string, members []*fleet.Backend, req *holding.Request) *Place {
 	auto := s.Auto(model)
 	s.placing.Lock()
@@ -252,11 +265,11 @@ func bestEligibility(members []*fleet.Backend) fleet.Eligibility {
 	return best
 }
 
-// readFleet reads the caches of those members that can take a session. The caller holds s.placing for as long as it
+// readFleet reads the caches of the members that can accept a session. The caller must hold s.placing for as long as it
 // uses the result.
 func (s *Service) readFleet(pool string, members []*fleet.Backend) *holding.Fleet {
 	usable := fleet.Eligible
-	if bestEligibility(members) == fleet.LastResortHolding { // a pause of all engines frees no room
+	if bestEligibility(members) == fleet.LastResortHolding { // all engines are paused, but keep their caches
 		usable = fleet.LastResortHolding
 	}
 	atPrefill := s.fleet.SplitsAll(members)
@@ -265,7 +278,7 @@ func (s *Service) readFleet(pool string, members []*fleet.Backend) *holding.Flee
 	})...)
 }
 
-// readCaches is readFleet for exactly these backends.
+// readCaches is like readFleet, but does not filter the backends.
 func (s *Service) readCaches(pool string, backends ...*fleet.Backend) *holding.Fleet {
 	f, m := &s.caches, fleet.SessionModel(backends...)
 	f.Table = s.tables.Places
@@ -287,35 +300,36 @@ func (s *Service) readCaches(pool string, backends ...*fleet.Backend) *holding.F
 	return f
 }
 
-// HasPlace reports whether one of members has room for a session of so many bytes of CBR.
+// HasPlace reports whether the next queued session, which needs the given number of bytes, can be admitted to one of
+// members.
 func (s *Service) HasPlace(pool string, members []*fleet.Backend, bytes int64) bool {
 	s.placing.Lock()
 	defer s.placing.Unlock()
 	return s.readFleet(pool, members).Admits(bytes)
 }
 
-// CanHold reports whether holding the pool's sessions would pay.
+// CanHold reports whether queueing the pool's sessions would have a benefit.
 func (s *Service) CanHold(pool string, members []*fleet.Backend) bool {
 	s.placing.Lock()
 	defer s.placing.Unlock()
 	return s.readFleet(pool, members).Pays()
 }
 
-// WaitersPrefill returns the time in which members compute the prompts of all waiting sessions.
+// WaitersPrefill returns the time that members need to prefill the prompts of all queued sessions.
 func (s *Service) WaitersPrefill(pool string, members []*fleet.Backend) time.Duration {
 	s.placing.Lock()
 	defer s.placing.Unlock()
 	return s.readFleet(pool, members).WaitersPrefill()
 }
 
-// PlaceCounts sums up the places of one pool, over all nodes.
+// PlaceCounts summarizes the places of one pool on all nodes.
 type PlaceCounts struct {
-	// Residents run or have paused for a moment. Waiters are held.
+	// Residents is the number of admitted sessions, running or paused. Waiters is the number of queued turns.
 	Residents, Waiters int
 	LongestWait        time.Duration
 }
 
-// PlaceCounts returns the sums of a pool.
+// PlaceCounts returns the current counts of a pool.
 func (s *Service) PlaceCounts(pool string) PlaceCounts {
 	sums := s.tables.Places.Model(session.NameKey(pool), 0, s.tables.Now())
 	return PlaceCounts{Residents: sums.Residents.Sessions, Waiters: sums.Waiters.Sessions, LongestWait: sums.LongestWait}
