@@ -11,8 +11,9 @@ import (
 	"kvca/state/session"
 )
 
-// UnnamedSessionKey names a session by its conversation and by the chain up to the end of its first message,
-// at openingBytes of CBR. It is 0 without a conversation, and for a prompt below MinSessionBytes.
+// UnnamedSessionKey returns a key for a session whose client sent no session ID. It combines the conversation's key
+// with the chain's hash at the end of the first message, which is at openingBytes. It returns 0 if there is no
+// conversation, or if the prompt is shorter than query.MinSessionBytes.
 func UnnamedSessionKey(conversation session.Key, chain []uint64, openingBytes, blockSize int) session.Key {
 	blocks := max(query.MinSessionBytes/blockSize, 1)
 	if len(chain) < blocks || conversation == 0 {
@@ -22,29 +23,29 @@ func UnnamedSessionKey(conversation session.Key, chain []uint64, openingBytes, b
 	return conversation ^ session.Key(chain[blocks-1])
 }
 
-// Applicant says who asks for a place, and where.
+// Applicant describes the tenant that asks for a place, and the pool in which it asks.
 type Applicant struct {
-	// Pool names the backends, alike for all models that have the same, such as a model and its adapters. A session whose
-	// pool gets another name keeps its place.
+	// Pool identifies the set of backends. Models with the same backends, such as a model and its LoRA adapters, have
+	// the same pool. A session keeps its place if its pool is renamed.
 	Pool  string
 	Owner session.Owner
-	// Auto says that the session wait is AutoSessionWait. Call SkipPlace first.
+	// Auto is true if --session-wait is AutoSessionWait. In that mode, call SkipPlace before AskPlace.
 	Auto bool
 }
 
 const (
-	// AutoSessionWait is the session wait that holds turns only while the sessions outgrow the caches, and only those of agents whose
-	// clients will wait. See package place.
+	// AutoSessionWait stands for --session-wait auto. It queues requests only while the sessions outgrow the caches,
+	// and only the requests of agents whose clients will wait. See package place.
 	AutoSessionWait time.Duration = -1
 )
 
 // MayHoldTurns reports whether any node may have queued requests of a model under AutoSessionWait.
 func (r *Router) MayHoldTurns(model string) bool { return r.places.Auto(model).Records() }
 
-// placingPolicy is the only policy that sends a session to a cache with room for it.
+// placingPolicy is the only policy that routes a session to a cache with space for it.
 const placingPolicy = "cost"
 
-// Turns returns what AutoSessionWait does for a model.
+// Turns returns the status of AutoSessionWait for a model.
 func (r *Router) Turns(model string) place.Turns {
 	if r.PolicyOf(model) != placingPolicy {
 		return place.Turns{}
@@ -52,8 +53,9 @@ func (r *Router) Turns(model string) place.Turns {
 	return r.places.Auto(model).Turns()
 }
 
-// SkipPlace reports whether a request need not call AskPlace under AutoSessionWait, since its model's sessions are far from filling the
-// caches of members. That is cheap enough for each request. For an agent's it may set Request.Place, which must then be closed.
+// SkipPlace reports whether a request can skip AskPlace under AutoSessionWait, for example because the model's sessions
+// are far from filling the caches of members. It is cheap enough to call for every request. For an agent's request it
+// may set req.Place, which the caller must then close.
 func (r *Router) SkipPlace(req *query.Request, members []*fleet.Backend, owner func() session.Owner) bool {
 	if !req.Session.Agent && !r.places.Auto(req.Model).Records() || !takesRoom(req) || r.PolicyOf(req.Model) != placingPolicy {
 		return true
@@ -66,9 +68,9 @@ func (r *Router) SkipPlace(req *query.Request, members []*fleet.Backend, owner f
 	return req.Place != nil
 }
 
-// AskPlace decides whether a request may run on members, the backends of its model. It returns nil for
-// a request that takes no room worth counting. Otherwise set Request.Place to the result, wait and call
-// Enter if it Waits, and Close it in any case.
+// AskPlace decides whether a request may run now on members, the backends of its model. It returns nil if the request
+// needs no place. Otherwise the caller stores the result in req.Place and must close it in every case. If the place
+// Waits, the caller queues the request and then calls Enter.
 func (r *Router) AskPlace(req *query.Request, members []*fleet.Backend, a Applicant) *place.Place {
 	if !takesRoom(req) {
 		return nil
@@ -91,13 +93,13 @@ func takesRoom(req *query.Request) bool {
 
 func (r *Router) turnOf(req *query.Request, owner session.Owner) holding.Request {
 	return holding.Request{
-		Conversation: cmp.Or(req.Conversation, req.Session.Key, owner.Tenant), // a prompt without messages has none
+		Conversation: cmp.Or(req.Conversation, req.Session.Key, owner.Tenant), // a prompt without messages has no conversation
 		Session:      req.Session.Key, Parent: req.Session.Parent, Agent: req.Session.Agent,
 		Owner: owner, Chain: req.Chain, BlockSize: r.tables.BlockSize, Bytes: req.Bytes,
 	}
 }
 
-// FinishSession frees the place of a session on all nodes, and reports whether it had one.
+// FinishSession frees a session's place on all nodes, and reports whether the session had one.
 func (r *Router) FinishSession(key session.Key) bool {
 	r.endSession(key)
 	p, ok := r.tables.Places.Resident(key, r.tables.Now())
@@ -109,7 +111,7 @@ func (r *Router) FinishSession(key session.Key) bool {
 	return ok
 }
 
-// endSession takes a session out of the residents of its backends, on all nodes.
+// endSession stops counting a session toward the load of its backends, on all nodes.
 func (r *Router) endSession(key session.Key) {
 	now := r.tables.Now()
 	for _, key := range []session.Key{key, query.PrefillKey(key)} {
@@ -121,38 +123,39 @@ func (r *Router) endSession(key session.Key) {
 	}
 }
 
-// PutNote puts a hash among the sessions, where all nodes find it until it has not been put for session.MaxIdle or gives way to
-// newer sessions. It counts as no load. Peers take it only if they know the backend b. Such a note may say, for example, that a
-// background response has been counted.
+// PutNote sets a flag that all nodes can read with FindNote, for example to mark a background response as already
+// counted. The note is stored in the session table but adds no load. It lasts for session.MaxIdle after the last
+// PutNote, unless newer sessions evict it. Peers accept the note only if they know the backend b.
 func (r *Router) PutNote(hash uint64, b *fleet.Backend) {
 	r.tables.PutNote(session.NoteKey(hash), b.Number)
 }
 
-// FindNote reports whether any node has put that note, and how long ago that last happened.
+// FindNote reports whether any node has set the note, and how long ago it was last set.
 func (r *Router) FindNote(hash uint64) (age time.Duration, found bool) {
 	return r.tables.NoteAge(session.NoteKey(hash))
 }
 
-// PlaceCounts returns the sums of a pool. They are 0 unless AskPlace is called.
+// PlaceCounts returns the numbers of admitted and queued sessions in a pool. They stay 0 unless AskPlace is used.
 func (r *Router) PlaceCounts(pool string) place.PlaceCounts { return r.places.PlaceCounts(pool) }
 
-// HasPlace reports whether one of members, the backends of a pool, has room for a waiting session of so
-// many bytes of CBR.
+// HasPlace reports whether one of members, the backends of a pool, has space for a queued session that needs the given
+// number of bytes.
 func (r *Router) HasPlace(pool string, members []*fleet.Backend, bytes int64) bool {
 	return r.places.HasPlace(pool, members, bytes)
 }
 
-// SplitsAll reports whether prefill engines compute all prompts of members, so that their caches have the sessions' places.
+// SplitsAll reports whether all requests to members use disaggregated prefill. The sessions' places are then in the
+// caches of the prefill engines.
 func (r *Router) SplitsAll(members []*fleet.Backend) bool { return r.fleet.SplitsAll(members) }
 
-// CanHold reports whether a pool's sessions wait when its caches are full. They don't while the size of a cache is
-// unknown, or holding them would not pay.
+// CanHold reports whether a pool's sessions are queued when its caches are full. They are not queued while the size of
+// a cache is unknown, or if queueing would have no benefit.
 func (r *Router) CanHold(pool string, members []*fleet.Backend) bool {
 	return r.places.CanHold(pool, members)
 }
 
-// WaitersPrefill returns the time in which members, the backends of a pool, compute the prompts of all its waiting
-// sessions once. If turns wait for less than that, the fleet does nothing else.
+// WaitersPrefill returns the time that members, the backends of a pool, need to prefill the prompts of all queued
+// sessions once. If turns are queued for less than this time, the engines do nothing but prefill.
 func (r *Router) WaitersPrefill(pool string, members []*fleet.Backend) time.Duration {
 	return r.places.WaitersPrefill(pool, members)
 }

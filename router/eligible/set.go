@@ -1,8 +1,12 @@
-// Package eligible is the first stage of a decision. It lists the backends that can take a request, and reads their facts.
+// Package eligible is the first stage of a routing decision. It lists the backends that can take a request, and takes a
+// snapshot of their state (fleet.Facts).
 //
-// A model has the backends a, b and c. If b is unhealthy and the request has just failed on c, the set is a. If a then drains,
-// the set is b, as a last resort. This package adds the roles of prefill and decode engines to Request.Eligibility. A further
-// filter belongs in query.Request.PassesOver.
+// For example, a model has the backends a, b and c. If b is unhealthy and the request has just failed on c, the set
+// contains only a. If a then drains, the set contains b, as a last resort.
+//
+// The basic rules are in query.Request.Eligibility. This package adds the rules for disaggregated prefill, in which a
+// decode engine is paired with a prefill engine that has the same fleet.Transfer. Add any new filter to
+// query.Request.PassesOver.
 package eligible
 
 import (
@@ -16,38 +20,39 @@ import (
 	"kvca/state"
 )
 
-// Set is the backends that can take a request. Later stages name a backend by its index here.
+// Set lists the backends that can take a request. Later stages refer to a backend by its index in this list.
 type Set struct {
 	tables *tables.Tables
 	fleet  *fleet.Fleet
 	req    *query.Query
 
 	Backends []*fleet.Backend
-	// Facts lie side by side: with thousands of backends, cache misses take most of the time.
+	// Facts has a snapshot of each backend. The snapshots are contiguous because, with thousands of backends, CPU cache
+	// misses dominate the time of a decision.
 	Facts []fleet.Facts
-	// Numbers has each Facts.Number, as the ledger takes them.
+	// Numbers has each Facts.Number, in the form that the ledger takes.
 	Numbers []state.BackendNumber
-	// LastResort says that no backend was eligible, and the list holds those that may be tried anyway.
+	// LastResort is true if no backend was eligible, and the list has backends that may be tried anyway.
 	LastResort bool
-	// Slotted says that one of them has a cache of slots.
+	// Slotted is true if a listed backend caches one prompt per slot, as llama.cpp does.
 	Slotted bool
-	// Groups are the available prefill engines. There are none without roles.
+	// Groups has the available prefill engines. It is empty without disaggregated prefill.
 	Groups []*PrefillGroup
 
-	indexes  []int32          // by a backend's number
-	pairable []*fleet.Backend // available, but not meant for whole requests
+	indexes  []int32          // maps a backend's number to its index; may have stale entries
+	pairable []*fleet.Backend // available, but meant for only prefill or only decode
 }
 
-// PrefillGroup is the available prefill engines of one Transfer.
+// PrefillGroup lists the available prefill engines that have the same Transfer.
 type PrefillGroup struct {
 	Transfer fleet.Transfer
 	Backends []*fleet.Backend
 }
 
-// NewSet returns an empty set, which serves one decision after another.
+// NewSet returns an empty set, which can be reused for one decision after another.
 func NewSet(t *tables.Tables, f *fleet.Fleet) Set { return Set{tables: t, fleet: f} }
 
-// List finds those of members that can take the request, and reads their facts.
+// List fills the set with the members that can take the request, and reads their facts.
 func (s *Set) List(req *query.Query, members []*fleet.Backend) {
 	s.req = req
 	s.findEligible(members)
@@ -67,7 +72,7 @@ func (s *Set) List(req *query.Query, members []*fleet.Backend) {
 	s.limitSlots()
 }
 
-// limitSlots lowers the engines' slots to those that the gateway allows the request.
+// limitSlots caps each engine's slots at the number that a fixed --max-active allows.
 func (s *Set) limitSlots() {
 	most := s.fleet.MaxActive()
 	if most <= 0 || !s.req.NeedsSlot || s.req.PrefillLeg {
@@ -79,7 +84,7 @@ func (s *Set) limitSlots() {
 	}
 }
 
-// Empty lets go of the backends, and keeps the memory.
+// Empty drops the references to the backends, but keeps the buffers for reuse.
 func (s *Set) Empty() {
 	clear(s.pairable)
 	clear(s.Backends)
@@ -88,7 +93,7 @@ func (s *Set) Empty() {
 	s.Groups = nil
 }
 
-// IndexOf is the index among the eligible of the backend with that number, -1 if it is not eligible.
+// IndexOf returns the index of the backend with the given number, or -1 if it is not in the set.
 func (s *Set) IndexOf(number state.BackendNumber) int {
 	if int(number) < len(s.indexes) {
 		if i := int(s.indexes[number]); i < len(s.Facts) && s.Facts[i].Number == number {
@@ -98,7 +103,7 @@ func (s *Set) IndexOf(number state.BackendNumber) int {
 	return -1
 }
 
-// Pinned is the index of the backend that alone can answer, -1 if there is none or it is not eligible.
+// Pinned returns the index of the request's pinned backend, or -1 if there is no pin or that backend is not in the set.
 func (s *Set) Pinned() int {
 	if s.req.Pin == nil {
 		return -1
@@ -106,12 +111,12 @@ func (s *Set) Pinned() int {
 	return slices.Index(s.Backends, s.req.Pin)
 }
 
-// findEligible lists the eligible backends, or else the best of the last resorts.
+// findEligible lists the eligible backends. If there are none, it lists the best level of last resorts.
 func (s *Set) findEligible(members []*fleet.Backend) {
 	req := s.req
 	for _, b := range members {
 		switch {
-		case b.Standing() != fleet.Available || req.Request.PassesOver(b): // as Request.Eligibility, but inlined
+		case b.Standing() != fleet.Available || req.Request.PassesOver(b): // Request.Eligibility, inlined for speed
 		case b.AnswersAlone() || req.PrefillLeg || b == req.Pin:
 			s.addEligible(b)
 		default:
@@ -128,15 +133,15 @@ func (s *Set) findEligible(members []*fleet.Backend) {
 
 func (s *Set) addEligible(b *fleet.Backend) { s.Backends = append(s.Backends, b) }
 
-// needsPair reports whether the backend would refuse this request without a partner.
-// Requests that are never split, such as for tokenizing, are the engine's to judge.
+// needsPair reports whether the backend would reject this request without a partner engine. A request that cannot be
+// disaggregated, such as a tokenize request, is sent anyway, and the engine decides.
 func (s *Set) needsPair(b *fleet.Backend) bool {
 	_, transfer := b.Role()
 	return transfer.Required && s.req.MaySplit
 }
 
-// addPairable decides on the available backends that are not meant for whole requests. A
-// decode engine is eligible if it has a partner, a prefill engine if nothing else is.
+// addPairable handles the available backends that are meant for only prefill or only decode. A decode engine is
+// eligible if it has a prefill partner. If that leaves the set empty, engines that can work without a partner are used.
 func (s *Set) addPairable() {
 	for _, b := range s.pairable {
 		if role, transfer := b.Role(); role == fleet.RolePrefill && transfer.Group != "" && s.req.MaySplit {
@@ -156,8 +161,8 @@ func (s *Set) addPairable() {
 	s.addUnpaired(s.pairable, fleet.Eligible)
 }
 
-// addUnpaired lists the members of one eligibility that take the request without a partner.
-// Prefill engines count only if no other is left. The list must be empty.
+// addUnpaired lists the members of the given eligibility that can take the request without a partner. It uses prefill
+// engines only if there are no others. The set must be empty.
 func (s *Set) addUnpaired(members []*fleet.Backend, level fleet.Eligibility) {
 	for _, wantPrefill := range [...]bool{false, true} {
 		for _, b := range members {
@@ -171,7 +176,8 @@ func (s *Set) addUnpaired(members []*fleet.Backend, level fleet.Eligibility) {
 	}
 }
 
-// groupOf returns the prefill engines of a transfer; nil if there are none and create is false.
+// groupOf returns the group of prefill engines for a transfer. If there is none, it creates one if create is true, and
+// returns nil otherwise.
 func (s *Set) groupOf(transfer fleet.Transfer, create bool) *PrefillGroup {
 	for _, g := range s.Groups {
 		if g.Transfer == transfer {
@@ -185,8 +191,9 @@ func (s *Set) groupOf(transfer fleet.Transfer, create bool) *PrefillGroup {
 	return s.Groups[len(s.Groups)-1]
 }
 
-// AppendEngines reads some of the eligible backends for a scheduler, and the prefill engines. Those count only under AutoMaxActive,
-// since a number is no measure of their work.
+// AppendEngines appends capacity snapshots of the given eligible backends for a scheduler, or only of the pinned
+// backend if there is one. It adds the prefill engines only under AutoMaxActive, because a fixed number of slots does
+// not measure their work.
 func (s *Set) AppendEngines(to []admission.Engine, backends []*fleet.Backend) []admission.Engine {
 	most := s.fleet.MaxActive()
 	if slices.Contains(s.Backends, s.req.Pin) {

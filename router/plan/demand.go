@@ -12,8 +12,10 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// Demand describes the request for a scheduler, which sees neither its prompt nor the block map. The size is not set under a number.
-// Where the engines' layouts differ, the need is the largest. Call LookUp first, and only Close, ReadEngines or ReadFavorites afterwards.
+// Demand describes the request for the scheduler, which sees neither the prompt nor the block map. size is not set if
+// --max-active is a fixed limit. If the engines' memory layouts differ, the demand has the largest need among them.
+//
+// Call LookUp first. Afterward, only Close, ReadEngines and ReadFavorites may be called.
 func (p *Plan) Demand(histories *query.Histories) (d *admission.Demand, size room.Size) {
 	m := p.Query.Estimates
 	d = &admission.Demand{MaySplit: len(p.Eligible.Groups) > 0}
@@ -38,14 +40,15 @@ func (p *Plan) Demand(histories *query.Histories) (d *admission.Demand, size roo
 	return d, size
 }
 
-// findHomes returns the eligible backends on which the request would start sooner than on the others, and its prefill on those others. It
-// looks at one backend more than there may be homes, and the last of those stands for all others.
+// findHomes returns the eligible backends on which the request would start sooner than on the rest, and the bytes that
+// it would have to prefill on the rest. It ranks one more backend than the maximum number of homes, and that last
+// backend represents the rest.
 func (p *Plan) findHomes(m *fleet.Model) (homes []queuemsg.Home, elsewhere int64) {
 	if len(p.Eligible.Backends) == 0 || p.Match.Longest == 0 && !p.Eligible.Slotted && p.Query.Adapter == 0 {
 		return nil, p.Query.Bytes
 	}
 	if policy.IsByCost(p.Policy) && (p.Eligible.Slotted || p.Query.Adapter != 0) {
-		p.Offer.PriceOnly(&p.Eligible, &p.Match) // for what has to be loaded
+		p.Offer.PriceOnly(&p.Eligible, &p.Match) // computes the time to load the model or adapter
 	}
 	soonest := p.findSoonest(m, make([]start, 0, queuemsg.MaxHomes+2))
 	last := soonest[len(soonest)-1]
@@ -63,13 +66,14 @@ func (p *Plan) findHomes(m *fleet.Model) (homes []queuemsg.Home, elsewhere int64
 	return homes, p.Match.NovelOn(last.index)
 }
 
-// start is an eligible backend with its startSeconds.
+// start is an eligible backend's index, with its startSeconds.
 type start struct {
 	index   int
 	seconds float64
 }
 
-// findSoonest returns the eligible backends that start first, in the memory of soonest. It leaves one place of that free.
+// findSoonest returns the eligible backends with the lowest startSeconds, in ascending order. It fills soonest up to
+// its capacity minus 1, so that an insertion never allocates.
 func (p *Plan) findSoonest(m *fleet.Model, soonest []start) []start {
 	count := cap(soonest) - 1
 	for i := range p.Eligible.Backends {
@@ -85,7 +89,7 @@ func (p *Plan) findSoonest(m *fleet.Model, soonest []start) []start {
 	return soonest
 }
 
-// startSeconds is how long the eligible backend i would take to load the model and to compute the prompt.
+// startSeconds returns the time that the eligible backend i would need to load the model and prefill the prompt.
 func (p *Plan) startSeconds(i int, m *fleet.Model) float64 {
 	novel, rate := float64(p.Match.NovelOn(i)), m.PrefillSpeed().Value
 	if !p.Offer.Priced() {
@@ -94,8 +98,9 @@ func (p *Plan) startSeconds(i int, m *fleet.Model) float64 {
 	return novel*p.Offer.Input.Candidates[i].Slowness/rate + p.Offer.Input.Loads[i].Seconds
 }
 
-// findPrefixes returns what this node's running requests have of the prompt, and its shared prefix, which peers report too.
-// The scheduler counts the memory of a prefix once for each engine.
+// findPrefixes returns up to two prefixes of the prompt, longest first: the prefix that this node's running requests
+// have in memory, and the prefix that many prompts share, which peers report too. The scheduler counts the memory of a
+// prefix only once per engine.
 func (p *Plan) findPrefixes(size *room.Size) (prefixes []queuemsg.Prefix) {
 	if p.Match.Longest == 0 {
 		return nil

@@ -6,7 +6,7 @@ import (
 	"kvca/state/ledger"
 )
 
-// Decision records that the eligible backend i was chosen.
+// Decision returns the record of a decision that chose the eligible backend i.
 func (p *Plan) Decision(g ledger.Grant, i int) Decision {
 	b, matched := p.Eligible.Backends[i], 0
 	if !p.Query.SkipsCache {
@@ -31,7 +31,7 @@ func (p *Plan) Decision(g ledger.Grant, i int) Decision {
 	return d
 }
 
-// reason names the branch by which the eligible backend i was chosen.
+// reason returns why the eligible backend i was chosen.
 func (p *Plan) reason(i int) Reason {
 	switch {
 	case p.Eligible.LastResort:
@@ -51,9 +51,9 @@ func (p *Plan) reason(i int) Reason {
 	}
 }
 
-// tokenBlocks tells a decision in the engine's own blocks, by what the index says of
-// the eligible backend i. One without events is measured in the blocks of
-// the others; if no backend has stored anything yet, those of the CBR are as good.
+// tokenBlocks rewrites a decision's block counts in the engine's own blocks, from the KV index's match for the eligible
+// backend i. If that backend has sent no events, another backend's block size is used. If no backend has stored a block
+// yet, the counts stay in blocks of CBR.
 func (p *Plan) tokenBlocks(d *Decision, i int) {
 	size := p.Match.IndexMatches[i].BlockSize
 	for k := 0; size == 0 && k < len(p.Match.IndexMatches); k++ {
@@ -70,7 +70,7 @@ func (p *Plan) tokenBlocks(d *Decision, i int) {
 	d.PredictedTokens = p.Match.IndexMatches[i].Tokens
 }
 
-// Candidates lists what the decision thought of each member.
+// Candidates returns the decision's evaluation of each member.
 func (p *Plan) Candidates(members []*fleet.Backend, chosen string) []Candidate {
 	offered := make(map[state.BackendNumber]*ledger.Candidate, len(p.Offer.Order.Candidates))
 	for i := range p.Offer.Order.Candidates {
@@ -83,7 +83,8 @@ func (p *Plan) Candidates(members []*fleet.Backend, chosen string) []Candidate {
 	return list
 }
 
-// candidate explains one member. offer is nil if a stage has left it out, and each such cause needs its case here.
+// candidate explains one member. offer is nil if a stage has dropped the member. Every reason for dropping a member
+// needs a case here.
 func (p *Plan) candidate(b *fleet.Backend, offer *ledger.Candidate, chosen bool) Candidate {
 	c := Candidate{Backend: b.ID, Load: p.Offer.LoadOf(b.Number, b.Bypass(), b.Slowness())}
 	p.describeMatch(&c, b)
@@ -114,13 +115,13 @@ func (p *Plan) candidate(b *fleet.Backend, offer *ledger.Candidate, chosen bool)
 	} else if offer != nil {
 		c.Cost = p.Offer.Order.LoadScale*c.Load + offer.Cost
 	}
-	if p.Eligible.LastResort && !chosen && b.Standing() != fleet.Available { // its standing says more than its cost
+	if p.Eligible.LastResort && !chosen && b.Standing() != fleet.Available { // its standing explains more than its cost
 		c.Eligible, c.Why = false, b.Standing().String()
 	}
 	return c
 }
 
-// describeMatch says what is known of the prompt at a member, and from where.
+// describeMatch sets how many blocks of the prompt a member has cached, and where that count comes from.
 func (p *Plan) describeMatch(c *Candidate, b *fleet.Backend) {
 	c.MatchedBlocks, c.Index = p.Match.Walk.Matched(b.Number), "map"
 	if p.Query.Index == nil || p.Query.SkipsCache || !b.Precise() {

@@ -1,8 +1,11 @@
-// Package plan holds the values of one decision, from the request to the offer. It explains them to people as a Decision,
-// and to a scheduler as a demand.
+// Package plan holds the values of one routing decision, from the request to the priced candidates. It also converts
+// them to a Decision, which explains the result to people, and to a demand, which describes the request to the queue's
+// scheduler.
 //
-// A demand's homes are the backends on which the request would start sooner than elsewhere, because they have its prompt cached
-// or its model loaded. In this package, i is an index among the eligible backends.
+// A demand's homes are the backends on which the request would start sooner than elsewhere, because they have its
+// prompt cached or its model loaded. Novel bytes are the part of the prompt that a backend must prefill. Sizes are in
+// bytes of CBR, the canonical byte representation of a prompt. The variable i is always an index into the eligible
+// backends.
 package plan
 
 import (
@@ -21,11 +24,11 @@ import (
 	"kvca/state/ledger"
 )
 
-// Plan is one decision in the making. Each stage owns one of its values, and reads those before it: which backends can take the request,
-// what they hold of its prompt, which have room, and what each would cost.
+// Plan is one routing decision in progress. Each stage fills one of its fields and reads the earlier fields: Eligible
+// has the backends that can take the request, Match has their cached prefixes, Limits has their free capacity, and
+// Offer has their costs. Offer.Order lists the candidates, and a candidate's Ref is its index in Eligible.
 //
-// Those are Eligible, Match, Limits and Offer. The offer has the order, which is the candidates with their costs. A candidate's Ref is its
-// index among the eligible. Planner.Open makes a plan, Begin must come before it is priced, and Close ends it.
+// Get a Plan from Planner.Open, call Begin before pricing it, and call Close at the end.
 type Plan struct {
 	Query    *query.Query
 	Eligible eligible.Set
@@ -33,19 +36,19 @@ type Plan struct {
 	Limits   limit.Limits
 	Offer    policy.Offer
 
-	// Policy is that of the request's model.
+	// Policy is the routing policy of the request's model.
 	Policy     policy.Policy
 	policyName string
 
 	Tables  *tables.Tables
 	Fleet   *fleet.Fleet
 	planner *Planner
-	engines []admission.Engine // scratch
+	engines []admission.Engine // reused buffer
 }
 
-// Price runs the stages match, limit and policy outside a plain decision: for an explanation, for a prefill leg (the half of a split
-// request that only computes the prompt), or again after a wait. sharers are prefixes of the prompt that requests at other nodes are being
-// routed with, and may be nil. It returns false if no backend is eligible.
+// Price runs the stages match, limit and policy outside an ordinary decision: for an explanation, for the prefill leg
+// of a disaggregated request, or again after a wait. sharers, which may be nil, lists the prefixes of the prompt that
+// requests on other nodes are currently being routed with. Price returns false if no backend is eligible.
 func (p *Plan) Price(by policy.Policy, sharers []match.ClaimedPrefix) bool {
 	if len(p.Eligible.Backends) == 0 {
 		return false
@@ -56,13 +59,13 @@ func (p *Plan) Price(by policy.Policy, sharers []match.ClaimedPrefix) bool {
 	return true
 }
 
-// LookUp runs the stages eligible and match, for callers that choose no backend.
+// LookUp runs the stages eligible and match, for callers that do not choose a backend.
 func (p *Plan) LookUp(members []*fleet.Backend) {
 	p.Eligible.List(p.Query, members)
 	p.Match.Find(p.Query, &p.Eligible, nil)
 }
 
-// CostTerms returns the terms of the cost policy, whichever policy has written the order.
+// CostTerms returns the cost policy's terms for each eligible backend, even if another policy priced the candidates.
 func (p *Plan) CostTerms() []cost.Terms {
 	if !policy.IsByCost(p.Policy) {
 		p.Offer.PriceOnly(&p.Eligible, &p.Match)
@@ -70,11 +73,11 @@ func (p *Plan) CostTerms() []cost.Terms {
 	return p.Offer.Prices.Terms()
 }
 
-// ReadEngines returns the room of the eligible backends, which is valid until Close.
+// ReadEngines returns a capacity snapshot of each eligible backend. The slice is valid until Close.
 func (p *Plan) ReadEngines() []admission.Engine { return p.readEngines(p.Eligible.Backends) }
 
-// ReadFavorites is ReadEngines for a large pool, where reading all would take too long. It reads only the Favorites and the demand's homes,
-// on which the request starts sooner than elsewhere. Without favorites it reads all.
+// ReadFavorites replaces ReadEngines in a large pool, where reading all engines would take too long. It reads only the
+// Favorites and the demand's homes. If there are no favorites, it reads all engines.
 func (p *Plan) ReadFavorites(d *admission.Demand) []admission.Engine {
 	const favorites = 32
 	var backends []*fleet.Backend
@@ -97,8 +100,9 @@ func (p *Plan) readEngines(backends []*fleet.Backend) []admission.Engine {
 	return p.engines
 }
 
-// Favorites returns the indexes of up to n eligible backends that would cost least if all had room. There are none in a small
-// pool, for a pinned request, or under a policy other than cost, whose choice may differ with each call.
+// Favorites returns the indexes of up to n eligible backends that would be cheapest if all had free capacity. It
+// returns nil for a small pool, for a pinned request, and under policies other than cost, whose choice may change with
+// each call.
 func (p *Plan) Favorites(n int) (indexes []int) {
 	if len(p.Eligible.Backends) <= admission.MaxSmallPool || p.Query.Pin != nil || !policy.IsByCost(p.Policy) {
 		return nil
@@ -117,8 +121,8 @@ func (p *Plan) Favorites(n int) (indexes []int) {
 	return indexes
 }
 
-// PricePrefillLeg returns the plan for having one of backends compute only the request's prompt, and the result of its Price. The caller
-// must close that plan.
+// PricePrefillLeg returns a plan in which one of backends only prefills the request's prompt, and the result of that
+// plan's Price. The caller must close the returned plan.
 func (p *Plan) PricePrefillLeg(backends []*fleet.Backend) (leg *Plan, ok bool) {
 	leg = p.planner.plans.Get().(*Plan)
 	*leg.Query = *p.Query
@@ -128,7 +132,7 @@ func (p *Plan) PricePrefillLeg(backends []*fleet.Backend) (leg *Plan, ok bool) {
 	return leg, leg.Price(p.planner.byCost, nil)
 }
 
-// Begin sets the time of the decision, and what the router keeps for its model.
+// Begin sets the time of the decision, and the estimates and policy of the request's model.
 func (p *Plan) Begin(m *fleet.Model, by policy.Policy, name string) {
 	p.Query.Now = p.Tables.Now()
 	p.Query.Estimates = m
@@ -137,7 +141,7 @@ func (p *Plan) Begin(m *fleet.Model, by policy.Policy, name string) {
 	p.Offer.Reset(p.Query)
 }
 
-// Close gives the plan's memory back.
+// Close returns the plan to its planner for reuse.
 func (p *Plan) Close() {
 	p.Eligible.Empty()
 	clear(p.engines)
@@ -146,7 +150,7 @@ func (p *Plan) Close() {
 	p.planner.plans.Put(p)
 }
 
-// Planner keeps the memory of plans, so that a decision allocates only its ticket.
+// Planner is a pool of reusable plans, so that a decision allocates only its ticket.
 type Planner struct {
 	plans  sync.Pool
 	byCost policy.Policy
@@ -170,7 +174,7 @@ func NewPlanner(cfg Config, t *tables.Tables, f *fleet.Fleet) *Planner {
 	return planner
 }
 
-// Open returns a plan on which no stage has run. The caller must close it.
+// Open returns a plan on which no stage has run yet. The caller must close it.
 func (pl *Planner) Open(req *query.Request) *Plan {
 	p := pl.plans.Get().(*Plan)
 	p.Query.Request = *req

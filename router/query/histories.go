@@ -10,21 +10,23 @@ import (
 	"kvca/router/queue/room"
 )
 
-// maxHistories bounds the kinds of requests that are learned apart, at about 1 kB each. Further ones share one history.
+// maxHistories limits the number of request kinds that get their own history, of about 1 kB each. Any further kinds
+// share one history.
 const maxHistories = 1 << 13
 
-// requestKind stands for the requests that probably come from one job.
+// requestKind groups requests that probably come from the same workload.
 type requestKind struct {
 	model  *fleet.Model
 	tenant string
 	class  estimate.PromptClass
 	work   Work
-	// A tenant may send a batch at a lower priority than its chats.
+	// leavesHeadroom separates a tenant's low-priority batch jobs from its chats.
 	hasMedia, leavesHeadroom bool
 }
 
-// Histories has what each tenant's requests have taken, under AutoMaxActive. A request books memory before the length of its
-// answer is known, so earlier requests of the same kind forecast it.
+// Histories records the resources that each tenant's requests have used, under AutoMaxActive. A request must reserve
+// memory before the length of its response is known, so the length is forecast from earlier requests of the same kind.
+// Histories is safe for concurrent use.
 type Histories struct {
 	mu      sync.Mutex
 	byKind  map[requestKind]*room.History
@@ -32,13 +34,13 @@ type Histories struct {
 	sweptAt time.Duration
 }
 
-// HistoryEntry is a request that a history counts as running.
+// HistoryEntry is the handle of a request that a history counts as running.
 type HistoryEntry struct {
 	history   *room.History
-	isGuessed bool // the history had no answer to go by when the request began
+	isGuessed bool // the history had no completed response when the request began
 }
 
-// find returns the history of requests like req. The caller holds the lock.
+// find returns the history of requests like req, and drops idle histories once a minute. The caller holds h.mu.
 func (h *Histories) find(req *Query) *room.History {
 	if req.Now-h.sweptAt > time.Minute {
 		h.sweptAt = req.Now
@@ -58,7 +60,7 @@ func (h *Histories) find(req *Query) *room.History {
 	return h.byKind[kind]
 }
 
-// expect forecasts a request.
+// expect forecasts a request's response from its history.
 func (h *Histories) expect(req *Query) room.Forecast {
 	usual, _ := req.ExpectedAnswer()
 	h.mu.Lock()
@@ -66,7 +68,7 @@ func (h *Histories) expect(req *Query) room.Forecast {
 	return h.find(req).Expect(req.Priority, req.answerLimit(), usual, req.Now)
 }
 
-// Begin counts a booked request until End.
+// Begin counts a routed request as running until End is called.
 func (h *Histories) Begin(req *Query) HistoryEntry {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -74,24 +76,25 @@ func (h *Histories) Begin(req *Query) HistoryEntry {
 	return HistoryEntry{history, history.Begin(req.answerLimit(), req.Now)}
 }
 
-// End undoes Begin, and learns from what the request has taken.
+// End stops counting the request as running, and learns from its outcome.
 func (h *Histories) End(e HistoryEntry, o room.Outcome, now time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	e.history.End(e.isGuessed, o, now)
 }
 
-// maxUnchainedPrompt bounds the memory that is booked for a prompt without a chain, in bytes of CBR.
+// maxUnchainedPrompt limits the memory, in bytes of CBR, that is reserved for a prompt without a chain. An upload or a
+// list of inputs is never in the KV cache as a whole, so its real usage has to come from the engine's metrics.
 const maxUnchainedPrompt = 8 << 10
 
-// SizeOf forecasts what the request takes of an engine.
+// SizeOf forecasts the resources that the request will use on an engine.
 func (h *Histories) SizeOf(req *Query) room.Size {
 	m := req.Estimates
 	d := room.Size{
 		Length: room.Length(req.Bytes), HasMedia: req.Media, Limit: req.answerLimit(), Sequences: min(max(req.Sequences, 1), fleet.MaxRunning), Priority: req.Priority,
 		Forecast: h.expect(req), BytesPerToken: m.BytesPerToken(), KnowsBytesPerToken: m.KnowsBytesPerToken(),
 	}
-	if len(req.Chain) == 0 { // an upload or a list of inputs is never in memory as a whole, so the engine's KV usage has to tell
+	if len(req.Chain) == 0 {
 		d.Length = min(d.Length, maxUnchainedPrompt)
 	}
 	return d

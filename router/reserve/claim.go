@@ -13,54 +13,43 @@ import (
 	"kvca/state/ledger"
 )
 
-// Requests that arrive together and share a large unknown prefix must see each other, or each is
-// computed on another backend. So a request that is about to put such a prefix on a backend claims
-// one block of it. The first claim goes ahead. The others decide again once they know its backend.
-//
-// A chain is the hashes of a prompt's blocks. Text is novel on a backend that has not cached it, and a block is expected there once a
-// request with it is on its way. A holder has or expects a block, and a replica is one more holder. The walk is what the block map says
-// of the chain, and its Divergence is the number of leading blocks that answers have confirmed.
-//
-// A copy is another request with the same novel text. Booking calls reserveAmongCopies, which finds copies at other nodes by a claim, and
-// then lockPlacement, which finds those at this node. If either returns false, the request is decided anew. The order is the priced
-// candidates, of which the cheapest is booked, and the Grant names that one.
 const (
-	// claimBytes is the novel text from which a request claims: about a thousand tokens, whose
-	// prefill takes far longer than a round trip.
+	// claimBytes is the number of novel bytes from which a request makes a claim. It is about 1,000 tokens, whose
+	// prefill takes far longer than the claim's round trip.
 	claimBytes = 4 << 10
-	// The prefill that a request queues behind on every backend counts towards claimBytes, down to
-	// minClaimBytes of its own. Such a fleet has no time to compute a prompt twice.
+	// minClaimBytes is the lowest value of that threshold. The threshold drops by the prefill that is already queued on
+	// every backend, because a busy fleet has no time to compute a prompt twice.
 	minClaimBytes = 1 << 10
-	// maxDecisions is after how many decisions a request stops claiming.
+	// maxDecisions is the number of decisions after which a request stops making claims.
 	maxDecisions = 16
-	// maxClaimTime is after how long it stops claiming.
+	// maxClaimTime is the time after which a request stops making claims.
 	maxClaimTime = 250 * time.Millisecond
-	// claimSamples is the number of blocks by which copies are counted.
+	// claimSamples is the number of blocks that a claim samples to measure how much of the prompt the copies share.
 	claimSamples = 8
-	// placementStripes is the number of claims that one node can check at a time.
+	// placementStripes is the number of lock stripes, and so of the claims that one node can check concurrently.
 	placementStripes = 256
 )
 
-// placements detects copies that this node routes at the same moment.
+// placements detects copies that this node routes concurrently. It uses lock striping by block hash.
 type placements struct {
 	count   atomic.Uint64
 	stripes [placementStripes]placement
 }
 
-// placement is the latest block of its stripe that a request put on a backend.
+// placement is one stripe, with the last of its blocks that a request was routed with.
 type placement struct {
 	mu     sync.Mutex
 	block  uint64
-	number uint64 // placements.count after the request's chain was expected
+	number uint64 // placements.count after that request's chain was marked as expected
 }
 
-// lockPlacement keeps this node's copies of the same novel text waiting until unlockPlacement. It returns false, and holds
-// no lock, if one of them has been placed during this decision.
+// lockPlacement detects copies on this node, and blocks later copies until unlockPlacement. If a copy was routed during
+// this decision, it returns false without holding a lock, and the request must be decided again.
 func (r *Reservation) lockPlacement(isSplit bool) bool {
 	p := r.plan
 	chosen := p.Offer.Order.Candidates[r.Grant.Index].Backend
 	index, large := r.blockToClaim(p.Match.Walk.Expected(chosen))
-	// In a cluster a prefill leg may wait for its owner, which must not happen under the lock.
+	// In a cluster, reserving a prefill leg may wait for another node, which must not happen under the lock.
 	if !large || isSplit && p.Tables.HasPeers() {
 		return true
 	}
@@ -76,7 +65,7 @@ func (r *Reservation) lockPlacement(isSplit bool) bool {
 	return true
 }
 
-// unlockPlacement does nothing unless lockPlacement holds a lock.
+// unlockPlacement releases the lock of lockPlacement, if it is held.
 func (r *Reservation) unlockPlacement() {
 	if r.locked != nil {
 		r.locked.number = r.service.placements.count.Add(1)
@@ -85,7 +74,7 @@ func (r *Reservation) unlockPlacement() {
 	}
 }
 
-// mayClaim reports whether knowing of a copy could change the decision.
+// mayClaim reports whether knowing about a copy could change the decision.
 func (r *Reservation) mayClaim() bool {
 	if !policy.SeesTentative(r.plan.Policy) || r.plan.Query.SkipsCache || r.plan.Query.LoadOnly {
 		return false
@@ -93,13 +82,14 @@ func (r *Reservation) mayClaim() bool {
 	return r.plan.Query.Bytes >= r.leastToClaim() && len(r.plan.Offer.Order.Candidates) > 1 && r.plan.Limits.WithRoom > 0 && r.decisions < maxDecisions
 }
 
-// leastToClaim is the novel text in bytes of CBR from which this request claims.
+// leastToClaim returns the number of novel bytes from which this request makes a claim.
 func (r *Reservation) leastToClaim() int64 {
 	return max(claimBytes-r.plan.Offer.LeastQueued, minClaimBytes)
 }
 
-// blockToClaim returns the index of the block that stands for the text after the known blocks, or
-// false if that text is short. The index is rounded, so nodes that know slightly more or less agree.
+// blockToClaim returns the index of the block that represents the text after the first known blocks. ok is false if
+// that text is too short to claim. The index is rounded, so that nodes with slightly different block maps choose the
+// same block.
 func (r *Reservation) blockToClaim(known int) (index int, ok bool) {
 	blockSize := r.plan.Tables.BlockSize
 	stride := max(claimBytes/2/blockSize, 1)
@@ -107,17 +97,20 @@ func (r *Reservation) blockToClaim(known int) (index int, ok bool) {
 	return index, int64((r.plan.Match.ChainBlocks()-known)*blockSize) >= r.leastToClaim()
 }
 
-// reserveAmongCopies books the order with a claim in the cluster. It returns false, with nothing booked,
-// if another request has claimed first.
+// reserveAmongCopies reserves the order, and detects copies on other nodes. A request that is about to put a large
+// uncached prefix on a backend first claims one block of that prefix in the cluster, and only the first claim proceeds.
+// If another request claimed first, the result is false, nothing is reserved, and the request must be decided again.
 func (r *Reservation) reserveAmongCopies(ctx context.Context) (ledger.Grant, bool) {
-	// A retry would wait for its own first attempt.
+	// A retry makes no claim, because it would wait for its own first attempt.
 	if !r.plan.Tables.HasPeers() || len(r.plan.Query.Tried) > 0 || r.plan.Query.Now-r.Began > maxClaimTime {
 		return r.plan.Offer.Reserve(ctx), true
 	}
 	known := r.deepestExpected(&r.plan.Match.Walk)
-	r.plan.Offer.SetContested(known > r.plan.Match.Walk.Divergence && r.plan.Match.Mark.Bytes == 0) // it shares an unanswered prefix
+	// Divergence counts only the blocks that responses have confirmed. A prompt that matches further shares a prefix
+	// with a request that is still in flight.
+	r.plan.Offer.SetContested(known > r.plan.Match.Walk.Divergence && r.plan.Match.Mark.Bytes == 0)
 	index, large := r.blockToClaim(known)
-	// Copies of a conversation's turn meet at its backend without a claim.
+	// Copies of a conversation's next turn all go to the conversation's backend, so they need no claim.
 	continues := 3*known >= 2*r.plan.Match.ChainBlocks() && countHolders(&r.plan.Match.Walk, known-1) == 1
 	if large && !continues {
 		if !r.claim(ctx, index) {
@@ -132,8 +125,8 @@ func (r *Reservation) reserveAmongCopies(ctx context.Context) (ledger.Grant, boo
 	return r.reserveReplica(ctx, r.plan.Offer.Order.Candidates[grant.Index])
 }
 
-// reserveUpTo calls Coordinator.ReserveUpTo. Costs follow what peers announce meanwhile, except in a
-// plan with prefill engines.
+// reserveUpTo calls Coordinator.ReserveUpTo. If that call waits, the candidates are priced again with what peers have
+// announced in the meantime, unless the plan has prefill engines.
 func (r *Reservation) reserveUpTo(ctx context.Context, maxNovel int64) (ledger.Grant, bool) {
 	p, sharers := r.plan, r.Sharers
 	return r.plan.Tables.Coordinator.ReserveUpTo(ctx, r.plan.Offer.NumberOrder(), maxNovel, func() {
@@ -144,8 +137,8 @@ func (r *Reservation) reserveUpTo(ctx context.Context, maxNovel int64) (ledger.G
 	})
 }
 
-// reserveReplica is reserveAmongCopies where the holders of a prefix are so busy that target is to
-// compute it again.
+// reserveReplica continues reserveAmongCopies when the holders of a prefix are so busy that target should compute the
+// prefix again and become one more holder.
 func (r *Reservation) reserveReplica(ctx context.Context, target ledger.Candidate) (ledger.Grant, bool) {
 	index, large := r.blockToClaim(r.plan.Match.Walk.Expected(target.Backend))
 	if !large {
@@ -154,7 +147,8 @@ func (r *Reservation) reserveReplica(ctx context.Context, target ledger.Candidat
 	if !r.claim(ctx, index) {
 		return ledger.Grant{}, false
 	}
-	// Copies wait for the replica, so a small change of the loads must not cancel it.
+	// Copies are waiting for the new holder. Penalize the existing holders, so that a small change in load does not
+	// reverse the choice.
 	for i := range r.plan.Offer.Order.Candidates {
 		if holder := &r.plan.Offer.Order.Candidates[i]; r.plan.Match.Walk.Expected(holder.Backend) > index {
 			r.plan.Offer.AddCost(i, r.plan.Offer.Order.LoadScale*float64(max(target.Novel-holder.Novel, 0))/2)
@@ -163,14 +157,15 @@ func (r *Reservation) reserveReplica(ctx context.Context, target ledger.Candidat
 	return r.plan.Offer.Reserve(ctx), true
 }
 
-// claim reports whether this request is the first to give a block one more holder. If not, it
-// returns when that holder is known, the claim has ended, or maxClaimTime is over.
+// claim reports whether this request is the first to add one more holder for the block at index. If it is not, claim
+// blocks until that holder is known, the earlier claim has ended, or maxClaimTime has passed.
 func (r *Reservation) claim(ctx context.Context, index int) (first bool) {
 	chain := r.plan.Query.Chain
 	holders := countHolders(&r.plan.Match.Walk, index)
 	sampleIndex := func(i int) int { return index + (1<<i-1)*max(claimBytes/r.plan.Tables.BlockSize, 1) }
-	// The first sample is the key of the claim. It includes the number of holders, so that each further replica is claimed anew. The other
-	// samples lie ever deeper in the prompt, and show how much of it the earlier claims share.
+	// The first sample is the claim's key. It includes the number of holders, so that each additional holder needs a
+	// new claim. The other samples lie at exponentially growing offsets, and show how much of the prompt the earlier
+	// claims share.
 	samples := []uint64{chain[index] + uint64(holders)}
 	for i := 1; i < claimSamples && sampleIndex(i) < len(chain); i++ {
 		samples = append(samples, chain[sampleIndex(i)])
@@ -189,7 +184,7 @@ func (r *Reservation) claim(ctx context.Context, index int) (first bool) {
 	return len(earlier) == 0
 }
 
-// countHolders returns how many backends hold or will hold the block at index.
+// countHolders returns the number of backends that have or expect the block at index.
 func countHolders(w *blockmap.Walk, index int) (n int) {
 	for _, s := range w.Holders() {
 		if w.Expected(s) > index {
@@ -199,7 +194,7 @@ func countHolders(w *blockmap.Walk, index int) (n int) {
 	return n
 }
 
-// deepestExpected returns the most leading blocks that an eligible backend holds or will hold.
+// deepestExpected returns the length in blocks of the longest prefix that an eligible backend has or expects.
 func (r *Reservation) deepestExpected(w *blockmap.Walk) (blocks int) {
 	for _, s := range w.Holders() {
 		if r.plan.Eligible.IndexOf(s) >= 0 {

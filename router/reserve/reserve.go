@@ -1,10 +1,18 @@
-// Package reserve is the fifth stage of a decision. It has the backends' owner choose among the offer, and book the load.
+// Package reserve is the fifth stage of a routing decision. It asks the backends' owner, which is the node that tracks
+// their loads, to choose the cheapest candidate and reserve the request's load on it.
 //
-// Most requests need nothing more. Two kinds do:
+// That is all that most requests need. Two cases need more:
 //
-//   - Ten copies of a new prompt arrive together. Each would take an idle backend, and the prompt would be computed ten times.
-//     So the first claims the prompt, and the other nine decide again once they know its backend. See claim.go.
-//   - A prefill engine can compute the prompt for less. The request then books a second leg there, and the engine that writes the answer fetches the cache. See split.go.
+//   - Copies, which are concurrent requests that share a large uncached prefix. If ten copies arrive together, each
+//     would go to a different idle backend, and the prefix would be computed ten times. So the first copy claims the
+//     prefix, and the other nine are routed again once its backend is known, similar to singleflight. See claim.go.
+//   - Disaggregated prefill, which identifiers call a split. If a prefill engine can compute the prompt more cheaply,
+//     the request also reserves a prefill leg there, and the decode engine fetches the KV cache from it. See split.go.
+//
+// A chain is the list of a prompt's block hashes, and a walk is the block map's result for a chain. Bytes are novel on
+// a backend that has not cached them. A block is expected on a backend once a request that contains it has been routed
+// there, and a holder is a backend that has or expects a block. An order lists the priced candidates, and a grant
+// identifies the chosen one. Sizes and costs are in bytes of CBR, the canonical byte representation of a prompt.
 package reserve
 
 import (
@@ -19,23 +27,23 @@ import (
 	"kvca/state/ledger"
 )
 
-// The errors of Book. Nothing is booked after any of them.
+// These are the errors of Book. After any of them, nothing is reserved.
 var (
-	// ErrFull means that the request has to wait for room.
+	// ErrFull means that the request must wait for capacity.
 	ErrFull = errors.New("no candidate has room")
-	// ErrCopyPlaced asks for a new decision, which will see the copy.
+	// ErrCopyPlaced means that the caller must decide again. The new decision will see the copy's backend.
 	ErrCopyPlaced = errors.New("another request has just placed the same prefix")
-	// ErrSplitRefused asks for a new decision without Request.MaySplit.
+	// ErrSplitRefused means that the caller must decide again without Request.MaySplit.
 	ErrSplitRefused = errors.New("the prefill engines have become too busy")
 )
 
-// Service books the requests of one router. It is safe for concurrent use.
+// Service makes the reservations of one router. It is safe for concurrent use.
 type Service struct {
 	split      atomic.Pointer[SplitConfig]
 	placements placements
 }
 
-// NewService returns a service for a configuration that SplitConfig.Validate accepts.
+// NewService returns a service for a configuration that has passed SplitConfig.Validate.
 func NewService(split SplitConfig) *Service {
 	s := new(Service)
 	s.split.Store(&split)
@@ -49,11 +57,11 @@ func (s *Service) SetMaxPrefill(limit time.Duration) {
 	s.split.Store(&split)
 }
 
-// Open returns the empty reservation of a request that arrives now.
+// Open returns an empty reservation for a request that arrives now.
 func (s *Service) Open(now time.Duration) Reservation { return Reservation{service: s, Began: now} }
 
-// Peek returns what Book would choose, and the ID of the prefill engine or "". It books nothing. With needsRoom, it passes
-// over full backends.
+// Peek returns the choice that Book would make, and the ID of the prefill engine or "". It reserves nothing. If
+// needsRoom is true, it skips full backends.
 func (s *Service) Peek(p *plan.Plan, needsRoom bool) (grant ledger.Grant, prefill string) {
 	pairs := findPairs(p, s.split.Load())
 	defer pairs.closeLegs()
@@ -64,20 +72,21 @@ func (s *Service) Peek(p *plan.Plan, needsRoom bool) (grant ledger.Grant, prefil
 	return grant, pairs.pairOf(grant).expectedPrefill()
 }
 
-// Reservation is the load that one request has booked. A request may need several decisions, and keeps this value over all of them.
+// Reservation is the load that one request has reserved. A request may need several decisions, and uses the same
+// Reservation for all of them.
 //
-// A request calls Open once, and then BeginDecision, Book and EndDecision for each decision.
+// Call Service.Open once per request, and then BeginDecision, Book and EndDecision for each decision.
 type Reservation struct {
 	// Began is when the request arrived, on the router's clock.
 	Began time.Duration
-	// Sharers are the requests that claimed before this one. A lone node would see them as
-	// continuations, but their announcements may not have arrived yet.
+	// Sharers describes the copies that claimed before this request. A single node would find them in its block map,
+	// but in a cluster their announcements may not have arrived yet.
 	Sharers []match.ClaimedPrefix
 
-	// Grant is the owner's choice, once Book has succeeded: the index of one candidate, and its Score, which is its load plus its cost. The
-	// owner is the node that keeps the loads of these backends.
+	// Grant is the owner's choice after Book has succeeded: the index of a candidate, and its Score, which is its load
+	// plus its cost.
 	Grant ledger.Grant
-	// PrefillPlan is nil unless the request is split. It is valid until EndDecision.
+	// PrefillPlan is the plan of the prefill leg, or nil if there is none. It is valid until EndDecision.
 	PrefillPlan *plan.Plan
 	// PrefillGrant is the owner's choice for PrefillPlan.
 	PrefillGrant ledger.Grant
@@ -85,21 +94,22 @@ type Reservation struct {
 	service   *Service
 	decisions int
 
-	// These are of the current decision.
+	// The remaining fields belong to the current decision.
 	plan         *plan.Plan
 	pairs        *pairs
-	placedBefore uint64     // placements.count as it began
-	locked       *placement // or nil
+	placedBefore uint64     // placements.count when the decision began
+	locked       *placement // the stripe whose lock is held, or nil
 }
 
-// BeginDecision must come before the prompt is looked up, so that Book notices each copy that the lookup missed.
+// BeginDecision starts a decision. Call it before the prompt is looked up, so that Book can detect every copy that the
+// lookup missed.
 func (r *Reservation) BeginDecision() {
 	r.decisions++
 	r.placedBefore = r.service.placements.count.Load()
 }
 
-// Book books the cheapest candidate of the plan's offer. Copies of the prompt at this node may then wait until EndDecision.
-// The errors are ErrFull, ErrCopyPlaced and ErrSplitRefused.
+// Book reserves the cheapest candidate of the plan's offer. Copies on this node may then block until EndDecision. The
+// errors are ErrFull, ErrCopyPlaced and ErrSplitRefused.
 func (r *Reservation) Book(ctx context.Context, p *plan.Plan) error {
 	r.plan = p
 	r.pairs = findPairs(p, r.service.split.Load())
@@ -122,7 +132,7 @@ func (r *Reservation) Book(ctx context.Context, p *plan.Plan) error {
 	return nil
 }
 
-// bookAnswer books the backend that writes the answer, and sets Grant.
+// bookAnswer reserves the backend that generates the response, and sets Grant.
 func (r *Reservation) bookAnswer(ctx context.Context, claims bool) error {
 	booked := true
 	if claims {
@@ -139,8 +149,8 @@ func (r *Reservation) bookAnswer(ctx context.Context, claims bool) error {
 	return nil
 }
 
-// bookPrefillLeg does nothing for a request that is not split. It fails if the prefill engine has become full, or so busy
-// that the pair is no longer the cheaper way.
+// bookPrefillLeg reserves the prefill engine, if the request has a prefill leg. It fails if that engine has become
+// full, or so busy that disaggregated prefill is no longer cheaper.
 func (r *Reservation) bookPrefillLeg(ctx context.Context, chosen pair) error {
 	if !chosen.isSplit() {
 		return nil
@@ -153,14 +163,15 @@ func (r *Reservation) bookPrefillLeg(ctx context.Context, chosen pair) error {
 		return nil
 	}
 	leg.Offer.Cancel()
-	if math.IsInf(chosen.maxScore, 1) { // the request must be split
+	if math.IsInf(chosen.maxScore, 1) { // the request must be disaggregated
 		return ErrFull
 	}
-	r.decisions = maxDecisions // the next decision would wait for this one's claim
+	r.decisions = maxDecisions // stop claiming, or the next decision would wait for this one's claim
 	return ErrSplitRefused
 }
 
-// EndDecision lets the waiting copies go on. Call it on every way out, and after the ticket has put the prompt into the block map.
+// EndDecision unblocks the waiting copies. Call it on every return path, after the ticket has added the prompt to the
+// block map.
 func (r *Reservation) EndDecision() {
 	r.unlockPlacement()
 	r.pairs.closeLegs()

@@ -15,41 +15,41 @@ import (
 	"kvca/state/ledger"
 )
 
-// SplitMode says when a request is split between a prefill and a decode engine.
+// SplitMode determines when a request uses disaggregated prefill.
 type SplitMode string
 
-// The modes. Engines whose Transfer is Required get split requests in all of them.
+// In every mode, engines whose Transfer is Required get disaggregated requests.
 const (
 	SplitByCost SplitMode = "cost"
-	SplitAlways SplitMode = "always" // wherever there is a pair
+	SplitAlways SplitMode = "always" // whenever a prefill engine is available
 	SplitNever  SplitMode = "never"
 )
 
-// SplitConfig prices a split request. Start from DefaultSplit.
+// SplitConfig has the parameters for pricing disaggregated prefill. Start from DefaultSplit.
 //
-// The handover is the second request and the transfer. Costs are times, given as the bytes of CBR that the model prefills in that
-// time.
+// Its extra cost, called the handover, consists of the second request and the KV cache transfer. Costs are times,
+// expressed as the bytes of CBR that the model prefills in that time.
 type SplitConfig struct {
 	Mode SplitMode
-	// TransferRate is the bytes of KV cache a second between two engines. Too high, and
-	// requests wait longer for a transfer than a prefill would take. Default 10 GB/s.
+	// TransferRate is the speed of a KV cache transfer between two engines, in bytes per second. If it is too high,
+	// requests wait longer for a transfer than a local prefill would take. Default 10 GB/s.
 	TransferRate float64
-	// TokenBytes is the size of one token's KV cache. Default 320 KiB, a dense 70B model's.
+	// TokenBytes is the size of one token's KV cache. Default 320 KiB, as for a dense 70B model.
 	TokenBytes float64
-	// Overhead is what the second request and the handshake take. Default 40 ms.
+	// Overhead is the time for the second request and the handshake. Default 40 ms.
 	Overhead time.Duration
-	// MaxPrefill is the longest expected time of a prefill leg, its queue included. The proxy
-	// discards a leg that outlasts most of the engine's lease, and the prompt is then computed
-	// twice. Default 15 s, half of vLLM's lease.
+	// MaxPrefill limits the expected duration of a prefill leg, including its time in the engine's queue. The engine
+	// keeps the KV cache for a limited lease. The proxy discards a leg that takes most of that lease, and the prompt is
+	// then computed twice. Default 15 s, half of vLLM's lease.
 	MaxPrefill time.Duration
 }
 
-// DefaultSplit splits where the cost says so.
+// DefaultSplit returns a configuration that uses disaggregated prefill whenever it is cheaper.
 func DefaultSplit() SplitConfig {
 	return SplitConfig{Mode: SplitByCost, TransferRate: 10e9, TokenBytes: 320 << 10, Overhead: 40 * time.Millisecond, MaxPrefill: 15 * time.Second}
 }
 
-// Validate returns the first fault of c, or nil.
+// Validate returns the first error in c, or nil.
 func (c *SplitConfig) Validate() error {
 	if c.Mode != SplitByCost && c.Mode != SplitAlways && c.Mode != SplitNever {
 		return fmt.Errorf("split: %q: want cost, always or never", c.Mode)
@@ -61,43 +61,45 @@ func (c *SplitConfig) Validate() error {
 	return nil
 }
 
-// handoverFactor is what a second of overhead or transfer costs beyond a second of waiting: like novel
-// work, it delays those behind it. At 3, transfers can queue on a link of 1 GB/s and double the
-// time to the first token.
+// handoverFactor weighs a second of overhead or transfer against a second of waiting. It is above 1 because a transfer,
+// like a prefill, delays the requests behind it. With a factor of 3, transfers can queue up on a 1 GB/s link and double
+// the time to first token.
 const handoverFactor = 5
 
-// sharedQueueFactor is how much more a prefill engine's queue costs than another, since all decode engines share it.
-// At 0 first tokens can come later than with idle prefill engines; at 2 answers end a tenth later.
+// sharedQueueFactor is the extra weight of a prefill engine's queue, which all decode engines share. With 0, first
+// tokens can arrive later than if the prefill engines were not used at all. With 2, responses end 10 % later.
 const sharedQueueFactor = 0.5
 
-// shortLegQueue is the work below which a prefill engine counts as free, in multiples of the request's prompt and including it.
-// A longer queue would only hold the decode engines' memory.
+// shortLegQueue is the amount of work below which a prefill engine counts as free, as a multiple of the request's own
+// prefill and including it. Waiting in a longer queue would only tie up the decode engines' memory.
 const shortLegQueue = 3
 
-// prefillLeg is the plan among the prefill engines of one Transfer.
+// prefillLeg is the routing plan for the prefill engines that have one Transfer.
 type prefillLeg struct {
 	transfer  fleet.Transfer
 	plan      *plan.Plan
-	best      ledger.Grant // as far as is known here
-	bytes     float64      // that it has to compute until the leg is done, over its speed
-	lacksRoom bool         // the request's grant has none of them
+	best      ledger.Grant // the cheapest engine, from this node's view
+	bytes     float64      // that engine's work up to the end of this leg, divided by its speed
+	lacksRoom bool         // the scheduler's grant includes none of these engines
 }
 
-// pairs says which candidates would have their prompt computed elsewhere. It is nil without prefill engines.
+// pairs records which candidates would have their prompt computed by a prefill engine. A nil *pairs means that no
+// prefill engine is involved.
 type pairs struct {
 	plan      *plan.Plan
 	cfg       *SplitConfig
 	legs      []prefillLeg
-	byBackend []pair // by index among the eligible
+	byBackend []pair // indexed like the eligible backends
 }
 
-// findPairs compares, for each candidate, computing the prompt there with having the best
-// prefill engine compute it. Both have the prices of the cost policy:
+// findPairs compares, for each candidate, a local prefill with a prefill on the best prefill engine. Both are priced by
+// the cost policy:
 //
-//	alone  the term Prefill there
-//	pair   the prefill engine's whole cost + the handover
+//	alone  the candidate's Prefill term
+//	pair   the prefill engine's total cost + the handover
 //
-// Under the cost policy a candidate then costs the lesser. Other policies choose as ever. The caller must close the result.
+// Under the cost policy, the candidate's cost then uses the cheaper option. Other policies choose the candidate as
+// usual. The caller must call closeLegs on the result.
 func findPairs(p *plan.Plan, cfg *SplitConfig) *pairs {
 	if len(p.Eligible.Groups) == 0 || p.Eligible.Pinned() >= 0 {
 		return nil
@@ -144,7 +146,7 @@ func (p *pairs) legOf(transfer fleet.Transfer) *prefillLeg {
 	return nil
 }
 
-// pairOf returns the pair of a grant's candidate.
+// pairOf returns the pair of the candidate that a grant has chosen.
 func (p *pairs) pairOf(g ledger.Grant) pair {
 	if p == nil {
 		return pair{}
@@ -162,20 +164,21 @@ func (p *pairs) closeLegs() {
 	}
 }
 
-// handoverCost is the price of a second request, of transferring the cache of so many bytes of CBR, and of
-// lengthening the group's queue.
+// handoverCost returns the cost of the second request, of transferring the KV cache for the given bytes of CBR, and of
+// lengthening the prefill engines' shared queue.
 func (p *pairs) handoverCost(g *prefillLeg, bytes int64) float64 {
 	return handoverFactor*p.handoverSeconds(bytes)*p.plan.Offer.Input.Model.PrefillRate + sharedQueueFactor*g.bytes
 }
 
-// handoverSeconds is the time of that request and that transfer.
+// handoverSeconds returns the time for the second request and the KV cache transfer.
 func (p *pairs) handoverSeconds(bytes int64) float64 {
 	c, m := p.cfg, &p.plan.Offer.Input.Model
 	transferSeconds := float64(bytes) / m.BytesPerToken * c.TokenBytes / c.TransferRate
 	return c.Overhead.Seconds() + transferSeconds
 }
 
-// splitFor returns the plan for b, on which computing the novel bytes of CBR costs alone.
+// splitFor decides whether the candidate b should use a prefill engine. alone is the cost of prefilling the novel bytes
+// on b itself.
 func (p *pairs) splitFor(b *fleet.Backend, alone float64, novel int64) pair {
 	c := p.cfg
 	role, transfer := b.Role()
@@ -198,12 +201,12 @@ func (p *pairs) splitFor(b *fleet.Backend, alone float64, novel int64) pair {
 	return s
 }
 
-// wantsSplit reports whether b lacks the time or the memory for the novel bytes of CBR. Under auto its queue is in the gateway,
-// where the cost does not see it.
+// wantsSplit reports whether b lacks the prefill time or the memory for the novel bytes. The cost alone would miss that
+// under --max-active auto, because b's backlog is then queued in the gateway.
 func (p *pairs) wantsSplit(b *fleet.Backend, g *prefillLeg, novel int64) bool {
 	q := p.plan.Query
 	isLegFree := p.plan.Fleet.IsAuto() && g.bytes < shortLegQueue*float64(novel)
-	if !q.Priority.LeavesHeadroom() && !isLegFree { // which spares other requests the account's lock
+	if !q.Priority.LeavesHeadroom() && !isLegFree { // return early to avoid taking the lock in ReadRoom
 		return false
 	}
 	e := p.plan.Fleet.ReadRoom(b)
@@ -213,19 +216,19 @@ func (p *pairs) wantsSplit(b *fleet.Backend, g *prefillLeg, novel int64) bool {
 	return e.WantsSplit(need) || isLegFree && e.SplitSavesMemory(need, delay)
 }
 
-// pair is the plan to have a candidate's prompt computed elsewhere.
+// pair is the plan to have a prefill engine compute the prompt for one candidate.
 type pair struct {
-	leg *prefillLeg // nil: the candidate works alone
-	// maxScore is the prefill engine's score up to which the pair is the cheaper way.
+	leg *prefillLeg // nil if the candidate prefills locally
+	// maxScore is the highest score of the prefill engine at which the pair is still cheaper than a local prefill.
 	maxScore float64
-	// handover is what the pair costs beyond that score.
+	// handover is the pair's cost in addition to the prefill engine's score.
 	handover float64
 }
 
-// isSplit is false for a candidate that works alone.
+// isSplit reports whether the candidate uses a prefill engine.
 func (p pair) isSplit() bool { return p.leg != nil }
 
-// expectedPrefill is the id of the prefill engine that would get the leg, "" for none.
+// expectedPrefill returns the ID of the prefill engine that would get the leg, or "" if there is none.
 func (p pair) expectedPrefill() string {
 	if !p.isSplit() {
 		return ""

@@ -1,4 +1,5 @@
-// Package routertest has a whole router in virtual time, for the tests of its stages. Package router explains the terms.
+// Package routertest provides a complete router with a fake clock, for the tests of the routing stages. Package router
+// explains the terms.
 package routertest
 
 import (
@@ -27,12 +28,12 @@ import (
 	"kvca/state/session"
 )
 
-// Rig is a router with its real ledger and block map, in virtual time.
+// Rig is a router with a real ledger and block map. Time passes only when Clock is changed.
 type Rig struct {
 	testing.TB
 	*router.Router
 	Config  router.Config
-	Fleet   *fleet.Fleet // nil without backends
+	Fleet   *fleet.Fleet // nil if the rig has no backends
 	Clock   time.Duration
 	Ledger  *ledger.Ledger
 	Blocks  *blockmap.Map
@@ -40,20 +41,20 @@ type Rig struct {
 	Random  *rand.Rand
 }
 
-// New returns a rig with so many available backends. edit may change the default configuration, or be nil.
-// The test fails if it leaves load behind.
+// New returns a rig with the given number of available backends. edit, if not nil, changes the default configuration.
+// The test fails if it leaks load.
 func New(t testing.TB, backends int, edit func(*router.Config)) *Rig {
 	t.Helper()
 	return NewOnLoads(t, backends, edit, func(l tables.Loads) tables.Loads { return l })
 }
 
-// NewOnLoads returns a rig whose router books on what wrap makes of the ledger.
+// NewOnLoads is like New, but the router uses the Loads that wrap returns for the rig's ledger.
 func NewOnLoads(t testing.TB, backends int, edit func(*router.Config), wrap func(tables.Loads) tables.Loads) *Rig {
 	t.Helper()
 	return newRig(t, backends, edit, wrap, blockmap.Config{MaxBytes: 64 << 20, TTL: 10 * time.Minute})
 }
 
-// NewOnMap returns a rig with such a block map. That of other rigs has much room, and a TTL of ten minutes.
+// NewOnMap is like New, but takes the block map's configuration. The default is 64 MiB and a TTL of 10 minutes.
 func NewOnMap(t testing.TB, backends int, blocks blockmap.Config) *Rig {
 	t.Helper()
 	return newRig(t, backends, nil, func(l tables.Loads) tables.Loads { return l }, blocks)
@@ -61,7 +62,7 @@ func NewOnMap(t testing.TB, backends int, blocks blockmap.Config) *Rig {
 
 func newRig(t testing.TB, backends int, edit func(*router.Config), wrap func(tables.Loads) tables.Loads, blocks blockmap.Config) *Rig {
 	t.Helper()
-	seed, _ := strconv.ParseUint(os.Getenv("RAPID_SEED"), 0, 64) // as longtest.Seed, which this package may not import
+	seed, _ := strconv.ParseUint(os.Getenv("RAPID_SEED"), 0, 64) // like longtest.Seed, which this package may not import
 	seed = cmp.Or(seed, rand.Uint64())
 	t.Logf("seed %d", seed)
 	g := &Rig{TB: t, Ledger: ledger.New(), Random: rand.New(rand.NewPCG(seed, 1))}
@@ -93,7 +94,7 @@ func newRig(t testing.TB, backends int, edit func(*router.Config), wrap func(tab
 	return g
 }
 
-// atRest checks that no test leaves load behind.
+// atRest fails the test if it has leaked reservations, load or tentative locations.
 func (g *Rig) atRest() {
 	if n := g.Ledger.Held(); n != 0 {
 		g.Errorf("%d reservations leaked", n)
@@ -108,10 +109,10 @@ func (g *Rig) atRest() {
 	}
 }
 
-// Within reports whether got differs from want by at most that share of it.
+// Within reports whether the relative difference between got and want is at most share.
 func Within(got, want, share float64) bool { return math.Abs(got/want-1) <= share }
 
-// BackendName is a, b, c, ... for the first backends.
+// BackendName returns "a" to "z" for the first 26 backends, and then "backend-26" and so on.
 func BackendName(i int) string {
 	if i < 26 {
 		return string(rune('a' + i))
@@ -119,7 +120,7 @@ func BackendName(i int) string {
 	return fmt.Sprintf("backend-%d", i)
 }
 
-// NewAuto returns a rig under AutoMaxActive, whose backends have 100 kB of memory.
+// NewAuto returns a rig under AutoMaxActive. Each backend has KV memory for 25,000 tokens, or about 100 kB of CBR.
 func NewAuto(t *testing.T, backends int) *Rig {
 	g := New(t, backends, nil)
 	g.SetMaxActive(fleet.AutoMaxActive)
@@ -129,12 +130,13 @@ func NewAuto(t *testing.T, backends int) *Rig {
 	return g
 }
 
-// SlotCache describes an engine such as llama.cpp.
+// SlotCache returns the description of an engine that caches one prompt per slot, such as llama.cpp.
 func SlotCache(slots int) fleet.Capacity {
 	return fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheSlots, From: fleet.FromEngine}, Slots: fleet.Count(slots, fleet.FromEngine)}
 }
 
-// Request names messages as the encoder would: each is marked at its end.
+// Request returns a request for the model "m". It hashes the messages as the CBR encoder would, with a mark at the end
+// of each.
 func Request(phase cbr.Phase, messages ...string) *query.Request {
 	var h chain.Hasher
 	h.Reset(chain.Key{K0: 1, K1: 2}, 512)
@@ -145,7 +147,7 @@ func Request(phase cbr.Phase, messages ...string) *query.Request {
 	return &query.Request{Model: "m", Phase: phase, Chain: h.Hashes(), Marks: h.Marks(), Bytes: h.Bytes()}
 }
 
-// Text is n bytes that only this seed gives.
+// Text returns n pseudorandom letters that depend only on seed.
 func Text(seed, n int) string {
 	r := rand.New(rand.NewPCG(uint64(seed), 3))
 	b := make([]byte, n)
@@ -155,14 +157,14 @@ func Text(seed, n int) string {
 	return string(b)
 }
 
-// NeedingSlot returns a first turn that SetMaxActive limits.
+// NeedingSlot returns a first turn that is subject to the limit of SetMaxActive.
 func NeedingSlot(prompt string) *query.Request {
 	req := Request(cbr.Bootstrap, prompt)
 	req.NeedsSlot = true
 	return req
 }
 
-// OfPriority is NeedingSlot with a priority, for an answer of up to 300 tokens.
+// OfPriority is like NeedingSlot, with a priority and a limit of 300 output tokens.
 func OfPriority(priority room.Priority, prompt string) *query.Request {
 	req := NeedingSlot(prompt)
 	req.Priority = priority
@@ -170,23 +172,23 @@ func OfPriority(priority room.Priority, prompt string) *query.Request {
 	return req
 }
 
-// AgentRequest returns a turn of a named session.
+// AgentRequest returns a turn of an agent's session with the given key.
 func AgentRequest(key int, phase cbr.Phase, messages ...string) *query.Request {
 	r := Request(phase, messages...)
 	r.Session = query.Session{Key: session.Key(key), Agent: true}
 	return r
 }
 
-// Chat is a conversation of turns of 2 kB that names no session.
+// Chat is a conversation without a session ID. Each turn adds 2 kB.
 type Chat struct {
 	User     int
 	messages []string
 }
 
-// NewChat begins the conversation of a user.
+// NewChat starts a user's conversation with a system prompt.
 func NewChat(user int, system string) *Chat { return &Chat{user, []string{system}} }
 
-// Next returns the next turn.
+// Next returns the conversation's next turn.
 func (c *Chat) Next() *query.Request {
 	phase := cbr.Bootstrap
 	if len(c.messages) > 1 {
@@ -199,7 +201,7 @@ func (c *Chat) Next() *query.Request {
 	return req
 }
 
-// DescribeAll gives all backends one description, and sizes their mirrors.
+// DescribeAll gives all backends the same description, and sets their cache size from it.
 func (g *Rig) DescribeAll(c fleet.Capacity) {
 	for _, b := range g.Members {
 		b.Describe(c)
@@ -207,7 +209,8 @@ func (g *Rig) DescribeAll(c fleet.Capacity) {
 	}
 }
 
-// Answer serves a request a second later, and reports so many cached tokens.
+// Answer advances the clock by a second, serves a request whose response reports the given number of cached tokens, and
+// returns its backend.
 func (g *Rig) Answer(req *query.Request, cached int64) *fleet.Backend {
 	g.Clock += time.Second
 	ticket := g.MustRoute(req)
@@ -217,7 +220,7 @@ func (g *Rig) Answer(req *query.Request, cached int64) *fleet.Backend {
 	return ticket.Backend
 }
 
-// Decoding starts a request that runs until the test ends.
+// Decoding starts a request that keeps generating until the test ends.
 func (g *Rig) Decoding(req *query.Request) *ticket.Ticket {
 	g.Helper()
 	t := g.MustRoute(req)
@@ -226,7 +229,8 @@ func (g *Rig) Decoding(req *query.Request) *ticket.Ticket {
 	return t
 }
 
-// FullError routes a request that is expected to wait, and returns nil if it was booked.
+// FullError routes a request that is expected to be queued, and returns the error. It returns nil if Route did not
+// return a FullError.
 func (g *Rig) FullError(req *query.Request) *router.FullError {
 	ticket, err := g.Route(g.Context(), req, g.Members)
 	if err == nil {
@@ -236,13 +240,13 @@ func (g *Rig) FullError(req *query.Request) *router.FullError {
 	return full
 }
 
-// Start routes a request to b, or by the policy for nil, and leaves it running until the test ends.
+// Start is like Decoding, but pins the request to b. If b is nil, the policy chooses the backend.
 func (g *Rig) Start(req *query.Request, b *fleet.Backend) *ticket.Ticket {
 	req.Pin = b
 	return g.Decoding(req)
 }
 
-// BeginOnRank routes a request, chooses its rank, and begins its answer.
+// BeginOnRank routes a request, chooses its data-parallel rank, and begins its response.
 func (g *Rig) BeginOnRank(req *query.Request) (*ticket.Ticket, int) {
 	g.Helper()
 	ticket := g.MustRoute(req)
@@ -255,7 +259,7 @@ func (g *Rig) BeginOnRank(req *query.Request) (*ticket.Ticket, int) {
 	return ticket, rank.Local
 }
 
-// Generate serves a request with so many tokens in a second.
+// Generate serves a request whose response has the given number of tokens and takes one second.
 func (g *Rig) Generate(req *query.Request, tokens int64) {
 	ticket := g.MustRoute(req)
 	ticket.Begin()
@@ -264,7 +268,7 @@ func (g *Rig) Generate(req *query.Request, tokens int64) {
 	ticket.Close()
 }
 
-// TeachAnswers makes the model expect answers of a length, and serves one of them.
+// TeachAnswers trains the model's estimate to expect responses of the given length, and serves one such response.
 func (g *Rig) TeachAnswers(tokens int64) {
 	req := Request(cbr.Bootstrap, Text(1000, 600))
 	for range 40 {
@@ -273,12 +277,12 @@ func (g *Rig) TeachAnswers(tokens int64) {
 	g.Generate(req, tokens)
 }
 
-// QueryOf returns a request as the stages see it.
+// QueryOf returns a request in the form that the stages take.
 func (g *Rig) QueryOf(req *query.Request) *query.Query {
 	return &query.Query{Request: *req, Now: g.Clock, Estimates: g.Fleet.Model("m")}
 }
 
-// MustRoute fails the test if the request is not booked.
+// MustRoute routes a request, and fails the test on an error.
 func (g *Rig) MustRoute(req *query.Request) *ticket.Ticket {
 	g.Helper()
 	t, err := g.Route(context.Background(), req, g.Members)
@@ -288,7 +292,7 @@ func (g *Rig) MustRoute(req *query.Request) *ticket.Ticket {
 	return t
 }
 
-// Serve routes a request, lets it succeed and returns who served it.
+// Serve routes a request, completes it successfully, and returns the ID of its backend.
 func (g *Rig) Serve(req *query.Request) string {
 	g.Helper()
 	t := g.MustRoute(req)
@@ -297,7 +301,7 @@ func (g *Rig) Serve(req *query.Request) string {
 	return t.Backend.ID
 }
 
-// QueueScrape returns the metrics of an engine with so many running and waiting requests.
+// QueueScrape returns the metrics of an engine with the given numbers of running and waiting requests.
 func QueueScrape(running, waiting int64) fleet.Scrape {
 	return fleet.Scrape{EngineMetrics: fleet.EngineMetrics{Known: true, Running: running, Waiting: waiting}}
 }
