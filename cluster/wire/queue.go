@@ -15,7 +15,7 @@ const (
 	userBit
 	demandBit
 	grantBit
-	membersBit
+	membersBit // release 0.13.0 sets it and adds eight bytes, which no node uses
 )
 
 // The further flags of a queue message. They follow all that the first flags announce, and are left out if none is set.
@@ -33,10 +33,10 @@ const (
 func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	b = AppendBytes(append(b, byte(m.Op)), m.Pool)
 	b = AppendBytes(binary.AppendUvarint(b, m.ID), m.Tenant)
-	b = appendU64(appendDuration(appendDuration(appendF64(append(b, m.Class), m.Weight), m.Waited), m.Left), m.Backends)
+	b = appendU64(appendDuration(appendDuration(appendF64(append(b, m.Class), m.Weight), m.Waited), m.Left), 0) // the last field is unused
 	b = appendAmount(appendDuration(b, m.HeadStart), m.Size)
 	b = append(b, flag(m.Leased, leasedBit)|flag(m.Overdue, overdueBit)|flag(m.Urgent, urgentBit)|flag(m.Need.Units > 0, needBit)|
-		flag(m.User != 0, userBit)|flag(m.Demand != nil, demandBit)|flag(m.Grant != nil, grantBit)|flag(m.Members != 0, membersBit))
+		flag(m.User != 0, userBit)|flag(m.Demand != nil, demandBit)|flag(m.Grant != nil, grantBit))
 	if m.Need.Units > 0 {
 		b = appendNeed(b, &m.Need)
 	}
@@ -48,9 +48,6 @@ func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	}
 	if m.Grant != nil {
 		b = appendGrantedEngines(b, *m.Grant)
-	}
-	if m.Members != 0 {
-		b = appendU64(b, m.Members)
 	}
 	if m.Op == queuemsg.SlotUsage {
 		return appendUsage(b, m.Usage)
@@ -206,7 +203,8 @@ func appendUsage(b []byte, u *queuemsg.Usage) []byte {
 func (r *Reader) QueueMessage() (m queuemsg.Message) {
 	m.Op, m.Pool = queuemsg.Op(r.U8()), r.text(queuemsg.MaxName)
 	m.ID, m.Tenant = r.Uvarint(), r.text(queuemsg.MaxName)
-	m.Class, m.Weight, m.Waited, m.Left, m.Backends = r.U8(), r.F64(), r.longDuration(), r.longDuration(), r.U64()
+	m.Class, m.Weight, m.Waited, m.Left = r.U8(), r.F64(), r.longDuration(), r.longDuration()
+	r.U64() // unused
 	m.HeadStart = r.longDuration()
 	m.Size = r.Amount()
 	flags := r.U8()
@@ -226,7 +224,7 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 		m.Grant = new(r.grantedEngines())
 	}
 	if flags&membersBit != 0 {
-		m.Members = r.U64()
+		r.U64()
 	}
 	if m.Op == queuemsg.SlotUsage {
 		m.Usage = r.usage()

@@ -19,7 +19,7 @@ func TestTurnsComeAsTheyWent(t *testing.T) {
 		want := queuemsg.Message{
 			Op: queuemsg.Op(rapid.IntRange(1, int(queuemsg.QueueEmpty)).Draw(t, "op")), Pool: rapid.StringN(0, -1, queuemsg.MaxName).Draw(t, "pool"),
 			ID: rapid.Uint64().Draw(t, "id"), Tenant: rapid.StringN(0, -1, queuemsg.MaxName).Draw(t, "tenant"),
-			Class: rapid.Uint8().Draw(t, "class"), Weight: rapid.Float64().Draw(t, "weight"), Waited: drawSpan(t), Left: drawSpan(t), Backends: rapid.Uint64().Draw(t, "backends"),
+			Class: rapid.Uint8().Draw(t, "class"), Weight: rapid.Float64().Draw(t, "weight"), Waited: drawSpan(t), Left: drawSpan(t),
 			HeadStart: drawSpan(t), Size: rapid.Int64Min(0).Draw(t, "size"), Leased: rapid.Bool().Draw(t, "leased"),
 			Overdue: rapid.Bool().Draw(t, "overdue"),
 		}
@@ -83,7 +83,7 @@ func TestUserFollowsTheFixedFields(t *testing.T) {
 }
 
 func TestEngineFieldsFollowTheFixedFields(t *testing.T) {
-	want := queuemsg.Message{Op: queuemsg.Wait, Pool: "m", User: 42, Members: 7}
+	want := queuemsg.Message{Op: queuemsg.Wait, Pool: "m", User: 42}
 	head := AppendQueueMessage(nil, &want)
 	want.Limit = queuemsg.AutoLimit
 	want.Fingerprint = 9
@@ -145,7 +145,6 @@ func TestDemandAndGrantAreReadWholeOrNotAtAll(t *testing.T) {
 		without := len(AppendQueueMessage(nil, &want))
 		want.Demand = rapid.Ptr(rapid.Custom(drawDemand), true).Draw(t, "demand")
 		want.Grant = rapid.Ptr(rapid.Custom(drawGrantedEngines), true).Draw(t, "grant")
-		want.Members = rapid.Uint64().Draw(t, "members")
 		whole := AppendQueueMessage(nil, &want)
 		for n := without; n <= len(whole); n++ {
 			r := NewReader(whole[:n])
@@ -294,5 +293,17 @@ func TestPersonFollowsAllThatEarlierReleasesRead(t *testing.T) {
 	whole, added := NewReader(with), NewReader(with[len(without):])
 	if got := whole.QueueMessage(); whole.Bad() || !reflect.DeepEqual(got, want) || added.U64() != want.Person || added.Rest() != 0 {
 		t.Errorf("read %+v from %x, which is %x without the person", got, with, without)
+	}
+}
+
+func TestUnusedFieldOfRelease013IsSkipped(t *testing.T) {
+	want := queuemsg.Message{Op: queuemsg.Wait, Pool: "m"}
+	frame := AppendQueueMessage(nil, &want)
+	frame[len(frame)-1] |= membersBit
+	frame = append(appendU64(frame, 7), limitBit, byte(queuemsg.AutoLimit))
+	want.Limit = queuemsg.AutoLimit
+	r := NewReader(frame)
+	if got := r.QueueMessage(); got != want || r.Bad() {
+		t.Errorf("read %+v from %x, want %+v", got, frame, want)
 	}
 }

@@ -124,7 +124,7 @@ func (c *cluster) submitWaiter(e *entry, now time.Time) {
 		c.localByID[e.id.Number] = e
 	}
 	p := c.schedulerOf(e.pool, now)
-	if p.node != "" && !c.peers.Send(p.node, c.waitMessage(e, now)) {
+	if p.node != "" && !c.peers.Send(p.node, c.addGroupModel(e.waitMessage(now), now)) {
 		p.fallbackUntil = now.Add(fallbackFor)
 		c.switchScheduler(e.pool, p, "", now)
 		return
@@ -136,15 +136,6 @@ func (c *cluster) submitWaiter(e *entry, now time.Time) {
 	default:
 		c.comparisons.scheduleOnExtra(e, p.node, now)
 	}
-}
-
-// waitMessage describes a local waiter to a peer.
-func (c *cluster) waitMessage(e *entry, now time.Time) *queuemsg.Message {
-	m := e.waitMessage(now)
-	if m.Members != 0 {
-		m.Backends = c.queue.fleet.View(e.pool).WithHealth
-	}
-	return c.addGroupModel(m, now)
 }
 
 // withdrawWaiter removes e from its schedulers.

@@ -66,16 +66,6 @@ type Fleet interface {
 	admission.Fleet
 	// Group returns the same name for all pools that have backends in common, on all nodes.
 	Group(pool string) string
-	// View returns how this node sees a pool.
-	View(pool string) View
-}
-
-// View has what messages say of a pool's health. No node goes by it: it keeps them as release 0.12.0 sends them.
-type View struct {
-	// WithHealth is a fingerprint of the backends and their health.
-	WithHealth uint64
-	// LacksMany says that many engines are down.
-	LacksMany bool
 }
 
 // NoFleet is the Fleet of a queue whose waiters bring their own Room. Each pool is its own group.
@@ -83,9 +73,6 @@ type NoFleet struct{ admission.NoEngines }
 
 // Group implements Fleet.
 func (NoFleet) Group(pool string) string { return pool }
-
-// View implements Fleet.
-func (NoFleet) View(string) View { return View{} }
 
 // Queue lets requests in as their pool has room.
 type Queue struct {

@@ -44,9 +44,6 @@ func (r *remoteWaiters) announce(now time.Time) {
 		if now.Sub(r.announced[pool]) >= announceEvery {
 			r.announced[pool] = now
 			m := &queuemsg.Message{Op: queuemsg.QueueNonEmpty, Pool: pool, Fingerprint: r.cluster.fingerprint(pool)}
-			if view := r.cluster.queue.fleet.View(pool); view.LacksMany {
-				m.Backends = view.WithHealth
-			}
 			r.cluster.peers.Broadcast(r.cluster.addGroupModel(m, now))
 		}
 	}

@@ -36,8 +36,6 @@ type Waiter struct {
 	// Limit is the kind of limit under which it waits. A node with EngineLists schedules the waiter whichever backends the two have, and
 	// declines one whose Limit is 0.
 	Limit queuemsg.Limit
-	// Backends and Members are those of queuemsg.Message.
-	Backends, Members uint64
 	// Size is how much room it needs, for the function of Share.
 	Size int64
 	// Demand lets the scheduler work out what the request needs on each engine, and grant it those with room. It has the request's homes:
@@ -156,7 +154,7 @@ func (e *entry) waitMessage(now time.Time) *queuemsg.Message {
 	m := &queuemsg.Message{
 		Op: queuemsg.Wait, Pool: e.pool, ID: e.id.Number, Tenant: e.Tenant, Person: e.Person, User: e.User, Class: uint8(e.Class), Weight: e.Weight,
 		Waited: now.Sub(e.Since), Left: e.Deadline.Sub(now), HeadStart: e.headStart, Overdue: e.Overdue,
-		Limit: e.Limit, Backends: e.Backends, Members: e.Members, Size: e.Size, Leased: e.Lease != nil,
+		Limit: e.Limit, Size: e.Size, Leased: e.Lease != nil,
 		Need: queuemsg.Need{Units: e.Units, Prompt: n.Prompt, Answer: n.Answer, Prefill: n.Prefill, Sequences: n.Sequences, Priority: uint8(n.Priority)},
 	}
 	if d := e.Demand; d != nil {

@@ -70,13 +70,11 @@ type Message struct {
 	ID uint64
 
 	// The remaining fields describe the waiter, for Wait; Admit has its Tenant. Class 0 is first. Waited and Left
-	// are its elapsed and remaining time. Backends is the fingerprint of the pool's backends and their health.
-	// QueueNonEmpty has it too, if many are down. No node reads it.
+	// are its elapsed and remaining time.
 	Tenant       string
 	Class        uint8
 	Weight       float64
 	Waited, Left time.Duration
-	Backends     uint64
 	// HeadStart moves the waiter ahead of its tenant's others.
 	HeadStart time.Duration
 	// Size is how much room the waiter needs, in a unit of its pool's.
@@ -97,8 +95,6 @@ type Message struct {
 	// node has to find room itself.
 	Demand *Demand
 	Grant  *[]GrantedEngine
-	// Members, for Wait, is Backends without the health. It decides nothing either.
-	Members uint64
 	// Limit, for Wait, is the kind of its limit. Only a scheduler with the same kind accepts the
 	// waiter. Fingerprint stands for the scheduler's Engines.Usable, for QueueNonEmpty, Admit and ListEngines.
 	Limit       Limit

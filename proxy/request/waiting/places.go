@@ -189,7 +189,6 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 	described.Person, described.User = 0, 0 // their turns would override the order that keeps sessions cached
 	described.Size = bytes
 	described.Limit = queuemsg.PlaceLimit
-	described.Backends = h.cfg.Fleet.Fingerprint(pool.Model)
 	described.Cached = nil
 	described.Since = h.began.Add(-h.place.Urgency())
 	described.Deadline = h.began.Add(h.limit)

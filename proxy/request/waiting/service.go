@@ -161,11 +161,6 @@ func (s queueFleet) ReadEngine(pool string, key uint64) (admission.Engine, bool)
 	return s.cfg.Router.ReadEngine(key, ParsePool(pool).Model)
 }
 
-func (s queueFleet) View(pool string) queue.View {
-	v := s.viewOf(ParsePool(pool))
-	return queue.View{WithHealth: v.withHealth(), LacksMany: fewDown*len(v.down) > len(v.backends)}
-}
-
 // Group returns the same name for all pools that have backends in common.
 func (s queueFleet) Group(pool string) string {
 	p := ParsePool(pool)
@@ -204,8 +199,6 @@ const (
 	maxViewAge = 250 * time.Millisecond
 	// maxViews bounds the views that are kept.
 	maxViews = 1024
-	// A scheduler lacks many engines if more than one in fewDown is down for it.
-	fewDown = 32
 )
 
 // view is a pool as this node sees it at one moment. Only the fields behind its lock change.
@@ -214,9 +207,8 @@ type view struct {
 	hasSlotsPerModel bool
 	// members is the same on the nodes that have the same backends in the pool, and the same kind of limit.
 	members uint64
-	// down has the keys of the backends that are not eligible, and downSum their sum.
-	down    []uint64
-	downSum uint64
+	// down has the keys of the backends that are not eligible.
+	down []uint64
 
 	mu       sync.Mutex
 	counters map[string]*router.SlotCounter // by model
@@ -234,9 +226,6 @@ type needClass struct {
 var perModelMark = ring.Key("slots per model")
 
 func (v *view) isLarge() bool { return len(v.backends) > admission.MaxSmallPool }
-
-// withHealth is the same on the nodes that would find the same room in the pool.
-func (v *view) withHealth() uint64 { return v.members + v.downSum }
 
 // roomForNeed returns the result of count, which reads all engines. A large pool's view keeps it for similar needs. That is exact enough
 // to tell whether a request may pass a full queue, or waiters of other pools.
@@ -300,7 +289,6 @@ func (s *Service) newView(p Pool) *view {
 	for _, b := range v.backends {
 		if b.Eligibility() != fleet.Eligible {
 			v.down = append(v.down, ring.Key(b.ID))
-			v.downSum += ring.Key(b.ID)
 		}
 	}
 	return v

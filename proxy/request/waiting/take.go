@@ -190,13 +190,9 @@ type waiter struct {
 	demand     demandWatch
 }
 
-const (
-	// settleTime is how long a request keeps its admission after it has found no room, before it tries once more. By then
-	// peers have reported what they have freed. The pause also bounds the traffic of nodes that disagree about an engine.
-	settleTime = 10 * time.Millisecond
-	// noFleet is a fingerprint of backends that no peer has, so peers decline to schedule a waiter with it.
-	noFleet = math.MaxUint64
-)
+// settleTime is how long a request keeps its admission after it has found no room, before it tries once more. By then
+// peers have reported what they have freed. The pause also bounds the traffic of nodes that disagree about an engine.
+const settleTime = 10 * time.Millisecond
 
 // takeRoom waits until the request is booked, for one maxWait over all its models.
 //
@@ -365,11 +361,8 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) er
 		hasOtherFleet := w.viewOf(pool).members != members || w.lacksEngines(pool) != lacksEngines
 		return w.mustMove(pool, &described) || w.overdue.check() != isOverdue || hasOtherFleet || w.demand.isOutdated(w.estimate)
 	}
-	if lacksEngines {
-		described.Backends = noFleet
-	} else {
+	if !lacksEngines { // peers decline a waiter without a Limit
 		described.Limit = w.roomLimit(pool)
-		described.Members = members
 	}
 	service, need := w.Service, described.Need
 	waited, err := w.cfg.Queue.Wait(ctx, pool.Name(), described, func() int { return service.room(pool, need) })
