@@ -1,9 +1,12 @@
-// Package limit is the third stage of a decision. It finds the eligible backends that have room for the request.
+// Package limit is the third stage of a routing decision. It finds the eligible backends that have capacity for the
+// request.
 //
-// Without --max-active all of them have, except a llama.cpp whose shared context is full. With --max-active 4, a backend that runs four requests is full. Under auto, a scheduler
-// has judged the room, and the request brings its grant.
+// Without --max-active, every backend has capacity, except for a llama.cpp whose shared context is full. With
+// --max-active 4, a backend that runs four requests is full. With --max-active auto, the queue's scheduler has already
+// checked the capacity, and the request carries a grant that lists the allowed backends.
 //
-// Gathering keeps the streams of a high priority on few engines, and leaves the others to lower priorities. Backends in lockstep take every step
+// This stage also applies gathering, which concentrates high-priority streams on a few engines so that low priorities
+// can run at full speed on the others. Backends in lockstep are data-parallel ranks that run every decode step
 // together, and count as one engine.
 package limit
 
@@ -22,7 +25,7 @@ import (
 	"kvca/router/tables"
 )
 
-// Limits says which of the eligible backends have room for a request.
+// Limits says which of the eligible backends have capacity for a request.
 type Limits struct {
 	tables *tables.Tables
 	fleet  *fleet.Fleet
@@ -30,23 +33,23 @@ type Limits struct {
 	set    *eligible.Set
 	match  *match.Match
 
-	// IsLimited says that the request needs room.
+	// IsLimited says that the request needs free capacity.
 	IsLimited bool
-	// WithRoom counts the eligible that are not full. It is 0 for a pinned request.
+	// WithRoom counts the eligible backends that are not full. It is 0 for a pinned request.
 	WithRoom  int
 	Gathering Gathering
 	bounds    []Bound // empty if nothing bounds the request
 }
 
-// Bound is what keeps a request from one backend.
+// Bound says whether a request may use one backend.
 type Bound struct {
-	limit       int32 // its slots under Router.SetMaxActive, 0 if the request is not bound by them
-	Full        bool  // none of those is free, or one of the next two holds
-	LeftToLower bool  // gathering keeps the request from it
-	isDenied    bool  // the request's grant lacks it
+	limit       int32 // the backend's maximum number of requests, or 0 for no limit
+	Full        bool  // the limit is reached, or one of the next two fields is true
+	LeftToLower bool  // gathering leaves the backend to lower priorities
+	isDenied    bool  // the request's grant does not list the backend
 }
 
-// New returns empty limits, which serve one decision after another.
+// New returns empty limits, which can be reused for one decision after another.
 func New(t *tables.Tables, f *fleet.Fleet) Limits { return Limits{tables: t, fleet: f} }
 
 // Read applies the request's grant, the backends' slots, and the gathering of streams.
@@ -57,12 +60,12 @@ func (l *Limits) Read(req *query.Query, set *eligible.Set, held *match.Match) {
 	l.readLimits()
 	l.gather(req.Grant != nil, math.MaxInt)
 	if set.Pinned() >= 0 {
-		l.WithRoom = 0 // no other's counts
+		l.WithRoom = 0 // the other backends' capacity is of no use
 	}
 }
 
-// ReadGathering is Read for a request that has yet to get its grant. It applies only the gathering of streams, and leaves a stream
-// maxGathered engines at most, since each has to be read.
+// ReadGathering is Read for a request that has no grant yet. It applies only the gathering of streams. It leaves a
+// stream at most maxGathered engines, because the state of each must be read.
 func (l *Limits) ReadGathering(req *query.Query, set *eligible.Set, held *match.Match) {
 	const maxGathered = 32
 	l.req = req
@@ -115,7 +118,8 @@ func (l *Limits) BoundOf(i int) Bound {
 // LimitOf is how many requests the eligible backend i may have, 0 for any number.
 func (l *Limits) LimitOf(i int) int32 { return l.BoundOf(i).limit }
 
-// IsOffered reports whether the order may book the eligible backend i. If all seem full they stay, since their owners know better.
+// IsOffered reports whether the reservation may choose the eligible backend i. If all backends seem full, they are
+// still offered, because the nodes that own their loads have more recent counts.
 func (l *Limits) IsOffered(i int) bool {
 	f := &l.bounds[i]
 	return !f.Full || l.WithRoom == 0 && !f.isDenied
@@ -123,18 +127,20 @@ func (l *Limits) IsOffered(i int) bool {
 
 // Gathering keeps a stream on the engines of its priority, while lower priorities have work. See pace.Gather.
 type Gathering struct {
-	// candidates has one entry for each engine. Its Ref is its first eligible backend, and otherRanks has those in lockstep with it, by its Key.
+	// candidates has one entry for each engine. Candidate.Ref is the index of the engine's first eligible backend.
+	// otherRanks has the indexes of the backends in lockstep with it, by Candidate.Key.
 	candidates []pace.Candidate
 	otherRanks map[uint64][]int
-	// Percent is the part of the engines on which the streams gather, and pause for how long conversations pause between turns. Both go
-	// into ledger.PriorityWork.
+	// Percent is the percentage of the engines on which the streams gather, and pause is how long conversations pause
+	// between turns. Both are published in ledger.PriorityWork.
 	Percent int64
 	pause   time.Duration
-	keeping []pace.Candidate // those on which the pause holds
+	keeping []pace.Candidate // the engines that keep paused conversations cached
 }
 
-// gather denies a granted stream the backends that are left to lower priorities. Those of the node's zone gather by themselves.
-// If it could use more than so many engines, it gets a random choice of them.
+// gather marks the backends that are left to lower priorities as full for a granted stream. If any backend is in this
+// node's zone, only that zone takes part. If the stream could use more than most engines, gather picks a random sample
+// of that size.
 func (l *Limits) gather(isGranted bool, most int) {
 	g := &l.Gathering
 	g.Percent = 100
@@ -158,11 +164,12 @@ func (l *Limits) gather(isGranted bool, most int) {
 	}
 	g.Percent = int64(max(100*split.Needed/len(g.candidates), 1))
 	g.keeping = g.candidates[:split.Keeping]
-	// Gather has sorted the candidates by preference. The streams need the first Needed, of which the first Overloaded get nothing new.
+	// Gather has sorted the candidates by preference. The streams need the first Needed, of which the first Overloaded
+	// get nothing new.
 	l.denyOthers(m, l.withRoom(l.draw(g.candidates[split.Overloaded:split.Needed], most)))
 }
 
-// draw returns n of the candidates at even distances from a random one, or all if there are no more.
+// draw returns n evenly spaced candidates, starting at a random one. It returns all candidates if there are at most n.
 func (l *Limits) draw(candidates []pace.Candidate, n int) []pace.Candidate {
 	if len(candidates) <= n {
 		return candidates
@@ -195,7 +202,7 @@ func (g *Gathering) addBackend(i int, b *fleet.Backend) {
 	g.otherRanks[key] = nil
 }
 
-// PauseOn returns for how long b is to keep the stream's conversation.
+// PauseOn returns how long b should keep the stream's conversation cached.
 func (g *Gathering) PauseOn(b *fleet.Backend) time.Duration {
 	if slices.ContainsFunc(g.keeping, func(c pace.Candidate) bool { return c.Key == engineKey(b) }) {
 		return g.pause
@@ -203,8 +210,8 @@ func (g *Gathering) PauseOn(b *fleet.Backend) time.Duration {
 	return 0
 }
 
-// withRoom returns the eligible backends among some of the candidates on which the request starts at once. If there is none,
-// it returns those of the first candidate that has any, or nothing.
+// withRoom returns the backends of the preferred candidates on which the request would start immediately. If there are
+// none, it returns such backends of the first other candidate that has any, or nothing.
 func (l *Limits) withRoom(preferred []pace.Candidate) (chosen []int) {
 	for _, c := range preferred {
 		chosen = l.appendWithRoom(chosen, c)
@@ -224,7 +231,8 @@ func (l *Limits) appendWithRoom(to []int, c pace.Candidate) []int {
 		if l.bounds[i].Full {
 			continue
 		}
-		// A conversation's cached turns take memory again while it runs. Only a prefix that others share is likely to be there.
+		// A conversation's cached turns take memory again while it runs. Only a prefix that others share is likely to
+		// be there.
 		e := l.fleet.ReadModelRoom(l.set.Backends[i], l.req.Model)
 		need := e.NeedOf(room.Length(l.req.Bytes), l.req.Priority).BehindPrefix(room.Length(min(l.match.Held[i], l.match.Shared)))
 		if !e.IsSilent && e.StartsAtOnce(need) {
@@ -234,8 +242,8 @@ func (l *Limits) appendWithRoom(to []int, c pace.Candidate) []int {
 	return to
 }
 
-// denyOthers marks all backends as full except the chosen ones, and those that hold much more of the prompt than any of them. It denies
-// none if no chosen backend has the model loaded.
+// denyOthers marks all backends as full, except for the chosen ones and those that have much more of the prompt cached.
+// It does nothing if no chosen backend has the model loaded.
 func (l *Limits) denyOthers(m *fleet.Model, chosen []int) {
 	if !slices.ContainsFunc(chosen, func(i int) bool { return l.req.Request.FindsModelLoaded(l.set.Backends[i]) }) {
 		return

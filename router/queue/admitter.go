@@ -8,18 +8,19 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// maxAdmissionsPerRound bounds the time for which a round holds the lock, and for which a new chat waits behind a burst. It is the
-// scheduler's MaxAdmissions.
+// maxAdmissionsPerRound is the scheduler's MaxAdmissions. It bounds how long a round holds the lock, and so how long a
+// new chat waits behind a burst.
 const maxAdmissionsPerRound = 64
 
-// admitter turns the events of a round into admissions. It has no lock, timer or goroutine: its caller holds Queue.mu.
+// admitter turns the events of a round into admissions. It has no lock, timer or goroutine. Its caller holds Queue.mu.
 //
-// Say two requests of the pools aya and llama have ended, and both pools are of one group. The round asks the scheduler once for
-// that group. It names a waiter of this node and one of gw-2. The first is woken, and gw-2 gets a message for the second.
+// For example, two requests have ended in the pools aya and llama, which belong to the same group. The round calls the
+// scheduler once for that group. The scheduler admits one waiter of this node and one of gw-2. The admitter wakes the
+// first, and sends gw-2 a message for the second.
 //
-// A poll is a round that a timer starts for all pools with waiters. A pool is in fallback while this node stands in for the node
-// that should schedule it. Only polls admit waiters in fallback. Otherwise a node would refill each of its slots the moment it is
-// free, and its peers would never get one.
+// A poll is a round that a timer starts for all pools with waiters. A pool is in fallback while this node schedules it
+// in place of its proper scheduler. Waiters of such a pool are admitted only by polls. Otherwise a node would refill
+// each of its slots the moment it becomes free, and its peers would never get one.
 type admitter struct {
 	local     *waitlist.List       // this node's waiters
 	scheduler *admission.Scheduler // the waiters that this node schedules, its peers' included
@@ -32,14 +33,14 @@ type admitter struct {
 	unfinished []wokenGroup
 }
 
-// wokenGroup is a group that may have room, with one of its pools.
+// wokenGroup is a group that may have free capacity, with one of its pools.
 type wokenGroup struct {
 	name, pool string
 	isPoll     bool
 }
 
-// handleEvents applies the peers' messages, and admits the waiters that may go. It returns those whose time has run out, and the groups
-// that have reached maxAdmissionsPerRound. The groups are valid until the next call.
+// handleEvents applies the peers' messages, and admits as many waiters as possible. It returns the local waiters that
+// have timed out, and the groups that reached maxAdmissionsPerRound. The slice of groups is valid until the next call.
 func (a *admitter) handleEvents(e *events, fleet Fleet, now time.Time) (late []*entry, unfinished []wokenGroup) {
 	hasNewWaiter := a.handleMessages(e, now)
 	late = ownersOf(a.local.Expire(now))
@@ -61,7 +62,7 @@ func (a *admitter) handleEvents(e *events, fleet Fleet, now time.Time) (late []*
 	return late, a.unfinished
 }
 
-// handleMessages adds the pools to e in which the messages may have made room.
+// handleMessages applies the peers' messages. It adds to e the pools in which a message may allow an admission.
 func (a *admitter) handleMessages(e *events, now time.Time) (hasNewWaiter bool) {
 	for _, m := range e.messages {
 		switch {
@@ -76,7 +77,8 @@ func (a *admitter) handleMessages(e *events, now time.Time) (hasNewWaiter bool) 
 	return hasNewWaiter
 }
 
-// regroup moves the waiters of events.pools to each pool's group, which changes with the fleet, and returns those groups.
+// regroup looks up the current group of each pool, since groups change with the fleet. It moves the pool's waiters
+// there, and returns those groups.
 func (a *admitter) regroup(pools map[string]bool, fleet Fleet, now time.Time) map[string]wokenGroup {
 	clear(a.woken)
 	for pool, isPoll := range pools {
@@ -88,7 +90,7 @@ func (a *admitter) regroup(pools map[string]bool, fleet Fleet, now time.Time) ma
 	return a.woken
 }
 
-// admitWaiters admits those of a group that the scheduler lets go, and returns their number.
+// admitWaiters admits the waiters of a group that the scheduler chooses, and returns their number.
 func (a *admitter) admitWaiters(g wokenGroup, now time.Time) int {
 	isPaused := a.cluster.waitsForPoll
 	if g.isPoll {

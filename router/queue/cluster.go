@@ -9,16 +9,16 @@ import (
 )
 
 const (
-	// maxContended bounds the pools with remote waiters that are tracked.
+	// maxContended bounds the size of cluster.contended and cluster.fallbacks.
 	maxContended = 4096
-	// A scheduler announces a pool with waiters every announceEvery, valid for announceTTL. A
-	// scheduler that is silent for longer is avoided for fallbackFor.
+	// A scheduler announces each pool with waiters every announceEvery, and the announcement is valid for announceTTL.
+	// If a scheduler is silent for longer, other nodes schedule their own waiters for fallbackFor.
 	announceEvery = 300 * time.Millisecond
 	announceTTL   = time.Second
 	fallbackFor   = 5 * time.Second
 )
 
-// Peers are the other nodes of a cluster.
+// Peers connects a queue to the other nodes of a cluster.
 type Peers interface {
 	// Scheduler returns the node that schedules a pool, or "" if that is this node or unreachable.
 	Scheduler(pool string) string
@@ -28,23 +28,23 @@ type Peers interface {
 	Broadcast(m *queuemsg.Message)
 }
 
-// cluster gives this node's waiters to their schedulers, and passes the peers' messages to its parts. Queue.mu guards it.
+// cluster submits this node's waiters to their schedulers, and dispatches the peers' messages. Queue.mu guards it.
 //
-// Nodes talk by the messages of package queuemsg. A waiter's node sends Wait to the scheduler, and Leave if the waiter goes. The
-// scheduler answers Admit, or Decline if it can't schedule that waiter. Started then says that the request shows in the backend's
-// load, and Finished that a request has ended. The scheduler also announces which pools have waiters (QueueNonEmpty, QueueEmpty),
-// so that arrivals at other nodes don't overtake them. Such a pool is contended there.
+// A waiter's node sends Wait to the scheduler, and Leave if the waiter gives up. The scheduler replies with Admit, or
+// with Decline if it can't schedule the waiter. The node then sends Started once the request shows in the backend's
+// load, and Finished when a request ends. The scheduler also broadcasts which pools have waiters (QueueNonEmpty,
+// QueueEmpty), so that arrivals at other nodes don't overtake them. The other nodes call such a pool contended.
 //
-// An entry is one waiter. A local one always stands in Queue.local, by e.listed. It also stands in this node's Queue.scheduler,
-// by e.scheduled, unless a peer schedules it and has all of this node's engines (engine_lists.go). A peer's waiter stands only
-// there.
+// A local waiter is always in Queue.local, as entry.listed. It is also in Queue.scheduler, as entry.scheduled, unless a
+// peer schedules it and can use all of this node's engines (engine_lists.go). A peer's waiter is only in
+// Queue.scheduler.
 type cluster struct {
 	queue *Queue
 	peers Peers // nil on a single node
-	// room returns the room of a pool with remote waiters; see Queue.Share.
+	// room returns the free capacity of a pool with remote waiters. See Queue.Share.
 	room func(pool string, size int64) (int, bool)
 
-	// schedulers has the pools with local waiters; localByID has those waiters.
+	// schedulers has the scheduling node of each pool with local waiters, and localByID has those waiters.
 	schedulers map[string]*schedulingNode
 	localByID  map[uint64]*entry
 	lastID     uint64
@@ -62,16 +62,16 @@ type cluster struct {
 	subsets     subsets
 }
 
-// announcement is when a pool was last said to have waiters, and its group at that time.
+// announcement records when a pool was last announced as having waiters, and its group at that time.
 type announcement struct {
 	group string
 	at    time.Time
 }
 
-// schedulingNode is the node that decides who is next in a pool with local waiters.
+// schedulingNode is the node that schedules a pool with local waiters.
 type schedulingNode struct {
 	node          string    // "" for this one
-	lastSeen      time.Time // its last announcement or admission, or when it was chosen
+	lastSeen      time.Time // the time of the node's last announcement or admission, or when it was chosen
 	fallbackUntil time.Time // this node schedules the pool itself until then
 }
 
@@ -155,7 +155,8 @@ func (c *cluster) leavePeer(e *entry) (node string) {
 	return p.node
 }
 
-// admitOwn admits a local waiter on the word of this node's scheduler. If the engines are extra, a peer has the waiter too.
+// admitOwn admits a local waiter that this node's scheduler has chosen. If the waiter was also submitted to a peer,
+// admitOwn withdraws it there.
 func (c *cluster) admitOwn(a admission.Admission, group string) {
 	e := a.Request.(*entry)
 	node := c.leavePeer(e)
@@ -165,7 +166,8 @@ func (c *cluster) admitOwn(a admission.Admission, group string) {
 	}
 }
 
-// forgetWaiter forgets a local waiter that has left the queue, and the scheduler of a pool without any.
+// forgetWaiter deletes a local waiter that has left the queue. If it was the pool's last waiter, the pool's
+// schedulingNode is deleted too.
 func (c *cluster) forgetWaiter(e *entry) {
 	delete(c.localByID, e.id.Number)
 	if c.queue.local.CountInPool(e.pool) == 0 {
@@ -200,8 +202,8 @@ func (c *cluster) checkSchedulers(now time.Time) {
 	}
 }
 
-// pollEvery returns the time until the next poll. It has jitter, because nodes in fallback compete
-// for room by polling.
+// pollEvery returns the time until the next poll. In a cluster it has jitter, because nodes in fallback compete for
+// capacity by polling.
 func (c *cluster) pollEvery() time.Duration {
 	if c.peers == nil {
 		return pollRoomEvery
@@ -209,31 +211,32 @@ func (c *cluster) pollEvery() time.Duration {
 	return pollRoomEvery/2 + random.N(pollRoomEvery)
 }
 
-// inFallback reports whether this node schedules a pool in place of its scheduler. Free room then goes
-// to the node that polls first; otherwise a node that has all of it would keep it.
+// inFallback reports whether this node schedules a pool in place of its proper scheduler.
 func (c *cluster) inFallback(pool string) bool {
 	p := c.schedulers[pool]
 	return p != nil && p.node == "" && !p.fallbackUntil.IsZero() && time.Now().Before(p.fallbackUntil)
 }
 
-// waitsForPoll reports whether other nodes may admit waiters onto the same engines, for a name in this node's scheduler.
+// waitsForPoll reports whether a pool or subset in this node's scheduler may be served only by polls, because other
+// nodes admit waiters onto the same engines. Free capacity then goes to the node that polls first.
 func (c *cluster) waitsForPoll(name string) bool {
 	return c.inFallback(name) || c.subsets.isExtra(name)
 }
 
-// reportBooking tells a scheduler that the waiter with an id is booked.
+// reportBooking reports to a scheduler that the waiter with this ID is booked.
 func (c *cluster) reportBooking(scheduler, pool string, id uint64) {
 	c.peers.Send(scheduler, &queuemsg.Message{Op: queuemsg.Started, Pool: pool, ID: id}) // if this fails, the admission expires
 }
 
-// notifyScheduler tells another node that a request has ended, if that schedules waiters of the pool's group.
+// notifyScheduler reports the end of a request to the pool's scheduler, if that is another node and the pool's group
+// has waiters.
 func (c *cluster) notifyScheduler(pool string) {
 	if node := c.lookupScheduler(pool); node != "" && c.queue.hasWaiters(c.queue.fleet.Group(pool), time.Now()) {
-		c.peers.Send(node, &queuemsg.Message{Op: queuemsg.Finished, Pool: pool}) // if this fails, the scheduler's poll finds the room
+		c.peers.Send(node, &queuemsg.Message{Op: queuemsg.Finished, Pool: pool}) // if this fails, the scheduler's poll finds the capacity
 	}
 }
 
-// hasContended reports whether another scheduler has waiters in a pool of the group that passes a test.
+// hasContended reports whether another scheduler has waiters in a pool of the group for which test returns true.
 func (c *cluster) hasContended(group string, now time.Time, test func(pool string) bool) bool {
 	expired := now.Add(-announceTTL)
 	for pool, a := range c.contended {
@@ -246,7 +249,7 @@ func (c *cluster) hasContended(group string, now time.Time, test func(pool strin
 	return false
 }
 
-// dropPeer drops a node's waiters, and takes over those that it has scheduled.
+// dropPeer drops a node's waiters, and takes over the local waiters that the node was scheduling.
 func (c *cluster) dropPeer(node string, now time.Time) {
 	c.remote.dropNode(node)
 	for pool, p := range c.schedulers {
@@ -256,7 +259,7 @@ func (c *cluster) dropPeer(node string, now time.Time) {
 	}
 }
 
-// handleMessage reports whether a waiter of the message's group may have room afterwards.
+// handleMessage applies a peer's message, and reports whether a waiter of the message's group may now be admitted.
 func (c *cluster) handleMessage(node string, m *queuemsg.Message, now time.Time) (mayAdmit bool) {
 	id := admission.WaiterID{Node: node, Number: m.ID}
 	c.adoptGroupModel(m, now)
@@ -297,8 +300,8 @@ func (c *cluster) handleMessage(node string, m *queuemsg.Message, now time.Time)
 	return false
 }
 
-// handleAdmit admits a local waiter on its scheduler's word, unless it has left. The scheduler has counted
-// a lease in either case, so it gets the true number.
+// handleAdmit admits a local waiter that its scheduler has chosen, unless the waiter has left. The scheduler has
+// counted a lease in either case, so handleAdmit sends it the true count.
 func (c *cluster) handleAdmit(node string, m *queuemsg.Message, now time.Time) {
 	group := c.queue.fleet.Group(m.Pool)
 	e, p := c.localByID[m.ID], c.schedulers[m.Pool]

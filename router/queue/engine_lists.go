@@ -11,48 +11,54 @@ import (
 )
 
 const (
-	// disagreeFor is for how long two nodes must differ about an engine's health before that counts. With the default health checks, nodes
-	// notice a silent engine up to 6.6 s apart. An engine that one of them does not list counts at once.
+	// disagreeFor is how long two nodes must disagree about an engine's health before the queue acts on that. With the
+	// default health checks, nodes notice an unresponsive engine up to 6.6 s apart. An engine that one node does not
+	// list at all counts immediately.
 	disagreeFor = 7 * time.Second
-	// compareEvery is how often a node repeats what it lacks, at most. It is below announceEvery, so that each announcement leads to that.
+	// compareEvery is the minimum interval at which a node repeats which engines it lacks. It is less than
+	// announceEvery, so that each announcement triggers a repeat.
 	compareEvery = 200 * time.Millisecond
-	// lacksTTL is after how long a scheduler forgets what a node lacks, unless the node repeats it.
+	// lacksTTL is how long a scheduler remembers which engines a node lacks, unless the node repeats that.
 	lacksTTL = 2 * time.Second
-	// maxComparisons bounds the pools in which this node differs from their schedulers. The one that was compared longest ago goes first.
+	// maxComparisons bounds the pools in which this node's engines differ from the scheduler's. The least recently
+	// compared pool is dropped first.
 	maxComparisons = 1024
-	// maxLacks bounds what a scheduler keeps of its peers, one entry for each node and pool. It ignores further ones.
+	// maxLacks bounds the entries of lacks.byPeer. The scheduler ignores further reports.
 	maxLacks = 4096
-	// maxListedKeys bounds the engines in all comparisons together, and likewise in all lacks.
+	// maxListedKeys bounds the number of engines in all comparisons together, and separately in all lacks.
 	maxListedKeys = 1 << 18
 )
 
-// EngineLists tells a queue which engines this node can use. Its methods follow the rules of [Room].
+// EngineLists reports which engines this node can use. Its methods follow the rules of [Room].
 type EngineLists interface {
 	// List returns the engines of a pool. It is called for each admission, so its cost must not grow with a large pool.
 	List(pool string) EngineList
 	// CanSchedule reports whether this node can use an engine of the pool, and has that kind of limit.
 	CanSchedule(pool string, limit queuemsg.Limit) bool
-	// AppendEnginesIn is admission.Fleet.AppendEngines for a subset of the pool. It is for waiters with a Demand.
+	// AppendEnginesIn is admission.Fleet.AppendEngines for a subset of the pool. The queue uses it for waiters with a
+	// Demand.
 	AppendEnginesIn(to []admission.Engine, pool string, s *Subset) (engines []admission.Engine, isLimited bool)
-	// RoomIn returns for how many waiters of a Size a subset of the pool has room. It is for waiters without a Demand.
+	// RoomIn returns how many waiters of the given Size fit in a subset of the pool. The queue uses it for waiters
+	// without a Demand.
 	RoomIn(pool string, s *Subset, size int64) int
 }
 
 // EngineList has the engines of a pool at one node. Its slices must not be changed.
 type EngineList struct {
 	queuemsg.Engines
-	// Fingerprint is the function Fingerprint of Usable.
+	// Fingerprint is the result of the function Fingerprint for Usable.
 	Fingerprint uint64
 }
 
-// SetEngineLists lets nodes with different engines share the queue. It holds for waiters with a Limit. Call it before the first request.
+// SetEngineLists lets nodes with different engines share the queue. It applies to waiters with a Limit. Call it before
+// the first request.
 func (q *Queue) SetEngineLists(lists EngineLists) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.cluster.lists = lists
 }
 
-// fingerprint returns that of a pool's usable engines, or 0 without EngineLists.
+// fingerprint returns the fingerprint of a pool's usable engines, or 0 without EngineLists.
 func (c *cluster) fingerprint(pool string) uint64 {
 	if c.lists == nil {
 		return 0
@@ -60,30 +66,34 @@ func (c *cluster) fingerprint(pool string) uint64 {
 	return c.lists.List(pool).Fingerprint
 }
 
-// comparisons has the pools in which this node has other engines than their scheduler.
+// comparisons has the pools in which this node's engines differ from the scheduler's.
 //
-// Nodes may list or reach different engines. For example, the scheduler can use the engines A and B, and gw-2 can use B and C.
-// The scheduler's announcements and admissions carry a fingerprint of {A, B}. gw-2 has another one, so it asks for the list, and
+// For example, the scheduler can use the engines A and B, and gw-2 can use B and C. The scheduler's announcements and
+// admissions carry a fingerprint of {A, B}. That does not match gw-2's fingerprint, so gw-2 asks for the list, and
 // finds two differences:
 //
-//   - It lacks A, and tells the scheduler. Its waiters keep their turn there, but are admitted only onto B.
-//   - C is extra: the scheduler can't see its room. So gw-2's waiters also stand in gw-2's own scheduler, for C alone. Whichever of
-//     the two admits a waiter first withdraws it from the other.
+//   - gw-2 lacks A, and reports that to the scheduler. Its waiters keep their positions there, but are admitted only
+//     onto B.
+//   - C is extra: the scheduler can't see its capacity. So gw-2 also adds its waiters to its own scheduler, for C
+//     alone. Whichever scheduler admits a waiter first withdraws it from the other.
 //
-// Several nodes may have the same extra engine. Each gives it its first waiter, and only at polls, so that none keeps the engine
-// by refilling it at once. A node that is lucky there has younger waiters left, so the scheduler serves the others first.
+// Several nodes may have the same extra engine. They admit waiters onto it only during polls, so that no node can keep
+// the engine to itself by refilling it immediately. A node that often wins the engine has younger waiters left, so the
+// scheduler serves the other nodes first.
 //
-// While the lists are equal, all this costs one comparison for each admission. A list is sent only after a change.
+// While the lists are equal, this costs one comparison of fingerprints per admission. A list is sent only after a
+// change.
 type comparisons struct {
 	cluster *cluster
 	byPool  map[string]*comparison
 }
 
-// comparison is how this node's engines of a pool differ from those of its scheduler. It outlasts the waiters, so that each short
-// burst need not wait for disagreeFor again.
+// comparison records how this node's engines in a pool differ from the scheduler's. It outlasts the waiters, so that
+// each short burst of requests does not have to wait for disagreeFor again.
 type comparison struct {
 	scheduler string
-	// ours and theirs are the fingerprints of the lists that have these differences, or 0 before the scheduler's has come.
+	// ours and theirs are the fingerprints of the two compared lists. They are 0 until the scheduler's list has
+	// arrived.
 	ours, theirs uint64
 	differences  map[uint64]difference // by the engine's key
 	// at is when the fingerprints were last compared.
@@ -98,7 +108,7 @@ type difference struct {
 	countsFrom time.Time
 }
 
-// compare takes the fingerprint of a peer's engines in a pool.
+// compare compares a peer's fingerprint of a pool with this node's, if the peer schedules that pool.
 func (c *comparisons) compare(node, pool string, theirs uint64, now time.Time) {
 	known := c.byPool[pool]
 	if p := c.cluster.schedulers[pool]; p != nil && p.node != node || p == nil && (known == nil || known.scheduler != node) {
@@ -125,7 +135,7 @@ func (c *comparisons) compare(node, pool string, theirs uint64, now time.Time) {
 	c.applyDifferences(pool, known, now)
 }
 
-// handleAskEngines answers a node whose fingerprint of the pool is another.
+// handleAskEngines sends this node's engines of a pool to a node whose fingerprint differs.
 func (c *cluster) handleAskEngines(node, pool string) {
 	if c.lists != nil {
 		list := c.lists.List(pool)
@@ -161,7 +171,8 @@ func (c *comparisons) handleListEngines(node string, m *queuemsg.Message, now ti
 	c.bound(now)
 }
 
-// unusable returns those of keys that a node can't use, each with true if the node lists it as down.
+// unusable returns the subset of keys that a node with the engines at can't use. The value is true if that node lists
+// the engine as down.
 func unusable(keys []uint64, at *queuemsg.Engines) map[uint64]bool {
 	found := make(map[uint64]bool, len(keys))
 	for _, key := range keys {
@@ -178,7 +189,7 @@ func unusable(keys []uint64, at *queuemsg.Engines) map[uint64]bool {
 	return found
 }
 
-// applyDifferences acts on the differences that count by now.
+// applyDifferences acts on the differences that have lasted long enough.
 func (c *comparisons) applyDifferences(pool string, known *comparison, now time.Time) {
 	var extra, lacked []uint64
 	for key, d := range known.differences {
@@ -223,7 +234,7 @@ func (c *comparisons) end(pool string, now time.Time) {
 	}
 }
 
-// bound ends the oldest comparisons until the others are within their bounds.
+// bound drops the oldest comparisons until the rest are within maxComparisons and maxListedKeys.
 func (c *comparisons) bound(now time.Time) {
 	keys := 0
 	for _, known := range c.byPool {
@@ -243,12 +254,12 @@ type peerPool struct{ node, pool string }
 type lacks struct {
 	cluster *cluster
 	byPeer  map[peerPool]lack
-	keys    int // in all of them
-	// checkedAt is when expire has last looked at them.
+	keys    int // the number of engines in all entries
+	// checkedAt is when expire last checked the entries.
 	checkedAt time.Time
 }
 
-// lack has the engines that are left to a peer's waiters, and when the peer has last said so.
+// lack has the engines that a peer's waiters can still use, and the time of the peer's last report.
 type lack struct {
 	left *Subset
 	at   time.Time
@@ -270,7 +281,8 @@ func (l *lacks) handleLackEngines(from peerPool, engines *queuemsg.Engines, now 
 	}
 }
 
-// set replaces the engines that are left to a peer's waiters; nil is all. The waiters keep their age, and so their turn.
+// set replaces the engines that a peer's waiters can use. nil means all engines. The waiters keep their age, and so
+// their positions.
 func (l *lacks) set(from peerPool, left *Subset, now time.Time) {
 	old := l.byPeer[from].left
 	left = l.cluster.subsets.replace(old, left)
@@ -298,7 +310,7 @@ func (l *lacks) set(from peerPool, left *Subset, now time.Time) {
 	}
 }
 
-// expire ends the lacks that were not repeated. It looks once in compareEvery.
+// expire deletes the reports that were not repeated within lacksTTL. It checks at most once per compareEvery.
 func (l *lacks) expire(now time.Time) {
 	if now.Sub(l.checkedAt) < compareEvery {
 		return

@@ -6,28 +6,29 @@ import (
 )
 
 const (
-	// lastingFallback is for how long a node must keep falling back before it counts as outside the queue.
+	// lastingFallback is how long a node must keep falling back before Queue.Fallback reports it.
 	lastingFallback = 10 * time.Second
-	// fallbackMemory is after how long without a new fallback a node counts as inside again. A node that stays outside falls back
-	// every five or six seconds.
+	// fallbackMemory is how long after the last fallback Queue.Fallback stops reporting it. A node that can't share the
+	// queue falls back every five or six seconds.
 	fallbackMemory = 2 * fallbackFor
 )
 
-// Fallback says why a node admits its own waiters. The zero value is a node that shares the queue.
+// Fallback says why a node schedules its own waiters. The zero value means that the node shares the cluster's queue.
 //
-// In fallback a node admits its own waiters, and tries the scheduler again after fallbackFor. That bridges a reload or a pause.
-// If it lasts, the node's clients get only the room that the scheduler's leave.
+// A node in fallback tries the proper scheduler again after fallbackFor, which bridges a reload or a pause. If the
+// fallback lasts, the node's clients get only the capacity that the scheduler's waiters leave unused.
 type Fallback struct {
-	// Scheduler is the node that should admit them.
+	// Scheduler is the node that should admit the waiters.
 	Scheduler string
-	// IsSilent says that it does not answer. Otherwise it has another limit, or none of the engines.
+	// IsSilent says that the scheduler does not respond. Otherwise the scheduler has another kind of limit, or none of
+	// the engines.
 	IsSilent bool
 }
 
-// fallbacks has the recent fallbacks by pool, for maxContended pools at most.
+// fallbacks has the recent fallbacks of at most maxContended pools.
 type fallbacks map[string]fallbackSeries
 
-// fallbackSeries is the fallbacks of one pool in a row, with the cause of the last.
+// fallbackSeries describes consecutive fallbacks of one pool, with the cause of the latest.
 type fallbackSeries struct {
 	Fallback
 	first, last time.Time
@@ -46,8 +47,8 @@ func (all fallbacks) note(pool string, f Fallback, now time.Time) {
 	}
 }
 
-// Fallback returns why this node has been outside the shared queue for ten seconds or more, in the pool where that began first. It
-// returns the zero value once the node has shared the queue for ten seconds, or has had no waiters.
+// Fallback returns why this node has been in fallback for ten seconds or more, for the pool where that began first. It
+// returns the zero value once the node has shared the queue, or has had no waiters, for ten seconds.
 func (q *Queue) Fallback() Fallback {
 	now := time.Now()
 	q.mu.Lock()

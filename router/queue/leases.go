@@ -12,12 +12,12 @@ const (
 	// A node broadcasts its leases every reportEvery. A report that is not renewed ends after reportTTL.
 	reportEvery = time.Second
 	reportTTL   = 3 * time.Second
-	// maxPeerUsages bounds the counts that are kept for peers, one for each node, group and tenant. Further ones
-	// are ignored.
+	// maxPeerUsages bounds the counts that are kept for peers. There is one count for each node, group and tenant, and
+	// further counts are ignored.
 	maxPeerUsages = 65536
 )
 
-// usageTable has the use of one group by tenant. Tenants that have nothing are left out.
+// usageTable has each tenant's use of one group. Tenants with no leases and no waiters are omitted.
 type usageTable map[string]queuemsg.TenantUsage
 
 func (t usageTable) add(u queuemsg.TenantUsage) {
@@ -43,12 +43,13 @@ func (g groupTables) add(group string, u queuemsg.TenantUsage) {
 	}
 }
 
-// leases has the counts by node. Queue.scheduler has their sums over all nodes. Queue.mu guards it.
+// leases counts the tenants' leases separately for each node. Queue.scheduler has the sums over all nodes. Queue.mu
+// guards it.
 type leases struct {
 	queue     *Queue
 	local     groupTables // only Held
 	peers     map[peerGroup]*peerUsage
-	peerCount int // of tenants, in all of peers
+	peerCount int // the number of tenant entries in peers
 
 	reported  []string // the groups of the last broadcast
 	reporting bool     // a timer is set for report
@@ -57,7 +58,7 @@ type leases struct {
 // peerGroup names a group at a peer.
 type peerGroup struct{ node, group string }
 
-// peerUsage is what a peer has reported of a group, and what this node has admitted there since.
+// peerUsage is what a peer has reported for a group, plus the peer's waiters that this node has admitted since.
 type peerUsage struct {
 	tenants usageTable
 	updated time.Time
@@ -67,7 +68,7 @@ func (l *leases) addLocal(group, tenant string, units int) {
 	l.local.add(group, queuemsg.TenantUsage{Tenant: tenant, Held: units})
 }
 
-// begin fills a lease that the scheduler has counted.
+// begin initializes a lease that the scheduler has already counted.
 func (l *leases) begin(lease *Lease, terms Lease) {
 	*lease = terms
 	lease.queue = l.queue
@@ -99,8 +100,8 @@ func (l *leases) ofPeer(from peerGroup) usageTable {
 	return nil
 }
 
-// handleUsage applies a peer's report. A Whole report lists all of the peer's tenants in the group, so the others have nothing. Any other
-// report only corrects the Held of the tenants that it lists.
+// handleUsage applies a peer's report. A Whole report lists all of the peer's tenants in the group, so the counts of
+// unlisted tenants become 0. Any other report only corrects Held for the tenants that it lists.
 func (l *leases) handleUsage(from peerGroup, report *queuemsg.Usage, now time.Time) {
 	if report == nil {
 		return
@@ -134,7 +135,7 @@ func (l *leases) setPeerUsage(from peerGroup, u queuemsg.TenantUsage, now time.T
 	l.scheduleReport()
 }
 
-// dropPeerUsage forgets the reports that have ended.
+// dropPeerUsage deletes the reports for which ended returns true.
 func (l *leases) dropPeerUsage(now time.Time, ended func(peerGroup, *peerUsage) bool) {
 	for from, p := range l.peers {
 		if ended(from, p) {
@@ -143,7 +144,7 @@ func (l *leases) dropPeerUsage(now time.Time, ended func(peerGroup, *peerUsage) 
 	}
 }
 
-// reportLeases tells a scheduler how many leases a tenant has on this node.
+// reportLeases reports to a scheduler how many units a tenant's leases hold on this node.
 func (l *leases) reportLeases(node, group, tenant string) {
 	u := queuemsg.TenantUsage{Tenant: tenant, Held: min(l.local[group][tenant].Held, queuemsg.MaxRequests)}
 	l.queue.cluster.peers.Send(node, &queuemsg.Message{Op: queuemsg.SlotUsage, Pool: group, Usage: &queuemsg.Usage{Tenants: []queuemsg.TenantUsage{u}}})
@@ -157,7 +158,7 @@ func (l *leases) scheduleReport() {
 	}
 }
 
-// report broadcasts this node's use of each group, and forgets the reports of silent peers. It runs again
+// report broadcasts this node's use of each group, and deletes the reports of silent peers. It schedules itself again
 // while any node has a lease.
 func (l *leases) report() {
 	now := time.Now()
@@ -180,7 +181,7 @@ func (l *leases) report() {
 	}
 }
 
-// localUsage returns this node's leases, and the waiters that will have one.
+// localUsage returns this node's leases, and the waiters that will get one.
 func (l *leases) localUsage() groupTables {
 	tables := make(groupTables, len(l.local))
 	for group, table := range l.local {
@@ -198,17 +199,18 @@ func (l *leases) localUsage() groupTables {
 	return tables
 }
 
-// Lease is a tenant's hold on room, from a request's admission to the end of its answer. Weights share the time of
-// leases, and reserves count them. The zero value holds nothing.
+// Lease is a tenant's use of capacity, from a request's admission to the end of its response. Fair shares are
+// calculated from the duration of leases, and reserves from their size. The zero value holds nothing.
 type Lease struct {
 	queue               *Queue
 	pool, group, tenant string
 	part                string // see CountIn; "" for none
 	units               int
-	waited              bool // it came through the queue, so its release is reported to the scheduler at once
+	waited              bool // the request was queued, so its release is reported to the scheduler at once
 }
 
-// Resize makes a lease hold so many units, above 0. It does nothing on nil, or on a lease that holds nothing.
+// Resize changes the lease's number of units, which must be above 0. It does nothing on nil, or on a lease that holds
+// nothing.
 func (l *Lease) Resize(units int) {
 	if l == nil || l.queue == nil || units == l.units {
 		return
@@ -232,9 +234,9 @@ func (l *Lease) addTo(group string, units int, now time.Time) {
 	l.queue.leases.addLocal(group, l.tenant, units)
 }
 
-// CountIn also counts a lease under a second name, which stands for a part of its group. The reserves of the group's other models can
-// then leave it out. Peers learn that within a second. Call it once at most.
-// It does nothing on nil, or on a lease that holds nothing.
+// CountIn also counts the lease under a second name, which stands for one model of its group. The reserves of the
+// group's other models can then exclude the lease. Peers learn of that within a second. Call CountIn at most once. It
+// does nothing on nil, or on a lease that holds nothing.
 func (l *Lease) CountIn(part string) {
 	if l == nil || l.queue == nil {
 		return
@@ -245,8 +247,8 @@ func (l *Lease) CountIn(part string) {
 	l.addTo(part, l.units, time.Now())
 }
 
-// Release ends the lease. Call it before the request leaves its backend's load, or another tenant could take
-// reserved room. A second call does nothing, nor does one on nil.
+// Release ends the lease. Call it before the request leaves its backend's load, or another tenant could take reserved
+// capacity. It does nothing on nil, or when called a second time.
 func (l *Lease) Release() {
 	if l == nil || l.queue == nil {
 		return

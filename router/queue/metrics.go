@@ -12,14 +12,14 @@ import (
 	"kvca/router/queue/waitlist"
 )
 
-// Why a request lost its place in the queue, as label values.
+// The values of the label "reason" for a request that was shed from the queue.
 const (
 	shedFull       = "full"
 	shedDeadline   = "deadline"
 	shedClientGone = "client_gone"
 )
 
-// metrics count waiting. Each series is there before its first event.
+// metrics has the queue's Prometheus metrics. Each series exists before its first event.
 type metrics struct {
 	waiting                                                [waitlist.Classes]prometheus.Gauge
 	waited                                                 prometheus.Histogram

@@ -20,7 +20,7 @@ import (
 var (
 	// ErrFull is for a request that found the queue full, or was evicted from it.
 	ErrFull = errors.New("the queue is full")
-	// ErrWaited is for a request whose time in the queue ran out.
+	// ErrWaited is for a request that timed out in the queue.
 	ErrWaited = errors.New("timed out in the queue")
 	// ErrRequeue is for a request that has left the queue because of Waiter.Requeue.
 	ErrRequeue = errors.New("left the queue for another pool")
@@ -30,26 +30,25 @@ const (
 	pollRoomEvery   = 20 * time.Millisecond
 	askRequeueEvery = 250 * time.Millisecond
 	maxWaitingLimit = 16384
-	// maxInbox bounds the peers' messages that wait for a round. Admissions and lost links may take as many again, since nothing
-	// would repeat them. A further waiter is declined, and any other message is dropped.
+	// maxInbox bounds the peers' messages that wait for a round. Admissions and lost links may use twice this bound,
+	// because they are never sent again. Beyond the bound, a Wait is declined, and any other message is dropped.
 	maxInbox = maxRemoteWaiters
 )
 
 // Config bounds a Queue. Zero fields take their defaults.
 type Config struct {
-	// MaxWaiting bounds the waiting requests over all pools. Too low, and clients are refused that
-	// a short wait would have served; too high, and requests wait for MaxWait in vain. Default
-	// 4096, at most 16384.
+	// MaxWaiting bounds the queued requests over all pools. If it is too low, the queue rejects requests that a short
+	// wait would have served. If it is too high, requests wait for MaxWait only to time out. The default is 4096, and
+	// the maximum is 16384.
 	MaxWaiting int
-	// MaxBytes is how much memory the bodies of waiting requests may hold. It should
-	// stay below the proxy's budget for all bodies, else waiting requests keep
-	// others from being read. Default 256 MiB.
+	// MaxBytes bounds the memory for the bodies of queued requests. Keep it below the proxy's budget for all bodies, or
+	// queued requests can prevent new ones from being read. The default is 256 MiB.
 	MaxBytes int64
-	// MaxWait bounds a request's wait. If it exceeds the clients' timeout, backends work for
-	// clients that have left. Default 30 s.
+	// MaxWait is the queue timeout. If it exceeds the clients' timeout, backends do work for clients that have left.
+	// The default is 30 s.
 	MaxWait time.Duration
-	// MaxLowPriorityWait takes the place of MaxWait for embeddings, and for requests that give way to higher priorities.
-	// Too short refuses a batch only because the gateway holds it back. Default: MaxWait.
+	// MaxLowPriorityWait replaces MaxWait for embeddings, and for requests that yield to higher priorities. If it is
+	// too short, a batch job is rejected only because the gateway throttles it. The default is MaxWait.
 	MaxLowPriorityWait time.Duration
 }
 
@@ -74,14 +73,14 @@ type NoFleet struct{ admission.NoEngines }
 // Group implements Fleet.
 func (NoFleet) Group(pool string) string { return pool }
 
-// Queue lets requests in as their pool has room.
+// Queue admits requests when their pool has capacity.
 type Queue struct {
 	// Users has a lock of its own.
 	Users RecentUsers
 
 	metrics *metrics
-	// active counts local waiters, scheduled waiters and contended pools; at 0 the lock can be
-	// skipped. waiting counts local waiters.
+	// active counts local waiters, scheduled waiters and contended pools. While it is 0, callers can skip the lock.
+	// waiting counts only local waiters.
 	active, waiting atomic.Int64
 	// These are the durations of Config.
 	maxWait, maxLowPriorityWait atomic.Int64
@@ -135,10 +134,11 @@ func (q *Queue) SetFleet(f Fleet) {
 	q.fleet = f
 }
 
-// Share joins the queue with those of the other nodes, so that all waiters for a pool have one order. Call it once, before
-// the first request; earlier messages are dropped.
+// Share connects the queue with the other nodes' queues, so that all waiters for a pool have one order. Call it once,
+// before the first request. Messages that arrive earlier are dropped.
 //
-// room returns a pool's room for a waiter of that Size, by the rules of [Room]. known is false if the pool does not exist here.
+// room returns a pool's free capacity for a waiter of the given Size, by the rules of [Room]. known is false if the
+// pool does not exist on this node.
 func (q *Queue) Share(peers Peers, room func(pool string, size int64) (free int, known bool)) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -146,8 +146,8 @@ func (q *Queue) Share(peers Peers, room func(pool string, size int64) (free int,
 	q.Users.share(peers)
 }
 
-// Enter is TryLease, and then Wait if that fails. Only without a wait is an admitted request's duration 0. Such a
-// request holds no Admission, so requests that arrive together may get the same room.
+// Enter calls TryLease, and then Wait if that fails. It returns a duration of 0 only for a request that did not wait.
+// Such a request holds no Admission, so requests that arrive together may get the same capacity.
 func (q *Queue) Enter(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
 	if entered, ok := q.TryLease(pool, w.Tenant, w.Lease, room); ok {
 		entered.Release()
@@ -156,9 +156,10 @@ func (q *Queue) Enter(ctx context.Context, pool string, w Waiter, room Room) (ti
 	return q.Wait(ctx, pool, w, room)
 }
 
-// TryLease admits a request without a wait, if the pool has room and no waiter on any node could take that. It fills lease, unless
-// that is nil. The admission counts against the room until it is released, so that requests which arrive together do not all take
-// the same. A pool with reserves admits no request this way: only its scheduler can keep them.
+// TryLease admits a request without a wait, if the pool has capacity that no waiter on any node could use. It
+// initializes lease, unless lease is nil. The Admission takes capacity until it is released, so that requests which
+// arrive together do not all get the same capacity. TryLease always fails in a pool with reserves, because only the
+// scheduler can enforce them.
 func (q *Queue) TryLease(pool, tenant string, lease *Lease, room Room) (a Admission, ok bool) {
 	now := time.Now()
 	q.mu.Lock()
@@ -183,8 +184,8 @@ func (q *Queue) TryLease(pool, tenant string, lease *Lease, room Room) (a Admiss
 	return a, true
 }
 
-// wouldOvertake reports whether any node has a waiter in the pool, or one with room in another pool of its group. q.mu
-// is held.
+// wouldOvertake reports whether any node has a waiter in the pool, or a waiter that could be admitted in another pool
+// of the group. q.mu is held.
 func (q *Queue) wouldOvertake(pool, group string, now time.Time) bool {
 	if q.local.CountInPool(pool) > 0 || q.scheduler.List.CountInPool(pool) > 0 {
 		return true
@@ -219,7 +220,8 @@ func (q *Queue) Freed(pool string) {
 	}
 }
 
-// HandleMessage takes a message from another node, and keeps m. It waits for no round, so a link's reader may call it.
+// HandleMessage queues a message from another node for the next round, and retains m. It does not wait for the round,
+// so the goroutine that reads a link may call it.
 func (q *Queue) HandleMessage(node string, m *queuemsg.Message) {
 	if m.Op == queuemsg.UserSeen {
 		q.Users.handleUserSeen(m)
@@ -234,14 +236,14 @@ func (q *Queue) HandleMessage(node string, m *queuemsg.Message) {
 	}
 }
 
-// PeerDown drops an unreachable node's waiters and leases, and takes over the local waiters that it scheduled. Like HandleMessage, it
-// leaves that to the next round.
+// PeerDown drops an unreachable node's waiters and leases, and takes over the local waiters that it scheduled. Like
+// HandleMessage, it leaves that to the next round.
 func (q *Queue) PeerDown(node string) { q.rounds.post(peerMessage{node: node}, 2*maxInbox) }
 
-// runRound handles a batch of events under the lock, and then fails the waiters whose time has run out.
+// runRound handles a batch of events under the lock, and then fails the waiters that have timed out.
 func (q *Queue) runRound(e *events) { q.failWaiters(q.admitAndExpire(e), shedDeadline, ErrWaited) }
 
-// admitAndExpire is the part of a round that holds the lock. It returns the waiters whose time has run out.
+// admitAndExpire is the part of a round that holds the lock. It returns the waiters that have timed out.
 func (q *Queue) admitAndExpire(e *events) (late []*entry) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -253,13 +255,13 @@ func (q *Queue) admitAndExpire(e *events) (late []*entry) {
 	return late
 }
 
-// Lag returns by how much the queue's work has been late, if it keeps being late. Otherwise it returns 0.
+// Lag returns how late the queue's rounds are, if they are persistently late. Otherwise it returns 0.
 func (q *Queue) Lag() time.Duration { return q.rounds.lag.Lasting(time.Now()) }
 
 // MaxWait is how long a request may wait.
 func (q *Queue) MaxWait() time.Duration { return time.Duration(q.maxWait.Load()) }
 
-// MaxLowPriorityWait is how long a request may wait that gives way to higher priorities.
+// MaxLowPriorityWait is the queue timeout for a request that yields to higher priorities.
 func (q *Queue) MaxLowPriorityWait() time.Duration {
 	return cmp.Or(time.Duration(q.maxLowPriorityWait.Load()), q.MaxWait())
 }
@@ -276,8 +278,8 @@ func (q *Queue) SetMaxWait(d time.Duration) {
 // WaitingAll returns the number of local waiters in all pools.
 func (q *Queue) WaitingAll() int64 { return q.waiting.Load() }
 
-// admitLocal admits a local waiter, whose lease the scheduler has counted. a has its group and grant, and says who has
-// admitted it. q.mu is held.
+// admitLocal wakes a local waiter whose lease the scheduler has already counted. a must have the group, the grant and
+// the admitting node. q.mu is held.
 func (q *Queue) admitLocal(e *entry, a Admission) {
 	a.queue = q
 	a.pool = e.pool
@@ -314,7 +316,7 @@ func (q *Queue) updateState() {
 	}
 }
 
-// poll checks every pool for expired waiters, room freed by other nodes, and a new scheduler.
+// poll checks every pool for expired waiters, for capacity that other nodes have freed, and for a new scheduler.
 func (q *Queue) poll() {
 	q.mu.Lock()
 	q.cluster.checkSchedulers(time.Now())
@@ -354,8 +356,8 @@ func (q *Queue) Usage() map[string][]queuemsg.TenantUsage {
 	return usage
 }
 
-// Wait queues a request and blocks until it is admitted, or returns ErrFull, ErrWaited, ErrRequeue or the
-// context's error. An admitted request counts against the room until the caller releases its Admission.
+// Wait queues a request and blocks until it is admitted. Otherwise it returns ErrFull, ErrWaited, ErrRequeue or the
+// context's error. An admitted request takes capacity until the caller releases its Admission.
 func (q *Queue) Wait(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
 	if err := ctx.Err(); err != nil {
 		q.metrics.countCancelled(err)
@@ -370,7 +372,7 @@ func (q *Queue) Wait(ctx context.Context, pool string, w Waiter, room Room) (tim
 		return 0, err
 	}
 	q.metrics.entries.Inc()
-	q.rounds.wakeWaiters(pool) // room may have appeared before e was queued
+	q.rounds.wakeWaiters(pool) // capacity may have become free before e was queued
 	err := q.awaitAdmission(ctx, e)
 	waited := max(time.Since(began), 1)
 	if err == nil && w.Demand == nil {
@@ -379,7 +381,8 @@ func (q *Queue) Wait(ctx context.Context, pool string, w Waiter, room Room) (tim
 	return waited, err
 }
 
-// CountWait adds a request's wait to the metrics. A waiter with a Demand may enter several times, so its caller does that once it is booked.
+// CountWait adds a request's wait to the metrics. A waiter with a Demand may enter the queue several times, so its
+// caller calls CountWait once the request is booked.
 func (q *Queue) CountWait(waited time.Duration) { q.metrics.waited.Observe(waited.Seconds()) }
 
 // awaitAdmission returns when e has left the queue, for whatever reason.
@@ -416,7 +419,7 @@ func (q *Queue) enqueue(e *entry, now time.Time) error {
 	}
 	q.mu.Lock()
 	isCrowded := q.local.IsHalfFull(e.Bytes)
-	if isCrowded && e.Demand != nil { // waiters for full homes must not fill the queue while other engines have room
+	if isCrowded && e.Demand != nil { // waiters for one full engine must not fill the queue while others have capacity
 		e.Demand = e.Demand.WithoutWait()
 	}
 	e.Since = cmp.Or(e.Since, now)
@@ -444,8 +447,9 @@ func (q *Queue) enqueue(e *entry, now time.Time) error {
 	return nil
 }
 
-// isExempt reports whether there is room for an arrival, or its tenant's reserve is due to it. A full queue must not refuse
-// it. The room of a request with a size is read only in a crowded queue. q.mu is held.
+// isExempt reports whether a full queue must accept an arrival, because capacity is free for it or its tenant is below
+// its reserve. For a request with Units, checking the capacity is expensive, so it is done only if the queue is
+// crowded. q.mu is held.
 func (q *Queue) isExempt(e *entry, isCrowded bool, now time.Time) bool {
 	room := 0
 	if e.Units == 0 || isCrowded {
@@ -455,7 +459,7 @@ func (q *Queue) isExempt(e *entry, isCrowded bool, now time.Time) bool {
 		return true
 	}
 	ahead := q.local.CountOfTenant(e.Tenant)
-	if room > 0 { // its tenant's waiters for other backends do not take that room
+	if room > 0 { // the tenant's waiters for other backends can't take that capacity
 		ahead = q.local.CountInFlow(e.pool, e.Tenant, e.Class)
 	}
 	list := q.scheduler.List
@@ -463,8 +467,8 @@ func (q *Queue) isExempt(e *entry, isCrowded bool, now time.Time) bool {
 	return slices.ContainsFunc(q.fleet.Reserves(e.pool), func(r waitlist.Reserves) bool { return list.SetApart(r).Exceeds(e.Tenant, wanted) })
 }
 
-// cancelWaiter removes e because its client has left, or for ErrRequeue. If e was admitted at the same
-// moment, its room goes to the next waiter.
+// cancelWaiter removes e because its client has left, or for ErrRequeue. If e was admitted at the same moment, its
+// capacity goes to the next waiter.
 func (q *Queue) cancelWaiter(e *entry, cause error) error {
 	q.mu.Lock()
 	waited := q.local.Drop(&e.listed)

@@ -16,17 +16,18 @@ const (
 	remoteGrace = 5 * time.Second
 )
 
-// remoteWaiters are the peers' waiters that this node schedules. Queue.mu guards it.
+// remoteWaiters has the peers' waiters that this node schedules. Queue.mu guards it.
 //
-// Say a request waits at gw-2, and this node schedules its pool. gw-2 sends Wait, and the waiter joins this node's own in
-// Queue.scheduler. When its turn comes, gw-2 gets Admit. Meanwhile this node announces that the pool has waiters, so that no
-// arrival at a third node overtakes it. The type cluster has gw-2's side.
+// For example, a request waits at gw-2, and this node schedules its pool. gw-2 sends Wait, and the waiter joins this
+// node's own waiters in Queue.scheduler. When the scheduler admits it, this node sends Admit to gw-2. Meanwhile this
+// node announces that the pool has waiters, so that no arrival at a third node overtakes them. The type cluster
+// implements gw-2's side.
 type remoteWaiters struct {
 	cluster *cluster
 	waiters map[admission.WaiterID]*entry
 	// announced is when each pool was last announced as having waiters.
 	announced map[string]time.Time
-	scheduled map[string]bool // kept for its memory
+	scheduled map[string]bool // a reusable buffer
 }
 
 func newRemoteWaiters(c *cluster) remoteWaiters {
@@ -55,7 +56,8 @@ func (r *remoteWaiters) announce(now time.Time) {
 	}
 }
 
-// scheduledPools returns the pools that this node schedules and that have waiters, until the next call.
+// scheduledPools returns the pools that this node schedules and that have waiters. The result is valid until the next
+// call.
 func (r *remoteWaiters) scheduledPools() map[string]bool {
 	clear(r.scheduled)
 	for name := range r.cluster.queue.scheduler.List.Pools() {
@@ -70,7 +72,7 @@ func (r *remoteWaiters) scheduledPools() map[string]bool {
 func (r *remoteWaiters) admit(a admission.Admission, group string, now time.Time) {
 	e := a.Request.(*entry)
 	delete(r.waiters, a.ID)
-	// A waiter is Timed if it gets a lease. That counts for its node at once, ahead of the node's own report.
+	// A Timed waiter gets a lease. Count it for its node now, before that node reports it.
 	if a.Timed {
 		r.cluster.queue.leases.addToPeer(peerGroup{a.ID.Node, group}, queuemsg.TenantUsage{Tenant: a.Tenant, Held: e.units()}, now)
 		r.cluster.queue.leases.scheduleReport()
@@ -102,14 +104,14 @@ func (r *remoteWaiters) handleWait(id admission.WaiterID, m *queuemsg.Message, n
 		if free, known := r.cluster.room(e.pool, e.Size); known {
 			return free
 		}
-		return math.MaxInt // there is nothing to wait for any more
+		return math.MaxInt // the pool no longer has a limit
 	}
 	r.waiters[id] = e
 	r.cluster.schedule(e, r.cluster.lacks.byPeer[peerPool{id.Node, m.Pool}].left, now)
 	return true
 }
 
-// canSchedule reports whether this node can judge the room for a Wait.
+// canSchedule reports whether this node knows the capacity of the pool in a Wait.
 func (r *remoteWaiters) canSchedule(m *queuemsg.Message) bool {
 	if r.cluster.lists == nil {
 		_, known := r.cluster.room(m.Pool, m.Size)
@@ -118,7 +120,7 @@ func (r *remoteWaiters) canSchedule(m *queuemsg.Message) bool {
 	return m.Limit != 0 && r.cluster.lists.CanSchedule(m.Pool, m.Limit)
 }
 
-// handleLeave removes a remote waiter. If it was already admitted, its room is freed.
+// handleLeave removes a remote waiter. If the waiter was already admitted, its capacity is freed.
 func (r *remoteWaiters) handleLeave(id admission.WaiterID) bool {
 	e := r.waiters[id]
 	if e == nil {

@@ -11,12 +11,14 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// rounds runs a function on batches of events, one batch at a time. It knows nothing of waiters, and holds no lock during that function.
-// Its methods may be called from any goroutine.
+// rounds runs a function on batches of events, one batch at a time. This resembles flat combining: the goroutine that
+// finds no round running does the work for all others. No lock of rounds is held during the function, and all methods
+// may be called from any goroutine.
 type rounds struct {
 	// handle is one round. It may change the events, but must not keep them.
 	handle func(*events)
-	// seconds counts the time in handle, and lag measures how long after their first event rounds end.
+	// seconds counts the time spent in handle. lag measures the time from a round's first event to the end of the
+	// round.
 	seconds prometheus.Counter
 	lag     lag.Meter
 
@@ -24,7 +26,8 @@ type rounds struct {
 	current events // belongs to the goroutine that runs a round
 }
 
-// post passes a message to the next round. It returns false, and drops the message, if so many wait already.
+// post passes a message to the next round. It drops the message and returns false if limit messages are already
+// waiting.
 func (r *rounds) post(m peerMessage, limit int) (isPosted bool) {
 	mustServe := r.inbox.add(time.Now(), func(e *events) {
 		isPosted = len(e.messages) < limit
@@ -38,10 +41,11 @@ func (r *rounds) post(m peerMessage, limit int) (isPosted bool) {
 	return isPosted
 }
 
-// wakeWaiters admits the next waiters of the pool's group. Those in fallback are left to a poll.
+// wakeWaiters runs a round for the pool's group. Waiters in fallback are left to the next poll.
 func (r *rounds) wakeWaiters(pool string) { r.wakePools(false, pool) }
 
-// wakePools runs a round for the groups of some pools. If one runs already, it leaves them to the next and returns at once.
+// wakePools runs a round for the groups of some pools. If a round is already running, wakePools leaves the pools to the
+// next round and returns immediately.
 func (r *rounds) wakePools(isPoll bool, pools ...string) {
 	mustServe := r.inbox.add(time.Now(), func(e *events) {
 		for _, pool := range pools {
@@ -56,7 +60,8 @@ func (r *rounds) wakePools(isPoll bool, pools ...string) {
 	}
 }
 
-// carryOver leaves a pool to the next round, which then counts as late since this round's first event. Only handle may call it.
+// carryOver leaves a pool to the next round, whose lag then counts from this round's first event. Only handle may call
+// it.
 func (r *rounds) carryOver(pool string, isPoll bool) {
 	r.inbox.add(r.current.since, func(next *events) { next.addPool(pool, isPoll) })
 }
@@ -80,7 +85,8 @@ func (r *rounds) runOne() (hasMore bool) {
 // events is what has happened since the last round began.
 type events struct {
 	messages []peerMessage
-	// pools may have room for a waiter. The value is true for a poll, which also admits waiters in fallback.
+	// pools has the pools that may have capacity for a waiter. The value is true for a poll, which also admits waiters
+	// in fallback.
 	pools map[string]bool
 	// since is when the first event came, or zero for none.
 	since time.Time
@@ -99,11 +105,11 @@ func (e *events) addPool(pool string, isPoll bool) {
 	e.pools[pool] = e.pools[pool] || isPoll
 }
 
-// inbox collects events for rounds, of which one runs at a time. No call waits for a round.
+// inbox collects the events for the next round. No call waits for a round.
 //
-// Say a request ends and finds no round running, so its goroutine runs one. Meanwhile 50 requests arrive and a peer sends 20
-// messages. All of them go into the inbox, and no caller waits. The first goroutine returns to its request after its round, and a
-// new one handles the 70 events in a single round.
+// For example, a request ends and finds no round running, so its goroutine runs one. Meanwhile 50 requests arrive and a
+// peer sends 20 messages. All of them go into the inbox, and no caller waits. After its round, the first goroutine
+// returns to its request, and a new goroutine handles the 70 events in a single round.
 type inbox struct {
 	mu     sync.Mutex
 	events events
@@ -111,7 +117,8 @@ type inbox struct {
 	isServed bool
 }
 
-// add applies a change to the events, for something that happened at a time. If it returns true, the caller must run the next round.
+// add applies a change to the events, for something that happened at the given time. If it returns true, the caller
+// must run the next round.
 func (b *inbox) add(at time.Time, change func(*events)) (mustServe bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -124,7 +131,7 @@ func (b *inbox) add(at time.Time, change func(*events)) (mustServe bool) {
 	return mustServe
 }
 
-// take returns the events, and starts anew in the memory of spare.
+// take returns the collected events, and reuses the memory of spare for the next ones.
 func (b *inbox) take(spare events) events {
 	clear(spare.messages)
 	clear(spare.pools)

@@ -12,12 +12,13 @@ import (
 
 // Subset selects some of a pool's engines. It is immutable.
 //
-// The scheduler admits some waiters onto only a part of their pool's engines. Such a subset stands in the scheduler as one more
-// pool of the same group, so its waiters keep their place in the common order, and block no engine that they can't use. Its name
-// never leaves this node. engine_lists.go decides which waiters get one.
+// Some waiters may use only a part of their pool's engines, and engine_lists.go decides which. The scheduler treats
+// such a subset as one more pool of the same group. So its waiters keep their positions in the common order, and block
+// no engine that they can't use. A subset's name is never sent to other nodes.
 type Subset struct {
 	keys []uint64 // sorted
-	// isExtra says that keys has the selected engines, which the pool's scheduler lacks. Otherwise it has those that are left out.
+	// isExtra says that keys lists the selected engines, which the pool's scheduler lacks. Otherwise keys lists the
+	// excluded engines.
 	isExtra bool
 
 	pool, name string
@@ -29,11 +30,12 @@ func (s *Subset) Has(key uint64) bool {
 	return isListed == s.isExtra
 }
 
-// IsExtra reports whether the subset has engines that the pool's scheduler lacks. Otherwise it has those that a peer can use too.
+// IsExtra reports whether the subset consists of engines that the pool's scheduler lacks. Otherwise it consists of the
+// scheduler's engines that a peer can use too.
 func (s *Subset) IsExtra() bool { return s.isExtra }
 
-// NewSubset returns the engines of a pool that have keys if isExtra, and else its others. It sorts and keeps keys, and returns nil for
-// none. Equal subsets have the same name.
+// NewSubset returns the pool's engines with the given keys if isExtra is true, and all its other engines otherwise. It
+// sorts and retains keys, and returns nil if keys is empty. Equal subsets have the same name.
 func NewSubset(pool string, keys []uint64, isExtra bool) *Subset {
 	if len(keys) == 0 {
 		return nil
@@ -63,7 +65,8 @@ type usedSubset struct {
 	refcount int
 }
 
-// replace ends one use of old, and begins one of next. It returns the subset to use in the place of next. Each may be nil.
+// replace decrements the refcount of old, and increments the refcount of next. It returns the shared subset to use
+// instead of next. Both arguments may be nil.
 func (all subsets) replace(old, next *Subset) *Subset {
 	if next != nil {
 		if used, isKnown := all[next.name]; isKnown {
@@ -94,7 +97,8 @@ func (all subsets) isExtra(name string) bool {
 	return isSubset && s.isExtra
 }
 
-// subsetFleet is the scheduler's view of Queue.fleet, in which subsets are pools. Reserves stay those of the whole pool.
+// subsetFleet is the scheduler's view of Queue.fleet, in which subsets appear as pools. A subset has the reserves of
+// its whole pool.
 type subsetFleet struct{ queue *Queue }
 
 func (f subsetFleet) AppendEngines(to []admission.Engine, name string) ([]admission.Engine, bool) {
@@ -125,7 +129,7 @@ func (f subsetFleet) ReadEngine(name string, key uint64) (admission.Engine, bool
 	return f.queue.fleet.(admission.ChangeLog).ReadEngine(f.queue.cluster.subsets.poolOf(name), key)
 }
 
-// schedule adds e to this node's scheduler, for the engines of a subset, or with nil for its whole pool.
+// schedule adds e to this node's scheduler, for the engines of subset s. If s is nil, e may use its whole pool.
 func (c *cluster) schedule(e *entry, s *Subset, now time.Time) {
 	grace := time.Hour // a local waiter is removed together with e.listed
 	if e.id.Node != "" {

@@ -9,22 +9,24 @@ import (
 )
 
 const (
-	// userMemory is for how long after its last request an end user counts as a rival of the others.
+	// userMemory is how long after their last request an end user still counts as competing with other users.
 	userMemory = 5 * time.Minute
-	// userRefresh is the age from which a sighting is renewed. So a node sends two messages for a group in that time at most.
+	// userRefresh is the age at which a sighting is renewed. So a node sends at most two messages per group in this
+	// time.
 	userRefresh = 10 * time.Second
 	// maxUserGroups bounds the groups with sightings. A further group counts as having one user.
 	maxUserGroups = 4096
 )
 
-// sighting is when an end user has sent a request. All requests without a name are of the user 0.
+// sighting records when an end user sent a request. All requests without a user's name belong to user 0.
 type sighting struct {
 	user uint64
 	at   time.Time
 }
 
-// RecentUsers knows whether several end users have used a group of engines of late, at any node. A balancer may send each user to
-// a node of its own. Its methods may be called from any goroutine, and the zero value has seen no user.
+// RecentUsers knows whether several end users have recently used a group of engines, through any node. Nodes must share
+// this, because a load balancer may send each user to a different node. Its methods may be called from any goroutine,
+// and the zero value has seen no user.
 type RecentUsers struct {
 	mu    sync.Mutex
 	peers Peers // nil on a single node
@@ -32,7 +34,7 @@ type RecentUsers struct {
 	byGroup map[string][2]sighting
 }
 
-// Add notes a request of this node, and tells the peers if it is news.
+// Add records a request at this node. If that changes the sightings, Add reports it to the peers.
 func (r *RecentUsers) Add(group string, user uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -68,7 +70,8 @@ func (r *RecentUsers) handleUserSeen(m *queuemsg.Message) {
 	r.record(m.Pool, sighting{m.User, time.Now()})
 }
 
-// record replaces the user's own sighting, or else the earlier one, unless that is still fresh. The caller holds the lock.
+// record replaces the user's own sighting, or else the older of the two. It does nothing if that sighting is younger
+// than userRefresh. The caller holds the lock.
 func (r *RecentUsers) record(group string, seen sighting) (isRecorded bool) {
 	pair, isKnown := r.byGroup[group]
 	kept, replaced := pair[0], pair[1]

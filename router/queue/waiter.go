@@ -17,57 +17,60 @@ const (
 
 // Waiter describes a waiting request.
 type Waiter struct {
-	// Tenant shares the engines with others of its class, by Weight.
+	// Tenant shares the engines with the other tenants of its class, in proportion to Weight.
 	Tenant string
-	// Person and User are as in waitlist.Entry. A tenant's persons take turns, and so do the end users of each person.
+	// Person and User are as in waitlist.Entry. A tenant's persons are served round-robin, and so are the end users of
+	// each person.
 	Person, User uint64
-	// Model is what the request asks for. A full queue refuses the user and model with the most waiters.
+	// Model is the requested model. A full queue evicts from the user and model with the most waiters.
 	Model string
-	// Class is 0 for first to 9 for last.
+	// Class is the priority class, from 0 for the highest priority to 9 for the lowest.
 	Class int
-	// IsFlex says that the client has asked to give way to all tenants. Only such a request may have the Class 10.
+	// IsFlex says that the client has asked to yield to all tenants. Only such a request may have Class 10.
 	IsFlex bool
 	// Weight is the tenant's share. It is clamped to the valid range; zero means 1.
 	Weight float64
-	// Bytes is the memory that is held while it waits.
+	// Bytes is the gateway's memory that the request occupies while it waits.
 	Bytes int64
-	// IgnoresBounds keeps a full queue from refusing it. The caller bounds such waiters.
+	// IgnoresBounds keeps a full queue from rejecting the request. The caller must bound the number of such waiters.
 	IgnoresBounds bool
-	// Limit is the kind of limit under which it waits. A node with EngineLists schedules the waiter whichever backends the two have, and
-	// declines one whose Limit is 0.
+	// Limit is the kind of limit under which the request waits. A scheduler with EngineLists accepts the waiter even if
+	// the two nodes have different backends, but declines a waiter whose Limit is 0.
 	Limit queuemsg.Limit
-	// Size is how much room it needs, for the function of Share.
+	// Size is how much capacity the request needs. It is passed to the function that was given to Queue.Share.
 	Size int64
-	// Demand lets the scheduler work out what the request needs on each engine, and grant it those with room. It has the request's homes:
-	// the engines that have its prompt cached or its model loaded. Without one, the waiter goes when its Room allows.
+	// Demand lets the scheduler calculate what the request needs on each engine, and grant it the engines with
+	// capacity. It also lists the engines that have the prompt cached or the model loaded. Without a Demand, the waiter
+	// is admitted when its Room allows.
 	Demand *admission.Demand
-	// Units is its share of an engine, of 10,000, under --max-active auto, and else 0. Need is then the memory and the prefill that it
-	// takes (router.Estimate.Least).
+	// Units is the request's share of an engine, out of 10,000, under --max-active auto. Otherwise it is 0. Need is the
+	// request's memory and prefill on the engine where it needs least.
 	Units int
 	Need  room.Need
-	// Cached returns the share of the prompt that a backend holds, 0 to 1; nil means none. It is
-	// called once, and only if the request has to wait. See waitlist.HeadStart.
+	// Cached returns the fraction of the prompt that a backend has cached, from 0 to 1. nil means none. It is called
+	// once, and only if the request has to wait. See waitlist.HeadStart.
 	Cached func() float64
-	// MaxWait replaces the queue's for this request, unless it is 0. The order of waiters still goes by the queue's.
+	// MaxWait replaces the queue timeout for this request, unless it is 0. The order of waiters still depends on the
+	// queue's own MaxWait.
 	MaxWait time.Duration
 	// Deadline ends the wait. Zero means MaxWait from now.
 	Deadline time.Time
-	// Since is when the request arrived, so that one which enters again keeps its age. Zero means now.
+	// Since is when the request arrived, so that a request that re-enters the queue keeps its age. Zero means now.
 	Since time.Time
-	// Timeout is after how long the client says that it gives up, or 0. The queue reads only Overdue, which says that the
-	// answer would probably come too late. Such a request goes after its tenant's others.
+	// Timeout is the timeout that the client has specified, or 0. The queue reads only Overdue, which says that the
+	// response would probably come too late. An overdue request goes after its tenant's other requests.
 	Timeout time.Duration
 	Overdue bool
-	// Requeue reports whether the request should wait elsewhere; nil means never. Wait calls it on its caller's
-	// goroutine: for each value from Changed, or without that four times a second.
+	// Requeue reports whether the request should leave the queue to wait elsewhere. nil means never. Wait calls it on
+	// the caller's goroutine, after each signal on Changed, or four times a second if Changed is nil.
 	Requeue func() bool
-	// Changed signals that the answer of Requeue may be another.
+	// Changed signals that the result of Requeue may have changed.
 	Changed <-chan struct{}
-	// Lease gets the units of an admitted request. Without one, the queue can't know for how long they are
-	// held, so the tenant is charged alike for each request.
+	// Lease receives the units of an admitted request. Without a Lease, the queue can't know how long the units are
+	// held, so it charges the tenant the same for each request.
 	Lease *Lease
-	// Admission must not be nil. It gets the room of an admitted request, and the caller releases it. Room
-	// that this node has given stays taken however long the booking takes.
+	// Admission must not be nil. It receives the capacity of an admitted request, and the caller must release it.
+	// Capacity that this node's scheduler has granted stays taken however long the booking takes.
 	Admission *Admission
 }
 
@@ -84,22 +87,22 @@ func (w Waiter) clamped() Waiter {
 	return w
 }
 
-// Room returns how many more requests a pool can take. The queue calls it from any goroutine, also under its
-// lock. It must not block, panic or call the queue.
+// Room returns how many more requests a pool can take. The queue calls it from any goroutine, possibly under its lock.
+// It must not block, panic or call the queue.
 type Room func() int
 
 // units is how many units the request's lease holds. If --max-active is a fixed number, each request holds one.
 func (w *Waiter) units() int { return max(w.Units, 1) }
 
-// entry is one request that waits.
+// entry is one queued request.
 type entry struct {
 	Waiter
 	pool      string
 	headStart time.Duration
 	room      Room
-	// isLeased says that it gets a lease, on whichever node it waits.
+	// isLeased says that the request gets a lease on the node where it waits.
 	isLeased bool
-	// listed is its place in Queue.local, and scheduled that in Queue.scheduler.
+	// listed is the request's entry in Queue.local, and scheduled is its entry in Queue.scheduler.
 	listed    waitlist.Entry
 	scheduled admission.Waiter
 
@@ -111,7 +114,7 @@ func newEntry(pool string, w Waiter, room Room) *entry {
 	return &entry{Waiter: w.clamped(), pool: pool, room: room, isLeased: w.Lease != nil, done: make(chan error, 1)}
 }
 
-// listEntry describes e to a list, as exempt from its bounds: only Queue.local has any.
+// listEntry describes e to a list. The entry is exempt from the list's bounds, because only Queue.local has bounds.
 func (e *entry) listEntry(group string) waitlist.Entry {
 	return waitlist.Entry{
 		Pool: e.pool, Group: group, Tenant: e.Tenant, Person: e.Person, User: e.User, Model: e.Model, Class: e.Class, Weight: e.Weight, Exempt: true,
@@ -119,7 +122,7 @@ func (e *entry) listEntry(group string) waitlist.Entry {
 	}
 }
 
-// forScheduler describes e to the scheduler, which keeps it for so long past its deadline unless it is withdrawn.
+// forScheduler describes e to the scheduler. Unless e is withdrawn, the scheduler keeps it for grace past its deadline.
 func (e *entry) forScheduler(group string, grace time.Duration) *admission.Waiter {
 	e.scheduled = admission.Waiter{
 		Entry: e.listEntry(group), ID: e.id, Demand: e.Demand, Room: e.room, GivesUp: e.Deadline, AlwaysSettles: e.Admission != nil, Request: e,
@@ -145,8 +148,8 @@ func ownersOf(list []*waitlist.Entry) []*entry {
 	return owners
 }
 
-// couldTakeRoom reports whether a waiter could use the room that an arrival would take. One with Units always counts: it may be waiting for
-// small pieces of room to add up.
+// couldTakeRoom reports whether a waiter could use the capacity that an arrival would take. That is always true of a
+// waiter with Units, which may be waiting for small amounts of capacity to add up.
 func couldTakeRoom(e *waitlist.Entry) bool { return e.Units > 0 || ownerOf(e).room() > 0 }
 
 func (e *entry) waitMessage(now time.Time) *queuemsg.Message {
@@ -183,18 +186,20 @@ func waiterOf(m *queuemsg.Message, now time.Time) Waiter {
 	}.clamped()
 }
 
-// Admission is the room that a request was given, by TryLease or after a wait, until it is booked. The zero value holds none.
+// Admission is the capacity that a request was given, by TryLease or after a wait. The request holds it until it is
+// booked. The zero value holds nothing.
 type Admission struct {
 	queue       *Queue
 	pool, group string
 	// scheduler is the other node that has admitted the request, or "" for this one.
 	scheduler string
-	waiter    uint64           // its number, 0 if it has not waited
+	waiter    uint64           // the waiter's number, or 0 if the request did not wait
 	grant     *admission.Grant // a pointer, so that the type stays comparable
 	isUrgent  bool
 }
 
-// Grant is nil if the request has to find room itself: it has not waited, or has no Demand.
+// Grant returns the engines that the request may use. It is nil if the request did not wait or has no Demand, and so
+// has to find capacity itself.
 func (a *Admission) Grant() admission.Grant {
 	if a.grant == nil {
 		return nil
@@ -202,8 +207,9 @@ func (a *Admission) Grant() admission.Grant {
 	return *a.grant
 }
 
-// IsUrgent reports whether the request may use the headroom, which is the room that engines keep free for higher priorities. The scheduler
-// allows that to a tenant below its reserve, and to some requests that have waited long.
+// IsUrgent reports whether the request may use the headroom, which is the capacity that engines keep free for higher
+// priorities. The scheduler allows that for a tenant below its reserve, and for some requests that have waited for
+// long.
 func (a *Admission) IsUrgent() bool { return a.isUrgent }
 
 // Release reports that the request shows in the pool's load, or never will. A second call does nothing.

@@ -10,13 +10,16 @@ import (
 	"kvca/router/place"
 )
 
-// codexTimeout is when Codex sends a request again, whatever keep-alives it gets. It names no timeout.
+// codexTimeout is the time after which Codex retries a request, even if it gets keep-alives. Codex does not send its
+// timeout in a header.
 const codexTimeout = 5 * time.Minute
 
-// FirstTokenTimeout returns for how long the whole chain up to a stream's user waits for the first token, or 0 if that is unknown. stated
-// is the operator's word for that, or 0. A client that is known to leave sooner overrides it.
+// FirstTokenTimeout returns how long all programs between the gateway and a stream's user wait for the first token, or
+// 0 if that is unknown. stated is the value that the operator has configured, or 0. A shorter timeout that is known for
+// the client overrides it.
 //
-// A header tells only of the program that wrote it. Part T of `make e2e` runs the programs that are named here, and part E the agents.
+// A timeout header describes only the program that wrote it. Part T of `make e2e` tests the programs that are named
+// here, and part E tests the agents.
 func FirstTokenTimeout(h http.Header, stated time.Duration) time.Duration {
 	own, userAgent := NamedTimeout(h), headers.First(h, "User-Agent")
 	isCodex := hasPrefixFold(userAgent, "codex") // such as codex_cli_rs and Codex Desktop
@@ -29,11 +32,11 @@ func FirstTokenTimeout(h http.Header, stated time.Duration) time.Duration {
 	case isCodex, strings.HasPrefix(userAgent, "claude-cli/"):
 		return own
 	case headers.First(h, "X-Stainless-Raw-Response") == "true":
-		return 0 // LiteLLM calls the SDK so. It names its own timeout, and by default passes no keep-alive on to its client.
+		return 0 // This is LiteLLM. It sends its own timeout, and by default forwards no keep-alives to its client.
 	case headers.First(h, "X-Stainless-Lang") != "":
-		return min(own, place.MinAutoTimeout) // an SDK, around which LangChain allows that much silence
+		return min(own, place.MinAutoTimeout) // an SDK, which LangChain may wrap with this shorter timeout
 	}
-	return own // of a header that the client's author has set
+	return own // from a header that the client's author has set
 }
 
 func hasPrefixFold(s, prefix string) bool {

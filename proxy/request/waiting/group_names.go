@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// adoptions has the adopted names by this node's own, so it has no more entries than the node has had models of late. The map is replaced
-// and never changed. Only the queue does that, under its lock.
+// adoptions maps this node's own name of a group to the name that it has adopted from a peer. It has at most one entry
+// for each model that the node has had recently. The map is copied on write. Only the queue writes it, under the
+// queue's lock.
 type adoptions struct {
 	byOwn atomic.Pointer[map[string]adoption]
 }
@@ -17,7 +18,7 @@ type adoption struct {
 	until time.Time
 }
 
-// find returns the zero value for a group that has its own name.
+// find returns the adopted name of a group, or the zero value if the group uses its own name.
 func (all *adoptions) find(own string) adoption {
 	if byOwn := all.byOwn.Load(); byOwn != nil {
 		if a, isKnown := (*byOwn)[own]; isKnown && time.Now().Before(a.until) {
@@ -27,7 +28,8 @@ func (all *adoptions) find(own string) adoption {
 	return adoption{}
 }
 
-// adopt ignores a model that sorts behind the present one. It prolongs that one by a second or more, so that the map is seldom copied.
+// adopt records a peer's name for a group, unless that name sorts after the current one. It extends the current name
+// only by a second or more, so that the map is rarely copied.
 func (all *adoptions) adopt(own string, next adoption) {
 	if next.model >= own {
 		return

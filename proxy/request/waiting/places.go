@@ -21,20 +21,21 @@ import (
 	"kvca/state/session"
 )
 
-// placePoolPrefix stands before the name of a pool in the queue of sessions. No model's name has it. It is part of the
+// placePoolPrefix precedes the name of a pool in Config.SessionQueue. No model's name contains it. It is part of the
 // peer protocol.
 const placePoolPrefix = "\nsessions\n"
 
 // IsPlacePool reports whether a peer's name of a pool belongs to Config.SessionQueue.
 func IsPlacePool(name string) bool { return strings.HasPrefix(name, placePoolPrefix) }
 
-// ReleaseSessions serves all held turns, and holds no further one.
+// ReleaseSessions ends session admission on this node: all queued requests go on, and no further request is queued.
 func (s *Service) ReleaseSessions() {
 	s.released.Store(true)
 	s.Wake()
 }
 
-// LongestHold returns for how long a turn may be held under a value of Settings.SessionWait.
+// LongestHold returns the longest time for which session admission may queue a request, for a value of
+// Settings.SessionWait.
 func LongestHold(sessionWait time.Duration) time.Duration {
 	if sessionWait == router.AutoSessionWait {
 		return place.MaxAutoWait
@@ -42,7 +43,7 @@ func LongestHold(sessionWait time.Duration) time.Duration {
 	return sessionWait
 }
 
-// sessionWait is Settings.SessionWait, or 0 once this node holds no further turn.
+// sessionWait returns Settings.SessionWait, or 0 once this node has stopped queueing sessions.
 func (s *Service) sessionWait() time.Duration {
 	if !s.schedulesPlaces() || s.released.Load() {
 		return 0
@@ -50,12 +51,14 @@ func (s *Service) sessionWait() time.Duration {
 	return s.settings.Load().SessionWait
 }
 
-// schedulesPlaces reports whether this node can order held turns. It also can during its drain, since its peers go on holding theirs.
+// schedulesPlaces reports whether this node can schedule queued sessions. It still can while it drains, because its
+// peers keep queueing theirs.
 func (s *Service) schedulesPlaces() bool {
 	return s.cfg.SessionQueue != nil && s.settings.Load().SessionWait != 0
 }
 
-// placeRoom lets one session of so many bytes of CBR enter at a time.
+// placeRoom returns 1 if a session with the given bytes of CBR fits into a cache of the pool, and otherwise 0. So
+// sessions are admitted one at a time.
 func (s *Service) placeRoom(pool Pool, bytes int64) int {
 	if s.cfg.Router.HasPlace(pool.Name(), s.Backends(pool), bytes) {
 		return 1
@@ -63,7 +66,8 @@ func (s *Service) placeRoom(pool Pool, bytes int64) int {
 	return 0
 }
 
-// PlaceRoomForPeer is the function of queue.Queue.Share. Its results are like those of RoomForPeer.
+// PlaceRoomForPeer is the function to pass to queue.Queue.Share for Config.SessionQueue. Its results are as for
+// RoomForPeer.
 func (s *Service) PlaceRoomForPeer(name string, bytes int64) (free int, known bool) {
 	pool := ParsePool(strings.TrimPrefix(name, placePoolPrefix))
 	if !s.schedulesPlaces() || len(s.Backends(pool)) == 0 {
@@ -72,7 +76,8 @@ func (s *Service) PlaceRoomForPeer(name string, bytes int64) (free int, known bo
 	return s.placeRoom(pool, bytes), true
 }
 
-// PlaceCounts sums up the places of a model on all sides. They are 0 for a model that another one stands for.
+// PlaceCounts sums up a model's admitted and queued sessions over all sides. The counts are 0 for a model whose pool is
+// named after another model.
 func (s *Service) PlaceCounts(model string) place.PlaceCounts {
 	sum := s.cfg.Router.PlaceCounts(model)
 	for name := range s.settings.Load().Shares {
@@ -84,13 +89,15 @@ func (s *Service) PlaceCounts(model string) place.PlaceCounts {
 	return sum
 }
 
-// takePlace sets the request's query.Request.Place. If the request may be queued, it waits until a cache has room for it, until its
-// deadline or Settings.SessionWait, or until it must leave. A request whose pool changes asks again in the new one, and keeps its age. The
-// errors are the context's and that of Request.EndHold.
+// takePlace runs session admission, and sets query.Request.Place. If the request may be queued, it waits until a cache
+// has space for it, until its deadline or Settings.SessionWait, or until Request.MustLeave. If its pool changes, the
+// request asks again in the new pool, and keeps its age. takePlace returns only the context's error, or the error of
+// Request.EndHold.
 //
-// Say the caches hold 16 sessions, and a request of a 17th arrives. takePlace asks the router for a place, and gets none. The request
-// then waits in Config.SessionQueue, with the other requests for the same backends (their Pool). When one of the 16 ends or has to
-// yield, the queue admits the request, and it enters that place. If its time is up first, it goes on although no cache has room.
+// For example, the caches have space for 16 sessions, and a request of a 17th session arrives. takePlace asks the
+// router for a place, and gets none. The request then waits in Config.SessionQueue, with the other requests of its
+// Pool. When one of the 16 sessions ends or has to yield, the queue admits the request. If its time is up first, the
+// request is forwarded although no cache has space.
 func (w *waiter) takePlace(ctx context.Context, needs Needs) (err error) {
 	sessionWait := w.sessionWait()
 	byAuto := sessionWait == router.AutoSessionWait
@@ -132,17 +139,18 @@ func (w *waiter) owner() session.Owner {
 	return session.Owner{Tenant: session.NameKey(described.Tenant), Class: uint8(described.Class), Weight: described.Weight}
 }
 
-// hold is one call of takePlace.
+// hold is the state of one call of takePlace.
 type hold struct {
 	*waiter
 	began time.Time
-	limit time.Duration // of its beginning; a reload may lower it, but not raise it
-	// byAuto says that it began under router.AutoSessionWait. cutShort is then the reason for which auto has ended the wait, or "".
+	limit time.Duration // as of the start of the wait; a reload may lower it, but not raise it
+	// byAuto says that the wait began under router.AutoSessionWait. cutShort is then the reason for which auto ended
+	// the wait, or "".
 	byAuto   bool
 	cutShort string
 	pool     Pool
 	place    *place.Place
-	moves    bool // the last wait ended because the turn belongs in another pool
+	moves    bool // the last wait ended because the request belongs in another pool
 }
 
 // placePool returns the pool in whose caches the request's session belongs at this moment.
@@ -151,13 +159,13 @@ func (h *hold) placePool() (Pool, *query.Request, []*fleet.Backend) {
 	return h.sideOf(q.Model, h.cfg.Router.Choices(q, backends)), q, backends
 }
 
-// ask asks for room in a cache, and reports whether the turn has to wait for it.
+// ask asks the router for a place in a cache, and reports whether the request has to wait for it.
 func (h *hold) ask() (waits bool) {
 	pool, q, backends := h.placePool()
 	applicant := router.Applicant{Pool: pool.Name(), Owner: h.owner(), Auto: h.byAuto}
 	described := h.request.Waiter()
 	q.Waited = time.Since(described.Since)
-	// A proxy on the way may give up sooner than the client says.
+	// A proxy between the client and the gateway may time out sooner than the client specifies.
 	if learned := h.timeouts.learned(described.Tenant, described.Timeout, time.Now()); learned > 0 {
 		q.FirstTokenTimeout = min(q.FirstTokenTimeout, learned)
 	}
@@ -168,15 +176,15 @@ func (h *hold) ask() (waits bool) {
 	return h.place != nil && h.place.Waits()
 }
 
-// giveUpPlace lets the turn go on without a place.
+// giveUpPlace lets the request go on without a place.
 func (h *hold) giveUpPlace() {
 	q, _ := h.request.Candidates()
 	q.Place = nil
 	h.place.Close(false)
 }
 
-// wait holds the turn in its pool, and lets it enter unless it moves or leaves. It returns why the wait has ended, or ""
-// if there was none.
+// wait queues the request in its pool, and then takes its place, unless the request moves or leaves. It returns why the
+// wait ended, or "" if the request did not wait.
 func (h *hold) wait(ctx context.Context) (reason string) {
 	changed := h.subscribe()
 	defer h.unsubscribe(changed)
@@ -186,7 +194,7 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 
 	service, pool, bytes := h.Service, h.pool, h.place.Bytes()
 	name, described := placePoolPrefix+pool.Name(), h.request.Waiter()
-	described.Person, described.User = 0, 0 // their turns would override the order that keeps sessions cached
+	described.Person, described.User = 0, 0 // round-robin between users would override the order that keeps sessions cached
 	described.Size = bytes
 	described.Limit = queuemsg.PlaceLimit
 	described.Cached = nil
@@ -212,8 +220,8 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 // autoReviewGap is how often a request asks whether router.AutoSessionWait releases it.
 const autoReviewGap = time.Second
 
-// mustEnd reports whether the turn is to leave the queue without an admission. It sets the timer to the next time to ask: a limit that a
-// reload has lowered, or auto's next review.
+// mustEnd reports whether the request should leave the queue without being admitted. It also sets the timer for the
+// next check, which is due at a limit that a reload has lowered, or at auto's next review.
 func (h *hold) mustEnd(review *time.Timer) bool {
 	if limit := LongestHold(h.sessionWait()); limit < h.limit {
 		left := limit - time.Since(h.began)
@@ -237,7 +245,7 @@ func (h *hold) mustEnd(review *time.Timer) bool {
 	return h.moves
 }
 
-// whyAutoEnds returns the reason for which router.AutoSessionWait holds the turn no longer, or "".
+// whyAutoEnds returns the reason for which router.AutoSessionWait releases the request, or "" if it keeps waiting.
 func (h *hold) whyAutoEnds() string {
 	switch {
 	case h.place.TurnsHaveStopped():
@@ -250,11 +258,11 @@ func (h *hold) whyAutoEnds() string {
 	return ""
 }
 
-// reasonOf names the result of queue.Queue.Enter.
+// reasonOf converts the result of queue.Queue.Enter into a label value.
 func (h *hold) reasonOf(err error) string {
 	switch {
 	case err == nil && len(h.cfg.Router.Choices(h.request.Candidates())) == 0:
-		return waitReleased // it was admitted so that it fails
+		return waitReleased // no backend is left, so the request was admitted only to fail
 	case err == nil, errors.Is(err, queue.ErrRequeue) && h.place.NeedsNoRoom():
 		return waitPlace
 	case errors.Is(err, queue.ErrWaited):
@@ -276,7 +284,7 @@ const (
 	waitClientGone = "client_gone"
 )
 
-// heldTurns counts the waits for a place.
+// heldTurns has the metrics of the waits for a place.
 type heldTurns struct {
 	// lastAtLimit and lastFull are when a wait last ended for these reasons, in Unix nanoseconds.
 	lastAtLimit, lastFull atomic.Int64
@@ -306,8 +314,8 @@ func (h *heldTurns) count(reason string, waited time.Duration) {
 	}
 }
 
-// ServedWithoutPlace returns when a turn was last served without a place: at the limit of its wait, and because too many
-// were held. Each is the Unix epoch if that has never happened.
+// ServedWithoutPlace returns when a request was last served without a place because its wait reached the limit, and
+// when because too many requests were queued. Each time is the Unix epoch if that has never happened.
 func (s *Service) ServedWithoutPlace() (atLimit, full time.Time) {
 	return time.Unix(0, s.heldTurns.lastAtLimit.Load()), time.Unix(0, s.heldTurns.lastFull.Load())
 }

@@ -14,13 +14,14 @@ import (
 
 // Pool is a set of backends for whose slots requests wait. Pools are comparable.
 type Pool struct {
-	// Model stands for all models that have the same backends, unless those have slots for each model. It is "" for all backends.
+	// Model represents all models that have the same backends, unless those backends have separate slots for each
+	// model. It is "" for all backends.
 	Model string
-	// Side is the side of a trial, or group.Rest.
+	// Side is the side of a canary, or group.Rest.
 	Side string
-	// Only is the ID of its one backend, or "".
+	// Only is the ID of the pool's only backend, or "".
 	Only string
-	// except has the IDs of the side's backends that are left out, each behind an idSeparator.
+	// except has the IDs of the side's excluded backends, each preceded by idSeparator.
 	except string
 }
 
@@ -30,7 +31,8 @@ const (
 	idSeparator   = "\n"
 )
 
-// Name is how the queue and peers know the pool. A node that can't read it declines to schedule the pool.
+// Name returns the name by which the queue and peers identify the pool. A node that can't parse the name declines to
+// schedule the pool.
 func (p Pool) Name() string {
 	name := p.Model
 	if p.Side != group.Rest {
@@ -69,7 +71,7 @@ func (s *Service) Backends(p Pool) []*fleet.Backend {
 	return without(s.settings.Load().Shares.OnSide(members, p.Side), p.except)
 }
 
-// without returns the backends that a Pool's except leaves.
+// without returns the backends that are not listed in except, which has the format of Pool.except.
 func without(backends []*fleet.Backend, except string) []*fleet.Backend {
 	if except == "" {
 		return backends
@@ -78,7 +80,7 @@ func without(backends []*fleet.Backend, except string) []*fleet.Backend {
 	return slices.DeleteFunc(slices.Clone(backends), func(b *fleet.Backend) bool { return slices.Contains(ids, b.ID) })
 }
 
-// sideOf returns the pool of the model's side on which routing would give a request one of choices.
+// sideOf returns the pool for the model and for the side that the backends in choices belong to.
 func (s *Service) sideOf(model string, choices []*fleet.Backend) Pool {
 	p := Pool{Model: s.cfg.Fleet.SlotSharing(model).Pool}
 	if model != "" && len(choices) > 0 {
@@ -87,15 +89,16 @@ func (s *Service) sideOf(model string, choices []*fleet.Backend) Pool {
 	return p
 }
 
-// poolOf narrows sideOf to the choices. A request without any is in the pool of the whole model. The pool leaves out the backends that
-// are down only with avoidsDown, since its name would else change with each engine's health.
+// poolOf narrows the pool of sideOf to the choices. A request without choices is in the pool of the whole model.
+// Backends that are down are excluded only if avoidsDown is true, because the pool's name would otherwise change with
+// each engine's health.
 func (s *Service) poolOf(model string, choices []*fleet.Backend, avoidsDown bool) Pool {
 	p := s.sideOf(model, choices)
 	if len(choices) == 0 {
 		return p
 	}
 	v := s.viewOf(p)
-	if v.hasSlotsPerModel && slices.ContainsFunc(choices, (*fleet.Backend).HasSlotsPerModel) { // models with the same backends then have different room
+	if v.hasSlotsPerModel && slices.ContainsFunc(choices, (*fleet.Backend).HasSlotsPerModel) { // each model then has its own capacity
 		p.Model = model
 	}
 	takesAny := slices.Equal(choices, v.backends) || slices.Equal(choices, s.cfg.Router.Choices(&query.Request{MaySplit: true}, v.backends))
@@ -130,8 +133,8 @@ func (p Pool) pinAmong(backends []*fleet.Backend) *fleet.Backend {
 // lacksEngines reports whether the pool's requests wait for an engine to start.
 func (s *Service) lacksEngines(p Pool) bool { return p.Only == "" && s.AwaitsEngine(p.Model) }
 
-// room returns the free slots of a pool, or math.MaxInt where there is nothing to wait for. Other than under a number it
-// counts requests with that need.
+// room returns the free capacity of a pool, or math.MaxInt if the pool has no limit. With a fixed --max-active it
+// counts free slots, and otherwise it counts the requests with that need that would fit.
 func (s *Service) room(p Pool, need room.Need) int {
 	most := s.settings.Load().MaxActive
 	switch {
@@ -153,7 +156,8 @@ func (s *Service) room(p Pool, need room.Need) int {
 	return s.cfg.Router.RoomFor(request, v.backends, most)
 }
 
-// RoomForPeer is the function of queue.Queue.Share. known is false if there is no queue or no such pool here.
+// RoomForPeer is the function to pass to queue.Queue.Share for Config.Queue. known is false if this node has no limit
+// or no such pool.
 func (s *Service) RoomForPeer(name string) (free int, known bool) {
 	if !s.hasPool(name) {
 		return 0, false
@@ -161,12 +165,14 @@ func (s *Service) RoomForPeer(name string) (free int, known bool) {
 	return s.room(ParsePool(name), room.Need{}), true
 }
 
-// GroupName is how the queue and peers know a group of models on one side. It may follow a peer that has further models in the group.
+// GroupName returns the name by which the queue and peers identify a group of models on one side. The name may be
+// adopted from a peer that has further models in the group.
 func (s *Service) GroupName(group, side string) string {
 	return s.leasesName(cmp.Or(s.adoptions.find(group).model, group), side)
 }
 
-// leasesName names leases after a model and a side. Under --max-active auto the name is another, since leases have another unit.
+// leasesName returns the name under which the leases of a model and side are counted. The name differs under
+// --max-active auto, because leases have another unit there.
 func (s *Service) leasesName(model, side string) string {
 	name := Pool{Model: model, Side: side}.Name()
 	if s.isAuto() {
@@ -175,7 +181,7 @@ func (s *Service) leasesName(model, side string) string {
 	return name
 }
 
-// AwaitsEngine reports whether the model has no running engine, and a source that may bring one.
+// AwaitsEngine reports whether the model has no running engine, but service discovery may still find one.
 func (s *Service) AwaitsEngine(model string) bool {
 	if !s.cfg.Fleet.HasSource(model) {
 		return false
@@ -189,15 +195,17 @@ var (
 	excludedNoShare    = query.Exclusion{Why: "its group has the share 0"}
 )
 
-// SideKey decides the side of a request's conversation, alike on all nodes and in all turns.
+// SideKey decides which side of a canary a request's conversation uses. The result is the same on all nodes and for all
+// turns.
 type SideKey struct {
 	Hash uint64
-	// OfOneTurn says that the conversation has neither a name nor messages, so that its next turn has another hash.
+	// OfOneTurn says that the conversation has neither a name nor messages, so its next turn will have a different
+	// hash.
 	OfOneTurn bool
 }
 
-// sidesOf divides a request's backends by the shares of this moment, so that a rollback also reaches the requests that
-// wait. It returns nil if no share concerns the request.
+// sidesOf divides a request's backends into sides by the current shares, so that a rollback also affects queued
+// requests. It returns nil if no share applies to the request.
 func (s *Service) sidesOf(q *query.Request, backends []*fleet.Backend) []group.Side {
 	shares := s.settings.Load().Shares
 	if len(shares) == 0 || q.Model == "" || q.Pin != nil {
@@ -206,8 +214,8 @@ func (s *Service) sidesOf(q *query.Request, backends []*fleet.Backend) []group.S
 	return shares.Divide(backends)
 }
 
-// ExcludeWithoutShare makes the groups with the share 0 a last resort. They serve if no other backend is eligible,
-// no fallback model can, and no engine has answered yet.
+// ExcludeWithoutShare makes the groups with a share of 0 a last resort. They serve a request only if no other backend
+// is eligible, no fallback model can serve it, and no engine has responded yet.
 func (s *Service) ExcludeWithoutShare(q *query.Request, backends []*fleet.Backend, hasFallback func() bool) {
 	var takers takers
 	var idle []*fleet.Backend
@@ -229,9 +237,9 @@ func (s *Service) ExcludeWithoutShare(q *query.Request, backends []*fleet.Backen
 	}
 }
 
-// KeepOnSide keeps the request on the first of its sides that has a backend of the best eligibility. A side
-// without prefill or decode engines of its own uses those of the next. It reports whether the request inherits the side of
-// an earlier turn whatever its key: it continues a stored response, or extends a prompt.
+// KeepOnSide restricts the request to the first of its sides that has a backend of the best eligibility. A side without
+// its own prefill or decode engines uses those of the next side. KeepOnSide reports whether the request inherits the
+// side of an earlier turn regardless of its key, because it continues a stored response or extends a cached prompt.
 func (s *Service) KeepOnSide(q *query.Request, backends []*fleet.Backend, key SideKey) (inheritsSide bool) {
 	sides := s.sidesOf(q, backends)
 	if len(sides) < 2 {
@@ -256,7 +264,8 @@ func (s *Service) KeepOnSide(q *query.Request, backends []*fleet.Backend, key Si
 	return inheritsSide
 }
 
-// homeFirst puts the side of home first. home has the prompt that a request extends, and may be nil.
+// homeFirst moves the side that contains home to the front. home is the backend that has the prompt which the request
+// extends, and may be nil.
 func homeFirst(sides []group.Side, home *fleet.Backend) []group.Side {
 	i := slices.IndexFunc(sides, func(side group.Side) bool { return slices.Contains(side.Backends, home) })
 	if i <= 0 {
@@ -265,7 +274,7 @@ func homeFirst(sides []group.Side, home *fleet.Backend) []group.Side {
 	return slices.Concat(sides[i:i+1], sides[:i], sides[i+1:])
 }
 
-// takers are backends that can take a request, one for each role.
+// takers has one backend for each role that can serve a request.
 type takers []*fleet.Backend
 
 func (t *takers) add(q *query.Request, backends []*fleet.Backend, want fleet.Eligibility) {
@@ -276,7 +285,7 @@ func (t *takers) add(q *query.Request, backends []*fleet.Backend, want fleet.Eli
 	}
 }
 
-// replace reports whether one of them can take the place of b.
+// replace reports whether one of the takers can replace b.
 func (t takers) replace(b *fleet.Backend) bool {
 	return slices.ContainsFunc(t, func(other *fleet.Backend) bool { return CanReplace(other, b) })
 }
@@ -287,7 +296,8 @@ func CanReplace(other, b *fleet.Backend) bool {
 	return SameRole(other, b) || role != fleet.RolePrefill && !transfer.Required
 }
 
-// SameRole reports whether two backends take the same half of a request, by the same kind of transfer.
+// SameRole reports whether two backends have the same role in disaggregated prefill, and use the same kind of KV
+// transfer.
 func SameRole(a, b *fleet.Backend) bool {
 	role, transfer := a.Role()
 	otherRole, otherTransfer := b.Role()

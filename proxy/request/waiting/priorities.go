@@ -11,10 +11,10 @@ import (
 	"kvca/router/queue/room"
 )
 
-// Priorities finds where a request's class stands among those that use the same engines.
+// Priorities finds where a request's priority class stands among the classes that use the same engines.
 type Priorities struct {
 	cfg     *Config
-	users   *queue.RecentUsers         // of lone tenants
+	users   *queue.RecentUsers         // the end users of groups with a single tenant
 	classes atomic.Pointer[classTable] // see classTableFor
 }
 
@@ -26,11 +26,11 @@ type classTable struct {
 	flex    latestRequests
 }
 
-// latestRequests has the Unix time of each group's latest request of one kind at this node, or 0. It lacks the group of a
-// model without backends.
+// latestRequests has, for each group, the Unix time of the latest request of one kind at this node, or 0. It has no
+// entry for a model without backends.
 type latestRequests map[string]*atomic.Int64
 
-// recentTime is for how long after a request its engines are taken to have work of that kind.
+// recentTime is how long after a request its engines are assumed to still have traffic of that kind.
 const recentTime = 5 * time.Minute
 
 func (l latestRequests) note(group string) {
@@ -57,8 +57,8 @@ func (p *Priorities) Last(model string) room.Priority {
 	return last
 }
 
-// classTableFor returns the current table, and the model's group in it. The first call after a change of the tenants or the
-// models finds the classes for all models.
+// classTableFor returns the current table, and the model's group in it. The first call after a change of the tenants or
+// models rebuilds the table.
 func (p *Priorities) classTableFor(model string) (table *classTable, group string) {
 	table, roster, sharing := p.classes.Load(), p.cfg.Roster(), p.cfg.Fleet.SharingTable()
 	if table == nil || table.roster != roster || table.sharing != sharing {
@@ -89,19 +89,20 @@ func (p *Priorities) buildClassTable(roster *tenant.Roster, sharing *backend.Sha
 	return table
 }
 
-// note counts a request as a rival of the others on its model's engines.
+// note records a request as competing with other requests for its model's engines.
 func (p *Priorities) note(described *queue.Waiter, model string) {
 	table, group := p.classTableFor(model)
 	switch {
 	case described.IsFlex:
 		table.flex.note(group)
 	case table.priorityOfTenant(described, group) == room.Alone:
-		p.users.Add(group, described.Person^described.User) // both are hashes, so each pair is another user
+		p.users.Add(group, described.Person^described.User) // both are hashes, so each pair gives a different value
 	}
 }
 
-// priorityOf returns the priority of a request at this moment. A retry goes first, but leaves the headroom of its class. Only
-// a lone tenant rises beside flex requests: one of several could send them to gain on the others.
+// priorityOf returns a request's current priority. A retry is first in the queue, but still leaves the headroom of its
+// class. Flex requests raise the priority of other requests only if there is a single tenant. With several tenants, one
+// of them could send flex requests to gain an advantage.
 func (p *Priorities) priorityOf(described *queue.Waiter, model string) room.Priority {
 	table, group := p.classTableFor(model)
 	if described.IsFlex {
@@ -112,7 +113,7 @@ func (p *Priorities) priorityOf(described *queue.Waiter, model string) room.Prio
 		return priority
 	}
 	switch {
-	case p.users.HasSeveral(group): // users compete as tenants do, and take no turns in an engine's own queue
+	case p.users.HasSeveral(group): // users compete like tenants, since an engine's own queue does not rotate between them
 		return room.Equal
 	case table.flex.hasRecent(group):
 		return room.First
@@ -127,7 +128,7 @@ func (p *Priorities) givesWay(described *queue.Waiter, model string) bool {
 	return described.IsFlex || priority == room.Middle || priority == room.Last
 }
 
-// priorityOfTenant goes by the class in the keys file, since a retry waits in class 0.
+// priorityOfTenant uses the tenant's class from the keys file, because a retry waits in class 0.
 func (c *classTable) priorityOfTenant(described *queue.Waiter, group string) room.Priority {
 	class := described.Class
 	if t := c.roster.Named(described.Tenant); t != nil {

@@ -11,7 +11,7 @@ import (
 	"kvca/state/ring"
 )
 
-// Reserves finds the tenants' reserves that bind a pool.
+// Reserves finds the tenants' reserves that apply to a pool.
 type Reserves struct {
 	service *Service
 	table   atomic.Pointer[reserveTable] // see currentReserves
@@ -27,23 +27,25 @@ type reserveTable struct {
 	narrow map[string][]*reserveSet
 }
 
-// reserveSet is the reserves in the backends of one model, and of all models that have the same.
+// reserveSet has the reserves in the backends of one model, and of all models with the same backends.
 //
-// The SharingTable gives each model two names, both of models. Its Pool stands for all models with exactly the same backends. Its
-// Group, the group's "first" model, stands for all that common backends connect. For example, a base model runs on four engines,
-// and its adapter on two of them. The adapter's set is then within the base model's. If a tenant with a reserve may use only the
-// adapter, that set is also narrow, and nested in the base model's.
+// The SharingTable gives each model two names, which are both names of models. Pool represents all models with exactly
+// the same backends. Group represents all models that are connected by common backends, and is the first of them. For
+// example, a base model runs on four engines, and its adapter on two of them. The adapter's set is then within the base
+// model's set. If a tenant with a reserve may use only the adapter, the adapter's set is also called narrow, and is
+// nested in the base model's set.
 type reserveSet struct {
 	model    string
 	backends map[string]bool // by ID
-	keys     []uint64        // of the same, sorted
+	keys     []uint64        // ring.Key of each ID, sorted
 	all      *waitlist.ReserveTable
-	// only has the tenants that may not use the group's first model, such as those of one adapter. It is nil for none.
+	// only has the reserves of the tenants that may not use the group's first model, such as the tenants of one
+	// adapter. It is nil if there are none.
 	only *waitlist.ReserveTable
-	// within has the other sets that have all of these backends, and nested those that have only some of them. They list
-	// the group's first set and the narrow ones.
+	// within has the other sets that contain all of these backends, and nested has the sets that contain only some of
+	// them. Both lists consider only the group's first set and the narrow sets.
 	within, nested []*reserveSet
-	// apart has the sets of the group's other base models that lack one of these backends, and have another one.
+	// apart has the sets of the group's other base models that neither contain this set nor are contained in it.
 	apart []*reserveSet
 }
 
@@ -110,7 +112,7 @@ func (x *Reserves) buildReserveTable(roster *tenant.Roster, sharing *backend.Sha
 // reserveTables lets sets with the same tenants share a table. A key has one byte for each tenant with a reserve.
 type reserveTables map[string]*waitlist.ReserveTable
 
-// of returns the table of the tenants with a reserve that pass a test, or nil if none does.
+// of returns the table of the tenants that have a reserve and for which test returns true, or nil if there are none.
 func (known reserveTables) of(roster *tenant.Roster, test func(*tenant.Tenant) bool) *waitlist.ReserveTable {
 	passed := make([]byte, len(roster.Reserving()))
 	for i, t := range roster.Reserving() {
@@ -159,7 +161,8 @@ func (x *Reserves) reserveSetOf(model string) *reserveSet {
 	return table.sets[(*table.sharing)[model].Pool]
 }
 
-// reservesIn returns a table's reserves in the backends of a pool, as the requests of a model find their slots. table may be nil.
+// reservesIn applies a table to the backends of a pool, counting the slots that are available to one model. table may
+// be nil.
 func (x *Reserves) reservesIn(table *waitlist.ReserveTable, in Pool, model string) waitlist.Reserves {
 	slots, free := x.service.slots(in, model)
 	if table == nil {
@@ -170,9 +173,9 @@ func (x *Reserves) reservesIn(table *waitlist.ReserveTable, in Pool, model strin
 
 var noReserves = waitlist.NewReserveTable(nil)
 
-// ofPool is queue.Fleet.Reserves. A request must leave free the reserves of its model, and
-// those of models that all its backends serve too, as an adapter's do its base model. The reserves of models on only
-// some of its backends are Nested. Each side of a trial has its own.
+// ofPool implements queue.Fleet.Reserves. A request must leave the reserves of its own model free. It must also leave
+// the reserves of any model that all its backends serve, as an adapter's backends serve its base model. The reserves of
+// models on only some of its backends are Nested. Each side of a canary has its own reserves.
 func (x *Reserves) ofPool(pool string) []waitlist.Reserves {
 	parsed := ParsePool(pool)
 	model, side, pin := parsed.Model, parsed.Side, parsed.Only
@@ -215,7 +218,7 @@ func (x *Reserves) countForModel(lease *queue.Lease, name string, pool Pool) {
 	}
 }
 
-// scopeOf names all that ofPool reads of a pool.
+// scopeOf returns the same name for all pools for which ofPool returns the same reserves.
 func (x *Reserves) scopeOf(pool string) string {
 	parsed := ParsePool(pool)
 	model, side, pin := parsed.Model, parsed.Side, parsed.Only
@@ -225,8 +228,8 @@ func (x *Reserves) scopeOf(pool string) string {
 	return Pool{Model: model, Side: side}.Name()
 }
 
-// OfGroup returns the reserves of a group of models as parts of all its slots on one side. A tenant with reserves
-// in several of its sets has the largest.
+// OfGroup returns the reserves of a group of models, as percentages of all the group's slots on one side. A tenant with
+// reserves in several sets of the group gets the largest.
 func (x *Reserves) OfGroup(group, side string, slots int) waitlist.Reserves {
 	whole := waitlist.Reserves{Slots: slots, Percent: make(map[string]float64)}
 	table := x.currentReserves()

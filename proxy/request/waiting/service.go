@@ -28,9 +28,10 @@ import (
 type Config struct {
 	Router *router.Router
 	Fleet  *backend.Pool
-	// Queue orders the waiters for room, and SessionQueue those for places. Where one is nil, nothing waits for that.
+	// Queue orders the requests that wait for capacity, and SessionQueue orders those that wait for session admission.
+	// If one is nil, no request waits at that stage.
 	Queue, SessionQueue *queue.Queue
-	// HasTenants reports whether room is counted by tenant.
+	// HasTenants reports whether capacity is counted by tenant.
 	HasTenants func() bool
 	// Roster returns the tenants of the moment, or nil. Allows reports whether one of them may use a model.
 	Roster func() *tenant.Roster
@@ -39,13 +40,13 @@ type Config struct {
 	Registerer prometheus.Registerer
 }
 
-// Settings are what a reload may change. They hold for requests that wait already.
+// Settings has the values that a reload may change. New values also apply to requests that are already queued.
 type Settings struct {
 	// MaxActive is the slots of a backend of weight 1; 0 is no limit. It may be fleet.AutoMaxActive.
 	MaxActive int
 	// TimePerToken is the goal of requests whose tenant has none, or 0 for the default.
 	TimePerToken time.Duration
-	// SessionWait bounds the wait for a place; with 0 no request asks for one. It may be router.AutoSessionWait.
+	// SessionWait bounds the wait for session admission, and 0 turns it off. It may be router.AutoSessionWait.
 	SessionWait time.Duration
 	Shares      group.Shares
 }
@@ -58,7 +59,7 @@ type Service struct {
 	cfg      Config
 	settings atomic.Pointer[Settings]
 	released atomic.Bool // see ReleaseSessions
-	// backlogSince is when a new MaxActive has last met requests that wait inside engines, or nil.
+	// backlogSince is when MaxActive last changed while requests were waiting inside engines, or nil.
 	backlogSince atomic.Pointer[time.Time]
 	heldTurns    *heldTurns
 	timeouts     *timeoutTable
@@ -69,7 +70,7 @@ type Service struct {
 	adoptions adoptions
 
 	mu sync.Mutex
-	// waiters has a channel for each request that waits, so the queue's bounds hold for it.
+	// waiters has a channel for each queued request, so the queue's bounds also limit this map.
 	waiters map[chan struct{}]struct{}
 }
 
@@ -95,7 +96,7 @@ func New(cfg Config) *Service {
 	return s
 }
 
-// Apply puts settings in force.
+// Apply activates new settings.
 func (s *Service) Apply(settings Settings) {
 	if settings.MaxActive != s.settings.Load().MaxActive && slices.ContainsFunc(s.cfg.Fleet.Status(), mayHaveBacklog) {
 		s.backlogSince.Store(new(time.Now()))
@@ -110,7 +111,8 @@ func (s *Service) Apply(settings Settings) {
 
 func mayHaveBacklog(b backend.Status) bool { return b.Waiting > 0 || b.LoadUnknown && b.Active > 1 }
 
-// Wake makes every waiter find its pool anew. Call it after a change. It does not block, and calls nothing.
+// Wake makes every waiter look up its pool again. Call it after a change. It does not block, and calls no other
+// component.
 func (s *Service) Wake() {
 	s.changes.Add(1)
 	s.mu.Lock()
@@ -120,8 +122,8 @@ func (s *Service) Wake() {
 	}
 }
 
-// subscribe returns a channel that Wake signals, until unsubscribe. It has a signal already, for a change that came
-// after the caller has read the fleet.
+// subscribe returns a channel that Wake signals until unsubscribe is called. The channel starts with a signal, in case
+// something changed after the caller read the fleet.
 func (s *Service) subscribe() chan struct{} {
 	changed := make(chan struct{}, 1)
 	state.Wake(changed)
@@ -137,18 +139,18 @@ func (s *Service) unsubscribe(changed chan struct{}) {
 	delete(s.waiters, changed)
 }
 
-// fleet is the queue's view of a Service: it implements queue.Fleet, queue.GroupNames and admission.ChangeLog.
+// queueFleet is the queue's view of a Service. It implements queue.Fleet, queue.GroupNames and admission.ChangeLog.
 type queueFleet struct{ *Service }
 
-// changeLog is where the scheduler stands in the changes of the fleet. The queue's lock guards it.
+// changeLog records which changes of the fleet the scheduler has seen. The queue's lock guards it.
 type changeLog struct {
 	loads *router.LoadChanges
-	// changes is Service.changes at its last call.
+	// changes is the value of Service.changes at the last call of AppendChanged.
 	changes uint64
 }
 
-// AppendChanged appends the keys of the engines whose load has changed since the last call, so that the scheduler reads only those again,
-// by ReadEngine. isComplete is false if it has to read all.
+// AppendChanged appends the keys of the engines whose load has changed since the last call, so that the scheduler reads
+// only those engines again. isComplete is false if the scheduler has to read all engines.
 func (s queueFleet) AppendChanged(to []uint64) (keys []uint64, isComplete bool) {
 	log := &s.changeLog
 	seen := log.changes
@@ -167,8 +169,8 @@ func (s queueFleet) Group(pool string) string {
 	return s.GroupName(s.cfg.Fleet.SlotSharing(p.Model).Group, p.Side)
 }
 
-// AppendEngines appends the state of each of a pool's engines. isLimited is false if there is nothing to wait for. It follows the limit of
-// the moment: under an earlier, lower one, later requests would keep a waiter out for good.
+// AppendEngines appends the state of each engine of a pool. isLimited is false if the pool has no limit. It uses the
+// current limit, because a waiter that was held to an earlier, lower limit would be starved by later requests.
 func (s queueFleet) AppendEngines(to []admission.Engine, pool string) (engines []admission.Engine, isLimited bool) {
 	p := ParsePool(pool)
 	switch {
@@ -195,17 +197,18 @@ func (s queueFleet) Reserves(pool string) []waitlist.Reserves { return s.Service
 func (s queueFleet) ReserveScope(pool string) string { return s.Service.Reserves.scopeOf(pool) }
 
 const (
-	// maxViewAge is for how long a view of a large pool is kept, unless the fleet changes.
+	// maxViewAge is how long a view of a large pool stays cached, unless the fleet changes.
 	maxViewAge = 250 * time.Millisecond
-	// maxViews bounds the views that are kept.
+	// maxViews bounds the number of cached views.
 	maxViews = 1024
 )
 
-// view is a pool as this node sees it at one moment. Only the fields behind its lock change.
+// view is a snapshot of a pool as this node sees it. Only the fields after mu change.
 type view struct {
 	backends         []*fleet.Backend
 	hasSlotsPerModel bool
-	// members is the same on the nodes that have the same backends in the pool, and the same kind of limit.
+	// members is a fingerprint of the pool's backends and of the kind of limit. A waiter re-enters the queue when it
+	// changes.
 	members uint64
 	// down has the keys of the backends that are not eligible.
 	down []uint64
@@ -216,7 +219,7 @@ type view struct {
 	usable   *usableEngines // nil until it is needed
 }
 
-// needClass stands for the needs of one priority whose sizes differ by less than a factor of two.
+// needClass identifies the needs of one priority whose sizes differ by less than a factor of two.
 type needClass struct {
 	priority room.Priority
 	sizeBits int
@@ -227,8 +230,9 @@ var perModelMark = ring.Key("slots per model")
 
 func (v *view) isLarge() bool { return len(v.backends) > admission.MaxSmallPool }
 
-// roomForNeed returns the result of count, which reads all engines. A large pool's view keeps it for similar needs. That is exact enough
-// to tell whether a request may pass a full queue, or waiters of other pools.
+// roomForNeed returns the result of count, which reads all engines. A large pool's view caches the result for similar
+// needs. That is exact enough to decide whether a request may enter a full queue, or overtake the waiters of other
+// pools.
 func (v *view) roomForNeed(n room.Need, count func() int) int {
 	if !v.isLarge() {
 		return count()
@@ -242,11 +246,11 @@ func (v *view) roomForNeed(n room.Need, count func() int) int {
 	return v.rooms[class]
 }
 
-// views keeps the views of large pools, since each request asks for its pool's several times.
+// views caches the views of large pools, since each request asks for its pool's view several times.
 type views struct {
 	mu     sync.Mutex
 	byPool map[Pool]*view
-	// They hold until a time, or until Service.changes leaves that value.
+	// The views are valid until this time, or until Service.changes differs from changes.
 	until   time.Time
 	changes uint64
 }
@@ -294,7 +298,7 @@ func (s *Service) newView(p Pool) *view {
 	return v
 }
 
-// slots returns router.Router.ModelSlots of a pool's backends, as the requests of a model find them.
+// slots returns router.Router.ModelSlots for a pool's backends and one model.
 func (s *Service) slots(in Pool, model string) (slots, free int) {
 	v, most := s.viewOf(in), s.settings.Load().MaxActive
 	if !v.isLarge() {
@@ -308,7 +312,8 @@ func (s *Service) slots(in Pool, model string) (slots, free int) {
 	return v.counters[model].Slots()
 }
 
-// usableIn returns the engines to which this node would send the requests of a pool. There are none while it waits for one to start.
+// usableIn returns the engines to which this node would send a pool's requests. There are none while the pool waits for
+// an engine to start.
 func (s *Service) usableIn(p Pool, v *view) *usableEngines {
 	v.mu.Lock()
 	defer v.mu.Unlock()

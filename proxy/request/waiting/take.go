@@ -21,47 +21,53 @@ import (
 	"kvca/state"
 )
 
-// Request is a request that asks for room with one model. Take calls it on the caller's goroutine.
+// Request is a request that asks for capacity for one model. Take calls its methods on the caller's goroutine.
 type Request interface {
-	// Candidates reads the fleet anew, and returns the request and its backends as routing is to get them.
+	// Candidates reads the fleet again, and returns the request and its backends in the form that routing needs.
 	Candidates() (*query.Request, []*fleet.Backend)
-	// MustLeave reports whether the request waits in vain, because it has ended or another model should serve it.
+	// MustLeave reports whether waiting is pointless, because the request has ended or another model should serve it.
 	MustLeave() bool
-	// CrowdsBodyBudget reports whether keeping the request's body for long may leave others no room.
+	// CrowdsBodyBudget reports whether keeping the request's body in memory for long may leave no memory for other
+	// bodies.
 	CrowdsBodyBudget() bool
-	// FillsNoCache reports whether engines will probably refuse the request, so that it needs no place.
+	// FillsNoCache reports whether engines will probably reject the request, so that it needs no place in a cache.
 	FillsNoCache() bool
-	// MayBeTooLong reports whether they may. A held stream would have its status of 200 by then, and agents shorten a session only at a 400.
+	// MayBeTooLong reports whether engines might reject the prompt as too long. A queued stream would already have the
+	// status 200 by then, but agents shorten a session only after a 400.
 	MayBeTooLong() bool
-	// BeginHold and EndHold enclose a wait for a place in a cache, during which the request does not count toward its tenant's
-	// concurrency limits. BeginHold may be repeated. EndHold waits until those limits admit it again. Its only error is queue.ErrWaited.
+	// BeginHold and EndHold enclose a wait for a place in a cache, during which the request does not count toward its
+	// tenant's concurrency limits. BeginHold may be repeated. EndHold waits until those limits admit it again. Its only
+	// error is queue.ErrWaited.
 	BeginHold()
 	EndHold(ctx context.Context) error
-	// RefusalBeforeWait returns an error if no wait can help the request. Only a request that finds no room is asked.
+	// RefusalBeforeWait returns an error if no wait can help the request. It is called only if the request finds no
+	// capacity.
 	RefusalBeforeWait() error
 	// Waiter describes the request to the queue: its tenant, memory, arrival and cached share.
 	Waiter() queue.Waiter
-	// Book routes the request, once it is admitted. The error is a *router.FullError if it has to wait on.
+	// Book routes the request once it is admitted. It returns a *router.FullError if the request has to keep waiting.
 	Book(ctx context.Context, use Terms) error
 }
 
-// Needs are what a request asks for. It gets each only if the settings limit it.
+// Needs says which stages a request has to pass. A stage applies only if the settings enable it.
 type Needs struct {
-	// Model is that of the router's request.
+	// Model is the model in the router's request.
 	Model string
-	// Routing and Backends are what Request.Candidates has last returned. Only a request that needs a place must have them.
+	// Routing and Backends are the last results of Request.Candidates. They are required only if Place is true.
 	Routing  *query.Request
 	Backends []*fleet.Backend
 	// Room is false for a request that computes nothing, such as a cancellation.
 	Room bool
-	// Place is false once it has one. MayBeHeld is false once it has been let in, if only for another model.
+	// Place is false once the request has a place. MayBeHeld is false once it has passed session admission, even for
+	// another model.
 	Place, MayBeHeld bool
 }
 
-// Terms are those on which a request is admitted.
+// Terms are the conditions on which a request is admitted.
 type Terms struct {
-	// These are for the fields of query.Request. NeedsSlot keeps it from full backends. MayWait lets routing refuse it, so that it waits
-	// for a full backend that has its prompt. Grant has the engines on which the scheduler found room, and is nil without one.
+	// These fields are copied to query.Request. NeedsSlot keeps the request off full backends. MayWait lets routing
+	// reject the request, so that it waits for a full backend that has its prompt cached. Grant lists the engines on
+	// which the scheduler found capacity, and is nil if the request was not scheduled.
 	NeedsSlot, MayWait bool
 	Grant              admission.Grant
 }
@@ -69,7 +75,7 @@ type Terms struct {
 // ErrLeave is for a request whose Request.MustLeave is true.
 var ErrLeave = errors.New("left the queue")
 
-// RoomUse is what a request holds of the queue while it runs. The zero value holds nothing.
+// RoomUse is the capacity that a request holds while it runs. The zero value holds nothing.
 type RoomUse struct {
 	queue *queue.Queue
 	pool  string
@@ -78,8 +84,8 @@ type RoomUse struct {
 	isSized bool
 }
 
-// Release gives the room back. It calls unbook, which takes the request out of its backend's load: after the tenant's
-// lease has ended, or another tenant could take reserved room, and before the next waiter is woken.
+// Release returns the capacity, and calls unbook to take the request out of its backend's load. It calls unbook after
+// ending the tenant's lease, or another tenant could take reserved capacity, and before waking the next waiter.
 func (use RoomUse) Release(unbook func()) {
 	use.lease.Release()
 	unbook()
@@ -91,19 +97,20 @@ func (use RoomUse) Release(unbook func()) {
 // Wait is a request's wait for one attempt. It spans the calls of Take for several models. The zero value has not begun.
 type Wait struct {
 	deadline          time.Time
-	limit             time.Duration // from which deadline was set
+	limit             time.Duration // the queue timeout from which deadline was calculated
 	forPlace, forRoom time.Duration // so far
-	// held is the wait for a place. It outlasts Reset, and so does heldByAuto.
+	// held is the time spent in session admission. Reset does not clear held or heldByAuto.
 	held time.Duration
-	// heldByAuto says that the turn was held for a while under router.AutoSessionWait. The queue then does not refuse it while its client
-	// waits. Keep-alives fix its status, so the refusal would be an event in the stream. Clients do not retry that as they do a 429.
+	// heldByAuto says that router.AutoSessionWait has queued the request for a while. The queue for capacity then does
+	// not reject it while its client is still waiting. Keep-alives have already fixed the status at 200, so a rejection
+	// would be an error event in the stream, which clients do not retry as they do a 429.
 	heldByAuto bool
-	// queuedUntil is deadline for other goroutines, and nil until the request has to wait for room.
+	// queuedUntil is a copy of deadline for other goroutines. It is nil until the request has to wait for capacity.
 	queuedUntil atomic.Pointer[time.Time]
 }
 
-// RoomDeadline returns when the queue refuses the request. waits is true from the request's first wait for room until Reset.
-// Any goroutine may call it.
+// RoomDeadline returns when the request times out in the queue. waits is true from the request's first wait for
+// capacity until Reset. Any goroutine may call it.
 func (w *Wait) RoomDeadline() (deadline time.Time, waits bool) {
 	if until := w.queuedUntil.Load(); until != nil {
 		return *until, true
@@ -124,9 +131,10 @@ func (w *Wait) Waited() time.Duration { return w.forPlace + w.forRoom }
 // Held is how long the request has waited for a place, in all attempts.
 func (w *Wait) Held() time.Duration { return w.held }
 
-// Take waits for a place in a cache, then for room, and books the request. The errors are ErrLeave, queue.ErrFull,
-// queue.ErrWaited, the context's and those of the Request. Without an error, the room must be released.
-// The place stays in query.Request.Place for the request's retries, and must be closed in any case.
+// Take waits for a place in a cache, then for capacity, and then books the request. It may return ErrLeave,
+// queue.ErrFull, queue.ErrWaited, the context's error, or an error of the Request. If it succeeds, the caller must
+// release the RoomUse. The place stays in query.Request.Place for the request's retries, and the caller must close it
+// in any case.
 func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) (RoomUse, error) {
 	w := waiter{Service: s, request: r, Wait: wait}
 	use, err := w.take(ctx, needs)
@@ -136,13 +144,14 @@ func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) 
 	return use, err
 }
 
-// LimitsRoom reports whether all requests need room, and get it by their priority.
+// LimitsRoom reports whether --max-active is set, so that all requests need capacity and get it by priority.
 func (s *Service) LimitsRoom() bool { return s.settings.Load().MaxActive != 0 && s.cfg.Queue != nil }
 
-// NeedsRoom reports whether the requests of a model need room, "" for all backends.
+// NeedsRoom reports whether the requests of a model need free capacity. The model "" stands for all backends.
 func (s *Service) NeedsRoom(model string) bool { return s.cfg.Queue != nil && s.isLimited(model) }
 
-// isLimited reports whether a model's room has a limit. Without --max-active it has if a backend in service fails when full.
+// isLimited reports whether a model's capacity has a limit. Without --max-active, it has one if an eligible backend
+// fails when full.
 func (s *Service) isLimited(model string) bool {
 	if s.settings.Load().MaxActive != 0 {
 		return true
@@ -152,7 +161,7 @@ func (s *Service) isLimited(model string) bool {
 	})
 }
 
-// members returns all backends of a model, on any side of a trial.
+// members returns all backends of a model, on all sides of a canary.
 func (s *Service) members(model string) []*fleet.Backend {
 	if model == "" {
 		return s.cfg.Fleet.All()
@@ -177,26 +186,29 @@ func (w *waiter) take(ctx context.Context, needs Needs) (RoomUse, error) {
 	return RoomUse{}, w.request.Book(ctx, Terms{})
 }
 
-// waiter is one call of Take.
+// waiter is the state of one call of Take.
 type waiter struct {
 	*Service
 	*Wait
 	request  Request
 	routing  *query.Request // of the last findPool
 	priority room.Priority  // of the last try
-	// avoidsDown says that the scheduler has granted it an engine that is down for this node, and would do that again.
+	// avoidsDown says that the scheduler has granted the request an engine that is down for this node, and would do so
+	// again.
 	avoidsDown bool
 	overdue    overdueWatch
 	demand     demandWatch
 }
 
-// settleTime is how long a request keeps its admission after it has found no room, before it tries once more. By then
-// peers have reported what they have freed. The pause also bounds the traffic of nodes that disagree about an engine.
+// settleTime is how long an admitted request waits before its second attempt, if routing found all backends full. By
+// then peers have reported the capacity that they freed. The pause also limits the messages between nodes that disagree
+// about an engine.
 const settleTime = 10 * time.Millisecond
 
-// takeRoom waits until the request is booked, for one maxWait over all its models.
+// takeRoom waits until the request is booked. All models of one attempt share one queue timeout.
 //
-// The queue keeps a waiter as it was described, so after any change it leaves with queue.ErrRequeue, and takeRoom tries again.
+// The queue can't update a waiter's description. So after any change, the waiter leaves with queue.ErrRequeue, and
+// takeRoom queues it again.
 func (w *waiter) takeRoom(ctx context.Context) (RoomUse, error) {
 	for !w.request.MustLeave() {
 		use, err := w.try(ctx)
@@ -213,14 +225,15 @@ func (w *waiter) takeRoom(ctx context.Context) (RoomUse, error) {
 	return RoomUse{}, ErrLeave
 }
 
-// maxWait returns how long a request may wait for room. When the queue is switched on, engines must first work
-// off what they have queued themselves. No priority gets past that, so all share the longer wait from that moment.
+// maxWait returns a request's queue timeout.
 //
-// Embeddings and reranking get the longer wait too. A client sends all chunks of a document at once, and one refusal fails them all.
+// Just after --max-active is switched on, the engines must first work off their own queues. No priority can overtake
+// those requests, so for a while all requests get the longer timeout of low priorities. Embeddings and reranking always
+// get the longer timeout, because a client sends all chunks of a document at once, and one rejection fails them all.
 func (s *Service) maxWait(described *queue.Waiter, q *query.Request) time.Duration {
 	t, backlogSince := s.cfg.Roster().Named(described.Tenant), s.backlogSince.Load()
 	switch {
-	case !s.LimitsRoom(): // the engine's own queue would have refused nothing either
+	case !s.LimitsRoom(): // the engine's own queue would not have rejected the request either
 		return tenant.MaxQueueWait
 	case t != nil && t.QueueWait > 0:
 		return t.QueueWait
@@ -237,14 +250,14 @@ func isFull(err error) bool {
 	return is
 }
 
-// RoomFor returns how many requests like r its pool has room for.
+// RoomFor returns how many requests like r fit in r's pool.
 func (s *Service) RoomFor(r Request) int {
 	w := waiter{Service: s, request: r}
 	pool, _ := w.findPool()
 	return s.room(pool, w.estimate().Least)
 }
 
-// findPool returns where the request belongs at this moment. waits is false if it has no backend to wait for.
+// findPool returns the pool that the request currently belongs to. waits is false if it has no backend to wait for.
 func (w *waiter) findPool() (pool Pool, waits bool) {
 	q, backends := w.request.Candidates()
 	w.routing = q
@@ -255,8 +268,8 @@ func (w *waiter) findPool() (pool Pool, waits bool) {
 	return w.poolOf(q.Model, choices, w.avoidsDown), len(choices) > 0
 }
 
-// try books the request: at once if it has room and no waiter could use that, and else when the scheduler admits it. With an
-// error it holds nothing.
+// try books the request. It does so immediately if there is capacity that no waiter could use, and otherwise when the
+// scheduler admits the request. If try returns an error, the request holds nothing.
 func (w *waiter) try(ctx context.Context) (RoomUse, error) {
 	pool, waits := w.findPool()
 	use, described := RoomUse{queue: w.cfg.Queue, pool: pool.Name(), isSized: w.isAuto()}, w.request.Waiter()
@@ -287,7 +300,8 @@ func (w *waiter) try(ctx context.Context) (RoomUse, error) {
 	return w.bookAfterWait(ctx, use, pool, described)
 }
 
-// byArrival returns a waiter that no tenant, user or class sets apart, as in an engine's own queue.
+// byArrival removes the tenant, user and class from a waiter, so that it is served in order of arrival, as in an
+// engine's own queue.
 func byArrival(w queue.Waiter) queue.Waiter {
 	return queue.Waiter{Weight: 1, Model: w.Model, Bytes: w.Bytes, Since: w.Since, Timeout: w.Timeout}
 }
@@ -296,7 +310,7 @@ func byArrival(w queue.Waiter) queue.Waiter {
 func (w *waiter) bookAtOnce(ctx context.Context, use RoomUse, pool Pool, tenant string) (RoomUse, error) {
 	admitted, ok := use.queue.TryLease(use.pool, tenant, use.lease, func() int {
 		if (use.isSized || !w.LimitsRoom()) && !w.lacksEngines(pool) {
-			return math.MaxInt // routing finds out
+			return math.MaxInt // routing checks the capacity
 		}
 		return w.room(pool, room.Need{})
 	})
@@ -317,7 +331,7 @@ func (w *waiter) bookAfterWait(ctx context.Context, use RoomUse, pool Pool, desc
 	if err := w.wait(ctx, pool, described); err != nil {
 		return RoomUse{}, err
 	}
-	// A long prompt may have become cached during the wait. If the grant has no engine that gains much from that, the request asks anew.
+	// A long prompt may have been cached during the wait. If the grant has no engine that benefits, queue again.
 	losesHome := described.Demand.IsWorthReview() && w.estimate().Demand.LosesHome(described.Demand, admitted.Grant())
 	if losesHome || w.mustMove(pool, &described) || w.isAuto() != use.isSized {
 		use.lease.Release()
@@ -334,13 +348,14 @@ func (w *waiter) bookAfterWait(ctx context.Context, use RoomUse, pool Pool, desc
 	return booked, err
 }
 
-// mustMove reports whether the request waits in the wrong pool, with the wrong priority, or in vain.
+// mustMove reports whether the request has to leave the queue, because its pool or priority has changed, or because
+// waiting is pointless.
 func (w *waiter) mustMove(from Pool, described *queue.Waiter) bool {
 	pool, waits := w.findPool()
 	return pool != from || !waits || w.hasNewPriority(described) || w.request.MustLeave()
 }
 
-// wait returns once the queue has admitted the request. Its errors are those of queue.Queue.Wait.
+// wait returns once the queue has admitted the request. It returns the same errors as queue.Queue.Wait.
 func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) error {
 	changed := w.subscribe()
 	defer w.unsubscribe(changed)
@@ -370,8 +385,8 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) er
 	return err
 }
 
-// book lets an admitted request take its room. One that has waited tries once more after settleTime if routing finds all full. With an
-// error or a panic it ends the lease.
+// book routes an admitted request. If the request has waited and routing finds all backends full, book tries once more
+// after settleTime. On an error or a panic it ends the lease.
 func (w *waiter) book(ctx context.Context, use RoomUse, terms Terms) (booked RoomUse, err error) {
 	defer func() {
 		if booked.queue == nil {
@@ -397,7 +412,7 @@ func (s *Service) isAuto() bool { return s.settings.Load().MaxActive == fleet.Au
 // estimate returns what the request would take at this moment.
 func (w *waiter) estimate() router.Estimate { return w.cfg.Router.Estimate(w.request.Candidates()) }
 
-// addDemand completes a waiter by its demand, and under --max-active auto by its size and its head start.
+// addDemand sets a waiter's Demand. Under --max-active auto it also sets the waiter's size and head start.
 func (w *waiter) addDemand(described *queue.Waiter) {
 	q, backends := w.request.Candidates()
 	e := w.cfg.Router.Estimate(q, backends)
@@ -430,7 +445,7 @@ func (s *Service) SetPriority(q *query.Request, described *queue.Waiter) {
 	}
 }
 
-// Ended learns the clients' timeouts from the record of a request and its NamedTimeout. It does not keep r.
+// Ended learns the clients' timeouts from the record of an ended request and its NamedTimeout. It does not retain r.
 func (s *Service) Ended(r *observe.Record, named time.Duration) {
 	if (r.Queued > 0 && s.LimitsRoom() || r.Held >= place.MinTimeoutWait) && s.timeouts.add(r, named, time.Now()) {
 		s.Wake()
@@ -441,8 +456,8 @@ func (s *Service) watchOverdue(w *queue.Waiter, changed chan struct{}) overdueWa
 	return overdueWatch{timeouts: s.timeouts, tenant: w.Tenant, named: w.Timeout, since: w.Since, deadline: w.Deadline, changed: changed}
 }
 
-// hasNewPriority reports whether a second user or a reload has changed the request's priority while it waited. A backlog that
-// kept the priority of a lone user would fill the engines' own queues ahead of the newcomer.
+// hasNewPriority reports whether a second user or a reload has changed the request's priority while it waited. If a
+// backlog kept the priority of a lone user, it would fill the engines' own queues ahead of the new user.
 func (w *waiter) hasNewPriority(described *queue.Waiter) bool {
 	return w.isAuto() && w.Priorities.priorityOf(described, w.routing.Model) != w.priority
 }
@@ -450,15 +465,15 @@ func (w *waiter) hasNewPriority(described *queue.Waiter) bool {
 // PaysBySize reports whether Charge has an effect: the node has tenants, and --max-active auto.
 func (use RoomUse) PaysBySize() bool { return use.isSized && use.lease != nil }
 
-// Charge makes the tenant pay for so many room.Units from here on. It does nothing for 0.
+// Charge changes the number of room.Units that count toward the tenant's share from now on. It does nothing for 0.
 func (use RoomUse) Charge(units int) {
 	if use.PaysBySize() && units > 0 {
 		use.lease.Resize(units)
 	}
 }
 
-// demandWatch finds out that a waiter's prompt has turned out to be shared. It belongs to the request's goroutine, and the zero
-// value never reports a change.
+// demandWatch detects that a waiter's prompt has turned out to be shared, by estimating its demand again with
+// exponential backoff. It belongs to the request's goroutine. The zero value never reports a change.
 type demandWatch struct {
 	demand *admission.Demand // as the scheduler has it
 	due    time.Time

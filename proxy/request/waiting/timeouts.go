@@ -16,22 +16,23 @@ import (
 )
 
 const (
-	// maxClientKinds bounds the kinds of clients whose timeouts are kept. The one that has not waited for longest is forgotten.
+	// maxClientKinds bounds the kinds of clients whose timeouts are kept. The least recently used kind is forgotten
+	// first.
 	maxClientKinds = 4096
-	// A timeout is learned once agreeingLeavers of a tenant's last recentLeavers have left at about the same age. People who
-	// cancel, and a job that is stopped, leave at any age.
+	// A timeout is learned once agreeingLeavers of the last recentLeavers clients of one kind have disconnected after
+	// about the same time. People who cancel a request, and jobs that are stopped, disconnect after random times.
 	recentLeavers   = 8
 	agreeingLeavers = 3
 	// A learned timeout is forgotten once no client has confirmed it for timeoutLife times its length.
 	timeoutLife = 10
-	// maxTimeout is beyond any wait.
+	// maxTimeout caps a client's timeout. It is longer than any wait.
 	maxTimeout = 24 * time.Hour
 )
 
-// timeoutHeaders are where the SDKs of OpenAI and Anthropic name their timeout, in seconds.
+// timeoutHeaders are the headers in which the SDKs of OpenAI and Anthropic send their timeout, in seconds.
 var timeoutHeaders = [...]string{"X-Stainless-Read-Timeout", "X-Stainless-Timeout"}
 
-// NamedTimeout returns after how long a client says that it gives up, or 0 if it names no valid time.
+// NamedTimeout returns the timeout that a client specifies in a header, or 0 if it specifies no valid one.
 func NamedTimeout(h http.Header) time.Duration {
 	for _, name := range timeoutHeaders {
 		text := headers.First(h, name)
@@ -45,24 +46,24 @@ func NamedTimeout(h http.Header) time.Duration {
 	return 0
 }
 
-// clientKind stands for the clients of one tenant that name about the same timeout, or none. A patient batch thus does not
-// inherit the timeout of its tenant's other clients.
+// clientKind identifies the clients of one tenant that specify about the same timeout, or none. So a batch job with a
+// long timeout does not inherit the short timeout of its tenant's other clients.
 type clientKind struct {
 	tenant    string
-	namedBits int // the length of the named timeout in seconds, as a binary number
+	namedBits int // the binary logarithm of the specified timeout in seconds
 }
 
 func kindOf(tenant string, named time.Duration) clientKind {
 	return clientKind{tenant, bits.Len64(uint64(named / time.Second))}
 }
 
-// clientTimes is what the requests of one clientKind have shown after a wait.
+// clientTimes has what was learned from the queued requests of one clientKind.
 type clientTimes struct {
-	// answer is the time of its longer answers: a maximum that fades.
+	// answer is a decaying maximum of the response times, without the time in the queue.
 	answer time.Duration
-	// leftAt has the ages at which its last clients left, the latest first.
+	// leftAt has the times after which the last clients disconnected, the latest first.
 	leftAt [recentLeavers]time.Duration
-	// timeout is the longest that is learned. It holds until expires.
+	// timeout is the longest timeout that was learned. It is valid until expires.
 	timeout time.Duration
 	expires time.Time
 }
@@ -77,7 +78,7 @@ func (c *clientTimes) timeoutAt(now time.Time) time.Duration {
 	return 0
 }
 
-// addLeaver counts a client that has left at an age, and reports whether that shows another timeout.
+// addLeaver counts a client that disconnected after the given time, and reports whether that reveals a new timeout.
 func (c *clientTimes) addLeaver(age time.Duration, now time.Time) (isNew bool) {
 	copy(c.leftAt[1:], c.leftAt[:])
 	c.leftAt[0] = age
@@ -100,8 +101,8 @@ func (c *clientTimes) addLeaver(age time.Duration, now time.Time) (isNew bool) {
 
 // timeoutTable has the clientTimes of this node's tenants. Its methods may be called from any goroutine.
 //
-// A waiting request whose answer would come too late gives way to others, so the queue needs to know after how long clients give
-// up. A leaver is a client that has left before its answer.
+// A queued request whose response would come too late yields to other requests, so the queue needs to know the clients'
+// timeouts. A leaver is a client that disconnected before its response ended.
 type timeoutTable struct {
 	mu     sync.Mutex
 	byKind *simplelru.LRU[clientKind, *clientTimes]
@@ -112,7 +113,7 @@ func newTimeoutTable() *timeoutTable {
 	return &timeoutTable{byKind: byKind}
 }
 
-// add learns from a request that has waited, and reports whether its tenant has another timeout.
+// add learns from a request that was queued, and reports whether it revealed a new timeout.
 func (t *timeoutTable) add(r *observe.Record, named time.Duration, now time.Time) (isNew bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -128,7 +129,8 @@ func (t *timeoutTable) add(r *observe.Record, named time.Duration, now time.Time
 	return hasLeft && r.Queued >= earliestOverdue(r.Duration) && c.addLeaver(r.Duration, now)
 }
 
-// learned returns the timeout that similar clients have shown, or 0. They belong to the same tenant, and specify about the same timeout.
+// learned returns the timeout that similar clients have shown, or 0. They belong to the same tenant, and specify about
+// the same timeout.
 func (t *timeoutTable) learned(tenant string, named time.Duration, now time.Time) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -138,8 +140,8 @@ func (t *timeoutTable) learned(tenant string, named time.Duration, now time.Time
 	return 0
 }
 
-// lookup returns the timeout of a tenant's client that has named this one or 0, and the time of an answer. Each is 0 if
-// it is unknown.
+// lookup returns the effective timeout of a tenant's client, and the expected response time. named is the timeout that
+// the client specified, or 0. Each result is 0 if it is unknown.
 func (t *timeoutTable) lookup(tenant string, named time.Duration, now time.Time) (timeout, answer time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -147,19 +149,20 @@ func (t *timeoutTable) lookup(tenant string, named time.Duration, now time.Time)
 	if !known {
 		return named, 0
 	}
-	learned := c.timeoutAt(now) // a proxy on the way may give up before the client does
+	learned := c.timeoutAt(now) // a proxy may time out before the client does
 	return min(cmp.Or(named, learned), cmp.Or(learned, named)), c.answer
 }
 
-// A waiter is overdue when its client would probably leave before the end of the answer. If such waiters got the slots,
-// no answer would be finished, and the clients' retries would keep the queue that long for good. So an overdue waiter
-// gives way to its tenant's others. It is not refused, since its timeout may be a wrong guess.
+// A waiter is overdue if its client would probably time out before the response ends. If such waiters got the slots, no
+// response would ever be completed, and the clients' retries would keep the queue long for ever (congestion collapse).
+// So an overdue waiter yields to its tenant's other requests. It is not rejected, because the estimate of its timeout
+// may be wrong.
 
-// earliestOverdue is the age below which no waiter is overdue, however long answers take.
+// earliestOverdue returns the age below which no waiter is overdue, however long responses take.
 func earliestOverdue(timeout time.Duration) time.Duration { return timeout / 4 }
 
-// overdueAt reports whether a waiter of an age is overdue, and at which age to ask again; 0 is never. A waiter that has
-// outlasted its timeout has none, and gets its place back.
+// overdueAt reports whether a waiter of the given age is overdue, and the age at which to check again, or 0 for never.
+// A waiter that has clearly outlasted its timeout evidently has a longer one, and returns to its normal position.
 func overdueAt(age, timeout, answer time.Duration) (isOverdue bool, next time.Duration) {
 	from := timeout - max(answer+answer/2, timeout/10)
 	until := timeout + timeout/4
@@ -167,14 +170,14 @@ func overdueAt(age, timeout, answer time.Duration) (isOverdue bool, next time.Du
 	case age < earliestOverdue(timeout):
 		return false, earliestOverdue(timeout)
 	case age < from:
-		return false, min(from, age+timeout/4) // answers may get longer meanwhile
+		return false, min(from, age+timeout/4) // responses may get longer meanwhile
 	case age < until:
 		return true, until
 	}
 	return false, 0
 }
 
-// overdueWatch follows one wait. It belongs to the request's goroutine.
+// overdueWatch tracks whether one waiter is overdue. It belongs to the request's goroutine.
 type overdueWatch struct {
 	timeouts        *timeoutTable
 	tenant          string
@@ -184,7 +187,7 @@ type overdueWatch struct {
 	timer           *time.Timer // nil while nothing can change before the deadline
 }
 
-// check reports whether the waiter is overdue, and has changed signalled when that may be different.
+// check reports whether the waiter is overdue. It sets a timer to signal changed when the result may differ.
 func (o *overdueWatch) check() bool {
 	now := time.Now()
 	timeout, answer := o.timeouts.lookup(o.tenant, o.named, now)

@@ -8,21 +8,24 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// Demand describes a request so that any node can compute its need on any engine. It is immutable. Sizes are in bytes of prompt.
+// Demand describes a request so that any node can calculate its need on any engine. It is immutable. Sizes are in bytes
+// of prompt.
 type Demand struct {
-	// Need holds for an engine that is no home, and whose running requests have none of the Prefixes in memory.
+	// Need applies to an engine that is not a home, and whose running requests have none of the Prefixes in memory.
 	Need room.Need
-	// Homes has queuemsg.MaxHomes at most, the best first. In a large pool the last ones may save nothing. They are favorites: the engines
-	// that routing would choose if all had room, named so that the scheduler looks at them. Prefixes has queuemsg.MaxPrefixes at most, the
-	// longest first.
+	// Homes has at most queuemsg.MaxHomes engines, the best first. In a large pool, the last ones may be favorites,
+	// which save no prefill. A favorite is an engine that routing would choose if all engines had capacity, and is
+	// listed so that the scheduler looks at it. Prefixes has at most queuemsg.MaxPrefixes shared prefixes of the
+	// prompt, the longest first.
 	Homes    []queuemsg.Home
 	Prefixes []queuemsg.Prefix
-	// MaySplit says that a prefill engine could compute its prompt.
+	// MaySplit says that a prefill engine could compute the prompt.
 	MaySplit bool
 }
 
-// NeedOn returns what the request would take of e. A prefix that e's running requests have costs neither memory nor prefill. Of a split
-// request, the prefill engine writes no answer and the decode engine computes no prompt.
+// NeedOn returns what the request would take of e. A prefix that e's running requests already have costs neither memory
+// nor prefill. With disaggregated prefill, the prefill engine needs no memory for the response, and the decode engine
+// computes no prompt.
 func (d *Demand) NeedOn(e *Engine) room.Need {
 	n := d.Need
 	if i := d.homeIndex(e.Key); i >= 0 {
@@ -49,7 +52,7 @@ func (d *Demand) homeIndex(key uint64) int {
 	return slices.IndexFunc(d.Homes, func(h queuemsg.Home) bool { return h.Key == key })
 }
 
-// WithoutWait returns the demand of a request that takes any engine with room.
+// WithoutWait returns a copy of the demand that accepts any engine with capacity, instead of waiting for a home.
 func (d *Demand) WithoutWait() *Demand {
 	next := *d
 	next.Homes = slices.Clone(d.Homes)
@@ -59,43 +62,46 @@ func (d *Demand) WithoutWait() *Demand {
 	return &next
 }
 
-// urgent returns the demand of a request that may use the room which is kept free for higher priorities.
+// urgent returns a copy of the demand that may use the headroom.
 func (d *Demand) urgent() *Demand {
 	next := *d
 	next.Need = d.Need.Urgent()
 	return &next
 }
 
-// waitingForRoom returns the demand with room.Need.WaitsForRoom.
+// waitingForRoom returns a copy of the demand with room.Need.WaitsForRoom set.
 func (d *Demand) waitingForRoom() *Demand {
 	next := *d
 	next.Need.WaitsForRoom = true
 	return &next
 }
 
-// ShortQueue is the number of a node's waiters of one class from which a further one names no favorite engines among its Homes. It would
-// wait for so long that routing has others by then.
+// ShortQueue is the number of a node's waiters in one class at which further waiters stop listing favorites among their
+// Homes. They would wait so long that routing would prefer other engines by then.
 const ShortQueue = 32
 
-// FirstReview is after how long a wait the caller estimates a demand again, since other requests may have cached the prompt meanwhile. Each
-// further such review comes after twice the time, so long queues cost little.
+// FirstReview is how long a request waits before the caller estimates its demand again, because other requests may have
+// cached its prompt meanwhile. The interval doubles after each review (exponential backoff), so long queues cost
+// little.
 const FirstReview = time.Second
 
-// IsWorthReview reports whether the prompt is so long that a copy of it matters.
+// IsWorthReview reports whether the prompt is long enough that computing it twice would matter.
 func (d *Demand) IsWorthReview() bool {
 	const leastBytes = 4 << 10
 	return d.Need.Length >= leastBytes
 }
 
-// Outdates reports whether a waiter should ask anew, because its prompt has turned out to be shared since the earlier demand: it needs less
-// than half of the prefill, or of the memory for its prompt. A burst of questions on a new document would else keep room for a copy free,
-// and copy it to every engine.
+// Outdates reports whether a waiter should re-enter the queue with demand d, because its prompt has turned out to be
+// shared. That is the case if d needs less than half of the earlier demand's prefill, or of its memory for the prompt.
+// Otherwise each of many questions about a new document would claim capacity for its own copy, and the document would
+// be computed on every engine.
 func (d *Demand) Outdates(earlier *Demand) bool {
 	return 2*d.leastPrefill() < earlier.leastPrefill() || 2*d.leastMemory() < earlier.leastMemory()
 }
 
-// LosesHome reports whether a request should give back the grant g, which it got for an earlier demand, and ask anew. It should if d
-// Outdates that demand, and no granted engine saves half as much as d's best home.
+// LosesHome reports whether a request should return the grant g, which it got for an earlier demand, and re-enter the
+// queue. It should if d outdates the earlier demand, and no granted engine saves at least half as much as d's best
+// home.
 func (d *Demand) LosesHome(earlier *Demand, g Grant) bool {
 	isGood := func(e queuemsg.GrantedEngine) bool { return 2*d.savesOn(e.Key) >= d.Homes[0].Saves }
 	return g != nil && len(d.Homes) > 0 && d.Outdates(earlier) && !slices.ContainsFunc(g, isGood)

@@ -1,47 +1,54 @@
-// Package admission decides which waiting request runs next, and on which engines it may. The gateway and the simulator both run
-// it, under --max-active auto and under a number. It has no clock and no lock.
+// Package admission decides which queued request runs next, and on which engines it may run. The gateway and the
+// simulator both use it, with --max-active auto and with a fixed number. It has no clock and no lock.
 //
-// A waiter's pool is the engines that it may use, and the pools that share engines are a group. One Scheduler has the waiters of
-// all nodes for a group. It does not see their prompts. A Demand tells it what a request needs of an engine's KV memory, prefill
-// and slots, and names its homes: the engines where it starts sooner, mostly because its prompt is cached there. The decision is
-// in pass.findNext. Package kvca/router/queue/waitlist gives it the order of the waiters, and kvca/router/queue/room says what
-// fits on one engine.
+// A queued request is a Waiter. Its pool is the set of engines that it may use, and pools that share engines form a
+// group. One Scheduler has a group's waiters from all nodes. It never sees their prompts. Instead, a Demand states how
+// much KV memory, prefill and slots a request needs, and lists its homes. A home is an engine on which the request
+// would start sooner, usually because its prompt is cached there.
 //
-//   - A waiter that fits gets a Grant, which names all engines that have room for it. The router chooses among them by its
-//     policy, and does not judge their room again. A narrower grant would send a chat behind a long prompt while another engine is
-//     between two.
-//   - A waiter that does not fit blocks the one engine that will have room for it first. Later waiters of any pool may use
-//     the other engines, and those of a higher priority may use all.
-//   - A waiter whose home is full lets others pass for as long as its cache is worth the wait (grant.go).
-//   - The cached turns of a lone tenant's agents need no room, so they can keep the engines overfilled for longer than others may
-//     wait. Once an old waiter has left without being admitted, those turns therefore need room too, for the length of one longest
-//     wait. The engines' own queues drain meanwhile, and the rejected client's retry gets in by order of arrival.
-//   - A grant is pending until its request shows in the loads, and takes room meanwhile (pending.go).
+// Package kvca/router/queue/waitlist orders the waiters, package kvca/router/queue/room says what fits on one engine,
+// and pass.findNext combines the two:
 //
-// While no request waits, a node asks no scheduler. It gives an arrival the grant of GrantAlone, by the same rules.
+//   - A waiter that fits gets a Grant, which lists all engines with capacity for it. The router chooses among them by
+//     its policy, and does not check their capacity again.
+//   - A waiter that does not fit blocks the one engine that is likely to have capacity for it first. Later waiters may
+//     use the other engines, and waiters of a higher priority may use all engines. This resembles backfilling in batch
+//     schedulers.
+//   - A waiter whose home is full lets other waiters overtake it, for as long as its cached prompt is worth the wait.
+//     This is known as delay scheduling (grant.go).
+//   - If there is only one tenant, an agent's request with a cached prompt needs no free capacity. Such requests can
+//     keep the engines overfull until other waiters time out. So once an old waiter leaves without being admitted,
+//     agents need free capacity too, for the length of one queue timeout.
+//   - A grant is pending until its request is booked, which means that it shows in an engine's load. A pending grant
+//     already takes capacity (pending.go).
+//
+// While no request is queued, a node does not ask a scheduler. It calls GrantAlone, which follows the same rules.
+//
+// # Priorities
+//
+// A priority class is the number that the operator gives a tenant. A room.Priority says where that class stands among
+// the classes that use the same engines. In both, a lower value is served first. Headroom is the capacity that a low
+// priority leaves free for higher priorities. A reserve is capacity that is kept free for one tenant.
 //
 // # Large pools
 //
-// A pool of up to MaxSmallPool engines is read anew for each call of Schedule, and each waiter looks at all of them. In a larger one, the
-// work follows the requests and not the engines:
+// A reading (type Engine) is a snapshot of one engine's state, including the pending grants. A pool of up to
+// MaxSmallPool engines is read again for each call of Schedule, and each waiter looks at all of its engines. In a
+// larger pool, the work depends on the number of requests instead:
 //
-//   - Readings are kept, and renewed as loads change (readings.go).
-//   - A waiter looks at its homes, and at a few engines with most room (pool.go). Its grant names only those.
-//   - A waiter whose home is full is parked there, so that later passes need not visit it (scheduler.go).
+//   - Readings are cached, and renewed when an engine's load changes (readings.go).
+//   - A waiter looks only at its homes, and at a few engines with the most free capacity (pool.go).
+//   - A waiter whose home is full is parked on that engine, so that later passes can skip it (scheduler.go).
 //
 // # Limits in a grant
 //
-// Two requests with the choice of several engines could both take the last room of one. So could two that different nodes have
-// granted. Such a grant has a limit for each engine: the requests that it has reckoned with, and as many more as would fit if
-// they were like its own. The engine's owner checks that count and books in one step.
+// Two requests that may choose among several engines could both take the last capacity of the same engine. So could two
+// requests with grants from different nodes. Such a grant therefore has a limit for each engine: the engine's current
+// number of requests, plus the number of requests of this size that still fit. The node that owns the engine's load
+// checks the limit and books the request in one atomic step.
 //
-// # Words
+// # Disaggregated prefill
 //
-// A slot is an engine's room for one sequence. Units are what a tenant holds: see room.Units. A class is the number that orders
-// tenants, and a priority is where that class stands among those on the same engines. Of both, the lower number goes first.
-// Headroom is what a lower priority leaves free for higher ones, and reserves are the parts of the engines that are kept for
-// certain tenants.
-//
-// A reading is the state of one engine at one moment, with the pending grants added. A split request has its prompt computed by a
-// Prefill engine, and its answer by another one with the same Transfer. An engine with the role Either can do both.
+// With disaggregated prefill, one engine computes a request's prompt and another one generates the response. The code
+// calls such a request split. Its grant lists engines of both roles, which must have the same Engine.Transfer.
 package admission

@@ -7,66 +7,71 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// Role is an engine's part in a request that may be split.
+// Role is an engine's part in disaggregated prefill.
 type Role uint8
 
 // The roles.
 const (
-	Whole   Role = iota // it can compute the prompt and the answer
-	Decode              // it always leaves the prompt to a Prefill engine
-	Prefill             // it computes prompts only
-	Either              // it is Whole, but leaves a prompt to a Prefill engine if that is cheaper, or by room.Engine.WantsSplit
+	Whole   Role = iota // computes the prompt and the response
+	Decode              // always leaves the prompt to a Prefill engine
+	Prefill             // computes only prompts
+	Either              // like Whole, but uses a Prefill engine if that is cheaper or if room.Engine.WantsSplit
 )
 
 // RunningPrefixes knows what the running requests of all nodes keep in one engine's memory.
 type RunningPrefixes interface {
-	// Runs reports whether a request begins with the prefix of that hash.
+	// Runs reports whether a running request begins with the prefix that has this hash.
 	Runs(hash uint64) bool
 }
 
-// Engine is one reading of an engine. Decisions change it, so it serves only one Scheduler or one call of GrantAlone.
+// Engine is a reading: a snapshot of one engine's state. Decisions modify it, so it can serve only one Scheduler or one
+// call of GrantAlone.
 type Engine struct {
 	room.Engine
 	// Key is ring.Key of the backend's ID.
 	Key uint64
-	// Model is 0 unless the backend has slots for each model. The reading is then of one model's slots, and leaves out OtherRequests.
+	// Model is 0 unless the backend has separate slots for each model. The reading then covers one model's slots, and
+	// OtherRequests counts the requests of the other models.
 	Model         uint64
 	OtherRequests int64
-	// HasSlotsOnly says that --max-active is a number. Of room.Engine only Slots and Foreign count then.
+	// HasSlotsOnly says that --max-active is a fixed number. Then only the fields Slots and Foreign of room.Engine
+	// apply.
 	HasSlotsOnly bool
-	// Requests counts those of the gateway. Unsized of them have just been booked, and their memory is not known yet.
+	// Requests counts the gateway's requests on the engine. Unsized of them have just been booked, and their memory is
+	// not known yet.
 	Requests, Unsized int64
-	// Role goes with Transfer, which is equal for engines that work together.
+	// Role is the engine's part in disaggregated prefill. Engines that can work together have the same Transfer.
 	Role     Role
 	Transfer string
 	// SecondsPerEnd is the time between the ends of two requests while the engine is full.
 	SecondsPerEnd float64
-	// Prefixes is nil if its requests share no memory.
+	// Prefixes is nil if the engine's requests can't share memory.
 	Prefixes RunningPrefixes
-	// HomeWaiters counts the requests ahead that wait for just this engine. A Scheduler counts them itself.
+	// HomeWaiters counts the earlier requests that wait for this particular engine. A Scheduler counts them itself.
 	HomeWaiters int64
 
-	// likely has the needs of the pending grants that count here, but may choose another engine.
+	// likely has the needs of the pending grants that will probably choose this engine, but may choose another.
 	likely []room.Need
-	// isTaken says that it fails when full, and has a pending grant. Its owner counts requests, whatever their size.
+	// isTaken says that the engine fails when full and already has a pending grant. It can't get a second one, because
+	// the node that books its requests checks only their number, and not their size.
 	isTaken bool
 	notes
 }
 
-// notes are what a Scheduler keeps of an engine from one reading to the next.
+// notes are the Scheduler's own data about an engine, which outlast a reading.
 type notes struct {
 	// block is set only during a pass.
 	block block
-	// parked are the waiters that wait for just this engine, in the order of their parking.
+	// parked has the waiters that wait for this particular engine, in the order in which they were parked.
 	parked []*Waiter
-	// asked has the latest answers of Prefixes since the last reading.
+	// asked caches the results of Prefixes.Runs since the last reading.
 	asked []askedPrefix
-	// readIn is the number of the call of Schedule that has last read it, at readAt.
+	// readIn is the number of the last call of Schedule that read the engine, and readAt is the time of that call.
 	readIn uint64
 	readAt time.Time
 	// lacksClaims says that the pending grants have yet to be added to the reading.
 	lacksClaims bool
-	// needsReview says that it is in readings.toReview.
+	// needsReview says that the engine is in readings.toReview.
 	needsReview bool
 }
 
@@ -75,14 +80,14 @@ type slotsID struct{ key, model uint64 }
 
 func (e *Engine) slotsID() slotsID { return slotsID{e.Key, e.Model} }
 
-// askedPrefix is an answer of RunningPrefixes.
+// askedPrefix is a cached result of RunningPrefixes.Runs.
 type askedPrefix struct {
 	hash uint64
 	runs bool
 }
 
-// runs reports whether one of e's requests begins with a prefix. Each pass asks that for the same first waiters, and it takes two locks,
-// so a Scheduler's engine keeps the answers.
+// runs reports whether one of e's requests begins with a prefix. Each pass asks this for the same first waiters, and
+// the lookup takes two locks, so a Scheduler's engine caches the results.
 func (e *Engine) runs(hash uint64) bool {
 	const maxAsked = 2 * maxMisses * queuemsg.MaxPrefixes
 	if e.Prefixes == nil {
@@ -100,12 +105,12 @@ func (e *Engine) runs(hash uint64) bool {
 	return runs
 }
 
-// notQueued is the value of the argument saved for a request that must not wait in the engine's own queue.
+// notQueued is passed as the argument saved for a request that must not wait in the engine's own queue.
 const notQueued = -1
 
-// fits returns how many requests with that need have room, beside some further ones. A need is what a request takes of memory, prefill and
-// slots. Unless saved is notQueued, the request may also wait in the engine's own queue, since it has so many bytes less to prefill here
-// than elsewhere.
+// fits returns how many requests with need n fit on the engine, in addition to the further requests. saved is how many
+// bytes less the request has to prefill here than elsewhere, which allows it to wait in the engine's own queue. Pass
+// notQueued to forbid that.
 func (e *Engine) fits(n room.Need, further []room.Need, saved int64) int {
 	switch {
 	case e.HasSlotsOnly:
@@ -124,7 +129,7 @@ func (e *Engine) fits(n room.Need, further []room.Need, saved int64) int {
 	return requests
 }
 
-// with counts some further requests, and takes the unsized ones to have the need n.
+// with returns the engine's state with the further requests added. It assumes that each unsized request has need n.
 func (e *Engine) with(n room.Need, further []room.Need) room.Engine {
 	state := e.Engine
 	state.AddMemory(n, e.Unsized)
@@ -140,12 +145,12 @@ func (e *Engine) isOpen(p room.Priority) bool {
 	return e.Role != Prefill && e.fits(room.Need{Priority: p}, e.likely, notQueued) > 0
 }
 
-// rivalOf returns the priority at which a request competes for an engine. A greater value is a lower priority. room.Alone, room.Equal and
-// room.First have no priority above them, so they all count as First.
+// rivalOf returns the priority at which a request competes for an engine. room.Alone, room.Equal and room.First have no
+// higher priority above them, so all three count as First.
 func rivalOf(p room.Priority) room.Priority { return max(p, room.First) }
 
-// block keeps an engine's next room for a waiter that does not fit yet. It is the highest priority that has to keep off the engine, as all
-// lower ones do. 0 stops none.
+// block reserves an engine's next free capacity for a waiter that does not fit yet. Requests of this priority and of
+// all lower priorities must keep off the engine. The value 0 blocks no request.
 type block room.Priority
 
 func (b block) stops(p room.Priority) bool { return b != 0 && rivalOf(p) >= room.Priority(b) }

@@ -9,11 +9,12 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// Grant has the engines among which the router chooses, sorted by key. Prefill engines are among them under --max-active auto.
+// Grant lists the engines among which the router chooses, sorted by key. Under --max-active auto it includes prefill
+// engines.
 type Grant []queuemsg.GrantedEngine
 
-// Find returns an engine's limit, if the grant has the engine. That is the number of the gateway's requests at which the engine's owner,
-// the node that books them, refuses this one. 0 is no limit.
+// Find returns an engine's limit, if the grant lists the engine. The node that books the engine's requests rejects this
+// request if the engine already has that many of the gateway's requests. A limit of 0 means no limit.
 func (g Grant) Find(key uint64) (limit int, isGranted bool) {
 	i, isGranted := slices.BinarySearchFunc(g, key, func(e queuemsg.GrantedEngine, key uint64) int { return cmp.Compare(e.Key, key) })
 	if !isGranted {
@@ -28,8 +29,9 @@ func (g Grant) Has(key uint64) bool {
 	return isGranted
 }
 
-// GrantAlone returns the grant of a request while no other one waits, or nil if no engine has room. awaited is a full home that should
-// have room within waitFactor times what it saves against the granted engines, or nil.
+// GrantAlone returns the grant for a request while no other request is queued, or nil if no engine has capacity.
+// awaited is a full home that is worth waiting for, or nil. A home is worth waiting for if the expected wait is less
+// than waitFactor times the time that the home saves.
 func GrantAlone(d *Demand, engines []Engine, waitFactor float64) (g Grant, awaited *queuemsg.Home) {
 	r := request{Demand: d, pool: poolOf(engines)}
 	if home, saves := r.awaitedHome(waitFactor); home != nil {
@@ -38,7 +40,7 @@ func GrantAlone(d *Demand, engines []Engine, waitFactor float64) (g Grant, await
 	return r.findRoom(nil).grant(), awaited
 }
 
-// CountRoom returns how many requests with that need the engines have room for.
+// CountRoom returns how many requests with need n fit on the engines in total.
 func CountRoom(n room.Need, engines []Engine) (requests int) {
 	r := request{Demand: &Demand{Need: n}, pool: poolOf(engines)}
 	for _, o := range r.listOptions(nil) {
@@ -47,17 +49,17 @@ func CountRoom(n room.Need, engines []Engine) (requests int) {
 	return requests
 }
 
-// request is a demand before the engines of its pool.
+// request is a demand together with the engines of its pool.
 type request struct {
 	*Demand
 	pool *pool
-	// class is that of its waiter.
+	// class is the waiter's priority class.
 	class int
-	// isUrgent lets it use blocked engines.
+	// isUrgent allows the request to use blocked engines.
 	isUrgent bool
-	// hasRivals says that other requests wait.
+	// hasRivals says that other requests wait in the same pool.
 	hasRivals bool
-	// blockedPools are the large pools that its pass has blocked as a whole.
+	// blockedPools has the large pools that the current pass has blocked as a whole.
 	blockedPools []*pool
 }
 
@@ -70,14 +72,15 @@ func (r *request) isNextOn(e *Engine) bool {
 	return !r.isBlockedOn(e) && !isBehind(e.parked, r.class, r.Need.Priority)
 }
 
-// isBlockedOn reports whether a waiter that this pass has met keeps the request off e.
+// isBlockedOn reports whether an earlier waiter of this pass keeps the request off e.
 func (r *request) isBlockedOn(e *Engine) bool {
 	blocks := func(p *pool) bool { return p.block.stops(r.Need.Priority) && p.find(e.Key) == e }
 	return e.block.stops(r.Need.Priority) || slices.ContainsFunc(r.blockedPools, blocks)
 }
 
-// lendSlots chooses the one engine on which a request with several sequences may take slots of the headroom. Such requests leave a
-// remainder on each engine, which would else idle up to half of the slots. All nodes choose alike.
+// lendSlots chooses one engine on which a request with several sequences may take slots from the headroom. Such
+// requests leave a remainder of unused slots on each engine, which could otherwise idle up to half of all slots.
+// Borrowing is allowed only if the remainders add up to the whole request. All nodes choose the same engine.
 func (r *request) lendSlots(candidates []*Engine) {
 	var all int64
 	var borrower *Engine
@@ -106,12 +109,12 @@ func (r *request) lendSlots(candidates []*Engine) {
 type option struct {
 	*Engine
 	need room.Need
-	// fits is how many such requests have room, and spare how many beside the grants that are likely to come.
+	// fits is the number of such requests that fit. spare is the number that fit in addition to the likely pending
+	// grants.
 	fits, spare int
 }
 
-// count sets fits and spare. Unless saved is notQueued, the request may also wait in the engine's own queue, since it has so many bytes
-// less to prefill here than elsewhere.
+// count sets fits and spare. saved is as for Engine.fits.
 func (o *option) count(saved int64) {
 	o.fits = o.Engine.fits(o.need, nil, saved)
 	o.spare = o.fits
@@ -120,7 +123,7 @@ func (o *option) count(saved int64) {
 	}
 }
 
-// countAsSplit counts the room for the request's answer alone.
+// countAsSplit sets fits and spare for a request whose prompt a prefill engine computes.
 func (o *option) countAsSplit() {
 	saved := o.need.Prefill
 	o.need.Prefill = 0
@@ -129,7 +132,7 @@ func (o *option) countAsSplit() {
 
 type options []option
 
-// listOptions returns the candidates that the request may use, full ones too, in the memory of scratch.
+// listOptions returns the candidates that the request may use, including full ones. It reuses the memory of scratch.
 func (r *request) listOptions(scratch options) options {
 	candidates := r.candidates()
 	all := slices.Grow(scratch[:0], len(candidates))
@@ -141,7 +144,7 @@ func (r *request) listOptions(scratch options) options {
 			all = append(all, o)
 		}
 	}
-	var transfers []string // of the prefill engines with room
+	var transfers []string // of the prefill engines that have capacity
 	for _, o := range all {
 		if o.Role == Prefill && o.spare > 0 && !slices.Contains(transfers, o.Transfer) {
 			transfers = append(transfers, o.Transfer)
@@ -155,9 +158,9 @@ func (r *request) listOptions(scratch options) options {
 	return slices.DeleteFunc(all, func(o option) bool { return r.isSplitOn(o.Engine) && !slices.Contains(transfers, o.Transfer) })
 }
 
-// findRoom returns the engines on which the request fits, or none if it has to wait. While any engine has room, the router may also
-// prefer the queue of a full one, as it does without a limit. Filling every engine to the brim would push all paused conversations
-// out of their caches.
+// findRoom returns the engines on which the request fits, or none if it has to wait. While any engine has capacity, the
+// result may also include full engines in whose own queue the request can wait, as it could without a limit. Spilling
+// every request to an engine with free memory would evict all paused conversations from their caches.
 func (r *request) findRoom(scratch options) options {
 	all := r.listOptions(scratch)
 	best := all.likeliest(false)
@@ -172,14 +175,15 @@ func (r *request) findRoom(scratch options) options {
 	return slices.DeleteFunc(all, func(o option) bool { return o.fits == 0 })
 }
 
-// mayQueue reports whether the request may wait inside an engine on which it has that need: if the engine has most of its prompt,
-// if it competes with no other waiter and no other class, or if it may join any queue.
+// mayQueue reports whether the request may wait inside an engine on which it has need n. It may if the engine has most
+// of its prompt cached, if it competes with no other waiter or class, or if room.Need.MayJoinAnyQueue.
 func (r *request) mayQueue(n room.Need) bool {
 	isUncontested := (n.Priority == room.Alone || n.Priority == room.Equal) && !r.hasRivals
 	return isUncontested || n.MayJoinAnyQueue() || n.IsMostlyCached()
 }
 
-// likeliest returns the prefill engine or the other engine that the router will probably choose, or nil if none has spare room.
+// likeliest returns the option that the router will probably choose, among the prefill engines or among the other
+// engines. It returns nil if no option has spare capacity.
 func (all options) likeliest(isPrefill bool) (best *option) {
 	for i := range all {
 		o := &all[i]
@@ -193,7 +197,7 @@ func (all options) likeliest(isPrefill bool) (best *option) {
 	return best
 }
 
-// claims returns where a grant of these options counts while it is pending.
+// claims returns the capacity that a grant of these options takes while it is pending.
 func (all options) claims() (claims []claim) {
 	for _, isPrefill := range [...]bool{false, true} {
 		best := all.likeliest(isPrefill)
@@ -206,8 +210,8 @@ func (all options) claims() (claims []claim) {
 	return claims
 }
 
-// grant returns nil for no options. An engine with a certain claim needs no limit but its slots, or a smaller request that is booked
-// sooner would take the room away.
+// grant converts the options into a Grant, or nil if there are none. An engine with a certain claim is limited only by
+// its slots. Otherwise a smaller request that is booked first could take the claimed capacity away.
 func (all options) grant(claims ...claim) (g Grant) {
 	for _, o := range all {
 		limit := int(o.Requests) + o.fits
@@ -215,7 +219,7 @@ func (all options) grant(claims ...claim) (g Grant) {
 		if isCertain && !o.HasSlotsOnly && !o.FailsWhenFull {
 			limit = int(o.Slots)
 		}
-		if limit > 0 { // the engine's owner counts the requests of all models
+		if limit > 0 { // the node that books the engine counts the requests of all models
 			limit += int(o.OtherRequests)
 		}
 		g = append(g, queuemsg.GrantedEngine{Key: o.Key, Limit: limit})
@@ -224,13 +228,15 @@ func (all options) grant(claims ...claim) (g Grant) {
 	return g
 }
 
-// HomeWaitFactor bounds the wait for a home while other requests use the free room, as a multiple of what the home saves. In a
-// full fleet a prompt that is computed twice delays all that wait, the request's own follow-up too. In the simulator, tenants'
-// conversations take 40 to 90 % longer at 1, and more than 50 gains nothing.
+// HomeWaitFactor bounds the wait for a home while other requests use the free capacity, as a multiple of the time that
+// the home saves. It is far above 1, because in a full fleet a prompt that is computed twice delays all queued
+// requests. In the simulator, conversations take 40 to 90 % longer with a factor of 1, and a factor above 50 gains
+// nothing.
 const HomeWaitFactor = 50
 
-// awaitedHome returns the full home that gains the request most, if the wait for it should be shorter than factor times what it saves
-// against the homes with room and all other engines. Otherwise it returns nil.
+// awaitedHome returns the full home that is most worth waiting for, and the time that it saves compared with the best
+// engine that has capacity. A home is worth waiting for if the expected wait is less than factor times that saving.
+// awaitedHome returns nil if there is no such home.
 func (r *request) awaitedHome(factor float64) (awaited *Engine, saves time.Duration) {
 	var atOnce time.Duration
 	for _, h := range r.Homes {
@@ -257,7 +263,7 @@ func (r *request) fitsAtHome(h queuemsg.Home) bool {
 	return e != nil && r.mayUse(e) && r.hasRoomAtHome(e)
 }
 
-// hasRoomAtHome reports whether the request fits on e, whatever other waiters want of that.
+// hasRoomAtHome reports whether the request fits on e, ignoring other waiters for e.
 func (r *request) hasRoomAtHome(e *Engine) bool {
 	n, saved := r.NeedOn(e), int64(notQueued)
 	if r.mayQueue(n) {
@@ -266,7 +272,7 @@ func (r *request) hasRoomAtHome(e *Engine) bool {
 	return e.fits(n, e.likely, saved) > 0
 }
 
-// secondsUntilRoom is the expected wait of one more waiter for a full engine.
+// secondsUntilRoom estimates how long a new waiter has to wait for a full engine.
 func (e *Engine) secondsUntilRoom() float64 {
 	ends := e.HomeWaiters + int64(len(e.parked)) + 1
 	if e.HasSlotsOnly {
@@ -275,13 +281,13 @@ func (e *Engine) secondsUntilRoom() float64 {
 	return float64(ends) * e.SecondsPerEnd
 }
 
-// mayWaitOn reports whether a waiter has passed up room for less than so long.
+// mayWaitOn reports whether a waiter may keep waiting for its home, if such a wait may last for longest.
 func (w *Waiter) mayWaitOn(longest time.Duration, now time.Time) bool {
 	return w.passedUp.IsZero() || now.Before(w.endOfWait(longest))
 }
 
-// endOfWait returns when a waiter that has passed up room has done that for so long. Half of the time that it had left at first is
-// for a wait for any engine.
+// endOfWait returns when a waiter stops waiting for its home, counted from when it first declined another engine. At
+// least half of the time that it then had left is kept for waiting for any engine.
 func (w *Waiter) endOfWait(longest time.Duration) time.Time {
 	if !w.GivesUp.IsZero() {
 		longest = min(longest, w.GivesUp.Sub(w.passedUp)/2)
@@ -289,7 +295,7 @@ func (w *Waiter) endOfWait(longest time.Duration) time.Time {
 	return w.passedUp.Add(longest)
 }
 
-// passUp notes when the waiter first leaves free room to others in order to wait for its home.
+// passUp records when the waiter first declines free capacity in order to wait for its home.
 func (w *Waiter) passUp(now time.Time) {
 	if w.passedUp.IsZero() {
 		w.passedUp = now

@@ -8,21 +8,23 @@ import (
 	"kvca/router/queue/waitlist"
 )
 
-// pass is one walk through the waiters of a group. It ends at the first that may go, since that changes their order.
+// pass is one walk through the waiters of a group. It ends at the first waiter that can be admitted, because an
+// admission changes the order.
 //
-// Say three engines are nearly full, and three requests wait:
+// For example, three engines are nearly full, and three requests are queued:
 //
-//  1. The first has its prompt cached on gpu-1, which is its home, and full. It gains more by waiting for gpu-1 than by starting
-//     elsewhere. So the pass lets others go first, and blocks gpu-1: no later waiter of this pass may take room there.
-//  2. The second is large, and fits nowhere. The pass blocks gpu-2 for it, so that small requests can't keep all engines too full.
-//  3. The third is small, and fits on gpu-3. It goes, and that ends the pass.
+//  1. The first request has its prompt cached on gpu-1, which is full. Waiting for gpu-1 is quicker than recomputing
+//     the prompt elsewhere. So the pass lets other requests go first, and blocks gpu-1 for the rest of the pass.
+//  2. The second request is large, and fits nowhere. The pass blocks gpu-2 for it, so that small requests can't starve
+//     it.
+//  3. The third request is small, and fits on gpu-3. It is admitted, which ends the pass.
 //
-// Scheduler.Schedule calls newPass, findNext and end, and begins again as long as a waiter goes or the pass owes a walk. In a
-// large pool the first request would be parked on its home: later passes leave it out, or visit it last, and a review checks
-// whether it still has to wait.
+// Scheduler.Schedule calls newPass, findNext and end, and repeats that as long as a pass admits a waiter or sets
+// owesWalk. In a large pool, the first request would be parked on gpu-1. Later passes would then skip it or visit it
+// last, until Scheduler.reviewParked unparks it.
 //
-// A waiter without a Demand asks for no engine: its Room function tells how many like it may go. An urgent waiter may use the
-// room that is kept free for higher priorities, so that its tenant does not starve.
+// A waiter without a Demand asks for no particular engine. Its Room function returns how many such waiters can be
+// admitted.
 type pass struct {
 	*Scheduler
 	group string
@@ -32,12 +34,14 @@ type pass struct {
 	reserves    map[string][]waitlist.Reserves // by scope
 	misses      map[classInPool]int
 	homeWaiters []*Waiter // all of one class, and none parked
-	// blockedPools are the large pools that it has blocked as a whole, and blockedEngines the engines that it has blocked.
+	// blockedPools has the large pools that the pass has blocked as a whole, and blockedEngines has the single engines.
 	blockedPools   []*pool
 	blockedEngines []*Engine
-	// parked are the waiters that it has parked. The List learns of them after the walk.
+	// parked has the waiters that the pass has parked. The List is updated after the walk, because a change would
+	// invalidate the walk.
 	parked []*Waiter
-	// owesWalk says that one of them would take another engine, so their class must be walked again before a later one.
+	// owesWalk says that a newly parked waiter would accept another engine. Its class must then be walked again before
+	// any class of lower priority.
 	owesWalk bool
 	// These are for waiters without a Demand.
 	askedPools    []string
@@ -45,11 +49,11 @@ type pass struct {
 }
 
 const (
-	// maxMisses is how many waiters of a class and pool may find no room before they block all of its engines. It bounds a
-	// pass to that many looks at each engine.
+	// maxMisses is the number of waiters of one class and pool that may fail to fit before they block the whole pool.
+	// It bounds how often a pass looks at each engine.
 	maxMisses = 8
-	// maxHomeWaiters bounds the waiters of a class that let others pass without being parked, and those that are parked on one
-	// engine. Further ones take any engine.
+	// maxHomeWaiters bounds the unparked waiters of a class that wait for a home, and also the waiters that are parked
+	// on one engine. Further waiters accept any engine.
 	maxHomeWaiters = 1024
 )
 
@@ -103,8 +107,9 @@ func (p *pass) blockPool(pool *pool, priority room.Priority) {
 	pool.block.raise(priority)
 }
 
-// blockForStopped blocks an engine for a waiter that its pool's reserves stop. Later waiters of a wider pool would else keep that
-// engine too full for it, since they may leave the reserves free on other engines.
+// blockForStopped blocks an engine for a waiter that may not use the free capacity, because that capacity is reserved
+// for other tenants. Otherwise later waiters of a wider pool could keep the engine too full for it, since they can
+// leave the reserves free on other engines.
 func (p *pass) blockForStopped(stopped *waitlist.Entry) {
 	w := stopped.Owner.(*Waiter)
 	if w.Demand == nil {
@@ -116,8 +121,8 @@ func (p *pass) blockForStopped(stopped *waitlist.Entry) {
 	}
 }
 
-// findNext returns the waiter that goes next, and the engines that have room for it. It returns nil if all have to wait on, or
-// if it sets owesWalk.
+// findNext returns the next waiter to admit, and the engines that have capacity for it. It returns nil if no waiter can
+// be admitted, or if it sets owesWalk.
 func (p *pass) findNext() (*Waiter, options) {
 	for e := p.walk.Next(); e != nil; e = p.walk.Next() {
 		w := e.Owner.(*Waiter)
@@ -137,10 +142,11 @@ func (p *pass) findNext() (*Waiter, options) {
 	return p.findLeavingHome()
 }
 
-// endsTurnOf reports whether a walk that comes to w has seen all waiters of the other's class that are not parked.
+// endsTurnOf reports whether a walk that reaches w has seen all unparked waiters of other's class.
 func (w *Waiter) endsTurnOf(other *Waiter) bool { return w.Class != other.Class || w.isParked() }
 
-// visit returns the waiter that goes now that the walk has come to w, and its engines. It returns nil if the walk goes on.
+// visit handles one waiter of the walk. It returns the waiter to admit and its engines, or nil if the walk should
+// continue.
 func (p *pass) visit(w *Waiter) (*Waiter, options) {
 	if w.Demand == nil {
 		return p.findByCount(w), nil
@@ -166,8 +172,8 @@ func (p *pass) visit(w *Waiter) (*Waiter, options) {
 	return nil, nil
 }
 
-// hasAnyRoom is false if w needs room, and no engine of its pool has any for the first class. A lone tenant then waits too, although it
-// may exceed the learned slots of one engine while another has room.
+// hasAnyRoom is false if w needs capacity and no engine of its pool has any, even for the highest priority. A lone
+// tenant then waits too, although it may exceed one engine's learned slots while another engine has capacity.
 func (p *pass) hasAnyRoom(w *Waiter) bool {
 	if w.Demand == nil || w.Demand.needsNoRoom() {
 		return true
@@ -182,7 +188,8 @@ func (p *pass) requestOf(w *Waiter) request {
 	return r
 }
 
-// roomFor returns the engines on which w fits. A waiter that has passed up room for a home gets just that, once it fits there.
+// roomFor returns the engines on which w fits. If w has declined other engines for a home and now fits on a home, the
+// result has only homes and prefill engines.
 func (p *pass) roomFor(w *Waiter) options {
 	r := p.requestOf(w)
 	p.options = r.findRoom(p.options)
@@ -199,15 +206,16 @@ func (p *pass) roomFor(w *Waiter) options {
 	return p.options
 }
 
-// letsOthersPass reports whether w waits for a full home. It then parks w there, or else blocks the home for this pass.
-// It parks no waiter on an old turn (IsOldTurn): the walk has returned that one out of order, and comes to it again at its usual place.
+// letsOthersPass reports whether w waits for a full home. If so, it parks w on that home, or blocks the home for this
+// pass. It does not park a waiter during an old turn, because the walk will return that waiter again at its normal
+// position.
 func (p *pass) letsOthersPass(w *Waiter) bool {
 	r := p.requestOf(w)
 	home, saves := p.homeToAwait(w, &r, HomeWaitFactor)
 	switch {
 	case home == nil || len(home.parked) >= maxHomeWaiters:
 		return false
-	case r.pool.isLarge && !p.walk.IsOldTurn() && !r.isBlockedOn(home): // parking would take the home from the waiter that has blocked it
+	case r.pool.isLarge && !p.walk.IsOldTurn() && !r.isBlockedOn(home): // parking would overtake the waiter that blocked the home
 		p.park(w, home, saves, p.now)
 		p.parked = append(p.parked, w)
 		p.owesWalk = p.owesWalk || w.parkingAt(p.now) == waitlist.SoftParked
@@ -220,7 +228,8 @@ func (p *pass) letsOthersPass(w *Waiter) bool {
 	return true
 }
 
-// homeToAwait returns the full home for which w waits, for factor times what that saves at most. It returns nil for none.
+// homeToAwait returns the full home for which w should keep waiting, or nil. The wait lasts at most factor times the
+// time that the home saves.
 func (p *pass) homeToAwait(w *Waiter, r *request, factor float64) (home *Engine, saves time.Duration) {
 	home, saves = r.awaitedHome(factor)
 	if home == nil || !w.mayWaitOn(time.Duration(factor*float64(saves)), p.now) {
@@ -234,8 +243,9 @@ func (p *pass) blockHome(w *Waiter, home *Engine) {
 	p.block(home, w.Demand.Need.Priority)
 }
 
-// findLeavingHome is for room that no waiter of the class has taken. The room would idle or go to a later class, so a home is
-// only worth as long a wait as it saves.
+// findLeavingHome runs after all waiters of a class were visited, and finds one that should give up waiting for its
+// home. The free capacity would otherwise stay idle or go to a lower priority, so here a home is worth only as long a
+// wait as it saves.
 func (p *pass) findLeavingHome() (*Waiter, options) {
 	for _, e := range p.blockedEngines {
 		e.HomeWaiters = 0
@@ -265,7 +275,8 @@ func (p *pass) findLeavingHome() (*Waiter, options) {
 	return nil, nil
 }
 
-// blockEngines keeps later waiters from the engine on which w will fit first, and likewise from a prefill engine.
+// blockEngines blocks the engine on which w is likely to fit first, and likewise one prefill engine. It blocks the
+// whole pool if no usable engine is left, or after maxMisses.
 func (p *pass) blockEngines(w *Waiter) {
 	r, priority := p.requestOf(w), w.Demand.Need.Priority
 	for _, isPrefill := range [...]bool{false, true} {
@@ -284,7 +295,7 @@ func (p *pass) blockEngines(w *Waiter) {
 	p.owesWalk = p.owesWalk && p.parked[len(p.parked)-1].Pool != w.Pool
 }
 
-// countMiss counts a waiter that has found no room, and returns how many of its class and pool have.
+// countMiss counts a waiter that did not fit, and returns the count for its class and pool.
 func (p *pass) countMiss(w *Waiter, pool *pool) int {
 	if p.misses == nil {
 		p.misses = make(map[classInPool]int)
@@ -294,7 +305,8 @@ func (p *pass) countMiss(w *Waiter, pool *pool) int {
 	return p.misses[at]
 }
 
-// emptiest returns the prefill engine or the other candidate that would be least full with the request, or nil if it may use none.
+// emptiest returns the engine that would be least full with the request, among the prefill engines or among the other
+// engines. It returns nil if the request may use none.
 func (r *request) emptiest(isPrefill bool) (best *Engine) {
 	var least int64
 	for _, e := range r.candidates() {
@@ -308,9 +320,12 @@ func (r *request) emptiest(isPrefill bool) (best *Engine) {
 	return best
 }
 
-// findByCount is for a waiter without a Demand. Only the first of a pool may go. The group's pending requests may take any of its
-// room, so one pool must have room beyond them all. That goes to the first waiter whose room its own pool has not taken.
-// A waiter on an old turn (IsOldTurn) comes out of order. It may go although it is not the first, and the first still gets its try.
+// findByCount is visit for a waiter without a Demand. Only the first waiter of each pool can be admitted, or a waiter
+// on an old turn.
+//
+// The group's pending requests may end up in any of its pools. So some pool must have more capacity than all pending
+// requests together. The admission then goes to the first waiter whose own pool has more capacity than that pool's
+// pending requests.
 func (p *pass) findByCount(w *Waiter) *Waiter {
 	if !p.walk.IsOldTurn() {
 		p.walk.SkipClass()
@@ -330,9 +345,9 @@ func (p *pass) findByCount(w *Waiter) *Waiter {
 	return nil
 }
 
-// reservesOf returns a pool's reserves beside the pending requests, and finds its reserved engines.
-// Nested reserves are on only some of the engines that the pool can use, such as an adapter's, so a pending request may go elsewhere.
-// They are also Pinned if the pool has no other engines.
+// reservesOf returns a pool's reserves, adjusted for the pending requests, and updates pool.reserved. Pending requests
+// do not count against Nested reserves, because those cover only some of the pool's engines and the requests may go
+// elsewhere. Pinned reserves are the exception, since the pool has no other engines.
 func (p *pass) reservesOf(name string) []waitlist.Reserves {
 	_, pending := p.Pending.Count(name, p.group, p.now)
 	scope := p.Fleet.ReserveScope(name)
@@ -341,7 +356,7 @@ func (p *pass) reservesOf(name string) []waitlist.Reserves {
 		all = p.Fleet.Reserves(name)
 		for i := range all {
 			all[i] = p.List.SetApart(all[i])
-			if !all[i].Nested || all[i].Pinned { // what those keep free must not shrink by requests that go elsewhere
+			if !all[i].Nested || all[i].Pinned {
 				all[i].Unbooked = pending
 			}
 		}
@@ -356,8 +371,8 @@ func (p *pass) reservesOf(name string) []waitlist.Reserves {
 	return all
 }
 
-// reserveEngines finds the engines whose free room is all kept for tenants that can use no others, unless the pool has only those.
-// Only Nested reserves name such engines.
+// reserveEngines finds the engines whose free capacity is all reserved for tenants that can use no other engines. Only
+// Nested reserves list such engines. If the pool has no other engine, none counts as reserved.
 func (p *pass) reserveEngines(pool *pool, all []waitlist.Reserves, pending int) {
 	pool.reserved = nil
 	for _, r := range all {

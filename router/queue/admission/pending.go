@@ -8,12 +8,12 @@ import (
 	"kvca/router/queue/room"
 )
 
-// GrantTimeout ends a pending grant whose booking is never reported. It must outlast routing, which may wait for a copy of the
-// prompt and for peers.
+// GrantTimeout ends a pending grant whose booking is never reported. It must be longer than routing, which may wait for
+// peers or for another copy of the prompt.
 const GrantTimeout = time.Second
 
-// claim is the room that a pending grant takes. It counts on one engine, however many the router may choose from. On all of them,
-// a few requests on their way would fill a large fleet.
+// claim is the capacity that a pending grant takes. It counts on only one of the granted engines. If it counted on all
+// of them, a few pending requests would fill a large fleet.
 type claim struct {
 	slotsID
 	need room.Need
@@ -28,15 +28,15 @@ type pendingGrant struct {
 	expires     time.Time // zero for never
 }
 
-// Pending has the requests that are admitted, but may not show in any load yet. The zero value has none.
-//
-// The request shows in an engine's load only once the router has chosen one of them and booked it there. Until then its grant is
-// pending, and is counted here, so that its room is not given out twice.
+// Pending tracks the requests that are admitted but not yet booked. A request shows in an engine's load only after the
+// router has chosen that engine. Until then it is counted here, so that its capacity is not granted twice. The zero
+// value is empty.
 type Pending struct {
 	grants []pendingGrant // the oldest first
-	// These count the grants, and the requests that have entered without a wait, by name. They have no entries of 0.
+	// These maps count the pending grants and the requests that were admitted without a wait. They have no entries with
+	// the value 0.
 	inPool, inGroup map[string]int
-	// nextExpiry is no later than the first end of a grant, or zero if none has one.
+	// nextExpiry is no later than the earliest expiry of a grant, or zero if no grant expires.
 	nextExpiry time.Time
 	// freed has the keys of the engines on which claims have ended since the last call of Scheduler.Schedule.
 	freed []uint64
@@ -65,7 +65,7 @@ func (p *Pending) Count(pool, group string, now time.Time) (ofPool, ofGroup int)
 	return p.inPool[pool], p.inGroup[group]
 }
 
-// Settle ends the grant of a waiter that shows in the load, or never will.
+// Settle ends a waiter's pending grant. Call it once the request is booked, or never will be.
 func (p *Pending) Settle(waiter WaiterID) {
 	for i, g := range slices.Backward(p.grants) {
 		if g.waiter == waiter {
@@ -86,7 +86,7 @@ func (p *Pending) add(w *Waiter, group string, claims []claim, now time.Time) {
 	p.AddEntered(g.pool, g.group, 1)
 }
 
-// end is for a grant that the caller removes.
+// end releases the counts and claims of a grant. The caller removes the grant from the list.
 func (p *Pending) end(g *pendingGrant) {
 	p.AddEntered(g.pool, g.group, -1)
 	for _, c := range g.claims {

@@ -9,42 +9,44 @@ import (
 	"kvca/router/queue/room"
 )
 
-// MaxSmallPool is the most engines of a pool in which a request looks at all of them. Only a test in a process of its own lowers it,
-// to check the rules of large pools on few engines.
+// MaxSmallPool is the largest number of engines for which a request looks at every engine of its pool. Only a test that
+// runs in its own process may lower it, to check the rules for large pools on a few engines.
 var MaxSmallPool = 32
 
 const (
-	// roomyCandidates is at how many engines of each kind a waiter of a larger pool looks, beside its homes.
+	// roomyCandidates is the number of engines of each kind that a waiter in a large pool looks at, in addition to its
+	// homes.
 	roomyCandidates = 8
-	// anyClass stands for the class of a waiter that no parked one keeps off an engine.
+	// anyClass is the class of a waiter that no parked waiter can keep off an engine.
 	anyClass = -1
 )
 
-// pool is the engines that some requests may use.
+// pool is the set of engines that some requests may use.
 type pool struct {
 	engines []*Engine
 	indexes map[uint64]int // in engines, by key; empty until find needs them
-	// reserved has the sorted keys of those whose free room is kept for tenants that can use no others.
+	// reserved has sorted lists of engine keys. The free capacity of these engines is reserved for tenants that can use
+	// no other engines.
 	reserved [][]uint64
-	// isUnlimited says that there is nothing to wait for.
+	// isUnlimited says that the pool has no limit, so its requests never wait.
 	isUnlimited bool
 
 	// The rest is set only by a Scheduler.
 
 	name string
-	// readIn is the number of the last call of Schedule for which its engines are right. A large pool stays right until
-	// validUntil, if its changed engines are read.
+	// readIn is the number of the last call of Schedule for which the readings are current. A large pool stays current
+	// until validUntil, provided that its changed engines are read again.
 	readIn     uint64
 	validUntil time.Time
-	// isLarge says that it has more than MaxSmallPool engines. Only then are the next fields set.
+	// isLarge says that the pool has more than MaxSmallPool engines. The remaining fields are set only for a large
+	// pool.
 	isLarge bool
-	// block holds for all its engines, and is set only during a pass. It is the highest priority that must keep off them, so that their
-	// next room goes to a waiter that does not fit yet. A pass is one walk over the waiters.
+	// block applies to all engines of the pool. It is set only during a pass.
 	block block
 	kinds []engineKind
-	// roomy has the lists that waiters have asked for since the pool was last read whole.
+	// roomy has the lists that waiters have asked for since the whole pool was last read.
 	roomy []*roomyList
-	// candidates is kept for its memory.
+	// candidates is a reusable buffer.
 	candidates []*Engine
 }
 
@@ -104,7 +106,7 @@ func (p *pool) isReserved(e *Engine) bool {
 	})
 }
 
-// hasAnyRoom reports whether the smallest request of the first class would fit on any engine.
+// hasAnyRoom reports whether the smallest request of the highest priority would fit on any engine.
 func (p *pool) hasAnyRoom() bool {
 	if !p.isLarge {
 		return slices.ContainsFunc(p.engines, func(e *Engine) bool { return e.isOpen(room.First) })
@@ -114,8 +116,8 @@ func (p *pool) hasAnyRoom() bool {
 	})
 }
 
-// candidates returns the engines at which the request looks, until the next call. Those of a large pool are its homes, and the
-// engines of each kind that have most room among those that it may use.
+// candidates returns the engines that the request looks at. The result is valid until the next call. In a large pool,
+// it has the request's homes, and for each engineKind the usable engines with the most free capacity.
 func (r *request) candidates() []*Engine {
 	p := r.pool
 	if !p.isLarge {
@@ -140,7 +142,7 @@ func (r *request) candidates() []*Engine {
 	return all
 }
 
-// appendRoomiest appends the list's first engines that the request may use, unless to has them.
+// appendRoomiest appends the first roomyCandidates engines of l that the request may use, without duplicates.
 func (r *request) appendRoomiest(to []*Engine, l *roomyList) []*Engine {
 	found := 0
 	for i := 0; i < len(l.sorted) && found < roomyCandidates; i++ {
@@ -156,7 +158,7 @@ func (r *request) appendRoomiest(to []*Engine, l *roomyList) []*Engine {
 	return to
 }
 
-// spareSlots returns the sum of room.Engine.SpareSlots over the engines of a large pool that write answers.
+// spareSlots returns the sum of room.Engine.SpareSlots over a large pool, excluding prefill engines.
 func (p *pool) spareSlots(class int, priority room.Priority) (sum int64) {
 	for _, kind := range p.kinds {
 		if !kind.isPrefill && !kind.asSplit {
@@ -166,7 +168,7 @@ func (p *pool) spareSlots(class int, priority room.Priority) (sum int64) {
 	return sum
 }
 
-// roomyList returns a large pool's list with that key, and makes it at the first call.
+// roomyList returns a large pool's list for a key, and builds it at the first call.
 func (p *pool) roomyList(key roomyKey) *roomyList {
 	if i := slices.IndexFunc(p.roomy, func(l *roomyList) bool { return l.roomyKey == key }); i >= 0 {
 		return p.roomy[i]
@@ -185,7 +187,7 @@ func (p *pool) roomyList(key roomyKey) *roomyList {
 	return l
 }
 
-// rate moves e to its place in all lists. It does nothing for an engine of another pool.
+// rate updates e's position in all roomy lists. It does nothing for an engine of another pool.
 func (p *pool) rate(e *Engine) {
 	if len(p.roomy) == 0 {
 		return
@@ -197,11 +199,12 @@ func (p *pool) rate(e *Engine) {
 	}
 }
 
-// engineKind is engines that can take each other's place. A split request needs two that work together.
+// engineKind identifies interchangeable engines. Disaggregated prefill needs one engine from each of two matching
+// kinds.
 type engineKind struct {
 	transfer  string
 	isPrefill bool
-	// asSplit stands for engines with the role Either, as they are for a request that leaves them no prefill.
+	// asSplit stands for the engines with the role Either, rated for a request whose prompt a prefill engine computes.
 	asSplit bool
 }
 
@@ -209,7 +212,7 @@ func (k engineKind) has(e *Engine) bool {
 	return e.Transfer == k.transfer && (e.Role == Prefill) == k.isPrefill && (!k.asSplit || e.Role == Either)
 }
 
-// roomyKey names the engines of one kind as the waiters of one class and priority find them.
+// roomyKey identifies the engines of one kind, as seen by the waiters of one class and priority.
 type roomyKey struct {
 	kind     engineKind
 	class    int
@@ -219,15 +222,13 @@ type roomyKey struct {
 // rating is what a roomyList knows of one engine.
 type rating struct {
 	engine *Engine
-	// free is its unused memory, or its free slots under a number.
+	// free is the engine's unused memory, or its free slots under a fixed --max-active.
 	free, spareSlots int64
 	// isListed says that the smallest request would fit, and that no parked waiter comes first.
 	isListed bool
 }
 
-// rate rates e for the list with that key. fits counts how many requests of a need have room beside e.likely, the admitted requests that
-// will probably go there. Its argument saved is the prefill that a request saves on e, for which it may wait in the engine's own queue;
-// notQueued forbids that. Used is in parts of room.Units.
+// rate rates e for the list with key k. It includes the pending grants that are likely to choose e.
 func (k *roomyKey) rate(e *Engine) rating {
 	r, smallest := rating{engine: e}, room.Need{Priority: k.priority}
 	if !k.kind.has(e) {
@@ -235,7 +236,7 @@ func (k *roomyKey) rate(e *Engine) rating {
 	}
 	saved := int64(notQueued)
 	if k.kind.asSplit && k.priority.LeavesHeadroom() {
-		saved = math.MaxInt32 // which lifts the bound on prefill
+		saved = math.MaxInt32 // lifts the limit on pending prefill
 	}
 	r.isListed = !isBehind(e.parked, k.class, k.priority) && e.fits(smallest, e.likely, saved) > 0
 	if e.HasSlotsOnly {
@@ -258,7 +259,8 @@ func roomiestFirst(a, b rating) int {
 // roomyList has the engines of a large pool on which some waiters could start.
 type roomyList struct {
 	roomyKey
-	// sorted has the listed engines, the roomiest first. ratings has all, in the order of the pool.
+	// sorted has the listed engines, with the most free capacity first. ratings has all engines, in the order of the
+	// pool.
 	sorted, ratings []rating
 	spareSlots      int64
 }

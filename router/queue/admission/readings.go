@@ -6,31 +6,32 @@ import (
 )
 
 const (
-	// maxReadingAge is after how long a large pool is read whole again. That finds what no load shows: the engines' metrics, and
-	// the time that pacing has waited for.
+	// maxReadingAge is the interval at which all engines of a large pool are read again. That picks up changes that are
+	// not changes of load: new metrics, and the passing of time for pacing.
 	maxReadingAge = 250 * time.Millisecond
-	// forgetAfter is for how long an unused pool or engine is kept.
+	// forgetAfter is how long an unused pool or engine stays cached.
 	forgetAfter = time.Second
 )
 
-// readings has a Scheduler's engines, with the pending grants added. Pools share the reading of the slots that they have in common.
+// readings caches a Scheduler's snapshots of engines, with the pending grants added. Pools that have an engine's slots
+// in common share its reading.
 type readings struct {
 	pending *Pending
 	work    *Work
 
 	pools   map[string]*pool
-	large   []*pool // those among them
+	large   []*pool // the large ones among pools
 	engines map[slotsID]*Engine
-	// toReview are the engines whose parked waiters have to be looked at.
+	// toReview has the engines whose parked waiters must be checked.
 	toReview []*Engine
 
-	// call numbers the calls of update, and now is the time of the last.
+	// call counts the calls of update, and now is the time of the latest call.
 	call     uint64
 	now      time.Time
 	prunedAt time.Time
-	// renewed are the engines that lack their claims.
+	// renewed has the engines that were just read, and still lack the claims of pending grants.
 	renewed []*Engine
-	// These are kept for their memory.
+	// These are reusable buffers.
 	changed []uint64
 	buffer  []Engine
 }
@@ -39,8 +40,8 @@ func newReadings(pending *Pending, work *Work) readings {
 	return readings{pending: pending, work: work, pools: make(map[string]*pool), engines: make(map[slotsID]*Engine)}
 }
 
-// update begins a call of Schedule. It renews the changed engines of large pools, and the outdated large pools that have waiters.
-// All other pools are read when they are needed.
+// update runs at the start of each call of Schedule. In large pools it reads the changed engines again, or all engines
+// if the pool is outdated and has waiters. Small pools are read on demand.
 func (r *readings) update(fleet Fleet, now time.Time, hasWaiters func(pool string) bool) {
 	r.call++
 	r.now = now
@@ -66,7 +67,7 @@ func (r *readings) update(fleet Fleet, now time.Time, hasWaiters func(pool strin
 	r.addClaims()
 }
 
-// renewChanged reads those of a pool's engines that have changed. It returns false if one of them is gone.
+// renewChanged reads the changed engines of a pool again. It returns false if one of them is gone.
 func (r *readings) renewChanged(log ChangeLog, p *pool) bool {
 	for _, key := range r.changed {
 		e := p.find(key)
@@ -84,7 +85,7 @@ func (r *readings) renewChanged(log ChangeLog, p *pool) bool {
 	return true
 }
 
-// pool returns a pool as of this call of Schedule.
+// pool returns a pool whose readings are current for this call of Schedule.
 func (r *readings) pool(fleet Fleet, name string) *pool {
 	p := r.pools[name]
 	if p == nil {
@@ -98,7 +99,8 @@ func (r *readings) pool(fleet Fleet, name string) *pool {
 	return p
 }
 
-// read finds a pool's engines, and renews those that this call has not read. A call of addClaims must follow.
+// read lists a pool's engines, and renews the readings that are older than this call of Schedule. The caller must then
+// call addClaims.
 func (r *readings) read(fleet Fleet, p *pool) {
 	all, isLimited := fleet.AppendEngines(r.buffer[:0], p.name)
 	r.buffer = all
@@ -175,14 +177,14 @@ func (r *readings) addClaim(c claim) {
 	r.rate(e)
 }
 
-// rate moves e to its place among the roomy engines of all large pools. Call it after each change of e.
+// rate updates e's position in the roomy lists of all large pools. Call it after each change of e.
 func (r *readings) rate(e *Engine) {
 	for _, p := range r.large {
 		p.rate(e)
 	}
 }
 
-// askReview has e's parked waiters looked at by the next review.
+// askReview makes the next Scheduler.reviewParked check the waiters that are parked on e.
 func (r *readings) askReview(e *Engine) {
 	if len(e.parked) > 0 && !e.needsReview {
 		e.needsReview = true
@@ -190,7 +192,7 @@ func (r *readings) askReview(e *Engine) {
 	}
 }
 
-// prune forgets the pools and engines that have not been read of late. A pool goes no later than its engines.
+// prune deletes the pools and engines that have not been read recently. A pool is deleted no later than its engines.
 func (r *readings) prune() {
 	if r.now.Sub(r.prunedAt) < forgetAfter {
 		return

@@ -10,9 +10,10 @@ import (
 	"kvca/router/queue/waitlist"
 )
 
-// Fleet is what a Scheduler reads of the engines. A pool is the name of the engines that a request may use.
+// Fleet is a Scheduler's source of information about engines. The argument pool names the engines that a request may
+// use.
 type Fleet interface {
-	// AppendEngines appends a reading of each of a pool's engines. isLimited is false if there is nothing to wait for.
+	// AppendEngines appends a reading of each engine of a pool. isLimited is false if the pool has no limit.
 	AppendEngines(to []Engine, pool string) (engines []Engine, isLimited bool)
 	// Reserves returns, in a new slice, the reserves that a pool's requests must leave free.
 	Reserves(pool string) []waitlist.Reserves
@@ -20,10 +21,11 @@ type Fleet interface {
 	ReserveScope(pool string) string
 }
 
-// ChangeLog is implemented by a Fleet that knows which engines change. Without it, each call of Schedule reads large pools whole.
+// ChangeLog is implemented by a Fleet that knows which engines have changed. Without it, each call of Schedule reads
+// all engines of large pools.
 type ChangeLog interface {
-	// AppendChanged appends the keys of the engines whose load has changed since the last call, some perhaps twice. isComplete is false
-	// if it has lost track, or if pools may have other engines.
+	// AppendChanged appends the keys of the engines whose load has changed since the last call, possibly with
+	// duplicates. isComplete is false if the log has lost track, or if the pools' engines may have changed.
 	AppendChanged(to []uint64) (keys []uint64, isComplete bool)
 	// ReadEngine returns a reading of a pool's engine, without its Role. ok is false if the engine is gone.
 	ReadEngine(pool string, key uint64) (e Engine, ok bool)
@@ -41,77 +43,78 @@ func (NoEngines) Reserves(string) []waitlist.Reserves { return nil }
 // ReserveScope implements Fleet.
 func (NoEngines) ReserveScope(pool string) string { return pool }
 
-// WaiterID names a waiter in the cluster. Node is "" for the scheduler's own.
+// WaiterID identifies a waiter in the cluster. Node is "" for a waiter of the scheduler's own node.
 type WaiterID struct {
 	Node   string
 	Number uint64
 }
 
-// Waiter is a request that waits. Its fields must not change meanwhile.
+// Waiter is a queued request. Its fields must not change while it waits.
 type Waiter struct {
-	// Entry is its place in the order. Scheduler.Add sets its Owner.
+	// Entry is the waiter's position in the order. Scheduler.Add sets its Owner.
 	waitlist.Entry
 	ID WaiterID
-	// Demand is nil for a waiter that asks for no engine, such as for a place in a cache. Room then returns how many like it
-	// may go, and it gets no Grant.
+	// Demand is nil for a waiter that asks for no particular engine, as in session admission. Room then returns how
+	// many such waiters can be admitted, and the waiter gets no Grant.
 	Demand *Demand
 	Room   func() int
-	// GivesUp is when it is refused, or zero for never.
+	// GivesUp is when the waiter times out, or zero for never.
 	GivesUp time.Time
-	// AlwaysSettles says that the call of Pending.Settle can't get lost, so that its grant needs no GrantTimeout.
+	// AlwaysSettles says that the call of Pending.Settle can't get lost, so the waiter's grant needs no GrantTimeout.
 	AlwaysSettles bool
-	// Request leads the caller from a waiter to its own record of the request. The scheduler never reads it.
+	// Request links the waiter to the caller's own record of the request. The scheduler never reads it.
 	Request any
 
-	// passedUp is when it first left room to others for the sake of its home.
+	// passedUp is when the waiter first declined free capacity in order to wait for its home.
 	passedUp time.Time
 	parking  parking
 }
 
-// Admission lets a waiter go.
+// Admission is the decision to admit a waiter.
 type Admission struct {
 	*Waiter
-	// Grant is nil if the waiter has no Demand, or its pool no limit.
+	// Grant is nil if the waiter has no Demand, or if its pool has no limit.
 	Grant Grant
-	// UsesHeadroom says that it was urgent, and so may use the headroom; see waitlist.Entry.IsUrgent.
+	// UsesHeadroom says that the waiter was urgent, and so may use the headroom. See waitlist.Entry.IsUrgent.
 	UsesHeadroom bool
 }
 
-// Work counts what a Scheduler has done. Divided by the admissions, no count grows with the fleet.
+// Work counts what a Scheduler has done. The work per admission does not grow with the size of the fleet.
 type Work struct {
-	// EnginesRead counts readings, and WaitersVisited the waiters at which a pass has looked.
+	// EnginesRead counts readings, and WaitersVisited counts the waiters that passes have looked at.
 	EnginesRead, WaitersVisited uint64
 }
 
-// Scheduler has the waiters of any number of groups. A group is the pools that have engines in common. It is not safe for
-// concurrent use.
+// Scheduler admits the waiters of any number of groups. It is not safe for concurrent use.
 type Scheduler struct {
 	Fleet Fleet
-	// List has the waiters, without a bound, and what their tenants hold. Add and remove waiters only through the Scheduler.
+	// List has the waiters, without a bound, and the slots that their tenants hold. Add and remove waiters only through
+	// the Scheduler.
 	List    *waitlist.List
 	Pending Pending
-	// MaxAdmissions bounds the admissions of one call of Schedule, and so its time. 0 is no bound.
+	// MaxAdmissions bounds the admissions in one call of Schedule, and so the duration of the call. 0 means no bound.
 	MaxAdmissions int
 	// Work only grows, unless the caller resets it.
 	Work Work
 
 	// now is the time of the last call of Schedule.
 	now time.Time
-	// starvedAt has the groups that an old waiter has left without being admitted, within the longest wait before now.
+	// starvedAt has, for each group, when an old waiter last left without being admitted. An entry lasts for one queue
+	// timeout.
 	starvedAt map[string]time.Time
 
 	readings readings
-	options  options // kept for its memory
+	options  options // a reusable buffer
 }
 
-// NewScheduler returns a scheduler for requests that wait for maxWait at most.
+// NewScheduler returns a scheduler with the queue timeout maxWait.
 func NewScheduler(fleet Fleet, maxWait time.Duration) *Scheduler {
 	s := &Scheduler{Fleet: fleet, List: waitlist.New(math.MaxInt, math.MaxInt64, maxWait), starvedAt: make(map[string]time.Time)}
 	s.readings = newReadings(&s.Pending, &s.Work)
 	return s
 }
 
-// Add lets w wait.
+// Add queues w.
 func (s *Scheduler) Add(w *Waiter, now time.Time) {
 	w.Owner = w
 	s.List.Add(&w.Entry, now)
@@ -133,7 +136,7 @@ func (s *Scheduler) Expire(now time.Time) []*waitlist.Entry {
 	return late
 }
 
-// leaveUnserved is for a waiter that has left the List without being admitted.
+// leaveUnserved cleans up after a waiter that has left the List without being admitted.
 func (s *Scheduler) leaveUnserved(w *Waiter) {
 	s.leaveHome(w)
 	if w.IsOld() && w.Demand != nil {
@@ -141,8 +144,9 @@ func (s *Scheduler) leaveUnserved(w *Waiter) {
 	}
 }
 
-// Schedule removes and returns the waiters of a group that may go, in their order. Each is pending until it is settled. The pools for
-// which isPaused is true are left out; it may be nil. If the result has MaxAdmissions, more may be able to go.
+// Schedule removes and returns the waiters of a group that can be admitted, in order. Each stays pending until
+// Pending.Settle. Schedule skips the pools for which isPaused is true; isPaused may be nil. If the result has
+// MaxAdmissions elements, another call may admit more.
 func (s *Scheduler) Schedule(group string, now time.Time, isPaused func(pool string) bool) (admitted []Admission) {
 	s.now = now
 	maps.DeleteFunc(s.starvedAt, func(_ string, at time.Time) bool { return now.Sub(at) > s.List.MaxWait() })
@@ -150,8 +154,8 @@ func (s *Scheduler) Schedule(group string, now time.Time, isPaused func(pool str
 	s.readings.update(s.Fleet, now, func(pool string) bool { return s.List.CountInPool(pool) > 0 })
 	s.reviewParked(now)
 	for s.List.HasWaiters(group) && (s.MaxAdmissions == 0 || len(admitted) < s.MaxAdmissions) {
-		// A pass finds one waiter at most. owesWalk says that it has parked one that would take another engine, so another pass must
-		// follow.
+		// A pass admits at most one waiter. If it sets owesWalk, it has parked a waiter that would accept another
+		// engine, so another pass must follow.
 		p := newPass(s, group, now, isPaused)
 		w, room := p.findNext()
 		p.end()
@@ -190,25 +194,27 @@ func (s *Scheduler) requestOf(w *Waiter) request {
 	return r
 }
 
-// An overloaded pool of 1,000 engines has thousands of waiters whose homes are full. A pass that visited them all would take
-// milliseconds, to admit one. So a large pool parks such a waiter on its home, and passes leave it out:
+// An overloaded pool of 1,000 engines has thousands of waiters whose homes are full. A pass that visited them all would
+// take milliseconds to admit one request. So a large pool parks such a waiter on its home, and passes skip it:
 //
-//   - It keeps the waiters of its class and of later ones off that engine, as it would by blocking it in each pass.
-//   - Once the engine has room for the first, all that are parked there return to their places in the order. An earlier waiter
-//     of another tenant then gets the room, so shares hold.
-//   - It takes room that would idle elsewhere once it has waited for as long as its home saves. It returns to its place after
-//     HomeWaitFactor times that.
+//   - A parked waiter keeps waiters of the same or a lower priority off that engine, as if it blocked the engine in
+//     each pass.
+//   - Once the first parked waiter fits, all waiters on that engine return to their normal positions. If another
+//     tenant's waiter is earlier in the order, that waiter gets the capacity, so fair shares still hold.
+//   - After waiting for as long as its home saves, a parked waiter accepts capacity that would otherwise be idle. After
+//     HomeWaitFactor times as long, it returns to its normal position.
 
-// parking is where and until when a waiter is parked. The zero value is not parked.
+// parking says where and until when a waiter is parked. The zero value means not parked.
 type parking struct {
 	home *Engine
-	// softFrom is from when it takes idle room elsewhere, and until is when it stops waiting for its home.
+	// softFrom is when the waiter starts to accept idle capacity elsewhere, and until is when it stops waiting for its
+	// home.
 	softFrom, until time.Time
 }
 
 func (w *Waiter) isParked() bool { return w.parking.home != nil }
 
-// parkingAt returns how a parked waiter stands in the List.
+// parkingAt returns the state that a parked waiter should have in the List.
 func (w *Waiter) parkingAt(now time.Time) waitlist.Parking {
 	if now.Before(w.parking.softFrom) {
 		return waitlist.HardParked
@@ -221,8 +227,7 @@ func isBehind(parked []*Waiter, class int, p room.Priority) bool {
 	return slices.ContainsFunc(parked, func(w *Waiter) bool { return w.Class <= class && rivalOf(w.Demand.Need.Priority) <= rivalOf(p) })
 }
 
-// park lets w wait for a home on which it starts sooner by saves. The caller tells the List. After each change of an engine's parked
-// waiters, readings.rate sorts it anew among the engines that large pools offer as having room.
+// park parks w on a home where it would start sooner by saves. The caller must update the List.
 func (s *Scheduler) park(w *Waiter, home *Engine, saves time.Duration, now time.Time) {
 	w.passUp(now)
 	w.parking = parking{home: home, softFrom: w.endOfWait(saves), until: w.endOfWait(HomeWaitFactor * saves)}
@@ -233,7 +238,7 @@ func (s *Scheduler) park(w *Waiter, home *Engine, saves time.Duration, now time.
 	s.readings.rate(home)
 }
 
-// leaveHome is for a waiter that has left the List. It does nothing if that was not parked.
+// leaveHome unparks a waiter that has left the List. It does nothing if the waiter was not parked.
 func (s *Scheduler) leaveHome(w *Waiter) {
 	home := w.parking.home
 	if home == nil {
@@ -245,7 +250,7 @@ func (s *Scheduler) leaveHome(w *Waiter) {
 	s.readings.askReview(home) // the next one may be smaller
 }
 
-// reviewParked looks at the waiters that are parked on engines which have been read anew.
+// reviewParked checks the waiters that are parked on engines with new readings.
 func (s *Scheduler) reviewParked(now time.Time) {
 	r := &s.readings
 	for i := 0; i < len(r.toReview); i++ { // a review may read a pool, and so add engines
@@ -255,7 +260,7 @@ func (s *Scheduler) reviewParked(now time.Time) {
 	r.toReview = r.toReview[:0]
 }
 
-// reviewHome returns those of e's parked waiters to their places that need not wait for it any longer.
+// reviewHome unparks the waiters that no longer have to wait for e.
 func (s *Scheduler) reviewHome(e *Engine, now time.Time) {
 	hasRoom := s.hasRoomForParked(e)
 	e.parked = slices.DeleteFunc(e.parked, func(w *Waiter) bool {
@@ -270,7 +275,7 @@ func (s *Scheduler) reviewHome(e *Engine, now time.Time) {
 	s.readings.rate(e)
 }
 
-// hasRoomForParked reports whether one of e's parked waiters fits there, and is behind no other.
+// hasRoomForParked reports whether a waiter that is parked on e fits there, and is not behind another parked waiter.
 func (s *Scheduler) hasRoomForParked(e *Engine) bool {
 	for i, w := range e.parked {
 		if !w.IsUrgent() && isBehind(e.parked[:i], w.Class, w.Demand.Need.Priority) {

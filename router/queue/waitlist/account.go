@@ -5,61 +5,62 @@ import (
 	"time"
 )
 
-// account is what one tenant has had of a group's slots, in one class.
+// account records one tenant's use of a group's slots, in one priority class. Accounts implement start-time fair
+// queuing: the tag is the tenant's virtual time, and grows each second by its charged slots divided by its weight. To
+// settle an account is to bring its tag up to date.
 //
-// Its tag grows by the tenant's charged slots, each second, divided by its weight. Nothing tells how long an answer will last, so
-// its score adds a usual duration for each slot that the tenant holds. Otherwise a tenant that is a little behind would get every
-// slot that becomes free, and the tenants would have the whole fleet in turns. The tenant with the lowest score goes first. To
-// settle an account is to count its slots' time up to a moment.
+// The tenant with the lowest score goes next. The score is the tag plus the expected future use of the slots that the
+// tenant holds. Without that second term, a tenant that is slightly behind would get every slot that becomes free, and
+// the tenants would alternate in occupying the whole fleet.
 type account struct {
 	tenant  string
 	class   *class
 	flows   map[*pool]*flow
 	persons rotation[person]
-	// since and seq are those of the request with which it began to wait.
+	// since and seq identify the request with which the tenant began to wait. They break ties.
 	since time.Time
 	seq   uint64
 
 	weight  float64
 	holding holding
-	tag     float64   // slot-seconds for each unit of weight, on the scale of class.clock
+	tag     float64   // slot-seconds per unit of weight, comparable with class.clock
 	score   float64   // the lowest goes next
-	settled time.Time // up to when tag and score count
-	// chargedTurns is how many charged slots its last turns in a row took.
+	settled time.Time // the time up to which tag and score are calculated
+	// chargedTurns is the number of slots that the tenant took in its latest consecutive charged turns.
 	chargedTurns int
 }
 
 const (
-	// maxIdle is how many accounts without waiters are kept in each class of a group.
+	// maxIdle is the maximum number of accounts without waiters in each class of a group.
 	maxIdle = 4096
-	// minMemory is the least time for which a tenant's use of all slots counts against it. A longer wait
-	// replaces it. Without a bound, a tenant would be kept out for hours after a stream of hours.
+	// minMemory bounds a tenant's debt: it owes at most the use of all slots for this long, or for the queue timeout if
+	// that is longer. Without a bound, a stream that ran for hours would lock its tenant out for hours.
 	minMemory = time.Minute
-	// settlesPerHold is how often an account is brought up to date in the usual time of a slot, at most, unless its
-	// tenant takes or frees one. So each admission pays for that many updates, however many tenants hold slots.
+	// settlesPerHold limits how often an unchanged account is settled during the mean duration of a request. So the
+	// cost of an admission does not grow with the number of tenants that hold slots.
 	settlesPerHold = 16
 )
 
 // class has the accounts of one class of a group.
 type class struct {
-	// clock is the tag of the tenant that was served last, and never goes back. A tenant that begins to wait starts no
-	// lower: it saves nothing up while idle, but its earlier use still counts.
+	// clock is the system virtual time: the tag of the tenant that was served last. It never decreases. A tenant that
+	// begins to wait starts at the clock or later, so it earns no credit while idle, but keeps its debt.
 	clock    float64
 	accounts map[string]*account // by tenant
-	waiting  int                 // how many of them have waiters
+	waiting  int                 // the number of accounts with waiters
 	emptied  time.Time           // when the last waiter left
-	lastTurn uint64              // the group's count of turns at the last admission
+	lastTurn uint64              // group.turns at the class's last admission
 }
 
-// moment is the time of a step, with the measures of a group at that time.
+// moment has the current time, and the values of a group that its accounts need at that time.
 type moment struct {
 	now       time.Time
-	usualHold float64 // seconds
-	// horizon is for how many seconds a score counts the slots that are held. Below the time of an answer, shares swing. Above
-	// it, debts are only paid back more slowly.
+	usualHold float64 // the mean duration of a request, in seconds
+	// horizon is the number of seconds for which a score assumes that the held slots stay in use. If it is shorter than
+	// a response, the shares oscillate. If it is longer, debts are only repaid more slowly.
 	horizon float64
-	// A tenant is at most maxLead slot-seconds ahead of the clock. One that waits for full backends while others are
-	// served falls at most maxLag behind.
+	// A tenant can be at most maxLead slot-seconds ahead of the clock. A tenant whose backends are full, while other
+	// tenants are served elsewhere, falls at most maxLag slot-seconds behind.
 	maxLead, maxLag float64
 }
 
@@ -74,7 +75,7 @@ func (a *account) isStale(at moment) bool {
 	return at.now.Sub(a.settled).Seconds() > at.usualHold/settlesPerHold
 }
 
-// settle brings the tag up to date. A call of rescore must follow.
+// settle brings the tag up to date. The caller must then call rescore.
 func (a *account) settle(at moment) {
 	used := float64(a.holding.charged) * max(at.now.Sub(a.settled).Seconds(), 0)
 	a.tag = min(a.tag+used/a.weight, max(a.tag, a.class.clock+at.maxLead/a.weight))
@@ -82,7 +83,7 @@ func (a *account) settle(at moment) {
 	a.settled = at.now
 }
 
-// rescore moves the tenant to its place in each pool where it waits.
+// rescore recalculates the score, and reorders the tenant in each pool where it waits.
 func (a *account) rescore(at moment) {
 	a.score = a.tag + float64(a.holding.slots)*at.horizon/a.weight
 	for _, f := range a.flows {
@@ -93,7 +94,8 @@ func (a *account) rescore(at moment) {
 // hasRival reports whether another tenant of the class waits.
 func (a *account) hasRival() bool { return a.class.waiting > min(len(a.flows), 1) }
 
-// chargeTurn accounts for the admission of e, and reports whether its slot is charged: whether another tenant waits.
+// chargeTurn accounts for the admission of e. It reports whether e's slots are charged to the tenant, which they are if
+// another tenant is waiting.
 func (a *account) chargeTurn(e *Entry, at moment) (charged bool) {
 	c := a.class
 	a.settle(at)
@@ -105,14 +107,14 @@ func (a *account) chargeTurn(e *Entry, at moment) (charged bool) {
 	if !charged || !e.Timed {
 		a.tag += float64(e.slots()) * at.usualHold / a.weight
 	}
-	if !charged { // the clock keeps up, so the turn makes no debt, and lessens those of the other tenants
+	if !charged { // the clock follows, so the turn creates no debt and reduces other tenants' debts
 		c.clock = max(c.clock, a.tag)
 		a.chargedTurns = 0
 	}
 	return charged
 }
 
-// open returns the account of e's tenant, which has that holding, for e to wait in.
+// open returns the account in which e is to wait, and creates it if necessary. h is what e's tenant holds.
 func (c *class) open(e *Entry, h holding, at moment) *account {
 	if c.waiting == 0 && at.now.Sub(c.emptied).Seconds() > max(at.usualHold, firstHold) {
 		c.accounts = nil // debts matter only while requests wait
@@ -147,10 +149,11 @@ func (c *class) close(a *account, now time.Time) {
 	}
 }
 
-// isEven reports whether an account would be made anew just as it is.
+// isEven reports whether an account has no debt and no charged slots, so that deleting it loses nothing.
 func (c *class) isEven(a *account) bool { return a.holding.charged == 0 && a.tag <= c.clock }
 
-// forgetIdle drops the idle accounts that are even, or all idle accounts if that is not enough.
+// forgetIdle deletes the even accounts without waiters. If too many accounts remain, it deletes all accounts without
+// waiters.
 func (c *class) forgetIdle() {
 	for _, all := range []bool{false, true} {
 		for tenant, a := range c.accounts {

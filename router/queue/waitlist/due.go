@@ -5,12 +5,12 @@ type Demand struct {
 	Tenant string
 	Class  int
 	Weight float64 // above 0
-	// Requests is how many of its requests hold a slot or wait for one.
+	// Requests is the number of the tenant's requests that hold a slot or wait for one.
 	Requests int
 }
 
-// Due returns how many slots each tenant should hold on average while the demands last, apart from old turns.
-// A tenant is due its reserve first, and never more than its Requests. r.Free is not read.
+// Due returns how many slots each tenant is entitled to on average while the demands stay the same, ignoring old turns.
+// A tenant first gets its reserve, and never gets more than its Requests. Due does not read r.Free.
 func Due(r Reserves, demands []Demand) []float64 {
 	due := make([]float64, len(demands))
 	use := newReserveUse(r)
@@ -27,8 +27,8 @@ func Due(r Reserves, demands []Demand) []float64 {
 	return due
 }
 
-// shareOut adds up to so many slots to what the tenants of a class are due, and returns how many it has added. It
-// searches the highest number of slots for each unit of weight that they suffice for.
+// shareOut divides slots among the tenants of one class by weighted max-min fairness. It adds each tenant's part to
+// due, and returns the total that it added. It finds the number of slots per unit of weight by bisection.
 func shareOut(slots float64, class int, demands []Demand, due []float64) (added float64) {
 	gain := func(i int, perWeight float64) float64 {
 		if demands[i].Class != class {

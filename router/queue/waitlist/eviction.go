@@ -3,7 +3,7 @@ package waitlist
 // maxEvictions bounds the waiters that one arrival can evict.
 const maxEvictions = 8
 
-// backlogs has the waiters by tenant, in the order of eviction.
+// backlogs indexes the waiters by tenant, to find the next one to evict.
 type backlogs struct {
 	tenants map[string]*backlog
 	victims heap[*evictable, worstFirst]
@@ -15,7 +15,7 @@ type backlog struct {
 	class   [Classes]*evictable // nil without such waiters
 }
 
-// evictable is the waiters of one tenant and class that are not Exempt.
+// evictable has the waiters of one tenant and class that are not Exempt.
 type evictable struct {
 	backlog *backlog
 	class   int
@@ -24,7 +24,8 @@ type evictable struct {
 	index   int // in backlogs.victims
 }
 
-// personBacklog is the part of an evictable that one person has sent. A flood under many users' names is still one person's.
+// personBacklog is the part of an evictable that one person has sent. A flood under many end users' names still counts
+// as one person's.
 type personBacklog struct {
 	waiting int
 	sources map[sourceKey]*source
@@ -32,7 +33,7 @@ type personBacklog struct {
 	index   int // in evictable.largest
 }
 
-// source is the part of a personBacklog that one user has sent for one model.
+// source is the part of a personBacklog that one end user has sent for one model.
 type source struct {
 	waiters heap[*Entry, lastFirst]
 	index   int // in personBacklog.largest
@@ -65,7 +66,7 @@ func (largestFirst) before(a, b *source) bool {
 	return b.waiters[0].isAheadOf(a.waiters[0])
 }
 
-// victim returns the victim of the person with the most waiters.
+// victim returns the waiter to evict from the person with the most waiters.
 func (v *evictable) victim() *Entry { return v.largest[0].victim() }
 
 func (v *evictable) add(e *Entry) {
@@ -121,7 +122,7 @@ func (p *personBacklog) remove(e *Entry) {
 	delete(p.sources, key)
 }
 
-// worstFirst puts the last class first, and there the tenant with the most waiters.
+// worstFirst orders by priority class, the lowest priority first, and then by the tenant's number of waiters.
 type worstFirst struct{}
 
 func (worstFirst) position(v *evictable) *int { return &v.index }
@@ -136,7 +137,7 @@ func (worstFirst) before(a, b *evictable) bool {
 	return a.victim().seq > b.victim().seq
 }
 
-// victim returns the waiter to evict: in the last class, the victim of the tenant with the most
+// victim returns the waiter to evict. It belongs to the lowest priority class, and there to the tenant with the most
 // waiters.
 func (all *backlogs) victim() *Entry { return all.victims[0].victim() }
 
@@ -173,8 +174,8 @@ func (all *backlogs) remove(e *Entry) {
 	}
 }
 
-// change adds to a tenant's count of waiters, which moves it among the victims of all its classes. They are out
-// of that heap while change runs.
+// change adds to a tenant's count of waiters, and calls the function change. The count affects the tenant's position in
+// every class, so its evictables are taken out of the heap meanwhile.
 func (all *backlogs) change(b *backlog, waiters int, change func()) {
 	for _, v := range b.class {
 		if v != nil {

@@ -1,6 +1,6 @@
 package waitlist
 
-// order says how the items of a heap compare, and where each keeps its position.
+// order defines how the items of a heap compare, and where each item stores its position.
 type order[T any] interface {
 	before(a, b T) bool
 	position(item T) *int
@@ -42,7 +42,7 @@ func (h heap[T, O]) fix(item T) {
 	h.place(item, *o.position(item))
 }
 
-// place puts item where it belongs. Position i is vacant.
+// place sifts item up or down from position i, which must be vacant.
 func (h heap[T, O]) place(item T, i int) {
 	var o O
 	for i > 0 && o.before(item, h[(i-1)/2]) {

@@ -19,8 +19,8 @@ type List struct {
 	groups  map[string]*group
 	byClass [Classes]int // how many wait
 	waiting int
-	bounded int   // those that are not Exempt
-	bytes   int64 // of those
+	bounded int   // the number of waiters that are not Exempt
+	bytes   int64 // the memory of those waiters
 	seq     uint64
 
 	deadlines heap[*Entry, byDeadline]
@@ -28,8 +28,8 @@ type List struct {
 	backlogs  backlogs
 }
 
-// New returns a list for at most maxWaiting entries of maxBytes together. maxWait is the longest wait that
-// the caller allows.
+// New returns a list for at most maxWaiting entries, which occupy at most maxBytes together. maxWait is the queue
+// timeout.
 func New(maxWaiting int, maxBytes int64, maxWait time.Duration) *List {
 	return &List{
 		maxWaiting: maxWaiting, maxBytes: maxBytes, maxWait: maxWait,
@@ -37,16 +37,17 @@ func New(maxWaiting int, maxBytes int64, maxWait time.Duration) *List {
 	}
 }
 
-// SetMaxWait replaces the longest wait.
+// SetMaxWait replaces the queue timeout.
 func (l *List) SetMaxWait(d time.Duration) { l.maxWait = d }
 
-// SetBounds replaces the bounds of New. A list that is beyond them keeps its entries, and does not grow.
+// SetBounds replaces the bounds that were passed to New. A list that exceeds the new bounds keeps its entries, but does
+// not grow.
 func (l *List) SetBounds(maxWaiting int, maxBytes int64) {
 	l.maxWaiting = maxWaiting
 	l.maxBytes = maxBytes
 }
 
-// MaxWait returns the longest wait.
+// MaxWait returns the queue timeout.
 func (l *List) MaxWait() time.Duration { return l.maxWait }
 
 // oldAfter is the wait after which a request is old.
@@ -104,8 +105,8 @@ func (l *List) Entries(pool string) []*Entry {
 	return slices.SortedFunc(p.entries, func(a, b *Entry) int { return cmp.Compare(a.seq, b.seq) })
 }
 
-// Add inserts e and returns the waiters evicted to make room. If e itself does not fit, ok is false
-// and the same entries wait as before.
+// Add inserts e, and returns the waiters that it evicted to make space. If e does not fit, ok is false and the list
+// keeps the same entries as before.
 func (l *List) Add(e *Entry, now time.Time) (evicted []*Entry, ok bool) {
 	if e.Bytes > l.maxBytes && !e.Exempt {
 		return nil, false
@@ -157,8 +158,7 @@ func (l *List) promote(now time.Time) {
 	}
 }
 
-// Park changes the parking of an entry that waits. Parking sets aside a waiter that wants one particular engine, so that searches for the
-// next request do not visit it in vain. It keeps its age.
+// Park changes the Parking of a waiter. The waiter keeps its age.
 func (*List) Park(e *Entry, p Parking) {
 	if e.parking != p {
 		e.parking = p
@@ -166,7 +166,7 @@ func (*List) Park(e *Entry, p Parking) {
 	}
 }
 
-// insert makes e wait. A pool that has no waiters yet joins the group.
+// insert adds e to its pool and to all indexes. A pool that had no waiters joins the named group.
 func (l *List) insert(e *Entry, group string, now time.Time) {
 	p := l.pools[e.Pool]
 	if p == nil {
@@ -215,18 +215,19 @@ func (l *List) IsHalfFull(bytes int64) bool {
 }
 
 const (
-	// A group's usualHold starts at firstHold and stays above minHold, in seconds. It is a mean over as many
-	// answers as there are slots, and over minHoldSamples at least.
+	// firstHold is the initial value of group.usualHold, and minHold is its minimum, in seconds. usualHold is a moving
+	// average over as many responses as there are slots in use, and over at least minHoldSamples.
 	firstHold      = 1.0
 	minHold        = 0.001
 	minHoldSamples = 32
-	// minSizedHorizon is the least moment.horizon of waiters with Units, in seconds. Their tenants also give slots back when
-	// an estimate shrinks or an admission finds no room. That looks like the end of an answer, so usualHold can be far too short.
+	// minSizedHorizon is the minimum moment.horizon under --max-active auto, in seconds. There a tenant also returns
+	// slots when an estimate shrinks or an admission fails. Each such return looks like the end of a response, so
+	// usualHold can be far too short.
 	minSizedHorizon = 30.0
 )
 
-// group is the pools that share backends, their slots, and the tenants' accounts. It lasts while it has waiters or
-// holders.
+// group has the pools that share backends, the slots in use, and the tenants' accounts. It exists while any request
+// waits or holds slots.
 type group struct {
 	name     string
 	pools    []*pool
@@ -234,21 +235,23 @@ type group struct {
 	holdings map[string]holding // by tenant; only those that hold slots
 	held     int                // by all tenants
 	turns    uint64             // admissions so far
-	isSized  bool               // its latest waiter has Units
+	isSized  bool               // the latest waiter has Units
 	old      oldTurns
 	inUse    map[reserveKey]*reserveUse // at most maxReserveUses
 
-	seen      time.Time // of the last step that had a time
-	usualHold float64   // for how many seconds a request holds its slot
-	heldTime  float64   // slot-seconds from the last end of an answer to seen
-	// peakHeld is the most that was held of late.
+	seen      time.Time // the time of the last call of advance
+	usualHold float64   // the mean time for which a request holds its slots, in seconds
+	heldTime  float64   // slot-seconds used between the last end of a response and seen
+	// peakHeld is a decaying maximum of held.
 	peakHeld float64
 }
 
-// holding is one tenant's slots. It has old of them by old turns, and took charged of them while another tenant waited.
+// holding counts one tenant's slots. Of these, old were taken in old turns, and charged were taken while another tenant
+// waited.
 type holding struct{ slots, old, charged int }
 
-// withTurn adds the slots of a request. A tenant that gets one in order does not starve, so its old turns are forgotten.
+// withTurn adds the slots of an admitted request. A tenant that is admitted in the normal order is not starving, so its
+// count of old turns is reset.
 func (h holding) withTurn(slots int, isOld, isCharged bool) holding {
 	h.slots += slots
 	if isOld {
@@ -291,7 +294,7 @@ func (g *group) removePool(p *pool) {
 	g.pools = g.pools[:end]
 }
 
-// Regroup moves a pool with its waiters to a group. Slots that are held, and accounts, stay with the group that has them.
+// Regroup moves a pool and its waiters to another group. Held slots and accounts stay with their old group.
 func (l *List) Regroup(pool, group string, now time.Time) {
 	if p := l.pools[pool]; p == nil || p.group.name == group {
 		return
@@ -305,11 +308,10 @@ func (l *List) Regroup(pool, group string, now time.Time) {
 	}
 }
 
-// advance brings a group's sums up to now. It returns what the accounts need to follow: the time, the usual duration of a request, and how
-// many slot-seconds a tenant may be ahead of the others (maxLead) or behind them (maxLag).
+// advance brings a group's sums up to now, and returns the values that its accounts need.
 func (l *List) advance(g *group, now time.Time) moment {
 	slots := float64(g.held + 1)
-	if g.isSized { // where prefill is scarce, hardly any units are held between two prompts, and debts must outlast that
+	if g.isSized { // if prefill is scarce, few units are held between prompts, and debts must outlast that gap
 		slots = max(slots, g.peakHeld)
 	}
 	at := moment{now: now, usualHold: g.usualHold, maxLead: slots * max(l.maxWait, minMemory).Seconds()}
@@ -328,18 +330,20 @@ func (l *List) advance(g *group, now time.Time) moment {
 	return at
 }
 
-// learnHold takes the end of so many answers as samples. By Little's law a slot is held for the time between two ends,
-// times the slots in use.
+// learnHold updates usualHold after a number of slots were returned. By Little's law, a slot is held for the time
+// between two returns, multiplied by the number of slots in use.
 func (g *group) learnHold(ended int) {
 	excess := g.heldTime - float64(ended)*g.usualHold
 	g.usualHold = max(g.usualHold+excess/float64(max(g.held, minHoldSamples)), minHold)
 	g.heldTime = 0
 }
 
-// AddHeld changes how many of a group's slots a tenant holds, to no less than 0. Admit has counted the
-// slot of a Timed entry already. Slots that are added here were taken without a wait, and make no debt, except as far as
-// the tenant has had charged turns: then they correct a peer's count, which has missed an admission. Slots that are not
-// charged count as the first to end.
+// AddHeld changes the number of slots that a tenant holds in a group. The result is at least 0. Admit has already added
+// the slots of a Timed entry.
+//
+// Slots that are added here were normally taken without a wait, and are not charged. The exception is a tenant with
+// recent charged turns, where the added slots correct a peer's count that missed an admission. When slots are returned,
+// the uncharged ones go first.
 func (l *List) AddHeld(group, tenant string, slots int, now time.Time) {
 	g := l.groupNamed(group)
 	at := l.advance(g, now)
@@ -357,8 +361,9 @@ func (l *List) AddHeld(group, tenant string, slots int, now time.Time) {
 	l.forgetIfEmpty(g)
 }
 
-// chargeable returns how many slots a tenant's last charged turns in a row may hold, or 0 if no other tenant still waits. Units
-// are an estimate from before the wait, which a request can exceed many times.
+// chargeable returns how many slots may be charged for a tenant's latest consecutive charged turns, or 0 if no other
+// tenant still waits. There is no limit under --max-active auto, because Units is only an estimate, which a request can
+// exceed many times over.
 func (g *group) chargeable(tenant string) (turns int) {
 	for c := range g.class {
 		if a := g.class[c].accounts[tenant]; a != nil && a.hasRival() {

@@ -1,26 +1,26 @@
 package waitlist
 
-// oldTurnEvery bounds a group's old turns to one in so many, and to that part of the slots' time.
+// oldTurnEvery limits old turns to one in this many turns of a group, and to the same fraction of its slot time.
 const oldTurnEvery = 10
 
-// oldTurns is what a group has given to old requests out of order, so that no class starves. Class 0 is served first, so a steady
-// stream of early classes could otherwise starve the later ones.
+// oldTurns records the admissions that a group has given to old waiters out of order. This technique is called aging.
+// Without it, a steady stream of high-priority requests would starve the lower classes.
 type oldTurns struct {
-	last uint64 // the group's count of turns at the last one
-	held int    // slots that they hold
-	// excess is the slot-seconds that they have had beyond their part.
+	last uint64 // group.turns at the last old turn
+	held int    // the slots that were taken in old turns and are still held
+	// excess is the slot-seconds that old turns have used beyond their allowed fraction.
 	excess float64
 }
 
-// settle adds seconds in which all tenants together have held so many slots. excess stays within most.
+// settle accounts for a period in which all tenants together held the given number of slots. excess is capped at most.
 func (o *oldTurns) settle(held int, seconds, most float64) {
 	rate := float64(o.held) - float64(held)/oldTurnEvery
 	o.excess = min(max(o.excess+rate*seconds, 0), most)
 }
 
-// owesOldTurn reports whether an old request of a class may pass the earlier classes that wait. Nine turns must have gone to others since
-// the last turn of its class in this pool, and since the group's last old turn. Old turns must also be within their part of the slots'
-// time.
+// owesOldTurn reports whether an old waiter of a class may overtake the waiters of higher priority classes. Nine turns
+// must have gone to other classes since the class's last turn in this pool, and since the group's last old turn. Old
+// turns must also be within their fraction of the slot time.
 func (p *pool) owesOldTurn(class int) bool {
 	g := p.group
 	passedOver := g.turns - max(g.old.last, p.class[class].lastTurn)
@@ -40,7 +40,7 @@ func (p *pool) countTurn(e *Entry) (isOld bool) {
 	return isOld
 }
 
-// hasWaitersBefore reports whether an earlier class has waiters.
+// hasWaitersBefore reports whether a class of higher priority has waiters.
 func (g *group) hasWaitersBefore(class int) bool {
 	for c := range class {
 		if g.class[c].waiting > 0 {

@@ -4,16 +4,16 @@ import (
 	"slices"
 )
 
-// pool holds the waiters of one pool. It ends with its last waiter.
+// pool holds the waiters of one pool. It is deleted when its last waiter leaves.
 type pool struct {
 	name    string
 	group   *group
 	index   int // in group.pools
 	class   [Classes]line
 	waiting int
-	// reserves are those by which its flows are filed.
+	// reserves are the Reserves from which the flows' belowReserve flags were calculated.
 	reserves []Reserves
-	bar      reserveBar // of the last Walk
+	bar      reserveBar // as calculated for the last Walk
 }
 
 // flows yields the pool's flows, in no particular order.
@@ -72,7 +72,7 @@ func (p *pool) remove(e *Entry) {
 	}
 }
 
-// next returns the pool's next waiter by class and share, whatever the reserves.
+// next returns the pool's next waiter by class and fair share, ignoring reserves.
 func (p *pool) next(at moment) *Entry {
 	for c := range p.class {
 		if e := p.class[c].next(0, 0, reserveBar{}, at); e != nil {
@@ -82,7 +82,7 @@ func (p *pool) next(at moment) *Entry {
 	return nil
 }
 
-// flowKind is a set of properties that let a flow go out of order.
+// flowKind is a set of flags that change when a flow is served.
 type flowKind int
 
 const (
@@ -90,11 +90,11 @@ const (
 	belowReserve                      // its tenant holds less than one of the pool's reserves
 	softParked                        // its first waiter is SoftParked
 	hardParked                        // all its waiters are HardParked
-	// flowKinds is the number of such sets. None has both kinds of parking.
+	// flowKinds is the number of possible sets. No set has both kinds of parking.
 	flowKinds = hardParked + softParked
 )
 
-// flow is the waiters of one tenant in one class of a pool.
+// flow has the waiters of one tenant in one class of a pool.
 type flow struct {
 	account *account
 	pool    *pool
@@ -123,7 +123,7 @@ func (f *flow) lanes(yield func(*lane) bool) {
 	}
 }
 
-// add puts e into its user's lane. A call of refile must follow.
+// add puts e into its end user's lane. The caller must then call refile.
 func (f *flow) add(e *Entry) {
 	e.flow, e.lane = f, f.laneFor(e)
 	e.lane.add(e)
@@ -137,7 +137,7 @@ func (f *flow) remove(e *Entry) {
 	f.waiting--
 }
 
-// refile moves f to its place in its line, after its account or its first waiter has changed.
+// refile moves f to the right heap and position in its line. Call it after f's account or first waiter has changed.
 func (f *flow) refile() {
 	kind := flowKind(f.first().parking) * softParked
 	if f.first().old {
@@ -155,16 +155,16 @@ func (f *flow) refile() {
 	f.line.byKind[kind].push(f)
 }
 
-// line is the flows of one class of a pool. Each kind has its own heap, so that the search for an old request or for a
-// tenant below its reserve passes over no others.
+// line has the flows of one class of a pool. Each flowKind has its own heap, so a search for an old waiter, or for a
+// tenant below its reserve, does not have to skip other flows.
 type line struct {
 	byKind   [flowKinds]heap[*flow, byScore]
 	flows    int
-	lastTurn uint64 // the group's count of turns at the last admission
+	lastTurn uint64 // group.turns at the line's last admission
 }
 
-// next returns the first waiter of the first flow that has the properties of kind and none of without, and that no bar stops.
-// It returns nil if there is none.
+// next returns the first waiter of the first flow that has all flags of kind, has no flag of without, and is allowed by
+// bar. It returns nil if there is no such flow.
 func (l *line) next(kind, without flowKind, bar reserveBar, at moment) *Entry {
 	if l.flows == 0 {
 		return nil
@@ -185,7 +185,8 @@ func (l *line) next(kind, without flowKind, bar reserveBar, at moment) *Entry {
 	return best.first()
 }
 
-// settleFirst brings accounts up to date until the first of a kind is. Time only raises a score, so the others can wait.
+// settleFirst settles accounts until the first flow of a kind is up to date. Time only raises a score, so the other
+// flows can't come before that one.
 func (l *line) settleFirst(kind flowKind, at moment) {
 	for len(l.byKind[kind]) > 0 && l.byKind[kind][0].account.isStale(at) {
 		a := l.byKind[kind][0].account
@@ -194,8 +195,8 @@ func (l *line) settleFirst(kind flowKind, at moment) {
 	}
 }
 
-// firstAllowed returns the first flow at or below position i that bar allows, or best if that goes before it. flows is a binary heap, so no
-// flow goes before the one above it.
+// firstAllowed searches the subtree of the heap at position i for the first flow that bar allows. It returns best if
+// best goes earlier, or if the subtree has no such flow.
 func firstAllowed(flows []*flow, i int, bar reserveBar, best *flow) *flow {
 	switch {
 	case i >= len(flows) || best != nil && best.account.compare(flows[i].account) < 0:

@@ -5,16 +5,17 @@ import (
 	"time"
 )
 
-// rotation lets its members take turns: each one that waits has one turn in a round. The persons of an account form a rotation, and so do
-// the end users of each person. A member is kept only while it has waiters, so the list's bounds hold for members too.
+// rotation serves its members round-robin: each member with waiters gets one turn per round. The persons of an account
+// form a rotation, and so do the end users of each person. A member exists only while it has waiters, so the list's
+// bounds also limit the number of members.
 type rotation[T any] struct {
 	named   map[uint64]*T // by Entry.Person or Entry.User
-	unnamed T             // the member 0, apart so that requests without a name need no map
+	unnamed T             // member 0, stored separately so that unnamed requests need no map
 	current uint64
-	began   time.Time // the first turn of the current round
+	began   time.Time // the time of the current round's first turn
 }
 
-// member returns the member with an id, which is new if it has no waiters.
+// member returns the member with an ID, and creates it if necessary.
 func (r *rotation[T]) member(id uint64) *T {
 	if id == 0 {
 		return &r.unnamed
@@ -28,8 +29,9 @@ func (r *rotation[T]) member(id uint64) *T {
 	return r.named[id]
 }
 
-// firstRound returns the round of a member whose only waiter is e. A newcomer waits for the next round, or ever new names would keep a
-// round from ending. A request that only enters the list again has been there for the current one.
+// firstRound returns the round for a member whose only waiter is e. A new member waits for the next round, or a stream
+// of new names could keep a round from ending. A request that arrived before the current round, and only re-enters the
+// list, joins the current round.
 func (r *rotation[T]) firstRound(e *Entry) uint64 {
 	if e.Since.Before(r.began) {
 		return r.current
@@ -45,20 +47,21 @@ func (r *rotation[T]) countTurn(round uint64, now time.Time) (next uint64) {
 	return r.current + 1
 }
 
-// person is an API key or a named person with waiters. Its end users divide its turns, so more names gain it no more turns.
+// person is an API key or a named person that has waiters. Its end users share its turns, so inventing more user names
+// gains nothing.
 type person struct {
-	round uint64 // of its next turn
+	round uint64 // the round of the person's next turn
 	users rotation[user]
 	lanes []*personLane // one for each pool in which it waits
 }
 
 // user is an end user with waiters.
 type user struct {
-	round uint64  // of its next turn among the users of its person
+	round uint64  // the round of the user's next turn, in the person's rotation
 	lanes []*lane // one for each pool in which it waits
 }
 
-// personLane is the waiters of one person in a flow.
+// personLane has the waiters of one person in a flow.
 type personLane struct {
 	person *person
 	flow   *flow
@@ -66,7 +69,7 @@ type personLane struct {
 	index  int // in flow.persons
 }
 
-// lane is the waiters of one user in a personLane.
+// lane has the waiters of one end user in a personLane.
 type lane struct {
 	user    *user
 	parent  *personLane
@@ -86,7 +89,7 @@ type byFirstWaiter struct{}
 func (byFirstWaiter) before(a, b *lane) bool { return a.waiters[0].goesBefore(b.waiters[0]) }
 func (byFirstWaiter) position(l *lane) *int  { return &l.index }
 
-// laneFor returns the lane in which e is to wait. The lane and its parent are empty and in no heap if they are new.
+// laneFor returns the lane in which e is to wait. A newly created lane or parent is empty, and not yet in any heap.
 func (f *flow) laneFor(e *Entry) *lane {
 	persons := &f.account.persons
 	p := persons.member(e.Person)
@@ -122,7 +125,7 @@ func (u *user) laneIn(parent *personLane) *lane {
 	return l
 }
 
-// add puts e into the lane, and the lane and its parent in their places.
+// add puts e into the lane, and restores the heap positions of the lane and its parent.
 func (l *lane) add(e *Entry) {
 	parent := l.parent
 	isNewParent := len(parent.lanes) == 0
@@ -139,7 +142,7 @@ func (l *lane) add(e *Entry) {
 	}
 }
 
-// remove undoes add. It forgets a user and a person with their last waiter.
+// remove undoes add. It deletes a user or a person whose last waiter has left.
 func (l *lane) remove(e *Entry) {
 	parent, u := l.parent, l.user
 	p, f := parent.person, parent.flow
@@ -164,7 +167,7 @@ func (l *lane) remove(e *Entry) {
 	}
 }
 
-// countTurn moves the lane's user and its person, who have had their turn, to their next rounds.
+// countTurn moves the lane's user and person to their next rounds, after one of their requests was admitted.
 func (l *lane) countTurn(now time.Time) {
 	u, p := l.user, l.parent.person
 	u.round = p.users.countTurn(u.round, now)
@@ -178,8 +181,8 @@ func (l *lane) countTurn(now time.Time) {
 	}
 }
 
-// rounds returns when the lane's next turn comes: in which round of its person, and how many rounds of that person's users from now. The
-// second figure is relative, so that it can be compared with that of another person's user.
+// rounds returns when the lane's next turn comes. ofPerson is the person's round. ofUser is the user's round relative
+// to the person's current one, so that it can be compared between users of different persons.
 func (l *lane) rounds() (ofPerson uint64, ofUser int64) {
 	p := l.parent.person
 	return p.round, int64(l.user.round) - int64(p.users.current)

@@ -6,12 +6,14 @@ import (
 	"time"
 )
 
-// Walk goes through the waiters of a group in their order, and leaves out those that a reserve stops. It looks only at as
-// many as it returns. A change of the List ends it.
+// Walk iterates over the waiters of a group in the order of service, and skips waiters that would take reserved slots.
+// It merges the heaps lazily, so its cost depends on how many waiters it returns. Any change of the List invalidates
+// the Walk.
 type Walk struct {
-	// OnStopped is called in place of returning the first waiter of a pool, if it has Units and a reserve stops it. It may be nil.
+	// OnStopped is called for the first waiter of a pool, if that waiter has Units and is skipped because of a reserve.
+	// It may be nil.
 	OnStopped func(*Entry)
-	// frontier has the waiters that may be next: those whose parents in the heaps have been returned.
+	// frontier has the waiters that may be next. Their parents in the heaps have been returned.
 	frontier heap[candidate, inOrder]
 	last     candidate // its children are not in the frontier yet
 	skipped  []*line
@@ -21,11 +23,11 @@ type Walk struct {
 type candidate struct {
 	*Entry
 	isOldTurn bool
-	isStopped bool // it is only for OnStopped
+	isStopped bool // the waiter is passed to OnStopped, and not returned
 }
 
-// Walk begins a walk. It leaves out the pools for whose first waiter isOpen is false, and asks only for the others' reserves, so
-// a full pool costs little.
+// Walk begins a walk. It skips a pool if isOpen is false for the pool's first waiter. It calls reserves only for the
+// other pools, so a full pool costs little.
 func (l *List) Walk(group string, now time.Time, reserves func(pool string) []Reserves, isOpen func(*Entry) bool) (w Walk) {
 	g := l.groups[group]
 	if g == nil {
@@ -33,7 +35,7 @@ func (l *List) Walk(group string, now time.Time, reserves func(pool string) []Re
 	}
 	l.promote(now)
 	at := l.advance(g, now)
-	var roots []candidate // the heap must wait until all accounts are settled
+	var roots []candidate // settling an account changes the order, so the heap is built afterwards
 	for _, p := range g.pools {
 		if first := p.next(at); isOpen(first) {
 			p.setReserves(reserves(p.name))
@@ -50,7 +52,8 @@ func (l *List) Walk(group string, now time.Time, reserves func(pool string) []Re
 	return w
 }
 
-// appendRoots appends the first waiter of each of the pool's heaps, and an old one of each class that is owed a turn.
+// appendRoots appends the first waiter of each of the pool's heaps, and an old waiter of each class that is due an old
+// turn.
 func (p *pool) appendRoots(roots []candidate, at moment) []candidate {
 	for c := range p.class {
 		l := &p.class[c]
@@ -73,7 +76,8 @@ func (p *pool) appendRoots(roots []candidate, at moment) []candidate {
 	return roots
 }
 
-// Next returns the next waiter, or nil. A waiter with an old turn comes once more at its usual place.
+// Next returns the next waiter, or nil at the end. A waiter that is returned for an old turn is returned again at its
+// normal position.
 func (w *Walk) Next() *Entry {
 	for {
 		w.addChildren()
@@ -90,10 +94,11 @@ func (w *Walk) Next() *Entry {
 	}
 }
 
-// IsOldTurn reports whether the waiter that Next has just returned has come out of order.
+// IsOldTurn reports whether Next returned its last waiter out of order, for an old turn.
 func (w *Walk) IsOldTurn() bool { return w.last.isOldTurn }
 
-// SkipClass leaves out the other waiters of that waiter's class and pool, except the first of each tenant below its reserve.
+// SkipClass skips the remaining waiters that have the class and pool of the last waiter. It does not skip the first
+// waiter of a tenant that is below its reserve.
 func (w *Walk) SkipClass() { w.skipped = append(w.skipped, w.last.flow.line) }
 
 func (w *Walk) isSkipped(e *Entry) bool {
@@ -101,13 +106,14 @@ func (w *Walk) isSkipped(e *Entry) bool {
 	return !isForReserve && slices.Contains(w.skipped, e.flow.line)
 }
 
-// leavesReserves reports whether the reserves allow a request of e's size, and one of the size of its pool's first waiter.
+// leavesReserves reports whether e's tenant may take the slots for e, and also the slots for the first waiter of e's
+// pool.
 func (e *Entry) leavesReserves() bool {
 	p, a := e.flow.pool, e.flow.account
 	return p.bar.allows(a) && (e.Units == 0 || p.group.barOf(p.reserves, e.Units).allows(a))
 }
 
-// addChildren adds the waiters that follow the last one in the heaps of flows, of persons, of lanes and of waiters.
+// addChildren extends the frontier by the last waiter's children in the heaps of flows, persons, lanes and waiters.
 func (w *Walk) addChildren() {
 	e := w.last
 	w.last = candidate{}
@@ -146,7 +152,7 @@ func (w *Walk) add(e *Entry) {
 	}
 }
 
-// HasRoomForWaiter reports whether the first waiter of any pool of a group has room, whatever the reserves.
+// HasRoomForWaiter reports whether hasRoom is true for the first waiter of any pool of a group. It ignores reserves.
 func (l *List) HasRoomForWaiter(group string, now time.Time, hasRoom func(*Entry) bool) bool {
 	g := l.groups[group]
 	if g == nil {
@@ -156,7 +162,8 @@ func (l *List) HasRoomForWaiter(group string, now time.Time, hasRoom func(*Entry
 	return slices.ContainsFunc(g.pools, func(p *pool) bool { return hasRoom(p.next(at)) })
 }
 
-// inOrder puts old turns first, and among them the class that has had no turn for longest. The rest is the order within a pool.
+// inOrder puts old turns first, starting with the class that has waited longest for a turn. Other waiters are ordered
+// as within a pool.
 type inOrder struct{}
 
 func (inOrder) position(c candidate) *int { return &c.index.walk }

@@ -1,5 +1,6 @@
-// Package worktime times the work of a queue's scheduler. Work takes no virtual time, so a test that runs whole nodes in a process of
-// its own can replace the measurement, and let as much virtual time pass as the work took CPU.
+// Package worktime measures how long a queue's scheduler works. In virtual time, CPU work takes no time at all. So a
+// test that runs whole nodes in its own process can replace the measurement, and advance virtual time by the CPU time
+// that the work took.
 package worktime
 
 import (
@@ -7,7 +8,7 @@ import (
 	"time"
 )
 
-// replacement has no function outside of such tests.
+// replacement is nil outside of such tests.
 var replacement atomic.Pointer[func(work func()) time.Duration]
 
 // Replace makes all further calls of Measure in the process go to measure. nil brings back the usual measurement.
