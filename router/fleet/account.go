@@ -14,8 +14,9 @@ import (
 	"kvca/state/ledger"
 )
 
-// Account is what this node knows of a backend's room, beside the ledger. Its lock comes before the ledger's. It sums up the
-// memory, prefill and running streams of this node's requests.
+// Account is this node's bookkeeping of one backend for --max-active. It sums up the memory, prefill and streams of
+// this node's requests, and publishes the sums to the ledger, which adds the other nodes' sums. It also has what was
+// learned about the engine. Take its lock before the ledger's lock.
 type Account struct {
 	mu       sync.Mutex
 	contexts room.Contexts
@@ -29,19 +30,20 @@ type Account struct {
 	models         *ledger.ModelLoads
 
 	model         atomic.Pointer[Model] // of the last request, or nil
-	longestPrompt atomic.Int64          // of the recent requests, in bytes; it fades with each scrape
-	hasGauges     atomic.Bool           // that are not frozen, by the last scrape
+	longestPrompt atomic.Int64          // a decaying maximum of the prompts' lengths, in bytes
+	hasGauges     atomic.Bool           // the last scrape had usable gauges
 }
 
 func (a *Account) lastModel() *Model { return cmp.Or(a.model.Load(), &unknownModel) }
 
-// unknownPace is the state of a backend without a reading.
+// unknownPace is the state of a backend whose pacer has taken no reading.
 var unknownPace pace.State
 
 // noPacer stands for the pacer of a backend without one.
 var noPacer sharedPacer
 
-// NoteRequest records the model of the latest request, and the bytes of its prompt. A race may lose one prompt.
+// NoteRequest records the model of the latest request, and the length of its prompt in bytes. Concurrent calls may lose
+// one prompt.
 func (a *Account) NoteRequest(m *Model, prompt int64) {
 	if a.model.Load() != m {
 		a.model.Store(m)
@@ -51,22 +53,23 @@ func (a *Account) NoteRequest(m *Model, prompt int64) {
 	}
 }
 
-// PaceState is that of the last reading.
+// PaceState returns the pacer's state at its last reading.
 func (a *Account) PaceState() *pace.State { return cmp.Or(a.pace.state.Load(), &unknownPace) }
 
 // SetPaceState replaces PaceState.
 func (a *Account) SetPaceState(s pace.State) { a.pace.state.Store(&s) }
 
-// LockstepKey is the same for backends that are paced as one engine, on all nodes. It is 0 for a backend that is paced alone.
+// LockstepKey is the same for backends that are paced as one engine, on all nodes. It is 0 for a backend that is paced
+// alone.
 func (a *Account) LockstepKey() uint64 { return cmp.Or(a.pace.pacer.Load(), &noPacer).key }
 
-// NoteProgress says that a stream of any priority has got tokens.
+// NoteProgress records that a stream of any priority has received tokens.
 func (a *Account) NoteProgress() { a.progress.note() }
 
-// Beats is as in pace.Pacer.
+// Beats returns pace.Pacer.Beats of the backend's pacer.
 func (a *Account) Beats() int64 { return cmp.Or(a.pace.pacer.Load(), &noPacer).beats.Load() }
 
-// leaveLockstep is for a backend with that key that is removed.
+// leaveLockstep takes a removed backend out of its lockstep group.
 func (a *Account) leaveLockstep(all *pacers, key uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -74,7 +77,7 @@ func (a *Account) leaveLockstep(all *pacers, key uint64) {
 	all.assign(&a.pace.pacerChoice, key)
 }
 
-// RunningBlocks is how many leading blocks of a chain this node's running requests have.
+// RunningBlocks returns how many leading blocks of a chain this node's running requests have in memory.
 func (a *Account) RunningBlocks(chain []uint64) int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -88,10 +91,10 @@ func (a *Account) PaidByOthers(chain []uint64) float64 {
 	return a.contexts.PaidByOthers(chain)
 }
 
-// Booking is one request's part of its backend's room under AutoMaxActive.
+// Booking is what one request takes of its backend under AutoMaxActive.
 type Booking struct {
 	room.Context
-	Prefix  []uint64 // the part of Chain that other conversations begin with too
+	Prefix  []uint64 // the part of Chain that other conversations share
 	Prefill *BookedPrefill
 	Work    *BookedWork // may be nil
 }
@@ -106,7 +109,7 @@ type AccountEntry struct {
 // EntryOf returns the entry of a reservation on b.
 func (f *Fleet) EntryOf(b *Backend, id ledger.ID) AccountEntry { return AccountEntry{f, b, id} }
 
-// Book adds a request of that size, with so much prefill.
+// Book adds a request with the given size and bytes of prefill.
 func (e AccountEntry) Book(b *Booking, size *room.Size, prefill int64) {
 	e.fleet.changeAccount(e.backend, e.id, func(a *Account) {
 		a.prefixes.add(b.Prefix, 1)
@@ -122,8 +125,8 @@ func (e AccountEntry) SetRank(b *Booking, rank int) {
 	e.fleet.changeAccount(e.backend, e.id, func(a *Account) { a.prefills.setRank(b.Prefill, rank) })
 }
 
-// AddFirstOutput ends the prefill of a request that was booked at a time. wasHeldUp says that it is past its deadline and behind later
-// requests, so that its time tells nothing of the engine's speed.
+// AddFirstOutput ends the prefill of a request that was booked at the given time. wasHeldUp says that the request
+// missed its deadline and was overtaken by later requests, so its time says nothing about the engine's speed.
 func (e AccountEntry) AddFirstOutput(b *Booking, booked, now time.Duration) (wasHeldUp bool) {
 	e.backend.NoteComputed()
 	e.fleet.changeAccount(e.backend, e.id, func(a *Account) {
@@ -135,7 +138,7 @@ func (e AccountEntry) AddFirstOutput(b *Booking, booked, now time.Duration) (was
 	return wasHeldUp
 }
 
-// AddSample takes the sample of a stream's timer.
+// AddSample moves the measurements of a stream's timer into the account.
 func (e AccountEntry) AddSample(timer *pace.Timer, now time.Duration) {
 	a := e.backend.Account()
 	a.mu.Lock()
@@ -157,7 +160,7 @@ func (e AccountEntry) Release(b *Booking) {
 	})
 }
 
-// AddSequences changes the count of inputs and choices beyond each request's first.
+// AddSequences changes the count of sequences beyond each request's first, which come from multiple inputs or choices.
 func (e AccountEntry) AddSequences(n int64) {
 	e.fleet.changeAccount(e.backend, e.id, func(a *Account) { a.extraSequences += n })
 }
@@ -171,7 +174,8 @@ func (f *Fleet) changeAccount(b *Backend, id ledger.ID, change func(*Account)) {
 	f.publishAccount(a, id)
 }
 
-// publishAccount passes the sums of an account on to the ledger, by one of its reservations. The caller holds the account's lock.
+// publishAccount passes an account's sums to the ledger, through one of the backend's reservations. The caller holds
+// the account's lock.
 func (f *Fleet) publishAccount(a *Account, id ledger.ID) {
 	prompts, answers := a.contexts.Sums(f.tables.BlockSize)
 	f.tables.Loads.SetMemory(id, ledger.Memory{
@@ -181,11 +185,12 @@ func (f *Fleet) publishAccount(a *Account, id ledger.ID) {
 	})
 }
 
-// runningPrefixes are the shared prefixes of the requests that this node runs on one backend. Peers get the longest of
-// them, so that a cluster counts each once. It has one entry for each request at most. The zero value has none.
+// runningPrefixes has the shared prefixes of the requests that this node runs on one backend. The longest ones are sent
+// to peers, so that a cluster counts the memory of each prefix once. There is at most one entry per request. The zero
+// value is empty.
 type runningPrefixes struct {
 	byHash map[uint64]*runningPrefix
-	listed *ledger.Prefixes // nil if it has to be made anew
+	listed *ledger.Prefixes // the cached result of list, or nil
 }
 
 type runningPrefix struct {
@@ -193,7 +198,7 @@ type runningPrefix struct {
 	requests int
 }
 
-// PrefixHash names a chain of at least one block.
+// PrefixHash identifies a chain of at least one block.
 func PrefixHash(chain []uint64) uint64 { return chain[len(chain)-1] }
 
 // add changes the number of requests that begin with a chain, which may be empty and must not change afterwards.
@@ -216,7 +221,7 @@ func (r *runningPrefixes) add(chain []uint64, requests int) {
 	}
 }
 
-// list returns the longest prefixes. The pointer stays the same until a prefix comes or goes.
+// list returns the longest prefixes. It returns the same pointer until a prefix is added or removed.
 func (r *runningPrefixes) list(blockSize int) *ledger.Prefixes {
 	if r.listed != nil || len(r.byHash) == 0 {
 		return r.listed

@@ -12,19 +12,20 @@ import (
 	"kvca/state/ring"
 )
 
-// sharedPacer paces one backend, or all with the same lockstep. Its lock comes after that of an Account.
+// sharedPacer paces one backend, or a lockstep group: data-parallel ranks that run every decode step together. Take its
+// lock after the lock of an Account.
 type sharedPacer struct {
-	name  string // of the lockstep, or ""
-	key   uint64 // of that name, or 0
+	name  string // of the lockstep group, or ""
+	key   uint64 // the hash of name, or 0
 	users int    // guarded by pacers.mu
 
 	mu    sync.Mutex
 	ranks pace.Lockstep // the pacer itself, and its backends
-	beats atomic.Int64  // copies ranks.Beats, which grows while any stream gets tokens, for streams that take no lock
+	beats atomic.Int64  // a copy of ranks.Beats, which streams read without the lock
 }
 
-// limit returns the pacing of the backend with that key. isSilent says that several streams have all got nothing for seconds, so
-// the engine may hang.
+// limit returns the pacing of the backend with that key. isSilent says that several streams have all received nothing
+// for seconds, so the engine may be hung.
 func (p *sharedPacer) limit(key uint64, e *room.Engine, w *ledger.Work, now time.Duration) (limit room.Pacing, isSilent bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -40,20 +41,21 @@ func (p *sharedPacer) read(key uint64) pace.State {
 	return p.ranks.State()
 }
 
-// pacerChoice is a backend's pacer, which is nil until it has work or a lockstep. The lock of its Account guards all changes.
+// pacerChoice has a backend's pacer, which is nil until the backend has work or a lockstep group. The lock of the
+// backend's Account guards all changes.
 type pacerChoice struct {
 	lockstep string
 	pacer    atomic.Pointer[sharedPacer]
 }
 
-// pacers has the pacer of each lockstep for as long as a backend uses it. The zero value has none.
+// pacers has the pacer of each lockstep group while any backend uses it. The zero value is empty.
 type pacers struct {
 	mu     sync.Mutex
 	byName map[string]*sharedPacer
 }
 
-// assign returns the pacer of the backend with that choice and key, and first moves the backend if its lockstep has changed. The caller
-// holds the account's lock.
+// assign returns a backend's pacer. If the backend's lockstep group has changed, assign first moves it to the new
+// group's pacer. The caller holds the account's lock.
 func (all *pacers) assign(a *pacerChoice, key uint64) *sharedPacer {
 	p := a.pacer.Load()
 	if p != nil && p.name == a.lockstep {
@@ -70,7 +72,7 @@ func (all *pacers) assign(a *pacerChoice, key uint64) *sharedPacer {
 	return p
 }
 
-// named returns a new pacer for "".
+// named returns the pacer of a lockstep group, or a new private pacer for "".
 func (all *pacers) named(name string) *sharedPacer {
 	if name == "" {
 		return new(sharedPacer)
@@ -94,33 +96,36 @@ func (all *pacers) leave(p *sharedPacer, key uint64) {
 	p.ranks.Remove(key)
 }
 
-// publishTimesEvery is how often the times of a backend's streams go to the ledger, and so to peers, at most.
+// publishTimesEvery is the minimum interval at which the token times of a backend's streams are published to the
+// ledger, and so to peers.
 const publishTimesEvery = 250 * time.Millisecond
 
-// paceAccount is the part of an Account for package kvca/router/queue/pace. That account's lock guards all but the last field.
+// paceAccount is the part of an Account that package kvca/router/queue/pace needs. The account's lock guards all fields
+// but state.
 type paceAccount struct {
 	pacerChoice
 	work ledger.Work // of this node
-	// goals counts this node's streams by their stated goals.
+	// goals counts this node's streams by their configured time per token.
 	goals       [ledger.Priorities]map[time.Duration]int64
 	publishedAt time.Duration
 
 	state atomic.Pointer[pace.State] // as of the last reading, or nil
 }
 
-// BookedWork is a ticket's part of ledger.Work.
+// BookedWork is one request's part of ledger.Work.
 type BookedWork struct {
 	Level               int
 	Sequences, Contexts int64
 	// Timer is nil unless the request is a stream that lower priorities could slow. The ticket's lock guards it.
 	Timer *pace.Timer
-	// The router gathers timed streams on GatheredPercent of their engines, and leaves the rest to lower priorities. Pause is how long
-	// their conversations may pause. Goal is 0 if the tenant states none.
+	// Goal is the tenant's configured time per token, or 0. Pause is how long the stream's conversation may pause
+	// between turns. The router gathers timed streams on GatheredPercent of their engines, and leaves the other engines
+	// to lower priorities.
 	Goal, Pause     time.Duration
 	GatheredPercent int64
 }
 
-// begin counts a request with so much prefill. Like end, it does nothing for nil.
+// begin counts a request with the given bytes of prefill. Like end, it does nothing for nil.
 func (a *paceAccount) begin(w *BookedWork, prefill int64) {
 	if w == nil {
 		return

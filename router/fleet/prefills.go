@@ -9,30 +9,31 @@ import (
 	"kvca/state/ledger"
 )
 
-// BookedPrefill follows a request under AutoMaxActive from its booking to its first output. The lock of its backend's account
-// guards it.
+// BookedPrefill tracks a request under AutoMaxActive from its booking to its first output. The lock of its backend's
+// account guards it.
 type BookedPrefill struct {
 	ID ledger.ID
-	// Pending is the number of its sequences, and 0 once its prefill counts as over.
+	// Pending is the number of the request's sequences, or 0 once its prefill counts as finished.
 	Pending int64
-	// rank is the RankBit of the data-parallel rank on which it is pending, or 0.
+	// rank is the RankBit of the data-parallel rank that computes the prompt, or 0.
 	rank uint64
-	// number is its place in the order of this node's bookings on the backend, from 1.
+	// number is the request's position among this node's bookings on the backend, starting at 1.
 	number uint64
-	// IsTimed says that a timer or the engine's counter may end its prefill ahead of its first output. Embeddings and the like
-	// have none: their answer ends the prefill, and their engine's gauges would not correct a wrong timer.
+	// IsTimed says that a timer or the engine's counter may end the prefill before the first output. That is false for
+	// embeddings and the like: their response ends the prefill, and their engine's gauges could not correct a wrong
+	// timer.
 	IsTimed bool
-	// Deadline is that of room.Engine.Deadline, if it HasDeadline.
+	// Deadline is the result of room.Engine.Deadline. It is valid only if HasDeadline is true.
 	Deadline            time.Duration
 	HasDeadline, isLate bool
 }
 
-// bookedPrefills has this node's requests on one backend that have had no output. The zero value has none.
+// bookedPrefills has this node's requests on one backend that have had no output yet. The zero value is empty.
 type bookedPrefills struct {
 	all           map[*BookedPrefill]struct{}
 	pending, late int64          // as in ledger.Memory
 	byRank        map[uint64]int // the pending requests, by RankBit
-	// These are the numbers of the last booking, and the highest that has had output.
+	// lastBooked is the number of the latest booking, and lastAnswered is the highest number that has had output.
 	lastBooked, lastAnswered uint64
 }
 
@@ -53,10 +54,11 @@ func (b *bookedPrefills) addOutput(p *BookedPrefill) {
 	b.remove(p)
 }
 
-// isOvertaken reports whether a later request has had output. So p waits in no queue: the engine has deferred it, or writes unseen.
+// isOvertaken reports whether a later request has had output. Then p is not waiting in the engine's queue. Instead the
+// engine has deferred it, or its output is hidden.
 func (b *bookedPrefills) isOvertaken(p *BookedPrefill) bool { return p.number < b.lastAnswered }
 
-// RankBit is a rank's part of ledger.Memory.PrefillingRanks.
+// RankBit returns a rank's bit in ledger.Memory.PrefillingRanks.
 func RankBit(rank int) uint64 { return 1 << (rank % 64) }
 
 func (b *bookedPrefills) setRank(p *BookedPrefill, rank int) {
@@ -76,7 +78,7 @@ func (b *bookedPrefills) ranks() (bits uint64) {
 	return bits
 }
 
-// end counts a prefill as over. Like remove, it does nothing the second time.
+// end counts a prefill as finished. Like remove, it does nothing when called a second time.
 func (b *bookedPrefills) end(p *BookedPrefill) {
 	b.pending -= p.Pending
 	p.Pending = 0
@@ -102,25 +104,27 @@ func (b *bookedPrefills) setLate(p *BookedPrefill, isLate bool) {
 	}
 }
 
-// An unstreamed answer does not show when its prefill ends. If its novel-block load stayed booked to the last token, a
-// backend that only decodes would seem to have a queue of prompts. So under the cost policy that load is released when the
-// prefill should be over, at the speed that answers have taught.
+// A non-streaming response does not show when its prefill ends. If its prefill stayed booked until the last token, a
+// backend that is only decoding would seem to have a queue of prompts. So under the cost policy, a timer releases that
+// load when the prefill should be finished, at the speed that was learned from responses.
 //
-// Under AutoMaxActive that load keeps requests out, so it is released under any policy, at the speed of room.Learner. That holds for
-// streams too, since a parser may hold their first output back, or the engine may defer them.
+// Under AutoMaxActive, booked prefill keeps other requests out, so the timers run under any policy, at the speed of
+// room.Learner. They run for streams too, because a parser may buffer a stream's first output, or the engine may defer
+// the request.
 
-// maxPrefillTimers bounds the prefills that are timed. A further one stays booked until its answer comes.
+// maxPrefillTimers bounds the number of timers. A further prefill stays booked until its response begins.
 const maxPrefillTimers = 1 << 16
 
-// PrefillTimers are the reservations whose prefill is expected to end. They stay until then even if their request ends first.
+// PrefillTimers has the times at which prefills are expected to end. A timer stays until it is due, even if its request
+// ends first.
 type PrefillTimers struct {
 	fleet *Fleet
-	count atomic.Int32 // of ends, to be read without the lock
+	count atomic.Int32 // len(ends), for reading without the lock
 	mu    sync.Mutex
 	ends  prefillEnds
 }
 
-// PrefillEnd is the time at which a reservation's prefill should be over.
+// PrefillEnd is the time at which a reservation's prefill should be finished.
 type PrefillEnd struct {
 	At time.Duration
 	ID ledger.ID
@@ -129,7 +133,7 @@ type PrefillEnd struct {
 	Backend *Backend
 }
 
-// prefillEnds is a heap, the earliest first.
+// prefillEnds is a min-heap by time.
 type prefillEnds []PrefillEnd
 
 func (e prefillEnds) Len() int { return len(e) }
@@ -147,7 +151,7 @@ func (e *prefillEnds) Pop() any {
 	return last
 }
 
-// Add has a reservation's novel-block load given back at a time.
+// Add sets a timer that releases a reservation's prefill load.
 func (t *PrefillTimers) Add(end PrefillEnd) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -178,7 +182,7 @@ func (t *PrefillTimers) EndDue() {
 	}
 }
 
-// EndDueAt gives back the novel-block load of the prefills that should be over.
+// EndDueAt releases the prefill load of the reservations whose timers are due.
 func (t *PrefillTimers) EndDueAt(now time.Duration) {
 	for end, ok := t.popEnded(now); ok; end, ok = t.popEnded(now) {
 		t.endPrefill(end)
@@ -192,7 +196,7 @@ func (t *PrefillTimers) endPrefill(end PrefillEnd) {
 	t.fleet.tables.Loads.Prefilled(end.ID)
 }
 
-// endAllOn ends the timed prefills on b, ahead of their timers.
+// endAllOn ends all timed prefills on b before their timers are due.
 func (t *PrefillTimers) endAllOn(b *Backend) {
 	var ended []*BookedPrefill
 	a := &b.capacity.account

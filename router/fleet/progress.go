@@ -9,29 +9,31 @@ import (
 	"kvca/router/queue/pace"
 )
 
-// progress follows whether an engine works, by its counters and by the output of this node's requests. Its timed streams may all be
-// silent meanwhile, since a parser holds their tool calls back.
+// progress tracks whether an engine is working, from its counters and from the output of this node's requests. The
+// timed streams alone can't show that, because a parser may be buffering all their tool calls.
 type progress struct {
-	isNew  atomic.Bool   // there has been some since seenAt
+	isNew  atomic.Bool   // there has been progress since seenAt
 	work   atomic.Uint64 // the bits of the last Scrape.Work
 	seenAt time.Duration // guarded by the account's lock
 }
 
-// note records progress. All streams of a backend call it for each token, so it seldom writes.
+// note records progress. Every stream calls it for each token, so it avoids writing the shared flag if that is already
+// set.
 func (p *progress) note() {
 	if !p.isNew.Load() {
 		p.isNew.Store(true)
 	}
 }
 
-// readCounter takes Scrape.Work.
+// readCounter records progress if Scrape.Work has changed.
 func (p *progress) readCounter(work float64) {
 	if bits := math.Float64bits(work); work > 0 && p.work.Swap(bits) != bits {
 		p.note()
 	}
 }
 
-// isRecent reports whether there was progress within pace.MaxSilence. Progress is dated by the next call, which each reading makes.
+// isRecent reports whether there was progress within pace.MaxSilence. Progress gets its timestamp from the next call of
+// isRecent, and each reading makes such a call.
 func (p *progress) isRecent(now time.Duration) bool {
 	if p.isNew.Swap(false) {
 		p.seenAt = now
@@ -39,16 +41,17 @@ func (p *progress) isRecent(now time.Duration) bool {
 	return now-p.seenAt <= pace.MaxSilence
 }
 
-// frozenScrapes is how many scrapes must stay the same, each after an answer, for the metrics to count as frozen.
+// frozenScrapes is the number of unchanged scrapes, each after a response, from which an engine's metrics count as
+// frozen.
 const frozenScrapes = 3
 
-// metricsFigures are those of which one at least changes when an engine computes.
+// metricsFigures has the metrics of which at least one changes whenever an engine computes.
 type metricsFigures struct {
 	running, waiting int64
 	kvUsage, work    float64
 }
 
-// freezeDetector finds metrics that stand still although their engine answers, as behind a caching proxy.
+// freezeDetector detects metrics that don't change although their engine responds, for example behind a caching proxy.
 type freezeDetector struct {
 	hasComputed atomic.Bool // since the last scrape
 
@@ -57,7 +60,8 @@ type freezeDetector struct {
 	unchanged int // scrapes
 }
 
-// read takes a scrape. Gauges alone may stay the same by chance, so mayBeFrozen says that there is a counter too.
+// read records a scrape. Gauges alone may stay the same by chance, so mayBeFrozen must be true only if the engine also
+// has a counter.
 func (d *freezeDetector) read(figures metricsFigures, mayBeFrozen bool) {
 	hasComputed := d.hasComputed.Swap(false)
 	d.mu.Lock()

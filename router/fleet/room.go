@@ -13,30 +13,31 @@ import (
 	"kvca/state/ring"
 )
 
-// AutoMaxActive is the argument of SetMaxActive that limits each backend by its KV memory, its outstanding prefill and its
-// slots, by the rules of package kvca/router/queue/room.
+// AutoMaxActive is the value of SetMaxActive for --max-active auto. It limits each backend by its KV memory, its
+// pending prefill and its slots, by the rules of package kvca/router/queue/room.
 const AutoMaxActive = -1
 
-// EngineRoom is a backend's state at one moment.
+// EngineRoom is a snapshot of a backend's capacity and load.
 type EngineRoom struct {
 	room.Engine
-	// requests is what the backend's owner compares with a limit: those of all nodes, and those that bypass the gateway.
+	// requests is the count that the backend's owner compares with a limit. It includes the requests of all nodes, and
+	// those that bypass the gateway.
 	requests int64
-	// otherRequests are those that keepModel has taken out of requests, by models.
+	// otherRequests counts the requests of other models, which keepModel has subtracted from requests.
 	otherRequests int64
 	models        *ledger.ModelLoads
-	// unsized are requests that have just been booked, whose memory is not known yet.
+	// unsized counts the requests that have just been booked, and whose memory is not known yet.
 	unsized  int64
 	late     int64 // as in ledger.Memory
-	IsSilent bool  // as in pace.Pacer, and nothing else shows that the engine works
+	IsSilent bool  // several streams are silent, and nothing else shows that the engine works
 }
 
-// Occupancy returns all that the nodes have booked on b.
+// Occupancy returns the total that all nodes have booked on b.
 func (f *Fleet) Occupancy(b *Backend) ledger.Occupancy {
 	return f.tables.Loads.Occupancy(b.Number)
 }
 
-// ReadRoom returns b's state, with what its engine has taught.
+// ReadRoom returns b's state, including what was learned from its engine's metrics.
 func (f *Fleet) ReadRoom(b *Backend) EngineRoom {
 	a := &b.capacity.account
 	a.mu.Lock()
@@ -51,7 +52,7 @@ func (f *Fleet) ReadRoom(b *Backend) EngineRoom {
 	return e
 }
 
-// bookedRoom returns b's state by its description and the ledger alone.
+// bookedRoom returns b's state from its description and the ledger alone, without learned corrections.
 func bookedRoom(b *Backend, o *ledger.Occupancy) (e EngineRoom) {
 	m, c := b.capacity.account.lastModel(), b.Described()
 	e.Memory = int64(float64(c.memoryTokens()) * m.BytesPerToken())
@@ -81,8 +82,8 @@ func bookedRoom(b *Backend, o *ledger.Occupancy) (e EngineRoom) {
 	return e
 }
 
-// RunningLength returns the length of all that runs on b, in bytes of CBR. It leaves out their states and windows, as CacheSize does.
-// It is 0 without AutoMaxActive, or if the size of the memory is unknown.
+// RunningLength returns the total length of the requests that run on b, in bytes of CBR. Like CacheSize, it excludes
+// recurrent states and sliding windows. It is 0 without AutoMaxActive, or if the size of the memory is unknown.
 func (f *Fleet) RunningLength(b *Backend) int64 {
 	if !f.IsAuto() {
 		return 0
@@ -91,7 +92,7 @@ func (f *Fleet) RunningLength(b *Backend) int64 {
 	return int64(max(min(e.UsedMemory(), 1)*float64(e.Memory)-e.OverheadMemory(), 0))
 }
 
-// RoomLayout returns what decides a request's size in b's memory.
+// RoomLayout returns the properties of b that decide how much memory a request takes.
 func (b *Backend) RoomLayout() room.Layout {
 	c := b.Described()
 	return room.Layout{
@@ -101,11 +102,11 @@ func (b *Backend) RoomLayout() room.Layout {
 	}
 }
 
-// FailsWhenFull reports whether b's slots share a context, so that all its requests fail if they outgrow that together. Such a backend's
-// memory limits its requests even without a limit of SetMaxActive.
+// FailsWhenFull reports whether b's slots share one context, as in llama.cpp, so that all its requests fail if they
+// outgrow that context together. The memory of such a backend limits its requests even without --max-active.
 func (b *Backend) FailsWhenFull() bool { return b.IsSlotted() && b.Described().SharedContext.Value > 0 }
 
-// NoteContextWait is for a request that waits for b. It records whether b's shared context is the cause, and not a number of slots.
+// NoteContextWait records that a request waits for b, if the cause is b's shared context and not its number of slots.
 func (f *Fleet) NoteContextWait(b *Backend) {
 	if b.FailsWhenFull() && f.MaxActive() <= 0 && f.Active(b) < int64(b.Described().Slots.Value) {
 		b.capacity.hadContextWait.Store(true)
@@ -115,18 +116,19 @@ func (f *Fleet) NoteContextWait(b *Backend) {
 // TakeContextWait reports whether b's shared context has made a request of this node wait since the last call.
 func (b *Backend) TakeContextWait() bool { return b.capacity.hadContextWait.Swap(false) }
 
-// ContextLock keeps new requests away from a backend that FailsWhenFull. It is a reservation without a prompt, whose answer fills the whole
-// context, so nodes of any release respect it. Several nodes may hold one at the same time.
+// ContextLock keeps new requests off a backend that FailsWhenFull. It is a reservation without a prompt whose response
+// fills the whole context, so nodes of any release respect it. Several nodes may hold one at the same time.
 type ContextLock struct {
 	entry  AccountEntry
 	memory room.Context
 }
 
-// LockContext does not wait for the requests that run already. The caller must call Unlock.
+// LockContext takes a ContextLock. It does not wait for the requests that are already running. The caller must call
+// Unlock.
 func (f *Fleet) LockContext(ctx context.Context, b *Backend) *ContextLock {
 	order := ledger.Order{ID: f.tables.NewID(), Candidates: []ledger.Candidate{{Backend: b.Number, Slowness: 1}}}
 	f.tables.Loads.Reserve(ctx, &order)
-	const margin = 4 // other nodes may have learned more bytes for a token
+	const margin = 4 // other nodes may have learned more bytes per token
 	l := &ContextLock{entry: f.EntryOf(b, order.ID), memory: room.Context{AnswerMemory: margin * f.ReadRoom(b).Memory}}
 	f.changeAccount(b, order.ID, func(a *Account) { a.contexts.Add(&l.memory) })
 	f.tables.Loads.JoinBatch(order.ID, 0, f.tables.Now())
@@ -143,7 +145,8 @@ func (l *ContextLock) Unlock() {
 	e.fleet.tables.Loads.Release(e.id)
 }
 
-// ReadEngine returns b's room for a model under that argument of SetMaxActive.
+// ReadEngine returns a snapshot of b for the scheduler, as one model's requests see it. most is a value of
+// SetMaxActive.
 func (f *Fleet) ReadEngine(b *Backend, model string, most int) admission.Engine {
 	_, transfer := b.Role()
 	e := admission.Engine{Key: b.GrantKey(), Transfer: transfer.Group, HasSlotsOnly: most > 0, HomeWaiters: b.capacity.waiters.Load()}
@@ -189,8 +192,8 @@ func (f *Fleet) PeersWithPrefix(b *Backend, prefix []uint64) int {
 	return f.tables.Loads.PeersWithPrefix(b.Number, PrefixHash(prefix))
 }
 
-// SlotsAndFree returns all of b's slots for a model and the free ones, under that argument of SetMaxActive. Under AutoMaxActive both
-// count room.Units.
+// SlotsAndFree returns b's total and free slots for a model. most is a value of SetMaxActive. Under AutoMaxActive, both
+// results count room.Units.
 func (f *Fleet) SlotsAndFree(b *Backend, model string, most int) (slots, free int) {
 	if most == AutoMaxActive {
 		e := f.ReadModelRoom(b, model)
@@ -206,19 +209,20 @@ func RoomLimits() []string {
 
 // RoomStatus says how full a backend is under AutoMaxActive. Its JSON form is part of /cluster/status.
 type RoomStatus struct {
-	// Limit is the resource that lets the fewest further requests in, one of RoomLimits.
+	// Limit is the resource that admits the fewest further requests. It is one of RoomLimits.
 	Limit string `json:"limit"`
-	// Full says that the tenants of the last class have to wait.
+	// Full says that requests of the lowest priority class have to wait.
 	Full bool `json:"full"`
-	// Memory is the part of the KV memory that is in use or booked. It may exceed 1, and is nil if the size is unknown.
+	// Memory is the fraction of the KV memory that is in use or booked. It may exceed 1, and is nil if the size is
+	// unknown.
 	Memory *float64 `json:"memory,omitempty"`
-	// PrefillSeconds is the outstanding prefill.
+	// PrefillSeconds is the time that the engine needs for its pending prefill.
 	PrefillSeconds float64 `json:"prefill_s"`
-	// Slots is 0 if they are unknown.
+	// Slots is 0 if the number is unknown.
 	Slots int64 `json:"slots,omitempty"`
 }
 
-// RoomStatus returns b's room for one more request like the running ones. It is nil without AutoMaxActive.
+// RoomStatus says whether one more request like the running ones would fit on b. It returns nil without AutoMaxActive.
 func (f *Fleet) RoomStatus(b *Backend, priority room.Priority) *RoomStatus {
 	if !f.IsAuto() {
 		return nil
@@ -236,14 +240,16 @@ func (f *Fleet) RoomStatus(b *Backend, priority room.Priority) *RoomStatus {
 	return s
 }
 
-// Some servers run each model in a process of its own, with its own slots. Take an Ollama with one slot that writes an answer of model A.
-// It is full for A, and empty for B. So a request sees such a backend without the requests that are known to be of other models.
+// Some servers run each model in its own process, with its own slots. For example, an Ollama with one slot is
+// generating a response of model A. It is full for A, and empty for B. So a request sees such a backend without the
+// requests of other models.
 //
-// The backend's owner counts all requests alike. The limit that it gets for B is therefore 2: one slot, and one request of another
-// model. That works with an owner of any release. A request whose model no node has told counts for all models.
+// The backend's owner counts the requests of all models together. The limit that it gets for B is therefore 2: one
+// slot, plus one request of another model. That works with an owner of any release. A request whose model no node has
+// reported counts for all models.
 
-// modelKey names the slots that a model's requests take on b, under that argument of SetMaxActive. It is 0 if they are those of the whole
-// backend. A number limits the whole backend, unless configured slots replace it.
+// modelKey identifies the slots that a model's requests take on b. It is 0 if they use the slots of the whole backend.
+// most is a value of SetMaxActive. A fixed number limits the whole backend, unless the backend has configured slots.
 func modelKey(b *Backend, model string, most int) uint64 {
 	c := b.Described()
 	if !c.SlotsPerModel || model == "" || most > 0 && c.Slots.From != FromConfig {
@@ -257,7 +263,7 @@ func (b *Backend) AllowedModelSlots(model string, most int) int {
 	return b.LimitToModel(model, most, b.AllowedSlots(most))
 }
 
-// LimitToModel lowers a number of b's slots, 0 for any, to the model's entry in Capacity.ModelSlots.
+// LimitToModel lowers a number of slots to b's limit for the model in Capacity.ModelSlots. A slots of 0 means no limit.
 func (b *Backend) LimitToModel(model string, most, slots int) int {
 	own := b.Described().ModelSlots[model]
 	if own <= 0 || modelKey(b, model, most) == 0 {
@@ -266,7 +272,7 @@ func (b *Backend) LimitToModel(model string, most, slots int) int {
 	return min(own, cmp.Or(slots, MaxRunning))
 }
 
-// OtherRequests counts the requests on b that take none of a model's slots, under that argument of SetMaxActive.
+// OtherRequests counts the requests on b that take none of a model's slots. most is a value of SetMaxActive.
 func (f *Fleet) OtherRequests(b *Backend, model string, most int) int64 {
 	key := modelKey(b, model, most)
 	if key == 0 {
@@ -276,8 +282,9 @@ func (f *Fleet) OtherRequests(b *Backend, model string, most int) int64 {
 	return min(o.Models.Except(key).Requests, o.Active)
 }
 
-// IsSwapping reports whether b has a request for another model that it does not list as loaded. A peer's request is then making it load that
-// model, which the next description will show. It is false if b does not tell what it has loaded.
+// IsSwapping reports whether b has a request for another model that b does not list as loaded. A peer's request is then
+// making b load that model, which b's next description will show. IsSwapping is false if b does not report its loaded
+// models.
 func (f *Fleet) IsSwapping(b *Backend, model string) bool {
 	loaded := b.Described().Loaded
 	return loaded.From != "" && slices.ContainsFunc(f.Occupancy(b).Models.All(), func(m ledger.ModelLoad) bool {
@@ -285,8 +292,8 @@ func (f *Fleet) IsSwapping(b *Backend, model string) bool {
 	})
 }
 
-// ReadModelRoom is ReadRoom as the requests of one model see it. Prefill and pacing stay those of the whole backend, since its models
-// share the processors.
+// ReadModelRoom is ReadRoom as the requests of one model see it. Prefill and pacing still cover the whole backend,
+// since its models share the processors.
 func (f *Fleet) ReadModelRoom(b *Backend, model string) EngineRoom {
 	e := f.ReadRoom(b)
 	e.keepModel(modelKey(b, model, AutoMaxActive))
@@ -294,7 +301,7 @@ func (f *Fleet) ReadModelRoom(b *Backend, model string) EngineRoom {
 	return e
 }
 
-// keepModel takes the requests of all other models out of the slots. It does nothing for the key 0.
+// keepModel subtracts the requests of all other models from the slots in use. It does nothing for the key 0.
 func (e *EngineRoom) keepModel(key uint64) {
 	if key == 0 {
 		return
@@ -305,7 +312,7 @@ func (e *EngineRoom) keepModel(key uint64) {
 	e.Sequences = max(e.Sequences-e.otherRequests-others.ExtraSequences, 0)
 }
 
-// keepBusiestModel makes b's room that of the model with the most requests. It does nothing if none is known.
+// keepBusiestModel is keepModel for the model with the most requests. It does nothing if no request's model is known.
 func (e *EngineRoom) keepBusiestModel(b *Backend) {
 	var busiest ledger.ModelLoad
 	for _, m := range e.models.All() {
@@ -321,12 +328,13 @@ func (e *EngineRoom) keepBusiestModel(b *Backend) {
 	}
 }
 
-// AddModelLoad changes the counts of one model.
+// AddModelLoad changes this node's counts of one model's requests.
 func (e AccountEntry) AddModelLoad(change ledger.ModelLoad) {
 	e.fleet.changeAccount(e.backend, e.id, func(a *Account) { a.models = a.models.Plus(change) })
 }
 
-// FreeSlots returns how many of b's slots for a model no request has: of this node, of its peers, or past the gateway.
+// FreeSlots returns how many of b's slots for a model are not taken by a request of any node, or by a request that
+// bypasses the gateway.
 func (f *Fleet) FreeSlots(b *Backend, model string, most int) int {
 	active := max(f.tables.Loads.MostActive(b.Number)-f.OtherRequests(b, model, most), 0)
 	return max(b.AllowedModelSlots(model, most)-int(active+b.Bypass()), 0)

@@ -9,31 +9,32 @@ import (
 	"kvca/state/average"
 )
 
-// engineQueue is what the scrapes have shown of one engine's requests. The bypass are those that no node has booked there.
-// Its lock comes after that of the backend's account of memory.
+// engineQueue has what scrapes have shown about one engine's requests. Bypass requests are those that no node has
+// booked on the engine. Take its lock after the lock of the backend's Account.
 type engineQueue struct {
 	mu           sync.Mutex
 	running      int64 // at the last scrape
 	mostRunning  int64 // at any scrape
-	learnedSlots int64 // by room.Learner, 0 unknown
-	leastBypass  int64 // the bypass when a peer fell silent, as far as each scrape since has confirmed it
+	learnedSlots int64 // from room.Learner, or 0 if unknown
+	leastBypass  int64 // the bypass when a peer fell silent, as far as later scrapes confirm it
 	lastUnbooked int64 // how much of leastBypass the last scrape showed
 
-	secondsPerSlot average.Mean // from the end of one request to the next, while all slots are taken
+	secondsPerSlot average.Mean // between the ends of two requests, while all slots are taken
 	waiting        atomic.Int64 // at the last scrape
 	orphans        atomic.Int64 // the silent peers' part of leastBypass; written under mu
 }
 
-// engineSlots returns the first of these that is known: the slots as told, as learned, as a number of SetMaxActive implies,
-// and as assumed. The caller holds the queue's lock.
+// engineSlots returns the number of sequences that b's engine runs at once. It uses the first known value of these:
+// configured or reported, learned, implied by a fixed --max-active, or the default. The caller holds the queue's lock.
 //
-// Requests beyond an engine's slots wait in its own queue, however little they have to compute. A backend has two such numbers:
+// A backend has two numbers of slots:
 //
-//   - engineSlots is what the engine runs, as far as is known. It prices the wait in the engine.
-//   - AllowedSlots is what the gateway lets it have. It keeps requests in the gateway's queue.
+//   - engineSlots is how many sequences the engine runs. Further requests wait in the engine's own queue, and routing
+//     prices that wait.
+//   - AllowedSlots is how many the gateway sends it. Further requests wait in the gateway's queue.
 //
-// Take a vLLM that tells no number, under --max-active 32. Both are 32 at first. If requests then queue behind 16 running ones,
-// its engineSlots become 16, and its AllowedSlots stay.
+// For example, a vLLM reports no number, and --max-active is 32. Both values are 32 at first. If requests then queue
+// behind 16 running ones, engineSlots becomes 16, and AllowedSlots stays 32.
 func engineSlots(b *Backend) Sourced[int] {
 	described := b.Described().Slots
 	if described.From != "" && described.From != FromDefault {
@@ -49,7 +50,8 @@ func engineSlots(b *Backend) Sourced[int] {
 	return cmp.Or(Count(int(b.queue.learnedSlots), FromTraffic), implied, described)
 }
 
-// publishSlots stores engineSlots where decisions read it without a lock, and returns it. Call it after any of its inputs has changed.
+// publishSlots stores engineSlots where decisions read it without a lock, and returns it. Call it after any of its
+// inputs has changed.
 func publishSlots(b *Backend) Sourced[int] {
 	b.queue.mu.Lock()
 	defer b.queue.mu.Unlock()
@@ -58,8 +60,8 @@ func publishSlots(b *Backend) Sourced[int] {
 	return slots
 }
 
-// AllowedSlots returns how many requests b may have at once under that argument of SetMaxActive. Slots that are only learned
-// or assumed limit nothing, so under AutoMaxActive it is 0 unless they are told.
+// AllowedSlots returns how many requests b may have at once. most is a value of SetMaxActive. Slots that are only
+// learned or assumed don't count, so under AutoMaxActive the result is 0 unless the slots are configured or reported.
 func (b *Backend) AllowedSlots(most int) int {
 	told := b.Described().Slots
 	share := int(min(math.Ceil(float64(max(most, 0))*b.Speed()), MaxRunning))
@@ -72,7 +74,7 @@ func (b *Backend) AllowedSlots(most int) int {
 	return share
 }
 
-// recordQueue takes the running requests of a scrape, and the slots that the scrapes have taught.
+// recordQueue records a scrape's running requests, and the number of slots that has been learned.
 func recordQueue(b *Backend, running int64) {
 	defer publishSlots(b)
 	a, q := b.Account(), b.queue
@@ -85,5 +87,6 @@ func recordQueue(b *Backend, running int64) {
 	q.learnedSlots = a.learner.LearnedSlots()
 }
 
-// LastWaiting returns how many requests waited inside b's engine at its last scrape, or 0 if it does not tell. It takes no lock.
+// LastWaiting returns how many requests were waiting inside b's engine at its last scrape, or 0 if the engine does not
+// report that. It takes no lock.
 func (b *Backend) LastWaiting() int64 { return b.queue.waiting.Load() }
