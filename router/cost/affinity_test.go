@@ -10,7 +10,7 @@ import (
 // stays reports whether the first of two candidates is the cheaper one.
 func stays(in Input) bool {
 	in.Weights = Weights{ActiveBytes: 512, NovelFactor: 4, Busy: 0.45, Interference: 0.25, FanHalf: 1, SlotWait: 0.5}
-	in.Model = estimate.Snapshot{PrefillRate: 20_000}
+	in.Model = estimate.Snapshot{PrefillRate: 20_000, StepSeconds: 0.02, ContextShare: 0.0005}
 	in.Residents = make([]session.Residents, 2)
 	in.Candidates[0].Slowness, in.Candidates[1].Slowness = 1, 1
 	var p Prices
@@ -160,6 +160,36 @@ func TestLaterTurnsCountRequestsThatWaitForASlot(t *testing.T) {
 		})
 		if costs[0] > costs[1] != moves {
 			t.Errorf("with %d requests in the other backend's queue, the later turns cost %v", queued, costs)
+		}
+	}
+}
+
+// hotPrefix is a question about a document that 30 others have asked about, and whose only holder runs eight requests.
+func hotPrefix() Input {
+	const document = 160_000
+	return Input{
+		Request: Request{Bytes: document + 500, OutputTokens: 200, Context: document}, Session: Session{Home: -1},
+		Prefix:     Prefix{Longest: document, Shared: document, Sharers: 30},
+		Candidates: []Candidate{{Held: document, Active: 8, KnownContexts: 8, ContextBytes: 8 * document}, {}},
+	}
+}
+
+func TestDocumentIsCopiedOnlyIfItsQuestionsAreFrequent(t *testing.T) {
+	for idleSeconds, want := range map[float64]bool{0.05: false, 20: true} {
+		in := hotPrefix()
+		in.Prefix.IdleSeconds = idleSeconds
+		if got := stays(in); got != want {
+			t.Errorf("with a question every %v s, the request stays: %t", idleSeconds, got)
+		}
+	}
+}
+
+func TestCopyMustGainTwiceAsMuchOnAHybridModel(t *testing.T) {
+	for _, needsCheckpoint := range []bool{false, true} {
+		in := hotPrefix()
+		in.Prefix.IdleSeconds, in.Prefix.NeedsCheckpoint = 0.9, needsCheckpoint
+		if got := stays(in); got != needsCheckpoint {
+			t.Errorf("with checkpoints %t, the request stays: %t", needsCheckpoint, got)
 		}
 	}
 }

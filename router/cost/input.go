@@ -54,6 +54,11 @@ type Prefix struct {
 	// Shared is the length of what other conversations begin with too, and Sharers how many those are.
 	Shared  int64
 	Sharers int
+	// IdleSeconds is the time since the longest known prefix was last used, or 0 if it is unknown.
+	IdleSeconds float64
+	// NeedsCheckpoint is true if the model resumes a prompt only at a checkpoint, as with linear attention. An engine saves one at the
+	// end of a shared prefix only when a second prompt branches off there, so it computes that prefix twice.
+	NeedsCheckpoint bool
 }
 
 // Session is what is known of the request's session.
@@ -94,8 +99,6 @@ type Candidate struct {
 	KnownContexts, ContextBytes int64
 	// SecondsPerSlot is the time in which one of its requests ends. It is needed if Ahead is above 0.
 	SecondsPerSlot float64
-	// Pinned is the share of its cache that running requests hold.
-	Pinned float64
 	// Pressure is from 0, for an empty or idle cache, to 1, for one that evicts blocks in use.
 	Pressure float64
 	// Kept is how much it has had cached of the latest prompts that were sent again, 0 to 1, and Missed is the rest.

@@ -3,6 +3,8 @@ package cost
 import (
 	"math"
 	"slices"
+
+	"kvca/internal/heuristic"
 )
 
 // Prices are the costs of one Input. The zero value is ready, and may be used for one Input after another
@@ -62,7 +64,10 @@ func (p *Prices) Terms() []Terms {
 func (p *Prices) prepare(in *Input) {
 	p.Input = in
 	p.fleet = sumUp(in.Candidates)
-	p.perNovel = in.Weights.NovelFactor + in.Weights.Busy*p.fleet.meanRunning
+	p.perNovel = in.Weights.NovelFactor
+	if heuristic.Uses("busy-fleet") {
+		p.perNovel += in.Weights.Busy * p.fleet.meanRunning
+	}
 	p.prepareDecode()
 	p.PerRequest = in.Weights.ActiveBytes + p.decode.perRequest
 
@@ -88,7 +93,7 @@ func sumUp(candidates []Candidate) fleet {
 	for i := range candidates {
 		c := &candidates[i]
 		f.leastActive = min(f.leastActive, c.Active)
-		f.hasPressure = f.hasPressure || c.Pressure+c.Pinned > 0
+		f.hasPressure = f.hasPressure || c.Pressure > 0
 		f.hasOtherSpeed = f.hasOtherSpeed || c.Slowness != 1
 		f.hasRemote = f.hasRemote || c.Remote
 		if c.Active|c.Queued|c.KnownContexts == 0 {
@@ -141,7 +146,7 @@ func priceSlotWait(p *Prices, costs []float64) {
 		return
 	}
 	weight := p.Weights.SlotWait
-	if p.fleet.leastActive == 0 {
+	if p.fleet.leastActive == 0 && heuristic.Uses("slot-beside-idle") {
 		weight = max(weight, p.perNovel)
 	}
 	for i := range costs {
@@ -184,7 +189,11 @@ func (p *Prices) Loading(i int) float64 {
 	case load.Seconds == 0:
 		return 0
 	}
-	return max(bytes-p.Model.Forgone, 1) + evictionLoads*load.Evicts*bytes
+	discount := p.Model.Forgone
+	if !heuristic.Uses("load-discount") {
+		discount = 0
+	}
+	return max(bytes-discount, 1) + evictionLoads*load.Evicts*bytes
 }
 
 // priceZone is the way to another zone.
@@ -210,11 +219,10 @@ func priceZone(p *Prices, costs []float64) {
 // less are chance, and would outweigh the queues and the room in the caches.
 const largeBatch = 8
 
-// decodePrices are the prices of shared and of stalled steps.
+// decodePrices are the prices of shared steps.
 type decodePrices struct {
 	perByte     float64 // of context that the request shares its steps with
 	perRequest  float64 // with the mean context
-	perStall    float64 // for each novel byte and running request
 	meanContext float64
 }
 
@@ -223,7 +231,6 @@ func (p *Prices) prepareDecode() {
 	d.meanContext = (float64(p.fleet.contextBytes) + p.Request.Context) / float64(p.fleet.knownContexts+1)
 	d.perByte = p.Weights.Interference * p.Request.OutputTokens * p.Model.ContextShare
 	d.perRequest = d.perByte * (p.Request.Context + d.meanContext)
-	d.perStall = p.Weights.Interference / (1 + p.fleet.meanRunning/largeBatch)
 }
 
 // priceDecode is by how much the request and a backend's other requests slow each other's steps. Each of them
@@ -263,21 +270,17 @@ func priceStall(p *Prices, costs []float64) {
 	if p.fleet.meanRunning == 0 {
 		return
 	}
+	price := p.Weights.Interference
+	if heuristic.Uses("large-batch") {
+		price /= 1 + p.fleet.meanRunning/largeBatch
+	}
 	for i, novel := range p.novel {
-		costs[i] += p.decode.perStall * novel * float64(p.Candidates[i].Running())
+		costs[i] += price * novel * float64(p.Candidates[i].Running())
 	}
 }
 
-const (
-	// pinnedPressure is the pressure of a cache that running requests hold entirely, for a prefix that
-	// no backend has. Later requests follow that prefix, so one engine would otherwise collect more
-	// prefixes than it can run at once, long before its mirror is full.
-	pinnedPressure = 3
-	// maxLaterRequests bounds for how many requests a difference of load is believed to last.
-	maxLaterRequests = 64
-	// busyQueueSeconds is the queue of prompts at which a backend is half as fit for a copy.
-	busyQueueSeconds = 1.0 / 3
-)
+// maxLaterRequests bounds for how many requests a difference of load is believed to last.
+const maxLaterRequests = 64
 
 // pricePrefill is the request's novel work. It delays those behind it too, and a busy fleet has no time to compute a
 // prompt twice. The price of a byte stands for both.
@@ -292,14 +295,9 @@ func priceEviction(p *Prices, costs []float64) {
 	if !p.fleet.hasPressure {
 		return
 	}
-	pinned := 0.0
-	if p.Prefix.Longest == 0 && !p.Session.Agent { // agents pay for residents
-		pinned = pinnedPressure
-	}
 	price := p.Weights.Evict * p.perNovel
 	for i, novel := range p.novel {
-		c := &p.Candidates[i]
-		costs[i] += price * (c.Pressure + pinned*c.Pinned) * novel
+		costs[i] += price * p.Candidates[i].Pressure * novel
 	}
 }
 
@@ -319,14 +317,21 @@ func pricePopular(p *Prices, costs []float64) {
 // copyCost is the request's part of computing the shared prefix on a candidate that lacks some of it.
 func (p *Prices) copyCost(c *Candidate) float64 {
 	half := max(p.Weights.FanHalf*float64(p.Prefix.Shared)/1024, 1)
-	return p.perNovel * float64(p.Prefix.Shared-c.Held) / (1 + (1-c.Pressure)*float64(p.Prefix.Sharers-1)/half)
+	bytes := float64(p.Prefix.Shared - c.Held)
+	if p.Prefix.NeedsCheckpoint && heuristic.Uses("copy-computed-twice") {
+		bytes *= 2
+	}
+	return p.perNovel * bytes / (1 + (1-c.Pressure)*float64(p.Prefix.Sharers-1)/half)
 }
 
-// fitForCopy is how far a copy on a candidate would pay, from 0 to 1. A cache under pressure would not keep it, and an engine
-// that is behind with its prompts has no time to spare for it.
-func (p *Prices) fitForCopy(c *Candidate) float64 {
-	busy := busyQueueSeconds * p.Model.PrefillRate
-	return (1 - c.Pressure) * busy / (busy + float64(c.Queued))
+// laterRequests estimates how many more requests with the shared prefix arrive while the current difference in load lasts. That is about
+// as long as one response takes. The time since the prefix was last used is one sample of the interval between its requests.
+func (p *Prices) laterRequests() float64 {
+	requests := min(float64(p.Prefix.Sharers-1), maxLaterRequests)
+	if lasts := p.Request.OutputTokens * p.Model.StepSeconds; lasts > 0 && p.Prefix.IdleSeconds > 0 && heuristic.Uses("copy-by-rate") {
+		return min(requests, lasts/p.Prefix.IdleSeconds)
+	}
+	return requests
 }
 
 // priceCopy credits a copy of the known prefix with what it saves the steps of this request and of those to come, up to
@@ -336,12 +341,12 @@ func priceCopy(p *Prices, costs []float64) {
 	if atHolder <= 0 && p.Request.SampleTokens == 0 {
 		return
 	}
-	requests := min(float64(p.Prefix.Sharers-1), maxLaterRequests) // as many as there were
+	requests := p.laterRequests()
 	for i, steps := range p.steps {
 		c := &p.Candidates[i]
 		credit := p.sampleCredit(c)
 		if c.Held < p.Prefix.Shared && atHolder > 2*steps { // a smaller difference of load may not last
-			gain := p.Weights.NovelFactor * requests * (atHolder - 2*steps) * p.fitForCopy(c)
+			gain := p.Weights.NovelFactor * requests * (atHolder - 2*steps) * (1 - c.Pressure) // a full cache would not keep the copy
 			credit = max(credit, min(gain, p.copyCost(c)))
 		}
 		costs[i] -= credit
@@ -368,7 +373,7 @@ func (p *Prices) stepsAtHolder() float64 {
 // copy is free. From twice that length on it has its full price.
 func (p *Prices) sampleCredit(c *Candidate) float64 {
 	missing := float64(p.Prefix.Longest - c.Held)
-	if p.Request.SampleTokens == 0 || missing <= 0 {
+	if p.Request.SampleTokens == 0 || missing <= 0 || !heuristic.Uses("spread-samples") {
 		return 0
 	}
 	price := p.perNovel * float64(p.Prefix.Longest-max(c.Held, p.Prefix.Shared))
@@ -383,7 +388,7 @@ func (p *Prices) sampleCredit(c *Candidate) float64 {
 // waiting request pins no blocks in vLLM or SGLang, so the conversation keeps only the room that running requests leave. Those
 // do pin a shared prefix. The part fades as the emptiest backend fills up, since the small chance of a hit is then better than none.
 func (p *Prices) overwritten(c *Candidate) float64 {
-	if !c.isCrowded() || c.Held <= p.Prefix.Shared {
+	if !c.isCrowded() || c.Held <= p.Prefix.Shared || !heuristic.Uses("crowded-cache") {
 		return 0
 	}
 	room := float64(c.Room)
@@ -405,7 +410,7 @@ func priceVacant(p *Prices, costs []float64) {
 	switch {
 	case p.Session.LostSlot:
 		p.priceVacantSlots(costs)
-	case p.Session.HomeBytes > 0: // the home has one cache for all requests, which holds that much
+	case p.Session.HomeBytes > 0 && heuristic.Uses("vacant-memory"): // the home has one cache for all requests, which holds that much
 		p.priceVacantMemory(costs)
 	}
 }

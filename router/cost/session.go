@@ -1,6 +1,10 @@
 package cost
 
-import "math"
+import (
+	"math"
+
+	"kvca/internal/heuristic"
+)
 
 const (
 	// SessionGrowth is by how many bytes a session is expected to grow, so that one that has just begun counts too.
@@ -60,7 +64,10 @@ func priceResidents(p *Prices, costs []float64) {
 	if !s.Agent || s.Expired > 0 || !s.Starts && !p.hasLostCache() {
 		return
 	}
-	perByte := p.Weights.Resident / (1 + p.residentSessions()/float64(len(costs))/manySessions)
+	perByte := p.Weights.Resident
+	if heuristic.Uses("many-sessions") {
+		perByte /= 1 + p.residentSessions()/float64(len(costs))/manySessions
+	}
 	for i, r := range p.Residents {
 		costs[i] += perByte * p.Candidates[i].Slowness * (r.Bytes + SessionGrowth*r.Sessions)
 	}
@@ -88,6 +95,9 @@ func priceWorkingCache(p *Prices, costs []float64) {
 
 // outgrown is how surely the agents have outgrown the candidates' caches, 0 to 1.
 func (p *Prices) outgrown() float64 {
+	if !heuristic.Uses("gather-only-in-overload") {
+		return 1
+	}
 	missed := 0.0
 	for i := range p.Candidates {
 		missed += p.Candidates[i].Missed
@@ -110,7 +120,7 @@ func priceOccupied(p *Prices, costs []float64) {
 		return
 	}
 	usual := 0.0
-	if p.Session.Agent {
+	if p.Session.Agent && heuristic.Uses("second-team") {
 		usual = math.Inf(1)
 		for _, r := range p.Residents {
 			usual = min(usual, unevenAbove*r.Sessions)

@@ -80,7 +80,7 @@ func (a *Answers) countStreams(c PromptClass, streams int64, begins time.Duratio
 func (a *Answers) Add(c PromptClass, tokens, limit int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if usual, _ := a.ofEnded(c, 0, 0); limit > 0 && tokens >= limit && float64(limit) < usual {
+	if usual, _ := a.ofEnded(c, 0); limit > 0 && tokens >= limit && float64(limit) < usual {
 		return
 	}
 	length := float64(min(max(tokens, 0), maxOutputTokens))
@@ -91,11 +91,12 @@ func (a *Answers) Add(c PromptClass, tokens, limit int64) {
 }
 
 // ofEnded is lengths.mean for a class. Before any answer has ended, half of the limit is expected.
-func (a *Answers) ofEnded(c PromptClass, limit int64, guess float64) (tokens, answers float64) {
+func (a *Answers) ofEnded(c PromptClass, limit int64) (tokens, answers float64) {
+	guess := float64(defaultOutputTokens)
 	if a.all.answers+a.classes[c].answers == 0 {
 		guess = max(guess, float64(min(limit, maxOutputTokens))/2)
 	}
-	ofAll, _ := a.all.mean(max(guess, defaultOutputTokens))
+	ofAll, _ := a.all.mean(guess)
 	return a.classes[c].mean(ofAll)
 }
 
@@ -104,8 +105,6 @@ type Query struct {
 	Class PromptClass
 	// Limit is the client's, in tokens, or 0.
 	Limit int64
-	// Guess is the least that is expected before answers have ended, in tokens. It may be 0.
-	Guess float64
 	// StepSeconds is as in Snapshot. At 0, running streams don't count, and Now is not needed.
 	StepSeconds float64
 	Now         time.Duration
@@ -115,7 +114,7 @@ type Query struct {
 func (a *Answers) Expected(q Query) float64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	tokens, answers := a.ofEnded(q.Class, q.Limit, q.Guess)
+	tokens, answers := a.ofEnded(q.Class, q.Limit)
 	// What streams have written so far is a lower bound, so it can only raise the mean.
 	if c := &a.classes[q.Class]; c.streams > 0 && q.StepSeconds > 0 {
 		written := (time.Duration(c.streams)*q.Now - c.begins).Seconds() / q.StepSeconds

@@ -19,7 +19,6 @@ type Model struct {
 	Forgone atomic.Int64
 
 	bytesPerToken, prefillRate average.Mean
-	samples                    atomic.Uint64 // see Samples; as float64 bits
 	step                       stepTime
 	agentsGoOn, chatsGoOn      average.Mean
 	logInterval                average.Mean // of the seconds between a session's turns
@@ -150,7 +149,7 @@ func (m *Model) AddStep(sample StepSample) (ordinary, weight float64) {
 	rate, learned := m.PrefillRate()
 	if fit := m.step.fit.Load(); fit != nil {
 		ordinary = fit.predict(sample)
-		weight = sample.trust(rate) * sample.weight(rate) * fit.certainty(sample)
+		weight = sample.trust(rate) * sample.weight(rate)
 	}
 	m.step.add(sample, rate, learned)
 	return ordinary, weight
@@ -158,15 +157,6 @@ func (m *Model) AddStep(sample StepSample) (ordinary, weight float64) {
 
 // KnowsSteps reports whether an answer has taught Snapshot.ContextShare.
 func (m *Model) KnowsSteps() bool { return m.step.fit.Load() != nil }
-
-// AddSample counts a request that is the n-th under way with the same first prompt. A race loses one.
-func (m *Model) AddSample(n int) {
-	const keep = 1 - 1.0/128 // for each sample, so that smaller groups replace a large one
-	m.samples.Store(math.Float64bits(max(keep*m.Samples(), float64(n))))
-}
-
-// Samples is how many requests with the same first prompt have lately arrived together, or 0 if none have.
-func (m *Model) Samples() float64 { return math.Float64frombits(m.samples.Load()) }
 
 // AddFirstTurn counts a turn that starts a session.
 func (m *Model) AddFirstTurn(agent bool) { m.goOn(agent).Add(sessionGoesOn, 0) }

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"kvca/internal/heuristic"
 	"kvca/state/average"
 )
 
@@ -39,6 +40,9 @@ func (s *Slowness) Add(seconds, ordinary, weight float64, now time.Duration) {
 	s.logs.Decay(s.left(now))
 	s.logs.AddRatio(logSlowness, math.Log(seconds/ordinary), 1, weight)
 	measured := s.logs.With(0, ordinarySamples)
+	if !heuristic.Uses("slowness-prior") {
+		measured = s.logs.Or(0)
+	}
 	s.last.Store(int64(now))
 	s.measured.Store(math.Float64bits(measured))
 }
@@ -52,7 +56,10 @@ func (s *Slowness) Excess(now time.Duration) float64 {
 // At returns the slowness at a time, where the model's fastest backend has that Excess.
 func (s *Slowness) At(now time.Duration, fastest float64) float64 {
 	excess := s.Excess(now) - fastest
-	beyondSame := excess - math.Log(sameSlowness)
+	beyondSame := excess
+	if heuristic.Uses("slowness-tolerance") {
+		beyondSame -= math.Log(sameSlowness)
+	}
 	if beyondSame <= 0 {
 		return 1
 	}
@@ -62,6 +69,9 @@ func (s *Slowness) At(now time.Duration, fastest float64) float64 {
 // left is the share of the evidence that has not faded, 0 to 1. It falls slowly at first, since a slow backend
 // has few answers anyway.
 func (s *Slowness) left(now time.Duration) float64 {
+	if !heuristic.Uses("slowness-decay") {
+		return 1
+	}
 	idle := float64(now-time.Duration(s.last.Load())) / float64(slownessFade)
 	return math.Exp(-idle * idle)
 }

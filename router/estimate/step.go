@@ -4,6 +4,8 @@ import (
 	"math"
 	"sync"
 	"sync/atomic"
+
+	"kvca/internal/heuristic"
 )
 
 const (
@@ -37,13 +39,19 @@ type StepSample struct {
 // weight is how much the sample counts, up to 1. The stall is known only roughly, so an answer
 // that mostly stood still says little of the rest.
 func (s StepSample) weight(prefillRate float64) float64 {
-	stall := s.Prefill / prefillRate
-	stalled := stall / max(s.Seconds-stall, s.Seconds/8)
-	return min(s.Tokens/fullStepTokens, 1) / (1 + stalled*stalled)
+	weight := min(s.Tokens/fullStepTokens, 1)
+	if heuristic.Uses("step-stalls") {
+		stall := s.Prefill / prefillRate
+		weight /= 1 + square(stall/max(s.Seconds-stall, s.Seconds/8))
+	}
+	return weight
 }
 
 // trust is 1 for a sample without Doubt, and a half where that is as large as the noise of an answer.
 func (s StepSample) trust(prefillRate float64) float64 {
+	if !heuristic.Uses("step-doubt") {
+		return 1
+	}
 	return 1 / (1 + square(s.Doubt/prefillRate/(stepNoise*s.Seconds)))
 }
 
@@ -55,24 +63,11 @@ type stepFit struct {
 	mean [3]float64
 	// prefillRate is the inverse of perPrefill if the samples settle it, and else 0.
 	prefillRate float64
-	// samples is the sum of their weights. inverse is that of the regression's matrix, by contexts and prefill.
-	samples float64
-	inverse [2][2]float64
 }
 
 // predict returns the seconds for each token of an answer with the sample's contexts and prefill.
 func (f *stepFit) predict(s StepSample) float64 {
 	return f.mean[ofSeconds] + f.perContext*(s.Contexts-f.mean[ofContexts]) + f.perPrefill*(s.Prefill-f.mean[ofPrefill])
-}
-
-// certainty is how well the samples settle what predict returns, from 0 to 1. It is a half where the prediction's
-// relative error is that of one answer. Few samples, or a load far from theirs, make it small.
-func (f *stepFit) certainty(s StepSample) float64 {
-	contexts, prefill := s.Contexts-f.mean[ofContexts], s.Prefill-f.mean[ofPrefill]
-	leverage := 1/f.samples + square(contexts)*f.inverse[ofContexts][ofContexts] +
-		2*contexts*prefill*f.inverse[ofContexts][ofPrefill] + square(prefill)*f.inverse[ofPrefill][ofPrefill]
-	size := square(f.predict(s) / f.mean[ofSeconds])
-	return size / (size + leverage)
 }
 
 func square(x float64) float64 { return x * x }
@@ -137,7 +132,7 @@ func (s *stepTime) add(sample StepSample, prefillRate float64, learned bool) {
 // fade at the full rate, so the fit still follows an engine that has become slower.
 func (s *stepTime) credibility(sample StepSample) float64 {
 	fit := s.fit.Load()
-	if fit == nil {
+	if fit == nil || !heuristic.Uses("step-outliers") {
 		return 1
 	}
 	excess := max(sample.Seconds-fit.predict(sample), 0) / (stepNoise * s.mean[ofSeconds])
@@ -159,10 +154,7 @@ func (s *stepTime) solve(prefillRate float64) *stepFit {
 	determinant := a*d - b*b
 	perContext, perPrefill := (d*u-b*v)/determinant, (a*v-b*u)/determinant
 
-	fit := &stepFit{
-		mean: s.mean, perContext: min(perContext, step/s.mean[ofContexts]), perPrefill: perPrefill, samples: s.weight,
-		inverse: [2][2]float64{{d / determinant, -b / determinant}, {-b / determinant, a / determinant}},
-	}
+	fit := &stepFit{mean: s.mean, perContext: min(perContext, step/s.mean[ofContexts]), perPrefill: perPrefill}
 	outweighsGuess := determinant/a > 2*trustPrefill
 	if standardError := stepNoise * step * math.Sqrt(a/determinant); outweighsGuess && perPrefill > 3*standardError {
 		fit.prefillRate = 1 / perPrefill

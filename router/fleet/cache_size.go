@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"kvca/internal/heuristic"
 	"kvca/router/estimate"
 	"kvca/state/average"
 )
@@ -206,9 +207,6 @@ func (m *Mirrors) correctSize(b *Backend, r Return) (tokens int, hasChanged bool
 	switch {
 	case r.Hit && depth > was:
 		next = size.votes.larger(was)
-		if next > max(was, minTierFactor*float64(b.Described().poolTokens())) {
-			next = size.votes.beforeMisses(next)
-		}
 	case !r.Hit && depth <= was && mayBeFull:
 		next = size.votes.smaller(was, float64(b.leastTokens()))
 	}
@@ -244,5 +242,5 @@ func (b *Backend) HasRoomFor(bytes int64, m *Model) bool {
 // a prompt that returns to its engine can show how much that one keeps.
 func (m *Model) OutgrowsMirrors() bool {
 	const assumedMisses = 2 // so that a single hit decides nothing
-	return m.DroppedHits.Or(0) > 0.5 && m.DroppedHits.With(0, assumedMisses) > 0.5
+	return m.DroppedHits.Or(0) > 0.5 && m.DroppedHits.With(0, assumedMisses) > 0.5 && heuristic.Uses("unreported-tier")
 }

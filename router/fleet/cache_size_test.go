@@ -228,28 +228,6 @@ func TestMissesAtEveryDepthShrinkNothing(t *testing.T) {
 	}
 }
 
-func TestTierGrowsInBoundedStepsAndBeyondItsDeepestHit(t *testing.T) {
-	e := newOneEngine(t, gpuOnly(100_000))
-	e.vote(3, 5_000_000, true)
-	e.wantTokens("three very deep hits", 300_000)
-	e.vote(3, 700_000, false)
-	e.vote(3, 550_000, true)
-	e.wantTokens("hits just above misses", 650_000)
-}
-
-func TestEarlierVotesFade(t *testing.T) {
-	e := newOneEngine(t, withTier(gpuOnly(50_000), 50_000))
-	e.send(200_000)
-	e.vote(10, 170_000, true)
-	e.vote(10, 140_000, true)
-	e.vote(20, 10_000, true)
-	e.vote(20, 100_000, false)
-	e.wantTokens("misses above recent hits", 200_000)
-	e.vote(1000, 10_000, true)
-	e.vote(20, 100_000, false)
-	e.wantTokens("misses above hits of long ago", 95_000)
-}
-
 func TestDocumentOnAHybridModelShowsASizeOnceItHasACheckpoint(t *testing.T) {
 	for questions, want := range map[int]int{1: 400_000, 3: 115_000} {
 		e := newOneEngine(t, checkpointCache(400_000, fleet.Layout{BlockTokens: 32}))

@@ -118,17 +118,6 @@ func TestPrefillSpeedIsLearnedFromShortChats(t *testing.T) {
 	}
 }
 
-func TestNewPrefixAvoidsACacheThatRunningRequestsHold(t *testing.T) {
-	g := routertest.New(t, 2, nil)
-	g.DescribeAll(fleet.Capacity{Tokens: fleet.Count(1<<20, fleet.FromEngine)})
-	g.Members[0].SetUsage(0.4, 1)
-	g.Members[0].SetBypass(1)
-	g.Members[1].SetBypass(2)
-	if at := g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(1, 24_000))); at != "b" {
-		t.Errorf("it went to %s", at)
-	}
-}
-
 func TestFullMirrorStaysFullAfterAFollowUp(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	g.DescribeAll(fleet.Capacity{Tokens: fleet.Count(8000, fleet.FromConfig)})

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/internal/heuristic"
 	"kvca/state"
 	"kvca/state/ledger"
 )
@@ -72,7 +73,7 @@ func (f *Facts) CachePressure() float64 { return float64(uint8(f.pressure)) / ma
 // A cache that is still filling has pressure too, since a copy of a prompt stays there once it is full. Say half of a cache has filled in
 // a minute. It will then evict blocks that are two minutes old, and has half the pressure of a full cache that does so.
 func pressureLevel(filled float64, age, scale time.Duration) uint8 {
-	if filled == 0 {
+	if filled == 0 || filled < fullShare && !heuristic.Uses("filling-cache") {
 		return 0
 	}
 	ageWhenFull := float64(age) / filled

@@ -34,6 +34,8 @@ type Model struct {
 	Evictions average.Mean
 	// DroppedHits is how often a conversation that a mirror had evicted was still in that backend's cache.
 	DroppedHits average.Mean
+	// ComputedShare is the prefill that engines have computed, as a fraction of the prefill that was reserved for those requests.
+	ComputedShare average.Mean
 	// CachedAnswer is the share of the previous answer that a follow-up finds in the cache.
 	CachedAnswer average.Mean
 	// NewText is how dense the part of a prompt is that no earlier request had, by the kind of prompt.
@@ -51,16 +53,7 @@ type Model struct {
 }
 
 // Densities has one density for prompts with media, and one for the others.
-type Densities struct{ Text, Media Density }
-
-// Density is how many tokens a kind of text has.
-type Density struct {
-	Mean average.Mean
-	// Spread is how many times Mean the densest samples have.
-	Spread average.Peak
-	// Misses is the share of such prompts whose hit was short of a counted previous turn.
-	Misses average.Mean
-}
+type Densities struct{ Text, Media average.Mean }
 
 // unknownModel has the defaults of all estimates, and learns nothing.
 var unknownModel Model

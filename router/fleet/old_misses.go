@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"kvca/internal/heuristic"
 	"kvca/state/blockmap"
 )
 
@@ -49,7 +50,7 @@ func (o *oldMisses) add(usedAt time.Duration, missed bool) (until time.Duration,
 // LearnLoss takes the answer to a request that was routed at a time, when its prompt had been idle for so long on b.
 func (m *Mirrors) LearnLoss(b *Backend, e Evidence, routedAt, idle time.Duration) {
 	// Ranks and slots have caches of their own, which don't drop prompts in one order.
-	if idle < blockmap.RecentIdle || b.Ranks() > 1 || b.IsSlotted() {
+	if idle < blockmap.RecentIdle || b.Ranks() > 1 || b.IsSlotted() || !heuristic.Uses("old-misses") {
 		return
 	}
 	// An error of the estimate explains the loss of a small part.

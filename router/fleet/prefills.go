@@ -104,13 +104,9 @@ func (b *bookedPrefills) setLate(p *BookedPrefill, isLate bool) {
 	}
 }
 
-// A non-streaming response does not show when its prefill ends. If its prefill stayed booked until the last token, a
-// backend that is only decoding would seem to have a queue of prompts. So under the cost policy, a timer releases that
-// load when the prefill should be finished, at the speed that was learned from responses.
-//
-// Under AutoMaxActive, booked prefill keeps other requests out, so the timers run under any policy, at the speed of
-// room.Learner. They run for streams too, because a parser may buffer a stream's first output, or the engine may defer
-// the request.
+// Under AutoMaxActive, booked prefill keeps other requests out, and a non-streaming response does not show when its
+// prefill ends. So a timer releases that load when the prefill should be finished, at the speed of room.Learner. The
+// timers run for streams too, because a parser may buffer a stream's first output, or the engine may defer the request.
 
 // maxPrefillTimers bounds the number of timers. A further prefill stays booked until its response begins.
 const maxPrefillTimers = 1 << 16
@@ -126,9 +122,7 @@ type PrefillTimers struct {
 
 // PrefillEnd is the time at which a reservation's prefill should be finished.
 type PrefillEnd struct {
-	At time.Duration
-	ID ledger.ID
-	// These are nil without AutoMaxActive.
+	At      time.Duration
 	Booked  *BookedPrefill
 	Backend *Backend
 }
@@ -190,10 +184,9 @@ func (t *PrefillTimers) EndDueAt(now time.Duration) {
 }
 
 func (t *PrefillTimers) endPrefill(end PrefillEnd) {
-	if p := end.Booked; p != nil {
-		t.fleet.changeAccount(end.Backend, p.ID, func(a *Account) { a.prefills.end(p) })
-	}
-	t.fleet.tables.Loads.Prefilled(end.ID)
+	p := end.Booked
+	t.fleet.changeAccount(end.Backend, p.ID, func(a *Account) { a.prefills.end(p) })
+	t.fleet.tables.Loads.Prefilled(p.ID)
 }
 
 // endAllOn ends all timed prefills on b before their timers are due.
@@ -208,6 +201,6 @@ func (t *PrefillTimers) endAllOn(b *Backend) {
 	}
 	a.mu.Unlock()
 	for _, p := range ended {
-		t.endPrefill(PrefillEnd{ID: p.ID, Booked: p, Backend: b})
+		t.endPrefill(PrefillEnd{Booked: p, Backend: b})
 	}
 }

@@ -3,6 +3,7 @@ package fleet
 import (
 	"math"
 
+	"kvca/internal/heuristic"
 	"kvca/router/estimate"
 	"kvca/state/average"
 )
@@ -16,12 +17,6 @@ const (
 	leastVotes = 2.5
 	// mostVotes bounds the majority at one depth, so that a few prompts can turn it.
 	mostVotes = 6
-	// halveVotesEvery is after how many prompts the earlier ones count half.
-	halveVotesEvery = 512
-	// maxGrowth bounds one step of growth. Depths beyond the mirror are estimates, which err upwards.
-	maxGrowth = 2
-	// tierMargin is by how much a tier is taken to exceed its deepest hit. Prompts that the mirror has dropped seldom find their engine again.
-	tierMargin = 1.5
 	// assumedShallow is how many shallow prompts are assumed at first, of which half have hit.
 	assumedShallow = 2
 )
@@ -41,7 +36,6 @@ type sizeVotes struct {
 	// These are the shares of hits among prompts far from eviction. They are low where a chat template rewrites prompts, or where a load
 	// balancer stands for several engines. Misses then say little at any depth.
 	shallowFollowUps, shallowFirstTurns average.Mean
-	count                               int
 }
 
 func binOf(depth float64) int { return min(int(binsPerDoubling*math.Log2(max(depth, 1))), depthBins-1) }
@@ -62,16 +56,13 @@ func (v *sizeVotes) add(r Return, depth float64, isShallow bool) {
 	if isShallow {
 		shallowHits.Add(estimate.Share, hit)
 	}
-	v.count++
-	if v.count%halveVotesEvery == 0 {
-		for bin := range v.majority {
-			v.majority[bin] /= 2
-		}
-	}
 	vote := hit
 	if !r.Hit {
 		share := shallowHits.With(0.5, assumedShallow)
 		vote = -share * share
+		if !heuristic.Uses("shallow-misses") {
+			vote = -1
+		}
 	}
 	majority := &v.majority[binOf(depth)]
 	*majority = min(max(*majority+float32(vote), -mostVotes), mostVotes)
@@ -86,16 +77,7 @@ func (v *sizeVotes) larger(size float64) float64 {
 			best, most = depthOf(bin), hits
 		}
 	}
-	return min(best, maxGrowth*size)
-}
-
-// beforeMisses returns how far a cache may reach beyond a depth that it is known to hold: by tierMargin, or up to where prompts miss.
-func (v *sizeVotes) beforeMisses(depth float64) float64 {
-	bin, last := binOf(depth), binOf(tierMargin*depth)
-	for bin < last && v.majority[bin+1] >= 0 {
-		bin++
-	}
-	return depthOf(bin)
+	return best
 }
 
 // smaller returns the depth below a size beyond which most prompts miss, or else that size. It looks no further than the depth least.

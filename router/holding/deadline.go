@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/internal/heuristic"
 	"kvca/state/session"
 )
 
@@ -78,7 +79,7 @@ func (f *Fleet) HasTimeToWait(req *Request) bool {
 // The estimate is rough, so the cost starts to rise when the prefill would take half of the remaining time. The cost is
 // 0 unless this request was queued or other requests are queued now.
 func (t *Turn) Lateness(f *Fleet, c *Cache, novel, backlog int64) float64 {
-	if t.deadline == 0 || !t.wasQueued && !f.HasWaiters() {
+	if t.deadline == 0 || !t.wasQueued && !f.HasWaiters() || !heuristic.Uses("lateness") {
 		return 0
 	}
 	running := c.usage.RunningBytes

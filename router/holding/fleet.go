@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"kvca/internal/heuristic"
 	"kvca/state"
 	"kvca/state/session"
 )
@@ -166,7 +167,9 @@ func (c *Cache) setLimit(learned float64) {
 	}
 	c.limit.Sessions = int(math.Round(share * float64(c.Size.Sessions)))
 	c.limit.Bytes = int64(share * float64(c.Size.Bytes))
-	c.limit.Bytes -= min(c.unplacedBytes(), int64(questionShare*float64(c.limit.Bytes)))
+	if heuristic.Uses("unplaced-memory") {
+		c.limit.Bytes -= min(c.unplacedBytes(), int64(questionShare*float64(c.limit.Bytes)))
+	}
 }
 
 // unplacedBytes returns the running bytes that no place accounts for: generated output, short prompts, and requests
@@ -301,6 +304,8 @@ func (f *Fleet) hasRoom(bytes int64) bool {
 // has been idle for at least minIdle, and for as long as it would take to recompute what the new session evicts.
 func (f *Fleet) takes(c *Cache, bytes int64) bool {
 	longIdle := f.Now - max(prefillTime(float64(bytes), f.PrefillRate), minIdle)
-	need := min(bytes, int64(maxNeed*float64(c.limit.Bytes)))
-	return c.usage.Running == 0 && c.usage.IdleSince <= longIdle || c.excess(c.usage.Usage, need) == 0
+	if heuristic.Uses("large-waiter") {
+		bytes = min(bytes, int64(maxNeed*float64(c.limit.Bytes)))
+	}
+	return c.usage.Running == 0 && c.usage.IdleSince <= longIdle && heuristic.Uses("idle-engine") || c.excess(c.usage.Usage, bytes) == 0
 }

@@ -41,8 +41,8 @@ type Match struct {
 	// Shared is the length in bytes of CBR of the shared prefix.
 	Shared  int64
 	Sharers int // its continuations
-	// Samples counts the requests with this same first prompt that wait for its prefill, this one included. It is 0 for a lone one.
-	Samples int
+	// IsSample is true if another request with the same first prompt is waiting for its prefill.
+	IsSample bool
 	// IndexMatches is what the KV index says of each of the eligible, empty where it says nothing.
 	IndexMatches []IndexMatch
 	Ratio        float64 // bytes of CBR for each of its tokens
@@ -80,7 +80,7 @@ func (m *Match) Find(req *query.Query, set *eligible.Set, sharers []ClaimedPrefi
 	m.findSharedPrefix()
 	m.findMark()
 	m.computeCached()
-	m.findSamples()
+	m.IsSample = m.isSample()
 	m.Session.find(req, set, m.holdings())
 	for _, s := range sharers {
 		m.Walk.RaiseFan(s.Blocks, s.Requests)
@@ -190,14 +190,10 @@ func (m *Match) IsReplica(s state.BackendNumber) bool {
 	return m.Walk.Divergence > 0 && m.Walk.Matched(s) >= m.Walk.Divergence
 }
 
-// findSamples sets Samples. A request is a further sample if a backend is about to hold its whole first prompt, and no answer has confirmed
-// that yet. Call it before claims raise the fan, since those count all that share the prompt's beginning.
-func (m *Match) findSamples() {
-	m.Samples = 0
+// isSample reports whether a backend is about to hold the request's whole first prompt, and no answer has confirmed that yet.
+func (m *Match) isSample() bool {
 	blocks := len(m.req.Chain)
-	if m.req.Work == query.WorkAnswer && m.req.Phase != cbr.FollowUp && m.Walk.Divergence < blocks && m.Longest >= int64(blocks*m.tables.BlockSize) {
-		m.Samples = int(m.Walk.Fan[blocks-1]) + 1
-	}
+	return m.req.Work == query.WorkAnswer && m.req.Phase != cbr.FollowUp && m.Walk.Divergence < blocks && m.Longest >= int64(blocks*m.tables.BlockSize)
 }
 
 // sharedFan is from how many continuations a prefix is shared. A retry or an edit gives a conversation's own

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"kvca/internal/heuristic"
 	"kvca/router/cost"
 	"kvca/router/eligible"
 	"kvca/router/estimate"
@@ -169,7 +170,8 @@ func (o *Offer) readInput(c *CostConfig, m *fleet.Model) {
 	in.Request = cost.Request{Bytes: o.req.Bytes, FollowUp: o.req.Phase == cbr.FollowUp}
 	in.Request.OutputTokens, in.Request.Context = o.req.ExpectedAnswer()
 	in.Request.SampleTokens = o.sampleTokens(m)
-	in.Prefix = cost.Prefix{Longest: o.match.Longest, Shared: o.match.Shared, Sharers: o.match.Sharers}
+	in.Prefix = cost.Prefix{Longest: o.match.Longest, Shared: o.match.Shared, Sharers: o.match.Sharers, IdleSeconds: o.match.Walk.Idle.Seconds()}
+	in.Prefix.NeedsCheckpoint = o.set.Backends[0].Described().Layout.Checkpoints // all candidates run the same model
 	in.Session = cost.Session{
 		Agent: o.req.Session.Agent, Starts: o.match.Session.Starts, Continues: o.match.Session.Continues(),
 		Home: o.match.Session.Backend, Expired: o.match.Session.Expired, LastBytes: o.match.Session.LastBytes,
@@ -228,7 +230,6 @@ func (o *Offer) readCandidates(pressure time.Duration) {
 				c.Kept = b.KeptShare()
 				c.Missed = 1 - c.Kept
 			}
-			c.Pinned = o.set.Backends[i].CacheUsage()
 		}
 	}
 	o.Input.Candidates = candidates
@@ -252,17 +253,12 @@ func (o *Offer) readResidents(m *fleet.Model) {
 	}
 }
 
-// reasoningTokens is the guess for the answers to a large group of samples, which are mostly rollouts of a reasoning model.
-const reasoningTokens = 2000
-
-// sampleTokens is cost.Request.SampleTokens. Before answers have ended, long ones are assumed only as far as a group has
-// a second sample for each backend. Copies then serve two samples each, which halves the price of a wrong guess.
+// sampleTokens is cost.Request.SampleTokens.
 func (o *Offer) sampleTokens(m *fleet.Model) float64 {
-	if o.match.Samples == 0 {
+	if !o.match.IsSample {
 		return 0
 	}
-	guess := reasoningTokens * min(m.Samples()/float64(len(o.set.Facts))-1, 1)
-	return m.Answers.Expected(estimate.Query{Class: o.req.Class(), Limit: o.req.MaxOutputTokens, Guess: guess})
+	return m.Answers.Expected(estimate.Query{Class: o.req.Class(), Limit: o.req.MaxOutputTokens})
 }
 
 // livePauses is for how many of this conversation's pauses another one counts as going on.
@@ -323,7 +319,7 @@ func (o *Offer) readLoading(m *fleet.Model) {
 		} else {
 			load = o.adapterLoad(i, m)
 		}
-		if maySwap && load == (cost.Load{}) {
+		if maySwap && load == (cost.Load{}) && heuristic.Uses("last-model") {
 			load = guessedLoad(b, m)
 		}
 		in.Loads = append(in.Loads, load)

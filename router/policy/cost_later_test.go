@@ -9,7 +9,6 @@ import (
 	"kvca/router"
 	"kvca/router/fleet"
 	"kvca/router/policy"
-	"kvca/router/query"
 	"kvca/router/routertest"
 	"kvca/router/ticket"
 	"kvca/state/cbr"
@@ -202,22 +201,5 @@ func TestLastSessionsOfAStepLeaveForIdleBackends(t *testing.T) {
 		if got := running(g); got[1] < 2 {
 			t.Errorf("%s: the sessions run as %v after %d turns", name, got, c.rounds)
 		}
-	}
-}
-
-func TestCopyIsNotCreditedBehindAQueueOfPrompts(t *testing.T) {
-	prefill := func(queued int) float64 {
-		g := routertest.New(t, 2, func(c *router.Config) { c.Cost.Busy = 0 })
-		for user := range 12 {
-			g.Start(routertest.Request(cbr.Bootstrap, routertest.Text(0, 48_000), routertest.Text(1+user, 600)), g.Members[0])
-		}
-		other := routertest.Request(cbr.Bootstrap, routertest.Text(50, queued))
-		other.Pin = g.Members[1]
-		other.Work = query.WorkPrompt
-		defer g.MustRoute(other).Close()
-		return terms(g, routertest.Request(cbr.Bootstrap, routertest.Text(0, 48_000), routertest.Text(99, 600)))[1].Prefill
-	}
-	if short, long := prefill(600), prefill(1_200_000); short > 48_000 || long < 2*48_000 {
-		t.Errorf("a copy costs %v behind a short prompt, and %v behind one of 30 seconds", short, long)
 	}
 }

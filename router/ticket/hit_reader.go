@@ -5,6 +5,7 @@ import (
 
 	"kvca/router/estimate"
 	"kvca/router/fleet"
+	"kvca/state/average"
 )
 
 // knownTokens is a match.Reach in tokens. Only what exceeds the hit explains a miss, so the zero value says that nothing was missed.
@@ -40,12 +41,6 @@ const (
 	mediaDoubt = 8
 	// utmostDoubt is that where no eviction is expected: an image of 16,000 tokens against text.
 	utmostDoubt = 16
-	// spreadMargin is by how much a text may exceed the densest of the latest ones.
-	spreadMargin = 1.25
-	// spreadMemory is about how many prompts that densest one is remembered for.
-	spreadMemory = 10
-	// commonMisses is the share of misses from which a short hit gets no benefit of the doubt.
-	commonMisses = 0.4
 	// minAnswerTokens is the least answer that shows whether engines keep answers.
 	minAnswerTokens = 16
 	// minSampleBytes is the least text that tells a density.
@@ -98,25 +93,17 @@ func (h *hitReader) reaches(tokens int64) bool {
 
 // doubt returns how many times denser than expected the rest of the prompt may be.
 func (h *hitReader) doubt() float64 {
-	if h.hadRoom && h.cached > 0 {
+	switch {
+	case h.hadRoom && h.cached > 0:
 		return utmostDoubt
-	}
-	d := h.density()
-	spread := min(spreadMargin*d.Spread.Or(h.firstDoubt()), h.firstDoubt())
-	// Where counted turns often miss, a short hit is more likely an eviction too.
-	return 1 + (spread-1)*max(1-d.Misses.Or(0)/commonMisses, 0)
-}
-
-// firstDoubt is doubt until prompts like this one have shown that they vary less.
-func (h *hitReader) firstDoubt() float64 {
-	if h.media {
+	case h.media:
 		return mediaDoubt
 	}
 	return textDoubt
 }
 
 // density returns what is learned of the new text in prompts like this one.
-func (h *hitReader) density() *fleet.Density {
+func (h *hitReader) density() *average.Mean {
 	d := &h.model.NewText.FirstTurns
 	switch {
 	case h.reach.Added > 0:
@@ -161,7 +148,7 @@ func (h *hitReader) measure(hit *cacheHit) (hasHere, hasAll bool) {
 	case hasHere && h.cached > 0: // the hit has counted the tokens up to Here
 		isNewPoint := scale.add(point{h.reach.Here, h.cached})
 		if isNewPoint && !isCounted {
-			end.tokens = scale.tokensAt(end.bytes, h.density().Mean.Or(1))
+			end.tokens = scale.tokensAt(end.bytes, h.density().Or(1))
 		}
 	}
 	scale.add(end)
@@ -223,7 +210,7 @@ func (h *hitReader) findEnd(scale *ruler) (end point, isCounted bool) {
 		scale.add(point{r.Seen, h.prefix})
 		return end, true
 	}
-	end.tokens = scale.tokensAt(end.bytes, h.density().Mean.Or(1))
+	end.tokens = scale.tokensAt(end.bytes, h.density().Or(1))
 	return end, false
 }
 
@@ -245,7 +232,7 @@ func (h *hitReader) hitHash() uint64 {
 
 // compare reports whether the hit covers what the chosen backend was believed to hold, and whether it covers all that was sent before.
 func (h *hitReader) compare(scale *ruler, end point) (hasHere, hasAll bool) {
-	r, density := &h.reach, h.density().Mean.Or(1)
+	r, density := &h.reach, h.density().Or(1)
 	doubt := h.doubt()
 	// A fresh prompt was used so lately that no eviction is expected. But media fill a cache faster than the block map knows, and any
 	// request may overwrite a slot.
@@ -272,7 +259,7 @@ func (h *hitReader) compare(scale *ruler, end point) (hasHere, hasAll bool) {
 // measureStored is measure for a request whose history the engine has stored. Everything except the request's own messages was sent
 // before, to this backend.
 func (h *hitReader) measureStored(hit *cacheHit) (hasAll bool) {
-	added := float64(h.reach.Added) * h.density().Mean.Or(1/h.model.BytesPerToken())
+	added := float64(h.reach.Added) * h.density().Or(1/h.model.BytesPerToken())
 	history, least := h.prompt-int64(added), h.prompt-int64(h.doubt()*added)
 	if h.turn > 0 {
 		history = h.turn + int64(h.answerShare()*float64(h.answer))
@@ -327,8 +314,8 @@ func (h *hitReader) noteWholeHit(scale *ruler, end int64, isCounted bool) {
 func (h *hitReader) learn(hit *cacheHit) {
 	r := &h.reach
 	h.learnCachedAnswer()
-	h.learnCounted(hit.miss == fleet.HitRewritten)
-	h.density().Mean.AddRatio(estimate.Ratio, h.estimated.tokens, h.estimated.per, 1)
+	h.density().AddRatio(estimate.Ratio, h.counted.tokens, h.counted.per, 1)
+	h.density().AddRatio(estimate.Ratio, h.estimated.tokens, h.estimated.per, 1)
 	if r.Added > 0 && h.turn > 0 {
 		h.model.NewHeads.AddChance(estimate.Ratio, r.HasNewHead)
 	}
@@ -344,18 +331,6 @@ func (h *hitReader) learn(hit *cacheHit) {
 	if h.extraSequences == 0 { // else the counts may be sums
 		h.issuer.counts.put(h.locations.mark, h.prompt, h.timing.outputTokens)
 		h.issuer.counts.put(uint64(h.response), h.prompt, h.timing.outputTokens)
-	}
-}
-
-// learnCounted learns from the counted tokens of a follow-up's new text. Only such counts show how far densities spread, since a hit is
-// called whole by that spread.
-func (h *hitReader) learnCounted(isRewritten bool) {
-	if d, s := h.density(), h.counted; s.tokens > 0 && s.per > 0 {
-		d.Mean.AddRatio(estimate.Ratio, s.tokens, s.per, 1)
-		d.Spread.Add(s.tokens/s.per/d.Mean.Or(1), h.firstDoubt(), spreadMemory)
-		if r := &h.reach; (r.Added > 0 || r.Here >= r.Seen) && !isRewritten { // a hit was expected
-			d.Misses.AddChance(estimate.Ratio, !h.reaches(h.turn))
-		}
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/internal/heuristic"
 	"kvca/router/fleet"
 	"kvca/router/plan"
 	"kvca/router/policy"
@@ -99,9 +100,6 @@ func (r *planReader) newTicket(g ledger.Grant) *Ticket {
 	r.bookModel(t)
 	_, contextBytes := req.ExpectedAnswer()
 	r.Tables.Loads.JoinBatch(t.id, int64(contextBytes), r.Query.Now)
-	if r.Match.Samples > 0 {
-		m.AddSample(r.Match.Samples)
-	}
 	load := r.Offer.BookedLoad(chosen)
 	t.timing = r.startTiming(chosen, m, load)
 	r.openSession(t)
@@ -318,7 +316,7 @@ func (r *planReader) expect(t *Ticket, i int, load ledger.Load) {
 	e.heldIdle = r.Match.IdleOn(i)
 	e.isOnlyHolder = r.Match.IsOnlyHolder(i)
 	e.rewrite = findPossibleRewrite(r.Query, r.Match.HeldBy(t.Backend.Number), t.noteNarrowedTools(r.Query))
-	if t.Backend.Described().Layout.Checkpoints {
+	if t.Backend.Described().Layout.Checkpoints && heuristic.Uses("crowded-checkpoints") {
 		f := &r.Eligible.Facts[i]
 		e.crowded = f.Room > 0 && f.Requests(load) > f.Room
 	}
@@ -376,7 +374,7 @@ func (r *planReader) bookRoom(t *Ticket, i int, novel int64) {
 	}
 	t.entry().Book(&c.Booking, &d, n.Prefill)
 	if prefill.IsTimed {
-		r.Fleet.Prefills.Add(fleet.PrefillEnd{At: prefillEnds, ID: t.id, Booked: prefill, Backend: t.Backend})
+		r.Fleet.Prefills.Add(fleet.PrefillEnd{At: prefillEnds, Booked: prefill, Backend: t.Backend})
 	}
 }
 

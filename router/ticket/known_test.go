@@ -81,33 +81,6 @@ func TestDenseTextBehindAHitIsNoEviction(t *testing.T) {
 	}
 }
 
-// Each case first serves 20 stored turns that this node has counted. The next one follows another node's turn, and computes twice
-// the usual tokens.
-func TestCountedTurnsSetTheDoubtForOthers(t *testing.T) {
-	for name, c := range map[string]struct {
-		tokens    [2]int64 // of the new messages, in turn
-		isEvicted bool
-		want      bool
-	}{
-		"even text":                      {[2]int64{1000, 1000}, false, true},
-		"uneven text":                    {[2]int64{2000, 1}, false, false},
-		"uneven text and many evictions": {[2]int64{2000, 1}, true, true},
-	} {
-		e := newUsedEngine(t, fleet.Layout{BlockTokens: 8})
-		for n := range 20 {
-			cached := int64(5000)
-			if c.isEvicted {
-				cached = 0
-			}
-			e.storeResponse(session.Key(n+1) << 50)
-			e.serve(storedTurn(session.Key(n+1)<<50), 5000+c.tokens[n%2], cached)
-		}
-		if got := e.serve(storedTurn(99<<50), 7000, 5000); got.Evicted > 0 != c.want {
-			t.Errorf("%s: got %+v", name, got)
-		}
-	}
-}
-
 func TestDensityOfOnePrefixMeasuresAnother(t *testing.T) {
 	e := newUsedEngine(t, fleet.Layout{BlockTokens: 16})
 	other := func(n int) *query.Request {

@@ -5,6 +5,7 @@ import (
 	"math/bits"
 	"slices"
 
+	"kvca/internal/heuristic"
 	"kvca/router/cost"
 	"kvca/router/fleet"
 	"kvca/router/place"
@@ -34,8 +35,6 @@ const (
 	evictionWeight = 8
 	// storedHistoryBytes is the length that is assumed of what a stored response adds to a prompt.
 	storedHistoryBytes = 64 << 10
-	// lostWeight is what a prefix counts for that the rank has computed and the backend is believed to have lost.
-	lostWeight = 1.0 / 64
 )
 
 // Rank is the data-parallel rank that computes a request.
@@ -212,7 +211,7 @@ func (t *Ticket) newRankChoice(req *query.Request) *rankChoice {
 	for rank, computed := range rankPrefixesOf(t.issuer.tables, t.Backend).computedByRanks(req, count) {
 		held := max(float64(min(computed, limit)), float64(c.tokens[rank])*v.bytesPerToken)
 		c.continues = c.continues || req.Phase == cbr.FollowUp && held > float64(v.shared)
-		c.held = append(c.held, held+lostWeight*max(float64(computed)-held, 0))
+		c.held = append(c.held, held)
 	}
 	if t.context != nil {
 		c.prefilling = t.issuer.fleet.Occupancy(t.Backend).PrefillingRanks
@@ -246,10 +245,13 @@ func (c *rankChoice) cost(rank int, requests, leastRequests, fuller float64) flo
 		overload := max(requests-max(leastRequests+rankMarginRequests, leastRequests*rankMarginRatio), 0)
 		return cost + overloadBytes*overload + requests // the last term orders equal holders
 	}
-	if c.prefilling&fleet.RankBit(rank) != 0 {
+	if c.prefilling&fleet.RankBit(rank) != 0 && heuristic.Uses("rank-prefilling") {
 		cost += c.prefillingCost
 	}
-	return cost + requestShare*c.bytes*requests + min(placedWeight*fuller, maxFillCost*c.bytes)
+	if heuristic.Uses("rank-fill") {
+		cost += min(placedWeight*fuller, maxFillCost*c.bytes)
+	}
+	return cost + requestShare*c.bytes*requests
 }
 
 // NameResponse remembers the ticket's rank and length under the key of the response that its engine stores. A request that

@@ -3,6 +3,7 @@ package ticket
 import (
 	"time"
 
+	"kvca/internal/heuristic"
 	"kvca/router/estimate"
 	"kvca/router/fleet"
 	"kvca/router/query"
@@ -97,5 +98,5 @@ func (r possibleRewrite) learn(m *fleet.Model, v fleet.Verdict, cached int64, no
 // explainsMiss reports whether the template is the likely cause of a miss. It is if the model's other follow-ups hit.
 func (r possibleRewrite) explainsMiss(m *fleet.Model, isFollowUp bool) bool {
 	applies := r.cause == DroppedTools || r.cause != "" && isFollowUp // without its tools, a first turn misses the shared prefix
-	return applies && m.Evictions.With(0, assumedHits) <= maxEvictions
+	return applies && m.Evictions.With(0, assumedHits) <= maxEvictions && heuristic.Uses("template-rewrites")
 }

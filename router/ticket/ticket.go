@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"kvca/internal/heuristic"
 	"kvca/router/estimate"
 	"kvca/router/fleet"
 	"kvca/router/holding"
@@ -283,6 +284,7 @@ func (t *Ticket) learnCache(hit *cacheHit, cached, believedBytes int64) {
 	e := &t.expectation
 	t.cached.Store(int64(math.Ceil(float64(cached) / float64(hit.prompt) * float64(t.bytes))))
 	t.promptTokens.Store(hit.prompt)
+	t.model.ComputedShare.AddRatio(estimate.Ratio, float64(t.bytes-t.cached.Load()), float64(t.timing.novel), 1)
 	e.slot.learnSaved(t.model, t.cached.Load())
 	if e.crowded {
 		return
@@ -389,7 +391,7 @@ func (t *Ticket) countRepeat() {
 		return
 	}
 	cached, verdict := t.cached.Load(), t.verdictOn(t.repeat.bytes)
-	if t.evictedWaiting && !t.isHitReliable {
+	if t.evictedWaiting && !t.isHitReliable && heuristic.Uses("evicted-waiting") {
 		cached, verdict = 0, fleet.HitEvicted
 	}
 	s := fleet.RepeatSample{

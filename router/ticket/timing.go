@@ -93,11 +93,6 @@ func (r *planReader) startTiming(i int, m *fleet.Model, load ledger.BackendLoad)
 	}
 	startsAtOnce := t.departures <= int64(f.Slots) && (f.Room == 0 || active <= f.Room)
 	t.steps = startsAtOnce && !req.PartialPrompt
-	// An unstreamed answer does not show when its prefill ends, so a timer releases its novel-block load. Under --max-active auto, every
-	// prefill gets such a timer when its room is booked.
-	if t.beginsLate && startsAtOnce && !r.Fleet.IsAuto() && t.novel > 0 {
-		r.expectPrefillEnd(i, m, load.Novel)
-	}
 
 	// The load of an unstreamed request stays booked long after its prefill.
 	knownQueue := load.Novel <= t.novel || r.Query.Now >= time.Duration(m.UnstreamedUntil.Load())
@@ -237,10 +232,13 @@ func (t *timing) beginShowsPrefill(now time.Duration) bool {
 // measureSteps learns the time of a step from a whole answer. end are the backend's totals at now.
 func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
 	start := &t.timing
-	took, prefill := now-start.began, end.Novel-start.totals.Novel
+	// The ledger has only the prefill that was reserved. The engine may have had more of it cached, or less.
+	computedShare := t.model.ComputedShare.Or(1)
+	took, prefill := now-start.began, computedShare*float64(end.Novel-start.totals.Novel)
 	if start.beginsLate {
+		own, _ := t.computedBytes()
 		took = now - start.routed
-		prefill += start.novel
+		prefill += float64(own)
 	}
 	contextSeconds := end.ContextSeconds - start.totals.ContextSeconds
 	steps := start.stepsIn(took)
@@ -253,28 +251,17 @@ func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
 	sample := estimate.StepSample{
 		Tokens:   steps,
 		Seconds:  took.Seconds() / start.slowness / steps,
-		Prefill:  float64(max(prefill, 0)) / steps,
+		Prefill:  max(prefill, 0) / steps,
 		Contexts: contextSeconds / (now - start.routed).Seconds(),
 	}
 	// An unstreamed answer has waited for prompts that were booked before it, and not for the last ones booked after it. Doubt is by how
 	// much the two differ, and so by how much Prefill may be wrong.
 	if start.beginsLate {
 		behind := t.issuer.tables.Loads.BackendLoads(make([]ledger.BackendLoad, 0, 1), []state.BackendNumber{t.Backend.Number})[0].Novel
-		sample.Doubt = math.Abs(float64(behind-start.ahead)) / steps
+		sample.Doubt = computedShare * math.Abs(float64(behind-start.ahead)) / steps
 	}
 	ordinary, weight := t.model.AddStep(sample)
 	t.Backend.LearnSlowness(sample.Seconds, ordinary, weight, now)
-}
-
-// expectPrefillEnd times the prefill of an unstreamed request on the eligible backend i, which has so many bytes of CBR to
-// compute, the request's included. Call it only if the request need not wait for a slot or for room.
-func (r *planReader) expectPrefillEnd(i int, m *fleet.Model, bytes int64) {
-	rate, learned := m.PrefillRate()
-	if !learned || !r.Offer.Priced() {
-		return
-	}
-	seconds := float64(bytes) / rate * r.Offer.Input.Candidates[i].Slowness
-	r.Fleet.Prefills.Add(fleet.PrefillEnd{At: r.Query.Now + time.Duration(min(seconds, unstreamedMemory.Seconds())*float64(time.Second)), ID: r.Offer.Order.ID})
 }
 
 // Pace is the usual time for one token of a model. Output is 0 until answers have shown it.

@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"kvca/router"
 	"kvca/router/estimate"
 	"kvca/router/fleet"
 	"kvca/router/query"
@@ -120,6 +119,34 @@ func TestUnstreamedAnswersTeachBothSpeeds(t *testing.T) {
 		share := m.Snapshot().ContextShare
 		if !routertest.Within(speed.Value, 1/engine.perPrefill, 0.15) || !routertest.Within(share, engine.perContext/engine.perPrefill, 0.3) {
 			t.Errorf("%+v: learned a prefill of %v and a share of %v", engine, speed, share)
+		}
+	}
+}
+
+// The engine has three quarters of what the gateway takes for new text, as after a restart of the gateway.
+func TestCachedTokensOfUnstreamedAnswersAreNoPrefill(t *testing.T) {
+	const output, rate, step = 101, 20_000, 5 * time.Millisecond
+	for _, together := range []int{1, 2} {
+		g := routertest.New(t, 1, nil)
+		for i := range 60 {
+			known, bytes := 40_000*(1+i%5), 4*(1000+i*7919%20_000)
+			var tickets []*ticket.Ticket
+			for k := range together {
+				req := routertest.Request(cbr.Bootstrap, routertest.Text(i%5, known), routertest.Text(100+2*i+k, bytes))
+				req.Unstreamed, req.MaxOutputTokens = true, output
+				tickets = append(tickets, g.MustRoute(req))
+			}
+			g.Clock += time.Duration(together*bytes/4)*time.Second/rate + (output-1)*step
+			for _, ticket := range tickets {
+				ticket.Begin()
+				ticket.ObserveOutput(output)
+				ticket.Observe(int64(known+bytes)/4, int64(known+bytes*3/4)/4)
+				ticket.Close()
+			}
+		}
+		// The second of two requests also waits for the first one's prefill, which makes the engine seem slower.
+		if speed := g.Fleet.Model("m").PrefillSpeed(); speed.Value > 1.15*rate || speed.Value < 0.85*rate/float64(together) {
+			t.Errorf("%d at a time: learned a prefill speed of %v, want %d", together, speed, rate)
 		}
 	}
 }
@@ -319,40 +346,6 @@ func TestPrefillSpeedIsOfWhatTheEngineHasComputed(t *testing.T) {
 				t.Errorf("%s, counted: %v: the speed is %.0f bytes a second, learned: %v", name, isCounted, rate, isLearned)
 			}
 		}
-	}
-}
-
-func TestUnstreamedPromptLeavesTheQueueWhenItShouldBeComputed(t *testing.T) {
-	for name, c := range map[string]struct {
-		policy           string
-		learned, waits   bool
-		after            time.Duration
-		wantStillInQueue bool
-	}{
-		"computed":            {"cost", true, false, 2100 * time.Millisecond, false},
-		"not yet":             {"cost", true, false, 1900 * time.Millisecond, true},
-		"an unknown speed":    {"cost", false, false, time.Minute, true},
-		"it waits for a slot": {"cost", true, true, time.Minute, true},
-		"the reference":       {"two-phase", true, false, time.Minute, true},
-	} {
-		g := routertest.New(t, 1, func(cfg *router.Config) { cfg.Policy = c.policy })
-		if c.learned {
-			g.Fleet.Model("m").AddPrefill(estimate.PrefillSample{Bytes: 10_000, OwnBytes: 10_000, Seconds: 1})
-		}
-		if c.waits {
-			g.DescribeAll(fleet.Capacity{Slots: fleet.Count(1, fleet.FromEngine)})
-			g.Members[0].SetBypass(1)
-		}
-		req := routertest.Request(cbr.Bootstrap, routertest.Text(1, 20_000))
-		req.Unstreamed = true
-		ticket := g.MustRoute(req)
-		g.Clock += c.after
-		g.Serve(routertest.Request(cbr.Bootstrap, "the next request"))
-		if load := g.Ledger.Load(0); (load.Novel > 0) != c.wantStillInQueue || load.Active != 1 {
-			t.Errorf("%s: the load is %+v", name, load)
-		}
-		ticket.Begin()
-		ticket.Close()
 	}
 }
 

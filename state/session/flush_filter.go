@@ -1,6 +1,10 @@
 package session
 
-import "time"
+import (
+	"time"
+
+	"kvca/internal/heuristic"
+)
 
 const (
 	// minFlushMisses is the number of prompts that must miss together to confirm a flush.
@@ -67,7 +71,7 @@ func (f *FlushFilter) Add(l Lookup) (misses int) {
 	if s.misses > 0 {
 		s.weigh(l)
 		misses += f.judge()
-	} else if l.Missed && firstHitRate+f.hitRateGain > minHitRate {
+	} else if l.Missed && firstHitRate+f.hitRateGain > minHitRate && heuristic.Uses("flush-filter") {
 		*s = suspectedFlush{at: l.Began, misses: 1}
 	}
 	f.updateHitRate(misses, !l.Missed)

@@ -1,6 +1,10 @@
 package session
 
-import "time"
+import (
+	"time"
+
+	"kvca/internal/heuristic"
+)
 
 // answerWorth is the queueing time that one response compensates for. Without session admission, agents that evict each
 // other wait longer than this for each response.
@@ -10,7 +14,7 @@ const answerWorth = 40 * time.Second
 // and each response subtracts answerWorth.
 func (p *Place) lagAfter(next *Place) time.Duration {
 	lag := p.Lag
-	if p.Stage == Waiting {
+	if p.Stage == Waiting && heuristic.Uses("lag") {
 		lag += max(next.At-p.At, 0)
 	}
 	if next.Stage == Paused {

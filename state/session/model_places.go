@@ -1,6 +1,10 @@
 package session
 
-import "time"
+import (
+	"time"
+
+	"kvca/internal/heuristic"
+)
 
 // modelPlaces has the sums and statistics of one model's sessions. Places.mu guards it.
 //
@@ -100,7 +104,7 @@ func (m *modelPlaces) keep(refill time.Duration) time.Duration {
 	switch {
 	case !m.afterTurn.isKnown():
 		return time.Duration(float64(saved) / SavingMargin)
-	case m.waiters.Sessions > 0:
+	case m.waiters.Sessions > 0 && heuristic.Uses("margin-with-waiters"):
 		return m.afterTurn.bestKeep(saved, marginWithWaiters)
 	}
 	return m.afterTurn.BestKeep(saved)
