@@ -7,33 +7,35 @@ import (
 	"kvca/internal/heuristic"
 )
 
-// Prices are the costs of one Input. The zero value is ready, and may be used for one Input after another
-// without allocating.
+// Prices holds the costs that were computed for one Input. The zero value is ready to use, and can be reused for
+// further Inputs without allocating.
 type Prices struct {
-	// Costs has each candidate's cost beyond its load. Whoever books the request adds the load of that moment:
-	// Slowness times the novel-block load and PerRequest for each active request.
-	Costs      []float64
+	// Costs has each candidate's cost, excluding its load. The node that reserves the request has more recent loads,
+	// and adds Slowness * (Queued + PerRequest * Active) itself.
+	Costs []float64
+	// PerRequest is the load of one active request, in bytes of prefill.
 	PerRequest float64
 
 	*Input
 	fleet    fleet
-	perNovel float64 // the price of a novel byte
+	perNovel float64 // the cost of one novel byte
 	decode   decodePrices
-	// novel has what each candidate has to compute of the prompt, and steps its sharedSteps.
+	// novel has the bytes that each candidate is expected to prefill, and steps has each candidate's sharedSteps.
 	novel, steps []float64
 }
 
-// fleet sums up the candidates. With it, most rules need no pass over thousands of them.
+// fleet has aggregates over all candidates. They let a rule that does not apply skip its loop over what may be
+// thousands of candidates.
 type fleet struct {
-	meanRunning                 float64 // requests on a candidate
-	meanQueued                  float64 // novel bytes of an active request that are still to be computed
+	meanRunning                 float64 // running requests per candidate
+	meanQueued                  float64 // queued novel bytes per active request
 	leastActive                 int64
 	knownContexts, contextBytes int64
-	hasFull, hasPressure        bool // has no free slot; is short of room
+	hasFull, hasPressure        bool // some candidate has no free slot; some cache is under pressure
 	hasOtherSpeed, hasRemote    bool
 }
 
-// Price prices the candidates of in, which must not change while p is in use.
+// Price computes the costs of the candidates of in. The Input must not change while p is in use.
 func (p *Prices) Price(in *Input) {
 	p.prepare(in)
 	for i := range rules {
@@ -43,7 +45,7 @@ func (p *Prices) Price(in *Input) {
 	}
 }
 
-// Terms returns the whole cost of each candidate, with its load, by terms. Call Price first.
+// Terms returns each candidate's total cost, including its load, broken down by term. Call Price first.
 func (p *Prices) Terms() []Terms {
 	terms := make([]Terms, len(p.Candidates))
 	costs := make([]float64, len(p.Candidates))
@@ -60,7 +62,8 @@ func (p *Prices) Terms() []Terms {
 	return terms
 }
 
-// prepare works out what several rules need. Costs start below 0 by the load, which the rules add again.
+// prepare computes the values that several rules need. It initializes each cost to minus the candidate's load, because
+// the rules add the load and Costs must exclude it.
 func (p *Prices) prepare(in *Input) {
 	p.Input = in
 	p.fleet = sumUp(in.Candidates)
@@ -111,7 +114,7 @@ func sumUp(candidates []Candidate) fleet {
 	return f
 }
 
-// addToOthers makes all candidates but one dearer.
+// addToOthers adds cost to all candidates except one.
 func addToOthers(costs []float64, except int, cost float64) {
 	for i := range costs {
 		if i != except {
@@ -121,14 +124,14 @@ func addToOthers(costs []float64, except int, cost float64) {
 }
 
 const (
-	// failureCost outweighs all else for a backend on which the request would fail.
+	// failureCost is the cost of a backend on which the request would fail. It outweighs all other costs.
 	failureCost = 1 << 30
-	// evictionLoads is how many further loads it costs to evict a model or an adapter that is in use: it comes
-	// back, and evicts the next.
+	// evictionLoads is the cost of evicting a model or adapter that is in use, as a multiple of the loading time. The
+	// evicted model has to be loaded again, which evicts another one.
 	evictionLoads = 2
 )
 
-// priceQueue is the wait for the prompts that a backend has to compute first.
+// priceQueue charges the wait for the prefill of the requests that are ahead on the backend.
 func priceQueue(p *Prices, costs []float64) {
 	if p.fleet.meanQueued == 0 {
 		return
@@ -139,8 +142,9 @@ func priceQueue(p *Prices, costs []float64) {
 	}
 }
 
-// priceSlotWait is the wait for a slot, as far as it is longer than that for the prompts ahead. Beside an idle backend,
-// where a prefill delays no other request, a second of waiting costs as much as a second of prefill.
+// priceSlotWait charges the wait for a free slot, as far as it exceeds the wait that priceQueue charges. If any backend
+// is idle, a second of waiting costs as much as a second of prefill, because a prefill on that backend would delay no
+// other request.
 func priceSlotWait(p *Prices, costs []float64) {
 	if !p.fleet.hasFull {
 		return
@@ -155,12 +159,12 @@ func priceSlotWait(p *Prices, costs []float64) {
 	}
 }
 
-// SlotWait is how long the request would wait for a slot of the candidate.
+// SlotWait returns how long the request would wait for a slot on the candidate, in bytes of prefill.
 func (in *Input) SlotWait(c *Candidate) float64 {
 	return float64(c.Ahead()) * c.SecondsPerSlot * in.Model.PrefillRate
 }
 
-// priceSlow is the time that a slower backend takes longer for the request's own prefill and answer.
+// priceSlow charges the extra time that a slower backend needs for the request's own prefill and decode.
 func priceSlow(p *Prices, costs []float64) {
 	if !p.fleet.hasOtherSpeed {
 		return
@@ -171,21 +175,22 @@ func priceSlow(p *Prices, costs []float64) {
 	}
 }
 
-// priceLoading is the time to load the model or the adapter.
+// priceLoading charges the time to load the model or the LoRA adapter.
 func priceLoading(p *Prices, costs []float64) {
 	for i := range p.Loads {
 		costs[i] += p.Loading(i)
 	}
 }
 
-// Loading is the price of what candidate i has to load. A load is discounted by what requests have lost without
-// it, so a hot model spreads once that pays. What it evicts is never discounted.
+// Loading returns the cost of loading the model or adapter on candidate i. The time that earlier requests have lost for
+// lack of another replica is subtracted from the loading time, so a popular model spreads to another backend once that
+// pays off. The cost of evicting another model is never discounted.
 func (p *Prices) Loading(i int) float64 {
 	load := &p.Loads[i]
 	bytes := load.Seconds * p.Model.PrefillRate
 	switch {
 	case load.Refuses:
-		return 2 * failureCost // an overfilled context is only an estimate
+		return 2 * failureCost // a certain failure is worse than an overflow, which is only an estimate
 	case load.Seconds == 0:
 		return 0
 	}
@@ -196,7 +201,7 @@ func (p *Prices) Loading(i int) float64 {
 	return max(bytes-discount, 1) + evictionLoads*load.Evicts*bytes
 }
 
-// priceZone is the way to another zone.
+// priceZone charges a fixed penalty for a backend in another zone.
 func priceZone(p *Prices, costs []float64) {
 	if !p.fleet.hasRemote {
 		return
@@ -208,21 +213,22 @@ func priceZone(p *Prices, costs []float64) {
 	}
 }
 
-// Every step of an engine reads all contexts in its batch. So a request with the context c that joins n
-// others adds, to its own answer and to theirs,
+// The decode cost follows from the fact that each decode step reads the contexts of all requests in the batch. A
+// request with the context length c that joins n other requests adds this much time to its own response and to their
+// responses together:
 //
 //	output tokens * seconds per step and byte of context * (their contexts + n * c)
 //
-// A request whose context is unknown counts as one with the mean context.
+// A request whose context length is unknown counts with the mean context length.
 
-// largeBatch is the mean number of running requests at which a stall counts half. Among many, a few more or
-// less are chance, and would outweigh the queues and the room in the caches.
+// largeBatch is the mean number of running requests at which priceStall halves its price. Large batches differ by a few
+// requests at random, and at the full price that noise would outweigh queue lengths and free cache space.
 const largeBatch = 8
 
-// decodePrices are the prices of shared steps.
+// decodePrices has the coefficients of the decode cost.
 type decodePrices struct {
-	perByte     float64 // of context that the request shares its steps with
-	perRequest  float64 // with the mean context
+	perByte     float64 // the cost of one byte of context in the same batch
+	perRequest  float64 // the cost of one other request with the mean context length
 	meanContext float64
 }
 
@@ -233,8 +239,8 @@ func (p *Prices) prepareDecode() {
 	d.perRequest = d.perByte * (p.Request.Context + d.meanContext)
 }
 
-// priceDecode is by how much the request and a backend's other requests slow each other's steps. Each of them
-// weighs ActiveBytes at least.
+// priceDecode charges for how much the request and the backend's other requests slow each other's decode steps. Each
+// active request also costs a fixed ActiveBytes.
 func priceDecode(p *Prices, costs []float64) {
 	if p.fleet.meanRunning == 0 {
 		return
@@ -245,8 +251,9 @@ func priceDecode(p *Prices, costs []float64) {
 	}
 }
 
-// sharedSteps is what sharing steps on a candidate costs. Requests that wait for a slot are not in its batch.
-// Those that wait for room in its cache delay the request about as much as running ones, and count as such.
+// sharedSteps returns the cost of decoding in one batch with the candidate's running requests. Requests that wait for a
+// slot are not in the batch. Requests that wait for KV cache memory count as running, because they delay the request
+// about as much.
 func (p *Prices) sharedSteps(c *Candidate) float64 {
 	cost := p.allSteps(c)
 	if running := c.Running(); running < c.Active {
@@ -255,17 +262,18 @@ func (p *Prices) sharedSteps(c *Candidate) float64 {
 	return cost
 }
 
-// allSteps is sharedSteps if all of the candidate's requests ran at once.
+// allSteps is like sharedSteps, but counts all of the candidate's active requests as running.
 func (p *Prices) allSteps(c *Candidate) float64 {
 	d := &p.decode
 	cost := d.perRequest*float64(c.Active) + d.perByte*(float64(c.ContextBytes)-float64(c.KnownContexts)*d.meanContext)
-	return max(cost, 0) * c.Slowness // peers' batches and their loads may be a moment apart
+	return max(cost, 0) * c.Slowness // a peer's request counts and context sums may be briefly out of sync
 }
 
-// ownSteps is what a request like this one adds to sharedSteps.
+// ownSteps returns how much one more request of this size adds to sharedSteps.
 func (p *Prices) ownSteps() float64 { return 2 * p.decode.perByte * p.Request.Context }
 
-// priceStall is the pause of a backend's answers during the request's prefill.
+// priceStall charges for the time during which the request's prefill stalls the decoding of the backend's running
+// requests.
 func priceStall(p *Prices, costs []float64) {
 	if p.fleet.meanRunning == 0 {
 		return
@@ -279,18 +287,19 @@ func priceStall(p *Prices, costs []float64) {
 	}
 }
 
-// maxLaterRequests bounds for how many requests a difference of load is believed to last.
+// maxLaterRequests limits the number of future requests or turns for which a load imbalance is assumed to last.
 const maxLaterRequests = 64
 
-// pricePrefill is the request's novel work. It delays those behind it too, and a busy fleet has no time to compute a
-// prompt twice. The price of a byte stands for both.
+// pricePrefill charges for the request's novel bytes. A byte costs more than its own prefill time, because it also
+// delays the requests behind it, and because a busy fleet has no spare capacity to prefill a prompt twice.
 func pricePrefill(p *Prices, costs []float64) {
 	for i, novel := range p.novel {
 		costs[i] += p.perNovel * novel
 	}
 }
 
-// priceEviction makes novel work dearer in a cache that is short of room.
+// priceEviction adds a surcharge for novel bytes in a cache under pressure, where they evict blocks that are still in
+// use.
 func priceEviction(p *Prices, costs []float64) {
 	if !p.fleet.hasPressure {
 		return
@@ -301,8 +310,9 @@ func priceEviction(p *Prices, costs []float64) {
 	}
 }
 
-// pricePopular divides the cost of the shared prefix between the requests to come, so that it spreads before queues form.
-// The longer it is, the more continuations it takes. A cache under pressure would not keep the copy.
+// pricePopular amortizes the prefill of the shared prefix over the future requests that will use it, so that a popular
+// prefix is copied to more backends before queues form. It replaces what pricePrefill has charged for that prefix with
+// copyCost.
 func pricePopular(p *Prices, costs []float64) {
 	if p.Prefix.Shared == 0 {
 		return
@@ -314,7 +324,9 @@ func pricePopular(p *Prices, costs []float64) {
 	}
 }
 
-// copyCost is the request's part of computing the shared prefix on a candidate that lacks some of it.
+// copyCost returns this request's part of the cost of prefilling the shared prefix on a candidate that lacks some of
+// it. The longer the prefix is, the more sharers it needs for the same discount. The discount shrinks under cache
+// pressure, because the copy would soon be evicted.
 func (p *Prices) copyCost(c *Candidate) float64 {
 	half := max(p.Weights.FanHalf*float64(p.Prefix.Shared)/1024, 1)
 	bytes := float64(p.Prefix.Shared - c.Held)
@@ -324,8 +336,9 @@ func (p *Prices) copyCost(c *Candidate) float64 {
 	return p.perNovel * bytes / (1 + (1-c.Pressure)*float64(p.Prefix.Sharers-1)/half)
 }
 
-// laterRequests estimates how many more requests with the shared prefix arrive while the current difference in load lasts. That is about
-// as long as one response takes. The time since the prefix was last used is one sample of the interval between its requests.
+// laterRequests estimates how many more requests with the shared prefix will arrive while the current load imbalance
+// lasts, which is about the duration of one response. The time since the prefix was last used serves as one sample of
+// the interval between its requests.
 func (p *Prices) laterRequests() float64 {
 	requests := min(float64(p.Prefix.Sharers-1), maxLaterRequests)
 	if lasts := p.Request.OutputTokens * p.Model.StepSeconds; lasts > 0 && p.Prefix.IdleSeconds > 0 && heuristic.Uses("copy-by-rate") {
@@ -334,8 +347,9 @@ func (p *Prices) laterRequests() float64 {
 	return requests
 }
 
-// priceCopy credits a copy of the known prefix with what it saves the steps of this request and of those to come, up to
-// its whole cost.
+// priceCopy discounts a copy of the shared prefix by the decode time that later requests will save in a smaller batch.
+// It also applies sampleCredit. A candidate gets the larger of the two discounts, which never exceeds the cost of the
+// copy.
 func priceCopy(p *Prices, costs []float64) {
 	atHolder := p.stepsAtHolder()
 	if atHolder <= 0 && p.Request.SampleTokens == 0 {
@@ -345,15 +359,17 @@ func priceCopy(p *Prices, costs []float64) {
 	for i, steps := range p.steps {
 		c := &p.Candidates[i]
 		credit := p.sampleCredit(c)
-		if c.Held < p.Prefix.Shared && atHolder > 2*steps { // a smaller difference of load may not last
-			gain := p.Weights.NovelFactor * requests * (atHolder - 2*steps) * (1 - c.Pressure) // a full cache would not keep the copy
+		if c.Held < p.Prefix.Shared && atHolder > 2*steps { // a smaller imbalance may not last
+			// A cache under pressure would soon evict the copy.
+			gain := p.Weights.NovelFactor * requests * (atHolder - 2*steps) * (1 - c.Pressure)
 			credit = max(credit, min(gain, p.copyCost(c)))
 		}
 		costs[i] -= credit
 	}
 }
 
-// stepsAtHolder is the least sharedSteps, less the request's own, where the shared prefix is cached. It is 0 if it is nowhere.
+// stepsAtHolder returns the lowest sharedSteps among the candidates that have the shared prefix cached, minus ownSteps.
+// It returns 0 if no candidate has that prefix.
 func (p *Prices) stepsAtHolder() float64 {
 	shared := p.Prefix.Shared
 	if shared == 0 || p.Prefix.Longest < shared {
@@ -368,9 +384,10 @@ func (p *Prices) stepsAtHolder() float64 {
 	return least - p.ownSteps()
 }
 
-// sampleCredit is what it is worth to part the samples of one prompt. A hard prompt has long answers in all of them, and
-// their engine would work alone at the end. A prompt that is no longer than its answer takes a small part of that time, so its
-// copy is free. From twice that length on it has its full price.
+// sampleCredit returns the discount for spreading the samples of one prompt over several backends. All samples of a
+// hard prompt get long responses, so a single engine with all of them would still be decoding after the other engines
+// have finished. Copying the prompt is free if its missing part is no longer than the response, because the prefill
+// then takes a small fraction of the decode time. The discount falls to 0 at twice that length.
 func (p *Prices) sampleCredit(c *Candidate) float64 {
 	missing := float64(p.Prefix.Longest - c.Held)
 	if p.Request.SampleTokens == 0 || missing <= 0 || !heuristic.Uses("spread-samples") {
@@ -384,9 +401,11 @@ func (p *Prices) sampleCredit(c *Candidate) float64 {
 	return price * share
 }
 
-// overwritten is the part of the conversation that a candidate will have lost when the request runs there, from 0 to 1. A
-// waiting request pins no blocks in vLLM or SGLang, so the conversation keeps only the room that running requests leave. Those
-// do pin a shared prefix. The part fades as the emptiest backend fills up, since the small chance of a hit is then better than none.
+// overwritten returns the fraction of the conversation's own cached text that the candidate will evict before the
+// request starts to run, from 0 to 1. In vLLM and SGLang, a waiting request does not pin its blocks, so they survive
+// only in the memory that the running requests leave free. The shared prefix is safe, because the running requests pin
+// it. The result falls to 0 as the least loaded backend fills up too, because a small chance of a cache hit is then
+// better than none.
 func (p *Prices) overwritten(c *Candidate) float64 {
 	if !c.isCrowded() || c.Held <= p.Prefix.Shared || !heuristic.Uses("crowded-cache") {
 		return 0
@@ -398,26 +417,28 @@ func (p *Prices) overwritten(c *Candidate) float64 {
 }
 
 const (
-	// vacantBelow is how many resident sessions count as none: one that has been idle for a dozen turns.
+	// vacantBelow is the number of residents up to which a backend counts as vacant. It is the weight of one session
+	// that has been idle for about 12 of the usual intervals between turns.
 	vacantBelow = 0.2
-	// The end of a prompt may be missing without an eviction, so a loss of one part in minLostPart counts as none.
+	// A cache miss of up to 1/minLostPart of a prompt is ignored, because the end of a prompt can be missing without
+	// any eviction.
 	minLostPart = 16
 )
 
-// priceVacant sends a conversation that others overwrite to a backend that has no others. Copying
-// its prefix once is cheaper than computing its history in every turn. If there is none, it stays.
+// priceVacant moves a conversation that other conversations keep evicting to a vacant backend. Copying its prefix once
+// is cheaper than prefilling its history again in every turn. If no backend is vacant, the conversation stays.
 func priceVacant(p *Prices, costs []float64) {
 	switch {
 	case p.Session.LostSlot:
 		p.priceVacantSlots(costs)
-	case p.Session.HomeBytes > 0 && heuristic.Uses("vacant-memory"): // the home has one cache for all requests, which holds that much
+	case p.Session.HomeBytes > 0 && heuristic.Uses("vacant-memory"): // one cache for all requests, of known size
 		p.priceVacantMemory(costs)
 	}
 }
 
-// priceVacantSlots charges the backends whose slots other conversations use. SlotHome is the one where this conversation has lost its
-// slot. stay is the largest difference of loads that chance explains, and leaving SlotHome costs that much. Occupied slots cost more than
-// copying the prefix, leaving, and such a difference together, so that a vacant backend wins.
+// priceVacantSlots is priceVacant for backends that cache one prompt per slot. Leaving SlotHome, where the conversation
+// has lost its slot, costs stay, so that random load differences do not move it. An occupied backend costs more than
+// copying the prefix, leaving SlotHome and a random load difference together, so a vacant backend wins.
 func (p *Prices) priceVacantSlots(costs []float64) {
 	stay := p.stay()
 	addToOthers(costs, p.Session.SlotHome, stay)
@@ -429,8 +450,10 @@ func (p *Prices) priceVacantSlots(costs []float64) {
 	}
 }
 
-// priceVacantMemory charges the backends in use with what the session has lost, for each later turn. Mere room in a cache is not
-// enough: the recorded agents would take 2 % longer, since the sessions there grow and come back from pauses.
+// priceVacantMemory is priceVacant for backends with one cache for all requests. It charges the home, and every backend
+// that is in use, for prefilling the evicted text again in each later turn. Free cache space is not enough to make a
+// backend vacant, because its sessions grow and return from pauses. Accepting such backends made the recorded agents
+// 2 % slower.
 func (p *Prices) priceVacantMemory(costs []float64) {
 	repeated := p.perNovel * p.laterTurns() * p.lostToResidents()
 	if repeated == 0 || p.fleet.leastActive > 0 {
@@ -443,8 +466,9 @@ func (p *Prices) priceVacantMemory(costs []float64) {
 	}
 }
 
-// lostToResidents is how much of its last prompt the session has lost, if it does not fit its cache beside the residents. Otherwise
-// its client has changed the prompt, or the others have left.
+// lostToResidents returns how many bytes of the session's last prompt the home's residents have evicted. It returns 0
+// if the session fits in the cache beside them. In that case the client has changed the prompt, or the sessions that
+// evicted it have left.
 func (p *Prices) lostToResidents() float64 {
 	s := &p.Session
 	held, r := p.Candidates[s.Home].Held, &p.Residents[s.Home]
@@ -456,7 +480,7 @@ func (p *Prices) lostToResidents() float64 {
 	return float64(last - held)
 }
 
-// priceOverfill keeps a request from a backend whose shared context has no room for it.
+// priceOverfill keeps the request away from a backend whose shared context window it would overflow.
 func priceOverfill(p *Prices, costs []float64) {
 	for i, cache := range p.SlotCaches {
 		if cache.Overfilled {

@@ -1,30 +1,30 @@
 package cost
 
-// Term is the part of a cost under which explanations list a rule.
+// Term is a category of rules. The explanation of a routing decision shows one subtotal per term.
 type Term uint8
 
-// The terms. plan.CostTerms describes them.
+// The terms. plan.CostTerms documents them for operators.
 const (
-	Queue    Term = iota // the wait for other requests' prefill, and for a slot of the engine
-	Prefill              // the request's uncached prompt, and the delay that it causes to others
-	Decode               // by how much the request and the others slow each other's answers
-	Sessions             // what the choice costs the later turns of this and other sessions
-	Loading              // a model or an adapter that the backend has to load first
-	Zone                 // the way to another zone
+	Queue    Term = iota // the wait for other requests' prefill, and for a free slot
+	Prefill              // the request's own prefill, and the delay that it causes for other requests
+	Decode               // how much the request and the other requests slow each other's decoding
+	Sessions             // the effect on later turns of this session and of other sessions
+	Loading              // the time to load the model or LoRA adapter
+	Zone                 // the penalty for cross-zone traffic
 	termCount
 )
 
-// Terms add up to one candidate's cost.
+// Terms is one candidate's cost, broken down by Term.
 type Terms [termCount]float64
 
-// rule is one reason to prefer a backend. price adds to costs, which has an entry for each candidate.
+// rule is one reason to prefer a backend. Its price function adds to costs, which has one entry per candidate.
 type rule struct {
 	name  string
 	term  Term
 	price func(p *Prices, costs []float64)
 }
 
-// rules are all there are. Each has a row in the section "rules" of bench/lab/study, which shows why it is needed.
+// rules lists all rules. Each has a row in the study "rules" of bench/lab/study, with a workload that needs it.
 var rules = [...]rule{
 	{"queue", Queue, priceQueue},
 	{"slot-wait", Queue, priceSlotWait},

@@ -7,33 +7,41 @@ import (
 )
 
 const (
-	// SessionGrowth is by how many bytes a session is expected to grow, so that one that has just begun counts too.
+	// SessionGrowth is the number of bytes by which a session is expected to grow. It gives weight to a session that
+	// has only just started.
 	SessionGrowth = 100_000
-	// occupiedAt is how many resident sessions make a backend fully occupied: one that
-	// has been idle for 0.7 of the time in which residents fade.
+	// occupiedAt is the number of residents at which a backend counts as fully occupied. A single session decays to
+	// this weight after being idle for 0.7 time constants.
 	occupiedAt = 0.5
-	// unevenAbove times the sessions of the emptiest backend count as none for an agent, so
-	// that a second team spreads over a fleet that the first one uses.
+	// For an agent, priceOccupied ignores each backend's residents up to unevenAbove times the number on the emptiest
+	// backend. This lets a second team of agents spread over a fleet that a first team already uses.
 	unevenAbove = 1.5
-	// manySessions is the mean number on a backend at which each counts half. Hundreds are
-	// short chats, most of them over, and their differences would outweigh the load.
+	// manySessions is the mean number of residents per backend at which each resident counts half. Hundreds of
+	// residents are short chats, most of which have ended, and at full weight their differences would outweigh the
+	// load.
 	manySessions = 8
-	// evictedPerNovel is how many bytes other agents compute again for each byte that is added to a full cache which they still hit.
-	// Each of their misses evicts further ones. In the simulator, 2 to 4 do about equally well.
+	// evictedPerNovel is the number of bytes that other agents must prefill again for each byte that is added to a full
+	// cache in which they still get hits. It is above 1 because each of their misses causes further evictions. In the
+	// simulator, values from 2 to 4 perform about equally well.
 	evictedPerNovel = 3
-	// A fleet that misses less than fitsBelow of its repeated prompts holds its agents, and from outgrownAt on they have outgrown it.
+	// These are thresholds for the fleet's mean Candidate.Missed. Below fitsBelow, the agents fit in the caches. From
+	// outgrownAt on, they have outgrown the caches.
 	fitsBelow, outgrownAt = 0.1, 0.2
 )
 
-// priceStay keeps a conversation on the backend of its last turn, and a subagent with its parent, while loads differ only
-// by chance. That backend may hold the session long after the block map has forgotten it. Where the backend holds only
-// a shared prefix, only an agent stays: other such requests are questions about one document, which look like one session.
+// priceStay provides session affinity. It keeps a conversation on the backend of its last turn, and a subagent on its
+// parent's backend, as long as the loads differ only at random. It also credits the home for a prefix that the block
+// map has dropped, because the engine may keep that prefix much longer.
+//
+// If the home has only the shared prefix cached, only an agent stays. Other such requests are independent questions
+// about one document, which merely look like one session.
 func priceStay(p *Prices, costs []float64) {
 	s, longest := &p.Session, p.Prefix.Longest
 	chance := p.stay()
 	switch {
 	case s.Expired > 0:
-		known := float64(longest - p.Candidates[s.Home].Held) // a system prompt elsewhere must not draw it away
+		// Cancel the advantage of other backends, so that a cached system prompt does not draw the session away.
+		known := float64(longest - p.Candidates[s.Home].Held)
 		addToOthers(costs, s.Home, chance+p.perNovel*(known+p.Weights.Resume*float64(s.Expired-longest)))
 	case p.Request.FollowUp && longest > p.Prefix.Shared:
 		for i := range costs {
@@ -48,17 +56,21 @@ func priceStay(p *Prices, costs []float64) {
 	}
 }
 
-// stay is by how much the loads of two equal backends rarely differ. It is one request in an idle fleet. A request
-// weighs on the queue too, by no more than this one would: a longer prefill there is no chance, but a reason to leave.
+// stay returns a load difference that two equal backends rarely exceed by chance. It is the cost of one request plus
+// two standard deviations of a Poisson-distributed number of requests
+// (https://en.wikipedia.org/wiki/Poisson_distribution), which makes one request in an idle fleet. The cost of a request
+// includes the mean queued prefill, but at most this request's own prefill: a longer prefill on the home is a real
+// reason to leave.
 func (p *Prices) stay() float64 {
 	perRequest := p.PerRequest + min(p.fleet.meanQueued, p.leastNovel())
 	return perRequest * (1 + 2*math.Sqrt(p.fleet.meanRunning))
 }
 
-// leastNovel is what is left to compute on the candidates that hold the most.
+// leastNovel returns the novel bytes on the candidates that have the longest prefix cached.
 func (p *Prices) leastNovel() float64 { return float64(max(p.Request.Bytes-p.Prefix.Longest, 0)) }
 
-// priceResidents charges an agent that starts, or has lost its cache, for the sessions that live on each backend.
+// priceResidents spreads agents evenly. An agent that starts, or has lost its cache, is charged for the size and
+// expected growth of each backend's residents.
 func priceResidents(p *Prices, costs []float64) {
 	s := &p.Session
 	if !s.Agent || s.Expired > 0 || !s.Starts && !p.hasLostCache() {
@@ -73,15 +85,19 @@ func priceResidents(p *Prices, costs []float64) {
 	}
 }
 
-// hasLostCache reports whether the request is a later turn of which its home has less than half.
+// hasLostCache reports whether the request is a later turn whose home has less than half of the prompt cached.
 func (p *Prices) hasLostCache() bool {
 	return p.Session.Continues && p.Candidates[p.Session.Home].Held < p.Request.Bytes/2
 }
 
-// priceWorkingCache charges an agent that has lost its cache for the hits that it takes from others. Where agents outgrow all caches,
-// spreading such turns evenly makes every engine miss. So they gather on an engine that misses already, as far as its queue allows.
-// Where the agents fit, a miss is chance, and gathering would make an engine miss for good. Turns do not replace this rule: agents that
-// --session-wait auto can't hold take 15 to 27 % longer without it, by the study's section working-cache.
+// priceWorkingCache charges an agent that has lost its cache for the cache hits that its prefill would take from other
+// agents. When the agents have outgrown all caches, spreading such turns evenly makes every engine thrash. The rule
+// therefore concentrates them on an engine that already has a low hit rate, as far as its queue allows. It does not
+// apply while the agents fit: a miss is then accidental, and concentrating the misses would make one engine thrash
+// permanently.
+//
+// Session admission does not replace this rule. Without the rule, agents that --session-wait auto cannot queue take 15
+// to 27 % longer (see the study "working-cache").
 func priceWorkingCache(p *Prices, costs []float64) {
 	if !p.Session.Agent || !p.fleet.hasPressure || !p.hasLostCache() {
 		return
@@ -93,7 +109,7 @@ func priceWorkingCache(p *Prices, costs []float64) {
 	}
 }
 
-// outgrown is how surely the agents have outgrown the candidates' caches, 0 to 1.
+// outgrown returns the confidence that the agents have outgrown the candidates' caches, from 0 to 1.
 func (p *Prices) outgrown() float64 {
 	if !heuristic.Uses("gather-only-in-overload") {
 		return 1
@@ -113,8 +129,8 @@ func (p *Prices) residentSessions() (sessions float64) {
 	return sessions
 }
 
-// priceOccupied makes it worth copying a new session's prefix to an idle backend, if all that hold it have
-// more sessions.
+// priceOccupied sends a new session to an idle backend, even though its prefix must be copied there, if every backend
+// with that prefix has more residents.
 func priceOccupied(p *Prices, costs []float64) {
 	if !p.Session.Starts || p.Session.Expired > 0 || p.Prefix.Longest == 0 {
 		return
@@ -136,16 +152,17 @@ func priceOccupied(p *Prices, costs []float64) {
 	for i, r := range p.Residents {
 		sessions := min(max(r.Sessions-usual, 0), ofHolders)
 		if i != p.Session.Home && p.Candidates[i].Active > 0 {
-			sessions = ofHolders // busy with more than this session's title
+			sessions = ofHolders // the home is exempt: it may only be generating this session's title
 		}
 		costs[i] += perSession * sessions
 	}
 }
 
-// priceLaterTurns charges a known session for the steps of its later turns. A backend counts as better
-// only as far as both its running requests and its resident sessions show: the first vary by chance,
-// and the second include sessions that have just ended. Half a request of either is no reason to move.
-// Requests that wait for a slot count as running: the later turns would wait like them.
+// priceLaterTurns charges a continuing session for the decode time of its later turns, so that it can move to a backend
+// with a smaller batch. A backend counts as better than the home only as far as both its active requests and its
+// residents indicate it. Neither is reliable alone: the requests vary at random, and the residents include sessions
+// that have just ended. A difference of up to half a request is ignored in both. Requests that wait for a slot count as
+// running, because the later turns would have to wait too.
 func priceLaterTurns(p *Prices, costs []float64) {
 	if !p.Session.Continues {
 		return
@@ -155,7 +172,8 @@ func priceLaterTurns(p *Prices, costs []float64) {
 	if running <= 0 || turns == 0 {
 		return
 	}
-	perByte := p.decode.perByte * min(p.fleet.meanRunning*float64(len(costs))/max(p.residentSessions(), 1), 1) // sessions pause
+	// Sessions pause between turns, so only a fraction of the residents is decoding at any time.
+	perByte := p.decode.perByte * min(p.fleet.meanRunning*float64(len(costs))/max(p.residentSessions(), 1), 1)
 	residentCost := func(i int) float64 {
 		r := &p.Residents[i]
 		return perByte * p.Candidates[i].Slowness * (r.Bytes + r.Sessions*p.Request.Context)
@@ -173,8 +191,10 @@ func priceLaterTurns(p *Prices, costs []float64) {
 	}
 }
 
-// laterTurns is how many more turns the session is expected to have. Its age bounds that, since all sessions seem
-// endless while none starts. The age follows from how much its last turn has added.
+// laterTurns returns the expected number of further turns of the session, assuming a geometric distribution
+// (https://en.wikipedia.org/wiki/Geometric_distribution). The result is limited to half of the turns so far, because
+// all sessions appear endless during a period in which no new session starts. The number of turns so far is estimated
+// from how much the prompt has grown since the last turn.
 func (p *Prices) laterTurns() float64 {
 	goesOn := p.Model.ChatsGoOn
 	if p.Session.Agent {
@@ -185,7 +205,8 @@ func (p *Prices) laterTurns() float64 {
 	return min(goesOn/max(1-goesOn, 1.0/maxLaterRequests), soFar/2)
 }
 
-// pricePlaces is the prefill that other sessions have to repeat, because the request evicts them.
+// pricePlaces charges for the prefill that admitted sessions must repeat because the request evicts their prompts. A
+// place is a session's cache reservation under session admission.
 func pricePlaces(p *Prices, costs []float64) {
 	for i, bytes := range p.Evicted {
 		costs[i] += bytes * p.perNovel
