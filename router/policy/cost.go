@@ -18,73 +18,68 @@ import (
 	"kvca/state/session"
 )
 
-// CostConfig are the constants of the cost policy. The zero value is not
-// usable: start from DefaultCost.
+// CostConfig has the tunable constants of the cost policy. The zero value is not usable, so start from DefaultCost.
 type CostConfig struct {
-	// NovelFactor (k) is what one novel byte costs beyond one byte of load. It
-	// delays everyone behind it and evicts what others would have hit. At 1
-	// prefixes scatter over the fleet; far above 5 a full queue no longer
-	// drives requests away. Default 4.
+	// NovelFactor (k) is the cost of one novel byte, relative to one byte of queued prefill. It is above 1 because a
+	// prefill also delays the requests behind it and evicts blocks that other requests would have hit. At 1, prefixes
+	// scatter over the fleet. Far above 5, a long queue no longer drives requests to other backends. The default is 4.
 	NovelFactor float64
-	// Busy is what one novel byte costs more for each request that the eligible backends run on
-	// average: a busy fleet has no time to compute a prompt twice. At 0 conversations give up their cache
-	// for chance differences of load; far above 1 they stay on overloaded backends. Default 0.45.
+	// Busy is added to NovelFactor for each request that the eligible backends are running on average, because a busy
+	// fleet has no spare capacity to prefill a prompt twice. At 0, conversations give up their cache for random load
+	// differences. Far above 1, they stay on overloaded backends. The default is 0.45.
 	Busy float64
-	// Interference is how much the time counts that running requests lose to each other, against the same
-	// time before a first token: by stalls during a prefill, and by slower steps. At 0 long answers behind one
-	// prompt gather on one backend; near 1 first tokens come later, since requests queue for prefill to join a
-	// smaller batch. Default 0.25.
+	// Interference is the weight of the time that running requests lose to each other, through prefill stalls and
+	// slower decode steps, relative to time to first token. At 0, long responses to the same prompt concentrate on one
+	// backend. Near 1, time to first token rises, because requests queue for prefill in order to join a smaller batch.
+	// The default is 0.25.
 	Interference float64
-	// FanHalf (c) is how many continuations a KiB of shared prefix must have for a
-	// copy to another backend to cost half: the more is to be computed, the more
-	// must be there to make use of it. Small values copy whatever three conversations
-	// share; large ones send a popular system prompt to one backend. Default 1.
+	// FanHalf (c) is the number of continuations per KiB that a shared prefix needs for a copy on another backend to
+	// cost half. A longer prefix thus needs more requests to justify its prefill. Small values copy any prefix that
+	// three conversations share. Large values keep a popular system prompt on one backend. The default is 1.
 	FanHalf float64
-	// Pressure is the idle time of the block that a full cache would evict next
-	// at which its pressure has fallen to 37 %. Too short, and caches that thrash
-	// still take copies; too long, and idle ones refuse them. Default 1000 s.
+	// Pressure is the time constant of cache pressure. The pressure of a full cache is 37 % if the block that it would
+	// evict next has been idle for this long. If the time is too short, thrashing caches still get copies of prefixes.
+	// If it is too long, idle caches get none. The default is 1000 s.
 	Pressure time.Duration
-	// Evict is how much dearer novel work is under full pressure, since it pushes
-	// out what others would have hit: a share of NovelFactor. At 0 conversations
-	// settle without regard to where there is room; far above 0.25 room outweighs
-	// queues. Default 0.1.
+	// Evict is the surcharge on novel bytes at full cache pressure, as a fraction of their cost. It accounts for
+	// evicting blocks that other requests would have hit. At 0, conversations are placed regardless of free cache
+	// space. Far above 0.25, free cache space outweighs queue lengths. The default is 0.1.
 	Evict float64
-	// Slow is how much of the time counts that a slower backend takes longer for the
-	// request's own prefill and answer. At 0 an idle slow backend is as good as an idle fast
-	// one; far above 0.1 conversations crowd the caches of the fast. Default 0.05.
+	// Slow is the weight of the extra time that a slower backend needs for the request's own prefill and decode. At 0,
+	// an idle slow backend is as good as an idle fast one. Far above 0.1, conversations crowd the caches of the fast
+	// backends. The default is 0.05.
 	Slow float64
-	// CrossZone is what a backend of another zone than the node's costs, in bytes of
-	// CBR: the way there takes longer and is often paid for. It is one term among the
-	// others, so a prefix or a shorter queue there still draws requests over. At 0
-	// zones don't count; above some 100 KiB a zone's fleet is driven to its limit while
-	// the next one idles. Where the node or a backend has no zone it counts nothing.
-	// Default 4 KiB.
+	// CrossZone is the cost of a backend outside this node's zone, in bytes of CBR. Cross-zone traffic has a higher
+	// latency and is often billed. It is only one term of the cost, so a cached prefix or a shorter queue can still
+	// draw a request to another zone. At 0, zones are ignored. Above about 100 KiB, one zone's backends are driven to
+	// their limit while another zone idles. It does not apply if the node or the backend has no zone. The default is 4
+	// KiB.
 	CrossZone float64
-	// Resume is the share of a session's last prompt that its backend is assumed to hold
-	// after the block map has expired it. At 0 a slightly busy backend loses a session that
-	// returns from a pause; at 1 a guess counts as much as a match. Default 0.25.
+	// Resume is the fraction of a session's last prompt that its backend is assumed to still have cached after the
+	// block map has expired it. At 0, a slightly busy backend loses a session that returns from a pause. At 1, this
+	// assumption counts as much as a known match. The default is 0.25.
 	Resume float64
-	// Resident is what an agent's session pays for each byte of the sessions that live on a backend,
-	// when it starts or has lost its cache. At 0 sessions gather where the load happens to be low at their start; far
-	// above 0.3 they outweigh queues. Default 0.1.
+	// Resident is the cost per byte of a backend's resident sessions. It applies to an agent that starts or has lost
+	// its cache. At 0, sessions concentrate wherever the load happens to be low when they start. Far above 0.3,
+	// residents outweigh queue lengths. The default is 0.1.
 	Resident float64
-	// Occupied is what a new session pays on a backend that has sessions or requests, as a multiple of
-	// what copying its known prefix costs. Above 1 a shared system prompt no longer keeps a
-	// team on one backend while others idle. It has no effect while all have requests.
-	// Default 1.25.
+	// Occupied is the cost for a new session of a backend that already has sessions or requests, as a multiple of the
+	// cost of copying the session's cached prefix. Above 1, a shared system prompt no longer keeps a team of agents on
+	// one backend while other backends idle. It has no effect while all backends have requests. The default is 1.25.
 	Occupied float64
-	// SlotWait is how much the time in an engine's own queue counts, against the same time
-	// of prefill, while no backend is idle. At 0 a hot prefix fills an engine with few slots; far
-	// above 1 conversations give up their cache for a short wait. Default 0.5.
+	// SlotWait is the weight of the time that a request waits for a slot in an engine's own queue, relative to the wait
+	// for prefill. It applies while no backend is idle. At 0, a popular prefix overloads an engine that has few slots.
+	// Far above 1, conversations give up their cache to avoid a short wait. The default is 0.5.
 	SlotWait float64
 
-	// Without names one of CostRules that is left out, to measure what it gains. Default: none.
+	// Without is the name of one of the CostRules to leave out, in order to measure that rule's benefit. By default,
+	// all rules apply.
 	Without string
 }
 
-// DefaultCost are the constants that the defaults use: good on all workloads of bench/lab/study,
-// not the best on any. The optimum is flat: with Interference from 0.2 to 0.4 and Busy from 0.15
-// to 0.45, the recorded agents' mean time to the last token differs by about 1 %.
+// DefaultCost returns the default constants. They perform well on all workloads of bench/lab/study, but are not the
+// best for any one of them. The optimum is flat: with Interference from 0.2 to 0.4 and Busy from 0.15 to 0.45, the mean
+// end-to-end latency of the recorded agents varies by about 1 %.
 func DefaultCost() CostConfig {
 	return CostConfig{
 		NovelFactor: 4, Busy: 0.45, Interference: 0.25, FanHalf: 1, Pressure: 1000 * time.Second, Evict: 0.1,
@@ -92,7 +87,7 @@ func DefaultCost() CostConfig {
 	}
 }
 
-// Validate returns the first fault of c, or nil.
+// Validate returns an error for the first invalid group of fields in c, or nil.
 func (c *CostConfig) Validate() error {
 	if c.NovelFactor < 0 || c.FanHalf <= 0 || c.Pressure <= 0 || c.Evict < 0 || c.Slow < 0 {
 		return fmt.Errorf("cost: novel factor %v, evict %v and slow %v must not be negative, fan half %v and pressure %v must be above zero",
@@ -116,7 +111,7 @@ func (c *CostConfig) Validate() error {
 // CostRules returns the names of the rules whose sum is the cost.
 func CostRules() []string { return cost.Names() }
 
-// weights returns the constants that the rules read, with Config.ActiveBytes.
+// weights returns the constants that the rules read. activeBytes is Config.ActiveBytes.
 func (c *CostConfig) weights(activeBytes float64) cost.Weights {
 	return cost.Weights{
 		ActiveBytes: activeBytes, NovelFactor: c.NovelFactor, Busy: c.Busy, Interference: c.Interference, Without: c.Without,
@@ -125,8 +120,8 @@ func (c *CostConfig) weights(activeBytes float64) cost.Weights {
 	}
 }
 
-// costPolicy is the default. It reads what is known of the request and the eligible backends, and package
-// cost prices that.
+// costPolicy is the default policy. It collects the state of the request and the eligible backends in a cost.Input,
+// from which package cost computes the costs.
 type costPolicy struct{ c CostConfig }
 
 func (costPolicy) UsesPrompt() bool { return true }
@@ -136,14 +131,14 @@ func (p costPolicy) order(o *Offer) {
 	o.Order.ActiveBytes = o.Prices.PerRequest
 	for i, price := range o.Prices.Costs {
 		o.addCandidate(i, price)
-		o.Order.Candidates[i].Slowness = o.Input.Candidates[i].Slowness // only this policy goes by learned speeds
+		o.Order.Candidates[i].Slowness = o.Input.Candidates[i].Slowness // only this policy uses learned speeds
 	}
 	if o.req.Detail {
 		o.Terms = o.Prices.Terms()
 	}
 }
 
-// PriceOnly fills Input and Prices as the cost policy would, and leaves the order as it is.
+// PriceOnly fills Input and Prices as the cost policy would, but does not change the order.
 func (o *Offer) PriceOnly(set *eligible.Set, held *match.Match) {
 	o.set = set
 	o.match = held
@@ -155,14 +150,15 @@ func (o *Offer) price(c *CostConfig) {
 	o.Prices.Price(&o.Input)
 }
 
-// Priced reports whether Input and Prices are those of this decision.
+// Priced reports whether Input and Prices have been computed for the current decision.
 func (o *Offer) Priced() bool { return len(o.Input.Candidates) > 0 }
 
-// residentTurns is after how many of a model's usual turns an idle session counts 37 % as a resident. Most
-// sessions end without saying so.
+// residentTurns is the time constant with which an idle resident's weight decays, in multiples of the model's typical
+// interval between turns. After that time, the resident counts 37 %. The decay is needed because most sessions end
+// without notice.
 const residentTurns = 8
 
-// readInput fills input with all that the cost depends on.
+// readInput fills o.Input with everything that the costs depend on.
 func (o *Offer) readInput(c *CostConfig, m *fleet.Model) {
 	in := &o.Input
 	in.Weights = c.weights(o.cfg.ActiveBytes)
@@ -188,7 +184,7 @@ func (o *Offer) readInput(c *CostConfig, m *fleet.Model) {
 	})
 }
 
-// readCandidates fills the input's candidates, and LeastQueued. pressure is CostConfig.Pressure.
+// readCandidates fills Input.Candidates and LeastQueued. pressure is CostConfig.Pressure.
 func (o *Offer) readCandidates(pressure time.Duration) {
 	o.loads = o.tables.Loads.BackendLoads(o.loads[:0], o.set.Numbers)
 	leastQueued := int64(math.MaxInt64)
@@ -209,7 +205,8 @@ func (o *Offer) readCandidates(pressure time.Duration) {
 		c.KnownContexts = load.Requests
 		c.ContextBytes = load.ContextBytes
 		c.Slots = f.Slots
-		if f.Slotted && f.Slots > 0 && o.req.Request.FindsModelLoaded(o.set.Backends[i]) { // loading may have to wait for other models
+		// Use the model's own slot limit only if it is loaded, because loading may have to wait for other models.
+		if f.Slotted && f.Slots > 0 && o.req.Request.FindsModelLoaded(o.set.Backends[i]) {
 			c.Slots = int32(o.set.Backends[i].LimitToModel(o.req.Model, o.fleet.MaxActive(), int(f.Slots)))
 			c.Slots += int32(o.fleet.OtherRequests(o.set.Backends[i], o.req.Model, o.fleet.MaxActive()))
 		}
@@ -218,7 +215,8 @@ func (o *Offer) readCandidates(pressure time.Duration) {
 		}
 		c.Remote = f.Remote
 		if c.Ahead() > 0 {
-			answerSeconds := max(o.Input.Request.OutputTokens*o.Input.Model.StepSeconds, 1) // until a request has waited there
+			// The expected response time is a fallback until the backend has been measured with all slots busy.
+			answerSeconds := max(o.Input.Request.OutputTokens*o.Input.Model.StepSeconds, 1)
 			c.SecondsPerSlot = o.set.Backends[i].SlotSeconds().Or(answerSeconds / float64(f.Slots))
 		}
 		if f.Mirrored {
@@ -236,7 +234,7 @@ func (o *Offer) readCandidates(pressure time.Duration) {
 	o.LeastQueued = leastQueued
 }
 
-// readResidents fills the input's residents, if its session needs them.
+// readResidents fills Input.Residents if the request starts or continues a session.
 func (o *Offer) readResidents(m *fleet.Model) {
 	in := &o.Input
 	in.Residents = in.Residents[:0]
@@ -253,7 +251,7 @@ func (o *Offer) readResidents(m *fleet.Model) {
 	}
 }
 
-// sampleTokens is cost.Request.SampleTokens.
+// sampleTokens returns the value of cost.Request.SampleTokens.
 func (o *Offer) sampleTokens(m *fleet.Model) float64 {
 	if !o.match.IsSample {
 		return 0
@@ -261,10 +259,11 @@ func (o *Offer) sampleTokens(m *fleet.Model) float64 {
 	return m.Answers.Expected(estimate.Query{Class: o.req.Class(), Limit: o.req.MaxOutputTokens})
 }
 
-// livePauses is for how many of this conversation's pauses another one counts as going on.
+// livePauses determines how long another conversation counts as active after its last turn, in multiples of the pause
+// before this request.
 const livePauses = 4
 
-// readSlotCaches fills what the input says of caches of slots.
+// readSlotCaches fills Input.SlotCaches and the slot fields of Input.Session, if any eligible backend is slotted.
 func (o *Offer) readSlotCaches(m *fleet.Model) {
 	in, view := &o.Input, &o.match.SlotView
 	in.SlotCaches = in.SlotCaches[:0]
@@ -283,11 +282,11 @@ func (o *Offer) readSlotCaches(m *fleet.Model) {
 	}
 }
 
-// answerTokens is the room that a request is expected to need in a context beyond its prompt.
+// answerTokens is the number of tokens that a response is assumed to need in a shared context window.
 const answerTokens = 256
 
-// overfills reports whether the request would exceed the context that the slots of the eligible
-// backend i share. Requests that this node did not route are taken to be as long as this one.
+// overfills reports whether the request would overflow the context window that the slots of the eligible backend i
+// share. Requests that this node did not route are assumed to be as long as this request.
 func (o *Offer) overfills(i int, m *fleet.Model) bool {
 	b := o.set.Backends[i]
 	context := b.Described().SharedContext.Value
@@ -301,10 +300,10 @@ func (o *Offer) overfills(i int, m *fleet.Model) bool {
 	return each*float64(min(requests, int64(o.set.Facts[i].Slots))) > float64(context)
 }
 
-// defaultLoadSeconds is the time to load a model until one was measured.
+// defaultLoadSeconds is the assumed time to load a model until that time has been measured.
 const defaultLoadSeconds = 5.0
 
-// readLoading fills what the input says of models and adapters that have to be loaded.
+// readLoading fills Input.Loads with the model or adapter that each candidate would have to load.
 func (o *Offer) readLoading(m *fleet.Model) {
 	in := &o.Input
 	in.Loads = in.Loads[:0]
@@ -326,11 +325,12 @@ func (o *Offer) readLoading(m *fleet.Model) {
 	}
 }
 
-// guessedLoadSeconds is the price of a load that may not happen at all. It decides between equal backends, and is too small to outweigh a
-// queue or a long cached prompt.
+// guessedLoadSeconds is the loading time that is charged if it is unknown whether a backend must load the model at all.
+// It breaks ties between equal backends, but is too small to outweigh a queue or a long cached prefix.
 const guessedLoadSeconds = 0.01
 
-// guessedLoad prefers the backend that has served the model last, and then one that has served none.
+// guessedLoad is for a backend that does not report its loaded models. It favors a backend whose last request was for
+// this model, and then a backend that has not served any model.
 func guessedLoad(b *fleet.Backend, m *fleet.Model) cost.Load {
 	switch may, evicts := b.MaySwapModel(m); {
 	case evicts:
@@ -341,7 +341,7 @@ func guessedLoad(b *fleet.Backend, m *fleet.Model) cost.Load {
 	return cost.Load{}
 }
 
-// modelLoad says what b has to load for the request.
+// modelLoad returns what it takes to load the request's model on b.
 func (o *Offer) modelLoad(b *fleet.Backend, m *fleet.Model) cost.Load {
 	switch {
 	case o.req.Request.FindsModelLoaded(b):
@@ -353,7 +353,7 @@ func (o *Offer) modelLoad(b *fleet.Backend, m *fleet.Model) cost.Load {
 	}
 	load := cost.Load{Seconds: m.LoadSeconds.Or(defaultLoadSeconds)}
 	switch {
-	case b.HasLoaded(o.req.Model): // with another context
+	case b.HasLoaded(o.req.Model): // loaded with a different context length
 		load.Evicts = chanceOfUse(o.req.Reloads[b])
 	case !b.HasNoModel():
 		load.Evicts = 1
@@ -361,20 +361,21 @@ func (o *Offer) modelLoad(b *fleet.Backend, m *fleet.Model) cost.Load {
 	return load
 }
 
-// chanceOfUse is how likely an adapter or a context is still in use after an idle time: 37 % after a minute.
+// chanceOfUse returns the probability that an adapter or a loaded model is still in use after an idle time. It decays
+// exponentially, to 37 % after one minute.
 func chanceOfUse(idle time.Duration) float64 { return math.Exp(-max(idle, 0).Minutes()) }
 
-// An engine keeps a few LoRA adapters in memory and evicts the least recently used. It does not tell
-// which, so the session table remembers where the cluster has sent each.
+// An engine keeps a few LoRA adapters in memory, and evicts the least recently used one. It does not report which
+// adapters it has, so the session table records where the cluster has sent each adapter's requests.
 
 const (
-	// defaultAdapterSeconds is the time to load an adapter until one was measured.
+	// defaultAdapterSeconds is the assumed time to load an adapter until that time has been measured.
 	defaultAdapterSeconds = 0.25
-	// maxAdapterSeconds bounds the measured time, which includes the request's wait and its prefill.
+	// maxAdapterSeconds caps the measured time, because a measurement includes the request's queueing and prefill.
 	maxAdapterSeconds = 1.0
 )
 
-// adapterLoad says what the eligible backend i has to load for the request's adapter.
+// adapterLoad returns what it takes to load the request's adapter on the eligible backend i.
 func (o *Offer) adapterLoad(i int, m *fleet.Model) cost.Load {
 	memory, tracked := o.match.Session.AdapterMemory(i)
 	if !tracked || memory.Loaded {
@@ -387,7 +388,7 @@ func (o *Offer) adapterLoad(i int, m *fleet.Model) cost.Load {
 	return load
 }
 
-// AdapterSeconds is the time to load the model as an adapter.
+// AdapterSeconds returns the expected time to load m, which must be a LoRA adapter.
 func AdapterSeconds(m *fleet.Model) float64 {
 	return min(m.LoadSeconds.Or(defaultAdapterSeconds), maxAdapterSeconds)
 }

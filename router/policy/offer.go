@@ -24,9 +24,12 @@ type Config struct {
 	Guard       Guard
 }
 
-// Offer is the order that a policy writes: the candidates, and what each costs beyond its load. A decision calls Reset, Fill,
-// LimitOrder and Reserve, in that order. The grant names the booked candidate, and Cancel gives it back. limits says which
-// backends are offered: those with room, or if all seem full, those that the request may use.
+// Offer holds the order that a policy writes: the candidates, and the cost of each apart from its load. A decision
+// calls Reset, Fill, LimitOrder and Reserve, in that sequence. Reserve returns a grant that identifies the reserved
+// candidate, and Cancel releases that reservation.
+//
+// The field limits determines which backends are offered for the reservation. These are the backends with free capacity
+// or, if all appear to be full, all backends that the request may use.
 type Offer struct {
 	tables *tables.Tables
 	fleet  *fleet.Fleet
@@ -37,23 +40,24 @@ type Offer struct {
 	limits *limit.Limits
 
 	Order ledger.Order
-	// These are of the cost policy. Only a request with Detail has the terms.
+	// The cost policy fills Input, Prices and Terms. It fills Terms only for a request with Detail.
 	Input  cost.Input
 	Prices cost.Prices
 	Terms  []cost.Terms
-	// LeastQueued is the least novel-block load of the eligible backends, in bytes of CBR. It is 0 unless the offer is Priced.
+	// LeastQueued is the smallest prefill backlog among the eligible backends, in bytes of CBR. It is 0 unless Priced
+	// is true.
 	LeastQueued int64
 
 	loads     []ledger.BackendLoad // scratch
 	residents []session.Residents  // scratch
 }
 
-// NewOffer returns an empty offer, which serves one decision after another.
+// NewOffer returns an empty offer, which can be reused for any number of consecutive decisions.
 func NewOffer(cfg *Config, t *tables.Tables, f *fleet.Fleet) Offer {
 	return Offer{cfg: cfg, tables: t, fleet: f}
 }
 
-// Reset begins the order of another request.
+// Reset starts an empty order for a new request.
 func (o *Offer) Reset(req *query.Query) {
 	o.req = req
 	o.LeastQueued = 0
@@ -67,7 +71,8 @@ func (o *Offer) Reset(req *query.Query) {
 	}
 }
 
-// Fill lets a policy write the candidates. A pin comes before any policy. The set must not be empty.
+// Fill lets the policy p add the candidates. If the request is pinned to a backend, that backend is the only candidate
+// and p is not called. The set must not be empty.
 func (o *Offer) Fill(p Policy, set *eligible.Set, held *match.Match, limits *limit.Limits) {
 	o.set = set
 	o.match = held
@@ -81,7 +86,7 @@ func (o *Offer) Fill(p Policy, set *eligible.Set, held *match.Match, limits *lim
 	o.offerFreeSlots()
 }
 
-// addCandidate makes the eligible backend i a candidate that costs cost beyond its load.
+// addCandidate adds the eligible backend i to the order. cost excludes the backend's load.
 func (o *Offer) addCandidate(i int, cost float64) {
 	f := &o.set.Facts[i]
 	n := len(o.Order.Candidates)
@@ -108,14 +113,16 @@ func (o *Offer) clearCandidates() {
 	o.Order.Candidates = o.Order.Candidates[:0]
 }
 
-// LoadOf is the load of backend s in bytes of CBR over its speed, as known here.
+// LoadOf returns this node's view of the load of backend s, in bytes of CBR, multiplied by slowness. bypass is the
+// number of requests that reach the engine without passing a gateway.
 func (o *Offer) LoadOf(s state.BackendNumber, bypass int64, slowness float64) float64 {
 	load := o.tables.Loads.Load(s)
 	load.Active += bypass
 	return load.Bytes(o.cfg.ActiveBytes) * slowness
 }
 
-// offerFreeSlots adds the backends with room to an order that has none of them. Their load then decides.
+// offerFreeSlots adds the backends with free capacity if the policy has chosen none of them. They are added at no cost,
+// so their load decides among them.
 func (o *Offer) offerFreeSlots() {
 	if !o.limits.IsLimited || slices.ContainsFunc(o.Order.Candidates, func(c ledger.Candidate) bool { return o.limits.IsOffered(int(c.Ref)) }) {
 		return
@@ -127,7 +134,8 @@ func (o *Offer) offerFreeSlots() {
 	}
 }
 
-// LimitOrder lets the order book only where there is room. It returns false, and changes nothing, if no candidate is granted.
+// LimitOrder removes the candidates that are not offered, and sets the request limit of the others. If no candidate is
+// offered, it returns false and leaves the order unchanged.
 func (o *Offer) LimitOrder() bool {
 	if !o.limits.IsLimited {
 		return true
@@ -153,7 +161,8 @@ func (o *Offer) SetContested(on bool) { o.Order.Contested = on }
 // AddCost raises the cost of candidate k.
 func (o *Offer) AddCost(k int, bytes float64) { o.Order.Candidates[k].Cost += bytes }
 
-// HandOver has the prompt of candidate k computed elsewhere, which changes its term Prefill by so many bytes.
+// HandOver records that a prefill engine will prefill the prompt for candidate k. It clears the candidate's novel
+// bytes, and adds bytes to its cost under the term Prefill.
 func (o *Offer) HandOver(k int, bytes float64) {
 	o.Order.Candidates[k].Novel = 0
 	o.AddCost(k, bytes)
@@ -162,24 +171,24 @@ func (o *Offer) HandOver(k int, bytes float64) {
 	}
 }
 
-// NumberOrder returns the order with a new ID, ready to be booked.
+// NumberOrder assigns a new ID to the order, and returns the order ready to be reserved.
 func (o *Offer) NumberOrder() *ledger.Order {
 	o.Order.ID = o.tables.NewID()
 	return &o.Order
 }
 
-// Reserve books the order on its cheapest candidate.
+// Reserve reserves the request on the cheapest candidate of the order.
 func (o *Offer) Reserve(ctx context.Context) ledger.Grant {
 	return o.tables.Loads.Reserve(ctx, o.NumberOrder())
 }
 
-// Cancel gives back what Reserve has booked.
+// Cancel releases the reservation that Reserve has made.
 func (o *Offer) Cancel() { o.tables.Loads.Release(o.Order.ID) }
 
-// Chosen is the index among the eligible of a grant's backend.
+// Chosen returns the index of a grant's backend among the eligible backends.
 func (o *Offer) Chosen(g ledger.Grant) int { return int(o.Order.Candidates[g.Index].Ref) }
 
-// BookedLoad reads the load of the eligible backend i anew, so that it includes the request once that is booked.
+// BookedLoad reads the current load of the eligible backend i. After Reserve, that load includes the request.
 func (o *Offer) BookedLoad(i int) ledger.BackendLoad {
 	o.loads = o.tables.Loads.BackendLoads(o.loads[:0], o.set.Numbers[i:i+1])
 	return o.loads[0]

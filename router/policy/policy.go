@@ -1,11 +1,19 @@
-// Package policy is the fourth stage of a decision. It says what the request would cost on each eligible backend.
+// Package policy is the fourth stage of a routing decision. It has the routing policies, which assign a cost to the
+// request on each eligible backend.
 //
-// A policy does not choose, because only the backends' owner knows their load exactly. It writes an order such as "a for 8,000,
-// b for 32,000". The owner adds each backend's load, and takes the least sum.
+// A policy does not make the final choice, because only the owner knows the exact loads. The owner is the node that
+// counts a backend's load for the whole cluster. The policy writes an order, which is a list of candidates with their
+// costs, such as "a for 8,000, b for 32,000". The owner adds each candidate's current load, and reserves the candidate
+// with the lowest sum.
 //
-// The owner is the node that counts a backend's load for the whole cluster. A policy writes into an Offer, which has the eligible backends
-// (set), the request (req) and what each backend holds of its prompt (match). addCandidate(i, cost) puts the eligible backend i into the
-// order, and Order.ByRequests makes the load a number of requests in place of bytes of prompt.
+// A policy writes its order into an Offer, which has the eligible backends (set), the request (req) and each backend's
+// cached prefix (match). addCandidate(i, cost) adds the eligible backend with the index i to the order. Load is
+// measured in bytes of prompt, or in requests if Order.ByRequests is set.
+//
+// Lengths are in bytes of CBR, the canonical byte representation of a prompt. The prefix that a backend has cached is
+// held, and the rest of the prompt is novel. A backend's slowness is the inverse of its relative speed. Its mirror is
+// the gateway's estimate of its cache, and it is slotted if it caches one prompt per slot, as llama.cpp does. Its
+// residents are the other sessions whose last turn ran there. Packages router and cost explain the other terms.
 package policy
 
 import (
@@ -24,17 +32,16 @@ import (
 	"kvca/state/cbr"
 )
 
-// Policy turns a match into an order. A policy belongs to one model; its
-// methods may be called from any goroutine.
+// Policy turns the cache matches of a request into an order. Each model has its own Policy. The methods are safe for
+// concurrent use.
 type Policy interface {
-	// order writes the order: at least one candidate, all of them eligible. There
-	// is at least one eligible backend.
+	// order adds at least one eligible backend to the offer's order. The offer has at least one eligible backend.
 	order(o *Offer)
-	// UsesPrompt is whether the policy takes the prompt into account.
+	// UsesPrompt reports whether the policy takes cached prefixes into account.
 	UsesPrompt() bool
 }
 
-// cacheBlind is a policy that keeps no state and takes no account of what backends hold.
+// cacheBlind is a stateless policy that ignores what the backends have cached.
 type cacheBlind func(o *Offer)
 
 func (p cacheBlind) order(o *Offer) { p(o) }
@@ -53,10 +60,10 @@ var byName = map[string]func(*Config) Policy{
 	"bounded-hash":  func(*Config) Policy { return cacheBlind(boundedHash) },
 }
 
-// PolicyNames are the names of all policies, sorted.
+// PolicyNames returns the names of all policies, sorted.
 func PolicyNames() []string { return slices.Sorted(maps.Keys(byName)) }
 
-// CheckPolicy says what is wrong with a policy's name, nil for nothing.
+// CheckPolicy returns an error if there is no policy with this name.
 func CheckPolicy(name string) error {
 	if _, ok := byName[name]; !ok {
 		return fmt.Errorf("unknown policy %q: use one of %s", name, strings.Join(PolicyNames(), ", "))
@@ -64,7 +71,7 @@ func CheckPolicy(name string) error {
 	return nil
 }
 
-// New returns the policy of a name that CheckPolicy accepts.
+// New returns a new policy. CheckPolicy must accept the name.
 func New(name string, c *Config) Policy { return byName[name](c) }
 
 // IsByCost reports whether p is the cost policy.
@@ -73,20 +80,22 @@ func IsByCost(p Policy) bool {
 	return byCost
 }
 
-// SeesTentative reports whether p counts the blocks of requests that are not answered yet.
+// SeesTentative reports whether p counts tentative blocks as cached. These are the blocks of requests that have been
+// routed, but whose response has not begun.
 func SeesTentative(p Policy) bool {
 	_, isTwoPhase := p.(twoPhase)
 	return !isTwoPhase && p.UsesPrompt()
 }
 
-// Table says which policy decides for which model. It is safe for concurrent use.
+// Table maps each model to its policy. It is safe for concurrent use.
 type Table struct {
 	usual    string
 	perModel map[string]string
 	policies *fleet.ByModel[Policy]
 }
 
-// NewTable gives the usual policy to the models that perModel lacks. CheckPolicy must accept all names, and perModel must not change.
+// NewTable returns a table in which the models that are not in perModel use the policy usual. CheckPolicy must accept
+// all names, and perModel must not be modified afterwards.
 func NewTable(usual string, perModel map[string]string, c *Config) *Table {
 	t := &Table{usual: usual, perModel: perModel}
 	t.policies = fleet.NewByModel(func(model string) *Policy { return new(New(t.Name(model), c)) })
@@ -99,14 +108,14 @@ func (t *Table) Name(model string) string { return cmp.Or(t.perModel[model], t.u
 // Policy returns a model's policy.
 func (t *Table) Policy(model string) Policy { return *t.policies.Get(model) }
 
-// leastRequest takes the backend with the fewest active requests.
+// leastRequest chooses the backend with the fewest active requests.
 func leastRequest(o *Offer) {
 	o.Order.ByRequests = true
 	o.addAllCandidates()
 }
 
-// twoChoices takes two backends at random and of these the one with fewer active
-// requests (Mitzenmacher, The Power of Two Choices, 2001).
+// twoChoices picks two backends at random, and chooses the one with fewer active requests (Mitzenmacher, The Power of
+// Two Choices, 2001).
 func twoChoices(o *Offer) {
 	o.Order.ByRequests = true
 	n := uint64(len(o.set.Backends))
@@ -117,12 +126,12 @@ func twoChoices(o *Offer) {
 	}
 }
 
-// random takes any backend.
+// random chooses a backend uniformly at random.
 func random(o *Offer) {
 	o.addCandidate(int(o.tables.Rand()%uint64(len(o.set.Backends))), 0)
 }
 
-// roundRobin takes the backends in turn.
+// roundRobin cycles through the backends.
 type roundRobin struct{ next atomic.Uint64 }
 
 func (*roundRobin) UsesPrompt() bool { return false }
@@ -131,16 +140,17 @@ func (p *roundRobin) order(o *Offer) {
 	o.addCandidate(int((p.next.Add(1)-1)%uint64(len(o.set.Backends))), 0)
 }
 
-// Of a prompt, bounded-hash looks at the first blocks only, about the first
-// 2,000 bytes, and at no backend's load above a quarter more than the mean
-// (KubeAI's constant; Mirrokni, Thorup, Zadimoghaddam 2016).
+// The policy bounded-hash hashes only the first hashedBlocks blocks of a prompt, which are about 2,000 bytes. It limits
+// a backend's active requests to loadBound times the mean, which is KubeAI's constant (Mirrokni, Thorup and
+// Zadimoghaddam, Consistent Hashing with Bounded Loads, 2016).
 const (
 	hashedBlocks = 4
 	loadBound    = 1.25
 )
 
-// boundedHash sends equal beginnings to the same backend, by rendezvous hashing,
-// until that one is too busy; then to the next in the prompt's own order.
+// boundedHash sends prompts with the same prefix to the same backend, by rendezvous hashing
+// (https://en.wikipedia.org/wiki/Rendezvous_hashing). If that backend has reached the load bound, the request goes to
+// the next backend in the ranking for that prefix.
 func boundedHash(o *Offer) {
 	if len(o.req.Chain) == 0 {
 		leastRequest(o)
@@ -165,7 +175,7 @@ func boundedHash(o *Offer) {
 	o.addCandidate(best, 0)
 }
 
-// requestBound is the number of active requests at which a backend is full.
+// requestBound returns the number of active requests at which boundedHash skips a backend.
 func (o *Offer) requestBound() uint64 {
 	total := int64(1)
 	for _, b := range o.set.Backends {
@@ -174,8 +184,8 @@ func (o *Offer) requestBound() uint64 {
 	return uint64(math.Ceil(loadBound * float64(total) / float64(len(o.set.Backends))))
 }
 
-// rendezvous ranks a backend for a key: FNV-1a over its id, mixed with the key
-// by a full-width multiplication, as wyhash mixes.
+// rendezvous returns the rank of a backend for a key. It hashes the backend's ID with FNV-1a, and mixes in the key with
+// a 128-bit multiplication, as wyhash does.
 func rendezvous(key uint64, id string) uint64 {
 	h := uint64(14695981039346656037)
 	for i := range len(id) {
@@ -185,9 +195,9 @@ func rendezvous(key uint64, id string) uint64 {
 	return hi ^ lo
 }
 
-// twoPhase is the reference rule: a conversation's first request goes to the least-loaded backend, a follow-up to the least-loaded of those
-// that hold the block before the divergence point, where the known part of the prompt ends. Where no eligible backend holds it, all may
-// take it.
+// twoPhase is the reference policy. A conversation's first request goes to the least loaded backend. A follow-up goes
+// to the least loaded replica, which is a backend that has the last block before the divergence point, where the known
+// part of the prompt ends. If no eligible backend is a replica, or if the guard trips, all backends are candidates.
 type twoPhase struct{ guard Guard }
 
 func (twoPhase) UsesPrompt() bool { return true }
@@ -203,11 +213,11 @@ func (p twoPhase) order(o *Offer) {
 	o.addAllCandidates()
 }
 
-// addReplicas makes those candidates that hold the block before the divergence
-// point; where the index knows the prompt, those that hold most of it.
+// addReplicas adds the backends that have the last block before the divergence point. If the KV index has a result for
+// the prompt, it adds the backends with the longest cached prefix instead.
 func (p twoPhase) addReplicas(o *Offer) {
-	// The index is the KV index, which follows the engines' own events. Without its answer, the block map that is learned from traffic
-	// decides.
+	// The KV index is built from the engines' own cache events, so it takes precedence over the block map, which is
+	// inferred from traffic.
 	known := len(o.match.IndexMatches) > 0
 	for i, b := range o.set.Backends {
 		switch {
@@ -218,28 +228,24 @@ func (p twoPhase) addReplicas(o *Offer) {
 	}
 }
 
-// Weights are the weights of the weighted score. Each of its parts is a number
-// between 0 and 1.
+// Weights configures the policy weighted. Each part of that policy's score lies between 0 and 1.
 type Weights struct {
-	// Cache is the weight of the share of the prompt that a backend holds from its
-	// beginning on.
+	// Cache is the weight of the fraction of the prompt that a backend has cached as a prefix.
 	Cache float64
-	// Tier is the weight of how fast it can be read: 1 where all that is held lies on
-	// the GPU, 0 where nothing is held.
+	// Tier is the weight of how fast the cached prefix can be read. That part is 1 if the whole prefix is in GPU
+	// memory, lower if it is offloaded, and 0 if nothing is cached.
 	Tier float64
-	// Load is the weight of its being idle: (1 - share of the cache in use) over 1
-	// and the requests there.
+	// Load is the weight of the backend's idleness, which is (1 - KV cache utilization) / (1 + active requests).
 	Load float64
-	// MinBlocks is how many blocks must be held before the cache counts at all, in
-	// blocks of the CBR. Too few, and a system prompt decides; too many, and short
-	// conversations scatter.
+	// MinBlocks is the number of CBR blocks that some backend must have cached for the cache to count at all. If it is
+	// too low, a system prompt decides the routing. If it is too high, short conversations scatter over the backends.
 	MinBlocks int
 }
 
-// DefaultWeights favour the cache.
+// DefaultWeights returns the default weights, which favor the cache.
 func DefaultWeights() Weights { return Weights{Cache: 0.5, Tier: 0.3, Load: 0.2, MinBlocks: 1} }
 
-// Validate returns all faults of w, or nil.
+// Validate returns an error that lists all invalid fields of w, or nil.
 func (w Weights) Validate() error {
 	var faults state.Faults
 	names := []string{"cache", "tier", "load"}
@@ -250,14 +256,14 @@ func (w Weights) Validate() error {
 	return errors.Join(faults...)
 }
 
-// weighted ranks by
+// weighted chooses the backend with the highest score:
 //
-//	cache_weight * share of the prompt held + tier_weight * tier + load_weight * load
+//	cache_weight * cached fraction of the prompt + tier_weight * tier + load_weight * load
 //
-// where load is (1 - KV use) / (1 + requests). The last part is no straight line, and
-// owners decide by one: it enters the cost as it is now, and further requests count
-// by its slope where it is steepest among the candidates, so that many requests at
-// once still spread.
+// where load is (1 - KV cache utilization) / (1 + requests). That term is not linear in the number of requests, but the
+// owner can only add a linear load. The policy therefore puts the term's current value into the cost, and charges
+// further requests at the steepest slope among the candidates. A burst of requests then still spreads over the
+// backends.
 type weighted struct {
 	w     Weights
 	guard Guard
@@ -281,8 +287,8 @@ func (p weighted) order(o *Offer) {
 	o.subtractCurrentLoad()
 }
 
-// idleScore is the load part of the score of the eligible backend i, and how much of it
-// the next request takes. A slower backend's requests count for more.
+// idleScore returns the load term of the score of the eligible backend i, and by how much one more request would lower
+// it. Requests on a slower backend count for more.
 func (o *Offer) idleScore(i int) (idle, slope float64) {
 	f := &o.set.Facts[i]
 	free := 1 - o.set.Backends[i].CacheUsage()
@@ -301,7 +307,7 @@ func (o *Offer) subtractCurrentLoad() {
 	}
 }
 
-// tooBusy is whether the guard trips for those that hold the longest prefix.
+// tooBusy reports whether the guard trips for the backends with the longest cached prefix.
 func (p weighted) tooBusy(o *Offer) bool {
 	defer o.clearCandidates()
 	for i, held := range o.match.Held {
@@ -312,17 +318,17 @@ func (p weighted) tooBusy(o *Offer) bool {
 	return p.guard.trips(o)
 }
 
-// Guard lets load decide where the candidates that hold the prefix are too busy.
-// The zero value never does. The cost policy needs none: its cost is continuous.
+// Guard makes a policy route by load alone when all backends with the cached prefix are too busy. The zero value never
+// trips. The cost policy needs no guard, because it trades cache hits against load continuously.
 type Guard struct {
-	// Absolute is by how many active requests' worth of load the least-loaded
-	// candidate must exceed the least-loaded backend; 0 switches the guard off.
+	// Absolute is the load difference, in active requests, above which the guard trips. It compares the least loaded
+	// backend that has the prefix with the least loaded of all eligible backends. 0 disables the guard.
 	Absolute float64
-	// Relative is by what factor it must exceed it as well.
+	// Relative is the factor that the ratio of these two loads must also exceed.
 	Relative float64
 }
 
-// trips is whether the order's candidates are all too busy. There must be at least one.
+// trips reports whether all candidates of the order are too busy. The order must have at least one candidate.
 func (g Guard) trips(o *Offer) bool {
 	if g.Absolute <= 0 {
 		return false
@@ -337,7 +343,7 @@ func (g Guard) trips(o *Offer) bool {
 	return candidates-least > g.Absolute*o.cfg.ActiveBytes && candidates > g.Relative*least
 }
 
-// Validate returns all faults of g, or nil.
+// Validate returns an error that lists all invalid fields of g, or nil.
 func (g Guard) Validate() error {
 	var faults state.Faults
 	faults.Want(g.Absolute >= 0, "guard: REQUESTS is %v: want a number of 0 or more, 0 for no guard", g.Absolute)
