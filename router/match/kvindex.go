@@ -7,21 +7,22 @@ import (
 	"kvca/state/kvindex"
 )
 
-// TierWeights are what a block counts for in each tier, against one that must be
-// computed: to load it from a slower one takes time too. Indexed by kvindex.Tier.
+// TierWeights has the value of a cached block in each storage tier, as the fraction of its prefill time that it saves.
+// A block in a slower tier is worth less, because loading it takes time too. The index is a kvindex.Tier.
 type TierWeights [kvindex.Tiers]float64
 
-// DefaultTierWeights are those that other routers' KV indexers use.
+// DefaultTierWeights returns the weights that the KV indexers of other routers use.
 func DefaultTierWeights() TierWeights { return TierWeights{1, 0.7, 0.4, 0.2} }
 
-// IndexMatch is what the index says of one of the eligible: nothing is held and the block
-// size is 0 where it has no events from it.
+// IndexMatch is the KV index's result for one eligible backend. It is the zero value if the index has no events from
+// that backend.
 type IndexMatch struct {
 	kvindex.Match
-	tier float64 // mean weight of the tiers of what it holds, 0 for nothing
+	tier float64 // the mean tier weight of the cached tokens, or 0 if there are none
 }
 
-// readIndexAnswer fills IndexMatches from the index's answer. It leaves it empty where there is none.
+// readIndexAnswer fills IndexMatches from the request's KV index lookup. IndexMatches stays empty if there was no
+// lookup, or if the request skips the cache.
 func (m *Match) readIndexAnswer() {
 	m.IndexMatches = m.IndexMatches[:0]
 	if m.req.Index == nil || m.req.SkipsCache {
@@ -38,7 +39,7 @@ func (m *Match) readIndexAnswer() {
 	}
 }
 
-// Validate returns all faults of w, or nil.
+// Validate returns an error that lists all invalid weights, or nil.
 func (w TierWeights) Validate() error {
 	var faults state.Faults
 	for t, v := range w {
@@ -58,8 +59,8 @@ func (w *TierWeights) mean(m *kvindex.Match) float64 {
 	return min(sum/float64(m.Tokens), 1)
 }
 
-// bytesPerToken is the prompt's own ratio, or the model's where its length is not
-// known.
+// bytesPerToken returns the prompt's own ratio of bytes to tokens, or the model's mean if the prompt was not tokenized
+// completely.
 func (m *Match) bytesPerToken() float64 {
 	if a := m.req.Index; a.Whole && a.Tokens > 0 {
 		return float64(m.req.Bytes) / float64(a.Tokens)
@@ -67,14 +68,16 @@ func (m *Match) bytesPerToken() float64 {
 	return m.req.Estimates.BytesPerToken()
 }
 
-// Indexed is whether the index decides what the eligible backend i holds.
+// Indexed reports whether the cached prefix of the eligible backend i comes from the KV index.
 func (m *Match) Indexed(i int) bool { return len(m.IndexMatches) > 0 && m.set.Facts[i].Precise }
 
-// heldByIndex is how many leading bytes the index says that the eligible backend i holds. What is on its way there counts as well: the
-// engine tells of it when it is computed.
+// heldByIndex returns the length in bytes of the prefix that the eligible backend i has cached according to the KV
+// index, discounted by the tier weights. It includes the blocks of requests in flight, because the engine publishes a
+// block only after its prefill.
 //
-// So do blocks that lack a checkpoint, as in the block map. The request computes them again, but leaves a checkpoint there for the next
-// requests. On another backend the next request would have to compute them once more.
+// Like the block map, it also includes cached blocks that are unusable for lack of a checkpoint. The request prefills
+// these blocks again, but leaves a checkpoint for later requests. If it went to another backend, the next request would
+// have to prefill them once more.
 func (m *Match) heldByIndex(i int) int64 {
 	k := &m.IndexMatches[i]
 	held := int64((float64(k.Tokens)*k.tier + float64(k.PastCheckpoint)) * m.Ratio)
@@ -85,7 +88,8 @@ func (m *Match) heldByIndex(i int) int64 {
 	return min(held, m.req.Bytes)
 }
 
-// PromptTokens is how long the prompt is, as far as is known.
+// PromptTokens returns the length of the prompt in tokens. It is an estimate if the prompt was not tokenized
+// completely. The request must have a KV index lookup.
 func (m *Match) PromptTokens() int {
 	if a := m.req.Index; !a.Whole && m.Ratio > 0 {
 		return max(int(float64(m.req.Bytes)/m.Ratio), a.Tokens)
@@ -93,8 +97,8 @@ func (m *Match) PromptTokens() int {
 	return m.req.Index.Tokens
 }
 
-// Tier is how fast what the eligible backend i holds can be read. The block map
-// knows no tiers, so its blocks count as on the GPU.
+// Tier returns the mean tier weight of the prefix that the eligible backend i has cached. The block map has no tiers,
+// so its blocks count as being in GPU memory.
 func (m *Match) Tier(i int) float64 {
 	if m.Indexed(i) && m.IndexMatches[i].Tokens > 0 {
 		return m.IndexMatches[i].tier

@@ -1,15 +1,30 @@
-// Package match is the second stage of a decision. It finds how much of the prompt each eligible backend holds.
+// Package match is the second stage of a routing decision. It finds how much of the prompt each eligible backend has
+// cached.
 //
-// A chat's second turn has 10,000 bytes of CBR. Backend a has served its first turn, and holds 8,000 of them. Backend b knows
-// only the system prompt, and holds 2,000. Held is then 8,000 and 2,000, Longest is 8,000, and Shared is 2,000.
+// For example, the second turn of a chat has 10,000 bytes of CBR, the canonical byte representation of a prompt.
+// Backend a served the first turn, and has the first 8,000 bytes cached. Backend b has only the system prompt of 2,000
+// bytes, which other conversations use too. Held is then 8,000 for a and 2,000 for b, Longest is 8,000, and Shared is
+// 2,000. The bytes that a backend does not hold are novel, which means that it must prefill them.
 //
-// The figures come from the block map, or from the KV index where that covers a backend. The session table adds where the
-// conversation was served last (session.go). A Reach keeps what was known of the prompt, to explain a miss afterwards (reach.go).
+// These lengths come from the block map, which is inferred from the routed traffic, or from the KV index for a backend
+// that publishes KV cache events. The session table adds where the conversation was last served (session.go). A Reach
+// records what was known about the prompt, in order to explain a cache miss afterwards (reach.go).
 //
-// In this package, i is an index among the eligible backends, and s is a backend's number on this node. A backend is expected to
-// hold the blocks of the requests that are on their way to it. A block's fan counts the different blocks that have followed it,
-// so a large fan marks a shared prefix. A backend's generation grows whenever it loses its cache. Packages router and fleet
-// explain the other terms.
+// # Terms
+//
+// In this package, i is an index among the eligible backends, and s is a backend's number on this node.
+//
+//   - A prompt's chain is the list of its block hashes, and a mark is the hash at the end of a message.
+//   - A block is matched on a backend once a response has confirmed it. It is expected as soon as a request with that
+//     block has been routed there.
+//   - A block's fan is the number of different blocks that have followed it, so a large fan indicates a shared prefix.
+//   - A backend's mirror is its part of the block map. It is limited to the estimated size of the backend's cache.
+//   - A ghost is a record of a block that the block map has dropped, and its fate is the reason for dropping it.
+//   - A backend's generation increases whenever it loses its cache.
+//   - A slotted backend caches one whole prompt per slot, as llama.cpp does.
+//   - A tier is a storage level of the KV cache, such as GPU memory or offloaded CPU memory.
+//
+// Packages router and fleet explain the other terms.
 package match
 
 import (
@@ -26,49 +41,52 @@ import (
 	"kvca/state/cbr"
 )
 
-// Match is what the eligible backends hold of a request's prompt.
+// Match describes how much of a request's prompt the eligible backends have cached.
 type Match struct {
 	tables *tables.Tables
 	tiers  *TierWeights
 	req    *query.Query
 	set    *eligible.Set
 
-	// Phase is Bootstrap for a request that begins a conversation or has no complete block, and else FollowUp.
+	// Phase is Bootstrap for a request that starts a conversation or has no complete block, and FollowUp otherwise.
 	Phase cbr.Phase
-	// Held is how many leading bytes each of the eligible need not compute.
+	// Held has, for each eligible backend, the length in bytes of the prefix that the backend does not have to prefill.
 	Held    []int64
-	Longest int64 // the greatest of them
-	// Shared is the length in bytes of CBR of the shared prefix.
+	Longest int64 // the maximum of Held
+	// Shared is the length of the shared prefix, in bytes of CBR.
 	Shared  int64
-	Sharers int // its continuations
-	// IsSample is true if another request with the same first prompt is waiting for its prefill.
+	Sharers int // the number of different continuations of the shared prefix
+	// IsSample is true if the request starts a conversation, and another request with the same prompt is waiting for
+	// its prefill.
 	IsSample bool
-	// IndexMatches is what the KV index says of each of the eligible, empty where it says nothing.
+	// IndexMatches has the KV index's result for each eligible backend. It is empty if the index was not used.
 	IndexMatches []IndexMatch
-	Ratio        float64 // bytes of CBR for each of its tokens
-	// Walk is what the block map says of the chain. Its Divergence is the number of leading blocks that any backend is known to hold.
-	// Matched is how many one backend holds, and Expected also counts those that are on their way to it.
+	Ratio        float64 // the prompt's bytes of CBR per token; valid only with IndexMatches
+	// Walk is the result of looking up the chain in the block map. Walk.Divergence is the number of leading blocks that
+	// are confirmed on any backend. Walk.Matched and Walk.Expected count the leading blocks on one backend.
 	Walk     blockmap.Walk
 	Mark     Mark
 	Session  Session
-	SlotView SlotView // for caches that keep one prompt in each slot: whether the last turn's was overwritten
+	SlotView SlotView // whether the last turn was overwritten on a slotted backend
 
-	longestSent int64       // Longest before the correction for slots
-	reach       reachFinder // scratch of ReachOn
+	longestSent int64       // Longest before correctForSlots
+	reach       reachFinder // scratch memory for ReachOn
 }
 
-// ClaimedPrefix is a prefix that so many requests at other nodes have just claimed.
+// ClaimedPrefix is a prefix of the prompt that concurrent requests on other nodes have just claimed, because they are
+// about to prefill it. Requests is the number of these requests.
 type ClaimedPrefix struct {
 	Blocks   int
 	Requests uint32
 }
 
-// New returns an empty match, which serves one decision after another.
+// New returns an empty match, which can be reused for any number of consecutive decisions.
 func New(t *tables.Tables, tiers *TierWeights) Match {
 	return Match{tables: t, tiers: tiers, Session: Session{tables: t}}
 }
 
-// Find finds out what the eligible backends hold of the request.
+// Find fills m with what the eligible backends have cached of the request's prompt. The requests in sharers count as
+// further continuations of their prefixes.
 func (m *Match) Find(req *query.Query, set *eligible.Set, sharers []ClaimedPrefix) {
 	m.req = req
 	m.set = set
@@ -90,7 +108,7 @@ func (m *Match) Find(req *query.Query, set *eligible.Set, sharers []ClaimedPrefi
 	m.correctForSlots()
 }
 
-// ReachOn returns the reach of a request that goes to the eligible backend i.
+// ReachOn returns the Reach of the request if it is routed to the eligible backend i.
 func (m *Match) ReachOn(i int) Reach {
 	m.reach = reachFinder{
 		tables: m.tables, req: m.req, set: m.set, holdings: m.holdings(),
@@ -99,11 +117,11 @@ func (m *Match) ReachOn(i int) Reach {
 	return m.reach.find()
 }
 
-// ChainBlocks is the number of blocks that may be matched.
+// ChainBlocks returns the number of complete blocks in the prompt.
 func (m *Match) ChainBlocks() int { return len(m.req.Chain) }
 
-// HeldBy is how many leading bytes of the CBR backend s need not compute: its blocks,
-// and the rest of the request before this one, where it served that.
+// HeldBy returns the length in bytes of the prefix that backend s has cached according to the block map. It counts the
+// expected blocks, and also the final partial block of the previous turn if s served that turn.
 func (m *Match) HeldBy(s state.BackendNumber) int64 {
 	blocks := int64(m.Walk.Expected(s)) * int64(m.tables.BlockSize)
 	if m.Mark.Bytes > blocks && m.Mark.HeldBy(s) && blocks >= m.Mark.blockBytes {
@@ -112,8 +130,8 @@ func (m *Match) HeldBy(s state.BackendNumber) int64 {
 	return blocks
 }
 
-// computeCached fills Held and Longest. Most requests of a large fleet are known to a
-// few of its backends or to none, and only those are looked at.
+// computeCached fills Held and Longest. In a large fleet, most prompts are cached on few backends or on none, so it
+// visits only those backends where possible.
 func (m *Match) computeCached() {
 	n := len(m.set.Backends)
 	m.Held = slices.Grow(m.Held[:0], n)[:n]
@@ -156,8 +174,9 @@ func (m *Match) computeCachedOf(i int) {
 	m.Longest = max(m.Longest, m.Held[i])
 }
 
-// ExpectsNoHit reports whether no eligible backend is expected to hold any of the prompt. Longest may still be above 0: it
-// also has the small chance that an overwritten slot has survived, and blocks that lack a checkpoint.
+// ExpectsNoHit reports whether no eligible backend is expected to have a cache hit. Longest may still be above 0,
+// because it includes the small chance that an overwritten slot has survived, and blocks that are unusable without a
+// checkpoint.
 func (m *Match) ExpectsNoHit() bool {
 	if view := &m.SlotView; m.Longest == 0 || view.Known && view.Lost && view.Overwrite.From == 0 && m.Held[view.Home] == m.Longest {
 		return true
@@ -174,15 +193,14 @@ func (m *Match) ExpectsNoHit() bool {
 	return true
 }
 
-// Novel is the prefill work in bytes of CBR that is left where held bytes are
-// there already.
+// Novel returns the bytes of CBR that remain to be prefilled if the first held bytes are cached.
 func (m *Match) Novel(held int64) int64 { return max(m.req.Bytes-held, 0) }
 
-// NovelOn is the request's prefill on the eligible backend i, in bytes of CBR.
+// NovelOn returns the bytes of CBR that the eligible backend i would have to prefill.
 func (m *Match) NovelOn(i int) int64 { return m.Novel(m.Held[i]) }
 
-// IsReplica reports whether s holds the block before the divergence point, counting the turn before
-// as learned while a peer's confirmation is still on its way.
+// IsReplica reports whether backend s has the last block before the divergence point, where the confirmed part of the
+// prompt ends. The previous turn counts as confirmed even if a peer's confirmation has not arrived yet.
 func (m *Match) IsReplica(s state.BackendNumber) bool {
 	if m.Mark.blockBytes > 0 && m.Mark.Bytes > 0 && m.Mark.walk.Divergence == 0 {
 		return m.Mark.HeldBy(s)
@@ -190,18 +208,19 @@ func (m *Match) IsReplica(s state.BackendNumber) bool {
 	return m.Walk.Divergence > 0 && m.Walk.Matched(s) >= m.Walk.Divergence
 }
 
-// isSample reports whether a backend is about to hold the request's whole first prompt, and no answer has confirmed that yet.
+// isSample reports whether the request starts a conversation, and its whole prompt is expected on some backend but not
+// yet confirmed by a response.
 func (m *Match) isSample() bool {
 	blocks := len(m.req.Chain)
 	return m.req.Work == query.WorkAnswer && m.req.Phase != cbr.FollowUp && m.Walk.Divergence < blocks && m.Longest >= int64(blocks*m.tables.BlockSize)
 }
 
-// sharedFan is from how many continuations a prefix is shared. A retry or an edit gives a conversation's own
-// prompt two.
+// sharedFan is the number of continuations from which a prefix counts as shared. Two are not enough, because a retry or
+// an edit gives a single conversation two continuations.
 const sharedFan = 3
 
-// findSharedPrefix sets Shared and Sharers. The shared prefix is the beginning of the prompt that other
-// conversations have too, such as a system prompt. The rest is the conversation's own.
+// findSharedPrefix sets Shared and Sharers. The shared prefix is the start of the prompt that other conversations have
+// too, such as a system prompt. The rest of the prompt is the conversation's own text.
 func (m *Match) findSharedPrefix() {
 	fan := m.Walk.Fan
 	blocks := 0
@@ -215,13 +234,14 @@ func (m *Match) findSharedPrefix() {
 	}
 }
 
-// SharedPrefixOf returns the blocks of the request's chain, or of a copy, that other conversations begin with too.
+// SharedPrefixOf returns the blocks of chain that lie within the shared prefix. chain must be the request's chain or a
+// copy of it.
 func (m *Match) SharedPrefixOf(chain []uint64) []uint64 {
 	return chain[:min(int(m.Shared)/m.tables.BlockSize, len(chain))]
 }
 
-// SharedChain returns the blocks whose memory the request can share with others on the eligible backend i. That is less
-// than its chain where the engine's blocks are large, or the prompt's pictures small.
+// SharedChain returns the blocks whose KV memory the request can share with other requests on the eligible backend i.
+// The result is shorter than the chain if the engine's blocks are large, or if the prompt's images are small.
 func (m *Match) SharedChain(i int, size *room.Size) []uint64 {
 	if m.req.SkipsCache || m.set.Facts[i].Slotted {
 		return nil
@@ -230,27 +250,24 @@ func (m *Match) SharedChain(i int, size *room.Size) []uint64 {
 	return m.req.Chain[:min(len(m.req.Chain), int(sharable)/m.tables.BlockSize)]
 }
 
-// Mark is the longest request that this one continues, among those whose backend
-// is known.
+// Mark identifies the longest earlier request that this request continues and whose backend is known.
 type Mark struct {
-	Bytes      int64 // its length, 0 where none is known
-	blockBytes int64 // its complete blocks' share of that
+	Bytes      int64 // the length of the earlier request, or 0 if there is none
+	blockBytes int64 // Bytes, rounded down to complete blocks
 	walk       blockmap.Walk
 	hash       [1]uint64
 }
 
-// Hash names that request in the block map. It is valid if Bytes is above 0.
+// Hash returns the key of the earlier request in the block map. It is valid only if Bytes is above 0.
 func (m *Mark) Hash() uint64 { return m.hash[0] }
 
-// HeldBy reports whether backend s has served that request.
-// It counts a peer's announcement too: a follow-up proves that the turn before was answered,
-// and may overtake the confirmation.
+// HeldBy reports whether backend s served the earlier request. A peer's announcement that it routed the request to s is
+// enough. The follow-up proves that the earlier request got a response, and may arrive before the peer's confirmation.
 func (m *Mark) HeldBy(s state.BackendNumber) bool { return m.walk.Expected(s) > 0 }
 
-// findMark looks a follow-up's marks up, the longest first; those inside blocks
-// that are known already add nothing. A request without an answer in it continues
-// no other one, even if it repeats one: a short question that many ask is no reason
-// to send them all to one backend.
+// findMark looks up the marks of a follow-up in the block map, starting with the longest. It skips marks within the
+// confirmed blocks, which would add nothing. A prompt that contains no response continues no other request, even if it
+// repeats one. Otherwise all clients that ask the same short question would be sent to one backend.
 func (m *Match) findMark() {
 	m.Mark.Bytes = 0
 	if m.req.SkipsCache || m.req.Phase != cbr.FollowUp {
@@ -269,7 +286,8 @@ func (m *Match) findMark() {
 	}
 }
 
-// IdleOn returns for how long the eligible backend i has not used the longest known prefix. It is 0 unless i is its only holder.
+// IdleOn returns how long the longest known prefix has been unused on the eligible backend i. It returns 0 unless i is
+// the only backend with that prefix.
 func (m *Match) IdleOn(i int) time.Duration {
 	if !m.IsOnlyHolder(i) {
 		return 0
@@ -277,24 +295,24 @@ func (m *Match) IdleOn(i int) time.Duration {
 	return m.Walk.Idle
 }
 
-// IsOnlyHolder reports whether the eligible backend i has the longest known prefix, and no other backend has.
+// IsOnlyHolder reports whether the eligible backend i is the only backend that has the longest known prefix.
 func (m *Match) IsOnlyHolder(i int) bool {
 	return len(m.Walk.Replicas) == 1 && m.Walk.Replicas[0] == m.set.Backends[i].Number
 }
 
-// holdings is what Find has found of a prompt, as the input of Session and reachFinder. They only read it. Lengths are bytes of CBR.
+// holdings is a read-only view of the results of Find, for Session and reachFinder. Lengths are in bytes of CBR.
 type holdings struct {
-	held     []int64 // what each of the eligible need not compute
-	longest  int64   // the greatest of them
-	shared   int64   // the prefix that other conversations have too
+	held     []int64 // Match.Held
+	longest  int64   // Match.Longest
+	shared   int64   // Match.Shared
 	walk     *blockmap.Walk
 	mark     *Mark
-	hasIndex bool // the KV index has answered
+	hasIndex bool // the KV index has a result for the prompt
 }
 
 func (m *Match) holdings() holdings {
 	return holdings{held: m.Held, longest: m.Longest, shared: m.Shared, walk: &m.Walk, mark: &m.Mark, hasIndex: len(m.IndexMatches) > 0}
 }
 
-// isIndexed reports whether the KV index decides what a backend holds.
+// isIndexed reports whether the backend's cached prefix comes from the KV index.
 func (h *holdings) isIndexed(f *fleet.Facts) bool { return h.hasIndex && f.Precise }

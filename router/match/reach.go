@@ -11,64 +11,75 @@ import (
 	"kvca/state/cbr"
 )
 
-// Reach says how far a prompt was known in four places when its backend was chosen, in leading bytes of CBR. It explains the
-// request's miss afterwards, and does not affect that request's routing.
+// Reach records how long a prefix of the prompt was known when the backend was chosen, in bytes of CBR. It has four
+// main lengths: on the chosen backend (Here), on any eligible backend (Eligible), on a backend that was lost or
+// ineligible (Gone), and in any earlier request (Seen). A Reach explains the request's cache miss afterwards, and does
+// not affect the routing of that request.
 //
-// A chat's first turn of 8,000 bytes went to backend a. That is busy, so the second turn goes to b, which holds only the system
-// prompt of 2,000. Here is then 2,000, and Eligible and Seen are 8,000: the choice of b has cost 6,000 bytes. Had a restarted,
-// Eligible would be 2,000 and Gone 8,000.
+// For example, a chat's first turn of 8,000 bytes went to backend a. Because a is busy, the second turn goes to backend
+// b, which has only the system prompt of 2,000 bytes. Here is then 2,000, and Eligible and Seen are 8,000, so choosing
+// b has cost 6,000 bytes of prefill. If a had restarted instead, Eligible would be 2,000 and Gone would be 8,000.
 type Reach struct {
-	// Here is on the chosen backend, and Eligible on any that could take the request. With OnSlots, Eligible leaves the chosen one out.
+	// Here is the prefix that is cached on the chosen backend. Eligible is the longest prefix on any backend that could
+	// take the request. If OnSlots is true, Eligible excludes the chosen backend.
 	Here, Eligible int64
-	// SentHere is what earlier requests have brought to the chosen backend, whether or not it still has that.
+	// SentHere is the prefix that earlier requests have sent to the chosen backend, even if it has been evicted since.
 	SentHere int64
-	// Mapped is the part of Eligible that the decision knew of. The map had dropped the rest.
+	// Mapped is the part of Eligible that the decision knew about. The block map had already dropped the rest.
 	Mapped int64
-	// Gone is on a backend that has restarted, or could not take the request.
+	// Gone is the longest prefix on a backend that has restarted or could not take the request.
 	Gone int64
-	// Seen is in any earlier request.
+	// Seen is the longest prefix that occurred in any earlier request.
 	Seen int64
-	// Answer is the length of the previous turn's answer, which follows Seen. Engines cache it, but no node has hashed it.
+	// Answer is the length of the previous turn's response, which follows Seen in the prompt. The engine has cached
+	// that response, but no node has hashed it.
 	Answer int64
-	// Beyond is how far a shared prefix probably goes on behind Seen, which ends with a block.
+	// Beyond estimates how far a shared prefix extends past Seen, which ends at a block boundary.
 	Beyond int64
-	// History is a follow-up without its last message.
+	// History is the length of a follow-up without its last message.
 	History int64
 	// Replaced and Added are the request's ReplacedBytes and AddedBytes.
 	Replaced, Added int64
-	// Shared is as in Match.
+	// Shared is the value of Match.Shared.
 	Shared int64
-	// FirstHash names the first block. Seen is either the previous turn, which TurnHash names, or a prefix of other prompts, which
-	// PrefixHash names. A stored turn has a TurnHash too. Each is 0 for none.
+	// FirstHash is the hash of the first block. If Seen is the previous turn, TurnHash identifies it. If Seen is a
+	// prefix of other prompts, PrefixHash identifies it. TurnHash is also set if the request continues a stored
+	// response. A hash that does not apply is 0.
 	FirstHash, TurnHash, PrefixHash uint64
 
-	// FollowUp says that the conversation's previous turn is known, and Kept that it went to the chosen backend.
+	// FollowUp is true if the conversation's previous turn is known, and Kept is true if that turn also went to the
+	// chosen backend.
 	FollowUp, Kept bool
-	// IsFresh says that the backend has all of Seen, far from its eviction. IsArriving says that it has yet to compute some of Here.
+	// IsFresh is true if the chosen backend has all of Seen cached and is far from evicting it. IsArriving is true if
+	// the backend has yet to prefill a part of Here for another request.
 	IsFresh, IsArriving bool
-	// IsExpiredHere and IsEvictedHere say that the map had dropped the end of Seen from the chosen backend, and why.
+	// IsExpiredHere and IsEvictedHere are true if the block map had dropped the end of Seen from the chosen backend.
+	// Expired blocks are assumed to be still cached in the engine, and evicted blocks are not.
 	IsExpiredHere, IsEvictedHere bool
-	// DroppedDepth is then how many blocks that backend has got since it last had the prompt.
+	// DroppedDepth is, in these two cases, the number of blocks that the backend has received since it last used the
+	// prompt.
 	DroppedDepth int
-	// IsEdge says that the chosen backend has evicted the end of Seen, and still holds more than any other. The engine often has it all.
+	// IsEdge is true if the mirror of the chosen backend has evicted the end of Seen, but still has a longer prefix
+	// than any other backend. The engine then often still has all of Seen.
 	IsEdge bool
-	// HasNewHead is as in the request.
+	// HasNewHead is copied from the request.
 	HasNewHead bool
-	// OnSlots says that the chosen backend has a cache of slots. Here is then a guess, since any request may overwrite a slot.
+	// OnSlots is true if the chosen backend is slotted. Here is then only an estimate, because any request may
+	// overwrite a slot.
 	OnSlots bool
 }
 
-// reachFinder works out one Reach, from what the decision knew and from the ghosts. It changes none of its inputs. A ghost is a
-// block that the block map has dropped and still remembers, with its fate: why it was dropped.
+// reachFinder computes one Reach from the decision's matches and from the block map's ghosts. It does not modify its
+// inputs.
 type reachFinder struct {
 	tables *tables.Tables
 	req    *query.Query
 	set    *eligible.Set
 
 	holdings
-	chosen         int   // the request's backend, as an index among the eligible
-	mappedOnChosen int64 // what the block map alone places there
-	longestSent    int64 // holdings.longest before the correction for slots
+	chosen         int   // the index of the request's backend among the eligible backends
+	mappedOnChosen int64 // the bytes cached there according to the block map alone
+	longestSent    int64 // holdings.longest before correctForSlots
 	isSlotLost     bool  // the previous turn has probably been overwritten in its slot
 
 	markHash [1]uint64 // scratch, so that recallMarks allocates nothing
@@ -79,7 +90,8 @@ func (f *reachFinder) find() Reach {
 	mapped := int64(f.walk.Divergence * f.tables.BlockSize)
 	r := Reach{Here: f.held[f.chosen], Eligible: f.longest, Seen: max(f.longestSent, mapped, f.mark.Bytes)}
 	r.SentHere = max(f.mappedOnChosen, r.Here)
-	if r.Seen > f.longestSent && !f.req.PrefillLeg && !f.hasEligibleHolder() { // decode engines hold a prefill leg's blocks too
+	// A prefill leg is exempt, because its blocks are also on decode engines, which are never eligible for it.
+	if r.Seen > f.longestSent && !f.req.PrefillLeg && !f.hasEligibleHolder() {
 		r.Gone = r.Seen
 	}
 	if f.set.Facts[f.chosen].Slotted {
@@ -109,8 +121,9 @@ func (f *reachFinder) find() Reach {
 	return r
 }
 
-// longestElsewhere returns the most that an eligible backend other than the chosen one holds. On slots, a shared prefix counts only in an
-// idle one, since a running request shares its slot with no other. So does what is left of an overwritten conversation.
+// longestElsewhere returns the longest prefix on any eligible backend other than the chosen one. On a slotted backend,
+// a shared prefix counts only if it is in an idle slot, because a running request has its slot to itself. The same
+// applies to the remains of an overwritten conversation.
 func (f *reachFinder) longestElsewhere() (longest int64) {
 	for j, held := range f.held {
 		if j == f.chosen || held <= longest {
@@ -126,7 +139,7 @@ func (f *reachFinder) longestElsewhere() (longest int64) {
 	return longest
 }
 
-// hasEligibleHolder reports whether the map places the longest known part of the prompt on an eligible backend.
+// hasEligibleHolder reports whether the block map has the longest known prefix on an eligible backend.
 func (f *reachFinder) hasEligibleHolder() bool {
 	holders := f.walk.Replicas
 	if f.mark.Bytes > 0 {
@@ -135,14 +148,14 @@ func (f *reachFinder) hasEligibleHolder() bool {
 	return slices.ContainsFunc(holders, func(s state.BackendNumber) bool { return f.set.IndexOf(s) >= 0 })
 }
 
-// recallBlocks extends a reach by the blocks that the map has dropped.
+// recallBlocks extends r with the blocks that the block map has dropped.
 func (f *reachFinder) recallBlocks(r *Reach) {
 	size := f.tables.BlockSize
 	ghosts := f.tables.Locations.Recall(f.req.Chain, int(r.Seen)/size, f.set.Facts[f.chosen].Number)
 	f.addGhosts(r, &ghosts, func(blocks int) int64 { return int64(blocks * size) })
 }
 
-// recallMarks extends a follow-up's reach by the earlier turns that the map has dropped.
+// recallMarks extends the reach of a follow-up with the earlier turns that the block map has dropped.
 func (f *reachFinder) recallMarks(r *Reach) {
 	if f.req.Phase != cbr.FollowUp {
 		return
@@ -157,8 +170,9 @@ func (f *reachFinder) recallMarks(r *Reach) {
 	}
 }
 
-// addGhosts extends a reach by dropped blocks. bytesOf converts a number of leading hashes. ghosts has the deepest block of each
-// fate: Evicted, Lost with its backend's cache, or Unused, which only the map has dropped.
+// addGhosts extends r with dropped blocks. bytesOf converts a number of leading hashes to bytes. ghosts has the deepest
+// block of each fate: Evicted from the mirror, Lost together with the backend's cache, or Unused, which means that only
+// the block map has dropped it.
 func (f *reachFinder) addGhosts(r *Reach, ghosts *blockmap.Ghosts, bytesOf func(hashes int) int64) {
 	for fate, g := range ghosts.Deepest {
 		if g.Blocks == 0 {
@@ -166,7 +180,8 @@ func (f *reachFinder) addGhosts(r *Reach, ghosts *blockmap.Ghosts, bytesOf func(
 		}
 		bytes, holder := bytesOf(g.Blocks), f.set.IndexOf(g.Backend)
 		fate := blockmap.Fate(fate)
-		if fate == blockmap.Evicted && holder >= 0 && !f.set.Facts[holder].Mirrored { // without a mirror, blocks only expire
+		// If the size of the cache is unknown, the block map cannot predict evictions, and blocks only expire.
+		if fate == blockmap.Evicted && holder >= 0 && !f.set.Facts[holder].Mirrored {
 			fate = blockmap.Unused
 		}
 		if holder == f.chosen {
@@ -195,21 +210,22 @@ func (f *reachFinder) addGhosts(r *Reach, ghosts *blockmap.Ghosts, bytesOf func(
 	}
 }
 
-// keepsUnused reports whether the eligible backend i is believed to hold what has only expired in the map. Slots are
-// overwritten long before, and the KV index knows better.
+// keepsUnused reports whether the eligible backend i is assumed to still have the blocks that have merely expired in
+// the block map. A slotted backend overwrites them long before they expire, and the KV index has exact information for
+// the backends that it covers.
 func (f *reachFinder) keepsUnused(i int) bool {
 	facts := &f.set.Facts[i]
 	return !facts.Slotted && !f.isIndexed(facts)
 }
 
-// findPreviousTurn sets the members of a reach that only a follow-up has.
+// findPreviousTurn sets the fields of r that apply only to a follow-up.
 func (f *reachFinder) findPreviousTurn(r *Reach) {
 	marks, size := f.req.Marks, int64(f.tables.BlockSize)
 	r.FollowUp = r.Seen > f.shared
 	if len(marks) >= 2 {
 		r.History = marks[len(marks)-2].Bytes
 	}
-	for k := len(marks) - 3; k >= 0; k-- { // an answer has a new message behind it
+	for k := len(marks) - 3; k >= 0; k-- { // the previous response and at least one new message follow that turn
 		if end := marks[k].Bytes; end == r.Seen || end/size*size == r.Seen && r.FollowUp {
 			r.extend(end)
 			r.Answer = marks[k+1].Bytes - end
@@ -219,7 +235,7 @@ func (f *reachFinder) findPreviousTurn(r *Reach) {
 	}
 }
 
-// extend moves the end of all places that reach as far as Seen.
+// extend sets all lengths that reach as far as Seen to bytes.
 func (r *Reach) extend(bytes int64) {
 	seen := r.Seen
 	for _, field := range [...]*int64{&r.Here, &r.SentHere, &r.Mapped, &r.Eligible, &r.Gone, &r.Seen} {
@@ -229,10 +245,11 @@ func (r *Reach) extend(bytes int64) {
 	}
 }
 
-// Ghosts lie up to 1/ghostGapShare of their prefix apart.
+// In a long prompt, only some blocks leave a ghost. The gap between two ghosts is at most 1/ghostGapShare of the prefix
+// before them.
 const ghostGapShare = 8
 
-// findPrefix sets the members of a reach that describe what other conversations begin with.
+// findPrefix sets the fields of r that describe the prefix that the prompt has in common with other conversations.
 func (f *reachFinder) findPrefix(r *Reach) {
 	size := int64(f.tables.BlockSize)
 	r.Shared = f.shared
@@ -249,7 +266,7 @@ func (f *reachFinder) findPrefix(r *Reach) {
 	if r.Mapped < r.Seen {
 		gap = max(size, r.Seen/ghostGapShare)
 	}
-	for _, mark := range f.req.Marks { // a shared prefix mostly ends with a message
+	for _, mark := range f.req.Marks { // a shared prefix usually ends at the end of a message
 		if beyond := mark.Bytes - r.Seen; beyond >= 0 && beyond < gap && mark.Bytes < f.req.Bytes {
 			r.Beyond = beyond
 		}

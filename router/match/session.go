@@ -12,34 +12,36 @@ import (
 	"kvca/state/session"
 )
 
-// Session is what the session table knows of one request: where its conversation was served last, and what else has used a backend.
+// Session is the session table's information about one request: where its conversation was last served, and which other
+// conversations and adapters have used a backend.
 //
-// The table still knows a conversation's backend when the block map has forgotten its blocks. An agent returns after a long pause
-// with 50,000 bytes of CBR. Its last turn had 48,000 and went to the third eligible backend, but the block map has only the system
-// prompt left. Known and PastTTL are then true, Backend is 2, and Expired is 48,000.
+// The table remembers a conversation's backend for longer than the block map remembers its blocks. For example, an
+// agent returns from a long pause with 50,000 bytes of CBR. Its last turn had 48,000 bytes and went to the third
+// eligible backend, but the block map has only the system prompt left. Known and PastTTL are then true, Backend is 2,
+// and Expired is 48,000.
 type Session struct {
 	tables *tables.Tables
 	req    *query.Query
 	set    *eligible.Set
 
-	// Known says that the session has a last turn on an eligible backend.
+	// Known is true if the session's last turn ran on an eligible backend.
 	Known bool
-	// Starts says that the request is the first turn of a session without a known parent.
+	// Starts is true if the request is the first turn of a session that has no known parent.
 	Starts bool
-	// Backend is the index among the eligible of that backend, or else of the parent's;
-	// -1 for neither.
+	// Backend is the index of the eligible backend that served the session's last turn, or else its parent's last turn.
+	// It is -1 if there is no such backend. For a conversation that is not in the table, findDropped may set it.
 	Backend int
-	// Expired is how many leading bytes that backend may still hold although the block
-	// map has forgotten them.
+	// Expired is the length of the prefix that Backend may still have cached although the block map has dropped it.
 	Expired int64
-	// LastBytes is the length of the last turn's prompt, if that is known.
+	// LastBytes is the length of the last turn's prompt, or 0 if it is unknown.
 	LastBytes int64
-	// Idle is the time since the last turn, and PastTTL says that the block map has dropped that turn for its age, and not as evicted.
+	// Idle is the time since the last turn. PastTTL is true if the block map has dropped that turn because of its TTL
+	// or its own memory limit, and not because the backend's mirror evicted it.
 	Idle    time.Duration
 	PastTTL bool
 }
 
-// find looks up where the request's session, or its parent, was served last.
+// find looks up where the request's session, or its parent, was last served.
 func (s *Session) find(req *query.Query, set *eligible.Set, h holdings) {
 	*s = Session{tables: s.tables, req: req, set: set, Backend: -1}
 	if !req.InSession() {
@@ -57,10 +59,10 @@ func (s *Session) find(req *query.Query, set *eligible.Set, h holdings) {
 	s.Backend = i
 	s.LastBytes = last.Bytes
 	s.Idle = req.Now - last.At
-	// Agents ask for a title before their first turn, under the same name.
+	// Before their first real turn, agents send a short request for a title under the same session ID.
 	s.Starts = opensConversation(req, h.mark) && req.Bytes >= query.MinSessionBytes && last.Bytes < query.MinSessionBytes
-	// The KV index knows better. So does the block map within the TTL, unless the size of the
-	// cache is an estimate.
+	// The session table is only a fallback. The KV index takes precedence, and so does the block map within its TTL,
+	// unless the size of the cache is an estimate or the gateway cannot read the prompt.
 	isForgotten := h.held[i] < min(last.Bytes, req.Bytes)/2
 	s.PastTTL = s.Idle >= s.tables.Locations.TTL() || isForgotten && s.mayHaveMadeRoom(last)
 	evicted := isForgotten && s.mayKeepEvicted(i)
@@ -70,13 +72,15 @@ func (s *Session) find(req *query.Query, set *eligible.Set, h holdings) {
 	}
 }
 
-// mayKeepEvicted reports whether the eligible backend i may hold what its mirror has evicted.
+// mayKeepEvicted reports whether the eligible backend i may still have blocks that its mirror has evicted, as with CPU
+// offloading.
 func (s *Session) mayKeepEvicted(i int) bool {
 	b := s.set.Backends[i]
 	return b.LearnsSize() && (b.HasTiers() || s.req.Estimates.OutgrowsMirrors())
 }
 
-// findDropped stands in for the session table where a conversation is too short for it: the block map recalls who had its evicted blocks.
+// findDropped replaces the session table for a conversation that is too short to be recorded there. It uses the block
+// map's ghosts to find the backend that had the conversation's evicted blocks.
 func (s *Session) findDropped(h holdings) {
 	req := s.req
 	if req.Phase != cbr.FollowUp || h.longest > h.shared || req.SkipsCache || req.LoadOnly || !req.Estimates.OutgrowsMirrors() {
@@ -90,7 +94,8 @@ func (s *Session) findDropped(h holdings) {
 	}
 }
 
-// mayHaveMadeRoom reports whether a full block map explains that a session's last turn is missing, while its backend's mirror does not.
+// mayHaveMadeRoom reports whether the block map may have dropped the session's last turn to stay within its own memory
+// limit. That is plausible if the turn is not recent and the backend's mirror is not full.
 func (s *Session) mayHaveMadeRoom(last session.Turn) bool {
 	_, mirrorIsFull := s.tables.Locations.Age(last.Backend, s.req.Now)
 	return s.Idle >= blockmap.RecentIdle && !mirrorIsFull
@@ -101,18 +106,18 @@ func (s *Session) Continues() bool {
 	return s.Known && !s.Starts && s.req.Phase == cbr.FollowUp
 }
 
-// maxOpeningMessages is how many messages an agent's first request has at most. Some open
-// with a made-up greeting or examples, and so look like a follow-up.
+// maxOpeningMessages is the maximum number of messages in an agent's first request. Some agents start with a scripted
+// greeting or with few-shot examples, which makes their first request look like a follow-up.
 const maxOpeningMessages = 5
 
-// opensConversation reports whether an agent's request continues no earlier one.
+// opensConversation reports whether the request is from an agent and continues no earlier request.
 func opensConversation(req *query.Query, mark *Mark) bool {
 	n := len(req.Marks)
 	return req.Session.Agent && (req.Phase == cbr.Bootstrap || n > 0 && n <= maxOpeningMessages && mark.Bytes == 0)
 }
 
-// lastTurn returns a session's last turn and its backend's index among the eligible: -1
-// if there is none, or the backend has lost its cache since.
+// lastTurn returns a session's last turn, and the index of its backend among the eligible backends. The index is -1 if
+// there is no such turn, if the backend is not eligible, or if it has lost its cache since.
 func (s *Session) lastTurn(key session.Key) (session.Turn, int) {
 	last, ok := s.tables.Sessions.Last(key, s.req.Now)
 	if !ok || last.Generation != s.tables.Locations.Generation(last.Backend) {
@@ -121,7 +126,7 @@ func (s *Session) lastTurn(key session.Key) (session.Turn, int) {
 	return last, s.set.IndexOf(last.Backend)
 }
 
-// Outcome is Decision.Session for the eligible backend i.
+// Outcome returns the value of Decision.Session if the request is routed to the eligible backend i.
 func (s *Session) Outcome(i int) string {
 	switch {
 	case !s.req.InSession():
@@ -136,17 +141,18 @@ func (s *Session) Outcome(i int) string {
 	return "parent"
 }
 
-// OthersSince counts the other conversations that used the eligible backend i from a time on.
+// OthersSince returns the number of other conversations that have used the eligible backend i since the time at.
 func (s *Session) OthersSince(i int, at time.Duration) int {
 	number := s.set.Facts[i].Number
 	return s.tables.Sessions.CountSince(session.Turn{Key: s.req.SlotKey(), Backend: number, Generation: s.tables.Locations.Generation(number), At: at})
 }
 
-// defaultMaxAdapters is how many adapters an engine keeps if it does not say: SGLang's default.
+// defaultMaxAdapters is the assumed number of LoRA adapters that an engine keeps in memory if it does not report its
+// limit. The value is SGLang's default.
 const defaultMaxAdapters = 8
 
-// AdapterMemory looks the request's adapter up on the eligible backend i. tracked is false if the
-// request loads no adapter there. Caches of slots list their loaded models themselves.
+// AdapterMemory returns the state of the request's LoRA adapter on the eligible backend i. tracked is false if the
+// request needs no adapter, or if the backend is slotted, because such engines report their loaded models themselves.
 func (s *Session) AdapterMemory(i int) (memory session.AdapterMemory, tracked bool) {
 	if s.req.Adapter == 0 || s.req.Work == query.WorkNone || s.set.Facts[i].Slotted {
 		return memory, false

@@ -9,21 +9,23 @@ import (
 	"kvca/state/cbr"
 )
 
-// SlotView is what one decision knows of the request's conversation on caches of slots.
+// SlotView describes whether the request's conversation is still cached on a slotted backend.
 //
-// The block map believes that all continuations of a prefix stay cached. A cache of slots, as in llama.cpp, holds one whole
-// prompt in each slot, and the slot's next request overwrites it. So the conversations that have used such a backend since
-// correct that belief. The session table has those, from all nodes.
+// The block map assumes that all continuations of a prefix stay cached. A slotted engine such as llama.cpp, however,
+// keeps one whole prompt in each slot, and the slot's next request overwrites it. The block map's result is therefore
+// corrected for the other conversations that have used the backend since the last turn. The session table has these
+// conversations from all nodes.
 type SlotView struct {
-	// Known says that the last turn went to the eligible backend Home, so long ago as Pause.
+	// Known is true if the session table shows that the last turn went to the eligible backend Home. Pause is the time
+	// since that turn. If Known is false, Home and Lost may still be inferred from the block map.
 	Known     bool
 	Home      int
 	Pause     time.Duration
-	Overwrite fleet.Overwrite // at home
-	Lost      bool            // more likely than not
+	Overwrite fleet.Overwrite // the part of the conversation that may be overwritten on Home
+	Lost      bool            // the conversation is more likely overwritten than not
 }
 
-// correctForSlots lowers Held and Longest to what idle slots are expected to hold.
+// correctForSlots lowers Held and Longest to what the slots that the request can get are expected to contain.
 func (m *Match) correctForSlots() {
 	m.SlotView = SlotView{}
 	if !m.set.Slotted {
@@ -44,7 +46,8 @@ func (m *Match) correctForSlots() {
 		default:
 			m.Held[i] = m.heldInSlots(i, isOnlyShared(m.req, m.Held[i], shared))
 		}
-		if !view.Known && hadMost && m.Held[i] <= shared && m.req.Phase == cbr.FollowUp { // the block map shows its home
+		// Without an entry in the session table, the backend with the longest match in the block map is the home.
+		if !view.Known && hadMost && m.Held[i] <= shared && m.req.Phase == cbr.FollowUp {
 			view.Home = i
 			view.Lost = true
 		}
@@ -52,16 +55,16 @@ func (m *Match) correctForSlots() {
 	}
 }
 
-// isOnlyShared reports whether so many leading bytes of CBR have nothing of an earlier turn of the request's conversation. shared is the
-// length of the shared prefix.
+// isOnlyShared reports whether a prefix of the given length in bytes contains none of the conversation's own earlier
+// turns. shared is the length of the shared prefix.
 func isOnlyShared(req *query.Query, bytes, shared int64) bool {
 	return req.Phase != cbr.FollowUp || bytes <= shared
 }
 
-// findHome fills SlotView, and takes off Held what the home backend is expected to have lost.
+// findHome fills SlotView, and subtracts from Held what the backend of the last turn is expected to have lost.
 func (m *Match) findHome(shared int64) {
 	last, i := m.Session.lastTurn(m.req.SlotKey())
-	// Conversations that open alike share a name, so the block map has to agree.
+	// Conversations that start alike have the same key, so the block map must confirm the backend.
 	if i < 0 || !m.set.Facts[i].Slotted || m.req.Phase != cbr.FollowUp || m.Held[i] < m.Longest {
 		return
 	}
@@ -81,17 +84,20 @@ func (m *Match) findHome(shared int64) {
 	default:
 		return
 	}
-	// survives is the share of such conversations that answers have shown to be still cached. guess counts as one more answer.
+	// survives is the fraction of such conversations that responses have shown to be still cached. guess is a prior
+	// with the weight of one response.
 	survives := m.req.Estimates.Survival[o.Cause].With(guess, 1)
 	view.Overwrite = o
 	view.Lost = survives < 0.5
 	m.Held[i] = o.From + int64(survives*float64(o.To-o.From))
 }
 
-// heldInSlots is how many of the bytes that the block map believes in would be in the slot that the eligible backend i gives
-// the request. The map forgets no overwritten prompt, and does not know which slots are busy. isShared says that those bytes
-// are no conversation's own, so that any running request may have their slot. Only this node's requests count as
-// occupying one: which prefix a peer's request has is unknown, and a hit that is given up overwrites a slot elsewhere.
+// heldInSlots returns how much of Held[i] is in the slot that the eligible backend i would give to the request. The
+// block map alone overestimates this, because it keeps overwritten prompts and does not know which slots are busy.
+//
+// isShared is true if the prefix is not specific to this conversation, so that any running request may occupy its slot.
+// Only this node's requests count as occupying a slot. The prefixes of peers' requests are unknown, and giving up a
+// possible cache hit would overwrite a slot on another backend.
 func (m *Match) heldInSlots(i int, isShared bool) int64 {
 	f, b := &m.set.Facts[i], m.set.Backends[i]
 	if m.Held[i] < int64(m.tables.BlockSize) {
@@ -100,17 +106,18 @@ func (m *Match) heldInSlots(i int, isShared bool) int64 {
 	match, hasPrompts := b.SlotCache().Find(m.req.Chain)
 	upTo := func(blocks int) int64 { return min(m.Held[i], int64(blocks*m.tables.BlockSize)) }
 	held := m.Held[i]
-	// What is in none of the slots that this node knows of is lost, unless a peer has put it there or the engine has saved it.
+	// Blocks that are in none of the slots known to this node are lost, unless a peer has sent them or the engine has
+	// saved them outside its slots.
 	missing := m.Walk.Expected(f.Number) > match.Blocks
 	if missing && !m.tables.HasPeers() && !b.SavesPrompts() {
 		held, missing = upTo(match.Blocks), false
 	}
 	switch requests := requestsOn(m.tables, f); {
-	case requests == 0 || requests >= int64(f.Slots): // a request that waits gets a slot that has its prefix
+	case requests == 0 || requests >= int64(f.Slots): // all slots are free, or the request waits for its slot
 		return held
 	case missing && (hasPrompts || !isShared):
 		return held
-	case !isShared && upTo(match.Blocks) > m.Shared: // the last turn may not be closed yet
+	case !isShared && upTo(match.Blocks) > m.Shared: // the last turn's ticket may not be closed yet
 		return held
 	case match.IdleBlocks == 0 || match.IdleBlocks < match.Blocks:
 		return upTo(match.IdleBlocks)
@@ -118,5 +125,5 @@ func (m *Match) heldInSlots(i int, isShared bool) int64 {
 	return held
 }
 
-// requestsOn counts the requests that a backend has.
+// requestsOn returns the number of active requests on a backend, including requests that bypass the gateway.
 func requestsOn(t *tables.Tables, f *fleet.Facts) int64 { return f.Requests(t.Loads.Load(f.Number)) }
