@@ -9,30 +9,33 @@ import (
 	"kvca/state/average"
 )
 
-// Slowness is how many times as long one backend takes as the ordinary ones of its models. These are the fast
-// ones, so it is at least 1.
+// Slowness estimates how many times as long one backend takes as the ordinary backends of its models. The fastest
+// backends define what is ordinary, so the estimate is at least 1.
 type Slowness struct {
-	// measured is the logarithm of the slowness at the time last, as float64 bits.
+	// measured is the value of Excess at the time last, as float64 bits.
 	measured atomic.Uint64
 	last     atomic.Int64
 	logs     average.Mean
 }
 
 const (
-	// A backend that takes up to sameSlowness times as long as its like counts as one of them, since times vary that
-	// much with the requests. From the square of that on, the measured factor counts in full.
+	// sameSlowness is the measured factor up to which a backend still counts as ordinary, because timings vary that
+	// much with the mix of requests. Above it, the slowness rises continuously, and equals the measured factor from the
+	// square of sameSlowness on.
 	sameSlowness = 1.25
-	// ordinarySamples is how many answers at the ordinary speed a backend is taken to have had at first.
+	// ordinarySamples is the weight, in samples, of the prior that a backend is ordinary.
 	ordinarySamples = 1
-	// slownessFade is the time without an answer after which 37 % of a backend's slowness is left. A slow
-	// backend gets no request while others are idle, and would otherwise never show that it has recovered.
+	// slownessFade is the time without a sample after which Excess has decayed to 37 %. Without this decay, a slow
+	// backend could never show that it has recovered, because it gets no requests while other backends are idle.
 	slownessFade = 6 * time.Minute
 )
 
-// logSlowness is the logarithm of a time over the ordinary one. One answer may be up to 20 times as slow.
+// logSlowness configures the moving average of log(measured time / ordinary time). One sample counts as at most 20
+// times as slow.
 var logSlowness = average.Kind{Memory: 32, Min: -1, Max: 3}
 
-// Add counts a time that the backend took, against that of an ordinary one. weight is as for Mean.AddRatio.
+// Add records that the backend took seconds for work that an ordinary backend does in ordinary seconds. weight is the
+// weight of the sample, as in average.Mean.AddRatio.
 func (s *Slowness) Add(seconds, ordinary, weight float64, now time.Duration) {
 	if !(seconds > 0 && ordinary > 0) {
 		return
@@ -47,13 +50,13 @@ func (s *Slowness) Add(seconds, ordinary, weight float64, now time.Duration) {
 	s.measured.Store(math.Float64bits(measured))
 }
 
-// Excess is the logarithm of the backend's times over the expected ones. It is above 0 for all of a model's backends
-// while the expected times lag behind a change that slows them all.
+// Excess returns the mean logarithm of the backend's measured times over the expected times. After a change that slows
+// down all of a model's backends, it is above 0 for all of them until the expected times have caught up.
 func (s *Slowness) Excess(now time.Duration) float64 {
 	return math.Float64frombits(s.measured.Load()) * s.left(now)
 }
 
-// At returns the slowness at a time, where the model's fastest backend has that Excess.
+// At returns the slowness at the time now. fastest is the Excess of the model's fastest backend.
 func (s *Slowness) At(now time.Duration, fastest float64) float64 {
 	excess := s.Excess(now) - fastest
 	beyondSame := excess
@@ -66,8 +69,8 @@ func (s *Slowness) At(now time.Duration, fastest float64) float64 {
 	return math.Exp(min(excess, 2*beyondSame))
 }
 
-// left is the share of the evidence that has not faded, 0 to 1. It falls slowly at first, since a slow backend
-// has few answers anyway.
+// left returns the fraction of the samples' weight that has not decayed, from 0 to 1. The decay is Gaussian, and so
+// slow at first, because a slow backend gets few samples anyway.
 func (s *Slowness) left(now time.Duration) float64 {
 	if !heuristic.Uses("slowness-decay") {
 		return 1

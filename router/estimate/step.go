@@ -9,35 +9,39 @@ import (
 )
 
 const (
-	// defaultContextShare is perContext over perPrefill until answers show better. Dense models of 8B to
-	// 70B on H100 have 0.0022 to 0.0004.
+	// defaultContextShare is the prior for perContext / perPrefill. On an H100, dense models range from 0.0022 at 8B
+	// parameters to 0.0004 at 70B.
 	defaultContextShare = 0.001
-	// minContextShare keeps some weight on contexts, so that loads stay uneven enough to be measured.
+	// minContextShare is the lower limit of that ratio. It makes routing always give some weight to context lengths, so
+	// that the loads stay uneven enough to measure the ratio.
 	minContextShare = defaultContextShare / 16
-	// stepMemory is over about how many answers the fit is made.
+	// stepMemory is the approximate number of recent responses that the regression covers.
 	stepMemory = 512
-	// fullStepTokens is the length from which an answer counts as a whole sample.
+	// fullStepTokens is the length from which a response has the full weight as a sample.
 	fullStepTokens = 128
-	// stepNoise is the relative error that one answer is taken to have.
+	// stepNoise is the assumed relative error of one sample's time per token.
 	stepNoise = 0.2
-	// maxPrefillError is by what factor the guess for prefill may be wrong where answers meet little of it.
+	// maxPrefillError is the factor by which the prior for perPrefill may be wrong when the samples contain little
+	// prefill. It keeps the ridge penalty above 0 in that case.
 	maxPrefillError = 100
 )
 
-// StepSample is one answer on a backend of ordinary speed.
+// StepSample is the timing of one complete response, normalized to an ordinary backend.
 type StepSample struct {
 	Tokens float64
-	// Seconds and the backend's Prefill, in bytes, are for each token.
+	// Seconds is the time per output token. Prefill is the number of bytes that the backend prefilled during the
+	// response, also per output token.
 	Seconds, Prefill float64
-	// Doubt is by how much Prefill may be wrong. An unstreamed answer has waited for prompts that were booked before it, and
-	// has ended before the last that were booked after it. The two cancel out, unless the backend's load has changed, as in a burst.
+	// Doubt is the possible error of Prefill. The duration of a non-streaming request includes the prefill that was
+	// already queued when it arrived, and excludes the prefill that was still queued when it ended. These two errors
+	// cancel out unless the backend's backlog has changed, as it does in a burst.
 	Doubt float64
-	// Contexts is the mean sum of the batch's contexts, in bytes.
+	// Contexts is the total context length of the batch in bytes, averaged over the duration of the request.
 	Contexts float64
 }
 
-// weight is how much the sample counts, up to 1. The stall is known only roughly, so an answer
-// that mostly stood still says little of the rest.
+// weight returns the weight of the sample, up to 1. A response that was stalled by prefill for most of its duration
+// gets a low weight. The stall time is known only roughly, so such a response reveals little about the decode time.
 func (s StepSample) weight(prefillRate float64) float64 {
 	weight := min(s.Tokens/fullStepTokens, 1)
 	if heuristic.Uses("step-stalls") {
@@ -47,7 +51,8 @@ func (s StepSample) weight(prefillRate float64) float64 {
 	return weight
 }
 
-// trust is 1 for a sample without Doubt, and a half where that is as large as the noise of an answer.
+// trust returns a weight factor for the sample's Doubt. It is 1 without Doubt, and 0.5 if the resulting error in time
+// equals stepNoise.
 func (s StepSample) trust(prefillRate float64) float64 {
 	if !heuristic.Uses("step-doubt") {
 		return 1
@@ -55,36 +60,40 @@ func (s StepSample) trust(prefillRate float64) float64 {
 	return 1 / (1 + square(s.Doubt/prefillRate/(stepNoise*s.Seconds)))
 }
 
-// stepFit is what the samples say.
+// stepFit is the result of the regression.
 type stepFit struct {
-	// perContext and perPrefill are the seconds that a byte of each adds to a step.
+	// perContext and perPrefill are the seconds that one byte of context and one byte of prefill add to a step.
 	perContext, perPrefill float64
-	// mean is that of the samples.
+	// mean has the weighted means of the samples, indexed by ofContexts, ofPrefill and ofSeconds.
 	mean [3]float64
-	// prefillRate is the inverse of perPrefill if the samples settle it, and else 0.
+	// prefillRate is 1 / perPrefill if the samples determine that slope reliably, and 0 otherwise.
 	prefillRate float64
 }
 
-// predict returns the seconds for each token of an answer with the sample's contexts and prefill.
+// predict returns the expected seconds per token of a response with the sample's Contexts and Prefill.
 func (f *stepFit) predict(s StepSample) float64 {
 	return f.mean[ofSeconds] + f.perContext*(s.Contexts-f.mean[ofContexts]) + f.perPrefill*(s.Prefill-f.mean[ofPrefill])
 }
 
 func square(x float64) float64 { return x * x }
 
-// stepTime is a moving least-squares fit for one model. The zero value has no samples.
-//
-// An engine writes one token of each running answer in a step. The fit learns how long that takes, from whole answers, as
+// stepTime estimates the duration of one model's decode steps. It fits the following linear model to complete
+// responses, by weighted least squares with exponential forgetting
+// (https://en.wikipedia.org/wiki/Weighted_least_squares):
 //
 //	seconds per output token = base + perContext * contexts in the batch + perPrefill * prefill per token
 //
-// The last part is there because prefill stalls the steps, and busy backends have more of both. For unstreamed answers it is also
-// the only measure of the speed of prefill.
+// The last term is needed because prefill stalls decoding. Busy backends have both more context and more prefill, so
+// the stalls would otherwise be attributed to the contexts. For non-streaming traffic, this term is also the only
+// measurement of the prefill rate.
+//
+// The zero value has no samples.
 type stepTime struct {
 	fit atomic.Pointer[stepFit] // nil without samples
 
 	mu sync.Mutex
-	// The means and the sums of products of deviations are indexed by the constants below.
+	// These are the total weight of the samples, their means, and the sums of the products of their deviations from the
+	// means. The arrays are indexed by the constants below.
 	weight   float64
 	mean     [3]float64
 	products [3][3]float64
@@ -96,16 +105,20 @@ const (
 	ofSeconds
 )
 
-// add learns from one answer. prefillRate is in bytes a second, and a guess unless it is learned.
+// add updates the regression with one response. prefillRate is in bytes per second, and is only a default if learned is
+// false. The sums are updated with the weighted form of Welford's online algorithm
+// (https://en.wikipedia.org/wiki/Algorithms_for_calculating_variance).
 func (s *stepTime) add(sample StepSample, prefillRate float64, learned bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	trust := sample.trust(prefillRate) // not at the guess below, which doubtful samples would raise in their own favour
-	if !learned && s.weight > 0 {      // a fast engine: guess that prefill takes half the time
+	// Compute trust before raising prefillRate, or doubtful samples would raise the rate and so their own trust.
+	trust := sample.trust(prefillRate)
+	// The default rate may be too low for a fast engine. Assume that prefill takes at most half of the time.
+	if !learned && s.weight > 0 {
 		prefillRate = max(prefillRate, 2*s.mean[ofPrefill]/s.mean[ofSeconds])
 	}
 	stallRate := prefillRate
-	if !learned { // or a guess that is too slow would silence the answers that disprove it
+	if !learned { // otherwise a default that is too low would suppress the samples that disprove it
 		stallRate = max(prefillRate, 2*sample.Prefill/sample.Seconds)
 	}
 	w := trust * sample.weight(stallRate)
@@ -127,9 +140,11 @@ func (s *stepTime) add(sample StepSample, prefillRate float64, learned bool) {
 	}
 }
 
-// credibility is 1 for an answer that was no slower than the fit predicts, and falls towards 0 for slower
-// ones. What the gateway can't see only adds time: a missed cache, a preemption, a slow client. Old samples
-// fade at the full rate, so the fit still follows an engine that has become slower.
+// credibility returns a weight factor that suppresses slow outliers, as in robust regression
+// (https://en.wikipedia.org/wiki/Robust_regression). It is 1 for a response that was no slower than predicted, and
+// falls towards 0 for slower responses. It is one-sided because the effects that the gateway cannot see only add time:
+// a cache miss, a preemption or a slow client. An outlier still makes old samples decay at the full rate, so the fit
+// follows an engine that has really become slower.
 func (s *stepTime) credibility(sample StepSample) float64 {
 	fit := s.fit.Load()
 	if fit == nil || !heuristic.Uses("step-outliers") {
@@ -139,9 +154,10 @@ func (s *stepTime) credibility(sample StepSample) float64 {
 	return 1 / (1 + excess*excess)
 }
 
-// solve finds both slopes by ridge regression: a slope that the samples leave open stays at its guess.
-// Each guess is trusted to within half of the slope that would explain the whole step, so that a
-// few answers suffice on engines far from the default, such as CPUs.
+// solve computes both slopes by ridge regression (https://en.wikipedia.org/wiki/Ridge_regression). The penalty pulls
+// each slope towards its prior, so a slope that the samples do not determine stays there. The standard deviation of
+// each prior is half of the slope that would explain the whole step time. That is wide enough for a few responses to
+// correct the prior on engines far from the default, such as CPUs.
 func (s *stepTime) solve(prefillRate float64) *stepFit {
 	step, p := s.mean[ofSeconds], &s.products
 	guessPrefill := 1 / prefillRate
@@ -162,7 +178,7 @@ func (s *stepTime) solve(prefillRate float64) *stepFit {
 	return fit
 }
 
-// contextShare returns the time that a byte of context adds to one step, as bytes of prefill at a speed.
+// contextShare returns the time that one byte of context adds to one step, in bytes of prefill at the given rate.
 func (s *stepTime) contextShare(prefillRate float64) float64 {
 	fit := s.fit.Load()
 	if fit == nil {
