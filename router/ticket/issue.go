@@ -27,7 +27,7 @@ type Config struct {
 	Registerer  prometheus.Registerer
 }
 
-// Issuer makes the tickets of one router.
+// Issuer creates the tickets of one router.
 type Issuer struct {
 	cfg       Config
 	tables    *tables.Tables
@@ -38,12 +38,13 @@ type Issuer struct {
 	counts    tokenCounts
 }
 
-// NewIssuer registers the router's metrics.
+// NewIssuer returns an Issuer, and registers the metrics of routing decisions.
 func NewIssuer(cfg Config, t *tables.Tables, f *fleet.Fleet) *Issuer {
 	return &Issuer{cfg: cfg, tables: t, fleet: f, Metrics: newMetrics(cfg.Registerer)}
 }
 
-// Issue returns the ticket of a plan that is booked. From then on the ticket owns the load.
+// Issue returns the ticket for a plan whose load is reserved. From then on, the ticket is responsible for releasing
+// that load.
 func (i *Issuer) Issue(p *plan.Plan, booked *reserve.Reservation) *Ticket {
 	if booked.PrefillPlan == nil {
 		return i.issueLeg(p, booked.Grant)
@@ -54,7 +55,8 @@ func (i *Issuer) Issue(p *plan.Plan, booked *reserve.Reservation) *Ticket {
 	t.Decision.Prefill = prefill.Backend.ID
 	t.predicted = unpredicted
 	t.timing.timesPrefill = false
-	t.timing.steps = t.timing.steps && !t.timing.beginsLate // that time includes the other leg
+	// The time of a non-streaming response includes the prefill leg, so it does not measure decode steps.
+	t.timing.steps = t.timing.steps && !t.timing.beginsLate
 	return t
 }
 
@@ -69,7 +71,8 @@ type planReader struct {
 	issuer *Issuer
 }
 
-// newTicket turns a grant into what the request carries on with.
+// newTicket creates the ticket for a grant, and records the request in the block map, the session table and the
+// backend's account.
 func (r *planReader) newTicket(g ledger.Grant) *Ticket {
 	req, m := r.Query, r.Query.Estimates
 	chosen := r.Offer.Chosen(g)
@@ -113,11 +116,11 @@ func (r *planReader) newTicket(g ledger.Grant) *Ticket {
 	return t
 }
 
-// openSession books a new session on the ticket's backend before it is answered, so that
-// agents that start together see each other.
+// openSession counts the turn, and sets the session that Begin will record. It records a new agent session on the
+// ticket's backend immediately, so that agents that start at the same time see each other.
 func (r *planReader) openSession(t *Ticket) {
-	// A request without history in a known session is a side request, such as for a
-	// title. It says nothing of where the conversation is.
+	// A request without history in a known session is a side request, for example to generate a title. It does not show
+	// which backend has the conversation.
 	if !r.Query.InSession() || !r.Match.Session.Starts && r.Match.Session.Known && r.Query.Phase != cbr.FollowUp {
 		return
 	}
@@ -128,7 +131,8 @@ func (r *planReader) openSession(t *Ticket) {
 	default:
 		t.model.AddFirstTurn(r.Query.Session.Agent)
 	}
-	if r.Query.Phase == cbr.FollowUp || r.Query.Bytes >= query.MinSessionBytes { // a title's answer may come last
+	// A short first turn is not recorded. It may be a request for a title, whose response may arrive last.
+	if r.Query.Phase == cbr.FollowUp || r.Query.Bytes >= query.MinSessionBytes {
 		t.session = r.Query.Session.Key
 	}
 	if r.Match.Session.Known && !r.Match.Session.Starts || !r.Query.Session.Agent {
@@ -137,13 +141,15 @@ func (r *planReader) openSession(t *Ticket) {
 	t.locations.recordTurn(r.Query.Session.Key, min(r.Query.Bytes, session.FullBytes), r.Query.Now)
 	if parent := r.Query.Session.Parent; parent != 0 {
 		if _, known := r.Tables.Sessions.Last(parent, r.Query.Now); !known {
-			t.locations.recordTurn(parent, 0, r.Query.Now) // the parent uses another model: siblings meet here
+			// The parent uses another model, so it has no entry. This entry routes its sub-agents to the same backend.
+			t.locations.recordTurn(parent, 0, r.Query.Now)
 		}
 	}
 }
 
-// noteAdapter records that the request was booked on the eligible backend i, at a score before that
-// booking. The adapter counts as loaded at once, so that requests which arrive together share one load.
+// noteAdapter records the use of a LoRA adapter on the eligible backend i. score is that backend's score before the
+// reservation. The adapter counts as loaded immediately, so that concurrent requests do not load it on several
+// backends.
 func (r *planReader) noteAdapter(t *Ticket, i int, score float64) {
 	memory, tracked := r.Match.Session.AdapterMemory(i)
 	if !tracked {
@@ -158,9 +164,9 @@ func (r *planReader) noteAdapter(t *Ticket, i int, score float64) {
 	t.locations.recordTurn(r.Query.Adapter, 0, r.Query.Now)
 }
 
-// addForgone compares the score of a request that stays with its adapter to that of a random candidate, as if that had the
-// adapter too. Gains count against losses, so chance differences of load cancel out. Forgone is the time that requests have lost
-// because no further backend has their model.
+// addForgone updates m.Forgone, the time that requests have lost because no additional backend has their adapter
+// loaded. It compares the score of the chosen backend with the score that a random candidate would have with the
+// adapter loaded. Gains offset losses, so random differences in load cancel out.
 func (r *planReader) addForgone(m *fleet.Model, score float64) {
 	if !policy.IsByCost(r.Policy) || !r.Offer.Priced() {
 		return
@@ -171,15 +177,17 @@ func (r *planReader) addForgone(m *fleet.Model, score float64) {
 		return
 	}
 	rival.Cost -= loading
-	rival.MaxActive = 0 // it may have become full, and would then have no score
+	rival.MaxActive = 0 // the rival may be full by now, and would then have no score
 	order := r.Offer.Order
 	order.Candidates = []ledger.Candidate{rival}
 	lost := float64(m.Forgone.Load()) + score - r.Tables.Loads.Peek(&order).Score
-	m.Forgone.Store(int64(min(max(lost, 0), policy.AdapterSeconds(m)*r.Offer.Input.Model.PrefillRate))) // a race loses one sample
+	// Concurrent updates may lose one sample.
+	m.Forgone.Store(int64(min(max(lost, 0), policy.AdapterSeconds(m)*r.Offer.Input.Model.PrefillRate)))
 }
 
-// noteLoading accounts for a request that was booked on the eligible backend i. A model that has to
-// be loaded counts as loaded there until the backend is described again.
+// noteLoading records whether the request makes the eligible backend i load its model. If so, the model counts as
+// loaded there until the backend is described again. If not, and another backend has no model loaded, the cost of
+// sharing backend i is added to the model's Forgone.
 func (r *planReader) noteLoading(t *Ticket, i int) {
 	b := t.Backend
 	if r.Query.Request.FindsModelLoaded(b) {
@@ -195,7 +203,8 @@ func (r *planReader) noteLoading(t *Ticket, i int) {
 	b.AssumeLoaded(r.Query.Model)
 }
 
-// forgoneOn is what the request loses by sharing the eligible backend i, in bytes of CBR.
+// forgoneOn returns the cost of sharing the eligible backend i with other requests, in bytes of prefill: the wait for a
+// slot, plus the prefill of a conversation whose slot was overwritten.
 func (r *planReader) forgoneOn(i int) int64 {
 	bytes := int64(r.Offer.Input.SlotWait(&r.Offer.Input.Candidates[i]))
 	if r.Match.SlotView.Lost {
@@ -204,7 +213,8 @@ func (r *planReader) forgoneOn(i int) int64 {
 	return bytes
 }
 
-// leavesBusyHolders reports whether the request goes to the eligible backend i, because all that hold more of its prompt have requests.
+// leavesBusyHolders reports whether the eligible backend i lacks the longest cached prefix, and all backends that have
+// this prefix are running requests.
 func (r *planReader) leavesBusyHolders(i int) bool {
 	if r.Match.Held[i] >= r.Match.Longest || !r.Offer.Priced() {
 		return false
@@ -217,8 +227,8 @@ func (r *planReader) leavesBusyHolders(i int) bool {
 	return true
 }
 
-// expectLocations makes the request's blocks tentative on the ticket's backend at the peers. Here it does so only if no block
-// has matched, or more than ExpectAbove are new.
+// expectLocations announces the request's blocks to the peers as expected on the ticket's backend. On this node, it
+// marks them as expected only if no block has matched, or more than ExpectAbove blocks are novel.
 func (r *planReader) expectLocations(t *Ticket) {
 	l, number := &t.locations, t.Backend.Number
 	*l = locations{tables: r.Tables, backend: number, generation: r.Tables.Locations.Generation(number), chain: r.Query.Chain}
@@ -237,18 +247,19 @@ func (r *planReader) expectLocations(t *Ticket) {
 	l.announce(t.matched, r.Match.Walk.Idle)
 }
 
-// slotUse is a ticket's part in a fleet.SlotCache. The zero value is none.
+// slotUse is a ticket's entry in a fleet.SlotCache. The zero value means that the backend has no slot cache.
 type slotUse struct {
 	backend      *fleet.Backend
-	bytes        int64             // of the prompt, in bytes of CBR
-	slot         *fleet.SlotPrompt // nil while the request waits for one
+	bytes        int64             // the length of the prompt
+	slot         *fleet.SlotPrompt // nil while the request waits for a slot
 	conversation session.Key
-	// evicted is what the block map had of the prompt, and none of the slots that this node knows of.
+	// evicted is the range of the prompt that the block map had, but that was in none of the slots that this node
+	// tracks.
 	evicted   fleet.Overwrite
 	overwrite fleet.Overwrite
 }
 
-// occupySlot books the request on the slots of the eligible backend i.
+// occupySlot adds the request to the slot cache of the eligible backend i.
 func (r *planReader) occupySlot(t *Ticket, i int) {
 	use := &t.expectation.slot
 	use.backend = t.Backend
@@ -267,14 +278,15 @@ func (r *planReader) occupySlot(t *Ticket, i int) {
 	use.slot = slot
 }
 
-// enter gives a slot to a request that has waited for one, as its answer begins. chain is nil for a prompt that is not cached.
+// enter assigns a slot to a request that had to wait for one. Call it when the response begins. chain is nil for an
+// uncacheable prompt.
 func (u *slotUse) enter(chain []uint64) {
 	if u.backend != nil && u.slot == nil {
 		u.slot = u.backend.SlotCache().Enter(chain, u.backend.SlotCount())
 	}
 }
 
-// leave undoes occupySlot. From then on another prompt can overwrite this one.
+// leave undoes occupySlot. From then on, another prompt can overwrite this one.
 func (u *slotUse) leave(l *locations, wasAnswered bool, now time.Duration) {
 	if u.backend == nil {
 		return
@@ -285,7 +297,8 @@ func (u *slotUse) leave(l *locations, wasAnswered bool, now time.Duration) {
 	u.backend.SlotCache().Leave(u.slot, u.bytes)
 }
 
-// learnSaved learns from an answer that had so many bytes of CBR cached whether overwritten prompts survive.
+// learnSaved measures whether the engine restores prompts that were overwritten in their slot. cached is the length of
+// the response's cache hit in bytes.
 func (u *slotUse) learnSaved(m *fleet.Model, cached int64) {
 	if u.backend != nil {
 		u.overwrite.Learn(&m.Survival[u.overwrite.Cause], cached)
@@ -293,8 +306,8 @@ func (u *slotUse) learnSaved(m *fleet.Model, cached int64) {
 	}
 }
 
-// bookModel tells all nodes which model's slot the request takes. Any backend that loads models may come to have slots for each while
-// the request runs.
+// bookModel publishes to all nodes which model's slot the request occupies. It does so for every backend that loads
+// models on demand, because such a backend may turn out to have slots per model while the request runs.
 func (r *planReader) bookModel(t *Ticket) {
 	if r.Query.Work != query.WorkNone {
 		t.Backend.NoteLastModel(t.model)
@@ -305,7 +318,7 @@ func (r *planReader) bookModel(t *Ticket) {
 	}
 }
 
-// expect notes in a ticket what is believed of the eligible backend i. load includes the request.
+// expect fills the ticket's expectation for the eligible backend i. load includes the request.
 func (r *planReader) expect(t *Ticket, i int, load ledger.Load) {
 	e := &t.expectation
 	e.held = r.Match.Held[i]
@@ -327,8 +340,9 @@ func (r *planReader) expect(t *Ticket, i int, load ledger.Load) {
 	}
 }
 
-// bookContext adds the request to the memory of the eligible backend i, where that limits its requests. novel is its prefill there.
-// Under any limit it notes what the learning of slots needs.
+// bookContext reserves the request's KV memory on the eligible backend i, if memory limits that backend's requests.
+// novel is the request's prefill there, in bytes. With any value of --max-active, it also records the model and prompt
+// length, which are needed to estimate the number of slots.
 func (r *planReader) bookContext(t *Ticket, i int, novel int64) {
 	if r.Query.Work == query.WorkNone {
 		return
@@ -342,7 +356,7 @@ func (r *planReader) bookContext(t *Ticket, i int, novel int64) {
 	}
 }
 
-// bookSharedContext books only the request's memory, on a backend that fails when that is full.
+// bookSharedContext reserves only KV memory. It is for a backend that fails requests when its memory is full.
 func (r *planReader) bookSharedContext(t *Ticket) {
 	d := r.issuer.Histories.SizeOf(r.Query)
 	d.IsLenient = true
@@ -353,7 +367,8 @@ func (r *planReader) bookSharedContext(t *Ticket) {
 	t.entry().Book(&t.context.Booking, &d, 0)
 }
 
-// bookRoom books all that the request takes of the eligible backend i.
+// bookRoom reserves the request's KV memory, prefill and decode work on the eligible backend i, under
+// fleet.AutoMaxActive.
 func (r *planReader) bookRoom(t *Ticket, i int, novel int64) {
 	d := r.issuer.Histories.SizeOf(r.Query)
 	n := d.NeedOn(t.Backend.RoomLayout())
@@ -378,7 +393,7 @@ func (r *planReader) bookRoom(t *Ticket, i int, novel int64) {
 	}
 }
 
-// newPrefill times the prefill of a ticket whose load is booked.
+// newPrefill returns the record of a reserved request's prefill, and the time at which that prefill is expected to end.
 func (r *planReader) newPrefill(t *Ticket, n room.Need, expected *room.Forecast) (p *fleet.BookedPrefill, end time.Duration) {
 	e := r.Fleet.ReadRoom(t.Backend)
 	end = r.Query.Now + min(e.PrefillTime(n.Priority, n.Prefill, e.Prefill), unstreamedMemory)
@@ -390,14 +405,15 @@ func (r *planReader) newPrefill(t *Ticket, n room.Need, expected *room.Forecast)
 	}
 	p.Deadline, p.HasDeadline = e.Deadline(end, tokens)
 	if r.Query.PrefillLeg {
-		// No parser delays its answer, and its engine's gauges would not correct a timer that is early. So this one is late on purpose,
-		// and ends only a leg that the engine defers.
+		// No output parser delays the response of a prefill leg, and the engine's metrics would not correct a timer
+		// that fires early. So this timer is deliberately late, and ends only the prefill of a leg that the engine
+		// defers.
 		end = p.Deadline
 	}
 	return p, end
 }
 
-// bookSequences counts a request's inputs and choices until releaseRoom.
+// bookSequences counts a request's additional sequences (inputs and choices) until releaseRoom.
 func (r *planReader) bookSequences(t *Ticket) {
 	if sequences := r.Query.Sequences; sequences > 1 {
 		t.extraSequences = min(sequences, fleet.MaxRunning) - 1
@@ -405,8 +421,9 @@ func (r *planReader) bookSequences(t *Ticket) {
 	}
 }
 
-// newWork returns the request's part of the work by which lower priorities are paced. It returns nil where all requests have one priority:
-// the values below room.First say that this node knows no other class. Flex requests at another node show only in the ledger.
+// newWork returns the request's contribution to the load from which the pacer throttles lower priority classes. It
+// returns nil if all requests have the same class. A priority below room.First means that this node knows no other
+// class. Flex requests on another node are visible only in the ledger, so the ledger is checked too.
 func (r *planReader) newWork(b *fleet.Backend, size *room.Size) *fleet.BookedWork {
 	if size.Priority < room.First && pace.SequencesBelow(new(r.Fleet.Occupancy(b).Work), 0) == 0 {
 		return nil
@@ -421,7 +438,7 @@ func (r *planReader) newWork(b *fleet.Backend, size *room.Size) *fleet.BookedWor
 	return w
 }
 
-// learnPause counts a booked stream if it continues a long conversation.
+// learnPause updates the model's estimate of the pauses between turns, if the request continues a long conversation.
 func (r *planReader) learnPause() {
 	if r.Match.Phase != cbr.FollowUp {
 		return

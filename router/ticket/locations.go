@@ -8,30 +8,30 @@ import (
 	"kvca/state/session"
 )
 
-// locations are a request's blocks in the block map. They are tentative from the booking on, and are learned as the answer
-// begins. Ticket.mu guards the last three fields.
+// locations manages a request's blocks in the block map. The blocks are expected (tentative) from the reservation on,
+// and are confirmed when the response begins. Ticket.mu guards expected and announced.
 type locations struct {
 	tables       *tables.Tables
 	backend      state.BackendNumber
 	generation   uint64
 	chain        []uint64
-	mark         uint64 // of the whole request, 0 for none
-	previousMark uint64 // of the request before, where this backend served it
+	mark         uint64 // the mark at the end of the prompt, or 0
+	previousMark uint64 // the mark of the previous turn if this backend has it, or 0
 
-	expected bool // the chain is tentatively the backend's
-	// announced is whether the chain was announced to the peers.
+	expected bool // this node's block map lists the chain as expected on the backend
+	// announced is true if the chain was announced to the peers.
 	announced bool
 }
 
-// Peers get a chain as its new blocks, which is of no use to one that has just evicted or
-// expired the blocks before them: it would miss the conversation at every later turn. Nodes
-// drop old blocks at slightly different times, so chains that may be old are sent whole.
+// resendAfterIdle is the idle time from which a known prefix is sent to the peers again.
 //
-// resendAfterIdle is the idle time from which a known prefix is sent again.
+// Normally, peers receive only the new blocks of a chain. These are useless to a peer that has just evicted or expired
+// the preceding blocks, and that peer would fail to match the conversation on every later turn. Nodes drop old blocks
+// at slightly different times, so a chain that may be old is sent in full.
 const resendAfterIdle = 30 * time.Second
 
-// announce tells the peers what the backend is about to hold, if anything is new. It holds
-// the first known blocks already, unused for the time idle.
+// announce notifies the peers of the blocks that the backend is about to cache, unless they know all of them. known is
+// the number of leading blocks that the backend already has, and idle is how long these have been unused.
 func (l *locations) announce(known int, idle time.Duration) {
 	if l.tables.Announcer == nil {
 		return
@@ -45,11 +45,11 @@ func (l *locations) announce(known int, idle time.Duration) {
 	l.announced = l.tables.Announcer.Announce(l.backend, l.generation, l.chainWithMark(), from)
 }
 
-// learn learns the chain with the request's own mark behind it, so that the mark
-// counts as one of the continuations of its last block and is evicted before it.
-// The mark of the request before has done its work: dropped, it is no longer
-// taken for another conversation that shares the prefix. It is dropped first, or
-// a full mirror would seem to have room afterwards.
+// learn confirms the chain in the block map. The request's mark is appended to the chain, so that the mark counts as a
+// continuation of the last block and is evicted before that block.
+//
+// The previous turn's mark is removed, because it would otherwise look like another conversation with the same prefix.
+// It is removed first, or a full mirror would appear to have free space afterwards.
 func (l *locations) learn(now time.Duration) {
 	if l.previousMark != 0 && l.mark != 0 && l.previousMark != l.mark {
 		l.tables.Locations.Forget(l.backend, []uint64{l.previousMark}, 0)
@@ -61,7 +61,7 @@ func (l *locations) learn(now time.Duration) {
 	}
 }
 
-// chainWithMark is the chain with the request's mark behind it, if it has one.
+// chainWithMark returns the chain, followed by the request's mark if it has one.
 func (l *locations) chainWithMark() []uint64 {
 	if l.mark == 0 {
 		return l.chain
@@ -69,7 +69,7 @@ func (l *locations) chainWithMark() []uint64 {
 	return append(l.chain, l.mark)
 }
 
-// unexpect ends the tentative locations at this node. It does nothing the second time.
+// unexpect removes the expected blocks from this node's block map. Later calls do nothing.
 func (l *locations) unexpect() {
 	if l.expected {
 		l.expected = false
@@ -77,14 +77,14 @@ func (l *locations) unexpect() {
 	}
 }
 
-// retract tells the peers that an announced request has come to nothing.
+// retract notifies the peers that an announced request has ended without a successful response.
 func (l *locations) retract() {
 	if l.announced {
 		l.tables.Announcer.Retract(l.backend, l.generation, l.chainWithMark())
 	}
 }
 
-// recordTurn puts a turn of so many bytes of CBR into the session table.
+// recordTurn records a turn with a prompt of the given length in the session table.
 func (l *locations) recordTurn(key session.Key, bytes int64, now time.Duration) {
 	l.tables.Sessions.Record(session.Turn{Key: key, Backend: l.backend, Generation: l.generation, Bytes: bytes, At: now})
 }

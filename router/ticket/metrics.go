@@ -9,7 +9,7 @@ import (
 	"kvca/router/plan"
 )
 
-// Metrics are what the router counts about its decisions.
+// Metrics holds the Prometheus metrics of routing decisions.
 type Metrics struct {
 	decisions *prometheus.CounterVec
 	degraded  prometheus.Counter
@@ -36,7 +36,7 @@ func newMetrics(reg prometheus.Registerer) *Metrics {
 	}
 }
 
-// CountDecision counts a decision that has booked a request.
+// CountDecision counts a decision that has reserved a backend.
 func (m *Metrics) CountDecision(d *plan.Decision, took time.Duration) {
 	m.decisions.WithLabelValues(d.Policy, string(d.Reason)).Inc()
 	if d.Degraded {

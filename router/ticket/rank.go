@@ -17,47 +17,51 @@ import (
 )
 
 const (
-	// A rank is overloaded when it has more requests than the least loaded one by both margins. Ranks of one
-	// engine often step together, so one that is far ahead slows all.
+	// A rank is overloaded when its requests exceed the requests of the least loaded rank by both margins. The ranks of
+	// one engine often run in lockstep, so one overloaded rank slows down all of them.
 	rankMarginRequests = 4
 	rankMarginRatio    = 1.5
-	// overloadBytes is what a follow-up pays for each request beyond those margins.
+	// overloadBytes is the cost to a follow-up of each request beyond those margins.
 	overloadBytes = 4 << 10
-	// New work pays a part of its prompt for each request of the rank, and placedWeight for each byte by which
-	// the rank's cache is fuller than the emptiest, up to maxFillCost times its prompt.
+	// For each request on a rank, a new conversation pays requestShare of its prompt's length. It also pays
+	// placedWeight for each byte by which the rank's cache is fuller than the emptiest cache, up to maxFillCost times
+	// its prompt's length.
 	requestShare = 0.25
 	placedWeight = 0.5
 	maxFillCost  = 1.25
-	// Under AutoMaxActive, new work pays prefillingWeight times its least prefill on a rank that computes a prompt of any node. An
-	// engine has about one pending prompt for each rank, so a second on one rank leaves another idle.
+	// Under fleet.AutoMaxActive, a new conversation pays prefillingWeight times its shortest possible prefill on a rank
+	// that is already prefilling a prompt from any node. The router keeps about one pending prompt per rank in an
+	// engine, so two prompts on one rank leave another rank idle.
 	prefillingWeight = 4
-	// evictionWeight lets the room under --session-wait, which all nodes know exactly, outweigh those estimates.
+	// evictionWeight is the weight of evicting admitted sessions under --session-wait. It is high because all nodes
+	// know the cache reservations exactly, whereas the other costs are estimates.
 	evictionWeight = 8
-	// storedHistoryBytes is the length that is assumed of what a stored response adds to a prompt.
+	// storedHistoryBytes is the assumed length of the history that a stored response adds to a prompt.
 	storedHistoryBytes = 64 << 10
 )
 
 // Rank is the data-parallel rank that computes a request.
 type Rank struct {
-	// Local is the number to name in the request, from 0 to Count-1. Reported is the number in the engine's
-	// metrics and KV events, which is higher on a server that runs a part of a larger group.
+	// Local is the rank to specify in the request, from 0 to Count-1. Reported is the rank's number in the engine's
+	// metrics and KV events. It is higher than Local on a server that runs a later part of a larger data-parallel
+	// group.
 	Local, Reported, Count int
 }
 
-// rankView is what the decision for a backend knew that the choice of a rank needs. Lengths are bytes of CBR.
+// rankView has the results of the routing decision that ChooseRank needs, and the rank that it has chosen.
 type rankView struct {
-	// held is the most that any rank holds, by the block map or the session table. With an answer of the KV
-	// index it is only what is on its way there.
+	// held is the longest prefix that any rank has cached, according to the block map or the session table. If the KV
+	// index covers the backend, held is set only while a part of the prefix is still being computed.
 	held int64
 	// shared is the length of the prefix that many conversations begin with.
 	shared        int64
-	bytesPerToken float64 // 0 unless the KV index has answered for the backend
+	bytesPerToken float64 // 0 unless the KV index has a result for the backend
 
 	rank   Rank
 	chosen bool
 }
 
-// noteRanks prepares ChooseRank on the eligible backend i.
+// noteRanks saves the inputs of ChooseRank for the eligible backend i.
 func (r *planReader) noteRanks(t *Ticket, i int) {
 	v := &t.ranks
 	v.held = r.Match.Held[i]
@@ -74,27 +78,28 @@ func (r *planReader) noteRanks(t *Ticket, i int) {
 	}
 }
 
-// HasRanks reports whether ChooseRank can choose: the backend has several ranks, the prompt may be cached, and
-// the request does not leave that to the engine.
+// HasRanks reports whether ChooseRank can choose a rank: the backend has several ranks, the prompt is cacheable, and
+// the request does not leave the choice to the engine.
 func (t *Ticket) HasRanks(req *query.Request) bool {
 	return t.cacheable && t.work != query.WorkNone && !req.AnyRank && (t.Backend.Ranks() > 1 || len(t.ranks.indexedRanks(req, t.Backend)) > 0)
 }
 
-// indexedRanks returns what the KV index says of each rank, or nothing if it can't tell them apart.
+// indexedRanks returns the KV index's match for each rank, or nothing if the index cannot distinguish the ranks.
 func (v *rankView) indexedRanks(req *query.Request, b *fleet.Backend) []kvindex.RankMatch {
 	if v.bytesPerToken == 0 || req.Index == nil {
 		return nil
 	}
 	matches := req.Index.Held.AppendRanks(nil, b.Number)
 	if len(matches) > 0 && matches[0].Rank != 0 && b.Ranks() == 1 {
-		return nil // without metrics, only rank 0 shows where the server's numbers begin
+		return nil // without metrics, the server's first rank is known only if it is rank 0
 	}
 	return matches
 }
 
-// ChooseRank chooses the rank that is to compute the request, and counts it there until Close. The caller must name
-// that rank to the engine. req is the request that was routed, with its chain and the KV index's answer still
-// valid. It returns false if HasRanks does, or the ticket is closed. A second call returns the same rank.
+// ChooseRank chooses the data-parallel rank for the request, and counts the request on that rank until Close. The
+// caller must pass the rank to the engine. req is the routed request, and its chain and KV index result must still be
+// valid. The result is false if HasRanks is false, or if the ticket was closed before a rank was chosen. Later calls
+// return the same rank.
 func (t *Ticket) ChooseRank(req *query.Request) (Rank, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -117,21 +122,21 @@ func (t *Ticket) ChooseRank(req *query.Request) (Rank, bool) {
 	return t.ranks.rank, true
 }
 
-// Rank returns what ChooseRank has chosen, or false if the engine chooses.
+// Rank returns the rank that ChooseRank has chosen, or false if the choice is left to the engine.
 func (t *Ticket) Rank() (Rank, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.ranks.rank, t.ranks.chosen
 }
 
-// knowsCache reports whether it is known which of the backend's caches has answered.
+// knowsCache reports whether it is known which of the backend's caches serves the request. Each rank has its own cache.
 func (t *Ticket) knowsCache() bool {
 	_, chosen := t.Rank()
 	return chosen || t.Backend.Ranks() == 1
 }
 
-// expectOfRank lowers what is believed of the backend to what one rank holds, so that a prefix on another
-// rank is not taken for an evicted one.
+// expectOfRank reduces the expected cache hit to the prefix that the chosen rank has, so that a prefix on another rank
+// is not mistaken for an eviction.
 func (t *Ticket) expectOfRank(c *rankChoice, rank int) {
 	if !c.indexed {
 		t.predicted = unpredicted
@@ -147,39 +152,40 @@ func (t *Ticket) expectOfRank(c *rankChoice, rank int) {
 		t.reach.Here = min(t.reach.Here, held)
 		t.reach.IsFresh = false
 		t.cached.Store(t.expectation.held)
-		t.timing.timesPrefill = false // it computes more than was booked
+		t.timing.timesPrefill = false // the rank computes more than the reserved prefill
 	}
 }
 
-// rankChoice is one choice among the ranks of a backend. The slices are by rank, and lengths are bytes of CBR.
+// rankChoice is one choice among the data-parallel ranks of a backend. Its slices are indexed by rank.
 //
-// An engine with data-parallel ranks has a cache for each, and its own balancer looks only at their load. So a request that has
-// its backend gets a rank there, the one with the least cost in bytes of CBR. That is the part of the prompt which the rank has
-// to compute, and:
+// Each rank has its own cache, but the engine's load balancer considers only load. So after the router has chosen a
+// backend, it also chooses the rank with the lowest cost, measured in bytes. The cost is the part of the prompt that
+// the rank must prefill, plus:
 //
-//   - for a follow-up, the requests by which the rank is overloaded. Short conversations leave first.
-//   - for new work, the rank's requests and how full its cache is. A shared prefix is copied once its holder has
-//     had more work than the copy costs.
-//   - under --session-wait, the sessions that it would evict.
+//   - for a follow-up, a penalty for each request by which the rank is overloaded. Short conversations therefore move
+//     to another rank first.
+//   - for a new conversation, penalties for the rank's requests and for the fill level of its cache. A shared prefix is
+//     therefore replicated once its rank has received more extra work than a second copy costs.
+//   - under --session-wait, a penalty for the sessions that the request would evict.
 //
-// The prices of package cost do not fit here. They are for engines that step apart, and that each have a known queue of prefill
-// and a mirror. Ranks have neither, and often step together.
+// The model of package cost does not apply here. It assumes engines that run independently, each with a known prefill
+// queue and a mirror. Ranks have neither, and often run in lockstep.
 type rankChoice struct {
-	bytes     float64   // of the prompt
-	sequences int64     // of the request, each of which the engine counts
+	bytes     float64   // the length of the prompt
+	sequences int64     // the engine counts each sequence as a request
 	agent     bool      // the session is expected to grow
-	first     int       // see RankLoads
-	held      []float64 // what need not be computed
-	// tokens is what the KV index says that each rank holds, and indexed whether it follows them all.
+	first     int       // see fleet.RankLoads.FirstRank
+	held      []float64 // the cached prefix, in bytes
+	// tokens is each rank's cached prefix according to the KV index. indexed is true if the index covers all ranks.
 	tokens  []int
 	indexed bool
-	// evicted is what the request would evict of other sessions, as a multiple of its novel work. It is nil
-	// without a place.
+	// evicted is how much the request would evict of other sessions, as a multiple of its novel bytes. It is nil if the
+	// request has no place.
 	evicted []float64
 	place   *place.Place
-	// continues says that a rank holds more of the prompt than what many conversations share.
+	// continues is true for a follow-up of which some rank has more than the shared prefix.
 	continues bool
-	// prefilling is ledger.Memory.PrefillingRanks, and prefillingCost what new work pays on those ranks.
+	// prefilling is the bit set ledger.Memory.PrefillingRanks. A new conversation pays prefillingCost on those ranks.
 	prefilling     uint64
 	prefillingCost float64
 }
@@ -224,7 +230,7 @@ func (t *Ticket) newRankChoice(req *query.Request) *rankChoice {
 	return c
 }
 
-// reserve counts the request on the cheapest rank, and returns that.
+// reserve counts the request on the cheapest rank, and returns that rank.
 func (c *rankChoice) reserve(l *fleet.RankLoads, shared *tables.Tables) int {
 	choice := fleet.RankOrder{Count: len(c.held), Tie: shared.Rand(), Sequences: c.sequences, Price: c.cost, Novel: c.novel}
 	if !c.continues && c.agent {
@@ -235,7 +241,8 @@ func (c *rankChoice) reserve(l *fleet.RankLoads, shared *tables.Tables) int {
 
 func (c *rankChoice) novel(rank int) float64 { return max(c.bytes-c.held[rank], 0) }
 
-// cost prices one rank, whose cache is fuller than the emptiest by so many bytes.
+// cost returns the cost of one rank. fuller is the number of bytes by which its cache is fuller than the emptiest
+// cache.
 func (c *rankChoice) cost(rank int, requests, leastRequests, fuller float64) float64 {
 	cost := c.novel(rank)
 	if c.evicted != nil {
@@ -243,7 +250,7 @@ func (c *rankChoice) cost(rank int, requests, leastRequests, fuller float64) flo
 	}
 	if c.continues {
 		overload := max(requests-max(leastRequests+rankMarginRequests, leastRequests*rankMarginRatio), 0)
-		return cost + overloadBytes*overload + requests // the last term orders equal holders
+		return cost + overloadBytes*overload + requests // the last term breaks ties between equal cache hits
 	}
 	if c.prefilling&fleet.RankBit(rank) != 0 && heuristic.Uses("rank-prefilling") {
 		cost += c.prefillingCost
@@ -254,8 +261,9 @@ func (c *rankChoice) cost(rank int, requests, leastRequests, fuller float64) flo
 	return cost + requestShare*c.bytes*requests
 }
 
-// NameResponse remembers the ticket's rank and length under the key of the response that its engine stores. A request that
-// goes on from that response gives the key as Request.PreviousResponse. Call it on the goroutine that will call Account.
+// NameResponse sets the key of the response that the engine stores, under which the request's rank and token counts are
+// remembered. A request that continues this response passes the key as Request.PreviousResponse. Call NameResponse on
+// the goroutine that will call Account.
 func (t *Ticket) NameResponse(key session.Key) {
 	t.response = key
 	if rank, ok := t.Rank(); ok {
@@ -263,7 +271,7 @@ func (t *Ticket) NameResponse(key session.Key) {
 	}
 }
 
-// rankPrefixes is one backend's part of the table of ranks: which of its ranks have computed which prefixes.
+// rankPrefixes is one backend's part of the shared rank table, which records which ranks have computed which prefixes.
 type rankPrefixes struct {
 	tables  *tables.Tables
 	backend session.Key
@@ -273,12 +281,13 @@ func rankPrefixesOf(t *tables.Tables, b *fleet.Backend) rankPrefixes {
 	return rankPrefixes{t, session.NameKey(b.ID)}
 }
 
-// isRung reports whether a prefix of so many blocks is remembered for every prompt: 1, 2, 3, 4, 6, 8, 12 and so on.
-// Two prompts that begin alike thus meet at two thirds of what they share, or later.
+// isRung reports whether a prefix of the given number of blocks is recorded for every prompt. These lengths, the rungs,
+// grow geometrically: 1, 2, 3, 4, 6, 8, 12 and so on. So the longest common rung of two prompts covers at least two
+// thirds of their common prefix.
 func isRung(blocks int) bool { return blocks>>bits.TrailingZeros(uint(blocks)) <= 3 }
 
-// recordPrompt remembers that a rank computes the request's prompt: its rungs, and its end, where the next turn
-// goes on. That turn may lack the last block.
+// recordPrompt records that a rank computes the request's prompt. It records the rungs, and the end of the prompt,
+// where the next turn continues. The end includes two blocks, because the next turn may not contain the last one.
 func (p rankPrefixes) recordPrompt(rank int, l *locations) {
 	prefixes := make([]uint64, 0, 32)
 	for i, hash := range l.chain {
@@ -300,8 +309,8 @@ func (p rankPrefixes) recordPrefixes(rank int, prefixes ...uint64) {
 	p.tables.Ranks.Record(entries)
 }
 
-// computedByRanks returns how many leading bytes of the request each of count ranks is known to have computed.
-// It may have evicted them since.
+// computedByRanks returns, for each of count ranks, how many leading bytes of the prompt the rank is known to have
+// computed. The rank may have evicted them since.
 func (p rankPrefixes) computedByRanks(req *query.Request, count int) []int64 {
 	computed := make([]int64, count)
 	lookUp := func(prefix uint64, bytes int64) (found bool) {

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// recentPromptCount is the size of the table of recent prompts, at 8 bytes each. A prompt counts as
-	// recent for recentFor.
+	// recentPromptCount is the number of entries in recentPrompts, each of 8 bytes. A prompt counts as recent for
+	// recentFor. An entry's timestamp has stampBits bits, and counts in units of stampUnit.
 	recentPromptCount = 1 << 14
 	recentFor         = 10 * time.Minute
 	stampBits         = 24
@@ -19,8 +19,8 @@ const (
 	minRepeatBlocks = 4
 )
 
-// recentPrompts remembers one block of each prompt, with the time of its last use in the low stampBits.
-// A collision forgets the older one.
+// recentPrompts is a lock-free, direct-mapped hash table with one block hash per recent prompt. The low stampBits of an
+// entry hold the time of the last use. A collision overwrites the older entry.
 type recentPrompts [recentPromptCount]atomic.Uint64
 
 func stampOf(now time.Duration) uint64 { return uint64(now/stampUnit) % (1 << stampBits) }
@@ -29,30 +29,33 @@ func (r *recentPrompts) add(hash uint64, now time.Duration) {
 	r[hash%recentPromptCount].Store(hash>>stampBits<<stampBits | stampOf(now))
 }
 
-// age returns the time since a block's last use, and whether that is recent.
+// age returns the time since a block's last use, and whether the block was found and is recent.
 func (r *recentPrompts) age(hash uint64, now time.Duration) (time.Duration, bool) {
 	entry := r[hash%recentPromptCount].Load()
 	age := time.Duration((stampOf(now)-entry)%(1<<stampBits)) * stampUnit
 	return age, entry>>stampBits == hash>>stampBits && age <= recentFor
 }
 
-// repeat says what a request repeats of a prompt that this node has routed a short while ago. How much of such prompts the
-// engines compute again shows whether a model's caches are overloaded.
+// repeat describes the prefix that a request shares with a prompt that this node has routed recently. If engines
+// recompute much of these prefixes, the model's caches are thrashing.
 type repeat struct {
-	bytes int64         // of CBR, 0 for nothing
-	pause time.Duration // since that prompt's answer
-	hash  uint64        // by which the request's own prompt is remembered, 0 if it is not
-	// holdable says that --session-wait auto may hold the request, and followUp that it continues a conversation.
+	bytes int64         // the length of the prefix, or 0
+	pause time.Duration // the time since the response to the earlier prompt
+	hash  uint64        // the key of this request's prompt in recentPrompts, or 0
+	// holdable is true if --session-wait auto may queue the request. followUp is true if the request continues a
+	// conversation.
 	holdable, followUp bool
 }
 
-// roundBlocks rounds n down to three significant bits, such as 37 to 32, so that a prompt and its next turns agree on a block.
+// roundBlocks rounds n down to three significant bits, for example 37 to 32, so that a later turn can find a prompt's
+// entry with a few lookups.
 func roundBlocks(n int) int {
 	shift := max(bits.Len(uint(n))-3, 0)
 	return n >> shift << shift
 }
 
-// findRepeat looks for a recent prompt that the request begins with, and remembers the request's own.
+// findRepeat looks for a recent prompt that is a prefix of the request's prompt, and adds the request's prompt to the
+// table.
 func (r *planReader) findRepeat() repeat {
 	chain, recent := r.Query.Chain, &r.issuer.recent
 	found := repeat{holdable: r.Query.Request.IsHoldable(), followUp: r.Query.Phase == cbr.FollowUp}
@@ -73,21 +76,25 @@ func (r *planReader) findRepeat() repeat {
 	return found
 }
 
-// minTestedShare is the part of a prompt that must be tested. Errors in the ratio of bytes to tokens explain a smaller one.
+// minTestedShare is the smallest fraction of a prompt whose miss counts as evidence of the cache size. Errors in the
+// conversion between bytes and tokens can explain a smaller miss.
 const minTestedShare = 0.125
 
-// returnedPrompt is what a request has of an earlier one on its backend. The zero value is nothing.
+// returnedPrompt is the part of a prompt that an earlier request has sent to the same backend. The zero value means
+// that there is none.
 //
-// A prompt that returns to the backend which had it puts the cache's size to a test. Its depth is how many blocks the backend has
-// been sent in between. The mirror knows the depth of what it holds, and estimates that of what it has dropped. Package fleet
-// learns the size from the depths at which they hit and miss.
+// Such a prompt tests the size of the backend's cache. Its depth is its LRU reuse distance: the number of blocks that
+// the backend has received since the prompt's last use. The mirror knows the depth of the blocks that it has, and
+// estimates the depth of the blocks that it has dropped. Package fleet estimates the cache size from the depths at
+// which prompts hit and miss.
 type returnedPrompt struct {
-	// The part from..to is tested. What comes before it has been used more recently, such as a system prompt.
+	// Only the bytes between from and to are tested. The bytes before from, such as a system prompt, were used more
+	// recently.
 	from, to int64
 	depth    int
 }
 
-// findReturn looks at a request that goes to the eligible backend i. The ticket has its reach.
+// findReturn returns the returnedPrompt of a request on the eligible backend i. t.reach must be set.
 func (r *planReader) findReturn(t *Ticket, i int) returnedPrompt {
 	reach := &t.reach
 	switch {

@@ -9,52 +9,61 @@ import (
 	"kvca/router/query"
 )
 
-// RewriteCause says why an engine's prompt changes where the client's does not.
+// RewriteCause is the reason why the prompt that an engine renders changes, although the client has only appended to
+// the conversation.
 type RewriteCause string
 
-// The causes. Status shows them.
+// The causes, as shown in the gateway's status.
 const (
-	// MovedSystemText is a late system or developer message that the engine moves to the top.
+	// MovedSystemText means that the engine moves a later system or developer message to the start of the prompt.
 	MovedSystemText RewriteCause = "moved_system_text"
-	// DroppedReasoning is the reasoning of a tool loop, which the template drops once the user speaks again.
+	// DroppedReasoning means that the chat template drops the reasoning of a tool loop when the next user message
+	// arrives.
 	DroppedReasoning RewriteCause = "dropped_reasoning"
-	// DroppedTools are those that the engine leaves out of the prompt, because tool_choice is "none" or names another. The next
-	// turn has them again, and so misses too.
+	// DroppedTools means that the engine omits tools from the prompt, because tool_choice is "none" or selects one
+	// tool. The next turn includes the tools again, and so it misses the cache too.
 	DroppedTools RewriteCause = "dropped_tools"
 )
 
-// Rewrite is a miss that a chat template explains. The zero value is none.
+// Rewrite describes a cache miss that a chat template explains. The zero value means that there was none.
 //
-// An engine may compute a conversation again although it has evicted nothing, because its chat template renders earlier turns
-// differently than last time. Such a miss must not shrink what is known of the cache, and the operator needs its cause.
+// An engine may recompute a conversation although it has evicted nothing, because its chat template renders earlier
+// turns differently than last time. Such a miss must not reduce the estimated cache size, and the operator needs to
+// know its cause.
 type Rewrite struct {
 	Cause RewriteCause
-	// LostTokens were sent before, and computed again.
+	// LostTokens is the number of tokens that were sent before and had to be recomputed.
 	LostTokens int64
 }
 
 const (
-	// harmlessFor is for how long one hit proves that late system messages stay in their place, or that a choice of tools costs nothing.
+	// harmlessFor is how long one cache hit counts as proof that later system messages are not moved, or that
+	// tool_choice causes no misses.
 	harmlessFor = 10 * time.Minute
-	// minSystemHitFactor is how many times as long as the system text that hit must be. Bytes tell tokens only roughly.
+	// minSystemHitFactor is the factor by which that hit must be longer than the initial system text, because the
+	// conversion between bytes and tokens is approximate.
 	minSystemHitFactor = 1.5
-	// minSystemHitBytes is by how much more it must exceed that text, since moved messages add to it.
+	// minSystemHitBytes is an additional margin for that hit, because moved messages would lengthen the system text. It
+	// is also the shortest hit that counts as proof for tool_choice.
 	minSystemHitBytes = 4 << 10
-	// maxEvictions is the share of other follow-ups that may miss. With more, no miss is put down to the template.
+	// maxEvictions is the highest miss rate of the other follow-ups at which a miss is still attributed to the
+	// template.
 	maxEvictions = 0.25
-	// assumedHits is how many hits that share begins with, so that a single miss decides nothing.
+	// assumedHits is the number of hits that are added to that miss rate as a prior, so that a single miss decides
+	// nothing.
 	assumedHits = 4
 )
 
-// possibleRewrite is what a template may do to one request.
+// possibleRewrite describes how a chat template might change one request's prompt. systemTextEnd and narrowsTools are
+// zero if the backend should have the whole prompt, because the hit of a repeated request proves nothing.
 type possibleRewrite struct {
-	cause         RewriteCause // "" for nothing
-	systemTextEnd int64        // where a late system message may be moved to; 0 without one, or for a request that is sent again
-	narrowsTools  bool         // as in the request; false for one that is sent again
+	cause         RewriteCause // "" if no change is expected
+	systemTextEnd int64        // the byte offset to which a later system message may be moved, or 0
+	narrowsTools  bool         // the request's tool_choice restricts its tools
 }
 
-// findPossibleRewrite takes a request of which the backend is believed to hold so many bytes of CBR, the canonical byte representation of
-// its prompt. wasNarrowed says that the conversation's last turn has narrowed the tools.
+// findPossibleRewrite returns how a chat template might change the prompt of q. held is the expected cache hit in
+// bytes. wasNarrowed is true if the conversation's previous turn restricted its tools.
 func findPossibleRewrite(q *query.Query, held int64, wasNarrowed bool) (r possibleRewrite) {
 	switch {
 	case (q.NarrowsTools || wasNarrowed) && q.Now >= time.Duration(q.Estimates.KeepsToolsUntil.Load()):
@@ -71,11 +80,13 @@ func findPossibleRewrite(q *query.Query, held int64, wasNarrowed bool) (r possib
 	return r
 }
 
-// narrowedSalt turns the mark of a turn into the name under which tokenCounts remember that it has narrowed the tools.
+// narrowedSalt is XORed with a turn's mark to form the key under which tokenCounts records that the turn restricted its
+// tools.
 const narrowedSalt = 0x6e6172726f776564
 
-// learn takes the verdict on a follow-up that had so many bytes of CBR cached. It counts how often follow-ups miss that no template can
-// have changed. A long hit shows that a late system message or a choice of tools leaves the prompt alone.
+// learn updates the model's estimates from the verdict for a follow-up. cached is the length of the hit in bytes. It
+// measures the miss rate of follow-ups that no template can have changed. A long hit also proves that a later system
+// message or tool_choice does not change the prompt.
 func (r possibleRewrite) learn(m *fleet.Model, v fleet.Verdict, cached int64, now time.Duration) {
 	switch {
 	case r.cause != "":
@@ -95,8 +106,10 @@ func (r possibleRewrite) learn(m *fleet.Model, v fleet.Verdict, cached int64, no
 	}
 }
 
-// explainsMiss reports whether the template is the likely cause of a miss. It is if the model's other follow-ups hit.
+// explainsMiss reports whether the chat template is the likely cause of a miss. That requires that the model's other
+// follow-ups mostly hit the cache.
 func (r possibleRewrite) explainsMiss(m *fleet.Model, isFollowUp bool) bool {
-	applies := r.cause == DroppedTools || r.cause != "" && isFollowUp // without its tools, a first turn misses the shared prefix
+	// Without its tools, even a first turn misses the shared prefix.
+	applies := r.cause == DroppedTools || r.cause != "" && isFollowUp
 	return applies && m.Evictions.With(0, assumedHits) <= maxEvictions && heuristic.Uses("template-rewrites")
 }

@@ -2,28 +2,32 @@ package ticket
 
 import "sync/atomic"
 
-// point is one place in a prompt, as the length of all before it.
+// point is a position in a prompt, given as the number of bytes and the number of tokens before it.
 type point struct{ bytes, tokens int64 }
 
-// ruler has the places in one prompt whose tokens are known, in their order. The first is its start, and the last its end.
+// ruler converts a position in one prompt from bytes to tokens. It uses piecewise linear interpolation between the
+// points whose token counts are known, like https://numpy.org/doc/1.18/reference/generated/numpy.interp.html. The
+// points are sorted. The first is the start of the prompt, and the last is its end.
 //
-// It converts a place in the prompt from bytes to tokens. Tokens are not spread evenly: prose has about 5 bytes a token, JSON 2,
-// and an image counts as 4,096 bytes whether it has 250 tokens or 4,000.
+// One ratio for the whole prompt would be too inaccurate. Prose has about 5 bytes per token, JSON has about 2, and an
+// image counts as 4,096 bytes whether it has 250 tokens or 4,000.
 //
-// Say instructions of 5,000 bytes and a record of 4,000 have 3,000 tokens. Spread evenly, 1,667 would belong to the instructions.
-// If the record is 2.5 times as dense, they have 1,000. Once the engine has reported a hit of 992 tokens on these instructions,
-// that count is used.
+// For example, instructions of 5,000 bytes and a data record of 4,000 bytes have 3,000 tokens together. At a uniform
+// density, the instructions would have 1,667 tokens. If the record is 2.5 times as dense, they have 1,000. Once the
+// engine has reported a hit of 992 tokens on these instructions, the ruler uses that count.
 type ruler struct {
 	points [maxPoints]point
 	count  int
 }
 
-// maxPoints are the start, a shared prefix, the hit, the previous turn, its answer, and the end.
+// maxPoints allows for the start, the ends of a shared prefix, the hit, the previous turn and its response, and the end
+// of the prompt.
 const maxPoints = 6
 
 func newRuler(end point) ruler { return ruler{points: [maxPoints]point{1: end}, count: 2} }
 
-// around returns the index of the last point before the end that has at most so many bytes.
+// around returns the index of the point that starts the segment in which a byte offset lies. It never returns the last
+// point.
 func (r *ruler) around(bytes int64) (i int) {
 	for i+2 < r.count && r.points[i+1].bytes <= bytes {
 		i++
@@ -31,7 +35,8 @@ func (r *ruler) around(bytes int64) (i int) {
 	return i
 }
 
-// add inserts a point, unless its place is known already or it contradicts another. It reports whether it did.
+// add inserts a point, and reports whether it did so. It rejects the point if the ruler is full, the byte offset is
+// already known, or the token count contradicts a neighboring point.
 func (r *ruler) add(p point) bool {
 	i := r.around(p.bytes)
 	before, after := r.points[i], r.points[i+1]
@@ -44,8 +49,9 @@ func (r *ruler) add(p point) bool {
 	return true
 }
 
-// tokensAt returns the tokens before a byte. Between two points, the text behind that byte is taken to have density times as many tokens
-// per byte as the text before it.
+// tokensAt returns the number of tokens before a byte offset. Within the offset's segment, it assumes that the text
+// after the offset has density times as many tokens per byte as the text before it. A density of 1 gives plain linear
+// interpolation.
 func (r *ruler) tokensAt(bytes int64, density float64) int64 {
 	i := r.around(bytes)
 	before, after := r.points[i], r.points[i+1]
@@ -56,8 +62,9 @@ func (r *ruler) tokensAt(bytes int64, density float64) int64 {
 	return before.tokens + int64(float64(after.tokens-before.tokens)*head/(head+tail))
 }
 
-// splitAt returns the tokens from p to the next point, and how many those would be at the density of the text before p.
-// Their ratio is the density for which tokensAt gives p. Both are 0 if p is not between two points, or too few tokens lie before it to tell.
+// splitAt measures the density for which tokensAt would return p. The sample has the number of tokens from p to the
+// next point, and the number that this text would have if it were as dense as the text before p. The sample is zero if
+// p is not strictly inside a segment, or if too few tokens precede p in that segment.
 func (r *ruler) splitAt(p point) densitySample {
 	i := r.around(p.bytes)
 	before, after := r.points[i], r.points[i+1]
@@ -69,18 +76,19 @@ func (r *ruler) splitAt(p point) densitySample {
 }
 
 const (
-	// countedPrompts is the size of a tokenCounts, at 8 bytes each.
+	// countedPrompts is the number of entries in tokenCounts, each of 8 bytes.
 	countedPrompts = 1 << 15
-	// An entry has a prompt's tokens and those of its answer in so many bits, below the top of its hash.
+	// An entry has the top bits of the hash, then promptBits for the prompt's tokens, and then answerBits for the
+	// response's tokens.
 	promptBits = 22
 	answerBits = 18
 )
 
-// tokenCounts remembers by a hash what engines have counted for this node: the length of a prompt or a prefix, and that of an answer.
-// A collision forgets the older count. It takes no lock.
+// tokenCounts is a lock-free, direct-mapped hash table of the token counts that engines have reported to this node. An
+// entry has the length of a prompt or prefix, and the length of the response. A collision overwrites the older entry.
 type tokenCounts [countedPrompts]atomic.Uint64
 
-// put ignores the hash 0, and a prompt of over 4 million tokens.
+// put stores the counts under a hash. It ignores the hash 0, and a prompt of more than about 4 million tokens.
 func (c *tokenCounts) put(hash uint64, prompt, answer int64) {
 	const bits = promptBits + answerBits
 	if hash != 0 && prompt < 1<<promptBits {
@@ -88,7 +96,7 @@ func (c *tokenCounts) put(hash uint64, prompt, answer int64) {
 	}
 }
 
-// get returns zeros for a hash that is unknown.
+// get returns the counts for a hash, or zeros if the hash is unknown.
 func (c *tokenCounts) get(hash uint64) (prompt, answer int64) {
 	const bits = promptBits + answerBits
 	if hash == 0 {

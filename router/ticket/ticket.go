@@ -1,13 +1,41 @@
-// Package ticket is the last stage of a decision. A ticket follows a booked request to its end: it gives the load back, and
-// learns from the answer.
+// Package ticket is the last stage of a routing decision. A Ticket follows a request from its reservation to its end.
+// It releases the reserved load, and updates the router's estimates from the response.
 //
-// Its steps are Begin at the first output, the Observe methods at the end of a whole answer, and Close in any case. The prompt's
-// blocks are expected on the backend from the booking on, and are learned by Begin. If the request ends without Begin, Close
-// retracts them at the peers.
+// The caller calls Begin at the first output, the Observe methods after a complete response, and Close in every case.
+// From the reservation on, the block map lists the prompt's blocks as expected (tentative) on the backend. Begin
+// confirms them. If the request ends without Begin, Close withdraws them on this node and on its peers.
 //
-// Lengths are bytes of CBR, unless they are called tokens. Packages router and fleet explain the other terms.
+// The memory of a plan is reused for the next request immediately, so Issue copies the values that the ticket needs.
+// Only the chain is shared with the caller: see Ticket.Spent.
 //
-// The plan's memory serves the next request at once, so Issue copies all that the ticket will need.
+// # An example, with the terms of this package
+//
+// All lengths are bytes of CBR, the router's canonical form of a prompt, unless they are called tokens. A prompt's
+// chain is the list of its block hashes, and a mark is the hash at the end of a message.
+//
+// A chat's second turn, a follow-up, has 10,000 bytes. The block map is the gateway's estimate of all caches, and one
+// backend's part of it is that backend's mirror. The mirror of the chosen backend has the first 8,000 bytes. These
+// bytes are held, which means that the router expects a cache hit on them. The other 2,000 bytes are novel, so the
+// engine must prefill them. The ticket also keeps the prompt's reach (match.Reach), which says how much of the prompt
+// was on the chosen backend (Here), on any eligible backend (Eligible), and in any earlier request (Seen).
+//
+// The response reports 2,500 prompt tokens, of which only 500 were cached. The ticket converts these counts to bytes,
+// and finds that most of the first turn was a cache miss. It then classifies the miss, for example as an eviction or as
+// the effect of a chat template. This classification is the verdict (fleet.Verdict). Verdicts correct the estimated
+// cache size, detect thrashing, and explain the miss to the operator (see Account).
+//
+// Some other words occur in identifiers:
+//
+//   - To book is to reserve, and room is free capacity.
+//   - An answer is the text that the model generates. An unstreamed request is a non-streaming request.
+//   - A step is one decode step of an engine.
+//   - A backend's slowness is its time for some work, divided by the time that an ordinary backend needs.
+//   - Density is the number of tokens per byte.
+//   - A split request uses disaggregated prefill. It has a prefill leg and a decode leg, each with its own ticket.
+//   - A place is a session's cache reservation under session admission (--session-wait).
+//
+// Package fleet explains checkpoints, slot caches and the reuse distance (depth) of a prompt. Package router explains
+// the remaining terms.
 package ticket
 
 import (
@@ -30,15 +58,15 @@ import (
 	"kvca/state/session"
 )
 
-// Ticket is one reservation and what is still owed for it. Its methods may be
-// called from any goroutine; each step is taken at most once.
+// Ticket represents one reserved request until it ends. Its methods may be called from any goroutine. Begin, EndPrefill
+// and Close each take effect at most once.
 type Ticket struct {
-	// Decision is how the backend was chosen.
+	// Decision explains how the backend was chosen.
 	Decision plan.Decision
-	// Backend is where the request goes.
+	// Backend is the backend that the request must be sent to.
 	Backend *fleet.Backend
-	// Prefill is the reservation of the prefill leg, nil unless the request is split. Begin,
-	// Observe and Close it when that leg is answered; closing this ticket closes it too.
+	// Prefill is the ticket of the prefill leg under disaggregated prefill, and nil otherwise. Call its Begin, Observe
+	// and Close when that leg has responded. Closing this ticket also closes Prefill.
 	Prefill *Ticket
 	// Rewrite is set by Observe if the engine's chat template explains a miss. Only the caller of Observe may read it.
 	Rewrite Rewrite
@@ -48,55 +76,56 @@ type Ticket struct {
 	locations   locations
 	id          ledger.ID
 	bytes       int64
-	media       bool // the bytes are in part a guess
-	partial     bool // the engine has more of the prompt than the bytes
+	media       bool // the prompt has media, so bytes is partly an estimate
+	partial     bool // the engine adds text that bytes does not count, such as a stored history
 	work        query.Work
-	matched     int         // blocks of the chain that it was believed to hold
-	predicted   int64       // tokens that the index said it holds, unpredicted without it
-	cacheable   bool        // a success is worth learning
-	session     session.Key // of which a success is the last turn, 0 for none
+	matched     int         // leading blocks that the block map has on the backend
+	predicted   int64       // cached tokens according to the KV index, or unpredicted
+	cacheable   bool        // the engine caches the prompt if the request succeeds
+	session     session.Key // the session in which Begin records a turn, or 0
 	timing      timing
 	expectation expectation
 	reach       match.Reach
-	leftBusy    bool           // all backends that held more of the prompt had requests
-	response    session.Key    // of the response that its engine stores, 0 for none
-	context     *bookedContext // nil unless bookContext has booked memory
-	// extraSequences counts its inputs and choices beyond the first.
+	leftBusy    bool           // all backends with the longest cached prefix were busy
+	response    session.Key    // the key of the response that the engine stores, or 0
+	context     *bookedContext // nil unless bookContext has reserved KV memory
+	// extraSequences is the number of the request's sequences (inputs and choices) beyond the first.
 	extraSequences int64
-	// modelKey is that of its ledger.ModelLoad, or 0 without one.
+	// modelKey is the key of the request's ledger.ModelLoad, or 0 if it has none.
 	modelKey uint64
-	// cached is how many bytes of CBR the backend did not compute: as it has reported, or else as believed.
+	// cached is the length of the cache hit in bytes. It is the router's estimate until learnCache stores the engine's
+	// report.
 	cached atomic.Int64
-	// promptTokens is the length of the prompt once the backend has reported cached, and 0 before.
+	// promptTokens is the engine's count of the prompt's tokens. It is 0 until learnCache has updated cached.
 	promptTokens atomic.Int64
 	repeat       repeat
-	// flushed says that the prompt has missed the cache, probably because of a flush.
+	// flushed is true if the prompt missed the cache, probably because the cache was flushed.
 	flushed atomic.Bool
-	// streamed is the last argument of NoteTokens, under AutoMaxActive.
+	// streamed is the last argument of NoteTokens. It is set only if context is not nil.
 	streamed atomic.Int64
-	// evictedWaiting says that the backend's mirror dropped the prompt between routing and the first output.
+	// evictedWaiting is true if the backend's mirror evicted the prompt between routing and the first output.
 	evictedWaiting bool
 
 	mu        sync.Mutex
 	begun     bool
-	prefilled bool // by Begin or EndPrefill
+	prefilled bool // set by Begin or EndPrefill
 	closed    bool
 	ranks     rankView
 	hit       cacheHit
-	// isHitReliable says that hit is based on a count that the engine has really reported, for a known cache.
+	// isHitReliable is true if the engine really reports cached tokens, and it is known which of its caches served the
+	// request. Only then does hit describe that cache.
 	isHitReliable bool
 }
 
-// unpredicted is a prediction that was not made.
+// unpredicted is the value of Ticket.predicted when there is no prediction.
 const unpredicted = -1
 
-// Predicted is how many tokens of the prompt the index said that the backend holds;
-// false where it was not asked for the whole of it.
+// Predicted returns the number of prompt tokens that the backend has cached according to the KV index. ok is false if
+// the index was not queried for the whole prompt, or does not cover the cache that serves the request.
 func (t *Ticket) Predicted() (tokens int64, ok bool) { return t.predicted, t.predicted >= 0 }
 
-// Begin records that the backend has begun a successful response: its locations
-// are learned and the novel-block load is given back. It does nothing on a
-// closed ticket, or the second time.
+// Begin records that the backend has started a successful response. It confirms the prompt's blocks in the block map,
+// and releases the prefill load. It does nothing on a closed ticket, or when called again.
 func (t *Ticket) Begin() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -105,7 +134,7 @@ func (t *Ticket) Begin() {
 	}
 	t.begun = true
 	now := t.issuer.tables.Now()
-	var chain []uint64 // stays nil if the chain is Spent
+	var chain []uint64 // stays nil for an uncacheable prompt, whose chain may have been reused (see Spent)
 	if t.cacheable {
 		chain = t.locations.chain
 		t.evictedWaiting = t.wasEvictedWaiting()
@@ -120,15 +149,15 @@ func (t *Ticket) Begin() {
 	t.endPrefill(now)
 }
 
-// EndPrefill records that the backend has computed the prompt, ahead of Begin: the time from here on is no prefill,
-// and the novel-block load is given back. Nothing is learned unless Begin follows.
+// EndPrefill records, before Begin, that the backend has finished the prefill. It releases the prefill load, and later
+// time does not count as prefill time. The prompt's blocks are confirmed only if Begin follows.
 func (t *Ticket) EndPrefill() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.endPrefill(t.issuer.tables.Now())
 }
 
-// endPrefill does nothing on a closed ticket, or the second time. The caller holds the ticket's lock.
+// endPrefill does nothing on a closed ticket, or when called again. The caller holds the ticket's lock.
 func (t *Ticket) endPrefill(now time.Duration) {
 	if t.prefilled || t.closed {
 		return
@@ -144,8 +173,8 @@ func (t *Ticket) endPrefill(now time.Duration) {
 	t.issuer.tables.Loads.Prefilled(t.id)
 }
 
-// Close ends the request, however it ended, and gives back all that is still
-// booked for it. After the first call it does nothing.
+// Close ends the request, whether it succeeded or not, and releases all load that is still reserved for it. Later calls
+// do nothing.
 func (t *Ticket) Close() {
 	if t.Prefill != nil {
 		t.Prefill.Close()
@@ -169,8 +198,8 @@ func (t *Ticket) Close() {
 	t.issuer.tables.Loads.Release(t.id)
 }
 
-// Spent is whether the chain is not needed any more: what it teaches has been
-// learned, or it teaches nothing.
+// Spent reports whether the ticket no longer needs the request's chain, so that the caller may reuse the chain's
+// memory.
 func (t *Ticket) Spent() bool {
 	if t.Prefill != nil && !t.Prefill.Spent() {
 		return false
@@ -180,7 +209,7 @@ func (t *Ticket) Spent() bool {
 	return !t.locations.expected && (t.begun || t.closed || !t.cacheable)
 }
 
-// placedTicket is a ticket as its place sees it.
+// placedTicket is a Ticket with the methods that session admission (package place) calls.
 type placedTicket Ticket
 
 func (p *placedTicket) Target() (*fleet.Backend, *fleet.Model) { return p.Backend, p.model }
@@ -200,22 +229,24 @@ func (p *placedTicket) JudgeHit(expected int64) fleet.Verdict {
 	return t.verdictOn(expected)
 }
 
-// expectation is what a decision believed of the chosen backend. The answer is compared with it.
+// expectation is what the router expected of the chosen backend at routing time. The response is compared with it.
 type expectation struct {
-	held     int64 // bytes of CBR that need no prefill
-	loads    bool  // the backend has to load the model first
+	held     int64 // bytes that should be cached, and so need no prefill
+	loads    bool  // the backend must first load the model or adapter
 	slot     slotUse
 	returned returnedPrompt
-	// loadsModel is for reports only. Unlike loads, it leaves adapters out, goes by the peers' requests too, and never changes.
+	// loadsModel is used only for reporting. Unlike loads, it ignores adapters, also considers the requests of peers,
+	// and is not reset by IgnoreTimes.
 	loadsModel bool
-	// crowded says that running requests filled a cache with checkpoints. It then loses them whatever its size.
+	// crowded is true if the engine uses checkpoints, and has more requests than fit into its cache. The engine then
+	// loses checkpoints regardless of the cache's size.
 	crowded bool
 
-	// routedAt is the time of the decision, and idle that since the session's last turn, or 0 if that is unknown.
+	// routedAt is the time of the decision. idle is the time since the session's last turn, or 0 if unknown.
 	routedAt, idle time.Duration
-	// heldIdle is for how long the held bytes had been unused, or 0 if the block map does not tell that of this backend.
+	// heldIdle is how long the held bytes had been unused, or 0 if the block map does not know that for this backend.
 	heldIdle time.Duration
-	// isOnlyHolder says that no other backend had the held bytes, so that heldIdle is known.
+	// isOnlyHolder is true if no other backend had the held bytes. heldIdle is then known.
 	isOnlyHolder bool
 
 	followUp bool
@@ -225,14 +256,15 @@ type expectation struct {
 // LoadsModel reports whether the ticket's request makes its backend load the model.
 func (t *Ticket) LoadsModel() bool { return t.expectation.loadsModel }
 
-// Observe takes what the engine reported of the prompt: its length and how much of it came from the cache, in tokens.
-// cached is -1 if the engine did not report it. Call it after ObserveOutput.
+// Observe records the engine's usage report: the number of prompt tokens, and how many of them were cached. cached is
+// -1 if the engine did not report it. Call Observe after ObserveOutput.
 //
-// It judges the cache hit, learns the model's bytes per token, and corrects what is believed of the backend's cache. A prompt
-// with media, or with a part that its body lacks, is only judged.
+// It classifies the cache hit, updates the model's bytes per token, and corrects the estimate of the backend's cache.
+// It skips the last two steps for a prompt with media, or with text that is not in the request's body, because the
+// bytes of such a prompt do not match its tokens.
 func (t *Ticket) Observe(prompt, cached int64) {
 	if t.Prefill != nil {
-		cached = -1 // a decode engine counts what it received as cached
+		cached = -1 // a decode engine counts the transferred KV cache as cached tokens
 	}
 	if prompt <= 0 || t.work == query.WorkNone {
 		return
@@ -254,7 +286,7 @@ func (t *Ticket) Observe(prompt, cached int64) {
 		return
 	}
 	hit := t.judgeOnce(prompt, min(cached, prompt))
-	if !t.knowsCache() || !t.Backend.ReportsHits() { // some engines report a constant zero, which is no evidence
+	if !t.knowsCache() || !t.Backend.ReportsHits() { // some engines always report 0, which proves nothing
 		return
 	}
 	t.mu.Lock()
@@ -265,7 +297,7 @@ func (t *Ticket) Observe(prompt, cached int64) {
 	}
 }
 
-// learnPrompt learns from the engine's count of the prompt's tokens.
+// learnPrompt updates the estimates that depend on the engine's count of the prompt's tokens.
 func (t *Ticket) learnPrompt(tokens int64) {
 	if t.context != nil {
 		t.context.promptTokens.Store(tokens)
@@ -279,7 +311,8 @@ func (t *Ticket) learnPrompt(tokens int64) {
 	t.issuer.fleet.Mirrors.Resize(t.Backend, t.model.BytesPerToken())
 }
 
-// learnCache corrects what is believed of the backend's cache and of its chat template. The block map had believedBytes of the prompt there.
+// learnCache updates the estimates of the backend's cache and of its chat template. believedBytes is the length of the
+// cache hit that the router expected.
 func (t *Ticket) learnCache(hit *cacheHit, cached, believedBytes int64) {
 	e := &t.expectation
 	t.cached.Store(int64(math.Ceil(float64(cached) / float64(hit.prompt) * float64(t.bytes))))
@@ -306,8 +339,8 @@ func (t *Ticket) learnCache(hit *cacheHit, cached, believedBytes int64) {
 	}
 }
 
-// mayBeFlushed reports whether a verdict is a miss that a flush may explain. Call it once, as the answer ends. The previous turn
-// is taken to have lasted as long as this one.
+// mayBeFlushed reports whether the verdict is a miss that a cache flush may explain. It also records the lookup, so
+// call it once, when the response ends. It assumes that the previous turn took as long as this one.
 func (t *Ticket) mayBeFlushed(v fleet.Verdict) bool {
 	e := &t.expectation
 	idle := cmp.Or(e.idle, t.repeat.pause)
@@ -319,12 +352,12 @@ func (t *Ticket) mayBeFlushed(v fleet.Verdict) bool {
 	return t.Backend.AddLookup(l)
 }
 
-// knowsLength reports whether the ticket's bytes stand for all the tokens of its prompt.
+// knowsLength reports whether the ticket's bytes cover all tokens of the prompt.
 func (t *Ticket) knowsLength() bool { return !t.media && !t.partial }
 
-// ObservePrefill tells the time that the engine reports for the prompt, and how many tokens it
-// computed in that time; computed is -1 where it did not say. From then on, that backend's times to the first output
-// teach no speed.
+// ObservePrefill records the prefill time that the engine reports, and the number of tokens that it computed in that
+// time. computed is -1 if the engine did not report it. From then on, the prefill speed is no longer estimated from
+// this backend's time to first token.
 func (t *Ticket) ObservePrefill(computed int64, took time.Duration) {
 	bytes := float64(computed) * t.model.BytesPerToken()
 	if computed < 0 && t.knowsLength() {
@@ -339,9 +372,9 @@ func (t *Ticket) ObservePrefill(computed int64, took time.Duration) {
 	t.measurePrefill(bytes, bytes, took)
 }
 
-// ObserveOutput tells how many tokens a whole, successful answer had in each of its choices. Pass an
-// estimate if the engine reported none. Call it as the answer ends, before Close. It ignores a count
-// above 262,144.
+// ObserveOutput records the number of output tokens per choice of a complete, successful response. Pass an estimate if
+// the engine reported none. Call it when the response ends, before Close. It ignores a count above
+// query.MaxOutputTokens (262,144).
 func (t *Ticket) ObserveOutput(tokens int64) {
 	if tokens > query.MaxOutputTokens {
 		return
@@ -351,7 +384,8 @@ func (t *Ticket) ObserveOutput(tokens int64) {
 	t.timing.outputTokens = tokens
 }
 
-// noteNarrowedTools lets the conversation's next turn at this node know that this one narrows the tools. It reports whether the last one did.
+// noteNarrowedTools remembers on this node that the request restricts its tools with tool_choice (see DroppedTools), so
+// that the conversation's next turn can look it up. It reports whether the previous turn restricted them.
 func (t *Ticket) noteNarrowedTools(q *query.Query) (wasNarrowed bool) {
 	if q.NarrowsTools && t.locations.mark != 0 {
 		t.model.HasNarrowedTools.Store(true)
@@ -364,21 +398,23 @@ func (t *Ticket) noteNarrowedTools(q *query.Query) (wasNarrowed bool) {
 	return noted > 0
 }
 
-// wasEvictedWaiting reports whether the prompts ahead in the engine's queue have pushed this one out. It stands
-// in for the cached tokens of an engine that has reported no hit, as under total overload. Call it before the
-// chain is learned. An unstreamed answer tells nothing, since it begins long after its prefill.
+// wasEvictedWaiting reports whether the mirror has evicted this prompt while the request waited behind other prompts in
+// the engine's queue. This replaces the count of cached tokens for an engine that has never reported a hit, as happens
+// under total overload.
+//
+// Call it before the chain is confirmed. It is false for a non-streaming response, which begins long after its prefill.
 func (t *Ticket) wasEvictedWaiting() bool {
 	b := t.Backend
 	if t.repeat.bytes == 0 || t.matched == 0 || t.timing.ahead == 0 || t.timing.beginsLate || b.ReportsHits() || b.IsSlotted() {
 		return false
 	}
-	// The block in the middle of the match stands for all of it.
+	// The middle block of the matched prefix serves as a sample for the whole prefix.
 	return !t.issuer.tables.Holds(b.Number, t.locations.chain[min(t.matched, len(t.locations.chain))/2])
 }
 
-// countRepeat adds a request that ends to its model's sums: what it has computed, what it has repeated, and how much of that was lost to
-// eviction. A miss after a flush of the cache is left out. Refill is the time in which an engine computes a whole cache. The caller holds
-// the ticket's lock.
+// countRepeat adds a finished request to the statistics that detect thrashing: how many bytes the engine computed, how
+// many repeated a recent prompt, and how many of the repeated bytes had been evicted. It skips a miss that a cache
+// flush explains. The caller holds the ticket's lock.
 func (t *Ticket) countRepeat() {
 	if !t.begun || !t.cacheable || t.Prefill != nil {
 		return
@@ -408,18 +444,21 @@ func (t *Ticket) countRepeat() {
 	t.Backend.CountRepeat(&s)
 }
 
-// learnSize passes the outcome of a returned prompt on. It leaves a prompt out, hit or miss, if something else than an eviction could
-// have explained its miss.
+// learnSize reports the hit or miss of a returnedPrompt to the estimator of the cache size. It skips a prompt that
+// could miss for a reason other than eviction. It skips such a prompt even if it hit, so that the sample stays
+// unbiased.
 func (t *Ticket) learnSize(hit *cacheHit) {
 	p, e := &t.expectation.returned, &t.expectation
-	// An eviction would leave at most leftBytes. The prompt tests the size only if a hit of that length would be a clear miss.
+	// After an eviction, at most leftBytes would be cached. The prompt tests the size only if a hit of that length
+	// would clearly count as a miss.
 	leftBytes := p.from + max(scaled(t.bytes, fleet.MinEvidenceTokens, hit.prompt), int64(minTestedShare*float64(p.to)))
 	wholeHit := t.Backend.LongestHit(scaled(hit.prompt, int64(minHitShare*float64(p.to)), t.bytes))
 	if scaled(hit.prompt, leftBytes, t.bytes) >= wholeHit || e.rewrite.cause != "" ||
 		t.Backend.Described().Layout.Checkpoints && mayEndAtCheckpoint(&t.reach, leftBytes, e.followUp) {
 		return
 	}
-	isHit := !hit.on(p.to).IsMiss() // one that ends at an earlier checkpoint has found the conversation too
+	// A hit that ends at an earlier checkpoint also shows that the conversation was still cached.
+	isHit := !hit.on(p.to).IsMiss()
 	if t.reach.IsEvictedHere && !t.reach.IsEdge && t.expectation.followUp && t.Backend.LearnsSize() {
 		hits := 0.0
 		if isHit {
@@ -430,20 +469,21 @@ func (t *Ticket) learnSize(hit *cacheHit) {
 	t.issuer.fleet.Mirrors.LearnSize(t.Backend, fleet.Return{Depth: p.depth, Hit: isHit, FollowUp: t.expectation.followUp})
 }
 
-// bookedContext is a ticket's part of its backend's memory.
+// bookedContext is a request's reservation of its backend's KV memory.
 type bookedContext struct {
 	fleet.Booking
-	// held is what its tenant pays for, for about so many seconds.
+	// held is the capacity that the request's tenant is charged for, and seconds is the expected duration of the
+	// request.
 	held    room.Need
 	seconds float64
 	size    room.Size
 	entry   query.HistoryEntry
-	// promptTokens is the engine's count, 0 until it has told one.
+	// promptTokens is the engine's count of the prompt's tokens, or 0 until it is reported.
 	promptTokens atomic.Int64
 }
 
-// paidMemory is the part of the memory of the ticket's prompt that no other running request pays for. Each node's requests pay an equal
-// part of a shared prefix.
+// paidMemory returns the part of the prompt's KV memory that is not charged to another running request. The cost of a
+// shared prefix is divided equally among the nodes whose requests use it.
 func (t *Ticket) paidMemory() int64 {
 	c := t.context
 	byOthers := t.Backend.Account().PaidByOthers(c.Chain)
@@ -452,11 +492,12 @@ func (t *Ticket) paidMemory() int64 {
 	return c.held.Prompt - int64(byOthers*float64(t.issuer.tables.BlockSize))
 }
 
-// Units is UnitsAt for an answer that has not begun.
+// Units returns UnitsAt for a response that has no text yet.
 func (t *Ticket) Units() int { return t.UnitsAt(0) }
 
-// UnitsAt returns the request's share of its engine, of room.Units, once its answer has so many bytes of text. It is 0
-// without AutoMaxActive. Half of the expected answer counts from the start, or a tenant could begin more than its share holds.
+// UnitsAt returns the request's share of its engine when the response has answerBytes of text. A whole engine is
+// room.Units. The result is 0 without fleet.AutoMaxActive. Half of the expected response counts from the start, because
+// a tenant could otherwise start more requests than fit into its share.
 func (t *Ticket) UnitsAt(answerBytes int64) int {
 	if t.context == nil || t.context.size.IsLenient {
 		return 0
@@ -483,7 +524,7 @@ func (t *Ticket) releaseRoom() {
 	}
 }
 
-// outcome is what the request has taken by its end. The caller holds the ticket's lock.
+// outcome returns the time and the tokens that the finished request has used. The caller holds the ticket's lock.
 func (t *Ticket) outcome(now time.Duration) room.Outcome {
 	o := room.Outcome{AnswerTokens: t.timing.outputTokens}
 	if t.begun {
@@ -498,16 +539,17 @@ func (t *Ticket) outcome(now time.Duration) room.Outcome {
 
 func (t *Ticket) entry() fleet.AccountEntry { return t.issuer.fleet.EntryOf(t.Backend, t.id) }
 
-// TimesEvents reports whether NoteEvents times the tokens: under AutoMaxActive, for a stream beside lower priorities.
+// TimesEvents reports whether NoteTokens measures the time per token. It does so under fleet.AutoMaxActive, for a
+// stream that is protected from requests of lower priority classes.
 func (t *Ticket) TimesEvents() bool {
 	return t.context != nil && t.context.Work != nil && t.context.Work.Timer != nil
 }
 
-// NoteEvents is NoteTokens for a stream with one token in each event.
+// NoteEvents is NoteTokens for a stream with one token per event.
 func (t *Ticket) NoteEvents(events int64) { t.NoteTokens(float64(events)) }
 
-// NoteTokens tells that the stream has had about so many tokens in all. Call it as its events arrive. It does nothing without
-// AutoMaxActive.
+// NoteTokens records the approximate total number of tokens that the stream has delivered so far. Call it as events
+// arrive. It does nothing unless KV memory is reserved for the request, as under fleet.AutoMaxActive.
 func (t *Ticket) NoteTokens(tokens float64) {
 	if t.context != nil && t.streamed.Swap(int64(tokens)) < int64(tokens) {
 		t.Backend.Account().NoteProgress()

@@ -13,64 +13,70 @@ import (
 )
 
 const (
-	// minStepTokens is the shortest answer whose time says more of steps than of overheads.
+	// minStepTokens is the shortest response whose duration is dominated by decode steps and not by overhead.
 	minStepTokens = 8
-	// maxDoubtShare is how much of a prefill may be in doubt, for its length to count as known.
+	// maxDoubtShare is the largest fraction of a prefill that may be uncertain while its length still counts as known.
 	maxDoubtShare = 0.125
 )
 
-// A ticket times its request, and each estimate takes only the times that measure it:
+// A ticket times its request, and each estimate uses only the samples that really measure it:
 //
-//	answer's length   the end of a whole answer, and the age of a stream that still runs
-//	speed of prefill  the begin, if it ends the prefill of a known length that did not wait for a slot or for room
-//	loading time      the begin, if it ends the prefill
-//	wait for a slot   the end of any request that computes
-//	time of a step    the end of a whole answer that did not wait for a slot or for room
-//	backend's speed   the time of a step, or for a request without an answer the speed of prefill
+//	response length   a complete response, or the age of a stream that is still running
+//	prefill speed     the time to first token, if the prefill's length is known and the request was not queued
+//	                  in the engine for a slot or for KV memory
+//	model load time   the time to first token of a request that loads the model, unless it is non-streaming
+//	wait for a slot   the duration of any request that runs the model
+//	decode step time  the duration of a complete response that was not queued for a slot or for KV memory
+//	backend speed     the decode step time, or the prefill speed for a request that generates no tokens
 //
-// Answers' token counts teach the rest: see ticket.go.
+// The other estimates are based on the token counts of responses: see Ticket.Observe.
 
-// timing is what a ticket needs to measure its engine. Ticket.mu guards it.
+// timing has the values that a ticket needs to measure its engine's speed. Ticket.mu guards it.
 //
-// A request's begin is its first output. startTiming runs when the request is booked, measureBegin at its begin, and measureEnd
-// when it is released.
+// startTiming runs when the request is reserved (routed), measureBegin at its first output (began), and measureEnd when
+// it is released.
 type timing struct {
 	routed, began time.Duration
-	// timesPrefill says that the time to the first output is that of a prefill: of the request's own, and of what is ahead.
+	// timesPrefill is true if the time to first token consists only of prefill: the request's own, and the prefill
+	// queued before it.
 	timesPrefill bool
-	// novel is the request's own prefill as it was booked, in bytes of CBR.
+	// novel is the prefill that was reserved for the request, in bytes.
 	novel int64
-	// expired is match.Session.Expired.
+	// expired is the prefix that the block map has forgotten but the backend may still have: see match.Session.Expired.
 	expired int64
-	// departures is how many requests a full engine ends in the time that this one takes;
-	// 0 if its slots are unknown.
+	// departures is the number of requests that an engine with all slots busy finishes during this request. It is 0 if
+	// the number of slots is unknown.
 	departures int64
-	// beyondSlots is how many requests had no slot at routing, this one included. It never changes.
+	// beyondSlots is the number of requests without a slot at routing time, including this one. It never changes, so it
+	// may be read without the lock.
 	beyondSlots int64
-	// ahead is the novel-block load that others had booked, in bytes of CBR.
+	// ahead is the prefill that other requests had reserved on the backend at routing time, in bytes.
 	ahead int64
-	// waited says that the request waited for others: behind their prompts, or in the gateway's queue for an engine that works.
+	// waited is true if the request waited for other requests, either behind their prefill or in the gateway's queue
+	// for a busy engine.
 	waited bool
-	// beginsLate says that the answer begins only when it is whole.
+	// beginsLate is true for a non-streaming response, whose first output arrives only when generation has finished.
 	beginsLate bool
-	// steps says that the answer is a sample of the time of a step. totals and slowness, as SetSpeed has set it, are
-	// the backend's at routing.
+	// steps is true if the response may be used to measure the decode step time. totals and slowness are the backend's
+	// values at routing time. slowness is the configured value (see fleet.Backend.SetSpeed).
 	steps    bool
 	totals   ledger.Totals
 	slowness float64
-	// outputTokens is the length of the whole answer, 0 if it is unknown. outputLimit is the client's.
+	// outputTokens is the length of the complete response, or 0 if unknown. outputLimit is the client's limit on that
+	// length.
 	outputTokens, outputLimit int64
-	// perToken is the argument of ObserveTimePerToken, if hasPerToken.
+	// perToken is the argument of ObserveTimePerToken. It is valid only if hasPerToken is true.
 	perToken    time.Duration
 	hasPerToken bool
-	// class is that of the prompt, for the length of its answer.
+	// class is the category of the prompt, for which response lengths are estimated separately.
 	class estimate.PromptClass
 }
 
-// unstreamedMemory is for how long an unstreamed answer is taken to be running.
+// unstreamedMemory is the longest time for which a non-streaming request is assumed to run.
 const unstreamedMemory = 10 * time.Minute
 
-// startTiming begins to measure a request that was booked on the eligible backend i. load includes the request.
+// startTiming starts the measurement of a request that was reserved on the eligible backend i. load includes the
+// request.
 func (r *planReader) startTiming(i int, m *fleet.Model, load ledger.BackendLoad) timing {
 	f, req := &r.Eligible.Facts[i], r.Query
 	if req.Work == query.WorkNone {
@@ -94,18 +100,20 @@ func (r *planReader) startTiming(i int, m *fleet.Model, load ledger.BackendLoad)
 	startsAtOnce := t.departures <= int64(f.Slots) && (f.Room == 0 || active <= f.Room)
 	t.steps = startsAtOnce && !req.PartialPrompt
 
-	// The load of an unstreamed request stays booked long after its prefill.
+	// The prefill load of a non-streaming request stays reserved long after its prefill has ended. While such requests
+	// may be running, the length of the prefill queue is therefore unknown.
 	knownQueue := load.Novel <= t.novel || r.Query.Now >= time.Duration(m.UnstreamedUntil.Load())
-	// Metrics show a full cache up to a second late, which is nothing against an answer but much against a prefill.
+	// Metrics report a full cache up to a second late. That is negligible for a whole response, but not for a prefill,
+	// so the reserved contexts must also fit into the mirror.
 	mirror := r.Eligible.Backends[i].MirrorBlocks() * int64(r.Tables.BlockSize)
 	surelyFits := mirror == 0 || active <= 1 || load.ContextBytes <= mirror
 	t.timesPrefill = startsAtOnce && surelyFits && knownQueue && !t.beginsLate
 	return t
 }
 
-// IgnoreTimes says that the request's begin and end measure nothing of its engine: the answer is only
-// a receipt, or it is streamed when the request said otherwise, or the reverse. No estimate learns
-// from a time that passes after this call.
+// IgnoreTimes excludes the request's timing from all estimates that are updated after this call. Use it if the times do
+// not measure the engine: the response only acknowledges the request, or it is streamed although the request was
+// non-streaming, or the reverse.
 func (t *Ticket) IgnoreTimes() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -115,7 +123,8 @@ func (t *Ticket) IgnoreTimes() {
 	t.expectation.loads = false
 }
 
-// measureBegin learns from the time to the first output. The caller holds the ticket's lock.
+// measureBegin records the time of the first output, and measures the model's load time. The caller holds the ticket's
+// lock.
 func (t *Ticket) measureBegin(now time.Duration) {
 	t.timing.began = now
 	if t.streamsAnswer() {
@@ -126,11 +135,11 @@ func (t *Ticket) measureBegin(now time.Duration) {
 	}
 }
 
-// measureEnd learns from a request that is about to be released. The caller holds the ticket's lock.
+// measureEnd updates the estimates from a request that is about to be released. The caller holds the ticket's lock.
 func (t *Ticket) measureEnd() {
 	now := t.issuer.tables.Now()
 	totals := t.issuer.tables.Loads.Totals(t.Backend.Number, now)
-	t.expectation.slot.leave(&t.locations, t.begun, now) // on an engine with a cache for each slot, another prompt may overwrite this one
+	t.expectation.slot.leave(&t.locations, t.begun, now) // in a slot cache, another prompt may now overwrite this one
 	t.measureLength()
 	if !t.begun || t.expectation.loads {
 		return
@@ -138,8 +147,8 @@ func (t *Ticket) measureEnd() {
 	if t.timing.departures > 0 && now > t.timing.routed {
 		t.Backend.SlotSeconds().AddRatio(estimate.Duration, (now - t.timing.routed).Seconds(), float64(t.timing.departures), 1)
 	}
-	// An answer that ends as it begins may have been buffered on its way. After a short prompt, most of its time was then
-	// no prefill.
+	// A response that ends almost as soon as it begins may have been buffered on its way. If the prompt was short, most
+	// of the time to the first output was then not prefill.
 	took := t.timing.began - t.timing.routed
 	own, isKnown := t.computedBytes()
 	buffered := now-t.timing.began < took/4 && own < estimate.WholePromptBytes
@@ -149,9 +158,10 @@ func (t *Ticket) measureEnd() {
 	t.measureSteps(now, totals)
 }
 
-// computedBytes returns how much of the prompt the engine has computed, in bytes of CBR. Without the engine's count that is the booked
-// prefill, unless the engine may have held much of it: its own last answer, or a prompt that only the block map has dropped.
-// A hit that was timed as a prefill would make the engine seem many times as quick as it is.
+// computedBytes returns how many bytes of the prompt the engine has computed. Without a count from the engine, it
+// returns the reserved prefill. isKnown is then false if the engine may have had much of that text cached, such as its
+// own previous response, or a prompt that only the block map has dropped. Timing a cache hit as a prefill would make
+// the engine appear many times faster than it is.
 func (t *Ticket) computedBytes() (bytes int64, isKnown bool) {
 	if t.promptTokens.Load() > 0 {
 		return max(t.bytes-t.cached.Load(), 0), true
@@ -164,10 +174,10 @@ func (t *Ticket) computedBytes() (bytes int64, isKnown bool) {
 	return t.timing.novel, t.knowsLength() && float64(doubt) <= maxDoubtShare*float64(t.timing.novel)
 }
 
-// streamsAnswer reports whether the request's answer is written between its begin and its end.
+// streamsAnswer reports whether the request generates tokens and streams them.
 func (t *Ticket) streamsAnswer() bool { return t.work == query.WorkAnswer && !t.timing.beginsLate }
 
-// measureLength learns the length of answers from one that ends. The caller holds the ticket's lock.
+// measureLength updates the estimate of response lengths when a request ends. The caller holds the ticket's lock.
 func (t *Ticket) measureLength() {
 	answers := &t.model.Answers
 	if t.prefilled && t.streamsAnswer() {
@@ -178,20 +188,21 @@ func (t *Ticket) measureLength() {
 	}
 }
 
-// measurePrefill learns from the time in which the backend has computed so many bytes of CBR, of which some were the
-// request's own. The caller holds the ticket's lock.
+// measurePrefill updates the estimate of the prefill speed. The backend has computed bytes in the time took, and own is
+// the request's part of these bytes. The caller holds the ticket's lock.
 func (t *Ticket) measurePrefill(bytes, own float64, took time.Duration) {
 	b, now := t.Backend, t.issuer.tables.Now()
 	sample := estimate.PrefillSample{Bytes: bytes, OwnBytes: own, Seconds: took.Seconds() / t.model.SlownessOf(b, now)}
-	// Steps say more: a byte of prefill takes longer in a long prompt, and backends differ in the prompts that they get.
+	// Prefill measures a backend's slowness only for requests without decode steps. Steps are the better measure,
+	// because a byte of prefill takes longer in a long prompt, and backends receive different prompts.
 	if rate, learned := t.model.PrefillRate(); learned && t.work == query.WorkPrompt {
 		b.LearnSlowness(took.Seconds(), bytes/rate, sample.Weight(), now)
 	}
 	t.model.AddPrefill(sample)
 }
 
-// ObserveTimePerToken tells how long the tokens of the whole stream took, or 0 if the stream did not show that. Without this
-// call, all tokens of ObserveOutput count as written after Begin, which is wrong for hidden reasoning.
+// ObserveTimePerToken records the mean time per token of the whole stream, or 0 if it could not be measured. Without
+// this call, all tokens of ObserveOutput are assumed to be generated after Begin, which is wrong for hidden reasoning.
 func (t *Ticket) ObserveTimePerToken(mean time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -199,7 +210,8 @@ func (t *Ticket) ObserveTimePerToken(mean time.Duration) {
 	t.timing.hasPerToken = true
 }
 
-// stepsIn returns how many steps a whole answer had in the time that was measured, or 0 or less if that is unknown.
+// stepsIn returns the number of decode steps of a complete response that fall into the measured time took. The result
+// is 0 or less if that number is unknown.
 func (t *timing) stepsIn(took time.Duration) float64 {
 	all := float64(t.outputTokens - 1)
 	switch {
@@ -211,8 +223,8 @@ func (t *timing) stepsIn(took time.Duration) float64 {
 	return min(float64(took)/float64(t.perToken), all)
 }
 
-// silentTokens returns how many tokens a stream that ends at now had before its begin, such as hidden reasoning. It is 0 for so few
-// that they may be an error of the estimate.
+// silentTokens returns the number of tokens that were generated before the first output, such as hidden reasoning, for
+// a stream that ends at now. It returns 0 if they are so few that they may be an estimation error.
 func (t *timing) silentTokens(now time.Duration) float64 {
 	all := float64(t.outputTokens - 1)
 	silent := all - t.stepsIn(now-t.began)
@@ -222,17 +234,20 @@ func (t *timing) silentTokens(now time.Duration) float64 {
 	return silent
 }
 
-// beginShowsPrefill reports whether silent tokens took under half of the time to the begin of a stream that ends at now. A few
-// must not spoil a sample, or streams with a large first event would teach no speed at all.
+// beginShowsPrefill reports whether silent tokens took less than half of the time to first output, for a stream that
+// ends at now. A few silent tokens must not invalidate a sample, or streams with a large first event would never yield
+// a prefill speed.
 func (t *timing) beginShowsPrefill(now time.Duration) bool {
 	silent := t.silentTokens(now)
 	return silent == 0 || t.perToken > 0 && silent*t.perToken.Seconds() < (t.began-t.routed).Seconds()/2
 }
 
-// measureSteps learns the time of a step from a whole answer. end are the backend's totals at now.
+// measureSteps updates the estimate of the decode step time from a complete response. end has the backend's totals at
+// now.
 func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
 	start := &t.timing
-	// The ledger has only the prefill that was reserved. The engine may have had more of it cached, or less.
+	// The ledger knows only the reserved prefill. The engine's cache hits may have been longer or shorter than
+	// expected.
 	computedShare := t.model.ComputedShare.Or(1)
 	took, prefill := now-start.began, computedShare*float64(end.Novel-start.totals.Novel)
 	if start.beginsLate {
@@ -245,7 +260,7 @@ func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
 	if !start.steps || steps+1 < minStepTokens || took <= 0 || contextSeconds <= 0 {
 		return
 	}
-	if start.slowness != t.Backend.Slowness() { // a slow start is no true speed
+	if start.slowness != t.Backend.Slowness() { // the speed setting has changed, as during a slow start
 		return
 	}
 	sample := estimate.StepSample{
@@ -254,8 +269,9 @@ func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
 		Prefill:  max(prefill, 0) / steps,
 		Contexts: contextSeconds / (now - start.routed).Seconds(),
 	}
-	// An unstreamed answer has waited for prompts that were booked before it, and not for the last ones booked after it. Doubt is by how
-	// much the two differ, and so by how much Prefill may be wrong.
+	// A non-streaming response has waited for the prompts that were reserved before it, but not for the last prompts
+	// that were reserved after it. Doubt is the difference between these two amounts, and so the possible error of
+	// Prefill.
 	if start.beginsLate {
 		behind := t.issuer.tables.Loads.BackendLoads(make([]ledger.BackendLoad, 0, 1), []state.BackendNumber{t.Backend.Number})[0].Novel
 		sample.Doubt = computedShare * math.Abs(float64(behind-start.ahead)) / steps
@@ -264,18 +280,21 @@ func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
 	t.Backend.LearnSlowness(sample.Seconds, ordinary, weight, now)
 }
 
-// Pace is the usual time for one token of a model. Output is 0 until answers have shown it.
+// Pace is a model's typical time per token.
 type Pace struct {
-	// Prompt is for a token that is not cached, on the ticket's backend. Output is for a token of an answer, on an ordinary backend.
+	// Prompt is the time per uncached prompt token on the ticket's backend. Output is the time per output token on an
+	// ordinary backend, or 0 until it has been measured.
 	Prompt, Output time.Duration
 }
 
-// slowestStep stands in for a model's step until an answer has shown that. Few models are slower, even on a CPU.
+// slowestStep is the decode step time that is assumed until one has been measured. Few models are slower, even on a
+// CPU.
 const slowestStep = 100 * time.Millisecond
 
-// UsualPace returns the pace that answers have shown so far of a ticket's model.
+// UsualPace returns the current estimate of the Pace of the ticket's model.
 func (t *Ticket) UsualPace() Pace {
-	// A prompt's tokens are computed together, so none takes longer than a step. That bound stands in while all prompts are too short to time.
+	// Prompt tokens are computed in parallel, so none takes longer than a decode step. This upper bound is used as long
+	// as all prompts have been too short to measure the prefill speed.
 	step := t.model.StepSeconds()
 	prompt := cmp.Or(step, slowestStep.Seconds())
 	if rate, learned := t.model.PrefillRate(); learned {
@@ -285,5 +304,6 @@ func (t *Ticket) UsualPace() Pace {
 	return Pace{Prompt: time.Duration(prompt * float64(time.Second)), Output: time.Duration(step * float64(time.Second))}
 }
 
-// Backlog returns how many requests wait inside a ticket's engine: by its last scrape, or by its slots when the ticket was issued.
+// Backlog returns the number of requests queued inside the ticket's engine. It is the larger of the last scraped value
+// and the number of requests without a slot at routing time.
 func (t *Ticket) Backlog() int64 { return max(t.Backend.LastWaiting(), t.timing.beyondSlots) }
