@@ -13,60 +13,60 @@ import (
 	"kvca/state/ring"
 )
 
-// Backend is what a decision needs to know of one backend. Its owner (the pool
-// that watches the engine) writes the facts, any number of decisions read them
-// at the same time.
+// Backend has the state of one backend that routing decisions need. The pool that watches the engine writes this state,
+// and any number of decisions read it concurrently.
 type Backend struct {
-	// What every decision reads comes first, side by side: with thousands of backends
-	// cache misses take most of the time.
+	// The fields that every decision reads are grouped at the start. With thousands of backends, CPU cache misses take
+	// most of a decision's time.
 
 	standing atomic.Uint32
-	// Number is its number in the block map and the ledger.
+	// Number identifies the backend in the block map and the ledger.
 	Number   state.BackendNumber
-	precise  atomic.Bool   // the KV index covers it
-	remote   atomic.Bool   // it runs in another zone than this node
-	slotted  atomic.Bool   // its kind of cache is CacheSlots
-	slots    atomic.Int32  // requests that it runs at once, 0 unknown
-	room     atomic.Int32  // requests that its cache holds at once, 0 for no limit
-	mirror   atomic.Int32  // bound on its locations in blocks, 0 none
+	precise  atomic.Bool   // the KV index covers the backend
+	remote   atomic.Bool   // the backend is in a different zone than this node
+	slotted  atomic.Bool   // the cache kind is CacheSlots
+	slots    atomic.Int32  // concurrent requests that the engine runs, or 0 if unknown
+	room     atomic.Int32  // concurrent requests that fit into the cache, or 0 for no limit
+	mirror   atomic.Int32  // size limit of the mirror in blocks, or 0 for none
 	slow     atomic.Uint64 // 1/speed, as float64 bits
 	bypass   atomic.Int64
-	pressure atomic.Uint64           // on its cache: when, in milliseconds, and in levels (see facts.go)
+	pressure atomic.Uint64           // cache pressure with its timestamp, as in Facts.pressure
 	pairing  atomic.Pointer[pairing] // nil without a role
 
-	usage    atomic.Uint64 // share of its cache in use, as float64 bits
+	usage    atomic.Uint64 // fraction of the KV cache in use, as float64 bits
 	capacity *capacityState
 	queue    *engineQueue
 
-	// ID names the backend for people; it is unique in the fleet.
+	// ID is the backend's human-readable name. It is unique in the fleet.
 	ID string
 
 	holdsRequests atomic.Bool
 	hasTiers      atomic.Bool // as of the last Resize
 	group         atomic.Pointer[string]
-	wasSlow       atomic.Bool // at its last answer. Decisions need not look at the others' capacity.
-	barred        atomic.Bool // with it the backend fills whole cache lines, so that none is shared
+	wasSlow       atomic.Bool // see IsSlow; lets decisions skip the capacityState of other backends
+	barred        atomic.Bool // also pads Backend to whole CPU cache lines, against false sharing
 }
 
-// Standing says whether a backend may be chosen, and if not, why.
+// Standing is a backend's health state. It decides whether the backend may be chosen.
 type Standing uint32
 
-// The standings of a backend. Only Available backends are eligible; when a
-// model has none, the router tries one anyway (see Eligibility).
+// The standings of a backend. Only Available backends are eligible. If a model has none, the router tries another
+// backend as a last resort (see Eligibility).
 const (
 	Available Standing = iota
 	Starting           // not yet probed
 	Unhealthy          // health checks fail
-	Broken             // its breaker is open
-	Draining           // the operator drains it: never chosen, not even as a last resort
+	Broken             // its circuit breaker is open
+	Draining           // drained by the operator, and not chosen even as a last resort
 )
 
 var standingNames = [...]string{"available", "starting", "unhealthy", "broken", "draining"}
 
-// String is the name used in decisions and in status.
+// String returns the name that decisions and the status show.
 func (s Standing) String() string { return standingNames[s] }
 
-// NewBackend makes the facts of a backend that is starting. Router.Add also registers them.
+// NewBackend returns a backend with the standing Starting that belongs to no fleet. Fleet.Add also registers the
+// backend.
 func NewBackend(id string, number state.BackendNumber) *Backend {
 	b := &Backend{ID: id, Number: number, queue: new(engineQueue), capacity: &capacityState{key: ring.Key(id)}}
 	b.Describe(Capacity{})
@@ -75,56 +75,56 @@ func NewBackend(id string, number state.BackendNumber) *Backend {
 	return b
 }
 
-// Standing is the last standing that was set; a new backend is Starting.
+// Standing returns the last standing that was set. A new backend is Starting.
 func (b *Backend) Standing() Standing { return Standing(b.standing.Load()) }
 
-// SetStanding changes whether decisions from now on may choose the backend.
+// SetStanding sets the standing for all later decisions.
 func (b *Backend) SetStanding(s Standing) { b.standing.Store(uint32(s)) }
 
-// Speed is the backend's speed relative to others: 1 for an ordinary one.
+// Speed returns the relative speed that SetSpeed has set. An ordinary backend has 1.
 func (b *Backend) Speed() float64 { return 1 / b.Slowness() }
 
-// Slowness is 1 over the speed, which decisions multiply loads by.
+// Slowness returns 1/Speed, the factor by which decisions multiply the backend's load.
 func (b *Backend) Slowness() float64 { return math.Float64frombits(b.slow.Load()) }
 
-// SetSpeed sets the relative speed, clamped to [0.01, 1000]. Load counts for
-// less on a faster backend; a slow start is a speed that grows to its weight.
+// SetSpeed sets the relative speed, clamped to [0.01, 1000]. Load costs less on a faster backend. During a slow start,
+// the speed grows gradually to the backend's weight.
 func (b *Backend) SetSpeed(s float64) {
 	if !(s >= 0.01) {
 		s = 0.01
 	}
 	b.slow.Store(math.Float64bits(1 / min(s, 1000)))
-	if b.capacity != nil { // a Backend that was made as a literal has none
+	if b.capacity != nil { // nil in a Backend that was created as a struct literal
 		publishSlots(b)
 	}
 }
 
-// SetPrecise says whether the KV index covers the backend: then it holds what
-// the index says, and nothing where that has heard nothing of it.
+// SetPrecise sets whether the KV index covers the backend. If it does, the index alone determines what is cached there,
+// and a prefix that no KV event has reported counts as not cached.
 func (b *Backend) SetPrecise(on bool) { b.precise.Store(on) }
 
-// Precise is whether the KV index covers the backend.
+// Precise reports whether the KV index covers the backend.
 func (b *Backend) Precise() bool { return b.precise.Load() }
 
-// SetRemote says whether the backend runs in another zone than this node.
+// SetRemote sets whether the backend is in a different zone than this node.
 func (b *Backend) SetRemote(on bool) { b.remote.Store(on) }
 
-// Remote is whether the backend runs in another zone than this node.
+// Remote reports whether the backend is in a different zone than this node.
 func (b *Backend) Remote() bool { return b.remote.Load() }
 
-// Bypass is the number of requests the engine reports beyond ours.
+// Bypass returns the number of requests on the engine that no gateway node has reserved.
 func (b *Backend) Bypass() int64 { return b.bypass.Load() }
 
 const (
-	// Above crowdedUsage of its cache in use an engine is near the point where requests wait for others to end,
-	// though it could compute.
+	// crowdedUsage is the KV cache usage above which memory may soon limit an engine: requests then wait for others to
+	// end, although compute is available.
 	crowdedUsage = 0.5
-	// MaxRunning is more than any engine runs at once.
+	// MaxRunning is an upper bound on the number of requests that any engine runs concurrently.
 	MaxRunning = 1 << 20
 )
 
-// SetUsage records what share of its cache the engine has in use, 0 to 1, for how
-// many running requests. By that it is known how many its cache holds at once.
+// SetUsage records the fraction of the KV cache that is in use, from 0 to 1, and the number of running requests. Above
+// crowdedUsage, it extrapolates how many concurrent requests fit into the cache.
 func (b *Backend) SetUsage(usage float64, running int64) {
 	b.usage.Store(math.Float64bits(min(max(usage, 0), 1)))
 	room := int64(0)
@@ -134,61 +134,64 @@ func (b *Backend) SetUsage(usage float64, running int64) {
 	b.room.Store(int32(room))
 }
 
-// SetBypass records how many running and waiting requests the engine reported
-// beyond those this gateway had reserved at that moment: traffic that bypasses
-// us. Each counts as one active request. Negative values count as zero.
+// SetBypass records how many running and waiting requests the engine has reported in addition to the requests that the
+// gateway had reserved at that moment. Each of them counts as one active request. A negative value counts as 0.
 func (b *Backend) SetBypass(requests int64) { b.bypass.Store(max(requests, 0)) }
 
-// NoteComputed says that the engine has computed a prompt, which its next metrics should show.
+// NoteComputed records that the engine has computed a prompt, so its next metrics should differ from the last ones.
 func (b *Backend) NoteComputed() {
-	if computed := &b.capacity.freeze.hasComputed; !computed.Load() { // most requests then write no shared memory
+	if computed := &b.capacity.freeze.hasComputed; !computed.Load() { // spares most requests a write to shared memory
 		computed.Store(true)
 	}
 }
 
-// HasFrozenMetrics reports whether the engine's metrics stand still although it answers. They then teach neither slots nor room.
+// HasFrozenMetrics reports whether the engine's metrics have stopped changing although it serves requests. Frozen
+// metrics are not used to estimate slots or capacity.
 func (b *Backend) HasFrozenMetrics() bool { return b.capacity.freeze.isFrozen() }
 
-// capacityState is what a backend was described as, and what traffic has added to that.
+// capacityState has a backend's description, and the estimates that traffic has added to it.
 type capacityState struct {
-	fleet     *Fleet                   // or nil
-	described atomic.Pointer[Capacity] // never nil; the value is never changed
+	fleet     *Fleet                   // nil for a backend without a fleet
+	described atomic.Pointer[Capacity] // never nil; the Capacity is immutable
 	size      cacheSize
 	keptShare average.Mean // see KeptShare
 	flushes   flushWatch
 	oldMisses oldMisses
 	occupancy SlotCache
 	ranks     RankLoads
-	// tokensPerCheckpoint is what CountCheckpoints has learned.
+	// tokensPerCheckpoint is the average number of prompt tokens per checkpoint: see CountCheckpoints.
 	tokensPerCheckpoint average.Mean
 	hits                hitWatch
-	// countsCached says that an answer has reported cached tokens.
+	// countsCached is true once a response has reported more than 0 cached tokens.
 	countsCached atomic.Bool
-	// hitStep divides the tokens of all hits that ended before their prompt did. It is 0 until there was one.
+	// hitStep is the greatest common divisor of the lengths of all partial cache hits, in tokens. It is 0 before the
+	// first one.
 	hitStep    atomic.Int64
-	hitsDiffer atomic.Bool // not all hits behind hitStep had the same length
-	// sessionModel is the model whose sessions have their places here, or nil. Of several it is the latest with a known speed.
+	hitsDiffer atomic.Bool // the hits in hitStep had at least two different lengths
+	// sessionModel is the model of the sessions that are admitted here, or nil. If there are several models, it is the
+	// most recent one with a known prefill speed.
 	sessionModel atomic.Pointer[Model]
-	// keepsSeveralModels says that any description has had Capacity.KeepsSeveralModels.
+	// keepsSeveralModels is true once any description has had Capacity.KeepsSeveralModels.
 	keepsSeveralModels atomic.Bool
-	// hasSeveralModels is set by SetSeveralModels, and lastModel is then the model of its latest request, or nil.
+	// hasSeveralModels is set by SetSeveralModels. While it is true, lastModel is the model of the latest request, or
+	// nil.
 	hasSeveralModels atomic.Bool
 	lastModel        atomic.Pointer[Model]
-	// timesPrefill says that answers report the time of their prefill.
+	// timesPrefill is true once a response has reported its prefill time.
 	timesPrefill atomic.Bool
 	slowness     estimate.Slowness
 	freeze       freezeDetector
-	// waiters counts the requests of this node that wait for a slot of just this backend.
+	// waiters counts this node's requests that wait for a slot on this particular backend.
 	waiters atomic.Int64
-	// hadContextWait is for TakeContextWait.
+	// hadContextWait is the flag that TakeContextWait reads and clears.
 	hadContextWait atomic.Bool
-	// key names the backend in a grant.
+	// key identifies the backend in a grant of the admission scheduler.
 	key     uint64
 	account Account
 }
 
-// Describe records what configuration and engine say of the backend, and keeps c.Loaded. Call
-// Router.SetCache with c.Tokens afterwards, which sizes the mirror.
+// Describe records what the configuration and the engine report about the backend. It retains c.Loaded without copying
+// it. Afterwards, call Router.SetCache with c.Tokens to set the mirror's size.
 func (b *Backend) Describe(c Capacity) {
 	b.capacity.described.Store(&c)
 	if c.KeepsSeveralModels {
@@ -201,7 +204,8 @@ func (b *Backend) Describe(c Capacity) {
 // Described returns what Describe has recorded. The caller must not change it.
 func (b *Backend) Described() *Capacity { return b.capacity.described.Load() }
 
-// SetGroup names the backend's group, "" for none. Decisions don't read it: their caller excludes other groups.
+// SetGroup sets the backend's group, or "" for none. The router does not read the group. Its caller excludes the
+// backends of other groups.
 func (b *Backend) SetGroup(name string) { b.group.Store(&name) }
 
 // Group returns what SetGroup has set.
@@ -212,7 +216,8 @@ func (b *Backend) Group() string {
 	return ""
 }
 
-// SetLockstep names the backends with which this one takes every step, "" for none. They are paced as one engine.
+// SetLockstep sets the name of the group of backends with which this one runs every decode step together, or "" for
+// none. Such a group is paced as one engine.
 func (b *Backend) SetLockstep(name string) {
 	a := b.Account()
 	a.mu.Lock()
@@ -220,55 +225,58 @@ func (b *Backend) SetLockstep(name string) {
 	a.pace.lockstep = name
 }
 
-// AddWaiters changes how many requests wait for a slot of just this backend, for callers with a queue of their own.
+// AddWaiters changes the number of requests that wait for a slot on this particular backend. It is for callers that
+// have their own queue.
 func (b *Backend) AddWaiters(n int) { b.capacity.waiters.Add(int64(n)) }
 
 // HasSlotsPerModel returns Capacity.SlotsPerModel.
 func (b *Backend) HasSlotsPerModel() bool { return b.Described().SlotsPerModel }
 
-// LoadsOnDemand reports whether the engine tells which of its models it has in memory.
+// LoadsOnDemand reports whether the engine loads models on demand, as shown by its list of the models that are in
+// memory.
 func (b *Backend) LoadsOnDemand() bool { return b.Described().Loaded.From != "" }
 
-// Account returns what this node has booked of b's room.
+// Account returns this node's reservations of b's capacity.
 func (b *Backend) Account() *Account { return &b.capacity.account }
 
-// SlotCache returns what this node has put into b's slots.
+// SlotCache returns the prompts that this node has sent to b's slots.
 func (b *Backend) SlotCache() *SlotCache { return &b.capacity.occupancy }
 
 // RankLoads returns the loads of b's data-parallel ranks.
 func (b *Backend) RankLoads() *RankLoads { return &b.capacity.ranks }
 
-// GrantKey names b in a grant.
+// GrantKey returns the key that identifies b in a grant of the admission scheduler.
 func (b *Backend) GrantKey() uint64 { return b.capacity.key }
 
-// CacheUsage is what SetUsage has recorded.
+// CacheUsage returns the fraction of the KV cache in use, as recorded by SetUsage.
 func (b *Backend) CacheUsage() float64 { return math.Float64frombits(b.usage.Load()) }
 
-// MirrorBlocks is the bound on b's locations, 0 for none.
+// MirrorBlocks returns the size limit of b's mirror in blocks, or 0 if it has none.
 func (b *Backend) MirrorBlocks() int64 { return int64(b.mirror.Load()) }
 
-// SlotCount is how many requests b runs at once, 0 if that is unknown.
+// SlotCount returns the number of requests that b runs concurrently, or 0 if unknown.
 func (b *Backend) SlotCount() int { return int(b.slots.Load()) }
 
-// SlotSeconds is the time from the end of one request to the next, while all slots are taken.
+// SlotSeconds returns the average time between the ends of two requests while all slots are busy.
 func (b *Backend) SlotSeconds() *average.Mean { return &b.queue.secondsPerSlot }
 
-// IsSlotted reports whether b's kind of cache is CacheSlots.
+// IsSlotted reports whether b has a slot cache (CacheSlots).
 func (b *Backend) IsSlotted() bool { return b.slotted.Load() }
 
-// IsSlow reports whether b was slow at its last answer.
+// IsSlow reports whether b's measured slowness was above 1 after its last measured response.
 func (b *Backend) IsSlow() bool { return b.wasSlow.Load() }
 
-// ReportsHits says that an answer has reported cached tokens.
+// ReportsHits reports whether any response has had more than 0 cached tokens.
 func (b *Backend) ReportsHits() bool { return b.capacity.countsCached.Load() }
 
-// ReportsPrefillTime says that an answer has reported the time of its prefill.
+// ReportsPrefillTime reports whether any response has included its prefill time.
 func (b *Backend) ReportsPrefillTime() bool { return b.capacity.timesPrefill.Load() }
 
 // NotePrefillTime makes ReportsPrefillTime true.
 func (b *Backend) NotePrefillTime() { b.capacity.timesPrefill.Store(true) }
 
-// AssumeLoaded counts a model as loaded until b is described again. The model replaces the others, unless b can keep several.
+// AssumeLoaded counts a model as loaded until the next Describe. The model replaces the other loaded models, unless b
+// can keep several in memory.
 func (b *Backend) AssumeLoaded(name string) {
 	was := b.Described()
 	if was.NoAutoload || slices.Contains(was.Loaded.Value, name) {
@@ -282,14 +290,14 @@ func (b *Backend) AssumeLoaded(name string) {
 	b.capacity.described.CompareAndSwap(was, &next)
 }
 
-// HasLoaded reports whether b has a model in memory. It is true if b does not tell.
+// HasLoaded reports whether b has a model in memory. It is true if the engine does not report its loaded models.
 func (b *Backend) HasLoaded(model string) bool {
 	loaded := b.Described().Loaded
 	return loaded.From == "" || slices.Contains(loaded.Value, model)
 }
 
-// SetSeveralModels says whether the engine lists several base models. Unless it tells which it has loaded, it may hold only the one that
-// it has served last, as mlx-lm does.
+// SetSeveralModels sets whether the engine lists several base models. If such an engine does not report which models
+// are loaded, it may have only the last served model in memory, as mlx-lm does.
 func (b *Backend) SetSeveralModels(on bool) {
 	b.capacity.hasSeveralModels.Store(on)
 	if f := b.Fleet(); on && f != nil {
@@ -297,14 +305,15 @@ func (b *Backend) SetSeveralModels(on bool) {
 	}
 }
 
-// NoteLastModel records that b gets a request for a model.
+// NoteLastModel records that b receives a request for the model m.
 func (b *Backend) NoteLastModel(m *Model) {
 	if b.capacity.hasSeveralModels.Load() {
 		b.capacity.lastModel.Store(m)
 	}
 }
 
-// MaySwapModel reports whether b does not tell its loaded models, and may have to load this one. evicts says that it has last served another.
+// MaySwapModel reports whether b may have to load m, for an engine with several models that does not report which are
+// loaded. evicts is true if b is known to have served another model last.
 func (b *Backend) MaySwapModel(m *Model) (may, evicts bool) {
 	last := b.capacity.lastModel.Load()
 	may = b.capacity.hasSeveralModels.Load() && last != m && b.Described().Loaded.From == ""
@@ -317,37 +326,36 @@ func (b *Backend) HasNoModel() bool {
 	return loaded.From != "" && len(loaded.Value) == 0
 }
 
-// Eligibility says whether a backend can take a request. A lower value is better, and a request goes
-// only to the backends with the best value among its candidates. Routing, the queue, retries and
-// fallback models all go by it.
+// Eligibility ranks backends by how well they can take a request. A lower value is better, and a request goes only to
+// the candidates with the best value. Routing, the queue, retries and fallback models all use it.
 type Eligibility uint8
 
 // The values between Eligible and Ineligible are the last resorts.
 const (
 	// Eligible backends are in service.
 	Eligible Eligibility = iota
-	// LastResortFailing backends pass their health checks, but their breaker is open.
+	// LastResortFailing backends pass their health checks, but their circuit breaker is open.
 	LastResortFailing
 	// LastResortDown backends are unhealthy or not checked yet, and may have recovered.
 	LastResortDown
-	// LastResortHolding backends accept a request and leave it unanswered: see SetHoldsRequests.
+	// LastResortHolding backends accept a request but do not respond: see SetHoldsRequests.
 	LastResortHolding
 	// Ineligible backends do not get the request.
 	Ineligible
 )
 
-// SetHoldsRequests says whether the engine would keep a request waiting, because it is asleep, paused
-// or stalled. It counts only while the backend is Unhealthy.
+// SetHoldsRequests sets whether the engine would leave a request waiting, because it is asleep, paused or stalled. It
+// matters only while the backend is Unhealthy or Starting.
 func (b *Backend) SetHoldsRequests(on bool) { b.holdsRequests.Store(on) }
 
-// SetBarred says whether the engine's answers may be wrong, so that it gets no request, not even as a last resort or by a pin. It counts
-// only while the backend is not Available.
+// SetBarred sets whether the engine's responses may be wrong. A barred backend gets no request, even as a last resort
+// or if the request is pinned to it. The flag matters only while the backend is not Available.
 func (b *Backend) SetBarred(on bool) { b.barred.Store(on) }
 
 // IsBarred returns what SetBarred has set.
 func (b *Backend) IsBarred() bool { return b.barred.Load() }
 
-// Eligibility is that for a request which has no pin and has not been sent anywhere.
+// Eligibility returns b's eligibility for the first attempt of a request that is not pinned to a backend.
 func (b *Backend) Eligibility() Eligibility {
 	switch standing := b.Standing(); {
 	case standing == Available:
@@ -362,11 +370,11 @@ func (b *Backend) Eligibility() Eligibility {
 	return LastResortDown
 }
 
-// Role says which half of a request a backend takes.
+// Role is a backend's role in disaggregated prefill.
 type Role uint8
 
-// The roles. RoleBoth and RoleDecode write answers, alone or after a backend of RolePrefill
-// has computed the prompt. RolePrefill gets a whole request only if no other is left.
+// The roles. RoleBoth and RoleDecode generate responses, either alone or after a RolePrefill backend has computed the
+// prompt. RolePrefill gets a whole request only if no other backend is left.
 const (
 	RoleBoth Role = iota
 	RolePrefill
@@ -375,30 +383,30 @@ const (
 
 var roleNames = [...]string{"both", "prefill", "decode"}
 
-// String is the name used in configuration and status.
+// String returns the name that the configuration and the status use.
 func (r Role) String() string { return roleNames[r] }
 
-// ParseRole reads a role's name; false for anything else.
+// ParseRole returns the role with the given name, or false for an unknown name.
 func ParseRole(name string) (Role, bool) {
 	i := slices.Index(roleNames[:], name)
 	return Role(max(i, 0)), i >= 0
 }
 
-// Transfer says with which backends one can exchange its KV cache. The zero value means none.
+// Transfer determines with which backends an engine can exchange KV cache. The zero value means with none.
 type Transfer struct {
-	// Group is equal for engines that work together: the same protocol and version.
+	// Group is equal for compatible engines, which have the same transfer protocol and version.
 	Group string
-	// Required marks an engine that can't generate an answer alone, as SGLang's with a role.
+	// Required is true if the engine cannot serve a request alone, like an SGLang engine with a role.
 	Required bool
 }
 
-// pairing is a backend's part in split requests.
+// pairing is a backend's configuration for disaggregated prefill.
 type pairing struct {
 	role     Role
 	transfer Transfer
 }
 
-// SetRole sets the backend's part in split requests, for decisions from now on.
+// SetRole sets the backend's role in disaggregated prefill for all later decisions.
 func (b *Backend) SetRole(role Role, transfer Transfer) {
 	if p := (pairing{role, transfer}); p != (pairing{}) {
 		b.pairing.Store(&p)
@@ -415,7 +423,7 @@ func (b *Backend) Role() (Role, Transfer) {
 	return RoleBoth, Transfer{}
 }
 
-// AnswersAlone reports whether the backend is meant for whole requests.
+// AnswersAlone reports whether the backend is meant to serve both prefill and decode of a request.
 func (b *Backend) AnswersAlone() bool {
 	p := b.pairing.Load()
 	return p == nil || p.role != RolePrefill && !p.transfer.Required
@@ -427,7 +435,8 @@ func (b *Backend) IsPrefillEngine() bool {
 	return role == RolePrefill
 }
 
-// RoleWithPartner returns the role in admission of an engine with that transfer, beside a prefill engine.
+// RoleWithPartner returns the role that the admission scheduler gives an engine with the transfer t, when a compatible
+// prefill engine exists.
 func (f *Fleet) RoleWithPartner(t Transfer) admission.Role {
 	switch {
 	case t.Required || f.cfg.SplitsAlways:
@@ -438,8 +447,8 @@ func (f *Fleet) RoleWithPartner(t Transfer) admission.Role {
 	return admission.Either
 }
 
-// SplitsAll reports whether prefill engines compute all prompts of a model with these backends. Only their caches
-// can then save any work.
+// SplitsAll reports whether prefill engines compute all prompts of a model that has these backends. In that case, only
+// the caches of the prefill engines can save work.
 func (f *Fleet) SplitsAll(members []*Backend) bool {
 	return slices.ContainsFunc(members, (*Backend).IsPrefillEngine) &&
 		(f.cfg.SplitsAlways || !slices.ContainsFunc(members, (*Backend).AnswersAlone))

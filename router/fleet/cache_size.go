@@ -11,35 +11,40 @@ import (
 )
 
 const (
-	// minTierFactor is by how much a learned size must exceed the GPU's pool to reveal a tier. Engine
-	// and mirror evict in slightly different orders, which looks like a small tier.
+	// minTierFactor is the factor by which an estimated size must exceed the GPU's cache to count as evidence of CPU
+	// offloading. The engine and the mirror evict in slightly different orders, which looks like a small offloaded
+	// cache.
 	minTierFactor = 1.5
-	// maxCheckpointFactor is by how much a cache with checkpoints may turn out smaller than estimated.
+	// maxCheckpointFactor is the largest factor by which a cache with checkpoints may be smaller than first estimated.
 	maxCheckpointFactor = 8
-	// maxLearnedTokens is more than any cache holds.
+	// maxLearnedTokens is an upper bound on the size of any cache.
 	maxLearnedTokens = 1 << 34
-	// fullShare is the share of its blocks from which a mirror counts as full. Its bound may be 2 % off.
+	// fullShare is the fill level from which a mirror counts as full. It is below 1 because Resize leaves the limit up
+	// to 2 % off.
 	fullShare = 0.97
-	// shallowShare is the part of a cache in which a lack of room hardly explains a miss.
+	// shallowShare is the fraction of the cache size below which a prompt's depth is too small for eviction to explain
+	// a miss.
 	shallowShare = 0.25
 )
 
-// cacheSize is what is known of the size of one backend's cache.
+// cacheSize has the reported and the estimated size of one backend's cache.
 type cacheSize struct {
-	told    atomic.Int64 // tokens, by SetCache; 0 unknown
-	learned atomic.Int64 // tokens, from the answers at all nodes; 0 while none has corrected told
-	// written is the tokens that the backend adds to its cache, per byte of CBR that its mirror gains. It includes media and responses.
+	told    atomic.Int64 // in tokens, from SetCache; 0 if unknown
+	learned atomic.Int64 // in tokens, estimated by any node; 0 until responses have corrected told
+	// written is the number of tokens that the backend adds to its cache for each byte that is added to its mirror. The
+	// tokens include media and responses.
 	written average.Mean
 
-	mu            sync.Mutex // orders the changes of the mirror, and guards what follows
-	bytesPerToken float64    // of the last answer's model, 0 before the first
-	votes         *sizeVotes // nil before the first
+	mu            sync.Mutex // serializes changes of the mirror's size, and guards the fields below
+	bytesPerToken float64    // of the model of the latest response; 0 before the first Resize
+	votes         *sizeVotes // nil until a prompt has returned
 }
 
-// SetCache records the size of b's cache in tokens, 0 for unknown. A changed size drops what answers have taught.
+// SetCache records the configured or reported size of b's cache in tokens, or 0 if it is unknown. A change of the size
+// discards the estimate from responses.
 func (m *Mirrors) SetCache(b *Backend, tokens int) {
 	size := &b.capacity.size
-	if was := size.told.Swap(int64(tokens)); was != 0 && was != int64(tokens) { // the engine was set up anew
+	if was := size.told.Swap(int64(tokens)); was != 0 && was != int64(tokens) { // the engine was reconfigured
 		size.mu.Lock()
 		size.learned.Store(0)
 		size.votes = nil
@@ -48,12 +53,13 @@ func (m *Mirrors) SetCache(b *Backend, tokens int) {
 	m.Resize(b, 0)
 }
 
-// LearnsSize reports whether answers may correct the size. A miss in a slot says nothing of it.
+// LearnsSize reports whether responses may correct the cache size. They never correct a configured size. Nor do they
+// for a slot cache, where a miss does not depend on the size.
 func (b *Backend) LearnsSize() bool {
 	return !b.IsSlotted() && (b.capacity.size.told.Load() == 0 || b.Described().Tokens.From == FromEngine)
 }
 
-// CacheTokens returns the best knowledge of the cache's size.
+// CacheTokens returns the best available value for the size of b's cache in tokens, including offloaded KV cache.
 func (b *Backend) CacheTokens() Sourced[int] {
 	c, size := b.Described(), &b.capacity.size
 	if !b.LearnsSize() {
@@ -69,10 +75,11 @@ func (b *Backend) CacheTokens() Sourced[int] {
 	return Count(told, FromEngine)
 }
 
-// HasTiers reports whether the cache is believed to be larger than the GPU's.
+// HasTiers reports whether b appears to offload KV cache, because CacheTokens exceeds the GPU's cache.
 func (b *Backend) HasTiers() bool { return b.hasTiers.Load() }
 
-// exceedsGPU reports whether a cache of so many tokens is larger than that of b's GPU, which must be known.
+// exceedsGPU reports whether a size in tokens exceeds the cache on b's GPU. It is false if the GPU's cache size is
+// unknown.
 func (b *Backend) exceedsGPU(tokens int) bool {
 	c := b.Described()
 	gpu := c.poolTokens()
@@ -82,9 +89,11 @@ func (b *Backend) exceedsGPU(tokens int) bool {
 	return gpu > 0 && tokens > gpu
 }
 
-// CountCheckpoints learns how many tokens come with each checkpoint in b's cache, from a prompt with so many tokens beyond its shared
-// prefix. A conversation keeps those at the ends of its last two turns. vLLM also keeps that at a prompt's end, which is another one if the
-// answer fills a block.
+// CountCheckpoints updates the average number of tokens per checkpoint in b's cache. ownTokens is the length of a
+// prompt without its shared prefix.
+//
+// A conversation keeps the checkpoints at the ends of its last two turns. vLLM also keeps a checkpoint at the end of
+// the prompt, which is an additional one if the response fills a block.
 func (b *Backend) CountCheckpoints(m *Model, ownTokens int64, isFollowUp bool) {
 	checkpoints := 1.0
 	if isFollowUp {
@@ -97,8 +106,11 @@ func (b *Backend) CountCheckpoints(m *Model, ownTokens int64, isFollowUp bool) {
 	b.capacity.tokensPerCheckpoint.AddRatio(estimate.Tokens, float64(ownTokens), checkpoints, 1)
 }
 
-// gpuTokens is how many tokens b's GPU holds of prompts like the latest; 0 is unknown. Engines tell it for their longest prompts, where
-// checkpoints hardly count. Say a pool has 100,000 tokens, and a checkpoint takes 1,500. With one for each 1,000 tokens, it holds 40,000.
+// gpuTokens returns how many tokens of prompts like the recent ones fit into b's GPU cache, or 0 if unknown. Engines
+// report this size for their longest prompts, where checkpoints are negligible.
+//
+// For example, a pool has 100,000 tokens, and a checkpoint takes as much memory as 1,500 tokens. With one checkpoint
+// per 1,000 tokens, the pool holds only 40,000 tokens.
 func (b *Backend) gpuTokens() int {
 	c := b.Described()
 	layout := &c.Layout
@@ -115,7 +127,8 @@ func (b *Backend) gpuTokens() int {
 	return c.GPUTokens
 }
 
-// toldTokens is gpuTokens for the largest tier that has told its size. Checkpoints take the same share of it as of the GPU.
+// toldTokens is like gpuTokens, but for the largest tier whose size is reported or configured. For a reported size, it
+// assumes that checkpoints take the same fraction of that tier as of the GPU's cache.
 func (b *Backend) toldTokens() int {
 	c, told := b.Described(), int(b.capacity.size.told.Load())
 	if !c.Layout.Checkpoints || c.GPUTokens == 0 || c.Tokens.From != FromEngine {
@@ -124,15 +137,15 @@ func (b *Backend) toldTokens() int {
 	return int(float64(told) / float64(c.GPUTokens) * float64(b.gpuTokens()))
 }
 
-// fillTokens is the fewest tokens of prompts that can fill the cache which b has told of; 0 is unknown.
+// fillTokens returns the smallest number of prompt tokens that could fill b's reported cache, or 0 if unknown.
 func (b *Backend) fillTokens() int {
 	if layout := &b.Described().Layout; layout.Checkpoints && layout.CheckpointTokens == 0 && layout.MaxCheckpoints == 0 {
-		return b.toldTokens() / maxCheckpointFactor // what its checkpoints take is not told
+		return b.toldTokens() / maxCheckpointFactor // the size of a checkpoint is unknown
 	}
 	return b.toldTokens()
 }
 
-// leastTokens is the size below which no answer takes b's cache.
+// leastTokens returns the lower bound for the estimate of b's cache size.
 func (b *Backend) leastTokens() int {
 	c, tokens := b.Described(), b.gpuTokens()
 	if c.hasUnsizedTier() {
@@ -144,7 +157,7 @@ func (b *Backend) leastTokens() int {
 	return tokens
 }
 
-// plausible returns the size nearest to a learned one that b's cache can have. 0 stays unknown.
+// plausible clamps an estimated size to the sizes that b's cache can have. It returns 0 (unknown) for 0.
 func (b *Backend) plausible(learned int) int {
 	if learned == 0 {
 		return 0
@@ -156,24 +169,27 @@ func (b *Backend) plausible(learned int) int {
 	return min(max(learned, b.leastTokens()), maxLearnedTokens)
 }
 
-// MayShrink reports whether a miss could make b's cache smaller. It can't where full attention has only the GPU.
+// MayShrink reports whether a miss could reduce the estimate of b's cache size. It cannot for a model with full
+// attention and no offloading, whose reported size is exact.
 func (b *Backend) MayShrink() bool {
 	tokens := b.CacheTokens().Value
 	return b.LearnsSize() && (tokens == 0 || tokens > b.leastTokens())
 }
 
-// Return is a prompt that has come back to the backend that had it.
+// Return describes a prompt that was sent again to the backend that had computed it.
 type Return struct {
-	// Depth is how many blocks of CBR the backend had been sent since, the prompt's own included.
+	// Depth is the prompt's reuse distance: the number of blocks that the backend has received since the prompt's last
+	// use, including the prompt's own blocks.
 	Depth int
-	// Hit says that the engine still had the prompt.
+	// Hit is true if the engine still had the prompt cached.
 	Hit bool
-	// FollowUp says that the prompt is a conversation's last turn, and not a prefix that first turns share.
+	// FollowUp is true if the prompt is a conversation's previous turn, and false if it is a prefix that first turns
+	// share.
 	FollowUp bool
 }
 
-// LearnSize corrects the size of a backend's cache by a prompt that has returned, and tells the peers. The caller leaves out the misses
-// that something else explains.
+// LearnSize corrects the estimate of b's cache size with a prompt that has returned, and notifies the peers of a
+// change. The caller must omit misses that have an explanation other than eviction.
 func (m *Mirrors) LearnSize(b *Backend, r Return) {
 	if !b.LearnsSize() {
 		return
@@ -188,7 +204,8 @@ func (m *Mirrors) LearnSize(b *Backend, r Return) {
 	}
 }
 
-// correctSize is the part of LearnSize that holds the size's lock.
+// correctSize is the part of LearnSize that holds the size's lock. A hit beyond the current size can raise the
+// estimate. A miss within the current size can lower it, provided that the cache may be full.
 func (m *Mirrors) correctSize(b *Backend, r Return) (tokens int, hasChanged bool) {
 	size := &b.capacity.size
 	size.mu.Lock()
@@ -218,13 +235,14 @@ func (m *Mirrors) correctSize(b *Backend, r Return) (tokens int, hasChanged bool
 	return tokens, true
 }
 
-// CountWritten notes that a request has added so many tokens to b's cache, and so many bytes of CBR to its mirror.
+// CountWritten records how many tokens a request has added to b's cache, and how many bytes to b's mirror.
 func (b *Backend) CountWritten(tokens, bytes int64) {
 	b.capacity.size.written.AddRatio(estimate.Ratio, float64(tokens), float64(max(bytes, 1)), 1)
 }
 
-// HasRoomFor reports whether b's cache surely holds distinct prompts with so many bytes of CBR, beside its running requests. The reported
-// size may be far too large, so the prompts may take only half of it, or an eighth with checkpoints. It is false for slots, and if the size is unknown.
+// HasRoomFor reports whether distinct prompts with the given total length in bytes certainly fit into b's cache, in
+// addition to its running requests. The reported size may be far too large, so only half of it counts, or an eighth for
+// a cache with checkpoints. The result is false for a slot cache, and if the size is unknown.
 func (b *Backend) HasRoomFor(bytes int64, m *Model) bool {
 	c, size := b.Described(), b.toldTokens()
 	if c.GPUTokens > 0 && c.Tokens.From == FromConfig {
@@ -238,9 +256,10 @@ func (b *Backend) HasRoomFor(bytes int64, m *Model) bool {
 	return !b.IsSlotted() && tokens < float64(room)*(1-b.CacheUsage())
 }
 
-// OutgrowsMirrors reports whether the model's engines mostly keep what their mirrors have evicted, as with a tier that none reports. Only
-// a prompt that returns to its engine can show how much that one keeps.
+// OutgrowsMirrors reports whether the model's engines usually still have the prompts that their mirrors have evicted,
+// as happens with unreported CPU offloading. Only a prompt that is routed back to its engine can then reveal the real
+// size of that engine's cache.
 func (m *Model) OutgrowsMirrors() bool {
-	const assumedMisses = 2 // so that a single hit decides nothing
+	const assumedMisses = 2 // a prior, so that a single hit decides nothing
 	return m.DroppedHits.Or(0) > 0.5 && m.DroppedHits.With(0, assumedMisses) > 0.5 && heuristic.Uses("unreported-tier")
 }

@@ -1,34 +1,58 @@
-// Package fleet is all that a router knows of its backends and models. It knows no request, and no other package takes its
+// Package fleet has the router's state for each backend and each model: what is configured, what the engine reports,
+// and what is estimated from responses. It does not depend on the types of requests, and no other package takes its
 // locks.
 //
-// Package router explains the terms that all stages share. Lengths are bytes of CBR, unless they are called tokens.
+// All lengths are bytes of CBR, the router's canonical form of a prompt, unless they are called tokens. Most estimates
+// are exponential moving averages (see package kvca/state/average). Package router explains the terms that all stages
+// share.
 //
 // # Caches
 //
-// A backend's mirror is the block map's estimate of its cache: the blocks that the backend was sent, up to the size of that
-// cache. Mirrors turns that size from tokens into blocks. The size begins with what the engine and the settings say
-// (Backend.Described), and the prompts that return to the engine correct it. These change no size:
+// The block map is the gateway's estimate of all caches. One backend's part of it is that backend's mirror: the blocks
+// that were sent to the backend, limited to the size of its cache. Mirrors converts that size from tokens to blocks.
 //
-//   - A hit that is longer than the last prompt, because the engine has cached its own answer too.
-//   - A miss that a chat template, a missing checkpoint or a flush explains.
-//   - A miss while older prompts still hit, or while recent ones miss just as often. A lack of room would take the oldest first.
-//   - A miss before the engine has been sent enough to fill the size that it tells.
+// The size starts as the value that is configured or that the engine reports (Backend.Described). Identifiers call this
+// value "told". Prompts that return to the same engine then correct the size. A prompt's depth is its LRU reuse
+// distance (stack distance): how much the engine has received since the prompt's last use. An LRU cache hits exactly if
+// the depth is at most the cache's size, so the depth at which hits turn into misses reveals the size. See Rau,
+// "Properties and applications of the least-recently-used stack model", http://i.stanford.edu/TR/CSL-TR-77-139.html.
 //
-// Not every cache is a plain list of blocks. A tier is CPU memory or storage behind the GPU. A checkpoint is a saved state of
-// layers with linear attention or a sliding window: it takes room beside the tokens, and a hit can end there. A cache of slots,
-// as in llama.cpp, keeps one whole prompt in each slot.
+// Package ticket classifies each response as a hit or as one kind of miss. This classification is the Verdict. The
+// following observations do not change the size:
 //
-// # Room
+//   - A hit that is longer than the previous prompt, because the engine has also cached its own output.
+//   - A miss that a chat template, a missing checkpoint or a cache flush explains.
+//   - A miss while older prompts still hit, or while recent prompts miss just as often. A full cache would evict the
+//     oldest prompts first.
+//   - A miss before the engine has received enough prompts to fill the size that it reports.
 //
-// Room is KV memory, time for prefill, and slots. An argument named most is the value of --max-active: the requests for a backend
-// of speed 1, 0 for no limit, or AutoMaxActive. Only under AutoMaxActive is each request booked against all three, in its
-// backend's Account. In the other modes only the slots are learned.
+// Not every cache is a plain list of blocks:
 //
-// An account learns from readings, which compare what is booked with the engine's gauges: its metrics of running and waiting
-// requests. Without gauges, late requests show a queue: those whose first output is overdue.
+//   - A tier is a level of the cache. Tiers behind the GPU hold KV cache that is offloaded to CPU memory or storage.
+//   - A checkpoint is a saved state of the layers with linear attention or a sliding window. It takes memory in
+//     addition to the tokens, and a hit on such a model can end only at a checkpoint.
+//   - A slot cache, as in llama.cpp, keeps one whole prompt in each slot.
 //
-// A pacer limits the work of lower priorities on an engine, so that the streams of higher ones keep their goal: the time per
-// token that their tenant asks for. Backends in lockstep take every step together, and so share one pacer.
+// # Capacity
+//
+// Identifiers use the word "room" for an engine's capacity, which consists of KV memory, prefill time and slots, and
+// "book" for reserve. An argument named most is the value of --max-active: the limit on requests for a backend of speed
+// 1, 0 for no limit, or AutoMaxActive. Only under AutoMaxActive does each request reserve all three resources in its
+// backend's Account. In the other modes, only the number of slots is estimated.
+//
+// An account corrects its estimates with readings. A reading compares the reserved load with the engine's gauges, which
+// are its metrics of running and waiting requests. For an engine without gauges, late requests reveal a queue. A
+// request is late if its first output is overdue.
+//
+// A pacer throttles lower priority classes on an engine, so that the streams of higher classes meet their goal: the
+// time per token that their tenant has asked for. Backends in lockstep run every decode step together, and so share one
+// pacer.
+//
+// # Speed
+//
+// A backend's slowness is its time for some work, divided by the time that an ordinary backend needs. So a backend with
+// a slowness of 2 takes twice as long. Backend.Slowness follows from the configured weight and from a slow start.
+// Model.SlownessOf falls back to the slowness that is measured from responses.
 package fleet
 
 import (
@@ -51,11 +75,11 @@ type Config struct {
 	SplitsAlways, SplitsNever bool
 }
 
-// Fleet is the backends of one router.
+// Fleet is the set of backends and models of one router.
 type Fleet struct {
-	// Mirrors sizes what the block map keeps of each cache.
+	// Mirrors limits the block map to the size of each backend's cache.
 	Mirrors Mirrors
-	// Prefills ends the prefills whose end no output has shown.
+	// Prefills ends prefills by timer, for requests whose output does not show when the prefill has ended.
 	Prefills PrefillTimers
 
 	cfg       Config
@@ -64,7 +88,7 @@ type Fleet struct {
 	models    *ByModel[Model]
 	pacers    pacers
 	maxActive atomic.Int64
-	// hadSeveralModels says that Backend.SetSeveralModels was ever on.
+	// hadSeveralModels is true once Backend.SetSeveralModels(true) has been called for any backend.
 	hadSeveralModels atomic.Bool
 }
 
@@ -76,37 +100,37 @@ func New(cfg Config, t *tables.Tables) *Fleet {
 	return f
 }
 
-// Fleet returns the fleet that has added b, or nil for a backend of NewBackend.
+// Fleet returns the fleet that b was added to, or nil if b was created directly with NewBackend.
 func (b *Backend) Fleet() *Fleet { return b.capacity.fleet }
 
-// MaySwapModels is false if MaySwapModel is for all backends.
+// MaySwapModels reports whether Backend.MaySwapModel can be true for any backend.
 func (f *Fleet) MaySwapModels() bool { return f.hadSeveralModels.Load() }
 
-// Model returns what answers have taught of a model.
+// Model returns the estimates for the named model.
 func (f *Fleet) Model(name string) *Model { return f.models.Get(name) }
 
-// registry hands out the numbers of backends (Backend.Number), the lowest free one first, so that tables indexed by them stay
-// short.
+// registry assigns backend numbers (Backend.Number), and finds backends by number or key. It assigns the lowest free
+// number, so that tables that are indexed by these numbers stay small.
 type registry struct {
 	mu    sync.Mutex
 	taken []bool
 	full  int // all numbers below this one are taken
 
 	backends sync.Map // of *Backend, by state.BackendNumber
-	byKey    sync.Map // the same by GrantKey
+	byKey    sync.Map // the same backends, by GrantKey
 }
 
-// backend returns the backend with a number, or nil.
+// backend returns the backend with the given number, or nil.
 func (r *registry) backend(s state.BackendNumber) *Backend {
 	found, _ := r.backends.Load(s)
 	b, _ := found.(*Backend)
 	return b
 }
 
-// ByNumber returns the backend with a number, or nil.
+// ByNumber returns the backend with the given number, or nil.
 func (f *Fleet) ByNumber(s state.BackendNumber) *Backend { return f.registry.backend(s) }
 
-// ByKey returns the backend with a GrantKey, or nil.
+// ByKey returns the backend with the given GrantKey, or nil.
 func (f *Fleet) ByKey(key uint64) *Backend {
 	found, _ := f.registry.byKey.Load(key)
 	b, _ := found.(*Backend)
@@ -136,7 +160,7 @@ func (r *registry) releaseNumber(s state.BackendNumber) {
 	r.full = min(r.full, int(s))
 }
 
-// Add registers a backend without load or locations. It fails if state.MaxBackends are known.
+// Add registers a backend that has no load and no cached blocks. It fails if the fleet already has state.MaxBackends.
 func (f *Fleet) Add(id string) (*Backend, error) {
 	s, err := f.registry.acquireNumber()
 	if err != nil {
@@ -153,7 +177,7 @@ func (f *Fleet) Add(id string) (*Backend, error) {
 	return b, nil
 }
 
-// Remove voids b's locations and load, and frees its number.
+// Remove deletes b's cached blocks from the block map and its load from the ledger, and frees its number.
 func (f *Fleet) Remove(b *Backend) {
 	b.SetStanding(Draining)
 	b.Account().leaveLockstep(&f.pacers, b.GrantKey())
@@ -164,13 +188,14 @@ func (f *Fleet) Remove(b *Backend) {
 	f.registry.releaseNumber(b.Number)
 }
 
-// Void forgets all that b has cached.
+// Void deletes b's cached blocks from the block map.
 func (f *Fleet) Void(b *Backend) { f.tables.Locations.Void(b.Number) }
 
-// Active is the number of requests that all nodes have booked on b.
+// Active returns the number of requests that all nodes have reserved on b.
 func (f *Fleet) Active(b *Backend) int64 { return f.tables.Loads.Load(b.Number).Active }
 
-// SetMaxActive sets the limit for a backend of speed 1: a number of requests, 0 for none, or AutoMaxActive.
+// SetMaxActive sets the limit on concurrent requests for a backend of speed 1: a number, 0 for no limit, or
+// AutoMaxActive.
 func (f *Fleet) SetMaxActive(requests int) {
 	f.maxActive.Store(int64(requests))
 	for _, b := range f.registry.backends.Range {
@@ -178,17 +203,18 @@ func (f *Fleet) SetMaxActive(requests int) {
 	}
 }
 
-// MaxActive is the argument of SetMaxActive.
+// MaxActive returns the last argument of SetMaxActive.
 func (f *Fleet) MaxActive() int { return int(f.maxActive.Load()) }
 
 // IsAuto reports whether the limit is AutoMaxActive.
 func (f *Fleet) IsAuto() bool { return f.maxActive.Load() == AutoMaxActive }
 
-// Sequences is Active as the engine counts it: one for each input and choice.
+// Sequences returns b's active requests as the engine counts them, with one sequence for each input and choice.
 func (f *Fleet) Sequences(b *Backend) int64 { return f.Active(b) + f.Occupancy(b).ExtraSequences }
 
-// countOrphans turns the requests of a silent peer into bypass, since they go on if it only hangs. Only scrapes show
-// their end (see recordBypass), so an engine that has shown no running request gets none.
+// countOrphans counts the requests of an unresponsive peer as bypass traffic, because they keep running if the peer
+// only hangs. Only scrapes can show when they end (see recordBypass), so it counts at most as many as were running at
+// the last scrape.
 func (f *Fleet) countOrphans(s state.BackendNumber, requests int64) {
 	b := f.registry.backend(s)
 	if b == nil {
@@ -203,7 +229,7 @@ func (f *Fleet) countOrphans(s state.BackendNumber, requests int64) {
 	q.lastUnbooked = q.leastBypass
 }
 
-// Capacity returns b's description, completed by what answers have taught of it and of a model.
+// Capacity returns b's description, completed with the estimates for b and for the model m.
 func (f *Fleet) Capacity(b *Backend, m *Model) Capacity {
 	c := *b.Described()
 	c.Tokens = b.CacheTokens()
@@ -228,7 +254,7 @@ func (f *Fleet) Capacity(b *Backend, m *Model) Capacity {
 	return c
 }
 
-// roundedCount is an estimate as a count of at least 1.
+// roundedCount rounds an estimate to a count of at least 1, and adds its origin.
 func roundedCount(value float64, learned bool) Sourced[int] {
 	n := max(int(math.Round(value)), 1)
 	if learned {
@@ -237,14 +263,15 @@ func roundedCount(value float64, learned bool) Sourced[int] {
 	return Count(n, FromDefault)
 }
 
-// On an engine without gauges, late requests are counted every LateInterval, so that peers know them at their own readings. Every
-// CountsPerReading-th count stands in for a scrape.
+// On an engine without gauges, late requests are counted every LateInterval, so that peers have a recent count when
+// they take their own readings. After every CountsPerReading counts, a reading is taken in place of a scrape.
 const (
 	LateInterval     = 250 * time.Millisecond
 	CountsPerReading = 4
 )
 
-// LearnFromAnswers counts the late requests on each engine without gauges, and takes its reading if that is due.
+// LearnFromAnswers counts the late requests on each engine without gauges, and also takes a reading if isReadingDue. It
+// does nothing without AutoMaxActive.
 func (f *Fleet) LearnFromAnswers(isReadingDue bool) {
 	if !f.IsAuto() {
 		return
@@ -261,12 +288,12 @@ func (f *Fleet) LearnFromAnswers(isReadingDue bool) {
 	}
 }
 
-// takeReading adds the ledger's figures to a reading, and learns from it.
+// takeReading completes a reading with the ledger's values, and updates b's capacity estimates and pacer from it.
 func (f *Fleet) takeReading(b *Backend, reading room.Reading) {
 	reading.At = f.tables.Now()
 	f.Prefills.EndDueAt(reading.At)
 	e := bookedRoom(b, new(f.Occupancy(b)))
-	reading.Booked = f.tables.Loads.Totals(b.Number, 0).Novel // the time is only for the other total
+	reading.Booked = f.tables.Loads.Totals(b.Number, 0).Novel // the time argument affects only ContextSeconds
 	reading.Late = e.late
 	a := &b.capacity.account
 	a.mu.Lock()
@@ -280,17 +307,19 @@ func (f *Fleet) takeReading(b *Backend, reading room.Reading) {
 
 // learnPace lets b's pacer take a reading.
 func (f *Fleet) learnPace(b *Backend) {
-	f.ReadRoom(b) // which passes the pacer its work
+	f.ReadRoom(b) // passes the current load to the pacer
 	a := b.Account()
 	if p := a.pace.pacer.Load(); p != nil {
 		a.SetPaceState(p.read(b.GrantKey()))
 	}
 }
 
-// maxLateness is for how long a timed request counts as late. Its answer may just be long, or a parser may hold it back.
+// maxLateness is how long a request with a prefill timer counts as late. The count is limited because the response may
+// simply be long, or an output parser may be buffering it.
 const maxLateness = 4 * time.Second
 
-// countLate finds the requests on b that have passed their deadlines, and may wait in its queue.
+// countLate updates which of the requests on b have missed the deadline for their first output, and so may be waiting
+// in the engine's queue.
 func (f *Fleet) countLate(b *Backend, now time.Duration) {
 	a := &b.capacity.account
 	a.mu.Lock()
@@ -304,7 +333,7 @@ func (f *Fleet) countLate(b *Backend, now time.Duration) {
 	}
 }
 
-// SetLearnedCache takes over the size in tokens that a peer has learned. It ignores an unknown backend.
+// SetLearnedCache adopts the cache size in tokens that a peer has estimated. It ignores an unknown backend.
 func (f *Fleet) SetLearnedCache(s state.BackendNumber, tokens int64) {
 	if b := f.registry.backend(s); b != nil {
 		b.capacity.size.learned.Store(min(tokens, maxLearnedTokens))

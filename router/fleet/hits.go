@@ -8,43 +8,48 @@ import (
 	"kvca/state/session"
 )
 
-// MinEvidenceTokens is the least difference that says anything of a cache. Partial blocks explain a smaller one.
+// MinEvidenceTokens is the smallest difference in tokens that counts as evidence about a cache. Partial blocks explain
+// a smaller difference.
 const MinEvidenceTokens = 256
 
-// Evidence compares one answer with the block map. All figures are tokens.
+// Evidence compares one response with the block map. Believed is the expected cache hit, and Cached is the reported
+// hit. Both are in tokens.
 type Evidence struct {
 	Believed, Cached int64
 	Verdict          Verdict
 }
 
-// Verdict says what became of a prefix that an engine was sent before. Package ticket judges each response.
+// Verdict classifies the cache lookup of a prefix that was sent to an engine before. Package ticket determines it for
+// each response.
 type Verdict uint8
 
 // The verdicts.
 const (
-	// HitKept means that the hit is as long as the engine's layout lets it be.
+	// HitKept means that the prefix was cached, as far as the engine's Layout allows.
 	HitKept Verdict = iota
-	// HitUnclear means that the hit is shorter, but may end at a checkpoint without an eviction.
+	// HitUnclear means that the hit was shorter than the prefix, but may have ended at a checkpoint without any
+	// eviction.
 	HitUnclear
-	// HitRewritten means that the engine renders the prefix differently than last time, for example because of its chat template.
+	// HitRewritten means that the engine renders the prefix differently than last time, for example because of its chat
+	// template.
 	HitRewritten
-	// HitEvicted means that the engine lacked the prefix, and its cache may have been full.
+	// HitEvicted means that the prefix was not cached, and that the cache may have been full.
 	HitEvicted
-	// HitLost means that the engine lacked the prefix although its cache had room for it.
+	// HitLost means that the prefix was not cached, although the cache had space for it.
 	HitLost
 )
 
-// IsMiss reports whether the engine clearly lacked the prefix, for whatever reason.
+// IsMiss reports whether the prefix was clearly gone from the cache, whether by eviction or not.
 func (v Verdict) IsMiss() bool { return v == HitEvicted || v == HitLost }
 
-// flushWatch has what this node's answers show of flushes that were sent to the engine itself.
+// flushWatch uses this node's responses to detect cache flushes that were sent directly to the engine.
 type flushWatch struct {
 	mu     sync.Mutex
 	filter session.FlushFilter
 }
 
-// AddLookup notes whether a conversation has found its previous prompt. It reports whether that is a miss which a flush may
-// explain, and which so says nothing of the cache's size.
+// AddLookup records whether a conversation's previous prompt was still cached. It reports whether the lookup is a miss
+// that a cache flush may explain. Such a miss is no evidence of the cache's size.
 func (b *Backend) AddLookup(l session.Lookup) (mayBeFlushed bool) {
 	w := &b.capacity.flushes
 	w.mu.Lock()
@@ -52,11 +57,13 @@ func (b *Backend) AddLookup(l session.Lookup) (mayBeFlushed bool) {
 	return w.filter.Add(l) == 0 && l.Missed
 }
 
-// maxBlockTokens is more than the block of any engine. Hits with a greater common divisor are those of one prefix.
+// maxBlockTokens is an upper bound on any engine's block size. If hits have a larger common divisor, they are repeated
+// hits on one prefix.
 const maxBlockTokens = 4096
 
-// HitStep is the step in which b's hits grow, in tokens, as b reports it or else as its hits show. It is at least 1. Hits that all
-// have the same length show no step.
+// HitStep returns the granularity of b's cache hits in tokens, which is at least 1. It is the block size that b
+// reports, or else the greatest common divisor of the observed hits. The divisor is used only once hits have had
+// different lengths.
 func (b *Backend) HitStep() int64 {
 	if told := b.Described().Layout.BlockTokens; told > 0 {
 		return int64(told)
@@ -76,8 +83,8 @@ func (b *Backend) LongestHit(tokens int64) int64 {
 	return tokens / step * step
 }
 
-// CountHit notes that so many tokens of a prompt were cached, above 0. A hit of the whole prompt shows no step, since
-// all prompts may have the same length. A race loses one hit.
+// CountHit records a cache hit of cached tokens, which must be more than 0. A hit on almost the whole prompt does not
+// count toward HitStep, because all prompts may have the same length. Concurrent calls may lose one hit.
 func (b *Backend) CountHit(prompt, cached int64) {
 	b.capacity.countsCached.Store(true)
 	if prompt-cached < MinEvidenceTokens {
@@ -93,10 +100,12 @@ func (b *Backend) CountHit(prompt, cached int64) {
 	b.capacity.hitStep.Store(step)
 }
 
-// hitWatch finds an engine that never hits its cache. Zero cached tokens in a response don't show that, since some engines always report
-// zero. The engine's own counters do, once they were read after a hit was due. Both fields are a time.Duration, or 0.
+// hitWatch detects an engine that never hits its cache. A response with 0 cached tokens does not prove that, because
+// some engines always report 0. The engine's own counters prove it, if they were scraped after a hit should have
+// occurred. Both fields hold a time.Duration, or 0.
 type hitWatch struct {
-	// scrapedAt is the time of the last scrape, if that showed lookups but no hit. dueAt is when the first hit was due since.
+	// scrapedAt is the time of the last scrape, if that scrape showed cache lookups but no hit. dueAt is the first time
+	// at which a hit should have occurred since scrapes began to show this.
 	scrapedAt, dueAt atomic.Int64
 }
 
@@ -110,8 +119,8 @@ func (b *Backend) noteNeverHits(neverHits bool) {
 	w.dueAt.Store(0)
 }
 
-// NeverHits is for a response that began at a time, and whose prompt should have been cached. It reports whether the engine's counters
-// show that it has missed every such prompt.
+// NeverHits reports whether the engine's counters prove that it has missed every prompt that should have been cached.
+// Call it only for such a prompt. began is the time at which its response began.
 func (b *Backend) NeverHits(began time.Duration) bool {
 	w := &b.capacity.hits
 	scrapedAt := w.scrapedAt.Load()

@@ -12,53 +12,59 @@ import (
 	"kvca/state/average"
 )
 
-// Model is what answers have taught of one model.
+// Model has the estimates for one model that are derived from its responses.
 type Model struct {
 	estimate.Model
-	// Survival is for caches that keep one prompt in each slot: how often a conversation was still cached, by what should have overwritten
-	// it.
+	// Survival applies to slot caches. For each OverwriteCause, it is the probability that a conversation is still
+	// cached although its slot should have been overwritten.
 	Survival [overwriteCauses]average.Mean
 	repeats  modelRepeats
 	Pauses   Pauses
-	// fastest is the estimate.Slowness.Excess of its fastest backend, as float64 bits.
+	// fastest is the estimate.Slowness.Excess of the model's fastest backend, as float64 bits.
 	fastest atomic.Uint64
-	// UnstreamedUntil is the time up to which unstreamed answers may be running.
+	// UnstreamedUntil is the time until which non-streaming requests may be running.
 	UnstreamedUntil atomic.Int64
-	// KeepsSystemUntil is the time up to which its engines are known to leave late system messages in their place.
+	// KeepsSystemUntil is the time until which the engines are trusted not to move later system messages to the start
+	// of the prompt.
 	KeepsSystemUntil atomic.Int64
-	// KeepsToolsUntil is the time up to which a choice of tools is known to cost no cache: the engines ignore it, or each turn has the same.
+	// KeepsToolsUntil is the time until which tool_choice is trusted to cause no cache misses, because the engines
+	// ignore it or every turn has the same value.
 	KeepsToolsUntil atomic.Int64
-	// HasNarrowedTools says that a request has had such a choice.
+	// HasNarrowedTools is true once a request has restricted its tools with tool_choice.
 	HasNarrowedTools atomic.Bool
-	// Evictions is how often a follow-up misses an expected hit although no template has changed it.
+	// Evictions is the miss rate of the follow-ups that no chat template can have changed.
 	Evictions average.Mean
-	// DroppedHits is how often a conversation that a mirror had evicted was still in that backend's cache.
+	// DroppedHits is the hit rate of the conversations that returned to a backend whose mirror had evicted them.
 	DroppedHits average.Mean
-	// ComputedShare is the prefill that engines have computed, as a fraction of the prefill that was reserved for those requests.
+	// ComputedShare is the prefill that engines have computed, as a fraction of the prefill that was reserved for those
+	// requests.
 	ComputedShare average.Mean
-	// CachedAnswer is the share of the previous answer that a follow-up finds in the cache.
+	// CachedAnswer is the probability that a follow-up's cache hit includes the previous response.
 	CachedAnswer average.Mean
-	// NewText is how dense the part of a prompt is that no earlier request had, by the kind of prompt.
+	// NewText has the density (tokens per byte) of the part of a prompt that no earlier request contained, by kind of
+	// prompt.
 	NewText struct {
-		// These have its tokens per byte as a multiple of those of the text before it.
+		// FirstTurns and FollowUps are relative to the density of the preceding text.
 		FirstTurns, FollowUps Densities
-		// This has its tokens per byte, behind a stored history.
+		// StoredTurns is in tokens per byte. It applies to turns that continue a history stored in the engine.
 		StoredTurns Densities
 	}
-	// NewHeads is the share of the turns behind a stored history whose tools or system text differ from the last turn's.
+	// NewHeads is the fraction of the turns with a stored history whose tools or system prompt differ from the previous
+	// turn.
 	NewHeads average.Mean
-	// Lacked is the share of a conversation's tokens that its engine had evicted, by what the block map believed: that it held them, that
-	// they had only expired, or that they were evicted. No decision reads it.
+	// Lacked is the fraction of a returning conversation's tokens that its engine had evicted. It is measured
+	// separately by the conversation's state in the block map: present (Held), past its TTL (Expired), or Evicted. It
+	// serves only to explain cache misses, and does not affect routing.
 	Lacked struct{ Held, Expired, Evicted average.Mean }
 }
 
-// Densities has one density for prompts with media, and one for the others.
+// Densities has one density for prompts with only text, and one for prompts with media.
 type Densities struct{ Text, Media average.Mean }
 
-// unknownModel has the defaults of all estimates, and learns nothing.
+// unknownModel provides the default of every estimate. It is never updated.
 var unknownModel Model
 
-// PrefillSpeed is in bytes of CBR a second.
+// PrefillSpeed returns the prefill speed in bytes per second.
 func (m *Model) PrefillSpeed() Sourced[float64] {
 	rate, learned := m.PrefillRate()
 	if learned {
@@ -67,14 +73,17 @@ func (m *Model) PrefillSpeed() Sourced[float64] {
 	return Sourced[float64]{rate, FromDefault}
 }
 
-// maxMoveSeconds is the prefill up to which a conversation gives up its cache to join the others of its priority.
+// maxMoveSeconds is the longest extra prefill that a conversation accepts in order to move to the engines of its
+// priority class.
 const maxMoveSeconds = 0.25
 
-// BytesWorthKeeping is the cached prompt in bytes of CBR from which a conversation stays on its backend while streams gather.
+// BytesWorthKeeping returns the cached length in bytes above which a conversation stays on its backend, while the
+// streams of its priority class are being gathered on fewer engines (see pace.Gather).
 func (m *Model) BytesWorthKeeping() int64 { return int64(maxMoveSeconds * m.PrefillSpeed().Value) }
 
-// SlownessOf returns how many times as long b takes as an ordinary backend. A configured weight or a slow start sets a Slowness other than
-// 1, and that holds. For any other backend it is what its answers have shown, against those of the model's fastest backend.
+// SlownessOf returns the factor by which b takes longer than an ordinary backend. If a configured weight or a slow
+// start has set Backend.Slowness to a value other than 1, that value is returned. Otherwise the result is measured from
+// b's responses, relative to the model's fastest backend.
 func (m *Model) SlownessOf(b *Backend, now time.Duration) float64 {
 	if set := b.Slowness(); set != 1 {
 		return set
@@ -82,8 +91,8 @@ func (m *Model) SlownessOf(b *Backend, now time.Duration) float64 {
 	return b.capacity.slowness.At(now, math.Float64frombits(m.fastest.Load()))
 }
 
-// FindFastest updates fastest from the model's available members without a weight. It stops at the first one that
-// takes the expected time, so it rarely looks at many.
+// FindFastest updates m.fastest from the model's available backends that have no weight. It stops at the first backend
+// that is not slow, so it rarely examines many.
 func (m *Model) FindFastest(members []*Backend, now time.Duration) {
 	fastest := math.Inf(1)
 	for _, b := range members {
@@ -101,8 +110,8 @@ func (m *Model) FindFastest(members []*Backend, now time.Duration) {
 	}
 }
 
-// LearnSlowness counts that b took so many seconds where an ordinary backend takes `ordinary`. weight is that of this sample. It does
-// nothing for a backend whose speed is set.
+// LearnSlowness records that b took the given seconds for work that takes an ordinary backend `ordinary` seconds.
+// weight is the sample's weight in the average. It does nothing if b's speed is set to a value other than 1.
 func (b *Backend) LearnSlowness(seconds, ordinary, weight float64, now time.Duration) {
 	if b.Slowness() == 1 {
 		b.capacity.slowness.Add(seconds, ordinary, weight, now)
@@ -110,15 +119,15 @@ func (b *Backend) LearnSlowness(seconds, ordinary, weight float64, now time.Dura
 	}
 }
 
-// NoteSessionModel records that a session of m has its place on b.
+// NoteSessionModel records that a session of the model m is admitted on b.
 func (b *Backend) NoteSessionModel(m *Model) {
 	if _, learned := m.PrefillRate(); learned || b.capacity.sessionModel.Load() == nil {
 		b.capacity.sessionModel.Store(m)
 	}
 }
 
-// SessionModel returns the model whose estimates hold for the sessions on backends. A pool's name can't tell it: that may
-// be of a side of a trial, or of a model that no request names.
+// SessionModel returns the model whose estimates apply to the sessions on the given backends. The pool's name cannot be
+// used for this, because it may name one side of a canary, or a model that no request specifies.
 func SessionModel(backends ...*Backend) *Model {
 	for _, b := range backends {
 		if m := b.capacity.sessionModel.Load(); m != nil {
@@ -128,44 +137,44 @@ func SessionModel(backends ...*Backend) *Model {
 	return &unknownModel
 }
 
-// SavesPrompts reports whether the backend keeps prompts beside its slots, as it tells or as its answers show.
+// SavesPrompts reports whether the backend keeps prompts outside its slots, according to its description or its
+// responses.
 func (b *Backend) SavesPrompts() bool {
 	return b.Described().SavesSlots || b.capacity.occupancy.Saved.With(0, 1) > 0.5
 }
 
-// Pauses is pace.Pauses behind a lock.
+// Pauses is a pace.Pauses that is safe for concurrent use.
 type Pauses struct {
 	mu     sync.Mutex
 	pauses pace.Pauses
 }
 
-// Longest returns for how long conversations pause between turns at most.
+// Longest returns the estimate of the longest pause between the turns of a conversation.
 func (p *Pauses) Longest(now time.Duration) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.pauses.Longest(now)
 }
 
-// AddHit is as in pace.Pauses.
+// AddHit counts a follow-up that hit the cache after a pause.
 func (p *Pauses) AddHit(pause, now time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.pauses.AddHit(pause, now)
 }
 
-// AddMiss is as in pace.Pauses.
+// AddMiss counts a follow-up that missed the cache.
 func (p *Pauses) AddMiss(now time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.pauses.AddMiss(now)
 }
 
-// maxModels bounds how many models have a value of their own. Models come from
-// configuration and from the engines, never from clients; adapters that come
-// and go for months are why there is a bound.
+// maxModels limits the number of models that have their own value. Model names come from the configuration and the
+// engines, and never from clients. The limit is still needed, because adapters may be added and removed for months.
 const maxModels = 4096
 
-// ByModel has one value for each model's name. It is safe for concurrent use.
+// ByModel maps each model name to a value. It is safe for concurrent use.
 type ByModel[T any] struct {
 	newValue func(model string) *T
 	shared   *T
@@ -174,7 +183,8 @@ type ByModel[T any] struct {
 	byName map[string]*T
 }
 
-// NewByModel returns a table that calls newValue at a model's first use. The models beyond 4,096 share one value, made for the name "".
+// NewByModel returns a table that calls newValue on a model's first use. All models after the first 4,096 share one
+// value, which is created for the name "".
 func NewByModel[T any](newValue func(model string) *T) *ByModel[T] {
 	return &ByModel[T]{newValue: newValue, shared: newValue(""), byName: make(map[string]*T)}
 }

@@ -8,25 +8,29 @@ import (
 	"kvca/state/blockmap"
 )
 
-// minOldMisses is how many such prompts must miss, without a hit that contradicts them.
+// minOldMisses is the number of long-idle prompts that must miss, without a contradicting hit, before the block map
+// forgets anything.
 const minOldMisses = 3
 
-// oldMisses are the misses of long idle prompts on one backend, as this node has seen them. They show that an engine has lost its
-// older prompts: by a restart that its metrics don't show, or to clients that bypass the gateway.
+// oldMisses counts the cache misses of long-idle prompts that this node has seen on one backend. They show that the
+// engine has lost its older prompts, either in a restart that its metrics do not reveal, or to clients that bypass the
+// gateway.
 //
-// Say three prompts miss that were last used 5, 3 and 2 hours ago. An engine drops the least recently used first, so all that has
-// been idle for 2 hours is gone, and the block map forgets it. What was used later stays.
+// For example, three prompts miss that were last used 5, 3 and 2 hours ago. Engines evict in LRU order, so everything
+// that has been idle for at least 2 hours is gone, and the block map forgets it. Prompts that were used more recently
+// stay.
 //
-// Only prompts that have been idle for blockmap.RecentIdle count. A younger one can miss for many reasons, such as its chat
-// template.
+// Only prompts that have been idle for at least blockmap.RecentIdle count. A more recent prompt can miss for many other
+// reasons, such as the chat template.
 type oldMisses struct {
 	mu    sync.Mutex
 	count int
-	// latestUse is the last use of the youngest of them.
+	// latestUse is the most recent last use among the counted prompts.
 	latestUse time.Duration
 }
 
-// add takes a prompt that was last used at a time. It reports whether everything is lost that was not used after the time that it returns.
+// add records the hit or miss of a prompt that was last used at usedAt. A hit on a prompt that is at least as old as
+// latestUse resets the count. If isLost is true, the engine has lost everything that was not used after until.
 func (o *oldMisses) add(usedAt time.Duration, missed bool) (until time.Duration, isLost bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -47,13 +51,14 @@ func (o *oldMisses) add(usedAt time.Duration, missed bool) (until time.Duration,
 	return o.latestUse, true
 }
 
-// LearnLoss takes the answer to a request that was routed at a time, when its prompt had been idle for so long on b.
+// LearnLoss records the cache hit or miss of a request that was routed at routedAt, when its prompt had been unused on
+// b for idle. If b has lost its older prompts (see oldMisses), they are removed from the block map.
 func (m *Mirrors) LearnLoss(b *Backend, e Evidence, routedAt, idle time.Duration) {
-	// Ranks and slots have caches of their own, which don't drop prompts in one order.
+	// Each rank and each slot has its own cache, so there is no common LRU order.
 	if idle < blockmap.RecentIdle || b.Ranks() > 1 || b.IsSlotted() || !heuristic.Uses("old-misses") {
 		return
 	}
-	// An error of the estimate explains the loss of a small part.
+	// An estimation error can explain the loss of less than a third.
 	missed := e.Verdict.IsMiss() && e.Believed-e.Cached >= e.Believed/3
 	if e.Believed < MinEvidenceTokens || !missed && e.Verdict != HitKept {
 		return

@@ -10,56 +10,62 @@ import (
 )
 
 const (
-	// repeatMemory is over about how many requests the sums go. They need minRepeats prompts that were
-	// recent, the last of them within repeatsValidFor.
+	// The sums in repeats decay exponentially, and span about repeatMemory requests. They are valid only with at least
+	// minRepeats repeated prompts, of which the last has ended within repeatsValidFor.
 	repeatMemory    = 64
 	minRepeats      = 12
 	repeatsValidFor = 3 * time.Minute
-	// holdableMemory is over about how many repeated prompts the mix of clients is measured. A few busy sessions must not decide it.
+	// holdableMemory is about how many repeated prompts the measured mix of clients spans. It is longer than
+	// repeatMemory, so that a few busy sessions do not dominate the mix.
 	holdableMemory = 256
-	// A fleet is overloaded if it computes overloadedLoss of the recent bytes again, that is as large a share of
-	// all that it computes, and overloadedQueue of the requests wait for others, in the engine or in the gateway.
+	// A fleet is overloaded if the recomputed bytes are at least overloadedLoss of both the repeated bytes and all
+	// computed bytes, and at least overloadedQueue of the repeating requests were queued, in the engine or in the
+	// gateway.
 	overloadedLoss  = 0.3
 	overloadedQueue = 0.5
-	// Thrashing begins earlier: when as many requests wait, the fleet computes thrashingLoss of the recent bytes again, and that is
-	// thrashingWaste of all that it computes.
+	// Thrashing has the same condition on queueing, but lower thresholds for the recomputed bytes: thrashingLoss of the
+	// repeated bytes, and thrashingWaste of all computed bytes.
 	thrashingLoss, thrashingWaste = 0.1, 0.2
 )
 
-// modelRepeats has the sums of one model. The zero value has none.
+// modelRepeats has one model's statistics of repeated prompts. The zero value is empty.
 type modelRepeats struct {
 	mu  sync.Mutex
 	all repeats
-	// ofSessions leaves out single calls. Many of those behind one system prompt always hit, and would hide that sessions thrash.
+	// ofSessions counts standalone requests only in computed. Many standalone requests with one system prompt always
+	// hit the cache, and would hide that sessions are thrashing.
 	ofSessions repeats
 }
 
-// repeats sums up the latest requests, in bytes of CBR.
+// repeats has exponentially decaying sums over the latest requests. repeated, lost and computed are in bytes, as in
+// RepeatSample.
 type repeats struct {
 	repeated, lost, computed float64
-	// requests are those that had repeated bytes. queued are those of them that waited.
+	// requests counts the requests that repeated a recent prompt, and queued counts how many of them had to wait.
 	requests, queued float64
-	last             time.Duration  // when the latest of them ended
-	pauses           session.Pauses // before each of them
-	pauseCount       int64          // since the node's start
-	// refill is the time in which the latest one's backend computes as much as its cache holds, 0 if that is unknown.
+	last             time.Duration  // when the latest such request ended
+	pauses           session.Pauses // the pauses before these requests
+	pauseCount       int64          // the number of pauses since the node started
+	// refill is the time that backend needs to prefill as much as fits into its cache, or 0 if unknown.
 	refill time.Duration
-	// backend is the latest one's.
+	// backend has served the latest request that repeated a prompt.
 	backend state.BackendNumber
-	// holdable are the repeated bytes that --session-wait auto may hold, and unholdable the others. They fade by holdableMemory.
+	// holdable is the repeated bytes of the requests that --session-wait auto may queue, and unholdable is the other
+	// repeated bytes. Both decay with holdableMemory.
 	holdable, unholdable float64
 }
 
-// RepeatSample is one request that has ended, in bytes of CBR.
+// RepeatSample describes one finished request. Its lengths are in bytes.
 type RepeatSample struct {
-	// Computed is what its engine did not have cached. Repeated is how much of its prompt this node had routed a short while before, and
-	// Lost how much of that the engine had evicted.
+	// Computed is the part of the prompt that was not cached. Repeated is the prefix that this node had routed shortly
+	// before, and Lost is the part of Repeated that the engine had evicted.
 	Computed, Repeated, Lost int64
-	Queued                   bool // it waited for other requests
-	Holdable                 bool // --session-wait auto may hold it
-	FollowUp                 bool // it continues a conversation
+	Queued                   bool // the request waited for other requests
+	Holdable                 bool // --session-wait auto may queue the request
+	FollowUp                 bool // the request continues a conversation
 	Backend                  state.BackendNumber
-	// Pause is the time since the answer to that earlier prompt. Refill is as in repeats.
+	// Pause is the time since the response to the earlier prompt. Refill is the time that the backend needs to prefill
+	// as much as fits into its cache, or 0 if unknown.
 	Pause, Refill time.Duration
 }
 
@@ -104,21 +110,22 @@ func (s *repeats) add(one *RepeatSample, now time.Duration) {
 	s.backend = one.Backend
 }
 
-// Overload is what a node's latest requests show of one model's caches. A fleet is overloaded when it is busy computing prompts
-// that it has just had. A node tells that from its own requests, whether or not --session-wait lets sessions wait for room in a
-// cache.
+// Overload is the state of one model's caches, according to a node's latest requests. A fleet is overloaded when it
+// spends much of its time recomputing prompts that it has recently evicted. Each node detects this from its own
+// requests, whether or not session admission (--session-wait) is enabled.
 type Overload struct {
-	// Recomputed is the share of recently sent prompts that engines computed again, 0 to 1. It is 0 while there
-	// are too few of them to tell.
+	// Recomputed is the fraction of the repeated bytes that engines had to recompute, from 0 to 1. It is 0 while there
+	// are too few samples.
 	Recomputed float64
-	// Overloaded says that this takes much of the fleet's time.
+	// Overloaded is true if recomputation takes much of the fleet's time, and requests are queueing.
 	Overloaded bool
-	// HoldingPays says that the sessions' pauses are short enough for --session-wait to raise throughput. It is true
-	// as well while the size of the caches is unknown, or too few pauses are known.
+	// HoldingPays is true if the pauses between turns are short enough for --session-wait to raise throughput. It is
+	// also true while the cache size is unknown, or too few pauses have been measured.
 	HoldingPays bool
 }
 
-// Overload judges the model's latest requests at one of so many nodes. It returns the zero value if they are too few or too old.
+// Overload evaluates the model's latest requests on this node. nodes is the size of the cluster. It returns the zero
+// value if the requests are too few or too old.
 func (m *Model) Overload(nodes int, now time.Duration) Overload {
 	m.repeats.mu.Lock()
 	defer m.repeats.mu.Unlock()
@@ -134,17 +141,18 @@ func (m *Model) Overload(nodes int, now time.Duration) Overload {
 	}
 }
 
-// Thrashing is what --session-wait auto reads of a node's latest requests for one model.
+// Thrashing is the input from which --session-wait auto decides whether to start session admission for a model.
 type Thrashing struct {
-	// HoldingWouldCure says that sessions evict each other, and that holding them is known to pay. The other fields are 0 without it.
+	// HoldingWouldCure is true if sessions evict each other, and queueing some of them is known to raise throughput. If
+	// it is false, the other fields are 0.
 	HoldingWouldCure bool
-	// Holdable is the share of the repeated prompts that auto may hold, 0 to 1.
+	// Holdable is the fraction of the repeated bytes whose requests --session-wait auto may queue, from 0 to 1.
 	Holdable float64
-	// Backend has answered the last of them.
+	// Backend has served the latest repeated prompt.
 	Backend state.BackendNumber
 }
 
-// Thrashing judges the model's latest requests at one of so many nodes.
+// Thrashing evaluates the model's latest requests on this node. nodes is the size of the cluster.
 func (m *Model) Thrashing(nodes int, now time.Duration) Thrashing {
 	m.repeats.mu.Lock()
 	defer m.repeats.mu.Unlock()
@@ -156,26 +164,29 @@ func (m *Model) Thrashing(nodes int, now time.Duration) Thrashing {
 	return Thrashing{HoldingWouldCure: true, Holdable: s.holdable / (s.holdable + s.unholdable), Backend: s.backend}
 }
 
-// areEnough reports whether the requests are many and recent enough to judge.
+// areEnough reports whether there are enough recent samples to evaluate.
 func (s *repeats) areEnough(now time.Duration) bool {
 	return s.requests >= minRepeats && s.repeated > 0 && now-s.last <= repeatsValidFor
 }
 
 func (s *repeats) mostlyQueue() bool { return s.queued >= overloadedQueue*s.requests }
 
-// pausesPay reports whether it pays to keep a paused session's room in the cache. It is false while the cache's size is unknown.
-// Where the turn before went through another node, its whole time is part of what this node took for a pause.
-// Among eight nodes, about one pause in eight is a true one.
+// pausesPay reports whether pauses are short enough that reserving cache space for a paused session raises throughput.
+// It is false while the cache size is unknown.
+//
+// If a session's previous turn went through another node, this node measures that whole turn as part of a pause. With
+// eight nodes, only about one measured pause in eight is a real one, so only the shortest eighth is used.
 func (s *repeats) pausesPay(nodes int) bool {
 	return s.pauses.Shortest(1/float64(nodes)).BestKeep(s.refill) > 0
 }
 
 var keptShareKind = average.Kind{Memory: 16, Max: 1}
 
-// CountRepeat adds a request that b has answered to its KeptShare.
+// CountRepeat adds a request that b has served to b's KeptShare.
 func (b *Backend) CountRepeat(one *RepeatSample) {
 	b.capacity.keptShare.AddRatio(keptShareKind, float64(one.Repeated-one.Lost), float64(one.Repeated), 1)
 }
 
-// KeptShare is how much b has had cached of the latest prompts that this node has sent again, 0 to 1. It is 1 before the first.
+// KeptShare returns the fraction of the recently repeated bytes that b still had cached, from 0 to 1. It covers only
+// this node's requests, and is 1 before the first sample.
 func (b *Backend) KeptShare() float64 { return b.capacity.keptShare.Or(1) }

@@ -10,37 +10,40 @@ import (
 	"kvca/state/session"
 )
 
-// placedFade is the time after which work that was placed on a rank counts 37 % towards its cache's fill.
+// placedFade is the time constant of the exponential decay of rankLoad.placed. After this time, a prompt counts 37 %
+// toward the fill level of its rank's cache.
 const placedFade = 10 * time.Minute
 
-// RankLoads has the loads of one backend's data-parallel ranks. Each rank has a cache and a batch of its own, so a request can be
-// given the cheapest one.
+// RankLoads has the loads of one backend's data-parallel ranks. Each rank has its own cache and batch, so the router
+// chooses the cheapest rank for each request.
 type RankLoads struct {
-	count atomic.Int32 // of ranks, as the engine tells; below 2 for a single one
+	count atomic.Int32 // the number of ranks that the engine reports; 0 or 1 for a single rank
 
 	mu sync.Mutex
-	// first is the engine's number of the first rank. A server that runs ranks 4 to 7 of a larger group reports
-	// them so, and takes requests for them as 0 to 3.
+	// first is the engine's number for the first rank. For example, a server that runs ranks 4 to 7 of a larger group
+	// reports them as 4 to 7, but requests must specify them as 0 to 3.
 	first int
-	// ranks is at least count long. It never shrinks, since tickets refer to it.
+	// ranks has at least count elements. It never shrinks, because tickets hold indexes into it.
 	ranks   []rankLoad
 	fadedAt time.Duration
 }
 
 type rankLoad struct {
-	active int64 // sequences of this node's
-	// others is how many more the engine had when it last reported: those of peers, and those without a rank.
+	active int64 // sequences of this node's requests
+	// others is the number of additional requests in the engine's last report. They come from peers, or did not specify
+	// a rank.
 	others int64
-	// placed is the novel work that this node has sent there, in bytes of CBR. It fades.
+	// placed is the decaying sum of the novel bytes that this node has sent to the rank, and of the expected growth of
+	// their sessions. It estimates how full the rank's cache is.
 	placed float64
-	// isStalled keeps requests from it while another rank is left.
+	// isStalled excludes the rank from routing, unless all ranks are stalled.
 	isStalled bool
 }
 
 func (l *rankLoad) requests() int64 { return l.active + l.others }
 
-// SetRanks records the engine's data-parallel ranks. requests has the running and waiting requests of each, and
-// first is the engine's number of the first one. Fewer than two mean a single cache. Ranks beyond
+// SetRanks records the engine's data-parallel ranks. requests has the number of running and waiting requests of each
+// rank, and first is the engine's number for the first rank. Fewer than two ranks mean a single cache. Ranks beyond
 // session.MaxRanks are ignored.
 func (b *Backend) SetRanks(first int, requests []int64) {
 	requests = requests[:min(len(requests), session.MaxRanks)]
@@ -55,7 +58,8 @@ func (b *Backend) SetRanks(first int, requests []int64) {
 	l.count.Store(int32(len(requests)))
 }
 
-// SetRankStalled says whether a rank, counted from 0, computes nothing. It then gets no requests while another rank is left.
+// SetRankStalled sets whether a rank, counted from 0, has stopped making progress. A stalled rank gets no requests,
+// unless all ranks are stalled.
 func (b *Backend) SetRankStalled(rank int, on bool) {
 	l := &b.capacity.ranks
 	l.mu.Lock()
@@ -68,7 +72,7 @@ func (b *Backend) SetRankStalled(rank int, on bool) {
 // Ranks returns the number of the backend's data-parallel ranks, at least 1.
 func (b *Backend) Ranks() int { return max(int(b.capacity.ranks.count.Load()), 1) }
 
-// RankRequests returns the requests that each rank is believed to have, or nil for a single rank.
+// RankRequests returns the estimated number of requests on each rank, or nil for a single rank.
 func (b *Backend) RankRequests() (requests []int64) {
 	l := &b.capacity.ranks
 	l.mu.Lock()
@@ -81,21 +85,21 @@ func (b *Backend) RankRequests() (requests []int64) {
 	return requests
 }
 
-// FirstRank returns the engine's number of its first rank.
+// FirstRank returns the engine's number for its first rank.
 func (l *RankLoads) FirstRank() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.first
 }
 
-// grow makes room for so many ranks. The caller holds l.mu.
+// grow extends l.ranks to at least count elements. The caller holds l.mu.
 func (l *RankLoads) grow(count int) {
 	if missing := count - len(l.ranks); missing > 0 {
 		l.ranks = slices.Grow(l.ranks, missing)[:count]
 	}
 }
 
-// fade ages the placed work. The caller holds l.mu.
+// fade applies the exponential decay to each rank's placed bytes. The caller holds l.mu.
 func (l *RankLoads) fade(now time.Duration) {
 	factor := math.Exp(-float64(max(now-l.fadedAt, 0)) / float64(placedFade))
 	l.fadedAt = now
@@ -104,26 +108,28 @@ func (l *RankLoads) fade(now time.Duration) {
 	}
 }
 
-// Release undoes Reserve.
+// Release removes the sequences that Reserve has added. The placed bytes remain, because the prompt stays cached.
 func (l *RankLoads) Release(rank int, sequences int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.ranks[rank].active -= sequences
 }
 
-// RankOrder asks for the cheapest of so many ranks. Its functions run under the lock of the loads.
+// RankOrder asks Reserve for the cheapest of Count ranks. Its functions are called with the lock of the RankLoads held.
 type RankOrder struct {
 	Count     int
-	Tie       uint64 // any random number; it chooses among ranks of equal price
-	Sequences int64  // of the request
-	// Price is that of a rank whose cache is fuller than the emptiest by so many bytes.
+	Tie       uint64 // a random number that breaks ties
+	Sequences int64  // the request's number of sequences
+	// Price returns the cost of a rank. fuller is the number of bytes by which its cache is fuller than the emptiest
+	// cache.
 	Price func(rank int, requests, leastRequests, fuller float64) float64
-	// The request adds Novel bytes to a rank's cache at once, and its session is expected to add Growth later.
+	// The request adds Novel bytes to a rank's cache immediately, and its session is expected to add Growth bytes
+	// later.
 	Novel  func(rank int) float64
 	Growth float64
 }
 
-// Reserve counts a request on the cheapest rank, and returns that.
+// Reserve counts a request on the cheapest rank, and returns that rank. It uses rank 0 if all ranks are stalled.
 func (l *RankLoads) Reserve(o *RankOrder, now time.Duration) (best int) {
 	start := int(o.Tie % uint64(o.Count))
 	l.mu.Lock()

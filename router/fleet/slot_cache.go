@@ -9,34 +9,38 @@ import (
 	"kvca/state/average"
 )
 
-// SlotCache is what this node has put into the slots of one backend. Engines such as llama.cpp keep one whole prompt in each
-// slot, and the slot's next request overwrites it.
+// SlotCache tracks the prompts that this node has sent to the slots of one backend. Engines such as llama.cpp keep one
+// whole prompt in each slot, and the slot's next request overwrites it.
 type SlotCache struct {
 	mu              sync.Mutex
-	requests, bytes int64 // that are not over; bytes of CBR
-	// Saved is how often an answer had cached what none of prompts held.
+	requests, bytes int64 // this node's unfinished requests, and the total length of their prompts
+	// Saved is the probability of a cache hit on text that was in none of the tracked slots. A high value shows that
+	// the engine saves overwritten prompts.
 	Saved   average.Mean
 	prompts slotPrompts
 }
 
-// OverwriteCause says why another prompt may have taken a conversation's slot.
+// OverwriteCause is the reason why another prompt may have overwritten a conversation's slot.
 type OverwriteCause uint8
 
 const (
 	notOverwritten OverwriteCause = iota
-	// BySimilarPrompt: engines reuse the slot that shares most text, even beside an empty one.
+	// BySimilarPrompt means that a similar prompt took the slot. Engines reuse the slot with the longest common prefix,
+	// even if another slot is empty.
 	BySimilarPrompt
+	// ByLackOfSlots means that other conversations or requests were enough to take all slots.
 	ByLackOfSlots
 	overwriteCauses
 )
 
-// Overwrite describes the part of a conversation that may be lost, in bytes of CBR.
+// Overwrite describes the byte range of a conversation that may have been overwritten.
 type Overwrite struct {
 	Cause    OverwriteCause
 	From, To int64
 }
 
-// Learn counts an answer that had so many bytes of CBR cached. What survives depends on flags that engines do not tell.
+// Learn adds to survival whether the range was still cached. cached is the length of the response's cache hit in bytes.
+// Survival must be measured, because it depends on flags that engines do not report.
 func (o Overwrite) Learn(survival *average.Mean, cached int64) {
 	if o.Cause == notOverwritten || o.To-o.From < 2*estimate.MinPromptBytes {
 		return
@@ -48,7 +52,8 @@ func (o Overwrite) Learn(survival *average.Mean, cached int64) {
 	survival.Add(estimate.Share, found)
 }
 
-// Occupy counts a request until Leave. It returns its slot, nil if all are busy, and the most blocks that a slot held of it.
+// Occupy counts a request until Leave. It returns the request's slot, or nil if all slots are busy, and the longest
+// prefix of the chain that any slot had, in blocks.
 func (c *SlotCache) Occupy(chain []uint64, bytes int64, slots int) (slot *SlotPrompt, blocks int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -58,7 +63,7 @@ func (c *SlotCache) Occupy(chain []uint64, bytes int64, slots int) (slot *SlotPr
 	return c.prompts.take(chain, slots), blocks
 }
 
-// Enter gives a slot to a request that has waited for one.
+// Enter assigns a slot to a request that had to wait for one. It returns nil if all slots are still busy.
 func (c *SlotCache) Enter(chain []uint64, slots int) *SlotPrompt {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -76,15 +81,15 @@ func (c *SlotCache) Leave(slot *SlotPrompt, bytes int64) {
 	}
 }
 
-// Find returns what the slots hold of a chain, and whether they hold any prompt.
+// Find returns the longest prefixes of a chain that the slots have, and whether any slot has a prompt.
 func (c *SlotCache) Find(chain []uint64) (m SlotMatch, hasPrompts bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.prompts.match(chain), len(c.prompts) > 0
 }
 
-// FindIdle returns the most leading blocks of a chain that an idle slot holds, if the engine has so many idle slots. It reads
-// the most recently used ones, since the requests of peers take the oldest.
+// FindIdle returns the longest prefix of a chain that an idle slot has, in blocks. idle is the engine's number of idle
+// slots. Only that many of the most recently used idle slots count, because requests from peers take the oldest ones.
 func (c *SlotCache) FindIdle(chain []uint64, idle int) (blocks int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -97,7 +102,7 @@ func (c *SlotCache) FindIdle(chain []uint64, idle int) (blocks int) {
 	return blocks
 }
 
-// Running returns this node's requests and their bytes of CBR.
+// Running returns the number of this node's unfinished requests, and the total length of their prompts in bytes.
 func (c *SlotCache) Running() (requests, bytes int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -105,9 +110,10 @@ func (c *SlotCache) Running() (requests, bytes int64) {
 }
 
 const (
-	// minSlotSimilarity is the share of a prompt that an idle slot must hold for llama.cpp to prefer it to the oldest.
+	// minSlotSimilarity is the fraction of a prompt that an idle slot must have for llama.cpp to prefer it to the least
+	// recently used slot.
 	minSlotSimilarity = 0.1
-	// maxSlotPrompts bounds the prompts that are remembered of one backend.
+	// maxSlotPrompts limits the number of prompts that are tracked for one backend.
 	maxSlotPrompts = 256
 )
 
@@ -117,19 +123,21 @@ type SlotPrompt struct {
 	busy  bool
 }
 
-// slotPrompts follows which prompts this node has put into a backend's slots, the least recently used first.
+// slotPrompts simulates how an engine assigns this node's prompts to its slots. The least recently used slot is first.
 // It is not safe for concurrent use.
 type slotPrompts []*SlotPrompt
 
-// commonBlocks is the number of leading blocks that two chains share.
+// commonBlocks returns the number of leading blocks that two chains share. Binary search works because each hash covers
+// all preceding blocks.
 func commonBlocks(a, b []uint64) int {
 	return sort.Search(min(len(a), len(b)), func(i int) bool { return a[i] != b[i] })
 }
 
-// take puts a copy of the chain into the slot that an engine with so many slots would choose. It returns nil if all are busy.
+// take copies the chain into the slot that an engine with the given number of slots would choose. It returns nil if all
+// slots are busy.
 func (s *slotPrompts) take(chain []uint64, slots int) *SlotPrompt {
 	slots = min(max(slots, 1), maxSlotPrompts)
-	for len(*s) > slots { // the engine was set up anew
+	for len(*s) > slots { // the engine was reconfigured with fewer slots
 		*s = slices.Delete(*s, 0, 1)
 	}
 	slot := s.mostSimilar(chain)
@@ -149,7 +157,7 @@ func (s *slotPrompts) take(chain []uint64, slots int) *SlotPrompt {
 	return slot
 }
 
-// mostSimilar returns the idle slot that holds most of the chain, or nil if none holds enough.
+// mostSimilar returns the idle slot with the longest prefix of the chain, or nil if none exceeds minSlotSimilarity.
 func (s slotPrompts) mostSimilar(chain []uint64) (best *SlotPrompt) {
 	most := int(minSlotSimilarity * float64(len(chain)))
 	for _, slot := range s {
@@ -160,7 +168,7 @@ func (s slotPrompts) mostSimilar(chain []uint64) (best *SlotPrompt) {
 	return best
 }
 
-// release makes a slot idle, and the most recently used.
+// release marks a slot as idle and as the most recently used.
 func (s slotPrompts) release(slot *SlotPrompt) {
 	slot.busy = false
 	if i := slices.Index(s, slot); i >= 0 {
@@ -169,9 +177,9 @@ func (s slotPrompts) release(slot *SlotPrompt) {
 	}
 }
 
-// SlotMatch is what a backend's slots hold of a chain.
+// SlotMatch has the longest prefixes of a chain in a backend's slots.
 type SlotMatch struct {
-	// Blocks is the most that any slot holds, and IdleBlocks the most that an idle one does.
+	// Blocks is the longest prefix in any slot, and IdleBlocks is the longest prefix in an idle slot.
 	Blocks, IdleBlocks int
 }
 
