@@ -9,14 +9,14 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// A trainer updates the weights and empties the cache every two minutes, while episodes run that outgrow that cache. The last
-// episode alone moves a run's end by several percent, so the test adds up four runs.
+// A trainer updates the weights and empties the cache every two minutes, while episodes run that outgrow a hybrid
+// model's cache. The last episode alone moves a run's end by several percent, so the test adds up four runs.
 func TestRolloutsEndAsSoonWithDirectFlushesAsWithKnownOnes(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const step = 2 * time.Minute
 	profile, _ := engine.ProfileNamed("8b")
 	totalSeconds := func(kind Kind) (sum float64) {
-		cfg := Config{Policy: "cost", Backends: 1, Profile: profile, SessionWait: 2 * time.Hour}
+		cfg := Config{Policy: "cost", Backends: 1, Profile: profile, Layout: LinearAttention, SessionWait: 2 * time.Hour}
 		for at := step; at < time.Hour; at += step {
 			cfg.Disturb = append(cfg.Disturb, Disturbance{At: at, Kind: kind})
 		}

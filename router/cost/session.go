@@ -16,10 +16,6 @@ const (
 	// For an agent, priceOccupied ignores each backend's residents up to unevenAbove times the number on the emptiest
 	// backend. This lets a second team of agents spread over a fleet that a first team already uses.
 	unevenAbove = 1.5
-	// manySessions is the mean number of residents per backend at which each resident counts half. Hundreds of
-	// residents are short chats, most of which have ended, and at full weight their differences would outweigh the
-	// load.
-	manySessions = 8
 	// evictedPerNovel is the number of bytes that other agents must prefill again for each byte that is added to a full
 	// cache in which they still get hits. It is above 1 because each of their misses causes further evictions. In the
 	// simulator, values from 2 to 4 perform about equally well.
@@ -76,12 +72,8 @@ func priceResidents(p *Prices, costs []float64) {
 	if !s.Agent || s.Expired > 0 || !s.Starts && !p.hasLostCache() {
 		return
 	}
-	perByte := p.Weights.Resident
-	if heuristic.Uses("many-sessions") {
-		perByte /= 1 + p.residentSessions()/float64(len(costs))/manySessions
-	}
 	for i, r := range p.Residents {
-		costs[i] += perByte * p.Candidates[i].Slowness * (r.Bytes + SessionGrowth*r.Sessions)
+		costs[i] += p.Weights.Resident * p.Candidates[i].Slowness * (r.Bytes + SessionGrowth*r.Sessions)
 	}
 }
 

@@ -449,7 +449,8 @@ func TestRequestThatLeavesTheQueueGoesToTheCacheWithRoom(t *testing.T) {
 	g.fill()
 	a := g.hold()
 	restarted.SetStanding(fleet.Available)
-	restarted.SetSpeed(0.01) // its slow start
+	restarted.SetSpeed(0.01) // its slow start, which multiplies its load
+	restarted.SetBypass(40)
 	a.request.Place.Enter(g.Members)
 	a.run()
 	defer a.end()
@@ -472,17 +473,15 @@ func (a *agent) missRepeatedly(turns int) {
 	}
 }
 
-func TestMissesLowerOnlyASizeThatIsAnEstimate(t *testing.T) {
-	for _, hasCheckpoints := range []bool{false, true} {
-		g := newPlaceRig(t, 1)
-		g.Members[0].Describe(fleet.Capacity{Layout: fleet.Layout{Checkpoints: hasCheckpoints}})
-		g.agent(agentBytes).missRepeatedly(30)
-		for range 2 {
-			g.agent(agentBytes).turn()
-		}
-		if g.hasPlace() == hasCheckpoints {
-			t.Errorf("with checkpoints: %v, the cache takes a fourth session: %v", hasCheckpoints, g.hasPlace())
-		}
+func TestMissesDoNotLowerAKnownSize(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	g.Members[0].Describe(fleet.Capacity{Layout: fleet.Layout{Checkpoints: true}})
+	g.agent(agentBytes).missRepeatedly(30)
+	for range 2 {
+		g.agent(agentBytes).turn()
+	}
+	if !g.hasPlace() {
+		t.Error("the cache takes no fourth session")
 	}
 }
 

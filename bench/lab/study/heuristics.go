@@ -93,8 +93,11 @@ func playWithout(ctx context.Context, o Options, name string, play func(*runner)
 	return context.Cause(r.ctx)
 }
 
-// lastFailure finds the last message before a test's first verdict.
-var lastFailure = regexp.MustCompile(`(?s)--- FAIL.*_test\.go:\d+: ([^\n]{1,160})`)
+var (
+	// lastFailure finds the last message of a test that has failed.
+	lastFailure = regexp.MustCompile(`(?s)--- FAIL.*_test\.go:\d+: ([^\n]{1,160})`)
+	seedLine    = regexp.MustCompile(`(?m)^.*: seed \d+$`)
+)
 
 // runTest runs the need's test without the heuristic.
 func (n heuristicNeed) runTest(ctx context.Context, _ Options) (loss string, isNeeded bool, err error) {
@@ -102,7 +105,7 @@ func (n heuristicNeed) runTest(ctx context.Context, _ Options) (loss string, isN
 	command := exec.CommandContext(ctx, "go", "test", "-tags", "study", "-vet=off", "-count=1", "-run", "^"+test+"$", pkg)
 	command.Env = append(os.Environ(), heuristic.Variable+"="+n.name, "KVCATEST_STUDIES=1")
 	output, err := command.CombinedOutput()
-	if found := lastFailure.FindSubmatch(output); found != nil {
+	if found := lastFailure.FindSubmatch(seedLine.ReplaceAll(output, nil)); found != nil {
 		return fmt.Sprintf("`%s` fails: %s", test, strings.ReplaceAll(string(found[1]), "|", "/")), true, nil
 	}
 	if err != nil {

@@ -46,10 +46,6 @@ var costHeuristics = []heuristicNeed{
 		workload: "a popular LoRA adapter", test: "./router/policy TestHotAdapterSpreadsEvenIfNoSingleRequestPaysForTheLoad",
 	},
 	{
-		name: "many-sessions", does: "lowers the weight of each resident session when there are many",
-		workload: "agents beside many short chats", setup: atItsLoad(drawSetup(40)),
-	},
-	{
 		name: "second-team", does: "ignores the sessions that every backend has when it places a new agent",
 		workload: "a second team starts on a fleet in use", test: "./router/match TestSecondTeamSpreadsOverTheSameFleet",
 	},
@@ -71,7 +67,7 @@ var costHeuristics = []heuristicNeed{
 	},
 	{
 		name: "short-claims", does: "does that for shorter prompts too while all backends have a queue",
-		workload: "rollouts with short prompts on many nodes", test: "./bench/sim TestManyNodesPlaceBatchesAsOneNode",
+		workload: "rollouts with short prompts on many nodes", test: "./bench/sim TestStudyManyNodesPlaceBatchesAsOneNode",
 	},
 	{
 		name: "rank-fill", does: "sends a new conversation to the rank with the emptiest cache",
@@ -119,7 +115,7 @@ var cacheHeuristics = []heuristicNeed{
 	},
 	{
 		name: "evicted-waiting", does: "counts a prompt as evicted if it left the block map while it waited in the engine",
-		workload: "an overload in which no request hits", test: "./proxy TestAnEngineIsNotBlamedWhileAllMiss",
+		workload: "an overload in which no request hits", test: "./proxy TestThrashingIsFound",
 	},
 	{
 		name: "filling-cache", does: "counts a cache as under pressure before it is full",
@@ -127,7 +123,7 @@ var cacheHeuristics = []heuristicNeed{
 	},
 	{
 		name: "flush-filter", does: "tells the misses after a cache flush from those of a small cache",
-		workload: "a trainer flushes the engines directly", test: "./bench/sim TestRolloutsEndAsSoonWithDirectFlushesAsWithKnownOnes",
+		workload: "a trainer flushes an engine directly", test: "./router/fleet TestOneFlushIsNoSignOfASmallCache",
 	},
 	{
 		name: "old-misses", does: "forgets all old prompts of a backend after three of them have missed",
@@ -146,9 +142,6 @@ var cacheHeuristics = []heuristicNeed{
 		workload: "CPU offloading that no engine reports", test: "./router/fleet TestTierThatNoEngineReportsIsSoonUsedOnAll",
 	},
 }
-
-// deepOverload has so many recorded agents that many requests reach their deadlines.
-var deepOverload = withoutTier(104).with(autoWait, timeouts(holdableClients[0]))
 
 // admissionHeuristics are those of --session-wait.
 var admissionHeuristics = []heuristicNeed{
@@ -178,7 +171,7 @@ var admissionHeuristics = []heuristicNeed{
 	},
 	{
 		name: "lateness", does: "routes a released request away from an engine on which it would miss its deadline",
-		workload: "104 recorded agents with a timeout of 300 s", setup: always(deepOverload),
+		workload: "62 recorded agents with a timeout of 300 s", setup: always(shortAgents(186).with(autoWait, timeouts(holdableClients[0]))),
 	},
 	{
 		name: "margin-with-waiters", does: "keeps places through longer pauses while sessions are queued",
@@ -206,6 +199,6 @@ var admissionHeuristics = []heuristicNeed{
 	},
 	{
 		name: "use-the-free-cache", does: "routes an admitted session to the cache whose free room has admitted it",
-		workload: "104 recorded agents with a timeout of 300 s", setup: always(deepOverload),
+		workload: "an engine restarts while sessions are queued", test: "./router/place TestRequestThatLeavesTheQueueGoesToTheCacheWithRoom",
 	},
 }

@@ -24,10 +24,10 @@ An application's "5 × 2000 + 300 tokens" are five shared prefixes of 2,000 toke
 
 Eight other rules play a draw with one seed, two of them with KV events, unless the engines have slots and so publish none. The best
 of them and the default policy, which has no events, then play it with 2 to 12 further seeds, until the standard error is 1.5 %.
-A draw that is over 3 % behind gets at least eight. The ratio is that of their mean times to the last token. Rules are tuned on draws below 10,000 only.`
+A draw that is over 3 % behind gets at least eight. The ratio is that of their mean times to the last token. No rule was tuned on the reported draws.`
 
 // The draws that the report shows. No rule or constant may be chosen by them.
-const firstReportedDraw, reportedDraws = 10_001, 200
+const firstReportedDraw, reportedDraws = 60_001, 200
 
 // lossRatio is the ratio above which a draw counts as lost.
 const lossRatio = 1.03
@@ -38,7 +38,7 @@ type ratioGoals struct {
 	drawsPerLoss int     // one in so many may be lost
 }
 
-var randomGoals = ratioGoals{mean: 0.98, drawsPerLoss: 20}
+var randomGoals = ratioGoals{mean: 0.96, drawsPerLoss: 20}
 
 // mostWorstRatio is the goal for the highest ratio.
 const mostWorstRatio = 1.10

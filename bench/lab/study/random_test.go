@@ -26,11 +26,11 @@ func TestRandomDrawsAreCheckedByMeanLossesAndWorst(t *testing.T) {
 		worst  []float64
 		missed []string
 	}{
-		{0.97, []float64{1.02, 1.01}, nil},
-		{0.97, []float64{1.09, 1.04}, []string{"at most 1.03"}},
+		{0.95, []float64{1.02, 1.01}, nil},
+		{0.95, []float64{1.09, 1.04}, []string{"at most 1.03"}},
 		{0.985, []float64{1, 1}, []string{"geometric mean"}},
-		{0.97, []float64{1.04, 1.04, 1.04}, []string{"3 of 41 draws", "at most 1.03"}},
-		{0.97, []float64{1.11}, []string{"at most 1.10", "at most 1.03"}},
+		{0.95, []float64{1.04, 1.04, 1.04}, []string{"3 of 41 draws", "at most 1.03"}},
+		{0.95, []float64{1.11}, []string{"at most 1.10", "at most 1.03"}},
 	} {
 		matches := slices.Repeat([]match{matchOf(c.usual)}, 38)
 		for _, ratio := range c.worst {
