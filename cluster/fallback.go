@@ -71,7 +71,7 @@ func (g *gossipFallback) maintain(p *Peer, now time.Duration) {
 	}
 	if now >= f.warnDue && g.cfg.Link != nil { // a SimNode has no listener
 		f.warnDue = now + linkWarnEvery
-		g.cfg.Logger.Warn("a live peer has no link, so decisions are degraded; check --link, --advertise and the firewall on both nodes",
+		g.cfg.Logger.Warn("a live peer has no link, so requests are routed without its load; check --link, --advertise and the firewall on both nodes",
 			"peer", p.name, "peer_link", m.Meta.Link, "own_link", g.cfg.Link.Addr().String(), "fallback", g.cfg.fallbackOf(m))
 	}
 }

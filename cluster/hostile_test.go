@@ -392,7 +392,7 @@ func TestNodeForAgentsRefusesLinksOfNodes(t *testing.T) {
 		r, end := w.intrude(w.nodes[0], hello)
 		defer end()
 		w.eventually("refused", 5*time.Second, func() string {
-			if log.count("takes agents only") == 0 {
+			if log.count("accepts only") == 0 {
 				return "no refusal in the log"
 			}
 			return ""

@@ -178,7 +178,7 @@ func (pm *peerManager) endSilentLease(p *Peer, now time.Duration) {
 	pm.services.expire(p)
 	pm.metrics.leases.Inc()
 	if pm.owners.isLive(p.name) {
-		pm.cfg.Logger.Warn("node is silent; releasing its reservations", "peer", p.name, "lease", lease)
+		pm.cfg.Logger.Warn("node is unresponsive; releasing its reservations", "peer", p.name, "lease", lease)
 	}
 	if l := p.connected(); l != nil {
 		l.Close(fmt.Errorf("silent for %v", lease))
@@ -227,14 +227,14 @@ const outdatedRelease = "runs a release that is too old for a link: upgrade all 
 // Check refuses incompatible nodes. Membership does the same, but a link can arrive without it.
 func (h linkHandler) Check(peer *link.Hello) error {
 	if h.c.cfg.AgentsOnly {
-		return errors.New("this node takes agents only: start it with --cluster-secret-file, --gossip, --link or --join to have peers")
+		return errors.New("this node accepts only forwarders: start it with --cluster-secret-file, --gossip, --link or --join to have peers")
 	}
 	own := h.c.hello()
 	var faults state.Faults
 	faults.Want(peer.Node != own.Node, "both nodes are named %q: give each a unique name", own.Node)
 	faults.Want(peer.Cluster == own.Cluster, "cluster name %q here, %q at %s", own.Cluster, peer.Cluster, peer.Node)
 	for _, name := range []string{own.Node, peer.Node} {
-		faults.Want(!h.c.manager.isWaiting(name), "the cluster is at its limit of %d nodes, and %s waits for a place", h.c.cfg.MaxNodes, name)
+		faults.Want(!h.c.manager.isWaiting(name), "the cluster is at its limit of %d nodes, and %s waits until another node stops", h.c.cfg.MaxNodes, name)
 	}
 	faults.Want(peer.KeyCheck == own.KeyCheck, "hash keys differ: check value %016x here, %016x at %s", own.KeyCheck, peer.KeyCheck, peer.Node)
 	isOutdated := peer.Extensions&link.Baseline != link.Baseline

@@ -131,9 +131,9 @@ func (r *statusReader) registerState(reg prometheus.Registerer) {
 	node.Gauge("kvca_cluster_owned_backends", "Backends that this node owns.",
 		func(r *statusReader) float64 { return float64(r.owners.countOwned()) })
 	peers := collect.Rows(r.peers.all, func(p *Peer) []string { return []string{p.name} }, "peer")
-	peers.Gauge("kvca_cluster_lag_seconds", "Time from learning a location until the peer applied it, for the latest delta.",
+	peers.Gauge("kvca_cluster_lag_seconds", "Time from learning a location until the peer applied it, for the latest update.",
 		func(p *Peer) float64 { return float64(p.out.lag.Load()) / 1e9 })
-	peers.Gauge("kvca_cluster_peer_dirty", "1 if the peer missed a delta, until its next repair.",
+	peers.Gauge("kvca_cluster_peer_dirty", "1 if the peer missed a block map update, until its next repair.",
 		func(p *Peer) float64 { return collect.Bool(p.out.dirty.Load()) })
 	peers.Gauge("kvca_cluster_peer_reservations", "Reservations that the peer holds on backends that this node owns.",
 		func(p *Peer) float64 { return float64(r.cfg.Ledger.HeldBy(p.holder)) })

@@ -474,7 +474,7 @@ components:
                   longest_wait_s: { type: number }
                   taking_turns: { type: boolean, description: "--session-wait auto has found too many sessions, and holds turns where the caches have no room." }
                   gain: { type: number, description: "An estimate of how many times as long the engines would work if auto held no turns. Absent if unknown." }
-                  recomputed: { type: number, description: "Share of this node's recently sent prompts that engines computed again, 0 to 1." }
+                  recomputed: { type: number, description: "Share of this node's recently sent prompts that engines recomputed, 0 to 1." }
                   overloaded: { type: boolean, description: That takes much of the fleet's time. }
                   advice: { type: string, description: What to do about an overload. }
         prefix_changes:
@@ -716,7 +716,7 @@ components:
         engine: { type: string, description: "Which engine it is, such as vllm; generic if that is unknown." }
         engine_version: { type: string }
         bootstrap_port: { type: integer, description: "Where a prefill engine with Mooncake or SGLang meets its decode engines." }
-        transfers_paused: { type: boolean, description: "It gets no prefill legs, because its transfers fail." }
+        transfers_paused: { type: boolean, description: "It gets no prefill requests, because its KV transfers fail." }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
         prefix_caching_off: { type: boolean, description: The engine says that it reuses no prompt. }
         notes: { type: array, items: { type: string }, description: "What the engine does not report, and which flag it lacks for that." }
@@ -890,7 +890,7 @@ components:
         changed_tokens: { type: [integer, "null"], description: A part of new_tokens. }
         busy_tokens: { type: integer, description: "The part of elsewhere whose engines were busy. Left out if 0." }
         forgotten_tokens: { type: integer, description: "The part of elsewhere that the block map had dropped, to make room or after --ttl. Left out if 0." }
-        unreported_tokens: { type: integer, description: Of answers without a count of cached tokens. }
+        unreported_tokens: { type: integer, description: Of responses without a count of cached tokens. }
         follow_ups: { type: integer }
         follow_ups_kept: { type: integer }
         text: { type: string }

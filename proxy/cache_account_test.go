@@ -98,7 +98,7 @@ func TestCacheLineNamesTheCauseAndItsRemedy(t *testing.T) {
 	inVirtualFleet(t, "no counts", func(f *virtualFleet) {
 		f.add("a", cachesNothing(""))
 		turns(f, func() {})
-		f.wantCacheLine("1 of 1 follow-ups went to the engine of their last turn. Its engines report no cached tokens.", "", "")
+		f.wantCacheLine("1 of 1 follow-ups went to the engine of their previous request. Its engines report no cached tokens.", "", "")
 	})
 	inVirtualFleet(t, "changed", func(f *virtualFleet) {
 		f.add("a", cachesNothing(noneCached))
@@ -106,7 +106,7 @@ func TestCacheLineNamesTheCauseAndItsRemedy(t *testing.T) {
 		for minute, body := range []string{chat(opening), chat(opening, "fine", question)} {
 			f.want(f.ask(chatPath, strings.Replace(body, `[`, fmt.Sprintf(`[{"role":"system","content":"It is 12:0%d."},`, minute), 1)), 200)
 		}
-		f.wantCacheLine("Too few prompts begin like an earlier one to judge the caches: 0 of 12565 prompt tokens cached. Changed prompts cost another 40 %.", ticket.MissChanged, "--drop-system-line")
+		f.wantCacheLine("Too few prompts share a prefix with an earlier one to judge the caches: 0 of 12565 prompt tokens cached. Changed prompts cost another 40 %.", ticket.MissChanged, "--drop-system-line")
 	})
 }
 

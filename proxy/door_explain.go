@@ -89,11 +89,11 @@ func explainedTenant(c *intake.Call, name string) (t *tenant.Tenant, note string
 		stranger := *cmp.Or(t, &tenant.Tenant{Trusted: true})
 		stranger.Name = rand.Text() // which has no sessions or earlier turns
 		stranger.CacheSalt = rand.Text()
-		return &stranger, "Matches and sessions are left out: tenants have cache salts, and this caller may only read. Use the token of --admin-token-file, or without one the node's own host."
+		return &stranger, "Matches and sessions are left out: tenants have cache salts, and this caller has only read access. Use the token of --admin-token-file, or without one the node's own host."
 	case t == nil && name != "":
 		return &tenant.Tenant{Name: name}, "The keys file has no tenant of this name, so no tenant's settings apply."
 	case t == nil && isSalted:
-		return nil, "Each tenant has its own cache: name one with --tenant, or ?tenant=NAME, to see what is cached for it."
+		return nil, "Each tenant has its own cache: specify one with --tenant, or ?tenant=NAME, to see what is cached for it."
 	}
 	return t, ""
 }

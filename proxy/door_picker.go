@@ -62,7 +62,7 @@ func (p *Proxy) NoteRefusedStream(reason, from, message string) {
 	r.mu.Unlock()
 	r.streams.WithLabelValues(reason).Inc()
 	if r.lines.Allow(reason, now) {
-		r.log.Warn("picker refused a stream: its request fails, or passes unchecked if the data plane fails open",
+		r.log.Warn("picker rejected a stream: its request fails, or passes unchecked if the data plane fails open",
 			"reason", reason, "from", from, "error", message, "streams", streams)
 	}
 }
@@ -70,7 +70,7 @@ func (p *Proxy) NoteRefusedStream(reason, from, message string) {
 func (d *pickerDoor) run() error {
 	c := &d.request.call.Client
 	if e := c.Endpoint; e != nil && e.Socket {
-		return &apierror.Error{Status: http.StatusNotImplemented, Code: "no_websocket", Message: "The endpoint picker serves no WebSockets: route " + e.Path + " to the address of --listen."}
+		return &apierror.Error{Status: http.StatusNotImplemented, Code: "no_websocket", Message: "The endpoint picker does not support WebSockets: route " + e.Path + " to the address of --listen."}
 	}
 	return d.request.run(c.Request.Context(), d)
 }
@@ -95,7 +95,7 @@ func (d *pickerDoor) prepare(p *prompt.Prompt) error {
 }
 
 var errPickerExposed = apierror.Unavailable("no_endpoint",
-	"The endpoint picker does not hand this model's API key to callers that it can't verify. Its operator can set --picker-tls-client-ca, or --picker-open.")
+	"The endpoint picker does not give this model's API key to callers that it can't verify. Its operator can set --picker-tls-client-ca, or --picker-open.")
 
 // wouldLeakKey reports whether naming a backend, which may be nil, would hand its API key to an unknown caller.
 func (d *pickerDoor) wouldLeakKey(b *backend.Backend) bool {

@@ -37,7 +37,7 @@ func TestFallbackThatIsTooShortIsSkipped(t *testing.T) {
 	}, with(func(c *rigConfig) { c.Fallbacks = map[string][]string{"gone": {"m:latest", "second"}} }))
 	inVirtualFleet(t, "no backend lists the model", func(f *virtualFleet) {
 		f.addLimited("first", "first", 8192)
-		f.want(f.ask(chatPath, chat(long(1, 80_000))), 503, "too little context")
+		f.want(f.ask(chatPath, chat(long(1, 80_000))), 503, "too short")
 	}, withTwoFallbacks)
 }
 

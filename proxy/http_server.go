@@ -38,7 +38,7 @@ func limitHeaders(next http.Handler) http.HandlerFunc {
 		}
 		if size > maxHeaderBytes {
 			apierror.WriteAdmin(w, http.StatusRequestHeaderFieldsTooLarge, "headers_too_large",
-				fmt.Sprintf("The request's address and headers exceed %d bytes, the limit of this gateway.", maxHeaderBytes))
+				fmt.Sprintf("The request's URL and headers exceed %d bytes, the limit of this gateway.", maxHeaderBytes))
 			return
 		}
 		next.ServeHTTP(w, r)

@@ -55,7 +55,7 @@ func TestTimeoutsEndAWaitAndOpenTheBreakerAtBothDoors(t *testing.T) {
 	}
 	for name, api := range streamAPIs {
 		for word, stalls := range map[string]http.HandlerFunc{
-			"did not answer in time": staysSilent,
+			"did not respond in time": staysSilent,
 			"--first-output-timeout": api.sends(api.opening+"\n", staysSilent),
 		} {
 			if name == "ollama" && strings.HasPrefix(word, "--") {

@@ -156,7 +156,7 @@ func TestPickerStreamsEndWithoutLoad(t *testing.T) {
 func (f *virtualFleet) wantRefusedStream(reason string) {
 	f.Helper()
 	admin := AdminConfig{Proxy: f.proxy}
-	listed, logged := admin.nodeStatus().PickerRefusals, strings.Contains(f.log.String(), "picker refused a stream")
+	listed, logged := admin.nodeStatus().PickerRefusals, strings.Contains(f.log.String(), "picker rejected a stream")
 	if reason == "" {
 		if len(listed) > 0 || logged {
 			f.Errorf("status lists %v, and the log has %s: want no refusal", listed, f.log)

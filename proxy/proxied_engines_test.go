@@ -142,7 +142,7 @@ func TestTimeLimitOfAProxyIsNamed(t *testing.T) {
 				d.ask(chatPath, streamed(chat(strconv.Itoa(i))))
 			}
 			if c.isLimit {
-				d.wantOnly(finding.ProxyTimeLimit, "", "limit of 15 s")
+				d.wantOnly(finding.ProxyTimeLimit, "", "timeout of 15 s")
 				time.Sleep(10 * time.Minute)
 			}
 			d.wantNone(time.Second)

@@ -215,7 +215,7 @@ func (p *Proxy) EngineStateReport(digest []byte) []byte { return p.env.EngineSta
 
 func (p *Proxy) engineStateCollector() prometheus.Collector {
 	table := collect.Rows(p.env.EngineState.Losses, func(l control.Loss) []string { return []string{l.Backend} }, "backend")
-	table.GaugeVec("kvca_backend_lost_state", "Adapters (their number) and weights (1) that control requests have loaded and the engine lacks. Engines that lack nothing are left out.", "kind",
+	table.GaugeVec("kvca_backend_lost_state", "LoRA adapters (their number) and model weights (1) that were loaded through KVCA and that the engine does not have. Engines that have everything are left out.", "kind",
 		func(l control.Loss, emit collect.Emit) {
 			emit("adapters", float64(len(l.Adapters)))
 			emit("weights", collect.Bool(l.Weights))

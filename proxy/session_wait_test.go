@@ -227,7 +227,7 @@ func TestAdviceOnAnOverloadNamesItsCause(t *testing.T) {
 	}{
 		"sessions begin to take turns": {func(*fullCache) {}, ""},
 		"the flag is off":              {func(c *fullCache) { c.setSessionWait(0) }, "set --session-wait 4m --max-active auto"},
-		"turns reach the limit":        {func(c *fullCache) { <-c.session("usual", "held", "") }, "too short for this load, so turns are served before they have a place: raise --session-wait to 10m"},
+		"turns reach the limit":        {func(c *fullCache) { <-c.session("usual", "held", "") }, "too short for this load, so requests are served before a cache has room for them: raise --session-wait to 10m"},
 		"the policy scatters them":     {func(c *fullCache) { c.must(c.router.SetPolicies("round-robin", nil)) }, "in place of round-robin"},
 		"a cache has no known size":    {func(c *fullCache) { c.add("b", chatAnswer) }, "cache_tokens"},
 	} {

@@ -145,7 +145,7 @@ func (p *Proxy) RegisterCluster(reg prometheus.Registerer, c Cluster) error {
 		func(r row) float64 { return collect.Bool(r.cluster.Owner(r.id) == p.config().Node) })
 	t.Gauge("kvca_backend_generation", "The backend's generation in the cluster: how often any node found its cache to be lost.",
 		func(r row) float64 { return float64(r.cluster.Generation(r.id)) })
-	t.Gauge("kvca_backend_health_differs", "Peers that see another health of the backend than this node does.",
+	t.Gauge("kvca_backend_health_differs", "Peers that see a different health of the backend than this node does.",
 		func(r row) (n float64) {
 			for _, seen := range r.cluster.Health[r.id] {
 				n += collect.Bool(seen != r.health)
@@ -182,7 +182,7 @@ func (p *Proxy) RegisterState(reg prometheus.Registerer, m *blockmap.Map, l *led
 			emit("bound", float64(s.Evicted))
 			emit("mirror", float64(s.MirrorEvicted))
 		})
-	blocks.Counter("kvca_block_map_tentative_dropped_total", "Requests whose blocks were not counted tentatively for lack of room.",
+	blocks.Counter("kvca_block_map_tentative_dropped_total", "Requests whose blocks were not counted tentatively because the table was full.",
 		func(s blockmap.Stats) float64 { return float64(s.ExpectDropped) })
 
 	reserved := collect.One(l.Counters)
@@ -208,7 +208,7 @@ func (p *Proxy) RegisterState(reg prometheus.Registerer, m *blockmap.Map, l *led
 func (p *Proxy) demandCollector() prometheus.Collector {
 	table := collect.One(p.env.Pool.Demands)
 	table.GaugeVec("kvca_model_demand_requests",
-		"This node's requests for the model that wait or are being answered; at least 1 for a minute after any request, even a refused one. Scale engines by its sum over the nodes.", "model",
+		"This node's queued and running requests for the model; at least 1 for a minute after any request, even a rejected one. Scale engines by its sum over the nodes.", "model",
 		func(demands map[string]int64, emit collect.Emit) {
 			for model, requests := range demands {
 				emit(model, float64(requests))
@@ -270,9 +270,9 @@ func (p *Proxy) logTurns(before []string) (models []string) {
 		}
 		switch wasActive := slices.Contains(before, model); {
 		case turns.Active && !wasActive:
-			p.env.Logger.Info("agents take turns at the caches", "model", model)
+			p.env.Logger.Info("session admission has started to queue agents", "model", model)
 		case wasActive && !turns.Active:
-			p.env.Logger.Info("agents no longer take turns", "model", model, "admitted_sessions_miss", turns.AdmittedMiss, "peer_differs", turns.PeerDiffers)
+			p.env.Logger.Info("session admission has stopped queueing agents", "model", model, "admitted_sessions_miss", turns.AdmittedMiss, "peer_differs", turns.PeerDiffers)
 		}
 	}
 	return models
@@ -324,26 +324,26 @@ func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 	lastAtLimit, lastFull := p.env.Waiting.ServedWithoutPlace()
 	switch policy := p.env.Router.PolicyOf(model); {
 	case time.Since(lastFull) < cutShortMemory:
-		return fmt.Sprintf("turns are served at once because this node holds all that it may, %d turns or their part of --body-budget: raise --body-budget, or add nodes or engines", maxHeldTurns)
+		return fmt.Sprintf("requests skip session admission because this node's queue is at its limit of %d requests or of its part of --body-budget: raise --body-budget, or add nodes or engines", maxHeldTurns)
 	case policy != "cost" && wait == 0:
 		return fmt.Sprintf("use --policy cost in place of %s, with --session-wait auto, or add engines", policy)
 	case policy != "cost":
 		return fmt.Sprintf("use --policy cost in place of %s, or add engines", policy)
 	case !holds && !holdingPays: // while turns are held, the places of all nodes tell
-		return "add engines or cache: sessions pause for too long against the time of a prefill, so holding their turns would not raise throughput"
+		return "add engines or cache: sessions pause for too long compared with the time of a prefill, so session admission would not raise throughput"
 	case turns.AdmittedMiss:
 		return "check the engines' prefix caching: sessions miss the cache even when it has room for them, so queueing the others would save nothing"
 	case turns.DurationHoldsMore && turns.PeerDiffers:
-		return "give all nodes the same release and the same --session-wait, so that agents take turns, or add engines"
+		return "give all nodes the same release and the same --session-wait, so that session admission works, or add engines"
 	case holdMore != "":
-		return "add engines or cache, or let more sessions take turns: " + holdMore
+		return "add engines or cache, or apply session admission to more clients: " + holdMore
 	case turns.Active && time.Since(lastAtLimit) < cutShortMemory:
 		return "add engines or cache: there are so many sessions that requests reach their clients' timeouts before a cache has room"
 	case holds && time.Since(lastAtLimit) < cutShortMemory:
 		enough := max(advisedPrefills*p.env.Router.WaitersPrefill(pool, members), 2*wait).Round(time.Second)
-		return fmt.Sprintf("a wait of %v is too short for this load, so turns are served before they have a place: raise --session-wait to %v if clients wait that long, or add engines", wait, enough)
+		return fmt.Sprintf("a wait of %v is too short for this load, so requests are served before a cache has room for them: raise --session-wait to %v if clients wait that long, or add engines", wait, enough)
 	case !p.env.Router.CanHold(pool, members):
-		return "--session-wait holds nothing, because the size of a cache is unknown, sessions pause for long, or clients that can't wait fill the caches: set the backends' cache_tokens, or add engines"
+		return "--session-wait queues nothing, because the size of a cache is unknown, sessions pause for long, or clients that can't wait fill the caches: set the backends' cache_tokens, or add engines"
 	case !holds:
 		return "add engines or cache"
 	}

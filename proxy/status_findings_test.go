@@ -89,7 +89,7 @@ func TestASlowEngineIsFound(t *testing.T) {
 	}{
 		"among four":  {[]string{"a", "b", "c"}, false, []rigOption{roundRobin}, "for each output token"},
 		"beside one":  {[]string{"a"}, false, []rigOption{roundRobin}, "for each output token"},
-		"not streams": {[]string{"a", "b"}, true, []rigOption{roundRobin}, "for a whole answer"},
+		"not streams": {[]string{"a", "b"}, true, []rigOption{roundRobin}, "end to end"},
 	} {
 		inDiagnosedFleet(t, name, func(d *diagnosed) {
 			d.addHealthy(c.others...)
@@ -167,7 +167,7 @@ func TestAChangingLineIsFound(t *testing.T) {
 
 func TestThrashingIsFound(t *testing.T) {
 	longtest.SkipIfShort(t)
-	for says, options := range map[string][]rigOption{"need more cache than": nil, "or their turns go": {roundRobin}} {
+	for says, options := range map[string][]rigOption{"need more cache than": nil, "or their follow-ups go": {roundRobin}} {
 		inDiagnosedFleet(t, says, func(d *diagnosed) {
 			small := engine.Profile70B
 			small.KVTokens = 64_000

@@ -35,9 +35,9 @@ func TestBodyThatIsNoAnswerMovesTheRequestOn(t *testing.T) {
 		"an error":       {answersJSON(`{"error":{"message":"out of memory"}}`), "out of memory", true},
 		"a flat error":   {answersJSON(`{"object":"error","message":"out of memory"}`), "out of memory", true},
 		"a detail":       {answersJSON(`{"detail":"no engine"}`), "no engine", true},
-		"cut JSON":       {answersJSON(`{"choices":[{"message":{"content":"fi`), "no whole JSON", true},
-		"a web page":     {answers(200, "text/html", "<html>"+strings.Repeat("Sign in. ", 9000)), "no whole JSON", true},
-		"nothing":        {answersJSON(""), "no whole JSON", true},
+		"cut JSON":       {answersJSON(`{"choices":[{"message":{"content":"fi`), "not complete JSON", true},
+		"a web page":     {answers(200, "text/html", "<html>"+strings.Repeat("Sign in. ", 9000)), "not complete JSON", true},
+		"nothing":        {answersJSON(""), "not complete JSON", true},
 		"a missing path": {answersJSON(noPath), "Unexpected endpoint", false},
 	} {
 		for path, body := range map[string]string{
@@ -64,7 +64,7 @@ func TestObjectWithNothingOfAnAnswerMovesTheRequestOn(t *testing.T) {
 		for _, path := range []string{chatPath, "/v1/completions", "/v1/responses", "/v1/messages"} {
 			inVirtualFleet(t, body+path, func(f *virtualFleet) {
 				f.add("bad", answersJSON(body))
-				f.want(f.ask(path, chat("hi")), 502, "no answer of this API")
+				f.want(f.ask(path, chat("hi")), 502, "not a response of this API")
 				f.add("good", delayed(time.Second, answersJSON(saying("fine"))))
 				if failed := f.flood(10, 0, "fine", func(i int) <-chan reply { return f.begin(path, chat(long(i, 300))) }); failed > 0 {
 					f.Errorf("%d of 10 failed", failed)

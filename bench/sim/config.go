@@ -205,8 +205,8 @@ func (c Config) Validate() error {
 	want(c.CPUTier >= 0 && c.CPUTier <= MaxCPUTier, "cpu tier: %v: want 0 to %d", c.CPUTier, MaxCPUTier)
 	want(c.Slots >= 0 && c.Slots <= MaxSlots, "slots: %d: want 0 to %d", c.Slots, MaxSlots)
 	want(c.SharedTierRate == 0 || c.SharedTierRate >= 1e6 && c.CPUTier > 0 && c.Slots == 0,
-		"shared tier rate: %v: want 0, or a million bytes a second or more with a CPU tier and no slots", c.SharedTierRate)
-	want(!c.Precise || c.Slots == 0 && c.CPUTier == 0, "precise: only the GPU's shared cache has events here: want no slots and no CPU tier")
+		"shared tier rate: %v: want 0, or a million bytes a second or more with a CPU cache and no slots", c.SharedTierRate)
+	want(!c.Precise || c.Slots == 0 && c.CPUTier == 0, "precise: only the GPU's shared cache has events here: want no slots and no CPU offloading")
 	want(c.Layout == FullAttention || c.Layout > 0 && c.Layout <= SlidingWindow && c.Slots == 0,
 		"layout: %d: want full attention, or a known layout without slots", c.Layout)
 	want(c.Profile.States.BlockTokens == 0 || c.Profile.States.BlockTokens >= trace.UnitTokens,
@@ -225,7 +225,7 @@ func (c Config) Validate() error {
 		want(t.After >= 0 && t.Named >= 0, "timeout %+v: want 0s or more", t)
 	}
 	want(c.PrefillEngines == 0 || c.PrefillEngines > 0 && c.PrefillEngines < c.Backends, "prefill engines: %d: want fewer than the %d backends", c.PrefillEngines, c.Backends)
-	want(c.PrefillEngines <= 0 || c.isProduct(), "prefill engines: policy %q can't split requests: want one of KVCA's own, such as cost", c.Policy)
+	want(c.PrefillEngines <= 0 || c.isProduct(), "prefill engines: policy %q does not support disaggregated prefill: want one of KVCA's own, such as cost", c.Policy)
 	want(c.PrefillEngines <= 0 || len(c.Disturb) == 0, "prefill engines: %d: want 0 in a run that adds backends or has faults", c.PrefillEngines)
 	want(c.Router.BlockSize == 0 || c.Router.BlockSize == unitBytes, "block size: %d: want the %d bytes of the trace's unit", c.Router.BlockSize, unitBytes)
 	for i := range c.Disturb {

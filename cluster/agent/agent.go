@@ -46,7 +46,7 @@ func New(cfg Config) (*Agent, error) {
 	a.status.Store(new(Status))
 	a.token.Store(&cfg.Token)
 	memory := &memory{maxBytes: cfg.MaxBytes, onFull: sync.OnceFunc(func() {
-		a.log.Warn("memory limit reached, so nodes miss some blocks: raise --max-bytes", "max_bytes", cfg.MaxBytes)
+		a.log.Warn("memory limit reached, so the nodes don't learn of some blocks: raise --max-bytes", "max_bytes", cfg.MaxBytes)
 	})}
 	for _, b := range cfg.Backends {
 		for rank := range b.Ranks {
@@ -132,13 +132,13 @@ func (a *Agent) logFailure(err error) {
 		err = errors.New("the link ended")
 	}
 	if was := a.status.Swap(&Status{Problem: err.Error()}); was.Problem != err.Error() {
-		a.log.Warn("agent is not connected to any node", "error", err)
+		a.log.Warn("forwarder is not connected to any node", "error", err)
 	}
 }
 
 func (a *Agent) linked(node, addr string) {
 	a.status.Store(&Status{Node: node})
-	a.log.Info("agent streams", "node", node, "address", addr)
+	a.log.Info("forwarder is streaming events", "node", node, "address", addr)
 }
 
 // Status describes an agent's link.

@@ -88,7 +88,7 @@ func (s *stream) Frame(p *link.Peer, kind byte, body []byte) {
 		return // a later version's
 	}
 	if r.Bad() {
-		p.Close(errors.New("a frame of the node can't be read"))
+		p.Close(errors.New("a frame from the node can't be read"))
 	}
 	s.a.wake()
 }

@@ -42,7 +42,7 @@ func (fs *Service) Drained(id string, on bool) { fs.orders.publishDrain(id, on) 
 // keep it. It also ends the backend's drain. It does nothing for a backend that is not removed.
 func (fs *Service) EndRemoval(id string) {
 	if fs.orders.removed(id) {
-		fs.host.Logger.Info("a backend that an operator removed has come back", "backend", id)
+		fs.host.Logger.Info("a backend that an operator removed is listed again", "backend", id)
 		fs.orders.publishFleetChange(id, "", true)
 	}
 }
@@ -148,7 +148,7 @@ func (fs *Service) endCommands() {
 	for id, fact := range changes {
 		isOver := fs.filesAgree(fact) || fact.Value == 0 && fs.isRemovalOver(fact, rosters)
 		if isOver && !fs.host.IsStarting() {
-			fs.host.Logger.Info("a command has ended, and the files decide about the backend", "backend", id)
+			fs.host.Logger.Info("an admin command no longer applies, so the configuration files decide about the backend", "backend", id)
 			fs.orders.endChange(fact)
 		}
 	}

@@ -81,7 +81,7 @@ func (fs *Service) Register(host *cluster.Host) cluster.Hooks {
 	fs.Settings.peerOf = fs.peerOf
 	if host.Registerer != nil {
 		node := collect.One(func() *atomic.Bool { return &fs.lacksBackends })
-		node.Gauge("kvca_cluster_lacks_backends", "1 while a new node is not ready because it lacks the backends that its peers have.",
+		node.Gauge("kvca_cluster_lacks_backends", "1 while a new node is not ready because it does not yet have the backends that its peers have.",
 			func(lacks *atomic.Bool) float64 { return collect.Bool(lacks.Load()) })
 		host.Registerer.MustRegister(node)
 	}

@@ -90,7 +90,7 @@ func (a agentHandler) Frame(p *link.Peer, kind byte, body []byte) {
 // countDropped counts a dropped frame and logs it, rate-limited.
 func (x *Service) countDropped(al *agentLink, reason string, err error) {
 	x.metrics.dropped.WithLabelValues(reason).Inc()
-	x.warn("agent "+al.name+" "+reason, "dropped a frame from an agent", fmt.Errorf("agent %s: %w", al.name, err))
+	x.warn("agent "+al.name+" "+reason, "dropped a frame from a forwarder", fmt.Errorf("agent %s: %w", al.name, err))
 }
 
 func (x *Service) credentials() agent.Credentials { return x.cfg.Agents() }
@@ -103,7 +103,7 @@ func (x *Service) handleAgentOffer(al *agentLink, r *wire.Reader) {
 	switch {
 	case !x.credentials().Allows(al.name, backend) || received.ID.Key != ring.Key(backend):
 		x.deferAgentOffer(al, backend, received)
-		x.countDropped(al, dropNotRegistered, fmt.Errorf("it reports backend %q, which its credential does not list: add it there, or remove it from the agent", backend))
+		x.countDropped(al, dropNotRegistered, fmt.Errorf("it reports backend %q, which its credential does not list: add it there, or remove it from the forwarder", backend))
 		return
 	case x.tooMany(al, received.ID):
 		x.countDropped(al, dropTooMany, fmt.Errorf("it offers more than %d sources", maxAgentOffers))

@@ -289,7 +289,7 @@ func (x *Service) choosePublisher(pl *sourceState) {
 	if old := pl.chosen; old != nil {
 		x.unsubscribe(pl)
 		if old.agent != nil && best != nil && best.agent != nil {
-			x.host.Logger.Warn("two agents report the same backend; using the newer one", "backend", x.backendName(pl.id),
+			x.host.Logger.Warn("two forwarders report the same backend; using the newer one", "backend", x.backendName(pl.id),
 				"rank", pl.id.Rank, "agent", best.publisher(), "instead_of", old.publisher())
 		}
 	}
@@ -347,14 +347,14 @@ func (x *Service) subscribe(pl *sourceState, o *offer) {
 	if o.agent != nil {
 		f, err := x.openFeed(pl, x.backendName(pl.id), o.model, o.agent.name)
 		if err != nil {
-			x.warn("open", "cannot open a source of the KV index", err)
+			x.warn("open", "cannot open an event stream of the KV index", err)
 			return
 		}
 		o.begin(f.Source, f)
 	} else {
 		source, err := x.cfg.Index.Open(origin)
 		if err != nil {
-			x.warn("open", "cannot open a source of the KV index", err)
+			x.warn("open", "cannot open an event stream of the KV index", err)
 			return
 		}
 		o.begin(source, nil)

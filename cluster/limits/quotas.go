@@ -562,9 +562,9 @@ type quotaMetrics struct {
 func newQuotaMetrics(reg prometheus.Registerer) *quotaMetrics {
 	f := collect.With(reg)
 	asks := f.CounterVec("kvca_cluster_limit_asks_total",
-		"Answers of other nodes to requests for quota: granted, refused, disputed (that node does not think that it owns the key).", "answer")
+		"Responses of other nodes to requests for rate limit quota: granted, refused, disputed (that node does not think that it owns the key).", "answer")
 	degraded := f.CounterBy("kvca_cluster_limit_degraded_total",
-		"Requests decided by this node's share of a limit, by why the key's owner was unavailable; full: there was no room for the key, and no limit.", "reason",
+		"Requests that were checked against this node's share of a rate limit, by why the key's owner was unavailable; full: the table of keys was full, so no limit applied.", "reason",
 		"full", cluster.ReasonDown, cluster.ReasonHung, cluster.ReasonTimeout, cluster.ReasonBusy, cluster.ReasonDisputed, cluster.ReasonGone)
 	return &quotaMetrics{asks.WithLabelValues("granted"), asks.WithLabelValues("refused"), asks.WithLabelValues("disputed"), degraded}
 }

@@ -91,7 +91,7 @@ func (h *handshake) authenticateAgent(agent *Hello) (*Peer, error) {
 // checkAgent checks an agent's hello, before its proof.
 func (h *handshake) checkAgent(agent *Hello) (*Peer, *refusal) {
 	if h.l.c.Agents == nil {
-		return nil, &refusal{code: refusedCredential, text: "this node accepts no agents: it has no --agents-file"}
+		return nil, &refusal{code: refusedCredential, text: "this node accepts no forwarders: it has no --agents-file"}
 	}
 	version, err := negotiateVersion(&h.self, agent)
 	if err != nil {
@@ -127,7 +127,7 @@ func (l *Links) checkAgentLimit() *refusal {
 	case l.closed:
 		return &refusal{code: refusedClosing, text: fmt.Sprintf("%s is stopping", l.name)}
 	case len(l.agents) >= maxAgents:
-		return &refusal{code: refusedCrowded, text: fmt.Sprintf("%d agents are linked", maxAgents)}
+		return &refusal{code: refusedCrowded, text: fmt.Sprintf("%d forwarders are linked", maxAgents)}
 	}
 	return nil
 }
@@ -136,7 +136,7 @@ func (l *Links) checkAgentLimit() *refusal {
 func (l *Links) serveAgent(p *Peer) {
 	p.m = l.m.unregistered
 	if !l.registerAgent(p) {
-		p.hangUp(endedf(byShutdown, "no room for another agent"))
+		p.hangUp(endedf(byShutdown, "too many forwarders are linked"))
 		return
 	}
 	defer close(p.down)

@@ -80,7 +80,7 @@ func TestAgentsThatProveNothingAreRefused(t *testing.T) {
 		"wrong token":  {wrong, agents, "unknown agent name or wrong token"},
 		"unknown name": {unknown, agents, "unknown agent name or wrong token"},
 		"protocol":     {newer, agents, "no common protocol"},
-		"no agents":    {nil, func(*recorder) func(*Config, *node) { return none }, "accepts no agents"},
+		"no agents":    {nil, func(*recorder) func(*Config, *node) { return none }, "accepts no forwarders"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, h *hub) {

@@ -227,7 +227,7 @@ func (c refusalCode) temporary() bool {
 
 func (r *refusal) Error() string {
 	if r.theirs {
-		return "refused by the other side: " + r.text
+		return "rejected by the other side: " + r.text
 	}
 	return "refused: " + r.text
 }

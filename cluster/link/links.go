@@ -310,7 +310,7 @@ func (l *Links) accept(ctx context.Context) {
 	}
 }
 
-var errCrowded = errors.New("too many connections wait for their handshake")
+var errCrowded = errors.New("too many connections are waiting for their handshake")
 
 // serveAccepted takes one accepted connection through its handshake and serves it.
 func (l *Links) serveAccepted(ctx context.Context, conn net.Conn, host string, waiting *pendingHandshakes) {
@@ -344,7 +344,7 @@ func (l *Links) reportFailure(who string, err error) {
 	}
 	l.m.refused.WithLabelValues(r.code.String(), by).Inc()
 	if !r.code.temporary() {
-		l.warn(r.Error(), r.peer, "peer refused", err, slog.String("by", by), slog.String("reason", r.code.String()))
+		l.warn(r.Error(), r.peer, "peer rejected", err, slog.String("by", by), slog.String("reason", r.code.String()))
 	}
 }
 
@@ -470,7 +470,7 @@ func (l *Links) warn(topic, who, message string, err error, attrs ...any) {
 }
 
 func (l *Links) logUp(p *Peer) {
-	if !p.confirmed.Load() && !l.mayLog("stranger up", remoteHost(p.conn)) {
+	if !p.confirmed.Load() && !l.mayLog("link up with a node that is not a member", remoteHost(p.conn)) {
 		return // limit by host, since an unknown node can make up names
 	}
 	l.c.Logger.Info("peer linked", slog.String("peer", p.Name()),
@@ -478,7 +478,7 @@ func (l *Links) logUp(p *Peer) {
 }
 
 func (l *Links) logDown(p *Peer) {
-	if !p.confirmed.Load() && !l.mayLog("stranger down", remoteHost(p.conn)) {
+	if !p.confirmed.Load() && !l.mayLog("link down with a node that is not a member", remoteHost(p.conn)) {
 		return
 	}
 	level := slog.LevelWarn

@@ -47,7 +47,7 @@ func makeMetrics(reg prometheus.Registerer) *metrics {
 		sentBytes:      f.CounterVec("kvca_link_sent_bytes_total", "Bytes of frames written to a peer by lane, before TLS.", "peer", "lane"),
 		receivedFrames: f.CounterVec("kvca_link_received_frames_total", "Frames read from a peer.", "peer"),
 		receivedBytes:  f.CounterVec("kvca_link_received_bytes_total", "Bytes of frames read from a peer, after TLS.", "peer"),
-		dropped:        f.CounterVec("kvca_link_dropped_frames_total", "Frames that were not queued, since the lane's bound was reached or the link was down.", "peer", "lane"),
+		dropped:        f.CounterVec("kvca_link_dropped_frames_total", "Frames that were not queued, because the lane was full or the link was down.", "peer", "lane"),
 		queue:          f.GaugeVec("kvca_link_queue_bytes", "Bytes queued for writing at the last heartbeat.", "peer", "lane"),
 		up:             f.GaugeVec("kvca_link_up", "Whether the link with a peer is up.", "peer"),
 		rtt: f.HistogramVec("kvca_link_rtt_seconds", "Time from a ping to its pong, queues included.",

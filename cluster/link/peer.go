@@ -192,7 +192,7 @@ func (p *Peer) heartbeatLoop() {
 func (p *Peer) tick(now int64, probed *int64) time.Duration {
 	silent := time.Duration(now - p.lastFrame.Load())
 	if silent >= Lease {
-		p.end(endedf(byLease, "nothing heard for %v", silent.Round(time.Millisecond)))
+		p.end(endedf(byLease, "nothing received for %v", silent.Round(time.Millisecond)))
 		return Lease
 	}
 	if !p.confirmed.Load() && time.Duration(now) >= memberGrace {

@@ -90,7 +90,7 @@ func (m *Members) checkNode(n *memberlist.Node) *refusal {
 	if r == nil {
 		m.mu.Lock()
 		if !m.known.hasRoomFor(n.Name) {
-			r = &refusal{n.Name, clusterFull, fmt.Sprintf("the limit of %d known nodes is reached, and only %d of them have a place in the cluster: run fewer nodes, or give some another --cluster-name", maxKnown, m.config.MaxMembers)}
+			r = &refusal{n.Name, clusterFull, fmt.Sprintf("the limit of %d known nodes is reached, and only %d of them are active in the cluster: run fewer nodes, or give some another --cluster-name", maxKnown, m.config.MaxMembers)}
 		}
 		m.mu.Unlock()
 	}
@@ -299,12 +299,12 @@ func (m *Members) activeMembers(live []Member) []Member {
 		default:
 			with = append(with, o)
 			if m.waiting[o.Name] {
-				m.log.Info("node has a place in the cluster now", "node", o.Name, "address", o.Address)
+				m.log.Info("node is now active in the cluster", "node", o.Name, "address", o.Address)
 			}
 		}
 	}
 	if state.NearBound(m.activeCount, len(with), m.config.MaxMembers) {
-		m.log.Warn("the cluster is near its limit of nodes: further nodes will serve alone",
+		m.log.Warn("the cluster is near its limit of nodes: further nodes will run standalone",
 			"nodes", len(with), "most", m.config.MaxMembers)
 	}
 	m.activeCount = len(with)
@@ -327,7 +327,7 @@ func (m *Members) logWaiting(o *Member) {
 		which = "this node"
 	}
 	m.log.Warn("node refused", "node", o.Name, "address", o.Address, "reason", clusterFull, "most", m.config.MaxMembers,
-		"text", fmt.Sprintf("the cluster is at its limit of %d nodes, all started before %s, which serves alone until one of them stops: "+
+		"text", fmt.Sprintf("the cluster is at its limit of %d nodes, all started before %s, which runs standalone until one of them stops: "+
 			"run fewer nodes, or give some another --cluster-name", m.config.MaxMembers, which))
 }
 

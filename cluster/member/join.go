@@ -289,7 +289,7 @@ func (j *joiner) recordJoin(ctx context.Context, a memberlist.Address, err error
 		err = inner // without the list's frame
 	}
 	if refused != "" {
-		j.m.log.Debug("join refused", "address", addr, "error", err) // logged as a refusal
+		j.m.log.Debug("join rejected", "address", addr, "error", err) // logged as a refusal
 		return
 	}
 	j.logFailure("join failed; will retry", addr, err)

@@ -34,7 +34,7 @@ func newKeys(source KeySource) (*keys, error) {
 	k := &keys{source: source}
 	want := k.current()
 	if want == nil {
-		return nil, errors.New("the source of gossip keys has no primary key: gossip would go out in the clear")
+		return nil, errors.New("the source of gossip keys has no primary key: gossip would be sent unencrypted")
 	}
 	ring, err := memberlist.NewKeyring(want[1:], want[0])
 	if err != nil {

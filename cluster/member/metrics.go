@@ -44,11 +44,11 @@ func newMetrics(reg prometheus.Registerer, m *Members) *metrics {
 	}
 	members(WaitingState, m.countWaiting)
 	return &metrics{
-		joins:     f.CounterBy("kvca_cluster_joins_total", "Membership exchanges that this node started, to join or to compare, by result.", "result", "ok", "failed"),
+		joins:     f.CounterBy("kvca_cluster_joins_total", "Membership exchanges that this node started, to join or to compare state, by result.", "result", "ok", "failed"),
 		refused:   f.CounterBy("kvca_cluster_refused_total", "Nodes, packets and streams that were rejected, by reason.", "reason", reasons...),
-		sent:      f.Counter("kvca_cluster_facts_sent_total", "Facts queued for gossip: published here or forwarded."),
-		received:  f.Counter("kvca_cluster_facts_received_total", "Facts that came by gossip, known ones included."),
-		dropped:   f.CounterBy("kvca_cluster_facts_dropped_total", "Facts dropped, by reason.", "reason", dropMalformed, dropInbox, dropTable, dropQueue),
+		sent:      f.Counter("kvca_cluster_facts_sent_total", "Gossip updates queued for sending, whether published by this node or forwarded."),
+		received:  f.Counter("kvca_cluster_facts_received_total", "Gossip updates received, including those already known."),
+		dropped:   f.CounterBy("kvca_cluster_facts_dropped_total", "Gossip updates dropped, by reason.", "reason", dropMalformed, dropInbox, dropTable, dropQueue),
 		malformed: f.CounterBy("kvca_cluster_gossip_malformed_total", "Malformed packets and streams on the gossip port.", "transport", "packet", "stream"),
 		busy:      f.Counter("kvca_cluster_gossip_streams_refused_total", "Streams to the gossip port closed at once because too many were open."),
 		conflicts: f.Counter("kvca_cluster_name_conflicts_total", "Pairs of live nodes found to have the same name."),

@@ -66,7 +66,7 @@ func newCertConfigs(contents [][]byte) (*certConfigs, error) {
 	}
 	roots, err := pemtext.Authorities(contents[2])
 	if err != nil {
-		return nil, fmt.Errorf("the authorities' file %w", err)
+		return nil, fmt.Errorf("the CA file %w", err)
 	}
 	// A node both dials and accepts: better refused here than by every peer.
 	chain, err := x509.ParseCertificates(slices.Concat(cert.Certificate...))
@@ -75,7 +75,7 @@ func newCertConfigs(contents [][]byte) (*certConfigs, error) {
 	}
 	for usage, name := range map[x509.ExtKeyUsage]string{x509.ExtKeyUsageServerAuth: "server", x509.ExtKeyUsageClientAuth: "client"} {
 		if err := verifyChain(chain, roots, usage); err != nil {
-			return nil, fmt.Errorf("peers would refuse it as a %s certificate: %w", name, err)
+			return nil, fmt.Errorf("peers would reject it as a %s certificate: %w", name, err)
 		}
 	}
 	return &certConfigs{

@@ -112,10 +112,10 @@ func (a adminClient) call(ctx context.Context, method, path string, body io.Read
 	defer answer.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(answer.Body, maxAdminAnswer))
 	if err != nil {
-		return nil, fmt.Errorf("read the node's answer: %w", err)
+		return nil, fmt.Errorf("read the node's response: %w", err)
 	}
 	if answer.StatusCode/100 != 2 {
-		return nil, fmt.Errorf("the node answered %s: %s%s", printable.Line(answer.Status), messageOf(text), adviceFor(answer.StatusCode, text))
+		return nil, fmt.Errorf("the node returned %s: %s%s", printable.Line(answer.Status), messageOf(text), adviceFor(answer.StatusCode, text))
 	}
 	return text, nil
 }
@@ -127,11 +127,11 @@ const wantConfig = "--config FILE with the node's configuration"
 func explainNoAnswer(err error, address string) error {
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return fmt.Errorf("ask the node: nothing answers at %s: is a node running there? Want %s, or --admin HOST:PORT (%w)", address, wantConfig, errors.Unwrap(err))
+		return fmt.Errorf("ask the node: nothing is listening at %s: is a node running there? Want %s, or --admin HOST:PORT (%w)", address, wantConfig, errors.Unwrap(err))
 	case errors.As(err, new(x509.HostnameError)):
 		return fmt.Errorf("ask the node: %w: want --server-name with a name of that certificate, or %s", err, wantConfig)
 	case errors.As(err, new(x509.UnknownAuthorityError)):
-		return fmt.Errorf("ask the node: %w: want --ca-file FILE with that authority, or %s", err, wantConfig)
+		return fmt.Errorf("ask the node: %w: want --ca-file FILE with that CA's certificate, or %s", err, wantConfig)
 	case errors.Is(err, http.ErrSchemeMismatch):
 		return fmt.Errorf("ask the node: %s has no TLS: want --admin http://%[1]s", address)
 	}
@@ -144,7 +144,7 @@ func adviceFor(status int, body []byte) string {
 	case status == http.StatusUnauthorized:
 		return " Want " + wantConfig + ", or --token-file FILE, or KVCA_TOKEN_FILE"
 	case status == http.StatusBadRequest && bytes.HasPrefix(body, []byte("Client sent an HTTP request to an HTTPS server")):
-		return " Want " + wantConfig + ", or --admin https://HOST:PORT, with --ca-file FILE for an authority of your own"
+		return " Want " + wantConfig + ", or --admin https://HOST:PORT, with --ca-file FILE for a private CA"
 	}
 	return ""
 }
@@ -221,7 +221,7 @@ func trustCertificate(own *x509.Certificate, host string) *tls.Config {
 		}
 		if _, err := shown[0].Verify(x509.VerifyOptions{DNSName: host, Intermediates: pemtext.Pool(shown[1:])}); err != nil {
 			return fmt.Errorf("the node's certificate is not that of admin_tls_cert (%v). After a renewal, try again in a few seconds. "+
-				"If it lasts, the node has refused the new files, and its log says why", err)
+				"If the error persists, the node has rejected the new files, and its log says why", err)
 		}
 		return nil
 	}

@@ -187,7 +187,7 @@ func drainBackend(c *cli.Context) error {
 
 func warnOfLastBackend(c *cli.Context, s *clusterstatus.Status, id string) {
 	if models := modelsLeftWithout(s, id); models != "" {
-		fmt.Fprintf(c.App.ErrWriter, "warning: %s was the last healthy backend of %s: requests for that go to its fallback model, or fail, until one serves; kvca backend undrain %[1]s takes the drain back\n", id, models)
+		fmt.Fprintf(c.App.ErrWriter, "warning: %s was the last healthy backend of %s: requests for that model go to its fallback model, or fail, until a backend is back in service; kvca backend undrain %[1]s undoes the drain\n", id, models)
 	}
 }
 
@@ -205,7 +205,7 @@ func undrainBackend(c *cli.Context) error {
 // reportService says whether a backend serves. With --wait it waits for that, and fails if the time runs out.
 func reportService(c *cli.Context, id string, find obstacle, serves string) error {
 	if c.Bool("wait") {
-		if err := awaitBackend(c, id, find, "it gets requests as soon as it is healthy; read the engine's log"); err != nil {
+		if err := awaitBackend(c, id, find, "it will get requests as soon as it is healthy; read the engine's log"); err != nil {
 			return err
 		}
 		return say(c, id, serves)

@@ -103,7 +103,7 @@ func checkBenchFlags(c *cli.Context) error {
 	want := wrong.Want
 	workload, against, sessions, duration := c.String("workload"), c.String("against"), c.Int("sessions"), c.Duration("duration")
 	want(slices.Contains(benchmark.Workloads(), workload), "workload", "%q: want one of %s", workload, strings.Join(benchmark.Workloads(), ", "))
-	want(!c.IsSet("workload") || !c.IsSet("trace"), "trace", "takes the place of --workload: keep one")
+	want(!c.IsSet("workload") || !c.IsSet("trace"), "trace", "replaces --workload: keep one")
 	want(!c.IsSet("sessions") || sessions >= 1 && sessions <= benchmark.MaxSessions, "sessions", "%d: want 1 to %d", sessions, benchmark.MaxSessions)
 	want(c.Int("nodes") >= 1 && c.Int("nodes") <= maxBenchNodes, "nodes", "%d: want 1 to %d", c.Int("nodes"), maxBenchNodes)
 	want(!c.IsSet("duration") || duration >= benchmark.MinDuration && duration <= benchmark.MaxDuration, "duration", "%v: want %v to 24h", duration, benchmark.MinDuration)
@@ -111,7 +111,7 @@ func checkBenchFlags(c *cli.Context) error {
 	want(c.IsSet("against") || !c.IsSet("against-key-file"), "against-key-file", "there is no balancer: want --against too")
 	want(!c.IsSet("against") || !c.IsSet("simulate"), "against", "no balancer reaches the engines of --simulate: start engines with kvca serve --simulate N, and give the URLs in its log to the balancer and to --backend")
 	for _, f := range benchTraceFlags() {
-		want(c.IsSet("trace") || !c.IsSet(f.Names()[0]), f.Names()[0], "is about a file: want --trace too")
+		want(c.IsSet("trace") || !c.IsSet(f.Names()[0]), f.Names()[0], "applies only to a file: want --trace too")
 	}
 	for _, f := range benchServeFlags() {
 		name := f.Names()[0]

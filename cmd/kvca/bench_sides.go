@@ -261,7 +261,7 @@ func checkBenchBackends(all []*backend.Backend) error {
 
 func keyError(engine string, hasKey bool) error {
 	if hasKey {
-		return fmt.Errorf("engine %s refuses the API key: want its own key in the file of --api-key-file", engine)
+		return fmt.Errorf("engine %s rejects the API key: want its own key in the file of --api-key-file", engine)
 	}
 	return fmt.Errorf("engine %s asks for an API key: want --api-key-file FILE", engine)
 }

@@ -78,7 +78,7 @@ func TestBenchSaysWhatIsWrong(t *testing.T) {
 		"":                                      "want --backend",
 		"--workload poems":                      "agents, chats, documents",
 		"--prompt-tokens 3":                     "want 64 to",
-		sound + " --api-key-file " + wrongKey:   "refuses the API key",
+		sound + " --api-key-file " + wrongKey:   "rejects the API key",
 		"--trace /absent --time-unit days":      "want s, ms",
 		"--from 1h":                             "want --trace",
 		"--session-wait 2h":                     `"session_wait: 2h" in the file of --config`,

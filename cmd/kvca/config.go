@@ -140,7 +140,7 @@ func runningCommand() *cli.Command {
 			}
 			var inForce node.InForce
 			if err := json.Unmarshal(raw, &inForce); err != nil {
-				return fmt.Errorf("config running: read the node's answer: %w", err)
+				return fmt.Errorf("config running: read the node's response: %w", err)
 			}
 			return writeInForce(c.App.Writer, &inForce)
 		},
@@ -150,15 +150,15 @@ func runningCommand() *cli.Command {
 // writeInForce prints YAML with one line for each setting, backend and tenant, so that diff can compare two nodes.
 func writeInForce(w io.Writer, f *node.InForce) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, "# in force on %s\n", f.Node)
+	fmt.Fprintf(&b, "# active on %s\n", f.Node)
 	for _, flag := range f.Refused {
-		fmt.Fprintf(&b, "# The file of %s has changes that the node has refused. kvca status says why.\n", flag)
+		fmt.Fprintf(&b, "# The file of %s has changes that the node has rejected. kvca status says why.\n", flag)
 	}
 	for _, id := range f.Added {
-		fmt.Fprintf(&b, "# The backend %s was added by command. List it in the file, or it is lost when the last node stops.\n", id)
+		fmt.Fprintf(&b, "# The backend %s was added by an admin command. List it in the file, or it is lost when the last node stops.\n", id)
 	}
 	for _, id := range f.Removed {
-		fmt.Fprintf(&b, "# The backend %s was removed by command. Take it out of the file, or it is back after the last node has stopped.\n", id)
+		fmt.Fprintf(&b, "# The backend %s was removed by an admin command. Remove it from the file, or it returns after the last node has stopped.\n", id)
 	}
 	if len(f.Learned) > 0 {
 		fmt.Fprintf(&b, "# Backends learned from peers: %s\n", strings.Join(f.Learned, ", "))

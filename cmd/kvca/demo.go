@@ -112,7 +112,7 @@ func (d *demoSettings) check() error {
 	_, err := engine.ProfileNamed(d.profile)
 	want(d.nodes >= 1 && d.nodes <= maxDemoNodes, "nodes", "%d: want 1 to %d", d.nodes, maxDemoNodes)
 	want(d.backends >= 1 && d.backends <= maxDemoBackends, "backends", "%d: want 1 to %d", d.backends, maxDemoBackends)
-	want(!d.split || d.backends != 1, "split", "a split needs a prefill and a decode backend: want --backends 2 or more")
+	want(!d.split || d.backends != 1, "split", "disaggregated prefill needs a prefill and a decode backend: want --backends 2 or more")
 	want(d.sessions >= 1 && d.sessions <= maxDemoSessions, "sessions", "%d: want 1 to %d", d.sessions, maxDemoSessions)
 	want(err == nil, "profile", "%v", err)
 	want(d.speed > 0 && d.speed <= maxDemoSpeed, "speed", "%v: want more than 0, at most %d", d.speed, maxDemoSpeed)
@@ -264,7 +264,7 @@ func freeAddress(flag, address string, notes io.Writer) string {
 	if !errors.Is(err, syscall.EADDRINUSE) || split != nil {
 		return address // opening it will say what is wrong
 	}
-	fmt.Fprintf(notes, "%s is taken: using another port for --%s\n", address, flag)
+	fmt.Fprintf(notes, "%s is in use: using another port for --%s\n", address, flag)
 	return net.JoinHostPort(host, "0")
 }
 

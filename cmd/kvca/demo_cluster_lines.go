@@ -29,7 +29,7 @@ func clusterLines(nodes []*node.Node) string {
 	if calls.count > 0 {
 		fmt.Fprintf(&b, "nodes asked each other %d times, p50 %.2f ms, p99 %.2f ms; ", calls.count, 1e3*calls.quantile(0.5), 1e3*calls.quantile(0.99))
 	}
-	fmt.Fprintf(&b, "%d times they had to choose again, %d times they got no answer\n", refused, degraded)
+	fmt.Fprintf(&b, "%d times they had to choose again, %d times they got no response\n", refused, degraded)
 	return b.String()
 }
 
@@ -42,7 +42,7 @@ func indexLine(nodes []*node.Node) string {
 	predicted := sumCounter(nodes, "kvca_index_predicted_tokens_total", "")
 	reported := sumCounter(nodes, "kvca_index_reported_tokens_total", "")
 	fallbacks := sumCounter(nodes, "kvca_index_fallback_total", "")
-	return fmt.Sprintf("precise index: %d blocks of %d sources; cached tokens predicted %.0f, reported %.0f; %.0f decisions without it\n",
+	return fmt.Sprintf("precise index: %d blocks of %d event streams; cached tokens predicted %.0f, reported %.0f; %.0f decisions without it\n",
 		held.Entries, held.Sources, predicted, reported, fallbacks)
 }
 

@@ -61,7 +61,7 @@ func explain(c *cli.Context) error {
 		fmt.Fprintf(c.App.Writer, "%s\n\n", d.Note)
 	}
 	if d.Room != nil && *d.Room == 0 {
-		fmt.Fprint(c.App.Writer, "No backend has room, so this request would wait in the queue. The choice below is that without a limit.\n\n")
+		fmt.Fprint(c.App.Writer, "No backend has capacity, so this request would wait in the queue. The choice below ignores the concurrency limits.\n\n")
 	}
 	return writeDecision(c.App.Writer, &d.Decision)
 }

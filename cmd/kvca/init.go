@@ -137,7 +137,7 @@ func verifyToRoot(chain, authorities []*x509.Certificate) error {
 	roots := slices.DeleteFunc(slices.Clone(authorities), func(c *x509.Certificate) bool { return !bytes.Equal(c.RawIssuer, c.RawSubject) })
 	_, err := chain[0].Verify(x509.VerifyOptions{Roots: pemtext.Pool(roots), Intermediates: pemtext.Pool(slices.Concat(chain[1:], authorities))})
 	if errors.As(err, new(x509.UnknownAuthorityError)) {
-		return fmt.Errorf("--tls-cert: %w: want the whole chain in that file, and --ca-file FILE with the root of an authority of your own", err)
+		return fmt.Errorf("--tls-cert: %w: want the whole chain in that file, and --ca-file FILE with the root certificate if the CA is private", err)
 	} else if err != nil {
 		return fmt.Errorf("--tls-cert: %w", err)
 	}

@@ -134,7 +134,7 @@ func TestInitOverwritesNothing(t *testing.T) {
 	folder, _ := initSetup(t)
 	before := readPage(t, filepath.Join(folder, "client.key"))
 	_, errs, code := kvca(t, "", append([]string{"init", "--output", folder}, twoNodes...)...)
-	if code != 1 || !strings.Contains(errs, "want a new folder as --output") || readPage(t, filepath.Join(folder, "client.key")) != before {
+	if code != 1 || !strings.Contains(errs, "want a new directory as --output") || readPage(t, filepath.Join(folder, "client.key")) != before {
 		t.Errorf("code %d, errors %q", code, errs)
 	}
 }
@@ -165,8 +165,8 @@ func TestInitNamesTheWrongFlagAndLeavesNothing(t *testing.T) {
 		"want host names":           with(tlsFlags(t, issue(t, nil, time.Hour, "a; b"))...),
 		"expired":                   with(tlsFlags(t, issue(t, nil, -time.Hour, "llm.example.com"))...),
 		"--ca-file FILE with the":   with(good...),
-		"the root of an authority":  with(slices.Concat(good, []string{"--ca-file", certificateFile(t, middle)})...),
-		"holds no certificate":      with(slices.Concat(good, []string{"--ca-file", good[3]})...),
+		"the root certificate if the":  with(slices.Concat(good, []string{"--ca-file", certificateFile(t, middle)})...),
+		"contains no certificate":      with(slices.Concat(good, []string{"--ca-file", good[3]})...),
 	} {
 		folder := filepath.Join(t.TempDir(), "setup")
 		_, errs, code := kvca(t, "", append([]string{"init", "--output", folder}, flags...)...)

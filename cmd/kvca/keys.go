@@ -39,7 +39,7 @@ func listKeys(c *cli.Context) error {
 		return fmt.Errorf("keys: %w", err)
 	}
 	for _, name := range list.MissingNodes {
-		fmt.Fprintf(c.App.ErrWriter, "%s did not tell its uses, so a key may have been used there later.\n", name)
+		fmt.Fprintf(c.App.ErrWriter, "%s did not report its key usage, so a key may have been used there later.\n", name)
 	}
 	if c.Bool("json") {
 		return writeRaw(c.App.Writer, answer)
@@ -69,7 +69,7 @@ func writeKeyList(w io.Writer, list *node.KeyList) error {
 	if err := statusview.WriteList(w, list.Keys, keyColumns, 0); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(w, "\nAll uses are known since %s, when the youngest node started. For earlier ones, run kvca usage --by tenant,key,day on the access logs.\n",
+	_, err := fmt.Fprintf(w, "\nKey usage is complete since %s, when the newest node started. For earlier usage, run kvca usage --by tenant,key,day on the access logs.\n",
 		timeText(list.KnownSince))
 	return err
 }

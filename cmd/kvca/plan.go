@@ -99,7 +99,7 @@ func makePlan(c *cli.Context) (*plan.Plan, error) {
 	o.OnUnreachable = func(sentence string) {
 		tell("warning: " + sentence + ". Searching the fleet beyond which more engines gain little.")
 	}
-	o.OnFleet = func(sentence string) { tell(sentence + " Sizing the other set-ups.") }
+	o.OnFleet = func(sentence string) { tell(sentence + " Sizing the other setups.") }
 	s.file.Progress = &progress.Lines
 	r, err := s.open(files[0])
 	if err != nil {
@@ -129,7 +129,7 @@ func describeProgress(p *plan.Progress) string {
 	case p.Setups.Load() == 0:
 		return "fitting the engines; " + done
 	}
-	return fmt.Sprintf("%d of %d set-ups sized; %s", p.SetupsDone.Load(), p.Setups.Load(), done)
+	return fmt.Sprintf("%d of %d setups sized; %s", p.SetupsDone.Load(), p.Setups.Load(), done)
 }
 
 func writePlan(c *cli.Context, p *plan.Plan) (err error) {

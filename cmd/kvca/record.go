@@ -80,7 +80,7 @@ func record(c *cli.Context) error {
 	r := &recorder{admin: newAdminClient(c), notes: c.App.ErrWriter, began: time.Now(), missed: make(map[string]int)}
 	r.trace = recording.NewWriter(out, r.fleetOf)
 	r.trace.OnResize = func(model string, from, to int) {
-		r.note("the fleet of %s has gone from %d to %s", printable.Line(model), from, count(to, "engine"))
+		r.note("the fleet of %s has changed from %d to %s", printable.Line(model), from, count(to, "engine"))
 	}
 	err = r.run(ctx, limit)
 	switch writeErr := cmp.Or(r.trace.Flush(), closeOutput()); {
@@ -89,7 +89,7 @@ func record(c *cli.Context) error {
 	case writeErr != nil:
 		err = fmt.Errorf("%s is incomplete: %w", path, writeErr)
 	default:
-		r.note("recorded %s to %s, of which %d got no answer; lost %d", count(r.trace.Recorded, "request"), path, r.trace.Unanswered, r.trace.Lost)
+		r.note("recorded %s to %s, of which %d got no response; lost %d", count(r.trace.Recorded, "request"), path, r.trace.Unanswered, r.trace.Lost)
 	}
 	if err != nil {
 		return fmt.Errorf("record: %w", err)
@@ -184,7 +184,7 @@ func (r *recorder) countMiss(who string, missed bool) {
 	}
 	r.missed[who]++
 	if r.missed[who] == silentPolls {
-		r.note("warning: %s does not answer, so requests may be missing: is it down?", who)
+		r.note("warning: %s does not respond, so requests may be missing: is it down?", who)
 	}
 }
 

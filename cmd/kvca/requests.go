@@ -130,7 +130,7 @@ func requestsQuery(c *cli.Context) (url.Values, error) {
 // writeGaps says which requests the list may lack.
 func writeGaps(w io.Writer, list *requestlog.List) {
 	if list.IsPartial {
-		fmt.Fprintf(w, "This list is complete only since %s: nodes keep their last 10,000 requests until they stop. For more, see kvca usage and the access log.\n",
+		fmt.Fprintf(w, "This list is complete only since %s: nodes keep only their last 10,000 requests until they stop. For more, see kvca usage and the access log.\n",
 			list.CompleteSince.Local().Format(timeWithZone))
 	}
 	if len(list.MissingNodes) > 0 {
@@ -233,7 +233,7 @@ func requestFacts(r *requestlog.Request) [][2]string {
 		{"node", r.Node},
 		{"endpoint", r.Endpoint},
 		{"model", r.Model},
-		{"asked as", r.Alias},
+		{"requested as", r.Alias},
 		{"tenant", r.Tenant},
 		{"key", r.Key},
 		{"user", r.User},
@@ -261,7 +261,7 @@ func requestFacts(r *requestlog.Request) [][2]string {
 func failureText(status int, failure string) string {
 	switch {
 	case status == 0:
-		return cmp.Or(failure, "no answer")
+		return cmp.Or(failure, "no response")
 	case failure == "", failure == "status":
 		return fmt.Sprintf("status %d", status)
 	}
@@ -310,7 +310,7 @@ func missText(r *requestlog.Request) string {
 	if r.MissCause == "" {
 		return ""
 	}
-	return fmt.Sprintf("%s: %d tokens computed again", r.MissCause, r.MissedTokens+r.ChangedTokens)
+	return fmt.Sprintf("%s: %d tokens recomputed", r.MissCause, r.MissedTokens+r.ChangedTokens)
 }
 
 // writeTimeline draws each stage as a bar that begins where the one before has ended.

@@ -24,7 +24,7 @@ func TestRequestsPrintsTheTimelineAndNamesMissingNodes(t *testing.T) {
 	const want = `attempts     2
 failed at    gpu-2 after 12 ms: status 503
 tokens       900 prompt, 0 cached
-cache miss   evicted: 800 tokens computed again
+cache miss   evicted: 800 tokens recomputed
 held         5.0 s
 backlog      3 waiting inside the engine
 first token  6.6 s
@@ -33,7 +33,7 @@ took         9.0 s, main delay: queue
   prefill    ....................##........   600 ms
   decode     ......................########    2.4 s
 `
-	const missing = "Requests of gw-2, gw-3 are missing (stopped, restarted or not answering).\n"
+	const missing = "Requests of gw-2, gw-3 are missing (stopped, restarted or not responding).\n"
 	if out, errs, _ := kvca(t, "", "requests", "ticket-4711", "--admin", node.URL); !strings.HasSuffix(out, want) || errs != missing {
 		t.Errorf("printed:\n%s%s", out, errs)
 	}

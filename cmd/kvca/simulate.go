@@ -78,7 +78,7 @@ func simulateCommand() *cli.Command {
 			"router's rule, in front of simulated engines: an hour of traffic takes seconds, and the same seed gives the same\n" +
 			"figures. Needs no engine and no GPU.\n\n" +
 			traceFormatsHelp + "\nA recording brings its own engines, unless --profile names others.\n" + profilesHelp + "\n\n" +
-			"LAST TOKEN is the time from the gateway to the client's last token, and TTFT to its first. TPOT is the mean time per\n" +
+			"LAST TOKEN is the end-to-end latency, and TTFT the time to the first token. TPOT is the mean time per\n" +
 			"output token after the first. REQ/S is responses per second over the whole run.\n" +
 			"HIT is the share of prompt tokens that engines had cached, FOLLOW-UP HIT the same of later turns, KEPT the share of\n" +
 			"later turns that went where the turn before went; LOAD COV is the standard deviation of requests under way over their\n" +
@@ -87,9 +87,9 @@ func simulateCommand() *cli.Command {
 			"has FAILED after ten tries.\n\n" +
 			"Workloads: tenants, twenty tenants' conversations with a system prompt of 8,000 tokens each; ladder37 and ladder73,\n" +
 			"llm-d's cases of shared prefixes that take 37 and 73 % of the caches; burst, 200 questions about one document;\n" +
-			"long-answers, answers of some 2,200 tokens behind four system prompts; one-document, the same behind one document of\n" +
+			"long-answers, responses of about 2,200 tokens behind four system prompts; one-document, the same behind one document of\n" +
 			"30,000 tokens; long-sessions, 56 agents with contexts of 18,000 tokens, to try with --add-backends; rollouts, a batch\n" +
-			"of 96 prompts with 8 long answers each.\n\n" +
+			"of 96 prompts with 8 long responses each.\n\n" +
 			rivalsHelp + "\n\n" +
 			"Policies: " + strings.Join(sim.Policies(), ", ") + ".",
 		Flags: append([]cli.Flag{
@@ -109,11 +109,11 @@ func simulateCommand() *cli.Command {
 			&cli.Float64Flag{Name: "speed", Usage: "requests arrive `X` times as fast; a generated workload also has X times as many", Value: 1},
 			&cli.Uint64Flag{Name: "seed", Usage: "`SEED` for all random choices", Value: 1},
 			&cli.DurationFlag{Name: "delay", Usage: "one-way latency between two nodes, `DURATION`", Value: time.Millisecond},
-			&cli.StringFlag{Name: "sharing", Usage: "`WHAT` another router's nodes tell each other: nothing, map or map-and-loads", Value: "nothing"},
+			&cli.StringFlag{Name: "sharing", Usage: "`WHAT` another router's nodes share: nothing, map or map-and-loads", Value: "nothing"},
 			&cli.BoolFlag{Name: "precise", Usage: "engines publish KV cache events, and this gateway's policies route by them", DisableDefaultText: true},
-			&cli.StringFlag{Name: "session-wait", Usage: "hold a session's next turn for at most `DURATION` while the caches have no room for it, as kvca serve does; auto holds agents once they outgrow the caches, and 0 holds none", Value: "auto"},
-			&cli.StringSliceFlag{Name: "client-timeout", Usage: "clients name this `DURATION`, leave if it passes without a first token, and ask again; repeatable or with commas, for equal shares of the sessions. Without it and --unnamed-timeout, they name 10m and never leave"},
-			&cli.StringSliceFlag{Name: "unnamed-timeout", Usage: "like --client-timeout, for clients that don't name their `DURATION`; with 0 they never leave"},
+			&cli.StringFlag{Name: "session-wait", Usage: "session admission: queue a session's next request for at most `DURATION` while the caches have no room for it, as kvca serve does; auto queues agents once they outgrow the caches, and 0 queues none", Value: "auto"},
+			&cli.StringSliceFlag{Name: "client-timeout", Usage: "clients send this `DURATION` as their timeout, disconnect if it passes without a first token, and retry; repeatable or with commas, for equal shares of the sessions. Without it and --unnamed-timeout, they send 10m and never disconnect"},
+			&cli.StringSliceFlag{Name: "unnamed-timeout", Usage: "like --client-timeout, for clients that don't send their timeout, `DURATION`; with 0 they never disconnect"},
 			&cli.StringFlag{Name: "max-active", Usage: "requests wait in the gateway beyond `N` for each backend, or with auto while the engines are full, as in kvca serve; none times out", Value: "0"},
 			&cli.DurationFlag{Name: "queue-wait", Usage: "as in kvca serve, this `DURATION` bounds how far a request overtakes others, and how long it waits for its cache", Value: defaultQueueWait},
 			&cli.IntFlag{Name: "limit", Usage: "`N` requests at most, in whole sessions; 0 for all"},
@@ -194,7 +194,7 @@ func (s *simulateSettings) check() error {
 	_, err := config.ParseSessionWait(s.sessionWait)
 	want(err == nil, "session-wait", "%v", err)
 	canLeave := s.prefillEngines == 0 && !slices.Contains(s.policies, rival.ThunderAgentName)
-	want(len(s.timeouts(&wrong)) == 0 || canLeave, "client-timeout", "simulated clients can't leave prefill engines or %s: want timeouts without them", rival.ThunderAgentName)
+	want(len(s.timeouts(&wrong)) == 0 || canLeave, "client-timeout", "simulated clients can't time out with prefill engines or %s: want timeouts without them", rival.ThunderAgentName)
 	want(s.queueWait > 0 && s.queueWait <= maxQueueWait, "queue-wait", "%v: want more than 0s, up to %v", s.queueWait, maxQueueWait)
 	_, err = config.ParseMaxActive(s.maxActive)
 	want(err == nil, "max-active", "%v", err)
@@ -207,7 +207,7 @@ func (s *simulateSettings) check() error {
 	attention := s.trace.engines.Attention
 	want(attention == nil || *attention == engine.FullAttention || s.slots == 0, "attention", "%s: slots are simulated with full attention only: want it without --slots", attention)
 	want(s.sharedTier == 0 || s.sharedTier >= 0.001, "shared-tier", "%v: want 0.001 GB/s or more", s.sharedTier)
-	want(s.sharedTier == 0 || s.cpuTier > 0 && s.slots == 0, "shared-tier", "the store is made of the engines' CPU tiers: want it with --cpu-tier and without --slots")
+	want(s.sharedTier == 0 || s.cpuTier > 0 && s.slots == 0, "shared-tier", "the store is made of the engines' CPU caches: want it with --cpu-tier and without --slots")
 	want(!s.precise || s.slots == 0 && s.cpuTier == 0, "precise", "only the GPU's shared cache has simulated events: want it without --slots and --cpu-tier")
 	return wrong.Err()
 }
@@ -292,7 +292,7 @@ func runWithProgress(ctx context.Context, cfg sim.Config, t *trace.Trace, out io
 	cfg.OnAnswer = func(sim.Answer) { answered.Add(1) }
 	requests := t.Requests()
 	defer showProgress(out, func() string {
-		return fmt.Sprintf("%s has answered %d of %d requests", cfg.Policy, answered.Load(), requests)
+		return fmt.Sprintf("%s has served %d of %d requests", cfg.Policy, answered.Load(), requests)
 	})()
 	return sim.Run(ctx, cfg, t)
 }
@@ -332,7 +332,7 @@ func (s *simulateSettings) open(c *cli.Context) (*trace.Trace, error) {
 	}
 	if r.Partial {
 		from, to := r.Period(r.Lines)
-		r.Warnings = append(r.Warnings, fmt.Sprintf("memory does not hold all %d requests, so only their peak is played, from %s to %s: --from and --to choose another time", r.FileRequests, from, to))
+		r.Warnings = append(r.Warnings, fmt.Sprintf("not all %d requests fit into memory, so only their peak is replayed, from %s to %s: --from and --to choose another time", r.FileRequests, from, to))
 	}
 	for _, warning := range slices.Concat(r.Warnings, fit.Notes) {
 		fmt.Fprintln(c.App.ErrWriter, "warning:", warning)
@@ -394,13 +394,13 @@ func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []
 	writeTables(w, results, doubt)
 	if s.prefillEngines > 0 {
 		for _, r := range results {
-			fmt.Fprintf(w, "\n%s: %s split, %.2f s to the last token\n", named(r), count(r.Split, "request"), r.AnswerS)
+			fmt.Fprintf(w, "\n%s: %s disaggregated, %.2f s to the last token\n", named(r), count(r.Split, "request"), r.AnswerS)
 		}
 	}
 	sessionWait, _ := config.ParseSessionWait(s.sessionWait) // check has read it
 	if sessionWait > 0 || s.trace.file.Lanes > 0 || slices.ContainsFunc(results, func(r *sim.Result) bool { return r.Held > 0 }) {
 		for _, r := range results {
-			fmt.Fprintf(w, "\n%s: %s held for %.1f s on average, all work done after %.0f s, the slowest session after %.0f s%s\n",
+			fmt.Fprintf(w, "\n%s: %s queued for %.1f s on average, all work done after %.0f s, the slowest session after %.0f s%s\n",
 				named(r), count(r.Held, "turn"), r.HeldS, r.VirtualS, r.SlowestSessionS, doubt)
 		}
 	}

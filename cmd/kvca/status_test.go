@@ -83,7 +83,7 @@ func TestNodeThatAnswersWithAnError(t *testing.T) {
 	admin := fakeAdminAPI(t, http.StatusServiceUnavailable, `{"error":{"message":"No backend is left.","type":"server_error","param":null,"code":"no_backend"}}`)
 	for _, command := range []string{"status", "explain"} {
 		_, errs, code := kvca(t, "{}", command, "--admin", admin)
-		if code != 1 || errs != "kvca: "+command+": the node answered 503 Service Unavailable: No backend is left.\n" {
+		if code != 1 || errs != "kvca: "+command+": the node returned 503 Service Unavailable: No backend is left.\n" {
 			t.Errorf("code %d, errors %q", code, errs)
 		}
 	}

@@ -16,14 +16,14 @@ func readAnswer(raw []byte, into any) error {
 	d := json.NewDecoder(bytes.NewReader(raw))
 	d.UseNumber() // counters may exceed a float64's precision
 	if err := d.Decode(&answer); err != nil {
-		return fmt.Errorf("read the node's answer: %w", err)
+		return fmt.Errorf("read the node's response: %w", err)
 	}
 	clean, err := json.Marshal(allPrintable(answer))
 	if err == nil {
 		err = json.Unmarshal(clean, into)
 	}
 	if err != nil {
-		return fmt.Errorf("read the node's answer: %w", err)
+		return fmt.Errorf("read the node's response: %w", err)
 	}
 	return nil
 }

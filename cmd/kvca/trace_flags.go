@@ -45,7 +45,7 @@ func traceFlags() []cli.Flag {
 		&cli.IntFlag{Name: "cache-tokens", Usage: "one engine's KV cache holds `N` tokens, as vLLM logs at its start", DefaultText: fromFile},
 		attentionFlag(fromFile),
 		&cli.Float64Flag{Name: "prefill-speed", Usage: "one engine computes `N` prompt tokens a second", DefaultText: fromFile},
-		&cli.Float64Flag{Name: "decode-speed", Usage: "an idle engine writes `N` tokens a second for one request", DefaultText: fromFile},
+		&cli.Float64Flag{Name: "decode-speed", Usage: "an idle engine generates `N` tokens a second for one request", DefaultText: fromFile},
 		&cli.StringFlag{Name: "batch-speeds", Usage: "`LIST` of requests at once and the tokens a second of each, such as 16=60,64=38; needs --decode-speed", DefaultText: fromFile},
 		&cli.IntFlag{Name: "max-num-seqs", Usage: "one engine runs at most `N` requests at once", DefaultText: fromFile},
 		&cli.StringFlag{Name: "model", Usage: "`MODEL` whose requests are replayed, by its name in the file and not by an alias", DefaultText: "the busiest"},
@@ -122,7 +122,7 @@ func (s *traceSettings) check(wrong *config.Faults) {
 	want(e.PrefillSpeed == 0 || e.PrefillSpeed >= 1 && e.PrefillSpeed <= maxTokenSpeed, "prefill-speed", "%v: want 1 to %.0f tokens a second", e.PrefillSpeed, maxTokenSpeed)
 	want(e.DecodeSpeed == 0 || e.DecodeSpeed >= 0.1 && e.DecodeSpeed <= maxTokenSpeed, "decode-speed", "%v: want 0.1 to %.0f tokens a second", e.DecodeSpeed, maxTokenSpeed)
 	want(s.batchSpeedsErr == nil, "batch-speeds", "%v", s.batchSpeedsErr)
-	want(len(e.BatchSpeeds) == 0 || e.DecodeSpeed != 0, "batch-speeds", "%v lacks a lone request's speed: want --decode-speed too", e.BatchSpeeds)
+	want(len(e.BatchSpeeds) == 0 || e.DecodeSpeed != 0, "batch-speeds", "%v does not include the speed of a single request: want --decode-speed too", e.BatchSpeeds)
 	want(e.MaxRequests >= 0 && e.MaxRequests <= maxNumSeqs, "max-num-seqs", "%d: want 1 to %d", e.MaxRequests, maxNumSeqs)
 	want(s.attentionErr == nil, "attention", "%v", s.attentionErr)
 	want(s.fromErr == nil, "from", "%v", s.fromErr)

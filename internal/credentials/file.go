@@ -88,7 +88,7 @@ func (f *File[T]) Poll() {
 	defer f.mu.Unlock()
 	wasUnreadable := f.unreadable
 	if err := f.apply(f.watcher.Changed()); err != nil && !(wasUnreadable && f.unreadable) {
-		f.log.Error("a file for outgoing connections is invalid; the previous version stays in force", "error", err)
+		f.log.Error("a file for outgoing connections is invalid; the previous version stays active", "error", err)
 	}
 }
 

@@ -43,7 +43,7 @@ func parseKeys(paths []string, contents [][]byte) (*Keys, error) {
 	for line := range strings.Lines(text) {
 		key := strings.TrimSpace(line)
 		if !httpguts.ValidHeaderFieldValue(key) {
-			return nil, fmt.Errorf("%q holds a control character: want a key that fits into a header", paths[0])
+			return nil, fmt.Errorf("%q contains a control character: want a key that fits into a header", paths[0])
 		}
 		if err := document.CheckSecret(key); err != nil {
 			return nil, fmt.Errorf("%q %w", paths[0], err)
@@ -72,7 +72,7 @@ func parseAuthorities(paths []string, contents [][]byte) (*x509.CertPool, error)
 func parseCertificate(paths []string, contents [][]byte) (*tls.Certificate, error) {
 	pair, err := pemtext.KeyPair(contents[0], contents[1])
 	if err != nil {
-		return nil, fmt.Errorf("%q and %q are no pair: %w", paths[0], paths[1], err)
+		return nil, fmt.Errorf("%q and %q do not match: %w", paths[0], paths[1], err)
 	}
 	return &pair, nil
 }

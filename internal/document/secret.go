@@ -18,7 +18,7 @@ func Secret(text []byte) (string, error) {
 }
 
 // errVariable continues a sentence that names the secret. It quotes nothing, since ${NAME:-default} may have a real secret in it.
-var errVariable = errors.New("holds the name of a variable, which KVCA does not expand: want the secret itself")
+var errVariable = errors.New("contains the name of a variable, which KVCA does not expand: want the secret itself")
 
 // CheckSecret refuses a secret that a template has left unfilled, such as ${ADMIN_TOKEN} or acme-$SALT. Every reader of the template knows
 // that text.

@@ -98,14 +98,14 @@ func (w *Watcher) Run(ctx context.Context, log *slog.Logger, apply func(contents
 		defer func() { w.refused.Store(unreadable || invalid) }()
 		contents, err := w.Changed()
 		if err != nil && !unreadable {
-			log.Error("cannot read key files; the previous version stays in force", "error", err)
+			log.Error("cannot read key files; the previous version stays active", "error", err)
 		}
 		if unreadable = err != nil; contents == nil {
 			return
 		}
 		err = apply(contents)
 		if invalid = err != nil; invalid {
-			log.Error("changed key files are invalid; the previous version stays in force", "files", w.paths, "error", err)
+			log.Error("changed key files are invalid; the previous version stays active", "files", w.paths, "error", err)
 		}
 	})
 }

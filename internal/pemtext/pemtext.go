@@ -49,13 +49,13 @@ func Certificates(file []byte) (list []*x509.Certificate, err error) {
 		_, unreadable := asn1.Unmarshal(block.Bytes, &first)
 		certificate, invalid := x509.ParseCertificate(first.FullBytes)
 		if cause := cmp.Or(unreadable, invalid); cause != nil {
-			err = fmt.Errorf("holds no certificate that can be used: %w", cause)
+			err = fmt.Errorf("contains no certificate that can be used: %w", cause)
 		} else {
 			list = append(list, certificate)
 		}
 	}
 	if len(list) == 0 {
-		return nil, cmp.Or(err, errors.New("holds no certificate: want PEM, with BEGIN CERTIFICATE"))
+		return nil, cmp.Or(err, errors.New("contains no certificate: want PEM, with BEGIN CERTIFICATE"))
 	}
 	return list, nil
 }
@@ -95,7 +95,7 @@ func PrivateKey(file []byte) ([]byte, error) {
 			return pem.EncodeToMemory(block), nil
 		}
 	}
-	return nil, cmp.Or(err, errors.New("holds no private key: want PEM, with BEGIN PRIVATE KEY"))
+	return nil, cmp.Or(err, errors.New("contains no private key: want PEM, with BEGIN PRIVATE KEY"))
 }
 
 // KeyPair reads a certificate with its chain, and its key. Its error is a whole clause.

@@ -117,7 +117,7 @@ func (a *API) command(w http.ResponseWriter, r *http.Request) {
 func refuseCrossSite(h http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if site := r.Header.Get("Sec-Fetch-Site"); site == "cross-site" || site == "same-site" {
-			apierror.WriteAdmin(w, http.StatusForbidden, "cross_site", "Pages of other sites may not request profiles: open the address by hand, or use go tool pprof.")
+			apierror.WriteAdmin(w, http.StatusForbidden, "cross_site", "Web pages from other sites may not request profiles: open the address by hand, or use go tool pprof.")
 			return
 		}
 		h(w, r)

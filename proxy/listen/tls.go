@@ -139,7 +139,7 @@ func (t *TLS) poll() {
 	case err != nil && err.Error() != t.lastError:
 		t.lastError = err.Error()
 		t.cfg.Metrics.reloaded(err)
-		t.log.Error("certificate files are invalid; the previous version stays in force", slog.String("error", t.lastError))
+		t.log.Error("certificate files are invalid; the previous version stays active", slog.String("error", t.lastError))
 	case err == nil:
 		t.lastError = "" // the next one is logged, even if it is the same again
 		if changed {

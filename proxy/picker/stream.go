@@ -212,7 +212,7 @@ func checkMode(m *extproc.ProcessingRequest) error {
 		return wrongMode("request_body_mode is %v and response_body_mode is %v: set both to %v", c.GetRequestBodyMode(), c.GetResponseBodyMode(), duplex)
 	}
 	if m.GetObservabilityMode() {
-		return wrongMode("observability_mode ignores the picker's answers: switch it off")
+		return wrongMode("observability_mode ignores the picker's responses: switch it off")
 	}
 	return nil
 }

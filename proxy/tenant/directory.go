@@ -115,7 +115,7 @@ func (d *Directory) Run(ctx context.Context) {
 			return
 		}
 		if err := d.reloadVersion(files, whole); err != nil {
-			d.log.Error("changed keys file is invalid; the previous version stays in force, without the keys that have left the file", slog.String("error", err.Error()))
+			d.log.Error("changed keys file is invalid; the previous version stays active, without the keys that were removed from the file", slog.String("error", err.Error()))
 		}
 	})
 }
@@ -200,7 +200,7 @@ func (d *Directory) useFile(s *snapshot) {
 		d.shared.passFile(s, d.used.Modified())
 	}
 	if before != nil && !d.logDifference("keys file changed", before, s, slog.String("file", d.path)) {
-		d.log.Info("keys file read again, the tenants and keys in force stay the same", slog.String("file", d.path))
+		d.log.Info("keys file read again, the active tenants and keys stay the same", slog.String("file", d.path))
 	}
 }
 
@@ -288,7 +288,7 @@ func (d *Directory) warn(before, s *snapshot) {
 	}
 	switch a := s.anonymous; {
 	case len(s.tenants) == 0:
-		d.log.Warn("keys file has no tenant: every request is refused, and a node that starts with this file ends at once", slog.String("file", d.path))
+		d.log.Warn("keys file has no tenant: every request is rejected, and a node that starts with this file exits at once", slog.String("file", d.path))
 	case a != nil && (len(a.Models) == 0 || slices.Contains(a.Models, "*")) && a.Limits == (quota.Limit{}) && len(a.PerModel) == 0 && a.PerUser.None():
 		d.log.Warn("anyone may use every model without a key or a limit: if that is not intended, set models or limits under anonymous in the keys file", slog.String("file", d.path))
 	}

@@ -132,7 +132,7 @@ func TestFileWithFaultsIsLoggedOnce(t *testing.T) {
 	watched(t, twoTenants(""), func(d *Directory, log *logBuffer) {
 		rewrite(t, d.path, "tenants: [}")
 		time.Sleep(10 * filewatch.Interval)
-		if got := log.take(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "stays in force") || !d.has(acmeKey) {
+		if got := log.take(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "stays active") || !d.has(acmeKey) {
 			t.Errorf("logged %s", got)
 		}
 		os.Remove(d.path)

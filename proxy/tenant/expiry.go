@@ -63,7 +63,7 @@ func parseDay(text string) (time.Time, error) {
 		}
 	}
 	if shortYear.MatchString(spaced) {
-		return time.Time{}, errors.New("is ambiguous, since its year has not four digits: want " + wantExpiry)
+		return time.Time{}, errors.New("is ambiguous, since its year does not have four digits: want " + wantExpiry)
 	}
 	numbers := numbersWithYearLast.FindStringSubmatch(spaced)
 	if numbers == nil {

@@ -116,7 +116,7 @@ func readJSON(text []byte) (document.Value, error) {
 	decoder.UseNumber()
 	var top map[string]any
 	if decoder.Decode(&top) != nil {
-		return document.Value{}, errors.New("are no JSON object") // the decoder's error may quote a salt
+		return document.Value{}, errors.New("are not a JSON object") // the decoder's error may quote a salt
 	}
 	return valueOf(top), nil
 }

@@ -156,10 +156,10 @@ func (r *parsedFile) saltFile(t *Tenant) decodeFunc {
 // checkSalt returns an error if a salt can't be sent in a request. The error never shows the salt.
 func checkSalt(salt string) error {
 	if salt == "" || len(salt) > maxSaltBytes {
-		return fmt.Errorf("holds a salt of %d bytes: want 1 to %d", len(salt), maxSaltBytes)
+		return fmt.Errorf("contains a salt of %d bytes: want 1 to %d", len(salt), maxSaltBytes)
 	}
 	if !utf8.ValidString(salt) || strings.IndexFunc(salt, unicode.IsControl) >= 0 {
-		return fmt.Errorf("holds a salt with non-text bytes: want one line of it, such as `openssl rand -hex 32` prints")
+		return fmt.Errorf("contains a salt with non-text bytes: want one line of it, such as `openssl rand -hex 32` prints")
 	}
 	return document.CheckSecret(salt)
 }

@@ -206,7 +206,7 @@ func (m *merger) addTenant(name string, group []*tenantEntry) {
 		return
 	}
 	if len(m.after.tenants) == maxTenants {
-		m.fault(position{line: group[0].line}, "more than %d tenants: this one is refused", maxTenants)
+		m.fault(position{line: group[0].line}, "more than %d tenants: this one is rejected", maxTenants)
 		return
 	}
 	m.after.tenants = append(m.after.tenants, t)
@@ -240,7 +240,7 @@ func (m *merger) addKey(t *Tenant, k *key, line int) {
 	switch {
 	case m.after.keys[k.digest] != nil:
 	case len(m.after.keys) == maxKeys:
-		m.fault(position{line, "keys"}, "more than %d keys: this one is refused", maxKeys)
+		m.fault(position{line, "keys"}, "more than %d keys: this one is rejected", maxKeys)
 	default:
 		m.after.keys[k.digest] = &key{digest: k.digest, tenant: t, expires: k.expires, note: k.note, line: line, knownFingerprint: new(atomic.Pointer[string])}
 	}

@@ -145,14 +145,14 @@ func (r *Roster) Warnings(node NodeFeatures) (warnings []string) {
 		}
 	}
 	if !node.Queues && r.IsRanked() {
-		warn("class or weight of %s orders no requests without a queue: set --max-active auto",
+		warn("class or weight of %s has no effect without a queue: set --max-active auto",
 			func(t *Tenant) bool {
 				return (t.Class != defaultClass || t.Weight != 1) && !node.HoldsAgents(t.ClientTimeout)
 			})
 	}
 	warn("priority of %s has no effect without --engine-priority: for the priority in the queue, set class: 0 (highest) to 9",
 		func(t *Tenant) bool { return t.Priority != 0 && !node.EnginePriority })
-	warn("time_per_token of %s holds no lower priority back without --max-active auto",
+	warn("time_per_token of %s does not throttle lower priorities without --max-active auto",
 		func(t *Tenant) bool { return t.TimePerToken > 0 && !node.Paces })
 	warn("time_per_token of %s has no unit, and so means seconds: want one, as in 80ms",
 		func(t *Tenant) bool { return t.goalLacksUnit })

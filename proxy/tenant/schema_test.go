@@ -172,7 +172,7 @@ func TestFaultsSayLineKeyAndWhatIsWanted(t *testing.T) {
 		{head + "limits: {requests_per_second: 1, burst: 1ms}", `keys.yaml:3: limits.burst: "1ms": want a duration from 10ms`},
 		{head + "per_model: {q*: {concurrent: 1}}", "keys.yaml:3: per_model.q*: want the name of one model"},
 		{head + "models: [a]\n  per_model: {b: {concurrent: 1}}", `per_model: "b" is not one of the tenant's models`},
-		{head + "cache_salt: ''", "keys.yaml:3: cache_salt: holds a salt of 0 bytes"},
+		{head + "cache_salt: ''", "keys.yaml:3: cache_salt: contains a salt of 0 bytes"},
 		{head + "cache_salt: a\n  cache_salt_file: b", "keys.yaml:4: cache_salt_file: cache_salt on line 3 already sets it"},
 		{head + "cache_salt_file: none", `none" can't be read`},
 		{head + "keys: {}", "keys.yaml:3: keys: is a mapping: want a list of hashes"},
@@ -202,7 +202,7 @@ func TestAllFaultsAreToldAtOnce(t *testing.T) {
 		t.Errorf("want four lines, got %v", err)
 	}
 	_, err = read(t, "tenants:\n"+strings.Repeat("- class: x\n", 100))
-	if err == nil || strings.Count(err.Error(), "\n") != maxFaults || !strings.HasSuffix(err.Error(), "and 150 faults more") {
+	if err == nil || strings.Count(err.Error(), "\n") != maxFaults || !strings.HasSuffix(err.Error(), "and 150 more errors") {
 		t.Errorf("want %d lines and a count of the rest, got %v", maxFaults, err)
 	}
 }

@@ -139,7 +139,7 @@ func ValidateKeyFormat(plain string) error {
 		return fmt.Errorf("the key has %d bytes: want 1 to %d", len(plain), MaxKeyBytes)
 	}
 	if strings.IndexFunc(plain, func(r rune) bool { return r <= ' ' || r >= 0x7f }) >= 0 {
-		return errors.New("the key holds a space, a control character or one beyond ASCII: headers can't carry it; want letters, digits and punctuation")
+		return errors.New("the key contains a space, a control character or one beyond ASCII: headers can't carry it; want letters, digits and punctuation")
 	}
 	return nil
 }

@@ -65,7 +65,7 @@ func (f *decoder) faultCount() int { return len(f.faults) + f.omitted }
 // err joins all faults.
 func (f *decoder) err() error {
 	if f.omitted > 0 {
-		return errors.Join(append(f.faults, fmt.Errorf("%s: and %d faults more", f.path, f.omitted))...)
+		return errors.Join(append(f.faults, fmt.Errorf("%s: and %d more errors", f.path, f.omitted))...)
 	}
 	return errors.Join(f.faults...)
 }

@@ -210,7 +210,7 @@ def send_essays(p: Processes, proxy: str) -> list[str]:
     faults = ["a request ran more than twice"] if max(counts) > 2 else []
     return (
         faults
-        if f"limit of {LIMITS[proxy]} s" in "".join(problems)
+        if f"timeout of {LIMITS[proxy]} s" in "".join(problems)
         else [*faults, "no finding names the limit"]
     )
 

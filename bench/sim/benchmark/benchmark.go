@@ -128,7 +128,7 @@ const sideTimeout = 15 * time.Second
 // check first sends one token's request everywhere, so that a wrong address, key or model shows at once.
 // Then it probes all engines side by side, and then one of them with ever more requests at once.
 func (b *Benchmark) check(ctx context.Context) ([]EngineCheck, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, cmp.Or(b.Duration, defaultDuration)/2, errors.New("the check takes over half of the run: want a longer --duration"))
+	ctx, cancel := context.WithTimeoutCause(ctx, cmp.Or(b.Duration, defaultDuration)/2, errors.New("the check takes more than half of the run: want a longer --duration"))
 	defer cancel()
 	err := b.eachEngine(ctx, func(ctx context.Context, i int) error { return b.greet(ctx, b.Engines[i].Endpoint) })
 	if err != nil {
@@ -161,7 +161,7 @@ func (b *Benchmark) eachEngine(ctx context.Context, do func(ctx context.Context,
 }
 
 func (b *Benchmark) checkSide(ctx context.Context, side Endpoint) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, sideTimeout, fmt.Errorf("no answer within %v: check its address", sideTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, sideTimeout, fmt.Errorf("no response within %v: check its address", sideTimeout))
 	defer cancel()
 	return b.explain(ctx, "balancer "+side.Name, "--against-key-file", b.greet(ctx, side))
 }
@@ -203,9 +203,9 @@ func Advice(status int, text, keyFlag string) string {
 	case status == http.StatusUnauthorized || status == http.StatusForbidden:
 		return "want its API key in the file of " + keyFlag
 	case strings.Contains(text, "x509"):
-		return "want a certificate for that name, and its authority in --ca-file"
+		return "want a certificate for that name, and its CA certificate in --ca-file"
 	case status == 0:
-		return "check its address, and that it runs"
+		return "check its address, and that it is running"
 	}
 	return "check that it serves the model at /v1/chat/completions"
 }
@@ -292,10 +292,10 @@ func (b *Benchmark) engineOutage() error {
 // sideOutage returns an error if a side has failed all of its judged requests, or all of its batch.
 func sideOutage(t *tally) error {
 	if most := t.errors.commonest(); t.answered == 0 && most.n > 0 {
-		return fmt.Errorf("%s answered no request of round %d: %w", t.side, t.round+1, most.example)
+		return fmt.Errorf("%s served no request of round %d: %w", t.side, t.round+1, most.example)
 	}
 	if most := t.batch.errors.commonest(); t.batch.answered == 0 && most.n > 0 {
-		return fmt.Errorf("%s answered no request of the batch in round %d: %w", t.side, t.round+1, most.example)
+		return fmt.Errorf("%s served no request of the batch in round %d: %w", t.side, t.round+1, most.example)
 	}
 	return nil
 }

@@ -127,7 +127,7 @@ func TestWarningsOfAnUnfairComparison(t *testing.T) {
 			})
 		},
 		"other sent nothing to e1": func(w *world) { w.setSide(1, w.fakes[0].serve) },
-		"foreign traffic": func(w *world) {
+		"other traffic": func(w *world) {
 			foreign.Go(func() {
 				time.Sleep(time.Minute)
 				for range 50 {
@@ -143,7 +143,7 @@ func TestWarningsOfAnUnfairComparison(t *testing.T) {
 			if !warns(r, warning) {
 				t.Errorf("want %q: %q", warning, r.Warnings)
 			}
-			differ := warning != "foreign traffic"
+			differ := warning != "other traffic"
 			if (r.Change == nil) != differ || strings.Contains(r.Text(), "different engines") != differ {
 				t.Errorf("%s: want a comparison only on the same engines: %s", warning, r.Text())
 			}
@@ -157,7 +157,7 @@ func TestLateTimersWarnOfALackOfCPU(t *testing.T) {
 	var list warningList
 	s.lag.Add(2 * toleratedLag)
 	warnOfLag(&list, new(sums), &s)
-	if len(list) != 1 || !strings.Contains(list[0], "lacked CPU") {
+	if len(list) != 1 || !strings.Contains(list[0], "did not get enough CPU") {
 		t.Error(list)
 	}
 }
@@ -273,7 +273,7 @@ func TestDurationEndsARoundThatHangs(t *testing.T) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		})
-		if r := w.run(t); len(r.RoundRatios) != 2 || r.Interrupted || r.Sides[1].Failed > 0 || !warns(r, "not judged. Through other") || !warns(r, "--duration 22m") {
+		if r := w.run(t); len(r.RoundRatios) != 2 || r.Interrupted || r.Sides[1].Failed > 0 || !warns(r, "left out of the verdict. Through other") || !warns(r, "--duration 22m") {
 			t.Error(r.Text())
 		}
 	})
@@ -324,7 +324,7 @@ func TestOnlyTheBatchSendsItsHeaderOnBothSides(t *testing.T) {
 
 func TestProgressCountsTheBatch(t *testing.T) {
 	played := tally{side: "kvca", batch: sums{answered: 7, failed: 24}}
-	if got, want := played.progress(), "round 1, kvca: 0 answers, mean -, 0 failed; batch: 7 answers, 24 failed"; got != want {
+	if got, want := played.progress(), "round 1, kvca: 0 responses, mean -, 0 failed; batch: 7 answers, 24 failed"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -63,7 +63,7 @@ func (p planner) plan(ctx context.Context, duration time.Duration) (*workload, t
 		p.addTurns(ctx, w, duration)
 	}
 	advice := p.fewerSessionsAdvice(ctx, w)
-	w.warnings.add(advice != "", "Expect few cache hits, unless KVCA lets the sessions take turns%s.", advice)
+	w.warnings.add(advice != "", "Expect few cache hits, unless KVCA uses session admission%s.", advice)
 	p.warnIfShrunk(ctx, w)
 	return w, duration, nil
 }
@@ -161,7 +161,7 @@ func (p planner) warnIfShrunk(ctx context.Context, w *workload) {
 		return
 	}
 	duration := min(p.searchDuration(ctx, func(w *workload) bool { return w.reaches(full, 1) }), MaxDuration)
-	w.warnings.add(true, "The load was shrunk to fit the duration. Shorter answers raise the gain from caches, and shorter prompts or emptier caches lower it. "+
+	w.warnings.add(true, "The load was reduced to fit the duration. Shorter responses raise the gain from caches, and shorter prompts or emptier caches lower it. "+
 		"With %s, it is %s.", durationFlag(duration), full.size)
 }
 

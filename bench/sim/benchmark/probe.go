@@ -115,7 +115,7 @@ func (p *prober) measureSpeeds(ctx context.Context) error {
 func (p *prober) notePrefill(short, long load.Outcome, plannedTokens int) error {
 	tokens := float64(long.Answer.Prompt - short.Answer.Prompt)
 	if tokens <= 0 {
-		return errors.New("its answers count no more prompt_tokens for a long prompt than for a short one")
+		return errors.New("its responses report no more prompt_tokens for a long prompt than for a short one")
 	}
 	p.overhead = min(p.overhead, long.Answer.TTFT/2) // the short prompt may have been held up
 	p.result.overhead = p.overhead
@@ -156,7 +156,7 @@ func (p *prober) checkCache(ctx context.Context) (err error) {
 	hit, from, err := p.repeat(ctx)
 	r.note(hit && from != fromTiming, "It ignores cache_salt. That matters only if you give tenants cache salts, to keep their prompts apart.")
 	if statusOf(err) != 0 {
-		r.note(true, "It refuses a request with cache_salt, so tenants can't have cache salts.")
+		r.note(true, "It rejects a request with cache_salt, so tenants can't have cache salts.")
 		return nil
 	}
 	return err

@@ -313,9 +313,9 @@ func (b *Benchmark) warnings(r *Report, w *workload, rounds []round) []string {
 	warnOfLag(&list, sumOf(rounds, 0), sumOf(rounds, 1))
 	if countsOf(rounds, 0).lacksGenerated || countsOf(rounds, 1).lacksGenerated {
 		busy := slices.ContainsFunc(rounds[0][0].before, func(r backend.Reading) bool { return r.Requests > 0 })
-		list.add(busy, "Engines had foreign traffic before the first round. Take them out of production for the run.")
-		list.add(!busy, "An engine has no counters of tokens, or lost them in the run. "+
-			"Other clients, or a balancer with more or fewer engines than are listed, would go unnoticed.")
+		list.add(busy, "Engines had other traffic before the first round. Take them out of production for the run.")
+		list.add(!busy, "An engine has no token counters, or they were reset during the run. "+
+			"So the benchmark can't detect other clients, or a balancer that has different engines than the listed ones.")
 	}
 	return append(list, w.warnings...)
 }
@@ -327,7 +327,7 @@ func warnOfDuration(list *warningList, rounds []round, duration time.Duration) {
 		whole--
 		for _, t := range last {
 			open := t.unfinished + t.batch.unfinished
-			list.add(open > 0, "The duration ended in round %d, which is not judged. Through %s, %d requests were unfinished, and the slowest had taken %v.",
+			list.add(open > 0, "The duration ended in round %d, which is left out of the verdict. Through %s, %d requests were unfinished, and the slowest had taken %v.",
 				t.round+1, t.side, open, max(t.slowest, t.batch.slowest).Round(time.Second))
 		}
 	}
@@ -340,13 +340,13 @@ func (b *Benchmark) warnOfClients(list *warningList, side string, s *sums) {
 	if most := s.errors.commonest(); most.n > 0 {
 		list.add(true, "Through %s, %d requests failed, %d of them with: %s", side, s.failed-s.unfinished, most.n, b.errorText(most.example))
 	}
-	list.add(float64(s.output) < 0.9*float64(s.askedOutput), "Through %s, answers had %d of the %d tokens that were asked for, since ignore_eos had no effect. "+
-		"The sides' answers may differ in length.", side, s.output, s.askedOutput)
+	list.add(float64(s.output) < 0.9*float64(s.askedOutput), "Through %s, responses had %d of the %d tokens that were asked for, since ignore_eos had no effect. "+
+		"The sides' responses may differ in length.", side, s.output, s.askedOutput)
 }
 
 func warnOfLag(list *warningList, ours, theirs *sums) {
 	lag := max(ours.lag.Quantile(0.9), theirs.lag.Quantile(0.9))
-	list.add(lag > toleratedLag, "The benchmark lacked CPU, and one in ten of its timers was over %v late. "+
+	list.add(lag > toleratedLag, "The benchmark did not get enough CPU, and 10 %% of its timers were more than %v late. "+
 		"Run it on an idle machine, or with fewer --sessions.", lag.Round(time.Millisecond))
 }
 
@@ -359,14 +359,14 @@ func (b *Benchmark) warnOfCounts(list *warningList, side string, s *sums, c engi
 	if !c.lacksPrompt {
 		excess = max(excess, c.total.Prompt/float64(max(s.prompt+s.lostBodyBytes/leastBytesPerToken, 1))-1)
 	}
-	list.add(excess > countTolerance, "In the rounds of %s the engines had foreign traffic, and counted %.0f %% more tokens than this side's requests had. "+
+	list.add(excess > countTolerance, "In the rounds of %s the engines had other traffic, and counted %.0f %% more tokens than this side's requests had. "+
 		"Take them out of production for the run.", side, 100*excess)
 	use := engineUseOf(s, c)
-	list.add(use.reachesOthers(), "%s reaches other engines: the listed ones did not write %.0f %% of its answers' tokens. "+
+	list.add(use.reachesOthers(), "%s reaches other engines: the listed ones did not generate %.0f %% of its responses' tokens. "+
 		"List all of its engines with --backend.", side, 100*use.unlistedShare)
 	var unused []string
 	for _, i := range use.unused {
 		unused = append(unused, b.Engines[i].Name)
 	}
-	list.add(len(unused) > 0, "%s sent nothing to %s. A balancer may lack those engines, or choose by the client's address.", side, strings.Join(unused, ", "))
+	list.add(len(unused) > 0, "%s sent nothing to %s. A balancer may not list those engines, or may route by the client's address.", side, strings.Join(unused, ", "))
 }

@@ -85,10 +85,10 @@ func (s *sums) addAnswer(o load.Outcome) {
 func (t *tally) progress() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	text := fmt.Sprintf("round %d, %s: %d answers, mean %s, %d failed",
+	text := fmt.Sprintf("round %d, %s: %d responses, mean %s, %d failed",
 		t.round+1, t.side, t.answered, showSeconds(ratio(t.answerTime.Seconds(), float64(t.answered))), t.failed)
 	if t.batch.answered+t.batch.failed > 0 {
-		text += fmt.Sprintf("; batch: %d answers, %d failed", t.batch.answered, t.batch.failed)
+		text += fmt.Sprintf("; batch: %d responses, %d failed", t.batch.answered, t.batch.failed)
 	}
 	return text
 }

@@ -97,17 +97,17 @@ func (r *Report) batchText() string {
 func (r *Report) verdictText() string {
 	c := r.Change
 	if r.Outage != "" {
-		return "An outage ended the run, so the figures compare nothing. See the first warning, and run again."
+		return "An outage ended the run, so the figures can't be compared. See the first warning, and run again."
 	}
 	if r.EnginesDiffer {
-		return "The sides had different engines, so the figures compare nothing. See the warnings, and run again."
+		return "The sides had different engines, so the figures can't be compared. See the warnings, and run again."
 	}
 	if r.AnswersDiffer {
-		return fmt.Sprintf("Answers had %s tokens with KVCA and %s with %s, so their times compare nothing. Have the balancer pass ignore_eos and max_tokens on, "+
+		return fmt.Sprintf("Responses had %s tokens with KVCA and %s with %s, so their times can't be compared. Have the balancer pass ignore_eos and max_tokens on, "+
 			"or use so few --answer-tokens that the model never ends sooner.", show("%.1f", 1, r.Sides[0].AnswerTokens), show("%.1f", 1, r.Sides[1].AnswerTokens), r.Sides[1].Name)
 	}
 	if c == nil {
-		return "A verdict needs two whole rounds."
+		return "A verdict needs two complete rounds."
 	}
 	direction := "less"
 	if c.Mean > 0 {
@@ -142,12 +142,12 @@ func (r *Report) sidesText() string {
 		hits += ", by " + r.HitsFrom
 	}
 	row("", func(s Side) string { return s.Name })
-	row("answer time, mean", func(s Side) string { return showSeconds(s.Answer) })
-	row("answer time, p90", func(s Side) string { return showSeconds(s.AnswerP90) })
+	row("response time, mean", func(s Side) string { return showSeconds(s.Answer) })
+	row("response time, p90", func(s Side) string { return showSeconds(s.AnswerP90) })
 	row("first token, p50", func(s Side) string { return showSeconds(s.TTFT.P50) })
 	row("first token, p90", func(s Side) string { return showSeconds(s.TTFT.P90) })
 	row("time per token", func(s Side) string { return showSeconds(s.TPOT) })
-	row("answers a second", func(s Side) string { return show("%.2f", 1, s.AnswerRate) })
+	row("responses a second", func(s Side) string { return show("%.2f", 1, s.AnswerRate) })
 	row("output tokens a second", func(s Side) string { return show("%.0f", 1, s.OutputRate) })
 	row(hits, func(s Side) string { return show("%.1f%%", 100, s.HitRate) })
 	row("requests", func(s Side) string { return strconv.Itoa(s.Requests) })

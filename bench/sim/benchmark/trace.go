@@ -137,10 +137,10 @@ func (c *converter) warnings(r *recording.Recording) (list warningList) {
 	}
 	list.add(c.tooLong > 0, "%d of %d requests of the trace are left out, since they are too long for the engines' context of %d tokens.",
 		c.tooLong, c.tooLong+c.requests, c.fleet.contextTokens)
-	list.add(c.cutAnswers > 0, "%d of %d answers of the trace are cut to %d tokens, so that the rounds fit the duration. A longer --duration cuts fewer.",
+	list.add(c.cutAnswers > 0, "%d of %d responses of the trace are truncated to %d tokens, so that the rounds fit the duration. A longer --duration truncates fewer.",
 		c.cutAnswers, c.requests, c.longestAnswer)
-	list.add(c.recordedFollowUps > 2*c.followUps, "Only %d of the trace's %d follow-ups have their earlier turn in the same round, so both sides hit "+
-		"less than in production. Use a longer --duration, or --sessions, which cuts the pauses.", c.followUps, c.recordedFollowUps)
+	list.add(c.recordedFollowUps > 2*c.followUps, "Only %d of the trace's %d follow-ups have their earlier turn in the same round, so both sides have a lower hit "+
+		"rate than in production. Use a longer --duration, or --sessions, which shortens the pauses.", c.followUps, c.recordedFollowUps)
 	return list
 }
 

@@ -60,7 +60,7 @@ func (s size) String() string {
 	if s.promptTokens == 0 {
 		return fmt.Sprintf("%d sessions", s.sessions)
 	}
-	return fmt.Sprintf("%d sessions with prompts of %d tokens and answers of %d", s.sessions, s.promptTokens, s.answerTokens)
+	return fmt.Sprintf("%d sessions with prompts of %d tokens and responses of %d", s.sessions, s.promptTokens, s.answerTokens)
 }
 
 // client plays its sessions one after another. None of them is empty.
@@ -139,7 +139,7 @@ func (l Load) fittedWorkload(f fleet, sideTime time.Duration) (*workload, error)
 	w := s.workload(cmp.Or(l.Sessions, f.sessions(s.contextTokens, sideTime)), f)
 	w.tooSmall = err != nil
 	w.warnings.add(l.PromptTokens == 0 && 2*longest.contextTokens < full.contextTokens,
-		"The load was shrunk from prompts of %d tokens, which lowers the gain from caches. The engines' context or caches allow no more than %d.",
+		"The load was reduced from prompts of %d tokens, which lowers the gain from caches. The engines' context or caches allow no more than %d.",
 		full.contextTokens, longest.contextTokens)
 	return w, nil
 }
@@ -153,7 +153,7 @@ func (l Load) withLengths(s shape, f fleet) (shape, error) {
 			s.contextTokens+s.answerTokens, most, f.contextTokens)
 	}
 	if s.contextTokens < MinPromptTokens || s.answerTokens < MinAnswerTokens {
-		return s, fmt.Errorf("these engines allow prompts of only %d tokens with answers of %d: want a longer context, or larger caches", s.contextTokens, s.answerTokens)
+		return s, fmt.Errorf("these engines allow prompts of only %d tokens with responses of %d: want a longer context, or larger caches", s.contextTokens, s.answerTokens)
 	}
 	return s, nil
 }
@@ -162,7 +162,7 @@ func (l Load) withLengths(s shape, f fleet) (shape, error) {
 func (s shape) workload(sessions int, f fleet) *workload {
 	return &workload{
 		size: size{sessions, s.contextTokens, s.answerTokens},
-		description: fmt.Sprintf("%d %s at once, with prompts of about %d tokens, answers of %d and pauses of %v",
+		description: fmt.Sprintf("%d %s at once, with prompts of about %d tokens, responses of %d and pauses of %v",
 			sessions, s.noun, s.contextTokens, s.answerTokens, s.pause.Round(time.Millisecond)),
 		clients: func(round, turns int) []client { return s.clients(round, sessions, turns, f) },
 		turns:   minTurns,
@@ -245,7 +245,7 @@ const cacheOverload = 1.8
 // tooManyAgents returns agents that outgrow the caches. It fails if it can't tell how many those are.
 func (l Load) tooManyAgents(f fleet) (*workload, error) {
 	if f.cacheTokens == 0 {
-		return nil, errors.New(tooManyAgents + " needs the size of the caches, which the engines don't tell: want cache_tokens for each backend in --config")
+		return nil, errors.New(tooManyAgents + " needs the size of the caches, which the engines don't report: want cache_tokens for each backend in --config")
 	}
 	s := shapes["agents"]
 	s.opening = 0.7 // with few turns, the context must be long from the start
@@ -256,7 +256,7 @@ func (l Load) tooManyAgents(f fleet) (*workload, error) {
 	overloading := int(cacheOverload*float64(f.engines*f.heldTokens(s.contextTokens))) / s.contextTokens
 	agents := cmp.Or(l.Sessions, overloading)
 	if agents < 1 || agents > MaxSessions {
-		return nil, fmt.Errorf("it takes %d agents to outgrow the caches: want 1 to %d, by other --prompt-tokens or fewer engines", agents, MaxSessions)
+		return nil, fmt.Errorf("it takes %d agents to outgrow the caches: want 1 to %d, so change --prompt-tokens or use fewer engines", agents, MaxSessions)
 	}
 	w := s.workload(agents, f)
 	w.fixedSize = true
@@ -319,7 +319,7 @@ func (l Load) chatsAndBatch(f fleet) (*workload, error) {
 	}
 	w.batch = batchClients(texts, textTokens, f)
 	w.batchWindow = last
-	w.description = fmt.Sprintf("%d chats of %d turns that begin within %v, with prompts of about %d tokens and answers of %d, beside a batch of %d texts of about %d tokens, %d at once",
+	w.description = fmt.Sprintf("%d chats of %d turns that begin within %v, with prompts of about %d tokens and responses of %d, beside a batch of %d texts of about %d tokens, %d at once",
 		chats, chatTurns, last.Round(time.Second), s.contextTokens, s.answerTokens, texts, textTokens, len(w.batch))
 	return w, nil
 }

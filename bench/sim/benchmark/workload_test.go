@@ -76,8 +76,8 @@ func TestLoadIsSizedByTheCachesUnlessItIsGiven(t *testing.T) {
 		cacheTokens int
 		load        Load
 	}{
-		"30 agents at once, with prompts of about 16000 tokens, answers of 150": {400_000, Load{Workload: "agents"}},
-		"96 agents at once, with prompts of about 5000 tokens, answers of 700":  {400_000, Load{Workload: "agents", PromptTokens: 5000, AnswerTokens: 700}},
+		"30 agents at once, with prompts of about 16000 tokens, responses of 150": {400_000, Load{Workload: "agents"}},
+		"96 agents at once, with prompts of about 5000 tokens, responses of 700":  {400_000, Load{Workload: "agents", PromptTokens: 5000, AnswerTokens: 700}},
 
 		"16 agents at once":  {0, Load{Workload: "agents"}},
 		"want at most":       {400_000, Load{Workload: "agents", PromptTokens: 99_000}},

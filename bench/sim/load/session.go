@@ -301,7 +301,7 @@ func streamChat(
 	}
 	r := streamReader{began: began, timeout: timeout, answer: StreamAnswer{Backend: resp.Header.Get(headerBackend)}}
 	if err := r.read(resp.Body); err != nil {
-		return nil, fmt.Errorf("read the answer of %s: %w", cmp.Or(r.answer.Backend, url), err)
+		return nil, fmt.Errorf("read the response of %s: %w", cmp.Or(r.answer.Backend, url), err)
 	}
 	return &r.answer, nil
 }
@@ -391,7 +391,7 @@ func (r *streamReader) readEvent(data []byte) error {
 		r.text.WriteString(choice.Delta.Content)
 	}
 	if r.text.Len() > maxAnswerBytes {
-		return fmt.Errorf("the answer exceeds %d bytes", maxAnswerBytes)
+		return fmt.Errorf("the response exceeds %d bytes", maxAnswerBytes)
 	}
 	if c.Usage != nil {
 		r.counted, r.answer.Output = true, c.Usage.Output

@@ -42,7 +42,7 @@ func (p *Plan) caveat(applies bool, caveat string) {
 func (p *Plan) judgeAnswer(r *recording.Recording, f *Fit, w *sizing) {
 	if misses := f.missesTPOT(); p.Match == "good" && p.TargetTPOT > 0 && misses != nil {
 		p.Match = "poor"
-		p.note(true, "the simulation matches the recording poorly for --tpot-p90, so do not size a fleet by it: %s", misses[0])
+		p.note(true, "the simulation matches the recording poorly for --tpot-p90, so do not use it to size a fleet: %s", misses[0])
 	}
 	// A lone request's speed matters for engines that are less busy than the recorded ones. A known growth stands in for it, but not as far as
 	// the nearly idle engines by which a plan finds that no fleet is enough.
@@ -96,7 +96,7 @@ func (p *Plan) judgeSpeedGap(gap float64) {
 // checkEngineNumbers warns if the engines that a file names are incomplete, or contradict --backends.
 func (p *Plan) checkEngineNumbers(r *recording.Recording) {
 	named, unnumbered := countEngines(r.Lines)
-	p.note(named > 0 && unnumbered > 0, "%d of %d requests do not say which engine answered, which may widen the plan's range: "+
+	p.note(named > 0 && unnumbered > 0, "%d of %d requests do not say which engine served them, which may widen the plan's range: "+
 		"upgrade all nodes, and record again", unnumbered, len(r.Lines))
 	p.note(named > 0 && r.Fleet.Engines == 0 && named != p.Engines, "the log names %s: set --backends to that number, "+
 		"unless engines came and went", engines(named))
@@ -112,8 +112,8 @@ func (p *Plan) checkTurnsWait(lines []*recording.Line) {
 		}
 	}
 	many := float64(unwaiting) > maxUnwaitingShare*float64(len(lines))
-	p.note(many, "the file does not show when answers ended, so later turns come at their recorded times however slow the answers are: "+
-		"clients that wait for each answer need more engines to keep this rate; set --tpot-p90 to the time per token that you have today")
+	p.note(many, "the file does not show when responses ended, so follow-ups arrive at their recorded times however slow the responses are: "+
+		"clients that wait for each response need more engines to keep this rate; set --tpot-p90 to the time per token that you have today")
 	p.caveat(many, caveatNoWaiting)
 }
 

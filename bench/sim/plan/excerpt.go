@@ -93,13 +93,13 @@ func (e *excerpt) whyTooShort(requests int) string {
 	case requests < recording.MinRequests:
 		return fmt.Sprintf("it has fewer than %d requests", recording.MinRequests)
 	case outlier > 0 && span(e.lines) < e.settle:
-		return fmt.Sprintf("one answer of %d tokens weighs more than all others together: if a model looped there, delete that line", outlier)
+		return fmt.Sprintf("one response of %d tokens is longer than all others together: if a model looped there, delete that line", outlier)
 	case !e.whole:
 		return ""
 	case span(e.lines) < minRepeated && span(e.lines) < e.settle:
 		return "it ends before the engines have filled up, so the plan is for one such burst, and lasting traffic may need more engines"
 	case span(e.lines) < maxSettleTime/2 && novelShare(e.lines[half/5:half]) > warmingFactor*novelShare(e.lines[half:]):
-		return "its prompts repeat ever more, so a longer one may need fewer engines"
+		return "its prompts repeat more and more often, so a longer file may need fewer engines"
 	}
 	return ""
 }

@@ -346,7 +346,7 @@ func (f *Fit) misses() (misses []string) {
 	return slices.Concat(misses,
 		missesTime("the mean TTFT", got.TTFTMean, want.TTFTMean, max(meanTolerance*want.TTFTMean, tiny)),
 		missesTime("the TTFT p90", got.TTFTP90, want.TTFTP90, max(p90Tolerance*want.TTFTP90, tiny)),
-		missesTime("the mean answer", got.AnswerMean, want.AnswerMean, meanTolerance*want.AnswerMean))
+		missesTime("the mean response", got.AnswerMean, want.AnswerMean, meanTolerance*want.AnswerMean))
 }
 
 // missesTPOT is misses for the figure that only some answers depend on.
@@ -380,7 +380,7 @@ func (f *Fit) note(applies bool, format string, args ...any) {
 
 // explain adds the notes on the match, and on each speed that is assumed.
 func (f *Fit) explain(r *recording.Recording, e Engines) {
-	f.note(f.Match == "poor", "the simulation matches the recording poorly, so do not size a fleet by it: %s; try a longer recording, or another --profile",
+	f.note(f.Match == "poor", "the simulation matches the recording poorly, so do not use it to size a fleet: %s; try a longer recording, or another --profile",
 		strings.Join(f.misses(), ", and "))
 	f.noteAttention(e, r.Fleet.Layout)
 	f.suggestTier(e)
@@ -389,19 +389,19 @@ func (f *Fit) explain(r *recording.Recording, e Engines) {
 	f.note(f.Sources.Prefill == given && f.least.promptToken > 0 && p.PerPromptToken.Seconds() > f.least.promptToken,
 		"--prefill-speed is too low: the recorded engines computed at least %.0f prompt tokens a second", 1/f.least.promptToken)
 	f.note(f.Sources.Decode == given && f.least.outputToken > 0 && p.DecodeStep.Seconds() > f.least.outputToken,
-		"--decode-speed is too low: the recorded engines wrote at least %.0f tokens a second for one request", 1/f.least.outputToken)
+		"--decode-speed is too low: the recorded engines generated at least %.0f tokens a second for one request", 1/f.least.outputToken)
 	f.note(f.Sources.Prefill == assumed && p.PerPromptToken < f.start.PerPromptToken,
 		"the engines computed at least %.0f prompt tokens a second, more than profile %s, and may be faster still", 1/p.PerPromptToken.Seconds(), p.Name)
-	f.note(f.Sources.Prefill == unknown, "the file does not show the prefill speed, as when all long prompts wait for their turn or are not streamed: "+
+	f.note(f.Sources.Prefill == unknown, "the file does not show the prefill speed, as when all long prompts are queued or non-streaming: "+
 		"the engines computed at least %.0f prompt tokens a second, and the plan's guess may be too fast; set --prefill-speed, or choose a quieter time with --from and --to", 1/f.least.promptToken)
-	f.note(f.Sources.Decode == unknown, "the file does not show how fast a lone request is: the faster answers had %.0f tokens a second, and an idle "+
+	f.note(f.Sources.Decode == unknown, "the file does not show how fast a single request is: the faster responses had %.0f tokens a second, and an idle "+
 		"engine's speed is a guess; set --decode-speed", 1/f.recorded.fasterStep())
 	if r.Sessions != nil && r.Sessions.LeftOut.Requests > 0 {
-		f.note(true, "to play all turns, give your engines' --cache-tokens, which must be %d or more", r.Sessions.LeftOut.Longest+roundingTokens)
+		f.note(true, "to replay all requests, give your engines' --cache-tokens, which must be %d or more", r.Sessions.LeftOut.Longest+roundingTokens)
 	}
 	f.noteMissedBatchSpeeds()
-	f.note(f.Sources.Growth == assumed && e.Profile == "" && !e.Unfitted, "the model is taken to be dense, and a mixture of experts "+
-		"may need twice the engines: name the closest --profile, or set --decode-speed and --batch-speeds as kvca bench prints them")
+	f.note(f.Sources.Growth == assumed && e.Profile == "" && !e.Unfitted, "the model is assumed to be dense, and a mixture of experts "+
+		"may need twice the engines: specify the closest --profile, or set --decode-speed and --batch-speeds as kvca bench prints them")
 	var which, flags string
 	switch prefill, decode := f.Sources.Prefill == assumed, f.Sources.Decode == assumed; {
 	case e.Unfitted, !prefill && !decode:
@@ -413,7 +413,7 @@ func (f *Fit) explain(r *recording.Recording, e Engines) {
 	default:
 		which, flags = "the decode speed is", "--decode-speed"
 	}
-	f.note(true, "%s, so %s assumed: set %s, or name the closest --profile", f.whyUnfitted(r), which, flags)
+	f.note(true, "%s, so %s assumed: set %s, or specify the closest --profile", f.whyUnfitted(r), which, flags)
 	f.noteSlowerAnswers(r)
 }
 
@@ -432,7 +432,7 @@ func (f *Fit) noteSlowerAnswers(r *recording.Recording) {
 		return
 	}
 	shown, assumedStep := decoded.quantile(fasterShare, tpot), f.Config.Profile.DecodeStep.Seconds()
-	f.note(shown > 2*assumedStep, "the faster recorded answers had only %.0f tokens a second, against an assumed %.0f, so this plan may be far too small: "+
+	f.note(shown > 2*assumedStep, "the faster recorded responses had only %.0f tokens a second, against an assumed %.0f, so this plan may be far too small: "+
 		"unless the fleet was overloaded, set --decode-speed %.0[1]f", 1/shown, 1/assumedStep)
 }
 
@@ -446,13 +446,13 @@ func (f *Fit) whyUnfitted(r *recording.Recording) string {
 	case f.Config.Backends == 0:
 		return "a fit needs --backends, the number of engines that served this traffic"
 	case !f.timed():
-		return "too few answers were streamed"
+		return "too few responses were streamed"
 	case f.Sources.Prefill != assumed:
-		return "nearly all answers have one token"
+		return "nearly all responses have one token"
 	case !f.recorded.differInSize():
 		return "all requests computed about as many tokens"
 	}
-	return "times to the first token vary too much for their prompts' sizes to show"
+	return "the times to first token vary too much to show the effect of prompt size"
 }
 
 // FittedFlags returns the flags that would give the speeds and the cache size which rest on the recording, "" if none does.
@@ -497,7 +497,7 @@ func (f *Fit) String() string {
 	if c.CPUTier > 0 {
 		cache += fmt.Sprintf(", %.0f tokens in host memory", c.CPUTier*float64(p.KVTokens))
 	}
-	return f.describeAttention() + fmt.Sprintf("%.0f prompt tokens/s (%s), %.0f output tokens/s for a lone request (%s), %s (%s), %s%s; otherwise as profile %s, %s",
+	return f.describeAttention() + fmt.Sprintf("%.0f prompt tokens/s (%s), %.0f output tokens/s for a single request (%s), %s (%s), %s%s; otherwise as profile %s, %s",
 		1/p.PerPromptToken.Seconds(), f.Sources.Prefill, 1/p.DecodeStep.Seconds(), f.Sources.Decode,
 		describeGrowth(p), f.Sources.Growth, cache, f.describeCosts(), p.Name, hardware[p.Name])
 }

@@ -226,11 +226,11 @@ func (f *Fit) noteAttention(e Engines, recorded recording.Layout) {
 		f.note(true, "the recorded engines reported %s, so --attention %s does not describe them: leave it out, or try it with kvca simulate", attentionWords[told], f.attention())
 	case e.Unfitted, source == given, source == reported:
 	case f.isGuessedHybrid():
-		f.note(true, "the file's cache looks like one of checkpoints, so the engines are fitted with %s: if your model has another kind, set --attention",
+		f.note(true, "the file's cache hits look like those of a model with checkpoints, so the engines are fitted with %s: if your model has another kind, set --attention",
 			attentionWords[f.attention()])
 	case f.attention() != engine.FullAttention: // the user has named a hybrid's profile
 	case source == assumed:
-		f.note(true, "the file does not show the model's kind of attention, so it is taken to be full: %s", flag)
+		f.note(true, "the file does not show the model's kind of attention, so full attention is assumed: %s", flag)
 	default:
 		f.note(f.Match == "poor", "the file's hits look like those of full attention: %s", flag)
 	}

@@ -61,7 +61,7 @@ func (f *Fit) chooseCache(s *simulator, e Engines, fleet recording.Fleet) {
 	f.note(cfg.Slots == 0 && tokens < f.longest, "the longest request does not fit a cache of %d tokens, so the simulated one is larger", tokens)
 	if fleet.CPUTier && cfg.CPUTier == 0 && f.recorded != nil {
 		f.fitCache(s, sim.MaxCPUTier, func(size float64) { cfg.CPUTier = size - 1 })
-		f.note(true, "the CPU tier's size is fitted to the recorded hit rate, and the real one may be larger: set --cpu-tier")
+		f.note(true, "the CPU cache's size is fitted to the recorded hit rate, and the real one may be larger: set --cpu-tier")
 	}
 }
 

@@ -153,7 +153,7 @@ func TestFleetOnNearlyFullTiersIsNotEnough(t *testing.T) {
 	for tier, tight := range map[float64]bool{10.2: true, 12: false} {
 		u := Setup{config: sim.Config{Policy: "cost", Profile: profile, CPUTier: tier}}
 		u.size(1, &simulator{ctx: t.Context(), progress: new(Progress)}, w)
-		if row := fmt.Sprint(u.neededRow(w.targets, "")); u.Needed > 1 != tight || strings.Contains(row, "nearly full CPU tier") != tight {
+		if row := fmt.Sprint(u.neededRow(w.targets, "")); u.Needed > 1 != tight || strings.Contains(row, "nearly full CPU cache") != tight {
 			t.Errorf("with a tier of %v: %s", tier, row)
 		}
 	}
@@ -165,8 +165,8 @@ func TestFleetThatReliesOnABusyTierHasAReserve(t *testing.T) {
 		tierHits float64
 		want     string
 	}{
-		{engine.ProfileQwen3Coder480B, 0.5, `add a reserve: 2 engines for "KVCA".`},
-		{engine.Profile70B, 0.5, `add a reserve: 3 engines for "KVCA".`},
+		{engine.ProfileQwen3Coder480B, 0.5, `add spare capacity: 2 engines for "KVCA".`},
+		{engine.Profile70B, 0.5, `add spare capacity: 3 engines for "KVCA".`},
 		{engine.Profile70B, 0.05, ""},
 	} {
 		u := Setup{Name: "KVCA", Needed: 6, Curve: []Point{{Engines: 6, Figures: Figures{TierHitRate: c.tierHits}}}, config: sim.Config{Profile: c.profile}}

@@ -75,7 +75,7 @@ func (p *Plan) sections() []section {
 	return []section{p.matchSection(), p.neededSection(), p.todaySection()}
 }
 
-var timeColumns = []string{"TTFT p90", "TPOT p90", "answer mean"}
+var timeColumns = []string{"TTFT p90", "TPOT p90", "response mean"}
 
 func (f *Figures) timeCells() []string {
 	return []string{seconds(f.TTFTP90), seconds(f.TPOTP90), seconds(f.AnswerMean)}
@@ -122,7 +122,7 @@ func (p *Plan) neededSection() section {
 	}
 	if len(p.Shortage) == 2 {
 		without, with := p.Shortage[0], p.Shortage[1]
-		s.Text = append(s.Text, fmt.Sprintf("On only %s, KVCA with --session-wait 0 serves %s requests/s at a TTFT p90 of %s; with --session-wait %s, %s at %s%s.",
+		s.Text = append(s.Text, fmt.Sprintf("With only %s, KVCA with --session-wait 0 serves %s requests/s at a TTFT p90 of %s; with --session-wait %s, %s at %s%s.",
 			engines(with.Engines), rate(without.Rate), seconds(without.TTFTP90), shortDuration(p.sessionWait), rate(with.Rate), seconds(with.TTFTP90), p.doubt()))
 	}
 	return s
@@ -145,7 +145,7 @@ func (u *Setup) neededRow(t Targets, doubt string) []string {
 	}
 	misses := "-"
 	if limit != nil {
-		misses = cmp.Or(strings.Join(t.misses(*limit), ", "), "nearly full CPU tier")
+		misses = cmp.Or(strings.Join(t.misses(*limit), ", "), "nearly full CPU cache")
 	}
 	return append(append([]string{u.Name, needed + doubt, rate(at.Rate)}, at.timeCells()...), misses)
 }
@@ -162,7 +162,7 @@ func (p *Plan) todaySection() section {
 	case p.Traffic == 0:
 		s.Text = []string{"Today's fleet misses the targets even with a fraction of this traffic."}
 	default:
-		s.Text = []string{fmt.Sprintf("With KVCA, today's fleet carries %.2f times this traffic within the targets%s.", p.Traffic, p.doubt())}
+		s.Text = []string{fmt.Sprintf("With KVCA, today's fleet can serve %.2f times this traffic within the targets%s.", p.Traffic, p.doubt())}
 	}
 	return s
 }

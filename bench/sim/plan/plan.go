@@ -310,7 +310,7 @@ func (p *Plan) heedRefusals(s *simulator, w *sizing) {
 		cmp.Or(w.reachable, &w.targets).metBy(p.Setups[0].on(p.Engines, s, w)) {
 		w.least = p.Engines
 		p.refusedUnexplained = true
-		p.note(true, "today's fleet refused requests that the simulated one answers in time, so no smaller fleet is tried: "+
+		p.note(true, "today's fleet rejected requests that the simulated one serves in time, so no smaller fleet is tried: "+
 			"raise --queue-size and --queue-wait or the engines' own limits, or add engines, and record again")
 	}
 }
@@ -387,11 +387,11 @@ func (p *Plan) note(applies bool, format string, args ...any) {
 }
 
 func (p *Plan) noteLimits(w *sizing) {
-	p.note(p.Requests < p.FileRequests && !w.whole, "this is the peak of %d recorded requests, by the work for the engines: --from and --to choose another time", p.FileRequests)
-	p.note(w.rounds > 1, "the file is short for answers that take so long, so it was played %d times in a row, as if its traffic went on", w.rounds)
-	p.note(w.tpotShortfall >= notedShortfall, "the slower recorded answers took longer for a token than the simulated ones, "+
-		"so each set-up's TPOT p90 includes a further %.0f %%", 100*w.tpotShortfall)
-	p.note(p.TooShort != "", "the file is too short to tell: %s", p.TooShort)
+	p.note(p.Requests < p.FileRequests && !w.whole, "this is the peak of %d recorded requests, measured by the engines' work: --from and --to choose another time", p.FileRequests)
+	p.note(w.rounds > 1, "the file is short compared with its response times, so it was replayed %d times in a row, as if its traffic went on", w.rounds)
+	p.note(w.tpotShortfall >= notedShortfall, "the slower recorded responses took longer for a token than the simulated ones, "+
+		"so each setup's TPOT p90 includes a further %.0f %%", 100*w.tpotShortfall)
+	p.note(p.TooShort != "", "the file is too short for a reliable plan: %s", p.TooShort)
 	p.caveat(p.TooShort != "", caveatShortFile)
 	kvca := &p.Setups[0]
 	largest := kvca.Curve[len(kvca.Curve)-1]
@@ -466,7 +466,7 @@ func (p *Plan) chooseEngines(s *simulator, f *Fit, w *sizing) {
 		p.Setups[i].takeTiming(*chosen)
 	}
 	if *chosen != f.Config.Profile {
-		p.SizedFor = fmt.Sprintf("%.0f output tokens/s for a lone request, %s", 1/chosen.DecodeStep.Seconds(), describeGrowth(chosen))
+		p.SizedFor = fmt.Sprintf("%.0f output tokens/s for a single request, %s", 1/chosen.DecodeStep.Seconds(), describeGrowth(chosen))
 	}
 }
 

@@ -40,5 +40,5 @@ func (p *Plan) reserveSentences() []string {
 	if reserves == nil {
 		return nil
 	}
-	return []string{"Real fleets with a busy CPU tier were slower than simulated ones, so add a reserve: " + strings.Join(reserves, "; ") + "."}
+	return []string{"Real fleets with heavily used CPU offloading were slower than simulated ones, so add spare capacity: " + strings.Join(reserves, "; ") + "."}
 }

@@ -74,7 +74,7 @@ func setups(today sim.Config, o *Options) (list []Setup) {
 		})
 	}
 	gpuOnly := today.Slots == 0 && today.CPUTier == 0
-	add(fmt.Sprintf("KVCA, CPU tier of %d GPU caches", cpuTier), gpuOnly, func(c *sim.Config) { c.CPUTier, c.Precise = cpuTier, false })
+	add(fmt.Sprintf("KVCA, CPU cache of %d GPU caches", cpuTier), gpuOnly, func(c *sim.Config) { c.CPUTier, c.Precise = cpuTier, false })
 	add("KVCA, KV events", gpuOnly && !today.Precise, func(c *sim.Config) { c.Precise = true })
 	add(fmt.Sprintf("KVCA, prefill chunks of %d", chunkTokens), today.Slots == 0, func(c *sim.Config) { c.Profile.MaxChunkTokens = chunkTokens })
 	add("KVCA, no --max-active", today.MaxActive != 0, func(c *sim.Config) { c.MaxActive = 0 })

@@ -134,7 +134,7 @@ func TestAPlanSaysWhereAFileIsTooShort(t *testing.T) {
 	for want, r := range map[string]*recording.Recording{
 		"fewer than 200 requests": openTable(t, steadyRows(0, 100, 1, 500, 20)),
 		"one such burst":          openTable(t, steadyRows(0, 10, 25, 500, 500)),
-		"repeat ever more":        warming,
+		"repeat more and more":        warming,
 	} {
 		p, w := sizeKVCA(t, r)
 		p.noteLimits(w)
@@ -193,7 +193,7 @@ func TestAPlanNamesOneAnswerThatOutweighsAllOthers(t *testing.T) {
 	for _, c := range []struct {
 		name, rows, want string
 	}{
-		{"a model that looped", steadyRows(0, 100, 3, 500, 200) + "100,500,130000\n", "one answer of 130000 tokens"},
+		{"a model that looped", steadyRows(0, 100, 3, 500, 200) + "100,500,130000\n", "one response of 130000 tokens"},
 		{"a long answer among many", steadyRows(0, 100, 3, 500, 200) + "100,500,2000\n", ""},
 		{"several such answers", steadyRows(0, 100, 3, 500, 200) + steadyRows(100, 10, 1, 500, 130000), ""},
 		{"an answer that takes no time", steadyRows(0, 100, 3, 500, 2) + "100,500,100\n", ""},

@@ -31,15 +31,15 @@ func (f *accessLog) parse(line []byte, e *entry) (keep bool, err error) {
 	members, err := accessMembers(line)
 	// Each line of the access log has the member "kept". The node's other log may be mixed in, and lacks it.
 	if err != nil || !members.has("kept") {
-		return false, skipError{reason: "no line of the access log", cause: err, noLoad: err == nil}
+		return false, skipError{reason: "not a line of the access log", cause: err, noLoad: err == nil}
 	}
 	if members.text("method") != http.MethodPost || cbr.EndpointOf(members.text("endpoint")) == cbr.Other {
-		return false, skipError{reason: "no request for a completion", noLoad: true}
+		return false, skipError{reason: "not a request for a completion", noLoad: true}
 	}
 	status, _ := strconv.Atoi(members.text("status"))
 	e.Unanswered = tap.WhyUnanswered(&observe.Record{Status: status, Code: members.text("code")})
 	if e.Unanswered == "" && status != http.StatusOK {
-		return false, skipError{reason: "refused for a reason that more engines would not change", noLoad: true}
+		return false, skipError{reason: "rejected for a reason that more engines would not change", noLoad: true}
 	}
 	e.Model, e.group = members.text("model"), members.text("backend")
 	f.policy = cmp.Or(members.text("policy"), f.policy)
@@ -102,7 +102,7 @@ func readAccessTokens(line object, e *entry) error {
 		e.Output = -1
 	}
 	if e.Output < 0 && e.Unanswered == "" {
-		e.remark = "without token counts: a token is assumed to have 4 bytes, and the answer to be as long as the others"
+		e.remark = "without token counts: a token is assumed to have 4 bytes, and the response to be as long as the others"
 	}
 	e.Cached = min(e.Cached, e.Input)
 	e.Output = max(e.Output, 0)
@@ -110,7 +110,7 @@ func readAccessTokens(line object, e *entry) error {
 }
 
 func (f *accessLog) finish(entries []*entry, r *Recording) error {
-	r.warn(assumeOutputs(entries) == len(entries), "the log lacks output_tokens, so each answer is assumed to have %d tokens", assumedOutput)
+	r.warn(assumeOutputs(entries) == len(entries), "the log lacks output_tokens, so each response is assumed to have %d tokens", assumedOutput)
 	var engines engineNumbers
 	for _, e := range entries {
 		e.Engine = engines.of(e.group)
@@ -121,7 +121,7 @@ func (f *accessLog) finish(entries []*entry, r *Recording) error {
 	if slices.Contains(policy.PolicyNames(), f.policy) {
 		r.Fleet.Policy = f.policy
 	}
-	r.warn(true, "an access log has no prompts, and which of them begin alike is guessed from their cached tokens, %s; kvca record knows what the caches missed", upperBound)
+	r.warn(true, "an access log has no prompts, and shared prefixes are guessed from their cached tokens, %s; kvca record knows what the caches missed", upperBound)
 	r.caveat(true, CaveatUpperBound)
 	r.warn(true, "each node logs only its own requests: for a cluster, the file must have the access logs of all nodes")
 	return nil

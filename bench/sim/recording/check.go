@@ -62,7 +62,7 @@ func (r *Recording) complete(entries []*entry, f format, seed uint64) error {
 func (r *Recording) checkMissing(missing, read int) {
 	share := float64(missing) / float64(missing+read)
 	many := missing > 1 && share > maxMissingShare
-	r.warn(many, "%.0f %% of the requests can't be played, so the real traffic may need more engines", 100*share)
+	r.warn(many, "%.0f %% of the requests can't be replayed, so the real traffic may need more engines", 100*share)
 	r.caveat(many, CaveatMissing)
 }
 
@@ -85,8 +85,8 @@ func (r *Recording) checkCachedTokens(entries []*entry) {
 		e.hashed = false
 	}
 	guessFromCachedTokens(joinSessions(entries, true))
-	r.warn(true, "the engines had %.0f %% of the prompt tokens cached, but only %.0f %% of the logged texts repeat, as if they were cut: "+
-		"which prompts begin alike is guessed from their cached tokens and sessions, %s", 100*cached, 100*repeated, upperBound)
+	r.warn(true, "the engines had %.0f %% of the prompt tokens cached, but only %.0f %% of the logged texts repeat, as if they were truncated: "+
+		"shared prefixes are guessed from their cached tokens and sessions, %s", 100*cached, 100*repeated, upperBound)
 	r.caveat(true, CaveatUpperBound)
 }
 
@@ -207,7 +207,7 @@ func (r *Recording) dropRepeats(entries []*entry) []*entry {
 	r.FileRequests -= len(dropped)
 	equal := len(repeats) - len(dropped)
 	many := equal >= minOverlap && float64(equal) > maxEqualShare*float64(len(entries))
-	r.warn(many, "%d requests have the same time and lengths as another, and no id tells them apart: each is played, so remove them if files overlap", equal)
+	r.warn(many, "%d requests have the same time and lengths as another, and no id distinguishes them: each is replayed, so remove them if files overlap", equal)
 	r.caveat(many, CaveatEqualLines)
 	return slices.DeleteFunc(entries, func(e *entry) bool { return dropped[e] })
 }
@@ -251,7 +251,7 @@ func (r *Recording) checkTimes(entries []*entry, seed uint64) {
 		return // a log with exact times, whose bursts are real
 	}
 	if len(entries) >= minJudged && entries[0].millis == entries[len(entries)-1].millis {
-		r.warn(true, "all requests have the same time, so they are played as one burst: the file can't show their rate")
+		r.warn(true, "all requests have the same time, so they are replayed as one burst: the file can't show their rate")
 		r.caveat(true, CaveatCoarseTimes)
 	}
 	coarse := spreadTies(entries, max(step, maxSpreadMillis), seed) > 0 && step > maxSpreadMillis
@@ -323,7 +323,7 @@ func (r *Recording) dropRoundedDurations(entries []*entry, step float64) {
 			e.Duration = 0
 		}
 	}
-	r.warn(dropped, "the times of answers come in steps of %v, which is too coarse to show the engines' speeds", Millis(step))
+	r.warn(dropped, "the times of responses come in steps of %v, which is too coarse to show the engines' speeds", Millis(step))
 }
 
 // checkDurations forgets the times of answers that no engine can have had. A wrong clock makes the quickest answers
@@ -343,7 +343,7 @@ func (r *Recording) checkDurations(entries []*entry) {
 		e.Duration = 0
 		e.TTFT = 0
 	}
-	r.warn(true, "answers took %v a token, which no engine does, so their times are not used: check the time zones of starts and ends, and --time-unit", Millis(perToken))
+	r.warn(true, "responses took %v per token, which no engine does, so their times are not used: check the time zones of the start and end times, and --time-unit", Millis(perToken))
 	r.caveat(true, CaveatTimeUnit)
 }
 

@@ -113,9 +113,9 @@ func TestFixedNumberOfClientsIsNamed(t *testing.T) {
 
 func TestCutPromptsKeepTheHitsThatTheEnginesHad(t *testing.T) {
 	for says, kept := range map[string]string{
-		"are cut or missing":    strings.Repeat("a", 2048),
+		"are truncated or missing":    strings.Repeat("a", 2048),
 		"45 of 50 requests":     strings.Repeat("a", 9000) + "... (litellm_truncated skipped 9 chars)",
-		"as if they were cut: ": strings.Repeat("a", 4000),
+		"as if they were truncated: ": strings.Repeat("a", 4000),
 	} {
 		r := mustRead(t, numbered(0, 50, func(i int) string {
 			text, tokens, cached := kept+strings.Repeat(fmt.Sprintf("%04d", i), min(len(kept)/3, 1200)), 8200, 8000

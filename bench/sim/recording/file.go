@@ -167,9 +167,9 @@ func (f *file) chooseModel(r *Recording) error {
 	case models[r.Model] != nil:
 		return nil
 	case len(names) == 1 && names[0] == "":
-		return errors.New("it names no models: want no --model")
+		return errors.New("it has no model names: leave --model out")
 	}
-	return fmt.Errorf("it has no model %q: want one of %.80q, since a file knows no aliases", r.Model, listed)
+	return fmt.Errorf("it has no model %q: want one of %.80q, since aliases don't apply to a file", r.Model, listed)
 }
 
 // wantedEntries returns the requests of the recording's model that the options ask for, by ascending time.
@@ -203,7 +203,7 @@ func (f *file) wantedEntries(r *Recording) (entries []*entry, err error) {
 // recording makes the recording of what the first pass has found.
 func (f *file) recording() (*Recording, error) {
 	r := &Recording{Warnings: f.damage.explain(f.remarks.sentences()), fileStart: f.survey.start}
-	r.warn(f.cutOff > 0, "the file is cut off in line %d: the lines before it are used", f.cutOff)
+	r.warn(f.cutOff > 0, "the file is truncated in line %d: the lines before it are used", f.cutOff)
 	r.checkMissing(f.unplayed+f.survey.lost, f.survey.requests)
 	if err := f.chooseModel(r); err != nil {
 		return nil, err

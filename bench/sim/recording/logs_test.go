@@ -76,7 +76,7 @@ func TestTheGatewaysAccessLogIsRead(t *testing.T) {
 		if first.Engine != 1 || other.Engine != 1 || refused.Engine != 0 {
 			t.Errorf("%s: one backend has the numbers %d and %d, and none has %d", format, first.Engine, other.Engine, refused.Engine)
 		}
-		wantWarnings(t, r, "1 line (1) is skipped: no line of the access log", "2 lines (2, 6) are skipped: no request for a completion", "1 line (7) is skipped: refused",
+		wantWarnings(t, r, "1 line (1) is skipped: not a line of the access log", "2 lines (2, 6) are skipped: not a request for a completion", "1 line (7) is skipped: refused",
 			"each node logs only its own requests")
 	}
 }
@@ -95,7 +95,7 @@ func TestLinesOfALogThatAreNoRequestsAreSkipped(t *testing.T) {
 	if len(r.Lines) != 3 {
 		t.Errorf("%d lines", len(r.Lines))
 	}
-	wantWarnings(t, r, `1 line (1) is skipped: no "messages"`, "1 line (5) is skipped: no engine", "1 line (6) is skipped: no JSON", "cut off in line 7")
+	wantWarnings(t, r, `1 line (1) is skipped: no "messages"`, "1 line (5) is skipped: no engine", "1 line (6) is skipped: no JSON", "truncated in line 7")
 	if _, err := read(strings.NewReader(`{"text":"hi"}`), 0, Options{}); err == nil || !strings.Contains(err.Error(), "1 line (1) is skipped") {
 		t.Errorf("without any request: %v", err)
 	}
@@ -136,6 +136,6 @@ func TestDamagedFirstLineOfALogIsSkipped(t *testing.T) {
 		if len(r.Lines) != 2 {
 			t.Errorf("%d requests follow %q, want 2", len(r.Lines), damaged)
 		}
-		wantWarnings(t, r, "1 line (1) is skipped: no JSON object")
+		wantWarnings(t, r, "1 line (1) is skipped: not a JSON object")
 	}
 }

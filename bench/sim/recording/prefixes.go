@@ -36,8 +36,8 @@ func (r *Recording) nameWithoutPrompts(entries []*entry) {
 // nameByCachedTokens is guessFromCachedTokens with its warning, for those of the entries that lack a prompt.
 func (r *Recording) nameByCachedTokens(entries []*entry) {
 	guessFromCachedTokens(entries)
-	r.warn(len(entries) == len(r.Lines), "the log has no prompts or only cut ones, and which of them begin alike is guessed from their cached tokens, %s", upperBound)
-	r.warn(len(entries) < len(r.Lines), "the prompts of %d of %d requests are cut or missing, and which of them begin alike is guessed from their cached tokens, %s",
+	r.warn(len(entries) == len(r.Lines), "the log has no prompts or only truncated ones, so shared prefixes are guessed from their cached tokens, %s", upperBound)
+	r.warn(len(entries) < len(r.Lines), "the prompts of %d of %d requests are truncated or missing, so shared prefixes are guessed from their cached tokens, %s",
 		len(entries), len(r.Lines), upperBound)
 	r.caveat(float64(len(entries)) > minUnknownShare*float64(len(r.Lines)), CaveatUpperBound)
 }

@@ -79,7 +79,7 @@ func (r *Recording) dropRetried() {
 		}
 	}
 	all := count + len(retried)
-	r.warn(all > 0, "%d of %d requests (%.0f %%) were refused, abandoned or failed; they count as demand, with answers as long as the others'",
+	r.warn(all > 0, "%d of %d requests (%.0f %%) were rejected, abandoned or failed; they count as demand, with responses as long as the others'",
 		all, total, 100*float64(all)/float64(total))
 	r.warn(len(retried) > 0, "%d of those were sent again, and count once", len(retried))
 }
@@ -223,7 +223,7 @@ func (r *Recording) warnOfLongTurns() {
 		}
 	}
 	share := float64(left.PromptTokens) / float64(tokens)
-	r.warn(true, "%d of %d requests, with %.0f %% of the prompt tokens, are left out: they are longer than the %d tokens that an engine is taken to hold, "+
+	r.warn(true, "%d of %d requests, with %.0f %% of the prompt tokens, are left out: they are longer than the %d tokens that an engine is assumed to cache, "+
 		"and have up to %d", left.Requests, left.Requests+r.Sessions.Requests(), 100*share, left.Limit, left.Longest)
 	r.caveat(share > maxMissingShare, CaveatMissing)
 }
@@ -338,7 +338,7 @@ func (f *recorded) finish(entries []*entry, r *Recording) error {
 	}
 	r.Format = "recording of kvca record"
 	r.HasCachedTokens = true
-	r.warn(!r.Fleet.WithUnanswered, "this recording is from a version that left out refused requests: if there were any, the real load was higher")
+	r.warn(!r.Fleet.WithUnanswered, "this recording is from a version that left out rejected requests: if there were any, the real load was higher")
 	r.warn(r.Fleet.MixedLayouts, "the recorded engines have different kinds of attention, and all are simulated like the first: record each kind under a model name of its own")
 	_, isKnown := r.Fleet.Kind()
 	r.warn(r.Fleet.Attention != "" && !isKnown, "this version does not know the recorded kind of attention, %.40q: set --attention to the closest", r.Fleet.Attention)
@@ -401,7 +401,7 @@ func assumeOutputs(entries []*entry) (answered int) {
 
 // warnOfNoPrefixes says for how many requests shareNothing was called.
 func (r *Recording) warnOfNoPrefixes(count int) {
-	r.warn(count == len(r.Lines), "the file does not say which prompts begin alike, so none are assumed to: routing by cache can't gain anything here, and a plan is an upper bound")
+	r.warn(count == len(r.Lines), "the file does not say which prompts share a prefix, so none are assumed to: cache-aware routing can't gain anything here, and a plan is an upper bound")
 	r.warn(count > 0 && count < len(r.Lines), "%d of %d requests lack a prompt, its ids or a session, and are assumed to share nothing with others", count, len(r.Lines))
 	r.caveat(float64(count) > minUnknownShare*float64(len(r.Lines)), CaveatUpperBound)
 }

@@ -75,7 +75,7 @@ func (f *requestLog) readRequest(members object, e *entry) (keep bool, err error
 		return true, nil
 	}
 	if e.prompt, err = f.bodies.hash(body, endpoint, e.Model); err != nil {
-		return false, skipError{reason: "a body that the gateway would refuse", noLoad: true}
+		return false, skipError{reason: "a body that the gateway would reject", noLoad: true}
 	}
 	if e.Input > 0 && isCut(body) || e.prompt.Bytes < int64(e.Input) { // no token is shorter than a byte
 		e.prompt = nil
@@ -177,8 +177,8 @@ func (f *requestLog) finish(entries []*entry, r *Recording) error {
 	r.Format = "log of requests, " + f.clock.form
 	r.HasCachedTokens = 2*withCached > len(entries)
 	r.warn(withoutInput > 0, "%d requests lack prompt_tokens, so a token is assumed to have 4 bytes", withoutInput)
-	r.warn(withoutOutput == len(entries), "the log lacks completion_tokens, so each answer is assumed to have %d tokens", assumedOutput)
-	r.warn(withoutOutput > 0 && withoutOutput < len(entries), "%d requests lack completion_tokens, so their answers are assumed to be as long as the others'", withoutOutput)
+	r.warn(withoutOutput == len(entries), "the log lacks completion_tokens, so each response is assumed to have %d tokens", assumedOutput)
+	r.warn(withoutOutput > 0 && withoutOutput < len(entries), "%d requests lack completion_tokens, so their responses are assumed to be as long as the others'", withoutOutput)
 	nameByPrompts(entries)
 	r.nameWithoutPrompts(entries)
 	f.clock.checkGivenUnit(r)
@@ -304,7 +304,7 @@ func (all modelGroups) warnOfOthers(r *Recording) {
 	for _, own := range all {
 		i := slices.IndexFunc(all, func(other modelGroup) bool { return other.model == own.model && other.group != own.group })
 		if own.group == r.Model && i >= 0 {
-			r.warn(true, "the model_group %q has the same model as %q: if they share engines, play both with --model %q", all[i].group, own.group, own.model)
+			r.warn(true, "the model_group %q has the same model as %q: if they share engines, replay both with --model %q", all[i].group, own.group, own.model)
 			r.caveat(true, CaveatPartOfModel)
 			return
 		}

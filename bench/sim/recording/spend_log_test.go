@@ -97,7 +97,7 @@ func TestSpendTableWithoutCachedTokensJoinsSessions(t *testing.T) {
 		t.Errorf("the turns are %+v and %+v", l[0], l[1])
 	}
 	ownSessions := strings.Replace(table, ",a,", ",z,", 1) // LiteLLM makes one up for a request without any
-	wantWarnings(t, mustRead(t, ownSessions, Options{}), "does not say which prompts begin alike")
+	wantWarnings(t, mustRead(t, ownSessions, Options{}), "does not say which prompts share a prefix")
 }
 
 func TestPageOfSpendLogsIsRefusedWithTheFilterForIt(t *testing.T) {

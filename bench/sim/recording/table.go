@@ -128,7 +128,7 @@ func (f *table) readRow(cells []string, e *entry) error {
 	case e.Input == 0:
 		return skipError{reason: "no prompt tokens"}
 	case output == "":
-		e.remark = "without output tokens: the answer is assumed to be as long as the others"
+		e.remark = "without output tokens: the response is assumed to be as long as the others"
 	case e.Output == 0 && f.burstGPT: // its mark for a failed request
 		e.Unanswered = tap.Failed
 	default:

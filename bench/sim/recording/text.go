@@ -43,7 +43,7 @@ const (
 )
 
 // errCutOff says that a gzipped file ends early.
-var errCutOff = errors.New("the file is cut off")
+var errCutOff = errors.New("the file is truncated")
 
 // countingReader counts the bytes that were read.
 type countingReader struct {

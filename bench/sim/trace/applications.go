@@ -49,7 +49,7 @@ const (
 
 // String describes the application in a few words.
 func (a Application) String() string {
-	s := fmt.Sprintf("%s %s: %d × %d + %d tokens, answers of %d", a.Kind, a.Arrivals, a.Prefixes, a.PrefixTokens, a.OwnTokens, a.AnswerTokens)
+	s := fmt.Sprintf("%s %s: %d × %d + %d tokens, responses of %d", a.Kind, a.Arrivals, a.Prefixes, a.PrefixTokens, a.OwnTokens, a.AnswerTokens)
 	if a.Turns > 1 {
 		s += fmt.Sprintf(", %.0f turns", a.Turns)
 	}

@@ -24,7 +24,7 @@ func guardByToken(h http.Handler, all, reading func(token string) bool) http.Han
 			w.Header().Set("WWW-Authenticate", `Bearer realm="kvca admin"`)
 			refuseAdmin(w, http.StatusUnauthorized, "invalid_admin_token", "The admin API requires a token: Authorization: Bearer TOKEN.")
 		case !isReadOnly(r):
-			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This token may only read: changes, profiles and /config need the token of --admin-token-file.")
+			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This token is read-only: changes, profiles and /config need the token of --admin-token-file.")
 		default:
 			h.ServeHTTP(w, proxy.WithReadOnlyAccess(r))
 		}
@@ -44,7 +44,7 @@ func guardByAddress(h http.Handler, s *config.Settings, at string) http.Handler 
 		isLocal, note := config.IsLoopback(r.RemoteAddr), ""
 		if sign := signOfProxy(r); isLocal && sign != "" {
 			isLocal = false
-			note = " This request counts as another host's, because " + sign + " shows that a proxy has forwarded it."
+			note = " This request is treated as coming from another host, because " + sign + " shows that a proxy has forwarded it."
 		}
 		switch {
 		case r.URL.Path != "/metrics" && !names.permit(r):
@@ -52,7 +52,7 @@ func guardByAddress(h http.Handler, s *config.Settings, at string) http.Handler 
 		case isLocal:
 			h.ServeHTTP(w, r)
 		case !isReadOnly(r):
-			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This admin API has no token, so other hosts get no changes, recordings, profiles, /config or /keys: set --admin-token-file, or send this from the node's own host to 127.0.0.1 or localhost."+note)
+			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This admin API has no token, so other hosts can't make changes, or get recordings, profiles, /config or /keys: set --admin-token-file, or send this from the node's own host to 127.0.0.1 or localhost."+note)
 		case !s.Access.AdminOpen && !isStatus(r):
 			refuseAdmin(w, http.StatusForbidden, "admin_status_only", "This admin API has no token, so other hosts get only probes, metrics and status: set --admin-token-file or --admin-open, or send this from the node's own host to 127.0.0.1 or localhost."+note)
 		case !s.Access.AdminOpen:

@@ -183,7 +183,7 @@ func (n keysAPI) changeKey(w http.ResponseWriter, r *http.Request, message strin
 		for i, hash := range hashes {
 			hashes[i] = hash + " " + all[hash]
 		}
-		apierror.WriteAdmin(w, http.StatusConflict, "ambiguous_key", "Several keys have that fingerprint. Name one by its hash: "+strings.Join(hashes, ", "))
+		apierror.WriteAdmin(w, http.StatusConflict, "ambiguous_key", "Several keys have that fingerprint. Specify one by its hash: "+strings.Join(hashes, ", "))
 	}
 }
 

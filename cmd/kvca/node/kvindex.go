@@ -269,7 +269,7 @@ func (k *kvIndex) testTokenizer(ctx context.Context, model string, engines []tok
 	}
 	for _, way := range report.Methods {
 		if way.Method == "local" && way.State == "mismatch" {
-			k.log.Warn("the tokenizer's folder does not match the engine and is not used", "model", model, "problem", way.Problem)
+			k.log.Warn("the tokenizer's directory does not match the engine and is not used", "model", model, "problem", way.Problem)
 		}
 	}
 	k.log.Info("prompts are tokenized", "model", model, "way", report.Method, "ways", report.Methods)

@@ -50,7 +50,7 @@ func (l *learner) offerSettings(s *config.Settings) {
 		own.Text, _ = json.Marshal(values) // texts: can't fail
 	}
 	if err := l.sync.SetOwn(own); err != nil {
-		l.node.log.Error("cannot offer the settings to other nodes: give each node the file", "error", err)
+		l.node.log.Error("cannot share the settings with other nodes: give each node the file", "error", err)
 	}
 }
 
@@ -111,7 +111,7 @@ func (l *learner) tellKeys() {
 func (l *learner) apply(source string, text []byte) error {
 	err := l.applySettings(source, text)
 	if err != nil && !errors.Is(err, errStopped) {
-		l.node.log.Error("the cluster's settings are refused; settings are unchanged", "source", source, "error", err)
+		l.node.log.Error("the cluster's settings were rejected; settings are unchanged", "source", source, "error", err)
 	}
 	return err
 }
@@ -127,12 +127,12 @@ func (l *learner) applySettings(source string, text []byte) error {
 		return err
 	}
 	if len(changes) > 0 {
-		l.node.log.Info("the cluster's settings are in force", "source", source, "changes", changes.String())
+		l.node.log.Info("the cluster's settings are active", "source", source, "changes", changes.String())
 	}
 	guards := l.node.current.Load().MissingGuards()
 	l.lacksClientCA.Store(slices.Contains(guards, "--tls-client-ca") && !config.IsLoopback(l.node.settings.Listen))
 	if len(guards) > 0 && !slices.Equal(guards, guardsBefore) {
-		l.node.log.Warn("the source of the settings has flags that a node can't learn, and this node lacks them: set them here too, unless that is meant",
+		l.node.log.Warn("the primary has flags that can't be shared, and this node does not have them: set them here too, unless that is intended",
 			"source", source, "flags", strings.Join(guards, " "))
 	}
 	return nil
@@ -151,7 +151,7 @@ func (l *learner) isOpenBesideCertificates() bool {
 	return l.lacksClientCA.Load() && l.node.tenants() == nil
 }
 
-const needsClientCA = "its cluster admits clients by certificate, which a node can't learn: give this node --tls-client-ca, " + otherwise
+const needsClientCA = "its cluster requires client certificates, a setting that can't be shared: give this node --tls-client-ca, " + otherwise
 
 // lacksRules says why the node must serve no client, or returns "". It takes no lock once the node has its cluster's settings.
 func (l *learner) lacksRules() string {
@@ -180,7 +180,7 @@ func (l *learner) endWaitForSettings() string {
 	case !isCurrent:
 		return isFetching
 	case learned.Err != nil:
-		return fmt.Sprintf("it refuses the settings of %s: %s", learned.Source, firstLine(learned.Err))
+		return fmt.Sprintf("it rejects the settings of %s: %s", learned.Source, firstLine(learned.Err))
 	case l.lacksKeys(): // an offer has just told of them
 		return l.whyNoKeys()
 	case l.isOpenBesideCertificates(): // likewise
@@ -214,7 +214,7 @@ func (l *learner) doubtsKeyPolicy() string {
 		return fmt.Sprintf("%s: %s, %s", problem, why, otherwise)
 	}
 	if address != "" {
-		return fmt.Sprintf("%s: no node answers at %s: start that node, correct --join, %s", problem, address, otherwise)
+		return fmt.Sprintf("%s: no node responds at %s: start that node, correct --join, %s", problem, address, otherwise)
 	}
 	if peer := peers.PeerWithKeyPolicy(member.KeysUnknown); peer != "" {
 		return fmt.Sprintf("%s: %s has not reached all of its --join: see that node's status, %s", problem, peer, otherwise)
@@ -240,7 +240,7 @@ func (l *learner) whyNoKeys() string {
 	const problem = "its cluster requires API keys, and it has none"
 	cluster := &l.node.settings.Cluster
 	if cluster.SecretFile == "" && cluster.CertFile == "" && !cluster.IsOnLoopback() {
-		return fmt.Sprintf("%s: keys pass only over secure links: set --cluster-secret-file on all nodes, %s", problem, otherwise)
+		return fmt.Sprintf("%s: keys are shared only over secure links: set --cluster-secret-file on all nodes, %s", problem, otherwise)
 	}
 	return fmt.Sprintf("%s: no linked node offers them: check the link to the node with the keys file, %s", problem, otherwise)
 }

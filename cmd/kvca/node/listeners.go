@@ -386,7 +386,7 @@ func (n *Node) servePicker() {
 func (n *Node) drainPicker(limit time.Duration) {
 	server := n.picker.server
 	if !server.Shutdown(limit) {
-		n.log.Warn("requests cut", "listener", "picker", "in_flight", n.proxy.InFlight(), "timeout", limit)
+		n.log.Warn("requests disconnected", "listener", "picker", "in_flight", n.proxy.InFlight(), "timeout", limit)
 		server.CutRequests(intake.ErrShuttingDown)
 		server.Shutdown(cutGrace)
 	}

@@ -135,7 +135,7 @@ func TestEachPersonGetsTwoConcurrentRequestsAcrossThreeNodes(t *testing.T) {
 				results[name] = c.begin("request", 6, p.sender)
 			}
 			for name, await := range results {
-				wantFailures(t, name, await(), 4, "429", "requests at the same time is reached for "+persons[name].limitOf)
+				wantFailures(t, name, await(), 4, "429", "concurrent requests is reached for "+persons[name].limitOf)
 			}
 			time.Sleep(100 * time.Millisecond)
 		}

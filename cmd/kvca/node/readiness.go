@@ -39,7 +39,7 @@ func (n *Node) whyRefused() string {
 	if !isRefused {
 		return ""
 	}
-	return fmt.Sprintf("the node at %s refuses it (%s): %s", by.Address, by.Reason, by.Remedy)
+	return fmt.Sprintf("the node at %s rejects it (%s): %s", by.Address, by.Reason, by.Remedy)
 }
 
 // lacksBackends says why this node can't serve what its peers serve, or returns "". Once the node
@@ -73,7 +73,7 @@ func (n *Node) reportReadiness(ctx context.Context) {
 		n.peers.SetLacksBackends(why != "")
 		switch {
 		case why == "" && logged != "":
-			n.log.Info("ready: the node has what it lacked")
+			n.log.Info("ready: the node now has what it was waiting for")
 			logged = ""
 		case why == before && why != logged && why != awaitsPeerFleets: // it has lasted
 			n.log.Warn("not ready: check this node's backends, discovery sources and settings with kvca status", "because", why)
@@ -139,7 +139,7 @@ func (f localFleet) lostModel(peer fleetsync.PeerFleet, healthy map[uint64]bool)
 		key := discovery.SourceKey(own.Source)
 		emptyAtPeer := !healthy[key] && slices.ContainsFunc(peer.Sources, func(s state.SourceSummary) bool { return s.Key == key })
 		if own.Backends == 0 && own.State != state.SourceOK && !emptyAtPeer {
-			return fmt.Sprintf("%s gives no backend (%s), and it lacks the model %q that %s has", own.Source, own.State, peer.Sources[lost].Models[0], peer.Node)
+			return fmt.Sprintf("%s finds no backend (%s), and it lacks the model %q that %s has", own.Source, own.State, peer.Sources[lost].Models[0], peer.Node)
 		}
 	}
 	return ""
@@ -156,7 +156,7 @@ func (f localFleet) guardedModel(peer fleetsync.PeerFleet) string {
 			continue
 		}
 		if model := f.firstMissing(peer.Backends[i].GuardedModels); model != "" {
-			return fmt.Sprintf("it lacks %s, because %s wants a key or a certificate that only %s has (%s)", model, own.ID, peer.Node, own.LastError)
+			return fmt.Sprintf("it lacks %s, because %s requires a key or a certificate that only %s has (%s)", model, own.ID, peer.Node, own.LastError)
 		}
 	}
 	return ""
@@ -197,7 +197,7 @@ func (n *Node) listenWhileReady(ctx context.Context) {
 				n.failed <- err
 				return
 			}
-			n.log.Info("--listen-when-ready has switched the ports for clients", "open", isReady)
+			n.log.Info("--listen-when-ready has opened or closed the client ports", "open", isReady)
 			isOpen = isReady
 		}
 		if !timing.Sleep(ctx, readinessPoll) {

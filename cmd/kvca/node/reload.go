@@ -132,7 +132,7 @@ func (r *reloader) apply(was, next *config.Settings, changes config.Changes) err
 	r.node.current.Store(next)
 	next.WarnIfFileGrew(was, r.node.log)
 	if changes.Touches("max-active") && inForce.MaxActive != next.Proxy.MaxActive {
-		r.node.log.Info("reload: max_active takes effect once the cluster's source has it too", "node", leader, "in_force", config.FormatMaxActive(inForce.MaxActive))
+		r.node.log.Info("reload: max_active takes effect once the cluster's primary has it too", "node", leader, "in_force", config.FormatMaxActive(inForce.MaxActive))
 	}
 	return nil
 }
@@ -182,7 +182,7 @@ func (r *reloader) reloadLoop(ctx context.Context, signals chan os.Signal) {
 			seen = filewatch.StampOf(r.from.File)
 			for _, read := range r.node.files.onHangup {
 				if err := read(); err != nil {
-					r.node.log.Error("reload: a file is invalid; the previous version stays in force", "error", err)
+					r.node.log.Error("reload: a file is invalid; the previous version stays active", "error", err)
 				}
 			}
 			r.reloadLogged("signal")
@@ -263,7 +263,7 @@ func (r *reloader) checkBackends(were, next []backend.Config) error {
 		case r.node.discovery.Manages(c.ID):
 			return fmt.Errorf("%s comes from --discover already: leave it out of this file", c.ID)
 		case b.Config().Address() != c.Address():
-			return fmt.Errorf("%s was added by command as %s, and is %s here: want that URL, or another id", c.ID, b.Config().URL, c.URL)
+			return fmt.Errorf("%s was added by an admin command as %s, and is %s here: want that URL, or another id", c.ID, b.Config().URL, c.URL)
 		}
 	}
 	return nil

@@ -261,11 +261,11 @@ func TestASignalLeavesInForceWhatFaultyFilesHeld(t *testing.T) {
 	c := &configured{running: startUntilReady(t, n, one.http), log: log}
 	goodCert, otherCert := contentOf(t, one.cert), contentOf(t, other.cert)
 
-	const entryStays, fileStays = "each keeps the version that this process had", "stays in force"
+	const entryStays, fileStays = "each keeps the version that this process had", "stays active"
 	for _, f := range []struct{ name, file, good, bad, fault, outcome string }{
 		{"a key in place of its hash", keys, tenants(oldHash), tenants(oldHash + `", "` + newKey), "keys.yaml:3: keys: is not a hash", entryStays},
 		{"a limit that can't be", keys, tenants(oldHash), tenants(oldHash) + "  limits: {concurrent: -1}\n", "keys.yaml:4: limits", entryStays},
-		{"no certificate", one.cert, goodCert, "what is no certificate", "holds no certificate", fileStays},
+		{"no certificate", one.cert, goodCert, "what is no certificate", "contains no certificate", fileStays},
 		{"another key's certificate", one.cert, goodCert, otherCert, "private key does not match public key", fileStays},
 	} {
 		overwrite(t, f.file, f.bad)

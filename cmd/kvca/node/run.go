@@ -200,7 +200,7 @@ func (n *Node) warnQueueProblem(ctx context.Context) {
 	for {
 		problem := n.proxy.QueueProblem()
 		if problem != "" && problem != warned {
-			n.log.Warn("keys file has reserves that can't be kept", "reason", problem)
+			n.log.Warn("keys file has reserves that can't be guaranteed", "reason", problem)
 		}
 		warned = problem
 		if !timing.Sleep(ctx, checkQueueEvery) {
@@ -305,7 +305,7 @@ func (n *Node) drainClients(limit time.Duration) {
 			if err == nil && l.handlers.wait(time.Until(end)) {
 				return
 			}
-			n.log.Warn("requests cut", "listener", l.flag, "in_flight", n.proxy.InFlight(), "timeout", limit)
+			n.log.Warn("requests disconnected", "listener", l.flag, "in_flight", n.proxy.InFlight(), "timeout", limit)
 			n.proxy.CutSockets()
 			l.cutRequests(intake.ErrShuttingDown)
 			_ = shutdown(l.server, cutGrace) // Close cuts what is left

@@ -149,7 +149,7 @@ func TestPeersTellAPendingRestartFromABrokenFile(t *testing.T) {
 		a := f.start("")
 		f.start("")
 		f.edit("ttl: 1m\npolicy: p2c", a)
-		f.expectWords(f.finding("refused_file"), "a has valid changes", "need a restart: ttl", "wait too: policy", "!Correct the file")
+		f.expectWords(f.finding("refused_file"), "a has valid changes", "need a restart: ttl", "are postponed too: policy", "!Correct the file")
 		f.edit("policy: s3cret\ns3cret: 1", a)
 		f.expectWords(f.finding("refused_file"), "line 9 (policy), line 10.", "Correct the file", "!s3cret")
 	})
@@ -180,7 +180,7 @@ func TestRunningConfigurationShowsWhatOverrulesTheFile(t *testing.T) {
 		f.command(a, http.MethodDelete, "/backends/e1", "")
 		f.command(a, http.MethodPost, "/backends", `{"id":"e3","url":"$e3"}`)
 		f.expectWords(getAdmin(b.Node, "/config?changed=true").Body.String(),
-			"max_active: auto  # the cluster's, from a; it overrules 8", `"removed":["e1"]`, `"added":["e3"]`, `"id":"e3"`, "[e2=", "!e1=", `!"id":"e1"`)
+			"max_active: auto  # the cluster's, from a; it overrides 8", `"removed":["e1"]`, `"added":["e3"]`, `"id":"e3"`, "[e2=", "!e1=", `!"id":"e1"`)
 	})
 }
 

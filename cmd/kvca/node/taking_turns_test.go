@@ -377,7 +377,7 @@ func TestAutoHoldsNothingBesideANodeThatHoldsNothing(t *testing.T) {
 		n := f.start(oneEngine)
 		f.keepSending(patientAgents("", 10))
 		time.Sleep(overloadTime / 2)
-		f.expectWords(f.finding("nodes_differ"), "session-wait", "hold no turns")
+		f.expectWords(f.finding("nodes_differ"), "session-wait", "queue no sessions")
 		f.expectWords(f.finding("thrashing"), "the same --session-wait")
 		if held := f.heldTurns(); held > 0 || f.statusOf(n).Sessions.Models[0].Waiting > 0 {
 			f.Errorf("%d turns were held: %+v", held, f.statusOf(n).Sessions)

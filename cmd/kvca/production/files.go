@@ -38,7 +38,7 @@ func (s *Setup) Write(out io.Writer) error {
 		return err
 	}
 	if err := os.Mkdir(s.Folder, 0o700); errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("%s exists, and may hold secrets that are in use: want a new folder as --output", s.Folder)
+		return fmt.Errorf("%s exists, and may hold secrets that are in use: want a new directory as --output", s.Folder)
 	} else if err != nil {
 		return fmt.Errorf("--output: %w", err)
 	}

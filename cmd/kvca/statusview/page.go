@@ -309,7 +309,7 @@ func (s *Screen) Lines() []string {
 func (s *Screen) fill(p *page, backendTitles string, backends, notes []string) {
 	p.text("kvca status  %s  (q or ctrl-C ends)", s.At.Format(time.TimeOnly))
 	if s.Fault != nil {
-		p.notes([]string{"no status: " + s.Fault.Error(), "asked again every second"})
+		p.notes([]string{"no status: " + s.Fault.Error(), "retrying every second"})
 		return
 	}
 	p.summary(s.Status)

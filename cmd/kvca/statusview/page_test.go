@@ -47,7 +47,7 @@ func TestWriteShowsEachPartAndInternalsOnlyAsDetails(t *testing.T) {
 		{status: `{"usage":{"tenants":[{"name":"a","tpot_ms":170,"share":0.1,"room_share":0.7,"due_share":0.75}]}}`, want: "TPOT WAITING SHARE DUE a 0 0 - - 170 ms 0 70% 75%"},
 		{status: `{"usage":{"tenants":[{"name":"a"}],"models":[{"name":"m"}]}}`, want: "MODEL REQUESTS", detail: true},
 		{status: `{"queue":{"problem":"set --max-active"}}`, want: "Warning: set --max-active"},
-		{status: `{"usage":{"lacks":["gw-2"],"tenants":[{"name":"(none)"}],"models":[{"name":"m"}]}}`, want: "Requests of gw-2 are missing (stopped, restarted or not answering). MODEL REQUESTS"},
+		{status: `{"usage":{"lacks":["gw-2"],"tenants":[{"name":"(none)"}],"models":[{"name":"m"}]}}`, want: "Requests of gw-2 are missing (stopped, restarted or not responding). MODEL REQUESTS"},
 		{
 			status: `{"backends":[{"id":"a","capacity":{"kind":{"value":"slots","from":"engine"},"slots":{"value":2,"from":"configured"},"loaded_models":{"value":["m"],"from":"engine"}}}]}`,
 			want:   "a slots (engine) - 2 (configured) - - m", detail: true,
@@ -59,7 +59,7 @@ func TestWriteShowsEachPartAndInternalsOnlyAsDetails(t *testing.T) {
 		{
 			status: `{"cache":{"window_s":600,"saved_tokens":12345,"lacks":["gw-2"],"models":[{"model":"speech","text":"Nothing."},` +
 				`{"model":"m","cached_tokens":1,"text":"The line.","remedies":[{"cause":"lost","text":"The remedy."}]}]}}`,
-			want: "saved 12.3k prompt tokens since the running nodes started. m, last 10 minutes: The line. What to do (lost): The remedy. Requests of gw-2 are missing (stopped, restarted or not answering).",
+			want: "saved 12.3k prompt tokens since the running nodes started. m, last 10 minutes: The line. What to do (lost): The remedy. Requests of gw-2 are missing (stopped, restarted or not responding).",
 		},
 		{status: `{"reservations":{"held":3}}`, want: "reservations: 3 held", detail: true},
 	} {

@@ -148,10 +148,10 @@ func problemsOf(b *clusterstatus.BackendStatus) (lines []string) {
 		lines = append(lines, fmt.Sprintf("%s is %s here, but %s", b.ID, b.Health, strings.Join(views, ", ")))
 	}
 	if b.TransfersPaused {
-		lines = append(lines, b.ID+" gets no prefill legs, because its transfers fail: "+transferAdvice(b.KVTransfer))
+		lines = append(lines, b.ID+" gets no prefill requests, because its KV transfers fail: "+transferAdvice(b.KVTransfer))
 	}
 	if len(b.RoleWaitsFor) > 0 {
-		lines = append(lines, fmt.Sprintf("the role %s of %s waits for members that don't know it: %s", b.Role, b.ID, strings.Join(b.RoleWaitsFor, ", ")))
+		lines = append(lines, fmt.Sprintf("the role %s of %s is not used until these nodes know it: %s", b.Role, b.ID, strings.Join(b.RoleWaitsFor, ", ")))
 	}
 	return lines
 }
@@ -168,11 +168,11 @@ func transferAdvice(protocol string) string {
 func whyUnused(b *clusterstatus.BackendStatus) string {
 	switch {
 	case b.Standing == "broken":
-		return fmt.Sprintf("%s is paused by its breaker: too many requests in a row failed", b.ID)
+		return fmt.Sprintf("%s is paused by its circuit breaker: too many requests in a row failed", b.ID)
 	case b.Reason == health.ReasonFailing:
 		return fmt.Sprintf("%s is failing: %s", b.ID, b.LastError)
 	case b.Reason == health.ReasonKeyRefused:
-		return fmt.Sprintf("%s wants another key: %s", b.ID, b.LastError)
+		return fmt.Sprintf("%s requires another API key: %s", b.ID, b.LastError)
 	case b.Health == "healthy", b.Health == "draining", b.LastError == "":
 		return ""
 	}
@@ -208,7 +208,7 @@ func (p *page) discovery(s *clusterstatus.Status) {
 			lines = append(lines, source.Source+": "+source.Error)
 		}
 		if source.BorrowedFrom != "" {
-			lines = append(lines, source.Source+": the list of "+source.BorrowedFrom+" is used until the source answers")
+			lines = append(lines, source.Source+": the list of "+source.BorrowedFrom+" is used until service discovery responds")
 		}
 	}
 	p.notes(lines)
@@ -362,7 +362,7 @@ func (p *page) lackingNodes(names []string) {
 
 // MissingRequests returns the sentence that follows a total or a list from which nodes are missing.
 func MissingRequests(nodes []string) string {
-	return "Requests of " + strings.Join(nodes, ", ") + " are missing (stopped, restarted or not answering)."
+	return "Requests of " + strings.Join(nodes, ", ") + " are missing (stopped, restarted or not responding)."
 }
 
 // sessions adds how many sessions run and wait.
@@ -406,7 +406,7 @@ func (p *page) links(s *clusterstatus.Status) {
 	p.paragraph()
 	p.text("block map: %d blocks, %d locations, %.1f of %.1f MiB, %d expired, %d evicted",
 		m.Blocks, m.Locations, mebibytes(m.Bytes), mebibytes(m.MaxBytes), m.Expired, m.Evicted)
-	p.text("reservations: %d held, %d granted, %d refused, %d degraded", r.Held, r.Granted, r.Refused, r.Degraded)
+	p.text("reservations: %d open, %d granted, %d rejected, %d degraded", r.Held, r.Granted, r.Refused, r.Degraded)
 	rows := rowsOf(s.Members, func(m *state.Member) string { return linkRow(m, s.Divergence) })
 	p.limitedTable("MEMBER\tRTT\tLAG\tDIVERGED\tOWNED\tLOAD\tCLIENTS", rows, len(rows), "members")
 }
@@ -473,7 +473,7 @@ func (p *page) index(x *kvlookup.Status) {
 	for _, t := range x.Tokenizers {
 		p.text("tokens of %s: %s", t.Model, cmp.Or(t.Way, t.Problem))
 		if local := t.Ways["local"]; strings.HasPrefix(local, "mismatch") {
-			p.text("  the tokenizer's folder is not used: %s", local)
+			p.text("  the tokenizer's directory is not used: %s", local)
 		}
 	}
 	p.table("SOURCE\tRANK\tBY\tSTATE\tBLOCKS\tBLOCK SIZE\tPROBLEM", rowsOf(x.Sources, func(o *kvlookup.Source) string {

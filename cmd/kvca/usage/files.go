@@ -50,7 +50,7 @@ func (r *reader) readAll(ctx context.Context, files []File) error {
 	for i, f := range files {
 		switch err := r.read(ctx, f, i); {
 		case errors.Is(err, io.ErrUnexpectedEOF):
-			r.warnings = append(r.warnings, fmt.Sprintf("%s is cut off: the lines before the cut are counted", f.Name))
+			r.warnings = append(r.warnings, fmt.Sprintf("%s is truncated: its complete lines are counted", f.Name))
 		case err != nil:
 			return fmt.Errorf("read %s: %w", f.Name, err)
 		}

@@ -212,7 +212,7 @@ func TestDamageCostsOnlyItsLineAndIsNamed(t *testing.T) {
 		}
 	}
 	packed := gzipped(strings.Join(lines, ""))
-	if got := sum(t, byTenant, packed[:len(packed)-4]); got.Rows[0].Requests != 100 || !strings.Contains(fmt.Sprint(got.Warnings), "log0 is cut off") {
+	if got := sum(t, byTenant, packed[:len(packed)-4]); got.Rows[0].Requests != 100 || !strings.Contains(fmt.Sprint(got.Warnings), "log0 is truncated") {
 		t.Errorf("%+v", got)
 	}
 }

@@ -199,7 +199,7 @@ func (a *API) addByQuery(r *http.Request) (any, error) {
 func (a *API) addBackend(ctx context.Context, c backend.Config) (change, error) {
 	if c.APIKey != "" {
 		return change{}, apierror.BadRequest("invalid_backend",
-			"Nodes do not pass keys to each other: list this worker with api_key_file in the configuration, or in a file of --discover.", "api_key")
+			"Nodes do not share the engines' API keys: list this worker with api_key_file in the configuration, or in a file of --discover.", "api_key")
 	}
 	c, err := c.Complete()
 	if err == nil && a.Pool.WithURL(c.URL) == nil {

@@ -21,7 +21,7 @@ import (
 type Do func(ctx context.Context, method, target string) (body []byte, status int, err error)
 
 // errNoSources means that the engine has no route that lists its event endpoints.
-var errNoSources = errors.New("the engine does not say where its events are: give the endpoint (tcp://host:5557,tcp://host:5657)")
+var errNoSources = errors.New("the engine does not report its event endpoint: give the endpoint (tcp://host:5557,tcp://host:5657)")
 
 // Discover asks an engine where its events are, one Spec a rank: vLLM at
 // /kv_event_sources (0.32 and later), SGLang at /server_info. host is the

@@ -83,8 +83,8 @@ func TestEnginesAreDiscovered(t *testing.T) {
 func TestWhatKeepsAnEngineFromBeingDiscoveredIsSaid(t *testing.T) {
 	const on = `"enable_kv_cache_events":true,"publisher":"zmq"`
 	for _, c := range []struct{ name, page, body, want string }{
-		{"no page", "/nothing", "", "does not say where"},
-		{"SGLang without events", "/server_info", `{"version":"0.6"}`, "does not say where"},
+		{"no page", "/nothing", "", "does not report"},
+		{"SGLang without events", "/server_info", `{"version":"0.6"}`, "does not report"},
 		{"SGLang with null", "/server_info", `{"kv_events":{"publisher":"null"}}`, "expected zmq"},
 		{"SGLang that connects", "/server_info", `{"kv_events":{"publisher":"zmq","endpoint_host":"10.0.0.9","endpoint_port_base":5557}}`, "bind:tcp://"},
 		{"an engine that connects", "/kv_event_sources", `{"0":{` + on + `,"endpoint":"tcp://127.0.0.1:5557"}}`, "tcp://*:5557"},

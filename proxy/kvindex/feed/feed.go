@@ -256,7 +256,7 @@ func (w *worker) reset(why Reason) {
 	}
 	w.applier.checkpoints = kvevent.Checkpoints{} // the next batch shows the layout again
 	w.applier.reset()
-	w.config.Logger.Debug("event source reset", "endpoint", w.config.Endpoint, "rank", w.config.Rank, "reason", string(why))
+	w.config.Logger.Debug("event publisher reset", "endpoint", w.config.Endpoint, "rank", w.config.Rank, "reason", string(why))
 }
 
 func (w *worker) setLive(live bool) { w.config.Sink.SetLive(live) }
@@ -288,10 +288,10 @@ func (w *worker) publishStatus(dropped uint64) {
 	w.logged = loggedStatus{s.Problem != "", time.Now()}
 	log := w.config.Logger.With("endpoint", w.config.Endpoint, "rank", w.config.Rank)
 	if s.Problem == "" {
-		log.Info("event source recovered")
+		log.Info("event publisher recovered")
 		return
 	}
-	log.Warn("event source has a problem", "problem", s.Problem)
+	log.Warn("event publisher has a problem", "problem", s.Problem)
 }
 
 // listener is the zmtp.Handler: it copies what comes into the inbox. Its calls

@@ -452,7 +452,7 @@ func (m *machine) problemLateStart(seq uint64) string {
 }
 
 func (m *machine) problemGap(expected, came uint64) string {
-	missing := fmt.Sprintf("batch %d came, expected %d: the batches between are lost, so this source's index is cleared", came, expected)
+	missing := fmt.Sprintf("batch %d came, expected %d: the batches between are lost, so this publisher's index is cleared", came, expected)
 	if m.canReplay() {
 		return missing + "; the replay socket did not have them: a larger hwm and buffer_steps in --kv-events-config lose less"
 	}
@@ -460,11 +460,11 @@ func (m *machine) problemGap(expected, came uint64) string {
 }
 
 func (m *machine) problemRewind(seq uint64) string {
-	return fmt.Sprintf("batch %d came after later ones on one connection, so this source's index is cleared: "+
+	return fmt.Sprintf("batch %d came after later ones on one connection, so this publisher's index is cleared: "+
 		"do two engines publish to this endpoint? Each needs its own", seq)
 }
 
 func (m *machine) problemDamaged(seq uint64, why error) string {
-	return fmt.Sprintf("batch %d could not be read, so this source's index is cleared (%v): expected vLLM's or SGLang's KV events; "+
+	return fmt.Sprintf("batch %d could not be read, so this publisher's index is cleared (%v): expected vLLM's or SGLang's KV events; "+
 		"does this endpoint belong to another program, or to a later version of the engine?", seq, why)
 }

@@ -50,7 +50,7 @@ func (d *Decoder) Decode(payload []byte) (*Batch, error) {
 	}
 	events, b, ok := arrayHead(b)
 	if !ok {
-		return nil, errors.New("decode event batch: the second element is not an array of events, or the message was cut")
+		return nil, errors.New("decode event batch: the second element is not an array of events, or the message was truncated")
 	}
 	if b, ok = d.events(b, events); ok && n > 2 {
 		d.rank(b)
@@ -75,7 +75,7 @@ func (d *Decoder) events(b []byte, n int) (rest []byte, ok bool) {
 			return b, false
 		}
 		if b, ok = d.decodeEvent(b); !ok {
-			d.countDamaged(n-d.number, "has no end: the message was cut, or is not MessagePack")
+			d.countDamaged(n-d.number, "has no end: the message was truncated, or is not MessagePack")
 			return b, false
 		}
 	}

@@ -117,7 +117,7 @@ func (c *Client) registerState(reg prometheus.Registerer) error {
 		return slices.DeleteFunc(c.cfg.Sources(), func(s Source) bool { return s.By != byEvents })
 	}
 	events := collect.Rows(own, func(s Source) []string { return []string{s.Backend, strconv.Itoa(s.Rank)} }, "backend", "rank")
-	events.Gauge("kvca_events_live", "1 where this node knows what the engine holds, 0 where it does not.",
+	events.Gauge("kvca_events_live", "1 where this node knows what the engine has cached, 0 where it does not.",
 		func(s Source) float64 { return collect.Bool(s.State == "live") })
 	events.Counter("kvca_events_batches_total", "Batches of KV cache events that were applied.",
 		func(s Source) float64 { return float64(s.Batches) })

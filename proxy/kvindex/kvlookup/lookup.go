@@ -176,7 +176,7 @@ func (q *Query) noteMiscount(counted, lookedUp int64) {
 	c.metrics.lengths.Inc()
 	switch isLocal, problem := c.cfg.Prompts.ReportMiscount(q.request.Model, &q.tokens, counted); {
 	case problem != "":
-		c.cfg.Logger.Warn("the tokenizer's folder does not match the engine and is not used", "model", q.request.Model, "problem", problem)
+		c.cfg.Logger.Warn("the tokenizer's directory does not match the engine and is not used", "model", q.request.Model, "problem", problem)
 	case !isLocal:
 		q.recordAccuracy(true, "the engine's prompt token count differs from the gateway's", "counted", counted, "looked_up", lookedUp)
 	}
@@ -225,7 +225,7 @@ func (q *Query) recordAccuracy(wrong bool, why string, attrs ...any) {
 	c, model := q.client, q.request.Model
 	if ban := c.accuracy.record(model, wrong, c.cfg.Now()); ban > 0 {
 		c.metrics.distrusted.Inc()
-		c.cfg.Logger.Warn("the KV index is wrong about a model: the block map decides for a while",
+		c.cfg.Logger.Warn("the KV index is wrong about a model: routing by the block map for a while",
 			append([]any{"model", model, "why", why, "for", ban.Round(time.Second)}, attrs...)...)
 	}
 }

@@ -62,7 +62,7 @@ func newAnswerReader(r io.Reader, limit int) *answerReader {
 // decoding after it. An answer has only one such array.
 func (a *answerReader) ids() ([]uint32, error) {
 	if a.taken {
-		return nil, errors.New("answer: token ids come twice")
+		return nil, errors.New("response: token ids come twice")
 	}
 	a.taken = true
 	if a.null() {
@@ -119,7 +119,7 @@ func (a *answerReader) readInt() (int, error) {
 	}
 	n, err := strconv.ParseUint(string(raw), 10, 31)
 	if err != nil {
-		return 0, fmt.Errorf("answer: want a whole number from 0 to 2147483647, got %.20s", raw)
+		return 0, fmt.Errorf("response: want a whole number from 0 to 2147483647, got %.20s", raw)
 	}
 	return int(n), nil
 }
@@ -193,7 +193,7 @@ func byModality[T any](a *answerReader, into map[string][]T, read func() (T, err
 		return a.elements(func(int) error {
 			v, err := read()
 			if total++; total > maxMedia {
-				return fmt.Errorf("answer: more than %d media items", maxMedia)
+				return fmt.Errorf("response: more than %d media items", maxMedia)
 			}
 			into[modality] = append(into[modality], v)
 			return err
@@ -221,7 +221,7 @@ func pairMedia(hashes map[string][]string, positions map[string][]enginehash.Med
 	for modality, at := range positions {
 		ids := hashes[modality]
 		if len(ids) != len(at) {
-			return nil, fmt.Errorf("answer: %d places of %d media items", len(at), len(ids))
+			return nil, fmt.Errorf("response: %d places of %d media items", len(at), len(ids))
 		}
 		for i, m := range at {
 			m.ID = ids[i]

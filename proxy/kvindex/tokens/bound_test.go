@@ -42,7 +42,7 @@ func TestAnswerThatIsMuchMoreThanThePromptIsNotRead(t *testing.T) {
 		e := &endless{begin: begin}
 		most := int(answerBytes(2*len(hi)+4096, 0))
 		f := wantFailure(t, newService(t, Config{}), chat(1, e), EngineError)
-		if !strings.Contains(f.Error(), fmt.Sprintf("the answer exceeds %d bytes", most)) {
+		if !strings.Contains(f.Error(), fmt.Sprintf("the response exceeds %d bytes", most)) {
 			t.Errorf("%s: failure is %v, want one about the answer's length", begin, f)
 		}
 		if e.read > most {

@@ -43,7 +43,7 @@ func (e *statusError) Error() string {
 }
 
 // errNoTokens is a well-formed answer without tokens: the engine uses that path for something else.
-var errNoTokens = errors.New("the answer has no tokens")
+var errNoTokens = errors.New("the response has no tokens")
 
 // isUnsupported reports whether an error means that the engine lacks the method. If the method has
 // worked before, some errors are blamed on the request instead.
@@ -98,7 +98,7 @@ func (c *call) post(ctx context.Context, target string, body []byte, read func(*
 	case err != nil && watched.err != nil:
 		return &unreachableError{fmt.Errorf("ask %s: %w", c.engine.ID(), watched.err)}
 	case err != nil && bounded.N <= 0:
-		return fmt.Errorf("%s%s: the answer exceeds %d bytes, more than the tokens of this prompt can take", c.engine.ID(), target, most)
+		return fmt.Errorf("%s%s: the response exceeds %d bytes, more than the tokens of this prompt can take", c.engine.ID(), target, most)
 	case err != nil:
 		return fmt.Errorf("%s%s: %w", c.engine.ID(), target, err)
 	}

@@ -287,8 +287,8 @@ const (
 )
 
 var defectTexts = [...]string{
-	NotJSON: "a body that is no whole JSON", OnlyError: "an error under a status of success",
-	NoResult: "JSON that is no answer of this API", OtherModel: "another model's answer",
+	NotJSON: "a body that is not complete JSON", OnlyError: "an error with a success status",
+	NoResult: "JSON that is not a response of this API", OtherModel: "another model's response",
 	TruncatedPrompt: "a response to a truncated prompt",
 }
 

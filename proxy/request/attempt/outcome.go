@@ -144,7 +144,7 @@ func (o *Outcome) ForbidRetry() {
 	}
 	o.Err = &apierror.Error{
 		Status: http.StatusBadGateway, Code: "backend_failed", NoRetry: true,
-		Message: "Three engines went down while they had this request, so the request may crash engines. Don't send it again unchanged.",
+		Message: "Three engines went down while serving this request, so the request may crash engines. Don't send it again unchanged.",
 	}
 }
 
@@ -210,7 +210,7 @@ var ErrNoFirstOutput = errors.New("the backend sent no output in time")
 var ErrStopped = errors.New("the backend is shutting down")
 
 // ErrTransferCut is a lost transfer at /v1/responses, where vLLM has no error event for it.
-var ErrTransferCut = errors.New("the decode engine cut its stream before any output")
+var ErrTransferCut = errors.New("the decode engine closed its stream before any output")
 
 // End says how an attempt has ended.
 type End uint8
@@ -303,15 +303,15 @@ func (o *Outcome) FailureCause() error {
 	case o.Err != nil:
 		return o.Err
 	case o.Status() >= 300 || a == nil:
-		return fmt.Errorf("the engine answered with status %d", o.Status())
+		return fmt.Errorf("the engine returned status %d", o.Status())
 	case a.Failed:
-		return errors.New("the engine's answer reported an error")
+		return errors.New("the engine's response reported an error")
 	case a.Aborted:
-		return errors.New("the engine aborted its answer")
+		return errors.New("the engine aborted its response")
 	case a.Err != nil && !errors.Is(a.Err, io.EOF):
-		return fmt.Errorf("read the engine's answer: %w", a.Err)
+		return fmt.Errorf("read the engine's response: %w", a.Err)
 	}
-	return errors.New("the engine's answer ended early")
+	return errors.New("the engine's response ended early")
 }
 
 // hasKnownCause reports whether an error shows that its engine is well.

@@ -374,7 +374,7 @@ func (b *Booker) queueError(ctx context.Context, err error) error {
 	case (isFull || isLate) && q.Pin == nil && b.call.Env.Waiting.AwaitsEngine(q.Model):
 		return prompt.NoBackend(b.prompt.CurrentBackends())
 	case isFull:
-		return overloaded("queue_full", "All backends of this model are busy, and too many requests wait for them already. Try again later.")
+		return overloaded("queue_full", "All backends of this model are busy, and the queue is full. Try again later.")
 	case isLate:
 		return overloaded("queue_timeout", "All backends of this model were busy until the request's queue timeout. Try again later.")
 	}

@@ -138,7 +138,7 @@ func (cl *Caller) acceptName(c *Client, roster *tenant.Roster, names []string) e
 	t := roster.Named(names[0])
 	if t == nil || len(names) > 1 {
 		return apierror.Forbidden("unknown_tenant",
-			"The proxy has named "+apierror.Quote(strings.Join(names, ", "))+" as the tenant: want one name of the gateway's keys file.", "")
+			"The proxy has specified "+apierror.Quote(strings.Join(names, ", "))+" as the tenant: want one name of the gateway's keys file.", "")
 	}
 	cl.Tenant = t
 	cl.Trusted = t.Trusted

@@ -329,7 +329,7 @@ func (b *bodyBudget) tryReserve(want budgetClaim) (booked bool, freed <-chan str
 
 // exhausted is the client's error when there is no room.
 func (b *bodyBudget) exhausted() error {
-	return apierror.Unavailable("gateway_busy", fmt.Sprintf("The gateway already holds %d bytes of request bodies, and has no room for this one. Try again shortly.", b.used.Load()))
+	return apierror.Unavailable("gateway_busy", fmt.Sprintf("The gateway already has %d bytes of request bodies in memory, and has no capacity for this one. Try again shortly.", b.used.Load()))
 }
 
 // Checksum is the same for all repeats of a body, whichever model and engine it was edited for. Its first call must come

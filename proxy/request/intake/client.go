@@ -62,16 +62,16 @@ func (c *Client) open(cfg *setup.ActiveConfig) {
 func (c *Client) checkRequest(pool *backend.Pool) error {
 	switch e, h := c.Endpoint, c.Header; {
 	case pool.HasPassed(c.Request.Header): // comes first: health checks loop too, on paths that are not served
-		return &apierror.Error{Status: http.StatusLoopDetected, Code: "loop_detected", Message: "The request has passed this gateway before: one of its backends leads back to it."}
+		return &apierror.Error{Status: http.StatusLoopDetected, Code: "loop_detected", Message: "The request has passed this gateway before: one of its backends forwards requests back to it."}
 	case e == nil:
 		return &apierror.Error{Status: http.StatusNotFound, Code: "unknown_path", Message: "There is nothing at " + apierror.Quote(c.Request.URL.Path) + ". " + c.Config.PathHint(c.Request.URL.Path)}
 	case e.CBR == cbr.Responses && websocket.IsRequested(c.Request):
 		// On this status Codex switches to HTTP at once. On others it tries again.
 		h["Upgrade"], h["Connection"] = []string{"HTTP/1.1"}, []string{"Upgrade"}
-		return &apierror.Error{Status: http.StatusUpgradeRequired, Code: "no_websocket", Message: "The path " + e.Path + " has no WebSocket: send requests as POST."}
+		return &apierror.Error{Status: http.StatusUpgradeRequired, Code: "no_websocket", Message: "The path " + e.Path + " does not support WebSockets: send requests as POST."}
 	case !slices.Contains(e.Methods, c.Request.Method):
 		h["Allow"] = e.Methods
-		return &apierror.Error{Status: http.StatusMethodNotAllowed, Code: "method_not_allowed", Message: "The path " + e.Path + " does not take " + apierror.Quote(c.Request.Method) + "."}
+		return &apierror.Error{Status: http.StatusMethodNotAllowed, Code: "method_not_allowed", Message: "The path " + e.Path + " does not support " + apierror.Quote(c.Request.Method) + "."}
 	case listen.AmbiguousLength(c.Request):
 		// A proxy in front may see another end, so the next client's request could land in this body.
 		return apierror.BadRequest("ambiguous_length", "The request has a Transfer-Encoding beside a Content-Length, or in HTTP/1.0, so its length is ambiguous: send one of them, by HTTP/1.1.", "")
@@ -85,7 +85,7 @@ var ErrShuttingDown = errors.New("the gateway is shutting down")
 
 // ShuttingDown is the client's error for ErrShuttingDown.
 func ShuttingDown() *apierror.Error {
-	return apierror.Unavailable("shutting_down", "The gateway is shutting down, and the request outlasted its --drain-timeout. Try again.")
+	return apierror.Unavailable("shutting_down", "The gateway is shutting down, and the request did not finish within its --drain-timeout. Try again.")
 }
 
 // IsCutOff reports whether the gateway has ended the request, whose client is still there.
@@ -122,7 +122,7 @@ func (c *Client) checkOperator() error {
 	if !c.Endpoint.Operator || IsTrusted(c.Request) && c.Request.Header["Origin"] == nil {
 		return nil
 	}
-	message := "The path " + c.Endpoint.Path + " changes the fleet or reveals it, so only the admin API and --trusted-listen serve it, and not to web pages."
+	message := "The path " + c.Endpoint.Path + " controls the engines or reveals their details, so only the admin API and --trusted-listen serve it, and not to web pages."
 	if c.Endpoint.Command != nil {
 		message += " --path " + c.Endpoint.Path + " opens it to all clients."
 	}
@@ -265,7 +265,7 @@ func (c *Client) Reply(status int, contentType string, body []byte) *Reply {
 func (c *Client) ReplyJSON(v any) (*Reply, error) {
 	text, err := json.MarshalIndent(v, "", " ")
 	if err != nil {
-		return nil, fmt.Errorf("encode the answer: %w", err)
+		return nil, fmt.Errorf("encode the response: %w", err)
 	}
 	return c.Reply(http.StatusOK, "application/json", append(text, '\n')), nil
 }

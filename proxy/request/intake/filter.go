@@ -79,7 +79,7 @@ func (call *Call) checkFormExtensions() error {
 }
 
 func fieldRefusal(field string) error {
-	return steeringRefusal("The field "+apierror.Quote(field)+" steers the engine and is not allowed here. Leave it out.", field)
+	return steeringRefusal("The field "+apierror.Quote(field)+" controls engine internals and is not allowed here. Leave it out.", field)
 }
 
 func steeringRefusal(why, field string) error {

@@ -38,7 +38,7 @@ func (h *handler) forgetWeights() *intake.Reply {
 	control.JudgeAll(h.call.Env.Pool)
 	h.tellNews(&news)
 	status, report := control.Report([]control.Result{})
-	report["message"] = "No update of the weights was known."
+	report["message"] = "No weight update was recorded."
 	if models := news.Models(); len(models) > 0 {
 		report["message"] = "The engines of " + strings.Join(models, ", ") + " now serve with the weights that they have."
 	}
@@ -151,7 +151,7 @@ func (h *handler) sendAbort(abort control.Abort, send func() []control.Result) [
 	for _, node := range silent {
 		results = append(results, control.Result{
 			Node: node, OfNode: true,
-			Error: "another node has not confirmed the abort, so requests that wait there may still start; ?local=true leaves it out",
+			Error: "another node has not confirmed the abort, so requests that are queued there may still start; ?local=true skips the other nodes",
 		})
 	}
 	return results
@@ -179,7 +179,7 @@ func (h *handler) endRunning(silent []string) (missed []control.Result) {
 		}
 	}
 	for _, node := range pending {
-		missed = append(missed, control.Result{Node: node, OfNode: true, Error: "some aborted requests of a node still run; send the command again"})
+		missed = append(missed, control.Result{Node: node, OfNode: true, Error: "some aborted requests of a node are still running; send the command again"})
 	}
 	return missed
 }

@@ -69,7 +69,7 @@ func (h *handler) finishSession() (*intake.Reply, error) {
 	if name == "" {
 		return nil, &apierror.Error{
 			Status: http.StatusBadRequest, Code: "missing_session_id",
-			Message: "The request names no session. Send POST /finish_session?session_id=NAME, with the name from the session's X-Session-Id.",
+			Message: "The request does not specify a session. Send POST /finish_session?session_id=NAME, with the session's X-Session-Id as NAME.",
 		}
 	}
 	freed := false

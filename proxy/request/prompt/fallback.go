@@ -84,7 +84,7 @@ func (m *ModelResolver) membersOf(model string) []*fleet.Backend {
 	return members
 }
 
-const tooLittleContext = "The fallback model has too little context for this request."
+const tooLittleContext = "The fallback model's context length is too short for this request."
 
 // whyNoFallback is a sentence for the client of a model whose fallbacks are up and unfit for its request, and else "".
 func (m *ModelResolver) whyNoFallback(model string) string {
@@ -92,12 +92,12 @@ func (m *ModelResolver) whyNoFallback(model string) string {
 		switch {
 		case m.noFallback || !m.mayUse(other):
 		case slices.Contains(m.barred.Models, other):
-			return "A fallback model has refused the request."
+			return "A fallback model has rejected the request."
 		case slices.ContainsFunc(m.membersOf(other), func(b *fleet.Backend) bool { return m.wouldCut(b, other) }) && !m.canServe(other):
 			return tooLittleContext
 		case !m.canServe(other):
 		case !m.mayFallBack(model, other):
-			return "Token ids go to a fallback model only if the operator's --same-vocabulary says that they mean the same there."
+			return "Token ids go to a fallback model only if the operator's --same-vocabulary declares that both models have the same vocabulary."
 		case !m.hasContextFor(other):
 			return tooLittleContext
 		}

@@ -297,8 +297,8 @@ func (r *reader) checkAdapterApplies() error {
 		down, _ := r.models.pool.Model(asked)
 		return NoBackend(down)
 	}
-	return apierror.BadRequest("adapter_ignored", "At "+r.client.Endpoint.Path+" this model's engines would ignore the adapter, and answer from the base model. "+
-		`Name the adapter as the model at /v1/chat/completions, or in "lora_path" at SGLang's /generate.`, "model")
+	return apierror.BadRequest("adapter_ignored", "At "+r.client.Endpoint.Path+" this model's engines would ignore the adapter, and respond with the base model. "+
+		`Specify the adapter as the model at /v1/chat/completions, or in "lora_path" at SGLang's /generate.`, "model")
 }
 
 // adapterModel is the name under which SGLang's adapter of a base model is served.

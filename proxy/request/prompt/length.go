@@ -343,7 +343,7 @@ func (p *Prompt) tooLong(c reported.Context) *apierror.Error {
 	tokens := max(p.models.leastTokens(p.Request.Model), p.models.usualTokens(p.Request.Model), c.Tokens+1)
 	message := fmt.Sprintf("This model's maximum context length is %d tokens, and the prompt is too long: %d tokens > %[1]d maximum, by an estimate. Shorten it.", c.Tokens, tokens)
 	if c.Cuts {
-		message += " The server would leave out a part of it. An operator can raise the server's context, or allow that with --cut-prompts."
+		message += " The server would truncate it. An operator can raise the server's context length, or allow truncation with --cut-prompts."
 	}
 	return apierror.BadRequest(apierror.CodeTooLong, message, "")
 }

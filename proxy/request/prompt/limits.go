@@ -81,7 +81,7 @@ func expectTokens(p *Prompt) tenant.Tokens {
 
 // limitNames are the kinds of limits as error messages name them.
 var limitNames = map[string]string{
-	"requests": "requests a second", "tokens": "tokens a second", "concurrency": "requests at the same time",
+	"requests": "requests per second", "tokens": "tokens per second", "concurrency": "concurrent requests",
 }
 
 // bytesPerToken is that of English text in the large vocabularies.

@@ -147,7 +147,7 @@ func (m *ModelResolver) onlyModel() (string, error) {
 	if len(models) == 0 {
 		return "", noModels(m.pool.All())
 	}
-	return "", apierror.BadRequest("missing_model", fmt.Sprintf("The request names no model, and there are several here: set \"model\" to one of %s.", strings.Join(models[:min(len(models), 20)], ", ")), "model")
+	return "", apierror.BadRequest("missing_model", fmt.Sprintf("The request specifies no model, and there are several here: set \"model\" to one of %s.", strings.Join(models[:min(len(models), 20)], ", ")), "model")
 }
 
 // VisibleNames are the names that the client may use, aliases included, sorted.
@@ -212,7 +212,7 @@ func (m *ModelResolver) checkModelFields(e *setup.Endpoint, body bodyfilter.Text
 		return apierror.FromFilter(err)
 	}
 	if len(models) > 1 {
-		return apierror.BadRequest("ambiguous_model", "The request names its model more than once, counting other spellings: send one \"model\".", "model")
+		return apierror.BadRequest("ambiguous_model", "The request specifies its model more than once, counting other spellings: send one \"model\".", "model")
 	}
 	if e.Command != nil && e.Command.NamesAdapter() { // its lora_path is a file's: see checkAdapterCommand
 		return nil
@@ -246,7 +246,7 @@ func (m *ModelResolver) checkAdapter(value []byte) error {
 	names, ok := adapterNames(value)
 	if !ok {
 		return apierror.Forbidden("model_not_allowed",
-			"The request chooses adapters in a way that can't be checked against the models of the key that was sent. Name the adapter as the model.", "model")
+			"The request chooses adapters in a way that can't be checked against the models of the key that was sent. Specify the adapter as the model.", "model")
 	}
 	bases := m.pool.BaseModels()
 	for _, name := range names {
@@ -286,7 +286,7 @@ func (m *ModelResolver) checkAdapterCommand(command *control.Command, model stri
 	}
 	names := findTexts(body, "lora_name")
 	if len(names) == 0 || slices.Contains(names, "") {
-		return apierror.Forbidden("model_not_allowed", `This API key is limited to some models: name the adapter in "lora_name", as a string in a JSON body.`, "lora_name")
+		return apierror.Forbidden("model_not_allowed", `This API key is limited to some models: specify the adapter in "lora_name", as a string in a JSON body.`, "lora_name")
 	}
 	for _, name := range names {
 		if !m.mayChangeAdapter(command, model, name) {

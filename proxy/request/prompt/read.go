@@ -450,7 +450,7 @@ func (r *reader) modelInQuery() (string, error) {
 	}
 	names := query["model"]
 	if len(names) > 1 {
-		return "", apierror.BadRequest("ambiguous_model", "The address names its model more than once: send one \"model\".", "model")
+		return "", apierror.BadRequest("ambiguous_model", "The URL specifies its model more than once: send one \"model\".", "model")
 	}
 	return query.Get("model"), nil
 }

@@ -305,7 +305,7 @@ func ClientError(p *prompt.Prompt, err error) error {
 	case p.WouldBeCut():
 		return cmp.Or(p.RefusalForLength(), error(p.WithFallbackNote(prompt.ErrLongerContextAway)))
 	case p.Call.Record.Attempts > 0:
-		return p.WithFallbackNote(&apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "Every backend that was tried failed before it answered. Try again."})
+		return p.WithFallbackNote(&apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "Every backend that was tried failed before it responded. Try again."})
 	}
 	list, _ := p.Call.Env.Pool.Model(p.Parsed.Model)
 	return p.WithFallbackNote(prompt.NoBackend(list))
@@ -324,13 +324,13 @@ func attemptError(err error) *apierror.Error {
 	}
 	switch upstream.Classify(err, 0) {
 	case upstream.HeaderTimeout:
-		return &apierror.Error{Status: http.StatusGatewayTimeout, Code: "backend_timeout", Message: "The backend did not answer in time."}
+		return &apierror.Error{Status: http.StatusGatewayTimeout, Code: "backend_timeout", Message: "The backend did not respond in time."}
 	case upstream.LocalFailure:
 		return apierror.Unavailable("gateway_busy", "The gateway is out of connections. Try again shortly.")
 	case upstream.ConnectFailure:
 		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_unreachable", Message: "The backend could not be reached. Try again."}
 	default:
-		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "The backend closed the connection before it answered. Try again."}
+		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "The backend closed the connection before it responded. Try again."}
 	}
 }
 
@@ -338,7 +338,7 @@ func attemptError(err error) *apierror.Error {
 func stallReason(err error) string {
 	switch {
 	case errors.Is(err, upstream.ErrLost):
-		return "The backend stopped answering: it is frozen or makes no progress, its host is gone, or it needs a longer --lost-after. Try again."
+		return "The backend stopped responding: it is frozen or makes no progress, its host is gone, or it needs a longer --lost-after. Try again."
 	case errors.Is(err, upstream.ErrPaused):
 		return "The backend's stream paused for longer than --stream-idle. Try again."
 	case errors.Is(err, attempt.ErrNoFirstOutput):
@@ -378,13 +378,13 @@ func (t *Try) endError(a *answer.Reader) *apierror.Error {
 	return &apierror.Error{Status: http.StatusBadGateway, Code: "stream_broken", Message: message}
 }
 
-const stoppedMessage = "The backend is shutting down, and has aborted the answer before it was complete. Try again."
+const stoppedMessage = "The backend is shutting down, and has aborted the response before it was complete. Try again."
 
 // IncompleteRefusal stands for an engine's error whose body is incomplete. It keeps the status.
 func IncompleteRefusal(resp *http.Response) *apierror.Error {
 	seconds, _ := strconv.Atoi(resp.Header.Get("Retry-After")) // a date is left out
 	return &apierror.Error{
 		Status: resp.StatusCode, Code: "backend_refused", RetryAfter: seconds, NoRetry: resp.Header.Get("X-Should-Retry") == "false",
-		Message: fmt.Sprintf("The backend answered with status %d, but its explanation stalled, broke off or was too long.", resp.StatusCode),
+		Message: fmt.Sprintf("The backend returned status %d, but the body of its error stalled, was incomplete or was too long.", resp.StatusCode),
 	}
 }

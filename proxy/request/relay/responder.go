@@ -133,7 +133,7 @@ func (c *Responder) refuseInStream(a *answer.Reader, cause dialect.Cause) {
 	}
 	fault := apierror.ParseEngine(resp.StatusCode, first, cause)
 	if resp.StatusCode < 400 {
-		fault = &apierror.Error{Status: http.StatusBadGateway, Code: "not_streamed", Message: "The backend answered a streamed request with " + apierror.Quote(resp.Header.Get("Content-Type")) + "."}
+		fault = &apierror.Error{Status: http.StatusBadGateway, Code: "not_streamed", Message: "The backend responded to a streaming request with " + apierror.Quote(resp.Header.Get("Content-Type")) + "."}
 		c.call.Record.Code = fault.Code
 	}
 	c.call.Record.Status, c.started = fault.Status, true

@@ -19,13 +19,13 @@ import (
 // The reasons for which a request passes over a backend that it has not tried. /explain shows them.
 var (
 	excludedOutside    = query.Exclusion{Why: "out of the data plane's reach"}
-	excludedLost       = query.Exclusion{Why: "may still work on the request"}
+	excludedLost       = query.Exclusion{Why: "may still be running the request"}
 	excludedTooShort   = query.Exclusion{Why: "its context is too short"}
-	excludedCutting    = query.Exclusion{Why: "may cut the prompt to fit its context"}
-	excludedWouldCut   = query.Exclusion{Why: "would cut the prompt to fit its context"}
+	excludedCutting    = query.Exclusion{Why: "may truncate the prompt to fit its context"}
+	excludedWouldCut   = query.Exclusion{Why: "would truncate the prompt to fit its context"}
 	excludedNoAdapter  = query.Exclusion{Why: "would ignore the adapter at this path"}
-	excludedRefusing   = query.Exclusion{Why: "has refused such a request"}
-	excludedFailed     = query.Exclusion{Why: "has failed an earlier try of this request"}
+	excludedRefusing   = query.Exclusion{Why: "has rejected such a request"}
+	excludedFailed     = query.Exclusion{Why: "has failed an earlier attempt of this request"}
 	excludedNotRefuser = query.Exclusion{Why: "another backend is to get the request without the gateway's additions"}
 	excludedNoFallback = query.Exclusion{Why: "no further fallback for the data plane"}
 )
@@ -334,7 +334,7 @@ func (c *Candidates) maySplit() (ok bool, obstacle string) {
 	case returnsExperts && kvtransfer.ShowsRoutedExperts(path, p.Parsed.Stream):
 		return false, "the routed experts that the engines return"
 	case vllm && (cl.Tenant == nil || len(c.past.Barred().Models) > 0) && kvtransfer.NamesResponse(path, body):
-		return false, "the member request_id" // a push pairs legs by this id, which is unique only if the gateway has just made it
+		return false, "the field request_id" // a push pairs legs by this id, which is unique only if the gateway has just made it
 	}
 	if vllm {
 		obstacle = kvtransfer.VLLMObstacle(path, body)

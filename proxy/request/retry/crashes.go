@@ -34,7 +34,7 @@ func (h *History) Recall(call *intake.Call) error {
 	seconds := int(math.Ceil(refusedFor.Seconds()))
 	return &apierror.Error{
 		Status: http.StatusBadRequest, Code: "request_crashed_engines", RetryAfter: seconds, NoRetry: true,
-		Message: fmt.Sprintf("Engines went down repeatedly while they had this request, so it is refused for another %d s. Change it, or send it again after that time.", seconds),
+		Message: fmt.Sprintf("Engines went down repeatedly while serving this request, so it is rejected for another %d s. Change it, or send it again after that time.", seconds),
 	}
 }
 

@@ -221,7 +221,7 @@ func (c *Config) fallbackFaults() error {
 		if real, alias := c.Aliases[model]; alias || model == "" {
 			faults.Add("fallback of %q: want a model's own name, not an alias (of %q)", model, real)
 		}
-		faults.Want(len(others) != 0, "fallback of %q: names no model", model)
+		faults.Want(len(others) != 0, "fallback of %q: has no model", model)
 		for i, other := range others {
 			_, alias := c.Aliases[other]
 			if strings.TrimSpace(other) == "" || other == model || alias || slices.Contains(others[:i], other) {

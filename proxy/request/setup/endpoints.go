@@ -146,7 +146,7 @@ func CheckPath(path string) error {
 func CheckPathEffect(path string) error {
 	switch e := endpoints[path]; {
 	case e != nil && e.Local != NotLocal && !e.yields():
-		return fmt.Errorf("%q is answered by the gateway itself and never reaches an engine: remove it", path)
+		return fmt.Errorf("%q is served by the gateway itself and never reaches an engine: remove it", path)
 	case strings.ContainsAny(path, "*{}<>") || strings.Contains(path, "/:"):
 		return fmt.Errorf("%q is a pattern, but paths are compared exactly: list each path; those with an id in them, such as a video job's, are not supported", path)
 	case strings.Contains(path, "%"):
@@ -306,7 +306,7 @@ const VideoJobsPath = "/v1/videos"
 // PathHint is the advice in the error for an unknown path.
 func (c *ActiveConfig) PathHint(path string) string {
 	if rest, isJob := strings.CutPrefix(path, VideoJobsPath+"/"); isJob && rest != "" {
-		return "Video jobs can't be polled, downloaded or deleted through this gateway, which does not know their engines. Use a route that answers with the video, such as " + VideoJobsPath + "/sync (--path)."
+		return "Video jobs can't be polled, downloaded or deleted through this gateway, which does not know their engines. Use a route that responds with the video, such as " + VideoJobsPath + "/sync (--path)."
 	}
 	if dialect.ManagesOllamaModels(path) {
 		return "Each Ollama server has its own models. Run this command at each server, with OLLAMA_HOST set to its address."

@@ -42,25 +42,25 @@ func newMetrics(reg prometheus.Registerer) *Metrics {
 	m := &Metrics{
 		requests: f.CounterVec("kvca_requests_total",
 			"Requests of clients by endpoint, model and status code; 499 means that the client left first.", "endpoint", "model", "code"),
-		firstByte: f.HistogramVec("kvca_time_to_first_byte_seconds", "Time from a request's headers to the first byte of the backend's answer.", observe.SecondsBuckets(), "endpoint"),
-		duration:  f.HistogramVec("kvca_request_duration_seconds", "Time from a request's headers to the end of its answer.", observe.SecondsBuckets(), "endpoint"),
+		firstByte: f.HistogramVec("kvca_time_to_first_byte_seconds", "Time from a request's headers to the first byte of the backend's response.", observe.SecondsBuckets(), "endpoint"),
+		duration:  f.HistogramVec("kvca_request_duration_seconds", "Time from a request's headers to the end of its response.", observe.SecondsBuckets(), "endpoint"),
 		gatewayTime: f.Histogram("kvca_gateway_seconds", "Time that a request spends in the gateway itself, from hashing its body to having a backend connection.",
 			prometheus.ExponentialBuckets(5e-6, 2, 18)),
 		prompt:        f.CounterVec("kvca_usage_prompt_tokens_total", "Prompt tokens, as engines reported them.", "model"),
 		cached:        f.CounterVec("kvca_usage_cached_tokens_total", "Prompt tokens served from the cache, as engines reported them.", "model"),
 		completion:    f.CounterVec("kvca_usage_completion_tokens_total", "Generated tokens, as engines reported them.", "model"),
-		NoUsage:       f.CounterVec("kvca_usage_missing_total", "Generated answers that reported no tokens, such as streams of an unknown engine without include_usage.", "model"),
+		NoUsage:       f.CounterVec("kvca_usage_missing_total", "Generated responses that reported no tokens, such as streams of an unknown engine without include_usage.", "model"),
 		Retries:       f.Counter("kvca_retries_total", "Requests retried at another backend."),
 		RetriesDenied: f.Counter("kvca_retries_denied_total", "Retries at another backend that were skipped because the retry budget was spent."),
-		BrokenStreams: f.Counter("kvca_broken_responses_total", "Answers that broke off, failed or were aborted unasked after they had begun."),
+		BrokenStreams: f.Counter("kvca_broken_responses_total", "Responses that broke off, failed or were aborted unexpectedly after they had begun."),
 		EngineErrors:  f.Counter("kvca_engine_error_events_total", "Streams in which the engine itself reported an error."),
 		Panics:        f.Counter("kvca_panics_total", "Panics recovered while serving a request."),
 		searches: f.CounterVec("kvca_response_searches_total",
-			"Times that backends were asked which of them keeps a response, by result: found, absent, unclear.", "result"),
-		ModelFallbacks: f.CounterVec("kvca_fallback_models_total", "Requests that another model answered, by the model that they were for.", "model"),
+			"Times that backends were asked which of them stores a response, by result: found, absent, unclear.", "result"),
+		ModelFallbacks: f.CounterVec("kvca_fallback_models_total", "Requests that a fallback model served, by the requested model.", "model"),
 		Sockets:        f.Gauge("kvca_websockets", "WebSockets that are open."),
 	}
-	attempts := f.CounterVec("kvca_attempts_total", "Attempts at a backend by how they ended: whole, refused before any output, aborted on request, or broken.", "end")
+	attempts := f.CounterVec("kvca_attempts_total", "Attempts at a backend, by how they ended: whole (a complete response), refused (rejected before any output), aborted (on request), or broken.", "end")
 	for end := attempt.Whole; end < attempt.Ends; end++ {
 		m.Attempts[end] = attempts.WithLabelValues(end.String())
 	}

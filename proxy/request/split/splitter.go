@@ -285,7 +285,7 @@ func NewService(pool *backend.Pool, log *slog.Logger, reg prometheus.Registerer)
 		warnings: ratelog.Limiter{Every: time.Minute},
 		results: f.CounterVec("kvca_splits_total",
 			"Attempts with a prefill and a decode engine, by protocol and result: ok, rejected, prefill_failed, no_params, late, decode_failed, cancelled.", "protocol", "result"),
-		prefillTime: f.Histogram("kvca_prefill_leg_seconds", "Time from sending a successful prefill leg to the end of its answer.", observe.SecondsBuckets()),
+		prefillTime: f.Histogram("kvca_prefill_leg_seconds", "Time from sending a successful prefill request to the end of its response.", observe.SecondsBuckets()),
 	}
 }
 
@@ -297,7 +297,7 @@ func (s *Splitter) count(result splitResult, cause error) {
 	s.request.Record.Split = string(result)
 	s.service.results.WithLabelValues(s.protocol, string(result)).Inc()
 	if cause != nil && s.service.warnings.Allow("failure", time.Now()) {
-		s.service.log.Warn("a split request failed at its pair of engines", "result", result, "error", cause,
+		s.service.log.Warn("a disaggregated request failed at its pair of engines", "result", result, "error", cause,
 			"prefill", s.ticket.Decision.Prefill, "decode", s.ticket.Backend.ID, "request_id", s.request.ID)
 	}
 }

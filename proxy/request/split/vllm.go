@@ -39,9 +39,9 @@ func (t *transfer) fits(b *fleet.Backend) bool {
 	return t != nil && role != fleet.RolePrefill && group == t.group && time.Now().Before(t.deadline)
 }
 
-var errLeaseOver = errors.New("the legs took more than two thirds of --kv-lease: raise it together with the engines' kv_lease_duration")
+var errLeaseOver = errors.New("the prefill and the transfer took more than two thirds of --kv-lease: raise it together with the engines' kv_lease_duration")
 
-var errRoutedExperts = errors.New("the engines return routed experts, which a split answer would lack")
+var errRoutedExperts = errors.New("the engines return routed experts, which disaggregated prefill would lose")
 
 // vllmPair is the two legs of one attempt, of which the decode leg follows the prefill leg. The caller calls Prefill, Decode,
 // PrepareAnswer, Finish and Close, in this order. The splitter's ticket is the router's reservation of both engines.

@@ -16,7 +16,7 @@ const watchInterval = 500 * time.Millisecond
 // These wrap context.Canceled, so that the decode engine's breaker does not count them.
 var (
 	errPusherGone     = fmt.Errorf("the prefill engine is gone, and may not have pushed its blocks: %w", context.Canceled)
-	errDecoderStalled = fmt.Errorf("the decode engine stood still until the lease ended, and may read blocks of another prompt: %w", context.Canceled)
+	errDecoderStalled = fmt.Errorf("the decode engine stalled until the lease expired, and may read blocks of another prompt: %w", context.Canceled)
 )
 
 // watchTransfer returns the decode leg's context, which ends with one of those errors if the transfer can't be trusted any more. Call stop,

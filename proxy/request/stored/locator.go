@@ -93,7 +93,7 @@ func backendByID(among []*fleet.Backend, id string) *fleet.Backend {
 
 // Unavailable is the error where only a backend that is down can have the response.
 func Unavailable(id string) *apierror.Error {
-	e := apierror.Unavailable("response_unavailable", "The backend that keeps the response "+apierror.Quote(id)+" is unavailable. Try again, or send the whole conversation instead.")
+	e := apierror.Unavailable("response_unavailable", "The backend that stores the response "+apierror.Quote(id)+" is unavailable. Try again, or send the whole conversation instead.")
 	e.Param = "response_id"
 	return e
 }
@@ -139,7 +139,7 @@ func (p *Locator) Owns(key chain.Key, tenant, id string) bool {
 func NotFound(id, param string) *apierror.Error {
 	return &apierror.Error{
 		Status: http.StatusNotFound, Code: "response_not_found", Param: param,
-		Message: "No backend keeps the response " + apierror.Quote(id) + " for this client: it was made elsewhere or with another key, deleted, or forgotten. Send the whole conversation instead. (Gateways with --share-responses let all keys use it.)",
+		Message: "No backend stores the response " + apierror.Quote(id) + " for this client: it was made elsewhere or with another key, deleted, or forgotten. Send the whole conversation instead. (Gateways with --share-responses let all keys use it.)",
 	}
 }
 

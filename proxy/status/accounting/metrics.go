@@ -62,9 +62,9 @@ func (b *Book) tenantCollector(expected Expected) prometheus.Collector {
 	table := collect.Rows(func() []row { return sortedRows(b.tenantRows(expected.Tenants()), cmp.Compare) }, func(r row) []string { return []string{r.key} }, "tenant")
 	table.Counter("kvca_tenant_tokens_total", "Tokens of the tenant's requests that have ended: those used, or estimated where the engine reported none.",
 		func(r row) float64 { return float64(r.value.charged) })
-	table.Gauge("kvca_tenant_in_flight", "Requests of the tenant that are under way through this node.",
+	table.Gauge("kvca_tenant_in_flight", "Requests of the tenant that are in flight on this node.",
 		func(r row) float64 { return collect.If(r.key != NoTenant, float64(r.value.InFlight)) })
-	table.Gauge("kvca_tenant_waiting", "Requests of the tenant that wait in this node, for a slot or under --session-wait.",
+	table.Gauge("kvca_tenant_waiting", "Requests of the tenant that are queued in this node, for capacity or by session admission.",
 		func(r row) float64 { return float64(r.value.Waiting) })
 	table.Gauge("kvca_tenant_longest_wait_seconds", "How long the oldest of these requests has waited; absent while none waits.",
 		func(r row) float64 {
@@ -114,7 +114,7 @@ func (b *Book) countsCollector(expected Expected) prometheus.Collector {
 	tokens("kvca_tenant_prompt_tokens_total", "Prompt tokens, cached ones included, as engines reported them.", PromptTokens)
 	tokens("kvca_tenant_cached_tokens_total", "Prompt tokens served from the cache, as engines reported them.", CachedTokens)
 	table.CounterVec("kvca_tenant_cacheable_tokens_total",
-		"Prompt tokens of the hit rate, by result: hit or miss. Embeddings, reranking and answers without a count of cached tokens are left out.", "result",
+		"Prompt tokens of the hit rate, by result: hit or miss. Embeddings, reranking and responses without a count of cached tokens are left out.", "result",
 		func(r row, emit collect.Emit) {
 			prompt, cached := r.value.hitTokens()
 			emit("hit", float64(cached))
@@ -122,7 +122,7 @@ func (b *Book) countsCollector(expected Expected) prometheus.Collector {
 		})
 	tokens("kvca_tenant_output_tokens_total", "Generated tokens, as engines reported them.", OutputTokens)
 	tokens("kvca_tenant_estimated_tokens_total",
-		"Estimated prompt and output tokens that no engine has counted, as of answers that were cut off.", EstimatedTokens)
+		"Estimated prompt and output tokens that no engine has counted, for example of disconnected streams.", EstimatedTokens)
 	tokens("kvca_tenant_later_tokens_total", "Tokens of streams after their first output, counted while they run. Flex requests are left out.", LaterTokens)
 	table.Counter("kvca_tenant_later_token_seconds_total", "Time that those tokens took; divide by kvca_tenant_later_tokens_total for the time per token.",
 		func(r row) float64 { return float64(r.value[LaterTokenMicros]) / 1e6 })
@@ -137,9 +137,9 @@ func (b *Book) timesCollector(expected Expected) prometheus.Collector {
 		return sortedRows(rows, comparePairs)
 	}
 	table := collect.Rows(read, func(r row) []string { return []string{r.key.Tenant, r.key.Model} }, "tenant", "model")
-	table.Histogram("kvca_tenant_first_token_seconds", "Time from a streamed request's headers to its first token, waits included. Unstreamed answers are left out.",
+	table.Histogram("kvca_tenant_first_token_seconds", "Time from a streamed request's headers to its first token, waits included. Non-streaming requests are left out.",
 		firstTokenBounds[:], func(r row) ([]uint64, float64) { return r.value.firstTokens[:], r.value.firstTokenSum })
-	table.Histogram("kvca_tenant_wait_seconds", "Time that requests waited in the gateway, for a slot or under --session-wait; 0 for those that went at once.",
+	table.Histogram("kvca_tenant_wait_seconds", "Time that requests were queued in the gateway, for capacity or by session admission; 0 for those that were forwarded at once.",
 		waitBounds[:], func(r row) ([]uint64, float64) { return r.value.waits[:], r.value.waitSum })
 	return table
 }
@@ -153,7 +153,7 @@ func (b *Book) cacheCollector(expected Expected) prometheus.Collector {
 	}
 	table := collect.Rows(read, func(r row) []string { return []string{r.key} }, "model")
 	table.CounterVec("kvca_cache_prompt_tokens_total",
-		"Prompt tokens of the hit rate, by account: cached, new, or missed as evicted, elsewhere (on another engine) or lost (on one that restarted or was away).", "account",
+		"Prompt tokens of the hit rate, by cause: cached, new, or missed as evicted, elsewhere (on another engine) or lost (on one that restarted or was away).", "account",
 		func(r row, emit collect.Emit) {
 			for i, name := range accountNames {
 				emit(name, float64(r.value[i]))
@@ -161,7 +161,7 @@ func (b *Book) cacheCollector(expected Expected) prometheus.Collector {
 		})
 	table.Counter("kvca_cache_changed_tokens_total", "The part of the new tokens that repeats a conversation behind changed tools, system text or reasoning.",
 		func(r row) float64 { return float64(r.value[changedTokens]) })
-	table.CounterVec("kvca_cache_follow_ups_total", "Follow-ups whose last turn is known, by result: kept on that turn's engine, or moved.", "result",
+	table.CounterVec("kvca_cache_follow_ups_total", "Follow-ups whose previous request is known, by result: kept on that request's engine, or moved.", "result",
 		func(r row, emit collect.Emit) {
 			emit("kept", float64(r.value[keptFollowUps]))
 			emit("moved", float64(r.value[followUps]-r.value[keptFollowUps]))

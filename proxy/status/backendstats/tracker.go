@@ -403,14 +403,14 @@ func newCollector(subject string, totals func() []total, labels ...string) prome
 	add := func(name string, c Counter, unit float64, help string) {
 		table.Counter(prefix+name, help, func(row total) float64 { return float64(row.Tally[c]) / unit })
 	}
-	add("answers_total", Answers, 1, "Whole, successful answers of the "+subject+" to this node.")
-	add("errors_total", Errors, 1, "Attempts of this node that failed at the "+subject+", also if another backend then answered.")
-	add("prompt_tokens_total", PromptTokens, 1, "Prompt tokens of the "+subject+"'s answers, if it reports cached tokens.")
+	add("answers_total", Answers, 1, "Complete, successful responses of the "+subject+" to this node.")
+	add("errors_total", Errors, 1, "Attempts of this node that failed at the "+subject+", also if another backend then served the request.")
+	add("prompt_tokens_total", PromptTokens, 1, "Prompt tokens of the "+subject+"'s responses, if it reports cached tokens.")
 	add("output_tokens_total", OutputTokens, 1, "Tokens that the "+subject+" has generated, estimates included.")
 	add("cached_tokens_total", CachedTokens, 1, "Prompt tokens that the "+subject+" took from its cache; divide by "+prefix+"prompt_tokens_total.")
-	add("first_tokens_total", FirstTokens, 1, "Streamed answers of the "+subject+" whose first token was timed.")
+	add("first_tokens_total", FirstTokens, 1, "Streamed responses of the "+subject+" whose first token was timed.")
 	add("first_token_seconds_total", FirstTokenMicros, 1e6, "Time from sending a request to its first token; divide by "+prefix+"first_tokens_total.")
-	add("later_tokens_total", LaterTokens, 1, "Tokens after the first one in the "+subject+"'s streamed answers.")
+	add("later_tokens_total", LaterTokens, 1, "Tokens after the first one in the "+subject+"'s streamed responses.")
 	add("later_token_seconds_total", LaterTokenMicros, 1e6, "Time from first to last tokens; divide by "+prefix+"later_tokens_total for the time per output token.")
 	return table
 }

@@ -59,7 +59,7 @@ func describeSums(s *accounting.CacheSums) string {
 		if s.FollowUps == 0 {
 			return unreported
 		}
-		return fmt.Sprintf("%d of %d follow-ups went to the engine of their last turn. %s", s.FollowUpsKept, s.FollowUps, unreported)
+		return fmt.Sprintf("%d of %d follow-ups went to the engine of their previous request. %s", s.FollowUpsKept, s.FollowUps, unreported)
 	}
 	if s.PromptTokens < minJudgedTokens && s.UnreportedTokens < minJudgedTokens {
 		return fmt.Sprintf("Too little traffic to judge: %d of %d prompt tokens cached.", a.Cached, s.PromptTokens)
@@ -67,7 +67,7 @@ func describeSums(s *accounting.CacheSums) string {
 	share := func(tokens int64) float64 { return float64(tokens) / float64(s.PromptTokens) }
 	text := fmt.Sprintf("%.0f %% of prompt tokens cached, of %.0f %% that the traffic allows.", 100*share(a.Cached), 100*share(a.Cached+a.Missed()))
 	if share(a.Cached+a.Missed()) <= minShownShare {
-		text = fmt.Sprintf("Too few prompts begin like an earlier one to judge the caches: %d of %d prompt tokens cached.", a.Cached, s.PromptTokens)
+		text = fmt.Sprintf("Too few prompts share a prefix with an earlier one to judge the caches: %d of %d prompt tokens cached.", a.Cached, s.PromptTokens)
 	}
 	var missed []string
 	for _, m := range missWords {
@@ -82,7 +82,7 @@ func describeSums(s *accounting.CacheSums) string {
 		text += fmt.Sprintf(" Changed prompts cost another %.0f %%.", 100*share(a.Changed))
 	}
 	if left := float64(s.UnreportedTokens) / float64(s.PromptTokens+s.UnreportedTokens); left >= minRemedyShare {
-		text += fmt.Sprintf(" That leaves out %.0f %% of the traffic, whose answers had no count of cached tokens.", 100*left)
+		text += fmt.Sprintf(" That leaves out %.0f %% of the traffic, whose responses had no count of cached tokens.", 100*left)
 	}
 	return text
 }
@@ -96,7 +96,7 @@ func largeCauses(a *ticket.Account, least int64) []ticket.MissCause {
 
 // remedy says what to do about one cause of a model's account, the cheapest step first. It returns "" if nothing would help.
 func (s *Sources) remedy(model string, cause ticket.MissCause, a *ticket.Account) (text string) {
-	const hasRoom = "The engines miss prompts for which they have room. "
+	const hasRoom = "The engines miss prompts although their caches have room. "
 	members, _ := s.Pool.Model(model)
 	switch policy := s.Router.PolicyOf(model); {
 	case cause == ticket.MissChanged:
@@ -106,18 +106,18 @@ func (s *Sources) remedy(model string, cause ticket.MissCause, a *ticket.Account
 	case cause == ticket.MissLost:
 		text = hasRoom + "They may have restarted, been flushed or drained, or had traffic that bypasses KVCA. Unless that was planned, look at their health and their logs."
 	case cause == ticket.MissElsewhere && 2*a.Forgotten > a.Elsewhere:
-		return "KVCA had forgotten which engines held these prompts. Restart it with a longer --ttl if users pause for longer than that, or else with a larger --max-index-bytes."
+		return "KVCA had forgotten which engines had cached these prompts. Restart it with a longer --ttl if users pause for longer than that, or else with a larger --max-index-bytes."
 	case policy != "cost" && len(members) > 1:
 		return fmt.Sprintf("The policy %s does not weigh a cached prompt against load. Use --policy cost.", policy)
 	case cause == ticket.MissElsewhere && 2*a.Busy > a.Elsewhere:
-		return "The engines that held these prompts were busy, so computing them again was quicker. To save that work, let the engines share a KV store."
+		return "The engines that had cached these prompts were busy, so computing them again was quicker. To save that work, let the engines share a KV store."
 	case cause == ticket.MissElsewhere: // such as a zone, or the first copies of a shared prompt
 		return ""
 	default:
 		text = s.evictionRemedy(model, members, a)
 	}
 	if a.Cached == 0 {
-		text = strings.TrimSpace("No answer had a cached token, so first check that the engines cache prefixes and report it. " + text)
+		text = strings.TrimSpace("No response had a cached token, so first check that the engines cache prefixes and report it. " + text)
 	}
 	return text
 }
@@ -140,14 +140,14 @@ func (s *Sources) evictionRemedy(model string, members []*fleet.Backend, a *tick
 	if isScattered {
 		orEngines = "."
 	}
-	step := "Give the engines a CPU tier" + orEngines
+	step := "Turn on CPU offloading in the engines" + orEngines
 	switch {
 	case s.hasCache(model, members, fleet.CacheSlots):
 		return "Conversations overwrite each other's slots. Restart the servers with more: --parallel or --cache-ram for llama.cpp, OLLAMA_NUM_PARALLEL for Ollama. Or add servers."
 	case s.hasInferredTier(model, members):
-		step = "Give the engines a CPU tier or a larger one" + orEngines
+		step = "Turn on or enlarge CPU offloading in the engines" + orEngines
 	case s.hasCache(model, members, fleet.CacheTiers):
-		step = "Make the engines' CPU tier larger" + orEngines
+		step = "Enlarge the engines' CPU cache" + orEngines
 	case s.hasCache(model, members, fleet.CacheCheckpoints) && isScattered:
 		return ""
 	case s.hasCache(model, members, fleet.CacheCheckpoints):
@@ -155,7 +155,7 @@ func (s *Sources) evictionRemedy(model string, members []*fleet.Backend, a *tick
 	}
 	if o := s.Router.Overload(model); o.Overloaded {
 		if advice := AdviceToHoldMore(s.SessionWait, s.MaxActive, s.Router.Turns(model), o.HoldingPays); advice != "" {
-			step = "First let agents take turns: " + advice + ". " + step
+			step = "First use session admission: " + advice + ". " + step
 		}
 	}
 	return "The caches are too small for this traffic. " + step
@@ -170,7 +170,7 @@ func AdviceToHoldMore(sessionWait time.Duration, maxActive int, turns place.Turn
 	if maxActive == 0 {
 		holdAll += " --max-active auto --queue-wait 10m"
 	}
-	holdAll = "; for requests that are no agents' streams, set " + holdAll + " if all clients wait that long"
+	holdAll = "; for requests other than agents' streams, set " + holdAll + " if all clients wait that long"
 	switch isAuto := sessionWait == router.AutoSessionWait; {
 	case !holdingPays && !turns.Active:
 		return ""

@@ -20,9 +20,9 @@ func TestAdviceTakesOnlyAReportedTierForCertain(t *testing.T) {
 		learnedTokens int64
 		want          string
 	}{
-		{fleet.CacheBlocks, gpuTokens, "Give the engines a CPU tier, or add engines."},
-		{fleet.CacheBlocks, 3 * gpuTokens, "Give the engines a CPU tier or a larger one, or add engines."},
-		{fleet.CacheTiers, 3 * gpuTokens, "Make the engines' CPU tier larger, or add engines."},
+		{fleet.CacheBlocks, gpuTokens, "Turn on CPU offloading in the engines, or add engines."},
+		{fleet.CacheBlocks, 3 * gpuTokens, "Turn on or enlarge CPU offloading in the engines, or add engines."},
+		{fleet.CacheTiers, 3 * gpuTokens, "Enlarge the engines' CPU cache, or add engines."},
 	} {
 		blocks, err := blockmap.New(blockmap.Config{MaxBytes: 16 << 20, TTL: time.Hour})
 		if err != nil {

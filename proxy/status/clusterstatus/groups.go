@@ -129,7 +129,7 @@ func GroupsCollector(sources func() *Sources) prometheus.Collector {
 	table := collect.Rows(rows, func(g GroupStatus) []string { return backendstats.Group{Model: g.Model, Name: g.Group}.Labels() }, "model", "group")
 	table.Gauge("kvca_group_share_ratio", "Share of the model's conversations that this node gives the group; groups without --group-share show the rest, which they divide.",
 		func(g GroupStatus) float64 { return g.SharePercent / 100 })
-	table.Gauge("kvca_group_eligible_backends", "Backends of the group that decisions may choose.",
+	table.Gauge("kvca_group_eligible_backends", "Backends of the group that can get requests.",
 		func(g GroupStatus) float64 { return float64(g.Eligible) })
 	return table
 }

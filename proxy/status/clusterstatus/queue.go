@@ -230,15 +230,15 @@ func (s *Sources) modelSessions() (list []finding.ModelSessions) {
 func SessionsCollector(sources func() *Sources) prometheus.Collector {
 	rows := func() []finding.ModelSessions { return sources().modelSessions() }
 	table := collect.Rows(rows, func(m finding.ModelSessions) []string { return []string{m.Model} }, "model")
-	table.Gauge("kvca_sessions_running", "Sessions that have a place in a cache under --session-wait, in the whole cluster; take the maximum over the nodes.",
+	table.Gauge("kvca_sessions_running", "Sessions that session admission has admitted to a cache, in the whole cluster; take the maximum over the nodes.",
 		func(m finding.ModelSessions) float64 { return float64(m.Running) })
-	table.Gauge("kvca_sessions_waiting", "Sessions whose next turn --session-wait holds, in the whole cluster; take the maximum over the nodes.",
+	table.Gauge("kvca_sessions_waiting", "Sessions whose next request is queued by session admission, in the whole cluster; take the maximum over the nodes.",
 		func(m finding.ModelSessions) float64 { return float64(m.Waiting) })
-	table.Gauge("kvca_sessions_taking_turns", "1 while --session-wait auto lets the model's agents take turns, because they have outgrown the caches.",
+	table.Gauge("kvca_sessions_taking_turns", "1 while --session-wait auto applies session admission to the model's agents, because they have outgrown the caches.",
 		func(m finding.ModelSessions) float64 { return collect.Bool(m.TakingTurns) })
-	table.Gauge("kvca_sessions_recomputed_ratio", "Share of this node's recently sent prompts that engines computed again.",
+	table.Gauge("kvca_sessions_recomputed_ratio", "Share of this node's recently sent prompts that engines recomputed.",
 		func(m finding.ModelSessions) float64 { return m.Recomputed })
-	table.Gauge("kvca_sessions_overloaded", "1 while the model's engines are busy computing the same sessions again and again; see --session-wait.",
+	table.Gauge("kvca_sessions_overloaded", "1 while the model's engines are thrashing: they keep recomputing the same sessions; see --session-wait.",
 		func(m finding.ModelSessions) float64 { return collect.Bool(m.Overloaded) })
 	return table
 }

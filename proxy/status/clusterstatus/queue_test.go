@@ -21,7 +21,7 @@ func rankedTenants() *Sources {
 
 func TestWaitIsOnlyANoteBehindHigherPrioritiesAndWithProgress(t *testing.T) {
 	type row = accounting.Row
-	const note, warning = "Note: 52 requests of a lower priority waiting for room, for up to 130 s: ", "Warning: 52 requests waiting, for up to 130 s: "
+	const note, warning = "Note: 52 requests of a lower priority waiting for capacity, for up to 130 s: ", "Warning: 52 requests waiting, for up to 130 s: "
 	for name, c := range map[string]struct {
 		waiter       row
 		beside, want string
@@ -53,7 +53,7 @@ func TestOverloadIsNotBlamedOnHigherPrioritiesThatHoldLittle(t *testing.T) {
 	s.Usage.Tenants = []accounting.Row{{Name: "agents", Running: 97, RoomShare: new(.97)}, {Name: "chat", Running: 3, RoomShare: new(.03)}}
 	waitFor(130)(s)
 	rankedTenants().markLowerPriorities(s.Usage)
-	if got := fmt.Sprint(Summarize(s).Problems); strings.Contains(got, "behind") || !strings.Contains(got, "waiting for room") {
+	if got := fmt.Sprint(Summarize(s).Problems); strings.Contains(got, "behind") || !strings.Contains(got, "waiting for capacity") {
 		t.Errorf("got %s", got)
 	}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 func TestSummaryFollowsWhatClientsOfAPeerGot(t *testing.T) {
-	const well, lacks = "All is well", " requests got no whole answer in the last minute, most often "
+	const well, lacks = "All is well", " requests got no complete response in the last minute, most often "
 	var (
 		whole    = &observe.Record{Status: 200, Attempts: 1, End: observe.EndWhole}
 		left     = &observe.Record{Status: 200, Attempts: 1, Abandoned: true}

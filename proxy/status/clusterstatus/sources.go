@@ -289,7 +289,7 @@ func (s *Sources) diagnose(backends []backend.Status, minute map[string]backends
 // FindingsCollector returns the gauge of the findings. It calls findings at each scrape.
 func FindingsCollector(findings func() []finding.Finding) prometheus.Collector {
 	table := collect.One(findings)
-	table.GaugeVec("kvca_findings", "Findings that kvca status lists, by kind, and once for each backend that they name; take the maximum over the nodes.", "kind", func(list []finding.Finding, emit collect.Emit) {
+	table.GaugeVec("kvca_findings", "Findings that kvca status lists, by kind, and once for each backend that they concern; take the maximum over the nodes.", "kind", func(list []finding.Finding, emit collect.Emit) {
 		counts := make(map[string]float64)
 		for _, f := range list {
 			counts[f.Kind] += float64(max(len(f.Backends), 1))

@@ -71,7 +71,7 @@ func TestSummaryNamesTheWorstProblem(t *testing.T) {
 		"a service that is not needed": {func(s *Status) {
 			s.Discovery = []state.SourceStatus{{Source: "k8s://b", State: state.SourceMissing, Error: "no service"}}
 		}, well},
-		"lost events": {func(s *Status) { s.Index = kvlookup.Status{Lost: []string{"m"}} }, "Fault: the KV events for m have stopped: the block map decides"},
+		"lost events": {func(s *Status) { s.Index = kvlookup.Status{Lost: []string{"m"}} }, "Fault: the KV events for m have stopped: routing by the block map"},
 		"no link to a slow node": {func(s *Status) {
 			s.Members[1].Link = "down"
 			s.SlowNodes = []string{"gw-2"}

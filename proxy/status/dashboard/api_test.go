@@ -223,7 +223,7 @@ func TestPageNamesNodesThatItsChartsLackAndFitsThem(t *testing.T) {
 	})
 	b := openFake(t, f, desk)
 	b.awaitLive()
-	if got := b.text(`document.getElementById('coverage').innerText`); got != "Requests of gw-3 are missing (stopped, restarted or not answering)." {
+	if got := b.text(`document.getElementById('coverage').innerText`); got != "Requests of gw-3 are missing (stopped, restarted or not responding)." {
 		t.Errorf("the note says %q", got)
 	}
 	// The chart has a figure a tenth of the way in, where a chart of ten minutes has none yet.

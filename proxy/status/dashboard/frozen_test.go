@@ -13,7 +13,7 @@ import (
 	"kvca/proxy/status/accounting"
 )
 
-const missingGw2 = "Requests of gw-2 are missing (stopped, restarted or not answering)."
+const missingGw2 = "Requests of gw-2 are missing (stopped, restarted or not responding)."
 
 // setHidden makes the page believe that the user has left its tab, or has returned.
 func (b *tab) setHidden(hidden bool) {

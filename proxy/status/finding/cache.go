@@ -83,11 +83,11 @@ func thrashing(f *Fleet) (found []Finding) {
 		}
 		problem := "The sessions of %s need more cache than the fleet has, so they evict each other."
 		if o.OtherPolicy {
-			problem = "The sessions of %s evict each other, or their turns go to engines that lack them."
+			problem = "The sessions of %s evict each other, or their follow-ups go to engines that don't have them cached."
 		}
 		found = append(found, Finding{
 			Kind: Thrashing, Model: o.Model, Problem: fmt.Sprintf(problem, o.Model),
-			Cost: fmt.Sprintf("%.0f %% of their prompts are computed again.", 100*o.Recomputed), Advice: sentence(o.Advice),
+			Cost: fmt.Sprintf("%.0f %% of their prompts are recomputed.", 100*o.Recomputed), Advice: sentence(o.Advice),
 		})
 	}
 	return found
@@ -108,7 +108,7 @@ func changingPrompts(f *Fleet) (found []Finding) {
 		problem, advice := c.describe()
 		found = append(found, Finding{
 			Kind: ChangingPrompt, Model: c.Model, Problem: problem, Advice: advice,
-			Cost: fmt.Sprintf("All that follows is computed again: about %d tokens in %d requests of the last minute.", t[stats.LostTokens], t[stats.ChangedPrompts]),
+			Cost: fmt.Sprintf("Everything after the change is recomputed: about %d tokens in %d requests of the last minute.", t[stats.LostTokens], t[stats.ChangedPrompts]),
 		})
 	}
 	return found
@@ -127,7 +127,7 @@ func (c *PrefixChange) describe() (problem, advice string) {
 		return fmt.Sprintf("Conversations for %s miss the cache when the user speaks after tool calls. The chat template probably drops the reasoning of those steps.", whose),
 			`If the template can keep reasoning, have clients send "chat_template_kwargs": {"preserve_thinking": true}, or restart the engines with that default.`
 	case ticket.DroppedTools:
-		return fmt.Sprintf("Conversations for %s miss the cache when tool_choice is none or names a tool. The engine probably leaves the other tools out of the prompt.", whose),
+		return fmt.Sprintf("Conversations for %s miss the cache when tool_choice is none or specifies a tool. The engine probably leaves the other tools out of the prompt.", whose),
 			`Have clients keep tool_choice at "auto" or "required", and ask for the rest in their last message.`
 	}
 	return fmt.Sprintf("The start of prompts for %s changes from one request to the next, most recently at %s.", whose, c.Where),
@@ -168,7 +168,7 @@ func balancers(backends []Backend) (found []Finding) {
 		var sign string
 		switch {
 		case b.ProcessSwitches >= minProcessSwitches:
-			sign = "its metrics come from different processes in turn"
+			sign = "its metrics alternate between different processes"
 		case b.Role != "decode" && b.PeakKVUsage < evictingUsage && b.Minute[stats.ExpectedHits] >= minMisses &&
 			own.part > 0 && own.share() <= maxBalancerHits && usual >= minUsualHits:
 			sign = fmt.Sprintf("it had %.0f %% of the prompts cached that it had just been sent, and the other engines of its model %.0f %%", 100*own.share(), 100*usual)
@@ -178,7 +178,7 @@ func balancers(backends []Backend) (found []Finding) {
 		found = append(found, Finding{
 			Kind: BalancerBackend, Backend: b.ID,
 			Problem: fmt.Sprintf("%s behaves like a balancer in front of several engines: %s.", b.ID, sign),
-			Cost:    "Follow-ups that return there often reach an engine that has to compute them again.",
+			Cost:    "Follow-ups that return there often reach an engine that has to recompute them.",
 			Advice:  "List each engine as a backend of its own, for a Kubernetes Service with --discover k8s://SERVICE. If it is one engine, check the size of its cache.",
 		})
 	}

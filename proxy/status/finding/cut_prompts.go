@@ -16,8 +16,8 @@ func cutPrompts(backends []Backend) (found []Finding) {
 		}
 		found = append(found, Finding{
 			Kind: CutPrompts, Backend: b.ID,
-			Problem: fmt.Sprintf("%s cut %d of %d prompts in the last minute, because they were longer than its context.", b.ID, cut, max(b.Minute[stats.Answers], cut)),
-			Cost:    "The model answered without a part of the prompt, such as the oldest messages. Clients get an error only if the usage proves the truncation and their API forbids it.",
+			Problem: fmt.Sprintf("%s truncated %d of %d prompts in the last minute, because they were longer than its context.", b.ID, cut, max(b.Minute[stats.Answers], cut)),
+			Cost:    "The model responded without a part of the prompt, such as the oldest messages. Clients get an error only if the token usage proves the truncation and their API forbids it.",
 			Advice:  dialect.Named(b.Engine).ContextAdvice,
 		})
 	}

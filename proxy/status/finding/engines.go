@@ -51,9 +51,9 @@ func rejectingBackends(backends []Backend) (found []Finding) {
 		}
 		found = append(found, Finding{
 			Kind: RejectedRequests, Backend: b.ID,
-			Problem: fmt.Sprintf("%s has answered its last request with %d %s, and has rejected %d in a row.", b.ID, r.Status, http.StatusText(r.Status), r.Count),
+			Problem: fmt.Sprintf("%s has responded to its last request with %d %s, and has rejected %d in a row.", b.ID, r.Status, http.StatusText(r.Status), r.Count),
 			Cost:    "Those requests fail. Where this backend is a fallback, clients see only the error of the model that they asked for.",
-			Advice:  "Check the account's credit, quota and spending limit. To read the backend's own error, send a request that names its model.",
+			Advice:  "Check the account's credit, quota and spending limit. To read the backend's own error, send a request for its model.",
 		})
 	}
 	return found
@@ -66,8 +66,8 @@ func lostWeights(f *Fleet) (found []Finding) {
 		}
 		found = append(found, Finding{
 			Kind: LostWeights, Backend: loss.Backend,
-			Problem: fmt.Sprintf("%s lacks the weights that a control request has loaded for %s: it is new, has restarted, or has missed an update.", loss.Backend, loss.Model),
-			Cost:    "It gets no requests, since it would answer from other weights.",
+			Problem: fmt.Sprintf("%s does not have the model weights that a control request has loaded for %s: it is new, has restarted, or has missed an update.", loss.Backend, loss.Model),
+			Cost:    "It gets no requests, since it would respond with different weights.",
 			Advice:  "Send the update again. If the engine has the right weights, send POST /update_weight_version through the gateway, or POST /forget_weight_update if all engines now start with them.",
 		})
 	}
@@ -81,7 +81,7 @@ func lostAdapters(f *Fleet) (found []Finding) {
 		}
 		found = append(found, Finding{
 			Kind: LostAdapter, Backend: loss.Backend,
-			Problem: fmt.Sprintf("%s lacks adapters that control requests have loaded for %s, as after a restart: %s.", loss.Backend, loss.Model, listSome(loss.Adapters)),
+			Problem: fmt.Sprintf("%s is missing LoRA adapters that control requests have loaded for %s, for example after a restart: %s.", loss.Backend, loss.Model, listSome(loss.Adapters)),
 			Cost:    "Their requests go to fewer engines, and get 404 once no engine has them.",
 			Advice:  "Send each load again, or unload the adapter through the gateway if it is no longer needed.",
 		})
@@ -97,7 +97,7 @@ func staleMetrics(backends []Backend) (found []Finding) {
 		}
 		problem := " time out or fail, although it passes its health checks."
 		if b.StaleMetrics == backend.MetricsFrozen {
-			problem = " do not change, although it answers requests."
+			problem = " do not change, although it serves requests."
 		}
 		found = append(found, Finding{
 			Kind: StaleMetrics, Backend: b.ID, Problem: "The metrics of " + b.ID + problem,

@@ -81,27 +81,27 @@ var failureRules = []failureRule{
 		count:   func(t *stats.Tally) int64 { return t[stats.Errors] - t[stats.CutAnswers] },
 		problem: "%s failed %.0f of %.0f requests in the last minute",
 		cost:    "Most of these requests are retried elsewhere, and lose time and their cache.",
-		advice:  "Read the engine's log, and drain it meanwhile.",
+		advice:  "Read the engine's log, and drain the engine in the meantime.",
 	},
 	{
 		kind: CutStreams, spread: stats.ErrorSlices,
 		count:   func(t *stats.Tally) int64 { return t[stats.CutAnswers] },
-		problem: "%s broke off %.0f of %.0f answers in the last minute",
-		cost:    "Their clients got an error in place of the answer's end.",
-		advice:  "Read the engine's log, and look for a proxy with a timeout in front of it. Drain it meanwhile.",
+		problem: "%s broke off %.0f of %.0f responses in the last minute",
+		cost:    "Their clients got an error in place of the rest of the response.",
+		advice:  "Read the engine's log, and look for a proxy with a timeout in front of it. Drain the engine in the meantime.",
 	},
 	{
 		kind: EmptyAnswers, spread: stats.Slices,
 		count:   func(t *stats.Tally) int64 { return t[stats.EmptyAnswers] },
-		problem: "%s answered %.0f of %.0f requests without any text in the last minute",
-		cost:    "Clients get no error for those, and an engine that is done at once draws more requests.",
+		problem: "%s responded to %.0f of %.0f requests without any text in the last minute",
+		cost:    "Clients get no error for those responses, and an engine that finishes at once attracts more requests.",
 		advice:  "Drain it, and compare its weights, chat template and parsers with those of the others.",
 	},
 	{
 		// A healthy model repeats a token now and then, for example for random prompts. A broken engine does so for every prompt.
 		kind: RepeatedToken, spread: stats.Slices, minShare: 0.5,
 		count:   func(t *stats.Tally) int64 { return t[stats.RepetitiveAnswers] },
-		problem: "%s answered %.0f of %.0f requests with one repeated token in the last minute",
+		problem: "%s responded to %.0f of %.0f requests with one repeated token in the last minute",
 		cost:    "Clients get nonsense without an error, and each such response runs until its token limit.",
 		advice:  "Drain it and restart it. Look for NaN values in its log, and check its GPUs if that happens again.",
 	},
@@ -158,8 +158,8 @@ func restartingEngines(backends []Backend) (found []Finding) {
 		found = append(found, Finding{
 			Kind: RepeatedRestarts, Backend: b.ID,
 			Problem: fmt.Sprintf("%s has restarted %d times in the last ten minutes without being drained.", b.ID, b.RecentRestarts),
-			Cost:    "Each restart ends its answers and empties its cache.",
-			Advice:  "Read the end of the engine's log from before a restart, and look for a lack of memory or a failing liveness probe.",
+			Cost:    "Each restart ends its responses and empties its cache.",
+			Advice:  "Read the end of the engine's log from before a restart, and look for an out-of-memory error or a failing liveness probe.",
 		})
 	}
 	return found
@@ -172,10 +172,10 @@ func proxyTimeLimit(f *Fleet) []Finding {
 	}
 	return []Finding{{
 		Kind: ProxyTimeLimit,
-		Problem: fmt.Sprintf("A proxy before %s seems to have a time limit of %.0f s: %d attempts ended after that time in the last ten minutes, with 504 or within their answer.",
+		Problem: fmt.Sprintf("A proxy in front of %s seems to have a timeout of %.0f s: %d attempts ended after that time in the last ten minutes, with 504 or in the middle of their response.",
 			listSome(l.Backends), l.After.Seconds(), l.Attempts),
-		Cost:   "Longer answers fail, and their work is lost, often on two engines.",
-		Advice: "Raise the limit above your longest answer: proxy_read_timeout in nginx, the route's timeout in Envoy and Istio.",
+		Cost:   "Longer responses fail, and their work is lost, often on two engines.",
+		Advice: "Raise the limit above your longest response: proxy_read_timeout in nginx, the route's timeout in Envoy and Istio.",
 	}}
 }
 
@@ -198,8 +198,8 @@ func crashingRequests(f *Fleet) (found []Finding) {
 		found = append(found, Finding{
 			Kind:    CrashingRequest,
 			Model:   model,
-			Problem: fmt.Sprintf("A request may crash the engines of %s. Three engines went down under the request %s.", model, listSome(requests[model])),
-			Cost:    "The same request is refused for a while, but each similar one may take three more engines down.",
+			Problem: fmt.Sprintf("A request may crash the engines of %s. Three engines went down while serving the request %s.", model, listSome(requests[model])),
+			Cost:    "The same request is rejected for a while, but each similar one may take three more engines down.",
 			Advice:  "Search the engines' logs for the request's id, and ask its sender to stop, or revoke the key.",
 		})
 	}

@@ -34,7 +34,7 @@ func describeKeyFaults(k backendstats.KeyFaults) (found []Finding) {
 			Kind:    StateFault,
 			Problem: fmt.Sprintf("the state directory can't be written: %s.", printable(k.Unsaved)),
 			Cost:    "The node applies changes of keys, but forgets them when it stops.",
-			Advice:  "Make room on the disk, or let the node's user write to the directory. The node tries again every second.",
+			Advice:  "Free some disk space, or let the node's user write to the directory. The node tries again every second.",
 		})
 	}
 	if k.Unusable != "" {
@@ -42,19 +42,19 @@ func describeKeyFaults(k backendstats.KeyFaults) (found []Finding) {
 			Kind:    RefusedSettings,
 			Problem: fmt.Sprintf("some of the cluster's tenants or keys can't be used: %s.", printable(k.Unusable)),
 			Cost:    "A tenant or a key that a node can't read gets 401 there.",
-			Advice:  "Run the same release on all nodes, or correct that entry in any node's keys file. The node's log has all faults.",
+			Advice:  "Run the same release on all nodes, or correct that entry in any node's keys file. The node's log lists all errors.",
 		})
 	}
 	for _, c := range []struct{ names, problem, advice string }{
 		{k.StillValid, "the keys file lacks keys that still work", "Run kvca key revoke FINGERPRINT for each key that must not work, and add the others to this file."},
 		{k.StillRevoked, "revoked keys have returned to the keys file, and stay revoked", "Delete their lines, or run kvca key restore FINGERPRINT for a key that should work again."},
-		{k.OtherTenants, "the keys file has other settings than the cluster for some tenants", "kvca config running shows the cluster's settings. Edit those tenants in this file while the node runs, to what they should be."},
+		{k.OtherTenants, "the keys file has different settings from the cluster for some tenants", "kvca config running shows the cluster's settings. Correct those tenants in this file while the node runs."},
 	} {
 		if c.names != "" {
 			found = append(found, Finding{
 				Kind:    KeysNotInForce,
 				Problem: fmt.Sprintf("%s: %s.", c.problem, printable(c.names)),
-				Cost:    "The file looked like an old copy, or nodes have started with different files. So it does not say what is valid.",
+				Cost:    "The file looked like an old copy, or nodes have started with different files. So the file does not show which keys are valid.",
 				Advice:  c.advice,
 			})
 		}

@@ -42,7 +42,7 @@ func unjoinedNode(node string, m *Membership) []Finding {
 	return []Finding{{
 		Kind:    NotJoined,
 		Problem: fmt.Sprintf("%s has never reached a node of its --join. The last error, at %s: %s.", node, m.JoinFailure.Address, m.JoinFailure.Error),
-		Cost:    "It is alone, with its own limits, queue and block map, and knows nothing of its cluster's drains and keys.",
+		Cost:    "It runs standalone, with its own rate limits, queue and block map, and does not get its cluster's drains and API keys.",
 		Advice:  "Start the other nodes, check that the address has their gossip port, and let TCP and UDP through to it. The node keeps trying.",
 	}}
 }
@@ -53,9 +53,9 @@ func refusedRules(node string, r RefusedRules) []Finding {
 	}
 	return []Finding{{
 		Kind:    RefusedSettings,
-		Problem: fmt.Sprintf("%s refuses settings that it learns from %s: %s.", node, r.Source, r.Error),
-		Cost:    "It keeps the settings that it had, and follows no further edit.",
-		Advice:  fmt.Sprintf("Run the release of %s on this node, or change the value on one of the two. This node's log has all faults.", r.Source),
+		Problem: fmt.Sprintf("%s rejects settings that it learns from %s: %s.", node, r.Source, r.Error),
+		Cost:    "It keeps its previous settings, and applies no further edit.",
+		Advice:  fmt.Sprintf("Run the release of %s on this node, or change the value on one of the two. This node's log lists all errors.", r.Source),
 	}}
 }
 
@@ -65,7 +65,7 @@ func missingEngineKey(node string, m *Membership) []Finding {
 	}
 	return []Finding{{
 		Kind:    MissingEngineKey,
-		Problem: fmt.Sprintf("%s can't serve all that its peers serve: %s.", node, m.GuardedModel),
+		Problem: fmt.Sprintf("%s can't serve everything that its peers serve: %s.", node, m.GuardedModel),
 		Cost:    "Requests for that model fail at this node.",
 		Advice:  "List that backend on this node with its files, and restart the node with learn_backends: true and learn_settings: true.",
 	}}
@@ -84,9 +84,9 @@ func orphans(node string, m *Membership) (found []Finding) {
 	for _, source := range slices.Sorted(maps.Keys(bySource)) {
 		found = append(found, Finding{
 			Kind:    NoLiveSource,
-			Problem: fmt.Sprintf("%s keeps %s that it has learned from %s, and no live node is their source.", node, strings.Join(bySource[source], " and "), source),
-			Cost:    "No edit of a file reaches them, and they are lost when the last node stops.",
-			Advice:  fmt.Sprintf("Start %s, or another node with its files or its name. If it runs, check its status and its discovery. kvca backend remove ends a backend that is gone for good.", source),
+			Problem: fmt.Sprintf("%s keeps %s that it has learned from %s, and no running node has them in its configuration.", node, strings.Join(bySource[source], " and "), source),
+			Cost:    "They can't be changed by editing a file, and they are lost when the last node stops.",
+			Advice:  fmt.Sprintf("Start %s, or another node with its files or its name. If it runs, check its status and its service discovery. kvca backend remove deletes a backend that is gone for good.", source),
 		})
 	}
 	return found

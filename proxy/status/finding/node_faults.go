@@ -31,7 +31,7 @@ func certificateFaults(f *Fleet) []Finding {
 func describeCertificate(c backendstats.CertificateFault) Finding {
 	f := Finding{
 		Kind:   InvalidCertificate,
-		Cost:   "New connections to that port are refused by their clients or peers.",
+		Cost:   "New connections to that port are rejected by their clients or peers.",
 		Advice: "Renew the certificate, and replace its files. A node loads them within seconds, without a restart.",
 	}
 	verb := "expired"
@@ -42,7 +42,7 @@ func describeCertificate(c backendstats.CertificateFault) Finding {
 	case !c.IsExpired:
 		verb = "expires"
 		f.Kind = ExpiringCertificate
-		f.Cost = "After that, new connections to that port are refused by their clients or peers."
+		f.Cost = "After that, new connections to that port are rejected by their clients or peers."
 	}
 	f.Problem = fmt.Sprintf("the certificate of %s, or one of its chain, %s at %s.", printable(c.Flag), verb, c.Time.UTC().Format(time.RFC3339))
 	return f
@@ -53,8 +53,8 @@ func lostOutputs(f *Fleet) []Finding {
 	return slices.Concat(
 		lostOutput(f, "Lines of the access log", func(n backendstats.NodeFaults) logbuffer.Loss { return n.AccessLog }, Finding{
 			Kind:   LostAccessLog,
-			Cost:   "Those requests were served, but bills and audits from that log lack them.",
-			Advice: "Make room on its disk, or restart the program that reads it.",
+			Cost:   "Those requests were served, but they are missing from bills and audits that use that log.",
+			Advice: "Free some space on its disk, or restart the program that reads it.",
 		}),
 		lostOutput(f, "Lines of the log", func(n backendstats.NodeFaults) logbuffer.Loss { return n.Log }, Finding{
 			Kind:   LostLog,
@@ -83,7 +83,7 @@ func lostOutput(f *Fleet, what string, lossOf func(backendstats.NodeFaults) logb
 		return nil
 	}
 	slices.Sort(nodes)
-	found.Problem = fmt.Sprintf("%s are lost on %s, %d lately: %s.", what, listSome(nodes), count, printable(lossOf(f.NodeFaults[nodes[0]]).Cause))
+	found.Problem = fmt.Sprintf("%s are lost on %s, %d recently: %s.", what, listSome(nodes), count, printable(lossOf(f.NodeFaults[nodes[0]]).Cause))
 	return []Finding{found}
 }
 

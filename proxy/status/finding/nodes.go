@@ -58,17 +58,17 @@ func differingNodes(f *Fleet) (found []Finding) {
 		cost := "How a request is served depends on the node that it reaches."
 		switch differences := f.Differences[peers[0]]; {
 		case slices.Contains(differences, "keys"):
-			cost = "A revoked key may still work at some nodes, and a new one may be refused there."
+			cost = "A revoked key may still work at some nodes, and a new one may be rejected there."
 		case slices.Contains(differences, "max-active"):
-			cost = "All nodes use the --max-active of the cluster's source, so the other value has no effect."
+			cost = "All nodes use the --max-active of the cluster's primary, so the other value has no effect."
 		case slices.Contains(differences, "session-wait"):
-			cost += " Those with --session-wait auto hold no turns, however overloaded the caches are."
+			cost += " Nodes with --session-wait auto queue no sessions, however overloaded the caches are."
 		}
 		found = append(found, Finding{
 			Kind:    NodesDiffer,
 			Problem: subject(peers, "differs", "differ") + fmt.Sprintf("from %s in: %s.", f.Node, parts),
 			Cost:    cost,
-			Advice:  "Give all nodes the same files and flags. kvca config running shows what a node has in force.",
+			Advice:  "Give all nodes the same files and flags. kvca config running shows a node's active settings.",
 		})
 	}
 	return found
@@ -90,7 +90,7 @@ func slowNodes(f *Fleet) (found []Finding) {
 	if len(starved) > 0 {
 		found = append(found, Finding{
 			Kind:    SlowNode,
-			Problem: fmt.Sprintf("KVCA lacks CPU on %s: all its work there is up to %.1f s late.", listSome(starved), worst.Timers.Seconds()),
+			Problem: fmt.Sprintf("KVCA does not get enough CPU on %s: all its work there is up to %.1f s late.", listSome(starved), worst.Timers.Seconds()),
 			Cost:    "Tokens and routing wait for that long, and links to peers may drop although the network is fine.",
 			Advice:  "Raise the CPU limit, move other work off that machine, or add nodes.",
 		})
@@ -99,7 +99,7 @@ func slowNodes(f *Fleet) (found []Finding) {
 		found = append(found, Finding{
 			Kind:    SlowNode,
 			Problem: fmt.Sprintf("The queue's scheduler on %s can't keep up: it admits requests up to %.1f s late.", listSome(scheduling), worst.Queue.Seconds()),
-			Cost:    "Requests of all nodes wait for that long, while engines have room.",
+			Cost:    "Requests of all nodes wait for that long, while engines have capacity.",
 			Advice: "One core of one node schedules all engines of a model, so more nodes don't help. " +
 				"Give the nodes faster cores, or divide the engines and their traffic between two clusters.",
 		})
@@ -141,7 +141,7 @@ func unknownModels(f *Fleet) []Finding {
 	}
 	return []Finding{{
 		Kind:    UnknownModel,
-		Problem: fmt.Sprintf("Settings name models that no backend serves: %s.", listSome(f.Settings.UnknownModels)),
+		Problem: fmt.Sprintf("Settings refer to models that no backend serves: %s.", listSome(f.Settings.UnknownModels)),
 		Cost:    "Such an alias gets 404, such a fallback is missing in an outage, and such a limit or rule has no effect.",
 		Advice:  "Correct each name to one that kvca backend list shows, remove it, or add an engine for that model.",
 	}}
@@ -167,23 +167,23 @@ func describeRefusal(flag string, r backendstats.FileRefusal) Finding {
 	f := Finding{Kind: RefusedFile}
 	switch {
 	case r.DropsKeys:
-		f.Problem = fmt.Sprintf("refused the latest changes from %s, which remove keys_file.", flag)
+		f.Problem = fmt.Sprintf("rejected the latest changes from %s, which remove keys_file.", flag)
 		f.Cost = "Keys are still checked, but after a restart every client would be served without one, unless a peer has keys."
 		f.Advice = "Restore keys_file. Restart only if you mean to switch API keys off."
 	case len(r.NeedRestart) > 0:
 		f.Problem = fmt.Sprintf("valid changes from %s, which need a restart: %s.", flag, listSome(r.NeedRestart))
-		f.Cost = "The edit that has made them takes no effect until then. Later edits do."
-		f.Advice = "Run kvca config check on the file and restart one node at a time, or take those changes back."
+		f.Cost = "The whole edit is postponed until the restart. Later edits still apply."
+		f.Advice = "Run kvca config check on the file and restart one node at a time, or revert those changes."
 	default:
-		f.Problem = fmt.Sprintf("refused the latest changes from %s, wholly or in part.", flag)
-		f.Cost = "What a node has refused is not in force, and a restart may fail."
-		f.Advice = "Correct the file. The node's log explains each fault."
+		f.Problem = fmt.Sprintf("rejected the latest changes from %s, wholly or in part.", flag)
+		f.Cost = "The rejected changes are not active, and a restart may fail."
+		f.Advice = "Correct the file. The node's log explains each error."
 	}
 	if len(r.Faults) > 0 {
 		f.Problem += fmt.Sprintf(" See %s.", listSome(r.Faults))
 	}
 	if len(r.HeldBack) > 0 {
-		f.Cost += fmt.Sprintf(" These changes wait too: %s.", listSome(r.HeldBack))
+		f.Cost += fmt.Sprintf(" These changes are postponed too: %s.", listSome(r.HeldBack))
 	}
 	return f
 }

@@ -31,7 +31,7 @@ func TestFileThatPeersHaveRefusedIsAFinding(t *testing.T) {
 	refusing := stats.Report(backendstats.RefusedFiles{"--keys-file": {}}, backendstats.Lag{}, backendstats.NodeFaults{})
 	stats.SetPeers(map[string][]byte{"b": refusing, "c": stats.Report(nil, backendstats.Lag{}, backendstats.NodeFaults{}), "d": refusing})
 	found := Diagnose(&Fleet{RefusedByPeers: stats.RefusedByPeers()})
-	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "b, d have refused the latest changes from --keys-file") {
+	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "b, d have rejected the latest changes from --keys-file") {
 		t.Errorf("got %+v", found)
 	}
 }
@@ -55,7 +55,7 @@ func TestSlowNodeStaysAFindingWhileItIsSilent(t *testing.T) {
 	}
 	starved := stats.Report(nil, backendstats.Lag{Queue: time.Second, Timers: 2 * time.Second}, backendstats.NodeFaults{})
 	want := []string{
-		"KVCA lacks CPU on b: all its work there is up to 2.0 s late.",
+		"KVCA does not get enough CPU on b: all its work there is up to 2.0 s late.",
 		"The queue's scheduler on a can't keep up: it admits requests up to 1.0 s late.",
 	}
 	for _, report := range [][]byte{starved, nil} {

@@ -18,13 +18,13 @@ func nodesOutsideQueue(f *Fleet) []Finding {
 		why := "can't order all waiting requests"
 		advice := fmt.Sprintf("Give %s the same limits and engines as its peers, and run the same release on all nodes.", scheduler)
 		if cause.IsSilent {
-			why = "does not answer"
+			why = "does not respond"
 			advice = fmt.Sprintf("Check the CPU of %s and the network to it, or restart it.", scheduler)
 		}
 		all.add(node, Finding{
 			Kind:    OutsideQueue,
 			Problem: fmt.Sprintf("outside the shared queue: the scheduler, %s, %s.", scheduler, why),
-			Cost:    "Requests there may wait far longer than at other nodes, and classes and weights hold only within each node.",
+			Cost:    "Requests there may wait far longer than at other nodes, and priority classes and weights apply only within each node.",
 			Advice:  advice,
 		})
 	}

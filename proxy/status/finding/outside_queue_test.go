@@ -21,7 +21,7 @@ func TestNodesOutsideTheQueueAreFoundByTheirCause(t *testing.T) {
 	}
 	want := []string{
 		"a, b are outside the shared queue: the scheduler, s, can't order all waiting requests.",
-		"c is outside the shared queue: the scheduler, s, does not answer.",
+		"c is outside the shared queue: the scheduler, s, does not respond.",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)

@@ -60,11 +60,11 @@ func missedTokenGoals(f *Fleet) []Finding {
 		against = fmt.Sprintf(", against a %s of %s", setting, readableDuration(p.Goal))
 		switch {
 		case p.Usual > p.Goal:
-			return against, fmt.Sprintf("Raise %s, or use more or faster engines: in their quickest minute a token took %s.", setting, readableDuration(p.Usual))
+			return against, fmt.Sprintf("Raise %s, or use more or faster engines: in their fastest minute a token took %s.", setting, readableDuration(p.Usual))
 		case p.BesideLower && !f.IsAuto:
-			return against, "Set --max-active auto on all nodes: without it, " + setting + " holds no lower priority back."
+			return against, "Set --max-active auto on all nodes: without it, " + setting + " does not throttle lower priorities."
 		}
-		return against, "Add engines, or raise " + setting + ". If one end user floods the tenant, the access log can name that user."
+		return against, "Add engines, or raise " + setting + ". If one end user floods the tenant, the access log can identify that user."
 	})
 }
 
@@ -90,7 +90,7 @@ func slowTokens(f *Fleet, slowEngines []Finding) []Finding {
 		case !p.BesideLower:
 			return against, "Add engines. If a batch runs on them, give it a lower priority under --max-active auto."
 		case !f.IsAuto:
-			return against, "Set --max-active auto on all nodes, so that work of a lower priority is held back."
+			return against, "Set --max-active auto on all nodes, so that lower priorities are throttled."
 		}
 		return against, "Set --time-per-token, start vLLM with --long-prefill-token-threshold, or add engines."
 	})
@@ -121,7 +121,7 @@ func paceFindings(paces []Pace, kind string, isSlow func(*Pace) bool, describe f
 		}
 		found = append(found, Finding{
 			Kind: kind, Model: model, Problem: problem, Advice: advice,
-			Cost: fmt.Sprintf("An answer of 300 tokens takes %s.", readableDuration(300*p.TimePerToken)),
+			Cost: fmt.Sprintf("A response of 300 tokens takes %s.", readableDuration(300*p.TimePerToken)),
 		})
 	}
 	return found

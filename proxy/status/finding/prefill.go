@@ -37,10 +37,10 @@ func idlePrefills(f *Fleet) (found []Finding) {
 		}
 		found = append(found, Finding{
 			Kind: IdlePrefill, Model: model,
-			Problem: fmt.Sprintf("The prefill engines of %s stand idle: %d of the last minute's %d requests can't be split, because of %s.",
+			Problem: fmt.Sprintf("The prefill engines of %s are idle: %d of the last minute's %d requests can't be disaggregated, because of %s.",
 				model, t.unsplittable, t.answers, t.obstacle),
-			Cost:   fmt.Sprintf("The other engines compute those prompts and pause their answers for that, while %s could help.", listSome(t.prefills)),
-			Advice: "Send requests that can be split, or run the prefill engines as ordinary ones, without that role.",
+			Cost:   fmt.Sprintf("The other engines compute those prompts and pause their responses to do so, while %s could help.", listSome(t.prefills)),
+			Advice: "Send requests that can be disaggregated, or run the prefill engines as ordinary ones, without that role.",
 		})
 	}
 	return found

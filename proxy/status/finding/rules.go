@@ -148,7 +148,7 @@ var summaryRules = []struct {
 	{"discovery", discoveryProblems},
 	{"backends", backendProblems},
 	{"backends", backendsThat(Fault, "unhealthy", func(b *Backend) bool { return b.Health == "unhealthy" })},
-	{"backends", backendsThat(Warning, "paused or on trial after failures", func(b *Backend) bool {
+	{"backends", backendsThat(Warning, "paused by a circuit breaker, or in slow start after failures", func(b *Backend) bool {
 		return b.Health == "healthy" && (b.Standing == "broken" || cmp.Or(b.Breaker, "closed") != "closed")
 	})},
 	{"backends", backendsThat(Warning, "starting", func(b *Backend) bool { return b.Health == "starting" })},
@@ -200,8 +200,8 @@ func fullMap(f *Fleet) []Finding {
 	}
 	return []Finding{{
 		Kind:    BlockMapFull,
-		Problem: fmt.Sprintf("The block map is full: the %.0f MiB in which this node notes what each engine has cached are used up.", float64(f.MapBytes)/(1<<20)),
-		Cost:    "Conversations are forgotten within ten minutes, so their next turns may miss a cache that still holds them.",
+		Problem: fmt.Sprintf("The block map is full: the %.0f MiB in which this node records what each engine has cached are used up.", float64(f.MapBytes)/(1<<20)),
+		Cost:    "Conversations are forgotten within ten minutes, so their follow-ups may miss the engine that still has them cached.",
 		Advice:  "Raise --max-index-bytes on all nodes.",
 	}}
 }
@@ -226,7 +226,7 @@ func unfairQueues(f *Fleet) []Finding {
 	}
 	return []Finding{{
 		Kind:    UnfairQueue,
-		Problem: fmt.Sprintf("Tenants have classes or weights, but requests wait inside %s, where those have no effect.", listSome(ids)),
+		Problem: fmt.Sprintf("Tenants have priority classes or weights, but requests wait inside %s, where those have no effect.", listSome(ids)),
 		Cost:    "Important requests wait behind all others, and the tenant with the longest prompts gets most of the fleet.",
 		Advice:  strings.Join(advice, " "),
 	}}
@@ -246,8 +246,8 @@ func connectionLimits(f *Fleet) (found []Finding) {
 		}
 		found = append(found, Finding{
 			Kind: ConnectionLimit, Backend: b.ID,
-			Problem: fmt.Sprintf("This node uses all the connections that it may open to %s, and %d requests wait for one.", b.ID, b.WaitingForConnection),
-			Cost:    "They wait in no order of priority, although the engine may have room for them.",
+			Problem: fmt.Sprintf("This node has reached its limit on connections to %s, and %d requests are waiting for one.", b.ID, b.WaitingForConnection),
+			Cost:    "They wait without regard to priority, although the engine may have capacity for them.",
 			Advice:  advice,
 		})
 	}
@@ -288,7 +288,7 @@ func differingGroupModels(f *Fleet) (found []Finding) {
 // fleet may keep one engine for its long prompts.
 var avoidAdvice = map[string]string{
 	"refusing":        "Compare its version and flags with those of the other engines, and read its log.",
-	"client_failures": "Read the engine's log, and drain the backend if it is at fault.",
+	"client_failures": "Read the engine's log, and drain the backend if it is faulty.",
 	"queue_full":      "Add engines, or set --max-active auto and give the backend its slots, so that requests wait in the gateway.",
 	"key_refused":     "Correct the backend's api_key_file, or give all engines of the model the same API key.",
 	"missing_path":    "Run the same engine and version on all backends of the model.",

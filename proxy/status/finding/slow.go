@@ -49,7 +49,7 @@ type timing struct {
 var timings = []timing{
 	{"for each output token", stats.LaterTokenMicros, stats.LaterTokens, stats.LaterTokenLogs, stats.DecodedAnswers, 5 * time.Millisecond, nil, false},
 	{"to the first token", stats.FirstTokenMicros, stats.FirstTokens, stats.FirstTokenLogs, stats.FirstTokens, 200 * time.Millisecond, []stats.Counter{stats.ComputedTokens}, true},
-	{"for a whole answer", stats.AnswerMicros, stats.TimedAnswers, stats.AnswerLogs, stats.TimedAnswers, 200 * time.Millisecond, []stats.Counter{stats.ComputedTokens, stats.OutputTokens}, true},
+	{"end to end", stats.AnswerMicros, stats.TimedAnswers, stats.AnswerLogs, stats.TimedAnswers, 200 * time.Millisecond, []stats.Counter{stats.ComputedTokens, stats.OutputTokens}, true},
 }
 
 // slowEngines compares each engine with those of its kind. A server that loads models on demand is left out,
@@ -96,8 +96,8 @@ func (t *timing) slowAmong(group []*Backend, hasPriorities bool) (found []Findin
 		found = append(found, Finding{
 			Kind: SlowEngine, Backend: b.ID,
 			Problem: fmt.Sprintf("%s takes %.1f times as long as other engines of its model, without more work: %s %s, against %s.", b.ID, factor, readable(own), t.name, readable(usual)),
-			Cost:    fmt.Sprintf("%d answers were that slow in the last minute.", b.Minute[stats.Answers]),
-			Advice:  "Look for a throttled or shared GPU, and compare its start flags. Drain it meanwhile, or give it a lower weight if its hardware is slower.",
+			Cost:    fmt.Sprintf("%d responses were that slow in the last minute.", b.Minute[stats.Answers]),
+			Advice:  "Look for a throttled or shared GPU, and compare its start flags. Drain it in the meantime, or give it a lower weight if its hardware is slower.",
 		})
 	}
 	return found

@@ -151,9 +151,9 @@ func refusalProblems(s *Status, p *problems) {
 		case state.RelationWanted:
 			p.add(Fault, "%s can't join the node at %s (%s): %s", s.Node, n.Address, n.Reason, n.Remedy)
 		case state.RelationCaller:
-			p.add(Warning, "the node at %s is refused (%s): %s", n.Address, n.Reason, n.Remedy)
+			p.add(Warning, "the node at %s is rejected (%s): %s", n.Address, n.Reason, n.Remedy)
 		default:
-			p.add(Note, "gossip from %s is refused (%s): if that node belongs to this cluster, %s", n.Address, n.Reason, n.Remedy)
+			p.add(Note, "gossip from %s is rejected (%s): if that node belongs to this cluster, %s", n.Address, n.Reason, n.Remedy)
 		}
 	}
 }
@@ -175,14 +175,14 @@ func memberProblems(s *Status, p *problems) {
 		case m.State == "dead", m.State == "suspect":
 			p.add(Fault, "%s is %s", m.Name, m.State)
 		case m.State == "waiting":
-			p.add(Warning, "%s waits for a place in the cluster, which is full", m.Name)
+			p.add(Warning, "%s is waiting to become active in the cluster, which is full", m.Name)
 		case m.State != "alive":
 		case m.Link == "down" && (slices.Contains(s.SlowNodes, m.Name) || slices.Contains(s.SlowNodes, s.Node)):
 			p.add(Fault, "%s has no link%s while a node can't keep up", m.Name, fallbackOf(&m))
 		case m.Link == "down":
 			p.add(Fault, "%s has no link%s: if it still runs, check --link and the firewall", m.Name, fallbackOf(&m))
 		case m.Differs != "":
-			p.add(Warning, "%s has other settings: %s", m.Name, m.Differs)
+			p.add(Warning, "%s has different settings: %s", m.Name, m.Differs)
 		case m.Dirty:
 			p.add(Note, "%s has missed updates and is being repaired", m.Name)
 		}
@@ -230,7 +230,7 @@ func backendsThat(level, text string, holds func(*Backend) bool) func(*Status, *
 
 func pickerProblems(s *Status, p *problems) {
 	for _, r := range s.PickerRefusals {
-		p.add(Fault, "the picker refused %s as %s, the latest from %s: %s", plural(r.Streams, "stream"), r.Reason, r.From, r.Message)
+		p.add(Fault, "the picker rejected %s as %s, the latest from %s: %s", plural(r.Streams, "stream"), r.Reason, r.From, r.Message)
 	}
 }
 
@@ -263,16 +263,16 @@ func indexProblems(s *Status, p *problems) {
 			troubled = append(troubled, source.Backend)
 		}
 	}
-	p.addFor(troubled, Warning, "the KV events of %s are in trouble: %s")
+	p.addFor(troubled, Warning, "the KV events of %s have a problem: %s")
 	for _, model := range s.Index.Lost {
-		p.add(Fault, "the KV events for %s have stopped: the block map decides", model)
+		p.add(Fault, "the KV events for %s have stopped: routing by the block map", model)
 	}
 	for _, model := range s.Index.Distrusted {
-		p.add(Warning, "predictions for %s were wrong: the block map decides for a while", model)
+		p.add(Warning, "predictions for %s were wrong: routing by the block map for a while", model)
 	}
 	for _, t := range s.Index.Tokenizers {
 		if t.Way == "" {
-			p.add(Warning, "prompts of %s can't be tokenized: %s", t.Model, cmp.Or(t.Problem, "no way has worked yet"))
+			p.add(Warning, "prompts of %s can't be tokenized: %s", t.Model, cmp.Or(t.Problem, "no method has worked yet"))
 		}
 	}
 }

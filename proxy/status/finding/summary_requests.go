@@ -39,7 +39,7 @@ func gatewayWaits(s *Status, p *problems) {
 		}
 	}
 	unwanted.report(p, Warning, "waiting")
-	intended.report(p, Note, "of a lower priority waiting for room")
+	intended.report(p, Note, "of a lower priority waiting for capacity")
 }
 
 // longWaits sums up the rows whose oldest request has waited for longWait.
@@ -100,8 +100,8 @@ func hiddenQueues(s *Status, p *problems) {
 func sessionNotes(s *Status, p *problems) {
 	for _, m := range s.Sessions {
 		if m.Waiting > 0 {
-			p.add(Note, "sessions of %s take turns at the caches: %d running, %d waiting, the longest for %.0f s. %s More cache ends the waits: "+
-				"give the engines a CPU tier or a larger one, or add engines", m.Model, m.Running, m.Waiting, m.LongestWaitS, effectOfTurns(&m))
+			p.add(Note, "session admission is queueing sessions of %s: %d running, %d waiting, the longest for %.0f s. %s More cache ends the waits: "+
+				"turn on or enlarge CPU offloading, or add engines", m.Model, m.Running, m.Waiting, m.LongestWaitS, effectOfTurns(&m))
 		}
 	}
 }
@@ -150,7 +150,7 @@ func unansweredRequests(s *Status, p *problems) {
 	}
 	switch {
 	case tooMany:
-		p.add(level, "%d of %s got no whole answer in the last minute, most often %s (%d)",
+		p.add(level, "%d of %s got no complete response in the last minute, most often %s (%d)",
 			u.unanswered, plural(u.requests, "request"), u.commonest.Name, u.commonest.Requests)
 		if remedy := queueRemedies[u.commonest.Name]; remedy != "" {
 			p.add(Note, "against %s, %s", u.commonest.Name, remedy)

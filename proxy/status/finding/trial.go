@@ -35,15 +35,15 @@ func worseSides(f *Fleet) (found []Finding) {
 			found = append(found, Finding{
 				Kind: WorseGroup, Model: t.Model,
 				Problem: fmt.Sprintf("The group %s serves %s worse than %s: %s.", t.Group, t.Model, t.otherSide(), evidence),
-				Cost:    fmt.Sprintf("It has given %d answers since its share of %g%% was set.", t.Answers, t.SharePercent),
+				Cost:    fmt.Sprintf("It has served %d responses since its share of %g%% was set.", t.Answers, t.SharePercent),
 				Advice:  "Compare its version, flags and hardware with the others', or set its share to 0. A new share starts a new comparison.",
 			})
 		case trial.Better:
 			found = append(found, Finding{
 				Kind: BetterGroup, Model: t.Model,
 				Problem: fmt.Sprintf("The group %s serves %s better than %s: %s.", t.Group, t.Model, t.otherSide(), evidence),
-				Cost:    fmt.Sprintf("Only %g%% of the conversations get the better side.", t.SharePercent),
-				Advice:  "If its answers are as good, raise its share, and give it enough engines for that.",
+				Cost:    fmt.Sprintf("Only %g%% of the conversations go to the better group.", t.SharePercent),
+				Advice:  "If its responses are as good, raise its share, and give it enough engines for that.",
 			})
 		}
 	}
@@ -55,10 +55,10 @@ func missedShares(f *Fleet) (found []Finding) {
 		if t := &f.Trials[i]; t.FarFromShare && !t.OutOfService {
 			found = append(found, Finding{
 				Kind: GroupShareMissed, Model: t.Model,
-				Problem: fmt.Sprintf("The group %s has given %.1f%% of the answers of %s since its share of %g%% was set.", t.Group, *t.RealPercent, t.Model, t.SharePercent),
-				Cost:    "The trial tests less than you meant, or reaches more users, and one side has more load than it was sized for.",
-				Advice: "Have clients that repeat one prompt name their sessions, by X-Session-Id or a --session-header. " +
-					"A few long conversations, or a side that was out of service, have the same effect.",
+				Problem: fmt.Sprintf("The group %s has served %.1f%% of the responses of %s since its share of %g%% was set.", t.Group, *t.RealPercent, t.Model, t.SharePercent),
+				Cost:    "The canary gets less traffic than you intended, or reaches more users, and one group has more load than it was sized for.",
+				Advice: "Have clients that repeat one prompt send session IDs, in X-Session-Id or a --session-header. " +
+					"A few long conversations, or a group that was out of service, have the same effect.",
 			})
 		}
 	}

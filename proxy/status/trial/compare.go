@@ -73,13 +73,13 @@ type Measure struct {
 }
 
 var summaries = map[Verdict]string{
-	Worse: "worse", Undecided: "can't tell yet", Longer: "no worse, but its answers are longer", Better: "better", Alike: "neither better nor worse",
+	Worse: "worse", Undecided: "can't tell yet", Longer: "no worse, but its responses are longer", Better: "better", Alike: "neither better nor worse",
 }
 
 // Compare judges a side against another one. Lengths and times are compared as logarithms of ratios, and errors as a difference of shares.
 func Compare(side, other *Sums) Comparison {
 	if min(side.errors().total().Count, other.errors().total().Count) < MinAttempts {
-		summary := fmt.Sprintf("can't tell yet: too few answers, each side needs %d", MinAttempts)
+		summary := fmt.Sprintf("can't tell yet: too few responses, each side needs %d", MinAttempts)
 		return Comparison{Verdict: Undecided, Summary: summary, Measures: []Measure{}}
 	}
 	c := Comparison{Measures: []Measure{compareErrors(side, other)}}
@@ -118,16 +118,16 @@ func compareLengths(side, other *Sums) Measure {
 	ownTotal, othersTotal := side.lengths().total(), other.lengths().total()
 	switch {
 	case min(ownTotal.Count, othersTotal.Count) < minTimedAnswers:
-		return Measure{MeasureLength, Undecided, "too few answers report their length"}
+		return Measure{MeasureLength, Undecided, "too few responses report their length"}
 	case !ownKnown || !othersKnown:
-		return Measure{MeasureLength, Undecided, "too few conversations to compare the answers' length"}
+		return Measure{MeasureLength, Undecided, "too few conversations to compare the responses' length"}
 	}
 	d := own.minus(others)
 	verdict := lengthTolerance.judge(d.negated())
 	if verdict == Better {
 		verdict = Longer
 	}
-	text := fmt.Sprintf("answers are %s: %.0f tokens against %.0f", percentApart(d.estimate, "shorter", "longer"), ownTotal.value(), othersTotal.value())
+	text := fmt.Sprintf("responses are %s: %.0f tokens against %.0f", percentApart(d.estimate, "shorter", "longer"), ownTotal.value(), othersTotal.value())
 	return Measure{MeasureLength, verdict, text}
 }
 
@@ -140,7 +140,7 @@ func compareTimes(side, other *Sums, length Verdict) Measure {
 		own, others = &side.Unstreamed, &other.Unstreamed
 	}
 	if tooFew() {
-		return Measure{MeasureTokenTime, Undecided, "too few streamed answers to compare the time per token"}
+		return Measure{MeasureTokenTime, Undecided, "too few streamed responses to compare the time per token"}
 	}
 	d, shared := atLikeLoad(own, others)
 	if !shared {
@@ -149,12 +149,12 @@ func compareTimes(side, other *Sums, length Verdict) Measure {
 	verdict, apart := timeTolerance.judge(d), percentApart(d.estimate, "less", "more")
 	switch {
 	case shared:
-		return Measure{MeasureTokenTime, verdict, "a token takes " + apart + " time at like load"}
+		return Measure{MeasureTokenTime, verdict, "a token takes " + apart + " time at similar load"}
 	case verdict == Undecided:
 		const text = "loads of %.1f and %.1f are too far apart to compare the time per token"
 		return Measure{MeasureTokenTime, verdict, fmt.Sprintf(text, own.total().load(), others.total().load())}
 	}
-	return Measure{MeasureTokenTime, verdict, "a token would take about " + apart + " time at like load"}
+	return Measure{MeasureTokenTime, verdict, "a token would take about " + apart + " time at similar load"}
 }
 
 // percentApart puts the logarithm of a ratio into words.

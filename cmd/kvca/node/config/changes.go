@@ -98,9 +98,9 @@ type RestartError struct {
 }
 
 func (e *RestartError) Error() string {
-	text := fmt.Sprintf("these take effect only after a restart, so the edit that has changed them waits: %s", e.NeedRestart)
+	text := fmt.Sprintf("these settings take effect only after a restart, so the whole edit is postponed: %s", e.NeedRestart)
 	if e.DropsKeys {
-		text += "; restore keys_file, unless every client is to be served without a key"
+		text += "; restore keys_file, unless you want to serve every client without a key"
 	}
 	return text
 }

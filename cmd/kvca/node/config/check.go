@@ -56,7 +56,7 @@ func (s *Settings) checkStart() (faults []error) {
 		refused, err := tenant.Check(f.KeysFile)
 		note("keys_file", err)
 		for _, entry := range document.Faults(refused) {
-			s.warn("keys_file: %v: this entry is refused, the rest of the file applies", entry)
+			s.warn("keys_file: %v: this entry is rejected, and the rest of the file applies", entry)
 		}
 		s.checkTenants()
 	}
@@ -115,7 +115,7 @@ func (s *Settings) checkTimePerToken() {
 		return
 	}
 	if s.Proxy.MaxActive != fleet.AutoMaxActive {
-		s.warn("time_per_token holds no lower priority back without --max-active auto")
+		s.warn("time_per_token does not throttle lower priorities without --max-active auto")
 	}
 	if document.IsBareNumber(s.given["time_per_token"][0].Text) {
 		s.warn("time_per_token has no unit, and so means seconds: want one, as in 80ms")
@@ -330,7 +330,7 @@ func (s *Settings) warnOpenClusterPorts() {
 		addresses = append(addresses, port.address)
 	}
 	if guards := s.credentialNames(); guards != "" && len(addresses) > 0 {
-		s.warn("the cluster has no secret: any program of this host that connects to %s can pose as a node, change backends and read prompts without %s; set --cluster-secret-file",
+		s.warn("the cluster has no secret: any program on this host that connects to %s can pose as a node, change backends and read prompts without %s; set --cluster-secret-file",
 			strings.Join(addresses, " and "), guards)
 	}
 }
@@ -404,7 +404,7 @@ func (s *Settings) setHashKey(name string) error {
 		key, err = chain.ParseKey(hex.EncodeToString(text))
 	}
 	if err != nil {
-		return fmt.Errorf("%q holds no key: want 32 hex digits or 16 bytes, found %d bytes", name, len(text))
+		return fmt.Errorf("%q contains no key: want 32 hex digits or 16 bytes, found %d bytes", name, len(text))
 	}
 	s.HashKey = &key
 	s.warnIfWorldReadable("hash key", name)

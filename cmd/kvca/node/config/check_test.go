@@ -13,13 +13,13 @@ import (
 
 func TestCheckWarnsOfSettingsThatDoNotDoWhatWasMeant(t *testing.T) {
 	for _, c := range []struct{ tenant, node, want string }{
-		{"class: 1", "", "class or weight of chat orders no requests"},
+		{"class: 1", "", "class or weight of chat has no effect"},
 		{"class: 1", "max_active: 4", ""},
 		{"class: 1", "session_wait: 1m", ""},
 		{"class: 1", "client_timeout: 10m", ""},
 		{"class: 1, client_timeout: 10m", "", ""},
-		{"class: 1, client_timeout: 1m", "", "orders no requests"},
-		{"class: 1, client_timeout: 10m", "session_wait: 0", "orders no requests"},
+		{"class: 1, client_timeout: 1m", "", "has no effect"},
+		{"class: 1, client_timeout: 10m", "session_wait: 0", "has no effect"},
 		{"client_timeout: 10", "", "client_timeout of chat has no unit"},
 		{"client_timeout: 10s", "", ""},
 		{"client_timeout: 600", "", ""},
@@ -86,7 +86,7 @@ func TestClusterPortsThatLeadPastOtherGuardsAreWarnedOf(t *testing.T) {
 		flags map[string][]string
 		want  string
 	}{
-		{map[string][]string{"admin-token-file": {token}, "join": {"127.0.0.1:7956"}}, "any program of this host that connects to 127.0.0.1:7946 and 127.0.0.1:7947 can pose as a node, change backends and read prompts without the admin API's token; set --cluster-secret-file"},
+		{map[string][]string{"admin-token-file": {token}, "join": {"127.0.0.1:7956"}}, "any program on this host that connects to 127.0.0.1:7946 and 127.0.0.1:7947 can pose as a node, change backends and read prompts without the admin API's token; set --cluster-secret-file"},
 		{map[string][]string{"keys-file": {keys}, "gossip": {"10.0.0.5:7946"}, "insecure-cluster": {"true"}}, ""},
 		{map[string][]string{"admin-token-file": {token}, "keys-file": {keys}, "join": {"127.0.0.1:7956"}, "cluster-secret-file": {secret}}, ""},
 		{map[string][]string{"admin-token-file": {token}, "keys-file": {keys}}, ""},
@@ -172,7 +172,7 @@ func TestCheckWarnsOfGroupsAndSizesInDiscoveryFiles(t *testing.T) {
 	full := func() string { return source(4096, "next") }
 	for name, c := range map[string]struct{ sources, want []string }{
 		"right":             {[]string{source(2, "next")}, nil},
-		"misspelled":        {[]string{source(2, "nxet")}, []string{"names the group next", "the group nxet has no share"}},
+		"misspelled":        {[]string{source(2, "nxet")}, []string{"lists the group next", "the group nxet has no share"}},
 		"beside DNS":        {[]string{source(2, "nxet"), "dns://engines:8000"}, []string{"the group nxet has no share"}},
 		"too long":          {[]string{source(4100, "next")}, []string{"lists 4100 backends"}},
 		"too long together": {[]string{full(), full(), full(), full(), source(1, "next")}, []string{"backends to 16385"}},

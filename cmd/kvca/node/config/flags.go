@@ -106,7 +106,7 @@ var commonFlags = []struct{ name, usage string }{
 	{"keys-file", "tenants and their API keys; without it every client is served"},
 	{"join", "another node, to form a cluster with it"},
 	{"max-active", "queue requests by priority while the engines are full"},
-	{"session-wait", "how long agents wait for their turn when their sessions outgrow the caches"},
+	{"session-wait", "how long agents may be queued when their sessions outgrow the caches"},
 }
 
 // usageColumns is where a flag's explanation is wrapped. With the longest flag before it, a line has 120.

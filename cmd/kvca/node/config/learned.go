@@ -117,7 +117,7 @@ func (s *Settings) WithLearned(l Learned) (*Settings, error) {
 	table := next.options()
 	for _, name := range slices.Sorted(maps.Keys(l.Values)) {
 		if !slices.ContainsFunc(table, func(o *Option) bool { return o.Name == name }) {
-			r.faults = append(r.faults, fault{l.origin(), "", fmt.Sprintf("%.64q is no setting of this release: upgrade this node", name)})
+			r.faults = append(r.faults, fault{l.origin(), "", fmt.Sprintf("%.64q is not a setting in this release: upgrade this node", name)})
 		}
 	}
 	for _, o := range table {

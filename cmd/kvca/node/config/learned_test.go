@@ -117,7 +117,7 @@ func TestPeerSetsNothingButLearnedOptions(t *testing.T) {
 
 func TestUnknownOrWrongLearnedValuesAreRefused(t *testing.T) {
 	for name, want := range map[string]string{
-		"later-flag": `learned from gw-1: "later-flag" is no setting of this release: upgrade this node`,
+		"later-flag": `learned from gw-1: "later-flag" is not a setting in this release: upgrade this node`,
 		"policy":     "learned from gw-1: policy: ",
 	} {
 		_, err := loadFlags(t).WithLearned(Learned{Source: "gw-1", Values: map[string][]string{name: {"x"}}})

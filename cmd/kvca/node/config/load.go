@@ -225,7 +225,7 @@ func (src *Sources) readFile(table []*Option) (byKey map[string]sourceValues, fa
 		wrong = append(wrong, fault{origin{src.File, f.Line}, "", f.Text})
 	}
 	if top.Kind != document.Mapping && top.Kind != document.Nothing && top.Kind != document.Unreadable {
-		wrong = append(wrong, fault{origin{src.File, top.Line}, "", "the file holds " + top.Is() + ": want a mapping such as listen: 127.0.0.1:8080"})
+		wrong = append(wrong, fault{origin{src.File, top.Line}, "", "the file contains " + top.Is() + ": want a mapping such as listen: 127.0.0.1:8080"})
 	}
 	byKey = make(map[string]sourceValues, len(top.Fields))
 	for _, f := range top.Fields {

@@ -104,8 +104,8 @@ func TestFileIsCheckedWhereItDoesNotCount(t *testing.T) {
 func TestFilesThatAreNoConfiguration(t *testing.T) {
 	for text, want := range map[string]string{
 		"listen: [":                  ":1: invalid YAML",
-		"- listen":                   ":1: the file holds a list",
-		"just text":                  "the file holds a single value",
+		"- listen":                   ":1: the file contains a list",
+		"just text":                  "the file contains a single value",
 		"ttl: 1m\n---\nttl: 2m":      ":3: a second document",
 		"ttl: &x 1m\n":               ":1: ttl: is YAML's Anchor, which is not supported",
 		"ttl: !!str 1m\n":            ":1: ttl: is YAML's Tag, which is not supported",

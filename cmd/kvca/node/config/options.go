@@ -513,12 +513,12 @@ func (s *Settings) warnUnpairedOptions() {
 		}
 	}
 	if len(s.Proxy.Overflows) > 0 && s.Proxy.MaxActive == 0 {
-		s.warn("overflow takes what the queue would refuse, and without --max-active it refuses nothing: want --max-active auto too")
+		s.warn("overflow applies to the requests that the queue would reject, and there is no queue without --max-active: want --max-active auto too")
 	}
 	if s.Proxy.TenantHeader != "" && len(s.Proxy.TrustedProxies) == 0 {
-		s.warn("tenant_header counts only from a trusted proxy: want --trusted-proxy with that proxy's address")
+		s.warn("tenant_header is accepted only from a trusted proxy: want --trusted-proxy with that proxy's address")
 	}
 	if s.Proxy.UserHeader != "" && len(s.Proxy.TrustedProxies) == 0 {
-		s.warn("user_header counts only from a trusted proxy: want --trusted-proxy with that proxy's address")
+		s.warn("user_header is accepted only from a trusted proxy: want --trusted-proxy with that proxy's address")
 	}
 }

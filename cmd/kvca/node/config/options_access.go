@@ -153,7 +153,7 @@ func (f *Access) finish(s *Settings) (faults []error) {
 		}
 	}
 	if f.ProxyProtocolRequired && len(f.ProxyProtocol) == 0 {
-		faults = append(faults, errors.New("proxy_protocol_required: no network is named: want --proxy-protocol too"))
+		faults = append(faults, errors.New("proxy_protocol_required: no network is specified: want --proxy-protocol too"))
 	}
 	if f.AdminReadTokenFile != "" && f.AdminTokenFile == "" {
 		faults = append(faults, errors.New("admin_read_token_file: without --admin-token-file the admin API asks for no token: want both"))
@@ -171,7 +171,7 @@ func (s *Settings) adminOptions() []*Option {
 			text("FILE", &s.Access.AdminReadTokenFile, CheckSecretFile).defaultNote("none"),
 		newOption("admin-open", "without a token, also let other hosts list requests, read the KV index, and test with /explain whether a prompt was sent").
 			toggle(&s.Access.AdminOpen),
-		newOption("admin-name", "extra host name that an admin API without a token answers to, besides addresses, localhost, the host name, --node-name and --advertise").
+		newOption("admin-name", "extra host name that an admin API without a token accepts, besides addresses, localhost, the host name, --node-name and --advertise").
 			list("NAME", appendTo(&s.Access.AdminNames, checked(checkHost))),
 	}
 }
@@ -183,7 +183,7 @@ func (s *Settings) warnOpenListeners() {
 		s.warn("the admin API's token crosses the network unencrypted: anyone who sees the traffic to %s can use it to change backends; set --admin-tls-cert and --admin-tls-key", s.Admin)
 	}
 	if f.TrustedListen != "" && !IsLoopback(f.TrustedListen) && f.ListenTLS.ClientCA == "" {
-		s.warn("anyone who reaches %s, the address of --trusted-listen, is served without a key and without limits, and can steer engines; set --trusted-listen 127.0.0.1:PORT, or --tls-client-ca", f.TrustedListen)
+		s.warn("anyone who reaches %s, the address of --trusted-listen, is served without a key and without limits, and can control the engines; set --trusted-listen 127.0.0.1:PORT, or --tls-client-ca", f.TrustedListen)
 	}
 }
 
@@ -262,7 +262,7 @@ func (s *Settings) finishPicker() []error {
 		slices.ContainsFunc(s.Discover, func(spec string) bool { return parametersOf(spec).Has("api_key_file") }) {
 		return []error{fmt.Errorf("picker: other hosts reach %q, and would get the API keys of backends: want %s", f.Picker, remedy)}
 	}
-	s.warn("anyone who reaches %s, the address of --picker, can learn the addresses of backends and report false answers; set %s", f.Picker, remedy)
+	s.warn("anyone who reaches %s, the address of --picker, can learn the addresses of backends and report false responses; set %s", f.Picker, remedy)
 	return nil
 }
 

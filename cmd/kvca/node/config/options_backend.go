@@ -71,7 +71,7 @@ func (s *Settings) addGroupShare(group, text string) (again bool, err error) {
 func (s *Settings) warnGroupsWithoutBackend(backends []backend.Config) {
 	for _, group := range slices.Sorted(maps.Keys(s.Proxy.GroupShares)) {
 		if !slices.ContainsFunc(backends, func(b backend.Config) bool { return b.Group == group }) {
-			s.warn("--group-share names the group %s, which no listed backend is in: the others get its share until one is added", group)
+			s.warn("--group-share lists the group %s, which no listed backend is in: the others get its share until one is added", group)
 		}
 	}
 }

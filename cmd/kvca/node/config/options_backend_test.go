@@ -13,7 +13,7 @@ import (
 func TestGroupSharesAreChecked(t *testing.T) {
 	for shares, want := range map[string]string{
 		"next=12.5%":    "map[next:12.5] [] <nil>",
-		"nxet=10":       "names the group nxet, which no listed backend is in",
+		"nxet=10":       "lists the group nxet, which no listed backend is in",
 		"":              "the group next has no share",
 		"next=101":      "100",
 		"next=60 b=50":  "add up to 110 %",

@@ -248,7 +248,7 @@ func checkHost(text string) error {
 // checkFile refuses an empty file name. The content is checked later.
 func checkFile(text string) error {
 	if text == "" {
-		return errors.New("names no file: want its name")
+		return errors.New("is empty: want a file's name")
 	}
 	return nil
 }

@@ -22,7 +22,7 @@ func TestClusterSettingsThatCannotWork(t *testing.T) {
 		{"advertised with a port", map[string][]string{"advertise": {"10.0.0.5:7946"}}, `--advertise: "10.0.0.5:7946" is not a host`},
 		{"loopback joins the network", map[string][]string{"join": {"10.0.0.6:7946"}}, `default: gossip: "127.0.0.1:7946" is reachable only from this host, but --join has 10.0.0.6:7946`},
 		{"certificate alone", map[string][]string{"cluster-cert": {secret}}, "want all three, or none"},
-		{"certificate without a name", map[string][]string{"cluster-key": {""}}, "--cluster-key: names no file"},
+		{"certificate without a name", map[string][]string{"cluster-key": {""}}, "--cluster-key: is empty"},
 		{"secret that is not there", map[string][]string{"cluster-secret-file": {"/nonexistent"}}, "--cluster-secret-file: "},
 		{"budget without end", map[string][]string{"owner-budget": {"1m"}}, "--owner-budget: "},
 	} {

@@ -162,7 +162,7 @@ func (s *Settings) addTokenizer(v string) error {
 	s.Index.Tokenizers[model] = dir
 	f, err := os.Open(filepath.Join(dir, "tokenizer.json"))
 	if err != nil {
-		return fmt.Errorf("%q: can't be read (%w): want a folder with tokenizer.json", v, err)
+		return fmt.Errorf("%q: can't be read (%w): want a directory with tokenizer.json", v, err)
 	}
 	return f.Close()
 }

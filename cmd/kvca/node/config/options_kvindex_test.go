@@ -40,7 +40,7 @@ func TestIndexSettingsThatDoNothingAreFaults(t *testing.T) {
 		{map[string][]string{"agents-file": {"/nonexistent"}}, `--agents-file: "/nonexistent" can't be read`},
 		{map[string][]string{"agents-file": {simtest.WriteFile(t, "agents", "host short a")}}, "line 1: a token of 5 bytes"},
 		{map[string][]string{"tokenizer": {"m=/nonexistent"}}, `--tokenizer: "m=/nonexistent": can't be read`},
-		{map[string][]string{"tokenizer": {t.TempDir()}}, "want a folder with tokenizer.json"},
+		{map[string][]string{"tokenizer": {t.TempDir()}}, "want a directory with tokenizer.json"},
 	} {
 		_, err := Load(Sources{Flags: c.flags})
 		if err == nil || !strings.Contains(err.Error(), c.want) {

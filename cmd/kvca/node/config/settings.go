@@ -129,7 +129,7 @@ func (s *Settings) finish() []error {
 	s.warnGroupsWithoutShare(s.Backends)
 	s.warnSecretEncoding()
 	if s.file.empty {
-		s.warn("%s holds no settings, so the defaults apply: write {} if that is intended", s.file.name)
+		s.warn("%s contains no settings, so the defaults apply: write {} if that is intended", s.file.name)
 	}
 	return faults
 }
@@ -233,7 +233,7 @@ func (s *Settings) ShowInForce(w io.Writer, changed bool, o Overrides) error {
 	shown.given, shown.origins = maps.Clone(s.given), maps.Clone(s.origins)
 	if o.Leader != "" && o.MaxActive != s.Proxy.MaxActive {
 		shown.given["max_active"] = []document.Value{{Kind: document.Scalar, Text: FormatMaxActive(o.MaxActive)}}
-		shown.origins["max_active"] = origin{position: fmt.Sprintf("the cluster's, from %s; it overrules %s (%v)", o.Leader, FormatMaxActive(s.Proxy.MaxActive), s.origins["max_active"])}
+		shown.origins["max_active"] = origin{position: fmt.Sprintf("the cluster's, from %s; it overrides %s (%v)", o.Leader, FormatMaxActive(s.Proxy.MaxActive), s.origins["max_active"])}
 	}
 	shown.given["backend"] = nil
 	for i, entry := range s.given["backend"] { // each has made one of s.Backends

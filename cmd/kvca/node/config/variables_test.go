@@ -54,7 +54,7 @@ func TestCheckRefusesAVariableAsAnySecret(t *testing.T) {
 		flags["listen"], flags["admin"] = []string{"127.0.0.1:0"}, []string{"127.0.0.1:0"}
 		s, err := Check(Sources{Flags: flags})
 		// A keys file with a refused entry still applies.
-		if got := fmt.Sprint(err, s.Warnings); !strings.Contains(got, "holds the name of a variable") || err == nil && flags["keys-file"] == nil {
+		if got := fmt.Sprint(err, s.Warnings); !strings.Contains(got, "contains the name of a variable") || err == nil && flags["keys-file"] == nil {
 			t.Errorf("%s: got %s", name, got)
 		}
 	}
@@ -63,7 +63,7 @@ func TestCheckRefusesAVariableAsAnySecret(t *testing.T) {
 func TestCheckRefusesAVariableAsAnEnginesKey(t *testing.T) {
 	for _, keys := range []string{"os.environ/VLLM_KEY\n", "new-key\n${OLD_KEY}\n"} {
 		file := simtest.WriteFile(t, "kvca.yaml", "backend: [{url: 'http://gpu-1', api_key_file: "+simtest.WriteFile(t, "key", keys)+"}]\n")
-		if _, err := Check(Sources{File: file}); !strings.Contains(fmt.Sprint(err), "holds the name of a variable") {
+		if _, err := Check(Sources{File: file}); !strings.Contains(fmt.Sprint(err), "contains the name of a variable") {
 			t.Errorf("%q: got %v", keys, err)
 		}
 	}

@@ -72,7 +72,7 @@ func New(cfg Config) (*Service, error) {
 	}
 	entries, err := s.store.load()
 	if err != nil {
-		cfg.Logger.Error("the state file is damaged, so keys that it has revoked may work again until a peer is heard: check kvca key list",
+		cfg.Logger.Error("the state file is damaged, so keys that it has revoked may work again until the node reaches a peer: check kvca key list",
 			"file", s.store.path(damagedFile), "intact_entries", len(entries), "error", err)
 	}
 	s.replica.Merge(entries, cfg.Now())

@@ -72,8 +72,8 @@ func TestNodesThatRestartBeforeTheirSourceStayClosed(t *testing.T) {
 		w.seeds = []string{"b"}
 		d := w.start("d", nil)
 		d.wantChat("", "m", 503)
-		b.wantClosed("no node answers at "+w.network.Host("a").IP().String(), "--learn-settings=false")
-		c.wantClosed("no node answers")
+		b.wantClosed("no node responds at "+w.network.Host("a").IP().String(), "--learn-settings=false")
+		c.wantClosed("no node responds")
 		d.wantClosed("has not reached all of its --join")
 
 		w.startReady("a", settings{"backend": backends, "keys_file": w.keys("acme")})
@@ -132,9 +132,9 @@ func TestRefusedNodeIsReadyOnlyWithItsOwnFiles(t *testing.T) {
 					return w.start(name, file)
 				}
 				b := startRefused("b", nil)
-				b.wantClosed("refuses it", cause.remedy)
+				b.wantClosed("rejects it", cause.remedy)
 				c := startRefused("c", settings{"backend": backends, "learn_settings": true})
-				c.wantClosed("refuses it", cause.remedy, "--learn-settings=false")
+				c.wantClosed("rejects it", cause.remedy, "--learn-settings=false")
 				b.wantClosed() // these two accept each other
 				b.leave()
 				c.leave()

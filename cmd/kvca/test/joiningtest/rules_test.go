@@ -211,7 +211,7 @@ func TestNodeThatRefusesTheSettingsIsNotReadyUntilTheyFit(t *testing.T) {
 		b := w.start("b", settings{"body_budget": "64MiB"})
 		time.Sleep(10 * time.Second)
 		b.wantChat("", "m", 503)
-		w.wantIn("the reason", b.status().NotReady, "refuses the settings of a", "body_budget")
+		w.wantIn("the reason", b.status().NotReady, "rejects the settings of a", "body_budget")
 		w.wantIn("the finding", b.finding("refused_settings"), "body_budget")
 
 		w.configure("b", settings{"body_budget": "64MiB", "max_body_bytes": "16MiB"})

@@ -11,5 +11,5 @@ import { names } from './format.js';
 export function showMissing(id, ...lists) {
   const nodes = [...new Set(lists.flatMap((list) => list ?? []))].sort();
   setHidden($(id), !nodes.length);
-  setText($(id), nodes.length ? `Requests of ${names(nodes)} are missing (stopped, restarted or not answering).` : '');
+  setText($(id), nodes.length ? `Requests of ${names(nodes)} are missing (stopped, restarted or not responding).` : '');
 }

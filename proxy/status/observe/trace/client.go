@@ -93,7 +93,7 @@ func explainFailure(err error) error {
 func failureOf(resp *http.Response) error {
 	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
 	if resp.StatusCode/100 != 2 {
-		return fmt.Errorf("the collector answered %s", resp.Status)
+		return fmt.Errorf("the collector returned %s", resp.Status)
 	}
 	var answer collectorpb.ExportTraceServiceResponse
 	if proto.Unmarshal(body, &answer) != nil || answer.GetPartialSuccess().GetRejectedSpans() <= 0 {
@@ -109,5 +109,5 @@ type rejectedError struct {
 }
 
 func (e *rejectedError) Error() string {
-	return fmt.Sprintf("the collector refused %d spans: %.*s", e.spans, maxValue, e.message)
+	return fmt.Sprintf("the collector rejected %d spans: %.*s", e.spans, maxValue, e.message)
 }

@@ -77,9 +77,9 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer) *metrics {
 	f := collect.With(reg)
 	dropped := f.CounterVec("kvca_trace_spans_dropped_total",
-		"Spans that were lost: full (the collector is slower than requests), export (it did not take them), closed (after the end).", "reason")
+		"Spans that were lost: full (the collector is slower than requests), export (it did not accept them), closed (after shutdown).", "reason")
 	return &metrics{
-		sent:   f.Counter("kvca_trace_spans_sent_total", "Spans that the collector took, a request's and one for each of its attempts."),
+		sent:   f.Counter("kvca_trace_spans_sent_total", "Spans that the collector accepted: one for each request, and one for each of its attempts."),
 		full:   dropped.WithLabelValues("full"),
 		failed: dropped.WithLabelValues("export"),
 		closed: dropped.WithLabelValues("closed"),
@@ -96,7 +96,7 @@ type queue struct {
 }
 
 // errTooSlow is the cause of spans that found the queue full.
-var errTooSlow = errors.New("the collector is too slow, or does not answer")
+var errTooSlow = errors.New("the collector is too slow, or does not respond")
 
 func newQueue(e *exporter, m *metrics) *queue {
 	bound := sdk.DefaultMaxQueueSize

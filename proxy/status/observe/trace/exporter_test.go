@@ -49,9 +49,9 @@ func TestOnlyTheStatusAndRejectedSpansOfAnAnswerCount(t *testing.T) {
 	}{
 		"a warning":      {http.StatusOK, "\x0a\x04\x12\x02hm", ""},
 		"a broken body":  {http.StatusOK, "\x0a\x7f", ""},
-		"a quoted key":   {http.StatusUnauthorized, "no such key: s3cret", "the collector answered 401 Unauthorized"},
-		"a redirect":     {http.StatusTemporaryRedirect, "", "the collector answered 307 Temporary Redirect"},
-		"a long absence": {http.StatusServiceUnavailable, "", "the collector answered 503 Service Unavailable"},
+		"a quoted key":   {http.StatusUnauthorized, "no such key: s3cret", "the collector returned 401 Unauthorized"},
+		"a redirect":     {http.StatusTemporaryRedirect, "", "the collector returned 307 Temporary Redirect"},
+		"a long absence": {http.StatusServiceUnavailable, "", "the collector returned 503 Service Unavailable"},
 	} {
 		var requests atomic.Int64
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
