@@ -5,9 +5,9 @@ info:
   version: "1"
   license: { name: Apache-2.0, identifier: Apache-2.0 }
   description: >-
-    Status, metrics and changes of the fleet; api.md explains them. Any operation that is not
-    open to all may also answer 401 or 403 with an Error. Each GET also takes HEAD. Later versions
-    may add members.
+    Status, metrics and changes to the fleet; api.md explains them. Any operation that is not
+    open to all may also return 401 or 403 with an Error. Each GET also supports HEAD. Later versions
+    may add fields.
 servers:
   - url: http://127.0.0.1:8081
 security:
@@ -34,7 +34,7 @@ paths:
         "200": { description: The status., content: { application/json: { schema: { $ref: "#/components/schemas/Status" } } } }
   /cache:
     get:
-      summary: What became of the prompt tokens, on all nodes
+      summary: Cache hits and misses of prompt tokens, on all nodes
       parameters:
         - { name: series, in: query, schema: { type: boolean }, description: false leaves the series out. }
       responses:
@@ -53,7 +53,7 @@ paths:
       responses:
         "201": { description: Added., content: { application/json: { schema: { $ref: "#/components/schemas/AddedBackend" } } } }
         "400": { description: The body is invalid., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
-        "409": { description: The id is taken., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
+        "409": { description: The id is already in use., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
   /backends/{id}:
     delete:
       summary: Remove a backend on all nodes
@@ -107,7 +107,7 @@ paths:
         - { name: worker, in: query, schema: { type: string }, description: Only this backend id. }
         - { name: tier, in: query, schema: { type: string }, description: "gpu, cpu, ssd or remote." }
         - { name: limit, in: query, schema: { type: integer }, description: "1 to 1000." }
-        - { name: cursor, in: query, schema: { type: string }, description: The member next of the previous page. }
+        - { name: cursor, in: query, schema: { type: string }, description: The field next of the previous page. }
       responses:
         "200": { description: The page., content: { application/json: { schema: { $ref: "#/components/schemas/KVIndexPage" } } } }
         "400":
@@ -154,13 +154,13 @@ paths:
         - { name: node, in: query, schema: { type: string } }
         - { name: backend, in: query, schema: { type: string }, description: Also that of a failed attempt. }
         - { name: search, in: query, schema: { type: string }, description: "A part of one of the above, or of the trace, endpoint or code." }
-        - { name: result, in: query, schema: { type: string }, description: "A result, or unanswered for all finished ones but answered." }
+        - { name: result, in: query, schema: { type: string }, description: "A result, or unanswered for all finished requests whose result is not answered." }
         - { name: status, in: query, schema: { type: integer } }
         - { name: main_delay, in: query, schema: { type: string } }
         - { name: miss_cause, in: query, schema: { type: string } }
         - { name: min_duration, in: query, schema: { type: string }, description: Such as 5s. }
         - { name: since, in: query, schema: { type: string }, description: "RFC 3339, or how long ago, such as 10m." }
-        - { name: until, in: query, schema: { type: string }, description: As since. The last request's time gives the next page. }
+        - { name: until, in: query, schema: { type: string }, description: Same format as since. Pass the last request's time to get the next page. }
         - { name: order, in: query, schema: { type: string }, description: "newest, the default; or the longest first: slowest (duration_ms), first_token or delay." }
         - { name: limit, in: query, schema: { type: integer }, description: "1 to 1000, by default 50." }
       responses:
@@ -170,14 +170,14 @@ paths:
           content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } }
   /config:
     get:
-      summary: What this node has in force; not for a token that may only read
+      summary: This node's active configuration; not available with the read-only token
       parameters:
         - { name: changed, in: query, schema: { type: boolean }, description: Leave out the default settings. }
       responses:
-        "200": { description: "Whatever its files say now.", content: { application/json: { schema: { $ref: "#/components/schemas/InForce" } } } }
+        "200": { description: "The active configuration, which may differ from the node's files.", content: { application/json: { schema: { $ref: "#/components/schemas/InForce" } } } }
   /keys:
     get:
-      summary: The API keys in force on this node, and their last use on any node; not for a token that may only read
+      summary: The API keys that are active on this node, and their last use on any node; not available with the read-only token
       parameters:
         - { name: tenant, in: query, schema: { type: string } }
       responses:
@@ -201,7 +201,7 @@ paths:
         "409": { description: Several keys have this fingerprint., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
   /keys/{key}/restore:
     post:
-      summary: End an API key's revocation on all nodes
+      summary: Restore a revoked API key on all nodes
       parameters:
         - { name: key, in: path, required: true, schema: { type: string }, description: The key's fingerprint or hash. }
       responses:
@@ -210,7 +210,7 @@ paths:
         "409": { description: Several keys have this fingerprint., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
   /record:
     post:
-      summary: For kvca record only; its members may change
+      summary: For kvca record only; its fields may change
       requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/AnyObject" } } } }
       responses:
         "200":
@@ -421,10 +421,10 @@ components:
           type: object
           required: [held, granted, refused, degraded]
           properties:
-            held: { type: integer, description: Held by this node. }
+            held: { type: integer, description: Open reservations of this node. }
             granted: { type: integer, description: "Granted by this node as owner, to itself and to peers." }
-            refused: { type: integer, description: Refused to this node by an owner. The node then asks the next one. }
-            degraded: { type: integer, description: Decided without the owner. }
+            refused: { type: integer, description: Reservations of this node that an owner rejected. The node then asks the next one. }
+            degraded: { type: integer, description: Requests routed without a reply from the backend's owner. }
         divergence:
           type: [object, "null"]
           additionalProperties: { type: integer }
@@ -436,30 +436,30 @@ components:
           properties:
             waiting: { type: integer }
             limited: { type: boolean, description: "--max-active is set, so shares lists the tenants whenever they have requests." }
-            auto: { type: boolean, description: "--max-active is auto. Each backend then has 10,000 slots, and a request holds its share of them." }
+            auto: { type: boolean, description: "--max-active is auto. Each backend then has 10,000 slots, and a request uses its share of them." }
             problem: { type: string, description: Why the tenants' reserves have no effect. }
             shares:
               type: array
-              description: "With --max-active and a keys file: the tenants that hold slots, wait for some, or have a reserve, over all nodes. At most 1,000."
+              description: "With --max-active and a keys file: the tenants that use slots, wait for some, or have a reserve, over all nodes. At most 1,000."
               items:
                 type: object
                 required: [model, slots, tenant, class, weight, reserved, held, waiting, due]
                 properties:
                   model: { type: string, description: Stands for all models that share backends with it. }
-                  slots: { type: integer, description: Of all their backends. }
+                  slots: { type: integer, description: The slots of all backends of those models. }
                   group: { type: string, description: "A group of backends with a share, which has slots of its own. Absent for the other backends." }
                   tenant: { type: string, description: Empty for the clients of --trusted-listen. }
                   class: { type: integer }
                   weight: { type: number }
                   reserved: { type: integer, description: Slots that other tenants can't take. }
-                  held: { type: integer, description: Slots that its requests hold. }
+                  held: { type: integer, description: Slots that its requests use. }
                   waiting: { type: integer, description: Its requests in the queue. }
-                  due: { type: number, description: "Slots that it should hold on average, by the settings and the requests of all tenants." }
+                  due: { type: number, description: "Slots that it should use on average, by the settings and the requests of all tenants." }
         sessions:
           type: object
           required: [wait_s]
           properties:
-            wait_s: { type: number, description: "For how long --session-wait holds a turn at most, in seconds." }
+            wait_s: { type: number, description: "The longest time for which session admission queues a request, in seconds." }
             auto: { type: boolean, description: "--session-wait is auto." }
             models:
               type: array
@@ -469,13 +469,13 @@ components:
                 required: [model, running, waiting, longest_wait_s, recomputed, overloaded]
                 properties:
                   model: { type: string }
-                  running: { type: integer, description: Sessions of the whole cluster that have a place in a cache. }
-                  waiting: { type: integer, description: Sessions of the whole cluster whose next turn is held. }
+                  running: { type: integer, description: Sessions of the whole cluster that are admitted to a cache. }
+                  waiting: { type: integer, description: Sessions of the whole cluster whose next request is queued. }
                   longest_wait_s: { type: number }
-                  taking_turns: { type: boolean, description: "--session-wait auto has found too many sessions, and holds turns where the caches have no room." }
-                  gain: { type: number, description: "An estimate of how many times as long the engines would work if auto held no turns. Absent if unknown." }
+                  taking_turns: { type: boolean, description: "--session-wait auto has found too many sessions, and queues requests for which the caches have no room." }
+                  gain: { type: number, description: "An estimate of how many times as long the engines would work without session admission. Absent if unknown." }
                   recomputed: { type: number, description: "Share of this node's recently sent prompts that engines recomputed, 0 to 1." }
-                  overloaded: { type: boolean, description: That takes much of the fleet's time. }
+                  overloaded: { type: boolean, description: The fleet is thrashing and spends much of its time recomputing prompts. }
                   advice: { type: string, description: What to do about an overload. }
         prefix_changes:
           type: array
@@ -498,23 +498,23 @@ components:
             properties:
               model: { type: string }
               group: { type: string, description: Empty for the backends without a group. }
-              share_percent: { type: number, description: "Of the conversations, on this node." }
+              share_percent: { type: number, description: "The group's share of the conversations, on this node." }
               rest: { type: boolean, description: "It has no share of its own, and divides what is left with the others that have none." }
               backends: { type: integer }
               eligible: { type: integer, description: Those that are in service. }
               last_minute: { $ref: "#/components/schemas/LastMinute" }
               trial:
                 type: object
-                description: What the group has answered of this model since the shares were set, over all nodes. A figure is null if no answer shows it.
+                description: The group's responses for this model since the shares were set, over all nodes. A figure is null if no response reports it.
                 required: [real_percent, far_from_share, answers, errors, output_tokens, load, cached_share, ttft_ms, tpot_ms]
                 properties:
                   since: { type: string, format: date-time, description: Absent before the model's first attempt. }
-                  real_percent: { type: [number, "null"], description: Its part of the model's answers. }
+                  real_percent: { type: [number, "null"], description: Its part of the model's responses. }
                   far_from_share: { type: boolean }
                   answers: { type: integer }
                   errors: { type: integer, description: "Attempts that failed, also within a stream." }
-                  output_tokens: { type: [number, "null"], description: The mean length of an answer. }
-                  load: { type: [number, "null"], description: The mean number of requests on an engine while it wrote an answer. }
+                  output_tokens: { type: [number, "null"], description: The mean length of a response. }
+                  load: { type: [number, "null"], description: The mean number of requests on an engine while it generated a response. }
                   cached_share: { type: [number, "null"] }
                   ttft_ms: { type: [number, "null"] }
                   tpot_ms: { type: [number, "null"], description: "The geometric mean, at whatever load the streams met." }
@@ -537,7 +537,7 @@ components:
                             text: { type: string }
         findings:
           type: array
-          description: All that the node finds wrong with caches and engines.
+          description: The problems that the node has detected.
           items:
             type: object
             required: [kind, problem, cost, advice]
@@ -563,8 +563,8 @@ components:
                 type: object
                 required: [level, about, text]
                 properties:
-                  level: { type: string, description: "fault, warning, or note for what does not keep all from being well." }
-                  about: { type: string, description: The member of the status that has more. }
+                  level: { type: string, description: "fault, warning, or note for information that is not a problem." }
+                  about: { type: string, description: The field of the status that has the details. }
                   text: { type: string }
         cache: { $ref: "#/components/schemas/Cache" }
         usage:
@@ -577,7 +577,7 @@ components:
             total: { $ref: "#/components/schemas/UsageRow" }
             unanswered:
               type: array
-              description: What requests got in place of a whole answer, the commonest first.
+              description: Why requests got no complete response, the most common cause first.
               items:
                 type: object
                 required: [name, requests]
@@ -585,7 +585,7 @@ components:
                   name: { type: string, description: "An error code, client_left, engine_error_event, or engine_ and the engine's status." }
                   requests: { type: integer }
                   stray: { type: integer, description: "Those without a valid key, with an unknown path, or that asked for no work." }
-            lacks: { type: array, items: { type: string }, description: "Peers whose requests are missing: they did not answer, or have stopped or restarted within the last minute." }
+            lacks: { type: array, items: { type: string }, description: "Peers whose requests are missing: they did not respond, or have stopped or restarted within the last minute." }
         last_minute_lacks: { type: array, items: { type: string }, description: "Peers whose requests are missing from the backends' last_minute, as in usage.lacks." }
         slow_nodes: { type: array, items: { type: string }, description: Nodes that can't keep up with their work. }
         refused_nodes:
@@ -601,7 +601,7 @@ components:
               relation: { type: string, enum: [wanted, caller, stranger], description: "This node calls it; it calls with the cluster's name and secret; it could be any host." }
         picker_refusals:
           type: array
-          description: Why the endpoint picker has refused streams in the last 10 minutes.
+          description: Why the endpoint picker has rejected streams in the last 10 minutes.
           items:
             type: object
             required: [reason, streams, from, message]
@@ -612,14 +612,14 @@ components:
               message: { type: string }
         discovery: { type: array, items: { $ref: "#/components/schemas/DiscoverySource" } }
         unpaired_models: { type: array, items: { type: string }, description: Models whose healthy backends all lack their prefill or decode engine. }
-        not_ready: { type: string, description: What the node lacks that its peers have. }
+        not_ready: { type: string, description: Why the node is not ready. }
     Member:
       type: object
       required: [name, address, state, ready, boot, lag_ms, dirty, link, rtt_ms, owned, held, client, admin, version, differs]
       properties:
         name: { type: string }
         address: { type: string }
-        state: { type: string, description: "alive, suspect, left, dead, or waiting for a place in a full cluster." }
+        state: { type: string, description: "alive, suspect, left, dead, or waiting if the cluster is full." }
         ready: { type: boolean }
         boot: { type: string }
         lag_ms: { type: number, description: How long the last block learned here took to reach the peer. }
@@ -654,7 +654,7 @@ components:
         layout:
           type: object
           properties:
-            block_tokens: { type: integer, description: The step in which cache hits grow. }
+            block_tokens: { type: integer, description: The granularity of cache hits in tokens. }
             drafts: { type: boolean, description: The engine decodes speculatively. }
             checkpoints: { type: boolean, description: Some layers have linear attention or a sliding window. }
             pool_tokens: { type: integer, description: What the GPU would hold without checkpoints. }
@@ -711,15 +711,15 @@ components:
         weight: { type: number }
         speed: { type: number }
         role: { type: string }
-        role_waits_for: { type: array, items: { type: string }, description: Members that keep its role from taking effect. }
+        role_waits_for: { type: array, items: { type: string }, description: Nodes that keep its role from taking effect. }
         kv_transfer: { type: string }
         engine: { type: string, description: "Which engine it is, such as vllm; generic if that is unknown." }
         engine_version: { type: string }
         bootstrap_port: { type: integer, description: "Where a prefill engine with Mooncake or SGLang meets its decode engines." }
         transfers_paused: { type: boolean, description: "It gets no prefill requests, because its KV transfers fail." }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
-        prefix_caching_off: { type: boolean, description: The engine says that it reuses no prompt. }
-        notes: { type: array, items: { type: string }, description: "What the engine does not report, and which flag it lacks for that." }
+        prefix_caching_off: { type: boolean, description: The engine reports that its prefix caching is off. }
+        notes: { type: array, items: { type: string }, description: "What the engine does not report, and which flag it needs for that." }
         load_unknown: { type: boolean, description: The engine does not report running and waiting. }
         kv_usage_unknown: { type: boolean, description: The engine does not report kv_usage. }
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
@@ -731,8 +731,8 @@ components:
           required: [limit, full, prefill_s]
           properties:
             limit: { type: string, enum: [memory, prefill, slots, time_per_token], description: The resource that lets the fewest further requests in. }
-            full: { type: boolean, description: The tenants of the last class have to wait. }
-            memory: { type: number, description: "The part of its KV memory that is in use or booked, which may exceed 1. Absent if the size is unknown." }
+            full: { type: boolean, description: The tenants of the lowest priority class have to wait. }
+            memory: { type: number, description: "The part of its KV memory that is in use or reserved, which may exceed 1. Absent if the size is unknown." }
             prefill_s: { type: number, description: Seconds of prefill that are outstanding. }
             slots: { type: integer, description: Absent if they are unknown. }
         owner: { type: string, description: The node that counts its load. }
@@ -807,7 +807,7 @@ components:
         backends: { type: integer }
         last_answer: { type: string }
         error: { type: string }
-        borrowed_from: { type: string, description: The peer whose list is used until the source answers. }
+        borrowed_from: { type: string, description: The peer whose list is used until the discovery source responds. }
         models: { type: array, items: { type: string } }
     Backend:
       type: object
@@ -851,7 +851,7 @@ components:
         transfers_paused: { type: boolean }
         waiting_for_connection: { type: integer, description: "Requests of this node beyond --max-connections." }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
-        prefix_caching_off: { type: boolean, description: The engine says that it reuses no prompt. }
+        prefix_caching_off: { type: boolean, description: The engine reports that its prefix caching is off. }
         load_unknown: { type: boolean, description: The engine does not report running and waiting. }
         kv_usage_unknown: { type: boolean, description: The engine does not report kv_usage. }
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
@@ -864,10 +864,10 @@ components:
         settings: { type: string, description: "A configuration file, with each value's origin as a comment." }
         backends: { type: array, items: { $ref: "#/components/schemas/AnyObject" }, description: "Those of the settings, of discovery files and of commands that the node has, with their keys." }
         tenants: { type: array, items: { $ref: "#/components/schemas/AnyObject" }, description: "As in the keys file, but a key has only its note, its expiry and a fingerprint under the hash key, and a salt is has_cache_salt." }
-        added: { type: array, items: { type: string }, description: "The backends that were added by command, and that no file lists." }
-        removed: { type: array, items: { type: string }, description: The listed backends that were removed by command. }
+        added: { type: array, items: { type: string }, description: "The backends that were added by an admin command, and that no file lists." }
+        removed: { type: array, items: { type: string }, description: The listed backends that were removed by an admin command. }
         learned: { type: array, items: { type: string }, description: The backends that come from peers. }
-        refused: { type: array, items: { type: string }, description: The flags whose files have changes that are not in force. }
+        refused: { type: array, items: { type: string }, description: The flags whose files have changes that the node has rejected. }
     Cache:
       type: object
       required: [window_s, step_s, saved_tokens, models]
@@ -890,7 +890,7 @@ components:
         changed_tokens: { type: [integer, "null"], description: A part of new_tokens. }
         busy_tokens: { type: integer, description: "The part of elsewhere whose engines were busy. Left out if 0." }
         forgotten_tokens: { type: integer, description: "The part of elsewhere that the block map had dropped, to make room or after --ttl. Left out if 0." }
-        unreported_tokens: { type: integer, description: Of responses without a count of cached tokens. }
+        unreported_tokens: { type: integer, description: Prompt tokens of responses without a count of cached tokens. }
         follow_ups: { type: integer }
         follow_ups_kept: { type: integer }
         text: { type: string }
@@ -932,18 +932,18 @@ components:
         name: { type: string, description: "A tenant, (none) for clients without one; or a model, empty for requests without a known one." }
         requests: { type: integer, description: "Those that have ended, whatever their result." }
         failed: { type: integer, description: "With a status of 500 or above, or a broken stream." }
-        refused: { type: integer, description: "With 429: a limit, or the queue." }
-        invalid: { type: integer, description: "With another 4xx, or an error event that refuses the request." }
-        abandoned: { type: integer, description: The client left first. }
+        refused: { type: integer, description: "Rejected with 429 by a rate limit or the queue." }
+        invalid: { type: integer, description: "With another 4xx, or an error event that rejects the request." }
+        abandoned: { type: integer, description: The client disconnected before the response was complete. }
         prompt_tokens: { type: integer }
         cached_tokens: { type: integer }
         output_tokens: { type: integer }
-        estimated_tokens: { type: integer, description: Of the answers whose engine reported none. }
-        cached_share: { type: [number, "null"], description: "Of the prompt tokens, 0 to 1." }
-        first_token_p50_ms: { type: [number, "null"], description: "Of streams, waits included." }
+        estimated_tokens: { type: integer, description: Estimated tokens of the responses whose engine reported none. }
+        cached_share: { type: [number, "null"], description: "The cached share of the prompt tokens, 0 to 1." }
+        first_token_p50_ms: { type: [number, "null"], description: "Median time to first token of streams, including time in the queue." }
         first_token_p90_ms: { type: [number, "null"] }
         tpot_ms: { type: [number, "null"], description: "The mean time per token of streams, running ones included and flex ones left out." }
-        room_share: { type: number, description: "With a queue, a tenant's part of what all tenants hold of its models' engines, 0 to 1." }
+        room_share: { type: number, description: "With a queue, a tenant's part of what all tenants use of its models' engines, 0 to 1." }
         due_share: { type: number, description: The part that the settings give it. }
         behind_higher_priority: { type: boolean, description: "It waits, and has the lowest of several priorities, or a tenant of a higher one uses the same model." }
         flex:
@@ -961,20 +961,20 @@ components:
         share: { type: [number, "null"], description: "Its part of all running requests, 0 to 1." }
     LastMinute:
       type: object
-      description: What a backend or a group has answered for all nodes; absent for an idle backend. Times are means, and null if no answer shows them.
+      description: The responses of a backend or a group to all nodes; absent for an idle backend. Times are means, and null if no response reports them.
       required: [answers, errors, cached_share, ttft_ms, tpot_ms, answer_ms]
       properties:
         answers: { type: integer }
-        errors: { type: integer, description: "Attempts that failed there, also if another backend then answered." }
-        cached_share: { type: [number, "null"], description: "Of the prompt tokens, 0 to 1." }
+        errors: { type: integer, description: "Attempts that failed there, also if another backend then served the request." }
+        cached_share: { type: [number, "null"], description: "The cached share of the prompt tokens, 0 to 1." }
         ttft_ms: { type: [number, "null"], description: Time to the first token of a stream. }
         tpot_ms: { type: [number, "null"], description: Time per later token of a stream. }
-        answer_ms: { type: [number, "null"], description: Time of a whole answer. }
+        answer_ms: { type: [number, "null"], description: End-to-end latency. }
     Rank:
       type: object
       required: [rank, requests, cache_tokens]
       properties:
-        rank: { type: integer, description: The number by which requests name it. }
+        rank: { type: integer, description: The number by which requests select it. }
         requests: { type: integer, description: Those that run or wait there. }
         cache_tokens: { type: integer, description: "Its part of the backend's cache, 0 if that is unknown." }
     Avoidance:
@@ -1002,7 +1002,7 @@ components:
         fallback: { type: string }
         session: { type: string }
         prefill: { type: string }
-        rank: { type: integer, description: The data-parallel rank that the gateway named. }
+        rank: { type: integer, description: The data-parallel rank that the gateway selected. }
         prefix_change: { type: string }
         predicted_cached_tokens: { type: integer }
         candidates: { type: array, items: { $ref: "#/components/schemas/Candidate" } }
@@ -1038,7 +1038,7 @@ components:
       properties:
         queue: { type: number, description: "The wait for other prompts, for a slot, and for room in the cache." }
         prefill: { type: number, description: "The uncached part of the prompt, with the delay that it causes to others." }
-        decode: { type: number, description: How much this answer and the backend's others slow each other. }
+        decode: { type: number, description: How much this response and the backend's other responses slow each other down. }
         session: { type: number, description: What the choice costs later turns. }
         loading: { type: number, description: A model or an adapter that the backend has to load. }
         zone: { type: number, description: A backend in another zone than the node's. }
@@ -1068,7 +1068,7 @@ components:
         second: { type: integer, description: Unix time. }
         requests: { type: integer }
         errors: { type: integer, description: "Status 500 and above, or a broken stream." }
-        refused: { type: integer, description: "Status 400 to 499, such a refusal within a stream, or the client left." }
+        refused: { type: integer, description: "Status 400 to 499, such a rejection within a stream, or the client left." }
         degraded: { type: integer }
         prompt_tokens: { type: integer }
         cached_tokens: { type: integer }
@@ -1142,7 +1142,7 @@ components:
         fallback: { type: string }
         session: { type: string }
         prefill: { type: string }
-        rank: { type: integer, description: The data-parallel rank that the gateway named. }
+        rank: { type: integer, description: The data-parallel rank that the gateway selected. }
         prefix_change: { type: string }
         predicted_cached_tokens: { type: integer }
         candidates: { type: array, items: { $ref: "#/components/schemas/Candidate" } }
@@ -1173,7 +1173,7 @@ components:
         seconds: { type: array, items: { $ref: "#/components/schemas/Second" } }
         models: { type: array, items: { $ref: "#/components/schemas/ModelMinute" } }
         nodes: { type: integer }
-        missing_nodes: { type: array, items: { type: string }, description: "Nodes that did not answer, or have stopped or restarted within the period." }
+        missing_nodes: { type: array, items: { type: string }, description: "Nodes that did not respond, or have stopped or restarted within the period." }
     NewBackend:
       type: object
       required: [url]
@@ -1269,7 +1269,7 @@ components:
         total_http_workers: { type: integer }
         error: { type: string }
         failed: { type: array, items: { $ref: "#/components/schemas/EngineResult" } }
-      additionalProperties: { description: "After a success, the first engine's own members." }
+      additionalProperties: { description: "After a success, the first engine's own fields." }
     BackendList:
       type: object
       required: [backends]
@@ -1326,7 +1326,7 @@ components:
               line: { type: integer, description: In this node's keys file. }
               last_used: { type: string, description: When its last request came. }
         known_since: { type: string, description: When the youngest node has started. An earlier use may have been forgotten. }
-        missing_nodes: { type: array, items: { type: string }, description: "Nodes that did not answer, or have stopped or restarted within ten minutes." }
+        missing_nodes: { type: array, items: { type: string }, description: "Nodes that did not respond, or have stopped or restarted within ten minutes." }
     RequestList:
       type: object
       required: [requests, matched, unfinished, complete_since, delays, nodes]
@@ -1347,7 +1347,7 @@ components:
               requests: { type: integer }
               timeline: { type: array, items: { $ref: "#/components/schemas/Span" } }
         nodes: { type: integer, description: How many were searched. }
-        missing_nodes: { type: array, items: { type: string }, description: "Nodes that did not answer, or have stopped or restarted within ten minutes." }
+        missing_nodes: { type: array, items: { type: string }, description: "Nodes that did not respond, or have stopped or restarted within ten minutes." }
         outdated_nodes: { type: array, items: { type: string }, description: Never set. Every node of a cluster can search. }
     RecentRequest:
       type: object
@@ -1359,8 +1359,8 @@ components:
         time: { type: string, description: When it came. }
         trace: { type: string }
         endpoint: { type: string }
-        model: { type: string, description: Cut at 128 bytes. }
-        alias: { type: string, description: "Cut at 64 bytes, as are tenant and user." }
+        model: { type: string, description: Truncated at 128 bytes. }
+        alias: { type: string, description: "Truncated at 64 bytes, as are tenant and user." }
         tenant: { type: string }
         user: { type: string }
         key: { type: string, description: Its API key's fingerprint. }
@@ -1370,10 +1370,10 @@ components:
         code: { type: string }
         streamed: { type: boolean }
         duration_ms: { type: number }
-        first_token_ms: { type: number, description: "Of a stream that has had output, waits included." }
-        delay_ms: { type: number, description: The duration without the time for writing the answer at the model's usual pace. }
+        first_token_ms: { type: number, description: "Time to first token of a stream that has had output, including time in the queue." }
+        delay_ms: { type: number, description: The duration without the time for generating the response at the model's usual speed. }
         main_delay: { type: string, description: "The stage with most of the delay, or none." }
-        held_ms: { type: number, description: The time of the stage held. }
+        held_ms: { type: number, description: How long session admission queued the request. }
         backlog: { type: integer, description: "Requests that waited inside the engine when this one did, which may include it." }
         timeline: { type: array, items: { $ref: "#/components/schemas/Span" } }
         backend: { type: string }
@@ -1443,13 +1443,13 @@ components:
         url: { type: string }
         worker_type: { type: string }
         bootstrap_port: { type: integer }
-      additionalProperties: { description: "Ignored, but api_key is refused." }
+      additionalProperties: { description: "Ignored, but api_key is rejected." }
     ModelInfo:
       type: object
       properties:
         model_path: { type: string }
         served_model_name: { type: string }
-      additionalProperties: { description: The engine's own members. }
+      additionalProperties: { description: The engine's own fields. }
     ServerInfo:
       type: object
       required: [router_manager, routers_count, workers_count]
@@ -1457,5 +1457,5 @@ components:
         router_manager: { type: boolean }
         routers_count: { type: integer }
         workers_count: { type: integer }
-      additionalProperties: { description: The engine's own members. }
+      additionalProperties: { description: The engine's own fields. }
     AnyObject: { type: object, additionalProperties: { description: Any value. } }

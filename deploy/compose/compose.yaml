@@ -5,9 +5,9 @@
 #   curl localhost:8082/v1/chat/completions -H 'Content-Type: application/json' \
 #     -d '{"model":"sim","messages":[{"role":"user","content":"hello"}]}'
 #
-# Simulated engines are on loopback, so all nodes share the first one's network. Of
-# real ones name each with --backend, and give each node a network of its own: then
-# --gossip :7946 --link :7947 --advertise NAME, and --cluster-secret-file.
+# Simulated engines listen on loopback, so all nodes share the first node's network. For real engines,
+# list each with --backend, and give each node its own network, with --gossip :7946 --link :7947
+# --advertise NAME and --cluster-secret-file.
 name: kvca
 
 x-node: &node
@@ -35,9 +35,9 @@ services:
       - --link=127.0.0.1:7947
       - --join=127.0.0.1:7956
       - --join=127.0.0.1:7966
-    # Of all three nodes: what clients use, and for this host only the admin APIs. Those
-    # have no token, so they can only be read from outside the containers, and --admin-open
-    # adds the recent requests to that. To drain or add backends, give the nodes --admin-token-file.
+    # The client ports of all three nodes, and their admin ports for this host only. The admin APIs
+    # have no token, so they are read-only from outside the containers. --admin-open also shows the
+    # recent requests there. To drain or add backends, give the nodes --admin-token-file.
     ports:
       - "8080:8080"
       - "8082:8082"

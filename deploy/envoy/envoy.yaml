@@ -10,7 +10,7 @@ static_resources:
                 "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
                 stat_prefix: clients
                 use_remote_address: true
-                # An answer that is not streamed is silent until it is complete.
+                # A non-streaming response is silent until it is complete.
                 stream_idle_timeout: 3600s
                 route_config:
                   virtual_hosts:
@@ -23,11 +23,11 @@ static_resources:
                   - name: envoy.filters.http.ext_proc
                     typed_config:
                       "@type": type.googleapis.com/envoy.extensions.filters.http.ext_proc.v3.ExternalProcessor
-                      # A timeout in grpc_service would cut long answers.
+                      # A timeout in grpc_service would disconnect long responses.
                       grpc_service: {envoy_grpc: {cluster_name: pickers}}
                       # Longer than --queue-wait.
                       message_timeout: 3600s
-                      # With true, requests pass unchecked while no picker answers, to an address of the client's choice.
+                      # With true, requests pass unchecked while no picker responds, to an address of the client's choice.
                       failure_mode_allow: false
                       processing_mode:
                         request_header_mode: SEND

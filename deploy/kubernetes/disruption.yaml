@@ -1,4 +1,4 @@
-# Nodes leave one at a time, so that what one knew is still known by the others.
+# Nodes stop one at a time, so that the other nodes keep the routing state.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

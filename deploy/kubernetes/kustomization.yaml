@@ -1,10 +1,9 @@
-# Three nodes that route as one. First the secrets, by the commands in
-# secrets.example.yaml; then, from the repository's root:
+# A cluster of three KVCA nodes. First create the secrets with the commands in secrets.example.yaml.
+# Then run this in the repository's root:
 #
 #   kubectl apply -k deploy/kubernetes
 #
-# What engines there are stands in kvca.yaml, what may reach what in
-# networkpolicy.yaml.
+# kvca.yaml lists the engines, and networkpolicy.yaml lists the allowed traffic.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: kvca
@@ -16,10 +15,10 @@ resources:
   - disruption.yaml
   - networkpolicy.yaml
 components: []
-#  - autoscaling # needs prometheus-adapter with the rule that lies there
+#  - autoscaling # needs prometheus-adapter with the rule in that directory
 #  - monitoring # needs the Prometheus operator
-#  - ingress # needs your name for the gateway in ingress.yaml there
-#  - httproute # needs a Gateway, and the same in httproute.yaml there
+#  - ingress # needs your host name in its ingress.yaml
+#  - httproute # needs your Gateway and host name in its httproute.yaml
 #  - tls # needs the secret kvca-tls; after ingress
 #  - admin-token # needs the secret kvca-admin; after monitoring
 #  - read-token # needs read.token in that secret; after admin-token
@@ -30,7 +29,7 @@ configMapGenerator:
   - name: kvca
     files: [kvca.yaml]
 
-# Where you keep the image that deploy/Containerfile makes.
+# The repository of the image that you built from deploy/Containerfile.
 images:
   - name: kvca
     newName: kvca

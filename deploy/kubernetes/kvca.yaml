@@ -1,6 +1,6 @@
-# Settings of all nodes; keys are the flags' names with _ for -. Check them with:
-# kvca config check FILE. Ports, and what differs from pod to pod, come by variables
-# from statefulset.yaml, and variables win over this file.
+# The settings of all nodes. The keys are the flags' names, with _ in place of -. Check them with:
+# kvca config check FILE. The ports and the per-pod settings are environment variables in
+# statefulset.yaml, which override this file.
 log_format: json
 
 # The headless service resolves to every pod, ready or not.
@@ -8,30 +8,29 @@ join: ["kvca-peers:7946"]
 cluster_secret_file: /etc/kvca/secrets/cluster.secret
 hash_key_file: /etc/kvca/secrets/hash.key
 
-# Who may use the gateway. Without this line: whoever reaches it.
+# The tenants and their API keys. Without this line, no API key is required.
 keys_file: /etc/kvca/secrets/keys.yaml
 
-# The admin API has no token, so it answers to names that it knows: these are its
-# service's, for kvca status and browsers in the cluster. Changes are taken from the
-# pod itself (kubectl exec, kubectl port-forward) until the component admin-token is on.
+# The admin API has no token, so it accepts only host names that it knows. These are the names of its
+# service, for kvca status and browsers in the cluster. Without the component admin-token, it accepts
+# changes only from the pod itself (kubectl exec, kubectl port-forward).
 admin_name: [kvca-admin, kvca-admin.kvca, kvca-admin.kvca.svc, kvca-admin.kvca.svc.cluster.local]
 
-# The engines: the pods behind a service of this namespace. For one elsewhere,
-# k8s://NAMESPACE/SERVICE:PORT, copy the Role and its binding in
-# serviceaccount.yaml to that namespace and open the way in networkpolicy.yaml.
-# Name no service vllm: Kubernetes then sets VLLM_PORT=tcp://... in the engines' pods,
-# and vLLM refuses to start, unless they have enableServiceLinks: false. It is listed
-# for those who have one all the same; a service that is not there costs nothing.
+# The engines are the pods behind a service in this namespace. For another namespace, use
+# k8s://NAMESPACE/SERVICE:PORT, copy the Role and its binding in serviceaccount.yaml to that
+# namespace, and allow the traffic in networkpolicy.yaml.
+# Don't name a service vllm. Kubernetes then sets VLLM_PORT=tcp://... in the engines' pods, and vLLM
+# fails to start, unless the pods have enableServiceLinks: false. The name is listed here for clusters
+# that already have such a service. Listing a service that does not exist is harmless.
 discover: ["k8s://vllm-engines:8000", "k8s://vllm:8000"]
 
-# Together with 25 MB for the program, 64 MiB of remembered tokens and 64 MiB for
-# copies of one body this is what the container's memory has to hold: see the
-# resources in statefulset.yaml.
+# These limits must fit into the container's memory limit in statefulset.yaml, together with 25 MB for
+# the program, 64 MiB for cached tokens and 64 MiB for copies of one request body.
 max_index_bytes: 96MiB
 max_kv_index_bytes: 256MiB
 body_budget: 512MiB
 
-# Endpoints take a moment to leave load balancers. terminationGracePeriodSeconds
-# has to be longer than both together.
+# Load balancers need a moment to remove a stopping pod. terminationGracePeriodSeconds must be longer
+# than the sum of these two values.
 drain_delay: 5s
 drain_timeout: 10m

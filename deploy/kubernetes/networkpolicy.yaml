@@ -1,5 +1,4 @@
-# Who may reach the nodes, and whom they may reach. Probes come from the node that
-# the pod runs on, which no policy keeps out.
+# Limits the traffic to and from the KVCA pods. The kubelet's probes are not affected.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -46,16 +45,16 @@ spec:
         - port: 7946
           protocol: UDP
         - port: 7947
-    # Engines of this namespace, whatever their labels: their API, their events, and the
-    # replay of those. For a namespace elsewhere add a namespaceSelector, for hosts an ipBlock.
+    # The engines in this namespace, on the ports for their API, KV events and event replay. Add a
+    # namespaceSelector for another namespace, or an ipBlock for hosts.
     - to:
         - podSelector: {}
       ports:
         - port: 8000
         - port: 5557
         - port: 5657
-    # Name servers, whose place differs between clusters. A policy sees the pod's port,
-    # which is 5353 on OpenShift.
+    # DNS servers, whose location differs between clusters. A policy applies to the pod's port, which
+    # is 5353 on OpenShift.
     - ports:
         - port: 53
         - port: 53

@@ -1,5 +1,5 @@
-# What the secrets look like. Nothing applies this file, and kvca refuses the
-# placeholders. Make real ones once, and keep them: the hash key is never changed.
+# Examples of the secrets. Nothing applies this file, and kvca rejects the placeholders. Create real
+# secrets once, and keep them, because the hash key must not change.
 #
 #   umask 077
 #   kubectl create namespace kvca
@@ -13,9 +13,8 @@
 #   # with --from-file=read.token, made in the same way, for the component read-token
 #   kubectl -n kvca create secret tls kvca-tls --cert=tls.crt --key=tls.key   # for the component tls
 #
-# Without the program at hand the image makes the key: docker run --rm IMAGE key.
-# Changed keys and cluster secrets reach the pods within a minute or two, and are
-# taken over without a restart.
+# If you don't have the kvca binary, create the key with the image: docker run --rm IMAGE key. Changed
+# keys and cluster secrets reach the pods within a minute or two, and apply without a restart.
 apiVersion: v1
 kind: Secret
 metadata:

@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/instance: kvca
 automountServiceAccountToken: false
 ---
-# What discovery reads, and nothing else: once in each namespace that has engines.
+# The permissions that service discovery needs. Create this Role in each namespace that has engines.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

@@ -16,8 +16,9 @@ spec:
       port: 8080
       targetPort: client
 ---
-# For operators and for metrics. networkpolicy.yaml says who may reach it; without the
-# component admin-token it can only be read here. Behind it is any one of the nodes, each with its own view.
+# For operators and for metrics. networkpolicy.yaml says who may reach this service. Without the
+# component admin-token, it is read-only. Each request reaches any one of the nodes, which shows its
+# own view.
 apiVersion: v1
 kind: Service
 metadata:
@@ -35,8 +36,8 @@ spec:
       port: 8081
       targetPort: admin
 ---
-# For the nodes themselves: the name that they join through. A node is ready once
-# it knows what its peers know, so it has to find them before it is ready.
+# The headless service through which the nodes join the cluster. A node becomes ready only after it
+# has synced with its peers, so this service also lists pods that are not ready.
 apiVersion: v1
 kind: Service
 metadata:

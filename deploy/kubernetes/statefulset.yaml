@@ -1,5 +1,5 @@
-# A StatefulSet for its stable names: which node owns which backend follows from
-# them, so a pod that returns under its name owns what it owned.
+# A StatefulSet gives the pods stable names. The names decide which node owns which backend, so a
+# restarted pod owns the same backends as before.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -26,10 +26,10 @@ spec:
     spec:
       serviceAccountName: kvca
       automountServiceAccountToken: true # discovery asks the API server
-      # Variables that are made of services' names (KVCA_PORT) look like settings.
+      # Kubernetes' service variables, such as KVCA_PORT, would look like KVCA's settings.
       enableServiceLinks: false
-      # drain_delay, drain_timeout, and 25 s for what comes after. SIGTERM drains,
-      # so there is no preStop.
+      # drain_delay plus drain_timeout plus 25 s to shut down. SIGTERM starts the drain, so no preStop
+      # hook is needed.
       terminationGracePeriodSeconds: 630
       securityContext:
         runAsNonRoot: true
@@ -56,7 +56,7 @@ spec:
       containers:
         - name: kvca
           image: kvca
-          # kubectl describe then shows why the settings were refused.
+          # kubectl describe then shows why the settings were rejected.
           terminationMessagePolicy: FallbackToLogsOnError
           args: [serve, --config, /etc/kvca/config/kvca.yaml]
           env:
@@ -93,7 +93,7 @@ spec:
               protocol: UDP
             - name: link
               containerPort: 7947
-          # Ready takes up to 5 s beside peers, 3 s for backends that don't answer.
+          # A node takes up to 5 s to sync with its peers, and 3 s for backends that don't respond.
           startupProbe:
             httpGet:
               path: /healthz
@@ -114,8 +114,8 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
-          # A core carries thousands of short requests a second. No limit on it: a
-          # gateway that is held back for the rest of a period delays every stream.
+          # One core serves thousands of short requests per second. There is no CPU limit, because CPU
+          # throttling delays every stream.
           resources:
             requests:
               cpu: "1"
@@ -127,7 +127,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          # Whole folders: a file that is mounted by itself would never change.
+          # Mount whole directories, because a file that is mounted by itself is never updated.
           volumeMounts:
             - name: config
               mountPath: /etc/kvca/config

@@ -23,7 +23,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "no node of {{ $labels.job }} can be scraped"
-          meaning: "Clients probably get no answers: every node is gone, or Prometheus can reach none. No other KVCA alert can fire meanwhile."
+          meaning: "Clients probably get no responses: every node is gone, or Prometheus can reach none. No other KVCA alert can fire meanwhile."
           action: "Request /readyz at a node's --listen address. Check what the nodes have in common: the last rollout, configuration, network or host. If the job was shut down on purpose, silence this alert; it ends after a day."
           runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#starting-and-reloading"
       - alert: KVCAErrors
@@ -46,7 +46,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value | humanizePercentage }} of requests for {{ $labels.model }} get 502 or 503"
-          meaning: "No backend of the model can take requests, or the gateway has no room for them."
+          meaning: "No backend of the model can take requests, or the gateway has no capacity for them."
           action: "Run `kvca status`. If no backend of the model is healthy, start or undrain one. If all are healthy and KVCAQueueShed also fires, the fleet is too small."
           runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#a-backend-is-out-of-service"
       - alert: KVCAAllBackendsDown
@@ -66,7 +66,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "backend {{ $labels.backend }} is down for every node"
-          meaning: "Its health checks fail or its breaker is open. Its requests go to other backends, which must prefill them again."
+          meaning: "Its health checks fail or its circuit breaker is open. Its requests go to other backends, which must prefill them again."
           action: "Check the engine's log and `curl BACKEND/health`. It is used again within 5 s of becoming healthy. If it is gone for good, remove it."
           runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#a-backend-is-out-of-service"
       - alert: KVCABackendViewsDiffer
@@ -82,7 +82,7 @@ groups:
         expr: sum by (job, backend) (increase(kvca_backend_breaker_opens_total[10m])) > 3
         labels: { severity: warning }
         annotations:
-          summary: "the breaker of {{ $labels.backend }} opened {{ $value | humanize }} times in 10 minutes"
+          summary: "the circuit breaker of {{ $labels.backend }} opened {{ $value | humanize }} times in 10 minutes"
           meaning: "The backend passes health checks but fails requests. Usual causes: out of memory, a broken worker, or a short keep-alive timeout."
           action: "The label reason of kvca_backend_breaker_opens_total says how it fails. Read the engine's log, and drain the backend if the failures continue."
           runbook_url: "file:///usr/share/doc/kvca/docs/failures.md#circuit-breakers"
@@ -91,17 +91,17 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.backend }} keeps failing the requests of a client"
-          meaning: "The breaker stays closed, since only one client has failed. Either that client sends bad requests, or it sends most of the traffic and the engine is broken."
-          action: "The gateway's log names the client. Read the engine's log, and drain the backend if the engine is at fault."
+          meaning: "The circuit breaker stays closed, since only one client has failed. Either that client sends bad requests, or it sends most of the traffic and the engine is broken."
+          action: "The gateway's log shows the client. Read the engine's log, and drain the backend if the engine is at fault."
           runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#avoided-backends"
       - alert: KVCABackendLostState
         expr: max by (job, backend, kind) (kvca_backend_lost_state) > 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.backend }} lacks {{ $labels.kind }} that were loaded through the gateway"
-          meaning: "An engine that restarts or joins has only what its start line loads. With old weights it gets no requests, and an adapter's clients get 404 once no engine has it."
-          action: "`kvca status` names the model and the adapters. Send the load or the update again; see docs/training.md."
+          summary: "{{ $labels.backend }} is missing {{ $labels.kind }} that were loaded through the gateway"
+          meaning: "An engine that restarts or joins has only what its command line loads. With old weights it gets no requests, and an adapter's clients get 404 once no engine has it."
+          action: "`kvca status` shows the model and the adapters. Send the load or the update again; see docs/training.md."
           runbook_url: "file:///usr/share/doc/kvca/docs/training.md#after-an-engine-restarts"
       - alert: KVCARetriesDenied
         expr: sum by (job) (increase(kvca_retries_denied_total[5m])) > 0
@@ -109,7 +109,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanize }} requests were not retried: the retry budget is spent"
-          meaning: "More than a fifth of requests fail at their first backend, so clients see errors that a retry might have avoided."
+          meaning: "More than 20 % of requests fail at their first backend, so clients see errors that a retry might have avoided."
           action: "Find the failing backends: see KVCABackendDown, KVCABreakerOpens, and 429 from engines. The fleet is more often full than broken: add backends or set limits."
           runbook_url: "file:///usr/share/doc/kvca/docs/failures.md#retries"
       - alert: KVCABrokenResponses
@@ -119,9 +119,9 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of answers break off"
-          meaning: "Engines end streams before they are complete; clients see an error event and a cut connection."
-          action: "Look for engines that are killed (out of memory) or restarted without a drain, and for a proxy before the engines with a response timeout."
+          summary: "{{ $value | humanizePercentage }} of responses break off"
+          meaning: "Engines end streams before they are complete; clients see an error event and a closed connection."
+          action: "Look for engines that are killed (out of memory) or restarted without a drain, and for a proxy in front of the engines with a response timeout."
           runbook_url: "file:///usr/share/doc/kvca/docs/failures.md"
       - alert: KVCAPanics
         expr: sum by (job, instance) (increase(kvca_panics_total[1h])) > 0
@@ -152,7 +152,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "nodes of {{ $labels.job }} do not see the same cluster"
-          meaning: "A node sees fewer live members than there are: the network is partitioned, or peers reject the node. It stays ready and serves alone, counting only its own load."
+          meaning: "A node sees fewer live members than there are: the network is partitioned, or peers reject the node. It stays ready and runs standalone, counting only its own load."
           action: "kvca_cluster_members on each node shows the groups. If kvca_cluster_refused_total grows, the secret, hash key, block size or cluster name differs: see `node refused` in the log. Otherwise check the gossip port (TCP and UDP) and --join. The cluster heals once the nodes reach each other."
           runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#clusters"
       - alert: KVCANotReady
@@ -161,8 +161,8 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has started and does not become ready"
-          meaning: "The node lacks the backends that its peers have, or can reach none of them, so /readyz is 503. A rollout stops here."
-          action: "The log and `not_ready` in /cluster/status say what it lacks. Check its --backend and --discover settings, and its route to the engines."
+          meaning: "The node does not have the backends that its peers have, or can reach none of them, so /readyz is 503. A rollout stops here."
+          action: "The log and `not_ready` in /cluster/status say what is missing. Check its --backend and --discover settings, and its route to the engines."
           runbook_url: "file:///usr/share/doc/kvca/docs/cluster.md#readiness"
       - alert: KVCALinkDown
         expr: kvca_link_up == 0
@@ -180,7 +180,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of decisions are made without the owner"
+          summary: "{{ $value | humanizePercentage }} of requests are routed without a reply from the backend's owner"
           meaning: "Backend owners are down, hung or slow, so several nodes may pick the same idle backend at once. No request fails, but load is less even."
           action: "Check kvca_cluster_degraded_total by reason. `timeout` and `hung` mean a node short of CPU or a slow network (see --owner-budget). `down` means a broken link."
           runbook_url: "file:///usr/share/doc/kvca/docs/how-it-works.md#owners"
@@ -193,7 +193,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} lacked {{ $value | humanize }} locations that {{ $labels.peer }} had"
+          summary: "{{ $labels.instance }} was missing {{ $value | humanize }} block map entries that {{ $labels.peer }} had"
           meaning: "Block map updates between the two nodes keep getting lost, so they route differently."
           action: "Check kvca_cluster_delta_overflows_total, kvca_cluster_frames_dropped_total and kvca_link_dropped_frames_total. The link is too slow for the updates, or a node is short of CPU."
           runbook_url: "file:///usr/share/doc/kvca/docs/how-it-works.md#how-a-cluster-works"
@@ -211,8 +211,8 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "two live nodes have the same name"
-          meaning: "Peers reject the second node, which serves alone."
-          action: "The log names both addresses; give one of them its own --node-name."
+          meaning: "Peers reject the second node, which runs standalone."
+          action: "The log shows both addresses; give one of them its own --node-name."
           runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#clusters"
 
   - name: kvca-routing
@@ -223,9 +223,9 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "the gateway finds {{ $labels.kind }}"
-          meaning: "For most of ten minutes, status has named a fault of an engine, a node, a tenant's service or the settings. Troubleshooting has a section for each kind."
-          action: "`kvca status` names the backend or model, what it costs and what to do; see docs/findings.md."
+          summary: "the gateway reports the finding {{ $labels.kind }}"
+          meaning: "For most of ten minutes, status has reported a problem with an engine, a node, a tenant's service or the settings. The manual explains each kind of finding."
+          action: "`kvca status` shows the backend or model, what it costs and what to do; see docs/findings.md."
           runbook_url: "file:///usr/share/doc/kvca/docs/findings.md"
       - alert: KVCAGroupSharesDiffer
         expr: max by (job, model, group) (kvca_group_share_ratio) != min by (job, model, group) (kvca_group_share_ratio)
@@ -233,7 +233,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "nodes give the group {{ $labels.group }} different shares of {{ $labels.model }}"
-          meaning: "Conversations change sides from node to node and lose their caches. After a rollback, some nodes still send traffic to the trial."
+          meaning: "Different nodes send a conversation to different groups, so conversations lose their caches. After a rollback, some nodes still send traffic to the canary."
           action: "Compare kvca_group_share_ratio by instance, and give every node the same --group-share."
           runbook_url: "file:///usr/share/doc/kvca/docs/make-changes.md#try-a-new-version"
       - alert: KVCAPredictionDrift
@@ -255,7 +255,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanizePercentage }} of requests fall back from the KV index to the block map"
-          meaning: "The KV index can't be used: tokens arrive too late, there is no event source, or its predictions are wrong."
+          meaning: "The KV index can't be used: tokens arrive too late, there is no event publisher, or its predictions are wrong."
           action: "Check kvca_index_fallback_total by reason. docs/kv-events.md explains each reason."
           runbook_url: "file:///usr/share/doc/kvca/docs/kv-events.md#what-is-not-indexed"
       - alert: KVCAEventsSilent
@@ -268,7 +268,7 @@ groups:
           action: "The PROBLEM column of `kvca status --details` gives the cause. Check the event socket, its port and the engine's --kv-events-config."
           runbook_url: "file:///usr/share/doc/kvca/docs/kv-events.md#check-that-it-works"
       - alert: KVCAMemoryNearBound
-        # The block map keeps an eighth of its limit for unanswered requests, so it is full at about 0.87.
+        # The block map keeps 12.5 % of its limit for requests without a response yet, so it is full at about 0.87.
         expr: |
           (kvca_block_map_bytes / kvca_block_map_max_bytes > 0.8 and on (job, instance) sum by (job, instance) (rate(kvca_block_map_evicted_total{reason="bound"}[30m])) > 0)
             or (kvca_index_bytes / kvca_index_max_bytes > 0.95)
@@ -287,9 +287,9 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "the engines of {{ $labels.model }} compute the same sessions again and again"
+          summary: "the engines of {{ $labels.model }} are thrashing: they keep recomputing the same sessions"
           meaning: "The sessions in use need more KV cache than the fleet has, so each evicts the others. Throughput falls to half or less."
-          action: "Add engines or a CPU tier. `kvca status` says why agents do not take turns, and whether a duration for --session-wait would help."
+          action: "Add engines or CPU offloading. `kvca status` says why session admission does not prevent this, and whether a duration for --session-wait would help."
           runbook_url: "file:///usr/share/doc/kvca/docs/too-many-agents.md"
 
       - alert: KVCALongWaits
@@ -299,8 +299,8 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "requests of {{ $labels.tenant }} wait in the gateway for up to {{ $value | humanizeDuration }}"
-          meaning: "For ten minutes, some have waited longer than 10 s for a slot, or for room in a cache while agents take turns."
-          action: "`kvca status` shows each team's share, and what limits each engine. Add engines or cache, give this team a higher priority or a reserve, or limit another one."
+          meaning: "For ten minutes, some requests have been queued for longer than 10 s, for an engine's capacity or by session admission."
+          action: "`kvca status` shows each tenant's share, and what limits each engine. Add engines or cache, give this tenant a higher priority or a reserve, or limit another one."
           runbook_url: "file:///usr/share/doc/kvca/docs/busy-fleet.md#why-requests-wait"
       - alert: KVCAWaitsBesideIdleEngine
         expr: |
@@ -319,7 +319,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "the queue rejects {{ $value | humanize }} requests a second ({{ $labels.reason }})"
+          summary: "the queue rejects {{ $value | humanize }} requests per second ({{ $labels.reason }})"
           meaning: "Demand has exceeded the fleet's capacity for longer than the queue can absorb. Requests of the lowest-priority class, and of the tenant with the most waiting, are rejected first."
           action: "kvca_queue_waiting shows which classes wait. Add backends, or limit the busiest tenant. A longer queue only adds latency."
           runbook_url: "file:///usr/share/doc/kvca/docs/busy-fleet.md#the-queue"
@@ -339,7 +339,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "the certificate of {{ $labels.listener }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          meaning: "Clients will refuse to connect once it expires."
+          meaning: "Clients will fail to connect once it expires."
           action: "Replace the files now. kvca_tls_reload_total shows whether they were loaded."
           runbook_url: "file:///usr/share/doc/kvca/docs/security.md#replace-a-key-or-certificate"
       - alert: KVCAReloadFailed
@@ -347,9 +347,9 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has refused a changed file"
+          summary: "{{ $labels.instance }} has rejected a changed file"
           meaning: "The file is invalid or needs a restart, so the node keeps its previous settings, keys or certificate. A restart may fail."
-          action: "`kvca status` names the file, and the log each error with its line. `kvca config check FILE` finds the same errors before you install a file."
+          action: "`kvca status` shows the file, and the log shows each error with its line. `kvca config check FILE` finds the same errors before you install a file."
           runbook_url: "file:///usr/share/doc/kvca/docs/findings.md"
       - alert: KVCANodesDiffer
         # Kubernetes takes up to two minutes to bring a changed file to all pods.
@@ -357,16 +357,16 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "the nodes have different keys, tenants, settings or backends in force"
+          summary: "the nodes are using different keys, tenants, settings or backends"
           meaning: "A node has missed a change. How a request is served depends on its node, and a revoked key may still work."
-          action: "`kvca status` names the node and the part. `kvca config running` shows what a node has in force."
+          action: "`kvca status` shows the node and what differs. `kvca config running` shows a node's active settings."
           runbook_url: "file:///usr/share/doc/kvca/docs/findings.md"
       - alert: KVCADiscoveryFails
         expr: increase(kvca_discovery_errors_total[5m]) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} gets no answer from {{ $labels.source }}"
+          summary: "{{ $labels.instance }} gets no response from the discovery source {{ $labels.source }}"
           meaning: "The node does not notice added or removed backends. It keeps using the source's last list."
           action: "The log has the error. Usual causes: a name that does not resolve, an API server that is unreachable or forbids listing EndpointSlices, or an invalid file."
           runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#discovery"
@@ -375,7 +375,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} can't look up {{ $value }} names"
+          summary: "{{ $labels.instance }} can't resolve {{ $value }} DNS names"
           meaning: "DNS lookups fail, so the node uses the last good addresses of backends and peers. It can't find those that move, and after a restart it can't find any."
           action: "The log has one of the names and its error. Query that name at the name servers in the host's resolv.conf."
           runbook_url: "file:///usr/share/doc/kvca/docs/engines.md#host-names"
@@ -389,5 +389,5 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} loses spans or log lines ({{ $labels.reason }})"
           meaning: "The collector, the disk or the log's reader is unavailable or too slow. Requests are not affected."
-          action: "`kvca status` names the cause. Repair that, or lower the share of requests that are traced or logged."
+          action: "`kvca status` shows the cause. Repair that, or lower the share of requests that are traced or logged."
           runbook_url: "file:///usr/share/doc/kvca/docs/monitoring.md#when-a-log-fails"

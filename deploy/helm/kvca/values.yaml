@@ -1,104 +1,111 @@
 # For a parent chart that has the condition kvca.enabled. This chart does not read it.
 # enabled: true
 
-# The chart's own name in labels, and of everything that it makes; empty for
-# kvca, and for the release's name with it.
+# nameOverride replaces the chart's name, kvca, in labels. fullnameOverride replaces the name of all
+# resources, which by default combines the release's name with the chart's name.
 nameOverride: ""
 fullnameOverride: ""
 
-# How many nodes, while autoscaling is off. A cluster has 64 at most.
+# The number of KVCA nodes, unless autoscaling is enabled. A cluster has at most 64 nodes.
 replicas: 3
 
 image:
-  # Where you keep the image that deploy/Containerfile makes.
+  # The repository of the image that you built from deploy/Containerfile.
   repository: kvca
-  # Its tag; empty for the chart's appVersion.
+  # The image's tag. If empty, the chart's appVersion is used.
   tag: ""
-  # Its digest, sha256:..., which then decides; empty for none.
+  # The image's digest, sha256:..., which takes precedence over the tag.
   digest: ""
-  # Empty leaves it to Kubernetes: Always for the tag latest, else IfNotPresent.
+  # If empty, Kubernetes uses Always for the tag latest, and IfNotPresent for other tags.
   pullPolicy: ""
   # Names of secrets with the registry's credentials.
   pullSecrets: []
 
-# Names of secrets, which the chart does not make: what a release was made of is
-# kept readable by Helm. The notes after the installation have the commands.
+# The names of existing secrets. The chart does not create them, because Helm stores a release's
+# values in readable form. The notes that Helm prints after the installation have the commands.
 secrets:
-  # Has hash.key and cluster.secret. Without them whoever reaches the pods can pose
-  # as a node, so there is no switching it off.
+  # The secret with hash.key and cluster.secret. It is required, because without it anyone who can
+  # reach the pods could pose as a node.
   cluster: kvca-cluster
-  # Has keys.yaml: who may use the gateway. Empty: whoever reaches it.
+  # The secret with keys.yaml, which lists the tenants and their API keys. If empty, no API key is
+  # required.
   keys: kvca-keys
-  # Has admin.token, which the admin API then asks for. Empty: whom the network policy
-  # lets through gets metrics and status, and only the pods themselves get more.
+  # The secret with admin.token, which the admin API then requires. If empty, clients that the network
+  # policy allows can read metrics and status, and only the pods themselves can do more.
   adminToken: ""
-  # That secret also has read.token, which may only read: Prometheus gets that one.
+  # Set this if that secret also has read.token, a read-only token. Prometheus then uses that token.
   readToken: false
 
-# Engines by their addresses, as in kvca's own file: ID=URL, or a mapping of id, url,
-# weight and so on.
+# A static list of engines, as in KVCA's configuration file. Each entry is ID=URL, or a mapping with
+# id, url, weight and other settings.
 backends: []
 
-# Engines by the services that they are behind, found through EndpointSlices. As they are here
-# they count only where there are no backends above.
+# Service discovery, which finds the engines' pods through EndpointSlices. The default services below
+# are used only if backends is empty.
 discovery:
-  # Each a mapping of service, port and, where it is not the release's, namespace. With models,
-  # a list of names, the gateway knows those even while the service has no pod. With group, a name,
-  # its pods get that group's share in config.group_share, such as [next=10]. With lockstep, a name,
-  # its pods are ranks that step together, and are paced as one engine.
-  # Name no service vllm: Kubernetes then sets VLLM_PORT=tcp://... in the engines' pods,
-  # and vLLM refuses to start, unless they have enableServiceLinks: false. It is listed
-  # for those who have one all the same; a service that is not there costs nothing.
+  # Each entry has a service, a port, and a namespace if that differs from the release's. Optional
+  # keys:
+  # - models: a list of model names, which the gateway then knows even while the service has no pod.
+  # - group: the pods' group for a canary release. Set its share in config.group_share, such as
+  # [next=10].
+  # - lockstep: a name for data-parallel ranks that run their steps together, and are throttled as one
+  # engine.
+  # Don't name a service vllm. Kubernetes then sets VLLM_PORT=tcp://... in the engines' pods, and vLLM
+  # fails to start, unless the pods have enableServiceLinks: false. The name is listed here for
+  # clusters that already have such a service. Listing a service that does not exist is harmless.
   services:
     - service: vllm-engines
       port: 8000
     - service: vllm
       port: 8000
-  # InferencePools, each as [NAMESPACE/]NAME. They take the place of the two services above.
+  # InferencePools, each as [NAMESPACE/]NAME. They replace the two services above.
   # Their targetPorts must be in networkPolicy.enginePorts.
   pools: []
-  # Lets the gateway list the pods of these namespaces, to read their label llm-d.ai/role.
-  # The same label on a service needs no such right.
+  # Allow the gateway to list the pods in these namespaces, so that it can read their label
+  # llm-d.ai/role. If the label is on the service, this permission is not needed.
   podRoles: false
 
 tls:
-  # A secret with tls.crt and tls.key: HTTPS for clients. Empty: HTTP.
+  # A secret with tls.crt and tls.key, to serve clients over HTTPS. If empty, the gateway serves HTTP.
   secret: ""
-  # Clients must show a certificate that is signed by the secret's ca.crt.
+  # Require client certificates (mutual TLS) that are signed by the secret's ca.crt.
   clientCA: false
-  # The admin API has HTTPS of the same secret, too: the certificate then has to be
-  # good for the admin service's short name as well, such as kvca-admin.
+  # Also serve the admin API over HTTPS, with the same secret. The certificate must then also be valid
+  # for the admin service's short name, such as kvca-admin.
   admin: false
 
-# Any other setting of kvca, in place of what the chart makes of the values above;
-# keys are the flags' names with _ for -.
+# Any setting of kvca serve. These override the settings that the chart derives from the values above.
+# The keys are the flags' names, with _ in place of -.
 config:
   log_format: json
-  # Together with 25 MB for the program, 64 MiB of remembered tokens and 64 MiB for
-  # copies of one body these have to fit into the memory limit.
+  # These three limits must fit into the container's memory limit, together with 25 MB for the
+  # program, 64 MiB for cached tokens and 64 MiB for copies of one request body.
   max_index_bytes: 96MiB
   max_kv_index_bytes: 256MiB
   body_budget: 512MiB
-  # Endpoints take a moment to leave load balancers.
+  # How long a stopping pod keeps accepting connections, so that load balancers have time to remove
+  # it.
   drain_delay: 5s
-  # The longest answer that a rollout does not cut. A pod ends as soon as its answers have.
+  # How long running responses may take to finish during a rollout. A pod exits as soon as they have
+  # finished.
   drain_timeout: 10m
 
-# Further flags of kvca serve, such as [--policy, two-phase]. A flag wins over config.
+# Extra flags of kvca serve, such as [--policy, two-phase]. A flag overrides config.
 extraArgs: []
 
-# Further variables of the container, as Kubernetes writes them.
+# Extra environment variables for the container, in Kubernetes' format.
 extraEnv: []
 
-# Further volumes and their mounts, for tokenizers or engines' certificates.
+# Extra volumes and their mounts, for tokenizers or engines' certificates.
 extraVolumes: []
 extraVolumeMounts: []
 
-# Pods get drain_delay, drain_timeout and 25 s to end, or this many seconds if that is more.
+# The grace period is drain_delay plus drain_timeout plus 25 s, or this many seconds if that is
+# longer.
 terminationGracePeriodSeconds: 0
 
-# A core carries about 900 streams at once. There is no limit on it: a
-# gateway that is held back for the rest of a period delays every stream.
+# One core serves about 900 concurrent streams. There is no CPU limit, because CPU throttling delays
+# every stream.
 resources:
   requests:
     cpu: "1"
@@ -106,11 +113,11 @@ resources:
   limits:
     memory: 1280Mi
 
-# GOMEMLIMIT, such as 1152MiB. Empty for nine tenths of the memory limit.
+# GOMEMLIMIT, such as 1152MiB. If empty, it is 90 % of the memory limit.
 goMemLimit: ""
 
-# The ports of the pods, 1024 or above: they have no right to others. Settings of
-# addresses in config do nothing, since these win.
+# The pods' ports. They must be 1024 or above, because the pods are unprivileged. These ports override
+# any addresses in config.
 ports:
   client: 8080
   admin: 8081
@@ -120,52 +127,53 @@ ports:
 service:
   # The port that clients use.
   port: 8080
-  # ClusterIP, NodePort or LoadBalancer, of the clients' service only.
+  # ClusterIP, NodePort or LoadBalancer, for the client service only.
   type: ClusterIP
-  # Such as those that choose a load balancer.
+  # Annotations of the client service, such as those that select a load balancer.
   annotations: {}
 
-# A way in from outside, for clients.
+# An Ingress for clients outside the Kubernetes cluster.
 ingress:
   enabled: false
-  # Empty for the cluster's default class.
+  # If empty, the cluster's default ingress class is used.
   className: ""
-  # The names that clients use, such as [llm.example.com].
+  # The host names that clients use, such as [llm.example.com].
   hosts: []
-  # A secret with a certificate for them. Empty: HTTP.
+  # A secret with a certificate for these hosts. If empty, the Ingress serves HTTP.
   tlsSecret: ""
-  # These are for ingress-nginx, which by default cuts an answer that is silent for 60 s
-  # and refuses bodies over 1 MiB. Other controllers have their own for the same.
-  # The chart adds haproxy.router.openshift.io/timeout: 1h, unless it is given here.
+  # These annotations are for ingress-nginx, which by default disconnects a response that is silent
+  # for 60 s, and rejects bodies over 1 MiB. Other controllers have equivalent annotations. The chart
+  # adds haproxy.router.openshift.io/timeout: 1h, unless you set it here.
   annotations:
     nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
     nginx.ingress.kubernetes.io/proxy-buffering: "off"
     nginx.ingress.kubernetes.io/proxy-body-size: "0"
 
-# The same by the Gateway API. With tls.secret the Gateway also needs a BackendTLSPolicy.
+# An HTTPRoute of the Gateway API, as an alternative to the Ingress. With tls.secret, the Gateway also
+# needs a BackendTLSPolicy.
 httpRoute:
   enabled: false
   # The Gateway, such as [{name: gateway, namespace: gateway}].
   parentRefs: []
-  # The names that clients use; empty for all that the Gateway listens for.
+  # The host names that clients use. If empty, the route matches all of the Gateway's host names.
   hostnames: []
 
 # The endpoint picker, for an InferencePool's endpointPickerRef: the service NAME-picker, port 9002.
 picker:
   enabled: false
-  # The gateway's pods, as a list of Kubernetes' peers. The network policy needs it.
+  # The pods of the gateway that calls the picker, as a list of NetworkPolicy peers. The network
+  # policy needs this list.
   from: []
 
 serviceAccount:
-  # Without it name has to be one that is there.
+  # If false, name must be an existing service account.
   create: true
-  # Empty for the chart's own name.
+  # If empty, the name of the chart's other resources is used.
   name: ""
-  # Annotations of the service account that the chart makes.
+  # Annotations of the service account that the chart creates.
   annotations: {}
 
-# Of the pods, and of the container. They fit namespaces that enforce the restricted
-# standard.
+# The security contexts of the pods and the container. They meet the restricted Pod Security Standard.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
@@ -183,7 +191,7 @@ securityContext:
 # assigns them, as OpenShift does.
 omitUserIDs: false
 
-# Annotations and labels of the pods, beside the chart's own.
+# Extra annotations and labels for the pods.
 podAnnotations: {}
 podLabels: {}
 
@@ -193,7 +201,7 @@ tolerations: []
 affinity: {}
 priorityClassName: ""
 
-# How pods are spread. Without a labelSelector they are about the chart's pods.
+# How pods are spread. A constraint without a labelSelector applies to the chart's pods.
 topologySpreadConstraints:
   - maxSkew: 1
     topologyKey: topology.kubernetes.io/zone
@@ -202,7 +210,7 @@ topologySpreadConstraints:
     topologyKey: kubernetes.io/hostname
     whenUnsatisfiable: ScheduleAnyway
 
-# How many nodes may be away at once by choice.
+# The PodDisruptionBudget: how many nodes may be down at once during voluntary disruptions.
 disruption:
   maxUnavailable: 1
 
@@ -211,47 +219,49 @@ autoscaling:
   enabled: false
   minReplicas: 3
   maxReplicas: 12
-  # Requests that a node has sent to engines and that are not over, on the mean.
+  # The target for the average number of requests that a node has in flight at the engines.
   requestsInFlight: 500
 
 networkPolicy:
   enabled: true
-  # Who may reach the client port, as a list of Kubernetes' peers. Empty for anyone.
+  # Who may reach the client port, as a list of NetworkPolicy peers. If empty, anyone may.
   clientsFrom: []
-  # Who may reach the admin API, as a list of Kubernetes' peers.
+  # Who may reach the admin API, as a list of NetworkPolicy peers.
   adminFrom:
     - namespaceSelector:
         matchLabels:
           kubernetes.io/metadata.name: monitoring
-  # Who may reach link beside the nodes: engines that run kvca agent.
+  # Who may reach the link port besides the nodes: the engine pods that run kvca agent.
   agentsFrom: []
-  # Where the engines are: the pods of this namespace, whatever their labels. For another
-  # namespace add a namespaceSelector, for hosts an ipBlock. Empty for anywhere.
+  # Where the engines are. The default allows all pods in this namespace. Add a namespaceSelector for
+  # another namespace, or an ipBlock for hosts. If empty, any destination is allowed.
   enginesTo:
     - podSelector: {}
-  # Their API, their events, and the replay of those. The ports that backends,
-  # discovery.services and config name are open, too.
+  # The engines' ports for the API, KV events and event replay. The ports in backends,
+  # discovery.services and config are allowed too.
   enginePorts: [8000, 5557, 5657]
-  # Where the name servers are; empty for anywhere, on ports 53 and 5353.
+  # Where the DNS servers are. If empty, any destination is allowed on ports 53 and 5353.
   dnsTo: []
-  # Where the API server is, for discovery; empty for anywhere, on its ports.
+  # Where the Kubernetes API server is, for service discovery. If empty, any destination is allowed on
+  # its ports.
   apiServerTo: []
-  # Where the collector of config.trace_endpoint is; empty for anywhere, on its port.
+  # Where the collector of config.trace_endpoint is. If empty, any destination is allowed on its port.
   tracesTo: []
-  # Further rules.
+  # Extra egress rules.
   extraEgress: []
 
 # Needs the Prometheus operator.
 monitoring:
   enabled: false
-  # Time between two readings.
+  # The scrape interval.
   interval: 15s
-  # With tls.admin: what of tls.secret Prometheus trusts. The certificate itself is always
-  # there. Where the secret has its authority too, as those of cert-manager, ca.crt spares
-  # failed readings until Prometheus knows a renewed certificate.
+  # With tls.admin: the key in tls.secret whose certificate Prometheus trusts. tls.crt always exists.
+  # If the secret also has its CA, as cert-manager's secrets do, use ca.crt. Scrapes then don't fail
+  # after a renewal while Prometheus still has the old certificate.
   caKey: tls.crt
-  # Where you host the manual's folder docs, such as https://git.example.com/kvca/blob/main/docs.
-  # Each alert's runbook_url begins with it. Empty for the files of the Debian package.
+  # The URL at which you host the manual's docs directory, such as
+  # https://git.example.com/kvca/blob/main/docs. Each alert's runbook_url begins with it. If empty,
+  # the links point to the files of the Debian package.
   runbookBase: ""
-  # Labels by which your Prometheus finds the monitor and the rules.
+  # The labels by which your Prometheus selects the ServiceMonitor and the PrometheusRule.
   labels: {}

@@ -1,6 +1,6 @@
-# The admin API asks for the token in the secret kvca-admin, in the pods kvca status
-# gives it, and Prometheus too where the component monitoring stands before this one.
-# A changed token is taken over without a restart.
+# Makes the admin API require the token in the secret kvca-admin. kvca status in the pods sends that
+# token. So does Prometheus, if the component monitoring is listed before this one. A changed token
+# applies without a restart.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

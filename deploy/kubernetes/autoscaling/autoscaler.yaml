@@ -23,7 +23,7 @@ spec:
   behavior:
     scaleUp:
       stabilizationWindowSeconds: 0
-    # A node that leaves waits for its streams, so going down is slow on purpose.
+    # A stopping node waits for its streams to finish, so scaling down is slow on purpose.
     scaleDown:
       stabilizationWindowSeconds: 300
       policies:

@@ -1,11 +1,11 @@
-# As many nodes as requests in flight need. Prometheus-adapter gives the figure to
-# Kubernetes, by the rule in prometheus-adapter.yaml.
+# Scales the nodes by their requests in flight. prometheus-adapter gives that metric to Kubernetes,
+# with the rule in prometheus-adapter.yaml.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:
   - autoscaler.yaml
 patches:
-  # Or each apply would set the number back.
+  # Otherwise each kubectl apply would reset the number of replicas.
   - target:
       kind: StatefulSet
       name: kvca

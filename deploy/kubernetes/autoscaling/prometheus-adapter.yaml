@@ -1,5 +1,5 @@
-# For the values of prometheus-adapter's chart: requests that a pod has sent to
-# engines and that are not over, as a metric of pods.
+# Values for the chart of prometheus-adapter. They define a pod metric for the requests that a pod has
+# in flight at the engines.
 rules:
   custom:
     - seriesQuery: kvca_reservations_held{namespace!="",pod!=""}

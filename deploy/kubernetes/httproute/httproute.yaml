@@ -14,7 +14,8 @@ spec:
     - backendRefs:
         - name: kvca
           port: 8080
-      # None: a long answer takes many minutes, and some gateways cut after 15 s.
+      # No timeout, because a long response takes many minutes, and some gateways disconnect after 15
+      # s.
       timeouts:
         request: 0s
         backendRequest: 0s

@@ -7,13 +7,13 @@ metadata:
     app.kubernetes.io/instance: kvca
   # For ingress-nginx and OpenShift's router. Other controllers have annotations of their own for the same.
   annotations:
-    # An answer that is not streamed is silent until it is whole; 60 s is the default.
+    # A non-streaming response is silent until it is complete. The default timeout is 60 s.
     nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
     # The same on OpenShift, where 30 s is the default.
     haproxy.router.openshift.io/timeout: 1h
     # Tokens are passed on as they come.
     nginx.ingress.kubernetes.io/proxy-buffering: "off"
-    # The gateway has a bound of its own (max_body_bytes); 1 MiB is the default here.
+    # KVCA has its own limit, max_body_bytes. The default of ingress-nginx is 1 MiB.
     nginx.ingress.kubernetes.io/proxy-body-size: "0"
 spec:
   # Without ingressClassName it is the cluster's default class.

@@ -1,5 +1,5 @@
 # For the Prometheus operator. The rules are those of deploy/prometheus/alerts.yaml:
-# make deploy-update writes them anew.
+# make deploy-update regenerates them.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

@@ -1,5 +1,5 @@
-# Prometheus gets a token of its own, which may only read: read.token in the secret
-# kvca-admin. It stands after the components monitoring and admin-token.
+# Gives Prometheus a read-only token, read.token in the secret kvca-admin. List this component after
+# monitoring and admin-token.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

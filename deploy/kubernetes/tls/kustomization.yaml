@@ -1,7 +1,7 @@
-# HTTPS for clients, by the secret kvca-tls (cert-manager writes such ones). Renewed
-# certificates are taken over without a restart. Clients that
-# must show a certificate need KVCA_TLS_CLIENT_CA with a file of authorities. An Ingress is
-# told of it where the component ingress stands before this one.
+# Serves clients over HTTPS, with the secret kvca-tls, which cert-manager can create. Renewed
+# certificates apply without a restart. To require client certificates, set KVCA_TLS_CLIENT_CA to a
+# file with CA certificates. If the component ingress is listed before this one, the Ingress uses
+# HTTPS to the pods.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

@@ -17,7 +17,7 @@
 {{/* The service account of the pods. */}}
 {{- define "kvca.account" -}}
 {{- if not (or .Values.serviceAccount.create .Values.serviceAccount.name) }}
-{{- fail "serviceAccount.create is off and serviceAccount.name is empty: want the name of one that is there" }}
+{{- fail "serviceAccount.create is off and serviceAccount.name is empty: want the name of an existing service account" }}
 {{- end }}
 {{- default (include "kvca.fullname" .) .Values.serviceAccount.name }}
 {{- end }}

@@ -34,7 +34,7 @@ async function refusal(response) {
   try {
     fault = (await response.json()).error;
   } catch { /* not of the node's own making, or cut short */ }
-  return new Refused(response.status, fault?.code ?? '', fault?.message ?? `The node answered ${response.status} ${response.statusText}.`);
+  return new Refused(response.status, fault?.code ?? '', fault?.message ?? `The node returned ${response.status} ${response.statusText}.`);
 }
 
 async function send(path, { method = 'GET', body, signal } = {}) {

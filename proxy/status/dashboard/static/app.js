@@ -89,7 +89,7 @@ function showLive(live) {
   showMissing('coverage', status.usage.lacks, series.missingNodes());
 }
 
-const words = { live: 'Live', waiting: 'Waiting', failing: 'No answer', locked: 'Token needed', paused: 'Paused' };
+const words = { live: 'Live', waiting: 'Waiting', failing: 'No response', locked: 'Token needed', paused: 'Paused' };
 
 function tell(now) {
   const isStale = now.state !== 'live' && Boolean(now.good);
@@ -109,11 +109,11 @@ function tell(now) {
 function outage({ good, since, tries, next }) {
   const who = status ? status.node : 'The node';
   const shown = good ? `What you see is from ${timeOf(good)}.` : 'Nothing is known yet.';
-  return `${who} has not answered since ${timeOf(since)}. ${shown} Tried ${tries === 1 ? 'once' : `${tries} times`}, next at ${timeOf(next)}.`;
+  return `${who} has not responded since ${timeOf(since)}. ${shown} Tried ${tries === 1 ? 'once' : `${tries} times`}, next at ${timeOf(next)}.`;
 }
 
 function askForToken() {
-  setText($('login-note'), token() ? 'The node did not take this token.' : 'It stays in this tab until you close it.');
+  setText($('login-note'), token() ? 'The node did not accept this token.' : 'It stays in this tab until you close it.');
   dropToken();
 }
 

@@ -42,12 +42,12 @@ const columns = [
   { id: 'id', title: 'Backend', value: (b) => b.id },
   { id: 'health', title: 'Health', value: (b) => (bad[b.health] ?? 4) - (b.hasFinding || b.breaker !== 'closed' ? 0.5 : 0) },
   { id: 'room', title: 'Limited by', class: 'room', value: (b) => `${b.room?.full ? 0 : 1} ${b.room?.limit}`, text: limitedBy },
-  figure('answers', 'Answers', count, { minor: true }),
+  figure('answers', 'Responses', count, { minor: true }),
   figure('errors', 'Errors', count, { minor: true }),
   figure('cached_share', 'Cached', share, { lowIsBad: true }),
   figure('ttft_ms', 'First token', millis),
   figure('tpot_ms', 'Per token', millis, { minor: true }),
-  figure('answer_ms', 'Answer', millis, { minor: true }),
+  figure('answer_ms', 'End to end', millis, { minor: true }),
   { id: 'active', title: 'Active', num: true, value: (b) => -b.active },
   { id: 'waiting', title: 'Backlog', num: true, value: (b) => -b.waiting, text: (b) => engineCount(b, b.waiting) },
   { id: 'kv_usage', title: 'Cache in use', num: true, minor: true, value: (b) => -b.kv_usage },
@@ -174,7 +174,7 @@ export class Backends {
     setHidden(this.empty, shown > 0);
     if (shown > 0) return;
     const kind = this.list.length ? 'none' : this.discovers ? 'unlisted' : 'new';
-    const sentence = { none: 'No backend matches.', unlisted: 'No source below lists a ready backend.' }[kind];
+    const sentence = { none: 'No backend matches.', unlisted: 'No discovery source below lists a ready backend.' }[kind];
     if (this.empty.dataset.kind === kind) return;
     this.empty.dataset.kind = kind;
     this.empty.replaceChildren(...(sentence ? [h('p', null, sentence)] : [
@@ -236,10 +236,10 @@ export class Backends {
       ['As of', timeOf(this.listedAt)], ['Address', b.url], ['Health', b.health], ['Standing', b.standing], ['Last error', lastError(b)],
       ['Role', (b.role ?? 'both') + (b.role_waits_for ? `, waits for ${b.role_waits_for.join(', ')}` : '')], ['KV transfer', b.kv_transfer ?? 'none'],
       ...columns.filter((c) => c.id in (b.last_minute ?? {})).map((c) => [`${c.title}, last minute`, c.text(b)]),
-      ...(b.room ? [['Limited by', limitedBy(b)], ['Memory booked', share(b.room.memory)], ['Prefill pending', millis(1000 * b.room.prefill_s)], ['Slots', count(b.room.slots)]] : []),
+      ...(b.room ? [['Limited by', limitedBy(b)], ['Memory reserved', share(b.room.memory)], ['Prefill pending', millis(1000 * b.room.prefill_s)], ['Slots', count(b.room.slots)]] : []),
       ['Notes', (b.notes ?? []).join(' ') || 'none'],
       ['Avoided', (b.avoided ?? []).map((a) => a.detail).join('; ') || 'by no request'],
-      ['Breaker', b.breaker], ['As peers see it', peers.join(', ') || 'no peer has said'],
+      ['Breaker', b.breaker], ['As peers see it', peers.join(', ') || 'no peer has reported'],
       ['Active, all nodes', count(b.active)], ['Running, backlog', `${engineCount(b, b.running)}, ${engineCount(b, b.waiting)}`],
       ['Blocks to compute', count(b.novel_blocks)], ['Cache in use', cacheInUse(b)],
       ['Cache size', b.cache_tokens ? `${plural(b.cache_tokens, 'token')}, blocks of ${count(b.block_tokens)}` : 'not known'],
@@ -258,7 +258,7 @@ export class Backends {
     const verb = draining ? 'Undrain' : 'Drain';
     const effect = draining
       ? `${id} gets requests again, from every node.`
-      : `${id} gets no new request, from any node, until you end the drain. Its ${plural(b.active, 'active request')} go on.`;
+      : `${id} gets no new requests from any node until you undrain it. Its ${plural(b.active, 'active request')} will continue.`;
     const fault = h('p', { class: 'fault', role: 'alert' });
     const go = h('button', { type: 'button', class: 'primary', on: { click: () => this.change(id, verb.toLowerCase(), go, fault) } }, `${verb} ${id}`);
     const cancel = h('button', { type: 'button', on: { click: close } }, 'Cancel');
@@ -274,9 +274,9 @@ export class Backends {
     } catch (error) {
       const isRefused = error instanceof Refused && error.code !== ''; // by the node itself, and not by a proxy before it
       const locked = isRefused && (error.status === 401 || error.status === 403) && error.code !== 'admin_read_only';
-      if (locked) fault.textContent = 'The node asks for its admin token: close this and give it above.';
+      if (locked) fault.textContent = 'The node requires its admin token: close this dialog and enter it above.';
       else if (isRefused) fault.textContent = `Not done: ${error.message}`;
-      else fault.textContent = `No answer came, so the ${verb} may have been done. Close this to see the backend’s health.`;
+      else fault.textContent = `The node did not respond, so the ${verb} may or may not have been applied. Close this to see the backend’s health.`;
       setDisabled(button, false);
       this.changed(locked);
       return;

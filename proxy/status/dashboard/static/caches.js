@@ -26,8 +26,8 @@ const largeShare = 0.1;
 const largeMeanMS = 200;
 
 const stageRemedies = {
-  held: 'Agents take turns because their sessions outgrow the caches. Add engines, or a CPU tier.',
-  queue: 'Requests wait in the gateway because the engines are full. Add engines. If they have room, raise --max-active or the backends’ slots.',
+  held: 'Session admission queues agents because their sessions outgrow the caches. Add engines, or turn on CPU offloading.',
+  queue: 'Requests wait in the gateway because the engines are full. Add engines. If they have spare capacity, raise --max-active or the backends’ slots.',
   backlog: 'Requests wait inside the engines, which are full. Add engines. With --max-active auto they wait in KVCA, where priorities count.',
   load: 'Requests wait while an engine loads this model. Keep the model in memory, or give it an engine of its own.',
   retry: 'Requests lose time on attempts that fail. Look for the backends with errors.',
@@ -63,10 +63,10 @@ const followUpParts = (a) => [
  * @param {Account | undefined} a
  */
 function headline(a) {
-  if (!a) return [none, '', 'No answer with a prompt that can be cached.'];
+  if (!a) return [none, '', 'No request with a prompt that can be cached.'];
   if (a.cached_tokens === null) return [share(a.follow_ups_kept / a.follow_ups), 'of follow-ups kept', 'on their engine, which reports no cached tokens.'];
   const unreported = a.unreported_tokens ? ` ${short(a.unreported_tokens)} tokens had no report.` : '';
-  const allows = a.new_tokens < a.prompt_tokens ? `The traffic allows ${share(1 - a.new_tokens / a.prompt_tokens)}.` : 'No prompt has begun like an earlier one.';
+  const allows = a.new_tokens < a.prompt_tokens ? `The traffic allows ${share(1 - a.new_tokens / a.prompt_tokens)}.` : 'No prompt has shared a prefix with an earlier one.';
   return [share(a.cached_tokens / a.prompt_tokens), 'of prompt tokens cached', allows + unreported];
 }
 
@@ -229,7 +229,7 @@ export class Caches {
     }, ({ card }, m) => card.update({ ...m, loaded: whereLoaded(m.name, this.backends) }));
     const covers = `The last ${plural(Math.round(windowS / 60), 'minute')}${lacks.length ? '' : ' on all nodes'}.`;
     const young = coveredS < windowS ? ' KVCA started within that time, and counts prompts from before its start as new.' : '';
-    setText($('caches-note'), models.length ? covers + young : `${covers} No prompt was answered.`);
+    setText($('caches-note'), models.length ? covers + young : `${covers} No prompt was served.`);
     showMissing('caches-lack', lacks);
     setHidden($('saved'), !saved);
     setText($('saved').firstElementChild, `${short(saved)} tokens`);

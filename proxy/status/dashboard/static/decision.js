@@ -4,17 +4,17 @@ import { bar, classOf, facts, h, setBar, setHidden, table, whole } from './dom.j
 import { bytes, count, plural } from './format.js';
 
 const reasons = {
-  hit: ['Longest prefix', 'holds the longest known prefix of the prompt'],
-  load_override: ['Less loaded', 'was cheaper than a backend that holds more of the prompt but is busier'],
-  miss: ['Nothing cached', 'was the cheapest: no eligible backend is known to hold any of the prompt'],
+  hit: ['Longest prefix', 'has the longest known prefix of the prompt cached'],
+  load_override: ['Less loaded', 'was cheaper than a backend that has more of the prompt cached but is busier'],
+  miss: ['Nothing cached', 'was the cheapest: no eligible backend is known to have any of the prompt cached'],
   no_chain: ['Not matched', 'was the cheapest: the body was not read, or has nothing to match'],
-  pinned: ['Continues', 'keeps the response that the request continues'],
+  pinned: ['Continues', 'stores the response that the request continues'],
   last_resort: ['Last resort', 'was tried anyway: no backend was eligible'],
   policy: ['By policy', 'came next: the policy does not look at prompts'],
 };
 
 // A hit need not match a whole block: the router also knows where a conversation's last turn went.
-const shortHit = ['Same beginning', 'is known to hold the beginning of the prompt, but less than a block of it'];
+const shortHit = ['Same beginning', 'is known to have the beginning of the prompt cached, but less than a block of it'];
 const wordsOf = (d) => (d.reason === 'hit' && !d.matched_blocks ? shortHit : reasons[d.reason]);
 
 // d is a decision, or a request. An engine that had nothing cached has proved a hit wrong.
@@ -70,7 +70,7 @@ const page = 50;
 const costTerms = [
   ['queue', 'Queue', 'the wait behind other requests'],
   ['prefill', 'Prefill', 'computing the uncached part of the prompt'],
-  ['decode', 'Decode', 'answers that slow each other'],
+  ['decode', 'Decode', 'responses that slow each other down'],
   ['session', 'Session', 'the effect on later turns'],
   ['loading', 'Loading', 'a model or adapter that is not in memory'],
   ['zone', 'Zone', 'a backend in another zone'],

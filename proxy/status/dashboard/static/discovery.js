@@ -10,7 +10,7 @@ import { count, names, none, timeOf } from './format.js';
  */
 
 const columns = [
-  { title: 'Source' }, { title: 'State' }, { title: 'Backends', num: true }, { title: 'Last answer' }, { title: 'Models' }, { title: 'Error' },
+  { title: 'Source' }, { title: 'State' }, { title: 'Backends', num: true }, { title: 'Last response' }, { title: 'Models' }, { title: 'Error' },
 ];
 
 /** @type {(source: Source) => string[]} */

@@ -84,8 +84,8 @@ export class Explain {
   }
 
   reasonOf(fault) {
-    if (!(fault instanceof Refused)) return `The node did not answer: ${fault.message}`;
-    if (fault.status === 401) return 'The node asks for its admin token: see above.';
+    if (!(fault instanceof Refused)) return `The node did not respond: ${fault.message}`;
+    if (fault.status === 401) return 'The node requires its admin token: see above.';
     return fault.code ? `${fault.message} (${fault.code})` : fault.message;
   }
 

@@ -17,7 +17,7 @@ import { showMissing } from './missing.js';
 const figures = [
   { title: 'Share', text: (g) => `${g.rest ? 'the rest, ' : ''}${g.share_percent} %` },
   { title: 'In service', text: (g) => `${count(g.eligible)} of ${count(g.backends)}` },
-  { title: 'Answers', text: ({ trial: t }) => (t.answers ? `${count(t.answers)} (${share(t.real_percent / 100)})` : '0') },
+  { title: 'Responses', text: ({ trial: t }) => (t.answers ? `${count(t.answers)} (${share(t.real_percent / 100)})` : '0') },
   { title: 'Errors', text: ({ trial: t }) => (t.errors ? `${count(t.errors)} (${share(t.errors / (t.errors + t.answers))})` : '0') },
   { title: 'Tokens', text: (g) => count(g.trial.output_tokens) },
   { title: 'Load', text: (g) => g.trial.load?.toFixed(1) ?? none },
@@ -38,7 +38,7 @@ export class Groups {
   /** @param {(words: string) => void} findBackends */
   constructor(findBackends) {
     this.findBackends = findBackends;
-    this.table = table('The answers of each group since the shares were set', [{ title: 'Group' }, { title: 'Model' }, ...figures.map(({ title }) => ({ title, num: true }))]);
+    this.table = table('The responses of each group since the shares were set', [{ title: 'Group' }, { title: 'Model' }, ...figures.map(({ title }) => ({ title, num: true }))]);
     $('group-list').append(this.table.element);
   }
 

@@ -21,30 +21,30 @@ function lastMinuteOf(tenants, name) {
 }
 
 const indexWords = {
-  disabled: 'Off: no engine is asked what it holds, the block map decides. Start with --events to switch it on.',
-  learning: 'Switched on, and nothing heard yet: the block map decides.',
-  live: 'Live: engines say what they hold, and decisions go by it.',
-  lost: 'Lost: KV events for the models below have stopped. The block map decides.',
+  disabled: 'Off: no KV events are read, so requests are routed by the block map. Start with --events to switch it on.',
+  learning: 'Switched on, but no KV events have arrived yet, so requests are routed by the block map.',
+  live: 'Live: the engines report what they have cached, and routing uses that.',
+  lost: 'Lost: KV events for the models below have stopped. Requests are routed by the block map.',
 };
 
 export class Limits {
   constructor() {
-    this.slots = table('What each tenant holds of each model’s engines, on all nodes', [
-      { title: 'Tenant' }, { title: 'Room of' },
-      ...['Class', 'Weight', 'Reserved', 'Held', 'Waiting'].map((title) => ({ title, num: true })),
+    this.slots = table('Each tenant’s use of each model’s engines, on all nodes', [
+      { title: 'Tenant' }, { title: 'Capacity of' },
+      ...['Class', 'Weight', 'Reserved', 'In use', 'Waiting'].map((title) => ({ title, num: true })),
     ]);
     $('slots').append(this.slots.element);
     this.tenants = table('Tenants with limits: use on all nodes in the last minute, with cached tokens in full. Use is not counted for one model’s limit', [
       { title: 'Tenant' }, { title: 'Owner', minor: true }, { title: 'Requests/s', num: true }, { title: 'Tokens/s', num: true },
-      { title: 'At once', num: true },
+      { title: 'Concurrent', num: true },
     ]);
     $('tenants').append(this.tenants.element);
-    this.sources = table('Sources of the KV index, those in trouble first', [
-      { title: 'Backend' }, { title: 'Rank', num: true }, { title: 'Told by' }, { title: 'State' }, { title: 'Blocks', num: true },
+    this.sources = table('KV event publishers, those with problems first', [
+      { title: 'Backend' }, { title: 'Rank', num: true }, { title: 'Received by' }, { title: 'State' }, { title: 'Blocks', num: true },
       { title: 'Gaps', num: true }, { title: 'Problem' },
     ]);
     $('sources').append(this.sources.element);
-    this.tokenizers = table('How prompts are tokenized', [{ title: 'Model' }, { title: 'Way' }, { title: 'Problem' }]);
+    this.tokenizers = table('How prompts are tokenized', [{ title: 'Model' }, { title: 'Method' }, { title: 'Problem' }]);
     $('tokenizers').append(this.tokenizers.element);
   }
 
@@ -71,7 +71,7 @@ export class Limits {
     setHidden($('limits'), !list.length && !queue?.limited && !queue?.problem);
     setHidden($('tenants'), !list.length);
     showMissing('limits-lack', list.length ? usage.lacks : []);
-    setText($('limits-note'), queue?.problem ?? (queue?.limited ? "Reserved and Held are parts of the engines' whole size." : ''));
+    setText($('limits-note'), queue?.problem ?? (queue?.limited ? "Reserved and In use are shares of the engines' total capacity." : ''));
     keyed(this.tenants.body, list.slice(0, 4 * shown), (l) => `${l.tenant}\n${l.model ?? ''}`,
       (l) => h('tr', null, h('th', { scope: 'row' }, l.model ? `${l.tenant}, ${l.model}` : l.tenant), h('td', { class: 'minor' }), Array.from({ length: 3 }, () => h('td', { class: 'num' }))),
       (row, l) => {
@@ -88,8 +88,8 @@ export class Limits {
       ['Block map', `${bytes(map.bytes)} of ${bytes(map.max_bytes)} (${map.full ? 'full: raise --max-index-bytes' : share(map.max_bytes ? map.bytes / map.max_bytes : 0)})`],
       ['Blocks', count(map.blocks)], ['Locations', count(map.locations)], ['Tentative', count(map.tentative)],
       ['Expired, evicted', `${count(map.expired)}, ${count(map.evicted)}`],
-      ['In flight', count(inFlight)], ['Reservations held', count(r.held)], ['Granted as owner', count(r.granted)],
-      ['Refused by owners', count(r.refused)], ['Decided without owner', count(r.degraded)],
+      ['In flight', count(inFlight)], ['Open reservations', count(r.held)], ['Granted as owner', count(r.granted)],
+      ['Rejected by owners', count(r.refused)], ['Decided without owner', count(r.degraded)],
       ...(sessions?.wait_s && (!sessions.auto || sessions.models) ? [['Sessions running, waiting', ['running', 'waiting'].map((k) => count((sessions.models ?? []).reduce((sum, m) => sum + m[k], 0))).join(', ')]] : []),
       ['Maps that differ', apart.length ? names(apart.map(([node, n]) => `${node} by ${count(n)}`)) : 'none'],
     ]);
@@ -111,7 +111,7 @@ export class Limits {
     setHidden($('sources'), !sources.length);
     const trouble = (s) => (s.problem ? 0 : s.state === 'live' ? 2 : 1);
     const list = [...sources].sort((a, b) => trouble(a) - trouble(b) || a.backend.localeCompare(b.backend, 'en', { numeric: true }) || a.rank - b.rank);
-    setText(this.sources.element.caption, `Sources of the KV index, those in trouble first${list.length > shown ? `: ${shown} of ${count(list.length)}` : ''}`);
+    setText(this.sources.element.caption, `KV event publishers, those with problems first${list.length > shown ? `: ${shown} of ${count(list.length)}` : ''}`);
     keyed(this.sources.body, list.slice(0, shown), (s) => `${s.backend} ${s.rank} ${s.by}`,
       (s) => h('tr', null, h('th', { scope: 'row', class: whole(s.backend) }, s.backend), ['num', null, null, 'num', 'num', null].map((c) => h('td', { class: c }))),
       (row, s) => [count(s.rank), s.by, s.state, count(s.blocks), count(s.gaps), s.problem].forEach((text, i) => setText(row.cells[i + 1], text ?? '')));

@@ -18,14 +18,14 @@ import { setStack, stack } from './parts.js';
 /** Each stage's title, and what a request does in it. */
 export const stages = {
   gateway: ['Gateway', 'being uploaded and routed'],
-  held: ['Held', 'waiting in the gateway for its turn in a cache'],
-  queue: ['Queue', 'waiting in the gateway for room on an engine'],
+  held: ['Held', 'queued in the gateway by session admission'],
+  queue: ['Queue', 'queued in the gateway until an engine has capacity'],
   retry: ['Retry', 'on attempts that failed'],
   load: ['Model load', 'until the first output of an engine that had to load the model'],
   backlog: ['Backlog', 'waiting inside the engine'],
   prefill: ['Prefill', 'at the engine, until the first token'],
-  decode: ['Decode', 'writing the answer'],
-  engine: ['Engine', 'at the engine, for an answer that was not streamed'],
+  decode: ['Decode', 'generating the response'],
+  engine: ['Engine', 'at the engine, for a non-streaming response'],
 };
 
 /** Each cause of a cache miss: its title, and what became of the tokens. */
@@ -65,7 +65,7 @@ function summary(r) {
   const took = `It ${r.stage ? `${r.isUnknown ? 'had' : 'has'} not ended after` : 'took'} ${millis(r.duration_ms)}${main ? `, and spent ${millis(main.ms)} ${stages[main.stage]?.[1] ?? `in ${main.stage}`}` : ''}.`;
   if (!r.miss_cause) return took;
   const tokens = plural((r.missed_tokens ?? 0) + (r.changed_tokens ?? 0), 'token');
-  return `${took} ${tokens} were computed again: most ${causes[r.miss_cause]?.[1] ?? r.miss_cause}.`;
+  return `${took} ${tokens} were recomputed: most ${causes[r.miss_cause]?.[1] ?? r.miss_cause}.`;
 }
 
 /**
@@ -84,7 +84,7 @@ function timeline(r) {
 
 /** @param {{backend: string, status: number, failure?: string, duration_ms: number}} attempt */
 function failure(attempt) {
-  const how = [attempt.status && `status ${attempt.status}`, attempt.failure !== 'status' && attempt.failure].filter(Boolean).join(', ') || 'no answer';
+  const how = [attempt.status && `status ${attempt.status}`, attempt.failure !== 'status' && attempt.failure].filter(Boolean).join(', ') || 'no response';
   return `${attempt.backend} after ${millis(attempt.duration_ms)}: ${how}`;
 }
 
@@ -97,7 +97,7 @@ function factsOf(r) {
   const tokens = (n, isExact = !r.tokens_estimated) => (n === null ? noCount : `${isExact ? '' : 'about '}${count(n)}`);
   return [
     ['Time', timeOf(new Date(r.time))], ['Node', r.node], ['Status', statusOf(r).textContent], ['Endpoint', r.endpoint],
-    ['Model', r.alias ? `${r.model || 'Unknown'}, asked for as ${r.alias}` : r.model], ['Tenant', r.tenant], ['User', r.user], ['Key', r.key],
+    ['Model', r.alias ? `${r.model || 'Unknown'}, requested as ${r.alias}` : r.model], ['Tenant', r.tenant], ['User', r.user], ['Key', r.key],
     ['Backend', r.backend], ['Prompt computed by', r.prefill_backend], ['Routed by', r.reason && reasonTitle(r)],
     ['Attempts', count(r.attempts)], ...(r.failed_attempts ?? []).map((attempt, i) => [`Failed attempt ${i + 1}`, failure(attempt)]),
     ['Engine’s backlog', r.backlog && `${count(r.backlog)} waiting`], ['First token', r.first_token_ms && millis(r.first_token_ms)],

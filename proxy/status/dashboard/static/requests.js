@@ -108,7 +108,7 @@ export class Requests {
     $('request-list').append(this.table.element, this.empty);
     this.pause = new RowPause(this.table.body, 'The list');
     addArrowKeys(this.table.body);
-    $('request-filter').append(h('option', { value: '' }, 'all'), h('option', { value: 'result=unanswered' }, 'not answered'),
+    $('request-filter').append(h('option', { value: '' }, 'all'), h('option', { value: 'result=unanswered' }, 'no complete response'),
       h('option', { value: 'result=unfinished' }, 'held, queued or running'),
       choices('Main delay', 'main_delay', stages), choices('Cache miss', 'miss_cause', causes));
     this.listen();
@@ -155,7 +155,7 @@ export class Requests {
 
   /** Returns why rows must neither move, come nor go, or ''. */
   pauseReason() {
-    if (this.held) return 'until you press Hold again';
+    if (this.held) return 'until you press Pause again';
     // On a touch screen, the last row that was tapped counts as hovered.
     const isPointedAt = matchMedia('(hover: hover)').matches && this.table.body.matches(':hover');
     return this.pause.reason() || (isPointedAt ? 'while you point at it' : '');

@@ -12,7 +12,7 @@ const font = '11px system-ui, sans-serif';
 // A tile's lines are columns of the series, the first drawn above the others.
 const kinds = [
   {
-    title: 'Requests a second', lines: [['requests', 'accent']], show: rate, floor: 1,
+    title: 'Requests per second', lines: [['requests', 'accent']], show: rate, floor: 1,
     now: (s) => [rate(s.series.rate('requests', 10)), `${count(s.total.requests)} in the last minute`],
   },
   {
@@ -32,8 +32,8 @@ const kinds = [
     now: (s) => [count(s.total.waiting), 'in the gateway now'],
   },
   {
-    title: 'Errors a second', lines: [['errorsSmooth', 'bad'], ['refusedSmooth', 'second']], show: rate, floor: 1,
-    now: (s) => [rate(s.series.rate('errors', 10)), `${count(s.total.failed)} failed, ${count(s.total.refused + s.total.invalid + s.total.abandoned)} refused or left`],
+    title: 'Errors per second', lines: [['errorsSmooth', 'bad'], ['refusedSmooth', 'second']], show: rate, floor: 1,
+    now: (s) => [rate(s.series.rate('errors', 10)), `${count(s.total.failed)} failed, ${count(s.total.refused + s.total.invalid + s.total.abandoned)} rejected or abandoned`],
   },
 ];
 
@@ -42,7 +42,7 @@ function hitNote(total) {
   return total.cached_share === null ? 'engines report none' : 'of prompt tokens';
 }
 
-const firstTokenNote = (total) => (total.first_token_p90_ms === null ? 'no streamed answer' : `90th percentile ${millis(total.first_token_p90_ms)}`);
+const firstTokenNote = (total) => (total.first_token_p90_ms === null ? 'no streaming response' : `90th percentile ${millis(total.first_token_p90_ms)}`);
 
 // Labels less than a minute apart need their seconds. If no round time is in range, uPlot offers one in the future.
 const times = (chart, splits, _axis, _space, step) => splits.map((s) => (s > chart.scales.x.max ? null : (step < 60 ? timeOf : minuteOf)(new Date(s * 1000))));

@@ -23,7 +23,7 @@ const waitsLong = (r) => !r.behind_higher_priority && (r.flex?.others_longest_wa
 const figures = [
   { title: 'Requests', text: (r) => count(r.requests) },
   { title: 'Failed', minor: true, text: (r) => count(r.failed), mark: (r) => r.failed && 'bad' },
-  { title: 'Refused', minor: true, text: (r) => count(r.refused + r.invalid) },
+  { title: 'Rejected', minor: true, text: (r) => count(r.refused + r.invalid) },
   { title: 'Client left', minor: true, text: (r) => count(r.abandoned) },
   { title: 'Tokens', text: (r) => short(r.prompt_tokens + r.output_tokens + r.estimated_tokens) },
   { title: 'Cached', minor: true, text: (r) => share(r.cached_share) },
