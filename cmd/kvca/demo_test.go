@@ -90,7 +90,7 @@ func TestDemoShowsWhatTheCacheIsWorth(t *testing.T) {
 		t.Errorf("kept %.2f against %.2f, cached %.2f against %.2f",
 			cost.KeptShare(), robin.KeptShare(), cost.CachedShare(), robin.CachedShare())
 	}
-	for _, want := range []string{"kvca (cost)", "round-robin", "sim-7", "answer ms", "since the start", "of 3 nodes", "got no response"} {
+	for _, want := range []string{"kvca (cost)", "round-robin", "sim-7", "latency ms", "since the start", "of 3 nodes", "got no response"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("no %q in\n%s", want, &out)
 		}

@@ -427,7 +427,7 @@ func writeTables(w io.Writer, results []*sim.Result, doubt string) {
 
 // writeTimeouts writes how each kind of client has fared.
 func writeTimeouts(w io.Writer, results []*sim.Result) {
-	fmt.Fprintln(w, "\nPOLICY\tCLIENTS LEAVE AFTER\tREQUESTS\tHELD\tGAVE UP\tFAILED\tLAST TOKEN MEAN\t")
+	fmt.Fprintln(w, "\nPOLICY\tCLIENTS LEAVE AFTER\tREQUESTS\tQUEUED\tGAVE UP\tFAILED\tLAST TOKEN MEAN\t")
 	for _, r := range results {
 		for _, c := range r.Timeouts {
 			after := fmt.Sprintf("%g s, named", c.AfterS)

@@ -27,7 +27,7 @@ import (
 // Documentation of what others get at a node's ports. Its tables are made here, one for
 // each title.
 const (
-	securityPage = "../../docs/security.md"
+	exposurePage = "../../docs/dev/test-coverage.md"
 	fromOther    = "| another host gets | clients (`--listen`) | admin API | cluster ports |\n|---|---|---|---|\n"
 	fromSame     = "| a program of the same host gets | clients (`--listen`) | admin API | cluster ports |\n|---|---|---|---|\n"
 )
@@ -388,7 +388,7 @@ func setUps(t *testing.T) (dir string, all []*setUp) {
 }
 
 // What the documentation says of each port is what the port says. -update writes it anew.
-func TestPortsGiveOthersWhatTheSecurityPageSays(t *testing.T) {
+func TestPortsGiveOthersWhatTheExposureTablesSay(t *testing.T) {
 	node, other := twoPlaces(t)
 	dir, all := setUps(t)
 	far, near := fromOther, fromSame
@@ -409,16 +409,16 @@ func TestPortsGiveOthersWhatTheSecurityPageSays(t *testing.T) {
 			stop()
 		}
 	}
-	page := string(read(t, securityPage))
+	page := string(read(t, exposurePage))
 	want := withTable(t, withTable(t, page, fromOther, far), fromSame, near)
 	if page != want && *update {
-		if err := os.WriteFile(securityPage, []byte(want), 0o644); err != nil {
+		if err := os.WriteFile(exposurePage, []byte(want), 0o644); err != nil {
 			t.Fatal(err)
 		}
 		return
 	}
 	if page != want {
-		t.Errorf("%s says something else of the ports than they do (go test -run SecurityPage . -update, in deploy/check, writes it anew):\n%s\n%s", securityPage, far, near)
+		t.Errorf("%s says something else of the ports than they do (go test -run ExposureTables . -update, in deploy/check, writes it anew):\n%s\n%s", exposurePage, far, near)
 	}
 }
 
@@ -427,7 +427,7 @@ func withTable(t *testing.T, page, title, table string) string {
 	t.Helper()
 	before, rest, found := strings.Cut(page, title)
 	if !found {
-		t.Fatalf("%s has no table that begins with\n%s", securityPage, title)
+		t.Fatalf("%s has no table that begins with\n%s", exposurePage, title)
 	}
 	_, after, _ := strings.Cut("\n"+rest, "\n\n")
 	return before + table + "\n" + after

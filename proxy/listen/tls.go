@@ -184,7 +184,7 @@ func (t *TLS) warnIfExpiring(now time.Time) {
 	}
 	t.warned = now
 	if err := s.checkValidity(now); err != nil {
-		t.log.Error("clients will refuse the certificate", slog.String("error", err.Error()), slog.String("sha256", s.fingerprint))
+		t.log.Error("clients will reject the certificate", slog.String("error", err.Error()), slog.String("sha256", s.fingerprint))
 		return
 	}
 	t.log.Warn("certificate expires soon: replace its files; no restart is needed", slog.Time("expires", s.expires),

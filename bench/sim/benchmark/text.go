@@ -113,7 +113,7 @@ func (r *Report) verdictText() string {
 	if c.Mean > 0 {
 		direction = "more"
 	}
-	subject := "Answers"
+	subject := "Responses"
 	hasFailures := r.Sides[0].Failed+r.Sides[1].Failed > 0
 	if hasFailures {
 		subject = "The table's times leave failed requests out. If each counts as twice the slowest of its round, requests"

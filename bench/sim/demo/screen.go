@@ -96,7 +96,7 @@ type Row struct {
 }
 
 const header = "" +
-	"                     follow-ups  tokens   answer ms      TTFT ms\n" +
+	"                     follow-ups  tokens  latency ms      TTFT ms\n" +
 	"               req/s       kept  cached  mean   p90   mean   p90 requests errors\n"
 
 // Table shows gateways beside each other, in lines of at most 80 columns.

@@ -28,7 +28,7 @@ func TestTable(t *testing.T) {
 		}},
 		{"round-robin", &Snapshot{Elapsed: 20 * time.Second, RecentSpan: 10 * time.Second, Total: two}},
 	})
-	want := `                     follow-ups  tokens   answer ms      TTFT ms
+	want := `                     follow-ups  tokens  latency ms      TTFT ms
                req/s       kept  cached  mean   p90   mean   p90 requests errors
 last 10 s
   kvca (cost)    2.0     47.4 %  50.0 %   512   512    128   128       20      0

@@ -101,7 +101,7 @@ func (p *Plan) neededSection() section {
 	t := cmp.Or(p.Reachable, new(p.targets()))
 	s := section{
 		Title: fmt.Sprintf("To serve %.3g %% of the recorded requests a second, with 90 %% of first tokens within %v", 100*t.Throughput, exactly(t.TTFT)),
-		Rows:  [][]string{append(append([]string{"set-up", "engines needed", "requests/s"}, timeColumns...), "limited by")},
+		Rows:  [][]string{append(append([]string{"setup", "engines needed", "requests/s"}, timeColumns...), "limited by")},
 	}
 	if t.TPOT > 0 {
 		s.Title += fmt.Sprintf(" and %v for each further one", exactly(t.TPOT))
@@ -153,7 +153,7 @@ func (u *Setup) neededRow(t Targets, doubt string) []string {
 // todaySection compares all set-ups on one fleet. It adds how much more traffic today's engines would carry (Traffic), unless their number
 // is unknown, the simulation does not explain the recording, or no fleet meets the targets.
 func (p *Plan) todaySection() section {
-	s := section{Title: "On " + engines(p.ComparedOn) + p.doubt(), Rows: [][]string{append([]string{"set-up", "hit rate", "requests/s"}, timeColumns...)}}
+	s := section{Title: "On " + engines(p.ComparedOn) + p.doubt(), Rows: [][]string{append([]string{"setup", "hit rate", "requests/s"}, timeColumns...)}}
 	for _, u := range p.Setups {
 		s.Rows = append(s.Rows, append([]string{u.Name, fmt.Sprintf("%.3f", u.Today.HitRate), rate(u.Today.Rate)}, u.Today.timeCells()...))
 	}

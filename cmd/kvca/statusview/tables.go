@@ -34,12 +34,12 @@ var backendColumns = []column[clusterstatus.BackendStatus]{
 	{"RUNNING", func(b *clusterstatus.BackendStatus) string { return engineCount(b, b.Running) }, asDetail},
 	{"BACKLOG", func(b *clusterstatus.BackendStatus) string { return engineCount(b, b.Waiting) }, nil},
 	{"KV", kvUsage, nil},
-	{"ANSWERS", func(b *clusterstatus.BackendStatus) string { return shortCount(b.LastMinute.Answers) }, asDetail},
+	{"RESPONSES", func(b *clusterstatus.BackendStatus) string { return shortCount(b.LastMinute.Answers) }, asDetail},
 	{"ERRORS", func(b *clusterstatus.BackendStatus) string { return shortCount(b.LastMinute.Errors) }, ifAny},
 	{"CACHED", func(b *clusterstatus.BackendStatus) string { return percent(b.LastMinute.CachedShare) }, nil},
 	{"TTFT", func(b *clusterstatus.BackendStatus) string { return milliseconds(b.LastMinute.TTFT) }, nil},
 	{"TPOT", func(b *clusterstatus.BackendStatus) string { return milliseconds(b.LastMinute.TPOT) }, nil},
-	{"WHOLE ANSWER", func(b *clusterstatus.BackendStatus) string { return milliseconds(b.LastMinute.Answer) }, asDetail},
+	{"END TO END", func(b *clusterstatus.BackendStatus) string { return milliseconds(b.LastMinute.Answer) }, asDetail},
 	{"MODELS", someModels, ifDifferent},
 }
 
@@ -195,7 +195,7 @@ func (p *page) roles(s *clusterstatus.Status) {
 
 // discovery adds the discovery sources, if there are any, and their faults.
 func (p *page) discovery(s *clusterstatus.Status) {
-	p.table("DISCOVERY\tSTATE\tBACKENDS\tLAST ANSWER\tMODELS", rowsOf(s.Discovery, func(source *state.SourceStatus) string {
+	p.table("DISCOVERY\tSTATE\tBACKENDS\tLAST RESPONSE\tMODELS", rowsOf(s.Discovery, func(source *state.SourceStatus) string {
 		last := "never"
 		if !source.LastAnswer.IsZero() {
 			last = max(time.Since(source.LastAnswer), 0).Round(time.Second).String() + " ago"
@@ -256,7 +256,7 @@ func (p *page) trial(groups []clusterstatus.GroupStatus) {
 	}
 	p.paragraph()
 	p.text("%s since %s", groups[0].Model, since.UTC().Format(time.DateTime+" MST"))
-	p.table("GROUP\tANSWERS\tOF ALL\tERRORS\tTOKENS\tLOAD\tCACHED\tTTFT\tTPOT", rowsOf(groups, func(g *clusterstatus.GroupStatus) string {
+	p.table("GROUP\tRESPONSES\tOF ALL\tERRORS\tTOKENS\tLOAD\tCACHED\tTTFT\tTPOT", rowsOf(groups, func(g *clusterstatus.GroupStatus) string {
 		t := &g.Trial
 		return fmt.Sprintf("%s\t%d\t%s\t%d\t%s\t%s\t%s\t%s\t%s", cmp.Or(g.Group, "(none)"), t.Answers,
 			figure("%.1f%%", t.RealPercent, 1), t.Errors, figure("%.0f", t.OutputTokens, 1), figure("%.1f", t.Load, 1),
@@ -278,7 +278,7 @@ func (p *page) shares(s *clusterstatus.Status) {
 	if len(s.Queue.Shares) == 0 {
 		return
 	}
-	p.table("TENANT\tROOM OF\tCLASS\tWEIGHT\tRESERVED\tHELD\tWAITING", rowsOf(s.Queue.Shares, func(t *clusterstatus.SlotShare) string {
+	p.table("TENANT\tCAPACITY OF\tCLASS\tWEIGHT\tRESERVED\tIN USE\tWAITING", rowsOf(s.Queue.Shares, func(t *clusterstatus.SlotShare) string {
 		part := func(slots int) string {
 			if s.Queue.Auto {
 				return percent(new(float64(slots) / float64(max(t.Slots, 1))))
@@ -299,7 +299,7 @@ func sharedModel(t *clusterstatus.SlotShare) string {
 
 // room adds what is booked on the backends under --max-active auto.
 func (p *page) room(s *clusterstatus.Status) {
-	p.table("ROOM ON\tMEMORY\tPREFILL\tSLOTS", rowsOf(s.Backends, func(b *clusterstatus.BackendStatus) string {
+	p.table("USAGE OF\tMEMORY\tPREFILL\tSLOTS", rowsOf(s.Backends, func(b *clusterstatus.BackendStatus) string {
 		if b.Room == nil {
 			return ""
 		}
