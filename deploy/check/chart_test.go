@@ -326,7 +326,7 @@ func TestNotesNameTheSecretsThatPodsWaitFor(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, warning := range []string{"whoever reaches the service", "There are no engines"} {
+	for _, warning := range []string{"anyone who can reach the service", "There are no engines"} {
 		if !strings.Contains(notes, warning) {
 			t.Errorf("the notes lack %q:\n%s", warning, notes)
 		}

@@ -160,7 +160,7 @@ func TestEachRowOfAHybridsPlanIsWhatTheTrueEnginesGive(t *testing.T) {
 		d := trafficOn(attention, crowded)
 		d.truth.KVTokens = 120_000
 		p, text := mustPlan(t, d.record(t, 3, ""), Options{SessionWait: time.Minute})
-		for _, name := range []string{"CPU tier", "KV events", "--session-wait"} {
+		for _, name := range []string{"CPU cache", "KV events", "--session-wait"} {
 			u := p.Setups[slices.IndexFunc(p.Setups, func(u Setup) bool { return strings.Contains(u.Name, name) })]
 			truth := d.config(3, "cost")
 			truth.CPUTier, truth.Precise, truth.SessionWait = u.config.CPUTier, u.config.Precise, u.config.SessionWait

@@ -141,7 +141,7 @@ func TestStatusSaysThatAgentsTakeTurns(t *testing.T) {
 		time.Sleep(overloadTime / 2)
 		s := f.awaitHeldTurns(n)
 		text, _ := json.Marshal([]any{s.Summary, s.Findings, s.Cache})
-		f.expectWords(string(text), "take turns", "More cache ends the waits", "!set --session-wait")
+		f.expectWords(string(text), "session admission is queueing", "More cache ends the waits", "!set --session-wait")
 		if gauge, _ := metricTotal(f.T, "kvca_sessions_taking_turns", n); gauge != 1 || !s.Sessions.Models[0].TakingTurns {
 			f.Errorf("the gauge is %v, and status says %+v", gauge, s.Sessions)
 		}

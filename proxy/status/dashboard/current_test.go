@@ -52,14 +52,14 @@ func TestATokenWithATypographicDashIsAWrongToken(t *testing.T) {
 	b := openQuick(t, newFake(t, 1, 4, func(f *fakeNode) { f.token = "se-cret" }), 1440)
 	b.await(`!$('#login').hidden`)
 	b.js(`$('#token').value = 'se–cret'; $('#login').requestSubmit()`, nil)
-	b.await(`$('#login-note').textContent.includes('did not take') && !$('#login').hidden && $('#outage').hidden`)
+	b.await(`$('#login-note').textContent.includes('did not accept') && !$('#login').hidden && $('#outage').hidden`)
 }
 
 func TestADrainWithoutAnAnswerIsNotCalledUndone(t *testing.T) {
 	b := openQuick(t, newFake(t, 1, 4, func(f *fakeNode) { f.losesAnswers = true }), 1440)
 	b.awaitLive()
 	b.js(`$('[aria-label="Drain gpu-002"]').click(); $('#dialog-body .primary').click()`, nil)
-	b.await(`$('#dialog .fault').textContent.includes('may have been done') && $('[aria-label="Undrain gpu-002"]')`)
+	b.await(`$('#dialog .fault').textContent.includes('may or may not have been applied') && $('[aria-label="Undrain gpu-002"]')`)
 }
 
 func TestABackendsDetailsHaveItsLastFailedRequest(t *testing.T) {

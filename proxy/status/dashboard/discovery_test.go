@@ -21,7 +21,7 @@ func TestDiscoverySourcesAreShownWithTheirErrors(t *testing.T) {
 	b.awaitLive()
 	for id, texts := range map[string][]string{
 		"discovery": {"k8s://vllm-engine:8000", "no <b>service</b>", "17", "never", "the list of gw-2", "llama"},
-		"backends":  {"No source below"},
+		"backends":  {"No discovery source below"},
 		"attention": {"while gw-2 has 3", "k8s://vllm-engine:8000: no <b>service</b>"},
 	} {
 		got := b.text(`document.getElementById('` + id + `').innerText`)

@@ -281,7 +281,7 @@ func TestAnExplanationIsATable(t *testing.T) {
 	b.js(`document.getElementById('example').click()`, nil)
 	b.js(`document.getElementById('explain-go').click()`, nil)
 	b.await(`document.querySelectorAll('#explanation-detail tbody tr').length === 50`)
-	if got := b.text(`document.querySelector('#explanation').textContent`); !strings.Contains(got, "holds the longest known prefix") || !strings.Contains(got, "12 of 14 blocks") {
+	if got := b.text(`document.querySelector('#explanation').textContent`); !strings.Contains(got, "has the longest known prefix") || !strings.Contains(got, "12 of 14 blocks") {
 		t.Errorf("the explanation says %q", got)
 	}
 	if got := b.text(`document.querySelector('#explanation-detail tbody tr').className`); got != "chosen" {
@@ -350,7 +350,7 @@ func TestATokenIsAskedForAndKept(t *testing.T) {
 	b.await(`!document.getElementById('login').hidden`)
 	b.shot("token", false)
 	b.do(chromedp.SendKeys(chromedp.CSS("#token"), "wrong"+kb.Enter))
-	b.await(`document.getElementById('login-note').textContent.includes('did not take')`)
+	b.await(`document.getElementById('login-note').textContent.includes('did not accept')`)
 	b.do(chromedp.SendKeys(chromedp.CSS("#token"), "secret"+kb.Enter))
 	b.awaitLive()
 	if got := b.text(`document.getElementById('login').hidden && sessionStorage.getItem('kvca-token')`); got != "secret" {
@@ -366,7 +366,7 @@ func TestAnOutageKeepsWhatWasKnown(t *testing.T) {
 	b.awaitLive()
 	b.node.set(func() { b.node.down = true })
 	b.await(`!document.getElementById('outage').hidden`)
-	if got := b.text(`document.getElementById('outage').textContent`); !strings.Contains(got, "gw-1 has not answered since") || !strings.Contains(got, "What you see is from") {
+	if got := b.text(`document.getElementById('outage').textContent`); !strings.Contains(got, "gw-1 has not responded since") || !strings.Contains(got, "What you see is from") {
 		t.Errorf("the outage says %q", got)
 	}
 	if got := b.text(`document.querySelectorAll('#backend-list tbody tr').length`); got != "8" {
@@ -457,8 +457,8 @@ func (b *tab) checkSentences() {
 	for expression, want := range map[string]string{
 		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'miss', chain_blocks: 2, matched_blocks: 0}))`: "gpu-1 was the cheapest: no eligible backend is known to hold any of the prompt, which has 2 blocks.",
 		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'miss'}))`:                                     "gpu-1 was the cheapest: no eligible backend is known to hold any of the prompt, which is shorter than a block.",
-		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'hit', chain_blocks: 3, matched_blocks: 1}))`:  "gpu-1 holds the longest known prefix of the prompt. It is known to hold 1 of 3 blocks.",
-		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'hit', chain_blocks: 0, matched_blocks: 0}))`:  "gpu-1 is known to hold the beginning of the prompt, but less than a block of it.",
+		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'hit', chain_blocks: 3, matched_blocks: 1}))`:  "gpu-1 has the longest known prefix of the prompt. It is known to hold 1 of 3 blocks.",
+		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'hit', chain_blocks: 0, matched_blocks: 0}))`:  "gpu-1 is known to have the beginning of the prompt cached, but less than a block of it.",
 		`import('/page/decision.js').then((m) => m.reasonTitle({reason: 'hit', matched_blocks: 3, cached_tokens: 0}))`:                "An expected hit",
 	} {
 		var got string
