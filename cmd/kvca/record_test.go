@@ -83,7 +83,7 @@ func TestARecordingHasAllNodesAndNoSecrets(t *testing.T) {
 	must(os.WriteFile(path, trace.Bytes()[:trace.Len()-9], 0o600))
 	for command, want := range map[string][]string{
 		"simulate --trace FILE":   {"truncated in line 6", "5 requests", "8 backends", "a cache of 400000 tokens"},
-		"plan FILE --ttft-p90 5s": {"cut off", "simulation: unknown", "within 5s", "round-robin"},
+		"plan FILE --ttft-p90 5s": {"truncated", "simulation: unknown", "within 5s", "round-robin"},
 		"plan FILE --json":        {`"engines_needed":1`},
 		"plan FILE --model x":     {`want one of ["sim"]`},
 		"plan FILE --html FILE":   {"is the recording"},

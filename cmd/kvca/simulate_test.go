@@ -176,7 +176,7 @@ func TestPlanAndSimulateSayWhatTheyAssume(t *testing.T) {
 	file := simtest.WriteFile(t, "azure.csv", "TIMESTAMP,ContextTokens,GeneratedTokens\n2023-11-16 18:15:46.68,374,44\n2023-11-16 18:15:50.99,396,109\n")
 	for _, command := range [][]string{{"plan", file}, {"simulate", "--trace", file}} {
 		out, errs, code := kvca(t, "", append(command, "--decode-speed", "50", "--cache-tokens", "90000")...)
-		for _, words := range []string{"shared prefixes are guessed", "the prefill speed is assumed", "50 output tokens/s for a single request (given)", "90000 tokens (given)", "H100"} {
+		for _, words := range []string{"which prompts share a prefix", "the prefill speed is assumed", "50 output tokens/s for a single request (given)", "90000 tokens (given)", "H100"} {
 			if code != 0 || !strings.Contains(out+errs, words) {
 				t.Errorf("%s does not say %q: code %d\n%s%s", command[0], words, code, out, errs)
 			}

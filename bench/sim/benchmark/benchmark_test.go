@@ -35,7 +35,7 @@ func TestCheckSaysWhatAnEngineLacks(t *testing.T) {
 			if e := r.Engines[1]; !slices.EqualFunc(e.Notes, c.notes, strings.Contains) || e.RepeatHits == w.fakes[1].noCache {
 				t.Errorf("%s: %+v", name, e)
 			}
-			if r.HitsFrom != c.hitsFrom || (r.Sides[0].HitRate == nil) != (c.hitsFrom == "") || warns(r, "unnoticed") != w.fakes[1].noMetrics {
+			if r.HitsFrom != c.hitsFrom || (r.Sides[0].HitRate == nil) != (c.hitsFrom == "") || warns(r, "no token counters") != w.fakes[1].noMetrics {
 				t.Errorf("%s: %s", name, r.Text())
 			}
 			if want := "kvca plan --backends 2 --prefill-speed 200 --decode-speed 10.0 --batch-speeds 4=7.69 --cache-tokens 3000 FILE\n"; !strings.HasSuffix(r.Text(), want) {
@@ -90,7 +90,7 @@ func TestEachWorkloadFitsTheEnginesWithoutFalseAlarms(t *testing.T) {
 			r := w.run(t)
 			counted := w.fakes[0].reading.Plus(w.fakes[1].reading.Counters)
 			hitRate := (*r.Sides[0].HitRate + *r.Sides[1].HitRate) / 2
-			if slices.ContainsFunc(r.Warnings, func(text string) bool { return !strings.Contains(text, "shrunk") }) || math.Abs(hitRate-counted.Hits/counted.Queries) > 0.01 {
+			if slices.ContainsFunc(r.Warnings, func(text string) bool { return !strings.Contains(text, "was reduced") }) || math.Abs(hitRate-counted.Hits/counted.Queries) > 0.01 {
 				t.Errorf("engines counted %+v: %s", counted, r.Text())
 			}
 		})
@@ -324,7 +324,7 @@ func TestOnlyTheBatchSendsItsHeaderOnBothSides(t *testing.T) {
 
 func TestProgressCountsTheBatch(t *testing.T) {
 	played := tally{side: "kvca", batch: sums{answered: 7, failed: 24}}
-	if got, want := played.progress(), "round 1, kvca: 0 responses, mean -, 0 failed; batch: 7 answers, 24 failed"; got != want {
+	if got, want := played.progress(), "round 1, kvca: 0 responses, mean -, 0 failed; batch: 7 responses, 24 failed"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

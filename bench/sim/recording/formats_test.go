@@ -129,7 +129,7 @@ func TestEachFormatIsReadHoweverItWasSaved(t *testing.T) {
 				continue
 			}
 			second, third := sharedTokens(r.Lines[0], r.Lines[1]), sharedTokens(r.Lines[0], r.Lines[2])
-			assumes := strings.Contains(strings.Join(r.Warnings, ""), "shared prefixes are guessed")
+			assumes := strings.Contains(strings.Join(r.Warnings, ""), "which prompts share a prefix")
 			if second < c.shared || second > 2*c.shared || third != 0 || assumes != (c.shared == 0) {
 				t.Errorf("%s, %s: %d and %d tokens are shared, want %d and 0; warnings %q", name, saving, second, third, c.shared, r.Warnings)
 			}

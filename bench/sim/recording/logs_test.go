@@ -76,7 +76,7 @@ func TestTheGatewaysAccessLogIsRead(t *testing.T) {
 		if first.Engine != 1 || other.Engine != 1 || refused.Engine != 0 {
 			t.Errorf("%s: one backend has the numbers %d and %d, and none has %d", format, first.Engine, other.Engine, refused.Engine)
 		}
-		wantWarnings(t, r, "1 line (1) is skipped: not a line of the access log", "2 lines (2, 6) are skipped: not a request for a completion", "1 line (7) is skipped: refused",
+		wantWarnings(t, r, "1 line (1) is skipped: not a line of the access log", "2 lines (2, 6) are skipped: not a request for a completion", "1 line (7) is skipped: rejected",
 			"each node logs only its own requests")
 	}
 }
@@ -136,6 +136,6 @@ func TestDamagedFirstLineOfALogIsSkipped(t *testing.T) {
 		if len(r.Lines) != 2 {
 			t.Errorf("%d requests follow %q, want 2", len(r.Lines), damaged)
 		}
-		wantWarnings(t, r, "1 line (1) is skipped: not a JSON object")
+		wantWarnings(t, r, "1 line (1) is skipped: no JSON object")
 	}
 }

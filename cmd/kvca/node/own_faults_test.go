@@ -66,7 +66,7 @@ func TestLostLogIsAFindingAtPeersToo(t *testing.T) {
 		a.ReportLossesOf(log)
 		io.WriteString(log, "one\ntwo\n")
 		f.awaitFinding("lost_log", true)
-		f.expectWords(f.finding("lost_log"), "on a, 2 lately", "closed pipe")
+		f.expectWords(f.finding("lost_log"), "on a, 2 recently", "closed pipe")
 		f.expectWords(getAdmin(a.Node, "/metrics").Body.String(), `kvca_log_dropped_total{reason="write"} 2`)
 		f.awaitFinding("lost_log", false)
 	})

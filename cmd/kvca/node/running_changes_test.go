@@ -168,7 +168,7 @@ func TestAnEditThatNeedsARestartBlocksNoLaterEdit(t *testing.T) {
 		f.edit("queue_size: 8\nttl: 2m\npolicy: p2c\nsteering: strip", a)
 		f.expectWords(running(), "queue_size: 7", "!policy:")
 		f.edit("queue_size: 8\npolicy: p2c\nsteering: strip", a)
-		f.expectWords(running(), "queue_size: 8", "policy: p2c", "!refused")
+		f.expectWords(running(), "queue_size: 8", "policy: p2c", "!rejected")
 	})
 }
 

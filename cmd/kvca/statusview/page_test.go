@@ -61,7 +61,7 @@ func TestWriteShowsEachPartAndInternalsOnlyAsDetails(t *testing.T) {
 				`{"model":"m","cached_tokens":1,"text":"The line.","remedies":[{"cause":"lost","text":"The remedy."}]}]}}`,
 			want: "saved 12.3k prompt tokens since the running nodes started. m, last 10 minutes: The line. What to do (lost): The remedy. Requests of gw-2 are missing (stopped, restarted or not responding).",
 		},
-		{status: `{"reservations":{"held":3}}`, want: "reservations: 3 held", detail: true},
+		{status: `{"reservations":{"held":3}}`, want: "reservations: 3 open", detail: true},
 	} {
 		var s clusterstatus.Status
 		if err := json.Unmarshal([]byte(c.status), &s); err != nil {

@@ -32,9 +32,9 @@ func TestFaultsOfAllNodesAreFoundOnce(t *testing.T) {
 		"invalid_certificate: On b, the certificate of --cluster-cert, or one of its chain, expired at 2027-01-31T18:00:00Z.",
 		"invalid_certificate: On b, the certificate of --admin-tls-cert, or one of its chain, becomes valid only at 2027-01-31T18:00:00Z.",
 		"expiring_certificate: On a, b, the certificate of --tls-cert, or one of its chain, expires at 2027-01-31T18:00:00Z.",
-		"lost_access_log: Lines of the access log are lost on a, b, 42 lately: disk full.",
-		"lost_log: Lines of the log are lost on a, 3 lately: broken pipe.",
-		"lost_traces: Spans are lost on b, 7 lately: refused [2J.",
+		"lost_access_log: Lines of the access log are lost on a, b, 42 recently: disk full.",
+		"lost_log: Lines of the log are lost on a, 3 recently: broken pipe.",
+		"lost_traces: Spans are lost on b, 7 recently: refused [2J.",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q", got)

@@ -19,7 +19,7 @@ groups:
       action: 'Request /readyz at a node''s --listen address. Check what the nodes
         have in common: the last rollout, configuration, network or host. If the job
         was shut down on purpose, silence this alert; it ends after a day.'
-      meaning: 'Clients probably get no answers: every node is gone, or Prometheus
+      meaning: 'Clients probably get no responses: every node is gone, or Prometheus
         can reach none. No other KVCA alert can fire meanwhile.'
       runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#starting-and-reloading
       summary: no node of {{ $labels.job }} can be scraped
@@ -46,7 +46,7 @@ groups:
     annotations:
       action: Run `kvca status`. If no backend of the model is healthy, start or undrain
         one. If all are healthy and KVCAQueueShed also fires, the fleet is too small.
-      meaning: No backend of the model can take requests, or the gateway has no room
+      meaning: No backend of the model can take requests, or the gateway has no capacity
         for them.
       runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#a-backend-is-out-of-service
       summary: '{{ $value | humanizePercentage }} of requests for {{ $labels.model
@@ -73,8 +73,8 @@ groups:
     annotations:
       action: Check the engine's log and `curl BACKEND/health`. It is used again within
         5 s of becoming healthy. If it is gone for good, remove it.
-      meaning: Its health checks fail or its breaker is open. Its requests go to other
-        backends, which must prefill them again.
+      meaning: Its health checks fail or its circuit breaker is open. Its requests
+        go to other backends, which must prefill them again.
       runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#a-backend-is-out-of-service
       summary: backend {{ $labels.backend }} is down for every node
     expr: |
@@ -101,19 +101,19 @@ groups:
       meaning: 'The backend passes health checks but fails requests. Usual causes:
         out of memory, a broken worker, or a short keep-alive timeout.'
       runbook_url: file:///usr/share/doc/kvca/docs/failures.md#circuit-breakers
-      summary: the breaker of {{ $labels.backend }} opened {{ $value | humanize }}
-        times in 10 minutes
+      summary: the circuit breaker of {{ $labels.backend }} opened {{ $value | humanize
+        }} times in 10 minutes
     expr: sum by (job, backend) (increase(kvca_backend_breaker_opens_total[10m]))
       > 3
     labels:
       severity: warning
   - alert: KVCABackendFailsClient
     annotations:
-      action: The gateway's log names the client. Read the engine's log, and drain
+      action: The gateway's log shows the client. Read the engine's log, and drain
         the backend if the engine is at fault.
-      meaning: The breaker stays closed, since only one client has failed. Either
-        that client sends bad requests, or it sends most of the traffic and the engine
-        is broken.
+      meaning: The circuit breaker stays closed, since only one client has failed.
+        Either that client sends bad requests, or it sends most of the traffic and
+        the engine is broken.
       runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#avoided-backends
       summary: '{{ $labels.backend }} keeps failing the requests of a client'
     expr: sum by (job, backend) (increase(kvca_backend_avoided_total{reason="client_failures"}[10m]))
@@ -122,14 +122,14 @@ groups:
       severity: warning
   - alert: KVCABackendLostState
     annotations:
-      action: '`kvca status` names the model and the adapters. Send the load or the
+      action: '`kvca status` shows the model and the adapters. Send the load or the
         update again; see docs/training.md.'
-      meaning: An engine that restarts or joins has only what its start line loads.
+      meaning: An engine that restarts or joins has only what its command line loads.
         With old weights it gets no requests, and an adapter's clients get 404 once
         no engine has it.
       runbook_url: file:///usr/share/doc/kvca/docs/training.md#after-an-engine-restarts
-      summary: '{{ $labels.backend }} lacks {{ $labels.kind }} that were loaded through
-        the gateway'
+      summary: '{{ $labels.backend }} is missing {{ $labels.kind }} that were loaded
+        through the gateway'
     expr: max by (job, backend, kind) (kvca_backend_lost_state) > 0
     for: 2m
     labels:
@@ -139,7 +139,7 @@ groups:
       action: 'Find the failing backends: see KVCABackendDown, KVCABreakerOpens, and
         429 from engines. The fleet is more often full than broken: add backends or
         set limits.'
-      meaning: More than a fifth of requests fail at their first backend, so clients
+      meaning: More than 20 % of requests fail at their first backend, so clients
         see errors that a retry might have avoided.
       runbook_url: file:///usr/share/doc/kvca/docs/failures.md#retries
       summary: '{{ $value | humanize }} requests were not retried: the retry budget
@@ -151,11 +151,11 @@ groups:
   - alert: KVCABrokenResponses
     annotations:
       action: Look for engines that are killed (out of memory) or restarted without
-        a drain, and for a proxy before the engines with a response timeout.
+        a drain, and for a proxy in front of the engines with a response timeout.
       meaning: Engines end streams before they are complete; clients see an error
-        event and a cut connection.
+        event and a closed connection.
       runbook_url: file:///usr/share/doc/kvca/docs/failures.md
-      summary: '{{ $value | humanizePercentage }} of answers break off'
+      summary: '{{ $value | humanizePercentage }} of responses break off'
     expr: |
       sum by (job) (rate(kvca_broken_responses_total[10m]))
         / sum by (job) (rate(kvca_requests_total[10m])) > 0.005
@@ -196,8 +196,8 @@ groups:
         refused` in the log. Otherwise check the gossip port (TCP and UDP) and --join.
         The cluster heals once the nodes reach each other.'
       meaning: 'A node sees fewer live members than there are: the network is partitioned,
-        or peers reject the node. It stays ready and serves alone, counting only its
-        own load.'
+        or peers reject the node. It stays ready and runs standalone, counting only
+        its own load.'
       runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#clusters
       summary: nodes of {{ $labels.job }} do not see the same cluster
     expr: |
@@ -208,10 +208,10 @@ groups:
       severity: critical
   - alert: KVCANotReady
     annotations:
-      action: The log and `not_ready` in /cluster/status say what it lacks. Check
+      action: The log and `not_ready` in /cluster/status say what is missing. Check
         its --backend and --discover settings, and its route to the engines.
-      meaning: The node lacks the backends that its peers have, or can reach none
-        of them, so /readyz is 503. A rollout stops here.
+      meaning: The node does not have the backends that its peers have, or can reach
+        none of them, so /readyz is 503. A rollout stops here.
       runbook_url: file:///usr/share/doc/kvca/docs/cluster.md#readiness
       summary: '{{ $labels.instance }} has started and does not become ready'
     expr: kvca_cluster_lacks_backends == 1 or kvca_cluster_ready == 0
@@ -238,8 +238,8 @@ groups:
       meaning: Backend owners are down, hung or slow, so several nodes may pick the
         same idle backend at once. No request fails, but load is less even.
       runbook_url: file:///usr/share/doc/kvca/docs/how-it-works.md#owners
-      summary: '{{ $value | humanizePercentage }} of decisions are made without the
-        owner'
+      summary: '{{ $value | humanizePercentage }} of requests are routed without a
+        reply from the backend''s owner'
     expr: |
       sum by (job) (rate(kvca_decisions_degraded_total[5m]))
         / sum by (job) (rate(kvca_decisions_total[5m])) > 0.05
@@ -254,8 +254,8 @@ groups:
       meaning: Block map updates between the two nodes keep getting lost, so they
         route differently.
       runbook_url: file:///usr/share/doc/kvca/docs/how-it-works.md#how-a-cluster-works
-      summary: '{{ $labels.instance }} lacked {{ $value | humanize }} locations that
-        {{ $labels.peer }} had'
+      summary: '{{ $labels.instance }} was missing {{ $value | humanize }} block map
+        entries that {{ $labels.peer }} had'
     expr: |
       max by (job, instance, peer) (kvca_cluster_divergence_locations) > 1000
         and on (job, instance, peer)
@@ -278,8 +278,8 @@ groups:
       severity: warning
   - alert: KVCANameConflict
     annotations:
-      action: The log names both addresses; give one of them its own --node-name.
-      meaning: Peers reject the second node, which serves alone.
+      action: The log shows both addresses; give one of them its own --node-name.
+      meaning: Peers reject the second node, which runs standalone.
       runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#clusters
       summary: two live nodes have the same name
     expr: sum by (job) (increase(kvca_cluster_name_conflicts_total[10m])) > 0
@@ -289,13 +289,13 @@ groups:
   rules:
   - alert: KVCAFinding
     annotations:
-      action: '`kvca status` names the backend or model, what it costs and what to
+      action: '`kvca status` shows the backend or model, what it costs and what to
         do; see docs/findings.md.'
-      meaning: For most of ten minutes, status has named a fault of an engine, a node,
-        a tenant's service or the settings. Troubleshooting has a section for each
-        kind.
+      meaning: For most of ten minutes, status has reported a problem with an engine,
+        a node, a tenant's service or the settings. The manual explains each kind
+        of finding.
       runbook_url: file:///usr/share/doc/kvca/docs/findings.md
-      summary: the gateway finds {{ $labels.kind }}
+      summary: the gateway reports the finding {{ $labels.kind }}
     expr: max by (job, kind) (avg_over_time(kvca_findings{kind!~"expiring_certificate|lost_weights|lost_adapter|thrashing|block_map_full|refused_file|nodes_differ|lost_access_log|lost_log|lost_traces|better_group"}[10m]))
       > 0.5
     for: 2m
@@ -305,8 +305,9 @@ groups:
     annotations:
       action: Compare kvca_group_share_ratio by instance, and give every node the
         same --group-share.
-      meaning: Conversations change sides from node to node and lose their caches.
-        After a rollback, some nodes still send traffic to the trial.
+      meaning: Different nodes send a conversation to different groups, so conversations
+        lose their caches. After a rollback, some nodes still send traffic to the
+        canary.
       runbook_url: file:///usr/share/doc/kvca/docs/make-changes.md#try-a-new-version
       summary: nodes give the group {{ $labels.group }} different shares of {{ $labels.model
         }}
@@ -337,7 +338,7 @@ groups:
       action: Check kvca_index_fallback_total by reason. docs/kv-events.md explains
         each reason.
       meaning: 'The KV index can''t be used: tokens arrive too late, there is no event
-        source, or its predictions are wrong.'
+        publisher, or its predictions are wrong.'
       runbook_url: file:///usr/share/doc/kvca/docs/kv-events.md#what-is-not-indexed
       summary: '{{ $value | humanizePercentage }} of requests fall back from the KV
         index to the block map'
@@ -377,24 +378,24 @@ groups:
   rules:
   - alert: KVCASessionsOverloaded
     annotations:
-      action: Add engines or a CPU tier. `kvca status` says why agents do not take
-        turns, and whether a duration for --session-wait would help.
+      action: Add engines or CPU offloading. `kvca status` says why session admission
+        does not prevent this, and whether a duration for --session-wait would help.
       meaning: The sessions in use need more KV cache than the fleet has, so each
         evicts the others. Throughput falls to half or less.
       runbook_url: file:///usr/share/doc/kvca/docs/too-many-agents.md
-      summary: the engines of {{ $labels.model }} compute the same sessions again
-        and again
+      summary: 'the engines of {{ $labels.model }} are thrashing: they keep recomputing
+        the same sessions'
     expr: max by (job, model) (avg_over_time(kvca_sessions_overloaded[10m])) > 0.5
     for: 2m
     labels:
       severity: warning
   - alert: KVCALongWaits
     annotations:
-      action: '`kvca status` shows each team''s share, and what limits each engine.
-        Add engines or cache, give this team a higher priority or a reserve, or limit
-        another one.'
-      meaning: For ten minutes, some have waited longer than 10 s for a slot, or for
-        room in a cache while agents take turns.
+      action: '`kvca status` shows each tenant''s share, and what limits each engine.
+        Add engines or cache, give this tenant a higher priority or a reserve, or
+        limit another one.'
+      meaning: For ten minutes, some requests have been queued for longer than 10
+        s, for an engine's capacity or by session admission.
       runbook_url: file:///usr/share/doc/kvca/docs/busy-fleet.md#why-requests-wait
       summary: requests of {{ $labels.tenant }} wait in the gateway for up to {{ $value
         | humanizeDuration }}
@@ -428,7 +429,7 @@ groups:
         can absorb. Requests of the lowest-priority class, and of the tenant with
         the most waiting, are rejected first.
       runbook_url: file:///usr/share/doc/kvca/docs/busy-fleet.md#the-queue
-      summary: the queue rejects {{ $value | humanize }} requests a second ({{ $labels.reason
+      summary: the queue rejects {{ $value | humanize }} requests per second ({{ $labels.reason
         }})
     expr: sum by (job, reason) (rate(kvca_queue_shed_total{reason!="client_gone"}[5m]))
       > 0
@@ -452,7 +453,7 @@ groups:
     annotations:
       action: Replace the files now. kvca_tls_reload_total shows whether they were
         loaded.
-      meaning: Clients will refuse to connect once it expires.
+      meaning: Clients will fail to connect once it expires.
       runbook_url: file:///usr/share/doc/kvca/docs/security.md#replace-a-key-or-certificate
       summary: the certificate of {{ $labels.listener }} on {{ $labels.instance }}
         expires in {{ $value | humanizeDuration }}
@@ -461,24 +462,25 @@ groups:
       severity: critical
   - alert: KVCAReloadFailed
     annotations:
-      action: '`kvca status` names the file, and the log each error with its line.
-        `kvca config check FILE` finds the same errors before you install a file.'
+      action: '`kvca status` shows the file, and the log shows each error with its
+        line. `kvca config check FILE` finds the same errors before you install a
+        file.'
       meaning: The file is invalid or needs a restart, so the node keeps its previous
         settings, keys or certificate. A restart may fail.
       runbook_url: file:///usr/share/doc/kvca/docs/findings.md
-      summary: '{{ $labels.instance }} has refused a changed file'
+      summary: '{{ $labels.instance }} has rejected a changed file'
     expr: kvca_findings{kind="refused_file"} > 0
     for: 1m
     labels:
       severity: warning
   - alert: KVCANodesDiffer
     annotations:
-      action: '`kvca status` names the node and the part. `kvca config running` shows
-        what a node has in force.'
+      action: '`kvca status` shows the node and what differs. `kvca config running`
+        shows a node''s active settings.'
       meaning: A node has missed a change. How a request is served depends on its
         node, and a revoked key may still work.
       runbook_url: file:///usr/share/doc/kvca/docs/findings.md
-      summary: the nodes have different keys, tenants, settings or backends in force
+      summary: the nodes are using different keys, tenants, settings or backends
     expr: max by (job) (kvca_findings{kind="nodes_differ"}) > 0
     for: 5m
     labels:
@@ -491,7 +493,8 @@ groups:
       meaning: The node does not notice added or removed backends. It keeps using
         the source's last list.
       runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#discovery
-      summary: '{{ $labels.instance }} gets no answer from {{ $labels.source }}'
+      summary: '{{ $labels.instance }} gets no response from the discovery source
+        {{ $labels.source }}'
     expr: increase(kvca_discovery_errors_total[5m]) > 0
     for: 15m
     labels:
@@ -504,14 +507,14 @@ groups:
         and peers. It can't find those that move, and after a restart it can't find
         any.
       runbook_url: file:///usr/share/doc/kvca/docs/engines.md#host-names
-      summary: '{{ $labels.instance }} can''t look up {{ $value }} names'
+      summary: '{{ $labels.instance }} can''t resolve {{ $value }} DNS names'
     expr: kvca_dns_stale_names > 0
     for: 5m
     labels:
       severity: warning
   - alert: KVCATelemetryLost
     annotations:
-      action: '`kvca status` names the cause. Repair that, or lower the share of requests
+      action: '`kvca status` shows the cause. Repair that, or lower the share of requests
         that are traced or logged.'
       meaning: The collector, the disk or the log's reader is unavailable or too slow.
         Requests are not affected.
