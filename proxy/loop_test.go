@@ -72,7 +72,7 @@ func TestARequestDoesNotComeBackThroughAnotherGateway(t *testing.T) {
 			resp.Body.Close()
 		}
 	}
-	if text := second.log.String(); !strings.Contains(text, "forwards requests back") || !strings.Contains(text, "backend=first") {
+	if text := second.log.String(); !strings.Contains(text, "leads back") || !strings.Contains(text, "backend=first") {
 		t.Error("the second gateway does not say which backend leads back")
 	}
 }

@@ -56,7 +56,7 @@ func TestTimeoutsEndAWaitAndOpenTheBreakerAtBothDoors(t *testing.T) {
 	for name, api := range streamAPIs {
 		for word, stalls := range map[string]http.HandlerFunc{
 			"did not respond in time": staysSilent,
-			"--first-output-timeout": api.sends(api.opening+"\n", staysSilent),
+			"--first-output-timeout":  api.sends(api.opening+"\n", staysSilent),
 		} {
 			if name == "ollama" && strings.HasPrefix(word, "--") {
 				stalls = func(w http.ResponseWriter, r *http.Request) { // any byte of its stream is output

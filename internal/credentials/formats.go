@@ -72,7 +72,7 @@ func parseAuthorities(paths []string, contents [][]byte) (*x509.CertPool, error)
 func parseCertificate(paths []string, contents [][]byte) (*tls.Certificate, error) {
 	pair, err := pemtext.KeyPair(contents[0], contents[1])
 	if err != nil {
-		return nil, fmt.Errorf("%q and %q do not match: %w", paths[0], paths[1], err)
+		return nil, fmt.Errorf("%q and %q are no pair: %w", paths[0], paths[1], err)
 	}
 	return &pair, nil
 }

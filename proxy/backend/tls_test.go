@@ -244,7 +244,7 @@ func TestClientCertificateNeedsItsKeyAndHTTPS(t *testing.T) {
 		"want client_key_file":  {URL: "https://h", ClientCertFile: c.ClientCertFile},
 		"want client_cert_file": {URL: "https://h", ClientKeyFile: c.ClientKeyFile},
 		"want an https URL":     {URL: "http://h", ClientCertFile: c.ClientCertFile, ClientKeyFile: c.ClientKeyFile},
-		"do not match":           {URL: "https://h", ClientCertFile: c.ClientCertFile, ClientKeyFile: other.ClientKeyFile},
+		"are no pair":           {URL: "https://h", ClientCertFile: c.ClientCertFile, ClientKeyFile: other.ClientKeyFile},
 	} {
 		if err := errors.Join(c.Validate(), c.CheckFiles()); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)

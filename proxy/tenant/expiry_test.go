@@ -31,7 +31,7 @@ func TestExpiryTakesEachFormThatMeansOneTime(t *testing.T) {
 func TestExpiryNamesWhyItIsRefused(t *testing.T) {
 	for want, texts := range map[string][]string{
 		"the day or the month may come first: want 2027-02-01 or 2027-01-02": {"01/02/2027", "1.2.2027", "01-02-2027 18:00Z"},
-		"its year does not have four digits":                                       {"31.01.27", "27-01-31", "31-Jan-27"},
+		"its year does not have four digits":                                 {"31.01.27", "27-01-31", "31-Jan-27"},
 		"its time has no zone: want 2027-01-31T18:00:00Z for UTC":            {"2027-01-31 18:00", "2027-01-31T18:00:00", "1/31/2027 6:00 PM"},
 		"is not a date": {
 			"", "soon", "2027-02-30", "31.13.2027", "2027-01", "46418", "1801353600", "2027-01-31 25:00Z", "2027-01-31 18:00 CET", "0001-01-01T00:00:00Z",

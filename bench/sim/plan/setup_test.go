@@ -37,8 +37,8 @@ func TestGivenBatchSpeedsSetTheGrowthWithoutRecordedTimes(t *testing.T) {
 func TestAssumedOrImpossibleGrowthHasANote(t *testing.T) {
 	r := openTable(t, steadyRows(0, 10, 1, 500, 20))
 	for want, e := range map[string]Engines{
-		"assumed to be dense":  {},
-		"not the sum of all": {DecodeSpeed: 100, BatchSpeeds: BatchSpeeds{{Requests: 16, Speed: 900}}},
+		"assumed to be dense": {},
+		"not the sum of all":  {DecodeSpeed: 100, BatchSpeeds: BatchSpeeds{{Requests: 16, Speed: 900}}},
 	} {
 		if notes := fmt.Sprint(mustFit(t, r, e).Notes); !strings.Contains(notes, want) {
 			t.Errorf("want %q in %s", want, notes)

@@ -134,7 +134,7 @@ func TestAPlanSaysWhereAFileIsTooShort(t *testing.T) {
 	for want, r := range map[string]*recording.Recording{
 		"fewer than 200 requests": openTable(t, steadyRows(0, 100, 1, 500, 20)),
 		"one such burst":          openTable(t, steadyRows(0, 10, 25, 500, 500)),
-		"repeat more and more":        warming,
+		"repeat more and more":    warming,
 	} {
 		p, w := sizeKVCA(t, r)
 		p.noteLimits(w)

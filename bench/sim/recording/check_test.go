@@ -114,7 +114,7 @@ func TestFixedNumberOfClientsIsNamed(t *testing.T) {
 func TestCutPromptsKeepTheHitsThatTheEnginesHad(t *testing.T) {
 	for says, kept := range map[string]string{
 		"are truncated or missing":    strings.Repeat("a", 2048),
-		"45 of 50 requests":     strings.Repeat("a", 9000) + "... (litellm_truncated skipped 9 chars)",
+		"45 of 50 requests":           strings.Repeat("a", 9000) + "... (litellm_truncated skipped 9 chars)",
 		"as if they were truncated: ": strings.Repeat("a", 4000),
 	} {
 		r := mustRead(t, numbered(0, 50, func(i int) string {

@@ -25,7 +25,7 @@ func TestSourcesBackendsNameTheirFiles(t *testing.T) {
 func TestSourceRefusesAFaultyClientCertificateAndShowsNoKey(t *testing.T) {
 	const secret = "MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0wawIBAQQg"
 	garbage := simtest.WriteFile(t, "garbage", "garbage")
-	for key, want := range map[string]string{garbage: "do not match", secret: "the value is not shown"} {
+	for key, want := range map[string]string{garbage: "are no pair", secret: "the value is not shown"} {
 		_, err := Parse("dns://fleet:443?scheme=https&client_cert_file="+garbage+"&client_key_file="+key, Options{})
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), secret) {
 			t.Errorf("got %v, want %q", err, want)

@@ -39,7 +39,7 @@ func TestFileThatPeersHaveRefusedIsAFinding(t *testing.T) {
 func TestRefusedFileTellsThisNodeFromItsPeers(t *testing.T) {
 	files := backendstats.RefusedFiles{"--keys-file": {}}
 	found := refusedFiles(&Fleet{Node: "a", Settings: SettingsReport{Refusals: files}, RefusedByPeers: map[string]backendstats.RefusedFiles{"b": files}})
-	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "a (this node), b have refused") {
+	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "a (this node), b have rejected") {
 		t.Errorf("got %+v", found)
 	}
 }

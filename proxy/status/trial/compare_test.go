@@ -69,7 +69,7 @@ func TestCompareFindsWhatDiffersAndNothingElse(t *testing.T) {
 		"equal, the rest has long queues": {side{answers: 2000, load: 3, curve: queueing}, side{answers: 18000, load: 60, curve: queueing}, Undecided},
 		"equal, three conversations":      {side{answers: 2000, load: 18, conversations: 3}, side{answers: 18000, load: 18, conversations: 27}, Undecided},
 		"equal, forty conversations":      {side{answers: 2000, load: 18, conversations: 40}, side{answers: 18000, load: 18, conversations: 360}, Undecided},
-		"too few responses":                 {side{answers: MinAttempts - 1, load: 18, slower: 1}, rest, Undecided},
+		"too few responses":               {side{answers: MinAttempts - 1, load: 18, slower: 1}, rest, Undecided},
 	} {
 		t.Run(name, func(t *testing.T) {
 			const runs = 20
