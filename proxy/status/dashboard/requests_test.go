@@ -120,7 +120,7 @@ func (b *tab) checkDetails(when string) {
 	b.expect(when, map[string]string{
 		`document.activeElement.textContent`: "Request ticket-4711",
 		`$('#dialog .sentence').innerText`: "It took 10 s, and spent 7.40 s until the first output of an engine that had to load the model. " +
-			"800 tokens were computed again: most had left the cache.",
+			"800 tokens were recomputed: most had left the cache.",
 		`$('.timeline').innerText`:                                 "Queue | 500 ms | Retry | 100 ms | Model load | 7.40 s | Decode | 2 s",
 		`fact('Failed attempt 1')`:                                 "gpu-002 after 100 ms: status 503",
 		`[fact('User'), fact('Tenant').length]`:                    clientMarkup + ",64",

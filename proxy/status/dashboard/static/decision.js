@@ -4,9 +4,9 @@ import { bar, classOf, facts, h, setBar, setHidden, table, whole } from './dom.j
 import { bytes, count, plural } from './format.js';
 
 const reasons = {
-  hit: ['Longest prefix', 'has the longest known prefix of the prompt cached'],
+  hit: ['Longest prefix', 'has the longest known prefix of the prompt'],
   load_override: ['Less loaded', 'was cheaper than a backend that has more of the prompt cached but is busier'],
-  miss: ['Nothing cached', 'was the cheapest: no eligible backend is known to have any of the prompt cached'],
+  miss: ['Nothing cached', 'was the cheapest: no eligible backend is known to hold any of the prompt'],
   no_chain: ['Not matched', 'was the cheapest: the body was not read, or has nothing to match'],
   pinned: ['Continues', 'stores the response that the request continues'],
   last_resort: ['Last resort', 'was tried anyway: no backend was eligible'],
