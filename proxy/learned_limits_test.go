@@ -94,7 +94,7 @@ func TestSGLangsContextIsItsPool(t *testing.T) {
 			e.route("/v1/models", answersJSON(`{"data":[{"id":"m","owned_by":"sglang","max_model_len":131072}]}`))
 			e.route("/server_info", answersJSON(fmt.Sprintf(`{"dp_size":1,"allow_auto_truncate":true,"max_req_len":%d}`, pool)))
 			f.register(backend.Config{ID: "a"})
-			if got := f.pool.Get("a").ContextLength("m"); got != want {
+			if got := f.pool.Get("a").Contexts.Length("m"); got != want {
 				f.Errorf("a context of %d, want %d", got, want)
 			}
 			f.want(f.ask(chatPath, chat(long(0, 160_000))), map[bool]int{true: 400, false: 200}[want == 16_000])

@@ -182,7 +182,7 @@ func TestVLLMsStoresKeepTenantsApartOrAreNamed(t *testing.T) {
 			if isTagged != want.isTagged || (shown == 0) != want.isLimited || !strings.HasPrefix(problem, want.problem) || (problem == "") != (want.problem == "") {
 				f.Errorf("the tags are %s and %s, b sees %d cached tokens, and status says %q", tagOfA, tagOfB, shown, problem)
 			}
-			if !f.backend("e").Offloads() && want.problem == "" {
+			if !f.backend("e").Reported().Cache.Offloads && want.problem == "" {
 				f.Error("LMCache does not count as offloading")
 			}
 		}, withTwoTenants)

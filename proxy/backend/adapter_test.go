@@ -161,8 +161,8 @@ func TestModelsThatWereServedOnceAreBounded(t *testing.T) {
 		if got := f.serving(fmt.Sprint("adapter-", 3*maxModels-1)); got != "a" {
 			t.Errorf("the last one is served by %q", got)
 		}
-		if _, known := f.Model("m"); !known || len(slices.Collect(b.engine.models.EverServed())) > maxModels {
-			t.Errorf("m known: %v; %d names are remembered", known, len(slices.Collect(b.engine.models.EverServed())))
+		if _, known := f.Model("m"); !known || len(slices.Collect(b.Reported().Models.EverServed())) > maxModels {
+			t.Errorf("m known: %v; %d names are remembered", known, len(slices.Collect(b.Reported().Models.EverServed())))
 		}
 	})
 }

@@ -167,7 +167,7 @@ type modelPath struct{ model, path string }
 
 func (b *Backend) noteServedPath(path string) {
 	if b.pool.MayHaveAvoided() {
-		b.pool.avoided.servedAt.Store(modelPath{b.BaseModel(), path}, time.Now())
+		b.pool.avoided.servedAt.Store(modelPath{b.Reported().Models.Base(), path}, time.Now())
 	}
 }
 

@@ -8,7 +8,9 @@ import (
 	"net/http"
 	"time"
 
+	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/health"
+	"kvca/proxy/backend/reported"
 	"kvca/router/fleet"
 )
 
@@ -23,28 +25,12 @@ func (b *Backend) ReportFlush() {
 	if b.pool.Of(b.facts) != b {
 		return // removed, and its number may be another backend's
 	}
-	b.mu.Lock()
-	b.engine.generation++
-	b.mu.Unlock()
+	b.engine.Update(func(e *reported.Engine) { e.Generation++ })
 	if recorder, ok := b.pool.registry.(flushRecorder); ok {
 		recorder.Flushed(b.facts)
 		return
 	}
 	b.pool.registry.Void(b.facts)
-}
-
-// Offloads reports whether the engine's metrics show a KV connector that keeps prompts outside its own cache.
-func (b *Backend) Offloads() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.engine.cache.offloads
-}
-
-// HasStorage reports whether the engine may keep prompts in a storage backend, which its flush leaves alone.
-func (b *Backend) HasStorage() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.engine.hasStorage
 }
 
 // AwaitFirstCheck waits until the backend has been checked once, which PoolConfig.DiscoveryTimeout
@@ -175,4 +161,11 @@ func (b *Backend) askPaused(ctx context.Context, timeout time.Duration) {
 func (b *Backend) hasPostRoute(ctx context.Context, path string) bool {
 	status, _, _ := b.askAside(ctx, http.MethodGet, path, nil) // silence shows no route
 	return status == http.StatusMethodNotAllowed
+}
+
+// FetchAdapters asks the engine for reported.Inventory.Adapters. It fails if the engine gives no list before ctx ends.
+func (b *Backend) FetchAdapters(ctx context.Context) (map[string]string, error) {
+	var list struct{ Data []dialect.ModelCard }
+	_, err := b.GetJSON(ctx, dialect.ModelsPath, &list)
+	return reported.AdaptersOf(list.Data), err
 }

@@ -386,13 +386,13 @@ func (p *Pool) applyChange(c Config, set *credentials.Set) error {
 	b.credentials.Close()
 	b.credentials = set
 	credentialChange := b.loadCredentials()
-	cards := b.engine.models.Cards()
+	cards := b.Reported().Models.Cards()
 	b.mu.Unlock()
 	p.startPolling(set)
 	b.finishCredentialChange(credentialChange)
 	b.updateCondition(func(*health.Condition, time.Time) {}) // the speed follows the weight
 	if roleChanged {
-		b.updateRole(func(*engineRole) {})
+		b.publishRole()
 		b.relist.Store(true) // its version is read with its models
 		b.probeNow()
 	}

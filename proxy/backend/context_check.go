@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/reported"
 	"kvca/router/fleet"
 )
 
@@ -71,9 +72,7 @@ func (w *watcher) finishContextCheck(result dialect.SlotContexts, now time.Time)
 	c.gap = max(firstContextCheckGap, contextCheckBackoff*c.gap)
 	c.next = now.Add(c.gap)
 	w.pool.log.Info("tested whether the backend's slots share a context", "backend", w.config.ID, "context", result.String())
-	w.mu.Lock()
-	w.engine.properties = c.apply(w.engine.properties)
-	w.mu.Unlock()
+	w.engine.Update(func(e *reported.Engine) { e.Properties.Capacity = c.apply(e.Properties.Capacity) })
 	w.publishCapacity()
 }
 
@@ -99,7 +98,7 @@ func (b *Backend) testContexts(ctx context.Context, contextTokens int) dialect.S
 		case <-time.After(drainPoll):
 		}
 	}
-	return dialect.TestSlotContexts(b.BaseModel(), contextTokens, func(path string, bodies ...[]byte) []dialect.Reply {
+	return dialect.TestSlotContexts(b.Reported().Models.Base(), contextTokens, func(path string, bodies ...[]byte) []dialect.Reply {
 		replies := make([]dialect.Reply, len(bodies))
 		var requests sync.WaitGroup
 		for i, body := range bodies {

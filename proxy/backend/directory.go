@@ -256,7 +256,8 @@ func (p *Pool) updateModels(b *Backend) {
 // backend that has been removed.
 func (p *Pool) publishModels(b *Backend) {
 	if p.backends[b.config.ID] == b {
-		roles := b.modelRoles()
+		models := &b.Reported().Models
+		roles := modelRoles(models)
 		p.directory.setModels(b, b.published, roles)
 		changed := !maps.Equal(b.published, roles)
 		b.published = roles
@@ -264,7 +265,7 @@ func (p *Pool) publishModels(b *Backend) {
 		if hasSeveralNames {
 			p.hadSeveralNames.Store(true)
 		}
-		b.facts.SetSeveralModels(hasSeveralNames && listsSeveralWeights(b.cards()))
+		b.facts.SetSeveralModels(hasSeveralNames && listsSeveralWeights(models.Cards()))
 		p.forgetSpellings()
 		if changed {
 			p.reportChoices()
@@ -272,16 +273,13 @@ func (p *Pool) publishModels(b *Backend) {
 	}
 }
 
-// modelRoles has the backend's part in each model that it serves or has served.
-func (b *Backend) modelRoles() map[string]modelRole {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	models := &b.engine.models
+// modelRoles has a backend's part in each model that it serves or has served.
+func modelRoles(models *reported.Models) map[string]modelRole {
 	roles := make(map[string]modelRole, len(models.Names()))
 	for name := range models.EverServed() {
 		roles[name] = modelRole{known: true, served: models.Serves(name)}
 	}
-	for _, c := range b.engine.models.Cards() {
+	for _, c := range models.Cards() {
 		if role, known := roles[c.ID]; known && reported.IsAdapter(c) {
 			role.adapter = true
 			roles[c.ID] = role
@@ -356,26 +354,19 @@ func (p *Pool) currentSpellings() *dialect.Spellings {
 	s := new(dialect.Spellings)
 	dialects := make(map[*dialect.Dialect]bool)       // of the backends that serve a model
 	for _, b := range slices.Backward(p.Backends()) { // the first backend wins
-		for _, card := range b.servedCards() {
+		for _, card := range b.Reported().Models.ServedCards() {
 			dialects[b.Dialect()] = true
 			s.Add(b.Dialect(), card)
 		}
 	}
 	for _, b := range p.Backends() {
-		s.AddEngine(b.listedCards())
+		s.AddEngine(b.Reported().Models.Cards())
 	}
 	if bases := p.BaseModels(); len(bases) == 1 {
 		s.SetDefault(slices.Collect(maps.Keys(dialects)), bases[0])
 	}
 	p.spellings.Store(s)
 	return s
-}
-
-// listedCards returns the engine's cards in its own order.
-func (b *Backend) listedCards() []dialect.ModelCard {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return slices.Clone(b.engine.models.Cards())
 }
 
 // countBaseModels counts the served names that are no adapters.

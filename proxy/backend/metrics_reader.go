@@ -56,7 +56,7 @@ func (m *metricsReader) getAsRequest(ctx context.Context, path string, read func
 // readMetrics fills load from wherever the engine has its metrics, and returns their HTTP status. An engine that may be NIM and
 // lacks the usual path is asked for NIM's, twice a minute at most.
 func (m *metricsReader) readMetrics(ctx context.Context, get pageGetter, load *dialect.Load) (status int, err error) {
-	if paths, perModel := m.modelMetricsPaths(); perModel {
+	if paths, perModel := m.backend.Reported().ModelMetricsPaths(); perModel {
 		return readModelMetrics(ctx, get, paths, load)
 	}
 	parse := func(body io.Reader) error {
@@ -75,7 +75,7 @@ func (m *metricsReader) readMetrics(ctx context.Context, get pageGetter, load *d
 	}
 	status, err = get(ctx, m.backend.Dialect().MetricsPath(), parse)
 	isRuledOut := time.Since(time.Unix(0, m.nimRuledOutAt.Load())) < noMetricsRetry/2 // the retry has jitter
-	if status != http.StatusNotFound || isRuledOut || !m.mayBeNIM() {
+	if status != http.StatusNotFound || isRuledOut || !m.backend.Reported().MayBeNIM() {
 		return status, err
 	}
 	if _, err := get(ctx, dialect.NIMMetricsPath, parse); err != nil || load.Dialect == nil {
@@ -85,15 +85,6 @@ func (m *metricsReader) readMetrics(ctx context.Context, get pageGetter, load *d
 	}
 	m.isNIM.Store(true)
 	return http.StatusOK, nil
-}
-
-// mayBeNIM reports whether the engine's kind or its model list fits NIM.
-func (m *metricsReader) mayBeNIM() bool {
-	return m.backend.Dialect().MayBeNIM || dialect.MayBeNIM1(m.backend.cards())
-}
-
-func (m *metricsReader) modelMetricsPaths() (paths []string, perModel bool) {
-	return m.backend.Dialect().ModelMetricsPaths(m.backend.cards())
 }
 
 // readModelMetrics fills load with the sum of the metrics at these paths. An engine without loaded models has an empty load.

@@ -69,40 +69,27 @@ func notAList(body []byte, err error) error {
 	return fmt.Errorf("the answer is not a list of models: %w", err)
 }
 
-// cards returns what the engine listed last. The slice must not be changed.
-func (b *Backend) cards() []dialect.ModelCard {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.engine.models.Cards()
-}
-
 // setCards records what the engine listed when it was asked at a time. names reports whether the served names have changed. bases is also
 // true if only the cards' IDs, parents or aliases have. A configured list is the list, whatever the engine says.
 func (b *Backend) setCards(cards []dialect.ModelCard, at time.Time) (names, bases bool) {
 	b.mu.Lock()
 	configured := len(b.config.Models) > 0
-	if !configured {
-		b.engine.models.ForgetUnloadedAdapters(cards)
-	}
-	b.engine.history.noteList(b.engine.models.Cards(), cards, at)
-	bases = b.engine.models.SetCards(cards)
+	b.engine.Update(func(e *reported.Engine) {
+		if !configured {
+			e.Models.ForgetUnloadedAdapters(cards)
+		}
+		e.Process.RecordList(e.Models.Cards(), cards, at)
+		bases = e.Models.SetCards(cards)
+	})
 	b.mu.Unlock()
 	names = !configured && b.setModels(reported.CardNames(cards))
 	return names, names || bases
 }
 
-// isOtherEngine reports whether a new model list comes from another engine than the last list.
-func (b *Backend) isOtherEngine(cards []dialect.ModelCard) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.engine.models.IsOtherEngine(cards)
-}
-
 // setModels sets the names that the backend serves, and reports whether they have changed.
-func (b *Backend) setModels(names []string) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.engine.models.SetNames(names)
+func (b *Backend) setModels(names []string) (changed bool) {
+	b.engine.Update(func(e *reported.Engine) { changed = e.Models.SetNames(names) })
+	return changed
 }
 
 // ModelCards merges what the backends list, by name: the first backend's card in
@@ -111,7 +98,7 @@ func (b *Backend) setModels(names []string) bool {
 func (p *Pool) ModelCards() []dialect.ModelCard {
 	merged := make(map[string]dialect.ModelCard)
 	for _, b := range p.Backends() {
-		for _, c := range b.servedCards() {
+		for _, c := range b.Reported().Models.ServedCards() {
 			if !c.IsUnlisted() {
 				merged[c.ID] = mergeCards(merged[c.ID], c)
 			}
@@ -120,13 +107,6 @@ func (p *Pool) ModelCards() []dialect.ModelCard {
 	cards := slices.AppendSeq(make([]dialect.ModelCard, 0, len(merged)), maps.Values(merged))
 	slices.SortFunc(cards, func(a, b dialect.ModelCard) int { return cmp.Compare(a.ID, b.ID) })
 	return cards
-}
-
-// servedCards has a card for each name that the backend serves, in the order of names. The slice must not be changed.
-func (b *Backend) servedCards() []dialect.ModelCard {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.engine.models.ServedCards()
 }
 
 func mergeCards(a, b dialect.ModelCard) dialect.ModelCard {
@@ -175,8 +155,11 @@ func mergeExtra(a, b dialect.ModelCard) map[string]json.RawMessage {
 // ReportMissingModel takes a model off the backend's list after the engine has refused it, as for an unloaded
 // adapter, and has the list read again soon. A configured list stays as it is.
 func (b *Backend) ReportMissingModel(model string) {
+	var isRemoved bool
 	b.mu.Lock()
-	isRemoved := len(b.config.Models) == 0 && b.engine.models.RemoveName(model)
+	if len(b.config.Models) == 0 {
+		b.engine.Update(func(e *reported.Engine) { isRemoved = e.Models.RemoveName(model) })
+	}
 	b.mu.Unlock()
 	if !isRemoved {
 		return
@@ -273,24 +256,20 @@ func (w *watcher) readProperties(ctx context.Context, cards []dialect.ModelCard)
 		w.pool.log.Debug("cannot read backend properties", "backend", w.config.ID, "error", err)
 		return
 	}
-	w.setContexts(&properties, w.modelsAt)
-	w.saltGaps.ignored.Store(&properties.IgnoresSaltAt)
+	if properties.CutsPrompts {
+		w.pool.hadCuttingEngine.Store(true)
+	}
+	w.Contexts.ApplyProperties(&properties, w.modelsAt)
 	w.maySleep = properties.MaySleep
-	w.reportedStepLimit = properties.StepLimit
 	w.propertiesFixed = properties.Fixed
 	c := w.contextCheck.apply(properties.Capacity)
 	if c.Loaded.From != "" {
 		c.Loaded.Value = append(c.Loaded.Value, w.otherLoadedNames(c.Loaded.Value, cards)...)
 	}
-	w.mu.Lock()
-	changed := c.Kind.From != "" || w.engine.properties.Kind.From != "" || w.engine.toldRanks != properties.Ranks ||
-		w.engine.checkpointPool != properties.CheckpointPool
-	w.engine.properties = c
-	w.engine.hasStorage = properties.HasStorage
-	w.engine.checkpointPool = properties.CheckpointPool
-	w.engine.toldRanks = properties.Ranks
-	w.engine.bootstrapPort = properties.BootstrapPort
-	w.mu.Unlock()
+	properties.Capacity = c
+	before := &w.Reported().Properties
+	w.engine.Update(func(e *reported.Engine) { e.Properties = properties })
+	changed := c.Kind.From != "" || before.Capacity.Kind.From != "" || before.Ranks != properties.Ranks || before.CheckpointPool != properties.CheckpointPool
 	if changed {
 		w.publishCapacity()
 	}
@@ -323,8 +302,25 @@ func (w *watcher) getter(ctx context.Context) dialect.Getter {
 // letsSleep reports whether a scrape is to be left out. llama.cpp takes a request for its metrics
 // for work: it would never fall asleep, or load its model again.
 func (w *watcher) letsSleep() bool {
-	w.mu.Lock()
-	busy := w.engine.load.Running+w.engine.load.Waiting > 0
-	w.mu.Unlock()
+	load := &w.Reported().Load
+	busy := load.Running+load.Waiting > 0
 	return w.maySleep && !busy && !w.servedSinceProbe.Load() && w.isHealthy() && w.pool.registry.Active(w.facts) == 0
+}
+
+// MayCutPrompts is false until an engine of the pool is known to cut long prompts.
+func (p *Pool) MayCutPrompts() bool { return p.hadCuttingEngine.Load() }
+
+// ReportContextLoaded records that the response to a request has begun. numCtx is the context that the request asked Ollama for, or 0.
+// If the request may have changed the loaded context, the context is read at once.
+func (b *Backend) ReportContextLoaded(model string, numCtx int64) {
+	if b.Contexts.RecordResponse(model, numCtx, time.Now()) {
+		b.relist.Store(true)
+		b.probeNow()
+	}
+}
+
+// ReadLoadedContext is ReportContextLoaded for a request without num_ctx, and waits for the reading for a second at most.
+func (b *Backend) ReadLoadedContext(model string) {
+	b.ReportContextLoaded(model, 0)
+	ReadModels([]*Backend{b})
 }

@@ -102,7 +102,7 @@ func (c *bootstrapClient) queryEngineIDs(ctx context.Context, url string) (ids [
 func (b *Backend) prefillsByMooncake() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	role, protocol := resolveRole(&b.config, b.engine.role)
+	role, protocol := resolveRole(&b.config, b.Reported().Role)
 	return role == fleet.RolePrefill && protocol == dialect.TransferMooncake
 }
 

@@ -31,7 +31,7 @@ func (b *Backend) IsOtherModel(asked, answered string) bool {
 	if slices.Contains(configured, asked) && slices.Contains(configured, answered) || !b.listsModel(answered) {
 		return false
 	}
-	cards := b.cards()
+	cards := b.Reported().Models.Cards()
 	if own := reported.FindCard(cards, asked); own.ID != "" {
 		return !namesOneModel(own, reported.FindCard(cards, answered))
 	}
@@ -41,16 +41,11 @@ func (b *Backend) IsOtherModel(asked, answered string) bool {
 // listsModel reports whether the engine lists a name of the fleet. Its list is read once more for a name that is new in its answers,
 // since it may just have changed its model.
 func (b *Backend) listsModel(name string) bool {
-	isListed := func() bool { return reported.FindCard(b.cards(), name).ID != "" }
-	b.mu.Lock()
-	isKnown := b.engine.models.WasUnlisted(name)
-	b.mu.Unlock()
-	if !isKnown && !isListed() {
+	isListed := func() bool { return reported.FindCard(b.Reported().Models.Cards(), name).ID != "" }
+	if !b.Reported().Models.WasUnlisted(name) && !isListed() {
 		b.listGate.Run(refresh.Round{Read: func() bool {
 			ReadModels([]*Backend{b})
-			b.mu.Lock()
-			defer b.mu.Unlock()
-			b.engine.models.RecordResponseName(name)
+			b.engine.Update(func(e *reported.Engine) { e.Models.RecordResponseName(name) })
 			return false
 		}})
 	}
@@ -81,7 +76,7 @@ func (b *Backend) isNameOfOtherWeights(name string, own dialect.ModelCard) bool 
 	isTaken := false
 	for _, facts := range members {
 		if other := b.pool.Of(facts); other != nil {
-			card := reported.FindCard(other.cards(), name)
+			card := reported.FindCard(other.Reported().Models.Cards(), name)
 			if card.ID != "" && namesOneModel(card, own) {
 				return false
 			}

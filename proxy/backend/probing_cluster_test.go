@@ -102,9 +102,7 @@ type probingNode struct {
 }
 
 func (n *probingNode) load() dialect.Load {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.engine.load
+	return n.Reported().Load
 }
 
 // probingCluster has its nodes in the backend's order.

@@ -52,9 +52,8 @@ func (r *rankProgress) update(steps float64, owesWork bool, now time.Time) (hasS
 
 // checkRanks follows each checkProgress. isExcused says that the whole engine stands still on purpose, or that its steps can't be seen.
 func (w *watcher) checkRanks(ctx context.Context, isExcused bool, now time.Time) {
-	w.mu.Lock()
-	steps := w.engine.load.RankSteps
-	w.mu.Unlock()
+	e := w.Reported()
+	steps := e.Load.RankSteps
 	c := &w.rankCheck
 	if steps == nil && len(c.ranks) == 0 {
 		return
@@ -66,7 +65,7 @@ func (w *watcher) checkRanks(ctx context.Context, isExcused bool, now time.Time)
 	// Ranks that all stand still are the progressCheck's, and need not go on at the same moment.
 	isExcused = isExcused || now.Sub(c.steppedAt) >= w.pool.config.LostAfter/2
 	for local, r := range c.ranks {
-		figure, isShown := steps[w.RankAt(local).Reported]
+		figure, isShown := steps[e.RankAt(local, now).Reported]
 		if !isShown {
 			figure = r.steps
 		}
@@ -88,7 +87,8 @@ func (w *watcher) checkRanks(ctx context.Context, isExcused bool, now time.Time)
 // judgeRank tests a quiet rank, and reports whether it is stalled.
 func (w *watcher) judgeRank(ctx context.Context, local int, now time.Time) bool {
 	r, lostAfter := w.rankCheck.ranks[local], w.pool.config.LostAfter
-	number := strconv.Itoa(w.RankNumber(w.RankAt(local)))
+	e := w.Reported()
+	number := strconv.Itoa(e.RankNumber(e.RankAt(local, now)))
 	quiet := now.Sub(r.quietSince)
 	if r.isStalled || quiet >= lostAfter/suspicionShare {
 		w.testRank(ctx, r, number)

@@ -7,6 +7,16 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
+// metricsHistory summarizes an engine's recent scrapes for status. Backend.mu guards it.
+type metricsHistory struct {
+	lacksMetrics    bool
+	freshness       metricsFreshness
+	counters        recentCounters
+	kvUsage         recentPeak
+	restarts        recentEvents // see Status.RecentRestarts
+	processSwitches recentEvents
+}
+
 // The last minute is the slice under way and the eleven before it, as for the figures that come from answers.
 const (
 	counterSlice  = 5 * time.Second

@@ -90,7 +90,7 @@ func (p *Pool) AwaitReplacement(ctx context.Context, model string) {
 		return
 	}
 	p.awaitChecks(ctx, func(b *Backend) bool {
-		names := b.ModelNames()
+		names := b.Reported().Models.Names()
 		return b.facts.Standing() != fleet.Draining && (len(names) == 0 || slices.Contains(names, model)) && !isServed()
 	})
 }

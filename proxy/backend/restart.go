@@ -4,15 +4,16 @@ import (
 	"time"
 
 	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/reported"
 )
 
 // markRestarted starts a new generation: what was learned of the cache is void.
 func (w *watcher) markRestarted(sign string) {
-	w.mu.Lock()
-	w.engine.generation++
-	w.engine.restartCount++
-	w.engine.rankLimit = rankLimit{}
-	w.mu.Unlock()
+	w.engine.Update(func(e *reported.Engine) {
+		e.Generation++
+		e.Restarts++
+		e.RankLimit = reported.RankLimit{}
+	})
 	w.returnsExperts.Store(false)
 	w.contextCheck.stop()
 	w.contextCheck = contextCheck{}
@@ -57,7 +58,7 @@ func (w *watcher) detectRestart(load dialect.Load) (p process) {
 	case load.Start > 0 && w.start > 0:
 		return processSame
 	case load.Start == 0 && load.Work < w.work:
-		if _, perModel := w.modelMetricsPaths(); !perModel { // else a model has been unloaded with its counters
+		if _, perModel := w.Reported().ModelMetricsPaths(); !perModel { // else a model has been unloaded with its counters
 			return processNew
 		}
 	}
@@ -70,15 +71,18 @@ func (w *watcher) markNewProcess(sign string) {
 	now := time.Now()
 	w.mu.Lock()
 	if !w.cond.IsOutagePlanned(now) && !w.maySleep {
-		w.engine.restarts.add(now)
+		w.history.restarts.add(now)
 	}
-	w.engine.history = processHistory{startedAt: w.estimateStart(now), listedAt: w.engine.history.listedAt}
+	startedAt := w.estimateStart(now)
 	w.mu.Unlock()
+	w.engine.Update(func(e *reported.Engine) {
+		e.Process = reported.Process{StartedAt: startedAt, ListedAt: e.Process.ListedAt}
+	})
 	w.JudgeWeights()
 	w.markRestarted(sign)
 }
 
-// estimateStart returns Inventory.StartedAt for a process that has just been found to be new. The engine's clock counts
+// estimateStart returns reported.Inventory.StartedAt for a process that has just been found to be new. The engine's clock counts
 // only within what this node has seen. w.mu is held.
 func (w *watcher) estimateStart(now time.Time) time.Time {
 	told := w.toldStart(now)
@@ -101,10 +105,8 @@ func (w *watcher) toldStart(now time.Time) time.Time {
 
 // noteFirstStart records the start of a process that ran before this node first saw it.
 func (w *watcher) noteFirstStart() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if h := &w.engine.history; h.startedAt.IsZero() {
-		h.startedAt = w.toldStart(time.Now())
+	if w.start > 0 && w.Reported().Process.StartedAt.IsZero() {
+		w.engine.Update(func(e *reported.Engine) { e.Process.StartedAt = w.toldStart(time.Now()) })
 	}
 }
 
@@ -112,7 +114,7 @@ func (w *watcher) noteFirstStart() {
 func (w *watcher) noteProcess(start float64) {
 	if start > 0 && start < w.lastStart-maxWorkerStartGap {
 		w.mu.Lock()
-		w.engine.processSwitches.add(time.Now())
+		w.history.processSwitches.add(time.Now())
 		w.mu.Unlock()
 	}
 	w.lastStart = start

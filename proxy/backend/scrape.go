@@ -11,6 +11,7 @@ import (
 	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/health"
 	"kvca/proxy/backend/observation"
+	"kvca/proxy/backend/reported"
 	"kvca/proxy/backend/upstream"
 	"kvca/router/fleet"
 )
@@ -85,9 +86,9 @@ func (w *watcher) applyScrape(ctx context.Context, s *observation.Scrape, err er
 func (w *watcher) noteExposition(status int, counters dialect.Counters) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.engine.lacksMetrics = noMetrics(status)
+	w.history.lacksMetrics = noMetrics(status)
 	if status == http.StatusOK {
-		w.engine.counters.add(counters, time.Now())
+		w.history.counters.add(counters, time.Now())
 	}
 }
 
@@ -149,7 +150,7 @@ func (w *watcher) dueScrape() time.Time {
 
 // applyMetrics records what the engine said. activeBefore is the gateway's requests there when it was asked.
 func (w *watcher) applyMetrics(load dialect.Load, activeBefore int64) process {
-	load.DropImpossibleCache(w.cards())
+	load.DropImpossibleCache(w.Reported().Models.Cards())
 	w.noteCounters(load)
 	w.noteProcess(load.Start)
 	p := w.detectRestart(load)
@@ -160,12 +161,11 @@ func (w *watcher) applyMetrics(load dialect.Load, activeBefore int64) process {
 	w.scrapedAt = time.Now()
 	w.publishLoad(load, activeBefore)
 	w.byMetrics = load.Dialect
-	w.detectDialect(w.cards())
-	w.updateRole(func(e *engineRole) {
-		if p == processNew || load.Connector > e.connector { // a process keeps its connector
-			e.connector = load.Connector
-		}
-	})
+	w.detectDialect(w.Reported().Models.Cards())
+	if p == processNew || load.Connector > w.Reported().Role.Connector { // a process keeps its connector
+		w.engine.Update(func(e *reported.Engine) { e.Role.Connector = load.Connector })
+	}
+	w.publishRole()
 	if w.asleep = load.Asleep; w.asleep && w.isHealthy() {
 		w.recordProbe(context.Background(), health.ProbeAsleep, errAsleep)
 	}
@@ -176,24 +176,26 @@ func (w *watcher) applyMetrics(load dialect.Load, activeBefore int64) process {
 // publishLoad passes a reading to the router. Only requests beyond the gateway's own count as bypass, both those
 // that the reading may include and those of now.
 func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
-	w.mu.Lock()
-	metrics := load.RoomSince(&w.engine.load)
-	before := &w.engine.load
+	before := &w.Reported().Load
+	metrics := load.RoomSince(before)
 	hasMoved := before.CountsSteps && (load.Work != before.Work || load.KVUsage != before.KVUsage)
-	if load.CountsSteps && (hasMoved || w.engine.steppedAt.IsZero()) {
-		w.engine.steppedAt = time.Now()
-	}
-	w.engine.load = load
-	w.engine.kvUsage.add(load.KVUsage, time.Now())
+	w.engine.Update(func(e *reported.Engine) {
+		if load.CountsSteps && (hasMoved || e.SteppedAt.IsZero()) {
+			e.SteppedAt = time.Now()
+		}
+		e.Load = load
+	})
+	w.mu.Lock()
+	w.history.kvUsage.add(load.KVUsage, time.Now())
 	w.mu.Unlock()
-	reported := reportedRequests(&load)
+	requests := reportedRequests(&load)
 	if load.Known {
-		w.releaseFinishedJobs(w.pool.registry.Active(w.facts)-reported, time.Now())
+		w.releaseFinishedJobs(w.pool.registry.Active(w.facts)-requests, time.Now())
 	}
 	w.publishRanks()
 	active := w.ownSequences()
 	w.facts.ApplyScrape(fleet.Scrape{
-		EngineMetrics: metrics, KVUsage: load.KVUsage, Work: load.Work, Bypass: reported - max(activeBefore, active), BookedSince: active - activeBefore,
+		EngineMetrics: metrics, KVUsage: load.KVUsage, Work: load.Work, Bypass: requests - max(activeBefore, active), BookedSince: active - activeBefore,
 		NeverHits: load.Counters.Queries > 0 && load.Counters.Hits == 0,
 	})
 }
@@ -253,7 +255,7 @@ func (w *watcher) noteFreshness(status int, err error) {
 	now, isFrozen := time.Now(), w.facts.HasFrozenMetrics()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	switch f := &w.engine.freshness; {
+	switch f := &w.history.freshness; {
 	case err != nil, status != http.StatusOK && !noMetrics(status) && !w.scrapedAt.IsZero():
 		f.badSince = cmp.Or(f.badSince, now)
 		f.unreadable++

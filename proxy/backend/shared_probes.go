@@ -18,6 +18,7 @@ import (
 	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/health"
 	"kvca/proxy/backend/observation"
+	"kvca/proxy/backend/reported"
 	"kvca/state/ring"
 )
 
@@ -302,9 +303,7 @@ func (w *watcher) takeScrape(ctx context.Context, r *received) {
 //
 // An engine may have several API processes. A later start is one of those if this node's own scrape has found no restart since.
 func (w *watcher) acceptProcess(load *dialect.Load) bool {
-	w.mu.Lock()
-	_, hasGrown := load.Counters.Since(w.engine.load.Counters)
-	w.mu.Unlock()
+	_, hasGrown := load.Counters.Since(w.Reported().Load.Counters)
 	// Start is when a process began, in seconds. w.start is that of the engine as known so far, and w.lastStart that in the last scrape.
 	// Work and the counters only grow within one process.
 	shared := &w.shared
@@ -350,11 +349,9 @@ func (w *watcher) shareModels() {
 // digestModels stands for the model list, all that is read with it, and this node's key: another key may see other models, or be
 // refused. It has only 16 bits of the key's hash, so that it can't serve to guess the key.
 func (w *watcher) digestModels() uint64 {
-	w.mu.Lock()
-	e := &w.engine
-	cards, properties := slices.Clone(e.models.Cards()), e.properties
-	facts := []any{e.toldRanks, e.bootstrapPort, e.version, e.role.mode, e.role.version, w.maySleep}
-	w.mu.Unlock()
+	e := w.Reported()
+	cards, properties := slices.Clone(e.Models.Cards()), e.Properties.Capacity
+	facts := []any{e.Properties.Ranks, e.Properties.BootstrapPort, e.Version, e.Role.Mode, e.Role.Version, w.maySleep}
 	for i := range cards {
 		cards[i].Created = 0 // vLLM gives the time of each answer
 	}
@@ -379,11 +376,9 @@ func (w *watcher) takeModels(r *received) {
 		w.publishCapacity() // like this node's own reading, it ends what the router has assumed of loaded models
 	}
 	askedAt := r.at.Add(-r.Took - leastModelsGap) // at the earliest, since the link takes time too
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if len(w.engine.models.Cards()) > 0 {
+	if len(w.Reported().Models.Cards()) > 0 {
 		w.listedAt = latest(w.listedAt, askedAt)
-		w.engine.history.listedAt = w.listedAt
+		w.engine.Update(func(e *reported.Engine) { e.Process.ListedAt = w.listedAt })
 	}
 }
 

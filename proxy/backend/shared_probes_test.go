@@ -301,12 +301,12 @@ func TestRanksAndAdaptersReachAllNodes(t *testing.T) {
 		c.await("ranks and adapters in use", 1300*time.Millisecond, c.nodes, func(n *probingNode) bool {
 			return n.facts.Ranks() == 2 && slices.Equal(n.load().LoRA, []string{"sql"})
 		})
-		c.await("the adapter", modelsInterval*11/10+leastModelsGap, c.nodes, func(n *probingNode) bool { return slices.Contains(n.ModelNames(), "sql") })
+		c.await("the adapter", modelsInterval*11/10+leastModelsGap, c.nodes, func(n *probingNode) bool { return slices.Contains(n.Reported().Models.Names(), "sql") })
 		time.Sleep(10 * time.Second)
 		c.wantRates(map[string]float64{"/metrics": 1.1, "/v1/models": 0.25})
-		c.await("a recent list", 0, c.nodes, func(n *probingNode) bool { return time.Since(n.Inventory().ListedAt) < 7*time.Second })
+		c.await("a recent list", 0, c.nodes, func(n *probingNode) bool { return time.Since(n.Reported().Inventory().ListedAt) < 7*time.Second })
 		c.engine.set(func() { c.engine.adapters = nil })
-		c.await("the unload", 6100*time.Millisecond, c.nodes, func(n *probingNode) bool { return len(n.Inventory().Unloaded) == 1 })
+		c.await("the unload", 6100*time.Millisecond, c.nodes, func(n *probingNode) bool { return len(n.Reported().Inventory().Unloaded) == 1 })
 	})
 }
 
@@ -323,9 +323,7 @@ func TestOllamasLoadedModelsReachAllNodes(t *testing.T) {
 	}
 	hasLoaded := func(names int) func(*probingNode) bool {
 		return func(n *probingNode) bool {
-			n.mu.Lock()
-			defer n.mu.Unlock()
-			return len(n.engine.properties.Loaded.Value) == names
+			return len(n.Reported().Properties.Capacity.Loaded.Value) == names
 		}
 	}
 	inProbingCluster(t, 16, ollama, func(c *probingCluster) {
@@ -395,7 +393,7 @@ func TestSuspicionAndARefusedModelNeedANodesOwnReadings(t *testing.T) {
 		n := c.nodes[15]
 		for range 12 {
 			n.ReportMissingModel("m")
-			c.await("its own list", 1200*time.Millisecond, c.nodes[15:], func(n *probingNode) bool { return len(n.ModelNames()) == 1 })
+			c.await("its own list", 1200*time.Millisecond, c.nodes[15:], func(n *probingNode) bool { return len(n.Reported().Models.Names()) == 1 })
 		}
 	})
 }

@@ -15,6 +15,7 @@ import (
 	"kvca/internal/timing"
 	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/health"
+	"kvca/proxy/backend/reported"
 	"kvca/proxy/backend/upstream"
 )
 
@@ -74,8 +75,6 @@ type watcher struct {
 	work         float64
 	kvUsage      float64
 	countsSteps  bool // see dialect.Load.CountsSteps
-
-	reportedStepLimit time.Duration // see dialect.Properties.StepLimit
 
 	byMetrics *dialect.Dialect // see dialect.Load.Dialect; it outlasts failed scrapes
 
@@ -258,7 +257,7 @@ func (w *watcher) detectDialect(cards []dialect.ModelCard) {
 	if found == before {
 		return
 	}
-	w.dialect.Store(found)
+	w.engine.Update(func(e *reported.Engine) { e.Dialect = found })
 	w.healthPath = cmp.Or(found.ReadyPath, dialect.HealthPath)
 	w.generates = false
 	w.maySleep = false
@@ -276,8 +275,8 @@ func (w *watcher) inspectEngine(ctx context.Context) {
 	w.mu.Lock()
 	suspect := w.cond.MayHaveRestarted()
 	w.returning = w.cond.HasBeenAvailable()
-	w.engine.history.unbroken = false
 	w.mu.Unlock()
+	w.engine.Update(func(e *reported.Engine) { e.Process.Unbroken = false })
 	same := w.scrape(ctx)
 	w.returning = false
 	w.propertiesFixed = false
@@ -302,7 +301,7 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 		w.pool.log.Debug("cannot read backend models", "backend", w.config.ID, "error", err)
 		w.modelsRetry = min(max(2*w.modelsRetry, downInterval), modelsSlow)
 		w.nextModels = time.Now().Add(timing.Jitter(w.modelsRetry))
-		if len(w.ModelNames()) == 0 {
+		if len(w.Reported().Models.Names()) == 0 {
 			w.updateCondition(func(c *health.Condition, _ time.Time) { c.SetModelListError(err.Error()) })
 		}
 		return
@@ -314,8 +313,8 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 	} else if time.Since(w.listedAt) < emptyListGrace {
 		return
 	}
-	_, hadModelMetrics := w.modelMetricsPaths()
-	seemedNIM := w.mayBeNIM()
+	_, hadModelMetrics := w.Reported().ModelMetricsPaths()
+	seemedNIM := w.Reported().MayBeNIM()
 	w.detectDialect(cards)
 	w.readRole(ctx)
 	w.readVersion(ctx)
@@ -324,15 +323,15 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 		w.warned = true
 		w.pool.log.Warn("backend lists no models: configure them", "backend", w.config.ID)
 	}
-	if !fresh && w.isOtherEngine(cards) {
+	if !fresh && w.Reported().Models.IsOtherEngine(cards) {
 		w.markRestarted("other models")
 	}
 	// names says that the served names have changed, and bases that they, or the cards' ids, parents or aliases, have.
 	names, bases := w.setCards(cards, w.modelsAt)
-	if _, perModel := w.modelMetricsPaths(); perModel && !hadModelMetrics {
+	if _, perModel := w.Reported().ModelMetricsPaths(); perModel && !hadModelMetrics {
 		w.beginModelMetrics()
 	}
-	if w.mayBeNIM() && !seemedNIM && w.scrapeEvery == noMetricsRetry {
+	if w.Reported().MayBeNIM() && !seemedNIM && w.scrapeEvery == noMetricsRetry {
 		w.nextScrape = time.Now() // the scrape before this list did not try NIM's path
 	}
 	if bases {
@@ -340,16 +339,9 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 		w.pool.updateModels(w.Backend)
 	}
 	if names {
-		w.pool.log.Info("backend models changed", "backend", w.config.ID, "models", w.ModelNames())
+		w.pool.log.Info("backend models changed", "backend", w.config.ID, "models", w.Reported().Models.Names())
 	}
 	w.shareModels()
-}
-
-// ModelNames returns the names that the backend serves. The list must not be changed.
-func (b *Backend) ModelNames() []string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.engine.models.Names()
 }
 
 // handleWake schedules the probe, and perhaps the reading of the model list, that was asked for.

@@ -66,7 +66,7 @@ func (w *watcher) verifyWeights(ctx context.Context) {
 // FetchWeights asks the engine which weights it has. Without a path for that, the model list names their files.
 // It fails if the engine gives no answer before ctx ends, or a server's error.
 func (b *Backend) FetchWeights(ctx context.Context) (w Weights, err error) {
-	if cards := b.cards(); len(cards) > 0 {
+	if cards := b.Reported().Models.Cards(); len(cards) > 0 {
 		w.Files = cards[0].Root
 	}
 	path := b.Dialect().WeightsPath

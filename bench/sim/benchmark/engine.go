@@ -44,7 +44,7 @@ func EngineOf(b *backend.Backend, model string) *Engine {
 		Endpoint: Endpoint{Name: status.ID, URLs: []string{""}, HTTP: &http.Client{Transport: backendTransport{b}, CheckRedirect: refuseRedirect}},
 		Facts: Facts{
 			Kind: status.Engine, CacheTokens: cmp.Or(status.CacheTokens, capacity.Tokens.Value),
-			ContextTokens: int(b.ContextLength(model)), Slots: capacity.Slots.Value, Ranks: len(status.Ranks),
+			ContextTokens: int(b.Contexts.Length(model)), Slots: capacity.Slots.Value, Ranks: len(status.Ranks),
 			Layout: recording.LayoutOf(&capacity, status.CacheTokens),
 		},
 		ReadMetrics: b.ReadMetrics,

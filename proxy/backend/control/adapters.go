@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"kvca/internal/panics"
-	"kvca/proxy/backend"
+	"kvca/proxy/backend/reported"
 )
 
 // AdapterAction is what a command does with the adapter that its body names in lora_name.
@@ -64,7 +64,7 @@ func (t *StateTracker) finishLoad(ctx context.Context, targets []target, adapter
 // same path, its result becomes a success. An adapter of that name from another path stays a failure, with a clearer text.
 func confirmLoad(ctx context.Context, b target, adapter adapterArguments, r *Result) bool {
 	adapters, err := b.FetchAdapters(ctx)
-	files, listed := adapters[backend.AdapterName(b.BaseModel(), adapter.name)]
+	files, listed := adapters[reported.AdapterName(b.Reported().Models.Base(), adapter.name)]
 	switch {
 	case err != nil || !listed:
 		return false

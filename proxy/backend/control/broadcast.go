@@ -117,7 +117,7 @@ func atEach(backends []*backend.Backend, f func(i int, b *backend.Backend)) {
 func targetsOf(backends []*backend.Backend) []target {
 	targets := make([]target, len(backends))
 	for i, b := range backends {
-		inventory := b.Inventory()
+		inventory := b.Reported().Inventory()
 		targets[i] = target{b, inventory.Bases, inventory.StartedAt}
 	}
 	return targets

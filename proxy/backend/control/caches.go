@@ -32,7 +32,7 @@ const (
 
 // voids reports whether the engine has lost its prompts, or should have.
 func (e CacheEffect) voids(b *backend.Backend) bool {
-	return e == ClearsCache || e == ClearsTiers || e == SparesConnector && !b.Offloads() && !b.HasStorage() || e == OutdatesCache && !b.IsPaused()
+	return e == ClearsCache || e == ClearsTiers || e == SparesConnector && !b.Reported().Cache.Offloads && !b.Reported().Properties.HasStorage || e == OutdatesCache && !b.IsPaused()
 }
 
 // isFlush reports whether the command itself clears the engine's own cache.
@@ -129,7 +129,7 @@ func sglangReleaseCacheEffect(a Arguments) CacheEffect {
 
 // clearStorage clears SGLang's storage backend, if the engine has one. It reports whether nothing is left there.
 func (r *Request) clearStorage(ctx context.Context, b *backend.Backend) bool {
-	return !b.HasStorage() || r.sendOwn(ctx, b, storagePath)
+	return !b.Reported().Properties.HasStorage || r.sendOwn(ctx, b, storagePath)
 }
 
 // clearOutdated clears what vLLM has computed with its old weights, and reports whether that has succeeded. Running requests hold their

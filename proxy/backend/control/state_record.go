@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"kvca/proxy/backend"
+	"kvca/proxy/backend/reported"
 )
 
 // Bounds of a stateRecord. With them its JSON stays below the 1 MiB that one node can send to another.
@@ -138,7 +138,7 @@ type Loss struct {
 
 // engineView is one engine as a check sees it.
 type engineView struct {
-	backend.Inventory
+	reported.Inventory
 	id    string
 	model string // see stateRecord.modelOfEngine
 }

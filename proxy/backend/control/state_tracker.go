@@ -11,6 +11,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/health"
+	"kvca/proxy/backend/reported"
 )
 
 // StateTracker remembers the adapters and weights that commands have set, and finds the engines that lack them, as after
@@ -48,7 +49,7 @@ func (t *StateTracker) isLoaded(targets []target, name string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.ContainsFunc(t.models(targets), func(model string) bool {
-		e := t.record.adapter(model, backend.AdapterName(model, name))
+		e := t.record.adapter(model, reported.AdapterName(model, name))
 		return e.At != 0 && !e.Unloaded
 	})
 }
@@ -58,7 +59,7 @@ func (t *StateTracker) noteAdapter(targets []target, name string, action Adapter
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, model := range t.models(targets) {
-		t.record.setAdapter(model, backend.AdapterName(model, name), action == UnloadsAdapter, stampOf(now))
+		t.record.setAdapter(model, reported.AdapterName(model, name), action == UnloadsAdapter, stampOf(now))
 	}
 }
 
@@ -97,7 +98,7 @@ func (t *StateTracker) view(backends ...*backend.Backend) (views []engineView) {
 		return nil
 	}
 	for _, b := range backends {
-		views = append(views, engineView{Inventory: b.Inventory(), id: b.ID()})
+		views = append(views, engineView{Inventory: b.Reported().Inventory(), id: b.ID()})
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -3,6 +3,7 @@ package reported
 import (
 	"cmp"
 	"maps"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -10,19 +11,39 @@ import (
 )
 
 // Contexts has the context lengths of one engine's models. In its methods, numCtx is the context that a request asks Ollama for, or 0.
+// It is safe for concurrent use.
 type Contexts struct {
+	engine    *Latest
+	requested *RequestedContexts
+
+	mu          sync.Mutex               // guards the fields below; no other lock is taken while it is held
 	byModel     map[string]*modelContext // see dialect.Properties.Contexts
 	cutsPrompts bool
 	maxTokens   int64                     // see dialect.Properties.MaxTokens
 	rejected    map[string]rejectedLength // by model; at most dialect.MaxModels
 }
 
+// NewContexts returns the contexts of an engine. All engines of a pool share requested.
+func NewContexts(engine *Latest, requested *RequestedContexts) *Contexts {
+	return &Contexts{engine: engine, requested: requested}
+}
+
+// effective returns numCtx, or 0 if the engine ignores num_ctx.
+func (cs *Contexts) effective(numCtx int64) int64 {
+	if !cs.engine.Get().Dialect.TakesNumCtx {
+		return 0
+	}
+	return numCtx
+}
+
 // ApplyProperties records the properties that were requested from the engine at a time. It forgets the models that they omit.
-func (cs *Contexts) ApplyProperties(p *dialect.Properties, at time.Time, requested *RequestedContexts) {
+func (cs *Contexts) ApplyProperties(p *dialect.Properties, at time.Time) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
 	byModel := make(map[string]*modelContext, len(p.Contexts))
 	for model, reading := range p.Contexts {
 		byModel[model] = cmp.Or(cs.byModel[model], new(modelContext))
-		byModel[model].applyReading(reading, at, requested.has(reading.Loaded))
+		byModel[model].applyReading(reading, at, cs.requested.has(reading.Loaded))
 	}
 	cs.byModel = byModel
 	cs.cutsPrompts = p.CutsPrompts
@@ -37,9 +58,12 @@ func (cs *Contexts) find(model string) *modelContext {
 	return cs.byModel[model+dialect.DefaultTag]
 }
 
-// ForRequest returns what a request for a model would find. cards is the engine's model list.
-func (cs *Contexts) ForRequest(cards []dialect.ModelCard, model string, numCtx int64) Context {
-	listed, c := cs.Length(cards, model), cs.find(model)
+// ForRequest returns what a request for a model would find.
+func (cs *Contexts) ForRequest(model string, numCtx int64) Context {
+	numCtx = cs.effective(numCtx)
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	listed, c := cs.length(model), cs.find(model)
 	switch {
 	case c == nil:
 		return Context{Tokens: cmp.Or(numCtx, listed), Cuts: cs.cutsPrompts}
@@ -54,6 +78,10 @@ func (cs *Contexts) ForRequest(cards []dialect.ModelCard, model string, numCtx i
 
 // RecordRequest records that a request which runs the model is being sent.
 func (cs *Contexts) RecordRequest(model string, numCtx int64, now time.Time) {
+	numCtx = cs.effective(numCtx)
+	cs.requested.Add(numCtx)
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
 	if c := cs.find(model); c != nil {
 		c.noteRequest(numCtx, now)
 	}
@@ -61,14 +89,22 @@ func (cs *Contexts) RecordRequest(model string, numCtx int64, now time.Time) {
 
 // RecordResponse records that the response to such a request has begun, and reports whether the loaded context may have changed.
 func (cs *Contexts) RecordResponse(model string, numCtx int64, now time.Time) bool {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
 	c := cs.find(model)
-	return c != nil && c.noteAnswer(numCtx, now)
+	return c != nil && c.noteAnswer(cs.effective(numCtx), now)
 }
 
 // Length returns how many tokens of prompt and response the engine accepts for a model, or 0 if it reports no length. An adapter has the
-// length of its base model. cards is the engine's model list.
-func (cs *Contexts) Length(cards []dialect.ModelCard, model string) int64 {
-	listed := listedContext(cards, model)
+// length of its base model.
+func (cs *Contexts) Length(model string) int64 {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return cs.length(model)
+}
+
+func (cs *Contexts) length(model string) int64 {
+	listed := listedContext(cs.engine.Get().Models.Cards(), model)
 	if cs.maxTokens > 0 && (listed == 0 || cs.maxTokens+1 < listed) { // older versions of SGLang leave one token of the context unused
 		return cs.maxTokens
 	}
@@ -92,8 +128,11 @@ type rejectedLength struct {
 	at    time.Time
 }
 
-// RecordRejection records that the engine has rejected a request of this size as too long.
+// RecordRejection records that the engine has rejected a request of this size as too long. The size substitutes for a context
+// length that the engine does not report.
 func (cs *Contexts) RecordRejection(model string, bytes int64, now time.Time) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
 	maps.DeleteFunc(cs.rejected, func(_ string, r rejectedLength) bool { return now.Sub(r.at) >= RejectionMemory })
 	if cs.rejected == nil {
 		cs.rejected = make(map[string]rejectedLength)
@@ -105,6 +144,8 @@ func (cs *Contexts) RecordRejection(model string, bytes int64, now time.Time) {
 
 // HasRejected reports whether the engine has recently rejected a request of at most this size as too long.
 func (cs *Contexts) HasRejected(model string, bytes int64, now time.Time) bool {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
 	r, isKnown := cs.rejected[model]
 	return isKnown && r.bytes <= bytes && now.Sub(r.at) < RejectionMemory
 }

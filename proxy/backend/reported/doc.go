@@ -1,5 +1,8 @@
-// Package reported holds what one engine has reported about its models and their context lengths, and what follows from that.
+// Package reported holds what one engine has reported about itself, and what follows from that.
 //
-// The package does no I/O and takes the time as an argument. The zero values of Models and Contexts are ready for use. Neither has a lock:
-// backend.Backend guards them with its own.
+// Engine is an immutable snapshot of the engine's models, load, cache, ranks and role. The backend's watcher replaces the snapshot
+// after each reading, so requests read it without a lock. Contexts tracks the loaded context lengths separately, because every
+// request can change them.
+//
+// A card is a model's entry in /v1/models. The package does no I/O, and takes the time as an argument.
 package reported

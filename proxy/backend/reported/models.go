@@ -9,6 +9,7 @@ import (
 )
 
 // Models has an engine's model list, and the names that its backend serves. The two differ if the configuration specifies the names.
+// Its methods replace its maps and slices and never write into them, so a copy of Models is independent of the original.
 // The slices that Cards, Names and ServedCards return never change, and the caller must not change them.
 type Models struct {
 	cards      []dialect.ModelCard
@@ -34,6 +35,22 @@ func (m *Models) EverServed() iter.Seq[string] { return maps.Keys(m.everServed) 
 func (m *Models) Serves(name string) bool {
 	_, found := slices.BinarySearch(m.names, name)
 	return found
+}
+
+// Owner returns the owned_by field of the first card, or "" if the engine lists nothing.
+func (m *Models) Owner() string {
+	if len(m.cards) == 0 {
+		return ""
+	}
+	return m.cards[0].OwnedBy
+}
+
+// Base returns the first served name that is not an adapter, or "" if there is none.
+func (m *Models) Base() string {
+	if i := slices.IndexFunc(m.served, func(c dialect.ModelCard) bool { return !IsAdapter(c) }); i >= 0 {
+		return m.served[i].ID
+	}
+	return ""
 }
 
 // BaseNames returns the base models in the engine's order, or the served names if the engine lists nothing.
@@ -76,9 +93,7 @@ func (m *Models) SetNames(names []string) (changed bool) {
 	}
 	m.names = names
 	m.updateServed()
-	if m.everServed == nil {
-		m.everServed = make(map[string]bool)
-	}
+	m.everServed = writableCopy(m.everServed)
 	for _, name := range names {
 		m.everServed[name] = true
 	}
@@ -119,6 +134,7 @@ func (m *Models) updateServed() {
 // adapter does not come back by itself, so its clients should get 404.
 func (m *Models) ForgetUnloadedAdapters(cards []dialect.ModelCard) {
 	listed := distinct(CardNames(cards))
+	m.everServed = maps.Clone(m.everServed)
 	for _, c := range m.cards {
 		if _, stays := slices.BinarySearch(listed, c.ID); !stays && IsAdapter(c) {
 			delete(m.everServed, c.ID)
@@ -146,9 +162,10 @@ func (m *Models) IsOtherEngine(cards []dialect.ModelCard) bool {
 
 // RecordResponseName records whether the current model list lacks a name that a response has reported.
 func (m *Models) RecordResponseName(name string) {
-	if m.unlisted == nil || len(m.unlisted) == dialect.MaxModels {
-		m.unlisted = make(map[string]bool)
+	if len(m.unlisted) == dialect.MaxModels {
+		m.unlisted = nil
 	}
+	m.unlisted = writableCopy(m.unlisted)
 	m.unlisted[name] = FindCard(m.cards, name).ID == ""
 }
 
@@ -191,3 +208,6 @@ func distinct(names []string) []string {
 	slices.Sort(names)
 	return slices.Compact(names)
 }
+
+// writableCopy is maps.Clone, but never returns nil.
+func writableCopy(set map[string]bool) map[string]bool { return maps.Collect(maps.All(set)) }

@@ -187,7 +187,8 @@ func (q *Query) noteMiscount(counted, lookedUp int64) {
 func (q *Query) compare(ticket *ticket.Ticket, predicted, cached int64) {
 	c, b := q.client, ticket.Backend
 	m, live := q.held.Of(b.Number)
-	severalRanks, alignment := q.backend.CacheLayout()
+	engine := q.backend.Reported()
+	severalRanks, alignment := engine.Ranks(time.Now()).Count > 1, engine.Load.HitAlignment
 	if rank, chosen := ticket.Rank(); chosen {
 		m.Rank = rank.Reported
 	} else if !live || severalRanks || len(q.ranks) > 0 {

@@ -140,7 +140,7 @@ type API struct {
 // At returns the API as a backend speaks it. b is nil if it is unknown.
 func (api API) At(b *backend.Backend) API {
 	if b != nil {
-		api.Signs = b.Signs()
+		api.Signs = b.Reported().Signs()
 		api.Engine = b
 	}
 	return api

@@ -93,7 +93,7 @@ func (s *Service) readTrialLoad(b *fleet.Backend, change int64) trial.LoadReadin
 // trialGroup returns where a backend's work for a model counts. That for an adapter counts for the base model.
 func (s *Service) trialGroup(b *backend.Backend, model string) trial.Group {
 	if model == "" || s.env.Pool.Adapter(model) != "" {
-		model = b.BaseModel()
+		model = b.Reported().Models.Base()
 	}
 	return trial.Group{Model: model, Name: b.Facts().Group()}
 }
@@ -141,5 +141,5 @@ func (s *Service) groupOfBackend(id string) (backendstats.Group, bool) {
 	if b == nil {
 		return backendstats.Group{}, false
 	}
-	return backendstats.Group{Model: b.BaseModel(), Name: b.Facts().Group()}, true
+	return backendstats.Group{Model: b.Reported().Models.Base(), Name: b.Facts().Group()}, true
 }

@@ -61,7 +61,7 @@ func (f *Reporter) NoteSent(at time.Time) {
 	r.Sent = max(at.Sub(r.Began), 1) // 0 would mean that it was not sent
 	r.LoadsModel = f.service.loads.join(r, f.Reservation.Ticket)
 	if b := f.contextBackend(); b != nil {
-		b.ReportContextAsked(f.Prompt.Request.Model, f.Prompt.NumCtx())
+		b.Contexts.RecordRequest(f.Prompt.Request.Model, f.Prompt.NumCtx(), time.Now())
 	}
 	r.Pace = f.Reservation.Ticket.UsualPace()
 	r.Choices = f.Prompt.Parsed.Choices
@@ -423,7 +423,7 @@ func (f *Reporter) noteTooLong(refusing *backend.Backend) {
 		f.avoidShortContext(refusing)
 	}
 	if size := f.Prompt.AskedBytes(); length == 0 && size > 0 {
-		refusing.ReportRefusedLength(f.Prompt.Request.Model, size)
+		refusing.Contexts.RecordRejection(f.Prompt.Request.Model, size, time.Now())
 	}
 }
 

@@ -67,7 +67,7 @@ func (call *Call) IsKeptApart() bool {
 
 // SharesBackend reports whether tenants that must not share a cache may use the backend.
 func (call *Call) SharesBackend(b *backend.Backend) bool {
-	return call.Env.Roster().KeepsApartAt(b.ModelNames(), call.Config.ShareCaches, call.Env.Allows)
+	return call.Env.Roster().KeepsApartAt(b.Reported().Models.Names(), call.Config.ShareCaches, call.Env.Allows)
 }
 
 // ChainKey returns the key for hashing the prompt's blocks. Where the body can't carry the tenant's salt, the key has the salt instead.

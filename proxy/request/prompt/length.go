@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/reported"
@@ -71,7 +72,7 @@ func (l length) clearlyExceeds(tokens int64) bool {
 // contextAt returns what the request would find at a backend with a model. It is the zero value for a backend that was removed.
 func (m *ModelResolver) contextAt(facts *fleet.Backend, model string) reported.Context {
 	if b := m.pool.Of(facts); b != nil {
-		return b.ContextFor(model, m.needs.numCtx)
+		return b.Contexts.ForRequest(model, m.needs.numCtx)
 	}
 	return reported.Context{}
 }
@@ -138,7 +139,7 @@ func (p *Prompt) LimitAt(b *fleet.Backend) int64 {
 // WasRefusedAt reports whether a backend has lately refused a request for its length that was no longer than this one.
 func (p *Prompt) WasRefusedAt(facts *fleet.Backend) bool {
 	b := p.models.pool.Of(facts)
-	return b != nil && b.HasRefusedLength(p.Request.Model, p.AskedBytes())
+	return b != nil && b.Contexts.HasRejected(p.Request.Model, p.AskedBytes(), time.Now())
 }
 
 // NumCtx is the context that the request asks Ollama for, in tokens; 0 for none.

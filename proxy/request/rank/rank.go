@@ -15,6 +15,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"time"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/bodyfilter"
@@ -42,7 +43,7 @@ type Attempt struct {
 // Choose returns the rank for out. It returns false where the engine is to choose: it has one rank or takes
 // none at this path, the client has named one, or the request is a batch of prompts.
 func (a Attempt) Choose(out attempt.Request) (ticket.Rank, bool) {
-	if !a.Ticket.HasRanks(a.Routing) || !a.Backend.TakesRank(a.Path) || namesRank(out) || kvtransfer.IsBatch(out.Body) {
+	if !a.Ticket.HasRanks(a.Routing) || !a.Backend.Reported().TakesRank(a.Path, time.Now()) || namesRank(out) || kvtransfer.IsBatch(out.Body) {
 		return ticket.Rank{}, false
 	}
 	return a.Ticket.ChooseRank(a.Routing)
@@ -54,7 +55,7 @@ func (a Attempt) Name(header http.Header, body *bodyfilter.Draft) http.Header {
 	if !ok {
 		return header
 	}
-	number := a.Backend.RankNumber(chosen)
+	number := a.Backend.Reported().RankNumber(chosen)
 	if name := a.Backend.Dialect().RankMember(a.Path); name != "" {
 		rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: name, Value: strconv.Itoa(number), Raw: true}}}
 		_ = body.Apply(&rules) // it has been parsed before

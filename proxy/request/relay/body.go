@@ -56,8 +56,8 @@ func (t *Try) separateTenant(b *backend.Backend, getsSalt, takesFields bool) (fi
 	if !c.IsKeptApart() || !e.Computes && !e.HasResponseID {
 		return nil
 	}
-	store := b.SaltlessStore()
-	losesSalt := !getsSalt || b.IgnoresSaltAt(e.Path)
+	store := b.Reported().SaltlessStore
+	losesSalt := !getsSalt || slices.Contains(b.Reported().Properties.IgnoresSaltAt, e.Path)
 	if d.UsesCacheSalt && !losesSalt && store == dialect.NoSaltlessStore || !c.SharesBackend(b) {
 		return nil
 	}
@@ -75,7 +75,7 @@ func (t *Try) separateTenant(b *backend.Backend, getsSalt, takesFields bool) (fi
 		return []bodyfilter.Member{{Name: "kv_transfer_params", Value: string(tags), Raw: true}}
 	}
 	if e.AcceptsCacheSalt() && (losesSalt || store != dialect.NoSaltlessStore) {
-		b.ReportUnsalted(e.Path)
+		b.UnsaltedPaths.Add(e.Path)
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"time"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/kvtransfer"
@@ -35,7 +36,7 @@ func (p *vllmPair) newMooncakePrefill(ctx context.Context, transferID string) *l
 		if chosen, p.noEngineID = s.chooseMooncakeRank(b, out, ranks); p.noEngineID != nil {
 			return nil
 		}
-		out.Header = rank.WithHeader(out.Header, b.RankNumber(chosen))
+		out.Header = rank.WithHeader(out.Header, b.Reported().RankNumber(chosen))
 	}
 	p.connector = kvtransfer.Mooncake{ID: transferID, BootstrapURL: server.URL, EngineID: server.EngineIDs[chosen.Local]}
 	if out.Body, p.badBody = p.connector.PrefillBody(s.request.Path, out.Body); p.badBody != nil {
@@ -50,11 +51,11 @@ func (p *vllmPair) newMooncakePrefill(ctx context.Context, transferID string) *l
 // The decode leg must name the data-parallel rank that has computed the prompt, and no answer tells that rank. So the prefill
 // engine never chooses it.
 func (s *Splitter) chooseMooncakeRank(b *backend.Backend, out attempt.Request, ranks int) (ticket.Rank, error) {
-	if !b.TakesRank(s.request.Path) {
+	if !b.Reported().TakesRank(s.request.Path, time.Now()) {
 		return ticket.Rank{}, errNoRank
 	}
 	if chosen, ok := s.rankAttempt(s.ticket.Prefill, b).Choose(out); ok && chosen.Local < ranks {
 		return chosen, nil
 	}
-	return b.RankAt(rand.IntN(ranks)), nil
+	return b.Reported().RankAt(rand.IntN(ranks), time.Now()), nil
 }

@@ -85,7 +85,7 @@ func (p *sglangPair) Decode(ctx context.Context, o *attempt.Outcome) (failure at
 	id := s.request.ID + "-" + rand.Text()
 	prefill := s.newLeg(s.ticket.Prefill, out, id)
 	if hasRank {
-		prefill.Header = rank.WithHeader(prefill.Header, b.RankNumber(chosen))
+		prefill.Header = rank.WithHeader(prefill.Header, b.Reported().RankNumber(chosen))
 	}
 	s.running, ctx = startPrefill(ctx, prefill)
 	*o = s.postDecode(ctx, s.newLeg(s.ticket, out, id))

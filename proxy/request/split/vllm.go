@@ -150,7 +150,7 @@ func (p *vllmPair) completeTransfer(ctx context.Context, o *attempt.Outcome) (fa
 	t.usage = p.result.usage
 	t.push = params.Push
 	t.mayReadLate = params.MayReadLate
-	t.generation = t.prefill.Generation()
+	t.generation = t.prefill.Reported().Generation
 	if id, isNamed := s.request.NamedID(); isNamed && !(t.push && backend.PushesByRequestID(t.group)) {
 		t.id = id // the client may abort the request by it
 	}

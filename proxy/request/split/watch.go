@@ -50,7 +50,7 @@ func (s *Splitter) watchTransfer(parent context.Context, t *transfer) (ctx conte
 
 // checkPusher fails if the prefill engine fails, loses its cache or is removed. The decode engine does not notice that, and waits without end.
 func (s *Splitter) checkPusher(t *transfer) error {
-	if _, down := t.prefill.Liveness(); down || t.prefill.Generation() != t.generation || s.service.pool.Of(t.prefill.Facts()) != t.prefill {
+	if _, down := t.prefill.Liveness(); down || t.prefill.Reported().Generation != t.generation || s.service.pool.Of(t.prefill.Facts()) != t.prefill {
 		return errPusherGone
 	}
 	return nil
