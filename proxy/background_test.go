@@ -172,7 +172,7 @@ func TestWaiterFollowsABackgroundResponseAtOnce(t *testing.T) {
 		e.answer(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, saying("")) })
 		waiter := f.begin(chatPath, chat("hi"))
 		time.Sleep(time.Second)
-		f.pool.Get("a").EndJob("resp_1", 0)
+		f.pool.Get("a").Jobs.End("resp_1", 0)
 		if r := <-waiter; r.status != 200 || r.took != time.Second {
 			f.Errorf("the waiter got %v, want an answer after a second", r)
 		}

@@ -67,6 +67,6 @@
 //   - WebSockets: MaxSockets, handshakes included; silent for SocketIdle at most.
 //   - Stored responses: a bounded cache; 32 searches at a time, each for 3 s and with 16 requests
 //     in flight (package stored).
-//   - Background responses: see backend.Backend.HoldJob.
+//   - Background responses: see backend.JobList.Hold.
 //   - Waiters: the bounds of Services.Queue.
 package proxy

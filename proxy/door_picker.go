@@ -292,7 +292,7 @@ func (d *pickerDoor) awaitResponse(ctx context.Context, t *relay.Try, offered []
 	sentAt := time.Now()
 	if o.Response, served, o.Err = d.plane.AwaitResponse(wait); o.Err == nil {
 		if served != "" && served != b.PlainAddress() {
-			b.ReportSkipped(t.Call.Client.CredentialScope())
+			b.Refusals.ReportSkipped(t.Call.Client.CredentialScope())
 			b = d.followDataPlane(ctx, t, b, served)
 		}
 		watch := b.Delegate(ctx) // ends with the body
@@ -313,7 +313,7 @@ func (d *pickerDoor) followDataPlane(ctx context.Context, t *relay.Try, picked *
 	all := t.Call.Env.Pool.Backends()
 	if i := slices.IndexFunc(all, func(b *backend.Backend) bool { return b.PlainAddress() == address }); i >= 0 {
 		served = all[i]
-		served.ReportReached(t.Call.Client.CredentialScope())
+		served.Refusals.ReportReached(t.Call.Client.CredentialScope())
 		t.CountAttempt()
 	}
 	if d.request.model.booker.MoveReservation(ctx, served) {

@@ -106,7 +106,7 @@ var backendStates = map[string]backendState{
 		f.register(backend.Config{ID: e.id})
 		f.kill(f.add("dead", nil)) // or the only backend would stay in service
 		for prompt := range uint64(3) {
-			f.pool.Get(e.id).Report(upstream.BadStatus, prompt)
+			f.pool.Get(e.id).ReportEnd(upstream.BadStatus, backend.Origin{Prompt: prompt}, nil)
 		}
 	}},
 	"starting": {fleet.LastResortDown, func(f *virtualFleet, e *virtualEngine) {

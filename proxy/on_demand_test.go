@@ -302,7 +302,7 @@ func TestRouterModesMetricsAreTheSumOfItsLoadedModels(t *testing.T) {
 			d.Helper()
 			time.Sleep(20 * time.Second)
 			b := d.status().Backends[0]
-			reading, err := d.backend("host").ReadMetrics(d.Context())
+			reading, err := d.backend("host").Metrics.Read(d.Context())
 			if len(b.Notes) > 0 || b.RecentRestarts > 0 || reading.Requests != want || err != nil {
 				d.Errorf("%+v and %v, want %d requests; status %+v", reading, err, want, b)
 			}

@@ -190,7 +190,7 @@ func TestBackgroundResponseKeepsItsLease(t *testing.T) {
 		f.add("a", responseIn("queued"))
 		f.ask("/v1/responses", backgroundRequest, "Authorization", "job")
 		f.wantShares("m: job holds 1 of 1, reserved 0, waiting 0, due 1")
-		f.pool.Get("a").EndJob("resp_1", 0)
+		f.pool.Get("a").Jobs.End("resp_1", 0)
 		f.wantShares()
 	}, withQueue(1), withRoster(tenant.Tenant{Name: "job"}))
 }

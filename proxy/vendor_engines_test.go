@@ -51,7 +51,7 @@ func TestNIMsMetricsAreReadAndShowAHang(t *testing.T) {
 		var isHung atomic.Bool
 		e := f.addNIM("hung", &isHung)
 		e.route("/metrics", func(http.ResponseWriter, *http.Request) { f.Error("the path of the metrics is not remembered") })
-		reading, err := f.backend("hung").ReadMetrics(f.Context())
+		reading, err := f.backend("hung").Metrics.Read(f.Context())
 		if tokens := f.router.Capacity(f.facts("hung"), "m").Tokens.Value; tokens != 1600 || reading.Requests != 7 || err != nil {
 			f.Errorf("a cache of %d tokens, and %+v, %v", tokens, reading, err)
 		}
@@ -76,7 +76,7 @@ func TestNIM1sMetricsAreReadWithoutAPrefix(t *testing.T) {
 				f.Error("the metrics are not read within a second")
 			}
 			time.Sleep(10 * time.Second) // the next reading of the models names the engine
-			reading, err := f.backend("a").ReadMetrics(f.Context())
+			reading, err := f.backend("a").Metrics.Read(f.Context())
 			if s := f.backend("a").Status(); s.Engine != "nim" || reading.Requests != 7 || reading.Generated != 90 || err != nil {
 				f.Errorf("engine %q, and %+v, %v", s.Engine, reading, err)
 			}

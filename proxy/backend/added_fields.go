@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/reported"
 )
 
 // rejectedFieldTime is how long an engine does not get a field that it has rejected. An upgrade may add the field.
@@ -16,36 +17,39 @@ const rejectedFieldTime = time.Hour
 
 type fieldAtPath struct{ field, path string }
 
-// fieldSupport knows which of the fields that the gateway adds to a body, such as cache_salt, a strict engine rejects.
+// FieldSupport knows which of the fields that the gateway adds to a body, such as cache_salt, a strict engine rejects.
 //
 // A client can often choose the words of an engine's error, for example through the URL of an image. So a client's request never
 // decides that a field is left out. It only leads to a test request, which contains nothing from any client.
-type fieldSupport struct {
-	rejectedAt sync.Map // a time.Time for each fieldAtPath; the added fields and the endpoints bound it
+type FieldSupport struct {
+	sender     *sender
+	engine     *reported.Latest
+	timeout    time.Duration // of a test request
+	rejectedAt sync.Map      // a time.Time for each fieldAtPath; the added fields and the endpoints bound it
 }
 
-// RejectsField reports whether the engine is known to reject a request that has a field at a path.
-func (b *Backend) RejectsField(field, path string) bool {
-	if b.Dialect().RejectsField(field, path) {
+// Rejects reports whether the engine is known to reject a request that has a field at a path.
+func (f *FieldSupport) Rejects(field, path string) bool {
+	if f.engine.Get().Dialect.RejectsField(field, path) {
 		return true
 	}
-	at, isRejected := b.fields.rejectedAt.Load(fieldAtPath{field, path})
+	at, isRejected := f.rejectedAt.Load(fieldAtPath{field, path})
 	return isRejected && time.Since(at.(time.Time)) < rejectedFieldTime
 }
 
-// TestField asks the engine whether it rejects a field at a path, and remembers a rejection. The test request has no prompt, so
+// Test asks the engine whether it rejects a field at a path, and remembers a rejection. The test request has no prompt, so
 // the engine computes nothing. It waits for the health check's timeout at most.
-func (b *Backend) TestField(ctx context.Context, field, path, model string) (isRejected bool) {
-	if b.RejectsField(field, path) {
+func (f *FieldSupport) Test(ctx context.Context, field, path, model string) (isRejected bool) {
+	if f.Rejects(field, path) {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(ctx, b.pool.config.HealthTimeout)
+	ctx, cancel := context.WithTimeout(ctx, f.timeout)
 	defer cancel()
 	quotedModel, _ := json.Marshal(model) // a string: can't fail
-	status, text, err := b.askAside(ctx, http.MethodPost, path, fmt.Appendf(nil, `{%q:"test","model":%s}`, field, quotedModel))
+	status, text, err := f.sender.askAside(ctx, http.MethodPost, path, fmt.Appendf(nil, `{%q:"test","model":%s}`, field, quotedModel))
 	if err != nil || !dialect.BlamesField(status, text, field) {
 		return false
 	}
-	b.fields.rejectedAt.Store(fieldAtPath{field, path}, time.Now())
+	f.rejectedAt.Store(fieldAtPath{field, path}, time.Now())
 	return true
 }

@@ -62,12 +62,27 @@ func (p *Pool) avoid(facts *fleet.Backend, s Scope, reason avoidReason, lasts ti
 	now := time.Now()
 	entry := avoidEntry{until: now.Add(lasts), reason: reason}
 	before, noted := p.avoided.add(facts, s, entry, now)
-	if noted && !now.Before(before.until) {
+	began := !now.Before(before.until)
+	if noted && began {
 		p.reportChoices()
 		p.reportEndOfAvoidance(facts, s)
 	}
-	if b := p.Of(facts); b != nil && noted {
-		b.reportAvoided(s, reason, entry.until, !now.Before(before.until))
+	b := p.Of(facts)
+	if b == nil || !noted {
+		return
+	}
+	if began {
+		b.count.avoided[reason].Add(1)
+	}
+	b.mu.Lock()
+	isNews := b.avoidReports.add(s, entry, now)
+	b.mu.Unlock()
+	level := slog.LevelWarn
+	if reason == avoidShortContext { // a fleet may mix lengths on purpose
+		level = slog.LevelInfo
+	}
+	if isNews {
+		p.log.Log(context.Background(), level, "some requests avoid a backend", "backend", b.config.ID, "reason", reason.String(), "detail", reason.describe(s))
 	}
 }
 
@@ -165,17 +180,10 @@ func (p *Pool) BackendsWithoutPath(path string) []*fleet.Backend {
 // modelPath is an endpoint of a base model.
 type modelPath struct{ model, path string }
 
-func (b *Backend) noteServedPath(path string) {
-	if b.pool.MayHaveAvoided() {
-		b.pool.avoided.servedAt.Store(modelPath{b.Reported().Models.Base(), path}, time.Now())
-	}
-}
-
-// lacksServedPath is Status.LacksServedPath. A path that all engines lack is no fault of one of them. b.mu is held.
-func (b *Backend) lacksServedPath(models []string) bool {
-	path := b.avoidReports[avoidMissingPath].latest.Path
+// hasServed reports whether any backend of the models has recently served a path. A path that all engines lack is not the fault of one.
+func (l *avoidList) hasServed(models []string, path string) bool {
 	return path != "" && slices.ContainsFunc(models, func(model string) bool {
-		at, served := b.pool.avoided.servedAt.Load(modelPath{model, path})
+		at, served := l.servedAt.Load(modelPath{model, path})
 		return served && time.Since(at.(time.Time)) < missingPathTime
 	})
 }
@@ -265,34 +273,25 @@ type avoidReport struct {
 	loggedAt time.Time
 }
 
-// reportAvoided shows in status, metrics and the log that a scope avoids the backend until a time. began
-// says that it did not just before.
-func (b *Backend) reportAvoided(s Scope, reason avoidReason, until time.Time, began bool) {
-	if began {
-		b.count.avoided[reason].Add(1)
-	}
-	b.mu.Lock()
-	r := &b.avoidReports[reason]
+// avoidReports has a backend's avoidReport for each reason. Backend.mu guards it.
+type avoidReports [avoidReasons]avoidReport
+
+// add records that a scope avoids the backend until a time, and reports whether to log that.
+func (a *avoidReports) add(s Scope, e avoidEntry, now time.Time) (isNews bool) {
+	r := &a[e.reason]
 	r.latest = s
-	r.until = latest(r.until, latest(until, time.Now().Add(leastAvoidShown)))
-	isNews := time.Since(r.loggedAt) >= avoidLogGap
+	r.until = latest(r.until, latest(e.until, now.Add(leastAvoidShown)))
+	isNews = now.Sub(r.loggedAt) >= avoidLogGap
 	if isNews {
-		r.loggedAt = time.Now()
+		r.loggedAt = now
 	}
-	b.mu.Unlock()
-	level := slog.LevelWarn
-	if reason == avoidShortContext { // a fleet may mix lengths on purpose
-		level = slog.LevelInfo
-	}
-	if isNews {
-		b.pool.log.Log(context.Background(), level, "some requests avoid a backend", "backend", b.config.ID, "reason", reason.String(), "detail", reason.describe(s))
-	}
+	return isNews
 }
 
-// avoidances lists the reasons that are shown at a time. b.mu is held.
-func (b *Backend) avoidances(now time.Time) (list []Avoidance) {
+// shown lists the reasons that status shows at a time.
+func (a *avoidReports) shown(now time.Time) (list []Avoidance) {
 	for reason := range avoidReasons {
-		if r := &b.avoidReports[reason]; now.Before(r.until) {
+		if r := &a[reason]; now.Before(r.until) {
 			list = append(list, Avoidance{Reason: reason.String(), Detail: reason.describe(r.latest)})
 		}
 	}

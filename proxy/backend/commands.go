@@ -72,53 +72,39 @@ func (b *Backend) BeginCommand(e health.Effect) (end func(succeeded bool)) {
 	return func(succeeded bool) {
 		b.changePause(func(p *health.PauseState) { p.End(e, succeeded) })
 		if !succeeded {
-			b.probeNow()
+			b.inbox.probeNow()
 		}
 	}
 }
 
-// Effect returns Pauses or Occupies while a command that this node has passed on has that effect, and
-// else NoEffect.
-func (b *Backend) Effect() health.Effect {
-	p := b.pauseState()
-	return p.Effect()
-}
-
-// SetPeersEffect takes the Effect of the other nodes, when that has changed.
+// SetPeersEffect takes the health.PauseState.Effect of the other nodes, when that has changed.
 func (b *Backend) SetPeersEffect(e health.Effect) {
 	b.changePause(func(p *health.PauseState) { p.SetAtPeers(e, b.Dialect().PausedPath != "") })
 	if e != health.Pauses {
-		b.probeNow()
+		b.inbox.probeNow()
 	}
 }
 
 // SuspectPause has the engine asked soon whether it is paused, because it has refused a request with such words.
 func (b *Backend) SuspectPause() {
 	b.changePause((*health.PauseState).Doubt)
-	b.probeNow()
+	b.inbox.probeNow()
 }
 
-// IsPaused reports whether the engine has said that it is paused, or has been told to by any node.
-func (b *Backend) IsPaused() bool { return b.pauseState().Paused }
-
-// MayBePaused is IsPaused, and also asks the engine, which may have been paused directly. One that lacks the path for that may be paused
+// MayBePaused reports whether the engine is known to be paused, and otherwise asks it, since it may have been paused directly.
+// One that lacks the path for that may be paused
 // too: some trainers' servers have a pause of their own. ctx bounds the wait.
 func (b *Backend) MayBePaused(ctx context.Context) bool {
 	d := b.Dialect()
-	if b.IsPaused() || d.PausedPath == "" {
+	if b.PauseState().Paused || d.PausedPath == "" {
 		return true
 	}
 	status, body, _ := b.askAside(ctx, http.MethodGet, d.PausedPath, nil) // silence shows no pause
 	return isMissingPath(status) || status == http.StatusOK && d.IsPaused(body)
 }
 
-// IsOccupied reports whether a command of any node runs at the engine, such as an update of its weights.
-func (b *Backend) IsOccupied() bool {
-	p := b.pauseState()
-	return p.IsOccupied()
-}
-
-func (b *Backend) pauseState() health.PauseState {
+// PauseState returns a copy of what is known about the engine's pause, and about the commands that run on it.
+func (b *Backend) PauseState() health.PauseState {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.cond.Pause
@@ -130,7 +116,7 @@ func (b *Backend) changePause(change func(*health.PauseState)) {
 
 // checkPause asks an engine that is paused, or may be, whether that is so.
 func (w *watcher) checkPause(ctx context.Context) {
-	if p := w.pauseState(); p.Paused || p.Doubted {
+	if p := w.PauseState(); p.Paused || p.Doubted {
 		w.askPaused(ctx, w.pool.config.HealthTimeout)
 	}
 }
@@ -139,7 +125,7 @@ func (w *watcher) checkPause(ctx context.Context) {
 // nothing. An engine that has no such path is not paused. It does not ask while a command of this node runs, and drops the answer if a
 // command has come in between (PauseState.Version).
 func (b *Backend) askPaused(ctx context.Context, timeout time.Duration) {
-	before, d := b.pauseState(), b.Dialect()
+	before, d := b.PauseState(), b.Dialect()
 	if before.Commands > 0 {
 		return
 	}
@@ -155,12 +141,6 @@ func (b *Backend) askPaused(ctx context.Context, timeout time.Duration) {
 		}
 	}
 	b.changePause(func(p *health.PauseState) { p.ApplyAnswer(before.Version, answered, paused) })
-}
-
-// hasPostRoute reports whether the engine takes a POST at a path, without sending one.
-func (b *Backend) hasPostRoute(ctx context.Context, path string) bool {
-	status, _, _ := b.askAside(ctx, http.MethodGet, path, nil) // silence shows no route
-	return status == http.StatusMethodNotAllowed
 }
 
 // FetchAdapters asks the engine for reported.Inventory.Adapters. It fails if the engine gives no list before ctx ends.

@@ -393,8 +393,7 @@ func (p *Pool) applyChange(c Config, set *credentials.Set) error {
 	b.updateCondition(func(*health.Condition, time.Time) {}) // the speed follows the weight
 	if roleChanged {
 		b.publishRole()
-		b.relist.Store(true) // its version is read with its models
-		b.probeNow()
+		b.inbox.relistNow() // its version is read with its models
 	}
 	b.publishSettings(&c)
 	names := c.Models

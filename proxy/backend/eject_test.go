@@ -11,7 +11,7 @@ import (
 // failAll reports failures of two prompts to a backend until its breaker would open.
 func failAll(b *Backend, f upstream.Failure) {
 	for chain := range uint64(4) {
-		b.Report(f, chain%2)
+		b.ReportEnd(f, Origin{Prompt: chain % 2}, nil)
 	}
 }
 
@@ -53,7 +53,7 @@ func TestPromptThatFailsEverywhereEjectsNone(t *testing.T) {
 	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		for range 20 {
 			for _, facts := range f.All() {
-				f.Of(facts).Report(upstream.BadStatus, 42)
+				f.Of(facts).ReportEnd(upstream.BadStatus, Origin{Prompt: 42}, nil)
 			}
 		}
 		if got := f.broken(); got != 0 {
@@ -82,13 +82,13 @@ func TestEjectedBackendReturnsThroughAProbeAndARequest(t *testing.T) {
 		if got := b.Status(); got.Breaker != "half-open" || got.Speed > 0.2 {
 			t.Fatalf("breaker %s, speed %v", got.Breaker, got.Speed)
 		}
-		b.Report(upstream.BadStatus, 9) // one is enough now, and it stays out for longer
+		b.ReportEnd(upstream.BadStatus, Origin{Prompt: 9}, nil) // one is enough now, and it stays out for longer
 		f.wantStanding("a", fleet.Broken)
 		time.Sleep(1700 * time.Millisecond)
 		f.wantStanding("a", fleet.Broken)
 		time.Sleep(400 * time.Millisecond)
 		f.wantStanding("a", fleet.Available)
-		b.Report(upstream.NoFailure, 9)
+		b.ReportEnd(upstream.NoFailure, Origin{Prompt: 9}, nil)
 		if got := b.Status().Breaker; got != "closed" {
 			t.Fatalf("breaker %s after a success", got)
 		}
@@ -97,15 +97,15 @@ func TestEjectedBackendReturnsThroughAProbeAndARequest(t *testing.T) {
 
 func TestBrokenStreamsCountAgainstTheirClientOnlyIfTheEngineLives(t *testing.T) {
 	inFleet(t, 2, PoolConfig{HealthInterval: time.Hour}, func(t *testing.T, f *testFleet) {
-		f.backend("b").ReportEnd(upstream.NoFailure, Origin{Client: "other"})
+		f.backend("b").ReportEnd(upstream.NoFailure, Origin{Client: "other"}, nil)
 		for prompt := range uint64(8) {
-			f.backend("a").ReportEnd(upstream.StreamFailure, Origin{Client: "agents", Prompt: prompt})
+			f.backend("a").ReportEnd(upstream.StreamFailure, Origin{Client: "agents", Prompt: prompt}, nil)
 		}
 		if f.MayHaveAvoided() {
 			t.Fatal("streams that break together, as in a crash, make their client avoid the engine")
 		}
 		time.Sleep(2 * leastProbeGap)
-		f.backend("a").ReportEnd(upstream.StreamFailure, Origin{Client: "agents", Prompt: 8})
+		f.backend("a").ReportEnd(upstream.StreamFailure, Origin{Client: "agents", Prompt: 8}, nil)
 		if len(f.Avoided(Scope{Client: "agents"})) != 1 {
 			t.Error("the client does not avoid an engine that passes its probe and goes on breaking streams")
 		}
@@ -118,7 +118,7 @@ func TestSuccessClosesAnOpenBreaker(t *testing.T) {
 		b := f.backend("a")
 		failAll(b, upstream.BadStatus)
 		f.wantStanding("a", fleet.Broken)
-		b.Report(upstream.NoFailure, 1) // tried for lack of another
+		b.ReportEnd(upstream.NoFailure, Origin{Prompt: 1}, nil) // tried for lack of another
 		f.wantStanding("a", fleet.Available)
 	})
 }
@@ -150,7 +150,7 @@ func TestDialTimeoutsOpenTheBreaker(t *testing.T) {
 			if got := upstream.Classify(err, 0); got != upstream.ConnectFailure || time.Since(start) != 2*time.Second {
 				t.Fatalf("%v (%v) after %v", got, err, time.Since(start))
 			}
-			b.Report(upstream.ConnectFailure, 1)
+			b.ReportEnd(upstream.ConnectFailure, Origin{Prompt: 1}, nil)
 		}
 		f.wantStanding("a", fleet.Broken)
 	})

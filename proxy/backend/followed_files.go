@@ -3,14 +3,11 @@ package backend
 import (
 	"context"
 	"crypto/tls"
-	"io"
 	"log/slog"
-	"net/http"
 	"sync"
 
 	"kvca/internal/credentials"
 	"kvca/internal/filewatch"
-	"kvca/proxy/backend/dialect"
 )
 
 // followedFiles are the files that a pool's backends name, and the goroutine that polls them. Renewed keys and certificates come
@@ -90,38 +87,11 @@ func (b *Backend) finishCredentialChange(change credentialChange) {
 		b.client.CloseIdleConnections()
 	}
 	if change.keys {
-		b.relist.Store(true)
+		b.inbox.relist.Store(true)
 	}
 	if change.keys || change.certificates {
-		b.probeNow()
+		b.inbox.probeNow()
 	}
-}
-
-// testNewKey asks the engine once whether it takes a key that is new in the file. An engine that takes both keys would else keep
-// the old one for ever.
-func (b *Backend) testNewKey(ctx context.Context) {
-	choice := b.keys.Load()
-	if !choice.untested.Load() {
-		return
-	}
-	resp, err := b.client.Probe(ctx, dialect.ModelsPath, b.headerWithKey(b.probeHeader, choice.keys[0]))
-	if err != nil {
-		return
-	}
-	discard(resp)
-	if resp.StatusCode >= http.StatusInternalServerError {
-		return
-	}
-	choice.untested.Store(false)
-	if !refusesProbeKey(resp.StatusCode) {
-		choice.accepted.Store(choice.keys[0])
-	}
-}
-
-// discard reads a probe's answer, so that its connection stays open, and closes it.
-func discard(resp *http.Response) {
-	_, _ = io.CopyN(io.Discard, resp.Body, maxProbeBytes) // only its status counts
-	_ = resp.Body.Close()
 }
 
 func (c *Config) credentialSettings() credentials.Settings {

@@ -192,7 +192,7 @@ func TestLateAnswerOfABusyEngineIsExcused(t *testing.T) {
 		e.set(func(e *engine) { e.hang = true })
 		for range 40 {
 			time.Sleep(500 * time.Millisecond)
-			b.Report(upstream.NoFailure, 1)
+			b.ReportEnd(upstream.NoFailure, Origin{Prompt: 1}, nil)
 		}
 		f.wantStanding("a", fleet.Available)
 		time.Sleep(10 * time.Second)

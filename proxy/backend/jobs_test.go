@@ -8,25 +8,25 @@ import (
 func TestJobsAreBoundedAndReleasedOnce(t *testing.T) {
 	pool, released := new(Pool), 0
 	release := func(int64) { released++ }
-	backends := make([]jobList, 64)
+	backends := make([]JobList, 64)
 	for i := range maxJobs {
 		b := &backends[i%len(backends)]
 		b.poolCount = &pool.jobCount
-		if !b.HoldJob(strconv.Itoa(i), release) {
+		if !b.Hold(strconv.Itoa(i), release) {
 			t.Fatalf("job %d was refused", i)
 		}
 	}
 	b := &backends[0]
-	if b.HoldJob("next", release) {
+	if b.Hold("next", release) {
 		t.Error("a full pool took a job")
 	}
-	b.EndJob("0", 0)
-	b.EndJob("0", 0)
-	if released != 1 || b.HoldJob("64", release) || !b.HoldJob("next", release) {
+	b.End("0", 0)
+	b.End("0", 0)
+	if released != 1 || b.Hold("64", release) || !b.Hold("next", release) {
 		t.Errorf("%d jobs were released; want one, and room for one with a new id", released)
 	}
-	b.closeJobs()
-	if released != 1+maxJobs/len(backends) || b.HoldJob("late", release) {
+	b.close()
+	if released != 1+maxJobs/len(backends) || b.Hold("late", release) {
 		t.Errorf("%d jobs were released; want all of the backend, and no further one held", released)
 	}
 }

@@ -9,12 +9,14 @@ import (
 	"time"
 
 	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/reported"
 )
 
-// metricsReader finds where an engine has its metrics, and reads them. That is /metrics for most engines, another path for NVIDIA's NIM,
+// MetricsReader finds where an engine has its metrics, and reads them. That is /metrics for most engines, another path for NVIDIA's NIM,
 // and one path for each loaded model for llama.cpp in router mode. It is safe for concurrent use.
-type metricsReader struct {
-	backend       *Backend
+type MetricsReader struct {
+	sender        *sender
+	engine        *reported.Latest
 	isNIM         atomic.Bool  // the metrics are at dialect.NIMMetricsPath
 	nimRuledOutAt atomic.Int64 // when there last were none, Unix nanoseconds
 }
@@ -27,8 +29,8 @@ type Reading struct {
 	Requests int
 }
 
-// ReadMetrics asks the engine for its metrics now, apart from the pool's own scrapes. ctx bounds the wait.
-func (m *metricsReader) ReadMetrics(ctx context.Context) (Reading, error) {
+// Read asks the engine for its metrics now, apart from the pool's own scrapes. ctx bounds the wait.
+func (m *MetricsReader) Read(ctx context.Context) (Reading, error) {
 	var load dialect.Load
 	switch status, err := m.readMetrics(ctx, m.getAsRequest, &load); {
 	case err != nil:
@@ -45,8 +47,8 @@ func (m *metricsReader) ReadMetrics(ctx context.Context) (Reading, error) {
 type pageGetter func(ctx context.Context, path string, read func(body io.Reader) error) (status int, err error)
 
 // getAsRequest is a pageGetter that leaves the watcher's connection alone.
-func (m *metricsReader) getAsRequest(ctx context.Context, path string, read func(body io.Reader) error) (status int, err error) {
-	resp, err := m.backend.Do(ctx, http.MethodGet, path, nil, nil)
+func (m *MetricsReader) getAsRequest(ctx context.Context, path string, read func(body io.Reader) error) (status int, err error) {
+	resp, err := m.sender.Do(ctx, http.MethodGet, path, nil, nil)
 	if err != nil {
 		return 0, err
 	}
@@ -55,8 +57,8 @@ func (m *metricsReader) getAsRequest(ctx context.Context, path string, read func
 
 // readMetrics fills load from wherever the engine has its metrics, and returns their HTTP status. An engine that may be NIM and
 // lacks the usual path is asked for NIM's, twice a minute at most.
-func (m *metricsReader) readMetrics(ctx context.Context, get pageGetter, load *dialect.Load) (status int, err error) {
-	if paths, perModel := m.backend.Reported().ModelMetricsPaths(); perModel {
+func (m *MetricsReader) readMetrics(ctx context.Context, get pageGetter, load *dialect.Load) (status int, err error) {
+	if paths, perModel := m.engine.Get().ModelMetricsPaths(); perModel {
 		return readModelMetrics(ctx, get, paths, load)
 	}
 	parse := func(body io.Reader) error {
@@ -73,9 +75,9 @@ func (m *metricsReader) readMetrics(ctx context.Context, get pageGetter, load *d
 		}
 		m.isNIM.Store(false) // another engine has the address
 	}
-	status, err = get(ctx, m.backend.Dialect().MetricsPath(), parse)
+	status, err = get(ctx, m.engine.Get().Dialect.MetricsPath(), parse)
 	isRuledOut := time.Since(time.Unix(0, m.nimRuledOutAt.Load())) < noMetricsRetry/2 // the retry has jitter
-	if status != http.StatusNotFound || isRuledOut || !m.backend.Reported().MayBeNIM() {
+	if status != http.StatusNotFound || isRuledOut || !m.engine.Get().MayBeNIM() {
 		return status, err
 	}
 	if _, err := get(ctx, dialect.NIMMetricsPath, parse); err != nil || load.Dialect == nil {

@@ -166,8 +166,7 @@ func (b *Backend) ReportMissingModel(model string) {
 	}
 	b.pool.updateModels(b)
 	b.pool.log.Info("backend no longer serves a model", "backend", b.config.ID, "model", model)
-	b.relist.Store(true)
-	b.probeNow()
+	b.inbox.relistNow()
 }
 
 const (
@@ -222,7 +221,7 @@ func requestModels(backends []*Backend) (done chan struct{}, asked int) {
 			continue
 		}
 		select {
-		case b.listRequests <- done:
+		case b.inbox.listRequests <- done:
 			asked++
 		default: // it has readings ahead of it already
 		}
@@ -275,6 +274,16 @@ func (w *watcher) readProperties(ctx context.Context, cards []dialect.ModelCard)
 	}
 }
 
+// keepAvoidingStuckModels prolongs the avoidance of each model that has failed here and is still listed as loading. llama.cpp's
+// router lists a damaged model so for ever, and holds its requests.
+func (w *watcher) keepAvoidingStuckModels(cards []dialect.ModelCard) {
+	for _, card := range cards {
+		if scope := (Scope{Model: card.ID}); dialect.IsLoading(card) && w.pool.AvoidReason(w.facts, scope) != "" {
+			w.pool.Avoid(w.facts, scope, failingModelTime)
+		}
+	}
+}
+
 // otherLoadedNames returns the configured names that count as loaded too: Ollama's without their
 // default tag, and those that the engine does not list and so tells nothing about.
 func (w *watcher) otherLoadedNames(loaded []string, cards []dialect.ModelCard) []string {
@@ -314,8 +323,7 @@ func (p *Pool) MayCutPrompts() bool { return p.hadCuttingEngine.Load() }
 // If the request may have changed the loaded context, the context is read at once.
 func (b *Backend) ReportContextLoaded(model string, numCtx int64) {
 	if b.Contexts.RecordResponse(model, numCtx, time.Now()) {
-		b.relist.Store(true)
-		b.probeNow()
+		b.inbox.relistNow()
 	}
 }
 

@@ -35,9 +35,8 @@ type MooncakeBootstrap struct {
 	EngineIDs []string
 }
 
-// bootstrapClient asks a backend's bootstrap server, and keeps the outcome of the last query.
-type bootstrapClient struct {
-	backend  *Backend
+// bootstrapCache has the result of the last query to a backend's bootstrap server.
+type bootstrapCache struct {
 	turn     chan struct{} // of capacity 1; its holder may use the fields below
 	answer   MooncakeBootstrap
 	err      error
@@ -47,19 +46,20 @@ type bootstrapClient struct {
 
 // MooncakeBootstrap returns what the engine's bootstrap server says, or has said in the last seconds. It fails if ctx ends, if the
 // server gives no id for each rank, or if it may be another engine's.
-func (c *bootstrapClient) MooncakeBootstrap(ctx context.Context) (MooncakeBootstrap, error) {
+func (b *Backend) MooncakeBootstrap(ctx context.Context) (MooncakeBootstrap, error) {
+	c := &b.bootstrap
 	select {
 	case c.turn <- struct{}{}:
 		defer func() { <-c.turn }()
 	case <-ctx.Done():
 		return MooncakeBootstrap{}, ctx.Err()
 	}
-	url := c.backend.bootstrapURL()
-	restarts, _ := c.backend.Liveness()
+	url := b.bootstrapURL()
+	restarts := b.Reported().Restarts
 	if url == c.answer.URL && restarts == c.restarts && time.Now().Before(c.expires) {
 		return c.answer, c.err
 	}
-	ids, err := c.queryEngineIDs(ctx, url)
+	ids, err := b.pool.queryEngineIDs(ctx, b, url)
 	if ctx.Err() != nil { // the next caller may have more time
 		return MooncakeBootstrap{}, ctx.Err()
 	}
@@ -77,22 +77,22 @@ func (b *Backend) bootstrapURL() string {
 	return "http://" + net.JoinHostPort(b.Host(), strconv.Itoa(b.BootstrapPort()))
 }
 
-func (c *bootstrapClient) queryEngineIDs(ctx context.Context, url string) (ids []string, err error) {
-	for _, other := range c.backend.pool.Backends() {
-		if other.ID() != c.backend.ID() && other.prefillsByMooncake() && other.bootstrapURL() == url {
+func (p *Pool) queryEngineIDs(ctx context.Context, b *Backend, url string) (ids []string, err error) {
+	for _, other := range p.Backends() {
+		if other.ID() != b.ID() && other.prefillsByMooncake() && other.bootstrapURL() == url {
 			return nil, fmt.Errorf("the backend %s has the same one", other.ID())
 		}
 	}
 	var ranks map[int]struct {
 		EngineID string `json:"engine_id"`
 	}
-	if err := c.getFromBootstrap(ctx, url+"/query", &ranks); err != nil {
+	if err := p.getFromBootstrap(ctx, url+"/query", &ranks); err != nil {
 		return nil, err
 	}
 	for _, rank := range slices.Sorted(maps.Keys(ranks)) {
 		ids = append(ids, ranks[rank].EngineID)
 	}
-	if len(ids) < max(c.backend.facts.Ranks(), 1) || slices.Contains(ids, "") {
+	if len(ids) < max(b.facts.Ranks(), 1) || slices.Contains(ids, "") {
 		return nil, errors.New("it lacks the engine_id of a data-parallel rank")
 	}
 	return ids, nil
@@ -107,14 +107,14 @@ func (b *Backend) prefillsByMooncake() bool {
 }
 
 // getFromBootstrap reads JSON on a connection of its own. It sends no key, and follows no redirect.
-func (c *bootstrapClient) getFromBootstrap(ctx context.Context, url string, into any) error {
+func (p *Pool) getFromBootstrap(ctx context.Context, url string, into any) error {
 	ctx, cancel := context.WithTimeout(ctx, bootstrapTimeout)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err
 	}
-	transport := http.Transport{DialContext: c.backend.pool.dialer(), DisableKeepAlives: true}
+	transport := http.Transport{DialContext: p.dialer(), DisableKeepAlives: true}
 	resp, err := transport.RoundTrip(request)
 	if err != nil {
 		return err

@@ -35,7 +35,7 @@ func (b *Backend) IsOtherModel(asked, answered string) bool {
 	if own := reported.FindCard(cards, asked); own.ID != "" {
 		return !namesOneModel(own, reported.FindCard(cards, answered))
 	}
-	return !slices.Contains(configured, asked) || b.isNameOfOtherWeights(asked, reported.FindCard(cards, answered))
+	return !slices.Contains(configured, asked) || p.isNameOfOtherWeights(asked, reported.FindCard(cards, answered))
 }
 
 // listsModel reports whether the engine lists a name of the fleet. Its list is read once more for a name that is new in its answers,
@@ -71,11 +71,11 @@ func namesOneModel(a, b dialect.ModelCard) bool {
 
 // isNameOfOtherWeights reports whether other engines list a name, and all of them for other weights than those of the card own.
 // The operator has then not renamed that model to this name.
-func (b *Backend) isNameOfOtherWeights(name string, own dialect.ModelCard) bool {
-	members, _ := b.pool.Model(name)
+func (p *Pool) isNameOfOtherWeights(name string, own dialect.ModelCard) bool {
+	members, _ := p.Model(name)
 	isTaken := false
 	for _, facts := range members {
-		if other := b.pool.Of(facts); other != nil {
+		if other := p.Of(facts); other != nil {
 			card := reported.FindCard(other.Reported().Models.Cards(), name)
 			if card.ID != "" && namesOneModel(card, own) {
 				return false

@@ -226,7 +226,7 @@ func TestReadsOfTheViewDoNotAllocate(t *testing.T) {
 		if n := testing.AllocsPerRun(100, func() {
 			list, _ := f.Model("m")
 			_ = f.All()
-			f.Of(list[0]).Report(upstream.NoFailure, 1)
+			f.Of(list[0]).ReportEnd(upstream.NoFailure, Origin{Prompt: 1}, nil)
 		}); n != 0 {
 			t.Fatalf("%v allocations", n)
 		}
@@ -298,7 +298,7 @@ func TestPoolUnderChange(t *testing.T) {
 					list, _ := f.Model("m")
 					for _, facts := range list {
 						if b := f.Of(facts); b != nil {
-							b.Report(upstream.Failure((n+i)%7), uint64(n))
+							b.ReportEnd(upstream.Failure((n+i)%7), Origin{Prompt: uint64(n)}, nil)
 							_, _ = post(t.Context(), b)
 						}
 					}

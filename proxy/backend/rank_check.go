@@ -116,7 +116,7 @@ func (w *watcher) testRank(ctx context.Context, r *rankProgress, number string) 
 	header[dialect.RankHeader] = []string{number}
 	w.rankCheck.tests.Go(func() {
 		defer r.isTested.Store(false)
-		if w.sendTestRequest(ctx, request, header) != testRequestUnanswered {
+		if w.sendTestRequest(ctx, request, w.Reported().Models.Base(), header) != testRequestUnanswered {
 			r.hasAnswered.Store(true)
 		}
 	})

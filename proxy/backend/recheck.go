@@ -107,7 +107,6 @@ func (p *Pool) recheck(b *Backend) {
 	defer p.mu.Unlock()
 	if p.backends[b.config.ID] == b && !p.closed {
 		p.entering.begin(b)
-		b.relist.Store(true)
-		b.probeNow()
+		b.inbox.relistNow()
 	}
 }

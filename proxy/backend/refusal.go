@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/reported"
 	"kvca/proxy/backend/upstream"
+	"kvca/router/fleet"
 )
 
 // LacksPath reports whether an answer of Do says that the engine lacks the path, or has it switched off.
@@ -82,13 +84,19 @@ type streak struct {
 	bareRefused time.Time
 }
 
-// refusalStreaks finds an engine that refuses what others serve, whatever its status and its words. Such an engine
+// RefusalTracker finds an engine that refuses what others serve, whatever its status and its words. Such an engine
 // has the least load, so it would draw most requests.
 //
 // A request is bare if the gateway has added neither a request id nor a data-parallel rank to it.
-type refusalStreaks struct {
-	backend *Backend
-	count   atomic.Int32 // of byKind; written under mu
+type RefusalTracker struct {
+	rejectionCount
+
+	pool   *Pool
+	facts  *fleet.Backend // set when the backend joins the pool
+	engine *reported.Latest
+
+	fullInARow atomic.Int64 // refusals for a full queue, and skips, since a response began
+	count      atomic.Int32 // of byKind; written under mu
 	// When the engine last began an answer, and refused an id, in Unix nanoseconds; 0 for never.
 	servedAt, idRefusedAt atomic.Int64
 
@@ -97,7 +105,7 @@ type refusalStreaks struct {
 }
 
 // update changes the streak of a kind, which is zero if there is none. It keeps the result unless that is zero.
-func (r *refusalStreaks) update(kind RequestKind, change func(*streak)) {
+func (r *RefusalTracker) update(kind RequestKind, change func(*streak)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	maps.DeleteFunc(r.byKind, func(_ RequestKind, s streak) bool { return time.Since(s.last) >= streakTime })
@@ -122,8 +130,8 @@ type Refusal struct {
 	AlsoBare bool
 }
 
-// ReportRefusal records a refusal that has no known cause. bare says that the request had nothing of the gateway's.
-func (r *refusalStreaks) ReportRefusal(kind RequestKind, bare bool) (past Refusal) {
+// Report records a refusal that has no known cause. bare says that the request had nothing of the gateway's.
+func (r *RefusalTracker) Report(kind RequestKind, bare bool) (past Refusal) {
 	r.update(kind, func(s *streak) {
 		s.length++
 		s.last = time.Now()
@@ -137,10 +145,10 @@ func (r *refusalStreaks) ReportRefusal(kind RequestKind, bare bool) (past Refusa
 	return past
 }
 
-// BlameRefusal counts the refusal of ReportRefusal against the backend, and reports whether requests of the kind avoid it. If all that it
+// Blame counts the refusal of Report against the backend, and reports whether requests of the kind avoid it. If all that it
 // has refused were of one client, only that client's do. That happens after refusalsToAvoid such refusals. The caller blames a backend only
 // while others seem to serve.
-func (r *refusalStreaks) BlameRefusal(kind RequestKind, client string) (avoided bool) {
+func (r *RefusalTracker) Blame(kind RequestKind, client string) (avoided bool) {
 	r.update(kind, func(s *streak) {
 		if s.blamed > 0 && client != s.client {
 			client = ""
@@ -150,25 +158,25 @@ func (r *refusalStreaks) BlameRefusal(kind RequestKind, client string) (avoided 
 		avoided = s.blamed >= refusalsToAvoid
 	})
 	if avoided {
-		r.backend.pool.avoid(r.backend.facts, Scope{Kind: kind, Client: client}, avoidRefusing, refusingTime)
+		r.pool.avoid(r.facts, Scope{Kind: kind, Client: client}, avoidRefusing, refusingTime)
 	}
 	return avoided
 }
 
-// ExcuseRefusals undoes BlameRefusal, because other backends refuse such requests too.
-func (r *refusalStreaks) ExcuseRefusals(kind RequestKind) {
+// Excuse undoes Blame, because other backends refuse such requests too.
+func (r *RefusalTracker) Excuse(kind RequestKind) {
 	var before streak
 	r.update(kind, func(s *streak) {
 		before = *s
 		s.blamed = 0
 	})
 	if before.blamed >= refusalsToAvoid {
-		r.backend.pool.avoided.expire(r.backend.facts, Scope{Kind: kind, Client: before.client}, avoidRefusing)
+		r.pool.avoided.expire(r.facts, Scope{Kind: kind, Client: before.client}, avoidRefusing)
 	}
 }
 
 // Refuses reports whether the backend has refused the last request of a kind. It takes no lock while there is none.
-func (r *refusalStreaks) Refuses(kind RequestKind) (refuses bool) {
+func (r *RefusalTracker) Refuses(kind RequestKind) (refuses bool) {
 	if r.count.Load() > 0 {
 		r.update(kind, func(s *streak) { refuses = s.length > 0 })
 	}
@@ -176,30 +184,53 @@ func (r *refusalStreaks) Refuses(kind RequestKind) (refuses bool) {
 }
 
 // ReportServed ends the backend's refusals of a kind. It takes no lock while there are none.
-func (r *refusalStreaks) ReportServed(kind RequestKind) {
+func (r *RefusalTracker) ReportServed(kind RequestKind) {
 	r.servedAt.Store(time.Now().UnixNano())
-	r.backend.noteServedPath(kind.Path)
-	r.backend.clearRejections()
+	if r.pool.MayHaveAvoided() {
+		r.pool.avoided.servedAt.Store(modelPath{r.engine.Get().Models.Base(), kind.Path}, time.Now())
+	}
+	r.clearRejections()
 	if r.count.Load() > 0 {
 		r.update(kind, func(s *streak) { *s = streak{} })
 	}
 }
 
 // IsServing reports whether the engine runs requests, or has begun an answer since a time.
-func (r *refusalStreaks) IsServing(since time.Time) bool {
-	return r.backend.pool.registry.Active(r.backend.facts) > 0 || r.servedAt.Load() > since.UnixNano()
+func (r *RefusalTracker) IsServing(since time.Time) bool {
+	return r.pool.registry.Active(r.facts) > 0 || r.servedAt.Load() > since.UnixNano()
 }
 
 // ReportRefusedID says that the engine has refused a request with the gateway's X-Request-Id, and served it without.
-func (r *refusalStreaks) ReportRefusedID() {
+func (r *RefusalTracker) ReportRefusedID() {
 	if r.TakesID() {
-		r.backend.pool.log.Warn("backend refuses the gateway's X-Request-Id, so it gets none for a while", "backend", r.backend.config.ID, "for", idRefusedTime)
+		r.pool.log.Warn("backend refuses the gateway's X-Request-Id, so it gets none for a while", "backend", r.facts.ID, "for", idRefusedTime)
 	}
 	r.idRefusedAt.Store(time.Now().UnixNano())
 }
 
 // TakesID reports whether a request may have an X-Request-Id of the gateway's.
-func (r *refusalStreaks) TakesID() bool {
+func (r *RefusalTracker) TakesID() bool {
 	at := r.idRefusedAt.Load()
 	return at == 0 || time.Since(time.Unix(0, at)) >= idRefusedTime
+}
+
+// fullQueuePause is how long an engine is avoided whose queue stays full.
+const fullQueuePause = 500 * time.Millisecond
+
+// ReportFullQueue counts a refusal for a full queue. After PoolConfig.BreakerFailures in a row the
+// requests of the scope avoid the backend briefly, or their retries would use up the budget.
+func (r *RefusalTracker) ReportFullQueue(s Scope) { r.countRefusal(s, avoidQueueFull) }
+
+// ReportSkipped counts a request that was picked for the backend, and that a data plane has sent to
+// another. It is avoided as for a full queue, since it would always look idle.
+func (r *RefusalTracker) ReportSkipped(s Scope) { r.countRefusal(s, avoidSkipped) }
+
+// ReportReached tells that a data plane has chosen the backend for a request, so that the requests of
+// the scope need not avoid it as skipped.
+func (r *RefusalTracker) ReportReached(s Scope) { r.pool.avoided.expire(r.facts, s, avoidSkipped) }
+
+func (r *RefusalTracker) countRefusal(s Scope, reason avoidReason) {
+	if r.fullInARow.Add(1) >= int64(r.pool.config.BreakerFailures) {
+		r.pool.avoid(r.facts, s, reason, fullQueuePause)
+	}
 }

@@ -20,7 +20,7 @@ func (w *watcher) markRestarted(sign string) {
 	w.propertiesFixed = false
 	w.shared.modelsDigest = 0
 	w.pool.registry.Void(w.facts)
-	w.releaseAllJobs()
+	w.Jobs.releaseAll()
 	w.client.MarkProgress()
 	w.pool.log.Warn("backend restarted", "backend", w.config.ID, "sign", sign)
 }

@@ -41,7 +41,7 @@ func (w *watcher) fetchMetrics(ctx context.Context) (observation.Scrape, error) 
 	d := w.Dialect()
 	s := observation.Scrape{Booked: w.ownSequences()}
 	w.peaks.add(w.pool.registry.TakePeak(w.facts))
-	status, err := w.readMetrics(ctx, w.getStream, &s.Load)
+	status, err := w.Metrics.readMetrics(ctx, w.getStream, &s.Load)
 	s.MetricsStatus = status
 	if noMetrics(status) && d.LoadsPath != "" {
 		status, err = w.get(ctx, d.LoadsPath, func(body []byte) (err error) { s.Load, err = d.ParseLoads(body); return err })
@@ -118,7 +118,7 @@ func (w *watcher) scrapeFailed(ctx context.Context, status int, err error) {
 	}
 	w.pool.log.Debug("cannot read backend metrics", "backend", w.config.ID, "error", err)
 	if upstream.IsRefused(err) {
-		w.probeNow()
+		w.inbox.probeNow()
 	}
 }
 
@@ -190,7 +190,7 @@ func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 	w.mu.Unlock()
 	requests := reportedRequests(&load)
 	if load.Known {
-		w.releaseFinishedJobs(w.pool.registry.Active(w.facts)-requests, time.Now())
+		w.Jobs.releaseFinished(w.pool.registry.Active(w.facts)-requests, time.Now())
 	}
 	w.publishRanks()
 	active := w.ownSequences()

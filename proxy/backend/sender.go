@@ -3,12 +3,14 @@ package backend
 import (
 	"context"
 	"crypto/tls"
+	"io"
 	"maps"
 	"net/http"
 	"net/url"
 	"sync/atomic"
 
 	"kvca/internal/credentials"
+	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/upstream"
 )
 
@@ -18,6 +20,8 @@ type sender struct {
 	base   *url.URL
 	client *upstream.Client
 	loops  loopMarker
+
+	probeHeader http.Header // of the gateway's own requests, without a key
 
 	isProvider func() bool // see Backend.IsProvider
 
@@ -62,7 +66,7 @@ func statusOf(resp *http.Response) int {
 
 // Do sends a request with the backend's key, and returns the response, whose body the caller closes.
 // target is the path and query as the client sent them. The header is not changed. Failures are of type
-// *Error, for Classify and Report, except for the context's own. See upstream.Client.Do for the rest.
+// *Error, for Classify and ReportEnd, except for the context's own. See upstream.Client.Do for the rest.
 func (s *sender) Do(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
 	return s.sendWithKeys(header, func(h http.Header) (*http.Response, error) { return s.client.Do(ctx, method, target, h, body) })
 }
@@ -184,3 +188,83 @@ func (s *sender) Host() string { return s.base.Hostname() }
 
 // HostPort is the backend's address as HOST:PORT.
 func (s *sender) HostPort() string { return hostPort(s.base) }
+
+// sendProbe is upstream.Client.Probe with the key that the engine accepts.
+func (s *sender) sendProbe(ctx context.Context, path string) (resp *http.Response, err error) {
+	s.keys.Load().try(refusesProbeKey, func(key *apiKey) int {
+		if resp != nil {
+			discard(resp)
+		}
+		resp, err = s.client.Probe(ctx, path, s.headerWithKey(s.probeHeader, key))
+		return statusOf(resp)
+	})
+	return resp, err
+}
+
+// askAside is upstream.Client.AskAside with the key that the engine accepts.
+func (s *sender) askAside(ctx context.Context, method, path string, data []byte) (status int, body []byte, err error) {
+	return s.askAsideWith(ctx, method, path, s.probeHeader, data)
+}
+
+func (s *sender) askAsideWith(ctx context.Context, method, path string, header http.Header, data []byte) (status int, body []byte, err error) {
+	s.keys.Load().try(refusesProbeKey, func(key *apiKey) int {
+		status, body, err = s.client.AskAside(ctx, method, path, s.headerWithKey(header, key), data)
+		return status
+	})
+	return status, body, err
+}
+
+// hasPostRoute reports whether the engine takes a POST at a path, without sending one.
+func (s *sender) hasPostRoute(ctx context.Context, path string) bool {
+	status, _, _ := s.askAside(ctx, http.MethodGet, path, nil) // silence shows no route
+	return status == http.StatusMethodNotAllowed
+}
+
+// sendTestRequest asks for one token of a model, and waits for testRequestTimeout at most.
+func (s *sender) sendTestRequest(ctx context.Context, c *dialect.TestRequest, model string, header http.Header) testRequestResult {
+	ctx, cancel := context.WithTimeout(ctx, testRequestTimeout)
+	defer cancel()
+	method := http.MethodGet
+	var body []byte
+	if !c.IsHealthCheck() {
+		method = http.MethodPost
+		body = c.Body(model)
+	}
+	status, text, err := s.askAsideWith(ctx, method, c.Path, header, body)
+	switch {
+	case status == http.StatusOK:
+		return testRequestAnswered
+	case status == http.StatusGatewayTimeout, upstream.Classify(err, status) == upstream.BrokenConnection: // a proxy before the engine has waited in vain
+		return testRequestUnanswered
+	case ctx.Err() != nil, c.IsHealthCheck() && status == http.StatusServiceUnavailable, dialect.ParseCause(status, text) == dialect.QueueFull:
+		return testRequestUnanswered
+	}
+	return testRequestRefused
+}
+
+// testNewKey asks the engine once whether it takes a key that is new in the file. An engine that takes both keys would else keep
+// the old one for ever.
+func (s *sender) testNewKey(ctx context.Context) {
+	choice := s.keys.Load()
+	if !choice.untested.Load() {
+		return
+	}
+	resp, err := s.client.Probe(ctx, dialect.ModelsPath, s.headerWithKey(s.probeHeader, choice.keys[0]))
+	if err != nil {
+		return
+	}
+	discard(resp)
+	if resp.StatusCode >= http.StatusInternalServerError {
+		return
+	}
+	choice.untested.Store(false)
+	if !refusesProbeKey(resp.StatusCode) {
+		choice.accepted.Store(choice.keys[0])
+	}
+}
+
+// discard reads a probe's answer, so that its connection stays open, and closes it.
+func discard(resp *http.Response) {
+	_, _ = io.CopyN(io.Discard, resp.Body, maxProbeBytes) // only its status counts
+	_ = resp.Body.Close()
+}

@@ -62,7 +62,7 @@ func (p *Pool) TakeObservation(id string, from PeerObservation) error {
 	}
 	if b := p.Get(id); b != nil && o.Address == b.addressHash() {
 		select {
-		case b.observations <- &received{Observation: o, position: from.Place, nodes: from.Nodes, at: time.Now()}:
+		case b.inbox.observations <- &received{Observation: o, position: from.Place, nodes: from.Nodes, at: time.Now()}:
 		default:
 		}
 	}
@@ -148,8 +148,8 @@ func (w *watcher) cover(r *received, interval time.Duration) time.Time {
 
 // takeWaitingObservations takes those that have come while the watcher was busy.
 func (w *watcher) takeWaitingObservations(ctx context.Context) {
-	for range len(w.observations) {
-		w.takeObservation(ctx, <-w.observations)
+	for range len(w.inbox.observations) {
+		w.takeObservation(ctx, <-w.inbox.observations)
 	}
 }
 
@@ -275,7 +275,7 @@ var errPeerScrape = errors.New("a peer got no readable answer")
 // takeScrape applies a peer's scrape. A failed one counts only if this node's last has failed in the same way.
 func (w *watcher) takeScrape(ctx context.Context, r *received) {
 	s, usual := &r.Scrape, w.pool.config.ScrapeInterval
-	if !w.isHealthy() || w.suspected.Load() || s.Status != http.StatusOK && s.Status != w.scrapeStatus {
+	if !w.isHealthy() || w.inbox.suspected.Load() || s.Status != http.StatusOK && s.Status != w.scrapeStatus {
 		return
 	}
 	if s.Status == http.StatusOK && !w.acceptProcess(&s.Load) {

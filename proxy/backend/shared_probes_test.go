@@ -377,7 +377,7 @@ func TestSuspicionAndARefusedModelNeedANodesOwnReadings(t *testing.T) {
 	inProbingCluster(t, 1, nil, func(c *probingCluster) {
 		n := c.nodes[0]
 		ahead := observation.Scrape{Status: 200, Load: dialect.Load{Known: true, Work: 1e9, Counters: dialect.Counters{Generated: 1e9}}}
-		n.suspected.Store(true) // Suspect, before its wake has reached the watcher
+		n.inbox.suspected.Store(true) // Suspect, before its wake has reached the watcher
 		c.engine.set(func() { clear(c.engine.hits) })
 		for range 4 {
 			go n.tell(1, ahead)
@@ -414,7 +414,7 @@ func TestAllNodesFindTheEndOfAPause(t *testing.T) {
 func TestPeersGoodChecksDoNotOutweighANodesOwnDoubts(t *testing.T) {
 	for name, doubt := range map[string]func(*probingNode){
 		"a hint":           func(n *probingNode) { n.pool.Probe("e") },
-		"a failed request": func(n *probingNode) { n.Report(upstream.BadStatus, 1) },
+		"a failed request": func(n *probingNode) { n.ReportEnd(upstream.BadStatus, Origin{Prompt: 1}, nil) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inProbingCluster(t, 64, nil, func(c *probingCluster) {

@@ -92,7 +92,7 @@ type watcher struct {
 
 func (b *Backend) watch(ctx context.Context) {
 	defer close(b.done)
-	defer b.closeJobs()
+	defer b.Jobs.close()
 	w := &watcher{Backend: b, healthPath: dialect.HealthPath, scrapeEvery: b.pool.config.ScrapeInterval}
 	defer w.awaitTestRequest()
 	defer w.rankCheck.tests.Wait()
@@ -105,14 +105,14 @@ func (b *Backend) watch(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-b.wake:
+		case <-b.inbox.wake:
 			w.handleWake()
-		case done := <-b.listRequests:
+		case done := <-b.inbox.listRequests:
 			if !w.listTimedOut { // else each reading would put off the health check that finds it frozen
 				w.withProbePermit(ctx, func(ctx context.Context) { w.readModels(ctx, false) })
 			}
 			done <- struct{}{}
-		case r := <-b.observations:
+		case r := <-b.inbox.observations:
 			w.takeObservation(ctx, r)
 			w.advanceTime(time.Now())
 			w.checkProgress(ctx)
@@ -146,7 +146,7 @@ func (w *watcher) tick(ctx context.Context) {
 		w.probe(ctx)
 	}
 	if w.isHealthy() && !now.Before(w.dueScrape()) {
-		if w.suspected.Swap(false) {
+		if w.inbox.suspected.Swap(false) {
 			w.disputeDue = true
 		}
 		w.scrape(ctx)
@@ -159,7 +159,7 @@ func (w *watcher) tick(ctx context.Context) {
 
 // advanceTime does what needs no probe: jobs expire, and the speed of a slow start grows.
 func (w *watcher) advanceTime(now time.Time) {
-	w.expireJobs(now)
+	w.Jobs.expire(now)
 	w.updateCondition(func(*health.Condition, time.Time) {})
 }
 
@@ -350,10 +350,10 @@ func (w *watcher) handleWake() {
 	if asked := w.probedAt.Add(leastProbeGap); asked.Before(w.nextHealth) {
 		w.nextHealth = asked
 	}
-	if w.suspected.Load() {
+	if w.inbox.suspected.Load() {
 		w.nextScrape = w.nextHealth // an engine that has gone to sleep must get no test request
 	}
-	if !w.relist.Swap(false) {
+	if !w.inbox.relist.Swap(false) {
 		return
 	}
 	w.shared.modelsDigest = 0
@@ -454,8 +454,8 @@ var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 
 // get asks the engine for a path on the watcher's own connection and hands the
 // answer to read, whose argument is valid only during the call.
-func (b *Backend) get(ctx context.Context, path string, read func(body []byte) error) (status int, err error) {
-	return b.getStream(ctx, path, func(body io.Reader) error {
+func (w *watcher) get(ctx context.Context, path string, read func(body []byte) error) (status int, err error) {
+	return w.getStream(ctx, path, func(body io.Reader) error {
 		buf := buffers.Get().(*bytes.Buffer)
 		defer recycle(buf)
 		_, err := buf.ReadFrom(io.LimitReader(body, maxProbeBytes+1))
@@ -470,13 +470,13 @@ func (b *Backend) get(ctx context.Context, path string, read func(body []byte) e
 }
 
 // getStream is the pageGetter on the watcher's own connection.
-func (b *Backend) getStream(ctx context.Context, path string, read func(body io.Reader) error) (status int, err error) {
-	resp, err := b.sendProbe(ctx, path)
+func (w *watcher) getStream(ctx context.Context, path string, read func(body io.Reader) error) (status int, err error) {
+	resp, err := w.sendProbe(ctx, path)
 	if err != nil {
 		return 0, err
 	}
-	if resp.StatusCode == http.StatusUnauthorized && !b.HasServed() {
-		b.showRefusedKey(path, resp.StatusCode)
+	if resp.StatusCode == http.StatusUnauthorized && !w.HasServed() {
+		w.showRefusedKey(path, resp.StatusCode)
 	}
 	return readPage(resp, read)
 }

@@ -38,7 +38,7 @@ func (b *Backend) JudgeWeights() {
 	defer b.judging.Unlock()
 	if state := b.weightsState(); state != b.judgedWeights() {
 		b.updateCondition(func(c *health.Condition, _ time.Time) { c.Weights = state })
-		b.probeNow()
+		b.inbox.probeNow()
 	}
 }
 

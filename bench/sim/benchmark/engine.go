@@ -47,7 +47,7 @@ func EngineOf(b *backend.Backend, model string) *Engine {
 			ContextTokens: int(b.Contexts.Length(model)), Slots: capacity.Slots.Value, Ranks: len(status.Ranks),
 			Layout: recording.LayoutOf(&capacity, status.CacheTokens),
 		},
-		ReadMetrics: b.ReadMetrics,
+		ReadMetrics: b.Metrics.Read,
 		Outage:      func() string { return outageBetween(status, b.Status()) },
 		MetricsNote: dialect.MetricsNote(), CachedTokensNote: dialect.CachedTokensNote(), CachingAdvice: dialect.CachingAdvice,
 	}

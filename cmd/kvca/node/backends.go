@@ -75,7 +75,7 @@ func (f *poolAdapter) Backends() []fleetsync.Backend {
 		entry := toPeer(&c)
 		entry.Events = "" // a node that learns the backend gets its KV index from this one
 		entry.Health = b.Health()
-		entry.Command = commandNames[b.Effect()]
+		entry.Command = commandNames[b.PauseState().Effect()]
 		entry.Instance = c.Instance
 		if b.IsProvider() { // a node that learns the backend lacks its key, and could not tell
 			entry.Kind = backend.KindProvider

@@ -32,7 +32,7 @@ const (
 
 // voids reports whether the engine has lost its prompts, or should have.
 func (e CacheEffect) voids(b *backend.Backend) bool {
-	return e == ClearsCache || e == ClearsTiers || e == SparesConnector && !b.Reported().Cache.Offloads && !b.Reported().Properties.HasStorage || e == OutdatesCache && !b.IsPaused()
+	return e == ClearsCache || e == ClearsTiers || e == SparesConnector && !b.Reported().Cache.Offloads && !b.Reported().Properties.HasStorage || e == OutdatesCache && !b.PauseState().Paused
 }
 
 // isFlush reports whether the command itself clears the engine's own cache.

@@ -54,7 +54,7 @@ func (t *StateTracker) Verify(ctx context.Context, b *backend.Backend) {
 	first, isSeen := t.firstSeen[v.id]
 	isSeen = isSeen && first.startedAt.Equal(v.StartedAt) && first.at == before.At
 	switch {
-	case t.record.proves(v, shown), isSeen && shown != first.Weights && !b.IsOccupied():
+	case t.record.proves(v, shown), isSeen && shown != first.Weights && !b.PauseState().IsOccupied():
 		at := t.record.confirmAt(v.id, &before, max(stampOf(time.Now()), stampOf(v.StartedAt)))
 		t.record.merge(&stateRecord{Updated: map[uint64]stamp{engineKey(v.id): at}})
 	case !isSeen && t.firstSeen == nil:

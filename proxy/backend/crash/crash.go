@@ -442,7 +442,7 @@ func (all victims) checkEngines(ctx context.Context) {
 	exitedBy := all[len(all)-1].failedAt.Add(exitTime)
 	for {
 		for i, v := range all {
-			all[i].crashed = v.crashed || v.backend != nil && v.backend.HasStopped(ctx)
+			all[i].crashed = v.crashed || v.backend != nil && v.backend.StopCheck.HasStopped(ctx)
 		}
 		crashes := len(all.crashed())
 		if crashes == 0 || crashes == len(all) || time.Now().After(exitedBy) || !timing.Sleep(ctx, exitCheckGap) {

@@ -27,12 +27,12 @@ type PauseState struct {
 }
 
 // ExplainsStall reports whether a lack of progress has a known cause.
-func (p *PauseState) ExplainsStall() bool {
+func (p PauseState) ExplainsStall() bool {
 	return p.Paused || p.Commands > 0 || p.atPeers != NoEffect
 }
 
 // IsOccupied reports whether a command has no answer yet.
-func (p *PauseState) IsOccupied() bool { return p.Commands > 0 || p.atPeers == Occupies }
+func (p PauseState) IsOccupied() bool { return p.Commands > 0 || p.atPeers == Occupies }
 
 // Begin records that a command is being sent. canAsk says that the engine tells when a pause has ended.
 // Other engines fail their health checks during one.
@@ -61,7 +61,7 @@ func (p *PauseState) setPaused(on bool) {
 }
 
 // Effect is what this node has done to the engine, and what still holds.
-func (p *PauseState) Effect() Effect {
+func (p PauseState) Effect() Effect {
 	switch {
 	case p.ordered:
 		return Pauses

@@ -4,7 +4,7 @@
 //
 // Outcome.End says it: whole, refused, aborted on request, or broken. An engine ends an aborted answer in good form, also
 // when it aborts because it is shutting down. So that end is withheld from the client until it is known that a command
-// asked for it, or that the engine is not stopping (backend.Backend.IsStopping).
+// asked for it, or that the engine is not stopping (backend.StopCheck.IsStopping).
 //
 // # Which failure is whose
 //

@@ -73,7 +73,7 @@ func (r *Reservation) release() {
 // learns the id, so that no cancellation can overtake it. b may be nil.
 func (r *Reservation) HoldJob(b *backend.Backend, id string) {
 	job := &backgroundJob{ticket: r.Ticket, use: r.use}
-	if b != nil && b.HoldJob(id, job.release) {
+	if b != nil && b.Jobs.Hold(id, job.release) {
 		r.job = job
 	}
 }
@@ -83,7 +83,7 @@ func (r *Reservation) HasJob() bool { return r.job != nil }
 
 // EndJob undoes HoldJob, for a background response that has ended within its request.
 func (r *Reservation) EndJob(b *backend.Backend, id string) {
-	b.EndJob(id, 0)
+	b.Jobs.End(id, 0)
 	r.job = nil
 }
 

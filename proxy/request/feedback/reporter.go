@@ -209,7 +209,7 @@ func (f *Reporter) servingBackend() *backend.Backend {
 // ReportToBreaker tells the breaker of the ticket's backend how the request went.
 func (f *Reporter) ReportToBreaker(failure upstream.Failure) {
 	if b := f.servingBackend(); b != nil {
-		b.ReportEnd(failure, f.Prompt.Origin())
+		b.ReportEnd(failure, f.Prompt.Origin(), nil)
 	}
 }
 
@@ -228,10 +228,10 @@ func (f *Reporter) noteServed(b *backend.Backend) {
 	if f.Prompt.Request.Work != query.WorkNone {
 		b.ReportComputed()
 	}
-	b.ReportServed(f.Prompt.Kind())
+	b.Refusals.ReportServed(f.Prompt.Kind())
 	if leg := f.Reservation.Ticket.Prefill; leg != nil {
 		if prefill := f.Call.Env.Pool.Of(leg.Backend); prefill != nil {
-			prefill.ReportServed(f.Prompt.Kind())
+			prefill.Refusals.ReportServed(f.Prompt.Kind())
 		}
 	}
 	for _, short := range f.Past.TooShortFor(f.Prompt) {
@@ -242,7 +242,7 @@ func (f *Reporter) noteServed(b *backend.Backend) {
 	case hadRank:
 		b.ReportRefusedRanks()
 	default:
-		b.ReportRefusedID()
+		b.Refusals.ReportRefusedID()
 	}
 }
 
@@ -262,7 +262,7 @@ func (f *Reporter) NoteFailure(o *attempt.Outcome) {
 		f.service.countFailure(o.Source, failure, f.Prompt.Origin())
 		return
 	}
-	o.Source.ReportEndWithCause(failure, f.Prompt.Origin(), o.FailureCause())
+	o.Source.ReportEnd(failure, f.Prompt.Origin(), o.FailureCause())
 }
 
 // noteDefect keeps requests from a backend that has answered from another model, or has said under a status of success that it lacks the path.
@@ -290,11 +290,11 @@ func (f *Reporter) NoteJobStatus(a *answer.Scanner) {
 	case f.Reservation.HasJob() && status != answer.Running:
 		f.Reservation.EndJob(b, a.ResponseID)
 	case status == answer.Running:
-		b.RenewJob(id)
+		b.Jobs.Renew(id)
 	case status == answer.Completed:
-		b.EndJob(id, a.ReportedOutputTokens())
+		b.Jobs.End(id, a.ReportedOutputTokens())
 	case status == answer.Aborted, below == "" && showsDeletion(f.Call.Client.Request.Method, f.Call.Record.Status):
-		b.EndJob(id, 0)
+		b.Jobs.End(id, 0)
 	}
 }
 
@@ -353,7 +353,7 @@ func (f *Reporter) NoteRefusal(o *attempt.Outcome) {
 	f.noteDefect(o)
 	isRejection := o.Status()/100 == 4 && !o.Unfit && o.Cause != dialect.TooLong && f.Call.Client.Endpoint.Computes
 	if isRejection && (f.Prompt.FallbackFor() != "" || o.Source.IsProvider()) {
-		o.Source.ReportRejection(o.Status())
+		o.Source.Refusals.ReportRejection(o.Status())
 	}
 }
 
@@ -380,7 +380,7 @@ func (f *Reporter) NoteCause(o *attempt.Outcome) {
 	switch {
 	case o.Source == nil:
 	case o.Cause == dialect.QueueFull:
-		o.Source.ReportFullQueue(f.Call.Client.CredentialScope())
+		o.Source.Refusals.ReportFullQueue(f.Call.Client.CredentialScope())
 	case o.Cause == dialect.Paused:
 		o.Source.SuspectPause()
 	case o.Cause == dialect.NoSuchRank && o.Answer != nil:

@@ -24,7 +24,7 @@ func (t *Try) adaptBody(body *bodyfilter.Draft, b *backend.Backend) error {
 		t.addedFields = t.Call.Caller.AddedFields
 	}
 	for i, field := range t.addedFields {
-		if field != "" && b.RejectsField(field, path) {
+		if field != "" && b.Fields.Rejects(field, path) {
 			rules.Strip = append(rules.Strip, field)
 			t.addedFields[i] = ""
 		}

@@ -222,7 +222,7 @@ func (t *Try) wasAbortAsked() bool {
 	case a.Failed, !a.Aborted, a.Defect != answer.NoDefect:
 		return false
 	}
-	o.Stopping = o.Source != nil && o.Source.IsStopping(t.Call.Client.Request.Context(), t.sentAt)
+	o.Stopping = o.Source != nil && o.Source.StopCheck.IsStopping(t.Call.Client.Request.Context(), t.sentAt)
 	return !o.Stopping
 }
 

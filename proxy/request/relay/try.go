@@ -423,7 +423,7 @@ func (t *Try) attemptID(b *backend.Backend) string {
 		return id
 	}
 	c, inBody := &t.Call.Client, t.bodyID()
-	if inBody == "" && (t.past.SendsBare() || !b.TakesID() || b.IsProvider()) {
+	if inBody == "" && (t.past.SendsBare() || !b.Refusals.TakesID() || b.IsProvider()) {
 		return ""
 	}
 	t.hasID = inBody == ""

@@ -245,7 +245,7 @@ func (c *Candidates) excludeRefusing() {
 	}
 	refusing := slices.DeleteFunc(slices.Clone(c.Backends), func(facts *fleet.Backend) bool {
 		b := c.prompt.Call.Env.Pool.Of(facts)
-		return b == nil || !b.Refuses(c.prompt.Kind())
+		return b == nil || !b.Refusals.Refuses(c.prompt.Kind())
 	})
 	c.exclude(c.replaceable(refusing...), excludedRefusing)
 }

@@ -300,7 +300,7 @@ func (d *decision) spendRetry(first bool) bool {
 		headroom = max(headroom, clientErrorHeadroom)
 	}
 	allowed := budget.allow(time.Now(), headroom, first && (o.EngineLost() || o.ProxyLostEngine()))
-	if !allowed && first && failed && !o.Retryable() && o.Source != nil && o.Source.IsStopping(d.call.Client.Request.Context(), d.SentAt) {
+	if !allowed && first && failed && !o.Retryable() && o.Source != nil && o.Source.StopCheck.IsStopping(d.call.Client.Request.Context(), d.SentAt) {
 		allowed = budget.allow(time.Now(), headroom, true)
 	}
 	if !allowed {

@@ -69,19 +69,19 @@ func (d *decision) noteUnexplained() suspect {
 	o, kind := d.Outcome, d.Prompt.Kind()
 	b := o.Source
 	blamed := d.past.latest(func(f *failedAttempt) bool { return f.blamed })
-	refusal := b.ReportRefusal(kind, !d.HadRank && !d.HadID)
+	refusal := b.Refusals.Report(kind, !d.HadRank && !d.HadID)
 	others := d.othersNotRefusing(b)
 	long := refusal.InARow >= LongStreak
-	othersServe := slices.ContainsFunc(others, func(other *backend.Backend) bool { return long || other.IsServing(refusal.Since) })
+	othersServe := slices.ContainsFunc(others, func(other *backend.Backend) bool { return long || other.Refusals.IsServing(refusal.Since) })
 	switch {
 	case blamed != nil && blamed.source != b:
-		blamed.source.ExcuseRefusals(kind)
+		blamed.source.Refusals.Excuse(kind)
 		return suspectRequest
 	case len(others) == 0:
-		b.ExcuseRefusals(kind)
+		b.Refusals.Excuse(kind)
 	case blamed == nil && othersServe:
 		d.failure.blamed = true
-		d.failure.causedAvoidance = b.BlameRefusal(kind, d.call.ClientName())
+		d.failure.causedAvoidance = b.Refusals.Blame(kind, d.call.ClientName())
 	}
 	doubted := othersServe && (refusal.InARow > 1 || !b.HasServed())
 	suspectsID := d.HadID && (doubted || long || o.MentionsID())
@@ -112,7 +112,7 @@ func (d *decision) othersNotRefusing(b *backend.Backend) (list []*backend.Backen
 	d.fleet.ReadFleet()
 	for _, facts := range d.fleet.Backends {
 		other := d.call.Env.Pool.Of(facts)
-		if other != nil && other != b && d.fleet.isEligible(facts) && waiting.SameRole(facts, b.Facts()) && !other.Refuses(d.Prompt.Kind()) {
+		if other != nil && other != b && d.fleet.isEligible(facts) && waiting.SameRole(facts, b.Facts()) && !other.Refusals.Refuses(d.Prompt.Kind()) {
 			list = append(list, other)
 		}
 	}
@@ -126,7 +126,7 @@ func (h *History) NoteFinalRefusal(r Result) {
 		return
 	}
 	d, b := h.addFailure(r), r.Outcome.Source
-	repeated := b.Refuses(r.Prompt.Kind())
+	repeated := b.Refusals.Refuses(r.Prompt.Kind())
 	d.noteUnexplained()
 	if r.HadRank && repeated && (!b.HasServed() || d.failure.causedAvoidance) {
 		b.ReportRefusedRanks()
@@ -137,13 +137,13 @@ func (h *History) NoteFinalRefusal(r Result) {
 var errFieldRejected = apierror.Unavailable("no_backend", "The backend has rejected a field that the gateway added. Try again.")
 
 // rejectsAddedField reports whether the engine rejects a field that the gateway has added, so that further attempts go without it.
-// The attempt's error only raises the suspicion: see Backend.TestField.
+// The attempt's error only raises the suspicion: see backend.FieldSupport.Test.
 func (d *decision) rejectsAddedField() bool {
 	o, request := d.Outcome, d.call.Client.Request
 	if o.Source == nil || o.Spent {
 		return false
 	}
 	return slices.ContainsFunc(d.AddedFields[:], func(field string) bool {
-		return field != "" && o.BlamesField(field) && o.Source.TestField(request.Context(), field, d.call.Client.Endpoint.Path, d.Prompt.Parsed.Model)
+		return field != "" && o.BlamesField(field) && o.Source.Fields.Test(request.Context(), field, d.call.Client.Endpoint.Path, d.Prompt.Parsed.Model)
 	})
 }

@@ -152,7 +152,7 @@ func (l *leg) post(ctx context.Context) (o attempt.Outcome) {
 // reportFailure tells the backend's breaker of a failure, unless the gateway ended the leg.
 func (l *leg) reportFailure(ctx context.Context, o *attempt.Outcome) {
 	if l.backend != nil && o.Failure != upstream.NoFailure && ctx.Err() == nil && !errors.Is(o.Err, upstream.ErrStaleConnection) {
-		l.backend.ReportEndWithCause(o.Failure, l.origin, o.FailureCause())
+		l.backend.ReportEnd(o.Failure, l.origin, o.FailureCause())
 	}
 }
 
@@ -202,7 +202,7 @@ func (l *leg) prefill(ctx context.Context) (r prefillResult) {
 	}
 	l.ticket.Begin()
 	l.ticket.Observe(r.usage.Prompt, r.usage.Cached)
-	l.backend.ReportEnd(upstream.NoFailure, l.origin)
+	l.backend.ReportEnd(upstream.NoFailure, l.origin, nil)
 	return r
 }
 

@@ -238,7 +238,7 @@ func (p *vllmPair) Finish(o *attempt.Outcome) attempt.Recovery {
 		o.Close()
 		o.Err = errDecoderStalled
 		s.count(splitLate, errDecoderStalled)
-		if source != nil && source.IsPaused() { // so are the others, most likely
+		if source != nil && source.PauseState().Paused { // so are the others, most likely
 			return attempt.SendWhole()
 		}
 		return attempt.SendWhole(s.ticket.Backend)
