@@ -74,12 +74,12 @@ type Snapshot struct {
 
 // Snapshot returns the current estimates.
 func (m *Model) Snapshot() Snapshot {
-	rate, _ := m.PrefillRate()
+	rate, learned := m.PrefillRate()
 	return Snapshot{
 		BytesPerToken: m.BytesPerToken(),
 		PrefillRate:   rate,
 		StepSeconds:   m.StepSeconds(),
-		ContextShare:  m.step.contextShare(rate),
+		ContextShare:  m.step.contextShare(rate, learned),
 		AgentsGoOn:    m.agentsGoOn.Or(0),
 		ChatsGoOn:     m.chatsGoOn.Or(0),
 		Forgone:       float64(m.Forgone.Load()),
@@ -162,8 +162,11 @@ func (m *Model) AddStep(sample StepSample) (ordinary, weight float64) {
 	return ordinary, weight
 }
 
-// KnowsSteps reports whether Snapshot.ContextShare is based on a measured response, and no longer the default.
-func (m *Model) KnowsSteps() bool { return m.step.fit.Load() != nil }
+// KnowsSteps reports whether Snapshot.ContextShare is based on measurements, and no longer the default.
+func (m *Model) KnowsSteps() bool {
+	_, learned := m.PrefillRate()
+	return learned && m.step.fit.Load() != nil
+}
 
 // AddFirstTurn records a turn that starts a session.
 func (m *Model) AddFirstTurn(agent bool) { m.goOn(agent).Add(sessionGoesOn, 0) }

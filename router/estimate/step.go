@@ -179,9 +179,10 @@ func (s *stepTime) solve(prefillRate float64) *stepFit {
 }
 
 // contextShare returns the time that one byte of context adds to one step, in bytes of prefill at the given rate.
-func (s *stepTime) contextShare(prefillRate float64) float64 {
+// It returns the default until both times are learned: their ratio varies far less between engines than either time.
+func (s *stepTime) contextShare(prefillRate float64, learned bool) float64 {
 	fit := s.fit.Load()
-	if fit == nil {
+	if fit == nil || !learned {
 		return defaultContextShare
 	}
 	return max(fit.perContext*prefillRate, minContextShare)

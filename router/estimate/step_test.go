@@ -53,7 +53,7 @@ func TestStepTimeIsLearned(t *testing.T) {
 			fit.add(s, DefaultPrefillRate, true)
 		}
 		want := c.engine.perContext / c.engine.perPrefill
-		if got := fit.contextShare(1 / c.engine.perPrefill); !within(got, want, 0.25) {
+		if got := fit.contextShare(1 / c.engine.perPrefill, true); !within(got, want, 0.25) {
 			t.Errorf("%s: a byte of context costs %.5f bytes of prefill, want %.5f", name, got, want)
 		}
 	}
@@ -64,8 +64,19 @@ func TestStepTimeKeepsItsDefaultWhileBatchesAreAlike(t *testing.T) {
 	for range 100 {
 		fit.add(StepSample{Tokens: 200, Seconds: 0.05, Contexts: 1e5}, DefaultPrefillRate, true)
 	}
-	if got := fit.contextShare(DefaultPrefillRate); !within(got, defaultContextShare, 0.01) || fit.fit.Load().prefillRate != 0 {
+	if got := fit.contextShare(DefaultPrefillRate, true); !within(got, defaultContextShare, 0.01) || fit.fit.Load().prefillRate != 0 {
 		t.Errorf("the share is %v and the fit %+v, want the defaults", got, fit.fit.Load())
+	}
+}
+
+func TestMeasuredStepsAreNotComparedWithAnAssumedPrefillRate(t *testing.T) {
+	var m Model
+	for i := range 100 { // an engine that is 15 times as fast as the default
+		contexts := float64(1+i%16) * 72_000
+		m.AddStep(StepSample{Tokens: 300, Seconds: 0.0013 + 2.8e-9*contexts, Contexts: contexts})
+	}
+	if got := m.Snapshot().ContextShare; got != defaultContextShare {
+		t.Errorf("a byte of context costs %v bytes of prefill, want the default", got)
 	}
 }
 
@@ -87,7 +98,7 @@ func TestContextsNeverCountNothing(t *testing.T) {
 	for range 500 {
 		fit.add(steps{0.05, -2e-8, 0}.sample(r, 1e6), DefaultPrefillRate, true)
 	}
-	if got := fit.contextShare(DefaultPrefillRate); got != minContextShare {
+	if got := fit.contextShare(DefaultPrefillRate, true); got != minContextShare {
 		t.Errorf("the share is %v, want %v", got, minContextShare)
 	}
 }

@@ -23,7 +23,7 @@ func taught(g *routertest.Rig) (names []string) {
 		"loading":    m.LoadSeconds.Known(),
 		"departures": b.SlotSeconds().Known(),
 		"output":     knowsOutput,
-		"step":       m.KnowsSteps(),
+		"step":       m.StepSeconds() > 0,
 	} {
 		if learned {
 			names = append(names, name)
@@ -188,6 +188,10 @@ func TestCapacityShowsWhatAnswersHaveTaught(t *testing.T) {
 	}
 	g.TeachAnswers(2000)
 	g.Generate(routertest.Request(cbr.Bootstrap, routertest.Text(1, 600)), 1e15)
+	if c := g.Capacity(g.Members[0], "m"); c.ContextPerPrefill != fleet.Count(1000, fleet.FromDefault) {
+		t.Errorf("without a measured prefill, the ratio is %+v", c.ContextPerPrefill)
+	}
+	g.Fleet.Model("m").AddPrefill(estimate.PrefillSample{Bytes: 10_000, OwnBytes: 10_000, Seconds: 1})
 	if c := g.Capacity(g.Members[0], "m"); c.AnswerTokens != fleet.Count(2000, fleet.FromTraffic) || c.ContextPerPrefill.From != fleet.FromTraffic {
 		t.Errorf("after an answer %+v and %+v", c.AnswerTokens, c.ContextPerPrefill)
 	}
