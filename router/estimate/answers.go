@@ -4,6 +4,8 @@ import (
 	"math/bits"
 	"sync"
 	"time"
+
+	"kvca/state/average"
 )
 
 // Answers estimates how many tokens an answer will have, for each PromptClass. A class begins with the mean of all others.
@@ -11,9 +13,9 @@ import (
 type Answers struct {
 	mu sync.Mutex
 	// all leaves out the prompts below MinPromptBytes, since greetings and probes say nothing of the rest.
-	all     lengths
+	all     average.Mean
 	classes [2 * promptSizes]struct {
-		lengths
+		lengths average.Mean
 		// streams counts the answers that have begun and not ended, and begins is the sum of the times of their begins.
 		streams int64
 		begins  time.Duration
@@ -23,11 +25,8 @@ type Answers struct {
 const (
 	// defaultOutputTokens is a chat's reply.
 	defaultOutputTokens = 300
-	// A guess counts as guessAnswers answers at first, and as none once settledAnswers have ended.
-	guessAnswers   = 2
-	settledAnswers = 32
-	// answerMemory is over about how many answers a mean goes. Lengths vary widely.
-	answerMemory = 128
+	// guessAnswers is the weight of the prior in each average, as a number of responses.
+	guessAnswers = 2
 	// maxOutputTokens is more than any answer has.
 	maxOutputTokens = 1 << 18
 	// promptSizes is the number of classes by length. From MinPromptBytes on, each has prompts four times as long as the one before.
@@ -46,22 +45,6 @@ func ClassOf(bytes int64, followUp bool) PromptClass {
 	return PromptClass(size)
 }
 
-// lengths are fading sums over answers that have ended.
-type lengths struct{ tokens, answers float64 }
-
-func (l *lengths) add(tokens float64) {
-	const keep = 1 - 1.0/answerMemory
-	l.tokens = keep*l.tokens + tokens
-	l.answers = keep*l.answers + 1
-}
-
-// mean returns the mean of the answers and a guess, and as how many answers it counts.
-func (l *lengths) mean(guess float64) (tokens, answers float64) {
-	guesses := guessAnswers * max(1-l.answers/settledAnswers, 0)
-	answers = l.answers + guesses
-	return (l.tokens + guesses*guess) / answers, answers
-}
-
 // BeginStream counts an answer that has begun at a time. Call EndStream with the same arguments however it ends.
 func (a *Answers) BeginStream(c PromptClass, at time.Duration) { a.countStreams(c, 1, at) }
 
@@ -78,26 +61,23 @@ func (a *Answers) countStreams(c PromptClass, streams int64, begins time.Duratio
 // Add learns from a whole answer of so many tokens, with the client's limit or 0. An answer that a low
 // limit has cut off says nothing of the others.
 func (a *Answers) Add(c PromptClass, tokens, limit int64) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if usual, _ := a.ofEnded(c, 0); limit > 0 && tokens >= limit && float64(limit) < usual {
+	if limit > 0 && tokens >= limit && float64(limit) < a.ofEnded(c, 0) {
 		return
 	}
 	length := float64(min(max(tokens, 0), maxOutputTokens))
-	a.classes[c].add(length)
+	a.classes[c].lengths.Add(Tokens, length)
 	if c != 0 {
-		a.all.add(length)
+		a.all.Add(Tokens, length)
 	}
 }
 
 // ofEnded is lengths.mean for a class. Before any answer has ended, half of the limit is expected.
-func (a *Answers) ofEnded(c PromptClass, limit int64) (tokens, answers float64) {
+func (a *Answers) ofEnded(c PromptClass, limit int64) float64 {
 	guess := float64(defaultOutputTokens)
-	if a.all.answers+a.classes[c].answers == 0 {
+	if !a.all.Known() && !a.classes[c].lengths.Known() {
 		guess = max(guess, float64(min(limit, maxOutputTokens))/2)
 	}
-	ofAll, _ := a.all.mean(guess)
-	return a.classes[c].mean(ofAll)
+	return a.classes[c].lengths.With(a.all.With(guess, guessAnswers), guessAnswers)
 }
 
 // Query describes the request whose answer's length is wanted.
@@ -114,9 +94,10 @@ type Query struct {
 func (a *Answers) Expected(q Query) float64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	tokens, answers := a.ofEnded(q.Class, q.Limit)
+	tokens := a.ofEnded(q.Class, q.Limit)
 	// What streams have written so far is a lower bound, so it can only raise the mean.
 	if c := &a.classes[q.Class]; c.streams > 0 && q.StepSeconds > 0 {
+		answers := c.lengths.Weight() + guessAnswers
 		written := (time.Duration(c.streams)*q.Now - c.begins).Seconds() / q.StepSeconds
 		tokens = max(tokens, min((answers*tokens+written)/(answers+float64(c.streams)), maxOutputTokens))
 	}
@@ -129,12 +110,8 @@ func (a *Answers) Expected(q Query) float64 {
 // Mean is the mean length of recent answers in tokens. Prompts below MinPromptBytes count only while no others have been answered.
 // learned is false for the default.
 func (a *Answers) Mean() (tokens float64, learned bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	of := &a.all
-	if of.answers == 0 {
-		of = &a.classes[0].lengths
+	if a.all.Known() {
+		return a.all.Or(0), true
 	}
-	tokens, _ = of.mean(defaultOutputTokens)
-	return tokens, of.answers > 0
+	return a.classes[0].lengths.Or(defaultOutputTokens), a.classes[0].lengths.Known()
 }

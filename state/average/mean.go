@@ -86,6 +86,13 @@ func (m *Mean) With(guess, samples float64) float64 {
 	return (m.amount + samples*guess) / (m.per + samples)
 }
 
+// Weight returns the decayed number of samples of Add. It takes a lock.
+func (m *Mean) Weight() float64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.per
+}
+
 // Peak follows the largest recent sample. It rises at once, and falls like a moving average. It takes no lock, so a race loses a sample.
 type Peak struct {
 	value atomic.Uint64 // as float64 bits

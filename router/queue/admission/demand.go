@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/internal/heuristic"
 	"kvca/router/queue/room"
 	"kvca/state/queuemsg"
 )
@@ -88,7 +89,7 @@ const FirstReview = time.Second
 // IsWorthReview reports whether the prompt is long enough that computing it twice would matter.
 func (d *Demand) IsWorthReview() bool {
 	const leastBytes = 4 << 10
-	return d.Need.Length >= leastBytes
+	return d.Need.Length >= leastBytes && heuristic.Uses("demand-review")
 }
 
 // Outdates reports whether a waiter should re-enter the queue with demand d, because its prompt has turned out to be

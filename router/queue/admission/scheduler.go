@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/internal/heuristic"
 	"kvca/router/queue/room"
 	"kvca/router/queue/waitlist"
 )
@@ -188,7 +189,7 @@ func (s *Scheduler) requestOf(w *Waiter) request {
 	if r.isUrgent {
 		r.Demand = r.urgent()
 	}
-	if _, isStarved := s.starvedAt[w.Group]; isStarved && r.Need.IsAgent {
+	if _, isStarved := s.starvedAt[w.Group]; isStarved && r.Need.IsAgent && heuristic.Uses("agents-yield-to-starved") {
 		r.Demand = r.waitingForRoom()
 	}
 	return r

@@ -10,9 +10,8 @@ import (
 )
 
 const (
-	// Gathered streams take up to gatheredGoal of their goal by themselves. They take up to gatheredDuty of an engine's time for
-	// their prefill, or first tokens would queue, and up to gatheredFill of its memory or slots.
-	gatheredGoal = 0.9
+	// Gathered streams may use up to gatheredDuty of an engine's time for their own prefill, or their first tokens would queue. They may use up
+	// to gatheredFill of its memory or slots.
 	gatheredDuty = 0.5
 	gatheredFill = 0.6
 	// keepingPart is the part of the engines for Split.Keeping. On eight engines, a third one trades 7 % of the batch for as many hits.
@@ -64,7 +63,7 @@ func (l Load) slowdownOf(part float64) float64 {
 // fitsOn reports whether so many engines can share the load, if a token may take goal idle steps.
 func (l Load) fitsOn(engines int, goal float64) bool {
 	part := 1 / float64(engines)
-	return l.slowdownOf(part) <= gatheredGoal*goal && part*l.Duty <= gatheredDuty && part*l.Fill <= gatheredFill
+	return l.slowdownOf(part) <= goal && part*l.Duty <= gatheredDuty && part*l.Fill <= gatheredFill
 }
 
 // State is what a Pacer knows of its engine.

@@ -19,7 +19,7 @@ func TestStreamsGatherOnAsFewEnginesAsTheyNeed(t *testing.T) {
 		"where the batch is not": {own: Load{Duty: 0.2}, withBatch: 6, want: []int{6, 7}},
 		"too much prefill":       {own: Load{Duty: 1.2}, withBatch: 8, want: []int{0, 1}},
 		"too few slots":          {own: Load{Fill: 0.9}, withBatch: 8, want: []int{0}},
-		"a low goal":             {own: Load{Duty: 0.2}, stream: Stream{Goal: 40 * time.Millisecond}, withBatch: 8, want: []int{0}},
+		"a low goal":             {own: Load{Duty: 0.2}, stream: Stream{Goal: 35 * time.Millisecond}, withBatch: 8, want: []int{0}},
 		"a generous goal":        {stream: Stream{Goal: 10 * time.Second}, withBatch: 8, want: []int{0, 1, 2, 3, 4, 5, 6, 7}},
 		"long conversations":     {own: Load{Duty: 0.2, Turnover: 0.1}, stream: Stream{Pause: time.Minute}, withBatch: 8, want: []int{5, 0}},
 	} {

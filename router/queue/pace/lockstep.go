@@ -30,7 +30,7 @@ type member struct {
 type engine struct {
 	ranks, slots float64
 	// memory and used are in bytes, as are the written and unwritten parts of the running answers.
-	memory, used, written, unwritten float64
+	memory, used, written float64
 	// overhead is room.Engine.OverheadMemory.
 	overhead float64
 	// prefillRate is as in room.Engine, and errs high. rateByAnswers follows from first tokens, and errs low.
@@ -42,10 +42,9 @@ type engine struct {
 }
 
 func engineOf(e *room.Engine) engine {
-	written := e.WrittenAnswers()
 	return engine{
 		ranks: float64(max(e.Replicas, 1)), slots: float64(e.KnownSlots()),
-		memory: e.MemoryOrUsual(), used: e.UsedMemory() * e.MemoryOrUsual(), written: written, unwritten: max(float64(e.Answers)-written, 0),
+		memory: e.MemoryOrUsual(), used: e.UsedMemory() * e.MemoryOrUsual(), written: e.WrittenAnswers(),
 		overhead: e.OverheadMemory(), prefillRate: e.PrefillRate, rateByAnswers: e.RateByAnswers(), provenRate: e.ProvenRate(), pending: float64(e.Prefill),
 	}
 }
@@ -64,7 +63,6 @@ func (e *engine) add(other *engine) {
 	e.used += other.used
 	e.overhead += other.overhead
 	e.written += other.written
-	e.unwritten += other.unwritten
 	e.prefillRate += other.prefillRate
 	e.rateByAnswers += other.rateByAnswers
 	e.provenRate += other.provenRate

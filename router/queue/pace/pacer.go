@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"kvca/internal/heuristic"
 	"kvca/router/queue/room"
 	"kvca/state/ledger"
 )
@@ -56,16 +57,12 @@ const (
 	drainedPart = 1.0 / 32
 	// maxDrainReadings ends that wait after about two minutes.
 	maxDrainReadings = 120
-	// answerMargin is the part of an idle step that is kept free for unwritten answers that would fill the whole memory.
-	answerMargin = 0.5
 	// burstSeconds is for how long unused prefill is saved up.
 	burstSeconds = 0.25
 	// maxDebtSeconds is the longest pause that one prompt causes.
 	maxDebtSeconds = 30
 	// linger is for how long after its last timed token an engine limits sequences, since those take long to end.
 	linger = 15 * time.Second
-	// timedMemory is for how long after that token a new stream is paced from its start.
-	timedMemory = time.Hour
 	// MaxSilence is longer than a prefill and the first sample behind it.
 	MaxSilence = 4 * time.Second
 	// maxFirstSample is for how long streams may hold back prompts on an engine that has no timed token yet.
@@ -109,14 +106,14 @@ func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
 	p.duty, p.rate = 0, 0
 	// Prompts are limited only while streams run, or their paused conversations have to stay cached. Sequences stay limited for linger.
 	limitsPrefill := w.ByPriority[p.level].Streams > 0 || p.keepsCache(now)
-	isTimed := len(p.steps.kept) > 0 && now-p.beatAt <= timedMemory
+	isTimed := len(p.steps.kept) > 0
 	duty, sequences := 0.0, math.Inf(1)
 	switch {
-	case p.isFarBelowGoal():
+	case p.isFarBelowGoal() && heuristic.Uses("generous-target"):
 		return room.Pacing{}
 	case isTimed && (limitsPrefill || now-p.beatAt <= linger):
 		duty, sequences = p.allowance()
-	case p.awaitsFirstSample():
+	case p.awaitsFirstSample() && heuristic.Uses("pause-for-first-sample"):
 		p.stalls.speed = cmp.Or(p.stalls.speed, p.engine.provenRate)
 	default:
 		return room.Pacing{}
@@ -150,20 +147,15 @@ func (p *Pacer) awaitsFirstSample() bool {
 // Both shrink by as much as the most recent tokens miss the goal, since the speed of prefill takes many seconds to follow.
 func (p *Pacer) allowance() (duty, sequences float64) {
 	goal, step := p.goal(), p.step()
-	longestStep := goal*(1-p.loads[p.level].Duty) - p.answersMargin()
-	part := min(goal/p.stalls.recent.perToken(), 1)
-	if p.stalls.unread > linger.Seconds() { // streams may be silent for minutes, and old steps must not shut others out
+	longestStep := goal * (1 - p.loads[p.level].Duty)
+	part := min(goal/p.stalls.recent.Or(0), 1)
+	if p.stalls.unread > linger.Seconds() && heuristic.Uses("silent-streams") { // streams may be silent for minutes, and old steps must not shut others out
 		step = p.steps.idle.seconds
 		part = 1
 	} else if p.seeksIdleStep() || step >= longestStep {
 		return 0, 1 // the least that lower priorities get
 	}
 	return part * (longestStep - step) / goal, max(part*p.steps.sequencesWithin(longestStep, fewSequences*p.engine.ranks), 1)
-}
-
-// answersMargin returns the seconds of a step that are kept free for the growth of the running answers.
-func (p *Pacer) answersMargin() float64 {
-	return answerMargin * p.engine.unwritten / p.engine.memory * p.steps.idle.seconds
 }
 
 // step returns the seconds of a step without prompts. The times of first tokens tell how long the prompts should have taken.
@@ -173,7 +165,7 @@ func (p *Pacer) step() float64 {
 
 // seeksIdleStep reports whether the goal rests on a step that lower priorities may have slowed.
 func (p *Pacer) seeksIdleStep() bool {
-	return !p.steps.isIdleKnown && p.goal() > goalOf(&p.streams, 0)
+	return !p.steps.isIdleKnown && p.goal() > goalOf(&p.streams, 0) && heuristic.Uses("idle-step-drain")
 }
 
 // Beats returns a count that grows while any stream of any node gets tokens, by one for each step at most.
@@ -217,7 +209,7 @@ func (p *Pacer) advance(now moment) {
 			break
 		}
 	}
-	if !hadStreams && now.ByPriority[p.level].Streams > 0 {
+	if !hadStreams && now.ByPriority[p.level].Streams > 0 && heuristic.Uses("pending-prefill-debt") {
 		p.debt = max(p.debt, p.engine.pending)
 	}
 }
@@ -255,6 +247,9 @@ func goalOf(streams *ledger.PriorityWork, alone float64) float64 {
 	if goal == 0 || streams.Unstated > 0 && usual < goal {
 		return usual
 	}
+	if !heuristic.Uses("unreachable-target") {
+		return goal
+	}
 	return max(goal, leastSlowdown*alone)
 }
 
@@ -284,7 +279,7 @@ func (p *Pacer) readTokens(now, before *moment) {
 // leastSpeed returns the speed of prefill that the engine has proven, or 0 if the stalls exceed what the goal leaves them. Steps vary,
 // and beside few prompts that alone looks like a very low speed.
 func (p *Pacer) leastSpeed() float64 {
-	if p.stalls.lasting.inSteps() < (p.step()+p.answersMargin())/p.goal() {
+	if p.stalls.inSteps() < p.step()/p.goal() {
 		return 0
 	}
 	return p.engine.provenRate

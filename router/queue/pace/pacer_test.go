@@ -273,15 +273,6 @@ func TestStreamsThatMissTheirGoalByThemselvesStarveNoBatch(t *testing.T) {
 	}
 }
 
-func TestAnswersCountBeforeTheyAreWritten(t *testing.T) {
-	r := newRig(0)
-	r.engine.Answers = r.engine.Memory * 4 / 5
-	r.run(time.Minute)
-	if ms, _ := r.run(time.Minute); ms < 42 || ms > 48 {
-		t.Errorf("a token takes %.0f ms, want time left for the answers' growth, and some for the batch", ms)
-	}
-}
-
 func TestGoalThatTurnsGenerousEndsAllLimits(t *testing.T) {
 	r := newRig(80 * time.Millisecond)
 	r.work.ByPriority[0].Pause = time.Minute
@@ -381,16 +372,6 @@ func TestBeatsGrowOnlyWhileTokensFlow(t *testing.T) {
 	r.run(10 * time.Second)
 	if flowing < 5 || r.Beats() != flowing {
 		t.Errorf("%d beats after ten seconds of tokens, and %d after as long a silence", flowing, r.Beats())
-	}
-}
-
-func TestStepRisesAtOnceOnlyWherePromptsCannotExplainIt(t *testing.T) {
-	var s steps
-	for _, seconds := range []float64{0.01, 0.03, 0.03, 0.03, 0.03} {
-		s.add(step{seconds: seconds}, false, 0)
-	}
-	if few, many := s.current(0.03, 0.01), s.current(0.03, 0.3); few < 0.028 || many != 0.01 {
-		t.Errorf("the step is %v s beside few prompts and %v s beside many, want about 0.03 and 0.01", few, many)
 	}
 }
 

@@ -3,6 +3,9 @@ package pace
 import (
 	"cmp"
 	"math"
+
+	"kvca/internal/heuristic"
+	"kvca/state/average"
 )
 
 const (
@@ -15,25 +18,10 @@ const (
 	// speedRise bounds the growth of the speed in one reading, as a part of it. A stall shows seconds after its prompt was booked, so a
 	// batch that begins would else seem to cost nothing.
 	speedRise = 0.08
-	// ampleSteps is the part of the time in steps below which that bound shrinks. If steps have 10 % of the time, 8 % more
-	// prompts leave them 3 %, and a token takes over three times as long.
-	ampleSteps = 0.5
 )
 
-// tokenTimes has fading sums: so many tokens took so many seconds, of which their steps explain stepSeconds.
-type tokenTimes struct{ tokens, seconds, stepSeconds float64 }
-
-func (t *tokenTimes) add(keep, tokens, seconds, step float64) {
-	t.tokens = keep*t.tokens + tokens
-	t.seconds = keep*t.seconds + seconds
-	t.stepSeconds = keep*t.stepSeconds + tokens*step
-}
-
-// perToken returns the mean seconds of a token, or 0.
-func (t *tokenTimes) perToken() float64 { return ratio(t.seconds, t.tokens) }
-
-// inSteps returns the part of the time that was no stall, 0 to 1.
-func (t *tokenTimes) inSteps() float64 { return min(ratio(t.stepSeconds, t.seconds), 1) }
+// decayingByTime is for averages that decay only with time, and not with each sample.
+var decayingByTime = average.Kind{Memory: math.Inf(1), Max: math.Inf(1)}
 
 // stalls measures for how long prompts stop the streams. Its sums fade, and cover only the time in which streams ran.
 type stalls struct {
@@ -41,8 +29,10 @@ type stalls struct {
 	prefill, seconds float64
 	// unread is for how many seconds streams have run since the last tokens.
 	unread float64
-	// lasting covers stallMemory, and recent covers recentMemory.
-	lasting, recent tokenTimes
+	// lasting and recent are the seconds per token, over stallMemory and recentMemory.
+	lasting, recent average.Mean
+	// stepPart is the fraction of the tokens' time that their steps explain, over stallMemory.
+	stepPart average.Mean
 	// speed is the prefill that stalls the streams for one second. It is 0 until they have been paced or timed.
 	speed float64
 }
@@ -59,29 +49,39 @@ func (s *stalls) addTokens(tokens, seconds, step float64) {
 	keep := math.Exp(-s.unread / stallMemory)
 	s.prefill *= keep
 	s.seconds *= keep
-	s.lasting.add(keep, tokens, seconds, step)
-	s.recent.add(math.Exp(-s.unread/recentMemory), tokens, seconds, step)
+	s.lasting.Decay(keep)
+	s.lasting.AddRatio(decayingByTime, seconds, tokens, 1)
+	s.stepPart.Decay(keep)
+	s.stepPart.AddRatio(decayingByTime, tokens*step, seconds, 1)
+	s.recent.Decay(math.Exp(-s.unread / recentMemory))
+	s.recent.AddRatio(decayingByTime, seconds, tokens, 1)
 	s.unread = 0
 }
 
 // learnSpeed moves the speed to what the stalls show, or to least if that is more. isHeld says that lower priorities get next to no
 // prompts, so that nothing tests a higher speed.
 func (s *stalls) learnSpeed(assumed, least float64, isHeld bool) {
-	duty := 1 - s.lasting.inSteps()
+	duty := 1 - s.inSteps()
 	weight := assumedDuty * assumedDuty / (assumedDuty + duty)
 	shown := (s.prefillRate() + weight*assumed) / (duty + weight)
 	most := cmp.Or(s.speed, assumed)
 	if !isHeld {
-		most *= 1 + speedRise*min(s.recent.inSteps()/ampleSteps, 1)
+		most *= 1 + speedRise
 	}
-	s.speed = min(max(shown, least), most)
+	s.speed = max(shown, least)
+	if heuristic.Uses("stall-speed-ramp") {
+		s.speed = min(s.speed, most)
+	}
 }
 
 // prefillRate returns the bytes a second that were booked beside the streams.
 func (s *stalls) prefillRate() float64 { return ratio(s.prefill, s.seconds) }
 
 // perToken returns the mean seconds of the tokens within stallMemory, or 0.
-func (s *stalls) perToken() float64 { return s.lasting.perToken() }
+func (s *stalls) perToken() float64 { return s.lasting.Or(0) }
+
+// inSteps returns the fraction of the time that was not a stall, from 0 to 1.
+func (s *stalls) inSteps() float64 { return min(s.stepPart.Or(0), 1) }
 
 // ratio is 0 if both are 0.
 func ratio(part, whole float64) float64 { return part / cmp.Or(whole, 1) }

@@ -128,9 +128,13 @@ func TestLongPromptsOfConversationsEarnTheBatchNoTime(t *testing.T) {
 func TestAllowanceShrinksWhileTheRecentTokensMissTheGoal(t *testing.T) {
 	r := newBusyRig()
 	r.run(time.Minute)
-	r.stalls.recent = tokenTimes{tokens: 1, seconds: r.goal() / 2}
+	setRecent := func(seconds float64) {
+		r.stalls.recent.Decay(0)
+		r.stalls.recent.Add(decayingByTime, seconds)
+	}
+	setRecent(r.goal() / 2)
 	duty, sequences := r.allowance()
-	r.stalls.recent.seconds = 2 * r.goal()
+	setRecent(2 * r.goal())
 	if d, s := r.allowance(); d != duty/2 || s != sequences/2 {
 		t.Errorf("it is %v and %v at twice the goal, want half of %v and %v", d, s, duty, sequences)
 	}
@@ -156,9 +160,8 @@ func TestSpeedRisesOnlyAsFarAsItIsSafe(t *testing.T) {
 		isHeld bool
 		want   float64
 	}{
-		"few stalls":    {step: 0.9, want: 1080},
-		"mostly stalls": {step: 0.1, want: 1016},
-		"a held batch":  {step: 0.9, isHeld: true, want: 1000},
+		"few stalls":   {step: 0.9, want: 1080},
+		"a held batch": {step: 0.9, isHeld: true, want: 1000},
 	} {
 		s := stalls{speed: 1000}
 		s.addPrefill(5000, 1)

@@ -1,14 +1,16 @@
 package pace
 
-import "cmp"
+import (
+	"cmp"
+
+	"kvca/internal/heuristic"
+)
 
 const (
 	// keptReadings is how long a step is kept to tell stalls from steps, since for some seconds all steps may have prompts.
 	keptReadings = 12
 	// recentReadings is how long a step counts for the limit on sequences.
 	recentReadings = 4
-	// prefillDoubt is the factor by which an engine may compute prompts more slowly than it seems to.
-	prefillDoubt = 4
 	// fewSequences of lower priorities on a rank hardly slow its step.
 	fewSequences = 2
 	// maxRise is the largest factor by which sequences may exceed those of a measured step.
@@ -19,8 +21,6 @@ const (
 	aloneSteps = 60
 	// maxAloneReadings bounds that on a slow engine, where rare streams would keep lower priorities out for minutes.
 	maxAloneReadings = 6
-	// idleWeight is how far one reading moves a known idle step.
-	idleWeight = 0.2
 	// outdatedFactor is how many idle steps a nearly empty engine must take for the idle step to be measured again.
 	outdatedFactor = 1.5
 )
@@ -45,13 +45,15 @@ func (s *steps) add(next step, isAlone bool, current float64) {
 		s.idle.own = next.own
 		s.idle.seconds = min(cmp.Or(s.idle.seconds, next.seconds), next.seconds)
 		s.isIdleKnown = isAlone
-	case hasUsualStreams && next.lower <= fewSequences && min(s.quickest(keptReadings), current) > outdatedFactor*s.idle.seconds:
+	case hasUsualStreams && next.lower <= fewSequences && min(s.quickest(keptReadings), current) > outdatedFactor*s.idle.seconds &&
+		heuristic.Uses("idle-step-outdated"):
 		s.idle = next
 		s.isIdleKnown = false
 	case next.seconds < s.idle.seconds, isAlone && hasUsualStreams:
-		s.idle.seconds += idleWeight * (s.quickest(recentReadings) - s.idle.seconds)
+		s.idle.seconds = s.quickest(recentReadings)
 		s.idle.own = min(s.idle.own, next.own)
-	case 2*(next.own+2*fewSequences) < s.idle.own: // it was measured in a peak of the streams themselves
+	case 2*(next.own+2*fewSequences) < s.idle.own && heuristic.Uses("idle-step-after-peak"):
+		// The idle step was measured while many more streams were running.
 		s.isIdleKnown = false
 	}
 }
@@ -69,12 +71,14 @@ func (s *steps) quickest(readings int) (least float64) {
 // current returns the seconds of a step without prompts, and errs low. It follows a rise at once only where prompts, which seem to take
 // that part of the time, can't be the cause. Every event may span a prompt, so beside few sequences a step is at most what prompts leave of a token's time.
 func (s *steps) current(perToken, inPrefill float64) float64 {
-	recent := s.quickest(recentReadings)
-	measured := max(s.quickest(keptReadings), recent*(1-prefillDoubt*inPrefill))
+	measured := s.quickest(keptReadings)
 	if r := s.last(1); len(r) > 0 && r[0].lower > r[0].own+fewSequences { // these explain a long step, and inPrefill errs high
 		return measured
 	}
-	return min(measured, max(s.idle.seconds, max(recent, perToken)*(1-inPrefill)))
+	if !heuristic.Uses("step-without-prompts") {
+		return measured
+	}
+	return min(measured, max(s.idle.seconds, max(s.quickest(recentReadings), perToken)*(1-inPrefill)))
 }
 
 // sequencesWithin returns how many sequences of lower priorities may run until the next reading, if a step may take so many seconds.

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"math"
 	"time"
+
+	"kvca/internal/heuristic"
 )
 
 // Engine is the state of one engine, with the requests of all nodes.
@@ -41,10 +43,10 @@ type Engine struct {
 
 	// PrefillRate is how much prefill it is believed to compute in a second, above 0.
 	PrefillRate float64
-	modelRate   float64    // the same by the model's answers, as it was passed to Complete
-	gauge       gauge      // corrects booked memory to what the engine reports
-	untold      slotBounds // what its queue has shown of its slots; ceiling is their learned number
-	scarcity    scarcity
+	modelRate   float64       // the same by the model's answers, as it was passed to Complete
+	gauge       gauge         // corrects booked memory to what the engine reports
+	untold      slotBounds    // what its queue has shown of its slots; ceiling is their learned number
+	scarce      Resource      // the resource that has run out at most recent readings, or ""
 	throughput  float64       // the prefill that it has got of late, in a second
 	quickest    time.Duration // the least time from a booking to its first output
 	hasQueue    bool          // at its last reading
@@ -245,6 +247,9 @@ func (e *Engine) RateByAnswers() float64 { return cmp.Or(e.modelRate, e.PrefillR
 
 // ProvenRate is PrefillRate without the lead that its search has over the booked prefill. It errs low.
 func (e *Engine) ProvenRate() float64 {
+	if !heuristic.Uses("proven-prefill-speed") {
+		return e.PrefillRate
+	}
 	return min(max(e.throughput, e.PrefillRate/maxLead), e.PrefillRate)
 }
 
@@ -387,38 +392,20 @@ const (
 	Units = 10_000
 	// usualMemory stands for an unknown one in a Share: 128,000 tokens.
 	usualMemory = 512_000
-	// scarceMemory and scarceSlots are the parts in use from which a reading counts that resource as the scarce one.
-	scarceMemory = 0.8
-	scarceSlots  = 0.93
-	// scarcePrefill is the same in seconds of pending prefill.
-	scarcePrefill = 0.15
-	// scarcityWeight is how much the last reading counts in a scarcity.
-	scarcityWeight = 0.2
+	// scarceFill is the fraction of the memory or the slots from which a reading counts that resource as having run out.
+	scarceFill = 0.8
 )
-
-// scarcity has, for each resource, the part of the recent readings at which it was the one that had run out.
-type scarcity struct{ memory, slots, prefill float64 }
-
-func (s *scarcity) add(lacking Resource) {
-	next := func(part float64, of Resource) float64 {
-		if of == lacking {
-			return part + scarcityWeight*(1-part)
-		}
-		return part - scarcityWeight*part
-	}
-	*s = scarcity{memory: next(s.memory, Memory), slots: next(s.slots, Slots), prefill: next(s.prefill, Prefill)}
-}
 
 // lacking returns the resource that has run out at a reading, or "". Prompts are also pending while they wait for the other two.
 func (e *Engine) lacking(r *Reading) Resource {
 	switch {
-	case e.Slots > 0 && float64(e.Sequences) >= scarceSlots*float64(e.Slots):
+	case e.Slots > 0 && float64(e.Sequences) >= scarceFill*float64(e.Slots):
 		return Slots
-	case e.untold.ceiling > 0 && float64(r.Running) >= scarceSlots*float64(e.untold.ceiling):
+	case e.untold.ceiling > 0 && float64(r.Running) >= scarceFill*float64(e.untold.ceiling):
 		return Slots
-	case e.Memory > 0 && e.bookedMemory() >= scarceMemory*float64(e.Memory):
+	case e.Memory > 0 && e.bookedMemory() >= scarceFill*float64(e.Memory):
 		return Memory
-	case float64(e.Prefill) >= scarcePrefill*e.PrefillRate:
+	case e.Prefill > 0:
 		return Prefill
 	}
 	return ""
@@ -427,14 +414,13 @@ func (e *Engine) lacking(r *Reading) Resource {
 // Share returns a request's part of the resource that the engine has mostly lacked of late: 1 to Units. If there is none, it is
 // the larger of its parts of the memory and of the slots. The request holds that need for so many seconds, 0 if that is unknown.
 func (e *Engine) Share(held Need, seconds float64) int {
-	const mostly = 0.5
 	memory, sequences := e.trueMemory(held), max(held.Sequences, 1)
 	switch {
-	case e.scarcity.prefill > mostly && seconds > 0:
-		return max(unitsOf(float64(held.Prefill)/max(e.throughput, e.PrefillRate/maxLead)/seconds), 1)
-	case e.scarcity.memory > mostly && e.Memory > 0:
+	case e.scarce == Prefill && seconds > 0:
+		return max(unitsOf(float64(held.Prefill)/e.ProvenRate()/seconds), 1)
+	case e.scarce == Memory && e.Memory > 0:
 		sequences = 0
-	case e.scarcity.slots > mostly && e.KnownSlots() > 0:
+	case e.scarce == Slots && e.KnownSlots() > 0:
 		memory = 0
 	}
 	return max(e.units(memory, sequences), 1)

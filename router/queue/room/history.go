@@ -5,6 +5,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"kvca/internal/heuristic"
 )
 
 // History learns from one kind of request of one tenant. The zero value knows nothing.
@@ -99,7 +101,7 @@ func limitOrInfinity(limit int64) float64 {
 func (h *History) Expect(priority Priority, limit int64, usual float64, now time.Duration) (f Forecast) {
 	most := limitOrInfinity(limit)
 	guess := usual
-	if priority.limits().mustFit {
+	if priority.limits().mustFit && heuristic.Uses("long-first-responses") {
 		guess = max(usual, unknownTokens)
 	}
 	guess = min(guess, most)

@@ -3,6 +3,9 @@ package room
 import (
 	"cmp"
 	"time"
+
+	"kvca/internal/heuristic"
+	"kvca/state/average"
 )
 
 // Reading is what an engine has shown at one moment, usually by its metrics.
@@ -53,13 +56,17 @@ type Learner struct {
 func (l *Learner) Complete(e *Engine, now time.Duration) {
 	e.gauge = l.gauge
 	e.untold = l.slots.slotBounds // what probing has shown of the slots of an engine that does not tell them
-	e.scarcity = l.scarcity       // which resources have lately been short
-	e.throughput = l.speed.booked.lastingRate
+	e.scarce = l.scarcity.scarce
+	e.throughput = l.speed.booked.lastingRate.Or(0)
 	e.quickest = l.speed.quickest
 	e.hasQueue = l.hasQueue
 	e.modelRate = e.PrefillRate // the speed by the model's answers, before this engine's own replaces it
-	e.PrefillRate = cmp.Or(l.speed.rate, e.PrefillRate)
-	e.Prefill = max(e.Prefill, int64((l.speed.busyUntil-now).Seconds()*e.PrefillRate))
+	if heuristic.Uses("prefill-speed-search") {
+		e.PrefillRate = cmp.Or(l.speed.rate, e.PrefillRate)
+	}
+	if heuristic.Uses("engine-backlog") {
+		e.Prefill = max(e.Prefill, int64((l.speed.busyUntil-now).Seconds()*e.PrefillRate))
+	}
 }
 
 // Read learns from a reading, of which it expects about one a second. e is the engine at that moment, before Complete. The
@@ -94,6 +101,30 @@ func (l *Learner) AddBooking(d *Size, prefill int64, isTimed bool) {
 // AddOutput counts a request whose first output has come so long after its booking.
 func (l *Learner) AddOutput(after time.Duration) {
 	l.speed.quickest = max(min(cmp.Or(l.speed.quickest, after), after), 1)
+}
+
+// scarcity finds the resource that has run out at most of an engine's recent readings.
+type scarcity struct {
+	scarce Resource // "" if there is none
+	// chances has how often each of scarceResources has run out.
+	chances [len(scarceResources)]average.Mean
+}
+
+var (
+	scarceResources = [...]Resource{Memory, Slots, Prefill}
+	scarcityKind    = average.Kind{Memory: 5, Max: 1}
+)
+
+// add takes the resource that has run out at one reading, or "".
+func (s *scarcity) add(lacking Resource) {
+	const mostly = 0.5
+	s.scarce = ""
+	for i, resource := range scarceResources {
+		s.chances[i].AddChance(scarcityKind, resource == lacking)
+		if s.chances[i].Or(0) > mostly {
+			s.scarce = resource
+		}
+	}
 }
 
 const (
@@ -154,7 +185,13 @@ func (g *gauge) read(e *Engine, r *Reading) {
 	g.written = max(used-g.ratio*computed, 0)
 }
 
-func (g *gauge) fadedRatio() float64 { return 1 + (1-ratioFade)*(g.scale(1)-1) }
+// fadedRatio returns the ratio after one step back towards 1.
+func (g *gauge) fadedRatio() float64 {
+	if !heuristic.Uses("memory-ratio-decay") {
+		return g.scale(1)
+	}
+	return 1 + (1-ratioFade)*(g.scale(1)-1)
+}
 
 // scale returns the memory that the engine takes for so much booked memory.
 func (g *gauge) scale(booked int64) float64 { return cmp.Or(g.ratio, 1) * float64(booked) }

@@ -73,6 +73,55 @@ func TestSpeedFollowsTheEngineWhateverItShows(t *testing.T) {
 	}
 }
 
+func TestSpeedRecoversSoonAfterTheEngineHasStalled(t *testing.T) {
+	const speed = 40_000
+	w := watched{Engine: Engine{PrefillRate: speed}}
+	var backlog, work int64
+	for second := range 150 {
+		backlog += w.sendUnstreamed()
+		computed := min(backlog, speed)
+		if 30 <= second && second < 45 {
+			computed = 0
+		}
+		backlog -= computed
+		w.read(Reading{HasGauges: true, Waiting: backlog / promptSize})
+		if second >= 90 {
+			work += computed
+		}
+	}
+	if work < 48*speed {
+		t.Errorf("from 45 s after a stall of 15 s, the engine is busy for %d of 60 s", work/speed)
+	}
+}
+
+// The batch sends 100 requests that take 20 s each, waits for all of them, and pauses for 5 s.
+func TestWavesOfABatchNeedNotRampUpAgain(t *testing.T) {
+	const requests, seconds, pause = 100, 20, 5
+	w := watched{Engine: Engine{PrefillRate: 1e6}}
+	w.AddBooking(&Size{Priority: Last, BytesPerToken: 4, Forecast: Forecast{Seconds: seconds}}, 0, false)
+	var took int
+	for range 5 {
+		var started []int64 // in each second
+		for left := int64(requests); left > 0 || w.Sequences > 0; {
+			if len(started) >= seconds {
+				w.Sequences -= started[len(started)-seconds]
+			}
+			next := min(left, w.room(Need{Priority: Last}))
+			started = append(started, next)
+			left -= next
+			w.Sequences += next
+			w.read(Reading{HasGauges: true, Running: w.Sequences})
+		}
+		took = len(started)
+		for range pause {
+			w.read(Reading{HasGauges: true})
+		}
+	}
+	if took > seconds+5 {
+		t.Errorf("a wave of requests of %d s takes %d s on an engine with capacity for all", seconds, took)
+	}
+}
+
 // A chat that waits for its adapter is late on an engine that is nearly idle.
 func TestLateRequestCutsNoSpeedFarBelowTheMeasuredOne(t *testing.T) {
 	for name, c := range map[string]struct {
@@ -383,18 +432,6 @@ func TestShareIsOfTheScarceResource(t *testing.T) {
 		if math.Abs(float64(long)/float64(short)-c.want) > 0.1 {
 			t.Errorf("%s: the shares are %d and %d", name, short, long)
 		}
-	}
-}
-
-func TestCounterThatIsAheadSpeedsUpTheRecoveryFromACut(t *testing.T) {
-	w := watched{Engine: Engine{PrefillRate: 40_000, Prefill: promptSize}}
-	w.sendUnstreamed()
-	w.read(Reading{HasGauges: true, Waiting: 20})
-	cut := w.complete().PrefillRate
-	w.booked += 40_000
-	w.read(Reading{HasGauges: true, HasCounter: true, Computed: 50_000})
-	if rate := w.complete().PrefillRate; cut >= 40_000 || rate < 1.04*cut {
-		t.Errorf("the speed is %v, and then %v", cut, rate)
 	}
 }
 

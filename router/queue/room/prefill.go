@@ -2,7 +2,11 @@ package room
 
 import (
 	"cmp"
+	"math"
 	"time"
+
+	"kvca/internal/heuristic"
+	"kvca/state/average"
 )
 
 const (
@@ -11,11 +15,6 @@ const (
 	firstRise  = 0.75
 	leastRise  = 0.01
 	riseGrowth = 1.25
-	// aheadRise is the least step once the counter has shown the engine ahead of the timers.
-	aheadRise = 0.05
-	// Without gauges a queue shows seconds later, so these two take the place of firstRise and riseGrowth.
-	blindFirstRise  = 0.25
-	blindRiseGrowth = 1.1
 	// maxLead is how many times the booked prefill the speed may be, unless it holds requests back from an engine with room.
 	maxLead = 2.5
 	// The bound on pending prefill may then grow to delayLead times what is booked in the engine's quickest time to a first output.
@@ -24,13 +23,8 @@ const (
 
 	// toleratedLag is by how many seconds an engine may be behind the timers.
 	toleratedLag = 0.15
-	// speedCut is the factor on the speed for each reading at which it is further behind. The first of them starts from cutLead
-	// times the booked prefill at most, which is what timers that hold requests back let through.
+	// speedCut multiplies the speed at each reading at which the engine is further behind than that.
 	speedCut = 0.8
-	cutLead  = 1.4
-	// Cuts in a row leave leastAfterCuts of that speed, and keptThroughput of what the engine has taken of late.
-	leastAfterCuts = 0.25
-	keptThroughput = 0.9
 	// minPrefillRate is in bytes a second: 25 tokens.
 	minPrefillRate = 100
 	// restartRate, in bytes a second, is 10,000 tokens. An engine without gauges has at least that speed after each pause. Its late first
@@ -52,8 +46,6 @@ const (
 type prefillSpeed struct {
 	rate float64 // in bytes a second; 0 until a reading has moved it
 	rise float64 // its next step, as a part of it; 0 until the engine has fallen behind
-	// beforeCuts is the rate from which the last cuts have started, and 0 once the engine keeps up.
-	beforeCuts float64
 	// busyUntil is when the backlog of the last reading will be computed.
 	busyUntil time.Duration
 	// uncounted is the booked prefill that the engine's counter has not shown.
@@ -82,14 +74,11 @@ func (s *prefillSpeed) read(e *Engine, r *Reading, isFull bool) (isOver bool) {
 	}
 
 	// The counter lacks the whole of a prompt that is nearly done.
-	tolerated := toleratedLag * min(rate, maxLead*s.booked.rate)
+	tolerated := toleratedLag * min(rate, maxLead*s.booked.rate.Or(0))
 	if !isFull && max(inQueue, byCounter-s.mix.timedSize()) > tolerated {
-		s.cut(rate)
+		s.rate = max(speedCut*rate, minPrefillRate)
+		s.rise = leastRise
 		return false
-	}
-	s.beforeCuts = 0
-	if isOver && s.rise > 0 {
-		s.rise = max(s.rise, aheadRise)
 	}
 	if lag <= tolerated && (!r.HasCounter || r.Computed > 0) {
 		s.probe(e, r, rate, isFull)
@@ -131,8 +120,8 @@ func (s *prefillSpeed) lagInQueue(e *Engine, r *Reading, rate float64) float64 {
 // engine that gets far fewer than its answers have shown it to compute. It has then deferred that request, or writes unseen. If those
 // answers have shown too high a speed, the late ones lower it.
 func (s *prefillSpeed) lagByLateRequests(e *Engine, r *Reading, rate float64) float64 {
-	isLightlyLoaded := e.HasMeasuredRate && maxLead*max(s.booked.rate, s.booked.lastingRate) < e.RateByAnswers()
-	if r.Late == 0 || isLightlyLoaded {
+	isLightlyLoaded := e.HasMeasuredRate && maxLead*max(s.booked.rate.Or(0), s.booked.lastingRate.Or(0)) < e.RateByAnswers()
+	if r.Late == 0 || isLightlyLoaded || !heuristic.Uses("late-requests") {
 		return 0
 	}
 	return rate
@@ -147,23 +136,10 @@ func (s *prefillSpeed) lagByCounter(e *Engine, r *Reading) float64 {
 	return s.mix.timedPart() * max(s.uncounted-float64(e.Prefill), 0)
 }
 
-func (s *prefillSpeed) cut(rate float64) {
-	if s.beforeCuts == 0 {
-		rate = min(rate, max(cutLead*s.booked.rate, rate/maxLead))
-		s.beforeCuts = rate
-	}
-	s.rate = max(speedCut*rate, min(keptThroughput*s.booked.lastingRate, rate), leastAfterCuts*s.beforeCuts, minPrefillRate)
-	s.rise = leastRise
-}
-
 // probe raises the speed of an engine that keeps up. It goes beyond maxLead where prompts are pending for long on an engine that
 // is not busy with them, as behind a slow network, and takes that back once the engine is.
 func (s *prefillSpeed) probe(e *Engine, r *Reading, rate float64, isFull bool) {
-	most, growth := firstRise, riseGrowth
-	if !r.HasGauges {
-		most, growth = blindFirstRise, blindRiseGrowth
-	}
-	raised, lead := rate*(1+cmp.Or(s.rise, most)), maxLead*s.booked.rate
+	raised, lead := rate*(1+cmp.Or(s.rise, firstRise)), maxLead*s.booked.rate.Or(0)
 	isAtBound := func(rate float64) bool {
 		return s.booked.last > 0 && float64(e.Prefill) >= Last.limits().prefillSeconds*rate
 	}
@@ -176,32 +152,39 @@ func (s *prefillSpeed) probe(e *Engine, r *Reading, rate float64, isFull bool) {
 	case isBusy && isAtBound(lead):
 		s.rate = max(speedCut*rate, lead, minPrefillRate)
 		return
-	case isAtBound(rate):
-		onTheWay := delayLead * s.quickest.Seconds() * s.booked.rate
+	case isAtBound(rate) && heuristic.Uses("round-trip-allowance"):
+		onTheWay := delayLead * s.quickest.Seconds() * s.booked.rate.Or(0)
 		s.rate = max(rate, min(raised, onTheWay/Last.limits().prefillSeconds))
 	default:
 		return
 	}
-	s.rise = min(s.rise*growth, most)
+	if heuristic.Uses("accelerating-probe") {
+		s.rise = min(s.rise*riseGrowth, firstRise)
+	}
 }
 
 // bookedPrefill measures what all nodes book on an engine.
 type bookedPrefill struct {
 	last float64 // between the last two readings
 	// These are in bytes a second, over about one second and ten.
-	rate, lastingRate float64
+	rate, lastingRate average.Mean
 
 	hasRead bool
 	readAt  time.Duration
 	total   int64 // Reading.Booked at that time
 }
 
+var (
+	recentRate  = average.Kind{Memory: 2, Max: math.Inf(1)}
+	lastingRate = average.Kind{Memory: 11, Max: math.Inf(1)}
+)
+
 func (b *bookedPrefill) read(r *Reading) {
 	if b.hasRead {
 		seconds := max(r.At-b.readAt, 0).Seconds()
 		b.last = float64(max(r.Booked-b.total, 0))
-		b.rate = (b.rate + b.last) / (1 + seconds)
-		b.lastingRate = (10*b.lastingRate + b.last) / (10 + seconds)
+		b.rate.AddRatio(recentRate, b.last, seconds, 1)
+		b.lastingRate.AddRatio(lastingRate, b.last, seconds, 1)
 	}
 	b.hasRead = true
 	b.readAt = r.At

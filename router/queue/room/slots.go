@@ -3,6 +3,8 @@ package room
 import (
 	"cmp"
 	"math"
+
+	"kvca/internal/heuristic"
 )
 
 const (
@@ -82,6 +84,9 @@ func (s *slotSearch) read(e *Engine, r *Reading) {
 		return
 	}
 	s.isBlind = false
+	if !heuristic.Uses("running-peak") {
+		s.peak = 0
+	}
 	s.peak = max(peakFade*s.peak, float64(r.Running))
 	if isClearlyMore(r.Running, s.ceiling) || s.probe > float64(s.ceiling) {
 		s.ceiling = 0
@@ -155,7 +160,7 @@ func (s *slotSearch) readQueue(e *Engine, r *Reading, taken float64) {
 	}
 	s.next = max(taken, 1)
 	running := float64(r.Running)
-	if s.mayBeBehindPrompts(e, r) {
+	if s.mayBeBehindPrompts(e, r) || !heuristic.Uses("learned-slots") {
 		return
 	}
 	// The gauge bounds a full memory better, since later requests may be smaller. The first waiter holds up the others, and is

@@ -1,12 +1,9 @@
 package room
 
-const (
-	// usualWindow is the length of a sliding window, which no engine tells either: 1,024 tokens.
-	usualWindow = 4096
-	// windowFade is the part of the factor that goes with each reading of a busy engine, as far as that reading allows. The factor belongs to
-	// the model, so it fades slowly, and outlasts a pause.
-	windowFade = 0.02
-)
+import "kvca/internal/heuristic"
+
+// usualWindow is the assumed length of a sliding window, in bytes: 1,024 tokens. No engine reports the true length.
+const usualWindow = 4096
 
 // Windows is the part of the memory of some prompts and answers that lies within the window of its sequence.
 //
@@ -48,7 +45,7 @@ func (g *gauge) ofEngine(e *Engine) (prompts, answers int64) {
 // readWindows moves the factor as little as the memory in use demands. The engine has at least that part of the prompts, and at most all
 // prompts and answers.
 func (g *gauge) readWindows(e *Engine, used, computedPart float64) {
-	if !e.HasWindows {
+	if !e.HasWindows || !heuristic.Uses("window-factor") {
 		g.windowFactor = 0
 		return
 	}
@@ -61,5 +58,5 @@ func (g *gauge) readWindows(e *Engine, used, computedPart float64) {
 	}
 	least := factorFor(float64(e.Prompts+e.Answers), float64(e.Windows.Prompts+e.Windows.Answers))
 	most := factorFor(computedPart*float64(e.Prompts), computedPart*float64(e.Windows.Prompts))
-	g.windowFactor = min(max(min((1-windowFade)*g.windowFactor, most), least, 0), maxRatio)
+	g.windowFactor = min(max(min(g.windowFactor, most), least, 0), maxRatio)
 }

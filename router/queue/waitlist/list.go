@@ -7,6 +7,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"kvca/internal/heuristic"
 )
 
 // List holds the waiters of any number of pools. It is not safe for concurrent use.
@@ -316,7 +318,7 @@ func (l *List) advance(g *group, now time.Time) moment {
 	}
 	at := moment{now: now, usualHold: g.usualHold, maxLead: slots * max(l.maxWait, minMemory).Seconds()}
 	at.horizon = g.usualHold
-	if g.isSized {
+	if g.isSized && heuristic.Uses("fair-share-horizon") {
 		at.horizon = max(at.horizon, minSizedHorizon)
 	}
 	at.maxLag = slots * at.horizon
