@@ -8,35 +8,38 @@ import (
 	"kvca/state/average"
 )
 
-// Answers estimates how many tokens an answer will have, for each PromptClass. A class begins with the mean of all others.
-// The first answers to end are the short ones, so they are trusted only gradually, and streams that still run count too.
+// Answers estimates how many tokens a response will have, with one moving average for each PromptClass. The prior of a
+// class is the average over all classes. The first responses to end are the short ones, so the prior counts as
+// guessAnswers responses, and streams that are still running count too.
 type Answers struct {
 	mu sync.Mutex
-	// all leaves out the prompts below MinPromptBytes, since greetings and probes say nothing of the rest.
+	// all excludes prompts below MinPromptBytes, since greetings and health probes say nothing about other requests.
 	all     average.Mean
 	classes [2 * promptSizes]struct {
 		lengths average.Mean
-		// streams counts the answers that have begun and not ended, and begins is the sum of the times of their begins.
+		// streams counts the responses that have begun and not ended, and begins is the sum of their start times.
 		streams int64
 		begins  time.Duration
 	}
 }
 
 const (
-	// defaultOutputTokens is a chat's reply.
+	// defaultOutputTokens is the typical length of a chat's response.
 	defaultOutputTokens = 300
 	// guessAnswers is the weight of the prior in each average, as a number of responses.
 	guessAnswers = 2
-	// maxOutputTokens is more than any answer has.
+	// maxOutputTokens caps a sample. No real response is that long.
 	maxOutputTokens = 1 << 18
-	// promptSizes is the number of classes by length. From MinPromptBytes on, each has prompts four times as long as the one before.
+	// promptSizes is the number of classes by prompt length. From MinPromptBytes on, each class has prompts four times
+	// as long as the previous one.
 	promptSizes = 6
 )
 
-// PromptClass stands for prompts that probably come from one application, and so get similar answers.
+// PromptClass identifies prompts that probably come from the same application, and so get responses of similar length.
 type PromptClass uint8
 
-// ClassOf returns the class of a prompt of so many bytes. followUp says that it has an earlier answer in it.
+// ClassOf returns the class of a prompt with the given length. followUp says that the prompt contains an earlier
+// response.
 func ClassOf(bytes int64, followUp bool) PromptClass {
 	size := min((bits.Len64(uint64(max(bytes, 0)/MinPromptBytes))+1)/2, promptSizes-1)
 	if followUp && size > 0 {
@@ -45,7 +48,8 @@ func ClassOf(bytes int64, followUp bool) PromptClass {
 	return PromptClass(size)
 }
 
-// BeginStream counts an answer that has begun at a time. Call EndStream with the same arguments however it ends.
+// BeginStream counts a response that began at the given time. Call EndStream with the same arguments, however the
+// response ends.
 func (a *Answers) BeginStream(c PromptClass, at time.Duration) { a.countStreams(c, 1, at) }
 
 // EndStream undoes BeginStream.
@@ -58,8 +62,8 @@ func (a *Answers) countStreams(c PromptClass, streams int64, begins time.Duratio
 	a.classes[c].begins += begins // may wrap around, since only a difference is read
 }
 
-// Add learns from a whole answer of so many tokens, with the client's limit or 0. An answer that a low
-// limit has cut off says nothing of the others.
+// Add learns from a complete response. limit is the client's token limit, or 0. A response that a low limit has
+// truncated is ignored, because it says nothing about other responses.
 func (a *Answers) Add(c PromptClass, tokens, limit int64) {
 	if limit > 0 && tokens >= limit && float64(limit) < a.ofEnded(c, 0) {
 		return
@@ -71,7 +75,8 @@ func (a *Answers) Add(c PromptClass, tokens, limit int64) {
 	}
 }
 
-// ofEnded is lengths.mean for a class. Before any answer has ended, half of the limit is expected.
+// ofEnded returns a class's mean length, from the ended responses and the prior. Before any response has ended, the
+// prior is at least half of the limit.
 func (a *Answers) ofEnded(c PromptClass, limit int64) float64 {
 	guess := float64(defaultOutputTokens)
 	if !a.all.Known() && !a.classes[c].lengths.Known() {
@@ -80,22 +85,22 @@ func (a *Answers) ofEnded(c PromptClass, limit int64) float64 {
 	return a.classes[c].lengths.With(a.all.With(guess, guessAnswers), guessAnswers)
 }
 
-// Query describes the request whose answer's length is wanted.
+// Query describes the request whose response length is wanted.
 type Query struct {
 	Class PromptClass
-	// Limit is the client's, in tokens, or 0.
+	// Limit is the client's token limit, or 0.
 	Limit int64
 	// StepSeconds is as in Snapshot. At 0, running streams don't count, and Now is not needed.
 	StepSeconds float64
 	Now         time.Duration
 }
 
-// Expected is the length of an answer in tokens.
+// Expected returns the expected length of a response, in tokens.
 func (a *Answers) Expected(q Query) float64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	tokens := a.ofEnded(q.Class, q.Limit)
-	// What streams have written so far is a lower bound, so it can only raise the mean.
+	// The tokens that running streams have so far are a lower bound, so they can only raise the mean.
 	if c := &a.classes[q.Class]; c.streams > 0 && q.StepSeconds > 0 {
 		answers := c.lengths.Weight() + guessAnswers
 		written := (time.Duration(c.streams)*q.Now - c.begins).Seconds() / q.StepSeconds
@@ -107,8 +112,8 @@ func (a *Answers) Expected(q Query) float64 {
 	return tokens
 }
 
-// Mean is the mean length of recent answers in tokens. Prompts below MinPromptBytes count only while no others have been answered.
-// learned is false for the default.
+// Mean returns the mean length of recent responses, in tokens. Prompts below MinPromptBytes count only while no others
+// have been answered. learned is false if the result is the default.
 func (a *Answers) Mean() (tokens float64, learned bool) {
 	if a.all.Known() {
 		return a.all.Or(0), true

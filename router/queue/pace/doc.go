@@ -1,33 +1,44 @@
-// Package pace keeps the streams of a higher priority quick beside work of a lower one, under --max-active auto. It has no clock
-// and no lock. Sizes are in bytes of CBR. The target "make admission" judges the constants.
+// Package pace protects the inter-token latency of high-priority streams under --max-active auto, by throttling lower
+// priorities on the same engine. It has no clock and no lock of its own. Sizes are in bytes of the canonical byte
+// representation (CBR) of a prompt.
 //
-// A token takes one step of its engine, and a part of the stalls in which the engine computes prompts. A Timer measures both: the
-// median time of a stream's tokens is the step, and the rest of their mean is stalls. No formula says how a step grows with its load.
+// # Example
 //
-// A step writes one token of each running answer. The idle step is its time without lower priorities, and the goal is the time that a
-// token may take. A level is the index of a priority, 0 for the highest. A Pacer learns in readings, which come about once a second.
+// A step is one iteration of an engine, which generates one token for each running response. A stall is the extra time
+// in which the engine computes prompts. So a token takes one step, plus its share of the stalls. A Timer measures both:
+// the median time of a stream's tokens is the step, and the rest of their mean is stalls.
 //
-// Say a chat's token takes 10 ms alone, so its goal is the least one, 25 ms. Beside 18 sequences of a batch, a step takes 20 ms.
+// Suppose that a chat's token takes 10 ms on an otherwise empty engine. That is the idle step. The goal is the time
+// that a token may take, here the minimum of 25 ms. Beside 18 sequences of a batch, a step takes 20 ms.
 //
-//   - Those sequences add 10 ms, and 15 ms are allowed. So the Pacer lets about 1.5 times as many run, and measures again (steps.go).
-//   - The step leaves 5 of 25 ms, or 20 % of the time, for prompts. If 100 kB of prompts have stalled the streams for one second, the
-//     batch may start 20 kB a second (stalls.go).
+//   - Those sequences add 10 ms, and 15 ms are allowed. So the Pacer lets about 1.5 times as many run, and measures
+//     again (steps.go).
+//   - The step leaves 5 of the 25 ms, or 20 % of the time, for prompts. That fraction of the time is called a duty. If
+//     100 kB of prompts have stalled the streams for one second, the batch may start 20 kB per second (stalls.go). A
+//     token bucket enforces that rate.
 //
-// Whatever the step does not explain counts as a stall, so a step that is measured too short still meets the goal. Where the goal
-// rests on the time alone, lower priorities leave the engine once, so that this time can be measured. Their prompts stop
-// with the first stream, and start again at the speed that the engine has proven.
+// A Pacer is a feedback controller, and assumes no formula for how a step grows with the load. It learns about once a
+// second, which is called a reading. Any time that the step does not explain counts as a stall, so the goal is met even
+// if the step is underestimated. If the goal depends on the idle step, lower priorities are drained from the engine
+// once to measure it.
 //
-// An engine with one stream loses as much throughput as an engine with many, so streams gather on few engines (gather.go). Each node
-// has a Pacer for each engine (lockstep.go). All read the sums of ledger.Work, so they come to the same results.
+// A level is the index of a priority in ledger.Work, with 0 for the highest. Each node has a Pacer for each engine
+// (lockstep.go). All nodes read the same sums of ledger.Work, so they reach the same results.
+//
+// An engine with one stream loses as much batch throughput as an engine with many. So streams are gathered on few
+// engines (gather.go).
+//
+// `make admission` measures these rules on random fleets, and `make heuristics` shows what the named ones are needed
+// for.
 //
 // # Limits
 //
-//   - Long conversations that need more than 25 % of the fleet's caches lose hits beside a batch.
-//   - How fast prompts replace a cache is judged by their length. On a hybrid model their checkpoints take room too, so a batch of short
-//     prompts can evict a paused conversation.
-//   - An engine that hangs stalls all streams that have gathered on it. New ones go elsewhere once several have been silent for a few
-//     seconds, and nothing else shows that the engine works.
-//   - Where an event has many tokens, they are estimated from its text. Under speculative decoding, the batch is throttled too much
-//     until the usage of a few answers has corrected that.
+//   - Long conversations that need more than 25 % of the fleet's caches lose cache hits beside a batch.
+//   - The rate at which prompts replace a cache is estimated from their length. On a hybrid model their checkpoints
+//     take memory too, so a batch of short prompts can evict a paused conversation.
+//   - An engine that hangs stalls all streams that were gathered on it. New streams go elsewhere once several have been
+//     silent for a few seconds, and nothing else shows that the engine works.
+//   - If an event has many tokens, their number is estimated from its text. With speculative decoding, the batch is
+//     throttled too much until the usage of a few responses has corrected that estimate.
 //   - A stream that consists of one buffered tool call gives no time per token.
 package pace

@@ -10,33 +10,37 @@ import (
 )
 
 const (
-	// Gathered streams may use up to gatheredDuty of an engine's time for their own prefill, or their first tokens would queue. They may use up
-	// to gatheredFill of its memory or slots.
+	// Gathered streams may use up to gatheredDuty of an engine's time for their own prefill, or their first tokens
+	// would queue. They may use up to gatheredFill of its memory or slots.
 	gatheredDuty = 0.5
 	gatheredFill = 0.6
-	// keepingPart is the part of the engines for Split.Keeping. On eight engines, a third one trades 7 % of the batch for as many hits.
+	// keepingPart is the fraction of the engines for Split.Keeping. Of eight engines, a third one would cost the batch
+	// 7 % of its throughput, and gain the chats as many cache hits.
 	keepingPart = 0.25
-	// From leastSlack on, the streams cost lower priorities so little that gathering would only delay first tokens.
+	// leastSlack is the State.Slack above which streams are not gathered. They then cost lower priorities so little
+	// that gathering would only delay their first tokens.
 	leastSlack = 0.25
-	// loadMemory is over how many seconds a Load is a mean.
+	// loadMemory is the time constant of a Load's moving average, in seconds.
 	loadMemory = 8.0
-	// Lower priorities count from leastLowerLoad of an engine on. They are left lowerSpread times as many engines as
-	// they fill, since pacing hides a part of it.
+	// Lower priorities are ignored below leastLowerLoad of an engine. They are left lowerSpread times as many engines
+	// as they currently fill, because pacing hides a part of their demand.
 	leastLowerLoad = 0.05
 	lowerSpread    = 8
-	// measuredStreams is the most on an engine while their time alone is measured. A gathered crowd would slow itself.
+	// measuredStreams is the maximum number of streams per engine while the idle step is measured. Many gathered
+	// streams would slow each other down.
 	measuredStreams = 6
-	// maxDuty bounds a part of the time in prefill.
+	// maxDuty caps Load.Duty in slowdownOf, which would otherwise divide by zero.
 	maxDuty = 0.95
 )
 
-// Load is what one priority takes of an engine, or of several together.
+// Load is what one priority takes of an engine, or of several engines together.
 type Load struct {
-	// Duty is its part of the time, for prefill. Steps is by how many idle steps its sequences slow each step.
+	// Duty is the fraction of the time spent on the priority's prefill. Steps is how much its sequences lengthen each
+	// step, as a multiple of the idle step.
 	Duty, Steps float64
-	// Fill is its part of the memory or of the slots, whichever is more.
+	// Fill is the priority's fraction of the memory or of the slots, whichever is more.
 	Fill float64
-	// Turnover is the part of the cache that its prompts replace in a second.
+	// Turnover is the fraction of the cache that the priority's prompts replace per second.
 	Turnover float64
 }
 
@@ -55,32 +59,34 @@ func (l *Load) follow(current Load, seconds float64) {
 // size is the load as one number, where 1 is about a whole engine.
 func (l Load) size() float64 { return l.Duty + max(l.Fill, l.Steps/(1+l.Steps)) }
 
-// slowdownOf returns how many idle steps a token takes on an engine with that part of the load.
+// slowdownOf returns how many idle steps a token takes on an engine that has the fraction part of the load.
 func (l Load) slowdownOf(part float64) float64 {
 	return (1 + part*l.Steps) / (1 - min(part*l.Duty, maxDuty))
 }
 
-// fitsOn reports whether so many engines can share the load, if a token may take goal idle steps.
+// fitsOn reports whether the given number of engines can carry the load, if a token may take goal idle steps.
 func (l Load) fitsOn(engines int, goal float64) bool {
 	part := 1 / float64(engines)
 	return l.slowdownOf(part) <= goal && part*l.Duty <= gatheredDuty && part*l.Fill <= gatheredFill
 }
 
-// State is what a Pacer knows of its engine.
+// State is what a Pacer knows about its engine.
 type State struct {
 	Loads [ledger.Priorities]Load
-	// IdleStep is in seconds, and TokenSeconds is the mean time of the last tokens. Both are 0 until a stream has run there.
+	// IdleStep is in seconds, and TokenSeconds is the mean time of the recent tokens. Both are 0 until a stream has run
+	// on the engine.
 	IdleStep, TokenSeconds float64
-	// Slack is the part of the time in which pacing has not held running lower priorities back, 0 to 1.
+	// Slack is the fraction of the time in which lower priorities ran without being throttled, from 0 to 1.
 	Slack float64
-	// KeepsCache says that lower priorities are held back for the sake of paused conversations.
+	// KeepsCache says that lower priorities are throttled so that paused conversations stay cached.
 	KeepsCache bool
-	// Streams run there, and SeeksIdleStep says that their time alone is being measured.
+	// Streams is the number of running streams. SeeksIdleStep says that the idle step is being measured.
 	Streams       int64
 	SeeksIdleStep bool
 }
 
-// loadBelow returns the part of the engine that lower priorities take, or 0 below leastLowerLoad.
+// loadBelow returns the fraction of the engine that priorities below a level take, or 0 if that is less than
+// leastLowerLoad.
 func (s *State) loadBelow(level int) (size float64) {
 	for _, l := range s.Loads[level+1:] {
 		size += l.size()
@@ -101,34 +107,39 @@ func (s *State) keepingOrder() int {
 // Candidate is an engine that a stream could use.
 type Candidate struct {
 	*State
-	// Key names the engine, alike on all nodes. Ref lets the caller find its backend after the sort, and is not read here.
+	// Key identifies the engine, and is the same on all nodes. Ref lets the caller find the backend after the sort, and
+	// is not read here.
 	Key uint64
 	Ref int
 }
 
-// Stream is what Gather needs to know of a request.
+// Stream is what Gather needs to know about a request.
 type Stream struct {
-	// Level is that of its priority.
+	// Level is the level of the request's priority.
 	Level int
-	// Goal is the time per token that its tenant has stated, or 0. Pause is for how long its model's long conversations pause between
-	// turns, or 0 if none has gone on of late.
+	// Goal is the tenant's configured time per token, or 0. Pause is how long the model's long conversations pause
+	// between turns, or 0 if none has continued recently.
 	Goal, Pause time.Duration
 }
 
-// Split says which candidates a priority uses.
+// Split says which of the sorted candidates a priority uses.
 type Split struct {
-	// Needed is how many of the first. It is all of them unless lower priorities have work. The first Overloaded have more than
-	// their part, and should get nothing new.
+	// Needed is the number of leading candidates that the streams use. It is all of them unless lower priorities have
+	// work. The first Overloaded candidates have too much load, and should get no new stream.
 	Needed, Overloaded int
-	// Keeping is how many of the first keep conversations cached for Stream.Pause. That can take all of their time from lower
-	// priorities, so they are only a part of the fleet.
+	// Keeping is the number of leading candidates that keep conversations cached for Stream.Pause. That can stop lower
+	// priorities there almost completely, so it is only a fraction of the fleet.
 	Keeping int
 }
 
-// Gather sorts the candidates for a stream by preference, and splits them.
+// Gather sorts the candidates for a stream by preference, and decides how many of them the streams need.
 //
-// Engines that keep conversations come first, then those without lower priorities, and then those that have most of its own. So the
-// streams stay where they are, and those of a base model join those of its adapters.
+// For example, a batch runs on eight engines, and the chats' own load would fill 1.5 engines. The chats then gather on
+// three engines, and the batch runs unthrottled on the other five.
+//
+// Engines that keep conversations cached come first, then engines without lower priorities, and then those with the
+// most load of the stream's own priority. So streams stay where they are, and the streams of a base model join the
+// streams of its adapters.
 func Gather(all []Candidate, s Stream) (split Split) {
 	var own Load
 	var streams int64
@@ -142,21 +153,22 @@ func Gather(all []Candidate, s Stream) (split Split) {
 			unused++
 		}
 	}
-	if lower == 0 || farBelow*slowest < s.Goal.Seconds() { // a choice of engines gives sooner first tokens
+	if lower == 0 || farBelow*slowest < s.Goal.Seconds() { // more engines give quicker first tokens
 		return Split{Needed: len(all)}
 	}
 	slices.SortFunc(all, s.compare)
 	if all[0].Slack > leastSlack && s.Pause == 0 {
 		return Split{Needed: len(all)}
 	}
-	// The goal is in idle steps. Unless one is stated, a token may take slowdown times as long as with the streams on all engines.
+	// goal is in idle steps. By default, a token may take slowdown times as long as if the streams had all engines.
 	goal := slowdown * own.slowdownOf(1/float64(len(all)))
 	if idle := all[0].IdleStep; idle > 0 {
 		goal = cmp.Or(s.Goal.Seconds()/idle, max(goal, leastGoal/idle))
 	}
 	split.Keeping = int(keepingPart * float64(len(all)))
 	forCache := min(int(math.Ceil(own.Turnover*s.Pause.Seconds())), split.Keeping)
-	// The streams get the engines that lower priorities do not need, and as many as keep their paused conversations cached.
+	// The streams get the engines that lower priorities do not need, and as many as keep their paused conversations
+	// cached.
 	split.Needed = max(len(all)-int(math.Ceil(lowerSpread*lower)), unused, forCache, 1)
 	if all[0].SeeksIdleStep {
 		split.Needed = max(split.Needed, min(1+int(streams)/measuredStreams, len(all)))

@@ -8,14 +8,16 @@ import (
 	"kvca/state/ledger"
 )
 
-// Lockstep paces backends that take every step together as one engine. Most have just one backend. The zero value has none.
+// Lockstep paces backends that run every step together as one engine, such as the data-parallel ranks of a mixture of
+// experts. Most Locksteps have only one backend. The zero value has none.
 //
-// Each backend gets an equal part of what lower priorities may add, and any part admits one request. So their prompts start
-// together and share one stall, where one after the other would each stall all ranks.
+// Each backend gets an equal part of what lower priorities may add, and any positive part admits one request. So the
+// ranks' prompts start together and share one stall. If they started one after another, each prompt would stall all
+// ranks.
 type Lockstep struct {
 	Pacer
 	members []member
-	work    ledger.Work // of all members; its totals count from each one's joining
+	work    ledger.Work // the sum over all members; each member's totals count from when it joined
 }
 
 // member is the latest state of one backend.
@@ -23,21 +25,21 @@ type member struct {
 	key    uint64
 	engine engine
 	work   ledger.Work
-	isRead bool // since the last reading of the pacer
+	isRead bool // Read was called for this member since the pacer's last reading
 }
 
-// engine is what a Pacer needs of a room.Engine, in figures that add up over ranks.
+// engine is what a Pacer needs of a room.Engine, in values that can be added up over ranks.
 type engine struct {
 	ranks, slots float64
-	// memory and used are in bytes, as are the written and unwritten parts of the running answers.
+	// memory and used are in bytes. written is the memory that the running responses have so far.
 	memory, used, written float64
 	// overhead is room.Engine.OverheadMemory.
 	overhead float64
-	// prefillRate is as in room.Engine, and errs high. rateByAnswers follows from first tokens, and errs low.
+	// prefillRate is room.Engine.PrefillRate, the high estimate. rateByAnswers is room.Engine.RateByAnswers.
 	prefillRate, rateByAnswers float64
-	// provenRate is room.Engine.ProvenRate.
+	// provenRate is room.Engine.ProvenRate, the low estimate.
 	provenRate float64
-	// pending is the prefill that it has yet to compute, in bytes.
+	// pending is the prefill that the engine has yet to compute, in bytes.
 	pending float64
 }
 
@@ -49,8 +51,9 @@ func engineOf(e *room.Engine) engine {
 	}
 }
 
-// fillOf returns the part of the memory that some requests take, given their parts of all contexts and of all sequences. contexts is
-// the length of all, in which a shared prefix counts many times. So the memory in use bounds the result.
+// fillOf returns the fraction of the memory that some requests take, given their fractions of all contexts and of all
+// sequences. contexts is the total length of all contexts, in which a shared prefix counts many times. So the result is
+// capped by the memory in use.
 func (e *engine) fillOf(ofContexts, ofSequences, contexts float64) float64 {
 	own, all := ofContexts*contexts+ofSequences*e.overhead, contexts+e.overhead
 	return ratio(own, all) * min(e.used, all) / e.memory
@@ -78,8 +81,8 @@ func (l *Lockstep) indexOf(key uint64) int {
 	return -1
 }
 
-// Limit returns what lower priorities may add to the backend with that key and work. The first call makes it a member. Calls must
-// come in the order of their work and times.
+// Limit returns what lower priorities may add to the backend with that key and work. The first call makes the backend a
+// member. Calls must come in chronological order.
 func (l *Lockstep) Limit(key uint64, e *room.Engine, w *ledger.Work, now time.Duration) room.Pacing {
 	if l.indexOf(key) < 0 {
 		l.members = append(l.members, member{key: key, work: *w})
@@ -100,7 +103,8 @@ func (l *Lockstep) Limit(key uint64, e *room.Engine, w *ledger.Work, now time.Du
 	return limit
 }
 
-// Read lets the pacer learn. It expects about one call a second for each member, and takes one reading for each round of them.
+// Read lets the pacer learn. It expects about one call per second for each member, and takes one reading for each round
+// of such calls.
 func (l *Lockstep) Read(key uint64) {
 	own := l.indexOf(key)
 	if own < 0 {

@@ -18,80 +18,91 @@ type Pacer struct {
 	drain  drain
 	loads  [ledger.Priorities]Load
 
-	// level and streams are those of the highest priority that had streams of late, at streamedAt.
+	// level and streams describe the highest priority that has recently had streams. It last had them at streamedAt.
 	level      int
 	streams    ledger.PriorityWork
 	streamedAt time.Duration
-	// beats counts the reports of tokens that were beatTime apart. The last one came at beatAt.
+	// beats counts the reports of tokens that were at least beatTime apart. The last one came at beatAt.
 	beats  int64
 	beatAt time.Duration
-	// silentSince is from when several streams have run without a token.
+	// silentSince is the time since which several streams have run without any token.
 	silentSince time.Duration
 
-	// debt is the prefill that lower priorities have had beyond the allowed rate, which is in bytes a second.
+	// debt and rate form a token bucket for the prefill of lower priorities. rate is the allowed prefill in bytes per
+	// second, and debt is the bytes that they have had beyond that. They may add prefill while debt is negative.
 	debt, rate float64
-	// duty is that rate as a part of the time.
+	// duty is rate as a fraction of the engine's time.
 	duty float64
-	// slack is the part of the streams' recent time in which lower priorities ran and left their allowance unused.
+	// slack is State.Slack.
 	slack float64
-	// At the last call of limit, they were held to leastDuty, or they ran and had room for more sequences.
+	// isHeld says that the last call of limit allowed lower priorities only leastDuty. hadRoom says that they were
+	// running and could have added more sequences.
 	isHeld, hadRoom bool
 
 	last, lastRead moment
 }
 
 const (
-	// slowdown is the default goal, as a multiple of a token's time alone. It is under 2, since the time swings around it.
+	// slowdown is the default goal, as a multiple of a token's time without lower priorities. It is less than the
+	// promised factor of 2, because the time oscillates around the goal.
 	slowdown = 1.85
 	// leastGoal is the lowest default goal, in seconds. People read far more slowly.
 	leastGoal = 0.025
-	// leastSlowdown replaces a stated goal that is lower, so that no goal starves lower priorities.
+	// leastSlowdown is the lowest goal, as a multiple of a token's time without lower priorities. It replaces a
+	// configured goal that is lower, so that no goal can starve them.
 	leastSlowdown = 1.15
-	// leastDuty is the part of the time that lower priorities get for their prefill in any case.
+	// leastDuty is the fraction of the time that lower priorities get for their prefill in any case.
 	leastDuty = 0.03
-	// farBelow is the factor by which a stated goal must exceed the measured time to need no pacing.
+	// farBelow is the factor by which a configured goal must exceed the measured time per token to turn pacing off.
 	farBelow = 3
-	// untimedToken stands for that time until it is measured, in seconds. It is a step that is full of prompts.
+	// untimedToken is the assumed time per token, in seconds, until it has been measured. It is the time of a step that
+	// is full of prompts.
 	untimedToken = 0.3
-	// drainedPart of the lower priorities' sequences may still run when the idle step is measured, since the last answers take long.
+	// drainedPart is the fraction of the lower priorities' sequences that may still run when the idle step is measured,
+	// because the last responses take long.
 	drainedPart = 1.0 / 32
-	// maxDrainReadings ends that wait after about two minutes.
+	// maxDrainReadings ends the drain after about two minutes.
 	maxDrainReadings = 120
-	// burstSeconds is for how long unused prefill is saved up.
+	// burstSeconds is the depth of the token bucket: unused allowance is saved up for this long.
 	burstSeconds = 0.25
-	// maxDebtSeconds is the longest pause that one prompt causes.
+	// maxDebtSeconds is the longest pause that one prompt can cause.
 	maxDebtSeconds = 30
-	// linger is for how long after its last timed token an engine limits sequences, since those take long to end.
+	// linger is how long after the last timed token the limit on sequences stays active. New streams may come soon, and
+	// sequences take long to end.
 	linger = 15 * time.Second
-	// MaxSilence is longer than a prefill and the first sample behind it.
+	// MaxSilence is how long streams may get no token on a working engine. It is longer than a prefill plus the first
+	// sample after it.
 	MaxSilence = 4 * time.Second
-	// maxFirstSample is for how long streams may hold back prompts on an engine that has no timed token yet.
+	// maxFirstSample is how long streams may pause the prompts of lower priorities on an engine that has no timed token
+	// yet.
 	maxFirstSample = 2 * MaxSilence
 )
 
 // Level returns the index of a priority in ledger.Work.ByPriority.
 func Level(p room.Priority) int { return int(min(max(p, room.First), room.Last) - room.First) }
 
-// drain follows how far lower priorities have left the engine.
+// drain tracks how far lower priorities have left the engine, so that the idle step can be measured.
 type drain struct {
-	from     float64 // their most sequences while the idle step was sought
-	readings int     // of that search
-	alone    int     // readings in which they have not slowed the streams
+	from     float64 // their highest number of sequences during the drain
+	readings int     // the length of the drain so far
+	alone    int     // the readings in which they did not slow the streams
 }
 
-// isOver reports whether tokens with a step of so many seconds count as written alone. A reading stands for a second.
+// isOver reports whether the streams have been alone for long enough to measure the idle step. step is in seconds, and
+// a reading counts as one second.
 func (d *drain) isOver(step float64) bool {
 	return float64(d.alone) >= min(max(aloneReadings, aloneSteps*step), maxAloneReadings) || d.readings >= maxDrainReadings
 }
 
-// moment is an engine's work at one time, summed over all nodes. Sequences and Streams count what runs. Prefill, Events (the timed tokens),
-// Micros (their time) and LogSteps (the logarithms of their median gaps) are totals, so only their growth matters.
+// moment is an engine's work at one time, summed over all nodes. Sequences and Streams count what is running. The other
+// fields are running totals, so only their differences matter: Prefill, Events (the timed tokens), Micros (their time)
+// and LogSteps (the logarithms of their median gaps).
 type moment struct {
 	ledger.Work
 	at time.Duration
 }
 
-// prefillSince returns what the levels from that one on have booked since an earlier moment.
+// prefillSince returns the prefill that this level and all lower priorities have booked since an earlier moment.
 func (m *moment) prefillSince(earlier *moment, level int) (bytes float64) {
 	for i := level; i < ledger.Priorities; i++ {
 		bytes += float64(max(m.ByPriority[i].Prefill-earlier.ByPriority[i].Prefill, 0))
@@ -99,12 +110,13 @@ func (m *moment) prefillSince(earlier *moment, level int) (bytes float64) {
 	return bytes
 }
 
-// limit returns what lower priorities may add to the engine with that work.
+// limit returns what lower priorities may add to the engine, whose current work is w.
 func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
 	p.advance(moment{Work: *w, at: now})
 	p.isHeld, p.hadRoom = false, false
 	p.duty, p.rate = 0, 0
-	// Prompts are limited only while streams run, or their paused conversations have to stay cached. Sequences stay limited for linger.
+	// Prompts are limited only while streams run, or their paused conversations have to stay cached. Sequences stay
+	// limited for linger.
 	limitsPrefill := w.ByPriority[p.level].Streams > 0 || p.keepsCache(now)
 	isTimed := len(p.steps.kept) > 0
 	duty, sequences := 0.0, math.Inf(1)
@@ -120,7 +132,7 @@ func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
 	}
 	p.isHeld = duty <= leastDuty
 	if p.keepsCache(now) {
-		// All prompts together may replace the cache once in a pause, and the streams' own take a part of that.
+		// All prompts together may replace the cache once per pause, and the streams' own prompts use a part of that.
 		duty = min(duty, (1/p.streams.Pause.Seconds()-p.loads[p.level].Turnover)*p.engine.memory/p.stalls.speed)
 	}
 	p.duty = max(duty, leastDuty)
@@ -133,8 +145,9 @@ func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
 	return limit
 }
 
-// awaitsFirstSample reports whether streams have just begun beside busy lower priorities. Between a batch's prompts they would get a
-// token or two a second, so their first sample would come late, and show stalls for steps.
+// awaitsFirstSample reports whether streams have just begun beside busy lower priorities, whose prompts should then
+// pause. Between a batch's prompts, the streams would get only a token or two per second. So their first sample would
+// come late, and would mistake stalls for steps.
 func (p *Pacer) awaitsFirstSample() bool {
 	lowerDuty := 0.0
 	for _, l := range p.loads[p.level+1:] {
@@ -143,8 +156,9 @@ func (p *Pacer) awaitsFirstSample() bool {
 	return p.last.ByPriority[p.level].Streams > 0 && p.stalls.unread < maxFirstSample.Seconds() && lowerDuty >= leastLowerLoad
 }
 
-// allowance returns the part of the time that the goal leaves for the prompts of lower priorities, and their most sequences.
-// Both shrink by as much as the most recent tokens miss the goal, since the speed of prefill takes many seconds to follow.
+// allowance returns the fraction of the time that the goal leaves for the prompts of lower priorities, and their
+// maximum number of sequences. Both shrink in proportion while the most recent tokens miss the goal, because the
+// estimate of stalls takes many seconds to adapt.
 func (p *Pacer) allowance() (duty, sequences float64) {
 	goal, step := p.goal(), p.step()
 	longestStep := goal * (1 - p.loads[p.level].Duty)
@@ -158,23 +172,26 @@ func (p *Pacer) allowance() (duty, sequences float64) {
 	return part * (longestStep - step) / goal, max(part*p.steps.sequencesWithin(longestStep, fewSequences*p.engine.ranks), 1)
 }
 
-// step returns the seconds of a step without prompts. The times of first tokens tell how long the prompts should have taken.
+// step returns the time of a step without prompts, in seconds.
 func (p *Pacer) step() float64 {
 	return p.steps.current(p.stalls.perToken(), p.stalls.prefillRate()/p.engine.rateByAnswers)
 }
 
-// seeksIdleStep reports whether the goal rests on a step that lower priorities may have slowed.
+// seeksIdleStep reports whether the goal depends on an idle step that has not been measured without lower priorities
+// yet.
 func (p *Pacer) seeksIdleStep() bool {
 	return !p.steps.isIdleKnown && p.goal() > goalOf(&p.streams, 0) && heuristic.Uses("idle-step-drain")
 }
 
-// Beats returns a count that grows while any stream of any node gets tokens, by one for each step at most.
+// Beats returns a counter that grows while any stream of any node gets tokens, by at most one per step.
 func (p *Pacer) Beats() int64 { return p.beats }
 
-// IsSilent reports whether several streams had all got nothing for seconds at the last call of limit. The engine may hang.
+// IsSilent reports whether several streams had all received nothing for MaxSilence at the last call of limit. The
+// engine may be hung.
 func (p *Pacer) IsSilent() bool { return p.last.at-p.silentSince > MaxSilence }
 
-// keepsCache reports whether a paused conversation may come back. All prompts together must not replace the cache sooner.
+// keepsCache reports whether a paused conversation may still continue. Prompts must not replace the whole cache before
+// then.
 func (p *Pacer) keepsCache(now time.Duration) bool { return now < p.streamedAt+p.streams.Pause }
 
 // SequencesBelow counts the running sequences of the priorities below a level.
@@ -185,8 +202,9 @@ func SequencesBelow(w *ledger.Work, level int) (sequences int64) {
 	return sequences
 }
 
-// advance counts the time since the last call. A debt stands still between two streams, or each short stream would meet a long prompt.
-// The prompts that are still pending when streams begin are a debt too, or the engine would never catch up with them.
+// advance accounts for the time since the last call. The debt is frozen while no stream runs, or every short stream
+// would coincide with a long prompt. Prompts that are still pending when streams begin count as debt too, or the engine
+// would never catch up with them.
 func (p *Pacer) advance(now moment) {
 	seconds, hadStreams := max(now.at-p.last.at, 0).Seconds(), p.last.ByPriority[p.level].Streams > 0
 	if hadStreams || p.keepsCache(now.at) {
@@ -214,8 +232,9 @@ func (p *Pacer) advance(now moment) {
 	}
 }
 
-// settleDebt counts the prefill of the seconds since the last call. The rate allows for the mean prefill of the streams' priority, so
-// lower priorities also pay for what exceeds that mean. The least duty is theirs in any case.
+// settleDebt updates the token bucket for the seconds since the last call. The rate assumes the mean prefill of the
+// streams' own priority, so lower priorities are also charged for any excess over that mean. They keep leastDuty in any
+// case.
 func (p *Pacer) settleDebt(now *moment, seconds float64) {
 	prefill, rate := now.prefillSince(&p.last, p.level+1), p.rate
 	if p.duty > leastDuty {
@@ -230,18 +249,19 @@ func (p *Pacer) settleDebt(now *moment, seconds float64) {
 	}
 }
 
-// isFarBelowGoal reports whether all streams have stated a goal that needs no care.
+// isFarBelowGoal reports whether all streams have a configured goal that is met without pacing.
 func (p *Pacer) isFarBelowGoal() bool {
 	return p.streams.Unstated == 0 && farBelow*cmp.Or(p.stalls.perToken(), untimedToken) < p.streams.Goal.Seconds()
 }
 
-// goal returns the seconds that a token may take. Without lower priorities the streams would have all engines.
+// goal returns the seconds that a token may take. It is based on the time per token without lower priorities, when the
+// streams would be spread over all engines.
 func (p *Pacer) goal() float64 {
 	spread := float64(cmp.Or(p.streams.GatheredPercent, 100)) / 100
 	return goalOf(&p.streams, p.steps.idle.seconds*p.loads[p.level].slowdownOf(spread))
 }
 
-// goalOf returns the strictest goal of streams whose tokens take so many seconds alone.
+// goalOf returns the strictest goal among streams whose tokens take alone seconds without lower priorities.
 func goalOf(streams *ledger.PriorityWork, alone float64) float64 {
 	goal, usual := streams.Goal.Seconds(), max(leastGoal, slowdown*alone)
 	if goal == 0 || streams.Unstated > 0 && usual < goal {
@@ -276,8 +296,9 @@ func (p *Pacer) readTokens(now, before *moment) {
 	p.stalls.learnSpeed(p.engine.prefillRate, p.leastSpeed(), p.isHeld)
 }
 
-// leastSpeed returns the speed of prefill that the engine has proven, or 0 if the stalls exceed what the goal leaves them. Steps vary,
-// and beside few prompts that alone looks like a very low speed.
+// leastSpeed returns the lower limit for stalls.speed, which is the engine's proven prefill speed. Steps vary, and
+// beside few prompts that variation alone would look like a very low speed. There is no lower limit while the stalls
+// exceed what the goal allows.
 func (p *Pacer) leastSpeed() float64 {
 	if p.stalls.inSteps() < p.step()/p.goal() {
 		return 0
@@ -285,8 +306,8 @@ func (p *Pacer) leastSpeed() float64 {
 	return p.engine.provenRate
 }
 
-// readDrain takes the sequences of lower priorities, and whether they had hardly any prefill.
-// Readings without tokens count too, or rare streams would keep an engine empty for long.
+// readDrain updates the drain. lower is the number of sequences of lower priorities, and isQuiet says that they had
+// hardly any prefill. Readings without tokens count too, or rare streams would keep an engine empty for long.
 func (p *Pacer) readDrain(lower float64, isQuiet bool) {
 	d := &p.drain
 	if p.isHeld && p.seeksIdleStep() {
@@ -297,13 +318,13 @@ func (p *Pacer) readDrain(lower float64, isQuiet bool) {
 	}
 	if isQuiet && lower <= max(fewSequences*p.engine.ranks, drainedPart*d.from) {
 		d.alone++
-	} else if d.readings == 0 { // during the search, quiet readings add up
+	} else if d.readings == 0 { // during a drain, quiet readings need not be consecutive
 		d.alone = 0
 	}
 }
 
-// readLoads updates what each priority takes of the engine. Its share of the step's growth is its share of the sequences or of the
-// contexts, whichever is less. The level -1 has all priorities below it.
+// readLoads updates what each priority takes of the engine. A priority's share of the step's growth is its share of the
+// sequences or of the contexts, whichever is less. The level -1 stands for all priorities.
 func (p *Pacer) readLoads(now, before *moment) {
 	seconds, contexts, sequences := (now.at - before.at).Seconds(), p.engine.written, float64(SequencesBelow(&now.Work, -1))
 	for _, work := range now.ByPriority {
@@ -318,7 +339,7 @@ func (p *Pacer) readLoads(now, before *moment) {
 		if p.engine.slots > 0 {
 			fill = max(fill, float64(work.Sequences)/p.engine.slots)
 		}
-		if level == p.level { // the idle step has some of its sequences
+		if level == p.level { // the idle step already includes some of its sequences
 			ofSequences = ratio(max(float64(work.Sequences)-p.steps.idle.own, 0), sequences-p.steps.idle.own)
 		}
 		duty := prefill / cmp.Or(p.stalls.speed, p.engine.prefillRate)

@@ -7,28 +7,34 @@ import (
 )
 
 const (
-	// keptReadings is how long a step is kept to tell stalls from steps, since for some seconds all steps may have prompts.
+	// keptReadings is the window over which the quickest step is taken. It is long, because every step may include
+	// prompts for several seconds.
 	keptReadings = 12
-	// recentReadings is how long a step counts for the limit on sequences.
+	// recentReadings is the window for the limit on sequences, and for updates of the idle step.
 	recentReadings = 4
-	// fewSequences of lower priorities on a rank hardly slow its step.
+	// fewSequences is the number of sequences per rank that hardly slows a step.
 	fewSequences = 2
-	// maxRise is the largest factor by which sequences may exceed those of a measured step.
+	// maxRise is the largest factor by which the sequences may exceed their number at a measured step.
 	maxRise = 4
-	// aloneReadings is how many readings without lower priorities show the idle step. The first ones may still have their prompts.
+	// aloneReadings is the number of readings without lower priorities that are needed to measure the idle step. The
+	// first ones may still include their prompts.
 	aloneReadings = 3
-	// aloneSteps is how many steps that time must have too. A sample is up to three events old, and an event may have 20 tokens.
+	// aloneSteps is the number of steps that those readings must also cover. A sample is up to three events old, and an
+	// event may have 20 tokens.
 	aloneSteps = 60
-	// maxAloneReadings bounds that on a slow engine, where rare streams would keep lower priorities out for minutes.
+	// maxAloneReadings caps that time on a slow engine, where rare streams would otherwise keep lower priorities out
+	// for minutes.
 	maxAloneReadings = 6
-	// outdatedFactor is how many idle steps a nearly empty engine must take for the idle step to be measured again.
+	// outdatedFactor triggers a new measurement of the idle step, when a nearly empty engine's steps take this many
+	// times as long.
 	outdatedFactor = 1.5
 )
 
-// step is the measured time of a step, with the sequences of the streams' own priority and of lower ones.
+// step is the measured time of a step, with the numbers of sequences of the streams' own priority and of lower
+// priorities.
 type step struct{ seconds, own, lower float64 }
 
-// steps has an engine's measured steps. The zero value has none.
+// steps has an engine's recently measured steps. The zero value has none.
 type steps struct {
 	kept []step
 	// idle is the quickest step. Until isIdleKnown, lower priorities may have slowed it.
@@ -36,7 +42,8 @@ type steps struct {
 	isIdleKnown bool
 }
 
-// add takes the step of a reading. isAlone says that lower priorities have not slowed it. current is the step so far, without prompts.
+// add records the step of a reading. isAlone says that lower priorities did not slow it. current is the previous result
+// of steps.current.
 func (s *steps) add(next step, isAlone bool, current float64) {
 	s.kept = append(s.last(keptReadings-1), next)
 	hasUsualStreams := next.own <= s.idle.own+fewSequences
@@ -60,7 +67,8 @@ func (s *steps) add(next step, isAlone bool, current float64) {
 
 func (s *steps) last(readings int) []step { return s.kept[max(len(s.kept)-readings, 0):] }
 
-// quickest returns the seconds of the quickest step in the last readings, or 0. Prompts can only make a step longer.
+// quickest returns the minimum step of the last readings in seconds, or 0. This windowed minimum filters out prompts,
+// which can only make a step longer.
 func (s *steps) quickest(readings int) (least float64) {
 	for _, r := range s.last(readings) {
 		least = min(cmp.Or(least, r.seconds), r.seconds)
@@ -68,11 +76,13 @@ func (s *steps) quickest(readings int) (least float64) {
 	return least
 }
 
-// current returns the seconds of a step without prompts, and errs low. It follows a rise at once only where prompts, which seem to take
-// that part of the time, can't be the cause. Every event may span a prompt, so beside few sequences a step is at most what prompts leave of a token's time.
+// current returns a low estimate of a step without prompts, in seconds. perToken is the mean time per token, and
+// inPrefill is the estimated fraction of the time that prompts take. If every event spans a prompt, even the quickest
+// step includes one. So beside few sequences, the step is capped at the part of a token's time that prompts don't
+// explain.
 func (s *steps) current(perToken, inPrefill float64) float64 {
 	measured := s.quickest(keptReadings)
-	if r := s.last(1); len(r) > 0 && r[0].lower > r[0].own+fewSequences { // these explain a long step, and inPrefill errs high
+	if r := s.last(1); len(r) > 0 && r[0].lower > r[0].own+fewSequences { // these sequences explain a long step, and inPrefill may be too high
 		return measured
 	}
 	if !heuristic.Uses("step-without-prompts") {
@@ -81,8 +91,9 @@ func (s *steps) current(perToken, inPrefill float64) float64 {
 	return min(measured, max(s.idle.seconds, max(s.quickest(recentReadings), perToken)*(1-inPrefill)))
 }
 
-// sequencesWithin returns how many sequences of lower priorities may run until the next reading, if a step may take so many seconds.
-// It takes a further sequence to cost no more than the running ones do.
+// sequencesWithin returns how many sequences of lower priorities may run until the next reading, if a step may take the
+// given seconds. It extrapolates linearly from the recent steps. few is added on both sides, so that the number can
+// grow from 0.
 func (s *steps) sequencesWithin(seconds, few float64) (most float64) {
 	idle := 0.0
 	if s.isIdleKnown {

@@ -12,31 +12,32 @@ const (
 	// A sample ends after sampleGaps gaps between events, or after sampleTime.
 	sampleGaps = 15
 	sampleTime = time.Second
-	// sameStep is the time within which events are taken to be of one step.
+	// sameStep is the time within which events are assumed to come from the same step.
 	sameStep = time.Millisecond
-	// beatTime is the same for the reports of several nodes.
+	// beatTime is the same for reports from several nodes.
 	beatTime = 200 * time.Millisecond
 )
 
-// Timer times the tokens of one stream. A gap counts once a further event has come, since the tokens of the last one are uncertain.
-// The zero value has seen none.
+// Timer measures the time per token of one stream, in samples of several gaps between events. A gap counts only once a
+// further event has come, because the number of tokens in the last event is uncertain. The zero value has seen no
+// event.
 type Timer struct {
 	counted, latest Mark
-	// The sample has count gaps, each divided by its tokens, and their sums.
+	// The current sample has count gaps, each divided by its tokens. tokens and took are the sums over the sample.
 	gaps   [sampleGaps]time.Duration
 	count  int
 	tokens float64
 	took   time.Duration
 }
 
-// Mark is a stream's progress at one time: its estimated tokens in all, and Pacer.Beats of its engine.
+// Mark is a stream's progress at one time: its estimated total of tokens, and Pacer.Beats of its engine.
 type Mark struct {
 	Tokens float64
 	Beats  int64
 	At     time.Duration
 }
 
-// Add notes an event. It reports whether MoveSample is due, and ignores events until then.
+// Add records an event, and reports whether MoveSample is due. A full sample ignores further events until then.
 func (t *Timer) Add(m Mark) (isDue bool) {
 	switch {
 	case m.Tokens <= t.latest.Tokens || t.count == sampleGaps:
@@ -49,7 +50,9 @@ func (t *Timer) Add(m Mark) (isDue bool) {
 	return t.count == sampleGaps || t.took >= sampleTime
 }
 
-// countGap leaves out a gap in which the engine took more steps than the stream got tokens. A beat may fall on either end of a real stall.
+// countGap adds the gap between the last two events to the sample. It skips a gap in which the engine ran more steps
+// than the stream got tokens, since the stream's output was then hidden and not stalled. The tolerance is two beats,
+// one for each end of a real stall.
 func (t *Timer) countGap() {
 	tokens, took := t.latest.Tokens-t.counted.Tokens, t.latest.At-t.counted.At
 	if t.counted.Tokens == 0 || float64(t.latest.Beats-t.counted.Beats) > tokens+2 {

@@ -9,82 +9,89 @@ import (
 	"kvca/internal/heuristic"
 )
 
-// History learns from one kind of request of one tenant. The zero value knows nothing.
+// History forecasts the requests of one kind from one tenant, from the latest such requests. The zero value has seen
+// none.
 //
-// The first answers to end are the shortest. So each request that has begun before any had ended counts as a long one until
-// it ends, and an unknown batch enters gradually.
+// It is separate from the model's mean response length in package kvca/router/estimate. Routing needs one mean over all
+// tenants, but memory has to be booked for the distribution of one tenant's current job.
+//
+// The first responses to end are the shortest ones (survivorship bias). So each request that began before any response
+// had ended counts as long until it ends, and an unknown batch is admitted gradually.
 type History struct {
 	job
-	running, guessed int // requests, and those of them that have begun before any had ended
+	running, guessed int // the running requests, and how many of them began before any response had ended
 	lastEnd          time.Duration
 }
 
 const (
-	// unknownTokens is the length that is expected of an answer of which nothing is known: that of a reasoning model.
+	// unknownTokens is the expected length of a response about which nothing is known. It is typical of a reasoning
+	// model.
 	unknownTokens = 2048
-	// keptSamples is how many of the latest requests count.
+	// keptSamples is the number of latest requests that the forecast uses.
 	keptSamples = 32
-	// A request may belong to another job after jobPause without one, or if its limit is jobLimitFactor times the highest so far.
+	// A request is taken to start a new job after jobPause without any request, or if its token limit exceeds
+	// jobLimitFactor times the highest limit so far.
 	jobPause       = 2 * time.Minute
 	jobLimitFactor = 4
 )
 
-// Outcome is what one request has taken. Each field is 0 if it is unknown.
+// Outcome is what one request turned out to take. Each field is 0 if it is unknown.
 type Outcome struct {
-	// AnswerTokens is the length of each of its answers, if they were whole.
+	// AnswerTokens is the length of each of the request's responses, if they were complete.
 	AnswerTokens int64
-	// SilentTokens is how many of them the engine wrote before a stream's first output.
+	// SilentTokens is how many of those tokens the engine generated before a stream's first output.
 	SilentTokens float64
-	// TokensPerByte is the engine's count of its prompt, divided by its length.
+	// TokensPerByte is the engine's count of prompt tokens, divided by the prompt's length.
 	TokensPerByte float64
-	// Seconds is the time from its booking to its successful end.
+	// Seconds is the time from the request's booking to its successful end.
 	Seconds float64
 }
 
 // Forecast is what is expected of a request.
 type Forecast struct {
-	// HeldTokens is how much of one of its answers is in memory on average over its time.
+	// HeldTokens is how much of a response is in memory, on average over its duration.
 	HeldTokens float64
-	// PeakTokens is that answer's part of the most that many such answers hold at once, even if they begin together. It is the
-	// whole length if all are equally long, and about half of it if they vary.
+	// PeakTokens is the peak memory of many such responses that begin together, divided by their number. It is the
+	// whole length if all responses are equally long, and about half the mean length if they vary.
 	PeakTokens float64
-	// MostTokens is what a single answer may reach.
+	// MostTokens is the length that a single response may reach.
 	MostTokens float64
-	// SeenTokens is the longest recent answer, or MostTokens before any has ended.
+	// SeenTokens is the longest recent response, or MostTokens before any has ended.
 	SeenTokens float64
 	// SilentTokens is the highest recent Outcome.SilentTokens.
 	SilentTokens float64
 
-	// These are the mean and the highest Outcome.TokensPerByte, and the mean Outcome.Seconds. Each is 0 if it is unknown.
+	// TokensPerByte and MostTokensPerByte are the mean and the maximum of Outcome.TokensPerByte, and Seconds is the
+	// mean of Outcome.Seconds. Each is 0 if it is unknown.
 	TokensPerByte, MostTokensPerByte, Seconds float64
 	// MeasuredPrompts is how many of the job's requests have had an Outcome.TokensPerByte.
 	MeasuredPrompts int
 }
 
-// job is the part of a History that holds while a tenant sends similar requests.
+// job is the part of a History that stays valid while a tenant sends similar requests.
 type job struct {
 	answers, silences, prompts, seconds samples
-	learned                             Forecast // from those
-	limit                               float64  // the highest that a request had, in tokens
+	learned                             Forecast // calculated from the samples
+	limit                               float64  // the highest token limit of any request
 }
 
-// samples has the latest values of something.
+// samples is a ring buffer of the latest values.
 type samples struct {
 	ring  [keptSamples]float64
-	count int // ever
+	count int // the number of values that were ever added
 }
 
-// add returns the kept values with the new one, in no order.
+// add stores a value, and returns all stored values in no particular order.
 func (s *samples) add(value float64) []float64 {
 	s.ring[s.count%keptSamples] = value
 	s.count++
 	return s.ring[:min(s.count, keptSamples)]
 }
 
-// IsIdle reports whether nothing that it knows counts any more.
+// IsIdle reports whether the job has ended, so that the History can be deleted.
 func (h *History) IsIdle(now time.Duration) bool { return h.running == 0 && now-h.lastEnd > jobPause }
 
-// isNewJob reports whether the requests so far say nothing of one with that limit.
+// isNewJob reports whether the earlier requests say nothing about a request with this token limit.
 func (h *History) isNewJob(limit int64, now time.Duration) bool {
 	return h.IsIdle(now) || limitOrInfinity(limit) > jobLimitFactor*h.limit
 }
@@ -96,8 +103,9 @@ func limitOrInfinity(limit int64) float64 {
 	return float64(limit)
 }
 
-// Expect forecasts a request of that priority with the client's limit in tokens, which is 0 for none. usual is the length of the
-// model's other answers. Only a request that need not fit is taken to be like those.
+// Expect forecasts a request. limit is the client's token limit, or 0 for none. usual is the mean length of the model's
+// responses. While the job is unknown, a request that need not fit is expected to have that length, and any other
+// request at least unknownTokens.
 func (h *History) Expect(priority Priority, limit int64, usual float64, now time.Duration) (f Forecast) {
 	most := limitOrInfinity(limit)
 	guess := usual
@@ -118,7 +126,8 @@ func (h *History) Expect(priority Priority, limit int64, usual float64, now time
 	return f
 }
 
-// Begin counts a request with the client's limit, or 0. Pass its result to End, however the request ends.
+// Begin counts a request with the client's token limit, or 0 for none. Pass the result to End, however the request
+// ends.
 func (h *History) Begin(limit int64, now time.Duration) (isGuessed bool) {
 	if h.isNewJob(limit, now) {
 		h.job = job{}
@@ -154,7 +163,7 @@ func (h *History) End(isGuessed bool, o Outcome, now time.Duration) {
 	}
 }
 
-// setAnswers sums up 1 to keptSamples lengths above 0.
+// setAnswers calculates the forecast from 1 to keptSamples response lengths, which are all above 0.
 func (f *Forecast) setAnswers(lengths []float64) {
 	sorted := append(make([]float64, 0, keptSamples), lengths...)
 	slices.Sort(sorted)
@@ -164,7 +173,7 @@ func (f *Forecast) setAnswers(lengths []float64) {
 		squares += length * length
 		together = max(together, length*float64(len(sorted)-i)/float64(len(sorted)))
 	}
-	f.HeldTokens = squares / sum / 2 // a long answer also stays for longer
+	f.HeldTokens = squares / sum / 2 // weighted by length, since a long response also stays longer
 	f.PeakTokens = max(f.HeldTokens, together)
 	f.MostTokens = sorted[len(sorted)-1]
 	f.SeenTokens = f.MostTokens

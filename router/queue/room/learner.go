@@ -8,42 +8,46 @@ import (
 	"kvca/state/average"
 )
 
-// Reading is what an engine has shown at one moment, usually by its metrics.
+// Reading is one sample of an engine's state, usually from its metrics.
 type Reading struct {
 	// At is the time, on any clock that the calls of one Learner share.
 	At time.Duration
-	// Booked is all prefill that the nodes have ever booked on the engine. It may wrap around.
+	// Booked is the total prefill that all nodes have ever booked on the engine. It may wrap around.
 	Booked int64
 
 	// HasGauges says that the next five fields are set.
 	HasGauges bool
-	// Usage is the part of its memory that is in use, 0 if that is unknown.
+	// Usage is the fraction of the memory that is in use, or 0 if that is unknown.
 	Usage float64
 	// Running and Waiting count sequences, foreign ones included.
 	Running, Waiting int64
-	// LongestPrompt is the part of its memory that the longest of its recent prompts takes, 0 if that is unknown.
+	// LongestPrompt is the fraction of the memory that the longest recent prompt takes, or 0 if that is unknown.
 	LongestPrompt float64
-	// PromptsFillSteps says that its counters show prefill as what the waiting sequences wait for.
+	// PromptsFillSteps says that the waiting sequences wait for prefill time, and not for slots or memory. See
+	// Progress.
 	PromptsFillSteps bool
 
-	// Computed is the prefill that it has ended since the last reading, if it HasCounter.
+	// Computed is the prefill that the engine has finished since the last reading. It is valid only if HasCounter is
+	// true.
 	Computed   int64
 	HasCounter bool
 
-	// Late is how many requests of the gateway have had no output by their Engine.Deadline. Only an engine without gauges needs it.
+	// Late is the number of the gateway's requests that have had no output by their Engine.Deadline. It is needed only
+	// without gauges.
 	Late int64
 }
 
-// ownWaiting is how many sequences would wait if the foreign ones came last.
+// ownWaiting returns the number of waiting sequences that foreign requests can't account for.
 func (r *Reading) ownWaiting(e *Engine) int64 { return max(r.Waiting-e.Foreign, 0) }
 
-// lacksMemoryFor reports whether one more sequence would fill the memory. It takes that part of it, and no less than the running ones do.
+// lacksMemoryFor reports whether one more sequence would fill the memory. That sequence is assumed to take the fraction
+// part of the memory, or as much as a running sequence if that is more.
 func (r *Reading) lacksMemoryFor(part float64) bool {
 	const fullUsage = 0.95
 	return r.Usage+max(part, r.Usage/float64(max(r.Running, 1))) > fullUsage
 }
 
-// Learner keeps what the readings of one engine have shown. The zero value knows nothing.
+// Learner has what was learned from the readings of one engine. The zero value has learned nothing.
 type Learner struct {
 	gauge    gauge
 	speed    prefillSpeed
@@ -52,15 +56,16 @@ type Learner struct {
 	hasQueue bool
 }
 
-// Complete adds what is learned to an engine whose other fields are set. Its PrefillRate stays until readings have moved it.
+// Complete applies what was learned to an engine whose other fields are set. The engine keeps its PrefillRate until
+// readings have changed the estimate.
 func (l *Learner) Complete(e *Engine, now time.Duration) {
 	e.gauge = l.gauge
-	e.untold = l.slots.slotBounds // what probing has shown of the slots of an engine that does not tell them
+	e.untold = l.slots.slotBounds
 	e.scarce = l.scarcity.scarce
 	e.throughput = l.speed.booked.lastingRate.Or(0)
 	e.quickest = l.speed.quickest
 	e.hasQueue = l.hasQueue
-	e.modelRate = e.PrefillRate // the speed by the model's answers, before this engine's own replaces it
+	e.modelRate = e.PrefillRate
 	if heuristic.Uses("prefill-speed-search") {
 		e.PrefillRate = cmp.Or(l.speed.rate, e.PrefillRate)
 	}
@@ -69,8 +74,8 @@ func (l *Learner) Complete(e *Engine, now time.Duration) {
 	}
 }
 
-// Read learns from a reading, of which it expects about one a second. e is the engine at that moment, before Complete. The
-// result says that the engine has computed all prompts that are booked on it.
+// Read learns from a reading. It expects about one reading per second. e is the engine at that moment, before Complete.
+// The result says that the engine has computed all prompts that are booked on it.
 func (l *Learner) Read(e *Engine, r *Reading) (isPrefillOver bool) {
 	l.hasQueue = r.ownWaiting(e) > 0
 	l.gauge.read(e, r)
@@ -82,15 +87,17 @@ func (l *Learner) Read(e *Engine, r *Reading) (isPrefillOver bool) {
 	return l.speed.read(e, r, r.HasGauges && !r.PromptsFillSteps && (lacking == Slots || r.lacksMemoryFor(0)))
 }
 
-// ReadSlots is Read for a gateway that books no room, and so learns only the slots. Of e it needs Slots, Replicas, Sequences,
-// Foreign, Prefill and PrefillRate.
+// ReadSlots is Read without --max-active auto, where only the slots are learned. It needs the fields Slots, Replicas,
+// Sequences, Foreign, Prefill and PrefillRate of e.
 func (l *Learner) ReadSlots(e *Engine, r *Reading) { l.slots.read(e, r) }
 
-// LearnedSlots returns how many sequences the engine ran beside its last lasting queue, or 0. The number ends once clearly more run,
-// or within about two busy minutes without a queue: routing by too low a number would never show that more can run.
+// LearnedSlots returns how many sequences the engine ran when it last had a lasting queue, or 0. The number is
+// forgotten once clearly more sequences run, or after about two busy minutes without a queue. Otherwise routing by too
+// low a number would never discover that more can run.
 func (l *Learner) LearnedSlots() int64 { return l.slots.ceiling }
 
-// AddBooking counts a request that this node has booked with so much prefill. isTimed says that a timer may end that prefill.
+// AddBooking counts a request that this node has booked, with its bytes of prefill. isTimed says that a timer may end
+// that prefill.
 func (l *Learner) AddBooking(d *Size, prefill int64, isTimed bool) {
 	l.speed.mix.add(d, prefill, isTimed)
 	if d.Priority.LeavesHeadroom() {
@@ -98,7 +105,7 @@ func (l *Learner) AddBooking(d *Size, prefill int64, isTimed bool) {
 	}
 }
 
-// AddOutput counts a request whose first output has come so long after its booking.
+// AddOutput records the time from a request's booking to its first output.
 func (l *Learner) AddOutput(after time.Duration) {
 	l.speed.quickest = max(min(cmp.Or(l.speed.quickest, after), after), 1)
 }
@@ -128,32 +135,38 @@ func (s *scarcity) add(lacking Resource) {
 }
 
 const (
-	// gaugeNoise is the part of the memory that is added to both sides of the ratio, so that a nearly empty engine teaches little.
+	// gaugeNoise is the fraction of the memory that is added to both sides of the ratio, so that a nearly empty engine
+	// changes it little.
 	gaugeNoise = 0.02
-	// ratioFade is the part of the way back to 1 that the ratio goes with each reading, as far as that reading allows.
+	// ratioFade is the fraction by which the ratio decays towards 1 at each reading, as far as that reading allows.
 	ratioFade = 0.05
 	// The ratio stays between 1/maxRatio and maxRatio.
 	maxRatio = 16.0
 )
 
-// gauge corrects the booked memory by the engine's reports of the memory in use. The zero value corrects nothing.
+// gauge corrects the booked memory by the memory use that the engine reports. It does not learn the size of the memory,
+// which is Engine.Memory. The zero value corrects nothing.
 //
-// A report does not tell how much of the answers is written. So it only bounds the ratio of true to booked memory: the
-// requests have their prompts at least, and their booked answers at most. The ratio moves as little as those bounds demand.
+// A reading does not show how much of the responses has been generated, so it only bounds the ratio of true to booked
+// memory. For example, 100 kB are booked for prompts and 100 kB for responses, and the engine uses 300 kB. The ratio is
+// then between 1.5, if the responses are complete, and 3, if they have just begun. The ratio moves only as far as those
+// bounds require.
 type gauge struct {
-	// ratio is above 1 for large pictures and for long answers. It is below 1 for a prefix that several nodes have counted.
-	// 0 stands for 1.
+	// ratio is above 1 for large images and for unexpectedly long responses. It is below 1 for a prefix that several
+	// nodes have counted. 0 means 1.
 	ratio float64
-	// windowFactor is the memory of all sliding windows for each byte within one. The ratio corrects what that leaves unexplained.
+	// windowFactor is the memory of all sliding-window layers for each byte within the window. The ratio corrects what
+	// this factor leaves unexplained.
 	windowFactor float64
-	// written is the memory of the answers at the last reading, when so many prompts were booked.
+	// written is the memory of the responses at the last reading, and prompts is the booked memory of the prompts at
+	// that time.
 	written float64
 	prompts int64
 	// foreign is the memory of the requests that bypass the gateway.
 	foreign float64
 }
 
-// read takes a reading of an engine.
+// read updates the correction from a reading.
 func (g *gauge) read(e *Engine, r *Reading) {
 	if !(r.Usage > 0) || e.Memory == 0 {
 		*g = gauge{ratio: g.fadedRatio(), windowFactor: g.windowFactor}
@@ -193,31 +206,34 @@ func (g *gauge) fadedRatio() float64 {
 	return 1 + (1-ratioFade)*(g.scale(1)-1)
 }
 
-// scale returns the memory that the engine takes for so much booked memory.
+// scale converts booked memory into the memory that the engine really takes.
 func (g *gauge) scale(booked int64) float64 { return cmp.Or(g.ratio, 1) * float64(booked) }
 
-// inUse returns the memory of so many booked prompts, and of what their answers had at the last reading. That shrinks as requests end.
+// inUse returns the memory of the booked prompts, plus the memory of their responses at the last reading. The second
+// part shrinks in proportion as requests end.
 func (g *gauge) inUse(prompts int64) float64 {
 	return g.scale(prompts) + g.written*min(float64(prompts)/float64(max(g.prompts, 1)), 1)
 }
 
-// BusyStepTokens is the mean prefill of a step from which its token budget may be what requests wait
-// for. It is half of vLLM's least default for --max-num-batched-tokens.
+// BusyStepTokens is the mean prefill per engine step above which requests may be waiting for the step's token budget.
+// It is half of vLLM's lowest default for --max-num-batched-tokens.
 const BusyStepTokens = 1024
 
-// Progress is what vLLM's metrics show between two readings, in tokens.
+// Progress is the change of vLLM's metrics between two readings, in tokens.
 type Progress struct {
 	// Prefill counts the uncached tokens of the prompts that were completed.
 	Prefill float64
-	// Generated counts the tokens of answers, and FirstTokens the answers that have begun. An embedding counts only in FirstTokens.
+	// Generated counts output tokens, and FirstTokens counts the responses that have begun. An embedding counts only in
+	// FirstTokens.
 	Generated, FirstTokens float64
-	// CacheGrowth is by how much the cache in use has grown. An unfinished prompt shows only here.
+	// CacheGrowth is how much the KV cache in use has grown. An unfinished prompt shows only here.
 	CacheGrowth float64
 }
 
-// PromptsFillSteps reports whether the steps had more than BusyStepTokens of prefill each. A step generates about one token
-// for each running sequence: 20 tokens for 4 sequences are 5 steps, which 10,000 tokens of prefill fill. First tokens count no steps,
-// since any number of prompts may end in one step without ever showing as running.
+// PromptsFillSteps reports whether the engine's steps had more than BusyStepTokens of prefill each. A step generates
+// about one token for each running sequence. For example, 20 tokens for 4 sequences are 5 steps, and 10,000 tokens of
+// prefill fill those steps. First tokens are not counted as steps, because any number of prompts may finish in one step
+// without ever showing as running.
 func (p Progress) PromptsFillSteps(running float64) bool {
 	prefill := max(p.Prefill, p.CacheGrowth-p.Generated)
 	return prefill*running > BusyStepTokens*max(p.Generated-p.FirstTokens, 0)

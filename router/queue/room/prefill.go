@@ -10,55 +10,63 @@ import (
 )
 
 const (
-	// The speed rises by firstRise of itself with each reading until the engine has fallen behind once. From then on it rises
-	// by leastRise, and by riseGrowth times as much with each further reading.
+	// Until the first backoff, the speed grows by firstRise (75 %) per reading, like TCP's slow start. After a backoff
+	// it grows by leastRise (1 %), and that step is multiplied by riseGrowth with each further reading.
 	firstRise  = 0.75
 	leastRise  = 0.01
 	riseGrowth = 1.25
-	// maxLead is how many times the booked prefill the speed may be, unless it holds requests back from an engine with room.
+	// maxLead caps the speed at this multiple of the recently booked prefill, because an unused speed has not been
+	// tested.
 	maxLead = 2.5
-	// The bound on pending prefill may then grow to delayLead times what is booked in the engine's quickest time to a first output.
-	// Its gauges alone are no proof of room: those of a saturated embedding model are 0.
+	// delayLead allows an exception to maxLead for a slow network. The limit on pending prefill may grow to this
+	// multiple of the bandwidth-delay product: the booked rate times the shortest time to a first output. The gauges
+	// alone can't prove that the engine has capacity, because a saturated embedding model reports zeros.
 	delayLead = 1.5
 
-	// toleratedLag is by how many seconds an engine may be behind the timers.
+	// toleratedLag is how many seconds an engine may be behind the timers without causing a backoff.
 	toleratedLag = 0.15
-	// speedCut multiplies the speed at each reading at which the engine is further behind than that.
+	// speedCut is the backoff factor. It multiplies the speed at each reading at which the engine is further behind
+	// than toleratedLag.
 	speedCut = 0.8
-	// minPrefillRate is in bytes a second: 25 tokens.
+	// minPrefillRate is the lowest speed, in bytes per second: 25 tokens.
 	minPrefillRate = 100
-	// restartRate, in bytes a second, is 10,000 tokens. An engine without gauges has at least that speed after each pause. Its late first
-	// outputs may have been silent streams, and nothing else would take their cuts back.
+	// restartRate is the lowest speed after a pause on an engine without gauges, in bytes per second: 10,000 tokens.
+	// The late first outputs that caused earlier backoffs may only have been hidden output, and nothing else would undo
+	// those backoffs.
 	restartRate = 40_000
 
-	// counterDrift is the part of a difference between the counter and the timers that each reading forgets. Bytes are not quite tokens.
+	// counterDrift is the fraction of the difference between the engine's counter and the timers that is forgotten at
+	// each reading, because bytes only approximate tokens.
 	counterDrift = 0.25
 )
 
-// prefillSpeed searches for the speed at which an engine computes prompts, as TCP does for a link. That speed sizes the bound
-// on pending prefill, and ends the prefill of an answer that has had no output by then. It rises while it is in use and the
-// engine keeps up. It falls when the engine still has prompts to compute that the timers have ended.
+// prefillSpeed searches for the speed at which one engine computes prompts, as TCP's congestion control does for a
+// link. It raises the speed while the engine keeps up, and backs off multiplicatively when the engine falls behind.
 //
-// A request books its prefill when it is routed to an engine. That is pending (Engine.Prefill) until its first output or its
-// timer, and further requests wait in the gateway while too much is pending. The bound is some seconds of prefill at the learned
-// speed: Last.limits().prefillSeconds is that of the lowest priority. A reading shows whether the engine lags behind the timers:
-// by its gauges of waiting sequences, or by its counter of computed tokens.
+// For example, the speed is 40 kB per second, and a request books 20 kB of prefill. That prefill is pending
+// (Engine.Prefill) until the request's first output, or until a timer ends it after 0.5 s. The timer is needed because
+// a non-streaming response does not show when its prefill ends. Low-priority requests wait in the gateway while more
+// than 0.2 s of prefill is pending (limitsOf). So the speed decides how fast they are admitted.
+//
+// If the speed is too high, the engine still has prompts to compute whose timers have ended. That difference is the
+// lag. A reading shows it by the gauge of waiting sequences, by the counter of computed tokens, or by late first
+// outputs.
 type prefillSpeed struct {
-	rate float64 // in bytes a second; 0 until a reading has moved it
-	rise float64 // its next step, as a part of it; 0 until the engine has fallen behind
-	// busyUntil is when the backlog of the last reading will be computed.
+	rate float64 // in bytes per second; 0 until a reading has changed it
+	rise float64 // the next increase, as a fraction of rate; 0 until the first backoff
+	// busyUntil is when the engine will have worked off the lag of the last reading.
 	busyUntil time.Duration
-	// uncounted is the booked prefill that the engine's counter has not shown.
+	// uncounted is the booked prefill that the engine's counter has not shown yet.
 	uncounted float64
-	// quickest is the least time from a booking to its first output, 0 before any.
+	// quickest is the shortest time from a booking to its first output, or 0 before any output.
 	quickest time.Duration
 
 	booked bookedPrefill
 	mix    promptMix
 }
 
-// read adjusts the speed to one reading. isFull says that the engine lacks slots or memory, so that a queue tells no speed. isOver says
-// that the engine has computed all prompts that are booked on it.
+// read adjusts the speed to one reading. isFull says that the engine lacks slots or memory, so that its queue says
+// nothing about its speed. isOver says that the engine has computed all prompts that are booked on it.
 func (s *prefillSpeed) read(e *Engine, r *Reading, isFull bool) (isOver bool) {
 	s.booked.read(r)
 	isOver = s.followCounter(e, r)
@@ -73,7 +81,7 @@ func (s *prefillSpeed) read(e *Engine, r *Reading, isFull bool) (isOver bool) {
 		s.busyUntil = r.At + duration((float64(e.Prefill)+lag)/rate)
 	}
 
-	// The counter lacks the whole of a prompt that is nearly done.
+	// The counter shows a prompt only once all of it is computed, so it may be one prompt behind.
 	tolerated := toleratedLag * min(rate, maxLead*s.booked.rate.Or(0))
 	if !isFull && max(inQueue, byCounter-s.mix.timedSize()) > tolerated {
 		s.rate = max(speedCut*rate, minPrefillRate)
@@ -86,12 +94,13 @@ func (s *prefillSpeed) read(e *Engine, r *Reading, isFull bool) (isOver bool) {
 	return isOver
 }
 
-// hasPaused reports whether the engine has got no prompt since the last reading, although it has none to compute.
+// hasPaused reports whether the engine has no prompt to compute, and has been sent none since the last reading.
 func (s *prefillSpeed) hasPaused(e *Engine, r *Reading) bool {
 	return s.booked.total > 0 && s.booked.last == 0 && s.busyUntil == 0 && e.Prefill == 0 && r.Late == 0
 }
 
-// followCounter reports whether the engine's counter has passed all booked prefill, as far as bytes can tell.
+// followCounter updates uncounted, and reports whether the engine's counter has caught up with nearly all booked
+// prefill.
 func (s *prefillSpeed) followCounter(e *Engine, r *Reading) bool {
 	pending := float64(e.Prefill)
 	if !r.HasCounter || e.Foreign > 0 {
@@ -106,8 +115,8 @@ func (s *prefillSpeed) followCounter(e *Engine, r *Reading) bool {
 	return false
 }
 
-// lagInQueue returns the prefill that waits in the engine although its timers have ended it. Pending sequences may wait, except
-// the first.
+// lagInQueue returns the prefill that waits in the engine although its timers have ended. Sequences that are still
+// pending are expected to wait, except for the first one.
 func (s *prefillSpeed) lagInQueue(e *Engine, r *Reading, rate float64) float64 {
 	if !r.HasGauges {
 		return s.lagByLateRequests(e, r, rate)
@@ -116,9 +125,9 @@ func (s *prefillSpeed) lagInQueue(e *Engine, r *Reading, rate float64) float64 {
 	return s.mix.timedSize() * float64(max(unexpected, 0))
 }
 
-// lagByLateRequests lets a late request stand for a second of prefill, which lasts until the next reading. But prompts form no queue on an
-// engine that gets far fewer than its answers have shown it to compute. It has then deferred that request, or writes unseen. If those
-// answers have shown too high a speed, the late ones lower it.
+// lagByLateRequests estimates the lag without gauges. Any late request counts as one second of lag, which lasts until
+// the next reading. The exception is an engine that gets far less prefill than the model's measured speed. It can't
+// have a queue of prompts, so it has deferred the late request or is generating hidden output.
 func (s *prefillSpeed) lagByLateRequests(e *Engine, r *Reading, rate float64) float64 {
 	isLightlyLoaded := e.HasMeasuredRate && maxLead*max(s.booked.rate.Or(0), s.booked.lastingRate.Or(0)) < e.RateByAnswers()
 	if r.Late == 0 || isLightlyLoaded || !heuristic.Uses("late-requests") {
@@ -127,8 +136,8 @@ func (s *prefillSpeed) lagByLateRequests(e *Engine, r *Reading, rate float64) fl
 	return rate
 }
 
-// lagByCounter is lagInQueue by the counter, which shows it before a queue forms. The engine's steps must confirm it, or prompts
-// with fewer tokens than expected would slow the timers for good.
+// lagByCounter estimates the lag from the counter of computed tokens, which shows it before a queue forms. The engine's
+// steps must also be full of prefill, or prompts with fewer tokens than expected would lower the speed for ever.
 func (s *prefillSpeed) lagByCounter(e *Engine, r *Reading) float64 {
 	if !r.PromptsFillSteps {
 		return 0
@@ -136,8 +145,8 @@ func (s *prefillSpeed) lagByCounter(e *Engine, r *Reading) float64 {
 	return s.mix.timedPart() * max(s.uncounted-float64(e.Prefill), 0)
 }
 
-// probe raises the speed of an engine that keeps up. It goes beyond maxLead where prompts are pending for long on an engine that
-// is not busy with them, as behind a slow network, and takes that back once the engine is.
+// probe raises the speed of an engine that keeps up. It exceeds maxLead if prompts stay pending for long although the
+// engine is not busy with them, as behind a slow network. It takes that excess back once the engine is busy.
 func (s *prefillSpeed) probe(e *Engine, r *Reading, rate float64, isFull bool) {
 	raised, lead := rate*(1+cmp.Or(s.rise, firstRise)), maxLead*s.booked.rate.Or(0)
 	isAtBound := func(rate float64) bool {
@@ -163,10 +172,10 @@ func (s *prefillSpeed) probe(e *Engine, r *Reading, rate float64, isFull bool) {
 	}
 }
 
-// bookedPrefill measures what all nodes book on an engine.
+// bookedPrefill measures the rate at which all nodes book prefill on an engine.
 type bookedPrefill struct {
-	last float64 // between the last two readings
-	// These are in bytes a second, over about one second and ten.
+	last float64 // the bytes that were booked between the last two readings
+	// These moving averages are in bytes per second, over about two seconds and ten seconds.
 	rate, lastingRate average.Mean
 
 	hasRead bool
@@ -191,11 +200,12 @@ func (b *bookedPrefill) read(r *Reading) {
 	b.total = r.Booked
 }
 
-// promptMix has fading sums over the last prompts that this node has booked on an engine. It stands for those of all nodes.
+// promptMix has exponentially decaying sums over the last prompts that this node has booked on an engine. They are
+// taken as a sample of all nodes' prompts.
 type promptMix struct {
-	// booked is their prefill, and counted what the engine will count for it.
+	// booked is the prompts' prefill, and counted is what the engine will count for them, which differs for media.
 	booked, counted float64
-	// These are of the requests with a timer.
+	// These sums cover only the requests with a timer.
 	timed, timedSequences float64
 }
 
@@ -211,18 +221,18 @@ func (m *promptMix) add(d *Size, prefill int64, isTimed bool) {
 	}
 }
 
-// asBooked returns the prefill that was booked for what the engine has counted.
+// asBooked converts prefill that the engine has counted into booked prefill.
 func (m *promptMix) asBooked(counted int64) float64 {
 	return float64(counted) * max(m.booked, 1) / max(m.counted, 1)
 }
 
-// timedSize is the mean prefill of a timed sequence. It fades to 0 without any.
+// timedSize returns the mean prefill of a sequence with a timer. It decays to 0 if there are no such sequences.
 func (m *promptMix) timedSize() float64 { return m.timed / max(m.timedSequences, 0.25) }
 
-// timedPart is their part of all prefill, 0 to 1.
+// timedPart returns the fraction of all prefill that has a timer.
 func (m *promptMix) timedPart() float64 { return m.timed / max(m.booked, 1) }
 
-// duration is an hour at most.
+// duration converts seconds into a Duration of at most an hour.
 func duration(seconds float64) time.Duration {
 	return time.Duration(min(seconds, time.Hour.Seconds()) * float64(time.Second))
 }

@@ -8,40 +8,46 @@ import (
 )
 
 const (
-	// On an engine whose slots are unknown, lower priorities begin with firstSequences for each data-parallel rank. With each
-	// reading they go beyond the most that it has run by as many as end in entrySeconds. One step too many then keeps higher
-	// priorities out for that long. The step is leastEntry to mostEntry of those sequences, and one for each rank.
+	// If an engine's slots are unknown, low priorities are admitted gradually. They start with firstSequences per
+	// data-parallel rank. At each reading they may exceed the recent peak by as many sequences as end within
+	// entrySeconds, so one step too many delays higher priorities for only that long. As a fraction of the peak, the
+	// step is between leastEntry and mostEntry.
 	firstSequences = 13
 	entrySeconds   = 2
 	leastEntry     = 0.04
 	mostEntry      = 1.0
-	// peakFade is the part of the most running sequences that a reading keeps.
+	// peakFade multiplies the peak of the running sequences at each reading.
 	peakFade = 0.99
-	// A queue shows a ceiling only behind nearPeak of that number, and of the sequences that don't wait. Fewer run behind long prompts.
+	// A queue reveals the ceiling only if at least nearPeak of the peak is running, and the same fraction of the booked
+	// sequences that aren't waiting. If fewer are running, the queue is probably caused by long prompts.
 	nearPeak = 0.8
-	// A queue has lasted from lastingReadings on.
+	// lastingReadings is the number of consecutive readings from which a queue counts as lasting.
 	lastingReadings = 2
-	// restReadings is for how many readings no probe follows, for each reading that the last queue lasted. So probes delay
-	// higher priorities for a small part of the time. maxRestReadings bounds that.
+	// restReadings is how many readings pass before the next probe, for each reading that the last queue lasted. So
+	// probes delay higher priorities for only a small fraction of the time. maxRestReadings caps that pause.
 	restReadings    = 10
 	maxRestReadings = 120
-	// probeStep is the part of the ceiling that a probe adds with each reading.
+	// probeStep is the fraction of the ceiling that a probe adds at each reading.
 	probeStep = 0.04
 )
 
-// slotBounds is what readings say of the sequences that an engine can run. The zero value bounds nothing.
+// slotBounds has what readings have shown about the number of sequences that an engine can run. The zero value limits
+// nothing.
 type slotBounds struct {
-	// ceiling is how many it ran beside its last lasting queue, and 0 if it has run clearly more since.
+	// ceiling is the number of sequences that ran when the engine last had a lasting queue. It is 0 if clearly more
+	// have run since.
 	ceiling int64
-	// probe is by how many lower priorities may exceed their part of the ceiling.
+	// probe is the number of sequences by which low priorities may exceed their fraction of the ceiling.
 	probe float64
-	// next is how many it may have for a request of a lower priority to enter before the next reading. 0 is any number.
+	// next is the number of sequences up to which low priorities are admitted before the next reading. 0 means no
+	// limit.
 	next float64
 }
 
-// allowed returns the sequences up to which requests of that priority enter, or infinity. Those that leave no headroom
-// exceed the ceiling a little, so that the engine's queue confirms it or more sequences run. A lone tenant has no order to keep,
-// and its conversations would lose their caches by taking free slots elsewhere.
+// allowed returns the number of sequences up to which requests of priority r are admitted, or infinity. Priorities
+// without headroom may exceed the ceiling a little, so that the engine either confirms it by a queue or runs more. A
+// lone tenant is not limited, because it competes with no other, and its conversations would lose their caches by
+// moving to free slots elsewhere.
 func (b *slotBounds) allowed(r Priority) float64 {
 	ceiling := float64(b.ceiling)
 	switch {
@@ -53,23 +59,27 @@ func (b *slotBounds) allowed(r Priority) float64 {
 	return math.Floor(r.limits().fill*ceiling + b.probe)
 }
 
-// slotSearch finds an engine's slotBounds. It does not ask what the engine lacks: slots, adapters, or room for states.
+// slotSearch learns the number of slots of an engine that does not report it.
 //
-// The ceiling is how many sequences ran while others had to queue. A probe lets a few more in, to test whether that still holds.
+// For example, an engine runs 32 sequences while others wait, for two readings in a row. The ceiling is then 32, and
+// the lowest priority may fill 80 % of it. After a pause, a probe admits a few more sequences at each reading. If a
+// queue forms again, the next pause is twice as long (exponential backoff). If clearly more than 32 run, the ceiling is
+// forgotten. It does not matter whether the engine really lacks slots, adapters or memory for recurrent states.
 type slotSearch struct {
 	slotBounds
-	peak               float64 // the most running sequences of late
-	entry              float64 // the step beyond it, as a part of it; 0 stands for mostEntry
+	peak               float64 // a decaying maximum of the running sequences
+	entry              float64 // the step beyond peak, as a fraction of it; 0 means mostEntry
 	running, sequences int64   // at the last reading
-	withWaiters        int     // readings in a row at which any may have waited for room
-	queued             int     // readings in a row with a queue
-	computed           int64   // the prefill that those have counted
+	withWaiters        int     // consecutive readings with waiting sequences
+	queued             int     // consecutive readings for which isQueue was true
+	computed           int64   // the prefill that the engine computed during those readings
 	rest               int     // readings until the next probe
-	wholeRest          int     // the same at the last queue
+	wholeRest          int     // the value of rest just after the last queue
 	isBlind            bool    // the last reading had no gauges
 }
 
-// setRequestTime records for how many seconds a request of a lower priority runs, 0 if none has ended.
+// setRequestTime sets the step of gradual admission from the duration of a low-priority request, which is 0 if none has
+// ended.
 func (s *slotSearch) setRequestTime(seconds float64) {
 	s.entry = leastEntry
 	if seconds > 0 {
@@ -106,7 +116,7 @@ func (s *slotSearch) read(e *Engine, r *Reading) {
 	s.sequences = e.Sequences
 }
 
-// nextStep returns slotBounds.next for an engine without a queue that works on so many sequences.
+// nextStep returns slotBounds.next for an engine that has no queue and works on taken sequences.
 func (s *slotSearch) nextStep(e *Engine, taken float64) float64 {
 	if e.Slots > 0 {
 		return 0
@@ -115,7 +125,7 @@ func (s *slotSearch) nextStep(e *Engine, taken float64) float64 {
 	return max(math.Round((1+step)*max(s.peak, taken))+replicas, firstSequences*replicas)
 }
 
-// readBlind keeps the ceiling of an engine that has lost its gauges. A late request then stands for a queue.
+// readBlind handles a reading without gauges. It keeps the ceiling, and treats a late request as a queue.
 func (s *slotSearch) readBlind(e *Engine, r *Reading) {
 	if !s.isBlind || r.Late > 0 {
 		s.probe = 0
@@ -126,8 +136,9 @@ func (s *slotSearch) readBlind(e *Engine, r *Reading) {
 	s.readRoom(e)
 }
 
-// isQueue reports whether sequences wait for room on all ranks. Some gauges also count arrivals that only wait for the next step,
-// which must set no ceiling. So a queue as short as that counts only at the known slots, or from shortQueueReadings on.
+// isQueue reports whether sequences wait for capacity on all ranks. Some gauges also count new arrivals that only wait
+// for the next engine step, and those must not set a ceiling. So a queue that arrivals could explain counts only if the
+// known slots are full, or after shortQueueReadings.
 func (s *slotSearch) isQueue(e *Engine, r *Reading) bool {
 	const (
 		stepSeconds        = 0.2
@@ -145,9 +156,9 @@ func (s *slotSearch) isQueue(e *Engine, r *Reading) bool {
 	return isAtSlots || float64(beyondOneEach) > math.Round(arrivals) || s.withWaiters >= shortQueueReadings
 }
 
-// readQueue takes a reading at which sequences wait, while the engine works on so many.
+// readQueue handles a reading at which sequences wait, while the engine works on taken sequences.
 func (s *slotSearch) readQueue(e *Engine, r *Reading, taken float64) {
-	if isClearlyMore(r.Running, s.running) { // it still takes more
+	if isClearlyMore(r.Running, s.running) { // the engine is still starting more sequences
 		s.queued = 0
 	}
 	if s.queued == 0 {
@@ -163,16 +174,17 @@ func (s *slotSearch) readQueue(e *Engine, r *Reading, taken float64) {
 	if s.mayBeBehindPrompts(e, r) || !heuristic.Uses("learned-slots") {
 		return
 	}
-	// The gauge bounds a full memory better, since later requests may be smaller. The first waiter holds up the others, and is
-	// likely to be the longest.
+	// Set no ceiling if memory is the cause, since later requests may be smaller. The first waiting request blocks the
+	// others, and is likely to be the longest.
 	if running > 0 && running >= nearPeak*max(s.peak, float64(e.Sequences-r.Waiting)) && !r.lacksMemoryFor(r.LongestPrompt) {
 		s.ceiling = max(r.Running, s.running, min(s.ceiling, int64(math.Ceil(s.peak))))
 		s.planProbe()
 	}
 }
 
-// mayBeBehindPrompts reports whether running prompts could explain the queue. The counters of an engine stand still during a long
-// prompt, as they do while all slots write long answers. Only a queue that outlasts the booked prefill tells those apart.
+// mayBeBehindPrompts reports whether running prefills could explain the queue. An engine's counter of prompt tokens
+// stands still during a long prompt, but also while all slots generate long responses. The two cases differ only once
+// the queue outlasts the booked prefill.
 func (s *slotSearch) mayBeBehindPrompts(e *Engine, r *Reading) bool {
 	if !r.HasCounter { // only the bookings show that most running sequences are still in prefill
 		return e.PendingSequences > r.Waiting+r.Running/2
@@ -181,7 +193,7 @@ func (s *slotSearch) mayBeBehindPrompts(e *Engine, r *Reading) bool {
 	return !isAtCeiling && s.computed == 0 && float64(e.Prefill) > float64(s.queued)*e.PrefillRate
 }
 
-// planProbe puts the next probe off after a queue at the ceiling, for twice as long as before if a probe has caused it.
+// planProbe postpones the next probe after a queue at the ceiling. If a probe caused the queue, the pause is doubled.
 func (s *slotSearch) planProbe() {
 	if s.probe > 0 {
 		s.wholeRest *= 2
@@ -191,7 +203,7 @@ func (s *slotSearch) planProbe() {
 	s.rest = s.wholeRest
 }
 
-// readRoom takes a reading at which no sequence waits for a slot.
+// readRoom handles a reading at which no sequence waits for a slot.
 func (s *slotSearch) readRoom(e *Engine) {
 	s.rest = max(s.rest-1, 0)
 	isInUse := float64(e.Sequences+e.Foreign) >= s.allowed(Last)/2
@@ -200,5 +212,6 @@ func (s *slotSearch) readRoom(e *Engine) {
 	}
 }
 
-// isClearlyMore compares two counts of running sequences. Each lacks those that have just ended.
+// isClearlyMore compares two counts of running sequences with a tolerance, because each count misses the sequences that
+// have just ended.
 func isClearlyMore(running, than int64) bool { return running > than+(than+8)/16 }
