@@ -9,10 +9,10 @@ import (
 )
 
 // Answers estimates how many tokens a response will have, with one moving average for each PromptClass. The prior of a
-// class is the average over all classes. The first responses to end are the short ones, so the prior counts as
-// guessAnswers responses, and streams that are still running count too.
+// class is the average over all classes. The first responses to end are the short ones, so they replace the prior only
+// gradually, and streams that are still running count too.
 type Answers struct {
-	mu sync.Mutex
+	mu sync.Mutex // guards streams and begins
 	// all excludes prompts below MinPromptBytes, since greetings and health probes say nothing about other requests.
 	all     average.Mean
 	classes [2 * promptSizes]struct {
@@ -26,8 +26,9 @@ type Answers struct {
 const (
 	// defaultOutputTokens is the typical length of a chat's response.
 	defaultOutputTokens = 300
-	// guessAnswers is the weight of the prior in each average, as a number of responses.
-	guessAnswers = 2
+	// A prior counts as guessAnswers responses at first, and as none once settledAnswers responses have ended.
+	guessAnswers   = 2
+	settledAnswers = 32
 	// maxOutputTokens caps a sample. No real response is that long.
 	maxOutputTokens = 1 << 18
 	// promptSizes is the number of classes by prompt length. From MinPromptBytes on, each class has prompts four times
@@ -48,6 +49,13 @@ func ClassOf(bytes int64, followUp bool) PromptClass {
 	return PromptClass(size)
 }
 
+// withPrior returns the mean of some lengths and a prior, and as how many responses that mean counts.
+func withPrior(lengths *average.Mean, prior float64) (tokens, answers float64) {
+	ended := lengths.Weight()
+	guesses := guessAnswers * max(1-ended/settledAnswers, 0)
+	return (ended*lengths.Or(0) + guesses*prior) / (ended + guesses), ended + guesses
+}
+
 // BeginStream counts a response that began at the given time. Call EndStream with the same arguments, however the
 // response ends.
 func (a *Answers) BeginStream(c PromptClass, at time.Duration) { a.countStreams(c, 1, at) }
@@ -65,8 +73,10 @@ func (a *Answers) countStreams(c PromptClass, streams int64, begins time.Duratio
 // Add learns from a complete response. limit is the client's token limit, or 0. A response that a low limit has
 // truncated is ignored, because it says nothing about other responses.
 func (a *Answers) Add(c PromptClass, tokens, limit int64) {
-	if limit > 0 && tokens >= limit && float64(limit) < a.ofEnded(c, 0) {
-		return
+	if limit > 0 && tokens >= limit {
+		if usual, _ := a.ofEnded(c, 0); float64(limit) < usual {
+			return
+		}
 	}
 	length := float64(min(max(tokens, 0), maxOutputTokens))
 	a.classes[c].lengths.Add(Tokens, length)
@@ -75,14 +85,14 @@ func (a *Answers) Add(c PromptClass, tokens, limit int64) {
 	}
 }
 
-// ofEnded returns a class's mean length, from the ended responses and the prior. Before any response has ended, the
-// prior is at least half of the limit.
-func (a *Answers) ofEnded(c PromptClass, limit int64) float64 {
+// ofEnded is withPrior for a class. Before any response has ended, the prior is at least half of the limit.
+func (a *Answers) ofEnded(c PromptClass, limit int64) (tokens, answers float64) {
 	guess := float64(defaultOutputTokens)
 	if !a.all.Known() && !a.classes[c].lengths.Known() {
 		guess = max(guess, float64(min(limit, maxOutputTokens))/2)
 	}
-	return a.classes[c].lengths.With(a.all.With(guess, guessAnswers), guessAnswers)
+	ofAll, _ := withPrior(&a.all, guess)
+	return withPrior(&a.classes[c].lengths, ofAll)
 }
 
 // Query describes the request whose response length is wanted.
@@ -99,10 +109,9 @@ type Query struct {
 func (a *Answers) Expected(q Query) float64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	tokens := a.ofEnded(q.Class, q.Limit)
+	tokens, answers := a.ofEnded(q.Class, q.Limit)
 	// The tokens that running streams have so far are a lower bound, so they can only raise the mean.
 	if c := &a.classes[q.Class]; c.streams > 0 && q.StepSeconds > 0 {
-		answers := c.lengths.Weight() + guessAnswers
 		written := (time.Duration(c.streams)*q.Now - c.begins).Seconds() / q.StepSeconds
 		tokens = max(tokens, min((answers*tokens+written)/(answers+float64(c.streams)), maxOutputTokens))
 	}
@@ -115,8 +124,10 @@ func (a *Answers) Expected(q Query) float64 {
 // Mean returns the mean length of recent responses, in tokens. Prompts below MinPromptBytes count only while no others
 // have been answered. learned is false if the result is the default.
 func (a *Answers) Mean() (tokens float64, learned bool) {
-	if a.all.Known() {
-		return a.all.Or(0), true
+	of := &a.all
+	if !of.Known() {
+		of = &a.classes[0].lengths
 	}
-	return a.classes[0].lengths.Or(defaultOutputTokens), a.classes[0].lengths.Known()
+	tokens, _ = withPrior(of, defaultOutputTokens)
+	return tokens, of.Known()
 }

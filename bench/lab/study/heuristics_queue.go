@@ -67,12 +67,7 @@ var pacingHeuristics = []heuristicNeed{
 		test:     "./router/queue/pace TestStreamsThatJoinLongAnswersMeetTheirGoalHoweverTheStepGrows",
 	},
 	{
-		name: "idle-step-outdated", does: "measures that time again once it has clearly grown",
-		workload: "an engine becomes three times slower",
-		test:     "./router/queue/pace TestTokensMeetTheirGoalAndTheBatchGetsTheRest",
-	},
-	{
-		name: "idle-step-after-peak", does: "measures that time again after a peak of chats",
+		name: "idle-step-after-peak", does: "measures the time per token again after a peak of chats",
 		workload: "48 chats, and then one",
 		test:     "./router/queue/pace TestTimeAloneIsMeasuredAgainAfterAPeakOfStreams",
 	},
@@ -105,11 +100,6 @@ var pacingHeuristics = []heuristicNeed{
 		name: "silent-streams", does: "stops trusting old step times while all chats are silent",
 		workload: "a chat buffers a long tool call",
 		test:     "./router/queue/pace TestStreamThatFallsSilentDoesNotKeepTheBatchOut",
-	},
-	{
-		name: "generous-target", does: "turns pacing off under a target far above the measured time",
-		workload: "chats with a target of 100 ms and 20 tokens in an event",
-		test:     "./router/queue/pace TestTokensMeetTheirGoalAndTheBatchGetsTheRest",
 	},
 	{
 		name: "unreachable-target", does: "raises a target that the engine could not meet even alone",

@@ -121,7 +121,7 @@ func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
 	isTimed := len(p.steps.kept) > 0
 	duty, sequences := 0.0, math.Inf(1)
 	switch {
-	case p.isFarBelowGoal() && heuristic.Uses("generous-target"):
+	case p.isFarBelowGoal():
 		return room.Pacing{}
 	case isTimed && (limitsPrefill || now-p.beatAt <= linger):
 		duty, sequences = p.allowance()
@@ -291,7 +291,7 @@ func (p *Pacer) readTokens(now, before *moment) {
 	}
 	median := math.Exp(float64(now.LogSteps-before.LogSteps)/tokens/ledger.StepScale) / 1e6
 	next := step{seconds: min(median, seconds/tokens), own: float64(p.streams.Sequences), lower: lower}
-	p.steps.add(next, p.drain.isOver(next.seconds), p.step())
+	p.steps.add(next, p.drain.isOver(next.seconds))
 	p.stalls.addTokens(tokens, seconds, p.step())
 	p.stalls.learnSpeed(p.engine.prefillRate, p.leastSpeed(), p.isHeld)
 }

@@ -25,9 +25,6 @@ const (
 	// maxAloneReadings caps that time on a slow engine, where rare streams would otherwise keep lower priorities out
 	// for minutes.
 	maxAloneReadings = 6
-	// outdatedFactor triggers a new measurement of the idle step, when a nearly empty engine's steps take this many
-	// times as long.
-	outdatedFactor = 1.5
 )
 
 // step is the measured time of a step, with the numbers of sequences of the streams' own priority and of lower
@@ -42,9 +39,8 @@ type steps struct {
 	isIdleKnown bool
 }
 
-// add records the step of a reading. isAlone says that lower priorities did not slow it. current is the previous result
-// of steps.current.
-func (s *steps) add(next step, isAlone bool, current float64) {
+// add records the step of a reading. isAlone says that lower priorities did not slow it.
+func (s *steps) add(next step, isAlone bool) {
 	s.kept = append(s.last(keptReadings-1), next)
 	hasUsualStreams := next.own <= s.idle.own+fewSequences
 	switch {
@@ -52,10 +48,6 @@ func (s *steps) add(next step, isAlone bool, current float64) {
 		s.idle.own = next.own
 		s.idle.seconds = min(cmp.Or(s.idle.seconds, next.seconds), next.seconds)
 		s.isIdleKnown = isAlone
-	case hasUsualStreams && next.lower <= fewSequences && min(s.quickest(keptReadings), current) > outdatedFactor*s.idle.seconds &&
-		heuristic.Uses("idle-step-outdated"):
-		s.idle = next
-		s.isIdleKnown = false
 	case next.seconds < s.idle.seconds, isAlone && hasUsualStreams:
 		s.idle.seconds = s.quickest(recentReadings)
 		s.idle.own = min(s.idle.own, next.own)

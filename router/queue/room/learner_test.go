@@ -60,6 +60,9 @@ func TestSpeedFollowsTheEngineWhateverItShows(t *testing.T) {
 				backlog += w.sendUnstreamed()
 				computed := min(backlog, speed)
 				backlog -= computed
+				if backlog > 100*speed {
+					t.Fatalf("by %s at %d a second: the engine is over 100 s behind", name, speed)
+				}
 				w.read(show(backlog, computed, speed))
 				if second >= 30 {
 					work += computed
@@ -183,7 +186,7 @@ func TestBoundOnPrefillWidensOnlyWhileTheEngineIsNotBusy(t *testing.T) {
 	w.AddOutput(2 * time.Second)
 	idle := promptsAfter(Reading{HasGauges: true}, 1000)
 	if busy := promptsAfter(Reading{HasGauges: true, PromptsFillSteps: true}, 10); idle < 100 || busy > idle/2 {
-		t.Errorf("%d prompts are pending on an idle engine, and %d on a busy one", idle, busy)
+		t.Fatalf("%d prompts are under way to an idle engine, and %d to a busy one; want 100 and half as many", idle, busy)
 	}
 	w.AddOutput(time.Millisecond)
 	if embeddings := promptsAfter(Reading{HasGauges: true}, 10); embeddings > idle/2 {
