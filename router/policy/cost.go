@@ -166,8 +166,7 @@ func (o *Offer) readInput(c *CostConfig, m *fleet.Model) {
 	in.Request = cost.Request{Bytes: o.req.Bytes, FollowUp: o.req.Phase == cbr.FollowUp}
 	in.Request.OutputTokens, in.Request.Context = o.req.ExpectedAnswer()
 	in.Request.SampleTokens = o.sampleTokens(m)
-	in.Prefix = cost.Prefix{Longest: o.match.Longest, Shared: o.match.Shared, Sharers: o.match.Sharers, IdleSeconds: o.match.Walk.Idle.Seconds()}
-	in.Prefix.NeedsCheckpoint = o.set.Backends[0].Described().Layout.Checkpoints // all candidates run the same model
+	in.Prefix = o.readPrefix()
 	in.Session = cost.Session{
 		Agent: o.req.Session.Agent, Starts: o.match.Session.Starts, Continues: o.match.Session.Continues(),
 		Home: o.match.Session.Backend, Expired: o.match.Session.Expired, LastBytes: o.match.Session.LastBytes,
@@ -182,6 +181,19 @@ func (o *Offer) readInput(c *CostConfig, m *fleet.Model) {
 	in.Evicted = o.req.Place.Evicted(in.Evicted[:0], o.set.Backends, o.req.PrefillLeg, func(i int) (novel, backlog int64) {
 		return o.match.NovelOn(i), in.Candidates[i].Queued
 	})
+}
+
+// readPrefix returns what is known about the beginning of the prompt.
+func (o *Offer) readPrefix() cost.Prefix {
+	m := o.match
+	p := cost.Prefix{Longest: m.Longest, Shared: m.Shared, Sharers: m.Sharers}
+	// A prefix that is still being prefilled is in use now, and the block map has no time of last use for it.
+	if int64(m.Walk.Divergence*o.tables.BlockSize) >= m.Shared && !m.IsSample {
+		p.IdleSeconds = m.Walk.Idle.Seconds()
+	}
+	// All candidates run the same model. An engine saves a checkpoint at the end of each prompt, which its samples hit.
+	p.NeedsCheckpoint = o.set.Backends[0].Described().Layout.Checkpoints && !m.IsSample
+	return p
 }
 
 // readCandidates fills Input.Candidates and LeastQueued. pressure is CostConfig.Pressure.

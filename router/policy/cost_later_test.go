@@ -7,8 +7,10 @@ import (
 
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/router"
+	"kvca/router/estimate"
 	"kvca/router/fleet"
 	"kvca/router/policy"
+	"kvca/router/query"
 	"kvca/router/routertest"
 	"kvca/router/ticket"
 	"kvca/state/cbr"
@@ -201,5 +203,28 @@ func TestLastSessionsOfAStepLeaveForIdleBackends(t *testing.T) {
 		if got := running(g); got[1] < 2 {
 			t.Errorf("%s: the sessions run as %v after %d turns", name, got, c.rounds)
 		}
+	}
+}
+
+// Samples hit the checkpoint at their prompt's end, and their rate has nothing to do with the last use of their system prompt.
+func TestCopyOfASampledPromptCostsTheSameAfterAPauseAndOnAHybridModel(t *testing.T) {
+	copyCost := func(hasCheckpoints bool, pause time.Duration) float64 {
+		g := routertest.New(t, 2, nil)
+		g.DescribeAll(fleet.Capacity{Layout: fleet.Layout{Checkpoints: hasCheckpoints}})
+		g.Fleet.Model("m").AddStep(estimate.StepSample{Tokens: 200, Seconds: 0.02, Contexts: 50_000})
+		g.Start(routertest.Request(cbr.Bootstrap, routertest.Text(0, 8000), "a question"), g.Members[0]).Close()
+		g.Clock += pause
+		sample := func() *query.Request {
+			return routertest.Request(cbr.Bootstrap, routertest.Text(0, 8000), routertest.Text(1, 40_000))
+		}
+		for range 7 {
+			req := sample()
+			req.Pin = g.Members[0]
+			t.Cleanup(g.MustRoute(req).Close)
+		}
+		return terms(g, sample())[1].Prefill
+	}
+	if usual, hybrid, late := copyCost(false, 0), copyCost(true, 0), copyCost(false, time.Minute); hybrid != usual || late != usual {
+		t.Errorf("a copy costs %v, but %v on a hybrid model, and %v after a pause", usual, hybrid, late)
 	}
 }

@@ -28,7 +28,7 @@ type Config struct {
 // calls Reset, Fill, LimitOrder and Reserve, in that sequence. Reserve returns a grant that identifies the reserved
 // candidate, and Cancel releases that reservation.
 //
-// The field limits determines which backends are offered for the reservation. These are the backends with free capacity
+// The limits passed to Fill decide which candidates may be reserved ("offered"). These are the backends with free capacity
 // or, if all appear to be full, all backends that the request may use.
 type Offer struct {
 	tables *tables.Tables
@@ -155,7 +155,7 @@ func (o *Offer) LimitOrder() bool {
 	return kept > 0
 }
 
-// SetContested sets ledger.Order.Contested.
+// SetContested records that the prompt shares a prefix with a request in flight. See ledger.Order.Contested.
 func (o *Offer) SetContested(on bool) { o.Order.Contested = on }
 
 // AddCost raises the cost of candidate k.

@@ -9,7 +9,7 @@ const randomHybridsIntro = `The section "random" on hybrid models alone. Every t
 attention. One in five has a CPU tier, and one in eight with linear attention keeps its checkpoints as SGLang does.`
 
 // The draws that the report shows. No rule or constant may be chosen by them.
-const firstReportedHybridDraw, reportedHybridDraws = 70_001, 100
+const firstReportedHybridDraw, reportedHybridDraws = 80_001, 100
 
 var hybridGoals = ratioGoals{mean: 0.97, drawsPerLoss: 8}
 
