@@ -53,7 +53,7 @@ func TestStepTimeIsLearned(t *testing.T) {
 			fit.add(s, DefaultPrefillRate, true)
 		}
 		want := c.engine.perContext / c.engine.perPrefill
-		if got := fit.contextShare(1 / c.engine.perPrefill, true); !within(got, want, 0.25) {
+		if got := fit.contextShare(1/c.engine.perPrefill, true); !within(got, want, 0.25) {
 			t.Errorf("%s: a byte of context costs %.5f bytes of prefill, want %.5f", name, got, want)
 		}
 	}

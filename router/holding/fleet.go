@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// entryFill is the fraction of a cache up to which new sessions are admitted. The rest lets the residents grow.
+	// entryFill is the fraction of a cache up to which new sessions are admitted. The rest lets the residents grow,
+	// unless Fleet.allFit is true.
 	entryFill = 0.85
 	// tightFill is the fill above which one more prefill evicts other sessions.
 	tightFill = 0.75
@@ -299,5 +300,13 @@ func (f *Fleet) takes(c *Cache, bytes int64) bool {
 	if heuristic.Uses("large-waiter") {
 		bytes = min(bytes, int64(maxNeed*float64(c.limit.Bytes)))
 	}
-	return c.usage.Running == 0 && c.usage.IdleSince <= longIdle && heuristic.Uses("idle-engine") || c.excess(c.usage.Usage, bytes) == 0
+	isIdle := c.usage.Running == 0 && c.usage.IdleSince <= longIdle && heuristic.Uses("idle-engine")
+	return isIdle || c.excess(c.usage.Usage, bytes) == 0 || f.allFit() && c.fill(c.usage.With(bytes)) <= 1
+}
+
+// allFit reports whether the residents and all waiters together fit into the caches. The space for growth is then not
+// worth a wait. The result is false for the first minIdle of a wait, in which the rest of a burst may still arrive.
+func (f *Fleet) allFit() bool {
+	s := &f.state
+	return s.LongestWait >= minIdle && float64(s.Residents.Bytes+s.Waiters.Bytes) <= f.room && heuristic.Uses("all-fit")
 }

@@ -165,11 +165,11 @@ func TestNewSessionWaitsUntilAResidentFreesItsPlace(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			g := newPlaceRig(t, 1)
 			residents := g.fill()
-			if !g.agent(agentBytes).ask() || g.hasPlace() {
+			if !g.agent(agentBytes).ask() || !g.agent(agentBytes).ask() || g.hasPlace() {
 				t.Fatal("a full cache takes another session")
 			}
 			g.Clock += time.Minute
-			if got, want := g.PlaceCounts("m"), (place.PlaceCounts{Residents: agentsThatEnter, Waiters: 1, LongestWait: time.Minute}); got != want {
+			if got, want := g.PlaceCounts("m"), (place.PlaceCounts{Residents: agentsThatEnter, Waiters: 2, LongestWait: time.Minute}); got != want {
 				t.Errorf("got %+v, want %+v", got, want)
 			}
 			if free(g, residents[0]); !g.hasPlace() {
@@ -324,6 +324,22 @@ func TestSamplesOfOnePromptThatArriveTogetherCountItOnce(t *testing.T) {
 		sample := g.agent(0)
 		if sample.messages[0] = prompt; sample.ask() {
 			t.Fatalf("sample %d waits", i)
+		}
+	}
+}
+
+func TestSpaceForGrowthIsUsedIfAllWaitersThenFit(t *testing.T) {
+	for waiters, want := range map[int]bool{1: true, 2: false} {
+		g := newPlaceRig(t, 1)
+		g.fill()
+		for range waiters {
+			g.hold()
+		}
+		if g.hasPlace() {
+			t.Errorf("one of %d waiters enters at once, although a burst may follow", waiters)
+		}
+		if g.Clock += minIdle; g.hasPlace() != want {
+			t.Errorf("one of %d waiters enters after a second: %t", waiters, !want)
 		}
 	}
 }

@@ -150,6 +150,10 @@ var admissionHeuristics = []heuristicNeed{
 		workload: "a cache holds less than it reports", test: "./router/place TestThrashingBeginsAdmissionOnlyWhereAgentsWillWaitAndQueueingPays",
 	},
 	{
+		name: "all-fit", does: "gives the space for growth to the waiters if all of them then fit",
+		workload: "slightly too many agents", test: "./router/place TestSpaceForGrowthIsUsedIfAllWaitersThenFit",
+	},
+	{
 		name: "forecast-overcount", does: "corrects the forecast of the caches' fill by the recorded places",
 		workload: "sessions that share a long prefix", test: "./router/place TestRecordingEndsWhereSessionsOnlySeemToFillTheCaches",
 	},
