@@ -3,7 +3,6 @@
 package average
 
 import (
-	"cmp"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -92,17 +91,3 @@ func (m *Mean) Weight() float64 {
 	defer m.mu.Unlock()
 	return m.per
 }
-
-// Peak follows the largest recent sample. It rises at once, and falls like a moving average. It takes no lock, so a race loses a sample.
-type Peak struct {
-	value atomic.Uint64 // as float64 bits
-}
-
-// Add adds a sample above 0. The peak starts at guess, and falls over about memory samples.
-func (p *Peak) Add(sample, guess, memory float64) {
-	peak := p.Or(guess)
-	p.value.Store(math.Float64bits(max(sample, peak+(sample-peak)/memory)))
-}
-
-// Or returns the peak, or guess while there are no samples.
-func (p *Peak) Or(guess float64) float64 { return cmp.Or(math.Float64frombits(p.value.Load()), guess) }

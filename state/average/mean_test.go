@@ -18,12 +18,3 @@ func TestMeanRecoversFromAnySample(t *testing.T) {
 		}
 	}
 }
-
-func TestPeakRisesAtOnceAndFallsSlowly(t *testing.T) {
-	var p Peak
-	p.Add(11, 1, 10)
-	p.Add(1, 1, 10)
-	if got := p.Or(0); got != 10 {
-		t.Errorf("got %v, want 10", got)
-	}
-}
