@@ -189,7 +189,8 @@ func (o *Offer) readPrefix() cost.Prefix {
 	p := cost.Prefix{Longest: m.Longest, Shared: m.Shared, Sharers: m.Sharers}
 	// A prefix that is still being prefilled is in use now, and the block map has no time of last use for it.
 	if int64(m.Walk.Divergence*o.tables.BlockSize) >= m.Shared && !m.IsSample {
-		p.IdleSeconds = m.Walk.Idle.Seconds()
+		// Peers rarely report that they have used a prefix again, so the block map shows only this node's share of the uses.
+		p.IdleSeconds = m.Walk.Idle.Seconds() / float64(o.tables.Loads.NodeCount())
 	}
 	// All candidates run the same model. An engine saves a checkpoint at the end of each prompt, which its samples hit.
 	p.NeedsCheckpoint = o.set.Backends[0].Described().Layout.Checkpoints && !m.IsSample

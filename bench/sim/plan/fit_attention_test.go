@@ -220,6 +220,6 @@ func TestCacheIsSizedAgainAtTheFittedSpeeds(t *testing.T) {
 		t.Fatal(err)
 	}
 	if f := mustFit(t, r, Engines{}); f.attention() != engine.LinearAttention || f.Match != "good" {
-		t.Errorf("the match of %v is %s", f, f.Match)
+		t.Errorf("the match of %v is %s: %v", f, f.Match, f.Notes)
 	}
 }
