@@ -187,7 +187,7 @@ func TestDocumentIsCopiedOnlyIfItsQuestionsAreFrequent(t *testing.T) {
 func TestCopyMustGainTwiceAsMuchOnAHybridModel(t *testing.T) {
 	for _, needsCheckpoint := range []bool{false, true} {
 		in := hotPrefix()
-		in.Prefix.IdleSeconds, in.Prefix.NeedsCheckpoint = 0.9, needsCheckpoint
+		in.Prefix.IdleSeconds, in.Prefix.NeedsCheckpoint = 1.8, needsCheckpoint
 		if got := stays(in); got != needsCheckpoint {
 			t.Errorf("with checkpoints %t, the request stays: %t", needsCheckpoint, got)
 		}

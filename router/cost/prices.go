@@ -337,11 +337,11 @@ func (p *Prices) copyCost(c *Candidate) float64 {
 }
 
 // laterRequests estimates how many more requests with the shared prefix will arrive while the current load imbalance
-// lasts, which is about the duration of one response. The time since the prefix was last used serves as one sample of
+// lasts, which is about the duration of two responses. The time since the prefix was last used serves as one sample of
 // the interval between its requests.
 func (p *Prices) laterRequests() float64 {
 	requests := min(float64(p.Prefix.Sharers-1), maxLaterRequests)
-	if lasts := p.Request.OutputTokens * p.Model.StepSeconds; lasts > 0 && p.Prefix.IdleSeconds > 0 && heuristic.Uses("copy-by-rate") {
+	if lasts := 2 * p.Request.OutputTokens * p.Model.StepSeconds; lasts > 0 && p.Prefix.IdleSeconds > 0 && heuristic.Uses("copy-by-rate") {
 		return min(requests, lasts/p.Prefix.IdleSeconds)
 	}
 	return requests

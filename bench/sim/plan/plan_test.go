@@ -262,7 +262,7 @@ func TestMatchIsGoodOnlyForWhatWasTested(t *testing.T) {
 	truth := engine.Profile70B
 	truth.KVTokens = 60_000
 	scaleLoad(&truth, 20) // no answer comes near a lone request's speed
-	r := thrashing(t, truth, 1)
+	r := thrashing(t, truth, 2)
 	for target, want := range map[time.Duration]string{time.Minute: "good", 2 * time.Second: "unknown"} {
 		p, text := mustPlan(t, r, Options{TTFT: target, Engines: Engines{PrefillSpeed: 10_000}})
 		if p.Match != want || p.Sources.Decode != unknown || strings.Contains(text, caveatUntested) != (want == "unknown") {
