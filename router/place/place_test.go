@@ -165,7 +165,8 @@ func TestNewSessionWaitsUntilAResidentFreesItsPlace(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			g := newPlaceRig(t, 1)
 			residents := g.fill()
-			if !g.agent(agentBytes).ask() || !g.agent(agentBytes).ask() || g.hasPlace() {
+			g.hold() // two waiters don't fit into the space for growth
+			if !g.agent(agentBytes).ask() || g.hasPlace() {
 				t.Fatal("a full cache takes another session")
 			}
 			g.Clock += time.Minute
