@@ -27,10 +27,11 @@ type Responder struct {
 	w    http.ResponseWriter
 	rc   http.ResponseController
 
-	keepalive *keepalive // nil unless a stream was asked for
-	started   bool       // the status has been sent
-	aborted   bool       // the connection must be cut, not ended
-	abandoned bool       // the request's body is left unread
+	writeTimer *writeTimer // shared by all writers of an HTTP/2 response; nil for HTTP/1
+	keepalive  *keepalive  // nil unless a stream was asked for
+	started    bool        // the status has been sent
+	aborted    bool        // the connection must be cut, not ended
+	abandoned  bool        // the request's body is left unread
 }
 
 // Open begins the response to a call. It returns what bounds the reads of the request's body.
@@ -51,6 +52,7 @@ func (c *Responder) KeepStreamAlive(p *prompt.Prompt, queued *booking.Wait) {
 // http.ErrAbortHandler, so the handler calls it last.
 func (c *Responder) Close() {
 	c.keepalive.stop()
+	c.writeTimer.stop()
 	c.limitLastWrite(c.call.Record.Began)
 	if c.aborted {
 		panic(http.ErrAbortHandler) // net/http logs nothing for it
@@ -117,7 +119,10 @@ func (c *Responder) limitLastWrite(began time.Time) {
 }
 
 func (c *Responder) newWriter(flush bool) *clientWriter {
-	return &clientWriter{w: c.w, r: c.call.Client.Request, rc: &c.rc, idle: c.call.Config.WriteIdle, flush: flush, disarm: c.call.Client.Request.ProtoMajor > 1}
+	if c.writeTimer == nil && c.call.Client.Request.ProtoMajor > 1 {
+		c.writeTimer = &writeTimer{rc: &c.rc, timeout: c.call.Config.WriteIdle}
+	}
+	return &clientWriter{w: c.w, r: c.call.Client.Request, rc: &c.rc, idle: c.call.Config.WriteIdle, flush: flush, timer: c.writeTimer}
 }
 
 // maxRefusal bounds what is read of a refusal that becomes an event, in bytes.
@@ -154,9 +159,7 @@ type clientWriter struct {
 	idle  time.Duration
 	armed time.Time
 	flush bool
-	// disarm says whether the deadline ends the answer even while nothing is being written:
-	// that of an HTTP/2 stream does.
-	disarm bool
+	timer *writeTimer // replaces the deadline unless it is nil
 
 	r       *http.Request
 	flushed bool               // so the headers have gone
@@ -165,13 +168,10 @@ type clientWriter struct {
 }
 
 func (c *clientWriter) write(b []byte) error {
-	if c.disarm {
-		defer func() {
-			c.armed = time.Time{}
-			c.rc.SetWriteDeadline(c.armed)
-		}()
-	}
-	if now := time.Now(); now.Sub(c.armed) > c.idle/10 {
+	if c.timer != nil {
+		c.timer.beginWrite()
+		defer c.timer.endWrite()
+	} else if now := time.Now(); now.Sub(c.armed) > c.idle/10 {
 		c.armed = now
 		c.rc.SetWriteDeadline(now.Add(c.idle))
 	}
