@@ -5,6 +5,8 @@ import (
 
 	"kvca/bench/lab/testbed"
 	"kvca/bench/sim/engine"
+	"kvca/bench/sim/load"
+	"kvca/proxy/backend/dialect"
 )
 
 var smallOnly, largeOnly = []int{small}, []int{large}
@@ -20,10 +22,13 @@ var featureRows = []feature{
 	{"responses", both, responsesAPI.streamed(0), setup{}},
 	{"embeddings", both, embeddingsAPI.whole(), setup{}},
 	{"long-answer", largeOnly, longAnswer, setup{instant: true}},
-	{"websocket", both, webSocketEcho, setup{}},
+	{"websocket", both, webSocketEcho(load.Text), setup{}},
+	{"websocket-usage", both, webSocketEcho(usageEvent), setup{most: outputTokens}},
+	{"gzip-answer", largeOnly, longAnswer, setup{instant: true, gzip: true, most: outputTokens}},
 
 	{"stream-messages", smallOnly, messagesAPI.streamed(100), setup{}},
 	{"stream-responses", smallOnly, responsesAPI.streamed(100), setup{}},
+	{"stream-gzip", smallOnly, chatAPI.streamed(100), setup{gzip: true, most: outputTokens}},
 	{"stream-tls", smallOnly, chatAPI.streamed(100), setup{door: tlsDoor}},
 	{"stream-http2", smallOnly, chatAPI.streamed(100), setup{door: http2Door}},
 	{"stream-picker", smallOnly, chatAPI.streamed(100), setup{door: pickerDoor}},
@@ -41,6 +46,13 @@ var featureRows = []feature{
 	// These two are compared with the same nodes and keys without per_user.
 	{"per-user", smallOnly, chatAPI.streamed(0).within(1.05), perUserLimits(1)},
 	{"per-user-cluster", smallOnly, chatAPI.streamed(0).within(1.05), perUserLimits(3)},
+	// All requests have the same key, so they would get 429 if the header were ignored.
+	{"user-header", smallOnly, chatAPI.streamed(0), setup{
+		flags: withTenants + " --trusted-proxy 127.0.0.1/32 --user-header " + userHeader, header: firstKey, manyUsers: true,
+		perUser: "requests_per_second: 10, burst: 1s", most: metric("kvca_tenant_admitted_total"),
+	}},
+	{"provider", both, agentAPI.streamed(0), setup{flags: withTenants, header: firstKey, provider: true}},
+	{"lmcache-tag", both, agentAPI.streamed(0), setup{flags: withTenants, header: firstKey, lmcache: true, sent: dialect.LMCacheTag}},
 	{"production", both, agentAPI.streamed(0), production},
 	{"production-messages", both, messagesAPI.streamed(0), production},
 	{"queue", both, chatAPI.streamed(0), setup{flags: "--max-active 1", clients: 6, slow: true, some: metric("kvca_queue_entries_total")}},
@@ -71,6 +83,8 @@ var featureRows = []feature{
 	{"page-unfinished", smallOnly, page("/requests?result=unfinished", `"running"`), inUse},
 	{"command-status", both, kvcaCommand("status --admin ADMIN", "fake-0"), inUse},
 	{"command-keys", both, kvcaCommand("keys --admin ADMIN", "team-9"), inUse},
+	{"command-key-create", both, kvcaCommand("key create --admin ADMIN --tenant team-9", "Created"), withState},
+	{"command-key-revoke", both, revokeAndRestore(testbed.TenantKey(9)), withState},
 	{"command-requests", smallOnly, kvcaCommand("requests --admin ADMIN --result unfinished", "running"), inUse},
 	{"command-usage", smallOnly, kvcaCommand("usage DIR/access.log", "team-0"), inUse},
 }
@@ -93,7 +107,11 @@ var (
 		flags: "--tokens local --tokenizer TOKENIZER --token-budget 250ms --keep-stream-options", feed: ownFeed, hidesTokens: true,
 		most: metric("kvca_index_tokens_total", "source", "local"),
 	}
-	inUse = setup{flags: withTenants + withLog, header: firstKey, history: true}
+	inUse     = setup{flags: withTenants + withLog, header: firstKey, history: true}
+	withState = setup{flags: inUse.flags + " --state-dir DIR/state", header: firstKey, history: true}
+
+	// outputTokens counts only the usage that the node could read in a response.
+	outputTokens = metric("kvca_tenant_output_tokens_total")
 )
 
 func perUserLimits(nodeCount int) setup {

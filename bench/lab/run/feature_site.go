@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"cmp"
+	"compress/gzip"
 	"context"
 	"crypto/x509"
 	"encoding/pem"
@@ -17,6 +18,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -40,6 +42,7 @@ type setup struct {
 	header             [2]string // that clients send
 	model              string    // that clients name, if it is not the engines'
 	manyKeys           bool      // keys.yaml has one tenant with manyKeys keys, and each request has a random one
+	manyUsers          bool      // keys.yaml has that tenant too, and each request has a random name in userHeader
 	perUser            string    // that tenant's per_user, or ""
 	history            bool      // the node has served some requests, and others are unfinished
 
@@ -51,6 +54,9 @@ type setup struct {
 	protocol    engine.Protocol
 	feed        eventFeed
 	hidesTokens bool // the engines tokenize for no client
+	gzip        bool // the engines compress their responses, though the node does not ask for that
+	lmcache     bool // the engines' metrics show LMCache
+	provider    bool // the engines are configured as hosted providers
 
 	// baseline is the setup that the row is compared with. nil is one node without features.
 	baseline *setup
@@ -86,7 +92,7 @@ type site struct {
 	commandCPU           atomic.Int64 // in nanoseconds
 	url                  string
 	client               *http.Client
-	unmarked             atomic.Int64 // prompts without setup.sent
+	unmarked             atomic.Int64 // prompts that reached an engine without the feature's changes
 	closers              []func()
 }
 
@@ -142,6 +148,13 @@ func (s *site) open(ctx context.Context, env *testbed.Env, size int) (err error)
 		flags += " --prefill " + backends[0] + " --decode " + backends[1]
 		backends = nil
 	}
+	if s.provider {
+		if err := s.writeFile("kvca.yaml", providerConfig(backends)); err != nil {
+			return err
+		}
+		flags += " --config DIR/kvca.yaml"
+		backends = nil
+	}
 	switch s.feed {
 	case ownFeed:
 		flags += events
@@ -174,12 +187,20 @@ func (s *site) open(ctx context.Context, env *testbed.Env, size int) (err error)
 	return nil
 }
 
+func providerConfig(urls []string) []byte {
+	text := []byte("backend:\n")
+	for i, url := range urls {
+		text = fmt.Appendf(text, "- {id: %s, url: %q, kind: provider}\n", testbed.BackendID(i), url)
+	}
+	return text
+}
+
 // manyKeys is the most keys that a keys file may have.
 const manyKeys = 10_000
 
 func (s *site) keysFile(size int) []byte {
 	switch {
-	case s.manyKeys:
+	case s.manyKeys, s.manyUsers:
 		text := fmt.Appendf(nil, "tenants:\n- name: team-0\n  per_user: {%s}\n  keys:\n", s.perUser)
 		for i := range manyKeys {
 			text = fmt.Appendf(text, "  - %s\n", tenant.Hash(testbed.TenantKey(i)))
@@ -233,6 +254,7 @@ func (s *site) startEngines(ctx context.Context) (urls []string, eventFlags stri
 
 const (
 	realtimePath = "/v1/realtime"
+	userHeader   = "X-User"
 	// stallHeader makes an engine wait until the request's client leaves.
 	stallHeader = "X-Bench-Stall"
 )
@@ -250,6 +272,20 @@ func (s *site) frontOf(e *engine.Server) http.Handler {
 			echo.ServeHTTP(w, r)
 		case s.hidesTokens && (path == "/tokenize" || strings.HasSuffix(path, "/render")):
 			http.NotFound(w, r)
+		case s.lmcache && path == "/metrics":
+			fmt.Fprintln(w, "lmcache:num_retrieve_requests_total 0")
+			e.ServeHTTP(w, r)
+		case s.provider && path == chatAPI.path:
+			if r.Header.Get(engine.AnswerTokensHeader) != "" { // a provider must not get the client's headers
+				s.unmarked.Add(1)
+			}
+			r.Header.Set(engine.AnswerTokensHeader, strconv.Itoa(shortAnswer))
+			e.ServeHTTP(w, r)
+		case s.gzip && path == chatAPI.path:
+			w.Header().Set("Content-Encoding", "gzip")
+			compressed := gzipResponse{w, gzip.NewWriter(w)}
+			defer compressed.body.Close()
+			e.ServeHTTP(compressed, r)
 		case r.Header.Get(stallHeader) != "":
 			_, _ = io.Copy(io.Discard, r.Body) // only then does the server notice the client's leaving
 			<-r.Context().Done()
@@ -264,6 +300,27 @@ func (s *site) frontOf(e *engine.Server) http.Handler {
 			e.ServeHTTP(w, r)
 		}
 	})
+}
+
+// gzipResponse compresses a response's body.
+type gzipResponse struct {
+	http.ResponseWriter
+	body *gzip.Writer
+}
+
+func (g gzipResponse) WriteHeader(status int) {
+	g.Header().Del("Content-Length")
+	g.ResponseWriter.WriteHeader(status)
+}
+
+func (g gzipResponse) Write(b []byte) (int, error) {
+	g.Header().Del("Content-Length")
+	return g.body.Write(b)
+}
+
+func (g gzipResponse) Flush() {
+	_ = g.body.Flush() // the next write fails too
+	g.ResponseWriter.(http.Flusher).Flush()
 }
 
 // openDoor sets the URL and the client by which the node at a place is reached, and returns the flags that it needs for that.
@@ -367,7 +424,7 @@ func (s *site) checkMetric(ctx context.Context, m []string, least float64) error
 // checkUsed checks that so many uses have gone through the setup's feature.
 func (s *site) checkUsed(ctx context.Context, uses int64) error {
 	if n := s.unmarked.Load(); n > 0 {
-		return fmt.Errorf("%d prompts have reached an engine without %s", n, s.sent)
+		return fmt.Errorf("%d prompts have reached an engine without %s", n, cmp.Or(s.sent, "the feature's changes"))
 	}
 	return errors.Join(s.awaitMetric(ctx, s.most, 0.9*float64(uses)), s.awaitMetric(ctx, s.some, 1))
 }

@@ -126,6 +126,9 @@ func (c *client) post(ctx context.Context, path string, body []byte, answerToken
 	if c.site.manyKeys {
 		req.Header.Set("Authorization", "Bearer "+testbed.TenantKey(c.chance.IntN(manyKeys)))
 	}
+	if c.site.manyUsers {
+		req.Header.Set(userHeader, "user-"+strconv.Itoa(c.chance.IntN(manyKeys)))
+	}
 	return c.site.ask(req, end, answerTokens*simulatedTokenBytes)
 }
 
@@ -145,7 +148,16 @@ func (s *site) ask(req *http.Request, want string, leastBytes int) error {
 }
 
 // webSocketEcho opens a socket, and sends one message that the engine sends back.
-var webSocketEcho = use{do: func(ctx context.Context, c *client) error {
+func webSocketEcho(message func(r *rand.Rand, n int) string) use {
+	return use{do: func(ctx context.Context, c *client) error { return c.echo(ctx, message(c.chance, c.size)) }}
+}
+
+// usageEvent is the Realtime API's last event of a response, with about n bytes of text.
+func usageEvent(r *rand.Rand, n int) string {
+	return `{"type":"response.done","response":{"output":[{"content":[{"text":` + quotedText(r, n) + `}]}],"usage":{"input_tokens":1,"output_tokens":1}}}`
+}
+
+func (c *client) echo(ctx context.Context, sent string) error {
 	config, err := websocket.NewConfig("ws"+strings.TrimPrefix(c.site.url, "http")+realtimePath+"?model="+model, c.site.url)
 	if err != nil {
 		return err
@@ -156,12 +168,12 @@ var webSocketEcho = use{do: func(ctx context.Context, c *client) error {
 	}
 	defer socket.Close()
 	defer context.AfterFunc(ctx, func() { socket.Close() })()
-	sent, got := load.Text(c.chance, c.size), ""
+	var got string
 	if err := errors.Join(websocket.Message.Send(socket, sent), websocket.Message.Receive(socket, &got)); err != nil || got == sent {
 		return err
 	}
 	return fmt.Errorf("the echo of %d bytes differs, and has %d", len(sent), len(got))
-}}
+}
 
 // The goals of what a person or a scraper asks for now and then. A command includes the start of a process.
 const pageGoal, commandGoal = 50, 300
@@ -187,5 +199,15 @@ func kvcaCommand(line, want string) use {
 		}
 		c.site.commandCPU.Add(int64(cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()))
 		return nil
+	}}
+}
+
+// revokeAndRestore alternates between the two commands, so that each use changes the key.
+func revokeAndRestore(key string) use {
+	commands := [...]use{kvcaCommand("key revoke --admin ADMIN "+key, "Revoked"), kvcaCommand("key restore --admin ADMIN "+key, "Restored")}
+	return use{goal: commandGoal, do: func(ctx context.Context, c *client) error {
+		command := commands[c.turn%len(commands)]
+		c.turn++
+		return command.do(ctx, c)
 	}}
 }
