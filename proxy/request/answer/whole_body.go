@@ -1,0 +1,81 @@
+package answer
+
+import (
+	"bytes"
+
+	"kvca/internal/jsonwalk"
+	"kvca/proxy/request/apierror"
+)
+
+// wholeBody is what a Scanner keeps of an answer that is not streamed, beside its facts.
+type wholeBody struct {
+	wantsJSON bool // anything but an answer in JSON is a defect
+	// spaceWentAhead says that the client was sent the status and leading white space, and hasPassedText that it may have more.
+	spaceWentAhead, hasPassedText bool
+	beginning                     []byte // of a body that may be an error, cut to maxErrorText
+}
+
+// bodyTailBytes is how much of an unstreamed answer waits for its end. A member that shows an abort is shorter.
+const bodyTailBytes = 64
+
+// feedBody takes the next piece of an unstreamed answer.
+func (w *Scanner) feedBody(b []byte) {
+	body, f := &w.body, &w.facts
+	w.readJSON(b)
+	if body.wantsJSON && w.walker.IsMalformed() {
+		w.markDefect(NotJSON)
+	}
+	if body.wantsJSON && !f.hasAnswer() {
+		body.beginning = append(body.beginning, b[:min(len(b), maxErrorText-len(body.beginning))]...)
+	}
+	if f.showsAbort && !w.WantsStatus || f.hasFailureReason { // a failure would have a status
+		w.markAborted()
+	}
+	w.withheld += len(b)
+	mayBeError := body.wantsJSON && !f.hasAnswer() && w.withheld <= maxErrorText
+	if !w.suspended && !mayBeError && w.withheld > bodyTailBytes {
+		w.withheld = bodyTailBytes
+		body.hasPassedText = true
+	}
+}
+
+// hasAnswer reports whether a body has any member that an error would lack.
+func (f *facts) hasAnswer() bool {
+	return f.hasResult || f.textBytes > 0 || f.isLast || f.status != NoStatus || f.counts.seen != 0
+}
+
+// lacksResult reports whether a whole body is an empty object, or a notice with nothing of a generated answer. An object of an unknown
+// shape passes, since its client may know it.
+func (w *Scanner) lacksResult() bool {
+	f := &w.facts
+	if !w.hasText || w.Native || f.hasAnswer() || f.hasChoices || f.kind == messageKind || w.ResponseID != "" {
+		return false
+	}
+	var isNotice bool
+	var walker jsonwalk.Walker
+	walker.Reset(noticeShape)
+	walker.Feed(w.body.beginning, func(jsonwalk.Value) { isNotice = true })
+	return isNotice || string(bytes.TrimSpace(w.body.beginning)) == "{}"
+}
+
+// endBody takes the end of an unstreamed answer.
+func (w *Scanner) endBody() {
+	f := &w.facts
+	w.takeCounts()
+	switch {
+	case w.body.wantsJSON && !w.walker.IsWhole():
+		w.markDefect(NotJSON)
+	case w.body.wantsJSON && (f.isError || f.hasDetail) && !f.hasAnswer():
+		w.ErrorText = w.errorTextOf(w.body.beginning)
+		w.Cause = causeOf(w.ErrorText)
+		w.markDefect(OnlyError)
+	case w.body.wantsJSON && w.lacksResult():
+		w.markDefect(NoResult)
+	case w.style == apierror.Anthropic && f.kind == messageKind && !f.hasStopReason,
+		w.style == apierror.Responses && !w.WantsStatus && f.counts.output(-1) == 0:
+		w.markAborted()
+	}
+	if !w.suspended {
+		w.withheld = 0
+	}
+}
