@@ -41,7 +41,7 @@ func prompts(raw json.RawMessage, field string) ([]textOrIDs, error) {
 		out = append(out, p)
 	}
 	if len(out) == 0 || len(out) > maxChoices {
-		return nil, badRequest(field, "from 1 to %d prompts, got %d. (parameter=%s)", maxChoices, len(out), field)
+		return nil, badRequest(field, "want 1 to %d prompts, got %d. (parameter=%s)", maxChoices, len(out), field)
 	}
 	return out, nil
 }
@@ -100,7 +100,7 @@ func (c *call) completionGenerations(q *completionRequest) ([]generationRequest,
 		return nil, err
 	}
 	if len(list)*q.choices() > maxChoices {
-		return nil, badRequest("n", "at most %d answers at once. (parameter=n)", maxChoices)
+		return nil, badRequest("n", "want at most %d choices in one request. (parameter=n)", maxChoices)
 	}
 	generationRequests := make([]generationRequest, len(list))
 	for i, p := range list {

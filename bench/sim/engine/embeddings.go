@@ -138,7 +138,7 @@ func (c *call) rerank() error {
 		return err
 	}
 	if len(q.Documents) == 0 || len(q.Documents) > maxChoices {
-		return badRequest("documents", "from 1 to %d documents, got %d. (parameter=documents)", maxChoices, len(q.Documents))
+		return badRequest("documents", "want 1 to %d documents, got %d. (parameter=documents)", maxChoices, len(q.Documents))
 	}
 	jobs, model, err := c.pooled(q.Model, q.Query, q.Documents)
 	if err != nil {

@@ -115,7 +115,7 @@ func (c *ServerConfig) tierFamilies() []family {
 	}
 	labels := fmt.Sprintf(`,cpu_blocks_per_chunk="1",cpu_kv_cache_size_tokens="%d",cpu_num_chunks="%d"`,
 		c.layout().ToldTierTokens(c.OffloadBlocks), c.OffloadBlocks)
-	return []family{{"vllm:kv_offload_config_info", "gauge", "The configuration of the CPU tier.", []sample{{labels, 1}}}}
+	return []family{{"vllm:kv_offload_config_info", "gauge", "The configuration of CPU offloading.", []sample{{labels, 1}}}}
 }
 
 // families are the metrics of one rank. How requests ended is counted for the whole server and shown at the first.

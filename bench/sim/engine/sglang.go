@@ -326,7 +326,7 @@ func (c *ServerConfig) sglangPoolFamilies(e *Engine) []family {
 		families = append(families, one("sglang:max_total_num_tokens_swa", "gauge", "The size of the pool for windows.", math.Floor(sglangWindowRatio*tokens)))
 	}
 	if c.CPUTier > 0 {
-		families = append(families, one("sglang:hicache_host_total_tokens", "gauge", "The CPU tier's size in tokens.", math.Floor(c.CPUTier*tokens)))
+		families = append(families, one("sglang:hicache_host_total_tokens", "gauge", "The size of the offloaded KV cache in tokens.", math.Floor(c.CPUTier*tokens)))
 	}
 	return families
 }

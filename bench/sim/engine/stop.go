@@ -303,7 +303,7 @@ func (c *call) updateWeights() (any, error) {
 		return nil, err
 	}
 	if !c.s.updating.shut() {
-		return nil, badRequest("update_info", "another update is under way: wait for its answer")
+		return nil, badRequest("update_info", "another update is in progress: wait for its response")
 	}
 	defer c.s.updating.open()
 	select {

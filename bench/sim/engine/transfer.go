@@ -91,10 +91,10 @@ func (c *call) generates() bool {
 func (c *call) runLeg(jobs []*job, step func() error) error {
 	f := c.s.cfg.Transfer.Fabric
 	if !c.generates() {
-		return f.violation(http.StatusBadRequest, "a request to %s was split", c.r.URL.Path)
+		return f.violation(http.StatusBadRequest, "a request to %s was disaggregated", c.r.URL.Path)
 	}
 	if len(jobs) > 1 {
-		return f.violation(http.StatusBadRequest, "a request for %d answers was split", len(jobs))
+		return f.violation(http.StatusBadRequest, "a request for %d choices was disaggregated", len(jobs))
 	}
 	if err := c.leg.begin(c, jobs[0]); err != nil {
 		return err
@@ -185,7 +185,7 @@ func (f *Fabric) receiveVLLMLeg(c *call, body members) (leg, error) {
 	case params.RemoteDecode && role == RoleDecode, params.RemotePrefill && role == RolePrefill:
 		return nil, f.violation(http.StatusBadRequest, "a %s engine got the other leg", role)
 	case sampling.has("prompt_logprobs"), body.is("echo", "true"), body.has("previous_response_id"):
-		return nil, f.violation(http.StatusBadRequest, "a request with prompt_logprobs, echo or previous_response_id was split")
+		return nil, f.violation(http.StatusBadRequest, "a request with prompt_logprobs, echo or previous_response_id was disaggregated")
 	case params.RemotePrefill && f.cfg.Protocol == Mooncake:
 		f.add(&f.stats.DecodeLegs, 1)
 		return f.receiveMooncakeDecode(params.TransferID, raw)

@@ -126,7 +126,7 @@ func TestFabricCatchesAFaultyGateway(t *testing.T) {
 		{"a stream", NIXLPull, prefillWith(`,"stream":true`)},
 		{"stream_options", NIXLPull, prefillWith(`,"stream_options":{}`)},
 		{"min_tokens", NIXLPull, prefillWith(`,"min_tokens":5`)},
-		{"2 answers", NIXLPull, prefillWith(`,"n":2`)},
+		{"2 choices", NIXLPull, prefillWith(`,"n":2`)},
 		{"echo", NIXLPull, prefillWith(`,"echo":true`)},
 		{"malformed", NIXLPull, prefillWith(`,"kv_transfer_params":1`)},
 		{"the other leg", NIXLPull, func(x splitPair) *timed { return x.send(x.d, asPrefill) }},
