@@ -13,5 +13,5 @@ func CheckGroupName(name string) error {
 	if groupName.MatchString(name) {
 		return nil
 	}
-	return fmt.Errorf("%.80q can't name a group: want 1 to 63 letters, digits and . _ -, beginning with a letter or digit", name)
+	return fmt.Errorf("%.80q is not a valid group name: want 1 to 63 letters, digits and . _ -, beginning with a letter or digit", name)
 }

@@ -96,12 +96,12 @@ type Rules struct {
 func Compile(options Options) (*Rules, error) {
 	var faults []error
 	for _, name := range options.Out {
-		faults = append(faults, checkName(name), checkMovable("leave out", name))
+		faults = append(faults, checkName(name), checkMovable("exclude the field", name))
 	}
 	for _, name := range options.Behind {
-		faults = append(faults, checkName(name), checkMovable("put behind the messages", name))
+		faults = append(faults, checkName(name), checkMovable("move the field", name))
 		if slices.Contains(options.Out, name) {
-			faults = append(faults, fmt.Errorf("put behind the messages %q: it is to be left out too; keep one of the two", name))
+			faults = append(faults, fmt.Errorf("the field %q is both excluded and moved behind the messages: keep one of the two settings", name))
 		}
 	}
 	for _, name := range options.In {
@@ -115,10 +115,10 @@ func Compile(options Options) (*Rules, error) {
 
 func checkName(name string) error {
 	if name == "" {
-		return errors.New(`field name "": want the name of a top-level member of a request`)
+		return errors.New(`field name "": want the name of a top-level field of a request`)
 	}
 	if star := strings.IndexByte(name, '*'); star >= 0 && star != len(name)-1 {
-		return fmt.Errorf("field name %q: a * may stand at the end only", name)
+		return fmt.Errorf("field name %q: a * is allowed only at the end", name)
 	}
 	return nil
 }
@@ -127,7 +127,7 @@ func checkMovable(action, name string) error {
 	set := namesOf([]string{name})
 	for _, needed := range alwaysIn {
 		if set.has([]byte(needed)) {
-			return fmt.Errorf("%s %q: %s can't be moved or ignored, since it tells prompts apart", action, name, needed)
+			return fmt.Errorf("%s %q: %s can't be moved or ignored, since it distinguishes one prompt from another", action, name, needed)
 		}
 	}
 	return nil
@@ -135,10 +135,10 @@ func checkMovable(action, name string) error {
 
 func checkIn(name string, options *Options) error {
 	if slices.Contains(options.Out, name) || slices.Contains(options.Behind, name) {
-		return fmt.Errorf("take in %q: it is to be left out or put behind the messages too; keep one of them", name)
+		return fmt.Errorf("include the field %q: it is also excluded or moved behind the messages; keep one of the settings", name)
 	}
 	if rendered.has([]byte(name)) && !hasNestedFormat([]byte(name)) {
-		return fmt.Errorf("take in %q: it is not left out, so it is in already", name)
+		return fmt.Errorf("include the field %q: it is already included by default", name)
 	}
 	return nil
 }

@@ -148,14 +148,14 @@ func (e *Encoder) leave() {
 // key reads a member's key and the colon, and appends the key's text.
 func (e *Encoder) key() bool {
 	if e.peek() != '"' {
-		return e.unexpected("a member's key in quotes")
+		return e.unexpected("a field name in quotes")
 	}
 	if !e.text() {
 		return false
 	}
 	if e.peek() != ':' {
 		if e.space(); e.peek() != ':' {
-			return e.unexpected("a colon after a member's key")
+			return e.unexpected("a colon after a field name")
 		}
 	}
 	e.pos++

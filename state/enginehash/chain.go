@@ -63,7 +63,7 @@ func New(name, seed string) (*Chain, error) {
 	if seed == "" {
 		if !a.fixedSeed {
 			return nil, fmt.Errorf("hash algorithm %s without a seed: each engine process has random hashes; "+
-				"start all engines with the same PYTHONHASHSEED and give that, or use sha256_cbor", name)
+				"start all engines with the same PYTHONHASHSEED and specify that seed, or use sha256_cbor", name)
 		}
 		seed = defaultSeed
 	}

@@ -260,7 +260,7 @@ type sourceIDs struct {
 }
 
 // errTooManySources is returned by Open when all source ids are in use.
-var errTooManySources = errors.New("KV index: open source: 65535 sources are open already; close those of backends that are gone")
+var errTooManySources = errors.New("KV index: add event publisher: 65535 publishers are open already; close those of backends that are gone")
 
 // assign gives s the lowest free number, so that groups are dense. Index.mu is held.
 func (n *sourceIDs) assign(s *Source) (sourceID, bool) {

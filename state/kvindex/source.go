@@ -62,15 +62,15 @@ var (
 	ErrOrphan = errors.New("stored blocks have a parent that was never stored or can't be indexed")
 	// ErrSpan: the tokens are not those of the blocks that are named. The blocks are
 	// known by name, so that their removal is no error, and not indexed.
-	ErrSpan = errors.New("stored blocks have more or fewer tokens than their number and size say")
+	ErrSpan = errors.New("stored blocks have a token count that does not match their number and size")
 	// ErrBlockSize: the blocks are not of the source's size, or their size is invalid. They are
 	// known by name, and not indexed.
-	ErrBlockSize = errors.New("stored blocks are of another size than the source's")
+	ErrBlockSize = errors.New("stored blocks differ from the event publisher's block size")
 	// ErrFull: the index is at its bound of memory. What there was no room for is
 	// not taken.
 	ErrFull = errors.New("stored blocks don't fit: the KV index is at its memory limit; raise it")
 	// ErrClosed: the source was closed before.
-	ErrClosed = errors.New("stored blocks of a source that is closed")
+	ErrClosed = errors.New("stored blocks come from an event publisher that is closed")
 )
 
 // knownBlock is a block that the source has named: the key, 0 for one that can't be
@@ -114,10 +114,10 @@ func (x *Index) Open(o Origin) (*Source, error) {
 
 func (o *Origin) check() error {
 	var faults state.Faults
-	faults.Want(o.Backend < state.MaxBackends, "open source: slot %d, want less than %d", o.Backend, state.MaxBackends)
-	faults.Want(o.Rank >= 0 && o.Rank <= 1<<30, "open source: rank %d, want 0 to %d", o.Rank, 1<<30)
+	faults.Want(o.Backend < state.MaxBackends, "add event publisher: slot %d, want less than %d", o.Backend, state.MaxBackends)
+	faults.Want(o.Rank >= 0 && o.Rank <= 1<<30, "add event publisher: rank %d, want 0 to %d", o.Rank, 1<<30)
 	if o.Named != nil && (o.BlockSize < 1 || o.BlockSize > MaxBlockSize) {
-		faults.Add("open source: block size %d, want 1 to %d where the engine's own hashes are matched", o.BlockSize, MaxBlockSize)
+		faults.Add("add event publisher: block size %d, want 1 to %d where the engine's own hashes are matched", o.BlockSize, MaxBlockSize)
 	}
 	return errors.Join(faults...)
 }

@@ -78,10 +78,10 @@ func TestSecondTrialMovesFewOfTheFirst(t *testing.T) {
 
 func TestFaultySharesAreRefused(t *testing.T) {
 	for want, s := range map[string]Shares{
-		"add up to 110 %":    {"a": 60, "b": 50},
-		"out of range":       {"a": math.NaN()},
-		"want 0 to 100":      {"a": -1},
-		"can't name a group": {"a b": 1},
+		"add up to 110 %":        {"a": 60, "b": 50},
+		"out of range":           {"a": math.NaN()},
+		"want 0 to 100":          {"a": -1},
+		"not a valid group name": {"a b": 1},
 	} {
 		if err := s.Validate(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v: %v, want %q", s, err, want)

@@ -19,7 +19,7 @@ func TestGroupSharesAreChecked(t *testing.T) {
 		"next=60 b=50":  "add up to 110 %",
 		"next=1 next=2": "given twice",
 		"next":          "want GROUP=PERCENT",
-		"a/b=1":         "can't name a group",
+		"a/b=1":         "not a valid group name",
 	} {
 		file := filepath.Join(t.TempDir(), "kvca.yaml")
 		if err := os.WriteFile(file, []byte(`backend: [{url: "http://a", group: next}]`), 0o600); err != nil {
