@@ -31,18 +31,18 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer) *metrics {
 	f := collect.With(reg)
 	waiting := f.GaugeVec("kvca_queue_waiting",
-		"Requests that wait for room in their pool, by their tenant's class, or flex.", "class")
+		"Requests that are queued until their pool has capacity, by their tenant's priority class, or flex.", "class")
 	m := &metrics{
 		shed: f.CounterBy("kvca_queue_shed_total",
-			"Requests that lost their place in the queue or got none: the queue was full, their deadline passed, or their client left.", "reason", shedFull, shedDeadline, shedClientGone),
+			"Requests that the queue rejected or dropped: the queue was full, their deadline passed, or their client disconnected.", "reason", shedFull, shedDeadline, shedClientGone),
 		admissions: f.CounterBy("kvca_queue_turns_total",
-			"Waiters that this node admitted as scheduler, by their node: own or other.", "node", "own", "other"),
-		entries:          f.Counter("kvca_queue_entries_total", "Times that a request has entered the queue. One that moves to another pool or loses its room enters again."),
-		schedulerSeconds: f.Counter("kvca_queue_scheduler_seconds_total", "Time in which this node has scheduled waiters. One second a second is the most that it can."),
-		waited: f.Histogram("kvca_queue_wait_seconds", "Time in the queue of requests that waited and got a backend, once for each.",
+			"Queued requests that this node admitted as the queue's scheduler, by the node that received them: own or other.", "node", "own", "other"),
+		entries:          f.Counter("kvca_queue_entries_total", "Times that a request entered the queue. A request enters again if it moves to another pool, or loses the capacity that it was granted."),
+		schedulerSeconds: f.Counter("kvca_queue_scheduler_seconds_total", "Time that this node spent scheduling queued requests. A rate of 1 means that the scheduler is saturated."),
+		waited: f.Histogram("kvca_queue_wait_seconds", "Time that requests spent in the queue before they got a backend. Each queued request counts once.",
 			[]float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 20, 30, 60, 120, 300}),
 	}
-	steps := f.CounterBy("kvca_queue_scheduler_steps_total", "Work of this node as scheduler, by step: engine_read or waiter_visited.", "step", "engine_read", "waiter_visited")
+	steps := f.CounterBy("kvca_queue_scheduler_steps_total", "Steps that this node ran as the queue's scheduler, by kind: engine_read or waiter_visited.", "step", "engine_read", "waiter_visited")
 	m.enginesRead = steps.WithLabelValues("engine_read")
 	m.waitersVisited = steps.WithLabelValues("waiter_visited")
 	for c := range waitlist.FlexClass {

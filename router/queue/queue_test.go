@@ -355,7 +355,7 @@ func TestWaitingIsCounted(t *testing.T) {
 		enter(t, q, &f, Waiter{}).cancel()
 		synctest.Wait()
 		want := `
-			# HELP kvca_queue_shed_total Requests that lost their place in the queue or got none: the queue was full, their deadline passed, or their client left.
+			# HELP kvca_queue_shed_total Requests that the queue rejected or dropped: the queue was full, their deadline passed, or their client disconnected.
 			# TYPE kvca_queue_shed_total counter
 			kvca_queue_shed_total{reason="client_gone"} 1
 			kvca_queue_shed_total{reason="deadline"} 1

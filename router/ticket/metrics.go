@@ -24,14 +24,14 @@ type Metrics struct {
 func newMetrics(reg prometheus.Registerer) *Metrics {
 	f := collect.With(reg)
 	return &Metrics{
-		decisions: f.CounterVec("kvca_decisions_total", "Routing decisions, by policy and by the branch that decided.", "policy", "reason"),
-		degraded:  f.Counter("kvca_decisions_degraded_total", "Decisions made without the owner of the backends."),
-		matched:   f.Counter("kvca_matched_blocks_total", "Blocks that the chosen backend was believed to hold."),
-		novel:     f.Counter("kvca_novel_blocks_total", "Blocks that the chosen backend was believed to lack."),
+		decisions: f.CounterVec("kvca_decisions_total", "Routing decisions, by policy and by the reason for the choice.", "policy", "reason"),
+		degraded:  f.Counter("kvca_decisions_degraded_total", "Routing decisions made from local state, because the node that owns the backends did not respond in time."),
+		matched:   f.Counter("kvca_matched_blocks_total", "Prompt blocks that were predicted to be cached on the chosen backend."),
+		novel:     f.Counter("kvca_novel_blocks_total", "Prompt blocks that were predicted not to be cached on the chosen backend."),
 		chain:     f.Counter("kvca_chain_blocks_total", "Blocks of all routed requests."),
-		seconds: f.Histogram("kvca_decision_seconds", "Time to walk the chain, choose a backend and reserve it.",
+		seconds: f.Histogram("kvca_decision_seconds", "Time to look up the prompt's prefix, choose a backend and reserve it.",
 			prometheus.ExponentialBuckets(2e-6, 2, 14)),
-		predicted: f.Counter("kvca_predicted_cached_tokens_total", "Prompt tokens predicted to be cached, of answers that report cached tokens."),
+		predicted: f.Counter("kvca_predicted_cached_tokens_total", "Prompt tokens predicted to be cached, for responses that report cached tokens."),
 		reported:  f.Counter("kvca_reported_cached_tokens_total", "Prompt tokens that engines reported as served from their cache."),
 	}
 }

@@ -296,9 +296,9 @@ func newHeldTurns(reg prometheus.Registerer) *heldTurns {
 	f := collect.With(reg)
 	return &heldTurns{
 		ended: f.CounterBy("kvca_session_waits_total",
-			"Requests delayed by --session-wait, by what ended the wait: a free place, the limit, full (too many were held), released (a drain, a reload, an abort, no backend is left, or auto has stopped), or client_gone.",
+			"Requests delayed by --session-wait, by what ended the wait: place (the session was admitted), limit (the longest wait was reached), full (too many requests were queued), released (a drain, a reload, an abort, no backend is left, or auto has stopped queueing), or client_gone.",
 			"reason", waitPlace, waitLimit, waitFull, waitReleased, waitClientGone),
-		seconds: f.Histogram("kvca_session_wait_seconds", "Time for which --session-wait has held a turn.",
+		seconds: f.Histogram("kvca_session_wait_seconds", "Time that a request was queued by session admission (--session-wait).",
 			[]float64{.1, .5, 1, 2.5, 5, 10, 30, 60, 120, 240, 600, 1800, 3600}),
 	}
 }
