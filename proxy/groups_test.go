@@ -86,7 +86,7 @@ func TestChangedShareMovesConversationsInSpiteOfTheirCache(t *testing.T) {
 			percent float64
 			want    string
 			why     string
-		}{{0, "old", "its group has the share 0"}, {100, "new", ""}, {0.0001, "old", "in another group"}} {
+		}{{0, "old", "its group's traffic share is 0"}, {100, "new", ""}, {0.0001, "old", "in another group"}} {
 			f.setShare(step.percent)
 			body := chat(long(1, 40000), "a", "q")
 			if r := f.ask(chatPath, body); r.backend != step.want {

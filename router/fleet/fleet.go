@@ -144,7 +144,7 @@ func (r *registry) acquireNumber() (state.BackendNumber, error) {
 		r.full++
 	}
 	if r.full >= state.MaxBackends {
-		return 0, fmt.Errorf("all %d slots for backends are taken: remove some", state.MaxBackends)
+		return 0, fmt.Errorf("the limit of %d backends is reached: remove some", state.MaxBackends)
 	}
 	if r.full == len(r.taken) {
 		r.taken = append(r.taken, false)

@@ -107,7 +107,7 @@ func (p *Plan) candidate(b *fleet.Backend, offer *ledger.Candidate, chosen bool)
 		role, _ := b.Role()
 		c.Why = "has the role " + role.String()
 	case offer == nil:
-		c.Why = "passed over by the policy"
+		c.Why = "skipped by the routing policy"
 	}
 	if offer != nil && len(p.Offer.Terms) > 0 {
 		c.Terms = publicTerms(&p.Offer.Terms[offer.Ref])

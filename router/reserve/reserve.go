@@ -30,9 +30,9 @@ import (
 // These are the errors of Book. After any of them, nothing is reserved.
 var (
 	// ErrFull means that the request must wait for capacity.
-	ErrFull = errors.New("no candidate has room")
+	ErrFull = errors.New("no eligible backend has capacity")
 	// ErrCopyPlaced means that the caller must decide again. The new decision will see the copy's backend.
-	ErrCopyPlaced = errors.New("another request has just placed the same prefix")
+	ErrCopyPlaced = errors.New("another request with the same prefix has just been routed")
 	// ErrSplitRefused means that the caller must decide again without Request.MaySplit.
 	ErrSplitRefused = errors.New("the prefill engines have become too busy")
 )

@@ -192,7 +192,7 @@ func (s *Service) AwaitsEngine(model string) bool {
 
 var (
 	excludedOtherGroup = query.Exclusion{Why: "in another group"}
-	excludedNoShare    = query.Exclusion{Why: "its group has the share 0"}
+	excludedNoShare    = query.Exclusion{Why: "its group's traffic share is 0"}
 )
 
 // SideKey decides which side of a canary a request's conversation uses. The result is the same on all nodes and for all
