@@ -94,7 +94,7 @@ func ReadBackend(v document.Value) (c backend.Config, keyFile string, faults []E
 
 func readBackend(v document.Value, keys []string) (backend.Config, string, []EntryFault) {
 	if strings.HasPrefix(v.Text, "=") {
-		return backend.Config{}, "", []EntryFault{{v.Line, "id", fmt.Sprintf("%.160q has none: want URL or ID=URL, such as gpu-1=http://10.0.0.1:8000", v.Text)}}
+		return backend.Config{}, "", []EntryFault{{v.Line, "id", fmt.Sprintf("%.160q has an empty ID: want URL or ID=URL, such as gpu-1=http://10.0.0.1:8000", v.Text)}}
 	}
 	if v.Kind == document.Scalar {
 		v = splitShort(v)

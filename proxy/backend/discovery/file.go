@@ -217,7 +217,7 @@ func (e element) findPrevious(last []backend.Config, listed map[string]int) (bac
 func joinFaults(faults []error) error {
 	const most = 50
 	if more := len(faults) - most; more > 0 {
-		faults = append(faults[:most:most], fmt.Errorf("and %d faults more", more))
+		faults = append(faults[:most:most], fmt.Errorf("and %d more errors", more))
 	}
 	return errors.Join(faults...)
 }
@@ -240,9 +240,9 @@ func readList(position string, text []byte) ([]element, error) {
 	}
 	switch {
 	case top.Kind == document.Nothing:
-		return nil, fmt.Errorf("%s: holds nothing: want a list of backends, or [] for none", position)
+		return nil, fmt.Errorf("%s: is empty: want a list of backends, or [] for none", position)
 	case top.Kind != document.Sequence && top.Of("url").Kind != document.Scalar:
-		return nil, fmt.Errorf("%s: holds %s: want a list of backends, such as - url: http://10.0.0.1:8000", position, top.Is())
+		return nil, fmt.Errorf("%s: contains %s: want a list of backends, such as - url: http://10.0.0.1:8000", position, top.Is())
 	}
 	values, _ := top.Elements()
 	list := make([]element, len(values))

@@ -58,9 +58,9 @@ func TestAListIsRead(t *testing.T) {
 
 func TestEveryFaultOfAListIsTold(t *testing.T) {
 	for text, wants := range map[string][]string{
-		"": {"holds nothing", "[] for none"}, " \n": {"holds nothing"}, "# - http://a:1\n": {"holds nothing"}, "---\n": {"holds nothing"}, "null": {"holds nothing"},
+		"": {"is empty", "[] for none"}, " \n": {"is empty"}, "# - http://a:1\n": {"is empty"}, "---\n": {"is empty"}, "null": {"is empty"},
 		"- url: ftp://a\n- url: http://b:1\n  wieght: 2\n- http://b:1\n- http://b:1\n": {"line 1: url", "line 3:", "wieght", "line 5: id"},
-		"backends: []\n":                                                 {"holds a mapping", "want a list"},
+		"backends: []\n":                                                 {"contains a mapping", "want a list"},
 		"- a\n---\n- b\n":                                                {"second document"},
 		"- &x http://a:1\n- *x\n":                                        {"not supported"},
 		"- url: !!str http://a:1\n":                                      {"not supported"},
@@ -148,7 +148,7 @@ func TestFileOfBackendsNeverLosesThemByAnError(t *testing.T) {
 				t.Errorf("%.20q: %d failures are counted in a minute", bad, now-failures)
 			}
 		}
-		if n := l.count("holds nothing"); n != 1 {
+		if n := l.count("is empty"); n != 1 {
 			t.Errorf("%d warnings of a file without a value, want one:\n%s", n, l)
 		}
 		write("[]")

@@ -128,7 +128,7 @@ func (s *kubeSource) collection() collection {
 		return s.pool.pods(s.namespace, s.name)
 	}
 	return collection{
-		what: "the slices of " + s.name, path: "/apis/discovery.k8s.io/v1/namespaces/" + s.namespace + "/endpointslices",
+		what: "the EndpointSlices of " + s.name, path: "/apis/discovery.k8s.io/v1/namespaces/" + s.namespace + "/endpointslices",
 		selector: "kubernetes.io/service-name=" + s.name, maxObjects: maxSlices, watchFor: watchDuration,
 		rights: "list and watch on endpointslices of discovery.k8s.io in namespace " + s.namespace,
 	}
@@ -270,7 +270,7 @@ func (s *kubeSource) notePodList(ctx context.Context, err error) {
 	case denied && !s.podsDenied:
 		s.log.Info("the label llm-d.ai/role of pods is not read: the service account may not list pods", "namespace", s.namespace)
 	case !denied && err != nil && ctx.Err() == nil:
-		s.log.Warn("cannot read the label llm-d.ai/role of pods: known roles stay", "namespace", s.namespace, "error", err)
+		s.log.Warn("cannot read the label llm-d.ai/role of pods: keeping the known roles", "namespace", s.namespace, "error", err)
 	}
 	s.podsDenied = denied
 	if err == nil || denied {

@@ -79,7 +79,7 @@ func (a *kubeClient) namespace() (string, error) {
 	}
 	name := strings.TrimSpace(string(text))
 	if !isKubeName(name) {
-		return "", fmt.Errorf("%s holds no namespace: %.80q", a.NamespaceFile, name)
+		return "", fmt.Errorf("%s contains no valid namespace: %.80q", a.NamespaceFile, name)
 	}
 	return name, nil
 }
@@ -202,9 +202,9 @@ func statusError(resp *http.Response, rights string) error {
 	case http.StatusGone:
 		return errGone
 	case http.StatusUnauthorized, http.StatusForbidden:
-		return deniedError{fmt.Errorf("the API answers %d (%.300s): give the pod's service account %s", resp.StatusCode, status.Message, rights)}
+		return deniedError{fmt.Errorf("the Kubernetes API returned %d (%.300s): give the pod's service account %s", resp.StatusCode, status.Message, rights)}
 	}
-	err := fmt.Errorf("the API answers %d (%.300s): want 200", resp.StatusCode, status.Message)
+	err := fmt.Errorf("the Kubernetes API returned %d (%.300s): want 200", resp.StatusCode, status.Message)
 	if resp.StatusCode == http.StatusNotFound {
 		return notFoundError{err}
 	}
@@ -225,7 +225,7 @@ func (a *kubeClient) list(ctx context.Context, c collection) (map[string]*endpoi
 		return nil
 	})
 	if err == nil && version == "" {
-		err = errors.New("the answer has no resourceVersion")
+		err = errors.New("the response has no resourceVersion")
 	}
 	if err != nil {
 		return nil, "", fmt.Errorf("list %s: %w", c.what, err)

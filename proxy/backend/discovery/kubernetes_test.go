@@ -161,7 +161,7 @@ func TestAFailingAPIIsAskedEverMoreSeldomAndTheLastSetStays(t *testing.T) {
 		advanceTime(2 * backoffMax)
 		a.set("vllm-a", slice("vllm-a", pod("vllm-1", "10.1.0.6", "ttf")))
 		to.want(t, "vllm-1.models:8000=http://10.1.0.6:8000")
-		if l.count("discovery source answers again") == 0 {
+		if l.count("discovery source responds again") == 0 {
 			t.Errorf("its return is not told:\n%s", l)
 		}
 	})

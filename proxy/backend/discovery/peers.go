@@ -78,7 +78,7 @@ func (r *Reconciler) borrowBackends() {
 			continue
 		}
 		if a.lender != lender.Node {
-			r.log.Warn("discovery source is unreachable: using a peer's list until it answers", "source", status.Source, "peer", lender.Node, "backends", len(lender.Backends))
+			r.log.Warn("discovery source is unreachable: using a peer's list until it responds", "source", status.Source, "peer", lender.Node, "backends", len(lender.Backends))
 		}
 		a.list = templated.template().adopt(lender.Backends)
 		a.lender = lender.Node

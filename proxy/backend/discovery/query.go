@@ -179,7 +179,7 @@ func ReadKey(name string) (string, error) {
 // warnIfWorldReadable warns if all users of the host can read the key file.
 func warnIfWorldReadable(log *slog.Logger, keyFile string) {
 	if keyFile != "" && state.OpenTo(os.Stat, keyFile, 0o004) {
-		log.Warn("key of backends can be read by everyone on this host: chmod o-rwx", "file", keyFile)
+		log.Warn("the backends' key file can be read by everyone on this host: chmod o-rwx", "file", keyFile)
 	}
 }
 

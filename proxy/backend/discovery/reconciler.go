@@ -188,7 +188,7 @@ func (r *Reconciler) Reconcile() {
 		r.planner.recordResult(s, err, time.Now())
 		r.mu.Unlock()
 		if err != nil && !errors.Is(err, backend.ErrUnknown) && !errors.Is(err, backend.ErrClosed) {
-			r.log.Warn("discovery: the backend pool refused a change", "step", string(s.action), "backend", s.config.ID, "error", err)
+			r.log.Warn("discovery: the backend pool rejected a change", "step", string(s.action), "backend", s.config.ID, "error", err)
 		}
 	}
 	r.mu.Lock()
@@ -417,7 +417,7 @@ func (r *Reconciler) logCounts() {
 		last, logged := r.loggedCounts[s.Source]
 		if !s.LastAnswer.IsZero() && (!logged || last != s.Backends) {
 			r.loggedCounts[s.Source] = s.Backends
-			r.log.Info("discovery source answered", "source", s.Source, "backends", s.Backends, "last_answer", s.LastAnswer)
+			r.log.Info("discovery source responded", "source", s.Source, "backends", s.Backends, "last_answer", s.LastAnswer)
 		}
 	}
 	empty := total == 0 && r.Ready()

@@ -246,7 +246,7 @@ func TestWhatThePoolRefusesIsTriedAgain(t *testing.T) {
 		k.pool.mu.Unlock()
 		advanceTime(retryAfter + 2*time.Second)
 		k.want(t, "add a")
-		if n := k.logs.count("pool refused a change"); n != 1 {
+		if n := k.logs.count("pool rejected a change"); n != 1 {
 			t.Errorf("%d warnings, want one:\n%s", n, k.logs)
 		}
 	})

@@ -69,7 +69,7 @@ func Parse(spec string, o Options) (Source, error) {
 	scheme, rest, found := strings.Cut(spec, ":")
 	kind := kinds[scheme]
 	if !found || kind == nil {
-		return nil, fmt.Errorf("discover: %q names no known source: %s", spec, wantSpec)
+		return nil, fmt.Errorf("discover: %q is not a known kind of service discovery: %s", spec, wantSpec)
 	}
 	if scheme != "file" {
 		if rest, found = strings.CutPrefix(rest, "//"); !found {
@@ -170,7 +170,7 @@ func (p *sourceStatus) recordSuccess() {
 	p.lookupProblem.Store(nil)
 	if p.lastError != "" {
 		p.lastError = ""
-		p.log.Info("discovery source answers again")
+		p.log.Info("discovery source responds again")
 	}
 }
 
