@@ -49,7 +49,7 @@ func TestRestartedEngineAnswersNothingFromOldWeights(t *testing.T) {
 				d.want(d.chatWith("m"), 503, "current weights")
 				time.Sleep(50 * time.Millisecond)
 			}
-			if s := d.pool.Get("b").Status(); s.Health != "unhealthy" || s.Reason != "lost_weights" || !strings.Contains(s.LastError, "send that again") {
+			if s := d.pool.Get("b").Status(); s.Health != "unhealthy" || s.Reason != "lost_weights" || !strings.Contains(s.LastError, "send the update again") {
 				d.Errorf("the status is %+v", s)
 			}
 			d.want(d.order("/update_weights_from_tensor", versionFive), 200)

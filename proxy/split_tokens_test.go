@@ -143,7 +143,7 @@ func TestIdlePrefillEnginesAreFoundWithTheirObstacle(t *testing.T) {
 		mode                 reserve.SplitMode
 		obstacle             string
 	}{
-		{"a member", tokensPath, `"n":4,`, reserve.SplitAlways, "the member sampling_params.n"},
+		{"a member", tokensPath, `"n":4,`, reserve.SplitAlways, "the field sampling_params.n"},
 		{"a path", skyRL, "", reserve.SplitByCost, "the path " + skyRL},
 		{"splitting is off", tokensPath, `"n":4,`, reserve.SplitNever, ""},
 		{"splitting does not pay", tokensPath, "", reserve.SplitByCost, ""},

@@ -236,15 +236,15 @@ func (r avoidReason) describe(s Scope) string {
 	case avoidQueueFull:
 		return fmt.Sprintf("its queue is full for requests to %s: add engines, or set --max-active", s.Path)
 	case avoidKeyRefused:
-		return fmt.Sprintf("it refuses the credentials of some requests to %s", s.Path)
+		return fmt.Sprintf("it rejects the credentials of some requests to %s", s.Path)
 	case avoidSkipped:
 		return fmt.Sprintf("the data plane sends requests to %s elsewhere: it lacks this endpoint, or retries after its failures", s.Path)
 	case avoidRefusing:
-		return fmt.Sprintf("it keeps refusing %s, which other engines serve", s.Kind)
+		return fmt.Sprintf("it keeps rejecting %s, which other engines serve", s.Kind)
 	case avoidModelFailures:
 		return fmt.Sprintf("it can't load or run the model %s", s.Model)
 	case avoidOtherModel:
-		return fmt.Sprintf("it answers requests for %s from another model", s.Model)
+		return fmt.Sprintf("it serves requests for %s with another model", s.Model)
 	case avoidMissingPath:
 		return fmt.Sprintf("it has no path %s", s.Path)
 	}

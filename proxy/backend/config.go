@@ -224,13 +224,13 @@ func (c Config) resolve() (Config, *url.URL, error) {
 	if err := state.CheckGroupName(c.Lockstep); err != nil && c.Lockstep != "" {
 		faults.Add("lockstep: %w", err)
 	}
-	faults.Want(!slices.Contains([]string{"true", "false"}, c.Lockstep), "lockstep: %s is no name: want one name for the ranks of each engine, or host", c.Lockstep)
+	faults.Want(!slices.Contains([]string{"true", "false"}, c.Lockstep), "lockstep: %s is not a name: want a name that all ranks of one engine share, or host", c.Lockstep)
 	faults.Want(c.Kind == "" || c.Kind == KindEngine || c.Kind == KindProvider, "kind: %.40q is unknown: want engine or provider", c.Kind)
 	faults.Want(c.CacheTokens >= 0 && c.CacheTokens < maxCacheTokens,
 		"cache_tokens: %d is out of range: want the size in tokens, less than %d, or 0 to scrape it", c.CacheTokens, maxCacheTokens)
 	faults.Want(c.Slots >= 0 && c.Slots <= maxSlots, "slots: %d is out of range: want 1 to %d, or 0 to ask the engine", c.Slots, maxSlots)
-	faults.Want(!strings.ContainsAny(c.APIKey, "\r\n\x00"), "api_key: holds a line break: want one line")
-	faults.Want(!strings.ContainsAny(c.AdminKey, "\r\n\x00"), "admin_key: holds a line break: want one line")
+	faults.Want(!strings.ContainsAny(c.APIKey, "\r\n\x00"), "api_key: contains a line break: want one line")
+	faults.Want(!strings.ContainsAny(c.AdminKey, "\r\n\x00"), "admin_key: contains a line break: want one line")
 	if c.APIKeyHeader != "" && (c.APIKey == "" || !httpguts.ValidHeaderFieldName(c.APIKeyHeader)) {
 		faults.Add("api_key_header: want a header's name, such as X-Api-Key, and its value in api_key_file")
 	}
@@ -267,9 +267,9 @@ func (c Config) checkModels() error {
 func (c Config) checkTLS(base *url.URL) error {
 	switch {
 	case c.ClientCertFile != "" && c.ClientKeyFile == "":
-		return errors.New("client_cert_file: comes without its private key: want client_key_file too, which may be the same file")
+		return errors.New("client_cert_file: is set without its private key: want client_key_file too, which may be the same file")
 	case c.ClientCertFile == "" && c.ClientKeyFile != "":
-		return errors.New("client_key_file: comes without its certificate: want client_cert_file too")
+		return errors.New("client_key_file: is set without its certificate: want client_cert_file too")
 	case base.Scheme == "https":
 		return nil
 	}
@@ -308,7 +308,7 @@ func parseBase(raw string) (*url.URL, error) {
 	case !slices.Contains([]string{"http", "https", "h2c"}, u.Scheme):
 		return nil, fmt.Errorf("url: %q has scheme %q: want http, https or h2c", raw, u.Scheme)
 	case u.Hostname() == "":
-		return nil, fmt.Errorf("url: %q names no host: want something like http://host:8000", raw)
+		return nil, fmt.Errorf("url: %q has no host: want something like http://host:8000", raw)
 	case !validPort(u.Port()):
 		return nil, fmt.Errorf("url: %q has port %s: want one from 1 to 65535", raw, u.Port())
 	case u.User != nil:

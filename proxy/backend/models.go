@@ -64,9 +64,9 @@ func (w *watcher) readCards(list []json.RawMessage) (cards []dialect.ModelCard) 
 // notAList says what an answer is that holds no list of models.
 func notAList(body []byte, err error) error {
 	if bytes.HasPrefix(bytes.TrimSpace(body), []byte("<")) {
-		return errors.New("the answer is a web page, not a list of models: is the address that of an inference server?")
+		return errors.New("the response is a web page, not a list of models: check that the URL points to an inference server")
 	}
-	return fmt.Errorf("the answer is not a list of models: %w", err)
+	return fmt.Errorf("the response is not a list of models: %w", err)
 }
 
 // setCards records what the engine listed when it was asked at a time. names reports whether the served names have changed. bases is also

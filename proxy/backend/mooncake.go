@@ -80,7 +80,7 @@ func (b *Backend) bootstrapURL() string {
 func (p *Pool) queryEngineIDs(ctx context.Context, b *Backend, url string) (ids []string, err error) {
 	for _, other := range p.Backends() {
 		if other.ID() != b.ID() && other.prefillsByMooncake() && other.bootstrapURL() == url {
-			return nil, fmt.Errorf("the backend %s has the same one", other.ID())
+			return nil, fmt.Errorf("the backend %s uses the same bootstrap server", other.ID())
 		}
 	}
 	var ranks map[int]struct {

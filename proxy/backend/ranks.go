@@ -33,7 +33,7 @@ func (b *Backend) limitRanks(ranks int) {
 	})
 	b.publishRanks()
 	if ranks < before {
-		b.pool.log.Warn("backend refuses data-parallel ranks that it reports", "backend", b.config.ID, "ranks", ranks, "reported", before)
+		b.pool.log.Warn("backend rejects data-parallel ranks that it reports", "backend", b.config.ID, "ranks", ranks, "reported", before)
 	}
 }
 

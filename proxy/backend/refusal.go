@@ -203,7 +203,7 @@ func (r *RefusalTracker) IsServing(since time.Time) bool {
 // ReportRefusedID says that the engine has refused a request with the gateway's X-Request-Id, and served it without.
 func (r *RefusalTracker) ReportRefusedID() {
 	if r.TakesID() {
-		r.pool.log.Warn("backend refuses the gateway's X-Request-Id, so it gets none for a while", "backend", r.facts.ID, "for", idRefusedTime)
+		r.pool.log.Warn("backend rejects the gateway's X-Request-Id, so the header is omitted for a while", "backend", r.facts.ID, "for", idRefusedTime)
 	}
 	r.idRefusedAt.Store(time.Now().UnixNano())
 }

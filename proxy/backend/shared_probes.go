@@ -58,7 +58,7 @@ func (p *Pool) TakeObservation(id string, from PeerObservation) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("take an observation of backend %s: %w", id, err)
+		return fmt.Errorf("read a peer's probe result for backend %s: %w", id, err)
 	}
 	if b := p.Get(id); b != nil && o.Address == b.addressHash() {
 		select {
@@ -270,7 +270,7 @@ func (w *watcher) shareScrape(s observation.Scrape, began time.Time) {
 }
 
 // errPeerScrape stands for the error of a peer's scrape.
-var errPeerScrape = errors.New("a peer got no readable answer")
+var errPeerScrape = errors.New("a peer got no readable response")
 
 // takeScrape applies a peer's scrape. A failed one counts only if this node's last has failed in the same way.
 func (w *watcher) takeScrape(ctx context.Context, r *received) {

@@ -72,7 +72,7 @@ func TestRenewedClientCertificateIsSentOnceItHasItsKey(t *testing.T) {
 }
 
 func TestStatusAndRequestsNameARefusedClientCertificate(t *testing.T) {
-	const missing, untrusted, expired = "set client_cert_file and client_key_file", "refuse the client certificate", "expired on 2000-01-02"
+	const missing, untrusted, expired = "set client_cert_file and client_key_file", "reject the client certificate", "expired on 2000-01-02"
 	for name, protocol := range map[string]func(*tls.Config){
 		"TLS 1.2": func(c *tls.Config) { c.MaxVersion = tls.VersionTLS12 },
 		"TLS 1.3": func(*tls.Config) {},
@@ -161,7 +161,7 @@ func TestEngineThatFreezesInAHandshakeHasRefusedNoCertificate(t *testing.T) {
 		}
 		e.start(server)
 		b := e.add("https", withClientCertificate(t, trusting(t, authority), authority))
-		if _, _, err := b.askAside(t.Context(), http.MethodGet, "/health", nil); err == nil || !strings.HasPrefix(err.Error(), "no answer to the TLS handshake") {
+		if _, _, err := b.askAside(t.Context(), http.MethodGet, "/health", nil); err == nil || !strings.HasPrefix(err.Error(), "no response to the TLS handshake") {
 			t.Errorf("got %v", err)
 		}
 	})

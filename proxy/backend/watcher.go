@@ -447,7 +447,7 @@ const (
 	keepBuffer    = 1 << 20 // larger buffers are not kept
 )
 
-var errTooLong = fmt.Errorf("answer exceeds %d bytes", maxProbeBytes)
+var errTooLong = fmt.Errorf("response exceeds %d bytes", maxProbeBytes)
 
 // buffers are shared by all watchers: few of them read at the same time.
 var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}

@@ -135,7 +135,7 @@ def replace_foreign_certificate(bed: Testbed, port: int) -> str:
     """Status names a certificate of another authority, and the right one works without a restart."""
     files = {"client_cert_file": "foreign.pem", "client_key_file": "foreign.key"}
     node = start_node(bed, [port], **files)
-    error = await_advice(bed, node, "refuse the client certificate")
+    error = await_advice(bed, node, "reject the client certificate")
     for suffix in ("pem", "key"):
         os.replace(bed.scratch / f"renewed.{suffix}", bed.scratch / f"foreign.{suffix}")
     began = time.monotonic()

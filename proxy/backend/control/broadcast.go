@@ -168,7 +168,7 @@ func (r *Request) sendTo(ctx context.Context, b *backend.Backend, cache CacheEff
 		err = result.read(resp)
 	}
 	if err != nil {
-		result.Error = "the engine's answer was incomplete, and may have run the command"
+		result.Error = "the engine's response was incomplete, so the engine may have run the command"
 	}
 	result.ran = result.Success
 	result.flushed = result.Success && cache.isFlush()
@@ -192,7 +192,7 @@ func (r *Result) read(resp *http.Response) error {
 	}
 	switch {
 	case r.Status/100 != 2:
-		r.Error = fmt.Sprintf("the engine answered status %d", r.Status)
+		r.Error = fmt.Sprintf("the engine returned status %d", r.Status)
 	case reportsFailure(text):
 		r.Error = "the engine reported a failure"
 	default:
@@ -322,7 +322,7 @@ func OnlyAtPeers(pool *backend.Pool, model string, peers []PeerBackend, complete
 		})
 	}
 	if !complete {
-		missed = append(missed, Result{OfNode: true, Error: "another node has not listed its engines yet, so some may not have got the command; ?local=true leaves them out"})
+		missed = append(missed, Result{OfNode: true, Error: "another node has not listed its engines yet, so some may not have received the command; ?local=true leaves them out"})
 	}
 	return missed
 }

@@ -13,7 +13,7 @@ import (
 // zeros of another release for the engine's word.
 const LoadFormat = 5
 
-var errBadLoad = errors.New("the load is cut off, or a figure is out of bounds")
+var errBadLoad = errors.New("the load report is truncated, or a value is out of range")
 
 func (l *Load) floats() []*float64 {
 	s, c := &l.Scheduler, &l.Counters

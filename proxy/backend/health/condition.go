@@ -399,7 +399,7 @@ const ReasonRankStalled = "rank_stalled"
 // ReasonLostWeights is the Status.Reason of a backend that passes its health checks, and lacks the weights of its model's last update.
 const ReasonLostWeights = "lost_weights"
 
-const lostWeightsText = "the engine lacks the weights of its model's last update: send that again, or POST /forget_weight_update if the engine is right"
+const lostWeightsText = "the engine lacks the weights of its model's last update: send the update again, or POST /forget_weight_update if the engine is right"
 
 // PublicHealth is the health as people and peers see it.
 func (c *Condition) PublicHealth() string {

@@ -64,17 +64,17 @@ func TestThePrefillLegAsksForOneToken(t *testing.T) {
 func TestObstacleNamesThePathOrTheMember(t *testing.T) {
 	for _, c := range []struct{ path, members, want string }{
 		{"/skyrl/v1/generate", ``, "the path /skyrl/v1/generate"},
-		{chatPath, `"n":1,"best_of":2`, "the member best_of"},
+		{chatPath, `"n":1,"best_of":2`, "the field best_of"},
 		{chatPath, `"n":`, "a body that is not valid JSON"},
-		{responsesPath, `"previous_response_id":"secret"`, "the member previous_response_id"},
-		{tokensPath, `"sampling_params":{"n":2}`, "the member sampling_params.n"},
-		{tokensPath, `"sampling_params":{"prompt_logprobs":0}`, "the member sampling_params.prompt_logprobs"},
-		{tokensPath, `"sampling_params":{"skip_reading_prefix_cache":true}`, "the member sampling_params.skip_reading_prefix_cache"},
-		{tokensPath, `"sampling_params":{},"features":{}`, "the member features"},
-		{tokensPath, `"sampling_params":{},"content_parts":[]`, "the member content_parts"},
-		{tokensPath, `"sampling_params":{},"sampling_params":{"n":2}`, "the member sampling_params, which is not one object"},
-		{tokensPath, `"sampling_params":[]`, "the member sampling_params, which is not one object"},
-		{tokensPath, ``, "the member sampling_params, which is not one object"},
+		{responsesPath, `"previous_response_id":"secret"`, "the field previous_response_id"},
+		{tokensPath, `"sampling_params":{"n":2}`, "the field sampling_params.n"},
+		{tokensPath, `"sampling_params":{"prompt_logprobs":0}`, "the field sampling_params.prompt_logprobs"},
+		{tokensPath, `"sampling_params":{"skip_reading_prefix_cache":true}`, "the field sampling_params.skip_reading_prefix_cache"},
+		{tokensPath, `"sampling_params":{},"features":{}`, "the field features"},
+		{tokensPath, `"sampling_params":{},"content_parts":[]`, "the field content_parts"},
+		{tokensPath, `"sampling_params":{},"sampling_params":{"n":2}`, "the field sampling_params, which is not one object"},
+		{tokensPath, `"sampling_params":[]`, "the field sampling_params, which is not one object"},
+		{tokensPath, ``, "the field sampling_params, which is not one object"},
 	} {
 		if got := VLLMObstacle(c.path, textOf("{"+c.members+"}")); got != c.want {
 			t.Errorf("%s %s: got %q, want %q", c.path, c.members, got, c.want)
@@ -259,7 +259,7 @@ func TestRoomLeadsToThePrefillEnginesRank(t *testing.T) {
 }
 
 func TestSGLangSplitsNoRequestForRoutedExperts(t *testing.T) {
-	for value, want := range map[string]string{"true": "the member return_routed_experts", "false": "", "null": ""} {
+	for value, want := range map[string]string{"true": "the field return_routed_experts", "false": "", "null": ""} {
 		if got := SGLangObstacle("/generate", textOf(`{"text":"hi","return_routed_experts":`+value+`}`)); got != want {
 			t.Errorf("with %s the obstacle is %q, want %q", value, got, want)
 		}

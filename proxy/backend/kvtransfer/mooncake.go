@@ -39,7 +39,7 @@ func (m Mooncake) PrefillBody(path string, body bodyfilter.Text) (bodyfilter.Tex
 }
 
 // ErrBlocksDropped says that a prefill leg has ended before its limit of one token. That is no fault of the engine.
-var ErrBlocksDropped = errors.New("the prefill leg was aborted or met an end token, so its engine has kept no blocks")
+var ErrBlocksDropped = errors.New("the prefill request was aborted or generated a stop token, so its engine has kept no KV blocks")
 
 // Params returns the decode leg's parameters, given the answer to the prefill leg. It fails with ErrBlocksDropped unless that leg
 // has ended by its length: the decode engine would wait eight minutes for the blocks.
@@ -52,7 +52,7 @@ func (m Mooncake) Params(path string, answer []byte) (Params, error) {
 		StopReason string `json:"stop_reason"` // of a message
 	}
 	if err := json.Unmarshal(answer, &a); err != nil {
-		return Params{}, fmt.Errorf("read the answer to the prefill leg: %w", err)
+		return Params{}, fmt.Errorf("read the prefill engine's response: %w", err)
 	}
 	// Only the Messages API lacks ignore_eos. The others end by length unless they are aborted, even where they report a tool call.
 	isAborted := a.Status == "cancelled" || len(a.Choices) > 0 && a.Choices[0].FinishReason == "abort"

@@ -98,7 +98,7 @@ type Params struct {
 func (n NIXL) Params(_ string, answer []byte) (Params, error) {
 	found, err := bodyfilter.Find(answer, paramsField)
 	if err != nil || len(found) != 1 || found[0][0] != '{' {
-		return Params{}, errors.New("the answer has no kv_transfer_params: start the engine with a NIXL connector, or set kv_transfer: mooncake if it has MooncakeConnector")
+		return Params{}, errors.New("the response has no kv_transfer_params: start the engine with a NIXL connector, or set kv_transfer: mooncake if it has MooncakeConnector")
 	}
 	var p struct {
 		Prefill bool     `json:"do_remote_prefill"`

@@ -29,14 +29,14 @@ func VLLMObstacle(path string, body bodyfilter.Text) string {
 	case chatPath, messagesPath:
 	case completionsPath:
 		if batchSize(body, "prompt") != 0 {
-			return "the list in the member prompt"
+			return "the list in the field prompt"
 		}
 	case responsesPath:
 		if obstacle := storedResponseObstacle(body); obstacle != "" {
 			return obstacle
 		}
 		if hasBuiltInTools(body) {
-			return "a built-in tool in the member tools"
+			return "a built-in tool in the field tools"
 		}
 	case tokensPath:
 		return tokensObstacle(body)
@@ -50,7 +50,7 @@ func VLLMObstacle(path string, body bodyfilter.Text) string {
 func tokensObstacle(body bodyfilter.Text) string {
 	sampling, ok := samplingParams(body)
 	if !ok {
-		return "the member " + samplingField + ", which is not one object"
+		return "the field " + samplingField + ", which is not one object"
 	}
 	return cmp.Or(
 		memberObstacle("", body, []string{"features", "content_parts"}), // media
@@ -91,7 +91,7 @@ func memberObstacle(prefix string, object bodyfilter.Text, names []string, value
 		return "a body that is not valid JSON"
 	}
 	i := slices.IndexFunc(names, func(name string) bool { return !allAre(object, []string{name}, values...) })
-	return "the member " + prefix + names[i]
+	return "the field " + prefix + names[i]
 }
 
 // SGLangObstacle is VLLMObstacle for SGLang. It returns "" if the path takes a room, and the decode engine's answer would be
@@ -106,14 +106,14 @@ func SGLangObstacle(path string, body bodyfilter.Text) string {
 			return largeBatch
 		}
 		if !allAre(body, []string{"echo"}, "false") && !allAre(body, []string{"logprobs"}) {
-			return "the member echo, together with logprobs"
+			return "the field echo, together with logprobs"
 		}
 	case generatePath:
 		if batchSize(body, "text", "input_ids") > maxBatch {
 			return largeBatch
 		}
 		if !allAre(body, []string{"return_logprob"}, "false") && !allAre(body, []string{"logprob_start_len"}, "-1") {
-			return "the member logprob_start_len"
+			return "the field logprob_start_len"
 		}
 	case responsesPath:
 		if obstacle := storedResponseObstacle(body); obstacle != "" {
@@ -123,10 +123,10 @@ func SGLangObstacle(path string, body bodyfilter.Text) string {
 		return "the path " + path
 	}
 	if !wantsOneChoice(body) {
-		return "the member n"
+		return "the field n"
 	}
 	if !allAre(body, []string{"return_routed_experts"}, "false") { // each engine has only those of its own tokens
-		return "the member return_routed_experts"
+		return "the field return_routed_experts"
 	}
 	return ""
 }

@@ -51,9 +51,9 @@ type Scrape struct {
 }
 
 // ErrOtherRelease says that an observation is of a kind or format that this release does not know. The sender is not at fault.
-var ErrOtherRelease = errors.New("observation of another release")
+var ErrOtherRelease = errors.New("the probe result is from another release")
 
-var errCutOff = errors.New("the observation is cut off")
+var errCutOff = errors.New("the probe result is truncated")
 
 // The sizes of the fixed parts. Integers are little endian.
 const (

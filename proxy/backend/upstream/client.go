@@ -139,7 +139,7 @@ func (c *Client) attempt(ctx context.Context, t *transport, method, target strin
 	}
 	if err == nil { // a 101 that was not asked for, and what is below 100 is no status
 		resp.Body.Close()
-		err = fmt.Errorf("status %d: want an answer of 200 to 599", resp.StatusCode)
+		err = fmt.Errorf("status %d: want a status from 200 to 599", resp.StatusCode)
 	}
 	err = e.stallError(err)
 	e.end()
@@ -357,7 +357,7 @@ func (c *Client) Upgrade(ctx context.Context, target string, header http.Header)
 	return nil, &Error{Backend: c.config.Backend, Failure: HeaderTimeout, Err: fmt.Errorf("open WebSocket: %w within %v", errNoUpgrade, c.config.UpgradeTimeout)}
 }
 
-var errNoUpgrade = errors.New("no answer to the handshake")
+var errNoUpgrade = errors.New("no response to the handshake")
 
 func (e *roundTrip) isUpgrade() bool { return e.header["Upgrade"] != nil }
 

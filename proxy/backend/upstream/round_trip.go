@@ -277,7 +277,7 @@ func (e *roundTrip) gotConn(info httptrace.GotConnInfo) {
 	e.setConnection(own, info.Reused)
 }
 
-var errBodyReleased = errors.New("request body is no longer there")
+var errBodyReleased = errors.New("request body is no longer available")
 
 // bodyReader reads a request body from the caller's slice. After detach it does not touch the
 // slice, so the caller may reuse it while net/http still holds the reader.

@@ -20,9 +20,9 @@ import (
 // Errors of Do, and of reading its response, for a wait that the gateway has ended.
 var (
 	// ErrLost says that the engine is frozen or makes no progress, or that its host is gone.
-	ErrLost = errors.New("the backend has stopped answering")
+	ErrLost = errors.New("the backend has stopped responding")
 	// ErrPaused says that a response paused for longer than its limit: see LimitPauses.
-	ErrPaused = errors.New("the backend's answer paused for too long")
+	ErrPaused = errors.New("the backend's response paused for too long")
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 )
 
 // errHandshakeTimeout counts as a late answer, so that a busy engine's health check is excused.
-var errHandshakeTimeout = fmt.Errorf("no answer to the TLS handshake within --lost-after: %w", os.ErrDeadlineExceeded)
+var errHandshakeTimeout = fmt.Errorf("no response to the TLS handshake within --lost-after: %w", os.ErrDeadlineExceeded)
 
 // handshake is what a connection's TLS handshake has shown.
 //
@@ -122,7 +122,7 @@ func (h *handshake) explain(err error) error {
 		return fmt.Errorf("%w; the client certificate expired on %s: renew client_cert_file (%w)",
 			errCertificateRefused, h.certificate.Leaf.NotAfter.UTC().Format(time.RFC3339), err)
 	}
-	return fmt.Errorf("%w; it seems to refuse the client certificate: want one in client_cert_file from an authority that the engine trusts (%w)",
+	return fmt.Errorf("%w; it seems to reject the client certificate: want one in client_cert_file from a CA that the engine trusts (%w)",
 		errCertificateRefused, err)
 }
 

@@ -23,7 +23,7 @@ func TestIdlePrefillNeedsEnoughEvidence(t *testing.T) {
 		d := Backend{Status: &backend.Status{ID: "d", Role: "decode", Health: "healthy", BaseModels: models}}
 		p.Minute[backendstats.SentTokens] = c.prefillTokens
 		d.Minute = backendstats.Tally{backendstats.SentTokens: 10_000, backendstats.Answers: c.answers, backendstats.UnsplittableAnswers: c.unsplittable}
-		if found := idlePrefills(&Fleet{Backends: []Backend{p, d}, SplitObstacles: map[string]string{"d": "the member n"}}); len(found) != c.want {
+		if found := idlePrefills(&Fleet{Backends: []Backend{p, d}, SplitObstacles: map[string]string{"d": "the field n"}}); len(found) != c.want {
 			t.Errorf("%s: got %+v", name, found)
 		}
 	}
