@@ -89,7 +89,7 @@ func DefaultCost() CostConfig {
 
 // Validate returns an error for the first invalid group of fields in c, or nil.
 func (c *CostConfig) Validate() error {
-	if c.NovelFactor < 0 || c.FanHalf <= 0 || c.Pressure <= 0 || c.Evict < 0 || c.Slow < 0 {
+	if !(min(c.NovelFactor, c.Evict, c.Slow) >= 0 && c.FanHalf > 0 && c.Pressure > 0) {
 		return fmt.Errorf("cost: novel factor %v, evict %v and slow %v must not be negative, fan half %v and pressure %v must be above zero",
 			c.NovelFactor, c.Evict, c.Slow, c.FanHalf, c.Pressure)
 	}
