@@ -181,8 +181,6 @@ type capacityState struct {
 	timesPrefill atomic.Bool
 	slowness     estimate.Slowness
 	freeze       freezeDetector
-	// waiters counts this node's requests that wait for a slot on this particular backend.
-	waiters atomic.Int64
 	// hadContextWait is the flag that TakeContextWait reads and clears.
 	hadContextWait atomic.Bool
 	// key identifies the backend in a grant of the admission scheduler.
@@ -224,10 +222,6 @@ func (b *Backend) SetLockstep(name string) {
 	defer a.mu.Unlock()
 	a.pace.lockstep = name
 }
-
-// AddWaiters changes the number of requests that wait for a slot on this particular backend. It is for callers that
-// have their own queue.
-func (b *Backend) AddWaiters(n int) { b.capacity.waiters.Add(int64(n)) }
 
 // HasSlotsPerModel returns Capacity.SlotsPerModel.
 func (b *Backend) HasSlotsPerModel() bool { return b.Described().SlotsPerModel }

@@ -149,7 +149,7 @@ func (l *ContextLock) Unlock() {
 // SetMaxActive.
 func (f *Fleet) ReadEngine(b *Backend, model string, most int) admission.Engine {
 	_, transfer := b.Role()
-	e := admission.Engine{Key: b.GrantKey(), Transfer: transfer.Group, HasSlotsOnly: most > 0, HomeWaiters: b.capacity.waiters.Load()}
+	e := admission.Engine{Key: b.GrantKey(), Transfer: transfer.Group, HasSlotsOnly: most > 0}
 	e.Model = modelKey(b, model, most)
 	if e.HasSlotsOnly {
 		e.Slots = int64(b.AllowedModelSlots(model, most))

@@ -86,7 +86,6 @@ func TestAutoQueuesACachedPromptInItsEngineOnlyWhileAnotherHasRoom(t *testing.T)
 	g := routertest.NewAuto(t, 2)
 	home := g.Decoding(routertest.NeedingSlot(routertest.Text(1, 110_000))).Backend
 	cached := routertest.NeedingSlot(routertest.Text(1, 110_000) + routertest.Text(2, 1000))
-	cached.OthersWait = true
 	if got := g.Serve(cached); got != home.ID {
 		t.Errorf("it went to %s, want %s", got, home.ID)
 	}

@@ -64,26 +64,16 @@ func TestEveryPolicyFillsEachSlotOnce(t *testing.T) {
 }
 
 func TestRequestWaitsForItsCacheWhileThatIsSooner(t *testing.T) {
-	for name, c := range map[string]struct {
-		waiters                    int
-		mayWait, othersWait, waits bool
-	}{
-		"the next slot is its own":    {mayWait: true, waits: true},
-		"it has waited before":        {},
-		"too many wait there":         {waiters: 8, mayWait: true},
-		"others take the free slot":   {waiters: 8, mayWait: true, othersWait: true, waits: true},
-		"far too many, beside others": {waiters: 1000, mayWait: true, othersWait: true},
-	} {
+	for _, mayWait := range []bool{true, false} {
 		g := routertest.New(t, 2, nil)
 		g.SetMaxActive(1)
 		running := g.MustRoute(routertest.NeedingSlot(routertest.Text(1, 160000)))
 		running.Begin()
-		running.Backend.AddWaiters(c.waiters)
 		req := routertest.NeedingSlot(routertest.Text(1, 160000))
-		req.MayWait, req.OthersWait = c.mayWait, c.othersWait
+		req.MayWait = mayWait
 		full := g.FullError(req)
-		if (full != nil) != c.waits || c.waits && (full.Backend != running.Backend || full.Saves <= 0) {
-			t.Errorf("%s: got %+v, want a wait for its backend: %v", name, full, c.waits)
+		if (full != nil) != mayWait || mayWait && (full.Backend != running.Backend || full.Saves <= 0) {
+			t.Errorf("got %+v, want a wait for its backend: %v", full, mayWait)
 		}
 		running.Close()
 	}

@@ -139,9 +139,6 @@ type Request struct {
 	// MayWait is true if the caller is willing to queue the request for a full backend that has its prompt cached. See
 	// router.FullError.
 	MayWait bool
-	// OthersWait is true if a request of equal or higher priority would use a free slot that this request passes up. It
-	// is for callers that have their own queue.
-	OthersWait bool
 	// Priority determines, under AutoMaxActive, how much of an engine the request leaves free for higher priorities.
 	Priority room.Priority
 	// Tenant selects the earlier responses from which this response's length is forecast under AutoMaxActive. It may be

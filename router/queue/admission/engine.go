@@ -47,9 +47,9 @@ type Engine struct {
 	SecondsPerEnd float64
 	// Prefixes is nil if the engine's requests can't share memory.
 	Prefixes RunningPrefixes
-	// HomeWaiters counts the earlier requests that wait for this particular engine. A Scheduler counts them itself.
-	HomeWaiters int64
 
+	// homeWaiters counts the waiters that the current pass has left waiting for this particular engine.
+	homeWaiters int64
 	// likely has the needs of the pending grants that will probably choose this engine, but may choose another.
 	likely []room.Need
 	// isTaken says that the engine fails when full and already has a pending grant. It can't get a second one, because

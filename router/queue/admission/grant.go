@@ -31,10 +31,10 @@ func (g Grant) Has(key uint64) bool {
 
 // GrantAlone returns the grant for a request while no other request is queued, or nil if no engine has capacity.
 // awaited is a full home that is worth waiting for, or nil. A home is worth waiting for if the expected wait is less
-// than waitFactor times the time that the home saves.
-func GrantAlone(d *Demand, engines []Engine, waitFactor float64) (g Grant, awaited *queuemsg.Home) {
+// than the time that the home saves.
+func GrantAlone(d *Demand, engines []Engine) (g Grant, awaited *queuemsg.Home) {
 	r := request{Demand: d, pool: poolOf(engines)}
-	if home, saves := r.awaitedHome(waitFactor); home != nil {
+	if home, saves := r.awaitedHome(1); home != nil {
 		awaited = &queuemsg.Home{Key: home.Key, Saves: saves}
 	}
 	return r.findRoom(nil).grant(), awaited
@@ -228,11 +228,11 @@ func (all options) grant(claims ...claim) (g Grant) {
 	return g
 }
 
-// HomeWaitFactor bounds the wait for a home while other requests use the free capacity, as a multiple of the time that
+// homeWaitFactor bounds the wait for a home while other requests use the free capacity, as a multiple of the time that
 // the home saves. It is far above 1, because in a full fleet a prompt that is computed twice delays all queued
 // requests. In the simulator, conversations take 40 to 90 % longer with a factor of 1, and a factor above 50 gains
 // nothing.
-const HomeWaitFactor = 50
+const homeWaitFactor = 50
 
 // awaitedHome returns the full home that is most worth waiting for, and the time that it saves compared with the best
 // engine that has capacity. A home is worth waiting for if the expected wait is less than factor times that saving.
@@ -274,7 +274,7 @@ func (r *request) hasRoomAtHome(e *Engine) bool {
 
 // secondsUntilRoom estimates how long a new waiter has to wait for a full engine.
 func (e *Engine) secondsUntilRoom() float64 {
-	ends := e.HomeWaiters + int64(len(e.parked)) + 1
+	ends := e.homeWaiters + int64(len(e.parked)) + 1
 	if e.HasSlotsOnly {
 		ends += max(e.Requests+e.Foreign-e.Slots, 0)
 	}

@@ -185,7 +185,7 @@ func TestParkedWaiterLeavesItsHomeAfterItsClassAndBeforeALaterOne(t *testing.T) 
 
 func TestParkedWaiterReturnsToItsPlace(t *testing.T) {
 	for name, change := range map[string]func(*largeFleet){
-		"after the longest wait": func(f *largeFleet) { f.advance(HomeWaitFactor * 2 * time.Second) },
+		"after the longest wait": func(f *largeFleet) { f.advance(homeWaitFactor * 2 * time.Second) },
 		"if its home goes down":  func(f *largeFleet) { f.all, f.isLost = strings.Replace(f.all, "k", "", 1), true },
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -75,7 +75,7 @@ func newPass(s *Scheduler, group string, now time.Time, isPaused func(pool strin
 func (p *pass) end() {
 	for _, e := range p.blockedEngines {
 		e.block = 0
-		e.HomeWaiters = 0
+		e.homeWaiters = 0
 	}
 	for _, pool := range p.blockedPools {
 		pool.block = 0
@@ -211,7 +211,7 @@ func (p *pass) roomFor(w *Waiter) options {
 // position.
 func (p *pass) letsOthersPass(w *Waiter) bool {
 	r := p.requestOf(w)
-	home, saves := p.homeToAwait(w, &r, HomeWaitFactor)
+	home, saves := p.homeToAwait(w, &r, homeWaitFactor)
 	switch {
 	case home == nil || len(home.parked) >= maxHomeWaiters:
 		return false
@@ -239,7 +239,7 @@ func (p *pass) homeToAwait(w *Waiter, r *request, factor float64) (home *Engine,
 }
 
 func (p *pass) blockHome(w *Waiter, home *Engine) {
-	home.HomeWaiters++
+	home.homeWaiters++
 	p.block(home, w.Demand.Need.Priority)
 }
 
@@ -248,7 +248,7 @@ func (p *pass) blockHome(w *Waiter, home *Engine) {
 // wait as it saves.
 func (p *pass) findLeavingHome() (*Waiter, options) {
 	for _, e := range p.blockedEngines {
-		e.HomeWaiters = 0
+		e.homeWaiters = 0
 	}
 	misses := 0
 	for _, w := range p.homeWaiters {

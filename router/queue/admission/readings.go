@@ -141,7 +141,6 @@ func (r *readings) setEngines(p *pool, engines []*Engine) {
 // renew replaces e's reading, and keeps its notes.
 func (r *readings) renew(e, reading *Engine) {
 	reading.notes = e.notes
-	reading.HomeWaiters = 0
 	*e = *reading
 	e.asked = e.asked[:0]
 	e.readIn = r.call

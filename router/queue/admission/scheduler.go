@@ -203,7 +203,7 @@ func (s *Scheduler) requestOf(w *Waiter) request {
 //   - Once the first parked waiter fits, all waiters on that engine return to their normal positions. If another
 //     tenant's waiter is earlier in the order, that waiter gets the capacity, so fair shares still hold.
 //   - After waiting for as long as its home saves, a parked waiter accepts capacity that would otherwise be idle. After
-//     HomeWaitFactor times as long, it returns to its normal position.
+//     homeWaitFactor times as long, it returns to its normal position.
 
 // parking says where and until when a waiter is parked. The zero value means not parked.
 type parking struct {
@@ -231,7 +231,7 @@ func isBehind(parked []*Waiter, class int, p room.Priority) bool {
 // park parks w on a home where it would start sooner by saves. The caller must update the List.
 func (s *Scheduler) park(w *Waiter, home *Engine, saves time.Duration, now time.Time) {
 	w.passUp(now)
-	w.parking = parking{home: home, softFrom: w.endOfWait(saves), until: w.endOfWait(HomeWaitFactor * saves)}
+	w.parking = parking{home: home, softFrom: w.endOfWait(saves), until: w.endOfWait(homeWaitFactor * saves)}
 	if home.secondsUntilRoom() >= saves.Seconds() {
 		w.parking.softFrom = now
 	}

@@ -271,7 +271,7 @@ func TestWaitForAHomeIsLongerWhileOthersUseTheRoom(t *testing.T) {
 		f.add(name, "ab", 100)
 	}
 	f.expect("one:b")
-	f.advance((HomeWaitFactor - 1) * time.Second)
+	f.advance((homeWaitFactor - 1) * time.Second)
 	f.expect("two:b")
 	f.advance(time.Second)
 	f.expect("follow-up:b")
@@ -302,7 +302,7 @@ func TestGrantAloneNamesAHomeThatIsWorthTheWait(t *testing.T) {
 	for saves, isWorth := range map[time.Duration]bool{time.Second / 2: false, 2 * time.Second: true} {
 		engines, _ := newFleet(t, 0, 900).AppendEngines(nil, "ab")
 		d := &Demand{Need: room.Need{Prompt: 100, Priority: room.Last}, Homes: []queuemsg.Home{{Key: 'a', Saves: saves}}}
-		if g, home := GrantAlone(d, engines, 1); keysOf(g) != "b" || (home != nil) != isWorth {
+		if g, home := GrantAlone(d, engines); keysOf(g) != "b" || (home != nil) != isWorth {
 			t.Errorf("with a home that saves %v: granted %q, awaited %v", saves, keysOf(g), home)
 		}
 	}
