@@ -85,7 +85,7 @@ type Profile struct {
 // requests a second, 199 at 8) come out 21 and 19 ms too high as it is. See TestPublishedFiguresComeOutInOrderOfMagnitude.
 const overhead = 16 * time.Millisecond
 
-// Engine limits as vLLM's server starts with on such hardware.
+// These are vLLM's defaults on such hardware, except that vLLM 0.36 has blocks of 64 tokens.
 const (
 	blockTokens      = 16
 	maxBatchedTokens = 8192
