@@ -393,6 +393,8 @@ cache-fidelity: ## [long] Compare the simulated cache's hits with those of real 
 	$(GO) test -vet=off -count=1 -v -run '^Test(CacheHits|MetricsTellTheSizes)AsRecordedOfVLLM$$' ./bench/sim/engine -recordings "$(RECORDINGS)"
 
 VERSUS_TOOLS ?= $(TOOLS)/versus
+# Runs a command in a new network namespace, with the Python that vLLM 0.36 needs.
+WITH_GPU_PYTHON = PATH="$(VERSUS_TOOLS)/gpu-python/bin:$$PATH" unshare --map-root-user --net
 
 # Each RUN is a target versus-RUN. Without one, it is tiny.
 .PHONY: versus
@@ -419,21 +421,21 @@ versus-vllm: build ## [versus] KVCA, smg, vllm-router and llm-d in front of real
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_vllm.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 
 .PHONY: versus-readme
-versus-readme: build ## [versus] The table of tuned routers: KVCA, nginx, smg, vllm-router and llm-d, each at its best; takes three hours.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx smg vllm-router llm-d envoy
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+versus-readme: build ## [versus] The table of tuned routers: KVCA, nginx, smg, vllm-router and llm-d, each at its best; takes eight hours.
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" gpu
+	$(WITH_GPU_PYTHON) sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_readme.py --tools "$(VERSUS_TOOLS)/gpu" $(ARGS)'
 
 .PHONY: versus-leads
-versus-leads: build ## [versus] README's table: KVCA, nginx, vllm-router and the best other router, with DeepSeek V3's timing; takes 65 minutes.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx smg vllm-router llm-d envoy
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_readme.py --tools "$(VERSUS_TOOLS)" --table leads --out $(RESULTS)/versus-leads.jsonl $(ARGS)'
+versus-leads: build ## [versus] README's table: KVCA, nginx, vllm-router and the best other router, with DeepSeek V3's timing; takes three hours.
+	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" gpu
+	$(WITH_GPU_PYTHON) sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_readme.py --tools "$(VERSUS_TOOLS)/gpu" --table leads --out $(RESULTS)/versus-leads.jsonl $(ARGS)'
 
 PIECE_MB ?= 45
 
 .PHONY: versus-gpu
 versus-gpu: build ## [versus] README's rows and KVCA's assumptions, on real vLLM engines that share one NVIDIA GPU; timed engines if there is none.
 	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" gpu
-	PATH="$(VERSUS_TOOLS)/gpu-python/bin:$$PATH" unshare --map-root-user --net python3 -B bench/lab/versus/versus_gpu.py --tools "$(VERSUS_TOOLS)/gpu" $(ARGS)
+	$(WITH_GPU_PYTHON) python3 -B bench/lab/versus/versus_gpu.py --tools "$(VERSUS_TOOLS)/gpu" $(ARGS)
 
 .PHONY: versus-gpu-pack
 versus-gpu-pack: build ## [versus] Pack RUN=gpu into bin/gpu-pack for a machine without a network, in pieces of PIECE_MB=45 megabytes.

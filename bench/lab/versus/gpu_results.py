@@ -1,16 +1,15 @@
 """The report of versus_gpu.py, and its checks."""
 
-import math
 from collections.abc import Iterator
-from importlib import import_module
 from pathlib import Path
-from statistics import mean, stdev
+from statistics import mean
 from typing import Any
 
 from gpu_models import CACHE_KINDS
 from gpu_rows import FLEETS, GPU_ROWS
 from profile_timing import timing_named
-from readme_table import DETAILS, Run, average
+from ratios import RATIO_NOTE, RATIO_TITLES, Run, compare_runs
+from readme_table import DETAILS, average
 from report import (
     MOST_LAG_MS,
     Goal,
@@ -51,32 +50,6 @@ def check_shares(shares: dict[str, Any]) -> Promises:
         text = f"beside busy engines, {title} takes {min(ratios):.2f} to {max(ratios):.2f} times as long as beside idle ones"
         is_equal = all(abs(ratio - 1) <= SHARE_TOLERANCE for ratio in ratios)
         yield is_equal, f"{text}, want 1 ± {SHARE_TOLERANCE}"
-
-
-def describe_ratio(ratios: list[float], below: str, above: str) -> str:
-    """Return the geometric mean of paired ratios, its 95 % interval by Student's t, and a verdict."""
-    logs = [math.log(ratio) for ratio in ratios]
-    center = math.exp(mean(logs))
-    if len(logs) < 2:
-        return f"{center:.2f}, no interval"
-    t = import_module("scipy.stats").t.ppf(0.975, len(logs) - 1)
-    factor = math.exp(t * stdev(logs) / math.sqrt(len(logs)))
-    low, high = center / factor, center * factor
-    verdict = below if high < 1 else above if low > 1 else "tie"
-    return f"{center:.2f} ({low:.2f}–{high:.2f}), {verdict}"
-
-
-def compare_runs(ours: dict[int, Run], theirs: dict[int, Run]) -> list[str]:
-    """Return the cells that compare KVCA's answers and throughput with a rival's, over the seeds that both have."""
-    pairs = [(ours[seed], theirs[seed]) for seed in ours.keys() & theirs.keys()]
-    if not pairs or ours is theirs:
-        return ["", ""]
-    times = [a["answer_seconds"] / b["answer_seconds"] for a, b in pairs]
-    cells = [describe_ratio(times, "lead", "loss"), ""]
-    if all(run.get("throughput") for pair in pairs for run in pair):
-        work = [a["throughput"] / b["throughput"] for a, b in pairs]
-        cells[1] = describe_ratio(work, "loss", "lead")
-    return cells
 
 
 def share_of(turns: list[dict[str, int]], field: str) -> float:
@@ -129,10 +102,8 @@ class GpuResults:
 
     def router_table(self) -> Iterator[str]:
         """Yield each router's means, and KVCA's ratio to them."""
-        text = "Ratios are geometric means over the seeds that both routers ran, with 95 % intervals. An interval that includes 1 is a tie."
         titles = ["traffic", "engines", "router", "seeds", "mean answer, s"]
-        titles += ["KVCA's time, as a ratio", "KVCA's batch throughput, as a ratio"]
-        yield f"\n## Routers\n\n{text}\n\n{table_head(titles)}"
+        yield f"\n## Routers\n\n{RATIO_NOTE}\n\n{table_head([*titles, *RATIO_TITLES])}"
         for name, gpu_row in GPU_ROWS.items():
             row = gpu_row.row
             engines = f"{gpu_row.engines} × {FLEETS[gpu_row.fleet].model.shape}"

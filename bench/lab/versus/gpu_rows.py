@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from gpu_models import DENSE, LARGE, LINEAR, Model
+from ratios import SEEDS
 from readme_table import COLUMNS, LEADS, Row
 from timed_workloads import ENGINES, TimedWorkload, agents
 from versus_tenants import ENGINES as BATCH_ENGINES
@@ -56,7 +57,6 @@ GPU_ROWS = {
     "long-whole": GpuRow(LEADS["long"], "whole", 1),
     "hybrid": GpuRow(LEADS["hybrid"], "linear", ENGINES),
 }
-SEEDS = range(5)
 
 
 @dataclass(frozen=True)

@@ -97,16 +97,15 @@ llm_d() {
 }
 
 # gpu_launcher PATH ARGUMENT... writes a program that runs the python3 of PATH with the packages of the tool "gpu".
-# It turns off fastokens, of which vLLM 0.36 wants a version that is not released.
 gpu_launcher() {
   install -D /dev/stdin "$tools/gpu/$1" <<END
 #!/bin/bash
-unset VLLM_USE_FASTOKENS
 PYTHONPATH=\${PYTHONPATH:+\$PYTHONPATH:}\$(dirname "\$0")/../../packages exec python3 ${*:2} "\$@"
 END
 }
 
-# The tools of versus_gpu.py, in a directory that can move to another machine. gpu-python stands in for that machine's Python.
+# vLLM 0.36 and the routers, for versus_gpu.py and versus_readme.py. They are in a directory that can move to another machine.
+# gpu-python stands in for that machine's Python.
 gpu() {
   [[ ! -d $tools/gpu/vllm/model ]] || return 0
   conda_package nginx nginx

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 from statistics import mean
-from typing import Any
 
+from ratios import RATIO_NOTE, RATIO_TITLES, Run, compare_runs
 from report import MOST_LAG_MS, Promises, read_runs, table_head, table_row
 from timed_results import MOST_ENGINE_LAG_MS
 from timed_workloads import SMG_MESH
@@ -13,7 +13,6 @@ from tuned import TUNED
 from workloads import KVCA_AGENTS, KVCA_AUTO, KVCA_NAMED
 
 COLUMNS = ("kvca", "nginx", "smg", "vllm-router", "llm-d")
-TIE = 1.05  # means within this factor of each other count as equal
 TUNING = {name: router.tuning for name, router in TUNED.items()} | {
     "kvca": "nothing",
     KVCA_NAMED: "nothing",
@@ -47,8 +46,6 @@ DETAILS = {
     "engine_lag_ms": "engines' lag, ms",
 }
 
-Run = dict[str, Any]
-
 
 @dataclass(frozen=True)
 class Row:
@@ -63,7 +60,7 @@ class Row:
 
     def workload_of(self, router: str) -> str:
         """Return the workload of a router's runs. nginx's hash has no state, so one run stands for any number of replicas."""
-        if router == "nginx-hash":
+        if router.startswith("nginx-hash"):
             return self.workload.removesuffix("-replicas")
         return self.workload
 
@@ -109,7 +106,7 @@ ROWS = {
     ),
 }
 LEADS_IN_OVERLOAD = (
-    "nginx-hash",
+    "nginx-hash-window",
     "vllm-router-programs-deepseek",
     "llm-d-thunder-3s-100",
 )
@@ -125,11 +122,6 @@ LEADS = {
         is_hybrid=True,
     ),
     "overload": replace(ROWS["overload"], routers=("kvca", *LEADS_IN_OVERLOAD)),
-    "overload-flags": replace(
-        ROWS["overload"],
-        title="the same, where KVCA is tuned too",
-        routers=(KVCA_AGENTS, *LEADS_IN_OVERLOAD),
-    ),
     "overload-replicas": replace(
         ROWS["overload-replicas"], routers=("kvca", *LEADS_IN_OVERLOAD)
     ),
@@ -180,19 +172,10 @@ def describe_cell(runs: list[Run]) -> str:
     return text
 
 
-def verdict(ours: list[Run], rivals: list[list[Run]]) -> str:
-    """Compare KVCA with the rival that has the shortest answers. Return "" unless both have run."""
-    if not ours or not any(rivals):
-        return ""
-    best = min(filter(None, rivals), key=average)
-    ratio = average(ours) / average(best)
-    text = "loses" if ratio > TIE else "leads" if ratio < 1 / TIE else "ties"
-    if ratio <= TIE and any(run.get("unfinished") for run in ours):
-        text = "undecided"
-    if "throughput" in best[0]:
-        work = average(ours, "throughput") / max(average(best, "throughput"), 1)
-        text += f", at {work:.2f} times the batch's throughput"
-    return text
+def verdict(ours: list[Run], rivals: list[list[Run]]) -> list[str]:
+    """Return the cells that compare KVCA with the rival that has the shortest answers."""
+    best = min(filter(None, rivals), key=average, default=[])
+    return compare_runs(*({run["seed"]: run for run in runs} for runs in (ours, best)))
 
 
 class ReadmeResults:
@@ -229,11 +212,12 @@ class ReadmeResults:
         rows = {title: cells for title, cells in rows.items() if any(cells)}
         yield f"`make {self.layout.target}`, with the timing of {self.layout.model}."
         yield "Cells have the mean seconds of a whole answer, as the range of the seeds. A batch's tokens a second are in brackets."
-        yield f'"Over" means that some chats had not ended with the run. {NOT_RUN}\n'
-        yield table_head(["traffic", *COLUMNS, "against the quickest, KVCA"])
+        yield f'"Over" means that some chats had not ended with the run. {NOT_RUN}'
+        yield f"KVCA is compared with the quickest other router. {RATIO_NOTE}\n"
+        yield table_head(["traffic", *COLUMNS, *RATIO_TITLES])
         for title, cells in rows.items():
             yield table_row(
-                [title, *map(describe_cell, cells), verdict(cells[0], cells[1:])]
+                [title, *map(describe_cell, cells), *verdict(cells[0], cells[1:])]
             )
         yield "\n## What had to be set\n"
         yield table_head(["traffic", *COLUMNS])

@@ -154,7 +154,6 @@ def launch_timed_engines(
         TIMED_WHOLE_METRICS="1" if whole_metrics else "",
         VLLM_CACHE_ROOT=str(bed.tools / "vllm/cache"),
         VLLM_KV_EVENTS_USE_INT_BLOCK_HASHES="0",  # vllm-router wants whole hashes
-        VLLM_USE_FASTOKENS="1",
     )
     for engine in engines:
         launcher.wait_until(engine.warm_up, ENGINE_START_SECONDS)

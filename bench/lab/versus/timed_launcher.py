@@ -17,6 +17,7 @@ from scripted_launcher import fork_engine_cores
 
 # Only install.sh's environment has these; the type checker runs without them.
 detokenizer = import_module("vllm.v1.engine.detokenizer")
+fastokens = import_module("fastokens")
 platform = import_module("vllm.platforms.cpu").CpuPlatform
 prometheus = import_module("prometheus_client")
 server = import_module("vllm.entrypoints.launchers.api_server.entry")
@@ -63,6 +64,8 @@ def shorten_metrics() -> None:
 
 def main() -> None:
     """Start the engines, and wait."""
+    # This tokenizer saves most of the CPU. vLLM 0.36's own switch for it demands a version that is not released.
+    fastokens.patch_transformers()
     fork_engine_cores()
     schedule_ahead()
     detokenize_only_prompt_ends()

@@ -29,6 +29,7 @@ class TunedRouter:
     describes_turns: bool = False  # they also send program_context
     chat_headers: dict[str, str] = field(default_factory=dict)
     batch_headers: dict[str, str] = field(default_factory=dict)
+    engine_flags: tuple[str, ...] = ()  # for vLLM
 
 
 def nginx(method: str, bed: Testbed, engines: list[int], ports: list[int]) -> None:
@@ -261,3 +262,13 @@ TUNED["vllm-router-priority-least"] = replace(
     tuning="`least_load` and vLLM's priority",
     start=with_flags("vllm-router", "--policy=least_load"),
 )
+# With this flag, vLLM first runs the waiting requests whose prompts are cached. The window spans all agents of the burst.
+ADMISSION_WINDOW = "--cache-aware-admission-window=128"
+TUNED |= {
+    f"{name}-window": replace(
+        TUNED[name],
+        tuning=f"{TUNED[name].tuning}; vLLM has `{ADMISSION_WINDOW}`",
+        engine_flags=(ADMISSION_WINDOW,),
+    )
+    for name in ("nginx-hash", "llm-d-thunder-3s-100")
+}

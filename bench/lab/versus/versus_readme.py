@@ -14,11 +14,13 @@ import versus_tenants
 import versus_vllm
 from admission_setups import LINEAR_FLAGS
 from processes import Testbed, testbed
-from readme_table import COLUMNS, LEADS, ROWS, TABLES, TUNING, ReadmeResults, Run
+from ratios import SEEDS, Run
+from readme_table import COLUMNS, LEADS, ROWS, TABLES, TUNING, ReadmeResults
 from report import append_run, begin_runs, new_parser, write_report
 from tenant_clients import BATCHES
 from tenant_results import Setup
 from timed_fleet import TimedFleet, require_own_network, start_timed_fleet
+from tuned import TUNED
 
 
 @dataclass(frozen=True)
@@ -32,9 +34,10 @@ class Job:
     seed: int
 
     @property
-    def engines(self) -> tuple[bool, bool, bool]:
-        """Whether they serve a batch, in chunks, and with linear attention. Jobs that agree in all share their engines."""
-        return self.workload in BATCHES, self.chunks, self.is_hybrid
+    def engines(self) -> tuple[bool, bool, bool, tuple[str, ...]]:
+        """Whether they serve a batch, in chunks, and with linear attention, and the router's flags for them. Jobs that agree in all share their engines."""
+        flags = TUNED[self.router].engine_flags if self.router in TUNED else ()
+        return self.workload in BATCHES, self.chunks, self.is_hybrid, flags
 
 
 def list_jobs(args: argparse.Namespace) -> list[Job]:
@@ -80,7 +83,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--rows", nargs="+", choices=rows, default=[], help="default: the table's")
     add("--routers", nargs="+", choices=TUNING, help="to try in place of each row's")
     add("--columns", nargs="+", choices=COLUMNS, default=COLUMNS)
-    add("--seeds", nargs="*", type=int, default=[0, 1], help="default: 0 1")
+    add("--seeds", nargs="*", type=int, default=SEEDS, help="default: 0 to 4")
     args = parser.parse_args()
     table = TABLES[args.table]
     if not set(args.rows) <= set(table.rows):
@@ -96,9 +99,10 @@ def main() -> int:
     jobs = list_jobs(args)
     table = TABLES[args.table]
     timing = {"profile": table.profile}
-    for batch, chunks, is_hybrid in dict.fromkeys(job.engines for job in jobs):
+    for engines in dict.fromkeys(job.engines for job in jobs):
+        batch, chunks, is_hybrid, router_flags = engines
         layout = {"layout": "linear"} if is_hybrid else {}
-        flags = [f"--additional-config={json.dumps(timing | layout)}"]
+        flags = [f"--additional-config={json.dumps(timing | layout)}", *router_flags]
         if is_hybrid:
             flags += LINEAR_FLAGS.split()
         with testbed(args.tools, args.kvca) as bed:
@@ -109,7 +113,7 @@ def main() -> int:
             else:
                 fleet = start_timed_fleet(bed, flags=flags)
             for job in jobs:
-                if job.engines == (batch, chunks, is_hybrid):
+                if job.engines == engines:
                     figures = measure(args, bed, fleet, job)
                     append_run(args, asdict(job) | timing | figures)
     results = ReadmeResults(args.out, table)
