@@ -21,7 +21,7 @@ const (
 // samplingField holds the limits of output at tokensPath and generatePath.
 const samplingField = "sampling_params"
 
-// VLLMObstacle names what keeps a request from being split between vLLM engines, such as "the path /v1/embeddings" or "the member n".
+// VLLMObstacle names what keeps a request from being split between vLLM engines, such as "the path /v1/embeddings" or "the field n".
 // It returns "" if both engines would see the same single prompt, and use the transfer parameters once. The text has nothing
 // that the body has chosen.
 func VLLMObstacle(path string, body bodyfilter.Text) string {

@@ -122,7 +122,7 @@ func tcpAddress(endpoint, rest string, bind bool) (string, error) {
 	if bind && host == "*" {
 		host = ""
 	} else if host == "" || host == "*" {
-		return "", fmt.Errorf("endpoint: %q names no host: want one to connect to, or tcp://*:port to bind", endpoint)
+		return "", fmt.Errorf("endpoint: %q has no host: want one to connect to, or tcp://*:port to bind", endpoint)
 	}
 	if bind && port == "*" {
 		port = "0"

@@ -236,7 +236,7 @@ type Record struct {
 	OwnPrefix *ticket.OwnPrefix
 	// WasCut says that the engine has shortened the prompt to fit its context.
 	WasCut bool
-	// SplitObstacle names what has kept the request from its model's prefill engines, such as "the member n", or is "".
+	// SplitObstacle names what has kept the request from its model's prefill engines, such as "the field n", or is "".
 	SplitObstacle string
 
 	// Backend got the last attempt. It is nil without an attempt, and if a data plane has used an unknown backend.
