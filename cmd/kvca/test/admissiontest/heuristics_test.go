@@ -16,7 +16,7 @@ var neededHeuristics = []struct {
 }{
 	{name: "memory", seed: firstHybrid + 1155, leastWork: 0.68},
 	{name: "review", seed: 2279, leastWork: 0.92},
-	{name: "backlog", seed: firstVisit + 1864, mostFirstP90: 1.6},
+	{name: "backlog", seed: firstVisit + 1864, leastWork: 0.66, mostFirstP90: 1.6},
 	{name: "debt", seed: 1404, mostTokenTime: 0.041},
 }
 
