@@ -21,11 +21,8 @@ from fidelity_traffic import Request, generate
 from layouts import MODELS, Model
 from scripted_executor import Answer, ScriptedExecutor
 from scripted_layers import attention_spec
-from vllm.distributed.kv_transfer.kv_connector.v1.offloading import (  # type: ignore[import-not-found]
-    common as offloading,
-)
-from vllm.v1 import outputs  # type: ignore[import-not-found]
-from vllm.v1 import request as requests
+from scripted_transfers import complete_transfers
+from vllm.v1 import request as requests  # type: ignore[import-not-found]
 from vllm.v1.engine.core import EngineCore  # type: ignore[import-not-found]
 
 MAX_MODEL_LEN = 32_768
@@ -63,13 +60,7 @@ class InstantExecutor(ScriptedExecutor):
         return Answer(len(request.prompt_token_ids), repeat(token))
 
     def take_time(self, batch: Any, computed: dict[str, int]) -> None:
-        if jobs := batch.kv_connector_metadata:
-            done = dict.fromkeys([*jobs.load_jobs, *jobs.store_jobs], 1)
-            loaded = {job.req_id for job in jobs.load_jobs.values() if not job.sync}
-            self.output.kv_connector_output = outputs.KVConnectorOutput(
-                finished_recving=loaded,
-                kv_connector_worker_meta=offloading.OffloadingWorkerMetadata(done),
-            )
+        complete_transfers(batch, self.output)
 
 
 def start(cache: Cache, folder: Path, tier_blocks: int) -> Any:

@@ -64,7 +64,10 @@ class ScriptedExecutor(Executor):  # type: ignore[misc]
         known = batch.scheduled_cached_reqs
         computed = dict(zip(known.req_ids, known.num_computed_tokens, strict=True))
         for new in batch.scheduled_new_reqs:
-            self.answers[new.req_id] = self.begin_answer(new)
+            answer = self.answers[new.req_id] = self.begin_answer(new)
+            # vLLM 0.36 sends a preempted request as a new one, with the tokens that it has generated.
+            while answer.length < len(new.prefill_token_ids or ()):
+                answer.advance(answer.length)
             computed[new.req_id] = new.num_computed_tokens
         scheduled = batch.num_scheduled_tokens
         tokens = [

@@ -125,6 +125,11 @@ LEADS = {
     "overload-replicas": replace(
         ROWS["overload-replicas"], routers=("kvca", *LEADS_IN_OVERLOAD)
     ),
+    "offloading": Row(
+        "the same agents, with CPU offloading that holds them all, one router",
+        "offloaded-agents",
+        ("kvca", "nginx-hash", "smg", "vllm-router", "llm-d-thunder-3s-300"),
+    ),
     "long": replace(
         LONG,
         routers=(KVCA_AUTO, "nginx-priority", "smg-priority-3", "vllm-router-priority"),

@@ -5,7 +5,7 @@ length of a real answer. The text follows from the length, so clients know it in
 Without a seed, a request with ignore_eos gets text up to its max_tokens, as from a real model.
 
 vLLM's --additional-config may name a "speedup" of all steps, a "layout" of timed_layouts.py, and
-a "profile" of profile_timing.py.
+a "profile" of profile_timing.py. With CPU offloading, each transfer finishes within its step.
 """
 
 import time
@@ -18,6 +18,7 @@ from answers import read_vocabulary
 from mock_clients import spell
 from profile_timing import timing_named
 from scripted_executor import Answer, ScriptedExecutor
+from scripted_transfers import complete_transfers
 from timed_layouts import LAYOUTS
 from timed_workloads import answer_text
 
@@ -77,6 +78,7 @@ class TimedExecutor(ScriptedExecutor):
         return Answer(len(request.prompt_token_ids), chain(tokens, end))
 
     def take_time(self, batch: Any, computed: dict[str, int]) -> None:
+        complete_transfers(batch, self.output)
         work = [(computed[r], new) for r, new in batch.num_scheduled_tokens.items()]
         # No step begins before one of its requests has come.
         delay = 0 if batch.scheduled_new_reqs else MOST_DELAY_SECONDS

@@ -80,7 +80,8 @@ class TimedEngine:
 
     def empty_cache(self) -> bool:
         """Report whether the engine has dropped all blocks, which it can't while requests run."""
-        return bool(json.loads(fetch(self.port, "/reset_prefix_cache", {}))["success"])
+        path = "/reset_prefix_cache?reset_external=true"
+        return bool(json.loads(fetch(self.port, path, {}))["success"])
 
 
 @dataclass(frozen=True)

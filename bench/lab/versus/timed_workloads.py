@@ -15,6 +15,9 @@ from workloads import KVCA_AUTO, LEAST_REQUEST, SESSION_WAIT
 
 ENGINES = 4
 CACHE_TOKENS = 131_072  # of one engine
+OFFLOADED_CACHES = 3  # the size of an engine's CPU cache, as a multiple of CACHE_TOKENS
+# vLLM stores each block of 16 tokens of a timed engine in one page of 4 KiB.
+OFFLOADED_GIB = OFFLOADED_CACHES * CACHE_TOKENS / 16 * 4096 / (1 << 30)
 ARRIVAL_SECONDS = 80  # for so long, people begin chats and ask about documents
 KV_EVENTS = "kvca-events"
 SMG_MESH = "smg-mesh"  # smg whose replicas share their state
@@ -148,6 +151,7 @@ class TimedWorkload:
     tools: bool = False  # the requests offer tools
     true_findings: tuple[str, ...] = ()  # any other is false
     replicas: int = 1  # of the router; each request goes to a random one
+    engine_flags: tuple[str, ...] = ()  # for vLLM; only versus_readme.py applies them
 
     @property
     def rivals(self) -> tuple[str, ...]:
@@ -176,6 +180,12 @@ TIMED_WORKLOADS = {
         tools=True,
         true_findings=("thrashing",),
         replicas=3,
+    ),
+    "offloaded-agents": TimedWorkload(
+        partial(agents, count=72, turns=4),
+        routers=(),
+        tools=True,
+        engine_flags=(f"--kv-offloading-size={OFFLOADED_GIB}",),
     ),
     "documents": TimedWorkload(documents),
     "rollouts": TimedWorkload(rollouts),

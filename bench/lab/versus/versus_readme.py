@@ -20,6 +20,7 @@ from report import append_run, begin_runs, new_parser, write_report
 from tenant_clients import BATCHES
 from tenant_results import Setup
 from timed_fleet import TimedFleet, require_own_network, start_timed_fleet
+from timed_workloads import TIMED_WORKLOADS
 from tuned import TUNED
 
 
@@ -35,8 +36,10 @@ class Job:
 
     @property
     def engines(self) -> tuple[bool, bool, bool, tuple[str, ...]]:
-        """Whether they serve a batch, in chunks, and with linear attention, and the router's flags for them. Jobs that agree in all share their engines."""
+        """Whether they serve a batch, in chunks, and with linear attention, and their further flags. Jobs that agree in all share their engines."""
         flags = TUNED[self.router].engine_flags if self.router in TUNED else ()
+        if self.workload in TIMED_WORKLOADS:
+            flags += TIMED_WORKLOADS[self.workload].engine_flags
         return self.workload in BATCHES, self.chunks, self.is_hybrid, flags
 
 
@@ -100,9 +103,9 @@ def main() -> int:
     table = TABLES[args.table]
     timing = {"profile": table.profile}
     for engines in dict.fromkeys(job.engines for job in jobs):
-        batch, chunks, is_hybrid, router_flags = engines
+        batch, chunks, is_hybrid, further_flags = engines
         layout = {"layout": "linear"} if is_hybrid else {}
-        flags = [f"--additional-config={json.dumps(timing | layout)}", *router_flags]
+        flags = [f"--additional-config={json.dumps(timing | layout)}", *further_flags]
         if is_hybrid:
             flags += LINEAR_FLAGS.split()
         with testbed(args.tools, args.kvca) as bed:
