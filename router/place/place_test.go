@@ -385,6 +385,28 @@ func TestOnlyTheResidentThatWasEvictedYields(t *testing.T) {
 	}
 }
 
+// An engine never evicts the prompt of a running request, although the block map does if enough other prompts follow.
+func TestResidentKeepsItsPlaceAfterALongResponse(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	slow := g.agent(agentBytes)
+	slow.begin()
+	for range 3 * agentsThatEnter {
+		g.Clock += time.Second
+		a := g.agent(agentBytes)
+		a.turn()
+		g.FinishSession(a.session.Key)
+	}
+	for range agentsThatEnter - 1 {
+		a := g.agent(agentBytes)
+		a.begin()
+		defer a.end()
+	}
+	slow.end()
+	if slow.ask() {
+		t.Error("the next turn is queued, although the engine has just released its prompt")
+	}
+}
+
 func TestResidentYieldsIfRunningRequestsWouldOverwriteIt(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	residents := g.fill()
