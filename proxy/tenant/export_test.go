@@ -121,11 +121,11 @@ func TestImportRefusesOnlyTheTenantsThatItDoesNotUnderstand(t *testing.T) {
 	salt := simtest.WriteFile(t, "salt", "pepper\n")
 	key := func(name, more string) string { return `"keys":[{"hash":"` + Hash(name) + `"` + more + `}]` }
 	for fields, want := range map[string]string{
-		key("odd", "") + `,"networks":["10.0.0.0/8"]`:        "odd.networks: no such key",
-		key("odd", "") + `,"limits":{"dollars":5}`:           "odd.limits.dollars: no such key",
-		key("odd", "") + `,"cache_salt_file":"` + salt + `"`: "odd.cache_salt_file: no such key",
+		key("odd", "") + `,"networks":["10.0.0.0/8"]`:        "odd.networks: unknown field",
+		key("odd", "") + `,"limits":{"dollars":5}`:           "odd.limits.dollars: unknown field",
+		key("odd", "") + `,"cache_salt_file":"` + salt + `"`: "odd.cache_salt_file: unknown field",
 		key("odd", "") + `,"weight":-1`:                      "odd.weight",
-		key("odd", `,"from":"2030-01-01"`):                   "odd.keys: no such key",
+		key("odd", `,"from":"2030-01-01"`):                   "odd.keys: unknown field",
 	} {
 		d, err := fromExport([]byte(`{"tenants":[{"name":"odd",` + fields + `},{"name":"plain",` + key("plain", "") + `}]}`))
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -91,7 +91,7 @@ func (r *parsedFile) topLevel(top document.Value) {
 			e.faulty = e.faulty || v.First > 0
 			r.anonymous = e
 		default:
-			r.fault(p.child(p.line, shorten(name)), "no such key: want one of anonymous, tenants")
+			r.fault(p.child(p.line, shorten(name)), "unknown field: want one of anonymous, tenants")
 			strayList = strayList || v.Value.Kind == document.Sequence
 			// A faulty entry keeps its previous definition, so a typo does not lock out the clients without a key.
 			if r.anonymous == nil && misspelt(name, "anonymous") {

@@ -143,7 +143,7 @@ func TestFaultsSayLineKeyAndWhatIsWanted(t *testing.T) {
 		{"", "there is no tenant"},
 		{"[]", "keys.yaml:1: is a list: want a mapping"},
 		{"tenants: {}", "keys.yaml:1: is a mapping: want a list of tenants"},
-		{"tenant: []", "keys.yaml:1: tenant: no such key: want one of anonymous, tenants"},
+		{"tenant: []", "keys.yaml:1: tenant: unknown field: want one of anonymous, tenants"},
 		{"tenants:\n- class: 1", "keys.yaml:2: the tenant has no name"},
 		{"tenants:\n- name: a b", `keys.yaml:2: name: "a b" is not a valid name: want 1 to 64`},
 		{head + "name: again", "keys.yaml:3: name: is already on line 2"},
@@ -157,8 +157,9 @@ func TestFaultsSayLineKeyAndWhatIsWanted(t *testing.T) {
 		{head + "models: []", "keys.yaml:3: models: is an empty list"},
 		{head + "models: [a*b]", `keys.yaml:3: models: "a*b": want`},
 		{head + "models: {a: b}", "keys.yaml:3: models: is a mapping: want a list"},
-		{head + "rpm: 5", "keys.yaml:3: rpm: no such key: want one of"},
-		{head + "limits: {rpm_limit: 5}", "keys.yaml:3: limits.rpm_limit: no such key: want requests_per_second, a 60th of it"},
+		{"tenants:\n- name: a\n  keys:\n  - name: b", "keys.yaml:4: keys: unknown field: want one of expires, hash, note, sha256; if this is a tenant, indent it"},
+		{head + "rpm: 5", "keys.yaml:3: rpm: unknown field: want one of"},
+		{head + "limits: {rpm_limit: 5}", "keys.yaml:3: limits.rpm_limit: unknown field: want requests_per_second, a 60th of it"},
 		{"anonymous:", "keys.yaml:1: anonymous: has nothing below it: write `anonymous: {}` to serve everyone"},
 		{head + "limits:", "keys.yaml:3: limits: has nothing below it: want a mapping"},
 		{head + "per_model:", "keys.yaml:3: per_model: has nothing below it"},
@@ -182,7 +183,7 @@ func TestFaultsSayLineKeyAndWhatIsWanted(t *testing.T) {
 		{head + "keys: [{hash: " + one + ", sha256: " + two[7:] + "}]", "keys.yaml:3: keys.sha256: a second hash"},
 		{head + "keys: [{note: who}]", "keys.yaml:3: keys: has no hash"},
 		{head + "keys: [{hash: " + one + ", note: " + strings.Repeat("n", 201) + "}]", "keys.yaml:3: keys.note: has 201 bytes"},
-		{"anonymous: {keys: [" + two + "]}", "keys.yaml:1: anonymous.keys: no such key"},
+		{"anonymous: {keys: [" + two + "]}", "keys.yaml:1: anonymous.keys: unknown field"},
 		{head + "class: &a 1", "YAML's Anchor"},
 		{head + "class: 1\n---\ntenants: []", "keys.yaml:5: a second document"},
 		{head + "class: [1", "keys.yaml:3: invalid YAML"},
@@ -337,7 +338,7 @@ func TestManualNamesEachKeyOfTheFile(t *testing.T) {
 	for _, text := range []string{"zzz: 1", "tenants: [{zzz: 1}]", "tenants: [{limits: {zzz: 1}}]", "tenants: [{keys: [{zzz: 1}]}]"} {
 		_, err := read(t, text)
 		refusal := fmt.Sprint(err)
-		known := regexp.MustCompile(`no such key: want one of (\w+(?:, \w+)*)`).FindStringSubmatch(refusal)
+		known := regexp.MustCompile(`unknown field: want one of (\w+(?:, \w+)*)`).FindStringSubmatch(refusal)
 		if known == nil {
 			t.Fatalf("%s: the refusal lists no keys: %s", text, refusal)
 		}

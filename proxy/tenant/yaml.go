@@ -78,7 +78,7 @@ func (f *decoder) mapping(n document.Value, p position, takers map[string]decode
 			take(n, at)
 			return
 		}
-		f.fault(at, "no such key: want %s", suggestKey(name, takers))
+		f.fault(at, "unknown field: want %s", suggestKey(name, takers))
 	})
 }
 
@@ -89,8 +89,11 @@ func suggestKey(name string, takers map[string]decodeFunc) string {
 			return key + ", a 60th of it"
 		}
 	}
-	names := slices.Sorted(maps.Keys(takers))
-	return "one of " + strings.Join(names, ", ")
+	names := "one of " + strings.Join(slices.Sorted(maps.Keys(takers)), ", ")
+	if name == "name" && takers["hash"] != nil {
+		return names + "; if this is a tenant, indent it like the other tenants"
+	}
+	return names
 }
 
 // fields passes each key and value of a mapping to take. It reports and skips duplicates. If keys
