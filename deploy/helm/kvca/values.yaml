@@ -104,7 +104,7 @@ extraVolumeMounts: []
 # longer.
 terminationGracePeriodSeconds: 0
 
-# One core serves about 900 concurrent streams. There is no CPU limit, because CPU throttling delays
+# docs/install.md says how many cores a node needs. There is no CPU limit, because CPU throttling delays
 # every stream.
 resources:
   requests:
