@@ -109,6 +109,7 @@ LEADS_IN_OVERLOAD = (
     "nginx-hash-window",
     "vllm-router-programs-deepseek",
     "llm-d-thunder-3s-100",
+    "llm-d-thunder-3s-100-window",
 )
 # README's rows have KVCA, nginx, vllm-router, and the best other router of that row in ROWS. README.md beside this file has their tuning.
 LEADS = {
@@ -128,7 +129,7 @@ LEADS = {
     "offloading": Row(
         "the same agents, with CPU offloading that holds them all, one router",
         "offloaded-agents",
-        ("kvca", "nginx-hash", "smg", "vllm-router", "llm-d-thunder-3s-300"),
+        ("kvca", "nginx-hash", "llm-d-sessions", "llm-d-thunder-3s-100"),
     ),
     "long": replace(
         LONG,

@@ -234,7 +234,7 @@ TUNED |= {
         tuning=f"ThunderAgent, told the sessions' names; it fills {percent} % of the caches, and keeps an idle session for {lease} s",
         start=partial(llm_d_thunder, lease_seconds=lease, cache_percent=percent),
     )
-    for lease, percent in ((1, 100), (3, 100), (5, 100), (2, 90), (3, 300))
+    for lease, percent in ((1, 100), (3, 100), (5, 100), (2, 90))
 }
 TUNED |= {
     f"{SMG_MESH}-{name}": TunedRouter(
