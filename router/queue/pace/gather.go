@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/internal/heuristic"
 	"kvca/state/ledger"
 )
 
@@ -141,6 +142,9 @@ type Split struct {
 // most load of the stream's own priority. So streams stay where they are, and the streams of a base model join the
 // streams of its adapters.
 func Gather(all []Candidate, s Stream) (split Split) {
+	if !heuristic.Uses("stream-gathering") {
+		return Split{Needed: len(all)}
+	}
 	var own Load
 	var streams int64
 	lower, slowest, unused := 0.0, 0.0, 0
@@ -157,7 +161,7 @@ func Gather(all []Candidate, s Stream) (split Split) {
 		return Split{Needed: len(all)}
 	}
 	slices.SortFunc(all, s.compare)
-	if all[0].Slack > leastSlack && s.Pause == 0 {
+	if all[0].Slack > leastSlack && s.Pause == 0 && heuristic.Uses("slack-ends-gathering") {
 		return Split{Needed: len(all)}
 	}
 	// goal is in idle steps. By default, a token may take slowdown times as long as if the streams had all engines.
@@ -170,11 +174,14 @@ func Gather(all []Candidate, s Stream) (split Split) {
 	// The streams get the engines that lower priorities do not need, and as many as keep their paused conversations
 	// cached.
 	split.Needed = max(len(all)-int(math.Ceil(lowerSpread*lower)), unused, forCache, 1)
-	if all[0].SeeksIdleStep {
+	if all[0].SeeksIdleStep && heuristic.Uses("spread-for-idle-step") {
 		split.Needed = max(split.Needed, min(1+int(streams)/measuredStreams, len(all)))
 	}
 	for split.Needed < len(all) && !own.fitsOn(split.Needed, goal) {
 		split.Needed++
+	}
+	if !heuristic.Uses("overloaded-gathering") {
+		return split
 	}
 	fits := func(i int) bool { return all[i].Loads[s.Level].fitsOn(1, goal) }
 	for split.Overloaded < split.Needed/2 && !fits(split.Overloaded) && fits(split.Needed-1) {

@@ -91,7 +91,11 @@ type drain struct {
 // isOver reports whether the streams have been alone for long enough to measure the idle step. step is in seconds, and
 // a reading counts as one second.
 func (d *drain) isOver(step float64) bool {
-	return float64(d.alone) >= min(max(aloneReadings, aloneSteps*step), maxAloneReadings) || d.readings >= maxDrainReadings
+	needed := float64(aloneReadings)
+	if heuristic.Uses("idle-step-delay") {
+		needed = min(max(needed, aloneSteps*step), maxAloneReadings)
+	}
+	return float64(d.alone) >= needed || d.readings >= maxDrainReadings
 }
 
 // moment is an engine's work at one time, summed over all nodes. Sequences and Streams count what is running. The other
@@ -118,12 +122,13 @@ func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
 	// Prompts are limited only while streams run, or their paused conversations have to stay cached. Sequences stay
 	// limited for linger.
 	limitsPrefill := w.ByPriority[p.level].Streams > 0 || p.keepsCache(now)
+	lingers := now-p.beatAt <= linger && heuristic.Uses("sequence-limit-linger")
 	isTimed := len(p.steps.kept) > 0
 	duty, sequences := 0.0, math.Inf(1)
 	switch {
-	case p.isFarBelowGoal():
+	case p.isFarBelowGoal() && heuristic.Uses("generous-target"):
 		return room.Pacing{}
-	case isTimed && (limitsPrefill || now-p.beatAt <= linger):
+	case isTimed && (limitsPrefill || lingers):
 		duty, sequences = p.allowance()
 	case p.awaitsFirstSample() && heuristic.Uses("pause-for-first-sample"):
 		p.stalls.speed = cmp.Or(p.stalls.speed, p.engine.provenRate)
@@ -162,7 +167,10 @@ func (p *Pacer) awaitsFirstSample() bool {
 func (p *Pacer) allowance() (duty, sequences float64) {
 	goal, step := p.goal(), p.step()
 	longestStep := goal * (1 - p.loads[p.level].Duty)
-	part := min(goal/p.stalls.recent.Or(0), 1)
+	part := 1.0
+	if heuristic.Uses("recent-token-backoff") {
+		part = min(goal/p.stalls.recent.Or(0), 1)
+	}
 	if p.stalls.unread > linger.Seconds() && heuristic.Uses("silent-streams") { // streams may be silent for minutes, and old steps must not shut others out
 		step = p.steps.idle.seconds
 		part = 1
@@ -188,11 +196,15 @@ func (p *Pacer) Beats() int64 { return p.beats }
 
 // IsSilent reports whether several streams had all received nothing for MaxSilence at the last call of limit. The
 // engine may be hung.
-func (p *Pacer) IsSilent() bool { return p.last.at-p.silentSince > MaxSilence }
+func (p *Pacer) IsSilent() bool {
+	return p.last.at-p.silentSince > MaxSilence && heuristic.Uses("hung-engine")
+}
 
 // keepsCache reports whether a paused conversation may still continue. Prompts must not replace the whole cache before
 // then.
-func (p *Pacer) keepsCache(now time.Duration) bool { return now < p.streamedAt+p.streams.Pause }
+func (p *Pacer) keepsCache(now time.Duration) bool {
+	return now < p.streamedAt+p.streams.Pause && heuristic.Uses("paused-conversations")
+}
 
 // SequencesBelow counts the running sequences of the priorities below a level.
 func SequencesBelow(w *ledger.Work, level int) (sequences int64) {
@@ -237,7 +249,7 @@ func (p *Pacer) advance(now moment) {
 // case.
 func (p *Pacer) settleDebt(now *moment, seconds float64) {
 	prefill, rate := now.prefillSince(&p.last, p.level+1), p.rate
-	if p.duty > leastDuty {
+	if p.duty > leastDuty && heuristic.Uses("stream-prefill-debt") {
 		prefill = now.prefillSince(&p.last, p.level)
 		rate += p.loads[p.level].Turnover * p.engine.memory
 	}
@@ -300,7 +312,7 @@ func (p *Pacer) readTokens(now, before *moment) {
 // beside few prompts that variation alone would look like a very low speed. There is no lower limit while the stalls
 // exceed what the goal allows.
 func (p *Pacer) leastSpeed() float64 {
-	if p.stalls.inSteps() < p.step()/p.goal() {
+	if p.stalls.inSteps() < p.step()/p.goal() || !heuristic.Uses("stall-speed-floor") {
 		return 0
 	}
 	return p.engine.provenRate
@@ -316,7 +328,11 @@ func (p *Pacer) readDrain(lower float64, isQuiet bool) {
 	} else {
 		*d = drain{alone: d.alone}
 	}
-	if isQuiet && lower <= max(fewSequences*p.engine.ranks, drainedPart*d.from) {
+	few := fewSequences * p.engine.ranks
+	if heuristic.Uses("partial-drain") {
+		few = max(few, drainedPart*d.from)
+	}
+	if isQuiet && lower <= few {
 		d.alone++
 	} else if d.readings == 0 { // during a drain, quiet readings need not be consecutive
 		d.alone = 0

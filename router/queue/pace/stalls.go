@@ -72,7 +72,7 @@ func (s *stalls) learnSpeed(assumed, least float64, isHeld bool) {
 	weight := assumedDuty * assumedDuty / (assumedDuty + duty)
 	shown := (s.prefillRate() + weight*assumed) / (duty + weight)
 	most := cmp.Or(s.speed, assumed)
-	if !isHeld {
+	if !isHeld || !heuristic.Uses("held-speed-freeze") {
 		most *= 1 + speedRise
 	}
 	s.speed = max(shown, least)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/internal/heuristic"
 	"kvca/state/ledger"
 )
 
@@ -55,7 +56,7 @@ func (t *Timer) Add(m Mark) (isDue bool) {
 // one for each end of a real stall.
 func (t *Timer) countGap() {
 	tokens, took := t.latest.Tokens-t.counted.Tokens, t.latest.At-t.counted.At
-	if t.counted.Tokens == 0 || float64(t.latest.Beats-t.counted.Beats) > tokens+2 {
+	if t.counted.Tokens == 0 || float64(t.latest.Beats-t.counted.Beats) > tokens+2 && heuristic.Uses("hidden-output-gaps") {
 		return
 	}
 	t.gaps[t.count] = time.Duration(float64(took) / tokens)

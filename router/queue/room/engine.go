@@ -204,13 +204,19 @@ func (e *Engine) fitsMemory(n Need, l *limits) float64 {
 		free := min(l.fill, safeFill)*memory - float64(e.Prompts+e.Answers)
 		return min(math.Floor(free/float64(max(n.Prompt+n.Answer, 1))), 1)
 	}
-	shared := float64(min(e.Shared, e.Memory/2))
+	shared := 0.0
+	if heuristic.Uses("shared-prefix-headroom") {
+		shared = float64(min(e.Shared, e.Memory/2))
+	}
 	free := (l.fill+l.queued)*memory + (1-l.fill)*shared - e.foreignMemory()
 	if !l.mustFit {
 		return math.Ceil((free - e.memoryInUse()) / max(e.truePrompt(n), 1))
 	}
 	size := max(e.trueMemory(n), 1)
-	return math.Floor((free - e.bookedMemory()) / min(size, (l.fill-nearlyEmpty)*memory))
+	if heuristic.Uses("oversized-requests") {
+		size = min(size, (l.fill-nearlyEmpty)*memory)
+	}
+	return math.Floor((free - e.bookedMemory()) / size)
 }
 
 // bookedMemory returns what the gateway's requests will take once their responses have grown.
@@ -223,7 +229,7 @@ func (e *Engine) bookedMemory() float64 {
 // data-parallel rank, however long that prompt is. For requests that need not fit, the limit applies only if the engine
 // reports a queue.
 func (e *Engine) fitsPrefill(n Need, l *limits) float64 {
-	if !l.mustFit && !e.hasQueue {
+	if !l.mustFit && !e.hasQueue && heuristic.Uses("prefill-limit-needs-queue") {
 		return math.Inf(1)
 	}
 	size := float64(max(n.Prefill, 1))
@@ -235,6 +241,9 @@ func (e *Engine) fitsPrefill(n Need, l *limits) float64 {
 // of a low-priority request with a mostly uncached prompt, for which it would have to wait here. The limit on prefill
 // keeps this engine's queue so short that routing by cost alone would leave the prefill engines idle.
 func (e *Engine) WantsSplit(n Need) bool {
+	if !heuristic.Uses("split-for-prefill") {
+		return false
+	}
 	return n.Priority.LeavesHeadroom() && n.isMostlyNew() && e.fitsPrefill(n, n.Priority.limits()) <= 0
 }
 
@@ -243,6 +252,9 @@ func (e *Engine) WantsSplit(n Need) bool {
 // Disaggregation delays only this request, by the time of a prefill of delay bytes. The priority First is never delayed
 // for the sake of other requests.
 func (e *Engine) SplitSavesMemory(n Need, delay float64) bool {
+	if !heuristic.Uses("split-for-memory") {
+		return false
+	}
 	return n.Priority != First && e.Memory > 0 && e.fitsMemory(n, n.Priority.limits()) <= 1 && delay < float64(e.Sequences*n.Prefill)
 }
 
@@ -250,7 +262,7 @@ func (e *Engine) SplitSavesMemory(n Need, delay float64) bool {
 // PrefillRate, so only they test it. For other requests it may be far too high, which would end their prefill timers
 // early and mislead routing.
 func (e *Engine) rateFor(l *limits) float64 {
-	if l.mustFit {
+	if l.mustFit || !heuristic.Uses("measured-speed-timers") {
 		return e.PrefillRate
 	}
 	return e.RateByAnswers()
@@ -293,8 +305,12 @@ func (e *Engine) fitsSlots(n Need) float64 {
 	if !n.Priority.LeavesHeadroom() {
 		return math.Ceil((slots - taken) / size)
 	}
-	fits := math.Floor((slots - taken) / max(min(size, (1-nearlyEmpty)*slots), 1))
-	if e.BorrowsSlots {
+	counted := size
+	if heuristic.Uses("oversized-requests") {
+		counted = max(min(size, (1-nearlyEmpty)*slots), 1)
+	}
+	fits := math.Floor((slots - taken) / counted)
+	if e.BorrowsSlots && heuristic.Uses("borrowed-slots") {
 		fits = max(fits, 1)
 	}
 	if e.untold.next > 0 {
@@ -327,10 +343,16 @@ func (e *Engine) SpareSlots(n Need) (spare int64, couldBorrow bool) {
 func (e *Engine) KnownSlots() int64 { return cmp.Or(e.Slots, e.untold.ceiling) }
 
 func (e *Engine) foreignSequences() int64 {
+	if !heuristic.Uses("foreign-cap") {
+		return e.Foreign
+	}
 	return min(e.Foreign, e.Orphans+int64(maxForeign*float64(e.KnownSlots())))
 }
 
 func (e *Engine) foreignMemory() float64 {
+	if !heuristic.Uses("foreign-cap") {
+		return e.gauge.foreign
+	}
 	ofOrphans := e.gauge.foreign * float64(e.Orphans) / float64(max(e.Foreign, 1))
 	return min(e.gauge.foreign, ofOrphans+maxForeign*float64(e.Memory))
 }

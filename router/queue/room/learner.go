@@ -190,6 +190,9 @@ func (g *gauge) read(e *Engine, r *Reading) {
 	least := (used + noise) / (float64(prompts+answers) + noise)
 	most := (used + noise) / (computed + noise)
 	g.ratio = min(max(min(g.fadedRatio(), most), least, 1/maxRatio), maxRatio)
+	if !heuristic.Uses("memory-ratio") {
+		g.ratio = 1
+	}
 
 	g.prompts = prompts
 	if r.Waiting == 0 {

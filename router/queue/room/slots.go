@@ -82,7 +82,7 @@ type slotSearch struct {
 // ended.
 func (s *slotSearch) setRequestTime(seconds float64) {
 	s.entry = leastEntry
-	if seconds > 0 {
+	if seconds > 0 && heuristic.Uses("step-by-duration") {
 		s.entry = min(max(entrySeconds/seconds, leastEntry), mostEntry)
 	}
 }
@@ -118,7 +118,7 @@ func (s *slotSearch) read(e *Engine, r *Reading) {
 
 // nextStep returns slotBounds.next for an engine that has no queue and works on taken sequences.
 func (s *slotSearch) nextStep(e *Engine, taken float64) float64 {
-	if e.Slots > 0 {
+	if e.Slots > 0 || !heuristic.Uses("gradual-admission") {
 		return 0
 	}
 	replicas, step := float64(max(e.Replicas, 1)), cmp.Or(s.entry, mostEntry)
@@ -145,11 +145,14 @@ func (s *slotSearch) isQueue(e *Engine, r *Reading) bool {
 		shortQueueReadings = 5
 	)
 	beyondOneEach := r.Waiting - int64(max(e.Replicas, 1))
-	if beyondOneEach < 0 || r.PromptsFillSteps {
+	if beyondOneEach < 0 || r.PromptsFillSteps && heuristic.Uses("queue-for-prefill") {
 		s.withWaiters = 0
 		return false
 	}
 	s.withWaiters++
+	if !heuristic.Uses("arrival-tolerance") {
+		return true
+	}
 	arrivals := stepSeconds * s.entry / entrySeconds * float64(r.Running)
 	known := cmp.Or(s.ceiling, e.Slots)
 	isAtSlots := known > 0 && !isClearlyMore(known, r.Running)
@@ -158,7 +161,7 @@ func (s *slotSearch) isQueue(e *Engine, r *Reading) bool {
 
 // readQueue handles a reading at which sequences wait, while the engine works on taken sequences.
 func (s *slotSearch) readQueue(e *Engine, r *Reading, taken float64) {
-	if isClearlyMore(r.Running, s.running) { // the engine is still starting more sequences
+	if isClearlyMore(r.Running, s.running) && heuristic.Uses("queue-while-starting") { // the engine is still starting more sequences
 		s.queued = 0
 	}
 	if s.queued == 0 {
@@ -166,7 +169,7 @@ func (s *slotSearch) readQueue(e *Engine, r *Reading, taken float64) {
 	}
 	s.queued++
 	s.computed += r.Computed
-	if s.queued < lastingReadings {
+	if s.queued < lastingReadings && heuristic.Uses("lasting-queue") {
 		return
 	}
 	s.next = max(taken, 1)
@@ -174,9 +177,11 @@ func (s *slotSearch) readQueue(e *Engine, r *Reading, taken float64) {
 	if s.mayBeBehindPrompts(e, r) || !heuristic.Uses("learned-slots") {
 		return
 	}
+	isNearPeak := running >= nearPeak*max(s.peak, float64(e.Sequences-r.Waiting)) || !heuristic.Uses("queue-near-peak")
 	// Set no ceiling if memory is the cause, since later requests may be smaller. The first waiting request blocks the
 	// others, and is likely to be the longest.
-	if running > 0 && running >= nearPeak*max(s.peak, float64(e.Sequences-r.Waiting)) && !r.lacksMemoryFor(r.LongestPrompt) {
+	lacksMemory := r.lacksMemoryFor(r.LongestPrompt) && heuristic.Uses("queue-for-memory")
+	if running > 0 && isNearPeak && !lacksMemory {
 		s.ceiling = max(r.Running, s.running, min(s.ceiling, int64(math.Ceil(s.peak))))
 		s.planProbe()
 	}
@@ -186,6 +191,9 @@ func (s *slotSearch) readQueue(e *Engine, r *Reading, taken float64) {
 // stands still during a long prompt, but also while all slots generate long responses. The two cases differ only once
 // the queue outlasts the booked prefill.
 func (s *slotSearch) mayBeBehindPrompts(e *Engine, r *Reading) bool {
+	if !heuristic.Uses("queue-behind-prompts") {
+		return false
+	}
 	if !r.HasCounter { // only the bookings show that most running sequences are still in prefill
 		return e.PendingSequences > r.Waiting+r.Running/2
 	}
@@ -195,7 +203,7 @@ func (s *slotSearch) mayBeBehindPrompts(e *Engine, r *Reading) bool {
 
 // planProbe postpones the next probe after a queue at the ceiling. If a probe caused the queue, the pause is doubled.
 func (s *slotSearch) planProbe() {
-	if s.probe > 0 {
+	if s.probe > 0 && heuristic.Uses("slot-probe-backoff") {
 		s.wholeRest *= 2
 	}
 	s.probe = 0
@@ -207,7 +215,7 @@ func (s *slotSearch) planProbe() {
 func (s *slotSearch) readRoom(e *Engine) {
 	s.rest = max(s.rest-1, 0)
 	isInUse := float64(e.Sequences+e.Foreign) >= s.allowed(Last)/2
-	if s.ceiling > 0 && s.rest == 0 && isInUse {
+	if s.ceiling > 0 && s.rest == 0 && isInUse && heuristic.Uses("slot-probe") {
 		s.probe += probeStep * float64(s.ceiling)
 	}
 }
