@@ -16,7 +16,8 @@ import (
 
 const heuristicsIntro = `Each heuristic of routing, queueing and session admission is left out in turn. A heuristic stays only while some workload is clearly
 worse without it: the mean end-to-end latency rises by 2 %%, or a p99 by 5 %%, beyond a standard error over %d seeds. Where the simulator
-lacks the situation, the row names a test with whole gateways or with an engine's real behavior, and quotes how that test fails.
+lacks the situation, the row names a test, and quotes how that test fails. A test outside bench/sim, proxy and cmd scripts the situation.
+It shows that the heuristic acts there, but does not measure a loss under real traffic.
 The section "rules" of the study does the same for the rules of the cost.`
 
 // heuristicNeed says why a heuristic exists: by a simulated workload, or else by a test.

@@ -354,6 +354,16 @@ var orderHeuristics = []heuristicNeed{
 		test:     "./router/queue/waitlist TestDebtsOutlastOnlyAMomentWithoutWaiters",
 	},
 	{
+		name: "block-beside-reserves", does: "keeps later requests off an engine for a request that other tenants' reserves have stopped",
+		workload: "an adapter's team beside idle reserves",
+		test:     "./router/queue/admission TestWaiterThatAReserveStopsKeepsAWiderPoolOffItsEngine",
+	},
+	{
+		name: "return-grant", does: "queues an admitted request again if another engine has cached its prompt meanwhile",
+		workload: "many questions about a new document",
+		test:     "./router/queue/admission TestGrantIsReturnedIfAnotherEngineHasCachedThePromptMeanwhile",
+	},
+	{
 		name: "delay-scheduling", does: "lets a request wait for the full engine that has its prompt cached",
 		workload: "a follow-up whose engine is full, while another engine has capacity",
 		test:     "./router/queue/admission TestWaiterForAHomeBlocksItAndThenGetsOnlyIt",

@@ -21,6 +21,8 @@ type fakeFleet struct {
 	reserves  []waitlist.Reserves
 	readings  int
 	waiters   uint64
+	// unreserved is a pool to which the reserves don't apply.
+	unreserved string
 }
 
 // usable is the memory of an engine that the last priority may fill. 250 more are headroom.
@@ -45,8 +47,14 @@ func (f *fakeFleet) AppendEngines(to []Engine, pool string) ([]Engine, bool) {
 	return to, pool != ""
 }
 
-func (f *fakeFleet) Reserves(string) []waitlist.Reserves { return slices.Clone(f.reserves) }
-func (f *fakeFleet) ReserveScope(pool string) string     { return pool }
+func (f *fakeFleet) Reserves(pool string) []waitlist.Reserves {
+	if pool == f.unreserved {
+		return nil
+	}
+	return slices.Clone(f.reserves)
+}
+
+func (f *fakeFleet) ReserveScope(pool string) string { return pool }
 
 func (f *fakeFleet) setFree(key rune, free int64) { f.engines[key].Prompts = usable - free }
 func (f *fakeFleet) advance(d time.Duration)      { f.now = f.now.Add(d) }

@@ -97,6 +97,25 @@ func TestTenantBelowItsReserveUsesTheHeadroomOfABlockedEngine(t *testing.T) {
 	}
 }
 
+func TestWaiterThatAReserveStopsKeepsAWiderPoolOffItsEngine(t *testing.T) {
+	f := newFleet(t, 500, 500)
+	f.reserves = []waitlist.Reserves{{Slots: 100, Free: 10, Percent: map[string]float64{"reserved": 10}}}
+	f.unreserved = "ab"
+	f.add("adapter", "a", 100, func(w *Waiter) { w.Units = 1 })
+	f.add("base", "ab", 100, func(w *Waiter) { w.Tenant, w.Units = "other", 1 })
+	f.expect("base:b")
+}
+
+func TestGrantIsReturnedIfAnotherEngineHasCachedThePromptMeanwhile(t *testing.T) {
+	earlier := &Demand{Need: room.Need{Prompt: 1000, Prefill: 1000}}
+	later := &Demand{Need: earlier.Need, Homes: []queuemsg.Home{{Key: 'a', Saves: time.Second, Prefill: 100}}}
+	for key, want := range map[uint64]bool{'a': false, 'b': true} {
+		if got := later.LosesHome(earlier, Grant{{Key: key}}); got != want {
+			t.Errorf("a grant for engine %c is returned: %v, want %v", key, got, want)
+		}
+	}
+}
+
 func TestManyMissesBlockTheWholePool(t *testing.T) {
 	for misses, want := range map[int]string{maxMisses - 1: "small:hi", maxMisses: ""} {
 		f := newFleet(t, 200, 200, 200, 200, 200, 200, 200, 200, 200)
