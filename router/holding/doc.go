@@ -12,8 +12,8 @@
 //
 // A new session is admitted if its prompt fits into a cache beside the residents, with shared prefixes counted once. It
 // must then be routed to such a cache (Turn.EvictionCost). A resident stays admitted for as long as it would hit the
-// cache (Turn.yields). If only a lower bound of a cache's size is known, the cache has no limit until the first miss.
-// From then on, the residents' hits and misses correct its limit (session.Capacity).
+// cache (Turn.yields). If a cache's size is uncertain, the residents' hits and misses correct it (session.Capacity). A
+// cache that may be larger than reported has no limit until the first miss.
 //
 // Under --max-active auto, the queue also tracks the memory that responses and short requests use, and that memory is
 // subtracted from the limit.

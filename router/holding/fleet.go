@@ -14,7 +14,8 @@ const (
 	// entryFill is the fraction of a cache up to which new sessions are admitted. The rest lets the residents grow,
 	// unless Fleet.allFit is true.
 	entryFill = 0.85
-	// tightFill is the fill above which one more prefill evicts other sessions.
+	// tightFill is the fill above which one more prefill evicts other sessions. It is also the lowest fraction to which
+	// misses can reduce the limit of a model with state checkpoints, which needs extra memory during prefill.
 	tightFill = 0.75
 	// maxUnheld is the largest fraction of the caches that requests which cannot be queued may use. Above it, queueing
 	// stops, because the other sessions would spend most of their time in the queue.
@@ -53,8 +54,10 @@ type Cache struct {
 	Name session.Cache
 	// Size is the capacity, in either sessions or bytes. Both are 0 if the capacity is unknown.
 	Size session.Usage
-	// MayHoldMore is true if Size is only a lower bound.
-	MayHoldMore bool
+	// MayHoldMore is true if Size is only a lower bound. MayHoldLess is true if Size may be too high, because the model
+	// also stores state checkpoints in the cache. A running request does not pin its checkpoints, so in a nearly full
+	// cache each prefill evicts those of the other residents, and all of them keep missing.
+	MayHoldMore, MayHoldLess bool
 	// Generation changes when the cache is emptied.
 	Generation uint64
 	// RunningLength is the total length of all running requests in bytes, as package kvca/router/queue/room tracks it.
@@ -151,12 +154,18 @@ func (c *Cache) learnedShare() float64 {
 	return 0
 }
 
-// setLimit sets the limit to the cache's size. If that size is only a lower bound, the limit is the size times learned,
-// a result of learnedShare, and there is no limit until the first miss.
+// setLimit sets the limit to the cache's size times learned, a result of learnedShare. The limit differs from the size
+// only in a direction in which the size is uncertain.
 func (c *Cache) setLimit(learned float64) {
-	share := 1.0
-	if c.MayHoldMore && (learned == 0 || learned > 1) {
+	least, share := 1.0, min(cmp.Or(learned, 1), 1)
+	if c.MayHoldLess && heuristic.Uses("hybrid-limit") {
+		least = tightFill
+	}
+	if c.MayHoldMore {
 		share = learned
+	}
+	if share > 0 { // otherwise the cache has no limit until its first miss
+		share = max(share, least)
 	}
 	c.limit.Sessions = int(math.Round(share * float64(c.Size.Sessions)))
 	c.limit.Bytes = int64(share * float64(c.Size.Bytes))

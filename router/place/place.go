@@ -288,7 +288,7 @@ func (s *Service) readCaches(pool string, backends ...*fleet.Backend) *holding.F
 	f.Caches = f.Caches[:0]
 	for _, b := range backends {
 		c := holding.Cache{
-			Size: s.fleet.Mirrors.CacheSize(b, m), MayHoldMore: b.MayHoldMore(),
+			Size: s.fleet.Mirrors.CacheSize(b, m), MayHoldMore: b.MayHoldMore(), MayHoldLess: b.Described().Layout.Checkpoints,
 			Generation: s.tables.Locations.Generation(b.Number), RunningLength: s.fleet.RunningLength(b) / int64(b.Ranks()),
 		}
 		for rank := range b.Ranks() {

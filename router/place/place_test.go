@@ -512,15 +512,17 @@ func (a *agent) missRepeatedly(turns int) {
 	}
 }
 
-func TestMissesDoNotLowerAKnownSize(t *testing.T) {
-	g := newPlaceRig(t, 1)
-	g.Members[0].Describe(fleet.Capacity{Layout: fleet.Layout{Checkpoints: true}})
-	g.agent(agentBytes).missRepeatedly(30)
-	for range 2 {
-		g.agent(agentBytes).turn()
-	}
-	if !g.hasPlace() {
-		t.Error("the cache takes no fourth session")
+func TestMissesLowerOnlyASizeThatIsAnEstimate(t *testing.T) {
+	for _, hasCheckpoints := range []bool{false, true} {
+		g := newPlaceRig(t, 1)
+		g.Members[0].Describe(fleet.Capacity{Layout: fleet.Layout{Checkpoints: hasCheckpoints}})
+		g.agent(agentBytes).missRepeatedly(30)
+		for range 2 {
+			g.agent(agentBytes).turn()
+		}
+		if g.hasPlace() == hasCheckpoints {
+			t.Errorf("with checkpoints: %v, the cache takes a fourth session: %v", hasCheckpoints, g.hasPlace())
+		}
 	}
 }
 

@@ -162,6 +162,10 @@ var admissionHeuristics = []heuristicNeed{
 		workload: "a first burst of agents", test: "./router/place TestTurnsBeginBeforeTheFirstEviction",
 	},
 	{
+		name: "hybrid-limit", does: "admits fewer sessions to a hybrid model's cache after admitted ones have missed",
+		workload: "agents that never end, with linear attention", test: "./bench/sim TestNoSteadyAgentGetsFewerAnswersThanWithoutTurns",
+	},
+	{
 		name: "idle-engine", does: "admits a session to a full cache whose engine is idle",
 		workload: "all residents pause for long", test: "./router/place TestIdleBackendTakesASession",
 	},
