@@ -20,14 +20,24 @@ var neededHeuristics = []struct {
 	{name: "debt", seed: 1404, mostTokenTime: 0.041},
 }
 
+// Plays of one draw differ, because Go's scheduler is random. The test judges their mean.
+const playsOfADraw = 4
+
 func TestStudyDrawsThatNeedAHeuristic(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for _, c := range neededHeuristics {
 		t.Run(c.name, func(t *testing.T) {
-			r, err := thisVersion.play(t.Context(), newDraw(c.seed), withAuto)
+			var r struct{ Work, FirstP90, SecondsPerToken float64 }
+			for range playsOfADraw {
+				one, err := thisVersion.play(t.Context(), newDraw(c.seed), withAuto)
+				if err != nil {
+					t.Fatal(err)
+				}
+				r.Work += one.Work / playsOfADraw
+				r.FirstP90 += one.FirstP90 / playsOfADraw
+				r.SecondsPerToken += one.SecondsPerToken / playsOfADraw
+			}
 			switch {
-			case err != nil:
-				t.Fatal(err)
 			case r.Work < c.leastWork:
 				t.Errorf("the batches get %.2f of the fleet's throughput, want %.2f at least", r.Work, c.leastWork)
 			case c.mostFirstP90 > 0 && r.FirstP90 > c.mostFirstP90:
