@@ -270,5 +270,5 @@ TUNED |= {
         tuning=f"{TUNED[name].tuning}; vLLM has `{ADMISSION_WINDOW}`",
         engine_flags=(ADMISSION_WINDOW,),
     )
-    for name in ("nginx-hash", "llm-d-thunder-3s-100")
+    for name in ("nginx-hash", "llm-d-thunder-3s-100", "vllm-router-programs-deepseek")
 }
