@@ -58,7 +58,7 @@ func inFullCache(t *testing.T, name string, bodyBudget int64, test func(*fullCac
 			streamAPIs["chat"].sends(answerWithoutUsage, nil)(w, r)
 		})
 		f.register(backend.Config{ID: "a", CacheTokens: 14_000})
-		for messages := []string{long(-1, 20_000)}; len(messages) < 40; messages = append(messages, "a", "q") {
+		for messages := []string{long(-1, 20_000)}; len(messages) < 120; messages = append(messages, "a", "q") {
 			f.want(<-c.turn("usual", "teacher", chat(messages...)), 200)
 		}
 		time.Sleep(time.Second)

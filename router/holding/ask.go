@@ -68,6 +68,7 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	t.pays = f.Pays() && (!p.IsQuestion() || f.state.HasSessions)
 	shared := f.Table.SharedBytes(p, nil, f.Now)
 	p.Bytes = max(req.Bytes-shared, 0)
+	t.prefill = prefillTime(float64(p.Bytes), f.PrefillRate)
 	t.neededNoRoom = isShort(p.Bytes, f.meanBytes)
 	p.Probe = ownProbe(req.Chain, int(shared)/req.BlockSize)
 	if t.home == nil {
@@ -204,9 +205,6 @@ func (t *Turn) mayRun(f *Fleet, isLate bool) bool {
 // the gateway, chooses which prompts to evict. The resident would miss if its prompt is already evicted, or if it would
 // have to wait inside the engine while running requests overwrite the prompt. Recomputing the prompt would then evict
 // the next session, and so on. Queueing the request stops this cascade at its start.
-//
-// No cascade follows while all residents fit. The block map's evictions are then also often false: it ages a prompt
-// from its first token, but the engine pins the prompt until the response ends.
 func (t *Turn) yields(f *Fleet) bool {
 	p := &t.place
 	if f.HasWaiters() && (p.Stay > maxStay || p.Stay > minStay && (f.Table.OwesPlace(p) || t.rotates(f))) {
@@ -215,7 +213,7 @@ func (t *Turn) yields(f *Fleet) bool {
 	}
 	home := f.find(p.Cache)
 	running := session.Usage{Sessions: home.usage.Running, Bytes: home.usage.RunningBytes}
-	isEvicted := !t.isCached && home.fill(home.usage.Usage) > 1
+	isEvicted := !t.isCached && home.fill(home.usage.Usage) > tightFill
 	return isEvicted || running.Sessions > 0 && home.fill(running.With(p.Bytes)) > 1
 }
 

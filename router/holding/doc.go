@@ -10,10 +10,11 @@
 //
 // # Capacity
 //
-// A new session is admitted if its prompt fits into a cache beside the residents, with shared prefixes counted once. It
-// must then be routed to such a cache (Turn.EvictionCost). A resident stays admitted for as long as it would hit the
-// cache (Turn.yields). If a cache's size is uncertain, the residents' hits and misses correct it (session.Capacity). A
-// cache that may be larger than reported has no limit until the first miss.
+// A new session is admitted if its prompt fits into a cache beside the residents, with shared prefixes counted once and
+// with space left for growth (Fleet.entryFill). It must then be routed to such a cache (Turn.EvictionCost). A resident
+// stays admitted for as long as it would hit the cache (Turn.yields). If a cache's size is uncertain, the residents'
+// hits and misses correct it (session.Capacity). A cache that may be larger than reported has no limit until the first
+// miss.
 //
 // Under --max-active auto, the queue also tracks the memory that responses and short requests use, and that memory is
 // subtracted from the limit.

@@ -11,9 +11,12 @@ import (
 )
 
 const (
-	// entryFill is the fraction of a cache up to which new sessions are admitted. The rest lets the residents grow,
-	// unless Fleet.allFit is true.
-	entryFill = 0.85
+	// New sessions are admitted only up to a fraction of a cache that leaves the residents space to grow for
+	// growthTurns turns. minEntryFill and maxEntryFill bound that fraction. See Fleet.entryFill.
+	growthTurns                = 4
+	minEntryFill, maxEntryFill = 0.5, 0.85
+	// growthRefills is the wait, as a multiple of the refill time, after which maxEntryFill applies in any case.
+	growthRefills = 2
 	// tightFill is the fill above which one more prefill evicts other sessions. It is also the lowest fraction to which
 	// misses can reduce the limit of a model with state checkpoints, which needs extra memory during prefill.
 	tightFill = 0.75
@@ -66,6 +69,8 @@ type Cache struct {
 
 	limit session.Usage // what the residents may use, or 0 for no limit
 	usage session.CacheUsage
+	// entryFill is the fraction of limit up to which new sessions are admitted.
+	entryFill float64
 }
 
 // fill returns a usage as a fraction of the limit. It is above 1 if the usage does not fit, and 0 without a limit.
@@ -82,7 +87,7 @@ func (c *Cache) fill(u session.Usage) float64 {
 // excess returns how far a new session of the given size would overfill the cache beside others, as a multiple of the
 // session's own size.
 func (c *Cache) excess(others session.Usage, bytes int64) float64 {
-	most := entryFill
+	most := c.entryFill
 	if c.limit.Sessions > 0 { // a growing session still takes one slot, so no headroom is needed
 		most = 1
 	}
@@ -141,6 +146,26 @@ func (f *Fleet) Read() {
 		c.setLimit(cmp.Or(c.learnedShare(), shares/float64(max(learned, 1))))
 		f.room += bytesOf(cmp.Or(c.limit, c.Size))
 	}
+	for i := range f.Caches {
+		f.Caches[i].entryFill = f.entryFill()
+	}
+}
+
+// entryFill returns the fraction of a cache up to which new sessions are admitted. The space for growth shrinks while
+// requests wait. At the start of a burst the engines are busy with first prompts, so a short wait costs little.
+//
+// For example, sessions grow by 10 % per turn, and the refill time is 20 s. The result is 0.6 while no request is
+// queued, and 0.85 once one has waited for 40 s. If all sessions together fit into the caches, it rises to 1 instead.
+func (f *Fleet) entryFill() float64 {
+	most := maxEntryFill
+	if f.allFit() {
+		most = 1
+	}
+	if !heuristic.Uses("room-to-grow") {
+		return most
+	}
+	least := min(max(1-growthTurns*f.state.Growth, minEntryFill), most)
+	return least + (most-least)*min(float64(f.state.LongestWait)/float64(max(growthRefills*f.Refill(), 1)), 1)
 }
 
 // learnedShare returns the cache's session.Capacity as a multiple of its Size, or 0 if either is unknown.
@@ -310,11 +335,11 @@ func (f *Fleet) takes(c *Cache, bytes int64) bool {
 		bytes = min(bytes, int64(maxNeed*float64(c.limit.Bytes)))
 	}
 	isIdle := c.usage.Running == 0 && c.usage.IdleSince <= longIdle && heuristic.Uses("idle-engine")
-	return isIdle || c.excess(c.usage.Usage, bytes) == 0 || f.allFit() && c.fill(c.usage.With(bytes)) <= 1
+	return isIdle || c.excess(c.usage.Usage, bytes) == 0
 }
 
-// allFit reports whether the residents and all waiters together fit into the caches. The space for growth is then not
-// worth a wait. The result is false for the first minIdle of a wait, in which the rest of a burst may still arrive.
+// allFit reports whether the residents and all waiters together fit into the caches. The result is false for the first
+// minIdle of a wait, in which the rest of a burst may still arrive.
 func (f *Fleet) allFit() bool {
 	s := &f.state
 	return s.LongestWait >= minIdle && float64(s.Residents.Bytes+s.Waiters.Bytes) <= f.room && heuristic.Uses("all-fit")

@@ -19,6 +19,7 @@ type Turn struct {
 	// cacheBytes is the mean size of the caches when the turn asked for its place.
 	cacheBytes float64
 	pays       bool
+	prefill    time.Duration
 	// deadline and schedule are copied from the Request.
 	deadline time.Duration
 	schedule Schedule
@@ -52,6 +53,12 @@ func (t *Turn) Waits() bool { return t.place.Stage == session.Waiting }
 
 // Bytes returns the cache space that the turn needed when it asked for its place.
 func (t *Turn) Bytes() int64 { return t.place.Bytes }
+
+// Prefill returns the time that an engine needs to prefill the turn's Bytes.
+func (t *Turn) Prefill() time.Duration { return t.prefill }
+
+// SeemsEvicted reports whether a queued turn has yielded its place because it would miss the cache, and not for fairness.
+func (t *Turn) SeemsEvicted() bool { return t.home != nil && t.place.Stay > 1 }
 
 // Cache returns the cache that contains the turn's place.
 func (t *Turn) Cache() session.Cache { return t.place.Cache }

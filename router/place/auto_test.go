@@ -271,7 +271,8 @@ func TestGainGrowsWithTheWaiters(t *testing.T) {
 		var residents []*agent
 		for range agentsThatEnter {
 			residents = append(residents, g.agent(agentBytes))
-			residents[len(residents)-1].turn()
+			residents[len(residents)-1].enter()
+			residents[len(residents)-1].end()
 		}
 		for range waiters {
 			g.hold()

@@ -4,8 +4,11 @@ import (
 	"cmp"
 	"time"
 
+	"kvca/internal/heuristic"
 	"kvca/router/fleet"
 	"kvca/router/holding"
+	"kvca/router/queue/room"
+	"kvca/router/queue/waitlist"
 	"kvca/state/session"
 )
 
@@ -49,13 +52,21 @@ func (p *Place) IsDue() bool {
 }
 
 // Urgency returns the time to add to a queued request's age when the queue is ordered. It orders a tenant's requests by
-// earliest deadline first. A session that still has lag from an earlier wait (see session.Place.Lag) goes ahead of all
-// sessions without lag.
+// earliest deadline first, with three exceptions:
+//
+//   - A short prompt gains up to a minute, because it fits sooner and delays the others less.
+//   - A session that seems evicted gains two minutes, because its prompt may still be cached. The block map ages a
+//     prompt from its first token, but the engine pins the prompt until the response ends.
+//   - A session with lag from an earlier wait (see session.Place.Lag) goes ahead of the sessions without lag.
 func (p *Place) Urgency() time.Duration {
-	if p.auto == nil {
-		return 0
+	urgency := waitlist.HeadStart(room.Precedence(p.turn.Prefill(), MinAutoTimeout), MinAutoTimeout)
+	if p.turn.SeemsEvicted() && heuristic.Uses("evicted-first") {
+		urgency += MinAutoTimeout
 	}
-	urgency := MaxAutoWait - (p.deadline - p.askedAt)
+	if p.auto == nil {
+		return urgency
+	}
+	urgency += MaxAutoWait - (p.deadline - p.askedAt)
 	if lag := p.turn.Lag(); lag > 0 {
 		urgency += MaxAutoWait + min(lag, MaxAutoWait)
 	}

@@ -45,7 +45,7 @@ func TestTurnsBeginBeforeTheFirstEviction(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			g, want := newAutoRig(t, c.config), tooManyAgents
 			if c.begin {
-				want = agentsThatEnter
+				want = agentsThatEnter - 1 // their growth is not known yet
 			}
 			if got := len(g.beginUntilOneWaits(tooManyAgents, c.edit)); got != want || g.Turns("m").Active != c.begin {
 				t.Errorf("%d agents run, want %d; turns are taken: %v", got, want, g.Turns("m").Active)
@@ -119,7 +119,7 @@ func TestCacheOfAnUntoldSizeQueuesOnlyAfterEvictions(t *testing.T) {
 			if len(agents) != many {
 				t.Fatalf("auto is %v: only %d agents run", auto, len(agents))
 			}
-			for _, a := range agents[many-evicted:] {
+			for _, a := range agents { // which shows that they hardly grow
 				a.end()
 				a.begin()
 			}

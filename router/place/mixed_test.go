@@ -23,7 +23,7 @@ func TestNewGatewayHoldsItsFirstBatch(t *testing.T) {
 	g := &placeRig{Rig: routertest.New(t, 1, nil)}
 	g.SetCache(g.Members[0], placeRigTokens, 0)
 	residents := g.beginUntilOneWaits(tooManyAgents, nil)
-	if len(residents) != agentsThatEnter {
+	if len(residents) != agentsThatEnter/2 {
 		t.Fatalf("%d sessions have entered, want room for their growth", len(residents))
 	}
 	for _, a := range residents {

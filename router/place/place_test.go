@@ -79,7 +79,7 @@ func (g *placeRig) agent(bytes int) *agent {
 func (g *placeRig) fill() (running []*agent) {
 	for range agentsThatEnter {
 		a := g.agent(agentBytes)
-		a.begin()
+		a.enter()
 		running = append(running, a)
 		g.Cleanup(func() { a.ticket.Close() })
 	}
@@ -111,6 +111,14 @@ func (a *agent) begin() {
 	a.g.Helper()
 	if a.ask() {
 		a.g.Fatalf("turn %d of agent %d waits", len(a.messages)/2, a.session.Key)
+	}
+	a.run()
+}
+
+// enter is like begin, but also takes space that is kept for the growth of a model's first sessions.
+func (a *agent) enter() {
+	if a.ask() {
+		a.request.Place.Enter(a.g.Members)
 	}
 	a.run()
 }
@@ -329,6 +337,38 @@ func TestSamplesOfOnePromptThatArriveTogetherCountItOnce(t *testing.T) {
 	}
 }
 
+func TestQuickGrowthLeavesMoreSpaceUntilARequestHasWaited(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	for range 30 {
+		a := g.agent(agentBytes / 2)
+		a.turn()
+		a.grow(agentBytes / 2)
+		a.turn()
+		g.FinishSession(a.session.Key)
+	}
+	if entered := len(g.beginUntilOneWaits(tooManyAgents, nil)); entered != 2 {
+		t.Fatalf("%d sessions enter, want half of the cache left for their growth", entered)
+	}
+	for range tooManyAgents {
+		g.hold()
+	}
+	if g.Clock += 2 * placeRigRefill; !g.hasPlace() {
+		t.Error("the space stays unused while requests wait")
+	}
+}
+
+func TestShortPromptLeavesTheQueueFirst(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	g.fill()
+	long, short := g.agent(2*agentBytes), g.agent(agentBytes)
+	if !long.ask() || !short.ask() {
+		t.Fatal("want both queued")
+	}
+	if lead := short.request.Place.Urgency() - long.request.Place.Urgency(); lead < 5*time.Second || lead > time.Minute {
+		t.Errorf("the short prompt overtakes by %v, want some seconds", lead)
+	}
+}
+
 func TestSpaceForGrowthIsUsedIfAllWaitersThenFit(t *testing.T) {
 	for waiters, want := range map[int]bool{1: true, 2: false} {
 		g := newPlaceRig(t, 1)
@@ -339,8 +379,8 @@ func TestSpaceForGrowthIsUsedIfAllWaitersThenFit(t *testing.T) {
 		if g.hasPlace() {
 			t.Errorf("one of %d waiters enters at once, although a burst may follow", waiters)
 		}
-		if g.Clock += minIdle; g.hasPlace() != want {
-			t.Errorf("one of %d waiters enters after a second: %t", waiters, !want)
+		if g.Clock += 2 * placeRigRefill; g.hasPlace() != want {
+			t.Errorf("one of %d waiters enters after a while: %t", waiters, !want)
 		}
 	}
 }
@@ -386,7 +426,7 @@ func TestOnlyTheResidentThatWasEvictedYields(t *testing.T) {
 }
 
 // An engine never evicts the prompt of a running request, although the block map does if enough other prompts follow.
-func TestResidentKeepsItsPlaceAfterALongResponse(t *testing.T) {
+func TestResidentThatSeemsEvictedLeavesTheQueueFirst(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	slow := g.agent(agentBytes)
 	slow.begin()
@@ -402,8 +442,9 @@ func TestResidentKeepsItsPlaceAfterALongResponse(t *testing.T) {
 		defer a.end()
 	}
 	slow.end()
-	if slow.ask() {
-		t.Error("the next turn is queued, although the engine has just released its prompt")
+	other := g.hold()
+	if !slow.ask() || slow.request.Place.Urgency() < other.request.Place.Urgency()+time.Minute {
+		t.Error("want the next turn queued ahead of a new session, since the engine has just released its prompt")
 	}
 }
 

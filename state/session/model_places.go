@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"kvca/internal/heuristic"
+	"kvca/state/average"
 )
 
 // modelPlaces has the sums and statistics of one model's sessions. Places.mu guards it.
@@ -34,7 +35,15 @@ type modelPlaces struct {
 	afterOpening             map[Key]*Pauses
 	// held has the waiters, with the longest-queued waiter on top.
 	held expiryHeap
+	// growth is the moving average behind ModelState.Growth.
+	growth average.Mean
 }
+
+var growthKind = average.Kind{Memory: 128, Max: 1}
+
+// assumedGrowth is ModelState.Growth before any session has returned, and counts as much as measured turns of
+// assumedGrowthBytes in total. It is high because agents read many files in their first turns.
+const assumedGrowth, assumedGrowthBytes = 0.15, 256 << 10
 
 // maxOpeningTenants limits afterOpening to 350 KiB for each model. At the limit, the whole map is cleared.
 const maxOpeningTenants = 1024
@@ -164,6 +173,8 @@ type ModelState struct {
 	HasSessions bool
 	// Unheld sums up the residents that have Place.Unheld set.
 	Unheld Usage
+	// Growth is the fraction of its reserved bytes that a session adds with one turn, on average.
+	Growth float64
 	// LongestWait is how long the oldest waiter has been queued, and LongestWaitClass is its priority class. Both are 0
 	// if there are no waiters.
 	LongestWait      time.Duration
@@ -188,6 +199,7 @@ func (t *Places) Model(model Key, refill, now time.Duration) ModelState {
 	s := ModelState{
 		Residents: m.residents, Waiters: m.waiters, Questions: m.questions.residents, WaitingQuestions: m.questions.waiters,
 		Unheld: m.unheld, Keep: m.keep(refill), QuestionKeep: m.afterQuestion.BestKeep(refill),
+		Growth: m.growth.With(assumedGrowth, assumedGrowthBytes),
 	}
 	s.QuestionsGoOn = s.QuestionKeep > 0
 	s.HasSessions = m.hasSessions()

@@ -137,7 +137,7 @@ func (t *Places) RecordFrom(node string, p Place) {
 	t.order.MoveToFront(e.element)
 }
 
-// learn updates the statistics of lag, pauses and capacity from two successive records of a place.
+// learn updates the statistics of lag, pauses, growth and capacity from two successive records of a place.
 //
 // A pause is counted only when it ends or its place expires. This way the first pauses of a batch do not look endless,
 // and a session that its client finishes in time does not count as a pause at all.
@@ -146,6 +146,7 @@ func (t *Places) learn(last *placeEntry, next *Place) {
 	last.Lag = last.lagAfter(next)
 	if next.Turn > last.Turn {
 		m.learnPause(last, next.At)
+		m.growth.AddRatio(growthKind, float64(next.PromptBytes-last.PromptBytes), float64(next.Bytes), 1)
 		last.lookup = Lookup{PreviousBegan: last.lookup.Began, PreviousEnded: last.At, Began: next.At}
 	}
 	if next.Stage == Running {

@@ -154,6 +154,10 @@ var admissionHeuristics = []heuristicNeed{
 		workload: "slightly too many agents", test: "./router/place TestSpaceForGrowthIsUsedIfAllWaitersThenFit",
 	},
 	{
+		name: "evicted-first", does: "admits a session that seems evicted before the other queued sessions",
+		workload: "long responses beside sessions that come and go", test: "./router/place TestResidentThatSeemsEvictedLeavesTheQueueFirst",
+	},
+	{
 		name: "forecast-overcount", does: "corrects the forecast of the caches' fill by the recorded places",
 		workload: "sessions that share a long prefix", test: "./router/place TestRecordingEndsWhereSessionsOnlySeemToFillTheCaches",
 	},
@@ -192,6 +196,10 @@ var admissionHeuristics = []heuristicNeed{
 	{
 		name: "questions-pass", does: "lets single questions use a quarter of the caches ahead of queued sessions",
 		workload: "people beside a batch of agents", test: "./router/place TestQuestionsPassWaitersOnlyWithinTheirShareAndClass",
+	},
+	{
+		name: "room-to-grow", does: "admits fewer sessions at the start of a burst if sessions grow quickly",
+		workload: "a burst of agents in their first turns", test: "./router/place TestQuickGrowthLeavesMoreSpaceUntilARequestHasWaited",
 	},
 	{
 		name: "rotation", does: "makes residents give their places to sessions that have waited for long",

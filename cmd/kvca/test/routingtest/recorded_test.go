@@ -54,6 +54,22 @@ func writeAgentSessions(t *testing.T, seed uint64, requests int) string {
 	return simtest.WriteFile(t, "agents.jsonl", strings.Join(lines, ""))
 }
 
+// writeNewAgents writes the first four turns of 72 agents, in which sessions grow fastest.
+func writeNewAgents(t *testing.T, seed uint64) string {
+	const agents, linesOfEach = 72, 1 + 4 // a session's first line describes it
+	sessions, err := agentSessions()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var lines []string
+	for _, i := range rand.New(rand.NewPCG(seed, 0)).Perm(len(sessions)) {
+		if len(lines) < agents*linesOfEach && len(sessions[i]) >= linesOfEach {
+			lines = append(lines, sessions[i][:linesOfEach]...)
+		}
+	}
+	return simtest.WriteFile(t, "agents.jsonl", strings.Join(lines, ""))
+}
+
 var conversationLines = sync.OnceValues(func() ([]string, error) { return readLines("mooncake_conversation.jsonl.gz") })
 
 // agentSessions returns the lines of each session that has no turn above longestTurn.

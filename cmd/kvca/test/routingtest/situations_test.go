@@ -55,6 +55,7 @@ var situations = []situation{
 	{"agents", writeAgents, "--profile 70b --backends 4 --sessions 16 --max-think 1m"},
 	{"agents that just fit", writeManyAgents, "--profile 8b --sessions 42 --max-think 1m"},
 	{"too many agents on eight engines", writeManyAgents, "--profile 8b --sessions 56 --max-think 1m"},
+	{"a burst of new agents", writeNewAgents, "--profile deepseek-v3 --backends 4 --cache-tokens 350000 --sessions 72 --max-think 2s"},
 	{"agents with a tier", writeAgents, "--profile 70b --backends 4 --sessions 32 --max-think 10s --cpu-tier 2"},
 	{"agents under auto", writeAgents, "--profile 70b --backends 4 --sessions 24 --max-think 10s --max-active auto"},
 	{"agents that wait", writeAgents, "--profile 70b --backends 4 --sessions 32 --max-think 10s --session-wait 4m"},
