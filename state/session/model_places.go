@@ -182,9 +182,8 @@ type ModelState struct {
 	// Keep is how long a paused session should keep its place, or 0 if keeping it is not worthwhile. Until enough
 	// pauses have been observed, sessions are assumed to return soon.
 	Keep time.Duration
-	// QuestionKeep is like Keep for the pause after a question. QuestionsGoOn is true if QuestionKeep is positive.
-	QuestionKeep  time.Duration
-	QuestionsGoOn bool
+	// QuestionKeep is like Keep for the pause after a question.
+	QuestionKeep time.Duration
 }
 
 // Model returns the state of a model. refill is the refill time of its caches.
@@ -201,7 +200,6 @@ func (t *Places) Model(model Key, refill, now time.Duration) ModelState {
 		Unheld: m.unheld, Keep: m.keep(refill), QuestionKeep: m.afterQuestion.BestKeep(refill),
 		Growth: m.growth.With(assumedGrowth, assumedGrowthBytes),
 	}
-	s.QuestionsGoOn = s.QuestionKeep > 0
 	s.HasSessions = m.hasSessions()
 	if len(m.held) > 0 {
 		s.LongestWait = max(now-m.held[0].At, 0)
