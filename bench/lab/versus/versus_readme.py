@@ -12,7 +12,7 @@ from itertools import product
 
 import versus_tenants
 import versus_vllm
-from admission_setups import LINEAR_FLAGS
+from gpu_models import LINEAR
 from processes import Testbed, testbed
 from ratios import SEEDS, Run
 from readme_table import COLUMNS, LEADS, ROWS, TABLES, TUNING, ReadmeResults
@@ -104,11 +104,11 @@ def main() -> int:
     timing = {"profile": table.profile}
     for engines in dict.fromkeys(job.engines for job in jobs):
         batch, chunks, is_hybrid, further_flags = engines
-        layout = {"layout": "linear"} if is_hybrid else {}
-        flags = [f"--additional-config={json.dumps(timing | layout)}", *further_flags]
-        if is_hybrid:
-            flags += LINEAR_FLAGS.split()
+        flags = [f"--additional-config={json.dumps(timing)}", *further_flags]
         with testbed(args.tools, args.kvca) as bed:
+            if is_hybrid:
+                model = LINEAR.write(bed.tools / "vllm/model", bed.scratch)
+                flags += [f"--model={model}", *(LINEAR.timed_flags or "").split()]
             if batch:
                 fleet = versus_tenants.start_engines(
                     bed, chunks, "--scheduling-policy=priority", *flags
