@@ -129,7 +129,7 @@ LEADS = {
     "offloading": Row(
         "the same agents, with CPU offloading that holds them all, one router",
         "offloaded-agents",
-        ("kvca", "nginx-hash", "llm-d-sessions", "llm-d-thunder-3s-100"),
+        ("kvca", "nginx-hash", "llm-d-thunder-3s-100"),
     ),
     "long": replace(
         LONG,
