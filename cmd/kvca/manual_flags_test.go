@@ -13,7 +13,7 @@ import (
 
 // otherProgramsFlags are those of engines, routers and tools that the manual's prose names.
 const otherProgramsFlags = `
---admin-api-key --allow-auto-truncate --api-key --api-server-count --append --cacert --cache-ram --context-shift --ctx-size --custom-dataset-type --data-parallel-external-lb
+--admin-api-key --allow-auto-truncate --api-key --api-server-count --append --cacert --cache-aware-admission-window --cache-ram --context-shift --ctx-size --custom-dataset-type --data-parallel-external-lb
 --data-parallel-size --default-chat-template-kwargs --disable-radix-cache --disaggregation-bootstrap-port --dp-size --enable-cache-report
 --enable-feature --enable-hierarchical-cache --enable-metrics --enable-prefix-caching --enable-priority-scheduling
 --enable-prompt-tokens-details --enable-response-store --enable-scale-out --exclude-tools-when-tool-choice-none --kv-offloading-size --kv-unified

@@ -96,7 +96,7 @@ func TestFaultsOfABody(t *testing.T) {
 
 func TestFaultSaysWhatWasExpectedWhatCameAndWhatToDo(t *testing.T) {
 	for body, parts := range map[string][]string{
-		`{"model":"m",}`:         {"byte 13", "key", "'}'", "send"},
+		`{"model":"m",}`:         {"byte 13", "field name", "'}'", "send"},
 		`{"model":"m"`:           {"byte 12", "comma", "the end of the body"},
 		`{"a":"` + "\n" + `"}`:   {"byte 6", "control characters", "0x0A"},
 		`[]`:                     {"object", "array", "send"},

@@ -4,8 +4,9 @@ import (
 	"net/http"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"kvca/cmd/kvca/test/simtest"
 )
 
 // resettableStream notes a deadline in the past, at which net/http resets an HTTP/2 stream.
@@ -22,7 +23,7 @@ func (s *resettableStream) SetWriteDeadline(t time.Time) error {
 func TestWriteTimerResetsOnlyAfterAWriteOfTheWholeTimeout(t *testing.T) {
 	const timeout = time.Minute
 	for _, pause := range []time.Duration{0, timeout / 2, timeout, 3 * timeout} {
-		synctest.Test(t, func(t *testing.T) {
+		simtest.Test(t, func(t *testing.T) {
 			stream := new(resettableStream)
 			timer := &writeTimer{rc: http.NewResponseController(stream), timeout: timeout}
 			defer timer.stop()
