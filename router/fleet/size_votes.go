@@ -76,17 +76,25 @@ func (v *sizeVotes) add(r Return, depth float64, isShallow bool) {
 	*majority = min(max(*majority+float32(vote), -mostVotes), mostVotes)
 }
 
-// larger returns the depth above size up to which hits outvote misses by the widest margin. It returns size if no
-// margin exceeds leastVotes.
+// larger finds the depth above size up to which hits outvote misses by the widest margin. It returns the largest depth
+// that enough of those hits have reached, because a single depth can be far too high. It returns size if no margin
+// exceeds leastVotes.
 func (v *sizeVotes) larger(size float64) float64 {
-	best, most, hits := size, float32(leastVotes), float32(0)
+	best, most, hits := 0, float32(leastVotes), float32(0)
 	for bin := binOf(size) + 1; bin < depthBins; bin++ {
 		hits += v.majority[bin]
 		if hits > most {
-			best, most = depthOf(bin), hits
+			best, most = bin, hits
 		}
 	}
-	return best
+	hits = 0
+	for bin := best; bin > binOf(size); bin-- {
+		hits += v.majority[bin]
+		if hits > leastVotes {
+			return depthOf(bin)
+		}
+	}
+	return size
 }
 
 // smaller returns the depth below size from which misses outvote hits by the widest margin. It returns size if no
