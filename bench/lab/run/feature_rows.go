@@ -53,6 +53,11 @@ var featureRows = []feature{
 	}},
 	{"provider", both, agentAPI.streamed(0), setup{flags: withTenants, header: firstKey, provider: true}},
 	{"lmcache-tag", both, agentAPI.streamed(0), setup{flags: withTenants, header: firstKey, lmcache: true, sent: dialect.LMCacheTag}},
+	// Both tenants use one engine. The metric has the engine's own count of cached tokens, which team-1's responses must not show.
+	{"isolation-llamacpp", both, sharedPrompt, setup{
+		flags: withTenants, header: firstKey, llamaCpp: true, others: 1,
+		some: metric("kvca_tenant_cached_tokens_total", "tenant", "team-1"),
+	}},
 	{"production", both, agentAPI.streamed(0), production},
 	{"production-messages", both, messagesAPI.streamed(0), production},
 	{"queue", both, chatAPI.streamed(0), setup{flags: "--max-active 1", clients: 6, slow: true, some: metric("kvca_queue_entries_total")}},

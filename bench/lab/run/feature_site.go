@@ -56,6 +56,7 @@ type setup struct {
 	hidesTokens bool // the engines tokenize for no client
 	gzip        bool // the engines compress their responses, though the node does not ask for that
 	lmcache     bool // the engines' metrics show LMCache
+	llamaCpp    bool // the engines act as llama.cpp, and ignore cache salts
 	provider    bool // the engines are configured as hosted providers
 
 	// baseline is the setup that the row is compared with. nil is one node without features.
@@ -222,12 +223,15 @@ func (s *site) startEngines(ctx context.Context) (urls []string, eventFlags stri
 	if !s.instant {
 		profile.DecodeStep = 500 * time.Microsecond
 	}
+	if s.llamaCpp {
+		profile.MaxSeqs = maxClients // its slots
+	}
 	if s.slow {
 		profile.Overhead = 5 * time.Millisecond
 	}
 	fabric := engine.NewFabric(engine.FabricConfig{Protocol: s.protocol, TokensPerSecond: 1e9})
 	for i := range max(2, 1+s.others) {
-		cfg := engine.ServerConfig{Model: model, Profile: profile, MaxModelLen: 1 << 18}
+		cfg := engine.ServerConfig{Model: model, Profile: profile, MaxModelLen: 1 << 18, LlamaCpp: s.llamaCpp}
 		if i > 0 && s.others > 0 {
 			cfg.Model = "other"
 		}
@@ -257,6 +261,8 @@ const (
 	userHeader   = "X-User"
 	// stallHeader makes an engine wait until the request's client leaves.
 	stallHeader = "X-Bench-Stall"
+	// recomputeHeader marks a request that must reach llama.cpp with cache_prompt: false.
+	recomputeHeader = "X-Bench-Recompute"
 )
 
 // frontOf adds to an engine what the rows need of it.
@@ -280,6 +286,14 @@ func (s *site) frontOf(e *engine.Server) http.Handler {
 				s.unmarked.Add(1)
 			}
 			r.Header.Set(engine.AnswerTokensHeader, strconv.Itoa(shortAnswer))
+			e.ServeHTTP(w, r)
+		case s.llamaCpp && path == chatAPI.path:
+			body, _ := io.ReadAll(r.Body) // the engine rejects a partial body
+			if r.Header.Get(recomputeHeader) != "" && !bytes.Contains(body, []byte(`"cache_prompt":false`)) {
+				s.unmarked.Add(1)
+			}
+			// The simulated engine would use the salt. It ignores cache_prompt, so the node must also hide its cache hit.
+			r.Body = io.NopCloser(bytes.NewReader(bytes.Replace(body, []byte(`"cache_salt"`), []byte(`"ignored"`), 1)))
 			e.ServeHTTP(w, r)
 		case s.gzip && path == chatAPI.path:
 			w.Header().Set("Content-Encoding", "gzip")

@@ -27,6 +27,8 @@ type client struct {
 	chance *rand.Rand
 	turn   int
 	prompt []byte // the items so far
+	// isSecondTenant sends the next request with team-1's key, and with recomputeHeader.
+	isSecondTenant bool
 }
 
 // conversationTurns makes a quarter of the prompts new.
@@ -111,6 +113,16 @@ var longAnswer = use{do: func(ctx context.Context, c *client) error {
 
 const simulatedTokenBytes = 4
 
+// sharedPrompt is a chat whose last turn comes from a second tenant. That tenant's response must show no cached tokens.
+var sharedPrompt = use{do: func(ctx context.Context, c *client) error {
+	body, want := c.nextBody(chatAPI, c.size, true), chatAPI.streamEnd
+	c.isSecondTenant = c.turn%conversationTurns == 0
+	if c.isSecondTenant {
+		want = `"cache_n":0`
+	}
+	return c.post(ctx, chatAPI.path, body, shortAnswer, want)
+}}
+
 // post sends a request, and checks that its answer has so many tokens and its end.
 func (c *client) post(ctx context.Context, path string, body []byte, answerTokens int, end string) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.site.url+path, bytes.NewReader(body))
@@ -122,6 +134,10 @@ func (c *client) post(ctx context.Context, path string, body []byte, answerToken
 	req.Header.Set(engine.TokensPerWriteHeader, "1")
 	if name := c.site.header[0]; name != "" {
 		req.Header.Set(name, c.site.header[1])
+	}
+	if c.isSecondTenant {
+		req.Header.Set("Authorization", "Bearer "+testbed.TenantKey(1))
+		req.Header.Set(recomputeHeader, "1")
 	}
 	if c.site.manyKeys {
 		req.Header.Set("Authorization", "Bearer "+testbed.TenantKey(c.chance.IntN(manyKeys)))
