@@ -53,10 +53,6 @@ type tenantPlaces struct {
 	residents, waiters Usage
 }
 
-func newModelPlaces() *modelPlaces {
-	return &modelPlaces{tenants: make(map[Key]*tenantPlaces), waiting: make(map[Key]*tenantPlaces)}
-}
-
 func (t *tenantPlaces) add(p *Place, sign int) {
 	if p.Stage == Waiting {
 		t.waiters.add(p, sign)
@@ -92,11 +88,6 @@ func (m *modelPlaces) count(p *Place, sign int) {
 	if t.residents.Sessions == 0 {
 		delete(m.tenants, key)
 	}
-}
-
-// hasSessions reports whether any resident or waiter is not a question.
-func (m *modelPlaces) hasSessions() bool {
-	return m.residents.Sessions+m.waiters.Sessions > m.questions.residents.Sessions+m.questions.waiters.Sessions
 }
 
 // saved returns the refill time, scaled up by a factor from 1 to SavingMargin where residents share prefixes. Shared
@@ -200,7 +191,7 @@ func (t *Places) Model(model Key, refill, now time.Duration) ModelState {
 		Unheld: m.unheld, Keep: m.keep(refill), QuestionKeep: m.afterQuestion.BestKeep(refill),
 		Growth: m.growth.With(assumedGrowth, assumedGrowthBytes),
 	}
-	s.HasSessions = m.hasSessions()
+	s.HasSessions = m.residents.Sessions+m.waiters.Sessions > s.Questions.Sessions+s.WaitingQuestions.Sessions
 	if len(m.held) > 0 {
 		s.LongestWait = max(now-m.held[0].At, 0)
 		s.LongestWaitClass = m.held[0].Owner.Class
@@ -236,11 +227,7 @@ func (t *Places) OpeningsGoOn(model, tenant Key, refill time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.models[model]
-	if m == nil {
-		return true
-	}
-	pauses := m.afterOpening[tenant]
-	return pauses == nil || !pauses.isKnown() || pauses.BestKeep(m.saved(refill)) > 0
+	return m == nil || !m.afterOpening[tenant].isKnown() || m.afterOpening[tenant].BestKeep(m.saved(refill)) > 0
 }
 
 // HasSurplusOpenings reports whether a tenant has more residents than the minPauses samples that are needed to judge
@@ -253,7 +240,7 @@ func (t *Places) HasSurplusOpenings(model, tenant Key, refill time.Duration) boo
 		return false
 	}
 	pauses := m.afterOpening[tenant]
-	return pauses == nil || !pauses.isKnown() || pauses.BestKeep(m.saved(refill)) == 0
+	return !pauses.isKnown() || pauses.BestKeep(m.saved(refill)) == 0
 }
 
 // OwesPlace reports whether fairness requires p's tenant to give way to another tenant that has waiters. That is the

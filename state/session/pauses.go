@@ -57,7 +57,7 @@ func (p *Pauses) add(pause time.Duration, weight float64) {
 	p.end(pause, weight)
 }
 
-func (p *Pauses) isKnown() bool { return p.samples == minPauses }
+func (p *Pauses) isKnown() bool { return p != nil && p.samples == minPauses }
 
 // count records a pause whose length is not known yet.
 func (p *Pauses) count(weight float64) {

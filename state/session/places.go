@@ -71,10 +71,9 @@ func (e *placeEntry) isCountedLike(p *Place) bool {
 
 type cachePlaces struct {
 	CacheUsage
-	residents []*placeEntry
-	prompts   promptUnion
-	running   promptUnion // the prompts of the running turns only
-	flushes   FlushFilter
+	prompts promptUnion
+	running promptUnion // the prompts of the running turns only
+	flushes FlushFilter
 }
 
 // count adds a resident to the sums if sign is 1, and subtracts it if sign is -1.
@@ -175,7 +174,7 @@ func (t *Places) insert(p *Place) *placeEntry {
 	e.element = t.order.PushFront(e)
 	t.byID[p.ID] = e
 	if t.models[p.Model] == nil {
-		t.models[p.Model] = newModelPlaces()
+		t.models[p.Model] = &modelPlaces{tenants: make(map[Key]*tenantPlaces), waiting: make(map[Key]*tenantPlaces)}
 	}
 	t.models[p.Model].entries++
 	return e
@@ -208,17 +207,13 @@ func (t *Places) index(e *placeEntry) {
 
 func (t *Places) unindex(e *placeEntry) {
 	key := e.probeKey()
-	t.byProbe[key] = without(t.byProbe[key], e)
+	t.byProbe[key] = slices.DeleteFunc(t.byProbe[key], func(other *placeEntry) bool { return other == e })
 	if len(t.byProbe[key]) == 0 {
 		delete(t.byProbe, key)
 	}
 	if t.bySession[e.Session] == e {
 		delete(t.bySession, e.Session)
 	}
-}
-
-func without(entries []*placeEntry, e *placeEntry) []*placeEntry {
-	return slices.DeleteFunc(entries, func(other *placeEntry) bool { return other == e })
 }
 
 // count adds a place to the sums, unless it has ended. A paused place with a Keep of 0 is counted until the next call
@@ -241,9 +236,7 @@ func (t *Places) count(e *placeEntry) {
 		heap.Push(&t.models[e.Model].held, e)
 		return
 	}
-	b := t.placesOf(e.Cache)
-	b.count(&e.Place, 1)
-	b.residents = append(b.residents, e)
+	t.placesOf(e.Cache).count(&e.Place, 1)
 	t.wakeWatchers(&e.Place)
 }
 
@@ -267,7 +260,6 @@ func (t *Places) uncount(e *placeEntry, now time.Duration) {
 	}
 	b := t.placesOf(e.Cache)
 	b.count(&e.Place, -1)
-	b.residents = without(b.residents, e)
 	if e.Stage == Running {
 		b.IdleSince = max(b.IdleSince, now)
 	}
