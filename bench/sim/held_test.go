@@ -96,6 +96,25 @@ func TestClientsLeaveWhereverTheyWaitAndAskAgain(t *testing.T) {
 	}
 }
 
+// A real gateway can't tell a retry from a new request, so each try has the client's whole timeout.
+func TestAutoQueuesARetryAgain(t *testing.T) {
+	const agents = 200
+	var requests []trace.Request
+	for agent := range uint64(agents) {
+		r := prompt(agent+1, 60_000)
+		r.Agent, r.OutputTokens = agent+1, 100
+		requests = append(requests, r)
+	}
+	cfg := Config{Policy: "cost", Backends: 1, Profile: engine.Profile70B, SessionWait: router.AutoSessionWait, Timeouts: []Timeout{{After: 5 * time.Minute, Named: 5 * time.Minute}}}
+	got, err := Run(t.Context(), cfg, singles(time.Second, requests...))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if clients := got.Timeouts[0]; clients.Held <= agents {
+		t.Errorf("got %+v, want more queued tries than requests", clients)
+	}
+}
+
 func TestAutoLosesNoRequestBehindAProxyWithAShortTimeout(t *testing.T) {
 	got := playBatch(t, func(c *Config) { c.Timeouts = []Timeout{{After: 100 * time.Second, Named: 10 * time.Minute}} }).Timeouts[0]
 	if got.Held == 0 || got.GaveUp == 0 || got.GaveUp > 32 || got.Failed > 0 {

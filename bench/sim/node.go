@@ -190,7 +190,7 @@ func (n *node) routerRequest(j *job) *query.Request {
 	r.Unstreamed = n.cfg.unstreamed
 	r.MaxOutputTokens = int64(j.request.MaxOutputTokens)
 	r.Place = j.place
-	r.Waited = n.cfg.router.Now() - j.arrived
+	r.Waited = n.cfg.router.Now() - j.sentAt
 	if !r.Unstreamed {
 		r.FirstTokenTimeout = j.timeout.Named
 	}

@@ -135,6 +135,8 @@ type job struct {
 	timeout      Timeout
 	gaveUp       int // how often its client has left
 	holds        int // how often it has waited for a place
+	// sentAt is when the client sent its latest try. A gateway sees each try as a new request, with a deadline of its own.
+	sentAt time.Duration
 	// waiter is its entry in a queue of the product, nil unless it has waited there. heldSince is when its wait for a place began.
 	waiter    *admission.Waiter
 	heldSince time.Duration

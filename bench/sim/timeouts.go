@@ -47,6 +47,7 @@ func (s *simulation) timeoutOf(j *job) Timeout {
 
 // try sends a request, and leaves it at its client's timeout.
 func (s *simulation) try(j *job) {
+	j.sentAt = s.loop.now
 	s.resend(j)
 	if j.timeout.After == 0 {
 		return
