@@ -15,8 +15,9 @@ const (
 	// growthTurns turns. minEntryFill and maxEntryFill bound that fraction. See Fleet.entryFill.
 	growthTurns                = 4
 	minEntryFill, maxEntryFill = 0.5, 0.85
-	// growthRefills is the wait, as a multiple of the refill time, after which maxEntryFill applies in any case.
-	growthRefills = 2
+	// maxEntryFill applies in any case after a wait of growthRefills times the refill time, or of maxGrowthWait if that
+	// is shorter. A longer wait only delays first tokens.
+	growthRefills, maxGrowthWait = 2, 30 * time.Second
 	// tightFill is the fill above which one more prefill evicts other sessions. It is also the lowest fraction to which
 	// misses can reduce the limit of a model with state checkpoints, which needs extra memory during prefill.
 	tightFill = 0.75
@@ -154,8 +155,8 @@ func (f *Fleet) Read() {
 // entryFill returns the fraction of a cache up to which new sessions are admitted. The space for growth shrinks while
 // requests wait. At the start of a burst the engines are busy with first prompts, so a short wait costs little.
 //
-// For example, sessions grow by 10 % per turn, and the refill time is 20 s. The result is 0.6 while no request is
-// queued, and 0.85 once one has waited for 40 s. If all sessions together fit into the caches, it rises to 1 instead.
+// For example, sessions grow by 10 % per turn, and the refill time is 10 s. The result is 0.6 while no request is
+// queued, and 0.85 once one has waited for 20 s. If all sessions together fit into the caches, it rises to 1 instead.
 func (f *Fleet) entryFill() float64 {
 	most := maxEntryFill
 	if f.allFit() {
@@ -165,7 +166,8 @@ func (f *Fleet) entryFill() float64 {
 		return most
 	}
 	least := min(max(1-growthTurns*f.state.Growth, minEntryFill), most)
-	return least + (most-least)*min(float64(f.state.LongestWait)/float64(max(growthRefills*f.Refill(), 1)), 1)
+	lasts := min(max(growthRefills*f.Refill(), 1), maxGrowthWait)
+	return least + (most-least)*min(float64(f.state.LongestWait)/float64(lasts), 1)
 }
 
 // learnedShare returns the cache's session.Capacity as a multiple of its Size, or 0 if either is unknown.
