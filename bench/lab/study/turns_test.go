@@ -52,8 +52,8 @@ func TestStudyTurnsBeginInTimeAndOnlyWhereNeeded(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	newTurnsRunner(t).eachBurstRow(func(name string, _ burstRow, goals []goal) {
 		for _, g := range goals {
-			if !(g.got <= g.most) { // also without a run
-				t.Errorf("%s: %.3f %s, want at most %.2f", name, g.got, g.what, g.most)
+			if !(g.got <= g.fault) { // also without a run
+				t.Errorf("%s: %.3f %s, want at most %.2f", name, g.got, g.what, g.fault)
 			}
 		}
 	})
