@@ -102,10 +102,13 @@ var intended = []*change{
 		where: func(x *exchange) bool { return x.api.isSocket }, now: isAsWithoutGateway,
 	},
 	{
-		reason: "A prompt that the engine's usage proves to be truncated gets 400.",
+		reason: "A prompt that the engine's usage proves to be truncated gets 400, or an error event if its stream has begun.",
 		from:   only013, names: []string{"client.*", "bill.*"},
 		where: hasVariant(truncatedPrompt),
-		now:   func(d difference) bool { return d.currentRecord["client.status"] == "400" },
+		now: func(d difference) bool {
+			r := d.currentRecord
+			return (r["client.status"] == "400" || d.exchange.isStream) && strings.Contains(r["client.body"], "context_length_exceeded")
+		},
 	},
 
 	// Concurrency.
