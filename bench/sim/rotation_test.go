@@ -80,7 +80,7 @@ func TestNoSteadyAgentGetsFewerAnswersThanWithoutTurns(t *testing.T) {
 	longtest.SkipIfShort(t)
 	checkNoSteadyAgentLoses(t, Config{Nodes: 1, Backends: 1, Profile: engine.Profile32B, Seed: 1})
 	checkNoSteadyAgentLoses(t, Config{Nodes: 1, Backends: 1, Profile: engine.Profile70B, Layout: LinearAttention, Seed: 1081})
-	checkNoSteadyAgentLoses(t, Config{Nodes: 1, Backends: 1, Profile: engine.Profile70B, Layout: LinearAttention, Seed: 2044})
+	checkNoSteadyAgentLoses(t, Config{Nodes: 3, Backends: 3, Profile: engine.Profile70B, Layout: LinearAttention, Seed: 104})
 }
 
 func TestStudyNoSteadyAgentGetsFewerAnswersThanWithoutTurns(t *testing.T) {

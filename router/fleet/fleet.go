@@ -314,7 +314,7 @@ func (f *Fleet) learnPace(b *Backend) {
 	}
 }
 
-// maxLateness is how long a request with a prefill timer counts as late. The count is limited because the response may
+// maxLateness is how long a request with a prefill timer counts as late. The time is limited because the response may
 // simply be long, or an output parser may be buffering it.
 const maxLateness = 4 * time.Second
 
