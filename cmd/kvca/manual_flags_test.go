@@ -23,7 +23,7 @@ const otherProgramsFlags = `
 --slot-prompt-similarity --speculative-config --static-aliases --static-backends --static-models --storage
 --trust-request-chat-template --watchdog-timeout --extra_llm_api_options
 --client-cert-path --decode-selector --enable-return-routed-experts --epd-config --pd-pair --prefill-selector --selector
---service-discovery --session-affinity`
+--service-discovery --session-affinity --disaggregation-mode --ssl-ca-certs --time`
 
 func TestManualNamesFlagsThatExist(t *testing.T) {
 	const flag = `--[a-z][a-z0-9_-]+`
