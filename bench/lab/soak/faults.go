@@ -232,26 +232,28 @@ const lostAfter = 8 * time.Second
 // freezeBackend stops an engine until the nodes have ended or moved all its requests.
 func freezeBackend(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	b := w.anyBackend(r, e)
-	return errors.Join(b.Signal(syscall.SIGSTOP), w.awaitAbandoned(ctx, e), b.Signal(syscall.SIGCONT))
+	return errors.Join(b.Signal(syscall.SIGSTOP), w.awaitAbandoned(ctx, e, 0), b.Signal(syscall.SIGCONT))
 }
 
 // dropHost plays a loss of power: the engine sends nothing, acknowledges nothing, and starts anew.
 func dropHost(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	b := w.anyBackend(r, e)
-	err := errors.Join(b.Signal(syscall.SIGSTOP), w.lab.DropPort(ctx, b.Config.Port, true), w.awaitAbandoned(ctx, e))
+	err := errors.Join(b.Signal(syscall.SIGSTOP), w.lab.DropPort(ctx, b.Config.Port, true), w.awaitAbandoned(ctx, e, 0))
 	b.Kill()
 	return errors.Join(err, w.lab.DropPort(ctx, b.Config.Port, false), b.Start(w.life, w.env))
 }
 
 // stopScheduler is the fault of an engine that passes its health checks and computes nothing, until the
-// nodes have ended or moved all its requests.
+// nodes have moved all requests without output. Streams that have begun can't move, and wait for up to five minutes.
 func stopScheduler(state load.SchedulerState) func(context.Context, *World, *rand.Rand, *Event) error {
 	return func(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 		url := w.anyBackend(r, e).URLs[0]
 		if err := load.SetScheduler(ctx, url, state); err != nil {
 			return err
 		}
-		return errors.Join(w.awaitNoticed(ctx, e), w.awaitAbandoned(ctx, e), load.SetScheduler(ctx, url, load.Running))
+		unnoticed := w.awaitNoticed(ctx, e)
+		streams, err := load.StalledStreams(ctx, url)
+		return errors.Join(unnoticed, err, w.awaitAbandoned(ctx, e, streams), load.SetScheduler(ctx, url, load.Running))
 	}
 }
 
@@ -269,12 +271,12 @@ func (w *World) awaitNoticed(ctx context.Context, e *Event) error {
 	})
 }
 
-// awaitAbandoned waits until the event's backend is unhealthy and has no requests, on all nodes.
-func (w *World) awaitAbandoned(ctx context.Context, e *Event) error {
+// awaitAbandoned waits until the event's backend is unhealthy on all nodes, and has no requests but the streams that may stay.
+func (w *World) awaitAbandoned(ctx context.Context, e *Event, streams int64) error {
 	err := testbed.AwaitNodes(ctx, w.Cluster.Nodes, testbed.EachBackend(func(b clusterstatus.BackendStatus) bool {
-		return b.ID != e.Target || b.Health == "unhealthy" && b.Active == 0
+		return b.ID != e.Target || b.Health == "unhealthy" && b.Active <= streams
 	}))
-	e.Detail = fmt.Sprintf("without requests after %.1f s", time.Since(e.Began).Seconds())
+	e.Detail = fmt.Sprintf("with %d streams and no other requests after %.1f s", streams, time.Since(e.Began).Seconds())
 	return err
 }
 

@@ -463,10 +463,15 @@ const schedulerPoll = 20 * time.Millisecond
 type scheduler struct {
 	asleep, hung atomic.Bool
 	tokens       atomic.Int64 // one for each step of a request
+	stalled      atomic.Int64 // streams that have had output, and now wait for a hung scheduler
 }
 
 // step returns when the scheduler computes a token of a request, and false if its client has left first.
 func (s *scheduler) step(ctx context.Context, first bool) bool {
+	if !first && s.hung.Load() {
+		s.stalled.Add(1)
+		defer s.stalled.Add(-1)
+	}
 	for s.hung.Load() || first && s.asleep.Load() {
 		if Sleep(ctx, schedulerPoll) != nil {
 			return false

@@ -132,6 +132,7 @@ func (f *FakeFleet) routes(b *fakeBackend) http.Handler {
 	m.HandleFunc("GET /fake/stats", f.serveStats)
 	m.HandleFunc("POST /fake/garbage", b.setGarbage)
 	m.HandleFunc("POST /fake/scheduler", b.scheduler.setState)
+	m.HandleFunc("GET /fake/stalled", func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprint(w, b.scheduler.stalled.Load()) })
 	return m
 }
 
@@ -181,6 +182,12 @@ func SetGarbage(ctx context.Context, baseURL string, g Garbage) error {
 // SetScheduler tells the backend at baseURL whether to compute from now on.
 func SetScheduler(ctx context.Context, baseURL string, s SchedulerState) error {
 	return callFake(ctx, http.MethodPost, baseURL+"/fake/scheduler?state="+string(s), nil)
+}
+
+// StalledStreams returns how many streams of the backend at baseURL have had output, and now wait for its hung scheduler.
+func StalledStreams(ctx context.Context, baseURL string) (streams int64, err error) {
+	err = callFake(ctx, http.MethodGet, baseURL+"/fake/stalled", &streams)
+	return streams, err
 }
 
 // callFake calls a fake backend's control route, and decodes the JSON answer unless into is nil.
