@@ -36,7 +36,7 @@
 // under way are bounded per node, and dropped beyond, as a switch would. It needs
 // root, iproute2 and /dev/net/tun; where they are missing NewLab returns ErrNoNamespaces
 // with the reason. Addresses are fixed, so there is one Lab on a machine; a second
-// one waits for the first one's end.
+// one waits for the first one's end, and removes what that one left if it was killed.
 //
 // # The baseline
 //

@@ -9,7 +9,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"sync"
@@ -34,6 +33,10 @@ const maxNodes = 16
 // waitTime is how long a lab waits for another one's end.
 const waitTime = time.Minute
 
+// lockPath is the same for all processes, whatever their TMPDIR, because they share the lab's names
+// and addresses.
+const lockPath = "/run/kvca-netns.lock"
+
 // NewLab makes a namespace for each of so many nodes.
 func NewLab(ctx context.Context, nodes int, f NetFaults) (*Lab, error) {
 	if err := checkRequirements(); err != nil {
@@ -46,6 +49,10 @@ func NewLab(ctx context.Context, nodes int, f NetFaults) (*Lab, error) {
 	var err error
 	if l.lock, err = lock(ctx); err != nil {
 		return nil, err
+	}
+	// A process that was killed leaves its namespaces and interfaces behind.
+	if err := removeNamespaces(ctx); err != nil {
+		return nil, errors.Join(err, l.lock.Close())
 	}
 	for i := range nodes {
 		if err := l.add(ctx, i); err != nil {
@@ -61,9 +68,9 @@ func NewLab(ctx context.Context, nodes int, f NetFaults) (*Lab, error) {
 func lock(ctx context.Context) (*os.File, error) {
 	ctx, cancel := context.WithTimeout(ctx, waitTime)
 	defer cancel()
-	f, err := os.OpenFile(filepath.Join(os.TempDir(), "kvca-netns.lock"), os.O_RDWR|os.O_CREATE, 0o600)
+	f, err := os.OpenFile(lockPath, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("open lock: %w", err)
+		return nil, fmt.Errorf("%w: %w", ErrNoNamespaces, err)
 	}
 	for {
 		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
@@ -97,7 +104,7 @@ func checkRequirements() error {
 // add makes the i-th namespace: its loopback, its way to the machine, and its end
 // of the wire.
 func (l *Lab) add(ctx context.Context, i int) error {
-	ns, host := namespaceName(i), fmt.Sprintf("kvca%d", i)
+	ns, host := namespaceName(i), interfaceName(i)
 	if err := ip(ctx, "netns add "+ns); err != nil {
 		return fmt.Errorf("%w: %w", ErrNoNamespaces, err)
 	}
@@ -126,7 +133,10 @@ func (l *Lab) add(ctx context.Context, i int) error {
 }
 
 // namespaceName is the name of the i-th namespace.
-func namespaceName(i int) string { return fmt.Sprintf("kvca-%d-%d", os.Getpid(), i) }
+func namespaceName(i int) string { return fmt.Sprintf("kvca-lab-%d", i) }
+
+// interfaceName is the name of the machine's end of the veth pair to the i-th namespace.
+func interfaceName(i int) string { return fmt.Sprintf("kvca%d", i) }
 
 // Enter is what to put in front of a command line to run it in a namespace.
 func (l *Lab) Enter(i int) []string { return []string{"ip", "netns", "exec", namespaceName(i)} }
@@ -149,16 +159,22 @@ func (l *Lab) Close() error {
 	l.wire.close()
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	var faults []error
-	for i := range l.queues {
-		if _, err := os.Stat("/run/netns/" + namespaceName(i)); err == nil {
-			// Closing connections keep a namespace alive for minutes, and its veth pair would be in the
-			// way of the next lab. Deleting the pair fails only if it was never made.
-			_ = ip(ctx, "-n "+namespaceName(i)+" link del eth0")
-			faults = append(faults, ip(ctx, "netns del "+namespaceName(i)))
+	return removeNamespaces(ctx)
+}
+
+// removeNamespaces deletes the namespaces and interfaces of any lab. The caller holds the lock.
+func removeNamespaces(ctx context.Context) (err error) {
+	for i := range maxNodes {
+		// Closing connections keep a namespace and its veth pair alive for minutes after its name is
+		// deleted, so the pair is deleted first.
+		if _, missing := net.InterfaceByName(interfaceName(i)); missing == nil {
+			err = errors.Join(err, ip(ctx, "link del "+interfaceName(i)))
+		}
+		if _, missing := os.Stat("/run/netns/" + namespaceName(i)); missing == nil {
+			err = errors.Join(err, ip(ctx, "netns del "+namespaceName(i)))
 		}
 	}
-	return errors.Join(faults...)
+	return err
 }
 
 // ip runs one command of iproute2.

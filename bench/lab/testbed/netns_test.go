@@ -2,6 +2,7 @@ package testbed
 
 import (
 	"errors"
+	"net"
 	"os"
 	"os/exec"
 	"strings"
@@ -50,15 +51,22 @@ func TestForeignPacketsAreNotCarried(t *testing.T) {
 	}
 }
 
-func TestNamespacesReachEachOtherOverTheWire(t *testing.T) {
+// newLab makes a lab, or skips the test on a machine that can't have one.
+func newLab(t *testing.T, nodes int, f NetFaults) *Lab {
+	t.Helper()
 	longtest.SkipIfShort(t)
-	l, err := NewLab(t.Context(), 2, NetFaults{Delay: time.Millisecond})
+	l, err := NewLab(t.Context(), nodes, f)
 	if errors.Is(err, ErrNoNamespaces) {
 		t.Skipf("needs root, iproute2 and /dev/net/tun: %v", err)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
+	return l
+}
+
+func TestNamespacesReachEachOtherOverTheWire(t *testing.T) {
+	l := newLab(t, 2, NetFaults{Delay: time.Millisecond})
 	defer func() {
 		if err := l.Close(); err != nil {
 			t.Error(err)
@@ -92,20 +100,40 @@ func (l *Lab) exchange(t *testing.T) error {
 
 // A namespace outlives its name while anything refers to it, such as a connection that is closing.
 func TestClosedLabLeavesNoInterface(t *testing.T) {
-	longtest.SkipIfShort(t)
-	l, err := NewLab(t.Context(), 1, NetFaults{})
-	if errors.Is(err, ErrNoNamespaces) {
-		t.Skipf("needs root, iproute2 and /dev/net/tun: %v", err)
-	} else if err != nil {
-		t.Fatal(err)
+	l := newLab(t, 1, NetFaults{})
+	host, err := net.InterfaceByName(interfaceName(0))
+	if err != nil {
+		t.Error(err)
 	}
 	reference, err := os.Open("/run/netns/" + namespaceName(0))
-	if err := errors.Join(err, l.Close()); err != nil {
+	if err := errors.Join(err, l.Close()); err != nil || t.Failed() {
 		t.Fatal(err)
 	}
 	defer reference.Close()
-	if l, err = NewLab(t.Context(), 1, NetFaults{}); err != nil {
+	// Another process may have made its lab by now, with the same name but another index.
+	if _, err := net.InterfaceByIndex(host.Index); err == nil {
+		t.Errorf("interface %s is left", host.Name)
+	}
+}
+
+func TestLabStartsAfterAKilledOne(t *testing.T) {
+	killed := newLab(t, 3, NetFaults{})
+	// The end of a process closes its files, but leaves its namespaces and their interfaces.
+	killed.wire.close()
+	killed.lock.Close()
+
+	l, err := NewLab(t.Context(), 2, NetFaults{})
+	if err != nil {
 		t.Fatal(err)
+	}
+	if err := l.exchange(t); err != nil {
+		t.Error(err)
+	}
+	if _, err := net.InterfaceByName(interfaceName(2)); err == nil {
+		t.Error("the killed lab's third interface is left")
+	}
+	if _, err := os.Stat("/run/netns/" + namespaceName(2)); err == nil {
+		t.Error("the killed lab's third namespace is left")
 	}
 	if err := l.Close(); err != nil {
 		t.Error(err)
