@@ -13,7 +13,7 @@ import (
 
 // latestRelease is the newest release in CHANGELOG.md, which this source contains. The commit that raises it is the release, so that a
 // build of a release reports its own number. The Makefile reads this line.
-const latestRelease = "0.13.0"
+const latestRelease = "0.14.0"
 
 // The linker sets the version, the commit and its Unix time. The latter two default to Go's build info.
 var version, commit, epoch string

@@ -33,4 +33,4 @@ configMapGenerator:
 images:
   - name: kvca
     newName: kvca
-    newTag: 0.13.0
+    newTag: 0.14.0
