@@ -290,9 +290,9 @@ restarts: build ## [long] Grow a cluster with a full block map, and restart ever
 	$(GO) run ./bench/lab/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
 
 # The last release. Its names must stay, and its nodes must run beside this version's.
-EARLIER ?= 8d81aad7
+EARLIER ?= 21d869f9
 # make regressions builds today's tests into this commit, so it must have today's folders.
-BASELINE ?= 8d81aad7
+BASELINE ?= 21d869f9
 # $(call tree_of,NAME) is a folder with that source and its program. It is named for the commit, so that a branch that moves gets a new one.
 tree_of = $(TOOLS)/releases/$(shell git rev-parse -q --short=8 $1 2>/dev/null || echo $1)
 EARLIER_TREE := $(call tree_of,$(EARLIER))
@@ -342,8 +342,8 @@ surroundings: build ## [long] Three nodes behind HAProxy and nginx, with failing
 	ENVOY="$(VERSUS_TOOLS)/envoy/bin/envoy" python3 bench/lab/surroundings/check.py envoy
 
 .PHONY: kube
-kube: build ## [long] The chart against a real Kubernetes control plane, under load; takes ten minutes, needs root. RUN=REGEXP selects tests.
-	GO="$(GO)" bash deploy/check/lab/run.sh -test.run '$(RUN)'
+kube: build $(EARLIER_TREE)/kvca ## [long] The chart against a real Kubernetes control plane, under load; takes ten minutes, needs root. RUN=REGEXP selects tests.
+	GO="$(GO)" EARLIER_TREE="$(EARLIER_TREE)" bash deploy/check/lab/run.sh -test.run '$(RUN)'
 
 CASES ?= 5000
 

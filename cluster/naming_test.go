@@ -111,7 +111,7 @@ func TestPeerWithoutBaselineExtensionsIsRejectedAndStatusSaysWhy(t *testing.T) {
 		if err := (linkHandler{n.c}).Check(&hello); err != nil {
 			t.Fatal(err)
 		}
-		hello.Extensions = 0b011 // as 0.11.0 has them
+		hello.Extensions = 0b111 // as 0.13.0 has them
 		const remedy = "upgrade all nodes one release at a time"
 		if err := (linkHandler{n.c}).Check(&hello); err == nil || !strings.Contains(err.Error(), remedy) {
 			t.Errorf("got %v, want a refusal with the remedy", err)

@@ -142,10 +142,6 @@ func (r *rosterFrame) equals(other *rosterFrame) bool {
 
 // sendTo sends a whole roster in parts, and reports whether the link has taken all.
 func (r *rosterFrame) sendTo(p *cluster.Peer) bool {
-	more := r.MoreSettings
-	if p.Lacks(link.PlainSettings) {
-		more = r.moreSettingsFor013()
-	}
 	rest := r.Backends
 	for first := true; first || len(rest) > 0; first = false {
 		n := min(len(rest), rosterPart)
@@ -155,7 +151,7 @@ func (r *rosterFrame) sendTo(p *cluster.Peer) bool {
 		}
 		if frame.Last {
 			frame.Sources = r.Sources
-			frame.MoreSettings = more
+			frame.MoreSettings = r.MoreSettings
 			frame.Removed = append([]string{}, r.Removed...)
 		}
 		b, err := json.Marshal(frame)
@@ -193,7 +189,6 @@ func (fs *Service) handleRoster(p *cluster.Peer, kind byte, body []byte) {
 	f.Version = f.Version[:min(len(f.Version), maxVersion)]
 	f.Sources = boundSources(f.Sources)
 	f.Removed = f.Removed[:min(len(f.Removed), wire.MaxRoster)]
-	f.convertSettingsFrom013()
 	if f.Settings[KeysSetting] != "" {
 		fs.host.NoteKeysRequired() // before any of its backends is learned
 	}

@@ -35,11 +35,9 @@ type Extensions uint64
 
 const (
 	// Baseline has the extensions of the oldest supported release. A node that lacks one of them is rejected.
-	Baseline Extensions = 0b111
-	// PlainSettings means that the node's roster has each compared setting once, with its true value. Release 0.13.0 lacks it.
-	PlainSettings Extensions = 0b1000
+	Baseline Extensions = 0b1111
 	// AllExtensions are the extensions of this version.
-	AllExtensions = Baseline | PlainSettings
+	AllExtensions = Baseline
 )
 
 // reservedByte fills a byte of the hello that nodes skip.

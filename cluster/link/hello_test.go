@@ -20,8 +20,8 @@ func TestHelloEndsAsThatOfTheLastRelease(t *testing.T) {
 	h := hello("a", 1)
 	h.CBR = 3
 	h.Extensions = Baseline
-	if got := h.append(nil); !bytes.HasSuffix(got, []byte{1, 'a', 3, 0xff, 7}) {
-		t.Errorf("got %x, want the name, the CBR, ff and 07 at its end", got)
+	if got := h.append(nil); !bytes.HasSuffix(got, []byte{1, 'a', 3, 0xff, 0x0f}) {
+		t.Errorf("got %x, want the name, the CBR, ff and 0f at its end", got)
 	}
 }
 

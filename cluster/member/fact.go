@@ -20,7 +20,7 @@ type FactKind uint8
 const (
 	Generation FactKind = iota + 1 // of a backend
 	Drain                          // of a backend, by an operator
-	_                              // the digest of release 0.13.0, which covers a false TTL
+	_                              // reserved: a cluster may still gossip facts of this retired kind
 	Fleet                          // an operator removed a backend (Value 0) or added it (1, with Text); 1 without Text cancels either
 	Digest                         // of a node's settings
 

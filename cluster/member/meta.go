@@ -74,7 +74,7 @@ func (m *Meta) fields() []*string {
 //
 // integers little-endian. It is at most memberlist.MetaMaxSize bytes, or an error.
 //
-// The flag bits are 1 for Mixed and 4 for Updates. Bits 8 and 16 hold Keys. Bit 2 is ignored, and release 0.13.0 sets it.
+// The flag bits are 1 for Mixed and 4 for Updates. Bits 8 and 16 hold Keys. Bit 2 is ignored.
 func (m *Meta) encode() ([]byte, error) {
 	b := make([]byte, 0, memberlist.MetaMaxSize)
 	b = append(b, metaLayout)

@@ -106,7 +106,6 @@ func (s *Places) send(to *cluster.Peer, flags byte, frames [][]byte) {
 	if !to.Linked() {
 		return
 	}
-	flags |= wire.HasLandmarks
 	for _, frame := range frames {
 		to.Send(link.Urgent, wire.Places, []byte{flags}, frame)
 		flags &^= wire.ReplacesOpen

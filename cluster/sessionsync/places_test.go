@@ -189,7 +189,7 @@ func TestLostEndOfATurnIsRepaired(t *testing.T) {
 func FuzzPlacesFrame(f *testing.F) {
 	a, b := newPlacesNodes(f)
 	for stage := range session.Ended {
-		f.Add(append([]byte{wire.ReplacesOpen | wire.HasLandmarks}, a.sender.Frames([]session.Place{a.place(1, stage)})[0]...))
+		f.Add(append([]byte{wire.ReplacesOpen}, a.sender.Frames([]session.Place{a.place(1, stage)})[0]...))
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
 		b.core.Deliver("a", wire.Places, body)

@@ -15,7 +15,6 @@ const (
 	userBit
 	demandBit
 	grantBit
-	membersBit // release 0.13.0 sets it and adds eight bytes, which no node uses
 )
 
 // The further flags of a queue message. They follow all that the first flags announce, and are left out if none is set.
@@ -222,9 +221,6 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 	}
 	if flags&grantBit != 0 {
 		m.Grant = new(r.grantedEngines())
-	}
-	if flags&membersBit != 0 {
-		r.U64()
 	}
 	if m.Op == queuemsg.SlotUsage {
 		m.Usage = r.usage()

@@ -284,26 +284,10 @@ func FuzzReadQuota(f *testing.F) {
 	})
 }
 
-// Earlier releases read up to the length of the demand, and ignore both an unknown further flag and the bytes that follow.
-func TestPersonFollowsAllThatEarlierReleasesRead(t *testing.T) {
-	want := queuemsg.Message{Op: queuemsg.Wait, Pool: "m", User: 42, Limit: 1, Demand: &queuemsg.Demand{Length: 9}}
-	without := AppendQueueMessage(nil, &want)
-	want.Person = 7
-	with := AppendQueueMessage(nil, &want)
-	whole, added := NewReader(with), NewReader(with[len(without):])
-	if got := whole.QueueMessage(); whole.Bad() || !reflect.DeepEqual(got, want) || added.U64() != want.Person || added.Rest() != 0 {
-		t.Errorf("read %+v from %x, which is %x without the person", got, with, without)
-	}
-}
-
-func TestUnusedFieldOfRelease013IsSkipped(t *testing.T) {
-	want := queuemsg.Message{Op: queuemsg.Wait, Pool: "m"}
-	frame := AppendQueueMessage(nil, &want)
-	frame[len(frame)-1] |= membersBit
-	frame = append(appendU64(frame, 7), limitBit, byte(queuemsg.AutoLimit))
-	want.Limit = queuemsg.AutoLimit
-	r := NewReader(frame)
-	if got := r.QueueMessage(); got != want || r.Bad() {
-		t.Errorf("read %+v from %x, want %+v", got, frame, want)
+func TestQueueMessageCarriesItsPerson(t *testing.T) {
+	want := queuemsg.Message{Op: queuemsg.Wait, Pool: "m", User: 42, Limit: 1, Demand: &queuemsg.Demand{Length: 9}, Person: 7}
+	r := NewReader(AppendQueueMessage(nil, &want))
+	if got := r.QueueMessage(); r.Bad() || !reflect.DeepEqual(got, want) {
+		t.Errorf("read %+v, want %+v", got, want)
 	}
 }

@@ -26,13 +26,9 @@ func (r *Reader) Session() Session {
 	return Session{Key: r.U64(), Backend: r.U64(), Bytes: r.Amount(), Idle: time.Duration(r.Amount())}
 }
 
+// ReplacesOpen says that the sender has no waiting or running places but those from this frame on.
 // A Places frame is one byte of flags, and then a list of places, each followed by its landmarks.
-const (
-	// ReplacesOpen says that the sender has no waiting or running places but those from this frame on.
-	ReplacesOpen byte = 1
-	// HasLandmarks is always set, because a peer of release 0.13.0 reads the landmarks only if it is.
-	HasLandmarks byte = 4
-)
+const ReplacesOpen byte = 1
 
 // Place is a session.Place as it travels. Its Backend and Generation are not sent, and its At and Since are ages.
 type Place struct {

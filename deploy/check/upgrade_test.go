@@ -12,14 +12,14 @@ import (
 	rbac "k8s.io/api/rbac/v1"
 )
 
-// reusing renders the chart as helm upgrade --reuse-values does: with a release's values.yaml.
-func reusing(t *testing.T, version, given string) []byte {
+// reusing renders the chart as helm upgrade --reuse-values does: with the last release's values.yaml.
+func reusing(t *testing.T, given string) []byte {
 	t.Helper()
 	dir := t.TempDir()
 	if err := os.CopyFS(dir, os.DirFS(chartDir)); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "values.yaml"), read(t, "testdata/values-"+version+".yaml"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "values.yaml"), read(t, "testdata/values-0.14.0.yaml"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	text, _, err := Chart(dir, values(t, given))
@@ -30,26 +30,13 @@ func reusing(t *testing.T, version, given string) []byte {
 }
 
 func TestValuesThatAReleaseLacksHaveTheirDefaults(t *testing.T) {
-	const changedDefaults = `
-config: {drain_timeout: 10m}
-goMemLimit: ""
-discovery: {services: [{service: a, port: 8000}]}
-networkPolicy: {enginesTo: [], dnsTo: []}
-`
-	for _, version := range []string{"0.1.0", "0.2.0"} {
-		holds(t, decode(t, reusing(t, version, "")))
-		for _, given := range []string{
-			"", everything,
-			"tls: {secret: a, admin: true}\nmonitoring: {enabled: true}",
-			"serviceAccount: {create: false, name: a}\nsecurityContext: {readOnlyRootFilesystem: false}",
-		} {
-			want, _, err := Chart(chartDir, values(t, changedDefaults+given))
-			if err != nil {
-				t.Fatal(err)
-			}
-			if got := reusing(t, version, changedDefaults+given); string(got) != string(want) {
-				t.Errorf("%s with %q:\n%s", version, given, firstDifference(string(want), string(got)))
-			}
+	for _, given := range []string{"", everything} {
+		want, _, err := Chart(chartDir, values(t, given))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := reusing(t, given); string(got) != string(want) {
+			t.Errorf("with %q:\n%s", given, firstDifference(string(want), string(got)))
 		}
 	}
 }

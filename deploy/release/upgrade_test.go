@@ -37,18 +37,15 @@ func (r debRoot) dpkg(args ...string) {
 	}
 }
 
-// install installs a package with these settings. Releases up to 0.5.0 have them as a conffile.
-func (r debRoot) install(version, settings string, asConffile bool) {
+// install installs a package with these settings.
+func (r debRoot) install(version, settings string) {
 	r.Helper()
 	dir := r.TempDir()
 	write(r.T, filepath.Join(dir, "settings"), settings)
 	d := &debPackage{
 		version: version, arch: "all", date: time.Unix(1790000000, 0),
-		files: []packedFile{{name: "etc/kvca/kvca.yaml", from: filepath.Join(dir, "settings"), mode: 0o644, config: true}},
-	}
-	if !asConffile {
-		d.files = []packedFile{exampleSettings(d.files[0].from), rotationRule("../..")}
-		d.scripts = debScripts("../..")
+		files:   []packedFile{exampleSettings(filepath.Join(dir, "settings")), rotationRule("../..")},
+		scripts: debScripts("../.."),
 	}
 	if err := d.write(filepath.Join(dir, "kvca.deb")); err != nil {
 		r.Fatal(err)
@@ -57,25 +54,23 @@ func (r debRoot) install(version, settings string, asConffile bool) {
 }
 
 func TestUnattendedUpgradeKeepsEditedSettings(t *testing.T) {
-	for _, fromConffile := range []bool{true, false} {
-		r := newDebRoot(t)
-		file := filepath.Join(r.dir, "etc/kvca/kvca.yaml")
-		want := func(settings string) {
-			t.Helper()
-			if got, _ := os.ReadFile(file); string(got) != settings {
-				t.Errorf("from a conffile: %v; the settings are %q, want %q", fromConffile, got, settings)
-			}
+	r := newDebRoot(t)
+	file := filepath.Join(r.dir, "etc/kvca/kvca.yaml")
+	want := func(settings string) {
+		t.Helper()
+		if got, _ := os.ReadFile(file); string(got) != settings {
+			t.Errorf("the settings are %q, want %q", got, settings)
 		}
-		r.install("1.0", "# first\n", fromConffile)
-		want("# first\n")
-		write(t, file, "edited: true\n")
-		r.install("2.0", "# second\n", false)
-		r.install("3.0", "# third\n", false)
-		r.dpkg("--remove", "kvca")
-		want("edited: true\n")
-		r.dpkg("--purge", "kvca")
-		want("")
 	}
+	r.install("1.0", "# first\n")
+	want("# first\n")
+	write(t, file, "edited: true\n")
+	r.install("2.0", "# second\n")
+	r.install("3.0", "# third\n")
+	r.dpkg("--remove", "kvca")
+	want("edited: true\n")
+	r.dpkg("--purge", "kvca")
+	want("")
 }
 
 func TestPackageRotatesTheAccessLogUnlessTheAdministratorDoes(t *testing.T) {
@@ -92,9 +87,9 @@ func TestPackageRotatesTheAccessLogUnlessTheAdministratorDoes(t *testing.T) {
 		{"logrotate.conf", own, ""},
 	} {
 		r := newDebRoot(t)
-		r.install("1.0", "", true)
+		r.install("1.0", "")
 		write(t, filepath.Join(r.dir, "etc", c.file), c.text)
-		r.install("2.0", "", false)
+		r.install("2.0", "")
 		rule := filepath.Join(r.dir, "etc/logrotate.d/kvca")
 		if got, _ := os.ReadFile(rule); string(got) != c.want {
 			t.Errorf("beside %s with %q, the rule is %q, want %q", c.file, c.text, got, c.want)

@@ -1,8 +1,6 @@
 package tenant
 
 import (
-	"bytes"
-	"errors"
 	"net/http"
 	"reflect"
 	"strings"
@@ -16,11 +14,6 @@ func newShared(secret string, onFile func(*keyring.File)) *Directory {
 	d := NewDirectory(nil)
 	d.Share([]byte(secret), onFile)
 	return d
-}
-
-func fromExport(text []byte) (*Directory, error) {
-	d := newShared("x", nil)
-	return d, d.UseExport(text, func(string) bool { return false })
 }
 
 // contentsOf returns what a directory from Open passes to the keyring.
@@ -61,23 +54,20 @@ tenants:
 			t.Errorf("the example lacks %s, so the test can't tell whether peers get it", field.Name)
 		}
 	}
-	released, err := fromExport(source.Export())
 	peer := newShared("x", nil)
-	if err := errors.Join(err, peer.Use(contentsOf(source))); err != nil {
+	if err := peer.Use(contentsOf(source)); err != nil {
 		t.Fatal(err)
 	}
 	secret := []byte("x")
-	for _, imported := range []*Directory{released, peer} {
-		if !reflect.DeepEqual(imported.Tenants(), source.Tenants()) || imported.Digests(secret) != source.Digests(secret) || !bytes.Equal(imported.Export(), source.Export()) {
-			t.Errorf("exported\n%s\nimported\n%s", source.Export(), imported.Export())
-		}
-		if found, err := imported.Find(http.Header{}); err != nil || found.Name != "anonymous" || imported.Reload() != nil {
-			t.Errorf("without a key: %v, %v", found, err)
-		}
+	if !reflect.DeepEqual(peer.Tenants(), source.Tenants()) || peer.Digests(secret) != source.Digests(secret) {
+		t.Errorf("exported\n%+v\nimported\n%+v", source.Describe(nil), peer.Describe(nil))
+	}
+	if found, err := peer.Find(http.Header{}); err != nil || found.Name != "anonymous" || peer.Reload() != nil {
+		t.Errorf("without a key: %v, %v", found, err)
 	}
 }
 
-// Nodes of earlier releases read these members. The keyring's values are stored, and another text for the same tenant would look like an edit.
+// The keyring's values are stored, and another text for the same tenant would look like an edit.
 func TestExportKeepsItsMembersAndTheirOrder(t *testing.T) {
 	d, err := Open(simtest.WriteFile(t, "keys.yaml", `
 tenants:
@@ -99,14 +89,8 @@ tenants:
 	if err != nil || d.HasFaults() {
 		t.Fatal(err, d.FaultLines())
 	}
-	want := `{"tenants":[{"name":"acme","keys":[{"hash":"` + Hash("one") + `","note":"Ann"}],"models":["large"],"cache_salt":"pepper",` +
-		`"class":0,"time_per_token":"80ms","queue_wait":"9s","weight":2,"reserved_percent":10,"priority":100,"trusted":true,` +
-		`"limits":{"concurrent":4},"per_model":{"large":{"concurrent":2}}},{"name":"keyless","class":0,"weight":1}]}`
-	if got := string(d.Export()); got != want {
-		t.Errorf("exported\n%s\nwant\n%s", got, want)
-	}
 	c := contentsOf(d)
-	want = `{"name":"acme","models":["large"],"cache_salt":"UQjKfAD3MK/1oB5C3HGibsHJX4qmFNx2Vg02BsJVbk8j6w","class":0,"time_per_token":"80ms","queue_wait":"9s",` +
+	want := `{"name":"acme","models":["large"],"cache_salt":"UQjKfAD3MK/1oB5C3HGibsHJX4qmFNx2Vg02BsJVbk8j6w","class":0,"time_per_token":"80ms","queue_wait":"9s",` +
 		`"weight":2,"reserved_percent":10,"priority":100,"trusted":true,"limits":{"concurrent":4},"per_model":{"large":{"concurrent":2}}}`
 	if c.Tenants["acme"] != want || c.Keys[Hash("one")] != `{"tenant":"acme","note":"Ann"}` {
 		t.Errorf("the keyring gets %+v", c)
@@ -119,30 +103,23 @@ tenants:
 
 func TestImportRefusesOnlyTheTenantsThatItDoesNotUnderstand(t *testing.T) {
 	salt := simtest.WriteFile(t, "salt", "pepper\n")
-	key := func(name, more string) string { return `"keys":[{"hash":"` + Hash(name) + `"` + more + `}]` }
 	for fields, want := range map[string]string{
-		key("odd", "") + `,"networks":["10.0.0.0/8"]`:        "odd.networks: unknown field",
-		key("odd", "") + `,"limits":{"dollars":5}`:           "odd.limits.dollars: unknown field",
-		key("odd", "") + `,"cache_salt_file":"` + salt + `"`: "odd.cache_salt_file: unknown field",
-		key("odd", "") + `,"weight":-1`:                      "odd.weight",
-		key("odd", `,"from":"2030-01-01"`):                   "odd.keys: unknown field",
+		`"networks":["10.0.0.0/8"]`:        "odd.networks: unknown field",
+		`"limits":{"dollars":5}`:           "odd.limits.dollars: unknown field",
+		`"cache_salt_file":"` + salt + `"`: "odd.cache_salt_file: unknown field",
+		`"weight":-1`:                      "odd.weight",
 	} {
-		d, err := fromExport([]byte(`{"tenants":[{"name":"odd",` + fields + `},{"name":"plain",` + key("plain", "") + `}]}`))
+		d := newShared("x", nil)
+		err := d.Use(keyring.Contents{
+			Tenants: map[string]string{"odd": `{"name":"odd",` + fields + `}`, "plain": `{"name":"plain"}`},
+			Keys:    map[string]string{Hash("odd"): `{"tenant":"odd"}`, Hash("plain"): `{"tenant":"plain"}`},
+		})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Fatalf("%s: error %v, want %q", fields, err, want)
 		}
 		_, oddErr := d.Find(http.Header{"Api-Key": {"odd"}})
 		if _, plainErr := d.Find(http.Header{"Api-Key": {"plain"}}); oddErr == nil || plainErr != nil {
 			t.Errorf("%s: its key gets %v, and another tenant's %v", fields, oddErr, plainErr)
-		}
-	}
-}
-
-func TestImportWithoutAGoodTenantRefusesEveryKey(t *testing.T) {
-	for _, text := range []string{`{"tenants":[]}`, `{"tenants":[null,3],"anonymous":{"later":true}}`} {
-		d, _ := fromExport([]byte(text))
-		if found, err := d.Find(http.Header{}); err == nil {
-			t.Errorf("%s serves a client without a key as %+v", text, found)
 		}
 	}
 }
@@ -166,11 +143,13 @@ func TestUseLeavesOutOnlyWhatItCannotRead(t *testing.T) {
 }
 
 func FuzzImport(f *testing.F) {
-	f.Add(`{"tenants":[{"name":"a","keys":[{"hash":"` + Hash("a") + `"}],"limits":{"concurrent":2},"reserved_percent":60}],"anonymous":{"name":"a"}}`)
-	f.Fuzz(func(t *testing.T, text string) {
-		d, _ := fromExport([]byte(text))
-		if _, err := fromExport(d.Export()); err != nil {
-			t.Errorf("its own export is refused: %v", err)
+	f.Add(`{"name":"a","limits":{"concurrent":2},"reserved_percent":60}`)
+	f.Fuzz(func(t *testing.T, value string) {
+		sh := newShared("x", nil).shared
+		if tenant, err := sh.tenantOf(value); err == nil && tenant != nil {
+			if _, err := sh.tenantOf(sh.valueOf(tenant)); err != nil {
+				t.Errorf("its own export is refused: %v", err)
+			}
 		}
 	})
 }

@@ -126,7 +126,7 @@ func (sh *sharing) passFile(s *snapshot, modified time.Time) {
 }
 
 func (sh *sharing) valueOf(t *Tenant) string {
-	exported := t.export(nil)
+	exported := t.export()
 	if t.CacheSalt != "" {
 		exported.CacheSalt = base64.RawStdEncoding.EncodeToString(sh.sealer.Seal([]byte(t.CacheSalt)))
 	}

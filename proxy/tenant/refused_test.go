@@ -67,7 +67,8 @@ func TestRefusedFileRevokesWhatHasLeftItsText(t *testing.T) {
 			if got := servedKeys(d); got != c.want {
 				t.Errorf("serves %q, want %q", got, c.want)
 			}
-			peer, err := fromExport(d.Export())
+			peer := newShared("x", nil)
+			err := peer.Use(contentsOf(d))
 			if err != nil || servedKeys(peer) != c.want {
 				t.Errorf("a peer serves %q, with the error %v", servedKeys(peer), err)
 			}

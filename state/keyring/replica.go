@@ -68,15 +68,6 @@ func (r *Replica) Revoke(hash string, now time.Time) {
 // Restore ends a key's revocation by a command.
 func (r *Replica) Restore(hash string) { r.restore(hash) }
 
-// AdoptRevocations revokes those keys that isRevoked names, unless the keyring has revoked or restored them before.
-func (r *Replica) AdoptRevocations(isRevoked func(hash string) bool, now time.Time) {
-	for _, hash := range slices.Sorted(maps.Keys(r.Keys())) {
-		if r.entries[revokedPrefix+hash] == nil && isRevoked(hash) {
-			r.revoke(hash, now.UnixMilli(), false)
-		}
-	}
-}
-
 // KnowsOwnFile reports whether the keyring has a file of this node.
 func (r *Replica) KnowsOwnFile() bool { return r.entries[filePrefix+r.node] != nil }
 

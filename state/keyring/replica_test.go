@@ -93,16 +93,6 @@ func TestAStartAppliesOnlyAFileThatIsNew(t *testing.T) {
 	}
 }
 
-func TestRevocationsOfAnEarlierReleaseDoNotUndoARestoration(t *testing.T) {
-	r := started("a", nil, fileWith(noon, "good", "leaked"))
-	isRevoked := func(hash string) bool { return hash == "leaked" }
-	r.AdoptRevocations(isRevoked, noon)
-	wantKeys(t, r, "good")
-	r.Restore("leaked")
-	r.AdoptRevocations(isRevoked, noon)
-	wantKeys(t, r, "good leaked")
-}
-
 func TestOnlyTheOldestRevocationsAreForgotten(t *testing.T) {
 	r := NewReplica("a")
 	for i := range maxRemoved + 1 {

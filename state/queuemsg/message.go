@@ -89,7 +89,7 @@ type Message struct {
 	Urgent bool
 	// User is a hash of the name of the tenant's end user, or 0.
 	User uint64
-	// Person, for Wait, stands for the request's API key or for the person whom a proxy has named. It is 0 from nodes of release 0.13.0.
+	// Person, for Wait, stands for the request's API key or for the person whom a proxy has named.
 	Person uint64
 	// Demand, for Wait, completes the Need. Grant, for Admit, names the backends that have room; without one, the waiter's
 	// node has to find room itself.

@@ -169,7 +169,7 @@ func (r *rig) checkJoin(ctx context.Context, bodies [][]byte) error {
 // update does. Loads are shared; locations only where prompts are named alike, so that neither
 // version fills the other's block map with what it can't use.
 func mixed(f *flag.FlagSet) scenario {
-	earlier := f.String("earlier", ".tools/releases/8d81aad7/kvca", "path of the last release's program, which make mixed builds")
+	earlier := f.String("earlier", ".tools/releases/21d869f9/kvca", "path of the last release's program, which make mixed builds")
 	size := f.Int("nodes", 4, "nodes, 2 to 64; half of them run the earlier version")
 	return func(ctx context.Context, r *rig) error {
 		if *size < 2 || *size > ledger.MaxHolders {

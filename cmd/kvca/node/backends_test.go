@@ -85,7 +85,7 @@ func TestDigestOfBackendsIsStableAcrossReleases(t *testing.T) {
 	released := digestOf("[{ID:a URL:http://a Weight:1.5 Models:[m n] CacheTokens:9 Slots:2 Zone:z Group:g Role:prefill Lockstep:host} " +
 		"{ID:b URL: Weight:0 Models:[] CacheTokens:0 Slots:0 Zone: Group: Role:}]")
 	if got := digestOfBackends(list); got != released {
-		t.Errorf("got %s, and release 0.13.0 has %s", got, released)
+		t.Errorf("got %s, and release 0.14.0 has %s", got, released)
 	}
 }
 

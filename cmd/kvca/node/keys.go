@@ -71,18 +71,6 @@ func (k *apiKeys) apply(c keyring.Contents) error {
 	return k.afterUse(k.directory.Use(c))
 }
 
-// UseExport implements settingsync.Keys.
-func (k *apiKeys) UseExport(text []byte, isRevoked func(hash string) bool) {
-	k.using.Lock()
-	defer k.using.Unlock()
-	if k.IsEmpty() {
-		_ = k.afterUse(k.directory.UseExport(text, isRevoked)) // it is logged
-	}
-}
-
-// Export implements settingsync.Keys.
-func (k *apiKeys) Export() []byte { return k.directory.Export() }
-
 // afterUse logs and returns the error of a change of the directory's tenants.
 func (k *apiKeys) afterUse(err error) error {
 	n := k.node
@@ -95,9 +83,6 @@ func (k *apiKeys) afterUse(err error) error {
 		}
 		k.directory.Register(n.metrics)
 		k.isRequired.Store(true)
-	}
-	if n.learner != nil {
-		n.learner.sync.NoteKeysChanged()
 	}
 	return err
 }

@@ -7,19 +7,6 @@ import (
 	"testing"
 )
 
-func TestUpgradeReusesTheValuesOfTheFirstChart(t *testing.T) {
-	t.Parallel()
-	n := newNamespace(t, "first-chart")
-	n.run("kubectl label namespace first-chart pod-security.kubernetes.io/enforce=restricted")
-	n.install("chart-0.1.0 --set replicas=1")
-	n.run(upgrade)
-	n.run("kubectl get configmap/kvca")
-	n.run(upgrade)
-	if out := n.run("kubectl get configmap/kvca --ignore-not-found"); out != "" {
-		t.Errorf("the old pods' settings outlast them:\n%s", out)
-	}
-}
-
 func TestTwoReleasesWatchOneNamespaceByAPortsName(t *testing.T) {
 	t.Parallel()
 	newNamespace(t, "gpus").run(startEngines)

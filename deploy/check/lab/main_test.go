@@ -15,8 +15,9 @@ import (
 
 var cluster *Lab
 
-// releases are the versions that an upgrade starts from. run.sh prepares the chart and the image of each.
-var releases = []string{"0.6.0", "0.7.0"}
+// lastRelease is the image tag of the Makefile's EARLIER, from which an upgrade starts. run.sh
+// prepares its chart and its image.
+const lastRelease = "earlier"
 
 func TestMain(m *testing.M) {
 	dir := os.Getenv("KUBE_LAB")
@@ -30,11 +31,10 @@ func TestMain(m *testing.M) {
 	}
 	_, defaultTag, _ := strings.Cut(string(chartFile), "\nappVersion: ")
 	defaultTag, _, _ = strings.Cut(defaultTag, "\n")
-	// 0.1.0 is the first chart's default tag, TAG the manual's, and 20261 a build number.
+	// TAG is the manual's tag, and 20261 a build number.
 	current := dir + "/images/kvca"
-	images := map[string]string{defaultTag: current, "0.1.0": current, "TAG": current, "20261": current, "engine": dir + "/images/engine"}
-	for _, version := range releases {
-		images[version] = current + "-" + version
+	images := map[string]string{
+		defaultTag: current, "TAG": current, "20261": current, lastRelease: current + "-" + lastRelease, "engine": dir + "/images/engine",
 	}
 	cluster, err = Start(dir, images)
 	if err != nil {

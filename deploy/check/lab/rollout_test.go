@@ -40,19 +40,11 @@ func TestRolloutCutsNoLongAnswer(t *testing.T) {
 	n.underLoad("rollout under answers of 90 s", Traffic{Interval: time.Second, AnswerTime: 90 * time.Second}, func(*Load) { n.run(rollGateways) })
 }
 
-func TestUpgradeFromEachReleaseAndRollback(t *testing.T) {
+func TestUpgradeFromTheLastReleaseAndRollback(t *testing.T) {
 	t.Parallel()
-	for _, version := range releases {
-		t.Run(version, func(t *testing.T) {
-			t.Parallel()
-			upgradeAndRollBack(t, version)
-		})
-	}
-}
-
-func upgradeAndRollBack(t *testing.T, version string) {
-	name := "upgrade-" + strings.ReplaceAll(version, ".", "-")
-	n := installed(t, name, "chart-"+version+" --set image.tag="+version)
+	n := installed(t, "upgrade", "chart-"+lastRelease+" --set image.tag="+lastRelease)
+	n.run("kubectl label namespace upgrade pod-security.kubernetes.io/enforce=restricted")
+	version := strings.Fields(n.run("kvca-" + lastRelease + " --version"))[1]
 	n.underLoad("upgrade and rollback", shortAnswers, func(*Load) {
 		n.run(upgrade + "--set image.tag=20261")
 		n.awaitAll(func(s status) bool { return s.Version != version })
@@ -63,7 +55,7 @@ func upgradeAndRollBack(t *testing.T, version string) {
 		failUpgrade(n, "--set image.tag=20261,config.policy=cots")
 		recreateOldPod(n)
 	})
-	if strings.Contains(n.run("cat logs/kvca-?."+name), "reload: ") {
+	if strings.Contains(n.run("cat logs/kvca-?."+n.name), "reload: ") {
 		t.Error("a running pod got the settings of another revision")
 	}
 }

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # make kube: installs the control plane, builds the images' programs, and runs the lab's tests in new
-# namespaces. Arguments go to the test program. Files and logs stay in bin/kube until the next run.
+# namespaces. Arguments go to the test program. EARLIER_TREE has the last release's source and program.
+# Files and logs stay in bin/kube until the next run.
 set -euo pipefail
 umask 022 # the pods' user reads what is built here
 cd "$(dirname "$0")/../../.."
@@ -22,18 +23,9 @@ if [[ ! -x $tools/bin/helm ]]; then
 fi
 
 rm -rf "$lab"
-mkdir -p "$lab"/{images,chart-0.1.0}
-trap 'rm -rf "$lab/source"' EXIT
-git archive db6a8f5:.deploy/helm/kvca | tar -x -C "$lab/chart-0.1.0"
-# The releases of main_test.go, each with its commit.
-for release in 0.6.0=4e2830e 0.7.0=c8e19d6a; do
-  version=${release%=*}
-  mkdir "$lab/source"
-  git archive "${release#*=}" | tar -x -C "$lab/source"
-  mv "$lab/source/deploy/helm/kvca" "$lab/chart-$version"
-  CGO_ENABLED=0 "$go" -C "$lab/source" build -trimpath -ldflags "-s -w -X main.version=$version" -o "$lab/images/kvca-$version" ./cmd/kvca
-  rm -rf "$lab/source"
-done
+mkdir -p "$lab/images"
+cp -R "$EARLIER_TREE/deploy/helm/kvca" "$lab/chart-earlier"
+cp "$EARLIER_TREE/kvca" "$lab/images/kvca-earlier"
 ln -s "$PWD"/{deploy,docs} "$lab"
 cp bin/kvca "$lab/images"
 CGO_ENABLED=0 "$go" -C deploy/check build -trimpath -o "$lab/images/engine" ./lab/engine

@@ -57,8 +57,7 @@ const (
 	EmptyAnswers
 	// FoundTokens are those of ExpectedTokens that were cached.
 	FoundTokens
-	// expectedTokensFor013 repeats ExpectedTokens. Only peers of release 0.13.0 read it.
-	expectedTokensFor013
+	_ // reserved, because peers identify a counter by its position
 	// These repeat the counts and logarithms of the three times for the recent half of the minute; see recentParts.
 	recentFirstTokens
 	recentFirstTokenLogs
@@ -168,7 +167,7 @@ func (r *Request) promptTally() (t Tally) {
 		t[PromptTokens], t[CachedTokens] = prompt, cached
 		if expected >= minExpectedTokens {
 			t[ExpectedHits], t[ExpectedTokens] = 1, expected
-			t[FoundTokens], t[expectedTokensFor013] = min(cached, expected), expected
+			t[FoundTokens] = min(cached, expected)
 		}
 	}
 	if cached < 0 {

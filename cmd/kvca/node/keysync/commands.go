@@ -51,11 +51,6 @@ func (s *Service) Restore(ctx context.Context, hash string) Confirmation {
 	return s.awaitPeers(ctx, s.change(func(r *keyring.Replica, _ time.Time) { r.Restore(hash) }))
 }
 
-// AdoptRevocations is keyring.Replica.AdoptRevocations.
-func (s *Service) AdoptRevocations(isRevoked func(hash string) bool) {
-	s.change(func(r *keyring.Replica, now time.Time) { r.AdoptRevocations(isRevoked, now) })
-}
-
 func (s *Service) awaitPeers(ctx context.Context, sequence uint64) Confirmation {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()

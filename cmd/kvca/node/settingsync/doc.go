@@ -26,6 +26,6 @@
 // behind their length:
 //
 //	SettingsOffer  an offer in JSON
-//	SettingsWant   kind (u8), digest, offset
-//	SettingsPart   kind (u8), digest, offset, up to partBytes of the document or history from there
+//	SettingsWant   0 (u8), digest, offset
+//	SettingsPart   0 (u8), digest, offset, up to partBytes of the document or history from there
 package settingsync

@@ -18,17 +18,6 @@ const (
 	maxOfferBytes = 4 << 10
 )
 
-// kind says what a report or a transfer is about.
-type kind uint8
-
-const (
-	settingsKind kind = iota
-	// tenantsKind passes only to and from nodes of release 0.13.0.
-	tenantsKind
-
-	kinds = 2
-)
-
 // blob names a document or a history.
 type blob struct {
 	// Digest is its SHA-256 in hex, and Bytes its length.
@@ -44,14 +33,16 @@ func (b blob) isValid() bool {
 
 // offer is what a node tells its peers whenever it changes.
 type offer struct {
-	// SharesKeys says whether the sender takes part in the keyring. It is nil from a node of release 0.13.0.
-	SharesKeys *bool `json:"shares_keys,omitempty"`
+	// SharesKeys says whether the sender takes part in the keyring. Release 0.14.0 needs the field also
+	// when it is false.
+	SharesKeys bool `json:"shares_keys"`
 	// KeysRequired says that the sender's backends come from a cluster with API keys, even if it has no tenants to offer.
-	KeysRequired bool          `json:"keys_required,omitempty"`
-	Reports      [kinds]report `json:"reports"`
+	KeysRequired bool `json:"keys_required,omitempty"`
+	// Reports has the report of the settings. A peer's further reports are ignored.
+	Reports [1]report `json:"reports"`
 }
 
-// report is what a node tells of one kind of document.
+// report is what a node tells of the settings.
 type report struct {
 	// InForce is the decision that it holds, or nil. It has that document.
 	InForce *decision `json:"in_force,omitempty"`
@@ -72,13 +63,8 @@ func (r *report) isValid() bool {
 // readOffer returns nil for a malformed frame.
 func readOffer(body []byte) *offer {
 	o := new(offer)
-	if len(body) > maxOfferBytes || json.Unmarshal(body, o) != nil {
+	if len(body) > maxOfferBytes || json.Unmarshal(body, o) != nil || !o.Reports[0].isValid() {
 		return nil
-	}
-	for _, r := range o.Reports {
-		if !r.isValid() {
-			return nil
-		}
 	}
 	return o
 }
@@ -90,22 +76,21 @@ func digestOf(text []byte) string {
 
 // position is a place in a document or a history. It is the whole of a SettingsWant, and the start of a SettingsPart.
 type position struct {
-	kind   kind
 	digest string
 	offset int
 }
 
 func (p position) encode() []byte {
-	return binary.AppendUvarint(wire.AppendBytes([]byte{byte(p.kind)}, []byte(p.digest)), uint64(p.offset))
+	return binary.AppendUvarint(wire.AppendBytes([]byte{0}, []byte(p.digest)), uint64(p.offset))
 }
 
 // readPosition also returns the rest of the frame, which aliases body. ok is false for a malformed frame.
 func readPosition(body []byte) (p position, rest []byte, ok bool) {
 	r := wire.NewReader(body)
-	p.kind = kind(r.U8())
+	reserved := r.U8()
 	p.digest = string(r.Bytes())
 	offset := r.Uvarint()
-	if r.Bad() || p.kind >= kinds || offset >= maxBytes {
+	if r.Bad() || reserved != 0 || offset >= maxBytes {
 		return p, nil, false
 	}
 	p.offset = int(offset)

@@ -34,18 +34,11 @@ type Config struct {
 	Keys  Keys
 }
 
-// Keys is the node's keyring. The offers tell which nodes take part in it, and carry its tenants to nodes of release 0.13.0.
+// Keys is the node's keyring. The offers tell which nodes take part in it.
 type Keys interface {
 	// Shares reports whether this node takes part, and SetPeerShares takes a peer's word on that.
 	Shares() bool
 	SetPeerShares(p *cluster.Peer, shares bool)
-	// IsEmpty reports whether the keyring has never had a tenant.
-	IsEmpty() bool
-	// Export and UseExport are those of tenant.Directory. UseExport does nothing unless IsEmpty.
-	Export() []byte
-	UseExport(text []byte, isRevoked func(hash string) bool)
-	// AdoptRevocations is that of keyring.Replica.
-	AdoptRevocations(isRevoked func(hash string) bool)
 }
 
 // Service is safe for concurrent use.
@@ -59,7 +52,6 @@ type Service struct {
 
 	mu         sync.Mutex // guards what follows, and each peerState
 	settings   settingsState
-	released   releasedState
 	engines    []string // candidate.engines
 	isDeciding bool     // StartDeciding was called
 	tellsKeys  bool     // offer.KeysRequired
@@ -70,14 +62,14 @@ type Service struct {
 
 type peerState struct {
 	*cluster.Peer
-	offer      *offer      // nil while there is no link
-	awaitsMore bool        // its link has come up, and its offer has not come yet
-	isOffered  bool        // it has this node's current offer
-	withheld   [kinds]blob // the history that it has failed to send over this link
+	offer      *offer // nil while there is no link
+	awaitsMore bool   // its link has come up, and its offer has not come yet
+	isOffered  bool   // it has this node's current offer
+	withheld   blob   // the history that it has failed to send over this link
 }
 
 // report returns that of the settings. It needs a peer that has made an offer.
-func (p *peerState) report() report { return p.offer.Reports[settingsKind] }
+func (p *peerState) report() report { return p.offer.Reports[0] }
 
 // settingsState is what a node has of the settings.
 type settingsState struct {
@@ -103,8 +95,7 @@ type appliedDocument struct{ digest, source string }
 // New returns a service that offers nothing of its own until SetOwn and StartDeciding are called.
 func New(cfg Config) *Service {
 	s := &Service{cfg: cfg, sealer: seal.New(cfg.Secret), wake: make(chan struct{}, 1)}
-	s.settings.history, s.settings.downloads = newHistory(), newDownloads(settingsKind)
-	s.released.downloads = newDownloads(tenantsKind)
+	s.settings.history, s.settings.downloads = newHistory(), downloads{merged: make(map[string]bool)}
 	return s
 }
 
@@ -230,7 +221,6 @@ func (s *Service) followOffers() (isDone bool) {
 	}
 	s.updateOffer()
 	s.applyInForce()
-	isDone = s.followReleasedPeers() && isDone
 	s.updateOffer()
 	if isDone {
 		s.handled = events
@@ -396,7 +386,7 @@ func (s *Service) offeringPeers() iter.Seq[*peerState] {
 
 // updateOffer tells the peers of what has changed. s.mu is held.
 func (s *Service) updateOffer() {
-	o := offer{SharesKeys: new(s.cfg.Keys.Shares()), KeysRequired: s.tellsKeys, Reports: [kinds]report{s.ownReport(), s.released.report()}}
+	o := offer{SharesKeys: s.cfg.Keys.Shares(), KeysRequired: s.tellsKeys, Reports: [1]report{s.ownReport()}}
 	text, _ := json.Marshal(o) // texts and numbers: can't fail
 	if string(text) == string(s.offer) {
 		return
@@ -446,7 +436,7 @@ func (s *Service) linkDown(p *cluster.Peer) {
 	peer := s.peerOf(p)
 	peer.offer = nil
 	peer.isOffered = false
-	peer.withheld = [kinds]blob{}
+	peer.withheld = blob{}
 	s.noteEvent()
 }
 
@@ -472,11 +462,10 @@ func (s *Service) handleOffer(from *cluster.Peer, body []byte) (ok bool) {
 	if o.KeysRequired {
 		s.keysRequired.Store(true)
 	}
-	s.cfg.Keys.SetPeerShares(from, o.SharesKeys != nil && *o.SharesKeys)
+	s.cfg.Keys.SetPeerShares(from, o.SharesKeys)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	peer := s.peerOf(from)
-	s.released.isStale = s.released.isStale || peer.offer == nil && o.SharesKeys == nil
 	peer.offer = o
 	peer.awaitsMore = false
 	s.noteEvent()

@@ -3,6 +3,7 @@ package settingsync
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
 	"strings"
 	"sync"
@@ -18,7 +19,7 @@ import (
 
 func TestMain(m *testing.M) { simtest.RunAndCheckLeaks(m) }
 
-type unsharedKeys struct{ Keys }
+type unsharedKeys struct{}
 
 func (unsharedKeys) Shares() bool                      { return false }
 func (unsharedKeys) SetPeerShares(*cluster.Peer, bool) {}
@@ -110,15 +111,26 @@ func TestDocumentThatDoesNotMatchItsDigestIsNotApplied(t *testing.T) {
 	})
 }
 
+// A node of release 0.14.0 sends two reports, and takes a peer without shares_keys for a node of an
+// older release, to which it sends all tenants.
+func TestOffersAreCompatibleWithTheLastRelease(t *testing.T) {
+	if o := readOffer([]byte(`{"shares_keys":true,"reports":[{"undecided":true},{}]}`)); o == nil || !o.SharesKeys || !o.Reports[0].IsUndecided {
+		t.Errorf("read %+v", o)
+	}
+	if text, _ := json.Marshal(offer{}); string(text) != `{"shares_keys":false,"reports":[{}]}` {
+		t.Errorf("sent %s", text)
+	}
+}
+
 func FuzzFrames(f *testing.F) {
-	f.Add(position{tenantsKind, "digest", 300}.encode())
+	f.Add(position{"digest", 300}.encode())
 	f.Add([]byte(`{"reports":[{"history":{"digest":"` + strings.Repeat("a", 64) + `","bytes":5}},{}],"keys_required":true}`))
 	f.Add([]byte(`{"reports":[{"in_force":{"digest":"` + strings.Repeat("a", 64) + `","bytes":5,"source":"n0","rank":3}},{}]}`))
 	f.Fuzz(func(t *testing.T, body []byte) {
-		if at, _, ok := readPosition(body); ok && (at.kind >= kinds || at.offset < 0 || at.offset >= maxBytes) {
+		if at, _, ok := readPosition(body); ok && (at.offset < 0 || at.offset >= maxBytes) {
 			t.Errorf("took %+v", at)
 		}
-		if o := readOffer(body); o != nil && o.Reports[settingsKind].History.Bytes > maxBytes {
+		if o := readOffer(body); o != nil && o.Reports[0].History.Bytes > maxBytes {
 			t.Errorf("took %+v", o)
 		}
 	})

@@ -60,9 +60,6 @@ func (s *Service) hasHeardPeers() bool {
 func (s *Service) IsCurrent() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.awaitsReleasedTenants() {
-		return false
-	}
 	for peer := range s.offeringPeers() {
 		if d := s.settings.inForce; s.cfg.Learns && peer.report().IsUndecided && (d == nil || d.Yields) {
 			return false

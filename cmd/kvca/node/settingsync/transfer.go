@@ -18,14 +18,11 @@ const (
 	maxMerged = 1024
 )
 
-// downloads fetches the documents and histories of one kind, one at a time. Service.mu guards it.
+// downloads fetches the documents and histories, one at a time. Service.mu guards it.
 type downloads struct {
-	kind    kind
 	current *download       // nil for none
 	merged  map[string]bool // the digests of histories that add nothing
 }
-
-func newDownloads(k kind) downloads { return downloads{kind: k, merged: make(map[string]bool)} }
 
 // download is a text that is on its way.
 type download struct {
@@ -51,14 +48,14 @@ func (d *downloads) fetch(wanted blob, from *peerState) []byte {
 	}
 	if load.from != from || time.Since(load.askedAt) >= retryEvery {
 		load.from = from
-		load.askForRest(d.kind)
+		load.askForRest()
 	}
 	return nil
 }
 
-func (d *download) askForRest(k kind) {
+func (d *download) askForRest() {
 	d.askedAt = time.Now()
-	d.from.Send(link.Deltas, wire.SettingsWant, position{k, d.Digest, len(d.text)}.encode())
+	d.from.Send(link.Deltas, wire.SettingsWant, position{d.Digest, len(d.text)}.encode())
 }
 
 // fetchDocument is fetch for a document, which may be one of those that the node has already.
@@ -81,15 +78,15 @@ func documentOf(c *candidate) *document {
 	return c.document
 }
 
-// fetchHistories passes the peers' new histories to merge, and reports whether it has had them all. merge reports whether a history
-// is valid. s.mu is held.
-func (s *Service) fetchHistories(d *downloads, merge func(plain []byte) bool) (isDone bool) {
+// mergeHistories merges the peers' histories into this node's, and reports whether it has had them all. s.mu is held.
+func (s *Service) mergeHistories() (isDone bool) {
+	d := &s.settings.downloads
 	if len(d.merged) >= maxMerged {
 		clear(d.merged)
 	}
 	for peer := range s.offeringPeers() {
-		wanted := peer.offer.Reports[d.kind].History
-		if wanted.Digest == "" || d.merged[wanted.Digest] || wanted == peer.withheld[d.kind] {
+		wanted := peer.report().History
+		if wanted.Digest == "" || d.merged[wanted.Digest] || wanted == peer.withheld {
 			continue
 		}
 		text := d.fetch(wanted, peer)
@@ -97,28 +94,19 @@ func (s *Service) fetchHistories(d *downloads, merge func(plain []byte) bool) (i
 			return false
 		}
 		if text == nil {
-			peer.withheld[d.kind] = wanted
+			peer.withheld = wanted
 			d.current = nil
 			continue
 		}
 		d.merged[wanted.Digest] = true
-		if plain, err := s.sealer.Open(text); err != nil || !merge(plain) {
-			peer.Malformed(wire.SettingsPart)
-		}
-	}
-	return true
-}
-
-// mergeHistories merges the peers' histories into this node's, and reports whether it has had them all. s.mu is held.
-func (s *Service) mergeHistories() (isDone bool) {
-	return s.fetchHistories(&s.settings.downloads, func(plain []byte) bool {
 		theirs := new(history)
-		if json.Unmarshal(plain, theirs) != nil {
-			return false
+		if plain, err := s.sealer.Open(text); err != nil || json.Unmarshal(plain, theirs) != nil {
+			peer.Malformed(wire.SettingsPart)
+			continue
 		}
 		s.settings.history.merge(theirs)
-		return true
-	})
+	}
+	return true
 }
 
 // sealHistory brings the history that peers can fetch up to date. s.mu is held.
@@ -148,7 +136,7 @@ func (s *Service) textOf(digest string) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := &s.settings
-	for _, held := range []*document{k.document, documentOf(k.own), &k.sealedHistory, s.released.offered} {
+	for _, held := range []*document{k.document, documentOf(k.own), &k.sealedHistory} {
 		if held != nil && held.Digest == digest {
 			return held.text
 		}
@@ -160,7 +148,7 @@ func (s *Service) textOf(digest string) []byte {
 func (s *Service) handlePart(from *cluster.Peer, at position, part []byte) (ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	load := [kinds]*download{s.settings.current, s.released.current}[at.kind]
+	load := s.settings.current
 	if load == nil || load.from.Peer != from || load.Digest != at.digest || len(load.text) != at.offset {
 		return true
 	}
@@ -170,7 +158,7 @@ func (s *Service) handlePart(from *cluster.Peer, at position, part []byte) (ok b
 	load.text = append(load.text, part...)
 	load.grewAt = time.Now()
 	if len(load.text) < load.Bytes {
-		load.askForRest(at.kind)
+		load.askForRest()
 	} else {
 		s.noteEvent()
 	}

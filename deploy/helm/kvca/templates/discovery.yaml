@@ -1,4 +1,3 @@
-{{- include "kvca.fillDefaults" . }}
 {{- /* What discovery reads, once in each namespace that has engines. */}}
 {{- $spaces := list }}
 {{- $withPools := list }}

@@ -1,4 +1,3 @@
-{{- include "kvca.fillDefaults" . }}
 {{- $name := include "kvca.fullname" . }}
 {{- if .Values.ingress.enabled }}
 {{- if not .Values.ingress.hosts }}

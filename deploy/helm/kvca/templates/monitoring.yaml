@@ -1,4 +1,3 @@
-{{- include "kvca.fillDefaults" . }}
 {{- if .Values.monitoring.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor

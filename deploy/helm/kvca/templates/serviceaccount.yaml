@@ -1,4 +1,3 @@
-{{- include "kvca.fillDefaults" . }}
 {{- if .Values.serviceAccount.create }}
 apiVersion: v1
 kind: ServiceAccount

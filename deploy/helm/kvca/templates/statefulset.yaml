@@ -1,4 +1,3 @@
-{{- include "kvca.fillDefaults" . }}
 # A StatefulSet for its stable names: which node owns which backend follows from
 # them, so a pod that returns under its name owns what it owned.
 apiVersion: apps/v1

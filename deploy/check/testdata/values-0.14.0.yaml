@@ -4,17 +4,23 @@ replicas: 3
 image:
   repository: kvca
   tag: ""
+  digest: ""
   pullPolicy: ""
   pullSecrets: []
 secrets:
   cluster: kvca-cluster
   keys: kvca-keys
   adminToken: ""
+  readToken: false
 backends: []
 discovery:
   services:
+    - service: vllm-engines
+      port: 8000
     - service: vllm
       port: 8000
+  pools: []
+  podRoles: false
 tls:
   secret: ""
   clientCA: false
@@ -25,19 +31,19 @@ config:
   max_kv_index_bytes: 256MiB
   body_budget: 512MiB
   drain_delay: 5s
-  drain_timeout: 60s
+  drain_timeout: 10m
 extraArgs: []
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
-terminationGracePeriodSeconds: 90
+terminationGracePeriodSeconds: 0
 resources:
   requests:
     cpu: "1"
     memory: 1280Mi
   limits:
     memory: 1280Mi
-goMemLimit: 1152MiB
+goMemLimit: ""
 ports:
   client: 8080
   admin: 8081
@@ -47,14 +53,52 @@ service:
   port: 8080
   type: ClusterIP
   annotations: {}
+ingress:
+  enabled: false
+  className: ""
+  hosts: []
+  tlsSecret: ""
+  annotations:
+    nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
+    nginx.ingress.kubernetes.io/proxy-buffering: "off"
+    nginx.ingress.kubernetes.io/proxy-body-size: "0"
+httpRoute:
+  enabled: false
+  parentRefs: []
+  hostnames: []
+picker:
+  enabled: false
+  from: []
 serviceAccount:
+  create: true
+  name: ""
   annotations: {}
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532 # reads the secrets
+  seccompProfile:
+    type: RuntimeDefault
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+omitUserIDs: false
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}
 tolerations: []
 affinity: {}
 priorityClassName: ""
+topologySpreadConstraints:
+  - maxSkew: 1
+    topologyKey: topology.kubernetes.io/zone
+    whenUnsatisfiable: ScheduleAnyway
+  - maxSkew: 1
+    topologyKey: kubernetes.io/hostname
+    whenUnsatisfiable: ScheduleAnyway
 disruption:
   maxUnavailable: 1
 autoscaling:
@@ -64,25 +108,22 @@ autoscaling:
   requestsInFlight: 500
 networkPolicy:
   enabled: true
+  clientsFrom: []
   adminFrom:
     - namespaceSelector:
         matchLabels:
           kubernetes.io/metadata.name: monitoring
   agentsFrom: []
   enginesTo:
-    - podSelector:
-        matchLabels:
-          app.kubernetes.io/name: vllm
+    - podSelector: {}
   enginePorts: [8000, 5557, 5657]
-  dnsTo:
-    - namespaceSelector:
-        matchLabels:
-          kubernetes.io/metadata.name: kube-system
-    - ipBlock:
-        cidr: 169.254.20.10/32
+  dnsTo: []
   apiServerTo: []
+  tracesTo: []
   extraEgress: []
 monitoring:
   enabled: false
   interval: 15s
+  caKey: tls.crt
+  runbookBase: ""
   labels: {}
