@@ -1,11 +1,14 @@
 package proxy
 
 import (
+	"fmt"
 	"maps"
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"kvca/proxy/backend"
@@ -145,16 +148,131 @@ func TestStatusNamesAFallbackThatRejectsRequests(t *testing.T) {
 	}
 }
 
-func TestARateLimitOnTheHealthCheckIsNoOutage(t *testing.T) {
+func TestAProviderServesAsAFallbackWhateverItsModelListDoes(t *testing.T) {
+	for name, list := range map[string]http.HandlerFunc{
+		"missing": status(404), "forbidden": status(403), "rate limited": status(429), "broken": status(500),
+		"a web page": answers(200, "text/html", "<html>"), "slow": delayed(7*time.Second, answersJSON(`{"data":[]}`)),
+	} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			f.add("own", status(503))
+			hosted := f.start("hosted", chatAnswer)
+			hosted.route("/health", status(400))
+			hosted.route("/v1/models", list)
+			f.register(backend.Config{ID: "hosted", APIKey: "k", Models: []string{"big"}})
+			for range 3 {
+				time.Sleep(25 * time.Minute)
+				if r := f.ask(chatPath, chat("hi")); r.status != 200 || f.statusOf("hosted").Health != "healthy" {
+					f.Errorf("%v; the provider is %+v", r, f.statusOf("hosted"))
+				}
+			}
+		}, with(withProviderAsFallback))
+	}
+}
+
+// addHosted adds a provider of the model big at a base path. Its handler gets every request, probes too.
+func (f *virtualFleet) addHosted(c backend.Config, basePath string, handler http.HandlerFunc) {
+	f.serve(f.listen("hosted"), &http.Server{Handler: handler})
+	c.ID, c.URL = "hosted", "http://hosted"+basePath
+	f.must(f.pool.Add(c))
+	synctest.Wait()
+}
+
+func TestAnIdleProviderIsLeftAloneUntilRequestsFail(t *testing.T) {
 	inVirtualFleet(t, "provider", func(f *virtualFleet) {
-		hosted := f.addProvider("", chatAnswer)
-		hosted.route("/health", status(404))
-		hosted.route("/v1/models", status(429))
-		time.Sleep(time.Minute)
-		if s := f.statusOf("hosted"); s.Health != "healthy" {
-			f.Errorf("the provider is %s: %s", s.Health, s.LastError)
+		var asked atomic.Int64
+		f.addHosted(backend.Config{Kind: backend.KindProvider, Models: []string{"big"}}, "", func(w http.ResponseWriter, r *http.Request) {
+			asked.Add(1)
+			status(401)(w, r)
+		})
+		asked.Store(0)
+		f.want(f.ask(chatPath, `{"model":"unknown"}`), 404)
+		time.Sleep(20 * time.Minute)
+		if asked.Load() != 0 {
+			f.Errorf("the provider got %d probes", asked.Load())
+		}
+		f.servers[len(f.servers)-1].Close()
+		f.want(f.ask(chatPath, `{"model":"big"}`), 502)
+		if health := f.statusOf("hosted").Health; health != "unhealthy" {
+			f.Errorf("after a refused connection it is %s", health)
+		}
+		f.start("hosted", chatAnswer)
+		time.Sleep(5 * time.Second)
+		if health := f.statusOf("hosted").Health; health != "healthy" {
+			f.Errorf("after its return it is %s", health)
 		}
 	})
+}
+
+func TestABaseURLWithAVersionGetsNoSecondOne(t *testing.T) {
+	for _, c := range []struct{ kind, base, root string }{
+		{backend.KindProvider, "/api/v3", "/api/v3"},
+		{backend.KindProvider, "/v1beta/openai/", "/v1beta/openai"},
+		{backend.KindProvider, "/v2/abc/openai/v1", "/v2/abc/openai/v1"},
+		{backend.KindProvider, "/v2/abc/openai", "/v2/abc/openai/v1"},
+		{backend.KindProvider, "/vendor", "/vendor/v1"},
+		{backend.KindEngine, "/api/v1/services/e/proxy", "/api/v1/services/e/proxy/v1"},
+	} {
+		inVirtualFleet(t, c.base, func(f *virtualFleet) {
+			routes := http.NewServeMux()
+			routes.Handle(c.root+"/models", answersJSON(`{"data":[{"id":"big","owned_by":"vllm"}]}`))
+			routes.HandleFunc(c.root+"/chat/completions", chatAnswer)
+			f.addHosted(backend.Config{Kind: c.kind}, c.base, routes.ServeHTTP)
+			time.Sleep(time.Hour)
+			f.want(f.ask(chatPath, `{"model":"big"}`), 200)
+		})
+	}
+}
+
+func TestAnthropicGetsItsVersionAndKeyWithoutSettings(t *testing.T) {
+	inVirtualFleet(t, "provider", func(f *virtualFleet) {
+		f.addHosted(backend.Config{Kind: backend.KindProvider, APIKey: "sk-ant-api03-k"}, "", func(w http.ResponseWriter, r *http.Request) {
+			switch h := r.Header; {
+			case h.Get("Anthropic-Version") == "" || h.Get("X-Api-Key") != "sk-ant-api03-k" || h.Get("Authorization") != "":
+				status(400)(w, r)
+			case r.URL.Path == "/v1/models":
+				answersJSON(`{"data":[{"id":"big"}]}`)(w, r)
+			default:
+				answersJSON(`{"type":"message","content":[],"stop_reason":"end_turn"}`)(w, r)
+			}
+		})
+		f.want(f.ask("/v1/messages", `{"model":"big"}`), 200)
+	})
+}
+
+func TestFurtherModelsInABodyMustBeAllowedToo(t *testing.T) {
+	tenants := with(func(c *rigConfig) {
+		c.Tenants = people{"free": {Name: "free"}, "bound": {Name: "bound", Models: []string{"big", "huge"}}}
+	})
+	atBothDoors(t, "tenants", func(f *virtualFleet) {
+		f.start("hosted", chatAnswer)
+		f.register(backend.Config{ID: "hosted", Kind: backend.KindProvider, Models: []string{"big", "small"}})
+		for fields, want := range map[string][2]int{
+			`"models":["big"],"fallbacks":null`:               {200, 200},
+			`"models":["big","small"]`:                        {200, 403},
+			`"fallbacks":[{"model":"small"}]`:                 {200, 403},
+			`"fallbacks":[{"model":"big","Model":"huge"}]`:    {403, 403},
+			`"fallbacks":"default"`:                           {403, 403},
+			`"context_window_fallbacks":[{"big":["costly"]}]`: {403, 403},
+		} {
+			for i, name := range []string{"free", "bound"} {
+				f.want(f.ask(chatPath, `{"model":"big",`+fields+`}`, "Authorization", name), want[i])
+			}
+		}
+	}, tenants)
+}
+
+func TestLoginTokensReachNoBackend(t *testing.T) {
+	atBothDoors(t, "engine", func(f *virtualFleet) {
+		var in inbox
+		f.add("e", in.serve)
+		for _, path := range []string{chatPath, "/own"} {
+			in.sent(f, "", path, chat("hi"), "Cf-Access-Jwt-Assertion", "login", "X-Auth-Request-Access-Token", "login",
+				"X-Forwarded-Access-Token", "login", "Cookie", "_oauth2_proxy_0=login; theme=dark; CF_Authorization=login")
+			if strings.Contains(fmt.Sprint(in.header), "login") || path == "/own" && in.header.Get("Cookie") != "theme=dark" {
+				f.Errorf("%s: the engine got %v", path, in.header)
+			}
+		}
+	}, with(func(c *rigConfig) { c.Paths = []string{"/own"} }))
 }
 
 func TestAProviderGetsNoIdentityBesideTheHeadersAndTheBody(t *testing.T) {

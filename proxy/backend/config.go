@@ -31,7 +31,8 @@ type Config struct {
 	ID string `json:"id"`
 
 	// URL is the base that request paths are appended to: http, https or h2c
-	// (HTTP/2 without TLS), a host, an optional port and base path.
+	// (HTTP/2 without TLS), a host, an optional port and base path. For a provider, it is the base
+	// URL that the provider's documentation gives for OpenAI's or Anthropic's SDK.
 	URL string `json:"url"`
 
 	// Kind is KindProvider for a hosted API outside the operator's network, or KindEngine. Default: as Backend.IsProvider
@@ -210,7 +211,7 @@ func (c Config) resolve() (Config, *url.URL, error) {
 	if urlErr == nil && c.ID == "" {
 		c.ID = hostPort(base)
 	}
-	if urlErr == nil && strings.HasSuffix(strings.TrimRight(c.URL, "/"), "/v1") {
+	if urlErr == nil && endsInV1(c.URL) && !hasVersion(base) { // else the /v1 matters: see pathBelowVersion
 		c.URL = base.String()
 	}
 	c.Weight = cmp.Or(c.Weight, 1)
@@ -332,6 +333,8 @@ func cutVersion(u *url.URL) (*url.URL, error) {
 	without.Path, without.RawPath = base, ""
 	return nil, fmt.Errorf("url: %q is the address of one endpoint: want %s", u, &without)
 }
+
+func endsInV1(url string) bool { return strings.HasSuffix(strings.TrimRight(url, "/"), "/v1") }
 
 // validPort reports whether a URL's port is one, or none is given.
 func validPort(port string) bool {

@@ -3,6 +3,7 @@ package backend
 import (
 	"net/http"
 	"slices"
+	"strings"
 	"sync/atomic"
 
 	"kvca/internal/credentials"
@@ -13,14 +14,17 @@ type apiKey struct {
 	secret string
 	header string
 	value  []string
+	// isAnthropics marks an API key of Anthropic without a configured header. Anthropic's SDK sends
+	// it as X-Api-Key. Other vendors of that API document a bearer token.
+	isAnthropics bool
 }
 
 // newAPIKey returns a bearer token, or the plain secret if header names where it goes.
 func newAPIKey(secret, header string) *apiKey {
 	if header == "" {
-		return &apiKey{secret, "Authorization", []string{"Bearer " + secret}}
+		return &apiKey{secret, "Authorization", []string{"Bearer " + secret}, strings.HasPrefix(secret, "sk-ant-api")}
 	}
-	return &apiKey{secret, http.CanonicalHeaderKey(header), []string{secret}}
+	return &apiKey{secret, http.CanonicalHeaderKey(header), []string{secret}, false}
 }
 
 // equal reports whether an engine can't tell the keys apart. nil is no key.

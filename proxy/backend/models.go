@@ -33,6 +33,8 @@ func (w *watcher) fetchCards(ctx context.Context) ([]dialect.ModelCard, error) {
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("read /v1/models: %w", err)
+	case isMissingPath(status) && w.findsListBelowV1(ctx):
+		return w.fetchCards(ctx)
 	case status == http.StatusUnauthorized || status == http.StatusForbidden:
 		return nil, fmt.Errorf("read /v1/models: status %d: want the engine's key in api_key_file", status)
 	case status != http.StatusOK && !isMissingPath(status):

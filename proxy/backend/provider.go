@@ -1,13 +1,17 @@
 package backend
 
 import (
+	"context"
 	"maps"
 	"net/http"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"kvca/proxy/backend/dialect"
+	"kvca/proxy/backend/health"
 )
 
 // The values of Config.Kind.
@@ -23,11 +27,13 @@ const (
 //
 // Unless Config.Kind decides, a provider is a backend with its own API key that is no known engine, and that either has a
 // publicly trusted certificate or serves a fallback model. The caller must not hold b.mu.
-func (b *Backend) IsProvider() bool {
+func (b *Backend) IsProvider() bool { return b.isProviderWith(b.Dialect()) }
+
+func (b *Backend) isProviderWith(d *dialect.Dialect) bool {
 	if kind := *b.kind.Load(); kind != "" {
 		return kind == KindProvider
 	}
-	if b.Dialect() != dialect.Generic || !b.HasKey() {
+	if d != dialect.Generic || !b.HasKey() {
 		return false
 	}
 	return b.hasPublicCertificate() || b.servesFallback()
@@ -51,10 +57,99 @@ func (b *Backend) servesFallback() bool {
 // SetFallbackModels tells the pool which models are fallbacks of others, for IsProvider. The pool keeps the list.
 func (p *Pool) SetFallbackModels(models []string) { p.fallbackModels.Store(&models) }
 
+// messagesPath is the root of Anthropic's API.
+const messagesPath = "/v1/messages"
+
+var versionSegment = regexp.MustCompile(`/v\d+((alpha|beta)\d*)?(/|$)`)
+
+// hasVersion reports whether a URL's path has an API version, such as /v4 or /v1beta.
+func hasVersion(u *url.URL) bool { return versionSegment.MatchString(u.Path) }
+
+// pathBelowVersion returns what is appended for a path to a base URL that has its own version.
+//
+// A provider gets what the SDKs append: /chat/completions from OpenAI's SDK, and /v1/messages from
+// Anthropic's. An engine keeps the /v1, since the version then belongs to a proxy in front of it.
+// So does a provider whose model list was found only below /v1. The dialect is ignored, because it
+// comes from that list.
+func (b *Backend) pathBelowVersion(path string) string {
+	if !strings.HasPrefix(path, "/v1/") || strings.HasPrefix(path, messagesPath) {
+		return path
+	}
+	if b.needsV1.Load() || !b.isProviderWith(dialect.Generic) {
+		return path
+	}
+	return strings.TrimPrefix(path, "/v1")
+}
+
+// findsListBelowV1 looks for a model list that was missing where OpenAI's SDK expects it.
+func (w *watcher) findsListBelowV1(ctx context.Context) bool {
+	if strings.HasSuffix(w.client.RequestURI(dialect.ModelsPath), dialect.ModelsPath) {
+		return false
+	}
+	status, _ := w.get(ctx, "/v1"+dialect.ModelsPath, nil) // pathBelowVersion removes one /v1
+	w.needsV1.Store(status == http.StatusOK)
+	return status == http.StatusOK
+}
+
+const (
+	// providerProbeInterval is the time between two probes of one kind at a healthy provider. It is
+	// long enough for a serverless backend to scale to zero.
+	providerProbeInterval = 30 * time.Minute
+	// providerChecks is how many times longer than an engine's probe a provider's probe may take.
+	providerChecks = 5
+)
+
+// checkProvider is the health check of a provider, which only shows that its API can be reached.
+// Many providers have no model list, or reject the request for it. Real requests decide the rest,
+// through the circuit breaker.
+func (w *watcher) checkProvider(ctx context.Context) (health.ProbeResult, error) {
+	status, err := w.get(ctx, dialect.ModelsPath, nil)
+	if err == errTooLong || err == nil && status < http.StatusBadGateway && !w.client.LacksCertificate() {
+		return health.ProbeOK, nil
+	}
+	return w.explainProbe(status, err)
+}
+
+// postponeProviderProbes puts off a healthy provider's probes, unless there is a reason for one.
+func (w *watcher) postponeProviderProbes(now time.Time) {
+	w.mu.Lock()
+	isWell := w.cond.IsUp() && w.cond.LatestProbe() == health.ProbeOK && w.cond.BreakerState() != health.BreakerOpen
+	w.mu.Unlock()
+	if !isWell {
+		return
+	}
+	postpone := func(due *time.Time, last time.Time, isNeeded bool) {
+		if !isNeeded && now.Sub(last) < providerProbeInterval {
+			*due = latest(*due, now.Add(w.pool.config.HealthInterval))
+		}
+	}
+	reports := w.Reported()
+	isBusy := w.pool.registry.Active(w.facts) > 0 || reportedRequests(&reports.Load) > 0
+	postpone(&w.nextHealth, w.probedAt, w.healthAsked)
+	postpone(&w.nextModels, w.modelsAt, w.modelsAsked || len(reports.Models.Names()) == 0)
+	postpone(&w.nextScrape, w.ownScrapeAt, isBusy && !w.scrapedAt.IsZero())
+}
+
+// versionHeader is required by Anthropic's API, and anthropicVersion is what its SDKs send.
+const versionHeader = "Anthropic-Version"
+
+var anthropicVersion = []string{"2023-06-01"}
+
+// headerOfProbes is the header of a GET that the gateway itself sends. Anthropic lists its models
+// only to a request with a version, and other providers ignore that header.
+func (s *sender) headerOfProbes() http.Header {
+	if !s.isProvider() {
+		return s.probeHeader
+	}
+	header := maps.Clone(s.probeHeader)
+	header[versionHeader] = anthropicVersion
+	return header
+}
+
 // providerRequestHeaders are the request headers that a hosted API needs. A provider also gets clientSecrets, which its own key
 // replaces, and loopHeader, which has only the random names of gateways.
 var providerRequestHeaders = []string{
-	"Content-Type", "Accept", "Accept-Encoding", "Anthropic-Version", "Anthropic-Beta", "Openai-Beta",
+	"Content-Type", "Accept", "Accept-Encoding", versionHeader, "Anthropic-Beta", "Openai-Beta",
 	"Sec-Websocket-Key", "Sec-Websocket-Version", "Sec-Websocket-Protocol", "Sec-Websocket-Extensions",
 }
 
@@ -65,12 +160,16 @@ var providerResponseHeaders = []string{
 	"Upgrade", "Sec-Websocket-Accept", "Sec-Websocket-Protocol", "Sec-Websocket-Extensions",
 }
 
-// filterRequestHeader returns the part of a client's header that the backend may get. It does not change header.
-func (s *sender) filterRequestHeader(header http.Header) http.Header {
+// filterRequestHeader returns the part of a client's header that the backend may get at a
+// target. It does not change header.
+func (s *sender) filterRequestHeader(target string, header http.Header) http.Header {
 	if !s.isProvider() {
 		return header
 	}
 	kept := http.Header{"User-Agent": {"kvca"}}
+	if strings.HasPrefix(target, messagesPath) { // engines don't need it, so their clients may omit it
+		kept[versionHeader] = anthropicVersion
+	}
 	hasKey := header.Get("Authorization")+header.Get("X-Api-Key")+header.Get("Api-Key") != "" // an organization belongs to a key
 	for name, values := range header {
 		isCredential := hasKey && name != "Cookie" && slices.Contains(clientSecrets[:], name)

@@ -41,8 +41,8 @@ type loopMarker interface {
 func (s *sender) acceptedKey() *apiKey { return s.keys.Load().accepted.Load() }
 
 // sendWithKeys calls send with the outgoing header, and again for each further key while the engine answers 401. It returns the last answer.
-func (s *sender) sendWithKeys(header http.Header, send func(http.Header) (*http.Response, error)) (resp *http.Response, err error) {
-	header = s.filterRequestHeader(header)
+func (s *sender) sendWithKeys(target string, header http.Header, send func(http.Header) (*http.Response, error)) (resp *http.Response, err error) {
+	header = s.filterRequestHeader(target, header)
 	s.keys.Load().try(refusesRequestKey, func(key *apiKey) int {
 		if resp != nil {
 			_ = resp.Body.Close()
@@ -68,12 +68,12 @@ func statusOf(resp *http.Response) int {
 // target is the path and query as the client sent them. The header is not changed. Failures are of type
 // *Error, for Classify and ReportEnd, except for the context's own. See upstream.Client.Do for the rest.
 func (s *sender) Do(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
-	return s.sendWithKeys(header, func(h http.Header) (*http.Response, error) { return s.client.Do(ctx, method, target, h, body) })
+	return s.sendWithKeys(target, header, func(h http.Header) (*http.Response, error) { return s.client.Do(ctx, method, target, h, body) })
 }
 
 // DoCommand is Do for a control request. It has connections of its own, so it never waits for the requests that it would end.
 func (s *sender) DoCommand(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
-	return s.sendWithKeys(header, func(h http.Header) (*http.Response, error) { return s.client.DoCommand(ctx, method, target, h, body) })
+	return s.sendWithKeys(target, header, func(h http.Header) (*http.Response, error) { return s.client.DoCommand(ctx, method, target, h, body) })
 }
 
 // DoAsAdmin is DoCommand with Config.AdminKey, if there is one. Of two admin keys, the second is sent after a 401.
@@ -109,12 +109,12 @@ func (s *sender) adminHeader(header http.Header, key string) http.Header {
 // PostOnce is Do for a request that must not arrive twice. Where Do would send it again, the error
 // wraps ErrStaleConnection.
 func (s *sender) PostOnce(ctx context.Context, target string, header http.Header, body []byte) (*http.Response, error) {
-	return s.sendWithKeys(header, func(h http.Header) (*http.Response, error) { return s.client.PostOnce(ctx, target, h, body) })
+	return s.sendWithKeys(target, header, func(h http.Header) (*http.Response, error) { return s.client.PostOnce(ctx, target, h, body) })
 }
 
 // Upgrade is Do for a WebSocket. The body of a 101 is the connection itself: see upstream.Client.Upgrade.
 func (s *sender) Upgrade(ctx context.Context, target string, header http.Header) (*http.Response, error) {
-	return s.sendWithKeys(header, func(h http.Header) (*http.Response, error) { return s.client.Upgrade(ctx, target, h) })
+	return s.sendWithKeys(target, header, func(h http.Header) (*http.Response, error) { return s.client.Upgrade(ctx, target, h) })
 }
 
 // Delegate starts watching a request that another proxy sends. Close it, or the body that SetBody makes.
@@ -133,7 +133,7 @@ func (s *sender) PlainAddress() string { return s.client.PlainAddress() }
 
 // Outgoing returns the target and the header as Do would send them. It does not change header.
 func (s *sender) Outgoing(target string, header http.Header) (string, http.Header) {
-	return s.client.RequestURI(target), s.outgoingHeader(s.filterRequestHeader(header))
+	return s.client.RequestURI(target), s.outgoingHeader(s.filterRequestHeader(target, header))
 }
 
 // outgoingHeader is the header as this backend is sent it: with the gateway's mark against
@@ -159,7 +159,11 @@ func (s *sender) headerWithKey(header http.Header, key *apiKey) http.Header {
 		for _, name := range clientSecrets {
 			delete(header, name)
 		}
-		header[key.header] = key.value
+		if key.isAnthropics && header[versionHeader] != nil && s.isProvider() {
+			header["X-Api-Key"] = []string{key.secret}
+		} else {
+			header[key.header] = key.value
+		}
 	}
 	return header
 }
@@ -195,7 +199,7 @@ func (s *sender) sendProbe(ctx context.Context, path string) (resp *http.Respons
 		if resp != nil {
 			discard(resp)
 		}
-		resp, err = s.client.Probe(ctx, path, s.headerWithKey(s.probeHeader, key))
+		resp, err = s.client.Probe(ctx, path, s.headerWithKey(s.headerOfProbes(), key))
 		return statusOf(resp)
 	})
 	return resp, err
@@ -249,7 +253,7 @@ func (s *sender) testNewKey(ctx context.Context) {
 	if !choice.untested.Load() {
 		return
 	}
-	resp, err := s.client.Probe(ctx, dialect.ModelsPath, s.headerWithKey(s.probeHeader, choice.keys[0]))
+	resp, err := s.client.Probe(ctx, dialect.ModelsPath, s.headerWithKey(s.headerOfProbes(), choice.keys[0]))
 	if err != nil {
 		return
 	}

@@ -51,6 +51,7 @@ type watcher struct {
 	warned          bool // that it lists no models
 	returning       bool // is being inspected after an outage
 	healthAsked     bool // the next health check was asked for, so no peer's stands in for it
+	modelsAsked     bool // the next reading of the model list was asked for
 
 	probedAt   time.Time
 	scrapedAt  time.Time // of the last scrape that had metrics
@@ -108,7 +109,8 @@ func (b *Backend) watch(ctx context.Context) {
 		case <-b.inbox.wake:
 			w.handleWake()
 		case done := <-b.inbox.listRequests:
-			if !w.listTimedOut { // else each reading would put off the health check that finds it frozen
+			hasFixedModels := w.IsProvider() && len(w.Config().Models) > 0
+			if !w.listTimedOut && !hasFixedModels { // each late reading would put off the health check that finds it frozen
 				w.withProbePermit(ctx, func(ctx context.Context) { w.readModels(ctx, false) })
 			}
 			done <- struct{}{}
@@ -142,6 +144,9 @@ func (w *watcher) tick(ctx context.Context) {
 	if (w.pool.adding.Load() || w.pool.discovering.Load()) && w.isHealthy() {
 		w.postpone(now)
 	}
+	if w.IsProvider() {
+		w.postponeProviderProbes(now)
+	}
 	if !now.Before(w.dueHealth()) {
 		w.probe(ctx)
 	}
@@ -173,7 +178,7 @@ func (w *watcher) isHealthy() bool {
 // models and its generation are right when requests return to it.
 func (w *watcher) probe(ctx context.Context) {
 	onlyPath := w.beginHealthCheck()
-	timeout := w.pool.config.HealthTimeout
+	timeout := w.probeTimeout()
 	if w.generates {
 		timeout *= generatingChecks
 	}
@@ -228,8 +233,19 @@ func (w *watcher) recordProbe(ctx context.Context, v health.ProbeResult, err err
 // something: SGLang's /health looks for the outcome once a second.
 const generatingChecks = 3
 
+// probeTimeout is how long a health check, or a reading of the model list, may take.
+func (w *watcher) probeTimeout() time.Duration {
+	if w.IsProvider() {
+		return providerChecks * w.pool.config.HealthTimeout
+	}
+	return w.pool.config.HealthTimeout
+}
+
 // checkHealth does the check. An engine without /health is asked for its models.
 func (w *watcher) checkHealth(ctx context.Context) (health.ProbeResult, error) {
+	if w.IsProvider() && w.Dialect() == dialect.Generic {
+		return w.checkProvider(ctx)
+	}
 	status, err := w.get(ctx, w.healthPath, nil)
 	for err == nil && isMissingPath(status) && w.healthPath != dialect.ModelsPath {
 		if w.asksReadyPath() {
@@ -239,6 +255,11 @@ func (w *watcher) checkHealth(ctx context.Context) (health.ProbeResult, error) {
 		}
 		status, err = w.get(ctx, w.healthPath, nil)
 	}
+	return w.explainProbe(status, err)
+}
+
+// explainProbe is classifyProbe, with advice for a backend that wants a client certificate.
+func (w *watcher) explainProbe(status int, err error) (health.ProbeResult, error) {
 	result, err := classifyProbe(status, err)
 	if status/100 == 4 && w.client.LacksCertificate() {
 		err = fmt.Errorf("%w; %s", err, upstream.MissingCertificateAdvice)
@@ -270,7 +291,7 @@ func (w *watcher) detectDialect(cards []dialect.ModelCard) {
 
 // inspectEngine reads what a backend is before it is used, for the first time or again.
 func (w *watcher) inspectEngine(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, w.pool.config.HealthTimeout)
+	ctx, cancel := context.WithTimeout(ctx, w.probeTimeout())
 	defer cancel()
 	w.mu.Lock()
 	suspect := w.cond.MayHaveRestarted()
@@ -291,8 +312,9 @@ func (w *watcher) inspectEngine(ctx context.Context) {
 // engine has the address, and counts as a restart. fresh says that the caller has counted one already.
 func (w *watcher) readModels(ctx context.Context, fresh bool) {
 	w.beginModelReading()
+	w.modelsAsked = false
 	w.nextModels = w.modelsAt.Add(timing.Jitter(modelsInterval))
-	ctx, cancel := context.WithTimeout(ctx, w.pool.config.HealthTimeout)
+	ctx, cancel := context.WithTimeout(ctx, w.probeTimeout())
 	defer cancel()
 	w.testNewKey(ctx)
 	cards, err := w.fetchCards(ctx)
@@ -356,6 +378,7 @@ func (w *watcher) handleWake() {
 	if !w.inbox.relist.Swap(false) {
 		return
 	}
+	w.modelsAsked = true
 	w.shared.modelsDigest = 0
 	if asked := w.modelsAt.Add(leastModelsGap); asked.Before(w.nextModels) {
 		w.nextModels = asked

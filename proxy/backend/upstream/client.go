@@ -164,6 +164,9 @@ func (c *Client) joinURL(u *url.URL, target string) {
 	if path == "" || path[0] != '/' {
 		path = "/" + path
 	}
+	if c.config.MapPath != nil {
+		path = c.config.MapPath(path)
+	}
 	if !strings.Contains(path, "%") && u.RawPath == "" {
 		u.Path += path
 		return
@@ -190,6 +193,8 @@ type Config struct {
 	Backend string
 	// Base is what targets are joined to. Its scheme is http, https or h2c.
 	Base *url.URL
+	// MapPath returns what is appended to Base for a path, from any goroutine. It is optional.
+	MapPath func(path string) string
 	// TLS returns the settings for the next handshake, from any goroutine. Only https needs it.
 	TLS func() *tls.Config
 	// Dial connects to HOST:PORT, and looks up a name.
@@ -299,10 +304,8 @@ func (c *Client) PlainAddress() string {
 // Probe sends a GET on the connection for probes, and waits as long as ctx lasts. The caller closes the
 // response's body. Any response is a sign of life.
 func (c *Client) Probe(ctx context.Context, path string, header http.Header) (*http.Response, error) {
-	e := &roundTrip{method: http.MethodGet, url: *c.base, header: header}
-	path, e.url.RawQuery, _ = strings.Cut(path, "?")
-	e.url.Path += path
-	e.url.RawPath = ""
+	e := &roundTrip{method: http.MethodGet, header: header}
+	c.joinURL(&e.url, path)
 	resp, err := c.probes.roundTrip(ctx, e)
 	if err == nil {
 		c.stalls.markAlive()

@@ -2,6 +2,7 @@ package intake
 
 import (
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -36,13 +37,44 @@ const (
 	sglangPriority = "X-Override-Priority"
 )
 
-// dropUnderscores removes headers with underscores, as nginx does. Some servers read them as
-// hyphens, so X_Gateway_Priority would bypass setPriority.
-func dropUnderscores(h http.Header) {
+// dropUnsafeHeaders removes login tokens. It also removes an untrusted client's headers with
+// underscores, as nginx does. Some servers read them as hyphens, so X_Gateway_Priority would bypass
+// setPriority.
+func (cl *Caller) dropUnsafeHeaders(h http.Header) {
 	for name := range h {
-		if strings.Contains(name, "_") {
+		if hasLoginToken(name) || !cl.Trusted && strings.Contains(name, "_") {
 			delete(h, name)
 		}
+	}
+}
+
+// hasLoginToken reports whether a single sign-on proxy sends the user's token in a header. With
+// that token, an engine could act as the user in other applications.
+func hasLoginToken(header string) bool {
+	switch header {
+	case "Cf-Access-Jwt-Assertion", "Cf-Access-Token", // Cloudflare Access
+		"X-Forwarded-Access-Token", "X-Auth-Request-Access-Token", // oauth2-proxy
+		"X-Amzn-Oidc-Accesstoken", "X-Amzn-Oidc-Data", // AWS load balancers
+		"X-Ms-Token-Aad-Access-Token", "X-Ms-Token-Aad-Id-Token", "X-Ms-Token-Aad-Refresh-Token", // Azure
+		"X-Goog-Iap-Jwt-Assertion", "X-Pomerium-Jwt-Assertion", "X-Authentik-Jwt":
+		return true
+	}
+	return false
+}
+
+// loginCookies are the prefixes of the cookies in which those proxies keep a login.
+var loginCookies = []string{
+	"CF_Authorization", "_oauth2_proxy", "AWSELBAuthSessionCookie", "AppServiceAuthSession",
+	"GCP_IAAP_AUTH_TOKEN", "__Host-GCP_IAP_AUTH_TOKEN", "_pomerium", "authentik_proxy",
+}
+
+func dropLoginCookies(h http.Header) {
+	cookies := slices.DeleteFunc(strings.Split(strings.Join(h["Cookie"], "; "), ";"), func(cookie string) bool {
+		return slices.ContainsFunc(loginCookies, func(prefix string) bool { return strings.HasPrefix(strings.TrimSpace(cookie), prefix) })
+	})
+	delete(h, "Cookie")
+	if kept := strings.TrimSpace(strings.Join(cookies, ";")); kept != "" {
+		h["Cookie"] = []string{kept}
 	}
 }
 
@@ -51,15 +83,15 @@ func (cl *Caller) PrepareHeader(c *Client) {
 	h := c.Request.Header
 	stripHopByHop(h)
 	delete(h, "Expect")
-	if !c.Endpoint.Custom {
+	if c.Endpoint.Custom {
+		dropLoginCookies(h)
+	} else {
 		delete(h, "Cookie") // no engine's API has any; browsers send those of other programs on this host
 	}
 	if c.Endpoint.Computes && !c.Endpoint.Custom {
 		h["Accept-Encoding"] = []string{"identity"} // the scanner can't read compressed answers
 	}
-	if !cl.Trusted {
-		dropUnderscores(h)
-	}
+	cl.dropUnsafeHeaders(h)
 	if cl.IsRestricted(c.Config) {
 		bodyfilter.StripHeaders(h)
 	}

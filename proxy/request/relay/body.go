@@ -18,6 +18,9 @@ import (
 func (t *Try) adaptBody(body *bodyfilter.Draft, b *backend.Backend) error {
 	var rules bodyfilter.Rules
 	isProvider, path := b.IsProvider(), t.Call.Client.Endpoint.Path
+	if err := t.Call.CheckOtherModels(body.Text, b); err != nil {
+		return err
+	}
 	if t.isProvider = isProvider; isProvider {
 		rules = t.Call.ProviderRules()
 	} else {

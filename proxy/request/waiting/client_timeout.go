@@ -22,7 +22,8 @@ const codexTimeout = 5 * time.Minute
 // here, and part E tests the agents.
 func FirstTokenTimeout(h http.Header, stated time.Duration) time.Duration {
 	own, userAgent := NamedTimeout(h), headers.First(h, "User-Agent")
-	isCodex := hasPrefixFold(userAgent, "codex") // such as codex_cli_rs and Codex Desktop
+	// Codex calls itself codex_cli_rs or Codex Desktop. Inside an editor, it takes the editor's name.
+	isCodex := hasPrefixFold(userAgent, "codex") || h["X-Codex-Turn-Metadata"] != nil
 	if isCodex {
 		own = min(cmp.Or(own, codexTimeout), codexTimeout)
 	}

@@ -23,6 +23,7 @@ func TestFirstTokenTimeoutIsThatOfTheWholeChain(t *testing.T) {
 		"Claude Code":         {sdk("600", "User-Agent", "claude-cli/2.1.358 (external, cli)"), 10 * minute, 10 * minute},
 		"Codex":               {[]string{"User-Agent", "codex_cli_rs/0.177.3"}, 5 * minute, 5 * minute},
 		"Codex's desktop app": {[]string{"User-Agent", "Codex Desktop/0.177.4"}, 5 * minute, 5 * minute},
+		"Codex in an editor":  {[]string{"User-Agent", "zed/0.240", "X-Codex-Turn-Metadata", "{}"}, 5 * minute, 5 * minute},
 		"a hurried Codex":     {[]string{"User-Agent", "codex_exec/0.177.3", "X-Stainless-Timeout", "60"}, minute, minute},
 	} {
 		h := http.Header{}

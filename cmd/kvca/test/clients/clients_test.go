@@ -34,8 +34,13 @@ func startGateway(t *testing.T, engines int) *gateway {
 
 func startGatewayWith(t *testing.T, flags map[string][]string) *gateway {
 	t.Helper()
+	return startGatewayFrom(t, "", flags)
+}
+
+func startGatewayFrom(t *testing.T, configFile string, flags map[string][]string) *gateway {
+	t.Helper()
 	maps.Copy(flags, map[string][]string{"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "gossip": {"off"}})
-	settings, err := config.Load(config.Sources{Flags: flags})
+	settings, err := config.Load(config.Sources{File: configFile, Flags: flags})
 	if err != nil {
 		t.Fatal(err)
 	}
