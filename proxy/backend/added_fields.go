@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"kvca/proxy/backend/dialect"
@@ -26,6 +27,7 @@ type FieldSupport struct {
 	engine     *reported.Latest
 	timeout    time.Duration // of a test request
 	rejectedAt sync.Map      // a time.Time for each fieldAtPath; the added fields and the endpoints bound it
+	takesUsage atomic.Bool   // see ReportUsageTaken
 }
 
 // Rejects reports whether the engine is known to reject a request that has a field at a path.
@@ -52,4 +54,21 @@ func (f *FieldSupport) Test(ctx context.Context, field, path, model string) (isR
 	}
 	f.rejectedAt.Store(fieldAtPath{field, path}, time.Now())
 	return true
+}
+
+const streamOptions = "stream_options"
+
+// ReportUsageTaken records that a provider has served a request that asked for its stream's usage.
+func (f *FieldSupport) ReportUsageTaken() { f.takesUsage.Store(true) }
+
+// TakesUsage reports whether ReportUsageTaken was called. Until then, any 400 may be caused by
+// stream_options, since not every provider names the field that it rejects.
+func (f *FieldSupport) TakesUsage() bool { return f.takesUsage.Load() }
+
+// ReportUsageRejected records that a provider has served a request only without stream_options. It
+// does nothing once the provider has taken the field, so that no client can switch off its counts.
+func (f *FieldSupport) ReportUsageRejected(path string) {
+	if !f.TakesUsage() {
+		f.rejectedAt.Store(fieldAtPath{streamOptions, path}, time.Now())
+	}
 }

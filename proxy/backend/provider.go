@@ -130,6 +130,15 @@ func (w *watcher) postponeProviderProbes(now time.Time) {
 	postpone(&w.nextScrape, w.ownScrapeAt, isBusy && !w.scrapedAt.IsZero())
 }
 
+// CountsIfAsked reports whether a stream at a path has usage only with stream_options.include_usage,
+// and the backend takes that field. OpenAI's API has it, but not every provider does.
+func (b *Backend) CountsIfAsked(path string) bool {
+	if !b.IsProvider() {
+		return b.Dialect().CountsIfAsked(path)
+	}
+	return (path == "/v1/chat/completions" || path == "/v1/completions") && !b.Fields.Rejects(streamOptions, path)
+}
+
 // versionHeader is required by Anthropic's API, and anthropicVersion is what its SDKs send.
 const versionHeader = "Anthropic-Version"
 

@@ -187,6 +187,16 @@ func (s *sender) AbortWaiting(match func(*upstream.AbortTarget) bool) { s.client
 // HasKey reports whether requests carry the backend's own key in place of their client's.
 func (s *sender) HasKey() bool { return s.acceptedKey() != nil }
 
+// Secrets returns the backend's API keys, the newest first. It has one empty text if there are none.
+func (s *sender) Secrets() []string {
+	keys := s.keys.Load().keys
+	secrets := make([]string, max(len(keys), 1))
+	for i, key := range keys {
+		secrets[i] = key.secret
+	}
+	return secrets
+}
+
 // Host is the host of the backend's URL.
 func (s *sender) Host() string { return s.base.Hostname() }
 

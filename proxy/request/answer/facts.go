@@ -72,6 +72,9 @@ func kindOf(name []byte) eventKind {
 // maxResponseID bounds the id of a stored response, in bytes.
 const maxResponseID = 128
 
+// minRandomID is the length from which an id without the usual prefix can't be an ordinary word.
+const minRandomID = 16
+
 // beginJSON forgets the facts of the last event.
 func (w *Scanner) beginJSON() {
 	w.facts = facts{}
@@ -98,6 +101,13 @@ func (w *Scanner) readValue(v jsonwalk.Value) {
 		if n, ok := number(v); ok {
 			f.counts.set(v.Field, n)
 			w.pattern.addGap(v)
+		}
+	case iterationInputTokens, iterationCachedTokens, iterationOutputTokens:
+		f.counts.set(v.Field, f.counts.values[v.Field]+float64(wholeNumber(v)))
+		w.pattern.discard()
+	case durationField:
+		if seconds, err := strconv.ParseFloat(string(v.Text), 64); err == nil && seconds > 0 {
+			f.counts.set(audioSeconds, seconds)
 		}
 	case textField:
 		if isString {
@@ -158,7 +168,8 @@ func (w *Scanner) readValue(v jsonwalk.Value) {
 	case responseField:
 		f.hasResponse = true
 	case responseIDField:
-		if w.ResponseID == "" && bytes.HasPrefix(v.Text, []byte("resp_")) && len(v.Text) <= maxResponseID {
+		isID := bytes.HasPrefix(v.Text, []byte("resp_")) || w.hasAnyID && isString && len(v.Text) >= minRandomID
+		if w.ResponseID == "" && isID && len(v.Text) <= maxResponseID {
 			w.ResponseID = string(v.Text)
 		}
 	case statusField:
@@ -284,12 +295,14 @@ const (
 	OtherModel
 	// TruncatedPrompt is a response to only a part of the prompt, as its usage proves.
 	TruncatedPrompt
+	// Compressed has a coding such as Brotli, although none was requested. It hides usage and errors.
+	Compressed
 )
 
 var defectTexts = [...]string{
 	NotJSON: "a body that is not complete JSON", OnlyError: "an error with a success status",
 	NoResult: "JSON that is not a response of this API", OtherModel: "another model's response",
-	TruncatedPrompt: "a response to a truncated prompt",
+	TruncatedPrompt: "a response to a truncated prompt", Compressed: "a compressed body that was not requested",
 }
 
 // String says what the backend has sent, without any words of its own.

@@ -100,7 +100,7 @@ func (w *Scanner) LacksText() bool {
 
 // textBytes is the length of the generated text so far.
 func (w *Scanner) textBytes() int64 {
-	if w.Events || !w.hasText || !w.Success {
+	if w.Events || !w.hasText && w.shape != transcriptShape || !w.Success {
 		return w.output.textBytes
 	}
 	return w.facts.textBytes
@@ -117,6 +117,12 @@ type API struct {
 	Resumes bool
 	// HasText says that answers are generated text, whose length in tokens can be estimated.
 	HasText bool
+	// Transcribes says that the request is a recording, and the response its transcript.
+	Transcribes bool
+	// Uncompressed says that the request has asked for the coding identity.
+	Uncompressed bool
+	// HasAnyID says that the id of a stored response need not begin with resp_, as at some providers.
+	HasAnyID bool
 	// OneValue says that answers are one JSON value without generated text, such as embeddings or a count of tokens.
 	OneValue bool
 	// Stream says that the request asks for a stream.
@@ -162,7 +168,12 @@ func NewScanner(resp *http.Response, api API) Scanner {
 	w := Scanner{Success: resp.StatusCode/100 == 2, style: api.Style, Native: api.Native, knownEvents: api.KnownEvents, hasText: api.HasText}
 	w.signs = api.Signs
 	w.hidesUsage = api.HidesUsage
-	w.compressed = coding != "" && coding != "identity"
+	w.hasAnyID = api.HasAnyID
+	w.compressed = coding != "" && !strings.EqualFold(coding, "identity")
+	if w.compressed && w.Success && api.Uncompressed {
+		w.Defect = Compressed
+		w.suspended = true
+	}
 	d := &w.detector
 	d.declared, d.requested = framingOfType(kind), api.requestedFraming()
 	d.isFixed = !w.Success || w.compressed || !api.HasText || api.Stream && d.declared == d.requested

@@ -9,7 +9,9 @@ package answer
 import (
 	"bytes"
 	"cmp"
+	"math"
 	"net/http"
+	"time"
 
 	"kvca/internal/jsonwalk"
 	"kvca/proxy/backend/dialect"
@@ -44,6 +46,7 @@ type Scanner struct {
 	knownEvents bool // which events carry output, and which one is the last
 	hasText     bool // see API.HasText
 	hidesUsage  bool // see API.HidesUsage
+	hasAnyID    bool // see API.HasAnyID
 	filter      usageFilter
 	detector    framingDetector
 	engine      Engine
@@ -94,8 +97,10 @@ type Scanner struct {
 	facts          facts  // of the latest event, or of an unstreamed answer so far
 	piece          []byte // what the walker is reading
 	reported       Usage  // by usage objects
-	countedPrompt  int64  // see CountedPrompt
-	hadCacheCounts bool   // an earlier usage object had cached tokens apart from its input_tokens
+	reportedTotal  int64  // by the latest of them
+	audio          time.Duration
+	countedPrompt  int64 // see CountedPrompt
+	hadCacheCounts bool  // an earlier usage object had cached tokens apart from its input_tokens
 	batch          batchUsage
 	choices        ChoiceUsage
 	output         outputSize // of a stream
@@ -542,7 +547,10 @@ func (w *Scanner) passLines() {
 }
 
 func (w *Scanner) withheldBytes() int {
-	if !w.guarded {
+	switch {
+	case w.Defect == Compressed:
+		return math.MaxInt32
+	case !w.guarded:
 		return 0
 	}
 	return w.withheld

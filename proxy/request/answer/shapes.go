@@ -24,7 +24,12 @@ const (
 	totalTokens
 	cacheReadTokens  // Anthropic's, which its inputTokens leaves out
 	cacheWriteTokens // likewise
-	prefillNanos     // Ollama's
+	audioSeconds
+	// The sums over Anthropic's iterations. Its other counts leave out some, such as a compaction.
+	iterationInputTokens // with those that were written to a cache
+	iterationCachedTokens
+	iterationOutputTokens
+	prefillNanos // Ollama's
 	// The numbers of llama.cpp's timings.
 	timedCachedTokens
 	timedPromptTokens // without the cached ones
@@ -59,7 +64,8 @@ const (
 	doneField          // says whether an event of Ollama or llama.cpp is the last
 	nativeFinishField  // SGLang's finish_reason
 	nativeFinishTypeField
-	codeField // of an error
+	codeField     // of an error
+	durationField // of a transcript's recording, which vLLM writes as a string
 )
 
 type (
@@ -96,6 +102,11 @@ var (
 		at("input_tokens_details", inputDetails), at("input_token_details", inputDetails), // the latter in the Realtime API
 		field("cache_read_input_tokens", cacheReadTokens), field("cache_creation_input_tokens", cacheWriteTokens),
 		field("num_cached_tokens", vendorCachedTokens), field("prompt_cache_hit_tokens", vendorCachedTokens),
+		field("seconds", audioSeconds), field("prompt_audio_seconds", audioSeconds), // the latter is Mistral's
+		at("iterations", listOf(object(
+			field("input_tokens", iterationInputTokens), field("cache_creation_input_tokens", iterationInputTokens),
+			field("cache_read_input_tokens", iterationCachedTokens), field("output_tokens", iterationOutputTokens),
+		))),
 	}
 	usageMember   = at("usage", &shape{Field: usageField, Measured: true, Members: usageCounts})
 	timingsMember = at("timings", object(
@@ -123,6 +134,8 @@ var (
 		}}}),
 		timingsMember, progressMember, field("type", typeField), at("data", results), at("results", results),
 	)
+
+	transcriptShape = object(slices.Concat(openAIShape.Members, members{text("text"), field("duration", durationField)})...)
 
 	messagesShape = answerOf(
 		field("type", typeField),
@@ -178,6 +191,8 @@ func shapeOf(api API) *shape {
 	switch {
 	case api.Native:
 		return nativeShape
+	case api.Transcribes:
+		return transcriptShape
 	case api.Style == apierror.Anthropic:
 		return messagesShape
 	case api.Style == apierror.Responses:

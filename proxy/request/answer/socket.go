@@ -1,20 +1,23 @@
 package answer
 
 import (
+	"time"
+
 	"kvca/internal/jsonwalk"
 	"kvca/proxy/request/apierror"
 )
 
 // SocketScanner adds up the usage in an engine's WebSocket messages. Each usage covers one response or transcript. It keeps no message.
 type SocketScanner struct {
-	onUsage func(total Usage)
+	onUsage func(total Usage, audio time.Duration)
 	walker  jsonwalk.Walker
 	counts  counts // of the current message
 	total   Usage
+	audio   time.Duration
 }
 
 // NewSocketScanner returns a scanner that calls onUsage with the total after each message that has a usage.
-func NewSocketScanner(onUsage func(total Usage)) *SocketScanner {
+func NewSocketScanner(onUsage func(total Usage, audio time.Duration)) *SocketScanner {
 	s := &SocketScanner{onUsage: onUsage, total: Usage{Cached: -1}}
 	s.walker.Reset(realtimeShape)
 	return s
@@ -34,11 +37,15 @@ func (s *SocketScanner) ReadText(b []byte) {
 
 // EndMessage takes the end of a text message.
 func (s *SocketScanner) EndMessage() {
-	u := s.counts.usage(apierror.Responses)
+	u, audio := s.counts.usage(apierror.Responses).raisedTo(s.counts.get(totalTokens, 0)), s.counts.audio()
+	if u.Prompt == 0 {
+		u.Prompt = AudioTokens(audio)
+	}
 	s.counts = counts{}
 	s.walker.Reset(realtimeShape)
 	if u.Prompt > 0 || u.Completion > 0 {
 		s.total.add(u)
-		s.onUsage(s.total)
+		s.audio += audio
+		s.onUsage(s.total, s.audio)
 	}
 }

@@ -43,7 +43,7 @@ func (u *Usage) merge(v Usage, hadCacheCounts bool) {
 // counts has the numbers of an event or an answer, by their fields.
 type counts struct {
 	values [endOfCounts]float64
-	seen   uint16 // a bit for each field
+	seen   uint32 // a bit for each field
 }
 
 func (c *counts) set(f jsonwalk.Field, n float64) {
@@ -102,9 +102,44 @@ func (c *counts) usage(style apierror.Style) Usage {
 	if u.Prompt == 0 && u.Completion == 0 { // a reranker writes nothing, and reports only its total
 		u.Prompt = c.get(totalTokens, 0)
 	}
+	if c.has(iterationInputTokens) {
+		u.Prompt = max(u.Prompt, c.get(iterationInputTokens, 0)+c.get(iterationCachedTokens, 0))
+		u.Cached = max(u.Cached, c.get(iterationCachedTokens, -1))
+		u.Completion = max(u.Completion, c.get(iterationOutputTokens, 0))
+	}
 	u.Cached = min(u.Cached, u.Prompt)
 	return u
 }
+
+// raisedTo returns the usage with any tokens that only its total has. Those are output, such as the
+// reasoning that xAI and Gemini leave out of completion_tokens, unless the prompt has no count.
+func (u Usage) raisedTo(total int64) Usage {
+	if u.Prompt == 0 {
+		u.Prompt = max(total-u.Completion, 0)
+	}
+	u.Completion = max(u.Completion, total-u.Prompt)
+	return u
+}
+
+const (
+	// audioTokensPerSecond is the rate at which a recording counts if its engine reports no tokens.
+	// Whisper's encoder has 1,500 positions for 30 s.
+	audioTokensPerSecond = 50
+	// maxAudioSeconds is longer than any recording, and keeps a time.Duration from overflowing.
+	maxAudioSeconds = 1e6
+)
+
+func (c *counts) audio() time.Duration {
+	return time.Duration(min(c.values[audioSeconds], maxAudioSeconds) * float64(time.Second))
+}
+
+// AudioTokens returns the prompt tokens that a recording counts as.
+func AudioTokens(length time.Duration) int64 {
+	return divideUp(int64(length), int64(time.Second/audioTokensPerSecond))
+}
+
+// Audio returns the length of the request's recording as the engine has reported it, or 0.
+func (w *Scanner) Audio() time.Duration { return w.audio }
 
 // nativeUsage returns what an engine says under its own names, with llama.cpp's timings for what those leave out.
 func (c *counts) nativeUsage() Usage {
@@ -137,10 +172,12 @@ func (w *Scanner) takeCounts() {
 			w.choices.add(w.batch.current.nativeUsage())
 		}
 	}
+	w.audio = max(w.audio, f.counts.audio())
 	u := f.counts.usage(w.style)
 	if u.Prompt == 0 && f.counts.output(-1) < 0 {
 		return
 	}
+	w.reportedTotal = f.counts.get(totalTokens, 0)
 	w.output.counted = w.output.events
 	if w.reported == (Usage{}) {
 		w.reported = u
@@ -189,7 +226,7 @@ func (w *Scanner) ChoiceUsage() ChoiceUsage { return w.choices }
 
 // Usage is what the answer said, once it has gone by.
 func (w *Scanner) Usage() (Usage, bool) {
-	u := w.reported
+	u := w.reported.raisedTo(w.reportedTotal)
 	if u.Prompt == 0 {
 		u = w.batch.usage()
 	}

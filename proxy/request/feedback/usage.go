@@ -1,6 +1,7 @@
 package feedback
 
 import (
+	"cmp"
 	"time"
 
 	"kvca/proxy/request/answer"
@@ -67,6 +68,7 @@ func (f *Reporter) recordTokens(a *answer.Scanner) {
 	if tokens, estimated := a.OutputTokens(); tokens > 0 || reported {
 		r.OutputTokens, r.OutputEstimated = tokens, estimated
 	}
+	r.Audio = a.Audio()
 	if !reported {
 		f.EstimatePrompt()
 		return
@@ -87,8 +89,9 @@ func (f *Reporter) recordTokens(a *answer.Scanner) {
 
 // RecordSocketUsage takes a WebSocket's usage so far, and charges it to the tenant's limits at once, since a socket may last for hours.
 // It is called by the goroutine that reads the engine's messages, while the request's own goroutine leaves the record alone.
-func (f *Reporter) RecordSocketUsage(u answer.Usage) {
+func (f *Reporter) RecordSocketUsage(u answer.Usage, audio time.Duration) {
 	r := &f.Call.Record
+	r.Audio = audio
 	r.PromptTokens, r.CachedTokens, r.OutputTokens = u.Prompt, u.Cached, u.Completion
 	r.Uncacheable = true // the gateway sees no prompt, so it can't route for a cache
 	f.Call.Caller.Permit.SettleTokens(tenant.Tokens{Total: r.Tokens(), Cached: max(u.Cached, 0)})
@@ -126,7 +129,7 @@ func (f *Reporter) recordChoices(u answer.ChoiceUsage) {
 // EstimatePrompt records the prompt of a request on which an engine has worked, and has not counted it.
 func (f *Reporter) EstimatePrompt() {
 	if r := &f.Call.Record; f.Prompt.Request.Work != query.WorkNone {
-		r.PromptTokens, r.PromptEstimated = f.Prompt.EstimateTokens(), true
+		r.PromptTokens, r.PromptEstimated = cmp.Or(answer.AudioTokens(r.Audio), f.Prompt.EstimateTokens()), true
 		r.Uncacheable = f.isUncacheable()
 		if !r.HadOutput { // its client has left while it waited
 			f.noteBacklog()

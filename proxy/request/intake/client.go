@@ -18,6 +18,7 @@ import (
 	"kvca/proxy/listen"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/setup"
+	"kvca/proxy/request/stored"
 	"kvca/proxy/request/websocket"
 	"kvca/proxy/status/observe"
 	"kvca/router/query"
@@ -130,8 +131,14 @@ func (c *Client) checkOperator() error {
 }
 
 // ResponsePath splits the path of a stored response into its id and what follows. Both are empty for
-// other endpoints.
+// other endpoints. The id is the backend's, without a signature.
 func (c *Client) ResponsePath() (id, below string) {
+	id, below = c.SignedResponsePath()
+	return stored.Unsigned(id), below
+}
+
+// SignedResponsePath is ResponsePath with the id as the client has sent it.
+func (c *Client) SignedResponsePath() (id, below string) {
 	if c.Endpoint.HasResponseID {
 		id, below, _ = strings.Cut(c.Request.URL.Path[len(setup.ResponsesPrefix):], "/")
 	}

@@ -88,7 +88,7 @@ func (cl *Caller) PrepareHeader(c *Client) {
 	} else {
 		delete(h, "Cookie") // no engine's API has any; browsers send those of other programs on this host
 	}
-	if c.Endpoint.Computes && !c.Endpoint.Custom {
+	if c.Endpoint.HasUsage() {
 		h["Accept-Encoding"] = []string{"identity"} // the scanner can't read compressed answers
 	}
 	cl.dropUnsafeHeaders(h)

@@ -65,6 +65,11 @@ func (call *Call) IsKeptApart() bool {
 	return call.Caller.Tenant != nil && call.Env.Roster().KeepsApart(call.Config.ShareCaches)
 }
 
+// OwnsResponses reports whether the caller is a tenant whose stored responses others may not use.
+func (call *Call) OwnsResponses() bool {
+	return call.Caller.Tenant != nil && !call.Config.ShareResponses
+}
+
 // SharesBackend reports whether tenants that must not share a cache may use the backend.
 func (call *Call) SharesBackend(b *backend.Backend) bool {
 	return call.Env.Roster().KeepsApartAt(b.Reported().Models.Names(), call.Config.ShareCaches, call.Env.Allows)

@@ -3,6 +3,7 @@ package prompt
 import (
 	"bytes"
 	"cmp"
+	"crypto/hmac"
 	"encoding/json"
 	"math/rand/v2"
 	"slices"
@@ -173,26 +174,29 @@ func (n preambleNotes) Find(key uint64) (time.Duration, bool) {
 // pinStoredResponse restricts a request that names a stored response to the backend that has it.
 func (r *reader) pinStoredResponse() error {
 	inPath := r.client.Endpoint.HasResponseID
-	id, param := r.Parsed.PreviousResponseID, "previous_response_id"
+	signed, param := r.Parsed.PreviousResponseID, "previous_response_id"
 	if inPath {
-		id, _ = r.client.ResponsePath()
+		signed, _ = r.client.SignedResponsePath()
 		param = "response_id"
 	}
-	if id == "" {
+	if signed == "" {
 		return nil
 	}
 	if err := r.checkLimits(); err != nil { // a search is work for the backends
 		return err
 	}
-	if !r.Call.Config.ShareResponses && r.Call.Caller.Tenant != nil && !r.ownsResponse(id) {
-		return stored.NotFound(id, param)
+	id, signers := stored.Unsigned(signed), r.findSigners(signed)
+	if len(signers) > 0 {
+		r.Backends = signers
+	} else if r.Call.OwnsResponses() && !r.ownsResponse(id) {
+		return stored.NotFound(signed, param)
 	}
 	b, err := r.Call.Env.Responses.Find(r.client.Request.Context(), stored.Query{ID: id, Tenant: r.Call.Caller.Name(), Among: r.Backends, Header: r.client.SearchHeader()})
 	switch {
 	case err != nil:
 		return err
 	case b == nil && inPath:
-		return stored.NotFound(id, param)
+		return stored.NotFound(signed, param)
 	case b == nil:
 		return nil // an engine refuses it in its own words
 	case b.Standing() == fleet.Unhealthy, b.Standing() == fleet.Starting:
@@ -201,6 +205,23 @@ func (r *reader) pinStoredResponse() error {
 	r.Backends, r.Request.Pin = []*fleet.Backend{b}, b
 	r.Request.PreviousResponse = ResponseKey(r.Call.Config.Key, id)
 	return nil
+}
+
+// findSigners returns the providers whose key proves that a signed id belongs to the caller's tenant.
+func (r *reader) findSigners(signed string) (signers []*fleet.Backend) {
+	id := stored.Unsigned(signed)
+	if id == signed {
+		return nil
+	}
+	hasSigned := func(secret string) bool {
+		return hmac.Equal([]byte(signed), []byte(stored.Sign(id, r.Call.Caller.Name(), secret)))
+	}
+	for _, facts := range r.Backends {
+		if b := r.models.pool.Of(facts); b != nil && b.IsProvider() && slices.ContainsFunc(b.Secrets(), hasSigned) {
+			signers = append(signers, facts)
+		}
+	}
+	return signers
 }
 
 // ownsResponse reports whether the caller's tenant has made a stored response, through any node.

@@ -3,12 +3,14 @@ package prompt
 import (
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/upstream"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/intake"
+	"kvca/proxy/request/stored"
 	"kvca/proxy/request/waiting"
 	"kvca/proxy/status/finding"
 	"kvca/proxy/status/observe"
@@ -81,7 +83,8 @@ func (p *Prompt) Target() string {
 	case p.rewrittenTarget != "":
 		return p.rewrittenTarget
 	case e.HasResponseID:
-		return u.RequestURI() // of plain names only
+		signed, _ := p.Call.Client.SignedResponsePath()
+		return strings.Replace(u.RequestURI(), signed, stored.Unsigned(signed), 1) // of plain names only
 	case u.RawQuery == "":
 		return e.Path
 	default:

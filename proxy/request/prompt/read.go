@@ -195,7 +195,7 @@ func (r *reader) identifyNonJSON() error {
 }
 
 // formShare is how many bytes of a form count as one byte of a prompt: a minute of
-// speech is a megabyte or two, and some 3,000 tokens.
+// speech is a megabyte or two, and some 3,000 tokens. The bill uses the duration that the engine reports.
 const formShare = 128
 
 // describeForm returns what a form asks for, and its prefill work in bytes.

@@ -10,6 +10,7 @@ import (
 	"kvca/proxy/backend/kvtransfer"
 	"kvca/proxy/request/answer"
 	"kvca/proxy/request/apierror"
+	"kvca/proxy/request/stored"
 	"kvca/router/ticket"
 	"kvca/state/cbr"
 )
@@ -36,11 +37,26 @@ func (t *Try) adaptBody(body *bodyfilter.Draft, b *backend.Backend) error {
 		rules.Strip = append(rules.Strip, "service_tier")
 	}
 	rules.Set = t.separateTenant(b, !slices.Contains(rules.Strip, "cache_salt"), !isProvider)
+	if t.Call.Client.Endpoint.Style == apierror.Responses {
+		t.prepareSignatures(&rules, b)
+	}
 	if isProvider && t.Call.Client.IsForm() {
 		t.Call.HideFormUser(body)
 		return nil
 	}
 	return apierror.FromFilter(body.Apply(&rules))
+}
+
+// prepareSignatures removes the signature from the id of the previous response, and has the ids in a
+// provider's response signed. See stored.Sign.
+func (t *Try) prepareSignatures(rules *bodyfilter.Rules, b *backend.Backend) {
+	signed := t.Prompt.Parsed.PreviousResponseID
+	if id := stored.Unsigned(signed); id != signed {
+		rules.Set = append(rules.Set, bodyfilter.Member{Name: "previous_response_id", Value: id})
+	}
+	if t.isProvider && t.Call.OwnsResponses() {
+		t.signer = &stored.Signer{Tenant: t.Call.Caller.Name(), Secret: b.Secrets()[0]}
+	}
 }
 
 // Target returns the path and the query that the attempt's backend gets.
@@ -101,9 +117,15 @@ func (t *Try) hasOwnTransfer() bool {
 }
 
 // Take returns the next piece of the response that the client may have. See answer.Reader.Take.
-func (t *Try) Take() []byte {
+func (t *Try) Take() (piece []byte) {
+	a := t.Outcome.Answer
 	if t.countLimit == nil {
-		return t.Outcome.Answer.Take()
+		piece = a.Take()
+	} else {
+		piece = t.countLimit.Take(a)
 	}
-	return t.countLimit.Take(t.Outcome.Answer)
+	if t.signer == nil || !a.Success {
+		return piece
+	}
+	return t.signer.Sign(piece, a.Err != nil, a.ResponseID, stored.Unsigned(t.Prompt.Parsed.PreviousResponseID))
 }

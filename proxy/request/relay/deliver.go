@@ -149,7 +149,7 @@ func (t *Try) SetAnswerHeader(from http.Header, stream bool) {
 	if stream {
 		c.Header[nginxBufferingHeader] = []string{"no"}
 	}
-	if stream || t.countLimit != nil { // keep-alives or an error event may be added, or counts changed
+	if stream || t.countLimit != nil || t.signer != nil { // keep-alives or an error event may be added, or counts and ids changed
 		delete(c.Header, "Content-Length")
 	}
 }

@@ -1,10 +1,12 @@
 package relay
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"kvca/proxy/backend/dialect"
@@ -224,9 +226,18 @@ func (c *Responder) tunnel(t *Try) error {
 	if c.call.Caller.Tenant != nil {
 		keyValid = t.Prompt.KeyStillValid
 	}
+	var mayOwe atomic.Bool // the socket has used tokens since its limits were checked
 	c.call.Service.Sockets.Carry(websocket.Ends{
 		Client: conn, Backend: end, Header: head, Early: early, Idle: c.call.Config.SocketIdle, WriteIdle: c.call.Config.WriteIdle, KeyValid: keyValid,
-		Messages: answer.NewSocketScanner(t.Feedback.RecordSocketUsage),
+		Messages: answer.NewSocketScanner(func(total answer.Usage, audio time.Duration) {
+			t.Feedback.RecordSocketUsage(total, audio)
+			mayOwe.Store(true)
+		}),
+		AwaitTokens: func(ctx context.Context) {
+			if mayOwe.Swap(false) {
+				c.call.Caller.Permit.AwaitTokens(ctx)
+			}
+		},
 	})
 	return nil
 }

@@ -23,6 +23,7 @@ import (
 	"kvca/proxy/request/rank"
 	"kvca/proxy/request/retry"
 	"kvca/proxy/request/split"
+	"kvca/proxy/request/stored"
 	"kvca/proxy/request/websocket"
 	"kvca/router/fleet"
 	"kvca/router/query"
@@ -49,6 +50,7 @@ type Try struct {
 	isProvider  bool               // the backend is one
 	addedFields intake.AddedFields // those that the backend gets
 	countLimit  *answer.CountLimit // nil unless tenants share the backend's cache
+	signer      *stored.Signer     // nil unless a provider stores a tenant's response
 }
 
 // Open begins an attempt in a value that is zero or closed. The caller must close the try.
@@ -163,6 +165,7 @@ func (s *Sender) Send(ctx context.Context, splits *split.Service, t *Try) {
 		return
 	case o.Status()/100 == 2:
 		t.awaitOutput() // which may find a failure
+		t.noteUsageSupport()
 	}
 	t.NoteFailure()
 }
@@ -478,14 +481,28 @@ func (t *Try) prepareUsage(b *backend.Backend) error {
 	return nil
 }
 
+// noteUsageSupport records whether a provider that has begun a response takes stream_options.
+func (t *Try) noteUsageSupport() {
+	switch b := t.Outcome.Source; {
+	case !t.isProvider || !t.Outcome.Began():
+	case t.askedUsage:
+		b.Fields.ReportUsageTaken()
+	case t.past.WasUsageRefusedBy(b):
+		b.Fields.ReportUsageRejected(t.Call.Client.Endpoint.Path)
+	}
+}
+
 // wantsUsage reports whether the prompt's stream would have no usage, and every engine that may get this attempt takes
 // the question for it.
 func wantsUsage(p *prompt.Prompt, b *backend.Backend) bool {
 	c := p.Call
 	takes := func(b *backend.Backend) bool {
-		return b != nil && b.Dialect().CountsIfAsked(c.Client.Endpoint.Path) && !b.IsProvider()
+		return b != nil && b.CountsIfAsked(c.Client.Endpoint.Path)
 	}
 	if !p.Parsed.Stream || p.Parsed.IncludeUsage || c.Config.KeepStreamOptions || c.Client.IsForm() || !takes(b) {
+		return false
+	}
+	if c.OutOfReach != nil && b.IsProvider() && !b.Fields.TakesUsage() { // a data plane could not retry
 		return false
 	}
 	mayGoElsewhere := c.OutOfReach != nil && c.Config.PickerFallbacks > 0
@@ -496,6 +513,7 @@ func wantsUsage(p *prompt.Prompt, b *backend.Backend) bool {
 func (t *Try) AnswerAPI() answer.API {
 	api := t.Call.Client.Endpoint.API().At(t.Outcome.Source)
 	api.HidesUsage = t.askedUsage
+	api.HasAnyID = t.isProvider
 	api.Stream = !t.Prompt.Request.Unstreamed
 	api.HoldsSpaceUntil = t.Call.Record.Began.Add(t.Call.Config.StreamKeepalive)
 	api.Background = t.Prompt.Parsed.Background

@@ -138,6 +138,11 @@ func (h *History) MayAskForUsage() bool {
 	return h.latest(func(f *failedAttempt) bool { return f.verdict == usageRefused }) == nil
 }
 
+// WasUsageRefusedBy reports whether b has refused the question for the stream's usage.
+func (h *History) WasUsageRefusedBy(b *backend.Backend) bool {
+	return h.latest(func(f *failedAttempt) bool { return f.verdict == usageRefused && f.source == b }) != nil
+}
+
 // MaySendFlex reports whether attempts may keep the client's service tier "flex", since no engine has refused it.
 func (h *History) MaySendFlex() bool {
 	return h.latest(func(f *failedAttempt) bool { return f.verdict == flexRefused }) == nil

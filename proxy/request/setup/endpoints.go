@@ -42,8 +42,8 @@ func init() {
 		{Path: "/tokenize", Tokenizes: true},
 		{Path: "/detokenize", Tokenizes: true},
 
-		{Path: "/v1/audio/transcriptions", Computes: true, Form: true},
-		{Path: "/v1/audio/translations", Computes: true, Form: true},
+		{Path: "/v1/audio/transcriptions", Computes: true, Form: true, transcribes: true},
+		{Path: "/v1/audio/translations", Computes: true, Form: true, transcribes: true},
 		{Path: "/v1/audio/speech", Computes: true},
 		{Path: "/v1/images/generations", Computes: true},
 		{Path: "/v1/images/edits", Computes: true, Form: true},
@@ -203,7 +203,9 @@ type Endpoint struct {
 	PromptOnly bool
 	// Tokenizes says that the path turns text into token ids, or back.
 	Tokenizes bool
-	streams   streaming
+	// transcribes says that the path turns a recording into text.
+	transcribes bool
+	streams     streaming
 	// NeedsModel says whether a body without a model is refused; else the only
 	// model there is answers.
 	NeedsModel bool
@@ -273,8 +275,12 @@ func (e *Endpoint) API() answer.API {
 	return answer.API{
 		Style: e.Style, Native: e.Native, KnownEvents: e.KnownEvents(), Resumes: e.HasResponseID,
 		HasText: e.CBR != cbr.Other && e.Computes, OneValue: e.PromptOnly || e.Tokenizes || e.NeedsModel && !e.Computes,
+		Transcribes: e.transcribes, Uncompressed: e.HasUsage(),
 	}
 }
+
+// HasUsage reports whether the gateway reads token counts from the path's responses.
+func (e *Endpoint) HasUsage() bool { return e.Computes && !e.Custom || e.HasResponseID }
 
 // AcceptsCacheSalt reports whether vLLM or SGLang takes a cache_salt at the endpoint.
 func (e *Endpoint) AcceptsCacheSalt() bool {

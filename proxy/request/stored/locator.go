@@ -1,8 +1,9 @@
 // Package stored knows which backend keeps a response of /v1/responses, and which tenant made it.
 //
 // A node that does not know the backend asks all of them. If none has the response, a retrieval gets 404 and a
-// follow-up the engine's own error. For vLLM and SGLang the tenant is marked in the id, by request_id. For other
-// backends the locator knows only the responses that its own node has forwarded: see prompt.Prompt.ShareOwner.
+// follow-up the engine's own error. For vLLM and SGLang the tenant is marked in the id, by request_id. A
+// provider's id gets a signature: see Sign. For other backends the locator knows only the responses
+// that its own node has forwarded: see prompt.Prompt.ShareOwner.
 package stored
 
 import (

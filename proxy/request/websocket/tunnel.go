@@ -2,6 +2,7 @@
 package websocket
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net"
@@ -33,6 +34,8 @@ type socketTunnel struct {
 	keyValid   func() bool  // whether its tenant still may have it; nil without tenants
 	closing    sync.Once
 	timer      *time.Timer
+	life       context.Context // ends with cut
+	end        context.CancelFunc
 }
 
 // Set holds the open WebSockets. The zero value is ready.
@@ -108,6 +111,8 @@ type Ends struct {
 	KeyValid func() bool
 	// Messages reads the backend's text messages.
 	Messages MessageReader
+	// AwaitTokens returns when the client's next bytes may pass, or when its context ends.
+	AwaitTokens func(context.Context)
 }
 
 // Carry completes the handshake and copies both ways. It returns when both connections are closed.
@@ -117,12 +122,13 @@ func (s *Set) Carry(e Ends) {
 	s.add(t)
 	defer s.remove(t)
 	if t.sendHandshake(e.Header, e.Early, e.WriteIdle) {
-		t.run(e.WriteIdle, e.Messages)
+		t.run(&e)
 	}
 }
 
 func newSocketTunnel(client net.Conn, backend io.ReadWriteCloser, idle time.Duration, keyValid func() bool) *socketTunnel {
 	s := &socketTunnel{client: client, backend: backend, keyValid: keyValid}
+	s.life, s.end = context.WithCancel(context.Background())
 	s.idleLimit.Store(int64(idle))
 	s.lastActive.Store(time.Now().UnixNano())
 	s.timer = time.AfterFunc(time.Hour, s.check) // check reads s.timer, so the real time is set only after this assignment
@@ -158,6 +164,7 @@ func (s *socketTunnel) check() {
 // cut closes both ends, which ends both goroutines.
 func (s *socketTunnel) cut() {
 	s.closing.Do(func() {
+		s.end()
 		s.client.Close()
 		s.backend.Close()
 	})
@@ -182,12 +189,26 @@ func (s *socketTunnel) sendHandshake(head http.Header, early []byte, limit time.
 }
 
 // run carries bytes both ways until both sides have ended.
-func (s *socketTunnel) run(writeIdle time.Duration, messages MessageReader) {
-	fromBackend := io.TeeReader(s.backend, &frameReader{messages: messages})
+func (s *socketTunnel) run(e *Ends) {
+	fromBackend := io.TeeReader(s.backend, &frameReader{messages: e.Messages})
 	var other panics.Group
-	other.Go(func() { s.copyOneWay(&timedWriter{s.client, writeIdle, time.Time{}}, fromBackend) })
-	s.copyOneWay(s.backend, s.client)
+	other.Go(func() { s.copyOneWay(&timedWriter{s.client, e.WriteIdle, time.Time{}}, fromBackend) })
+	s.copyOneWay(s.backend, &limitedClient{s.client, func() { e.AwaitTokens(s.life) }})
 	other.Wait()
+}
+
+// limitedClient holds back what a client has sent until await returns. TCP then stops the client.
+type limitedClient struct {
+	io.Reader
+	await func()
+}
+
+func (c *limitedClient) Read(b []byte) (int, error) {
+	n, err := c.Reader.Read(b)
+	if n > 0 {
+		c.await()
+	}
+	return n, err
 }
 
 // copyOneWay carries one direction. The end of a side is passed on as such; then the other

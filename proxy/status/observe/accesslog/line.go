@@ -74,6 +74,7 @@ func (e *encoder) outcome(r *observe.Record) {
 	e.count("changed_tokens", r.Account.Changed)
 	e.text("miss_cause", string(r.Account.Cause()))
 	e.known("output_tokens", r.OutputTokens)
+	e.seconds("audio_seconds", r.Audio)
 	e.flag("prompt_estimated", r.PromptEstimated)
 	e.flag("output_estimated", r.OutputEstimated)
 	e.flag("streamed", r.Streamed)
