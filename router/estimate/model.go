@@ -12,6 +12,8 @@ import (
 type Model struct {
 	// Answers estimates the lengths of the model's responses.
 	Answers Answers
+	// PromptTimes estimates the duration of the model's requests that generate no tokens.
+	PromptTimes PromptTimes
 	// LoadSeconds is the time that a backend needs to load the model.
 	LoadSeconds average.Mean
 	// Forgone is the time that requests have lost because the model was not loaded on one more backend, in bytes of

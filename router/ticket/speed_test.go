@@ -59,6 +59,32 @@ func TestSlowBackendGetsLessWorkUntilItRecovers(t *testing.T) {
 	}
 }
 
+func TestShortEmbeddingsShowOnlyABackendThatIsReallySlow(t *testing.T) {
+	for factor, want := range map[float64][2]int{1: {70, 130}, 8: {0, 10}} {
+		g := routertest.New(t, 2, nil)
+		second, got := g.Members[1], 0
+		for i := range 300 {
+			size := 40 << g.Random.IntN(7)
+			req := routertest.Request(cbr.Bootstrap)
+			req.Work, req.Unstreamed, req.Bytes = query.WorkPrompt, true, int64(size)
+			ticket := g.MustRoute(req)
+			seconds := (0.02 + float64(size)/50_000) * (0.7 + 0.6*g.Random.Float64())
+			if ticket.Backend == second {
+				seconds *= factor
+			}
+			if ticket.Backend == second && i >= 100 {
+				got++
+			}
+			g.Clock += time.Duration(seconds * float64(time.Second))
+			ticket.Begin()
+			ticket.Close()
+		}
+		if got < want[0] || got > want[1] {
+			t.Errorf("a backend that takes %v times as long got %d of 200 requests", factor, got)
+		}
+	}
+}
+
 // The time of an ordinary backend follows over hundreds of answers, and each backend's own over tens.
 func TestAFleetThatSlowsDownHasNoSlowBackend(t *testing.T) {
 	g := routertest.New(t, 2, nil)

@@ -15,6 +15,11 @@ import (
 const (
 	// minStepTokens is the shortest response whose duration is dominated by decode steps and not by overhead.
 	minStepTokens = 8
+	// minPromptTime is the time below which differences come from the network, and not from an engine's speed.
+	minPromptTime = 5 * time.Millisecond
+	// promptTimeWeight is the weight of a request that generates no tokens as a sample of slowness. Its time varies more
+	// than a mean over many decode steps.
+	promptTimeWeight = 0.25
 	// maxDoubtShare is the largest fraction of a prefill that may be uncertain while its length still counts as known.
 	maxDoubtShare = 0.125
 )
@@ -27,7 +32,7 @@ const (
 //	model load time   the time to first token of a request that loads the model, unless it is non-streaming
 //	wait for a slot   the duration of any request that runs the model
 //	decode step time  the duration of a complete response that was not queued for a slot or for KV memory
-//	backend speed     the decode step time, or the prefill speed for a request that generates no tokens
+//	backend speed     the decode step time, or the duration of a request that generates no tokens
 //
 // The other estimates are based on the token counts of responses: see Ticket.Observe.
 
@@ -155,6 +160,9 @@ func (t *Ticket) measureEnd() {
 	if t.timing.timesPrefill && isKnown && !buffered && t.timing.beginShowsPrefill(now) && !t.Backend.ReportsPrefillTime() {
 		t.measurePrefill(float64(t.timing.ahead+own), float64(own), took)
 	}
+	if t.timing.timesPrefill && isKnown && t.work == query.WorkPrompt {
+		t.measurePromptWork(own, took, now)
+	}
 	t.measureSteps(now, totals)
 }
 
@@ -193,12 +201,16 @@ func (t *Ticket) measureLength() {
 func (t *Ticket) measurePrefill(bytes, own float64, took time.Duration) {
 	b, now := t.Backend, t.issuer.tables.Now()
 	sample := estimate.PrefillSample{Bytes: bytes, OwnBytes: own, Seconds: took.Seconds() / t.model.SlownessOf(b, now)}
-	// Prefill measures a backend's slowness only for requests without decode steps. Steps are the better measure,
-	// because a byte of prefill takes longer in a long prompt, and backends receive different prompts.
-	if rate, learned := t.model.PrefillRate(); learned && t.work == query.WorkPrompt {
-		b.LearnSlowness(took.Seconds(), bytes/rate, sample.Weight(), now)
-	}
 	t.model.AddPrefill(sample)
+}
+
+// measurePromptWork updates the backend's slowness from a request that generates no tokens. own is the
+// part of its prompt that was computed, in bytes. The caller holds the ticket's lock.
+func (t *Ticket) measurePromptWork(own int64, took, now time.Duration) {
+	bytes, seconds := float64(t.timing.ahead+own), max(took, minPromptTime).Seconds()
+	share := float64(own) / max(bytes, 1) // the prompts ahead of it may have been almost finished
+	ordinary := t.model.PromptTimes.Add(bytes, seconds/t.model.SlownessOf(t.Backend, now), share*share)
+	t.Backend.LearnSlowness(seconds, ordinary, promptTimeWeight*share*share, now)
 }
 
 // ObserveTimePerToken records the mean time per token of the whole stream, or 0 if it could not be measured. Without
