@@ -210,12 +210,11 @@ func TestEmbeddingOfATruncatedInputIsWithheld(t *testing.T) {
 	}{
 		"truncated to the batch size":     {"/v1/embeddings", long(1, 16_000), 2048, 400},
 		"read whole":                      {"/v1/embeddings", long(1, 16_000), 4000, 200},
-		"exactly the batch size":          {"/v1/embeddings", long(1, 8192), 2048, 200},
+		"exactly the batch size":          {"/v1/embeddings", long(1, 8192), 2048, 400},
 		"words that the model lacks":      {"/v1/embeddings", strings.Repeat(strings.Repeat("กข", 100)+" ", 30), 32, 200},
 		"Korean with few different words": {"/v1/embeddings", strings.Repeat("우리는 학교에서 공부를 합니다 ", 1250), 2048, 400},
 		"token IDs":                       {"/v1/embeddings", ids(2100), 2048, 400},
 		"token IDs read whole":            {"/v1/embeddings", ids(2100), 2100, 200},
-		"uncounted special tokens":        {"/v1/embeddings", ids(2050), 2048, 200},
 		"lists of token IDs":              {"/v1/embeddings", [][]int{ids(3000), ids(10)}, 2058, 400},
 		"lists of token IDs read whole":   {"/v1/embeddings", [][]int{ids(2000), ids(2000)}, 3996, 200},
 		"Ollama's API allows truncation":  {"/api/embed", long(1, 16_000), 2048, 200},
@@ -226,6 +225,50 @@ func TestEmbeddingOfATruncatedInputIsWithheld(t *testing.T) {
 			r := f.ask(c.path, fmt.Sprintf(`{"model":"m","input":%s}`, input))
 			if r.status != c.want || r.err != nil || c.want == 400 && !strings.Contains(r.text, "num_batch") {
 				f.Errorf("%.300v", r)
+			}
+		})
+	}
+}
+
+// embedsUpTo reads at most limit tokens of each input, and counts a word or a token ID as a token.
+func embedsUpTo(limit int) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		var asked struct{ Input json.RawMessage }
+		json.NewDecoder(r.Body).Decode(&asked)
+		inputs := []json.RawMessage{asked.Input}
+		if start := string(asked.Input[:2]); start == `["` || start == "[[" {
+			inputs = nil
+			json.Unmarshal(asked.Input, &inputs)
+		}
+		tokens := 0
+		for _, input := range inputs {
+			tokens += min(len(strings.FieldsFunc(string(input), func(c rune) bool { return c == ' ' || c == ',' })), limit)
+		}
+		answersJSON(fmt.Sprintf(`{"data":[{"embedding":[0]}],"usage":{"prompt_tokens":%d}}`, tokens))(w, r)
+	}
+}
+
+func TestEachLongInputOfABatchIsCheckedForTruncation(t *testing.T) {
+	words := func(count int) string { return strings.Repeat("ab ", count-1) + "ab" }
+	for name, c := range map[string]struct {
+		input                 any
+		limit, want, requests int
+	}{
+		"one long text among many":     {append(slices.Repeat([]string{words(300)}, 30), words(2100)), 2048, 400, 3},
+		"one long list of token IDs":   {[][]int{make([]int, 5), make([]int, 2060)}, 2046, 400, 3},
+		"a larger batch size":          {[]string{words(9), words(4100)}, 4096, 400, 3},
+		"a long text that fits":        {[]string{words(9), words(3000)}, 4096, 200, 2},
+		"a text of a round length":     {[]string{words(9), words(2048)}, 4096, 200, 3},
+		"short texts need no checking": {slices.Repeat([]string{words(900)}, 30), 2048, 200, 1},
+	} {
+		atBothDoors(t, name, func(f *virtualFleet) {
+			s := f.addConfirmedServer("a", 8192)
+			s.answer(embedsUpTo(c.limit))
+			input, _ := json.Marshal(c.input)
+			before := s.served.Load()
+			r := f.ask("/v1/embeddings", fmt.Sprintf(`{"model":"m","input":%s}`, input))
+			if requests := s.served.Load() - before; r.status != c.want || r.err != nil || requests > int64(c.requests) {
+				f.Errorf("after %d requests to the engine: %.300v", requests, r)
 			}
 		})
 	}

@@ -112,6 +112,9 @@ func (d *pickerDoor) send(ctx context.Context, t *relay.Try) error {
 	if err != nil {
 		return err
 	}
+	if err := t.Prompt.RefusalOfInputs(b, 0); err != nil { // the response's status can't be changed later
+		return err
+	}
 	offered := d.request.model.booker.WithFallbacks(b)
 	to := dataplane.Destination{Body: out.Body.Data, HidesClient: b.IsProvider()}
 	to.Target, to.Header = b.Outgoing(t.Target(), out.Header)

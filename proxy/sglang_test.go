@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -9,6 +10,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"kvca/bench/sim/engine"
 	"kvca/cmd/kvca/test/simtest/longtest"
@@ -264,6 +266,26 @@ func TestPairGivesTheClientItsMistakeInTheEnginesWords(t *testing.T) {
 				t.Errorf("the client got %s", text)
 			}
 			g.wantNoFailure("p0")
+		})
+	}
+}
+
+func TestSGLangsMetricsAreReadAtTheirOwnPort(t *testing.T) {
+	for apiPort, want := range map[int]bool{80: true, 30000: false} { // the latter is behind a port mapping
+		inVirtualFleet(t, fmt.Sprint(apiPort), func(f *virtualFleet) {
+			e := f.start("e", chatAnswer)
+			e.route("/v1/models", answersJSON(`{"data":[{"id":"m","owned_by":"sglang"}]}`))
+			e.route("/server_info", answersJSON(fmt.Sprintf(`{"dp_size":1,"port":%d,"metrics_server_port":9090}`, apiPort)))
+			e.route("/metrics", status(404))
+			e.route("/v1/loads", answersJSON(`{"loads":[{"num_running_reqs":1}]}`))
+			l, err := f.network.Host("e").Listen(9090)
+			f.must(err)
+			f.serve(l, &http.Server{Handler: answers(200, "text/plain", "sglang:num_running_reqs 7\n")})
+			f.register(backend.Config{ID: "e"})
+			time.Sleep(5 * time.Second)
+			if running := f.pool.Get("e").Reported().Load.Running; (running == 7) != want || running == 0 {
+				f.Errorf("the engine runs %v requests", running)
+			}
 		})
 	}
 }

@@ -17,7 +17,6 @@ import (
 	"kvca/internal/credentials"
 	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/health"
-	"kvca/proxy/backend/reported"
 	"kvca/proxy/kvindex/feed"
 	"kvca/state"
 )
@@ -46,7 +45,7 @@ type Config struct {
 
 	// Models lists the names that the backend serves. Default: what it answers at /v1/models, asked
 	// again every five seconds, so that adapters which come and go are followed. A list given here
-	// overrides the engine's.
+	// overrides the engine's. An entry that ends in * is a prefix.
 	Models []string `json:"models,omitempty"`
 
 	// CacheTokens is the size of the engine's KV cache in tokens. Default 0: as its metrics say,
@@ -389,7 +388,6 @@ func (p *Pool) applyChange(c Config, set *credentials.Set) error {
 	b.credentials.Close()
 	b.credentials = set
 	credentialChange := b.loadCredentials()
-	cards := b.Reported().Models.Cards()
 	b.mu.Unlock()
 	p.startPolling(set)
 	b.finishCredentialChange(credentialChange)
@@ -399,11 +397,7 @@ func (p *Pool) applyChange(c Config, set *credentials.Set) error {
 		b.inbox.relistNow() // its version is read with its models
 	}
 	b.publishSettings(&c)
-	names := c.Models
-	if len(names) == 0 {
-		names = reported.CardNames(cards)
-	}
-	b.setModels(names)
+	b.updateNames()
 	p.publishModels(b)
 	return nil
 }

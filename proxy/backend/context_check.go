@@ -98,7 +98,11 @@ func (b *Backend) testContexts(ctx context.Context, contextTokens int) dialect.S
 		case <-time.After(drainPoll):
 		}
 	}
-	return dialect.TestSlotContexts(b.Reported().Models.Base(), contextTokens, func(path string, bodies ...[]byte) []dialect.Reply {
+	get := func(path string, into any) error {
+		_, err := b.GetJSON(ctx, path, into)
+		return err
+	}
+	return dialect.TestSlotContexts(b.Reported().Models.Base(), contextTokens, get, func(path string, bodies ...[]byte) []dialect.Reply {
 		replies := make([]dialect.Reply, len(bodies))
 		var requests sync.WaitGroup
 		for i, body := range bodies {

@@ -231,11 +231,11 @@ func (p *Pool) Backends() []*Backend {
 	return backends
 }
 
-// Models lists the names that backends serve now, sorted.
+// Models lists the names that backends serve now, sorted. It leaves out prefixes.
 func (p *Pool) Models() []string {
 	var names []string
 	p.directory.models.Range(func(name, s any) bool {
-		if len(p.directory.read(s.(*backendSet)).backends) > 0 {
+		if len(p.directory.read(s.(*backendSet)).backends) > 0 && !IsPrefix(name.(string)) {
 			names = append(names, name.(string))
 		}
 		return true
@@ -277,7 +277,7 @@ func (p *Pool) publishModels(b *Backend) {
 func modelRoles(models *reported.Models) map[string]modelRole {
 	roles := make(map[string]modelRole, len(models.Names()))
 	for name := range models.EverServed() {
-		roles[name] = modelRole{known: true, served: models.Serves(name)}
+		roles[name] = modelRole{known: true, served: models.Serves(name), adapter: models.IsUnloaded(name)}
 	}
 	for _, c := range models.Cards() {
 		if role, known := roles[c.ID]; known && reported.IsAdapter(c) {
@@ -510,7 +510,7 @@ func (p *Pool) ScaledToZero() []string {
 	var names []string
 	for name, empty := range p.sourceModels() {
 		backends, _ := p.Model(name)
-		if empty && len(backends) == 0 {
+		if empty && len(backends) == 0 && !IsPrefix(name) {
 			names = append(names, name)
 		}
 	}

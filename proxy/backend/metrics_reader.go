@@ -4,19 +4,26 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
+	"net/url"
+	"strconv"
 	"sync/atomic"
 	"time"
 
 	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/reported"
+	"kvca/proxy/backend/upstream"
 )
 
 // MetricsReader finds where an engine has its metrics, and reads them. That is /metrics for most engines, another path for NVIDIA's NIM,
-// and one path for each loaded model for llama.cpp in router mode. It is safe for concurrent use.
+// one path for each loaded model for llama.cpp in router mode, and another port for SGLang with --metrics-server-port. It is safe for
+// concurrent use.
 type MetricsReader struct {
 	sender        *sender
 	engine        *reported.Latest
+	dial          upstream.DialFunc
+	portFailedAt  atomic.Int64 // when the metrics port last failed, Unix nanoseconds
 	isNIM         atomic.Bool  // the metrics are at dialect.NIMMetricsPath
 	nimRuledOutAt atomic.Int64 // when there last were none, Unix nanoseconds
 }
@@ -76,6 +83,9 @@ func (m *MetricsReader) readMetrics(ctx context.Context, get pageGetter, load *d
 		m.isNIM.Store(false) // another engine has the address
 	}
 	status, err = get(ctx, m.engine.Get().Dialect.MetricsPath(), parse)
+	if isMissingPath(status) && m.readMetricsPort(ctx, parse) {
+		return http.StatusOK, nil
+	}
 	isRuledOut := time.Since(time.Unix(0, m.nimRuledOutAt.Load())) < noMetricsRetry/2 // the retry has jitter
 	if status != http.StatusNotFound || isRuledOut || !m.engine.Get().MayBeNIM() {
 		return status, err
@@ -87,6 +97,32 @@ func (m *MetricsReader) readMetrics(ctx context.Context, get pageGetter, load *d
 	}
 	m.isNIM.Store(true)
 	return http.StatusOK, nil
+}
+
+// metricsPortTimeout leaves a scrape the time to read the load elsewhere, if a firewall blocks the port.
+const metricsPortTimeout = time.Second
+
+// readMetricsPort reads the metrics at the port that the engine reports for them, and reports whether
+// that has worked. Behind a proxy or a port mapping, that port might belong to another engine. So
+// the URL must have the engine's own API port. The request has no key.
+func (m *MetricsReader) readMetricsPort(ctx context.Context, parse func(io.Reader) error) bool {
+	host, e := m.sender.Host(), m.engine.Get()
+	isDirect := m.sender.HostPort() == net.JoinHostPort(host, strconv.Itoa(e.Properties.APIPort))
+	if e.Properties.MetricsPort == 0 || !isDirect || time.Since(time.Unix(0, m.portFailedAt.Load())) < noMetricsRetry {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, metricsPortTimeout)
+	defer cancel()
+	at := &url.URL{Scheme: "http", Host: net.JoinHostPort(host, strconv.Itoa(e.Properties.MetricsPort)), Path: e.Dialect.MetricsPath()}
+	transport := &http.Transport{DialContext: m.dial, DisableKeepAlives: true}
+	status := 0
+	if resp, err := transport.RoundTrip((&http.Request{URL: at, Header: http.Header{}}).WithContext(ctx)); err == nil {
+		status, _ = readPage(resp, parse) // 0 after an error
+	}
+	if status != http.StatusOK {
+		m.portFailedAt.Store(time.Now().UnixNano())
+	}
+	return status == http.StatusOK
 }
 
 // readModelMetrics fills load with the sum of the metrics at these paths. An engine without loaded models has an empty load.

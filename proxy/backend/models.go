@@ -84,13 +84,15 @@ func (b *Backend) setCards(cards []dialect.ModelCard, at time.Time) (names, base
 		bases = e.Models.SetCards(cards)
 	})
 	b.mu.Unlock()
-	names = !configured && b.setModels(reported.CardNames(cards))
+	names = b.updateNames()
+	b.shareOnDemandAdapters(cards)
 	return names, names || bases
 }
 
-// setModels sets the names that the backend serves, and reports whether they have changed.
-func (b *Backend) setModels(names []string) (changed bool) {
-	b.engine.Update(func(e *reported.Engine) { changed = e.Models.SetNames(names) })
+// setModels sets the names that the backend serves, and reports whether they have changed. onDemand
+// are those of them that it serves only by a prefix.
+func (b *Backend) setModels(names []string, onDemand ...string) (changed bool) {
+	b.engine.Update(func(e *reported.Engine) { changed = e.Models.SetNames(names, onDemand...) })
 	return changed
 }
 

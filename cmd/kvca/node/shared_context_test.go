@@ -22,6 +22,7 @@ const (
 type llamaFlags struct {
 	hasOwnContexts bool // --parallel 4
 	keepsIdleSlots bool // --cache-ram 0
+	restoresSlots  bool // a cleared prompt comes back from the RAM cache, and /slots shows that it was cleared
 	build          int
 }
 
@@ -59,6 +60,12 @@ func (s *llamaServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, `{"total_slots":4,"default_generation_settings":{"n_ctx":%d},"build_info":"b%d-3c585b3"}`, llamaContext, s.build)
 	case "/metrics":
 		w.WriteHeader(http.StatusNotImplemented)
+	case "/slots":
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.restoresSlots {
+			fmt.Fprintf(w, `[{"id":0,"n_prompt_tokens":%d}]`, len(s.kept[0])/4)
+		}
 	case "/v1/completions":
 		if !s.run(w, r, llamaAnswerTime) {
 			s.overflows.Add(1)
@@ -99,7 +106,7 @@ func (s *llamaServer) begin(body []byte) (task *llamaTask, cached int) {
 	task = &llamaTask{tokens: len(body) / 4}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if request.Slot != nil && s.kept[*request.Slot] == string(body) {
+	if request.Slot != nil && (s.kept[*request.Slot] == string(body) || s.restoresSlots && s.tests.Load() > 2) {
 		cached = task.tokens - 1
 	}
 	if !s.hasOwnContexts && !s.keepsIdleSlots {
@@ -159,7 +166,7 @@ func onOneNodeAndThree(t *testing.T, test func(f *operatedFleet, start func(conf
 func TestSharedContextDoesNotOverflowWithDefaultSettings(t *testing.T) {
 	onOneNodeAndThree(t, func(f *operatedFleet, start func(string)) {
 		one := f.addLlama("one", llamaFlags{})
-		two := f.addLlama("two", llamaFlags{})
+		two := f.addLlama("two", llamaFlags{restoresSlots: true})
 		start("backend: [one=$one, two=$two]")
 		f.sendTogether(6, 1500, "")
 		if rounds := f.sendTogether(12, 1500, `"max_tokens":32000,`); rounds != 3 { // each server holds two

@@ -184,6 +184,8 @@ type Properties struct {
 	MaySleep bool
 	// BootstrapPort is where it meets decode engines if it is a prefill engine; 0 if it does not say.
 	BootstrapPort int
+	// APIPort is where it listens, and MetricsPort where it has its metrics instead; 0 if it does not say.
+	APIPort, MetricsPort int
 	// HasStorage says that it may keep prompts in a storage backend, which its flush leaves alone.
 	HasStorage bool
 	// IgnoresSaltAt has the paths at which this version or frontend ignores cache_salt.

@@ -116,7 +116,9 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 		Replicas        uint16  `json:"dp_size"`
 		Groups          uint16  `json:"attn_dp_size"`
 		BootstrapPort   uint16  `json:"disaggregation_bootstrap_port"`
-		MaxTokens       uint32  `json:"max_req_len"` // the smaller of its context and its KV pool
+		APIPort         uint16  `json:"port"`
+		MetricsPort     uint16  `json:"metrics_server_port"` // from 1.0.2 on
+		MaxTokens       uint32  `json:"max_req_len"`         // the smaller of its context and its KV pool
 		CutsPrompts     bool    `json:"allow_auto_truncate"`
 		HasTiers        bool    `json:"enable_hierarchical_cache"` // a storage backend may be attached at any time
 		HasLMCache      bool    `json:"enable_lmcache"`
@@ -142,6 +144,8 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 		Capacity:       fleet.Capacity{Slots: fleet.Count(slots, fleet.FromEngine)},
 		Ranks:          ranks,
 		BootstrapPort:  int(info.BootstrapPort),
+		APIPort:        int(info.APIPort),
+		MetricsPort:    int(info.MetricsPort),
 		MaxTokens:      int64(info.MaxTokens),
 		StepLimit:      time.Duration(min(max(info.WatchdogSeconds, 0), maxStepLimit.Seconds()) * float64(time.Second)),
 		CutsPrompts:    info.CutsPrompts,

@@ -46,8 +46,8 @@ const (
 //
 // The proof is two prompts that run together and exceed the context. That takes as long as a prefill of the whole context. So three short
 // requests come first, which spare most servers with a shared context the long ones.
-func TestSlotContexts(model string, contextTokens int, post Poster) SlotContexts {
-	if !keepsIdleSlots(model, post) {
+func TestSlotContexts(model string, contextTokens int, get Getter, post Poster) SlotContexts {
+	if !keepsIdleSlots(model, get, post) {
 		return UnknownContexts
 	}
 	words := int(longTestShare * float64(contextTokens))
@@ -67,11 +67,11 @@ func TestSlotContexts(model string, contextTokens int, post Poster) SlotContexts
 
 // keepsIdleSlots reports whether a slot still has its prompt after another slot has run a request. With a shared context, llama.cpp
 // clears idle slots, unless it is old or has --cache-ram 0. The reply must also confirm that each word of a test is at least one token.
-func keepsIdleSlots(model string, post Poster) bool {
+func keepsIdleSlots(model string, get Getter, post Poster) bool {
 	inSlot := func(slot int, word string) Reply {
 		return post(testPath, testChat(model, word, shortTestWords, map[string]any{"max_tokens": 1, "id_slot": slot}))[0]
 	}
-	if inSlot(0, " one").Status != http.StatusOK || inSlot(1, " two").Status != http.StatusOK {
+	if inSlot(0, " one").Status != http.StatusOK || inSlot(1, " two").Status != http.StatusOK || isFirstSlotEmpty(get) {
 		return false
 	}
 	var again struct {
@@ -87,6 +87,15 @@ func keepsIdleSlots(model string, post Poster) bool {
 	}
 	_ = json.Unmarshal(inSlot(0, " one").Body, &again) // an error has no counts
 	return again.Usage.Prompt >= shortTestWords && max(again.Usage.Details.Cached, again.Timings.Cached) > 0
+}
+
+// isFirstSlotEmpty reports whether /slots shows slot 0 without a prompt. A cache hit does not rule
+// that out, since newer builds restore a cleared prompt from their RAM cache.
+func isFirstSlotEmpty(get Getter) bool {
+	var slots []struct {
+		Tokens *int `json:"n_prompt_tokens"` // older builds don't report it
+	}
+	return get("/slots", &slots) == nil && len(slots) > 0 && slots[0].Tokens != nil && *slots[0].Tokens == 0
 }
 
 // testChat returns a chat whose message repeats one word.

@@ -14,7 +14,8 @@ import (
 type Models struct {
 	cards      []dialect.ModelCard
 	names      []string            // sorted
-	served     []dialect.ModelCard // a card for each of names
+	onDemand   []string            // sorted; those of names that are served only by a prefix
+	served     []dialect.ModelCard // see ServedCards
 	everServed map[string]bool
 	unlisted   map[string]bool // names that occur in responses and not in cards; at most dialect.MaxModels
 }
@@ -25,7 +26,7 @@ func (m *Models) Cards() []dialect.ModelCard { return m.cards }
 // Names returns the names that the backend serves, sorted.
 func (m *Models) Names() []string { return m.names }
 
-// ServedCards returns a card for each of Names, in the same order.
+// ServedCards returns a card for each of Names, in the same order, except for those that IsUnloaded.
 func (m *Models) ServedCards() []dialect.ModelCard { return m.served }
 
 // EverServed returns the names that the backend serves or has served.
@@ -35,6 +36,13 @@ func (m *Models) EverServed() iter.Seq[string] { return maps.Keys(m.everServed) 
 func (m *Models) Serves(name string) bool {
 	_, found := slices.BinarySearch(m.names, name)
 	return found
+}
+
+// IsUnloaded reports whether a name is served only by a prefix, and the engine does not list it. Such
+// a name counts as an adapter.
+func (m *Models) IsUnloaded(name string) bool {
+	_, isOnDemand := slices.BinarySearch(m.onDemand, name)
+	return isOnDemand && FindCard(m.cards, name).ID == ""
 }
 
 // Owner returns the owned_by field of the first card, or "" if the engine lists nothing.
@@ -56,7 +64,7 @@ func (m *Models) Base() string {
 // BaseNames returns the base models in the engine's order, or the served names if the engine lists nothing.
 func (m *Models) BaseNames() []string {
 	if len(m.cards) == 0 {
-		return slices.Clone(m.names)
+		return CardNames(m.served)
 	}
 	return CardNames(slices.DeleteFunc(slices.Clone(m.cards), IsAdapter))
 }
@@ -69,7 +77,7 @@ func (m *Models) NamesWithoutAdapters() []string {
 			adapters[c.ID] = true
 		}
 	}
-	return slices.DeleteFunc(slices.Clone(m.names), func(name string) bool { return adapters[name] })
+	return slices.DeleteFunc(slices.Clone(m.names), func(name string) bool { return adapters[name] || m.IsUnloaded(name) })
 }
 
 // SetCards stores the engine's model list, and reports whether an ID, a parent or an alias has changed.
@@ -82,16 +90,17 @@ func (m *Models) SetCards(cards []dialect.ModelCard) (changed bool) {
 	return changed
 }
 
-// SetNames sets the names that the backend serves, and reports whether they have changed.
+// SetNames sets the names that the backend serves, and reports whether they have changed. onDemand
+// are those of them that it serves only by a prefix.
 //
 // A name stays in EverServed, so that clients get 503 and not 404 while a model's last backend is away. Adapters may come and go for
 // months, so beyond dialect.MaxModels names, each new name replaces one that is no longer served.
-func (m *Models) SetNames(names []string) (changed bool) {
-	names = distinct(slices.Clone(names))
-	if slices.Equal(names, m.names) {
+func (m *Models) SetNames(names []string, onDemand ...string) (changed bool) {
+	names, onDemand = distinct(slices.Clone(names)), distinct(slices.Clone(onDemand))
+	if slices.Equal(names, m.names) && slices.Equal(onDemand, m.onDemand) {
 		return false
 	}
-	m.names = names
+	m.names, m.onDemand = names, onDemand
 	m.updateServed()
 	m.everServed = writableCopy(m.everServed)
 	for _, name := range names {
@@ -128,6 +137,7 @@ func (m *Models) updateServed() {
 			m.served[i] = card
 		}
 	}
+	m.served = slices.DeleteFunc(m.served, func(c dialect.ModelCard) bool { return m.IsUnloaded(c.ID) })
 }
 
 // ForgetUnloadedAdapters removes the adapters that a new model list lacks from EverServed. Call it before SetCards. Unlike a base model, an

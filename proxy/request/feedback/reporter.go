@@ -224,6 +224,7 @@ func (f *Reporter) noteServed(b *backend.Backend) {
 	b.ReportBegin()
 	if f.Prompt.Request.Work != query.WorkNone {
 		b.ReportComputed()
+		f.Prompt.ConfirmModel()
 	}
 	b.Refusals.ReportServed(f.Prompt.Kind())
 	if leg := f.Reservation.Ticket.Prefill; leg != nil {

@@ -49,7 +49,7 @@ func (call *Call) CheckOtherModels(body bodyfilter.Text, b *backend.Backend) err
 		return nil
 	}
 	isAllowed := func(model string) bool {
-		return (!mayRoute || call.Caller.Tenant.Allows(model)) && (!hasList || b.Reported().Models.Serves(model))
+		return (!mayRoute || call.Caller.Tenant.Allows(model)) && (!hasList || b.IsConfiguredFor(model))
 	}
 	values, err := body.Find(otherModelFields...)
 	if err != nil {

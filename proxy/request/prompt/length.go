@@ -390,7 +390,7 @@ func (p *Prompt) RefusalOfAnswer(b *backend.Backend, counted int64) error {
 	if p.MeasureIfNearContext(b) && (p.LearnCount(c, counted) || m.cannotTake(c, model)) {
 		return p.TruncationError(b)
 	}
-	return nil
+	return p.RefusalOfInputs(b, counted)
 }
 
 // MeasureIfNearContext reports whether a backend's count of tokens might prove a truncation that the API forbids. It then measures the

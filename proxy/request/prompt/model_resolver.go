@@ -30,6 +30,7 @@ type ModelResolver struct {
 
 	fallbackFor string // the model that was asked for, if another serves the request
 	unknownName string // the start of a name that no backend serves, for the request's record
+	unlisted    string // the name that backends get, if the request is routed under a prefix
 	noFallback  bool   // no other model can serve the request, as for a stored response
 }
 
@@ -68,18 +69,34 @@ func (m *ModelResolver) resolveModel(name string) (model string, rules *cbr.Rule
 		}
 		return "", nil, m.unknownModelError(name)
 	}
-	if !m.mayUse(model) {
+	if !m.mayUse(m.nameAtBackend(model)) {
 		return "", nil, modelNotAllowed(name)
 	}
 	return model, cmp.Or(m.cfg.Rules[model], m.cfg.Rules[m.pool.MainName(model)], m.cfg.Rules[""]), nil
 }
 
-// findModel is ListedName, after the model lists have been read again if no backend serves the name. A
-// request that a fallback model can serve does not wait for them.
+// nameAtBackend returns the name that backends get for a result of resolveModel.
+func (m *ModelResolver) nameAtBackend(model string) string {
+	if m.unlisted != "" && backend.IsPrefix(model) {
+		return m.unlisted
+	}
+	return model
+}
+
+// findModel is ListedName, or the prefix in a backend's models that covers an unknown name. Otherwise the
+// model lists are read again if no backend serves the name. A request that a fallback model can serve
+// does not wait for them.
 func (m *ModelResolver) findModel(name string) string {
 	m.pool.AwaitReplacement(m.call.Client.Request.Context(), m.ListedName(name))
 	model := m.ListedName(name)
-	if m.isServed(model) || !m.mayUse(model) {
+	if m.isServed(model) {
+		return model
+	}
+	if prefix := m.pool.PrefixOf(model); prefix != "" && m.pool.Ready() {
+		m.unlisted = model
+		return prefix
+	}
+	if !m.mayUse(model) {
 		return model
 	}
 	if m.chooseFallback(model) != "" {

@@ -92,6 +92,23 @@ func (p *Prompt) Target() string {
 	}
 }
 
+// NameAtBackend is the model's name in the request that backends get. It differs from Parsed.Model
+// only if that is a prefix: see backend.IsPrefix.
+func (p *Prompt) NameAtBackend() string { return p.models.nameAtBackend(p.Parsed.Model) }
+
+// ConfirmModel follows a successful response. If the request was routed under a prefix, its model is
+// known by its own name from now on, also in this request's record.
+func (p *Prompt) ConfirmModel() {
+	name, r := p.NameAtBackend(), &p.Call.Record
+	if name == p.Parsed.Model || !p.models.pool.AddOnDemandModels(name) {
+		return
+	}
+	r.Model = name
+	if r.Alias == name {
+		r.Alias = ""
+	}
+}
+
 // Origin is what a breaker needs to know of the request.
 func (p *Prompt) Origin() backend.Origin {
 	return backend.Origin{Prompt: p.fingerprint, Client: p.Call.ClientName(), Model: p.Parsed.Model, Conversation: p.SideKey.Hash}

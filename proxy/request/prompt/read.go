@@ -246,8 +246,8 @@ func (r *reader) identifyForm(boundary string) error {
 	}
 	parsed.Model, parsed.ClientModel, parsed.ModelSpan = model, name, spans[0]
 	r.setModel(parsed, work)
-	if name != model {
-		return r.body.ReplaceModel(parsed.ModelSpan, []byte(model))
+	if name != r.NameAtBackend() {
+		return r.body.ReplaceModel(parsed.ModelSpan, []byte(r.NameAtBackend()))
 	}
 	return nil
 }
@@ -294,8 +294,8 @@ func (r *reader) identifyBody() error {
 		}
 		r.identifyConversation()
 	}
-	if parsed.ClientModel != parsed.Model && parsed.ClientModel != "" { // an alias or a fallback
-		quoted, _ := json.Marshal(parsed.Model) // a string: can't fail
+	if parsed.ClientModel != r.NameAtBackend() && parsed.ClientModel != "" { // an alias or a fallback
+		quoted, _ := json.Marshal(r.NameAtBackend()) // a string: can't fail
 		return r.body.ReplaceModel(parsed.ModelSpan, quoted)
 	}
 	return nil
@@ -464,8 +464,8 @@ func (r *reader) useQueryModel(name string, parsed cbr.Request, work int) error 
 	parsed.Model = model
 	parsed.ClientModel = name
 	r.setModel(parsed, work)
-	if name != model {
-		r.rewrittenTarget = r.client.Request.URL.EscapedPath() + "?" + websocket.WithModel(r.client.Request.URL.RawQuery, model)
+	if name != r.NameAtBackend() {
+		r.rewrittenTarget = r.client.Request.URL.EscapedPath() + "?" + websocket.WithModel(r.client.Request.URL.RawQuery, r.NameAtBackend())
 	}
 	return nil
 }
@@ -492,7 +492,7 @@ func (r *reader) identifySocket() error {
 // KeyStillValid reports whether the key of an open WebSocket is still valid for its model.
 func (p *Prompt) KeyStillValid() bool {
 	t, err := p.Call.FindTenantAgain()
-	return err == nil && t.Name == p.Call.Caller.Name() && p.Call.Env.Allows(t, p.Parsed.Model)
+	return err == nil && t.Name == p.Call.Caller.Name() && p.Call.Env.Allows(t, p.NameAtBackend())
 }
 
 // identifyCommand finds the model in the query or the body. A command without one is for all engines,

@@ -252,8 +252,10 @@ func (t *Try) awaitOutput() {
 func (t *Try) withholdCutAnswer() {
 	o := &t.Outcome
 	if refusal := t.Prompt.RefusalOfAnswer(o.Source, o.Answer.CountedPrompt()); refusal != nil {
-		o.Cause = dialect.TooLong
 		o.Err = refusal
+		if refusal != prompt.ErrInputUnchecked {
+			o.Cause = dialect.TooLong
+		}
 		return
 	}
 	t.WatchForTruncation()
@@ -517,6 +519,6 @@ func (t *Try) AnswerAPI() answer.API {
 	api.Stream = !t.Prompt.Request.Unstreamed
 	api.HoldsSpaceUntil = t.Call.Record.Began.Add(t.Call.Config.StreamKeepalive)
 	api.Background = t.Prompt.Parsed.Background
-	api.Model = t.Prompt.Parsed.Model
+	api.Model = t.Prompt.NameAtBackend()
 	return api
 }
