@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -58,6 +59,22 @@ func TestARecordingCountsByItsDuration(t *testing.T) {
 			}
 		}, last.option())
 	}
+}
+
+func TestARecordingCountsByItsHeaderIfTheResponseHasNoDuration(t *testing.T) {
+	var last lastRecord
+	inVirtualFleet(t, "plain text", func(f *virtualFleet) {
+		f.add("e", answers(200, "text/plain", "a tone"))
+		for _, name := range []string{"tone.wav", "tone.flac"} {
+			recording, err := os.ReadFile("../internal/audio/testdata/" + name)
+			f.must(err)
+			form := "--b\r\nContent-Disposition: form-data; name=\"file\"\r\n\r\n" + string(recording) + "\r\n--b--\r\n"
+			f.want(f.ask("/v1/audio/transcriptions", form, "Content-Type", "multipart/form-data; boundary=b"), 200)
+			if r := last.Load(); r.PromptTokens != 100 || r.Audio != 2*time.Second {
+				f.Errorf("%s: billed %d tokens for %v", name, r.PromptTokens, r.Audio)
+			}
+		}
+	}, last.option())
 }
 
 // strictProvider streams a chat, with usage if the request has stream_options. While isStrict, it

@@ -68,7 +68,7 @@ func (f *Reporter) recordTokens(a *answer.Scanner) {
 	if tokens, estimated := a.OutputTokens(); tokens > 0 || reported {
 		r.OutputTokens, r.OutputEstimated = tokens, estimated
 	}
-	r.Audio = a.Audio()
+	r.Audio = cmp.Or(a.Audio(), f.Prompt.Audio)
 	if !reported {
 		f.EstimatePrompt()
 		return

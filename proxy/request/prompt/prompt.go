@@ -37,6 +37,8 @@ type Prompt struct {
 	Hasher *chain.Hasher
 	// SideKey decides the conversation's side in a trial.
 	SideKey waiting.SideKey
+	// Audio is the duration of the request's recording by its file's header, or 0 if that is unknown.
+	Audio time.Duration
 	// PrefixChange says where a dry run's prompt parts from its conversation's last turn, "" if it does not.
 	PrefixChange string
 

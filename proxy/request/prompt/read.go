@@ -13,9 +13,11 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
+	"kvca/internal/audio"
 	"kvca/internal/form"
 	"kvca/proxy/backend/bodyfilter"
 	"kvca/proxy/backend/ollama"
+	"kvca/proxy/request/answer"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/request/intake"
 	"kvca/proxy/request/preamble"
@@ -195,11 +197,12 @@ func (r *reader) identifyNonJSON() error {
 }
 
 // formShare is how many bytes of a form count as one byte of a prompt: a minute of
-// speech is a megabyte or two, and some 3,000 tokens. The bill uses the duration that the engine reports.
+// speech is a megabyte or two, and some 3,000 tokens. A recording of a known duration counts by that instead.
 const formShare = 128
 
 // describeForm returns what a form asks for, and its prefill work in bytes.
-func describeForm(body []byte, boundary string) (parsed cbr.Request, work int) {
+func (r *reader) describeForm(boundary string) (parsed cbr.Request, work int) {
+	body := r.body.Data
 	parsed.Media = true
 	rest := len(body)
 	form.Each(body, boundary, func(name string, start, end int) {
@@ -209,9 +212,14 @@ func describeForm(body []byte, boundary string) (parsed cbr.Request, work int) {
 		case "image", "image[]", "mask":
 			rest -= end - start
 			work += cbr.ImageBytes
+		case "file":
+			if length := audio.Duration(body[start:end]); length > 0 {
+				rest -= end - start
+				r.Audio += length
+			}
 		}
 	})
-	return parsed, work + rest/formShare
+	return parsed, work + rest/formShare + int(answer.AudioTokens(r.Audio))*bytesPerToken
 }
 
 // describeRawBody is describeForm for a body that is neither a form nor JSON. It may be one medium.
@@ -230,7 +238,7 @@ func (r *reader) describeRawBody() (parsed cbr.Request, work int) {
 // identifyForm takes the request's model from the form field "model".
 func (r *reader) identifyForm(boundary string) error {
 	spans, clear := form.Fields(r.body.Data, boundary, "model")
-	parsed, work := describeForm(r.body.Data, boundary)
+	parsed, work := r.describeForm(boundary)
 	switch {
 	case !clear && r.models.caller.HasModelList():
 		return apierror.BadRequest("invalid_form", "The form has a part that engines may parse differently: give each one header line Content-Disposition: form-data; name=\"NAME\", and end the form with its boundary.", "")

@@ -83,7 +83,7 @@ type Record struct {
 	PromptTokens, CachedTokens, OutputTokens int64
 	// A count is the engine's unless it is marked here as the gateway's estimate.
 	PromptEstimated, OutputEstimated bool
-	// Audio is the length of the request's recording, if its engine has reported that.
+	// Audio is the length of the request's recording, as its engine or else its file reports it; 0 if unknown.
 	Audio time.Duration
 	// Uncacheable says that the request has tokens and no use for a cache, as embeddings, reranking and a prompt that its engine cuts.
 	// It counts in no hit rate.
