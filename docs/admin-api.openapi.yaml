@@ -180,6 +180,7 @@ paths:
       summary: The API keys that are active on this node, and their last use on any node; not available with the read-only token
       parameters:
         - { name: tenant, in: query, schema: { type: string } }
+        - { name: revoked, in: query, schema: { type: boolean }, description: List the revoked keys instead. }
       responses:
         "200": { description: By tenant and line., content: { application/json: { schema: { $ref: "#/components/schemas/KeyList" } } } }
     post:
@@ -190,24 +191,30 @@ paths:
         "400": { description: The body is invalid., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
         "404": { description: There is no such tenant., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
         "409": { description: "The key exists, there are too many, or no node can save it.", content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
+  /keys-file:
+    get:
+      summary: The cluster's tenants, key hashes and cache salts as a keys file; not available with the read-only token
+      responses:
+        "200": { description: The keys file., content: { application/yaml: {} } }
+        "404": { description: The cluster has no tenants., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
   /keys/{key}:
     delete:
       summary: Revoke an API key on all nodes
       parameters:
-        - { name: key, in: path, required: true, schema: { type: string }, description: The key's fingerprint or hash. }
+        - { name: key, in: path, required: true, schema: { type: string }, description: "The key's fingerprint, hash or note." }
       responses:
         "200": { description: Revoked., content: { application/json: { schema: { $ref: "#/components/schemas/KeyChange" } } } }
         "404": { description: There is no such key., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
-        "409": { description: Several keys have this fingerprint., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
+        "409": { description: "Several keys have this note or fingerprint, or no node could save the change.", content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
   /keys/{key}/restore:
     post:
       summary: Restore a revoked API key on all nodes
       parameters:
-        - { name: key, in: path, required: true, schema: { type: string }, description: The key's fingerprint or hash. }
+        - { name: key, in: path, required: true, schema: { type: string }, description: "The key's fingerprint, hash or note." }
       responses:
         "200": { description: Restored., content: { application/json: { schema: { $ref: "#/components/schemas/KeyChange" } } } }
         "404": { description: There is no such key., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
-        "409": { description: Several keys have this fingerprint., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
+        "409": { description: "Several keys have this note or fingerprint, or no node could save the change.", content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
   /record:
     post:
       summary: For kvca record only; its fields may change

@@ -55,6 +55,8 @@ type AdminConfig struct {
 	InForce http.HandlerFunc
 	// Keys answers GET /keys; nil for no such route.
 	Keys admin.KeyHandlers
+	// OnDrain gets each drain and its end, if the node is alone; nil for none.
+	OnDrain func(id string, on bool)
 }
 
 // NewAdmin makes the handler of the admin listener.
@@ -62,7 +64,7 @@ func NewAdmin(c AdminConfig) http.Handler {
 	p := c.Proxy
 	if c.Cluster == nil {
 		self := state.Member{Name: p.config().Node, State: "alive", Boot: c.Boot, Link: "self", Client: c.Client, Admin: c.Admin}
-		c.Cluster = &singleNode{self: self, pool: p.env.Pool, limiter: p.env.Limiter}
+		c.Cluster = &singleNode{self: self, pool: p.env.Pool, limiter: p.env.Limiter, onDrain: c.OnDrain}
 	}
 	handler := (&admin.API{
 		Pool: p.env.Pool, Cluster: c.Cluster, KVIndex: c.KVIndex,
@@ -110,12 +112,17 @@ type Cluster interface {
 type singleNode struct {
 	self    state.Member
 	pool    *backend.Pool
-	limiter *tenant.Limiter // nil for none
+	limiter *tenant.Limiter          // nil for none
+	onDrain func(id string, on bool) // likewise
 }
 
 func (a *singleNode) Ready() bool { return true }
 
-func (a *singleNode) Drained(string, bool) {}
+func (a *singleNode) Drained(id string, on bool) {
+	if a.onDrain != nil {
+		a.onDrain(id, on)
+	}
+}
 
 func (a *singleNode) Added(backend.Config) error { return nil }
 
@@ -126,7 +133,7 @@ func (a *singleNode) Limits(most int) []quota.Status {
 	return a.limiter.LocalStatus(a.self.Name, most)
 }
 
-func (a *singleNode) Removed(string) {}
+func (a *singleNode) Removed(id string) { a.Drained(id, false) }
 
 func (a *singleNode) Status() state.ClusterStatus {
 	self := a.self

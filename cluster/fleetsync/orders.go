@@ -48,6 +48,7 @@ func (f *orders) publishDrain(id string, on bool) {
 	f.drained[id] = fact
 	f.mu.Unlock()
 	f.host.PublishFact(fact)
+	state.Wake(f.changed)
 }
 
 // catchUp takes the operators' changes that the membership has merged, and has yet to pass to apply.

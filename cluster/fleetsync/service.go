@@ -25,6 +25,10 @@ type Config struct {
 	Version string
 	// Settings are the first values of Settings.SetSettings.
 	Settings map[string]string
+	// Drains are the operators' drains and undrains that an earlier run has saved. SaveDrains gets
+	// them by backend after each pass; it may be nil.
+	Drains     []member.Fact
+	SaveDrains func(map[string]member.Fact)
 }
 
 // Service keeps the local backends in step with the peers'. Its exported methods are safe for concurrent use.
@@ -100,6 +104,11 @@ func (fs *Service) Register(host *cluster.Host) cluster.Hooks {
 // goroutine that changes the fleet.
 func (fs *Service) syncLoop(ctx context.Context) {
 	fs.Settings.publish()
+	for _, fact := range fs.cfg.Drains {
+		fs.host.PublishFact(fact)
+	}
+	fs.orders.catchUp()
+	defer fs.saveDrains()
 	changes := make(map[string]member.Fact)
 	changed := fs.changed // nil during a pause
 	var pause <-chan time.Time
@@ -120,12 +129,26 @@ func (fs *Service) syncLoop(ctx context.Context) {
 		fs.applyRosters()
 		fs.applyRoles()
 		fs.endCommands()
+		fs.saveDrains()
 		if done != nil {
 			close(done)
 		}
 		changed = nil
 		pause = time.After(wire.RosterPause(len(fs.sent.Backends)))
 	}
+}
+
+// saveDrains leaves out the undrains of backends that are gone, since pods get new names all the time.
+func (fs *Service) saveDrains() {
+	if fs.cfg.SaveDrains == nil {
+		return
+	}
+	facts := fs.orders.drains()
+	maps.DeleteFunc(facts, func(id string, fact member.Fact) bool {
+		_, isPresent := fs.drains[id]
+		return fact.Value == 0 && !isPresent && !fs.host.IsStarting()
+	})
+	fs.cfg.SaveDrains(facts)
 }
 
 // ApplyPeers returns when the fleet follows all that has come from peers so far: backends, drains, additions and removals. It also

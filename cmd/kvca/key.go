@@ -17,8 +17,8 @@ import (
 func keyCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "key",
-		Usage:       "create, revoke or list API keys in a running cluster, or add one to a keys file",
-		Subcommands: []*cli.Command{keyCreateCommand(), keyRevokeCommand(), keyRestoreCommand(), keyListCommand("list", "key list")},
+		Usage:       "create, revoke, list or export API keys in a running cluster, or add one to a keys file",
+		Subcommands: []*cli.Command{keyCreateCommand(), keyRevokeCommand(), keyRestoreCommand(), keyListCommand("list", "key list"), keyExportCommand()},
 		Description: examples(
 			"kvca key create --tenant chat --note alice > alice.key",
 			"kvca key --keys-file keys.yaml --tenant chat --class 1 > chat.key",
@@ -37,7 +37,7 @@ func keyCommand() *cli.Command {
 		},
 		Action: func(c *cli.Context) error {
 			if c.Args().Present() { // the error omits the argument, which may be a key
-				return errors.New("key: unexpected argument: want create, revoke, restore or list. Pass a key on standard input, where other users can't see it: kvca key --hash < FILE")
+				return errors.New("key: unexpected argument: want create, revoke, restore, list or export. Pass a key on standard input, where other users can't see it: kvca key --hash < FILE")
 			}
 			note := c.String("note")
 			if err := tenant.CheckNote(note); err != nil {

@@ -23,13 +23,16 @@ func keyListCommand(name, path string) *cli.Command {
 		Description: examples("kvca "+path, "kvca "+path+" --tenant acme") + "\n\n" +
 			"KEY is the key's fingerprint, as in kvca requests, kvca usage and the access log. LINE is its line in the node's\n" +
 			"keys file, if it is in that file. The read-only admin token is not enough.",
-		Flags:  append(adminFlags(), &cli.StringFlag{Name: "tenant", Usage: "only this tenant `NAME`"}),
+		Flags: append(adminFlags(),
+			&cli.StringFlag{Name: "tenant", Usage: "only this tenant `NAME`"},
+			&cli.BoolFlag{Name: "revoked", Usage: "list the revoked keys instead"},
+		),
 		Action: withoutArguments(listKeys),
 	}
 }
 
 func listKeys(c *cli.Context) error {
-	query := url.Values{"tenant": {c.String("tenant")}}
+	query := url.Values{"tenant": {c.String("tenant")}, "revoked": {strconv.FormatBool(c.Bool("revoked"))}}
 	answer, err := newAdminClient(c).call(c.Context, http.MethodGet, "/keys?"+query.Encode(), nil)
 	if err != nil {
 		return fmt.Errorf("keys: %w", err)
@@ -39,7 +42,7 @@ func listKeys(c *cli.Context) error {
 		return fmt.Errorf("keys: %w", err)
 	}
 	for _, name := range list.MissingNodes {
-		fmt.Fprintf(c.App.ErrWriter, "%s did not report its key usage, so a key may have been used there later.\n", name)
+		fmt.Fprintf(c.App.ErrWriter, "%s has restarted or does not respond, so a key may have been used there later.\n", name)
 	}
 	if c.Bool("json") {
 		return writeRaw(c.App.Writer, answer)

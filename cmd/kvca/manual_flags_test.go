@@ -17,7 +17,7 @@ const otherProgramsFlags = `
 --data-parallel-size --default-chat-template-kwargs --disable-radix-cache --disaggregation-bootstrap-port --dp-size --enable-cache-report
 --enable-feature --enable-hierarchical-cache --enable-metrics --enable-prefix-caching --enable-priority-scheduling
 --enable-prompt-tokens-details --enable-response-store --enable-scale-out --exclude-tools-when-tool-choice-none --kv-offloading-size --kv-unified
---long-prefill-token-threshold --lora-modules --lora-paths --max-model-len --metrics --migration-limit --models-dir --models-preset --no-models-autoload
+--long-prefill-token-threshold --lora-modules --lora-paths --max-model-len --metrics --metrics-server-port --migration-limit --models-dir --models-preset --no-models-autoload
 --out --parallel --prefix-match-unit --reset-then-reuse-values
 --router-mode --routing-logic --scheduling-policy --served-model-name --session-key --shutdown-timeout
 --slot-prompt-similarity --speculative-config --static-aliases --static-backends --static-models --storage

@@ -52,7 +52,7 @@ func runScript(t *testing.T, script string) string {
 	var out, errs strings.Builder
 	shell := exec.CommandContext(ctx, "bash", "-ec", script)
 	shell.Dir = folder
-	shell.Env = []string{"PATH=" + os.Getenv("PATH")}
+	shell.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + folder}
 	shell.Stdout, shell.Stderr = &out, &errs
 	shell.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	shell.WaitDelay = 5 * time.Second

@@ -137,6 +137,7 @@ func adminCalls(url string) []adminCall {
 		{"GET /requests", "/requests?model=sim", "", 200},
 		{"GET /requests", "/requests?main_delay=unknown", "", 400},
 		{"GET /keys", "", "", 200},
+		{"GET /keys-file", "", "", 404},
 		{"POST /keys", "", `{"tenant":"unknown","note":"Ann","expires":"2999-01-31"}`, 404},
 		{"POST /keys", "", "", 400},
 		{"DELETE /keys/{key}", "/keys/5c1e09b7", "", 404},

@@ -72,6 +72,7 @@ func serve(ctx context.Context, src config.Sources, logs io.Writer) error {
 	if s.HasNoBackends() && s.LearnsBackends() && s.Cluster.Gossip != "" && len(s.Cluster.Join) == 0 {
 		log.Warn("no backends, and no peer to learn them from: give --backend, --discover or --join, or add some by POST /backends of the admin API")
 	}
+	s.FindDefaultStateDir(src.Env)
 	node.SetProcessLimits(log, s)
 	n, err := node.New(s, log)
 	if err != nil {

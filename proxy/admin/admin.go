@@ -30,9 +30,10 @@ type Cluster interface {
 	Removed(id string)
 }
 
-// KeyHandlers list, create, revoke and restore API keys.
+// KeyHandlers list, export, create, revoke and restore API keys.
 type KeyHandlers interface {
 	List(http.ResponseWriter, *http.Request)
+	Export(http.ResponseWriter, *http.Request)
 	Create(http.ResponseWriter, *http.Request)
 	Revoke(http.ResponseWriter, *http.Request)
 	Restore(http.ResponseWriter, *http.Request)
@@ -86,6 +87,7 @@ func (a *API) Handler() http.Handler {
 	}
 	if a.Keys != nil {
 		mux.HandleFunc("GET /keys", a.Keys.List)
+		mux.HandleFunc("GET /keys-file", a.Keys.Export)
 		mux.HandleFunc("POST /keys", a.Keys.Create)
 		mux.HandleFunc("DELETE /keys/{key}", a.Keys.Revoke)
 		mux.HandleFunc("POST /keys/{key}/restore", a.Keys.Restore)

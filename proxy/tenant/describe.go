@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -37,8 +38,12 @@ func DigestSecret(hashKey chain.Key) []byte {
 func (d *Directory) Digests(secret []byte) SecretDigests {
 	s := d.snapshot.Load()
 	keys := hmac.New(sha256.New, secret)
-	for _, k := range s.sortedKeys() {
-		fmt.Fprintf(keys, "key %x %q %d\n", k.digest[:], k.tenant.Name, k.expires.Unix())
+	var line []byte
+	for _, k := range s.sortedKeys() { // fmt would take 4 ms for 10,000 keys; no name needs an escape
+		line = hex.AppendEncode(append(line[:0], "key "...), k.digest[:])
+		line = append(append(append(line, ` "`...), k.tenant.Name...), `" `...)
+		line = append(strconv.AppendInt(line, k.expires.Unix(), 10), '\n')
+		keys.Write(line)
 	}
 	salts := hmac.New(sha256.New, secret)
 	for _, name := range slices.Sorted(slices.Values(s.roster.Names())) {
@@ -85,9 +90,7 @@ func (k *key) describe(secret []byte) KeyDescription {
 }
 
 func (k *key) computeFingerprint(secret []byte) string {
-	mac := hmac.New(sha256.New, secret)
-	fmt.Fprintf(mac, "fingerprint %x", k.digest[:])
-	return hex.EncodeToString(mac.Sum(nil)[:4])
+	return FingerprintOf(k.digest.String(), secret)
 }
 
 // fingerprint is computeFingerprint for requests, which computes it once.
@@ -108,14 +111,28 @@ type ListedKey struct {
 	Line int `json:"line,omitempty"`
 }
 
-// Keys returns the keys that are in force, by tenant and line. secret is as for Digests.
+// Keys returns the keys that are in force, by tenant, line and note. secret is as for Digests.
 func (d *Directory) Keys(secret []byte) []ListedKey {
 	list := []ListedKey{}
-	for _, k := range d.snapshot.Load().sortedKeys() {
+	for _, k := range d.snapshot.Load().keys {
 		list = append(list, ListedKey{k.tenant.Name, k.describe(secret), k.line})
 	}
-	slices.SortStableFunc(list, func(a, b ListedKey) int { return cmp.Or(cmp.Compare(a.Tenant, b.Tenant), cmp.Compare(a.Line, b.Line)) })
+	slices.SortFunc(list, compareListed)
 	return list
+}
+
+// ListKeys is Directory.Keys for some of the keyring's keys, whose values it takes by their hashes.
+func ListKeys(values map[string]string, secret []byte) (list []ListedKey) {
+	for hash, value := range values {
+		used, _ := readKey(hash, value) // what can be read is listed
+		list = append(list, ListedKey{Tenant: used.tenantName, KeyDescription: KeyDescription{FingerprintOf(hash, secret), used.note, used.expires}})
+	}
+	slices.SortFunc(list, compareListed)
+	return list
+}
+
+func compareListed(a, b ListedKey) int {
+	return cmp.Or(cmp.Compare(a.Tenant, b.Tenant), cmp.Compare(a.Line, b.Line), cmp.Compare(a.Note, b.Note), cmp.Compare(a.Fingerprint, b.Fingerprint))
 }
 
 // LimitsDescription is Limits under the names of the keys file.
@@ -189,7 +206,9 @@ func diffSnapshots(before, after *snapshot) difference {
 	for _, t := range before.tenants {
 		old[t.Name] = t
 	}
-	oldKeys, newKeys := before.keysByTenant(), after.keysByTenant()
+	hasOtherKeys := make(map[string]bool)
+	before.noteOwnKeys(after, hasOtherKeys)
+	after.noteOwnKeys(before, hasOtherKeys)
 	for _, t := range after.tenants {
 		was := old[t.Name]
 		delete(old, t.Name)
@@ -198,7 +217,7 @@ func diffSnapshots(before, after *snapshot) difference {
 			continue
 		}
 		changed := t.changedFields(was)
-		if !maps.Equal(oldKeys[was], newKeys[t]) {
+		if hasOtherKeys[t.Name] {
 			changed = append(changed, "keys")
 		}
 		if (was == before.anonymous) != (t == after.anonymous) {
@@ -216,16 +235,13 @@ func diffSnapshots(before, after *snapshot) difference {
 	return d
 }
 
-// keysByTenant returns each tenant's keys with their expiry and note.
-func (s *snapshot) keysByTenant() map[*Tenant]map[digest]string {
-	all := make(map[*Tenant]map[digest]string, len(s.tenants))
+// noteOwnKeys notes the names of the tenants with a key that another snapshot lacks or has otherwise.
+func (s *snapshot) noteOwnKeys(other *snapshot, tenants map[string]bool) {
 	for d, k := range s.keys {
-		if all[k.tenant] == nil {
-			all[k.tenant] = make(map[digest]string)
+		if o := other.keys[d]; o != k && (o == nil || o.tenant.Name != k.tenant.Name || !o.expires.Equal(k.expires) || o.note != k.note) {
+			tenants[k.tenant.Name] = true
 		}
-		all[k.tenant][d] = fmt.Sprint(k.expires.Unix(), k.note)
 	}
-	return all
 }
 
 // logDifference logs nothing, and returns false, for equal snapshots.

@@ -89,8 +89,16 @@ func (d *Directory) NamesWithKeys() (names []string) {
 	return names
 }
 
-// KeyCount returns the number of keys, including the expired ones.
-func (d *Directory) KeyCount() int { return len(d.snapshot.Load().keys) }
+// CountKeys returns the number of keys that work, and the hashes of those that have expired.
+func (d *Directory) CountKeys() (working int, expired []string) {
+	s, now := d.snapshot.Load(), d.now()
+	for sum, k := range s.keys {
+		if k.expired(now) {
+			expired = append(expired, sum.String())
+		}
+	}
+	return len(s.keys) - len(expired), expired
+}
 
 // HasFaults reports whether the latest version of the file was refused, wholly or in part.
 func (d *Directory) HasFaults() bool { return d.faulty.Load() }

@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"kvca/internal/document"
@@ -27,6 +29,69 @@ func (t *Tenant) export() *exportedTenant {
 	d := t.describe(nil)
 	d.HasCacheSalt = false // a keys file has no such key
 	return &exportedTenant{Name: t.Name, Models: t.Models, CacheSalt: t.CacheSalt, Description: d}
+}
+
+// ExportFile returns the active tenants and keys as a keys file, sorted. It contains the cache salts.
+// Each value is written as JSON, which is YAML too.
+func (d *Directory) ExportFile() []byte {
+	s := d.snapshot.Load()
+	keys := make(map[*Tenant][]*key)
+	for _, k := range s.sortedKeys() {
+		keys[k.tenant] = append(keys[k.tenant], k)
+	}
+	var file bytes.Buffer
+	if s.anonymous != nil {
+		fmt.Fprintf(&file, "anonymous:\n  name: %s\n", quote(s.anonymous.Name))
+		s.anonymous.writeSettings(&file)
+	}
+	names := slices.DeleteFunc(slices.Sorted(slices.Values(s.roster.Names())), func(name string) bool { return s.roster.Named(name) == s.anonymous })
+	if len(names) > 0 {
+		file.WriteString("tenants:\n")
+	}
+	for _, name := range names {
+		t := s.roster.Named(name)
+		fmt.Fprintf(&file, "- name: %s\n", quote(name))
+		t.writeSettings(&file)
+		writeKeys(&file, keys[t])
+	}
+	return file.Bytes()
+}
+
+// writeSettings writes those that don't have their default.
+func (t *Tenant) writeSettings(file *bytes.Buffer) {
+	text, _ := json.Marshal(t.export()) // texts and finite numbers: can't fail
+	var values map[string]json.RawMessage
+	_ = json.Unmarshal(text, &values) // it was just written
+	for _, f := range fields {
+		if value := string(values[f.key]); value != "" && value != defaultSettings[f.key] {
+			fmt.Fprintf(file, "  %s: %s\n", f.key, value)
+		}
+	}
+}
+
+func writeKeys(file *bytes.Buffer, keys []*key) {
+	if len(keys) > 0 {
+		file.WriteString("  keys:\n")
+	}
+	slices.SortStableFunc(keys, func(a, b *key) int { return strings.Compare(a.note, b.note) })
+	for _, k := range keys {
+		entry, more := quote(k.digest.String()), ""
+		if !k.expires.IsZero() {
+			more += ", expires: " + quote(formatExpiry(k.expires))
+		}
+		if k.note != "" {
+			more += ", note: " + quote(k.note)
+		}
+		if more != "" {
+			entry = "{hash: " + entry + more + "}"
+		}
+		fmt.Fprintf(file, "  - %s\n", entry)
+	}
+}
+
+func quote(text string) string {
+	quoted, _ := json.Marshal(text) // a text: can't fail
+	return string(quoted)
 }
 
 func formatExpiry(expires time.Time) string {

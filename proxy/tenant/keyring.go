@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -20,11 +21,11 @@ import (
 	"kvca/state/keyring"
 )
 
-// AnonymousKey stands among the hashes of keys for the access without a key.
-const AnonymousKey = "anonymous"
-
-// MaxKeys is how many keys a file may have. No command adds a key to a cluster that has as many.
+// MaxKeys is how many keys a file may have. No command adds a key to a cluster in which as many work.
 const MaxKeys = maxKeys
+
+// MaxFileBytes is how long a keys file may be.
+const MaxFileBytes = maxFileBytes
 
 func (d digest) String() string { return hashPrefix + hex.EncodeToString(d[:]) }
 
@@ -79,13 +80,9 @@ func CanonicalHash(text string) (string, error) {
 	return sum.String(), err
 }
 
-// FingerprintOf returns the fingerprint of the key with a hash, or AnonymousKey for that. secret is as for Digests.
+// FingerprintOf returns the fingerprint of the key with a hash, or keyring.Anonymous for that. secret is as for Digests.
 func FingerprintOf(hash string, secret []byte) string {
-	sum, err := parseHash(hash)
-	if err != nil {
-		return hash
-	}
-	return (&key{digest: sum}).computeFingerprint(secret)
+	return newFingerprinter(secret).of(hash)
 }
 
 // sharing connects a directory with the keyring.
@@ -97,16 +94,30 @@ type sharing struct {
 	mu sync.Mutex
 	// fileTenants are those of the keys file, and usedTenants those of the last Use, by their values. They save parsing.
 	fileTenants, usedTenants map[string]*Tenant
+	// usedKeys are the keys that are not revoked, by their hashes. keyFaults has the unreadable ones.
+	usedKeys  map[string]usedKey
+	keyFaults map[string]error
+	// usedFile is the keys file at the last Use.
+	usedFile *snapshot
 }
+
+// usedKey is a parsed key of the keyring. Its key has no tenant and no line.
+type usedKey struct {
+	key
+	tenantName string
+}
+
+// defaultSettings is keyring.File.Defaults.
+var defaultSettings = map[string]string{"class": strconv.Itoa(defaultClass), "weight": "1", "burst": strconv.Quote(defaultBurst.String())}
 
 // Share passes each later version of the keys file to onFile, which must lead to a call of Use. Call it on a new directory, before any
 // other method. secret is as for Digests.
 func (d *Directory) Share(secret []byte, onFile func(*keyring.File)) {
-	d.shared = &sharing{secret: secret, sealer: seal.New(secret), onFile: onFile}
+	d.shared = &sharing{secret: secret, sealer: seal.New(secret), onFile: onFile, usedKeys: make(map[string]usedKey), keyFaults: make(map[string]error)}
 }
 
 func (sh *sharing) passFile(s *snapshot, modified time.Time) {
-	f := &keyring.File{Unread: s.unread, Modified: modified}
+	f := &keyring.File{Defaults: defaultSettings, Unread: s.unread, Modified: modified}
 	f.Tenants, f.Keys = make(map[string]string, len(s.tenants)), make(map[string]string, len(s.keys))
 	byValue := make(map[string]*Tenant, len(s.tenants))
 	for _, t := range s.tenants {
@@ -117,7 +128,7 @@ func (sh *sharing) passFile(s *snapshot, modified time.Time) {
 		f.Keys[sum.String()] = NewKeyValue(k.tenant.Name, k.expires, k.note).String()
 	}
 	if s.anonymous != nil {
-		f.Keys[AnonymousKey] = KeyValue{Tenant: s.anonymous.Name}.String()
+		f.Keys[keyring.Anonymous] = KeyValue{Tenant: s.anonymous.Name}.String()
 	}
 	sh.mu.Lock()
 	sh.fileTenants = byValue
@@ -159,39 +170,88 @@ func (sh *sharing) openSalt(sealed string) string {
 	return string(salt)
 }
 
-// Use makes requests go by the keyring's contents. It leaves out a tenant or a key that it can't read, such as one with a field of a later
-// release, and the error names those. A key whose tenant is missing does not work.
+// Use makes requests go by a result of keyring.Replica.TakeChanges. It leaves out a tenant or a key
+// that it can't read, such as one with a field of a later release, and the error names those. A key
+// whose tenant is missing does not work. Calls must not overlap.
 func (d *Directory) Use(c keyring.Contents) error {
-	file := cmp.Or(d.file.Load(), &snapshot{})
-	byName, faults := d.shared.readTenants(c.Tenants)
-	s := &snapshot{keys: make(map[digest]*key, len(c.Keys))}
+	sh, before, file := d.shared, d.snapshot.Load(), d.file.Load()
+	byName, faults := sh.readTenants(c.Tenants)
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	s := &snapshot{keys: make(map[digest]*key, len(sh.usedKeys))}
+	outdated := maps.Keys(c.Keys)
+	if before.keys != nil && file == sh.usedFile && maps.Equal(byName, before.roster.byName) {
+		s.keys = maps.Clone(before.keys)
+	} else {
+		outdated = maps.Keys(sh.usedKeys)
+	}
+	sh.usedFile, file = file, cmp.Or(file, &snapshot{})
 	for hash, value := range c.Keys {
-		v, err := ReadKeyValue(value)
-		k := &key{tenant: byName[v.Tenant], note: v.Note, knownFingerprint: new(atomic.Pointer[string])}
-		if err == nil && hash != AnonymousKey {
-			k.digest, err = parseHash(hash)
-		}
-		if err == nil {
-			k.expires, err = ParseExpiry(v.Expires)
-		}
-		switch {
-		case err != nil:
-			faults = append(faults, fmt.Errorf("the key %s: %w", FingerprintOf(hash, d.shared.secret), err))
-		case k.tenant == nil:
-		case hash == AnonymousKey:
-			s.anonymous = k.tenant
-		default:
-			if listed := file.keys[k.digest]; listed != nil {
-				k.line = listed.line
-			}
+		delete(s.keys, sh.usedKeys[hash].digest)
+		sh.changeKey(hash, value)
+	}
+	for hash := range outdated {
+		if k := sh.usableKey(hash, byName); k != nil && hash != keyring.Anonymous {
+			k.line = cmp.Or(file.keys[k.digest], &key{}).line
 			s.keys[k.digest] = k
 		}
+	}
+	if k := sh.usableKey(keyring.Anonymous, byName); k != nil {
+		s.anonymous = k.tenant
 	}
 	s.tenants = inFileOrder(byName, file, s.anonymous)
 	s.roster = NewRoster(s.tenants)
 	d.useShared(s)
+	faults = slices.AppendSeq(faults, maps.Values(sh.keyFaults))
 	slices.SortFunc(faults, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
 	return errors.Join(faults[:min(len(faults), maxFaults)]...)
+}
+
+// changeKey takes a key's new value, or "" for a revoked key. sh.mu is held.
+func (sh *sharing) changeKey(hash, value string) {
+	delete(sh.usedKeys, hash)
+	delete(sh.keyFaults, hash)
+	if value == "" {
+		return
+	}
+	used, err := readKey(hash, value)
+	sh.usedKeys[hash] = used
+	if err != nil {
+		sh.keyFaults[hash] = fmt.Errorf("the key %s: %w", FingerprintOf(hash, sh.secret), err)
+	}
+}
+
+// usableKey returns a key with its tenant, or nil if it must not work. sh.mu is held.
+func (sh *sharing) usableKey(hash string, tenants map[string]*Tenant) *key {
+	used := sh.usedKeys[hash]
+	if used.tenant = tenants[used.tenantName]; used.tenant == nil || sh.keyFaults[hash] != nil {
+		return nil
+	}
+	return &used.key
+}
+
+func readKey(hash, value string) (usedKey, error) {
+	v, err := ReadKeyValue(value)
+	used := usedKey{key{note: v.Note, knownFingerprint: new(atomic.Pointer[string])}, v.Tenant}
+	if err == nil && hash != keyring.Anonymous {
+		used.digest, err = parseHash(hash)
+	}
+	if err == nil {
+		used.expires, err = ParseExpiry(v.Expires)
+	}
+	return used, err
+}
+
+// ActiveKeysNamed returns the hashes of the keys that are not revoked, and have a KeyName.
+func (d *Directory) ActiveKeysNamed(name *KeyName) (hashes []string) {
+	d.shared.mu.Lock()
+	defer d.shared.mu.Unlock()
+	for hash, used := range d.shared.usedKeys {
+		if name.IsFingerprintOf(hash) || name.IsNote(used.note) {
+			hashes = append(hashes, hash)
+		}
+	}
+	return hashes
 }
 
 // readTenants also keeps the reserves below 100 %, which edits on different nodes may exceed together.

@@ -3,6 +3,8 @@ package tenant
 import (
 	"slices"
 	"sync/atomic"
+
+	"kvca/state/keyring"
 )
 
 // snapshot is an immutable version of the keys file.
@@ -90,7 +92,7 @@ func (m *merger) noteUnread() {
 		return
 	}
 	if m.anonymous != nil && m.after.anonymous == nil {
-		m.after.unread = append(m.after.unread, AnonymousKey, m.anonymous.tenant.Name)
+		m.after.unread = append(m.after.unread, keyring.Anonymous, m.anonymous.tenant.Name)
 	}
 	for _, e := range m.entries {
 		if e.faulty {

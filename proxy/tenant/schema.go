@@ -287,7 +287,9 @@ func (r *parsedFile) limits(t *Tenant, name string, n document.Value, p position
 		t.setCachedWeight(name, weight)
 	}
 	rated := l.Requests > 0 || l.Tokens > 0
-	if burst.path != "" && !rated && r.faultCount() == before {
+	if r.isImported && !rated { // one node has set the burst, and another has removed the rate
+		l.Burst = 0
+	} else if burst.path != "" && !rated && r.faultCount() == before {
 		r.fault(burst, "has no rate to apply to: want it beside requests_per_second or tokens_per_second")
 	}
 	if rated && l.Burst == 0 {
@@ -321,10 +323,15 @@ func (r *parsedFile) perModel(t *Tenant, n document.Value, p position) {
 	})
 }
 
-// checkPerModel reports limits on models that the tenant may not use.
+// checkPerModel reports limits on models that the tenant may not use. Edits on different nodes may
+// combine to such a limit, so it is only dropped from the cluster's tenants.
 func (r *parsedFile) checkPerModel(t *Tenant, p position) {
 	for _, model := range slices.Sorted(maps.Keys(t.PerModel)) {
-		if !t.Allows(model) {
+		switch {
+		case t.Allows(model):
+		case r.isImported:
+			delete(t.PerModel, model)
+		default:
 			r.fault(p, "per_model: %.80q is not one of the tenant's models: add it to models, or remove it here", model)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -12,46 +13,45 @@ import (
 type Replica struct {
 	ring
 	node string
-
-	// file and own describe the node's keys file. They are nil without one.
+	// file is nil until the node has read one in this run.
 	file *File
-	own  *listing
-	// isSettled says that the file of the start has been compared with the node's previous one.
-	isSettled bool
-	// predecessor is the file of another node that the node's first file will replace once that node is gone; nil for none.
-	predecessor *recordedFile
+	// lastFile is the listing of the file that the node has read last, in this run or an earlier one.
+	lastFile string
+	// unapplied is listing.Unapplied of lastFile.
+	unapplied []string
+	// asksPeers says that only the peers can have the listing of the node's previous file. The node
+	// must not replace that listing before it has heard one of them.
+	asksPeers bool
 }
 
-// recordedFile is a node's listing, and when it was recorded.
-type recordedFile struct {
-	*listing
-	stamp int64
+// NewReplica takes the entries and the LastFile of the node's state directory, if it has one.
+func NewReplica(node string, stored []Entry, lastFile string) *Replica {
+	r := &Replica{ring: newRing(), node: node}
+	r.Merge(stored, time.Time{})
+	r.lastFile = cmp.Or(lastFile, r.get(filePrefix+node).Value)
+	r.asksPeers = r.lastFile == "" || !slices.ContainsFunc(stored, func(e Entry) bool { return e.Value == r.lastFile })
+	return r
 }
 
-// NewReplica returns an empty replica for the node of that name.
-func NewReplica(node string) *Replica {
-	return &Replica{ring: ring{entries: make(map[string]*storedEntry)}, node: node}
-}
+// LastFile returns what the next start needs to find the changes in the node's file, or "".
+func (r *Replica) LastFile() string { return r.lastFile }
 
-// Merge adds the entries of a peer, or of the state directory.
+// Merge adds the entries of a peer.
 func (r *Replica) Merge(entries []Entry, now time.Time) {
 	for _, e := range entries {
 		r.merge(e)
 	}
-	r.trim()
-	if name := filePrefix + r.node; r.isSettled && r.get(name).Value != "" && r.get(name).Value != r.own.encode() {
-		r.record(now.UnixMilli()) // an earlier run of this node had a faster clock
-	}
+	r.publishListing(now.UnixMilli()) // an earlier run of this node may have had a faster clock
 }
 
-// Stored returns all entries for the state directory. Those of a node that is not settled include its file, so that the next start can
-// find an edit even if this node never hears a peer.
-func (r *Replica) Stored() []Entry {
-	entries := r.Since(0)
-	if r.own != nil && !r.isSettled && !r.KnowsOwnFile() {
-		entries = append(entries, Entry{filePrefix + r.node, r.own.encode(), r.own.Modified}, Entry{Name: versionPrefix + r.own.version(), Stamp: r.own.Modified})
+// AdoptRevocations takes the revocations among the entries of another keyring. Whether clients need a
+// key is each keyring's own choice.
+func (r *Replica) AdoptRevocations(entries []Entry) {
+	for _, e := range entries {
+		if e.IsRevocation() && e.Name != revokedPrefix+Anonymous {
+			r.merge(e)
+		}
 	}
-	return entries
 }
 
 // AddKey adds a key by a command.
@@ -61,184 +61,172 @@ func (r *Replica) AddKey(hash, value string, now time.Time) {
 
 // Revoke revokes a key by a command.
 func (r *Replica) Revoke(hash string, now time.Time) {
-	r.revoke(hash, now.UnixMilli(), true)
+	r.revoke(hash, byCommand, now.UnixMilli())
+	r.trim()
+}
+
+// RevokeUnlisted revokes those of some keys that no node's file has.
+func (r *Replica) RevokeUnlisted(hashes []string, now time.Time) {
+	for _, text := range append(r.listings(), r.lastFile) {
+		if l := readListing(text); l != nil {
+			hashes = slices.DeleteFunc(hashes, func(hash string) bool { return l.has(keyPrefix + hash) })
+		}
+	}
+	for _, hash := range hashes {
+		r.revoke(hash, byCommand, now.UnixMilli())
+	}
 	r.trim()
 }
 
 // Restore ends a key's revocation by a command.
 func (r *Replica) Restore(hash string) { r.restore(hash) }
 
-// KnowsOwnFile reports whether the keyring has a file of this node.
-func (r *Replica) KnowsOwnFile() bool { return r.entries[filePrefix+r.node] != nil }
-
-// ReadFile takes the node's keys file. The first call is the node's start, and Settle must follow it. Each further call is an edit.
+// ReadFile takes the node's keys file. The first call is the node's start, and each further call is
+// an edit. Settle must follow.
 func (r *Replica) ReadFile(f *File, at time.Time) {
-	now := at.UnixMilli()
-	if r.own == nil {
-		r.file, r.own = f, newListing(f, nil, now)
+	now, isStart := at.UnixMilli(), r.file == nil
+	r.file = f
+	if r.lastFile == "" {
 		for name, value := range f.entries() {
-			r.merge(Entry{name, value, -now})
-		}
-		return
-	}
-	r.Settle(at)
-	before, next := r.own, newListing(f, r.own, now)
-	if next.version() == before.version() {
-		return
-	}
-	isCopy := r.isCopyFromPeer(next)
-	r.file, r.own = f, next
-	r.applyChanges(before, now, func(name, value string) {
-		r.set(name, value, now)
-		switch hash, isKey := strings.CutPrefix(name, keyPrefix); {
-		case !isKey, before.has(hashOf(name)), !r.isRevoked(hash):
-		case r.isRevokedByCommand(hash), isCopy, slices.Contains(next.Stale, hashOf(name)): // the line is a leftover, and nobody has meant to add the key
-			next.Ignored = append(next.Ignored, hashOf(name))
-		default:
-			r.restore(hash)
-		}
-	})
-	r.pruneIgnored()
-	r.record(now)
-}
-
-// isCopyFromPeer reports whether a file is that of another node, and this node has never had it.
-func (r *Replica) isCopyFromPeer(l *listing) bool {
-	if !r.isKnownVersion(l) || slices.Contains(l.Earlier, l.version()) {
-		return false
-	}
-	closest := r.closestFile(l)
-	return closest != nil && closest.version() == l.version()
-}
-
-// applyChanges revokes the keys that have left the node's file since a listing, and calls change for each other entry that differs.
-func (r *Replica) applyChanges(before *listing, now int64, change func(name, value string)) {
-	values, names := r.file.entries(), r.namesByID()
-	var removed, stale []id
-	for _, entry := range r.own.changesSince(before) {
-		name := names[entry]
-		switch hash, isKey := strings.CutPrefix(name, keyPrefix); {
-		case name == "", r.own.has(entry) && values[name] == "": // trimmed, or unread
-		case isKey && !r.own.has(entry):
-			if removed = append(removed, entry); r.isRevoked(hash) {
-				stale = append(stale, entry)
+			if name != keyPrefix+Anonymous { // see Settle
+				r.merge(Entry{name, value, -now})
 			}
-			r.revoke(hash, now, false)
-		default:
-			change(name, values[name])
 		}
 	}
-	r.own.noteRemoved(removed, stale)
+	r.compareWith(r.lastFile, now, isStart)
 }
 
-// namesByID covers the keyring and the node's file.
-func (r *Replica) namesByID() map[id]string {
-	names := make(map[id]string, len(r.entries))
-	for name := range r.entries {
-		names[hashOf(name)] = name
-	}
-	for name := range r.file.entries() {
-		names[hashOf(name)] = name
-	}
-	return names
-}
-
-func (r *Replica) isKnownVersion(l *listing) bool { return r.entries[versionPrefix+l.version()] != nil }
-
-// record tells the cluster which file the node has.
-func (r *Replica) record(now int64) {
-	if value := r.own.encode(); r.get(filePrefix+r.node).Value != value {
-		r.set(filePrefix+r.node, value, now)
-		r.set(versionPrefix+r.own.version(), "", now)
-		r.trim()
-	}
-}
-
-// Settle applies what was changed in the node's file while the node was stopped. Call it once the replica has merged what the cluster
-// remembers. It does nothing without a file, or a second time.
-func (r *Replica) Settle(at time.Time) {
-	if r.own == nil || r.isSettled {
+// Settle completes a start. Call it once the node has heard its peers or has waited for them, and
+// again when the first peer is heard. A node without peers has heard them all.
+func (r *Replica) Settle(at time.Time, hasHeardPeer bool) {
+	if r.file == nil {
 		return
 	}
-	r.isSettled = true
-	r.sequence++ // Conflicts may have changed
-	now, previous := at.UnixMilli(), r.fileOf(r.node)
-	if previous == nil {
-		if closest := r.closestFile(r.own); closest != nil && r.isEditOf(closest) {
-			r.predecessor = closest
+	now := at.UnixMilli()
+	if r.entries[keyPrefix+Anonymous] == nil {
+		value, isListed := r.file.Keys[Anonymous]
+		if !r.isRevoked(Anonymous) && (!isListed || len(r.listings()) > 0) {
+			r.revoke(Anonymous, byFounder, now)
 		}
-		r.record(now)
+		if isListed {
+			r.merge(Entry{keyPrefix + Anonymous, value, -now})
+		}
+	}
+	if r.asksPeers && hasHeardPeer {
+		r.asksPeers = false
+		r.compareWith(cmp.Or(r.get(filePrefix+r.node).Value, r.lastFile), now, true)
+	}
+}
+
+// compareWith applies what the node's file has changed since a listing, which may be "".
+func (r *Replica) compareWith(previous string, now int64, isStart bool) {
+	defer r.publishListing(now)
+	before := readListing(previous)
+	after := newListing(r.file, before, now)
+	r.lastFile = after.encode()
+	if before == nil {
 		return
 	}
-	r.own = newListing(r.file, previous.listing, now)
-	switch changed := r.own.changesSince(previous.listing); {
+	changed := r.changedNames(before, after)
+	isBackup := after.Modified < before.Modified && before.Modified <= now // a clock that went back proves nothing
+	switch {
 	case len(changed) == 0:
-		r.own = previous.listing
-	case r.isEditOf(previous):
-		r.applyOfflineEdit(previous, now)
-	default:
-		r.own.Ignored = append(r.own.Ignored, changed...)
-		r.pruneIgnored() // another node may have had the same changes
+		after.Modified = before.Modified
+	case !isStart:
+		r.apply(changed, before, after, now, true)
+	case !isBackup: // the changes lose to those that other nodes have made since the file was written
+		r.apply(changed, before, after, max(after.Modified, 1), false)
 	}
-	r.record(now)
+	after.Unapplied = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(append(changed, before.Unapplied...)))),
+		func(name string) bool { return !r.differs(name) })
+	r.lastFile, r.unapplied = after.encode(), after.Unapplied
 }
 
-// fileOf returns nil for a node without a recorded file.
-func (r *Replica) fileOf(node string) *recordedFile {
-	e := r.get(filePrefix + node)
-	if l := readListing(e.Value); l != nil {
-		return &recordedFile{l, e.Stamp}
+// changedNames returns the entries in which two listings differ, sorted. So keys come before tenants.
+func (r *Replica) changedNames(before, after *listing) []string {
+	if slices.Equal(before.Packed, after.Packed) {
+		return nil
 	}
-	return nil
+	names := slices.AppendSeq(slices.Collect(maps.Keys(r.entries)), maps.Keys(r.file.entries()))
+	names = slices.DeleteFunc(names, func(name string) bool { return !after.differsIn(before, name) })
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
-// closestFile returns the recorded file that differs least from one, or nil.
-func (r *Replica) closestFile(to *listing) (closest *recordedFile) {
-	fewest := 0
-	for _, name := range slices.Sorted(maps.Keys(r.entries)) {
-		node, isFile := strings.CutPrefix(name, filePrefix)
-		if other := r.fileOf(node); isFile && other != nil {
-			changes := len(to.changesSince(other.listing))
-			if closest == nil || cmp.Or(cmp.Compare(fewest, changes), cmp.Compare(other.stamp, closest.stamp)) > 0 {
-				closest, fewest = other, changes
+// apply makes the file's changes in the keyring.
+func (r *Replica) apply(changed []string, before, after *listing, now int64, isRunning bool) {
+	origin, endsKeys := strconv.FormatUint(hashOf(r.node), 36), make(map[string]bool)
+	for _, name := range changed {
+		hash, isKey := strings.CutPrefix(name, keyPrefix)
+		tenant := strings.TrimPrefix(name, tenantPrefix)
+		switch isAdded := !before.has(name); {
+		case isKey && !after.has(name):
+			r.revoke(hash, origin, now)
+		case isKey:
+			r.set(name, r.file.Keys[hash], now)
+			if isAdded && r.mayRestore(hash, origin, isRunning) {
+				r.restore(hash)
 			}
+		case !after.has(name):
+			r.deleteTenant(tenant, now)
+			endsKeys[tenant] = true
+		case r.active.Tenants[tenant] != "":
+			r.editTenant(tenant, before, now)
+		case isAdded: // keys that were created while its deletion was on its way must not return with it
+			endsKeys[tenant] = r.entries[name] != nil
+			r.changeTenant(tenant, r.file.Tenants[tenant], r.statedSettings(tenant), now)
 		}
 	}
-	return closest
-}
-
-// isEditOf reports whether the file of the start was made by editing another. A backup is a version that the cluster has had, or it is
-// older than the other file, or it brings back a revoked key. A file that has nothing in common with the other belongs to another cluster.
-func (r *Replica) isEditOf(other *recordedFile) bool {
-	for hash := range r.file.Keys {
-		if r.isRevoked(hash) && !other.has(hashOf(keyPrefix+hash)) {
-			return false
+	for hash, value := range r.active.Keys {
+		if len(endsKeys) > 0 && !after.has(keyPrefix+hash) && endsKeys[tenantOf(value)] {
+			r.revoke(hash, byCommand, now)
 		}
 	}
-	return !r.isKnownVersion(r.own) && r.own.Modified >= other.Modified && r.own.isRelated(other.listing)
 }
 
-// applyOfflineEdit applies the changes since another file. They lose to what was changed after the file was written.
-func (r *Replica) applyOfflineEdit(before *recordedFile, now int64) {
-	stamp := max(r.own.Modified, before.stamp+1)
-	r.applyChanges(before.listing, now, func(name, value string) { r.merge(Entry{name, value, stamp}) })
+// mayRestore reports whether a key works again because it was added to the node's file. A node
+// undoes only a revocation that began with its own removal. So a line that is left over from
+// another node's removal restores nothing when it goes and returns, as when a typo is repaired.
+func (r *Replica) mayRestore(hash, origin string, isRunning bool) bool {
+	open := slices.DeleteFunc(r.openRevocations(hash), func(v revocation) bool { return v.origin == byFounder })
+	isByCommand := slices.ContainsFunc(open, func(v revocation) bool { return v.origin == byCommand })
+	return len(open) == 0 || isRunning && open[0].origin == origin && !isByCommand
 }
 
-// HasPredecessor reports whether ReplacePredecessor still has work to do.
-func (r *Replica) HasPredecessor() bool { return r.predecessor != nil }
-
-// ReplacePredecessor applies a new node's file as an edit of the most similar one in the cluster, once no running node has that one any
-// more. That is how hosts and pods are replaced under new names. While both run, the cluster has the entries of both files.
-func (r *Replica) ReplacePredecessor(running []string, now time.Time) {
-	if r.predecessor == nil {
-		return
+// editTenant changes the settings of an existing tenant that differ from the previous file.
+func (r *Replica) editTenant(name string, before *listing, now int64) {
+	current, was := r.active.Tenants[name], string(before.Tenants[name])
+	if was == "" && before.has(tenantPrefix+name) { // the listing has only the hash of the value
+		was = current
 	}
-	for _, node := range running {
-		if other := r.fileOf(node); other != nil && other.version() == r.predecessor.version() {
-			return
+	stated := r.statedSettings(name)
+	changes := stated.changesSince(settingsOf(was, r.file.Defaults))
+	value := overlay(settingsOf(current, r.file.Defaults).encode(), changes)
+	if value == stated.encode() {
+		value = r.file.Tenants[name]
+	}
+	r.changeTenant(name, value, changes, now)
+}
+
+// statedSettings returns what the node's file sets for a tenant.
+func (r *Replica) statedSettings(tenant string) settings {
+	return settingsOf(r.file.Tenants[tenant], r.file.Defaults)
+}
+
+// publishListing tells the cluster which file the node has, for the case that the node loses its state.
+func (r *Replica) publishListing(now int64) {
+	if name := filePrefix + r.node; r.file != nil && !r.asksPeers && r.get(name).Value != r.lastFile {
+		r.set(name, r.lastFile, now)
+	}
+	r.trim()
+}
+
+// listings returns those that nodes have published.
+func (r *Replica) listings() (texts []string) {
+	for name, e := range r.entries {
+		if strings.HasPrefix(name, filePrefix) {
+			texts = append(texts, e.Value)
 		}
 	}
-	r.applyOfflineEdit(r.predecessor, now.UnixMilli())
-	r.predecessor = nil
-	r.record(now.UnixMilli())
+	return texts
 }

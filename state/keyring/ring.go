@@ -5,8 +5,9 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"iter"
+	"maps"
 	"slices"
-	"strconv"
 	"strings"
 )
 
@@ -14,34 +15,31 @@ import (
 type Entry struct {
 	// Name begins with one of the prefixes below.
 	Name string `json:"name"`
-	// Value is "" for a tenant that was removed.
+	// Value is "" for a tenant or a setting that was removed.
 	Value string `json:"value,omitempty"`
-	// Stamp orders the versions of an entry: the highest wins. It is the time of the change in Unix milliseconds, raised above the
-	// version that it replaces. What a start has added has the negative time, so it loses to every change and to any earlier start.
+	// Stamp orders the versions of an entry: the highest wins. It is the time of the change in Unix
+	// milliseconds, raised above the version that it replaces. What a first file has added has the
+	// negative time, so it loses to every change and to any earlier first file.
 	Stamp int64 `json:"stamp"`
 }
 
 // The prefixes of an Entry.Name.
 const (
-	tenantPrefix = "tenant "
-	keyPrefix    = "key " // and the key's hash
-	// revokedPrefix is followed by a key's hash. The Stamp counts revocations and restorations, and is odd while the key is revoked. So
-	// no wrong clock can restore a key, and a revocation wins over a restoration that has not seen it. The Value is the time,
-	// followed by commandMark if a command has revoked the key.
-	revokedPrefix = "revoked "
-	// filePrefix is followed by a node's name. The Value is that node's listing.
-	filePrefix = "file "
-	// versionPrefix is followed by the digest of a file that some node has had.
+	tenantPrefix  = "tenant "  // and the tenant's name
+	settingPrefix = "setting " // and a tenant's name, a space and a setting's path
+	keyPrefix     = "key "     // and the key's hash
+	revokedPrefix = "revoked " // and the key's hash; see revocation
+	filePrefix    = "file "    // and a node's name; the Value is that node's listing
+	// versionPrefix marks the history of files that format 1 of the state directory may contain.
+	// Such entries are dropped.
 	versionPrefix = "version "
 )
 
+// Anonymous stands among the hashes of keys for the access without a key.
+const Anonymous = "anonymous"
+
 func (e *Entry) replaces(other *Entry) bool {
 	return cmp.Or(cmp.Compare(e.Stamp, other.Stamp), strings.Compare(e.Value, other.Value)) > 0
-}
-
-// IsRevocation reports whether the entry says that a key is revoked.
-func (e *Entry) IsRevocation() bool {
-	return strings.HasPrefix(e.Name, revokedPrefix) && e.Stamp%2 == 1
 }
 
 func (e *Entry) hash() uint64 { return hashOf(fmt.Sprint(e.Stamp, " ", e.Name, "\n", e.Value)) }
@@ -56,11 +54,34 @@ type ring struct {
 	entries map[string]*storedEntry
 	// sequence counts the changes of this copy, and digest is the same for copies with the same entries.
 	sequence, digest uint64
+
+	// The fields below follow from the entries, so that a command need not read them all.
+	active Contents
+	// revokedKeys is like active.Keys. changedKeys are the keys for the next TakeChanges.
+	revokedKeys, changedKeys map[string]string
+	// log has the entries by their sequence, and some that were replaced.
+	log []*storedEntry
+	// settings has the paths of each tenant's setting entries.
+	settings map[string][]string
+	// bounded counts the entries that trim may drop, by their prefix.
+	bounded map[string]int
 }
 
 type storedEntry struct {
 	Entry
-	sequence uint64
+	sequence   uint64
+	isReplaced bool
+}
+
+// Contents are tenants by their names, and keys by their hashes, each with its value.
+type Contents struct{ Tenants, Keys map[string]string }
+
+func newRing() ring {
+	return ring{
+		entries: make(map[string]*storedEntry), settings: make(map[string][]string), bounded: make(map[string]int),
+		active:      Contents{Tenants: make(map[string]string), Keys: make(map[string]string)},
+		revokedKeys: make(map[string]string), changedKeys: make(map[string]string),
+	}
 }
 
 // get returns the zero value for an unknown name.
@@ -71,20 +92,32 @@ func (r *ring) get(name string) Entry {
 	return Entry{}
 }
 
-// merge keeps the entry if it is newer than the known one.
+// merge keeps the entry if it is newer than the known one. It combines revocations.
 func (r *ring) merge(e Entry) {
-	if known := r.entries[e.Name]; known != nil && !e.replaces(&known.Entry) {
+	known := r.entries[e.Name]
+	if known != nil && strings.HasPrefix(e.Name, revokedPrefix) {
+		e = joinRevocations(e, known.Entry)
+	}
+	if known != nil && !e.replaces(&known.Entry) || strings.HasPrefix(e.Name, versionPrefix) {
 		return
 	}
 	r.forget(e.Name)
 	r.sequence++
 	r.digest ^= e.hash()
-	r.entries[e.Name] = &storedEntry{e, r.sequence}
+	r.entries[e.Name] = &storedEntry{Entry: e, sequence: r.sequence}
+	r.log = append(r.log, r.entries[e.Name])
+	if len(r.log) > 2*len(r.entries) {
+		r.log = slices.DeleteFunc(r.log, func(e *storedEntry) bool { return e.isReplaced })
+	}
+	r.bounded[boundOf(&e)]++
+	r.index(e.Name)
 }
 
 func (r *ring) forget(name string) {
 	if known := r.entries[name]; known != nil {
 		r.digest ^= known.hash()
+		r.bounded[boundOf(&known.Entry)]--
+		*known = storedEntry{sequence: known.sequence, isReplaced: true}
 		delete(r.entries, name)
 	}
 }
@@ -94,75 +127,82 @@ func (r *ring) set(name, value string, now int64) {
 	r.merge(Entry{name, value, max(now, r.get(name).Stamp+1)})
 }
 
-func (r *ring) isRevoked(hash string) bool { return r.get(revokedPrefix+hash).Stamp%2 == 1 }
-
-// revoke also counts for a key that is revoked already, since a node in another partition may have restored it.
-func (r *ring) revoke(hash string, now int64, isCommand bool) {
-	count, value := r.get(revokedPrefix+hash).Stamp, strconv.FormatInt(now, 10)
-	if isCommand || r.isRevokedByCommand(hash) {
-		value += commandMark
-	}
-	r.merge(Entry{revokedPrefix + hash, value, count + 1 + count%2})
-}
-
-const commandMark = " command"
-
-func (r *ring) isRevokedByCommand(hash string) bool {
-	return strings.HasSuffix(r.get(revokedPrefix+hash).Value, commandMark)
-}
-
-func (r *ring) restore(hash string) {
-	if r.isRevoked(hash) {
-		r.merge(Entry{Name: revokedPrefix + hash, Stamp: r.get(revokedPrefix+hash).Stamp + 1})
+// index updates the active contents after a change of an entry.
+func (r *ring) index(name string) {
+	switch kind, subject, _ := strings.Cut(name, " "); kind + " " {
+	case keyPrefix, revokedPrefix:
+		delete(r.active.Keys, subject)
+		delete(r.revokedKeys, subject)
+		if value := r.Key(subject); value != "" && r.isRevoked(subject) {
+			r.revokedKeys[subject] = value
+		} else if value != "" {
+			r.active.Keys[subject] = value
+		}
+		r.changedKeys[subject] = r.active.Keys[subject]
+	case tenantPrefix:
+		r.indexTenant(subject)
+	case settingPrefix:
+		tenant, path, _ := strings.Cut(subject, " ")
+		if !slices.Contains(r.settings[tenant], path) {
+			r.settings[tenant] = append(r.settings[tenant], path)
+		}
+		r.indexTenant(tenant)
 	}
 }
 
 // The bounds of what a ring remembers of the past.
 const (
-	maxRemoved  = 1 << 16 // keys, and as many tenants
-	maxVersions = 1 << 12
-	maxFiles    = 80
+	maxRemoved = 1 << 16 // keys, and as many tenants
+	maxFiles   = 80
 )
+
+var bounds = map[string]int{revokedPrefix: maxRemoved, tenantPrefix: maxRemoved, filePrefix: maxFiles}
+
+// boundOf returns the key of the bound that an entry counts toward, or "".
+func boundOf(e *Entry) string {
+	switch {
+	case e.IsRevocation() && e.Name != revokedPrefix+Anonymous:
+		return revokedPrefix
+	case strings.HasPrefix(e.Name, tenantPrefix) && e.Value == "":
+		return tenantPrefix
+	case strings.HasPrefix(e.Name, filePrefix):
+		return filePrefix
+	}
+	return ""
+}
 
 // trim drops the oldest entries beyond the bounds. Nodes with the same entries drop the same ones.
 func (r *ring) trim() {
-	if len(r.entries) <= maxFiles {
-		return
-	}
-	type aged struct {
-		name string
-		time int64
-	}
-	var revoked, removed, versions, files []aged
-	for name, e := range r.entries {
-		switch {
-		case e.IsRevocation():
-			at, _ := strconv.ParseInt(strings.TrimSuffix(e.Value, commandMark), 10, 64) // an unreadable one is the oldest
-			revoked = append(revoked, aged{name, at})
-		case strings.HasPrefix(name, tenantPrefix) && e.Value == "":
-			removed = append(removed, aged{name, e.Stamp})
-		case strings.HasPrefix(name, versionPrefix):
-			versions = append(versions, aged{name, e.Stamp})
-		case strings.HasPrefix(name, filePrefix):
-			files = append(files, aged{name, e.Stamp})
+	for prefix, most := range bounds {
+		if r.bounded[prefix] <= most {
+			continue
 		}
-	}
-	keepNewest := func(list []aged, most int) {
-		if len(list) <= most {
-			return
-		}
-		slices.SortFunc(list, func(a, b aged) int { return cmp.Or(cmp.Compare(b.time, a.time), strings.Compare(a.name, b.name)) })
-		for _, old := range list[most:] {
-			r.forget(old.name)
-			if hash, isKey := strings.CutPrefix(old.name, revokedPrefix); isKey {
-				r.forget(keyPrefix + hash)
+		var aged []Entry
+		for _, e := range r.entries {
+			if boundOf(&e.Entry) == prefix {
+				aged = append(aged, Entry{Name: e.Name, Stamp: e.changedAt()})
 			}
 		}
+		slices.SortFunc(aged, func(a, b Entry) int { return cmp.Or(cmp.Compare(b.Stamp, a.Stamp), strings.Compare(a.Name, b.Name)) })
+		for _, old := range aged[most:] {
+			r.drop(prefix, strings.TrimPrefix(old.Name, prefix))
+		}
 	}
-	keepNewest(revoked, maxRemoved)
-	keepNewest(removed, maxRemoved)
-	keepNewest(versions, maxVersions)
-	keepNewest(files, maxFiles)
+}
+
+// drop forgets an entry together with those that depend on it.
+func (r *ring) drop(prefix, subject string) {
+	r.forget(prefix + subject)
+	switch prefix {
+	case revokedPrefix:
+		r.forget(keyPrefix + subject)
+		delete(r.revokedKeys, subject)
+	case tenantPrefix:
+		for _, path := range r.settings[subject] {
+			r.forget(settingName(subject, path))
+		}
+		delete(r.settings, subject)
+	}
 }
 
 // Sequence counts the changes of this replica.
@@ -173,43 +213,26 @@ func (r *ring) Digest() uint64 { return r.digest }
 
 // Since returns the entries that have changed after a Sequence, in the order of those changes.
 func (r *ring) Since(sequence uint64) []Entry {
-	var changed []*storedEntry
-	for _, e := range r.entries {
-		if e.sequence > sequence {
-			changed = append(changed, e)
+	first, _ := slices.BinarySearchFunc(r.log, sequence+1, func(e *storedEntry, s uint64) int { return cmp.Compare(e.sequence, s) })
+	list := make([]Entry, 0, len(r.log)-first)
+	for _, e := range r.log[first:] {
+		if !e.isReplaced {
+			list = append(list, e.Entry)
 		}
-	}
-	slices.SortFunc(changed, func(a, b *storedEntry) int { return cmp.Compare(a.sequence, b.sequence) })
-	list := make([]Entry, len(changed))
-	for i, e := range changed {
-		list[i] = e.Entry
 	}
 	return list
 }
 
-// Contents are tenants by their names, and keys by their hashes, each with its value.
-type Contents struct{ Tenants, Keys map[string]string }
-
-// Active returns the tenants that exist and the keys that are not revoked. A key's tenant may be missing.
-func (r *ring) Active() Contents {
-	c := Contents{Tenants: make(map[string]string), Keys: make(map[string]string)}
-	for name, e := range r.entries {
-		if tenant, isTenant := strings.CutPrefix(name, tenantPrefix); isTenant && e.Value != "" {
-			c.Tenants[tenant] = e.Value
-		} else if hash, isKey := strings.CutPrefix(name, keyPrefix); isKey && !r.isRevoked(hash) {
-			c.Keys[hash] = e.Value
-		}
-	}
-	return c
+// TakeChanges returns all tenants that exist, and the keys that have changed since its last call. A
+// revoked key has the value "". A key's tenant may be missing.
+func (r *ring) TakeChanges() Contents {
+	changes := Contents{maps.Clone(r.active.Tenants), r.changedKeys}
+	r.changedKeys = make(map[string]string)
+	return changes
 }
 
-// Keys returns the value of each known key by its hash, whether or not it is revoked.
-func (r *ring) Keys() map[string]string {
-	keys := make(map[string]string)
-	for name, e := range r.entries {
-		if hash, isKey := strings.CutPrefix(name, keyPrefix); isKey {
-			keys[hash] = e.Value
-		}
-	}
-	return keys
-}
+// Key returns a key's value whether or not it is revoked, and "" for an unknown key.
+func (r *ring) Key(hash string) string { return r.get(keyPrefix + hash).Value }
+
+// RevokedKeys yields the hash and the value of each revoked key.
+func (r *ring) RevokedKeys() iter.Seq2[string, string] { return maps.All(r.revokedKeys) }

@@ -2,7 +2,8 @@
 
 Two nodes have the files, and the third has joined them. The clients stand for a load balancer that checks /readyz and repeats nothing.
 No request may fail, and neither a tenant's limit nor a fixed --max-active may double.
-No node may report that a peer has other settings.
+No node may report that a peer has other settings. Before each restart a key is created and an earlier one is revoked, and all nodes must
+keep agreeing on every key.
 """
 
 import hashlib
@@ -11,6 +12,7 @@ import json
 import os
 import random
 import re
+import subprocess
 import sys
 import threading
 import time
@@ -45,7 +47,7 @@ class Node:
         self.flags = (
             flags
             + f"""--node-name {name} --listen {HOST}:{self.port} --admin {HOST}:{self.admin}
-            --gossip {HOST}:{self.gossip} --link {HOST}:{next(PORTS)} --drain-delay 1s""".split()
+            --gossip {HOST}:{self.gossip} --link {HOST}:{next(PORTS)} --drain-delay 1s --state-dir {name}.state""".split()
         )
         self.process: Process | None = None
 
@@ -154,6 +156,34 @@ def reported_differences(nodes: list[Node]) -> set[str]:
     }
 
 
+def change_keys(program: Path, node: Node, works: dict[str, bool]) -> None:
+    """Create two keys at a node, revoke the oldest one that works, and note that in works."""
+
+    def run(*words: str) -> str:
+        command = [str(program), "key", *words, f"--admin={HOST}:{node.admin}"]
+        return subprocess.check_output(
+            command, text=True, stderr=subprocess.DEVNULL, timeout=30
+        )
+
+    for _ in range(2):
+        works[run("create", f"--tenant={TENANTS[0]}").strip()] = True
+    oldest = next(key for key in works if works[key])
+    run("revoke", oldest)
+    works[oldest] = False
+
+
+def wrong_keys(nodes: list[Node], works: dict[str, bool]) -> set[str]:
+    """Describe each key that a node treats otherwise than works says."""
+    body = make_body(CHAT, ["hello"], False, tokens=1)
+    return {
+        f"key {number} gets {status} at port {node.port}"
+        for number, key in enumerate(works)
+        for node in nodes
+        if (status := post(node.port, CHAT, body, key).status)
+        != (HTTPStatus.OK if works[key] else HTTPStatus.UNAUTHORIZED)
+    }
+
+
 def upgrade_and_roll_back(
     earlier: Path, current: Path, max_active: str, step: int
 ) -> bool:
@@ -171,13 +201,17 @@ def upgrade_and_roll_back(
             ]
             watcher = pool.submit(watch_engines, engines, done)
             differences: set[str] = set()
+            works: dict[str, bool] = {}
             try:
                 for program in (current, earlier):
                     for node in nodes[::step]:
                         time.sleep(STAY_SECONDS)
                         differences |= reported_differences(nodes)
+                        change_keys(current, random.choice(nodes), works)
                         process = node.restart(bed, program, nodes)
                         process.wait_until(partial(linked, node.admin, len(nodes)))
+                        process.wait_until(partial(fetch, node.port, "/readyz"))
+                        differences |= wrong_keys(nodes, works)
                 time.sleep(STAY_SECONDS)
             finally:
                 done.set()
@@ -189,6 +223,7 @@ def upgrade_and_roll_back(
     print(
         f"upgrade and rollback with --max-active {max_active}: {answered} answered, failures: {dict(ends)}; "
         f"at most {on_engine} requests on an engine, and {of_tenant} of a tenant with a limit of {CAP}; "
+        f"{sum(works.values())} created and {len(works) - sum(works.values())} revoked keys; "
         f"differences: {sorted(differences)}"
     )
     keeps_slots = max_active == "auto" or SLOTS <= on_engine < 2 * SLOTS

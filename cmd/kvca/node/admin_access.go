@@ -85,7 +85,7 @@ func (n *allowedHosts) permit(r *http.Request) bool {
 func isReadOnly(r *http.Request) bool {
 	switch r.Method {
 	case http.MethodGet, http.MethodHead:
-		return !strings.HasPrefix(r.URL.Path, "/debug/") && r.URL.Path != "/config" && r.URL.Path != "/keys"
+		return !strings.HasPrefix(r.URL.Path, "/debug/") && r.URL.Path != "/config" && !strings.HasPrefix(r.URL.Path, "/keys")
 	case http.MethodPost:
 		return r.URL.Path == "/explain"
 	}

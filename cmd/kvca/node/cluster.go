@@ -68,10 +68,7 @@ func (n *Node) openPeers() error {
 		return nil
 	}
 	p := &peers{fleet: &poolAdapter{reloader: &n.reloader}}
-	keys, tls, err := n.openSecrets()
-	if err != nil {
-		return err
-	}
+	keys, tls := n.secrets.keys, n.secrets.tls
 	if c.AgentsOnly {
 		keys = newUnsharedKey()
 	}
@@ -106,6 +103,7 @@ func (n *Node) openPeers() error {
 	n.learner = newLearner(n)
 	p.Service = fleetsync.New(fleetsync.Config{
 		Fleet: p.fleet, LearnBackends: s.LearnsBackends(), Version: s.Proxy.Version, Settings: n.reporter.comparedSettings(),
+		Drains: n.drains.facts(), SaveDrains: n.drains.save,
 	})
 	places.DiffersIn = p.Settings.DiffersIn
 	cfg := cluster.Config{
@@ -157,18 +155,27 @@ func (p *peers) askRequests(ctx context.Context, query []byte) map[string][]byte
 	return p.traffic.Ask(ctx, wire.Query{Topic: wire.RecentRequests, Body: query})
 }
 
-// openSecrets loads the keys for gossip and links. Certificates, if given, replace the secret for
-// links.
-func (n *Node) openSecrets() (keys member.KeySource, tls link.TLS, err error) {
+// clusterSecrets protect gossip and the links. Each is nil where there is none.
+type clusterSecrets struct {
+	keys member.KeySource
+	tls  link.TLS
+}
+
+// openSecrets loads the keys for gossip and links, unless gossip is off. Certificates, if given,
+// replace the secret for links.
+func (n *Node) openSecrets() error {
 	c := &n.settings.Cluster
+	if c.Gossip == "" {
+		return nil
+	}
 	if c.SecretFile != "" {
 		file := config.NewClusterSecretFile(c.SecretFile)
 		n.files.secrets = append(n.files.secrets, secretFile{"cluster-secret-file", file.Refused})
 		source, err := secret.Open(file, n.log)
 		if err != nil {
-			return nil, nil, fmt.Errorf("--cluster-secret-file: %w", err)
+			return fmt.Errorf("--cluster-secret-file: %w", err)
 		}
-		keys, tls = source, source
+		n.secrets = clusterSecrets{source, source}
 		n.files.watchers = append(n.files.watchers, source.Run)
 	}
 	if c.CertFile != "" {
@@ -176,13 +183,13 @@ func (n *Node) openSecrets() (keys member.KeySource, tls link.TLS, err error) {
 		n.files.secrets = append(n.files.secrets, secretFile{"cluster-cert", files.Refused})
 		certs, err := secret.Certificates(files, n.log)
 		if err != nil {
-			return nil, nil, fmt.Errorf("--cluster-cert: %w", err)
+			return fmt.Errorf("--cluster-cert: %w", err)
 		}
-		tls = certs
+		n.secrets.tls = certs
 		n.own.watchLinkCertificate(certs)
 		n.files.watchers = append(n.files.watchers, certs.Run)
 	}
-	return keys, tls, nil
+	return nil
 }
 
 // openAgents follows the agents file and returns a getter for its credentials, or nil without one.

@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"fmt"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 
@@ -27,15 +26,13 @@ type apiKeys struct {
 
 // openKeys reads the state directory and the keys file that the node starts with.
 func (n *Node) openKeys() (err error) {
-	s, stateDir := n.settings, n.settings.Access.StateDir
-	if stateDir != "" && s.MeansToDiffer() { // the node may have been a member before, and must not keep the cluster's keys
-		stateDir = filepath.Join(stateDir, "separate")
-	}
+	s := n.settings
 	k := &apiKeys{node: n, directory: tenant.NewDirectory(n.log)}
 	k.Service, err = keysync.New(keysync.Config{
-		Node: s.Proxy.Node, Secret: n.reporter.digestSecret(), StateDir: stateDir, Shares: !s.MeansToDiffer() && !s.Cluster.AgentsOnly,
-		Apply: k.apply, Now: clockOf(n.network), Logger: n.log,
-	})
+		Node: s.Proxy.Node, Secret: n.reporter.digestSecret(), State: n.state, IsSeparate: s.MeansToDiffer(),
+		Shares: !s.MeansToDiffer() && !s.Cluster.AgentsOnly,
+		Apply:  k.apply, Now: clockOf(n.network), Logger: n.log,
+	}, s.Access.KeysFile != "")
 	if err != nil {
 		return fmt.Errorf("--state-dir: %w", err)
 	}
@@ -52,8 +49,22 @@ func (n *Node) openKeys() (err error) {
 	k.Commit()
 	if k.isRequired.Load() {
 		n.services.Tenants = k.directory
+		n.logKeysState()
 	}
 	return nil
+}
+
+// logKeysState says where a node that starts with keys keeps them.
+func (n *Node) logKeysState() {
+	switch {
+	case n.state == nil:
+		n.log.Warn("the node has no state directory, so it forgets revoked keys when it stops: set --state-dir")
+	case n.settings.Access.KeysFile == "":
+		n.log.Info("clients need the API keys that the state directory has; to turn authentication off, stop all nodes and delete their state directories",
+			"state_dir", n.state.Path(""))
+	default:
+		n.log.Info("the node keeps the cluster's keys in its state directory", "state_dir", n.state.Path(""))
+	}
 }
 
 // tenants returns nil while the node checks no keys.
@@ -99,7 +110,6 @@ func (k *apiKeys) run(ctx context.Context) {
 // faults returns what is wrong with the node's keyring, for the findings of all nodes.
 func (k *apiKeys) faults() (f backendstats.KeyFaults) {
 	found := k.Faults()
-	f.DamagedFile = found.DamagedFile
 	if found.Unusable != nil {
 		f.Unusable = firstLine(found.Unusable)
 	}

@@ -1,10 +1,10 @@
 package node
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -34,20 +34,34 @@ type UsedKey struct {
 // keysAPI implements admin.KeyHandlers.
 type keysAPI struct{ *Node }
 
-// List answers GET /keys. ?tenant=NAME selects one tenant's.
+// List answers GET /keys. ?tenant=NAME selects one tenant's, and ?revoked=true the revoked ones.
 func (n keysAPI) List(w http.ResponseWriter, r *http.Request) {
 	uses, wanted := n.observers.history.KeyUses(r.Context()), r.URL.Query().Get("tenant")
 	list := KeyList{Keys: []UsedKey{}, KnownSince: uses.KnownSince, MissingNodes: uses.MissingNodes}
-	if tenants := n.tenants(); tenants != nil {
-		for _, k := range tenants.Keys(n.reporter.digestSecret()) {
-			if wanted == "" || wanted == k.Tenant {
-				list.Keys = append(list.Keys, UsedKey{k, uses.Last[k.Fingerprint]})
-			}
+	keys := n.keys.directory.Keys(n.reporter.digestSecret())
+	if r.URL.Query().Get("revoked") == "true" {
+		keys = tenant.ListKeys(maps.Collect(n.keys.RevokedKeys), n.reporter.digestSecret())
+	}
+	for _, k := range keys {
+		if wanted == "" || wanted == k.Tenant {
+			list.Keys = append(list.Keys, UsedKey{k, uses.Last[k.Fingerprint]})
 		}
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	_ = json.NewEncoder(w).Encode(list) // a failed write means that the client is gone
+}
+
+// Export answers GET /keys-file with a keys file.
+func (n keysAPI) Export(w http.ResponseWriter, _ *http.Request) {
+	file := n.keys.directory.ExportFile()
+	if len(file) == 0 {
+		apierror.WriteAdmin(w, http.StatusNotFound, "tenant_not_found", "The cluster has no tenants.")
+		return
+	}
+	w.Header().Set("Content-Type", "application/yaml")
+	w.Header().Set("Cache-Control", "no-store")
+	_, _ = w.Write(file) // a failed write means that the client is gone
 }
 
 // KeyRequest is the body of POST /keys.
@@ -73,8 +87,8 @@ type KeyChange struct {
 const (
 	maxKeyRequestBytes = 4 << 10
 	// cannotSave is why no key is created.
-	cannotSave = "No node can save a new key, so it would be lost when all nodes stop. Start a node with --state-dir, " +
-		"or correct the state_fault that kvca status shows, or add the key to a file with kvca key --keys-file."
+	cannotSave = "No node can save a new key, so it would be lost when all nodes stop. " + saveAdvice + " Or add the key to a file with kvca key --keys-file."
+	saveAdvice = "Correct the state_fault that kvca status shows, or give a node a --state-dir that it can write."
 )
 
 // Create answers POST /keys.
@@ -96,8 +110,12 @@ func (n keysAPI) Create(w http.ResponseWriter, r *http.Request) {
 		apierror.WriteAdmin(w, http.StatusBadRequest, "invalid_key", err.Error())
 		return
 	}
-	if n.refuseNewKey(w, hash, value.Tenant) {
+	working, expired := n.keys.directory.CountKeys()
+	if n.refuseNewKey(w, hash, value.Tenant, working) {
 		return
+	}
+	if working+len(expired) >= tenant.MaxKeys && len(expired) > 0 {
+		n.keys.RevokeUnlisted(expired) // the keyring bounds the revoked keys
 	}
 	confirmation := n.keys.AddKey(r.Context(), hash, value.String())
 	if len(confirmation.Saved) == 0 { // the disk has filled up meanwhile, or the peer that saves has gone
@@ -129,11 +147,11 @@ func readKeyRequest(request KeyRequest) (hash string, value tenant.KeyValue, err
 }
 
 // refuseNewKey writes an error, and returns true, if a tenant can't get a key.
-func (n keysAPI) refuseNewKey(w http.ResponseWriter, hash, name string) bool {
+func (n keysAPI) refuseNewKey(w http.ResponseWriter, hash, name string, working int) bool {
 	switch names := n.keys.directory.NamesWithKeys(); {
 	case n.keys.IsEmpty():
 		apierror.WriteAdmin(w, http.StatusNotFound, "tenant_not_found", "The cluster has no tenants that a command can change. Add one to a keys file, "+
-			"as with kvca key --keys-file FILE --tenant NAME. During an upgrade, upgrade a node with a keys file first.")
+			"as with kvca key --keys-file FILE --tenant NAME.")
 	case !slices.Contains(names, name):
 		hint := ""
 		if similar := tenant.SimilarNames(name, names); len(similar) > 0 {
@@ -141,10 +159,10 @@ func (n keysAPI) refuseNewKey(w http.ResponseWriter, hash, name string) bool {
 		}
 		apierror.WriteAdmin(w, http.StatusNotFound, "tenant_not_found",
 			fmt.Sprintf("There is no tenant %.80q that can have keys.%s To add a tenant, edit the keys file of any node.", name, hint))
-	case n.keys.Keys()[hash] != "":
+	case n.keys.Key(hash) != "":
 		apierror.WriteAdmin(w, http.StatusConflict, "key_exists", "The cluster has that key already, or has revoked it. Create a new one.")
-	case n.keys.directory.KeyCount() >= tenant.MaxKeys:
-		apierror.WriteAdmin(w, http.StatusConflict, "too_many_keys", fmt.Sprintf("The cluster has %d keys already. Revoke some first.", tenant.MaxKeys))
+	case working >= tenant.MaxKeys:
+		apierror.WriteAdmin(w, http.StatusConflict, "too_many_keys", fmt.Sprintf("The cluster has %d working keys already. Revoke some first.", tenant.MaxKeys))
 	case !n.keys.CanSave():
 		apierror.WriteAdmin(w, http.StatusConflict, "key_not_saved", cannotSave)
 	default:
@@ -153,38 +171,86 @@ func (n keysAPI) refuseNewKey(w http.ResponseWriter, hash, name string) bool {
 	return true
 }
 
-// Revoke answers DELETE /keys/{key}, where key is a fingerprint or a hash. It may be repeated, to see which nodes have confirmed it.
+// Revoke answers DELETE /keys/{key}. It may be repeated, to see which nodes have confirmed it.
 func (n keysAPI) Revoke(w http.ResponseWriter, r *http.Request) {
-	n.changeKey(w, r, "key revoked", n.keys.Revoke)
+	if hash := n.findKey(w, r, n.keys.directory.ActiveKeysNamed, n.revokedKeysNamed); hash != "" {
+		n.answerChange(w, r, "revoked", hash, n.keys.Revoke(r.Context(), hash))
+	}
 }
 
 // Restore answers POST /keys/{key}/restore.
 func (n keysAPI) Restore(w http.ResponseWriter, r *http.Request) {
-	n.changeKey(w, r, "key restored", n.keys.Restore)
+	hash := n.findKey(w, r, n.revokedKeysNamed, n.keys.directory.ActiveKeysNamed)
+	if hash == "" {
+		return
+	}
+	if value, _ := tenant.ReadKeyValue(n.keys.Key(hash)); n.keys.directory.Roster().Named(value.Tenant) == nil {
+		apierror.WriteAdmin(w, http.StatusNotFound, "tenant_not_found", fmt.Sprintf("The key's tenant %.80q was deleted. Add it to a keys file first.", value.Tenant))
+		return
+	}
+	n.answerChange(w, r, "restored", hash, n.keys.Restore(r.Context(), hash))
 }
 
-// changeKey changes the key that the path names, and logs that with a message.
-func (n keysAPI) changeKey(w http.ResponseWriter, r *http.Request, message string, change func(context.Context, string) keysync.Confirmation) {
-	name := strings.ToLower(r.PathValue("key"))
-	var hashes []string
-	all := n.keys.Keys()
-	for hash := range all {
-		if hash == name || tenant.FingerprintOf(hash, n.reporter.digestSecret()) == name {
+// findKey returns the hash of the key that the path names by its hash or a tenant.KeyName. The first
+// search that finds any key decides. It writes an error, and returns "", unless that finds just one.
+func (n keysAPI) findKey(w http.ResponseWriter, r *http.Request, searches ...func(*tenant.KeyName) []string) string {
+	if hash := strings.ToLower(r.PathValue("key")); n.keys.Key(hash) != "" {
+		return hash
+	}
+	for _, search := range searches {
+		switch hashes := search(tenant.NewKeyName(r.PathValue("key"), n.reporter.digestSecret())); {
+		case len(hashes) == 1:
+			return hashes[0]
+		case len(hashes) > 1:
+			apierror.WriteAdmin(w, http.StatusConflict, "ambiguous_key", n.describeAmbiguity(hashes))
+			return ""
+		}
+	}
+	// The message omits the name, which may be a key.
+	apierror.WriteAdmin(w, http.StatusNotFound, "key_not_found", "The cluster has no such key. kvca key list shows the fingerprints and notes of all keys.")
+	return ""
+}
+
+// revokedKeysNamed reads the notes only if no fingerprint fits, since parsing them takes longer.
+func (n keysAPI) revokedKeysNamed(name *tenant.KeyName) (hashes []string) {
+	for hash := range n.keys.RevokedKeys {
+		if name.IsFingerprintOf(hash) {
 			hashes = append(hashes, hash)
 		}
 	}
-	switch len(hashes) {
-	case 0: // the message omits the name, which may be a key
-		apierror.WriteAdmin(w, http.StatusNotFound, "key_not_found", "The cluster has no such key. kvca key list shows the fingerprints of all keys.")
-	case 1:
-		value, _ := tenant.ReadKeyValue(all[hashes[0]]) // a key of a later release can be revoked too
-		apierror.WriteJSON(w, http.StatusOK, n.reportChange(message, r, hashes[0], value, change(r.Context(), hashes[0])))
-	default:
-		for i, hash := range hashes {
-			hashes[i] = hash + " " + all[hash]
-		}
-		apierror.WriteAdmin(w, http.StatusConflict, "ambiguous_key", "Several keys have that fingerprint. Specify one by its hash: "+strings.Join(hashes, ", "))
+	if len(hashes) > 0 {
+		return hashes
 	}
+	for hash, text := range n.keys.RevokedKeys {
+		if value, _ := tenant.ReadKeyValue(text); name.IsNote(value.Note) {
+			hashes = append(hashes, hash)
+		}
+	}
+	return hashes
+}
+
+func (n keysAPI) describeAmbiguity(hashes []string) string {
+	const mostShown = 10
+	slices.Sort(hashes)
+	var choices []string
+	for _, hash := range hashes[:min(len(hashes), mostShown)] {
+		value, _ := tenant.ReadKeyValue(n.keys.Key(hash))
+		choices = append(choices, fmt.Sprintf("%s of the tenant %s (%s)", tenant.FingerprintOf(hash, n.reporter.digestSecret()), value.Tenant, hash))
+	}
+	return fmt.Sprintf("%d keys have that note or fingerprint, and none was changed. Specify one by its fingerprint or hash: %s.", len(hashes), strings.Join(choices, ", "))
+}
+
+// answerChange answers that a key was revoked or restored. That is an error if no node has saved it.
+func (n keysAPI) answerChange(w http.ResponseWriter, r *http.Request, participle, hash string, c keysync.Confirmation) {
+	value, _ := tenant.ReadKeyValue(n.keys.Key(hash)) // a key of a later release can be revoked too
+	change := n.reportChange("key "+participle, r, hash, value, c)
+	if len(c.Saved) > 0 {
+		apierror.WriteJSON(w, http.StatusOK, change)
+		return
+	}
+	apierror.WriteAdmin(w, http.StatusConflict, "key_not_saved", fmt.Sprintf(
+		"The key %s is %s on %s, but no node could save that, so it is forgotten when all nodes stop. Make the same change in all keys files. %s",
+		change.Fingerprint, participle, strings.Join(c.Confirmed, ", "), saveAdvice))
 }
 
 // reportChange logs a change, and describes it for the response. Dead members count as unconfirmed, since they may only be cut off.

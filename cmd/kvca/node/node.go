@@ -17,6 +17,7 @@ import (
 	"kvca/bench/sim/engine"
 	"kvca/cluster/wire"
 	"kvca/cmd/kvca/node/config"
+	"kvca/cmd/kvca/node/statedir"
 	"kvca/internal/collect"
 	"kvca/internal/dns"
 	"kvca/internal/socket"
@@ -46,7 +47,10 @@ type Node struct {
 	picker    *pickerListener // nil without --picker
 	observers observers
 	files     followedFiles
+	secrets   clusterSecrets
+	state     *statedir.Dir // nil without one
 	keys      *apiKeys
+	drains    savedDrains
 
 	metrics   *collect.Registry
 	resolver  *dns.Resolver // of backends and peers
@@ -99,7 +103,7 @@ func NewOn(network Network, s *config.Settings, log *slog.Logger) (*Node, error)
 	n.current.Store(n.settings)
 	n.openMetrics()
 	n.resolver = dns.New(dns.Config{Logger: log, Registerer: n.metrics})
-	for _, step := range []func() error{n.findAddress, n.openListeners, n.openKeys, n.openSimulated, n.openState, n.openPeers, n.assemble} {
+	for _, step := range []func() error{n.findAddress, n.openListeners, n.openSecrets, n.openStateDir, n.openKeys, n.openSimulated, n.openState, n.openPeers, n.assemble} {
 		if err := step(); err != nil {
 			n.Close()
 			return nil, err
@@ -239,6 +243,7 @@ func (n *Node) adminConfig() proxy.AdminConfig {
 		KVIndex: n.kv.lookup, Live: n.observers.history, Awaits: n.isUnopened, Draining: n.draining.Load, Boot: strconv.FormatUint(n.boot, 10),
 		Client: n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
 		Discovery: n.discovery.Status, LacksBackends: n.whyNotReady, Record: n.serveRecord, InForce: n.reporter.serveInForce, Keys: keysAPI{n},
+		OnDrain: n.drains.set,
 	}
 	if n.peers != nil {
 		c.Cluster = n.peers

@@ -144,6 +144,8 @@ func (n *Node) openClients(ctx context.Context) {
 		n.peers.ApplyPeers(ctx)
 		n.useLeadingMaxActive()
 		defer n.peers.FleetChanged() // the node's list counts from here on
+	} else {
+		n.drains.apply(n.pool)
 	}
 	close(n.started)
 	n.listeners.byFlag("listen").startup.open(withHealth(n.proxy, n.health, n.proxy.AnswersHealth))
@@ -182,8 +184,8 @@ func (n *Node) Close() {
 		n.applying.Lock() // a reload under way could open another access log
 		n.isClosed = true
 		n.applying.Unlock()
-		if n.keys != nil {
-			n.keys.Close()
+		if n.state != nil {
+			n.state.Close()
 		}
 		n.observers.close()
 		n.resolver.Close()

@@ -24,9 +24,8 @@ type NodeFaults struct {
 type KeyFaults struct {
 	// Unusable is the first fault of the entries that the node can't use.
 	Unusable string `json:"unusable,omitempty"`
-	// Unsaved says why it can't write its state directory. DamagedFile is the path of a state file that it has found damaged.
-	Unsaved     string `json:"unsaved,omitempty"`
-	DamagedFile string `json:"damaged_file,omitempty"`
+	// Unsaved says why it can't write its state directory.
+	Unsaved string `json:"unsaved,omitempty"`
 	// These list keyring.Conflicts in words: the fingerprints of keys that work although the node's file lacks them, those of revoked keys
 	// that were added to it in vain, and tenants with other settings.
 	StillValid   string `json:"still_valid,omitempty"`

@@ -19,22 +19,16 @@ func keyFaults(f *Fleet) []Finding {
 	return all.list(func(nodes []string) string { return "On " + listSome(nodes) + ", " })
 }
 
+const exportAdvice = "Replace the file with the output of kvca key export."
+
 // describeKeyFaults returns findings whose Problem is to follow "On NODE,".
 func describeKeyFaults(k backendstats.KeyFaults) (found []Finding) {
-	if k.DamagedFile != "" {
-		found = append(found, Finding{
-			Kind:    StateFault,
-			Problem: fmt.Sprintf("the state file was damaged at the start, and is kept as %s.", printable(k.DamagedFile)),
-			Cost:    "Unless another node had the same state, a revoked key may work again, and a created key may be missing.",
-			Advice:  "Check the keys with kvca key list, revoke or create what is wrong, and then delete that file.",
-		})
-	}
 	if k.Unsaved != "" {
 		found = append(found, Finding{
 			Kind:    StateFault,
 			Problem: fmt.Sprintf("the state directory can't be written: %s.", printable(k.Unsaved)),
 			Cost:    "The node applies changes of keys, but forgets them when it stops.",
-			Advice:  "Free some disk space, or let the node's user write to the directory. The node tries again every second.",
+			Advice:  "Free some disk space, let the node's user write to the directory, or restart with another --state-dir. The node tries again every second.",
 		})
 	}
 	if k.Unusable != "" {
@@ -46,15 +40,15 @@ func describeKeyFaults(k backendstats.KeyFaults) (found []Finding) {
 		})
 	}
 	for _, c := range []struct{ names, problem, advice string }{
-		{k.StillValid, "the keys file lacks keys that still work", "Run kvca key revoke FINGERPRINT for each key that must not work, and add the others to this file."},
-		{k.StillRevoked, "revoked keys have returned to the keys file, and stay revoked", "Delete their lines, or run kvca key restore FINGERPRINT for a key that should work again."},
-		{k.OtherTenants, "the keys file has different settings from the cluster for some tenants", "kvca config running shows the cluster's settings. Correct those tenants in this file while the node runs."},
+		{k.StillValid, "the keys file lacks keys that still work", "Run kvca key revoke FINGERPRINT for each key that must not work. " + exportAdvice},
+		{k.StillRevoked, "the keys file lists keys that don't work", "Delete their lines, or run kvca key restore FINGERPRINT for a key that should work."},
+		{k.OtherTenants, "the keys file has different settings from the cluster for some tenants", exportAdvice + " Then edit what should change."},
 	} {
 		if c.names != "" {
 			found = append(found, Finding{
 				Kind:    KeysNotInForce,
 				Problem: fmt.Sprintf("%s: %s.", c.problem, printable(c.names)),
-				Cost:    "The file looked like an old copy, or nodes have started with different files. So the file does not show which keys are valid.",
+				Cost:    "The file is out of date, or nodes have started with different files. So the file does not show who has which access.",
 				Advice:  c.advice,
 			})
 		}

@@ -29,6 +29,7 @@ type Access struct {
 	AdminNames            []string // extra Host names of the admin API
 	KeysFile              string
 	StateDir              string
+	DefaultStateDir       string // see Settings.FindDefaultStateDir
 	TrustedListen         string // address of the listener for trusted clients
 	Picker                string // address of the endpoint picker
 	pickerOpen            bool   // the operator lets only the data plane reach the picker
@@ -56,8 +57,8 @@ func (s *Settings) tenantOptions() []*Option {
 	return []*Option{
 		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change; a node that starts without it still requires the keys that its peers or --state-dir have").
 			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("the cluster's tenants, if it has any; else no API key is needed").reloadable(),
-		newOption("state-dir", "directory in which the node saves the cluster's tenants and key hashes, so that changes survive when all nodes stop").
-			text("DIR", &s.Access.StateDir, notEmpty).defaultNote("none"),
+		newOption("state-dir", "directory in which the node saves the cluster's tenants, key hashes, revocations and drains, so that they survive when all nodes stop").
+			text("DIR", &s.Access.StateDir, notEmpty).defaultNote("one for each setup, in ~/.local/state/kvca"),
 		newOption("tenant-header", "header in which a --trusted-proxy sends the tenant's name, in place of an API key; that proxy must overwrite the header if a client sends it").
 			text("NAME", &s.Proxy.TenantHeader, setup.CheckTenantHeader).defaultNote("none").reloadable(),
 		newOption("user-header", "header in which a --trusted-proxy sends the user's name, for per_user limits and fair queueing; that proxy must overwrite the header if a client sends it").

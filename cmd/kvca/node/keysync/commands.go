@@ -18,15 +18,27 @@ type Confirmation struct {
 	Saved     []string `json:"saved"`
 	// Unconfirmed have not answered in time. They get the change when they are reached.
 	Unconfirmed []string `json:"unconfirmed,omitempty"`
-	// Separate don't take part in the keyring: they keep their own keys, or run an earlier release.
+	// Separate don't take part in the keyring: they keep their own keys, or their links are not secure.
 	Separate []string `json:"separate,omitempty"`
 }
 
-// Keys returns the value of each key that the keyring has by its hash, including the revoked ones.
-func (s *Service) Keys() map[string]string {
+// Key returns a key's value whether or not it is revoked, and "" for an unknown key.
+func (s *Service) Key(hash string) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.replica.Keys()
+	return s.replica.Key(hash)
+}
+
+// RevokedKeys yields the hash and the value of each revoked key. The loop must not call the service.
+func (s *Service) RevokedKeys(yield func(hash, value string) bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.replica.RevokedKeys()(yield)
+}
+
+// RevokeUnlisted is keyring.Replica.RevokeUnlisted.
+func (s *Service) RevokeUnlisted(hashes []string) {
+	s.change(func(r *keyring.Replica, now time.Time) { r.RevokeUnlisted(hashes, now) })
 }
 
 // CanSave reports whether this node or a linked one has a working state directory.

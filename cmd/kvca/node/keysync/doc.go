@@ -12,15 +12,18 @@
 //
 // A frame of the kind wire.Keys is one message in JSON, encrypted by package seal.
 //
-// # The state directory
+// # The state file
 //
-// The file "keys" has one entry in each line, behind the CRC-32 of that line's JSON:
+// The file "keys" in the state directory has one entry in each line, behind the CRC-32 of that line's
+// JSON. Of several lines with one name, the last counts. The optional line "file" is no entry: it
+// has the listing of the keys file that this directory's node has read last.
 //
 //	kvca keys 1
-//	0c1f52aa {"name":"revoked sha256:9f86...","value":"1799424000000","stamp":1}
+//	file 5b1e77c0 {"entries":"q83v...","modified":1799420000000}
 //	7be0d113 {"name":"key sha256:9f86...","value":"{\"tenant\":\"acme\"}","stamp":-1799420000000}
+//	0c1f52aa {"name":"revoked sha256:9f86...","value":"1799424000000@command command","stamp":1799424000001}
 //	end 2
 //
-// It holds the hashes of keys, and cache salts only in encrypted form. Each change writes a new file and renames it, so a crash or a full
-// disk leaves the previous one. A damaged file is kept as "keys.damaged", and its intact lines are used.
+// It holds the hashes of keys, and cache salts only in encrypted form. A node that keeps its own
+// keys uses "separate/keys". Either file's revocations also count when the node uses the other.
 package keysync

@@ -100,21 +100,10 @@ func (s *Service) peers() (list []*peerState) {
 	return list
 }
 
-// runningPeers returns the names of the live members, linked or not.
-func (s *Service) runningPeers() (names []string) {
-	if s.host != nil {
-		for _, m := range s.host.LiveMembers() {
-			names = append(names, m.Name)
-		}
-	}
-	return names
-}
-
 func (s *Service) linkDown(p *cluster.Peer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	*s.peerOf(p) = peerState{Peer: p}
-	s.lastLinkDown = s.cfg.Now()
 	s.noteProgress()
 }
 

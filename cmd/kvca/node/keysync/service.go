@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kvca/cluster"
+	"kvca/cmd/kvca/node/statedir"
 	"kvca/internal/seal"
 	"kvca/state"
 	"kvca/state/keyring"
@@ -17,11 +18,13 @@ type Config struct {
 	Node string
 	// Secret encrypts the frames. It must be the same on all nodes, and unknown to event agents.
 	Secret []byte
-	// StateDir is where the keyring is saved. With "" it lasts only while some node runs.
-	StateDir string
+	// State is where the keyring is saved. With nil it lasts only while some node runs.
+	State *statedir.Dir
+	// IsSeparate says that the node keeps its own keys, and must not use those that it had as a member.
+	IsSeparate bool
 	// Shares says that the node exchanges its keyring with its peers, provided that the links are secure.
 	Shares bool
-	// Apply makes the contents the node's tenants and keys. Calls don't overlap, and there is none while the keyring is empty.
+	// Apply gets each result of keyring.Replica.TakeChanges. Calls don't overlap, and there is none while the keyring is empty.
 	// Its error names the entries that the node can't use.
 	Apply  func(keyring.Contents) error
 	Now    func() time.Time
@@ -36,8 +39,9 @@ type Service struct {
 	peerOf func(*cluster.Peer) *peerState
 	wake   chan struct{}
 
-	committing sync.Mutex // orders the commits, and guards store; taken before mu
-	store      *store     // nil without a state directory
+	stateFile  string
+	committing sync.Mutex // orders the commits, and guards journal; taken before mu
+	journal    journal
 
 	mu        sync.Mutex // guards what follows, and each peerState
 	replica   *keyring.Replica
@@ -46,44 +50,40 @@ type Service struct {
 	progress chan struct{}
 	// isStarted says that the node has heard its peers or has waited for them, and hasHeardPeer that one has sent its keyring.
 	isStarted, hasHeardPeer bool
-	// lastLinkDown is when a peer was last lost.
-	lastLinkDown time.Time
 }
 
 // commit is a version of the replica that the node has applied.
 type commit struct {
 	sequence, digest uint64
+	lastFile         string
 	applyErr         error
 	conflicts        keyring.Conflicts
 	// saveErr says why it is not in the state directory, if there is one.
 	saveErr error
 }
 
-// New loads the state directory. A damaged or missing file is no error, but a directory that another node uses is. Nothing is applied
-// before Commit. The caller must call Close.
-func New(cfg Config) (*Service, error) {
-	s := &Service{cfg: cfg, sealer: seal.New(cfg.Secret), wake: make(chan struct{}, 1), replica: keyring.NewReplica(cfg.Node), progress: make(chan struct{})}
-	if cfg.StateDir == "" {
-		return s, nil
+// New loads the state directory, and fails if a file there can't be read whole. hasKeysFile says
+// that ReadFile follows. Nothing is applied before Commit.
+func New(cfg Config, hasKeysFile bool) (*Service, error) {
+	s := &Service{cfg: cfg, sealer: seal.New(cfg.Secret), wake: make(chan struct{}, 1), progress: make(chan struct{}), stateFile: sharedFile}
+	otherFile := separateFile
+	if cfg.IsSeparate {
+		s.stateFile, otherFile = otherFile, s.stateFile
 	}
-	s.store = &store{directory: cfg.StateDir}
-	if err := s.store.lock(); err != nil {
+	var own, other stored
+	var err error
+	if cfg.State != nil {
+		own, err = load(cfg.State, s.stateFile)
+	}
+	if cfg.State != nil && err == nil && hasKeysFile {
+		other, err = load(cfg.State, otherFile)
+	}
+	if err != nil {
 		return nil, err
 	}
-	entries, err := s.store.load()
-	if err != nil {
-		cfg.Logger.Error("the state file is damaged, so keys that it has revoked may work again until the node reaches a peer: check kvca key list",
-			"file", s.store.path(damagedFile), "intact_entries", len(entries), "error", err)
-	}
-	s.replica.Merge(entries, cfg.Now())
+	s.replica = keyring.NewReplica(cfg.Node, own.entries, own.lastFile)
+	s.replica.AdoptRevocations(other.entries)
 	return s, nil
-}
-
-// Close lets another node use the state directory.
-func (s *Service) Close() {
-	if s.store != nil && s.store.locked != nil {
-		s.store.locked.Close()
-	}
 }
 
 // change runs a function on the replica, and applies and saves the result. It returns the replica's sequence behind the change.
@@ -105,8 +105,8 @@ func (s *Service) ReadFile(f *keyring.File) {
 	})
 }
 
-// Start applies what was changed in the keys file while the node was stopped. Call it once the node has heard its peers, or has waited
-// for them.
+// Start completes the start with what the peers know. Call it once the node has heard them, or has
+// waited for them.
 func (s *Service) Start() {
 	s.change(func(_ *keyring.Replica, now time.Time) {
 		s.isStarted = true
@@ -114,44 +114,43 @@ func (s *Service) Start() {
 	})
 }
 
-// predecessorGrace is how long a node must be gone before a new node's file replaces its own. A restart takes less.
-const predecessorGrace = 10 * time.Second
-
-// settle judges the file of the start as soon as the node can know its previous one. s.mu is held.
+// settle is keyring.Replica.Settle once the node has started. s.mu is held.
 func (s *Service) settle(now time.Time) {
-	if !s.isStarted || s.Shares() && !s.hasHeardPeer && !s.replica.KnowsOwnFile() {
-		return
-	}
-	s.replica.Settle(now)
-	if s.replica.HasPredecessor() && now.Sub(s.lastLinkDown) >= predecessorGrace {
-		s.replica.ReplacePredecessor(s.runningPeers(), now)
+	if s.isStarted {
+		s.replica.Settle(now, s.hasHeardPeer || !s.Shares())
 	}
 }
 
-// Commit applies and saves the replica if it has changed, or if the last save has failed. Both may take 0.1 s for a full keyring, so it
-// does not hold s.mu meanwhile.
+// Commit applies and saves the replica if it has changed, or if the last save has failed. It does
+// not hold s.mu meanwhile, since a disk may be slow.
 func (s *Service) Commit() {
 	s.committing.Lock()
 	defer s.committing.Unlock()
 	s.mu.Lock()
-	before, next := s.committed, commit{sequence: s.replica.Sequence(), digest: s.replica.Digest()}
-	if next.sequence == before.sequence && before.saveErr == nil {
+	before, next := s.committed, commit{sequence: s.replica.Sequence(), digest: s.replica.Digest(), lastFile: s.replica.LastFile()}
+	isChanged := next.sequence != before.sequence || next.lastFile != before.lastFile
+	if !isChanged && before.saveErr == nil {
 		s.mu.Unlock()
 		return
 	}
-	contents, entries := s.replica.Active(), s.replica.Stored()
+	contents := s.replica.TakeChanges()
 	next.conflicts = s.replica.Conflicts()
+	var changed []keyring.Entry
+	if s.cfg.State != nil {
+		changed = s.replica.Since(s.journal.since())
+	}
 	s.mu.Unlock()
 
 	next.applyErr = before.applyErr
-	if next.sequence != before.sequence {
+	if isChanged {
 		next.applyErr = s.cfg.Apply(contents)
 	}
-	if s.store != nil {
-		next.saveErr = s.store.save(entries)
+	if s.cfg.State != nil {
+		s.journal.add(changed, next.sequence)
+		next.saveErr = s.cfg.State.Write(s.stateFile, s.journal.file(next.lastFile)...)
 	}
 	if next.saveErr != nil && before.saveErr == nil {
-		s.cfg.Logger.Error("cannot save the keys in the state directory; trying again", "directory", s.cfg.StateDir, "error", next.saveErr)
+		s.cfg.Logger.Error("cannot save the keys in the state directory; trying again", "error", next.saveErr)
 	}
 	s.mu.Lock()
 	s.committed = next
@@ -171,7 +170,7 @@ func (s *Service) Run(ctx context.Context) {
 
 		var retry <-chan time.Time
 		s.mu.Lock()
-		if !s.sendToPeers() || s.committed.saveErr != nil || s.replica.HasPredecessor() {
+		if !s.sendToPeers() || s.committed.saveErr != nil {
 			retry = time.After(retryEvery)
 		}
 		s.mu.Unlock()
@@ -185,22 +184,17 @@ func (s *Service) Run(ctx context.Context) {
 }
 
 // isSaved reports whether the committed version is in the state directory. s.mu is held.
-func (s *Service) isSaved() bool { return s.store != nil && s.committed.saveErr == nil }
+func (s *Service) isSaved() bool { return s.cfg.State != nil && s.committed.saveErr == nil }
 
 // Faults are what is wrong with a node's keyring. The zero value is for nothing.
 type Faults struct {
 	// Unusable names the entries that Config.Apply could not use, and Unsaved says why the state directory can't be written.
 	Unusable, Unsaved error
-	// DamagedFile is the path of a damaged state file, until an operator removes it.
-	DamagedFile string
 	keyring.Conflicts
 }
 
 // Faults returns the present ones.
 func (s *Service) Faults() (f Faults) {
-	if s.store != nil && s.store.hasDamagedFile() {
-		f.DamagedFile = s.store.path(damagedFile)
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f.Unusable, f.Unsaved, f.Conflicts = s.committed.applyErr, s.committed.saveErr, s.committed.conflicts

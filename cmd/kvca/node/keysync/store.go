@@ -6,133 +6,120 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"io/fs"
 	"os"
-	"path/filepath"
 
+	"kvca/cmd/kvca/node/statedir"
 	"kvca/state/keyring"
 )
 
 const (
-	formatLine  = "kvca keys 1\n"
-	stateFile   = "keys"
-	damagedFile = "keys.damaged"
+	formatLine = "kvca keys 1\n"
+	// lastFileLabel begins the line with keyring.Replica.LastFile.
+	lastFileLabel = "file "
+	// sharedFile has the cluster's keyring, and separateFile that of a node with keys of its own.
+	sharedFile, separateFile = "keys", "separate/keys"
 )
 
-// store is the state directory. It is not safe for concurrent use.
-type store struct {
-	directory string
-	locked    *os.File // the directory; nil if it could not be opened
-	// lines has the encoded entries of the last save, since most don't change.
-	lines map[keyring.Entry][]byte
+// stored is the content of a state file.
+type stored struct {
+	entries  []keyring.Entry
+	lastFile string
 }
 
-func (s *store) path(name string) string { return filepath.Join(s.directory, name) }
-
-// lock returns an error only if another node has the directory. save reports any other fault.
-func (s *store) lock() error {
-	_ = os.MkdirAll(s.directory, 0o700)
-	if s.locked, _ = os.Open(s.directory); s.locked != nil && isLockedByOther(s.locked) {
-		s.locked.Close()
-		return fmt.Errorf("another node uses %s: give each node a directory of its own", s.directory)
-	}
-	return nil
-}
-
-// load returns the stored entries, and none at the first start. With an error it returns the intact ones, and has moved the file aside.
-func (s *store) load() ([]keyring.Entry, error) {
-	text, err := os.ReadFile(s.path(stateFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	var entries []keyring.Entry
-	if err == nil {
-		entries, err = decodeState(text)
-	}
+// load returns the zero value at the first start. It never changes the file.
+func load(dir *statedir.Dir, name string) (stored, error) {
+	text, err := dir.Read(name)
 	if err != nil {
-		err = errors.Join(err, os.Rename(s.path(stateFile), s.path(damagedFile)))
+		return stored{}, err
 	}
-	return entries, err
+	const remedy = "restore it from a backup, or move it out of the directory. " +
+		"The node then gets the keys from a running peer; without one, revoked keys that are still in a keys file work again"
+	if text == nil {
+		if _, err := os.Lstat(dir.Path(name + ".damaged")); err == nil {
+			return stored{}, fmt.Errorf("%s.damaged is all that is left of the state file: %s", dir.Path(name), remedy)
+		}
+		return stored{}, nil
+	}
+	s, err := decode(text)
+	if err != nil {
+		return stored{}, fmt.Errorf("%s %w: %s", dir.Path(name), err, remedy)
+	}
+	return s, nil
 }
 
-// hasDamagedFile reports whether a file that load has moved aside is still there.
-func (s *store) hasDamagedFile() bool {
-	_, err := os.Lstat(s.path(damagedFile))
-	return err == nil
-}
-
-func decodeState(text []byte) (entries []keyring.Entry, err error) {
+func decode(text []byte) (s stored, err error) {
 	rest, isKnown := bytes.CutPrefix(text, []byte(formatLine))
 	if !isKnown {
-		err = fmt.Errorf("it does not begin with %q, so it is damaged or of a later release", formatLine)
+		return s, errors.New("is damaged, or of a later release")
 	}
-	isComplete := false
+	lines, position := 0, make(map[string]int)
 	for line := range bytes.Lines(rest) {
-		isComplete = string(line) == endLine(len(entries))
+		if rest = rest[len(line):]; len(rest) == 0 && bytes.Equal(line, endLine(lines)) {
+			return s, nil
+		}
+		line, isLastFile := bytes.CutPrefix(line, []byte(lastFileLabel))
+		_, content, _ := bytes.Cut(bytes.TrimSuffix(line, []byte("\n")), []byte(" "))
 		var e keyring.Entry
-		if _, entry, _ := bytes.Cut(line, []byte(" ")); bytes.Equal(line, withChecksum(bytes.TrimSuffix(entry, []byte("\n")))) && json.Unmarshal(entry, &e) == nil {
-			entries = append(entries, e)
+		if !bytes.Equal(line, appendChecked(nil, content)) || !isLastFile && json.Unmarshal(content, &e) != nil {
+			break
 		}
-	}
-	if err == nil && !isComplete {
-		err = errors.New("some of its lines are damaged or missing")
-	}
-	return entries, err
-}
-
-func withChecksum(entry []byte) []byte {
-	return fmt.Appendf(nil, "%08x %s\n", crc32.ChecksumIEEE(entry), entry)
-}
-
-func endLine(entries int) string { return fmt.Sprintf("end %d\n", entries) }
-
-// encode writes the revocations first, so that a truncated file has no key without its revocation.
-func (s *store) encode(entries []keyring.Entry) []byte {
-	revocations, others, lines := []byte(formatLine), []byte(nil), make(map[keyring.Entry][]byte, len(entries))
-	for _, e := range entries {
-		line := s.lines[e]
-		if line == nil {
-			text, _ := json.Marshal(e) // texts and numbers: can't fail
-			line = withChecksum(text)
+		if isLastFile {
+			s.lastFile = string(content)
+			continue
 		}
-		lines[e] = line
-		if e.IsRevocation() {
-			revocations = append(revocations, line...)
-		} else {
-			others = append(others, line...)
+		lines++
+		if i, isRepeated := position[e.Name]; isRepeated {
+			s.entries[i] = e
+			continue
 		}
+		position[e.Name] = len(s.entries)
+		s.entries = append(s.entries, e)
 	}
-	s.lines = lines
-	return append(append(revocations, others...), endLine(len(entries))...)
+	return stored{}, fmt.Errorf("is damaged or truncated after %d entries", lines)
 }
 
-// save replaces the file, and returns once the new one is on the disk.
-func (s *store) save(entries []keyring.Entry) error {
-	if err := os.MkdirAll(s.directory, 0o700); err != nil {
-		return err
-	}
-	temporary := s.path(stateFile + ".new")
-	defer os.Remove(temporary)
-	if err := writeAndSync(temporary, s.encode(entries)); err != nil {
-		return err
-	}
-	if err := os.Rename(temporary, s.path(stateFile)); err != nil {
-		return err
-	}
-	directory, err := os.Open(s.directory)
-	if err != nil {
-		return err
-	}
-	return errors.Join(directory.Sync(), directory.Close())
+// appendChecked appends a line with a text behind its checksum.
+func appendChecked(to, text []byte) []byte {
+	return fmt.Appendf(to, "%08x %s\n", crc32.ChecksumIEEE(text), text)
 }
 
-func writeAndSync(path string, text []byte) error {
-	file, err := os.OpenFile(path, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
+func endLine(entries int) []byte { return fmt.Appendf(nil, "end %d\n", entries) }
+
+// journal has the lines of the state file's entries. Encoding 70,000 entries takes 0.1 s, so a change
+// only adds lines, until the text has twice the size that it began with.
+type journal struct {
+	text  []byte
+	lines int
+	// through is the replica's sequence that text covers.
+	through   uint64
+	firstSize int
+}
+
+// since returns the sequence whose later changes the next call of add needs.
+func (j *journal) since() uint64 {
+	if len(j.text) > 2*j.firstSize {
+		*j = journal{}
 	}
-	if _, err := file.Write(text); err != nil {
-		return errors.Join(err, file.Close())
+	return j.through
+}
+
+func (j *journal) add(changed []keyring.Entry, through uint64) {
+	for _, e := range changed {
+		text, _ := json.Marshal(e) // texts and numbers: can't fail
+		j.text = appendChecked(j.text, text)
 	}
-	return errors.Join(file.Sync(), file.Close())
+	if j.through == 0 {
+		j.firstSize = len(j.text)
+	}
+	j.lines += len(changed)
+	j.through = through
+}
+
+// file returns the parts of the state file.
+func (j *journal) file(lastFile string) [][]byte {
+	head := []byte(formatLine)
+	if lastFile != "" {
+		head = appendChecked(append(head, lastFileLabel...), []byte(lastFile))
+	}
+	return [][]byte{head, j.text, endLine(j.lines)}
 }

@@ -1,11 +1,10 @@
 package keysync
 
 import (
-	"os"
-	"path/filepath"
+	"bytes"
+	"fmt"
 	"slices"
 	"testing"
-	"time"
 
 	"kvca/state/keyring"
 )
@@ -17,59 +16,54 @@ const formatOne = `kvca keys 1
 end 2
 `
 
-var stored = []keyring.Entry{
+var formatOneEntries = []keyring.Entry{
 	{Name: "revoked sha256:aa", Value: "1799424000000", Stamp: 1},
 	{Name: "key sha256:aa", Value: `{"tenant":"acme"}`, Stamp: -1799420000000},
 }
 
+func encode(entries []keyring.Entry, lastFile string) []byte {
+	var j journal
+	j.add(entries, 1)
+	return bytes.Join(j.file(lastFile), nil)
+}
+
 func TestFormatOne(t *testing.T) {
-	entries, err := decodeState([]byte(formatOne))
-	if written := new(store).encode([]keyring.Entry{stored[1], stored[0]}); err != nil || !slices.Equal(entries, stored) || string(written) != formatOne {
-		t.Errorf("read %+v with the error %v, and wrote\n%s", entries, err, written)
+	s, err := decode([]byte(formatOne))
+	if written := encode(formatOneEntries, ""); err != nil || !slices.Equal(s.entries, formatOneEntries) || string(written) != formatOne {
+		t.Errorf("read %+v with the error %v, and wrote\n%s", s, err, written)
 	}
 }
 
 func TestEveryTruncationAndFlippedBitIsNoticed(t *testing.T) {
-	for i := range len(formatOne) {
-		if entries, err := decodeState([]byte(formatOne[:i])); err == nil || !slices.Equal(entries, stored[:len(entries)]) {
-			t.Errorf("truncated to %d bytes: %+v, %v", i, entries, err)
+	whole := encode(formatOneEntries, `{"modified":1}`)
+	if s, err := decode(whole); err != nil || s.lastFile != `{"modified":1}` {
+		t.Fatalf("read %+v, %v", s, err)
+	}
+	for i := range whole {
+		if _, err := decode(whole[:i]); err == nil {
+			t.Errorf("a truncation to %d bytes passes", i)
 		}
 		for bit := range 8 {
-			text := []byte(formatOne)
+			text := bytes.Clone(whole)
 			text[i] ^= 1 << bit
-			entries, err := decodeState(text)
-			if err == nil || slices.ContainsFunc(entries, func(e keyring.Entry) bool { return !slices.Contains(stored, e) }) {
-				t.Errorf("with bit %d of byte %d flipped: %+v, %v", bit, i, entries, err)
+			if _, err := decode(text); err == nil {
+				t.Errorf("a flip of bit %d of byte %d passes", bit, i)
 			}
 		}
 	}
 }
 
-func TestAFullDiskLeavesThePreviousFile(t *testing.T) {
-	s := &store{directory: filepath.Join(t.TempDir(), "state")}
-	if err := s.save(stored); err != nil {
-		t.Fatal(err)
+func TestJournalKeepsTheLastVersionAndStaysShort(t *testing.T) {
+	var j journal
+	for version := range uint64(100) {
+		all := append(slices.Clone(formatOneEntries), keyring.Entry{Name: "key sha256:bb", Value: fmt.Sprint(version)})
+		changed := all[2:]
+		if j.since() == 0 {
+			changed = all
+		}
+		j.add(changed, version+1)
+		if s, err := decode(bytes.Join(j.file(""), nil)); err != nil || !slices.Equal(s.entries, all) || j.lines > 10 {
+			t.Fatalf("version %d has %d lines: %+v, %v", version, j.lines, s, err)
+		}
 	}
-	if _, err := os.Stat("/dev/full"); err != nil {
-		t.Skip("this system has no /dev/full")
-	}
-	if err := os.Symlink("/dev/full", s.path(stateFile+".new")); err != nil {
-		t.Fatal(err)
-	}
-	saveErr := s.save(stored[:1])
-	if entries, err := s.load(); saveErr == nil || err != nil || !slices.Equal(entries, stored) {
-		t.Errorf("saving gives %v, and loading %+v, %v", saveErr, entries, err)
-	}
-}
-
-func TestTwoNodesCannotShareADirectory(t *testing.T) {
-	cfg := Config{StateDir: t.TempDir(), Now: time.Now}
-	first, _ := New(cfg)
-	_, whileOpen := New(cfg)
-	first.Close()
-	second, err := New(cfg)
-	if whileOpen == nil || err != nil {
-		t.Fatalf("beside the first node: %v; after it: %v", whileOpen, err)
-	}
-	second.Close()
 }

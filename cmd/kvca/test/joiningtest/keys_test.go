@@ -105,22 +105,32 @@ func TestAnEditOnAnyNodeChangesOnlyItsEntries(t *testing.T) {
 	})
 }
 
-func TestNoStartUndoesALaterChange(t *testing.T) {
+func TestNoStartGivesAccessBack(t *testing.T) {
 	inKeyed(t, 51, func(k *keyed) {
 		a := k.startReady("a", k.files("a", "good", "leaked"))
 		c := k.startReady("c", nil)
-		k.edit("a", "good", "new")
+		k.edit("a", "good")
 		a.kill()
 		a = k.start("a", k.files("a", "good", "leaked"))
 		a.wantChat("leaked", "m", 401) // its very first request
-		k.wantKeys("after a start from a backup", "good new")
 		time.Sleep(quietTime)
-		k.wantIn("the finding", c.finding("keys_not_in_force"), "On a,", "lacks keys that still work")
+		k.wantIn("the finding", c.finding("keys_not_in_force"), "On a,", "lists keys that don't work")
 
 		a.kill()
-		k.startReady("b", k.files("b", "good", "leaked", "team"))
+		k.startReady("b", k.files("b", "leaked", "team"))
 		time.Sleep(time.Minute)
-		k.wantKeys("after a new host has started with a revoked key", "good new team")
+		k.wantKeys("after a new host has started with a revoked key", "good team")
+		k.wantIn("the finding", c.finding("keys_not_in_force"), "On b,", "lacks keys that still work", "kvca key export")
+	})
+}
+
+func TestANodeThatJoinsDoesNotOpenTheCluster(t *testing.T) {
+	inKeyed(t, 60, func(k *keyed) {
+		k.startReady("a", k.files("a", "good"))
+		own := k.files("b")
+		k.write("bkeys.yaml", settings{"anonymous": settings{}, "tenants": []settings{{"name": "team", "keys": []string{nodetest.KeyHash("team")}}}})
+		k.start("b", own).wantChat("", "m", 401)
+		k.wantKeys("beside a node with anonymous", "good team")
 	})
 }
 
@@ -147,17 +157,13 @@ func TestAFileThatWasEditedWhileItsNodeWasDownCounts(t *testing.T) {
 		a.kill()
 		a = k.startReady("a", k.files("a", "good", "team", "new"))
 		k.wantKeys("after its restart", "good new team")
-
-		k.startReady("b", k.files("b", "good", "new"))
-		time.Sleep(time.Minute)
-		k.wantKeys("beside its successor", "good new team")
-		a.leave()
-		time.Sleep(20 * time.Second)
-		k.wantKeys("after a rollout under a new name", "good new")
+		a.kill()
+		k.startReady("a", k.files("a", "good", "team"))
+		k.wantKeys("after a return to an earlier file", "good team")
 	})
 }
 
-func TestAFaultyOrForeignFileAtAStartLocksOutNoKey(t *testing.T) {
+func TestAFaultyFileAtAStartLocksOutNoKey(t *testing.T) {
 	inKeyed(t, 54, func(k *keyed) {
 		file := k.files("a", "good", "leaked")
 		a := k.startReady("a", file)
@@ -166,27 +172,24 @@ func TestAFaultyOrForeignFileAtAStartLocksOutNoKey(t *testing.T) {
 		k.write("akeys.yaml", settings{"tenants": []settings{
 			{"name": "main", "wieght": 1, "keys": []string{nodetest.KeyHash("good")}}, {"name": "other", "keys": []string{nodetest.KeyHash("new")}},
 		}})
-		a = k.startReady("a", file)
-		k.wantKeys("with a typo in the tenant", "good new")
-		a.kill()
-		k.keysOf("a", "team")
 		k.startReady("a", file)
-		k.wantKeys("with another cluster's file", "good new team")
+		k.wantKeys("with a typo in the tenant", "good new")
 	})
 }
 
-func TestANodeThatDiffersOnPurposeKeepsItsOwnKeys(t *testing.T) {
+func TestANodeThatDiffersOnPurposeKeepsItsOwnKeysAndItsRevocations(t *testing.T) {
 	inKeyed(t, 55, func(k *keyed) {
-		a := k.startReady("a", k.files("a", "good", "leaked"))
-		own := k.files("b", "team", "leaked")
-		k.startReady("b", k.saving("b", settings{})).kill() // its state directory has the cluster's keys
-		k.saving("b", own)["learn_settings"] = false
-		b := k.startReady("b", own)
-		_, change := a.revoke("leaked")
-		if !slices.Equal(change.Separate, []string{"b"}) || len(change.Saved) > 0 {
+		a := k.startReady("a", k.saving("a", k.files("a", "good", "leaked", "new")))
+		b := k.startReady("b", k.saving("b", settings{}))
+		a.revoke("new")
+		b.kill() // its state directory has the cluster's keys
+		own := k.saving("b", k.files("b", "team", "leaked", "new"))
+		own["learn_settings"] = false
+		b = k.startReady("b", own)
+		if _, change := a.revoke("leaked"); !slices.Equal(change.Separate, []string{"b"}) {
 			t.Errorf("the revocation reports %+v", change)
 		}
-		if atA, atB := a.acceptedOf("good", "leaked", "team"), b.acceptedOf("good", "leaked", "team"); atA != "good" || atB != "leaked team" {
+		if atA, atB := a.acceptedOf("good", "leaked", "team"), b.acceptedOf("good", "leaked", "new", "team"); atA != "good" || atB != "leaked team" {
 			t.Errorf("a accepts %q, and b %q", atA, atB)
 		}
 	})
@@ -232,6 +235,9 @@ func TestCreateRefusesWhatWouldNotWorkOrLast(t *testing.T) {
 		}
 		a := k.startReady("a", k.files("a", "good", "leaked"))
 		wantRefusal(a, "main", "new", "key_not_saved", "--state-dir")
+		if status, _ := a.revoke("leaked"); status != http.StatusConflict || a.accepts("leaked") {
+			t.Errorf("a revocation that no node can save gets %d, and the key works: %t", status, a.accepts("leaked"))
+		}
 		os.WriteFile(filepath.Join(k.states, "c"), nil, 0o600) // in place of the directory
 		c := k.startReady("c", k.saving("c", settings{}))
 		wantRefusal(a, "main", "new", "key_not_saved")
@@ -250,6 +256,7 @@ func TestCreateRefusesWhatWouldNotWorkOrLast(t *testing.T) {
 		k.wantKeys("after a restoration", "good leaked new")
 		a.revoke("leaked")
 
+		k.startReady("b", k.saving("b", settings{}))
 		k.network.Partition([]string{"c"})
 		if _, change := a.revoke("new"); !slices.Equal(change.Unconfirmed, []string{"c"}) {
 			t.Errorf("beside a node that is cut off: %+v", change)
@@ -257,23 +264,6 @@ func TestCreateRefusesWhatWouldNotWorkOrLast(t *testing.T) {
 		k.network.Heal()
 		time.Sleep(30 * time.Second)
 		k.wantKeys("after the partition", "good")
-	})
-}
-
-func TestADamagedStateFileStopsNoServingAndIsReported(t *testing.T) {
-	inKeyed(t, 58, func(k *keyed) {
-		own := k.saving("a", k.files("a", "good", "leaked"))
-		a := k.startReady("a", own)
-		a.revoke("leaked")
-		a.kill()
-		text, _ := os.ReadFile(k.stateFile("a"))
-		os.WriteFile(k.stateFile("a"), text[:len(text)/2], 0o600)
-		for range 2 {
-			a = k.startReady("a", own)
-			k.wantKeys("after a truncation", "good")
-			k.wantIn("the finding", a.finding("state_fault"), "keys.damaged")
-			a.kill()
-		}
 	})
 }
 

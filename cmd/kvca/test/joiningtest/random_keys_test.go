@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -156,7 +157,7 @@ func (y *keyStory) runCommand(h *keyHost) {
 	y.note("revoke", h.name, key, status, change.Confirmation)
 	if _, isKnown := y.valid[key]; isKnown && len(change.Saved) > 0 {
 		y.valid[key], y.refusers[key] = false, change.Saved
-	} else if status == 200 && y.valid[key] {
+	} else if status != http.StatusNotFound && y.valid[key] {
 		delete(y.valid, key)
 	}
 }
@@ -165,10 +166,20 @@ func (y *keyStory) runCommand(h *keyHost) {
 func (y *keyStory) restore(h *keyHost) {
 	y.unite()
 	y.stopHost(h)
+	last := h.keyHostFiles
 	h.keyHostFiles = draw(y.dice, h.backups)
 	os.Remove(y.stateFile(h.name))
 	if h.state != nil && y.dice.IntN(2) == 0 {
 		os.WriteFile(y.stateFile(h.name), h.state, 0o600)
+	} else { // files in memory have no modification time, so this one counts as an edit
+		for _, key := range last.keys {
+			if !slices.Contains(h.keys, key) {
+				y.markRevoked(key)
+			}
+		}
+		if h.weight != last.weight {
+			y.weight = h.weight
+		}
 	}
 	y.note("restore", h.name)
 	y.startHost(h)

@@ -1,6 +1,6 @@
 //go:build unix
 
-package keysync
+package statedir
 
 import (
 	"errors"

@@ -1,0 +1,37 @@
+package node
+
+import (
+	"log/slog"
+	"net"
+	"path/filepath"
+	"testing"
+
+	"kvca/cmd/kvca/node/config"
+)
+
+func TestNodesFromTheSameFilesReturnToTheirOwnDefaultStateDirs(t *testing.T) {
+	shared := filepath.Join(t.TempDir(), "setup")
+	open := func(listen string) *Node {
+		t.Helper()
+		s, err := config.Load(config.Sources{Flags: map[string][]string{"listen": {listen}, "admin": {"127.0.0.1:0"}, "gossip": {config.Off}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.Access.DefaultStateDir = shared
+		n, err := New(s, slog.New(slog.DiscardHandler))
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(n.Close)
+		return n
+	}
+	first, second := open("127.0.0.1:0"), open("127.0.0.1:0")
+	address := second.listeners.byFlag("listen").Addr().String()
+	_, port, _ := net.SplitHostPort(address)
+	first.Close()
+	second.Close()
+	second, first = open(address), open("127.0.0.1:0")
+	if first.state.Path("") != shared || second.state.Path("") != shared+"-"+port {
+		t.Errorf("started in the other order, the nodes have %s and %s", first.state.Path(""), second.state.Path(""))
+	}
+}
