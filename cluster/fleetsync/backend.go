@@ -20,6 +20,8 @@ type Fleet interface {
 	Remove(id string) error
 	// Drain follows what an operator did at a peer, and the peers that a backend was learned from.
 	Drain(id string, on bool) error
+	// SetPodNotReady follows the peers that a backend was learned from.
+	SetPodNotReady(id string, on bool) error
 	// Probe is a hint: a peer sees another health than this node.
 	Probe(id string)
 	// SetRole changes a learned backend's role to the one that its peer has.
@@ -61,6 +63,9 @@ type Backend struct {
 	Events string `json:"events,omitempty"`
 	// Health is the sender's view.
 	Health string `json:"health,omitempty"`
+	// PodNotReady says that the Health "draining" stands for a pod that is not ready, and not for a
+	// drain. A peer that lacks this field then still keeps requests from the pod.
+	PodNotReady bool `json:"pod_not_ready,omitempty"`
 	// Command is what the sender's control requests do to the engine: CommandRunning, CommandPaused or "".
 	Command string `json:"command,omitempty"`
 	// Learned means that the sender got the backend from a peer.
@@ -83,6 +88,17 @@ type Backend struct {
 
 // healthDraining is the Health of a backend that takes no new requests.
 const healthDraining = "draining"
+
+// IsDraining reports whether the sender drains the backend.
+func (b *Backend) IsDraining() bool { return b.Health == healthDraining && !b.PodNotReady }
+
+// shownHealth is the health that the sender's own status shows.
+func (b *Backend) shownHealth() string {
+	if b.PodNotReady {
+		return "unhealthy"
+	}
+	return b.Health
+}
 
 // The values of Backend.Command.
 const (
@@ -108,6 +124,7 @@ type RoleWaits map[string][]string
 // settings returns b without the sender's view of it. Every field that is not named here counts as a setting.
 func (b Backend) settings() Backend {
 	b.Health = ""
+	b.PodNotReady = false
 	b.Command = ""
 	b.Learned = false
 	b.Source = 0

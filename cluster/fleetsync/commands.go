@@ -13,7 +13,7 @@ import (
 // Added publishes a backend that an operator added, so that every node adds it. It fails without
 // effect if the description is too long for a fact.
 func (fs *Service) Added(b Backend) error {
-	b.Health, b.Learned = "", false
+	b.Health, b.PodNotReady, b.Learned = "", false, false
 	b.OverrulesFiles = fs.isInAnyFiles(b.ID)
 	text, err := json.Marshal(b)
 	if err != nil {
@@ -297,7 +297,7 @@ func (fs *Service) applyAddition(id, text string) {
 		err = fmt.Errorf("it calls itself %q", b.ID)
 	}
 	if err == nil {
-		b.Health, b.Learned = "", false
+		b.Health, b.PodNotReady, b.Learned = "", false, false
 		err = fs.cfg.Fleet.Add(b)
 	}
 	if err != nil {

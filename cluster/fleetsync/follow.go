@@ -21,7 +21,8 @@ func (fs *Service) applyDrains(given map[string]Backend) {
 	for _, b := range fs.cfg.Fleet.Backends() {
 		// An order is an operator's latest command for the backend: its Value is 1 to drain, and 0 to undrain.
 		order, hasOrder := ordered[b.ID]
-		on := order.Value != 0 || b.Learned && given[b.ID].Health == healthDraining
+		theirs := given[b.ID]
+		on := order.Value != 0 || b.Learned && theirs.IsDraining()
 		was, applied := fs.drains[b.ID]
 		if !hasOrder && !on && !applied {
 			continue
@@ -60,6 +61,8 @@ func (fs *Service) applyRosters() {
 		}
 		if b.Learned && !isGiven {
 			fs.removeLearned(b.ID)
+		} else if b.Learned {
+			fs.followReadiness(&b, given[b.ID])
 		}
 		if h := health[b.ID]; h != "" && h != b.Health && fs.probed[b.ID] != h {
 			fs.cfg.Fleet.Probe(b.ID)
@@ -71,6 +74,14 @@ func (fs *Service) applyRosters() {
 	}
 	fs.applyDrains(given)
 	fs.lists.noteUnlisted(fs.sent.Backends, given)
+}
+
+// followReadiness takes over what the peers say of a learned backend's pod. A drain hides that, so
+// nothing changes while they drain it.
+func (fs *Service) followReadiness(own *Backend, theirs Backend) {
+	if own.PodNotReady != theirs.PodNotReady && !theirs.IsDraining() {
+		_ = fs.cfg.Fleet.SetPodNotReady(own.ID, theirs.PodNotReady) // it fails only for a backend that is gone
+	}
 }
 
 // readRosters returns the backends that live peers have configured or that are kept from departed ones, and their health at the peers.
@@ -176,6 +187,7 @@ func (fs *Service) followSettings(given map[string]Backend) {
 		// A change that the fleet could not take is found again in every pass, and is tried only in the first.
 		if !sameSettings(fs.lastChanges[id], theirs) {
 			theirs.Health = given[id].Health
+			theirs.PodNotReady = given[id].PodNotReady
 			fs.changeLearned(outdated[id], theirs)
 		}
 	}

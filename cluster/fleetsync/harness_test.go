@@ -155,6 +155,8 @@ func (f *testFleet) Drain(id string, on bool) error {
 	return nil
 }
 
+func (f *testFleet) SetPodNotReady(string, bool) error { return nil }
+
 func (f *testFleet) SetRole(id string, role BackendRole) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -219,6 +219,7 @@ func (l *lists) addKept(given map[string]Backend, drains map[string]member.Fact)
 			b := *listed
 			b.KeptFrom = list.ListOrigin
 			b.Health = ""
+			b.PodNotReady = false
 			if drains[b.ID].Value != 0 {
 				b.Health = healthDraining
 			}

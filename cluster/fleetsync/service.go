@@ -189,7 +189,7 @@ func (fs *Service) addStatus(status *state.ClusterStatus) {
 			if status.Health[b.ID] == nil {
 				status.Health[b.ID] = make(map[string]string)
 			}
-			status.Health[b.ID][p.Name()] = b.Health
+			status.Health[b.ID][p.Name()] = b.shownHealth()
 		}
 	}
 }

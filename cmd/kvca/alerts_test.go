@@ -24,9 +24,10 @@ const alertsFile = "../../deploy/prometheus/alerts.yaml"
 // untestedAlerts are those whose state a test can't bring a node into. Their rule tests use made-up
 // series.
 var untestedAlerts = map[string]string{
-	"KVCAPanics":     "it takes a bug",
-	"KVCANamesFail":  "it takes a failing name server in the host's resolv.conf",
-	"KVCADivergence": "the repair that finds a difference ends it, unless updates keep getting lost",
+	"KVCAPanics":      "it takes a bug",
+	"KVCANamesFail":   "it takes a failing name server in the host's resolv.conf",
+	"KVCAPodNotReady": "it takes Kubernetes: make kube sees it fire",
+	"KVCADivergence":  "the repair that finds a difference ends it, unless updates keep getting lost",
 }
 
 // alertState is a state of real nodes, and the alerts that it must fire.

@@ -61,13 +61,24 @@ groups:
       - alert: KVCABackendDown
         expr: |
           max by (job, backend) (kvca_backend_up) == 0
-            unless max by (job, backend) (kvca_backend_standing{standing="draining"}) == 1
+            unless max by (job, backend) (kvca_backend_standing{standing=~"draining|pod_not_ready"}) == 1
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "backend {{ $labels.backend }} is down for every node"
           meaning: "Its health checks fail or its circuit breaker is open. Its requests go to other backends, which must prefill them again."
           action: "Check the engine's log and `curl BACKEND/health`. It is used again within 5 s of becoming healthy. If it is gone for good, remove it."
+          runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#a-backend-is-out-of-service"
+      - alert: KVCAPodNotReady
+        expr: |
+          max by (job, backend) (kvca_backend_up) == 0
+            and max by (job, backend) (kvca_backend_standing{standing="pod_not_ready"}) == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "the pod of backend {{ $labels.backend }} is not ready"
+          meaning: "The engine has crashed, or it misses its readiness probe. Its requests go to other backends, which must prefill them again."
+          action: "Run `kubectl describe pod` and `kubectl logs --previous`. If a busy engine misses its probe, raise the probe's timeoutSeconds."
           runbook_url: "file:///usr/share/doc/kvca/docs/troubleshoot.md#a-backend-is-out-of-service"
       - alert: KVCABackendViewsDiffer
         expr: max by (job, backend) (kvca_backend_health_differs) > 0

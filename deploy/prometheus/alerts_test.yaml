@@ -59,6 +59,19 @@ tests:
     promql_expr_test:
       - { expr: 'count by (alertname) (ALERTS)', eval_time: 100m, exp_samples: [] }
 
+  - name: a pod that is not ready fires its own alert, unless another node uses it
+    interval: 1m
+    input_series:
+      - { series: 'kvca_backend_up{job="kvca",instance="a",backend="crashed"}', values: '0+0x10' }
+      - { series: 'kvca_backend_standing{job="kvca",instance="a",backend="crashed",standing="pod_not_ready"}', values: '1+0x10' }
+      - { series: 'kvca_backend_up{job="kvca",instance="a",backend="back"}', values: '0+0x10' }
+      - { series: 'kvca_backend_standing{job="kvca",instance="a",backend="back",standing="pod_not_ready"}', values: '1+0x10' }
+      - { series: 'kvca_backend_up{job="kvca",instance="b",backend="back"}', values: '1+0x10' }
+    promql_expr_test:
+      - expr: 'count by (alertname, backend) (ALERTS{alertstate="firing",backend!=""})'
+        eval_time: 3m
+        exp_samples: [{ labels: '{alertname="KVCAPodNotReady",backend="crashed"}', value: 1 }]
+
   - name: nodes that do not see each other, in halves of the same size
     interval: 1m
     input_series:

@@ -127,9 +127,12 @@ type Config struct {
 	// else than the engine knows: a pod's UID. Default: none.
 	Instance string `json:"-"`
 
-	// Draining keeps new requests from the backend. Discovery sets it for one that is not ready or
-	// is about to stop.
+	// Draining keeps new requests from the backend. Discovery sets it for one that is about to stop.
 	Draining bool `json:"-"`
+
+	// PodNotReady says that Kubernetes reports the engine's pod as not ready, although it does not
+	// terminate. The backend then counts as failed. Pool.SetPodNotReady changes that later.
+	PodNotReady bool `json:"-"`
 
 	// Learned says that a peer named the backend, not this node's operator: it
 	// goes when no peer names it any more (Pool.Forget).

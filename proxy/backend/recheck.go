@@ -91,7 +91,8 @@ func (p *Pool) AwaitReplacement(ctx context.Context, model string) {
 	}
 	p.awaitChecks(ctx, func(b *Backend) bool {
 		names := b.Reported().Models.Names()
-		return b.facts.Standing() != fleet.Draining && (len(names) == 0 || slices.Contains(names, model)) && !isServed()
+		standing := b.facts.Standing()
+		return standing != fleet.Draining && standing != fleet.PodNotReady && (len(names) == 0 || slices.Contains(names, model)) && !isServed()
 	})
 }
 

@@ -53,14 +53,15 @@ type Standing uint32
 // The standings of a backend. Only Available backends are eligible. If a model has none, the router tries another
 // backend as a last resort (see Eligibility).
 const (
-	Available Standing = iota
-	Starting           // not yet probed
-	Unhealthy          // health checks fail
-	Broken             // its circuit breaker is open
-	Draining           // drained by the operator, and not chosen even as a last resort
+	Available   Standing = iota
+	Starting             // not yet probed
+	Unhealthy            // health checks fail
+	Broken               // its circuit breaker is open
+	PodNotReady          // Kubernetes reports its pod as not ready, so it is not chosen even as a last resort
+	Draining             // drained by the operator, and not chosen even as a last resort
 )
 
-var standingNames = [...]string{"available", "starting", "unhealthy", "broken", "draining"}
+var standingNames = [...]string{"available", "starting", "unhealthy", "broken", "pod_not_ready", "draining"}
 
 // String returns the name that decisions and the status show.
 func (s Standing) String() string { return standingNames[s] }
@@ -354,7 +355,7 @@ func (b *Backend) Eligibility() Eligibility {
 	switch standing := b.Standing(); {
 	case standing == Available:
 		return Eligible
-	case standing == Draining, b.IsBarred():
+	case standing == Draining, standing == PodNotReady, b.IsBarred():
 		return Ineligible
 	case standing == Broken:
 		return LastResortFailing

@@ -75,6 +75,10 @@ func (f *poolAdapter) Backends() []fleetsync.Backend {
 		entry := toPeer(&c)
 		entry.Events = "" // a node that learns the backend gets its KV index from this one
 		entry.Health = b.Health()
+		if b.Facts().Standing() == fleet.PodNotReady {
+			entry.Health = healthDraining
+			entry.PodNotReady = true
+		}
 		entry.Command = commandNames[b.PauseState().Effect()]
 		entry.Instance = c.Instance
 		if b.IsProvider() { // a node that learns the backend lacks its key, and could not tell
@@ -128,6 +132,9 @@ func (f *poolAdapter) Drain(id string, on bool) error {
 	return f.pool.Undrain(id)
 }
 
+// SetPodNotReady applies what peers have heard of a learned backend's pod.
+func (f *poolAdapter) SetPodNotReady(id string, on bool) error { return f.pool.SetPodNotReady(id, on) }
+
 // Probe rechecks a backend whose health a peer disputes.
 func (f *poolAdapter) Probe(id string) { f.pool.Probe(id) }
 
@@ -170,6 +177,7 @@ func (f *poolAdapter) FollowSettings(theirs fleetsync.Backend) (inPlace bool, er
 	own := b.Config()
 	next := fromPeer(&theirs)
 	next.Draining = own.Draining // drains come by Drain
+	next.PodNotReady = own.PodNotReady
 	if !own.Tunable(next) {
 		return false, nil
 	}
@@ -207,7 +215,7 @@ func fromPeer(b *fleetsync.Backend) backend.Config {
 		Zone: b.Zone, Group: b.Group, Lockstep: b.Lockstep, Events: b.Events,
 		ServerName: b.ServerName, InsecureSkipVerify: b.InsecureSkipVerify,
 		Role: b.Role, KVTransfer: b.KVTransfer, BootstrapPort: b.BootstrapPort,
-		Learned: b.Learned, Draining: b.Health == healthDraining,
+		Learned: b.Learned, Draining: b.IsDraining(), PodNotReady: b.PodNotReady,
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 )
 
 // localFields are the fields of backend.Config that must not pass between nodes. The last two are no settings.
-var localFields = []string{"APIKey", "APIKeyFile", "APIKeyHeader", "AdminKey", "AdminKeyFile", "CAFile", "ClientCertFile", "ClientKeyFile", "Instance", "Draining"}
+var localFields = []string{"APIKey", "APIKeyFile", "APIKeyHeader", "AdminKey", "AdminKeyFile", "CAFile", "ClientCertFile", "ClientKeyFile", "Instance", "Draining", "PodNotReady"}
 
 // configsWithOneField returns a configuration for each field, by its name. Only that field is set.
 func configsWithOneField() map[string]backend.Config {
@@ -66,7 +66,7 @@ func TestListedBackendHasEachKeyOfTheFileAndNoSecret(t *testing.T) {
 	for name, c := range configsWithOneField() {
 		shown := throughJSON[map[string]any](t, listedBackend(&c))
 		maps.DeleteFunc(shown, func(_ string, value any) bool { return value == "" })
-		if isHidden := slices.Contains([]string{"APIKey", "AdminKey", "Instance", "Draining", "Learned"}, name); isHidden != (len(shown) == 0) {
+		if isHidden := slices.Contains([]string{"APIKey", "AdminKey", "Instance", "Draining", "PodNotReady", "Learned"}, name); isHidden != (len(shown) == 0) {
 			t.Errorf("%s is shown as %v", name, shown)
 		}
 		keys = slices.AppendSeq(keys, maps.Keys(shown))

@@ -25,7 +25,8 @@
 // A new weight, cache size, zone, model list, key or certificate changes a backend in place. A new address or pod UID
 // means another engine: the old backend is removed at once and the new one starts empty. An
 // endpoint is not added before it is ready, and one without a pod has the ID address:port. The
-// Reconciler never undoes an operator's drain.
+// Reconciler never undoes an operator's drain. A pod that terminates is drained, and one that stops
+// being ready counts as failed.
 //
 // An empty answer counts only after 30 s, because a DNS glitch must not empty a fleet and health
 // checks find dead backends sooner. It counts at once if all backends are unhealthy. mergeList handles invalid elements of a file.

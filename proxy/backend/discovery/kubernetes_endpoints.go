@@ -66,11 +66,13 @@ type objectRef struct {
 	UID       string `json:"uid"`
 }
 
-// usable reports whether an endpoint may get new requests. A terminating one may not, because its
-// answers would be cut off. With publishNotReadyAddresses, all endpoints report ready.
-func (c conditions) usable() bool {
-	return (c.Ready == nil || *c.Ready) && (c.Terminating == nil || !*c.Terminating)
-}
+// isTerminating reports whether the pod was deleted. It gets no new requests then, because its
+// responses would be cut off.
+func (c conditions) isTerminating() bool { return c.Terminating != nil && *c.Terminating }
+
+// isNotReady reports whether a pod that should serve fails its readiness probe or has crashed. With
+// publishNotReadyAddresses, all endpoints report ready.
+func (c conditions) isNotReady() bool { return c.Ready != nil && !*c.Ready && !c.isTerminating() }
 
 // portChoice is which of a service's ports engines listen on.
 type portChoice struct {
@@ -163,7 +165,7 @@ func (es *endpointSlice) addBackends(byID map[string]backend.Config, p portChoic
 			faults = append(faults, fmt.Errorf("slice %s: %w", es.Metadata.Name, err))
 			continue
 		}
-		if known, twice := byID[c.ID]; !twice || known.Draining && !c.Draining {
+		if known, twice := byID[c.ID]; !twice || !isUsable(&known) && isUsable(&c) {
 			byID[c.ID] = c
 		}
 	}
@@ -198,7 +200,8 @@ func (e *endpoint) backend(port uint16, s backendTemplate) backend.Config {
 	c.Zone, c.Role = cmp.Or(e.Zone, c.Zone), cmp.Or(e.role, c.Role)
 	c.Group = cmp.Or(e.group, c.Group)
 	c.Lockstep = cmp.Or(e.lockstep, c.Lockstep)
-	c.Draining = !e.Conditions.usable()
+	c.Draining = e.Conditions.isTerminating()
+	c.PodNotReady = e.Conditions.isNotReady()
 	if net.ParseIP(host) == nil && !isKubeName(host) {
 		c.URL = "" // makes validation fail
 	}

@@ -16,7 +16,7 @@ func TestEndpointsOfAServiceAreFollowed(t *testing.T) {
 	inAPI(t, func(t *testing.T, a *fakeAPI) {
 		a.set("vllm-a", slice("vllm-a", pod("vllm-0", "10.1.0.5", "ttf"), pod("vllm-1", "10.1.0.6", "fff"), pod("vllm-2", "10.1.0.7", "ftt")))
 		to := follow(t, mustParse(t, "k8s://vllm", a.options(new(logs))))
-		to.want(t, "vllm-0.models:8000=http://10.1.0.5:8000 vllm-1.models:8000=http://10.1.0.6:8000! vllm-2.models:8000=http://10.1.0.7:8000!")
+		to.want(t, "vllm-0.models:8000=http://10.1.0.5:8000 vllm-1.models:8000=http://10.1.0.6:8000? vllm-2.models:8000=http://10.1.0.7:8000!")
 		if c := to.last()[0]; c.Zone != "eu-1a" || c.Instance != "uid-of-vllm-0-10.1.0.5" {
 			t.Errorf("found %+v", c)
 		}
@@ -362,20 +362,20 @@ func TestPoolIsFollowed(t *testing.T) {
 			t.Helper()
 			var got []string
 			for _, b := range to.last() {
-				got = append(got, strings.TrimSpace(fmt.Sprintln(b.ID, b.URL, b.Draining, b.Role+b.Group+b.Lockstep)))
+				got = append(got, strings.TrimSpace(fmt.Sprintln(b.ID, b.URL, b.Draining, b.PodNotReady, b.Role+b.Group+b.Lockstep)))
 			}
 			if fmt.Sprint(got) != fmt.Sprint(backends) {
 				t.Fatalf("found %q, want %q", got, backends)
 			}
 		}
-		const first = "a.models:8000 http://10.1.0.1:8000 false decode"
+		const first = "a.models:8000 http://10.1.0.1:8000 false false decode"
 		want(first)
 		setPod("b", "", "Running", "fd00::2", "False")
-		want(first, "b.models:8000 http://[fd00::2]:8000 true")
+		want(first, "b.models:8000 http://[fd00::2]:8000 false true")
 		setPod("b", "", "Running", "fd00::2", "True")
-		want(first, "b.models:8000 http://[fd00::2]:8000 false")
+		want(first, "b.models:8000 http://[fd00::2]:8000 false false")
 		setPod("b", `,"deletionTimestamp":"2026-11-02T09:14:07Z"`, "Running", "fd00::2", "True")
-		want(first, "b.models:8000 http://[fd00::2]:8000 true")
+		want(first, "b.models:8000 http://[fd00::2]:8000 true false")
 		a.set("b", "")
 		setPool(`"targetPorts":[{"number":1}]`) // would select every pod
 		want(first)
@@ -385,8 +385,8 @@ func TestPoolIsFollowed(t *testing.T) {
 		setPool("")
 		want()
 		setPool(selector + `"appProtocol":"kubernetes.io/h2c","targetPorts":[{"number":1},{"number":2}]`)
-		want("a.models:1 h2c://10.1.0.1:1 false decode", "a.models:2 h2c://10.1.0.1:2 false decode")
-		const one, two = "a.models:1 h2c://10.1.0.1:1 false", "a.models:2 h2c://10.1.0.1:2 false"
+		want("a.models:1 h2c://10.1.0.1:1 false false decode", "a.models:2 h2c://10.1.0.1:2 false false decode")
+		const one, two = "a.models:1 h2c://10.1.0.1:1 false false", "a.models:2 h2c://10.1.0.1:2 false false"
 		for metadata, backends := range map[string][]string{
 			`"labels":{"kvca/lockstep":"r1"}`:                    {one + " r1", two + " r1"},
 			`"labels":{"kvca/group":"next"}`:                     {one + " next", two + " next"},

@@ -54,6 +54,7 @@ func (s backendTemplate) adopt(theirs []backend.Config) []backend.Config {
 		c.Role = b.Role
 		c.Instance = b.Instance
 		c.Draining = b.Draining
+		c.PodNotReady = b.PodNotReady
 		list = append(list, c)
 	}
 	return list

@@ -21,12 +21,13 @@ const (
 type action string
 
 const (
-	actionAdd     action = "add"
-	actionChange  action = "change"
-	actionDrain   action = "drain"
-	actionUndrain action = "undrain"
-	actionRemove  action = "remove"
-	actionForget  action = "forget" // a backend that was learned from a peer
+	actionAdd       action = "add"
+	actionChange    action = "change"
+	actionDrain     action = "drain"
+	actionUndrain   action = "undrain"
+	actionReadiness action = "readiness" // its pod has become ready, or not ready
+	actionRemove    action = "remove"
+	actionForget    action = "forget" // a backend that was learned from a peer
 )
 
 // step is one change to the pool.
@@ -50,6 +51,7 @@ type managedBackend struct {
 	config    backend.Config
 	source    int
 	drained   bool      // by discovery, not by the operator
+	notReady  bool      // as the pool has it
 	droppedAt time.Time // when the last source dropped it, or zero
 	removed   bool      // the operator has removed it
 }
@@ -191,8 +193,11 @@ func (b *planner) plan(now time.Time, pool map[string]backend.Status) ([]step, [
 // replacesLearned reports whether a listed backend takes the place of the same server as it was learned from a peer, which has found it
 // sooner. That copy lacks the source's key and certificates. A healthy one stays, since replacing it would interrupt its service.
 func replacesLearned(listed backend.Config, running *backend.Status) bool {
-	return running.Learned && running.Health == "unhealthy" && !listed.Draining && listed.Address() == backend.Config{URL: running.URL}.Address()
+	return running.Learned && running.Health == "unhealthy" && isUsable(&listed) && listed.Address() == backend.Config{URL: running.URL}.Address()
 }
+
+// isUsable reports whether a source lists a backend as fit for new requests.
+func isUsable(c *backend.Config) bool { return !c.Draining && !c.PodNotReady }
 
 // drainsLast orders steps so that a model's next backend is there before its last one is drained.
 func drainsLast(steps []step) []step {
@@ -234,7 +239,7 @@ func (b *planner) planUpdate(want step, status backend.Status, present bool) []s
 	as := func(v action) step { return step{v, want.config, want.source} }
 	o := b.managed[want.config.ID]
 	switch {
-	case o == nil && want.config.Draining:
+	case o == nil && !isUsable(&want.config):
 		return nil
 	case o == nil:
 		return []step{as(actionAdd)}
@@ -245,9 +250,10 @@ func (b *planner) planUpdate(want step, status backend.Status, present bool) []s
 	o.droppedAt = time.Time{}
 	o.source = want.source
 	o.config.Draining = want.config.Draining
+	o.config.PodNotReady = want.config.PodNotReady
 	if !o.config.Tunable(want.config) { // another engine, or another way to reach it
 		steps := []step{as(actionRemove)}
-		if !want.config.Draining {
+		if isUsable(&want.config) {
 			steps = append(steps, as(actionAdd))
 		}
 		return steps
@@ -255,6 +261,10 @@ func (b *planner) planUpdate(want step, status backend.Status, present bool) []s
 	var steps []step
 	if !reflect.DeepEqual(o.config, want.config) {
 		steps = append(steps, as(actionChange))
+	}
+	// A failed pod that is deleted stays failed, or it could get a request before its drain.
+	if o.notReady != want.config.PodNotReady && !want.config.Draining {
+		steps = append(steps, as(actionReadiness))
 	}
 	return append(steps, o.planDrain(want.config.Draining, status, as)...)
 }
@@ -304,6 +314,8 @@ func (b *planner) recordResult(s step, err error, now time.Time) {
 	case err != nil || b.managed[id] == nil: // the next plan sees why
 	case s.action == actionChange:
 		b.managed[id].config = s.config
+	case s.action == actionReadiness:
+		b.managed[id].notReady = s.config.PodNotReady
 	default:
 		b.managed[id].drained = s.action == actionDrain
 	}

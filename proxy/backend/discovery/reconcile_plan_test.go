@@ -51,6 +51,7 @@ func TestThePoolBecomesWhatTheSourcesName(t *testing.T) {
 				for _, name := range rapid.SliceOfDistinct(id, rapid.ID).Draw(t, "set") {
 					c := config(name)
 					c.Draining = rapid.IntRange(0, 3).Draw(t, "drains") == 0
+					c.PodNotReady = !c.Draining && rapid.IntRange(0, 3).Draw(t, "fails") == 0
 					c.Weight = float64(rapid.IntRange(1, 2).Draw(t, "weight"))
 					list = append(list, c)
 				}
@@ -92,7 +93,7 @@ func (w *world) rest(t *rapid.T) {
 	wanted, _ := w.book.wanted()
 	for name, s := range wanted {
 		present := slices.Contains(w.pool.ids(), name)
-		if !s.config.Draining || w.foreign[name] || present {
+		if isUsable(&s.config) || w.foreign[name] || present {
 			want = append(want, name)
 		}
 		if !present || w.foreign[name] {
@@ -100,6 +101,9 @@ func (w *world) rest(t *rapid.T) {
 		}
 		if drained := w.pool.backends[name].Health == draining; drained != s.config.Draining {
 			t.Fatalf("%s: drained %v, named as draining %v", name, drained, s.config.Draining)
+		}
+		if failed := w.pool.backends[name].Reason != ""; failed != s.config.PodNotReady && !s.config.Draining {
+			t.Fatalf("%s: failed %v, named as not ready %v", name, failed, s.config.PodNotReady)
 		}
 		if got := w.pool.configs[name].Weight; got != s.config.Weight {
 			t.Fatalf("%s has the weight %v, want %v", name, got, s.config.Weight)

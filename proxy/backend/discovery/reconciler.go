@@ -29,6 +29,7 @@ type Pool interface {
 	Remove(id string) error
 	Drain(id string) error
 	Undrain(id string) error
+	SetPodNotReady(id string, on bool) error
 	Status() []backend.Status
 }
 
@@ -213,6 +214,8 @@ func (r *Reconciler) applyStep(s step) error {
 		return nil // adding it then fails, and says why
 	case actionDrain:
 		return r.pool.Drain(s.config.ID)
+	case actionReadiness:
+		return r.pool.SetPodNotReady(s.config.ID, s.config.PodNotReady)
 	case actionUndrain:
 		return r.pool.Undrain(s.config.ID)
 	default:

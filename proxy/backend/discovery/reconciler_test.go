@@ -80,11 +80,25 @@ func TestWhatDrainsIsKeptWhileItIsNamed(t *testing.T) {
 		k.want(t, "add new, drain a")
 		advanceTime(time.Hour)
 		k.want(t, "")
-		k.pool.Undrain("a") // by mistake: it is not ready
+		k.pool.Undrain("a") // by mistake: it terminates
 		advanceTime(2 * time.Second)
 		k.want(t, "undrain a, drain a")
 		k.sources[0].say("a", "new")
 		k.want(t, "undrain a")
+	})
+}
+
+func TestPodThatIsNotReadyFailsAndIsNotDrained(t *testing.T) {
+	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
+		k.sources[0].say("a", "loading?")
+		k.want(t, "add a")
+		k.sources[0].say("a?", "loading")
+		advanceTime(time.Hour)
+		k.want(t, "unready a, add loading")
+		k.sources[0].say("a", "loading?")
+		k.want(t, "ready a, unready loading")
+		k.sources[0].say("a", "loading!")
+		k.want(t, "drain loading")
 	})
 }
 

@@ -75,7 +75,7 @@ func (s *sink) told() int {
 	return len(s.sets)
 }
 
-// show is a set in short: id or id=url, with ! for draining.
+// show is a set in short: id or id=url, with ! for draining and ? for a pod that is not ready.
 func show(list []backend.Config) string {
 	var parts []string
 	for _, c := range list {
@@ -85,6 +85,9 @@ func show(list []backend.Config) string {
 		}
 		if c.Draining {
 			part += "!"
+		}
+		if c.PodNotReady {
+			part += "?"
 		}
 		parts = append(parts, part)
 	}
@@ -175,6 +178,22 @@ func (p *fakePool) Remove(id string) error {
 func (p *fakePool) Drain(id string) error   { return p.setHealth(id, "draining", "drain") }
 func (p *fakePool) Undrain(id string) error { return p.setHealth(id, "healthy", "undrain") }
 
+func (p *fakePool) SetPodNotReady(id string, on bool) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.backends[id] == nil {
+		return backend.ErrUnknown
+	}
+	what := "ready"
+	p.backends[id].Reason = ""
+	if on {
+		what = "unready"
+		p.backends[id].Reason = "pod_not_ready"
+	}
+	p.note(what, id)
+	return nil
+}
+
 func (p *fakePool) setHealth(id, health, what string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -243,7 +262,7 @@ func (s *scriptedSource) Run(ctx context.Context, found func([]backend.Config)) 
 	}
 }
 
-// say tells a set of backends by their IDs; an ID that ends in ! drains.
+// say tells a set of backends by their IDs; an ID ends in ! or ? as in show.
 func (s *scriptedSource) say(ids ...string) {
 	list := []backend.Config{}
 	for _, id := range ids {
@@ -255,7 +274,8 @@ func (s *scriptedSource) say(ids ...string) {
 
 func config(id string) backend.Config {
 	name, drains := strings.CutSuffix(id, "!")
-	c, err := backend.Config{ID: name, URL: "http://" + name + ":80", Draining: drains}.Complete()
+	name, isNotReady := strings.CutSuffix(name, "?")
+	c, err := backend.Config{ID: name, URL: "http://" + name + ":80", Draining: drains, PodNotReady: isNotReady}.Complete()
 	if err != nil {
 		panic(err)
 	}

@@ -6,6 +6,7 @@
 //	a stall or a pause                        unhealthy, until that ends
 //	weights that are lost                     unhealthy and no last resort, until it has them
 //	failed requests                           broken, until a good probe after the breaker's wait
+//	a pod that is not ready                   unhealthy and no last resort, until it is ready
 //	the operator's drain                      draining, whatever else holds
 //
 // A backend that returns from an outage begins with 10 % of its weight, and grows to all of it.
@@ -56,6 +57,7 @@ type Condition struct {
 	liveness     liveness
 	breaker      breaker
 	drained      bool
+	podNotReady  bool
 	undrainedAt  time.Time // zero if it has never been drained
 	wasAvailable bool      // was available once: what comes after is a return
 	misses       int       // failed probes in a row
@@ -93,6 +95,8 @@ func (c *Condition) Standing() fleet.Standing {
 	switch {
 	case c.drained:
 		return fleet.Draining
+	case c.podNotReady:
+		return fleet.PodNotReady
 	case c.liveness == starting:
 		return fleet.Starting
 	case c.liveness == unhealthy, c.isUnfit():
@@ -172,6 +176,14 @@ func (c *Condition) SetDrained(on bool, now time.Time) (changed bool) {
 		c.misses = unhealthyAfter - 1
 	}
 	return true
+}
+
+// SetPodNotReady records what Kubernetes says of the engine's pod, and reports whether that is new.
+// Unlike a drain, it excuses no outage.
+func (c *Condition) SetPodNotReady(on bool) (changed bool) {
+	changed = c.podNotReady != on
+	c.podNotReady = on
+	return changed
 }
 
 // markUp makes the backend healthy, and half-opens a breaker whose time is over.
@@ -401,12 +413,14 @@ const ReasonLostWeights = "lost_weights"
 
 const lostWeightsText = "the engine lacks the weights of its model's last update: send the update again, or POST /forget_weight_update if the engine is right"
 
+const podNotReadyText = "its pod is not ready: kubectl describe pod shows whether the engine has crashed or misses its readiness probe"
+
 // PublicHealth is the health as people and peers see it.
 func (c *Condition) PublicHealth() string {
 	switch {
 	case c.drained:
 		return fleet.Draining.String()
-	case c.liveness == healthy && c.isUnfit():
+	case c.podNotReady, c.liveness == healthy && c.isUnfit():
 		return unhealthy.String()
 	}
 	return c.liveness.String()
@@ -414,6 +428,9 @@ func (c *Condition) PublicHealth() string {
 
 // ErrorText is what keeps requests from the backend, as far as is known, or did so last.
 func (c *Condition) ErrorText() string {
+	if c.podNotReady {
+		return podNotReadyText
+	}
 	if c.liveness == unhealthy {
 		return c.lastErr
 	}
@@ -429,6 +446,9 @@ func (c *Condition) ErrorText() string {
 
 // Reason is why in one word of a closed set, for programs; "" if nothing is wrong.
 func (c *Condition) Reason() string {
+	if c.podNotReady {
+		return fleet.PodNotReady.String()
+	}
 	if c.liveness == healthy && c.modelListErr != "" {
 		return ReasonNoModelList
 	}

@@ -25,6 +25,8 @@ func NoBackend(list []*fleet.Backend) *apierror.Error {
 		message = fmt.Sprintf("No backend is up yet: 0 of %d. Try again shortly.", len(list))
 	case count[fleet.Draining] == len(list):
 		message = fmt.Sprintf("All backends are being drained (%d): they are stopping, or an operator has taken them out of service.", len(list))
+	case count[fleet.PodNotReady] > 0:
+		message = fmt.Sprintf("No backend is up: Kubernetes reports the pods of %d of %d as not ready. Operators can see why with `kubectl describe pod`.", count[fleet.PodNotReady], len(list))
 	case slices.ContainsFunc(list, (*fleet.Backend).IsBarred):
 		message = fmt.Sprintf("No backend is up with the model's current weights: 0 of %d. Operators can see why with `kvca status`.", len(list))
 	default:

@@ -18,6 +18,7 @@ func TestAnotherTryIsAskedForOnlyWhereItMayHelp(t *testing.T) {
 		{[]fleet.Standing{fleet.Unhealthy, fleet.Broken}, "0 of 2", true},
 		{[]fleet.Standing{fleet.Starting}, "0 of 1", true},
 		{[]fleet.Standing{fleet.Draining}, "drained", false},
+		{[]fleet.Standing{fleet.Draining, fleet.PodNotReady}, "1 of 2 as not ready", false},
 		{[]fleet.Standing{fleet.Available}, "take the request now", true},
 	} {
 		var list []*fleet.Backend

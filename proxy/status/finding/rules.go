@@ -147,7 +147,8 @@ var summaryRules = []struct {
 	{"members", memberProblems},
 	{"discovery", discoveryProblems},
 	{"backends", backendProblems},
-	{"backends", backendsThat(Fault, "unhealthy", func(b *Backend) bool { return b.Health == "unhealthy" })},
+	{"backends", backendsThat(Fault, "unhealthy", func(b *Backend) bool { return b.Health == "unhealthy" && b.Standing != "pod_not_ready" })},
+	{"backends", backendsThat(Fault, "with a pod that is not ready", func(b *Backend) bool { return b.Standing == "pod_not_ready" })},
 	{"backends", backendsThat(Warning, "paused by a circuit breaker, or in slow start after failures", func(b *Backend) bool {
 		return b.Health == "healthy" && (b.Standing == "broken" || cmp.Or(b.Breaker, "closed") != "closed")
 	})},

@@ -79,7 +79,21 @@ groups:
       summary: backend {{ $labels.backend }} is down for every node
     expr: |
       max by (job, backend) (kvca_backend_up) == 0
-        unless max by (job, backend) (kvca_backend_standing{standing="draining"}) == 1
+        unless max by (job, backend) (kvca_backend_standing{standing=~"draining|pod_not_ready"}) == 1
+    for: 2m
+    labels:
+      severity: warning
+  - alert: KVCAPodNotReady
+    annotations:
+      action: Run `kubectl describe pod` and `kubectl logs --previous`. If a busy
+        engine misses its probe, raise the probe's timeoutSeconds.
+      meaning: The engine has crashed, or it misses its readiness probe. Its requests
+        go to other backends, which must prefill them again.
+      runbook_url: file:///usr/share/doc/kvca/docs/troubleshoot.md#a-backend-is-out-of-service
+      summary: the pod of backend {{ $labels.backend }} is not ready
+    expr: |
+      max by (job, backend) (kvca_backend_up) == 0
+        and max by (job, backend) (kvca_backend_standing{standing="pod_not_ready"}) == 1
     for: 2m
     labels:
       severity: warning
