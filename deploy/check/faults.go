@@ -311,7 +311,8 @@ func (c *checker) hasSecret(who, name string) {
 // container checks what one container refers to.
 func (c *checker) container(who string, w *apps.StatefulSet, container *core.Container) {
 	for _, m := range container.VolumeMounts {
-		if !slices.ContainsFunc(w.Spec.Template.Spec.Volumes, func(v core.Volume) bool { return v.Name == m.Name }) {
+		isClaimed := slices.ContainsFunc(w.Spec.VolumeClaimTemplates, func(c core.PersistentVolumeClaim) bool { return c.Name == m.Name })
+		if !isClaimed && !slices.ContainsFunc(w.Spec.Template.Spec.Volumes, func(v core.Volume) bool { return v.Name == m.Name }) {
 			c.fault("%s: there is no volume %s", who, m.Name)
 		}
 	}

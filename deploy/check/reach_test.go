@@ -370,7 +370,8 @@ func setUps(t *testing.T) (dir string, all []*setUp) {
 	plain.joined = strings.NewReplacer("cluster.secret", "plain/gw-1/cluster.secret", "hash.key", "plain/gw-1/hash.key").Replace(shown[1])
 	compose := &setUp{name: "compose, for other containers", clients: "http:8080"}
 	for _, name := range []string{"kvca-1", "kvca-2", "kvca-3"} {
-		compose.commands = append(compose.commands, "bin/kvca "+strings.Join(composed(t).Services[name].Command, " "))
+		command := "bin/kvca " + strings.Join(composed(t).Services[name].Command, " ")
+		compose.commands = append(compose.commands, strings.Replace(command, stateDir, t.TempDir(), 1))
 	}
 	image := &setUp{name: "container image", clients: "http:8080", commands: []string{"bin/kvca serve --simulate 2"}}
 	for _, line := range regexp.MustCompile(`(?m)^ENV (.*)$`).FindAllStringSubmatch(string(read(t, recipe)), -1) {

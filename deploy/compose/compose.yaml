@@ -21,12 +21,14 @@ x-node: &node
 services:
   kvca-1:
     <<: *node
+    volumes: ["state-1:/var/lib/kvca"]
     build:
       context: ../..
       dockerfile: deploy/Containerfile
     command:
       - serve
       - --node-name=kvca-1
+      - --state-dir=/var/lib/kvca
       - --simulate=4
       - --listen=:8080
       - --admin=:8081
@@ -52,11 +54,13 @@ services:
 
   kvca-2:
     <<: *node
+    volumes: ["state-2:/var/lib/kvca"]
     network_mode: "service:kvca-1"
     depends_on: [kvca-1]
     command:
       - serve
       - --node-name=kvca-2
+      - --state-dir=/var/lib/kvca
       - --listen=:8082
       - --admin=:8083
       - --admin-open
@@ -70,11 +74,13 @@ services:
 
   kvca-3:
     <<: *node
+    volumes: ["state-3:/var/lib/kvca"]
     network_mode: "service:kvca-1"
     depends_on: [kvca-1]
     command:
       - serve
       - --node-name=kvca-3
+      - --state-dir=/var/lib/kvca
       - --listen=:8084
       - --admin=:8085
       - --admin-open
@@ -85,3 +91,9 @@ services:
       test: [CMD, /kvca, status, "--admin=127.0.0.1:8085"]
       interval: 5s
       timeout: 3s
+
+# Each node's state directory.
+volumes:
+  state-1:
+  state-2:
+  state-3:

@@ -35,7 +35,7 @@ spec:
         runAsNonRoot: true
         runAsUser: 65532
         runAsGroup: 65532
-        fsGroup: 65532 # reads the secrets
+        fsGroup: 65532 # reads the secrets, and writes the state
         seccompProfile:
           type: RuntimeDefault
       topologySpreadConstraints:
@@ -58,7 +58,7 @@ spec:
           image: kvca
           # kubectl describe then shows why the settings were rejected.
           terminationMessagePolicy: FallbackToLogsOnError
-          args: [serve, --config, /etc/kvca/config/kvca.yaml]
+          args: [serve, --config, /etc/kvca/config/kvca.yaml, --state-dir=/var/lib/kvca]
           env:
             - name: KVCA_NODE_NAME
               valueFrom:
@@ -135,6 +135,8 @@ spec:
             - name: secrets
               mountPath: /etc/kvca/secrets
               readOnly: true
+            - name: state
+              mountPath: /var/lib/kvca
       volumes:
         - name: config
           configMap:
@@ -147,3 +149,13 @@ spec:
                   name: kvca-cluster
               - secret:
                   name: kvca-keys
+  # The state directory keeps the keys that kvca key has created or revoked when all pods stop. Add a
+  # storageClassName if the cluster has no default StorageClass, or the pods stay pending.
+  volumeClaimTemplates:
+    - metadata:
+        name: state
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            storage: 1Gi

@@ -3,12 +3,12 @@
 // Package lab runs the chart against a real Kubernetes control plane on one machine: make kube.
 //
 // etcd, the API server, the controllers, kubectl and Helm are the real programs. This package stands
-// in for the scheduler, the kubelet, the cluster's DNS and a service's load balancer. Each pod is a
-// process with its own address, user, volumes and token. Network policies, resource limits and
-// liveness probes have no effect, and the engines are fakes.
+// in for the scheduler, the kubelet, a storage driver, the cluster's DNS and a service's load
+// balancer. Each pod is a process with its own address, user, volumes and token. Network policies,
+// resource limits and liveness probes have no effect, and the engines are fakes.
 //
-// The lab must be the first process of new PID and network namespaces. So it reaches no other host,
-// and nothing that it starts outlives it.
+// The lab must be the first process of new PID, mount and network namespaces. So it reaches no other
+// host, and nothing that it starts outlives it.
 package lab
 
 import (
@@ -65,7 +65,7 @@ func Start(dir string, images map[string]string) (*Lab, error) {
 		return nil, errors.New("the lab needs new PID and network namespaces: start it with make kube")
 	}
 	l := &Lab{dir: dir, images: images, pods: make(map[string]*pod)}
-	for _, step := range []func() error{l.writeCredentials, l.startEtcd, l.StartAPIServer, l.startNode} {
+	for _, step := range []func() error{l.writeCredentials, l.startEtcd, l.StartAPIServer, l.AddStorageClass, l.startNode} {
 		if err := step(); err != nil {
 			return nil, fmt.Errorf("start the lab in %s: %w", dir, err)
 		}

@@ -115,10 +115,30 @@ func (n namespace) await(what string, done func() bool) {
 	}))
 }
 
+// kvca runs a command in the first gateway's pod, and returns its output.
+func (n namespace) kvca(args ...string) string {
+	n.Helper()
+	out, err := cluster.Exec("kvca-0."+n.name, append([]string{entrypoint}, args...)...)
+	if err != nil {
+		n.Fatalf("kvca %s: %v\n%s", strings.Join(args, " "), err, out)
+	}
+	return string(out)
+}
+
+// wantFailure runs a script that must fail with a message.
+func (n namespace) wantFailure(script, want string) {
+	n.Helper()
+	if out, err := n.try(script); err == nil || !strings.Contains(out, want) {
+		n.Fatalf("%s: want a failure with %q, got %v and:\n%s", script, want, err, out)
+	}
+}
+
 type status struct {
 	Version   string
 	NotReady  string `json:"not_ready"`
-	Backends  []struct{ Health string }
+	Summary   struct{ Level, Text string }
+	Findings  []struct{ Kind, Problem string }
+	Backends  []struct{ Health, Reason string }
 	Discovery []struct {
 		State        string
 		BorrowedFrom string `json:"borrowed_from"`

@@ -33,6 +33,8 @@ type pod struct {
 	lab      *Lab
 	address  string
 	deleted  atomic.Bool
+	// backsOff keeps a container that has ended from starting again.
+	backsOff atomic.Bool
 	// sandbox holds the network namespace, which outlasts restarts of the container.
 	sandbox, container atomic.Pointer[process]
 
@@ -78,7 +80,7 @@ func (p *pod) sync(ctx context.Context) error {
 		}
 		p.mountedAt = time.Now()
 	}
-	if !p.container.Load().running() && time.Since(p.startedAt) > restartBackoff {
+	if !p.container.Load().running() && time.Since(p.startedAt) > restartBackoff && !p.backsOff.Load() {
 		container, err := p.lab.startProcess(p.fullName(), p.command(ctx, append([]string{entrypoint}, p.spec().Args...)))
 		if err != nil {
 			return err
@@ -251,4 +253,16 @@ func (l *Lab) RestartContainer(name string) (string, error) {
 	}
 	p.terminate(context.Background())
 	return p.address, nil
+}
+
+// CrashContainer kills the container of POD.NAMESPACE, which stays in CrashLoopBackOff until restart
+// is called.
+func (l *Lab) CrashContainer(name string) (restart func(), err error) {
+	p, err := l.runningPod(name)
+	if err != nil {
+		return nil, err
+	}
+	p.backsOff.Store(true)
+	p.container.Load().kill()
+	return func() { p.backsOff.Store(false) }, nil
 }

@@ -42,22 +42,37 @@ func TestRolloutCutsNoLongAnswer(t *testing.T) {
 
 func TestUpgradeFromTheLastReleaseAndRollback(t *testing.T) {
 	t.Parallel()
-	n := installed(t, "upgrade", "chart-"+lastRelease+" --set image.tag="+lastRelease)
+	n, good, leaked := withKeys(t, "upgrade", "chart-"+lastRelease+" --set image.tag="+lastRelease)
 	n.run("kubectl label namespace upgrade pod-security.kubernetes.io/enforce=restricted")
 	version := strings.Fields(n.run("kvca-" + lastRelease + " --version"))[1]
-	n.underLoad("upgrade and rollback", shortAnswers, func(*Load) {
-		n.run(upgrade + "--set image.tag=20261")
+	traffic := shortAnswers
+	traffic.Key = good
+	n.revoke(leaked)
+	n.wantFailure(upgrade, "#add-the-volumes-to-a-running-installation")
+	n.underLoad("upgrade", traffic, func(*Load) {
+		n.run(stepsOfTheManual(n, "Add the volumes to a running installation"))
 		n.awaitAll(func(s status) bool { return s.Version != version })
-		n.run("helm rollback kvca --wait")
+	})
+	n.wantKeysAfterLossOfAllPods(leaked, good)
+	n.underLoad("rollback", traffic, func(*Load) {
+		n.run("kubectl delete statefulset kvca --cascade=orphan; helm rollback kvca --wait")
 		n.awaitAll(func(s status) bool { return s.Version == version })
 	})
-	n.underLoad("wrong setting in the upgrade from the release", shortAnswers, func(*Load) {
-		failUpgrade(n, "--set image.tag=20261,config.policy=cots")
+	n.underLoad("wrong setting in an upgrade without volumes", traffic, func(*Load) {
+		failUpgrade(n, "--set image.tag=20261,config.policy=cots,persistence.enabled=false")
 		recreateOldPod(n)
 	})
 	if strings.Contains(n.run("cat logs/kvca-?."+n.name), "reload: ") {
 		t.Error("a running pod got the settings of another revision")
 	}
+}
+
+// stepsOfTheManual returns the first commands under a heading, for the test's namespace.
+func stepsOfTheManual(n namespace, heading string) string {
+	_, section, _ := strings.Cut(n.run("cat docs/kubernetes.md"), "# "+heading+"\n")
+	_, steps, _ := strings.Cut(section, "```sh\n")
+	steps, _, _ = strings.Cut(steps, "```")
+	return strings.NewReplacer(" -n kvca", "", " --namespace kvca", "").Replace(steps)
 }
 
 // failUpgrade runs an upgrade that must stop at its first pod. A good one would end within the timeout.

@@ -13,13 +13,13 @@ if [[ $EUID != 0 || $(uname) != Linux ]]; then
   echo "make kube needs root on Linux, for network namespaces" >&2
   exit 1
 fi
-if [[ ! -x $tools/bin/helm ]]; then
+if [[ ! -x $tools/bin/prometheus ]]; then
   if ! command -v micromamba >/dev/null; then
-    echo "make kube needs micromamba, to install Kubernetes and Helm from conda-forge" >&2
+    echo "make kube needs micromamba, to install Kubernetes, Helm and Prometheus from conda-forge" >&2
     exit 1
   fi
   micromamba create --yes --quiet --prefix "$tools" --channel conda-forge \
-    etcd kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4
+    etcd kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 prometheus
 fi
 
 rm -rf "$lab"

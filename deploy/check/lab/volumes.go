@@ -52,15 +52,52 @@ func (p *pod) writeFile(name string, content []byte, mode os.FileMode) error {
 	)
 }
 
+// AddStorageClass creates the default StorageClass, which is named lab.
+func (l *Lab) AddStorageClass() error {
+	_, err := l.Shell(`kubectl create -f - <<END
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: lab, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}
+provisioner: lab
+END`)
+	return err
+}
+
+// mountClaim mounts a directory that lasts as long as the claim. Like the kubelet, it leaves the
+// directory to root, and gives the pod's fsGroup access to all files in it.
+func (p *pod) mountClaim(ctx context.Context, name, path string) error {
+	claim, err := p.lab.core.PersistentVolumeClaims(p.Namespace).Get(ctx, name, meta.GetOptions{})
+	if err != nil {
+		return err
+	}
+	if claim.Spec.StorageClassName == nil {
+		return fmt.Errorf("the claim %s has no StorageClass", name)
+	}
+	_, err = p.lab.Shell(fmt.Sprintf(`volume=claims/%s target=%q
+		mountpoint -q "$target" && exit
+		mkdir -p $volume/lost+found "$target"
+		chgrp -R %d $volume
+		chmod -R g+rwX $volume
+		find $volume -type d -exec chmod g+s {} +
+		mount --bind $volume "$target"`, claim.UID, p.root()+path, idOrRoot(p.Spec.SecurityContext.FSGroup)))
+	return err
+}
+
 func (p *pod) writeVolumes(ctx context.Context) error {
-	volumes := make(map[string]*core.ProjectedVolumeSource)
+	volumes := make(map[string]core.Volume)
 	for _, v := range p.Spec.Volumes {
-		volumes[v.Name] = asProjected(v)
+		volumes[v.Name] = v
 	}
 	for _, mount := range p.spec().VolumeMounts {
-		volume := volumes[mount.Name]
+		if claim := volumes[mount.Name].PersistentVolumeClaim; claim != nil {
+			if err := p.mountClaim(ctx, claim.ClaimName, mount.MountPath); err != nil {
+				return fmt.Errorf("volume %s: %w", mount.Name, err)
+			}
+			continue
+		}
+		volume := asProjected(volumes[mount.Name])
 		if volume == nil {
-			return fmt.Errorf("volume %s: want configMap, downwardAPI or projected", mount.Name)
+			return fmt.Errorf("volume %s: want configMap, downwardAPI, projected or persistentVolumeClaim", mount.Name)
 		}
 		for _, source := range volume.Sources {
 			files, err := p.readSource(ctx, source)

@@ -36,6 +36,16 @@ secrets:
   # Set this if that secret also has read.token, a read-only token. Prometheus then uses that token.
   readToken: false
 
+# A volume for each pod's state directory. It keeps the keys that kvca key has created or revoked when
+# all pods stop. Kubernetes can't change these values for a running StatefulSet.
+persistence:
+  # If false, the pods store nothing, so change API keys only in their secret. The chart also adds no
+  # volume if you set config.state_dir.
+  enabled: true
+  # If empty, the cluster's default StorageClass is used. "-" selects volumes that have no class.
+  storageClass: ""
+  size: 1Gi
+
 # A static list of engines, as in KVCA's configuration file. Each entry is ID=URL, or a mapping with
 # id, url, weight and other settings.
 backends: []
@@ -178,7 +188,7 @@ podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
   runAsGroup: 65532
-  fsGroup: 65532 # reads the secrets
+  fsGroup: 65532 # reads the secrets, and writes the state
   seccompProfile:
     type: RuntimeDefault
 securityContext:

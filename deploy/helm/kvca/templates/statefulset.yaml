@@ -1,3 +1,5 @@
+{{- include "kvca.checkStateVolumes" . }}
+{{- $stateSize := include "kvca.stateSize" . }}
 # A StatefulSet for its stable names: which node owns which backend follows from
 # them, so a pod that returns under its name owns what it owned.
 apiVersion: apps/v1
@@ -97,6 +99,9 @@ spec:
             - serve
             - --config
             - /etc/kvca/config/kvca.yaml
+            {{- if $stateSize }}
+            - --state-dir=/var/lib/kvca
+            {{- end }}
             {{- with .Values.extraArgs }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -227,6 +232,10 @@ spec:
             - name: secrets
               mountPath: /etc/kvca/secrets
               readOnly: true
+            {{- if $stateSize }}
+            - name: state
+              mountPath: /var/lib/kvca
+            {{- end }}
             {{- if .Values.tls.secret }}
             - name: tls
               mountPath: /etc/kvca/tls
@@ -272,3 +281,16 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+  {{- if $stateSize }}
+  volumeClaimTemplates:
+    - metadata:
+        name: state
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with (.Values.persistence).storageClass }}
+        storageClassName: {{ eq . "-" | ternary "" . | quote }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ $stateSize }}
+  {{- end }}
