@@ -61,6 +61,8 @@ func (f *Reporter) NoteSent(at time.Time) {
 		b.Contexts.RecordRequest(f.Prompt.Request.Model, f.Prompt.NumCtx(), time.Now())
 	}
 	r.Pace = f.Reservation.Ticket.UsualPace()
+	f.Call.Account.SetUsualPace(r.Pace.Output)
+	r.AsksForStream = !f.Prompt.Request.Unstreamed
 	r.Choices = f.Prompt.Parsed.Choices
 	r.Backlog = f.Reservation.Ticket.Backlog()
 	f.meter.NoteSent(at.Sub(r.Began))

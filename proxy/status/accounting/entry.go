@@ -59,6 +59,8 @@ func (e *Entry) Close() {
 type stream struct {
 	// tokens and took are those of the last call of NoteLater.
 	tokens, took atomic.Int64
+	// usualPace is the duration of SetUsualPace.
+	usualPace atomic.Int64
 	// counted is the part of them that is in the book. Book.mu guards it.
 	counted laterTokens
 }
@@ -71,6 +73,9 @@ func (e *Entry) NoteLater(l tokentime.Later) {
 	e.stream.took.Store(int64(l.Took))
 	e.stream.tokens.Store(l.Tokens)
 }
+
+// SetUsualPace takes the model's usual time per output token, or 0 if that is unknown.
+func (e *Entry) SetUsualPace(perToken time.Duration) { e.stream.usualPace.Store(int64(perToken)) }
 
 // progress is the part of a request's record that other goroutines may read while the request runs.
 type progress struct {
@@ -85,7 +90,7 @@ type progressFacts struct {
 	gateway, queued, held, sent, firstByte         time.Duration
 	attempts                                       int
 	retried                                        *observe.FailedAttempt
-	streamed                                       bool
+	streamed, asksForStream                        bool
 }
 
 // Publish shows how far the request has come to Book.Unfinished. Call it before Book.Open, and after each step.
@@ -93,7 +98,7 @@ func (e *Entry) Publish(r *observe.Record) {
 	facts := progressFacts{
 		id: r.ID, endpoint: r.Endpoint, model: r.Model, alias: r.Alias, key: r.Key, user: r.User, began: r.Began,
 		gateway: r.Gateway, queued: r.Queued, held: r.Held, sent: r.Sent, firstByte: r.FirstByte,
-		attempts: r.Attempts, retried: r.Retried, streamed: r.Streamed,
+		attempts: r.Attempts, retried: r.Retried, streamed: r.Streamed, asksForStream: r.AsksForStream,
 	}
 	if r.Sent > 0 && r.Decision != nil {
 		facts.backend = r.Decision.Backend
@@ -119,8 +124,14 @@ func (e *Entry) unfinished(now int64) observe.Unfinished {
 	u := observe.Unfinished{Stage: observe.StageRunning, Record: observe.Record{
 		ID: f.id, Endpoint: f.endpoint, Model: f.model, Alias: f.alias, Key: f.key, User: f.user, Began: f.began, Duration: time.Since(f.began),
 		Gateway: f.gateway, Queued: f.queued, Held: f.held, Sent: f.sent, FirstByte: f.firstByte,
-		Attempts: f.attempts, Retried: f.retried, Streamed: f.streamed, PromptTokens: -1, CachedTokens: -1, OutputTokens: -1,
+		Attempts: f.attempts, Retried: f.retried, Streamed: f.streamed, AsksForStream: f.asksForStream,
+		PromptTokens: -1, CachedTokens: -1, OutputTokens: -1,
 	}}
+	if tokens := e.stream.tokens.Load(); tokens > 0 {
+		u.OutputTokens = tokens
+		u.OutputEstimated = true
+		u.Usual.Writing = time.Duration(tokens * e.stream.usualPace.Load())
+	}
 	if e.pair.Tenant != NoTenant {
 		u.Tenant = e.pair.Tenant
 	}

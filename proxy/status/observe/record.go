@@ -92,6 +92,8 @@ type Record struct {
 	Account ticket.Account
 	// Streamed is whether the answer was a stream of events.
 	Streamed bool
+	// AsksForStream is whether the client has asked for a stream. It is false until the request is sent.
+	AsksForStream bool
 	// Abandoned says that the client left during the answer, and Broken that the backend did not finish
 	// it. Status is then still that of the answer's start.
 	Abandoned, Broken bool

@@ -57,6 +57,7 @@ func TestTimelineAddsUpAndNamesTheMainDelay(t *testing.T) {
 	retried := &observe.FailedAttempt{}
 	for want, r := range map[string]observe.Record{
 		"queue: [{gateway 1} {queue 6000} {engine 999}]":               {Gateway: ms, Queued: 6 * s, Attempts: 1, Sent: 6*s + ms, FirstByte: 7 * s, Duration: 7 * s},
+		"prefill: [{gateway 1} {prefill 4000}]":                        {AsksForStream: true, Gateway: ms, Attempts: 1, Sent: ms, Duration: 4*s + ms},
 		"held: [{gateway 2} {held 20000} {queue 10000}]":               {Queued: 30 * s, Held: 20 * s, Duration: 30*s + 2*ms},
 		"queue: [{gateway 2} {queue 30000}]":                           {Queued: 30 * s, Duration: 30*s + 2*ms},
 		"prefill: [{gateway 1} {prefill 2999} {decode 1000}]":          {Gateway: ms, Attempts: 1, Sent: ms, Streamed: true, FirstByte: 3 * s, Duration: 4 * s},

@@ -96,6 +96,7 @@ func (t *timeline) addLastAttempt(r *observe.Record, took time.Duration) {
 		untilOutput = min(max(r.FirstByte-r.Sent, 0), took)
 	case r.Prefill > 0:
 		untilOutput = min(r.Prefill, took)
+	case r.AsksForStream && r.FirstByte == 0: // it waits for its first token, or has ended before that
 	case !r.Streamed:
 		first = engine
 	}
