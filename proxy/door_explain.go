@@ -93,7 +93,7 @@ func explainedTenant(c *intake.Call, name string) (t *tenant.Tenant, note string
 	case t == nil && name != "":
 		return &tenant.Tenant{Name: name}, "The keys file has no tenant of this name, so no tenant's settings apply."
 	case t == nil && isSalted:
-		return nil, "Each tenant has its own cache: specify one with --tenant, or ?tenant=NAME, to see what is cached for it."
+		return nil, "Each tenant has its own cache: specify one with --tenant, ?tenant=NAME or the dashboard's field Tenant, to see what is cached for it."
 	}
 	return t, ""
 }

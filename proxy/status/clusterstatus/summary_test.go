@@ -62,12 +62,16 @@ func TestSummaryNamesTheWorstProblem(t *testing.T) {
 		}, "Warning: 24 requests waiting inside engines, for about 30 s: gpu-1"},
 		"long prefills without a wait": {func(s *Status) { s.Backends[0].LastMinute.TTFT = new(25e3) }, well},
 		"a few failures":               {func(s *Status) { s.Usage.Total.Failed = 9 }, "Warning: 9 of 1000 requests failed in the last minute"},
-		"many failures":                {func(s *Status) { s.Usage.Total.Failed = 10 }, "Fault: 10 of 1000 requests failed in the last minute"},
-		"an unhealthy backend":         {func(s *Status) { s.Backends[0].Health = "unhealthy" }, "Fault: 1 backend unhealthy: gpu-1"},
-		"half a pair":                  {func(s *Status) { s.Unpaired = []string{"m"} }, "Fault: 1 model without a pair of a prefill and a decode engine: m"},
-		"a finding":                    {func(s *Status) { s.Findings = []finding.Finding{{Kind: finding.SlowEngine}} }, "Warning: 1 finding: slow_engine"},
-		"a good trial":                 {func(s *Status) { s.Findings = []finding.Finding{{Kind: finding.BetterGroup}} }, well},
-		"sessions that take turns":     {func(s *Status) { s.Sessions.Models = []finding.ModelSessions{{Model: "m", Waiting: 2}} }, well},
+		"failures of one backend": {func(s *Status) {
+			s.Usage.Total.Failed = 8
+			s.Backends[0].LastMinute.Errors = 8
+		}, "Warning: 8 of 1000 requests failed in the last minute; most errors came from gpu-1"},
+		"many failures":            {func(s *Status) { s.Usage.Total.Failed = 10 }, "Fault: 10 of 1000 requests failed in the last minute"},
+		"an unhealthy backend":     {func(s *Status) { s.Backends[0].Health = "unhealthy" }, "Fault: 1 backend unhealthy: gpu-1"},
+		"half a pair":              {func(s *Status) { s.Unpaired = []string{"m"} }, "Fault: 1 model without a pair of a prefill and a decode engine: m"},
+		"a finding":                {func(s *Status) { s.Findings = []finding.Finding{{Kind: finding.SlowEngine}} }, "Warning: 1 finding: slow_engine"},
+		"a good trial":             {func(s *Status) { s.Findings = []finding.Finding{{Kind: finding.BetterGroup}} }, well},
+		"sessions that take turns": {func(s *Status) { s.Sessions.Models = []finding.ModelSessions{{Model: "m", Waiting: 2}} }, well},
 		"a service that is not needed": {func(s *Status) {
 			s.Discovery = []state.SourceStatus{{Source: "k8s://b", State: state.SourceMissing, Error: "no service"}}
 		}, well},

@@ -153,7 +153,7 @@ func TestEnterExplains(t *testing.T) {
 	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 4), desk)
 	b.awaitLive()
-	b.js(`document.getElementById('endpoint').focus()`, nil)
+	b.js(`document.getElementById('explain-tenant').focus()`, nil)
 	b.do(chromedp.KeyEvent(kb.Tab), chromedp.KeyEvent(kb.Enter)) // the example, which leads to the body
 	b.await(`document.activeElement.id === 'request' && document.activeElement.value.includes('messages')`)
 	b.do(chromedp.KeyEvent(kb.Tab))

@@ -20,7 +20,7 @@
 //	limits.js     slots, limits, index            theme.js    light, dark
 //	discovery.js  sources and their errors        usage.js    tenants and models
 //	findings.js   the node's diagnoses            nodes.js    the table of nodes
-//	rows.js       paused rows, arrow keys         missing.js  nodes that a total lacks
+//	rows.js       sorting, pauses, arrow keys     missing.js  nodes that a total lacks
 //	links.js      links to sections and paths
 //
 // The page keeps ten minutes of seconds in arrays of fixed length, at most 200

@@ -29,6 +29,7 @@ type fakeNode struct {
 	stepped         bool // a second passes with each question for /live, not by the clock
 	token           string
 	explainedName   string // replaces the backend in a decision of /explain, and is the name of an unknown model
+	cachingTenant   string // is the only tenant for which /explain finds a hit, unless it is ""
 
 	mu           sync.Mutex
 	down         bool
@@ -244,8 +245,16 @@ func (f *fakeNode) explain(w http.ResponseWriter, r *http.Request) {
 	d := f.request().Decision
 	d.Backend = cmp.Or(f.explainedName, d.Backend)
 	d.Reason, d.ChainBlocks, d.MatchedBlocks, d.NovelBlocks = plan.ReasonHit, 14, 12, 2
+	note := ""
+	if f.cachingTenant != "" && r.URL.Query().Get("tenant") != f.cachingTenant {
+		d.Reason, d.MatchedBlocks, d.NovelBlocks = plan.ReasonMiss, 0, 14
+		note = "Each tenant has its own cache."
+	}
 	d.Candidates = f.candidates(d, f.backends)
-	json.NewEncoder(w).Encode(d)
+	json.NewEncoder(w).Encode(struct {
+		*plan.Decision
+		Note string `json:"note,omitempty"`
+	}{d, note})
 }
 
 // object is a JSON object.

@@ -25,7 +25,7 @@ func TestLongNamesInAnExplanationWrapOnAPhone(t *testing.T) {
 func TestAPhoneShowsWhatEachTenantHasUsed(t *testing.T) {
 	b := openQuick(t, newFake(t, 1, 4), 390)
 	b.awaitLive()
-	b.expect("at 390 px", map[string]string{`$('#tenant-usage tbody tr').innerText.split(/\s+/).slice(0, 3).join(' ')`: "research 2,400 9.39M"})
+	b.expect("at 390 px", map[string]string{`$('#tenant-usage tbody tr').innerText.split(/\s+/).slice(0, 4).join(' ')`: "research 2,400 0 9.39M"})
 }
 
 func TestAPhoneShowsTheWholeErrorOfABackend(t *testing.T) {

@@ -42,7 +42,7 @@ func TestPageLeadsWithTenantsThatWaitAndFoldsTheRouter(t *testing.T) {
 			t.Errorf("%s is %q, want %q", expression, got, want)
 		}
 	}
-	b.js(`document.querySelector('#tenant-usage button').click(); document.querySelector('nav [href="#explain"]').click()`, nil)
+	b.js(`document.querySelector('#tenant-usage .link').click(); document.querySelector('nav [href="#explain"]').click()`, nil)
 	b.await(`document.querySelectorAll('#tenant-usage tbody tr').length === 31 && document.getElementById('explain').checkVisibility()`)
 	b.clean()
 }

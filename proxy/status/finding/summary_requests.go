@@ -150,14 +150,29 @@ func unansweredRequests(s *Status, p *problems) {
 	}
 	switch {
 	case tooMany:
-		p.add(level, "%d of %s got no complete response in the last minute, most often %s (%d)",
-			u.unanswered, plural(u.requests, "request"), u.commonest.Name, u.commonest.Requests)
+		p.add(level, "%d of %s got no complete response in the last minute, most often %s (%d)%s",
+			u.unanswered, plural(u.requests, "request"), u.commonest.Name, u.commonest.Requests, sourceOfErrors(s))
 		if remedy := queueRemedies[u.commonest.Name]; remedy != "" {
 			p.add(Note, "against %s, %s", u.commonest.Name, remedy)
 		}
 	case total.Failed > 0:
-		p.add(level, "%d of %s failed in the last minute", total.Failed, plural(total.Requests, "request"))
+		p.add(level, "%d of %s failed in the last minute%s", total.Failed, plural(total.Requests, "request"), sourceOfErrors(s))
 	}
+}
+
+// sourceOfErrors returns the end of a sentence about failed requests. It names the backend that had
+// most of the last minute's errors, and is "" if there is none.
+func sourceOfErrors(s *Status) string {
+	var all int64
+	for _, b := range s.Backends {
+		all += b.Figures.Errors
+	}
+	for _, b := range s.Backends {
+		if s.Usage.Total.Failed > 0 && 2*b.Figures.Errors > all {
+			return "; most errors came from " + b.ID
+		}
+	}
+	return ""
 }
 
 // unansweredCount counts the requests without a whole answer among some.

@@ -45,12 +45,16 @@ const statusIsDue = (turn) => !status || status.backends.length + status.usage.t
 // Seconds that are asked for again, in case a peer's answer was late.
 const overlap = 3;
 
+// While the charts lack a node, all their seconds are asked for again twice a minute. That fills a gap that can be filled, and ends the
+// warning when the node's restart has left the charts.
+const firstSecond = (turn) => (turn % 30 === 0 && series.missingNodes().length ? 0 : Math.max(series.newest - overlap, 0));
+
 // Every node reads all its recent requests for these, so they are asked for every third second.
 const recentAreDue = (turn) => !status || turn % 3 === 0;
 
 async function round(signal, turn) {
   const [live, said] = await Promise.all([
-    askIfThere(`/live?scope=cluster&since=${Math.max(series.newest - overlap, 0)}`, { signal }),
+    askIfThere(`/live?scope=cluster&since=${firstSecond(turn)}`, { signal }),
     statusIsDue(turn) ? ask('/cluster/status', { signal }) : null,
     recentAreDue(turn) ? caches.refresh(signal) : null,
     recentAreDue(turn) ? requests.refresh(signal) : null,

@@ -6,7 +6,7 @@ import { close, question, show } from './dialog.js';
 import { $, bar, classOf, h, isDisabled, keyed, setAttr, setBar, setDisabled, setHidden, setText, whole } from './dom.js';
 import { count, millis, names, none, plural, share, timeOf } from './format.js';
 import { showMissing } from './missing.js';
-import { addArrowKeys, RowPause } from './rows.js';
+import { addArrowKeys, RowPause, Sorting } from './rows.js';
 
 const page = 25;
 const bad = { unhealthy: 0, starting: 1, draining: 2, healthy: 3 };
@@ -31,6 +31,18 @@ const limitedBy = ({ room, active }) => (room && (active > 0 || room.full) ? `${
 const lastError = ({ last_error: error, last_failure: failure }) =>
   [error, failure && `a request failed at ${timeOf(new Date(failure.time))}: ${failure.cause}`].filter(Boolean).join('; ') || 'none';
 
+// From this share of failed attempts on, a backend's health has a warning.
+const manyErrors = 0.05;
+
+// warningOf returns what a backend's health alone does not say, or ''.
+function warningOf(b) {
+  const { errors = 0, answers = 0 } = b.last_minute ?? {};
+  if (b.reason) return b.reason.replaceAll('_', ' ');
+  if (b.breaker !== 'closed') return `breaker ${b.breaker}`;
+  if (errors > manyErrors * (errors + answers)) return `${count(errors)} of ${count(errors + answers)} failed`;
+  return b.hasFinding ? 'has a finding' : '';
+}
+
 // Only engines that load models on demand tell which are in memory. With all others, each model is.
 const tellsLoaded = (b) => Boolean(b.capacity?.loaded_models);
 const isLoaded = (b, model) => !tellsLoaded(b) || Boolean(b.capacity.loaded_models.value?.includes(model));
@@ -40,10 +52,10 @@ const loadedText = (b, most) => (tellsLoaded(b) ? `${names(modelsThat(b, true), 
 // A column's value is what it sorts by. Its text is what its cell shows; fill writes those that have none.
 const columns = [
   { id: 'id', title: 'Backend', value: (b) => b.id },
-  { id: 'health', title: 'Health', value: (b) => (bad[b.health] ?? 4) - (b.hasFinding || b.breaker !== 'closed' ? 0.5 : 0) },
+  { id: 'health', title: 'Health', value: (b) => (bad[b.health] ?? 4) - (warningOf(b) ? 0.5 : 0) },
   { id: 'room', title: 'Limited by', class: 'room', value: (b) => `${b.room?.full ? 0 : 1} ${b.room?.limit}`, text: limitedBy },
   figure('answers', 'Responses', count, { minor: true }),
-  figure('errors', 'Errors', count, { minor: true }),
+  figure('errors', 'Errors', count),
   figure('cached_share', 'Cached', share, { lowIsBad: true }),
   figure('ttft_ms', 'First token', millis),
   figure('tpot_ms', 'Per token', millis, { minor: true }),
@@ -54,8 +66,6 @@ const columns = [
   { id: 'models', title: 'Models', minor: true, value: (b) => modelsThat(b, true).join() },
 ];
 const placeOf = (id) => columns.findIndex((c) => c.id === id);
-
-const compare = (a, b) => (typeof a === 'string' ? a.localeCompare(b, 'en', { numeric: true }) : a - b);
 
 // matches is whether a backend has every word; owner:NAME, group:NAME and health:STATE are exact.
 function matches(b, words) {
@@ -73,7 +83,7 @@ export class Backends {
     this.list = [];
     this.places = new Map(); // of each backend in the table, over all pages
     this.most = 1;
-    this.sort = { column: columns[placeOf('health')], down: false };
+    this.sorting = new Sorting(columns, columns[placeOf('health')], () => this.restart());
     this.at = 0;
     $('health-filter').append(h('option', { value: '' }, 'all'), ...Object.keys(bad).map((health) => h('option', null, health)));
     for (const control of ['find', 'health-filter']) $(control).addEventListener('input', () => this.restart());
@@ -82,16 +92,13 @@ export class Backends {
   }
 
   makeTable() {
-    this.heads = columns.map((c) => h('th', { scope: 'col', class: classOf(c) },
-      h('button', { type: 'button', class: 'sort', on: { click: () => this.sortBy(c) } }, c.title)));
     this.body = h('tbody');
     this.table = h('table', null, h('caption', { class: 'hidden' }, 'Backends; the buttons in the head sort'),
-      h('thead', null, h('tr', null, this.heads, h('th', { scope: 'col', class: 'end' }, 'Action'))), this.body);
+      h('thead', null, h('tr', null, this.sorting.heads, h('th', { scope: 'col', class: 'end' }, 'Action'))), this.body);
     this.empty = h('div', { class: 'empty', hidden: true });
     $('backend-list').append(this.table, this.empty);
     this.pause = new RowPause(this.body, 'Sorting');
     addArrowKeys(this.body);
-    this.showSort();
   }
 
   makePager() {
@@ -99,24 +106,12 @@ export class Backends {
       if (isDisabled(event.currentTarget)) return;
       this.at += by;
       this.render();
+      if (this.table.getBoundingClientRect().top < 0) this.table.scrollIntoView();
     };
     this.back = h('button', { type: 'button', on: { click: turn(-1) } }, 'Back');
     this.next = h('button', { type: 'button', on: { click: turn(1) } }, 'Next');
     this.place = h('span', { class: 'note' });
     $('pager').append(this.back, this.place, this.next);
-  }
-
-  sortBy(column) {
-    this.sort = { column, down: this.sort.column === column && !this.sort.down };
-    this.showSort();
-    this.restart();
-  }
-
-  showSort() {
-    const { column, down } = this.sort;
-    const startsHigh = Boolean(column.num) && !column.lowIsBad;
-    const order = down === startsHigh ? 'ascending' : 'descending';
-    columns.forEach((c, i) => setAttr(this.heads[i], 'aria-sort', c === column ? order : null));
   }
 
   restart() {
@@ -146,9 +141,7 @@ export class Backends {
   chosen() {
     const words = $('find').value.toLowerCase().split(/\s+/).filter(Boolean);
     const health = $('health-filter').value;
-    const { column, down } = this.sort;
-    const list = this.list.filter((b) => (!health || b.health === health) && matches(b, words));
-    return list.sort((a, b) => (down ? -1 : 1) * (compare(column.value(a), column.value(b)) || compare(a.id, b.id)));
+    return this.sorting.sorted(this.list.filter((b) => (!health || b.health === health) && matches(b, words)));
   }
 
   // With a reason for a pause, rows stay where they are and new ones come last.
@@ -206,7 +199,7 @@ export class Backends {
     address.classList.toggle('whole', Boolean(whole(address.textContent)));
     setText(health.firstChild, b.health);
     setAttr(health.firstChild, 'class', `state ${b.health}`);
-    setText(health.lastChild, b.breaker !== 'closed' ? `breaker ${b.breaker}` : b.hasFinding ? 'has a finding' : '');
+    setText(health.lastChild, warningOf(b));
     setAttr(health, 'title', b.last_error || null);
     const level = (id, text, part) => {
       const { firstChild: withBar } = row.cells[placeOf(id)];
@@ -256,8 +249,11 @@ export class Backends {
     if (!b) return;
     const draining = b.health === 'draining';
     const verb = draining ? 'Undrain' : 'Drain';
+    const afterUndrain = b.reason
+      ? `${id} has a problem, so it may stay out of service: ${b.last_error || warningOf(b)}`
+      : `${id} gets requests again, from every node.`;
     const effect = draining
-      ? `${id} gets requests again, from every node.`
+      ? afterUndrain
       : `${id} gets no new requests from any node until you undrain it. Its ${plural(b.active, 'active request')} will continue.`;
     const fault = h('p', { class: 'fault', role: 'alert' });
     const go = h('button', { type: 'button', class: 'primary', on: { click: () => this.change(id, verb.toLowerCase(), go, fault) } }, `${verb} ${id}`);

@@ -27,10 +27,10 @@ export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-/** setProse is setText for sentences. It keeps each flag, such as --ttl, on one line. */
+/** setProse is setText for sentences. It keeps each flag, such as --ttl, on one line if it fits. */
 export function setProse(element, text) {
   if (element.textContent === text) return;
-  element.replaceChildren(...text.split(/(--[a-z][a-z-]*)/).map((part, i) => (i % 2 ? h('code', { class: 'flag' }, part) : part)));
+  element.replaceChildren(...text.split(/(?<![\w-])(--[a-z][a-z-]*)/).map((part, i) => (i % 2 ? h('code', { class: 'flag' }, part) : part)));
 }
 
 export function setAttr(element, name, value) {
@@ -41,14 +41,19 @@ export function setAttr(element, name, value) {
   }
 }
 
-// setHidden passes the focus from what it hides to the surrounding section, so that the keyboard keeps its place.
+/** Gives the focus to a section, so that the keyboard keeps its place when an element in it goes. */
+export function focusSection(section) {
+  section.tabIndex = -1;
+  section.focus({ preventScroll: true });
+}
+
+function passFocusOn(element) {
+  if (element.contains(document.activeElement)) focusSection(element.parentElement.closest('section') ?? $('main'));
+}
+
 export function setHidden(element, hidden) {
   if (element.hidden === hidden) return;
-  if (hidden && element.contains(document.activeElement)) {
-    const section = element.parentElement.closest('section') ?? $('main');
-    section.tabIndex = -1;
-    section.focus({ preventScroll: true });
-  }
+  if (hidden) passFocusOn(element);
   element.hidden = hidden;
 }
 
@@ -63,7 +68,9 @@ export function keyed(parent, items, key, make, change) {
   const has = new Map();
   const wanted = new Set(items.map(key));
   for (const [k, row] of had) {
-    if (!wanted.has(k)) row.remove();
+    if (wanted.has(k)) continue;
+    passFocusOn(row);
+    row.remove();
   }
   let at = parent.firstElementChild;
   for (const item of items) {

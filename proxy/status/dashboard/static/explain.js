@@ -2,8 +2,9 @@
 
 import { ask, Refused } from './api.js';
 import { candidateTable, factList, factsOf, rawJSON, sentence } from './decision.js';
-import { $, h } from './dom.js';
+import { $, h, keyed } from './dom.js';
 import { count, plural } from './format.js';
+import { noTenant } from './usage.js';
 
 const paths = [
   '/v1/chat/completions', '/v1/completions', '/v1/responses', '/v1/messages', '/v1/embeddings', '/v1/rerank', '/v1/score',
@@ -62,6 +63,9 @@ export class Explain {
 
   update(status) {
     this.model = status.backends.flatMap((b) => b.models ?? [])[0] ?? '';
+    // Status lists only the tenants with recent requests, so the field also takes any other name.
+    const tenants = status.usage.tenants.map((t) => t.name).filter((name) => name !== noTenant).sort();
+    keyed($('tenant-names'), tenants, (name) => name, (name) => h('option', { value: name }), () => {});
   }
 
   async go() {
@@ -76,7 +80,8 @@ export class Explain {
     this.abort = abort;
     this.say(h('p', { class: 'note' }, 'Asking…'));
     try {
-      const decision = await ask(`/explain?endpoint=${encodeURIComponent($('endpoint').value)}`, { method: 'POST', body, signal: abort.signal });
+      const query = new URLSearchParams({ endpoint: $('endpoint').value, tenant: $('explain-tenant').value.trim() });
+      const decision = await ask(`/explain?${query}`, { method: 'POST', body, signal: abort.signal });
       if (this.abort === abort) this.show(decision);
     } catch (fault) {
       if (this.abort === abort) this.say(h('p', { class: 'fault' }, this.reasonOf(fault)));
@@ -98,7 +103,7 @@ export class Explain {
   show(d) {
     const records = Object.entries(d.cached_tokens ?? {});
     this.say(
-      h('p', { class: 'sentence' }, sentence(d)),
+      h('div', null, d.note && h('p', { class: 'sentence warn' }, d.note), h('p', { class: 'sentence' }, sentence(d))),
       factList(factsOf(d)),
       h('h3', null, `${plural(d.candidates.length, 'candidate')}`),
       candidateTable(d),

@@ -105,9 +105,29 @@ function stateOf(m) {
 
 const levelOf = (m) => (m.link === 'self' ? (m.ready ? 'good' : 'bad') : m.state !== 'alive' || m.link === 'down' ? 'bad' : m.dirty || !m.ready ? 'warn' : 'good');
 
-// Text in an SVG is not cut by itself; a letter is about this wide.
-const letter = 7.4;
-const clip = (text, width) => (text.length * letter > width ? `${text.slice(0, Math.max(Math.floor(width / letter) - 1, 1))}…` : text);
+// These are the fonts of the style sheet's .name and .chip-name.
+const nodeFont = '600 13px';
+const backendFont = '12px';
+const ruler = document.createElement('canvas').getContext('2d');
+
+function widthOf(text, font) {
+  ruler.font = `${font} ${getComputedStyle(document.body).fontFamily}`;
+  return ruler.measureText(text).width;
+}
+
+// Text in an SVG is not cut by itself. clip cuts the middle, because the names of pods differ at their end.
+function clip(text, width, font) {
+  const full = widthOf(text, font);
+  if (full <= width) return text;
+  for (let kept = Math.floor((text.length * width) / full); kept > 1; kept--) {
+    const cut = `${text.slice(0, Math.floor(kept / 2))}…${text.slice(-Math.ceil(kept / 2))}`;
+    if (widthOf(cut, font) <= width) return cut;
+  }
+  return '…';
+}
+
+// podOf returns the pod of an ID of the form POD.NAMESPACE:PORT, and any other ID whole.
+const podOf = (id) => /^([a-z][a-z0-9-]*)\.[a-z0-9-]+:\d+$/.exec(id)?.[1] ?? id;
 
 function drawSquare(x, y, cells) {
   return svg('rect', { x, y, width: cells.width, height: cells.height, rx: 2 }, svg('title'));
@@ -131,7 +151,7 @@ function drawBox(p, { cells }) {
   const box = svg('a', { class: 'node', href: '#backends', 'data-owner': p.member.name, transform: `translate(${p.x} ${p.y})` },
     svg('rect', { class: 'box', width: p.width, height: p.height, rx: 8 }),
     svg('circle', { class: 'lamp', cx: pad + 4, cy: 13, r: 4 }),
-    svg('text', { x: pad + 13, y: 17, class: 'name' }, clip(p.member.name, p.width - 2 * pad - 13)), ' ', state,
+    svg('text', { x: pad + 13, y: 17, class: 'name' }, clip(p.member.name, p.width - 2 * pad - 13, nodeFont)), ' ', state,
     svg('g', { 'aria-hidden': 'true' }, drawn));
   return { box, state, cells: drawn };
 }
@@ -155,7 +175,7 @@ function paint(drawn, p, most, { named, width }) {
       setAttr(cell, 'class', `cell ${worst.health}`);
       setAttr(cell.children[2], 'width', Math.round((active / most) * width));
       const label = shortHealth[worst.health] ?? count(active);
-      setText(cell.children[3], clip(worst.id, width - 17 - letter * Math.max(label.length, 3)));
+      setText(cell.children[3], clip(podOf(worst.id), width - 19 - widthOf(label.padStart(3, '0'), backendFont), backendFont));
       setText(cell.lastElementChild, label);
       return;
     }

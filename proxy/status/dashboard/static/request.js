@@ -48,6 +48,8 @@ export const causeTitle = (cause) => causes[cause]?.[0] ?? cause;
  */
 export const partsOf = (timeline) => timeline.map((span) => ({ key: span.stage, title: stageTitle(span.stage), value: span.ms }));
 
+const breakAfterUnderscores = (text) => text.split(/(?<=_)/).flatMap((word) => [word, h('wbr')]);
+
 /**
  * Adds what a status does not tell: the gateway's error code, or that an answer did not end well.
  * @param {Request} r
@@ -56,7 +58,7 @@ export function statusOf(r) {
   if (r.isUnknown) return h('span', { class: 'warn' }, `unknown, was ${r.stage}`);
   if (r.stage) return h('span', null, r.stage);
   const text = [r.status, r.code || (r.result !== 'answered' && r.result)].filter(Boolean).join(' ');
-  return h('span', { class: r.result !== 'answered' && (r.result === 'failed' ? 'bad' : 'warn') }, text);
+  return h('span', { class: r.result !== 'answered' && (r.result === 'failed' ? 'bad' : 'warn') }, breakAfterUnderscores(text));
 }
 
 /** @param {Request} r */

@@ -19,8 +19,11 @@ const typingPauseMS = 200;
 // A paused list updates at most so many unfinished requests at each refresh, since each takes a search on all nodes.
 const followedAtOnce = 4;
 
-/** Shows a text that a client has chosen, cut to one line. */
+/** Shows a text that a client has chosen, cut to three lines. */
 const clipped = (text, kind = '') => h('span', { class: `clipped ${kind}`.trim(), title: text }, text || none);
+
+/** Shows the whole name of a node or a backend, because the names of pods differ only near their end. */
+const wrapped = (text) => h('span', { class: 'wrapped' }, text || none);
 
 /** @param {Request} r */
 function tookCell(r) {
@@ -35,10 +38,10 @@ const labelled = (key, title) => h('span', { class: 'labelled' }, swatch(key), t
 /** @type {{title: string, num?: boolean, minor?: boolean, class?: string, cell: (r: Request) => Node | string}[]} */
 const columns = [
   { title: 'ID', minor: true, cell: (r) => clipped(r.request_id, 'id') },
-  { title: 'Node', minor: true, cell: (r) => clipped(r.node) },
-  { title: 'Model', cell: (r) => clipped(r.model || r.alias || '') },
+  { title: 'Node', minor: true, class: 'served-by', cell: (r) => wrapped(r.node) },
+  { title: 'Model', class: 'asked-for', cell: (r) => clipped(r.model || r.alias || '') },
   { title: 'Tenant', minor: true, class: 'tenant', cell: (r) => clipped(r.tenant) },
-  { title: 'Backend', minor: true, cell: (r) => clipped(r.backend) },
+  { title: 'Backend', class: 'backend', cell: (r) => wrapped(r.backend) },
   { title: 'Status', class: 'status', cell: statusOf },
   { title: 'Prompt', num: true, minor: true, cell: (r) => short(r.prompt_tokens) },
   { title: 'Cached', num: true, minor: true, cell: (r) => (r.cached_tokens === null ? none : share(r.cached_tokens / r.prompt_tokens)) },
@@ -68,6 +71,8 @@ async function askAgain(r, signal) {
   const list = await askForRequests(`/requests?${query}`, { signal });
   return list?.requests.find((found) => keyOf(found) === keyOf(r)) ?? { ...r, isUnknown: true };
 }
+
+const isSearch = () => Boolean($('request-search').value.trim() || $('request-filter').value);
 
 /** One row, which keeps its button, and so the focus, when its request changes. */
 class Row {
@@ -169,11 +174,11 @@ export class Requests {
   }
 
   /**
-   * Asks for the list again. During a pause, it only updates the requests that have not ended.
+   * Asks for the list again. During a pause, that only updates the notes, and the requests that have not ended.
    * @param {AbortSignal} signal
    */
   async refresh(signal) {
-    await (this.keepsRows(this.path()) ? this.followUnfinished(signal) : this.load(signal));
+    await Promise.all([this.keepsRows(this.path()) && this.followUnfinished(signal), this.load(signal)]);
   }
 
   /** @param {AbortSignal} [signal] */
@@ -181,9 +186,10 @@ export class Requests {
     const [asked, path] = [++this.asked, this.path()];
     const list = await askForRequests(path, { signal });
     if (whyNoRequests()) this.showRefusal();
-    if (!list || asked !== this.asked || this.keepsRows(path)) return;
+    if (!list || asked !== this.asked) return;
+    if (!this.keepsRows(path)) this.showRows(list);
     this.shown = path;
-    this.render(list);
+    this.showNotes(list);
   }
 
   /**
@@ -211,18 +217,21 @@ export class Requests {
   }
 
   /** @param {RequestList} list */
-  render(list) {
-    const { requests, matched } = list;
-    const isSearch = Boolean($('request-search').value.trim() || $('request-filter').value);
+  showRows({ requests, matched }) {
     const rows = [...new Map(requests.map((r) => [keyOf(r), r])).values()];
     keyed(this.table.body, rows, keyOf, (r) => new Row(r, (row) => this.open(row)).element, ({ row }, r) => row.update(r));
     this.table.element.classList.toggle('without-tenant', !requests.some((r) => r.tenant));
     setHidden(this.table.element, !rows.length);
     setHidden(this.empty, rows.length > 0);
-    setText(this.empty, isSearch ? 'No recent request matches.' : 'No request has ended yet.');
-    const unfinished = list.unfinished ? ` ${count(list.unfinished)} more wait or run.` : '';
-    setText($('requests-note'), `${count(rows.length)} of ${plural(matched, isSearch ? 'match' : 'request', isSearch ? 'matches' : 'requests')} on ${plural(list.nodes, 'node')}.${unfinished}`);
-    showMissing('requests-lack', list.missing_nodes);
+    setText(this.empty, isSearch() ? 'No recent request matches.' : 'No request has ended yet.');
     setHidden($('more-requests'), matched <= requests.length || this.length === lengths.length - 1);
+  }
+
+  /** @param {RequestList} list */
+  showNotes(list) {
+    const matched = isSearch() ? plural(list.matched, 'match', 'matches') : plural(list.matched, 'request');
+    const unfinished = list.unfinished ? ` ${count(list.unfinished)} more wait or run.` : '';
+    setText($('requests-note'), `${count(this.table.body.rows.length)} of ${matched} on ${plural(list.nodes, 'node')}.${unfinished}`);
+    showMissing('requests-lack', list.missing_nodes);
   }
 }

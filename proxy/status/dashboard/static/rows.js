@@ -1,6 +1,41 @@
-// The rows of a long table that changes while somebody reads it: when they stay in place, and how the keyboard moves through them.
+// The rows of a long table that changes while somebody reads it: their order, when they stay in place, and how the keyboard moves through them.
 
-import { $, h, setAttr, setHidden, setText } from './dom.js';
+import { $, classOf, h, setAttr, setHidden, setText } from './dom.js';
+
+const compare = (a, b) => (typeof a === 'string' ? a.localeCompare(b, 'en', { numeric: true }) : a - b);
+
+/**
+ * The heads of a table's columns, as buttons that sort its rows. A column's value is lowest for the row that comes first.
+ * @typedef {{title: string, num?: boolean, lowIsBad?: boolean, value: (row: any) => string | number}} Column
+ */
+export class Sorting {
+  /**
+   * @param {Column[]} columns
+   * @param {?Column} column is sorted by at first. Without one, rows keep their order until a button is pressed.
+   * @param {() => void} changed
+   */
+  constructor(columns, column, changed) {
+    this.columns = columns;
+    this.heads = columns.map((c) => h('th', { scope: 'col', class: classOf(c) }, h('button', {
+      type: 'button', class: 'sort', on: { click: () => { this.choose(c, this.column === c && !this.isReversed); changed(); } },
+    }, c.title)));
+    this.choose(column, false);
+  }
+
+  choose(column, isReversed) {
+    this.column = column;
+    this.isReversed = isReversed;
+    const startsHigh = Boolean(column?.num) && !column.lowIsBad;
+    const order = isReversed === startsHigh ? 'ascending' : 'descending';
+    this.columns.forEach((c, i) => setAttr(this.heads[i], 'aria-sort', c === column ? order : null));
+  }
+
+  /** Returns the rows in the chosen order. The first column decides between equal ones. */
+  sorted(rows) {
+    const by = (column, a, b) => compare(column.value(a), column.value(b));
+    return this.column ? rows.toSorted((a, b) => (this.isReversed ? -1 : 1) * (by(this.column, a, b) || by(this.columns[0], a, b))) : rows;
+  }
+}
 
 /** Decides whether a table's rows must stay in place, and tells the reader for as long as they do. */
 export class RowPause {

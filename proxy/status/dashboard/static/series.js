@@ -30,7 +30,7 @@ export class Series {
     for (const c of smoothed) mean(this[c], this[`${c}Smooth`]);
   }
 
-  // missingNodes lists the nodes that any of the seconds lacks, with repetitions. A gap stays in the charts after its node is back.
+  // missingNodes lists the nodes that any of the seconds lacks, with repetitions. A gap stays until its seconds are asked for again.
   missingNodes() {
     return this.missing.flatMap((nodes) => nodes ?? []);
   }

@@ -1,8 +1,9 @@
 // What each tenant and each model has used in the last minute, and how it was served.
 
-import { $, bar, h, keyed, setAttr, setBar, setHidden, setText, table, whole } from './dom.js';
-import { count, millis, none, plural, share, short } from './format.js';
+import { $, bar, classOf, h, keyed, setAttr, setBar, setHidden, setText, table, whole } from './dom.js';
+import { count, millis, plural, share, short } from './format.js';
 import { showMissing } from './missing.js';
+import { Sorting } from './rows.js';
 
 /**
  * A row of `usage` in /cluster/status.
@@ -14,34 +15,49 @@ import { showMissing } from './missing.js';
  */
 
 const shown = 10;
-const noTenant = '(none)';
+export const noTenant = '(none)';
 // The node's summary warns from this wait on.
 const longWaitS = 10;
 const waitsLong = (r) => !r.behind_higher_priority && (r.flex?.others_longest_wait_s ?? r.longest_wait_s) >= longWaitS;
 
-/** @type {{title: string, minor?: boolean, text: (row: Row) => string, mark?: (row: Row) => unknown}[]} */
+const tokensOf = (r) => r.prompt_tokens + r.output_tokens + r.estimated_tokens;
+
+/**
+ * A column of numbers, which sorts the highest first and unknown ones last.
+ * @param {string} title
+ * @param {(row: Row) => ?number} of
+ * @param {(value: ?number) => string} format
+ * @param {{minor?: boolean, class?: string, mark?: (row: Row) => unknown}} [options]
+ */
+const figure = (title, of, format, options) => ({ title, num: true, text: (r) => format(of(r)), value: (r) => -(of(r) ?? -1), ...options });
+
+const tokens = figure('Tokens', tokensOf, short);
 const figures = [
-  { title: 'Requests', text: (r) => count(r.requests) },
-  { title: 'Failed', minor: true, text: (r) => count(r.failed), mark: (r) => r.failed && 'bad' },
-  { title: 'Rejected', minor: true, text: (r) => count(r.refused + r.invalid) },
-  { title: 'Client left', minor: true, text: (r) => count(r.abandoned) },
-  { title: 'Tokens', text: (r) => short(r.prompt_tokens + r.output_tokens + r.estimated_tokens) },
-  { title: 'Cached', minor: true, text: (r) => share(r.cached_share) },
-  { title: 'First token, median', minor: true, text: (r) => millis(r.first_token_p50_ms) },
-  { title: 'First token, p90', text: (r) => millis(r.first_token_p90_ms) },
-  { title: 'Per token', text: (r) => millis(r.tpot_ms) },
-  { title: 'Waiting', text: (r) => count(r.waiting) },
-  { title: 'Longest wait', minor: true, text: (r) => (r.waiting ? millis(r.longest_wait_s * 1000) : none), mark: (r) => waitsLong(r) && 'warn' },
-  { title: 'Running', minor: true, text: (r) => count(r.running) },
+  figure('Requests', (r) => r.requests, count),
+  figure('Failed', (r) => r.failed, count, { mark: (r) => r.failed && 'bad' }),
+  figure('Rejected', (r) => r.refused + r.invalid, count, { minor: true }),
+  figure('Client left', (r) => r.abandoned, count, { minor: true }),
+  tokens,
+  figure('Cached', (r) => r.cached_share, share, { minor: true }),
+  figure('First token, median', (r) => r.first_token_p50_ms, millis, { minor: true }),
+  figure('First token, p90', (r) => r.first_token_p90_ms, millis),
+  figure('Per token', (r) => r.tpot_ms, millis),
+  figure('Waiting', (r) => r.waiting, count),
+  figure('Longest wait', (r) => (r.waiting ? r.longest_wait_s * 1000 : null), millis, { minor: true, mark: (r) => waitsLong(r) && 'warn' }),
+  figure('Running', (r) => r.running, count, { minor: true }),
+  figure('Share', (r) => r.room_share ?? r.share, share),
+  figure('Due', (r) => r.due_share, share, { class: 'room' }),
 ];
 
-/** One table, which shows its first rows until all are asked for. */
+/** One table, which shows its first rows until all are asked for. They begin in the node's order, which is by wait and tokens. */
 class UsageTable {
   constructor(id, title, noun) {
     this.box = $(id);
     this.noun = noun;
     this.rows = [];
-    this.table = table(`The last minute by ${noun}`, [{ title }, ...figures.map((f) => ({ ...f, num: true })), { title: 'Share', num: true }, { title: 'Due', num: true, class: 'room' }]);
+    this.sorting = new Sorting([{ title, value: (r) => r.name }, ...figures], null, () => this.update(this.rows));
+    this.table = table(`The last minute by ${noun}; the buttons in the head sort`, []);
+    this.table.element.tHead.rows[0].append(...this.sorting.heads);
     this.more = h('button', { type: 'button', class: 'link', 'aria-expanded': 'false', on: { click: () => this.toggle() } });
     this.box.append(this.table.element, this.more);
   }
@@ -58,20 +74,17 @@ class UsageTable {
     setHidden(this.box, !rows.length);
     setHidden(this.more, rows.length <= shown);
     setText(this.more, this.all ? `Show the first ${shown}` : `Show all ${plural(rows.length, this.noun)}`);
-    // The node sorts by wait and tokens. By name, rows stay where they are.
-    const list = (this.all ? rows : rows.slice(0, shown)).toSorted((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
-    keyed(this.table.body, list, (r) => r.name,
-      (r) => h('tr', null, h('th', { scope: 'row', class: whole(r.name) }, r.name || noTenant), figures.map(() => h('td')),
-        h('td', { class: 'num' }, h('span', { class: 'with-bar' }, h('span'), bar())), h('td', { class: 'num room' })),
+    const most = Math.max(...rows.map(tokensOf));
+    keyed(this.table.body, this.sorting.sorted(rows).slice(0, this.all ? rows.length : shown), (r) => r.name,
+      (r) => h('tr', null, h('th', { scope: 'row', class: whole(r.name) }, r.name || noTenant),
+        figures.map((f) => h('td', null, f === tokens && h('span', { class: 'with-bar' }, h('span'), bar())))),
       (row, r) => {
-        figures.forEach((figure, i) => {
-          setText(row.cells[i + 1], figure.text(r));
-          setAttr(row.cells[i + 1], 'class', ['num', figure.minor && 'minor', figure.mark?.(r)].filter(Boolean).join(' '));
+        figures.forEach((f, i) => {
+          const cell = row.cells[i + 1];
+          setText(cell.querySelector('.with-bar span') ?? cell, f.text(r));
+          setAttr(cell, 'class', [classOf(f), f.mark?.(r)].filter(Boolean).join(' '));
         });
-        const [text, drawn] = row.cells[figures.length + 1].firstElementChild.children;
-        setText(text, share(r.room_share ?? r.share));
-        setBar(drawn, r.room_share ?? r.share);
-        setText(row.lastElementChild, share(r.due_share));
+        setBar(row.querySelector('.bar'), tokensOf(r) / most);
       });
   }
 }
