@@ -87,9 +87,8 @@ func TestPackageRotatesTheAccessLogUnlessTheAdministratorDoes(t *testing.T) {
 		{"logrotate.conf", own, ""},
 	} {
 		r := newDebRoot(t)
-		r.install("1.0", "")
 		write(t, filepath.Join(r.dir, "etc", c.file), c.text)
-		r.install("2.0", "")
+		r.install("1.0", "")
 		rule := filepath.Join(r.dir, "etc/logrotate.d/kvca")
 		if got, _ := os.ReadFile(rule); string(got) != c.want {
 			t.Errorf("beside %s with %q, the rule is %q, want %q", c.file, c.text, got, c.want)
