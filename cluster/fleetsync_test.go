@@ -28,6 +28,7 @@ func (f plainFleet) Add(b fleetsync.Backend) error {
 func (f plainFleet) Drop(id string) error                         { return f.Remove(id) }
 func (plainFleet) Probe(string)                                   {}
 func (plainFleet) Suspect(string)                                 {}
+func (plainFleet) SetPodNotReady(string, bool) error              { return nil }
 func (plainFleet) FollowCommand(_, _ string)                      {}
 func (plainFleet) FollowSettings(fleetsync.Backend) (bool, error) { return false, nil }
 func (plainFleet) SetRole(string, fleetsync.BackendRole) error    { return nil }
