@@ -59,9 +59,10 @@ func createKey(c *cli.Context) error {
 
 func keyRevokeCommand() *cli.Command {
 	return &cli.Command{
-		Name:      "revoke",
-		Usage:     "revoke an API key on all nodes",
-		ArgsUsage: "[FINGERPRINT | NOTE | KEY]",
+		Name:            "revoke",
+		Usage:           "revoke an API key on all nodes",
+		ArgsUsage:       "[FINGERPRINT | NOTE | KEY]",
+		HideHelpCommand: true, // help may be a note
 		Description: examples("kvca key revoke 5d41402a", "kvca key revoke alice", "kvca key revoke < leaked.key") + "\n\n" +
 			"Takes a fingerprint from kvca key list, a note that only one key has, a hash, or the key itself, which may be on standard\n" +
 			"input. It also revokes a key that is in a keys file. The name anonymous stands for access without a key.\n" +
@@ -78,11 +79,12 @@ func keyRevokeCommand() *cli.Command {
 
 func keyRestoreCommand() *cli.Command {
 	return &cli.Command{
-		Name:        "restore",
-		Usage:       "make a revoked API key work again on all nodes",
-		ArgsUsage:   "[FINGERPRINT | NOTE | KEY]",
-		Description: examples("kvca key restore 5d41402a") + "\n\nTakes the same arguments as kvca key revoke. kvca key list --revoked shows the revoked keys.",
-		Flags:       adminFlags(),
+		Name:            "restore",
+		Usage:           "make a revoked API key work again on all nodes",
+		ArgsUsage:       "[FINGERPRINT | NOTE | KEY]",
+		HideHelpCommand: true,
+		Description:     examples("kvca key restore 5d41402a") + "\n\nTakes the same arguments as kvca key revoke. kvca key list --revoked shows the revoked keys.",
+		Flags:           adminFlags(),
 		Action: func(c *cli.Context) error {
 			if err := changeNamedKey(c, http.MethodPost, "/restore", "Restored", "The key does not work there"); err != nil {
 				return fmt.Errorf("key restore: %w", err)

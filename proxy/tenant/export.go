@@ -32,8 +32,9 @@ func (t *Tenant) export() *exportedTenant {
 }
 
 // ExportFile returns the active tenants and keys as a keys file, sorted. It contains the cache salts.
-// Each value is written as JSON, which is YAML too.
-func (d *Directory) ExportFile() []byte {
+// Each value is written as JSON, which is YAML too. anonymousName is the tenant that clients without
+// a key have or would have. It is listed with the others only if it has keys.
+func (d *Directory) ExportFile(anonymousName string) []byte {
 	s := d.snapshot.Load()
 	keys := make(map[*Tenant][]*key)
 	for _, k := range s.sortedKeys() {
@@ -44,7 +45,10 @@ func (d *Directory) ExportFile() []byte {
 		fmt.Fprintf(&file, "anonymous:\n  name: %s\n", quote(s.anonymous.Name))
 		s.anonymous.writeSettings(&file)
 	}
-	names := slices.DeleteFunc(slices.Sorted(slices.Values(s.roster.Names())), func(name string) bool { return s.roster.Named(name) == s.anonymous })
+	names := slices.DeleteFunc(slices.Sorted(slices.Values(s.roster.Names())), func(name string) bool {
+		t := s.roster.Named(name)
+		return t == s.anonymous || name == anonymousName && len(keys[t]) == 0
+	})
 	if len(names) > 0 {
 		file.WriteString("tenants:\n")
 	}

@@ -62,9 +62,9 @@ tenants:
 	if !reflect.DeepEqual(peer.Tenants(), source.Tenants()) || peer.Digests(secret) != source.Digests(secret) {
 		t.Errorf("exported\n%+v\nimported\n%+v", source.Describe(nil), peer.Describe(nil))
 	}
-	moved, err := Open(simtest.WriteFile(t, "export.yaml", string(peer.ExportFile())), nil)
+	moved, err := Open(simtest.WriteFile(t, "export.yaml", string(peer.ExportFile(""))), nil)
 	if err != nil || moved.HasFaults() || !reflect.DeepEqual(moved.Describe(secret), source.Describe(secret)) || moved.Digests(secret) != source.Digests(secret) {
-		t.Errorf("the exported file has other tenants or keys: %v\n%s", err, peer.ExportFile())
+		t.Errorf("the exported file has other tenants or keys: %v\n%s", err, peer.ExportFile(""))
 	}
 	if found, err := peer.Find(http.Header{}); err != nil || found.Name != "anonymous" || peer.Reload() != nil {
 		t.Errorf("without a key: %v, %v", found, err)
@@ -161,7 +161,7 @@ func FuzzImport(f *testing.F) {
 func TestSettingsFromTwoNodesThatDoNotFitTogetherLockNobodyOut(t *testing.T) {
 	d := newShared("x", nil)
 	err := d.Use(keyring.Contents{Tenants: map[string]string{"a": `{"name":"a","models":["m"],"per_model":{"other":{"concurrent":1}},"limits":{"burst":"5s"}}`}})
-	if got, want := string(d.ExportFile()), "tenants:\n- name: \"a\"\n  models: [\"m\"]\n"; err != nil || got != want {
+	if got, want := string(d.ExportFile("")), "tenants:\n- name: \"a\"\n  models: [\"m\"]\n"; err != nil || got != want {
 		t.Errorf("the error is %v, and the export\n%s", err, got)
 	}
 }

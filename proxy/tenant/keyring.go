@@ -124,8 +124,10 @@ func (sh *sharing) passFile(s *snapshot, modified time.Time) {
 		f.Tenants[t.Name] = sh.valueOf(t)
 		byValue[f.Tenants[t.Name]] = t
 	}
-	for sum, k := range s.keys {
-		f.Keys[sum.String()] = NewKeyValue(k.tenant.Name, k.expires, k.note).String()
+	for _, keys := range []map[digest]*key{s.keys, s.ofUnread} {
+		for sum, k := range keys {
+			f.Keys[sum.String()] = NewKeyValue(k.tenant.Name, k.expires, k.note).String()
+		}
 	}
 	if s.anonymous != nil {
 		f.Keys[keyring.Anonymous] = KeyValue{Tenant: s.anonymous.Name}.String()

@@ -17,6 +17,8 @@ type snapshot struct {
 	text      []byte // of the keys file; nil for tenants from the keyring
 	// unread has the names and hashes that the file lists in entries which are not served, because of their faults.
 	unread []string
+	// ofUnread has the sound keys of unread tenants. The keyring may have earlier settings for those tenants.
+	ofUnread map[digest]*key
 }
 
 // maxReserved is what the tenants' reserves must stay below together, in percent. It allows for rounding.
@@ -86,7 +88,7 @@ func (r *parsedFile) merge(before *snapshot) *snapshot {
 	return nil
 }
 
-// noteUnread sets snapshot.unread.
+// noteUnread sets snapshot.unread and snapshot.ofUnread.
 func (m *merger) noteUnread() {
 	if m.faultCount() == 0 {
 		return
@@ -94,12 +96,17 @@ func (m *merger) noteUnread() {
 	if m.anonymous != nil && m.after.anonymous == nil {
 		m.after.unread = append(m.after.unread, keyring.Anonymous, m.anonymous.tenant.Name)
 	}
+	m.after.ofUnread = make(map[digest]*key)
 	for _, e := range m.entries {
 		if e.faulty {
 			m.after.unread = append(m.after.unread, e.tenant.Name)
 		}
 		for _, l := range e.keys {
-			if m.after.keys[l.digest] == nil {
+			switch {
+			case m.after.keys[l.digest] != nil:
+			case e.faulty && l.key != nil && !m.shared[l.digest] && len(m.groups[e.tenant.Name]) == 1:
+				m.after.ofUnread[l.digest] = &key{tenant: e.tenant, expires: l.key.expires, note: l.key.note}
+			default:
 				m.after.unread = append(m.after.unread, l.digest.String())
 			}
 		}

@@ -39,7 +39,7 @@ func (d *savedDrains) load(dir *statedir.Dir, log *slog.Logger) error {
 	}
 	text, err := dir.Read(drainsFile)
 	if err == nil && text != nil && json.Unmarshal(text, &d.byID) != nil {
-		return fmt.Errorf("%s is damaged: delete it, and repeat any kvca backend drain", dir.Path(drainsFile))
+		return fmt.Errorf("%s is damaged: write {} into it, and repeat any kvca backend drain", dir.Path(drainsFile))
 	}
 	return err
 }

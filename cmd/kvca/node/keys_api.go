@@ -14,6 +14,7 @@ import (
 	"kvca/cmd/kvca/node/keysync"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/tenant"
+	"kvca/state/keyring"
 )
 
 // KeyList is the body of /keys.
@@ -54,7 +55,8 @@ func (n keysAPI) List(w http.ResponseWriter, r *http.Request) {
 
 // Export answers GET /keys-file with a keys file.
 func (n keysAPI) Export(w http.ResponseWriter, _ *http.Request) {
-	file := n.keys.directory.ExportFile()
+	anonymous, _ := tenant.ReadKeyValue(n.keys.Key(keyring.Anonymous)) // it may be missing
+	file := n.keys.directory.ExportFile(anonymous.Tenant)
 	if len(file) == 0 {
 		apierror.WriteAdmin(w, http.StatusNotFound, "tenant_not_found", "The cluster has no tenants.")
 		return
@@ -158,7 +160,7 @@ func (n keysAPI) refuseNewKey(w http.ResponseWriter, hash, name string, working 
 			hint = " Similar names: " + strings.Join(similar, ", ") + "."
 		}
 		apierror.WriteAdmin(w, http.StatusNotFound, "tenant_not_found",
-			fmt.Sprintf("There is no tenant %.80q that can have keys.%s To add a tenant, edit the keys file of any node.", name, hint))
+			fmt.Sprintf("There is no tenant %.80q that can have keys.%s To add a tenant, or to bring back a deleted one, add it to the keys file of any node.", name, hint))
 	case n.keys.Key(hash) != "":
 		apierror.WriteAdmin(w, http.StatusConflict, "key_exists", "The cluster has that key already, or has revoked it. Create a new one.")
 	case working >= tenant.MaxKeys:
@@ -207,7 +209,7 @@ func (n keysAPI) findKey(w http.ResponseWriter, r *http.Request, searches ...fun
 		}
 	}
 	// The message omits the name, which may be a key.
-	apierror.WriteAdmin(w, http.StatusNotFound, "key_not_found", "The cluster has no such key. kvca key list shows the fingerprints and notes of all keys.")
+	apierror.WriteAdmin(w, http.StatusNotFound, "key_not_found", "The cluster has no such key. kvca key list shows the fingerprints and notes, with --revoked for revoked keys.")
 	return ""
 }
 

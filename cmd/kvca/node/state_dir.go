@@ -26,13 +26,17 @@ func (n *Node) openStateDir() (err error) {
 }
 
 // openDefaultStateDir tells apart the nodes that one host runs from the same files. A node that
-// finds the directory in use gets one for its client port, and returns to that one in later runs.
+// finds the directory in use, perhaps by its own draining predecessor, goes on with a copy for its
+// client port. It returns to that copy in later runs.
 func (n *Node) openDefaultStateDir(path string) (*statedir.Dir, error) {
 	_, port, _ := net.SplitHostPort(n.listeners.byFlag("listen").Addr().String())
 	own := path + "-" + port
 	if _, err := os.Stat(own); err != nil {
 		if dir, err := statedir.Open(path, n.identifyCluster); !errors.Is(err, statedir.ErrInUse) {
 			return dir, err
+		}
+		if err := statedir.Copy(path, own); err != nil {
+			return nil, fmt.Errorf("copy %s, which another node uses: %w", path, err)
 		}
 	}
 	return statedir.Open(own, n.identifyCluster)

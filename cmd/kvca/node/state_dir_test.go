@@ -25,7 +25,12 @@ func TestNodesFromTheSameFilesReturnToTheirOwnDefaultStateDirs(t *testing.T) {
 		t.Cleanup(n.Close)
 		return n
 	}
-	first, second := open("127.0.0.1:0"), open("127.0.0.1:0")
+	first := open("127.0.0.1:0")
+	first.drains.set("e1", true)
+	second := open("127.0.0.1:0")
+	if len(second.drains.facts()) != 1 {
+		t.Error("the second node starts without the state of the first")
+	}
 	address := second.listeners.byFlag("listen").Addr().String()
 	_, port, _ := net.SplitHostPort(address)
 	first.Close()

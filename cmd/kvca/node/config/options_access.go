@@ -55,7 +55,7 @@ func (s *Settings) listenerTLSOptions() []*Option {
 
 func (s *Settings) tenantOptions() []*Option {
 	return []*Option{
-		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change; a node that starts without it still requires the keys that its peers or --state-dir have").
+		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change; a node that starts without it still requires the keys that its peers or its state directory have").
 			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("the cluster's tenants, if it has any; else no API key is needed").reloadable(),
 		newOption("state-dir", "directory in which the node saves the cluster's tenants, key hashes, revocations and drains, so that they survive when all nodes stop").
 			text("DIR", &s.Access.StateDir, notEmpty).defaultNote("one for each setup, in ~/.local/state/kvca"),

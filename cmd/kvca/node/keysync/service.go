@@ -121,15 +121,16 @@ func (s *Service) settle(now time.Time) {
 	}
 }
 
-// Commit applies and saves the replica if it has changed, or if the last save has failed. It does
-// not hold s.mu meanwhile, since a disk may be slow.
+// Commit applies and saves the replica if it has changed, or if the state file is not current. It
+// does not hold s.mu meanwhile, since a disk may be slow.
 func (s *Service) Commit() {
 	s.committing.Lock()
 	defer s.committing.Unlock()
+	isLost := s.journal.lines > 0 && !s.cfg.State.Has(s.stateFile)
 	s.mu.Lock()
 	before, next := s.committed, commit{sequence: s.replica.Sequence(), digest: s.replica.Digest(), lastFile: s.replica.LastFile()}
 	isChanged := next.sequence != before.sequence || next.lastFile != before.lastFile
-	if !isChanged && before.saveErr == nil {
+	if !isChanged && !isLost && before.saveErr == nil {
 		s.mu.Unlock()
 		return
 	}
@@ -160,8 +161,12 @@ func (s *Service) Commit() {
 // retryEvery is how soon a failed save or a dropped frame is tried again.
 const retryEvery = time.Second
 
+// checkEvery is how soon a state file that was deleted is written again.
+const checkEvery = 10 * time.Second
+
 // Run commits what peers send, and sends them this node's changes, until ctx ends.
 func (s *Service) Run(ctx context.Context) {
+	defer s.Commit()
 	for {
 		s.mu.Lock()
 		s.settle(s.cfg.Now())
@@ -172,6 +177,8 @@ func (s *Service) Run(ctx context.Context) {
 		s.mu.Lock()
 		if !s.sendToPeers() || s.committed.saveErr != nil {
 			retry = time.After(retryEvery)
+		} else if s.cfg.State != nil {
+			retry = time.After(checkEvery)
 		}
 		s.mu.Unlock()
 		select {

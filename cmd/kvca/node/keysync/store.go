@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"os"
 
 	"kvca/cmd/kvca/node/statedir"
 	"kvca/state/keyring"
@@ -32,17 +31,15 @@ func load(dir *statedir.Dir, name string) (stored, error) {
 	if err != nil {
 		return stored{}, err
 	}
-	const remedy = "restore it from a backup, or move it out of the directory. " +
-		"The node then gets the keys from a running peer; without one, revoked keys that are still in a keys file work again"
+	if text == nil && dir.Has(name+".damaged") {
+		return stored{}, fmt.Errorf("%s.damaged is all that is left of the state file: %s", dir.Path(name), statedir.Remedy)
+	}
 	if text == nil {
-		if _, err := os.Lstat(dir.Path(name + ".damaged")); err == nil {
-			return stored{}, fmt.Errorf("%s.damaged is all that is left of the state file: %s", dir.Path(name), remedy)
-		}
 		return stored{}, nil
 	}
 	s, err := decode(text)
 	if err != nil {
-		return stored{}, fmt.Errorf("%s %w: %s", dir.Path(name), err, remedy)
+		return stored{}, fmt.Errorf("%s %w: %s", dir.Path(name), err, statedir.Remedy)
 	}
 	return s, nil
 }

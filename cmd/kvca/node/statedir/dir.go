@@ -1,9 +1,10 @@
 // Package statedir reads and writes the files that a node keeps between its runs.
 //
 // One node at a time has a directory. A write makes a new file and renames it, so a crash or a full
-// disk leaves the previous one. The file "cluster" says which cluster the other files belong to:
+// disk leaves the previous one. The file "cluster" says which cluster the directory belongs to, and
+// which files it must have:
 //
-//	{"name":"production","secrets":["5d41402abc4b2a76"]}
+//	{"name":"production","secrets":["5d41402abc4b2a76"],"files":["keys"]}
 //
 // A directory without that file belongs to the next node that uses it. A node that can't read a
 // file, or finds another cluster's, must not start: it would serve keys that were revoked.
@@ -26,11 +27,21 @@ import (
 
 const clusterFile = "cluster"
 
+// Remedy is the advice for a file that is damaged or missing.
+const Remedy = "restore it from a backup, or move the whole directory away. The node then gets its state from a running peer. " +
+	"Without a peer, drains and created keys are lost, and revoked keys that are still in a keys file work again"
+
 // Cluster identifies a cluster.
 type Cluster struct {
 	Name string `json:"name"`
 	// Secrets has a Digest of the hash key and of each cluster secret, as far as the cluster has them.
 	Secrets []string `json:"secrets,omitempty"`
+}
+
+// record is the content of the file "cluster".
+type record struct {
+	Cluster
+	Files []string `json:"files,omitempty"`
 }
 
 // Digest returns what Cluster.Secrets has for a secret.
@@ -64,6 +75,7 @@ type Dir struct {
 	locked *os.File // the directory; nil until it could be opened
 	// recorded is the content of the file "cluster", or nil without one.
 	recorded []byte
+	files    []string // that were written, in any run
 }
 
 // Open creates and locks a directory. One that can't be created is no error here: Write reports
@@ -78,6 +90,26 @@ func Open(path string, cluster func() Cluster) (*Dir, error) {
 		return nil, err
 	}
 	return d, nil
+}
+
+// Copy makes a new directory with the files of one that another node may be using.
+func Copy(from, to string) error {
+	temporary := to + ".new"
+	defer os.RemoveAll(temporary)
+	err := fs.WalkDir(os.DirFS(from), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() || filepath.Ext(name) == ".new" {
+			return err
+		}
+		text, err := os.ReadFile(filepath.Join(from, name))
+		if err != nil {
+			return err
+		}
+		return replace(filepath.Join(temporary, name), text)
+	})
+	if err := errors.Join(err, os.MkdirAll(temporary, 0o700)); err != nil {
+		return err
+	}
+	return os.Rename(temporary, to)
 }
 
 func (d *Dir) lock() error {
@@ -106,20 +138,32 @@ func (d *Dir) checkCluster() (err error) {
 	if d.recorded, err = d.Read(clusterFile); err != nil || d.recorded == nil {
 		return err
 	}
-	var stored Cluster
+	var stored record
 	if json.Unmarshal(d.recorded, &stored) != nil {
 		return fmt.Errorf("%s is damaged: delete it if the directory belongs to this node's cluster", d.Path(clusterFile))
 	}
-	if difference := d.cluster().differenceFrom(stored); difference != "" {
+	if difference := d.cluster().differenceFrom(stored.Cluster); difference != "" {
 		return fmt.Errorf("%s has the state of %s: move the directory away, or give this node another. "+
 			"If you have only renamed the cluster or replaced its secrets, delete %s", d.path, difference, d.Path(clusterFile))
 	}
+	for _, name := range stored.Files {
+		if !d.Has(name) {
+			return fmt.Errorf("%s is missing: %s", d.Path(name), Remedy)
+		}
+	}
+	d.files = stored.Files
 	_ = d.recordCluster() // Write reports a directory that can't be written
 	return nil
 }
 
 // Path returns the path of a file in the directory.
 func (d *Dir) Path(name string) string { return filepath.Join(d.path, name) }
+
+// Has reports whether a file may exist.
+func (d *Dir) Has(name string) bool {
+	_, err := os.Lstat(d.Path(name))
+	return !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR)
+}
 
 // Read returns a file's content, and nil only if there is no such file.
 func (d *Dir) Read(name string) ([]byte, error) {
@@ -145,15 +189,17 @@ func (d *Dir) Write(name string, parts ...[]byte) error {
 			return err
 		}
 	}
-	if err := d.recordCluster(); err != nil {
+	if err := replace(d.Path(name), parts...); err != nil {
 		return err
 	}
-	return replace(d.Path(name), parts...)
+	d.files = append(slices.DeleteFunc(d.files, func(other string) bool { return other == name || !d.Has(other) }), name)
+	slices.Sort(d.files)
+	return d.recordCluster()
 }
 
 func (d *Dir) recordCluster() error {
-	text, _ := json.Marshal(d.cluster()) // texts: can't fail
-	if bytes.Equal(text, d.recorded) {
+	text, _ := json.Marshal(record{d.cluster(), d.files}) // texts: can't fail
+	if bytes.Equal(text, d.recorded) && d.Has(clusterFile) {
 		return nil
 	}
 	if err := replace(d.Path(clusterFile), text); err != nil {
@@ -167,7 +213,7 @@ func (d *Dir) recordCluster() error {
 func (d *Dir) Close() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.recorded != nil {
+	if d.Has(clusterFile) {
 		_ = d.recordCluster() // at worst the next start asks the operator
 	}
 	d.unlock()

@@ -131,6 +131,9 @@ func TestANodeThatJoinsDoesNotOpenTheCluster(t *testing.T) {
 		k.write("bkeys.yaml", settings{"anonymous": settings{}, "tenants": []settings{{"name": "team", "keys": []string{nodetest.KeyHash("team")}}}})
 		k.start("b", own).wantChat("", "m", 401)
 		k.wantKeys("beside a node with anonymous", "good team")
+		if _, file := k.nodes["a"].call(http.MethodGet, nodetest.AdminPort+"/keys-file", adminToken, nil); strings.Contains(file, "anonymous") {
+			t.Errorf("the export is\n%s", file)
+		}
 	})
 }
 
@@ -165,12 +168,13 @@ func TestAFileThatWasEditedWhileItsNodeWasDownCounts(t *testing.T) {
 
 func TestAFaultyFileAtAStartLocksOutNoKey(t *testing.T) {
 	inKeyed(t, 54, func(k *keyed) {
-		file := k.files("a", "good", "leaked")
+		file := k.files("a", "good", "leaked", "team")
 		a := k.startReady("a", file)
 		k.startReady("c", nil)
 		a.kill()
+		expired := settings{"hash": nodetest.KeyHash("team"), "expires": "1999-01-01"}
 		k.write("akeys.yaml", settings{"tenants": []settings{
-			{"name": "main", "wieght": 1, "keys": []string{nodetest.KeyHash("good")}}, {"name": "other", "keys": []string{nodetest.KeyHash("new")}},
+			{"name": "main", "wieght": 1, "keys": []any{nodetest.KeyHash("good"), expired}}, {"name": "other", "keys": []string{nodetest.KeyHash("new")}},
 		}})
 		k.startReady("a", file)
 		k.wantKeys("with a typo in the tenant", "good new")

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -168,7 +169,8 @@ func (y *keyStory) restore(h *keyHost) {
 	y.stopHost(h)
 	last := h.keyHostFiles
 	h.keyHostFiles = draw(y.dice, h.backups)
-	os.Remove(y.stateFile(h.name))
+	os.RemoveAll(filepath.Dir(y.stateFile(h.name)))
+	os.Mkdir(filepath.Dir(y.stateFile(h.name)), 0o700)
 	if h.state != nil && y.dice.IntN(2) == 0 {
 		os.WriteFile(y.stateFile(h.name), h.state, 0o600)
 	} else { // files in memory have no modification time, so this one counts as an edit

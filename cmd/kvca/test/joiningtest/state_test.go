@@ -47,11 +47,19 @@ func TestANodeDoesNotStartOnDoubtfulState(t *testing.T) {
 			k.wantIn("the error", k.whyNoStart("a", k.saving("a", settings{"backend": k.engines})), k.stateFile("a"), "damaged", "backup")
 		}
 		os.Rename(k.stateFile("a"), k.stateFile("a")+".damaged")
+		k.wantIn("the error", k.whyNoStart("a", own), "keys is missing")
+		os.Remove(filepath.Join(k.states, "a", "cluster")) // the last release wrote none
 		k.wantIn("the error", k.whyNoStart("a", own), "keys.damaged")
 
 		os.WriteFile(k.stateFile("a"), text, 0o600)
-		k.startReady("a", own)
+		a = k.startReady("a", own)
 		k.wantKeys("with the file repaired", "good")
+
+		os.RemoveAll(filepath.Join(k.states, "a"))
+		time.Sleep(15 * time.Second)
+		a.kill()
+		k.startReady("a", own)
+		k.wantKeys("after the directory was deleted under a running node", "good")
 	})
 }
 
@@ -65,6 +73,7 @@ func TestAStateDirectoryOfTheLastReleaseOpensWhole(t *testing.T) {
 	inKeyed(t, 61, func(k *keyed) {
 		start := func(own settings, want string) *gateway {
 			t.Helper()
+			os.RemoveAll(filepath.Dir(k.stateFile("a")))
 			os.MkdirAll(filepath.Dir(k.stateFile("a")), 0o700)
 			os.WriteFile(k.stateFile("a"), sample, 0o600)
 			a := k.startReady("a", k.saving("a", own))
