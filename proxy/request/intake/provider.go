@@ -42,9 +42,9 @@ var otherModelFields = []string{"models", "fallbacks", "context_window_fallbacks
 
 // CheckOtherModels rejects a body that lets backend b choose a model which the tenant may not use,
 // or which a provider's entry does not list. Known engines ignore those fields.
-func (call *Call) CheckOtherModels(body bodyfilter.Text, b *backend.Backend) error {
-	hasList := b.IsProvider() && len(b.Config().Models) > 0
-	mayRoute := call.Caller.HasModelList() && (b.IsProvider() || b.Dialect() == dialect.Generic)
+func (call *Call) CheckOtherModels(body bodyfilter.Text, b *backend.Backend, isProvider bool) error {
+	hasList := isProvider && len(b.Config().Models) > 0
+	mayRoute := call.Caller.HasModelList() && (isProvider || b.Dialect() == dialect.Generic)
 	if !hasList && !mayRoute || call.Client.IsForm() {
 		return nil
 	}

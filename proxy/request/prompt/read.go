@@ -213,13 +213,18 @@ func (r *reader) describeForm(boundary string) (parsed cbr.Request, work int) {
 			rest -= end - start
 			work += cbr.ImageBytes
 		case "file":
-			if length := audio.Duration(body[start:end]); length > 0 {
-				rest -= end - start
-				r.Audio += length
-			}
+			rest -= end - start
+			work += r.measureRecording(body[start:end])
 		}
 	})
-	return parsed, work + rest/formShare + int(answer.AudioTokens(r.Audio))*bytesPerToken
+	return parsed, work + rest/formShare
+}
+
+// measureRecording adds a file to Prompt.Audio, and returns its prefill work in bytes.
+func (r *reader) measureRecording(file []byte) (work int) {
+	length := audio.Duration(file)
+	r.Audio += length
+	return cmp.Or(int(answer.AudioTokens(length))*bytesPerToken, len(file)/formShare)
 }
 
 // describeRawBody is describeForm for a body that is neither a form nor JSON. It may be one medium.
@@ -230,7 +235,7 @@ func (r *reader) describeRawBody() (parsed cbr.Request, work int) {
 	case "image":
 		return cbr.Request{Media: true}, cbr.ImageBytes
 	case "audio", "video":
-		return cbr.Request{Media: true}, size / formShare
+		return cbr.Request{Media: true}, r.measureRecording(r.body.Data)
 	}
 	return cbr.Request{}, size
 }

@@ -19,7 +19,7 @@ import (
 func (t *Try) adaptBody(body *bodyfilter.Draft, b *backend.Backend) error {
 	var rules bodyfilter.Rules
 	isProvider, path := b.IsProvider(), t.Call.Client.Endpoint.Path
-	if err := t.Call.CheckOtherModels(body.Text, b); err != nil {
+	if err := t.Call.CheckOtherModels(body.Text, b, isProvider); err != nil {
 		return err
 	}
 	if t.isProvider = isProvider; isProvider {
