@@ -582,6 +582,23 @@ components:
             tenants: { type: array, items: { $ref: "#/components/schemas/UsageRow" }, description: "The longest wait first, then the most tokens. At most 1,000: the last, (others), has the rest." }
             models: { type: array, items: { $ref: "#/components/schemas/UsageRow" } }
             total: { $ref: "#/components/schemas/UsageRow" }
+            users:
+              type: array
+              description: The users with the most tokens, open requests or rejections, or the longest wait. Absent for other hosts without a token.
+              items:
+                type: object
+                required: [requests, refused, tokens, running, waiting, longest_wait_s]
+                properties:
+                  tenant: { type: string }
+                  key: { type: string, description: The API key's fingerprint. }
+                  key_note: { type: string }
+                  user: { type: string, description: The end user's name. The read-only token gets a placeholder. }
+                  requests: { type: integer }
+                  refused: { type: integer, description: Those that got 429. }
+                  tokens: { type: integer }
+                  running: { type: integer }
+                  waiting: { type: integer, description: Includes requests that wait for a concurrency limit. }
+                  longest_wait_s: { type: number }
             unanswered:
               type: array
               description: Why requests got no complete response, the most common cause first.
@@ -1371,6 +1388,7 @@ components:
         tenant: { type: string }
         user: { type: string }
         key: { type: string, description: Its API key's fingerprint. }
+        key_note: { type: string }
         result: { type: string, description: "answered, failed, refused, invalid, abandoned or unfinished." }
         stage: { type: string, description: "held, queued or running, while it is unfinished. The status is then 0, and duration_ms its age." }
         status: { type: integer }

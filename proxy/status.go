@@ -88,6 +88,7 @@ func (c *AdminConfig) serveStatus(w http.ResponseWriter, r *http.Request) {
 	if accessOf(r) != statusAccess {
 		s.Limits = c.Cluster.Limits(clusterstatus.MaxListed)
 	}
+	hideUsers(s.Usage, accessOf(r))
 	p.statusSources().Complete(&s, &clusterstatus.Fleet{Cluster: c.Cluster.Status(), Map: c.Map, Ledger: c.Ledger, Notes: p.statusNotes(), LostNodes: c.LostNodes})
 	apierror.WriteJSON(w, http.StatusOK, s)
 }

@@ -197,6 +197,9 @@ func (q *Quotas) Acquire(ctx context.Context, key string, l quota.Limit, tokens 
 	if !v.OK {
 		k.atLimitUntil = now + v.RetryAfter + atLimitFor
 	}
+	if !v.Degraded {
+		v.Left = k.share.Left()
+	}
 	s.trackBalance(k)
 	return v
 }

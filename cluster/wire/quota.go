@@ -14,6 +14,7 @@ const (
 	quotaScarce = 1 << iota
 	quotaRecall
 	quotaDisputed
+	quotaHasLeft
 )
 
 // QuotaAnswer is a QuotaGrant frame without its key.
@@ -70,9 +71,13 @@ func (r *Reader) QuotaAsk() quota.Ask {
 
 // AppendQuotaGrant appends a QuotaGrant frame.
 func AppendQuotaGrant(b []byte, key string, a *QuotaAnswer) []byte {
-	flags := flag(a.Scarce, quotaScarce) | flag(a.Recall, quotaRecall) | flag(a.Disputed, quotaDisputed)
+	flags := flag(a.Scarce, quotaScarce) | flag(a.Recall, quotaRecall) | flag(a.Disputed, quotaDisputed) | flag(a.Left.IsKnown, quotaHasLeft)
 	b = append(binary.AppendUvarint(AppendBytes(b, key), a.Seq), flags, byte(a.Why))
-	return appendLimit(appendDuration(appendQuota(b, &a.Given), a.Retry), &a.Limit)
+	b = appendLimit(appendDuration(appendQuota(b, &a.Given), a.Retry), &a.Limit)
+	if a.Left.IsKnown {
+		b = appendQuota(b, &quota.Amount{Requests: a.Left.Requests, Tokens: a.Left.Tokens})
+	}
+	return b
 }
 
 // QuotaGrant reads a QuotaGrant frame behind its key.
@@ -82,6 +87,10 @@ func (r *Reader) QuotaGrant() (a QuotaAnswer) {
 	a.Scarce, a.Recall, a.Disputed = flags&quotaScarce != 0, flags&quotaRecall != 0, flags&quotaDisputed != 0
 	a.Why = quota.Why(min(r.U8(), byte(quota.Concurrency)))
 	a.Given, a.Retry, a.Limit = r.quota(), r.longDuration(), r.limit()
+	if flags&quotaHasLeft != 0 {
+		left := r.quota()
+		a.Left = quota.Levels{Requests: left.Requests, Tokens: left.Tokens, IsKnown: true}
+	}
 	return a
 }
 

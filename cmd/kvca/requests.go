@@ -44,7 +44,7 @@ func requestsCommand() *cli.Command {
 
 // requestFilters are the flags of `kvca requests` that become parameters of /requests, with "_" for "-".
 var requestFilters = []struct{ name, usage string }{
-	{"search", "`TEXT` in the ID, model, tenant, user, node, backend, endpoint or error code"},
+	{"search", "`TEXT` in the ID, model, tenant, user, key, key's note, node, backend, endpoint or error code"},
 	{"model", "only this model `NAME`"},
 	{"tenant", "only this tenant `NAME`"},
 	{"key", "only the API key with this `FINGERPRINT`, as kvca keys lists it"},
@@ -145,6 +145,7 @@ var requestColumns = []statusview.ListColumn[requestlog.Request]{
 	{Title: "NODE", Order: 9, Cell: func(r *requestlog.Request) string { return r.Node }},
 	{Title: "MODEL", Order: 3, Cell: func(r *requestlog.Request) string { return cmp.Or(r.Model, r.Alias) }},
 	{Title: "TENANT", Order: 6, Cell: func(r *requestlog.Request) string { return r.Tenant }},
+	{Title: "USER", Order: 6, Cell: func(r *requestlog.Request) string { return cmp.Or(r.User, r.KeyNote) }},
 	{Title: "BACKEND", Order: 4, Cell: func(r *requestlog.Request) string { return r.Backend }},
 	{Title: "STATUS", Cell: statusText},
 	{Title: "PROMPT", Order: 7, Cell: func(r *requestlog.Request) string { return tokenCount(r.PromptTokens) }},
@@ -236,6 +237,7 @@ func requestFacts(r *requestlog.Request) [][2]string {
 		{"requested as", r.Alias},
 		{"tenant", r.Tenant},
 		{"key", r.Key},
+		{"key's note", r.KeyNote},
 		{"user", r.User},
 		{"trace", r.Trace},
 		{"status", statusText(r)},

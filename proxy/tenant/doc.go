@@ -25,6 +25,7 @@
 // # Limits
 //
 // A Limiter holds a tenant to its Limits, and each Person of the tenant to PerUser, across nodes (limiter.go).
+// A request over a concurrency limit waits for it (lines.go), and one over a rate limit is rejected.
 //
 // Tokens are estimated from the prompt's length and corrected by the engine's count, or by the events of a stream
 // without usage. A request may overdraw the budget, by a day's worth at most. One that is refused or fails before any

@@ -32,6 +32,7 @@ type Limiter struct {
 	metrics *limiterMetrics
 	answers answerLengths
 	paused  pausedCounts
+	lines   lines
 
 	mu   sync.RWMutex
 	keys map[modelKey]string
@@ -52,6 +53,10 @@ type Refusal struct {
 	Why string
 	// Scope says whose limit was reached.
 	Scope Scope
+	// Limit has the limits of that scope.
+	Limit quota.Limit
+	// MayWait says that the request is not rejected yet. The caller must go on with Limiter.Await.
+	MayWait bool
 }
 
 // Scope is the set of requests to which a limit applies.
@@ -75,6 +80,8 @@ type Request struct {
 	Aliases func(model string) []string
 	// Tokens is an estimate.
 	Tokens Tokens
+	// MayWait says that the request can wait for a concurrency limit.
+	MayWait bool
 }
 
 // NewLimiter makes a limiter that books with q.
@@ -82,66 +89,81 @@ func NewLimiter(q Quotas, reg prometheus.Registerer) *Limiter {
 	return &Limiter{quotas: q, metrics: newLimiterMetrics(reg), keys: make(map[modelKey]string)}
 }
 
-// Book books a request against all limits that apply, or against none. p is the zero value at first. The permit of a refused or unlimited
-// request does nothing.
+// Book books a request against all limits that apply, or against none. p is the zero value at first.
+// The result must be closed also after a refusal, and no other goroutine may use it meanwhile.
 //
 // A request that moves to another model passes its permit again. It then gives back what it has booked for its previous model, and stays
-// admitted to the limits of its tenant and its person, whatever they would say now. That permit must be closed also after a refusal. No
-// other goroutine may use it meanwhile.
+// admitted to the limits of its tenant and its person, whatever they would say now.
 func (l *Limiter) Book(ctx context.Context, p Permit, r Request) (Permit, *Refusal) {
+	t := r.Tenant
 	if p.permit == nil {
-		return l.admit(ctx, r)
+		if _, ofModel := t.limitsOf(r.Model, r.Aliases); t.PerUser.None() && t.Limits.None() && ofModel.None() {
+			return Permit{}, nil
+		}
+		p = Permit{&permit{l: l, m: l.metrics.of(t.Name)}}
 	}
-	p.cancel(ModelScope)
-	name, limit := r.Tenant.limitsOf(r.Model, r.Aliases)
-	if v := p.acquire(ctx, ModelScope, &r, limit, name); !v.OK {
-		return p, p.refusal(ModelScope, v)
+	p.giveBack(ModelScope)
+	skipsLines := scopes
+	if r.MayWait {
+		skipsLines = 0
 	}
-	return p, nil
+	switch s, v := p.bookMissing(ctx, &r, skipsLines); {
+	case v.OK:
+		return p, nil
+	case v.Why == quota.Concurrency && r.MayWait:
+		return p, &Refusal{MayWait: true}
+	default:
+		return p, p.reject(ctx, s, v, &r)
+	}
 }
 
-func (l *Limiter) admit(ctx context.Context, r Request) (Permit, *Refusal) {
-	t := r.Tenant
-	modelName, modelLimit := t.limitsOf(r.Model, r.Aliases)
-	if t.PerUser.None() && t.Limits.None() && modelLimit.None() {
-		return Permit{}, nil
-	}
-	limits := [scopes]quota.Limit{PersonScope: t.PerUser, TenantScope: t.Limits, ModelScope: modelLimit}
+// bookMissing books the request in all scopes in which it is not booked, or in none of them. It returns
+// the scope that has refused. In the scopes from firstWithLine on, earlier waiters go first.
+func (p *permit) bookMissing(ctx context.Context, r *Request, firstWithLine Scope) (Scope, quota.Verdict) {
+	modelName, modelLimit := r.Tenant.limitsOf(r.Model, r.Aliases)
+	limits := [scopes]quota.Limit{PersonScope: r.Tenant.PerUser, TenantScope: r.Tenant.Limits, ModelScope: modelLimit}
 	names := [scopes]string{PersonScope: perUserName, ModelScope: modelName}
-	p := &permit{l: l, m: l.metrics.of(t.Name)}
-	degraded := false
+	before, degraded := p.keys, false
 	for s := range scopes {
-		v := p.acquire(ctx, s, &r, limits[s], names[s])
+		if before[s] != "" {
+			continue
+		}
+		p.limits[s] = limits[s]
+		v := p.acquire(ctx, s, r, names[s], s >= firstWithLine)
 		if v.OK {
 			degraded = degraded || v.Degraded
 			continue
 		}
 		for booked := range s {
-			p.cancel(booked)
+			if before[booked] == "" {
+				p.cancel(booked)
+			}
 		}
-		if s == TenantScope {
-			return Permit{}, p.refusal(l.longerRefusal(ctx, v, &r, modelLimit))
-		}
-		return Permit{}, p.refusal(s, v)
+		return s, v
 	}
-	l.metrics.decided(p.m, quota.Verdict{OK: true, Degraded: degraded})
-	return Permit{p}, nil
+	if p.admitted.IsZero() {
+		p.admitted = time.Now()
+		p.l.metrics.decided(p.m, quota.Verdict{OK: true, Degraded: degraded})
+	}
+	return 0, quota.Verdict{OK: true}
 }
 
-// longerRefusal returns the tenant's refusal, or that of its model's limits if it lasts longer. Otherwise a client
-// that has waited as it was told would be refused again.
-func (l *Limiter) longerRefusal(ctx context.Context, ofTenant quota.Verdict, r *Request, modelLimit quota.Limit) (Scope, quota.Verdict) {
-	if modelLimit.None() {
-		return TenantScope, ofTenant
+// reject counts and describes a negative verdict. A refusal of the tenant gives way to a longer one
+// of the model, or else a client that has waited as it was told would be refused again.
+func (p *permit) reject(ctx context.Context, s Scope, v quota.Verdict, r *Request) *Refusal {
+	if _, limit := r.Tenant.limitsOf(r.Model, r.Aliases); s == TenantScope && !limit.None() {
+		key := p.l.keyOf(ModelScope, r)
+		if ofModel := p.l.quotas.Acquire(ctx, key, limit, 1); ofModel.OK {
+			p.l.quotas.Cancel(key, 1)
+		} else if ofModel.RetryAfter > v.RetryAfter {
+			s, v, p.limits[ModelScope] = ModelScope, ofModel, limit
+		}
 	}
-	key := l.keyOf(ModelScope, r)
-	ofModel := l.quotas.Acquire(ctx, key, modelLimit, 1)
-	if ofModel.OK {
-		l.quotas.Cancel(key, 1)
-	} else if ofModel.RetryAfter > ofTenant.RetryAfter {
-		return ModelScope, ofModel
+	if v.Why == quota.Concurrency {
+		v.RetryAfter = p.m.timeForPermit(p.l.lines.length(p.l.keyOf(s, r)), p.limits[s].Concurrent)
 	}
-	return TenantScope, ofTenant
+	p.l.metrics.decided(p.m, v)
+	return &Refusal{RetryAfter: wholeSeconds(v.RetryAfter), Why: v.Why.String(), Scope: s, Limit: p.limits[s]}
 }
 
 // keyOf returns the key in Quotas of the request's limits in a scope.
@@ -204,28 +226,45 @@ type permit struct {
 	keys    [scopes]string  // "": nothing is booked
 	weights [scopes]float64 // of a cached token
 	limits  [scopes]quota.Limit
-	// pausedKeys has the keys that Pause has given back.
+	left    [scopes]quota.Levels
+	// pausedKeys has the keys that Pause has given back. wasPaused says that Resume has ended a pause.
 	pausedKeys [scopes]string
+	wasPaused  bool
+	// admitted is when the limits first admitted the request.
+	admitted time.Time
 
 	mu     sync.Mutex
 	tokens [scopes]int64 // that are booked
 	closed atomic.Bool
 }
 
-// acquire books the request in one scope, unless the limit is empty. name is the limit's name in Tenant.CachedTokenWeights.
-func (p *permit) acquire(ctx context.Context, s Scope, r *Request, limit quota.Limit, name string) quota.Verdict {
+// acquire books the request in one scope, unless p.limits has none for it. name is the limit's name
+// in Tenant.CachedTokenWeights. With respectsLine it refuses a request that would overtake waiters.
+func (p *permit) acquire(ctx context.Context, s Scope, r *Request, name string, respectsLine bool) quota.Verdict {
+	limit := p.limits[s]
 	if limit.None() {
 		return quota.Verdict{OK: true}
 	}
 	key := p.l.keyOf(s, r)
-	p.limits[s] = limit
+	if respectsLine && limit.Concurrent > 0 && p.l.lines.length(key) > 0 {
+		return quota.Verdict{Why: quota.Concurrency}
+	}
 	p.weights[s] = r.Tenant.cachedWeight(name)
 	p.tokens[s] = max(r.Tokens.weighted(p.weights[s]), 1)
 	v := p.l.quotas.Acquire(ctx, key, limit, p.tokens[s])
+	p.left[s] = v.Left
 	if v.OK {
 		p.keys[s] = key
 	}
 	return v
+}
+
+// giveBack is cancel for a booking that others may have waited for.
+func (p *permit) giveBack(s Scope) {
+	if key := p.keys[s]; key != "" {
+		p.cancel(s)
+		p.l.lines.wakeFirst(key)
+	}
 }
 
 // cancel undoes acquire.
@@ -234,12 +273,6 @@ func (p *permit) cancel(s Scope) {
 		p.l.quotas.Cancel(p.keys[s], p.tokens[s])
 		p.keys[s] = ""
 	}
-}
-
-// refusal counts and describes a negative verdict.
-func (p *permit) refusal(s Scope, v quota.Verdict) *Refusal {
-	p.l.metrics.decided(p.m, v)
-	return &Refusal{RetryAfter: wholeSeconds(v.RetryAfter), Why: v.Why.String(), Scope: s}
 }
 
 // Settle records the total tokens that the request has used so far. Without a call, the estimate is
@@ -271,10 +304,16 @@ func (p Permit) Close() {
 	if p.permit == nil || p.closed.Swap(true) {
 		return
 	}
-	for _, key := range p.keys {
+	isCapped := false
+	for s, key := range p.keys {
 		if key != "" {
 			p.l.quotas.Release(key)
+			p.l.lines.wakeFirst(key)
+			isCapped = isCapped || p.limits[s].Concurrent > 0
 		}
+	}
+	if isCapped {
+		p.m.addDuration(time.Since(p.admitted))
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -26,6 +27,22 @@ type limiterMetrics struct {
 type tenantMetrics struct {
 	name    string
 	decided [4]atomic.Int64 // by why they were refused; quota.Nothing for admitted
+	// duration is a moving average of how long its requests count toward a concurrency limit.
+	duration atomic.Int64
+}
+
+// addDuration may lose a sample to a concurrent call, which does the average no harm.
+func (t *tenantMetrics) addDuration(d time.Duration) {
+	mean := cmp.Or(t.duration.Load(), int64(d))
+	t.duration.Store(mean + (int64(d)-mean)/8)
+}
+
+// maxRetryAfter is the longest Retry-After that the SDKs of OpenAI and Anthropic obey.
+const maxRetryAfter = time.Minute
+
+// timeForPermit estimates when a concurrency limit admits a request behind some waiters.
+func (t *tenantMetrics) timeForPermit(waiters, limit int) time.Duration {
+	return min(time.Duration(t.duration.Load())*time.Duration(waiters+1)/time.Duration(max(limit, 1)), maxRetryAfter)
 }
 
 const (

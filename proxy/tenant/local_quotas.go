@@ -58,6 +58,7 @@ func (q *Local) Acquire(_ context.Context, key string, l quota.Limit, tokens int
 		k.inUse++
 		k.use.Add(now, 1, max(tokens, 1))
 	}
+	v.Left = k.book.Left()
 	return v
 }
 

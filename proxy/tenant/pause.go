@@ -3,13 +3,7 @@ package tenant
 import (
 	"context"
 	"sync"
-	"time"
-
-	"kvca/internal/timing"
 )
-
-// minResumeGap is the shortest time between two attempts to resume a permit.
-const minResumeGap = 50 * time.Millisecond
 
 // pausedCounts has the number of paused permits for each key in Quotas. The zero value has none.
 type pausedCounts struct {
@@ -41,40 +35,35 @@ func (c *pausedCounts) remove(key string) {
 }
 
 // Pause takes a request out of its concurrency limits while session admission queues it. The queue is the gateway's choice, so it must not
-// get the tenant's other requests rejected. The caller must call Resume.
+// keep the tenant's other requests out. The caller must call Resume. A request is paused only once.
 //
 // A limit of N lets each node pause N requests. Further ones keep counting, so the limit still bounds the memory that a tenant takes.
 // For those, Pause may be called again.
 func (p Permit) Pause() {
-	if p.permit == nil {
+	if p.permit == nil || p.wasPaused {
 		return
 	}
 	for s := range scopes {
 		if key := p.keys[s]; key != "" && p.l.paused.tryAdd(key, p.limits[s].Concurrent) {
-			p.cancel(s)
+			p.giveBack(s)
 			p.pausedKeys[s] = key
 		}
 	}
 }
 
-// Resume books a paused request again. Where a limit is reached, it waits until ctx ends, and then returns the context's error.
-func (p Permit) Resume(ctx context.Context) error {
-	if p.permit == nil {
-		return nil
+// Resume books a paused request again, ahead of the requests that wait for its limits. If it returns
+// false, the caller must go on with Limiter.Await, or end the request. describe is called only for a
+// paused request.
+func (p Permit) Resume(ctx context.Context, describe func() Request) bool {
+	if p.permit == nil || p.pausedKeys == [scopes]string{} {
+		return true
 	}
-	for s, key := range p.pausedKeys {
-		if key == "" {
-			continue
+	for _, key := range p.pausedKeys {
+		if key != "" {
+			p.l.paused.remove(key)
 		}
-		for p.keys[s] == "" && ctx.Err() == nil {
-			if v := p.l.quotas.Acquire(ctx, key, p.limits[s], p.tokens[s]); v.OK {
-				p.keys[s] = key
-			} else {
-				timing.Sleep(ctx, max(v.RetryAfter, minResumeGap))
-			}
-		}
-		p.l.paused.remove(key)
-		p.pausedKeys[s] = ""
 	}
-	return ctx.Err()
+	p.pausedKeys, p.wasPaused = [scopes]string{}, true
+	_, v := p.bookMissing(ctx, new(describe()), scopes)
+	return v.OK
 }

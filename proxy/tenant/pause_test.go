@@ -1,12 +1,14 @@
 package tenant
 
 import (
-	"context"
 	"testing"
-	"time"
 
 	"kvca/state/quota"
 )
+
+func bigRequest() Request {
+	return Request{Tenant: limited(), Model: "big", Tokens: Tokens{Total: 100}}
+}
 
 func TestPausedPermitLeavesOnlyConcurrencyLimits(t *testing.T) {
 	q := newCountingQuotas()
@@ -18,16 +20,16 @@ func TestPausedPermitLeavesOnlyConcurrencyLimits(t *testing.T) {
 	if q.under[model] != 1 || q.under["acme"] != 2 {
 		t.Errorf("%v requests count, want one for the model and both for the tenant's rate", q.under)
 	}
-	if err := first.Resume(t.Context()); err != nil {
-		t.Fatal(err)
+	if !first.Resume(t.Context(), bigRequest) {
+		t.Fatal("the request is not admitted again")
 	}
 	second.Pause()
 	second.Pause()
 	if q.under[model] != 1 {
 		t.Errorf("%v requests count, want the second one paused once the first has resumed", q.under)
 	}
-	if err := second.Resume(t.Context()); err != nil {
-		t.Fatal(err)
+	if !second.Resume(t.Context(), bigRequest) {
+		t.Fatal("the request is not admitted again")
 	}
 	if q.under[model] != 2 || q.requests[model] != 2 || q.tokens[model] != 200 || len(l.paused.byKey) > 0 {
 		t.Errorf("after the pause: %+v, and %v are paused; want each request booked once", q, l.paused.byKey)
@@ -40,9 +42,7 @@ func TestPermitThatCannotResumeBooksNothing(t *testing.T) {
 	p, _ := admit(l, limited(), "big", 100)
 	p.Pause()
 	q.refuse = model
-	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
-	defer cancel()
-	if p.Resume(ctx) == nil {
+	if p.Resume(t.Context(), bigRequest) {
 		t.Error("the request has passed a limit that is reached")
 	}
 	p.Close()

@@ -92,7 +92,9 @@ func (w Why) String() string {
 
 // Verdict is whether a request may begin.
 type Verdict struct {
-	OK bool
+	// Left is what remains of the limit, as far as this node knows.
+	Left Levels
+	OK   bool
 	// RetryAfter is the suggested wait after a refusal.
 	RetryAfter time.Duration
 	// Why is Nothing if the request is admitted.
@@ -275,6 +277,19 @@ type Grant struct {
 	Why   Why
 	// Scarce says that permits which are not used are to be given back at once.
 	Scarce bool
+	// Left is what the owner's buckets hold after the grant.
+	Left Levels
+}
+
+// Levels are what a key's token buckets hold. Tokens is negative for a debt.
+type Levels struct {
+	Requests, Tokens int64
+	// IsKnown is false for the zero value.
+	IsKnown bool
+}
+
+func levelsOf(requests, tokens *bucket) Levels {
+	return Levels{int64(requests.level), int64(max(tokens.level, -float64(maxTokens))), true}
 }
 
 // Report states the permits that a holder has, replacing the owner's record, and returns unused

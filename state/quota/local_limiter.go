@@ -65,6 +65,9 @@ func (b *LocalLimiter) Take(now time.Duration, l Limit, inUse int, tokens int64)
 	return Verdict{OK: true}
 }
 
+// Left returns what the buckets held after the last call.
+func (b *LocalLimiter) Left() Levels { return levelsOf(&b.requests, &b.tokens) }
+
 // Settle refunds requests and charges tokens, which may be negative.
 func (b *LocalLimiter) Settle(now time.Duration, l Limit, requests, tokens int64) {
 	l = l.Clamp()

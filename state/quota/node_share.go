@@ -18,7 +18,8 @@ type NodeShare struct {
 	requests, tokens int64 // available; tokens may be negative
 	permits, inUse   int   // permits includes those in use
 	grantedAt        time.Duration
-	fromOldOwner     bool // the last grant came from a previous owner
+	atOwner          Levels // as of the last grant
+	fromOldOwner     bool   // the last grant came from a previous owner
 
 	demand, demandTokens meter // all requests, including refused ones
 	spent, spentTokens   meter // what was admitted
@@ -186,7 +187,7 @@ func (h *NodeShare) Apply(now time.Duration, g *Grant) {
 	h.requests = min(h.requests+given.Requests, maxTokens)
 	h.tokens = min(h.tokens+given.Tokens, maxTokens)
 	h.grantedAt = now
-	h.fromOldOwner = false
+	h.fromOldOwner, h.atOwner = false, g.Left
 	if g.Scarce {
 		h.scarceUntil = now + scarceFor
 	}
@@ -318,6 +319,11 @@ func (h *NodeShare) Idle() bool { return h.inUse == 0 && !h.asking && !h.HasBala
 
 // Limit returns the owner's limit or, before the first grant, the local one.
 func (h *NodeShare) Limit() Limit { return h.limit }
+
+// Left returns what the key has here, and had at its owner when that last answered.
+func (h *NodeShare) Left() Levels {
+	return Levels{h.atOwner.Requests + h.requests, h.atOwner.Tokens + h.tokens, h.atOwner.IsKnown}
+}
 
 // InUse returns how many requests are in flight here.
 func (h *NodeShare) InUse() int { return h.inUse }

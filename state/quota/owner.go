@@ -240,6 +240,7 @@ func (o *Owner) scarcePermits(free int) bool {
 func (o *Owner) markScarce(g Grant, c *claim) Grant {
 	g.Scarce = o.scarcePermits(o.freePermits())
 	c.scarce = g.Scarce
+	g.Left = levelsOf(&o.requests, &o.tokens)
 	return g
 }
 

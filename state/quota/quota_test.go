@@ -266,7 +266,7 @@ func TestAnythingMayBeSaid(t *testing.T) {
 				o.ApplyReport(now, rapid.Uint8().Draw(t, "holder"), &Report{rapid.Uint64().Draw(t, "seq"), rapid.Bool().Draw(t, "applied"), rapid.Int().Draw(t, "held"), amount(t)})
 			case 2:
 				a := h.Ask(now, 1, amount(t))
-				h.Apply(now, &Grant{a.Seq, limit(t), amount(t), time.Duration(rapid.Int64().Draw(t, "retry")), Why(rapid.Uint8().Draw(t, "why")), true})
+				h.Apply(now, &Grant{a.Seq, limit(t), amount(t), time.Duration(rapid.Int64().Draw(t, "retry")), Why(rapid.Uint8().Draw(t, "why")), true, Levels{}})
 			case 3:
 				h.RecordDemand(now, limit(t), rapid.Int64Range(1, maxTokens).Draw(t, "cost"))
 				h.Take(now, 1)

@@ -20,11 +20,14 @@ import (
 // host proxy is trusted to name tenants and users.
 type teamCluster struct {
 	virtualCluster
-	t     *testing.T
-	nodes []*configured
+	t        *testing.T
+	nodes    []*configured
+	keysFile string
 
 	mu     sync.Mutex
 	served []string // the first letters of the requests' IDs, in the order in which the engine got them
+	// running and mostRunning count the engine's requests.
+	running, mostRunning int
 }
 
 var teamNodes = []string{"a", "b", "c"}
@@ -34,7 +37,7 @@ func inTeamCluster(t *testing.T, tenantFields, settings string, test func(*testi
 	keys := simtest.WriteFile(t, "keys.yaml", fmt.Sprintf("anonymous: {%s}\ntenants:\n- {name: devs, keys: [{hash: %q, note: Ann}, %q], %[1]s}\n",
 		tenantFields, nodetest.KeyHash("ann"), nodetest.KeyHash("bob")))
 	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
-		c := &teamCluster{virtualCluster: v, t: t}
+		c := &teamCluster{virtualCluster: v, t: t, keysFile: keys}
 		settings += v.serveEngine(t, c, "engine") + fmt.Sprintf(
 			"keys_file: %s\ntrusted_proxy: [%s]\ntenant_header: X-Tenant\nuser_header: X-User\naccess_log_user: true\n", keys, v.network.Host("proxy").IP())
 		for _, name := range teamNodes {
@@ -55,8 +58,13 @@ func (c *teamCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		c.mu.Lock()
 		c.served = append(c.served, r.Header.Get("X-Request-Id")[:1])
+		c.running++
+		c.mostRunning = max(c.mostRunning, c.running)
 		c.mu.Unlock()
 		time.Sleep(time.Second)
+		c.mu.Lock()
+		c.running--
+		c.mu.Unlock()
 		w.Header().Set("Content-Type", "application/json")
 		io.WriteString(w, `{"choices":[{"text":"fine"}]}`)
 	case "/health":
@@ -128,7 +136,7 @@ func TestEachPersonGetsTwoConcurrentRequestsAcrossThreeNodes(t *testing.T) {
 		"a proxy without a name":  {sender{"proxy", []string{"X-Tenant", "devs", "X-User", ""}}, "the unidentified clients of the tenant devs"},
 		"anonymous clients":       {sender{"client", []string{"X-User", "forged-#"}}, "the unidentified clients of the tenant anonymous"},
 	}
-	inTeamCluster(t, "per_user: {concurrent: 2}", "", func(t *testing.T, c *teamCluster) {
+	inTeamCluster(t, "per_user: {concurrent: 2}, queue_wait: 1ms", "", func(t *testing.T, c *teamCluster) {
 		for range 2 { // the second time shows that finished requests no longer count
 			results := make(map[string]func() []string)
 			for name, p := range persons {
@@ -152,7 +160,7 @@ func TestRefusalNamesTheTenantOrItsModel(t *testing.T) {
 		"limits: {concurrent: 2}":         "for the tenant devs as a whole",
 		"per_model: {m: {concurrent: 2}}": "for the tenant devs on the model m",
 	} {
-		inTeamCluster(t, limits+", per_user: {concurrent: 2}", "", func(t *testing.T, c *teamCluster) {
+		inTeamCluster(t, limits+", per_user: {concurrent: 2}, queue_wait: 1ms", "", func(t *testing.T, c *teamCluster) {
 			ofAnn := c.begin("ann", 2, sender{"client", []string{"Authorization", keyOf("ann")}})
 			wantFailures(t, "bob", c.begin("bob", 3, sender{"client", []string{"Authorization", keyOf("bob")}})(), 3, "429", want)
 			wantFailures(t, "ann", ofAnn(), 0, "", "")

@@ -45,6 +45,7 @@ func (p *page) largeFleet(s *clusterstatus.Status, unusual []clusterstatus.Backe
 	if u := s.Usage; u != nil {
 		p.requests(u)
 		p.tenants(u, p.maxRows)
+		p.users(u)
 	}
 	titles, rows = tabulate(models, modelColumns, false)
 	p.limitedTable(titles, rows, p.maxRows, "models")

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"kvca/internal/printable"
 	"kvca/proxy/backend/dialect"
 	"kvca/proxy/backend/health"
 	"kvca/proxy/kvindex/kvlookup"
@@ -335,6 +336,7 @@ func (p *page) usage(u *accounting.Overview, most int, details bool) {
 	}
 	p.requests(u)
 	p.tenants(u, most)
+	p.users(u)
 	if details || !u.HasTenants() {
 		titles, rows := tabulate(u.Models, usageColumns("MODEL"), false)
 		p.limitedTable(titles, rows, most, "models, less busy")
@@ -351,6 +353,26 @@ func (p *page) tenants(u *accounting.Overview, most int) {
 	if u.HasTenants() {
 		titles, rows := tabulate(u.Tenants, usageColumns("TENANT"), false)
 		p.limitedTable(titles, rows, most, "tenants, less busy")
+	}
+}
+
+var userColumns = []column[accounting.UserRow]{
+	{"NOTABLE USER", func(r *accounting.UserRow) string { return printable.Line(r.Name()) }, nil},
+	{"TENANT", func(r *accounting.UserRow) string { return cmp.Or(r.Tenant, unknown) }, ifAny},
+	{"KEY", func(r *accounting.UserRow) string { return cmp.Or(r.Key, unknown) }, ifAny},
+	{"REQUESTS", func(r *accounting.UserRow) string { return shortCount(r.Requests) }, nil},
+	{"429", func(r *accounting.UserRow) string { return shortCount(r.Refused) }, ifAny},
+	{"TOKENS", func(r *accounting.UserRow) string { return shortCount(r.Tokens) }, nil},
+	{"RUNNING", func(r *accounting.UserRow) string { return shortCount(r.Running) }, nil},
+	{"WAITING", func(r *accounting.UserRow) string { return shortCount(r.Waiting) }, nil},
+	{"LONGEST WAIT", func(r *accounting.UserRow) string { return milliseconds(new(1000 * r.LongestWait)) }, nil},
+}
+
+// users lists the heaviest users, and those who are rejected or wait.
+func (p *page) users(u *accounting.Overview) {
+	if len(u.Users) > 0 {
+		titles, rows := tabulate(u.Users, userColumns, false)
+		p.limitedTable(titles, rows, len(rows), "users")
 	}
 }
 

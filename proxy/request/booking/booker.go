@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"net/http"
+	"sync/atomic"
 	"time"
 
 	"kvca/proxy/backend"
@@ -45,10 +46,18 @@ type Wait struct {
 	current waiting.Wait // begins anew for each attempt
 	// hasAsked says that the call has had a turn or has waited for one. A session's turn is held only once.
 	hasAsked bool
+	// limitDeadline is set while the call waits for its tenant's limits.
+	limitDeadline atomic.Pointer[time.Time]
 }
 
-// RoomDeadline is that of waiting.Wait. Any goroutine may call it.
-func (w *Wait) RoomDeadline() (deadline time.Time, waits bool) { return w.current.RoomDeadline() }
+// RoomDeadline returns when the call's wait for capacity, or for its limits, ends in a rejection. Any
+// goroutine may call it.
+func (w *Wait) RoomDeadline() (deadline time.Time, waits bool) {
+	if until := w.limitDeadline.Load(); until != nil {
+		return *until, true
+	}
+	return w.current.RoomDeadline()
+}
 
 // Open begins a booker in a zero value, which must not be copied afterwards. Until the booker is closed, the request
 // counts for autoscalers. A request at a fallback model also counts for its own model, which would otherwise stay at zero.
@@ -58,16 +67,19 @@ func (b *Booker) Open(p *prompt.Prompt, past *retry.History) {
 	b.past = past
 	b.candidates.Open(p, past)
 	b.reservation.Routing = &b.candidates.Request
-	if b.call.DryRun {
-		return
+	if !b.call.DryRun {
+		b.beginDemand()
 	}
-	b.demands[0] = b.call.Env.Pool.BeginDemand(p.Parsed.Model)
-	if asked := p.FallbackFor(); asked != "" {
+}
+
+func (b *Booker) beginDemand() {
+	b.demands[0] = b.call.Env.Pool.BeginDemand(b.prompt.Parsed.Model)
+	if asked := b.prompt.FallbackFor(); asked != "" {
 		b.demands[1] = b.call.Env.Pool.BeginDemand(asked)
 	}
 }
 
-// Book releases the reservation of the attempt before, waits for a place in a cache and for a slot, and reserves a backend. The
+// Book releases the reservation of the attempt before, waits for its limits, a place in a cache and for a slot, and reserves a backend. The
 // reservation is valid until the next call that succeeds.
 //
 // The error is waiting.ErrLeave if another model should serve the request. The other errors are router.ErrNoBackend,
@@ -76,6 +88,11 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
 	b.reservation.release()
 	if err := b.checkCuts(); err != nil {
 		return nil, err
+	}
+	if b.prompt.IsOverLimit {
+		if err := b.awaitLimits(ctx, w); err != nil {
+			return nil, err
+		}
 	}
 	if b.reservation.Ticket == nil {
 		b.candidates.CheckSplitting()
@@ -99,6 +116,9 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
 		}
 	}
 	b.call.Account.EndWait()
+	if err == errOverLimit {
+		return b.Book(ctx, w) // a request is paused only once
+	}
 	if (errors.Is(err, queue.ErrFull) || errors.Is(err, queue.ErrWaited)) && b.prompt.MayOverflow(b.past.Barred()) {
 		b.past.Overflow(b.prompt, b.queueError(ctx, err))
 		w.current.Reset() // the fallback's queue allows a whole wait

@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"kvca/proxy/request/waiting"
-	"kvca/proxy/tenant"
-	"kvca/router/queue"
 )
 
 // maxKeepaliveGap is the longest interval of keep-alives that carries a held stream through the idle timeouts of load balancers.
@@ -34,11 +32,10 @@ func (e queueEntry) BeginHold() {
 
 // EndHold implements waiting.Request.
 func (e queueEntry) EndHold(ctx context.Context) error {
-	defer e.booker.call.Account.SetHeld(false)
-	ctx, cancel := context.WithTimeout(ctx, tenant.MaxQueueWait)
-	defer cancel()
-	if e.booker.call.Caller.Permit.Resume(ctx) != nil {
-		return queue.ErrWaited
+	e.booker.call.Account.SetHeld(false)
+	e.booker.prompt.ResumeLimits(ctx)
+	if e.booker.prompt.IsOverLimit {
+		return errOverLimit
 	}
 	return nil
 }

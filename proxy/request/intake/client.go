@@ -35,9 +35,11 @@ type Client struct {
 	OwnID    bool            // the client has chosen the ID
 	Endpoint *setup.Endpoint // nil for an unknown path
 
-	Header   http.Header // of the response
-	record   *Record
-	BodyRead bool
+	Header http.Header // of the response
+	record *Record
+	// HasRateHeaders says that Header describes the rate limits already.
+	HasRateHeaders bool
+	BodyRead       bool
 }
 
 // ReadDeadline bounds the reads of a request's body.

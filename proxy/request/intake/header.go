@@ -132,7 +132,7 @@ func (c *Client) CopyHeader(from http.Header) {
 	stripHopByHop(from)
 	to := c.Header
 	for name, values := range from {
-		if name == "X-Request-Id" || name == "Request-Id" && to[name] != nil {
+		if name == "X-Request-Id" || (name == "Request-Id" || strings.HasPrefix(name, "X-Ratelimit-")) && to[name] != nil {
 			continue // the client has the gateway's
 		}
 		to[name] = values

@@ -16,8 +16,10 @@ import (
 const (
 	maxAskedHeaders = 4 << 10 // of what a preflight asks for
 	preflightAge    = "600"   // seconds for which a browser need not ask again
-	exposedHeaders  = "X-Request-Id, Request-Id, X-KVCA-Model, Retry-After, X-Should-Retry"
-	corsPrefix      = "Access-Control-"
+	exposedHeaders  = "X-Request-Id, Request-Id, X-KVCA-Model, Retry-After, X-Should-Retry, " +
+		"X-Ratelimit-Limit-Requests, X-Ratelimit-Remaining-Requests, X-Ratelimit-Reset-Requests, " +
+		"X-Ratelimit-Limit-Tokens, X-Ratelimit-Remaining-Tokens, X-Ratelimit-Reset-Tokens"
+	corsPrefix = "Access-Control-"
 )
 
 // HandleCORS lets pages of allowed origins read the answer, and answers OPTIONS. It returns nil for

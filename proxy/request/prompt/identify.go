@@ -182,7 +182,7 @@ func (r *reader) pinStoredResponse() error {
 	if signed == "" {
 		return nil
 	}
-	if err := r.checkLimits(); err != nil { // a search is work for the backends
+	if err := r.checkLimits(false); err != nil { // a search is work for the backends
 		return err
 	}
 	id, signers := stored.Unsigned(signed), r.findSigners(signed)

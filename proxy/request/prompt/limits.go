@@ -2,7 +2,10 @@ package prompt
 
 import (
 	"cmp"
+	"context"
+	"fmt"
 	"net/http"
+	"strconv"
 	"time"
 
 	"kvca/proxy/request/apierror"
@@ -12,23 +15,82 @@ import (
 )
 
 // checkLimits books the request against its tenant's limits, once for each model. Only the engine counts tokens, so it
-// books an estimate of the prompt and the answer, which the call corrects when it is closed.
-func (r *reader) checkLimits() error {
-	cl, limiter := &r.Call.Caller, r.Call.Env.Limiter
-	if cl.Tenant == nil || limiter == nil || r.HasPermit || r.Call.DryRun {
+// books an estimate of the prompt and the answer, which the call corrects when it is closed. With mayWait, a request over a
+// concurrency limit gets no error, and must pass AwaitLimits.
+func (p *Prompt) checkLimits(mayWait bool) error {
+	cl, limiter := &p.Call.Caller, p.Call.Env.Limiter
+	if cl.Tenant == nil || limiter == nil || p.HasPermit || p.Call.DryRun {
 		return nil
 	}
-	request := tenant.Request{Tenant: cl.Tenant, Person: cl.Person, Model: r.limitedModel(), Aliases: r.models.limitedNames, Tokens: expectTokens(r.Prompt)}
-	permit, refusal := limiter.Book(r.client.Request.Context(), cl.Permit, request)
-	if refusal != nil {
-		return &apierror.Error{
-			Status: http.StatusTooManyRequests, Code: "rate_limit_exceeded", RetryAfter: int(refusal.RetryAfter / time.Second),
-			Message: "The limit of " + limitNames[refusal.Why] + " is reached for " + describeScope(refusal.Scope, cl, request.Model) + ". Try again later.",
-		}
+	request := p.limitRequest()
+	request.MayWait = mayWait
+	var refusal *tenant.Refusal
+	cl.Permit, refusal = limiter.Book(p.Call.Client.Request.Context(), cl.Permit, request)
+	p.HasPermit = refusal == nil
+	p.IsOverLimit = refusal != nil && refusal.MayWait
+	if !p.Call.Client.HasRateHeaders { // later on, keep-alives may be sending the header
+		p.Call.Client.HasRateHeaders = true
+		cl.Permit.SetRateHeaders(p.Call.Client.Header)
 	}
-	cl.Permit = permit
-	r.HasPermit = true
+	if p.HasPermit || p.IsOverLimit {
+		return nil
+	}
+	return p.limitError(refusal)
+}
+
+// mayWaitForLimits is false for what would free a resource, and for a WebSocket, which may stay open
+// for hours. A request that has failed at one model gets that error rather than wait for another.
+func (p *Prompt) mayWaitForLimits() bool {
+	e := p.Call.Client.Endpoint
+	return e.Computes && !e.Socket && !p.Call.UnloadsModel() && p.Call.Record.Attempts == 0
+}
+
+func (p *Prompt) limitRequest() tenant.Request {
+	cl := &p.Call.Caller
+	return tenant.Request{Tenant: cl.Tenant, Person: cl.Person, Model: p.limitedModel(), Aliases: p.models.limitedNames, Tokens: expectTokens(p)}
+}
+
+// ResumeLimits ends tenant.Permit.Pause. If the limits don't admit the request again, it sets IsOverLimit.
+func (p *Prompt) ResumeLimits(ctx context.Context) {
+	p.IsOverLimit = !p.Call.Caller.Permit.Resume(ctx, p.limitRequest)
+}
+
+// AwaitLimits waits until the limits admit a request with IsOverLimit. whyEnded returns an error if
+// the request must not go on. The other errors are intake.ErrClientGone and a 429 at the deadline.
+func (p *Prompt) AwaitLimits(ctx context.Context, deadline time.Time, whyEnded func() error) error {
+	call := p.Call
+	current, keyChanges := call.Caller.Tenant, uint64(0)
+	recheck := func() (*tenant.Tenant, error) {
+		if changes := call.Env.KeyChanges.Load(); changes != keyChanges {
+			found, _ := call.FindTenantAgain() // whyEnded reports a revoked key
+			current, keyChanges = cmp.Or(found, current), changes
+		}
+		return current, whyEnded()
+	}
+	refusal, err := call.Env.Limiter.Await(ctx, call.Caller.Permit, tenant.Wait{
+		Request: p.limitRequest(), Deadline: deadline, Recheck: recheck,
+		Bytes: call.Body.Booked, MaxBytes: call.Config.BodyBudget / 4, // the lowest priority gets only half of the budget
+	})
+	switch {
+	case ctx.Err() != nil:
+		return intake.ErrClientGone
+	case err != nil:
+		return err
+	case refusal != nil:
+		return p.limitError(refusal)
+	}
+	p.HasPermit, p.IsOverLimit = true, false
 	return nil
+}
+
+func (p *Prompt) limitError(refusal *tenant.Refusal) error {
+	size := map[string]float64{"requests": refusal.Limit.Requests, "tokens": refusal.Limit.Tokens, "concurrency": float64(refusal.Limit.Concurrent)}[refusal.Why]
+	seconds := int(refusal.RetryAfter / time.Second)
+	return &apierror.Error{
+		Status: http.StatusTooManyRequests, Code: "rate_limit_exceeded", RetryAfter: seconds,
+		Message: fmt.Sprintf("The limit of %s is reached for %s. The limit is %s. Try again in %d s.", limitNames[refusal.Why],
+			describeScope(refusal.Scope, &p.Call.Caller, p.limitedModel()), strconv.FormatFloat(size, 'f', -1, 64), seconds),
+	}
 }
 
 // describeScope says whose limit has rejected a caller's request for a model.
@@ -49,13 +111,13 @@ func describeScope(scope tenant.Scope, cl *intake.Caller, model string) string {
 
 // limitedModel returns the model whose limits hold for the request. That is its adapter or its own model if the tenant
 // has limits for these, and else the first other served name of its model that has any.
-func (r *reader) limitedModel() string {
-	m, model := &r.models, r.Parsed.Model
-	if adapter := r.Request.Model; adapter != model && len(m.limitedNames(adapter)) > 0 {
+func (p *Prompt) limitedModel() string {
+	m, model := &p.models, p.Parsed.Model
+	if adapter := p.Request.Model; adapter != model && len(m.limitedNames(adapter)) > 0 {
 		return adapter
 	}
 	var other string
-	for name := range r.Call.Caller.Tenant.PerModel {
+	for name := range p.Call.Caller.Tenant.PerModel {
 		switch listed := m.ListedName(name); {
 		case listed == model:
 			return model

@@ -46,6 +46,7 @@ type Prompt struct {
 	models          ModelResolver
 	least           lowerBound
 	HasPermit       bool // the tenant's limits for this model have admitted the request
+	IsOverLimit     bool // the request has to wait for those limits
 	hasTools        bool
 	modelIsAdapter  bool
 	hasLoRAPath     bool   // the body names an adapter in lora_path

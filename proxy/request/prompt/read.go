@@ -71,7 +71,7 @@ func (p *Prompt) Read(s *Service, c *intake.Call) error {
 	if err != nil {
 		return err
 	}
-	if err := r.checkLimits(); err != nil {
+	if err := p.checkLimits(p.mayWaitForLimits()); err != nil {
 		return err
 	}
 	r.recallSurplus()
@@ -101,7 +101,7 @@ func (p *Prompt) ReadFallback(s *Service, previous *Prompt, bar Barred) error {
 	if p.Parsed.Model == previous.Parsed.Model && p.HasBetterModel(bar) { // the body names no model, so the request would switch for ever
 		p.models.noFallback = true
 	}
-	return r.checkLimits()
+	return p.checkLimits(p.mayWaitForLimits())
 }
 
 // ReadCommand fills a zero prompt with the model and the backends of a control request, and books the request against its
@@ -113,7 +113,7 @@ func (p *Prompt) ReadCommand(c *intake.Call) error {
 	if err != nil {
 		return err
 	}
-	return r.checkLimits()
+	return p.checkLimits(false)
 }
 
 // identify finds the model, the chain, the session and the side.

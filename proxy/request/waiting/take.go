@@ -36,8 +36,8 @@ type Request interface {
 	// status 200 by then, but agents shorten a session only after a 400.
 	MayBeTooLong() bool
 	// BeginHold and EndHold enclose a wait for a place in a cache, during which the request does not count toward its
-	// tenant's concurrency limits. BeginHold may be repeated. EndHold waits until those limits admit it again. Its only
-	// error is queue.ErrWaited.
+	// tenant's concurrency limits. BeginHold may be repeated. EndHold returns an error if those limits don't admit it
+	// again at once.
 	BeginHold()
 	EndHold(ctx context.Context) error
 	// RefusalBeforeWait returns an error if no wait can help the request. It is called only if the request finds no

@@ -14,7 +14,7 @@
 //
 // # Bounds
 //
-// Names come from the keys file and from the engines, never from a client. Still, 5,000 tenants with ten models each
+// The names of series come from the keys file and from the engines, never from a client. Still, 5,000 tenants with ten models each
 // would have two million series. So the first [MaxPairs] pairs of tenant and model have counters of their own, and a
 // tenant's further models count together as [Others]. The first [MaxTimedPairs] pairs have histograms, and the others
 // share one. No sum over a tenant's counters loses anything.
@@ -70,6 +70,7 @@ type Book struct {
 	times    map[Pair]*times
 	open     []*Entry // in no order; bounded by the requests in flight
 	minute   window.Ring[period]
+	users    window.Ring[users]
 
 	caches      map[string]*modelCache // by model
 	savedTokens int64                  // the cached tokens of all models, gone ones included
@@ -86,7 +87,7 @@ type account struct {
 func NewBook() *Book {
 	return &Book{
 		started: time.Now(), charged: make(map[string]int64), accounts: make(map[Pair]*account), times: make(map[Pair]*times),
-		minute: window.New[period](sliceCount), caches: make(map[string]*modelCache),
+		minute: window.New[period](sliceCount), users: window.New[users](sliceCount), caches: make(map[string]*modelCache),
 	}
 }
 
@@ -107,6 +108,7 @@ func (b *Book) Count(r Request) {
 		b.timesOf(pair).observe(r)
 	}
 	b.periodAt(ended.Sub(b.started)).count(pair, &counts, r)
+	b.countUser(r, &counts, ended)
 	b.countCache(r, ended)
 }
 
@@ -315,10 +317,13 @@ func (f *flight) add(other flight) {
 	f.LongestWait = max(f.LongestWait, other.LongestWait)
 }
 
-// eachFlight calls do for each open entry. b.mu is held.
+// eachFlight calls do for each open entry that its limits have admitted. b.mu is held.
 func (b *Book) eachFlight(do func(Pair, flight)) {
 	now := time.Since(b.started)
 	for _, e := range b.open {
+		if e.isOverLimit.Load() {
+			continue
+		}
 		f := flight{InFlight: 1}
 		if since := time.Duration(e.waitsSince.Load()); since > 0 && now-since >= shortestWait {
 			f.Waiting = 1

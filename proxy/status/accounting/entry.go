@@ -24,7 +24,9 @@ type Entry struct {
 	waitsSince atomic.Int64
 	// heldSince is the same for the part of that wait in which the turn is held.
 	heldSince atomic.Int64
-	progress  progress
+	// isOverLimit says that it waits for its own limits, and so only concerns its user.
+	isOverLimit atomic.Bool
+	progress    progress
 }
 
 func (e *Entry) isFlex() bool { return e.class == waitlist.FlexClass }
@@ -38,6 +40,15 @@ func (e *Entry) BeginWait() {
 
 // EndWait ends what BeginWait has begun.
 func (e *Entry) EndWait() { e.waitsSince.Store(0) }
+
+// SetOverLimit is BeginWait and EndWait for a request that waits for its own limits.
+func (e *Entry) SetOverLimit(isOver bool) {
+	e.EndWait()
+	e.isOverLimit.Store(isOver)
+	if isOver {
+		e.BeginWait()
+	}
+}
 
 // Close ends what Book.Open has begun.
 func (e *Entry) Close() {
@@ -85,18 +96,18 @@ type progress struct {
 
 // progressFacts are as in observe.Record.
 type progressFacts struct {
-	id, endpoint, model, alias, key, user, backend string
-	began                                          time.Time
-	gateway, queued, held, sent, firstByte         time.Duration
-	attempts                                       int
-	retried                                        *observe.FailedAttempt
-	streamed, asksForStream                        bool
+	id, endpoint, model, alias, key, keyNote, user, backend string
+	began                                                   time.Time
+	gateway, queued, held, sent, firstByte                  time.Duration
+	attempts                                                int
+	retried                                                 *observe.FailedAttempt
+	streamed, asksForStream                                 bool
 }
 
 // Publish shows how far the request has come to Book.Unfinished. Call it before Book.Open, and after each step.
 func (e *Entry) Publish(r *observe.Record) {
 	facts := progressFacts{
-		id: r.ID, endpoint: r.Endpoint, model: r.Model, alias: r.Alias, key: r.Key, user: r.User, began: r.Began,
+		id: r.ID, endpoint: r.Endpoint, model: r.Model, alias: r.Alias, key: r.Key, keyNote: r.KeyNote, user: r.User, began: r.Began,
 		gateway: r.Gateway, queued: r.Queued, held: r.Held, sent: r.Sent, firstByte: r.FirstByte,
 		attempts: r.Attempts, retried: r.Retried, streamed: r.Streamed, asksForStream: r.AsksForStream,
 	}
@@ -122,7 +133,7 @@ func (e *Entry) unfinished(now int64) observe.Unfinished {
 	f := e.progress.progressFacts
 	e.progress.mu.Unlock()
 	u := observe.Unfinished{Stage: observe.StageRunning, Record: observe.Record{
-		ID: f.id, Endpoint: f.endpoint, Model: f.model, Alias: f.alias, Key: f.key, User: f.user, Began: f.began, Duration: time.Since(f.began),
+		ID: f.id, Endpoint: f.endpoint, Model: f.model, Alias: f.alias, Key: f.key, KeyNote: f.keyNote, User: f.user, Began: f.began, Duration: time.Since(f.began),
 		Gateway: f.gateway, Queued: f.queued, Held: f.held, Sent: f.sent, FirstByte: f.firstByte,
 		Attempts: f.attempts, Retried: f.retried, Streamed: f.streamed, AsksForStream: f.asksForStream,
 		PromptTokens: -1, CachedTokens: -1, OutputTokens: -1,

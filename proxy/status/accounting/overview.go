@@ -27,6 +27,8 @@ type Overview struct {
 	Tenants []Row `json:"tenants"`
 	Models  []Row `json:"models"`
 	Total   Row   `json:"total"`
+	// Users has the heaviest users, and those who are rejected most or wait longest.
+	Users []UserRow `json:"users,omitempty"`
 	// Unanswered has what requests got in place of a whole answer, the commonest first.
 	Unanswered []Outcome `json:"unanswered,omitempty"`
 	// Lacks names the peers whose requests are missing.
@@ -99,15 +101,17 @@ func (r *Row) Tokens() int64 { return r.PromptTokens + r.OutputTokens + r.Estima
 
 // report is what a node tells its peers.
 type report struct {
-	Usage period `json:"usage"`
+	Usage period    `json:"usage"`
+	Users []UserRow `json:"users,omitempty"`
 	cacheMessage
 }
 
 // Report encodes this node's last minute for its peers' Overview, and the sums for their CacheOverview, in less than a MiB.
 func (b *Book) Report() []byte {
 	own, cache := b.lastMinute(), b.ownCache(false)
+	notable := b.recentUsers().notable(reportedUsers)
 	for most := MaxTenants / 2; ; most /= 2 {
-		text, _ := json.Marshal(report{own, cacheMessage{cache}}) // numbers and strings can't fail
+		text, _ := json.Marshal(report{own, notable, cacheMessage{cache}}) // numbers and strings can't fail
 		if len(text) <= maxReportBytes {
 			return text
 		}
@@ -120,11 +124,12 @@ func (b *Book) Report() []byte {
 // Overview adds the peers' reports, by their names, to this node's last minute. A report that is nil
 // or malformed is missing.
 func (b *Book) Overview(reports map[string][]byte) *Overview {
-	sum, o := b.lastMinute(), new(Overview)
+	sum, allUsers, o := b.lastMinute(), b.recentUsers(), new(Overview)
 	o.Lacks = window.Merge(reports, func(_ string, r *report) bool {
-		isValid := r.Usage.Tenants.isValid() && r.Usage.Models.isValid() && r.Usage.Unanswered.isValid()
+		isValid := r.Usage.Tenants.isValid() && r.Usage.Models.isValid() && r.Usage.Unanswered.isValid() && areValid(r.Users)
 		if isValid {
 			sum.add(r.Usage)
+			allUsers.addRows(r.Users)
 		}
 		return isValid
 	})
@@ -136,6 +141,7 @@ func (b *Book) Overview(reports map[string][]byte) *Overview {
 	o.Unanswered = sum.Unanswered.commonestFirst()
 	o.Tenants = sum.Tenants.rows(&total)
 	o.Models = sum.Models.rows(&total)
+	o.Users = allUsers.notable(listedUsers)
 	return o
 }
 

@@ -155,6 +155,7 @@ func unansweredRequests(s *Status, p *problems) {
 		if remedy := queueRemedies[u.commonest.Name]; remedy != "" {
 			p.add(Note, "against %s, %s", u.commonest.Name, remedy)
 		}
+		rejectedUser(usage, p)
 	case total.Failed > 0:
 		p.add(level, "%d of %s failed in the last minute%s", total.Failed, plural(total.Requests, "request"), sourceOfErrors(s))
 	}
@@ -173,6 +174,15 @@ func sourceOfErrors(s *Status) string {
 		}
 	}
 	return ""
+}
+
+// rejectedUser names the user who got most of the rejections, so that one flood does not look like an outage.
+func rejectedUser(usage *accounting.Overview, p *problems) {
+	for _, user := range usage.Users {
+		if 2*user.Refused > usage.Total.Refused {
+			p.add(Note, "%d of the %d rejections with 429 went to one user: %s", user.Refused, usage.Total.Refused, printable(user.Name()))
+		}
+	}
 }
 
 // unansweredCount counts the requests without a whole answer among some.

@@ -224,7 +224,7 @@ func (q *Query) matchesWord(e *entry, node string, withUser bool) bool {
 		}
 	}
 	hasWord := func(text string) bool { return containsFold(text, q.word) }
-	return hasWord(node) || hasWord(e.key) || hasWord(e.endpoint) || hasWord(e.code) || e.hasTried(hasWord)
+	return hasWord(node) || hasWord(e.key) || hasWord(e.keyNote) || hasWord(e.endpoint) || hasWord(e.code) || e.hasTried(hasWord)
 }
 
 // containsFold reports whether text has word, whatever the case of their ASCII letters.

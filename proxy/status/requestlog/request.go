@@ -25,8 +25,9 @@ type Request struct {
 	Alias  string `json:"alias,omitempty"`
 	Tenant string `json:"tenant,omitempty"`
 	User   string `json:"user,omitempty"`
-	// Key is the fingerprint of its API key.
-	Key string `json:"key,omitempty"`
+	// Key is the fingerprint of its API key, and KeyNote is that key's note.
+	Key     string `json:"key,omitempty"`
+	KeyNote string `json:"key_note,omitempty"`
 
 	// Result is answered, failed, refused, invalid, abandoned or unfinished. A stream that fails keeps its Status of 200.
 	Result string `json:"result"`
@@ -134,7 +135,7 @@ type entry struct {
 	ends [fields]uint16 // of each field in text
 
 	endpoint, code, backend, prefillBackend string
-	key                                     string
+	key, keyNote                            string
 	stage                                   string // "" for a finished request
 	reason                                  plan.Reason
 	missCause                               ticket.MissCause
@@ -154,7 +155,7 @@ type entry struct {
 func (e *entry) fill(r *observe.Record, number uint64, withUser bool) {
 	*e = entry{
 		number: number, began: r.Began.UnixNano(), timeline: timelineOf(r), text: e.text,
-		key: r.Key, endpoint: r.Endpoint, code: r.Code, failedAttempts: lastAttempts(r.Retried), result: accounting.ResultOf(r),
+		key: r.Key, keyNote: r.KeyNote, endpoint: r.Endpoint, code: r.Code, failedAttempts: lastAttempts(r.Retried), result: accounting.ResultOf(r),
 		prompt: narrow(r.PromptTokens), cached: narrow(r.CachedTokens), output: narrow(r.OutputTokens),
 		missCause: r.Account.Cause(), missed: narrow(r.Account.Missed()), changed: narrow(r.Account.Changed),
 		status: uint16(r.Status), attempts: uint16(r.Attempts), streamed: r.Streamed, estimated: r.PromptEstimated || r.OutputEstimated,
@@ -235,7 +236,7 @@ func (e *entry) request(node string, withUser bool) Request {
 	r := Request{
 		RequestID: string(e.field(idField)), Node: node, Time: time.Unix(0, e.began).UTC(), Trace: string(e.field(traceField)), Endpoint: e.endpoint,
 		Model: string(e.field(modelField)), Alias: string(e.field(aliasField)), Tenant: string(e.field(tenantField)),
-		Key: e.key, Result: e.resultName(), Stage: e.stage, Status: int(e.status), Code: e.code, Streamed: e.streamed,
+		Key: e.key, KeyNote: e.keyNote, Result: e.resultName(), Stage: e.stage, Status: int(e.status), Code: e.code, Streamed: e.streamed,
 		Duration: milliseconds(e.timeline.total()), FirstToken: milliseconds(e.firstToken), Timeline: e.timeline.spans(),
 		Delay: milliseconds(e.delay), MainDelay: stageNames[e.mainDelay], Held: milliseconds(e.timeline[held]), Backlog: int(e.backlog),
 		Backend: e.backend, PrefillBackend: e.prefillBackend, Attempts: int(e.attempts), FailedAttempts: e.failedAttempts,

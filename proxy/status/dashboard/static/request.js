@@ -99,7 +99,7 @@ function factsOf(r) {
   const tokens = (n, isExact = !r.tokens_estimated) => (n === null ? noCount : `${isExact ? '' : 'about '}${count(n)}`);
   return [
     ['Time', timeOf(new Date(r.time))], ['Node', r.node], ['Status', statusOf(r).textContent], ['Endpoint', r.endpoint],
-    ['Model', r.alias ? `${r.model || 'Unknown'}, requested as ${r.alias}` : r.model], ['Tenant', r.tenant], ['User', r.user], ['Key', r.key],
+    ['Model', r.alias ? `${r.model || 'Unknown'}, requested as ${r.alias}` : r.model], ['Tenant', r.tenant], ['User', r.user], ['Key', r.key_note ? `${r.key} (${r.key_note})` : r.key],
     ['Backend', r.backend], ['Prompt computed by', r.prefill_backend], ['Routed by', r.reason && reasonTitle(r)],
     ['Attempts', count(r.attempts)], ...(r.failed_attempts ?? []).map((attempt, i) => [`Failed attempt ${i + 1}`, failure(attempt)]),
     ['Engine’s backlog', r.backlog && `${count(r.backlog)} waiting`], ['First token', r.first_token_ms && millis(r.first_token_ms)],

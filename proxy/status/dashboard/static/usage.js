@@ -20,7 +20,7 @@ export const noTenant = '(none)';
 const longWaitS = 10;
 const waitsLong = (r) => !r.behind_higher_priority && (r.flex?.others_longest_wait_s ?? r.longest_wait_s) >= longWaitS;
 
-const tokensOf = (r) => r.prompt_tokens + r.output_tokens + r.estimated_tokens;
+const tokensOf = (r) => r.tokens ?? r.prompt_tokens + r.output_tokens + r.estimated_tokens;
 
 /**
  * A column of numbers, which sorts the highest first and unknown ones last.
@@ -49,13 +49,27 @@ const figures = [
   figure('Due', (r) => r.due_share, share, { class: 'room' }),
 ];
 
+// A row of `usage.users` has fewer fields.
+const userFigures = [
+  figure('Requests', (r) => r.requests, count),
+  figure('Rejected', (r) => r.refused, count, { mark: (r) => r.refused && 'warn' }),
+  tokens,
+  figure('Running', (r) => r.running, count, { minor: true }),
+  figure('Waiting', (r) => r.waiting, count),
+  figure('Longest wait', (r) => r.longest_wait_s * 1000 || null, millis, { minor: true }),
+];
+
+/** @param {{tenant?: string, key?: string, key_note?: string, user?: string}} u */
+const userName = (u) => [u.user || u.key_note || u.key, u.tenant && `(${u.tenant})`].filter(Boolean).join(' ');
+
 /** One table, which shows its first rows until all are asked for. They begin in the node's order, which is by wait and tokens. */
 class UsageTable {
-  constructor(id, title, noun) {
+  constructor(id, title, noun, columns = figures) {
+    this.figures = columns;
     this.box = $(id);
     this.noun = noun;
     this.rows = [];
-    this.sorting = new Sorting([{ title, value: (r) => r.name }, ...figures], null, () => this.update(this.rows));
+    this.sorting = new Sorting([{ title, value: (r) => r.name }, ...columns], null, () => this.update(this.rows));
     this.table = table(`The last minute by ${noun}; the buttons in the head sort`, []);
     this.table.element.tHead.rows[0].append(...this.sorting.heads);
     this.more = h('button', { type: 'button', class: 'link', 'aria-expanded': 'false', on: { click: () => this.toggle() } });
@@ -75,11 +89,11 @@ class UsageTable {
     setHidden(this.more, rows.length <= shown);
     setText(this.more, this.all ? `Show the first ${shown}` : `Show all ${plural(rows.length, this.noun)}`);
     const most = Math.max(...rows.map(tokensOf));
-    keyed(this.table.body, this.sorting.sorted(rows).slice(0, this.all ? rows.length : shown), (r) => r.name,
+    keyed(this.table.body, this.sorting.sorted(rows).slice(0, this.all ? rows.length : shown), (r) => r.id ?? r.name,
       (r) => h('tr', null, h('th', { scope: 'row', class: whole(r.name) }, r.name || noTenant),
-        figures.map((f) => h('td', null, f === tokens && h('span', { class: 'with-bar' }, h('span'), bar())))),
+        this.figures.map((f) => h('td', null, f === tokens && h('span', { class: 'with-bar' }, h('span'), bar())))),
       (row, r) => {
-        figures.forEach((f, i) => {
+        this.figures.forEach((f, i) => {
           const cell = row.cells[i + 1];
           setText(cell.querySelector('.with-bar span') ?? cell, f.text(r));
           setAttr(cell, 'class', [classOf(f), f.mark?.(r)].filter(Boolean).join(' '));
@@ -92,14 +106,16 @@ class UsageTable {
 export class Usage {
   constructor() {
     this.tenants = new UsageTable('tenant-usage', 'Tenant', 'tenant');
+    this.users = new UsageTable('user-usage', 'Notable user', 'user', userFigures);
     this.models = new UsageTable('models', 'Model', 'model');
     this.foldedModels = new UsageTable('model-usage', 'Model', 'model');
   }
 
-  /** @param {{usage: {tenants: Row[], models: Row[], lacks?: string[]}, queue?: {limited?: boolean}}} status */
-  update({ usage: { tenants, models, lacks = [] }, queue }) {
+  /** @param {{usage: {tenants: Row[], models: Row[], users?: object[], lacks?: string[]}, queue?: {limited?: boolean}}} status */
+  update({ usage: { tenants, models, users = [], lacks = [] }, queue }) {
     const hasTenants = tenants.some((t) => t.name !== noTenant);
     this.tenants.update(hasTenants ? tenants : []);
+    this.users.update(users.map((u, id) => ({ ...u, id: `${id} ${userName(u)}`, name: userName(u) })));
     this.models.update(hasTenants ? [] : models);
     this.foldedModels.update(hasTenants ? models : []);
     setHidden($('by-model'), !hasTenants);

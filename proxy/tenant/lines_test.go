@@ -1,0 +1,22 @@
+package tenant
+
+import (
+	"testing"
+)
+
+func TestALineIsBoundedInLengthAndBytes(t *testing.T) {
+	var l lines
+	join := func(key string, w *waiter) bool { return l.join(w, key, 1<<20) }
+	for i := range maxLineLength {
+		if !join("flood", &waiter{}) {
+			t.Fatalf("waiter %d finds no room", i)
+		}
+	}
+	large := &waiter{bytes: 1 << 20}
+	if join("flood", &waiter{}) || !join("flood", &waiter{goesFirst: true}) || !join("other", large) || join("third", &waiter{bytes: 1}) {
+		t.Errorf("%d waiters hold %d bytes", l.waiters.Load(), l.bytes)
+	}
+	if l.leave(large); l.bytes != 0 || len(l.byKey) != 1 || !l.byKey["flood"][1].goesFirst {
+		t.Errorf("%d lines are left, with %d bytes", len(l.byKey), l.bytes)
+	}
+}
