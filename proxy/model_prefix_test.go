@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/state/quota"
 )
 
 // addResolving adds an engine of the model m that can load team-a and team-b, and lists these cards too.
@@ -52,6 +53,16 @@ func TestAPrefixServesAdaptersThatNoEngineLists(t *testing.T) {
 	}, last.option(), with(func(c *rigConfig) {
 		c.Aliases = map[string]string{"second": "team-b"}
 		c.Tenants = people{"all": {Name: "all"}, "a": {Name: "a", Models: []string{"team-a"}}}
+	}))
+}
+
+func TestAnAdaptersLimitAppliesBeforeItsFirstSuccess(t *testing.T) {
+	inVirtualFleet(t, "limited", func(f *virtualFleet) {
+		f.addResolving("e", "")
+		f.want(f.ask(chatPath, `{"model":"team-missing"}`, "Authorization", "key"), 404)
+		f.want(f.ask(chatPath, `{"model":"team-missing"}`, "Authorization", "key"), 429, "team-missing")
+	}, with(withLocalLimiter), with(func(c *rigConfig) {
+		c.Tenants = people{"key": {Name: "acme", PerModel: map[string]quota.Limit{"team-missing": {Requests: .001}}}}
 	}))
 }
 

@@ -185,6 +185,16 @@ func TestAProvidersResponseKeepsItsOwnerAfterARestart(t *testing.T) {
 	}
 }
 
+func TestATenantCannotSignForAProviderWithoutAKey(t *testing.T) {
+	inVirtualFleet(t, "no key", func(f *virtualFleet) {
+		f.start("hosted", keepsResponse("resp_1")).route("/v1/models", answersJSON(`{"data":[{"id":"big"}]}`))
+		f.register(backend.Config{ID: "hosted", Kind: backend.KindProvider})
+		signed := strings.Trim(member(f.ask("/v1/responses", `{"model":"big"}`, "Authorization", "a").text, "id"), `"`)
+		f.want(f.request(http.MethodGet, "http://gateway/v1/responses/"+signed, "", "Authorization", "a"), 200)
+		f.want(f.request(http.MethodGet, "http://gateway/v1/responses/"+stored.Sign("resp_1", "b", ""), "", "Authorization", "b"), 404)
+	}, withSomeTenants(nil))
+}
+
 func TestAnOpenWebSocketKeepsToItsTokenLimit(t *testing.T) {
 	for _, limit := range []quota.Limit{{Tokens: 100}, {Tokens: 100, Concurrent: 1}} {
 		inVirtualFleet(t, "100 a second", func(f *virtualFleet) {

@@ -1,6 +1,7 @@
 package intake
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
@@ -73,6 +74,11 @@ func (call *Call) OwnsResponses() bool {
 // SharesBackend reports whether tenants that must not share a cache may use the backend.
 func (call *Call) SharesBackend(b *backend.Backend) bool {
 	return call.Env.Roster().KeepsApartAt(b.Reported().Models.Names(), call.Config.ShareCaches, call.Env.Allows)
+}
+
+// SigningSecret returns the secret for stored.Sign at a provider with an API key, which may be "".
+func (call *Call) SigningSecret(providerKey string) string {
+	return cmp.Or(providerKey, string(call.Config.DigestSecret))
 }
 
 // ChainKey returns the key for hashing the prompt's blocks. Where the body can't carry the tenant's salt, the key has the salt instead.

@@ -214,7 +214,7 @@ func (r *reader) findSigners(signed string) (signers []*fleet.Backend) {
 		return nil
 	}
 	hasSigned := func(secret string) bool {
-		return hmac.Equal([]byte(signed), []byte(stored.Sign(id, r.Call.Caller.Name(), secret)))
+		return hmac.Equal([]byte(signed), []byte(stored.Sign(id, r.Call.Caller.Name(), r.Call.SigningSecret(secret))))
 	}
 	for _, facts := range r.Backends {
 		if b := r.models.pool.Of(facts); b != nil && b.IsProvider() && slices.ContainsFunc(b.Secrets(), hasSigned) {

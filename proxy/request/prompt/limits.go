@@ -119,6 +119,8 @@ func (p *Prompt) limitedModel() string {
 	var other string
 	for name := range p.Call.Caller.Tenant.PerModel {
 		switch listed := m.ListedName(name); {
+		case name != model && name == p.NameAtBackend(): // an adapter that is served under a prefix
+			return name
 		case listed == model:
 			return model
 		case m.pool.MainName(listed) == m.pool.MainName(model) && (other == "" || listed < other):

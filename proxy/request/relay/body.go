@@ -55,7 +55,7 @@ func (t *Try) prepareSignatures(rules *bodyfilter.Rules, b *backend.Backend) {
 		rules.Set = append(rules.Set, bodyfilter.Member{Name: "previous_response_id", Value: id})
 	}
 	if t.isProvider && t.Call.OwnsResponses() {
-		t.signer = &stored.Signer{Tenant: t.Call.Caller.Name(), Secret: b.Secrets()[0]}
+		t.signer = &stored.Signer{Tenant: t.Call.Caller.Name(), Secret: t.Call.SigningSecret(b.Secrets()[0])}
 	}
 }
 

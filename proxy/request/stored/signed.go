@@ -11,7 +11,7 @@ import (
 
 // A provider chooses the ids of its responses. So the gateway appends a signature of the tenant to
 // the id that the client gets, and removes it from the id that the provider gets. The signature's
-// secret is the provider's API key, which all nodes have and no tenant knows.
+// secret is the provider's API key, which all nodes have and no tenant knows, or else the hash key.
 const (
 	signaturePrefix = "-kvca"
 	signatureDigits = 16
