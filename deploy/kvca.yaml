@@ -46,7 +46,7 @@ state_dir: /var/lib/kvca
 
 # Service discovery for engines, in addition to the backend list or in place of it.
 #discover: ["dns://vllm.example.com:8000"]
-# Queue requests by priority and fair share while the engines are full.
+# Queue requests whenever the engines are full, and reject those that wait too long.
 #max_active: auto
 
 # The access log has one line per request. The systemd service can write to this directory.

@@ -82,7 +82,9 @@ func (p *Proxy) apply(cfg setup.Config) {
 	p.env.Pool.SetFallbackModels(slices.Concat(slices.Collect(maps.Values(cfg.Fallbacks))...))
 	p.current.Store(setup.NewActiveConfig(cfg))
 	p.backendStats.Trials.SetShares(cfg.GroupShares, time.Now())
-	p.env.Waiting.Apply(waiting.Settings{MaxActive: cfg.MaxActive, TimePerToken: cfg.TimePerToken, SessionWait: cfg.SessionWait, Shares: cfg.GroupShares})
+	p.env.Waiting.Apply(waiting.Settings{
+		MaxActive: cfg.MaxActive, IsFair: cfg.IsFair, TimePerToken: cfg.TimePerToken, SessionWait: cfg.SessionWait, Shares: cfg.GroupShares,
+	})
 }
 
 // RequireKeys makes t check the API keys of new requests, in place of Services.Tenants. t must not be nil. Requests that
@@ -175,8 +177,13 @@ func (p *Proxy) Room(pool string, _ int64) (free int, known bool) {
 	return p.env.Waiting.RoomForPeer(pool)
 }
 
+// RunFairness applies Config.IsFair until ctx ends. peersAgree reports whether all other nodes have that setting too.
+func (p *Proxy) RunFairness(ctx context.Context, peersAgree func() bool) {
+	p.env.Waiting.Run(ctx, peersAgree)
+}
+
 // QueueProblem says why the tenants' reserves have no effect, or returns "".
-func (p *Proxy) QueueProblem() string { return p.env.Roster().ReserveProblem(p.config().MaxActive) }
+func (p *Proxy) QueueProblem() string { return p.env.Roster().ReserveProblem(p.env.Waiting.MayOrder()) }
 
 // MaxActive returns the Config.MaxActive that is in force.
 func (p *Proxy) MaxActive() int { return p.config().MaxActive }

@@ -40,7 +40,7 @@ func (p *Proxy) statusSources() *clusterstatus.Sources {
 	return &clusterstatus.Sources{
 		Pool: p.env.Pool, Router: p.env.Router, Waiting: p.env.Waiting, Stats: p.backendStats, Queue: p.env.Queue, Roster: p.env.Roster(),
 		ShareCaches: p.config().ShareCaches,
-		MaxActive:   cfg.MaxActive, TimePerToken: cfg.TimePerToken, SessionWait: cfg.SessionWait, Shares: cfg.Shares(),
+		MaxActive:   p.env.Waiting.MaxActive(), TimePerToken: cfg.TimePerToken, SessionWait: cfg.SessionWait, Shares: cfg.Shares(),
 		DefaultClass: booking.DefaultClass, OverloadAdvice: p.overloadAdvice, Accounts: p.env.Accounts, Allows: p.env.Allows,
 		KeepsStreamOptions: cfg.KeepStreamOptions,
 	}

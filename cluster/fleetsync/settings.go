@@ -228,3 +228,12 @@ func (s *Settings) DiffersIn(p *cluster.Peer, setting string) bool {
 	there, reported := r.MoreSettings[setting]
 	return reported && there != more[setting]
 }
+
+// AllPeersHave reports whether each linked peer has reported that value for a setting of SetMoreSettings. A peer whose
+// roster has not come yet does not count.
+func (s *Settings) AllPeersHave(setting, value string) bool {
+	return !slices.ContainsFunc(s.host.Peers(), func(p *cluster.Peer) bool {
+		r := s.peerOf(p).last.Load()
+		return r != nil && p.Linked() && r.MoreSettings[setting] != value
+	})
+}

@@ -39,7 +39,7 @@ func NewQueueTransport(queue Queue) *QueueTransport {
 // Register implements cluster.Service.
 func (t *QueueTransport) Register(host *cluster.Host) cluster.Hooks {
 	t.host = host
-	return cluster.Hooks{Kinds: []byte{wire.QueueMessage, wire.SlotUsage, wire.UserSeen}, Handle: t.handleFrame, LinkDown: t.linkDown, Flush: t.flush}
+	return cluster.Hooks{Kinds: []byte{wire.QueueMessage, wire.SlotUsage, wire.UserSeen, wire.UserLoads}, Handle: t.handleFrame, LinkDown: t.linkDown, Flush: t.flush}
 }
 
 // Scheduler returns the node that schedules a pool, or "" if that is this node or its link is down.
@@ -91,6 +91,8 @@ func kindOf(m *queuemsg.Message) byte {
 		return wire.SlotUsage
 	case queuemsg.UserSeen:
 		return wire.UserSeen
+	case queuemsg.UserLoads:
+		return wire.UserLoads
 	}
 	return wire.QueueMessage
 }

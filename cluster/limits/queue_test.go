@@ -150,7 +150,7 @@ func TestFramesAboutTurnsThatAreNone(t *testing.T) {
 	n := newScriptedNode(t)
 	for name, body := range map[string][]byte{
 		"empty":       nil,
-		"unknown":     wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.LackEngines + 1}),
+		"unknown":     wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.UserLoads + 1}),
 		"cut off":     wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Pool: "p"})[:5],
 		"a long name": wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Pool: strings.Repeat("x", queuemsg.MaxName+1)}),
 	} {

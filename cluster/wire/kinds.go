@@ -90,4 +90,6 @@ const (
 	SettingsPart
 	// Keys carries changes of the cluster's tenants and API keys, or acknowledges them.
 	Keys
+	// UserLoads carries the queue's message of that name.
+	UserLoads
 )

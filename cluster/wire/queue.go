@@ -27,7 +27,7 @@ const (
 	personBit
 )
 
-// AppendQueueMessage appends a QueueMessage, SlotUsage or UserSeen frame. Package queuemsg describes the fields of the queue's
+// AppendQueueMessage appends a QueueMessage, SlotUsage, UserSeen or UserLoads frame. Package queuemsg describes the fields of the queue's
 // messages. Optional parts follow the fixed ones, each announced by a flag.
 func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	b = AppendBytes(append(b, byte(m.Op)), m.Pool)
@@ -48,8 +48,11 @@ func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	if m.Grant != nil {
 		b = appendGrantedEngines(b, *m.Grant)
 	}
-	if m.Op == queuemsg.SlotUsage {
+	switch m.Op {
+	case queuemsg.SlotUsage:
 		return appendUsage(b, m.Usage)
+	case queuemsg.UserLoads:
+		return appendUserReport(b, m.Users)
 	}
 	return appendFurtherFields(b, m)
 }
@@ -198,7 +201,7 @@ func appendUsage(b []byte, u *queuemsg.Usage) []byte {
 	return b
 }
 
-// QueueMessage reads a QueueMessage, SlotUsage or UserSeen frame.
+// QueueMessage reads a frame of AppendQueueMessage.
 func (r *Reader) QueueMessage() (m queuemsg.Message) {
 	m.Op, m.Pool = queuemsg.Op(r.U8()), r.text(queuemsg.MaxName)
 	m.ID, m.Tenant = r.Uvarint(), r.text(queuemsg.MaxName)
@@ -222,9 +225,12 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 	if flags&grantBit != 0 {
 		m.Grant = new(r.grantedEngines())
 	}
-	if m.Op == queuemsg.SlotUsage {
+	switch {
+	case m.Op == queuemsg.SlotUsage:
 		m.Usage = r.usage()
-	} else if r.Rest() > 0 {
+	case m.Op == queuemsg.UserLoads:
+		m.Users = r.userReport()
+	case r.Rest() > 0:
 		r.furtherFields(&m)
 	}
 	if !m.Op.Known() {
@@ -242,4 +248,32 @@ func (r *Reader) usage() *queuemsg.Usage {
 		})
 	}
 	return u
+}
+
+// The flags of a queuemsg.UserReport.
+const (
+	congestedBit = 1 << iota
+	contestedBit
+)
+
+func appendUserReport(b []byte, report *queuemsg.UserReport) []byte {
+	b = append(b, flag(report.IsCongested, congestedBit)|flag(report.IsContested, contestedBit))
+	b = binary.AppendUvarint(b, uint64(len(report.Users)))
+	for _, u := range report.Users {
+		b = appendF64(appendF64(append(appendU64(b, u.ID), u.Class), u.Weight), u.Streams)
+		b = appendAmount(appendAmount(appendAmount(b, int64(u.Requests)), u.Load), u.Work)
+	}
+	return b
+}
+
+func (r *Reader) userReport() *queuemsg.UserReport {
+	flags := r.U8()
+	report := &queuemsg.UserReport{IsCongested: flags&congestedBit != 0, IsContested: flags&contestedBit != 0}
+	for range r.bounded(queuemsg.MaxUserLoads) {
+		report.Users = append(report.Users, queuemsg.UserLoad{
+			ID: r.U64(), Class: r.U8(), Weight: r.F64(), Streams: r.F64(),
+			Requests: r.bounded(queuemsg.MaxRequests), Load: r.Amount(), Work: r.Amount(),
+		})
+	}
+	return report
 }

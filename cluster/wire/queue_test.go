@@ -291,3 +291,17 @@ func TestQueueMessageCarriesItsPerson(t *testing.T) {
 		t.Errorf("read %+v, want %+v", got, want)
 	}
 }
+
+func TestUserReportIsReadWholeOrNotAtAll(t *testing.T) {
+	want := queuemsg.Message{Op: queuemsg.UserLoads, Pool: "m", Users: &queuemsg.UserReport{
+		IsContested: true, Users: []queuemsg.UserLoad{{ID: 1 << 60, Class: 5, Weight: 2, Requests: 48, Load: 500_000, Work: 70_000, Streams: 1.5}, {}},
+	}}
+	whole := AppendQueueMessage(nil, &want)
+	for size := range len(whole) + 1 {
+		r := NewReader(whole[:size])
+		got := r.QueueMessage()
+		if isWhole := size == len(whole); r.Bad() == isWhole || isWhole && !reflect.DeepEqual(got, want) {
+			t.Fatalf("%d of %d bytes: got %+v, malformed: %t", size, len(whole), got.Users, r.Bad())
+		}
+	}
+}

@@ -70,7 +70,7 @@ func TestCheckWarnsOfWhatANodeStartsWithAllTheSame(t *testing.T) {
 	keys := simtest.WriteFile(t, "keys.yaml", "anonymous: {}\ntenants:\n- name: acme\n  wieght: 2\n")
 	reserving := simtest.WriteFile(t, "keys.yaml", "anonymous: {reserved_percent: 10}\n")
 	for want, args := range map[string][]string{
-		"no effect without --max-active": {"--keys-file", reserving},
+		"no effect under --max-active 0": {"--keys-file", reserving, "--max-active", "0"},
 		"wieght":                         {"--keys-file", keys},
 		"no backends come":               {"--discover", "file:" + keys + ".missing"},
 	} {

@@ -229,8 +229,8 @@ groups:
   - name: kvca-routing
     rules:
       - alert: KVCAFinding
-        # The listed kinds have alerts of their own, except better_group, which is good news.
-        expr: max by (job, kind) (avg_over_time(kvca_findings{kind!~"expiring_certificate|lost_weights|lost_adapter|thrashing|block_map_full|refused_file|nodes_differ|lost_access_log|lost_log|lost_traces|better_group"}[10m])) > 0.5
+        # The listed kinds have alerts of their own, except better_group and user_yields, which are no faults.
+        expr: max by (job, kind) (avg_over_time(kvca_findings{kind!~"expiring_certificate|lost_weights|lost_adapter|thrashing|block_map_full|refused_file|nodes_differ|lost_access_log|lost_log|lost_traces|better_group|user_yields"}[10m])) > 0.5
         for: 2m
         labels: { severity: warning }
         annotations:

@@ -98,16 +98,16 @@ func (r *Roster) Reserving() []*Tenant {
 	return r.reserving
 }
 
-// ReserveProblem says why the reserves have no effect under a value of --max-active, or returns "".
-func (r *Roster) ReserveProblem(maxActive int) string {
-	if maxActive != 0 || len(r.Reserving()) == 0 {
+// ReserveProblem says why the reserves have no effect, or returns "". mayQueue is false under --max-active 0.
+func (r *Roster) ReserveProblem(mayQueue bool) string {
+	if mayQueue || len(r.Reserving()) == 0 {
 		return ""
 	}
 	var names []string
 	for _, t := range r.reserving {
 		names = append(names, t.Name)
 	}
-	return fmt.Sprintf("reserved_percent of %s has no effect without --max-active: set that to auto", document.JoinNames(names))
+	return fmt.Sprintf("reserved_percent of %s has no effect under --max-active 0: remove that setting", document.JoinNames(names))
 }
 
 // Headroom returns the part of a node's shared limits that t must leave to more important tenants, so that a flood from t can't shut them
@@ -123,7 +123,7 @@ func (r *Roster) Headroom(t *Tenant) float64 {
 
 // NodeFeatures are the settings of a node without which some keys of a tenant have no effect.
 type NodeFeatures struct {
-	// Queues is true under --max-active or a duration of --session-wait, and Paces under --max-active auto.
+	// Queues is false under --max-active 0 without a duration of --session-wait. Paces is false if --max-active is a number.
 	Queues, Paces bool
 	// EnginePriority is the flag of that name.
 	EnginePriority bool
@@ -145,14 +145,14 @@ func (r *Roster) Warnings(node NodeFeatures) (warnings []string) {
 		}
 	}
 	if !node.Queues && r.IsRanked() {
-		warn("class or weight of %s has no effect without a queue: set --max-active auto",
+		warn("class or weight of %s has no effect under --max-active 0: remove that setting",
 			func(t *Tenant) bool {
 				return (t.Class != defaultClass || t.Weight != 1) && !node.HoldsAgents(t.ClientTimeout)
 			})
 	}
 	warn("priority of %s has no effect without --engine-priority: for the priority in the queue, set class: 0 (highest) to 9",
 		func(t *Tenant) bool { return t.Priority != 0 && !node.EnginePriority })
-	warn("time_per_token of %s does not throttle lower priorities without --max-active auto",
+	warn("time_per_token of %s does not throttle lower priorities while --max-active is a number",
 		func(t *Tenant) bool { return t.TimePerToken > 0 && !node.Paces })
 	warn("time_per_token of %s has no unit, and so means seconds: want one, as in 80ms",
 		func(t *Tenant) bool { return t.goalLacksUnit })

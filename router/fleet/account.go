@@ -53,6 +53,13 @@ func (a *Account) NoteRequest(m *Model, prompt int64) {
 	}
 }
 
+// InheritLoad is as in room.Learner.
+func (a *Account) InheritLoad(now time.Duration) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.learner.InheritLoad(now)
+}
+
 // PaceState returns the pacer's state at its last reading.
 func (a *Account) PaceState() *pace.State { return cmp.Or(a.pace.state.Load(), &unknownPace) }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/router/queue/admission"
+	"kvca/router/queue/pace"
 	"kvca/router/queue/room"
 	"kvca/state/ledger"
 	"kvca/state/ring"
@@ -30,6 +31,8 @@ type EngineRoom struct {
 	unsized  int64
 	late     int64 // as in ledger.Memory
 	IsSilent bool  // several streams are silent, and nothing else shows that the engine works
+	// Inherited counts the sequences from before Account.InheritLoad. The pacer takes them for the lowest priority.
+	Inherited int64
 }
 
 // Occupancy returns the total that all nodes have booked on b.
@@ -45,11 +48,32 @@ func (f *Fleet) ReadRoom(b *Backend) EngineRoom {
 	o, now := f.Occupancy(b), f.tables.Now()
 	e := bookedRoom(b, &o)
 	a.learner.Complete(&e.Engine, now)
+	if a.learner.HasInheritedLoad(now) {
+		e.Inherited = unrankedSequences(&o)
+	}
 	if o.Work != (ledger.Work{}) || a.pace.lockstep != "" || a.pace.pacer.Load() != nil {
+		o.Work.ByPriority[pace.Level(room.Last)].Sequences += e.Inherited
 		e.Pacing, e.IsSilent = f.pacers.assign(&a.pace.pacerChoice, b.GrantKey()).limit(b.GrantKey(), &e.Engine, &o.Work, now)
 		e.IsSilent = !a.progress.isRecent(now) && e.IsSilent
 	}
 	return e
+}
+
+// unrankedSequences counts the sequences that have no priority in ledger.Work. It ignores a few, which may just have
+// been booked.
+func unrankedSequences(o *ledger.Occupancy) int64 {
+	const justBooked = 2
+	if n := o.Active + o.ExtraSequences - pace.SequencesBelow(&o.Work, -1); n > justBooked {
+		return n
+	}
+	return 0
+}
+
+// HasBacklog reports whether a new request would wait inside b, behind two requests or a second of prefill. A single
+// waiting request may have arrived during the current step. It works without AutoMaxActive.
+func (f *Fleet) HasBacklog(b *Backend) bool {
+	load := f.tables.Loads.Load(b.Number)
+	return b.LastWaiting() > 1 || load.Active > 1 && float64(load.Novel) >= b.PrefillRate()
 }
 
 // bookedRoom returns b's state from its description and the ledger alone, without learned corrections.
@@ -62,9 +86,8 @@ func bookedRoom(b *Backend, o *ledger.Occupancy) (e EngineRoom) {
 	e.Slots = int64(b.AllowedSlots(AutoMaxActive))
 	e.HasWindows = layout.HasWindows
 	e.Replicas = b.Ranks()
-	speed := m.PrefillSpeed()
-	e.PrefillRate = speed.Value * b.Speed() * float64(e.Replicas)
-	e.HasMeasuredRate = speed.From != FromDefault
+	e.PrefillRate = b.PrefillRate()
+	e.HasMeasuredRate = m.PrefillSpeed().From != FromDefault
 
 	e.Prompts = o.Prompts
 	e.Answers = o.Answers
@@ -80,6 +103,11 @@ func bookedRoom(b *Backend, o *ledger.Occupancy) (e EngineRoom) {
 	e.unsized = o.Unsized
 	e.late = o.LateRequests
 	return e
+}
+
+// PrefillRate returns the bytes per second that all ranks of b prefill, for the model of its last request.
+func (b *Backend) PrefillRate() float64 {
+	return b.Account().lastModel().PrefillSpeed().Value * b.Speed() * float64(b.Ranks())
 }
 
 // RunningLength returns the total length of the requests that run on b, in bytes of CBR. Like CacheSize, it excludes

@@ -124,7 +124,7 @@ func learnSlots(b *Backend, r *room.Reading) {
 		e.Prefill = f.tables.Loads.Load(b.Number).Novel
 	}
 	a := b.Account()
-	e.PrefillRate = a.lastModel().PrefillSpeed().Value * b.Speed() * float64(e.Replicas)
+	e.PrefillRate = b.PrefillRate()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.learner.ReadSlots(&e, r)

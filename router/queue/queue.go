@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/router/queue/admission"
+	"kvca/router/queue/fairness"
 	"kvca/router/queue/waitlist"
 	"kvca/state/queuemsg"
 )
@@ -75,8 +76,9 @@ func (NoFleet) Group(pool string) string { return pool }
 
 // Queue admits requests when their pool has capacity.
 type Queue struct {
-	// Users has a lock of its own.
-	Users RecentUsers
+	// Users and Fairness have locks of their own.
+	Users    RecentUsers
+	Fairness *fairness.Tracker
 
 	metrics *metrics
 	// active counts local waiters, scheduled waiters and contended pools. While it is 0, callers can skip the lock.
@@ -103,7 +105,7 @@ type Queue struct {
 func New(c Config, reg prometheus.Registerer) *Queue {
 	c = c.withDefaults()
 	q := &Queue{
-		metrics: newMetrics(reg), fleet: NoFleet{}, local: waitlist.New(c.MaxWaiting, c.MaxBytes, c.MaxWait),
+		Fairness: fairness.NewTracker(), metrics: newMetrics(reg), fleet: NoFleet{}, local: waitlist.New(c.MaxWaiting, c.MaxBytes, c.MaxWait),
 	}
 	q.scheduler = admission.NewScheduler(subsetFleet{q}, c.MaxWait)
 	q.scheduler.MaxAdmissions = maxAdmissionsPerRound
@@ -223,8 +225,12 @@ func (q *Queue) Freed(pool string) {
 // HandleMessage queues a message from another node for the next round, and retains m. It does not wait for the round,
 // so the goroutine that reads a link may call it.
 func (q *Queue) HandleMessage(node string, m *queuemsg.Message) {
-	if m.Op == queuemsg.UserSeen {
+	switch m.Op {
+	case queuemsg.UserSeen:
 		q.Users.handleUserSeen(m)
+		return
+	case queuemsg.UserLoads:
+		q.Fairness.HandleReport(node, m, time.Now())
 		return
 	}
 	limit := maxInbox
@@ -233,6 +239,13 @@ func (q *Queue) HandleMessage(node string, m *queuemsg.Message) {
 	}
 	if peers := q.Users.sharedPeers(); !q.rounds.post(peerMessage{node, m}, limit) && m.Op == queuemsg.Wait && peers != nil {
 		peers.Send(node, &queuemsg.Message{Op: queuemsg.Decline, Pool: m.Pool, ID: m.ID})
+	}
+}
+
+// Broadcast sends a message to the other nodes, if there are any.
+func (q *Queue) Broadcast(m *queuemsg.Message) {
+	if peers := q.Users.sharedPeers(); peers != nil {
+		peers.Broadcast(m)
 	}
 }
 
@@ -414,7 +427,7 @@ func (q *Queue) enqueue(e *entry, now time.Time) error {
 		e.Deadline = last
 	}
 	if !e.Deadline.After(now) {
-		q.metrics.shed.WithLabelValues(shedDeadline).Inc()
+		q.countRejection(e, shedDeadline)
 		return ErrWaited
 	}
 	q.mu.Lock()
@@ -493,7 +506,13 @@ func (q *Queue) cancelWaiter(e *entry, cause error) error {
 // failWaiters fails waiters that were removed from the list.
 func (q *Queue) failWaiters(out []*entry, reason string, err error) {
 	for _, e := range out {
-		q.metrics.shed.WithLabelValues(reason).Inc()
+		q.countRejection(e, reason)
 		e.done <- err
+	}
+}
+
+func (q *Queue) countRejection(e *entry, reason string) {
+	if !e.StartsAtDeadline {
+		q.metrics.shed.WithLabelValues(reason).Inc()
 	}
 }

@@ -34,6 +34,8 @@ type Waiter struct {
 	Bytes int64
 	// IgnoresBounds keeps a full queue from rejecting the request. The caller must bound the number of such waiters.
 	IgnoresBounds bool
+	// StartsAtDeadline says that the caller serves the request after ErrWaited, which then counts as no rejection.
+	StartsAtDeadline bool
 	// Limit is the kind of limit under which the request waits. A scheduler with EngineLists accepts the waiter even if
 	// the two nodes have different backends, but declines a waiter whose Limit is 0.
 	Limit queuemsg.Limit

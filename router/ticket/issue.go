@@ -424,12 +424,15 @@ func (r *planReader) bookSequences(t *Ticket) {
 // newWork returns the request's contribution to the load from which the pacer throttles lower priority classes. It
 // returns nil if all requests have the same class. A priority below room.First means that this node knows no other
 // class. Flex requests on another node are visible only in the ledger, so the ledger is checked too.
+//
+// A stream is not timed behind a backlog of inherited requests. The pacer does not know their prefill, so it would blame
+// the stalls on the few prompts that it knows, and then allow almost none.
 func (r *planReader) newWork(b *fleet.Backend, size *room.Size) *fleet.BookedWork {
 	if size.Priority < room.First && pace.SequencesBelow(new(r.Fleet.Occupancy(b).Work), 0) == 0 {
 		return nil
 	}
 	w := &fleet.BookedWork{Level: pace.Level(size.Priority), Sequences: size.Sequences, Contexts: int64(size.TrueLength()) * size.Sequences}
-	if r.Query.IsPaced() {
+	if r.Query.IsPaced() && !(r.Fleet.HasBacklog(b) && r.Fleet.ReadRoom(b).Inherited > 0) {
 		w.Timer = new(pace.Timer)
 		w.Goal = r.Query.TimePerToken
 		w.Pause = r.Limits.Gathering.PauseOn(b)

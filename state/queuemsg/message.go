@@ -53,10 +53,12 @@ const (
 	ListEngines
 	// LackEngines keeps the sender's waiters in the pool off the engines of Engines.Down, for a few seconds.
 	LackEngines
+	// UserLoads is broadcast while the group that Message.Pool names is congested.
+	UserLoads
 )
 
 // Known reports whether this version has the Op.
-func (o Op) Known() bool { return o >= Wait && o <= LackEngines }
+func (o Op) Known() bool { return o >= Wait && o <= UserLoads }
 
 // MaxName bounds the name of a pool or of a tenant in a message, in bytes.
 const MaxName = 1024
@@ -107,6 +109,8 @@ type Message struct {
 
 	// Usage is for SlotUsage only.
 	Usage *Usage
+	// Users is for UserLoads only.
+	Users *UserReport
 }
 
 // Limit is a kind of limit under which requests wait.
@@ -205,4 +209,27 @@ type Usage struct {
 type TenantUsage struct {
 	Tenant        string
 	Held, Waiting int
+}
+
+// MaxUserLoads bounds UserReport.Users.
+const MaxUserLoads = 64
+
+// UserReport is one node's view of a group's users. Package kvca/router/queue/fairness explains the terms.
+type UserReport struct {
+	IsCongested, IsContested bool
+	Users                    []UserLoad
+}
+
+// UserLoad is one user's use of a group.
+type UserLoad struct {
+	ID    uint64
+	Class uint8
+	// Weight is the tenant's, or 0 for an entry that stands for many users.
+	Weight float64
+	// Requests counts the open requests, and Load is their expected work. Work is what engines have recently done for
+	// the user, or are doing. Both are in prompt tokens, divided by the weight.
+	Requests   int
+	Load, Work int64
+	// Streams is about the number of streams in the last 30 s.
+	Streams float64
 }

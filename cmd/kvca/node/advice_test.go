@@ -18,6 +18,7 @@ const (
 	trialEngines = "backend: ['e1=$e1', {id: e2, url: '$e2', group: next}]\n"
 	withKeys     = "keys_file: $keys\n"
 	withAuto     = "max_active: auto\n"
+	withoutQueue = "max_active: 0\n"
 )
 
 var (
@@ -123,7 +124,7 @@ func TestAdviceOnUnfairQueueLosesNoRequest(t *testing.T) {
 				routes.Handle(c.missingPath, http.NotFoundHandler())
 				f.serve("e1", routes)
 				f.writeKeys("chat, class: 1", "batch, class: 9")
-				f.start(oneEngine + withKeys)
+				f.start(oneEngine + withKeys + withoutQueue)
 				f.keepSending(fewChats)
 				f.keepSending(clientGroup{key: "batch", clients: 24, prompt: 500, answer: 40})
 				f.followAdvice("unfair_queue", c.says, f.editing(c.after+withKeys+withAuto))
@@ -207,7 +208,7 @@ func TestStudyAdviceUnderLoadEndsItsFinding(t *testing.T) {
 func (f *operatedFleet) startChatsBesideBatch(settings string) {
 	f.addEngines(engine.Profile70B, "e1", "e2", "e3")
 	f.writeKeys("chat, class: 1", "batch, class: 9")
-	f.start(threeEngines + withKeys + settings)
+	f.start(threeEngines + withKeys + withoutQueue + settings)
 	f.keepSending(longChats)
 	f.keepSending(largeBatch)
 }

@@ -59,3 +59,8 @@ func (l *learner) hasClustersMaxActive(s *config.Settings) bool {
 	value, err := config.ParseMaxActive(cmp.Or(strings.Join(inForce.Values["max-active"], ""), "0"))
 	return err == nil && value == s.Proxy.MaxActive
 }
+
+// peersAreFair reports whether no peer has --max-active 0, or a release that queues only under --max-active.
+func (n *Node) peersAreFair() bool {
+	return n.peers == nil || n.peers.Settings.AllPeersHave(config.FairSetting, "true")
+}

@@ -23,7 +23,7 @@ func TestReservesWithoutAQueueAreWarnedOf(t *testing.T) {
 		}
 		n.warnQueueProblem(ended)
 		n.Close()
-		if strings.Count(logs.String(), "reserved_percent of anonymous has no effect without --max-active") != want {
+		if strings.Count(logs.String(), "reserved_percent of anonymous has no effect under --max-active 0") != want {
 			t.Errorf("--max-active %s logged %s", maxActive, &logs)
 		}
 	}

@@ -49,6 +49,7 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	work.Go(func() { n.keys.run(background) })
 	work.Go(func() { n.warnQueueProblem(background) })
+	work.Go(func() { n.proxy.RunFairness(background, n.peersAreFair) })
 	for _, follow := range n.files.watchers {
 		work.Go(func() { follow(background) })
 	}

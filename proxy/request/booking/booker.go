@@ -21,7 +21,9 @@ import (
 	"kvca/router/plan"
 	"kvca/router/query"
 	"kvca/router/queue"
+	"kvca/router/queue/fairness"
 	"kvca/router/queue/waitlist"
+	"kvca/state/ring"
 )
 
 // Booker books backends for one prompt, one attempt at a time. It owns what the prompt holds of the fleet: the current reservation,
@@ -102,7 +104,10 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
 	b.owesRetryCount = !b.past.IsEmpty()
 	q := &b.candidates.Request
 	q.FirstTokenTimeout = b.firstTokenTimeout(w)
-	needs := waiting.Needs{Model: q.Model, Routing: q, Backends: b.candidates.Backends, Room: b.needsRoom(), Place: q.Place == nil, MayBeHeld: !w.hasAsked}
+	needs := waiting.Needs{
+		Model: q.Model, Routing: q, Backends: b.candidates.Backends, Sender: b.sender(),
+		Room: b.needsRoom(), Place: q.Place == nil, MayBeHeld: !w.hasAsked,
+	}
 	w.hasAsked = true
 
 	before := w.current.Waited()
@@ -130,6 +135,7 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
 	w.current.Reset()
 	t.Charge(b.reservation.Ticket.Units()) // in place of the estimate with which the request has waited
 	b.reservation.use = t
+	b.call.Record.Counted = t.Counted
 	return &b.reservation, nil
 }
 
@@ -209,7 +215,7 @@ func (b *Booker) Explain() (d plan.Decision, room *int, err error) {
 	b.candidates.CheckSplitting()
 	q.NeedsSlot = b.needsRoom() && service.NeedsRoom(q.Model)
 	q.MayWait = true
-	service.SetPriority(q, new(queueEntry{b}.Waiter()))
+	service.SetPriority(q, new(queueEntry{b}.Waiter()), b.sender())
 	d, err = b.call.Env.Router.Explain(q, b.candidates.Backends)
 	if err == nil && q.NeedsSlot {
 		room = new(service.RoomFor(queueEntry{b}))
@@ -312,6 +318,20 @@ func (b *Booker) MoveReservation(ctx context.Context, served *backend.Backend) b
 
 // DefaultClass is the class of clients without a tenant.
 const DefaultClass = 5
+
+// sender identifies the caller. The end users of different keys are different users, even if their names are equal.
+func (b *Booker) sender() fairness.Identity {
+	caller := &b.call.Caller
+	who := fairness.Identity{Class: DefaultClass, Weight: 1}
+	if t := caller.Tenant; t != nil {
+		who = fairness.Identity{ID: ring.Key(t.Name), Class: t.Class, Weight: t.Weight}
+	}
+	if caller.IsFlex {
+		who.Class = waitlist.FlexClass
+	}
+	who.ID = ring.Mix(ring.Mix(who.ID+uint64(who.Class)^uint64(caller.Person)) ^ caller.UserKey)
+	return who
+}
 
 // queueEntry is the queue's view of a booker: it implements waiting.Request. During Booker.Book, waiting.Service.Take calls it on the same
 // goroutine. Candidates reads the fleet anew, Waiter describes the request to the queue, and MustLeave says that it waits in vain. Book

@@ -24,6 +24,7 @@ import (
 	"kvca/proxy/tenant"
 	"kvca/router/fleet"
 	"kvca/router/query"
+	"kvca/router/queue/fairness"
 	"kvca/router/queue/waitlist"
 	"kvca/router/ticket"
 )
@@ -254,6 +255,8 @@ type Record struct {
 	RepeatsToken bool
 	// IsFlex is as in Caller, for a request that was accepted.
 	IsFlex bool
+	// Counted is the last attempt's part of its user's load.
+	Counted fairness.Request
 }
 
 // usedTokens is the usage for the tenant's limits. Where an engine does not say what was cached, the router's match stands in.

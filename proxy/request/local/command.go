@@ -160,10 +160,10 @@ func (h *handler) sendAbort(abort control.Abort, send func() []control.Result) [
 // mayHaveWaiters reports whether requests may wait in some node of the cluster.
 func (h *handler) mayHaveWaiters() bool {
 	cfg, env := h.call.Config, h.call.Env
-	if cfg.MaxActive == 0 && cfg.SessionWait == router.AutoSessionWait {
+	if !env.Waiting.LimitsRoom() && cfg.SessionWait == router.AutoSessionWait {
 		return slices.ContainsFunc(env.Pool.Models(), env.Router.MayHoldTurns)
 	}
-	return cfg.MaxActive != 0 || cfg.SessionWait != 0
+	return env.Waiting.LimitsRoom() || cfg.SessionWait != 0
 }
 
 // endRunning returns when no aborted request runs at an engine any longer, on any node but the silent ones. After

@@ -258,7 +258,7 @@ var userHeaders = []string{"X-Openwebui-User-Id", "X-Litellm-User_api_key_end_us
 // identifyUser notes the request's end user and service tier. It must run before headers with underscores are dropped.
 func (r *reader) identifyUser() {
 	caller := &r.Call.Caller
-	caller.IsFlex = r.Parsed.Flex && r.Call.Env.Waiting.LimitsRoom()
+	caller.IsFlex = r.Parsed.Flex && r.Call.Env.Waiting.MayOrder()
 	name := headers.First(r.client.Request.Header, userHeaders...)
 	if name == "" && r.Parsed.User != "" {
 		name = withoutSession(r.Parsed.User)

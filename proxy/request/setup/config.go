@@ -135,6 +135,9 @@ type Config struct {
 	// queue up in the engine, which knows no tenants. fleet.AutoMaxActive goes by
 	// each engine's memory, prefill and slots in place of a number.
 	MaxActive int
+	// IsFair makes a MaxActive of 0 act as fleet.AutoMaxActive while some users slow down more important or much lighter
+	// ones. That queue rejects no request. It needs Proxy.RunFairness, and is the default of `kvca serve`.
+	IsFair bool
 	// TimePerToken is the goal of requests whose tenant has no tenant.Tenant.TimePerToken, and of those without a tenant. Too
 	// short leaves lower priorities little of the engines. Default 0: the goal follows from a token's time without them.
 	TimePerToken time.Duration

@@ -17,7 +17,11 @@
 // count, whatever their model or node, including those that bypass the gateway. The prefill part of a disaggregated
 // request takes no slot. For --max-active auto, see package kvca/router/queue/room.
 //
-// Without --max-active, a request waits only if it would overflow the shared context of every llama.cpp that could
+// Without --max-active, requests skip the queue unless their engines are contested (package kvca/router/queue/fairness)
+// or have reserves. Service.Run then puts --max-active auto in force on the whole node, but only the requests for those
+// engines are queued. At its deadline, such a request leaves the queue and goes to an engine.
+//
+// A request that skips the queue still waits if it would overflow the shared context of every llama.cpp that could
 // serve it. Such requests are served in order of arrival, and time out only after an hour.
 //
 // A request's priority says where its tenant's priority class stands among the classes that use the same engines. It is

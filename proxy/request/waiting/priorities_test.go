@@ -8,6 +8,7 @@ import (
 	"kvca/router/fleet"
 	"kvca/router/query"
 	"kvca/router/queue"
+	"kvca/router/queue/fairness"
 	"kvca/router/queue/room"
 )
 
@@ -85,7 +86,7 @@ func TestRequestHasItsTenantsGoalOrElseTheCommonOne(t *testing.T) {
 	s.Apply(Settings{MaxActive: fleet.AutoMaxActive, TimePerToken: common})
 	for name, want := range map[string]time.Duration{"with": own, "without": common, "": common} {
 		q := query.Request{Model: "m"}
-		s.SetPriority(&q, &queue.Waiter{Tenant: name})
+		s.SetPriority(&q, &queue.Waiter{Tenant: name}, fairness.Identity{})
 		if q.TimePerToken != want {
 			t.Errorf("tenant %q: got %v, want %v", name, q.TimePerToken, want)
 		}

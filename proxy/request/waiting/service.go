@@ -44,6 +44,8 @@ type Config struct {
 type Settings struct {
 	// MaxActive is the slots of a backend of weight 1; 0 is no limit. It may be fleet.AutoMaxActive.
 	MaxActive int
+	// IsFair makes a MaxActive of 0 act as fleet.AutoMaxActive on contested engines. It needs Run.
+	IsFair bool
 	// TimePerToken is the goal of requests whose tenant has none, or 0 for the default.
 	TimePerToken time.Duration
 	// SessionWait bounds the wait for session admission, and 0 turns it off. It may be router.AutoSessionWait.
@@ -56,8 +58,13 @@ type Service struct {
 	Reserves   Reserves
 	Priorities Priorities
 
-	cfg      Config
-	settings atomic.Pointer[Settings]
+	cfg Config
+	// settings has the values in force, which activate derives from given and isQueueNeeded.
+	settings      atomic.Pointer[Settings]
+	applying      sync.Mutex // guards the next two fields
+	given         Settings
+	isQueueNeeded bool
+
 	released atomic.Bool // see ReleaseSessions
 	// backlogSince is when MaxActive last changed while requests were waiting inside engines, or nil.
 	backlogSince atomic.Pointer[time.Time]
@@ -98,13 +105,26 @@ func New(cfg Config) *Service {
 
 // Apply activates new settings.
 func (s *Service) Apply(settings Settings) {
-	if settings.MaxActive != s.settings.Load().MaxActive && slices.ContainsFunc(s.cfg.Fleet.Status(), mayHaveBacklog) {
+	s.applying.Lock()
+	defer s.applying.Unlock()
+	if settings.MaxActive != s.given.MaxActive && slices.ContainsFunc(s.cfg.Fleet.Status(), mayHaveBacklog) {
 		s.backlogSince.Store(new(time.Now()))
 	}
-	s.cfg.Router.SetMaxActive(settings.MaxActive)
 	if q := s.cfg.SessionQueue; q != nil {
 		q.SetMaxWait(LongestHold(settings.SessionWait))
 	}
+	s.given = settings
+	s.activate()
+}
+
+// activate puts the settings in force. The caller holds s.applying.
+func (s *Service) activate() {
+	settings := s.given
+	settings.IsFair = settings.IsFair && settings.MaxActive == 0 && s.cfg.Queue != nil
+	if settings.IsFair && s.isQueueNeeded {
+		settings.MaxActive = fleet.AutoMaxActive
+	}
+	s.cfg.Router.SetMaxActive(settings.MaxActive)
 	s.settings.Store(&settings)
 	s.Wake()
 }

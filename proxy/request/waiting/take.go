@@ -17,7 +17,9 @@ import (
 	"kvca/router/query"
 	"kvca/router/queue"
 	"kvca/router/queue/admission"
+	"kvca/router/queue/fairness"
 	"kvca/router/queue/room"
+	"kvca/router/queue/waitlist"
 	"kvca/state"
 )
 
@@ -53,9 +55,12 @@ type Request interface {
 type Needs struct {
 	// Model is the model in the router's request.
 	Model string
-	// Routing and Backends are the last results of Request.Candidates. They are required only if Place is true.
+	// Routing and Backends are the last results of Request.Candidates. They are required if Place is true, and under
+	// Settings.IsFair.
 	Routing  *query.Request
 	Backends []*fleet.Backend
+	// Sender is the request's user.
+	Sender fairness.Identity
 	// Room is false for a request that computes nothing, such as a cancellation.
 	Room bool
 	// Place is false once the request has a place. MayBeHeld is false once it has passed session admission, even for
@@ -82,12 +87,15 @@ type RoomUse struct {
 	lease *queue.Lease // nil on a node without tenants
 	// isSized says that the lease counts room.Units.
 	isSized bool
+	// Counted is the request's part of its user's load. Pass it to Service.Ended.
+	Counted fairness.Request
 }
 
 // Release returns the capacity, and calls unbook to take the request out of its backend's load. It calls unbook after
 // ending the tenant's lease, or another tenant could take reserved capacity, and before waking the next waiter.
 func (use RoomUse) Release(unbook func()) {
 	use.lease.Release()
+	use.Counted.Close()
 	unbook()
 	if use.queue != nil {
 		use.queue.Freed(use.pool)
@@ -99,6 +107,9 @@ type Wait struct {
 	deadline          time.Time
 	limit             time.Duration // the queue timeout from which deadline was calculated
 	forPlace, forRoom time.Duration // so far
+	// isOrdered says that the deadline is for a wait by priority. isPastDeadline says that such a wait has run out under
+	// Settings.IsFair, so that the request goes on as if the engines were uncontested.
+	isOrdered, isPastDeadline bool
 	// held is the time spent in session admission. Reset does not clear held or heldByAuto.
 	held time.Duration
 	// heldByAuto says that router.AutoSessionWait has queued the request for a while. The queue for capacity then does
@@ -121,6 +132,7 @@ func (w *Wait) RoomDeadline() (deadline time.Time, waits bool) {
 // Reset begins the wait of the next attempt.
 func (w *Wait) Reset() {
 	w.deadline = time.Time{}
+	w.isPastDeadline = false
 	w.forPlace, w.forRoom = 0, 0
 	w.queuedUntil.Store(nil)
 }
@@ -136,7 +148,7 @@ func (w *Wait) Held() time.Duration { return w.held }
 // release the RoomUse. The place stays in query.Request.Place for the request's retries, and the caller must close it
 // in any case.
 func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) (RoomUse, error) {
-	w := waiter{Service: s, request: r, Wait: wait}
+	w := waiter{Service: s, request: r, Wait: wait, model: needs.Model, sender: needs.Sender}
 	use, err := w.take(ctx, needs)
 	if err == router.ErrNoBackend && r.MustLeave() { // its last backend may go during routing
 		return RoomUse{}, ErrLeave
@@ -144,21 +156,18 @@ func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) 
 	return use, err
 }
 
-// LimitsRoom reports whether --max-active is set, so that all requests need capacity and get it by priority.
+// LimitsRoom reports whether a --max-active is in force.
 func (s *Service) LimitsRoom() bool { return s.settings.Load().MaxActive != 0 && s.cfg.Queue != nil }
 
 // NeedsRoom reports whether the requests of a model need free capacity. The model "" stands for all backends.
-func (s *Service) NeedsRoom(model string) bool { return s.cfg.Queue != nil && s.isLimited(model) }
+func (s *Service) NeedsRoom(model string) bool {
+	return s.ordersRequests(model) || s.cfg.Queue != nil && s.failsWhenFull(model)
+}
 
 // isLimited reports whether a model's capacity has a limit. Without --max-active, it has one if an eligible backend
 // fails when full.
 func (s *Service) isLimited(model string) bool {
-	if s.settings.Load().MaxActive != 0 {
-		return true
-	}
-	return s.cfg.Fleet.MayFailWhenFull() && slices.ContainsFunc(s.members(model), func(b *fleet.Backend) bool {
-		return b.FailsWhenFull() && b.Eligibility() == fleet.Eligible
-	})
+	return s.settings.Load().MaxActive != 0 || s.failsWhenFull(model)
 }
 
 // members returns all backends of a model, on all sides of a canary.
@@ -170,20 +179,35 @@ func (s *Service) members(model string) []*fleet.Backend {
 	return members
 }
 
-func (w *waiter) take(ctx context.Context, needs Needs) (RoomUse, error) {
+func (w *waiter) take(ctx context.Context, needs Needs) (use RoomUse, err error) {
 	before := w.forPlace
 	if needs.Place {
 		if err := w.takePlace(ctx, needs); err != nil {
 			return RoomUse{}, err
 		}
 	}
+	var counted fairness.Request
+	if needs.Room && w.IsFair() {
+		counted = w.openRequest(needs.Routing, needs.Sender)
+	}
+	defer func() {
+		if use.Counted != counted { // after an error or a panic
+			counted.Close()
+		}
+	}()
 	switch {
 	case needs.Room && w.NeedsRoom(needs.Model):
-		return w.takeRoom(ctx)
+		use, err = w.takeRoom(ctx)
 	case w.forPlace > before && w.request.MustLeave():
-		return RoomUse{}, ErrLeave
+		err = ErrLeave
+	default:
+		err = w.request.Book(ctx, Terms{})
 	}
-	return RoomUse{}, w.request.Book(ctx, Terms{})
+	if err == nil {
+		counted.Start()
+		use.Counted = counted
+	}
+	return use, err
 }
 
 // waiter is the state of one call of Take.
@@ -191,6 +215,8 @@ type waiter struct {
 	*Service
 	*Wait
 	request  Request
+	model    string
+	sender   fairness.Identity
 	routing  *query.Request // of the last findPool
 	priority room.Priority  // of the last try
 	// avoidsDown says that the scheduler has granted the request an engine that is down for this node, and would do so
@@ -212,9 +238,13 @@ const settleTime = 10 * time.Millisecond
 func (w *waiter) takeRoom(ctx context.Context) (RoomUse, error) {
 	for !w.request.MustLeave() {
 		use, err := w.try(ctx)
+		if isFull(err) && !time.Now().Before(w.deadline) {
+			err = queue.ErrWaited
+		}
 		switch {
-		case isFull(err) && !time.Now().Before(w.deadline):
-			return RoomUse{}, queue.ErrWaited
+		case errors.Is(err, queue.ErrWaited) && w.startsAtDeadline():
+			w.isPastDeadline = true
+			continue
 		case isFull(err), errors.Is(err, queue.ErrRequeue):
 			continue
 		case err == nil && w.forRoom > 0:
@@ -225,7 +255,29 @@ func (w *waiter) takeRoom(ctx context.Context) (RoomUse, error) {
 	return RoomUse{}, ErrLeave
 }
 
-// maxWait returns a request's queue timeout.
+// needsOrder reports whether the request has to wait by its priority.
+func (w *waiter) needsOrder() bool { return !w.isPastDeadline && w.ordersRequests(w.model) }
+
+// startsAtDeadline reports whether the queue only delays the request, and never rejects it.
+func (w *waiter) startsAtDeadline() bool { return w.isOrdered && w.IsFair() }
+
+// setDeadline starts the request's queue timeout.
+func (w *waiter) setDeadline(described *queue.Waiter) {
+	w.limit = tenant.MaxQueueWait // the engine's own queue would not have rejected the request either
+	if w.isOrdered {
+		w.limit = w.maxWait(described, w.routing)
+	}
+	timeout, _ := w.timeouts.lookup(described.Tenant, described.Timeout, time.Now())
+	switch {
+	case w.startsAtDeadline() && timeout > 0: // leave the engine half of the client's time
+		w.limit = min(w.limit, max(timeout/2-time.Since(described.Since), 1))
+	case w.heldByAuto:
+		w.limit = max(w.limit, min(max(w.routing.FirstTokenTimeout, described.Timeout), tenant.MaxQueueWait))
+	}
+	w.deadline = time.Now().Add(w.limit)
+}
+
+// maxWait returns the queue timeout of a request that waits by its priority.
 //
 // Just after --max-active is switched on, the engines must first work off their own queues. No priority can overtake
 // those requests, so for a while all requests get the longer timeout of low priorities. Embeddings and reranking always
@@ -233,11 +285,9 @@ func (w *waiter) takeRoom(ctx context.Context) (RoomUse, error) {
 func (s *Service) maxWait(described *queue.Waiter, q *query.Request) time.Duration {
 	t, backlogSince := s.cfg.Roster().Named(described.Tenant), s.backlogSince.Load()
 	switch {
-	case !s.LimitsRoom(): // the engine's own queue would not have rejected the request either
-		return tenant.MaxQueueWait
 	case t != nil && t.QueueWait > 0:
 		return t.QueueWait
-	case q.Work == query.WorkPrompt, s.Priorities.givesWay(described, q.Model):
+	case s.IsFair(), q.Work == query.WorkPrompt, s.Priorities.givesWay(described, q.Model):
 		return s.cfg.Queue.MaxLowPriorityWait()
 	case backlogSince != nil:
 		return max(s.cfg.Queue.MaxWait(), s.cfg.Queue.MaxLowPriorityWait()-time.Since(*backlogSince))
@@ -271,24 +321,27 @@ func (w *waiter) findPool() (pool Pool, waits bool) {
 // try books the request. It does so immediately if there is capacity that no waiter could use, and otherwise when the
 // scheduler admits the request. If try returns an error, the request holds nothing.
 func (w *waiter) try(ctx context.Context) (RoomUse, error) {
+	isOrdered := w.needsOrder()
+	if !isOrdered && w.IsFair() && !w.failsWhenFull(w.model) {
+		return RoomUse{}, w.request.Book(ctx, Terms{})
+	}
 	pool, waits := w.findPool()
 	use, described := RoomUse{queue: w.cfg.Queue, pool: pool.Name(), isSized: w.isAuto()}, w.request.Waiter()
-	if !w.LimitsRoom() {
+	if isOrdered {
+		w.SetPriority(w.routing, &described, w.sender)
+	} else {
 		described = byArrival(described)
+		w.routing.Priority = room.Alone
 	}
-	w.SetPriority(w.routing, &described)
 	w.priority = w.routing.Priority
-	if w.deadline.IsZero() {
-		w.limit = w.maxWait(&described, w.routing)
-		if w.heldByAuto {
-			w.limit = max(w.limit, min(max(w.routing.FirstTokenTimeout, described.Timeout), tenant.MaxQueueWait))
-		}
-		w.deadline = time.Now().Add(w.limit)
+	if w.deadline.IsZero() || isOrdered != w.isOrdered && w.IsFair() {
+		w.isOrdered = isOrdered
+		w.setDeadline(&described)
 	}
 	if !waits {
 		return w.book(ctx, use, Terms{NeedsSlot: true}) // for routing's error
 	}
-	if w.cfg.HasTenants() && w.LimitsRoom() {
+	if w.cfg.HasTenants() && isOrdered {
 		use.lease = new(queue.Lease)
 	}
 	if booked, err := w.bookAtOnce(ctx, use, pool, described.Tenant); !isFull(err) {
@@ -361,7 +414,8 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) er
 	defer w.unsubscribe(changed)
 	w.queuedUntil.Store(new(w.deadline))
 	described.MaxWait = w.limit
-	described.IgnoresBounds = w.heldByAuto || !w.LimitsRoom() // the budget for bodies bounds both
+	described.IgnoresBounds = w.heldByAuto || w.IsFair() || !w.LimitsRoom() // the budget for bodies bounds them
+	described.StartsAtDeadline = w.startsAtDeadline()
 	described.Deadline = w.deadline
 	described.Changed = changed
 	w.overdue = w.watchOverdue(&described, changed)
@@ -431,22 +485,49 @@ func (w *waiter) addDemand(described *queue.Waiter) {
 	}
 }
 
-// SetPriority gives a request its tenant, its priority and its goal under --max-active auto.
-func (s *Service) SetPriority(q *query.Request, described *queue.Waiter) {
+// SetPriority gives a request its tenant, its priority and its goal under --max-active auto. If its sender yields, the
+// request waits one class lower, unless it is a retry.
+func (s *Service) SetPriority(q *query.Request, described *queue.Waiter, sender fairness.Identity) {
 	if !s.isAuto() {
 		return
 	}
-	s.Priorities.note(described, q.Model)
-	q.Priority = s.Priorities.priorityOf(described, q.Model)
-	q.Tenant = described.Tenant
-	q.TimePerToken = s.settings.Load().TimePerToken
-	if t := s.cfg.Roster().Named(described.Tenant); t != nil && t.TimePerToken > 0 {
-		q.TimePerToken = t.TimePerToken
+	if v := s.contestOf(q.Model); v == nil {
+		s.Priorities.note(described, q.Model)
+	} else if v.Yields(sender.ID) && described.Class == sender.Class && described.Class < waitlist.FlexClass-1 {
+		described.Class++
 	}
+	q.Priority = s.priorityOf(described, q.Model, sender)
+	q.Tenant = described.Tenant
+	q.TimePerToken = s.timePerToken(described.Tenant)
 }
 
-// Ended learns the clients' timeouts from the record of an ended request and its NamedTimeout. It does not retain r.
-func (s *Service) Ended(r *observe.Record, named time.Duration) {
+// priorityOf ranks a request among the recent users of contested engines, and otherwise among all tenants.
+func (s *Service) priorityOf(described *queue.Waiter, model string, sender fairness.Identity) room.Priority {
+	if v := s.contestOf(model); v != nil {
+		return v.PriorityOf(sender.ID, sender.Class)
+	}
+	return s.Priorities.priorityOf(described, model)
+}
+
+// LastPriority returns the priority of the least important requests for a model's backends.
+func (s *Service) LastPriority(model string) room.Priority {
+	if v := s.contestOf(model); v != nil {
+		return v.LastPriority()
+	}
+	return s.Priorities.Last(model)
+}
+
+// timePerToken returns the goal of a tenant's streams, or 0 for the default.
+func (s *Service) timePerToken(tenant string) time.Duration {
+	if t := s.cfg.Roster().Named(tenant); t != nil && t.TimePerToken > 0 {
+		return t.TimePerToken
+	}
+	return s.settings.Load().TimePerToken
+}
+
+// Ended learns from the record of an ended request, its NamedTimeout and its last RoomUse.Counted. It does not retain r.
+func (s *Service) Ended(r *observe.Record, named time.Duration, counted *fairness.Request) {
+	s.learnOutcome(r, counted)
 	if (r.Queued > 0 && s.LimitsRoom() || r.Held >= place.MinTimeoutWait) && s.timeouts.add(r, named, time.Now()) {
 		s.Wake()
 	}
@@ -459,7 +540,10 @@ func (s *Service) watchOverdue(w *queue.Waiter, changed chan struct{}) overdueWa
 // hasNewPriority reports whether a second user or a reload has changed the request's priority while it waited. If a
 // backlog kept the priority of a lone user, it would fill the engines' own queues ahead of the new user.
 func (w *waiter) hasNewPriority(described *queue.Waiter) bool {
-	return w.isAuto() && w.Priorities.priorityOf(described, w.routing.Model) != w.priority
+	if w.IsFair() && !(w.isOrdered && w.needsOrder()) {
+		return w.isOrdered != w.needsOrder()
+	}
+	return w.isAuto() && w.priorityOf(described, w.routing.Model, w.sender) != w.priority
 }
 
 // PaysBySize reports whether Charge has an effect: the node has tenants, and --max-active auto.

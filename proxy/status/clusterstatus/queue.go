@@ -55,7 +55,7 @@ type SlotShare struct {
 
 // QueueStatus returns the state of the queue.
 func (s *Sources) QueueStatus() queueStatus {
-	status := queueStatus{Problem: s.Roster.ReserveProblem(s.MaxActive), Limited: s.MaxActive != 0, Auto: s.MaxActive == fleet.AutoMaxActive}
+	status := queueStatus{Problem: s.Roster.ReserveProblem(s.Waiting.MayOrder()), Limited: s.MaxActive != 0, Auto: s.MaxActive == fleet.AutoMaxActive}
 	if s.Queue == nil {
 		return status
 	}
@@ -141,7 +141,7 @@ func (s *Sources) roomOf(b *BackendStatus) *fleet.RoomStatus {
 	if s.MaxActive != fleet.AutoMaxActive || own == nil || own.Facts().Standing() != fleet.Available || len(b.Models) == 0 {
 		return nil
 	}
-	return s.Router.RoomStatus(own.Facts(), s.Waiting.Priorities.Last(b.Models[0]))
+	return s.Router.RoomStatus(own.Facts(), s.Waiting.LastPriority(b.Models[0]))
 }
 
 // backendRoom is a backend's row of RoomCollector.

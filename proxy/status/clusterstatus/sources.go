@@ -272,6 +272,7 @@ func (s *Sources) diagnose(backends []backend.Status, minute map[string]backends
 		Trials:     s.trials(), UndividedModels: s.undividedModels(), Suspects: notes.Suspects, RefusedByPeers: s.Stats.RefusedByPeers(),
 		Node: notes.Node, Losses: notes.Losses, Settings: notes.Settings, Differences: notes.Differences, Lags: s.Stats.Lags(notes.Node, notes.Lag),
 		TimeLimit: s.Stats.TimeLimits.Find(time.Now()), NodeFaults: s.Stats.NodeFaults(notes.Node, notes.Faults),
+		IsFair: s.Waiting.IsFair(), Contests: s.Waiting.Contests(),
 		Paces: s.paces(s.Accounts.SamplePaces()), IsAuto: s.MaxActive == fleet.AutoMaxActive, HasRankedTenants: s.Roster.IsRanked(), Changes: notes.PrefixChanges,
 	}
 	fleet.EmptyGroups, fleet.UnsharedGroups = s.unmatchedGroups()

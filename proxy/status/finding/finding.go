@@ -19,6 +19,7 @@ import (
 	"kvca/proxy/backend/control"
 	"kvca/proxy/backend/crash"
 	"kvca/proxy/status/backendstats"
+	"kvca/router/queue/fairness"
 	"kvca/router/ticket"
 )
 
@@ -54,6 +55,9 @@ type Fleet struct {
 	// Paces are the tenants' times per token. IsAuto says that --max-active is auto.
 	Paces  []Pace
 	IsAuto bool
+	// IsFair says that --max-active is not set. Contests then has the users who yield.
+	IsFair   bool
+	Contests []fairness.Contest
 	// Changes are the recent changes of tools or system texts, the latest first.
 	Changes []PrefixChange
 	// EmptyGroups have a share of the conversations, and no backend. UnsharedGroups have backends, and no share.

@@ -61,8 +61,8 @@ func missedTokenGoals(f *Fleet) []Finding {
 		switch {
 		case p.Usual > p.Goal:
 			return against, fmt.Sprintf("Raise %s, or use more or faster engines: in their fastest minute a token took %s.", setting, readableDuration(p.Usual))
-		case p.BesideLower && !f.IsAuto:
-			return against, "Set --max-active auto on all nodes: without it, " + setting + " does not throttle lower priorities."
+		case p.BesideLower && !f.throttles():
+			return against, "Set --max-active auto on all nodes: under a number, " + setting + " does not throttle lower priorities."
 		}
 		return against, "Add engines, or raise " + setting + ". If one end user floods the tenant, the access log can identify that user."
 	})
@@ -88,8 +88,8 @@ func slowTokens(f *Fleet, slowEngines []Finding) []Finding {
 		}
 		switch {
 		case !p.BesideLower:
-			return against, "Add engines. If a batch runs on them, give it a lower priority under --max-active auto."
-		case !f.IsAuto:
+			return against, "Add engines. If a batch runs on them, give it a lower priority class, which needs --max-active auto or no --max-active."
+		case !f.throttles():
 			return against, "Set --max-active auto on all nodes, so that lower priorities are throttled."
 		}
 		return against, "Set --time-per-token, start vLLM with --long-prefill-token-threshold, or add engines."

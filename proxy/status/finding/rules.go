@@ -20,6 +20,7 @@ const (
 	ChangingPrompt      = "changing_prompt"
 	Thrashing           = "thrashing"
 	UnfairQueue         = "unfair_queue"
+	UserYields          = "user_yields"
 	ConnectionLimit     = "connection_limit"
 	IdlePrefill         = "idle_prefill"
 	BlockMapFull        = "block_map_full"
@@ -116,6 +117,7 @@ var rules = []rule{
 	{ofBackends(cutPrompts), []kind{{CutPrompts, commonAlert, warning}}},
 	{thrashing, []kind{{Thrashing, "KVCASessionsOverloaded", warning}}},
 	{unfairQueues, []kind{{UnfairQueue, commonAlert, warning}}},
+	{yieldingUsers, []kind{{UserYields, goodNews, note}}},
 	{connectionLimits, []kind{{ConnectionLimit, commonAlert, warning}}},
 	{ofBackends(cachingOff), []kind{{PrefixCachingOff, commonAlert, warning}}},
 	{ofBackends(balancers), []kind{{BalancerBackend, commonAlert, warning}}},
@@ -213,7 +215,7 @@ const unfairWait = 2 * time.Second
 // unfairQueues finds the engines in which requests wait although tenants differ in class or weight. Under --max-active auto
 // that can last only where the gateway can't see the engine's queue.
 func unfairQueues(f *Fleet) []Finding {
-	hasQueue := func(b *Backend) bool { return !f.IsAuto && b.engineWait() >= unfairWait || b.hasHiddenQueue() }
+	hasQueue := func(b *Backend) bool { return !f.throttles() && b.engineWait() >= unfairWait || b.hasHiddenQueue() }
 	ids := idsOf(f.Backends, hasQueue)
 	if len(ids) == 0 || !f.HasRankedTenants {
 		return nil

@@ -2,6 +2,7 @@ package finding
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"kvca/proxy/status/accounting"
@@ -26,9 +27,10 @@ func gatewayWaits(s *Status, p *problems) {
 		rows = usage.Models
 	}
 	var unwanted, intended longWaits
+	hasYielding := slices.ContainsFunc(s.Findings, func(f Finding) bool { return f.Kind == UserYields })
 	for _, row := range rows {
 		switch flex := row.Flex; {
-		case row.BehindHigherPriority && row.MakesProgress():
+		case (row.BehindHigherPriority || hasYielding) && row.MakesProgress():
 			intended.add(row.Name, row.Waiting, row.LongestWait)
 		case flex.Running+flex.Answered == 0:
 			unwanted.add(row.Name, row.Waiting, row.LongestWait)

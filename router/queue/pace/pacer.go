@@ -273,9 +273,13 @@ func (p *Pacer) goal() float64 {
 	return goalOf(&p.streams, p.steps.idle.seconds*p.loads[p.level].slowdownOf(spread))
 }
 
+// DefaultGoal returns the seconds that a token may take without a configured goal, if it takes alone seconds without
+// lower priorities.
+func DefaultGoal(alone float64) float64 { return max(leastGoal, slowdown*alone) }
+
 // goalOf returns the strictest goal among streams whose tokens take alone seconds without lower priorities.
 func goalOf(streams *ledger.PriorityWork, alone float64) float64 {
-	goal, usual := streams.Goal.Seconds(), max(leastGoal, slowdown*alone)
+	goal, usual := streams.Goal.Seconds(), DefaultGoal(alone)
 	if goal == 0 || streams.Unstated > 0 && usual < goal {
 		return usual
 	}

@@ -54,7 +54,23 @@ type Learner struct {
 	slots    slotSearch
 	scarcity scarcity
 	hasQueue bool
+	// hasOldQueue is true from InheritLoad until a reading shows no queue, at most until oldUntil.
+	hasOldQueue bool
+	oldUntil    time.Duration
 }
+
+// oldRequestTime is how long the requests from before InheritLoad are assumed to run.
+const oldRequestTime = time.Minute
+
+// InheritLoad says that the engine has requests that were neither queued nor booked. Their queue would look like a low
+// prefill speed, and their memory like a high ratio. So no such estimate outlasts a reading while they remain.
+func (l *Learner) InheritLoad(now time.Duration) {
+	l.hasOldQueue = true
+	l.oldUntil = now + oldRequestTime
+}
+
+// HasInheritedLoad reports whether requests from before InheritLoad may still run.
+func (l *Learner) HasInheritedLoad(now time.Duration) bool { return now < l.oldUntil }
 
 // Complete applies what was learned to an engine whose other fields are set. The engine keeps its PrefillRate until
 // readings have changed the estimate.
@@ -78,6 +94,14 @@ func (l *Learner) Complete(e *Engine, now time.Duration) {
 // The result says that the engine has computed all prompts that are booked on it.
 func (l *Learner) Read(e *Engine, r *Reading) (isPrefillOver bool) {
 	l.hasQueue = r.ownWaiting(e) > 0
+	if l.HasInheritedLoad(r.At) {
+		l.gauge = gauge{}
+		l.speed.uncounted = 0
+	}
+	if l.hasOldQueue {
+		l.speed.rate, l.speed.rise = 0, 0
+		l.hasOldQueue = l.hasQueue && l.HasInheritedLoad(r.At)
+	}
 	l.gauge.read(e, r)
 	l.slots.read(e, r)
 	complete := *e

@@ -478,3 +478,23 @@ func TestAnotherJobIsUnknownAgain(t *testing.T) {
 		t.Errorf("got %+v, %+v and %+v", same, higherLimit, later)
 	}
 }
+
+func TestInheritedLoadTeachesNoSpeedAndNoRatio(t *testing.T) {
+	for _, isInherited := range []bool{false, true} {
+		var l Learner
+		if isInherited {
+			l.InheritLoad(0)
+		}
+		e := Engine{Memory: 1e6, PrefillRate: 40_000, Sequences: 20, Prompts: 30_000}
+		l.AddBooking(&Size{Length: 30_000, Sequences: 1, BytesPerToken: 4}, 30_000, true)
+		for second := range time.Duration(8) {
+			l.Read(&e, &Reading{At: second * time.Second, HasGauges: true, Usage: 0.6, Running: 10, Waiting: 10, PromptsFillSteps: true})
+		}
+		e.Sequences = 1
+		l.Read(&e, &Reading{At: 8 * time.Second, HasGauges: true})
+		l.Complete(&e, 8*time.Second)
+		if hasSpeed, hasRatio := e.PrefillRate < 40_000, e.gauge.scale(1) > 1; hasSpeed == isInherited || hasRatio == isInherited {
+			t.Errorf("inherited: %t; the speed is %.0f, and the ratio %.1f", isInherited, e.PrefillRate, e.gauge.scale(1))
+		}
+	}
+}

@@ -27,7 +27,6 @@ import (
 	"kvca/proxy/status/observe/trace"
 	"kvca/proxy/tenant"
 	"kvca/router"
-	"kvca/router/fleet"
 	"kvca/router/place"
 	"kvca/state"
 	"kvca/state/chain"
@@ -97,25 +96,28 @@ func (s *Settings) checkTenants() {
 	if err != nil {
 		return // a fault already
 	}
-	if problem := tenants.Roster().ReserveProblem(s.Proxy.MaxActive); problem != "" {
+	if problem := tenants.Roster().ReserveProblem(s.Proxy.IsFair); problem != "" {
 		s.warn("keys_file: %s", problem)
 	}
 	p := &s.Proxy
 	node := tenant.NodeFeatures{
-		Queues: p.MaxActive != 0 || p.SessionWait > 0, Paces: p.MaxActive == fleet.AutoMaxActive, EnginePriority: p.EnginePriority, HoldsAgents: s.holdsAgents,
+		Queues: p.IsFair || p.SessionWait > 0, Paces: s.paces(), EnginePriority: p.EnginePriority, HoldsAgents: s.holdsAgents,
 	}
 	for _, warning := range tenants.Roster().Warnings(node) {
 		s.warn("keys_file: %s", warning)
 	}
 }
 
+// paces reports whether --max-active is auto or not set.
+func (s *Settings) paces() bool { return s.Proxy.IsFair && s.Proxy.MaxActive <= 0 }
+
 // checkTimePerToken gives --time-per-token the warnings of a tenant's goal.
 func (s *Settings) checkTimePerToken() {
 	if s.Proxy.TimePerToken == 0 {
 		return
 	}
-	if s.Proxy.MaxActive != fleet.AutoMaxActive {
-		s.warn("time_per_token does not throttle lower priorities without --max-active auto")
+	if !s.paces() {
+		s.warn("time_per_token does not throttle lower priorities while --max-active is a number")
 	}
 	if document.IsBareNumber(s.given["time_per_token"][0].Text) {
 		s.warn("time_per_token has no unit, and so means seconds: want one, as in 80ms")

@@ -13,13 +13,13 @@ import (
 
 func TestCheckWarnsOfSettingsThatDoNotDoWhatWasMeant(t *testing.T) {
 	for _, c := range []struct{ tenant, node, want string }{
-		{"class: 1", "", "class or weight of chat has no effect"},
+		{"class: 1", "max_active: 0", "class or weight of chat has no effect"},
 		{"class: 1", "max_active: 4", ""},
-		{"class: 1", "session_wait: 1m", ""},
-		{"class: 1", "client_timeout: 10m", ""},
-		{"class: 1, client_timeout: 10m", "", ""},
-		{"class: 1, client_timeout: 1m", "", "has no effect"},
-		{"class: 1, client_timeout: 10m", "session_wait: 0", "has no effect"},
+		{"class: 1", "max_active: 0\nsession_wait: 1m", ""},
+		{"class: 1", "max_active: 0\nclient_timeout: 10m", ""},
+		{"class: 1, client_timeout: 10m", "max_active: 0", ""},
+		{"class: 1, client_timeout: 1m", "max_active: 0", "has no effect"},
+		{"class: 1, client_timeout: 10m", "max_active: 0\nsession_wait: 0", "has no effect"},
 		{"client_timeout: 10", "", "client_timeout of chat has no unit"},
 		{"client_timeout: 10s", "", ""},
 		{"client_timeout: 600", "", ""},
@@ -31,9 +31,10 @@ func TestCheckWarnsOfSettingsThatDoNotDoWhatWasMeant(t *testing.T) {
 		{"priority: 100", "engine_priority: true", ""},
 		{"time_per_token: 5", "max_active: auto", "has no unit"},
 		{"time_per_token: 5s", "max_active: auto", ""},
-		{"time_per_token: 5s", "max_active: 4", "without --max-active auto"},
+		{"time_per_token: 5s", "max_active: 4", "--max-active is a number"},
 		{"class: 5", "max_active: auto\ntime_per_token: 5", "has no unit"},
-		{"class: 5", "time_per_token: 80ms", "without --max-active auto"},
+		{"class: 5", "max_active: 0\ntime_per_token: 80ms", "--max-active is a number"},
+		{"class: 1, time_per_token: 5s, reserved_percent: 10", "time_per_token: 80ms", ""},
 		{"class: 5", "trace_ratio: -0.5", "no effect: want 0 to 1"},
 		{"class: 5", "trace_ratio: 0.5", ""},
 	} {

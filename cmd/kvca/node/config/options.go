@@ -434,9 +434,13 @@ func FormatMaxActive(n int) string {
 	return strconv.Itoa(n)
 }
 
-func (o *Option) maxActive(to *int) *Option {
-	o.current = func() string { return FormatMaxActive(*to) }
-	return o.value("N|auto", store(to, ParseMaxActive))
+// maxActive has no default value, because nodes pass values on to each other, and release 0.14.0 would reject a new word.
+func (o *Option) maxActive(to *setup.Config) *Option {
+	return o.value("N|auto", func(text string) (err error) {
+		to.MaxActive, err = ParseMaxActive(text)
+		to.IsFair = to.MaxActive != 0
+		return err
+	})
 }
 
 // ParseSessionWait reads a value of --session-wait: a duration up to setup.MaxSessionWait, or auto for router.AutoSessionWait.

@@ -116,15 +116,15 @@ func (s *Settings) queueOptions() []*Option {
 			anyCase().sessionWait(&s.Proxy.SessionWait).withDefault("auto").reloadable(),
 		newOption("client-timeout", "how long all clients, and the proxies in front of KVCA, wait for a stream's first token; --session-wait auto queues agents for most of that time; a tenant's client_timeout overrides it").
 			duration(&s.Proxy.ClientTimeout, time.Second, tenant.MaxClientTimeout).defaultNote("by each request's headers").reloadable(),
-		newOption("max-active", "queue requests in the gateway while the engines are full; auto: an engine is full when its KV memory, prefill capacity or slots are used up; N: the concurrency limit of an engine with weight 1; 0: no queue").
-			anyCase().maxActive(&s.Proxy.MaxActive).withDefault("0").reloadable(),
-		newOption("time-per-token", "under --max-active auto: target for a stream's time per output token, such as 80ms, which is met by throttling lower priorities; a tenant's time_per_token overrides it").
+		newOption("max-active", "queue requests in the gateway while the engines are full; auto: an engine is full when its KV memory, prefill capacity or slots are used up; N: the concurrency limit of an engine with weight 1; 0: no queue, so that priorities and fair shares have no effect").
+			anyCase().maxActive(&s.Proxy).defaultNote("queue only while some users slow down more important or much lighter ones, and reject no request").reloadable(),
+		newOption("time-per-token", "target for a stream's time per output token, such as 80ms, which is met by throttling lower priorities and heavy users, unless --max-active is a number; a tenant's time_per_token overrides it").
 			duration(&s.Proxy.TimePerToken, tenant.MinTimePerToken, tenant.MaxTimePerToken).defaultNote("twice the time per token without lower priorities, at least 25ms").reloadable(),
 		newOption("queue-size", "maximum number of requests in this node's queue; a full queue rejects requests with 429").
 			count(&s.Access.Queue.MaxWaiting, 1, 16384).withDefault("4096").reloadable(),
 		newOption("queue-bytes", "memory limit for the bodies of queued requests").
 			size(&s.Access.Queue.MaxBytes, 1<<20, 1<<40).withDefault("256MiB").reloadable(),
-		newOption("queue-wait", "how long a request may wait in the queue before it is rejected with 429, unless its tenant has a queue_wait; auto: 30s, or 5m for lower priorities, flex, embeddings and reranking").
+		newOption("queue-wait", "how long a request may wait in the queue, unless its tenant has a queue_wait; under --max-active it is then rejected with 429, and otherwise sent to an engine; auto: 5m, or 30s under --max-active except for lower priorities, flex, embeddings and reranking").
 			queueWait(&s.Access.Queue).withDefault("auto").reloadable(),
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -72,6 +73,7 @@ type Settings struct {
 // newSettings returns the components' defaults, before any option is applied.
 func newSettings() *Settings {
 	s := &Settings{Router: router.DefaultConfig(), Proxy: setup.DefaultConfig(), fields: make(map[string]*cbr.Options), given: make(map[string][]document.Value), origins: make(map[string]origin)}
+	s.Proxy.IsFair = true
 	s.Proxy.Node = hostName()
 	s.Router.Policies = make(map[string]string)
 	s.Proxy.Aliases, s.Proxy.Fallbacks = make(map[string]string), make(map[string][]string)
@@ -250,6 +252,9 @@ var comparedApart = []string{
 	"policy", "model-policy", "ttl", "max-index-bytes", "cbr-", "group-share", "max-active",
 }
 
+// FairSetting is the name in MoreComparedWithPeers whose value is "true" unless --max-active is set to 0.
+const FairSetting = "fairness without max-active"
+
 // maxComparedText bounds a value that status shows. A longer one is compared by its digest.
 const maxComparedText = 60
 
@@ -268,6 +273,7 @@ func (s *Settings) MoreComparedWithPeers() map[string]string {
 		}
 		values[o.Name] = text
 	}
+	values[FairSetting] = strconv.FormatBool(s.Proxy.IsFair)
 	values["queue-wait of lower priorities"] = s.Access.Queue.MaxLowPriorityWait.String()
 	return values
 }

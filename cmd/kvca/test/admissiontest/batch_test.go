@@ -40,6 +40,9 @@ type batch struct {
 	clients                    int
 	rampSeconds                int // within which all clients start
 	users                      int // with names
+	// namesClients makes each client an end user.
+	namesClients bool
+	name         string // of the end user, or ""
 	// turns is the length of each client's conversations, in which it sends the answers back. 0 is single requests.
 	turns   int
 	silence silence
@@ -97,7 +100,7 @@ func drawShape(d dice, f fleet, kind string) shape {
 
 // next draws one request.
 func (b batch) next(d dice) request {
-	r := request{tenant: b.tenant, model: b.model, embeds: b.kind == embed, streams: b.streams, choices: b.choices, users: b.users, silence: b.silence}
+	r := request{tenant: b.tenant, model: b.model, embeds: b.kind == embed, streams: b.streams, choices: b.choices, users: b.users, user: b.name, silence: b.silence}
 	r.answerTokens = d.around(b.answer)
 	r.text = d.text(d.around(b.prompt))
 	r.pictureTokens = d.around(b.picture)

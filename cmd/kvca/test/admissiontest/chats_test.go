@@ -31,9 +31,11 @@ type chats struct {
 	// pause is the least time between an answer and its follow-up, in seconds.
 	pause   float64
 	limited bool // by max_tokens
-	users   int  // with names
-	silence silence
-	goal    time.Duration // their time_per_token, or 0
+	// isRegular sends turns at equal intervals, as a monitor does.
+	isRegular bool
+	users     int // with names
+	silence   silence
+	goal      time.Duration // their time_per_token, or 0
 }
 
 // drawChats gives the chats 3 to 10 % of the resource of which they need most. It allows for steps that take twice as long as on
@@ -88,7 +90,11 @@ func (w *world) runChats() {
 		if w.chats.jumpAt > 0 && w.now() > w.chats.jumpAt {
 			rate *= jumpFactor
 		}
-		time.Sleep(seconds(d.ExpFloat64() / rate))
+		gap := d.ExpFloat64()
+		if w.chats.isRegular {
+			gap = 1
+		}
+		time.Sleep(seconds(gap / rate))
 		if w.now() > w.chats.from+visitSeconds && w.isVisit() {
 			w.sleepUntil(w.chats.returnAt)
 		}

@@ -25,8 +25,9 @@ type request struct {
 	text            string
 	embeds, streams bool
 	choices         int
-	maxTokens       int // 0 for none
-	users           int // of which it names one, 0 for no name
+	maxTokens       int    // 0 for none
+	users           int    // of which it names one, 0 for no name
+	user            string // the end user, unless users names one
 	// Only the engine learns these.
 	answerTokens, pictureTokens int
 	silence                     silence
@@ -70,8 +71,11 @@ func (x *exchange) secondsPerToken() float64 { return (x.last - x.first) / float
 
 // runBatch starts a batch's clients. After a failure a client pauses for a second.
 func (w *world) runBatch(d dice, b batch) {
-	for range b.clients {
-		own := d.fork()
+	for i := range b.clients {
+		own, b := d.fork(), b
+		if b.namesClients {
+			b.name = fmt.Sprint("client-", i)
+		}
 		go func() {
 			w.sleepUntil(own.Float64() * float64(b.rampSeconds))
 			for {
@@ -121,11 +125,19 @@ func (w *world) post(d dice, r request, header http.Header) (*http.Response, err
 		return nil, err
 	}
 	req.Header = header
-	if r.users > 0 {
-		req.Header.Set("X-OpenWebUI-User-Id", fmt.Sprint("user-", d.IntN(r.users)))
+	keyOwner := r.tenant
+	switch {
+	case r.users > 0:
+		r.user = fmt.Sprint("user-", d.IntN(r.users))
+	case w.sharesKey:
+		r.user = r.tenant
+		keyOwner = w.batches[0].tenant
+	}
+	if r.user != "" {
+		req.Header.Set("X-OpenWebUI-User-Id", r.user)
 	}
 	req.Header.Set("Content-Type", "application/json")
-	req.Header.Set("Authorization", "Bearer "+nodetest.Key(r.tenant))
+	req.Header.Set("Authorization", "Bearer "+nodetest.Key(keyOwner))
 	req.Header.Set(engine.OwnerHeader, r.tenant)
 	req.Header.Set(engine.AnswerTokensHeader, strconv.Itoa(r.answerTokens))
 	req.Header.Set(engine.PictureTokensHeader, strconv.Itoa(r.pictureTokens))

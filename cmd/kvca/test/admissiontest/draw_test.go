@@ -39,11 +39,15 @@ type draw struct {
 	// chatsFrom is from when the chats count.
 	chatsFrom float64
 	isPlain   bool // see dropSilences
+	// hasNoClasses gives all tenants the default class. With sharesKey, they are end users of the first tenant's key.
+	hasNoClasses, sharesKey bool
 }
 
 // newDraw decides the kinds and the speed once, so that the bound on CPU can't favor any. It draws the sizes until they suit.
 func newDraw(seed uint64) draw {
 	switch {
+	case seed >= firstSituation:
+		return situationDraw(seed)
 	case seed >= firstHybrid: // as below
 	case seed >= firstHybridTeams:
 		return hybridTeams(seed)

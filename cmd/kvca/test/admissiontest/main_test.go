@@ -25,7 +25,7 @@ var (
 	workers   = flag.Int("workers", 1, "how many draws are played at a time")
 	keptFile  = flag.String("baselines", "", "a file that keeps the figures of the runs without auto")
 	timeline  = flag.Duration("timeline", 0, "print the engines and the chats of each run with auto at this interval")
-	onlyMode  = flag.String("mode", "", "play only this run of the first draw, in this process: auto, generous, no-queue or chats-alone")
+	onlyMode  = flag.String("mode", "", "play only this run of the first draw, in this process: auto, generous, default, no-queue or chats-alone")
 )
 
 // fixedSeeds are played with plain streams. Each is well within all bounds on a single draw.
@@ -66,10 +66,10 @@ func TestAutoKeepsItsBounds(t *testing.T) {
 		for _, d := range draws {
 			fmt.Printf("%4d %v\n", d.seed, d)
 		}
-	case slices.Contains([]string{withAuto, withGenerousGoal, noQueue, chatsAlone}, *onlyMode):
+	case slices.Contains([]string{withAuto, withGenerousGoal, byDefault, noQueue, chatsAlone}, *onlyMode):
 		runHere(t, draws[0], *onlyMode)
 	case *onlyMode != "":
-		t.Fatalf("-mode %s: want auto, generous, no-queue or chats-alone", *onlyMode)
+		t.Fatalf("-mode %s: want auto, generous, default, no-queue or chats-alone", *onlyMode)
 	case *seedList == "" && *seedCount == 0:
 		expectAllOK(t, draws)
 	default:

@@ -28,6 +28,8 @@ type figures struct {
 	// The rest is of these, and times are in seconds.
 	Chats, CachedTokens                    int
 	FirstMedian, FirstP90, SecondsPerToken float64
+	// ChatMedian and ChatP90 run from the request to the last token, or to the run's end for an unfinished chat.
+	ChatMedian, ChatP90 float64
 	// Slices has SecondsPerToken for each judged slice of a draw with visits, or 0 for one without chats.
 	Slices []float64
 	// MeanAnswer is the mean seconds of the window's Answers, from the request to the last token. Only light draws have them.
@@ -113,7 +115,7 @@ func eachRankOf(servers []*engine.Server, visit func(*engine.Engine)) {
 func (w *world) measureChats(f *figures) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	var firsts, paces []float64
+	var firsts, paces, wholes []float64
 	for _, x := range w.exchanges {
 		switch {
 		case x.tenant != chatTenant || x.sent < w.chatsFrom || x.beginsLate:
@@ -122,6 +124,11 @@ func (w *world) measureChats(f *figures) {
 			firsts = append(firsts, neverSeconds)
 		default:
 			firsts = append(firsts, x.first-x.sent)
+		}
+		if x.ended {
+			wholes = append(wholes, x.last-x.sent)
+		} else {
+			wholes = append(wholes, w.now()-x.sent)
 		}
 		f.CachedTokens += x.cached
 		if x.tokens > 1 {
@@ -132,6 +139,8 @@ func (w *world) measureChats(f *figures) {
 	f.FirstMedian = quantile(firsts, 0.5)
 	f.FirstP90 = quantile(firsts, 0.9)
 	f.SecondsPerToken = quantile(paces, 0.5)
+	f.ChatMedian = quantile(wholes, 0.5)
+	f.ChatP90 = quantile(wholes, 0.9)
 	if w.isVisit() {
 		w.measureSlices(f)
 	}

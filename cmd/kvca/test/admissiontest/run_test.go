@@ -23,6 +23,8 @@ const (
 	noQueue    = "no-queue"
 	chatsAlone = "chats-alone"
 	withAuto   = "auto"
+	// byDefault does not set --max-active.
+	byDefault = "default"
 	// withGenerousGoal is auto for chats whose time_per_token holds no batch back.
 	withGenerousGoal = "generous"
 )

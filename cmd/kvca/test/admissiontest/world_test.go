@@ -144,10 +144,13 @@ func (w *world) startNodes(backends []object) {
 	if w.fleet.split != "" {
 		settings["split"] = w.fleet.split
 	}
-	if w.mode == withAuto || w.mode == withGenerousGoal {
+	switch w.mode {
+	case withAuto, withGenerousGoal:
 		settings["max_active"] = "auto"
+	case noQueue, chatsAlone:
+		settings["max_active"] = 0
 	}
-	if settings["max_active"] != nil && !w.isLight() {
+	if settings["max_active"] == "auto" && !w.isLight() {
 		settings["queue_wait"] = "10m"
 		settings["queue_size"] = 8192
 	}
@@ -183,6 +186,9 @@ func (w *world) writeKeys() (path string) {
 			tenant["time_per_token"] = "10s"
 		} else if w.chats.goal > 0 {
 			tenant["time_per_token"] = w.chats.goal.String()
+		}
+		if w.hasNoClasses {
+			delete(tenant, "class")
 		}
 		tenants = append(tenants, tenant)
 	}

@@ -57,7 +57,7 @@ func (w *world) countLastMinute() (unanswered, all int) {
 }
 
 // findingsOnTraffic are the kinds that the load or the settings of a calm seed may cause. All others blame an engine or a node.
-var findingsOnTraffic = []string{"thrashing", "unfair_queue", "slow_tokens", "time_per_token_missed", "changing_prompt", "block_map_full", "group_share_missed"}
+var findingsOnTraffic = []string{"thrashing", "unfair_queue", "user_yields", "slow_tokens", "time_per_token_missed", "changing_prompt", "block_map_full", "group_share_missed"}
 
 var loggedFinding = regexp.MustCompile(`msg=finding kind=(\w+).*`)
 

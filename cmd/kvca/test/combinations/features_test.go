@@ -251,6 +251,7 @@ var tenantFeatures = []feature{
 		tenants[1].Reserved = oneOf(d, 0, 0, 20)
 		s.set(d, "max-active", 2, 4)
 	}},
+	{"no-queue", 0.5, func(s *scenario, d dice) { s.set(d, "max-active", 0) }},
 	{"auto", 1.5, func(s *scenario, _ dice) { s.settings["max-active"] = "auto" }},
 	{"token-limits", 2, func(s *scenario, d dice) {
 		for _, t := range s.withTenants()[:2] {

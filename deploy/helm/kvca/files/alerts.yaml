@@ -310,7 +310,7 @@ groups:
         of finding.
       runbook_url: file:///usr/share/doc/kvca/docs/findings.md
       summary: the gateway reports the finding {{ $labels.kind }}
-    expr: max by (job, kind) (avg_over_time(kvca_findings{kind!~"expiring_certificate|lost_weights|lost_adapter|thrashing|block_map_full|refused_file|nodes_differ|lost_access_log|lost_log|lost_traces|better_group"}[10m]))
+    expr: max by (job, kind) (avg_over_time(kvca_findings{kind!~"expiring_certificate|lost_weights|lost_adapter|thrashing|block_map_full|refused_file|nodes_differ|lost_access_log|lost_log|lost_traces|better_group|user_yields"}[10m]))
       > 0.5
     for: 2m
     labels:

@@ -1,0 +1,156 @@
+package admissiontest
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"testing"
+
+	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/test/simtest/longtest"
+)
+
+// From firstSituation on, a draw's last two digits are an index of situations. The digits before
+// them are a variant, which chooses the seed, the nodes and the model's attention.
+const firstSituation = 16_000_000_000
+
+// situation is traffic at nodes without --max-active. All tenants have the same class unless it hasClasses.
+type situation struct {
+	name    string
+	engines int
+	// jobs is the number of tenants that each send the batch. 0 means one.
+	jobs                  int
+	batch                 batch
+	chats                 chats
+	hasClasses, sharesKey bool
+	warm, end             float64
+	// The chats' median response takes at most mostChat times as long as with --max-active 0, unless
+	// that is 0. The batch keeps leastBatch of its throughput.
+	mostChat, leastBatch float64
+}
+
+var (
+	flood       = batch{kind: extract, shape: shape{prompt: 10_000, answer: 60}, clients: 48, limit: exactLimit}
+	longPrompts = batch{kind: extract, shape: shape{prompt: 19_000, answer: 200}, clients: 160, streams: true, rampSeconds: 8}
+	longAnswers = batch{kind: reason, shape: shape{prompt: 400, answer: 1600}, clients: 300, streams: true, rampSeconds: 8}
+	agents      = batch{kind: extract, shape: shape{prompt: 4000, answer: 150}, clients: 300, streams: true, turns: 6, namesClients: true, rampSeconds: 20}
+
+	shortChats = chats{prompt: 500, answer: 60, rate: 1}
+	longChats  = chats{prompt: 1200, answer: 120, rate: 1, pause: 5}
+	monitor    = chats{prompt: 20, answer: 60, rate: 1.0 / 30, isRegular: true, pause: neverSeconds}
+)
+
+func (b batch) with(change func(*batch)) batch {
+	change(&b)
+	return b
+}
+
+func (b batch) withClients(n int) batch { return b.with(func(b *batch) { b.clients = n }) }
+
+func (b batch) streamed() batch { return b.with(func(b *batch) { b.streams = true }) }
+
+func (c chats) startingAt(second float64) chats {
+	c.from = second
+	return c
+}
+
+// unharmed is the part of its throughput that traffic keeps if the queue stays off. Repeats of a run differ by 2 %.
+const unharmed = 0.95
+
+var situations = []situation{
+	{name: "flood", engines: 2, batch: flood, chats: shortChats, warm: 15, end: 40, mostChat: 0.4, leastBatch: 0.5},
+	{name: "flood-on-eight", engines: 8, batch: flood.withClients(192), chats: shortChats, warm: 15, end: 40, mostChat: 0.4, leastBatch: 0.75},
+	{name: "flood-on-one", engines: 1, batch: flood.withClients(24), chats: shortChats, warm: 30, end: 90, mostChat: 0.4, leastBatch: 0.3},
+	{name: "streaming-flood", engines: 2, batch: flood.streamed(), chats: shortChats, warm: 15, end: 40, mostChat: 0.4, leastBatch: 0.5},
+	{name: "one-key", engines: 2, batch: flood, chats: shortChats, sharesKey: true, warm: 15, end: 40, mostChat: 0.4, leastBatch: 0.5},
+	{name: "classes", engines: 2, batch: flood, chats: shortChats, hasClasses: true, warm: 15, end: 40, mostChat: 0.4, leastBatch: 0.5},
+	{name: "chats-join", engines: 2, batch: flood, chats: shortChats.startingAt(30), warm: 45, end: 90, mostChat: 0.4, leastBatch: 0.5},
+	{name: "ten-jobs-and-chats", engines: 2, jobs: 10, batch: flood.withClients(10), chats: shortChats, warm: 60, end: 100, mostChat: 0.4, leastBatch: 0.5},
+	{name: "long-prompts", engines: 2, batch: longPrompts, chats: longChats, warm: 20, end: 100, mostChat: 0.4, leastBatch: 0.5},
+	{name: "long-responses", engines: 2, batch: longAnswers, chats: longChats, warm: 50, end: 130, mostChat: 0.6, leastBatch: 0.5},
+	{name: "long-responses-join", engines: 2, batch: longAnswers, chats: longChats.startingAt(40), warm: 100, end: 160, mostChat: 0.6, leastBatch: 0.5},
+	{name: "long-responses-unstreamed", engines: 2, batch: longAnswers.with(func(b *batch) { b.streams = false }), chats: longChats.startingAt(40), warm: 100, end: 160, mostChat: 0.6, leastBatch: 0.5},
+
+	{name: "lone", engines: 2, batch: flood.streamed(), warm: 15, end: 60, leastBatch: unharmed},
+	{name: "ten-jobs", engines: 2, jobs: 10, batch: flood.streamed().withClients(10).with(func(b *batch) { b.rampSeconds = 10 }), warm: 15, end: 90, leastBatch: unharmed},
+	{name: "agents", engines: 16, batch: agents.with(func(b *batch) { b.answer = 50 }), warm: 20, end: 30, leastBatch: unharmed},
+	{name: "agents-in-overload", engines: 2, batch: agents, warm: 30, end: 90, leastBatch: unharmed},
+	{name: "monitor", engines: 2, batch: flood, chats: monitor, warm: 0, end: 180, leastBatch: unharmed},
+	{name: "monitor-and-long-responses", engines: 2, batch: longAnswers, chats: monitor.startingAt(20), warm: 0, end: 180, leastBatch: unharmed},
+}
+
+func situationDraw(seed uint64) draw {
+	s, variant := situations[seed%100], (seed-firstSituation)/100
+	profile := engine.Profile8B
+	profile.KVTokens = 128 << 10
+	w := draw{
+		seed: seed, scenario: lone, nodes: 1 + 2*int(variant%2), warm: s.warm, end: s.end, chatsFrom: s.warm, chats: s.chats,
+		fleet:        fleet{kind: dense, engines: s.engines, ServerConfig: engine.ServerConfig{Model: model, Profile: profile, Ranks: 1, MaxModelLen: 32_768}},
+		hasNoClasses: !s.hasClasses, sharesKey: s.sharesKey,
+	}
+	if variant/2%2 == 1 {
+		w.fleet.setAttention(oneOf(newDice(seed, 103), engine.LinearAttention, engine.SlidingWindow))
+	}
+	if s.chats.rate > 0 {
+		w.scenario = withChats
+		w.chats.model = model
+	}
+	for i := range max(s.jobs, 1) {
+		b := s.batch
+		b.tenant, b.model, b.limit = fmt.Sprint("job-", i), model, cmp.Or(b.limit, noLimit)
+		b.choices, b.weight = 1, 1
+		w.batches = append(w.batches, b)
+	}
+	return w
+}
+
+// compareWithNoQueue plays one variant of a situation. chat is the ratio of the chats' response
+// times, and batch is the ratio of the batch's throughputs.
+func compareWithNoQueue(t *testing.T, index int, variant uint64) (chat, batch float64) {
+	d := newDraw(firstSituation + 100*variant + uint64(index))
+	fair, err := thisVersion.play(t.Context(), d, byDefault)
+	if err != nil {
+		t.Fatal(err)
+	}
+	unfair, err := player{program: thisVersion.program, file: *keptFile}.play(t.Context(), d, noQueue)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("-draws %d, %d nodes, %v: chats take %.2f s (p90 %.2f) against %.2f s, and the batch keeps %.2f",
+		d.seed, d.nodes, d.fleet.attention, fair.ChatMedian, fair.ChatP90, unfair.ChatMedian, fair.Work/unfair.Work)
+	if fair.Failed > 0 {
+		t.Errorf("%d requests have failed, the last with %s", fair.Failed, fair.Failure)
+	}
+	return fair.ChatMedian / unfair.ChatMedian, fair.Work / unfair.Work
+}
+
+// check judges the geometric means over some variants.
+func (s situation) check(t *testing.T, first, count uint64) {
+	index := slices.IndexFunc(situations, func(other situation) bool { return other.name == s.name })
+	meanChat, meanBatch := 1.0, 1.0
+	for variant := first; variant < first+count; variant++ {
+		chat, batch := compareWithNoQueue(t, index, variant)
+		meanChat *= math.Pow(chat, 1/float64(count))
+		meanBatch *= math.Pow(batch, 1/float64(count))
+	}
+	if s.mostChat > 0 && !(meanChat <= s.mostChat) {
+		t.Errorf("the chats take %.2f times as long as with --max-active 0, want %.2f at most", meanChat, s.mostChat)
+	}
+	if !(meanBatch >= s.leastBatch) {
+		t.Errorf("the batch keeps %.2f of its throughput, want %.2f at least", meanBatch, s.leastBatch)
+	}
+}
+
+func TestScriptYieldsToChatsOnThreeNodesWithoutSettings(t *testing.T) {
+	longtest.SkipIfShort(t)
+	situations[0].check(t, 1, 1)
+}
+
+// Four variants in a row have one node and three, each with a dense and a hybrid model.
+func TestStudyFairByDefault(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
+	for _, s := range situations {
+		t.Run(s.name, func(t *testing.T) { s.check(t, *firstSeed, cmp.Or(*seedCount, 4)) })
+	}
+}

@@ -1,0 +1,43 @@
+package finding
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"kvca/router/queue/fairness"
+)
+
+// yieldingUsers names the heavy users who are throttled without any setting.
+func yieldingUsers(f *Fleet) (found []Finding) {
+	for _, c := range f.Contests {
+		found = append(found, Finding{
+			Kind:    UserYields,
+			Problem: fmt.Sprintf("KVCA throttles %s on the engines of %s, to protect the streams of %s.", listUsers(c.Yielding), c.Group, cmp.Or(listUsers(c.Protected), "lighter users")),
+			Cost:    "The throttled requests take longer, but none is rejected.",
+			Advice:  "Nothing, if that is a script or a batch job. If it is a front end for many people, have it identify its users, or give its tenant a higher priority class.",
+		})
+	}
+	slices.SortFunc(found, func(a, b Finding) int { return cmp.Compare(a.Problem, b.Problem) })
+	return found
+}
+
+// listUsers leaves out the names of end users, because findings are logged.
+func listUsers(users []fairness.Name) string {
+	var labels []string
+	for _, u := range users {
+		label := cmp.Or(u.Tenant, "a client")
+		if key := cmp.Or(u.KeyNote, u.Key); key != "" {
+			label += " (key " + key + ")"
+		}
+		if u.User != "" {
+			label = "an end user of " + label
+		}
+		labels = append(labels, label)
+	}
+	slices.Sort(labels)
+	return listSome(slices.Compact(labels))
+}
+
+// throttles reports whether lower priorities are throttled, at least while they slow others down.
+func (f *Fleet) throttles() bool { return f.IsAuto || f.IsFair }
