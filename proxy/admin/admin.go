@@ -1,5 +1,5 @@
-// Package admin serves the admin API: status, metrics, the dashboard, and changes of the fleet. Its
-// caller controls who may use it.
+// Package admin serves the admin API: status, metrics, the dashboard, and changes of the fleet. Each
+// route has an access [Level], which the package's caller enforces.
 package admin
 
 import (
@@ -9,13 +9,10 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
-	"net/http/pprof"
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/proxy/admin/workers"
 	"kvca/proxy/backend"
-	"kvca/proxy/backend/control"
 	"kvca/proxy/kvindex/kvlookup"
 	"kvca/proxy/request/apierror"
 	"kvca/proxy/status/dashboard"
@@ -55,57 +52,9 @@ type API struct {
 	Ready func() bool
 	// Status answers /cluster/status, and Cache /cache.
 	Status, Cache http.HandlerFunc
-	// Explain and Command are doors to the request path: for /explain, and for control requests.
+	// Explain and Command enter the request path, for /explain and for control requests.
 	Explain http.HandlerFunc
 	Command http.Handler
-}
-
-// Handler returns the handler of all routes. It must not be reachable for clients.
-func (a *API) Handler() http.Handler {
-	mux := http.NewServeMux()
-	mux.HandleFunc("GET /healthz", a.healthz)
-	mux.HandleFunc("GET /readyz", a.readyz)
-	mux.Handle("GET /metrics", MetricsHandler(a.Gatherer))
-	mux.HandleFunc("GET /cluster/status", a.Status)
-	mux.HandleFunc("GET /cache", a.Cache)
-	mux.HandleFunc("GET /backends", a.backends)
-	mux.HandleFunc("POST /backends", a.addBackend)
-	mux.HandleFunc("DELETE /backends/{id}", a.change(a.remove))
-	mux.HandleFunc("POST /backends/{id}/drain", a.change(a.drain))
-	mux.HandleFunc("POST /backends/{id}/undrain", a.undrain)
-	mux.HandleFunc("POST /explain", a.Explain)
-	mux.HandleFunc("GET /internal/kv-index", a.kvIndex)
-	(&workers.API{Pool: a.Pool, Ready: a.Ready, Add: a.add, Remove: a.remove}).Register(mux)
-	for path := range control.Commands {
-		mux.HandleFunc("POST "+path, a.command)
-	}
-	if a.Record != nil {
-		mux.HandleFunc("POST /record", a.Record)
-	}
-	if a.InForce != nil {
-		mux.HandleFunc("GET /config", a.InForce)
-	}
-	if a.Keys != nil {
-		mux.HandleFunc("GET /keys", a.Keys.List)
-		mux.HandleFunc("GET /keys-file", a.Keys.Export)
-		mux.HandleFunc("POST /keys", a.Keys.Create)
-		mux.HandleFunc("DELETE /keys/{key}", a.Keys.Revoke)
-		mux.HandleFunc("POST /keys/{key}/restore", a.Keys.Restore)
-	}
-	if a.Live != nil {
-		mux.HandleFunc("GET /live", a.Live.ServeLive)
-		mux.HandleFunc("GET /decisions", a.Live.ServeDecisions)
-		mux.HandleFunc("GET /requests", a.Live.ServeRequests)
-		mux.Handle("GET /{$}", dashboard.Handler())
-		mux.Handle("GET /page/", dashboard.Handler())
-	}
-	for path, h := range map[string]http.HandlerFunc{
-		"": pprof.Index, "cmdline": pprof.Cmdline, "profile": pprof.Profile, "symbol": pprof.Symbol, "trace": pprof.Trace,
-	} {
-		mux.HandleFunc("/debug/pprof/"+path, refuseCrossSite(h))
-	}
-	// A web page that an operator looks at must not change anything here.
-	return http.NewCrossOriginProtection().Handler(mux)
 }
 
 // command sends a control request to the engines, without the admin token.

@@ -6,24 +6,24 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
-	"slices"
 	"strings"
 
 	"kvca/cmd/kvca/node/config"
 	"kvca/proxy"
+	"kvca/proxy/admin"
 )
 
 // guardByToken requires a bearer token: all permits everything, reading only reads.
 func guardByToken(h http.Handler, all, reading func(token string) bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		token, bearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
-		switch {
-		case isPage(r), bearer && all(token):
+		switch level := admin.LevelOf(r); {
+		case level == admin.Public, bearer && all(token):
 			h.ServeHTTP(w, r)
 		case !bearer || !reading(token):
 			w.Header().Set("WWW-Authenticate", `Bearer realm="kvca admin"`)
 			refuseAdmin(w, http.StatusUnauthorized, "invalid_admin_token", "The admin API requires a token: Authorization: Bearer TOKEN.")
-		case !isReadOnly(r):
+		case level > admin.Read:
 			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This token is read-only: changes, profiles and /config need the token of --admin-token-file.")
 		default:
 			h.ServeHTTP(w, proxy.WithReadOnlyAccess(r))
@@ -46,14 +46,14 @@ func guardByAddress(h http.Handler, s *config.Settings, at string) http.Handler 
 			isLocal = false
 			note = " This request is treated as coming from another host, because " + sign + " shows that a proxy has forwarded it."
 		}
-		switch {
+		switch level := admin.LevelOf(r); {
 		case r.URL.Path != "/metrics" && !names.permit(r):
 			refuseAdmin(w, http.StatusForbidden, "foreign_host", "This admin API has no token and the request's Host is not a name of this host: use an address or localhost, or set --admin-name NAME or --admin-token-file.")
 		case isLocal:
 			h.ServeHTTP(w, r)
-		case !isReadOnly(r):
+		case level > admin.Read:
 			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This admin API has no token, so other hosts can't make changes, or get recordings, profiles, /config or /keys: set --admin-token-file, or send this from the node's own host to 127.0.0.1 or localhost."+note)
-		case !s.Access.AdminOpen && !isStatus(r):
+		case !s.Access.AdminOpen && level > admin.Status:
 			refuseAdmin(w, http.StatusForbidden, "admin_status_only", "This admin API has no token, so other hosts get only probes, metrics and status: set --admin-token-file or --admin-open, or send this from the node's own host to 127.0.0.1 or localhost."+note)
 		case !s.Access.AdminOpen:
 			h.ServeHTTP(w, proxy.WithStatusAccess(r))
@@ -78,33 +78,6 @@ func (n *allowedHosts) permit(r *http.Request) bool {
 	}
 	// Browsers always name a host.
 	return host == "" || n.known[host] || r.TLS != nil && host == config.CanonicalHost(r.TLS.ServerName)
-}
-
-// isReadOnly reports whether a request is read-only. /explain is. Profiles are not, because they
-// slow the node down, and neither are /config and /keys, which quote the node's files.
-func isReadOnly(r *http.Request) bool {
-	switch r.Method {
-	case http.MethodGet, http.MethodHead:
-		return !strings.HasPrefix(r.URL.Path, "/debug/") && r.URL.Path != "/config" && !strings.HasPrefix(r.URL.Path, "/keys")
-	case http.MethodPost:
-		return r.URL.Path == "/explain"
-	}
-	return false
-}
-
-// statusPaths tell of no single request or prompt, and of no setting of an engine. A route that is not listed is closed to other hosts.
-var statusPaths = []string{
-	"/metrics", "/cluster/status", "/backends", "/cache", "/live",
-	"/health", "/health_generate", "/liveness", "/readiness", "/workers", "/list_workers", "/get_loads", // as other routers name them
-}
-
-// isStatus reports whether a read-only request is for a probe, for metrics or status, or for the page that shows them.
-func isStatus(r *http.Request) bool { return isPage(r) || slices.Contains(statusPaths, r.URL.Path) }
-
-// isPage reports whether a request is for the dashboard's static files, which hold no data and need
-// no token.
-func isPage(r *http.Request) bool {
-	return r.Method == http.MethodGet && (r.URL.Path == "/" || strings.HasPrefix(r.URL.Path, "/page/"))
 }
 
 // refuseAdmin writes an access error in the admin API's format.

@@ -39,37 +39,21 @@ var Paths = []string{
 	"/model_info", "/get_model_info", "/server_info", "/get_server_info",
 }
 
-// Register adds all routes to mux.
-func (a *API) Register(mux *http.ServeMux) {
-	mux.HandleFunc("GET /liveness", liveness)
-	mux.HandleFunc("GET /health", a.health)
-	mux.HandleFunc("GET /readiness", a.readiness)
-	mux.HandleFunc("GET /health_generate", a.readiness)
-	for pattern, serve := range map[string]route{
-		"GET /workers": a.list, "POST /workers": a.add, "GET /workers/{worker...}": a.get, "DELETE /workers/{worker...}": a.remove,
-		"GET /list_workers": a.listURLs, "POST /add_worker": a.addByQuery, "POST /remove_worker": a.removeByQuery,
-		"GET /get_loads":  a.loads,
-		"GET /model_info": a.modelInfo, "GET /get_model_info": a.modelInfo,
-		"GET /server_info": a.serverInfo, "GET /get_server_info": a.serverInfo,
-	} {
-		mux.Handle(pattern, serve)
-	}
-}
-
-// route answers with a string as text, and with any other value as JSON.
-type route func(*http.Request) (any, error)
-
-func (serve route) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	answer, err := serve(r)
-	text, isText := answer.(string)
-	switch {
-	case err != nil:
-		apierror.From(err).Write(w, apierror.TGI, "") // a flat error with a code, as both routers have
-	case isText:
-		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-		_, _ = io.WriteString(w, text)
-	default:
-		apierror.WriteJSON(w, http.StatusOK, answer)
+// Serve makes a handler of one of API's methods. It writes a string as text, and any other value
+// as JSON.
+func Serve(method func(*http.Request) (any, error)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		response, err := method(r)
+		text, isText := response.(string)
+		switch {
+		case err != nil:
+			apierror.From(err).Write(w, apierror.TGI, "") // a flat error with a code, as both routers have
+		case isText:
+			w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+			_, _ = io.WriteString(w, text)
+		default:
+			apierror.WriteJSON(w, http.StatusOK, response)
+		}
 	}
 }
 
@@ -105,7 +89,8 @@ func (a *API) describe(s backend.Status) worker {
 	return w
 }
 
-func (a *API) list(*http.Request) (any, error) {
+// List lists the backends.
+func (a *API) List(*http.Request) (any, error) {
 	list, stats := []worker{}, map[string]int{"prefill_count": 0, "decode_count": 0, "regular_count": 0}
 	for _, s := range a.Pool.Status() {
 		w := a.describe(s)
@@ -115,7 +100,8 @@ func (a *API) list(*http.Request) (any, error) {
 	return map[string]any{"workers": list, "total": len(list), "stats": stats}, nil
 }
 
-func (a *API) listURLs(*http.Request) (any, error) {
+// ListURLs lists the backends' URLs.
+func (a *API) ListURLs(*http.Request) (any, error) {
 	urls := []string{}
 	for _, b := range a.Pool.Backends() {
 		urls = append(urls, b.Config().URL)
@@ -123,7 +109,8 @@ func (a *API) listURLs(*http.Request) (any, error) {
 	return map[string]any{"urls": urls}, nil
 }
 
-func (a *API) loads(*http.Request) (any, error) {
+// Loads lists each backend's load.
+func (a *API) Loads(*http.Request) (any, error) {
 	list := []any{}
 	for _, s := range a.Pool.Status() {
 		list = append(list, map[string]any{"worker": s.URL, "load": s.Active})
@@ -131,7 +118,8 @@ func (a *API) loads(*http.Request) (any, error) {
 	return map[string]any{"workers": list}, nil
 }
 
-func (a *API) get(r *http.Request) (any, error) {
+// Get describes the backend that the path specifies.
+func (a *API) Get(r *http.Request) (any, error) {
 	b, err := a.find(r.PathValue("worker"))
 	if err != nil {
 		return nil, err
@@ -170,8 +158,9 @@ func changed(verb string, c backend.Config) change {
 	}
 }
 
-// add ignores the members that tune those routers. The engine itself lists its models.
-func (a *API) add(r *http.Request) (any, error) {
+// AddByBody adds the backend that the body describes. It ignores the fields that tune those
+// routers. The engine itself lists its models.
+func (a *API) AddByBody(r *http.Request) (any, error) {
 	var w struct {
 		URL           string `json:"url"`
 		WorkerType    string `json:"worker_type"`
@@ -188,7 +177,8 @@ func (a *API) add(r *http.Request) (any, error) {
 	return a.addBackend(r.Context(), c)
 }
 
-func (a *API) addByQuery(r *http.Request) (any, error) {
+// AddByQuery adds the backend that the query specifies.
+func (a *API) AddByQuery(r *http.Request) (any, error) {
 	query := r.URL.Query()
 	done, err := a.addBackend(r.Context(), backend.Config{URL: query.Get("url"), APIKey: query.Get("api_key")})
 	return done.Message, err
@@ -213,9 +203,13 @@ func (a *API) addBackend(ctx context.Context, c backend.Config) (change, error) 
 	return changed("added", b.Config()), nil
 }
 
-func (a *API) remove(r *http.Request) (any, error) { return a.removeBackend(r.PathValue("worker")) }
+// RemoveByPath removes the backend that the path specifies.
+func (a *API) RemoveByPath(r *http.Request) (any, error) {
+	return a.removeBackend(r.PathValue("worker"))
+}
 
-func (a *API) removeByQuery(r *http.Request) (any, error) {
+// RemoveByQuery removes the backend that the query specifies.
+func (a *API) RemoveByQuery(r *http.Request) (any, error) {
 	done, err := a.removeBackend(r.URL.Query().Get("url"))
 	return done.Message, err
 }
@@ -231,8 +225,8 @@ func (a *API) removeBackend(name string) (change, error) {
 // infoTimeout bounds the wait for an engine's description. SGLang asks its scheduler for it.
 const infoTimeout = 30 * time.Second
 
-// modelInfo answers for an engine without that route too.
-func (a *API) modelInfo(r *http.Request) (any, error) {
+// ModelInfo describes an engine's model, even if the engine lacks that route.
+func (a *API) ModelInfo(r *http.Request) (any, error) {
 	b := a.chooseBackend(r)
 	if b == nil {
 		return nil, apierror.Unavailable("no_backend", "No healthy worker serves the model. GET /workers lists them.")
@@ -245,8 +239,8 @@ func (a *API) modelInfo(r *http.Request) (any, error) {
 	return info, err
 }
 
-// serverInfo has an engine's members, as vllm-router's answer does, and those of sglang-router.
-func (a *API) serverInfo(r *http.Request) (any, error) {
+// ServerInfo returns an engine's settings, as vllm-router does, and sglang-router's own fields.
+func (a *API) ServerInfo(r *http.Request) (any, error) {
 	info := map[string]any{"router_manager": true, "routers_count": 1, "workers_count": len(a.Pool.All())}
 	b := a.chooseBackend(r)
 	if b == nil {
@@ -323,22 +317,23 @@ func removeSecrets(value any, key string) any {
 	return value
 }
 
-func liveness(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "OK") }
+// Liveness reports that the process runs.
+func Liveness(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "OK") }
 
-// health needs no backend: start scripts wait for it before they add the first one.
-func (a *API) health(w http.ResponseWriter, r *http.Request) {
+// Health needs no backend: start scripts wait for it before they add the first one.
+func (a *API) Health(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case a.Pool.HasPassed(r.Header):
 		http.Error(w, "this gateway is its own backend", http.StatusLoopDetected)
 	case !a.Ready():
 		http.Error(w, "not ready", http.StatusServiceUnavailable)
 	default:
-		liveness(w, r)
+		Liveness(w, r)
 	}
 }
 
-// readiness needs a model that can be routed. It asks no engine.
-func (a *API) readiness(w http.ResponseWriter, _ *http.Request) {
+// Readiness needs a model that can be routed. It asks no engine.
+func (a *API) Readiness(w http.ResponseWriter, _ *http.Request) {
 	all, healthy := a.Pool.All(), 0
 	for _, b := range all {
 		if b.Standing() == fleet.Available {
