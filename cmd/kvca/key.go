@@ -70,11 +70,14 @@ func issueKey(c *cli.Context, note string) (err error) {
 	}
 	if !toFile {
 		output += keyEntry(hash, note) + "\n"
-	} else if err := addToKeysFile(c, hash, note); err != nil {
+	} else if err = addToKeysFile(c, hash, note); errors.Is(err, tenant.ErrManualEdit) {
+		// The key is still printed, since the entry is useless without it.
+		err = fmt.Errorf("%w. The key works once this entry is among the keys of the tenant %s:\n%s", err, c.String("tenant"), keyEntry(hash, note))
+	} else if err != nil {
 		return err
 	}
-	_, err = io.WriteString(c.App.Writer, output)
-	return err
+	_, writeErr := io.WriteString(c.App.Writer, output)
+	return errors.Join(err, writeErr)
 }
 
 func addToKeysFile(c *cli.Context, hash, note string) error {

@@ -97,6 +97,15 @@ func TestKeyAddsTenantsToAFileAndPrintsOnlyTheKey(t *testing.T) {
 	}
 }
 
+func TestKeyPrintsTheEntryIfItCannotEditTheFile(t *testing.T) {
+	file := simtest.WriteFile(t, "keys.yaml", `{"tenants": [{"name": "chat"}]}`)
+	out, errs, code := kvca(t, "", "key", "--keys-file", file, "--tenant", "chat")
+	entry := keyEntry(tenant.Hash(strings.TrimSpace(out)), "")
+	if code != 1 || !strings.Contains(errs, "not plain YAML") || !strings.Contains(errs, entry) {
+		t.Errorf("code %d, output %q, errors %q", code, out, errs)
+	}
+}
+
 func TestKeySaysWhenItCreatesATenant(t *testing.T) {
 	const created = "with all models and no limits"
 	for name, want := range map[string]struct{ isCreated, isSimilar bool }{"devs": {}, "finance": {true, false}, "dev": {true, true}} {

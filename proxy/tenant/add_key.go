@@ -1,6 +1,7 @@
 package tenant
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -8,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 
 	"kvca/internal/document"
 	"kvca/internal/filewatch"
@@ -21,13 +23,15 @@ type KeyAddition struct {
 	Class *int
 }
 
-// AddKey adds a key to the keys file at path. It creates the file, readable only by its owner, and the tenant if they are missing.
-// All other text stays as it is, and so do the file's encoding and line ends. It returns the names of the tenants that the file had
-// before. It returns an error and changes nothing if the file has faults, has the key already, is being changed by another call, or has
-// a layout that can't be extended.
+// ErrManualEdit means that a keys file is valid, but AddKey can't extend it.
+var ErrManualEdit = errors.New("edit it by hand")
+
+// AddKey adds a key to the keys file at path. It creates the file, readable only by its owner, and
+// the tenant if they are missing. All other text stays as it is. It returns the names of the
+// tenants that the file had before.
 //
-// It builds several candidates, each the whole text with the key inserted at a likely place, and takes the first that parses to
-// the intended result.
+// It returns an error and changes nothing if the file has faults, has the key already, or is being
+// changed by another call. The error is ErrManualEdit if the file is not plain YAML in UTF-8.
 func AddKey(path string, a KeyAddition) (tenantsBefore []string, err error) {
 	if err := new(Tenant).setName(a.Tenant); err != nil {
 		return nil, fmt.Errorf("tenant: %w", err)
@@ -57,7 +61,8 @@ func AddKey(path string, a KeyAddition) (tenantsBefore []string, err error) {
 	return slices.Sorted(maps.Keys(before.nameLines)), growFile(path, extended, len(content))
 }
 
-// extend returns the file's content with the key. It reads each candidate as a node would, so that none has another effect.
+// extend returns the file's content with the key. It reads the result as a node would, to be sure
+// that the edit has no other effect.
 func (a *KeyAddition) extend(before *parsedFile) ([]byte, error) {
 	path := before.path
 	if err := before.err(); err != nil {
@@ -73,24 +78,22 @@ func (a *KeyAddition) extend(before *parsedFile) ([]byte, error) {
 	if err := a.checkRoom(before.merge(nil)); err != nil {
 		return nil, fmt.Errorf("%s %w", path, err)
 	}
-	for _, candidate := range a.candidates(before.text) {
-		if len(candidate) > maxFileBytes {
-			return nil, fmt.Errorf("%s would exceed %d bytes, the limit of a keys file: remove keys, notes or comments first", path, maxFileBytes)
-		}
-		after := readText(path, candidate)
-		s := after.merge(nil)
-		if s == nil || after.err() != nil || len(s.keys) != len(before.digestLine)+1 || s.keys[added] == nil {
-			continue
-		}
-		switch t := s.keys[added].tenant; {
-		case t.Name != a.Tenant:
-		case a.Class != nil && *a.Class != t.Class:
-			return nil, fmt.Errorf("the tenant %s has the class %d already: change that in %s", t.Name, t.Class, path)
-		default:
-			return candidate, nil
-		}
+	if bytes.IndexByte(before.text, 0) >= 0 { // no other valid file has a zero byte
+		return nil, fmt.Errorf("%s is in UTF-16: save it as UTF-8, or %w", path, ErrManualEdit)
 	}
-	return nil, fmt.Errorf("%s has conflicting settings, or no list to which a key of %s can be added: edit it by hand", path, a.Tenant)
+	extended := []byte(a.insertInto(before.text))
+	if len(extended) > maxFileBytes {
+		return nil, fmt.Errorf("%s would exceed %d bytes, the limit of a keys file: remove keys, notes or comments first", path, maxFileBytes)
+	}
+	after := readText(path, extended)
+	s := after.merge(nil)
+	if s == nil || after.err() != nil || len(s.keys) != len(before.digestLine)+1 || s.keys[added] == nil || s.keys[added].tenant.Name != a.Tenant {
+		return nil, fmt.Errorf("%s has conflicting settings, or is not plain YAML with one setting on a line and lists of keys: %w", path, ErrManualEdit)
+	}
+	if t := s.keys[added].tenant; a.Class != nil && *a.Class != t.Class {
+		return nil, fmt.Errorf("the tenant %s has the class %d already: change that in %s", t.Name, t.Class, path)
+	}
+	return extended, nil
 }
 
 // checkRoom fails if the key or its tenant would pass a limit. s may be nil.
@@ -105,13 +108,13 @@ func (a *KeyAddition) checkRoom(s *snapshot) error {
 	return nil
 }
 
-// candidates returns the contents of the file that may be the right one.
-func (a *KeyAddition) candidates(content []byte) [][]byte {
+// insertInto returns a file's text with the key, and with its tenant if that is new.
+func (a *KeyAddition) insertInto(content []byte) string {
 	key := strconv.Quote(a.Hash)
 	if a.Note != "" {
 		key = fmt.Sprintf(`{"hash": %s, "note": %q}`, key, a.Note)
 	}
-	file := newEditedFile(content)
+	file := editedFile(slices.Collect(strings.Lines(string(content))))
 	top, _ := document.Read(content) // it has no faults
 	tenants, _ := top.Of("tenants").Elements()
 	if i := slices.IndexFunc(tenants, func(t document.Value) bool { return t.Of("name").Text == a.Tenant }); i >= 0 {

@@ -1,6 +1,7 @@
 package tenant
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -8,7 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"golang.org/x/text/encoding"
 	"golang.org/x/text/encoding/unicode"
 )
 
@@ -32,15 +32,11 @@ func TestAddKeyKeepsTheRestOfTheFile(t *testing.T) {
 		"tenants: # ours\n  - name: a\n\n    keys: [OLD]\n<  - name: b\n    keys:\n    - NEW\n>\n# guests\nanonymous: {}\n",
 		"tenants:\n- name: b\n  keys:\n    - OLD # Ada\n<    - NEW\n>  class: 1\n",
 		"tenants:\r\n- keys:\r\n  - OLD\r\n<  - NEW\r\n>  name: b\r\n",
-		"tenants:\r- name: b\r  keys:\r  - OLD\r<  - NEW\r>",
-		"tenants:\n\u00a0\u00a0- name: b\n\u00a0 \u00a0 keys:\n\u00a0 \u00a0 - OLD\n<    - NEW\n>",
 		"tenants:\n- name: b\n  limits:\n    concurrent: 2\n<  keys:\n  - NEW\n>- name: a\n",
-		`tenants: [{name: a}, {<"keys": [NEW], >name: b}]`,
-		`{<"tenants": [{"name": "b", "keys": [NEW]}], >"anonymous": {}}`,
 		"tenants:\n- name: b\n  keys:\n<  - NEW\n>- name: a\n  keys: [OLD]\n",
+		"\ufefftenants: # für 😀\n- name: b\n  keys: [<NEW>]\n",
 		"tenants:\n- {name: b, keys: [<NEW, >OLD]}\n",
 		`tenants: [<{"name": "b", "keys": [NEW]}>]`,
-		`{"tenants": [{"name": "a", "keys": []}, {"name": "b", "keys": [<NEW, >OLD]}]}`,
 	} {
 		head, rest, _ := strings.Cut(marked, "<")
 		addition, tail, _ := strings.Cut(rest, ">")
@@ -50,21 +46,34 @@ func TestAddKeyKeepsTheRestOfTheFile(t *testing.T) {
 	}
 }
 
-func TestAddKeyKeepsTheFilesEncoding(t *testing.T) {
-	const before = "tenants: # für 😀\r\n- name: a\r\n  keys: []\r\n"
-	after := before + "- name: b\r\n  keys:\r\n  - {\"hash\": " + strconv.Quote(Hash("new")) + ", \"note\": \"Zoë\"}\r\n"
-	for name, e := range map[string]encoding.Encoding{
-		"UTF-8 with a byte order mark": unicode.UTF8BOM,
-		"UTF-16LE":                     unicode.UTF16(unicode.LittleEndian, unicode.UseBOM),
-		"UTF-16BE":                     unicode.UTF16(unicode.BigEndian, unicode.UseBOM),
+func TestAddKeyLeavesOtherLayoutsToTheOperator(t *testing.T) {
+	inUTF16, _ := unicode.UTF16(unicode.BigEndian, unicode.UseBOM).NewEncoder().String("tenants:\n- name: b\n")
+	for text, why := range map[string]string{
+		inUTF16: "UTF-16",
+		"tenants:\r- name: b\r  keys:\r  - OLD\r- name: a\r":                     "not plain YAML",
+		`tenants: [{name: a}, {name: b}]`:                                        "not plain YAML",
+		`{"anonymous": {}}`:                                                      "not plain YAML",
+		`{"tenants": [{"name": "a", "keys": []}, {"name": "b", "keys": [OLD]}]}`: "not plain YAML",
 	} {
-		path := filepath.Join(t.TempDir(), "keys.yaml")
-		content, _ := e.NewEncoder().String(before)
-		rewrite(t, path, content)
-		_, err := AddKey(path, KeyAddition{Tenant: "b", Hash: Hash("new"), Note: "Zoë"})
-		got, _ := os.ReadFile(path)
-		if want, _ := e.NewEncoder().String(after); err != nil || string(got) != want {
-			t.Errorf("%s: got %q and %v, want %q", name, got, err, want)
+		got, err := addToText(t, text, KeyAddition{Tenant: "b"})
+		if !errors.Is(err, ErrManualEdit) || !strings.Contains(err.Error(), why) || got != text {
+			t.Errorf("%q: got %q and %v, want no change and the reason %q", text, got, err, why)
+		}
+	}
+}
+
+func TestAddKeyExtendsAnExportedFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "keys.yaml")
+	rewrite(t, path, `{"anonymous": {"class": 9}, "tenants": [{"name": "keyless", "models": ["m"]},
+		{"name": "a", "limits": {"concurrent": 2}, "keys": [{"hash": "`+Hash("old")+`", "note": "keys: [x]"}]}]}`)
+	d, err := Open(path, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	rewrite(t, path, string(d.ExportFile("anonymous")))
+	for _, name := range []string{"a", "keyless", "new"} {
+		if _, err := AddKey(path, KeyAddition{Tenant: name, Hash: Hash(name), Note: "Zoë"}); err != nil {
+			t.Errorf("%s: %v", name, err)
 		}
 	}
 }
