@@ -9,6 +9,7 @@ import (
 	"kvca/bench/sim/engine"
 	"kvca/bench/sim/plan"
 	"kvca/bench/sim/recording"
+	"kvca/internal/quantile"
 )
 
 // fleet describes the engines by their medians, and by the shortest context.
@@ -47,14 +48,14 @@ func (f fleet) allRanks() int { return f.engines * f.ranks }
 func fleetOf(checks []EngineCheck) fleet {
 	f := fleet{
 		engines:       len(checks),
-		ranks:         median(checks, func(c EngineCheck) int { return max(c.Ranks, 1) }),
-		cacheTokens:   median(checks, func(c EngineCheck) int { return c.CacheTokens }),
-		slots:         median(checks, func(c EngineCheck) int { return c.Slots }),
-		prefillSpeed:  median(checks, func(c EngineCheck) float64 { return c.PrefillSpeed }),
-		decodeSpeed:   median(checks, func(c EngineCheck) float64 { return c.DecodeSpeed }),
-		bytesPerToken: median(checks, func(c EngineCheck) float64 { return c.bytesPerToken }),
-		overhead:      median(checks, func(c EngineCheck) time.Duration { return c.overhead }),
-		sharedStep:    median(checks, func(c EngineCheck) time.Duration { return c.sharedStep }),
+		ranks:         quantile.Of(checks, 0.5, func(c EngineCheck) int { return max(c.Ranks, 1) }),
+		cacheTokens:   quantile.Of(checks, 0.5, func(c EngineCheck) int { return c.CacheTokens }),
+		slots:         quantile.Of(checks, 0.5, func(c EngineCheck) int { return c.Slots }),
+		prefillSpeed:  quantile.Of(checks, 0.5, func(c EngineCheck) float64 { return c.PrefillSpeed }),
+		decodeSpeed:   quantile.Of(checks, 0.5, func(c EngineCheck) float64 { return c.DecodeSpeed }),
+		bytesPerToken: quantile.Of(checks, 0.5, func(c EngineCheck) float64 { return c.bytesPerToken }),
+		overhead:      quantile.Of(checks, 0.5, func(c EngineCheck) time.Duration { return c.overhead }),
+		sharedStep:    quantile.Of(checks, 0.5, func(c EngineCheck) time.Duration { return c.sharedStep }),
 		hasCaches:     slices.ContainsFunc(checks, func(c EngineCheck) bool { return c.RepeatHits }),
 		contextTokens: checks[0].usableContext(),
 	}
@@ -66,16 +67,6 @@ func fleetOf(checks []EngineCheck) fleet {
 		}
 	}
 	return f
-}
-
-// median returns the lower of two middle values.
-func median[T cmp.Ordered](checks []EngineCheck, of func(EngineCheck) T) T {
-	values := make([]T, len(checks))
-	for i, c := range checks {
-		values[i] = of(c)
-	}
-	slices.Sort(values)
-	return values[(len(values)-1)/2]
 }
 
 // sessionCheckpoints is how many checkpoints a session keeps in a hybrid model's cache: its latest, and for a while the one before.

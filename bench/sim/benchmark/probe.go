@@ -14,6 +14,7 @@ import (
 	"kvca/bench/sim/load"
 	"kvca/bench/sim/plan"
 	"kvca/bench/sim/trace"
+	"kvca/internal/quantile"
 )
 
 // EngineCheck is what the check found of one engine.
@@ -216,7 +217,7 @@ var batchSizes = []int{4, 16, 64}
 // measureBatchSpeeds sets BatchSpeeds in the check of the engine with the median speed. All engines at once could overload this
 // client. The list ends before the first batch that the engine refuses or does not run at once, or that the run has no time for.
 func (b *Benchmark) measureBatchSpeeds(ctx context.Context, checks []EngineCheck) {
-	speed := median(checks, func(c EngineCheck) float64 { return c.DecodeSpeed })
+	speed := quantile.Of(checks, 0.5, func(c EngineCheck) float64 { return c.DecodeSpeed })
 	i := slices.IndexFunc(checks, func(c EngineCheck) bool { return c.DecodeSpeed == speed })
 	check, client := &checks[i], b.newClient(b.Engines[i].Endpoint)
 

@@ -164,16 +164,16 @@ func sideOf(name string, s *sums) Side {
 		Name: name, Requests: s.answered + s.failed, Failed: s.failed, Unfinished: s.unfinished,
 		Answer:       ratio(s.answerTime.Seconds(), float64(s.answered)),
 		AnswerTokens: ratio(float64(s.output), float64(s.answered)),
-		AnswerP90:    quantile(&s.answerTimes, 0.9),
+		AnswerP90:    quantileSeconds(&s.answerTimes, 0.9),
 		TPOT:         ratio(s.decodeTime.Seconds(), float64(s.output-s.answered)),
 		AnswerRate:   ratio(float64(s.answered), s.elapsed.Seconds()),
 		OutputRate:   ratio(float64(s.output), s.elapsed.Seconds()),
 	}
-	side.TTFT.P50, side.TTFT.P90 = quantile(&s.ttft, 0.5), quantile(&s.ttft, 0.9)
+	side.TTFT.P50, side.TTFT.P90 = quantileSeconds(&s.ttft, 0.5), quantileSeconds(&s.ttft, 0.9)
 	return side
 }
 
-func quantile(h *load.Histogram, q float64) *float64 {
+func quantileSeconds(h *load.Histogram, q float64) *float64 {
 	if h.Count() == 0 {
 		return nil
 	}

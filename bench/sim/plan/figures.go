@@ -10,6 +10,7 @@ import (
 
 	"kvca/bench/sim"
 	"kvca/bench/sim/recording"
+	"kvca/internal/quantile"
 )
 
 // Figures sum up a recording or a run. Times are in seconds.
@@ -164,12 +165,7 @@ func (all answers) decoded() answers {
 
 // quantile is 0 without answers.
 func (all answers) quantile(q float64, of func(sim.Answer) float64) float64 {
-	values := make([]float64, max(len(all), 1))
-	for i, a := range all {
-		values[i] = of(a)
-	}
-	slices.Sort(values)
-	return values[int(q*float64(len(values)-1))]
+	return quantile.Of(all, q, of)
 }
 
 // mean is 0 without answers.

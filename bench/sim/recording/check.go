@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/bench/sim/trace"
+	"kvca/internal/quantile"
 )
 
 // Caveats are a few words that stand beside a plan's numbers. A warning explains each.
@@ -314,7 +315,7 @@ func (r *Recording) dropRoundedDurations(entries []*entry, step float64) {
 	if slices.ContainsFunc(entries, exact) || !slices.ContainsFunc(entries, func(e *entry) bool { return e.Duration > 0 }) {
 		return
 	}
-	tooShort := quantile(entries, 0.5, func(e *entry) float64 { return e.Duration }) < minDurationSteps*step
+	tooShort := quantile.Of(entries, 0.5, func(e *entry) float64 { return e.Duration }) < minDurationSteps*step
 	dropped := tooShort
 	for _, e := range entries {
 		dropped = dropped || e.TTFT > 0
@@ -335,7 +336,7 @@ func (r *Recording) checkDurations(entries []*entry) {
 	}
 	slices.SortFunc(timed, func(a, b *entry) int { return cmp.Compare(a.Duration, b.Duration) })
 	tokenMillis := func(e *entry) float64 { return e.Duration / float64(e.Output) }
-	perToken, ofQuickest := quantile(timed, 0.5, tokenMillis), quantile(timed[:minJudged], 0.5, tokenMillis)
+	perToken, ofQuickest := quantile.Of(timed, 0.5, tokenMillis), quantile.Of(timed[:minJudged], 0.5, tokenMillis)
 	if perToken >= minTokenMillis && min(perToken, ofQuickest) <= maxTokenMillis {
 		return
 	}
@@ -351,7 +352,7 @@ func (r *Recording) checkDurations(entries []*entry) {
 // by the clients. Turns of conversations need no warning, since they are played as clients that wait.
 func (r *Recording) checkConcurrency(entries []*entry) {
 	duration := func(e *entry) float64 { return e.Duration }
-	if len(entries) < MinRequests || quantile(entries, 0.9, duration) <= 1.2*quantile(entries, 0.1, duration) {
+	if len(entries) < MinRequests || quantile.Of(entries, 0.9, duration) <= 1.2*quantile.Of(entries, 0.1, duration) {
 		return // equal answers at a steady rate look the same
 	}
 	ends := make([]float64, len(entries))
@@ -372,14 +373,4 @@ func (r *Recording) checkConcurrency(entries []*entry) {
 	}
 	r.warn(most >= minLimit && float64(arrivals[most]) > limitShare*float64(len(entries)),
 		"%d requests ran at once for most of the time, and never more: the plan is for the rate that this limit allowed, and the real demand may be higher", most)
-}
-
-// quantile is for one entry or more.
-func quantile(entries []*entry, q float64, of func(*entry) float64) float64 {
-	values := make([]float64, len(entries))
-	for i, e := range entries {
-		values[i] = of(e)
-	}
-	slices.Sort(values)
-	return values[int(q*float64(len(values)-1))]
 }

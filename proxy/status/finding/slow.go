@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"kvca/internal/quantile"
 	stats "kvca/proxy/status/backendstats"
 )
 
@@ -153,12 +154,7 @@ func (t *timing) work(b *Backend, group []*Backend, factor float64) float64 {
 
 // median takes the lower of two middle values, so that one of two engines can stand out.
 func median(group []*Backend, of func(*Backend) float64) float64 {
-	values := make([]float64, len(group))
-	for i, b := range group {
-		values[i] = of(b)
-	}
-	slices.Sort(values)
-	return values[(len(values)-1)/2]
+	return quantile.Of(group, 0.5, of)
 }
 
 func readable(micros float64) string {
