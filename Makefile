@@ -20,18 +20,18 @@ GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.11.0
 FIRST_GROUPS := start:Start here|daily:Before a commit|sets:The slower sets|install:Install
 OTHER_GROUPS := checks:Single checks|long:Long tests|measure:Single measurements|release:Releases
 
-# $(call list_targets,GROUPS,COMMAND) prints the targets of these groups, each behind COMMAND.
-list_targets = awk -F':.*\#\# ' -v groups='$1' -v command='$2' ' \
+# $(call list_targets,GROUPS) prints the targets of these groups.
+list_targets = awk -F':.*\#\# ' -v groups='$1' ' \
   /^[a-z0-9-]+:.*\#\# / { \
-    group = substr($$2, 2, index($$2, "]") - 2); sub(/^[^ ]+ /, "", $$2); sub(/^versus-/, "", $$1); \
-    lines[group] = lines[group] sprintf("  %s%-14s %s\n", command, $$1, $$2) } \
+    group = substr($$2, 2, index($$2, "]") - 2); sub(/^[^ ]+ /, "", $$2); \
+    lines[group] = lines[group] sprintf("  make %-14s %s\n", $$1, $$2) } \
   END { \
     count = split(groups, words, /[:|]/); \
     for (i = 1; i < count; i += 2) printf "%s%s:\n%s", (i > 1 ? "\n" : ""), words[i+1], lines[words[i]] }' $(MAKEFILE_LIST)
 
 .PHONY: help
 help:
-	@$(call list_targets,$(FIRST_GROUPS),make )
+	@$(call list_targets,$(FIRST_GROUPS))
 
 .PHONY: run
 run: build ## [start] Show three nodes on simulated engines, until Ctrl-C.
@@ -94,24 +94,24 @@ test studies race race-short sdk-check deploy-check combinations interfaces: exp
 UNOPTIMIZED := -N -l -dwarf=false -c=1
 # Only the checks import these modules.
 LARGE_MODULES := github.com/anthropics github.com/openai helm.sh k8s.io sigs.k8s.io
-vet staticcheck sdk-check deploy-check: GOFLAGS += $(foreach m,$(LARGE_MODULES),'-gcflags=$m/...=$(UNOPTIMIZED)')
+lint sdk-check deploy-check: GOFLAGS += $(foreach m,$(LARGE_MODULES),'-gcflags=$m/...=$(UNOPTIMIZED)')
 
-# make vet has all of go test's own checks, which would analyze each dependency once more.
+# make lint has all of go test's own checks, which would analyze each dependency once more.
 .PHONY: test
 test: ## [start] Run the Go tests; needs only Go.
 	$(GOTEST) $(TEST_FLAGS) -vet=off -timeout 20m -skip '^TestStudy' ./...
 
 .PHONY: targets
 targets: ## [start] List the other targets.
-	@$(call list_targets,$(OTHER_GROUPS),make )
+	@$(call list_targets,$(OTHER_GROUPS))
 
 .PHONY: studies
 studies: ## [long] Run the tests that judge many seeds or long simulations.
 	KVCATEST_STUDIES=1 $(GOTEST) -vet=off -timeout 20m -run '^TestStudy' \
 	  $$(grep -rl --include '*_test.go' '^func TestStudy' ./bench ./cluster ./cmd ./internal ./proxy ./router ./state | xargs -n 1 dirname | sort -u)
 
-.PHONY: check
-check: format vet staticcheck lint interfaces deploy-check sdk-check race-short ## [daily] Run the linters and CI's other checks.
+# The platforms of deploy/release/main.go.
+PLATFORMS := linux/amd64 linux/arm64 darwin/arm64
 
 # One command after the other, since the tests in real time need idle cores.
 .PHONY: slow
@@ -122,13 +122,14 @@ slow: ## [sets] Check a release, or a change to routing or admission.
 	$(MAKE) studies
 	$(MAKE) race
 	$(MAKE) combinations FROM=$(FIXED_FROM) ARGS='-seeds 180'
-	$(MAKE) soak-joined
+	$(MAKE) soak-short ARGS='-joined -max-active 4 -rate 200 -time 2m'
 	$(MAKE) mixed
-	$(MAKE) platforms
+	for p in $(filter-out $(shell $(GO) env GOOS)/$(shell $(GO) env GOARCH),$(PLATFORMS)); do \
+	  GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build -gcflags 'all=$(UNOPTIMIZED)' -ldflags -w -o /dev/null ./cmd/kvca || exit 1; done
 
 .PHONY: measure
 measure: ## [sets] Measure speed, and print the goals; takes hours.
-	for target in bench bench-cluster operate admission scale sim; do $(MAKE) $$target || exit 1; done
+	for target in bench bench-cluster admission scale sim; do $(MAKE) $$target || exit 1; done
 
 # Simulations and readers of recordings run one goroutine at a time, and bench/lab/run measures other processes. The race detector
 # would only make them slow. A plan runs several simulations side by side, which one of its tests covers.
@@ -156,37 +157,20 @@ SDK_TESTS := cmd/kvca/test/clients
 sdk-check: ## [checks] Test a node with the Go SDKs of OpenAI and Anthropic.
 	cd $(SDK_TESTS) && $(GOTEST) -vet=off .
 
-# Those of deploy/release/main.go.
-PLATFORMS := linux/amd64 linux/arm64 darwin/arm64
-
-.PHONY: platforms
-platforms: ## [checks] Compile kvca for the released platforms that make build does not cover.
-	for p in $(filter-out $(shell $(GO) env GOOS)/$(shell $(GO) env GOARCH),$(PLATFORMS)); do \
-	  GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build -gcflags 'all=$(UNOPTIMIZED)' -ldflags -w -o /dev/null ./cmd/kvca || exit 1; done
-
 .PHONY: lint
-lint: ## [checks] Lint the Python, shell and JavaScript files; needs Python and npm.
+lint: $(TOOLS)/gofumpt $(TOOLS)/staticcheck ## [daily] Run all linters; those after Go's need Python and npm.
+	@out=$$($(TOOLS)/gofumpt -l cmd internal state router cluster proxy bench deploy) || exit 1; \
+	if [ -n "$$out" ]; then echo "not formatted (run gofumpt -w):"; echo "$$out"; exit 1; fi
+	for module in . $(SDK_TESTS) deploy/release deploy/check; do $(GO) -C $$module vet ./... || exit 1; done
+	$(TOOLS)/staticcheck ./...
+	cd $(SDK_TESTS) && $(TOOLS)/staticcheck .
 	.ci/lint
 
 .PHONY: docs
 docs: ## [daily] Regenerate the manual's tables, and check its links.
 	$(GO) test ./proxy/status/finding ./cmd/kvca -run '^TestManual' -update
 
-.PHONY: format
-format: tools ## [checks] Check the formatting of the Go files; changes nothing.
-	@out=$$($(TOOLS)/gofumpt -l cmd internal state router cluster proxy bench) || exit 1; \
-	if [ -n "$$out" ]; then echo "not formatted (run gofumpt -w):"; echo "$$out"; exit 1; fi
-
-.PHONY: vet
-vet: ## [checks] Run go vet on all modules.
-	for module in . $(SDK_TESTS) deploy/release deploy/check; do $(GO) -C $$module vet ./... || exit 1; done
-
-.PHONY: staticcheck
-staticcheck: tools ## [checks] Run staticcheck.
-	$(TOOLS)/staticcheck ./...
-	cd $(SDK_TESTS) && $(TOOLS)/staticcheck .
-
-# It is no part of make check: its result changes with its database, which it downloads.
+# It is no part of CI: its result changes with its database, which it downloads.
 .PHONY: vulncheck
 vulncheck: $(TOOLS)/govulncheck ## [checks] Look for known vulnerabilities in the Go modules; VULNDB=URL names another database.
 	for module in . deploy/release deploy/check; do \
@@ -196,9 +180,6 @@ $(TOOLS)/govulncheck:
 	GOBIN=$(TOOLS) $(GO) install $(GOVULNCHECK)
 
 # The tools are built by whatever Go builds the project, at fixed versions.
-.PHONY: tools
-tools: $(TOOLS)/staticcheck $(TOOLS)/gofumpt
-
 $(TOOLS)/staticcheck:
 	GOBIN=$(TOOLS) $(GO) install $(STATICCHECK)
 
@@ -220,15 +201,16 @@ bench: build ## [measure] Benchmark the core, and the gateway's CPU beside a bar
 	$(GO) run ./bench/lab/run leavers -out leavers.txt
 
 .PHONY: bench-cluster
-bench-cluster: build ## [measure] Measure a cluster's CPU, traffic, affinity and recovery from faults.
+bench-cluster: build ## [measure] Measure a cluster's CPU, traffic, affinity, rate limits, and recovery from faults and restarts.
 	$(GO) run ./bench/lab/run cpu -nodes 3,8,16 -out cluster-cpu.txt
 	$(GO) run ./bench/lab/run traffic -out cluster-traffic.txt
-	$(GO) run ./bench/lab/run bystander -out cluster-bystander.txt
-	$(GO) run ./bench/lab/run unlinked -out cluster-unlinked.txt
 	$(GO) run ./bench/lab/run ready -out cluster-ready.txt
 	$(GO) run ./bench/lab/run drills -out cluster-drills.txt
 	$(GO) run ./bench/lab/run affinity -nodes 1,3,8 -out cluster-affinity.txt
 	$(GO) run ./bench/lab/run idle -out cluster-idle.txt
+	$(GO) run ./bench/lab/run rolling -out rolling.txt
+	$(GO) run ./bench/lab/run limits -out limits.txt
+	$(GO) run ./bench/lab/run saturate -out saturate.txt
 
 # A folder with other recorded traces than those in bench/sim/trace/testdata.
 TRACES ?=
@@ -267,27 +249,7 @@ soak: build ## [long] Two million distinct prompts, a network partition, and an 
 
 .PHONY: soak-short
 soak-short: build ## [checks] Ninety seconds of fault injection in a busy cluster; SEED=N for another order.
-	$(GO) run ./bench/lab/run endure -time 90s -seed $(SEED)
-
-.PHONY: soak-joined
-soak-joined: build ## [long] Two minutes of restarts, edits and revoked keys in a full cluster with a joined node; SEED=N for another order.
-	$(GO) run ./bench/lab/run endure -joined -max-active 4 -rate 200 -time 2m -seed $(SEED)
-
-.PHONY: operate
-operate: build ## [measure] Test rolling restarts, rate limits over eight nodes, and a saturated node.
-	$(GO) run ./bench/lab/run rolling -out rolling.txt
-	$(GO) run ./bench/lab/run limits -out limits.txt
-	$(GO) run ./bench/lab/run saturate -out saturate.txt
-
-.PHONY: plans
-plans: build ## [long] Record three workloads, and play each on the fleet that kvca plan names; takes about 12 minutes.
-	$(GO) run ./bench/lab/run plans -out plans.txt
-
-REPEATS ?= 20
-
-.PHONY: restarts
-restarts: build ## [long] Grow a cluster with a full block map, and restart every node after a quiet minute; takes 90 s for each of REPEATS=20.
-	$(GO) run ./bench/lab/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
+	$(GO) run ./bench/lab/run endure -time 90s -seed $(SEED) $(ARGS)
 
 # The last release. Its names must stay, and its nodes must run beside this version's.
 EARLIER ?= 21d869f9
@@ -310,7 +272,7 @@ interfaces: build $(EARLIER_TREE)/kvca ## [checks] Compare flags, routes and met
 	$(GO) run ./bench/lab/compat -release $(EARLIER_TREE)/kvca -release-tree $(EARLIER_TREE)
 
 .PHONY: replay
-replay: build $(EARLIER_TREE)/kvca ## [checks] Send ordinary traffic through this version and the last release, and compare; ARGS=-help shows the options.
+replay: build $(EARLIER_TREE)/kvca ## [daily] Compare ordinary traffic with the last release; ARGS=-help shows the options.
 	$(GO) run ./bench/lab/replay -release $(EARLIER_TREE)/kvca -commit $(notdir $(EARLIER_TREE)) $(ARGS)
 
 .PHONY: mixed
@@ -393,95 +355,10 @@ cache-fidelity: ## [long] Compare the simulated cache's hits with those of real 
 	$(GO) test -vet=off -count=1 -v -run '^Test(CacheHits|MetricsTellTheSizes)AsRecordedOfVLLM$$' ./bench/sim/engine -recordings "$(RECORDINGS)"
 
 VERSUS_TOOLS ?= $(TOOLS)/versus
-# Runs a command in a new network namespace, with the Python that vLLM 0.36 needs.
-WITH_GPU_PYTHON = PATH="$(VERSUS_TOOLS)/gpu-python/bin:$$PATH" unshare --map-root-user --net
 
-# Each RUN is a target versus-RUN. Without one, it is tiny.
 .PHONY: versus
-versus: ## [sets] Compare with other routers; RUN=list shows the choices.
-	@if grep -q '^versus-$(or $(RUN),tiny):' $(MAKEFILE_LIST); then $(MAKE) versus-$(or $(RUN),tiny); else \
-	  $(call list_targets,versus:Comparisons on real engines (ARGS=--help shows how to run less),make versus RUN=); \
-	  [ '$(RUN)' = list ] || { echo 'RUN=$(RUN): want one of these'; exit 2; }; fi
-
-.PHONY: versus-tiny
-versus-tiny: build ## [versus] Real llama.cpp, Ollama and SGLang behind KVCA, smg and sglang-router, then RUN=dynamo; takes 100 minutes.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)"
-	$(if $(ARGS),,unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/replay.py "$(VERSUS_TOOLS)" bin/kvca')
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
-	$(if $(ARGS),,$(MAKE) versus-dynamo)
-
-.PHONY: versus-dynamo
-versus-dynamo: build ## [versus] KVCA and Dynamo's real router before Dynamo's mock engines; takes 40 minutes.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" dynamo
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_dynamo.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
-
-.PHONY: versus-vllm
-versus-vllm: build ## [versus] KVCA, smg, vllm-router and llm-d in front of real vLLM with a GPU's timing; takes four hours.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_vllm.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
-
-.PHONY: versus-readme
-versus-readme: build ## [versus] The table of tuned routers: KVCA, nginx, smg, vllm-router and llm-d, each at its best; takes eight hours.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" gpu
-	$(WITH_GPU_PYTHON) sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_readme.py --tools "$(VERSUS_TOOLS)/gpu" $(ARGS)'
-
-.PHONY: versus-leads
-versus-leads: build ## [versus] README's table: KVCA, nginx, vllm-router and the best other router, with DeepSeek V3's timing; takes three hours.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" gpu
-	$(WITH_GPU_PYTHON) sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_readme.py --tools "$(VERSUS_TOOLS)/gpu" --table leads --out $(RESULTS)/versus-leads.jsonl $(ARGS)'
-
-PIECE_MB ?= 45
-
-.PHONY: versus-gpu
-versus-gpu: build ## [versus] README's rows and KVCA's assumptions, on real vLLM engines that share one NVIDIA GPU; timed engines if there is none.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" gpu
-	$(WITH_GPU_PYTHON) python3 -B bench/lab/versus/versus_gpu.py --tools "$(VERSUS_TOOLS)/gpu" $(ARGS)
-
-.PHONY: versus-gpu-pack
-versus-gpu-pack: build ## [versus] Pack RUN=gpu into bin/gpu-pack for a machine without a network, in pieces of PIECE_MB=45 megabytes.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" gpu
-	bash bench/lab/versus/gpu_pack.sh "$(VERSUS_TOOLS)" bin/kvca bin/gpu-pack "$(PIECE_MB)"
-
-.PHONY: versus-bench
-versus-bench: build ## [versus] kvca bench against nginx, on real vLLM with a GPU's timing and default flags; takes about 35 minutes.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm nginx
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_bench.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
-
-.PHONY: versus-plan
-versus-plan: build ## [versus] The fleet that kvca plan names, on real vLLM with a GPU's timing and linear attention; takes eight minutes.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_plan.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
-
-.PHONY: versus-tenants
-versus-tenants: build ## [versus] Chats beside batches under --max-active auto, on real vLLM with a GPU's timing; takes two hours.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm smg vllm-router llm-d envoy
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_tenants.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
-
-.PHONY: versus-admission
-versus-admission: build ## [versus] Unstreamed batches under --max-active auto and without a queue, on real vLLM, SGLang and llama.cpp; takes 20 minutes.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm embedder llama model sglang
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
-
-.PHONY: versus-ollama
-versus-ollama: build ## [versus] Real Ollama: two models on one server, and servers with different contexts; takes five minutes.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" ollama small-models
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/ollama_contexts.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/ollama_slots.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
-
-.PHONY: versus-llama
-versus-llama: build ## [versus] Real llama.cpp: four slots with a context each, and with a shared one; takes five minutes.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" llama small-models
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/llama_slots.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
-
-.PHONY: versus-probes
-versus-probes: build ## [versus] The CPU of real vLLM's API process behind one node and behind 16; takes five minutes.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/probe_cost.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
-
-.PHONY: versus-pace
-versus-pace: build ## [versus] The chats' time per token beside batches, on real vLLM with a GPU's timing; takes 35 minutes.
-	bash bench/lab/versus/install.sh "$(VERSUS_TOOLS)" vllm
-	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/lab/versus/versus_admission.py --tools "$(VERSUS_TOOLS)" --out $(RESULTS)/versus-pace.jsonl --setups classification goal reasoning classification-4 experts agents tool-calls --nodes 1 3 $(ARGS)'
+versus: $(if $(filter-out list,$(RUN)),build) ## [sets] Compare with other routers on real engines; lists the choices for RUN=NAME.
+	@bash bench/lab/versus/run.sh "$(VERSUS_TOOLS)" "$(or $(RUN),list)" $(ARGS)
 
 # What is given to others.
 CYCLONEDX := github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0
@@ -507,15 +384,8 @@ $(TOOLS)/cyclonedx-gomod:
 release-check: $(TOOLS)/cyclonedx-gomod ## [release] Check that the last commit's release is reproducible.
 	GO="$(GO)" TOOLS="$(TOOLS)" VERSION="$(VERSION)" bash deploy/release/twice.sh
 
-.PHONY: grafana-check
-grafana-check: ## [checks] Run every query of the Grafana dashboard on a real Prometheus, with traffic on two nodes.
-	@command -v prometheus >/dev/null || { echo "want prometheus in PATH: Debian and conda-forge have it"; exit 1; }
-	$(GO) test ./cmd/kvca -run '^TestGrafana' -count=1 -v
-
 .PHONY: deploy-check
-deploy-check: tools ## [checks] Validate the manifests, the chart, the Compose file and the systemd unit.
-	@out=$$($(TOOLS)/gofumpt -l deploy) || exit 1; \
-	if [ -n "$$out" ]; then echo "not formatted (run gofumpt -w):"; echo "$$out"; exit 1; fi
+deploy-check: ## [checks] Validate the manifests, the chart, the Compose file and the systemd unit.
 	cd deploy/release && $(GOTEST) -vet=off .
 	cd deploy/check && $(GOTEST) -vet=off -count=1 . # it reads files that the cache does not look at
 

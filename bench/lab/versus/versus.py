@@ -1,6 +1,6 @@
 """Compares routers before real engines: clients -> nginx -> router -> llama.cpp, Ollama or SGLang.
 
-`make versus` runs it in a network namespace. Each run has a fresh router and empty caches. The exit
+`make versus RUN=tiny` runs it in a network namespace. Each run has a fresh router and empty caches. The exit
 code is 1 if a request failed behind KVCA.
 """
 
