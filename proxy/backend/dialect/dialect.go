@@ -9,12 +9,7 @@
 // A card is a model's entry in /v1/models, and an exposition is the text of one page of metrics. No engine says outright that its
 // model has linear attention or sliding windows, so cache_layout.go works that out from the sizes in its metrics.
 //
-// # Add an engine
-//
-//  1. Describe it in one file, and add it to the list all. lm_studio.go is a short example.
-//  2. Save its model list, metrics and some errors in testdata/NAME, with the values that KVCA is to read from them.
-//  3. If its requests have members that don't change the prompt, list them in package state/cbr.
-//  4. Give it a start line in docs/engines.md, and say in docs/limits.md whether it was run.
+// docs/dev/development.md says how to add an engine.
 package dialect
 
 import (
