@@ -96,12 +96,6 @@ func (p *Peer) Holder() ledger.Holder { return p.holder }
 // Linked reports whether the link is up.
 func (p *Peer) Linked() bool { return p.link.Load() != nil }
 
-// Lacks reports whether the peer is linked and its release does not have an extension.
-func (p *Peer) Lacks(extension link.Extensions) bool {
-	l := p.connected()
-	return l != nil && l.Hello().Extensions&extension == 0
-}
-
 // Malformed counts a frame that can't be read in whole or in part. It logs the first of each peer.
 func (p *Peer) Malformed(kind byte) {
 	p.table.metrics.malformed.WithLabelValues("malformed").Inc()

@@ -181,7 +181,7 @@ func describeKeyChange(verb, consequence string, change *node.KeyChange) string 
 		fmt.Fprintf(&b, "Warning: not confirmed by %s. %s until a link is up again.\n", strings.Join(change.Unconfirmed, ", "), consequence)
 	}
 	if len(change.Separate) > 0 {
-		fmt.Fprintf(&b, "Warning: keys are not shared with %s, because of --learn-settings=false, insecure links or an earlier release. %s.\n",
+		fmt.Fprintf(&b, "Warning: keys are not shared with %s, because of --learn-settings=false or insecure links. %s.\n",
 			strings.Join(change.Separate, ", "), consequence)
 	}
 	return b.String()

@@ -3,6 +3,7 @@
 import json
 import random
 import re
+import time
 from contextlib import closing
 from dataclasses import dataclass
 
@@ -50,6 +51,8 @@ class Answer:
     path: str
     status: int
     text: str
+    # When the headers came, by time.monotonic. For a stream, that is its first output.
+    began: float = 0.0
 
     def count(self, names: str) -> int:
         """Return the greatest number under one of the names, which "|" separates, or 0."""
@@ -80,7 +83,8 @@ def post(port: int, path: str, body: Body, key: str = "") -> Answer:
     with closing(connect(port)) as connection:
         connection.request("POST", path, json.dumps(body), headers)
         response = connection.getresponse()
-        return Answer(path, response.status, response.read().decode())
+        began = time.monotonic()
+        return Answer(path, response.status, response.read().decode(), began)
 
 
 def ask(port: int, path: str, turns: list[str], stream: bool = False) -> Answer:

@@ -110,20 +110,19 @@ def converse(nodes: list[Node], done: threading.Event, client: int) -> Counter[s
 def exceed_cap(
     nodes: list[Node], done: threading.Event
 ) -> tuple[Counter[str], list[tuple[float, float]]]:
-    """Ask as the capped tenant. Return the failures other than 429, and when each answered request began and ended."""
+    """Ask as the capped tenant. Return the failures other than 429, and when each response began and ended."""
     failures: Counter[str] = Counter()
     spans = []
     while not done.wait(0.05):
-        body = make_body(CHAT, [new_text(100)], False, tokens=20)
+        body = make_body(CHAT, [new_text(100)], True, tokens=20)
         node = random.choice([n for n in nodes if n.is_ready()])
-        began = time.monotonic()
         try:
             answer = post(node.port, CHAT, body, CAPPED)
         except (OSError, http.client.HTTPException) as error:
             failures[repr(error)] += 1
             continue
         if answer.succeeded():
-            spans.append((began, time.monotonic()))
+            spans.append((answer.began, time.monotonic()))
         elif answer.status != HTTPStatus.TOO_MANY_REQUESTS:
             failures[f"{answer.status} {answer.text[-200:]}"] += 1
     return failures, spans
