@@ -31,7 +31,8 @@
 //
 // # Tests
 //
-// A test of one stage sits in that stage's package. A test that needs a whole gateway sits here, and runs in virtual time:
+// A test of one stage sits in that stage's package. A test that needs a whole gateway sits here,
+// in the file that is named for its stage or feature, and runs in virtual time:
 //
 //	inVirtualFleet(t, "429", func(f *virtualFleet) { // atBothDoors also runs it behind the endpoint picker
 //		f.add("full", status(429))
