@@ -71,7 +71,7 @@ IN_OVERLOAD = (KVCA_AGENTS, "nginx-hash", "vllm-router-programs", "llm-d-thunder
 LONG = Row(
     "chats beside a batch of long prompts",
     "long",
-    (KVCA_AUTO, "nginx-priority", "smg-priority", "vllm-router-priority"),
+    ("kvca", "nginx-priority", "smg-priority", "vllm-router-priority"),
 )
 ROWS = {
     "unnamed": Row(
@@ -133,7 +133,7 @@ LEADS = {
     ),
     "long": replace(
         LONG,
-        routers=(KVCA_AUTO, "nginx-priority", "smg-priority-3", "vllm-router-priority"),
+        routers=("kvca", "nginx-priority", "smg-priority-3", "vllm-router-priority"),
     ),
 }
 

@@ -28,7 +28,7 @@ class Setup:
     """What one run plays."""
 
     traffic: str  # the batch that runs beside chats, or one of WEIGHTS
-    max_active: str
+    max_active: str  # "" for no flag and no classes
     chunks: bool
     nodes: int
     seed: int
@@ -39,7 +39,7 @@ class Setup:
     def __str__(self) -> str:
         chunks = ", chunks" if self.chunks else ""
         unstreamed = "" if self.streamed else ", unstreamed"
-        return f"{self.traffic}{unstreamed}, {self.router}, --max-active {self.max_active}{chunks}, nodes: {self.nodes}, seed {self.seed}"
+        return f"{self.traffic}{unstreamed}, {self.router}, --max-active {self.max_active or 'unset'}{chunks}, nodes: {self.nodes}, seed {self.seed}"
 
 
 COLUMNS = {

@@ -22,6 +22,7 @@ from tenant_results import Setup
 from timed_fleet import TimedFleet, require_own_network, start_timed_fleet
 from timed_workloads import TIMED_WORKLOADS
 from tuned import TUNED
+from workloads import KVCA_AUTO
 
 
 @dataclass(frozen=True)
@@ -63,7 +64,7 @@ def measure(args: argparse.Namespace, bed: Testbed, fleet: TimedFleet, job: Job)
         )
     setup = Setup(
         job.workload,
-        "auto",
+        "auto" if job.router == KVCA_AUTO else "",
         job.chunks,
         1,
         job.seed,

@@ -59,6 +59,8 @@ def tenants_of(setup: Setup) -> dict[str, dict[str, object]]:
     """Return each tenant's settings. Under a number, chats need a reserve."""
     if setup.traffic in WEIGHTS:
         return {"short": {"weight": WEIGHTS[setup.traffic]}, "long": {"weight": 1}}
+    if not setup.max_active:
+        return {"chat": {}, setup.traffic: {}}
     reserve = {} if setup.max_active in ("0", "auto") else {"reserved_percent": 10}
     return {"chat": chat_settings(setup.goal_ms) | reserve, setup.traffic: {"class": 9}}
 
@@ -75,8 +77,10 @@ def write_keys(bed: Testbed, settings: dict[str, dict[str, object]]) -> str:
 
 
 def queue_flags(engines: list[int], max_active: str) -> list[str]:
-    """Return the flags of a gateway before the engines' ports, whose queue outlasts a run."""
+    """Return the flags of a gateway before the engines' ports, whose queue outlasts a run. A max_active of "" sets no queue flags."""
     backends = [f"--backend=http://{HOST}:{port}" for port in engines]
+    if not max_active:
+        return backends
     return [*backends, f"--max-active={max_active}", "--queue-wait=10m"]
 
 
