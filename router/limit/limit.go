@@ -159,14 +159,13 @@ func (l *Limits) gather(isGranted bool, most int) {
 	m := l.req.Estimates
 	g.pause = m.Pauses.Longest(l.req.Now)
 	split := pace.Gather(g.candidates, pace.Stream{Level: pace.Level(l.req.Priority), Goal: l.req.TimePerToken, Pause: g.pause})
-	if split.Needed == len(g.candidates) && split.Overloaded == 0 {
+	if split.Needed == len(g.candidates) {
 		return
 	}
 	g.Percent = int64(max(100*split.Needed/len(g.candidates), 1))
 	g.keeping = g.candidates[:split.Keeping]
-	// Gather has sorted the candidates by preference. The streams need the first Needed, of which the first Overloaded
-	// get nothing new.
-	l.denyOthers(m, l.withRoom(l.draw(g.candidates[split.Overloaded:split.Needed], most)))
+	// Gather has sorted the candidates by preference. The streams need the first Needed.
+	l.denyOthers(m, l.withRoom(l.draw(g.candidates[:split.Needed], most)))
 }
 
 // draw returns n evenly spaced candidates, starting at a random one. It returns all candidates if there are at most n.

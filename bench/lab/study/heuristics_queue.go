@@ -305,21 +305,6 @@ var gatheringHeuristics = []heuristicNeed{
 		test:     "./router/queue/pace TestStreamsGatherOnAsFewEnginesAsTheyNeed",
 	},
 	{
-		name: "slack-ends-gathering", does: "spreads chats over all engines while they hardly throttle the batch",
-		workload: "chats beside a batch of short prompts",
-		test:     "./router/queue/pace TestStreamsGatherOnlyWhileTheyHoldTheBatchBack",
-	},
-	{
-		name: "spread-for-idle-step", does: "spreads many chats over more engines while the idle step is measured",
-		workload: "20 chats join a running batch",
-		test:     "./router/queue/pace TestManyStreamsSpreadWhileTheirTimeAloneIsMeasured",
-	},
-	{
-		name: "overloaded-gathering", does: "sends no new chat to an engine that has too many of the gathered chats",
-		workload: "the chats' own prompts overload one engine",
-		test:     "./router/queue/pace TestStreamsGatherOnAsFewEnginesAsTheyNeed",
-	},
-	{
 		name: "hung-engine", does: "stops gathering chats on an engine whose streams are all silent",
 		workload: "the engine with the chats hangs",
 		test:     "./router/queue/pace TestOnlySeveralSilentStreamsSuggestAHang",

@@ -18,18 +18,12 @@ const (
 	// keepingPart is the fraction of the engines for Split.Keeping. Of eight engines, a third one would cost the batch
 	// 7 % of its throughput, and gain the chats as many cache hits.
 	keepingPart = 0.25
-	// leastSlack is the State.Slack above which streams are not gathered. They then cost lower priorities so little
-	// that gathering would only delay their first tokens.
-	leastSlack = 0.25
 	// loadMemory is the time constant of a Load's moving average, in seconds.
 	loadMemory = 8.0
 	// Lower priorities are ignored below leastLowerLoad of an engine. They are left lowerSpread times as many engines
 	// as they currently fill, because pacing hides a part of their demand.
 	leastLowerLoad = 0.05
 	lowerSpread    = 8
-	// measuredStreams is the maximum number of streams per engine while the idle step is measured. Many gathered
-	// streams would slow each other down.
-	measuredStreams = 6
 	// maxDuty caps Load.Duty in slowdownOf, which would otherwise divide by zero.
 	maxDuty = 0.95
 )
@@ -77,13 +71,8 @@ type State struct {
 	// IdleStep is in seconds, and TokenSeconds is the mean time of the recent tokens. Both are 0 until a stream has run
 	// on the engine.
 	IdleStep, TokenSeconds float64
-	// Slack is the fraction of the time in which lower priorities ran without being throttled, from 0 to 1.
-	Slack float64
 	// KeepsCache says that lower priorities are throttled so that paused conversations stay cached.
 	KeepsCache bool
-	// Streams is the number of running streams. SeeksIdleStep says that the idle step is being measured.
-	Streams       int64
-	SeeksIdleStep bool
 }
 
 // loadBelow returns the fraction of the engine that priorities below a level take, or 0 if that is less than
@@ -126,8 +115,8 @@ type Stream struct {
 // Split says which of the sorted candidates a priority uses.
 type Split struct {
 	// Needed is the number of leading candidates that the streams use. It is all of them unless lower priorities have
-	// work. The first Overloaded candidates have too much load, and should get no new stream.
-	Needed, Overloaded int
+	// work.
+	Needed int
 	// Keeping is the number of leading candidates that keep conversations cached for Stream.Pause. That can stop lower
 	// priorities there almost completely, so it is only a fraction of the fleet.
 	Keeping int
@@ -146,11 +135,9 @@ func Gather(all []Candidate, s Stream) (split Split) {
 		return Split{Needed: len(all)}
 	}
 	var own Load
-	var streams int64
 	lower, slowest, unused := 0.0, 0.0, 0
 	for _, c := range all {
 		own.add(c.Loads[s.Level], 1)
-		streams += c.Streams
 		slowest = max(slowest, c.TokenSeconds)
 		lower += c.loadBelow(s.Level)
 		if c.loadBelow(s.Level) == 0 && !c.KeepsCache {
@@ -161,9 +148,6 @@ func Gather(all []Candidate, s Stream) (split Split) {
 		return Split{Needed: len(all)}
 	}
 	slices.SortFunc(all, s.compare)
-	if all[0].Slack > leastSlack && s.Pause == 0 && heuristic.Uses("slack-ends-gathering") {
-		return Split{Needed: len(all)}
-	}
 	// goal is in idle steps. By default, a token may take slowdown times as long as if the streams had all engines.
 	goal := slowdown * own.slowdownOf(1/float64(len(all)))
 	if idle := all[0].IdleStep; idle > 0 {
@@ -174,18 +158,8 @@ func Gather(all []Candidate, s Stream) (split Split) {
 	// The streams get the engines that lower priorities do not need, and as many as keep their paused conversations
 	// cached.
 	split.Needed = max(len(all)-int(math.Ceil(lowerSpread*lower)), unused, forCache, 1)
-	if all[0].SeeksIdleStep && heuristic.Uses("spread-for-idle-step") {
-		split.Needed = max(split.Needed, min(1+int(streams)/measuredStreams, len(all)))
-	}
 	for split.Needed < len(all) && !own.fitsOn(split.Needed, goal) {
 		split.Needed++
-	}
-	if !heuristic.Uses("overloaded-gathering") {
-		return split
-	}
-	fits := func(i int) bool { return all[i].Loads[s.Level].fitsOn(1, goal) }
-	for split.Overloaded < split.Needed/2 && !fits(split.Overloaded) && fits(split.Needed-1) {
-		split.Overloaded++
 	}
 	return split
 }

@@ -17,9 +17,9 @@ func TestStreamsGatherOnAsFewEnginesAsTheyNeed(t *testing.T) {
 		"the first stream":       {withBatch: 8, want: []int{0}},
 		"where the others are":   {own: Load{Duty: 0.2}, withBatch: 8, want: []int{5}},
 		"where the batch is not": {own: Load{Duty: 0.2}, withBatch: 6, want: []int{6, 7}},
-		"too much prefill":       {own: Load{Duty: 1.2}, withBatch: 8, want: []int{0, 1}},
-		"too few slots":          {own: Load{Fill: 0.9}, withBatch: 8, want: []int{0}},
-		"a low goal":             {own: Load{Duty: 0.2}, stream: Stream{Goal: 35 * time.Millisecond}, withBatch: 8, want: []int{0}},
+		"too much prefill":       {own: Load{Duty: 1.2}, withBatch: 8, want: []int{5, 0, 1}},
+		"too few slots":          {own: Load{Fill: 0.9}, withBatch: 8, want: []int{5, 0}},
+		"a low goal":             {own: Load{Duty: 0.2}, stream: Stream{Goal: 35 * time.Millisecond}, withBatch: 8, want: []int{5, 0}},
 		"a generous goal":        {stream: Stream{Goal: 10 * time.Second}, withBatch: 8, want: []int{0, 1, 2, 3, 4, 5, 6, 7}},
 		"long conversations":     {own: Load{Duty: 0.2, Turnover: 0.1}, stream: Stream{Pause: time.Minute}, withBatch: 8, want: []int{5, 0}},
 	} {
@@ -33,7 +33,7 @@ func TestStreamsGatherOnAsFewEnginesAsTheyNeed(t *testing.T) {
 		all[5].Loads[0] = c.own
 		split := Gather(all, c.stream)
 		var got []int
-		for _, c := range all[split.Overloaded:split.Needed] {
+		for _, c := range all[:split.Needed] {
 			got = append(got, c.Ref)
 		}
 		if !slices.Equal(got, c.want) {
@@ -62,16 +62,6 @@ func TestPausesFollowHitsAndMissesUntilConversationsStop(t *testing.T) {
 	p.AddMiss(0)
 	if afterHit != 15*time.Second || p.Longest(0) != firstPause || p.Longest(time.Hour) != 0 {
 		t.Errorf("%v after a hit, %v after a miss, and %v an hour later", afterHit, p.Longest(0), p.Longest(time.Hour))
-	}
-}
-
-func TestManyStreamsSpreadWhileTheirTimeAloneIsMeasured(t *testing.T) {
-	for seeks, want := range map[bool]int{false: 1, true: 4} {
-		s := State{Streams: 5, SeeksIdleStep: seeks}
-		s.Loads[2].Duty = 0.9
-		if got := Gather(slices.Repeat([]Candidate{{State: &s}}, 4), Stream{}).Needed; got != want {
-			t.Errorf("measuring is %v: 20 streams use %d engines, want %d", seeks, got, want)
-		}
 	}
 }
 

@@ -33,11 +33,8 @@ type Pacer struct {
 	debt, rate float64
 	// duty is rate as a fraction of the engine's time.
 	duty float64
-	// slack is State.Slack.
-	slack float64
-	// isHeld says that the last call of limit allowed lower priorities only leastDuty. hadRoom says that they were
-	// running and could have added more sequences.
-	isHeld, hadRoom bool
+	// isHeld says that the last call of limit allowed lower priorities only leastDuty.
+	isHeld bool
 
 	last, lastRead moment
 }
@@ -117,7 +114,7 @@ func (m *moment) prefillSince(earlier *moment, level int) (bytes float64) {
 // limit returns what lower priorities may add to the engine, whose current work is w.
 func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
 	p.advance(moment{Work: *w, at: now})
-	p.isHeld, p.hadRoom = false, false
+	p.isHeld = false
 	p.duty, p.rate = 0, 0
 	// Prompts are limited only while streams run, or their paused conversations have to stay cached. Sequences stay
 	// limited for linger.
@@ -143,7 +140,6 @@ func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
 	p.duty = max(duty, leastDuty)
 	p.rate = p.duty * p.stalls.speed
 	limit := room.Pacing{Below: room.First + room.Priority(p.level), Prefill: math.Inf(1), Sequences: sequences - float64(SequencesBelow(w, p.level))}
-	p.hadRoom = !p.isHeld && 0 < limit.Sequences && limit.Sequences < sequences
 	if limitsPrefill {
 		limit.Prefill = -p.debt
 	}
@@ -255,10 +251,6 @@ func (p *Pacer) settleDebt(now *moment, seconds float64) {
 	}
 	debt := p.debt + prefill - rate*seconds
 	p.debt = min(max(debt, -p.rate*burstSeconds), rate*maxDebtSeconds)
-	p.slack *= math.Exp(-seconds / stallMemory)
-	if p.hadRoom && p.debt > debt {
-		p.slack += min((p.debt-debt)/p.rate, seconds) / (stallMemory + seconds)
-	}
 }
 
 // isFarBelowGoal reports whether all streams have a configured goal that is met without pacing.
@@ -369,8 +361,5 @@ func (p *Pacer) readLoads(now, before *moment) {
 
 // State returns what Gather needs to know.
 func (p *Pacer) State() State {
-	return State{
-		Loads: p.loads, IdleStep: p.steps.idle.seconds, TokenSeconds: p.stalls.perToken(), Slack: p.slack, KeepsCache: p.keepsCache(p.last.at),
-		Streams: p.last.ByPriority[p.level].Streams, SeeksIdleStep: p.seeksIdleStep(),
-	}
+	return State{Loads: p.loads, IdleStep: p.steps.idle.seconds, TokenSeconds: p.stalls.perToken(), KeepsCache: p.keepsCache(p.last.at)}
 }

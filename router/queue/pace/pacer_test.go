@@ -283,19 +283,6 @@ func TestGoalThatTurnsGenerousEndsAllLimits(t *testing.T) {
 	}
 }
 
-func TestStreamsGatherOnlyWhileTheyHoldTheBatchBack(t *testing.T) {
-	for prompt, want := range map[int64]int{10_000: 1, 300: 2} {
-		r := newRig(0)
-		r.prompt = prompt
-		r.run(time.Minute)
-		s := r.State()
-		s.Loads[2].Fill = 0.8
-		if got := Gather([]Candidate{{State: &s}, {State: &s}}, Stream{}).Needed; got != want {
-			t.Errorf("beside prompts of %d bytes they use %d engines, want %d", prompt, got, want)
-		}
-	}
-}
-
 func TestBatchThatBeginsBesideRareEventsDoesNotFloodTheEngine(t *testing.T) {
 	r := newRig(0)
 	r.engine.PrefillRate = trueSpeed
@@ -404,7 +391,7 @@ func TestIdleStepDoesNotWaitForTheLastAnswersOfALargeBatch(t *testing.T) {
 	r := newRig(0)
 	r.running = slices.Concat(slices.Repeat([]int{200}, 250), slices.Repeat([]int{math.MaxInt}, 6))
 	r.run(20 * time.Second)
-	if r.State().SeeksIdleStep {
+	if r.seeksIdleStep() {
 		t.Error("6 of 256 answers keep the batch out")
 	}
 }
