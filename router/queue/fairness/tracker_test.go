@@ -147,7 +147,7 @@ func TestNoneOfManyAgentsYields(t *testing.T) {
 		for i := range 300 {
 			n.start(Identity{ID: uint64(1000 + i), Class: 5, Weight: 1}, Size{PromptTokens: int64(100 * i), Responses: 1, Streams: true}, 1)
 		}
-		n.start(Identity{ID: 99, Class: 5, Weight: 1}, Size{PromptTokens: 2e6, Responses: 1}, manyRequests-1)
+		n.start(Identity{ID: 99, Class: 5, Weight: 1}, Size{PromptTokens: 2e6, Responses: 1}, 7)
 		n.start(ann, Size{PromptTokens: 30_000, Responses: 1}, 12) // subagents
 		if contested := n.pass(10); contested > 0 {
 			t.Errorf("%d nodes: contested for %d s", count, contested)
@@ -246,5 +246,14 @@ func TestReportsAreBoundedAndIdleUsersAreForgotten(t *testing.T) {
 	n.pass(1)
 	if len(tracker.groups) > 0 {
 		t.Error("the idle group is kept")
+	}
+}
+
+func TestNodeFollowsAPeersContestUntilThatPeerFallsSilent(t *testing.T) {
+	n := newNodes(1)
+	n.start(ann, longPrompt, 1)
+	n.trackers[0].HandleReport("peer", &queuemsg.Message{Pool: "m", Users: &queuemsg.UserReport{IsContested: true}}, n.now)
+	if contested := n.pass(10); contested != int(reportLife/ReportInterval) {
+		t.Errorf("contested for %d s", contested)
 	}
 }
