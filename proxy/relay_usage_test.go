@@ -335,6 +335,23 @@ func TestAProviderIsAskedForAStreamsUsageUnlessItRejectsThat(t *testing.T) {
 	}, last.option())
 }
 
+func TestAProvidersModelsDifferInWhetherTheyTakeStreamOptions(t *testing.T) {
+	for _, order := range [][]string{{"big", "big-next", "big"}, {"big-next", "big", "big-next"}} {
+		var last lastRecord
+		inVirtualFleet(t, order[0], func(f *virtualFleet) {
+			var isStrict atomic.Bool
+			f.addProvider(backend.KindProvider, strictProvider(&isStrict))
+			for _, model := range order {
+				isStrict.Store(model == "big")
+				f.want(f.ask(chatPath, `{"model":"`+model+`","stream":true}`), 200)
+				if billed := last.Load().OutputTokens; model != "big" && billed != 777 {
+					f.Errorf("beside a strict model, %s is billed %d tokens", model, billed)
+				}
+			}
+		}, last.option())
+	}
+}
+
 func TestAResponseInAnUnreadableCodingIsInvalid(t *testing.T) {
 	atBothDoors(t, "zstd", func(f *virtualFleet) {
 		f.add("e", func(w http.ResponseWriter, r *http.Request) {

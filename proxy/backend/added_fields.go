@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"kvca/proxy/backend/dialect"
@@ -27,7 +26,7 @@ type FieldSupport struct {
 	engine     *reported.Latest
 	timeout    time.Duration // of a test request
 	rejectedAt sync.Map      // a time.Time for each fieldAtPath; the added fields and the endpoints bound it
-	takesUsage atomic.Bool   // see ReportUsageTaken
+	usage      sync.Map      // a usageSupport for each of a provider's listed models
 }
 
 // Rejects reports whether the engine is known to reject a request that has a field at a path.
@@ -56,19 +55,38 @@ func (f *FieldSupport) Test(ctx context.Context, field, path, model string) (isR
 	return true
 }
 
-const streamOptions = "stream_options"
+// usageSupport says whether a provider's model takes stream_options. An aggregator passes the field
+// on to each model's own vendor, so its models differ.
+type usageSupport struct {
+	isTaken    bool
+	rejectedAt time.Time
+}
 
-// ReportUsageTaken records that a provider has served a request that asked for its stream's usage.
-func (f *FieldSupport) ReportUsageTaken() { f.takesUsage.Store(true) }
+func (f *FieldSupport) usageOf(model string) usageSupport {
+	found, _ := f.usage.Load(model)
+	support, _ := found.(usageSupport)
+	return support
+}
 
-// TakesUsage reports whether ReportUsageTaken was called. Until then, any 400 may be caused by
-// stream_options, since not every provider names the field that it rejects.
-func (f *FieldSupport) TakesUsage() bool { return f.takesUsage.Load() }
-
-// ReportUsageRejected records that a provider has served a request only without stream_options. It
-// does nothing once the provider has taken the field, so that no client can switch off its counts.
-func (f *FieldSupport) ReportUsageRejected(path string) {
-	if !f.TakesUsage() {
-		f.rejectedAt.Store(fieldAtPath{streamOptions, path}, time.Now())
+// ReportUsageTaken records that a provider's model has served a request that asked for its stream's usage.
+func (f *FieldSupport) ReportUsageTaken(model string) {
+	if !f.TakesUsage(model) {
+		f.usage.Store(model, usageSupport{isTaken: true})
 	}
+}
+
+// TakesUsage reports whether ReportUsageTaken was called for the model. Until then, any 400 may be
+// caused by stream_options, since not every provider names the field that it rejects.
+func (f *FieldSupport) TakesUsage(model string) bool { return f.usageOf(model).isTaken }
+
+// ReportUsageRejected records that a provider's model has served a request only without stream_options. It
+// does nothing once the model has taken the field, so that no client can switch off its counts.
+func (f *FieldSupport) ReportUsageRejected(model string) {
+	if !f.TakesUsage(model) {
+		f.usage.Store(model, usageSupport{rejectedAt: time.Now()})
+	}
+}
+
+func (f *FieldSupport) rejectsUsage(model string) bool {
+	return time.Since(f.usageOf(model).rejectedAt) < rejectedFieldTime
 }

@@ -130,13 +130,13 @@ func (w *watcher) postponeProviderProbes(now time.Time) {
 	postpone(&w.nextScrape, w.ownScrapeAt, isBusy && !w.scrapedAt.IsZero())
 }
 
-// CountsIfAsked reports whether a stream at a path has usage only with stream_options.include_usage,
+// CountsIfAsked reports whether a model's stream at a path has usage only with stream_options.include_usage,
 // and the backend takes that field. OpenAI's API has it, but not every provider does.
-func (b *Backend) CountsIfAsked(path string) bool {
+func (b *Backend) CountsIfAsked(path, model string) bool {
 	if !b.IsProvider() {
 		return b.Dialect().CountsIfAsked(path)
 	}
-	return (path == "/v1/chat/completions" || path == "/v1/completions") && !b.Fields.Rejects(streamOptions, path)
+	return (path == "/v1/chat/completions" || path == "/v1/completions") && !b.Fields.rejectsUsage(model)
 }
 
 // versionHeader is required by Anthropic's API, and anthropicVersion is what its SDKs send.

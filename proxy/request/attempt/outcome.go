@@ -161,9 +161,9 @@ func (o *Outcome) MentionsID() bool { return idMention.Match(o.errorText()) }
 var quotedStreamOptions = regexp.MustCompile(`stream_options\\*["']: ?\{`)
 
 // RefusesStreamOptions reports whether a 4xx speaks of the member stream_options. One that only quotes the request does not.
-// A provider that has never taken the member need not name it.
-func (o *Outcome) RefusesStreamOptions() bool {
-	if o.isInvalid() && o.Cause != dialect.TooLong && o.Source.IsProvider() && !o.Source.Fields.TakesUsage() {
+// A provider whose model has never taken the member need not name it.
+func (o *Outcome) RefusesStreamOptions(model string) bool {
+	if o.isInvalid() && o.Cause != dialect.TooLong && o.Source.IsProvider() && !o.Source.Fields.TakesUsage(model) {
 		return true
 	}
 	return o.Status()/100 == 4 && bytes.Contains(quotedStreamOptions.ReplaceAll(o.errorText(), nil), []byte("stream_options"))

@@ -488,9 +488,9 @@ func (t *Try) noteUsageSupport() {
 	switch b := t.Outcome.Source; {
 	case !t.isProvider || !t.Outcome.Began():
 	case t.askedUsage:
-		b.Fields.ReportUsageTaken()
+		b.Fields.ReportUsageTaken(t.Prompt.Parsed.Model)
 	case t.past.WasUsageRefusedBy(b):
-		b.Fields.ReportUsageRejected(t.Call.Client.Endpoint.Path)
+		b.Fields.ReportUsageRejected(t.Prompt.Parsed.Model)
 	}
 }
 
@@ -499,12 +499,12 @@ func (t *Try) noteUsageSupport() {
 func wantsUsage(p *prompt.Prompt, b *backend.Backend) bool {
 	c := p.Call
 	takes := func(b *backend.Backend) bool {
-		return b != nil && b.CountsIfAsked(c.Client.Endpoint.Path)
+		return b != nil && b.CountsIfAsked(c.Client.Endpoint.Path, p.Parsed.Model)
 	}
 	if !p.Parsed.Stream || p.Parsed.IncludeUsage || c.Config.KeepStreamOptions || c.Client.IsForm() || !takes(b) {
 		return false
 	}
-	if c.OutOfReach != nil && b.IsProvider() && !b.Fields.TakesUsage() { // a data plane could not retry
+	if c.OutOfReach != nil && b.IsProvider() && !b.Fields.TakesUsage(p.Parsed.Model) { // a data plane could not retry
 		return false
 	}
 	mayGoElsewhere := c.OutOfReach != nil && c.Config.PickerFallbacks > 0

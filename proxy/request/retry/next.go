@@ -75,7 +75,7 @@ func (h *History) Next(r Result) Step {
 	if d.recoverPair() {
 		return SameModel
 	}
-	if r.AskedUsage && !r.Outcome.Spent && r.Outcome.RefusesStreamOptions() { // needs no budget: it happens once, before any work
+	if r.AskedUsage && !r.Outcome.Spent && r.Outcome.RefusesStreamOptions(r.Prompt.Parsed.Model) { // needs no budget: it happens once, before any work
 		d.failure.verdict = usageRefused
 		return SameModel
 	}
