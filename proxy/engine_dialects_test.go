@@ -706,7 +706,7 @@ func TestLoginTokensReachNoBackend(t *testing.T) {
 		f.add("e", in.serve)
 		for _, path := range []string{chatPath, "/own"} {
 			in.sent(f, "", path, chat("hi"), "Cf-Access-Jwt-Assertion", "login", "X-Auth-Request-Access-Token", "login",
-				"X-Forwarded-Access-Token", "login", "Cookie", "_oauth2_proxy_0=login; theme=dark; CF_Authorization=login")
+				"X-Zumo-Auth", "login", "X-Forwarded-Access-Token", "login", "Cookie", "_oauth2_proxy_0=login; theme=dark; CF_Authorization=login")
 			if strings.Contains(fmt.Sprint(in.header), "login") || path == "/own" && in.header.Get("Cookie") != "theme=dark" {
 				f.Errorf("%s: the engine got %v", path, in.header)
 			}

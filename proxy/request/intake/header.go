@@ -52,11 +52,11 @@ func (cl *Caller) dropUnsafeHeaders(h http.Header) {
 // that token, an engine could act as the user in other applications.
 func hasLoginToken(header string) bool {
 	switch header {
-	case "Cf-Access-Jwt-Assertion", "Cf-Access-Token", // Cloudflare Access
+	case "Cf-Access-Jwt-Assertion", "Cf-Access-Token", "Cf-Access-Client-Secret", // Cloudflare Access
 		"X-Forwarded-Access-Token", "X-Auth-Request-Access-Token", // oauth2-proxy
 		"X-Amzn-Oidc-Accesstoken", "X-Amzn-Oidc-Data", // AWS load balancers
-		"X-Ms-Token-Aad-Access-Token", "X-Ms-Token-Aad-Id-Token", "X-Ms-Token-Aad-Refresh-Token", // Azure
-		"X-Goog-Iap-Jwt-Assertion", "X-Pomerium-Jwt-Assertion", "X-Authentik-Jwt":
+		"X-Ms-Token-Aad-Access-Token", "X-Ms-Token-Aad-Id-Token", "X-Ms-Token-Aad-Refresh-Token", "X-Zumo-Auth", // Azure
+		"X-Goog-Iap-Jwt-Assertion", "X-Pomerium-Jwt-Assertion", "X-Pomerium-Authorization", "X-Authentik-Jwt":
 		return true
 	}
 	return false
