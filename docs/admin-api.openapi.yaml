@@ -981,6 +981,7 @@ components:
             others_longest_wait_s: { type: number, description: The longest wait of the row's other requests. }
         running: { type: integer, description: Requests that are at an engine. }
         waiting: { type: integer, description: Requests that have waited in the gateway for 0.1 s or more. }
+        over_limit: { type: integer, description: Further requests that wait for a concurrency limit. }
         longest_wait_s: { type: number }
         share: { type: [number, "null"], description: "Its part of all running requests, 0 to 1." }
     LastMinute:

@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"sync/atomic"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -197,6 +198,26 @@ func TestWhoIsRefusedHasNoBackendSearched(t *testing.T) {
 	if n := asked(); n != int64(len(g.engines))+1 {
 		t.Errorf("%d questions for who was not refused: want one to each backend, and the request", n)
 	}
+}
+
+func TestAFollowUpToAKnownResponseWaitsForItsLimit(t *testing.T) {
+	p := newPurse()
+	g := newRig(t, 4, with(func(c *rigConfig) {
+		c.Tenants = people{"a": {Name: "a", Limits: quota.Limit{Concurrent: 1}, QueueWait: time.Minute}}
+		c.Limiter = tenant.NewLimiter(p, nil)
+	}))
+	g.keepers()
+	id := member(read(t, g.post("/v1/responses", `{"model":"m","input":"hi"}`, "Authorization", "Bearer a")), "id")
+	g.await("the first request has ended", func() bool { return g.proxy.InFlight() == 0 })
+	p.Acquire(t.Context(), "a", quota.Limit{}, 0)
+	p.most["a"] = 1
+	var followUp sync.WaitGroup
+	defer followUp.Wait()
+	followUp.Go(func() {
+		g.expect(200, "/v1/responses", `{"model":"m","input":"more","previous_response_id":`+id+`}`, "Authorization", "Bearer a")
+	})
+	g.await("the follow-up waits", func() bool { return g.proxy.env.Accounts.Overview(nil).Total.OverLimit == 1 })
+	p.Release("a")
 }
 
 // A client that lost its stream asks for the rest of it by the id that it has seen.

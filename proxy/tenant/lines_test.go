@@ -2,6 +2,9 @@ package tenant
 
 import (
 	"testing"
+	"time"
+
+	"kvca/state/quota"
 )
 
 func TestALineIsBoundedInLengthAndBytes(t *testing.T) {
@@ -18,5 +21,19 @@ func TestALineIsBoundedInLengthAndBytes(t *testing.T) {
 	}
 	if l.leave(large); l.bytes != 0 || len(l.byKey) != 1 || !l.byKey["flood"][1].goesFirst {
 		t.Errorf("%d lines are left, with %d bytes", len(l.byKey), l.bytes)
+	}
+}
+
+func TestANewRequestDoesNotOvertakeTheLine(t *testing.T) {
+	l := NewLimiter(NewLocal(func() time.Duration { return 0 }), nil)
+	r := Request{Tenant: &Tenant{Name: "acme", Limits: quota.Limit{Concurrent: 1}}, MayWait: true}
+	earlier := &waiter{}
+	l.lines.join(earlier, "acme", 1) // another node has made room, and this waiter has yet to notice
+	if _, refusal := l.Book(t.Context(), Permit{}, r); refusal == nil || !refusal.MayWait {
+		t.Errorf("behind a waiter, the result is %+v", refusal)
+	}
+	l.lines.leave(earlier)
+	if _, refusal := l.Book(t.Context(), Permit{}, r); refusal != nil {
+		t.Errorf("without a waiter, the result is %+v", refusal)
 	}
 }

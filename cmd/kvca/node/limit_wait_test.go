@@ -73,6 +73,40 @@ func TestWaitersSeeARaisedLimitAndARevokedKey(t *testing.T) {
 	})
 }
 
+func TestStatusCountsTheRequestsThatWaitForALimit(t *testing.T) {
+	inTeamCluster(t, "per_user: {concurrent: 1}", "", func(t *testing.T, c *teamCluster) {
+		defer c.begin("a", 9, ann)()
+		time.Sleep(500 * time.Millisecond)
+		var status clusterstatus.Status
+		json.Unmarshal(getAdmin(c.nodes[1].Node, "/cluster/status").Body.Bytes(), &status)
+		if total := status.Usage.Total; total.Running != 1 || total.Waiting != 0 || total.OverLimit != 8 {
+			t.Errorf("status has %+v", total)
+		}
+	})
+}
+
+func TestAnAgentThatWaitsForItsLimitLeavesTheCacheToOthers(t *testing.T) {
+	inOperatedFleet(t, func(f *operatedFleet) {
+		f.writeKeys("team", "dev, limits: {concurrent: 1}")
+		f.startWithSmallCache(withKeys + "\nsession_wait: 10m")
+		askLarge := func(key string, id uint64, answer int) int {
+			g := patientAgents(key, 1)
+			g.prompt, g.answer = smallCacheTokens*6/10, answer
+			return f.ask(g, id, 0)
+		}
+		f.clients.Go(func() { askLarge("team", 1, 1000) })
+		time.Sleep(5 * time.Second)
+		f.clients.Go(func() { askLarge("dev", 2, 10) }) // waits for the cache, and meanwhile loses its turn at the limit
+		time.Sleep(5 * time.Second)
+		f.clients.Go(func() { f.ask(clientGroup{key: "dev", prompt: 50, answer: 15_000, stream: true}, 3, 0) })
+		time.Sleep(3 * time.Minute)
+		began := time.Now()
+		if status := askLarge("team", 4, 10); status != http.StatusOK || time.Since(began) > 20*time.Second {
+			f.Errorf("another tenant's agent got %d after %v", status, time.Since(began))
+		}
+	})
+}
+
 func TestStatusAndRequestsNameTheUserWhoFloods(t *testing.T) {
 	inTeamCluster(t, "per_user: {requests_per_second: 0.1, burst: 20s, concurrent: 1}", "", func(t *testing.T, c *teamCluster) {
 		c.begin("b", 1, bob)()

@@ -136,7 +136,7 @@ func TestEachPersonGetsTwoConcurrentRequestsAcrossThreeNodes(t *testing.T) {
 		"a proxy without a name":  {sender{"proxy", []string{"X-Tenant", "devs", "X-User", ""}}, "the unidentified clients of the tenant devs"},
 		"anonymous clients":       {sender{"client", []string{"X-User", "forged-#"}}, "the unidentified clients of the tenant anonymous"},
 	}
-	inTeamCluster(t, "per_user: {concurrent: 2}, queue_wait: 1ms", "", func(t *testing.T, c *teamCluster) {
+	inTeamCluster(t, "per_user: {concurrent: 2}", "reject_over_limit: true\n", func(t *testing.T, c *teamCluster) {
 		for range 2 { // the second time shows that finished requests no longer count
 			results := make(map[string]func() []string)
 			for name, p := range persons {
@@ -160,7 +160,7 @@ func TestRefusalNamesTheTenantOrItsModel(t *testing.T) {
 		"limits: {concurrent: 2}":         "for the tenant devs as a whole",
 		"per_model: {m: {concurrent: 2}}": "for the tenant devs on the model m",
 	} {
-		inTeamCluster(t, limits+", per_user: {concurrent: 2}, queue_wait: 1ms", "", func(t *testing.T, c *teamCluster) {
+		inTeamCluster(t, limits+", per_user: {concurrent: 2}", "reject_over_limit: true\n", func(t *testing.T, c *teamCluster) {
 			ofAnn := c.begin("ann", 2, sender{"client", []string{"Authorization", keyOf("ann")}})
 			wantFailures(t, "bob", c.begin("bob", 3, sender{"client", []string{"Authorization", keyOf("bob")}})(), 3, "429", want)
 			wantFailures(t, "ann", ofAnn(), 0, "", "")

@@ -346,6 +346,9 @@ func (p *page) usage(u *accounting.Overview, most int, details bool) {
 func (p *page) requests(u *accounting.Overview) {
 	p.paragraph()
 	p.text("Requests to all nodes: %d in the last minute, %d running, %d waiting.", u.Total.Requests, u.Total.Running, u.Total.Waiting)
+	if u.Total.OverLimit > 0 {
+		p.text("Requests that wait for a concurrency limit: %d.", u.Total.OverLimit)
+	}
 	p.lackingNodes(u.Lacks)
 }
 

@@ -182,16 +182,16 @@ func (r *reader) pinStoredResponse() error {
 	if signed == "" {
 		return nil
 	}
-	if err := r.checkLimits(false); err != nil { // a search is work for the backends
-		return err
-	}
 	id, signers := stored.Unsigned(signed), r.findSigners(signed)
 	if len(signers) > 0 {
 		r.Backends = signers
 	} else if r.Call.OwnsResponses() && !r.ownsResponse(id) {
 		return stored.NotFound(signed, param)
 	}
-	b, err := r.Call.Env.Responses.Find(r.client.Request.Context(), stored.Query{ID: id, Tenant: r.Call.Caller.Name(), Among: r.Backends, Header: r.client.SearchHeader()})
+	b, err := r.Call.Env.Responses.Find(r.client.Request.Context(), stored.Query{
+		ID: id, Tenant: r.Call.Caller.Name(), Among: r.Backends, Header: r.client.SearchHeader(),
+		BeforeSearch: func() error { return r.checkLimits(false) },
+	})
 	switch {
 	case err != nil:
 		return err

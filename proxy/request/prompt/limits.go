@@ -42,7 +42,7 @@ func (p *Prompt) checkLimits(mayWait bool) error {
 // for hours. A request that has failed at one model gets that error rather than wait for another.
 func (p *Prompt) mayWaitForLimits() bool {
 	e := p.Call.Client.Endpoint
-	return e.Computes && !e.Socket && !p.Call.UnloadsModel() && p.Call.Record.Attempts == 0
+	return e.Computes && !e.Socket && !p.Call.UnloadsModel() && p.Call.Record.Attempts == 0 && !p.Call.Config.RejectOverLimit
 }
 
 func (p *Prompt) limitRequest() tenant.Request {

@@ -149,6 +149,8 @@ type Config struct {
 	// ClientTimeout stands for the tenant.Tenant.ClientTimeout of requests without one. Too long lets router.AutoSessionWait hold turns
 	// until their clients fail. Default 0: each request's headers tell it.
 	ClientTimeout time.Duration
+	// RejectOverLimit gives a request over a concurrency limit 429 at once. Default false: it waits.
+	RejectOverLimit bool
 	// EnginePriority tells engines each request's priority, 0 or 100, as the
 	// tenant's is, in the header X-Gateway-Priority.
 	EnginePriority bool

@@ -170,6 +170,8 @@ type Query struct {
 	ID, Tenant string
 	Among      []*fleet.Backend
 	Header     http.Header // for the backends that are asked
+	// BeforeSearch may reject a search, which is work for the backends. It may be nil.
+	BeforeSearch func() error
 }
 
 // Find returns the backend that stores a response, or nil if none does. It returns an error
@@ -186,6 +188,11 @@ func (p *Locator) Find(ctx context.Context, q Query) (*fleet.Backend, error) {
 		return among[0], nil // its own answer says best whether it does
 	case !validResponseID(id), p.isAbsent(id, time.Now()):
 		return nil, nil
+	}
+	if q.BeforeSearch != nil {
+		if err := q.BeforeSearch(); err != nil {
+			return nil, err
+		}
 	}
 	b, v := p.search(ctx, id, among, q.Header)
 	p.results.WithLabelValues(v.String()).Inc()

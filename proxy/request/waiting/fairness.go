@@ -134,7 +134,7 @@ func (s *Service) learnOutcome(r *observe.Record, counted *fairness.Request) {
 	}
 	o := fairness.Outcome{
 		ComputedTokens: max(r.PromptTokens-max(r.CachedTokens, 0), 0), OutputTokens: max(r.OutputTokens, 0),
-		Name: fairness.Name{Tenant: r.Tenant, Key: r.Key, KeyNote: r.KeyNote},
+		Name: fairness.Name{Tenant: r.Tenant, Key: r.Key},
 	}
 	if len(r.User) <= maxUserName {
 		o.Name.User = r.User

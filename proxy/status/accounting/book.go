@@ -294,6 +294,8 @@ type flight struct {
 	InFlight    int64         `json:"in_flight,omitempty"`
 	Waiting     int64         `json:"waiting,omitempty"`
 	LongestWait time.Duration `json:"longest_wait,omitempty"`
+	// OverLimit requests wait for their own limits, and are in no other count.
+	OverLimit int64 `json:"over_limit,omitempty"`
 	// LongestNonFlexWait holds only beside FlexWaiting: see nonFlexWait.
 	FlexRunning        int64         `json:"flex_running,omitempty"`
 	FlexWaiting        int64         `json:"flex_waiting,omitempty"`
@@ -314,14 +316,16 @@ func (f *flight) add(other flight) {
 	f.FlexWaiting += other.FlexWaiting
 	f.InFlight += other.InFlight
 	f.Waiting += other.Waiting
+	f.OverLimit += other.OverLimit
 	f.LongestWait = max(f.LongestWait, other.LongestWait)
 }
 
-// eachFlight calls do for each open entry that its limits have admitted. b.mu is held.
+// eachFlight calls do for each open entry. b.mu is held.
 func (b *Book) eachFlight(do func(Pair, flight)) {
 	now := time.Since(b.started)
 	for _, e := range b.open {
 		if e.isOverLimit.Load() {
+			do(e.pair, flight{OverLimit: 1})
 			continue
 		}
 		f := flight{InFlight: 1}

@@ -66,6 +66,8 @@ type Row struct {
 	Running     int64   `json:"running"`
 	Waiting     int64   `json:"waiting"`
 	LongestWait float64 `json:"longest_wait_s"`
+	// OverLimit requests wait for a concurrency limit. They are not among Waiting.
+	OverLimit int64 `json:"over_limit,omitempty"`
 	// Share is its part of all running requests. It is nil while none runs.
 	Share *float64 `json:"share"`
 	// Flex has those of the requests that have asked to give way. It is zero unless some of them wait.
@@ -152,7 +154,7 @@ func (t tallies) isValid() bool {
 		if one == nil || !isCount(one.InFlight) || !isCount(one.Waiting) || one.Waiting > one.InFlight {
 			return false
 		}
-		if !isCount(one.FlexRunning) || !isCount(one.FlexWaiting) || one.FlexWaiting > one.Waiting {
+		if !isCount(one.OverLimit) || !isCount(one.FlexRunning) || !isCount(one.FlexWaiting) || one.FlexWaiting > one.Waiting {
 			return false
 		}
 		for _, n := range one.Counts {
@@ -214,7 +216,7 @@ func (t *tally) row(name string, total *tally) Row {
 		Name: name, Requests: c.requests(), Failed: c[Failed], Refused: c[Refused], Invalid: c[Invalid], Abandoned: c[Abandoned],
 		PromptTokens: c[PromptTokens], CachedTokens: c[CachedTokens], OutputTokens: c[OutputTokens], EstimatedTokens: c[EstimatedTokens],
 		FirstTokenP50: t.firstTokenMS(.5), FirstTokenP90: t.firstTokenMS(.9),
-		Running: t.InFlight - t.Waiting, Waiting: t.Waiting, LongestWait: t.LongestWait.Round(shortestWait).Seconds(),
+		Running: t.InFlight - t.Waiting, Waiting: t.Waiting, OverLimit: t.OverLimit, LongestWait: t.LongestWait.Round(shortestWait).Seconds(),
 	}
 	if c[LaterTokens] > 0 {
 		r.TimePerToken = new(float64(c[LaterTokenMicros]/c[LaterTokens]) / 1000)

@@ -22,13 +22,14 @@ func yieldingUsers(f *Fleet) (found []Finding) {
 	return found
 }
 
-// listUsers leaves out the names of end users, because findings are logged.
+// listUsers leaves out users' names and keys' notes, because any host may read the findings. The
+// table of users in status has them.
 func listUsers(users []fairness.Name) string {
 	var labels []string
 	for _, u := range users {
 		label := cmp.Or(u.Tenant, "a client")
-		if key := cmp.Or(u.KeyNote, u.Key); key != "" {
-			label += " (key " + key + ")"
+		if u.Key != "" {
+			label += " (key " + u.Key + ")"
 		}
 		if u.User != "" {
 			label = "an end user of " + label

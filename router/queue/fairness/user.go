@@ -56,7 +56,7 @@ type Outcome struct {
 }
 
 // Name says who a user is. Its fields are as in the access log.
-type Name struct{ Tenant, Key, KeyNote, User string }
+type Name struct{ Tenant, Key, User string }
 
 // user is one user's use of a group through this node. Tracker.mu guards it.
 type user struct {

@@ -23,7 +23,7 @@ var (
 	// learnedOptions are taken from the cluster, and compared too. Each must be reloadable, and none may name a file.
 	learnedOptions = []string{
 		"share-responses", "share-caches", "steering", "steering-field", "engine-priority", "trusted-proxy", "tenant-header", "user-header", "allow-origin",
-		"path", "path-prefix", "session-header", "session-wait", "client-timeout", "max-active", "time-per-token", "queue-size", "queue-bytes", "queue-wait",
+		"path", "path-prefix", "session-header", "session-wait", "client-timeout", "max-active", "time-per-token", "queue-size", "queue-bytes", "queue-wait", "reject-over-limit",
 		"policy", "model-policy", "group-share", "alias", "fallback", "overflow", "same-vocabulary", "picker-fallbacks", "kv-lease",
 		"drop-system-line", "cbr-out", "cbr-in", "cbr-behind", "cbr-order",
 		"max-body-bytes", "upload-idle", "write-idle", "stream-keepalive", "stream-idle", "first-output-timeout",

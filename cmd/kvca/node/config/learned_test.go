@@ -39,7 +39,7 @@ var learnedExamples = map[string][]string{
 	"same-vocabulary": {"m=x"}, "overflow": {"m"}, "tenant-header": {"X-Tenant"}, "user-header": {"X-User"},
 	"kv-lease": {"8s"}, "drop-system-line": {"Time:"}, "cbr-out": {"o"}, "cbr-in": {"m=i"}, "cbr-behind": {"b"}, "cbr-order": {"m=tools-first"},
 	"max-body-bytes": {"1MiB"}, "upload-idle": {"30m"}, "write-idle": {"3s"}, "stream-keepalive": {"4s"}, "stream-idle": {"5s"},
-	"first-output-timeout": {"6s"}, "max-websockets": {"3"}, "websocket-idle": {"7s"}, "keep-stream-options": {"true"}, "cut-prompts": {"true"},
+	"first-output-timeout": {"6s"}, "max-websockets": {"3"}, "websocket-idle": {"7s"}, "keep-stream-options": {"true"}, "cut-prompts": {"true"}, "reject-over-limit": {"true"},
 }
 
 func loadFlags(t *testing.T, flags ...map[string][]string) *Settings {

@@ -126,6 +126,8 @@ func (s *Settings) queueOptions() []*Option {
 			size(&s.Access.Queue.MaxBytes, 1<<20, 1<<40).withDefault("256MiB").reloadable(),
 		newOption("queue-wait", "how long a request may wait in the queue, unless its tenant has a queue_wait; under --max-active it is then rejected with 429, and otherwise sent to an engine; auto: 5m, or 30s under --max-active except for lower priorities, flex, embeddings and reranking").
 			queueWait(&s.Access.Queue).withDefault("auto").reloadable(),
+		newOption("reject-over-limit", "reject a request over a concurrent limit with 429 immediately, instead of letting it wait").
+			toggle(&s.Proxy.RejectOverLimit).reloadable(),
 	}
 }
 

@@ -141,6 +141,7 @@ var optionFeatures = []feature{
 		s.set(d, "queue-size", 2, 8)
 		s.set(d, "queue-bytes", "1MiB", "256MiB")
 	}},
+	{"reject-over-limit", 0.5, func(s *scenario, _ dice) { s.settings["reject-over-limit"] = true }},
 	{"client-timeout", 1, func(s *scenario, d dice) { s.set(d, "client-timeout", "1m", "2m", "10m") }},
 	{"session-wait", 3, func(s *scenario, d dice) { s.set(d, "session-wait", "3s", "20s", "1m", "0s", "auto") }},
 	{"policy", 1, func(s *scenario, d dice) {
