@@ -74,7 +74,7 @@ func (a *Answers) countStreams(c PromptClass, streams int64, begins time.Duratio
 // truncated is ignored, because it says nothing about other responses.
 func (a *Answers) Add(c PromptClass, tokens, limit int64) {
 	if limit > 0 && tokens >= limit {
-		if usual, _ := a.ofEnded(c, 0); float64(limit) < usual {
+		if usual, _ := a.ofEnded(Query{Class: c}); float64(limit) < usual {
 			return
 		}
 	}
@@ -85,14 +85,14 @@ func (a *Answers) Add(c PromptClass, tokens, limit int64) {
 	}
 }
 
-// ofEnded is withPrior for a class. Before any response has ended, the prior is at least half of the limit.
-func (a *Answers) ofEnded(c PromptClass, limit int64) (tokens, answers float64) {
-	guess := float64(defaultOutputTokens)
-	if !a.all.Known() && !a.classes[c].lengths.Known() {
-		guess = max(guess, float64(min(limit, maxOutputTokens))/2)
+// ofEnded is withPrior for q's class. Before any response has ended, the prior is at least half of the limit.
+func (a *Answers) ofEnded(q Query) (tokens, answers float64) {
+	guess := max(q.Guess, defaultOutputTokens)
+	if !a.all.Known() && !a.classes[q.Class].lengths.Known() {
+		guess = max(guess, float64(min(q.Limit, maxOutputTokens))/2)
 	}
 	ofAll, _ := withPrior(&a.all, guess)
-	return withPrior(&a.classes[c].lengths, ofAll)
+	return withPrior(&a.classes[q.Class].lengths, ofAll)
 }
 
 // Query describes the request whose response length is wanted.
@@ -100,6 +100,8 @@ type Query struct {
 	Class PromptClass
 	// Limit is the client's token limit, or 0.
 	Limit int64
+	// Guess is the prior in tokens, if it is above the default. Responses that have ended soon outweigh it.
+	Guess float64
 	// StepSeconds is as in Snapshot. At 0, running streams don't count, and Now is not needed.
 	StepSeconds float64
 	Now         time.Duration
@@ -109,7 +111,7 @@ type Query struct {
 func (a *Answers) Expected(q Query) float64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	tokens, answers := a.ofEnded(q.Class, q.Limit)
+	tokens, answers := a.ofEnded(q)
 	// The tokens that running streams have so far are a lower bound, so they can only raise the mean.
 	if c := &a.classes[q.Class]; c.streams > 0 && q.StepSeconds > 0 {
 		written := (time.Duration(c.streams)*q.Now - c.begins).Seconds() / q.StepSeconds

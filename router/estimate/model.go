@@ -23,7 +23,8 @@ type Model struct {
 	bytesPerToken, prefillRate average.Mean
 	step                       stepTime
 	agentsGoOn, chatsGoOn      average.Mean
-	logInterval                average.Mean // the logarithm of the seconds between a session's turns
+	logInterval                average.Mean  // the logarithm of the seconds between a session's turns
+	groupSize                  atomic.Uint64 // the bits of GroupSize
 }
 
 // These defaults apply until there are measurements.
@@ -169,6 +170,15 @@ func (m *Model) KnowsSteps() bool {
 	_, learned := m.PrefillRate()
 	return learned && m.step.fit.Load() != nil
 }
+
+// AddSample counts a request that is the nth with the same first prompt. Of two concurrent calls, one may be lost.
+func (m *Model) AddSample(n int) {
+	const decay = 1 - 1.0/128 // per sample, so that smaller groups replace a large one
+	m.groupSize.Store(math.Float64bits(max(decay*m.GroupSize(), float64(n))))
+}
+
+// GroupSize returns how many samples of one prompt have recently arrived together, or 0 if none have.
+func (m *Model) GroupSize() float64 { return math.Float64frombits(m.groupSize.Load()) }
 
 // AddFirstTurn records a turn that starts a session.
 func (m *Model) AddFirstTurn(agent bool) { m.goOn(agent).Add(sessionGoesOn, 0) }

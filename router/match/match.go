@@ -56,9 +56,9 @@ type Match struct {
 	// Shared is the length of the shared prefix, in bytes of CBR.
 	Shared  int64
 	Sharers int // the number of different continuations of the shared prefix
-	// IsSample is true if the request starts a conversation, and another request with the same prompt is waiting for
-	// its prefill.
-	IsSample bool
+	// Samples is the number of requests that start a conversation with this same prompt and are waiting for its
+	// prefill, including this request. It is 0 if there is no other such request.
+	Samples int
 	// IndexMatches has the KV index's result for each eligible backend. It is empty if the index was not used.
 	IndexMatches []IndexMatch
 	Ratio        float64 // the prompt's bytes of CBR per token; valid only with IndexMatches
@@ -98,7 +98,7 @@ func (m *Match) Find(req *query.Query, set *eligible.Set, sharers []ClaimedPrefi
 	m.findSharedPrefix()
 	m.findMark()
 	m.computeCached()
-	m.IsSample = m.isSample()
+	m.Samples = m.countSamples()
 	m.Session.find(req, set, m.holdings())
 	for _, s := range sharers {
 		m.Walk.RaiseFan(s.Blocks, s.Requests)
@@ -208,11 +208,16 @@ func (m *Match) IsReplica(s state.BackendNumber) bool {
 	return m.Walk.Divergence > 0 && m.Walk.Matched(s) >= m.Walk.Divergence
 }
 
-// isSample reports whether the request starts a conversation, and its whole prompt is expected on some backend but not
-// yet confirmed by a response.
-func (m *Match) isSample() bool {
+// countSamples returns the value of Samples. A request is a further sample if its whole prompt is expected on some
+// backend but not yet confirmed by a response. Call it before claims raise the fan, because a claim also counts the
+// requests that share only the start of the prompt.
+func (m *Match) countSamples() int {
 	blocks := len(m.req.Chain)
-	return m.req.Work == query.WorkAnswer && m.req.Phase != cbr.FollowUp && m.Walk.Divergence < blocks && m.Longest >= int64(blocks*m.tables.BlockSize)
+	isPending := m.Walk.Divergence < blocks && m.Longest >= int64(blocks*m.tables.BlockSize)
+	if !isPending || m.req.Work != query.WorkAnswer || m.req.Phase == cbr.FollowUp {
+		return 0
+	}
+	return int(m.Walk.Fan[blocks-1]) + 1
 }
 
 // sharedFan is the number of continuations from which a prefix counts as shared. Two are not enough, because a retry or

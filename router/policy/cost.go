@@ -188,12 +188,12 @@ func (o *Offer) readPrefix() cost.Prefix {
 	m := o.match
 	p := cost.Prefix{Longest: m.Longest, Shared: m.Shared, Sharers: m.Sharers}
 	// A prefix that is still being prefilled is in use now, and the block map has no time of last use for it.
-	if int64(m.Walk.Divergence*o.tables.BlockSize) >= m.Shared && !m.IsSample {
+	if int64(m.Walk.Divergence*o.tables.BlockSize) >= m.Shared && m.Samples == 0 {
 		// Peers rarely report that they have used a prefix again, so the block map shows only this node's share of the uses.
 		p.IdleSeconds = m.Walk.Idle.Seconds() / float64(o.tables.Loads.NodeCount())
 	}
 	// All candidates run the same model. An engine saves a checkpoint at the end of each prompt, which its samples hit.
-	p.NeedsCheckpoint = o.set.Backends[0].Described().Layout.Checkpoints && !m.IsSample
+	p.NeedsCheckpoint = o.set.Backends[0].Described().Layout.Checkpoints && m.Samples == 0
 	return p
 }
 
@@ -264,12 +264,23 @@ func (o *Offer) readResidents(m *fleet.Model) {
 	}
 }
 
-// sampleTokens returns the value of cost.Request.SampleTokens.
+// reasoningTokens is the assumed response length for a large group of samples. Such groups are mostly the rollouts of
+// a reasoning model.
+const reasoningTokens = 3000
+
+// sampleTokens returns the value of cost.Request.SampleTokens. The first step of a training run is routed before any
+// response has ended, so its lengths must be guessed. The guess rises from 0 to reasoningTokens as the groups grow from
+// one to two samples per backend. Each copy of the prompt then serves two samples, which halves the cost of a wrong
+// guess.
 func (o *Offer) sampleTokens(m *fleet.Model) float64 {
-	if !o.match.IsSample {
+	if o.match.Samples == 0 {
 		return 0
 	}
-	return m.Answers.Expected(estimate.Query{Class: o.req.Class(), Limit: o.req.MaxOutputTokens})
+	q := estimate.Query{Class: o.req.Class(), Limit: o.req.MaxOutputTokens}
+	if heuristic.Uses("large-groups") {
+		q.Guess = reasoningTokens * min(m.GroupSize()/float64(len(o.set.Facts))-1, 1)
+	}
+	return m.Answers.Expected(q)
 }
 
 // livePauses determines how long another conversation counts as active after its last turn, in multiples of the pause

@@ -72,10 +72,12 @@ func TestSamplesPartOnlyIfTheirAnswersAreLong(t *testing.T) {
 		samples, prompt  int
 		wantLastTogether bool
 	}{
-		"long answers":    {answer: 2000, samples: 4, prompt: 6000},
-		"short answers":   {answer: 100, samples: 4, prompt: 6000, wantLastTogether: true},
-		"a long prompt":   {answer: 2000, samples: 4, prompt: 100_000, wantLastTogether: true},
-		"unknown answers": {samples: 4, prompt: 6000, wantLastTogether: true},
+		"long answers":                   {answer: 2000, samples: 4, prompt: 6000},
+		"short answers":                  {answer: 100, samples: 4, prompt: 6000, wantLastTogether: true},
+		"a long prompt":                  {answer: 2000, samples: 4, prompt: 100_000, wantLastTogether: true},
+		"a first, small group":           {samples: 4, prompt: 6000, wantLastTogether: true},
+		"a first, large group":           {samples: 8, prompt: 6000},
+		"short answers in a large group": {answer: 100, samples: 8, prompt: 6000, wantLastTogether: true},
 	} {
 		g := routertest.New(t, 4, nil)
 		if c.answer > 0 {

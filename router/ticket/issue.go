@@ -103,6 +103,9 @@ func (r *planReader) newTicket(g ledger.Grant) *Ticket {
 	r.bookModel(t)
 	_, contextBytes := req.ExpectedAnswer()
 	r.Tables.Loads.JoinBatch(t.id, int64(contextBytes), r.Query.Now)
+	if r.Match.Samples > 0 {
+		m.AddSample(r.Match.Samples)
+	}
 	load := r.Offer.BookedLoad(chosen)
 	t.timing = r.startTiming(chosen, m, load)
 	r.openSession(t)

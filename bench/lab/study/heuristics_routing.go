@@ -38,6 +38,10 @@ var costHeuristics = []heuristicNeed{
 		workload: "rollouts with long responses on busy engines", test: "./router/ticket TestSamplesPartOnlyIfTheirAnswersAreLong",
 	},
 	{
+		name: "large-groups", does: "expects long responses to a large group of samples until some have ended",
+		workload: "the first step of a training run", test: "./router/ticket TestSamplesPartOnlyIfTheirAnswersAreLong",
+	},
+	{
 		name: "last-model", does: "prefers the backend that served the model last, if it does not report its loaded models",
 		workload: "two mlx-lm servers with two models", test: "./proxy TestModelStaysWhereItHasLastRunUnlessThatIsBusy",
 	},

@@ -7,6 +7,9 @@
 //
 // Each program brings its own simulated engines. A change that makes those slower shows as a regression too, and is then a known loss.
 //
+// Two tests need no release: session admission is compared with --session-wait 0, and rollouts with the policy
+// least-request.
+//
 //	make regressions RUN=Routing FROM=1000
 //	make regressions RUN=Routing/agents
 package routingtest

@@ -130,6 +130,7 @@ func (s situation) compare(t *testing.T, seed uint64, figures *regression.Figure
 	figures.AddCost(s.name+": the mean answer", release.AnswerS, current.AnswerS)
 	figures.AddCost(s.name+": the mean first token", max(release.TTFT.Mean, quickSeconds), max(current.TTFT.Mean, quickSeconds))
 	figures.AddCost(s.name+": the computed prompt tokens", 1-release.HitRate, 1-current.HitRate)
+	figures.AddGain(s.name+": the throughput", release.RequestsPerS, current.RequestsPerS)
 	return current.AnswerS / release.AnswerS
 }
 
