@@ -47,7 +47,7 @@ type Config struct {
 	Link net.Listener
 	// WrapConn makes the links' sockets cheaper to use, and may be nil. See link.Config.
 	WrapConn func(net.Conn) net.Conn
-	// Advertise is the host by which others reach this node; empty for that of
+	// Advertise is the host by which others reach this node; empty for the host of
 	// the listeners.
 	Advertise string
 	// Join are addresses of other nodes' gossip, HOST:PORT; a name may resolve to

@@ -126,9 +126,10 @@
 // pass slow frames to those workers. A link's reader itself applies a delta of up to 4 KiB (smallDelta) if the peer's
 // inbox is idle, so a reservation can wait behind such deltas, but not while a larger one or a page is applied.
 //
-// Reserve, Release and Learn run on the caller's goroutine. The first two read the [View] without a lock.
-// The lock order is peerManager.mu, fallbackState.mu, ownership.mu, calls.mu, Peer.mu, the locks of
-// announcements, and last those of the outbox, the ledger, the block map and the links.
+// Reserve, Release and Learn run on the caller's goroutine. The first two read the [View] without a
+// lock. The lock order is peerManager.mu, fallbackState.mu, ownership.mu, calls.mu, Peer.mu, the
+// locks of announcements, and last the locks of the outbox, the ledger, the block map and the
+// links.
 //
 // # Bounds
 //

@@ -41,7 +41,7 @@ func (h *Host) Backend(key uint64) (id string, number state.BackendNumber, ok bo
 	return "", 0, false
 }
 
-// BackendRef returns that of the backend with a key, or the zero value.
+// BackendRef returns the reference to the backend with a key, or the zero value.
 func (h *Host) BackendRef(key uint64) BackendRef { return BackendRef{h.c.backends.withKey(key)} }
 
 // LiveMembers lists the other live members that have a Peer. The list must not be changed.

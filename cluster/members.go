@@ -261,7 +261,7 @@ func (h linkHandler) Frame(l *link.Peer, kind byte, body []byte) {
 
 // Description is what the core needs to know of a peer.
 type Description struct {
-	// Keys are those of its backends. Only a node that has a backend owns it.
+	// Keys are the keys of its backends. Only a node that has a backend owns it.
 	Keys []uint64
 	// IsSyncing says that it is ready only because its time ran out, and still lacks the cluster's map.
 	IsReady, IsSyncing bool

@@ -216,8 +216,8 @@ func (v *View) OwnerOf(key uint64) (p *Peer, own bool) {
 // alone reports whether this is the only node.
 func (v *View) alone() bool { return len(v.names) == 1 }
 
-// owner returns the index of a backend's owner. A number that the view lacks, such as that of a backend that
-// was just removed, belongs to this node.
+// owner returns the index of a backend's owner. A number that the view lacks, such as the number of
+// a backend that was just removed, belongs to this node.
 func (v *View) owner(s state.BackendNumber) int {
 	if int(s) < len(v.ownerOf) {
 		return int(v.ownerOf[s])

@@ -142,7 +142,8 @@ type attempt struct {
 	uncertain uint64
 }
 
-// reserve asks owners until one grants the request or is unavailable, or all candidates are full. Its results are those of ReserveUpTo.
+// reserve asks owners until one grants the request or is unavailable, or all candidates are full.
+// It has the same results as ReserveUpTo.
 //
 // limit is the score up to which the order's costs can be trusted, since requests that this node has not heard of may share the prefix.
 // Above it, and after every few refusals, backOff pauses and reads costs and loads anew. spread picks the owner and the bound, the score
@@ -192,7 +193,8 @@ func (a *attempt) reserveWithOwner(ctx context.Context, ownerIndex int, bound fl
 	return a.reserveDegraded(why), true
 }
 
-// releaseUncertain releases the request at the owners that did not answer, except that of its backend.
+// releaseUncertain releases the request at the owners that did not answer, except the owner of its
+// backend.
 func (a *attempt) releaseUncertain(g ledger.Grant, decided bool) {
 	if a.uncertain == 0 {
 		return
@@ -411,7 +413,7 @@ func (l *Loads) PeersWithPrefix(s state.BackendNumber, hash uint64) int {
 
 // SetMemory is ledger.Ledger.SetMemory. The peers are told with the JoinBatch or Release that follows.
 func (l *Loads) SetMemory(id ledger.ID, m ledger.Memory) {
-	if !l.leftovers.has(id) { // m is of the backend as it was before it was dropped, and would replace that of the one listed again
+	if !l.leftovers.has(id) { // m is of the backend as it was before it was dropped, and would replace the memory of the one listed again
 		l.cfg.Ledger.SetMemory(id, m)
 	}
 }

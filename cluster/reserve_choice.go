@@ -76,8 +76,9 @@ func (a *attempt) validUpTo() float64 {
 // The owner is notified instead of asked above a lead, in requests of this size. That many unseen
 // requests would have to arrive within one flush to change the choice.
 const (
-	// cachedMargin is for a backend that leads by what it has cached, as that of a follow-up does. It draws
-	// no other node's requests. A wider margin makes follow-ups ask, and the answer is nearly always yes.
+	// cachedMargin is for a backend that leads by what it has cached, as for a follow-up. It draws
+	// no other node's requests. A wider margin makes follow-ups ask, and the answer is nearly
+	// always yes.
 	cachedMargin = 1
 	// clearMargin is for any other. At 2 the load becomes less even.
 	clearMargin = 3

@@ -28,7 +28,7 @@ type Environment interface {
 }
 
 // SimNode is a node without goroutines, clock, sockets or gossip: its caller drives every step. All
-// other code is that of a real node, so many can be simulated fast and deterministically.
+// other code is the same as in a real node, so many can be simulated fast and deterministically.
 //
 // Only one goroutine at a time may be inside a SimNode. Loads.Reserve and AnswerDigest block in
 // Environment.Wait.

@@ -18,11 +18,12 @@ const (
 
 type accessKey struct{}
 
-// WithReadOnlyAccess marks a request to the admin API as that of a caller who may only read. /explain
-// then hides what is cached of tenants' prompts, or the caller could probe for them.
+// WithReadOnlyAccess marks a request to the admin API as coming from a caller who may only read.
+// /explain then hides what is cached of tenants' prompts, or the caller could probe for them.
 func WithReadOnlyAccess(r *http.Request) *http.Request { return withAccess(r, readOnlyAccess) }
 
-// WithStatusAccess marks a request to the admin API as that of an unknown caller. Status then leaves out the tenants' limits and the users.
+// WithStatusAccess marks a request to the admin API as coming from an unknown caller. Status then
+// leaves out the tenants' limits and the users.
 func WithStatusAccess(r *http.Request) *http.Request { return withAccess(r, statusAccess) }
 
 func withAccess(r *http.Request, a access) *http.Request {

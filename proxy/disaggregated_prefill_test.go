@@ -430,7 +430,7 @@ func (g *splitRig) leaveAfter(ctx context.Context, cancel context.CancelFunc, d 
 	}
 }
 
-// oldParams are those of vLLM 0.32, which has no end of the lease.
+// oldParams are the parameters of vLLM 0.32, which has no end of the lease.
 const oldParams = `"kv_transfer_params":{"do_remote_prefill":true,"remote_request_id":"r","remote_engine_id":"e","remote_host":"p","remote_port":5600,` +
 	`"remote_block_ids":[[1]],"remote_blocks_expiry_time":null}`
 

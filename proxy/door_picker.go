@@ -203,7 +203,7 @@ func (d *pickerDoor) passAnswer(t *relay.Try) error {
 }
 
 // passUntilOutput passes a stream on up to its first output, and ends it if that takes longer than
-// Config.FirstOutputTimeout. The error is that of a write.
+// Config.FirstOutputTimeout. The error comes from a write.
 func (d *pickerDoor) passUntilOutput(t *relay.Try) (err error) {
 	o := &t.Outcome
 	if t.Prompt.Parsed.Background { // it goes on without its stream
@@ -220,8 +220,9 @@ func (d *pickerDoor) passUntilOutput(t *relay.Try) (err error) {
 	return err
 }
 
-// passChunk reads the next chunk, and hands it back unless it is the last. The error is that of a write. The reader is Suspended at an
-// engine's error event or abort, which it withholds. Judge lets that pass unless the attempt counts as broken.
+// passChunk reads the next chunk, and hands it back unless it is the last. The error comes from a
+// write. The reader is Suspended at an engine's error event or abort, which it withholds. Judge
+// lets that pass unless the attempt counts as broken.
 func (d *pickerDoor) passChunk(t *relay.Try) (err error) {
 	o := &t.Outcome
 	a := o.Answer
@@ -258,8 +259,9 @@ var envoyDecisions = []string{
 // serviceTimeHeader is what Envoy adds to an engine's answer. An engine may be behind an Envoy of its own.
 const serviceTimeHeader = "X-Envoy-Upstream-Service-Time"
 
-// dataPlanesAnswer reports whether the data plane has made a response itself, and which failure of the engine
-// that shows, if any. The body must be that of upstream.Delegated.SetBody, and stays unread.
+// dataPlanesAnswer reports whether the data plane has made a response itself, and which failure of
+// the engine that shows, if any. The body must be the one given to upstream.Delegated.SetBody, and
+// stays unread.
 func dataPlanesAnswer(resp *http.Response) (failure upstream.Failure, own bool) {
 	copied := upstream.CopyError(resp)
 	if copied == nil || resp.Header[serviceTimeHeader] != nil {

@@ -333,7 +333,7 @@ func TestRapidResetIsBounded(t *testing.T) {
 	})
 }
 
-// Streams beyond the limit are refused, and those of others are not touched.
+// Streams beyond the limit are refused, and the streams of others are not touched.
 func TestStreamsOfOneConnectionHaveABound(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, func(b *bubble) {

@@ -106,7 +106,7 @@ func (p *Proxy) Unfinished() []observe.Unfinished { return p.env.Accounts.Unfini
 // Ready reports whether the first discovery of every backend is over.
 func (p *Proxy) Ready() bool { return p.env.Pool.Ready() }
 
-// Knows reports whether a name is that of a model that a backend has, or an alias of one.
+// Knows reports whether a name belongs to a model that a backend has, or an alias of one.
 func (p *Proxy) Knows(name string) bool {
 	_, known := p.env.Pool.Model(p.env.Pool.ListedName(p.config().ResolveAlias(name)))
 	return known

@@ -185,8 +185,8 @@ func (r *request) giveUp(d door, noGrant error) error {
 	return d.deliver(&r.try)
 }
 
-// serve runs a door's work on an open request, and closes the request. fail gives the client an error, which may be that of a
-// panic. No panic leaves serve.
+// serve runs a door's work on an open request, and closes the request. fail gives the client an
+// error, which may come from a panic. No panic leaves serve.
 func (r *request) serve(work func() error, fail func(error)) {
 	var err error
 	if caught := panics.Catch(func() { err = work() }); caught != nil {

@@ -528,7 +528,7 @@ func (r *wireRequest) has(name string) bool {
 	})
 }
 
-// values are those of a header.
+// values are the values of a header.
 func (r *wireRequest) values(name string) (values []string) {
 	for _, line := range r.header {
 		if n, v, _ := strings.Cut(line, ": "); strings.EqualFold(n, name) {

@@ -232,9 +232,9 @@ func (p *Proxy) BackendReport() []byte {
 	return p.backendStats.Report(notes.Settings.Refusals, notes.Lag, notes.Faults)
 }
 
-// Diagnose keeps the backends' figures those of the whole cluster, and logs the findings, until ctx ends.
-// askPeers returns each peer's BackendReport by its name, nil for one that gave none. It is nil for a node
-// without peers.
+// Diagnose keeps the backends' figures current for the whole cluster, and logs the findings, until
+// ctx ends. askPeers returns each peer's BackendReport by its name, nil for one that gave none. It
+// is nil for a node without peers.
 func (p *Proxy) Diagnose(ctx context.Context, m *blockmap.Map, askPeers func(context.Context) map[string][]byte) {
 	var watching sync.WaitGroup
 	defer watching.Wait()

@@ -40,7 +40,8 @@ type RefusedNode struct {
 
 // The values of RefusedNode.Relation.
 const (
-	// RelationWanted is for an address that this node calls: one of --join, or that of a lost member that answers there.
+	// RelationWanted is for an address that this node calls: one of --join, or the address of a
+	// lost member that answers there.
 	RelationWanted = "wanted"
 	// RelationCaller is for a node that calls with the cluster's name, and with its secret if there is one.
 	RelationCaller = "caller"

@@ -3,7 +3,7 @@ package state
 import "fmt"
 
 // Faults collects what is wrong with a configuration, so that all of it is reported at once. Pass
-// it to errors.Join. Formats are those of fmt.Errorf.
+// it to errors.Join. Formats are the same as for fmt.Errorf.
 type Faults []error
 
 // Add adds a fault.

@@ -18,8 +18,8 @@ var (
 	accountNodes = flag.Int("account-nodes", 3, "nodes of that study")
 )
 
-// auditor stands before the product's gateway. It looks into all engines at each decision, and sums up the true accounts beside
-// those of the router.
+// auditor stands before the product's gateway. It looks into all engines at each decision, and sums
+// up the true accounts beside the accounts of the router.
 type auditor struct {
 	gateway
 	sim *simulation

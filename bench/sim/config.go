@@ -24,7 +24,7 @@ type Config struct {
 	Policy string
 	// Nodes are gateways, Backends engines; each 1 where 0.
 	Nodes, Backends int
-	// Profile is what the engines are. Its unit of the cache is set to that of
+	// Profile is what the engines are. Its unit of the cache is set to the unit of
 	// the trace, or of Layout.
 	Profile engine.Profile
 	// Slower is how many times as long every second engine takes for its work; 0 and 1
@@ -87,7 +87,8 @@ type Config struct {
 	// Layout is the model's kind of attention. Only FullAttention goes with Slots. Profile.KVTokens is the size that the engine logs at
 	// its start; see EngineLayout.
 	Layout Layout
-	// SGLang gives LinearAttention the cache of SGLang 1.0.1 in place of that of vLLM 0.36. It changes no other layout.
+	// SGLang gives LinearAttention the cache of SGLang 1.0.1 in place of the cache of vLLM 0.36. It
+	// changes no other layout.
 	SGLang bool
 	// NoCachedTokens keeps the cached tokens out of answers, as vLLM does by default.
 	NoCachedTokens bool
@@ -181,7 +182,7 @@ func (c *Config) weightOf(number int) float64 {
 }
 
 // Policies are the names that Config.Policy takes: the product's, then the
-// rivals', then those of published set-ups.
+// rivals', then the names of published set-ups.
 func Policies() []string {
 	return slices.Concat(policy.PolicyNames(), rival.Names(), []string{rival.ThunderAgentName}, rival.Published())
 }

@@ -3,11 +3,13 @@
 //
 // # What is real in it
 //
-// The decisions. The product's router, ledger, block map and cluster run as they do in `kvca serve`, with a clock and a source of
-// randomness that are the simulation's (Router.Config.Now and Rand, cluster.SimNode). Requests and sessions wait in the order of
-// its queues (router/queue/waitlist). Rivals run the rules of bench/sim/rival. Engines are those of bench/sim/engine. "The
-// product" is KVCA's own code, and a rival is a model of another router. What is left out are HTTP and the reading of bodies: the
-// names of a trace stand for the hashes of a prompt.
+// The decisions. The product's router, ledger, block map and cluster run as they do in `kvca
+// serve`, with a clock and a source of randomness that are the simulation's (Router.Config.Now and
+// Rand, cluster.SimNode). Requests and sessions wait in the order of its queues
+// (router/queue/waitlist). Rivals run the rules of bench/sim/rival. Engines are simulated by
+// bench/sim/engine. "The product" is KVCA's own code, and a rival is a model of another router.
+// What is left out are HTTP and the reading of bodies: the names of a trace stand for the hashes of
+// a prompt.
 //
 // # How it runs
 //

@@ -36,7 +36,7 @@ func newEvents(s *simulation) *events {
 	return e
 }
 
-// watch begins with an engine whose cache is empty. Its names are those of the trace.
+// watch begins with an engine whose cache is empty. It uses the trace's names.
 func (e *events) watch(v *server) {
 	number := v.number
 	v.Watch(func(_ time.Duration, changes []engine.Change) { e.publish(number, changes) })

@@ -46,7 +46,8 @@ func (l *layoutFacts) unitsOf(blocks int) int {
 	return (blocks*l.blockTokens() + trace.UnitTokens/2) / trace.UnitTokens
 }
 
-// blockNames returns the names of an engine's blocks, given those of the trace's units. A block has the name of its last unit.
+// blockNames returns the names of an engine's blocks, given the names of the trace's units. A block
+// has the name of its last unit.
 func (l *layoutFacts) blockNames(units []uint64) []uint64 {
 	if l.blockTokens() == trace.UnitTokens {
 		return units

@@ -101,7 +101,7 @@ func scrapedCapacity(t *testing.T, cfg engine.ServerConfig) fleet.Capacity {
 	return fleet.Capacity{}
 }
 
-// A test of the engine's package holds the server's metrics to those of real vLLM.
+// A test of the engine's package holds the server's metrics to the metrics of real vLLM.
 func TestNodesAreToldWhatAGatewayReadsFromTheMetrics(t *testing.T) {
 	for name, cfg := range hybrids {
 		for _, size := range []struct {

@@ -18,7 +18,8 @@ type loop struct {
 
 	// isIdle, unless it is nil, reports whether no request is under way.
 	isIdle func() bool
-	// busyAt is the time of the latest event that does not repeat. After skipIdleTime it is that of the next one.
+	// busyAt is the time of the latest event that does not repeat. After skipIdleTime it is the
+	// time of the next one.
 	busyAt time.Duration
 }
 

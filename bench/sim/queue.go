@@ -64,7 +64,7 @@ type queue struct {
 	reserved  map[string]float64 // percent, by tenant
 	classes   room.Classes
 	isPolling bool
-	// changes are those of the router watched, which a restart of node 0 replaces.
+	// changes come from the watched router, which a restart of node 0 replaces.
 	changes *router.LoadChanges
 	watched *router.Router
 }
@@ -135,7 +135,8 @@ func (s *simulation) enqueue(j *job) {
 	}
 }
 
-// requestOf returns j's node and the request for its router. Request.Priority is that of the tenant's class among all classes.
+// requestOf returns j's node and the request for its router. Request.Priority is the rank of the
+// tenant's class among all classes.
 func (q *queue) requestOf(j *job) (*node, *query.Request) {
 	n, t := q.nodes.nodeAt(j.node), q.sim.tenantOf(j)
 	r := n.routerRequest(j)

@@ -167,7 +167,7 @@ type figures struct {
 	slowestSession time.Duration
 }
 
-// tokens are prompt tokens, and those of them that engines had cached.
+// tokens are prompt tokens, and how many of them engines had cached.
 type tokens struct{ prompt, cached int64 }
 
 func (t *tokens) add(j *job) {

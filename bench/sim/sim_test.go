@@ -22,7 +22,7 @@ var round = engine.Profile{
 	PrefillStep: 10 * time.Millisecond, DecodeStep: 10 * time.Millisecond, PerPromptToken: 10 * time.Microsecond, KVTokens: 64_000,
 }
 
-// names are those of n units of one prompt.
+// names are the names of n units of one prompt.
 func names(prompt uint64, n int) []uint64 {
 	list, before := make([]uint64, n), ring.Mix(prompt)
 	for i := range list {

@@ -14,8 +14,9 @@ type appliedDrain struct {
 	backend cluster.BackendRef
 }
 
-// applyDrains drains the backends that an operator has drained, and the learned ones that are draining on all peers that have them
-// configured. It applies each change once. Repeating a drain that was made at this node is harmless. given is that of readRosters.
+// applyDrains drains the backends that an operator has drained, and the learned ones that are
+// draining on all peers that have them configured. It applies each change once. Repeating a drain
+// that was made at this node is harmless. given comes from readRosters.
 func (fs *Service) applyDrains(given map[string]Backend) {
 	ordered, drains := fs.orders.drains(), make(map[string]appliedDrain)
 	for _, b := range fs.cfg.Fleet.Backends() {
@@ -205,7 +206,7 @@ func (fs *Service) changeLearned(own, theirs Backend) {
 	}
 }
 
-// learnMissing adds those of the peers' backends that are not among the node's own.
+// learnMissing adds the peers' backends that are not among the node's own.
 func (fs *Service) learnMissing(given map[string]Backend, own map[string]bool) {
 	maps.DeleteFunc(fs.refused, func(id string, b Backend) bool { return !sameSettings(b, given[id]) })
 	for id, b := range given {

@@ -136,7 +136,8 @@ func (l *lists) update(own liveRoster, rosters []liveRoster, changes map[string]
 	return hasChanged
 }
 
-// keepLists returns those of the candidates that neither a live node nor a newer candidate replaces. It adds them to known.
+// keepLists returns the candidates that neither a live node nor a newer candidate replaces. It adds
+// them to known.
 func keepLists(candidates []backendList, known *knownLists) (kept []backendList) {
 	candidates = slices.DeleteFunc(candidates, func(list backendList) bool { return known.replaces(&list) })
 	slices.SortStableFunc(candidates, func(a, b backendList) int {
@@ -228,7 +229,7 @@ func (l *lists) addKept(given map[string]Backend, drains map[string]member.Fact)
 	}
 }
 
-// markKept sets KeptFrom in those of this node's learned backends that it has from a kept list.
+// markKept sets KeptFrom in this node's learned backends that it has from a kept list.
 func markKept(own []Backend, kept []backendList) {
 	origins := make(map[string]ListOrigin)
 	for _, list := range kept {
@@ -252,7 +253,7 @@ type UnlistedBackends struct {
 	IDs []string
 }
 
-// noteUnlisted stores what Service.Unlisted returns. given is that of readRosters.
+// noteUnlisted stores what Service.Unlisted returns. given comes from readRosters.
 func (l *lists) noteUnlisted(own []Backend, given map[string]Backend) {
 	byNode := make(map[string]UnlistedBackends)
 	for _, b := range own {

@@ -153,8 +153,8 @@ func (s *Settings) DifferingSettings() map[string][]string {
 	return names
 }
 
-// AwaitsSettings is the name in SetMoreSettings that a node has while its value is not that of its cluster's settings, as before it has
-// learned them. Its value is "".
+// AwaitsSettings is the name in SetMoreSettings that a node has while its value is not the value in
+// its cluster's settings, as before it has learned them. Its value is "".
 const AwaitsSettings = "awaits settings"
 
 // LeadingSetting returns the peer whose value of one of Config.Settings all nodes should use, and that value, which is "" if it is

@@ -25,8 +25,9 @@
 //
 // # Locks
 //
-// The order is Service.mu, a sender's or receiver's lock, the source's own, then Feed.mu and that of the list of changed feeds.
-// Only the cluster's flush sends parts: the handlers just mark a sender as due. One goroutine for each peer applies them.
+// The order is Service.mu, a sender's or receiver's lock, the source's own, then Feed.mu and the
+// lock of the list of changed feeds. Only the cluster's flush sends parts: the handlers just mark a
+// sender as due. One goroutine for each peer applies them.
 //
 // # Bounds
 //

@@ -305,8 +305,9 @@ func (x *Service) backendName(id wire.SourceID) string {
 	return fmt.Sprintf("%016x", id.Key)
 }
 
-// bestOffer returns the offer to use, or nil. A usable local feed makes all offers needless, and any local feed those of agents. Live
-// offers come first; then agents, newest first; then peers by name.
+// bestOffer returns the offer to use, or nil. A usable local feed makes all offers needless, and
+// any local feed the offers of agents. Live offers come first; then agents, newest first; then
+// peers by name.
 func (x *Service) bestOffer(pl *sourceState) *offer {
 	if _, _, ok := x.host.Backend(pl.id.Key); !ok {
 		return nil

@@ -92,7 +92,7 @@ func NewQuotas() *Quotas {
 // peer is the state of quotas for one peer.
 type peer struct {
 	*cluster.Peer
-	// health is separate from that of reservations.
+	// health is separate from the health of reservations.
 	health     cluster.OwnerHealth
 	lastReport reportStamp
 }

@@ -306,7 +306,7 @@ func TestAHolderOfSlotsIsKilled(t *testing.T) {
 }
 
 // A node that is cut off goes by its share at first, and by itself when nobody else is
-// left for it. When all is whole again the limit is that of all.
+// left for it. When all is whole again the limit is shared by all.
 func TestLimitsOverAPartition(t *testing.T) {
 	longtest.SkipIfShort(t)
 	l := &quotaLoad{key: "key", limit: quota.Limit{Requests: 100}, rate: evenRate(400), span: 26 * time.Second, tick: 40 * time.Millisecond}

@@ -73,8 +73,9 @@ func isForeign(why reason) bool {
 	return strangerRemedies[why] != ""
 }
 
-// noteJoin takes the joinRefusal of a call. An address with a Name is that of a known member. A foreign node at such an address is not one
-// that this node wants to join, so its refusal is not kept here.
+// noteJoin takes the joinRefusal of a call. An address with a Name belongs to a known member. A
+// foreign node at such an address is not one that this node wants to join, so its refusal is not
+// kept here.
 func (m *Members) noteJoin(a memberlist.Address, why reason) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -9,7 +9,7 @@ import (
 )
 
 // gossipLog forwards memberlist's log to slog: at debug level, except for rate-limited warnings. It
-// also parses the events that memberlist reports nowhere else. The texts are those of memberlist
+// also parses the events that memberlist reports nowhere else. The texts are from memberlist
 // v0.7, and a test checks each.
 //
 // log.Logger calls Write one line at a time.

@@ -132,7 +132,7 @@ func (n *node) onFact(f Fact) {
 	n.facts = append(n.facts, f)
 }
 
-// names are those of the live, as OnChange said.
+// names are the live members' names, as OnChange said.
 func (n *node) names() []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()

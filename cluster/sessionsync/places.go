@@ -101,7 +101,8 @@ func (s *Places) appendPlace(frame []byte, p session.Place, now time.Duration) [
 	return wire.AppendLandmarks(frame, p.Landmarks)
 }
 
-// send gives the first frame the flags. The lane is that of the queue's messages, which must not overtake.
+// send gives the first frame the flags. It uses the lane of the queue's messages, which must not
+// overtake.
 func (s *Places) send(to *cluster.Peer, flags byte, frames [][]byte) {
 	if !to.Linked() {
 		return

@@ -39,7 +39,7 @@ type Service struct {
 
 	mu      sync.Mutex
 	sizes   map[uint64]size // by the backend's key
-	pending map[uint64]size // those of them that peers have not been sent
+	pending map[uint64]size // the sizes that peers have not been sent
 }
 
 // New returns a service that passes the peers' sizes to apply, which must not call the service.

@@ -129,7 +129,7 @@ type Part struct {
 	Last bool
 	// Ack asks for an acknowledgement.
 	Ack bool
-	// BlockSize is that of the blocks, in tokens; 0 if it is not known yet.
+	// BlockSize is the size of the blocks, in tokens; 0 if it is not known yet.
 	BlockSize int
 }
 

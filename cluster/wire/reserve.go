@@ -8,9 +8,10 @@ import (
 	"kvca/state/ledger"
 )
 
-// Ask is a Reserve frame without its candidates. The owner picks the candidate with the lowest score, which is its cost plus its load. The
-// fields are those of ledger.Order: ActiveBytes is what one active request adds to a load, LoadScale multiplies the load, ByRequests
-// measures it in requests instead of bytes, and Tie is a random number that decides among equals.
+// Ask is a Reserve frame without its candidates. The owner picks the candidate with the lowest
+// score, which is its cost plus its load. The fields are the same as in ledger.Order: ActiveBytes
+// is what one active request adds to a load, LoadScale multiplies the load, ByRequests measures it
+// in requests instead of bytes, and Tie is a random number that decides among equals.
 type Ask struct {
 	ID ledger.ID
 	// Bound is the score above which the owner is to refuse.
@@ -21,8 +22,9 @@ type Ask struct {
 	Tie         uint64
 }
 
-// Offer is one candidate of a Reserve frame. The fields are those of ledger.Candidate: Slowness multiplies the backend's load, Bypass
-// counts the requests that its engine runs beyond the booked ones, and Novel is the bytes of the prompt that it would have to compute.
+// Offer is one candidate of a Reserve frame. The fields are the same as in ledger.Candidate:
+// Slowness multiplies the backend's load, Bypass counts the requests that its engine runs beyond
+// the booked ones, and Novel is the bytes of the prompt that it would have to compute.
 type Offer struct {
 	Key      uint64
 	Cost     float64

@@ -67,7 +67,7 @@ const maxBenchTokens = 1 << 20
 // maxBenchNodes bounds --nodes, since all nodes share this process with the clients.
 const maxBenchNodes = 16
 
-// benchTraceFlags are those of kvca plan that say how to read a file.
+// benchTraceFlags are the flags of kvca plan that say how to read a file.
 func benchTraceFlags() []cli.Flag {
 	return slices.DeleteFunc(traceFlags(), func(f cli.Flag) bool {
 		return !slices.Contains([]string{"from", "to", "time-unit", "hash-id-tokens"}, f.Names()[0])
@@ -168,7 +168,7 @@ func printBenchReport(c *cli.Context, report *benchmark.Report) error {
 	return err
 }
 
-// benchLog writes a run's lines between those of its progress. Any goroutine may use it.
+// benchLog writes a run's lines between the lines of its progress. Any goroutine may use it.
 type benchLog struct {
 	mu  sync.Mutex
 	out io.Writer

@@ -211,7 +211,7 @@ func openFleet(d *demoSettings, logs, notes io.Writer) (*demoFleet, error) {
 	return f, nil
 }
 
-// open assembles the nodes. Those of the cluster share the backends of the first,
+// open assembles the nodes. The nodes of the cluster share the backends of the first,
 // and join it.
 func (f *demoFleet) open(d *demoSettings, logs io.Writer) error {
 	log := slog.New(slog.NewTextHandler(logs, &slog.HandlerOptions{Level: &f.log}))
@@ -289,7 +289,7 @@ func (g *demoGateway) add(d *demoSettings, log *slog.Logger, flags map[string][]
 	return err
 }
 
-// nodes are those of all gateways.
+// nodes are the nodes of all gateways.
 func (f *demoFleet) nodes() (all []*node.Node) {
 	for _, g := range f.gateways {
 		all = append(all, g.nodes...)

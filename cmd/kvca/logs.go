@@ -12,13 +12,15 @@ import (
 )
 
 const (
-	// logBufferBytes holds about 20,000 lines, such as those of a start with thousands of backends.
+	// logBufferBytes holds about 20,000 lines, such as the lines of a start with thousands of
+	// backends.
 	logBufferBytes = 4 << 20
 	// logFlushTimeout bounds the wait for the last lines at the exit.
 	logFlushTimeout = 2 * time.Second
 )
 
-// isDaemon reports whether a command line is that of serve or agent. Other commands end when their reader does, as in `kvca status | head`.
+// isDaemon reports whether a command line runs serve or agent. Other commands end when their reader
+// does, as in `kvca status | head`.
 func isDaemon(args []string) bool {
 	return len(args) > 1 && (args[1] == "serve" || args[1] == "agent")
 }

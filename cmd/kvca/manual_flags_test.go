@@ -11,7 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// otherProgramsFlags are those of engines, routers and tools that the manual's prose names.
+// otherProgramsFlags are the flags of engines, routers and tools that the manual's prose names.
 const otherProgramsFlags = `
 --admin-api-key --allow-auto-truncate --api-key --api-server-count --append --cacert --cache-aware-admission-window --cache-ram --context-shift --ctx-size --custom-dataset-type --data-parallel-external-lb
 --data-parallel-size --default-chat-template-kwargs --disable-radix-cache --disaggregation-bootstrap-port --dp-size --enable-cache-report

@@ -138,7 +138,8 @@ func writeGaps(w io.Writer, list *requestlog.List) {
 	}
 }
 
-// requestColumns are those of the list. A narrow terminal keeps the ID whole for as long as it can, since that leads to the details.
+// requestColumns are the columns of the list. A narrow terminal keeps the ID whole for as long as
+// it can, since that leads to the details.
 var requestColumns = []statusview.ListColumn[requestlog.Request]{
 	{Title: "TIME", Order: 2, Cell: func(r *requestlog.Request) string { return r.Time.Local().Format(time.TimeOnly) }},
 	{Title: "ID", Cell: func(r *requestlog.Request) string { return r.RequestID }},

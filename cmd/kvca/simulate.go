@@ -147,7 +147,8 @@ var sharings = map[string]rival.Sharing{"nothing": rival.Nothing, "map": rival.M
 // simulateProfile is what the backends are unless a flag or the file says otherwise.
 const simulateProfile = "70b"
 
-// defaultQueueWait is the default of kvca serve's --queue-wait, and maxQueueWait bounds that of a simulation.
+// defaultQueueWait is the default of kvca serve's --queue-wait, and maxQueueWait bounds the queue
+// wait of a simulation.
 const defaultQueueWait, maxQueueWait = 30 * time.Second, 24 * time.Hour
 
 // defaultAddAfter lets sessions take a few turns before backends are added.

@@ -88,7 +88,8 @@ func fetchStatus(ctx context.Context, admin adminClient) (*clusterstatus.Status,
 	return s, raw, nil
 }
 
-// outputWidth returns the terminal's width. For a pipe it is that of the variable COLUMNS, or 0.
+// outputWidth returns the terminal's width. For a pipe it is the value of the variable COLUMNS, or
+// 0.
 func outputWidth(w io.Writer) int {
 	file, _ := w.(*os.File)
 	if width, _, ok := terminalSize(file); ok {

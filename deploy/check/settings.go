@@ -13,7 +13,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// otherFlags are flags of kvca that are no settings; the last two are those of
+// otherFlags are flags of kvca that are no settings; the last two are for
 // kvca status.
 var otherFlags = []string{"--config", "--env", "--token-file", "--ca-file"}
 
@@ -113,7 +113,7 @@ func (s *Set) Used() ([]string, error) {
 	return used, nil
 }
 
-// Unknown are those of the used flags that kvca does not have.
+// Unknown are the used flags that kvca does not have.
 func Unknown(used, known []string) []string {
 	var unknown []string
 	for _, flag := range used {

@@ -96,7 +96,7 @@ func (r *release) run(ctx context.Context, work func(context.Context) error) (er
 	return work(ctx)
 }
 
-// clear makes the folder of results, without those of an earlier run. What
+// clear makes the folder of results, without the results of an earlier run. What
 // somebody else put there stays.
 func (r *release) clear() error {
 	if err := os.MkdirAll(r.out, 0o755); err != nil {

@@ -18,7 +18,7 @@ const noticeFile = "NOTICE"
 // module is a part of a program that somebody else made.
 type module struct{ path, version string }
 
-// modules are those of all platforms' programs, as the programs themselves say.
+// modules are the modules of all platforms' programs, as the programs themselves say.
 func (r *release) modules() ([]module, error) {
 	var all []module
 	for _, p := range r.platforms {

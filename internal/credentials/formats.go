@@ -30,7 +30,7 @@ var (
 	KeyFile = Format[Keys]{maxKeyBytes, parseKeys}
 	// Authorities has one path.
 	Authorities = Format[x509.CertPool]{maxPEMBytes, parseAuthorities}
-	// Certificate has the path of a certificate chain, and that of its private key.
+	// Certificate has the path of a certificate chain, and the path of its private key.
 	Certificate = Format[tls.Certificate]{maxPEMBytes, parseCertificate}
 )
 

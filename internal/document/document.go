@@ -328,7 +328,7 @@ func Int(text string) (int, error) {
 	return n, err
 }
 
-// durations are the units beyond those of time.ParseDuration.
+// durations are the units beyond the units of time.ParseDuration.
 var durations = map[string]time.Duration{
 	"": time.Second, "sec": time.Second, "second": time.Second, "seconds": time.Second,
 	"min": time.Minute, "minute": time.Minute, "minutes": time.Minute,

@@ -12,7 +12,7 @@ import (
 // Panic is a panic that was caught.
 type Panic struct {
 	Value any
-	// Stack is that of the goroutine where it began.
+	// Stack is the stack of the goroutine where it began.
 	Stack []byte
 }
 

@@ -37,8 +37,8 @@ func readBlocks(file []byte) (blocks []*pem.Block, err error) {
 	return blocks, nil
 }
 
-// Certificates returns those of a file in their order, and at least one. It skips keys, and certificates that Go can't parse, of which a
-// system's list of authorities may have some.
+// Certificates returns the certificates of a file in their order, and at least one. It skips keys,
+// and certificates that Go can't parse, of which a system's list of authorities may have some.
 func Certificates(file []byte) (list []*x509.Certificate, err error) {
 	blocks, err := readBlocks(file)
 	for _, block := range blocks {

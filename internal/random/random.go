@@ -1,5 +1,6 @@
-// Package random is the generator behind a node's jitter and ties. It is that of math/rand/v2, unless a test that
-// runs whole nodes in a process of its own has replaced it, so that a run can be repeated. It makes no secrets.
+// Package random is the generator behind a node's jitter and ties. It is the generator of
+// math/rand/v2, unless a test that runs whole nodes in a process of its own has replaced it, so
+// that a run can be repeated. It makes no secrets.
 package random
 
 import (

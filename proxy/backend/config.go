@@ -101,8 +101,8 @@ type Config struct {
 	// all.
 	Zone string `json:"zone,omitempty"`
 
-	// Group names the backends that get a share of the conversations together, such as those of a new version, and
-	// whose figures are shown together. Default: none.
+	// Group names the backends that get a share of the conversations together, such as the backends
+	// of a new version, and whose figures are shown together. Default: none.
 	Group string `json:"group,omitempty"`
 
 	// Lockstep names the backends that take every step together, as the data-parallel ranks of a mixture of experts do. They are

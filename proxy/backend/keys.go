@@ -41,7 +41,8 @@ func (k *apiKey) equal(other *apiKey) bool {
 // model list. An engine that has restarted answers A with 401, before any work. That request goes out again with B, and the
 // backend keeps B.
 type keyChoice struct {
-	// keys has those of the file, and then the one that was in use when the file changed: three at most. It is empty for an engine without a key.
+	// keys has the keys of the file, and then the one that was in use when the file changed: three
+	// at most. It is empty for an engine without a key.
 	keys []*apiKey
 	// accepted is the key that requests get first; nil if keys is empty.
 	accepted atomic.Pointer[apiKey]

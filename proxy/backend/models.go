@@ -90,7 +90,7 @@ func (b *Backend) setCards(cards []dialect.ModelCard, at time.Time) (names, base
 }
 
 // setModels sets the names that the backend serves, and reports whether they have changed. onDemand
-// are those of them that it serves only by a prefix.
+// are the names that it serves only by a prefix.
 func (b *Backend) setModels(names []string, onDemand ...string) (changed bool) {
 	b.engine.Update(func(e *reported.Engine) { changed = e.Models.SetNames(names, onDemand...) })
 	return changed
@@ -140,8 +140,9 @@ func ownedBy(a, b dialect.ModelCard) string {
 // ownerUnknown is the owned_by of models that no engine has described.
 const ownerUnknown = "kvca"
 
-// mergeExtra merges engines' own members: of each the first that there is, but those of the
-// shorter context come first. A model counts as loaded if one engine has it loaded. a is the zero value before the first card.
+// mergeExtra merges engines' own members: of each the first that there is, but the members of the
+// shorter context come first. A model counts as loaded if one engine has it loaded. a is the zero
+// value before the first card.
 func mergeExtra(a, b dialect.ModelCard) map[string]json.RawMessage {
 	if a.ID == "" || len(a.Extra)+len(b.Extra) == 0 {
 		return b.Extra

@@ -61,7 +61,7 @@ func isVariant(name, base string) bool {
 	return found && variantSuffix.MatchString(suffix)
 }
 
-// namesOneModel reports whether two cards are those of the same weights.
+// namesOneModel reports whether two cards describe the same weights.
 func namesOneModel(a, b dialect.ModelCard) bool {
 	leadsTo := func(from, to dialect.ModelCard) bool {
 		return from.Root == to.ID || slices.Contains(from.Aliases(), to.ID)
@@ -69,8 +69,8 @@ func namesOneModel(a, b dialect.ModelCard) bool {
 	return a.Root != "" && a.Root == b.Root || leadsTo(a, b) || leadsTo(b, a)
 }
 
-// isNameOfOtherWeights reports whether other engines list a name, and all of them for other weights than those of the card own.
-// The operator has then not renamed that model to this name.
+// isNameOfOtherWeights reports whether other engines list a name, and all of them for other weights
+// than the weights of the card own. The operator has then not renamed that model to this name.
 func (p *Pool) isNameOfOtherWeights(name string, own dialect.ModelCard) bool {
 	members, _ := p.Model(name)
 	isTaken := false

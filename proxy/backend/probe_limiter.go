@@ -11,8 +11,9 @@ import (
 // engines that are well are taken for dead.
 const maxConcurrentProbes = 256
 
-// A probe that takes much longer than usual waits for a backend that hangs. That costs no CPU, so its permit goes to another
-// probe. The time allowed follows that of answered probes, within these bounds.
+// A probe that takes much longer than usual waits for a backend that hangs. That costs no CPU, so
+// its permit goes to another probe. The time allowed follows the duration of answered probes,
+// within these bounds.
 const (
 	minPermitTime    = 250 * time.Millisecond
 	maxPermitTime    = 2 * time.Second

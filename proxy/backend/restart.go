@@ -40,9 +40,9 @@ const maxWorkerStartGap = 60
 // startPrecision is by how many seconds two readings of one process's start may differ.
 const startPrecision = 0.5
 
-// detectRestart compares the engine's process with that of the last scrape. An earlier start time
-// means another worker behind the same address, not a restart. After an outage, a much earlier one
-// means that an older engine has taken over the address.
+// detectRestart compares the engine's process with the process in the last scrape. An earlier start
+// time means another worker behind the same address, not a restart. After an outage, a much earlier
+// one means that an older engine has taken over the address.
 func (w *watcher) detectRestart(load dialect.Load) (p process) {
 	defer func() {
 		if w.work = load.Work; p == processNew {

@@ -9,7 +9,8 @@ import (
 // unsaltedTime is how long status lists an unsalted path.
 const unsaltedTime = time.Hour
 
-// UnsaltedPaths records the endpoints at which no cache salt has separated a tenant's prompts from those of other tenants.
+// UnsaltedPaths records the endpoints at which no cache salt has separated a tenant's prompts from
+// the prompts of other tenants.
 type UnsaltedPaths struct {
 	usedAt sync.Map // the time of the last such request, by path
 }

@@ -34,9 +34,10 @@ func (w *watcher) scrape(ctx context.Context) process {
 	return w.applyScrape(ctx, &s, err)
 }
 
-// fetchMetrics asks the engine for its metrics, or for its load if it has none. With an error, the Status is 0. Booked is how many
-// sequences the gateway had there when it asked, or more if the gauges may count some that have ended. MetricsStatus is that of the
-// metrics page, and differs from Status only if the load came from another path.
+// fetchMetrics asks the engine for its metrics, or for its load if it has none. With an error, the
+// Status is 0. Booked is how many sequences the gateway had there when it asked, or more if the
+// gauges may count some that have ended. MetricsStatus is the status of the metrics page, and
+// differs from Status only if the load came from another path.
 func (w *watcher) fetchMetrics(ctx context.Context) (observation.Scrape, error) {
 	d := w.Dialect()
 	s := observation.Scrape{Booked: w.ownSequences()}
@@ -173,8 +174,8 @@ func (w *watcher) applyMetrics(load dialect.Load, activeBefore int64) process {
 	return p
 }
 
-// publishLoad passes a reading to the router. Only requests beyond the gateway's own count as bypass, both those
-// that the reading may include and those of now.
+// publishLoad passes a reading to the router. Only requests beyond the gateway's own count as
+// bypass, both those that the reading may include and the current ones.
 func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 	before := &w.Reported().Load
 	metrics := load.RoomSince(before)
@@ -210,7 +211,7 @@ type sequenceCounter interface {
 	Sequences(b *fleet.Backend) int64
 }
 
-// ownSequences is how many requests the engine counts for those of the gateway.
+// ownSequences is how many requests the engine counts for the requests from the gateway.
 func (w *watcher) ownSequences() int64 {
 	if counter, ok := w.pool.registry.(sequenceCounter); ok {
 		return counter.Sequences(w.facts)

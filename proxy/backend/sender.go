@@ -126,9 +126,9 @@ func (s *sender) LimitHeaderWait(ctx context.Context) (context.Context, context.
 	return s.client.LimitHeaderWait(ctx)
 }
 
-// PlainAddress returns the IP:PORT at which another proxy reaches the backend: for a name, that of the
-// latest health check. It is "" before the first one, and for https, since the other proxy would not
-// know that it has to encrypt.
+// PlainAddress returns the IP:PORT at which another proxy reaches the backend: for a name, the
+// address in the latest health check. It is "" before the first one, and for https, since the other
+// proxy would not know that it has to encrypt.
 func (s *sender) PlainAddress() string { return s.client.PlainAddress() }
 
 // Outgoing returns the target and the header as Do would send them. It does not change header.
@@ -181,7 +181,8 @@ func (s *sender) CountRunning(match func(*upstream.AbortTarget) bool) int {
 // Abort closes the connections of those requests, at which the engine stops working on them.
 func (s *sender) Abort(match func(*upstream.AbortTarget) bool) { s.client.Abort(match) }
 
-// AbortWaiting ends those of the requests that still wait for a connection, so that the engine never gets them.
+// AbortWaiting ends the requests that still wait for a connection, so that the engine never gets
+// them.
 func (s *sender) AbortWaiting(match func(*upstream.AbortTarget) bool) { s.client.AbortWaiting(match) }
 
 // HasKey reports whether requests carry the backend's own key in place of their client's.

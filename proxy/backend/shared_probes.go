@@ -74,7 +74,8 @@ func (b *Backend) addressHash() uint64 { return ring.Key(b.base.String()) }
 // sharedProbes is a watcher's part in the probes of the cluster.
 type sharedProbes struct {
 	turns [observation.Kinds]probeTurn
-	// nodes share the health checks, and place is this node's among them. Both are those of the last PeerObservation of the health.
+	// nodes share the health checks, and place is this node's among them. Both come from the last
+	// PeerObservation of the health.
 	nodes, position int
 	// silenceCheckedAt is when a silent request last caused a health check.
 	silenceCheckedAt time.Time
@@ -304,8 +305,9 @@ func (w *watcher) takeScrape(ctx context.Context, r *received) {
 // An engine may have several API processes. A later start is one of those if this node's own scrape has found no restart since.
 func (w *watcher) acceptProcess(load *dialect.Load) bool {
 	_, hasGrown := load.Counters.Since(w.Reported().Load.Counters)
-	// Start is when a process began, in seconds. w.start is that of the engine as known so far, and w.lastStart that in the last scrape.
-	// Work and the counters only grow within one process.
+	// Start is when a process began, in seconds. w.start is the start of the engine as known so
+	// far, and w.lastStart that in the last scrape. Work and the counters only grow within one
+	// process.
 	shared := &w.shared
 	switch {
 	case load.Asleep:

@@ -225,7 +225,7 @@ func (m *Metrics) reloaded(err error) {
 	m.reloads.WithLabelValues(result).Inc()
 }
 
-// listenerMetrics are those of one listener.
+// listenerMetrics are the metrics of one listener.
 type listenerMetrics struct {
 	open prometheus.Gauge
 	// Idle connections that were closed because of --max-client-connections, and

@@ -149,7 +149,7 @@ const (
 
 var phaseNames = [...]string{"request_headers", "request_body or request_trailers", "response_headers", "response_body or response_trailers", "an empty message"}
 
-// phaseOf returns a message's phase, and that of the message that must follow.
+// phaseOf returns a message's phase, and the phase of the message that must follow.
 func phaseOf(m *extproc.ProcessingRequest) (own, next phase) {
 	last := true
 	switch part := m.GetRequest().(type) {
@@ -217,8 +217,8 @@ func checkMode(m *extproc.ProcessingRequest) error {
 	return nil
 }
 
-// readRequest makes the request of a stream's first message. Its addresses are those of the data plane's
-// connection.
+// readRequest makes the request of a stream's first message. Its addresses come from the data
+// plane's connection.
 func (s *stream) readRequest(ctx context.Context, m *extproc.ProcessingRequest) (*http.Request, error) {
 	if err := checkMode(m); err != nil {
 		return nil, err

@@ -19,7 +19,8 @@ import (
 type KeyAddition struct {
 	// Hash is a result of the function Hash. Note may be "".
 	Tenant, Hash, Note string
-	// Class is that of a new tenant, and nil for the default. An existing tenant must have it already.
+	// Class is the class of a new tenant, and nil for the default. An existing tenant must have it
+	// already.
 	Class *int
 }
 

@@ -107,7 +107,7 @@ func (k *key) fingerprint(secret []byte) string {
 type ListedKey struct {
 	Tenant string `json:"tenant"`
 	KeyDescription
-	// Line is that of the keys file, and 0 for a key that this node's file does not have.
+	// Line is its line in the keys file, and 0 for a key that this node's file does not have.
 	Line int `json:"line,omitempty"`
 }
 

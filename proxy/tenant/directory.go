@@ -362,7 +362,8 @@ type Match struct {
 	key *key // nil for the anonymous tenant
 }
 
-// Fingerprint returns that of the key, or "" without one. secret is as for Digests, and must be the same in each call.
+// Fingerprint returns the fingerprint of the key, or "" without one. secret is as for Digests, and
+// must be the same in each call.
 func (m Match) Fingerprint(secret []byte) string {
 	if m.key == nil {
 		return ""

@@ -92,7 +92,8 @@ type sharing struct {
 	onFile func(*keyring.File)
 
 	mu sync.Mutex
-	// fileTenants are those of the keys file, and usedTenants those of the last Use, by their values. They save parsing.
+	// fileTenants are the tenants in the keys file, and usedTenants the tenants of the last Use, by
+	// their values. They save parsing.
 	fileTenants, usedTenants map[string]*Tenant
 	// usedKeys are the keys that are not revoked, by their hashes. keyFaults has the unreadable ones.
 	usedKeys  map[string]usedKey

@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// maxLineLength bounds the requests that wait for one limit on this node, and maxWaiters those of all limits.
+	// maxLineLength bounds the requests that wait for one limit on this node, and maxWaiters the
+	// requests that wait for all limits.
 	maxLineLength, maxWaiters = 1024, 4096
 	// retryEvery is how often the first waiter asks again. A request that ends on another node wakes nobody here.
 	retryEvery = 20 * time.Millisecond
@@ -31,7 +32,7 @@ type Wait struct {
 }
 
 // Await books a request once its concurrency limits admit it. It follows a Refusal with MayWait, or
-// a failed Permit.Resume. The error is that of ctx or of Wait.Recheck.
+// a failed Permit.Resume. The error comes from ctx or from Wait.Recheck.
 //
 // Each limit has a line of waiters, in which the persons take turns. Only the first waiter asks for
 // the limit, and a waiter holds no other limit that it has asked for in vain. A rate limit rejects
@@ -97,7 +98,8 @@ type waiter struct {
 	bytes     int64
 	goesFirst bool
 
-	// key is that of its line, or "". round orders the line: a person has one waiter in each round.
+	// key is the key of its line, or "". round orders the line: a person has one waiter in each
+	// round.
 	key   string
 	round int
 }

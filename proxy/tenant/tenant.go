@@ -59,7 +59,7 @@ type Tenant struct {
 	Limits quota.Limit
 
 	// PerModel are limits of single models, by one of the model's names. They hold
-	// beside those of the whole.
+	// beside the limits of the whole.
 	PerModel map[string]quota.Limit
 
 	// PerUser are the limits of each Person of the tenant. They hold beside the other limits.

@@ -8,7 +8,7 @@ import (
 
 // checkClosure returns the first location that may outlive the one of the block
 // before, where that block isn't marked for it. One that has expired may, since
-// a walk that sees it infers nothing from it; and those of a chain that
+// a walk that sees it infers nothing from it; and the blocks of a chain that
 // repeats a block.
 func checkClosure(m *Map, now time.Duration) error {
 	count := map[uint32]int{}

@@ -13,13 +13,15 @@ const (
 	spansPerList = 12
 )
 
-// histogram counts the locations of one list in spans of deadlines, the oldest span first. The zero value is that of an empty list.
+// histogram counts the locations of one list in spans of deadlines, the oldest span first. The zero
+// value is the histogram of an empty list.
 //
 // A block's depth is the number of blocks that its backend has used since. An engine evicts the least recently used first, so a
 // cache of 1,000 blocks holds a block of depth 900, and has lost one of depth 1,100. Counting them along the backend's list would
 // take too long.
 type histogram struct {
-	// from is the earliest deadline of a span. That of the first span is not set: it has all that is older than the second.
+	// from is the earliest deadline of a span. The deadline of the first span is not set: it has
+	// all that is older than the second.
 	from, count [spanCount]uint32
 	newest      uint8  // the last span in use
 	latest      uint32 // no location has a later deadline

@@ -37,16 +37,16 @@
 // incarnations by the deadline of their oldest location finds what is next to expire. Its keys are only corrected at the top.
 //
 // Tentative locations (routed, unanswered requests) are a separate, smaller radix tree with a lock
-// of its own. It has whole chains for this node's requests, and suffixes for those of peers. Digest
-// and Page never see it. Tentative locations carry their backend's generation, so Void does not have
-// to find them; requests from before a void are still counted apart, so that each Unexpect
+// of its own. It has whole chains for this node's requests, and suffixes for the requests of peers.
+// Digest and Page never see it. Tentative locations carry their backend's generation, so Void does
+// not have to find them; requests from before a void are still counted apart, so that each Unexpect
 // finds its Expect.
 //
 // # Prefixes
 //
 // If a backend holds a block, it holds all blocks before it: Learn refreshes a chain from its leaf
 // to its root, so eviction takes children before their parents. Two things follow. The holders of a
-// block are among those of the block before, so where both have as many, they are the same
+// block are among the holders of the block before, so where both have as many, they are the same
 // backends: a walk visits the holders only where the number changes, and a system prompt of 64
 // blocks on 1,000 backends costs 1,000 visits instead of 64,000. And the holders of the deepest
 // block hold all before it.

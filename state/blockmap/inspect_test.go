@@ -17,7 +17,7 @@ func (m *Map) NextDeadline() (time.Duration, bool) {
 	if i == 0 {
 		return 0, false
 	}
-	// The 32 bits of a deadline are near those of the clock.
+	// The 32 bits of a deadline are near the bits of the clock.
 	ahead := int32(m.entries.at(i).deadline - uint32(m.clock))
 	return time.Duration(max(int64(m.clock)+int64(ahead), 0)) << tickBits, true
 }

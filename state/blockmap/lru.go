@@ -156,8 +156,8 @@ func (m *Map) positionBehindParent(in *incarnation, deadline, parent uint32) (at
 	return at
 }
 
-// isInOlderHalf reports whether a deadline is nearer to that of a list's oldest location than to that
-// of its newest. The list must not be empty.
+// isInOlderHalf reports whether a deadline is nearer to the deadline of a list's oldest location
+// than to the deadline of its newest. The list must not be empty.
 func (m *Map) isInOlderHalf(in *incarnation, deadline uint32) bool {
 	return int32(deadline-m.entries.at(in.oldest).deadline) < int32(m.entries.at(in.newest).deadline-deadline)
 }

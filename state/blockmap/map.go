@@ -180,7 +180,8 @@ type backendState struct {
 
 const (
 	pageLen = 256
-	// fillShift is where backendState.age has the fill, and fullMirror is that of a mirror without room.
+	// fillShift is where backendState.age has the fill, and fullMirror is the fill of a mirror
+	// without room.
 	fillShift  = 32
 	fullMirror = 256
 )

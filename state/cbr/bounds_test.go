@@ -79,7 +79,7 @@ func TestHostileBodiesCostNoMoreThanTheirSize(t *testing.T) {
 			if took > 15*time.Second {
 				t.Errorf("took %v", took)
 			}
-			// Every byte ever allocated is counted here, those of scratch outgrown too.
+			// Every byte ever allocated is counted here, the bytes of scratch outgrown too.
 			if used := after.TotalAlloc - before.TotalAlloc; used > uint64(16*len(c.body))+1<<20 {
 				t.Errorf("%d bytes allocated for a body of %d", used, len(c.body))
 			}

@@ -85,11 +85,11 @@
 //	        | value                     any other
 //
 // The members of the configuration are sorted by the bytes of their keys, tools and system text
-// aside, and those of messages and parts as well, behind a role, a type and the ID of the call that
-// is answered (tool_call_id, tool_use_id). Objects below keep the order they came in. The member
-// that holds the endpoint's prompt (messages, prompt or input) has no name and no end, and only the
-// digest of unknown members comes behind it: what a longer conversation adds comes after all
-// messages that the shorter one has. The F7 sets an empty prompt apart from none. A prompt of
+// aside, and the members of messages and parts as well, behind a role, a type and the ID of the
+// call that is answered (tool_call_id, tool_use_id). Objects below keep the order they came in. The
+// member that holds the endpoint's prompt (messages, prompt or input) has no name and no end, and
+// only the digest of unknown members comes behind it: what a longer conversation adds comes after
+// all messages that the shorter one has. The F7 sets an empty prompt apart from none. A prompt of
 // another kind than the endpoint takes is encoded as part of the configuration. The value of
 // "content" in a message, of "system" in a request to messages, and of a tool's output there and in
 // responses, is a content unless it is neither string nor array.
@@ -116,9 +116,10 @@
 // After the JSON syntax, the model is the first thing to be validated. The same pass notes where the
 // long top-level values lie in the body (LongValues), so that no later reader walks through them again.
 //
-// The Encoder reads from e.body and appends to e.out. A method that reads returns false for a faulty body, and leaves the error
-// in e.err. e.members locates the members of the open objects in e.out: those of an object f begin at f.base, and are dropped
-// from that list when it ends. A value is framed if it stands between a tag byte and the end byte.
+// The Encoder reads from e.body and appends to e.out. A method that reads returns false for a
+// faulty body, and leaves the error in e.err. e.members locates the members of the open objects in
+// e.out: the members of an object f begin at f.base, and are dropped from that list when it ends. A
+// value is framed if it stands between a tag byte and the end byte.
 //
 // # Bounds
 //

@@ -81,7 +81,7 @@ func New() *Encoder { return new(Encoder) }
 // Encode reads a request to an endpoint and writes its CBR to w, which is usually a chain.Hasher.
 // resolve is called once the model is known and before anything else is validated; it may be nil.
 //
-// The error is an *Error where the body is at fault, and otherwise that of resolve
+// The error is an *Error where the body is at fault, and otherwise the error of resolve
 // or of w, as it is. Nothing has been written to w unless w has failed itself. The
 // body is neither kept nor changed. After an error about the model, the Request still says what the
 // other top-level members do.
@@ -341,7 +341,7 @@ type ends struct {
 	start int // of the prompt, in the encoder's out
 	count int // of all messages
 	lead  int // end of the first message if that is system text, else 0
-	// head is the end of all leading system messages, opening that of the message behind them.
+	// head is the end of all leading system messages, opening the end of the message behind them.
 	head, opening int
 	// first has the ends of the messages behind the head, counted from that. lastUser is the number of those up to the
 	// last one that the user has written.

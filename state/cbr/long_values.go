@@ -38,5 +38,5 @@ func (l *LongValues) EndOf(start int) int {
 
 func (s Span) length() int { return s.End - s.Start }
 
-// LongValues returns those of the last body, as far as that was read.
+// LongValues returns the long values of the last body, as far as that was read.
 func (e *Encoder) LongValues() LongValues { return e.long }

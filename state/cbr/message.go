@@ -195,8 +195,8 @@ type Outline struct {
 	LastUser int
 	// HasTools says that the request offers at least one tool.
 	HasTools bool
-	// CacheKey is the text of prompt_cache_key, SessionID that of session_id, and UserID that
-	// of metadata.user_id. Agents name their sessions there.
+	// CacheKey is the text of prompt_cache_key, SessionID the text of session_id, and UserID the
+	// text of metadata.user_id. Agents name their sessions there.
 	CacheKey, SessionID, UserID []byte
 }
 

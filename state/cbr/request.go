@@ -41,8 +41,8 @@ type Request struct {
 	Prompts int64
 	// Inputs is how many texts a request at Other has for embedding, scoring or reranking; 0 if it has no such list.
 	Inputs int64
-	// PartialPrompt says that the engine counts tokens whose text the body lacks: those of a stored
-	// response, item, prompt or session, Ollama's context, or embeddings in place of text.
+	// PartialPrompt says that the engine counts tokens whose text the body lacks: the tokens of a
+	// stored response, item, prompt or session, Ollama's context, or embeddings in place of text.
 	PartialPrompt bool
 	// StoredHistory says that the engine has that text from earlier requests.
 	StoredHistory bool
@@ -188,7 +188,8 @@ func hasTokenIDs(name, value []byte) bool {
 	return isEmbeddedPrompt(name, value)
 }
 
-// listsNumbers reports whether an encoded prompt or list has a number among its elements, or among those of a list within it.
+// listsNumbers reports whether an encoded prompt or list has a number among its elements, or among
+// the elements of a list within it.
 func listsNumbers(value []byte) bool {
 	if value[0] != tagPrompt && value[0] != tagArray {
 		return false

@@ -61,8 +61,8 @@
 // events.
 //
 // Locks are taken in this order: Source.feed, Source.mu, sweeper.mu, Index.mu or a shard's. A
-// lookup takes those of the shards of 16 blocks at a time, in order, for about a microsecond, and
-// so does a source's feeder, to prefetch them. Changes take one shard's lock at a time, for one
+// lookup takes the locks of the shards of 16 blocks at a time, in order, for about a microsecond,
+// and so does a source's feeder, to prefetch them. Changes take one shard's lock at a time, for one
 // block, or for 64 places of the sweep. Lookups see the live sources as they were in one moment
 // (view).
 //

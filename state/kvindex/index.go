@@ -104,7 +104,7 @@ func (x *Index) HasLiveSource(s state.BackendNumber) bool { return x.view.Load()
 // Stats is what an index has.
 type Stats struct {
 	Entries  int    // blocks at sources
-	Blocks   int    // different blocks, those of reset sources included until Tidy or events sweep them
+	Blocks   int    // different blocks, the blocks of reset sources included until Tidy or events sweep them
 	Bytes    int64  // memory of entries
 	MaxBytes int64  // its bound
 	Sources  int    // open ones
@@ -171,7 +171,7 @@ type Filter struct {
 	ByTier    bool
 }
 
-// Block is a block with those of its holders that a filter chose.
+// Block is a block with the holders that a filter chose.
 type Block struct {
 	Key       uint64
 	BlockSize int

@@ -156,7 +156,7 @@ type walk struct {
 	lower   []lowerGroup       // sources that have the next block, but not on the GPU
 	last    []uint64           // entries of the previous block, if none of their sources is in lower
 	slow    [][Tiers - 1]int32 // by number: blocks whose fastest tier is not the GPU
-	dirty   []sourceID         // those of slow that are not 0
+	dirty   []sourceID         // the IDs in slow that are not 0
 	blocks  int
 	touched uint64
 }

@@ -50,7 +50,7 @@ type row struct {
 	slower [Tiers - 1]int32
 }
 
-// Of is what a backend holds: that of its best rank. ok is false where the index
+// Of is what a backend holds: what its best rank holds. ok is false where the index
 // has no live source of it, and so knows nothing.
 func (r *Result) Of(s state.BackendNumber) (m Match, ok bool) {
 	if r.view == nil || !r.view.hasLiveSource(s) {

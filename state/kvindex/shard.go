@@ -54,7 +54,7 @@ func groupIn(group uint64, tiers uint8) uint64 {
 func groupOf(v uint64) uint64   { return v >> groupSize & groupMask }
 func groupTiers(v uint64) uint8 { return uint8(v >> groupTiersAt) }
 
-// entryTiers are those of a head or a group.
+// entryTiers are the tiers of a head or a group.
 func entryTiers(v uint64) uint8 {
 	if v&headBit != 0 {
 		return headTiers(v)
@@ -72,8 +72,8 @@ func unpackSample(s uint64) [2]uint32 {
 }
 
 // shard is the blocks whose keys begin with the same bits. Its table has the keys rotated by those
-// bits, so that the bits that differ come first and the order is that of the keys. Its size is a
-// multiple of a cache line's, so that no shard's lock is on the line of another's.
+// bits, so that the bits that differ come first and the order is the order of the keys. Its size is
+// a multiple of a cache line's, so that no shard's lock is on the line of another's.
 type shard struct {
 	mu     sync.Mutex // held for at most sweepStep positions, and by lookups for a batch of blocks
 	table  table[uint64]
@@ -160,7 +160,7 @@ const looseEntries = 4
 // nowhere is no position of a table.
 const nowhere = 1<<64 - 1
 
-// locate returns the position of a block's head, or where it would be put, and that of the
+// locate returns the position of a block's head, or where it would be put, and the position of the
 // entry which a source is in, or nowhere.
 func (s *shard) locate(hash uint64, n sourceID) (head, position uint64) {
 	head, ok := s.table.find(hash)

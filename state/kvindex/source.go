@@ -60,7 +60,7 @@ type Origin struct {
 var (
 	// ErrOrphan: the parent is not known, so the blocks' keys can't be computed. Nothing is taken.
 	ErrOrphan = errors.New("stored blocks have a parent that was never stored or can't be indexed")
-	// ErrSpan: the tokens are not those of the blocks that are named. The blocks are
+	// ErrSpan: the tokens are not the tokens of the blocks that are named. The blocks are
 	// known by name, so that their removal is no error, and not indexed.
 	ErrSpan = errors.New("stored blocks have a token count that does not match their number and size")
 	// ErrBlockSize: the blocks are not of the source's size, or their size is invalid. They are
@@ -262,7 +262,7 @@ type Stored struct {
 	Tier      Tier
 	// LoRA is the adapter's name, empty for the base model.
 	LoRA string
-	// Salt is the cache salt of a run that begins at the first token; that of any
+	// Salt is the cache salt of a run that begins at the first token; the salt of any
 	// other run is its parent's.
 	Salt string
 	// Extras has one digest a block of what else its identity depends on (media,
@@ -365,8 +365,8 @@ func (s *Source) pageOne(key uint64, dst []Held) []Held {
 	return append(dst, Held{Key: key, Tiers: tiers, Sample: unpackSample(sample), HitEnd: s.checkpoints.hitEnd(key)})
 }
 
-// pageKeyed scans all blocks for those of one source, since a source filled by Put has no table of
-// its own.
+// pageKeyed scans all blocks for the blocks of one source, since a source filled by Put has no
+// table of its own.
 func (s *Source) pageKeyed(cursor uint64, limit int, dst []Held) ([]Held, uint64) {
 	next := s.x.scan(cursor, pagePiece, sweepStep, func(in *shard, hash uint64) bool {
 		if tiers, sample := in.tiers(hash, s.id); tiers != 0 {

@@ -443,7 +443,7 @@ func (s *Source) forget(p *Prompt, fromTokens int, asOf uint64) {
 	s.notifyWatcher()
 }
 
-// keys are those of all full blocks of a prompt.
+// keys are the keys of all full blocks of a prompt.
 func (x *Index) keys(p *Prompt, blockSize int, c *enginehash.Chain, fingerprint uint64) []uint64 {
 	if c != nil {
 		hashes := c.Append(nil, enginePrompt(p), blockSize)

@@ -38,7 +38,7 @@ const (
 	fullLoad   = 56 // 0.88: without memory to grow a table is full here
 	denseLoad  = 60 // 0.94: or where its fullest part is so full
 	shrinkLoad = 36 // 0.56
-	// Where many entries have the same hash, a search runs past all those of the hashes
+	// Where many entries have the same hash, a search runs past all the entries of the hashes
 	// before: such a table is looser.
 	looseGrowLoad   = 38 // 0.59
 	looseShrinkLoad = 26 // 0.41

@@ -30,8 +30,8 @@ func (t Tier) String() string {
 }
 
 // mediums are the names that engines give their tiers, in lower case: vLLM's up to 0.32, SGLang's,
-// and those of connectors. An empty name means the GPU, since an engine that names no medium has no
-// other.
+// and the names of connectors. An empty name means the GPU, since an engine that names no medium
+// has no other.
 var mediums = map[string]Tier{
 	"": GPU, "gpu": GPU, "hbm": GPU, "device": GPU,
 	"cpu": CPU, "cpu_pinned": CPU, "host": CPU,

@@ -145,7 +145,7 @@ func (l *Ledger) clearBatches(t *holder, kept map[state.BackendNumber]bool, now 
 	}
 }
 
-// Occupancy returns that of backend s, over all nodes.
+// Occupancy returns the occupancy of backend s, over all nodes.
 func (l *Ledger) Occupancy(s state.BackendNumber) Occupancy {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -2,7 +2,7 @@
 // and what it knows of other nodes' promises. Prompts are measured in bytes of CBR, their canonical byte representation.
 //
 // Reserve chooses the candidate that costs least and adds the request's load to
-// it in one critical section, so that of a thousand requests that arrive at once
+// it in one critical section, so that among a thousand requests that arrive at once
 // no two see the same idle backend. Prefilled releases the novel-block load,
 // Release releases whatever is left. Both may be called any number of times, in
 // any order, before or after Reserve: each id is booked at most once for its

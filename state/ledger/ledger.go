@@ -24,7 +24,7 @@ type Ledger struct {
 	onDrop    func(s state.BackendNumber, requests int64) // nil for none
 }
 
-// MaxHeld bounds the live reservations of this node, and again those of all
+// MaxHeld bounds the live reservations of this node, and again the reservations of all
 // peers together, so that no peer can take the room for this node's own. Each
 // takes about 100 bytes; a gateway runs out of sockets long before it gets here.
 const MaxHeld = 1 << 20
@@ -458,7 +458,8 @@ func (l *Ledger) markChanged(s state.BackendNumber) {
 	}
 }
 
-// changeLogSize is how many changes the log keeps: those of about half a second, at 1,000 requests a second.
+// changeLogSize is how many changes the log keeps: the changes of about half a second, at 1,000
+// requests a second.
 const changeLogSize = 4096
 
 // changeLog has the backends whose load or memory has changed last, in a ring.

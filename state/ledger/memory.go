@@ -111,7 +111,7 @@ const MaxPrefixes = 16
 
 // Prefix is the beginning that many conversations have, such as a system prompt or a document.
 type Prefix struct {
-	// Hash is that of its last block.
+	// Hash is the hash of its last block.
 	Hash uint64
 	// Bytes is its part of Memory.Prompts, without what it shares with the prefixes before it in the list.
 	Bytes int64
@@ -143,7 +143,8 @@ const Priorities = 3
 // Totals only grow. In a sum over nodes they count from each node's first report, so nodes may come and go.
 type Work struct {
 	ByPriority [Priorities]PriorityWork
-	// Events is the total of the timed streams' tokens, and Micros that of the time before each.
+	// Events is the total of the timed streams' tokens, and Micros the total of the time before
+	// each.
 	Events, Micros int64
 	// LogSteps is the total of a figure for each of those tokens: StepScale times the natural logarithm of the median time between
 	// the tokens around it, in microseconds.
@@ -159,8 +160,8 @@ type PriorityWork struct {
 	Sequences, Contexts int64
 	// Prefill is the total that was booked, in bytes of CBR.
 	Prefill int64
-	// Streams counts the requests whose time per token is measured, so that lower priorities can be paced to protect it. Unstated counts
-	// those of them that state no goal for that time.
+	// Streams counts the requests whose time per token is measured, so that lower priorities can be
+	// paced to protect it. Unstated counts the ones that state no goal for that time.
 	Streams, Unstated int64
 	// Goal is the least time per token that the others have stated, or 0.
 	Goal time.Duration

@@ -7,7 +7,7 @@ import (
 	"kvca/state"
 )
 
-// peerOrder is an order for one slot, distinct from those of order.
+// peerOrder is an order for one slot, distinct from the orders from order.
 func peerOrder(id uint64, s state.BackendNumber) *Order {
 	o := order(id, s)
 	o.ID[1] = 2

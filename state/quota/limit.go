@@ -140,7 +140,7 @@ type Status struct {
 	Model  string `json:"model,omitempty"` // "" for the tenant as a whole
 	Owner  string `json:"owner"`
 	Limit  Rates  `json:"limit"`
-	// Here is this node's use. Cluster is that of all nodes, and is set only at the owner.
+	// Here is this node's use. Cluster is the use of all nodes, and is set only at the owner.
 	Here    Rates  `json:"here"`
 	Cluster *Rates `json:"cluster,omitempty"`
 	// Degraded says that this node did without the owner within the last second.

@@ -62,7 +62,7 @@ func NewOwner(since time.Duration) *Owner {
 	return &Owner{requests: bucket{at: since}, tokens: bucket{at: since}, learning: true, leeway: -1}
 }
 
-// Fill makes the buckets full, as those of an idle key, when the next ask tells their size.
+// Fill makes the buckets full, as the buckets of an idle key, when the next ask tells their size.
 func (o *Owner) Fill() { o.startsFull = true }
 
 // claim returns the holder's claim, creating it if needed. The pointer is valid until the next

@@ -201,7 +201,7 @@ func TestWhatLiesUnusedGoesBack(t *testing.T) {
 }
 
 // Whatever is asked, told, lost and dropped: no more is given than the bucket and the
-// limit allow, and claims are those of known holders.
+// limit allow, and claims are the claims of known holders.
 func TestOwnerGivesNoMoreThanThereIs(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l := Limit{

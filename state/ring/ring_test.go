@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The values are those of other releases: printf %s ID | sha256sum | head -c 16.
+// The values are the same as in other releases: printf %s ID | sha256sum | head -c 16.
 func TestKeyNeverChanges(t *testing.T) {
 	for id, want := range map[string]uint64{
 		"":                      0xe3b0c44298fc1c14,

@@ -119,7 +119,7 @@ type commandLine struct {
 	variables names // with their command and flag
 }
 
-// read adds the help page of a command, and those of its subcommands.
+// read adds the help page of a command, and the pages of its subcommands.
 func (c commandLine) read(ctx context.Context, program string, command []string) error {
 	page, err := programCommand(ctx, program, slices.Concat(command, []string{"--help"})...).Output()
 	if err != nil {

@@ -74,7 +74,7 @@ func check(ctx context.Context, release, current version) error {
 	return errors.Join(failures...)
 }
 
-// readInterface returns a version's names by their kind. Its routes are those of paths that it serves.
+// readInterface returns a version's names by their kind. Its routes are the paths that it serves.
 func readInterface(ctx context.Context, v version, paths []string) (map[string]names, error) {
 	cli := commandLine{commands: names{}, flags: names{}, variables: names{}}
 	if err := cli.read(ctx, v.program, nil); err != nil {

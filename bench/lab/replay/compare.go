@@ -107,7 +107,8 @@ func (v verdict) print(w io.Writer, all bool) {
 	shown := make(map[string]bool)
 	for _, d := range simplestFirst {
 		x := d.exchange
-		// A difference of the plain exchange recurs with every variant, and that of one variant in every engine and combination.
+		// A difference of the plain exchange recurs with every variant, and a difference of one
+		// variant in every engine and combination.
 		plain := fmt.Sprint(d.name, x.setup.dialect.name)
 		isKnown := shown[plain] || slices.ContainsFunc(x.variants, func(v *variant) bool { return shown[d.name+v.name] })
 		if isKnown && !all {

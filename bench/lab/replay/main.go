@@ -135,7 +135,8 @@ func runSetup(ctx context.Context, o options, s setup) ([]outcome, error) {
 	return outcomes, nil
 }
 
-// replayDirectly sends the exchanges of one setup straight to an engine. Their bills are those of the script.
+// replayDirectly sends the exchanges of one setup straight to an engine. Their bills are the bills
+// of the script.
 func replayDirectly(ctx context.Context, exchanges []*exchange) (map[string]record, error) {
 	var s script
 	engine := newEngine(exchanges[0].setup.dialect, s.serve)

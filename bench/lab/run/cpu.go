@@ -492,8 +492,8 @@ var (
 	shapes     = []shape{{"2 kB", 2 << 10, false}, {"32 kB", 32 << 10, false}, largeShape, {"2 kB, streamed", 2 << 10, true}}
 )
 
-// pacedStreams is the workload that is most like real use. Its cost is that of the chunks, so one kind
-// of prompt is enough.
+// pacedStreams is the workload that is most like real use. Its cost is the cost of the chunks, so
+// one kind of prompt is enough.
 var pacedStreams = workload{newPrompts, shape{"2 kB, paced stream", 2 << 10, true}}
 
 // pacedClients is how many paced streams are open at once.

@@ -34,7 +34,8 @@ import (
 
 // setup is how the nodes and engines of a feature run. The zero value is one node without features, and two engines.
 type setup struct {
-	// In flags, DIR is the site's folder, which has keys.yaml, and TOKENIZER that of -tokenizer.
+	// In flags, DIR is the site's folder, which has keys.yaml, and TOKENIZER the value of
+	// -tokenizer.
 	flags              string
 	nodeCount, clients int
 	pause              time.Duration // of a client between two turns

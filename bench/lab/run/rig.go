@@ -22,7 +22,7 @@ type rig struct {
 	env   testbed.Env
 	seed  uint64
 	fakes testbed.Fakes
-	nodes []*testbed.Node // those of setUp
+	nodes []*testbed.Node // the nodes from setUp
 }
 
 const (

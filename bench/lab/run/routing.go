@@ -26,7 +26,8 @@ import (
 )
 
 const (
-	// chainBlocks is the length of a prompt, and hotBlocks that of a prefix which every backend holds.
+	// chainBlocks is the length of a prompt, and hotBlocks the length of a prefix which every
+	// backend holds.
 	chainBlocks, hotBlocks = 64, 16
 	// decisions are timed in each round.
 	decisions = 6000

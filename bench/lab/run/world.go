@@ -24,8 +24,9 @@ import (
 // worldCase is one workload that is played twice: by real kvca processes in front of engines that
 // answer over HTTP, and by the simulator.
 //
-// The engines are those of bench/sim/engine on both sides. The real side runs faster than the clock, so
-// the simulated gateways' constants of time are stretched by as much, except the cluster's.
+// The engines are simulated by bench/sim/engine on both sides. The real side runs faster than the
+// clock, so the simulated gateways' constants of time are stretched by as much, except the
+// cluster's.
 type worldCase struct {
 	policy string
 	nodes  int

@@ -61,7 +61,7 @@ func (w *World) giveFilesToSources(places []testbed.Place) (err error) {
 	return err
 }
 
-// operatorFaults are those of a cluster with a joined node.
+// operatorFaults are the faults of a cluster with a joined node.
 func operatorFaults() []Fault {
 	return []Fault{
 		{NodeKilled, killNode},

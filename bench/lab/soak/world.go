@@ -36,7 +36,7 @@ type World struct {
 	// HasJoinedNode gives the last node only --join, and the others keys files. RandomFaults then yields an operator's faults, all backends
 	// have the weight 1, and checkExcess holds them to MaxActive. The clients should only chat and stream.
 	HasJoinedNode bool
-	// Attention is that of the backends' model.
+	// Attention is the kind of attention of the backends' model.
 	Attention engine.Attention
 
 	env     *testbed.Env

@@ -65,13 +65,13 @@ func (t *agentTable) add(gateway string, edits ...func(*setup)) sample {
 	return got
 }
 
-// check bounds a figure of got by so many times that of base.
+// check bounds a figure of got by so many times the same figure of base.
 func (t *agentTable) check(what string, m metric, got, base sample, most float64) {
 	ratio := got.times(base, m)
 	t.verdicts.Goal(ratio, most, "%s: %.3f times; at most %.2f", what, ratio, most)
 }
 
-// addQueues adds the rows that all tables have behind that of the default.
+// addQueues adds the rows that all tables have behind the row of the default.
 func (t *agentTable) addQueues(byDefault sample) {
 	t.check("mean last token under auto, against the default", meanLastToken, t.add("--max-active auto", autoWithDefaultWait), byDefault, 1.1)
 	t.add("--session-wait 4m", sessionWait(minutesOfWait))

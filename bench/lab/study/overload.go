@@ -80,7 +80,7 @@ func (t *overloadTable) addWaiting(s setup) sample {
 	return ours
 }
 
-// check bounds the time to finish by a share above that of base.
+// check bounds the time to finish by a share above the time of base.
 func (t *overloadTable) check(what string, s setup, base, got sample, share float64) {
 	promise{"done", timeToFinish, share, 0}.check(&t.verdicts, fmt.Sprintf("%.0f sessions, %s", s.rate, what), base, got)
 }

@@ -178,7 +178,7 @@ type variant struct {
 	apply  func(*setup)
 }
 
-// A fleet gets one variant at most from each list. The first is that of the caches.
+// A fleet gets one variant at most from each list. The first is the list for the caches.
 var variants = [][]variant{
 	{
 		{"a CPU tier", 0.12, cpuTier(3)},

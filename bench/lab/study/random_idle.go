@@ -8,7 +8,7 @@ so no load spreads the prompts.`
 const (
 	// The idle draws that the report shows.
 	firstReportedIdleDraw, reportedIdleDraws = 40_001, 50
-	// idleLoadShare is an idle draw's load, as a share of that of the same draw in "random".
+	// idleLoadShare is an idle draw's load, as a share of the load of the same draw in "random".
 	idleLoadShare = 1.0 / 40
 )
 

@@ -101,7 +101,8 @@ type runner struct {
 	cores   chan struct{}
 	results sync.Map // of functions that simulate once, by the printed setup
 	traces  *lru.Cache[traceKey, *trace.Trace]
-	// failedRequests counts those of the default policy in setups without a disturbance or clients that leave.
+	// failedRequests counts the failed requests of the default policy in setups without a
+	// disturbance or clients that leave.
 	failedRequests atomic.Int64
 }
 
@@ -230,7 +231,7 @@ func (s setup) String() string {
 type scenario struct{ workload, profile string }
 
 // saturates is the rate of a place at which the default policy's mean TTFT is five
-// times that of a nearly idle fleet, on eight backends. Compare several loads to find
+// times the TTFT of a nearly idle fleet, on eight backends. Compare several loads to find
 // it anew. A workload of tenants is some 1,800 conversations however fast they begin; their
 // clients' think times bound how hard it can press, so its crossing is less steep.
 var saturates = map[scenario]float64{
@@ -318,7 +319,7 @@ func (s sample) spread(m metric) (low, high float64) {
 	return low, high
 }
 
-// above is by how much the mean exceeds that of base, as a share of the latter.
+// above is by how much the mean exceeds the mean of base, as a share of the latter.
 func (s sample) above(base sample, m metric) float64 { return s.mean(m)/base.mean(m) - 1 }
 
 // cell prints the mean and, of several seeds, the spread.

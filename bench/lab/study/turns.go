@@ -74,7 +74,7 @@ func (r *runner) runAll(runs []setup, edits ...func(*setup)) sample {
 	return sideBySide(r, len(runs), func(i int) *sim.Result { return r.runSeed(runs[i].with(edits...), runs[i].Seed) })
 }
 
-// times is the geometric mean of a figure, as a multiple of that of base.
+// times is the geometric mean of a figure, as a multiple of the same figure of base.
 func (s sample) times(base sample, m metric) float64 {
 	return s.geometricMean(m) / base.geometricMean(m)
 }

@@ -31,7 +31,7 @@ type Gateway struct {
 	Name string
 	// Addr is where it serves clients, Admin where it serves what else it does.
 	Addr, Admin string
-	// Token is that of the admin API, "" for none.
+	// Token is the token of the admin API, "" for none.
 	Token string
 	// Started is how long it took until it had served a request.
 	Started time.Duration

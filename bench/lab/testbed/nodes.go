@@ -276,14 +276,14 @@ func (n *Node) AwaitHandles(ctx context.Context, before Handles) (after Handles,
 // Place is where a node runs and what it is called.
 type Place struct {
 	Name string
-	// Kvca is the path of the node's program. Default: that of the cluster.
+	// Kvca is the path of the node's program. Default: the program of the cluster.
 	Kvca string
 	// Enter is put in front of the node's command line.
 	Enter []string
 	// Client and Admin are where it serves clients and people, Gossip and Link
 	// where it meets its peers; each is a host and a port.
 	Client, Admin, Gossip, Link string
-	// Flags are added to the node's command line, behind those of all nodes.
+	// Flags are added to the node's command line, behind the flags of all nodes.
 	Flags []string
 }
 

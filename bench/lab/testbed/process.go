@@ -130,7 +130,7 @@ func (c *Child) Wait(ctx context.Context) error {
 	}
 }
 
-// Ports are taken below the range from which the system takes those of outgoing
+// Ports are taken below the range from which the system takes the ports of outgoing
 // connections, so that one is still free when a killed program wants its own back.
 const (
 	firstPort = 20_000

@@ -165,9 +165,11 @@ func (p planner) warnIfShrunk(ctx context.Context, w *workload) {
 		"With %s, it is %s.", durationFlag(duration), full.size)
 }
 
-// The check measures neither long contexts nor full caches, so the estimate assumes those of a dense model on a GPU.
+// The check measures neither long contexts nor full caches, so the estimate assumes the speeds of a
+// dense model on a GPU.
 const (
-	// attentionTokens is the length of a prompt whose tokens cost twice as much as those of a short one.
+	// attentionTokens is the length of a prompt whose tokens cost twice as much as the tokens of a
+	// short one.
 	attentionTokens = 160_000
 	// Reading a full cache adds cacheReadSeconds to a step, and at most cacheReadSteps idle steps.
 	cacheReadSeconds, cacheReadSteps = 0.02, 3
@@ -233,7 +235,7 @@ func (f fleet) cacheFill(d demand) float64 {
 // roundTime estimates how long both sides together take for a round, if the other side ignores the caches.
 // It only plans the run: the rounds that are played follow the clock.
 func (f fleet) roundTime(w *workload) (mean time.Duration) {
-	for round := range minRounds { // those of a trace differ much
+	for round := range minRounds { // the rounds of a trace differ much
 		mean += f.bothSidesTime(w, w.clients(round, w.turns)) / minRounds
 	}
 	return mean

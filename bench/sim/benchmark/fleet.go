@@ -18,7 +18,7 @@ type fleet struct {
 	// cacheTokens and slots are of one engine, and 0 if they are unknown.
 	cacheTokens, slots int
 	contextTokens      int
-	// layout is that of the engine with the median cache.
+	// layout is the cache layout of the engine with the median cache.
 	layout recording.Layout
 	// prefillSpeed and decodeSpeed are tokens a second.
 	prefillSpeed, decodeSpeed float64
@@ -88,7 +88,7 @@ func heldTokens(cacheTokens int, l recording.Layout, contextTokens int) int {
 	return max(max(l.PoolTokens, cacheTokens)*contextTokens/(contextTokens+beyondContext), 1)
 }
 
-// heldTokens is that of one engine.
+// heldTokens returns the cached tokens of one engine.
 func (f fleet) heldTokens(contextTokens int) int {
 	return heldTokens(f.cacheTokens, f.layout, max(contextTokens, 1))
 }

@@ -24,7 +24,8 @@ type EngineCheck struct {
 	// PrefillSpeed and DecodeSpeed are tokens a second, for one request.
 	PrefillSpeed float64 `json:"prefill_tokens_per_s"`
 	DecodeSpeed  float64 `json:"decode_tokens_per_s"`
-	// BatchSpeeds are those of several requests at once on each rank. Only one engine is asked for them.
+	// BatchSpeeds are the speeds of several requests at once on each rank. Only one engine is asked
+	// for them.
 	BatchSpeeds plan.BatchSpeeds `json:"batch_speeds,omitempty"`
 	// RepeatHits says that a repeated prompt came from the cache, by the evidence of HitsFrom.
 	RepeatHits bool     `json:"repeat_hits"`

@@ -45,7 +45,8 @@ type Report struct {
 // Setup describes KVCA's side. The caller of Run sets it.
 type Setup struct {
 	Version string `json:"version"`
-	// Config is the name of the configuration file, and IgnoredConfig has those of its keys that had no effect.
+	// Config is the name of the configuration file, and IgnoredConfig has all of its keys that had
+	// no effect.
 	Config        string   `json:"config,omitempty"`
 	IgnoredConfig []string `json:"ignored_config,omitempty"`
 	// ServeFlags are the flags of `kvca serve` that the workload chose.
@@ -219,7 +220,7 @@ func (r round) timeRatio() (ratio float64, ok bool) {
 	return means[0] / means[1], r.isComplete() && min(means[0], means[1]) > 0
 }
 
-// timeRatios has those of the rounds that have one. It is never nil.
+// timeRatios has the ratios of the rounds that have one. It is never nil.
 func timeRatios(rounds []round) []float64 {
 	ratios := []float64{}
 	for _, r := range rounds {
@@ -279,7 +280,8 @@ func verdictOf(c *Change, ours, theirs Side) string {
 }
 
 const (
-	// countTolerance is by what share the engines' tokens may differ from those of the answers.
+	// countTolerance is by what share the engines' tokens may differ from the tokens of the
+	// answers.
 	countTolerance = 0.05
 	// toleratedLag is how late one timer in ten may fire.
 	toleratedLag = 10 * time.Millisecond
@@ -350,7 +352,7 @@ func warnOfLag(list *warningList, ours, theirs *sums) {
 		"Run it on an idle machine, or with fewer --sessions.", lag.Round(time.Millisecond))
 }
 
-// warnOfCounts compares the tokens that the engines counted with those of a side's answers.
+// warnOfCounts compares the tokens that the engines counted with the tokens of a side's answers.
 func (b *Benchmark) warnOfCounts(list *warningList, side string, s *sums, c engineCounts) {
 	if c.lacksGenerated || s.output == 0 {
 		return

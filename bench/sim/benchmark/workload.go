@@ -30,7 +30,8 @@ type workload struct {
 	description string
 	warnings    warningList
 
-	// clients returns those of a round that are judged, each with so many turns. Equal arguments give equal clients.
+	// clients returns the clients of a round that are judged, each with so many turns. Equal
+	// arguments give equal clients.
 	clients func(round, turns int) []client
 	turns   int
 	// batch runs beside them. Its throughput is measured for batchWindow from the start, while chats begin.
@@ -169,7 +170,8 @@ func (s shape) workload(sessions int, f fleet) *workload {
 	}
 }
 
-// clients draws those of a round. They begin within one turn's time, which keeps them out of step.
+// clients draws the clients of a round. They begin within one turn's time, which keeps them out of
+// step.
 func (s shape) clients(round, count, turns int, f fleet) []client {
 	s.systemPrompts = cmp.Or(s.systemPrompts, count)
 	gap := (s.pause + seconds(float64(s.answerTokens)/f.decodeSpeed)) / time.Duration(count)

@@ -1,5 +1,5 @@
 // Package demo plays conversations against a gateway, counts what its clients
-// see, and shows it as a table. Its client is load.SessionClient, as that of `kvca bench` is.
+// see, and shows it as a table. Its client is load.SessionClient, as in `kvca bench`.
 //
 //	script   what is said: the same for the same seed, whoever is asked
 //	player   many conversations side by side against one gateway, over all its nodes

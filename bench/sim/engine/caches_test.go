@@ -18,7 +18,8 @@ type recordedRequest struct {
 	Events [][]any // type, group, kind, block size, hashes, tokens
 }
 
-// storedByGroup counts the blocks that vLLM has stored. Its last group is that of full attention, which is our first.
+// storedByGroup counts the blocks that vLLM has stored. Its last group is for full attention, which
+// is our first.
 func (r *recordedRequest) storedByGroup(groups int) map[int]int {
 	stored := make(map[int]int)
 	for _, e := range r.Events {

@@ -244,8 +244,9 @@ func (c *call) id(prefix string) string {
 	return prefix + strconv.FormatUint(n, 16)
 }
 
-// answerID returns the id of an answer. vLLM takes it from X-Request-Id, or else from the body's request_id. It knows the jobs by
-// that id, and those of a completion by the id and their prompt's number.
+// answerID returns the id of an answer. vLLM takes it from X-Request-Id, or else from the body's
+// request_id. It knows the jobs by that id, and the jobs of a completion by the id and their
+// prompt's number.
 func (c *call) answerID(prefix, inBody string, jobs []*job) string {
 	chosen := cmp.Or(c.r.Header.Get("X-Request-Id"), inBody)
 	if chosen == "" || c.s.playsSGLang() || c.s.cfg.LlamaCpp {

@@ -23,7 +23,8 @@ const (
 // Change is something that happened to what an engine has cached. A block that is hit, pinned or released does not change.
 type Change struct {
 	Kind ChangeKind
-	// Group is 0 for the layers of full attention, and counts those of Checkpoints from 1. Their blocks are stored one by one.
+	// Group is 0 for the layers of full attention, and counts the groups of Checkpoints from 1.
+	// Their blocks are stored one by one.
 	Group int
 	// Hashes are, of Stored, the run's names, each the child of the one before; of Removed, the lost ones in the order in which
 	// they went. Cleared has none.

@@ -5,10 +5,12 @@ import (
 	"slices"
 )
 
-// Checkpoints describes the layers of a model that have linear attention or a sliding window. As in vLLM 0.36, they form groups that
-// take their blocks from the same pool as the layers of full attention. A checkpoint is saved at a prompt's last whole block, and where
-// the prompt parts from a cached one. Linear layers also save one at the answer's last whole block. A hit ends at the last place that
-// all groups hold. Attention.InVLLM and Attention.InSGLang return those of common models.
+// Checkpoints describes the layers of a model that have linear attention or a sliding window. As in
+// vLLM 0.36, they form groups that take their blocks from the same pool as the layers of full
+// attention. A checkpoint is saved at a prompt's last whole block, and where the prompt parts from
+// a cached one. Linear layers also save one at the answer's last whole block. A hit ends at the
+// last place that all groups hold. Attention.InVLLM and Attention.InSGLang return the layouts of
+// common models.
 //
 // A junction is the place where a prompt parts from the cached blocks of full attention, if there is no checkpoint yet. For example,
 // the first two prompts behind one document compute all of it. The second one finds the junction at the document's end, and saves a
@@ -46,8 +48,9 @@ func (c Checkpoints) isLinear() bool { return c.Blocks == 1 }
 // sharesPool reports whether there are further groups that take blocks from the pool of full attention, as in vLLM.
 func (c Checkpoints) sharesPool() bool { return c.Groups > 0 && c.StateSlots == 0 }
 
-// inGroup returns the name under which a group caches a block. It is its own inverse: given that name, it returns the block's hash. Group 0
-// is that of full attention, whose names are the hashes. The others are the "further groups".
+// inGroup returns the name under which a group caches a block. It is its own inverse: given that
+// name, it returns the block's hash. Group 0 is for full attention, whose names are the hashes. The
+// others are the "further groups".
 func inGroup(hash uint64, group uint8) uint64 { return hash ^ uint64(group)*0x9e3779b97f4a7c15 }
 
 // statePool returns the pool that has the GPU's checkpoints.
@@ -127,9 +130,10 @@ func (e *Engine) saveLastState(s *seq) {
 
 // groupBlocks are the blocks that a request holds in the further groups.
 //
-// Those are the layers with linear attention or sliding windows, which share the pool with full attention. Their rules are those
-// of vLLM 0.36 (v1/core/single_type_kv_cache_manager.py), and `make cache-fidelity` compares the two caches. A request takes
-// blocks step by step, and gives up those of the further groups that it has passed.
+// Those are the layers with linear attention or sliding windows, which share the pool with full
+// attention. Their rules are those of vLLM 0.36 (v1/core/single_type_kv_cache_manager.py), and
+// `make cache-fidelity` compares the two caches. A request takes blocks step by step, and gives up
+// the blocks of the further groups that it has passed.
 //
 // For example, with linear attention and blocks of 512 tokens, a prompt of 1,300 tokens is computed in two steps. The first ends
 // at 1,024, and its state is cached as a checkpoint. The second takes another block in each group for the live state, and the

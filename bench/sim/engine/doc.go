@@ -74,9 +74,9 @@
 // What a request's tokens are is answered by the render endpoints, /tokenize and return_token_ids, and what of them was cached by
 // the usage.
 //
-// A server may have several data-parallel ranks (rank.go), which may step together (lockstep.go), and a CPU tier (tier.go).
-// It can sleep, pause, and abort its
-// requests. Server.Stop ends it as vLLM ends at SIGTERM or SIGKILL (stop.go). Some of those ends look like those of whole
+// A server may have several data-parallel ranks (rank.go), which may step together (lockstep.go),
+// and a CPU tier (tier.go). It can sleep, pause, and abort its requests. Server.Stop ends it as
+// vLLM ends at SIGTERM or SIGKILL (stop.go). Some of those ends look like the ends of whole
 // answers: with ServerConfig.MarkEnds, IsWhole tells them apart by the text.
 //
 // With ServerConfig.SGLang it plays that engine (sglang.go): its routes and keys, its metrics, /generate,

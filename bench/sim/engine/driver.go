@@ -212,7 +212,7 @@ func (d *driver) read(list []*ticket, jobs []*job) (done bool) {
 	return done
 }
 
-// withdraw cancels those of the requests that still live.
+// withdraw cancels the requests that still live.
 func (d *driver) withdraw(jobs []*job) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

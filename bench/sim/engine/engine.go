@@ -411,7 +411,8 @@ func (s *seq) acceptedOf(checked int) int {
 	return min(1+int(drawn%uint64(checked)), s.remaining())
 }
 
-// chain is the names of the blocks to compute: the prompt's, and after a preemption also those of the answer so far.
+// chain is the names of the blocks to compute: the prompt's, and after a preemption also the blocks
+// of the answer so far.
 func (s *seq) chain(unit int) []uint64 {
 	n := s.PromptTokens / unit
 	if s.target/unit <= n || len(s.Blocks) < n {
@@ -478,7 +479,7 @@ type Stats struct {
 	Preemptions   uint64
 	Steps         uint64
 	ComputedBusy  time.Duration // the time in which a step was running
-	PrefillTokens uint64        // prompt tokens computed, those of preempted requests again
+	PrefillTokens uint64        // prompt tokens computed, the tokens of preempted requests again
 	Started       Totals        // of the requests that have a first token, without their output
 	Ended         Totals        // of the finished requests
 	FirstTokens   uint64        // the part of OutputTokens that began an answer

@@ -80,8 +80,9 @@ func (c Checkpoints) GroupKind(group, blockTokens int) (kind string, window int)
 	return "sliding_window", c.Blocks * blockTokens
 }
 
-// add writes a change as the events that an engine makes of it: one a run, one a removed block. vLLM numbers its groups in the order
-// of the model's layers, so that of full attention is the last.
+// add writes a change as the events that an engine makes of it: one a run, one a removed block.
+// vLLM numbers its groups in the order of the model's layers, so the group of full attention is the
+// last.
 func (a *announcer) add(c Change) {
 	group := (c.Group + a.groups.Groups) % (a.groups.Groups + 1)
 	switch c.Kind {

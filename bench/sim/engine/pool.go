@@ -15,7 +15,7 @@ type pool struct {
 	demoted int32
 	held    int // blocks with refs > 0
 	lru     int // idle cached blocks
-	// neighbours are those of the block that lookup found last, in the order of eviction.
+	// neighbours are the neighbours of the block that lookup found last, in the order of eviction.
 	neighbours [2]int32
 
 	plain   bool               // copies and journal are both nil, so eviction takes a fast path

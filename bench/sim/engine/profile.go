@@ -65,8 +65,8 @@ type Profile struct {
 	// MaxSeqs is how many requests run at once.
 	MaxSeqs int
 
-	// Experts is how much longer a step of a mixture of experts takes if it reads all experts, and not only those of one token.
-	// It is 0 for a dense model.
+	// Experts is how much longer a step of a mixture of experts takes if it reads all experts, and
+	// not only the experts of one token. It is 0 for a dense model.
 	Experts time.Duration
 	// ExpertsHalf is the number of further tokens with which a step takes half of Experts.
 	ExpertsHalf int
@@ -289,9 +289,11 @@ var ProfileDeepSeekV3 = Profile{
 	MaxSeqs:          maxSeqs,
 }
 
-// ProfileQwen397B is Qwen3.5-397B-A17B in FP8, with SGLang's kernels on eight H200. The package also has 15 runs of real SGLang 0.5.9
-// servers, whose tokens took 1.37 times as long at the median. So all costs are 1.37 times those of the table. A token then takes
-// 0.81 to 1.2 times as long as in 14 of those runs, and 0.62 times in one. The runs' first tokens came later than its own.
+// ProfileQwen397B is Qwen3.5-397B-A17B in FP8, with SGLang's kernels on eight H200. The package
+// also has 15 runs of real SGLang 0.5.9 servers, whose tokens took 1.37 times as long at the
+// median. So all costs are 1.37 times the costs in the table. A token then takes 0.81 to 1.2 times
+// as long as in 14 of those runs, and 0.62 times in one. The runs' first tokens came later than its
+// own.
 var ProfileQwen397B = Profile{
 	Name:             "qwen3.5-397b",
 	PrefillStep:      7340 * time.Microsecond,
@@ -331,7 +333,8 @@ var ProfileDeepSeekV3Rank = Profile{
 	MaxSeqs:          maxSeqs,
 }
 
-// ExpertsCost is the time to read the experts that a step of so many tokens uses, beyond those of its first token.
+// ExpertsCost is the time to read the experts that a step of so many tokens uses, beyond the
+// experts of its first token.
 func (p Profile) ExpertsCost(tokens int) time.Duration {
 	if tokens <= 1 {
 		return 0
@@ -340,8 +343,9 @@ func (p Profile) ExpertsCost(tokens int) time.Duration {
 	return p.Experts * further / (further + time.Duration(max(p.ExpertsHalf, 0)))
 }
 
-// WithRandomExperts returns p with the timing of a random mixture of experts. Its cache and limits stay. Each cost comes from a
-// range a little wider than that of gpt-oss-120b, qwen3-30b and deepseek-v3, and a quarter of the results check 1 to 3 drafts.
+// WithRandomExperts returns p with the timing of a random mixture of experts. Its cache and limits
+// stay. Each cost comes from a range a little wider than the range of gpt-oss-120b, qwen3-30b and
+// deepseek-v3, and a quarter of the results check 1 to 3 drafts.
 func (p Profile) WithRandomExperts(chance *rand.Rand) Profile {
 	between := func(low, high float64) float64 { return low * math.Pow(high/low, chance.Float64()) }
 	times := func(d time.Duration, low, high float64) time.Duration {

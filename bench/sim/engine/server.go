@@ -65,7 +65,8 @@ type ServerConfig struct {
 	NoKVCache bool
 	// Owners are the names that OwnerHeader may give.
 	Owners []string
-	// Lockstep makes its ranks step together, and with those of other servers that have the same one. nil: each steps by itself.
+	// Lockstep makes its ranks step together, and with the ranks of other servers that have the
+	// same one. nil: each steps by itself.
 	Lockstep *Lockstep
 }
 
@@ -155,8 +156,8 @@ func (s *Server) Start(ctx context.Context) {
 	}
 }
 
-// Close stops the engine as if it had been killed: answers in the making are cut off. It waits for the engine's goroutine and for
-// those of the event sockets.
+// Close stops the engine as if it had been killed: answers in the making are cut off. It waits for
+// the engine's goroutine and for the goroutines of the event sockets.
 func (s *Server) Close() {
 	for _, r := range s.ranks {
 		r.driver.close()
@@ -287,7 +288,7 @@ func (s *Server) modelCards() []modelCard {
 	return cards
 }
 
-// version is what the server calls itself; the shapes are those of vLLM 0.32.
+// version is what the server calls itself; its responses have the shapes of vLLM 0.32.
 const version = "0.32.0"
 
 // addPlainRoutes adds what is answered without the engine's work.

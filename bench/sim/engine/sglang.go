@@ -311,7 +311,8 @@ func (s *Server) writeSGLangRanks(w io.Writer, byRank [][]family) {
 // sglangWindowRatio is the size of SGLang's pool for windows over that for full attention, --swa-full-tokens-ratio.
 const sglangWindowRatio = 0.8
 
-// sglangPoolFamilies are the metrics that tell the sizes of one scheduler's pools. Those of linear states count slots.
+// sglangPoolFamilies are the metrics that tell the sizes of one scheduler's pools. The metrics of
+// linear states count slots.
 func (c *ServerConfig) sglangPoolFamilies(e *Engine) []family {
 	l := c.layout()
 	tokens := float64(l.ToldTokens())

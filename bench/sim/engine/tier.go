@@ -46,8 +46,9 @@ func (t *tier) purge() {
 	t.clear()
 }
 
-// Offload gives the engine a CPU tier of so many blocks, at least one. Each block that is cached is copied there, also those of
-// checkpoints. A prompt loads from it what the GPU has evicted; see SetLoadRate and Profile.TierAsVLLM. Call it before the first Submit.
+// Offload gives the engine a CPU tier of so many blocks, at least one. Each block that is cached is
+// copied there, also the blocks of checkpoints. A prompt loads from it what the GPU has evicted;
+// see SetLoadRate and Profile.TierAsVLLM. Call it before the first Submit.
 func (e *Engine) Offload(blocks int) {
 	e.offloaded = &tier{newPool(max(blocks, 1)), func(hash uint64, group uint8) { e.journal.offloadChange(OffloadRemoved, hash, group) }}
 }

@@ -30,10 +30,10 @@ type Closed struct {
 // Result is what a loop saw.
 type Result struct {
 	OK, Failed int64
-	// Limited counts those of the failed requests that got status 429.
+	// Limited counts the failed requests that got status 429.
 	Limited int64
 	Elapsed time.Duration
-	// Latency is that of the requests that went well.
+	// Latency covers the requests that went well.
 	Latency Histogram
 	// Err is the first failure.
 	Err error

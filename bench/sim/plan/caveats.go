@@ -9,7 +9,7 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// The caveats of a plan, beside those of its recording.
+// The caveats of a plan, beside the caveats of its recording.
 const (
 	caveatPoorMatch = "poor match"
 	caveatUntested  = "untested speeds"

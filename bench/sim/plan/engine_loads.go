@@ -26,8 +26,8 @@ func countEngines(lines []*recording.Line) (engines, unnumbered int) {
 	return len(numbers), unnumbered
 }
 
-// hasEngineNumbers reports whether each line says which engine answered. With fewer numbers than the fleet has engines, a number may
-// stand for several, as that of a load balancer does.
+// hasEngineNumbers reports whether each line says which engine answered. With fewer numbers than
+// the fleet has engines, a number may stand for several, as the number of a load balancer does.
 func hasEngineNumbers(lines []*recording.Line, fleetEngines int) bool {
 	engines, unnumbered := countEngines(lines)
 	return unnumbered == 0 && engines >= fleetEngines
@@ -76,7 +76,8 @@ const answersPerSample = 4
 var (
 	// requestBands are the percentiles that part the answers by the requests on their engines. The ends show most of a growth.
 	requestBands = [][2]int{{0, 5}, {5, 25}, {25, 75}, {75, 95}, {95, 100}}
-	// contextBands part them by the length of those requests, which tells a dense model's growth from that of experts.
+	// contextBands part them by the length of those requests, which tells a dense model's growth
+	// from the growth of experts.
 	contextBands = [][2]int{{0, 15}, {85, 100}}
 )
 
@@ -124,8 +125,9 @@ func newTimesByLoad(times tokenTimes, p *engine.Profile, stepsPerPrompt float64)
 	return b
 }
 
-// withoutBuffered leaves out the answers that seem over twice as fast as the median of those with the nearest loads. Their first
-// output came late, as that of a buffered tool call or after hidden reasoning does.
+// withoutBuffered leaves out the answers that seem over twice as fast as the median of those with
+// the nearest loads. Their first output came late, as the output of a buffered tool call or after
+// hidden reasoning does.
 func (times tokenTimes) withoutBuffered() (kept tokenTimes) {
 	const neighbours = 10 // on each side
 	byLoad := slices.SortedFunc(slices.Values(times), func(a, b tokenTime) int { return cmp.Compare(a.load.requests, b.load.requests) })

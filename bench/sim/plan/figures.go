@@ -58,7 +58,7 @@ func answersOf(lines []*recording.Line) []sim.Answer {
 
 // Progress counts the work that is done so far. Any goroutine may read it.
 type Progress struct {
-	// Lines are those of the file that were read.
+	// Lines are the lines of the file that were read.
 	Lines atomic.Int64
 	// Runs are whole simulations of a fleet, and Requests the answers in all of them.
 	Runs, Requests atomic.Int64
@@ -71,7 +71,7 @@ type simulator struct {
 	ctx      context.Context
 	progress *Progress
 	err      error
-	// promptTokens counts those of all its runs, whose time depends mostly on that.
+	// promptTokens counts the prompt tokens of all its runs, whose time depends mostly on that.
 	promptTokens int
 }
 

@@ -108,8 +108,9 @@ type Fit struct {
 	// LacksTier says that the engines have no CPU tier, and that the recording has more hits than their cache explains.
 	LacksTier bool
 
-	// start is the profile before any fitting. played is the part of the recording that is replayed. The method speeds of recorded and
-	// simulated returns the times per token that these answers show, and that of a prompt token only if its argument is true.
+	// start is the profile before any fitting. played is the part of the recording that is
+	// replayed. The method speeds of recorded and simulated returns the times per token that these
+	// answers show, and the time of a prompt token only if its argument is true.
 	start               engine.Profile
 	longest             int    // tokens that one request needs in a cache
 	least               speeds // that the recording proves; 0 where it proves none

@@ -14,7 +14,8 @@ const (
 	// maxCacheBatches times the recorded batch is more.
 	maxCacheRequests = 256
 	maxCacheBatches  = 4
-	// tierLikeCache is how many times as large as that of the named profile a fitted cache must be, to hint at a CPU tier.
+	// tierLikeCache is how many times as large as the cache of the named profile a fitted cache
+	// must be, to hint at a CPU tier.
 	tierLikeCache = 1.5
 )
 

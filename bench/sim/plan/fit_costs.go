@@ -293,7 +293,7 @@ func (f *Fit) correctPrefill(want, shown firstTokens, limit float64) {
 	}
 }
 
-// plausiblePair bounds the time of one token's attention to another by that of its other work.
+// plausiblePair bounds the time of one token's attention to another by the time of its other work.
 func plausiblePair(perToken, pair float64) float64 {
 	return min(max(pair, perToken/maxEvenDepth), perToken/minEvenDepth)
 }

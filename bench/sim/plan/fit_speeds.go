@@ -329,8 +329,8 @@ func (all answers) steadiness(q float64) float64 {
 	return 1 / (1 + spread/(meanTolerance*meanTolerance))
 }
 
-// fasterStep is the time per output token of the answers that were slowed least. It is not that of the very fastest,
-// which may only have had their first token delivered late.
+// fasterStep is the time per output token of the answers that were slowed least. It is not the time
+// of the very fastest, which may only have had their first token delivered late.
 func (all answers) fasterStep() float64 {
 	return max(all.decoded().quantile(unstalledShare, tpot), leastTime)
 }

@@ -137,8 +137,9 @@ const (
 	leastError = 0.002
 )
 
-// comparison holds the times per token of a file against those of one simulation. It predicts what other growths would make of
-// that simulation: each answer keeps its engine's load, and its time changes as the step at that load does.
+// comparison holds the times per token of a file against the times of one simulation. It predicts
+// what other growths would make of that simulation: each answer keeps its engine's load, and its
+// time changes as the step at that load does.
 type comparison struct {
 	profile engine.Profile // that was simulated
 	// stepsPerPrompt is how many steps a first token takes.

@@ -36,7 +36,7 @@ func logOn(t *testing.T, cfg sim.Config, traffic *trace.Trace) (*recording.Recor
 	}
 	var table strings.Builder
 	table.WriteString("timestamp,completion_start_time,end_time,prompt_tokens,completion_tokens,cached_tokens,session_id\n")
-	cfg.Seed = 7 // not that of a plan
+	cfg.Seed = 7 // not the seed of a plan
 	s := &simulator{ctx: t.Context(), progress: new(Progress)}
 	all := s.runWhole(cfg, workload{Trace: traffic})
 	for _, a := range all {

@@ -170,7 +170,7 @@ func (p *Plan) todaySection() section {
 // legend explains the tables' abbreviations.
 const legend = "TTFT is the time to the first token, and TPOT the time per output token after it."
 
-// WriteText writes the plan for a terminal. Its errors are those of out.
+// WriteText writes the plan for a terminal. It fails only if out does.
 func (p *Plan) WriteText(out io.Writer) error {
 	w := tabwriter.NewWriter(out, 0, 0, 3, ' ', 0)
 	fmt.Fprintf(w, "%s: %s\n%s\n", p.title(), p.summary(), legend)
@@ -282,7 +282,8 @@ func (p *Plan) chart(s scale) chart {
 	return c
 }
 
-// WriteHTML writes the plan as one page that loads nothing and has no script. Its errors are those of out.
+// WriteHTML writes the plan as one page that loads nothing and has no script. It fails only if out
+// does.
 func (p *Plan) WriteHTML(out io.Writer) error {
 	page := template.Must(template.New("plan").Parse(pageTemplate))
 	return page.Execute(out, map[string]any{

@@ -51,8 +51,8 @@ const (
 	// mostUnknown bounds them where today's engines are unknown.
 	mostUnknown   = 512
 	trafficRounds = 5
-	// workShare is the part of the answers whose end counts as that of traffic without arrival times. The last
-	// few would only show the longest session.
+	// workShare is the part of the answers whose end counts as the end of traffic without arrival
+	// times. The last few would only show the longest session.
 	workShare = 0.95
 	// overloadShare is the part of the requests that an overloaded fleet refuses at least.
 	overloadShare = 0.01
@@ -128,7 +128,7 @@ type Plan struct {
 	// Shortage compares --session-wait 0 with Options.SessionWait on half the engines that it needs. It is
 	// empty if there is no such fleet.
 	Shortage []Point `json:"session_wait_on_half,omitempty"`
-	// Caveats name, in a few words each, those of the Notes that may change the answer.
+	// Caveats name, in a few words each, the Notes that may change the answer.
 	Caveats []string `json:"caveats,omitempty"`
 	Notes   []string `json:"notes"`
 
@@ -140,7 +140,7 @@ type Plan struct {
 // sizing is a workload, and what a fleet must make of it.
 type sizing struct {
 	excerpt
-	// once is the workload of the excerpt, and played that of all its rounds.
+	// once is the workload of the excerpt, and played the workload of all its rounds.
 	once, played workload
 	clients      []client
 	targets      Targets
@@ -176,7 +176,7 @@ func (w *sizing) tryFleet(cfg sim.Config, played workload, want timing, t Target
 	return p
 }
 
-// New makes a plan. Its errors are those of NewFit.
+// New makes a plan. It returns NewFit's errors.
 func New(ctx context.Context, r *recording.Recording, o Options, progress *Progress) (*Plan, error) {
 	o.Engines.Goal = o.TTFT
 	f, err := NewFit(ctx, r, o.Engines, progress)

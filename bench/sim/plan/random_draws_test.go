@@ -113,7 +113,7 @@ func (d *draw) drawTargets(t *testing.T, chance dice, engines int) {
 	}
 }
 
-// config describes so many of the true engines. Its seed is not that of a plan.
+// config describes so many of the true engines. Its seed is not the seed of a plan.
 func (d *draw) config(engines int, policy string) sim.Config {
 	return sim.Config{Policy: policy, Backends: engines, Profile: d.truth, Layout: sim.Layout(d.attention), Slower: d.slower, Unweighted: true, Seed: 7}
 }

@@ -82,7 +82,7 @@ func setups(today sim.Config, o *Options) (list []Setup) {
 	return list
 }
 
-// policies returns round-robin and those of Compare, each once.
+// policies returns round-robin and the policies in Compare, each once.
 func (o *Options) policies() []string {
 	policies := []string{"round-robin"}
 	for _, policy := range o.Compare {

@@ -13,7 +13,8 @@ const edgeShare = 0.1
 
 // timing is how long a fleet takes for a workload, in seconds.
 type timing struct {
-	// finish is the time from the end of the first answers to that of the last, without the edges.
+	// finish is the time from the end of the first answers to the end of the last, without the
+	// edges.
 	finish float64
 	// turn is the mean time of the answers whose clients had waited for an earlier one.
 	turn float64

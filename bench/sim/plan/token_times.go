@@ -26,7 +26,8 @@ type tokenTime struct {
 	from, to float64
 	// fleetRequests is how many answers the whole fleet wrote meanwhile.
 	fleetRequests float64
-	// load and prefills are those of its own engine. They mean nothing for a file that does not say which engine answered.
+	// load and prefills describe its own engine. They mean nothing for a file that does not say
+	// which engine answered.
 	engine   int
 	load     load
 	prefills prefills
@@ -119,8 +120,8 @@ func (times tokenTimes) middle() tokenTimes {
 	return slices.DeleteFunc(slices.Clone(times), func(t tokenTime) bool { return t.from < first || (t.from+t.to)/2 > last })
 }
 
-// hasIdleEnds reports whether the first and the last answers are among the fastest. The file then has all that the engines did,
-// as that of a benchmark has, and its ends show light loads.
+// hasIdleEnds reports whether the first and the last answers are among the fastest. The file then
+// has all that the engines did, as the file of a benchmark has, and its ends show light loads.
 func (times tokenTimes) hasIdleEnds() bool {
 	byTime := slices.SortedFunc(slices.Values(times), func(a, b tokenTime) int { return cmp.Compare(a.from+a.to, b.from+b.to) })
 	fast := times.sortedSeconds()[len(times)/10]

@@ -283,8 +283,9 @@ func timeStep(entries []*entry) float64 {
 	return float64(step)
 }
 
-// spreadTies moves entries of the same time to random times within a width in ms, and before the next time. They keep
-// their order, which may be that of a session's turns. It returns how many it has moved.
+// spreadTies moves entries of the same time to random times within a width in ms, and before the
+// next time. They keep their order, which may be the order of a session's turns. It returns how
+// many it has moved.
 func spreadTies(entries []*entry, width float64, seed uint64) (moved int) {
 	random, end := rand.New(rand.NewPCG(seed, 1)), 0
 	for tied := range ties(entries) {

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// clock turns the times of one file into milliseconds. Those of dates count from 1970.
+// clock turns the times of one file into milliseconds. Times from dates count from 1970.
 type clock struct {
 	// given is the user's unit of numbers, and usual the format's; 0 for none. Times since 1970 need neither.
 	given, usual time.Duration

@@ -18,12 +18,12 @@
 //	ttft_ms, duration_ms         times to the first token, if it was streamed, and to the end
 //	engine_number                which engine got the request, counted from 1; it tells no address
 //	follow_up, after             the prompt contains an answer; the request that it continues
-//	session, parent_session      its session, and that of its parent
+//	session, parent_session      its session, and the session of its parent
 //	agent                        the session is an agent's
 //	estimated, kv_events         a token count is an estimate; the KV index took part
-//	unanswered                   refused, abandoned or failed; output_length is then that of another answer
+//	unanswered                   refused, abandoned or failed; output_length is then the length of another answer
 //	retries                      the unanswered request that this one repeats; the two count once
-//	lost                         requests that the file lacks, beyond those of earlier lines
+//	lost                         requests that the file lacks, beyond the ones counted on earlier lines
 //	fleet                        on a model's first line, and after its engines have changed in number
 //
 // A fleet has engines; one engine's gpu_tokens, slots, cpu_tier and cpu_tier_size; the gateway's policy, max_active or max_active_auto,
@@ -41,8 +41,9 @@
 // that is cut off is read up to the cut. A row that lacks only its output tokens gets an answer as long as the others.
 // With BurstGPT's "Elapsed time", a turn waits for the answer before it.
 //
-// An entry is one request while its file is read. A unit is 128 tokens, and its name is an id that equal prefixes share. A reader
-// only turns lines into entries. check.go compares those of every format with the file's own evidence. It drops repeated lines,
-// spreads rounded times, forgets impossible durations, and warns of what it can't repair. Where a file has no prompts, shared
-// prefixes are guessed from its sessions or from its cached tokens.
+// An entry is one request while its file is read. A unit is 128 tokens, and its name is an id that
+// equal prefixes share. A reader only turns lines into entries. check.go compares the entries of
+// every format with the file's own evidence. It drops repeated lines, spreads rounded times,
+// forgets impossible durations, and warns of what it can't repair. Where a file has no prompts,
+// shared prefixes are guessed from its sessions or from its cached tokens.
 package recording

@@ -9,8 +9,9 @@ import (
 	"kvca/state/ring"
 )
 
-// entry is a line while its file is read. In the Line, Input and Output are the tokens of the prompt and the answer, and Units names the
-// units of both together, or with PromptOnly those of the prompt. HashIDs are the hashes of the prompt's blocks in a Mooncake trace, and
+// entry is a line while its file is read. In the Line, Input and Output are the tokens of the
+// prompt and the answer, and Units names the units of both together, or with PromptOnly the units
+// of the prompt. HashIDs are the hashes of the prompt's blocks in a Mooncake trace, and
 // prompt.Chain is the same for a request body.
 type entry struct {
 	Line
@@ -27,7 +28,7 @@ type entry struct {
 	remark string
 }
 
-// demand is that of the line, with estimates for the lengths that are still unknown.
+// demand is the demand of the line, with estimates for the lengths that are still unknown.
 func (e *entry) demand() demand {
 	l := e.Line
 	l.Input = e.inputTokens()
@@ -48,7 +49,8 @@ func (e *entry) inputTokens() int {
 	return e.Input
 }
 
-// nameAfter gives an entry an ID and its units: for its first tokens those of a prefix, and then its own.
+// nameAfter gives an entry an ID and its units: for its first tokens the units of a prefix, and
+// then its own.
 func (e *entry) nameAfter(prefix []Run, sharedTokens int) {
 	e.ID = cmp.Or(e.ID, uint64(e.number))
 	e.Units, _ = SplitRuns(prefix[:min(len(prefix), maxSharedRuns)], uint64(Units(sharedTokens)))

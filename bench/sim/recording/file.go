@@ -220,7 +220,7 @@ func (f *file) recording() (*Recording, error) {
 	return r, nil
 }
 
-// describeFleet sets the latest fleet, and that of the first line, if the file has any.
+// describeFleet sets the latest fleet, and the fleet of the first line, if the file has any.
 func (f *file) describeFleet(r *Recording, first *entry) {
 	t := f.survey.models[r.Model]
 	if t.most == 0 {

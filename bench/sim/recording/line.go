@@ -38,8 +38,8 @@ type Line struct {
 	Agent   bool   `json:"agent,omitempty"`
 	// KVEvents says that the KV index took part in the decision.
 	KVEvents bool `json:"kv_events,omitempty"`
-	// Unanswered says why there was no whole answer: tap.Refused, tap.Abandoned or tap.Failed. Output is
-	// then that of another answer.
+	// Unanswered says why there was no whole answer: tap.Refused, tap.Abandoned or tap.Failed.
+	// Output is then the length of another answer.
 	Unanswered string `json:"unanswered,omitempty"`
 	// Retries is the ID of an unanswered request that this one repeats, 0 for none.
 	Retries uint64 `json:"retries,omitempty"`

@@ -33,7 +33,7 @@ func (r *Recording) nameWithoutPrompts(entries []*entry) {
 	r.warnOfNoPrefixes(len(alone))
 }
 
-// nameByCachedTokens is guessFromCachedTokens with its warning, for those of the entries that lack a prompt.
+// nameByCachedTokens is guessFromCachedTokens with its warning, for the entries that lack a prompt.
 func (r *Recording) nameByCachedTokens(entries []*entry) {
 	guessFromCachedTokens(entries)
 	r.warn(len(entries) == len(r.Lines), "the log has no prompts or only truncated ones, so shared prefixes are guessed from their cached tokens, %s", upperBound)

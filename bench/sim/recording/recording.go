@@ -35,10 +35,11 @@ type Recording struct {
 	HasCachedTokens bool
 	// Warnings say what the file lacks, what is assumed in its place, and what was left out.
 	Warnings []string
-	// Caveats name those of the warnings that may change a plan's answer, such as CaveatUpperBound.
+	// Caveats name the warnings that may change a plan's answer, such as CaveatUpperBound.
 	Caveats []string
 
-	// start is the time of the first line, and fileStart that of the file's first request, in ms as the file counts.
+	// start is the time of the first line, and fileStart the time of the file's first request, in
+	// ms as the file counts.
 	start, fileStart float64
 }
 
@@ -122,8 +123,8 @@ const wantFormats = "want a file of kvca record, an access log of kvca serve, a 
 type Options struct {
 	// Model chooses among the models of a file that has several.
 	Model string
-	// TimeUnit is that of times that are numbers, and BlockTokens what one hash id stands for. With 0 they
-	// are taken from the content.
+	// TimeUnit is the unit of times that are numbers, and BlockTokens what one hash id stands for.
+	// With 0 they are taken from the content.
 	TimeUnit    time.Duration
 	BlockTokens int
 	// From and To leave out the requests before and behind them.
@@ -377,8 +378,8 @@ func (a *answerLengths) draw(number uint64) int {
 	return a.latest[ring.Mix(number)%uint64(len(a.latest))]
 }
 
-// assumeOutputs gives each entry without an answer's length that of an answer near it. It returns how
-// many of those were answered.
+// assumeOutputs gives each entry without an answer's length the length of an answer near it. It
+// returns how many of those were answered.
 func assumeOutputs(entries []*entry) (answered int) {
 	var lengths answerLengths
 	for _, e := range entries { // for those before the first answer

@@ -24,7 +24,8 @@ type text struct {
 	// unfinished says that the latest line ends the file without a line break.
 	unfinished bool
 	long       []byte // holds a line that exceeds the buffer
-	// again has the lines that were given back. They come before those of in, of which so many were read.
+	// again has the lines that were given back. They come before the lines of in, of which so many
+	// were read.
 	again []savedLine
 	read  int
 	err   error // that has ended the reading

@@ -59,7 +59,7 @@ func newBelief(backends int, keep retention) *belief {
 	return b
 }
 
-// note learns where a prompt has gone, at once or after the lag. Path must be that of names.
+// note learns where a prompt has gone, at once or after the lag. Path must be the path of names.
 func (b *belief) note(names []uint64, backend int, now time.Duration) {
 	if b.lag > 0 {
 		b.unseen = append(b.unseen, routed{slices.Clone(names), backend, now})
@@ -68,7 +68,7 @@ func (b *belief) note(names []uint64, backend int, now time.Duration) {
 	}
 }
 
-// learn makes the backend a holder of all names. Path must be that of names.
+// learn makes the backend a holder of all names. Path must be the path of names.
 func (b *belief) learn(names []uint64, backend int, now time.Duration) {
 	b.extend(names)
 	for k := range b.path {
@@ -154,7 +154,7 @@ func (b *belief) age(now time.Duration) {
 }
 
 // trim keeps the bounds by dropping what was touched least recently: a common
-// bound counts units, that of a backend its own.
+// bound counts units, the bound of a backend its own.
 func (b *belief) trim(backend int) {
 	l := b.list(backend)
 	for b.units > 0 && l.size > 0 && b.kept(l) > b.units {

@@ -136,7 +136,7 @@ func TestACommonBoundCountsUnits(t *testing.T) {
 	}
 }
 
-// Whatever requests come and go, units in use are those of the requests there.
+// Whatever requests come and go, units in use are the units of the requests there.
 func TestActiveUnitsAreCountedOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a := newActive(20)

@@ -56,10 +56,12 @@ const (
 	untilOver
 )
 
-// designs are the rivals. The numbers are each router's own constants. Those of cacheAware and twoTier are the share of the prompt that a
-// match must exceed, and the difference and the ratio of requests above which load is uneven. Those of scorers weigh the prefix, the queue,
-// the free KV cache, and the time since a backend's last request without a match. Those of deviation are the difference of requests above
-// which load is uneven, and the standard deviations by which a backend may exceed the mean.
+// designs are the rivals. The numbers are each router's own constants. The constants of cacheAware
+// and twoTier are the share of the prompt that a match must exceed, and the difference and the
+// ratio of requests above which load is uneven. The constants of scorers weigh the prefix, the
+// queue, the free KV cache, and the time since a backend's last request without a match. The
+// constants of deviation are the difference of requests above which load is uneven, and the
+// standard deviations by which a backend may exceed the mean.
 var designs = []design{
 	{name: "smg", rule: fixed(cacheAware{.3, 64, 1.5}), keeps: smgTree(smgCLIChars, 60*time.Second), counts: deepest, scrape: smgFiguresEvery},
 	{name: "smg-library", rule: fixed(cacheAware{.5, 32, 1.1}), keeps: smgTree(smgLibraryChars, 30*time.Second), counts: deepest},

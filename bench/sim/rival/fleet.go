@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Fleet is the gateways of one router, in virtual time. Its methods and those of
+// Fleet is the gateways of one router, in virtual time. Its methods and the methods of
 // its tickets belong to one goroutine, and time must not go back.
 type Fleet struct {
 	cfg       Config
@@ -25,7 +25,7 @@ type Fleet struct {
 type Request struct {
 	ID      uint64
 	Session uint64
-	// Names are those of the prompt's complete units, chained.
+	// Names are the names of the prompt's complete units, chained.
 	Names        []uint64
 	PromptTokens int
 	OutputTokens int

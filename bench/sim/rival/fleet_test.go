@@ -138,7 +138,7 @@ func TestNewNamesAllFaults(t *testing.T) {
 	}
 }
 
-// A workload like that of a trace: conversations that grow, with a system prompt.
+// A workload like a trace: conversations that grow, with a system prompt.
 func benchmark(b *testing.B, name string, backends, requests, turns, units int) {
 	for b.Loop() {
 		r := rand.New(rand.NewPCG(1, 1))

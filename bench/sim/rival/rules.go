@@ -88,7 +88,7 @@ type deviation struct {
 }
 
 // AIBrix keeps 200,000 blocks for all pods together, 20 minutes from the last
-// use. The documented block is 128 characters; that of the code (4) would leave
+// use. The documented block is 128 characters; the default in the code (4) would leave
 // less than half of one engine's cache for all.
 const (
 	aibrixBlocks     = 200_000
@@ -147,7 +147,7 @@ func (q *selection) requestBound(sigmas float64) float64 {
 // off by default), and the overlap's credit is 1.
 //
 // Source: ai-dynamo/dynamo, docs/components/router/router-concepts.md and
-// lib/kv-router/src/scheduling/selector.rs; the defaults are those of release 1.6.1.
+// lib/kv-router/src/scheduling/selector.rs; the defaults are from release 1.6.1.
 type blockCost struct {
 	prefillScale  float64 // prefill_load_scale
 	requestTokens float64 // decode_active_request_weight, times the tokens of an engine's block

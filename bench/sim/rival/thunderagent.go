@@ -38,7 +38,7 @@ type program struct {
 	tokens int
 	steps  int
 	worker int // none while it is paused
-	// requests are its unanswered ones, and held those of them that wait.
+	// requests are its unanswered ones, and held the ones that wait.
 	requests int
 	held     []func(worker int)
 	marked   bool // it pauses when its turn ends

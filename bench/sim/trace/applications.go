@@ -12,7 +12,7 @@ import (
 type Application struct {
 	// Kind is what it resembles: chats, agents, documents or a batch. It is its requests' Client.
 	Kind string
-	// Share is its part of all answer tokens, relative to that of the other applications.
+	// Share is its part of all answer tokens, relative to the shares of the other applications.
 	Share    float64
 	Arrivals Arrivals
 
@@ -21,7 +21,8 @@ type Application struct {
 	Skew                   float64
 	// OwnTokens follow the prefix. Siblings are sessions that send this same first prompt together.
 	OwnTokens, Siblings int
-	// AnswerTokens is of all its answers. Those of a session and its siblings are more alike than others.
+	// AnswerTokens is of all its answers. The answers of a session and its siblings are more alike
+	// than others.
 	AnswerTokens int
 
 	// Turns is 1 for single questions. A later turn adds AddedTokens, after a Pause.

@@ -12,7 +12,7 @@ import (
 type LongAgentOptions struct {
 	// Agents is their number. One engine of ProfileQwen3Coder480B with a CPU tier of 1.82 times its cache is busy with 40.
 	Agents int
-	// Seed decides all sizes and pauses. PublishedSeed gives those of the published runs.
+	// Seed decides all sizes and pauses. PublishedSeed gives the values in the published runs.
 	Seed uint64
 	// Ramp is the time over which the agents start, evenly.
 	Ramp time.Duration

@@ -89,7 +89,7 @@ const (
 	zigguratTail   = 3.6541528853610088 // where the tail begins
 )
 
-// zigguratEdges has the right edge of each layer. Those of the layers 1 to 255 ascend.
+// zigguratEdges has the right edge of each layer. The edges of the layers 1 to 255 ascend.
 var zigguratEdges = sync.OnceValue(func() *[zigguratLayers]float64 {
 	edges := [zigguratLayers]float64{0: zigguratArea / bell(zigguratTail), zigguratLayers - 1: zigguratTail}
 	for i := zigguratLayers - 2; i > 0; i-- {

@@ -25,7 +25,8 @@ type Trace struct {
 // LeftOut counts requests that a trace lacks.
 type LeftOut struct {
 	Requests, PromptTokens int
-	// Longest is the tokens of the longest prompt with its answer, and Limit those of the longest that was allowed.
+	// Longest is the tokens of the longest prompt with its answer, and Limit the tokens of the
+	// longest that was allowed.
 	Longest, Limit int
 }
 

@@ -156,7 +156,7 @@ func (o LadderOptions) answered(prompt, number uint64) Request {
 	return r
 }
 
-// request is the prompt of that number; question sets apart those of one number.
+// request is the prompt of that number; question sets apart the requests of one number.
 func (o LadderOptions) request(prompt, question uint64) Request {
 	var p text
 	group := prompt % uint64(max(o.Groups, 1))

@@ -301,8 +301,8 @@ func (p *peers) PeerSources(key uint64) []discovery.PeerSource {
 	return list
 }
 
-// peerBackends lists the peers' backends, each with its configured models or else those of its source.
-// complete is false while some peer has not sent its list.
+// peerBackends lists the peers' backends, each with its configured models or else the models of its
+// source. complete is false while some peer has not sent its list.
 func (p *peers) peerBackends() (list []control.PeerBackend, complete bool) {
 	fleets, complete := p.PeerFleets()
 	for _, fleet := range fleets {

@@ -69,7 +69,7 @@ func (n keysAPI) Export(w http.ResponseWriter, _ *http.Request) {
 // KeyRequest is the body of POST /keys.
 type KeyRequest struct {
 	Tenant string `json:"tenant"`
-	// Hash is that of a key which the caller has made. Without it the node makes one.
+	// Hash is the hash of a key which the caller has made. Without it the node makes one.
 	Hash string `json:"hash,omitempty"`
 	Note string `json:"note,omitempty"`
 	// Expires is a day or a time, as in the keys file.

@@ -137,7 +137,7 @@ func (f *listenerSet) hasShutPort() bool {
 	})
 }
 
-// certificateFlags has the listeners whose certificate is not that of --tls-cert.
+// certificateFlags has the listeners whose certificate is not the one in --tls-cert.
 var certificateFlags = map[string]string{"admin": "admin-tls-cert", "picker": "picker-tls-cert"}
 
 // followTLS loads a listener's certificates, and has them reloaded on change. It returns nil without any.

@@ -17,8 +17,9 @@ const followEvery = 250 * time.Millisecond
 // followMaxActive keeps the cluster's --max-active in force, until ctx ends. Nodes with different values would not share the engines: the
 // one with the higher limit takes all room that becomes free, and the other's clients get no answer.
 //
-// Package settingsync decides whose files count. Each node tells its peers whether its own value is that of those files, and all take the
-// value of the oldest node that has it. Only if no live node has it, as after the source has left for good, does the oldest of all decide.
+// Package settingsync decides whose files count. Each node tells its peers whether its own value is
+// the value in those files, and all take the value of the oldest node that has it. Only if no live
+// node has it, as after the source has left for good, does the oldest of all decide.
 func (n *Node) followMaxActive(ctx context.Context) {
 	for range timing.Ticks(ctx, followEvery) {
 		n.useLeadingMaxActive()
@@ -49,7 +50,8 @@ func (n *Node) leadingMaxActive(own int) (value int, peer string) {
 	return value, peer
 }
 
-// hasClustersMaxActive reports whether the node's --max-active is that of the cluster's settings.
+// hasClustersMaxActive reports whether the node's --max-active is the value in the cluster's
+// settings.
 func (l *learner) hasClustersMaxActive(s *config.Settings) bool {
 	text, isOwn := l.sync.SettingsInForce()
 	var inForce config.Learned

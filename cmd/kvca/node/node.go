@@ -37,7 +37,8 @@ import (
 	"kvca/state/ledger"
 )
 
-// Node is one gateway. New opens its ports, so they are known, or found in use, before Run. Those of --listen-when-ready open later.
+// Node is one gateway. New opens its ports, so they are known, or found in use, before Run. The
+// ports of --listen-when-ready open later.
 type Node struct {
 	settings *config.Settings
 	log      *slog.Logger

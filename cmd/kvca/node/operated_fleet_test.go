@@ -39,7 +39,7 @@ type operatedFleet struct {
 	sending          context.Context
 	clients          sync.WaitGroup
 	answered, failed atomic.Int64
-	// brokenOff counts those of failed whose client got no status that tells it to ask again.
+	// brokenOff counts the failed requests whose client got no status that tells it to ask again.
 	brokenOff atomic.Int64
 }
 

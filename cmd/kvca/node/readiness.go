@@ -167,8 +167,8 @@ func isShutOut(b *backend.Status) bool {
 	return b.Reason == health.ReasonKeyRefused || b.Health == healthUnhealthy
 }
 
-// firstMissing describes the first of an engine's models that no backend serves to this node, or returns "". No models stand for
-// those of an engine that has yet to list them.
+// firstMissing describes the first of an engine's models that no backend serves to this node, or
+// returns "". No models stand for the models of an engine that has yet to list them.
 func (f localFleet) firstMissing(models []string) string {
 	if len(models) == 0 {
 		return "the models of an engine"

@@ -29,7 +29,7 @@ type reloader struct {
 	from    *config.Sources // nil without Node.EnableReload
 	level   *slog.LevelVar  // likewise
 	reloads *prometheus.CounterVec
-	// result is that of the last reload, and nil before the first.
+	// result is the result of the last reload, and nil before the first.
 	result atomic.Pointer[error]
 	// pending are the edits that wait for a restart, or nil. They belong to reloadLoop.
 	pending *config.RestartError

@@ -29,7 +29,8 @@ type settingsReporter struct {
 	node        *Node
 	differences differences
 
-	// publishing guards what follows, which belongs to publish. reloaded has those of the compared settings that only a new version changes.
+	// publishing guards what follows, which belongs to publish. reloaded has the compared settings
+	// that only a new version changes.
 	publishing sync.Mutex
 	published  version
 	reloaded   map[string]string

@@ -312,7 +312,7 @@ func (p *page) room(s *clusterstatus.Status) {
 	}))
 }
 
-// usageColumns are those of tenants, and of models.
+// usageColumns are the columns for tenants and for models.
 func usageColumns(title string) []column[accounting.Row] {
 	return []column[accounting.Row]{
 		{title, func(r *accounting.Row) string { return cmp.Or(r.Name, "(none)") }, nil},
@@ -506,7 +506,7 @@ func (p *page) index(x *kvlookup.Status) {
 	}))
 }
 
-// slotsText returns a backend's slots, behind those of the models that have their own number.
+// slotsText returns a backend's slots, behind the slots of the models that have their own number.
 func slotsText(c *fleet.Capacity) string {
 	if !c.SlotsPerModel || len(c.ModelSlots) == 0 {
 		return withOrigin(c.Slots)

@@ -119,7 +119,7 @@ func plainText(file io.Reader) (io.Reader, error) {
 const wantPlainLines = "want the lines as the node wrote them, one for each request: " +
 	"use jq -r .log on Docker's files, journalctl -o cat, logcli -o raw, or jq -rc .FIELD for another collector"
 
-// lineCounts says what the lines of a file are, or those of one chunk.
+// lineCounts says what the lines of a file are, or the lines of one chunk.
 type lineCounts struct {
 	requests, ownLog int64
 	// damaged lines are skipped. Some of them are foreign: they do not even begin like a line of a node.

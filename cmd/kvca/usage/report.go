@@ -74,7 +74,7 @@ func (r *Row) tableCells(hasCost bool) (cells []string) {
 	return cells
 }
 
-// figureNames are those of Row.figures.
+// figureNames are the names of Row.figures.
 var figureNames = []string{
 	"requests", "prompt_tokens", "cached_tokens", "output_tokens", "estimated_prompt_tokens", "estimated_cached_tokens", "estimated_output_tokens", "cost",
 }

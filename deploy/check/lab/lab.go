@@ -31,7 +31,7 @@ import (
 )
 
 const (
-	// hostAddress is that of the API server and the name server, on the pods' bridge.
+	// hostAddress is the address of the API server and the name server, on the pods' bridge.
 	hostAddress = "10.77.0.1"
 	apiURL      = "https://" + hostAddress + ":6443"
 

@@ -14,8 +14,8 @@ const maxRewrites = 1 << 16
 // CodeTooManyIDs is the Error.Code of a body with more than maxRewrites such values.
 const CodeTooManyIDs = "too_many_ids"
 
-// Apply returns a short text as the rules want it: body itself where they change nothing, else a new one. refused and the error
-// are those of Draft.Collect.
+// Apply returns a short text as the rules want it: body itself where they change nothing, else a
+// new one. refused and the error come from Draft.Collect.
 func (r *Rules) Apply(body []byte) (out []byte, refused string, err error) {
 	d := Draft{Text: Text{Data: body}}
 	if refused, err = d.Collect(r); err != nil {

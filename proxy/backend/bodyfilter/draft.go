@@ -36,7 +36,7 @@ func (d *Draft) Replace(span cbr.Span, text []byte) {
 	d.edits = append(d.edits, edit{span, cbr.Span{Start: at, End: len(d.added)}})
 }
 
-// Apply edits the body by rules that refuse nothing. The error is that of Collect.
+// Apply edits the body by rules that refuse nothing. The error comes from Collect.
 func (d *Draft) Apply(r *Rules) error {
 	_, err := d.Collect(r)
 	if err == nil {

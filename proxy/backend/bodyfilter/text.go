@@ -12,7 +12,7 @@ type Text struct {
 // Find returns the values, as they stand, of all members of the body's object that have one of
 // the names: with escapes decoded and without regard to case, since parsers differ in which
 // of several counts. There are none in a body that is no object for any parser. The error is
-// an *Error, as that of Apply.
+// an *Error, as for Apply.
 func (t Text) Find(names ...string) (values [][]byte, err error) {
 	err = t.eachMember(func(k key, value []byte) {
 		if k.firstMatch(names) != "" {
@@ -30,7 +30,8 @@ func Find(object []byte, names ...string) (values [][]byte, err error) {
 	return Text{Data: object}.Find(names...)
 }
 
-// EachMember calls visit for the members of the body's object, in their order and with their names decoded. The error is that of Find.
+// EachMember calls visit for the members of the body's object, in their order and with their names
+// decoded. The error comes from Find.
 func (t Text) EachMember(visit func(name string, value []byte)) error {
 	return t.eachMember(func(k key, value []byte) { visit(string(k.plain)+k.decoded, value) })
 }
@@ -61,7 +62,8 @@ func (t Text) SpanOf(part []byte) cbr.Span {
 	return cbr.Span{Start: start, End: start + len(part)}
 }
 
-// With returns the body as rules that refuse nothing want it: a copy, or t itself if they change nothing. The error is that of Apply.
+// With returns the body as rules that refuse nothing want it: a copy, or t itself if they change
+// nothing. The error comes from Apply.
 func (t Text) With(r *Rules) (Text, error) {
 	d := Draft{Text: t}
 	if err := d.Apply(r); err != nil {

@@ -30,7 +30,8 @@ var (
 	nameUnknownWords = []string{"cannot be found", "does not exist"}
 )
 
-// adapterArguments are those of a load or an unload. files is "" unless the engine reads the adapter from a path.
+// adapterArguments are the arguments of a load or an unload. files is "" unless the engine reads
+// the adapter from a path.
 type adapterArguments struct{ name, files string }
 
 func readAdapter(a Arguments) adapterArguments {

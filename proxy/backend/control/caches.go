@@ -25,8 +25,8 @@ const (
 	ClearsCache
 	// ClearsTiers is ClearsCache, and the gateway also clears SGLang's storage backend, which no other command does.
 	ClearsTiers
-	// OutdatesCache is that of vLLM's updates, which clear nothing. The gateway clears the caches afterwards, unless the engine is paused:
-	// the pause's argument has then decided.
+	// OutdatesCache is the effect of vLLM's updates, which clear nothing. The gateway clears the
+	// caches afterwards, unless the engine is paused: the pause's argument has then decided.
 	OutdatesCache
 )
 
@@ -71,7 +71,8 @@ func flushCacheEffect(a Arguments) CacheEffect {
 	return SparesConnector
 }
 
-// vllmUpdateCacheEffect reads a parameter that only the gateway knows here. It is named as that of a pause.
+// vllmUpdateCacheEffect reads a parameter that only the gateway knows here. It is named as the
+// parameter of a pause.
 func vllmUpdateCacheEffect(a Arguments) CacheEffect {
 	if parseFlag(a.parameter("clear_cache"), true) {
 		return OutdatesCache

@@ -132,7 +132,7 @@ type Loss struct {
 	Backend, Model string
 	// Adapters are the names of those that it lacks, sorted.
 	Adapters []string
-	// Weights says that it lacks those of the last update, and so gets no requests.
+	// Weights says that it lacks the weights of the last update, and so gets no requests.
 	Weights bool
 }
 

@@ -22,7 +22,7 @@ type weightsEntry struct {
 	ListedAs string `json:"listed_as,omitempty"`
 	backend.Weights
 	At stamp `json:"at"`
-	// Since is that of the last update which was meant for all engines of the model.
+	// Since is the time of the last update which was meant for all engines of the model.
 	Since stamp `json:"since,omitempty"`
 	// Unfinished says that the update has sent tensors, and that no command has finished it yet.
 	Unfinished bool `json:"unfinished,omitempty"`
@@ -162,9 +162,10 @@ func (r *stateRecord) judgeWeights(v *engineView) health.WeightsState {
 	return health.WeightsCurrent
 }
 
-// proves reports whether the weights that an engine shows are those of its model's last update. Its files prove that only if it has
-// started since, because a trainer may overwrite them. Nothing proves it for a process that has failed a step, because each part of an
-// update may carry the same version.
+// proves reports whether the weights that an engine shows are the weights of its model's last
+// update. Its files prove that only if it has started since, because a trainer may overwrite them.
+// Nothing proves it for a process that has failed a step, because each part of an update may carry
+// the same version.
 func (r *stateRecord) proves(v *engineView, shown backend.Weights) bool {
 	e, started := r.weights(v.model), stampOf(v.StartedAt)
 	if _, hasFailed := r.failureOf(v.id, v.StartedAt); hasFailed {

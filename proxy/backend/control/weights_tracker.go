@@ -11,7 +11,8 @@ import (
 	"kvca/proxy/backend/health"
 )
 
-// seenWeights are those of the process that began at startedAt, while the model's last update was that of the time at.
+// seenWeights are the weights of the process that began at startedAt, while the model's last update
+// was the one at the time at.
 type seenWeights struct {
 	backend.Weights
 	startedAt time.Time
@@ -36,8 +37,9 @@ func JudgeAll(pool *backend.Pool) {
 	}
 }
 
-// Verify implements backend.WeightsJudge. The engine has got its weights if it shows those of the update, or other ones than when it was
-// first asked: a trainer has then updated it directly. It takes askTimeout at most.
+// Verify implements backend.WeightsJudge. The engine has got its weights if it shows the weights of
+// the update, or other ones than when it was first asked: a trainer has then updated it directly.
+// It takes askTimeout at most.
 func (t *StateTracker) Verify(ctx context.Context, b *backend.Backend) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()

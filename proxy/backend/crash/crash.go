@@ -192,7 +192,8 @@ type failedBackends struct {
 	at  time.Time
 }
 
-// AddFailedBackend notes a backend that the request's repeats should avoid. key is that of the request.
+// AddFailedBackend notes a backend that the request's repeats should avoid. key is the key of the
+// request.
 func (t *Trail) AddFailedBackend(key Key, id string) {
 	t.key = key
 	t.failedBy = withBackends(t.failedBy, id)
@@ -410,7 +411,7 @@ func (v victim) hasExpired() bool {
 	return age > crashMemory || age > confirmWindow && !v.crashed
 }
 
-// victims are those of one request, the oldest first.
+// victims are the victims of one request, the oldest first.
 type victims []victim
 
 // with adds a victim. A dying engine may fail several tries of the request, which count once.

@@ -10,7 +10,8 @@ import (
 const (
 	// vllmLiveStates is how many states vLLM sets aside at least in each linear group, for a request that does not draft.
 	vllmLiveStates = 2
-	// usualLinearGroups are those of Qwen3.5 and Kimi Linear, which have three linear layers for each of full attention.
+	// usualLinearGroups are the groups of Qwen3.5 and Kimi Linear, which have three linear layers
+	// for each of full attention.
 	usualLinearGroups = 3
 	// minLinearBlockTokens is less than the block of any model with linear attention, since one block has to hold a state.
 	minLinearBlockTokens = 64
@@ -32,7 +33,7 @@ type vllmPool struct {
 	isBefore036 bool // it has the label mamba_cache_mode
 	windows     bool // all layers have a sliding window; if only some have, vLLM does not say so
 	draftTokens int  // that speculative decoding proposes in one step
-	// tierBlocks are those of a tier that copies the pool's layout.
+	// tierBlocks are the blocks of a tier that copies the pool's layout.
 	tierBlocks RankValues
 	// isTierLazy says that the tier has other blocks than the pool, and no copies of them.
 	isTierLazy bool
@@ -105,7 +106,7 @@ func readVLLMDraftPosition(s *scraper, rest []byte) {
 	})
 }
 
-// sglangPools are the pools that SGLang has beside that of full attention.
+// sglangPools are the pools that SGLang has beside the pool of full attention.
 type sglangPools struct {
 	freeStates, cachedStates, usedStates RankValues // of linear layers
 	windowTokens                         RankValues

@@ -9,7 +9,7 @@ import (
 )
 
 func TestLayoutIsReadFromMetrics(t *testing.T) {
-	// The labels of the first three are those of vLLM 0.32.
+	// The labels of the first three are from vLLM 0.32.
 	const (
 		linear = `block_size="544",kv_cache_max_concurrency="2.985074626865672",kv_cache_size_tokens="97814",mamba_cache_mode="align",num_gpu_blocks="200",sliding_window="None"`
 		window = `block_size="32",kv_cache_max_concurrency="2.6507620941020544",kv_cache_size_tokens="86860",mamba_cache_mode="none",num_gpu_blocks="4000",sliding_window="None"`

@@ -120,8 +120,8 @@ type Dialect struct {
 	// priority is where it reads no header for a request's priority.
 	priority bodyPriority
 
-	// adapterPaths are where it applies the adapter that the model's name stands for; nil for everywhere. loraPathPaths are where it
-	// applies that of the member lora_path.
+	// adapterPaths are where it applies the adapter that the model's name stands for; nil for
+	// everywhere. loraPathPaths are where it applies the adapter of the member lora_path.
 	adapterPaths, loraPathPaths []string
 
 	// fixCard makes a model card fit for clients. It gets the cards of all engines.
@@ -356,8 +356,8 @@ func (v version) isBefore(other version) bool { return slices.Compare(v[:], othe
 // RanksNeedVersion reports whether IgnoresRank depends on the engine's version.
 func (d *Dialect) RanksNeedVersion() bool { return len(d.rankSince) > 0 }
 
-// IgnoresRank reports whether the engine chooses a rank by itself at a path, whatever the request names.
-// engineVersion is that of ReadVersion. An unknown one counts as old.
+// IgnoresRank reports whether the engine chooses a rank by itself at a path, whatever the request
+// names. engineVersion comes from ReadVersion. An unknown one counts as old.
 func (d *Dialect) IgnoresRank(path, engineVersion string) bool {
 	since, varies := d.rankSince[path]
 	if !varies {
@@ -397,7 +397,7 @@ type Signs struct {
 	FailureReason string
 }
 
-// Signs returns those of an engine whose model cards have this owned_by.
+// Signs returns the signs of an engine whose model cards have this owned_by.
 func (d *Dialect) Signs(owner string) Signs {
 	signs := d.signs
 	if owner != d.owner { // another frontend, such as vLLM's in Rust, may send the role before the prefill

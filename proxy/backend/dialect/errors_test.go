@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// The texts are those of vLLM 0.32 for a rank that it lacks. Only the start of the message and the code are varied.
+// The texts are from vLLM 0.32 for a rank that it lacks. Only the start of the message and the code
+// are varied.
 func TestVLLMsErrorEventsHaveTheirCause(t *testing.T) {
 	const ofMessages = `{"type":"internal_error","message":"2 validation errors for ChatCompletionStreamResponse\nmodel\n  Field required ` +
 		`[type=missing, input_value={'error': {'message': '%s...am': None, 'code': %d}}, input_type=dict]"}`

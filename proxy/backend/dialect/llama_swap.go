@@ -31,9 +31,10 @@ var llamaSwap = &Dialect{
 	},
 }
 
-// readLlamaSwapProperties reads which models are loaded: from the cards, or at /running if they don't say. The cards say it by a status, as
-// those of llama.cpp's router mode do. Without one, llamaLoadedModels returns a list with no origin (From). An alias or a selector runs no
-// server of its own, so it does not count as running.
+// readLlamaSwapProperties reads which models are loaded: from the cards, or at /running if they
+// don't say. The cards say it by a status, as the cards of llama.cpp's router mode do. Without one,
+// llamaLoadedModels returns a list with no origin (From). An alias or a selector runs no server of
+// its own, so it does not count as running.
 func readLlamaSwapProperties(get Getter, cards []ModelCard) (Properties, error) {
 	if loaded := llamaLoadedModels(cards); loaded.From != "" {
 		running := 0

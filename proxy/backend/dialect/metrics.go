@@ -30,7 +30,8 @@ type Load struct {
 	BlockTokens int  // 0 unknown
 	HostTokens  int  // of the tier in CPU memory, 0 unknown
 	Offloads    bool // there is a tier behind the GPU
-	// HasFurtherTier says that a tier of unknown size, such as a disk, lies behind that of HostTokens.
+	// HasFurtherTier says that a tier of unknown size, such as a disk, lies behind the tier of
+	// HostTokens.
 	HasFurtherTier bool
 	LoRA           []string
 	MaxAdapters    int     // that one scheduler keeps in memory, 0 unknown
@@ -81,10 +82,10 @@ func (m mean) value() (float64, bool) {
 }
 
 // RankValues is one figure by data-parallel rank. SGLang runs a process for each part of the model,
-// and those of one rank all report the same requests and tokens: the greatest value counts.
+// and the processes of one rank all report the same requests and tokens: the greatest value counts.
 type RankValues map[int]float64
 
-// add takes a sample. Of requests there is a total without a priority beside those of each.
+// add takes a sample. Of requests there is a total without a priority beside the count for each.
 func (r *RankValues) add(rest []byte) {
 	rank, partial := 0, false
 	after := eachLabel(rest, func(name, value []byte) {

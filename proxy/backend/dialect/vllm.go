@@ -166,7 +166,7 @@ func readVLLMCacheConfig(s *scraper, rest []byte) {
 			s.load.Offloads = s.load.Offloads || size > 0
 		case "cache_hit_alignment_tokens":
 			s.load.HitAlignment = number(value)
-		case "block_size", "effective_attention_block_size": // the first is that of the group with the smallest
+		case "block_size", "effective_attention_block_size": // the first is the size of the group with the smallest
 			block = max(block, number(value))
 		case "kv_cache_max_concurrency":
 			s.pool.concurrency, _ = sampleValue(value)
@@ -209,7 +209,8 @@ func readVLLMOffloadConfig(s *scraper, rest []byte) {
 	s.load.HasFurtherTier = s.load.HasFurtherTier || tier.isFurther
 }
 
-// readVLLMSimpleOffloadConfig reads the size of one rank's tier, in blocks like those of the GPU's pool.
+// readVLLMSimpleOffloadConfig reads the size of one rank's tier, in blocks like the blocks of the
+// GPU's pool.
 func readVLLMSimpleOffloadConfig(s *scraper, rest []byte) {
 	tier := readVLLMTier(s, rest, "capacity_blocks")
 	s.pool.tierBlocks.set(tier.rank, tier.size)

@@ -46,14 +46,15 @@ type endpoint struct {
 	TargetRef  *objectRef `json:"targetRef"`
 	Zone       string     `json:"zone"`
 
-	// These come from the pod's labels, and override the template's unless they are "". role is the half of split requests that the
-	// engine takes. group names backends that get a share of the traffic together, such as those of a new version. lockstep names
-	// data-parallel ranks that take every step together. Only the pods of an InferencePool have the last two.
+	// These come from the pod's labels, and override the template's unless they are "". role is the
+	// half of split requests that the engine takes. group names backends that get a share of the
+	// traffic together, such as the backends of a new version. lockstep names data-parallel ranks
+	// that take every step together. Only the pods of an InferencePool have the last two.
 	role, group, lockstep string
 }
 
-// conditions default to those of a working endpoint. The third condition, serving, is ignored
-// because it stays true while a pod terminates.
+// conditions default to the conditions of a working endpoint. The third condition, serving, is
+// ignored because it stays true while a pod terminates.
 type conditions struct {
 	Ready       *bool `json:"ready"`
 	Terminating *bool `json:"terminating"`

@@ -102,7 +102,7 @@ func (s Shares) Serving(members []*fleet.Backend) (serving []*fleet.Backend) {
 	return serving
 }
 
-// OnSide returns those of members that are on a side. The result must not be changed.
+// OnSide returns the members that are on a side. The result must not be changed.
 func (s Shares) OnSide(members []*fleet.Backend, side string) []*fleet.Backend {
 	if len(s) == 0 {
 		return members

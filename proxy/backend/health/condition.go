@@ -65,7 +65,7 @@ type Condition struct {
 	slowStartAt  time.Time // when its slow start began; zero when over
 	wasRefused   bool      // was refused since it last was healthy: perhaps restarted
 	lastErr      string
-	// lastProbe is that of the last probe or refused connect.
+	// lastProbe is the result of the last probe or refused connect.
 	lastProbe ProbeResult
 	// modelListErr is why it is not known which models it serves, "" where that is known. No
 	// request can go there then, whatever it answers to health checks.
@@ -324,7 +324,7 @@ func (c *Condition) RefuseKey(text string, now time.Time) (isNews bool) {
 // IsDegraded reports whether a success would change the condition.
 func (c *Condition) IsDegraded() bool { return c.keyErr != "" || !c.breaker.clean() }
 
-// BreakerState is that of the circuit breaker.
+// BreakerState is the state of the circuit breaker.
 func (c *Condition) BreakerState() BreakerState { return c.breaker.state }
 
 // OpenUntil returns the end of an open breaker's wait.
@@ -388,7 +388,7 @@ var stallTexts = [...]string{
 	StallDisputed: "another node finds the engine unhealthy, and a test request gets no output: read that node's status",
 }
 
-// Reason is that of Status, "" for NoStall.
+// Reason is the reason in Status, "" for NoStall.
 func (s Stall) Reason() string {
 	return [...]string{StallHung: "stalled", StallSilent: "stalled", StallPaused: "paused", StallDisputed: "stalled"}[s]
 }

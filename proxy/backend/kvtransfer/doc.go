@@ -13,5 +13,5 @@
 // with. If they are not, it answers from another prompt's cache, with status 200. So every doubt
 // here ends in a request that is not split.
 //
-// Edits change top-level members and those of sampling_params only, and keep all other bytes.
+// Edits change top-level members and the members of sampling_params only, and keep all other bytes.
 package kvtransfer

@@ -8,8 +8,9 @@ import (
 	"kvca/proxy/backend/bodyfilter"
 )
 
-// Mooncake is one transfer by vLLM's MooncakeConnector. The first leg's answer has no parameters, so the gateway makes those of
-// both legs. The decode engine looks up the prefill engine at that one's bootstrap server, and asks it to send the KV blocks.
+// Mooncake is one transfer by vLLM's MooncakeConnector. The first leg's answer has no parameters,
+// so the gateway makes the parameters of both legs. The decode engine looks up the prefill engine
+// at that one's bootstrap server, and asks it to send the KV blocks.
 type Mooncake struct {
 	// ID pairs the legs. No other transfer may have it.
 	ID string

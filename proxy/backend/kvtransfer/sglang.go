@@ -19,7 +19,7 @@ func IsBatch(body bodyfilter.Text) bool { return batchSize(body, promptMembers..
 
 // Room says where two SGLang engines meet for a transfer. Both get the same body, and find each other by a random number in it.
 type Room struct {
-	// Host and Port are those of the prefill engine's bootstrap server.
+	// Host and Port are the address of the prefill engine's bootstrap server.
 	Host string
 	Port int
 	// Rank is the one of the prefill engine's Ranks that is to compute the prompt. With Ranks 0 any may.

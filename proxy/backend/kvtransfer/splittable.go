@@ -125,7 +125,7 @@ func SGLangObstacle(path string, body bodyfilter.Text) string {
 	if !wantsOneChoice(body) {
 		return "the field n"
 	}
-	if !allAre(body, []string{"return_routed_experts"}, "false") { // each engine has only those of its own tokens
+	if !allAre(body, []string{"return_routed_experts"}, "false") { // each engine has only the experts of its own tokens
 		return "the field return_routed_experts"
 	}
 	return ""

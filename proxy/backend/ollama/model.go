@@ -48,7 +48,7 @@ type Details struct {
 	sent members
 }
 
-// members are those of an object as a server has sent it. They never change.
+// members are the fields of an object as a server has sent it. They never change.
 type members map[string]json.RawMessage
 
 // readObject decodes an object into the fields of a struct without methods, and returns all its members.
@@ -73,7 +73,7 @@ func (m members) write(fields any) ([]byte, error) {
 	return json.Marshal(own.with(m))
 }
 
-// with returns the members, and those of other that they lack.
+// with returns the members, and the members of other that they lack.
 func (m members) with(other members) members {
 	all := make(members, len(m))
 	maps.Copy(all, other)
@@ -122,8 +122,8 @@ func merge(a, b Model) Model {
 // shorter ignores a length of 0, which is unknown.
 func shorter(a, b int64) int64 { return min(cmp.Or(a, b), cmp.Or(b, a)) }
 
-// For returns the entry under the name of a card, and fills in what clients need. The receiver is zero
-// for a model of another engine, whose digest is then that of its name.
+// For returns the entry under the name of a card, and fills in what clients need. The receiver is
+// zero for a model of another engine, whose digest is then the digest of its name.
 func (m Model) For(card dialect.ModelCard) Model {
 	m.Name, m.Model = card.ID, card.ID
 	m.Details.ParentModel = card.Root

@@ -40,8 +40,8 @@ func MoveNameToModel(body []byte) []byte {
 // maxUnloadBytes is more than a request without a prompt has. Longer bodies are not decoded.
 const maxUnloadBytes = 4 << 10
 
-// IsUnload reports whether a body of /api/generate or /api/chat only unloads its model, as that of
-// `ollama stop` does: it has no prompt, and a keep_alive of zero.
+// IsUnload reports whether a body of /api/generate or /api/chat only unloads its model, as the body
+// of `ollama stop` does: it has no prompt, and a keep_alive of zero.
 func IsUnload(body []byte) bool {
 	if len(body) > maxUnloadBytes || !bytes.Contains(body, []byte(`"keep_alive"`)) {
 		return false

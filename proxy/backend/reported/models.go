@@ -14,7 +14,7 @@ import (
 type Models struct {
 	cards      []dialect.ModelCard
 	names      []string            // sorted
-	onDemand   []string            // sorted; those of names that are served only by a prefix
+	onDemand   []string            // sorted; the names that are served only by a prefix
 	served     []dialect.ModelCard // see ServedCards
 	everServed map[string]bool
 	unlisted   map[string]bool // names that occur in responses and not in cards; at most dialect.MaxModels
@@ -91,7 +91,7 @@ func (m *Models) SetCards(cards []dialect.ModelCard) (changed bool) {
 }
 
 // SetNames sets the names that the backend serves, and reports whether they have changed. onDemand
-// are those of them that it serves only by a prefix.
+// are the names that it serves only by a prefix.
 //
 // A name stays in EverServed, so that clients get 503 and not 404 while a model's last backend is away. Adapters may come and go for
 // months, so beyond dialect.MaxModels names, each new name replaces one that is no longer served.

@@ -292,8 +292,8 @@ func (c *Client) dialAndRecord(ctx context.Context, network, address string) (ne
 	return conn, err
 }
 
-// PlainAddress returns the backend's IP:PORT: for a name, that of the latest probe. It is "" before the
-// first one, and for https.
+// PlainAddress returns the backend's IP:PORT: for a name, the address in the latest probe. It is ""
+// before the first one, and for https.
 func (c *Client) PlainAddress() string {
 	if address := c.address.Load(); address != nil && c.base.Scheme != "https" {
 		return *address

@@ -231,7 +231,7 @@ func (e *roundTrip) httpRequest(ctx context.Context) *http.Request {
 	return req.WithContext(httptrace.WithClientTrace(ctx, trace))
 }
 
-// newNetBody returns a reader of the whole body, and ends that of a try before.
+// newNetBody returns a reader of the whole body, and ends the reader of a try before.
 func (e *roundTrip) newNetBody() *bodyReader {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -51,7 +51,7 @@ type stallWatch struct {
 
 	// aliveAtPeer says that a peer has had a sign of life since the last tick.
 	aliveAtPeer atomic.Bool
-	// heardAt and askedAt are those of Client.Contact.
+	// heardAt and askedAt come from Client.Contact.
 	heardAt, askedAt atomicTime
 
 	mu       sync.Mutex
@@ -249,8 +249,9 @@ func (e *roundTrip) stallError(err error) error {
 	return err
 }
 
-// LimitPauses makes a read fail with ErrPaused once no data has come for limit, or up to 2 s longer. 0
-// is no limit. body is that of a response of Do, before any wrapping; others are left alone.
+// LimitPauses makes a read fail with ErrPaused once no data has come for limit, or up to 2 s
+// longer. 0 is no limit. body is the body of a response of Do, before any wrapping; others are left
+// alone.
 func LimitPauses(body io.Reader, limit time.Duration) {
 	if e, ok := body.(*roundTrip); ok {
 		e.maxPause.Store(int64(limit))

@@ -180,7 +180,8 @@ const discoverTimeout = 5 * time.Second
 // maxAnswerBytes bounds an engine's answer about its event endpoints.
 const maxAnswerBytes = 1 << 20
 
-// ReadAnswer turns the result of an HTTP request into that of Backend.Do, and closes the body.
+// ReadAnswer turns the result of an HTTP request into the result of Backend.Do, and closes the
+// body.
 func ReadAnswer(resp *http.Response, err error) ([]byte, int, error) {
 	if err != nil {
 		return nil, 0, err

@@ -218,7 +218,7 @@ type Config struct {
 	SilentAfter time.Duration
 
 	// MaxQueue bounds the bytes of live batches that wait for the worker, and
-	// those of a replay. Default 16 MiB each. Beyond, live batches are dropped and
+	// the batches of a replay. Default 16 MiB each. Beyond, live batches are dropped and
 	// asked for again.
 	MaxQueue int
 

@@ -373,7 +373,7 @@ func (d *Decoder) readExtraKeys(blocks int) bool {
 }
 
 // blockExtras makes the digest of one block's extra keys, and takes the adapter
-// and the salt from those of an event's first block.
+// and the salt from the keys of an event's first block.
 func (d *Decoder) blockExtras(b []byte, first bool) (digest uint64, rest []byte, ok bool) {
 	if isNil(b) {
 		return 0, b[1:], true

@@ -30,7 +30,8 @@
 //
 // # Bounds
 //
-// Those of package jinja: nesting of the request, steps, output. Any number of goroutines may render a Template.
+// The bounds of package jinja: nesting of the request, steps, output. Any number of goroutines may
+// render a Template.
 //
 // A Template remembers up to 32 MiB of converted messages and lists of tools, by their bytes and the request's cache salt. So a turn reads
 // only its new messages. The whole conversation is rendered each time, since a template may rewrite earlier turns.

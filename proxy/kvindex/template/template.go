@@ -157,7 +157,7 @@ func variables(request *jinja.Dict) (map[string]jinja.Value, error) {
 	return vars, nil
 }
 
-// tools are those of the request as vLLM's models write them: their own members, in
+// tools are the tools of the request as vLLM's models write them: their own members, in
 // their own order.
 func tools(v jinja.Value) (jinja.Value, error) {
 	if v == nil {

@@ -55,7 +55,7 @@ func TestPieceThatFailedIsNotRemembered(t *testing.T) {
 	}
 }
 
-// Whatever is remembered and forgotten, tokens are those of a tokenizer that
+// Whatever is remembered and forgotten, tokens are the same as from a tokenizer that
 // remembers nothing.
 func TestRememberedPiecesChangeNoToken(t *testing.T) {
 	const limit = 4 << 10

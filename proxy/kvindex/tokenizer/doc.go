@@ -7,7 +7,7 @@
 // # Steps
 //
 // Added tokens (<|im_end|> and the like) are cut out of the text first, the longest
-// at each place; those of the file that are "normalized" are looked for after
+// at each place; the tokens in the file that are "normalized" are looked for after
 // normalization only. What is between them is normalized, split into words
 // by the pre-tokenizers, and each word is merged, pair by pair in the order of the
 // file's merges, into tokens.

@@ -68,7 +68,7 @@ var rules = map[string]rule{
 	patternGPT2:     gpt2,
 }
 
-// gpt4 is the pattern of GPT-4 (Llama 3) and with single digits that of Qwen.
+// gpt4 is the pattern of GPT-4 (Llama 3) and with single digits the pattern of Qwen.
 func gpt4(maxDigits int) rule {
 	return func(r *reader, i int) int {
 		if end := r.contraction(i, true); end > i {

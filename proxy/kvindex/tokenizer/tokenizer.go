@@ -138,7 +138,7 @@ func (e *encoding) split(piece string, n int) {
 	}
 }
 
-// word takes a word, whose tokens follow with those of its batch.
+// word takes a word, whose tokens follow with the tokens of its batch.
 func (e *encoding) word(word string) {
 	if word == "" {
 		return

@@ -26,10 +26,12 @@
 //
 // # A request's path
 //
-// The cache is asked first. Then the request joins the flight for its key, which is one tokenization in progress, or begins one;
-// equal requests share it. It waits for as long as its budget, which grows with the prefill that is at stake. A flight without
-// waiters goes on in the background, and what it finds serves the next turn. If its own tokens are not available, a request gets
-// those of its latest cached earlier turn, which are a prefix of its prompt. Failing that, it gets a Failure.
+// The cache is asked first. Then the request joins the flight for its key, which is one
+// tokenization in progress, or begins one; equal requests share it. It waits for as long as its
+// budget, which grows with the prefill that is at stake. A flight without waiters goes on in the
+// background, and what it finds serves the next turn. If its own tokens are not available, a
+// request gets the tokens of its latest cached earlier turn, which are a prefix of its prompt.
+// Failing that, it gets a Failure.
 //
 // The caller guarantees that they are a prefix (Request.Earlier). A template may end a prompt with
 // something that the next turn's does not repeat (an empty thought, say): some tokens in the last

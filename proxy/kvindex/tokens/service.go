@@ -76,7 +76,7 @@ func (s *Service) model(name string) *model {
 	return m
 }
 
-// Tokens returns the tokens of a request, or those of an earlier turn where they
+// Tokens returns the tokens of a request, or the tokens of an earlier turn where they
 // can't be had within the budget. Any goroutine may call it.
 func (s *Service) Tokens(ctx context.Context, r *Request) (Answer, *Failure) {
 	answer, failure := s.tokens(ctx, r)
@@ -270,8 +270,8 @@ var Sources = [...]string{FromRender, FromTokenize, FromLocal, FromCache, FromEa
 type Answer struct {
 	// Prompt shares its slices with the cache: they are never written to.
 	Prompt kvindex.Prompt
-	// Exact says whether these are all the tokens. Otherwise they are those of an earlier turn, a
-	// prefix of the prompt.
+	// Exact says whether these are all the tokens. Otherwise they are the tokens of an earlier
+	// turn, a prefix of the prompt.
 	Exact bool
 	// Several says whether the request has more prompts, of which this is the first: what
 	// an engine reports is of all of them.
@@ -281,7 +281,7 @@ type Answer struct {
 	// Miss says why the answer is not exact; nil where it is.
 	Miss *Failure
 
-	// foundBy and epoch are those of the entry.
+	// foundBy and epoch come from the entry.
 	foundBy *methodState
 	epoch   uint32
 }

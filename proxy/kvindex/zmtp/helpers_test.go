@@ -33,7 +33,7 @@ type world struct {
 	us, engine *simtest.Host
 }
 
-// config is that of a SUB at us which connects to the engine.
+// config is the configuration of a SUB at us which connects to the engine.
 func (w *world) config() Config {
 	return Config{
 		Endpoint: fmt.Sprintf("tcp://engine:%d", port),

@@ -9,7 +9,7 @@ import (
 	"kvca/internal/jsonwalk"
 )
 
-// facts is what the own members of one event say, or those of an unstreamed answer.
+// facts is what the own members of one event say, or the members of an unstreamed answer.
 type facts struct {
 	counts    counts
 	textBytes int64
@@ -220,7 +220,7 @@ func (f *facts) hasOnlyRole() bool {
 	return f.hasRole && f.textBytes == 0 && !f.hasDeltaItem && !f.anyEnds
 }
 
-// hasNoChoice reports whether the chunk's list of choices is empty, as is that of the chunk with the usage.
+// hasNoChoice reports whether the chunk's list of choices is empty, as in the chunk with the usage.
 func (f *facts) hasNoChoice() bool { return f.hasChoices && f.choices == 0 }
 
 // isEmpty reports whether a value is one that the Python SDKs treat as absent. Servers that write all fields of a struct send such values.
@@ -338,6 +338,6 @@ func unquote(content []byte) string {
 		return string(content)
 	}
 	var text string
-	_ = json.Unmarshal(slices.Concat([]byte(`"`), content, []byte(`"`)), &text) // a malformed name is that of no model
+	_ = json.Unmarshal(slices.Concat([]byte(`"`), content, []byte(`"`)), &text) // a malformed name matches no model
 	return text
 }

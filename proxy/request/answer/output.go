@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// bytesPerToken is that of English text in the large vocabularies.
+	// bytesPerToken is typical of English text in the large vocabularies.
 	bytesPerToken = 4
 	// An event with more text than maxShortBytes has many tokens, such as a tool call that a parser has held back.
 	maxShortBytes = 32
@@ -139,7 +139,7 @@ type API struct {
 	Engine Engine
 	// HidesUsage says that the gateway has asked for a stream's usage, so a Reader keeps that event from the client.
 	HidesUsage bool
-	// Signs are those of the engine that answers.
+	// Signs are the signs of the engine that answers.
 	Signs dialect.Signs
 }
 

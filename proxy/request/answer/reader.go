@@ -26,7 +26,7 @@ var OnRelease = func([]byte) {}
 type Reader struct {
 	Scanner
 	Response *http.Response
-	// Err is that of the last read.
+	// Err is the error of the last read.
 	Err error
 
 	body   io.Reader         // the Response's, so that a token does not touch that too

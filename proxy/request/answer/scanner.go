@@ -258,7 +258,7 @@ func (w *Scanner) scanEventName(name []byte) {
 	w.ending = w.ending || w.nameKind == errorKind || w.nameKind == lastKind
 }
 
-// eventKind is that of the current event. Most engines name it on a line before its data.
+// eventKind is the kind of the current event. Most engines name it on a line before its data.
 func (w *Scanner) eventKind() eventKind {
 	if w.named && w.nameKind != otherKind {
 		return w.nameKind

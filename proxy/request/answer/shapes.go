@@ -114,7 +114,8 @@ var (
 	))
 	progressMember = measured("prompt_progress", progressField)
 
-	// results is a list such as that of embeddings. It is entered, so that it shows at its start.
+	// results is a list such as the list of embeddings. It is entered, so that it shows at its
+	// start.
 	results = &shape{Field: resultField, Measured: true, Elements: new(shape)}
 
 	function = object(measured("arguments", argumentsField))
@@ -173,7 +174,8 @@ var (
 	)
 	nativeShape = &shape{Members: nativeAnswer.Members, Elements: &shape{Field: batchAnswerField, Members: nativeAnswer.Members}}
 
-	// realtimeShape is that of a WebSocket's messages. A transcript has its usage at the top, and response.done in its response.
+	// realtimeShape is the shape of a WebSocket's messages. A transcript has its usage at the top,
+	// and response.done in its response.
 	realtimeShape = object(usageMember, at("response", object(usageMember)))
 
 	errorShape = object(field("code", codeField))

@@ -157,7 +157,7 @@ func (c counts) timings() counts {
 	return c
 }
 
-// takeCounts takes those of an event or of an unstreamed answer that has ended.
+// takeCounts takes the counts of an event or of an unstreamed answer that has ended.
 func (w *Scanner) takeCounts() {
 	f := &w.facts
 	switch {

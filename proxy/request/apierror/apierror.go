@@ -91,7 +91,7 @@ func Sentence(err error) string {
 }
 
 // FromFilter is the answer to a body that engines may read in more than one way. It returns
-// other errors than those of package bodyfilter unchanged.
+// other errors than the errors of package bodyfilter unchanged.
 func FromFilter(err error) error {
 	if fault, ok := errors.AsType[*bodyfilter.Error](err); ok {
 		return BadRequest(fault.Code, Sentence(fault), "")

@@ -84,7 +84,7 @@ func RemovedBackend() Outcome {
 	return Outcome{Failure: upstream.ConnectFailure, Err: errors.New("the backend was removed")}
 }
 
-// Status is that of the response, 0 for none.
+// Status is the status of the response, 0 for none.
 func (o *Outcome) Status() int {
 	if o.Response == nil {
 		return 0

@@ -39,7 +39,7 @@ type Reporter struct {
 	Prompt      *prompt.Prompt
 	Reservation *booking.Reservation
 	Past        *retry.History
-	// tokensPerEvent is that of the backend at the stream's first chunk, and 0 before it.
+	// tokensPerEvent is the backend's value at the stream's first chunk, and 0 before it.
 	tokensPerEvent float64
 	meter          tokentime.Meter
 	cut            prompt.Cut

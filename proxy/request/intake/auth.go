@@ -38,7 +38,7 @@ type Caller struct {
 	// Permit is the request's part in the tenant's limits, over all of its models.
 	Permit tenant.Permit
 
-	// Subprotocols are those of a WebSocket, keys included.
+	// Subprotocols are the subprotocols of a WebSocket, keys included.
 	Subprotocols []string
 
 	// ownsFleet is as in tenant.Roster.OwnsFleet.

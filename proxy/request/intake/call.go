@@ -150,8 +150,9 @@ func (call *Call) ReadFilteredBody() error {
 	return call.filterBody()
 }
 
-// Accept ends the checks of a request that is to be routed: its header becomes the one for backends, and the request counts as
-// open for its tenant and the record's model. defaultClass is that of a client without a tenant.
+// Accept ends the checks of a request that is to be routed: its header becomes the one for
+// backends, and the request counts as open for its tenant and the record's model. defaultClass is
+// the class of a client without a tenant.
 func (call *Call) Accept(defaultClass int) {
 	call.Caller.PrepareHeader(&call.Client)
 	if call.HasSalt() {

@@ -19,14 +19,15 @@ func (cl *Caller) IsRestricted(cfg *setup.ActiveConfig) bool {
 	return !cl.Trusted && cfg.Steering.Restricts(cl.Tenant != nil, cl.ownsFleet)
 }
 
-// UnloadsModel reports whether the call is that of `ollama stop`.
+// UnloadsModel reports whether the call comes from `ollama stop`.
 func (call *Call) UnloadsModel() bool {
 	api := call.Client.Endpoint.CBR
 	return (api == cbr.OllamaGenerate || api == cbr.OllamaChat) && ollama.IsUnload(call.Body.Data)
 }
 
-// filterBody applies --steering to the body, gives it the tenant's own names, and removes the configured system lines. It runs before
-// the prompt is read, so the hashes are those of what backends get.
+// filterBody applies --steering to the body, gives it the tenant's own names, and removes the
+// configured system lines. It runs before the prompt is read, so the hashes cover what backends
+// get.
 func (call *Call) filterBody() error {
 	isRestricted := call.Caller.IsRestricted(call.Config)
 	switch {

@@ -86,7 +86,7 @@ func (cl *Caller) PrepareHeader(c *Client) {
 	if c.Endpoint.Custom {
 		dropLoginCookies(h)
 	} else {
-		delete(h, "Cookie") // no engine's API has any; browsers send those of other programs on this host
+		delete(h, "Cookie") // no engine's API has any; browsers send the cookies of other programs on this host
 	}
 	if c.Endpoint.HasUsage() {
 		h["Accept-Encoding"] = []string{"identity"} // the scanner can't read compressed answers
@@ -126,7 +126,7 @@ func (cl *Caller) priority() int {
 	return cl.Tenant.Priority
 }
 
-// CopyHeader gives the client the backend's headers, apart from those of its
+// CopyHeader gives the client the backend's headers, apart from the headers of its
 // connection, and keeps ours.
 func (c *Client) CopyHeader(from http.Header) {
 	stripHopByHop(from)

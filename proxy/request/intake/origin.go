@@ -136,7 +136,7 @@ func isSameOrigin(h http.Header) bool {
 }
 
 // allowsOrigin reports whether pages of an origin may use the API and read its answers. On
-// loopback those of this host may, without being listed.
+// loopback the pages of this host may, without being listed.
 func (c *Client) allowsOrigin(origin string) bool {
 	allowed := c.Config.AllowedOrigins
 	return slices.Contains(allowed, "*") || slices.Contains(allowed, strings.ToLower(origin)) ||

@@ -80,8 +80,8 @@ func (h *handler) missedEngines() (missed []control.Result) {
 	return append(missed, control.OnlyAtPeers(pool, model, peers, complete)...)
 }
 
-// broadcast answers with each engine's result, and with those of the engines that it misses. Only
-// operators learn which engine is which.
+// broadcast answers with each engine's result, and with the results of the engines that it misses.
+// Only operators learn which engine is which.
 func (h *handler) broadcast(command control.Command, targets []*fleet.Backend, missed ...control.Result) (*intake.Reply, error) {
 	c := &h.call.Client
 	backends := h.inPool(targets)

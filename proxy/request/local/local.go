@@ -117,7 +117,7 @@ func (h *handler) listTags() (*intake.Reply, error) {
 	return h.call.Client.ReplyJSON(map[string]any{"models": models})
 }
 
-// listLoaded lists those of them that an Ollama server has in memory.
+// listLoaded lists the models that an Ollama server has in memory.
 func (h *handler) listLoaded() (*intake.Reply, error) {
 	loaded, models := h.service.loaded.Read(h.call.Env.Pool), []ollama.Model{}
 	for _, card := range prompt.NewModelResolver(h.call).VisibleCards() {

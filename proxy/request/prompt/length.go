@@ -99,7 +99,7 @@ func (p *Prompt) ContextAt(b *fleet.Backend) reported.Context {
 	return p.models.contextAt(b, p.Request.Model)
 }
 
-// ContextLength is that of the request at a backend, in tokens; 0 if unknown.
+// ContextLength is the context length of the request at a backend, in tokens; 0 if unknown.
 func (p *Prompt) ContextLength(b *fleet.Backend) int64 { return p.ContextAt(b).Tokens }
 
 // AskedBytes is the size of the prompt and the longest answer that it allows, in bytes of CBR. It is 0 if that says too little of its tokens.
@@ -125,8 +125,9 @@ func (p *Prompt) AskedAnswer() tenant.Answer {
 	return tenant.Answer{Model: p.Parsed.Model, MaxTokens: p.Parsed.MaxOutputTokens, Choices: p.Parsed.Choices}
 }
 
-// LimitAt is the context by which a backend can refuse the request. It is 0 if the backend tells none, or one that the request
-// surely fits into: a refusal then shows a lower limit, such as that of a proxy or of the engine's memory.
+// LimitAt is the context by which a backend can refuse the request. It is 0 if the backend tells
+// none, or one that the request surely fits into: a refusal then shows a lower limit, such as the
+// limit of a proxy or of the engine's memory.
 func (p *Prompt) LimitAt(b *fleet.Backend) int64 {
 	const fewestBytesPerToken = 2
 	length, size := p.ContextLength(b), p.AskedBytes()

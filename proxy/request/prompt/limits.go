@@ -148,5 +148,5 @@ var limitNames = map[string]string{
 	"requests": "requests per second", "tokens": "tokens per second", "concurrency": "concurrent requests",
 }
 
-// bytesPerToken is that of English text in the large vocabularies.
+// bytesPerToken is typical of English text in the large vocabularies.
 const bytesPerToken = 4

@@ -63,8 +63,8 @@ func (p *Prompt) Close() {
 	}
 }
 
-// CurrentBackends lists the backends that may serve the prompt at this moment: only the one with its stored response, or else
-// those of its model, or all for a request without a model.
+// CurrentBackends lists the backends that may serve the prompt at this moment: only the one with
+// its stored response, or else the backends of its model, or all for a request without a model.
 func (p *Prompt) CurrentBackends() []*fleet.Backend {
 	pool, pin := p.models.pool, p.Request.Pin
 	switch {
@@ -123,7 +123,8 @@ func (p *Prompt) Kind() backend.RequestKind {
 	return backend.RequestKind{Model: q.Model, Path: p.Call.Client.Endpoint.Path, Stream: !q.Unstreamed, Tools: p.hasTools, Media: q.Media}
 }
 
-// IgnoringAdapter lists those of the backends that would answer from the base model, although the request names an adapter.
+// IgnoringAdapter lists the backends that would answer from the base model, although the request
+// names an adapter.
 func (p *Prompt) IgnoringAdapter(backends []*fleet.Backend) (ignoring []*fleet.Backend) {
 	pool, e := p.models.pool, p.Call.Client.Endpoint
 	if !p.modelIsAdapter && !p.hasLoRAPath || !e.Computes || e.Custom {

@@ -67,9 +67,10 @@ func (t *Try) Target() string {
 	return t.Prompt.Target()
 }
 
-// separateTenant keeps the tenant's prompts apart from those of others in b's cache, where a salt alone does not. It returns the
-// fields by which b can be told so, and limits the cached tokens that the response will show. getsSalt is false if the salt is
-// removed for b, and takesFields is false if the caller can't add any.
+// separateTenant keeps the tenant's prompts apart from the prompts of others in b's cache, where a
+// salt alone does not. It returns the fields by which b can be told so, and limits the cached
+// tokens that the response will show. getsSalt is false if the salt is removed for b, and
+// takesFields is false if the caller can't add any.
 func (t *Try) separateTenant(b *backend.Backend, getsSalt, takesFields bool) (fields []bodyfilter.Member) {
 	c, e, d := t.Call, t.Call.Client.Endpoint, b.Dialect()
 	if !c.IsKeptApart() || !e.Computes && !e.HasResponseID {

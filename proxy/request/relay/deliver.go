@@ -259,8 +259,9 @@ func (t *Try) NoteEnd() {
 	}
 }
 
-// FinishAnswer ends an answer that the client has had, wholly or in part: it charges for it, and learns from a whole one.
-// writeErr is that of the last write to the client. It returns the gateway's error if that is to follow, and else nil.
+// FinishAnswer ends an answer that the client has had, wholly or in part: it charges for it, and
+// learns from a whole one. writeErr is the error of the last write to the client. It returns the
+// gateway's error if that is to follow, and else nil.
 func (t *Try) FinishAnswer(writeErr error) *apierror.Error {
 	o := &t.Outcome
 	a := o.Answer

@@ -22,8 +22,9 @@ import (
 
 // Responder writes the response of an HTTP request, and knows how far it has come.
 //
-// The handler calls Open first and Close last. In between comes Send for an answer of the gateway's own, Deliver for that of a
-// try (one attempt at a backend), or Fail, which may also follow either.
+// The handler calls Open first and Close last. In between comes Send for an answer of the gateway's
+// own, Deliver for the answer of a try (one attempt at a backend), or Fail, which may also follow
+// either.
 type Responder struct {
 	call *intake.Call
 	w    http.ResponseWriter

@@ -71,9 +71,10 @@ func (t *Try) Result() retry.Result {
 	}
 }
 
-// ChooseFailure settles what the client gets when no further attempt follows. noGrant is the reason why a retry got no backend,
-// or nil if the try's own failure is the last one. If the last failure has no response, or only shows that its backend is unfit,
-// an earlier backend's refusal says more. A fallback's failure gives way to that of the client's own model.
+// ChooseFailure settles what the client gets when no further attempt follows. noGrant is the reason
+// why a retry got no backend, or nil if the try's own failure is the last one. If the last failure
+// has no response, or only shows that its backend is unfit, an earlier backend's refusal says more.
+// A fallback's failure gives way to the failure of the client's own model.
 func (t *Try) ChooseFailure(noGrant error) {
 	o := &t.Outcome
 	if noGrant == nil {
@@ -439,8 +440,9 @@ func (t *Try) attemptID(b *backend.Backend) string {
 	return c.ID + "-" + string(strconv.AppendUint(digits[:0], rand.Uint64(), 36)) // no secret
 }
 
-// namedID is attemptID for an id by which the client will abort the request, and which therefore stays: that of a trusted client, and one
-// in the body that no other request of this node has, unless its client may not steer engines.
+// namedID is attemptID for an id by which the client will abort the request, and which therefore
+// stays: the id of a trusted client, and one in the body that no other request of this node has,
+// unless its client may not steer engines.
 func (t *Try) namedID() (id string, isNamed bool) {
 	c, inBody := t.Call, t.bodyID()
 	if c.Client.OwnID {

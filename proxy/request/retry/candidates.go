@@ -40,7 +40,7 @@ type Candidates struct {
 	// Request is the router's input: the prompt, and the exclusions as they were read last. The holder may add a
 	// place, the KV index's answer and the queue's terms.
 	Request query.Request
-	// Backends are those of the prompt's model, the excluded ones among them.
+	// Backends are the backends of the prompt's model, the excluded ones among them.
 	Backends []*fleet.Backend
 
 	prompt *prompt.Prompt

@@ -5,6 +5,7 @@
 // Say gpu-1 answers 503. Next adds that failure to the History, and moves on: the next routing reads the History, and leaves
 // gpu-1 out. If no backend is left, the call goes to a fallback model, or as a last resort to a backend that is out of service.
 //
-// The comment of package attempt lists the rules by what the engine does, and that of package crash those for requests that may
-// crash engines. Package setup explains the terms that all stages share.
+// The comment of package attempt lists the rules by what the engine does, and the comment of
+// package crash those for requests that may crash engines. Package setup explains the terms that
+// all stages share.
 package retry

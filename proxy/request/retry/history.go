@@ -85,7 +85,7 @@ type failedAttempt struct {
 type EarlierRefusal struct {
 	Response *http.Response
 	Cause    dialect.Cause
-	// Prompt is that of the model which has refused.
+	// Prompt is the prompt for the model which has refused.
 	Prompt *prompt.Prompt
 }
 

@@ -44,7 +44,7 @@ type Result struct {
 	HadRank, HadID bool
 	// AskedUsage says that the gateway has changed the body's stream_options.
 	AskedUsage bool
-	// AddedFields are those of the gateway's fields that this attempt's body had.
+	// AddedFields are the gateway's fields that this attempt's body had.
 	AddedFields intake.AddedFields
 }
 
@@ -213,8 +213,9 @@ func (d *decision) sendBare() Step {
 // attempts of a prompt that fits nowhere.
 const maxLengthRefusals = 8
 
-// moveToLongerContext leaves only the backends whose context may be longer than that of the refusing one, if there are any. That
-// needs no budget: the refusal cost no prefill, and the moves are bounded.
+// moveToLongerContext leaves only the backends whose context may be longer than the context of the
+// refusing one, if there are any. That needs no budget: the refusal cost no prefill, and the moves
+// are bounded.
 func (d *decision) moveToLongerContext() Step {
 	refusing := d.Outcome.Source.Facts()
 	length := d.Prompt.LimitAt(refusing)

@@ -98,11 +98,12 @@ type Config struct {
 	// the load. The other backends get the rest. They add up to 100 at most. Nodes with other shares send some
 	// conversations back and forth.
 	GroupShares map[string]float64
-	// SessionHeaders are further headers that name a request's session, such as a chat page's. The first one that is set
-	// counts, before those of the known agents. One that names a person makes a single session of all their chats.
+	// SessionHeaders are further headers that name a request's session, such as a chat page's. The
+	// first one that is set counts, before the headers of the known agents. One that names a person
+	// makes a single session of all their chats.
 	SessionHeaders []string
 	// AllowedOrigins are the origins whose pages may use the API from a browser, such
-	// as https://chat.example.com, or * for all. On loopback those of this host may in
+	// as https://chat.example.com, or * for all. On loopback the pages of this host may in
 	// any case, and without keys no others.
 	AllowedOrigins []string
 	// MaxSockets is how many WebSockets may be open or on their way to be. Each holds

@@ -298,7 +298,7 @@ var (
 // IsLivenessPath reports whether a path asks if the gateway's process serves.
 func IsLivenessPath(path string) bool { return slices.Contains(livenessPaths, path) }
 
-// IsHealthPath reports whether a path is that of a check of liveness or readiness.
+// IsHealthPath reports whether a path is a check of liveness or readiness.
 func IsHealthPath(path string) bool {
 	return IsLivenessPath(path) || slices.Contains(readinessPaths, path)
 }

@@ -132,7 +132,7 @@ func (p *vllmPair) completeTransfer(ctx context.Context, o *attempt.Outcome) (fa
 	}
 	if kvtransfer.HasRoutedExperts(p.result.text) {
 		p.prefill.backend.ReportExperts()
-		if kvtransfer.ShowsRoutedExperts(s.request.Path, s.request.Stream) { // the decode engine would lack those of the prompt
+		if kvtransfer.ShowsRoutedExperts(s.request.Path, s.request.Stream) { // the decode engine would lack the experts of the prompt
 			s.count(splitRejected, nil)
 			o.Err = errRoutedExperts
 			return attempt.SendWhole(), false

@@ -68,7 +68,7 @@ func (e *Entry) Close() {
 
 // stream is the output of an Entry.
 type stream struct {
-	// tokens and took are those of the last call of NoteLater.
+	// tokens and took come from the last call of NoteLater.
 	tokens, took atomic.Int64
 	// usualPace is the duration of SetUsualPace.
 	usualPace atomic.Int64

@@ -38,7 +38,7 @@ func (t *times) observe(r Request) {
 // Expected names what may send requests. Prometheus can't see what a counter had counted before its first scrape, so
 // these have their series from the start.
 type Expected struct {
-	// Tenants are those of the keys file.
+	// Tenants are the tenants in the keys file.
 	Tenants func() []string
 	// Pairs returns each tenant with each model that it may use, or nothing if they are more than most.
 	Pairs func(most int) []Pair

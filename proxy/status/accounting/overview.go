@@ -56,7 +56,7 @@ type Row struct {
 	EstimatedTokens int64 `json:"estimated_tokens"`
 	// CachedShare is the hit rate of the requests that can be cached, and whose engine has said how much was. It is nil without any.
 	CachedShare *float64 `json:"cached_share"`
-	// The times to the first token are those of streams, within 6 %, and nil without any.
+	// The times to the first token come from streams, within 6 %, and nil without any.
 	FirstTokenP50 *float64 `json:"first_token_p50_ms"`
 	FirstTokenP90 *float64 `json:"first_token_p90_ms"`
 	// TimePerToken is the mean of streams, running ones included and flex ones left out. It is nil without any.
@@ -70,7 +70,8 @@ type Row struct {
 	OverLimit int64 `json:"over_limit,omitempty"`
 	// Share is its part of all running requests. It is nil while none runs.
 	Share *float64 `json:"share"`
-	// Flex has those of the requests that have asked to give way. It is zero unless some of them wait.
+	// Flex has the figures of the requests that have asked to give way. It is zero unless some of
+	// them wait.
 	Flex Flex `json:"flex,omitzero"`
 
 	// Status sets the rest, for tenants.
@@ -182,7 +183,7 @@ func (t tallies) busiestFirst() []string {
 	})
 }
 
-// keepBusiest leaves most tallies, and adds the rest to that of Others.
+// keepBusiest leaves most tallies, and adds the rest to the tally of Others.
 func (t tallies) keepBusiest(most int) {
 	if len(t) <= most {
 		return
@@ -292,7 +293,7 @@ func (t *tally) firstTokenMS(quantile float64) *float64 {
 // tallies are by the name of a tenant or a model.
 type tallies map[string]*tally
 
-// of returns the tally of a name, or that of Others if there are already most.
+// of returns the tally of a name, or the tally of Others if there are already most.
 func (t tallies) of(name string, most int) *tally {
 	if known := t[name]; known != nil {
 		return known

@@ -26,8 +26,9 @@ type KeyFaults struct {
 	Unusable string `json:"unusable,omitempty"`
 	// Unsaved says why it can't write its state directory.
 	Unsaved string `json:"unsaved,omitempty"`
-	// These list keyring.Conflicts in words: the fingerprints of keys that work although the node's file lacks them, those of revoked keys
-	// that were added to it in vain, and tenants with other settings.
+	// These list keyring.Conflicts in words: the fingerprints of keys that work although the node's
+	// file lacks them, the fingerprints of revoked keys that were added to it in vain, and tenants
+	// with other settings.
 	StillValid   string `json:"still_valid,omitempty"`
 	StillRevoked string `json:"still_revoked,omitempty"`
 	OtherTenants string `json:"other_tenants,omitempty"`
@@ -50,7 +51,7 @@ type CertificateFault struct {
 	IsEarly   bool `json:"early,omitempty"`
 }
 
-// maxCertificates bounds those of one peer. A node has four flags for certificates.
+// maxCertificates bounds the certificates of one peer. A node has four flags for certificates.
 const maxCertificates = 16
 
 // NodeFaults returns the faults of this node, which has that name, and of its peers, by their names.

@@ -40,7 +40,8 @@ func (t *Tracker) ownSplitObstacles(minute map[string]Tally) map[string]string {
 	return obstacles
 }
 
-// addSplitObstacles adds those of a peer's report. Of two texts for one backend the greater stays, so that the order of peers has no effect.
+// addSplitObstacles adds the obstacles in a peer's report. Of two texts for one backend the greater
+// stays, so that the order of peers has no effect.
 func addSplitObstacles(sum map[string]string, r *report) {
 	for id := range r.Backends {
 		if text := r.SplitObstacles[id]; len(text) <= maxObstacleBytes && text > sum[id] && len(sum) < maxBackends {

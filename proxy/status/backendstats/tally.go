@@ -24,11 +24,12 @@ const (
 	// PromptTokens and CachedTokens are of the answers whose engine reports what was cached.
 	PromptTokens
 	CachedTokens
-	// ExpectedHits are those of them that the router expected to find ExpectedTokens in the cache.
+	// ExpectedHits are the ones that the router expected to find ExpectedTokens in the cache.
 	ExpectedHits
 	ExpectedTokens
-	// The work of all requests, also of abandoned ones, and estimated where the engine reports none.
-	// ContextTokens is each prompt's length times that of its answer: what decoding reads.
+	// The work of all requests, also of abandoned ones, and estimated where the engine reports
+	// none. ContextTokens is each prompt's length times the length of its answer: what decoding
+	// reads.
 	SentTokens
 	ComputedTokens
 	OutputTokens
@@ -55,7 +56,7 @@ const (
 	ErrorSlices
 	// EmptyAnswers are the Answers that lack the text which was asked for.
 	EmptyAnswers
-	// FoundTokens are those of ExpectedTokens that were cached.
+	// FoundTokens are the ExpectedTokens that were cached.
 	FoundTokens
 	_ // reserved, because peers identify a counter by its position
 	// These repeat the counts and logarithms of the three times for the recent half of the minute; see recentParts.
@@ -215,7 +216,7 @@ func (r *Request) answerTally() (t Tally) {
 	return t
 }
 
-// isTimed is false after a retry, whose times include those of another backend.
+// isTimed is false after a retry, whose times include the time at another backend.
 func (r *Request) isTimed() bool { return r.Answered && r.Attempts == 1 && r.FirstByte > 0 }
 
 // atBackend takes what was spent in the gateway from a time since the request's arrival.

@@ -49,7 +49,7 @@ type Tracker struct {
 
 	mu            sync.Mutex
 	own           map[string]*history
-	groups        map[Group]*Tally // since the start; those of the backends in own
+	groups        map[Group]*Tally // since the start; the groups of the backends in own
 	peers         map[string]Tally // their sum; replaced, never changed
 	missing       []string
 	refusedFiles  map[string]RefusedFiles // by peer; replaced, never changed
@@ -317,7 +317,7 @@ const lagMemory = time.Minute
 
 // Lag says by how much the work of a node is late that can't keep up. The zero value is a node that can.
 type Lag struct {
-	// Queue is that of its queues, and Timers that of all its work.
+	// Queue is the lag of its queues, and Timers the lag of all its work.
 	Queue  time.Duration `json:"queue_ns,omitempty"`
 	Timers time.Duration `json:"timers_ns,omitempty"`
 }

@@ -34,7 +34,7 @@ func engineNotes(b *backend.Status, minute *stats.Tally, keepsStreamOptions bool
 	return notes
 }
 
-// lookups are the prompt tokens of some engines' last minute, and those of them that were cached.
+// lookups are the prompt tokens of some engines' last minute, and how many of them were cached.
 type lookups struct {
 	queries, hits float64
 	// byCounters says that the answers of one of these engines have no counts, so its metrics stand in.

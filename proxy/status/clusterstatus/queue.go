@@ -36,7 +36,8 @@ type queueStatus struct {
 
 // SlotShare is what one tenant has of a model's slots, on all nodes. Its JSON form is part of /cluster/status.
 type SlotShare struct {
-	// Model stands for all models that share backends with it. Slots are those of all their backends.
+	// Model stands for all models that share backends with it. Slots are the slots of all their
+	// backends.
 	Model string `json:"model"`
 	Slots int    `json:"slots"`
 	// Group names a group of backends with a share, which has slots of its own. It is "" for the other backends.

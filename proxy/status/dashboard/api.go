@@ -229,7 +229,7 @@ func (l *History) RequestsReport(query []byte) []byte {
 	return l.requests.Report(query, l.cfg.Node, l.cfg.Now())
 }
 
-// KeyUses returns those of all nodes.
+// KeyUses returns the key uses of all nodes.
 func (l *History) KeyUses(ctx context.Context) *requestlog.KeyUses {
 	uses := l.requests.KeyUses()
 	if l.cfg.AskRequests != nil {

@@ -10,9 +10,10 @@ import (
 	stats "kvca/proxy/status/backendstats"
 )
 
-// An engine fails too often if at least minFailures and minFailedShare of its requests fail, that share is
-// failureFactor times that of its like, and chance does not explain it: the count lies chanceDeviations
-// standard deviations above theirs. What fails everywhere is the fault of the requests.
+// An engine fails too often if at least minFailures and minFailedShare of its requests fail, that
+// share is failureFactor times the share of its like, and chance does not explain it: the count
+// lies chanceDeviations standard deviations above theirs. What fails everywhere is the fault of the
+// requests.
 const (
 	minFailures      = 5
 	minFailedShare   = 0.03

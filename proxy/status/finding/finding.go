@@ -158,7 +158,7 @@ type ModelSessions struct {
 }
 
 // PrefixChange sums up the recent turns of one tenant and model whose tools or system text differed
-// from those of the turn before. Its JSON form is part of /cluster/status.
+// from the ones in the turn before. Its JSON form is part of /cluster/status.
 type PrefixChange struct {
 	Model  string `json:"model"`
 	Tenant string `json:"tenant,omitempty"`

@@ -17,7 +17,7 @@ type Log struct {
 // logGap is the least time between two lines about one finding.
 const logGap = 10 * time.Minute
 
-// Write logs those of the findings that are due.
+// Write logs the findings that are due.
 func (l *Log) Write(to *slog.Logger, findings []Finding, now time.Time) {
 	if l.written == nil {
 		l.written = make(map[[3]string]time.Time)

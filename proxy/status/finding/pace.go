@@ -23,9 +23,10 @@ const (
 	crawlBesideBatch = 200 * time.Millisecond
 )
 
-// Pace is a tenant's time per token on one model, with its settings. Of the embedded figures, TimePerToken is the mean of the last minute.
-// Usual is that of the quickest minute without lower priorities, and 0 if unknown. BesideLower says that the model has had requests of a
-// lower priority in the last minute.
+// Pace is a tenant's time per token on one model, with its settings. Of the embedded figures,
+// TimePerToken is the mean of the last minute. Usual is the mean of the quickest minute without
+// lower priorities, and 0 if unknown. BesideLower says that the model has had requests of a lower
+// priority in the last minute.
 type Pace struct {
 	accounting.Pace
 	// Goal is 0 for none. HasOwnGoal says that it is the tenant's time_per_token, and not --time-per-token.

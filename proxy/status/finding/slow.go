@@ -53,9 +53,10 @@ var timings = []timing{
 	{"end to end", stats.AnswerMicros, stats.TimedAnswers, stats.AnswerLogs, stats.TimedAnswers, 200 * time.Millisecond, []stats.Counter{stats.ComputedTokens, stats.OutputTokens}, true},
 }
 
-// slowEngines compares each engine with those of its kind. A server that loads models on demand is left out,
-// since its times are those of whatever models it was asked for. So is an engine whose metrics have had a gap: a full cache may
-// explain its times unseen, or it may have got less work than it can take.
+// slowEngines compares each engine with the others of its kind. A server that loads models on
+// demand is left out, since its times depend on whatever models it was asked for. So is an engine
+// whose metrics have had a gap: a full cache may explain its times unseen, or it may have got less
+// work than it can take.
 func slowEngines(backends []Backend, paces []Pace) (found []Finding) {
 	kinds := make(map[kindOfEngine][]*Backend)
 	for i := range backends {

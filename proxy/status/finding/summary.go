@@ -111,7 +111,7 @@ func aliveMembers(s *Status) (n int) {
 	return n
 }
 
-// problems collects what the rules find. about is that of the rule that runs.
+// problems collects what the rules find. about comes from the rule that runs.
 type problems struct {
 	about string
 	list  []Problem

@@ -94,8 +94,8 @@ type Record struct {
 	Streamed bool
 	// AsksForStream is whether the client has asked for a stream. It is false until the request is sent.
 	AsksForStream bool
-	// Abandoned says that the client left during the answer, and Broken that the backend did not finish
-	// it. Status is then still that of the answer's start.
+	// Abandoned says that the client left during the answer, and Broken that the backend did not
+	// finish it. Status is then still the status of the answer's start.
 	Abandoned, Broken bool
 	// End is how the last attempt ended. It is "" without an attempt, and for a WebSocket.
 	End string

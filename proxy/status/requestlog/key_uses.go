@@ -39,7 +39,7 @@ type KeyUses struct {
 	MissingNodes []string `json:"-"`
 }
 
-// KeyUses returns this node's, with those of the requests that wait or run.
+// KeyUses returns this node's key uses, including the requests that wait or run.
 func (l *Log) KeyUses() *KeyUses {
 	l.mu.Lock()
 	last := maps.Clone(l.lastUses)

@@ -1,4 +1,5 @@
-// Package requestlog keeps a node's recent requests in memory, and searches those of all nodes for GET /requests.
+// Package requestlog keeps a node's recent requests in memory, and searches the requests of all
+// nodes for GET /requests.
 //
 // A [Log] has the last 10,000 requests. Of earlier ones it keeps 1,000 that were slow and 1,000 that got no whole answer.
 // It keeps no prompt, and cuts every text that a client can choose, so it stays under 12 MiB. Adding a request allocates

@@ -57,8 +57,8 @@ type Request struct {
 	Attempts       int    `json:"attempts"`
 	// FailedAttempts are the last three that have led to a retry, in their order.
 	FailedAttempts []FailedAttempt `json:"failed_attempts,omitempty"`
-	// Reason, MatchedBlocks and ChainBlocks are those of the last decision: why it chose the backend, how many of the prompt's blocks that
-	// was believed to hold, and how many the prompt has.
+	// Reason, MatchedBlocks and ChainBlocks come from the last decision: why it chose the backend,
+	// how many of the prompt's blocks that was believed to hold, and how many the prompt has.
 	Reason        plan.Reason `json:"reason,omitempty"`
 	MatchedBlocks int         `json:"matched_blocks"`
 	ChainBlocks   int         `json:"chain_blocks"`
@@ -68,9 +68,11 @@ type Request struct {
 	CachedTokens *int64 `json:"cached_tokens"`
 	OutputTokens *int64 `json:"output_tokens"`
 	Estimated    bool   `json:"tokens_estimated,omitempty"`
-	// MissCause says why tokens that were sent before were computed again, and is "" without a miss. They were evicted from all caches,
-	// elsewhere (on another backend that could have taken the request), lost (on one that has restarted, was flushed or could not take it),
-	// or behind a changed beginning. MissedTokens are those of the first three causes, and ChangedTokens those of the last.
+	// MissCause says why tokens that were sent before were computed again, and is "" without a
+	// miss. They were evicted from all caches, elsewhere (on another backend that could have taken
+	// the request), lost (on one that has restarted, was flushed or could not take it), or behind a
+	// changed beginning. MissedTokens are the tokens of the first three causes, and ChangedTokens
+	// the tokens of the last.
 	MissCause     ticket.MissCause `json:"miss_cause,omitempty"`
 	MissedTokens  int64            `json:"missed_tokens,omitempty"`
 	ChangedTokens int64            `json:"changed_tokens,omitempty"`

@@ -4,7 +4,8 @@
 // reasoning that was hidden before the first text. Say a stream is silent for 9 s, shows 100 tokens in 1 s, and the engine counts 1,000.
 // A token has then taken 10 ms, and not 1 ms. Without the silence, all 1,000 must have been written in that second.
 //
-// The package has no clock and no lock. All moments count from the same origin, and all tokens are those of one choice.
+// The package has no clock and no lock. All moments count from the same origin, and all tokens
+// belong to one choice.
 package tokentime
 
 import (

@@ -96,7 +96,7 @@ func Compare(side, other *Sums) Comparison {
 	return c
 }
 
-// Texts returns those of the measures with a verdict.
+// Texts returns the texts of the measures with a verdict.
 func (c *Comparison) Texts(v Verdict) (texts []string) {
 	for _, m := range c.Measures {
 		if m.Verdict == v {
@@ -195,8 +195,8 @@ func (b batchedMean) total() (sum mean) {
 	return sum
 }
 
-// variance is that of the mean, from the spread between the batches. It returns false if a few of them have most of the
-// count, as when there are only a few conversations.
+// variance is the variance of the mean, from the spread between the batches. It returns false if a
+// few of them have most of the count, as when there are only a few conversations.
 func (b batchedMean) variance() (variance float64, known bool) {
 	const leastBatches = 6
 	all := b.total()
@@ -256,7 +256,7 @@ func (s loadStep) load() float64    { return s.Loads / s.Count }
 func (s loadStep) log() float64     { return s.Logs / s.Count }
 func (s loadStep) seconds() float64 { return minTokenSeconds * math.Exp(min(s.log(), 30)) }
 
-// variance is that of log.
+// variance is the variance of log.
 func (s loadStep) variance() float64 {
 	return max(s.Squares/s.Count-s.log()*s.log(), 0) / max(s.Count-1, 1)
 }
@@ -337,7 +337,8 @@ func (t *timesByLoad) slope() interval {
 
 // Side is a part of a model's backends that has one share of the conversations.
 type Side struct {
-	// Name is that of its group, or "" for the side that gets the rest, which may have several groups.
+	// Name is the name of its group, or "" for the side that gets the rest, which may have several
+	// groups.
 	Name    string
 	Groups  []string
 	Percent float64

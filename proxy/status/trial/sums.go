@@ -52,7 +52,8 @@ type Answer struct {
 // Sums is what one group has answered. Peers exchange its JSON form. No number is negative.
 type Sums struct {
 	Batches [batches]batch `json:"batches"`
-	// Streamed and Unstreamed have the times per token. Those of unstreamed answers include their prompts' time.
+	// Streamed and Unstreamed have the times per token. The times of unstreamed answers include
+	// their prompts' time.
 	Streamed   timesByLoad `json:"streamed,omitzero"`
 	Unstreamed timesByLoad `json:"unstreamed,omitzero"`
 	Cached     mean        `json:"cached"`      // cached tokens for each prompt token

@@ -1,4 +1,4 @@
-// Package window keeps recent traffic in steps of time, and merges that of several nodes.
+// Package window keeps recent traffic in steps of time, and merges the traffic of several nodes.
 //
 // Say status shows the last minute in steps of ten seconds. Each node counts its own requests in a [Ring] of six steps, and reports their
 // sum to a peer that asks. That peer adds the reports to its own sum with [Merge]. A node that has stopped or restarted takes its counts

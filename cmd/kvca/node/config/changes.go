@@ -127,7 +127,8 @@ func (s *Settings) Changes(next *Settings) (Changes, error) {
 	return list, nil
 }
 
-// StillIn returns those of the changes that a later version of the file has too, or nil if none of them needs a restart. e may be nil.
+// StillIn returns the changes that a later version of the file has too, or nil if none of them
+// needs a restart. e may be nil.
 func (e *RestartError) StillIn(later *RestartError) *RestartError {
 	if e == nil {
 		return nil

@@ -39,7 +39,8 @@ var (
 	}
 )
 
-// guardOptions are those of hostOptions without which a node is more open than its peers, or leaves less of a record.
+// guardOptions are the hostOptions without which a node is more open than its peers, or leaves less
+// of a record.
 var guardOptions = []string{"tls-client-ca", "admin-token-file", "access-log"}
 
 func isAmong(names []string, option string) bool {
@@ -153,7 +154,8 @@ func (s *Settings) withoutLearnedOptions() *Settings {
 	return &next
 }
 
-// WithOriginsOf returns a copy of s whose values come from where those of other do. Both must have the same values.
+// WithOriginsOf returns a copy of s whose values come from where the values of other do. Both must
+// have the same values.
 func (s *Settings) WithOriginsOf(other *Settings) *Settings {
 	next := *s
 	next.origins = other.origins
@@ -161,8 +163,8 @@ func (s *Settings) WithOriginsOf(other *Settings) *Settings {
 	return &next
 }
 
-// AfterReloadOf returns the settings that a reload has read, with what the running node's have learned. Whether a node learns is decided
-// at its start. The error is that of WithLearned.
+// AfterReloadOf returns the settings that a reload has read, with what the running node's have
+// learned. Whether a node learns is decided at its start. The error comes from WithLearned.
 func (s *Settings) AfterReloadOf(running *Settings) (*Settings, error) {
 	next := *s
 	next.Cluster.learnSettings = cmp.Or(s.Cluster.learnSettings, new(running.LearnsSettings()))

@@ -51,7 +51,7 @@ func (src *Sources) resolve(check bool) (*Settings, error) {
 	if check {
 		r.addKeyedFaults(r.settings.checkStart())
 	}
-	// Faults of the file come first, by line. Those of flags and variables have the line 0.
+	// Faults of the file come first, by line. The faults of flags and variables have the line 0.
 	slices.SortStableFunc(r.faults, func(a, b fault) int {
 		return cmp.Or(-cmp.Compare(min(a.line, 1), min(b.line, 1)), cmp.Compare(a.line, b.line))
 	})

@@ -132,7 +132,7 @@ func (o *Option) text(placeholder string, to *string, check func(string) error) 
 	return o.value(placeholder, store(to, checked(check)))
 }
 
-// formatted makes the option's current value that of a variable.
+// formatted makes the option's current value the value of a variable.
 func formatted[T any](o *Option, value *T) *Option {
 	o.current = func() string { return fmt.Sprint(*value) }
 	return o

@@ -73,7 +73,7 @@ func TestDefaultsAreThoseOfTheParts(t *testing.T) {
 	}
 }
 
-// defaultSettings are those of a node that nothing was configured for.
+// defaultSettings are the settings of a node that nothing was configured for.
 func defaultSettings() (*Settings, error) { return Load(Sources{}) }
 
 func TestABadPathPrefixIsOneFault(t *testing.T) {

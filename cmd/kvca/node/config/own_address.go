@@ -19,7 +19,7 @@ type network interface {
 	resolve(ctx context.Context, join string) []netip.Addr
 	// sourceFor returns the local address of the route to a peer. ok is false if there is no route.
 	sourceFor(ctx context.Context, peer netip.Addr) (local netip.Addr, ok bool)
-	// addresses returns those of the interfaces that are up.
+	// addresses returns the addresses of the interfaces that are up.
 	addresses() ([]hostAddress, error)
 }
 
@@ -125,7 +125,8 @@ func filterAddresses(all []netip.Addr, keep func(netip.Addr) bool) []netip.Addr 
 	return slices.DeleteFunc(slices.Clone(all), func(a netip.Addr) bool { return !keep(a) })
 }
 
-// preferFamily returns the distinct addresses of one family, or those of the other if there are none.
+// preferFamily returns the distinct addresses of one family, or the addresses of the other if there
+// are none.
 func preferFamily(all []netip.Addr, ipv6 bool) []netip.Addr {
 	if preferred := filterAddresses(all, func(a netip.Addr) bool { return a.Is6() == ipv6 }); len(preferred) > 0 {
 		all = preferred

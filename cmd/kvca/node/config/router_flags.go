@@ -181,7 +181,7 @@ func (f routerFlag) repeats() bool {
 // flags is one argument. Theirs may be followed by any number of words, which package flag can't parse.
 func JoinRouterArguments(args []string) (joined []string) {
 	options := Options()
-	// Each round consumes args[0], and those of the words behind it that the case leaves in words.
+	// Each round consumes args[0], and the words behind it that the case leaves in words.
 	for len(args) > 0 && args[0] != "--" {
 		name, value, hasValue := strings.Cut(strings.TrimLeft(args[0], "-"), "=")
 		words := args[1:]

@@ -57,7 +57,7 @@ type Settings struct {
 
 	// Warnings are problems that do not stop a node.
 	Warnings []string
-	// variableWarnings are those of them about ${NAME} in a value.
+	// variableWarnings are the warnings about ${NAME} in a value.
 	variableWarnings []string
 
 	// given holds the winning values as written, by option key.

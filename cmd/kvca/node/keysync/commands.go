@@ -13,7 +13,7 @@ const confirmTimeout = 3 * time.Second
 
 // Confirmation says which nodes have a change. Its JSON form is part of the admin API.
 type Confirmation struct {
-	// Confirmed have applied it, and Saved are those of them that have it in a state directory.
+	// Confirmed have applied it, and Saved are the ones that have it in a state directory.
 	Confirmed []string `json:"confirmed"`
 	Saved     []string `json:"saved"`
 	// Unconfirmed have not answered in time. They get the change when they are reached.

@@ -20,7 +20,8 @@ const (
 
 // message is the content of a frame.
 type message struct {
-	// Digest is that of the sender's committed keyring. IsSaved says that this is in its state directory.
+	// Digest is the digest of the sender's committed keyring. IsSaved says that this is in its
+	// state directory.
 	Digest  uint64 `json:"digest"`
 	IsSaved bool   `json:"saved,omitempty"`
 	// IsAck acknowledges the last part that the sender has got.
@@ -45,7 +46,7 @@ type peerState struct {
 	sharing sharing
 	// isGreeted says that the peer has this node's digest.
 	isGreeted bool
-	// hasDigest says that digest and isSaved are those of the peer's last message.
+	// hasDigest says that digest and isSaved are from the peer's last message.
 	hasDigest, isSaved bool
 	digest             uint64
 

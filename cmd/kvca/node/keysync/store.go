@@ -15,7 +15,8 @@ const (
 	formatLine = "kvca keys 1\n"
 	// lastFileLabel begins the line with keyring.Replica.LastFile.
 	lastFileLabel = "file "
-	// sharedFile has the cluster's keyring, and separateFile that of a node with keys of its own.
+	// sharedFile has the cluster's keyring, and separateFile the keyring of a node with keys of its
+	// own.
 	sharedFile, separateFile = "keys", "separate/keys"
 )
 

@@ -30,7 +30,7 @@ type candidate struct {
 // record is what a node knows of its cluster's settings. It is not safe for concurrent use.
 type record struct {
 	inForce  *decision // nil until there is one
-	document *document // that of inForce
+	document *document // the document of inForce
 	history  *history
 }
 

@@ -68,7 +68,7 @@ type peerState struct {
 	withheld   blob   // the history that it has failed to send over this link
 }
 
-// report returns that of the settings. It needs a peer that has made an offer.
+// report returns the peer's report on the settings. It needs a peer that has made an offer.
 func (p *peerState) report() report { return p.offer.Reports[0] }
 
 // settingsState is what a node has of the settings.

@@ -211,7 +211,8 @@ func (w *draw) addConversations(d dice, a application) {
 	}
 }
 
-// countTokens returns about how many different tokens the traffic has, and those of its longest conversation.
+// countTokens returns about how many different tokens the traffic has, and the tokens of its
+// longest conversation.
 func (w *draw) countTokens() (all, longest int) {
 	systems := map[string]int{}
 	for _, c := range w.conversations {

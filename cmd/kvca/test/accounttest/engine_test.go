@@ -180,7 +180,7 @@ func (e *engine) history(id string) []message {
 	return slices.Clone(e.responses[id])
 }
 
-// timePerToken is that of an answer.
+// timePerToken is measured for an answer.
 const timePerToken = 10 * time.Millisecond
 
 func (e *engine) generate(w http.ResponseWriter, r *http.Request) {

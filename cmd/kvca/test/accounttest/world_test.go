@@ -32,7 +32,8 @@ type world struct {
 type outcome struct {
 	truth
 	told accounting.ModelCache
-	// advice has the remedies of the account, and those of the findings that status had meanwhile.
+	// advice has the remedies of the account, and the remedies of the findings that status had
+	// meanwhile.
 	advice []string
 }
 

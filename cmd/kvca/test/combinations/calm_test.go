@@ -12,7 +12,7 @@ import (
 // workload is the traffic of a calm seed, in which no engine fails and no client passes a limit.
 type workload struct {
 	feature
-	// takes names the features that may be drawn with it, beside those of takenByAll.
+	// takes names the features that may be drawn with it, beside the features in takenByAll.
 	takes []string
 }
 

@@ -286,7 +286,8 @@ func (w *world) checkVisits(r *request) {
 	}
 }
 
-// isSaltOf reports whether a salt may be the tenant's: that of the keys file, or one that no other tenant has had and that all nodes agree on.
+// isSaltOf reports whether a salt may be the tenant's: the salt in the keys file, or one that no
+// other tenant has had and that all nodes agree on.
 func (w *world) isSaltOf(t *tenantSpec, salt string) bool {
 	if t.Salt != "" || salt == "" {
 		return salt == t.Salt && (salt != "" || w.ever("share-caches", true))

@@ -210,8 +210,8 @@ func (w *world) checkRate(p promise, t *tenantSpec, rate float64, use func(*requ
 	w.expectAtMost(p, worstUse, worstLimit, "what %s was served from %v, at %v a second", t.Name, worst, rate)
 }
 
-// side is the engines that share slots: those of one model and group. The group is nil for the rest, and anyGroup
-// for both sides together.
+// side is the engines that share slots: the engines of one model and group. The group is nil for
+// the rest, and anyGroup for both sides together.
 type side struct {
 	model string
 	group any

@@ -116,7 +116,7 @@ func (h *sideHistory) documentSeconds(of *team, s span) (seconds float64) {
 	return seconds
 }
 
-// checkChats allows a chat its own four steps, and those of two long prompts.
+// checkChats allows a chat its own four steps, and the steps of two long prompts.
 func (h *sideHistory) checkChats(busy span) {
 	var seconds []float64
 	for _, t := range h.turns {

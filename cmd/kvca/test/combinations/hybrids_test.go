@@ -64,7 +64,7 @@ func (w *world) checkCacheSizes() {
 	}
 }
 
-// longReplyTokens is more than the largest block, that of linear attention.
+// longReplyTokens is more than the largest block, the block of linear attention.
 const longReplyTokens = 520
 
 // talkAtLength holds conversations in which each answer fills a block. With linear attention, a turn then hits more than the last one had.

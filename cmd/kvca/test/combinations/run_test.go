@@ -65,8 +65,9 @@ func runHere(t *testing.T, seed uint64, names []string) {
 	passed = !t.Failed()
 }
 
-// seedProcess gives the seed to all generators that Go lets a program seed. Those of the runtime stay random: for the
-// order of a map, of the cases of a select, and of timers that are due together.
+// seedProcess gives the seed to all generators that Go lets a program seed. The generators of the
+// runtime stay random: for the order of a map, of the cases of a select, and of timers that are due
+// together.
 func seedProcess(t *testing.T, seed uint64) {
 	random.Replace(simtest.MomentSource(seed))
 	cryptotest.SetGlobalRandom(t, seed)
@@ -122,7 +123,8 @@ func runChild(seed uint64, names []string) run {
 }
 
 var (
-	// idleStack is that of a goroutine which only waits for virtual time, of which a hang prints hundreds.
+	// idleStack is the stack of a goroutine which only waits for virtual time, of which a hang
+	// prints hundreds.
 	idleStack = regexp.MustCompile(`goroutine \d+ \[[^\]]*\(durable\)[^\]]*\]:\n(.+\n)+\n?`)
 	// keptOnly are the parts of the output that are too long for the test's log.
 	keptOnly = regexp.MustCompile(`(?s)` + historyTitle + `.*` + historyEnd + `|` + summaryPrefix + `[^\n]*\n`)

@@ -69,8 +69,9 @@ func encode(value any) string {
 	return string(encoded)
 }
 
-// Open makes the node that a file in memory describes, with newOn, which is node.NewOn. A nil log discards all lines. edit may be nil;
-// it changes what no file can. The errors are those of the settings and of newOn.
+// Open makes the node that a file in memory describes, with newOn, which is node.NewOn. A nil log
+// discards all lines. edit may be nil; it changes what no file can. The errors come from the
+// settings and from newOn.
 func Open[Network, Node any](newOn func(Network, *config.Settings, *slog.Logger) (Node, error), host *simtest.Host, file string, log *slog.Logger, edit func(*config.Settings)) (n Node, err error) {
 	settings, err := config.Load(config.Sources{File: file})
 	if err != nil {
@@ -116,7 +117,7 @@ func NewTransport(host *simtest.Host) *http.Transport {
 // EngineConfig describes a simulated engine and its HTTP server.
 type EngineConfig struct {
 	engine.ServerConfig
-	// Port is that of the HTTP server. The default is 80.
+	// Port is the port of the HTTP server. The default is 80.
 	Port int
 	// Wrap puts a handler in front of the engine, unless it is nil.
 	Wrap func(*engine.Server) http.Handler

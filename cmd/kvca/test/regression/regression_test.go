@@ -97,7 +97,7 @@ func TestNoFigureFails(t *testing.T) {
 	}
 }
 
-// The seeds' noise of 20 % is that of a first token near a fleet's capacity.
+// The seeds' noise of 20 % is typical of a first token near a fleet's capacity.
 func TestNoiseSeldomFailsAndARealLossDoes(t *testing.T) {
 	const trials = 2000
 	chance := rand.New(rand.NewPCG(1, 2))

@@ -16,8 +16,9 @@ import (
 
 const repository = "../../../.."
 
-// A room is a folder with all below it, apart from other rooms. Its packages may import each other, and those of the listed rooms.
-// Tests may look further: a test of the proxy may run a simulated engine.
+// A room is a folder with all below it, apart from other rooms. Its packages may import each other,
+// and the packages of the listed rooms. Tests may look further: a test of the proxy may run a
+// simulated engine.
 var rooms = map[string][]string{
 	"internal":      {},
 	"state":         {"internal"},

@@ -22,7 +22,7 @@ const retryAfter = 2 * time.Second
 // load is one kind of client. Its counts are for each engine, and its lengths in tokens.
 type load struct {
 	Name string
-	// Class is that of its tenant, or 0 for none. Tenant has further keys of that.
+	// Class is the class of its tenant, or 0 for none. Tenant has further keys of that.
 	Class  int
 	Tenant map[string]any
 	// Each of the Workers begins a conversation when its last has ended. Beside them, Rate conversations begin each second.

@@ -3,9 +3,10 @@
 // Real nodes and simulated engines run on an in-memory network in virtual time, each run in a process of its own. A scenario
 // (scenarios_test.go) names the fleet, the clients and the faults. A large run is compared with a small one of the same scenario.
 //
-// Work takes no virtual time, apart from that of the queue's scheduler in a charged run: each of its rounds lasts as long as it took
-// CPU, and the next one waits for that. Such runs depend on the machine. A round's admissions leave at its start, and requests
-// don't wait for its lock, so both are early by up to one round.
+// Work takes no virtual time, apart from the work of the queue's scheduler in a charged run: each
+// of its rounds lasts as long as it took CPU, and the next one waits for that. Such runs depend on
+// the machine. A round's admissions leave at its start, and requests don't wait for its lock, so
+// both are early by up to one round.
 //
 // One test runs the real binary on loopback, and compares the time that its scheduler takes for a request on two fleets.
 //

@@ -402,7 +402,8 @@ func (p *pipe) put(b []byte, now time.Time) int {
 	return n
 }
 
-// hold sets last to the arrival time of data sent now, which is never before that of earlier data.
+// hold sets last to the arrival time of data sent now, which is never before the arrival of earlier
+// data.
 func (p *pipe) hold(now time.Time) {
 	at := now.Add(p.net.draw(p.net.streams) + p.from.streamDelay + p.to.streamDelay + p.net.distance(p.from, p.to))
 	if at.After(p.last) {

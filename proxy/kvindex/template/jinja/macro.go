@@ -2,7 +2,7 @@ package jinja
 
 import "slices"
 
-// parameters are those of a macro or of the body of a call block.
+// parameters are the parameters of a macro or of the body of a call block.
 type parameters struct {
 	names    []string
 	defaults []expr // of the last names

@@ -276,7 +276,7 @@ func (p *parser) call(of expr) expr {
 	return e
 }
 
-// arguments reads those of a call, behind its parenthesis.
+// arguments reads the arguments of a call, behind its parenthesis.
 func (p *parser) arguments() (a argumentExprs) {
 	p.commaList(")", func() {
 		if a.unpacked != nil {

@@ -256,8 +256,9 @@ func (p *parser) loop() stmt {
 
 func (l *forLoop) exec(f *frame) flow { return l.run(f, l.over.eval(f), 0) }
 
-// run goes over the items. As in Jinja, the else block runs unless some turn reached the end of the body, and so also if break or
-// continue ended every turn. The result is that of the else block.
+// run goes over the items. As in Jinja, the else block runs unless some turn reached the end of the
+// body, and so also if break or continue ended every turn. The result is the result of the else
+// block.
 func (l *forLoop) run(f *frame, over Value, depth int) flow {
 	items := iterate(f, over)
 	if l.where != nil {

@@ -225,7 +225,7 @@ type callable struct {
 	macro bool // in Python it has members, such as name and caller
 }
 
-// arguments are those of a call.
+// arguments are the arguments of a call.
 type arguments struct {
 	list  []Value
 	names []string // of the last ones of list

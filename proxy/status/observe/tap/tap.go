@@ -104,8 +104,8 @@ func (t *Tap) Ended(r *observe.Record) {
 	}
 }
 
-// WhyUnanswered is "" for a whole answer, and for a refusal that more engines would not prevent: that of an
-// invalid request, or of a tenant over its limit.
+// WhyUnanswered is "" for a whole answer, and for a refusal that more engines would not prevent:
+// the refusal of an invalid request, or of a tenant over its limit.
 func WhyUnanswered(r *observe.Record) string {
 	switch {
 	case r.Code == "rate_limit_exceeded":

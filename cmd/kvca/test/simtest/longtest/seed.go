@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// Seed returns the seed for a test's random numbers, and logs it. It is that of the property tests, RAPID_SEED, which make test fixes.
-// Without that variable, or with 0, each call gives a new one.
+// Seed returns the seed for a test's random numbers, and logs it. It is the seed of the property
+// tests, RAPID_SEED, which make test fixes. Without that variable, or with 0, each call gives a new
+// one.
 func Seed(t testing.TB) uint64 {
 	t.Helper()
 	seed, _ := strconv.ParseUint(os.Getenv("RAPID_SEED"), 0, 64) // package rapid refuses a malformed one
