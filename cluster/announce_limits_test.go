@@ -11,7 +11,7 @@ func TestAnnouncementWithoutAnAnswerExpiresWithTheMapsTTL(t *testing.T) {
 	c.settle()
 	tentativeAfter := func(d time.Duration) int {
 		c.now = d
-		n.beat(uint64(d/BeatEvery), d)
+		n.tick(uint64(d/TickInterval), d)
 		return n.cfg.Map.Stats().Tentative
 	}
 	ttl := n.cfg.Map.TTL().Truncate(agesEvery)

@@ -295,10 +295,10 @@ func TestAnnouncementsEndWithTheirNode(t *testing.T) {
 	inBubble(t, 71, func(w *world) {
 		fronts := w.startFronts(2, 2, 100*time.Microsecond)
 		fronts[0].route(w.newPrompt(20), fronts[0].members)
-		time.Sleep(BeatEvery)
+		time.Sleep(TickInterval)
 		before := fronts[1].m.Stats().Tentative
 		fronts[0].kill()
-		time.Sleep(lease + BeatEvery)
+		time.Sleep(lease + TickInterval)
 		if after := fronts[1].m.Stats(); before == 0 || after.Bytes != 0 {
 			t.Errorf("the peer had %d tentative locations, and keeps %+v", before, after)
 		}

@@ -23,10 +23,11 @@ type backendState struct {
 	// age is how long the oldest location in its full mirror has been idle, as
 	// the owner says, in milliseconds plus one; 0 if it is not full.
 	age atomic.Uint64
-	// requested is whether every peer is due to be asked for the backend's locations; fetched, whether
-	// one has sent them all, or all have been asked.
+	// requested is whether every peer is due to be asked for the backend's locations; fetched,
+	// whether one has sent them all, or all have been asked.
 	requested, fetched atomic.Bool
-	// newUntil is the time, by Config.Now, before which this node gives away none of its slots as the owner.
+	// newUntil is the time, by Config.Now, before which this node gives away none of its slots as
+	// the owner.
 	newUntil atomic.Int64
 
 	// ownership.mu guards the fields below.

@@ -20,11 +20,12 @@ type blockSync struct {
 	loads     *Loads
 	readiness *readiness
 	outbox    outbox
-	// joinsUntil is joinPeriod after the first snapshot from a peer with the cluster's map, 0 before that.
+	// joinsUntil is joinPeriod after the first snapshot from a peer with the cluster's map, 0
+	// before that.
 	joinsUntil atomic.Int64
 	announced  ownAnnouncements
 
-	// The fields below belong to the beat.
+	// The fields below belong to the tick.
 	digest    *blockmap.Digest
 	repairDue time.Duration
 	rounds    uint64
@@ -48,7 +49,8 @@ func (l *Locations) Learn(s state.BackendNumber, generation uint64, chain []uint
 	return result
 }
 
-// Forget drops locations here, and tells the peers: a hint that repair may undo.
+// Forget drops locations here, and notifies the peers. The notice is only a hint, which repair may
+// undo.
 func (l *Locations) Forget(s state.BackendNumber, chain []uint64, from int) {
 	l.Map.Forget(s, chain, from)
 	if run, ok := l.blocks.newRun(s, chain, max(from, 0)); ok {
@@ -57,8 +59,8 @@ func (l *Locations) Forget(s state.BackendNumber, chain []uint64, from int) {
 	}
 }
 
-// queueLearned sends the new suffix of a chain. Of a known chain it sends only the leaf, whose refresh
-// also refreshes its ancestors.
+// queueLearned sends the new suffix of a chain. Of a known chain it sends only the leaf, whose
+// refresh also refreshes its ancestors.
 func (bs *blockSync) queueLearned(s state.BackendNumber, chain []uint64, result blockmap.LearnResult) {
 	if !result.OK || result.First >= result.Len && result.Idle < refreshEvery {
 		return
@@ -113,7 +115,8 @@ type deltaSender struct {
 	header [8]byte // scratch
 	// sent samples the unacknowledged deltas, to measure lag.
 	sent []sentDelta
-	// unsent dates the oldest update that the peer may not have got, until it asks for what it missed.
+	// unsent dates the oldest update that the peer may not have got, until it asks for what it
+	// missed.
 	unsent repairNeeds
 	// dirty means that the peer missed a delta and has not repaired since.
 	dirty atomic.Bool
@@ -156,8 +159,8 @@ func (bs *blockSync) sendBatch(p *Peer, l peerLink, b *batch) {
 		p.out.link = l
 		p.out.missed = b.lastAnnouncement
 	}
-	// A confirmation normally names only the number of its announcement. A peer that may have missed the announcement needs the hashes
-	// again.
+	// A confirmation normally names only the number of its announcement. A peer that may have
+	// missed the announcement needs the hashes again.
 	form := byNumber
 	if b.confirmsUpTo(p.out.missed) {
 		form = withHashes
@@ -347,8 +350,9 @@ func (bs *blockSync) backendOfRun(p *Peer, run *wire.Run) (e *backendState, gene
 	return e, generation
 }
 
-// applyRun merges a run into the block map and returns the number of new locations. extend is true for a delta, whose blocks were just used
-// and may live longer for that. It is false for a repair, which only adds what is missing.
+// applyRun merges a run into the block map and returns the number of new locations. extend is true
+// for a delta, whose blocks were just used and may live longer for that. It is false for a repair,
+// which only adds what is missing.
 func (bs *blockSync) applyRun(p *Peer, run *wire.Run, extend bool, now time.Duration) (added int) {
 	e, generation := bs.backendOfRun(p, run)
 	if e == nil {
@@ -369,7 +373,7 @@ func (bs *blockSync) applyRun(p *Peer, run *wire.Run, extend bool, now time.Dura
 	return bs.cfg.Map.Merge(e.number, generation, path, false, now)
 }
 
-// acknowledge tells a peer how far its deltas are applied.
+// acknowledge reports to a peer how many of its deltas have been applied.
 func (bs *blockSync) acknowledge(p *Peer) {
 	if seq, held, due := p.in.ack(bs.cfg.Now()); due {
 		p.Send(link.Urgent, wire.Ack, wire.AppendAck(nil, seq, held))

@@ -15,11 +15,12 @@ const (
 	// they are answered.
 	maxAnnouncedBytes = 2 << 20
 	// resendAfterWait is the time to the first output from which the whole chain is sent: peers may
-	// have evicted the blocks before the announced ones meanwhile, or have let the announcement expire.
+	// have evicted the blocks before the announced ones meanwhile, or have let the announcement
+	// expire.
 	resendAfterWait = 5 * time.Second
 )
 
-// ownAnnouncements are this node's requests that peers were told of and that have no answer yet.
+// ownAnnouncements are this node's requests that were announced to peers and have no response yet.
 type ownAnnouncements struct {
 	mu    sync.Mutex
 	open  map[chainOnBackend][]ownAnnouncement // copies of a prompt are interchangeable
@@ -57,18 +58,23 @@ func (o *ownAnnouncements) take(s state.BackendNumber, generation uint64, chain 
 	return list[0], true
 }
 
-// Announce tells the peers that s is about to hold chain, whose first known blocks it holds already, so that they send a copy of
-// the prompt there too. They count the blocks as tentative locations. If it returns true, one call of Confirm or Retract must
-// follow.
+// Announce notifies the peers that s is about to hold chain, whose first known blocks it holds
+// already, so that they send a copy of the prompt there too. They count the blocks as tentative
+// locations. If it returns true, one call of Confirm or Retract must follow.
 //
-// Say node A routes a prompt of 40 blocks to gpu-1, which has the first 30. The prefill will take 2 s.
+// Say node A routes a prompt of 40 blocks to gpu-1, which has the first 30. The prefill will take 2
+// s.
 //
-//  1. A sends announcement 7 at once, with the hashes of the last 10 blocks. Such a message is a run.
-//  2. Node B expects those blocks on gpu-1. It routes by them, but does not pass them on when nodes compare their maps.
-//  3. At the first output, A sends only "7 is confirmed", and B learns the blocks for good. If the request fails, A retracts 7, and B
-//     drops them. If A says nothing more, the announcement expires.
+//  1. A sends announcement 7 at once, with the hashes of the last 10 blocks. Such a message is a
+//     run.
+//  2. Node B expects those blocks on gpu-1. It routes by them, but does not pass them on when nodes
+//     compare their maps.
+//  3. At the first output, A sends only "7 is confirmed", and B learns the blocks for good. If the
+//     request fails, A retracts 7, and B drops them. If A says nothing more, the announcement
+//     expires.
 //
-// A backend's generation grows each time that it loses its cache, and a request that was routed before that announces nothing.
+// A backend's generation grows each time that it loses its cache, and a request that was routed
+// before that announces nothing.
 func (l *Locations) Announce(s state.BackendNumber, generation uint64, chain []uint64, known int) bool {
 	if l.Map.Generation(s) != generation {
 		return false
@@ -91,7 +97,8 @@ func (l *Locations) Announce(s state.BackendNumber, generation uint64, chain []u
 	return true
 }
 
-// Confirm learns an announced chain, here and at all peers. Normally the peers get only the announcement's number.
+// Confirm learns an announced chain, here and at all peers. Normally the peers get only the
+// announcement's number.
 func (l *Locations) Confirm(s state.BackendNumber, generation uint64, chain []uint64, now time.Duration) {
 	a, ok := l.blocks.announced.take(s, generation, chain)
 	if !ok {
@@ -99,7 +106,8 @@ func (l *Locations) Confirm(s state.BackendNumber, generation uint64, chain []ui
 		return
 	}
 	result := l.Map.Learn(s, generation, chain, now)
-	// result.First is the first block that was new to the backend. The number is enough if the announced run began no later than that.
+	// result.First is the first block that was new to the backend. The number is enough if the
+	// announced run began no later than that.
 	if now-a.at >= resendAfterWait {
 		result.First = 0
 	} else if result.OK && result.First >= len(chain)-len(a.run.Hashes) {
@@ -107,9 +115,9 @@ func (l *Locations) Confirm(s state.BackendNumber, generation uint64, chain []ui
 		l.blocks.queueRun(a.run)
 		return
 	}
-	// The announced blocks may not be enough for the peers: the answer came late, or blocks before them were evicted meanwhile. So the
-	// peers get a learned run instead, unless the backend has lost its cache. The retraction only closes the announcement, and drops no
-	// learned block.
+	// The announced blocks may not be enough for the peers: the answer came late, or blocks before
+	// them were evicted meanwhile. So the peers get a learned run instead, unless the backend has
+	// lost its cache. The retraction only closes the announcement, and drops no learned block.
 	l.blocks.queueLearned(s, chain, result)
 	l.blocks.queueRetraction(a.run)
 }
@@ -122,7 +130,8 @@ func (l *Locations) Retract(s state.BackendNumber, generation uint64, chain []ui
 	}
 }
 
-// queueRetraction ends an announcement. Peers find the announcement by its number, so the run needs no hashes.
+// queueRetraction ends an announcement. Peers find the announcement by its number, so the run needs
+// no hashes.
 func (bs *blockSync) queueRetraction(run wire.Run) {
 	run.Step = wire.Retracted
 	run.Hashes = nil
@@ -143,8 +152,8 @@ type announcedPart struct {
 	path          []uint64 // the run's parent, if it has one, and its hashes
 	backendNumber state.BackendNumber
 	expires       time.Duration
-	// The last hash is also expected as a chain of its own, since it may be a mark: the hash of a whole request,
-	// which the router looks up that way.
+	// The last hash is also expected as a chain of its own, since it may be a mark: the hash of a
+	// whole request, which the router looks up that way.
 	pathExpected, markExpected bool
 }
 
@@ -187,8 +196,8 @@ func (bs *blockSync) applyStep(p *Peer, run *wire.Run, now, lifetime time.Durati
 	return run.Step != wire.Confirmed || len(parts) > 0
 }
 
-// add keeps a run and expects its blocks on e, and reports whether it had room. If e is nil, the run
-// is only kept: this node may have the backend by the time of the answer. The caller holds mu.
+// add keeps a run and expects its blocks on e, and reports whether it had room. If e is nil, the
+// run is only kept: this node may have the backend by the time of the answer. The caller holds mu.
 func (o *peerAnnouncements) add(m *blockmap.Map, e *backendState, run *wire.Run, expires time.Duration) bool {
 	if o.bytes+runBytes(run) > 2*maxAnnouncedBytes {
 		return false
@@ -235,8 +244,8 @@ func (o *peerAnnouncements) removeExpired(m *blockmap.Map, now time.Duration) {
 // removeAll ends all announcements.
 func (o *peerAnnouncements) removeAll(m *blockmap.Map) { o.removeExpired(m, math.MaxInt64) }
 
-// unexpectAll removes the tentative locations of all announcements, because their ends may have been
-// lost. A confirmation that still comes finds its hashes.
+// unexpectAll removes the tentative locations of all announcements, because their ends may have
+// been lost. A confirmation that still comes finds its hashes.
 func (o *peerAnnouncements) unexpectAll(m *blockmap.Map) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

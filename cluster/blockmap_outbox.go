@@ -106,7 +106,7 @@ func (o *outbox) take() batch {
 	return b
 }
 
-// deltaForm is how a peer is told the steps of announcements.
+// deltaForm is the format in which a peer gets the steps of announcements.
 type deltaForm int
 
 const (

@@ -50,8 +50,9 @@ func (bs *blockSync) answerDigest(ctx context.Context, p *Peer, body []byte, the
 	r := wire.NewReader(body)
 	round, limit := r.Digest(theirs)
 	keys, scoped := r.DigestScope()
-	// A peer that knows of a loss says how long the locations that it wants may have been idle: requested is then true. A routine repair
-	// does not, and leaves out what lies beyond the horizons.
+	// A peer that knows of a loss says how long the locations that it wants may have been idle:
+	// requested is then true. A routine repair does not, and leaves out what lies beyond the
+	// horizons.
 	maxIdle, requested := r.DigestMaxIdle()
 	if r.Bad() {
 		p.Malformed(wire.Digest)
@@ -121,8 +122,8 @@ type pageSender struct {
 	failed    bool // the peer stopped acknowledging
 }
 
-// send sends the locations in the buckets (nil: all), newest first over all backends. So a limit, or a
-// peer that can't wait, cuts off the oldest.
+// send sends the locations in the buckets (nil: all), newest first over all backends. So a limit,
+// or a peer that can't wait, cuts off the oldest.
 func (a *pageSender) send(list []*backendState, buckets *blockmap.Buckets) {
 	a.p.window.begin(a.round)
 	queue := newPageQueue(list, a.round)
@@ -209,8 +210,8 @@ func (a *pageSender) flush() {
 	a.page = nil // the link may keep it
 }
 
-// firstPageStep is how many locations of a backend are looked at first. Each further step doubles the
-// sum, up to pageStep, so the old locations of many backends don't delay the new ones of a few.
+// firstPageStep is how many locations of a backend are looked at first. Each further step doubles
+// the sum, up to pageStep, so the old locations of many backends don't delay the new ones of a few.
 const firstPageStep = 16
 
 // pagedBackend is how far the pages of one comparison have come in one backend's locations.

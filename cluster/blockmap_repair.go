@@ -29,29 +29,30 @@ const (
 	// that joins. If one in escalateShare of them was missing, an unlimited repair follows.
 	escalateShare = 4
 	routineLimit  = 1 << 14
-	// pageBytes is the size of a page, which bounds how long a reservation waits behind it.
+	// pageBytes is the size of a page, which bounds how long a reservation waits for it.
 	pageBytes = 12 << 10
 	// window bounds the unacknowledged bytes of pages.
 	window = 512 << 10
 	// pageStep is how many locations are looked at in one hold of the map's lock.
 	pageStep = 512
-	// idleStep is what pages round idle times up to, so that the remaining time does not grow on its
-	// way. A longer step blurs the order in which a full map evicts, with each node that copies it.
+	// idleStep is what pages round idle times up to, so that the remaining time does not grow on
+	// its way. A longer step blurs the order in which a full map evicts, with each node that copies
+	// it.
 	idleStep = 20 * time.Millisecond
 	// retryEvery is the interval at which a blocked page is retried.
 	retryEvery = 5 * time.Millisecond
-	// fullShare is the fill level of the block map from which it counts as full. Full maps always differ
-	// in their oldest locations, which are spread over most buckets.
+	// fullShare is the fill level of the block map from which it counts as full. Full maps always
+	// differ in their oldest locations, which are spread over most buckets.
 	fullShare = 0.9
-	// A full map takes only one in fullRepairEvery routine repairs, since its digest costs the most: about
-	// 30 ms at each end for the default size.
+	// A full map takes only one in fullRepairEvery routine repairs, since its digest costs the
+	// most: about 30 ms at each end for the default size.
 	fullRepairEvery = 6
 )
 
 // repairState is the state of this node's repairs from one peer.
 type repairState struct {
-	// usesUnknown is whether the peer has sent runs of a backend that this node lacks, since this node
-	// last asked it for new backends.
+	// usesUnknown is whether the peer has sent runs of a backend that this node lacks, since this
+	// node last asked it for new backends.
 	usesUnknown atomic.Bool
 
 	mu sync.Mutex
@@ -142,8 +143,8 @@ func (u *repairState) start(round uint64, plan repairPlan, now time.Duration) {
 	u.started, u.lastProgress = now, now
 }
 
-// abandonRound ends the round in flight, if there is one. What it was for is needed again. The caller
-// holds mu.
+// abandonRound ends the round in flight, if there is one. What it was for is needed again. The
+// caller holds mu.
 func (u *repairState) abandonRound() {
 	if u.round != 0 {
 		u.round = 0
@@ -151,14 +152,16 @@ func (u *repairState) abandonRound() {
 	}
 }
 
-// isRoutine reports whether a round leaves out what lies beyond the horizons. So does one that is over.
+// isRoutine reports whether a round leaves out what lies beyond the horizons. So does one that is
+// over.
 func (u *repairState) isRoutine(round uint64) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.round != round || u.plan.isRoutine()
 }
 
-// isFull reports whether locations take more than fullShare of their room, which is seven eighths of the map's memory.
+// isFull reports whether locations take more than fullShare of their room, which is seven eighths
+// of the map's memory.
 func (bs *blockSync) isFull() bool {
 	stats := bs.cfg.Map.Stats()
 	return float64(stats.Bytes) > fullShare*float64(stats.MaxBytes)*7/8
@@ -213,7 +216,8 @@ func (bs *blockSync) handlePageEnd(p *Peer, r *wire.Reader) {
 		if u.plan.fromSource {
 			bs.markFetched(p, u.plan)
 		}
-		// Paging misses the locations that are used meanwhile, and their deltas have only the new blocks.
+		// Paging misses the locations that are used meanwhile, and their deltas have only the new
+		// blocks.
 		if locations > 0 {
 			u.needs.add(missedSince(u.started - checkpointMargin))
 		}
@@ -230,13 +234,14 @@ func (bs *blockSync) handlePageEnd(p *Peer, r *wire.Reader) {
 }
 
 const (
-	// A node notes every checkpointEvery when it last heard each peer, and dates a loss by the checkpoint before the last one. The interval
-	// is counted in beats, so after a pause of this process that checkpoint is still from before the pause.
+	// A node records every checkpointEvery when it last received a frame from each peer, and dates
+	// a loss by the checkpoint before the last one. The interval is counted in ticks, so after a
+	// pause of this process that checkpoint is still from before the pause.
 	checkpointEvery = 500 * time.Millisecond
 	// checkpointMargin allows for the time that updates and digests are under way.
 	checkpointMargin = 500 * time.Millisecond
-	// maxDeparted bounds the departed peers whose repair history is kept. At the bound, the one that
-	// was heard longest ago is forgotten, and is compared in whole if it returns.
+	// maxDeparted bounds the departed peers whose repair history is kept. At the bound, the peer
+	// that has been silent longest is forgotten, and its whole map is compared if it returns.
 	maxDeparted = 256
 	// beginningOfTime is before every use of a location, also before the node's epoch.
 	beginningOfTime time.Duration = math.MinInt64 / 2
@@ -281,12 +286,12 @@ type repairHistory struct {
 	boot   uint64
 	linked bool // there has been a link; false for the zero history
 	needs  repairNeeds
-	// heard has the last two checkpoints, the older one first.
-	heard [2]time.Duration
+	// lastSeen has the last two checkpoints, the older one first.
+	lastSeen [2]time.Duration
 }
 
 // markMissed records that updates have just been found missing.
-func (h *repairHistory) markMissed() { h.needs.add(missedSince(h.heard[0] - checkpointMargin)) }
+func (h *repairHistory) markMissed() { h.needs.add(missedSince(h.lastSeen[0] - checkpointMargin)) }
 
 // beginLink records a new link to the process with that boot number.
 func (h *repairHistory) beginLink(boot uint64, now time.Duration) {
@@ -296,14 +301,14 @@ func (h *repairHistory) beginLink(boot uint64, now time.Duration) {
 		h.needs = repairNeeds{firstLink: true}
 	}
 	h.boot, h.linked = boot, true
-	h.heard = [2]time.Duration{now, now}
+	h.lastSeen = [2]time.Duration{now, now}
 }
 
-// checkpoint records when a linked peer was last heard.
-func (u *repairState) checkpoint(heard time.Duration) {
+// checkpoint records when a linked peer last sent a frame.
+func (u *repairState) checkpoint(lastSeen time.Duration) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.heard = [2]time.Duration{u.heard[1], heard}
+	u.lastSeen = [2]time.Duration{u.lastSeen[1], lastSeen}
 }
 
 // departedPeers has the repair histories of removed peers, by name. A node that is paused for some
@@ -319,7 +324,7 @@ func (d departedPeers) keep(p *Peer) {
 		return
 	}
 	if len(d) >= maxDeparted {
-		delete(d, slices.MinFunc(slices.Sorted(maps.Keys(d)), func(a, b string) int { return cmp.Compare(d[a].heard[1], d[b].heard[1]) }))
+		delete(d, slices.MinFunc(slices.Sorted(maps.Keys(d)), func(a, b string) int { return cmp.Compare(d[a].lastSeen[1], d[b].lastSeen[1]) }))
 	}
 	u.abandonRound()
 	d[p.name] = u.repairHistory
@@ -340,7 +345,8 @@ func (d departedPeers) restore(p *Peer) {
 const (
 	// stalledAfter is the time without a page after which the next peer gets its turn.
 	stalledAfter = time.Second
-	// joinPeriod is for how long after its snapshot a node takes new links for part of its own start.
+	// joinPeriod is for how long after its snapshot a node takes new links for part of its own
+	// start.
 	joinPeriod = 5 * time.Second
 )
 
@@ -394,8 +400,8 @@ func (bs *blockSync) startRepairs(now time.Duration) {
 	bs.finishNewBackends()
 }
 
-// drawRoutinePeer returns a random peer about every repairEvery, more rarely if the map is full, and nil
-// otherwise.
+// drawRoutinePeer returns a random peer about every repairEvery, more rarely if the map is full,
+// and nil otherwise.
 func (bs *blockSync) drawRoutinePeer(peers []*Peer, turn repairTurn) *Peer {
 	if turn.now < bs.repairDue {
 		return nil
@@ -414,8 +420,8 @@ func (bs *blockSync) drawRoutinePeer(peers []*Peer, turn repairTurn) *Peer {
 }
 
 // sourceCost orders the peers that locations can be fetched from: those that have the cluster's map
-// first, and near ones. A peer that used a backend before this node had it comes before those that may
-// have just got that backend too.
+// first, and near ones. A peer that used a backend before this node had it comes before those that
+// may have just got that backend too.
 func (p *Peer) sourceCost() time.Duration {
 	cost, _ := p.MinWait()
 	if !p.repair.progress().source {
@@ -510,8 +516,8 @@ func (bs *blockSync) markFetched(p *Peer, plan repairPlan) {
 	}
 }
 
-// finishNewBackends marks the backends as fetched once all peers have been asked for them. Otherwise
-// the first node to have one would fetch it back from those that have copied it.
+// finishNewBackends marks the backends as fetched once all peers have been asked for them.
+// Otherwise the first node to have one would fetch it back from those that have copied it.
 func (bs *blockSync) finishNewBackends() {
 	open := slices.DeleteFunc(bs.backends.all(), func(e *backendState) bool { return e.fetched.Load() || !e.requested.Load() })
 	toAsk := func(p *Peer) bool { return p.repair.progress().outstanding.newBackends }
@@ -536,8 +542,8 @@ func (bs *blockSync) sendDigest(p *Peer, plan repairPlan, horizons bool) {
 	bs.metrics.comparisons.Inc()
 }
 
-// digestBackends computes the digest of some backends, which are in the order of their numbers. With
-// horizons it leaves out the locations that are about to be evicted.
+// digestBackends computes the digest of some backends, which are in the order of their numbers.
+// With horizons it leaves out the locations that are about to be evicted.
 func (bs *blockSync) digestBackends(d *blockmap.Digest, list []*backendState, horizons bool) {
 	bs.cfg.Map.Digest(d, bs.cfg.Now(), func(s state.BackendNumber) (key uint64, horizon time.Duration, ok bool) {
 		i, listed := slices.BinarySearchFunc(list, s, func(e *backendState, s state.BackendNumber) int { return cmp.Compare(e.number, s) })

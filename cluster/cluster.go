@@ -19,8 +19,8 @@ import (
 	"kvca/state/ring"
 )
 
-// Cluster is this node's part of the cluster. It assembles the parts that the package documentation lists, and drives them by a
-// beat and by flushes.
+// Cluster is this node's part of the cluster. It assembles the parts that the package documentation
+// lists, and drives them by a periodic tick and by flushes.
 type Cluster struct {
 	*shared
 	manager   *peerManager
@@ -148,7 +148,8 @@ func (c *Cluster) Locations() *Locations { return &Locations{c.cfg.Map, c.blocks
 // Ready reports whether the initial sync has finished or timed out.
 func (c *Cluster) Ready() bool { return c.readiness.ready.Load() }
 
-// JoinFailure says why this node has never had a peer, although it has join addresses. Otherwise it returns the zero value.
+// JoinFailure says why this node has never had a peer, although it has join addresses. Otherwise it
+// returns the zero value.
 func (c *Cluster) JoinFailure() state.JoinFailure { return c.members.JoinFailure() }
 
 // UnreachedJoin returns a join address at which no node has accepted this one yet, or "".
@@ -170,7 +171,8 @@ func (c *Cluster) JoinRefusal() (by state.RefusedNode, isRefused bool) {
 // Status describes the cluster as this node sees it now.
 func (c *Cluster) Status() state.ClusterStatus { return c.status.read() }
 
-// LostNodes returns the other nodes whose counts of the last period are gone or out of reach; see member.Member.LostWithin.
+// LostNodes returns the other nodes whose counts of the last period are gone or out of reach; see
+// member.Member.LostWithin.
 func (c *Cluster) LostNodes(period time.Duration) (names []string) {
 	now := time.Now()
 	for _, m := range c.members.Members() {
@@ -186,7 +188,7 @@ func (c *Cluster) Run(ctx context.Context) error {
 	c.frames.workers.begin(ctx)
 	c.loads.catchUp.beginAtStart()
 	var work sync.WaitGroup
-	for _, part := range []func(context.Context){c.members.Run, c.links.Run, c.beatLoop, c.flushLoop, c.readiness.awaitSync} {
+	for _, part := range []func(context.Context){c.members.Run, c.links.Run, c.tickLoop, c.flushLoop, c.readiness.awaitSync} {
 		work.Go(func() { part(ctx) })
 	}
 	for _, s := range c.services {
@@ -211,44 +213,44 @@ func (c *Cluster) Leave(ctx context.Context) {
 	}
 }
 
-// beatLoop runs periodic work until ctx ends.
-func (c *Cluster) beatLoop(ctx context.Context) {
-	tick := time.NewTicker(BeatEvery)
-	defer tick.Stop()
-	defer c.loads.catchUp.lastBeat.Store(0)
+// tickLoop runs periodic work until ctx ends.
+func (c *Cluster) tickLoop(ctx context.Context) {
+	ticker := time.NewTicker(TickInterval)
+	defer ticker.Stop()
+	defer c.loads.catchUp.lastTick.Store(0)
 	for n := uint64(1); ; n++ {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-ticker.C:
 		}
-		c.loads.catchUp.recordBeat()
-		c.beat(n, c.cfg.Now())
+		c.loads.catchUp.recordTick()
+		c.tick(n, c.cfg.Now())
 	}
 }
 
-// beat runs the work that is due at beat n.
-func (c *Cluster) beat(n uint64, now time.Duration) {
+// tick runs the work that is due at tick n.
+func (c *Cluster) tick(n uint64, now time.Duration) {
 	c.cfg.Ledger.NextEpoch()
 	for _, p := range c.peers.all() {
 		c.maintainPeer(p, now)
 	}
 	c.loads.claims.removeExpired(now)
-	c.loads.contenders.nextBeat()
+	c.loads.contenders.nextTick()
 	c.owners.finishHandovers(now)
 	for _, s := range c.services {
 		if s.Tick != nil {
 			s.Tick(n, now)
 		}
 	}
-	every := func(d time.Duration) bool { return n%uint64(d/BeatEvery) == 0 }
-	if every(4 * BeatEvery) {
+	every := func(d time.Duration) bool { return n%uint64(d/TickInterval) == 0 }
+	if every(4 * TickInterval) {
 		for _, p := range c.peers.all() {
 			c.blocks.acknowledge(p)
 		}
 		c.manager.removeGonePeers()
 	}
-	if every(4*BeatEvery) || !c.readiness.synced.Load() { // a new node takes several rounds to get ready
+	if every(4*TickInterval) || !c.readiness.synced.Load() { // a new node takes several rounds to get ready
 		c.blocks.startRepairs(now)
 	}
 	if every(checkpointEvery) {
@@ -325,7 +327,8 @@ func (c *Cluster) untilFlush(last time.Duration) time.Duration {
 
 // flush sends all pending updates to each peer.
 func (c *Cluster) flush() {
-	// The peers flush as often as this node. After two flushes, their own reports of load are therefore newer than an owner's answer.
+	// The peers flush as often as this node. After two flushes, their own reports of load are
+	// therefore newer than an owner's answer.
 	c.cfg.Ledger.NextEpoch()
 	senders := c.services.flush()
 	updates := c.blocks.outbox.take()
@@ -354,8 +357,8 @@ func (c *Cluster) flush() {
 	}
 }
 
-// Open registers a backend under a number. Call it after the router has taken the number and before the
-// backend can be chosen.
+// Open registers a backend under a number. Call it after the router has taken the number and before
+// the backend can be chosen.
 func (c *Cluster) Open(s state.BackendNumber, id string) {
 	e := c.loads.openBackend(s, id)
 	if e == nil {
@@ -380,7 +383,8 @@ func (c *Cluster) Open(s state.BackendNumber, id string) {
 	e.requested.Store(true)
 }
 
-// Close removes the backend with a number. Its running requests go on counting at the peers. Call it before the router frees the number.
+// Close removes the backend with a number. Its running requests go on counting at the peers. Call
+// it before the router frees the number.
 func (c *Cluster) Close(s state.BackendNumber) {
 	e := c.backends.withNumber(s)
 	if e != nil {

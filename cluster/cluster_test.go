@@ -54,9 +54,9 @@ func TestWhatOneNodeLearnsAllKnow(t *testing.T) {
 
 func TestSimultaneousRequestsSpreadEvenly(t *testing.T) {
 	longtest.SkipIfShort(t)
-	t.Run("3 nodes", func(t *testing.T) { checkBursts(t, 3, 3*BeatEvery, 1) })
-	t.Run("8 nodes", func(t *testing.T) { checkBursts(t, 8, 3*BeatEvery, 1) })
-	// Bursts in consecutive beats count as steady traffic, where owners accept more to save calls.
+	t.Run("3 nodes", func(t *testing.T) { checkBursts(t, 3, 3*TickInterval, 1) })
+	t.Run("8 nodes", func(t *testing.T) { checkBursts(t, 8, 3*TickInterval, 1) })
+	// Bursts in consecutive ticks count as steady traffic, where owners accept more to save calls.
 	t.Run("8 nodes, without a pause", func(t *testing.T) { checkBursts(t, 8, 0, 3) })
 }
 

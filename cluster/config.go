@@ -27,7 +27,7 @@ type Config struct {
 	Node string
 	// Cluster is the cluster's name; nodes of another one are refused.
 	Cluster string
-	// Boot tells this run of the process from earlier ones under the same name.
+	// Boot distinguishes this run of the process from earlier ones under the same name.
 	Boot uint64
 	// BlockSize and HashKey must be the same on all nodes, or their block hashes
 	// mean nothing to each other.
@@ -58,8 +58,8 @@ type Config struct {
 	// Keys encrypt the gossip, nil for none; TLS protects the links, nil for none.
 	Keys member.KeySource
 	TLS  link.TLS
-	// SharedSecret says that Keys and TLS come from the same secret. With TLS and without this, gossip
-	// proves less than a link, so it carries no loads or locations while a link is down.
+	// SharedSecret says that Keys and TLS come from the same secret. With TLS and without this,
+	// gossip proves less than a link, so it carries no loads or locations while a link is down.
 	SharedSecret bool
 	// OnLoopback says that only programs of this host can reach the gossip and link ports.
 	OnLoopback bool
@@ -68,14 +68,15 @@ type Config struct {
 	// ledger.MaxHolders.
 	MaxNodes int
 
-	// KeyPolicy tells the peers whether this node's clients need API keys. SetKeyPolicy changes it.
+	// KeyPolicy reports to the peers whether this node's clients need API keys. SetKeyPolicy
+	// changes it.
 	KeyPolicy member.KeyPolicy
 	// OwnerBudget is the timeout for an owner that has recently missed calls; a healthy owner gets
 	// HealthyFactor times as long. Either gets at least two round trips, up to 250 ms. After the
 	// timeout this node decides alone. Default 3 ms.
 	OwnerBudget time.Duration
-	// FlushEvery is the minimum interval between two flushes of loads and deltas. Shorter costs more
-	// CPU; longer makes peers decide on older data. Default 5 ms.
+	// FlushEvery is the minimum interval between two flushes of loads and deltas. Shorter costs
+	// more CPU; longer makes peers decide on older data. Default 5 ms.
 	FlushEvery time.Duration
 	// Client and Admin are this node's HTTP addresses, for display.
 	Client, Admin string

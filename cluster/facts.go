@@ -9,8 +9,9 @@ import (
 	"kvca/state/ring"
 )
 
-// factStore passes on facts: rare, versioned entries of which the latest wins on all nodes. They are gossiped, and also sent over links,
-// since gossip loses some. It keeps the backends' generations, and services keep the other kinds.
+// factStore passes on facts: rare, versioned entries of which the latest wins on all nodes. They
+// are gossiped, and also sent over links, since gossip loses some. It keeps the backends'
+// generations, and services keep the other kinds.
 type factStore struct {
 	*shared
 	blocks *blockSync

@@ -11,8 +11,9 @@ import (
 	"kvca/state"
 )
 
-// gossipFallback sends locations and loads in gossip packets to a live member whose link is down, and applies such packets. They are
-// not acknowledged: loads are repeated, and the repair on the next link fetches lost locations.
+// gossipFallback sends locations and loads in gossip packets to a live member whose link is down,
+// and applies such packets. They are not acknowledged: loads are repeated, and the repair on the
+// next link fetches lost locations.
 type gossipFallback struct {
 	*shared
 	owners *ownership
@@ -21,8 +22,9 @@ type gossipFallback struct {
 }
 
 const (
-	// A node sends at most fallbackPackets a second to all peers together (2.8 MB), and fallbackBurst
-	// at once to one. Runs beyond that are dropped, so that membership's probes still get through.
+	// A node sends at most fallbackPackets a second to all peers together (2.8 MB), and
+	// fallbackBurst at once to one. Runs beyond that are dropped, so that membership's probes still
+	// get through.
 	fallbackPackets = 2000
 	fallbackBurst   = 128
 	// fallbackLoadsEvery is how often all loads are repeated. A load counts for one lease.
@@ -41,7 +43,7 @@ type fallbackState struct {
 	// These belong to the flush.
 	limiter  *rate.Limiter
 	sequence uint64
-	// These belong to the beat. warnDue is 0 while the link is up.
+	// These belong to the tick. warnDue is 0 while the link is up.
 	loadsDue, warnDue time.Duration
 
 	mu    sync.Mutex

@@ -11,8 +11,8 @@ import (
 	"kvca/state/blockmap"
 )
 
-// dispatcher passes each frame of a peer to the part that handles it: at once on the link's reader, or through a Mailbox on one of
-// the peer's workers.
+// dispatcher passes each frame of a peer to the part that handles it: at once on the link's reader,
+// or through a Mailbox on one of the peer's workers.
 type dispatcher struct {
 	*shared
 	loads   *Loads
@@ -72,8 +72,9 @@ func (d *dispatcher) handleFrame(l peerLink, kind byte, body []byte) {
 	}
 }
 
-// enqueue queues a frame for a worker. If the mailbox is full, it schedules a repair. It then also stops expecting the blocks that the peer
-// has announced as being computed, since the dropped frame may have confirmed or retracted them.
+// enqueue queues a frame for a worker. If the mailbox is full, it schedules a repair. It then also
+// stops expecting the blocks that the peer has announced as being computed, since the dropped frame
+// may have confirmed or retracted them.
 func (d *dispatcher) enqueue(p *Peer, m *Mailbox, kind byte, body []byte) {
 	if !m.Put(kind, body) {
 		p.repair.request()

@@ -25,8 +25,9 @@ const (
 	testTTL    = 10 * time.Minute
 )
 
-// world is a cluster under test and what surrounds it. It runs real nodes (membership, links, ledgers, block maps) in virtual
-// time over a simulated network. Routing is reduced to orders and chains.
+// world is a cluster under test and what surrounds it. It runs real nodes (membership, links,
+// ledgers, block maps) in virtual time over a simulated network. Routing is reduced to orders and
+// chains.
 type world struct {
 	t     *testing.T
 	net   *simtest.Network
@@ -72,7 +73,8 @@ type TestFleet interface {
 	Drain(id string, on bool) error
 }
 
-// NewFleetSync returns the real service of package fleetsync. That imports this package, so fleetsync_test.go sets the function.
+// NewFleetSync returns the real service of package fleetsync. That imports this package, so
+// fleetsync_test.go sets the function.
 var NewFleetSync func(f TestFleet, learns bool) Service
 
 // testFleet is a pool with nothing behind it.

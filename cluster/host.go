@@ -47,7 +47,8 @@ func (h *Host) BackendRef(key uint64) BackendRef { return BackendRef{h.c.backend
 // LiveMembers lists the other live members that have a Peer. The list must not be changed.
 func (h *Host) LiveMembers() []member.Member { return *h.c.live.Load() }
 
-// ActiveMembers lists the other live members that don't wait for a place in the cluster, or none while this node does.
+// ActiveMembers lists the other live members that don't wait for a place in the cluster, or none
+// while this node does.
 func (h *Host) ActiveMembers() []member.Member { return h.c.activePeers() }
 
 // HasJoined reports whether the first round of attempts to join is over.
@@ -73,7 +74,8 @@ func (h *Host) PublishFact(fact member.Fact) { h.c.facts.publish(fact) }
 // Facts returns all facts, also those that Hooks.Fact has yet to get.
 func (h *Host) Facts() []member.Fact { return h.c.members.Facts() }
 
-// Describe replaces a peer's description, and keeps d.Keys. A new node is not synced before its peers are described.
+// Describe replaces a peer's description, and keeps d.Keys. A new node is not synced before its
+// peers are described.
 func (h *Host) Describe(p *Peer, d Description) { h.c.manager.describe(p, d) }
 
 // BackendKey returns the key of the backend with a number, if it is open.
@@ -84,14 +86,15 @@ func (h *Host) BackendKey(number state.BackendNumber) (key uint64, ok bool) {
 // Generation returns the generation of the backend with a number, as this node's block map has it.
 func (h *Host) Generation(number state.BackendNumber) uint64 { return h.c.cfg.Map.Generation(number) }
 
-// HasSecureLinks reports whether no unknown host can be a peer or read the links: they use a secret or certificates, or never leave this host.
+// HasSecureLinks reports whether no unknown host can be a peer or read the links: they use a secret
+// or certificates, or never leave this host.
 func (h *Host) HasSecureLinks() bool { return h.c.cfg.TLS != nil || h.c.cfg.OnLoopback }
 
 // SharesLocations reports whether a peer is linked and names prompts as this node does.
 func (h *Host) SharesLocations(p *Peer) bool { return h.c.sharesWith(p) }
 
-// BroadcastSessions adds a Sessions frame to the next flush, or from Hooks.Flush to the current one.
-// It keeps body.
+// BroadcastSessions adds a Sessions frame to the next flush, or from Hooks.Flush to the current
+// one. It keeps body.
 func (h *Host) BroadcastSessions(body []byte) { h.c.blocks.outbox.addSessions(body) }
 
 // ScheduleFlush asks for a flush, which follows within Config.FlushEvery.
@@ -105,7 +108,8 @@ func (h *Host) Wait(ctx context.Context, signal <-chan struct{}, limit time.Dura
 	return h.c.waiter.wait(ctx, signal, limit)
 }
 
-// BackendRef stands for one backend from Cluster.Open to Cluster.Close. One that is opened again has another.
+// BackendRef stands for one backend from Cluster.Open to Cluster.Close. One that is opened again
+// has another.
 type BackendRef struct{ state *backendState }
 
 // PeerState gives a service its own state for each peer, and returns the function that looks it

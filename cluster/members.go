@@ -13,8 +13,9 @@ import (
 	"kvca/state/ledger"
 )
 
-// peerManager follows the other nodes as they come and go. Gossip reports a node as a member, and it gets a Peer. Its link
-// then starts a lease, during which its reservations count. The Peer is removed once member, link and lease are all gone.
+// peerManager follows the other nodes as they come and go. Gossip reports a node as a member, and
+// it gets a Peer. Its link then starts a lease, during which its reservations count. The Peer is
+// removed once member, link and lease are all gone.
 type peerManager struct {
 	*shared
 	owners    *ownership
@@ -24,7 +25,8 @@ type peerManager struct {
 	fallback  *gossipFallback
 	frames    *dispatcher
 
-	// mu is held while peers are added and removed, so that none is removed before its lease begins.
+	// mu is held while peers are added and removed, so that none is removed before its lease
+	// begins.
 	mu       sync.Mutex
 	known    []member.Member // the live members, as last reported
 	leftOut  map[string]bool // those for which no holder number is free yet
@@ -39,8 +41,9 @@ func (pm *peerManager) membersChanged(live []member.Member) {
 	pm.updatePeers()
 }
 
-// updatePeers creates a peer for each live member that can get a holder number. A departed node keeps
-// its number until its lease ends; removeGonePeers then calls this again. The caller holds pm.mu.
+// updatePeers creates a peer for each live member that can get a holder number. A departed node
+// keeps its number until its lease ends; removeGonePeers then calls this again. The caller holds
+// pm.mu.
 func (pm *peerManager) updatePeers() {
 	others := make([]member.Member, 0, len(pm.known))
 	targets := make([]link.Target, 0, len(pm.known))
@@ -69,8 +72,9 @@ func (pm *peerManager) updatePeers() {
 	state.Wake(pm.readiness.progress)
 }
 
-// linkUp attaches a new link and sends the peer this node's state. That is its facts (versioned entries such as drains), its reservations
-// on the backends that the peer owns (the held set), its load on each backend (the subtotals), and the state of its services.
+// linkUp attaches a new link and sends the peer this node's state. That is its facts (versioned
+// entries such as drains), its reservations on the backends that the peer owns (the held set), its
+// load on each backend (the subtotals), and the state of its services.
 func (pm *peerManager) linkUp(l peerLink) {
 	p := pm.leasePeer(l)
 	if p == nil {
@@ -121,8 +125,8 @@ func (pm *peerManager) describe(p *Peer, d Description) {
 	state.Wake(pm.readiness.progress)
 }
 
-// linkDown ends a link. What the peer holds counts until its lease is over. The blocks that it has announced as being computed are dropped,
-// and the calls that await its answer are given up.
+// linkDown ends a link. What the peer holds counts until its lease is over. The blocks that it has
+// announced as being computed are dropped, and the calls that await its answer are given up.
 func (pm *peerManager) linkDown(l peerLink) {
 	p := pm.peers.get(l.Name())
 	if p == nil || !p.detach(l) {
@@ -140,8 +144,8 @@ func (pm *peerManager) linkDown(l peerLink) {
 	}
 }
 
-// leasePeer returns the peer for a new link and starts its lease. It returns nil if no holder number is
-// free.
+// leasePeer returns the peer for a new link and starts its lease. It returns nil if no holder
+// number is free.
 func (pm *peerManager) leasePeer(l peerLink) *Peer {
 	pm.mu.Lock()
 	defer pm.mu.Unlock()
@@ -185,8 +189,8 @@ func (pm *peerManager) endSilentLease(p *Peer, now time.Duration) {
 	}
 }
 
-// removeGonePeers removes peers without membership, link or lease, and gives their holder numbers to
-// members that had none.
+// removeGonePeers removes peers without membership, link or lease, and gives their holder numbers
+// to members that had none.
 func (pm *peerManager) removeGonePeers() {
 	pm.mu.Lock()
 	defer pm.mu.Unlock()
@@ -217,8 +221,8 @@ func (pm *peerManager) isWaiting(name string) bool {
 	return slices.ContainsFunc(pm.members.Members(), func(m member.Member) bool { return m.Name == name && m.Waiting })
 }
 
-// linkHandler receives the events of links. Each link's reader calls it in order; slow work goes to the
-// peer's workers.
+// linkHandler receives the events of links. Each link's reader calls it in order; slow work goes to
+// the peer's workers.
 type linkHandler struct{ c *Cluster }
 
 // outdatedRelease is what logs and status say of a node that is too old for a link.
@@ -263,6 +267,7 @@ func (h linkHandler) Frame(l *link.Peer, kind byte, body []byte) {
 type Description struct {
 	// Keys are the keys of its backends. Only a node that has a backend owns it.
 	Keys []uint64
-	// IsSyncing says that it is ready only because its time ran out, and still lacks the cluster's map.
+	// IsSyncing says that it is ready only because its time ran out, and still lacks the cluster's
+	// map.
 	IsReady, IsSyncing bool
 }

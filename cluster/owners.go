@@ -12,14 +12,15 @@ import (
 	"kvca/state/ring"
 )
 
-// handover is how long a new owner relies on peers' subtotals, and a former owner keeps answering. It is one lease: the time for which
-// a peer's load counts after its last frame on the link, the direct connection to it.
+// handover is how long a new owner relies on peers' subtotals, and a former owner keeps answering.
+// It is one lease: the time for which a peer's load counts after its last frame on the link, the
+// direct connection to it.
 const handover = lease
 
 // ownership maintains the view, and this node's role for each backend.
 //
-// This node's role for a backend is Follower if another node owns it, Learning just after it took the backend over, and then
-// Owner.
+// This node's role for a backend is Follower if another node owns it, Learning just after it took
+// the backend over, and then Owner.
 type ownership struct {
 	*shared
 	mu   sync.Mutex // serializes changes of the view, and guards the backends' roles
@@ -37,8 +38,8 @@ func (o *ownership) liveNames() []string {
 	return names
 }
 
-// rebuildView builds a new view, updates this node's roles, and schedules held sets if the owners have
-// changed.
+// rebuildView builds a new view, updates this node's roles, and schedules held sets if the owners
+// have changed.
 func (o *ownership) rebuildView() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -76,8 +77,9 @@ func (o *ownership) assignOwner(e *backendState) {
 		v.ownerOf = slices.Clone(v.ownerOf) // readers may still use the old view, but not beyond its end
 	}
 	if v.backendOwner(e.key) == v.self && !v.alone() {
-		// Peers that get the backend at the same time don't know yet that this node has it, and book it themselves. Starting as
-		// a Follower makes setOwner enter Learning, which counts their subtotals.
+		// Peers that get the backend at the same time don't know yet that this node has it, and
+		// book it themselves. Starting as a Follower makes setOwner enter Learning, which counts
+		// their subtotals.
 		e.role = ledger.Follower
 	}
 	o.setOwner(&v, e, o.cfg.Now())
@@ -111,8 +113,8 @@ func (o *ownership) setRole(e *backendState, own bool, now time.Duration) {
 	}
 }
 
-// countReportedLoads makes an owner rely on subtotals for one more handover, because a peer without a
-// link uses the backend and can't reserve here.
+// countReportedLoads makes an owner rely on subtotals for one more handover, because a peer without
+// a link uses the backend and can't reserve here.
 func (o *ownership) countReportedLoads(e *backendState, now time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -123,7 +125,8 @@ func (o *ownership) countReportedLoads(e *backendState, now time.Duration) {
 	}
 }
 
-// awaitHolds is countReportedLoads for a peer whose held set is still to come, so that its requests count beside new grants.
+// awaitHolds is countReportedLoads for a peer whose held set is still to come, so that its requests
+// count beside new grants.
 func (o *ownership) awaitHolds(e *backendState, now time.Duration) {
 	o.countReportedLoads(e, now)
 	o.mu.Lock()
@@ -254,8 +257,8 @@ func (f *peerFleet) has(key uint64) bool {
 	return found
 }
 
-// backendOwner returns the index of the owner of a backend that this node has: the first node in the
-// key's rendezvous order that has it too.
+// backendOwner returns the index of the owner of a backend that this node has: the first node in
+// the key's rendezvous order that has it too.
 func (v *View) backendOwner(key uint64) int {
 	first := v.ring.Index(key)
 	if v.fleets[first].has(key) {

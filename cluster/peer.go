@@ -29,7 +29,8 @@ type Peer struct {
 	link atomic.Pointer[attached]
 	// factsLink is the last link over which all facts were sent.
 	factsLink atomic.Pointer[attached]
-	// loadsLink is the last link over which all its subtotals came, and nil once its lease has ended.
+	// loadsLink is the last link over which all its subtotals came, and nil once its lease has
+	// ended.
 	loadsLink atomic.Pointer[attached]
 	// loggedMalformed is whether a malformed frame of it was logged.
 	loggedMalformed atomic.Bool
@@ -42,15 +43,16 @@ type Peer struct {
 	// needsSubtotals makes the next flush send all subtotals.
 	needsSubtotals atomic.Bool
 
-	// calls are the reservations that await this peer's answer. claims do too: they ask whether another request is placing the same new
-	// prompt.
+	// calls are the reservations that await this peer's answer. claims do too: they ask whether
+	// another request is placing the same new prompt.
 	calls  calls
 	claims claimCalls
 	health OwnerHealth
 	// resyncDue is set by a new link and by a change of members; see Hooks.Resync.
 	resyncDue atomic.Bool
-	// changes are the unsent changes of this node's holds there. The fields from out to window replicate the block map, which says where
-	// prompts are cached. fallback is the traffic by gossip while the link is down.
+	// changes are the unsent changes of this node's holds there. The fields from out to window
+	// replicate the block map, which says where prompts are cached. fallback is the traffic by
+	// gossip while the link is down.
 	changes   changeBuffer
 	out       deltaSender
 	in        deltaReceiver
@@ -70,7 +72,7 @@ type Peer struct {
 	mu       sync.Mutex // guards the fields below
 	boot     uint64
 	leased   bool          // its holds and subtotals count
-	lastSeen time.Duration // when it was last heard
+	lastSeen time.Duration // when it last sent a frame
 	// heldDue is when the next held set is due. sentHolds means that the owner may still have holds
 	// of this node, so even an empty set must be sent.
 	heldDue   time.Duration
@@ -149,8 +151,8 @@ func (p *Peer) Send(lane link.Lane, kind byte, parts ...[]byte) bool {
 	return l != nil && l.Send(lane, kind, parts...)
 }
 
-// sendHoldFrame tells an owner of this node's reservations. A frame that is dropped may have ended one, so the next held set is sent
-// even if it is empty. The caller does not hold p.mu.
+// sendHoldFrame sends this node's reservations to an owner. A frame that is dropped may have ended
+// one, so the next held set is sent even if it is empty. The caller does not hold p.mu.
 func (p *Peer) sendHoldFrame(kind byte, body []byte) {
 	if !p.Send(link.Urgent, kind, body) {
 		p.mu.Lock()
@@ -188,7 +190,8 @@ func (p *Peer) expireLease(now time.Duration) bool {
 	return true
 }
 
-// peerTable holds all peers. A holder number is reused once its node has neither membership nor lease.
+// peerTable holds all peers. A holder number is reused once its node has neither membership nor
+// lease.
 type peerTable struct {
 	log      *slog.Logger
 	metrics  *metrics
@@ -234,7 +237,7 @@ func (s *peerTable) getOrCreate(name string) *Peer {
 	return nil
 }
 
-// remove drops a peer that is gone for good.
+// remove drops a peer that has left permanently.
 func (s *peerTable) remove(p *Peer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -272,15 +275,16 @@ const (
 	hungAfter = 3
 )
 
-// HealthyFactor multiplies the budget for an owner with fewer than hungAfter timeouts in a row. Its delay is then probably a short
-// burst, and its answer is worth the wait.
+// HealthyFactor multiplies the budget for an owner with fewer than hungAfter timeouts in a row. Its
+// delay is then probably a short burst, and its answer is worth the wait.
 const HealthyFactor = 8
 
 // maxRTTWait is the longest round trip at which an owner is still asked.
 const maxRTTWait = 250 * time.Millisecond
 
-// MinWait returns the minimum timeout for a call: two round trips, up to maxRTTWait. Without it, nodes that are
-// further apart than the budget could never ask each other. An owner that is tooFar is not asked.
+// MinWait returns the minimum timeout for a call: two round trips, up to maxRTTWait. Without it,
+// nodes that are further apart than the budget could never ask each other. An owner that is tooFar
+// is not asked.
 func (p *Peer) MinWait() (wait time.Duration, tooFar bool) {
 	l := p.connected()
 	if l == nil {
@@ -290,8 +294,8 @@ func (p *Peer) MinWait() (wait time.Duration, tooFar bool) {
 	return min(2*rtt, maxRTTWait), rtt > maxRTTWait
 }
 
-// OwnerHealth tracks the timeouts of one owner. The zero value is healthy. It is safe for concurrent
-// use.
+// OwnerHealth tracks the timeouts of one owner. The zero value is healthy. It is safe for
+// concurrent use.
 type OwnerHealth struct {
 	mu     sync.Mutex
 	misses int
@@ -306,7 +310,8 @@ func (t *OwnerHealth) Hung(now time.Duration) bool {
 	return now < t.until
 }
 
-// Timeout returns how long to wait for an answer. budget is Config.OwnerBudget, after which a node decides without a hung owner.
+// Timeout returns how long to wait for an answer. budget is Config.OwnerBudget, after which a node
+// decides without a hung owner.
 func (t *OwnerHealth) Timeout(budget time.Duration) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -12,14 +12,14 @@ import (
 const (
 	// readyAfter bounds how long a new node waits for its initial sync.
 	readyAfter = 5 * time.Second
-	// syncedAfter is when a node whose initial sync never ends offers its map to new nodes all the same.
-	// Its own traffic has taught it the current conversations by then.
+	// syncedAfter is when a node whose initial sync never ends offers its map to new nodes all the
+	// same. Its own traffic has taught it the current conversations by then.
 	syncedAfter = time.Minute
 )
 
 // readiness decides when a new node has enough of its peers' state to serve. A node that has the
-// cluster's map is a source: other new nodes can be ready once they have copied it. They copy it by repairs, which fetch the locations of
-// the block map that a node lacks.
+// cluster's map is a source: other new nodes can be ready once they have copied it. They copy it by
+// repairs, which fetch the locations of the block map that a node lacks.
 type readiness struct {
 	*shared
 	started  time.Duration
@@ -54,8 +54,8 @@ func (r *readiness) awaitSync(ctx context.Context) {
 func (r *readiness) awaitSynced(ctx context.Context, limit time.Duration) bool {
 	timeout := time.NewTimer(limit)
 	defer timeout.Stop()
-	// joined is closed after the first round of attempts to join, and fleetKnown once this node's first backends are open. Before the
-	// latter, the node can't have their locations.
+	// joined is closed after the first round of attempts to join, and fleetKnown once this node's
+	// first backends are open. Before fleetKnown is closed, the node can't have their locations.
 	joined, fleetKnown := r.members.Joined(), r.cfg.FleetKnown
 	for fleetKnown != nil || !r.isSynced() {
 		select {
@@ -87,7 +87,8 @@ func (r *readiness) isSynced() bool {
 		if progress.source && progress.outstanding.newBackends {
 			return false // it may have a backend that the other sources lack
 		}
-		// A peer has been asked once its list of backends has come (described), and no repair from it is due or under way.
+		// A peer has been asked once its list of backends has come (described), and no repair from
+		// it is due or under way.
 		asked := progress.described && progress.outstanding == repairNeeds{}
 		askedAll = askedAll && (asked || !shares)
 		askedSource = askedSource || asked && progress.source
@@ -136,8 +137,8 @@ func (r *readiness) becomeSynced() {
 	r.services.changed()
 }
 
-// activePeers returns the other live members that are not Waiting, or none while this node is. A member is Waiting if the cluster is full
-// without it.
+// activePeers returns the other live members that are not Waiting, or none while this node is. A
+// member is Waiting if the cluster is full without it.
 func (s *shared) activePeers() (list []member.Member) {
 	for _, m := range s.members.Members() {
 		switch {

@@ -39,12 +39,13 @@ func (s *SimNode) matched(number state.BackendNumber, chain []uint64) int {
 	return w.Matched(number)
 }
 
-// pass lets time go by, in which the nodes beat and hear each other's heartbeats, but no frame arrives.
+// pass lets time go by, in which the nodes tick and hear each other's heartbeats, but no frame
+// arrives.
 func (c *steppedCluster) pass(d time.Duration, nodes ...*SimNode) {
-	for end := c.now + d; c.now < end; c.now += BeatEvery {
+	for end := c.now + d; c.now < end; c.now += TickInterval {
 		c.eachPair(func(a, b *SimNode) { a.Heartbeat(b.cfg.Node) })
 		for _, n := range nodes {
-			n.Beat()
+			n.Tick()
 		}
 	}
 }
@@ -95,7 +96,8 @@ func TestSnapshotIsFollowedByWhatWasUsedMeanwhile(t *testing.T) {
 	}
 }
 
-// The receiver hears heartbeats while a delta is stuck, so only the sender knows how old the loss is.
+// The receiver hears heartbeats while a delta is stuck, so only the sender knows how old the loss
+// is.
 func TestRepairReachesBackToOldestUnacknowledgedDelta(t *testing.T) {
 	c, source, n := newPair(t)
 	source.Locations().Learn(0, 0, path(1, 10), 0)

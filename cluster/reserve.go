@@ -34,7 +34,8 @@ type Loads struct {
 	changedLeftovers []wire.Figure     // likewise
 	leftovers        *leftovers
 	catchUp          *catchUp
-	// listing is held for writing while a backend comes or goes, and for reading while a peer's report is booked. It comes before Peer.mu.
+	// listing is held for writing while a backend comes or goes, and for reading while a peer's
+	// report is booked. It comes before Peer.mu.
 	listing sync.RWMutex
 }
 
@@ -65,17 +66,18 @@ type scratch struct {
 //     asked. See attempt.spread and attempt.backOff.
 //   - Degraded: an owner is unavailable, so this node chooses from what it knows.
 //
-// After a hang of this node, an order with limits first waits for the peers' loads, for up to 3 s: see reserve_woken.go.
+// After a hang of this node, an order with limits first waits for the peers' loads, for up to 3 s:
+// see reserve_woken.go.
 func (l *Loads) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {
 	g, _ := l.ReserveUpTo(ctx, o, math.MaxInt64, func() {})
 	return g
 }
 
 // ReserveUpTo is Reserve, unless the cheapest of several candidates has more than maxNovel bytes of
-// novel work and the node has peers. It then books nothing, and returns that candidate and false, so that the caller can claim the prompt
-// first. Novel work is the part of the prompt that a backend would have to compute.
-// After a pause it calls reprice, which may rewrite the order's candidates. A grant that is Full comes
-// with true.
+// novel work and the node has peers. It then books nothing, and returns that candidate and false,
+// so that the caller can claim the prompt first. Novel work is the part of the prompt that a
+// backend would have to compute. After a pause it calls reprice, which may rewrite the order's
+// candidates. A grant that is Full comes with true.
 func (l *Loads) ReserveUpTo(ctx context.Context, o *ledger.Order, maxNovel int64, reprice func()) (ledger.Grant, bool) {
 	if hasLimits(o) && l.catchUp.wait(ctx) {
 		reprice()
@@ -119,8 +121,9 @@ func (l *Loads) ReserveUpTo(ctx context.Context, o *ledger.Order, maxNovel int64
 
 // attempt is one reservation in progress.
 //
-// It may call several owners, and its calls share one deadline. An owner that did not answer may have booked the request. The
-// attempt releases it there when it ends, unless that owner's backend was chosen.
+// It may call several owners, and its calls share one deadline. An owner that did not answer may
+// have booked the request. The attempt releases it there when it ends, unless that owner's backend
+// was chosen.
 type attempt struct {
 	loads    *Loads
 	v        *View
@@ -128,8 +131,8 @@ type attempt struct {
 	original *ledger.Order // the caller's
 	limited  bool          // a candidate has MaxActive
 	s        *scratch
-	// A candidate with more novel work than maxNovel is not booked, because the caller must first find out whether another request is
-	// placing the same prompt.
+	// A candidate with more novel work than maxNovel is not booked, because the caller must first
+	// find out whether another request is placing the same prompt.
 	maxNovel int64
 	reprice  func()
 	bytes    int64         // its share of contenders.bytes
@@ -138,16 +141,19 @@ type attempt struct {
 	lastCall time.Duration // how long the latest answer took
 	// reported is the score with which each owner has refused since the last pause.
 	reported [ledger.MaxHolders]float64
-	// uncertain has a bit for each owner that did not answer in time and may have booked the request.
+	// uncertain has a bit for each owner that did not answer in time and may have booked the
+	// request.
 	uncertain uint64
 }
 
 // reserve asks owners until one grants the request or is unavailable, or all candidates are full.
 // It has the same results as ReserveUpTo.
 //
-// limit is the score up to which the order's costs can be trusted, since requests that this node has not heard of may share the prefix.
-// Above it, and after every few refusals, backOff pauses and reads costs and loads anew. spread picks the owner and the bound, the score
-// above which that owner is to refuse. It draws among equally good owners when other requests compete. The last ask has no bound.
+// limit is the score up to which the order's costs can be trusted, since requests that this node
+// does not know about may share the prefix. Above it, and after every few refusals, backOff pauses
+// and reads costs and loads again. spread picks the owner and the bound, the score above which that
+// owner is to refuse. It draws among equally good owners when other requests compete. The last call
+// has no bound.
 func (a *attempt) reserve(ctx context.Context) (ledger.Grant, bool) {
 	limit := a.validUpTo()
 	for refusals, pauseDue := 0, false; ; {
@@ -180,8 +186,8 @@ func (a *attempt) reserve(ctx context.Context) (ledger.Grant, bool) {
 	}
 }
 
-// reserveWithOwner asks an owner for one of the collected candidates, and decides without it if it is
-// unavailable. It reports whether the request has a backend.
+// reserveWithOwner asks an owner for one of the collected candidates, and decides without it if it
+// is unavailable. It reports whether the request has a backend.
 func (a *attempt) reserveWithOwner(ctx context.Context, ownerIndex int, bound float64) (ledger.Grant, bool) {
 	g, done, why := a.askOwner(ctx, ownerIndex, bound)
 	switch {
@@ -234,8 +240,9 @@ func (a *attempt) step(c *ledger.Candidate) float64 {
 	return a.o.LoadScale * c.Slowness * (a.o.ActiveBytes + float64(c.Novel))
 }
 
-// cheapestOwner returns the index of the owner with the lowest score, and the second-lowest score. Ties
-// are weighted by the owners' numbers of equal candidates, so each candidate is equally likely.
+// cheapestOwner returns the index of the owner with the lowest score, and the second-lowest score.
+// Ties are weighted by the owners' numbers of equal candidates, so each candidate is equally
+// likely.
 func (a *attempt) cheapestOwner() (ownerIndex int, bound float64) {
 	ownerIndex, bound = a.v.owner(a.o.Candidates[0].Backend), math.Inf(1)
 	score, equal, tie := math.Inf(1), uint64(0), a.o.Tie
@@ -260,8 +267,9 @@ func (a *attempt) cheapestOwner() (ownerIndex int, bound float64) {
 	return ownerIndex, bound
 }
 
-// drawOwner returns the owner of an alternative, a candidate that is as good as the cheapest one apart from its load. It draws in
-// proportion to their room: how many requests each would be granted under the bound. One must have room.
+// drawOwner returns the owner of an alternative, a candidate that is as good as the cheapest one
+// apart from its load. It draws in proportion to their room: how many requests each would be
+// granted under the bound. One must have room.
 func (l *Loads) drawOwner(list []alternative, bound float64) (owner int) {
 	total := 0.0
 	for _, c := range list {
@@ -292,7 +300,8 @@ func (a *attempt) collectForOwner(ownerIndex int) {
 	}
 }
 
-// reserveLocal reserves on one of the collected candidates, which this node owns. It returns false if all are full or above the bound.
+// reserveLocal reserves on one of the collected candidates, which this node owns. It returns false
+// if all are full or above the bound.
 func (a *attempt) reserveLocal(bound float64) (ledger.Grant, bool) {
 	g, ok := a.loads.cfg.Ledger.ReserveFor(ledger.Self, &a.s.order, bound)
 	if g.Full {
@@ -308,7 +317,7 @@ func (a *attempt) reserveLocal(bound float64) (ledger.Grant, bool) {
 	return g, true
 }
 
-// bookAndNotify books candidate i, which this node has chosen, and tells its owner.
+// bookAndNotify books candidate i, which this node has chosen, and notifies its owner.
 func (l *Loads) bookAndNotify(v *View, o *ledger.Order, i int, degraded string) ledger.Grant {
 	cand := &o.Candidates[i]
 	h := ledger.Held{ID: o.ID, Backend: cand.Backend, Novel: max(cand.Novel, 0)}
@@ -330,8 +339,8 @@ func (l *Loads) markDegraded(g ledger.Grant, why string) ledger.Grant {
 	return g
 }
 
-// reserveDegraded picks the better of two random good candidates. Taking the best of a stale view would
-// send all nodes to the same backend.
+// reserveDegraded picks the better of two random good candidates. Taking the best of a stale view
+// would send all nodes to the same backend.
 func (a *attempt) reserveDegraded(why string) ledger.Grant {
 	best := &a.o.Candidates[a.cheapest().Index]
 	limit := best.Cost + a.o.ActiveBytes
@@ -393,7 +402,7 @@ func (l *Loads) MostActive(s state.BackendNumber) int64 { return l.cfg.Ledger.Mo
 // TakePeak returns the most sequences that a backend has had since the last call, as known here.
 func (l *Loads) TakePeak(s state.BackendNumber) int64 { return l.cfg.Ledger.TakePeak(s) }
 
-// JoinBatch adds a reservation to its backend's batch, and tells the peers with the next flush.
+// JoinBatch adds a reservation to its backend's batch, and notifies the peers with the next flush.
 func (l *Loads) JoinBatch(id ledger.ID, contextBytes int64, now time.Duration) {
 	if l.leftovers.has(id) { // its memory is not booked, so it must count as a request of unknown size
 		return
@@ -411,7 +420,8 @@ func (l *Loads) PeersWithPrefix(s state.BackendNumber, hash uint64) int {
 	return l.cfg.Ledger.PeersWithPrefix(s, hash)
 }
 
-// SetMemory is ledger.Ledger.SetMemory. The peers are told with the JoinBatch or Release that follows.
+// SetMemory is ledger.Ledger.SetMemory. The peers are notified with the JoinBatch or Release that
+// follows.
 func (l *Loads) SetMemory(id ledger.ID, m ledger.Memory) {
 	if !l.leftovers.has(id) { // m is of the backend as it was before it was dropped, and would replace the memory of the one listed again
 		l.cfg.Ledger.SetMemory(id, m)
@@ -497,7 +507,8 @@ func (l *Loads) syncHeldSet(p *Peer, now time.Duration) {
 	}
 }
 
-// holdsAt returns this node's holds on a peer's backends, and those on backends that it no longer lists.
+// holdsAt returns this node's holds on a peer's backends, and those on backends that it no longer
+// lists.
 func (l *Loads) holdsAt(p *Peer, v *View) []wire.Hold {
 	l.listing.RLock()
 	defer l.listing.RUnlock()

@@ -104,8 +104,9 @@ func (s *calls) deliver(granted bool, r *wire.Reader) {
 	}
 }
 
-// askOwner asks one owner to choose and book. There are three outcomes: booked (done), owner unavailable
-// (why is set), or refused (neither), which also updates the owner's score or excludes its full backends.
+// askOwner asks one owner to choose and book. There are three outcomes: booked (done), owner
+// unavailable (why is set), or refused (neither), which also updates the owner's score or excludes
+// its full backends.
 func (a *attempt) askOwner(ctx context.Context, ownerIndex int, bound float64) (g ledger.Grant, done bool, why string) {
 	if ownerIndex == a.v.self {
 		g, done = a.reserveLocal(bound)
@@ -165,8 +166,9 @@ func (a *attempt) askOwner(ctx context.Context, ownerIndex int, bound float64) (
 	return g, done, why
 }
 
-// applyAnswer applies an owner's answer, with the results of askOwner. The reason is ReasonDisputed if that node owns none of the
-// candidates, could not book the request (it was released before, or the ledger is full), or names no backend that is still a candidate.
+// applyAnswer applies an owner's answer, with the results of askOwner. The reason is ReasonDisputed
+// if that node owns none of the candidates, could not book the request (it was released before, or
+// the ledger is full), or names no backend that is still a candidate.
 func (a *attempt) applyAnswer(ownerIndex int, k *call) (g ledger.Grant, done bool, why string) {
 	for i := range k.figures {
 		if e := a.loads.backends.withKey(k.figures[i].Key); e != nil {

@@ -13,28 +13,29 @@ import (
 )
 
 const (
-	// maxRefusals bounds the calls of one reservation: the call after so many has no bound.
+	// maxRefusals bounds the calls of one reservation: after this many refusals, the next call has
+	// no bound.
 	maxRefusals = 12
-	// A request pauses after every refusalsPerPause refusals, so that the peers' loads arrive. It waits
-	// a random time up to maxJitter, which parts requests that were refused together.
+	// A request pauses after every refusalsPerPause refusals, so that the peers' loads arrive. It
+	// waits a random time up to maxJitter, which parts requests that were refused together.
 	refusalsPerPause = 3
 	maxJitter        = 2 * defaultFlush
-	// It also waits a millisecond for each backoffBytes of novel work (0.5 to 2 % of their prefill), up
-	// to maxBackoff. That lets small requests go first.
+	// It also waits a millisecond for each backoffBytes of novel work (0.5 to 2 % of their
+	// prefill), up to maxBackoff. That lets small requests go first.
 	backoffBytes = 8 << 10
 	maxBackoff   = 16 * time.Millisecond
-	// leadShare is the part of a backend's lead that may be used up before peers have heard of it. A
+	// leadShare is the part of a backend's lead that may be used up before peers know about it. A
 	// request that asks uses half of it, since it starts from loads that are newer than its costs.
 	leadShare = 0.125
 )
 
-// isLastAsk reports whether the call after so many refusals has no bound.
+// isLastAsk reports whether the next call has no bound, given the number of refusals.
 func (a *attempt) isLastAsk(refusals int) bool {
 	return refusals >= maxRefusals || a.deadline-a.loads.cfg.Now() < 2*a.lastCall
 }
 
-// backOff pauses, and then reads costs and loads again. With outdated costs it waits for a flush of the
-// peers, which brings their announcements.
+// backOff pauses, and then reads costs and loads again. With outdated costs it waits for a flush of
+// the peers, which brings their announcements.
 func (a *attempt) backOff(ctx context.Context, outdated bool) {
 	cfg := &a.loads.cfg
 	pause := time.Duration(a.o.Candidates[a.cheapest().Index].Novel) * time.Millisecond / backoffBytes
@@ -55,8 +56,8 @@ func (a *attempt) backOff(ctx context.Context, outdated bool) {
 }
 
 // validUpTo returns the score up to which the order's costs can be trusted. Requests that this node
-// has not heard of may share the prefix, which makes a replica cheaper than the order says. A replica here is a candidate that lacks the
-// prefix: its novel work is above maxNovel.
+// does not know about may share the prefix, which makes a replica cheaper than the order says. A
+// replica here is a candidate that lacks the prefix: its novel work is above maxNovel.
 func (a *attempt) validUpTo() float64 {
 	if a.maxNovel == math.MaxInt64 || a.looksFull() {
 		return math.Inf(1)
@@ -85,8 +86,8 @@ const (
 )
 
 // clearWinner returns the candidate whose lead would last if every node did the same. A candidate
-// with a limit is none, since only its owner knows whether a slot is free. If ok, the candidate may be booked without asking its owner, and
-// is already counted in unaskedBookings.
+// with a limit is none, since only its owner knows whether a slot is free. If ok, the candidate may
+// be booked without asking its owner, and is already counted in unaskedBookings.
 func (a *attempt) clearWinner() (index int, ok bool) {
 	ownerIndex, next := a.cheapestOwner()
 	best := &a.s.best[ownerIndex]
@@ -118,7 +119,8 @@ func (a *attempt) leadsByCost(i int) bool {
 	return true
 }
 
-// unaskedBookings sums up, by backend, the scores or requests that this node has lately added without asking.
+// unaskedBookings sums up, by backend, the scores or requests that this node has lately added
+// without asking.
 type unaskedBookings struct {
 	mu   sync.Mutex
 	sums map[state.BackendNumber]unaskedSum
@@ -129,8 +131,8 @@ type unaskedSum struct {
 	expires time.Duration
 }
 
-// add counts a booking and returns true, unless the backend's sum is above limit. A sum lasts for window
-// from its first booking.
+// add counts a booking and returns true, unless the backend's sum is above limit. A sum lasts for
+// window from its first booking.
 func (u *unaskedBookings) add(s state.BackendNumber, step, limit float64, now, window time.Duration) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -148,12 +150,13 @@ func (u *unaskedBookings) add(s state.BackendNumber, step, limit float64, now, w
 
 // localMargin is how much busier, in active requests, a backend of this node may be than the
 // cheapest and still be chosen without a call. It is below one, so requests stay evenly spread.
-// With short conversations on 240 backends and eight nodes, the rule saves a quarter of the calls to
-// owners. With 8 backends it saves up to a sixth.
+// With short conversations on 240 backends and eight nodes, the rule saves a quarter of the calls
+// to owners. With 8 backends it saves up to a sixth.
 const localMargin = 0.9
 
-// preferLocal books a backend of this node if the cheapest is neither much cheaper nor has more of the prompt. If this node is itself
-// the cheapest owner, it books nothing, and attempt.reserve decides.
+// preferLocal books a backend of this node if the cheapest is neither much cheaper nor has more of
+// the prompt. If this node is itself the cheapest owner, it books nothing, and attempt.reserve
+// decides.
 func (a *attempt) preferLocal() (g ledger.Grant, ok bool) {
 	if a.v.self >= len(a.s.best) || a.s.best[a.v.self].Index < 0 || a.o.Candidates[a.s.best[a.v.self].Index].Novel > a.maxNovel {
 		return g, false
@@ -174,15 +177,16 @@ func (a *attempt) preferLocal() (g ledger.Grant, ok bool) {
 	return g, ok
 }
 
-// An order has limits if a candidate has MaxActive. The owner checks a limit and books in one step, so
-// such an order differs from others in these ways:
+// An order has limits if a candidate has MaxActive. The owner checks a limit and books in one step,
+// so such an order differs from others in these ways:
 //
 //   - No shortcut books a limited backend of another node.
 //   - Each call has its own timeout, and follows this node's releases at that owner.
 //   - Backends that an owner calls full are excluded for the rest of the reservation.
-//   - If all others look full, their owners are still asked, since the loads here may be a flush old.
-//   - In place of an unavailable owner, this node books only that owner's backends, and only one that
-//     has a free slot by the loads here. See reserve_owner.go.
+//   - If all others look full, their owners are still asked, since the loads here may be a flush
+//     old.
+//   - In place of an unavailable owner, this node books only that owner's backends, and only one
+//     that has a free slot by the loads here. See reserve_owner.go.
 
 func hasLimits(o *ledger.Order) bool {
 	for i := range o.Candidates {
@@ -193,8 +197,8 @@ func hasLimits(o *ledger.Order) bool {
 	return false
 }
 
-// copyOrder makes the attempt work on a copy of an order with limits, in which it can exclude candidates.
-// It follows each change of the caller's order.
+// copyOrder makes the attempt work on a copy of an order with limits, in which it can exclude
+// candidates. It follows each change of the caller's order.
 func (a *attempt) copyOrder() {
 	if !a.limited {
 		return
@@ -221,8 +225,9 @@ func (a *attempt) exclude(i int) {
 
 // makeFull makes a candidate full at any load.
 func makeFull(c *ledger.Candidate) {
-	// The ledger takes a candidate for full once its active requests and Bypass, the requests that its engine runs beyond the booked ones,
-	// add up to MaxActive. With both at 1, that is so even without a request.
+	// The ledger takes a candidate for full once its active requests and Bypass, the requests that
+	// its engine runs beyond the booked ones, add up to MaxActive. With both at 1, that is so even
+	// without a request.
 	c.MaxActive, c.Bypass = 1, 1
 }
 
@@ -236,8 +241,8 @@ func (a *attempt) excludeCollected() {
 	}
 }
 
-// excludeRefused excludes the backends of a refusal as full, and reports whether it named any that is
-// still in question. The owner may have got only a short list, or may not own all of it.
+// excludeRefused excludes the backends of a refusal as full, and reports whether it named any that
+// is still in question. The owner may have got only a short list, or may not own all of it.
 func (a *attempt) excludeRefused(figures []wire.Figure) bool {
 	before := len(a.s.excluded)
 	for _, f := range figures {
@@ -251,8 +256,8 @@ func (a *attempt) excludeRefused(figures []wire.Figure) bool {
 // looksFull reports whether the last survey found no free slot.
 func (a *attempt) looksFull() bool { return a.limited && math.IsInf(a.cheapest().Score, 1) }
 
-// askRemainingOwners offers each candidate that is not excluded to its owner, without a bound. Any free
-// slot will do, whatever its novel work.
+// askRemainingOwners offers each candidate that is not excluded to its owner, without a bound. Any
+// free slot will do, whatever its novel work.
 func (a *attempt) askRemainingOwners(ctx context.Context) ledger.Grant {
 	a.maxNovel = math.MaxInt64
 	owners := len(a.s.best)
@@ -281,8 +286,8 @@ const (
 	// rivalShare of a request at every node.
 	chanceRivals = 2
 	rivalShare   = 0.5
-	// Under steady traffic, the loads lack the requests of up to staleFlushes flushes. Waiting does not
-	// help there, so each refusal raises the estimate.
+	// Under steady traffic, the loads lack the requests of up to staleFlushes flushes. Waiting does
+	// not help there, so each refusal raises the estimate.
 	staleFlushes = 2
 	// A contested request accepts a score above the lowest by stepTolerance of its own load, or by
 	// loadTolerance of the backend's. Less than a whole step keeps equal requests exactly even.
@@ -307,7 +312,8 @@ func (c alternative) room(bound float64) float64 { return max(math.Floor((bound-
 type contenders struct {
 	mu     sync.Mutex
 	asking ledger.Load
-	// entered is what began to ask in this beat and in the two before.
+	// entered counts the requests that began to ask an owner in this tick and in the two previous
+	// ones.
 	entered [3]ledger.Load
 }
 
@@ -327,15 +333,15 @@ func (c *contenders) leave(bytes int64) {
 	c.asking.Novel -= bytes
 }
 
-func (c *contenders) nextBeat() {
+func (c *contenders) nextTick() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.entered = [3]ledger.Load{{}, c.entered[0], c.entered[1]}
 }
 
-// count returns how many requests are asking, and how many began to in each of the last two beats.
+// count returns how many requests are asking, and how many began to in each of the last two ticks.
 // Requests of less than bytes count in part.
-func (c *contenders) count(bytes int64) (asking, perBeat float64) {
+func (c *contenders) count(bytes int64) (asking, perTick float64) {
 	requests := func(sum ledger.Load) float64 { return min(float64(sum.Active), float64(sum.Novel)/float64(bytes)) }
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -345,10 +351,10 @@ func (c *contenders) count(bytes int64) (asking, perBeat float64) {
 // rivals estimates how many other requests of this size the loads here do not show yet. It errs on
 // the low side: too few cost another call, too many an uneven load.
 func (a *attempt) rivals(refusals int) float64 {
-	asking, perBeat := a.loads.contenders.count(a.bytes)
+	asking, perTick := a.loads.contenders.count(a.bytes)
 	own, nodes := asking-1, float64(a.v.Size())
 	inBurst := (own - chanceRivals) * rivalShare * nodes
-	perFlush := (perBeat - chanceRivals) * nodes * float64(a.loads.cfg.FlushEvery) / float64(BeatEvery)
+	perFlush := (perTick - chanceRivals) * nodes * float64(a.loads.cfg.FlushEvery) / float64(TickInterval)
 	return max(own, inBurst, staleFlushes*perFlush*float64(1+refusals), 0)
 }
 
@@ -394,9 +400,9 @@ func (a *attempt) collectAlternatives(best int) (ceiling float64) {
 	return ceiling
 }
 
-// fillLevel returns the score that so many requests reach if each takes the cheapest alternative. It
-// starts from the level of one alternative alone, and shares the requests among those below the level
-// until that stops falling.
+// fillLevel returns the score that the given number of requests reach if each takes the cheapest
+// alternative. It starts from the level of one alternative alone, and shares the requests among
+// those below the level until that stops falling.
 func fillLevel(list []alternative, requests float64) float64 {
 	level := math.Inf(1)
 	for _, c := range list {

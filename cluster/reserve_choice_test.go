@@ -64,7 +64,8 @@ func (w *world) ownedBy(n *testNode, backends int) (list []int) {
 	return list
 }
 
-// limitedOrder is an order over some backends with so many slots each. The first is the cheapest by far.
+// limitedOrder is an order over some backends with so many slots each. The first is the cheapest by
+// far.
 func (n *testNode) limitedOrder(slots int32, backends ...int) *ledger.Order {
 	o := n.order(0, -1)
 	for i, b := range backends {
@@ -213,7 +214,7 @@ func TestSilentOwnerCostsNeitherASlotNorTheNextOwnersTime(t *testing.T) {
 			}
 			asker.loads.Release(o.ID)
 			silent.host.Resume()
-			time.Sleep(4 * BeatEvery)
+			time.Sleep(4 * TickInterval)
 			if why := w.exact(); why != "" {
 				t.Error(why)
 			}

@@ -22,9 +22,10 @@ const (
 
 // claimTable counts the recent claims whose home is this node.
 //
-// A claim keeps copies of a large new prompt that arrive at different nodes from going to different backends. A claim's keys are
-// hashes of the prompt. keys[0] stands for the new text and identifies the claim. The further keys are of ever longer prefixes,
-// so their counts show how much of the prompt the earlier claims share.
+// A claim keeps copies of a large new prompt that arrive at different nodes from going to different
+// backends. A claim's keys are hashes of the prompt. keys[0] stands for the new text and identifies
+// the claim. The further keys are of ever longer prefixes, so their counts show how much of the
+// prompt the earlier claims share.
 type claimTable struct {
 	mu     sync.Mutex
 	counts map[claimKey]claimCount
@@ -112,9 +113,10 @@ func (l *Loads) claimLifetime() time.Duration {
 	return 5*HealthyFactor*l.cfg.OwnerBudget + l.cfg.FlushEvery
 }
 
-// Claim claims keys[0] at its home node. It returns nil for the first claim, and if no home answers.
-// A later claim waits until placed returns true, at most for the rest of the first one's lifetime
-// (125 ms by default). It returns how many earlier claims had each of the 1 to wire.MaxClaimKeys keys.
+// Claim claims keys[0] at its home node. It returns nil for the first claim, and if no home
+// answers. A later claim waits until placed returns true, at most for the rest of the first one's
+// lifetime (125 ms by default). It returns how many earlier claims had each of the 1 to
+// wire.MaxClaimKeys keys.
 func (l *Loads) Claim(ctx context.Context, keys []uint64, placed func() bool) (earlier []uint32) {
 	result, answered := l.claimAtHome(ctx, keys)
 	if !answered {

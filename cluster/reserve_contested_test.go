@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// takeSlotsTogether has each node ask for count slots of the first backend at once, and returns how many they got in all.
+// takeSlotsTogether has each node ask for count slots of the first backend at once, and returns how
+// many they got in all.
 func takeSlotsTogether(nodes []*testNode, slots int32, count int) int {
 	var granted atomic.Int64
 	var all sync.WaitGroup
@@ -52,7 +53,8 @@ func TestNodesWithoutAnOwnerExceedItsLimitByOneEachAtMost(t *testing.T) {
 	}
 }
 
-// A node does not know yet that the others have read the same edit, so each one takes itself for the owner.
+// A node does not know yet that the others have read the same edit, so each one takes itself for
+// the owner.
 func TestNodesThatGetABackendTogetherTakeEachSlotOnce(t *testing.T) {
 	for _, apart := range []time.Duration{0, 2 * time.Millisecond, 60 * time.Millisecond, newOwnerWait(1)} {
 		t.Run(fmt.Sprint(apart), func(t *testing.T) {
@@ -101,7 +103,8 @@ func TestNewOwnerKeepsSlotsFromPeersTooButDelaysNoRequestWithoutALimit(t *testin
 	})
 }
 
-// The backends of a starting node are in use, and a refusal would send their conversations elsewhere.
+// The backends of a starting node are in use, and a refusal would send their conversations
+// elsewhere.
 func TestStartingNodeGivesSlotsAwayAtOnce(t *testing.T) {
 	inBubble(t, 148, func(w *world) {
 		w.startSettled(0, time.Millisecond)

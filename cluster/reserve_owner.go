@@ -11,12 +11,12 @@ import (
 	"kvca/state/ledger"
 )
 
-// maxFigures bounds the current loads that an answer carries. A refusal as full has up to maxOffers,
-// since they name the backends that it is about.
+// maxFigures bounds the current loads that an answer carries. A refusal as full has up to
+// maxOffers, since they name the backends that it is about.
 const maxFigures = 16
 
-// handleReserve answers a Reserve frame as the owner. It runs on the link's reader and takes one pass over
-// the candidates.
+// handleReserve answers a Reserve frame as the owner. It runs on the link's reader and takes one
+// pass over the candidates.
 func (l *Loads) handleReserve(p *Peer, conn peerLink, r *wire.Reader) {
 	ask, n := r.Ask()
 	p.order = ledger.Order{
@@ -55,8 +55,8 @@ func (l *Loads) handleReserve(p *Peer, conn peerLink, r *wire.Reader) {
 	l.sendAnswer(p, conn, kind, &answer)
 }
 
-// readLimits reads the limits of n offers into the candidates that were kept of them. A candidate's Ref
-// is its place among the offers.
+// readLimits reads the limits of n offers into the candidates that were kept of them. A candidate's
+// Ref is its place among the offers.
 func readLimits(r *wire.Reader, n int, kept []ledger.Candidate) {
 	for i := range n {
 		if limit := r.MaxActive(); len(kept) > 0 && int(kept[0].Ref) == i {
@@ -131,8 +131,9 @@ func held(e *backendState, h *wire.Hold) ledger.Held {
 	return ledger.Held{ID: h.ID, Backend: e.number, Novel: h.Novel, Prefilled: h.Prefilled}
 }
 
-// handleHeldSet collects the parts of a peer's held set. The last part replaces the ledger's record.
-// The pending ids are those whose grant may still be on its way to the peer. They stay if they are booked here.
+// handleHeldSet collects the parts of a peer's held set. The last part replaces the ledger's
+// record. The pending ids are those whose grant may still be on its way to the peer. They stay if
+// they are booked here.
 func (l *Loads) handleHeldSet(p *Peer, r *wire.Reader) {
 	flags, n := r.HeldSet()
 	p.mu.Lock()
@@ -157,8 +158,9 @@ func (l *Loads) handleHeldSet(p *Peer, r *wire.Reader) {
 	}
 }
 
-// replaceHolds applies a peer's whole held set. A hold that is missing from it may have moved to a new owner that this node has not heard
-// of yet. So this node relies on subtotals for that backend, as a new owner does.
+// replaceHolds applies a peer's whole held set. A hold that is missing from it may have moved to a
+// new owner that this node does not know about yet. So this node relies on subtotals for that
+// backend, as a new owner does.
 func (l *Loads) replaceHolds(p *Peer, set []ledger.Held, pending []ledger.ID) {
 	var emptied []*backendState
 	now := l.cfg.Now()
@@ -175,24 +177,29 @@ func (l *Loads) replaceHolds(p *Peer, set []ledger.Held, pending []ledger.ID) {
 }
 
 const (
-	// rosterMargin is how long a list of backends may take from its turn to be sent until the peers act on it.
+	// rosterMargin is how long a list of backends may take from its turn to be sent until the peers
+	// act on it.
 	rosterMargin = 2 * wire.RosterEvery
-	// flushesPerStep is the time in which a node takes one share of the free slots without their owner. Peers normally hear of that
-	// after one flush, and later on a busy host.
+	// flushesPerStep is the time in which a node takes one share of the free slots without their
+	// owner. Peers normally learn of that after one flush, and later on a busy host.
 	flushesPerStep = 4
 	// maxStepWait bounds a request's wait for such a share. It then counts the backends as full.
 	maxStepWait = 500 * time.Millisecond
 )
 
-// newOwnerWait returns how long a node with so many backends gives away no slot of one that it has just got.
+// newOwnerWait returns how long a node with the given number of backends waits before it grants a
+// slot of a backend that it has just begun to own.
 //
-// Normally only a backend's owner gives away its free slots. In two situations several nodes could each give away the same ones.
-// Take an engine with 8 free slots, and four nodes at which requests wait:
+// Normally only a backend's owner gives away its free slots. In two situations several nodes could
+// each give away the same ones. Take an engine with 8 free slots, and four nodes at which requests
+// wait:
 //
-//   - The engine is new. Each node takes itself for the owner until it has the others' lists of backends, so it would get 32 requests.
-//     A new backend's owner therefore calls it full until those lists have gone round.
-//   - The owner does not answer. Each other node decides by the loads that it knows, so the engine would get 24. They therefore take the
-//     slots a few at a time, and hear of each other's in between. The engine gets 10 at most.
+//   - The engine is new. Each node takes itself for the owner until it has the others' lists of
+//     backends, so it would get 32 requests. A new backend's owner therefore calls it full until
+//     those lists have gone round.
+//   - The owner does not answer. Each other node decides by the loads that it knows, so the engine
+//     would get 24. They therefore take the slots a few at a time, and hear of each other's in
+//     between. The engine gets 10 at most.
 func newOwnerWait(backends int) time.Duration { return wire.RosterPause(backends) + rosterMargin }
 
 // markNew starts that wait for a backend.
@@ -202,7 +209,8 @@ func (l *Loads) markNew(e *backendState) {
 	l.anyNewUntil.Store(max(until, l.anyNewUntil.Load()))
 }
 
-// isTooNew reports whether a candidate has a limit, and this node has had it for too short a time to decide on its slots.
+// isTooNew reports whether a candidate has a limit, and this node has had it for too short a time
+// to decide on its slots.
 func (l *Loads) isTooNew(c *ledger.Candidate, now time.Duration) bool {
 	if c.MaxActive == 0 || int64(now) >= l.anyNewUntil.Load() {
 		return false
@@ -211,8 +219,8 @@ func (l *Loads) isTooNew(c *ledger.Candidate, now time.Duration) bool {
 	return e != nil && int64(now) < e.newUntil.Load()
 }
 
-// reserveDegradedSlot is reserveDegraded among the collected candidates, whose owner is unavailable. If none has a free slot by the loads
-// here, it excludes them and returns false.
+// reserveDegradedSlot is reserveDegraded among the collected candidates, whose owner is
+// unavailable. If none has a free slot by the loads here, it excludes them and returns false.
 func (a *attempt) reserveDegradedSlot(ctx context.Context, why string) (ledger.Grant, bool) {
 	l := a.loads
 	for end := l.cfg.Now() + maxStepWait; l.cfg.Now() < end; {
@@ -232,7 +240,8 @@ func (a *attempt) reserveDegradedSlot(ctx context.Context, why string) (ledger.G
 	return ledger.Grant{}, false
 }
 
-// pickFreeCandidate returns the index of a collected candidate with a free slot: the better of two random good ones, or else the best.
+// pickFreeCandidate returns the index of a collected candidate with a free slot: the better of two
+// random good ones, or else the best.
 func (a *attempt) pickFreeCandidate() (i int, isFree bool) {
 	books, collected := a.loads.cfg.Ledger, &a.s.order
 	best := books.Peek(collected)
@@ -263,8 +272,9 @@ func (a *attempt) drawGoodPair(best int) []ledger.Candidate {
 	return append(s.offers[:0], first, second)
 }
 
-// bookWithinShare books collected candidate i without its owner. It returns false if the candidate is full, or if this node has just had
-// its share: one slot, or more while all nodes' shares together leave half of the free ones.
+// bookWithinShare books collected candidate i without its owner. It returns false if the candidate
+// is full, or if this node has just had its share: one slot, or more while all nodes' shares
+// together leave half of the free ones.
 func (a *attempt) bookWithinShare(i int) (ledger.Grant, bool) {
 	l, only := a.loads, a.s.order
 	only.Candidates = only.Candidates[i : i+1]

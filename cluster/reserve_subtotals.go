@@ -33,7 +33,8 @@ func (l *Loads) figuresOf(list []ledger.Subtotal) []wire.Figure {
 	return figures
 }
 
-// encodeSubtotals also takes the subtotals of backends that this node no longer lists. They have no batch and no memory.
+// encodeSubtotals also takes the subtotals of backends that this node no longer lists. They have no
+// batch and no memory.
 func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool, unlisted ...wire.Figure) []byte {
 	var figures, batches, memories, prefills, models, windows []byte
 	n := 0
@@ -89,7 +90,8 @@ func (l *Loads) handlePeerLoads(p *Peer, r *wire.Reader) {
 	complete, n := r.Subtotals()
 	figures := *r
 	l.bookPeerLoads(p, r, n, complete)
-	// A peer with a new link, or one that is no member here, may have booked this node's backends without asking it.
+	// A peer with a new link, or one that is no member here, may have booked this node's backends
+	// without asking it.
 	if complete || !l.owners.isLive(p.name) {
 		for range n {
 			f := figures.Figure()
@@ -103,7 +105,8 @@ func (l *Loads) handlePeerLoads(p *Peer, r *wire.Reader) {
 	}
 }
 
-// bookPeerLoads enters the n subtotals of a frame in the ledger. If they are complete, the peer has no other load.
+// bookPeerLoads enters the n subtotals of a frame in the ledger. If they are complete, the peer has
+// no other load.
 func (l *Loads) bookPeerLoads(p *Peer, r *wire.Reader, n int, complete bool) {
 	l.listing.RLock()
 	defer l.listing.RUnlock()
@@ -122,11 +125,12 @@ func (l *Loads) bookPeerLoads(p *Peer, r *wire.Reader, n int, complete bool) {
 	}
 }
 
-// applySubtotals applies n figures and the batches, memories, prefills, models and windows behind them. It returns false if they are malformed.
-// It adds their backends to listed, unless that is nil.
+// applySubtotals applies n figures and the batches, memories, prefills, models and windows that
+// follow them. It returns false if they are malformed. It adds their backends to listed, unless
+// that is nil.
 func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int, listed map[state.BackendNumber]bool) bool {
-	// Each list gets its own copy of the reader, which skips the list before it. A frame may end after the batches, the prefills
-	// or the models.
+	// Each list gets its own copy of the reader, which skips the list before it. A frame may end
+	// after the batches, the prefills or the models.
 	batches := *figures
 	for range n {
 		batches.Figure()
@@ -196,21 +200,24 @@ func (l *Loads) sendLoads(p *Peer, changed []byte) {
 	}
 }
 
-// leftovers are this node's running requests on backends that it has dropped. They are safe for concurrent use. The ledger bounds them,
-// since it keeps each one's hold until its release.
+// leftovers are this node's running requests on backends that it has dropped. They are safe for
+// concurrent use. The ledger bounds them, since it keeps each one's hold until its release.
 //
-// A request counts on its engine until it ends, whichever nodes list the backend. The ledger has rows only for listed backends, so
-// other loads wait under the backend's key. Say nodes read an edit of their files a second apart:
+// A request counts on its engine until it ends, whichever nodes list the backend. The ledger has
+// rows only for listed backends, so other loads wait under the backend's key. Say nodes read an
+// edit of their files a second apart:
 //
-//   - gw-1 drops e first, while 8 of its requests run there. It goes on reporting them, so gw-2 sends e no further 8.
-//   - gw-1 adds e first, and fills it. gw-2 keeps those reports, and books them as soon as it has e too.
+//   - gw-1 drops e first, while 8 of its requests run there. It goes on reporting them, so gw-2
+//     sends e no further 8.
+//   - gw-1 adds e first, and fills it. gw-2 keeps those reports, and books them as soon as it has e
+//     too.
 type leftovers struct {
 	count atomic.Int64 // of keyOf, and one more during collect. At 0, requests take no lock here.
 
 	mu    sync.Mutex
 	keyOf map[ledger.ID]uint64 // each request's backend
-	// unlisted counts the requests by backend, except on one that is listed again: the ledger reports those. changed are the backends
-	// whose count the peers have yet to get.
+	// unlisted counts the requests by backend, except on one that is listed again: the ledger
+	// reports those. changed are the backends whose count the peers have yet to get.
 	unlisted map[uint64]int64
 	changed  map[uint64]bool
 }
@@ -239,7 +246,8 @@ func (o *leftovers) collect(books *ledger.Ledger, e *backendState) (hasAny bool)
 	return len(holds) > 0
 }
 
-// handBack books the requests on a backend that is listed again, and reports whether the peers must get all subtotals anew.
+// handBack books the requests on a backend that is listed again, and reports whether the peers must
+// get all subtotals again.
 func (o *leftovers) handBack(books *ledger.Ledger, e *backendState) (wasReported bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -264,7 +272,8 @@ func (o *leftovers) has(id ledger.ID) bool {
 	return isLeftover
 }
 
-// release forgets a request, and reports whether it was a leftover. Call it after the ledger's Release.
+// release forgets a request, and reports whether it was a leftover. Call it after the ledger's
+// Release.
 func (o *leftovers) release(id ledger.ID) (wasLeftover bool) {
 	if o.count.Load() == 0 {
 		return false
@@ -312,7 +321,8 @@ func (o *leftovers) figuresOf(keys []uint64) (figures []wire.Figure) {
 	return figures
 }
 
-// holds returns those on unlisted backends. Every peer gets them in its held set, since this node does not follow who owns such a backend.
+// holds returns the holds on unlisted backends. Every peer gets them in its held set, since this
+// node does not track which node owns such a backend.
 func (o *leftovers) holds() (list []wire.Hold) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -331,7 +341,8 @@ type peerSubtotal struct {
 	memory ledger.Memory
 }
 
-// keepUnlisted keeps a peer's report of a backend that this node does not list, for at most wire.MaxRoster backends. p.mu is held.
+// keepUnlisted keeps a peer's report of a backend that this node does not list, for at most
+// wire.MaxRoster backends. p.mu is held.
 func (p *Peer) keepUnlisted(key uint64, report peerSubtotal) {
 	delete(p.unlistedLoads, key)
 	if report.load.Active <= 0 || len(p.unlistedLoads) >= wire.MaxRoster {
@@ -343,7 +354,8 @@ func (p *Peer) keepUnlisted(key uint64, report peerSubtotal) {
 	p.unlistedLoads[key] = report
 }
 
-// openBackend enters a backend in the table, and books the loads that it has already. It returns nil if another one has the same key.
+// openBackend enters a backend in the table, and books the loads that it has already. It returns
+// nil if another one has the same key.
 func (l *Loads) openBackend(s state.BackendNumber, id string) *backendState {
 	l.listing.Lock()
 	defer l.listing.Unlock()
@@ -366,7 +378,8 @@ func (l *Loads) openBackend(s state.BackendNumber, id string) *backendState {
 	return e
 }
 
-// closeBackend takes a backend out of the table, and keeps its loads. The caller then has the ledger's row reset.
+// closeBackend takes a backend out of the table, and keeps its loads. The caller then has the
+// ledger's row reset.
 func (l *Loads) closeBackend(e *backendState) {
 	l.listing.Lock()
 	defer l.listing.Unlock()
@@ -384,7 +397,7 @@ func (l *Loads) closeBackend(e *backendState) {
 	state.Wake(l.flushDue)
 }
 
-// scheduleHeldSet has a peer get this node's holds with the next beat.
+// scheduleHeldSet sends this node's holds to a peer at the next tick.
 func (l *Loads) scheduleHeldSet(p *Peer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -20,7 +20,8 @@ func TestRequestsCountOnTheirEngineWhicheverNodesListIt(t *testing.T) {
 				n.fleet.Remove(id)
 				n.loads.Reset(number)
 			}
-			// count looks at once, and until held sets and the owner's handover have had their time.
+			// count looks at once, and until held sets and the owner's handover have had their
+			// time.
 			count := func(when string, want int64, nodes ...*testNode) {
 				t.Helper()
 				for range 100 {

@@ -11,58 +11,62 @@ import (
 )
 
 const (
-	// shortestHang is the time without a beat that counts as a hang.
-	shortestHang = 4 * BeatEvery
-	// maxCatchUp bounds the wait for peers, since one may be gone. It leaves time to become a member again and to get new links. After a
-	// shorter hang the node waits only for as long as it hung.
+	// shortestHang is the time without a tick that counts as a hang.
+	shortestHang = 4 * TickInterval
+	// maxCatchUp bounds the wait for peers, since one may be gone. It leaves time to become a
+	// member again and to get new links. After a shorter hang the node waits only for as long as it
+	// hung.
 	maxCatchUp = 2 * lease
 )
 
-// catchUp notices this node's hangs, and knows whether it has heard its peers since. It is safe for concurrent use.
+// catchUp detects that this node has hung, and tracks whether its peers have reported since then.
+// It is safe for concurrent use.
 //
-// A node that wakes from a hang must not give away slots that its peers have taken meanwhile. Say gw-1 is stopped for 10 s. The
-// others take over its backends and fill them, while its own ledger still shows free slots. So after a hang it catches up first:
-// it books no backend with a limit, for itself or for a peer, until it has each peer's present loads. A node that starts does the
+// A node that wakes from a hang must not give away slots that its peers have taken meanwhile. Say
+// gw-1 is stopped for 10 s. The others take over its backends and fill them, while its own ledger
+// still shows free slots. So after a hang it catches up first: it books no backend with a limit,
+// for itself or for a peer, until it has each peer's present loads. A node that starts does the
 // same.
 type catchUp struct {
 	*shared
-	lastBeat atomic.Int64 // by Config.Now; 0 without a beatLoop, as in a SimNode
+	lastTick atomic.Int64 // by Config.Now; 0 without a tickLoop, as in a SimNode
 	deadline atomic.Int64 // by Config.Now; 0 unless the node is catching up
 
 	mu     sync.Mutex // serializes changes of deadline, and guards the fields below. It comes before the locks of the peer table and the links.
 	wokeAt time.Duration
-	// awaited are the peers at wokeAt. One that gossip drops afterwards may only have seemed silent because of the hang.
+	// awaited are the peers at wokeAt. One that gossip drops afterwards may only have seemed silent
+	// because of the hang.
 	awaited []*Peer
 }
 
-// recordBeat notes that the node runs.
-func (c *catchUp) recordBeat() {
+// recordTick notes that the node runs.
+func (c *catchUp) recordTick() {
 	now := c.cfg.Now()
 	c.isBehind()
-	c.lastBeat.Store(int64(now))
+	c.lastTick.Store(int64(now))
 }
 
-// sinceBeat returns the time since the last beat, or 0 if there are no beats.
-func (c *catchUp) sinceBeat() time.Duration {
-	last := time.Duration(c.lastBeat.Load())
+// sinceTick returns the time since the last tick, or 0 if there are no ticks.
+func (c *catchUp) sinceTick() time.Duration {
+	last := time.Duration(c.lastTick.Load())
 	if last == 0 {
 		return 0
 	}
 	return c.cfg.Now() - last
 }
 
-// isBehind reports whether the node has hung and still waits for a peer's loads. It notices a hang itself, since a request may run before
-// the first beat after it.
+// isBehind reports whether the node has hung and still waits for a peer's loads. It notices a hang
+// itself, since a request may run before the first tick after it.
 func (c *catchUp) isBehind() bool {
-	if c.sinceBeat() < shortestHang && c.deadline.Load() == 0 {
+	if c.sinceTick() < shortestHang && c.deadline.Load() == 0 {
 		return false
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if hang := c.sinceBeat(); hang >= shortestHang {
+	if hang := c.sinceTick(); hang >= shortestHang {
 		c.begin(hang)
 	}
-	if c.cfg.Now() >= time.Duration(c.deadline.Load()) || c.hasHeardAll() {
+	if c.cfg.Now() >= time.Duration(c.deadline.Load()) || c.hasAllLoads() {
 		c.deadline.Store(0)
 		c.awaited = nil
 		return false
@@ -81,7 +85,7 @@ func (c *catchUp) beginAtStart() {
 func (c *catchUp) begin(hang time.Duration) {
 	c.wokeAt = c.cfg.Now()
 	c.deadline.Store(max(c.deadline.Load(), int64(c.wokeAt+min(hang, maxCatchUp))))
-	c.lastBeat.Store(int64(c.wokeAt))
+	c.lastTick.Store(int64(c.wokeAt))
 	c.awaited = c.peers.all()
 	for _, p := range c.awaited {
 		if l := p.connected(); l != nil {
@@ -90,9 +94,10 @@ func (c *catchUp) begin(hang time.Duration) {
 	}
 }
 
-// hasHeardAll reports whether each peer's link has brought all its loads, and was read up to the end of the hang. That frames arrive
-// proves nothing, since they may have waited in the socket. The caller holds mu.
-func (c *catchUp) hasHeardAll() bool {
+// hasAllLoads reports whether each peer's link has brought all its loads, and was read up to the
+// end of the hang. That frames arrive proves nothing, since they may have waited in the socket. The
+// caller holds mu.
+func (c *catchUp) hasAllLoads() bool {
 	if !isClosed(c.members.Joined()) || slices.ContainsFunc(c.activePeers(), func(m member.Member) bool { return c.peers.get(m.Name) == nil }) {
 		return false // it does not know all its peers yet
 	}
@@ -111,7 +116,8 @@ func (c *catchUp) hasHeardAll() bool {
 	return true
 }
 
-// wait returns once the node is not behind, ctx has ended, or maxCatchUp is over. It reports whether the node was behind.
+// wait returns once the node is not behind, ctx has ended, or maxCatchUp is over. It reports
+// whether the node was behind.
 func (c *catchUp) wait(ctx context.Context) (wasBehind bool) {
 	if !c.isBehind() {
 		return false

@@ -16,10 +16,10 @@ import (
 
 const wokenTestSlots = 8
 
-// beatStopper is a service that holds up its node's beats, which a paused host alone does not.
-type beatStopper struct{ until atomic.Pointer[time.Time] }
+// tickStopper is a service that holds up its node's ticks, which a paused host alone does not.
+type tickStopper struct{ until atomic.Pointer[time.Time] }
 
-func (s *beatStopper) Register(*Host) Hooks {
+func (s *tickStopper) Register(*Host) Hooks {
 	return Hooks{Tick: func(uint64, time.Duration) {
 		if until := s.until.Load(); until != nil {
 			time.Sleep(time.Until(*until))
@@ -27,12 +27,13 @@ func (s *beatStopper) Register(*Host) Hooks {
 	}}
 }
 
-// startStoppable starts three nodes with one backend. hang stops a node for a time, and calls meanwhile shortly before that is over.
+// startStoppable starts three nodes with one backend. hang stops a node for a time, and calls
+// meanwhile shortly before that is over.
 func (w *world) startStoppable() (hang func(n *testNode, length time.Duration, meanwhile func())) {
-	stoppers := make(map[string]*beatStopper)
+	stoppers := make(map[string]*tickStopper)
 	w.net.SetStreams(time.Millisecond, 0)
 	w.start(3, 1, func(c *Config) {
-		stoppers[c.Node] = new(beatStopper)
+		stoppers[c.Node] = new(tickStopper)
 		c.Services = []Service{stoppers[c.Node]}
 	})
 	w.eventually("together", 5*time.Second, w.together)
@@ -65,7 +66,8 @@ func (n *testNode) takeSlots(count int) int {
 	return int(granted.Load())
 }
 
-// Each node hangs in turn, so that it is the backend's owner once. Its links outlast only the first two hangs.
+// Each node hangs in turn, so that it is the backend's owner once. Its links outlast only the first
+// two hangs.
 func TestWokenNodeGivesAwayNoSlotThatPeersHaveTaken(t *testing.T) {
 	for _, length := range []time.Duration{400 * time.Millisecond, time.Second, 2 * time.Second, 4 * time.Second, 10 * time.Second} {
 		for i := range 3 {
@@ -126,7 +128,8 @@ func TestWokenOwnerLeavesTheDecisionToItsPeersUntilItHasHeardAll(t *testing.T) {
 	})
 }
 
-// While two nodes disagree about the members, each books without the other, and only its subtotals tell of that.
+// While two nodes disagree about the members, each books without the other, and only its subtotals
+// tell of that.
 func TestOwnerCountsSubtotalsOverANewLinkAndOfAPeerThatIsNoMember(t *testing.T) {
 	for name, disturb := range map[string]func(owner, busy *testNode){
 		"new link": func(owner, busy *testNode) { busy.c.peers.get(owner.name).needsSubtotals.Store(true) },
@@ -198,7 +201,7 @@ func TestStartingNodeGivesAwayNoSlotUntilItHasHeardAllPeers(t *testing.T) {
 		for b := range backends {
 			busy.takeSlot(1, b)
 		}
-		time.Sleep(BeatEvery)
+		time.Sleep(TickInterval)
 		w.net.SetPackets(0, 0, 0, 100*time.Millisecond, 0) // or gossip brings the loads at once
 		starting := w.addNode("a", backends, busy, 300*time.Millisecond)
 		w.eventually("linked", 250*time.Millisecond, func() string {
@@ -221,7 +224,8 @@ func TestStartingNodeGivesAwayNoSlotUntilItHasHeardAllPeers(t *testing.T) {
 	})
 }
 
-// A peer that hears of a new member first moves its holds there, while the backend's owner so far still takes itself for that.
+// A peer that hears of a new member first moves its holds there, while the backend's owner so far
+// still takes itself for that.
 func TestOwnerCountsTheRequestsThatAPeerHasMovedToAnotherOwner(t *testing.T) {
 	inBubble(t, 152, func(w *world) {
 		w.startStoppable()

@@ -18,8 +18,8 @@ import (
 // To see one story again: go test ./cluster -run RestartsKeep -schedule SEED.
 var restartSeeds = flag.Uint64("restart-seeds", 9, "the last seed of TestStudyRestartsKeepWhatALoneNodeKnows")
 
-// Nodes join, leave and restart, singly and in groups, with busy and quiet spells and late links. One
-// ready node always remains.
+// Nodes join, leave and restart, singly and in groups, with busy and quiet spells and late links.
+// One ready node always remains.
 func TestRestartsKeepWhatALoneNodeKnows(t *testing.T) {
 	longtest.SkipIfShort(t)
 	playRestarts(t, 1, 1)

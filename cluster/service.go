@@ -23,9 +23,11 @@ type Hooks struct {
 	// order, and must not keep body.
 	Kinds  []byte
 	Handle func(from *Peer, kind byte, body []byte)
-	// FollowsFacts makes Handle run on the peer's worker instead, behind the facts and deltas that came before the frame.
+	// FollowsFacts makes Handle run on the peer's worker instead, after the facts and deltas that
+	// came before the frame.
 	FollowsFacts bool
-	// DescribesPeers says that the service calls Host.Describe. Without such a service, each peer counts as ready and has all backends.
+	// DescribesPeers says that the service calls Host.Describe. Without such a service, each peer
+	// counts as ready and has all backends.
 	DescribesPeers bool
 	// Run is the service's own goroutine, which may wait. Cluster.Run waits for it.
 	Run func(ctx context.Context)
@@ -33,7 +35,8 @@ type Hooks struct {
 	Changed func()
 	// Fact gets each new fact of another node, on the membership's goroutine.
 	Fact func(member.Fact)
-	// HoldsSync reports whether a node with peers still lacks something for its initial sync. See Host.NoteSyncProgress.
+	// HoldsSync reports whether a node with peers still lacks something for its initial sync. See
+	// Host.NoteSyncProgress.
 	HoldsSync func() bool
 	// BeforeReady runs after the initial sync, and may wait until ctx ends.
 	BeforeReady func(ctx context.Context)
@@ -47,10 +50,10 @@ type Hooks struct {
 	// Resync sends a peer everything that this node holds there: on a new link, after a change
 	// of members (in both cases changed is true), and every two seconds.
 	Resync func(to *Peer, changed bool, now time.Duration)
-	// BeforeSnapshot runs before a peer is sent all locations of some backends. What it sends on the
-	// bulk lane arrives before them.
+	// BeforeSnapshot runs before a peer is sent all locations of some backends. What it sends on
+	// the bulk lane arrives before them.
 	BeforeSnapshot func(to *Peer)
-	// Tick runs every BeatEvery; n counts from 1.
+	// Tick runs every TickInterval; n counts from 1.
 	Tick func(n uint64, now time.Duration)
 	// Flush runs before the core collects its load updates. If it returns a function, that is
 	// called for each linked peer after those updates are queued, and its frames share their write.

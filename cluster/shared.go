@@ -36,9 +36,10 @@ func (s *shared) liveMember(name string) *member.Member {
 	return nil
 }
 
-// BeatEvery is the interval of periodic work. Each beat and each flush also begins a new epoch in the ledger. That ages its notes, the
-// loads that owners have sent with their answers: a note expires after two epochs, so after two beats at the latest.
-const BeatEvery = 50 * time.Millisecond
+// TickInterval is the interval of periodic work. Each tick and each flush also begins a new epoch
+// in the ledger. That ages its notes, the loads that owners have sent with their answers: a note
+// expires after two epochs, so after two ticks at the latest.
+const TickInterval = 50 * time.Millisecond
 
 // Each interface below has a real implementation and one for SimNode.
 

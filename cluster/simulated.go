@@ -39,7 +39,7 @@ type SimNode struct {
 	joined      chan struct{}
 	live        []member.Member
 	table       member.Table // of facts
-	beats       uint64
+	ticks       uint64
 	// due is the time of the next flush, or 0.
 	due       time.Duration
 	flushedAt time.Duration
@@ -81,7 +81,7 @@ func (s *SimNode) SetMembers(peers []link.Hello) {
 
 // Connect begins a link to a peer.
 func (s *SimNode) Connect(peer link.Hello) {
-	l := &simLink{s: s, hello: peer, heard: s.cfg.Now()}
+	l := &simLink{s: s, hello: peer, lastSeen: s.cfg.Now()}
 	s.linksByPeer[peer.Node] = l
 	s.manager.linkUp(l)
 }
@@ -97,7 +97,7 @@ func (s *SimNode) Disconnect(peer string) {
 // Heartbeat renews a peer's lease, as a ping does.
 func (s *SimNode) Heartbeat(from string) {
 	if l := s.linksByPeer[from]; l != nil {
-		l.heard = s.cfg.Now()
+		l.lastSeen = s.cfg.Now()
 	}
 }
 
@@ -108,7 +108,7 @@ func (s *SimNode) Deliver(from string, kind byte, body []byte) (question bool) {
 	if l == nil {
 		return false
 	}
-	l.heard = s.cfg.Now()
+	l.lastSeen = s.cfg.Now()
 	s.frames.handleFrame(l, kind, body)
 	p := s.peers.get(from)
 	if p == nil {
@@ -134,15 +134,15 @@ func (s *SimNode) AnswerDigest(ctx context.Context, to string) {
 	}
 }
 
-// Beat runs the periodic work. Call it every BeatEvery.
-func (s *SimNode) Beat() {
-	s.beats++
-	s.beat(s.beats, s.cfg.Now())
+// Tick runs the periodic work. Call it every TickInterval.
+func (s *SimNode) Tick() {
+	s.ticks++
+	s.tick(s.ticks, s.cfg.Now())
 }
 
-// SkipBeats says that the beats of so much time were left out, since nothing happened.
-// The next routine comparison is put off by as long.
-func (s *SimNode) SkipBeats(d time.Duration) { s.blocks.repairDue += d }
+// SkipTicks records that the ticks of the given duration were skipped, since nothing happened. The
+// next routine comparison is postponed by that duration.
+func (s *SimNode) SkipTicks(d time.Duration) { s.blocks.repairDue += d }
 
 // FlushDue returns when to call Flush, or false if nothing is pending. Call it after anything that
 // may cause updates.
@@ -177,9 +177,9 @@ func (s *SimNode) Degraded() int { return int(s.loads.count.degraded.Load()) }
 
 // simLink is a link whose frames the caller carries.
 type simLink struct {
-	s     *SimNode
-	hello link.Hello
-	heard time.Duration
+	s        *SimNode
+	hello    link.Hello
+	lastSeen time.Duration
 }
 
 func (l *simLink) Name() string           { return l.hello.Node }
@@ -191,7 +191,7 @@ func (l *simLink) Flush()                 {}
 func (l *simLink) Ping()                  {}
 func (l *simLink) Lag() time.Duration     { return 0 }
 func (l *simLink) RTT() time.Duration     { return l.s.env.RTT(l.hello.Node) }
-func (l *simLink) Silence() time.Duration { return l.s.cfg.Now() - l.heard }
+func (l *simLink) Silence() time.Duration { return l.s.cfg.Now() - l.lastSeen }
 func (l *simLink) Close(error)            { l.s.env.CloseLink(l.hello.Node) }
 
 func (l *simLink) Send(lane link.Lane, kind byte, parts ...[]byte) bool {

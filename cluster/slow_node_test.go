@@ -19,7 +19,8 @@ func TestStudySlowNodeCostsOthersNoFollowUps(t *testing.T) {
 	checkSlowNodes(t, 8)
 }
 
-// checkSlowNodes slows count of eight nodes, one after another. The bound on the mean needs all of them.
+// checkSlowNodes slows count of eight nodes, one after another. The bound on the mean needs all of
+// them.
 func checkSlowNodes(t *testing.T, count int) {
 	inBubble(t, 110, func(w *world) {
 		fronts := w.startFronts(8, 8, 250*time.Microsecond)

@@ -8,8 +8,8 @@ import (
 // MaxBackendID bounds a backend's id, in bytes.
 const MaxBackendID = 128
 
-// backendIDPunctuation are the characters allowed in an id besides letters and digits. The last ones
-// serve the default id, host:port, where an IPv6 address has brackets and may have a %zone.
+// backendIDPunctuation are the characters allowed in an id besides letters and digits. The last
+// ones serve the default id, host:port, where an IPv6 address has brackets and may have a %zone.
 const backendIDPunctuation = "._-:@[]%"
 
 var errBackendID = fmt.Errorf("want 1 to %d letters of a-z and A-Z, digits, and . _ - : @ [ ] %%, and neither . nor .. alone, such as gpu-1", MaxBackendID)

@@ -12,15 +12,18 @@ type ClusterStatus struct {
 	Generation func(id string) uint64
 	// Health is what the peers see: by backend, then by node.
 	Health map[string]map[string]string
-	// Refused counts reservations that an owner has refused this node. Degraded counts those that were decided without an owner.
+	// Refused counts reservations that an owner has refused this node. Degraded counts those that
+	// were decided without an owner.
 	Refused, Degraded uint64
-	// Divergence is, by peer, how many locations this node lacked when their block maps were last compared.
+	// Divergence is, by peer, how many locations this node lacked when their block maps were last
+	// compared.
 	Divergence map[string]int64
 	// RefusedNodes are those with which this node can't form a cluster.
 	RefusedNodes []RefusedNode
 }
 
-// JoinFailure says why a node that has never had a peer has not reached one. The zero value stands for no failure.
+// JoinFailure says why a node that has never had a peer has not reached one. The zero value stands
+// for no failure.
 type JoinFailure struct {
 	// Address is the join address that has failed last, and Error the reason.
 	Address, Error string
@@ -28,7 +31,8 @@ type JoinFailure struct {
 	Since time.Time
 }
 
-// RefusedNode is a node that this one refuses, or by which it is refused. Its JSON form is part of /cluster/status.
+// RefusedNode is a node that this one refuses, or by which it is refused. Its JSON form is part of
+// /cluster/status.
 type RefusedNode struct {
 	Address string `json:"address"`
 	// Reason is what does not fit, such as hash_key, and Remedy says what to do.
@@ -43,7 +47,8 @@ const (
 	// RelationWanted is for an address that this node calls: one of --join, or the address of a
 	// lost member that answers there.
 	RelationWanted = "wanted"
-	// RelationCaller is for a node that calls with the cluster's name, and with its secret if there is one.
+	// RelationCaller is for a node that calls with the cluster's name, and with its secret if there
+	// is one.
 	RelationCaller = "caller"
 	// RelationStranger is for packets that any host could have sent.
 	RelationStranger = "stranger"
@@ -74,12 +79,13 @@ type Member struct {
 	// Client and Admin are where the node serves clients and its admin API.
 	Client string `json:"client"`
 	Admin  string `json:"admin"`
-	// Version is what the node's program calls itself, "" while that is not known and of
-	// nodes that don't tell.
+	// Version is the version of the node's program. It is "" while unknown, and for nodes that
+	// don't report it.
 	Version string `json:"version"`
 	// Differs names the settings in which the node differs from this one.
 	Differs string `json:"differs"`
-	// Fallback is how loads and locations reach a live node whose link is down, and empty otherwise.
+	// Fallback is how loads and locations reach a live node whose link is down, and empty
+	// otherwise.
 	Fallback string `json:"fallback,omitempty"`
 }
 

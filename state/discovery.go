@@ -14,10 +14,10 @@ const (
 	SourceFailed      SourceState = "failed"      // it refused, or some of its answer is unusable
 )
 
-// SourceSummary is what a node tells its peers about one of its discovery sources.
+// SourceSummary is what a node reports to its peers about one of its discovery sources.
 type SourceSummary struct {
-	// Key is a hash of the source's spec without its settings. It is equal on all nodes that look in
-	// the same place.
+	// Key is a hash of the source's spec without its settings. It is equal on all nodes that look
+	// in the same place.
 	Key   uint64      `json:"key"`
 	State SourceState `json:"state,omitempty"`
 	// Answered is true if the node's list came from the source itself, and not from a peer.

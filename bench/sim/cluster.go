@@ -28,7 +28,7 @@ type productCluster struct {
 	// Each backend has an owner among the nodes, which is asked before a request is booked there. alone counts the decisions that were made
 	// without its answer, by nodes that have been killed since.
 	alone int
-	// busyUntil is until when nodes beat at least; see quiet.
+	// busyUntil is until when nodes tick at least; see quiet.
 	busyUntil time.Duration
 }
 
@@ -265,7 +265,7 @@ type clusterNode struct {
 	asked  []int            // nodes whose digests wait for an answer
 	busy   bool             // one is being answered
 	over   bool
-	// asleep is when the node left out its first beat, 0 while it beats.
+	// asleep is when the node left out its first tick, 0 while it ticks.
 	asleep time.Duration
 }
 
@@ -302,17 +302,17 @@ func (m *productCluster) newClusterNode(number int) (*clusterNode, error) {
 	}
 	l.node.router.SetMaxActive(s.cfg.MaxActive)
 	l.node.look(s.engines.servers)
-	s.loop.after(beatOffset(number), l.beat)
+	s.loop.after(tickOffset(number), l.tick)
 	return l, nil
 }
 
-// beatOffset lets nodes beat one after the other, as processes that were not
+// tickOffset lets nodes tick one after the other, as processes that were not
 // started at the same moment do.
-func beatOffset(number int) time.Duration {
-	return cluster.BeatEvery + time.Duration(number)*1700*time.Microsecond%cluster.BeatEvery
+func tickOffset(number int) time.Duration {
+	return cluster.TickInterval + time.Duration(number)*1700*time.Microsecond%cluster.TickInterval
 }
 
-func (l *clusterNode) beat() {
+func (l *clusterNode) tick() {
 	if l.over {
 		return
 	}
@@ -325,9 +325,9 @@ func (l *clusterNode) beat() {
 			l.step.Heartbeat(o.name)
 		}
 	})
-	l.step.Beat()
+	l.step.Tick()
 	l.settle()
-	l.many.sim.loop.after(cluster.BeatEvery, l.beat)
+	l.many.sim.loop.after(cluster.TickInterval, l.tick)
 }
 
 // settle does what is due after anything that the node has done. An event whose place is absent is not scheduled.
@@ -427,30 +427,30 @@ func (l *clusterNode) end() {
 
 func nodeName(number int) string { return fmt.Sprintf("node-%d", number) }
 
-// Recorded sessions span days, and nearly all beats of a cluster fall into times in which
-// no request starts or ends. Such beats only repeat what the peers know already, unless
+// Recorded sessions span days, and nearly all ticks of a cluster fall into times in which
+// no request starts or ends. Such ticks only repeat what the peers know already, unless
 // frames are lost or something fails. Runs without either leave them out.
 
-// beatsAfterEvent are enough for acknowledgements to go out and owners' figures to expire.
-const beatsAfterEvent = 4
+// ticksAfterEvent are enough for acknowledgements to go out and owners' figures to expire.
+const ticksAfterEvent = 4
 
-// quiet reports whether the nodes may stop beating until the next call of wake.
+// quiet reports whether the nodes may stop ticking until the next call of wake.
 func (m *productCluster) quiet() bool {
 	cfg := &m.sim.cfg
 	return m.sim.loop.now > m.busyUntil && cfg.Loss == 0 && len(cfg.Disturb) == 0
 }
 
-// wake lets all nodes beat again, each in its own rhythm: a request starts, begins or ends.
+// wake lets all nodes tick again, each in its own rhythm: a request starts, begins or ends.
 func (m *productCluster) wake() {
 	now, cfg := m.sim.loop.now, &m.sim.cfg
-	m.busyUntil = max(m.busyUntil, now+beatsAfterEvent*cluster.BeatEvery+cfg.News+4*cfg.Delay)
+	m.busyUntil = max(m.busyUntil, now+ticksAfterEvent*cluster.TickInterval+cfg.News+4*cfg.Delay)
 	m.each(func(l *clusterNode) {
 		if l.asleep == 0 {
 			return
 		}
-		skipped := (now - l.asleep).Truncate(cluster.BeatEvery) + cluster.BeatEvery
-		l.step.SkipBeats(skipped)
-		m.sim.loop.at(l.asleep+skipped, l.beat)
+		skipped := (now - l.asleep).Truncate(cluster.TickInterval) + cluster.TickInterval
+		l.step.SkipTicks(skipped)
+		m.sim.loop.at(l.asleep+skipped, l.tick)
 		l.asleep = 0
 	})
 }

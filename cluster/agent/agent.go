@@ -70,8 +70,9 @@ func (a *Agent) Sink(backend string, rank int) (*Replica, error) {
 	return m, nil
 }
 
-// SetToken replaces Config.Token for the next link. A node ends the current one when its own file changes. SetToken fails, and
-// changes nothing, unless the token has 16 to 1,024 bytes. Any goroutine may call it.
+// SetToken replaces Config.Token for the next link. A node ends the current one when its own file
+// changes. SetToken fails, and changes nothing, unless the token has 16 to 1,024 bytes. Any
+// goroutine may call it.
 func (a *Agent) SetToken(token []byte) error {
 	if len(token) < minToken || len(token) > maxToken {
 		return fmt.Errorf("a token of %d bytes: want %d to %d, as in the nodes' file", len(token), minToken, maxToken)

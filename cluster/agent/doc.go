@@ -3,9 +3,10 @@
 //
 // # Data
 //
-// An Agent has a Replica for each configured backend and rank, which a feed updates like a source of the KV index. A tier is
-// where a block lies, such as GPU or CPU memory. The Replica keeps each block with its tokens, parent and tiers, parents before
-// children. An evicted block stays as a ghost while it has children, because a newly linked node needs it to identify them.
+// An Agent has a Replica for each configured backend and rank, which a feed updates like a source
+// of the KV index. A tier is where a block lies, such as GPU or CPU memory. The Replica keeps each
+// block with its tokens, parent and tiers, parents before children. An evicted block stays as a
+// ghost while it has children, because a newly linked node needs it to identify them.
 //
 // For each block the Replica records what the engine holds and what the node was sent, and queues
 // the block while the two differ. A new stream therefore queues everything, a change that is undone
@@ -13,10 +14,11 @@
 //
 // # The stream
 //
-// An agent links with any one node, which republishes to the others. It offers its sources, and sends those that the node
-// subscribes to in numbered parts: first all blocks, then the changes. After a gap the node subscribes again. Each subscription
-// starts over under a new number, its epoch, so that acknowledgements of an earlier one are ignored. At most 256 KiB of a source
-// are unacknowledged. The node forgets the sources when the link ends.
+// An agent links with any one node, which republishes to the others. It offers its sources, and
+// sends those that the node subscribes to in numbered parts: first all blocks, then the changes.
+// After a gap the node subscribes again. Each subscription starts over under a new number, its
+// epoch, so that acknowledgements of an earlier one are ignored. At most 256 KiB of a source are
+// unacknowledged. The node forgets the sources when the link ends.
 //
 // # Concurrency
 //

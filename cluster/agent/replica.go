@@ -191,8 +191,8 @@ func (m *Replica) Remove(hashes []uint64, t kvindex.Tier) (unknown int) {
 	return unknown
 }
 
-// SetCheckpoint says whether a block is a checkpoint, as kvindex.Source.SetCheckpoint does. In a model with linear attention or a sliding
-// window, a cache hit can end only with such a block.
+// SetCheckpoint says whether a block is a checkpoint, as kvindex.Source.SetCheckpoint does. In a
+// model with linear attention or a sliding window, a cache hit can end only with such a block.
 func (m *Replica) SetCheckpoint(hash uint64, on bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -318,8 +318,8 @@ func (m *Replica) nextPart(events []byte) (part wire.Part, out []byte, ok bool) 
 	return part, events, true
 }
 
-// appendBlock appends the events for a block and for the ancestors that the node lacks. If the ancestors
-// fill the part, the block stays queued.
+// appendBlock appends the events for a block and for the ancestors that the node lacks. If the
+// ancestors fill the part, the block stays queued.
 func (m *Replica) appendBlock(events []byte, b *block) []byte {
 	base := len(events)
 	if add := b.held() &^ b.sentTiers; add != 0 || b.resend {
@@ -353,7 +353,8 @@ func (m *Replica) appendBlock(events []byte, b *block) []byte {
 	return events
 }
 
-// appendHitEnd appends whether a block is a checkpoint, if the node has the block and does not know that.
+// appendHitEnd appends whether a block is a checkpoint, if the node has the block and does not know
+// that.
 func (m *Replica) appendHitEnd(events []byte, b *block) []byte {
 	if b.sentTiers == 0 || b.hitEnd == b.sentHitEnd {
 		return events
@@ -362,7 +363,8 @@ func (m *Replica) appendHitEnd(events []byte, b *block) []byte {
 	return wire.AppendEvent(m.flush(events), &wire.Event{HitEnd: b.hitEnd, Stored: kvindex.Stored{Parent: b.hash, HasParent: true}})
 }
 
-// appendRetraction removes a block that the node knows only by hash, so that it can be sent with its tokens.
+// appendRetraction removes a block that the node knows only by hash, so that it can be sent with
+// its tokens.
 func (m *Replica) appendRetraction(events []byte, b *block) []byte {
 	if !b.resend {
 		return events
@@ -386,8 +388,8 @@ func anyTier(tiers uint8) kvindex.Tier {
 	return kvindex.GPU
 }
 
-// appendStored appends that a block is in a tier. If the node's view still differs, as for a ghost, the
-// block is queued again.
+// appendStored appends that a block is in a tier. If the node's view still differs, as for a ghost,
+// the block is queued again.
 func (m *Replica) appendStored(events []byte, b *block, t kvindex.Tier) []byte {
 	s := &m.run.Stored
 	if m.run.Removed || !m.continues(b, t) {
@@ -472,8 +474,8 @@ type block struct {
 	salt     string
 	// counts is how often it was stored in each tier and not removed.
 	counts [kvindex.Tiers]uint32
-	// sentTiers has the tiers that were sent to the node. resend means that the node has only its hash,
-	// but its tokens are now known.
+	// sentTiers has the tiers that were sent to the node. resend means that the node has only its
+	// hash, but its tokens are now known.
 	sentTiers uint8
 	resend    bool
 	// hitEnd says whether it is a checkpoint, and sentHitEnd what the node knows of that.

@@ -26,17 +26,22 @@ type Fleet interface {
 	Probe(id string)
 	// SetRole changes a learned backend's role to the one that its peer has.
 	SetRole(id string, role BackendRole) error
-	// SetRoleWaits names the members that keep the roles prefill and decode from taking effect. It is called when they change.
+	// SetRoleWaits names the members that keep the roles prefill and decode from taking effect. It
+	// is called when they change.
 	SetRoleWaits(w RoleWaits)
-	// Suspect is a hint: a peer reports the backend unhealthy, and this node sees it healthy. It is called once for each peer that begins
-	// to differ so. The fleet tests the backend more thoroughly than by its health check.
+	// Suspect is a hint: a peer reports the backend unhealthy, and this node sees it healthy. It is
+	// called once for each peer that begins to differ so. The fleet tests the backend more
+	// thoroughly than by its health check.
 	Suspect(id string)
-	// FollowCommand gives the peers' Backend.Command when that has changed, "" for none, so that a pause or an update is not taken for a stall.
+	// FollowCommand gives the peers' Backend.Command when that has changed, "" for none, so that a
+	// pause or an update is not taken for a stall.
 	FollowCommand(id, command string)
-	// FollowSettings gives a learned backend the settings of b. If they can't change in place, as a URL can't, it changes nothing and
-	// returns false. The service then removes the backend and adds it again.
+	// FollowSettings gives a learned backend the settings of b. If they can't change in place, as a
+	// URL can't, it changes nothing and returns false. The service then removes the backend and
+	// adds it again.
 	FollowSettings(b Backend) (inPlace bool, err error)
-	// ApplyFiles makes a backend what this node's files say, since no command overrules them. One that they don't list becomes a learned one.
+	// ApplyFiles makes a backend what this node's files say, since no command overrules them. One
+	// that they don't list becomes a learned one.
 	ApplyFiles(id string) error
 	// IsSameServer reports whether two backends' URLs differ only in how they are written.
 	IsSameServer(url, other string) bool
@@ -66,23 +71,29 @@ type Backend struct {
 	// PodNotReady says that the Health "draining" stands for a pod that is not ready, and not for a
 	// drain. A peer that lacks this field then still keeps requests from the pod.
 	PodNotReady bool `json:"pod_not_ready,omitempty"`
-	// Command is what the sender's control requests do to the engine: CommandRunning, CommandPaused or "".
+	// Command is what the sender's control requests do to the engine: CommandRunning, CommandPaused
+	// or "".
 	Command string `json:"command,omitempty"`
 	// Learned means that the sender got the backend from a peer.
 	Learned bool `json:"learned,omitempty"`
 	// Source is the key of the sender's discovery source that lists the backend, or 0.
 	Source uint64 `json:"source,omitempty"`
-	// Instance tells engines under one ID apart, such as by a pod's UID. It may be empty.
+	// Instance distinguishes engines that have the same ID, such as by a pod's UID. It may be
+	// empty.
 	Instance string `json:"instance,omitempty"`
-	// GuardedModels are the models that the sender gets from the backend by a key or a certificate, which peers don't learn.
-	// IsGuarded is true for such a backend even before it has listed its models.
+	// GuardedModels are the models that the sender gets from the backend by a key or a certificate,
+	// which peers don't learn. IsGuarded is true for such a backend even before it has listed its
+	// models.
 	GuardedModels []string `json:"guarded_models,omitempty"`
 	IsGuarded     bool     `json:"guarded,omitempty"`
-	// IsAdded says that the sender has the backend from an operator's command, and not from its files. The service sets it.
+	// IsAdded says that the sender has the backend from an operator's command, and not from its
+	// files. The service sets it.
 	IsAdded bool `json:"added,omitempty"`
-	// OverrulesFiles is set in the command to add a backend that files list already. The service sets it.
+	// OverrulesFiles is set in the command to add a backend that files list already. The service
+	// sets it.
 	OverrulesFiles bool `json:"overrules,omitempty"`
-	// KeptFrom is set for a learned backend that the sender keeps although its source is gone. The service sets it, not the fleet.
+	// KeptFrom is set for a learned backend that the sender keeps although its source is gone. The
+	// service sets it, not the fleet.
 	KeptFrom ListOrigin `json:"kept_from,omitzero"`
 }
 
@@ -117,11 +128,13 @@ type BackendRole struct {
 
 func (r BackendRole) name() string { return cmp.Or(r.Role, "both") }
 
-// RoleWaits names, by backend, the live members that have another role for it, and so keep its role from taking effect. They would send
-// whole requests to prefill engines, which look idle to them while the other members keep such requests away.
+// RoleWaits names, by backend, the live members that have another role for it, and so keep its role
+// from taking effect. They would send whole requests to prefill engines, which look idle to them
+// while the other members keep such requests away.
 type RoleWaits map[string][]string
 
-// settings returns b without the sender's view of it. Every field that is not named here counts as a setting.
+// settings returns b without the sender's view of it. Every field that is not named here counts as
+// a setting.
 func (b Backend) settings() Backend {
 	b.Health = ""
 	b.PodNotReady = false

@@ -47,22 +47,25 @@ func (fs *Service) EndRemoval(id string) {
 	}
 }
 
-// EndAddition publishes that the nodes' own settings have taken over a backend that an operator added, so that later nodes
-// no longer add it. Running nodes keep it while any node lists it. It does nothing for another backend.
+// EndAddition publishes that the nodes' own settings have taken over a backend that an operator
+// added, so that later nodes no longer add it. Running nodes keep it while any node lists it. It
+// does nothing for another backend.
 func (fs *Service) EndAddition(id string) {
 	if fact := fs.orders.changes()[id]; fact.Value != 0 && fact.Text != "" {
 		fs.orders.endChange(fact)
 	}
 }
 
-// RemovalEnded reports whether the last change to a backend was EndRemoval or EndAddition, on any node.
+// RemovalEnded reports whether the last change to a backend was EndRemoval or EndAddition, on any
+// node.
 func (fs *Service) RemovalEnded(id string) bool {
 	fs.orders.mu.Lock()
 	defer fs.orders.mu.Unlock()
 	return cancelsChange(fs.orders.fleet[id])
 }
 
-// SetListed sets the backends that this node's flags and files list, whether a command has removed them or not.
+// SetListed sets the backends that this node's flags and files list, whether a command has removed
+// them or not.
 func (fs *Service) SetListed(list []Backend) {
 	listed := make(map[string]Backend, len(list))
 	for _, b := range list {
@@ -81,7 +84,8 @@ func (fs *Service) inFiles(id string) (b Backend, isListed bool) {
 	return b, isListed
 }
 
-// neverListed is the Text of a removal whose backend came from a command alone. The files agree with such a removal from the start.
+// neverListed is the Text of a removal whose backend came from a command alone. The files agree
+// with such a removal from the start.
 const neverListed = "never listed"
 
 // addedBy returns the backend that a fact adds.
@@ -95,13 +99,14 @@ func (fs *Service) isInAnyFiles(id string) bool {
 	return isListed || slices.ContainsFunc(fs.liveRosters(), func(r liveRoster) bool { return r.lists(id) })
 }
 
-// lists reports whether the roster's node has a backend from its files or its discovery, even if a command has removed it.
+// lists reports whether the roster's node has a backend from its files or its discovery, even if a
+// command has removed it.
 func (r *liveRoster) lists(id string) bool {
 	return slices.Contains(r.removed, id) || slices.ContainsFunc(r.backends, func(b Backend) bool { return b.ID == id && !b.Learned && !b.IsAdded })
 }
 
-// filesAgree reports whether this node's files list the backend that a fact adds. The URL is enough, unless the command was given to
-// overrule the files' settings.
+// filesAgree reports whether this node's files list the backend that a fact adds. The URL is
+// enough, unless the command was given to overrule the files' settings.
 func (fs *Service) filesAgree(fact member.Fact) bool {
 	added, isAddition := addedBy(fact)
 	listed, isListed := fs.inFiles(fact.Subject)
@@ -126,7 +131,8 @@ func (fs *Service) leaveToFiles(id string) {
 	delete(fs.added, id)
 }
 
-// removedFromFiles returns the backends that this node's files list and a command has removed, sorted.
+// removedFromFiles returns the backends that this node's files list and a command has removed,
+// sorted.
 func (fs *Service) removedFromFiles() (ids []string) {
 	for id, fact := range fs.orders.changes() {
 		if _, isListed := fs.inFiles(id); isListed && fact.Value == 0 {
@@ -137,7 +143,8 @@ func (fs *Service) removedFromFiles() (ids []string) {
 	return ids
 }
 
-// endCommands ends the commands with which the files agree. A starting node ends none, since its peers may lack its roster.
+// endCommands ends the commands with which the files agree. A starting node ends none, since its
+// peers may lack its roster.
 func (fs *Service) endCommands() {
 	changes := fs.orders.changes()
 	maps.DeleteFunc(fs.removals, func(id string, r *removal) bool { return changes[id].Version != r.version })
@@ -157,15 +164,18 @@ func (fs *Service) endCommands() {
 // removal is what a node has seen of the files that list a removed backend.
 type removal struct {
 	version uint64 // of its fact
-	// listers has the other backends of each node that has listed it, and is not known to have stopped.
+	// listers has the other backends of each node that has listed it, and is not known to have
+	// stopped.
 	listers   map[string][]Backend
 	wasListed bool
-	// present are the nodes that were live when this node heard of the removal. None of them is another's successor.
+	// present are the nodes that were live when this node learned of the removal. None of them is
+	// another's successor.
 	present map[string]bool
 }
 
-// isRemovalOver reports whether all files that listed a removed backend have stopped. A node that is down may return with its file, so
-// it counts until it is back, or a node with a new name lists one of its other backends.
+// isRemovalOver reports whether all files that listed a removed backend have stopped. A node that
+// is down may return with its file, so it counts until it is back, or a node with a new name lists
+// one of its other backends.
 func (fs *Service) isRemovalOver(fact member.Fact, rosters []liveRoster) bool {
 	id := fact.Subject
 	if fact.Text == neverListed {
@@ -220,8 +230,9 @@ func (r *liveRoster) hasReadItsFiles() bool {
 
 func (r *liveRoster) listsToo(b Backend) bool { return !b.Learned && r.lists(b.ID) }
 
-// awaitsLister reports whether a node that learns no backends keeps one that no live peer lists. Such a node has a learned backend only
-// from a command that a peer's file has ended. It keeps that while the peer is down, as during a rollout.
+// awaitsLister reports whether a node that learns no backends keeps one that no live peer lists.
+// Such a node has a learned backend only from a command that a peer's file has ended. It keeps that
+// while the peer is down, as during a rollout.
 func (fs *Service) awaitsLister(id string) bool {
 	rosters := fs.liveRosters()
 	if i := slices.IndexFunc(rosters, func(r liveRoster) bool { return r.lists(id) }); i >= 0 {
@@ -236,12 +247,13 @@ func (fs *Service) awaitsLister(id string) bool {
 	return false
 }
 
-// cancelsChange reports whether a fact only cancels an operator's earlier removal (Service.EndRemoval) or addition (Service.EndAddition).
-// It has the form of an addition without a description, for which no release of KVCA adds a backend.
+// cancelsChange reports whether a fact only cancels an operator's earlier removal
+// (Service.EndRemoval) or addition (Service.EndAddition). It has the form of an addition without a
+// description, for which no release of KVCA adds a backend.
 func cancelsChange(fact member.Fact) bool { return fact.Value != 0 && fact.Text == "" }
 
-// applyChanges applies each addition and removal by operators once, so later local changes are kept. applied has the fact that was last
-// applied for each backend, and is updated here.
+// applyChanges applies each addition and removal by operators once, so later local changes are
+// kept. applied has the fact that was last applied for each backend, and is updated here.
 func (fs *Service) applyChanges(applied map[string]member.Fact) {
 	present := make(map[string]Backend)
 	for _, b := range fs.sent.Backends {
@@ -252,8 +264,8 @@ func (fs *Service) applyChanges(applied map[string]member.Fact) {
 	maps.DeleteFunc(fs.added, func(id string, _ bool) bool { _, known := changes[id]; return !known })
 	for id, fact := range changes {
 		b, there := present[id]
-		// A backend with a Source comes from this node's service discovery. A starting node may discover it after it has applied the
-		// removal, so the removal applies again.
+		// A backend with a Source comes from this node's service discovery. A starting node may
+		// discover it after it has applied the removal, so the removal applies again.
 		rediscovered := fact.Value == 0 && b.Source != 0
 		if last := applied[id]; last.Version == fact.Version && last.Origin == fact.Origin && !rediscovered {
 			continue
@@ -282,7 +294,8 @@ func (fs *Service) applyChanges(applied map[string]member.Fact) {
 	}
 }
 
-// applyRemoval uses Fleet.Drop, which takes away a backend of any origin, also one from this node's own configuration.
+// applyRemoval uses Fleet.Drop, which takes away a backend of any origin, also one from this node's
+// own configuration.
 func (fs *Service) applyRemoval(b Backend) {
 	fs.host.Logger.Warn("backend removed or replaced through a node's admin API", "backend", b.ID, "url", b.URL)
 	if err := fs.cfg.Fleet.Drop(b.ID); err != nil {
@@ -305,8 +318,8 @@ func (fs *Service) applyAddition(id, text string) {
 	}
 }
 
-// backendDiffers reports whether the backend that a fact's text describes differs from the local one with its id. If so, this node missed a
-// removal in between.
+// backendDiffers reports whether the backend that a fact's text describes differs from the local
+// one with its id. If so, this node missed a removal in between.
 func backendDiffers(b *Backend, text string) bool {
 	var added Backend
 	if json.Unmarshal([]byte(text), &added) != nil {

@@ -8,7 +8,8 @@ import (
 	"kvca/state/ring"
 )
 
-// appliedDrain is a drain or its end. A backend that has replaced another, as for a new URL, must be drained again.
+// appliedDrain is a drain or its end. A backend that has replaced another, as for a new URL, must
+// be drained again.
 type appliedDrain struct {
 	on      bool
 	backend cluster.BackendRef
@@ -20,7 +21,8 @@ type appliedDrain struct {
 func (fs *Service) applyDrains(given map[string]Backend) {
 	ordered, drains := fs.orders.drains(), make(map[string]appliedDrain)
 	for _, b := range fs.cfg.Fleet.Backends() {
-		// An order is an operator's latest command for the backend: its Value is 1 to drain, and 0 to undrain.
+		// An order is an operator's latest command for the backend: its Value is 1 to drain, and 0
+		// to undrain.
 		order, hasOrder := ordered[b.ID]
 		theirs := given[b.ID]
 		on := order.Value != 0 || b.Learned && theirs.IsDraining()
@@ -45,8 +47,8 @@ func (fs *Service) routesTo(id string) bool {
 	return slices.ContainsFunc(fs.cfg.Fleet.Backends(), func(b Backend) bool { return b.ID == id })
 }
 
-// applyRosters adds, changes, drains and removes learned backends, and probes those whose health a peer
-// reports differently.
+// applyRosters adds, changes, drains and removes learned backends, and probes those whose health a
+// peer reports differently.
 func (fs *Service) applyRosters() {
 	given, health := fs.readRosters()
 	fs.followSettings(given)
@@ -85,8 +87,9 @@ func (fs *Service) followReadiness(own *Backend, theirs Backend) {
 	}
 }
 
-// readRosters returns the backends that live peers have configured or that are kept from departed ones, and their health at the peers.
-// One of given is draining only if it is on all the peers that have it configured. readRosters also updates the lists that are kept.
+// readRosters returns the backends that live peers have configured or that are kept from departed
+// ones, and their health at the peers. One of given is draining only if it is on all the peers that
+// have it configured. readRosters also updates the lists that are kept.
 func (fs *Service) readRosters() (given map[string]Backend, health map[string]string) {
 	given, health = make(map[string]Backend), make(map[string]string)
 	rosters := fs.liveRosters()
@@ -134,7 +137,8 @@ func (fs *Service) followCommands(own []Backend) {
 // dispute is a peer's report that a backend is unhealthy, which this node sees healthy.
 type dispute struct{ peer, backend string }
 
-// suspectDisputed has the fleet test the backends with a new dispute. own lists this node's backends.
+// suspectDisputed has the fleet test the backends with a new dispute. own lists this node's
+// backends.
 func (fs *Service) suspectDisputed(own []Backend) {
 	healthy := make(map[string]bool, len(own))
 	for _, b := range own {
@@ -156,8 +160,9 @@ func (fs *Service) suspectDisputed(own []Backend) {
 	fs.disputes = disputes
 }
 
-// followSettings brings the learned backends up to date with the live peers that list them. While those disagree, as during a rollout, a
-// backend keeps its settings until no peer has them any more. One that no live peer lists follows the list that is kept.
+// followSettings brings the learned backends up to date with the live peers that list them. While
+// those disagree, as during a rollout, a backend keeps its settings until no peer has them any
+// more. One that no live peer lists follows the list that is kept.
 func (fs *Service) followSettings(given map[string]Backend) {
 	outdated := make(map[string]Backend)
 	for _, b := range fs.cfg.Fleet.Backends() {
@@ -185,7 +190,8 @@ func (fs *Service) followSettings(given map[string]Backend) {
 		}
 	}
 	for id, theirs := range changes {
-		// A change that the fleet could not take is found again in every pass, and is tried only in the first.
+		// A change that the fleet could not take is found again in every pass, and is tried only in
+		// the first.
 		if !sameSettings(fs.lastChanges[id], theirs) {
 			theirs.Health = given[id].Health
 			theirs.PodNotReady = given[id].PodNotReady
@@ -229,7 +235,8 @@ func (fs *Service) addLearned(b Backend) {
 	}
 }
 
-// removeLearned uses Fleet.Remove, which only takes a learned backend away. An operator's removal needs Fleet.Drop: see applyRemoval.
+// removeLearned uses Fleet.Remove, which only takes a learned backend away. An operator's removal
+// needs Fleet.Drop: see applyRemoval.
 func (fs *Service) removeLearned(id string) {
 	if err := fs.cfg.Fleet.Remove(id); err != nil {
 		fs.host.Logger.Warn("cannot remove a learned backend", "backend", id, "error", err)
@@ -242,7 +249,8 @@ type peerRole struct {
 	role BackendRole
 }
 
-// applyRoles gives learned backends their peers' roles, and tells the fleet which members disagree.
+// applyRoles gives learned backends their peers' roles, and reports to the fleet which members
+// disagree.
 func (fs *Service) applyRoles() {
 	own := fs.cfg.Fleet.Backends()
 	others, confirmed := fs.compareRoles(own)
@@ -266,7 +274,8 @@ func (fs *Service) applyRoles() {
 	}
 }
 
-// compareRoles returns, by backend, what the live members have configured differently, and whether any has the same.
+// compareRoles returns, by backend, what the live members have configured differently, and whether
+// any has the same.
 func (fs *Service) compareRoles(own []Backend) (others map[string][]peerRole, confirmed map[string]bool) {
 	here := make(map[string]BackendRole, len(own))
 	for _, b := range own {

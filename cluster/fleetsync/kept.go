@@ -13,16 +13,21 @@ import (
 	"kvca/state"
 )
 
-// lists decides which learned backends stay when the node that has listed them is gone, or does not know its backends yet.
+// lists decides which learned backends stay when the node that has listed them is gone, or does not
+// know its backends yet.
 //
 // Say gw-1 lists a and b, and gw-2 has learned them:
 //
-//   - gw-1 dies. gw-2 keeps its list, and marks a and b in its own roster as kept from gw-1. A new gw-3 learns them from there.
-//   - gw-1 starts again, and its discovery fails, or none of the engines that it lists works. That withdraws nothing: a and b stay.
+//   - gw-1 dies. gw-2 keeps its list, and marks a and b in its own roster as kept from gw-1. A new
+//     gw-3 learns them from there.
+//   - gw-1 starts again, and its discovery fails, or none of the engines that it lists works. That
+//     withdraws nothing: a and b stay.
 //   - Any live node lists a and c. It describes the same fleet, so the kept list ends and b goes.
-//   - A live node lists only d. It may have other engines altogether, so a and b stay, and status says that they have no live source.
+//   - A live node lists only d. It may have other engines altogether, so a and b stay, and status
+//     says that they have no live source.
 //
-// Nodes may keep different versions of a list, as after a partition. The one whose node was heard last wins everywhere.
+// Nodes may keep different versions of a list, as after a partition. Every node uses the version
+// whose node was seen most recently.
 type lists struct {
 	now  func() time.Duration
 	live []backendList // of the live peers, at the last pass
@@ -33,12 +38,14 @@ type lists struct {
 
 // ListOrigin names a list of backends whose node is gone.
 type ListOrigin struct {
-	// Node has listed the backends. Source is the key of its discovery source, or 0 for its settings.
+	// Node has listed the backends. Source is the key of its discovery source, or 0 for its
+	// settings.
 	Node   string `json:"node"`
 	Source uint64 `json:"source,omitempty"`
-	// HeardAt is when the node was last heard, in Unix milliseconds.
+	// HeardAt is when the node was last seen, in Unix milliseconds.
 	HeardAt int64 `json:"heard_at"`
-	// IsUnproven says that the node was still starting, or that none of its engines had worked. Such a list replaces only its like.
+	// IsUnproven says that the node was still starting, or that none of its engines had worked.
+	// Such a list replaces only its like.
 	IsUnproven bool `json:"unproven,omitempty"`
 }
 
@@ -49,17 +56,19 @@ type backendList struct {
 	peer     *cluster.Peer // nil unless the list is a live peer's
 }
 
-// maxKeptLists bounds the kept lists. wire.MaxRoster bounds their backends together. The oldest lists go first.
+// maxKeptLists bounds the kept lists. wire.MaxRoster bounds their backends together. The oldest
+// lists go first.
 const maxKeptLists = 1024
 
-// isListed reports whether a roster has a backend from its node's settings or discovery. Every node has one that an operator has added,
-// so that says nothing of the node's own list. changes are the operators' additions and removals.
+// isListed reports whether a roster has a backend from its node's settings or discovery. Every node
+// has one that an operator has added, so that says nothing of the node's own list. changes are the
+// operators' additions and removals.
 func isListed(b *Backend, changes map[string]member.Fact) bool {
 	return !b.Learned && !b.IsAdded && changes[b.ID].Text == ""
 }
 
-// knowsItsBackends reports whether a node has a listed backend that is not down. A node that lists none knows that once a discovery
-// source has answered, as when the engines are scaled to zero.
+// knowsItsBackends reports whether a node has a listed backend that is not down. A node that lists
+// none knows that once a discovery source has answered, as when the engines are scaled to zero.
 func knowsItsBackends(backends []Backend, sources []state.SourceSummary, changes map[string]member.Fact) bool {
 	listsAny := false
 	for i := range backends {
@@ -91,7 +100,8 @@ func groupBackends(backends []Backend, originOf func(*Backend) ListOrigin) (list
 	return lists
 }
 
-// ownLists returns the lists that the roster's node has from its settings and its discovery sources.
+// ownLists returns the lists that the roster's node has from its settings and its discovery
+// sources.
 func (r *liveRoster) ownLists(changes map[string]member.Fact) []backendList {
 	lists := groupBackends(r.backends, func(b *Backend) ListOrigin {
 		if !isListed(b, changes) {
@@ -162,7 +172,7 @@ func keepLists(candidates []backendList, known *knownLists) (kept []backendList)
 	return kept
 }
 
-// knownLists sums up the lists that count, to tell whether they replace a further one.
+// knownLists summarizes the valid lists, to decide whether they replace another list.
 type knownLists struct {
 	backends map[string]bool
 	lists    map[ListOrigin]bool // without HeardAt
@@ -189,7 +199,8 @@ func (k *knownLists) addNode(r *liveRoster, lists []backendList, changes map[str
 	}
 }
 
-// addList skips the backends that an operator has ever added. A running node keeps such a backend as its own, even if it lists no other.
+// addList skips the backends that an operator has ever added. A running node keeps such a backend
+// as its own, even if it lists no other.
 func (k *knownLists) addList(list *backendList, changes map[string]member.Fact) {
 	k.lists[ListOrigin{Node: list.Node, Source: list.Source}] = true
 	if list.Source != 0 {
@@ -202,7 +213,8 @@ func (k *knownLists) addList(list *backendList, changes map[string]member.Fact) 
 	}
 }
 
-// replaces reports whether a known list describes the same engines as this one, or the list's own node has given it up.
+// replaces reports whether a known list describes the same engines as this one, or the list's own
+// node has given it up.
 func (k *knownLists) replaces(list *backendList) bool {
 	sources, isLive := k.sourcesOf[list.Node]
 	isGivenUp := isLive && !slices.ContainsFunc(sources, func(s state.SourceSummary) bool { return s.Key == list.Source })
@@ -210,7 +222,8 @@ func (k *knownLists) replaces(list *backendList) bool {
 		slices.ContainsFunc(list.backends, func(b *Backend) bool { return k.backends[b.ID] })
 }
 
-// addKept adds the kept backends to those that live peers list. Only an operator's drain holds for them, since no source could end another.
+// addKept adds the kept backends to those that live peers list. Only an operator's drain holds for
+// them, since no source could end another.
 func (l *lists) addKept(given map[string]Backend, drains map[string]member.Fact) {
 	for _, list := range l.kept {
 		for _, listed := range list.backends {
@@ -246,7 +259,7 @@ func markKept(own []Backend, kept []backendList) {
 
 // UnlistedBackends are learned backends that no live node lists.
 type UnlistedBackends struct {
-	// Node has listed them last. Since is when it was last heard.
+	// Node is the last node that listed them. Since is when that node was last seen.
 	Node  string
 	Since time.Time
 	// IDs are sorted.

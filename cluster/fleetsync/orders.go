@@ -9,8 +9,8 @@ import (
 	"kvca/state"
 )
 
-// orders holds the operators' latest changes to each backend. Each is a member.Fact, whose Subject is the backend's id. A drain has the
-// Value 1, and its end 0. The others are:
+// orders holds the operators' latest changes to each backend. Each is a member.Fact, whose Subject
+// is the backend's id. A drain has the Value 1, and its end 0. The others are:
 //
 //	Value 0               remove the backend
 //	Value 1 with Text     add the backend that Text describes in JSON
@@ -51,7 +51,8 @@ func (f *orders) publishDrain(id string, on bool) {
 	state.Wake(f.changed)
 }
 
-// catchUp takes the operators' changes that the membership has merged, and has yet to pass to apply.
+// catchUp takes the operators' changes that the membership has merged, and has yet to pass to
+// apply.
 func (f *orders) catchUp() {
 	merged := f.host.Facts()
 	f.mu.Lock()
@@ -64,8 +65,9 @@ func (f *orders) catchUp() {
 	}
 }
 
-// publishFleetChange publishes that an operator added or removed a backend. text describes an added backend in JSON. An addition without
-// text adds nothing, and only cancels a removal. Adding also clears a drain.
+// publishFleetChange publishes that an operator added or removed a backend. text describes an added
+// backend in JSON. An addition without text adds nothing, and only cancels a removal. Adding also
+// clears a drain.
 func (f *orders) publishFleetChange(id, text string, added bool) {
 	f.mu.Lock()
 	fact := member.Fact{Kind: member.Fleet, Subject: id, Version: f.fleet[id].Version + 1, Origin: f.host.Node, Text: text}
@@ -81,7 +83,8 @@ func (f *orders) publishFleetChange(id, text string, added bool) {
 	}
 }
 
-// endChange cancels an addition or a removal, unless a later one has come. The end of a removal also clears a drain.
+// endChange cancels an addition or a removal, unless a later one has come. The end of a removal
+// also clears a drain.
 func (f *orders) endChange(change member.Fact) {
 	id := change.Subject
 	f.mu.Lock()

@@ -28,9 +28,11 @@ type rosterFrame struct {
 	Last  bool `json:"last,omitempty"`
 	// Ready is the sender's readiness.
 	Ready bool `json:"ready,omitempty"`
-	// Syncing says that it is ready only because its time ran out, and still lacks the cluster's map.
+	// Syncing says that it is ready only because its time ran out, and still lacks the cluster's
+	// map.
 	Syncing bool `json:"syncing,omitempty"`
-	// Undecided says that the sender does not know its own backends yet, so that its list withdraws none.
+	// Undecided says that the sender does not know its own backends yet, so that its list withdraws
+	// none.
 	Undecided bool `json:"undecided,omitempty"`
 
 	Version  string            `json:"version,omitempty"`
@@ -40,7 +42,8 @@ type rosterFrame struct {
 	Sources []state.SourceSummary `json:"sources,omitempty"`
 	// MoreSettings are in the last part only.
 	MoreSettings map[string]string `json:"more_settings,omitempty"`
-	// Removed are the backends that the sender's files list and a command has removed, in the last part only.
+	// Removed are the backends that the sender's files list and a command has removed, in the last
+	// part only.
 	Removed []string `json:"removed,omitzero"`
 }
 
@@ -163,7 +166,8 @@ func (r *rosterFrame) sendTo(p *cluster.Peer) bool {
 	return true
 }
 
-// handleRoster collects a part of a peer's roster, skipping invalid backends. It passes a whole one on to the core.
+// handleRoster collects a part of a peer's roster, skipping invalid backends. It passes a whole one
+// on to the core.
 func (fs *Service) handleRoster(p *cluster.Peer, kind byte, body []byte) {
 	var f rosterFrame
 	if err := json.Unmarshal(body, &f); err != nil {

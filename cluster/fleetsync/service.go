@@ -31,7 +31,8 @@ type Config struct {
 	SaveDrains func(map[string]member.Fact)
 }
 
-// Service keeps the local backends in step with the peers'. Its exported methods are safe for concurrent use.
+// Service keeps the local backends in step with the peers'. Its exported methods are safe for
+// concurrent use.
 type Service struct {
 	Settings *Settings
 
@@ -41,7 +42,8 @@ type Service struct {
 	orders  orders
 	sources localSources
 	changed chan struct{} // wakes syncLoop
-	// passWanted asks syncLoop for a pass at once. The loop closes the channel that it gets when the pass is over.
+	// passWanted asks syncLoop for a pass at once. The loop closes the channel that it gets when
+	// the pass is over.
 	passWanted chan chan struct{}
 	// listed is what SetListed has set, by id.
 	listed        atomic.Pointer[map[string]Backend]
@@ -138,7 +140,8 @@ func (fs *Service) syncLoop(ctx context.Context) {
 	}
 }
 
-// saveDrains leaves out the undrains of backends that are gone, since pods get new names all the time.
+// saveDrains leaves out the undrains of backends that are gone, since pods get new names all the
+// time.
 func (fs *Service) saveDrains() {
 	if fs.cfg.SaveDrains == nil {
 		return
@@ -151,8 +154,8 @@ func (fs *Service) saveDrains() {
 	fs.cfg.SaveDrains(facts)
 }
 
-// ApplyPeers returns when the fleet follows all that has come from peers so far: backends, drains, additions and removals. It also
-// returns when ctx ends. The cluster must be running.
+// ApplyPeers returns when the fleet follows all that has come from peers so far: backends, drains,
+// additions and removals. It also returns when ctx ends. The cluster must be running.
 func (fs *Service) ApplyPeers(ctx context.Context) {
 	done := make(chan struct{})
 	select {
@@ -194,7 +197,8 @@ func (fs *Service) addStatus(status *state.ClusterStatus) {
 	}
 }
 
-// Unlisted returns the learned backends that have no live source, sorted by the node that has listed them. The caller must not change them.
+// Unlisted returns the learned backends that have no live source, sorted by the node that has
+// listed them. The caller must not change them.
 func (fs *Service) Unlisted() []UnlistedBackends {
 	if list := fs.lists.unlisted.Load(); list != nil {
 		return *list
@@ -218,8 +222,8 @@ type localSources struct {
 	keys      map[string]uint64 // each discovered backend's source, by ID
 }
 
-// PublishSources tells the peers this node's discovery sources, and each backend's source key by ID.
-// The caller must not change the arguments afterwards.
+// PublishSources sends the peers this node's discovery sources, and each backend's source key by
+// ID. The caller must not change the arguments afterwards.
 func (fs *Service) PublishSources(sources []state.SourceSummary, keys map[string]uint64) {
 	sources = boundSources(sources)
 	s := &fs.sources
@@ -233,8 +237,8 @@ func (fs *Service) PublishSources(sources []state.SourceSummary, keys map[string
 	fs.FleetChanged()
 }
 
-// readBackends returns the fleet's backends with each one's Source set, and the sources. It reads the sources first, so that a source
-// which has answered comes with its backends.
+// readBackends returns the fleet's backends with each one's Source set, and the sources. It reads
+// the sources first, so that a source which has answered comes with its backends.
 func (s *localSources) readBackends(fleet Fleet) ([]Backend, []state.SourceSummary) {
 	s.mu.Lock()
 	summaries, keys := s.summaries, s.keys
@@ -250,7 +254,8 @@ func sameSource(a, b state.SourceSummary) bool {
 	return a.Key == b.Key && a.State == b.State && a.Answered == b.Answered && slices.Equal(a.Models, b.Models)
 }
 
-// boundSources returns as much of sources as a roster carries. Each gets an equal share of the bytes.
+// boundSources returns as much of sources as a roster carries. Each gets an equal share of the
+// bytes.
 func boundSources(sources []state.SourceSummary) []state.SourceSummary {
 	sources = slices.Clone(sources[:min(len(sources), maxRosterSources)])
 	for i, s := range sources {
@@ -274,8 +279,8 @@ type PeerFleet struct {
 	Sources []state.SourceSummary
 }
 
-// PeerFleets returns the fleets of the live peers, sorted by node. complete is false while this node
-// is still looking for its first peers, or some peer has not sent its fleet.
+// PeerFleets returns the fleets of the live peers, sorted by node. complete is false while this
+// node is still looking for its first peers, or some peer has not sent its fleet.
 func (fs *Service) PeerFleets() (fleets []PeerFleet, complete bool) {
 	joined := fs.host.HasJoined()
 	live := fs.host.ActiveMembers()
@@ -288,7 +293,7 @@ func (fs *Service) PeerFleets() (fleets []PeerFleet, complete bool) {
 	return fleets, joined && len(fleets) == len(live)
 }
 
-// SetLacksBackends tells the peers whether this node is not ready for lack of backends.
+// SetLacksBackends reports to the peers whether this node is not ready for lack of backends.
 func (fs *Service) SetLacksBackends(lacks bool) {
 	if fs.lacksBackends.Swap(lacks) != lacks {
 		fs.FleetChanged()

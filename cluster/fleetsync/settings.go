@@ -18,8 +18,9 @@ import (
 // KeysSetting is the name in Config.Settings that a node has while it checks API keys.
 const KeysSetting = "keys-file"
 
-// Settings finds the settings in which nodes differ, and picks the node whose value the others follow. They travel in the roster. A digest
-// of them is also gossiped, and so reaches nodes without a link. It is safe for concurrent use.
+// Settings finds the settings in which nodes differ, and picks the node whose value the others
+// follow. They travel in the roster. A digest of them is also gossiped, and so reaches nodes
+// without a link. It is safe for concurrent use.
 type Settings struct {
 	host    *cluster.Host
 	peerOf  func(*cluster.Peer) *peerState
@@ -32,8 +33,9 @@ type Settings struct {
 	changeCount  uint64            // of settings, since the start
 }
 
-// SetSettings replaces Config.Settings, and tells the peers if they have changed. Changes are numbered from
-// cluster.Config.Boot on, so the next run needs a Boot above those numbers, such as its start in nanoseconds.
+// SetSettings replaces Config.Settings, and notifies the peers if they have changed. Changes are
+// numbered from cluster.Config.Boot on, so the next run needs a Boot above those numbers, such as
+// its start in nanoseconds.
 func (s *Settings) SetSettings(settings map[string]string) {
 	if s.replaceSettings(settings) {
 		s.publish()
@@ -52,8 +54,9 @@ func (s *Settings) replaceSettings(settings map[string]string) (changed bool) {
 	return true
 }
 
-// SetMoreSettings sets further values that should be equal on all nodes. Unlike Config.Settings, each is compared only
-// with peers that have one of its name, so that a new version may add some. The caller must not change the map afterwards.
+// SetMoreSettings sets further values that should be equal on all nodes. Unlike Config.Settings,
+// each is compared only with peers that have one of its name, so that a new version may add some.
+// The caller must not change the map afterwards.
 func (s *Settings) SetMoreSettings(settings map[string]string) {
 	s.mu.Lock()
 	changed := !maps.Equal(settings, s.moreSettings)
@@ -67,7 +70,8 @@ func (s *Settings) SetMoreSettings(settings map[string]string) {
 // hiddenMark stands before the part of a value that status does not show.
 const hiddenMark = "\x00"
 
-// HiddenValue returns a value for SetMoreSettings whose digest only peers get. Status has the part that is shown, which may be "".
+// HiddenValue returns a value for SetMoreSettings whose digest only peers get. Status has the part
+// that is shown, which may be "".
 func HiddenValue(shown, digest string) string { return shown + hiddenMark + digest }
 
 // own returns this node's settings, which the caller must not change.
@@ -139,7 +143,8 @@ func (s *Settings) differences(p *cluster.Peer) (list []difference) {
 	return list
 }
 
-// DifferingSettings returns, for each linked peer that has any, the names of the settings that differ from this node's.
+// DifferingSettings returns, for each linked peer that has any, the names of the settings that
+// differ from this node's.
 func (s *Settings) DifferingSettings() map[string][]string {
 	names := make(map[string][]string)
 	for _, p := range s.host.Peers() {
@@ -157,9 +162,9 @@ func (s *Settings) DifferingSettings() map[string][]string {
 // its cluster's settings, as before it has learned them. Its value is "".
 const AwaitsSettings = "awaits settings"
 
-// LeadingSetting returns the peer whose value of one of Config.Settings all nodes should use, and that value, which is "" if it is
-// unset. peer is "" if this node leads. The node that has run longest leads, so that a newcomer changes nothing. A node with
-// AwaitsSettings comes last.
+// LeadingSetting returns the peer whose value of one of Config.Settings all nodes should use, and
+// that value, which is "" if it is unset. peer is "" if this node leads. The node that has run
+// longest leads, so that a newcomer changes nothing. A node with AwaitsSettings comes last.
 func (s *Settings) LeadingSetting(name string) (peer, value string) {
 	leader := settingHolder{name: s.host.Node, boot: s.host.Boot}
 	_, more := s.own()
@@ -202,7 +207,8 @@ func (s *Settings) applyDigest(fact member.Fact) {
 	}
 }
 
-// describe says for status in what a node's settings differ. Without a link, only their digest is known.
+// describe says for status in what a node's settings differ. Without a link, only their digest is
+// known.
 func (s *Settings) describe(node string) (list []string) {
 	hasSettings := false
 	if p := s.host.Peer(node); p != nil {
@@ -229,8 +235,8 @@ func (s *Settings) DiffersIn(p *cluster.Peer, setting string) bool {
 	return reported && there != more[setting]
 }
 
-// AllPeersHave reports whether each linked peer has reported that value for a setting of SetMoreSettings. A peer whose
-// roster has not come yet does not count.
+// AllPeersHave reports whether each linked peer has reported that value for a setting of
+// SetMoreSettings. A peer whose roster has not come yet does not count.
 func (s *Settings) AllPeersHave(setting, value string) bool {
 	return !slices.ContainsFunc(s.host.Peers(), func(p *cluster.Peer) bool {
 		r := s.peerOf(p).last.Load()

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// Facts of one version are ordered by their values, so only a change and its reversal show that versions count.
+// Facts of one version are ordered by their values, so only a change and its reversal show that
+// versions count.
 func TestSettingsAgreeAfterAChangeAndItsReversal(t *testing.T) {
 	inBubble(t, 12, func(w *world) {
 		w.start(2, 1, func(c *Config) { c.Settings = map[string]string{"policy": "cost"} })

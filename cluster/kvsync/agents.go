@@ -135,8 +135,8 @@ func (x *Service) addAgentOffer(al *agentLink, backend string, received *wire.So
 	x.updateOffer(o, received)
 }
 
-// deferAgentOffer keeps a refused offer in case the credential changes, because the agent sends it only
-// once.
+// deferAgentOffer keeps a refused offer in case the credential changes, because the agent sends it
+// only once.
 func (x *Service) deferAgentOffer(al *agentLink, backend string, received wire.SourceOffer) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -185,7 +185,8 @@ func (x *Service) handleAgentPart(al *agentLink, r *wire.Reader) {
 		x.countDropped(al, dropUnwanted, errors.New("it reports a backend that this node already reads, or does not know"))
 		return
 	}
-	// applyPart returns true when a full copy of the source begins or ends. Lookups see the source only while its copy is complete.
+	// applyPart returns true when a full copy of the source begins or ends. Lookups see the source
+	// only while its copy is complete.
 	if x.applyPart(o, &part, func() bool { return x.applyEvents(o.feed, al, r) }) {
 		x.mu.Lock()
 		o.updateVisibility(o.live)

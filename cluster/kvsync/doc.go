@@ -5,15 +5,16 @@
 // source to all peers. A node that does not read it subscribes to one publisher, the first by name
 // that is live. Each entry therefore travels once to each node.
 //
-// What a peer or an agent sent is forgotten when its link ends. An agent is a process beside an engine that streams its events to
-// one node, whose Feed then publishes them. Agents are not peers. They authenticate with a credential and may describe only the
-// backends that it lists.
+// What a peer or an agent sent is forgotten when its link ends. An agent is a process beside an
+// engine that streams its events to one node, whose Feed then publishes them. Agents are not peers.
+// They authenticate with a credential and may describe only the backends that it lists.
 //
 // # Streams
 //
-// A stream is a sequence of numbered parts: the pages of a full copy, mixed with the changes made meanwhile, and then changes
-// only. A lost part costs another copy. Each stream has a higher epoch than the one before, so that acknowledgements of an
-// earlier one are ignored. Lookups see a source once its copy is complete, and while its publisher reports it as live.
+// A stream is a sequence of numbered parts: the pages of a full copy, mixed with the changes made
+// meanwhile, and then changes only. A lost part costs another copy. Each stream has a higher epoch
+// than the one before, so that acknowledgements of an earlier one are ignored. Lookups see a source
+// once its copy is complete, and while its publisher reports it as live.
 //
 //	sender    offered --KVWant--> copying --last page--> following
 //	                                 ^                       |

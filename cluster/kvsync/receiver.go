@@ -87,8 +87,8 @@ func (o *offer) acknowledge() {
 	o.unacked = !o.send(link.Deltas, wire.KVAck, wire.AppendKVAck(nil, o.state.id, o.epoch, o.seq))
 }
 
-// updateVisibility exposes the source to lookups if it is live and completely copied. The caller holds
-// Service.mu.
+// updateVisibility exposes the source to lookups if it is live and completely copied. The caller
+// holds Service.mu.
 func (o *offer) updateVisibility(live bool) {
 	h := &o.receiver
 	h.mu.Lock()
@@ -102,7 +102,8 @@ func (o *offer) updateVisibility(live bool) {
 	}
 }
 
-// checkSequence classifies a part as next in order, after a gap, or (neither) stale. The caller holds h.mu.
+// checkSequence classifies a part as next in order, after a gap, or (neither) stale. The caller
+// holds h.mu.
 func (h *receiver) checkSequence(part *wire.Part) (apply, gap bool) {
 	switch {
 	case h.source == nil:
@@ -122,8 +123,8 @@ func (h *receiver) checkSequence(part *wire.Part) (apply, gap bool) {
 	return !gap, gap
 }
 
-// applyPart checks a part's number and calls content to apply it. It reports whether a copy started or finished. content returns false for
-// a part that it can't read, which counts as a gap.
+// applyPart checks a part's number and calls content to apply it. It reports whether a copy started
+// or finished. content returns false for a part that it can't read, which counts as a gap.
 func (x *Service) applyPart(o *offer, part *wire.Part, content func() bool) (turned bool) {
 	h, now := &o.receiver, x.host.Now()
 	h.mu.Lock()
@@ -198,7 +199,8 @@ func (x *Service) withdrawAll(p *peer) {
 	}
 }
 
-// handleFrame handles control frames at once, so that none is dropped, and queues parts for the worker.
+// handleFrame handles control frames at once, so that none is dropped, and queues parts for the
+// worker.
 func (x *Service) handleFrame(node *cluster.Peer, kind byte, body []byte) {
 	p := x.peer(node)
 	r := wire.NewReader(body)

@@ -89,7 +89,8 @@ func (t *sender) fail(now time.Duration) {
 	}
 }
 
-// handleWant subscribes or unsubscribes a peer. One that subscribes while its stream runs gets a new stream, after a pause.
+// handleWant subscribes or unsubscribes a peer. One that subscribes while its stream runs gets a
+// new stream, after a pause.
 func (x *Service) handleWant(p *peer, r *wire.Reader) {
 	id, want := r.Want()
 	if r.Bad() {
@@ -225,8 +226,8 @@ func (t *sender) send(p *peer, part *wire.Part, held []byte) bool {
 	return true
 }
 
-// sendOfferAndPages sends a sender's pending offer and pages, and reports whether it has finished. The
-// caller holds t.mu.
+// sendOfferAndPages sends a sender's pending offer and pages, and reports whether it has finished.
+// The caller holds t.mu.
 func (x *Service) sendOfferAndPages(p *peer, t *sender, room, budget *int) (done bool) {
 	if !t.offered {
 		o := t.f.offer()

@@ -32,7 +32,8 @@ type Config struct {
 	EngineHash func(backend string) (*enginehash.Chain, int)
 	// Agents returns the current credentials of agents. Default: no agent is accepted.
 	Agents func() agent.Credentials
-	// ModelsOf returns a backend's configured models, for a source whose agent does not name one. It is optional.
+	// ModelsOf returns a backend's configured models, for a source whose agent does not name one.
+	// It is optional.
 	ModelsOf func(id string) []string
 }
 
@@ -92,8 +93,9 @@ func (x *Service) Register(host *cluster.Host) cluster.Hooks {
 	return hooks
 }
 
-// flush collects the changes of all feeds, and returns the function that sends them to a peer. The full copies for all peers share one
-// budget of bytes. Once that is used up, another flush is scheduled for the rest.
+// flush collects the changes of all feeds, and returns the function that sends them to a peer. The
+// full copies for all peers share one budget of bytes. Once that is used up, another flush is
+// scheduled for the rest.
 func (x *Service) flush() func(*cluster.Peer) {
 	changes, budget := x.takeChanges(), copyBudget
 	return func(p *cluster.Peer) {
@@ -103,8 +105,9 @@ func (x *Service) flush() func(*cluster.Peer) {
 	}
 }
 
-// sourceState lists the publishers of one source, and the one that this node uses. The node subscribes to one offer at most,
-// unless its own feed is usable, and drops the parts of the others.
+// sourceState lists the publishers of one source, and the one that this node uses. The node
+// subscribes to one offer at most, unless its own feed is usable, and drops the parts of the
+// others.
 type sourceState struct {
 	id wire.SourceID
 	// own is this node's feed.
@@ -119,7 +122,8 @@ type offer struct {
 	peer   *peer      // nil: an agent's
 	agent  *agentLink // nil: a peer's
 	serial uint64     // orders the offers of agents; the highest wins
-	// receiver applies the publisher's stream to the index, from begin to end, while this offer is the chosen one.
+	// receiver applies the publisher's stream to the index, from begin to end, while this offer is
+	// the chosen one.
 	receiver
 
 	// The fields below are guarded by Service.mu.
@@ -277,7 +281,8 @@ func (x *Service) withdraw(o *offer) {
 	x.forgetIfUnused(pl)
 }
 
-// choosePublisher switches to the best publisher of a source, if that has changed. The caller holds mu.
+// choosePublisher switches to the best publisher of a source, if that has changed. The caller holds
+// mu.
 func (x *Service) choosePublisher(pl *sourceState) {
 	best := x.bestOffer(pl)
 	if best == pl.chosen {

@@ -303,7 +303,7 @@ func (f *simCluster) deliver() bool {
 	return false
 }
 
-// pass lets time pass: beats, changed, and some frames.
+// pass lets time pass: ticks, changed, and some frames.
 func (f *simCluster) pass(d time.Duration, frames int) {
 	for end := f.now + d; f.now < end; f.now += 5 * time.Millisecond {
 		for _, n := range f.nodes {
@@ -313,8 +313,8 @@ func (f *simCluster) pass(d time.Duration, frames int) {
 			for _, o := range f.nodes {
 				n.Heartbeat(o.name)
 			}
-			if f.now%cluster.BeatEvery == 0 {
-				n.Beat()
+			if f.now%cluster.TickInterval == 0 {
+				n.Tick()
 			}
 			if at, ok := n.FlushDue(); ok && at <= f.now {
 				n.Flush()

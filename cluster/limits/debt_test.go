@@ -34,7 +34,8 @@ func use(t *testing.T, n *testNode, key string, booked, used int64, takes time.D
 	time.Sleep(time.Millisecond)
 }
 
-// wantShut checks that all nodes refuse for about so long, and say so, and that the key is open afterwards.
+// wantShut checks that all nodes refuse for about so long, and say so, and that the key is open
+// afterwards.
 func wantShut(t *testing.T, nodes []*testNode, key string, length time.Duration) {
 	t.Helper()
 	var retry time.Duration
@@ -144,7 +145,8 @@ func TestSmallRefundDoesNotOpenAnOverdrawnKey(t *testing.T) {
 	})
 }
 
-// A second request arrives while the first waits for the owner. It may find a rest of tokens, or wake first.
+// A second request arrives while the first waits for the owner. It may find a rest of tokens, or
+// wake first.
 func TestRequestThatOverdrawsTheKeyStartsWhateverArrivesWithIt(t *testing.T) {
 	for name, c := range map[string]struct {
 		rest, second int64

@@ -57,9 +57,9 @@ func (n *scriptedNode) key(own bool) string {
 
 // pass lets time pass, with all that is due done.
 func (n *scriptedNode) pass(span time.Duration) {
-	for end := n.now + span; n.now < end; n.now += cluster.BeatEvery {
+	for end := n.now + span; n.now < end; n.now += cluster.TickInterval {
 		n.Heartbeat("peer")
-		n.Beat()
+		n.Tick()
 	}
 }
 
@@ -115,9 +115,9 @@ func TestAPeersClaimsOnLimitsGoWithIt(t *testing.T) {
 		t.Errorf("all slots are claimed: %+v", v)
 	}
 	n.Disconnect("peer")
-	for range 2 * simcluster.Lease / cluster.BeatEvery {
-		n.now += cluster.BeatEvery
-		n.Beat()
+	for range 2 * simcluster.Lease / cluster.TickInterval {
+		n.now += cluster.TickInterval
+		n.Tick()
 	}
 	admitted := 0
 	for range 50 {
@@ -164,7 +164,7 @@ func TestAnythingMayBeSaidOfLimits(t *testing.T) {
 		}
 		if i%100 == 0 {
 			n.Heartbeat("peer")
-			n.Beat()
+			n.Tick()
 		}
 	}
 	if n.malformed(t) == 0 {

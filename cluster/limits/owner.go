@@ -16,8 +16,8 @@ import (
 // learnFor bounds how long a new owner rations permits while it waits for the holders' reports.
 const learnFor = time.Second
 
-// reportStamp records when a peer last sent a complete report, and for which set of members. sum is the hash of that set, as in
-// cluster.View.Sum.
+// reportStamp records when a peer last sent a complete report, and for which set of members. sum is
+// the hash of that set, as in cluster.View.Sum.
 type reportStamp struct {
 	mu  sync.Mutex
 	sum uint64
@@ -30,8 +30,8 @@ func (t *reportStamp) set(sum uint64, at time.Duration) {
 	t.sum, t.at = sum, at
 }
 
-// matches reports whether the report was made for the member set sum, after or shortly before this node
-// first saw that set.
+// matches reports whether the report was made for the member set sum, after or shortly before this
+// node first saw that set.
 func (t *reportStamp) matches(sum uint64, since time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -50,7 +50,8 @@ func (q *Quotas) ownedKey(s *quotaShard, name []byte, now time.Duration) *quotaK
 		if _, own := q.host.View().OwnerOf(ring.Key(string(name))); !own {
 			return nil
 		}
-		// Peers may fill only 75 % of the table, which leaves room for the keys of this node's own requests.
+		// Peers may fill only 75 % of the table, which leaves room for the keys of this node's own
+		// requests.
 		k = q.getOrCreate(s, string(name), q.maxKeys/4*3, now)
 	} else {
 		q.updateOwner(k, q.host.View(), now)
@@ -81,7 +82,8 @@ func (q *Quotas) handleAsk(p *peer, r *wire.Reader) {
 	p.Send(link.Urgent, wire.QuotaGrant, s.frame)
 }
 
-// grant answers a holder, and recalls unused permits from others if they are scarce. The caller holds s.mu.
+// grant answers a holder, and recalls unused permits from others if they are scarce. The caller
+// holds s.mu.
 func (q *Quotas) grant(s *quotaShard, k *quotaKey, now time.Duration, holder ledger.Holder, a *quota.Ask) quota.Grant {
 	v := q.host.View()
 	if k.ownerState.Learning() && q.allReported(v, now) {
@@ -106,7 +108,8 @@ func (q *Quotas) recall(s *quotaShard, k *quotaKey, v *cluster.View) {
 	}
 }
 
-// allReported reports whether all live nodes have reported for this view, or the wait for them is over.
+// allReported reports whether all live nodes have reported for this view, or the wait for them is
+// over.
 func (q *Quotas) allReported(v *cluster.View, now time.Duration) bool {
 	if now-v.Since >= learnFor {
 		return true
@@ -254,7 +257,8 @@ func (q *Quotas) returnNow(s *quotaShard, k *quotaKey, now time.Duration) {
 	}
 }
 
-// returnTokens tells the owner at once of a large refund or debt. The caller holds the shard's lock.
+// returnTokens reports a large refund or debt to the owner immediately. The caller holds the
+// shard's lock.
 func (q *Quotas) returnTokens(k *quotaKey, now time.Duration) {
 	if !k.own && (k.owner == nil || !k.owner.Linked()) {
 		return
@@ -291,8 +295,8 @@ func (k *quotaKey) idle(now time.Duration) bool {
 	return !k.busy && len(k.waiting) == 0 && k.share.Idle() && (k.ownerState == nil || k.ownerState.Idle(now))
 }
 
-// sendFullReport sends a peer a complete report on the keys that it owns. A node without keys does so
-// only when the link or the members have changed.
+// sendFullReport sends a peer a complete report on the keys that it owns. A node without keys does
+// so only when the link or the members have changed.
 func (q *Quotas) sendFullReport(to *cluster.Peer, changed bool, now time.Duration) {
 	p := q.peer(to)
 	if !changed && q.count.Load() == 0 {

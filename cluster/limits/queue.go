@@ -10,7 +10,8 @@ import (
 	"kvca/state/ring"
 )
 
-// Queue is the node's request queue. Its methods are called from the readers of links, and must not wait.
+// Queue is the node's request queue. Its methods are called from the readers of links, and must not
+// wait.
 type Queue interface {
 	// HandleMessage receives a message from a node, and may keep it.
 	HandleMessage(node string, m *queuemsg.Message)
@@ -21,8 +22,8 @@ type Queue interface {
 // maxDeferred bounds the messages for one peer that wait for the next flush.
 const maxDeferred = 4096
 
-// QueueTransport carries the messages of the shared queue, and picks each pool's scheduler by rendezvous
-// hashing.
+// QueueTransport carries the messages of the shared queue, and picks each pool's scheduler by
+// rendezvous hashing.
 type QueueTransport struct {
 	host  *cluster.Host
 	queue Queue
@@ -31,7 +32,8 @@ type QueueTransport struct {
 	deferred map[*cluster.Peer][][]byte // sent after the next load update
 }
 
-// NewQueueTransport returns the service for a node's queue. With a nil queue it ignores all messages.
+// NewQueueTransport returns the service for a node's queue. With a nil queue it ignores all
+// messages.
 func NewQueueTransport(queue Queue) *QueueTransport {
 	return &QueueTransport{queue: queue, deferred: make(map[*cluster.Peer][][]byte)}
 }

@@ -21,8 +21,8 @@ import (
 
 // Quotas enforces limits over all nodes. It is safe for concurrent use.
 //
-// A caller books a request with Acquire, corrects its estimate of tokens with Settle, and ends it with Release, or with Cancel if
-// it never started.
+// A caller books a request with Acquire, corrects its estimate of tokens with Settle, and ends it
+// with Release, or with Cancel if it never started.
 type Quotas struct {
 	host    *cluster.Host
 	peer    func(*cluster.Peer) *peer
@@ -35,7 +35,8 @@ type Quotas struct {
 }
 
 const (
-	// maxQuotaKeys bounds the keys; peers can create three quarters of them. A key beyond the bound is not limited.
+	// maxQuotaKeys bounds the keys; peers can create three quarters of them. A key beyond the bound
+	// is not limited.
 	maxQuotaKeys = 1 << 16
 	// quotaIdle is the idle time after which a key is forgotten.
 	quotaIdle = 30 * time.Second
@@ -45,7 +46,8 @@ const (
 	maxQuotaTokens = 1 << 40
 )
 
-// quotaShard holds some of the keys under one lock. The locks of links and of OwnerHealth are taken inside it.
+// quotaShard holds some of the keys under one lock. The locks of links and of OwnerHealth are taken
+// inside it.
 type quotaShard struct {
 	mu    sync.Mutex
 	keys  map[string]*quotaKey
@@ -123,7 +125,8 @@ func (q *Quotas) shard(key string) *quotaShard {
 	return &q.shards[maphash.String(q.seed, key)%quotaShards]
 }
 
-// getOrCreate returns the key, creating it if there are fewer than most; otherwise nil. The caller holds s.mu.
+// getOrCreate returns the key, creating it if there are fewer than most; otherwise nil. The caller
+// holds s.mu.
 func (q *Quotas) getOrCreate(s *quotaShard, key string, most int64, now time.Duration) *quotaKey {
 	if k := s.keys[key]; k != nil {
 		k.usedAt = now
@@ -258,7 +261,8 @@ func (q *Quotas) Cancel(key string, tokens int64) {
 	})
 }
 
-// updateKey applies do to a key. It reports the result at once if this node is the owner or permits are scarce.
+// updateKey applies do to a key. It reports the result at once if this node is the owner or permits
+// are scarce.
 func (q *Quotas) updateKey(key string, do func(k *quotaKey, now time.Duration) (urgent bool)) {
 	s, now := q.shard(key), q.host.Now()
 	s.mu.Lock()
@@ -281,9 +285,11 @@ func (q *Quotas) updateKey(key string, do func(k *quotaKey, now time.Duration) (
 }
 
 const (
-	// maxQuotaWaiting bounds the requests that wait for one key's owner. Further ones are decided locally.
+	// maxQuotaWaiting bounds the requests that wait for one key's owner. Further ones are decided
+	// locally.
 	maxQuotaWaiting = 1024
-	// notOwnerPause is the pause after a node answers "I am not the owner"; membership is about to update.
+	// notOwnerPause is the pause after a node answers "I am not the owner"; membership is about to
+	// update.
 	notOwnerPause = 50 * time.Millisecond
 	// degradedFor is how long status shows a degraded decision.
 	degradedFor = time.Second
@@ -293,7 +299,8 @@ const (
 type waiter struct {
 	signal chan struct{}
 	tokens int64
-	// ask is the number of the ask that was sent for this request, or 0 if it waits behind another's.
+	// ask is the number of the ask that was sent for this request, or 0 if it waits behind
+	// another's.
 	ask uint64
 	// admitted means that the answer to its ask has booked it.
 	admitted bool
@@ -310,8 +317,8 @@ func (k *quotaKey) isDegraded(now time.Duration) bool {
 	return k.degradedAt > 0 && now-k.degradedAt < degradedFor
 }
 
-// askOwner asks the owner until the request is decided, or falls back to a local decision. The caller
-// holds s.mu, which is released during the wait.
+// askOwner asks the owner until the request is decided, or falls back to a local decision. The
+// caller holds s.mu, which is released during the wait.
 func (q *Quotas) askOwner(ctx context.Context, s *quotaShard, k *quotaKey, tokens int64) quota.Verdict {
 	now := q.host.Now()
 	end := now + cluster.HealthyFactor*q.host.OwnerBudget
@@ -351,7 +358,8 @@ func (q *Quotas) askOwner(ctx context.Context, s *quotaShard, k *quotaKey, token
 	}
 }
 
-// ownerTimeout returns how long to wait for the key's owner, or why it is unavailable. A distant owner extends the deadline once.
+// ownerTimeout returns how long to wait for the key's owner, or why it is unavailable. A distant
+// owner extends the deadline once.
 func (q *Quotas) ownerTimeout(k *quotaKey, now time.Duration, end *time.Duration, extended bool) (limit time.Duration, why string) {
 	p := k.owner
 	if p == nil || !p.Linked() {
@@ -391,8 +399,8 @@ func (q *Quotas) waitForGrant(ctx context.Context, s *quotaShard, k *quotaKey, t
 	return how, w.admitted
 }
 
-// sendAsk requests quota for one request and all waiting ones, or prefetches if tokens is 0. It returns
-// the number of the ask, or 0 if the link refuses the frame.
+// sendAsk requests quota for one request and all waiting ones, or prefetches if tokens is 0. It
+// returns the number of the ask, or 0 if the link refuses the frame.
 func (q *Quotas) sendAsk(s *quotaShard, k *quotaKey, now time.Duration, tokens int64) uint64 {
 	behind := quota.Amount{Requests: int64(len(k.waiting)), Slots: len(k.waiting)}
 	for _, w := range k.waiting {
@@ -432,7 +440,8 @@ func (q *Quotas) handleGrant(p *peer, r *wire.Reader) {
 		return
 	}
 	switch {
-	// A recall answers no ask: the owner is short of permits, and wants the unused ones back. Disputed means that p denies being the owner.
+	// A recall answers no ask: the owner is short of permits, and wants the unused ones back.
+	// Disputed means that p denies being the owner.
 	case a.Recall:
 		k.share.MarkScarce(now)
 		q.returnNow(s, k, now)
@@ -464,15 +473,17 @@ func (q *Quotas) linkDown(node *cluster.Peer) {
 }
 
 const (
-	// atLimitFor is how long a key counts as being at its limit, beyond the wait that its last refusal named.
+	// atLimitFor is how long a key counts as being at its limit, beyond the wait that its last
+	// refusal named.
 	atLimitFor = 5 * time.Second
-	// wholeLimitFor is how long a node without the owner may use a key's whole limit. By then a dead owner has been
-	// replaced, so the cause is lasting, such as a distant owner, and the nodes must divide the limit.
+	// wholeLimitFor is how long a node without the owner may use a key's whole limit. By then a
+	// dead owner has been replaced, so the cause is lasting, such as a distant owner, and the nodes
+	// must divide the limit.
 	wholeLimitFor = 30 * time.Second
 )
 
-// isAtLimit reports whether this node has lately refused the key. Where the cluster's count is out of reach, such a key is
-// taken to have used up its limit, and any other to have used nothing.
+// isAtLimit reports whether this node has lately refused the key. Where the cluster's count is out
+// of reach, such a key is taken to have used up its limit, and any other to have used nothing.
 func (k *quotaKey) isAtLimit(now time.Duration) bool { return now < k.atLimitUntil }
 
 // newOwnerState returns the count of a key that this node has owned since a time.
@@ -511,8 +522,8 @@ func (q *Quotas) decideDegraded(k *quotaKey, now time.Duration, tokens int64, wh
 	return v
 }
 
-// fallbackLimit is what this node admits without the owner: the whole limit, since all of a tenant's requests may come
-// here, or else an equal part of it.
+// fallbackLimit is what this node admits without the owner: the whole limit, since all of a
+// tenant's requests may come here, or else an equal part of it.
 func (q *Quotas) fallbackLimit(k *quotaKey, now time.Duration) quota.Limit {
 	if k.isAtLimit(now) || k.usesFallback && k.degradedAt-k.fallbackSince > wholeLimitFor {
 		return k.share.Limit().Share(q.host.View().Size())

@@ -53,7 +53,8 @@ type sharedFleet struct {
 	rand    *rand.Rand
 	freed   []time.Time // when slots became free
 	running map[string]int
-	// By tenant: its seconds in slots, the most slots that it held, and the most that it missed in one wait.
+	// By tenant: its seconds in slots, the most slots that it held, and the most that it missed in
+	// one wait.
 	seconds          map[string]float64
 	most, mostMissed map[string]int
 }
@@ -107,7 +108,8 @@ func (f *sharedFleet) resetFigures() {
 	})
 }
 
-// start begins clients that ask all nodes in turn, one request after the other with a pause between.
+// start begins clients that ask all nodes in turn, one request after the other with a pause
+// between.
 func (f *sharedFleet) start(clients int, w queue.Waiter, answer, pause time.Duration) {
 	for client := range clients {
 		f.clients.Go(func() {

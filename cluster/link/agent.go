@@ -264,8 +264,8 @@ func (c *CallConfig) links() (*Links, error) {
 	return l, nil
 }
 
-// acceptAll adapts a Receiver to Handler. It accepts every hello, because the proof authenticates the
-// node.
+// acceptAll adapts a Receiver to Handler. It accepts every hello, because the proof authenticates
+// the node.
 type acceptAll struct{ Receiver }
 
 // Check implements Handler.

@@ -26,7 +26,8 @@ const (
 	writeTimeout = 5 * time.Second
 	// handshakeTimeout is from the connection to the last verdict.
 	handshakeTimeout = 3 * time.Second
-	// memberGrace is how long the link of a node that is no target is kept, since membership may lag.
+	// memberGrace is how long the link of a node that is no target is kept, since membership may
+	// lag.
 	memberGrace = 5 * time.Second
 )
 

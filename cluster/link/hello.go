@@ -29,12 +29,13 @@ type Hello struct {
 	nonce nonce
 }
 
-// Extensions is a set of up to 64 additions to protocol 1. A node counts a frame of an unknown kind as an error, so a new kind needs a
-// new extension, and goes only to peers that have it.
+// Extensions is a set of up to 64 additions to protocol 1. A node counts a frame of an unknown kind
+// as an error, so a new kind needs a new extension, and goes only to peers that have it.
 type Extensions uint64
 
 const (
-	// Baseline has the extensions of the oldest supported release. A node that lacks one of them is rejected.
+	// Baseline has the extensions of the oldest supported release. A node that lacks one of them is
+	// rejected.
 	Baseline Extensions = 0b1111
 	// AllExtensions are the extensions of this version.
 	AllExtensions = Baseline
@@ -52,14 +53,14 @@ const (
 	AgentRole
 )
 
-// A hello is, after its kind: "kvca", lowest and highest protocol (u8 each),
-// boot (u64), key check (u64), block size (u32), cluster and node (u8 length and
-// bytes each). Integers are little endian. This layout never changes, whatever the protocol's version.
+// A hello is, after its kind: "kvca", lowest and highest protocol (u8 each), boot (u64), key check
+// (u64), block size (u32), cluster and node (u8 length and bytes each). Integers are little endian.
+// This layout never changes, whatever the protocol's version.
 //
-// A tail follows. In an agent's hello, and in the answer to it, that is a role (u8) and a nonce. In a node's it is
-// the version of its CBR, reservedByte (u8 each) and its extensions (uvarint). A node
-// skips what follows the fields that it knows. Its tail must stay within 32 bytes: all releases take a longer one
-// for a role and a nonce.
+// A tail follows. In an agent's hello, and in the answer to it, that is a role (u8) and a nonce. In
+// a node's it is the version of its CBR, reservedByte (u8 each) and its extensions (uvarint). A
+// node skips what follows the fields that it knows. Its tail must stay within 32 bytes: all
+// releases take a longer one for a role and a nonce.
 const (
 	helloMagic = "kvca"
 	helloFixed = len(helloMagic) + 2 + 8 + 8 + 4

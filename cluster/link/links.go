@@ -330,12 +330,12 @@ func (l *Links) serveAccepted(ctx context.Context, conn net.Conn, host string, w
 	l.serve(p) //nolint:errcheck // serve logs it, and the dialler reconnects
 }
 
-// reportFailure counts and logs a failed handshake. who is the target's name or the remote host.
-func (l *Links) reportFailure(who string, err error) {
+// reportFailure counts and logs a failed handshake. remote is the target's name or the remote host.
+func (l *Links) reportFailure(remote string, err error) {
 	var r *refusal
 	if !errors.As(err, &r) {
 		l.m.failures.WithLabelValues(failureLabel(err)).Inc()
-		l.warn("handshake "+failureLabel(err), who, "peer handshake failed", err)
+		l.warn("handshake "+failureLabel(err), remote, "peer handshake failed", err)
 		return
 	}
 	by := "us"
@@ -461,11 +461,13 @@ func sleep(ctx context.Context, d time.Duration) {
 }
 
 // mayLog limits the lines on one topic for one peer or remote host.
-func (l *Links) mayLog(topic, who string) bool { return l.logLimit.Allow(topic+"\x00"+who, time.Now()) }
+func (l *Links) mayLog(topic, remote string) bool {
+	return l.logLimit.Allow(topic+"\x00"+remote, time.Now())
+}
 
-func (l *Links) warn(topic, who, message string, err error, attrs ...any) {
-	if l.mayLog(topic, who) {
-		l.c.Logger.Warn(message, append(attrs, "peer", who, "error", err.Error())...)
+func (l *Links) warn(topic, remote, message string, err error, attrs ...any) {
+	if l.mayLog(topic, remote) {
+		l.c.Logger.Warn(message, append(attrs, "peer", remote, "error", err.Error())...)
 	}
 }
 

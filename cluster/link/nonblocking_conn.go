@@ -6,9 +6,9 @@ import (
 	"sync/atomic"
 )
 
-// nonblockingConn wraps a connection so that a sender can write without blocking, even through TLS, whose
-// records can't be interrupted. While tryOnly is set, bytes that the socket does not accept are
-// kept in rest, and the caller must arrange a flush.
+// nonblockingConn wraps a connection so that a sender can write without blocking, even through TLS,
+// whose records can't be interrupted. While tryOnly is set, bytes that the socket does not accept
+// are kept in rest, and the caller must arrange a flush.
 //
 // Only one goroutine of the link writes at a time. The lock is needed because TLS answers a key
 // update from within a read.

@@ -79,8 +79,8 @@ func (p *Peer) Queued(lane Lane) int {
 	return p.queue.lanes[lane].bytes
 }
 
-// Close ends the link; the reason goes to the other side. It does not wait: Down
-// tells when the link has ended.
+// Close ends the link; the reason goes to the other side. It does not wait: Down reports when the
+// link has ended.
 func (p *Peer) Close(reason error) {
 	p.end(ended(byCaller, cmp.Or(reason, errors.New("closed"))))
 }
@@ -303,8 +303,8 @@ func (p *Peer) Ping() {
 	p.send(Urgent, kindPing, [][]byte{b[:]})
 }
 
-// Lag returns how long ago the latest answered ping was sent, or else the link was made. All urgent frames that the peer had sent by then
-// have been handled.
+// Lag returns how long ago the latest answered ping was sent, or else the link was made. All urgent
+// frames that the peer had sent by then have been handled.
 func (p *Peer) Lag() time.Duration { return time.Duration(p.elapsed() - p.answered.Load()) }
 
 func (p *Peer) pong(body []byte) {
@@ -419,7 +419,7 @@ func (p *Peer) setDeadline(d time.Duration) error {
 	return nil
 }
 
-// byeTimeout is short, because closing the connection tells the other side anyway.
+// byeTimeout is short, because closing the connection notifies the other side anyway.
 const byeTimeout = 100 * time.Millisecond
 
 // hangUp closes the connection. It sends the reason first, unless a write is in progress.

@@ -13,7 +13,8 @@ import (
 	"kvca/state"
 )
 
-// refusalMemory is for how long a refused caller is reported. A node that tries to join calls every few seconds.
+// refusalMemory is for how long a refused caller is reported. A node that tries to join calls every
+// few seconds.
 const refusalMemory = 15 * time.Second
 
 // remedies are fixed texts, so that no stranger can write into status.
@@ -28,8 +29,9 @@ var remedies = map[reason]string{
 	sameName:       "give each node its own --node-name, and restart it",
 }
 
-// strangerRemedies are for a node that is not in --join and may be of another cluster. They don't advise the same name or secret,
-// with which two clusters could become one. If that node has this one in its --join, its own status does.
+// strangerRemedies are for a node that is not in --join and may be of another cluster. They don't
+// advise the same name or secret, with which two clusters could become one. If that node has this
+// one in its --join, its own status does.
 var strangerRemedies = map[reason]string{
 	otherCluster:   "check its --cluster-name",
 	otherGossipKey: "check its --cluster-secret-file",
@@ -100,7 +102,8 @@ func (m *Members) noteRefusal(address string, why reason) {
 	m.refusals.latest[why] = refusedCall{address, time.Now()}
 }
 
-// Refusals returns the nodes with which this one can't form a cluster at present, by reason and address.
+// Refusals returns the nodes with which this one can't form a cluster at present, by reason and
+// address.
 func (m *Members) Refusals() (list []state.RefusedNode) {
 	live := m.liveAddresses()
 	m.mu.Lock()
@@ -163,8 +166,8 @@ func otherClusterText(label, own string) string {
 // another node.
 const refusedPrefix = "kvca refused: "
 
-// checkCompatible returns nil if two nodes can be in one cluster. It is symmetric, so both reach the same
-// result.
+// checkCompatible returns nil if two nodes can be in one cluster. It is symmetric, so both reach
+// the same result.
 func checkCompatible(own, peer *Meta, name string) *refusal {
 	no := func(why reason, format string, a ...any) *refusal {
 		return &refusal{name, why, fmt.Sprintf(format, a...)}
@@ -200,7 +203,8 @@ func checkRawMeta(own *Meta, name string, raw []byte) (Meta, *refusal) {
 type unjoined struct {
 	hasHadPeer bool
 	last       state.JoinFailure
-	// unreached has the join addresses that have not answered yet, and the names that do not resolve. Once it is empty, it stays so.
+	// unreached has the join addresses that have not answered yet, and the names that do not
+	// resolve. Once it is empty, it stays so.
 	unreached []string
 }
 
@@ -222,8 +226,8 @@ func (m *Members) forgetJoinFailure() {
 	m.unjoined.last = state.JoinFailure{}
 }
 
-// JoinFailure returns the last failure to reach a join address. It returns the zero value once this node has had a peer. A node that
-// answers with a refusal is among Refusals instead.
+// JoinFailure returns the last failure to reach a join address. It returns the zero value once this
+// node has had a peer. A node that answers with a refusal is among Refusals instead.
 func (m *Members) JoinFailure() state.JoinFailure {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -249,7 +253,8 @@ func (m *Members) noteReached(address string) {
 	m.unjoined.unreached = slices.DeleteFunc(m.unjoined.unreached, func(a string) bool { return a == address })
 }
 
-// UnreachedJoin returns a join address at which no node has accepted this one yet. It returns "" from the moment when none is left.
+// UnreachedJoin returns a join address at which no node has accepted this one yet. It returns ""
+// from the moment when none is left.
 func (m *Members) UnreachedJoin() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()

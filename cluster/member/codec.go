@@ -98,7 +98,8 @@ func (d *decoder) skipScalars(n int) {
 	}
 }
 
-// beginRecord reads the header of an array of at least known fields, and returns how many more it has.
+// beginRecord reads the header of an array of at least known fields, and returns how many more it
+// has.
 func (d *decoder) beginRecord(known int) (more int) {
 	fields := d.readArrayLen()
 	if d.err == nil && (fields < known || fields > maxFields) {

@@ -53,8 +53,8 @@ type Config struct {
 	// first are active; the others wait and serve alone. It must be the same on all nodes. Default
 	// 256, which is also the most that gossip tracks.
 	MaxMembers int
-	// Keys encrypt gossip; nil sends it in the clear, and then everyone who reaches
-	// the port and knows Cluster can pretend to be a node.
+	// Keys encrypt gossip; nil sends it in the clear, and then any host that reaches the port and
+	// knows Cluster can pretend to be a node.
 	Keys KeySource
 	// Transport replaces sockets, in tests.
 	Transport memberlist.Transport
@@ -68,11 +68,12 @@ type Config struct {
 	// only this node while it waits. It is called at the start and after changes, which may be
 	// coalesced. Like OnFact it runs on Run's goroutine and must not wait for the network.
 	OnChange func(live []Member)
-	// OnFact receives each new fact, except those passed to Publish. A fact is a small versioned entry that is gossiped to every node, such
-	// as that a backend is drained.
+	// OnFact receives each new fact, except those passed to Publish. A fact is a small versioned
+	// entry that is gossiped to every node, such as that a backend is drained.
 	OnFact func(Fact)
-	// OnUpdate receives the updates of other members if Meta has Updates. It runs as OnFact does. An update is one packet with a member's
-	// loads and cached blocks, sent while the direct connection to it is down.
+	// OnUpdate receives the updates of other members if Meta has Updates. It runs as OnFact does.
+	// An update is one packet with a member's loads and cached blocks, sent while the direct
+	// connection to it is down.
 	OnUpdate func(Update)
 }
 

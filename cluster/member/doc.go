@@ -15,8 +15,9 @@
 // name as a label, which labelTransport checks before memberlist sees them. Every refusal is
 // counted, and logged once for each peer and text. Status reports the current ones (admit.go).
 //
-// At most MaxMembers nodes are active (events.go). Gossip tracks up to 256; those that started last wait, and serve alone. Every
-// node computes the same waiting set from the member list, so the limit needs no messages.
+// At most MaxMembers nodes are active (events.go). Gossip tracks up to 256; those that started last
+// wait, and serve alone. Every node computes the same waiting set from the member list, so the
+// limit needs no messages.
 //
 // # Joining
 //
@@ -31,7 +32,8 @@
 //     a hundred.
 //
 // Any node may answer at a join address. At a member's address only that member may: each exchange
-// begins with a check of its name, and a lost member gets no gossip until it is heard (identity_transport.go).
+// begins with a check of its name, and a lost member gets no gossip until it sends something
+// (identity_transport.go).
 //
 // A crashed node's name may move to another address 5 s after its death is known; a
 // node that left may return anywhere at once.

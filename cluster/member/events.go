@@ -52,16 +52,16 @@ func (m *Members) handleLeave(n *memberlist.Node) {
 	if name == m.config.Name {
 		return
 	}
-	told := func() { m.log.Info(what, "node", name, "address", at, "boot", meta.Boot) }
+	logEvent := func() { m.log.Info(what, "node", name, "address", at, "boot", meta.Boot) }
 	if gone == Left {
-		m.logLater(told)
+		m.logLater(logEvent)
 		return
 	}
-	m.logLater(func() { m.losses[name] = pendingLoss{time.Now(), told} })
+	m.logLater(func() { m.losses[name] = pendingLoss{time.Now(), logEvent} })
 }
 
-// pendingLoss delays the log line for a lost member, because its departure fact often arrives a moment
-// later.
+// pendingLoss delays the log line for a lost member, because its departure fact often arrives a
+// moment later.
 type pendingLoss struct {
 	at  time.Time
 	log func() // logs that it was lost
@@ -281,8 +281,8 @@ func (r *memberList) waiting() map[string]bool {
 	return names
 }
 
-// activeMembers returns the active members, or only this node if it is waiting. It logs who started or
-// stopped waiting, and warns near the limit. Run's goroutine calls it.
+// activeMembers returns the active members, or only this node if it is waiting. It logs which nodes
+// started or stopped waiting, and warns near the limit. Run's goroutine calls it.
 func (m *Members) activeMembers(live []Member) []Member {
 	waiting := make(map[string]bool)
 	var with, self []Member
@@ -331,8 +331,9 @@ func (m *Members) logWaiting(o *Member) {
 			"run fewer nodes, or give some another --cluster-name", m.config.MaxMembers, which))
 }
 
-// nameConflicts tracks names that appear at two addresses. A node that crashed and restarted elsewhere
-// conflicts with its old entry for about ten seconds; a longer conflict means two live nodes.
+// nameConflicts tracks names that appear at two addresses. A node that crashed and restarted
+// elsewhere conflicts with its old entry for about ten seconds; a longer conflict means two live
+// nodes.
 type nameConflicts struct {
 	since map[[2]string]sighting // by name and the address that came second
 	// displaced is when a peer last listed this node's name at another address.
@@ -361,23 +362,23 @@ func (c *nameConflicts) record(name, other string, now time.Time) bool {
 		c.since = map[[2]string]sighting{}
 	}
 	s.last = now
-	tell := !s.logged && now.Sub(s.first) >= conflictAfter
-	s.logged = s.logged || tell
+	shouldLog := !s.logged && now.Sub(s.first) >= conflictAfter
+	s.logged = s.logged || shouldLog
 	c.since[key] = s
-	return tell
+	return shouldLog
 }
 
 // handleConflict handles a name that is claimed at a second address.
 func (m *Members) handleConflict(name, held, claimed string) {
 	now := time.Now()
 	m.mu.Lock()
-	tell := m.conflicts.record(name, claimed, now)
+	shouldLog := m.conflicts.record(name, claimed, now)
 	lasts := m.conflicts.since[[2]string{name, claimed}].logged
 	m.mu.Unlock()
 	if lasts {
 		m.noteRefusal(claimed, sameName)
 	}
-	if tell {
+	if shouldLog {
 		m.metrics.conflicts.Inc()
 		m.logLater(func() {
 			m.log.Error("two live nodes have the same name: rename one", "node", name, "address", held, "other", claimed)
@@ -385,8 +386,8 @@ func (m *Members) handleConflict(name, held, claimed string) {
 	}
 }
 
-// recordOwnAddress records the address at which a peer lists this node. While it is wrong, the joiner keeps
-// announcing the right one.
+// recordOwnAddress records the address at which a peer lists this node. While it is wrong, the
+// joiner keeps announcing the right one.
 func (m *Members) recordOwnAddress(at string, s memberlist.NodeStateType) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

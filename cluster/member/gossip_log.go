@@ -64,7 +64,8 @@ var eventTexts = []struct {
 
 const warnEvery = 10 * time.Second
 
-// rejoinTime is for how long after its start a node is expected to refute what peers remember of its previous run.
+// rejoinTime is for how long after its start a node is expected to refute what peers remember of
+// its previous run.
 const rejoinTime = 30 * time.Second
 
 func newGossipLog(logger *slog.Logger, on func(event, string)) *log.Logger {
@@ -115,7 +116,7 @@ func splitLevel(line string) (slog.Level, string) {
 	return level, strings.TrimPrefix(line, "memberlist: ")
 }
 
-// parseEvent tells which event a line is, and of which node.
+// parseEvent returns the event that a line reports, and its node.
 func parseEvent(text string) (event, string) {
 	lower := strings.ToLower(text)
 	for _, e := range eventTexts {

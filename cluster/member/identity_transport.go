@@ -16,14 +16,16 @@ var errOtherNode = errors.New("another node has this address")
 
 // identityTransport keeps what is meant for a member from other nodes at its address.
 //
-// An address is no identity: when a member is killed, a node of another cluster may get its address, and may have the same
-// cluster name and secret. One exchange of member lists with that node, or one gossiped join, would make the two clusters one.
+// An address is no identity: when a member is killed, a node of another cluster may get its
+// address, and may have the same cluster name and secret. One exchange of member lists with that
+// node, or one gossiped join, would make the two clusters one.
 type identityTransport struct {
 	*labelTransport
 	m *Members
 }
 
-// slashInName stands for the slashes of a name on its way through memberlist's Join, which ends a name at the first one.
+// slashInName stands for the slashes of a name on its way through memberlist's Join, which ends a
+// name at the first one.
 const slashInName = "\x00"
 
 // joinText returns an address as memberlist's Join takes it: [NAME/]IP:PORT.
@@ -34,8 +36,9 @@ func joinText(a memberlist.Address) string {
 	return strings.ReplaceAll(a.Name, "/", slashInName) + "/" + a.Addr
 }
 
-// DialAddressTimeout checks the name of a member before an exchange of member lists. A join address has no name. A probe has less
-// time than streamTimeout, and needs no check: it holds nothing but that name.
+// DialAddressTimeout checks the name of a member before an exchange of member lists. A join address
+// has no name. A probe has less time than streamTimeout, and needs no check: it holds nothing but
+// that name.
 func (t identityTransport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	if a.Name != "" && timeout == streamTimeout {
 		a.Name = strings.ReplaceAll(a.Name, slashInName, "/")
@@ -47,8 +50,9 @@ func (t identityTransport) DialAddressTimeout(a memberlist.Address, timeout time
 	return t.labelTransport.DialAddressTimeout(a, timeout)
 }
 
-// checkName sends memberlist's ping over TCP, which works where UDP is blocked. A node of any release answers a ping for its own
-// name, and hangs up on any other. The answer is not read: a node that could not decrypt the ping can't decrypt a member list either.
+// checkName sends memberlist's ping over TCP, which works where UDP is blocked. A node of any
+// release answers a ping for its own name, and hangs up on any other. The answer is not read: a
+// node that could not decrypt the ping can't decrypt a member list either.
 func (t identityTransport) checkName(a memberlist.Address) error {
 	ping, err := t.m.keys.sealStream(appendMsgpack([]byte{pingMsg}, map[string]any{"SeqNo": 0, "Node": a.Name}), t.label)
 	if err != nil {
@@ -72,7 +76,8 @@ func (t identityTransport) checkName(a memberlist.Address) error {
 	return err
 }
 
-// WriteToAddress drops the packets for a lost member that has been silent since. memberlist gossips to the dead for 30 s.
+// WriteToAddress drops the packets for a lost member that has been silent since. memberlist gossips
+// to the dead for 30 s.
 func (t identityTransport) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
 	if t.m.isSilent(a) {
 		return time.Now(), nil

@@ -87,8 +87,9 @@ func jitter(d time.Duration) time.Duration {
 	return d/2 + random.N(d)
 }
 
-// firstRound calls a few addresses, and then all others that have not turned out to be members. Nodes
-// that start together could otherwise meet only each other, and take themselves for the whole cluster.
+// firstRound calls a few addresses, and then all others that have not turned out to be members.
+// Nodes that start together could otherwise meet only each other, and take themselves for the whole
+// cluster.
 func (j *joiner) firstRound(ctx context.Context) {
 	wanted := j.missingAddresses(ctx)
 	few := min(len(wanted), perRound)
@@ -116,8 +117,8 @@ func (j *joiner) round(ctx context.Context) {
 	j.countRound()
 }
 
-// missingAddresses returns the addresses that should be members and are not, in random order. Any node may answer at a join
-// address. Any other is a lost member's, and has that member's name.
+// missingAddresses returns the addresses that should be members and are not, in random order. Any
+// node may answer at a join address. Any other is a lost member's, and has that member's name.
 func (j *joiner) missingAddresses(ctx context.Context) (wanted []memberlist.Address) {
 	joins, unresolved := j.resolve(ctx)
 	slices.Sort(joins)
@@ -199,7 +200,8 @@ func (j *joiner) logUnresolved(ctx context.Context, t target, err error) {
 	}
 }
 
-// expandSRV puts the targets of SRV records in the place of their names. unresolved are the names without any.
+// expandSRV puts the targets of SRV records in the place of their names. unresolved are the names
+// without any.
 func (j *joiner) expandSRV(ctx context.Context) (joins []target, unresolved []string) {
 	for _, t := range *j.joins.Load() {
 		if !t.srv {
@@ -295,7 +297,8 @@ func (j *joiner) recordJoin(ctx context.Context, a memberlist.Address, err error
 	j.logFailure("join failed; will retry", addr, err)
 }
 
-// logFailure keeps a failure for status. It logs the first one of an address since it last worked, and the others at debug.
+// logFailure keeps a failure for status. It logs the first one of an address since it last worked,
+// and the others at debug.
 func (j *joiner) logFailure(what, addr string, err error) {
 	j.m.noteJoinFailure(addr, err)
 	if j.m.logLimit.Allow(addr, time.Now()) {

@@ -15,9 +15,9 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// labelTransport wraps memberlist's transport with a check of the cluster label. A node of another cluster is
-// counted, logged and told both names, where memberlist would just hang up. It also bounds the
-// number and size of streams.
+// labelTransport wraps memberlist's transport with a check of the cluster label. A node of another
+// cluster is counted, logged and sent both names, where memberlist would just hang up. It also
+// bounds the number and size of streams.
 //
 // Two goroutines forward packets and streams, and one more reads the label of each stream. All end
 // with Shutdown.
@@ -88,7 +88,7 @@ func (g *labelTransport) forwardPackets() {
 	}
 }
 
-// labelMatches takes the label off a packet and tells whether it is ours.
+// labelMatches removes a packet's label and reports whether it is ours.
 func (g *labelTransport) labelMatches(p *memberlist.Packet) bool {
 	buf, label, err := memberlist.RemoveLabelHeaderFromPacket(p.Buf)
 	switch {
@@ -163,8 +163,8 @@ func (g *labelTransport) deliverStream(c *peekConn) {
 	}
 }
 
-// refuseStream sends a refusal, then reads until the other side closes. Closing with unread bytes would
-// reset the stream before the refusal arrives.
+// refuseStream sends a refusal, then reads until the other side closes. Closing with unread bytes
+// would reset the stream before the refusal arrives.
 func (g *labelTransport) refuseStream(stream net.Conn, label string) {
 	r := refusal{reason: otherCluster, text: otherClusterText(label, g.label)}
 	_, _ = stream.Write(appendMsgpack([]byte{errMsg}, map[string]string{"Error": r.Error()}))
@@ -350,8 +350,8 @@ func newPeekConn(c net.Conn) *peekConn { return &peekConn{c, bufio.NewReaderSize
 
 func (b *peekConn) Read(p []byte) (int, error) { return b.r.Read(p) }
 
-// withinLimits waits for a stream's first bytes and reports whether one of our nodes could have sent
-// them. A stream that ends earlier is left to memberlist.
+// withinLimits waits for a stream's first bytes and reports whether one of our nodes could have
+// sent them. A stream that ends earlier is left to memberlist.
 func (b *peekConn) withinLimits() bool {
 	kind, err := b.r.Peek(1)
 	if err != nil {

@@ -32,7 +32,8 @@ type Member struct {
 	Meta    Meta
 	State   State
 	Since   time.Time // of State
-	// Replaced is when the previous process of this name ended. It is zero unless this node has seen the member restart.
+	// Replaced is when the previous process of this name ended. It is zero unless this node has
+	// seen the member restart.
 	Replaced time.Time
 	// Waiting is whether a live member has no place in the cluster: see Config.MaxMembers.
 	Waiting bool
@@ -60,7 +61,8 @@ type silence struct {
 	since time.Time
 }
 
-// markSilent records that a member is gone from an address. Beyond maxKnown addresses it does nothing.
+// markSilent records that a member is gone from an address. Beyond maxKnown addresses it does
+// nothing.
 func (r *memberList) markSilent(name, address string, now time.Time) {
 	if r.silent == nil {
 		r.silent = map[string]silence{}
@@ -108,9 +110,10 @@ func endOfEarlierProcess(old *Member, boot uint64, now time.Time) time.Time {
 	return old.Since
 }
 
-// LostWithin reports whether the member's counts of the last period are out of reach. Counts live in the memory of a process, so they
-// are lost if it has stopped or restarted within the period. A dead member may only be cut off and still serve requests,
-// so its counts are missing for as long as it is listed.
+// LostWithin reports whether the member's counts of the last period are out of reach. Counts live
+// in the memory of a process, so they are lost if it has stopped or restarted within the period. A
+// dead member may only be cut off and still serve requests, so its counts are missing for as long
+// as it is listed.
 func (m *Member) LostWithin(period time.Duration, now time.Time) bool {
 	start := now.Add(-period)
 	return m.State == Dead || m.State == Left && m.Since.After(start) || m.Replaced.After(start)

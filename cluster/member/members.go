@@ -40,8 +40,8 @@ type Members struct {
 	waiting     map[string]bool        // the waiting members at the last OnChange
 	activeCount int
 
-	keyPolicy atomic.Uint32 // a KeyPolicy, in place of that in config.Meta
-	toldKeys  KeyPolicy     // as last gossiped; it belongs to Run's goroutine
+	keyPolicy    atomic.Uint32 // a KeyPolicy, in place of that in config.Meta
+	gossipedKeys KeyPolicy     // as last gossiped; it belongs to Run's goroutine
 
 	leaving atomic.Bool
 	left    chan struct{} // closed when the departure is sent
@@ -80,7 +80,7 @@ func New(c Config) (*Members, error) {
 	}
 	m.known.maxActive = c.MaxMembers
 	m.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: retransmitFactMult, NumNodes: m.liveCount}
-	m.toldKeys = c.Meta.Keys
+	m.gossipedKeys = c.Meta.Keys
 	m.keyPolicy.Store(uint32(c.Meta.Keys))
 	if m.keys, err = newKeys(c.Keys); err != nil {
 		return nil, fmt.Errorf("gossip keys: %w", err)
@@ -156,8 +156,8 @@ func (m *Members) SetKeyPolicy(p KeyPolicy) {
 }
 
 func (m *Members) gossipKeyPolicy() {
-	if p := KeyPolicy(m.keyPolicy.Load()); p != m.toldKeys {
-		m.toldKeys = p
+	if p := KeyPolicy(m.keyPolicy.Load()); p != m.gossipedKeys {
+		m.gossipedKeys = p
 		_ = m.list.UpdateNode(time.Millisecond) // its only error is that the queued message has not been sent yet
 	}
 }
@@ -277,8 +277,8 @@ func (m *Members) displaced() bool {
 	return !m.conflicts.displaced.IsZero() && time.Since(m.conflicts.displaced) < displacedFor
 }
 
-// isSilent reports whether a member is gone from an address, and nothing has come from there since. The transport drops packets for such a
-// member, to which memberlist would go on gossiping.
+// isSilent reports whether a member is gone from an address, and nothing has come from there since.
+// The transport drops packets for such a member, to which memberlist would go on gossiping.
 func (m *Members) isSilent(a memberlist.Address) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -286,8 +286,8 @@ func (m *Members) isSilent(a memberlist.Address) bool {
 	return found && s.name == a.Name
 }
 
-// noteLosses takes another node's member list, and marks those as silent that are not alive there and unknown here. That node may still ask
-// this one to ping them.
+// noteLosses takes another node's member list, and marks those as silent that are not alive there
+// and unknown here. That node may still ask this one to ping them.
 func (m *Members) noteLosses(theirs []*memberlist.Node) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -313,8 +313,8 @@ func hostOf(addr string) string {
 	return host
 }
 
-// SendUpdate sends u by UDP to a member whose Meta has Updates. It fails if u exceeds a packet or the
-// socket refuses it.
+// SendUpdate sends u by UDP to a member whose Meta has Updates. It fails if u exceeds a packet or
+// the socket refuses it.
 func (m *Members) SendUpdate(to *Member, u *Update) error {
 	b := u.encode()
 	if len(b) > maxFact {

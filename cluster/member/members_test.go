@@ -39,8 +39,9 @@ func TestLoneNodeIsLiveAtOnce(t *testing.T) {
 	})
 }
 
-// memberlist draws the order of its probes itself. Half of the crashes are known in 2.5 s and nine of ten in 3.4 s, but now and then no
-// probe hits the dead node for seconds. So the test judges the median.
+// memberlist draws the order of its probes itself. Half of the crashes are known in 2.5 s and nine
+// of ten in 3.4 s, but now and then no probe hits the dead node for seconds. So the test judges the
+// median.
 func TestCrashIsKnownSoon(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, size := range []int{2, 3, 5, 8} {

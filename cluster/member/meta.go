@@ -12,7 +12,8 @@ import (
 type Meta struct {
 	// Link is the address of the peer link, "ip:port".
 	Link string
-	// Boot is when the process started, in Unix nanoseconds. It tells its runs apart, and orders the members that wait for a place.
+	// Boot is when the process started, in Unix nanoseconds. It distinguishes the node's runs, and
+	// orders the members that wait for a place.
 	Boot uint64
 	// MinProtocol and MaxProtocol are the versions of the link's protocol it speaks.
 	MinProtocol, MaxProtocol uint8
@@ -20,7 +21,7 @@ type Meta struct {
 	Cluster string
 	// BlockSize is the bytes of a block.
 	BlockSize int
-	// KeyCheck tells hash keys apart without giving them away.
+	// KeyCheck distinguishes hash keys without revealing them.
 	KeyCheck uint64
 	// Mixed means that the node accepts other block sizes. New sets it.
 	Mixed bool
@@ -30,7 +31,8 @@ type Meta struct {
 	Client, Admin string
 	// Updates means that the node takes loads and locations by gossip; see Update.
 	Updates bool
-	// Keys says whether the node's clients need API keys. It alone may change while the node runs: see Members.SetKeyPolicy.
+	// Keys says whether the node's clients need API keys. It alone may change while the node runs:
+	// see Members.SetKeyPolicy.
 	Keys KeyPolicy
 }
 
@@ -38,13 +40,16 @@ type Meta struct {
 type KeyPolicy uint8
 
 const (
-	// KeysUnknown means that the node goes by its cluster, and serves no client because it has yet to reach a join address.
+	// KeysUnknown means that the node uses its cluster's API keys, and serves no client because it
+	// has not yet reached a join address.
 	KeysUnknown KeyPolicy = iota
 	// KeysRequired means that the node checks keys, or serves no client until it can.
 	KeysRequired
-	// KeysNotNeeded means that the node serves every client, because neither its files nor its cluster have keys.
+	// KeysNotNeeded means that the node serves every client, because neither its files nor its
+	// cluster have keys.
 	KeysNotNeeded
-	// KeysUndeclared says nothing about the cluster. The node is starting, or serves every client on purpose.
+	// KeysUndeclared says nothing about the cluster. The node is starting, or serves every client
+	// on purpose.
 	KeysUndeclared
 )
 
@@ -52,7 +57,8 @@ const (
 const keyPolicyShift = 3
 
 // metaLayout is the first byte of the metadata. Appending fields does not change it, since older
-// nodes skip them. It is not MessagePack, because released nodes refuse a member with any other layout.
+// nodes skip them. It is not MessagePack, because released nodes refuse a member with any other
+// layout.
 const metaLayout = 1
 
 const (
@@ -103,7 +109,7 @@ func (m *Meta) encode() ([]byte, error) {
 	return b, nil
 }
 
-// decodeMeta reads what encode wrote, and skips what a newer node wrote behind it.
+// decodeMeta reads what encode wrote, and skips what a newer node wrote after it.
 func decodeMeta(b []byte) (Meta, error) {
 	const fixed = 1 + 8 + 2 + 4 + 8 + 1
 	if len(b) > 0 && b[0] != metaLayout {

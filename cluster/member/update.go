@@ -8,12 +8,13 @@ import (
 	"kvca/cluster/wire"
 )
 
-// Update carries loads and locations to one member in one gossip packet, while the link (the direct connection) to it is down. It may be
-// lost, doubled or reordered, and is not passed on.
+// Update carries loads and locations to one member in one gossip packet, while the link (the direct
+// connection) to it is down. It may be lost, doubled or reordered, and is not passed on.
 //
-// A location says that a backend holds a block of a prompt. A run is a path of such blocks behind the block Parent, and its Step says
-// whether they are announced, confirmed, retracted or learned from an answer. In runs and loads, Key names the backend. A load is the bytes
-// of prompt that are still to be computed (Novel), and the number of requests (Active).
+// A location says that a backend holds a block of a prompt. A run is a path of such blocks after
+// the block Parent, and its Step says whether they are announced, confirmed, retracted or learned
+// from a response. In runs and loads, Key names the backend. A load is the bytes of prompt that are
+// still to be computed (Novel), and the number of requests (Active).
 type Update struct {
 	From string // the sender's name
 	Boot uint64 // as in the sender's Meta
@@ -37,8 +38,8 @@ const (
 
 const updateFields, loadFields, runFields = 7, 3, 7
 
-// isUpdate tells updates from facts, the entries that are gossiped to every node. Both are arrays that start with a kind, and no fact has
-// kind 0.
+// isUpdate distinguishes updates from facts, the entries that are gossiped to every node. Both are
+// arrays that start with a kind, and no fact has kind 0.
 func isUpdate(b []byte) bool { return len(b) > 1 && msgpcode.IsFixedArray(b[0]) && b[1] == 0 }
 
 func (u *Update) encode() []byte {

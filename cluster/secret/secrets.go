@@ -97,15 +97,16 @@ func keyID(key []byte) string {
 // MaxFileBytes is the size limit to read a secret or PEM file with.
 const MaxFileBytes = 64 << 10
 
-// Files reads files that belong together and follows their changes. filewatch.Watcher implements it.
+// Files reads files that belong together and follows their changes. filewatch.Watcher implements
+// it.
 type Files interface {
 	Paths() []string
 	Read() (contents [][]byte, err error)
 	Run(ctx context.Context, log *slog.Logger, apply func(contents [][]byte) error)
 }
 
-// Open reads a secret file. Whoever can read it is a node of the cluster, so it
-// warns where others than its owner can.
+// Open reads a secret file. Any process that can read the file can join the cluster, so Open warns
+// if users other than its owner can read it.
 func Open(file Files, log *slog.Logger) (*Source, error) {
 	s, path := &Source{watch: file, log: cmp.Or(log, slog.New(slog.DiscardHandler))}, file.Paths()[0]
 	contents, err := s.watch.Read()

@@ -18,14 +18,17 @@ const placesPerFrame = 32
 // Places is a table of places that shares what it records. Register it with the cluster before its
 // first use.
 //
-// A node sends each change with the next flush. It is the authority on the places that wait or run there:
-// it sends them all every two seconds, and they go with its link. Paused places expire by themselves.
+// A node sends each change with the next flush. It is the authority on the places that wait or run
+// there: it sends them all every two seconds, and they go with its link. Paused places expire by
+// themselves.
 //
-// A place is the room that one session has in a backend's cache, or waits for. It is open while the session's turn waits or runs,
-// and paused between turns. Its landmarks are hashes of some blocks of its prompt, which show what it shares with other sessions.
+// A place is the room that one session has in a backend's cache, or waits for. It is open while the
+// session's turn waits or runs, and paused between turns. Its landmarks are hashes of some blocks
+// of its prompt, which show what it shares with other sessions.
 type Places struct {
 	session.Places
-	// DiffersIn reports whether a peer has another value for a setting. Without it no peer has. Set it before the first use.
+	// DiffersIn reports whether a peer has another value for a setting. Without it no peer has. Set
+	// it before the first use.
 	DiffersIn func(p *cluster.Peer, setting string) bool
 
 	host   *cluster.Host
@@ -35,8 +38,8 @@ type Places struct {
 
 // placesPeer is what is known of one peer.
 type placesPeer struct {
-	// toldOpen says that it may believe that this node has open places.
-	toldOpen atomic.Bool
+	// sentOpen says that it may believe that this node has open places.
+	sentOpen atomic.Bool
 	// isListing says that the list of all its open places has begun, and not ended.
 	isListing atomic.Bool
 }
@@ -55,8 +58,8 @@ func (s *Places) Register(host *cluster.Host) cluster.Hooks {
 	}
 }
 
-// AllTakePlaces reports whether all linked peers follow this node's --session-wait auto. Any other peer's turns would fill the caches
-// unseen, and evict the sessions that have waited for them.
+// AllTakePlaces reports whether all linked peers follow this node's --session-wait auto. Any other
+// peer's turns would fill the caches unseen, and evict the sessions that have waited for them.
 func (s *Places) AllTakePlaces() bool {
 	return !slices.ContainsFunc(s.host.Peers(), func(p *cluster.Peer) bool {
 		differs := s.DiffersIn != nil && s.DiffersIn(p, "session-wait")
@@ -76,7 +79,7 @@ func (s *Places) flush() func(*cluster.Peer) {
 		return nil
 	}
 	return func(to *cluster.Peer) {
-		s.peer(to).toldOpen.Store(true)
+		s.peer(to).sentOpen.Store(true)
 		s.send(to, 0, frames)
 	}
 }
@@ -84,7 +87,7 @@ func (s *Places) flush() func(*cluster.Peer) {
 // resync replaces what a peer knows of this node's open places.
 func (s *Places) resync(to *cluster.Peer, _ bool, _ time.Duration) {
 	open := s.Open()
-	hadOpen := s.peer(to).toldOpen.Swap(len(open) > 0)
+	hadOpen := s.peer(to).sentOpen.Swap(len(open) > 0)
 	switch {
 	case len(open) > 0:
 		s.send(to, wire.ReplacesOpen, s.sender.Frames(open[:min(len(open), maxPending)]))
@@ -138,13 +141,14 @@ func (s *Places) handle(from *cluster.Peer, kind byte, body []byte) {
 	}
 }
 
-// localPlace translates a peer's place. A session on a backend that this node lacks takes no room here.
-func (s *Places) localPlace(told *wire.Place, now time.Duration) session.Place {
-	p := told.Place
+// localPlace translates a peer's place. A session on a backend that this node lacks takes no room
+// here.
+func (s *Places) localPlace(received *wire.Place, now time.Duration) session.Place {
+	p := received.Place
 	p.At = now - p.At
 	p.Since = now - p.Since
 	var known bool
-	_, p.Backend, known = s.host.Backend(told.Backend)
+	_, p.Backend, known = s.host.Backend(received.Backend)
 	p.Generation = s.host.Generation(p.Backend)
 	if !known && p.Stage != session.Waiting {
 		p.Stage = session.Ended

@@ -14,7 +14,8 @@ import (
 	"kvca/state/session"
 )
 
-// placesNode is one of two linked nodes, and its own environment. Their clocks and backend numbers differ.
+// placesNode is one of two linked nodes, and its own environment. Their clocks and backend numbers
+// differ.
 type placesNode struct {
 	*Places
 	ranks  *Ranks
@@ -72,12 +73,12 @@ func (*placesNode) CloseLink(string)                         {}
 
 // run lets time pass, and delivers this node's places to its peer.
 func (n *placesNode) run(d time.Duration) {
-	for range d / cluster.BeatEvery {
-		n.now += cluster.BeatEvery
-		n.peer.now += cluster.BeatEvery
+	for range d / cluster.TickInterval {
+		n.now += cluster.TickInterval
+		n.peer.now += cluster.TickInterval
 		n.core.Heartbeat(n.peer.core.Hello().Node)
 		n.core.Flush()
-		n.core.Beat()
+		n.core.Tick()
 		for _, frame := range n.queue {
 			n.peer.core.Deliver(n.core.Hello().Node, frame.kind, frame.body)
 			if n.delivered != nil {
@@ -103,11 +104,11 @@ func (n *placesNode) counts() [2]int {
 
 func TestPeerGetsAPlaceInItsOwnTimeAndSlots(t *testing.T) {
 	a, b := newPlacesNodes(t)
-	b.run(cluster.BeatEvery)
+	b.run(cluster.TickInterval)
 	want := b.place(1, session.Paused)
 	want.Generation = b.host.Generation(b.number)
 	a.Record(a.place(1, session.Paused))
-	a.run(cluster.BeatEvery)
+	a.run(cluster.TickInterval)
 	if got, _ := b.Resident(1, b.now); got != want {
 		t.Errorf("got  %+v\nwant %+v", got, want)
 	}
@@ -136,10 +137,10 @@ func TestOpenPlacesKeepTheirRoomWhileTheirListArrives(t *testing.T) {
 		for id := range uint64(open + 1) {
 			a.Record(a.place(id, session.Running))
 		}
-		a.run(cluster.BeatEvery)
+		a.run(cluster.TickInterval)
 		a.loses = true
 		a.Record(a.place(0, session.Ended))
-		a.run(cluster.BeatEvery)
+		a.run(cluster.TickInterval)
 		a.loses = false
 		a.delivered = func() {
 			if got := b.counts()[0]; got < open {
@@ -157,7 +158,7 @@ func TestOpenPlacesOfAPeerGoWithItsLinkAndComeBack(t *testing.T) {
 	for id := range uint64(3 * placesPerFrame) {
 		a.Record(a.place(id, session.Stage(id%3)))
 	}
-	a.run(cluster.BeatEvery)
+	a.run(cluster.TickInterval)
 	all := [2]int{2 * placesPerFrame, placesPerFrame}
 	if got := b.counts(); got != all {
 		t.Fatalf("residents and waiters: %v", got)

@@ -9,14 +9,15 @@ import (
 	"kvca/state/session"
 )
 
-// Ranks is a table of data-parallel ranks that shares what it records. Register it with the cluster before
-// its first use.
+// Ranks is a table of data-parallel ranks that shares what it records. Register it with the cluster
+// before its first use.
 //
-// A rank is one of the workers of a backend, each with its own cache. An entry maps a key, made of a backend and the hash of a prefix, to
-// a bit mask of the ranks that have computed that prefix.
+// A rank is one of the workers of a backend, each with its own cache. An entry maps a key, made of
+// a backend and the hash of a prefix, to a bit mask of the ranks that have computed that prefix.
 //
-// A node sends its entries with the next flush. The peer that gives a new node the block map also gives it the
-// latest entries. Nothing is repaired: a lost frame costs a conversation its rank once.
+// A node sends its entries with the next flush. The peer that gives a new node the block map also
+// gives it the latest entries. Nothing is repaired: a lost frame costs a conversation its rank
+// once.
 type Ranks struct {
 	session.Ranks
 	host   *cluster.Host

@@ -29,7 +29,7 @@ func TestPeerGetsTheRanksOfPrefixes(t *testing.T) {
 	a, b := newPlacesNodes(t)
 	entries := rankEntries(3 * rankEntriesPerFrame)
 	a.ranks.Record(entries)
-	a.run(cluster.BeatEvery)
+	a.run(cluster.TickInterval)
 	wantRankEntries(t, b, entries)
 }
 

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// turnsPerFrame keeps a frame below 16 KiB, so that no reservation waits long behind it.
+	// turnsPerFrame keeps a frame below 16 KiB, so that no reservation waits long for it.
 	turnsPerFrame = 400
 	// maxPending bounds the turns that wait for a flush; further ones are not sent.
 	maxPending = 4096
@@ -36,7 +36,7 @@ type Service struct {
 	sender    *tablesync.Sender[session.Turn]
 }
 
-// New returns an empty table. The block map tells the backends' generations.
+// New returns an empty table. The block map provides the backends' generations.
 func New(locations *blockmap.Map) *Service { return &Service{locations: locations} }
 
 // Register implements [cluster.Service].
@@ -91,7 +91,8 @@ func (s *Service) handle(from *cluster.Peer, kind byte, body []byte) {
 	}
 }
 
-// restartSnapshot starts again from the first turn, because the new link may replace one that has lost frames.
+// restartSnapshot starts again from the first turn, because the new link may replace one that has
+// lost frames.
 func (s *Service) restartSnapshot(to *cluster.Peer) {
 	s.sender.DropSnapshot(to)
 	s.sender.StartSnapshot(to)

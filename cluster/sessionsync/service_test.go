@@ -84,11 +84,11 @@ func (*testNode) CloseLink(string)                         {}
 
 // run lets time pass while both peers stay alive.
 func (n *testNode) run(d time.Duration) {
-	for range d / cluster.BeatEvery {
-		n.now += cluster.BeatEvery
+	for range d / cluster.TickInterval {
+		n.now += cluster.TickInterval
 		n.core.Heartbeat("same")
 		n.core.Heartbeat("other")
-		n.core.Beat()
+		n.core.Tick()
 	}
 }
 
@@ -213,7 +213,7 @@ func TestSnapshotWaitsForAFullLaneAndSendsOneFrameATick(t *testing.T) {
 	n.run(2 * snapshotDelay)
 	n.laneFull = false
 	for tick, want := range []int{turnsPerFrame, turnsPerFrame + 1, turnsPerFrame + 1} {
-		n.run(cluster.BeatEvery)
+		n.run(cluster.TickInterval)
 		if got := len(n.sent["same"]); got != want {
 			t.Fatalf("%d turns sent after tick %d, want %d", got, tick, want)
 		}

@@ -1,9 +1,10 @@
 // Package sizesync shares the cache sizes that nodes learn from answers, so that each answer
-// corrects the mirrors of all nodes. A mirror is the block map's estimate of one backend's cache, bounded by that size.
+// corrects the mirrors of all nodes. A mirror is the block map's estimate of one backend's cache,
+// bounded by that size.
 //
 // A node sends its corrections with the next tick, and the later one wins. A new node gets all
-// sizes ahead of its first copy of the block map, so that its mirrors have room for it. Every two seconds one peer in turn gets them too,
-// which makes up for lost frames.
+// sizes ahead of its first copy of the block map, so that its mirrors have room for it. Every two
+// seconds one peer in turn gets them too, which makes up for lost frames.
 package sizesync
 
 import (
@@ -22,7 +23,7 @@ import (
 const (
 	// sizesPerFrame keeps a frame below 16 KiB.
 	sizesPerFrame = 500
-	repairTicks   = uint64(2 * time.Second / cluster.BeatEvery)
+	repairTicks   = uint64(2 * time.Second / cluster.TickInterval)
 )
 
 type size struct {
@@ -55,7 +56,7 @@ func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 	return cluster.Hooks{Kinds: []byte{wire.CacheSizes}, Handle: s.handle, Tick: s.tick, BeforeSnapshot: s.sendAll, BackendClosed: s.forget}
 }
 
-// Publish tells the peers the size in tokens that this node has learned of a backend's cache.
+// Publish sends the peers the size of a backend's cache, in tokens, as this node has learned it.
 func (s *Service) Publish(number state.BackendNumber, tokens int64) {
 	key, open := s.host.BackendKey(number)
 	if !open {
@@ -105,24 +106,24 @@ func appendSize(frame []byte, s size, now time.Duration) []byte {
 
 func (s *Service) handle(from *cluster.Peer, kind byte, body []byte) {
 	for r := wire.NewReader(body); r.Rest() > 0; {
-		told := r.CacheSize()
+		received := r.CacheSize()
 		if r.Bad() {
 			from.Malformed(kind)
 			return
 		}
-		if _, number, open := s.host.Backend(told.Backend); open {
-			s.merge(number, told)
+		if _, number, open := s.host.Backend(received.Backend); open {
+			s.merge(number, received)
 		}
 	}
 }
 
-func (s *Service) merge(number state.BackendNumber, told wire.CacheSize) {
-	at := s.host.Now() - told.Age
+func (s *Service) merge(number state.BackendNumber, received wire.CacheSize) {
+	at := s.host.Now() - received.Age
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if own, known := s.sizes[told.Backend]; known && (own.at > at || own.tokens == told.Tokens) {
+	if own, known := s.sizes[received.Backend]; known && (own.at > at || own.tokens == received.Tokens) {
 		return
 	}
-	s.sizes[told.Backend] = size{told.Backend, told.Tokens, at}
-	s.apply(number, told.Tokens)
+	s.sizes[received.Backend] = size{received.Backend, received.Tokens, at}
+	s.apply(number, received.Tokens)
 }

@@ -48,7 +48,7 @@ func TestLaterSizeWins(t *testing.T) {
 	node.Connect(peers[0])
 
 	sizes.Publish(0, 100)
-	node.Beat()
+	node.Tick()
 	frame := func(backend string, tokens int64, age time.Duration) []byte {
 		return wire.AppendCacheSize(nil, wire.CacheSize{Backend: ring.Key(backend), Tokens: tokens, Age: age})
 	}
@@ -56,7 +56,7 @@ func TestLaterSizeWins(t *testing.T) {
 		node.Deliver("current", wire.CacheSizes, body)
 	}
 	for range repairTicks {
-		node.Beat()
+		node.Tick()
 	}
 	if !slices.Equal(applied, []int64{200}) || !slices.Equal(sent["current"], []int64{100, 200}) {
 		t.Errorf("applied %v, sent %v", applied, sent)

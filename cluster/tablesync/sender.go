@@ -1,5 +1,6 @@
-// Package tablesync sends the entries of a replicated table to the peers. It batches new entries until the next flush, splits them into
-// frames, and paces the snapshot that a new peer gets. Delivery is best effort: a table that must repair a loss sends its entries again.
+// Package tablesync sends the entries of a replicated table to the peers. It batches new entries
+// until the next flush, splits them into frames, and paces the snapshot that a new peer gets.
+// Delivery is best effort: a table that must repair a loss sends its entries again.
 package tablesync
 
 import (
@@ -17,7 +18,7 @@ type Config[T any] struct {
 	Kind byte
 	// Append encodes one entry, or returns the frame unchanged to skip the entry.
 	Append func(frame []byte, entry T, now time.Duration) []byte
-	// EntriesPerFrame should keep a frame below 16 KiB, so that no reservation waits long behind it.
+	// EntriesPerFrame should keep a frame below 16 KiB, so that no reservation waits long for it.
 	EntriesPerFrame int
 	// MaxPending bounds the entries that wait for a flush. Queue drops further entries.
 	MaxPending int
@@ -51,7 +52,8 @@ func NewSender[T any](host *cluster.Host, cfg Config[T]) *Sender[T] {
 	return &Sender[T]{host: host, cfg: cfg, snapshots: make(map[*cluster.Peer]*snapshot[T])}
 }
 
-// Queue keeps a copy of the entries for TakeFrames, and schedules a flush. It does nothing on a node without peers.
+// Queue keeps a copy of the entries for TakeFrames, and schedules a flush. It does nothing on a
+// node without peers.
 func (s *Sender[T]) Queue(entries ...T) {
 	if len(s.host.Peers()) == 0 {
 		return
@@ -96,8 +98,9 @@ func (s *Sender[T]) Send(to *cluster.Peer, frames [][]byte) {
 	}
 }
 
-// StartSnapshot begins to send the table to a peer that shares locations with this node, unless a snapshot is already on its way there.
-// The service must also register ContinueSnapshots and DropSnapshot.
+// StartSnapshot begins to send the table to a peer that shares locations with this node, unless a
+// snapshot is already on its way there. The service must also register ContinueSnapshots and
+// DropSnapshot.
 func (s *Sender[T]) StartSnapshot(to *cluster.Peer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,8 +121,8 @@ func (s *Sender[T]) ContinueSnapshots(_ uint64, now time.Duration) {
 	}
 }
 
-// continueSnapshot sends the next frames of a snapshot that is due. A frame that the link does not take is tried again on the next tick.
-// The caller holds s.mu.
+// continueSnapshot sends the next frames of a snapshot that is due. A frame that the link does not
+// take is tried again on the next tick. The caller holds s.mu.
 func (s *Sender[T]) continueSnapshot(to *cluster.Peer, now time.Duration) {
 	snap := s.snapshots[to]
 	if now < snap.due {

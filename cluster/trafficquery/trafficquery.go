@@ -1,6 +1,7 @@
-// Package trafficquery asks the peers for their recent traffic, for the dashboard, the backends' figures and recordings.
-// It also carries aborts, crashes and the state that commands have set, which need an answer from each peer in the same way.
-// It sends nothing unless it is asked, and does not read the reports that it carries.
+// Package trafficquery asks the peers for their recent traffic, for the dashboard, the backends'
+// figures and recordings. It also carries aborts, crashes and the state that commands have set,
+// which need an answer from each peer in the same way. It sends nothing unless it is asked, and
+// does not read the reports that it carries.
 package trafficquery
 
 import (
@@ -22,7 +23,8 @@ const (
 	maxQueries = 1024
 	// A frame is an id (u64), and then the query or its report.
 	idBytes = 8
-	// MaxQueryBytes bounds a query. It has at least minQueryBytes: a number of seconds (u16), or JSON.
+	// MaxQueryBytes bounds a query. It has at least minQueryBytes: a number of seconds (u16), or
+	// JSON.
 	MaxQueryBytes = 32 << 10
 	minQueryBytes = 2
 )
@@ -45,7 +47,8 @@ type answer struct {
 	report []byte
 }
 
-// Handlers answer the peers' queries by topic. A report has less than link.MaxFrame bytes. A topic without a handler gets an empty one.
+// Handlers answer the peers' queries by topic. A report has less than link.MaxFrame bytes. A topic
+// without a handler gets an empty one.
 type Handlers map[wire.Topic]func(wire.Query) (report []byte)
 
 // New returns the Service for wire.Query.
@@ -62,7 +65,8 @@ func New(handlers Handlers) *Service {
 	}
 }
 
-// NewRecordings returns the Service for a recording's polls. poll answers one in less than link.MaxFrame bytes.
+// NewRecordings returns the Service for a recording's polls. poll answers one in less than
+// link.MaxFrame bytes.
 func NewRecordings(poll func(query []byte) []byte) *Service {
 	return &Service{queryKind: wire.RecordQuery, reportKind: wire.RecordBatch, report: poll, open: make(map[uint64]chan answer)}
 }
@@ -78,7 +82,8 @@ func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 	return cluster.Hooks{Kinds: []byte{s.queryKind, s.reportKind}, Handle: s.handleFrame, LinkUp: func(*cluster.Peer) { state.Wake(s.linked) }}
 }
 
-// Linked has a value once a further peer can be asked. It is for one receiver, and only for a Service from New.
+// Linked has a value once a further peer can be asked. It is for one receiver, and only for a
+// Service from New.
 func (s *Service) Linked() <-chan struct{} { return s.linked }
 
 func (s *Service) handleFrame(from *cluster.Peer, kind byte, body []byte) {
@@ -155,7 +160,8 @@ func (s *Service) closeQuery(id uint64) {
 // abortConfirmed is the report of a node that has taken an abort.
 const abortConfirmed = "aborted"
 
-// ConfirmAborts returns the handler of wire.Abort. take reports whether the abort has had its effect.
+// ConfirmAborts returns the handler of wire.Abort. take reports whether the abort has had its
+// effect.
 func ConfirmAborts(take func(abort []byte) bool) func(wire.Query) []byte {
 	return func(q wire.Query) []byte {
 		if take(q.Body) {
@@ -165,7 +171,8 @@ func ConfirmAborts(take func(abort []byte) bool) func(wire.Query) []byte {
 	}
 }
 
-// Abort sends the peers an abort, and returns the names of those that have not confirmed it within half a second.
+// Abort sends the peers an abort, and returns the names of those that have not confirmed it within
+// half a second.
 func (s *Service) Abort(ctx context.Context, abort []byte) (silent []string) {
 	for node, report := range s.Ask(ctx, wire.Query{Topic: wire.Abort, Body: abort}) {
 		if string(report) != abortConfirmed {

@@ -116,7 +116,8 @@ func (r *Reader) Digest(d *blockmap.Digest) (round uint64, limit int) {
 // AppendDigestScope appends to a Digest frame the keys of the backends that it is about.
 func AppendDigestScope(b []byte, keys []uint64) []byte { return appendHashes(b, keys) }
 
-// DigestScope reads the keys after a digest. Without any list, scoped is false: all backends are meant.
+// DigestScope reads the keys after a digest. Without any list, scoped is false: all backends are
+// meant.
 func (r *Reader) DigestScope() (keys []uint64, scoped bool) {
 	if r.Rest() == 0 {
 		return nil, false
@@ -124,13 +125,15 @@ func (r *Reader) DigestScope() (keys []uint64, scoped bool) {
 	return r.hashes(nil), true
 }
 
-// AppendDigestMaxIdle appends to a Digest frame, after its scope, for how long the requested locations
-// may have been idle. It also says that the digest has all locations, whatever the Ages frames told.
+// AppendDigestMaxIdle appends to a Digest frame, after its scope, for how long the requested
+// locations may have been idle. It also says that the digest has all locations, whatever the Ages
+// frames reported.
 func AppendDigestMaxIdle(b []byte, idle time.Duration) []byte {
 	return appendAmount(b, idle.Milliseconds()+1)
 }
 
-// DigestMaxIdle reads the idle time after a digest's scope, rounded up. ok is false if there is none.
+// DigestMaxIdle reads the idle time after a digest's scope, rounded up. ok is false if there is
+// none.
 func (r *Reader) DigestMaxIdle() (idle time.Duration, ok bool) {
 	if r.Rest() == 0 {
 		return 0, false

@@ -46,7 +46,7 @@ const (
 	AgentPart
 	// QuotaAsk asks the owner of a key for a part of its limit.
 	QuotaAsk
-	// QuotaGrant answers QuotaAsk, or tells a holder that permits are scarce.
+	// QuotaGrant answers QuotaAsk, or notifies a holder that permits are scarce.
 	QuotaGrant
 	// QuotaHeld reports the quota that the sender holds for the receiver's keys.
 	QuotaHeld

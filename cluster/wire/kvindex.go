@@ -169,14 +169,16 @@ func (r *Reader) KVAck() (id SourceID, epoch, seq uint64) {
 	return r.SourceID(), r.U64(), r.Uvarint()
 }
 
-// A block has one byte with a bit for each tier (such as GPU or CPU memory) that holds it, and its HitEnd above those. That says whether
-// the block is a checkpoint: in some models a cache hit can end only with one.
+// A block has one byte with a bit for each tier (such as GPU or CPU memory) that holds it, and its
+// HitEnd above those. That says whether the block is a checkpoint: in some models a cache hit can
+// end only with one.
 const (
 	allTiers   = 1<<kvindex.Tiers - 1
 	hitEndMask = 3
 )
 
-// AppendHeld appends one block. Its sample is its first two tokens, for the admin API. A removed block has no tier and no sample.
+// AppendHeld appends one block. Its sample is its first two tokens, for the admin API. A removed
+// block has no tier and no sample.
 func AppendHeld(b []byte, h *kvindex.Held) []byte {
 	b = append(appendU64(b, h.Key), h.Tiers&allTiers|byte(h.HitEnd&hitEndMask)<<kvindex.Tiers)
 	if h.Tiers&allTiers == 0 {
@@ -222,8 +224,8 @@ type Event struct {
 	// unused.
 	Removed bool
 	Stored  kvindex.Stored
-	// HitEnd, unless it is EndsAnywhere, says whether the block Stored.Parent is a checkpoint. Such an
-	// event has no blocks of its own.
+	// HitEnd, unless it is EndsAnywhere, says whether the block Stored.Parent is a checkpoint. Such
+	// an event has no blocks of its own.
 	HitEnd kvindex.HitEnd
 }
 

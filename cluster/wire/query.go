@@ -5,7 +5,8 @@ import (
 	"encoding/binary"
 )
 
-// Topic says what a Query asks for. The values are part of the protocol, and none begins with another.
+// Topic says what a Query asks for. The values are part of the protocol, and none begins with
+// another.
 type Topic string
 
 const (
@@ -19,7 +20,8 @@ const (
 	CacheUsage Topic = "cache"
 	// RecentRequests searches the recent requests.
 	RecentRequests Topic = "requests"
-	// EngineState asks for the adapters and weights that commands have set. The body is a digest of what the sender knows.
+	// EngineState asks for the adapters and weights that commands have set. The body is a digest of
+	// what the sender knows.
 	EngineState Topic = "state"
 	// Crash reports engines that have failed under a request.
 	Crash Topic = "crash"
@@ -38,7 +40,7 @@ type Query struct {
 	Body  []byte
 }
 
-// SecondsQuery returns the query for so many seconds of RecentTraffic.
+// SecondsQuery returns the query for the given number of seconds of RecentTraffic.
 func SecondsQuery(seconds uint16) Query {
 	return Query{Body: binary.LittleEndian.AppendUint16(nil, seconds)}
 }
@@ -59,7 +61,8 @@ func AppendQuery(b []byte, q Query) []byte {
 	return append(b, q.Body...)
 }
 
-// ParseQuery reads a query, whose Body aliases b. An unknown topic reads as no seconds of RecentTraffic.
+// ParseQuery reads a query, whose Body aliases b. An unknown topic reads as no seconds of
+// RecentTraffic.
 func ParseQuery(b []byte) Query {
 	for _, topic := range namedTopics {
 		if body, found := bytes.CutPrefix(b, []byte(topicMark+topic)); found {

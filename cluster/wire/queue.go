@@ -17,7 +17,8 @@ const (
 	grantBit
 )
 
-// The further flags of a queue message. They follow all that the first flags announce, and are left out if none is set.
+// The further flags of a queue message. They follow all that the first flags announce, and are left
+// out if none is set.
 const (
 	limitBit = 1 << iota
 	fingerprintBit
@@ -27,8 +28,9 @@ const (
 	personBit
 )
 
-// AppendQueueMessage appends a QueueMessage, SlotUsage, UserSeen or UserLoads frame. Package queuemsg describes the fields of the queue's
-// messages. Optional parts follow the fixed ones, each announced by a flag.
+// AppendQueueMessage appends a QueueMessage, SlotUsage, UserSeen or UserLoads frame. Package
+// queuemsg describes the fields of the queue's messages. Optional parts follow the fixed ones, each
+// announced by a flag.
 func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	b = AppendBytes(append(b, byte(m.Op)), m.Pool)
 	b = AppendBytes(binary.AppendUvarint(b, m.ID), m.Tenant)

@@ -70,8 +70,8 @@ func (r *Reader) Offer() Offer {
 	return Offer{Key: r.U64(), Cost: r.F64(), Slowness: r.F64(), Bypass: r.Amount(), Novel: r.Amount()}
 }
 
-// AppendMaxActive appends one candidate's number of slots: the requests that it may have at once, 0 for no limit. A Reserve frame may end
-// with one for each of its candidates, in their order.
+// AppendMaxActive appends one candidate's number of slots: the requests that it may have at once, 0
+// for no limit. A Reserve frame may end with one for each of its candidates, in their order.
 func AppendMaxActive(b []byte, maxActive int32) []byte { return appendAmount(b, int64(maxActive)) }
 
 // MaxActive reads one candidate's number of slots, capped at the largest int32.
@@ -88,7 +88,8 @@ const (
 	NotOwner
 	// Released: the id was released before, or the ledger is full.
 	Released
-	// Full: no backend among the answer's figures has a free slot. It only answers a frame with limits.
+	// Full: no backend among the answer's figures has a free slot. It only answers a frame with
+	// limits.
 	Full
 )
 
@@ -284,8 +285,8 @@ func (r *Reader) Subtotals() (complete bool, n int) {
 	return r.U8()&1 != 0, r.Count(figureBytes)
 }
 
-// AppendBatch appends the sender's part of one backend's batch. A Subtotals frame may end with one for
-// each of its figures, in their order.
+// AppendBatch appends the sender's part of one backend's batch. A Subtotals frame may end with one
+// for each of its figures, in their order.
 func AppendBatch(b []byte, batch ledger.Batch) []byte {
 	return appendAmount(appendAmount(b, batch.Requests), batch.ContextBytes)
 }
@@ -295,8 +296,8 @@ func (r *Reader) Batch() ledger.Batch {
 	return ledger.Batch{Requests: r.Amount(), ContextBytes: r.Amount()}
 }
 
-// AppendMemory appends the sender's part of one backend's KV memory. A Subtotals frame may have one for each of
-// its figures behind the batches.
+// AppendMemory appends the sender's part of one backend's KV memory. A Subtotals frame may have one
+// for each of its figures after the batches.
 func AppendMemory(b []byte, m ledger.Memory) []byte {
 	b = appendAmount(appendAmount(appendAmount(b, m.Prompts), m.Answers), m.ExtraSequences)
 	b = binary.AppendUvarint(b, uint64(len(m.Prefixes.All())))
@@ -325,8 +326,8 @@ func (r *Reader) Memory() ledger.Memory {
 	return m
 }
 
-// AppendPrefills appends the fields of a memory that AppendMemory leaves out. A Subtotals frame may have them for each of its
-// figures behind the memories.
+// AppendPrefills appends the fields of a memory that AppendMemory leaves out. A Subtotals frame may
+// have them for each of its figures after the memories.
 func AppendPrefills(b []byte, m ledger.Memory) []byte {
 	b = appendAmount(appendAmount(b, m.PendingSequences), m.LateRequests)
 	return appendWork(binary.AppendUvarint(b, m.PrefillingRanks), &m.Work)
@@ -340,7 +341,8 @@ func (r *Reader) Prefills(m *ledger.Memory) {
 	m.Work = r.work()
 }
 
-// AppendModels appends ledger.Memory.Models. A Subtotals frame may have them for each of its figures behind the prefills.
+// AppendModels appends ledger.Memory.Models. A Subtotals frame may have them for each of its
+// figures after the prefills.
 func AppendModels(b []byte, models *ledger.ModelLoads) []byte {
 	b = binary.AppendUvarint(b, uint64(len(models.All())))
 	for _, m := range models.All() {
@@ -366,7 +368,8 @@ func (r *Reader) Models() *ledger.ModelLoads {
 	return &models
 }
 
-// AppendWindows appends ledger.Memory.Windows. A Subtotals frame may have them for each of its figures behind the models.
+// AppendWindows appends ledger.Memory.Windows. A Subtotals frame may have them for each of its
+// figures after the models.
 func AppendWindows(b []byte, w ledger.Windows) []byte {
 	return appendAmount(appendAmount(b, w.Prompts), w.Answers)
 }
@@ -376,11 +379,12 @@ func (r *Reader) Windows() ledger.Windows {
 	return ledger.Windows{Prompts: r.Amount(), Answers: r.Amount()}
 }
 
-// timesBit follows the flags of a work's priorities, which are their indexes. A part without its flag is zero.
+// timesBit follows the flags of a work's priorities, which are their indexes. A part without its
+// flag is zero.
 const timesBit = 1 << ledger.Priorities
 
-// appendWork appends what a backend does for each priority, and the totals that tell how quickly it streams. One byte of flags comes first,
-// and says which of those parts follow.
+// appendWork appends what a backend does for each priority, and the totals that show how quickly it
+// streams. One byte of flags comes first, and says which of those parts follow.
 func appendWork(b []byte, w *ledger.Work) []byte {
 	flagsAt := len(b)
 	b = append(b, 0)

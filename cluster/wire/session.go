@@ -30,7 +30,8 @@ func (r *Reader) Session() Session {
 // A Places frame is one byte of flags, and then a list of places, each followed by its landmarks.
 const ReplacesOpen byte = 1
 
-// Place is a session.Place as it travels. Its Backend and Generation are not sent, and its At and Since are ages.
+// Place is a session.Place as it travels. Its Backend and Generation are not sent, and its At and
+// Since are ages.
 type Place struct {
 	session.Place
 	Backend uint64 // the backend's key

@@ -1,5 +1,5 @@
-// Package average has the moving averages from which the router's estimates are made. All types are safe for concurrent use, and ready
-// as zero values.
+// Package average has the moving averages from which the router's estimates are made. All types are
+// safe for concurrent use, and ready as zero values.
 package average
 
 import (
@@ -8,8 +8,9 @@ import (
 	"sync/atomic"
 )
 
-// Mean is an exponential moving average. It starts as the plain mean of its samples, so the first sample gets no extra weight. Old samples
-// then decay, and new ones can move it either way. Reading it takes no lock.
+// Mean is an exponential moving average. It starts as the plain mean of its samples, so the first
+// sample gets no extra weight. Old samples then decay, and new ones can move it either way. Reading
+// it takes no lock.
 type Mean struct {
 	mu          sync.Mutex
 	amount, per float64       // the decaying sums
@@ -37,8 +38,9 @@ func (m *Mean) AddChance(k Kind, hasHappened bool) {
 	}
 }
 
-// AddRatio adds a sample of an amount per something else, such as bytes per second. The average is the ratio of the two sums. A sample
-// with a weight below 1 counts less, and also makes the old samples decay less. A sample that is not a finite number is dropped.
+// AddRatio adds a sample of an amount per something else, such as bytes per second. The average is
+// the ratio of the two sums. A sample with a weight below 1 counts less, and also makes the old
+// samples decay less. A sample that is not a finite number is dropped.
 func (m *Mean) AddRatio(k Kind, amount, per, weight float64) {
 	if !(per > 0 && weight > 0) || math.IsNaN(amount) || math.IsInf(amount+per, 0) {
 		return
@@ -78,7 +80,8 @@ func (m *Mean) Or(guess float64) float64 {
 	return math.Float64frombits(m.value.Load())
 }
 
-// With returns the average with a prior: guess counts as so many further samples of Add. It takes a lock.
+// With returns the average with a prior: guess counts as the given number of further samples of
+// Add. It takes a lock.
 func (m *Mean) With(guess, samples float64) float64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()

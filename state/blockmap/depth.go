@@ -9,16 +9,17 @@ import (
 const (
 	// spanCount is the most spans of a histogram.
 	spanCount = 16
-	// spansPerList is how many spans a list fills at first. They shrink as their blocks are used again, and are then joined.
+	// spansPerList is how many spans a list fills at first. They shrink as their blocks are used
+	// again, and are then joined.
 	spansPerList = 12
 )
 
 // histogram counts the locations of one list in spans of deadlines, the oldest span first. The zero
 // value is the histogram of an empty list.
 //
-// A block's depth is the number of blocks that its backend has used since. An engine evicts the least recently used first, so a
-// cache of 1,000 blocks holds a block of depth 900, and has lost one of depth 1,100. Counting them along the backend's list would
-// take too long.
+// A block's depth is the number of blocks that its backend has used since. An engine evicts the
+// least recently used first, so a cache of 1,000 blocks holds a block of depth 900, and has lost
+// one of depth 1,100. Counting them along the backend's list would take too long.
 type histogram struct {
 	// from is the earliest deadline of a span. The deadline of the first span is not set: it has
 	// all that is older than the second.
@@ -39,7 +40,7 @@ func (h *histogram) spanOf(deadline uint32) uint8 {
 	return i
 }
 
-// add counts a location that joins so many others.
+// add counts a location that joins the given number of other locations.
 func (h *histogram) add(deadline, others uint32) {
 	switch {
 	case others == 0:
@@ -56,7 +57,8 @@ func (h *histogram) add(deadline, others uint32) {
 
 func (h *histogram) remove(deadline uint32) { h.count[h.spanOf(deadline)]-- }
 
-// beginSpan appends an empty span. If all are in use, it joins the two neighbours with the fewest locations.
+// beginSpan appends an empty span. If all are in use, it joins the two neighbours with the fewest
+// locations.
 func (h *histogram) beginSpan(from uint32) {
 	for h.newest > 0 && h.count[0] == 0 { // or the deadline of an old span could wrap around
 		h.join(0)
@@ -83,8 +85,8 @@ func (h *histogram) join(i uint8) {
 	h.newest--
 }
 
-// countFrom estimates how many locations have that deadline or a later one. oldest is the earliest deadline of all. The locations of a
-// span are taken to be spread evenly.
+// countFrom estimates how many locations have that deadline or a later one. oldest is the earliest
+// deadline of all. The locations of a span are taken to be spread evenly.
 func (h *histogram) countFrom(deadline, oldest uint32) (n int) {
 	span := h.spanOf(deadline)
 	for _, count := range h.count[span+1:] {
@@ -101,8 +103,8 @@ func (h *histogram) countFrom(deadline, oldest uint32) (n int) {
 	return n + int(min(max(share, 0), 1)*float64(h.count[span]))
 }
 
-// Depth estimates how many locations of s have been used at a time or later. It errs by one span at most, which is usually under a
-// tenth of all locations of s. It takes a read lock.
+// Depth estimates how many locations of s have been used at a time or later. It errs by one span at
+// most, which is usually under a tenth of all locations of s. It takes a read lock.
 func (m *Map) Depth(s state.BackendNumber, usedAt time.Duration) int {
 	st := m.backends.get(s)
 	if st == nil {

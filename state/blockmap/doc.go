@@ -2,10 +2,11 @@
 // prompt cache: hash -> locations, each with an idle TTL. It is best effort: a
 // wrong entry costs a slower answer, never a wrong one.
 //
-// A location says that one backend holds one block, until its deadline. A chain is the block hashes of a prompt, from its root to
-// its leaf, and a walk is the lookup of a chain. A backend's mirror is all its locations, bounded to the size of its cache. When
-// it loses its cache, its generation grows and its locations are void. A block whose last location goes leaves a ghost, which
-// explains later misses.
+// A location says that one backend holds one block, until its deadline. A chain is the block hashes
+// of a prompt, from its root to its leaf, and a walk is the lookup of a chain. A backend's mirror
+// is all its locations, bounded to the size of its cache. When it loses its cache, its generation
+// grows and its locations are void. A block whose last location goes leaves a ghost, which explains
+// later misses.
 //
 // # Data
 //
@@ -32,9 +33,10 @@
 // in one go (see index.go). Entries and buckets have no pointers; their memory is taken as the
 // map fills, and is kept.
 //
-// An incarnation (inc in the code) holds a backend's locations between two calls of Void, which invalidates them all. Void marks
-// it dead and queues it, in constant time; walks skip what is dead, and the memory comes back a piece at a time. A heap of
-// incarnations by the deadline of their oldest location finds what is next to expire. Its keys are only corrected at the top.
+// An incarnation (inc in the code) holds a backend's locations between two calls of Void, which
+// invalidates them all. Void marks it dead and queues it, in constant time; walks skip what is
+// dead, and the memory comes back a piece at a time. A heap of incarnations by the deadline of
+// their oldest location finds what is next to expire. Its keys are only corrected at the top.
 //
 // Tentative locations (routed, unanswered requests) are a separate, smaller radix tree with a lock
 // of its own. It has whole chains for this node's requests, and suffixes for the requests of peers.
@@ -54,8 +56,8 @@
 //	system {a, b} -- question 1 {a} -- answer 1 {a}
 //	             \-- question 2 {b}
 //
-// Here a walk to answer 1 reads the holders of that block and of system, and skips
-// question 1, which has as many as the block behind it.
+// Here a walk to answer 1 reads the holders of that block and of system, and skips question 1,
+// which has as many holders as the next block.
 //
 // Forget breaks this rule if another branch of the forgotten prefix stays. The parent is then
 // marked incompletePrefix or, if it was removed, its child loses the link to it. Either way walks
@@ -64,10 +66,12 @@
 // blocks is learned in pieces from its end, so for some microseconds its end is known and its root
 // is not. No walk sees that, since walks begin at the root.
 //
-// Peers send deltas, with blocks that were just used, and repairs, with blocks that this node may have missed. Merge keeps the
-// rule where it can: a delta refreshes its known ancestors, and a repaired block never outlives its parent. If a run arrives
-// without its prefix, the parent is marked in the same way. A block with an unknown parent, an orphan, is linked to it once a
-// chain contains both. MergeLazily treats most turns of a long conversation as repairs, which leaves their ancestors untouched.
+// Peers send deltas, with blocks that were just used, and repairs, with blocks that this node may
+// have missed. Merge keeps the rule where it can: a delta refreshes its known ancestors, and a
+// repaired block never outlives its parent. If a run arrives without its prefix, the parent is
+// marked in the same way. A block with an unknown parent, an orphan, is linked to it once a chain
+// contains both. MergeLazily treats most turns of a long conversation as repairs, which leaves
+// their ancestors untouched.
 //
 // Fan-out is the number of children present in the map, kept in the parent. A child knows its
 // parent by entry and version, so a parent that went first is not mistaken for the block that has
@@ -75,12 +79,12 @@
 //
 // # Concurrency
 //
-// Every method may be called from any goroutine. Walk, Recall, Digest, Page, Held, Depth and
-// Stats take read locks, Age, Fill and Generation none. Learn, Merge, Forget, ForgetUnusedSince,
-// SetMirror and RemoveExpired write, at most 64 locations (Learn and
-// Merge: plus as many evictions and twice as many of the mirror) for each hold
-// of a lock, then let readers in. Walk and Cursor values belong to one goroutine. Nothing here starts a goroutine or reads
-// a clock: the owner calls RemoveExpired regularly, and at least every few days.
+// Every method may be called from any goroutine. Walk, Recall, Digest, Page, Held, Depth and Stats
+// take read locks, Age, Fill and Generation none. Learn, Merge, Forget, ForgetUnusedSince,
+// SetMirror and RemoveExpired write, at most 64 locations (Learn and Merge: plus as many evictions
+// and twice as many of the mirror) for each hold of a lock, then let readers in. Walk and Cursor
+// values belong to one goroutine. Nothing here starts a goroutine or reads a clock: the owner calls
+// RemoveExpired regularly, and at least every few days.
 //
 // # Time
 //

@@ -5,8 +5,8 @@ package blockmap
 // one pool serves both, and removing any location frees one entry. 36 bytes;
 // with its share of the index, a location takes 44.
 type entry struct {
-	// key is the entry's key in the index. In a block, key and high are the low and the high half of
-	// its hash; in a further location, high is the previous further location of the block.
+	// key is the entry's key in the index. In a block, key and high are the low and the high half
+	// of its hash; in a further location, high is the previous further location of the block.
 	key, high uint32
 	parent    uint32 // the block before this one, 0 if none is known; in a further location: its block
 	more      uint32 // next further location of the block
@@ -29,7 +29,8 @@ const (
 	// incompletePrefix marks a block whose locations may lack one that a child of it
 	// has, since Forget took it. A walk visits such a block in any case.
 	incompletePrefix = 1 << 7
-	// leavesNoGhost marks a block between two milestones, at which no chain has ended or branched. See ghosts.go.
+	// leavesNoGhost marks a block between two milestones, at which no chain has ended or branched.
+	// See ghosts.go.
 	leavesNoGhost = 1 << 7
 )
 
@@ -54,9 +55,9 @@ func (m *Map) lookup(hash uint64) uint32 {
 	return m.index.find(uint32(hash), func(i uint32) bool { return m.entries.at(i).carries(hash) })
 }
 
-// lookupNext is lookup for the block that comes after the one in entry last. Blocks learned together
-// nearly always got entries in a row, also out of the free list, so looking there first avoids the
-// index's cache misses.
+// lookupNext is lookup for the block that comes after the one in entry last. Blocks learned
+// together nearly always got entries in a row, also out of the free list, so looking there first
+// avoids the index's cache misses.
 func (m *Map) lookupNext(last uint32, hash uint64) uint32 {
 	if i := last + 1; i < m.entries.used && m.entries.at(i).carries(hash) {
 		return i

@@ -5,9 +5,9 @@ import (
 )
 
 // expiryHeap is a heap of the incarnations that have locations, by the deadline of the oldest. Its
-// keys are lazy: an incarnation's oldest location is refreshed or removed without telling the heap,
-// which can only make the true deadline later, and the key is set right when it comes to the top.
-// Position 0 is unused, so that incarnation.at is 0 for those outside.
+// keys are lazy: an incarnation's oldest location is refreshed or removed without updating the
+// heap, which can only make the true deadline later, and the key is corrected when it comes to the
+// top. Position 0 is unused, so that incarnation.at is 0 for those outside.
 type expiryHeap struct {
 	heap []uint16
 }
@@ -108,8 +108,8 @@ func (m *Map) nextToExpire() (inc *incarnation, oldest uint32) {
 	return nil, 0
 }
 
-// RemoveExpired removes at most limit expired or void locations, releasing the lock after each piece, and
-// reports whether more remain. Its work is proportional to what it removes.
+// RemoveExpired removes at most limit expired or void locations, releasing the lock after each
+// piece, and reports whether more remain. Its work is proportional to what it removes.
 func (m *Map) RemoveExpired(now time.Duration, limit int) (expired int, more bool) {
 	for {
 		var n int

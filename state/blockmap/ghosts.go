@@ -7,17 +7,19 @@ import (
 )
 
 const (
-	// maxGhostBytes holds half a million ghosts, which are 67 million tokens in blocks of 512 bytes.
+	// maxGhostBytes holds half a million ghosts, which are 67 million tokens in blocks of 512
+	// bytes.
 	maxGhostBytes = 4 << 20
 	// A map has one byte of ghosts for each bytesPerGhostByte of Config.MaxBytes.
 	bytesPerGhostByte = 24
 	ghostBytes        = 8
-	// milestonesPerDoubling is how many milestones lie between a length and its double, until they are maxMilestoneStep apart.
+	// milestonesPerDoubling is how many milestones lie between a length and its double, until they
+	// are maxMilestoneStep apart.
 	milestonesPerDoubling = 8
 	// maxMilestoneStep is the greatest distance of two milestones, in blocks. It is a power of two.
 	maxMilestoneStep = 16
-	// gapsPerSkip is after how many milestones without a ghost Recall begins to skip one more. A new prompt of
-	// 2,000 blocks then takes about 25 reads.
+	// gapsPerSkip is after how many milestones without a ghost Recall begins to skip one more. A
+	// new prompt of 2,000 blocks then takes about 25 reads.
 	gapsPerSkip = 2
 )
 
@@ -44,12 +46,13 @@ const (
 
 func (g ghost) backend() state.BackendNumber { return state.BackendNumber(g >> ghostBackendShift) }
 
-// depth is Recalled.Depth, given the state of the block's backend. It is up to addedUnit too high. The caller holds Map.mu.
+// depth is Recalled.Depth, given the state of the block's backend. It is up to addedUnit too high.
+// The caller holds Map.mu.
 func (g ghost) depth(st *backendState) uint64 {
 	return (st.added - uint64(g)*addedUnit) % (addedRange * addedUnit)
 }
 
-// fate tells what has become of the block, given the state of its backend. The caller holds Map.mu.
+// fate returns what happened to the block, given the state of its backend. The caller holds Map.mu.
 func (g ghost) fate(st *backendState) Fate {
 	switch {
 	case g&ghostVoid != 0:
@@ -66,11 +69,13 @@ func (g ghost) fate(st *backendState) Fate {
 type Fate uint8
 
 const (
-	// Evicted means that its backend has since been sent a whole cache of other blocks, or that the cache's size is unknown.
+	// Evicted means that its backend has since been sent a whole cache of other blocks, or that the
+	// cache's size is unknown.
 	Evicted Fate = iota
 	// Lost means that its backend has restarted, was flushed or is gone.
 	Lost
-	// Unused means that only the map has dropped it, mostly for the TTL. Its backend should still hold it.
+	// Unused means that only the map has dropped it, mostly for the TTL. Its backend should still
+	// hold it.
 	Unused
 
 	fates
@@ -81,24 +86,27 @@ type Recalled struct {
 	// Blocks counts the leading blocks up to and with the ghost. It is 0 without one.
 	Blocks  int
 	Backend state.BackendNumber
-	// Depth is how many blocks that backend has got since it last used the ghost's. One that was dropped and got again counts twice. It
-	// wraps around at 8 million, and says nothing if the fate is Lost.
+	// Depth is how many blocks that backend has got since it last used the ghost's. One that was
+	// dropped and got again counts twice. It wraps around at 8 million, and says nothing if the
+	// fate is Lost.
 	Depth int
 }
 
 // Ghosts is what the map remembers of a chain's dropped blocks.
 //
-// A prompt that an engine has evicted looks like a new one, since the map has dropped it too. To tell them apart, a block leaves
-// a ghost of 8 bytes when its last location goes. Ghosts explain misses, and show how large a cache is. Decisions read them only
-// while caches are found to be larger than their mirrors.
+// A prompt that an engine has evicted looks like a new one, since the map has dropped it too. To
+// distinguish them, a block leaves a ghost of 8 bytes when its last location goes. Ghosts explain
+// misses, and show how large a cache is. Decisions read them only while caches are found to be
+// larger than their mirrors.
 //
-// The table has one position for each hash, and a newer ghost overwrites an older one. That costs little, because any ghost that
-// survives proves all the blocks before it.
+// The table has one position for each hash, and a newer ghost overwrites an older one. That costs
+// little, because any ghost that survives proves all the blocks before it.
 //
-// For the same reason most blocks of a long chain need no ghost, which would cost each a cache miss. Those leave one at which a
-// chain has ended or branched, those that a peer has reported, and milestones: the first 16 blocks, then every 2nd, from block 32
-// every 4th, from 64 every 8th, and from 128 every 16th. A prompt that leaves a dropped chain between two milestones is recalled
-// up to the earlier one, which is at most 11 % short.
+// For the same reason most blocks of a long chain need no ghost, which would cost each a cache
+// miss. Those leave one at which a chain has ended or branched, those that a peer has reported, and
+// milestones: the first 16 blocks, then every 2nd, from block 32 every 4th, from 64 every 8th, and
+// from 128 every 16th. A prompt that leaves a dropped chain between two milestones is recalled up
+// to the earlier one, which is at most 11 % short.
 type Ghosts struct {
 	// Deepest is indexed by Fate.
 	Deepest [fates]Recalled
@@ -112,15 +120,17 @@ func ghostCount(maxBytes int64) int {
 	return 1 << bits.Len(count) / 2
 }
 
-// milestoneStep returns the distance of the milestones behind so many leading blocks. It is a power of two.
+// milestoneStep returns the distance of the milestones after the given number of leading blocks. It
+// is a power of two.
 func milestoneStep(blocks int) int {
 	return min(1<<bits.Len(uint(blocks)/(2*milestonesPerDoubling)), maxMilestoneStep)
 }
 
-// isMilestone reports whether the last of so many leading blocks is a milestone.
+// isMilestone reports whether the last of the given number of leading blocks is a milestone.
 func isMilestone(blocks int) bool { return blocks&(milestoneStep(blocks)-1) == 0 }
 
-// nextMilestone returns the leading blocks up to and with a later milestone. It passes over skip of them.
+// nextMilestone returns the leading blocks up to and with a later milestone. It passes over skip of
+// them.
 func nextMilestone(blocks, skip int) int {
 	for range skip + 1 {
 		step := milestoneStep(blocks)
@@ -136,10 +146,12 @@ func (e *entry) skipGhost() { e.parentVersion |= leavesNoGhost }
 
 func (e *entry) keepGhost() { e.parentVersion &^= leavesNoGhost }
 
-// countAdded counts a new location, which brings the unused blocks of its backend nearer to their eviction.
+// countAdded counts a new location, which brings the unused blocks of its backend nearer to their
+// eviction.
 func (m *Map) countAdded(inc uint16) { m.backends.get(m.incs.at(uint32(inc)).number).added++ }
 
-// retire removes a location that has expired, is evicted or is void. A block's last location may leave a ghost.
+// retire removes a location that has expired, is evicted or is void. A block's last location may
+// leave a ghost.
 func (m *Map) retire(i uint32) {
 	if e := m.entries.at(i); e.leavesGhost() && m.ghostCount > 0 {
 		if m.ghosts == nil {
@@ -168,7 +180,8 @@ func (m *Map) newGhost(e *entry) ghost {
 	return ghost(g)
 }
 
-// findGhost returns a block's ghost. A void block that is not reclaimed yet has one too, since requests follow a flush at once.
+// findGhost returns a block's ghost. A void block that is not reclaimed yet has one too, since
+// requests follow a flush at once.
 func (m *Map) findGhost(hash uint64) (g ghost, found bool) {
 	if m.firstDead != 0 {
 		if b := m.lookup(hash); b != 0 && m.incs.at(uint32(m.entries.at(b).inc)).dead {
@@ -182,7 +195,8 @@ func (m *Map) findGhost(hash uint64) (g ghost, found bool) {
 	return g, g != 0 && uint64(g)>>ghostHashShift == hash>>ghostHashShift
 }
 
-// Recall looks for the ghosts of chain[from:]. own is the backend of Ghosts.UnusedOnOwn. It takes a read lock.
+// Recall looks for the ghosts of chain[from:]. own is the backend of Ghosts.UnusedOnOwn. It takes a
+// read lock.
 func (m *Map) Recall(chain []uint64, from int, own state.BackendNumber) (found Ghosts) {
 	if from >= len(chain) {
 		return found
@@ -204,7 +218,8 @@ func (m *Map) Recall(chain []uint64, from int, own state.BackendNumber) (found G
 			gaps = 0
 		}
 	}
-	// Only the chain's end is read between milestones. A ghost at an earlier end may be older than those around it.
+	// Only the chain's end is read between milestones. A ghost at an earlier end may be older than
+	// those around it.
 	for n := min(nextMilestone(deepest, 0)-1, len(chain)); n > deepest; n-- {
 		if m.recallLast(chain[:n], own, &found) {
 			break
@@ -213,7 +228,8 @@ func (m *Map) Recall(chain []uint64, from int, own state.BackendNumber) (found G
 	return found
 }
 
-// recallLast adds the ghost of a chain's last block to found, and reports whether there is one. The caller holds Map.mu.
+// recallLast adds the ghost of a chain's last block to found, and reports whether there is one. The
+// caller holds Map.mu.
 func (m *Map) recallLast(chain []uint64, own state.BackendNumber, found *Ghosts) bool {
 	g, ok := m.findGhost(chain[len(chain)-1])
 	if !ok {

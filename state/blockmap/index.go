@@ -14,8 +14,8 @@ type index struct {
 	shards []shard
 	// multiplier mixes the keys. It is random, so that a client can't aim its prompts at one shard.
 	multiplier uint64
-	// entryMask covers the bits that an entry's number needs. A position keeps its key's bits in the
-	// others, so that two equal tags rarely make a search read an entry.
+	// entryMask covers the bits that an entry's number needs. A position keeps its key's bits in
+	// the others, so that two equal tags rarely make a search read an entry.
 	entryMask uint32
 }
 
@@ -105,8 +105,8 @@ func (x *index) find(key uint32, wanted func(i uint32) bool) uint32 {
 	return 0
 }
 
-// add enters entry i, which is not in the index, under its key. A shard that grows reads the keys of
-// the others from entries.
+// add enters entry i, which is not in the index, under its key. A shard that grows reads the keys
+// of the others from entries.
 func (x *index) add(entries *pool[entry], key, i uint32) {
 	s, home, tag := x.locate(key)
 	if s.full() {
@@ -180,7 +180,7 @@ func (x *index) remove(key, i uint32) {
 // prefetchGroup is how many lookups or removals are prepared at a time.
 const prefetchGroup = 16
 
-// lookahead follows a chain's blocks through the entries, to tell when they are scattered.
+// lookahead follows a chain's blocks through the entries, to detect when they are scattered.
 type lookahead struct {
 	last     uint32 // entry of the block before
 	jumped   bool   // last was not beside the entry before it
@@ -188,7 +188,7 @@ type lookahead struct {
 }
 
 // lookAhead notes that a block is in entry b, and prepares the lookups of rest after two jumps in a
-// row. One jump alone is where a turn begins, and the blocks behind it need no index.
+// row. One jump alone is where a turn begins, and the blocks after it need no index.
 func (m *Map) lookAhead(a *lookahead, b uint32, rest []uint64) {
 	jumped := b != a.last+1
 	a.prepared--
@@ -247,9 +247,10 @@ func (x *index) prefetch(key uint32) {
 	}
 }
 
-// prefetchGhosts loads the milestones that Recall reads if chain[from:] has no ghosts. A ghost is a small record of a block whose last
-// location has gone, by which Recall tells an evicted prompt from a new one. Milestones are the positions in a chain at which a block
-// always leaves one.
+// prefetchGhosts loads the milestones that Recall reads if chain[from:] has no ghosts. A ghost is a
+// small record of a block whose last location has gone, by which Recall distinguishes an evicted
+// prompt from a new one. Milestones are the positions in a chain at which a block always leaves
+// one.
 func (m *Map) prefetchGhosts(chain []uint64, from int) {
 	for n, gaps := nextMilestone(from, 0), 0; n <= len(chain) && m.ghosts != nil; n = nextMilestone(n, gaps/gapsPerSkip) {
 		prefetchTwoLines(unsafe.Pointer(m.ghostOf(chain[n-1])))

@@ -28,8 +28,8 @@ func (m *Map) Learn(s state.BackendNumber, gen uint64, chain []uint64, now time.
 	return result
 }
 
-// recordableBlocks returns how many of a chain's n blocks fit into the map and the backend's mirror. The others
-// would be evicted at once.
+// recordableBlocks returns how many of a chain's n blocks fit into the map and the backend's
+// mirror. The others would be evicted at once.
 func (m *Map) recordableBlocks(st *backendState, n int) int {
 	n = min(n, m.capacity())
 	if mirror := st.mirror.Load(); mirror > 0 {
@@ -188,7 +188,8 @@ func (m *Map) makeRoom(n int, now uint32, keepFrom *uint32) {
 	}
 }
 
-// countRemoval counts a location that makes room. Under a long TTL any map fills, so only a recent one shows a lack of memory.
+// countRemoval counts a location that makes room. Under a long TTL any map fills, so only a recent
+// one shows a lack of memory.
 func (m *Map) countRemoval(deadline, now uint32) {
 	if expired(deadline, now) {
 		m.expired++
@@ -204,8 +205,8 @@ func (m *Map) countRemoval(deadline, now uint32) {
 	m.fullUntil = m.clock + ticks(RecentIdle) - idle
 }
 
-// LearnResult is what a Learn has changed: enough to tell other nodes the difference
-// instead of the chain.
+// LearnResult is what a Learn has changed: enough to send other nodes the difference instead of the
+// chain.
 type LearnResult struct {
 	// Added counts the new locations, including those that had expired or that the mirror evicted
 	// while a long chain was being learned.

@@ -6,15 +6,16 @@ import (
 	"kvca/state"
 )
 
-// RecentIdle divides locations by how long they have been unused. A younger one probably has its next turn to come, so the map lacks
-// memory if it must evict one. An older one is kept only because there is room.
+// RecentIdle divides locations by how long they have been unused. A younger one probably has its
+// next turn to come, so the map lacks memory if it must evict one. An older one is kept only
+// because there is room.
 const RecentIdle = 10 * time.Minute
 
-// ForgetUnusedSince drops the locations of s that have not been used after a time, and takes no such locations from peers any more.
-// It takes the lock for a piece at a time.
+// ForgetUnusedSince drops the locations of s that have not been used after a time, and takes no
+// such locations from peers any more. It takes the lock for a piece at a time.
 //
-// It is for what a backend has lost without notice, as by a restart that its metrics don't show. A long TTL would keep that for a
-// day.
+// It is for what a backend has lost without notice, as by a restart that its metrics don't show. A
+// long TTL would keep that for a day.
 func (m *Map) ForgetUnusedSince(s state.BackendNumber, usedAt time.Duration) {
 	st := m.backends.make(s)
 	// The time may be before the epoch, for a location that came from a peer.
@@ -26,7 +27,8 @@ func (m *Map) ForgetUnusedSince(s state.BackendNumber, usedAt time.Duration) {
 	}
 }
 
-// forgetOldest drops one piece of the locations that expire before a deadline, and reports whether there may be more.
+// forgetOldest drops one piece of the locations that expire before a deadline, and reports whether
+// there may be more.
 func (m *Map) forgetOldest(st *backendState, deadline uint32) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -62,7 +62,8 @@ func (m *Map) touch(i uint32, deadline uint32) {
 	m.append(i, e)
 }
 
-// setDeadline changes the deadline of a location that is in its list, and leaves it at its position.
+// setDeadline changes the deadline of a location that is in its list, and leaves it at its
+// position.
 func (m *Map) setDeadline(e *entry, deadline uint32) {
 	in := m.incs.at(uint32(e.inc))
 	in.deadlines.remove(e.deadline)

@@ -98,7 +98,8 @@ type Config struct {
 	// for locations (44 bytes each), one eighth is for tentative ones (16 bytes). If it is too
 	// small, conversations are forgotten before their next turn; a large value costs only memory.
 	// There is a fixed overhead on top: 40 bytes a backend and 160 bytes a generation that has
-	// locations, void ones included; 13 MiB where every number is in use. Ghosts take up to a 24th more, and at most 4 MiB.
+	// locations, void ones included; 13 MiB where every number is in use. Ghosts take up to a 24th
+	// more, and at most 4 MiB.
 	MaxBytes int64
 	// TTL is how long a location is used without being refreshed. If it is too short, slow
 	// conversations lose their cache. If it is too long, requests are routed to evicted blocks,
@@ -129,8 +130,8 @@ type Stats struct {
 	ExpectDropped     uint64 // chains that Expect did not record
 }
 
-// Stats tells the sizes now and the counts since New. Bytes counts what is in use; freed memory is
-// kept for reuse.
+// Stats reports the current sizes and the counts since New. Bytes counts what is in use; freed
+// memory is kept for reuse.
 func (m *Map) Stats() Stats {
 	m.mu.RLock()
 	s := Stats{
@@ -168,7 +169,8 @@ func expired(deadline, now uint32) bool { return !before(now, deadline) }
 // lock; inc and added belong to Map.mu.
 type backendState struct {
 	generation atomic.Uint64
-	// age holds the deadline of the backend's oldest location, and above it how full its mirror is, of fullMirror. It is 0 without a bound.
+	// age holds the deadline of the backend's oldest location, and above it how full its mirror is,
+	// of fullMirror. It is 0 without a bound.
 	age atomic.Uint64
 	// lostUntil is the tick before which uses are forgotten, or 0: see ForgetUnusedSince.
 	lostUntil atomic.Int64
@@ -295,9 +297,8 @@ func (m *Map) publishAge(in *incarnation) {
 	}
 }
 
-// Age tells for how long the block that s would evict next has been idle. full
-// is false while the mirror of s has room, or no bound: its age is then
-// endless. It takes no lock.
+// Age returns how long the block that s would evict next has been idle. full is false while the
+// mirror of s has room, or no bound: its age is then infinite. It takes no lock.
 func (m *Map) Age(s state.BackendNumber, now time.Duration) (age time.Duration, full bool) {
 	if share, age := m.Fill(s, now); share == 1 {
 		return age, true
@@ -305,8 +306,8 @@ func (m *Map) Age(s state.BackendNumber, now time.Duration) (age time.Duration, 
 	return 0, false
 }
 
-// Fill tells what share of the mirror of s is in use, from 0 to 1, and for how long its oldest block has been idle. Both are 0 for a
-// mirror without a bound. It takes no lock.
+// Fill returns what share of the mirror of s is in use, from 0 to 1, and how long its oldest block
+// has been idle. Both are 0 for a mirror without a bound. It takes no lock.
 func (m *Map) Fill(s state.BackendNumber, now time.Duration) (share float64, age time.Duration) {
 	st := m.backends.get(s)
 	if st == nil {
@@ -334,9 +335,9 @@ func (m *Map) Held(s state.BackendNumber) int {
 }
 
 // incarnation holds a backend's locations between two calls of Void. Voiding a backend marks its
-// incarnation dead, whatever the number of its locations, and queues it; the backend's next location
-// begins another. A number is used again when the last location of its dead incarnation has been
-// reclaimed.
+// incarnation dead, whatever the number of its locations, and queues it; the backend's next
+// location begins another. A number is used again when the last location of its dead incarnation
+// has been reclaimed.
 type incarnation struct {
 	oldest, newest uint32 // its locations, least recently used first
 	count          uint32

@@ -21,10 +21,11 @@ type Run struct {
 // new or had expired. It does nothing if gen is not the current generation of s, or if the run has
 // expired in transit or is older than ForgetUnusedSince allows.
 //
-// With extend, the run's blocks and their known ancestors are refreshed as by Learn, but no deadline is shortened. That is for a delta.
-// Without extend, missing blocks are inserted and none is refreshed. That is for a repair, so that nodes can't keep a location alive by
-// passing it around. MergeLazily uses it too, for a delta whose ancestors need no refresh yet. In a full map or mirror a repair only
-// replaces older locations, so it never brings back what was evicted.
+// With extend, the run's blocks and their known ancestors are refreshed as by Learn, but no
+// deadline is shortened. That is for a delta. Without extend, missing blocks are inserted and none
+// is refreshed. That is for a repair, so that nodes can't keep a location alive by passing it
+// around. MergeLazily uses it too, for a delta whose ancestors need no refresh yet. In a full map
+// or mirror a repair only replaces older locations, so it never brings back what was evicted.
 //
 // The order and grouping of runs don't affect which locations result. With extend they don't affect
 // the runs' deadlines either.
@@ -94,8 +95,8 @@ func (m *Map) enterBlock(g *merger, b uint32) {
 	g.setParent(b, held)
 }
 
-// markIncompletePrefix marks the parent if the backend holds its child but not the parent itself, so
-// that walks don't infer its holders.
+// markIncompletePrefix marks the parent if the backend holds its child but not the parent itself,
+// so that walks don't infer its holders.
 func (m *Map) markIncompletePrefix(g *merger) {
 	if g.gap {
 		m.entries.at(g.parent).version |= incompletePrefix
@@ -121,7 +122,8 @@ func (m *Map) blockBefore(r Run) uint32 {
 func (m *Map) ancestors(path []uint64, r Run) []uint64 {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	// seen is the block at which the path's length last reached a power of two. Meeting it again shows a cycle (Brent's method).
+	// seen is the block at which the path's length last reached a power of two. Meeting it again
+	// shows a cycle (Brent's method).
 	seen, turn := uint64(0), 1
 	for b := m.blockBefore(r); b != 0; {
 		e := m.entries.at(b)
@@ -252,13 +254,14 @@ const (
 // MergeLazily is Merge of a delta, but refreshes the ancestors of a long chain only if their last
 // refresh is older than 1/32 of their expected lifetime. Otherwise the new blocks take their
 // parent's deadline, so the chain expires or is evicted that much early, and still from its leaf.
-// They are also refreshed once a sixteenth of the map has been evicted since the last refresh: after a
-// pause in the traffic, the ages of locations overstate their lifetime.
+// They are also refreshed once a sixteenth of the map has been evicted since the last refresh:
+// after a pause in the traffic, the ages of locations overstate their lifetime.
 func (m *Map) MergeLazily(s state.BackendNumber, gen uint64, r Run, now time.Duration) (added int) {
 	return m.Merge(s, gen, r, m.needsRefresh(s, r, ticks(now)), now)
 }
 
-// needsRefresh is false for a run whose blocks are all new and continue a long, recently used chain.
+// needsRefresh is false for a run whose blocks are all new and continue a long, recently used
+// chain.
 func (m *Map) needsRefresh(s state.BackendNumber, r Run, now uint64) bool {
 	st := m.backends.get(s)
 	if st == nil || r.Parent == 0 || len(r.Hashes) == 0 {
@@ -279,7 +282,8 @@ func (m *Map) needsRefresh(s state.BackendNumber, r Run, now uint64) bool {
 	return !before(uint32(now), refreshed+uint32(allowed)) || !m.hasAncestors(parent, lazyDepth)
 }
 
-// turnover measures time by evictions, in periods in each of which 1/lazyShare of the map is evicted.
+// turnover measures time by evictions, in periods in each of which 1/lazyShare of the map is
+// evicted.
 type turnover struct {
 	began [2]uint64 // of the period before the current one, and of the current one, in ticks
 	left  int       // evictions until the current one ends
@@ -295,8 +299,9 @@ func (m *Map) countEviction() {
 	}
 }
 
-// expectedLifetime returns for how many ticks an unused location of a backend stays, up to RecentIdle: a refresh that is left out for longer
-// would make a live conversation look old. The backend must have a location.
+// expectedLifetime returns for how many ticks an unused location of a backend stays, up to
+// RecentIdle: a refresh that is left out for longer would make a live conversation look old. The
+// backend must have a location.
 func (m *Map) expectedLifetime(st *backendState, now uint32) uint32 {
 	in := m.incs.at(uint32(st.inc))
 	fill := float64(m.locations) / float64(m.capacity())
@@ -353,7 +358,8 @@ func (m *Map) repairPiece(g *merger, r Run, lo, hi int) bool {
 	return more
 }
 
-// repairBlock inserts a block if it is missing and fits, and reports whether the backend now holds it.
+// repairBlock inserts a block if it is missing and fits, and reports whether the backend now holds
+// it.
 func (m *Map) repairBlock(g *merger, hash uint64) bool {
 	b := m.lookupNext(g.parent, hash)
 	location := uint32(0)

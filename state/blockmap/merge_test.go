@@ -125,8 +125,8 @@ func TestRepairAddsNothingThatAFullMirrorWouldEvict(t *testing.T) {
 	ensure(t, m)
 }
 
-// A repair that finds no position within its steps must not put new blocks among the oldest, nor old ones
-// behind the prefix that all conversations share.
+// A repair that finds no position within its steps must not put new blocks among the oldest, nor
+// old ones behind the prefix that all conversations share.
 func TestRepairFarFromBothEndsGoesToTheCloserOne(t *testing.T) {
 	for _, shared := range []bool{false, true} {
 		m, r := testMap(t, time.Hour), seeded()

@@ -39,8 +39,8 @@ type pending struct {
 	chain []uint64
 	// void says that s was voided since the request began.
 	void bool
-	// overtaken says that a request from after the void has ended first. Unexpect can't tell the two
-	// apart, so the map may take this one for live.
+	// overtaken says that a request from after the void has ended first. Unexpect can't tell the
+	// two apart, so the map may take this one for live.
 	overtaken bool
 }
 

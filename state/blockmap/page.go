@@ -18,16 +18,18 @@ const (
 	maxRestarts = 16
 )
 
-// Cursor is a position in one backend's locations, for Page. The zero Cursor is before the newest one.
+// Cursor is a position in one backend's locations, for Page. The zero Cursor is before the newest
+// one.
 //
-// Page must not hold the lock for long, so the map changes between its calls. Say a backend has the blocks A to F, linked from
-// the newest to the oldest:
+// Page must not hold the lock for long, so the map changes between its calls. Say a backend has the
+// blocks A to F, linked from the newest to the oldest:
 //
 //	A → B → C → D → E → F
 //
-// The first call emits A, B and C, and the Cursor marks C. The next call goes on at D. But if a request has used C meanwhile, C
-// has moved to the front, and its link leads to A again. The mark notices that, since C's deadline has changed. Paging then goes
-// back to an earlier mark, or to the front, and skips the locations that expire later than C did. So it emits D, E and F.
+// The first call emits A, B and C, and the Cursor marks C. The next call goes on at D. But if a
+// request has used C meanwhile, C has moved to the front, and its link leads to A again. The mark
+// notices that, since C's deadline has changed. Paging then goes back to an earlier mark, or to the
+// front, and skips the locations that expire later than C did. So it emits D, E and F.
 type Cursor struct {
 	marks    [marks]pageMark // positions passed, in this order
 	n        int
@@ -81,8 +83,8 @@ func (m *Map) Page(c *Cursor, s state.BackendNumber, b *Buckets, horizon, now ti
 	return done
 }
 
-// IdleAt returns for how long the last location that Page has looked at has been idle, whether it was
-// emitted or not. Those still to come are about as old, or older. It is 0 for the zero Cursor.
+// IdleAt returns for how long the last location that Page has looked at has been idle, whether it
+// was emitted or not. Those still to come are about as old, or older. It is 0 for the zero Cursor.
 func (m *Map) IdleAt(c *Cursor, now time.Duration) time.Duration {
 	if c.seen == 0 {
 		return 0
@@ -235,9 +237,9 @@ func digestTerm(hash, key uint64) uint64 {
 	return x ^ x>>33
 }
 
-// expiryMargin is how long before its expiry a location is left out of pages and digests. Nodes agree on
-// deadlines only to about a second, and would otherwise repair locations that are about to expire.
-// The margin is smaller if the TTL is below 40 s.
+// expiryMargin is how long before its expiry a location is left out of pages and digests. Nodes
+// agree on deadlines only to about a second, and would otherwise repair locations that are about to
+// expire. The margin is smaller if the TTL is below 40 s.
 const expiryMargin = 5 * time.Second
 
 // minSharedDeadline returns the earliest deadline that pages and digests include: a location must
@@ -248,9 +250,9 @@ func (m *Map) minSharedDeadline(horizon time.Duration, now uint32) (deadline uin
 }
 
 // Digest computes the map's digest, taking the read lock for one chunk of entries at a time. For
-// each backend, of returns the backend's cluster-wide key, a horizon, and whether to include the backend.
-// Only locations used within the horizon count, so that those which one node is about to evict
-// don't show as a difference. Concurrent changes may or may not be included.
+// each backend, of returns the backend's cluster-wide key, a horizon, and whether to include the
+// backend. Only locations used within the horizon count, so that those which one node is about to
+// evict don't show as a difference. Concurrent changes may or may not be included.
 func (m *Map) Digest(d *Digest, now time.Duration, of func(state.BackendNumber) (key uint64, horizon time.Duration, ok bool)) {
 	*d = Digest{}
 	t := uint32(ticks(now))

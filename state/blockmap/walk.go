@@ -225,8 +225,8 @@ func (m *Map) Expect(s state.BackendNumber, chain []uint64) bool {
 	return m.expect(&m.tentative.chains, s, chain)
 }
 
-// Unexpect undoes one Expect that returned true. It must be called even if the backend was voided in
-// between.
+// Unexpect undoes one Expect that returned true. It must be called even if the backend was voided
+// in between.
 func (m *Map) Unexpect(s state.BackendNumber, chain []uint64) {
 	m.unexpect(&m.tentative.chains, s, chain)
 }
@@ -269,13 +269,13 @@ type tentativeMatches struct {
 	branches []branch
 }
 
-// backendMatch says that a backend is going to hold so many leading blocks.
+// backendMatch says that a backend is going to hold a number of leading blocks.
 type backendMatch struct {
 	number state.BackendNumber
 	blocks uint32
 }
 
-// branch counts the requests in flight that end or leave the chain after so many blocks.
+// branch counts the requests in flight that end or leave the chain after a number of blocks.
 type branch struct {
 	blocks   int
 	requests uint32
@@ -358,7 +358,8 @@ func (w *Walk) addTentativeFanOut() {
 	}
 }
 
-// RaiseFan makes Fan at least fan for so many leading blocks, which the chain must have.
+// RaiseFan makes Fan at least fan for the given number of leading blocks, which the chain must
+// have.
 func (w *Walk) RaiseFan(blocks int, fan uint32) {
 	for i := blocks - 1; i >= 0 && w.Fan[i] < fan; i-- {
 		w.Fan[i] = fan

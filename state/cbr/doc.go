@@ -6,17 +6,18 @@
 //
 // # Included members and their order
 //
-// Members that engines are known to render (rules.go) come before the messages, since changing one can change the prompt from its
-// start. They are the configuration. Members known not to affect the prompt are left out: sampling, output, transport and
-// accounting. Unknown members follow the last message as one digest, so one that changes with each request costs the last block,
-// not the conversation. Options lets an operator move any member for a model. There are two exceptions to what is left out:
-// kv_transfer_params is included when it carries prompt_token_ids, which replace the prompt; and max_tokens and
-// max_completion_tokens are included when truncate_prompt_tokens is negative, because the prompt is then cut to leave room for
-// them.
+// Members that engines are known to render (rules.go) come before the messages, since changing one
+// can change the prompt from its start. They are the configuration. Members known not to affect the
+// prompt are left out: sampling, output, transport and accounting. Unknown members follow the last
+// message as one digest, so one that changes with each request costs the last block, not the
+// conversation. Options lets an operator move any member for a model. There are two exceptions to
+// what is left out: kv_transfer_params is included when it carries prompt_token_ids, which replace
+// the prompt; and max_tokens and max_completion_tokens are included when truncate_prompt_tokens is
+// negative, because the prompt is then cut to leave room for them.
 //
-// An answer's format and the choice of tools are in that digest too, unless the model is known to render them (answer_format.go).
-// Most engines make a grammar of them and leave the prompt alone, so five questions about one document share its cache, whatever
-// their JSON schemas.
+// An answer's format and the choice of tools are in that digest too, unless the model is known to
+// render them (answer_format.go). Most engines make a grammar of them and leave the prompt alone,
+// so five questions about one document share its cache, whatever their JSON schemas.
 //
 // Some nested members are left out because no engine renders them: a content part's cache_control
 // and prompt_cache_breakpoint, which clients move to the newest message on each turn; the status of
@@ -35,8 +36,8 @@
 //
 // A part with an image, audio, video or a file is encoded as a digest, padded to the length of a
 // text with as many tokens, at a fixed rate for each kind (media.go): a photo of 3 MB in base64 is
-// a thousand tokens to an engine. Of a body without a chain, such as embeddings, media count for its load: members
-// such as image, image_url and input_audio, and base64 data URLs, at any depth.
+// a thousand tokens to an engine. Of a body without a chain, such as embeddings, media count for
+// its load: members such as image, image_url and input_audio, and base64 data URLs, at any depth.
 //
 // # What counts as the same
 //
@@ -85,11 +86,11 @@
 //	        | value                     any other
 //
 // The members of the configuration are sorted by the bytes of their keys, tools and system text
-// aside, and the members of messages and parts as well, behind a role, a type and the ID of the
-// call that is answered (tool_call_id, tool_use_id). Objects below keep the order they came in. The
+// aside, and the members of messages and parts as well, after a role, a type and the ID of the call
+// that is answered (tool_call_id, tool_use_id). Objects below keep the order they came in. The
 // member that holds the endpoint's prompt (messages, prompt or input) has no name and no end, and
-// only the digest of unknown members comes behind it: what a longer conversation adds comes after
-// all messages that the shorter one has. The F7 sets an empty prompt apart from none. A prompt of
+// only the digest of unknown members follows it: what a longer conversation adds comes after all
+// messages that the shorter one has. The F7 sets an empty prompt apart from none. A prompt of
 // another kind than the endpoint takes is encoded as part of the configuration. The value of
 // "content" in a message, of "system" in a request to messages, and of a tool's output there and in
 // responses, is a content unless it is neither string nor array.
@@ -100,9 +101,9 @@
 // as it is: "E", an optional minus, its digits, "+", and what to add to it. Other
 // numbers are spelled as in the body.
 //
-// A writer that is also a Marker is told where each of the last messages ends: a
-// follow-up repeats the messages of the request before it, so one of these ends
-// is that request's own, even where it falls inside a block.
+// A writer that is also a Marker is notified where each of the last messages ends: a follow-up
+// repeats the messages of the request before it, so one of these ends is that request's own, even
+// where it falls inside a block.
 //
 // The grammar can be read back without ambiguity, so two requests have the same
 // CBR only if they are the same by the rules above.
@@ -113,8 +114,9 @@
 // step, without building a tree. An object's members go to the output in the order they come; only
 // where that is not the canonical order, or a key repeats, are the bytes just written put in order.
 // The members of the top level stay where they are and are written to the destination in order.
-// After the JSON syntax, the model is the first thing to be validated. The same pass notes where the
-// long top-level values lie in the body (LongValues), so that no later reader walks through them again.
+// After the JSON syntax, the model is the first thing to be validated. The same pass notes where
+// the long top-level values lie in the body (LongValues), so that no later reader walks through
+// them again.
 //
 // The Encoder reads from e.body and appends to e.out. A method that reads returns false for a
 // faulty body, and leaves the error in e.err. e.members locates the members of the open objects in

@@ -9,8 +9,8 @@ import (
 // Encoder reads requests. It is made to be kept and used again, by one goroutine
 // at a time; the zero value is ready.
 type Encoder struct {
-	// CacheName returns the name that stands for a resolved model in the CBR, so that several names can share a
-	// cache. With nil it is the model's own.
+	// CacheName returns the name that stands for a resolved model in the CBR, so that several names
+	// can share a cache. With nil it is the model's own.
 	CacheName func(model string) string
 
 	body  []byte
@@ -65,12 +65,12 @@ const (
 // "" if the body has none.
 type Resolve = func(model string) (string, *Rules, error)
 
-// scratchPerMember is the memory for locating and sorting one member of an object, in bytes, with the
-// room that its lists have to grow.
+// scratchPerMember is the memory for locating and sorting one member of an object, in bytes, with
+// the room that its lists have to grow.
 const scratchPerMember = 56
 
-// ScratchBytes estimates the memory that Encode holds at most for a body: the encoded form, a second
-// one while members are sorted, and the lists of members.
+// ScratchBytes estimates the memory that Encode holds at most for a body: the encoded form, a
+// second one while members are sorted, and the lists of members.
 func ScratchBytes(body []byte) int {
 	return 2*len(body) + scratchPerMember*bytes.Count(body, []byte{':'})
 }
@@ -138,7 +138,7 @@ func (e *Encoder) fits(size int) bool {
 	return e.fail(CodeTooLarge, MaxBody, "the request body has %d bytes; send at most %d", size, MaxBody)
 }
 
-// release lets go of the body and of scratch that is larger than worth keeping.
+// release drops the body, and any scratch buffer that is too large to keep.
 func (e *Encoder) release() {
 	e.body, e.err = nil, nil
 	if cap(e.out) > maxKeptBytes {
@@ -331,9 +331,9 @@ const maxEnds = 8
 // maxFirstEnds is how many of the first message ends an Outline has.
 const maxFirstEnds = 128
 
-// Marker is an optional interface of the writer passed to Encode. It is told where each of the last
-// messages ends, right after that message's last byte was written. A follow-up repeats all messages
-// of the request before it, so it meets that request's end at one of these.
+// Marker is an optional interface of the writer passed to Encode. It is notified where each of the
+// last messages ends, right after that message's last byte was written. A follow-up repeats all
+// messages of the request before it, so it meets that request's end at one of these.
 type Marker interface{ Mark() }
 
 // ends are where the last messages of the prompt end, counted from its start.
@@ -341,17 +341,18 @@ type ends struct {
 	start int // of the prompt, in the encoder's out
 	count int // of all messages
 	lead  int // end of the first message if that is system text, else 0
-	// head is the end of all leading system messages, opening the end of the message behind them.
+	// head is the end of all leading system messages, opening the end of the message after them.
 	head, opening int
-	// first has the ends of the messages behind the head, counted from that. lastUser is the number of those up to the
-	// last one that the user has written.
+	// first has the ends of the messages after the head, counted from the head. lastUser is the
+	// number of messages up to the last one that the user has written.
 	first                []int
 	behindHead, lastUser int
 	last                 [maxEnds]int // a ring
 	ordered              [maxEnds]int // scratch of writePrompt
 }
 
-// beginEnds starts a prompt at the end of the output. An empty head ends at offset 1, behind the prompt's tag.
+// beginEnds starts a prompt at the end of the output. An empty head ends at offset 1, after the
+// prompt's tag.
 func (e *Encoder) beginEnds() { e.ends = ends{start: len(e.out), head: 1, first: e.firstEnds[:0]} }
 
 func (e *Encoder) addEnd() {
@@ -380,7 +381,7 @@ func (e *Encoder) markedMessage() bool {
 	return true
 }
 
-// addFirstEnd notes the end of a message behind the head.
+// addFirstEnd notes the end of a message after the head.
 func (e *Encoder) addFirstEnd(ofUser bool) {
 	if len(e.ends.first) < maxFirstEnds {
 		e.ends.first = append(e.ends.first, len(e.out)-e.ends.start-e.ends.head)

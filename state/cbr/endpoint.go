@@ -18,7 +18,7 @@ const (
 	TokenIDs // vLLM's
 )
 
-// endpoints holds what tells the endpoints apart.
+// endpoints has the properties of each endpoint.
 var endpoints = [...]struct {
 	path   string
 	letter byte   // that stands for it in a CBR
@@ -60,7 +60,7 @@ func (ep Endpoint) String() string {
 	return endpoints[ep].path
 }
 
-// Phase says how a request is to be routed, as far as its text tells.
+// Phase says how a request is to be routed, as far as its text shows.
 type Phase uint8
 
 // The phases. A request shorter than one block is a bootstrap request whatever its phase says; the

@@ -18,9 +18,9 @@ const (
 	tagFirst = tagDigest // bytes from here on are framing
 )
 
-// Version is the version of the CBR. It changes with every change of the bytes that
-// a request gives: nodes that encode differently must not share locations. The lists of models by name are no part of it: like an
-// operator's rules, they only give some requests other hashes.
+// Version is the version of the CBR. It changes with every change of the bytes that a request
+// gives: nodes that encode differently must not share locations. The lists of models by name are no
+// part of it: like an operator's rules, they only give some requests other hashes.
 const Version = 3
 
 // formatVersion is the first byte of each CBR, and changes only with the grammar. So a request

@@ -86,8 +86,8 @@ func kindOf(name []byte) mediaKind {
 	return 0
 }
 
-// mediaOf is the kind of media that a sorted part is, 0 for none. vLLM takes parts without a
-// type too, and goes by the member that they have.
+// mediaOf is the kind of media that a sorted part is, 0 for none. vLLM takes parts without a type
+// too, and uses the field that they have.
 func (e *Encoder) mediaOf(f *schemaObject) mediaKind {
 	if partType := textOf(e.find(f, "type")); partType != nil {
 		kind := kindOf(partType)
@@ -173,7 +173,8 @@ func splitMedia(p []byte) (textBytes, tokens int64) {
 	return textBytes, tokens
 }
 
-// nextItem measures what p begins with: a string, a tag, a key or digits, or a whole member with media.
+// nextItem measures what p begins with: a string, a tag, a key or digits, or a whole member with
+// media.
 func nextItem(p []byte) (size int, tokens int64) {
 	switch {
 	case p[0] == tagString:

@@ -97,8 +97,8 @@ func (t *turnState) add(role []byte, toolOutput bool) {
 	}
 }
 
-// followsAnswer reports whether a responses item of that type can only come after an answer: a call, a
-// call's output, or reasoning.
+// followsAnswer reports whether a responses item of that type can only come after an answer: a
+// call, a call's output, or reasoning.
 func followsAnswer(itemType []byte) bool {
 	return string(itemType) == "reasoning" ||
 		bytes.HasSuffix(itemType, []byte("_call")) || bytes.HasSuffix(itemType, []byte("_output"))
@@ -187,10 +187,10 @@ type Outline struct {
 	// Head is what stands before the conversation, in the order of the CBR: the tools, the
 	// system text, and the leading system messages. Each may be empty.
 	Head [3]Part
-	// Messages are all behind the head. Opening is the first of them.
+	// Messages are all messages after the head. Opening is the first of them.
 	Messages, Opening []byte
-	// Ends are the offsets in Messages at which the first 128 of them end. LastUser is the index of the last one that
-	// the user has written, which may lie beyond those, or -1.
+	// Ends are the offsets in Messages at which the first 128 of them end. LastUser is the index of
+	// the last one that the user has written, which may lie beyond those, or -1.
 	Ends     []int
 	LastUser int
 	// HasTools says that the request offers at least one tool.
@@ -206,7 +206,7 @@ type Part struct {
 	Tools   bool
 }
 
-// TakeOutline returns the outline of the last request, and lets go of it.
+// TakeOutline returns the outline of the last request, and clears it.
 func (e *Encoder) TakeOutline() Outline {
 	o := e.outline
 	e.outline = Outline{}

@@ -7,8 +7,8 @@ import (
 )
 
 // Order says whether a model's template prints the tools or the leading system text first. An
-// engine recomputes everything after the first difference, so the canonical byte representation (CBR) of a request
-// uses the same order.
+// engine recomputes everything after the first difference, so the canonical byte representation
+// (CBR) of a request uses the same order.
 type Order uint8
 
 // The orders. DefaultOrder is SystemFirst for the models that are known for it by name,
@@ -24,7 +24,8 @@ const (
 const DefaultOrders = 2
 
 // systemFirstModels matches the names of models whose published templates print the system text
-// before the tools, as model hubs and Ollama spell them. GLM and Qwen from 3.5 on print the tools first.
+// before the tools, as model hubs and Ollama spell them. GLM and Qwen from 3.5 on print the tools
+// first.
 var systemFirstModels = regexp.MustCompile(`(?i)` + strings.Join([]string{
 	`deepseek-v(3\.2|4)`, `gemma-?4([^b\d]|$)`, `diffusion-?gemma`, `gpt-oss`, `laguna`, `lfm-?2`,
 	`llama-?3[._][123]`, `mistral-(large-4|medium-3\.5)`, `muse-(glimmer|spark)`, `nemotron-?3`,

@@ -30,42 +30,49 @@ type Request struct {
 	Background bool
 	// MaxOutputTokens is the limit on the length of each answer, 0 for none.
 	MaxOutputTokens int64
-	// NumCtx is options.num_ctx, the context in tokens that a client of Ollama asks for; 0 for none.
+	// NumCtx is options.num_ctx, the context in tokens that a client of Ollama asks for; 0 for
+	// none.
 	NumCtx int64
-	// HasTokenIDs says that the body names tokens by their numbers, in its prompt or elsewhere, or has embeddings in place of
-	// text. Those mean other words to a model with another vocabulary.
+	// HasTokenIDs says that the body names tokens by their numbers, in its prompt or elsewhere, or
+	// has embeddings in place of text. Those mean other words to a model with another vocabulary.
 	HasTokenIDs bool
 	// Choices is how many answers the request asks for, over all its prompts; 0 for a single one.
 	Choices int64
 	// Prompts is how many prompts a completion lists; 0 for a single one.
 	Prompts int64
-	// Inputs is how many texts a request at Other has for embedding, scoring or reranking; 0 if it has no such list.
+	// Inputs is how many texts a request at Other has for embedding, scoring or reranking; 0 if it
+	// has no such list.
 	Inputs int64
 	// PartialPrompt says that the engine counts tokens whose text the body lacks: the tokens of a
 	// stored response, item, prompt or session, Ollama's context, or embeddings in place of text.
 	PartialPrompt bool
 	// StoredHistory says that the engine has that text from earlier requests.
 	StoredHistory bool
-	// EndsToolLoop says that the user speaks again after the model has used tools. Many chat templates
-	// then drop the reasoning of those steps, so the engine's prompt changes where the CBR does not.
+	// EndsToolLoop says that the user speaks again after the model has used tools. Many chat
+	// templates then drop the reasoning of those steps, so the engine's prompt changes where the
+	// CBR does not.
 	EndsToolLoop bool
-	// NarrowsTools says that a request has tools, and that its tool_choice forbids them or names one. SGLang then leaves the others out
-	// of its prompt, which so changes where the CBR does not.
+	// NarrowsTools says that a request has tools, and that its tool_choice forbids them or names
+	// one. SGLang then leaves the others out of its prompt, which so changes where the CBR does
+	// not.
 	NarrowsTools bool
-	// AddsSystemText says that a system or developer message follows the last answer. Where a chat template allows
-	// only one, engines move it to the top, so their prompt changes where the CBR does not.
+	// AddsSystemText says that a system or developer message follows the last answer. Where a chat
+	// template allows only one, engines move it to the top, so their prompt changes where the CBR
+	// does not.
 	AddsSystemText bool
 	// PreviousResponseID names the stored response that a responses request goes
 	// on from: only the backend that made it holds it.
 	PreviousResponseID string
-	// RequestID is the request_id by which vLLM knows the request, and RID the rid by which SGLang does: of a
-	// batch the first. One of over MaxIDBytes counts as none.
+	// RequestID is the request_id by which vLLM knows the request, and RID the rid by which SGLang
+	// does: of a batch the first. One of over MaxIDBytes counts as none.
 	RequestID, RID string
-	// User is the end user: safety_identifier, or else user, or else metadata.user_id. One of over MaxIDBytes counts as none.
+	// User is the end user: safety_identifier, or else user, or else metadata.user_id. One of over
+	// MaxIDBytes counts as none.
 	User string
 	// Flex says that service_tier is "flex".
 	Flex bool
-	// IgnoresEOS says that the engine goes on generating after the model has ended its response, as benchmarks ask.
+	// IgnoresEOS says that the engine goes on generating after the model has ended its response, as
+	// benchmarks ask.
 	IgnoresEOS bool
 	// SkipsCache says that the engine will compute the prompt even where it holds
 	// it, since its log probabilities are wanted.
@@ -80,8 +87,8 @@ type Request struct {
 	Media bool
 	// Bytes is the length of the CBR.
 	Bytes int64
-	// BytesWithMedia stands in for Bytes at Other, which has no CBR: about the length of the body with
-	// each medium at its fixed rate. It is 0 without media, and at all other endpoints.
+	// BytesWithMedia stands in for Bytes at Other, which has no CBR: about the length of the body
+	// with each medium at its fixed rate. It is 0 without media, and at all other endpoints.
 	BytesWithMedia int64
 }
 
@@ -225,8 +232,8 @@ func (e *Encoder) namesStoredText(name, value []byte) bool {
 	return false
 }
 
-// phase tells a request that may continue a cached prompt (FollowUp) from one that begins a conversation (Bootstrap). A prompt of plain
-// text has no roles to tell by, so it counts as FollowUp.
+// phase distinguishes a request that may continue a cached prompt (FollowUp) from one that begins a
+// conversation (Bootstrap). A prompt of plain text has no roles, so it counts as FollowUp.
 func (e *Encoder) phase(req *Request, f *schemaObject) Phase {
 	switch {
 	case endpoints[e.endpoint].text,
@@ -384,7 +391,8 @@ func (e *Encoder) otherValue(name []byte) bool {
 	})
 }
 
-// limitOutput takes an encoded limit. Engines differ in which of several counts, so the greatest does.
+// limitOutput takes an encoded limit. Engines differ in which of several counts, so the greatest
+// does.
 func (r *Request) limitOutput(value []byte) {
 	r.MaxOutputTokens = max(r.MaxOutputTokens, countOf(value))
 }

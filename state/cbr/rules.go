@@ -72,13 +72,13 @@ type Options struct {
 	// Out are members to leave out. One that the engine does render makes requests
 	// with different prompts look alike: they are then sent to caches that don't help.
 	Out []string
-	// Behind are members to take in behind the last message, as unknown ones are: a
-	// change of one costs the last block. One that the engine renders before the
-	// messages makes different prompts look alike, as with Out.
+	// Behind lists fields to encode after the last message, like unknown fields, so a change in one
+	// invalidates only the last block. A field that the engine renders before the messages makes
+	// different prompts look alike, as with Out.
 	Behind []string
-	// In are members to take in before the messages: unknown ones that the engine
-	// renders, an answer's format, or some of the built-in list. Each distinct value of such a member
-	// starts a chain of its own.
+	// In are members to take in before the messages: unknown ones that the engine renders, an
+	// answer's format, or some of the built-in list. Each distinct value of such a member starts a
+	// chain of its own.
 	In []string
 	// Order is in which order the model's template prints tools and system text.
 	// Default: by the model's name.
@@ -155,8 +155,8 @@ const (
 	nestedFormat // else its member "format" is behind them, and the others are before
 )
 
-// positionOf returns a member's position by its name alone. Encoder.positionOf adds the exceptions that
-// depend on the request.
+// positionOf returns a member's position by its name alone. Encoder.positionOf adds the exceptions
+// that depend on the request.
 func (r *Rules) positionOf(name []byte, ep Endpoint) position {
 	if r != nil {
 		switch {

@@ -94,10 +94,9 @@ func grow(p []byte, need int) []byte {
 	return append(make([]byte, 0, max(2*cap(p), len(p)+need)), p...)
 }
 
-// copyWords copies plain text word by word up to the next special byte or the end
-// of src. It returns both offsets moved on, and high with the bytes seen ored into
-// it, to tell ASCII from text that needs a check. dst must have room for the rest
-// of src and slack more.
+// copyWords copies plain text word by word up to the next special byte or the end of src. It
+// returns both offsets moved on, and high with the bytes seen ored into it, to distinguish ASCII
+// from text that needs a check. dst must have room for the rest of src and slack more.
 func copyWords(src []byte, at int, dst []byte, n int, high uint64) (int, int, uint64) {
 	for len(src)-at >= 8 {
 		word := binary.LittleEndian.Uint64(src[at:])
@@ -136,8 +135,8 @@ func (e *Encoder) checkUTF8(from, to int) bool {
 // is none.
 var unescaped = [256]byte{'"': '"', '\\': '\\', '/': '/', 'b': '\b', 'f': '\f', 'n': '\n', 'r': '\r', 't': '\t'}
 
-// unicodeEscape reads a \u escape, and the one behind it where both together are
-// one character. It returns the length of what it has read, 0 if it is faulty.
+// unicodeEscape reads a \u escape, and the one after it where both together are one character. It
+// returns the length of what it has read, 0 if it is faulty.
 func unicodeEscape(p []byte) (r rune, size int) {
 	r = hex4(p)
 	if r < 0 {

@@ -6,9 +6,9 @@ import (
 	"math/bits"
 )
 
-// ShortID finds a token id in the next eight bytes of a JSON list, given as a little-endian word. It returns the number of digits if
-// the word begins with an integer above zero and a comma, and else 0. A loop over the digits takes twice as long, since its end
-// can't be predicted.
+// ShortID finds a token id in the next eight bytes of a JSON list, given as a little-endian word.
+// It returns the number of digits if the word begins with an integer above zero and a comma, and
+// else 0. A loop over the digits takes twice as long, since its end can't be predicted.
 func ShortID(word uint64) (digits int) {
 	end := bits.TrailingZeros64(^word&(0x10*ones)|1<<60) &^ 7 // all digits have that bit, and a comma lacks it
 	values := (word ^ '0'*ones) & (1<<end - 1)
@@ -18,7 +18,8 @@ func ShortID(word uint64) (digits int) {
 	return end >> 3
 }
 
-// startsWithNumber reports whether the array at hand is a list of token IDs, rather than one of prompts.
+// startsWithNumber reports whether the array at hand is a list of token IDs, rather than one of
+// prompts.
 func (e *Encoder) startsWithNumber() bool {
 	rest := bytes.TrimLeft(e.body[e.pos+1:], " \t\r\n")
 	return len(rest) > 0 && (rest[0] == '-' || rest[0]-'0' <= 9)
@@ -46,7 +47,8 @@ type idEnding struct {
 	length int
 }
 
-// The endings by the number of zeros. 4200 stays as it is with the first, and becomes 42e2 with the second.
+// The endings by the number of zeros. 4200 stays as it is with the first, and becomes 42e2 with the
+// second.
 var plainEndings, powerEndings = func() (plain, power [8]idEnding) {
 	pack := func(text []byte) idEnding {
 		var word [8]byte

@@ -150,8 +150,8 @@ func (e *Encoder) positionOf(rules *Rules, model string, name, value []byte) pos
 	return nestedFormat
 }
 
-// writePrompt writes the prompt, and tells a Marker where its messages end. The tools, if any, are
-// inserted at offset at.
+// writePrompt writes the prompt, and reports to a Marker where its messages end. The tools, if any,
+// are inserted at offset at.
 func (e *Encoder) writePrompt(out *paddingWriter, prompt, tools []byte, at int) {
 	out.write(prompt[:at])
 	out.write(tools)
@@ -162,8 +162,9 @@ func (e *Encoder) writePrompt(out *paddingWriter, prompt, tools []byte, at int) 
 	out.writeMarked(prompt[at:], ends)
 }
 
-// paddingWriter counts the bytes that it writes, and stops at the first error. It also pads each of the first maxExpanded media digests by
-// the tokens that are assumed for its kind, so that the CBR's length stays a measure of the prompt's.
+// paddingWriter counts the bytes that it writes, and stops at the first error. It also pads each of
+// the first maxExpanded media digests by the tokens that are assumed for its kind, so that the
+// CBR's length stays a measure of the prompt's.
 type paddingWriter struct {
 	w        io.Writer
 	bytes    int64

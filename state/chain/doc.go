@@ -33,7 +33,8 @@
 //
 // # Cost
 //
-// A Hasher copies each block behind the name of the one before, so that SipHash sees one contiguous slice, and allocates only
-// when a chain is longer than any it has hashed before. The copy stays in the first-level cache and costs a few per cent of the
-// hash. With a Cache, long runs of blocks (segments) that were hashed recently are looked up instead.
+// A Hasher copies each block after the previous block's name, so that SipHash sees one contiguous
+// slice, and allocates only when a chain is longer than any it has hashed before. The copy stays in
+// the first-level cache and costs a few per cent of the hash. With a Cache, long runs of blocks
+// (segments) that were hashed recently are looked up instead.
 package chain

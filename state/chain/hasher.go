@@ -195,6 +195,6 @@ func (h *Hasher) Sum() uint64 {
 // the Hasher and is valid until Reset.
 func (h *Hasher) Marks() []Mark { return h.marks }
 
-// Ends is like Marks, but also has the points that fell on a block's end, each with that block's hash. So its last
-// entry is always the last point that was marked.
+// Ends is like Marks, but also has the points that fell on a block's end, each with that block's
+// hash. So its last entry is always the last point that was marked.
 func (h *Hasher) Ends() []Mark { return h.ends }

@@ -12,11 +12,10 @@
 //
 // # Algorithms
 //
-// The names are the values of --prefix-caching-hash-algo. H is SHA-256 or XXH3-128 (in
-// its canonical, big endian form), of what it is given as canonical CBOR (_cbor) or
-// in Python's pickle protocol 5. The latter is written as CPython writes it for
-// what occurs here: strings of less than 64 KiB, and no two of one block that are
-// the same object, apart from the tags below.
+// The names are the values of --prefix-caching-hash-algo. H is SHA-256 or XXH3-128 (in its
+// canonical, big endian form), of what it is given as canonical CBOR (_cbor) or in Python's pickle
+// protocol 5. The pickle is written as CPython writes it for what occurs here: strings of less than
+// 64 KiB, and no two of one block that are the same object, apart from the tags below.
 //
 // # Seed
 //

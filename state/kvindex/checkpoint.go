@@ -10,7 +10,7 @@ import (
 type HitEnd uint8
 
 const (
-	// EndsAnywhere is of a source that tells no checkpoints.
+	// EndsAnywhere is for a source that reports no checkpoints.
 	EndsAnywhere HitEnd = iota
 	// Checkpoint means that a hit can end with the block.
 	Checkpoint
@@ -32,7 +32,7 @@ const checkpointBytes = 32
 // checkpoints are the blocks of one source with which a hit can end. They are few, or else a lookup
 // finds one at once, so they have a plain map beside the shards.
 type checkpoints struct {
-	told atomic.Bool // since the last reset
+	reported atomic.Bool // since the last reset
 
 	mu   sync.RWMutex // the last lock to be taken
 	keys map[uint64]struct{}
@@ -63,12 +63,12 @@ func (c *checkpoints) reset(b *budget) {
 	defer c.mu.Unlock()
 	b.give(int64(len(c.keys)) * checkpointBytes)
 	c.keys = nil
-	c.told.Store(false)
+	c.reported.Store(false)
 }
 
 // usable returns how many of a prompt's leading blocks a hit can cover: up to the last checkpoint.
 func (c *checkpoints) usable(keys []uint64) (blocks int) {
-	if !c.told.Load() {
+	if !c.reported.Load() {
 		return len(keys)
 	}
 	c.mu.RLock()
@@ -82,15 +82,15 @@ func (c *checkpoints) usable(keys []uint64) (blocks int) {
 }
 
 func (c *checkpoints) hitEnd(key uint64) HitEnd {
-	if !c.told.Load() {
+	if !c.reported.Load() {
 		return EndsAnywhere
 	}
 	return HitEndOf(c.usable([]uint64{key}) == 1)
 }
 
-// SetCheckpoint says whether a hit can end with the block that the engine calls hash. From the first
-// call until Reset, the source's hits end at checkpoints only. A checkpoint goes with its block, and
-// one for a block that is not held is ignored.
+// SetCheckpoint says whether a hit can end with the block that the engine calls hash. From the
+// first call until Reset, the source's hits end at checkpoints only. A checkpoint goes with its
+// block, and one for a block that is not held is ignored.
 func (s *Source) SetCheckpoint(hash uint64, on bool) {
 	s.feed.Lock()
 	defer s.feed.Unlock()
@@ -100,8 +100,9 @@ func (s *Source) SetCheckpoint(hash uint64, on bool) {
 	s.notifyWatcher()
 }
 
-// setCheckpointOf finds the key of the engine's hash in known, and sets its checkpoint. pageOne returns that block if the source holds it,
-// and else nothing. The change is kept for the watcher, if there is one. feed and mu are held.
+// setCheckpointOf finds the key of the engine's hash in known, and sets its checkpoint. pageOne
+// returns that block if the source holds it, and else nothing. The change is kept for the watcher,
+// if there is one. feed and mu are held.
 func (s *Source) setCheckpointOf(hash uint64, on bool) {
 	position, ok := s.known.find(s.x.mix(hash))
 	if !ok {
@@ -119,7 +120,7 @@ func (s *Source) setCheckpointOf(hash uint64, on bool) {
 
 // setCheckpoint sets the checkpoint of a key that the source holds. mu is held.
 func (s *Source) setCheckpoint(key uint64, on bool) {
-	s.checkpoints.told.Store(true)
+	s.checkpoints.reported.Store(true)
 	if !s.checkpoints.set(key, on, &s.x.budget) {
 		s.counts.dropped.Add(1)
 		s.counts.partial.Store(true)

@@ -1,8 +1,8 @@
 // Package kvindex knows exactly which engine holds which block of which prompt: it is fed by the
 // engines' KV events, directly or through peers.
 //
-// A source is the cache of one rank of a backend, as its events describe it. A tier is where a source keeps a block, such as GPU
-// or CPU memory.
+// A source is the cache of one rank of a backend, as its events describe it. A tier is where a
+// source keeps a block, such as GPU or CPU memory.
 //
 // # Keys
 //
@@ -12,16 +12,17 @@
 //	root  = SipHash(key; "kv" | block size | length of LoRA name | LoRA name | salt)
 //	key_i = SipHash(key; key_{i-1} | tokens, 4 bytes each | extras)
 //
-// all little-endian, where the extras (MixExtra) are 8 bytes, for what a block depends on besides its tokens, such as an image,
-// and none where it depends on nothing else. The keys of a prompt are computed in the same way, so a lookup needs no engine hash.
-// Where events carry no tokens, the engine's hashes are computed from the prompt instead (package enginehash), and the key is
-// SipHash(key; engine's hash | what tells the algorithm and its seed apart).
+// all little-endian, where the extras (MixExtra) are 8 bytes, for what a block depends on besides
+// its tokens, such as an image, and none where it depends on nothing else. The keys of a prompt are
+// computed in the same way, so a lookup needs no engine hash. Where events carry no tokens, the
+// engine's hashes are computed from the prompt instead (package enginehash), and the key is
+// SipHash(key; engine's hash | an identifier of the algorithm and its seed).
 //
 // # Data
 //
 // There are two kinds of table, both of type table: open addressing with entries in the order of
-// their hashes, which grows and shrinks by 64 positions at a time, so that no lock is held for a whole
-// rehash. Memory comes in chunks of 256 entries that count against one bound.
+// their hashes, which grows and shrinks by 64 positions at a time, so that no lock is held for a
+// whole rehash. Memory comes in chunks of 256 entries that count against one bound.
 //
 //   - Of each source: the engine's hash -> key and copies in each tier, 20 bytes.
 //     Only its feeder needs it. Peers' sources, told in keys, have none.
@@ -50,9 +51,9 @@
 //
 // # Checkpoints
 //
-// The tables hold the blocks of an engine's full-attention layers. A model that has other layers too
-// can use them only up to a checkpoint (see HitEnd). A source has a set of those, 32 bytes each, and a
-// lookup cuts its match back to the last one.
+// The tables hold the blocks of an engine's full-attention layers. A model that has other layers
+// too can use them only up to a checkpoint (see HitEnd). A source has a set of those, 32 bytes
+// each, and a lookup cuts its match back to the last one.
 //
 // # Concurrency
 //

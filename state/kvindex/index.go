@@ -23,7 +23,7 @@ type Index struct {
 
 	view    atomic.Pointer[view]
 	dropped atomic.Uint64
-	stores  atomic.Uint64 // calls of Store and Put, which tell what is newer than a lookup
+	stores  atomic.Uint64 // calls of Store and Put, which show what is newer than a lookup
 
 	sweeper sweeper
 
@@ -321,10 +321,10 @@ func (x *Index) retire(n sourceID) {
 const (
 	// sweepStep is how many positions a shard's lock is held for at most.
 	sweepStep = 64
-	// Each write sweeps so many positions for each block, and one sweepStep for each event.
+	// Each write sweeps this many positions for each block, and one sweepStep for each event.
 	sweepPerBlock = 8
-	// maxShrinkSteps bounds the shrink steps after each sweep step. It is enough for a shard to reach
-	// its smallest size by the time the sweep leaves it.
+	// maxShrinkSteps bounds the shrink steps after each sweep step. It is enough for a shard to
+	// reach its smallest size by the time the sweep leaves it.
 	maxShrinkSteps = 16
 	// sweepWhenFull is how many positions a writer that finds no memory sweeps.
 	sweepWhenFull = 1 << 14
@@ -343,8 +343,8 @@ type sweeper struct {
 	hash  uint64 // where it goes on in the shard
 }
 
-// sweep goes over about so many positions if there is anything to sweep for, and no other sweep is
-// running.
+// sweep visits about the given number of positions if there is anything to sweep for, and no other
+// sweep is running.
 func (x *Index) sweep(positions int) {
 	if x.sweeper.due.Load() == 0 || !x.sweeper.mu.TryLock() {
 		return

@@ -18,7 +18,7 @@ func (x *Index) Lookup(p *Prompt, r *Result) {
 	r.work.key = x.key
 	for i := range v.families {
 		f := &v.families[i]
-		// An engine computes the last token anew, and so the block it is in.
+		// An engine computes the last token again, and therefore its block too.
 		blocks := (len(p.Tokens) - 1) / f.blockSize
 		if blocks < 1 {
 			continue
@@ -192,9 +192,9 @@ func (w *walk) begin(f *family, numbers int) {
 	}
 }
 
-// sameHolders reports whether the next block, whose head is at a position, has the holders of the one
-// before, as most blocks of a prompt do: the walk goes on with the same sources then. It is called
-// under the lock of the block's shard, like readHolders.
+// sameHolders reports whether the next block, whose head is at a position, has the holders of the
+// one before, as most blocks of a prompt do: the walk goes on with the same sources then. It is
+// called under the lock of the block's shard, like readHolders.
 func (w *walk) sameHolders(t *table[uint64], position, hash uint64) bool {
 	if len(w.last) == 0 || *t.val(position)&^sampleBoth != w.last[0] {
 		return false
@@ -322,8 +322,8 @@ func (w *walk) end(r *Result) {
 	w.alive = w.alive[:0]
 }
 
-// view is what lookups need of the live sources. It is made anew whenever one of
-// them changes, and never written after.
+// view is what lookups need of the live sources. It is rebuilt whenever one of them changes, and
+// never modified afterwards.
 type view struct {
 	families []family
 	sources  []sourceRef // by number

@@ -9,8 +9,8 @@ import (
 
 // Match is how much of a prompt a backend holds.
 type Match struct {
-	// Tokens are the leading tokens held, whole blocks of them, and never the last
-	// token: engines compute at least that anew.
+	// Tokens are the leading tokens held, whole blocks of them, and never the last token: engines
+	// compute at least that token again.
 	Tokens int
 	// Rank is the data-parallel rank that holds them.
 	Rank int
@@ -18,7 +18,7 @@ type Match struct {
 	BlockSize int
 	// TierTokens splits Tokens by the fastest tier that each block is in.
 	TierTokens [Tiers]int
-	// Checkpoints says that the source tells its checkpoints, so that Tokens end at one.
+	// Checkpoints says that the source reports its checkpoints, so that Tokens end at one.
 	Checkpoints bool
 	// PastCheckpoint are the tokens after Tokens whose blocks are held too, but give no hit.
 	PastCheckpoint int
@@ -59,7 +59,7 @@ func (r *Result) Of(s state.BackendNumber) (m Match, ok bool) {
 	if int(s) < len(r.view.layouts) {
 		l := r.view.layouts[s]
 		m.BlockSize = int(l.blockSize)
-		m.Checkpoints = l.checkpoints != nil && l.checkpoints.told.Load()
+		m.Checkpoints = l.checkpoints != nil && l.checkpoints.reported.Load()
 	}
 	if int(s) >= len(r.rows) || r.rows[s].stamp != r.stamp {
 		return m, true

@@ -10,8 +10,8 @@ import (
 )
 
 // Source is one stream of events: a backend's, or one of its data-parallel ranks. Store, Remove,
-// SetCheckpoint, Put, Reset, SetLive and Close are called by its feeder, one at a time; all else by any
-// goroutine. Concurrent changes are safe too, but their order is undefined.
+// SetCheckpoint, Put, Reset, SetLive and Close are called by its feeder, one at a time; all else by
+// any goroutine. Concurrent changes are safe too, but their order is undefined.
 type Source struct {
 	x           *Index
 	origin      Origin
@@ -36,7 +36,8 @@ type Source struct {
 	closed bool
 	keyed  bool // fed by Put
 	id     sourceID
-	// known has the blocks that the engine has reported, by its hash. extraRefs counts further hashes with the same key and tier.
+	// known has the blocks that the engine has reported, by its hash. extraRefs counts further
+	// hashes with the same key and tier.
 	known     table[knownBlock]
 	extraRefs map[keyTier]uint32
 }
@@ -301,8 +302,8 @@ type Held struct {
 	Tiers uint8
 	// Sample are the block's first two tokens, for the admin API.
 	Sample [2]uint32
-	// HitEnd says whether a hit can end with the block. Once one block of a source says so or denies
-	// it, EndsAnywhere counts as NoCheckpoint.
+	// HitEnd says whether a hit can end with the block. Once one block of a source reports either
+	// value, EndsAnywhere counts as NoCheckpoint.
 	HitEnd HitEnd
 }
 
@@ -461,9 +462,10 @@ type prefetcher struct {
 // step is a block's precomputed key (0 if none) and the parent key that it was computed from.
 type step struct{ last, key uint64 }
 
-// prefetch loads the memory for up to one batch of an event's blocks, which would otherwise take five cache misses each. It also
-// precomputes their keys. r is the store event, or nil, and from is the index in it of the first of hashes. Only its kinds chained and
-// byEngineHash give new blocks a key. keyer.last is the key of the block before.
+// prefetch loads the memory for up to one batch of an event's blocks, which would otherwise take
+// five cache misses each. It also precomputes their keys. r is the store event, or nil, and from is
+// the index in it of the first of hashes. Only its kinds chained and byEngineHash give new blocks a
+// key. keyer.last is the key of the block before.
 func (s *Source) prefetch(hashes []uint64, r *run, from int) {
 	a := &s.prefetcher
 	if a.next[0] = (step{}); len(hashes) == 1 {

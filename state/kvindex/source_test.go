@@ -504,8 +504,8 @@ func TestTidyGivesBackWhatResetSourcesHeld(t *testing.T) {
 	}
 }
 
-// Pages go by the engine's hashes. A key that moves from a hash ahead of the cursor to one behind it
-// is on no page, so the watcher has to report it.
+// Pages go by the engine's hashes. A key that moves from a hash ahead of the cursor to one behind
+// it is on no page, so the watcher has to report it.
 func TestKeyThatChangesItsHashDuringPagingIsReported(t *testing.T) {
 	x := newIndex(t, 16<<20)
 	s := open(t, x, Origin{})

@@ -10,8 +10,9 @@ import (
 // Store takes blocks that the source holds now.
 //
 // It returns nil if all blocks were accepted. An event without tokens and block size, as offloading
-// connectors send, adds its tier to the blocks that are known and skips the others. The errors are ErrOrphan if the key of the block
-// before is unknown, ErrSpan if the tokens don't match the number of blocks, ErrBlockSize, ErrFull if memory ran out, and ErrClosed.
+// connectors send, adds its tier to the blocks that are known and skips the others. The errors are
+// ErrOrphan if the key of the block before is unknown, ErrSpan if the tokens don't match the number
+// of blocks, ErrBlockSize, ErrFull if memory ran out, and ErrClosed.
 func (s *Source) Store(e *Stored) error {
 	s.x.blocks.prepare()
 	s.feed.Lock()
@@ -239,8 +240,8 @@ func (s *Source) addTiers(key uint64, tiers uint8, sample uint64) (before uint8,
 }
 
 // changeTiers changes the tiers in which the source holds a key to before&keep | add, and notes the
-// change for the watcher. Tiers are sets with a bit for each. ok is false if memory ran out: a change that only adds tiers is then skipped,
-// and any other removes the key from the source.
+// change for the watcher. Tiers are sets with a bit for each. ok is false if memory ran out: a
+// change that only adds tiers is then skipped, and any other removes the key from the source.
 func (s *Source) changeTiers(key uint64, keep, add uint8, sample uint64) (before uint8, ok bool) {
 	shard, hash := s.x.shardOf(key)
 	shard.mu.Lock()
@@ -254,7 +255,7 @@ func (s *Source) changeTiers(key uint64, keep, add uint8, sample uint64) (before
 		s.counts.blocks.Add(1)
 	case after == 0:
 		s.counts.blocks.Add(-1)
-		if s.checkpoints.told.Load() {
+		if s.checkpoints.reported.Load() {
 			s.checkpoints.set(key, false, &s.x.budget)
 		}
 	}
@@ -352,7 +353,7 @@ func (s *Source) putOne(h *Held) bool {
 		s.x.sweep(sweepWhenFull)
 		_, ok = s.changeTiers(key, 0, tiers, sample)
 	}
-	if ok && tiers != 0 && (h.HitEnd != EndsAnywhere || s.checkpoints.told.Load()) {
+	if ok && tiers != 0 && (h.HitEnd != EndsAnywhere || s.checkpoints.reported.Load()) {
 		s.setCheckpoint(key, h.HitEnd == Checkpoint)
 	}
 	return ok
@@ -471,7 +472,8 @@ func (x *Index) Forget(s state.BackendNumber, rank int, p *Prompt, fromTokens in
 }
 
 // ForgetStale is Forget for blocks that the lookup r has found. It does nothing if the source has
-// stored blocks since. Those may be the same ones, computed again, and no later event would bring them back.
+// stored blocks since. Those may be the same ones, computed again, and no later event would bring
+// them back.
 func (x *Index) ForgetStale(r *Result, s state.BackendNumber, rank int, p *Prompt, fromTokens int) {
 	if found := x.liveSource(s, rank); found != nil {
 		found.forget(p, fromTokens, r.asOf)

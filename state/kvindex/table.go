@@ -66,8 +66,8 @@ func scale(hash, n uint64) uint64 {
 	return home
 }
 
-// home returns a hash's first possible position. It computes both candidates, since a branch would be
-// unpredictable.
+// home returns a hash's first possible position. It computes both candidates, since a branch would
+// be unpredictable.
 func (t *table[V]) home(hash uint64) uint64 {
 	home, wider := scale(hash, t.small), scale(hash, t.large)
 	if home >= t.split {
@@ -102,8 +102,8 @@ func (t *table[V]) findFrom(position, hash uint64) (uint64, bool) {
 	}
 }
 
-// findNear is findFrom for a hash that is most likely among the next few positions: it compares them
-// all, which is cheaper than a mispredicted branch.
+// findNear is findFrom for a hash that is most likely among the next few positions: it compares
+// them all, which is cheaper than a mispredicted branch.
 func (t *table[V]) findNear(position, hash uint64) (uint64, bool) {
 	if position&chunkMask > chunkLen-near {
 		return t.findFrom(position, hash)
@@ -346,8 +346,9 @@ func (t *table[V]) collect(low, high, from, to uint64) (first, end uint64) {
 	}
 }
 
-// makeRoom assigns the collected entries their positions in a table of the given size, and allocates
-// those. It also allocates room for the entries that they displace, which start at others.
+// makeRoom assigns the collected entries their positions in a table of the given size, and
+// allocates those. It also allocates room for the entries that they displace, which start at
+// others.
 func (t *table[V]) makeRoom(positions, others uint64) bool {
 	if len(t.moved) == 0 {
 		return true

@@ -33,11 +33,11 @@ type BackendLoad struct {
 	Batch
 }
 
-// Totals sum up one backend's load over time. The difference between two readings tells what a
-// request had beside it.
+// Totals sum up one backend's load over time. The difference between two readings shows what ran
+// beside a request.
 type Totals struct {
-	// ContextSeconds is the integral of all active requests' contexts, in bytes of CBR times seconds.
-	// A request without a known context counts as the mean of the others.
+	// ContextSeconds is the integral of all active requests' contexts, in bytes of CBR times
+	// seconds. A request without a known context counts as the mean of the others.
 	ContextSeconds float64
 	// Novel is all prefill work that was booked, in bytes of CBR. It may wrap around.
 	Novel int64
@@ -50,8 +50,9 @@ type batchRow struct {
 	at     time.Duration
 }
 
-// JoinBatch adds one of this node's reservations to its backend's batch until it is released, with a
-// context of so many bytes of CBR. It does nothing for an unknown id, or the second time.
+// JoinBatch adds one of this node's reservations to its backend's batch until it is released, with
+// a context of the given number of bytes of CBR. It does nothing for an unknown id, or the second
+// time.
 func (l *Ledger) JoinBatch(id ID, contextBytes int64, now time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -67,8 +68,8 @@ func (l *Ledger) JoinBatch(id ID, contextBytes int64, now time.Duration) {
 	l.markChanged(n.number)
 }
 
-// SetPeerBatch replaces peer h's part of the batch on backend s. Call it before the SetPeerLoad of the
-// same report, with the zero Batch for a peer that tells none.
+// SetPeerBatch replaces peer h's part of the batch on backend s. Call it before the SetPeerLoad of
+// the same report, with the zero Batch for a peer that reports none.
 func (l *Ledger) SetPeerBatch(h Holder, s state.BackendNumber, b Batch, now time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -96,8 +97,8 @@ func (l *Ledger) BackendLoads(dst []BackendLoad, numbers []state.BackendNumber) 
 	return dst
 }
 
-// Totals returns the totals of backend s up to now. Release is not told the time, so call Totals just before
-// it: the request would otherwise not count since the last call.
+// Totals returns the totals of backend s up to now. Release takes no time argument, so call Totals
+// just before it: the request would otherwise not count since the last call.
 func (l *Ledger) Totals(s state.BackendNumber, now time.Duration) Totals {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -114,8 +115,8 @@ func (l *Ledger) advanceTotals(s state.BackendNumber, now time.Duration) {
 	}
 	if b.Requests > 0 {
 		mean := float64(b.ContextBytes) / float64(b.Requests)
-		// The integral needs counts whose changes come with a time. l.views has none: a reservation or an owner's message changes it
-		// without passing the time.
+		// The integral needs counts whose changes come with a time. l.views has none: a reservation
+		// or an owner's message changes it without passing the time.
 		active := at(l.holders[Self].batches, s).Requests + l.rows[s].reported.Active
 		b.totals.ContextSeconds += mean * float64(max(active, b.Requests)) * (now - b.at).Seconds()
 	}
@@ -133,7 +134,8 @@ func (l *Ledger) addBatch(t *holder, s state.BackendNumber, d Batch) {
 	l.batches[s].Batch = l.batches[s].plus(d)
 }
 
-// clearBatches takes a holder's requests out of their batches and their memory from now on, except on the kept backends.
+// clearBatches takes a holder's requests out of their batches and their memory from now on, except
+// on the kept backends.
 func (l *Ledger) clearBatches(t *holder, kept map[state.BackendNumber]bool, now time.Duration) {
 	for i := range max(len(t.batches), len(t.memory), len(t.reported)) {
 		if s := state.BackendNumber(i); !kept[s] {
@@ -155,8 +157,8 @@ func (l *Ledger) Occupancy(s state.BackendNumber) Occupancy {
 	r := &l.rows[s]
 	o := Occupancy{Load: l.views[s], Memory: r.memory, Shared: r.prefixes.distinct}
 	o.Prompts = max(o.Prompts-r.prefixes.repeated, 0)
-	// Another node owns the backend, and the view may rest on its last word. This node's holds and the peers' own reports may add up to
-	// more.
+	// Another node owns the backend, and the view may rest on its last word. This node's holds and
+	// the peers' own reports may add up to more.
 	if r.role == Follower {
 		o.Load = o.greater(at(l.holders[Self].booked, s).plus(r.reported))
 	}
@@ -164,8 +166,9 @@ func (l *Ledger) Occupancy(s state.BackendNumber) Occupancy {
 	return o
 }
 
-// SetMemory replaces this node's whole memory on the backend of one of its reservations. Requests share memory, so it is no
-// sum over holds. Call it before JoinBatch and before Release. It does nothing for an unknown id.
+// SetMemory replaces this node's whole memory on the backend of one of its reservations. Requests
+// share memory, so it is no sum over holds. Call it before JoinBatch and before Release. It does
+// nothing for an unknown id.
 func (l *Ledger) SetMemory(id ID, m Memory) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -176,7 +179,8 @@ func (l *Ledger) SetMemory(id ID, m Memory) {
 	}
 }
 
-// SetPeerMemory replaces peer h's memory on backend s. Call it before the SetPeerBatch of the same report.
+// SetPeerMemory replaces peer h's memory on backend s. Call it before the SetPeerBatch of the same
+// report.
 func (l *Ledger) SetPeerMemory(h Holder, s state.BackendNumber, m Memory) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -223,8 +227,9 @@ func (l *Ledger) setMemory(t *holder, s state.BackendNumber, m Memory) {
 		sum.Models = l.sumModels(s)
 	}
 	if m.Work != was.Work {
-		// Work has totals that only grow, such as the tokens streamed, and counts of what runs. The totals grow by each report's
-		// increase, so a peer's first report only sets the base. The counts are summed anew.
+		// Work has totals that only grow, such as the tokens streamed, and counts of what runs. The
+		// totals grow by each report's increase, so a peer's first report only sets the base. The
+		// counts are summed again.
 		if was.Work != (Work{}) || t == l.holders[Self] {
 			sum.Work.AddTotals(&was.Work, &m.Work)
 		}
@@ -259,7 +264,8 @@ func (l *Ledger) sumModels(s state.BackendNumber) (sum *ModelLoads) {
 	return sum
 }
 
-// PeersWithPrefix returns how many other nodes run requests on backend s that begin with the prefix of that hash.
+// PeersWithPrefix returns how many other nodes run requests on backend s that begin with the prefix
+// of that hash.
 func (l *Ledger) PeersWithPrefix(s state.BackendNumber, hash uint64) (peers int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

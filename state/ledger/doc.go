@@ -1,5 +1,6 @@
-// Package ledger books the load of backends: how much prefill work and how many active requests this node has promised to each,
-// and what it knows of other nodes' promises. Prompts are measured in bytes of CBR, their canonical byte representation.
+// Package ledger books the load of backends: how much prefill work and how many active requests
+// this node has promised to each, and what it knows of other nodes' promises. Prompts are measured
+// in bytes of CBR, their canonical byte representation.
 //
 // Reserve chooses the candidate that costs least and adds the request's load to
 // it in one critical section, so that among a thousand requests that arrive at once
@@ -9,8 +10,8 @@
 // holder and released at most once, so no counter goes below zero and none
 // leaks.
 //
-// A candidate with MaxActive is full once its view and its Bypass have so many active requests. It
-// then scores +Inf, and Reserve books nothing on it. Adopt and Replace know no limit, since they
+// A candidate with MaxActive is full once its view and its Bypass have that many active requests.
+// It then scores +Inf, and Reserve books nothing on it. Adopt and Replace know no limit, since they
 // record requests that already run.
 //
 // # Holders
@@ -22,8 +23,8 @@
 //
 // # Views
 //
-// Choices are based on views. A backend's view is what Self holds plus what other nodes hold. The
-// latter depends on this node's role:
+// Choices are based on views. A backend's view is what Self holds plus what other nodes hold. What
+// other nodes hold depends on this node's role:
 //
 //	Owner     what it granted to peers
 //	Learning  the greater of that and what the peers reported: holds that the
@@ -39,9 +40,9 @@
 // # Batches
 //
 // The contexts of a backend's requests slow its steps. JoinBatch books one with a hold of Self, and
-// peers report theirs with their subtotals. Choosing does not read them: the routing node prices them
-// into the candidates' costs, so an owner need not know of them. The same goes for KV memory (SetMemory),
-// which the routing node turns into each candidate's MaxActive.
+// peers report theirs with their subtotals. Choosing does not read them: the routing node prices
+// them into the candidates' costs, so an owner need not know of them. The same goes for KV memory
+// (SetMemory), which the routing node turns into each candidate's MaxActive.
 //
 // # Healing
 //
@@ -54,17 +55,19 @@
 // until the next Replace; ids whose grant is on its way are therefore named as
 // pending.
 //
-// Reset gives a number to another backend. Holds of the one before carry an older incarnation: they
-// count for nothing, are never listed, and their release is harmless. Adopt books such a hold anew.
+// Reset gives a number to another backend. Holds of the previous backend carry an older
+// incarnation: they count for nothing, are never listed, and their release is harmless. Adopt books
+// such a hold again.
 //
 // # Bounds
 //
 //   - Holds: MaxHeld of this node, and again MaxHeld of all peers together, about
 //     100 bytes each. Beyond that Reserve still chooses but books nothing and says
 //     so; Adopt and Replace leave out what has no room.
-//   - Tables: a row, a view and a batch per backend seen (720 bytes), and for each of at most MaxHolders two loads and a batch per backend seen
-//     (48 bytes), grown when needed: 62 MB with 64 nodes and 16,384 backends. Memory, where it is booked, adds 280 bytes for each holder
-//     and backend. Drop frees a peer's.
+//   - Tables: a row, a view and a batch per backend seen (720 bytes), and for each of at most
+//     MaxHolders two loads and a batch per backend seen (48 bytes), grown when needed: 62 MB with
+//     64 nodes and 16,384 backends. Memory, where it is booked, adds 280 bytes for each holder and
+//     backend. Drop frees a peer's.
 //   - Released ids: two generations of releasedPerGeneration, which is how long a booking
 //     may come later than its release and still book nothing.
 //   - Values: what a peer claims of one hold or one subtotal is cut to a range in

@@ -253,7 +253,8 @@ func (l *Ledger) Replace(h Holder, held []Held, pending []ID) {
 	}
 }
 
-// BackendsLosingHolds returns the backends from which Replace with these arguments would remove a hold, in the order of their numbers.
+// BackendsLosingHolds returns the backends from which Replace with these arguments would remove a
+// hold, in the order of their numbers.
 func (l *Ledger) BackendsLosingHolds(h Holder, held []Held, pending []ID) (losing []state.BackendNumber) {
 	keep := idsOf(held, pending)
 	for _, booked := range l.Holds(h, nil, nil) {
@@ -321,8 +322,8 @@ func (l *Ledger) Holds(h Holder, dst []Held, keep func(state.BackendNumber) bool
 	return dst
 }
 
-// SetPeerLoad records the load that peer h reports for itself on backend s, replacing its previous report.
-// It raises an earlier note to the sum of the reports, which in a burst soon exceed it.
+// SetPeerLoad records the load that peer h reports for itself on backend s, replacing its previous
+// report. It raises an earlier note to the sum of the reports, which in a burst soon exceed it.
 func (l *Ledger) SetPeerLoad(h Holder, s state.BackendNumber, sub Load) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -351,11 +352,12 @@ func (l *Ledger) PeerReport(h Holder, s state.BackendNumber) (Load, Batch, Memor
 	return at(t.reported, s), at(t.batches, s), at(t.memory, s)
 }
 
-// ClearPeerLoads forgets all loads and batches that peer h has reported. It is not given the time, so Totals lack them since their last
-// reading. KeepPeerLoads avoids that.
+// ClearPeerLoads forgets all loads and batches that peer h has reported. It is not given the time,
+// so Totals lack them since their last reading. KeepPeerLoads avoids that.
 func (l *Ledger) ClearPeerLoads(h Holder) { l.KeepPeerLoads(h, nil, 0) }
 
-// KeepPeerLoads ends a complete report of peer h: from now on the peer has no load on the backends that it has not listed.
+// KeepPeerLoads ends a complete report of peer h: from now on the peer has no load on the backends
+// that it has not listed.
 func (l *Ledger) KeepPeerLoads(h Holder, listed map[state.BackendNumber]bool, now time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

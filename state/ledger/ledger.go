@@ -64,8 +64,9 @@ func (l *Ledger) Load(s state.BackendNumber) Load {
 	return at(l.views, s)
 }
 
-// MostActive is Load(s).Active, or more where peers have reported more. A note can be older than a report that
-// arrived before it. Choosing can bear that, but a count of free slots would give a taken one away.
+// MostActive is Load(s).Active, or more where peers have reported more. A note can be older than a
+// report that arrived before it. Choosing can bear that, but a count of free slots would give a
+// taken one away.
 func (l *Ledger) MostActive(s state.BackendNumber) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -76,8 +77,8 @@ func (l *Ledger) MostActive(s state.BackendNumber) int64 {
 	return active
 }
 
-// TakePeak returns the most sequences that backend s has had since the last call, as seen here. A request counts once for
-// each of its inputs and choices.
+// TakePeak returns the most sequences that backend s has had since the last call, as seen here. A
+// request counts once for each of its inputs and choices.
 func (l *Ledger) TakePeak(s state.BackendNumber) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -220,9 +221,9 @@ const noteEpochs = 2
 // neverSent is an impossible subtotal, so that the next one counts as changed.
 var neverSent = Load{-1, -1}
 
-// row is what is known of one backend, apart from what each holder holds. The
-// incarnation tells a backend from an earlier one with the same number: holds of an
-// earlier one no longer count.
+// row is what is known of one backend, apart from what each holder holds. The incarnation
+// distinguishes a backend from an earlier one with the same number: holds of an earlier one no
+// longer count.
 type row struct {
 	granted     Load   // sum of what peers hold here
 	reported    Load   // sum of what peers reported of themselves
@@ -266,9 +267,11 @@ func (l *Ledger) SetRole(s state.BackendNumber, role Role) {
 	l.updateView(s)
 }
 
-// AwaitHolds is for a node that has just begun Learning on backend s. The requests that peers report beyond their holds here count beside
-// new grants, until each peer's Replace names the backend. Otherwise a peer that reports 5 requests and is granted 3 more would count as 5
-// until its next report, and those 3 slots would be given away again. A further call never lowers what is awaited.
+// AwaitHolds is for a node that has just begun Learning on backend s. The requests that peers
+// report beyond their holds here count beside new grants, until each peer's Replace names the
+// backend. Otherwise a peer that reports 5 requests and is granted 3 more would count as 5 until
+// its next report, and those 3 slots would be given away again. A further call never lowers what is
+// awaited.
 func (l *Ledger) AwaitHolds(s state.BackendNumber) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -281,7 +284,8 @@ func (l *Ledger) AwaitHolds(s state.BackendNumber) {
 	l.updateView(s)
 }
 
-// setAwaited sets how many of a holder's holds on backend s, which has a row, are still to come. The caller updates the view.
+// setAwaited sets how many of a holder's holds on backend s, which has a row, are still to come.
+// The caller updates the view.
 func (l *Ledger) setAwaited(t *holder, s state.BackendNumber, holds int64) {
 	if was := at(t.awaited, s); holds != was {
 		t.awaited = grown(t.awaited, s)
@@ -367,8 +371,8 @@ func (l *Ledger) ensureHolder(h Holder) *holder {
 	return t
 }
 
-// OnDrop sets a function that Drop calls for each backend on which it forgets requests. It runs under the ledger's lock, so
-// it must not call the ledger.
+// OnDrop sets a function that Drop calls for each backend on which it forgets requests. It runs
+// under the ledger's lock, so it must not call the ledger.
 func (l *Ledger) OnDrop(dropped func(s state.BackendNumber, requests int64)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -409,8 +413,8 @@ type Subtotal struct {
 	Load
 }
 
-// Changes appends the subtotals that are no longer what the last call returned, or whose SentBatch or
-// SentMemory has changed.
+// Changes appends the subtotals that are no longer what the last call returned, or whose SentBatch
+// or SentMemory has changed.
 func (l *Ledger) Changes(dst []Subtotal) []Subtotal {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -449,8 +453,8 @@ func (l *Ledger) SentBatch(s state.BackendNumber) Batch {
 	return at(l.rows, s).sentBatch
 }
 
-// markChanged puts backend s, which has a row, among those that Changes looks at. There are never more
-// of them than backends, even if Changes is never called.
+// markChanged puts backend s, which has a row, among those that Changes looks at. There are never
+// more of them than backends, even if Changes is never called.
 func (l *Ledger) markChanged(s state.BackendNumber) {
 	if r := &l.rows[s]; !r.changed {
 		r.changed = true
@@ -473,8 +477,9 @@ func (c *changeLog) add(s state.BackendNumber) {
 	c.count++
 }
 
-// AppendChanged appends the backends whose Occupancy may have changed since an earlier call, some perhaps twice. since is 0, or the
-// value of next from that call. If too many have changed, it appends none and isComplete is false.
+// AppendChanged appends the backends whose Occupancy may have changed since an earlier call, some
+// perhaps twice. since is 0, or the value of next from that call. If too many have changed, it
+// appends none and isComplete is false.
 func (l *Ledger) AppendChanged(to []state.BackendNumber, since uint64) (changed []state.BackendNumber, next uint64, isComplete bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -9,15 +9,17 @@ import (
 
 // Memory is what requests take of a backend's KV memory.
 type Memory struct {
-	// Prompts counts a prefix once, however many requests share it. Answers is what is kept free for those. Both
-	// are in bytes of CBR, and only nodes with --max-active auto book them.
+	// Prompts counts a prefix once, however many requests share it. Answers is what is kept free
+	// for those. Both are in bytes of CBR, and only nodes with --max-active auto book them.
 	Prompts, Answers int64
-	// ExtraSequences is how many more sequences than requests they have, by several inputs or choices.
+	// ExtraSequences is how many more sequences than requests they have, by several inputs or
+	// choices.
 	ExtraSequences int64
-	// Prefixes lets the ledger count once what the requests of several nodes share. It is nil in a sum over nodes.
+	// Prefixes lets the ledger count once what the requests of several nodes share. It is nil in a
+	// sum over nodes.
 	Prefixes *Prefixes
-	// PendingSequences is how many sequences Load.Novel is of. LateRequests have had no output long after that was due, on an
-	// engine without metrics.
+	// PendingSequences is how many sequences Load.Novel is of. LateRequests have had no output long
+	// after that was due, on an engine without metrics.
 	PendingSequences, LateRequests int64
 	// PrefillingRanks has the bit n%64 for each data-parallel rank n with a pending sequence.
 	PrefillingRanks uint64
@@ -28,7 +30,8 @@ type Memory struct {
 	Windows Windows
 }
 
-// Windows is the part of Memory.Prompts and Memory.Answers that lies within the sliding window of its sequence.
+// Windows is the part of Memory.Prompts and Memory.Answers that lies within the sliding window of
+// its sequence.
 type Windows struct{ Prompts, Answers int64 }
 
 // Occupancy is all that takes room on one backend, as of one moment.
@@ -38,12 +41,14 @@ type Occupancy struct {
 	Memory
 	// Shared is the part of Prompts that the nodes' Prefixes make up.
 	Shared int64
-	// Unsized is how many of the active requests have not joined the batch, as far as this node knows. Memory may lack them.
+	// Unsized is how many of the active requests have not joined the batch, as far as this node
+	// knows. Memory may lack them.
 	Unsized int64
 }
 
-// MemoryBooks are the methods of Ledger that book KV memory. A router whose loads lack one of them books none, and only the
-// engines' gauges then show the memory. So each implementation should assert this interface.
+// MemoryBooks are the methods of Ledger that book KV memory. A router whose loads lack one of them
+// books none, and only the engines' gauges then show the memory. So each implementation should
+// assert this interface.
 type MemoryBooks interface {
 	SetMemory(id ID, m Memory)
 	Occupancy(s state.BackendNumber) Occupancy
@@ -63,8 +68,8 @@ type ModelLoad struct {
 	Requests, ExtraSequences int64
 }
 
-// ModelLoads lists the models that have requests on one backend. It is immutable, and nil has none. A request that it lacks may be
-// of any model.
+// ModelLoads lists the models that have requests on one backend. It is immutable, and nil has none.
+// A request that it lacks may be of any model.
 type ModelLoads []ModelLoad
 
 // All returns the list.
@@ -75,7 +80,8 @@ func (m *ModelLoads) All() []ModelLoad {
 	return *m
 }
 
-// Plus returns the list with a change of one model's counts, which may be negative. It leaves out a model beyond MaxModels.
+// Plus returns the list with a change of one model's counts, which may be negative. It leaves out a
+// model beyond MaxModels.
 func (m *ModelLoads) Plus(change ModelLoad) *ModelLoads {
 	var next ModelLoads
 	for _, load := range m.All() {
@@ -113,11 +119,13 @@ const MaxPrefixes = 16
 type Prefix struct {
 	// Hash is the hash of its last block.
 	Hash uint64
-	// Bytes is its part of Memory.Prompts, without what it shares with the prefixes before it in the list.
+	// Bytes is its part of Memory.Prompts, without what it shares with the prefixes before it in
+	// the list.
 	Bytes int64
 }
 
-// Prefixes lists those that one node's requests keep in a backend's memory. It is immutable, and nil has none.
+// Prefixes lists those that one node's requests keep in a backend's memory. It is immutable, and
+// nil has none.
 type Prefixes []Prefix
 
 // All returns the list.
@@ -134,20 +142,22 @@ type prefixBytes struct {
 	repeated int64 // by so much the sum of the nodes' Memory.Prompts is too high
 }
 
-// Priorities is the length of Work.ByPriority: the highest priority, those in the middle, and the lowest.
+// Priorities is the length of Work.ByPriority: the highest priority, those in the middle, and the
+// lowest.
 const Priorities = 3
 
-// Work is what a backend does for each priority, and how quickly it streams. Nodes book it only under --max-active auto, beside
-// more than one priority.
+// Work is what a backend does for each priority, and how quickly it streams. Nodes book it only
+// under --max-active auto, beside more than one priority.
 //
-// Totals only grow. In a sum over nodes they count from each node's first report, so nodes may come and go.
+// Totals only grow. In a sum over nodes they count from each node's first report, so nodes may come
+// and go.
 type Work struct {
 	ByPriority [Priorities]PriorityWork
 	// Events is the total of the timed streams' tokens, and Micros the total of the time before
 	// each.
 	Events, Micros int64
-	// LogSteps is the total of a figure for each of those tokens: StepScale times the natural logarithm of the median time between
-	// the tokens around it, in microseconds.
+	// LogSteps is the total of a figure for each of those tokens: StepScale times the natural
+	// logarithm of the median time between the tokens around it, in microseconds.
 	LogSteps int64
 }
 
@@ -156,7 +166,8 @@ const StepScale = 1000
 
 // PriorityWork is the part of one priority.
 type PriorityWork struct {
-	// Sequences are those that run. Contexts is the sum of their prompts in bytes of CBR, shared or not.
+	// Sequences are those that run. Contexts is the sum of their prompts in bytes of CBR, shared or
+	// not.
 	Sequences, Contexts int64
 	// Prefill is the total that was booked, in bytes of CBR.
 	Prefill int64
@@ -165,8 +176,9 @@ type PriorityWork struct {
 	Streams, Unstated int64
 	// Goal is the least time per token that the others have stated, or 0.
 	Goal time.Duration
-	// The router gathers such streams on some of their engines, and leaves the rest to lower priorities. GatheredPercent is the part that
-	// the streams get, and Pause how long their conversations may pause. A sum has the highest of each.
+	// The router gathers such streams on some of their engines, and leaves the rest to lower
+	// priorities. GatheredPercent is the part that the streams get, and Pause how long their
+	// conversations may pause. A sum has the highest of each.
 	GatheredPercent int64
 	Pause           time.Duration
 }

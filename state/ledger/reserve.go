@@ -17,8 +17,8 @@ type Candidate struct {
 	Novel int64
 	// Bypass is how many requests its engine runs beyond those booked here.
 	Bypass int64
-	// MaxActive is the engine's capacity in slots: with so many active requests, Bypass included, it is full and gets no
-	// further one. 0 is no limit.
+	// MaxActive is the engine's capacity in slots: with this many active requests, Bypass included,
+	// it is full and gets no further one. 0 is no limit.
 	MaxActive int32
 	// Ref is for the caller's use; the ledger ignores it.
 	Ref int32
@@ -40,8 +40,8 @@ type Order struct {
 	// Tie chooses among equals: any number, at random. Without it the order of
 	// candidates would decide, and every node would pick the same one.
 	Tie uint64
-	// Contested says that other nodes are probably choosing the same candidate, so its owner is to be
-	// asked however far it leads. The ledger ignores it.
+	// Contested says that other nodes are probably choosing the same candidate, so its owner is to
+	// be asked however far it leads. The ledger ignores it.
 	Contested bool
 }
 
@@ -57,8 +57,8 @@ type Grant struct {
 	Owner string
 	// Degraded is true where the owner could not be asked in time.
 	Degraded bool
-	// Full is true where no candidate has a free slot. Nothing is booked then, Index is any candidate's,
-	// and Score is +Inf.
+	// Full is true where no candidate has a free slot. Nothing is booked then, Index is any
+	// candidate's, and Score is +Inf.
 	Full bool
 }
 
@@ -72,9 +72,9 @@ func (l *Ledger) Reserve(o *Order) Grant {
 }
 
 // ReserveFor is Reserve for holder h, if a candidate has a free slot and the least score is at most
-// bound. Otherwise it returns false and books nothing. It does the same, with an Index of -1, if there
-// is no candidate or h is out of range. True says that the request may go to the candidate, whether or
-// not it could be booked.
+// bound. Otherwise it returns false and books nothing. It does the same, with an Index of -1, if
+// there is no candidate or h is out of range. True says that the request may go to the candidate,
+// whether or not it could be booked.
 func (l *Ledger) ReserveFor(h Holder, o *Order, bound float64) (Grant, bool) {
 	if len(o.Candidates) == 0 || h >= MaxHolders {
 		return Grant{Index: -1}, false
@@ -176,9 +176,10 @@ type Best struct {
 	Next float64
 }
 
-// BestPerOwner finds, in one pass, the cheapest candidate of each owner as seen here. ownerOf numbers the
-// owner of each backend, and fallback owns those beyond its end. The result is indexed by these numbers and
-// reaches to the highest one among the candidates; it reuses the memory of best. Nothing is booked.
+// BestPerOwner finds, in one pass, the cheapest candidate of each owner as seen here. ownerOf
+// numbers the owner of each backend, and fallback owns those beyond its end. The result is indexed
+// by these numbers and reaches to the highest one among the candidates; it reuses the memory of
+// best. Nothing is booked.
 func (l *Ledger) BestPerOwner(o *Order, ownerOf []uint8, fallback uint8, best []Best) []Best {
 	l.mu.Lock()
 	defer l.mu.Unlock()

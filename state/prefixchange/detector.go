@@ -1,12 +1,13 @@
-// Package prefixchange finds conversations whose tools or system text change between two
-// turns. An engine must then compute everything behind the change again, wherever the
-// request goes: a time stamp in the system text costs more than routing can win.
+// Package prefixchange finds conversations whose tools or system text change between two turns. An
+// engine must then compute everything after the change again, wherever the request goes: a time
+// stamp in the system text costs more than routing can win.
 //
-// The block map can't tell such a turn from a new conversation. So the detector finds the
-// last turn by the conversation's first message, and keeps recent tools and system texts
-// in memory to name the place. It keeps only hashes of messages.
+// The block map can't distinguish such a turn from a new conversation. So the detector finds the
+// last turn by the conversation's first message, and keeps recent tools and system texts in memory
+// to report where they differ. It keeps only hashes of messages.
 //
-// A single question has no last turn. Its system text is compared with the last one that ended alike.
+// A single question has no last turn. Its system text is compared with the last one that ended
+// alike.
 package prefixchange
 
 import (
@@ -25,10 +26,11 @@ const (
 	tailBytes = 256
 	// maxEndings bounds the remembered ends of system texts, to 128 KiB.
 	maxEndings = 1 << 12
-	// minRepeatedBytes is how much two conversations must have in common behind a difference, for that to be a change.
+	// minRepeatedBytes is how much two conversations must have in common after a difference, for
+	// that to be a change.
 	minRepeatedBytes = 1 << 10
-	// maxPeeks bounds how often Peek compares with one turn. Each answer tells how far a
-	// guess matches a stored text, so unlimited ones would spell it out.
+	// maxPeeks bounds how often Peek compares with one turn. Each result reveals how far a guess
+	// matches a stored text, so unlimited comparisons would leak that text.
 	maxPeeks = 8
 )
 
@@ -36,9 +38,11 @@ const (
 type Change struct {
 	// Where is the place in words, as [cbr.Part.Locate] gives it.
 	Where string
-	// LostBytes is how much of the last turn's encoded prompt is repeated behind that place, media aside.
+	// LostBytes is how much of the last turn's encoded prompt is repeated behind that place, media
+	// aside.
 	LostBytes int
-	// ReplacedBytes is how much of the system text behind that place is new, such as other documents.
+	// ReplacedBytes is how much of the system text behind that place is new, such as other
+	// documents.
 	ReplacedBytes int
 }
 
@@ -57,8 +61,8 @@ type shape struct {
 	tail     uint64 // hash of their end
 }
 
-// head has the hashes of the three parts before the conversation, as in cbr.Outline: the tools, the system text and the leading system
-// messages.
+// head has the hashes of the three parts before the conversation, as in cbr.Outline: the tools, the
+// system text and the leading system messages.
 type head [3]uint64
 
 // ending is the latest head that has ended in a certain way.
@@ -86,8 +90,9 @@ func (d *Detector) Observe(key uint64, o *cbr.Outline) Change {
 	return change
 }
 
-// ObserveInScope is Observe, but compares a request without a known last turn with the other conversations of a scope, such as a tenant's.
-// isNew says that no remembered request had its tools or its system text.
+// ObserveInScope is Observe, but compares a request without a known last turn with the other
+// conversations of a scope, such as a tenant's. isNew says that no remembered request had its tools
+// or its system text.
 func (d *Detector) ObserveInScope(scope, key uint64, o *cbr.Outline) (change Change, isNew bool) {
 	s := d.shapeOf(o)
 	d.mu.Lock()
@@ -154,8 +159,8 @@ func (d *Detector) isNew(h *head, o *cbr.Outline) bool {
 	return false
 }
 
-// compareByEnding compares a turn that has a new head with the scope's last head that ended alike, unless its change is known already.
-// It remembers the new one in its place.
+// compareByEnding compares a turn that has a new head with the scope's last head that ended alike,
+// unless its change is known already. It remembers the new one in its place.
 func (d *Detector) compareByEnding(t *turn, scope uint64, o *cbr.Outline) {
 	key := scope
 	for _, part := range o.Head {
@@ -173,8 +178,8 @@ func (d *Detector) compareByEnding(t *turn, scope uint64, o *cbr.Outline) {
 	*last = ending{key, t.head}
 }
 
-// compareHeads returns how the head of o differs from an earlier one, with which it shares messages of so many bytes. It returns no change
-// if fewer than least bytes are repeated.
+// compareHeads returns how the head of o differs from an earlier one, with which it shares messages
+// of the given size in bytes. It returns no change if fewer than least bytes are repeated.
 func (d *Detector) compareHeads(last, next *head, o *cbr.Outline, messages, least int) Change {
 	c, first, position := Change{LostBytes: messages}, -1, 0
 	for i, part := range o.Head {
@@ -242,8 +247,8 @@ const (
 	probeReach = 256
 )
 
-// replacedBytes estimates how much of after is not in before. Their common end is in both. So is the text between two time stamps,
-// which is found near its old place.
+// replacedBytes estimates how much of after is not in before. Their common end is in both. So is
+// the text between two time stamps, which is found near its old place.
 func replacedBytes(before, after []byte) (replaced int) {
 	middle := len(after) - commonEnd(before, after)
 	if middle < probes*compareStep {

@@ -133,7 +133,8 @@ func TestPeekingCannotSpellOutAText(t *testing.T) {
 	}
 }
 
-// BenchmarkObserve has first turns whose system text of 8 kB is the same each time, or begins with a new time stamp.
+// BenchmarkObserve has first turns whose system text of 8 kB is the same each time, or begins with
+// a new time stamp.
 func BenchmarkObserve(b *testing.B) {
 	for name, stampBytes := range map[string]int{"same": 0, "stamp": 8} {
 		b.Run(name, func(b *testing.B) {

@@ -1,6 +1,6 @@
-// Package quota limits a key (a tenant, or one of its models or persons) over all nodes: requests per second,
-// tokens per second, and concurrent requests. It has no clock, goroutine or lock; time is an
-// argument.
+// Package quota limits a key (a tenant, or one of its models or persons) over all nodes: requests
+// per second, tokens per second, and concurrent requests. It has no clock, goroutine or lock; time
+// is an argument.
 //
 // # Data
 //
@@ -20,23 +20,25 @@
 // 20 ms, and the buckets hold an extra tenth of a second to cover that wait. Under contention
 // holders get equal parts, and take turns at what can't be divided (owner.go).
 //
-// Permits are exact. When they become scarce the owner recalls the free ones, and holders return each
-// permit as it is released. Otherwise a node keeps the permits that its rate needs in 50 ms.
+// Permits are exact. When they become scarce the owner recalls the free ones, and holders return
+// each permit as it is released. Otherwise a node keeps the permits that its rate needs in 50 ms.
 //
 // Tokens are booked by estimate and settled afterwards. A request may start while any tokens are
 // left, and overdraws the key if it costs more; otherwise short prompts would starve long ones. The
-// debt is paid back in full, up to a day of the limit. A holder reports a large refund or debt at once.
+// debt is paid back in full, up to a day of the limit. A holder reports a large refund or debt at
+// once.
 //
 // # A change of owner
 //
-// Only a debt is handed over, by an old owner that is still alive. The new owner's buckets start empty, so nothing is granted twice; the
-// holders' slices bridge the gap and are not returned. Holders report their permits, and each report
-// replaces the previous one. Until all have reported, the owner grants at most a sixteenth of the
-// permits (at least one). Asks are numbered: if a report predates the last grant, that grant is added
-// to it, and a grant that arrives after a newer ask carries no permits.
+// Only a debt is handed over, by an old owner that is still alive. The new owner's buckets start
+// empty, so nothing is granted twice; the holders' slices bridge the gap and are not returned.
+// Holders report their permits, and each report replaces the previous one. Until all have reported,
+// the owner grants at most a sixteenth of the permits (at least one). Asks are numbered: if a
+// report predates the last grant, that grant is added to it, and a grant that arrives after a newer
+// ask carries no permits.
 //
-// That caution is for a key that is at its limit. For any other, the caller lifts it with Owner.Fill and
-// Owner.FinishLearning.
+// That caution is for a key that is at its limit. For any other, the caller lifts it with
+// Owner.Fill and Owner.FinishLearning.
 //
 // # Limits that differ
 //
@@ -47,6 +49,6 @@
 // # Bounds
 //
 // An Owner needs about 90 bytes for each holder; the other types have a fixed size. Rates are
-// capped at 10^12 per second, amounts at 2^40 and permits at 2^20 a node, so no input can overflow a
-// sum.
+// capped at 10^12 per second, amounts at 2^40 and permits at 2^20 a node, so no input can overflow
+// a sum.
 package quota

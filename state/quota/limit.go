@@ -64,7 +64,8 @@ func (l Limit) Share(n int) Limit {
 	return l
 }
 
-// capacity returns the size of a bucket: the burst (at least 1), plus 100 ms for the time between asks.
+// capacity returns the size of a bucket: the burst (at least 1), plus 100 ms for the time between
+// asks.
 func (l Limit) capacity(rate float64) float64 {
 	return max(rate*l.Burst.Seconds(), 1) + rate*minBurst.Seconds()
 }
@@ -154,7 +155,8 @@ type Rates struct {
 	Concurrent int     `json:"concurrent"`
 }
 
-// Busiest sorts keys by their requests a second, the most first, and returns at most so many.
+// Busiest sorts keys by their requests a second, the most first, and returns at most the given
+// number.
 func Busiest(list []Status, most int) []Status {
 	used := func(s Status) float64 { return cmp.Or(s.Cluster, &s.Here).Requests }
 	slices.SortFunc(list, func(a, b Status) int {
@@ -163,7 +165,8 @@ func Busiest(list []Status, most int) []Status {
 	return list[:min(max(most, 0), len(list))]
 }
 
-// UseMeter measures a key's requests and tokens a second, mostly over the last 250 ms. It is not safe for concurrent use.
+// UseMeter measures a key's requests and tokens a second, mostly over the last 250 ms. It is not
+// safe for concurrent use.
 type UseMeter struct{ requests, tokens meter }
 
 // Add counts requests and tokens. Either is negative for a refund.
@@ -172,7 +175,7 @@ func (u *UseMeter) Add(now time.Duration, requests, tokens int64) {
 	u.tokens.add(now, float64(tokens))
 }
 
-// Rates returns the use, with so many open requests.
+// Rates returns the use, given the number of open requests.
 func (u *UseMeter) Rates(now time.Duration, open int) Rates {
 	u.Add(now, 0, 0)
 	return Rates{Requests: max(u.requests.rate, 0), Tokens: max(u.tokens.rate, 0), Concurrent: open}
@@ -184,8 +187,8 @@ type bucket struct {
 	at    time.Duration // the time of the last refill
 }
 
-// maxDebt caps a key's debt, in seconds of its limit: a day. That covers a million tokens at 12 a second,
-// and keeps an engine's absurd count from blocking the key for ever.
+// maxDebt caps a key's debt, in seconds of its limit: a day. That covers a million tokens at 12 a
+// second, and keeps an engine's absurd count from blocking the key forever.
 const maxDebt = 24 * 60 * 60.0
 
 func (b *bucket) fill(now time.Duration, rate, room float64) {

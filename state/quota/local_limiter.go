@@ -4,11 +4,11 @@ import (
 	"time"
 )
 
-// LocalLimiter enforces one key's limit without an owner: on a single node, or as a node's share while the
-// owner is unreachable. It is not safe for concurrent use.
+// LocalLimiter enforces one key's limit without an owner: on a single node, or as a node's share
+// while the owner is unreachable. It is not safe for concurrent use.
 //
-// A request is admitted while both buckets hold at least 1, however many tokens it takes. So the level may fall below 0, which is
-// the debt.
+// A request is admitted while both buckets hold at least 1, however many tokens it takes. So the
+// level may fall below 0, which is the debt.
 type LocalLimiter struct {
 	requests, tokens bucket
 	last             time.Duration
@@ -26,8 +26,8 @@ func (b *LocalLimiter) Fill(now time.Duration, l Limit) {
 	b.tokens = bucket{level: l.capacity(l.Tokens), at: now}
 }
 
-// TakeShare is Take for a node's share of the limit. It starts with room for one request and no burst,
-// because all nodes fall back at the same time. A debt stays.
+// TakeShare is Take for a node's share of the limit. It starts with room for one request and no
+// burst, because all nodes fall back at the same time. A debt stays.
 func (b *LocalLimiter) TakeShare(now time.Duration, l Limit, inUse int, tokens int64) Verdict {
 	if !b.begun || now-b.last > shareResetAfter {
 		b.begun = true
@@ -87,7 +87,8 @@ func (b *LocalLimiter) debt(now time.Duration, l Limit) int64 {
 // Owes reports whether the key has a debt of tokens.
 func (b *LocalLimiter) Owes(now time.Duration, l Limit) bool { return b.debt(now, l) > 0 }
 
-// TakeDebt returns the tokens that the key still owes, and forgets them. The caller passes them on to the owner.
+// TakeDebt returns the tokens that the key still owes, and forgets them. The caller passes them on
+// to the owner.
 func (b *LocalLimiter) TakeDebt(now time.Duration, l Limit) int64 {
 	debt := b.debt(now, l)
 	b.tokens.level = max(b.tokens.level, 0)

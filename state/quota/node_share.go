@@ -5,12 +5,13 @@ import (
 	"time"
 )
 
-// NodeShare is the part of one key's quota that the owner has granted to this node. It is not safe for
-// concurrent use.
+// NodeShare is the part of one key's quota that the owner has granted to this node. It is not safe
+// for concurrent use.
 //
-// For each request the caller uses RecordDemand, and then Take. If that fails and there is no CachedRefusal, it sends the owner
-// an Ask, passes the Grant to Apply, and tries again. Settle corrects the tokens of an admitted request, and Release ends it.
-// Return gives back what is not needed, in a Report for the owner.
+// For each request the caller uses RecordDemand, and then Take. If that fails and there is no
+// CachedRefusal, it sends the owner an Ask, passes the Grant to Apply, and tries again. Settle
+// corrects the tokens of an admitted request, and Release ends it. Return gives back what is not
+// needed, in a Report for the owner.
 type NodeShare struct {
 	configured Limit // as configured here
 	limit      Limit // as the owner has it
@@ -36,8 +37,8 @@ type NodeShare struct {
 }
 
 const (
-	// sliceDuration is how long a grant should last at the node's recent rate. Longer means fewer calls to
-	// the owner, and more unused quota.
+	// sliceDuration is how long a grant should last at the node's recent rate. Longer means fewer
+	// calls to the owner, and more unused quota.
 	sliceDuration = 100 * time.Millisecond
 	// sparePermitsFor is the same for free permits, while they are not scarce.
 	sparePermitsFor = 50 * time.Millisecond
@@ -65,8 +66,9 @@ func (h *NodeShare) Take(now time.Duration, tokens int64) bool {
 	return h.take(now, tokens, h.shortfall(tokens))
 }
 
-// TakeGranted is Take for the request whose ask g answers, after Apply. If the owner gave tokens, it has let that
-// request start, even though others have used the share since the ask. What they used becomes a debt.
+// TakeGranted is Take for the request whose ask g answers, after Apply. If the owner gave tokens,
+// it has let that request start, even though others have used the share since the ask. What they
+// used becomes a debt.
 func (h *NodeShare) TakeGranted(now time.Duration, tokens int64, g *Grant) bool {
 	lacking := h.shortfall(tokens)
 	if g.Given.Tokens > 0 {
@@ -89,7 +91,8 @@ func (h *NodeShare) take(now time.Duration, tokens int64, lacking Amount) bool {
 	return true
 }
 
-// Begin counts a request as admitted. Take calls it; so does a caller that decided without the owner.
+// Begin counts a request as admitted. Take calls it; so does a caller that decided without the
+// owner.
 func (h *NodeShare) Begin(now time.Duration, tokens int64) {
 	h.inUse++
 	h.permits = max(h.permits, h.inUse)
@@ -177,8 +180,8 @@ func (h *NodeShare) sparePermits(now time.Duration) int {
 	return int(min(h.demand.rate*sparePermitsFor.Seconds(), MaxSlots))
 }
 
-// Apply adds a grant. A grant for an earlier ask adds no permits, because the owner no longer counts
-// them.
+// Apply adds a grant. A grant for an earlier ask adds no permits, because the owner no longer
+// counts them.
 func (h *NodeShare) Apply(now time.Duration, g *Grant) {
 	if g.Seq > h.seq || g.Seq <= h.applied {
 		return
@@ -211,7 +214,8 @@ func (h *NodeShare) MarkScarce(now time.Duration) { h.scarceUntil = now + scarce
 // GiveUp ends the wait for an answer, which may come yet.
 func (h *NodeShare) GiveUp() { h.asking = false }
 
-// OwnerChanged records a new owner. The remaining quota stays usable for one slice and is not returned.
+// OwnerChanged records a new owner. The remaining quota stays usable for one slice and is not
+// returned.
 func (h *NodeShare) OwnerChanged(now time.Duration) {
 	h.asking, h.fromOldOwner, h.grantedAt = false, true, now
 	h.applied = h.seq // answers of the old owner are void
@@ -228,13 +232,14 @@ func (h *NodeShare) Settle(now time.Duration, tokens int64) {
 	h.spentTokens.add(now, float64(tokens))
 }
 
-// AddDebt adds tokens that the owner has yet to hear of, or takes some off. It counts no use.
+// AddDebt adds tokens that are not yet reported to the owner, or subtracts some. It counts no use.
 func (h *NodeShare) AddDebt(tokens int64) {
 	h.tokens = min(max(h.tokens-min(max(tokens, -maxTokens), maxTokens), -maxTokens), maxTokens)
 }
 
-// ReturnTokens gives up the whole balance of tokens, if it is more than a slice of the limit in either direction.
-// Until the owner has heard of so many, it would refuse too much or admit too much.
+// ReturnTokens gives up the whole balance of tokens, if it is more than a slice of the limit in
+// either direction. Until the owner knows about such a balance, it would reject too much or admit
+// too much.
 func (h *NodeShare) ReturnTokens() (r Report, ok bool) {
 	if h.fromOldOwner || math.Abs(float64(h.tokens)) <= h.limit.Tokens*sliceDuration.Seconds() {
 		return r, false
@@ -247,8 +252,8 @@ func (h *NodeShare) ReturnTokens() (r Report, ok bool) {
 	return h.Report(back), true
 }
 
-// Overdrawn returns the refusal of a key that has a debt at its owner, as far as the last answer tells. It is for
-// a node that can't ask the owner.
+// Overdrawn returns the refusal of a key that has a debt at its owner, as far as the last answer
+// shows. It is for a node that can't ask the owner.
 func (h *NodeShare) Overdrawn(now time.Duration) (v Verdict, ok bool) {
 	if h.why != Tokens || h.retryAt-now <= maxRefusalAge {
 		return v, false

@@ -14,12 +14,12 @@ type Owner struct {
 	requests, tokens bucket
 	claims           []claim
 	startsFull       bool // see Fill
-	// owed is a debt that was reported at owedAt, before any ask had told the limit.
+	// owed is a debt that was reported at owedAt, before any QuotaAsk had reported the limit.
 	owed   int64
 	owedAt time.Duration
 
-	// learning means that some holders have not reported their permits yet. leeway is how many permits
-	// may be granted meanwhile.
+	// learning means that some holders have not reported their permits yet. leeway is how many
+	// permits may be granted meanwhile.
 	learning bool
 	leeway   int
 
@@ -48,7 +48,7 @@ const Self = 0
 // claim is what one holder has.
 type claim struct {
 	holder    uint8
-	scarce    bool // it was told that permits are scarce
+	scarce    bool // it was notified that permits are scarce
 	permits   int
 	seq       uint64 // of its last ask
 	last      int    // how many permits the answer gave
@@ -62,7 +62,7 @@ func NewOwner(since time.Duration) *Owner {
 	return &Owner{requests: bucket{at: since}, tokens: bucket{at: since}, learning: true, leeway: -1}
 }
 
-// Fill makes the buckets full, as the buckets of an idle key, when the next ask tells their size.
+// Fill makes the buckets full, as for an idle key, when the next QuotaAsk reports their size.
 func (o *Owner) Fill() { o.startsFull = true }
 
 // claim returns the holder's claim, creating it if needed. The pointer is valid until the next
@@ -359,7 +359,8 @@ func (t *fairness) waits(now time.Duration) bool {
 	return t.retryAt > 0 && now > t.retryAt-yieldFor/4 && now < t.retryAt+yieldFor
 }
 
-// waitingHolders counts the refused holders that are about to retry, and reports whether one precedes c.
+// waitingHolders counts the refused holders that are about to retry, and reports whether one
+// precedes c.
 func (o *Owner) waitingHolders(now time.Duration, c *claim) (waiting int, before bool) {
 	mine := max(c.tag, o.clock)
 	for i := range o.claims {

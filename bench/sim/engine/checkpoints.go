@@ -131,7 +131,7 @@ func (e *Engine) saveLastState(s *seq) {
 // groupBlocks are the blocks that a request holds in the further groups.
 //
 // Those are the layers with linear attention or sliding windows, which share the pool with full
-// attention. Their rules are those of vLLM 0.36 (v1/core/single_type_kv_cache_manager.py), and
+// attention. Their rules come from vLLM 0.36 (v1/core/single_type_kv_cache_manager.py), and
 // `make cache-fidelity` compares the two caches. A request takes blocks step by step, and gives up
 // the blocks of the further groups that it has passed.
 //

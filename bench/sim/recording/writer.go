@@ -69,7 +69,7 @@ func NewWriter(out io.Writer, fleetOf func(model string) Fleet) *Writer {
 }
 
 // Add takes the answer to a poll that came at that time, and reports whether a node has more. Its
-// errors are those of out.
+// errors come from out.
 func (w *Writer) Add(batches map[string]*tap.Batch, now time.Duration) (more bool, err error) {
 	if len(w.Cursors) > 2*len(batches)+8 { // nodes that come and go under new names
 		maps.DeleteFunc(w.Cursors, func(node string, _ tap.Cursor) bool { return batches[node] == nil })

@@ -47,7 +47,7 @@ type Conn struct {
 
 // Dial makes one connection: a DEALER for a replay, a PUB for an engine that
 // connects to its subscriber. ctx bounds the whole life of the connection, its
-// deadline that of every Receive.
+// deadline bounds every Receive.
 func Dial(ctx context.Context, c Config, socketType string) (*Conn, error) {
 	c = c.withDefaults()
 	network, address, err := Address(c.Endpoint, false)
