@@ -349,7 +349,7 @@ e2e: ## [long] Test with real clients, engines, routers and Envoy, where they ca
 RECORDINGS := $(CURDIR)/bench/lab/e2e/.work/recordings
 
 .PHONY: cache-fidelity
-cache-fidelity: ## [long] Compare the simulated cache's hits with those of real vLLM; takes three minutes. ARGS='--seeds 7 8' plays others.
+cache-fidelity: ## [long] Compare the simulated cache's hits with real vLLM's; takes three minutes. ARGS='--seeds 7 8' plays others.
 	rm -rf "$(RECORDINGS)"
 	bash bench/lab/e2e/run.sh record-cache "$(RECORDINGS)" $(ARGS)
 	$(GO) test -vet=off -count=1 -v -run '^Test(CacheHits|MetricsTellTheSizes)AsRecordedOfVLLM$$' ./bench/sim/engine -recordings "$(RECORDINGS)"

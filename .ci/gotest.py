@@ -64,7 +64,7 @@ def report(lines: Iterable[str], allowed: list[str]) -> list[str]:
 
 
 def main() -> int:
-    """Returns the exit status: that of `go test`, or 1 for a skip."""
+    """Returns the exit status of `go test`, or 1 for a skip."""
     allowed = read_allowed()
     command = [os.environ.get("GO", "go"), "test", "-json", *sys.argv[1:]]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as go:

@@ -34,7 +34,7 @@ admin: 127.0.0.1:8081
 # The tenants and their API keys, which `kvca key` creates. Without this file, the node
 # serves every client, unless it gets the tenants from its cluster.
 #keys_file: /etc/kvca/keys.yaml
-# The node saves the tenants and keys here, including those of `kvca key create`.
+# The node saves the tenants and keys here, including the keys from `kvca key create`.
 state_dir: /var/lib/kvca
 # By default, tenants don't share cached prompts. If they do, each can find out which prompts the others have sent.
 #share_caches: true

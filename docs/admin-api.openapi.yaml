@@ -152,7 +152,7 @@ paths:
         - { name: stage, in: query, schema: { type: string }, description: "held, queued or running." }
         - { name: user, in: query, schema: { type: string }, description: Needs --access-log-user. }
         - { name: node, in: query, schema: { type: string } }
-        - { name: backend, in: query, schema: { type: string }, description: Also that of a failed attempt. }
+        - { name: backend, in: query, schema: { type: string }, description: Also the backend of a failed attempt. }
         - { name: search, in: query, schema: { type: string }, description: "A part of one of the above, or of the trace, endpoint or code." }
         - { name: result, in: query, schema: { type: string }, description: "A result, or unanswered for all finished requests whose result is not answered." }
         - { name: status, in: query, schema: { type: integer } }
@@ -886,7 +886,7 @@ components:
       properties:
         node: { type: string }
         settings: { type: string, description: "A configuration file, with each value's origin as a comment." }
-        backends: { type: array, items: { $ref: "#/components/schemas/AnyObject" }, description: "Those of the settings, of discovery files and of commands that the node has, with their keys." }
+        backends: { type: array, items: { $ref: "#/components/schemas/AnyObject" }, description: "The backends of the settings, of discovery files and of commands that the node has, with their keys." }
         tenants: { type: array, items: { $ref: "#/components/schemas/AnyObject" }, description: "As in the keys file, but a key has only its note, its expiry and a fingerprint under the hash key, and a salt is has_cache_salt." }
         added: { type: array, items: { type: string }, description: "The backends that were added by an admin command, and that no file lists." }
         removed: { type: array, items: { type: string }, description: The listed backends that were removed by an admin command. }
@@ -1331,7 +1331,7 @@ components:
         fingerprint: { type: string }
         note: { type: string }
         confirmed: { type: array, items: { type: string }, description: The nodes that have applied the change. }
-        saved: { type: array, items: { type: string }, description: Those of them that have saved it in a state directory. }
+        saved: { type: array, items: { type: string }, description: The ones that have saved it in a state directory. }
         unconfirmed: { type: array, items: { type: string }, description: The nodes that get the change when they are reached again. }
         separate: { type: array, items: { type: string }, description: The nodes that share no keys with this one. }
     KeyList:

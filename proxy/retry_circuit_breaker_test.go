@@ -247,7 +247,7 @@ func TestRefusedAttemptKeepsNeitherBodyNorConnection(t *testing.T) {
 				}
 				time.Sleep(10 * time.Second)
 				if open, held := e.open.Load(), f.proxy.intake.BodyBytes(); open > 1 || held > 0 {
-					f.Errorf("during the stream: %d connections, want that of the probes; %d bytes of bodies", open, held)
+					f.Errorf("during the stream: %d connections, want the probes' connection; %d bytes of bodies", open, held)
 				}
 				f.want(<-done, 200, api.ending)
 			})

@@ -559,7 +559,7 @@ func TestHungSchedulerLeavesTheOtherEngineItsSlots(t *testing.T) {
 				stuck = append(stuck, f.begin(chatPath, chat(long(i, 40000), "fine", "go on")))
 			}
 			if room := f.explain("", chat("hi")).Room; *room != share {
-				f.Errorf("the hung engine leaves %d slots, want those of the other", *room)
+				f.Errorf("the hung engine leaves %d slots, want the other engine's slots", *room)
 			}
 			for i := range 2 * share {
 				later = append(later, f.begin(chatPath, chat(long(2*share+i, 40000), "fine", "go on")))

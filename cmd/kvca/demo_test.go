@@ -226,7 +226,7 @@ func TestDemoThatNobodySeesEnds(t *testing.T) {
 	longtest.SkipIfShort(t)
 	err := newApp(strings.NewReader(""), new(closing), io.Discard).RunContext(bounded(t), smallArgs)
 	if !errors.Is(err, syscall.EIO) {
-		t.Errorf("error %v, want that of the terminal", err)
+		t.Errorf("error %v, want the error of the terminal", err)
 	}
 }
 

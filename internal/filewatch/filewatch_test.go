@@ -46,7 +46,7 @@ func TestStampSeesAReplacementOfTheSameSizeAndTime(t *testing.T) {
 	write(t, path+".new", "two")
 	before := StampOf(path)
 	if before.Equal(missing) || !before.Equal(StampOf(path)) {
-		t.Error("a stamp must equal that of the same file, and not that of a missing one")
+		t.Error("a stamp must equal the same file's stamp, and not a missing file's")
 	}
 	if err := errors.Join(os.Chtimes(path+".new", time.Time{}, before[0].ModTime()), os.Rename(path+".new", path)); err != nil {
 		t.Fatal(err)

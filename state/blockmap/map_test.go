@@ -245,7 +245,7 @@ func TestMirrorEvictsLeastRecentlyUsedLeafFirst(t *testing.T) {
 		t.Errorf("matched %d of the older chain, want 2", w.Matched(1))
 	}
 	if age, full := m.Age(1, 30*tick); !full || age != 30*tick {
-		t.Errorf("age is %v, %v, want that of block 2", age, full)
+		t.Errorf("age is %v, %v, want the age of block 2", age, full)
 	}
 	learn(m, 1, []uint64{6, 7, 8, 9, 10, 11}, 20*tick)
 	if w := walk(m, []uint64{6, 7, 8, 9, 10, 11}, 20*tick); w.Matched(1) != 4 || m.Held(1) != 4 {

@@ -165,7 +165,7 @@ func TestModelIsResolvedAndItsPlaceKept(t *testing.T) {
 		t.Errorf("the span holds %s", got)
 	}
 	if want := cbrOf(t, Chat, `{"model":"real","messages":[]}`); req.Bytes != int64(len(want)) {
-		t.Errorf("%d bytes, want those of the real model: %d", req.Bytes, len(want))
+		t.Errorf("%d bytes, want the bytes of the real model: %d", req.Bytes, len(want))
 	}
 }
 

@@ -49,7 +49,7 @@ func TestAFollowUpTakesItsHashesFromTheCache(t *testing.T) {
 	h.Write(prompt[:20])
 	h.Write(prompt[20:])
 	if at := slices.Index(h.Hashes(), 42); at != segmentBlocks {
-		t.Errorf("the first cached hash is that of block %d, want %d", at, segmentBlocks)
+		t.Errorf("the first cached hash belongs to block %d, want %d", at, segmentBlocks)
 	}
 }
 

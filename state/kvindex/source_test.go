@@ -100,7 +100,7 @@ func TestUnindexedBlocksAreKnownByName(t *testing.T) {
 		t.Error(err)
 	}
 	if n := s.Remove([]uint64{2, 3, 4, 5, 5, 6}, GPU); n != 1 {
-		t.Errorf("%d unknown, want that of the orphan", n)
+		t.Errorf("%d unknown, want only the orphan", n)
 	}
 	if st := s.Stats(); st.Blocks != 1 || st.Orphans != 1 || st.Skipped == 0 {
 		t.Errorf("%+v", st)

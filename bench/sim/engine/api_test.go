@@ -85,7 +85,7 @@ func TestResponsesContinueByID(t *testing.T) {
 		}
 		next := object(t, ask(t, s, "/v1/responses", m{"input": "and?", "previous_response_id": first["id"]}))
 		if cached := dig(t, next, "usage", "input_tokens_details", "cached_tokens").(float64); cached < 64 {
-			t.Errorf("%v tokens cached, want those of question and answer", cached)
+			t.Errorf("%v tokens cached, want the tokens of question and answer", cached)
 		}
 		stored := get(s, "/v1/responses/"+first["id"].(string))
 		if parse(t, stored.Body.Bytes())["id"] != first["id"] {

@@ -89,7 +89,7 @@ func TestSGLangCachesNothingOfARunningPrompt(t *testing.T) {
 		t.Errorf("%d blocks are cached, and %d slots held", e.CachedBlocks(), e.stateSlots.held)
 	}
 	if want := float64(runningSlots) / float64(e.stateSlots.size); e.KVUsage() < 0.95*want {
-		t.Errorf("the usage is %.3f, want that of the slots, %.3f", e.KVUsage(), want)
+		t.Errorf("the usage is %.3f, want the usage of the slots, %.3f", e.KVUsage(), want)
 	}
 }
 

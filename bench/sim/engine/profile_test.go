@@ -110,7 +110,7 @@ func TestRandomExpertsLieOnBothSidesOfTheNamedOnes(t *testing.T) {
 			}
 		}
 		if steeper < 10 || steeper > 90 {
-			t.Errorf("%d of 100 steps grow more steeply than that of %s", steeper, named.Name)
+			t.Errorf("%d of 100 steps grow more steeply than the step of %s", steeper, named.Name)
 		}
 	}
 }

@@ -124,7 +124,7 @@ func TestAnswerCountsOnlyWhatItsOwnEngineDidMeanwhile(t *testing.T) {
 		answer(1, 10, 2, 5, 7000), // its first token comes later
 	}, 1)
 	if len(times) != 4 {
-		t.Fatalf("%d times per token, want those of the 4 streamed answers", len(times))
+		t.Fatalf("%d times per token, want the times of the 4 streamed answers", len(times))
 	}
 	if got, want := times[0].prefills, (prefills{2 / 100.0, (200 + 400) / 100.0, (200*200 + 400*300) / 100.0}); got != want {
 		t.Errorf("the prefills for each token are %+v, want %+v", got, want)

@@ -174,7 +174,7 @@ func TestAffinityHoldsUntilThePenalty(t *testing.T) {
 		t.Error("the prompt was known before")
 	}
 	if got := r.books.own[0][2].prefill; got != 10*unit+1 {
-		t.Errorf("%d tokens booked, want those of the prompt and the one before", got)
+		t.Errorf("%d tokens booked, want the tokens of the prompt and the one before", got)
 	}
 }
 

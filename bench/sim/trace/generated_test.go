@@ -182,7 +182,7 @@ func TestClimbBeginsEachStageWithTheSamePrompts(t *testing.T) {
 			for k, s := range list {
 				r, first := s.Requests[0], got.Sessions[min(k, ends[0]-1)].Requests[0]
 				if k < ends[0] && !slices.Equal(r.Names, first.Names) {
-					t.Fatalf("stage %d: prompt %d is not that of the first", i, k)
+					t.Fatalf("stage %d: prompt %d is not the prompt of the first", i, k)
 				}
 				if k > 0 && s.Start < list[k-1].Start {
 					t.Fatalf("stage %d: request %d comes before the one in front of it", i, k)

@@ -269,7 +269,7 @@ func TestVariablesOfOtherProgramsDoNotKeepANodeFromServing(t *testing.T) {
 func TestReloadsAreCountedFromTheStart(t *testing.T) {
 	r := run(t, map[string][]string{"simulate": {"1"}})
 	if n := testutil.CollectAndCount(r.Node.reloader.reloads); n != 2 {
-		t.Errorf("%d series, want those of ok and error", n)
+		t.Errorf("%d series, want the series of ok and error", n)
 	}
 }
 

@@ -1,4 +1,4 @@
-# For the Prometheus operator. The rules are those of deploy/prometheus/alerts.yaml:
+# For the Prometheus operator. The rules come from deploy/prometheus/alerts.yaml:
 # make deploy-update regenerates them.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component

@@ -15,7 +15,7 @@ import (
 
 var (
 	firstSeed  = flag.Uint64("seed", 1, "the first of -seeds")
-	seedCount  = flag.Uint64("seeds", 0, "play so many seeds in a row; 0 for those of -draws")
+	seedCount  = flag.Uint64("seeds", 0, "play so many seeds in a row; 0 for the seeds of -draws")
 	seedList   = flag.String("draws", fixedSeeds, "play these seeds, separated by commas")
 	noRemedies = flag.Bool("no-remedies", false, "play no draw a second time with its remedy")
 )

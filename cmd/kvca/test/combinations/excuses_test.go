@@ -55,7 +55,7 @@ func (w *world) findExcuse(r *request) excuse {
 	case code == "model_not_allowed" || code == "model_not_found" && !isAllowed:
 		return excuseIf(!isAllowed || r.refusals != nil, "the tenant's models", r.tenant)
 	case code == "no_backend" && slices.Contains(r.refusals, http.StatusNotFound) && w.tenantLostAllEngines(r):
-		return excuse{"an unknown name may be that of a model whose engines are down", w.incidents}
+		return excuse{"an unknown name may belong to a model whose engines are down", w.incidents}
 	case code == "field_not_allowed":
 		return excuseIf(r.steers && (w.ever("steering", "refuse") || r.tenant != nil && w.ever("steering", "auto")), "--steering", steeringField)
 	case code == "gateway_busy":

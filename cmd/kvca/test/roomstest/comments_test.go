@@ -26,7 +26,7 @@ func TestNoFileExplainsItself(t *testing.T) {
 		}
 		source, err := fs.ReadFile(tree, name)
 		if opening := fileOpening.Find(source); opening != nil {
-			t.Errorf("%s has %q: put a term into the package comment, and a rule into that of its declaration", name, opening)
+			t.Errorf("%s has %q: put a term into the package comment, and a rule into the comment of its declaration", name, opening)
 		}
 		return err
 	})
