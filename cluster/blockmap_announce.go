@@ -115,9 +115,10 @@ func (l *Locations) Confirm(s state.BackendNumber, generation uint64, chain []ui
 		l.blocks.queueRun(a.run)
 		return
 	}
-	// The announced blocks may not be enough for the peers: the answer came late, or blocks before
-	// them were evicted meanwhile. So the peers get a learned run instead, unless the backend has
-	// lost its cache. The retraction only closes the announcement, and drops no learned block.
+	// The announced blocks may not be enough for the peers: the response came late, or blocks
+	// before them were evicted meanwhile. So the peers get a learned run instead, unless the
+	// backend has lost its cache. The retraction only closes the announcement, and drops no learned
+	// block.
 	l.blocks.queueLearned(s, chain, result)
 	l.blocks.queueRetraction(a.run)
 }
@@ -138,7 +139,7 @@ func (bs *blockSync) queueRetraction(run wire.Run) {
 	bs.queueRun(run)
 }
 
-// peerAnnouncements are one peer's requests that have no answer yet. Their blocks are tentative
+// peerAnnouncements are one peer's requests that have no response yet. Their blocks are tentative
 // locations here, so neither repair nor a retraction can mix them up with learned ones.
 type peerAnnouncements struct {
 	mu    sync.Mutex
@@ -197,7 +198,8 @@ func (bs *blockSync) applyStep(p *Peer, run *wire.Run, now, lifetime time.Durati
 }
 
 // add keeps a run and expects its blocks on e, and reports whether it had room. If e is nil, the
-// run is only kept: this node may have the backend by the time of the answer. The caller holds mu.
+// run is only kept: this node may have the backend by the time of the response. The caller holds
+// mu.
 func (o *peerAnnouncements) add(m *blockmap.Map, e *backendState, run *wire.Run, expires time.Duration) bool {
 	if o.bytes+runBytes(run) > 2*maxAnnouncedBytes {
 		return false

@@ -1,4 +1,4 @@
-// Package sizesync shares the cache sizes that nodes learn from answers, so that each answer
+// Package sizesync shares the cache sizes that nodes learn from responses, so that each response
 // corrects the mirrors of all nodes. A mirror is the block map's estimate of one backend's cache,
 // bounded by that size.
 //

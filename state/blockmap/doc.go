@@ -1,6 +1,6 @@
 // Package blockmap knows which backend is believed to hold which block of the
 // prompt cache: hash -> locations, each with an idle TTL. It is best effort: a
-// wrong entry costs a slower answer, never a wrong one.
+// wrong entry costs a slower response, never a wrong one.
 //
 // A location says that one backend holds one block, until its deadline. A chain is the block hashes
 // of a prompt, from its root to its leaf, and a walk is the lookup of a chain. A backend's mirror

@@ -24,10 +24,10 @@ func codexRequest(session, request int, tools string, turns ...string) string {
 		role := []string{"developer", "user", "assistant"}[min(i, 1+(i+1)%2)]
 		items = append(items, fmt.Sprintf(`{"type":"message","id":"msg_%d_%d","role":%q,"content":[{"type":"input_text","text":%q}]}`, session, i, role, text))
 	}
-	members := []string{fmt.Sprintf(`"turn_id":"%d-%d"`, session, request), fmt.Sprintf(`"session_id":"%d"`, session), `"originator":"cli"`}
-	members = append(members[request%3:], members[:request%3]...) // a hash map's order
+	fields := []string{fmt.Sprintf(`"turn_id":"%d-%d"`, session, request), fmt.Sprintf(`"session_id":"%d"`, session), `"originator":"cli"`}
+	fields = append(fields[request%3:], fields[:request%3]...) // a hash map's order
 	return fmt.Sprintf(`{"model":"coder","stream":true,"input":[%s],"tools":[%s],"tool_choice":"auto","parallel_tool_calls":true,"reasoning":{"summary":"auto"},"store":false,"prompt_cache_key":"%d","client_metadata":{%s}}`,
-		strings.Join(items, ","), tools, session, strings.Join(members, ","))
+		strings.Join(items, ","), tools, session, strings.Join(fields, ","))
 }
 
 // claudeRequest has the form of the requests of Claude Code, which marks the newest message

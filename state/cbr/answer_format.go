@@ -5,11 +5,11 @@ import (
 	"strings"
 )
 
-// answerFormats are the top-level members that hold nothing else.
+// answerFormats are the top-level fields that hold nothing else.
 var answerFormats = namesOf([]string{"response_format", "tool_choice", "parallel_tool_calls"})
 
-// hasNestedFormat reports whether a top-level member has an answer's format as its member "format".
-// Its other members are rendered, such as the reasoning effort.
+// hasNestedFormat reports whether a top-level field has a response's format as its field "format".
+// Its other fields are rendered, such as the reasoning effort.
 func hasNestedFormat(name []byte) bool {
 	return string(name) == "text" || string(name) == "output_config"
 }
@@ -25,7 +25,7 @@ var formatRenderingModels = regexp.MustCompile(`(?i)` + strings.Join([]string{
 // form of any API.
 func isNarrowToolChoice(value []byte) bool {
 	if value[0] == tagObject {
-		value = field(value, "type")
+		value = findField(value, "type")
 	}
 	switch string(textOf(value)) {
 	case "", "auto", "required", "any":
@@ -34,7 +34,7 @@ func isNarrowToolChoice(value []byte) bool {
 	return true
 }
 
-// writeWithoutFormat writes an object and its name, but for its member "format", which it returns.
+// writeWithoutFormat writes an object and its name, but for its field "format", which it returns.
 // It writes nothing if that leaves the object empty.
 func (e *Encoder) writeWithoutFormat(out *paddingWriter, name, object []byte) (format []byte) {
 	e.swap = append(append(e.swap[:0], name...), tagObject)

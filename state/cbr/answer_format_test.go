@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-var formatMembers = []string{
+var formatFields = []string{
 	`"response_format":{"type":"json_object"}`, `"tool_choice":"required"`, `"parallel_tool_calls":false`,
 	`"text":{"format":{"type":"json_object"}}`, `"output_config":{"format":{"type":"json_schema"}}`,
 }
@@ -13,16 +13,16 @@ var formatMembers = []string{
 func TestAnswerFormatsStandBehindTheMessages(t *testing.T) {
 	for _, ep := range []Endpoint{Chat, Messages} {
 		plain := cbrOf(t, ep, chatWith(""))
-		for _, member := range formatMembers {
-			if got := cbrOf(t, ep, chatWith(","+member)); got == plain || promptOf(got) != plain {
-				t.Errorf("%s with %s: %q", ep, member, got)
+		for _, field := range formatFields {
+			if got := cbrOf(t, ep, chatWith(","+field)); got == plain || promptOf(got) != plain {
+				t.Errorf("%s with %s: %q", ep, field, got)
 			}
 		}
 	}
 }
 
 func TestWhatStandsBesideANestedFormatStaysBeforeTheMessages(t *testing.T) {
-	with := func(members string) string { return cbrOf(t, Messages, chatWith(`,"output_config":{`+members+`}`)) }
+	with := func(fields string) string { return cbrOf(t, Messages, chatWith(`,"output_config":{`+fields+`}`)) }
 	high := with(`"effort":"high"`)
 	one, other := with(`"format":{"a":1},"effort":"high"`), with(`"effort":"high","format":{"a":2}`)
 	if promptOf(one) != high || promptOf(other) != high || one == other || promptOf(with(`"effort":"low","format":{"a":1}`)) == high {
@@ -51,11 +51,11 @@ func TestSomeModelsAndOperatorsPutAnswerFormatsBeforeTheMessages(t *testing.T) {
 		{"moonshotai/Kimi-K2-Instruct", nil, false},
 		{"command-router", nil, false},
 	} {
-		for _, member := range formatMembers {
-			got, _ := encoded(t, Chat, `{"model":"`+c.model+`",`+member+`,"messages":[{"role":"user","content":"hi"}]}`, c.rules)
-			name, _, _ := strings.Cut(member[1:], `"`)
+		for _, field := range formatFields {
+			got, _ := encoded(t, Chat, `{"model":"`+c.model+`",`+field+`,"messages":[{"role":"user","content":"hi"}]}`, c.rules)
+			name, _, _ := strings.Cut(field[1:], `"`)
 			if isBefore := strings.Contains(got, name) && promptOf(got) == got; isBefore != c.wantBefore {
-				t.Errorf("%s with %s: %q", c.model, member, got)
+				t.Errorf("%s with %s: %q", c.model, field, got)
 			}
 		}
 	}

@@ -17,10 +17,10 @@ import (
 // hostile are bodies made to hang or bloat a reader, with the fault they give, if
 // any.
 var hostile = sync.OnceValue(func() map[string]struct{ body, code string } {
-	var duplicates, deepDuplicates, members, collisions, nested strings.Builder
+	var duplicates, deepDuplicates, fields, collisions, nested strings.Builder
 	for i := range 100_000 {
 		duplicates.WriteString(`,"k":` + strconv.Itoa(i))
-		members.WriteString(`,"k` + strconv.Itoa(i*7919%100_000) + `":` + strconv.Itoa(i))
+		fields.WriteString(`,"k` + strconv.Itoa(i*7919%100_000) + `":` + strconv.Itoa(i))
 		fmt.Fprintf(&collisions, `,"%sx":1`, strings.Repeat("a", i%100))
 	}
 	deepDuplicates.WriteString(`"a":0`)
@@ -29,7 +29,7 @@ var hostile = sync.OnceValue(func() map[string]struct{ body, code string } {
 	}
 	nested.WriteString(strings.Repeat(`{"a":1,"a":`, 250))
 	nested.WriteString(`"` + strings.Repeat("x", 1<<20) + `"` + strings.Repeat("}", 250))
-	wrap := func(members string) string { return `{"model":"m"` + members + `}` }
+	wrap := func(fields string) string { return `{"model":"m"` + fields + `}` }
 	mega := strings.Repeat("1", 1<<20)
 	return map[string]struct{ body, code string }{
 		"10 MB of arrays":           {strings.Repeat("[", 10<<20), CodeNotAnObject},
@@ -44,10 +44,10 @@ var hostile = sync.OnceValue(func() map[string]struct{ body, code string } {
 		"1 MB of backslashes":       {wrap(`,"a":"` + strings.Repeat(`\\`, 1<<19) + `"`), ""},
 		"100k duplicates":           {wrap(duplicates.String()), ""},
 		"100k deep duplicates":      {wrap(`,"x":[{` + deepDuplicates.String() + `}]`), ""},
-		"100k members":              {wrap(members.String()), ""},
-		"100k deep members":         {wrap(`,"x":{` + members.String()[1:] + `}`), ""},
-		"100k similar members":      {wrap(collisions.String()), ""},
-		"100k members of a message": {wrap(`,"messages":[{` + members.String()[1:] + `}]`), ""},
+		"100k fields":               {wrap(fields.String()), ""},
+		"100k deep fields":          {wrap(`,"x":{` + fields.String()[1:] + `}`), ""},
+		"100k similar fields":       {wrap(collisions.String()), ""},
+		"100k fields of a message":  {wrap(`,"messages":[{` + fields.String()[1:] + `}]`), ""},
 		"100k messages":             {wrap(`,"messages":[{}` + strings.Repeat(`,{}`, 100_000) + `]`), ""},
 		"100k parts":                {wrap(`,"messages":[{"content":[{}` + strings.Repeat(`,{"text":"","type":"text"}`, 100_000) + `]}]`), ""},
 		"duplicates at each level":  {wrap(`,"x":` + nested.String()), ""},
@@ -104,7 +104,7 @@ func TestScratchBytesCoversWhatTheEncoderHolds(t *testing.T) {
 	for name, body := range bodies {
 		e, held := New(), 0
 		_, err := e.Encode(Chat, []byte(body), func(model string) (string, *Rules, error) {
-			held = cap(e.out) + cap(e.swap) + int(unsafe.Sizeof(member{}))*(cap(e.members)+cap(e.moved)) + int(unsafe.Sizeof(run{}))*cap(e.runs)
+			held = cap(e.out) + cap(e.swap) + int(unsafe.Sizeof(field{}))*(cap(e.fields)+cap(e.moved)) + int(unsafe.Sizeof(run{}))*cap(e.runs)
 			return model, nil, nil
 		}, io.Discard)
 		if estimate := ScratchBytes([]byte(body)); err != nil || held > estimate+64<<10 {
@@ -149,11 +149,11 @@ func TestEncoderDoesNotKeepTheScratchOfAHugeBody(t *testing.T) {
 	longtest.SkipIfShort(t)
 	e := New()
 	bodies := hostile()
-	for _, name := range []string{"no end", "100k members", "duplicates at each level", "2 MB of model"} {
+	for _, name := range []string{"no end", "100k fields", "duplicates at each level", "2 MB of model"} {
 		c := bodies[name]
 		_, _ = e.Encode(Chat, []byte(c.body), nil, io.Discard)
-		if cap(e.out) > maxKeptBytes || cap(e.swap) > maxKeptBytes || cap(e.members)+cap(e.runs)+cap(e.moved) > 3*maxKeptMembers || len(e.lastModel) > maxKeptModel {
-			t.Fatalf("%s: kept %d, %d bytes, %d members, %d of model", name, cap(e.out), cap(e.swap), cap(e.members), len(e.lastModel))
+		if cap(e.out) > maxKeptBytes || cap(e.swap) > maxKeptBytes || cap(e.fields)+cap(e.runs)+cap(e.moved) > 3*maxKeptFields || len(e.lastModel) > maxKeptModel {
+			t.Fatalf("%s: kept %d, %d bytes, %d fields, %d of model", name, cap(e.out), cap(e.swap), cap(e.fields), len(e.lastModel))
 		}
 	}
 }

@@ -18,13 +18,13 @@ type Encoder struct {
 	depth int // of the arrays and objects around pos
 	err   error
 
-	// out is the encoded output, in body order. members locates in it the members of the objects
-	// that are still open. The others are scratch for sorting members.
-	out     []byte
-	members []member
-	swap    []byte
-	moved   []member
-	runs    []run
+	// out is the encoded output, in body order. fields locates in it the fields of the objects
+	// that are still open. The others are scratch for sorting fields.
+	out    []byte
+	fields []field
+	swap   []byte
+	moved  []field
+	runs   []run
 
 	template knownTemplate // of the last model that needed it
 
@@ -32,9 +32,9 @@ type Encoder struct {
 	modelSpan  [2]int
 	long       LongValues
 	inputs     [len(inputLists)]int64 // the lengths of those lists
-	hasOptions bool                   // the body has stream_options; members lacks one that is null
+	hasOptions bool                   // the body has stream_options; fields lacks one that is null
 	lastModel  string                 // of the request before, which often has the same
-	cutsPrompt bool                   // the engine cuts the prompt to leave room for the answer
+	cutsPrompt bool                   // the engine cuts the prompt to leave room for the response
 	ends       ends                   // of the last prompt read
 	firstEnds  [maxFirstEnds]int      // the memory of ends.first
 	outline    Outline                // of the last request, until it is taken
@@ -55,9 +55,9 @@ const MaxBody = 1 << 30
 // Limits on the scratch memory that an Encoder keeps. They suffice for nearly all requests, and
 // keep one request of 100 MB from pinning that much.
 const (
-	maxKeptBytes   = 4 << 20
-	maxKeptMembers = 64 << 10
-	maxKeptModel   = 1 << 10
+	maxKeptBytes  = 4 << 20
+	maxKeptFields = 64 << 10
+	maxKeptModel  = 1 << 10
 )
 
 // Resolve turns the model's name as the client gave it into the one that backends know, and gives
@@ -65,14 +65,14 @@ const (
 // "" if the body has none.
 type Resolve = func(model string) (string, *Rules, error)
 
-// scratchPerMember is the memory for locating and sorting one member of an object, in bytes, with
+// scratchPerField is the memory for locating and sorting one field of an object, in bytes, with
 // the room that its lists have to grow.
-const scratchPerMember = 56
+const scratchPerField = 56
 
 // ScratchBytes estimates the memory that Encode holds at most for a body: the encoded form, a
-// second one while members are sorted, and the lists of members.
+// second one while fields are sorted, and the lists of fields.
 func ScratchBytes(body []byte) int {
-	return 2*len(body) + scratchPerMember*bytes.Count(body, []byte{':'})
+	return 2*len(body) + scratchPerField*bytes.Count(body, []byte{':'})
 }
 
 // New makes an Encoder.
@@ -84,7 +84,7 @@ func New() *Encoder { return new(Encoder) }
 // The error is an *Error where the body is at fault, and otherwise the error of resolve
 // or of w, as it is. Nothing has been written to w unless w has failed itself. The
 // body is neither kept nor changed. After an error about the model, the Request still says what the
-// other top-level members do.
+// other top-level fields do.
 func (e *Encoder) Encode(ep Endpoint, body []byte, resolve Resolve, w io.Writer) (Request, error) {
 	defer e.release()
 	if !e.begin(ep, body) {
@@ -112,7 +112,7 @@ func (e *Encoder) begin(ep Endpoint, body []byte) bool {
 		ep = Other
 	}
 	e.endpoint, e.body, e.pos, e.depth, e.err = ep, body, 0, 0, nil
-	e.out, e.members = e.out[:0], e.members[:0]
+	e.out, e.fields = e.out[:0], e.fields[:0]
 	e.beginEnds()
 	e.outline = Outline{}
 	e.modelSpan, e.cutsPrompt, e.followUp, e.media = [2]int{}, false, false, false
@@ -147,8 +147,8 @@ func (e *Encoder) release() {
 	if cap(e.swap) > maxKeptBytes {
 		e.swap = nil
 	}
-	if max(cap(e.members), cap(e.runs), cap(e.moved)) > maxKeptMembers {
-		e.members, e.runs, e.moved = nil, nil, nil
+	if max(cap(e.fields), cap(e.runs), cap(e.moved)) > maxKeptFields {
+		e.fields, e.runs, e.moved = nil, nil, nil
 	}
 	if len(e.lastModel) > maxKeptModel {
 		e.lastModel = ""
@@ -158,14 +158,14 @@ func (e *Encoder) release() {
 	}
 }
 
-// topLevel reads the body and leaves the members of its object in order, each
+// topLevel reads the body and leaves the fields of its object in order, each
 // once, in the encoder's list.
 func (e *Encoder) topLevel() (f schemaObject, ok bool) {
 	e.space()
 	if e.peek() != '{' {
 		return f, e.failNotObject()
 	}
-	f, ok = e.readMembers(topLevel, (*Encoder).notedValue)
+	f, ok = e.readFields(topLevel, (*Encoder).notedValue)
 	if !ok {
 		return f, false
 	}
@@ -207,7 +207,7 @@ func (e *Encoder) notedValue(name []byte) bool {
 	return true
 }
 
-// topLevelValue reads the value of the member of that name.
+// topLevelValue reads the value of the field of that name.
 func (e *Encoder) topLevelValue(name []byte) bool {
 	switch {
 	case string(name) == "stream_options":
@@ -228,16 +228,16 @@ func (e *Encoder) topLevelValue(name []byte) bool {
 	return e.fixedValue()
 }
 
-// sortTopLevel is sortMembers without moving any bytes: they are written member by member anyway.
+// sortTopLevel is sortFields without moving any bytes: they are written field by field anyway.
 func (e *Encoder) sortTopLevel(f *schemaObject) {
 	if f.sorted {
 		return
 	}
 	e.moved = e.moved[:0]
-	for _, r := range e.effectiveMembers(f) {
-		e.moved = append(e.moved, e.members[r.last])
+	for _, r := range e.effectiveFields(f) {
+		e.moved = append(e.moved, e.fields[r.last])
 	}
-	e.members = append(e.members[:f.base], e.moved...)
+	e.fields = append(e.fields[:f.base], e.moved...)
 }
 
 // resolve finds the model and its rules.
@@ -291,7 +291,7 @@ const (
 type Error struct {
 	Code    string // one of the codes above
 	Message string // what was expected, what came, what to do
-	Param   string // the top-level member at fault, "" where it is the body
+	Param   string // the top-level field at fault, "" where it is the body
 	Offset  int64  // of the body's first byte at fault, from 0
 }
 

@@ -22,11 +22,11 @@ const (
 var endpoints = [...]struct {
 	path   string
 	letter byte   // that stands for it in a CBR
-	prompt string // the top-level member that holds its prompt
-	system string // the top-level member that holds its system text, if there is one
+	prompt string // the top-level field that holds its prompt
+	system string // the top-level field that holds its system text, if there is one
 	text   bool   // the prompt is a text or token IDs, no messages
 	native bool   // an engine's own: a body need not name the model
-	out    names  // further members that can't change the prompt
+	out    names  // further fields that can't change the prompt
 }{
 	Other:       {path: "other"},
 	Chat:        {path: "/v1/chat/completions", letter: 'c', prompt: "messages"},

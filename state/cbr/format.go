@@ -24,7 +24,7 @@ const (
 const Version = 3
 
 // formatVersion is the first byte of each CBR, and changes only with the grammar. So a request
-// keeps its hashes across a Version that moves none of its members.
+// keeps its hashes across a Version that moves none of its fields.
 const formatVersion = '2'
 
 // isText reports whether an encoded value is the given string.
@@ -52,9 +52,9 @@ func isNegative(value []byte) bool {
 	return len(value) > 1 && value[0] == tagNumber && value[1] == '-'
 }
 
-// field finds a member of an encoded object: its encoded value, or nil where the
-// value is no object or has no such member.
-func field(value []byte, name string) []byte {
+// findField finds a field of an encoded object: its encoded value, or nil where the
+// value is no object or has no such field.
+func findField(value []byte, name string) []byte {
 	if len(value) == 0 || value[0] != tagObject {
 		return nil
 	}
@@ -69,10 +69,10 @@ func field(value []byte, name string) []byte {
 	return nil
 }
 
-// keyLen is the length of the key at the start of an encoded member.
-func keyLen(member []byte) int {
+// keyLen is the length of the key at the start of an encoded field.
+func keyLen(field []byte) int {
 	n := 0
-	for member[n] < tagFirst {
+	for field[n] < tagFirst {
 		n++
 	}
 	return n

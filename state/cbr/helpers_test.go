@@ -57,7 +57,7 @@ func wantDifferent(t *testing.T, ep Endpoint, a, b string) {
 	}
 }
 
-// promptOf is a CBR without the digest of unknown members: all that a longer conversation
+// promptOf is a CBR without the digest of unknown fields: all that a longer conversation
 // repeats.
 func promptOf(cbr string) string {
 	if at := len(cbr) - digestSize; at >= 0 && cbr[at] == tagDigest && cbr[at+1] == byte(digestUnknown) {
@@ -66,9 +66,9 @@ func promptOf(cbr string) string {
 	return cbr
 }
 
-// chatWith is a chat with the given further top-level members.
-func chatWith(members string) string {
-	return `{"model":"m","messages":[{"role":"user","content":"hi"}]` + members + `}`
+// chatWith is a chat with the given further top-level fields.
+func chatWith(fields string) string {
+	return `{"model":"m","messages":[{"role":"user","content":"hi"}]` + fields + `}`
 }
 
 // withMessages is a chat of the given messages.
@@ -87,7 +87,7 @@ func decode(cbr []byte) (string, error) {
 	d := decoder{rest: cbr[2:]}
 	fmt.Fprintf(&d.out, "%c", cbr[1])
 	for len(d.rest) > 0 && d.rest[0] != tagPrompt && d.rest[0] != tagDigest {
-		d.member()
+		d.field()
 	}
 	if len(d.rest) > 0 && d.rest[0] == tagDigest { // there is no prompt
 		d.value()
@@ -97,7 +97,7 @@ func decode(cbr []byte) (string, error) {
 		d.out.WriteString(" prompt")
 		for len(d.rest) > 0 && d.err == nil {
 			if d.rest[0] < tagFirst { // tools behind system text
-				d.member()
+				d.field()
 			} else {
 				d.value()
 			}
@@ -122,7 +122,7 @@ func (d *decoder) text() string {
 	return text
 }
 
-func (d *decoder) member() {
+func (d *decoder) field() {
 	fmt.Fprintf(&d.out, " %q:", d.text())
 	d.value()
 }
@@ -158,7 +158,7 @@ func (d *decoder) value() {
 	case tagObject:
 		d.out.WriteString(" {")
 		for len(d.rest) > 0 && d.rest[0] != tagEnd {
-			d.member()
+			d.field()
 		}
 		d.end()
 		d.out.WriteString(" }")

@@ -17,8 +17,8 @@ func TestOnlyASystemMessageBehindTheLastAnswerIsAdded(t *testing.T) {
 		"user assistant system user assistant user": false,
 	} {
 		list := `[{"role":"` + strings.ReplaceAll(roles, " ", `"},{"role":"`) + `"}]`
-		for endpoint, member := range map[Endpoint]string{Chat: "messages", Messages: "messages", Responses: "input"} {
-			req, err := new(Encoder).Encode(endpoint, []byte(`{"model":"m","`+member+`":`+list+`}`), nil, io.Discard)
+		for endpoint, field := range map[Endpoint]string{Chat: "messages", Messages: "messages", Responses: "input"} {
+			req, err := new(Encoder).Encode(endpoint, []byte(`{"model":"m","`+field+`":`+list+`}`), nil, io.Discard)
 			if err != nil || req.AddsSystemText != want {
 				t.Errorf("%v, %s: got %v and %v, want %v", endpoint, roles, req.AddsSystemText, err, want)
 			}

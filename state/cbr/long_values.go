@@ -3,8 +3,8 @@ package cbr
 // Span is where a value lies in a body: body[Start:End].
 type Span struct{ Start, End int }
 
-// LongValues are the longest values of a body's top-level members, in no order. Unused entries are
-// zero. A reader that jumps over these values finds any member at once, however long the
+// LongValues are the longest values of a body's top-level fields, in no order. Unused entries are
+// zero. A reader that jumps over these values finds any field at once, however long the
 // conversation is.
 type LongValues [8]Span
 

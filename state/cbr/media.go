@@ -15,7 +15,7 @@ const (
 	video mediaKind = 'v'
 	file  mediaKind = 'f'
 
-	digestUnknown mediaKind = 'u' // no media: members that no engine is known to render
+	digestUnknown mediaKind = 'u' // no media: fields that no engine is known to render
 )
 
 // tokens is about how many tokens an engine makes of one piece of media. Engines differ by a factor
@@ -70,7 +70,7 @@ func (e *Encoder) digestFrom(start int, kind mediaKind) {
 	e.media = true
 }
 
-// kindOf is the kind of media by the type of a content part, or by the name of the member
+// kindOf is the kind of media by the type of a content part, or by the name of the field
 // that holds it; 0 for none.
 func kindOf(name []byte) mediaKind {
 	switch string(name) {
@@ -96,7 +96,7 @@ func (e *Encoder) mediaOf(f *schemaObject) mediaKind {
 		}
 		return kind
 	}
-	for _, m := range e.members[f.base:] {
+	for _, m := range e.fields[f.base:] {
 		if kind := kindOf(e.keyOf(m)); kind != 0 {
 			return kind
 		}
@@ -106,11 +106,11 @@ func (e *Encoder) mediaOf(f *schemaObject) mediaKind {
 
 // isTextSource reports whether the source of a document is text, which engines render as such.
 func isTextSource(source []byte) bool {
-	kind := field(source, "type")
+	kind := findField(source, "type")
 	return isText(kind, "text") || isText(kind, "content")
 }
 
-// topLevelMedia is the kind of media that a member of an engine's own endpoint has, 0 for
+// topLevelMedia is the kind of media that a field of an engine's own endpoint has, 0 for
 // none.
 func topLevelMedia(name []byte) mediaKind {
 	switch string(name) {
@@ -143,10 +143,10 @@ func (e *Encoder) mediaList(kind mediaKind) bool {
 }
 
 // measureMedia sets Media and BytesWithMedia of a request to Other. Such bodies have many
-// schemas, so a medium is known by its member's name or by being a data URL, at any depth.
+// schemas, so a medium is known by its field's name or by being a data URL, at any depth.
 func (e *Encoder) measureMedia(req *Request, f *schemaObject) {
 	var size int64
-	for _, m := range e.members[f.base:] {
+	for _, m := range e.fields[f.base:] {
 		text, tokens := splitMedia(e.out[m.key:m.end])
 		size += text + tokens*bytesPerToken
 		req.Media = req.Media || tokens > 0
@@ -156,10 +156,10 @@ func (e *Encoder) measureMedia(req *Request, f *schemaObject) {
 	}
 }
 
-// splitMedia returns the length of an encoded member without its media, and the tokens of those.
+// splitMedia returns the length of an encoded field without its media, and the tokens of those.
 func splitMedia(p []byte) (textBytes, tokens int64) {
 	hasOnlyNumbers := bytes.IndexByte(p, tagString) < 0 && bytes.IndexByte(p, tagObject) < 0
-	if hasOnlyNumbers && kindOfMember(p[:keyLen(p)]) == 0 {
+	if hasOnlyNumbers && kindOfField(p[:keyLen(p)]) == 0 {
 		return int64(len(p)), 0
 	}
 	for len(p) > 0 {
@@ -173,7 +173,7 @@ func splitMedia(p []byte) (textBytes, tokens int64) {
 	return textBytes, tokens
 }
 
-// nextItem measures what p begins with: a string, a tag, a key or digits, or a whole member with
+// nextItem measures what p begins with: a string, a tag, a key or digits, or a whole field with
 // media.
 func nextItem(p []byte) (size int, tokens int64) {
 	switch {
@@ -184,7 +184,7 @@ func nextItem(p []byte) (size int, tokens int64) {
 		return 1, 0
 	}
 	key := keyLen(p)
-	kind := kindOfMember(p[:key])
+	kind := kindOfField(p[:key])
 	if kind == 0 {
 		return key, 0
 	}
@@ -192,8 +192,8 @@ func nextItem(p []byte) (size int, tokens int64) {
 	return key + len(value), countMedia(value) * int64(kind.tokens())
 }
 
-// kindOfMember is the kind of media that a member of that name holds, 0 for none.
-func kindOfMember(name []byte) mediaKind {
+// kindOfField is the kind of media that a field of that name holds, 0 for none.
+func kindOfField(name []byte) mediaKind {
 	switch string(name) {
 	case "document", "file": // a reranker's documents are text
 		return 0
@@ -219,7 +219,7 @@ func kindOfDataURL(text []byte) mediaKind {
 	return kindOf(family)
 }
 
-// countMedia returns how many media the encoded value of such a member is.
+// countMedia returns how many media the encoded value of such a field is.
 func countMedia(value []byte) int64 {
 	switch {
 	case len(value) <= 2, value[0] == tagNumber: // a literal, or something empty

@@ -55,7 +55,7 @@ func TestMediaHaveTheLengthOfTheirTokens(t *testing.T) {
 	}
 }
 
-// What the turns after a picture add comes behind its blocks, which they share.
+// What the turns after a picture add comes after its blocks, which they share.
 func TestAFollowUpSharesThePicture(t *testing.T) {
 	for _, c := range mediaBodies {
 		if endpoints[c.ep].text {

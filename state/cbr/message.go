@@ -14,16 +14,16 @@ func (e *Encoder) message() bool {
 	}
 	e.out = append(e.out, tagObject)
 	e.toolResult = false
-	f, ok := e.readMembers(e.messageShape(), (*Encoder).messageValue)
+	f, ok := e.readFields(e.messageShape(), (*Encoder).messageValue)
 	if !ok {
 		return false
 	}
-	e.sortMembers(&f)
+	e.sortFields(&f)
 	e.noteRole(&f)
 	if e.systemText || f.shape == item {
 		e.dropUnrendered(&f)
 	}
-	e.members = e.members[:f.base]
+	e.fields = e.fields[:f.base]
 	e.out = append(e.out, tagEnd)
 	return true
 }
@@ -97,7 +97,7 @@ func (t *turnState) add(role []byte, toolOutput bool) {
 	}
 }
 
-// followsAnswer reports whether a responses item of that type can only come after an answer: a
+// followsAnswer reports whether a responses item of that type can only come after a response: a
 // call, a call's output, or reasoning.
 func followsAnswer(itemType []byte) bool {
 	return string(itemType) == "reasoning" ||
@@ -129,25 +129,25 @@ func (e *Encoder) part() bool {
 	}
 	start := len(e.out)
 	e.out = append(e.out, tagObject)
-	f, ok := e.readMembers(part, (*Encoder).partValue)
+	f, ok := e.readFields(part, (*Encoder).partValue)
 	if !ok {
 		return false
 	}
-	e.sortMembers(&f)
+	e.sortFields(&f)
 	e.toolResult = e.toolResult || isText(e.find(&f, "type"), "tool_result")
 	if text, pure := e.pureText(&f); pure {
 		e.out = append(append(e.out[:start], tagString), text...)
 	} else if kind := e.mediaOf(&f); kind != 0 {
-		e.members = e.members[:f.base]
+		e.fields = e.fields[:f.base]
 		e.digestFrom(start, kind)
 		return true
 	}
-	e.members = e.members[:f.base]
+	e.fields = e.fields[:f.base]
 	e.out = append(e.out, tagEnd)
 	return true
 }
 
-// partValue reads a member's value. On /v1/messages a tool result has a nested content, with texts
+// partValue reads a field's value. On /v1/messages a tool result has a nested content, with texts
 // and images.
 func (e *Encoder) partValue(key []byte) bool {
 	if e.endpoint != Messages || string(key) != "content" {
@@ -161,7 +161,7 @@ func (e *Encoder) partValue(key []byte) bool {
 
 // pureText is the text of a sorted part that has nothing else.
 func (e *Encoder) pureText(f *schemaObject) (text []byte, pure bool) {
-	if len(e.members)-f.base != 2 || !e.isTextType(textOf(e.find(f, "type"))) {
+	if len(e.fields)-f.base != 2 || !e.isTextType(textOf(e.find(f, "type"))) {
 		return nil, false
 	}
 	value := e.find(f, "text")
@@ -218,27 +218,27 @@ func (e *Encoder) keepOutline(f *schemaObject, l *layout, order Order) {
 	if l.prompt == nil || e.ends.opening == 0 {
 		return
 	}
-	tools := Part{Encoded: memberValue(l.tools), Tools: true}
-	system, leading := Part{Encoded: memberValue(l.system)}, Part{Encoded: l.prompt[1:e.ends.head]}
+	tools := Part{Encoded: fieldValue(l.tools), Tools: true}
+	system, leading := Part{Encoded: fieldValue(l.system)}, Part{Encoded: l.prompt[1:e.ends.head]}
 	e.outline = Outline{
 		Head:     [3]Part{tools, system, leading},
 		Messages: l.prompt[e.ends.head:], Opening: l.prompt[e.ends.head:e.ends.opening],
 		Ends: e.ends.first, LastUser: e.ends.lastUser - 1,
 		HasTools: len(tools.Encoded) > 2,
 		CacheKey: textOf(e.find(f, "prompt_cache_key")), SessionID: textOf(e.find(f, "session_id")),
-		UserID: textOf(field(e.find(f, "metadata"), "user_id")),
+		UserID: textOf(findField(e.find(f, "metadata"), "user_id")),
 	}
 	if order == SystemFirst {
 		e.outline.Head = [3]Part{system, leading, tools}
 	}
 }
 
-// memberValue is the value of an encoded member, nil for nil.
-func memberValue(member []byte) []byte {
-	if member == nil {
+// fieldValue is the value of an encoded field, nil for nil.
+func fieldValue(field []byte) []byte {
+	if field == nil {
 		return nil
 	}
-	return member[keyLen(member):]
+	return field[keyLen(field):]
 }
 
 // Locate names an offset of Encoded for people: "byte 79 of the system text", counted
@@ -257,7 +257,7 @@ func (p Part) Locate(offset int) string {
 	n, inText := 0, false
 	for i, c := range before {
 		if c >= tagFirst {
-			inText = c == tagString && (i == 0 || before[i-1] >= tagFirst) // else a member, such as the role
+			inText = c == tagString && (i == 0 || before[i-1] >= tagFirst) // else a field, such as the role
 		} else if inText {
 			n++
 		}

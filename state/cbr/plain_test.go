@@ -71,7 +71,7 @@ func TestEscapesAreDecodedWhereverTheyStand(t *testing.T) {
 		if e := (Encoder{body: whole}); !e.text() || string(e.out) != want || e.pos != len(whole) {
 			t.Fatalf("%s: got %q up to byte %d, %v", whole, e.out, e.pos, e.err)
 		}
-		// The rest of the string lies behind the body's end, and must not be read.
+		// The rest of the string lies after the body's end, and must not be read.
 		if e := (Encoder{body: whole[:1+r.IntN(len(text))]}); e.text() {
 			t.Fatalf("%s is accepted without its end", e.body)
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 // speller writes JSON of one meaning in the many ways clients have: white space,
-// escapes, and, where free, number spelling, member order, nulls and duplicates.
+// escapes, and, where free, number spelling, field order, nulls and duplicates.
 type speller struct {
 	t     *rapid.T
 	plain bool // no freedom: the same JSON each time
@@ -54,7 +54,7 @@ func (s speller) number(n int64) string {
 	return []string{fmt.Sprint(n), fmt.Sprintf("%d.0", n), fmt.Sprintf("%de0", n), fmt.Sprintf("%d0E-1", n), fmt.Sprintf("%d.000e+00", n)}[s.pick(5)]
 }
 
-// pair is a member of a value to be spelled, with its value already spelled.
+// pair is a field of a value to be spelled, with its value already spelled.
 type pair struct{ key, value string }
 
 func (s speller) object(pairs []pair) string {
@@ -69,7 +69,7 @@ func (s speller) object(pairs []pair) string {
 	return sb.String() + "}"
 }
 
-// fixed spells an object whose member order is free.
+// fixed spells an object whose field order is free.
 func (s speller) fixed(pairs []pair) string {
 	if s.plain {
 		return s.object(pairs)
@@ -271,7 +271,7 @@ func TestCBRTellsChatsApart(t *testing.T) {
 func TestCanonicalNumbersKeepTheirValue(t *testing.T) {
 	shape := rapid.StringMatching(`-?(0|[1-9][0-9]{0,25})(\.[0-9]{1,25})?([eE][+-]?[0-9]{1,2})?`)
 	canonical := func(number string) string {
-		value := field([]byte("\xFC"+cbrOf(t, Chat, `{"model":"m","task":`+number+`}`)[2:]+"\xFF"), "task")
+		value := findField([]byte("\xFC"+cbrOf(t, Chat, `{"model":"m","task":`+number+`}`)[2:]+"\xFF"), "task")
 		return string(value[1 : len(value)-1])
 	}
 	rapid.Check(t, func(r *rapid.T) {

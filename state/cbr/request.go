@@ -19,16 +19,16 @@ type Request struct {
 	ModelSpan [2]int
 	// Phase is by roles and items only. It is Bootstrap for Other.
 	Phase Phase
-	// Stream asks for a streamed answer, IncludeUsage for a count of tokens at the
+	// Stream asks for a streamed response, IncludeUsage for a count of tokens at the
 	// end of it.
 	Stream, IncludeUsage bool
-	// HasStreamOptions says that the body has the member stream_options, whatever its value.
+	// HasStreamOptions says that the body has the field stream_options, whatever its value.
 	HasStreamOptions bool
 	// StreamOff says that stream is false, not merely absent. Ollama's API streams otherwise.
 	StreamOff bool
 	// Background asks for a response that the engine goes on with after it has answered.
 	Background bool
-	// MaxOutputTokens is the limit on the length of each answer, 0 for none.
+	// MaxOutputTokens is the limit on the length of each response, 0 for none.
 	MaxOutputTokens int64
 	// NumCtx is options.num_ctx, the context in tokens that a client of Ollama asks for; 0 for
 	// none.
@@ -36,7 +36,7 @@ type Request struct {
 	// HasTokenIDs says that the body names tokens by their numbers, in its prompt or elsewhere, or
 	// has embeddings in place of text. Those mean other words to a model with another vocabulary.
 	HasTokenIDs bool
-	// Choices is how many answers the request asks for, over all its prompts; 0 for a single one.
+	// Choices is how many responses the request asks for, over all its prompts; 0 for a single one.
 	Choices int64
 	// Prompts is how many prompts a completion lists; 0 for a single one.
 	Prompts int64
@@ -56,9 +56,9 @@ type Request struct {
 	// one. SGLang then leaves the others out of its prompt, which so changes where the CBR does
 	// not.
 	NarrowsTools bool
-	// AddsSystemText says that a system or developer message follows the last answer. Where a chat
-	// template allows only one, engines move it to the top, so their prompt changes where the CBR
-	// does not.
+	// AddsSystemText says that a system or developer message follows the last response. Where a
+	// chat template allows only one, engines move it to the top, so their prompt changes where the
+	// CBR does not.
 	AddsSystemText bool
 	// PreviousResponseID names the stored response that a responses request goes
 	// on from: only the backend that made it holds it.
@@ -96,7 +96,7 @@ type Request struct {
 func (e *Encoder) describe(req *Request, f *schemaObject) {
 	var echo, logprobs, hasTools, hasNarrowChoice bool
 	var safetyID, user, metadataUser string
-	for _, m := range e.members[f.base:] {
+	for _, m := range e.fields[f.base:] {
 		value := e.valueOf(m)
 		switch string(e.keyOf(m)) {
 		case "stream":
@@ -104,7 +104,7 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 		case "background":
 			req.Background = e.endpoint == Responses && value[0] == tagTrue
 		case "stream_options":
-			usage := field(value, "include_usage")
+			usage := findField(value, "include_usage")
 			req.IncludeUsage = len(usage) > 0 && usage[0] == tagTrue
 		case "request_id":
 			req.RequestID = idOf(value)
@@ -115,7 +115,7 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 		case "user":
 			user = idOf(value)
 		case "metadata":
-			metadataUser = idOf(field(value, "user_id"))
+			metadataUser = idOf(findField(value, "user_id"))
 		case "service_tier":
 			req.Flex = string(textOf(value)) == "flex"
 		case "ignore_eos":
@@ -174,12 +174,12 @@ func idOf(value []byte) string {
 	return ""
 }
 
-// isEmbeddedPrompt reports whether a top-level member has embeddings in place of a text.
+// isEmbeddedPrompt reports whether a top-level field has embeddings in place of a text.
 func isEmbeddedPrompt(name, value []byte) bool {
 	return len(value) > 2 && (string(name) == "prompt_embeds" || string(name) == "input_embeds")
 }
 
-// hasTokenIDs reports whether a top-level member names tokens by their numbers.
+// hasTokenIDs reports whether a top-level field names tokens by their numbers.
 func hasTokenIDs(name, value []byte) bool {
 	if len(value) <= 2 { // a literal, or something empty
 		return false
@@ -190,7 +190,7 @@ func hasTokenIDs(name, value []byte) bool {
 	case "logit_bias", "stop_token_ids", "allowed_token_ids", "logprob_token_ids", "token_ids_logprob":
 		return true
 	case "sampling_params":
-		return len(field(value, "logit_bias")) > 2 || len(field(value, "stop_token_ids")) > 2
+		return len(findField(value, "logit_bias")) > 2 || len(findField(value, "stop_token_ids")) > 2
 	}
 	return isEmbeddedPrompt(name, value)
 }
@@ -216,7 +216,7 @@ func listsNumbers(value []byte) bool {
 	return false
 }
 
-// namesStoredText reports whether a top-level member stands for the tokens of earlier requests.
+// namesStoredText reports whether a top-level field stands for the tokens of earlier requests.
 func (e *Encoder) namesStoredText(name, value []byte) bool {
 	if len(value) <= 2 { // a literal, or something empty
 		return false
@@ -247,7 +247,7 @@ func (e *Encoder) phase(req *Request, f *schemaObject) Phase {
 // isPrompt reports whether an encoded top-level value is the endpoint's prompt.
 func isPrompt(value []byte) bool { return len(value) > 0 && value[0] == tagPrompt }
 
-// prompt reads the value of the member that holds the endpoint's prompt. A value of the wrong type
+// prompt reads the value of the field that holds the endpoint's prompt. A value of the wrong type
 // is encoded as configuration; rejecting it is left to the engine.
 func (e *Encoder) prompt() bool {
 	e.followUp, e.references, e.prompts = false, false, 0
@@ -317,7 +317,7 @@ func (e *Encoder) listedPrompt() bool {
 // text, and the images in base64.
 func (e *Encoder) promptWithMedia() bool {
 	e.out = append(e.out, tagObject)
-	f, ok := e.readMembers(part, func(e *Encoder, key []byte) bool {
+	f, ok := e.readFields(part, func(e *Encoder, key []byte) bool {
 		if string(key) == "multimodal_data" {
 			return e.mediaList(image)
 		}
@@ -326,8 +326,8 @@ func (e *Encoder) promptWithMedia() bool {
 	if !ok {
 		return false
 	}
-	e.sortMembers(&f)
-	e.members = e.members[:f.base]
+	e.sortFields(&f)
+	e.fields = e.fields[:f.base]
 	e.out = append(e.out, tagEnd)
 	return true
 }
@@ -335,18 +335,18 @@ func (e *Encoder) promptWithMedia() bool {
 // maxCount is more tokens or choices than any engine writes. A greater count means no limit.
 const maxCount = 1 << 30
 
-// describeOutput reads a top-level member if it says how much the engine is to write.
+// describeOutput reads a top-level field if it says how much the engine is to write.
 func (e *Encoder) describeOutput(req *Request, name, value []byte) {
 	switch string(name) {
 	case "max_tokens", "max_completion_tokens", "max_output_tokens", "n_predict":
 		req.limitOutput(value)
 	case "options":
-		req.limitOutput(field(value, "num_predict"))
-		req.NumCtx = countOf(field(value, "num_ctx"))
+		req.limitOutput(findField(value, "num_predict"))
+		req.NumCtx = countOf(findField(value, "num_ctx"))
 	case "parameters", "sampling_params":
-		req.limitOutput(field(value, "max_new_tokens"))
-		req.limitOutput(field(value, "max_tokens"))
-		req.multiplyChoices(countOf(field(value, "n")))
+		req.limitOutput(findField(value, "max_new_tokens"))
+		req.limitOutput(findField(value, "max_tokens"))
+		req.multiplyChoices(countOf(findField(value, "n")))
 	case "n":
 		req.multiplyChoices(countOf(value))
 	case "prompt":
@@ -365,10 +365,10 @@ func (e *Encoder) describeOutput(req *Request, name, value []byte) {
 	}
 }
 
-// inputLists are the members that list the texts of a request to Other.
+// inputLists are the fields that list the texts of a request to Other.
 var inputLists = [...]string{"input", "documents", "text_2"}
 
-// inputCount returns where the length of such a list is kept, or nil for another member.
+// inputCount returns where the length of such a list is kept, or nil for another field.
 func (e *Encoder) inputCount(name []byte) *int64 {
 	for i, list := range inputLists {
 		if e.endpoint == Other && list == string(name) {
@@ -452,7 +452,7 @@ func (e *Encoder) dropBillingHeader(start int, whole bool) {
 		}
 		at += found
 		end := at + bytes.IndexByte(e.out[at:], tagEnd)
-		if last := e.out[at-1]; last == tagArray || last == tagEnd { // else a member of something
+		if last := e.out[at-1]; last == tagArray || last == tagEnd { // else a field of something
 			cut, next := at, end+1
 			if line := bytes.IndexByte(e.out[at:end], '\n'); line >= 0 && !whole {
 				cut, next = at+1, at+line+1
@@ -469,10 +469,10 @@ func (e *Encoder) dropBillingHeader(start int, whole bool) {
 }
 
 // dropUnrendered removes from a sorted message, the last thing encoded, what engines do
-// not render of it. Its members' offsets are wrong afterwards.
+// not render of it. Its fields' offsets are wrong afterwards.
 func (e *Encoder) dropUnrendered(f *schemaObject) {
 	if f.shape == item && !e.needsID(f) {
-		for _, m := range e.members[f.base:] {
+		for _, m := range e.fields[f.base:] {
 			if string(e.keyOf(m)) == "id" {
 				e.out = slices.Delete(e.out, int(m.key), int(m.end))
 				break
@@ -482,7 +482,7 @@ func (e *Encoder) dropUnrendered(f *schemaObject) {
 	if !e.systemText {
 		return
 	}
-	for _, m := range e.members[f.base:] { // before an id, so it is where it was
+	for _, m := range e.fields[f.base:] { // before an id, so it is where it was
 		if string(e.keyOf(m)) == "content" {
 			e.dropBillingHeader(int(m.value), false)
 			return
@@ -500,7 +500,7 @@ func (e *Encoder) needsID(f *schemaObject) bool {
 	return itemType != nil && string(itemType) != "reasoning" && e.find(f, "call_id") == nil
 }
 
-// thinking reads the "thinking" member and drops budget_tokens and display, which are not rendered.
+// thinking reads the "thinking" field and drops budget_tokens and display, which are not rendered.
 func (e *Encoder) thinking() bool {
 	start := len(e.out)
 	if !e.fixedValue() {

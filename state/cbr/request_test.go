@@ -79,7 +79,7 @@ func TestPhase(t *testing.T) {
 
 func TestRequestTellsWhatTheBodyAsksFor(t *testing.T) {
 	type asked struct{ stream, usage, skips bool }
-	for members, want := range map[string]asked{
+	for fields, want := range map[string]asked{
 		``:                {},
 		`,"stream":true`:  {stream: true},
 		`,"stream":false`: {},
@@ -105,9 +105,9 @@ func TestRequestTellsWhatTheBodyAsksFor(t *testing.T) {
 		`,"logprobs":true,"top_logprobs":1`: {},
 	} {
 		for _, ep := range append([]Endpoint{Other}, everyEndpoint...) {
-			_, req := encoded(t, ep, chatWith(members), nil)
+			_, req := encoded(t, ep, chatWith(fields), nil)
 			if got := (asked{req.Stream, req.IncludeUsage, req.SkipsCache}); got != want {
-				t.Errorf("%s %s: %+v, want %+v", ep, members, got, want)
+				t.Errorf("%s %s: %+v, want %+v", ep, fields, got, want)
 			}
 		}
 	}
@@ -281,7 +281,7 @@ func TestUserMessageAfterToolsEndsToolLoop(t *testing.T) {
 
 func TestRequestThatForbidsOrNamesAToolNarrowsTools(t *testing.T) {
 	const followUp, tools = `"messages":[{"role":"user"},{"role":"assistant"},{"role":"user"}],`, `"tools":[{"name":"a"}],`
-	for members, want := range map[string]bool{
+	for fields, want := range map[string]bool{
 		followUp + tools + `"tool_choice":"none"`:                                      true,
 		followUp + tools + `"tool_choice":{"function":{"name":"a"},"type":"function"}`: true,
 		followUp + tools + `"tool_choice":{"type":"tool","name":"a"}`:                  true,
@@ -292,8 +292,8 @@ func TestRequestThatForbidsOrNamesAToolNarrowsTools(t *testing.T) {
 		`"messages":[{"role":"user"}],` + tools + `"tool_choice":"none"`:               true,
 	} {
 		for _, ep := range []Endpoint{Chat, Messages} {
-			if _, req := encoded(t, ep, `{"model":"m",`+members+`}`, nil); req.NarrowsTools != want {
-				t.Errorf("%v %s: %v, want %v", ep, members, req.NarrowsTools, want)
+			if _, req := encoded(t, ep, `{"model":"m",`+fields+`}`, nil); req.NarrowsTools != want {
+				t.Errorf("%v %s: %v, want %v", ep, fields, req.NarrowsTools, want)
 			}
 		}
 	}
@@ -302,7 +302,7 @@ func TestRequestThatForbidsOrNamesAToolNarrowsTools(t *testing.T) {
 func TestOutputLimitAndChoicesAreRead(t *testing.T) {
 	for _, c := range []struct {
 		ep             Endpoint
-		members        string
+		fields         string
 		limit, choices int64
 	}{
 		{Chat, `"messages":[]`, 0, 0},
@@ -323,18 +323,18 @@ func TestOutputLimitAndChoicesAreRead(t *testing.T) {
 		{TokenIDs, `"sampling_params":{"max_tokens":40,"n":4}`, 40, 4},
 		{Other, `"messages":[[{"role":"user"}],[]],"max_tokens":5`, 5, 2},
 	} {
-		_, req := encoded(t, c.ep, `{"model":"m",`+c.members+`}`, nil)
+		_, req := encoded(t, c.ep, `{"model":"m",`+c.fields+`}`, nil)
 		if req.MaxOutputTokens != c.limit || req.Choices != c.choices {
-			t.Errorf("%v %s: limit %d and %d choices, want %d and %d", c.ep, c.members, req.MaxOutputTokens, req.Choices, c.limit, c.choices)
+			t.Errorf("%v %s: limit %d and %d choices, want %d and %d", c.ep, c.fields, req.MaxOutputTokens, req.Choices, c.limit, c.choices)
 		}
 	}
 }
 
 func TestPromptIsPartialWhereTheEngineAddsText(t *testing.T) {
 	for _, c := range []struct {
-		ep      Endpoint
-		members string
-		want    bool
+		ep     Endpoint
+		fields string
+		want   bool
 	}{
 		{Responses, `"input":"hi","previous_response_id":null,"conversation":""`, false},
 		{Responses, `"previous_response_id":"resp_1"`, true},
@@ -347,14 +347,14 @@ func TestPromptIsPartialWhereTheEngineAddsText(t *testing.T) {
 		{Completions, `"prompt_embeds":"AAAA"`, true},
 		{Chat, `"conversation":"c","context":[1]`, false},
 	} {
-		if _, req := encoded(t, c.ep, `{"model":"m",`+c.members+`}`, nil); req.PartialPrompt != c.want || req.StoredHistory != (c.want && c.ep != Completions) {
-			t.Errorf("%v %s: partial is %v, and stored %v", c.ep, c.members, req.PartialPrompt, req.StoredHistory)
+		if _, req := encoded(t, c.ep, `{"model":"m",`+c.fields+`}`, nil); req.PartialPrompt != c.want || req.StoredHistory != (c.want && c.ep != Completions) {
+			t.Errorf("%v %s: partial is %v, and stored %v", c.ep, c.fields, req.PartialPrompt, req.StoredHistory)
 		}
 	}
 }
 
 func TestMediaHaveTheirFixedRateWithoutACBR(t *testing.T) {
-	for members, tokens := range map[string]int64{
+	for fields, tokens := range map[string]int64{
 		`"messages":[{"content":[{"type":"image_url","image_url":{"url":"DATA"}}]}]`:         1024,
 		`"documents":{"content":[{"image_url":{"url":"https://x/1"}},{"video_url":"DATA"}]}`: 1024 + 4096,
 		`"messages":[[{"content":[{"input_audio":{"data":"DATA","format":"wav"}}]}]]`:        512,
@@ -368,9 +368,9 @@ func TestMediaHaveTheirFixedRateWithoutACBR(t *testing.T) {
 		`"input":"data:image/png is a type DATA","images":[],"audio":false,"video":3`: 0,
 		`"documents":[{"document":"DATA"}],"input":[1,2]`:                             0,
 	} {
-		_, req := encoded(t, Other, `{"model":"m",`+strings.ReplaceAll(members, "DATA", strings.Repeat("A", 100_000))+`}`, nil)
+		_, req := encoded(t, Other, `{"model":"m",`+strings.ReplaceAll(fields, "DATA", strings.Repeat("A", 100_000))+`}`, nil)
 		if text := req.BytesWithMedia - tokens*bytesPerToken; req.Media != (tokens > 0) || text < 0 || text > 100 {
-			t.Errorf("%s: media %v, %d bytes; want %d tokens and a little text", members, req.Media, req.BytesWithMedia, tokens)
+			t.Errorf("%s: media %v, %d bytes; want %d tokens and a little text", fields, req.Media, req.BytesWithMedia, tokens)
 		}
 	}
 	_, req := encoded(t, Other, `{"model":"m","query":"`+strings.Repeat("q", 9000)+`","image":"x"}`, nil)
@@ -380,19 +380,19 @@ func TestMediaHaveTheirFixedRateWithoutACBR(t *testing.T) {
 }
 
 func TestInputsAreCounted(t *testing.T) {
-	for members, want := range map[string]int64{
+	for fields, want := range map[string]int64{
 		`"input":["a","b","c"]`: 3, `"input":[[1,2],[3]]`: 2, `"input":[1,2,3]`: 0, `"input":"a"`: 0, `"input":[]`: 0, `"documents":["a",{"text":"b"}]`: 2,
 	} {
-		if _, req := encoded(t, Other, `{"model":"m",`+members+`}`, nil); req.Inputs != want {
-			t.Errorf("%s: %d inputs, want %d", members, req.Inputs, want)
+		if _, req := encoded(t, Other, `{"model":"m",`+fields+`}`, nil); req.Inputs != want {
+			t.Errorf("%s: %d inputs, want %d", fields, req.Inputs, want)
 		}
 	}
 }
 
 func TestUnknownFieldsStandBehindTheLastMessage(t *testing.T) {
 	for _, ep := range []Endpoint{Chat, Completions, Responses, Messages} {
-		with := func(members string) string {
-			body := chatWith(`,"prompt":"p","input":"i"` + members)
+		with := func(fields string) string {
+			body := chatWith(`,"prompt":"p","input":"i"` + fields)
 			return cbrOf(t, ep, body)
 		}
 		plain, one, other := with(""), with(`,"safeguards":["a"]`), with(`,"safeguards":["a","b"],"zz":1`)
@@ -426,13 +426,13 @@ func TestOperatorsMoveFields(t *testing.T) {
 		t.Fatal(err)
 	}
 	plain, _ := encoded(t, Chat, chatWith(""), rules)
-	for members, wantBehind := range map[string]bool{
+	for fields, wantBehind := range map[string]bool{
 		`,"verbosity":"low"`: true, `,"tool_choice":"auto"`: true, `,"stop":"."`: true, `,"x":1`: true,
 		`,"safeguards":[]`: false, `,"seed":1`: false, `,"tools":[]`: false,
 	} {
-		got, _ := encoded(t, Chat, chatWith(members), rules)
+		got, _ := encoded(t, Chat, chatWith(fields), rules)
 		if got == plain || (promptOf(got) == plain) != wantBehind {
-			t.Errorf("%s: %q, want it behind the messages: %v", members, got, wantBehind)
+			t.Errorf("%s: %q, want it behind the messages: %v", fields, got, wantBehind)
 		}
 	}
 }

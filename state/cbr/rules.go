@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// builtinOut names the top-level members that cannot change the rendered prompt. The
+// builtinOut names the top-level fields that cannot change the rendered prompt. The
 // names come from the request models of vLLM, SGLang, TGI, llama.cpp and the OpenAI
 // client, and from what coding agents send; a trailing * stands for any ending.
 var builtinOut = namesOf([]string{
@@ -33,9 +33,9 @@ var builtinOut = namesOf([]string{
 	"vllm_xargs", "custom_params", "custom_labels", "return_*",
 })
 
-// rendered names the top-level members that engines are known to render, or to render
-// by: they can change a prompt from its start. The prompt itself, the tools and the
-// system text have places of their own (write.go), and so have answers' formats (answer_format.go).
+// rendered names the top-level fields that engines are known to render, or to render by: they can
+// change a prompt from its start. The prompt itself, the tools and the system text have places of
+// their own (write.go), and so have responses' formats (answer_format.go).
 var rendered = namesOf([]string{
 	"model", "messages", "input", "prompt", "tools", "functions", "function_call",
 	"documents", "chat_template", "chat_template_kwargs", "reasoning_effort", "reasoning", "thinking", "task", "tool_prompt",
@@ -61,23 +61,23 @@ var (
 	})
 )
 
-// alwaysIn are the members that no configuration may leave out: without them all
+// alwaysIn are the fields that no configuration may leave out: without them all
 // requests would look the same.
 var alwaysIn = []string{"model", "messages", "input", "prompt"}
 
-// Options changes, for one model, where its requests' top-level members stand in the
+// Options changes, for one model, where its requests' top-level fields stand in the
 // CBR. All nodes of a cluster must have the same, or they do not share prefixes. In each
 // list a trailing * stands for any ending; the first list that has a name counts.
 type Options struct {
-	// Out are members to leave out. One that the engine does render makes requests
+	// Out are fields to leave out. One that the engine does render makes requests
 	// with different prompts look alike: they are then sent to caches that don't help.
 	Out []string
 	// Behind lists fields to encode after the last message, like unknown fields, so a change in one
 	// invalidates only the last block. A field that the engine renders before the messages makes
 	// different prompts look alike, as with Out.
 	Behind []string
-	// In are members to take in before the messages: unknown ones that the engine renders, an
-	// answer's format, or some of the built-in list. Each distinct value of such a member starts a
+	// In are fields to take in before the messages: unknown ones that the engine renders, an
+	// response's format, or some of the built-in list. Each distinct value of such a field starts a
 	// chain of its own.
 	In []string
 	// Order is in which order the model's template prints tools and system text.
@@ -143,19 +143,19 @@ func checkIn(name string, options *Options) error {
 	return nil
 }
 
-// position is where a top-level member stands in the CBR.
+// position is where a top-level field stands in the CBR.
 type position uint8
 
 const (
 	outside position = iota // nowhere: it can't change the prompt
 	before                  // before the messages
 	behind                  // behind them
-	// These two are before the messages if the model renders answers' formats.
+	// These two are before the messages if the model renders responses' formats.
 	answerFormat // else behind them
-	nestedFormat // else its member "format" is behind them, and the others are before
+	nestedFormat // else its field "format" is behind them, and the others are before
 )
 
-// positionOf returns a member's position by its name alone. Encoder.positionOf adds the exceptions
+// positionOf returns a field's position by its name alone. Encoder.positionOf adds the exceptions
 // that depend on the request.
 func (r *Rules) positionOf(name []byte, ep Endpoint) position {
 	if r != nil {
@@ -183,11 +183,11 @@ func (r *Rules) positionOf(name []byte, ep Endpoint) position {
 	return behind
 }
 
-// forcesOut reports whether an operator has asked for the member to be left out,
+// forcesOut reports whether an operator has asked for the field to be left out,
 // which overrides the exceptions to the built-in list.
 func (r *Rules) forcesOut(name []byte) bool { return r != nil && r.out.has(name) }
 
-// names is a set of member names and of prefixes of them.
+// names is a set of field names and of prefixes of them.
 type names struct {
 	exact    map[string]struct{}
 	prefixes []string

@@ -110,13 +110,13 @@ func TestOptionsChangeTheListForOneModel(t *testing.T) {
 		t.Fatal(err)
 	}
 	plain, _ := encoded(t, Chat, chatWith(""), rules)
-	for members, in := range map[string]bool{
+	for fields, in := range map[string]bool{
 		`"verbosity":"low"`: false, `"x_trace":1`: false, `"x_":1`: false, `"x":1`: true,
 		`"stop":"."`: true, `"guided_json":{}`: true, `"guided_regex":"."`: false, `"return_token_ids":true`: true, `"seed":1`: false,
 	} {
-		got, _ := encoded(t, Chat, chatWith(","+members), rules)
+		got, _ := encoded(t, Chat, chatWith(","+fields), rules)
 		if (got != plain) != in {
-			t.Errorf("%s: in is %v, want %v", members, got != plain, in)
+			t.Errorf("%s: in is %v, want %v", fields, got != plain, in)
 		}
 	}
 }

@@ -145,7 +145,7 @@ func (e *Encoder) leave() {
 	e.depth--
 }
 
-// key reads a member's key and the colon, and appends the key's text.
+// key reads a field's key and the colon, and appends the key's text.
 func (e *Encoder) key() bool {
 	if e.peek() != '"' {
 		return e.unexpected("a field name in quotes")

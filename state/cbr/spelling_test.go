@@ -109,7 +109,7 @@ func TestNullIsAbsentInFixedModels(t *testing.T) {
 	wantDifferent(t, Chat, withMessages(userSays(`""`)), withMessages(userSays(`[]`)))
 }
 
-func TestMemberOrderMeansNothingInFixedModels(t *testing.T) {
+func TestFieldOrderMeansNothingInFixedModels(t *testing.T) {
 	wantSame(t, Chat, `{"a":1,"model":"m","b":2,"messages":[]}`, `{"messages":[],"b":2,"model":"m","a":1}`)
 	wantSame(t, Chat, withMessages(`{"role":"tool","content":"x","tool_call_id":"1","name":"n"}`), withMessages(`{"name":"n","tool_call_id":"1","content":"x","role":"tool"}`))
 	wantSame(t, Chat, withMessages(userSays(`[{"type":"image_url","image_url":{"url":"u"},"uuid":"1"}]`)), withMessages(userSays(`[{"uuid":"1","image_url":{"url":"u"},"type":"image_url"}]`)))
@@ -169,7 +169,7 @@ func TestListOfOnePromptIsThatPrompt(t *testing.T) {
 	}
 }
 
-func TestLastOfDuplicateMembersCounts(t *testing.T) {
+func TestLastOfDuplicateFieldsCounts(t *testing.T) {
 	wantSame(t, Chat, `{"model":"b","messages":[]}`, `{"model":"a","messages":[{"role":"user"}],"model":"b","messages":[]}`)
 	wantSame(t, Chat, chatWith(`,"x":2`), chatWith(`,"x":1,"\u0078":2`))
 	wantSame(t, Chat, chatWith(``), chatWith(`,"x":1,"x":null`))
@@ -184,7 +184,7 @@ func TestLastOfDuplicateMembersCounts(t *testing.T) {
 }
 
 func TestNullCountsInLargeObjectsAsInSmallOnes(t *testing.T) {
-	for _, size := range []int{1, 2, fewMembers, fewMembers + 1, 3 * fewMembers} {
+	for _, size := range []int{1, 2, fewFields, fewFields + 1, 3 * fewFields} {
 		var some, fewer strings.Builder
 		for i := range size {
 			fmt.Fprintf(&some, `,"k%d":1`, i)

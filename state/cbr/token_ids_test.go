@@ -12,7 +12,7 @@ import (
 func TestRequestTellsOfTokenIDs(t *testing.T) {
 	for _, c := range []struct {
 		endpoint Endpoint
-		members  string
+		fields   string
 		want     bool
 	}{
 		{Completions, `"prompt":[1,2]`, true},
@@ -32,8 +32,8 @@ func TestRequestTellsOfTokenIDs(t *testing.T) {
 		{Chat, `"messages":[],"logit_bias":{"7":1}`, true},
 		{Chat, `"messages":[],"logit_bias":{},"stop_token_ids":null`, false},
 	} {
-		if _, req := encoded(t, c.endpoint, `{"model":"m",`+c.members+`}`, nil); req.HasTokenIDs != c.want {
-			t.Errorf("%v with %s: got %v", c.endpoint, c.members, req.HasTokenIDs)
+		if _, req := encoded(t, c.endpoint, `{"model":"m",`+c.fields+`}`, nil); req.HasTokenIDs != c.want {
+			t.Errorf("%v with %s: got %v", c.endpoint, c.fields, req.HasTokenIDs)
 		}
 	}
 }
@@ -78,7 +78,7 @@ func TestIDsMayOutgrowTheBody(t *testing.T) {
 }
 
 func TestInputsCountTheTextsOfTheLastList(t *testing.T) {
-	for members, want := range map[string]int64{
+	for fields, want := range map[string]int64{
 		`"input":[[1,2,3,4,5,6,7,8],[9]]`:   2,
 		`"input":[1,2,3,4,5,6,7,8]`:         0,
 		`"input":["a",1,2,3,4,5,6,7,8]`:     9,
@@ -87,16 +87,16 @@ func TestInputsCountTheTextsOfTheLastList(t *testing.T) {
 		`"input":["a","b"],"input":null`:    0,
 		`"documents":["a","b"],"input":"c"`: 2,
 	} {
-		if _, req := encoded(t, Other, `{"model":"m",`+members+`}`, nil); req.Inputs != want {
-			t.Errorf("%s: %d inputs, want %d", members, req.Inputs, want)
+		if _, req := encoded(t, Other, `{"model":"m",`+fields+`}`, nil); req.Inputs != want {
+			t.Errorf("%s: %d inputs, want %d", fields, req.Inputs, want)
 		}
 	}
 }
 
 func TestNumbersAreMediaOnlyUnderTheirName(t *testing.T) {
-	for members, want := range map[string]bool{`"input":[[1,2]]`: false, `"audio":[1,2]`: true, `"input":[{"audio":[1,2]}]`: true} {
-		if _, req := encoded(t, Other, `{"model":"m",`+members+`}`, nil); req.Media != want {
-			t.Errorf("%s: media %t", members, req.Media)
+	for fields, want := range map[string]bool{`"input":[[1,2]]`: false, `"audio":[1,2]`: true, `"input":[{"audio":[1,2]}]`: true} {
+		if _, req := encoded(t, Other, `{"model":"m",`+fields+`}`, nil); req.Media != want {
+			t.Errorf("%s: media %t", fields, req.Media)
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 
 // write writes the CBR and returns its length: what the encoding starts with, the
 // configuration in order, tools and system text, the messages, and the digest of
-// unknown members.
+// unknown fields.
 func (e *Encoder) write(w io.Writer, req *Request, f *schemaObject, rules *Rules) (int64, error) {
 	out := paddingWriter{w: w, media: e.media}
 	e.swap = append(e.swap[:0], formatVersion, endpoints[e.endpoint].letter)
@@ -42,7 +42,7 @@ func (e *Encoder) write(w io.Writer, req *Request, f *schemaObject, rules *Rules
 	return out.bytes, out.err
 }
 
-// layout holds the encoded members that have a fixed position in the CBR.
+// layout holds the encoded fields that have a fixed position in the CBR.
 type layout struct {
 	tools, system, prompt []byte
 	unknown               uint64 // digest of what no engine is known to render
@@ -89,10 +89,10 @@ func (e *Encoder) toolsOffset(l *layout) int {
 	return min(len(l.prompt), 1)
 }
 
-// writeConfiguration writes the members that stand before all else, and returns those
+// writeConfiguration writes the fields that stand before all else, and returns those
 // that have a place of their own.
 func (e *Encoder) writeConfiguration(out *paddingWriter, model string, f *schemaObject, rules *Rules) (l layout) {
-	for _, m := range e.members[f.base:] {
+	for _, m := range e.fields[f.base:] {
 		name, value, encoded := e.keyOf(m), e.valueOf(m), e.out[m.key:m.end]
 		if value[0] == tagPrompt {
 			l.prompt = value
@@ -126,7 +126,7 @@ func (e *Encoder) writeConfiguration(out *paddingWriter, model string, f *schema
 	return l
 }
 
-// positionOf returns a member's position. Some members that are normally left out are included when
+// positionOf returns a field's position. Some fields that are normally left out are included when
 // they do change the prompt. It never returns answerFormat, and nestedFormat only for an object.
 func (e *Encoder) positionOf(rules *Rules, model string, name, value []byte) position {
 	changes := false
@@ -134,7 +134,7 @@ func (e *Encoder) positionOf(rules *Rules, model string, name, value []byte) pos
 	case "max_tokens", "max_completion_tokens":
 		changes = e.cutsPrompt
 	case "kv_transfer_params":
-		changes = isSet(field(value, "prompt_token_ids"))
+		changes = isSet(findField(value, "prompt_token_ids"))
 	}
 	if changes && !rules.forcesOut(name) {
 		return before

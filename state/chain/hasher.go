@@ -117,7 +117,7 @@ func (h *Hasher) Hashes() []uint64 { return h.hashes }
 func (h *Hasher) Bytes() int64 { return h.bytes }
 
 // maxMarks is how many marks one chain keeps: the last ones. Between two turns
-// of a conversation lie an answer and what follows it, rarely more than a few
+// of a conversation lie a response and what follows it, rarely more than a few
 // messages; a mark costs one hash of less than a block.
 const maxMarks = 8
 

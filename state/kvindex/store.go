@@ -417,7 +417,7 @@ func (s *Source) dropForMemory(key uint64) {
 	s.counts.partial.Store(true)
 }
 
-// Forget removes a prompt's blocks from a token on, after an answer has shown that the engine
+// Forget removes a prompt's blocks from a token on, after a response has shown that the engine
 // evicted them. The next Store adds them again.
 func (s *Source) Forget(p *Prompt, fromTokens int) { s.forget(p, fromTokens, math.MaxUint64) }
 
