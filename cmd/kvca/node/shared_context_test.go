@@ -169,8 +169,10 @@ func TestSharedContextDoesNotOverflowWithDefaultSettings(t *testing.T) {
 		two := f.addLlama("two", llamaFlags{restoresSlots: true})
 		start("backend: [one=$one, two=$two]")
 		f.sendTogether(6, 1500, "")
-		if rounds := f.sendTogether(12, 1500, `"max_tokens":32000,`); rounds != 3 { // each server holds two
-			f.Errorf("twelve long prompts took %d rounds, want 3", rounds)
+		// Each server holds two. A check of its context drains a server, so one that begins between two
+		// admissions costs a further round. Each node has its own checks.
+		if rounds := f.sendTogether(12, 1500, `"max_tokens":32000,`); rounds < 3 || rounds > 4 {
+			f.Errorf("twelve long prompts took %d rounds, want 3, or 4 beside a check", rounds)
 		}
 		if rounds := f.sendTogether(24, 100, `"max_tokens":32000,`); rounds != 3 {
 			f.Errorf("short prompts with a high limit took %d rounds, want 3 as without a guard", rounds)
