@@ -29,11 +29,11 @@ func (r *request) comparable(v *visit, answer []byte) []byte {
 	if v.engine.keys["kind"] != "provider" && r.path != "/v1/messages" {
 		return answer
 	}
-	return idSignature.ReplaceAll(countsObject.ReplaceAll(answer, nil), []byte(`"`))
+	return idSignature.ReplaceAll(countsObject.ReplaceAll(answer, nil), nil)
 }
 
 // idSignature ends the ID that a tenant gets for a provider's response.
-var idSignature = regexp.MustCompile(`-kvca[0-9a-f]{16}"`)
+var idSignature = regexp.MustCompile(`-kvca[0-9a-f]{16}`)
 
 // checkExactUsage wants the counts of a whole answer in the log, whether or not its client has asked for them.
 func (w *world) checkExactUsage(r *request) {

@@ -154,7 +154,7 @@ func (e *engineHost) noteArrival(r *http.Request, body []byte) *visit {
 		}
 	}
 	n, err := strconv.Atoi(number)
-	if err != nil || w.requests[n].path != r.URL.Path { // the gateway may have the prompt tokenized
+	if err != nil || idSignature.ReplaceAllString(w.requests[n].path, "") != r.URL.Path { // the gateway may have the prompt tokenized
 		return nil
 	}
 	if own, err := strconv.Atoi(r.Header.Get(numberHeader)); err == nil && w.requests[own].repeats == w.requests[n] {
