@@ -162,8 +162,8 @@ func (q Queues) PeerDown(node string) {
 	q.Sessions.PeerDown(node)
 }
 
-// ReleaseSessions serves all held turns, and holds no further one. Call it as a drain begins.
-func (p *Proxy) ReleaseSessions() { p.env.Waiting.ReleaseSessions() }
+// ReleaseWaiters serves all requests that KVCA delays by default, and delays no further one. Call it as a drain begins.
+func (p *Proxy) ReleaseWaiters() { p.env.Waiting.ReleaseWaiters() }
 
 // SessionRoom is the function of queue.Queue.Share for Services.SessionQueue. It lets one session of
 // so many bytes of CBR enter at a time.

@@ -469,7 +469,7 @@ func TestHeldTurnIsServedWhenItsWaitEnds(t *testing.T) {
 	}{
 		"a session is finished":     {func(c *fullCache) { c.want(c.finish("usual", "r0"), 200, `"freed": true`) }, at, "place"},
 		"another tenant names it":   {func(c *fullCache) { c.want(c.finish("first", "r0"), 200, `"freed": false`) }, heldFor, "limit"},
-		"a drain begins":            {func(c *fullCache) { c.proxy.ReleaseSessions() }, at, "released"},
+		"a drain begins":            {func(c *fullCache) { c.proxy.ReleaseWaiters() }, at, "released"},
 		"a reload switches it off":  {func(c *fullCache) { c.setSessionWait(0) }, at, "released"},
 		"a reload lowers the limit": {func(c *fullCache) { c.setSessionWait(2 * at) }, 2 * at, "released"},
 	} {
@@ -493,7 +493,7 @@ func TestShortRequestsAndQuestionsPassHeldSessions(t *testing.T) {
 		c.wantServed(c.turn("usual", "short", chat(long(100, 1000), "a", "q")), 0)
 		c.wantServed(c.turn("usual", "", chat(long(101, 20_000))), 0)
 		c.wantServed(c.begin("/v1/embeddings", `{"model":"m","input":"`+long(102, 20_000)+`"}`, "Authorization", "usual"), 0)
-		c.proxy.ReleaseSessions()
+		c.proxy.ReleaseWaiters()
 		c.wantServed(pending, 3*time.Second)
 	})
 }
@@ -509,7 +509,7 @@ func TestSampleFollowsItsGroupPastOtherWaiters(t *testing.T) {
 		c.finish("usual", "r0")
 		c.wantServed(second, 0)
 		c.wantWaits("place", 2)
-		c.proxy.ReleaseSessions()
+		c.proxy.ReleaseWaiters()
 		c.want(<-stranger, 200)
 		c.unfinished = append(c.unfinished, first)
 	})
@@ -535,7 +535,7 @@ func TestTurnBeyondTheBoundOfHeldBodiesIsServed(t *testing.T) {
 		if advice := c.proxy.overloadAdvice("m", true); !strings.Contains(advice, "raise --body-budget") {
 			c.Errorf("the advice is %q", advice)
 		}
-		c.proxy.ReleaseSessions()
+		c.proxy.ReleaseWaiters()
 		c.wantServed(pending, time.Second)
 	})
 }
@@ -562,7 +562,7 @@ func TestHeldStreamGetsKeepalives(t *testing.T) {
 		}
 		req, _ := http.NewRequest(http.MethodPost, "http://gateway"+chatPath, strings.NewReader(streamAPIs["chat"].body(long(9, 20_000))))
 		req.Header = http.Header{"Authorization": {"usual"}, sessionHeader: {"stream"}}
-		time.AfterFunc(time.Minute+time.Second, c.proxy.ReleaseSessions)
+		time.AfterFunc(time.Minute+time.Second, c.proxy.ReleaseWaiters)
 		resp, err := c.http.Do(req)
 		c.must(err)
 		if got, want := read(c, resp), strings.Repeat("\n\n", 4)+answerWithoutUsage; got != want {

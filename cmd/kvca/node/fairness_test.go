@@ -38,6 +38,49 @@ func TestScriptYieldsBesideChatsAndIsNeverRejected(t *testing.T) {
 	})
 }
 
+// startFlood returns the node of a large script that yields to chats. Another node has no clients.
+func (f *operatedFleet) startFlood() (flooded, idle *configured) {
+	f.addEngines(engine.Profile70B, "e1")
+	f.writeKeys("chat", "script")
+	idle = f.start(oneEngine + withKeys)
+	flooded = f.start(oneEngine + withKeys)
+	f.nodes = f.nodes[1:]
+	f.keepSending(briskChats)
+	time.Sleep(5 * time.Second)
+	script := smallScript
+	script.clients = 150
+	f.keepSending(script)
+	time.Sleep(2 * time.Minute)
+	if f.waiting() < 100 {
+		f.Fatalf("only %d requests wait", f.waiting())
+	}
+	return flooded, idle
+}
+
+func TestEveryNodeReportsAFloodAndAShutdownReleasesIt(t *testing.T) {
+	longtest.SkipIfShort(t)
+	inOperatedFleet(t, func(f *operatedFleet) {
+		flooded, idle := f.startFlood()
+		f.expectWords(getAdmin(idle.Node, "/cluster/status").Body.String(), "throttles a heavy user")
+		flooded.proxy.ReleaseWaiters()
+		time.Sleep(2 * time.Second)
+		if waiting := f.waiting(); waiting > 0 {
+			t.Errorf("%d requests still wait", waiting)
+		}
+		f.expectNoFailure()
+	})
+}
+
+func TestAReloadToAutoDoesNotRejectTheBacklog(t *testing.T) {
+	longtest.SkipIfShort(t)
+	inOperatedFleet(t, func(f *operatedFleet) {
+		flooded, idle := f.startFlood()
+		f.edit(oneEngine+withKeys+"max_active: auto", flooded, idle)
+		time.Sleep(100 * time.Second)
+		f.expectNoFailure()
+	})
+}
+
 func TestPeerWithMaxActiveZeroKeepsTheQueueOff(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inOperatedFleet(t, func(f *operatedFleet) {

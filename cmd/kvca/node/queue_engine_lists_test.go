@@ -288,7 +288,7 @@ func TestStatusNamesNodesOutsideTheQueueUntilTheyAreBack(t *testing.T) {
 func TestDrainingSchedulerStillOrdersHeldTurns(t *testing.T) {
 	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
 		c := startUnevenCluster(t, v, queueLimits["session-wait"])
-		c.nodes[c.scheduler].proxy.ReleaseSessions()
+		c.nodes[c.scheduler].proxy.ReleaseWaiters()
 		defer c.startClients(t, 1, time.Second)(0)
 		time.Sleep(25 * time.Second)
 		if got := c.outsideQueue(t, c.other); got != "" {

@@ -272,8 +272,7 @@ const firstRequestGrace = 3 * time.Second
 // and leaves the cluster. The admin API stays up until the end.
 func (n *Node) drain(failed <-chan error) {
 	n.draining.Store(true)
-	// The turns that --session-wait holds back are served at once, and no further one is held.
-	n.proxy.ReleaseSessions()
+	n.proxy.ReleaseWaiters()
 	s := n.current.Load()
 	n.log.Info("draining", "delay", s.DrainDelay, "timeout", s.DrainTimeout, "in_flight", n.proxy.InFlight())
 	if s.DrainDelay > 0 {

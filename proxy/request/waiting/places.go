@@ -28,8 +28,9 @@ const placePoolPrefix = "\nsessions\n"
 // IsPlacePool reports whether a peer's name of a pool belongs to Config.SessionQueue.
 func IsPlacePool(name string) bool { return strings.HasPrefix(name, placePoolPrefix) }
 
-// ReleaseSessions ends session admission on this node: all queued requests go on, and no further request is queued.
-func (s *Service) ReleaseSessions() {
+// ReleaseWaiters ends session admission, and the queue of Settings.IsFair, on this node. Their
+// requests go on, and no further request waits in them.
+func (s *Service) ReleaseWaiters() {
 	s.released.Store(true)
 	s.Wake()
 }

@@ -65,8 +65,8 @@ type Service struct {
 	given         Settings
 	isQueueNeeded bool
 
-	released atomic.Bool // see ReleaseSessions
-	// backlogSince is when MaxActive last changed while requests were waiting inside engines, or nil.
+	released atomic.Bool // see ReleaseWaiters
+	// backlogSince is when MaxActive last changed while requests were waiting inside engines or under IsFair, or nil.
 	backlogSince atomic.Pointer[time.Time]
 	heldTurns    *heldTurns
 	timeouts     *timeoutTable
@@ -107,7 +107,7 @@ func New(cfg Config) *Service {
 func (s *Service) Apply(settings Settings) {
 	s.applying.Lock()
 	defer s.applying.Unlock()
-	if settings.MaxActive != s.given.MaxActive && slices.ContainsFunc(s.cfg.Fleet.Status(), mayHaveBacklog) {
+	if settings.MaxActive != s.given.MaxActive && (s.IsFair() && s.isQueueNeeded || slices.ContainsFunc(s.cfg.Fleet.Status(), mayHaveBacklog)) {
 		s.backlogSince.Store(new(time.Now()))
 	}
 	if q := s.cfg.SessionQueue; q != nil {

@@ -255,8 +255,12 @@ func (w *waiter) takeRoom(ctx context.Context) (RoomUse, error) {
 	return RoomUse{}, ErrLeave
 }
 
-// needsOrder reports whether the request has to wait by its priority.
-func (w *waiter) needsOrder() bool { return !w.isPastDeadline && w.ordersRequests(w.model) }
+// needsOrder reports whether the request has to wait by its priority. Under Settings.IsFair, a
+// shutdown is every request's deadline.
+func (w *waiter) needsOrder() bool {
+	isDue := w.isPastDeadline || w.IsFair() && w.released.Load()
+	return !isDue && w.ordersRequests(w.model)
+}
 
 // startsAtDeadline reports whether the queue only delays the request, and never rejects it.
 func (w *waiter) startsAtDeadline() bool { return w.isOrdered && w.IsFair() }

@@ -171,7 +171,7 @@ func (s *Sources) backendRooms() (rows []backendRoom) {
 // RoomCollector returns the gauges that say why requests wait. It calls sources at each scrape.
 func RoomCollector(sources func() *Sources) prometheus.Collector {
 	table := collect.Rows(func() []backendRoom { return sources().backendRooms() }, func(b backendRoom) []string { return []string{b.ID} }, "backend")
-	table.GaugeVec("kvca_backend_full", "Under --max-active auto: 1 for the resource that keeps requests of the lowest priority out of the backend, else 0; take the maximum over the nodes.", "resource",
+	table.GaugeVec("kvca_backend_full", "While the queue is on: 1 for the resource that keeps requests of the lowest priority out of the backend, else 0; take the maximum over the nodes.", "resource",
 		func(b backendRoom, emit collect.Emit) {
 			if b.Room == nil {
 				return
@@ -180,7 +180,7 @@ func RoomCollector(sources func() *Sources) prometheus.Collector {
 				emit(resource, collect.Bool(b.Room.Full && b.Room.Limit == resource))
 			}
 		})
-	table.Gauge("kvca_backend_queued_requests", "Under --max-active: requests that wait in this node for a model of the backend. Each counts for all backends of its model, except prefill engines.",
+	table.Gauge("kvca_backend_queued_requests", "Requests that wait in this node for a model of the backend. Each counts for all backends of its model, except prefill engines.",
 		func(b backendRoom) float64 { return collect.If(b.Role != "prefill", float64(b.queued)) })
 	return table
 }

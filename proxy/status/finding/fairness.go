@@ -12,10 +12,11 @@ import (
 func yieldingUsers(f *Fleet) (found []Finding) {
 	for _, c := range f.Contests {
 		found = append(found, Finding{
-			Kind:    UserYields,
-			Problem: fmt.Sprintf("KVCA throttles %s on the engines of %s, to protect the streams of %s.", listUsers(c.Yielding), c.Group, cmp.Or(listUsers(c.Protected), "lighter users")),
-			Cost:    "The throttled requests take longer, but none is rejected.",
-			Advice:  "Nothing, if that is a script or a batch job. If it is a front end for many people, have it identify its users, or give its tenant a higher priority class.",
+			Kind: UserYields,
+			Problem: fmt.Sprintf("KVCA throttles %s on the engines of %s, to protect the streams of %s.",
+				cmp.Or(listUsers(c.Yielding), "a heavy user"), c.Group, cmp.Or(listUsers(c.Protected), "lighter users")),
+			Cost:   "The throttled requests take longer, so a client with a short timeout may give up. KVCA rejects none.",
+			Advice: "Nothing, if that is a script or a batch job. If it is a front end for many people, have it identify its users, or give its tenant a higher priority class.",
 		})
 	}
 	slices.SortFunc(found, func(a, b Finding) int { return cmp.Compare(a.Problem, b.Problem) })

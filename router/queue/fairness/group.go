@@ -180,15 +180,12 @@ func shorten(users []queuemsg.UserLoad) []queuemsg.UserLoad {
 
 func (g *group) contest(now time.Time) (c Contest) {
 	const recentStreams = 0.1 // one stream about a minute ago
-	var hasYielding [waitlist.FlexClass + 1]bool
 	for id, u := range g.users {
-		if g.verdict.Yields(id) && u.finished > 0 {
+		switch v := g.verdict; {
+		case u.finished == 0: // it has no name yet
+		case v.Yields(id):
 			c.Yielding = append(c.Yielding, u.name)
-			hasYielding[u.Class] = true
-		}
-	}
-	for id, u := range g.users {
-		if hasYielding[u.Class] && !g.verdict.Yields(id) && u.finished > 0 && u.report(now).Streams >= recentStreams {
+		case v.rankOf(id, u.Class) < v.last && u.report(now).Streams >= recentStreams:
 			c.Protected = append(c.Protected, u.name)
 		}
 	}

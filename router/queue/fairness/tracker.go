@@ -193,7 +193,7 @@ func (t *Tracker) HandleReport(node string, m *queuemsg.Message, now time.Time) 
 // Contest names the users of a contested group that have sent requests through this node.
 type Contest struct {
 	Group string
-	// Yielding has the heavy users who yield, and Protected has the light users of their classes
+	// Yielding has the heavy users who yield, and Protected has the users above them
 	// who stream. A user is missing until a request has ended.
 	Yielding, Protected []Name
 }
@@ -203,7 +203,8 @@ func (t *Tracker) Contests(now time.Time) (contests []Contest) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for name, g := range t.groups {
-		if c := g.contest(now); len(c.Yielding) > 0 {
+		if g.verdict.hasYielding() {
+			c := g.contest(now)
 			c.Group = name
 			contests = append(contests, c)
 		}

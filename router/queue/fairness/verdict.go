@@ -2,6 +2,7 @@ package fairness
 
 import (
 	"maps"
+	"slices"
 
 	"kvca/router/queue/room"
 	"kvca/router/queue/waitlist"
@@ -36,6 +37,11 @@ type Verdict struct {
 
 // Yields reports whether a user ranks below the other users of the same class.
 func (v *Verdict) Yields(id uint64) bool { return v.IsContested && v.heavy[id] }
+
+// hasYielding reports whether any user of the cluster yields.
+func (v *Verdict) hasYielding() bool {
+	return slices.ContainsFunc(slices.Collect(maps.Keys(v.heavy)), v.Yields)
+}
 
 // PriorityOf returns the priority of a user's requests in a contested group.
 func (v *Verdict) PriorityOf(id uint64, class int) room.Priority {

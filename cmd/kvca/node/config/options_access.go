@@ -120,9 +120,9 @@ func (s *Settings) queueOptions() []*Option {
 			anyCase().maxActive(&s.Proxy).defaultNote("queue only while some users slow down more important or much lighter ones, and reject no request").reloadable(),
 		newOption("time-per-token", "target for a stream's time per output token, such as 80ms, which is met by throttling lower priorities and heavy users, unless --max-active is a number; a tenant's time_per_token overrides it").
 			duration(&s.Proxy.TimePerToken, tenant.MinTimePerToken, tenant.MaxTimePerToken).defaultNote("twice the time per token without lower priorities, at least 25ms").reloadable(),
-		newOption("queue-size", "maximum number of requests in this node's queue; a full queue rejects requests with 429").
+		newOption("queue-size", "maximum number of requests in this node's queue under --max-active; a full queue rejects requests with 429").
 			count(&s.Access.Queue.MaxWaiting, 1, 16384).withDefault("4096").reloadable(),
-		newOption("queue-bytes", "memory limit for the bodies of queued requests").
+		newOption("queue-bytes", "memory limit for the bodies of queued requests under --max-active").
 			size(&s.Access.Queue.MaxBytes, 1<<20, 1<<40).withDefault("256MiB").reloadable(),
 		newOption("queue-wait", "how long a request may wait in the queue, unless its tenant has a queue_wait; under --max-active it is then rejected with 429, and otherwise sent to an engine; auto: 5m, or 30s under --max-active except for lower priorities, flex, embeddings and reranking").
 			queueWait(&s.Access.Queue).withDefault("auto").reloadable(),
