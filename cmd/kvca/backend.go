@@ -29,8 +29,8 @@ func backendCommand() *cli.Command {
 		Name:  "backend",
 		Usage: "list, add, remove and drain backends while the gateway runs",
 		Description: examples("kvca backend list", "kvca backend drain gpu-1 --wait") + "\n\n" +
-			"Changes apply to all nodes, and are lost when the last node stops. To restart an engine:\n" +
-			"kvca backend drain ID --wait, restart it, kvca backend undrain ID --wait.",
+			"Changes apply to all nodes. Drains are saved, but additions and removals are lost when the last node stops.\n" +
+			"To restart an engine: kvca backend drain ID --wait, restart it, kvca backend undrain ID --wait.",
 		Subcommands: []*cli.Command{
 			{
 				Name: "list", Usage: "list the backends with their health, addresses and models", Flags: adminFlags(),

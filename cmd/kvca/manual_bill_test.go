@@ -47,18 +47,20 @@ func TestMonthlyBillHasTheUsageThatClientsSaw(t *testing.T) {
 	want.chatTwice(t, filepath.Join(logs, "gw-1.log"))
 	want.chatTwice(t, filepath.Join(logs, "gw-2.log"))
 
-	_, section, _ := strings.Cut(readPage(t, repository+"docs/keys-and-usage.md"), "### Write a monthly bill")
+	_, section, _ := strings.Cut(readPage(t, repository+"docs/billing.md"), "## Write a monthly bill")
 	section, _, _ = strings.Cut(section, "\n#")
 	command := regexp.MustCompile(`--since \S+ --until \S+`).ReplaceAllString(codeBlocks(section, "sh"), "--since 2001-02 --until 2001-03")
 	// The requests move into that month. One log is rotated, and a copy of the other belongs to the next month. One line is cut,
 	// and one log is collected twice.
 	printed := runScript(t, `kvca() { bin/kvca "$@"; }
 		inMonth() { sed -E "s/\"time\":\"[0-9]{4}-[0-9]{2}-[0-9]{2}/\"time\":\"$1-03/" '`+logs+`'/$2; }
+		mkdir logs && cd logs
 		inMonth 2001-02 gw-1.log >gw-1.log
 		echo '{"time":"2001-02-03T04:05:06.000Z","prompt_tok' >>gw-1.log
 		inMonth 2001-03 gw-1.log >>gw-1.log
 		inMonth 2001-02 gw-2.log | gzip >gw-2.log.1.gz
 		inMonth 2001-02 gw-2.log | tail -n 1 >gw-2.log
+		cd ..
 	`+command)
 
 	cost := (2*want.Uncached + 0.2*want.Cached + 8*want.Output) / 1e6

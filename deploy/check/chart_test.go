@@ -439,8 +439,8 @@ func TestPodsMayBeListedOnlyForTheirRoles(t *testing.T) {
 
 // Without keys, whoever reaches the client port goes around the gateway that checks them.
 func TestManualsPickerValuesCloseTheClientPort(t *testing.T) {
-	page := string(read(t, "../../docs/kubernetes.md"))
-	_, text, _ := strings.Cut(page, "### In place of another picker\n")
+	page := string(read(t, "../../docs/endpoint-picker.md"))
+	_, text, _ := strings.Cut(page, "## In place of another picker\n")
 	_, text, _ = strings.Cut(text, "```yaml\n")
 	text, _, _ = strings.Cut(text, "```")
 	for _, rule := range All[*networking.NetworkPolicy](charted(t, values(t, text)))[0].Spec.Ingress {

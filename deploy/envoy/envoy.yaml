@@ -1,4 +1,4 @@
-# Envoy with KVCA as its endpoint picker: see docs/kubernetes.md#behind-envoy-or-istio.
+# Envoy with KVCA as its endpoint picker: see docs/endpoint-picker.md.
 static_resources:
   listeners:
     - name: clients

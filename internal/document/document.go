@@ -2,7 +2,7 @@
 //
 // Values stay text, so 1.10 does not become 1.1; callers convert them with this package's
 // functions. Anchors, aliases, tags and second documents are refused, so that a file means what it
-// shows.
+// shows. A file may be in UTF-8, or in UTF-16 with a byte order mark, as PowerShell writes it.
 package document
 
 import (

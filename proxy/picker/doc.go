@@ -11,6 +11,9 @@
 // load and the prompt. A backend that is passed over again and again is avoided. Fallback addresses are the next best
 // backends with the same API key and base path.
 //
+// With fallback addresses, the data plane may be retrying elsewhere while no response has begun. So
+// --header-timeout does not apply, and --lost-after ends only requests whose response has begun.
+//
 // # Data and ownership
 //
 // A stream has three goroutines. One receives messages and checks their order, one runs the request

@@ -3,6 +3,10 @@
 // One goroutine reads the files in chunks of whole lines, and a worker for each core decodes them. Files may overlap in any way, so no
 // line is added to a sum at once. Each billed line goes into a spool, as a fingerprint of its request and its counts. At the end, the spool
 // gives back one line for each fingerprint. It keeps large logs in a temporary file, so memory depends mostly on the number of rows.
+//
+// A line may have a prefix, such as the one from kubectl logs, and fields that a log collector has
+// added. Gaps are found by the numbers that each node gives its requests. Lines without a node's
+// name and number are billed, but can reveal only a day without any line.
 package usage
 
 import (

@@ -22,5 +22,13 @@
 // Keep-alives are lines without data for a client that waits for a stream. The first one sends the status 200 and a stream's
 // headers, so a later refusal can only be an error event. keepalive.stop and keepalive.pause report whether that has happened.
 //
+// # Engines that ignore cache salts
+//
+// If tenants share such an engine, a response reports no more cached tokens than the tenant's own
+// earlier prompts account for. Where that lowers the count, the fields that would reveal the real
+// one are zeroed, such as cost and prompt_ms. llama.cpp also gets cache_prompt: false for a prompt
+// whose beginning the tenant has never sent there, and ignores that field at /v1/messages. LMCache
+// inside vLLM gets a tag for each salt, unless the request is disaggregated.
+//
 // Package setup explains the terms that all stages share.
 package relay
