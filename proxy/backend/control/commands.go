@@ -8,6 +8,25 @@
 //
 // A StateTracker remembers which adapters and weights commands have set, and finds the engines that lack them. One that lacks the weights
 // gets no requests. The tracker repeats no command.
+//
+// # Keeping caches
+//
+// Flushing, pausing, sleeping, freeing memory and updating weights clear an engine's cache, unless
+// the command has one of these options:
+//
+//	/pause, vLLM's weight updates                  ?clear_cache=false
+//	/sleep                                         ?level=0
+//	/update_weights_from_*, /plugin_weight_update  "flush_cache": false
+//	/release_memory_occupation                     tags without kv_cache
+//
+// With ?reset_external=false, a flush or an update keeps the contents of a KV connector or a
+// storage backend. The response's field workers_flushed counts the engines that cleared their
+// cache. It omits the resets that the gateway adds after vLLM's weight updates.
+//
+// # Bounds
+//
+// A command waits up to 30 minutes for the engines. The tracker has up to 1,024 adapters with names
+// of up to 200 bytes, and the weight updates of 64 models on 8,192 engines.
 package control
 
 import (

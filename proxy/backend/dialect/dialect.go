@@ -10,6 +10,27 @@
 // model has linear attention or sliding windows, so cache_layout.go works that out from the sizes in its metrics.
 //
 // docs/dev/development.md says how to add an engine.
+//
+// # Checkpoints
+//
+// A model with linear attention or sliding windows can resume a prompt only at a checkpoint, where
+// the engine has saved the state of those layers. vLLM 0.36 and SGLang 1.0.1 save one where a
+// prompt diverges from an earlier one. So an engine computes a shared system prompt twice, and hits
+// begin with the third chat.
+//
+// vLLM also saves a checkpoint at the end of a prompt and, with linear attention, at the end of a
+// response. SGLang with linear attention saves one at the end of a response, and at the end of the
+// prompt only if the response is short. A follow-up request can use the response's checkpoint only
+// if it repeats the response exactly, including its reasoning.
+//
+// # Limits
+//
+//   - SGLang shows its checkpoints only with --enable-metrics. Its --metrics-server-port is found
+//     only if the backend's URL has SGLang's own --port.
+//   - On SGLang 1.0.1, requests with different images share no cached prefix.
+//   - At TGI's /generate, routing ignores adapter_id and truncate, which can change what is cached.
+//   - mlx-lm and TabbyAPI don't say which model is loaded. Among equally busy servers, a node
+//     prefers the one that got its last request for the model.
 package dialect
 
 import (

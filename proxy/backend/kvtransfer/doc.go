@@ -14,4 +14,13 @@
 // here ends in a request that is not split.
 //
 // Edits change top-level members and the members of sampling_params only, and keep all other bytes.
+//
+// # Limits
+//
+// Only chats, completions, responses, messages, vLLM's /inference/v1/generate and SGLang's
+// /generate can be split. VLLMObstacle and SGLangObstacle name the fields that prevent it.
+//
+// With Mooncake, several engines can't share one bootstrap server through vLLM's
+// bootstrap_server_address. If a client disconnects between the two legs, the prefill engine keeps
+// the blocks until VLLM_MOONCAKE_ABORT_REQUEST_TIMEOUT, which is 480 s by default.
 package kvtransfer

@@ -18,4 +18,13 @@
 // client's own rank is not checked against its prediction.
 //
 // Status, List and Predictions serve the admin API. The package starts no goroutine.
+//
+// # Limits
+//
+//   - Requests to /v1/responses and /v1/messages are indexed only if the engine can tokenize them,
+//     as vLLM does with its /render endpoints. Requests with previous_response_id, and requests to
+//     /v1/responses/compact, are never indexed.
+//   - SGLang's events don't report the checkpoints of hybrid models, so a hit may be shorter than
+//     predicted. With vLLM's --prefix-match-unit, the prediction may be up to one block too short.
+//   - Don't set --block-hashes for an engine that runs with --speculative-config.
 package kvlookup

@@ -16,4 +16,15 @@
 // variables; the self-test against the engine catches those differences.
 //
 // A Model has no state but the caches of its tokenizer and templates; any number of goroutines may use it.
+//
+// # Model families
+//
+//   - Qwen3 to 3.8 and Llama 3.1 to 3.3 work. Qwen3.5 to 3.8 were tested with Qwen3's vocabulary.
+//   - GLM-4.7 to 5.3, MiniMax M2 and M3, Hy3, Nemotron 3 and 3.5, MiMo V2.5, and Step 3.5 and 3.7
+//     Flash probably work.
+//   - Mistral Medium 3.5 works if its chat template gives the same tokens as Mistral's own code.
+//   - Chats don't work with DeepSeek V3.2 to V4.1, gpt-oss and Kimi K3, whose prompts are built in
+//     code.
+//   - Kimi K2.5 to K2.7 have no tokenizer.json, and the tokenizer of Gemma 3 and 4 is not
+//     supported.
 package localtokens

@@ -31,4 +31,18 @@
 // inside vLLM gets a tag for each salt, unless the request is disaggregated.
 //
 // Package setup explains the terms that all stages share.
+//
+// # Invalid responses
+//
+// A response with the status 200 may still be invalid, such as an HTML page or truncated JSON. To
+// be able to retry it, the gateway buffers up to 1 MiB of a non-streaming response, or 16 KiB of
+// embeddings or scores. If a longer response turns out to be invalid, the gateway closes the
+// client's connection. The endpoint picker can't retry, and always closes it. The bodies of audio,
+// images, transcripts and paths opened with --path are not validated.
+//
+// Some hosted providers send white space while they work on a non-streaming request. That is
+// buffered for the first --stream-keepalive interval, and then sent with the status 200.
+//
+// A stopping vLLM truncates its responses without an error. That can't be detected at
+// /v1/responses, or in a non-streaming tool call before vLLM 0.36.
 package relay

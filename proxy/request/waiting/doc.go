@@ -54,4 +54,20 @@
 //
 // Otherwise a waiter does nothing. The queue has one timer for all waiters. That timer enforces their deadlines, and
 // notices capacity that was freed by peers, by requests that bypass the gateway, or by the passing of time.
+//
+// # Limits of session admission
+//
+// With --session-wait auto, a request is queued only if it can get keep-alives. That excludes
+// non-streaming requests, Ollama's own API, the endpoint picker, and all requests while
+// --stream-keepalive is 0 or above a minute. A prompt that may exceed the context is not queued
+// either, so that its rejection still has the status 400.
+//
+// A node queues up to 16,384 requests for a place, and their bodies may take 25 % of --body-budget.
+// Beyond either limit, new requests skip session admission. With auto, the node also releases all
+// queued requests once all bodies, queued or not, take half of --body-budget. A shutdown or a
+// reload to --session-wait 0 releases them too.
+//
+// For a concurrent limit of N, each node can queue N requests for a place without counting them
+// toward the limit. A request that gets its place counts again, and keeps waiting if the limit is
+// reached.
 package waiting

@@ -51,4 +51,18 @@
 //
 // With disaggregated prefill, one engine computes a request's prompt and another one generates the response. The code
 // calls such a request split. Its grant lists engines of both roles, which must have the same Engine.Transfer.
+//
+// # Limits
+//
+//   - A request may lose its cache hit by going to another engine that has capacity. That slows
+//     down some fleets with a single tenant.
+//   - If KV memory and prefill capacity are both scarce, the shares alternate between dividing one
+//     and the other. A tenant with long prompts then gets less memory than its weight implies.
+//   - On a sliding-window model, a prompt that needs over 15 % of an engine's memory for its
+//     prefill may wait inside the engine. That wait counts toward its tenant's share.
+//   - A request with more inputs than an engine has slots occupies that whole engine.
+//   - If flex requests come from a tenant of the same class as a chat, the chat may wait for a
+//     running prefill.
+//   - Behind the endpoint picker, a tenant's share counts the expected length of a response, even
+//     if the stream runs much longer.
 package admission

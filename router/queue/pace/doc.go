@@ -41,4 +41,15 @@
 //   - If an event has many tokens, their number is estimated from its text. With speculative decoding, the batch is
 //     throttled too much until the usage of a few responses has corrected that estimate.
 //   - A stream that consists of one buffered tool call gives no time per token.
+//   - Only streams with a single choice are protected.
+//   - Priority classes between the highest and the lowest can slow down each other's tokens.
+//   - The goal applies to the mean over many tokens. Tokens can take about twice as long while a
+//     batch starts, or after an engine fails.
+//   - If the engine can't achieve the goal, the batch keeps about 10 % of each engine that has
+//     streams.
+//   - A batch stays throttled for up to three minutes between the messages of a long conversation,
+//     so that it does not evict that conversation.
+//   - On an engine without metrics, one late first token can throttle a batch for up to a minute.
+//   - If data-parallel ranks behind one URL run their steps together, each prefill of a batch
+//     stalls all of them.
 package pace
