@@ -22,6 +22,38 @@ import (
 	"kvca/proxy/status/clusterstatus"
 )
 
+const statusHelp = `Asks one node's admin API for the last minute of the whole cluster. Each engine's health, cache and limits are as that
+node sees them. Each finding says what is wrong, what that costs and what to do. Among the causes of failed requests,
+client_left means that the client disconnected, and a cause such as engine_400 means that the engine returned the error.
+A wider terminal shows more columns. If you pipe the output, set the width with COLUMNS.
+
+Tenants and models: FAILED counts 5xx errors and broken streams, and 429 counts rejections by a rate limit or the queue.
+TOKENS are prompt and output tokens together. CACHED is the share of prompt tokens that came from a cache. TTFT is a
+stream's time to first token, including the time in KVCA's queue. TPOT is the mean time per output token, without flex
+requests. SHARE is a tenant's share of the engine resources in use. DUE is the share that its priority class, weight and
+reserved capacity entitle it to, or less if it sends fewer requests. Requests that wait for session admission count in
+neither SHARE nor DUE.
+
+Backends: LIMITED BY is the resource that the engine runs out of first, and (full) means that requests of the lowest
+priority are being queued. ACTIVE counts the running requests of all nodes. BACKLOG is the engine's own queue, and KV is
+its KV cache usage. ERRORS counts failed attempts other than 429, even if a retry succeeded. TTFT and TPOT are means,
+without the time in KVCA's queue. A dash means that no stream has finished, or that the engine does not report the value.
+
+With --details: RUNNING is the engine's own count of running requests. RESPONSES counts complete responses, and END TO END
+is their mean latency. RESERVED and IN USE are a tenant's reserved capacity and its usage. MEMORY is the KV memory that is
+in use or allocated. IN USE and MEMORY can exceed 100 % while prompts wait inside an engine. PREFILL is the seconds of
+prefill work that an engine has left, and SLOTS is the number of requests that it can run at once. GENERATION counts a
+backend's restarts and flushes, and NOVEL counts the prompt blocks that it still has to compute.
+
+Nodes, with --details: RTT is the round-trip time to a node, and LAG is how long the last update of the block map took to
+reach it. DIVERGED counts the block map entries that were fetched from that node at the last comparison. OWNED is the
+number of backends whose load a node counts. LOAD is the number of its requests on the backends that this node owns. A
+rejected reservation does not fail its request: the node chooses a backend again.
+
+A fleet of over 20 backends is summed up by model, to fit the screen. There CACHED covers the last ten minutes,
+and ALLOWS is the hit rate that an unlimited cache would have had. Embeddings, reranking and requests for prompt logprobs
+don't count toward any hit rate.`
+
 func statusCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "status",
@@ -31,11 +63,7 @@ func statusCommand() *cli.Command {
 			"kvca status --admin gw-1:8081 --watch",
 			"kvca status --fail-on fault",
 		) + "\n\n" +
-			"Asks one node's admin API for the last minute of the whole cluster. CACHED is the share of prompt tokens that\n" +
-			"came from a cache, and SHARE a tenant's share of the engine resources in use. TTFT is the time to the first token, and TPOT\n" +
-			"the time per output token. Each finding says what is wrong, what that costs and what to do.\n\n" +
-			"A fleet of over 20 backends is summed up by model, to fit the screen. There CACHED covers the last ten minutes,\n" +
-			"and ALLOWS is the hit rate that an unlimited cache would have had.",
+			statusHelp,
 		Flags: append(adminFlags(),
 			&cli.BoolFlag{Name: "watch", Usage: "refresh every second", DisableDefaultText: true},
 			&cli.StringFlag{Name: "fail-on", Usage: "exit with 1 if the summary has this `LEVEL` or a worse one: fault or warning"},

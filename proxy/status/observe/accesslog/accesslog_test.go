@@ -132,7 +132,7 @@ func TestTextLine(t *testing.T) {
 }
 
 func TestDocumentationNamesEachField(t *testing.T) {
-	doc, err := os.ReadFile("../../../../docs/monitoring.md")
+	doc, err := os.ReadFile("../../../../docs/access-log.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -142,7 +142,7 @@ func TestDocumentationNamesEachField(t *testing.T) {
 	}
 	for name := range fields {
 		if !strings.Contains(string(doc), "`"+name+"`") {
-			t.Errorf("docs/monitoring.md does not name %s", name)
+			t.Errorf("docs/access-log.md does not name %s", name)
 		}
 	}
 }

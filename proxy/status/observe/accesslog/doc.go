@@ -1,5 +1,5 @@
 // Package accesslog writes one line per finished request, as JSON or as key=value pairs.
-// docs/monitoring.md lists the fields. Prompts, answers, keys, headers and query strings never
+// docs/access-log.md lists the fields. Prompts, answers, keys, headers and query strings never
 // reach this package.
 //
 // Of requests that are refused on their headers alone, such as for an invalid key, ten a second count as errors and the
