@@ -19,6 +19,22 @@ import (
 	"kvca/internal/printable"
 )
 
+const benchLoadHelp = `Workloads: agents sends about 14 requests for each agent, with prompts of 16,000 tokens. chats sends about six requests for
+each chat, with prompts of 3,000 tokens. documents asks single questions about documents of 10,000 tokens. In
+too-many-agents, the agents' prompts total 1.8 times the size of the caches. In chats-and-batch, chats run beside a batch
+job, and the verdict refers to the chats. The load is scaled down to fit the engines and the duration. If an engine does not
+report its cache size, set its cache_tokens in a --config file.
+
+A run has up to ten rounds, and --duration must be long enough for three. too-many-agents and chats-and-batch run until the
+verdict is clear, which usually takes an hour at most. After a completed run, the exit status is 0 for any verdict.
+
+With --trace, the benchmark replays the file's peak period at its recorded times, with random words. To replay people's
+chats, give it a --duration of an hour or more. With --sessions N, it runs N conversations at a time, and shortens their
+pauses. Use that if you test fewer engines than served the traffic.
+
+From a --config file, the benchmark uses the settings for backends, discovery, routing, the queue, prompt matching and the
+KV index. It joins no cluster, writes no access log, and needs no tenant's API key.`
+
 func benchCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "bench",
@@ -29,7 +45,8 @@ func benchCommand() *cli.Command {
 			"kvca bench --simulate 4 --duration 2m") + "\n\n" +
 			"Checks the engines, and then sends them load alternately through two sides: a KVCA node in this process, and your\n" +
 			"balancer. It reports whether the latency is lower with KVCA, and by how much. The load fills the engines' caches, so\n" +
-			"take them out of production first. Ctrl-C stops the load and prints the result so far. See docs/benchmark.md.",
+			"take them out of production first. Ctrl-C stops the load and prints the result so far. See docs/benchmark.md.\n\n" +
+			benchLoadHelp,
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringSliceFlag{Name: "backend", Usage: "an engine, as `[ID=]URL`; repeat it for each"},
 			&cli.StringFlag{Name: "against", Usage: "`URL` of your balancer in front of the same engines", DefaultText: "a least-request balancer in this process"},

@@ -31,6 +31,8 @@ func planCommand() *cli.Command {
 			"Replays the busiest hour of a traffic file on simulated engines, and searches for the smallest fleet that serves it\n" +
 			"at about its recorded rate and within the targets. It also tries CPU offloading, KV events, smaller prefill chunks and\n" +
 			"--session-wait. Needs no engine and no GPU.\n\n" +
+			"In the result, \"limited by\" shows the targets that one engine fewer would miss. \"over 64\" means that the search\n" +
+			"stopped at 64 engines. \"none; on 24\" means that no fleet meets the targets, and that more than 24 engines gain little.\n\n" +
 			traceFormatsHelp + "\n" + profilesHelp + "\n\n" + rivalsHelp,
 		Flags: append([]cli.Flag{
 			&cli.DurationFlag{Name: "ttft-p90", Usage: "target: 90 % of first tokens come within this `DURATION`", Value: defaultTTFTGoal},

@@ -1,6 +1,6 @@
 // Package recording writes the traces of `kvca record`, and reads all that `kvca plan` and `kvca simulate`
 // take: those traces, Mooncake's, CSV files, access logs, logs of request bodies and agent sessions.
-// docs/plan-capacity.md describes them.
+// docs/traffic-files.md describes them.
 //
 // # The trace format
 //
