@@ -1,6 +1,8 @@
 package main
 
 import (
+	"io"
+	"slices"
 	"strings"
 	"testing"
 
@@ -21,6 +23,15 @@ func TestManualHasEveryCommandAndSetting(t *testing.T) {
 	for _, command := range []string{"kvca serve", "kvca backend drain ID", "kvca config check [FILE]"} {
 		if !strings.Contains(plain, ".B "+command+"\n") {
 			t.Errorf("%s is missing", command)
+		}
+	}
+	for name, c := range leafCommands("kvca", newApp(nil, io.Discard, io.Discard).Commands) {
+		_, item, _ := strings.Cut(plain, ".B "+strings.TrimSpace(name+" "+c.ArgsUsage)+"\n")
+		item, _, _ = strings.Cut(item, ".TP\n.B kvca ")
+		for _, f := range slices.DeleteFunc(c.VisibleFlags(), config.IsOption) {
+			if !strings.Contains(item, ".B --"+f.Names()[0]) {
+				t.Errorf("%s lacks --%s", name, f.Names()[0])
+			}
 		}
 	}
 	for line := range strings.Lines(out) {

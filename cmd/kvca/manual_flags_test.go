@@ -27,8 +27,13 @@ const otherProgramsFlags = `
 
 func TestManualNamesFlagsThatExist(t *testing.T) {
 	const flag = `--[a-z][a-z0-9_-]+`
-	reference := readPage(t, repository+"docs/flags.md") + readPage(t, repository+"docs/commands.md")
-	known := regexp.MustCompile(flag).FindAllString(reference+otherProgramsFlags, -1)
+	reference := readPage(t, repository+"docs/flags.md") + otherProgramsFlags
+	for _, c := range leafCommands("kvca", newApp(nil, io.Discard, io.Discard).Commands) {
+		for _, f := range c.VisibleFlags() {
+			reference += "\n" + f.String()
+		}
+	}
+	known := append(regexp.MustCompile(flag).FindAllString(reference, -1), "--help")
 	quotedFlag := regexp.MustCompile("`" + flag)
 	for _, page := range append(manualPages(t), repository+"README.md") {
 		for _, quoted := range quotedFlag.FindAllString(readPage(t, page), -1) {

@@ -160,18 +160,23 @@ func anchors(page string) (list []string) {
 
 func manualPages(t *testing.T) []string {
 	t.Helper()
-	pages, _ := filepath.Glob(repository + "docs/*.md")
-	developerPages, _ := filepath.Glob(repository + "docs/dev/*.md")
-	if len(pages) == 0 || len(developerPages) == 0 {
-		t.Fatal("found no pages")
+	var pages []string
+	err := filepath.WalkDir(repository+"docs", func(file string, _ fs.DirEntry, err error) error {
+		if filepath.Ext(file) == ".md" {
+			pages = append(pages, file)
+		}
+		return err
+	})
+	if err != nil || len(pages) == 0 {
+		t.Fatalf("found %d pages: %v", len(pages), err)
 	}
-	return append(pages, developerPages...)
+	return pages
 }
 
 // experimentPages describe experiments beside their code, and their results.
 var experimentPages = []string{
 	repository + "bench/lab/results/README.md", repository + "bench/lab/study/README.md", repository + "bench/lab/versus/README.md",
-	repository + "bench/README.md", repository + "cmd/kvca/test/admissiontest/README.md",
+	repository + "bench/README.md", repository + "bench/coverage.md", repository + "cmd/kvca/test/admissiontest/README.md",
 	repository + "bench/sim/benchmark/README.md", repository + "bench/sim/plan/README.md",
 }
 
@@ -232,6 +237,26 @@ func TestManualIndexLinksEveryPage(t *testing.T) {
 		if name := strings.TrimPrefix(page, repository+"docs/"); name != "README.md" && !strings.Contains(index, "("+name+")") {
 			t.Errorf("docs/README.md does not link to %s", name)
 		}
+	}
+}
+
+// To get below a bound, leave out subjects. Don't compress sentences.
+func TestManualIsShort(t *testing.T) {
+	const maxTotalWords, maxMedianWords = 55_000, 1_000
+	var counts []int
+	total := 0
+	for _, page := range append(manualPages(t), repository+"README.md") {
+		words := len(strings.Fields(readPage(t, page)))
+		counts = append(counts, words)
+		total += words
+	}
+	if total > maxTotalWords {
+		t.Errorf("README.md and docs have %d words: want at most %d", total, maxTotalWords)
+	}
+	slices.Sort(counts)
+	median := float64(counts[(len(counts)-1)/2]+counts[len(counts)/2]) / 2
+	if median > maxMedianWords {
+		t.Errorf("the median page has %v words: want at most %d", median, maxMedianWords)
 	}
 }
 

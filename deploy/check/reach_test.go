@@ -27,7 +27,7 @@ import (
 // Documentation of what others get at a node's ports. Its tables are made here, one for
 // each title.
 const (
-	exposurePage = "../../docs/dev/test-coverage.md"
+	exposurePage = "../../bench/coverage.md"
 	fromOther    = "| another host gets | clients (`--listen`) | admin API | cluster ports |\n|---|---|---|---|\n"
 	fromSame     = "| a program of the same host gets | clients (`--listen`) | admin API | cluster ports |\n|---|---|---|---|\n"
 )

@@ -42,7 +42,8 @@ func describeKeyFaults(k backendstats.KeyFaults) (found []Finding) {
 	for _, c := range []struct{ names, problem, advice string }{
 		{k.StillValid, "the keys file lacks keys that still work", "Run kvca key revoke FINGERPRINT for each key that must not work. " + exportAdvice},
 		{k.StillRevoked, "the keys file lists keys that don't work", "Delete their lines, or run kvca key restore FINGERPRINT for a key that should work."},
-		{k.OtherTenants, "the keys file has different settings from the cluster for some tenants", exportAdvice + " Then edit what should change."},
+		{k.OtherTenants, "the keys file has different settings from the cluster for some tenants", exportAdvice + " Then edit what should change. " +
+			"If this node should have its own tenants, restart it with --learn-settings=false."},
 	} {
 		if c.names != "" {
 			found = append(found, Finding{

@@ -54,7 +54,7 @@ func lostOutputs(f *Fleet) []Finding {
 		lostOutput(f, "Lines of the access log", func(n backendstats.NodeFaults) logbuffer.Loss { return n.AccessLog }, Finding{
 			Kind:   LostAccessLog,
 			Cost:   "Those requests were served, but they are missing from bills and audits that use that log.",
-			Advice: "Free some space on its disk, or restart the program that reads it.",
+			Advice: "Free some space on its disk, restart the program that reads it, or lower --access-log-ratio.",
 		}),
 		lostOutput(f, "Lines of the log", func(n backendstats.NodeFaults) logbuffer.Loss { return n.Log }, Finding{
 			Kind:   LostLog,
@@ -64,7 +64,7 @@ func lostOutputs(f *Fleet) []Finding {
 		lostOutput(f, "Spans", func(n backendstats.NodeFaults) logbuffer.Loss { return n.Traces }, Finding{
 			Kind:   LostTraces,
 			Cost:   "Requests are served, but their traces are missing or incomplete.",
-			Advice: "Check that the collector runs, keeps up, and takes OTLP over HTTP at the configured address, usually on port 4318.",
+			Advice: "Check that the collector runs, keeps up, and takes OTLP over HTTP at the configured address, usually on port 4318. If it is overloaded, lower --trace-ratio.",
 		}),
 	)
 }

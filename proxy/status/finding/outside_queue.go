@@ -16,7 +16,7 @@ func nodesOutsideQueue(f *Fleet) []Finding {
 		}
 		scheduler := printable(cause.Scheduler)
 		why := "can't order all waiting requests"
-		advice := fmt.Sprintf("Give %s the same limits and engines as its peers, and run the same release on all nodes.", scheduler)
+		advice := fmt.Sprintf("Give %s the same limits, --session-wait and engines as its peers, and run the same release on all nodes.", scheduler)
 		if cause.IsSilent {
 			why = "does not respond"
 			advice = fmt.Sprintf("Check the CPU of %s and the network to it, or restart it.", scheduler)

@@ -1,7 +1,6 @@
 package finding
 
 import (
-	"cmp"
 	"flag"
 	"fmt"
 	"os"
@@ -81,19 +80,19 @@ func TestEachKindHasAnAlert(t *testing.T) {
 	expectSameKinds(t, "the list of exceptions of "+commonAlert, strings.Split(exceptions, "|"), uncommon)
 }
 
-// The kinds, their order and their alerts come from the table of rules. The meanings and remedies are written in the page, and -update keeps them.
+// The kinds, their order and their alerts come from the table of rules. The meanings are written in the page, and -update keeps them.
 func TestManualExplainsEachKind(t *testing.T) {
-	const header = "| finding | alert | meaning | what to do |\n|---|---|---|---|\n"
+	const header = "| finding | Prometheus alert | meaning |\n|---|---|---|\n"
 	text := readText(t, findingsFile)
 	current, _, _ := strings.Cut(text, header)
 	current += header
 	for _, r := range rules {
 		for _, k := range r.kinds {
-			explanation := strings.Join(captures("(?m)^\\| `"+k.name+"` \\| \\w+ \\| (\\S.* \\| \\S.*) \\|$", text), "")
+			explanation := strings.Join(captures("(?m)^\\| `"+k.name+"` \\| \\w+ \\| (\\S.*) \\|$", text), "")
 			if explanation == "" {
 				t.Errorf("%s does not explain %s: run make docs and fill in its row", findingsFile, k.name)
 			}
-			current += fmt.Sprintf("| `%s` | %s | %s |\n", k.name, k.alert, cmp.Or(explanation, " | "))
+			current += fmt.Sprintf("| `%s` | %s | %s |\n", k.name, k.alert, explanation)
 		}
 	}
 	expectCurrent(t, findingsFile, current)
