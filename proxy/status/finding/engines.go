@@ -83,7 +83,7 @@ func lostAdapters(f *Fleet) (found []Finding) {
 			Kind: LostAdapter, Backend: loss.Backend,
 			Problem: fmt.Sprintf("%s is missing LoRA adapters that control requests have loaded for %s, for example after a restart: %s.", loss.Backend, loss.Model, listSome(loss.Adapters)),
 			Cost:    "Their requests go to fewer engines, and get 404 once no engine has them.",
-			Advice:  "Send each load again, or unload the adapter through the gateway if it is no longer needed. " +
+			Advice: "Send each load again, or unload the adapter through the gateway if it is no longer needed. " +
 				"To keep it across restarts, add it to vLLM's --lora-modules or SGLang's --lora-paths.",
 		})
 	}

@@ -43,7 +43,7 @@ func unjoinedNode(node string, m *Membership) []Finding {
 		Kind:    NotJoined,
 		Problem: fmt.Sprintf("%s has never reached a node of its --join. The last error, at %s: %s.", node, m.JoinFailure.Address, m.JoinFailure.Error),
 		Cost:    "It runs standalone, with its own rate limits, queue and block map, and does not get its cluster's drains and API keys.",
-		Advice:  "Start the other nodes, check that the address has their gossip port, and let TCP and UDP through to it. " +
+		Advice: "Start the other nodes, check that the address has their gossip port, and let TCP and UDP through to it. " +
 			"On Kubernetes, the network policy must also allow DNS. The node keeps trying.",
 	}}
 }

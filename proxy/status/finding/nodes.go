@@ -143,7 +143,7 @@ func unknownModels(f *Fleet) []Finding {
 		Kind:    UnknownModel,
 		Problem: fmt.Sprintf("Settings refer to models that no backend serves: %s.", listSome(f.Settings.UnknownModels)),
 		Cost:    "Such an alias gets 404, such a fallback is missing in an outage, and such a limit or rule has no effect.",
-		Advice:  "Correct each name to one that kvca backend list shows, remove it, or add an engine for that model. " +
+		Advice: "Correct each name to one that kvca backend list shows, remove it, or add an engine for that model. " +
 			"For a retired model, use an alias instead of a fallback. For adapters that are not loaded yet, list a prefix such as acme-*.",
 	}}
 }
