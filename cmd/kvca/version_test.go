@@ -3,7 +3,6 @@ package main
 import (
 	"os/exec"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 )
@@ -18,23 +17,19 @@ func TestVersionBeginsWithTheChangelogsLatestRelease(t *testing.T) {
 	}
 }
 
-// The commits of 0.13.0 and older were named before they had their numbers, and can't be changed.
-const lastMisnumberedRelease = "0.13.0"
-
 func TestEachReleasesCommitReportsItsOwnNumber(t *testing.T) {
 	releases := releaseHeading.FindAllStringSubmatch(readPage(t, repository+"CHANGELOG.md"), -1)
-	last := slices.IndexFunc(releases, func(r []string) bool { return r[1] == lastMisnumberedRelease })
-	if exec.Command("git", "cat-file", "-e", releases[last][2]).Run() != nil {
+	if exec.Command("git", "cat-file", "-e", releases[len(releases)-1][2]).Run() != nil {
 		t.Skip("the test needs git and the repository's history")
 	}
-	for i, r := range releases[:last+1] {
+	for i, r := range releases {
 		number, commit := r[1], r[2]
 		if i == 0 && commit == "" {
 			continue // this is the release's own commit, which can't contain its hash
 		}
 		source, err := exec.Command("git", "show", commit+":cmd/kvca/version.go").Output()
 		hasNumber := commit != "" && strings.Contains(string(source), `const latestRelease = "`+number+`"`)
-		if err != nil || hasNumber != (i < last) {
+		if err != nil || !hasNumber {
 			t.Errorf("the changelog names the commit %q as %s: want the commit that set latestRelease to that number, as docs/dev/contributing.md says (git: %v)", commit, number, err)
 		}
 	}
