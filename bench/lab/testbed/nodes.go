@@ -152,6 +152,7 @@ func (n *Node) args() []string {
 	}
 	if n.inNamespace() {
 		args = append(args, "--admin-token-file", n.tokenFile(), "--insecure-cluster") // only the namespaces reach these ports
+		args = append(args, "--state-dir", filepath.Join(c.Dir, n.Place.Name+".state"))
 	}
 	return append(append(args, c.Flags...), n.Flags...)
 }

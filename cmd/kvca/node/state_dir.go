@@ -27,19 +27,25 @@ func (n *Node) openStateDir() (err error) {
 
 // openDefaultStateDir tells apart the nodes that one host runs from the same files. A node that
 // finds the directory in use, perhaps by its own draining predecessor, goes on with a copy for its
-// client port. It returns to that copy in later runs.
+// client port, or else for its whole address. It returns to that copy in later runs.
 func (n *Node) openDefaultStateDir(path string) (*statedir.Dir, error) {
-	_, port, _ := net.SplitHostPort(n.listeners.byFlag("listen").Addr().String())
-	own := path + "-" + port
-	if _, err := os.Stat(own); err != nil {
-		if dir, err := statedir.Open(path, n.identifyCluster); !errors.Is(err, statedir.ErrInUse) {
-			return dir, err
-		}
-		if err := statedir.Copy(path, own); err != nil {
-			return nil, fmt.Errorf("copy %s, which another node uses: %w", path, err)
+	host, port, _ := net.SplitHostPort(n.listeners.byFlag("listen").Addr().String())
+	paths := []string{path, path + "-" + port, path + "-" + port + "-" + host}
+	for i := len(paths) - 1; i > 0; i-- {
+		if _, err := os.Stat(paths[i]); err == nil {
+			paths = paths[i:]
+			break
 		}
 	}
-	return statedir.Open(own, n.identifyCluster)
+	for ; ; paths = paths[1:] {
+		dir, err := statedir.Open(paths[0], n.identifyCluster)
+		if !errors.Is(err, statedir.ErrInUse) || len(paths) == 1 {
+			return dir, err
+		}
+		if err := statedir.Copy(paths[0], paths[1]); err != nil {
+			return nil, fmt.Errorf("copy %s, which another node uses: %w", paths[0], err)
+		}
+	}
 }
 
 func (n *Node) identifyCluster() statedir.Cluster {
