@@ -230,6 +230,6 @@ type UserLoad struct {
 	// the user, or are doing. Both are in prompt tokens, divided by the weight.
 	Requests   int
 	Load, Work int64
-	// Streams is about the number of streams in the last 30 s.
+	// Streams is about the number of streams in the last 30 s, not counting the time with open requests.
 	Streams float64
 }

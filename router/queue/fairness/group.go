@@ -90,10 +90,12 @@ func (g *group) age(now time.Time) {
 	g.judgedAt = now
 	for id, u := range g.users {
 		u.finished *= kept
-		u.streams *= kept
 		if u.requests > 0 {
 			u.seenAt = now
-		} else if now.Sub(u.seenAt) > userMemory {
+			continue
+		}
+		u.streams *= kept // only in pauses, or the slower a chat got, the less it would count
+		if now.Sub(u.seenAt) > userMemory {
 			delete(g.users, id)
 		}
 	}

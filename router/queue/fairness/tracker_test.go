@@ -184,6 +184,27 @@ func TestMonitorIsProtectedOnceAndAPersonAlways(t *testing.T) {
 	}
 }
 
+func TestAChatThatTheScriptSlowsDownStillCounts(t *testing.T) {
+	for _, count := range []int{1, 3} {
+		n := newNodes(count)
+		for range count {
+			n.chat(bob, 60, 10*time.Millisecond) // so that bob is no newcomer
+		}
+		n.pass(200)
+		n.start(ann, longPrompt, 48)
+		contested := 0
+		for range 6 {
+			r := n.start(bob, chat, 1)[0]
+			contested = n.pass(15)
+			r.Close()
+			n.pass(1)
+		}
+		if contested < 15 {
+			t.Errorf("on %d nodes, the script yields for %d s of the sixth slow response", count, contested)
+		}
+	}
+}
+
 func TestFinishedJobIsNoLightUser(t *testing.T) {
 	n := newNodes(1)
 	n.start(ann, longPrompt, 200)

@@ -16,6 +16,8 @@ const (
 	decayTime = 30 * time.Second
 	// userMemory is how long after the last request a user still counts.
 	userMemory = 5 * time.Minute
+	// maxStreams bounds the count of a user who never pauses.
+	maxStreams = 30
 	// newcomerTime is how long a new user's first stream counts as enoughStreams. A script fills the
 	// engines' queues within seconds, which is too soon to tell a person from a monitor.
 	newcomerTime = 10 * time.Second
@@ -88,7 +90,7 @@ func (u *user) addStream(isHeavy bool) {
 		u.presentUntil = time.Time{}
 		return
 	}
-	u.streams++
+	u.streams = min(u.streams+1, maxStreams)
 }
 
 func (u *user) addOutcome(o *Outcome, responses int64, now time.Time) {
