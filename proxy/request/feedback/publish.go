@@ -42,7 +42,8 @@ func (s *Service) Publish(r *intake.Record, span observe.Span) {
 	s.env.Metrics.CountUsage(public)
 	s.env.Accounts.Count(accounting.Request{Record: public, Computes: r.Work != query.WorkNone, IsFlex: r.IsFlex})
 	s.countForBackend(r)
-	s.env.Waiting.Ended(public, r.NamedTimeout, &r.Counted)
+	s.env.Waiting.Ended(public, r.NamedTimeout)
+	s.env.Waiting.LearnOutcome(public, r.LikelyCachedTokens(), &r.Counted)
 	if span != nil {
 		span.End(public)
 	}

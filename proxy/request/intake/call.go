@@ -260,12 +260,17 @@ type Record struct {
 	Counted fairness.Request
 }
 
-// usedTokens is the usage for the tenant's limits. Where an engine does not say what was cached, the router's match stands in.
-func (r *Record) usedTokens() tenant.Tokens {
-	used := tenant.Tokens{Total: r.Tokens(), Cached: r.CachedTokens}
-	if d := r.Decision; used.Cached < 0 && d != nil && d.ChainBlocks > 0 {
-		used.Cached = observe.MatchedTokens(r.PromptTokens, int64(d.MatchedBlocks), int64(d.ChainBlocks))
+// LikelyCachedTokens is the engine's count of cached tokens, or else the router's match, or -1.
+func (r *Record) LikelyCachedTokens() int64 {
+	if d := r.Decision; r.CachedTokens < 0 && d != nil && d.ChainBlocks > 0 {
+		return observe.MatchedTokens(r.PromptTokens, int64(d.MatchedBlocks), int64(d.ChainBlocks))
 	}
+	return r.CachedTokens
+}
+
+// usedTokens is the usage for the tenant's limits.
+func (r *Record) usedTokens() tenant.Tokens {
+	used := tenant.Tokens{Total: r.Tokens(), Cached: r.LikelyCachedTokens()}
 	if r.OwnPrefix != nil { // the tenant can read its remaining limit
 		used.Cached = min(used.Cached, r.OwnPrefix.Tokens(r.PromptTokens))
 	}

@@ -127,14 +127,16 @@ func (s *Service) openRequest(q *query.Request, who fairness.Identity) fairness.
 	return s.cfg.Queue.Fairness.Open(s.cfg.Fleet.SlotSharing(q.Model).Group, who, size, time.Now())
 }
 
-// learnOutcome passes the record of an ended request on to its user's figures.
-func (s *Service) learnOutcome(r *observe.Record, counted *fairness.Request) {
+// LearnOutcome passes the record of an ended request on to its user's figures. counted is the
+// request's last RoomUse.Counted.
+func (s *Service) LearnOutcome(r *observe.Record, cachedTokens int64, counted *fairness.Request) {
 	if *counted == (fairness.Request{}) {
 		return
 	}
 	o := fairness.Outcome{
-		ComputedTokens: max(r.PromptTokens-max(r.CachedTokens, 0), 0), OutputTokens: max(r.OutputTokens, 0),
-		Name: fairness.Name{Tenant: r.Tenant, Key: r.Key},
+		ComputedTokens: max(r.PromptTokens-max(cachedTokens, 0), 0), CachedTokens: max(cachedTokens, 0),
+		OutputTokens: max(r.OutputTokens, 0),
+		Name:         fairness.Name{Tenant: r.Tenant, Key: r.Key},
 	}
 	if len(r.User) <= maxUserName {
 		o.Name.User = r.User

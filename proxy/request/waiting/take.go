@@ -87,7 +87,7 @@ type RoomUse struct {
 	lease *queue.Lease // nil on a node without tenants
 	// isSized says that the lease counts room.Units.
 	isSized bool
-	// Counted is the request's part of its user's load. Pass it to Service.Ended.
+	// Counted is the request's part of its user's load. Pass it to Service.LearnOutcome.
 	Counted fairness.Request
 }
 
@@ -529,9 +529,8 @@ func (s *Service) timePerToken(tenant string) time.Duration {
 	return s.settings.Load().TimePerToken
 }
 
-// Ended learns from the record of an ended request, its NamedTimeout and its last RoomUse.Counted. It does not retain r.
-func (s *Service) Ended(r *observe.Record, named time.Duration, counted *fairness.Request) {
-	s.learnOutcome(r, counted)
+// Ended learns the clients' timeouts from the record of an ended request and its NamedTimeout. It does not retain r.
+func (s *Service) Ended(r *observe.Record, named time.Duration) {
 	if (r.Queued > 0 && s.LimitsRoom() || r.Held >= place.MinTimeoutWait) && s.timeouts.add(r, named, time.Now()) {
 		s.Wake()
 	}

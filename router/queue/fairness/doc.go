@@ -24,7 +24,7 @@
 // # Heavy users
 //
 // A user is an API key, a person whom a proxy has named, or an end user of a key. Work is counted
-// in prompt tokens, and divided by the tenant's weight. A user's load is the expected work of the
+// in uncached prompt tokens, and divided by the tenant's weight. A user's load is the expected work of the
 // open requests, including those that wait.
 //
 // An engine treats all requests alike, so only a user with many open requests can crowd others out.

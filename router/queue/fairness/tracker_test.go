@@ -205,6 +205,19 @@ func TestAChatThatTheScriptSlowsDownStillCounts(t *testing.T) {
 	}
 }
 
+func TestCallsWithACachedPromptAreNoHeavyLoad(t *testing.T) {
+	n := newNodes(1)
+	call := Size{PromptTokens: 8000, Responses: 1, MaxOutputTokens: 1}
+	first := n.start(ann, call, 1)[0]
+	first.Close()
+	first.Learn(&Outcome{ComputedTokens: 20, CachedTokens: 7980, OutputTokens: 1}, n.now)
+	n.start(ann, call, 20)
+	n.start(bob, longStream, 4)
+	if contested := n.pass(10); contested > 0 {
+		t.Errorf("the engines are contested for %d s", contested)
+	}
+}
+
 func TestFinishedJobIsNoLightUser(t *testing.T) {
 	n := newNodes(1)
 	n.start(ann, longPrompt, 200)

@@ -47,8 +47,8 @@ type Size struct {
 
 // Outcome describes a request that has ended.
 type Outcome struct {
-	// ComputedTokens is the uncached part of the prompt. OutputTokens covers all choices.
-	ComputedTokens, OutputTokens int64
+	// ComputedTokens and CachedTokens are the parts of the prompt. OutputTokens covers all choices.
+	ComputedTokens, CachedTokens, OutputTokens int64
 	// FirstToken is the time from sending the request to the engine to its first token, and Writing
 	// is the time from there to the last token. Both are 0 unless the response was a whole stream.
 	FirstToken, Writing time.Duration
@@ -72,6 +72,7 @@ type user struct {
 	// finished is the work of the ended requests, and streams is the number of streams. Both decay.
 	finished, streams float64
 	outputTokens      float64 // a moving average, or 0
+	computedShare     float64 // the uncached fraction of the prompts, likewise
 	// presentUntil is the time until which the user counts as enoughStreams.
 	presentUntil time.Time
 	seenAt       time.Time
@@ -79,7 +80,8 @@ type user struct {
 
 func (u *user) expectedWork(s *Size) int64 {
 	output := int64(cmp.Or(u.outputTokens, usualOutputTokens))
-	return s.PromptTokens + outputCost*s.Responses*min(output, cmp.Or(s.MaxOutputTokens, output))
+	prompt := int64(float64(s.PromptTokens) * cmp.Or(u.computedShare, 1))
+	return prompt + outputCost*s.Responses*min(output, cmp.Or(s.MaxOutputTokens, output))
 }
 
 // addStream counts a stream as it arrives. A heavy user's streams don't count, or a streaming batch
@@ -96,6 +98,9 @@ func (u *user) addStream(isHeavy bool) {
 func (u *user) addOutcome(o *Outcome, responses int64, now time.Time) {
 	u.name = o.Name
 	u.finished += float64(o.ComputedTokens + outputCost*o.OutputTokens)
+	if prompt := o.ComputedTokens + o.CachedTokens; prompt > 0 {
+		u.computedShare = average(u.computedShare, float64(max(o.ComputedTokens, 1))/float64(prompt))
+	}
 	if o.OutputTokens > 0 && responses > 0 {
 		u.outputTokens = average(u.outputTokens, float64(o.OutputTokens)/float64(responses))
 	}
