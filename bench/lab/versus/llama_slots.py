@@ -92,7 +92,7 @@ def main() -> int:
     parser.add_argument("--tools", type=Path, required=True, help="of install.sh")
     parser.add_argument("--kvca", type=executable, default="bin/kvca")
     args = parser.parse_args()
-    require_own_network(parser, "versus-llama")
+    require_own_network(parser, "llama")
     results = []
     for flags, wanted in SERVERS.items():
         for nodes in (1, 3):

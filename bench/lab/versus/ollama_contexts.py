@@ -203,7 +203,7 @@ def main() -> int:
     parser.add_argument("--tools", type=Path, required=True, help="of install.sh")
     parser.add_argument("--kvca", type=executable, default="bin/kvca")
     args = parser.parse_args()
-    require_own_network(parser, "versus-ollama")
+    require_own_network(parser, "ollama")
     results = []
     with testbed(args.tools, args.kvca) as engines:
         short, twin, long = (start_server(engines, n) for n in (SHORT, SHORT, LONG))

@@ -142,15 +142,15 @@ LEADS = {
 class Table:
     """Rows whose engines have the same timing."""
 
-    target: str  # of make
+    name: str  # for make versus RUN=NAME
     model: str
     profile: str  # as timing_named takes it
     rows: dict[str, Row]
 
 
 TABLES = {
-    "full": Table("versus-readme", "Llama 2 70B on four H100 in 2023", "", ROWS),
-    "leads": Table("versus-leads", "DeepSeek V3 on eight H200", "deepseek-v3", LEADS),
+    "full": Table("readme", "Llama 2 70B on four H100 in 2023", "", ROWS),
+    "leads": Table("leads", "DeepSeek V3 on eight H200", "deepseek-v3", LEADS),
 }
 
 
@@ -216,7 +216,7 @@ class ReadmeResults:
             for row in self.layout.rows.values()
         }
         rows = {title: cells for title, cells in rows.items() if any(cells)}
-        yield f"`make {self.layout.target}`, with the timing of {self.layout.model}."
+        yield f"`make versus RUN={self.layout.name}`, with the timing of {self.layout.model}."
         yield "Cells have the mean seconds of a whole answer, as the range of the seeds. A batch's tokens a second are in brackets."
         yield f'"Over" means that some chats had not ended with the run. {NOT_RUN}'
         yield f"KVCA is compared with the quickest other router. {RATIO_NOTE}\n"

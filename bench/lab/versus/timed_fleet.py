@@ -119,10 +119,10 @@ class TimedFleet:
         return start_kvca(bed, name, flags, ports)[0]
 
 
-def require_own_network(parser: argparse.ArgumentParser, target: str) -> None:
+def require_own_network(parser: argparse.ArgumentParser, name: str) -> None:
     """Exit unless there is only loopback, since the engines' event sockets listen on all interfaces."""
     if [name for _, name in socket.if_nameindex()] != ["lo"]:
-        parser.error(f"want a network with only loopback: run make {target}")
+        parser.error(f"want a network with only loopback: run make versus RUN={name}")
 
 
 def start_timed_fleet(

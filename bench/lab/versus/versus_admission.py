@@ -255,7 +255,7 @@ def parse_arguments() -> argparse.Namespace:
     args = parser.parse_args()
     if args.seconds is not None and args.seconds < LEAST_SECONDS:
         parser.error(f"--seconds is {args.seconds}: want at least {LEAST_SECONDS}")
-    require_own_network(parser, "versus-admission")
+    require_own_network(parser, "admission")
     return args
 
 

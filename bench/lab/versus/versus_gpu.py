@@ -201,7 +201,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--keep-going", action="store_true", help="run rows on unequal shares too")
     args = parser.parse_args()
     args.logs = args.out.with_suffix(".logs")
-    require_own_network(parser, "versus-gpu")
+    require_own_network(parser, "gpu")
     return args
 
 

@@ -141,7 +141,7 @@ def main() -> None:
     add("--recordings", type=Path, default="bin/versus-plan", help="their folder")
     add("--seed", type=int, default=1, help="of the chats")
     args = parser.parse_args()
-    require_own_network(parser, "versus-plan")
+    require_own_network(parser, "plan")
     print(describe_machine(), flush=True)
     layout = f"--additional-config={json.dumps({'layout': 'linear'})}"
     with testbed(args.tools, args.kvca, MODEL) as bed:

@@ -92,7 +92,7 @@ def parse_arguments() -> argparse.Namespace:
     table = TABLES[args.table]
     if not set(args.rows) <= set(table.rows):
         parser.error(f"--rows is {args.rows}: want some of {list(table.rows)}")
-    require_own_network(parser, table.target)
+    require_own_network(parser, table.name)
     return args
 
 

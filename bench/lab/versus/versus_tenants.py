@@ -207,7 +207,7 @@ def parse_arguments() -> argparse.Namespace:
         help="the batches ask for whole answers",
     )
     args = parser.parse_args()
-    require_own_network(parser, "versus-tenants")
+    require_own_network(parser, "tenants")
     return args
 
 

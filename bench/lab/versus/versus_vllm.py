@@ -110,7 +110,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--routers", nargs="+", choices=ROUTERS, default=ROUTERS)
     add("--seeds", nargs="*", type=int, default=[0, 1], help="default: 0 1")
     args = parser.parse_args()
-    require_own_network(parser, "versus-vllm")
+    require_own_network(parser, "vllm")
     return args
 
 
