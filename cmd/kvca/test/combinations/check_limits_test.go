@@ -59,8 +59,20 @@ func (w *world) wasNearLimit(r *request) bool {
 	if w.nodes > 1 && w.nodeChanged(r.span) {
 		return t.Limits != limits{} || t.PerModel != nil || t.PerUser != limits{}
 	}
-	if w.wasNearOwnLimit(r) {
-		return true
+	return w.wasAtConcurrencyLimit(r) || w.wasNearRate(r, t.Limits.Requests, func(*request) float64 { return 1 }) ||
+		w.wasNearRate(r, t.Limits.Tokens, func(other *request) float64 {
+			if other.to+spreadTime > r.from { // its estimate may still be booked
+				return float64(max(other.estimate()+longestExpectedAnswer, other.cost()))
+			}
+			return float64(other.cost())
+		})
+}
+
+// wasAtConcurrencyLimit reports whether the tenant's other requests can explain a wait or a refusal.
+func (w *world) wasAtConcurrencyLimit(r *request) bool {
+	t := r.tenant
+	if t == nil {
+		return false
 	}
 	concurrent := 0
 	for _, other := range w.beside(r) {
@@ -68,18 +80,8 @@ func (w *world) wasNearLimit(r *request) bool {
 			concurrent++
 		}
 	}
-	for _, l := range []limits{t.Limits, t.PerModel[mainModel], t.PerModel[spareModel]} {
-		if l.Concurrent > 0 && concurrent >= l.Concurrent {
-			return true
-		}
-	}
-	return w.wasNearRate(r, t.Limits.Requests, func(*request) float64 { return 1 }) ||
-		w.wasNearRate(r, t.Limits.Tokens, func(other *request) float64 {
-			if other.to+spreadTime > r.from { // its estimate may still be booked
-				return float64(max(other.estimate()+longestExpectedAnswer, other.cost()))
-			}
-			return float64(other.cost())
-		})
+	isReached := func(l limits) bool { return l.Concurrent > 0 && concurrent >= l.Concurrent }
+	return w.wasNearOwnLimit(r) || isReached(t.Limits) || isReached(t.PerModel[mainModel]) || isReached(t.PerModel[spareModel])
 }
 
 // wasNearRate reports whether the tenant has used half of a rate over some time before the refusal.

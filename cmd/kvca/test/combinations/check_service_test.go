@@ -204,14 +204,14 @@ func (w *world) checkRetries(r *request) {
 	}
 }
 
-// checkIdleFleet looks at the last seconds of a request's first wait, which --session-wait has no part in.
+// checkIdleFleet looks at the last seconds of a request's first wait, in which --session-wait and the tenant's limits have no part.
 func (w *world) checkIdleFleet(r *request) {
 	end := r.to
 	if len(r.visits) > 0 {
 		end = r.visits[0].from
 	}
 	isQueued := len(r.lines) == 1 && r.lines[0].Queued >= (end-r.from-onItsWay).Seconds() && r.lines[0].Attempts <= len(r.visits)
-	if isQueued && end-r.from > maxIdleTime+onItsWay && w.longestHold(r) == 0 {
+	if isQueued && end-r.from > maxIdleTime+onItsWay && w.longestHold(r) == 0 && !w.wasAtConcurrencyLimit(r) {
 		w.expect(promiseIdleFleet, w.busyEngine(r, span{end - maxIdleTime, end}.widened(onItsWay, -onItsWay)) != nil, "%v", r)
 	}
 }
