@@ -32,7 +32,7 @@
 // Equal batch jobs are all heavy, so they have no light user to yield to.
 //
 // A heavy user yields only while getting far more work done than any light user. Below that share,
-// the queue serves all users in rotation.
+// the queue serves all users in rotation, until the heavy user's backlog is too small to matter.
 //
 // # In a cluster
 //

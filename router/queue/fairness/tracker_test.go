@@ -266,6 +266,21 @@ func TestContestLastsWhileRequestsWaitAndEndsInAFairShare(t *testing.T) {
 	n.expect(t, ann, uncontested)
 }
 
+// A queue that outlasted its cause would keep its user heavy, and so would never end.
+func TestContestEndsOnceTheBacklogCannotFloodTheEngines(t *testing.T) {
+	n := newNodes(1)
+	running := n.start(ann, longPrompt, 40)
+	n.chatEverySecond(3, time.Millisecond)
+	n.expect(t, ann, room.Last)
+	for _, r := range running {
+		r.Close()
+		r.Learn(&Outcome{ComputedTokens: 10, CachedTokens: 8000, OutputTokens: 1}, n.now)
+		n.open(ann, longPrompt)
+	}
+	n.chatEverySecond(30, time.Millisecond)
+	n.expect(t, ann, uncontested)
+}
+
 func TestReportsAreBoundedAndIdleUsersAreForgotten(t *testing.T) {
 	n := newNodes(1)
 	for i := range maxUsers + 10 {

@@ -95,9 +95,10 @@ func (c *classLoad) isHeavy(u *queuemsg.UserLoad) bool {
 	return u.Requests >= manyRequests && heavyRange*u.Load >= c.heaviest
 }
 
-// hasSlowedUsers reports whether light users stream beside heavy users who matter.
-func (c *classLoad) hasSlowedUsers() bool {
-	return c.lightStreams >= enoughStreams && float64(c.ofHeavy) > leastHeavyShare*float64(c.total)
+// mustYield reports whether a heavy user who gets this much work done slows down light users.
+func (c *classLoad) mustYield(work int64) bool {
+	heavyUsersMatter := float64(c.ofHeavy) > leastHeavyShare*float64(c.total)
+	return c.lightStreams >= enoughStreams && heavyUsersMatter && work > leastLead*c.lightWork
 }
 
 func sumClasses(users []queuemsg.UserLoad) (classes [waitlist.FlexClass + 1]classLoad) {
@@ -126,7 +127,7 @@ func sumClasses(users []queuemsg.UserLoad) (classes [waitlist.FlexClass + 1]clas
 }
 
 // judge ranks the users of a group. If the group wasContested, it stays so beside a heavy user who
-// is down to a fair share. That user's backlog would otherwise flood the engines again.
+// is down to a fair share, as long as that user's backlog is large enough to flood the engines again.
 func judge(users []queuemsg.UserLoad, isCongested, wasContested bool) *Verdict {
 	v := &Verdict{first: 2*waitlist.FlexClass + 1, heavy: make(map[uint64]bool)}
 	classes, needsRotation := sumClasses(users), false
@@ -134,12 +135,13 @@ func judge(users []queuemsg.UserLoad, isCongested, wasContested bool) *Verdict {
 		u := &users[i]
 		c := &classes[u.Class]
 		if c.isHeavy(u) {
-			v.heavy[u.ID] = c.hasSlowedUsers() && u.Work > leastLead*c.lightWork
+			v.heavy[u.ID] = c.mustYield(u.Work)
+			needsRotation = needsRotation || wasContested && c.mustYield(u.Work+u.Load)
 		}
 		rank := v.rankOf(u.ID, int(u.Class))
 		v.first = min(v.first, rank)
 		v.last = max(v.last, rank)
-		needsRotation = needsRotation || c.hasWeights || wasContested && c.hasSlowedUsers()
+		needsRotation = needsRotation || c.hasWeights
 	}
 	v.IsContested = isCongested && (v.first < v.last || needsRotation)
 	return v
