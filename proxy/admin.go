@@ -23,39 +23,42 @@ type AdminConfig struct {
 	Proxy  *Proxy
 	Map    *blockmap.Map
 	Ledger *ledger.Ledger
-	// Gatherer gives the metrics.
+	// Gatherer collects the metrics.
 	Gatherer prometheus.Gatherer
-	// Live is what the page shows of the last minutes; nil for no page.
+	// Live is the recent history that the dashboard shows. Nil disables the dashboard.
 	Live *dashboard.History
-	// Awaits says whether the node still looks for its first backends, or has yet to open its ports; nil for no.
+	// Awaits reports whether the node is still looking for its first backends, or has yet to open
+	// its ports. Nil means false.
 	Awaits func() bool
-	// Draining says whether the node is on its way out: it then reports not ready.
+	// Draining reports whether the node is shutting down, in which case it is not ready.
 	Draining func() bool
-	// Cluster is the cluster that the node is in; nil for a node that is alone.
+	// Cluster is the cluster that the node is in; nil for a standalone node.
 	Cluster Cluster
 	// KVIndex is the node's KV index; nil for none.
 	KVIndex *kvlookup.Client
-	// Client and Admin are where the node serves.
+	// Client and Admin are the addresses that the node listens on.
 	Client, Admin string
 	// Boot identifies this run of the process.
 	Boot string
-	// Discovery describes the node's discovery sources; nil for none.
+	// Discovery describes the node's service discovery; nil for none.
 	Discovery func() []state.SourceStatus
-	// LacksBackends says why the node can't serve what its peers serve, or returns ""; nil for never.
+	// LacksBackends says why the node can't serve what its peers serve, or returns "". It may be
+	// nil.
 	LacksBackends func() string
-	// AskUsage returns each peer's Proxy.UsageReport by its name, nil for one that gave none. It is nil for a node without peers.
+	// AskUsage returns each peer's Proxy.UsageReport by the peer's name, with nil for a peer that
+	// did not reply. It is nil for a node without peers.
 	AskUsage func(context.Context) map[string][]byte
 	// AskCache is AskUsage for Proxy.CacheReport.
 	AskCache func(context.Context) map[string][]byte
-	// LostNodes completes the lists of the nodes that a total lacks.
+	// LostNodes adds the lost nodes to the lists of nodes that are missing from a total.
 	LostNodes window.LostNodes
-	// Record answers the polls of `kvca record`; nil for no such route.
+	// Record serves the polls of `kvca record`. Nil disables the route.
 	Record http.HandlerFunc
-	// InForce answers GET /config; nil for no such route.
+	// InForce serves GET /config. Nil disables the route.
 	InForce http.HandlerFunc
-	// Keys answers GET /keys; nil for no such route.
+	// Keys serves GET /keys. Nil disables the route.
 	Keys admin.KeyHandlers
-	// OnDrain gets each drain and its end, if the node is alone; nil for none.
+	// OnDrain is called when a backend of a standalone node is drained or undrained. It may be nil.
 	OnDrain func(id string, on bool)
 }
 
@@ -92,17 +95,16 @@ func (c *AdminConfig) lacksBackends() string {
 // Cluster is what the admin API needs of the cluster that the node is in. Its
 // methods may be called from any goroutine.
 type Cluster interface {
-	// Ready says whether this node knows what its peers know, or has waited for it
-	// long enough.
+	// Ready reports whether this node has received its peers' state, or has waited long enough for
+	// it.
 	Ready() bool
-	// Drained tells the peers that the operator drained a backend here, or ended
-	// the drain.
+	// Drained notifies the peers that the operator drained a backend here, or ended the drain.
 	Drained(id string, on bool)
-	// Added has the peers add a backend that the operator added here, Removed has
-	// them remove one.
+	// Added makes the peers add a backend that the operator added here. Removed makes them remove
+	// one.
 	Added(c backend.Config) error
 	Removed(id string)
-	// Limits lists the limits that are in use, at most so many.
+	// Limits lists up to most of the limits that are in use.
 	Limits(most int) []quota.Status
 	// Status is the cluster as this node sees it.
 	Status() state.ClusterStatus
@@ -113,7 +115,7 @@ type singleNode struct {
 	self    state.Member
 	pool    *backend.Pool
 	limiter *tenant.Limiter          // nil for none
-	onDrain func(id string, on bool) // likewise
+	onDrain func(id string, on bool) // may be nil
 }
 
 func (a *singleNode) Ready() bool { return true }

@@ -7,7 +7,8 @@ import (
 	"kvca/proxy/status/accounting"
 )
 
-// access is what the caller of the admin API may see. The node has already rejected the routes that the caller may not use.
+// access is what the caller of the admin API may see. The node has already rejected the routes that
+// the caller may not use.
 type access uint8
 
 const (
@@ -35,7 +36,7 @@ func accessOf(r *http.Request) access {
 	return a
 }
 
-// hideUsers removes what a caller must not learn of the users. Their names may be personal data.
+// hideUsers removes the users' data that a caller may not see. Their names may be personal data.
 func hideUsers(usage *accounting.Overview, a access) {
 	for i := range usage.Users {
 		if user := &usage.Users[i].User; a != fullAccess && *user != "" {

@@ -20,13 +20,15 @@ import (
 type explanation struct {
 	plan.Decision
 	CachedTokens map[string]kvlookup.Predictions `json:"cached_tokens,omitempty"`
-	// Room is how many more requests the model's backends take before requests wait; nil without a queue.
+	// Room is how many more requests the model's backends take before requests wait; nil without a
+	// queue.
 	Room *int `json:"room,omitempty"`
 	// Note says why a real request may get another decision.
 	Note string `json:"note,omitempty"`
 }
 
-// explain is the door of a dry run: it answers what would be decided for a request's body.
+// explain is the entry point for a dry run. It responds with the routing decision that the
+// request's body would get.
 func (c *AdminConfig) explain(w http.ResponseWriter, r *http.Request) {
 	dry := new(request)
 	dry.open(&c.Proxy.stages, c.Proxy.config(), intake.Arrival{Request: r, ResponseHeader: w.Header(), Upload: http.NewResponseController(w), DryRun: true})
@@ -74,7 +76,8 @@ type tenantLister interface {
 	Tenants() []*tenant.Tenant
 }
 
-// explainedTenant returns the tenant of that name, or a stand-in, or nil. The note says why a real request may get another decision.
+// explainedTenant returns the tenant of that name, or a stand-in, or nil. The note says why a real
+// request may get another decision.
 func explainedTenant(c *intake.Call, name string) (t *tenant.Tenant, note string) {
 	var all []*tenant.Tenant
 	if lister, ok := c.Env.CurrentTenants().(tenantLister); ok {
@@ -87,7 +90,7 @@ func explainedTenant(c *intake.Call, name string) (t *tenant.Tenant, note string
 	switch {
 	case isSalted && accessOf(c.Client.Request) != fullAccess: // also without a name: the body may have a tenant's salt
 		stranger := *cmp.Or(t, &tenant.Tenant{Trusted: true})
-		stranger.Name = rand.Text() // which has no sessions or earlier turns
+		stranger.Name = rand.Text() // a new name has no sessions or earlier turns
 		stranger.CacheSalt = rand.Text()
 		return &stranger, "Matches and sessions are left out: tenants have cache salts, and this caller has only read access. Use the token of --admin-token-file, or without one the node's own host."
 	case t == nil && name != "":

@@ -10,8 +10,8 @@ import (
 	"kvca/proxy/request/setup"
 )
 
-// httpDoor is the door of the gateway's own listeners. The gateway carries the bytes, so only this door has retries, splits
-// and WebSockets.
+// httpDoor is the entry point for the gateway's own listeners. The gateway carries the bytes, so
+// only this entry point has retries, disaggregated prefill and WebSockets.
 type httpDoor struct {
 	request request
 	out     relay.Responder
@@ -49,12 +49,12 @@ func (d *httpDoor) send(ctx context.Context, t *relay.Try) error {
 
 func (d *httpDoor) deliver(t *relay.Try) error { return d.out.Deliver(t) }
 
-// CutSockets closes every WebSocket and refuses new ones. http.Server.Shutdown ignores WebSockets,
+// CutSockets closes every WebSocket and rejects new ones. http.Server.Shutdown ignores WebSockets,
 // so call this when the drain time is over, and then wait for their handlers.
 func (p *Proxy) CutSockets() { p.intake.Sockets.Cut() }
 
-// AnswersHealth reports whether a client's request for a path is a health check that the gateway answers
-// itself. One that is among Config.Paths goes to an engine.
+// AnswersHealth reports whether a client's request for a path is a health check that the gateway
+// answers itself. A path that is among Config.Paths goes to an engine.
 func (p *Proxy) AnswersHealth(path string) bool {
 	return setup.IsHealthPath(path) && p.config().Endpoints[path] == nil
 }

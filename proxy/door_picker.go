@@ -24,16 +24,17 @@ import (
 	"kvca/router/fleet"
 )
 
-// pickerDoor is the door of the endpoint picker: it names a request's backend to a data plane, and watches the answer pass. Only
-// the data plane retries, since it has the body.
+// pickerDoor is the entry point for the endpoint picker. It tells a data plane which backend to
+// use, and observes the response. Only the data plane retries, since it has the body.
 type pickerDoor struct {
 	request     request
 	plane       dataplane.Stream
 	servedPaths *servedPaths
-	// routePath is the client's path if it has a prefix that the data plane's route removes, and else "".
+	// routePath is the client's path if it has a prefix that the data plane's route removes, and
+	// else "".
 	routePath string
 
-	moved   bool // the data plane has sent the request to another backend than the reserved one
+	moved   bool // the data plane did not use the reserved backend
 	foreign bool // see foreignResponse
 	started bool // the client's status has been sent
 }
@@ -44,7 +45,7 @@ func (p *Proxy) Pick(r *http.Request, plane dataplane.Stream) {
 	d := &pickerDoor{plane: plane, servedPaths: p.servedPaths, routePath: p.config().CutRoutePrefix(r.URL)}
 	if p.AnswersHealth(r.URL.Path) {
 		if own, err := p.local.AskAdmin(r, make(http.Header)); err == nil {
-			_ = d.reply(own) // a checker that is gone needs no answer
+			_ = d.reply(own) // a checker that is gone needs no response
 			return
 		}
 	}
@@ -52,8 +53,8 @@ func (p *Proxy) Pick(r *http.Request, plane dataplane.Stream) {
 	d.request.serve(d.run, d.fail)
 }
 
-// NoteRefusedStream records a stream that the endpoint picker has refused, and logs each reason once a
-// minute at most. It is for package picker.
+// NoteRefusedStream records a stream that the endpoint picker has rejected, and logs each reason
+// once a minute at most. It is for package picker.
 func (p *Proxy) NoteRefusedStream(reason, from, message string) {
 	r, now := p.pickerRefusals, time.Now()
 	r.mu.Lock()
@@ -79,7 +80,7 @@ func (d *pickerDoor) reply(own *intake.Reply) error {
 	return d.plane.Reply(own.Status, own.Header, own.Body)
 }
 
-// prepare leaves the backends that the data plane can reach and accepts.
+// prepare limits the candidates to the backends that the data plane can reach and accepts.
 func (d *pickerDoor) prepare(p *prompt.Prompt) error {
 	p.Call.OutOfReach = func(facts *fleet.Backend) bool {
 		b := p.Call.Env.Pool.Of(facts)
@@ -97,12 +98,13 @@ func (d *pickerDoor) prepare(p *prompt.Prompt) error {
 var errPickerExposed = apierror.Unavailable("no_endpoint",
 	"The endpoint picker does not give this model's API key to callers that it can't verify. Its operator can set --picker-tls-client-ca, or --picker-open.")
 
-// wouldLeakKey reports whether naming a backend, which may be nil, would hand its API key to an unknown caller.
+// wouldLeakKey reports whether picking a backend, which may be nil, would hand its API key to an
+// unknown caller.
 func (d *pickerDoor) wouldLeakKey(b *backend.Backend) bool {
 	return d.request.call.Config.PickerExposed && b != nil && b.HasKey()
 }
 
-// send names the backend to the data plane, and waits for the response's headers.
+// send tells the data plane which backend to use, and waits for the response's headers.
 func (d *pickerDoor) send(ctx context.Context, t *relay.Try) error {
 	b := t.Call.Env.Pool.Of(t.Reservation.Ticket.Backend)
 	if b == nil {
@@ -112,13 +114,13 @@ func (d *pickerDoor) send(ctx context.Context, t *relay.Try) error {
 	if err != nil {
 		return err
 	}
-	if err := t.Prompt.RefusalOfInputs(b, 0); err != nil { // the response's status can't be changed later
+	if err := t.Prompt.RefusalOfInputs(b, 0); err != nil { // the status can't be changed later
 		return err
 	}
 	offered := d.request.model.booker.WithFallbacks(b)
 	to := dataplane.Destination{Body: out.Body.Data, HidesClient: b.IsProvider()}
 	to.Target, to.Header = b.Outgoing(t.Target(), out.Header)
-	if d.wouldLeakKey(b) { // a reload has brought the key since the decision
+	if d.wouldLeakKey(b) { // a reload has added the key since the decision
 		return errPickerExposed
 	}
 	if d.routePath != "" { // Envoy up to 1.38 cuts the prefix's length off any path, and may abort
@@ -131,7 +133,7 @@ func (d *pickerDoor) send(ctx context.Context, t *relay.Try) error {
 		return intake.ErrClientGone
 	}
 	t.Prompt.MeasureIfNearContext(b)
-	t.Call.Body.Checksum() // names the request if its engine crashes
+	t.Call.Body.Checksum() // identifies the request if its engine crashes
 	t.Call.Body.Release()
 	d.awaitResponse(t.WithWork(ctx), t, offered)
 	t.NoteEnd()
@@ -148,7 +150,7 @@ func (d *pickerDoor) deliver(t *relay.Try) error {
 	return relay.ClientError(t.Prompt, t.Outcome.Err)
 }
 
-// fail answers an error that the gateway itself makes, unless the response has begun.
+// fail sends an error of the gateway's own, unless the response has begun.
 func (d *pickerDoor) fail(err error) {
 	c := &d.request.call
 	fault := c.Client.FaultFor(err)
@@ -161,13 +163,14 @@ func (d *pickerDoor) fail(err error) {
 	_ = d.reply(&w.Reply) // a client that is gone loses nothing
 }
 
-// passAnswer hands the response back chunk by chunk, and learns from it.
+// passAnswer returns the response to the data plane chunk by chunk, and learns from it.
 func (d *pickerDoor) passAnswer(t *relay.Try) error {
 	o := &t.Outcome
 	if upstream.IsIncompleteError(o.Response) {
 		return relay.IncompleteRefusal(o.Response)
 	}
-	if o.Cause == dialect.NoSuchRank && t.Reservation.NamedRank() { // the client is not to blame, and its next try is served
+	// The client is not at fault, and its next try will be served.
+	if o.Cause == dialect.NoSuchRank && t.Reservation.NamedRank() {
 		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "The backend has lost the data-parallel rank that the gateway chose. Try again."}
 	}
 	a := answer.NewReader(o.Response, t.AnswerAPI())
@@ -206,7 +209,7 @@ func (d *pickerDoor) passAnswer(t *relay.Try) error {
 // Config.FirstOutputTimeout. The error comes from a write.
 func (d *pickerDoor) passUntilOutput(t *relay.Try) (err error) {
 	o := &t.Outcome
-	if t.Prompt.Parsed.Background { // it goes on without its stream
+	if t.Prompt.Parsed.Background { // the job continues without its stream
 		return nil
 	}
 	a := o.Answer
@@ -220,9 +223,9 @@ func (d *pickerDoor) passUntilOutput(t *relay.Try) (err error) {
 	return err
 }
 
-// passChunk reads the next chunk, and hands it back unless it is the last. The error comes from a
-// write. The reader is Suspended at an engine's error event or abort, which it withholds. Judge
-// lets that pass unless the attempt counts as broken.
+// passChunk reads the next chunk, and returns it to the data plane unless it is the last. The error
+// comes from a write. The reader is Suspended at an engine's error event or abort, which it
+// withholds. Judge lets that pass unless the attempt counts as broken.
 func (d *pickerDoor) passChunk(t *relay.Try) (err error) {
 	o := &t.Outcome
 	a := o.Answer
@@ -233,7 +236,8 @@ func (d *pickerDoor) passChunk(t *relay.Try) (err error) {
 		t.ReleaseRequest()
 	}
 	t.Feedback.NoteChunk(&a.Scanner)
-	if a.Suspended() { // what stands before an error event or an abort does not wait for the judgement
+	// The bytes before an error event or an abort are sent without waiting for Judge.
+	if a.Suspended() {
 		err = d.passPiece(t.Take())
 		t.Judge()
 	}
@@ -250,13 +254,15 @@ func (d *pickerDoor) passPiece(piece []byte) error {
 	return d.plane.WriteBody(piece, false)
 }
 
-// envoyDecisions are what Envoy writes when its own limits, timeouts and filters end a request. They say nothing about the engine.
+// envoyDecisions are what Envoy writes when its own limits, timeouts and filters end a request.
+// They say nothing about the engine.
 var envoyDecisions = []string{
 	"reset reason: overflow", "no healthy upstream", "upstream request timeout", "stream timeout",
 	"upstream max stream duration reached", "drop overload", "local_rate_limited", "RBAC: access denied",
 }
 
-// serviceTimeHeader is what Envoy adds to an engine's answer. An engine may be behind an Envoy of its own.
+// serviceTimeHeader is what Envoy adds to an engine's response. An engine may be behind an Envoy of
+// its own.
 const serviceTimeHeader = "X-Envoy-Upstream-Service-Time"
 
 // dataPlanesAnswer reports whether the data plane has made a response itself, and which failure of
@@ -281,8 +287,8 @@ func dataPlanesAnswer(resp *http.Response) (failure upstream.Failure, own bool) 
 	return failure, failure != upstream.NoFailure
 }
 
-// awaitResponse waits for the response's headers, moves the ticket to the backend that sent them, and
-// learns from them.
+// awaitResponse waits for the response's headers, moves the ticket to the backend that sent them,
+// and learns from them.
 func (d *pickerDoor) awaitResponse(ctx context.Context, t *relay.Try, offered []*backend.Backend) {
 	o := &t.Outcome
 	b, wait := offered[0], ctx
@@ -310,8 +316,9 @@ func (d *pickerDoor) awaitResponse(ctx context.Context, t *relay.Try, offered []
 	d.noteResponse(t)
 }
 
-// followDataPlane moves the reservation to the backend at the address that has served the request, and returns that backend. If there
-// is none, it only releases the reservation, and returns the picked backend.
+// followDataPlane moves the reservation to the backend at the address that served the request, and
+// returns that backend. If there is none, it only releases the reservation, and returns the picked
+// backend.
 func (d *pickerDoor) followDataPlane(ctx context.Context, t *relay.Try, picked *backend.Backend, address string) *backend.Backend {
 	d.moved = true
 	var served *backend.Backend
@@ -327,7 +334,8 @@ func (d *pickerDoor) followDataPlane(ctx context.Context, t *relay.Try, picked *
 	return picked
 }
 
-// noteResponse learns from an outcome what the HTTP door would, as far as it is the backend's own.
+// noteResponse learns the same from an outcome as the HTTP entry point does, if the outcome comes
+// from the backend.
 func (d *pickerDoor) noteResponse(t *relay.Try) {
 	o := &t.Outcome
 	var failure upstream.Failure
@@ -346,8 +354,8 @@ func (d *pickerDoor) noteResponse(t *relay.Try) {
 	}
 }
 
-// foreignResponse reports whether a response is not the backend's answer to the request's endpoint, and
-// which failure of the backend it shows nevertheless.
+// foreignResponse reports whether a response is something other than the backend's reply at the
+// request's endpoint. It also returns the backend failure that such a response shows, if any.
 func (d *pickerDoor) foreignResponse(t *relay.Try) (failure upstream.Failure, foreign bool) {
 	o := &t.Outcome
 	switch {
@@ -362,9 +370,9 @@ func (d *pickerDoor) foreignResponse(t *relay.Try) (failure upstream.Failure, fo
 // maxServedPaths bounds servedPaths. The least recently served is forgotten first.
 const maxServedPaths = 1024
 
-// servedPaths holds the whole paths, route prefix included, that an engine has answered with success.
-// Only for those does a 404 show that an engine lacks the endpoint: any other prefix may be a client's
-// mistake that no route removes.
+// servedPaths holds the full paths, route prefix included, that an engine has served successfully.
+// Only for those does a 404 show that an engine lacks the endpoint: any other prefix may be a
+// client's mistake that no route removes.
 type servedPaths = lru.Cache[string, struct{}]
 
 func newServedPaths() *servedPaths {

@@ -10,9 +10,8 @@ import (
 	"kvca/proxy/request/apierror"
 )
 
-// NewHTTPServer makes the server for a listener, of clients or of admins: HTTP/1.1
-// and HTTP/2, with and without TLS. The caller serves it, on a listen.Listener, and
-// shuts it down.
+// NewHTTPServer returns the server for a client or admin listener. It speaks HTTP/1.1 and HTTP/2,
+// with and without TLS. The caller serves it on a listen.Listener, and shuts it down.
 func NewHTTPServer(h http.Handler, log *slog.Logger) *http.Server {
 	s := &http.Server{
 		Handler:           limitHeaders(h),
@@ -20,14 +19,14 @@ func NewHTTPServer(h http.Handler, log *slog.Logger) *http.Server {
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxReadHeaderBytes,
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxStreams, SendPingTimeout: 30 * time.Second, WriteByteTimeout: writeIdle},
-		// What net/http has to say is about clients that misbehave.
+		// net/http only logs clients that misbehave.
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
 	listen.Attach(s)
 	return s
 }
 
-// limitHeaders refuses a request with more than maxHeaderBytes.
+// limitHeaders rejects a request with more than maxHeaderBytes.
 func limitHeaders(next http.Handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		size := len(r.RequestURI)
@@ -45,17 +44,17 @@ func limitHeaders(next http.Handler) http.HandlerFunc {
 	}
 }
 
-// Bounds on a client's connection. There is none on the whole of an answer,
-// since a stream may last for an hour; Config.WriteIdle bounds each write.
+// Bounds on a client's connection. A response's total time has no limit, since a stream may last
+// for an hour; Config.WriteIdle bounds each write.
 const (
 	headerTimeout  = listen.HeaderTimeout
 	idleTimeout    = listen.IdleTimeout
 	maxHeaderBytes = 64 << 10 // of the target and the headers, as HTTP/1 writes them
-	// maxReadHeaderBytes is where net/http stops reading. Its refusal names no limit.
+	// maxReadHeaderBytes is where net/http stops reading. Its own error does not state the limit.
 	maxReadHeaderBytes = 2 * maxHeaderBytes
 	maxStreams         = 1000 // of one HTTP/2 connection
-	// writeIdle is how long a client of HTTP/2 may take nothing at all from its
-	// connection. A stream's own deadline frees the stream only, and a client that
-	// sends something now and then is never pinged.
+	// writeIdle is how long an HTTP/2 client may read nothing from its connection. A stream's own
+	// deadline frees the stream only, and a client that sends something now and then is never
+	// pinged.
 	writeIdle = time.Minute
 )

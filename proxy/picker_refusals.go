@@ -23,8 +23,8 @@ type timedRefusal struct {
 	last time.Time
 }
 
-// pickerRefusals shows refused streams in status, the log and a metric. A data plane that fails open
-// serves their requests unchecked, so nothing else would show them.
+// pickerRefusals shows rejected streams in status, the log and a metric. A data plane that fails
+// open serves their requests unchecked, so nothing else would show them.
 type pickerRefusals struct {
 	log     *slog.Logger
 	lines   ratelog.Limiter
@@ -42,7 +42,7 @@ func newPickerRefusals(log *slog.Logger, reg prometheus.Registerer) *pickerRefus
 	}
 }
 
-// list returns the recent refusals, sorted by reason.
+// list returns the recent rejections, sorted by reason.
 func (r *pickerRefusals) list() (recent []finding.PickerRefusal) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

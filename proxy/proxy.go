@@ -44,7 +44,7 @@ type Proxy struct {
 	servedPaths    *servedPaths
 }
 
-// New makes a proxy, or returns all faults of cfg.
+// New makes a proxy, or returns all errors in cfg.
 func New(cfg setup.Config, s setup.Services) (*Proxy, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("configure proxy: %w", err)
@@ -64,11 +64,11 @@ func New(cfg setup.Config, s setup.Services) (*Proxy, error) {
 	return p, nil
 }
 
-// config is the configuration that is in force.
+// config is the configuration that is in effect.
 func (p *Proxy) config() *setup.ActiveConfig { return p.current.Load() }
 
-// Reconfigure applies cfg, except cfg.Fixed, to new requests, and its GroupShares to waiting ones too. On an error it
-// changes nothing.
+// Reconfigure applies cfg, except cfg.Fixed, to new requests, and its GroupShares to waiting ones
+// too. On an error it changes nothing.
 func (p *Proxy) Reconfigure(cfg setup.Config) error {
 	if err := cfg.Validate(); err != nil {
 		return fmt.Errorf("reconfigure proxy: %w", err)
@@ -87,11 +87,12 @@ func (p *Proxy) apply(cfg setup.Config) {
 	})
 }
 
-// RequireKeys makes t check the API keys of new requests, in place of Services.Tenants. t must not be nil. Requests that
-// run or wait are still served.
+// RequireKeys makes t check the API keys of new requests, in place of Services.Tenants. t must not
+// be nil. Requests that run or wait are still served.
 func (p *Proxy) RequireKeys(t setup.Tenants) { p.env.SetTenants(t) }
 
-// RecheckKeys ends the requests that wait for a backend with a key which is no longer valid. Call it after a key may have ended.
+// RecheckKeys ends the requests that wait for a backend with a key which is no longer valid. Call
+// it after a key may have been revoked.
 func (p *Proxy) RecheckKeys() {
 	p.env.KeyChanges.Add(1)
 	p.env.Waiting.Wake()
@@ -106,17 +107,18 @@ func (p *Proxy) Unfinished() []observe.Unfinished { return p.env.Accounts.Unfini
 // Ready reports whether the first discovery of every backend is over.
 func (p *Proxy) Ready() bool { return p.env.Pool.Ready() }
 
-// Knows reports whether a name belongs to a model that a backend has, or an alias of one.
+// Knows reports whether a name belongs to a model that a backend serves, or is an alias of one.
 func (p *Proxy) Knows(name string) bool {
 	_, known := p.env.Pool.Model(p.env.Pool.ListedName(p.config().ResolveAlias(name)))
 	return known
 }
 
-// Guard calls f, which works for a request outside the request path, and reports whether it has returned.
-// A panic is logged and counted as a request's. It is for packages picker and tokens.
+// Guard calls f, which works for a request outside the request path, and reports whether it has
+// returned. A panic is logged and counted as a request's. It is for packages picker and tokens.
 func (p *Proxy) Guard(f func()) (returned bool) { return p.env.Guard("", f) }
 
-// guardHandler is Guard for a handler. net/http would log its panic only among the faults of clients.
+// guardHandler is Guard for a handler. net/http would log its panic only at the level of client
+// errors.
 func (p *Proxy) guardHandler(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		caught := panics.Catch(func() { h.ServeHTTP(w, r) })
@@ -132,14 +134,14 @@ func (p *Proxy) guardHandler(h http.Handler) http.Handler {
 }
 
 const (
-	// maxHeldTurns bounds the turns that one node holds. Their bodies may take one part in heldBudgetParts
-	// of the body budget.
+	// maxHeldTurns bounds the turns that session admission queues on one node. Their bodies may use
+	// 1/heldBudgetParts of the body budget.
 	maxHeldTurns    = 16384
 	heldBudgetParts = 4
 )
 
-// NewSessionQueue returns the queue for Services.SessionQueue. It has bounds of its own, so that held
-// turns never cause the refusal of another request. bodyBudget is Fixed.BodyBudget.
+// NewSessionQueue returns the queue for Services.SessionQueue. It has bounds of its own, so that
+// queued turns never cause the rejection of another request. bodyBudget is Fixed.BodyBudget.
 func NewSessionQueue(bodyBudget int64) *queue.Queue {
 	return queue.New(queue.Config{MaxWaiting: maxHeldTurns, MaxBytes: bodyBudget / heldBudgetParts}, nil)
 }
@@ -162,22 +164,24 @@ func (q Queues) PeerDown(node string) {
 	q.Sessions.PeerDown(node)
 }
 
-// ReleaseWaiters serves all requests that KVCA delays by default, and delays no further one. Call it as a drain begins.
+// ReleaseWaiters serves all requests that KVCA delays by default, and stops delaying new ones. Call
+// it when a drain begins.
 func (p *Proxy) ReleaseWaiters() { p.env.Waiting.ReleaseWaiters() }
 
-// SessionRoom is the function of queue.Queue.Share for Services.SessionQueue. It lets one session of
-// so many bytes of CBR enter at a time.
+// SessionRoom is the callback of queue.Queue.Share for Services.SessionQueue. It admits one session
+// at a time, whose CBR has the given size in bytes.
 func (p *Proxy) SessionRoom(queuePool string, bytes int64) (free int, known bool) {
 	return p.env.Waiting.PlaceRoomForPeer(queuePool, bytes)
 }
 
-// Room returns the free slots of a pool. known is false if there is no queue or no such pool here. It is the function of
-// queue.Queue.Share for Services.Queue.
+// Room returns the free slots of a pool. known is false if there is no queue or no such pool here.
+// It is the callback of queue.Queue.Share for Services.Queue.
 func (p *Proxy) Room(pool string, _ int64) (free int, known bool) {
 	return p.env.Waiting.RoomForPeer(pool)
 }
 
-// RunFairness applies Config.IsFair until ctx ends. peersAgree reports whether all other nodes have that setting too.
+// RunFairness applies Config.IsFair until ctx ends. peersAgree reports whether all other nodes have
+// that setting too.
 func (p *Proxy) RunFairness(ctx context.Context, peersAgree func() bool) {
 	p.env.Waiting.Run(ctx, peersAgree)
 }
@@ -185,19 +189,20 @@ func (p *Proxy) RunFairness(ctx context.Context, peersAgree func() bool) {
 // QueueProblem says why the tenants' reserves have no effect, or returns "".
 func (p *Proxy) QueueProblem() string { return p.env.Roster().ReserveProblem(p.env.Waiting.MayOrder()) }
 
-// MaxActive returns the Config.MaxActive that is in force.
+// MaxActive returns the Config.MaxActive that is in effect.
 func (p *Proxy) MaxActive() int { return p.config().MaxActive }
 
-// HandleAbort takes a message of another node's Services.AbortAtPeers, and reports whether it has had its effect. It does not wait.
+// HandleAbort handles a message from another node's Services.AbortAtPeers, and reports whether it
+// took effect. It does not block.
 func (p *Proxy) HandleAbort(message []byte) bool { return p.local.HandleAbort(message) }
 
-// firstStateCheck is the first pause of WatchEngineState. It is short, since a rolling restart soon stops the peers that
-// a new node learns from.
+// firstStateCheck is the first pause of WatchEngineState. It is short, since a rolling restart soon
+// stops the peers that a new node learns from.
 const firstStateCheck = 250 * time.Millisecond
 
-// WatchEngineState looks for engines that lack the adapters or weights that commands have set, every five seconds and
-// more often at first, until ctx ends. askPeers passes a digest to each peer's EngineStateReport and returns the answers. It
-// is nil for a node without peers.
+// WatchEngineState looks for engines that lack the adapters or weights that commands have set,
+// every five seconds and more often at first, until ctx ends. askPeers passes a digest to each
+// peer's EngineStateReport and returns the responses. It is nil for a node without peers.
 func (p *Proxy) WatchEngineState(ctx context.Context, askPeers func(ctx context.Context, digest []byte) map[string][]byte) {
 	for pause := firstStateCheck; timing.Sleep(ctx, pause); pause = min(2*pause, diagnoseEvery) {
 		if askPeers != nil {
@@ -207,8 +212,8 @@ func (p *Proxy) WatchEngineState(ctx context.Context, askPeers func(ctx context.
 	}
 }
 
-// FetchEngineState learns from the peers which adapters and weights commands have set, and takes the engines out of service that lack
-// those weights. askPeers is as for WatchEngineState.
+// FetchEngineState learns from the peers which adapters and weights commands have set, and takes
+// the engines out of service that lack those weights. askPeers is as for WatchEngineState.
 func (p *Proxy) FetchEngineState(ctx context.Context, askPeers func(ctx context.Context, digest []byte) map[string][]byte) {
 	for _, report := range askPeers(ctx, p.env.EngineState.Digest()) {
 		p.env.EngineState.Import(report)
@@ -216,8 +221,8 @@ func (p *Proxy) FetchEngineState(ctx context.Context, askPeers func(ctx context.
 	control.JudgeAll(p.env.Pool)
 }
 
-// EngineStateReport encodes the adapters and weights that commands have set, in less than 1 MiB, for a peer's
-// WatchEngineState. It returns nil if the digest shows that the peer knows the same.
+// EngineStateReport encodes the adapters and weights that commands have set, in less than 1 MiB,
+// for a peer's WatchEngineState. It returns nil if the digest shows that the peer knows the same.
 func (p *Proxy) EngineStateReport(digest []byte) []byte { return p.env.EngineState.Export(digest) }
 
 func (p *Proxy) engineStateCollector() prometheus.Collector {
@@ -230,13 +235,15 @@ func (p *Proxy) engineStateCollector() prometheus.Collector {
 	return table
 }
 
-// HandleCrashReport takes a report of another node's Services.ReportCrash. It does not wait.
+// HandleCrashReport handles a report from another node's Services.ReportCrash. It does not block.
 func (p *Proxy) HandleCrashReport(report []byte) { p.retries.Crashes.HandleReport(report) }
 
-// CacheReport encodes what became of this node's prompt tokens, for its peers' AdminConfig.AskCache.
+// CacheReport encodes what became of this node's prompt tokens, for its peers'
+// AdminConfig.AskCache.
 func (p *Proxy) CacheReport() []byte { return p.env.Accounts.CacheReport() }
 
-// UsageReport encodes what this node's tenants have used in the last minute, for its peers' AdminConfig.AskUsage.
+// UsageReport encodes what this node's tenants have used in the last minute, for its peers'
+// AdminConfig.AskUsage.
 func (p *Proxy) UsageReport() []byte { return p.env.Accounts.Report() }
 
 func (p *Proxy) registerAccounts(reg prometheus.Registerer) error {
@@ -248,7 +255,8 @@ func (p *Proxy) registerAccounts(reg prometheus.Registerer) error {
 	return errors.Join(errs...)
 }
 
-// expectedPairs returns each tenant with each model that it may use, or nothing if they may be more than most.
+// expectedPairs returns each tenant with each model that it may use, or nothing if the pairs could
+// outnumber most.
 func (p *Proxy) expectedPairs(most int) (pairs []accounting.Pair) {
 	roster, models := p.env.Roster(), p.env.Pool.Models()
 	tenants := roster.Names()

@@ -29,24 +29,27 @@ type stages struct {
 	splits   *split.Service
 }
 
-// door is a way into the request path. It carries the request to a backend, and the answer to the client.
+// door is an entry point to the request path. It carries the request to a backend, and the response
+// to the client.
 //
-// request.run drives it. That calls reply if the gateway answers by itself. Otherwise it calls prepare once before the request
-// waits for a backend, send for each attempt (a relay.Try), and deliver for the outcome that the client gets. An engine's failure
-// is part of that outcome, and no error of send. fail gets the error that any step has returned.
+// request.run calls reply if the gateway responds by itself. Otherwise it calls prepare once before
+// the request waits for a backend, send for each attempt (a relay.Try), and deliver for the outcome
+// that the client gets. An engine's failure is part of that outcome, and is not an error of send.
+// fail gets the error that any step has returned.
 type door interface {
-	// reply gives the client an answer of the gateway's own.
+	// reply gives the client a response of the gateway's own.
 	reply(*intake.Reply) error
 	// prepare runs once, before the request waits for a backend.
 	prepare(*prompt.Prompt) error
-	// send makes an attempt, as far as it can still be retried. An engine's failure is the try's outcome, and no error.
+	// send makes an attempt, up to the point where it can no longer be retried. An engine's failure
+	// is the try's outcome, and not an error.
 	send(context.Context, *relay.Try) error
 	// deliver gives the client the try's outcome.
 	deliver(*relay.Try) error
 }
 
-// request holds the stages' values for one request, so that they take one allocation together. It belongs to the goroutine
-// that serves the request.
+// request holds the stages' values for one request, so that they take one allocation together. It
+// belongs to the goroutine that serves the request.
 type request struct {
 	stages *stages
 
@@ -61,14 +64,14 @@ type request struct {
 	try relay.Try // the latest attempt
 }
 
-// modelState is what lasts while one model serves a request.
+// modelState is the state that lasts while one model serves a request.
 type modelState struct {
 	prompt prompt.Prompt
 	booker booking.Booker
 	sender relay.Sender
 }
 
-// open begins a request in a zero value. serve must follow.
+// open initializes a zero request. The caller must then call serve.
 func (r *request) open(s *stages, cfg *setup.ActiveConfig, a intake.Arrival) {
 	r.stages = s
 	r.call.Open(s.intake, cfg, a)
@@ -76,7 +79,8 @@ func (r *request) open(s *stages, cfg *setup.ActiveConfig, a intake.Arrival) {
 	r.model = &r.firstModel
 }
 
-// run is the path of a request: the stages in their order, the retry and the fallback. It returns nil once the client has an answer.
+// run is the path of a request: the stages in their order, the retry and the fallback. It returns
+// nil once the client has a response.
 func (r *request) run(ctx context.Context, d door) error {
 	own, err := r.admit()
 	if err != nil {
@@ -127,8 +131,8 @@ func (r *request) run(ctx context.Context, d door) error {
 	}
 }
 
-// admit checks the call and reads its prompt. It returns a reply if the gateway answers the call itself. Without a reply and an
-// error, the request is to be routed.
+// admit checks the call and reads its prompt. It returns a reply if the gateway answers the call
+// itself. Without a reply and an error, the request is to be routed.
 func (r *request) admit() (*intake.Reply, error) {
 	if preflight := r.call.Client.HandleCORS(); preflight != nil {
 		return preflight, nil
@@ -159,7 +163,8 @@ func (r *request) readPrompt() error {
 	return r.model.prompt.Read(r.stages.prompts, &r.call)
 }
 
-// switchModel closes the values of the current model, and opens new ones for the model that can serve the call at this moment.
+// switchModel closes the values of the current model, and opens new ones for the model that can
+// serve the call at this moment.
 func (r *request) switchModel() error {
 	left := r.model
 	r.model = new(modelState)
@@ -171,7 +176,8 @@ func (r *request) switchModel() error {
 	return nil
 }
 
-// giveUp ends a request that gets no further attempt. noGrant says why it got no backend, and is nil after a final failure.
+// giveUp ends a request that gets no further attempt. noGrant says why it got no backend, and is
+// nil after a final failure.
 func (r *request) giveUp(d door, noGrant error) error {
 	switch {
 	case noGrant == intake.ErrClientGone, noGrant == intake.ErrRevoked, r.past.IsEmpty() && noGrant == prompt.ErrAborted:
@@ -179,14 +185,14 @@ func (r *request) giveUp(d door, noGrant error) error {
 	case r.past.IsEmpty() && noGrant == router.ErrNoBackend:
 		return cmp.Or(r.past.LastError(), error(relay.ClientError(&r.model.prompt, noGrant)))
 	case r.past.IsEmpty():
-		return cmp.Or(r.past.LastError(), noGrant) // after an overflow, the first queue's refusal
+		return cmp.Or(r.past.LastError(), noGrant) // after an overflow, the first queue's rejection
 	}
 	r.try.ChooseFailure(noGrant)
 	return d.deliver(&r.try)
 }
 
-// serve runs a door's work on an open request, and closes the request. fail gives the client an
-// error, which may come from a panic. No panic leaves serve.
+// serve runs an entry point's work on an open request, and closes the request. fail gives the
+// client an error, which may come from a panic. No panic leaves serve.
 func (r *request) serve(work func() error, fail func(error)) {
 	var err error
 	if caught := panics.Catch(func() { err = work() }); caught != nil {
@@ -198,10 +204,10 @@ func (r *request) serve(work func() error, fail func(error)) {
 	r.close()
 }
 
-// close gives back all that the request holds, and publishes its record.
+// close releases everything that the request holds, and publishes its record.
 func (r *request) close() {
 	if p := &r.model.prompt; r.call.Record.Attempts == 0 && p.Request.Model != "" {
-		r.guard(p.RecordHashes) // a recording counts a request that no backend has got as demand
+		r.guard(p.RecordHashes) // a recording counts an unserved request as demand
 	}
 	r.guard(r.model.close)
 	r.guard(r.call.Close)
@@ -214,7 +220,7 @@ func (r *request) close() {
 // guard calls a step of the clean-up, and reports its panic.
 func (r *request) guard(cleanUp func()) { r.stages.env.Guard(r.call.Client.ID, cleanUp) }
 
-// close ends the legs, then the grant, then the prompt, since each refers to the next.
+// close ends the subrequests, then the reservation, then the prompt, since each refers to the next.
 func (m *modelState) close() {
 	defer m.prompt.Close()
 	defer m.booker.Close()

@@ -114,7 +114,7 @@ func (c *AdminConfig) cacheOverview(reports map[string][]byte, withSeries bool) 
 	return overview
 }
 
-// nodeStatus has the members of Status that only the node and its request path know.
+// nodeStatus returns the fields of Status that only the node and its request path know.
 func (c *AdminConfig) nodeStatus() clusterstatus.Status {
 	p, cfg := c.Proxy, c.Proxy.config()
 	s := clusterstatus.Status{
@@ -136,7 +136,7 @@ func (p *Proxy) RegisterCluster(reg prometheus.Registerer, c Cluster) error {
 	t := collect.Rows(func() (rows []row) {
 		status := c.Status()
 		for _, facts := range p.env.Pool.All() {
-			if b := p.env.Pool.Of(facts); b != nil { // else removed meanwhile
+			if b := p.env.Pool.Of(facts); b != nil { // else it has been removed
 				rows = append(rows, row{facts.ID, b.Health(), &status})
 			}
 		}
@@ -221,20 +221,22 @@ func (p *Proxy) demandCollector() prometheus.Collector {
 const (
 	// diagnoseEvery is how often the peers are asked for their figures, and findings are logged.
 	diagnoseEvery = 5 * time.Second
-	// Large clusters ask less often: each of these bytes of reports adds a second, up to maxDiagnosePause.
+	// Large clusters ask less often: each reportBytesPerSecond of reports adds a second to the
+	// interval, up to maxDiagnosePause.
 	reportBytesPerSecond = 100 << 10
 	maxDiagnosePause     = 20 * time.Second
 )
 
-// BackendReport encodes what this node has counted of its backends in the last minute, for its peers' Diagnose.
+// BackendReport encodes what this node has counted for its backends in the last minute, for its
+// peers' Diagnose.
 func (p *Proxy) BackendReport() []byte {
 	notes := p.statusNotes()
 	return p.backendStats.Report(notes.Settings.Refusals, notes.Lag, notes.Faults)
 }
 
 // Diagnose keeps the backends' figures current for the whole cluster, and logs the findings, until
-// ctx ends. askPeers returns each peer's BackendReport by its name, nil for one that gave none. It
-// is nil for a node without peers.
+// ctx ends. askPeers returns each peer's BackendReport by the peer's name, with nil for a peer that
+// did not reply. askPeers is nil for a node without peers.
 func (p *Proxy) Diagnose(ctx context.Context, m *blockmap.Map, askPeers func(context.Context) map[string][]byte) {
 	var watching sync.WaitGroup
 	defer watching.Wait()
@@ -258,7 +260,8 @@ func (p *Proxy) Diagnose(ctx context.Context, m *blockmap.Map, askPeers func(con
 	}
 }
 
-// logTurns returns the models whose agents take turns under --session-wait auto, and logs how that differs from before.
+// logTurns returns the models for which --session-wait auto has turned session admission on, and
+// logs the changes since before.
 func (p *Proxy) logTurns(before []string) (models []string) {
 	isAuto := p.config().SessionWait == router.AutoSessionWait
 	for _, model := range p.env.Pool.Models() {
@@ -279,7 +282,8 @@ func (p *Proxy) logTurns(before []string) (models []string) {
 	return models
 }
 
-// watchTimers measures how late this node's timers are, until ctx ends. They are late when the node lacks CPU.
+// watchTimers measures how late this node's timers are, until ctx ends. They are late when the node
+// lacks CPU.
 func (p *Proxy) watchTimers(ctx context.Context) {
 	const every = 500 * time.Millisecond
 	for due := time.Now().Add(every); timing.Sleep(ctx, every); due = time.Now().Add(every) {
@@ -303,15 +307,18 @@ func (p *Proxy) currentFindings(m *blockmap.Map) []finding.Finding {
 }
 
 const (
-	// cutShortMemory is for how long a turn that was served without a place explains an overload.
+	// cutShortMemory is how long a turn that was served without a cache reservation counts as the
+	// cause of an overload.
 	cutShortMemory = 3 * time.Minute
-	// advisedPrefills is the least --session-wait that is advised, as a multiple of the time to compute all waiting prompts. Each turn that
-	// is served at the limit costs a whole prefill, and those should take a quarter of the engines' time at most.
+	// advisedPrefills is the least --session-wait that is advised, as a multiple of the time to
+	// compute all waiting prompts. Each turn that is served at the limit costs a whole prefill, and
+	// those should take 25 % of the engines' time at most.
 	advisedPrefills = 4
 )
 
-// overloadAdvice says what to do about a model whose sessions evict each other, so that their prompts are computed again and again. It
-// returns "" if turns are held and nothing hinders that, since the overload then ends. holdingPays says that holding turns would raise the
+// overloadAdvice says what to do about a model whose sessions evict each other, so that their
+// prompts are computed again and again. It returns "" if session admission is queuing turns
+// unhindered, since the overload then ends. holdingPays says that queuing turns would raise the
 // throughput.
 func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 	wait, pool := p.config().SessionWait, p.env.Pool.SlotSharing(model).Pool
@@ -321,7 +328,8 @@ func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 		turns = p.env.Router.Turns(model)
 	}
 	holds, holdMore := wait > 0 || turns.Active, clusterstatus.AdviceToHoldMore(wait, p.MaxActive(), turns, holdingPays)
-	// A turn is served without a place when its wait reaches --session-wait (at the limit), or when the node can hold no more (full).
+	// A turn is served without a cache reservation when its wait reaches --session-wait (at the
+	// limit), or when the node can queue no more (full).
 	lastAtLimit, lastFull := p.env.Waiting.ServedWithoutPlace()
 	switch policy := p.env.Router.PolicyOf(model); {
 	case time.Since(lastFull) < cutShortMemory:
@@ -330,7 +338,7 @@ func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 		return fmt.Sprintf("use --policy cost in place of %s, with --session-wait auto, or add engines", policy)
 	case policy != "cost":
 		return fmt.Sprintf("use --policy cost in place of %s, or add engines", policy)
-	case !holds && !holdingPays: // while turns are held, the places of all nodes tell
+	case !holds && !holdingPays: // during admission, all nodes' reservations decide
 		return "add engines or cache: sessions pause for too long compared with the time of a prefill, so session admission would not raise throughput"
 	case turns.AdmittedMiss:
 		return "check the engines' prefix caching: sessions miss the cache even when it has room for them, so queueing the others would save nothing"

@@ -9,7 +9,8 @@ import (
 	"kvca/proxy/request/apierror"
 )
 
-// Reject makes the outcome a failure, because its answer has a defect. The client must have had nothing of that answer.
+// Reject marks the outcome as a failure, because its response has a defect. The client must not
+// have received any of that response.
 func (o *Outcome) Reject(a *answer.Scanner) {
 	o.Defect, o.Cause = a.Defect, a.Cause
 	o.Unfit = a.Defect == answer.OtherModel || len(a.ErrorText) > 0 && dialect.SaysNoPath(http.StatusNotFound, a.ErrorText)
@@ -19,7 +20,7 @@ func (o *Outcome) Reject(a *answer.Scanner) {
 	o.Err = DefectError(a)
 }
 
-// DefectError is the client's error for an answer with a defect.
+// DefectError is the client's error for a response with a defect.
 func DefectError(a *answer.Scanner) *apierror.Error {
 	if blamesRequest(a.Cause) {
 		return apierror.ParseEngine(http.StatusBadRequest, a.ErrorText, a.Cause)
@@ -31,7 +32,7 @@ func DefectError(a *answer.Scanner) *apierror.Error {
 	return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: message}
 }
 
-// FoundDefect is the defect of the attempt's answer, also if that has shown too late for Reject.
+// FoundDefect is the defect of the attempt's response, even if it appeared too late for Reject.
 func (o *Outcome) FoundDefect() answer.Defect {
 	if o.Answer != nil {
 		return o.Answer.Defect

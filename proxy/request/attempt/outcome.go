@@ -34,24 +34,28 @@ type Outcome struct {
 	Answer    *answer.Reader   // nil until Response is read up to its first output
 	Err       error            // why there is nothing to send to the client
 	Failure   upstream.Failure
-	Cause     dialect.Cause // of an error status, or of an error event before any output
-	Unfit     bool          // the engine lacks the model or the path, or refuses the gateway's key
+	Cause     dialect.Cause // from an error status, or an error event before any output
+	Unfit     bool          // the engine lacks the model or path, or rejects the key
 	Defect    answer.Defect // see Reject
-	DecodeLeg bool          // it belongs to a split request
+	DecodeLeg bool          // it is the decode request of a pair
 	Spent     bool          // an engine may have used the client's own transfer parameters
-	// Took is for how long the backend had the request before its error status, or its error event before any output.
+	// Took is how long the backend had the request before its error status, or its error event
+	// before any output.
 	Took time.Duration
-	// AbortAsked says that the client or a command has ended the attempt, unless it is whole.
+	// AbortAsked says that the client or a command has ended the attempt, unless the attempt is
+	// complete.
 	AbortAsked bool
-	// Stopping says that the engine has aborted the answer because it is shutting down.
+	// Stopping says that the engine has aborted the response because it is shutting down.
 	Stopping bool
-	// Reported says that the backend's breaker has been told of the failure, or is not to be.
+	// Reported says that the failure has been reported to the backend's circuit breaker, or must
+	// not be.
 	Reported bool
-	// CutMeansLostTransfer says that the engine reports a lost transfer by cutting its stream.
+	// CutMeansLostTransfer says that the engine reports a lost transfer by disconnecting its
+	// stream.
 	CutMeansLostTransfer bool
 }
 
-// Classify names the failure in what b has just returned.
+// Classify identifies the failure in what b has just returned.
 func (o *Outcome) Classify(b *backend.Backend) {
 	o.Source = b
 	if o.Err != nil {
@@ -63,7 +67,8 @@ func (o *Outcome) Classify(b *backend.Backend) {
 	if o.Response.StatusCode >= http.StatusBadRequest {
 		o.Took = upstream.TimeAtBackend(o.RawBody)
 	}
-	if o.Cause == dialect.UnknownCause { // an engine that is full, or finds fault with the request, is well
+	// An engine that is full, or that blames the request, is healthy.
+	if o.Cause == dialect.UnknownCause {
 		o.Failure = upstream.Classify(nil, o.Response.StatusCode)
 	}
 }
@@ -79,7 +84,7 @@ func (o *Outcome) Close() {
 	*o = Outcome{}
 }
 
-// RemovedBackend is the outcome for a backend that has gone since the decision.
+// RemovedBackend is the outcome for a backend that was removed after the decision.
 func RemovedBackend() Outcome {
 	return Outcome{Failure: upstream.ConnectFailure, Err: errors.New("the backend was removed")}
 }
@@ -120,7 +125,7 @@ func (o *Outcome) Retryable() bool {
 	return o.Unfit || o.Err == ErrNoFirstOutput || o.EngineLost() || o.Defect != answer.NoDefect && !o.BlamesRequest()
 }
 
-// EngineLost reports whether there was no engine to answer: the connection failed, or it led back
+// EngineLost reports whether there was no engine to respond: the connection failed, or it led back
 // to a gateway.
 func (o *Outcome) EngineLost() bool {
 	return o.Failure == upstream.ConnectFailure || o.Failure == upstream.BrokenConnection || o.Status() == http.StatusLoopDetected
@@ -131,7 +136,8 @@ func (o *Outcome) BrokeUnderRequest() bool {
 	return o.Failure == upstream.BrokenConnection && !errors.Is(o.Err, upstream.ErrStaleConnection) || o.FailedLate()
 }
 
-// HasInternalError reports whether the engine has answered with an error of its own that has no known cause, such as a 500.
+// HasInternalError reports whether the engine has returned an internal error that has no known
+// cause, such as a 500.
 func (o *Outcome) HasInternalError() bool {
 	return o.Err == nil && !o.Retryable() && o.EngineFailure() == upstream.BadStatus
 }
@@ -148,20 +154,23 @@ func (o *Outcome) ForbidRetry() {
 	}
 }
 
-// BlamesRequest reports whether the engine finds fault with the request itself.
+// BlamesRequest reports whether the engine blames the request itself.
 func (o *Outcome) BlamesRequest() bool { return blamesRequest(o.Cause) }
 
-// idMention is how errors name a request's id.
+// idMention matches the ways in which errors mention a request's id.
 var idMention = regexp.MustCompile(`(?i)request[-_ ]id[^"]`)
 
-// MentionsID reports whether a refusal speaks of the request's id. One that only has it as a member does not.
+// MentionsID reports whether a rejection mentions the request's id. One that only has it as a field
+// does not.
 func (o *Outcome) MentionsID() bool { return idMention.Match(o.errorText()) }
 
-// quotedStreamOptions is that member in a copy of the request, as JSON or as Python prints it.
+// quotedStreamOptions matches the field stream_options in a copy of the request, as JSON or as
+// Python prints it.
 var quotedStreamOptions = regexp.MustCompile(`stream_options\\*["']: ?\{`)
 
-// RefusesStreamOptions reports whether a 4xx speaks of the member stream_options. One that only quotes the request does not.
-// A provider whose model has never taken the member need not name it.
+// RefusesStreamOptions reports whether a 4xx mentions the field stream_options. One that only
+// quotes the request does not. A provider whose model has never accepted the field need not name
+// it.
 func (o *Outcome) RefusesStreamOptions(model string) bool {
 	if o.isInvalid() && o.Cause != dialect.TooLong && o.Source.IsProvider() && !o.Source.Fields.TakesUsage(model) {
 		return true
@@ -169,12 +178,13 @@ func (o *Outcome) RefusesStreamOptions(model string) bool {
 	return o.Status()/100 == 4 && bytes.Contains(quotedStreamOptions.ReplaceAll(o.errorText(), nil), []byte("stream_options"))
 }
 
-// RefusesServiceTier reports whether a 400 or 422 speaks of the member service_tier.
+// RefusesServiceTier reports whether a 400 or 422 mentions the field service_tier.
 func (o *Outcome) RefusesServiceTier() bool {
 	return o.isInvalid() && bytes.Contains(o.errorText(), []byte("service_tier"))
 }
 
-// BlamesField reports whether the engine's error complains about a field of the request. See dialect.BlamesField.
+// BlamesField reports whether the engine's error complains about a field of the request. See
+// dialect.BlamesField.
 func (o *Outcome) BlamesField(field string) bool {
 	return o.isInvalid() && dialect.BlamesField(o.Status(), o.errorText(), field)
 }
@@ -191,12 +201,12 @@ func (o *Outcome) errorText() []byte {
 	return text
 }
 
-// Began reports whether the engine has begun a successful answer.
+// Began reports whether the engine has begun a successful response.
 func (o *Outcome) Began() bool {
 	return o.Err == nil && o.Answer != nil && o.Answer.Success && !o.Answer.Failed
 }
 
-// Why says why a leg failed, without the engine's text, which may quote the prompt.
+// Why says why a subrequest failed, without the engine's text, which may quote the prompt.
 func (o *Outcome) Why() error {
 	switch {
 	case o.Err != nil:
@@ -210,7 +220,8 @@ func (o *Outcome) Why() error {
 // ErrNoFirstOutput says that a stream had no output within its limit.
 var ErrNoFirstOutput = errors.New("the backend sent no output in time")
 
-// ErrStopped says that an engine which is shutting down has aborted an answer, of which the client has had nothing.
+// ErrStopped says that an engine which is shutting down has aborted a response, of which the client
+// has received nothing.
 var ErrStopped = errors.New("the backend is shutting down")
 
 // ErrTransferCut is a lost transfer at /v1/responses, where vLLM has no error event for it.
@@ -219,14 +230,14 @@ var ErrTransferCut = errors.New("the decode engine closed its stream before any 
 // End says how an attempt has ended.
 type End uint8
 
-// The ends.
+// The ways in which an attempt can end.
 const (
-	// Open has not ended: its answer is under way.
+	// Open has not ended: its response is in progress.
 	Open End = iota
-	// Whole is a successful answer that is complete.
+	// Whole is a successful response that is complete.
 	Whole
-	// Refused has had no output, and the engine has said so or was never reached. An error event that blames the
-	// request counts as a refusal wherever it stands.
+	// Refused had no output, and the engine has said so or was never reached. An error event that
+	// blames the request counts as a rejection wherever it appears.
 	Refused
 	// Aborted was ended on request: by a command, or by a client that left.
 	Aborted
@@ -241,8 +252,8 @@ var endNames = [Ends]string{"", observe.EndWhole, observe.EndRefused, observe.En
 // String is the name in the access log and in metrics; "" for Open.
 func (e End) String() string { return endNames[e] }
 
-// End says how the attempt has ended, as far as its answer has been read. Retries, the client's error, breakers,
-// learning, limits, the access log and the metrics all go by it.
+// End says how the attempt has ended, as far as its response has been read. Retries, the client's
+// error, breakers, learning, limits, the access log and the metrics all use it.
 func (o *Outcome) End() End {
 	end := o.shownEnd()
 	if o.AbortAsked && (end == Refused || end == Broken) {
@@ -251,7 +262,7 @@ func (o *Outcome) End() End {
 	return end
 }
 
-// shownEnd is End for an attempt of which no abort was asked.
+// shownEnd is End for an attempt whose abort was not requested.
 func (o *Outcome) shownEnd() End {
 	a := o.Answer
 	switch {
@@ -282,8 +293,8 @@ func (o *Outcome) mayHaveWorked() bool {
 	return errors.Is(o.Err, context.Canceled)
 }
 
-// EngineFailure is what the attempt's end counts as for its backend's breaker. An engine that is full or paused, or
-// finds fault with the request, is well.
+// EngineFailure is what the attempt's end counts as for its backend's circuit breaker. An engine
+// that is full or paused, or blames the request, is healthy.
 func (o *Outcome) EngineFailure() upstream.Failure {
 	end, a := o.End(), o.Answer
 	switch {
@@ -299,7 +310,8 @@ func (o *Outcome) EngineFailure() upstream.Failure {
 	return upstream.StreamFailure
 }
 
-// FailureCause says for the log how a failed attempt has ended. It leaves out the engine's own words, which may quote the prompt.
+// FailureCause says for the log how a failed attempt has ended. It leaves out the engine's own
+// message, which may quote the prompt.
 func (o *Outcome) FailureCause() error {
 	switch a := o.Answer; {
 	case o.FoundDefect() != answer.NoDefect:
@@ -318,7 +330,7 @@ func (o *Outcome) FailureCause() error {
 	return errors.New("the engine's response ended early")
 }
 
-// hasKnownCause reports whether an error shows that its engine is well.
+// hasKnownCause reports whether an error shows that its engine is healthy.
 func hasKnownCause(c dialect.Cause) bool {
 	return c != dialect.UnknownCause && c != dialect.Unavailable
 }
@@ -327,18 +339,22 @@ func blamesRequest(c dialect.Cause) bool {
 	return c == dialect.BadRequest || c == dialect.TooLong || c == dialect.NoSuchRank
 }
 
-// An engine may stand behind a proxy, which answers 502, 503 or 504 for two different things. One is a refusal that has cost
-// nothing: the engine is down. The other is lost work: the engine has died under the request, or the proxy's time is up.
-// The time before the error tells them apart.
+// An engine may be behind a proxy, which returns 502, 503 or 504 for two different things. One is a
+// rejection that has cost nothing: the engine is down. The other is lost work: the engine died
+// while serving the request, or the proxy's timeout has expired. The time before the error tells
+// them apart.
 const (
-	// minWorkTime is after how long a 503 or 504 is no cheap refusal. A busy engine takes a moment even to refuse.
+	// minWorkTime is the time after which a 503 or 504 may mean lost work. A busy engine takes a
+	// moment even to reject a request.
 	minWorkTime = time.Second
-	// minBreakTime is the same for a 502. It says that a connection has failed, and a closed port refuses at once.
+	// minBreakTime is the same for a 502. A 502 says that a connection has failed, and a closed
+	// port refuses at once.
 	minBreakTime = 250 * time.Millisecond
 )
 
-// ParseEnvoyFailure returns what Envoy's own error text says of its connection to the engine: ConnectFailure if it has sent
-// nothing, BrokenConnection if it has, and NoFailure for any other text.
+// ParseEnvoyFailure returns what Envoy's own error text says of its connection to the engine:
+// ConnectFailure if it has sent nothing, BrokenConnection if it has, and NoFailure for any other
+// text.
 func ParseEnvoyFailure(text []byte) upstream.Failure {
 	says := func(words string) bool { return bytes.Contains(text, []byte(words)) }
 	switch {
@@ -350,8 +366,9 @@ func ParseEnvoyFailure(text []byte) upstream.Failure {
 	return upstream.BrokenConnection
 }
 
-// FailedLate reports whether the attempt has ended in a 502, 503 or 504, or in such an error event, after its engine may
-// have worked on it. An engine's known refusals don't count, such as those for a full queue.
+// FailedLate reports whether the attempt has ended in a 502, 503 or 504, or in such an error event,
+// after its engine may have worked on it. An engine's known rejections don't count, such as those
+// for a full queue.
 func (o *Outcome) FailedLate() bool {
 	switch status := o.Status(); {
 	case o.Err != nil:
@@ -367,13 +384,13 @@ func (o *Outcome) FailedLate() bool {
 	return o.Took >= minWorkTime || o.Status() == http.StatusBadGateway && o.Took >= minBreakTime
 }
 
-// ProxyLostEngine reports whether a proxy's connection to the engine has broken under the request.
+// ProxyLostEngine reports whether a proxy's connection to the engine has broken during the request.
 func (o *Outcome) ProxyLostEngine() bool {
 	return o.FailedLate() && (o.Status() == http.StatusBadGateway || ParseEnvoyFailure(o.errorText()) == upstream.BrokenConnection)
 }
 
-// CutAfter returns for how long an attempt has run that a proxy's time limit may have ended, and 0 for any other. Such a
-// limit shows as a 504, or as a cut in an answer that has begun.
+// CutAfter returns how long the attempt ran if a proxy's timeout may have ended it, and
+// otherwise 0. Such a timeout shows as a 504, or as a disconnect in a response that has begun.
 func (o *Outcome) CutAfter() time.Duration {
 	a := o.Answer
 	switch {
@@ -385,7 +402,8 @@ func (o *Outcome) CutAfter() time.Duration {
 	return upstream.TimeAtBackend(o.RawBody)
 }
 
-// RecoveryStep is what should follow a failure that only a pair of a prefill and a decode engine has.
+// RecoveryStep is what should follow a failure that only a pair of a prefill and a decode engine
+// has.
 type RecoveryStep uint8
 
 // The steps of a recovery.
@@ -394,24 +412,28 @@ const (
 	NoRecovery RecoveryStep = iota
 	// Reroute routes the request again, and takes nothing from the retry budget.
 	Reroute
-	// OtherPrefill tries another prefill engine if there is one and the retry budget allows it, and else sends the request whole.
+	// OtherPrefill tries another prefill engine if there is one and the retry budget allows it, and
+	// otherwise sends the request to one engine.
 	OtherPrefill
-	// OtherPair sends both legs again if the retry budget allows it.
+	// OtherPair sends both subrequests again if the retry budget allows it.
 	OtherPair
 )
 
-// Recovery is what an attempt with a split request adds to its Outcome. The zero value asks for nothing.
+// Recovery is what an attempt with a disaggregated request adds to its Outcome. The zero value asks
+// for nothing.
 type Recovery struct {
 	Step RecoveryStep
-	// Failed are the backends that the next attempt should avoid, as far as other backends can take their place.
+	// Failed are the backends that the next attempt should avoid, as far as other backends can take
+	// their place.
 	Failed []*fleet.Backend
-	// EndsSplitting says that the router must not split the request again.
+	// EndsSplitting says that the router must not disaggregate the request again.
 	EndsSplitting bool
-	// Exhausted says that the model's engines have had the request as often as a split request allows.
+	// Exhausted says that the model's engines have had the request as often as a disaggregated
+	// request allows.
 	Exhausted bool
 }
 
-// SendWhole is the recovery that routes the request again without splitting it.
+// SendWhole is the recovery that routes the request again without disaggregating it.
 func SendWhole(failed ...*fleet.Backend) Recovery {
 	return Recovery{Step: Reroute, Failed: failed, EndsSplitting: true}
 }

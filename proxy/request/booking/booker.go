@@ -26,8 +26,9 @@ import (
 	"kvca/state/ring"
 )
 
-// Booker books backends for one prompt, one attempt at a time. It owns what the prompt holds of the fleet: the current reservation,
-// the session's place in a cache, the KV index's answer, and its count in the model's demand.
+// Booker reserves backends for one prompt, one attempt at a time. It owns what the prompt holds in
+// the fleet: the current reservation, the session's cache reservation, the KV index's result, and
+// its count in the model's demand.
 type Booker struct {
 	call   *intake.Call
 	prompt *prompt.Prompt
@@ -35,25 +36,27 @@ type Booker struct {
 
 	candidates     retry.Candidates
 	reservation    Reservation
-	demands        [2]*backend.Demand // of the prompt's model, and of the model that the client asked for
+	demands        [2]*backend.Demand // for the prompt's model, and for the requested model
 	askedIndex     bool
-	owesRetryCount bool // the attempt that is being booked is a retry, and not yet in the metric
+	owesRetryCount bool // the attempt is a retry that the metric lacks so far
 }
 
 // Wait is a call's state in the queue, which spans its models. The zero value has not waited.
 type Wait struct {
-	// KeepaliveGap is the interval of the keep-alives that the client gets while it waits, or 0 for none.
+	// KeepaliveGap is the interval of the keep-alives that the client gets while it waits, or 0 for
+	// none.
 	KeepaliveGap time.Duration
 
-	current waiting.Wait // begins anew for each attempt
-	// hasAsked says that the call has had a turn or has waited for one. A session's turn is held only once.
+	current waiting.Wait // is reset for each attempt
+	// hasAsked says that the call has passed session admission or has waited for it. Session
+	// admission queues a turn only once.
 	hasAsked bool
 	// limitDeadline is set while the call waits for its tenant's limits.
 	limitDeadline atomic.Pointer[time.Time]
 }
 
-// RoomDeadline returns when the call's wait for capacity, or for its limits, ends in a rejection. Any
-// goroutine may call it.
+// RoomDeadline returns when the call's wait for capacity, or for its limits, ends in a rejection.
+// Any goroutine may call it.
 func (w *Wait) RoomDeadline() (deadline time.Time, waits bool) {
 	if until := w.limitDeadline.Load(); until != nil {
 		return *until, true
@@ -61,8 +64,9 @@ func (w *Wait) RoomDeadline() (deadline time.Time, waits bool) {
 	return w.current.RoomDeadline()
 }
 
-// Open begins a booker in a zero value, which must not be copied afterwards. Until the booker is closed, the request
-// counts for autoscalers. A request at a fallback model also counts for its own model, which would otherwise stay at zero.
+// Open initializes a zero booker, which must not be copied afterwards. Until the booker is closed,
+// the request counts for autoscalers. A request at a fallback model also counts for its own model,
+// which would otherwise stay at zero.
 func (b *Booker) Open(p *prompt.Prompt, past *retry.History) {
 	b.call = p.Call
 	b.prompt = p
@@ -81,11 +85,12 @@ func (b *Booker) beginDemand() {
 	}
 }
 
-// Book releases the reservation of the attempt before, waits for its limits, a place in a cache and for a slot, and reserves a backend. The
-// reservation is valid until the next call that succeeds.
+// Book releases the reservation of the previous attempt, waits for the tenant's limits, for session
+// admission and for a slot, and reserves a backend. The reservation is valid until the next call
+// that succeeds.
 //
-// The error is waiting.ErrLeave if another model should serve the request. The other errors are router.ErrNoBackend,
-// intake.ErrClientGone and an *apierror.Error.
+// The error is waiting.ErrLeave if another model should serve the request. The other errors are
+// router.ErrNoBackend, intake.ErrClientGone and an *apierror.Error.
 func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
 	b.reservation.release()
 	if err := b.checkCuts(); err != nil {
@@ -117,7 +122,7 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
 	b.call.Record.Held = w.current.Held()
 	if err == waiting.ErrLeave {
 		if err = b.whyEnded(); err == nil {
-			return nil, waiting.ErrLeave // the wait goes on at the next model
+			return nil, waiting.ErrLeave // the wait continues at the next model
 		}
 	}
 	b.call.Account.EndWait()
@@ -126,21 +131,22 @@ func (b *Booker) Book(ctx context.Context, w *Wait) (*Reservation, error) {
 	}
 	if (errors.Is(err, queue.ErrFull) || errors.Is(err, queue.ErrWaited)) && b.prompt.MayOverflow(b.past.Barred()) {
 		b.past.Overflow(b.prompt, b.queueError(ctx, err))
-		w.current.Reset() // the fallback's queue allows a whole wait
+		w.current.Reset() // the fallback's queue allows a full wait
 		return nil, waiting.ErrLeave
 	}
 	if err != nil {
 		return nil, b.queueError(ctx, err)
 	}
 	w.current.Reset()
-	t.Charge(b.reservation.Ticket.Units()) // in place of the estimate with which the request has waited
+	// This replaces the estimate with which the request has waited.
+	t.Charge(b.reservation.Ticket.Units())
 	b.reservation.use = t
 	b.call.Record.Counted = t.Counted
 	return &b.reservation, nil
 }
 
-// checkCuts returns an error if the prompt fits no backend of its model, and one of them would cut it. Where all would refuse it, they
-// judge it themselves, by an exact count.
+// checkCuts returns an error if the prompt fits no backend of its model, and one of them would
+// truncate it. If all would reject it, the engines decide, since they have an exact count.
 func (b *Booker) checkCuts() error {
 	if !b.prompt.WouldBeCut() {
 		return nil
@@ -167,8 +173,9 @@ func (b *Booker) needsRoom() bool {
 	return b.call.Client.Endpoint.Computes || b.call.Client.Endpoint.Socket
 }
 
-// reserve routes among the candidates, and puts the ticket into the reservation. The errors are router.ErrNoBackend, a
-// *router.FullError and prompt.ErrAborted. With an error the reservation has no new ticket.
+// reserve routes among the candidates, and puts the ticket into the reservation. The errors are
+// router.ErrNoBackend, a *router.FullError and prompt.ErrAborted. With an error the reservation has
+// no new ticket.
 func (b *Booker) reserve(ctx context.Context) error {
 	ticket, err := b.call.Env.Router.Route(ctx, &b.candidates.Request, b.candidates.Backends)
 	if b.prompt.IsAborted() { // checked afterwards, since routing may wait
@@ -187,7 +194,8 @@ func (b *Booker) reserve(ctx context.Context) error {
 	return nil
 }
 
-// lookupKVIndex asks the KV index about the prompt, once, if the node has an index. It never fails the request.
+// lookupKVIndex asks the KV index about the prompt, once, if the node has an index. It never fails
+// the request.
 func (b *Booker) lookupKVIndex() {
 	c, p := b.call, b.prompt
 	if b.askedIndex || c.Env.KVIndex == nil || p.Hasher == nil || p.Request.SkipsCache {
@@ -203,8 +211,9 @@ func (b *Booker) lookupKVIndex() {
 	}, &b.candidates.Request)
 }
 
-// Explain returns the decision that the first attempt would get, and books nothing. room is the free slots of the request's
-// pool, nil without a queue. The error is that of router.Router.Explain, or an *apierror.Error.
+// Explain returns the decision that the first attempt would get, and reserves nothing. room is the
+// free slots of the request's pool, nil without a queue. The error comes from
+// router.Router.Explain, or an *apierror.Error.
 func (b *Booker) Explain() (d plan.Decision, room *int, err error) {
 	if err := b.checkCuts(); err != nil {
 		return d, nil, err
@@ -223,8 +232,9 @@ func (b *Booker) Explain() (d plan.Decision, room *int, err error) {
 	return d, room, err
 }
 
-// Close gives back all that the booker holds. The reservation goes first, so that a waiter which is woken finds the load gone. The
-// other steps are deferred, so that a panic in one step skips no other. It does nothing the second time, or on a zero value.
+// Close releases everything that the booker holds. The reservation goes first, so that a waiter
+// which is woken finds the load gone. The other steps are deferred, so that a panic in one step
+// skips no other. It does nothing the second time, or on a zero value.
 func (b *Booker) Close() {
 	defer b.closeQuery()
 	defer b.endDemand()
@@ -245,8 +255,8 @@ func (b *Booker) endDemand() {
 	clear(b.demands[:])
 }
 
-// releasePlace ends the session's turn. A trainer resumes the answers that it aborts, so such a session keeps its room
-// in the cache as after a whole answer.
+// releasePlace ends the session's turn. A trainer resumes the responses that it aborts, so such a
+// session keeps its cache reservation as after a complete response.
 func (b *Booker) releasePlace() {
 	place := b.candidates.Request.Place
 	if place == nil {
@@ -260,8 +270,9 @@ func (b *Booker) releasePlace() {
 	place.Close(r.End == observe.EndWhole || r.End == observe.EndAborted && r.HadOutput && !r.Abandoned)
 }
 
-// WithFallbacks returns the reserved backend, chosen, and behind it the next best backends that take the same request, for a
-// data plane's own retries. Those are Config.PickerFallbacks at most, and are not booked.
+// WithFallbacks returns the reserved backend, chosen, and after it the next best backends that take
+// the same request, for a data plane's own retries. Those are Config.PickerFallbacks at most, and
+// are not reserved.
 func (b *Booker) WithFallbacks(chosen *backend.Backend) []*backend.Backend {
 	offered, c := []*backend.Backend{chosen}, &b.candidates
 	if b.call.Config.PickerFallbacks == 0 {
@@ -282,7 +293,8 @@ func (b *Booker) WithFallbacks(chosen *backend.Backend) []*backend.Backend {
 	return offered
 }
 
-// unfitAsFallback lists the chosen backend, and the backends that can't take a request which was written for it.
+// unfitAsFallback lists the chosen backend, and the backends that can't take a request which was
+// written for it.
 func (b *Booker) unfitAsFallback(chosen *backend.Backend) (unfit []*fleet.Backend) {
 	named, ranked := b.reservation.Ticket.Rank()
 	for _, facts := range b.candidates.Backends {
@@ -294,8 +306,9 @@ func (b *Booker) unfitAsFallback(chosen *backend.Backend) (unfit []*fleet.Backen
 	return unfit
 }
 
-// MoveReservation books the request on the backend to which a data plane has sent it, in place of the reserved one. The request runs
-// there already, so it needs no free slot. If served is nil or can't be booked, MoveReservation releases the reservation and returns false.
+// MoveReservation moves the reservation to the backend to which a data plane has sent the request.
+// The request runs there already, so it needs no free slot. If served is nil or can't be reserved,
+// MoveReservation releases the reservation and returns false.
 func (b *Booker) MoveReservation(ctx context.Context, served *backend.Backend) bool {
 	if served != nil {
 		q := &b.candidates.Request
@@ -316,10 +329,11 @@ func (b *Booker) MoveReservation(ctx context.Context, served *backend.Backend) b
 	return false
 }
 
-// DefaultClass is the class of clients without a tenant.
+// DefaultClass is the priority class of clients without a tenant.
 const DefaultClass = 5
 
-// sender identifies the caller. The end users of different keys are different users, even if their names are equal.
+// sender identifies the caller. The end users of different keys are different users, even if their
+// names are equal.
 func (b *Booker) sender() fairness.Identity {
 	caller := &b.call.Caller
 	who := fairness.Identity{Class: DefaultClass, Weight: 1}
@@ -333,9 +347,10 @@ func (b *Booker) sender() fairness.Identity {
 	return who
 }
 
-// queueEntry is the queue's view of a booker: it implements waiting.Request. During Booker.Book, waiting.Service.Take calls it on the same
-// goroutine. Candidates reads the fleet anew, Waiter describes the request to the queue, and MustLeave says that it waits in vain. Book
-// routes it once it is admitted. If that fails with a *router.FullError, the request waits on.
+// queueEntry is the queue's view of a booker: it implements waiting.Request. During Booker.Book,
+// waiting.Service.Take calls it on the same goroutine. Candidates reads the fleet again, Waiter
+// describes the request to the queue, and MustLeave says that it waits in vain. Book routes it once
+// it is admitted. If that fails with a *router.FullError, the request continues to wait.
 type queueEntry struct{ booker *Booker }
 
 func (e queueEntry) Candidates() (*query.Request, []*fleet.Backend) {
@@ -355,7 +370,7 @@ func (e queueEntry) FillsNoCache() bool { return e.booker.prompt.ExceedsAllConte
 
 func (e queueEntry) RefusalBeforeWait() error { return e.booker.prompt.RefusalForLength() }
 
-// Waiter puts a retry first, since the request has had its turn already.
+// Waiter puts a retry first, since the request has already waited once.
 func (e queueEntry) Waiter() queue.Waiter {
 	b := e.booker
 	w := queue.Waiter{Class: DefaultClass, Weight: 1}

@@ -8,10 +8,12 @@ import (
 	"kvca/proxy/request/waiting"
 )
 
-// maxKeepaliveGap is the longest interval of keep-alives that carries a held stream through the idle timeouts of load balancers.
+// maxKeepaliveGap is the longest interval of keep-alives that carries a queued stream through the
+// idle timeouts of load balancers.
 const maxKeepaliveGap = time.Minute
 
-// firstTokenTimeout returns query.Request.FirstTokenTimeout. It is 0 for a request that must not be queued for a cache.
+// firstTokenTimeout returns query.Request.FirstTokenTimeout. It is 0 for a request that must not be
+// queued for a cache.
 func (b *Booker) firstTokenTimeout(w *Wait) time.Duration {
 	if w.KeepaliveGap == 0 || w.KeepaliveGap > maxKeepaliveGap {
 		return 0
@@ -42,7 +44,8 @@ func (e queueEntry) EndHold(ctx context.Context) error {
 
 func (e queueEntry) MayBeTooLong() bool { return e.booker.prompt.MayExceedAllContexts() }
 
-// CrowdsBodyBudget is true once half of the budget is in use. Tenants of the lowest class get little more than that.
+// CrowdsBodyBudget is true once half of the budget is in use. Tenants of the lowest priority class
+// get little more than that.
 func (e queueEntry) CrowdsBodyBudget() bool {
 	call := e.booker.call
 	return call.Service.BodyBytes() > call.Config.BodyBudget/2

@@ -12,13 +12,14 @@ import (
 // errOverLimit says that the tenant's limits don't admit a request again after session admission.
 var errOverLimit = errors.New("the request is over its limits")
 
-// awaitLimits waits for the tenant's limits. Meanwhile the request holds no place in a cache and no
-// slot, and is no demand for autoscalers, since more engines would not help it.
+// awaitLimits waits for the tenant's limits. Meanwhile the request holds no cache reservation and
+// no slot, and does not count as demand for autoscalers, since more engines would not help it.
 func (b *Booker) awaitLimits(ctx context.Context, w *Wait) error {
 	if q := &b.candidates.Request; q.Place != nil {
 		q.Place.Close(false)
 		q.Place = nil
-		w.hasAsked = b.call.Config.SessionWait != router.AutoSessionWait // under auto, its deadline bounds a second wait
+		// Under auto, the call's deadline bounds a second wait.
+		w.hasAsked = b.call.Config.SessionWait != router.AutoSessionWait
 	}
 	b.endDemand()
 	began := time.Now()
@@ -37,7 +38,8 @@ func (b *Booker) awaitLimits(ctx context.Context, w *Wait) error {
 
 // limitWait returns how long the request may wait for its limits. The usual queue timeout is short
 // enough that a rejected stream still gets the status 429. The long one is for the chunks of a
-// document, of which one rejection fails all, and for clients that are known to wait, such as agents.
+// document, of which one rejection fails all, and for clients that are known to wait, such as
+// agents.
 func (b *Booker) limitWait(w *Wait) time.Duration {
 	queue := b.call.Env.Queue
 	switch t := b.call.Caller.Tenant; {

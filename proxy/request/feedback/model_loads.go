@@ -10,10 +10,11 @@ import (
 	"kvca/router/ticket"
 )
 
-// modelLoads knows which backends are loading a model for a request of this node. The router counts a model as loaded from the
-// first request on, yet the requests that follow wait for the same load. The zero value is ready, and safe for concurrent use.
+// modelLoads tracks which backends are loading a model for a request of this node. The router
+// counts a model as loaded from the first request on, yet the requests that follow wait for the
+// same load. The zero value is ready, and safe for concurrent use.
 type modelLoads struct {
-	count atomic.Int64 // of underWay, so that a fleet without loads takes no lock
+	count atomic.Int64 // len(underWay); lets a fleet without loads skip the lock
 
 	mu       sync.Mutex
 	underWay []modelLoad // at most one for each request in flight
@@ -43,14 +44,14 @@ func (m *modelLoads) join(r *intake.Record, t *ticket.Ticket) bool {
 	return slices.ContainsFunc(m.underWay, func(l modelLoad) bool { return l.isFor(r) })
 }
 
-// finish takes a request's first output, which shows that its backend has the model.
+// finish records a request's first output, which shows that its backend has the model.
 func (m *modelLoads) finish(r *intake.Record) {
 	if r.LoadsModel {
 		m.remove(func(l modelLoad) bool { return l.isFor(r) })
 	}
 }
 
-// leave takes the end of an attempt.
+// leave records the end of an attempt.
 func (m *modelLoads) leave(r *intake.Record) {
 	if r.LoadsModel {
 		m.remove(func(l modelLoad) bool { return l.cause == r })

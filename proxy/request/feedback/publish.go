@@ -17,14 +17,16 @@ import (
 	"kvca/router/query"
 )
 
-// Service counts what the requests of a node show of its backends. It is safe for concurrent use.
+// Service counts what the requests of a node show about its backends. It is safe for concurrent
+// use.
 type Service struct {
 	env          *setup.Env
 	backendStats *backendstats.Tracker
 	loads        modelLoads
 }
 
-// NewService returns a service that counts into stats, also the failures that the pool itself sees.
+// NewService returns a service that counts into stats, including the failures that the pool itself
+// sees.
 func NewService(e *setup.Env, stats *backendstats.Tracker) *Service {
 	s := &Service{env: e, backendStats: stats}
 	stats.GroupOf = s.groupOfBackend
@@ -32,8 +34,8 @@ func NewService(e *setup.Env, stats *backendstats.Tracker) *Service {
 	return s
 }
 
-// Publish passes the record of a closed call to metrics, accounts, findings, trials, the trace, observers and the debug log.
-// span may be nil.
+// Publish passes the record of a closed call to metrics, accounts, findings, canary comparisons,
+// the trace, observers and the debug log. span may be nil.
 func (s *Service) Publish(r *intake.Record, span observe.Span) {
 	s.loads.leave(r)
 	r.Usual = usualTimes(r)
@@ -80,9 +82,10 @@ func logRequest(log *slog.Logger, r *observe.Record) {
 	log.LogAttrs(context.Background(), slog.LevelDebug, "request", attrs...)
 }
 
-// readTrialLoad reads the load of a backend, for each of its ranks, just after this node has changed it by some requests. It returns none
-// while no backend has had a group. A trial compares times per token only at like load, and two such readings give the mean load during an
-// answer. The load includes the requests that bypass the gateway.
+// readTrialLoad reads the load of a backend, for each of its ranks, just after this node has
+// changed it by some requests. It returns none while no backend has had a group. A canary
+// comparison compares times per token only at similar load, and two such readings give the mean
+// load during a response. The load includes the requests that bypass the gateway.
 func (s *Service) readTrialLoad(b *fleet.Backend, change int64) trial.LoadReading {
 	if !s.env.Pool.MayHaveGroups() {
 		return trial.LoadReading{}
@@ -91,7 +94,8 @@ func (s *Service) readTrialLoad(b *fleet.Backend, change int64) trial.LoadReadin
 	return s.backendStats.Trials.ReadLoad(b.ID, float64(requests-change)/ranks, float64(requests)/ranks, time.Now())
 }
 
-// trialGroup returns where a backend's work for a model counts. That for an adapter counts for the base model.
+// trialGroup returns the group in which a backend's work for a model counts. Work for an adapter
+// counts for the base model.
 func (s *Service) trialGroup(b *backend.Backend, model string) trial.Group {
 	if model == "" || s.env.Pool.Adapter(model) != "" {
 		model = b.Reported().Models.Base()
@@ -99,7 +103,7 @@ func (s *Service) trialGroup(b *backend.Backend, model string) trial.Group {
 	return trial.Group{Model: model, Name: b.Facts().Group()}
 }
 
-// countFailure counts an attempt that has failed at a backend, for that and for its group.
+// countFailure counts an attempt that has failed at a backend, for the backend and for its group.
 func (s *Service) countFailure(b *backend.Backend, f upstream.Failure, from backend.Origin) {
 	s.backendStats.CountError(b.ID(), f)
 	if s.env.Pool.MayHaveGroups() {
@@ -107,7 +111,8 @@ func (s *Service) countFailure(b *backend.Backend, f upstream.Failure, from back
 	}
 }
 
-// countForTrial notes that a request has left its backend, and counts a whole answer for that backend's group.
+// countForTrial notes that a request has left its backend, and counts a complete response for that
+// backend's group.
 func (s *Service) countForTrial(r *intake.Record) {
 	if !s.env.Pool.MayHaveGroups() {
 		return
@@ -133,7 +138,8 @@ func (s *Service) countForTrial(r *intake.Record) {
 	s.backendStats.Trials.AddAnswer(s.trialGroup(b, r.Model), &a, r.Began, time.Now())
 }
 
-// groupOfBackend returns where the group metrics count a backend. It returns false while no backend has had a group.
+// groupOfBackend returns where the group metrics count a backend. It returns false while no backend
+// has had a group.
 func (s *Service) groupOfBackend(id string) (backendstats.Group, bool) {
 	if !s.env.Pool.MayHaveGroups() {
 		return backendstats.Group{}, false

@@ -23,16 +23,18 @@ import (
 	"kvca/state/chain"
 )
 
-// Reporter tells the pool, the router, the KV index and the call's record what one attempt shows. It decides nothing about
-// the request.
+// Reporter reports the results of one attempt to the pool, the router, the KV index and the call's
+// record. It decides nothing about the request.
 //
-// An attempt that succeeds calls NoteSent, NoteOutcome at its status, NoteHeaders, NoteOpening, NoteOutput at its first output,
-// and NoteChunk for each piece. At its end come RecordUsage, ReportSuccess, LearnOutput, LearnUsage and RecordAccount. One that
-// fails calls NoteFailure, and NoteRetry if another follows. A stream opens with its first event that is more than a greeting
+// An attempt that succeeds calls NoteSent, NoteOutcome at its status, NoteHeaders, NoteOpening,
+// NoteOutput at its first output, and NoteChunk for each piece. At its end come RecordUsage,
+// ReportSuccess, LearnOutput, LearnUsage and RecordAccount. One that fails calls NoteFailure, and
+// NoteRetry if another follows. A stream opens with its first event that is more than a greeting
 // such as response.created.
 //
-// Ticket.Begin says that the answer has begun, so the backend holds the prompt and its prefill is over. Ticket.Observe passes the
-// engine's token counts, where -1 is unknown. Ticket.IgnoreTimes keeps the request's times out of the router's estimates.
+// Ticket.Begin says that the response has begun, so the backend holds the prompt and its prefill is
+// over. Ticket.Observe passes the engine's token counts, where -1 is unknown. Ticket.IgnoreTimes
+// keeps the request's times out of the router's estimates.
 type Reporter struct {
 	service     *Service
 	Call        *intake.Call
@@ -50,7 +52,8 @@ func (s *Service) NewReporter(p *prompt.Prompt, g *booking.Reservation, past *re
 	return Reporter{service: s, Call: p.Call, Prompt: p, Reservation: g, Past: past}
 }
 
-// NoteSent counts an attempt that is sent at a time. The first attempt ends the gateway's own time.
+// NoteSent counts an attempt that is sent at the given time. The first attempt ends the time that
+// counts as the gateway's overhead.
 func (f *Reporter) NoteSent(at time.Time) {
 	r := &f.Call.Record
 	f.Prompt.RecordHashes()
@@ -74,7 +77,8 @@ func (f *Reporter) NoteSent(at time.Time) {
 	f.Call.Account.Publish(&r.Record)
 }
 
-// contextBackend returns the ticket's backend if the request may set or exceed a context there, and else nil.
+// contextBackend returns the ticket's backend if the request may set or exceed a context there, and
+// else nil.
 func (f *Reporter) contextBackend() *backend.Backend {
 	if !f.Call.Env.Pool.MayCutPrompts() || f.Prompt.Request.Work == query.WorkNone {
 		return nil
@@ -97,17 +101,17 @@ func (f *Reporter) NoteRetry(o *attempt.Outcome) {
 	f.Call.Account.Publish(&r.Record)
 }
 
-// HasUnknownSource reports whether a data plane has sent the request to a backend that the gateway does not know. The answer
-// then teaches nothing about a backend.
+// HasUnknownSource reports whether a data plane has sent the request to a backend that the gateway
+// does not know. The response then teaches nothing about a backend.
 func (f *Reporter) HasUnknownSource() bool { return f.Call.Record.Backend == nil }
 
-// NoteOutcome tells the pool and the trace what an attempt's status, or the lack of one, shows.
+// NoteOutcome reports an attempt's status, or the lack of one, to the pool and the trace.
 func (f *Reporter) NoteOutcome(o *attempt.Outcome) {
 	f.NoteRefusal(o)
 	o.EndSpan(f.Call.Span)
 }
 
-// NoteHeaders takes an answer whose body is about to be scanned.
+// NoteHeaders records a response whose body is about to be scanned.
 func (f *Reporter) NoteHeaders(a *answer.Scanner) {
 	if a.Success && f.Call.Client.Endpoint.Style == apierror.Responses { // a client may leave and ask for it again
 		a.OnResponseID = f.noteResponseID
@@ -116,11 +120,12 @@ func (f *Reporter) NoteHeaders(a *answer.Scanner) {
 	f.noteFraming(a)
 }
 
-// noteFraming takes whether a response is a stream: as expected at its headers, and again once its first bytes have shown that. A
-// non-streaming response begins for the router here.
+// noteFraming records whether a response is a stream: as expected at its headers, and again once
+// its first bytes have shown that. A non-streaming response begins for the router here.
 func (f *Reporter) noteFraming(a *answer.Scanner) {
 	f.Call.Record.Streamed = a.Events
-	// Times mislead if the answer is streamed although the request said otherwise, or the reverse, or if it is only a job's receipt.
+	// Times mislead if the response is streamed although the request said otherwise, or the
+	// reverse, or if it is only a job's receipt.
 	if a.Events == f.Prompt.Request.Unstreamed || f.Prompt.Parsed.Background && !a.Events {
 		f.Reservation.Ticket.IgnoreTimes()
 	}
@@ -143,7 +148,8 @@ func (f *Reporter) noteResponseID(id string) {
 	}
 }
 
-// NoteOpening limits the answer's pauses from its opening on, where the limit on the first output ends.
+// NoteOpening limits the response's pauses from its opening on, where the limit on the first output
+// ends.
 func (f *Reporter) NoteOpening(o *attempt.Outcome) {
 	f.noteFraming(&o.Answer.Scanner)
 	if o.Answer.Opened() {
@@ -152,13 +158,14 @@ func (f *Reporter) NoteOpening(o *attempt.Outcome) {
 	if o.Answer.ShowsFirstToken() {
 		f.meter.NoteFirstToken(time.Since(f.Call.Record.Began))
 	}
-	if o.Answer.WritesUnseen() && !o.DecodeLeg { // a decode engine sends the role also if its transfer has failed
+	// A decode engine sends the role even if its transfer has failed.
+	if o.Answer.WritesUnseen() && !o.DecodeLeg {
 		f.Reservation.Ticket.EndPrefill()
 	}
 }
 
-// NoteOutput tells the router and the pool once the backend has begun a successful response. An error event in
-// place of the first output is a refusal.
+// NoteOutput notifies the router and the pool once the backend has begun a successful response. An
+// error event in place of the first output is a rejection.
 func (f *Reporter) NoteOutput(o *attempt.Outcome) {
 	a := o.Answer
 	if !a.HadOutput() && o.Cause == dialect.UnknownCause {
@@ -189,15 +196,15 @@ func (f *Reporter) NoteOutput(o *attempt.Outcome) {
 	}
 }
 
-// noteBacklog reads the engine's backlog again at the end of the request's wait. The engine reports once a second, so the reading at
-// sending has missed a burst.
+// noteBacklog reads the engine's backlog again at the end of the request's wait. The engine reports
+// once a second, so the reading at sending has missed a burst.
 func (f *Reporter) noteBacklog() {
 	if r := &f.Call.Record; r.Backlog == 0 && !f.HasUnknownSource() {
 		r.Backlog = f.Reservation.Ticket.Backlog()
 	}
 }
 
-// servingBackend is the backend whose answer the client gets; nil if that is unknown or removed.
+// servingBackend is the backend whose response the client gets; nil if that is unknown or removed.
 func (f *Reporter) servingBackend() *backend.Backend {
 	if f.HasUnknownSource() {
 		return nil
@@ -205,23 +212,23 @@ func (f *Reporter) servingBackend() *backend.Backend {
 	return f.Call.Env.Pool.Of(f.Reservation.Ticket.Backend)
 }
 
-// ReportToBreaker tells the breaker of the ticket's backend how the request went.
+// ReportToBreaker reports the request's result to the circuit breaker of the ticket's backend.
 func (f *Reporter) ReportToBreaker(failure upstream.Failure) {
 	if b := f.servingBackend(); b != nil {
 		b.ReportEnd(failure, f.Prompt.Origin(), nil)
 	}
 }
 
-// ReportSuccess closes the backend's breaker. An engine that can't compute may still count tokens,
-// so such an answer leaves the count of failures alone.
+// ReportSuccess closes the backend's circuit breaker. An engine that can't compute may still count
+// tokens, so such a response leaves the count of failures alone.
 func (f *Reporter) ReportSuccess() {
 	if f.Call.Client.Endpoint.Computes {
 		f.ReportToBreaker(upstream.NoFailure)
 	}
 }
 
-// noteServed tells the pool that b has begun the request's answer. If b has refused the request before, the gateway's
-// addition was at fault.
+// noteServed tells the pool that b has begun the request's response. If b has rejected the request
+// before, the gateway's addition was at fault.
 func (f *Reporter) noteServed(b *backend.Backend) {
 	b.ReportBegin()
 	if f.Prompt.Request.Work != query.WorkNone {
@@ -246,8 +253,8 @@ func (f *Reporter) noteServed(b *backend.Backend) {
 	}
 }
 
-// NoteFailure tells the backend's breaker of an attempt that has failed, once. What the gateway's own shutdown has
-// ended is no failure.
+// NoteFailure reports a failed attempt to the backend's circuit breaker, once. An attempt that the
+// gateway's own shutdown has ended is not a failure.
 func (f *Reporter) NoteFailure(o *attempt.Outcome) {
 	f.noteDefect(o)
 	failure := o.EngineFailure()
@@ -258,14 +265,15 @@ func (f *Reporter) NoteFailure(o *attempt.Outcome) {
 	f.service.backendStats.TimeLimits.Add(o.Source.ID(), o.CutAfter(), time.Now())
 	isUnexplainedAgain := f.Past.HasMovedOn() && retry.IsUnexplained(f.Prompt, o)
 	isLateAgain := f.Past.FollowsLateFailure(o.Source) && o.FailedLate() && !o.ProxyLostEngine()
-	if isUnexplainedAgain || isLateAgain { // the error has followed the request from another engine
+	if isUnexplainedAgain || isLateAgain { // another engine gave this request the same error
 		f.service.countFailure(o.Source, failure, f.Prompt.Origin())
 		return
 	}
 	o.Source.ReportEnd(failure, f.Prompt.Origin(), o.FailureCause())
 }
 
-// noteDefect keeps requests from a backend that has answered from another model, or has said under a status of success that it lacks the path.
+// noteDefect makes requests avoid a backend that has responded from another model, or has said with
+// a success status that it lacks the path.
 func (f *Reporter) noteDefect(o *attempt.Outcome) {
 	switch defect := o.FoundDefect(); {
 	case o.Source == nil, o.Reported:
@@ -278,7 +286,7 @@ func (f *Reporter) noteDefect(o *attempt.Outcome) {
 	}
 }
 
-// NoteJobStatus passes on what an answer that has ended shows of a background response.
+// NoteJobStatus reports what a finished response shows about the status of a background job.
 func (f *Reporter) NoteJobStatus(a *answer.Scanner) {
 	if !f.Reservation.HasJob() && !f.Call.Client.Endpoint.HasResponseID {
 		return
@@ -303,8 +311,9 @@ func showsDeletion(method string, status int) bool {
 	return status == http.StatusNotFound && method == http.MethodGet || status/100 == 2 && method == http.MethodDelete
 }
 
-// noteUncountedJob marks a background response whose request has ended before any output, so that its tokens are counted later. A note is a
-// hash that the router shares with all nodes, since the client may ask any of them for the result.
+// noteUncountedJob marks a background response whose request has ended before any output, so that
+// its tokens are counted later. A note is a hash that the router shares with all nodes, since the
+// client may ask any of them for the result.
 func (f *Reporter) noteUncountedJob(a *answer.Scanner) {
 	if f.Prompt.Parsed.Background && a.ResponseStatus() == answer.Running && !(a.Events && a.HadOutput()) {
 		notes, key := f.Call.Env.Router, f.Call.Config.Key
@@ -328,8 +337,9 @@ func (f *Reporter) recordJobOutput(a *answer.Scanner) {
 	}
 }
 
-// findJobModel returns the model that a background response was requested from, or "" if no backend serves that any more. The response's
-// own name would not do, since a provider adds a date to it. A note holds no text, so each model's note is looked up.
+// findJobModel returns the model that a background response was requested from, or "" if no backend
+// serves that any more. The response's own name would not do, since a provider adds a date to it. A
+// note holds no text, so each model's note is looked up.
 func (f *Reporter) findJobModel(id string) string {
 	for _, model := range f.Call.Env.Pool.Models() {
 		if _, found := f.Call.Env.Router.FindNote(jobNote(f.Call.Config.Key, "model "+model, id)); found {
@@ -343,11 +353,11 @@ func jobNote(key chain.Key, state, id string) uint64 {
 	return uint64(prompt.ResponseKey(key, state+" "+id))
 }
 
-// RefusedKeyTime is how long requests avoid a backend that has refused their credentials.
+// RefusedKeyTime is how long requests avoid a backend that has rejected their credentials.
 const RefusedKeyTime = 10 * time.Second
 
-// NoteRefusal tells the pool of a loop, a missing model or path, or a refused key. It sets o.Unfit if
-// that is a reason to try another backend.
+// NoteRefusal reports a loop, a missing model or path, or a rejected key to the pool. It sets
+// o.Unfit if that is a reason to try another backend.
 func (f *Reporter) NoteRefusal(o *attempt.Outcome) {
 	o.Unfit = o.Unfit || o.Response != nil && f.reportUnfit(o.Source, o.Response)
 	f.noteDefect(o)
@@ -366,7 +376,8 @@ func (f *Reporter) reportUnfit(b *backend.Backend, resp *http.Response) bool {
 		f.Call.Env.Pool.ReportMissingPath(b.Facts(), e.Path)
 		return true
 	case resp.StatusCode == http.StatusUnauthorized,
-		resp.StatusCode == http.StatusForbidden && !b.HasServed(): // else a filter may object to this prompt alone
+		// Otherwise a filter may object to this prompt alone.
+		resp.StatusCode == http.StatusForbidden && !b.HasServed():
 		return f.noteRefusedKey(b, resp.StatusCode)
 	case resp.StatusCode == http.StatusLoopDetected:
 		b.ReportLoop()
@@ -374,8 +385,8 @@ func (f *Reporter) reportUnfit(b *backend.Backend, resp *http.Response) bool {
 	return false
 }
 
-// NoteCause tells the pool why an engine has refused the request, so that later ones are spared that.
-// Call it once for an outcome's Cause.
+// NoteCause tells the pool why an engine has rejected the request, so that later ones avoid the
+// same rejection. Call it once for an outcome's Cause.
 func (f *Reporter) NoteCause(o *attempt.Outcome) {
 	switch {
 	case o.Source == nil:
@@ -392,9 +403,10 @@ func (f *Reporter) NoteCause(o *attempt.Outcome) {
 	}
 }
 
-// noteRefusedKey keeps requests with the same credentials from the backend for a while. It reports whether this request should move on: not
-// if the key was the client's own. A request that had no key at all moves on only if another backend has served before, and has not refused
-// such a request.
+// noteRefusedKey makes requests with the same credentials avoid the backend for a while. It reports
+// whether this request should be retried elsewhere, which it should not if the key was the client's
+// own. A request that had no key at all is retried only if another backend has served before, and
+// has not rejected such a request.
 func (f *Reporter) noteRefusedKey(b *backend.Backend, status int) bool {
 	pool := f.Call.Env.Pool
 	scope := f.Call.Client.CredentialScope()
@@ -414,8 +426,9 @@ func (f *Reporter) noteRefusedKey(b *backend.Backend, status int) bool {
 	})
 }
 
-// noteTooLong takes a refusal for length. Prompts that are clearly too long avoid the backend if another has a longer context. Where
-// either length is unknown, only an answer from another backend shows that: see noteServed.
+// noteTooLong records a rejection for length. Prompts that are clearly too long avoid the backend
+// if another has a longer context. Where either length is unknown, only a response from another
+// backend shows that: see noteServed.
 func (f *Reporter) noteTooLong(refusing *backend.Backend) {
 	length := f.Prompt.LimitAt(refusing.Facts())
 	isLonger := func(b *fleet.Backend) bool { return f.Prompt.ContextLength(b) > length }

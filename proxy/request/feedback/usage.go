@@ -28,7 +28,8 @@ func (f *Reporter) NoteChunk(a *answer.Scanner) {
 	f.Reservation.Ticket.NoteTokens(tokens)
 }
 
-// correctStreamedTokens corrects NoteChunk by the recorded usage of an answer that has ended, also for its backend's next streams.
+// correctStreamedTokens corrects NoteChunk's count with the recorded usage of a finished response.
+// The correction also applies to the backend's next streams.
 func (f *Reporter) correctStreamedTokens(a *answer.Scanner) {
 	r := &f.Call.Record
 	if !a.Events || r.OutputEstimated && a.StreamedText() > 0 {
@@ -46,12 +47,14 @@ func (f *Reporter) recordLater(l tokentime.Later) {
 	f.Call.Account.NoteLater(l)
 }
 
-// choices returns how many answers the engine writes side by side.
+// choices returns how many responses the engine generates in parallel.
 func (f *Reporter) choices() float64 { return float64(max(f.Prompt.Parsed.Choices, 1)) }
 
-// RecordUsage writes the request's one usage into its record, from an answer that has ended, whole or cut off.
+// RecordUsage writes the request's usage into its record, from a response that has ended, complete
+// or not.
 func (f *Reporter) RecordUsage(a *answer.Scanner) {
-	if f.Prompt.Request.Work == query.WorkNone { // a stored response repeats the counts of the request that made it
+	// A stored response repeats the counts of the request that created it.
+	if f.Prompt.Request.Work == query.WorkNone {
 		f.recordJobOutput(a)
 		return
 	}
@@ -78,17 +81,19 @@ func (f *Reporter) recordTokens(a *answer.Scanner) {
 	if apart := a.ChoiceUsage(); apart.Choices > 0 && f.Prompt.Parsed.Choices > 1 {
 		f.recordChoices(apart)
 	}
-	if a.PrefillUsage.Prompt > 0 { // to some decode engines all that they received is cached
+	if a.PrefillUsage.Prompt > 0 { // some decode engines report all transferred tokens as cached
 		r.CachedTokens = min(a.PrefillUsage.Cached, u.Prompt)
 	}
-	// Some engines leave out a count of 0. A stream that was cut off may just not have come to its count.
+	// Some engines leave out a count of 0. A stream that was disconnected may simply have ended
+	// before its usage.
 	if r.CachedTokens < 0 && r.End == observe.EndWhole && !f.HasUnknownSource() && f.service.backendStats.ReportsCached(backendstats.ComputedOn(&r.Record)) {
 		r.CachedTokens = 0
 	}
 }
 
-// RecordSocketUsage takes a WebSocket's usage so far, and charges it to the tenant's limits at once, since a socket may last for hours.
-// It is called by the goroutine that reads the engine's messages, while the request's own goroutine leaves the record alone.
+// RecordSocketUsage records a WebSocket's usage so far, and charges it to the tenant's limits at
+// once, since a socket may last for hours. It is called by the goroutine that reads the engine's
+// messages, while the request's own goroutine leaves the record alone.
 func (f *Reporter) RecordSocketUsage(u answer.Usage, audio time.Duration) {
 	r := &f.Call.Record
 	r.Audio = audio
@@ -97,7 +102,8 @@ func (f *Reporter) RecordSocketUsage(u answer.Usage, audio time.Duration) {
 	f.Call.Caller.Permit.SettleTokens(tenant.Tokens{Total: r.Tokens(), Cached: max(u.Cached, 0)})
 }
 
-// recordCut judges whether the engine has cut the recorded prompt. Such a prompt begins elsewhere with each turn, so no cache helps it.
+// recordCut decides whether the engine has truncated the recorded prompt. Such a prompt begins
+// elsewhere with each turn, so no cache helps it.
 func (f *Reporter) recordCut() {
 	r := &f.Call.Record
 	if f.contextBackend() == nil || r.PromptTokens <= 0 {
@@ -112,8 +118,8 @@ func (f *Reporter) recordCut() {
 	r.Uncacheable = r.Uncacheable || f.cut != prompt.NotCut
 }
 
-// recordChoices records the usage of an engine that counts each choice apart. In a whole answer, a choice without counts is
-// taken to be as long as the others.
+// recordChoices records the usage of an engine that counts each choice separately. In a complete
+// response, a choice without counts is assumed to be as long as the others.
 func (f *Reporter) recordChoices(u answer.ChoiceUsage) {
 	r, choices, prompts := &f.Call.Record, f.Prompt.Parsed.Choices, max(f.Prompt.Parsed.Prompts, 1)
 	r.PromptTokens, r.CachedTokens = u.Sum.Prompt*prompts/u.Choices, u.Sum.Cached*prompts/u.Choices
@@ -126,7 +132,8 @@ func (f *Reporter) recordChoices(u answer.ChoiceUsage) {
 	}
 }
 
-// EstimatePrompt records the prompt of a request on which an engine has worked, and has not counted it.
+// EstimatePrompt records an estimate of the prompt's tokens if an engine has worked on the request
+// without reporting them.
 func (f *Reporter) EstimatePrompt() {
 	if r := &f.Call.Record; f.Prompt.Request.Work != query.WorkNone {
 		r.PromptTokens, r.PromptEstimated = cmp.Or(answer.AudioTokens(r.Audio), f.Prompt.EstimateTokens()), true
@@ -142,14 +149,16 @@ func (f *Reporter) isUncacheable() bool {
 	return f.Prompt.Request.Work == query.WorkPrompt || f.Prompt.Request.SkipsCache
 }
 
-// RecordAccount writes into the record what became of the recorded prompt's tokens. It follows LearnUsage, if that runs.
+// RecordAccount writes into the record what became of the recorded prompt's tokens. It follows
+// LearnUsage, if that runs.
 func (f *Reporter) RecordAccount() {
 	if r := &f.Call.Record; r.PromptTokens > 0 && !r.Uncacheable && !f.HasUnknownSource() {
 		r.Account = f.Reservation.Ticket.Account(r.PromptTokens, r.CachedTokens, r.LostTokens)
 	}
 }
 
-// LearnUsage teaches the router and the KV index the recorded prompt of a whole answer, as far as the engine has counted it.
+// LearnUsage passes the recorded prompt of a complete response to the router and the KV index, as
+// far as the engine has counted it.
 func (f *Reporter) LearnUsage(o *attempt.Outcome) {
 	r, e, a := &f.Call.Record, f.Call.Client.Endpoint, &o.Answer.Scanner
 	if r.PromptEstimated && e.CBR != cbr.Other {
@@ -158,11 +167,12 @@ func (f *Reporter) LearnUsage(o *attempt.Outcome) {
 	if r.PromptEstimated || !f.isMeasuredBy(a) || f.HasUnknownSource() {
 		return
 	}
-	if f.cut != prompt.NotCut { // the counts are of another text than the one that was routed
+	if f.cut != prompt.NotCut { // the counts are for a different text than was routed
 		return
 	}
 	prompt, cached := r.PromptTokens/a.Answers(), r.CachedTokens/a.Answers()
-	if own, _ := a.Usage(); own.Cached < 0 { // a presumed miss must not shrink what is known of the cache
+	// A presumed miss must not reduce what is known about the cache.
+	if own, _ := a.Usage(); own.Cached < 0 {
 		cached = -1
 	}
 	if o.DecodeLeg { // the cached tokens are not this engine's
@@ -177,13 +187,14 @@ func (f *Reporter) LearnUsage(o *attempt.Outcome) {
 	f.Reservation.Query.Observe(f.Reservation.Ticket, prompt, cached)
 }
 
-// isMeasuredBy reports whether the answer's counts are of work that the request has had done. A stored
-// response repeats old counts, and a queued one has none yet.
+// isMeasuredBy reports whether the response's counts describe work that this request caused. A
+// stored response repeats old counts, and a queued one has none yet.
 func (f *Reporter) isMeasuredBy(a *answer.Scanner) bool {
 	return f.Prompt.Request.Work != query.WorkNone && !(a.WantsStatus && a.ResponseStatus() == answer.Running)
 }
 
-// LearnOutput tells the router and the limiter the length of a whole answer, for each of its choices.
+// LearnOutput tells the router and the limiter the length of a complete response, for each of its
+// choices.
 func (f *Reporter) LearnOutput(a *answer.Scanner) {
 	if f.Prompt.Request.Work != query.WorkAnswer || !f.isMeasuredBy(a) {
 		return

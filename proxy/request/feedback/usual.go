@@ -7,7 +7,8 @@ import (
 	"kvca/proxy/status/observe"
 )
 
-// usualTimes returns how long the tokens of a finished request take at the pace that its model had when it was sent.
+// usualTimes returns how long the tokens of a finished request take at the pace that its model had
+// when it was sent.
 func usualTimes(r *intake.Record) observe.UsualTimes {
 	output := time.Duration(max(r.OutputTokens, 0)) * r.Pace.Output / time.Duration(max(r.Choices, 1))
 	u := observe.UsualTimes{Writing: output}

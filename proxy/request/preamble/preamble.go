@@ -1,12 +1,14 @@
-// Package preamble tells unnamed conversations apart that open alike, as when an application puts worked examples or a
-// greeting before each user's text.
+// Package preamble distinguishes conversations that have no id and begin with the same messages, as
+// when an application puts worked examples or a greeting before each user's text.
 //
-// A conversation is known by its first message. That needs no memory, so all nodes agree. But a node may see several
-// conversations begin that are equal up to their last user message, and none of whose earlier messages has come as a
-// request of its own. Those messages are then a shared preamble, and a conversation is known by the message behind it.
+// A conversation is identified by its first message. That needs no memory, so all nodes agree. But
+// a node may see several conversations begin that are equal up to their last user message, and none
+// of whose earlier messages has come as a request of its own. Those messages are then a shared
+// preamble, and a conversation is identified by the message after it.
 //
-// The node tells the others through [Notes], at the cost of a few entries for each application. The conversations
-// from which it has learned are noted too, and keep the key that they had.
+// The node informs the other nodes through [Notes], at the cost of a few entries for each
+// application. The conversations from which it has learned are noted too, and keep the key that
+// they had.
 package preamble
 
 import (
@@ -18,19 +20,23 @@ import (
 )
 
 const (
-	// minConversations is how many conversations make a preamble a shared one. A few may be one user's edits.
+	// minConversations is how many conversations make a preamble a shared one. A few may be one
+	// user's edits.
 	minConversations = 4
-	// renewAfter is the age at which a note that is in use is written again, so that it stays and new nodes get it.
+	// renewAfter is the age at which a note that is in use is written again, so that it stays and
+	// new nodes get it.
 	renewAfter = 30 * time.Second
 )
 
-// The kinds of note. Each is a salt for the hash of some leading messages, and nodes must agree on them.
+// The kinds of note. Each is a salt for the hash of some leading messages, and nodes must agree on
+// them.
 const (
 	// noteShared says that the messages are a shared preamble.
 	noteShared uint64 = 0x7368617265640001
 	// noteBegins says of a first message that a shared preamble begins with it.
 	noteBegins uint64 = 0x626567696e730002
-	// noteEarly says that the messages began a conversation before their preamble was known to be shared.
+	// noteEarly says that the messages began a conversation before their preamble was known to be
+	// shared.
 	noteEarly uint64 = 0x6561726c79000003
 )
 
@@ -40,14 +46,16 @@ type Notes interface {
 	Find(key uint64) (age time.Duration, found bool)
 }
 
-// Conversation is the messages of a request behind its system text.
+// Conversation is the messages of a request after its system text.
 type Conversation struct {
 	// K0 and K1 are the key of the hash, which is secret and of one tenant and model.
 	K0, K1 uint64
-	// Messages are encoded, and Ends has the offsets at which the first of them end. It is not empty.
+	// Messages are encoded, and Ends has the offsets at which the first of them end. It is not
+	// empty.
 	Messages []byte
 	Ends     []int
-	// LastUser is the index of the last message that the user has written, or -1. It may lie beyond Ends.
+	// LastUser is the index of the last message that the user has written, or -1. It may lie beyond
+	// Ends.
 	LastUser int
 }
 
@@ -69,8 +77,8 @@ type readOnly struct{ Notes }
 
 func (readOnly) Put(uint64) {}
 
-// findKey hashes the conversation up to the message behind its longest shared preamble, or else its first message. It
-// also returns the hash of that first message.
+// findKey hashes the conversation up to the message after its longest shared preamble, or else its
+// first message. It also returns the hash of that first message.
 func findKey(c *Conversation, notes Notes) (key, first uint64) {
 	first = c.next(0, 0)
 	if len(c.Ends) == 1 || !use(notes, first^noteBegins) {
@@ -87,7 +95,7 @@ func findKey(c *Conversation, notes Notes) (key, first uint64) {
 	return key, first
 }
 
-// use reports whether a key is noted, and keeps it so.
+// use reports whether a key is noted, and renews the note.
 func use(notes Notes, key uint64) bool {
 	age, found := notes.Find(key)
 	if found && age >= renewAfter {
@@ -96,21 +104,24 @@ func use(notes Notes, key uint64) bool {
 	return found
 }
 
-// Learner finds shared preambles in one node's requests. The zero value is ready, and takes up to 6 MiB. It is safe for
-// concurrent use.
+// Learner finds shared preambles in one node's requests. The zero value is ready, and takes up to
+// 6 MiB. It is safe for concurrent use.
 type Learner struct {
 	mu sync.Mutex
-	// starts has the hashes of the first request that this node has seen of each conversation, up to its last user message.
+	// starts has the hashes of the first request that this node has seen of each conversation, up
+	// to its last user message.
 	starts recent[struct{}]
-	// early has, for the messages before that one, the starts that have followed them while they were not known to be shared.
+	// early maps the messages before the last user message to the starts that followed them before
+	// they were known to be shared.
 	early recent[[]uint64]
 }
 
 // Key is the function Key for a request that is served. It learns from the request.
 //
-// Say each request has two worked examples, and then a user's question. The examples are the preamble, and the hash up to the question is
-// the conversation's start. The first three such conversations keep the hash of the first message as their key, and are noted as early. The
-// fourth shows that the preamble is shared, so it and all later ones are known by their start.
+// Say each request has two worked examples, and then a user's question. The examples are the
+// preamble, and the hash up to the question is the conversation's start. The first three such
+// conversations keep the hash of the first message as their key, and are noted as early. The fourth
+// shows that the preamble is shared, so it and all later ones are identified by their start.
 func (l *Learner) Key(c *Conversation, notes Notes) uint64 {
 	key, first := findKey(c, notes)
 	preamble, start, isNew := l.findStart(c, first)
@@ -132,8 +143,8 @@ func (l *Learner) Key(c *Conversation, notes Notes) uint64 {
 	return key
 }
 
-// findStart reports whether this node has seen no earlier turn of the conversation. It then returns the hashes of the
-// messages without and with the last user message, and remembers the latter.
+// findStart reports whether this node has seen no earlier turn of the conversation. It then returns
+// the hashes of the messages without and with the last user message, and remembers the latter.
 func (l *Learner) findStart(c *Conversation, first uint64) (preamble, start uint64, isNew bool) {
 	if c.LastUser < 0 || c.LastUser >= len(c.Ends) {
 		return 0, 0, false
@@ -148,7 +159,8 @@ func (l *Learner) findStart(c *Conversation, first uint64) (preamble, start uint
 	return 0, 0, false
 }
 
-// isStart reports whether a conversation has begun with these messages. If not, add says that one does so now.
+// isStart reports whether a conversation has begun with these messages. If not, add says that one
+// does so now.
 func (l *Learner) isStart(hash uint64, add bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -159,8 +171,9 @@ func (l *Learner) isStart(hash uint64, add bool) bool {
 	return found
 }
 
-// addStart counts a conversation behind a preamble, and reports whether that is shared now. early are the starts to note
-// as such. A lone one waits for a second, since most preambles never get that.
+// addStart counts a conversation after a preamble, and reports whether that is shared now. early
+// are the starts to note as such. A lone one waits for a second, since most preambles never get a
+// second.
 func (l *Learner) addStart(preamble, start uint64, known bool) (early []uint64, shared bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -180,7 +193,8 @@ func (l *Learner) addStart(preamble, start uint64, known bool) (early []uint64, 
 // generationSize is how many further keys must be put before a key may be forgotten.
 const generationSize = 1 << 14
 
-// recent is a map that keeps the keys that were put last, up to twice generationSize. The zero value is ready.
+// recent is a map that keeps the keys that were put last, up to twice generationSize. The zero
+// value is ready.
 type recent[V any] struct {
 	newer, older map[uint64]V
 }

@@ -1,13 +1,14 @@
-// Package rank names a data-parallel rank in a request. The router chooses it: see
+// Package rank specifies a data-parallel rank in a request. The router chooses it: see
 // ticket.Ticket.ChooseRank.
 //
-// A request whose prompt has a block or more gets the header X-Data-Parallel-Rank. For SGLang the rank is also
-// routed_dp_rank in the body of /generate, and decides the bootstrap_room of a prefill leg. The engine chooses for
-// batches of prompts and for requests that are not cached. A rank that the client names is kept, unless the body filter
-// removes it.
+// A request whose prompt has a block or more gets the header X-Data-Parallel-Rank. For SGLang the
+// rank is also routed_dp_rank in the body of /generate, and decides the bootstrap_room of a prefill
+// request. The engine chooses for batches of prompts and for requests that are not cached. A rank
+// that the client specifies is kept, unless the body filter removes it.
 //
-// If an engine refuses a request that names a rank, it is sent again without one. For five minutes the engine then gets
-// only the ranks that it says it has, or none. Through the endpoint picker that request fails.
+// If an engine rejects a request that specifies a rank, it is sent again without one. For five
+// minutes the engine then gets only the ranks that it says it has, or none. Through the endpoint
+// picker that request fails.
 package rank
 
 import (
@@ -26,7 +27,7 @@ import (
 	"kvca/router/ticket"
 )
 
-// The headers and members by which a client names a rank itself.
+// The headers and fields by which a client specifies a rank itself.
 var (
 	clientHeaders = []string{dialect.RankHeader, "X-Override-Routed-Dp-Rank"}
 	clientMembers = []string{"routed_dp_rank", "data_parallel_rank"}
@@ -40,8 +41,8 @@ type Attempt struct {
 	Path    string // of the endpoint
 }
 
-// Choose returns the rank for out. It returns false where the engine is to choose: it has one rank or takes
-// none at this path, the client has named one, or the request is a batch of prompts.
+// Choose returns the rank for out. It returns false where the engine is to choose: it has one rank
+// or takes none at this path, the client has specified one, or the request is a batch of prompts.
 func (a Attempt) Choose(out attempt.Request) (ticket.Rank, bool) {
 	if !a.Ticket.HasRanks(a.Routing) || !a.Backend.Reported().TakesRank(a.Path, time.Now()) || namesRank(out) || kvtransfer.IsBatch(out.Body) {
 		return ticket.Rank{}, false
@@ -49,7 +50,8 @@ func (a Attempt) Choose(out attempt.Request) (ticket.Rank, bool) {
 	return a.Ticket.ChooseRank(a.Routing)
 }
 
-// Name puts the rank of Choose, if there is one, into the body and into a copy of the header, which it returns.
+// Name puts the rank of Choose, if there is one, into the body and into a copy of the header, which
+// it returns.
 func (a Attempt) Name(header http.Header, body *bodyfilter.Draft) http.Header {
 	chosen, ok := a.Choose(attempt.Request{Header: header, Body: body.Text})
 	if !ok {

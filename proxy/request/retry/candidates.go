@@ -16,7 +16,7 @@ import (
 	"kvca/router/query"
 )
 
-// The reasons for which a request passes over a backend that it has not tried. /explain shows them.
+// The reasons for which a request skips a backend that it has not tried. /explain shows them.
 var (
 	excludedOutside    = query.Exclusion{Why: "out of the data plane's reach"}
 	excludedLost       = query.Exclusion{Why: "may still be running the request"}
@@ -30,15 +30,18 @@ var (
 	excludedNoFallback = query.Exclusion{Why: "no further fallback for the data plane"}
 )
 
-// Candidates are the backends that may take a prompt's next attempt. Routing, the queue, retries and /explain all choose
-// among them, so a new reason to exclude a backend is one more filter in ReadFleet or ReadPreferred.
+// Candidates are the backends that may take a prompt's next attempt. Routing, the queue, retries
+// and /explain all choose among them, so a new reason to exclude a backend is one more filter in
+// ReadFleet or ReadPreferred.
 //
-// Say a model has gpu-1, gpu-2 and gpu-3. The first attempt has failed on gpu-1, and the prompt is too long for gpu-2's context.
-// ReadFleet excludes both, since they must not get the request. ReadPreferred also excludes a backend that is only a poor choice,
-// such as one that has just refused similar requests, but only while another is left. So gpu-3 gets the next attempt in any case.
+// Say a model has gpu-1, gpu-2 and gpu-3. The first attempt has failed on gpu-1, and the prompt is
+// too long for gpu-2's context. ReadFleet excludes both, since they must not get the request.
+// ReadPreferred also excludes a backend that is only a poor choice, such as one that has just
+// rejected similar requests, but only while another is left. So gpu-3 gets the next attempt in any
+// case.
 type Candidates struct {
-	// Request is the router's input: the prompt, and the exclusions as they were read last. The holder may add a
-	// place, the KV index's answer and the queue's terms.
+	// Request is the router's input: the prompt, and the exclusions as they were read last. The
+	// holder may add a cache reservation, the KV index's result and the queue's constraints.
 	Request query.Request
 	// Backends are the backends of the prompt's model, the excluded ones among them.
 	Backends []*fleet.Backend
@@ -47,7 +50,8 @@ type Candidates struct {
 	past   *History
 }
 
-// Open begins with the backends that the prompt was read with, and no exclusions.
+// Open initializes the candidates with the backends that the prompt was read with, and no
+// exclusions.
 func (c *Candidates) Open(p *prompt.Prompt, past *History) {
 	c.Request = p.Request
 	c.Backends = p.Backends
@@ -55,9 +59,9 @@ func (c *Candidates) Open(p *prompt.Prompt, past *History) {
 	c.past = past
 }
 
-// ReadFleet lists the model's backends anew, since a wait or an attempt may outlast a rolling update. It excludes the
-// backends that must not get the request, even if no other is left. notAsFallback are further such backends, for a
-// data plane's list of fallbacks.
+// ReadFleet lists the model's backends again, since a wait or an attempt may outlast a rolling
+// update. It excludes the backends that must not get the request, even if no other is left.
+// notAsFallback are further such backends, for a data plane's list of fallbacks.
 func (c *Candidates) ReadFleet(notAsFallback ...*fleet.Backend) {
 	c.Backends = c.prompt.CurrentBackends()
 	c.Request.Adapter = c.prompt.AdapterKey()
@@ -71,8 +75,8 @@ func (c *Candidates) ReadFleet(notAsFallback ...*fleet.Backend) {
 	c.prompt.Call.Env.Waiting.ExcludeWithoutShare(&c.Request, c.Backends, c.hasOtherModel)
 }
 
-// ReadPreferred is ReadFleet for a routing decision. It also excludes the backends that should get the request only if no
-// other backend can.
+// ReadPreferred is ReadFleet for a routing decision. It also excludes the backends that should get
+// the request only if no other backend can.
 func (c *Candidates) ReadPreferred(notAsFallback ...*fleet.Backend) {
 	c.ReadFleet(notAsFallback...)
 	if c.prompt.Call.Env.Pool.MayCutPrompts() && c.Request.Work != query.WorkNone {
@@ -83,7 +87,8 @@ func (c *Candidates) ReadPreferred(notAsFallback ...*fleet.Backend) {
 	c.keepAtRefuser()
 	c.excludeRefusing()
 	c.excludeFailed()
-	// While groups of backends have shares of the conversations, a conversation stays with its group, which is called its side.
+	// While groups of backends have shares of the conversations, a conversation stays with its
+	// group, which is called its side.
 	inheritsSide := c.prompt.Call.Env.Waiting.KeepOnSide(&c.Request, c.Backends, c.prompt.SideKey)
 	if inheritsSide { // a later call can't tell, once the block map has the whole prompt
 		c.prompt.Call.Record.InheritsSide = true
@@ -96,11 +101,12 @@ func (c *Candidates) exclude(backends []*fleet.Backend, why query.Exclusion) {
 	}
 }
 
-// applyHistory tells the router what the failed attempts have shown. Only a lost backend stays excluded for another model: it gave no
-// answer, and may still work on the request.
+// applyHistory tells the router what the failed attempts have shown. Only a lost backend stays
+// excluded for another model: it gave no response, and may still work on the request.
 //
-// A last resort is a backend out of service, which the router tries if no other is left. From better to worse, it has an open breaker
-// (LastResortFailing), is down, or would hold the request unanswered (LastResortHolding). Rejects rules out the given level and all worse
+// A last resort is a backend out of service, which the router tries if no other is left. From
+// better to worse, it has an open circuit breaker (LastResortFailing), is down, or would hold the
+// request without responding (LastResortHolding). Refuses rules out the given level and all worse
 // ones.
 func (c *Candidates) applyHistory() {
 	q := &c.Request
@@ -117,9 +123,9 @@ func (c *Candidates) applyHistory() {
 		q.Tried = append(q.Tried, f.tried...)
 		q.MaySplit = q.MaySplit && !f.endsSplitting
 		switch f.verdict {
-		case backendRefused: // an engine's refusal is better for the client than any last resort
+		case backendRefused: // an engine's rejection is better for the client than any last resort
 			q.Rejects = fleet.LastResortFailing
-		case backendLost: // an error at once is better than an engine that holds requests
+		case backendLost: // an immediate error beats an engine that holds requests
 			q.Rejects = cmp.Or(q.Rejects, fleet.LastResortHolding)
 		case rankMissing, additionsRefused:
 			q.AnyRank = true
@@ -156,8 +162,9 @@ func (c *Candidates) excludeCutting() {
 	}
 }
 
-// applyContexts excludes the backends that may cut the prompt while another has a longer context, and tells the router which would
-// load the model again. An unknown context counts as the longest. If the prompt clearly fits nowhere, the backends that cut are alike.
+// applyContexts excludes the backends that may truncate the prompt while another has a longer
+// context, and tells the router which would load the model again. An unknown context counts as the
+// longest. If the prompt clearly fits nowhere, the backends that truncate are treated alike.
 func (c *Candidates) applyContexts() {
 	contexts := make([]reported.Context, len(c.Backends))
 	var longest int64
@@ -180,7 +187,7 @@ func (c *Candidates) applyContexts() {
 	c.exclude(c.replaceable(cutting...), excludedCutting)
 }
 
-// excludeAvoided excludes the backends that have just refused similar requests.
+// excludeAvoided excludes the backends that have just rejected similar requests.
 func (c *Candidates) excludeAvoided() {
 	pool := c.prompt.Call.Env.Pool
 	if !pool.MayHaveAvoided() {
@@ -202,13 +209,15 @@ func (c *Candidates) excludeAvoided() {
 	}
 }
 
-// exceedsContext reports whether the prompt is clearly too long for b. The engine judges near cases.
+// exceedsContext reports whether the prompt is clearly too long for b. The engine judges near
+// cases.
 func (c *Candidates) exceedsContext(b *fleet.Backend) bool {
 	length := c.prompt.ContextLength(b)
 	return c.prompt.WasRefusedAt(b) || length > 0 && len(c.Request.Chain) > 0 && c.Request.Bytes/prompt.MaxBytesPerToken > length
 }
 
-// excludeAsShort lets a prompt that was refused for its length pass over the backends that have refused such a prompt before.
+// excludeAsShort makes a prompt that was rejected for its length skip the backends that have
+// rejected such a prompt before.
 func (c *Candidates) excludeAsShort() {
 	if len(c.past.TooShortFor(c.prompt)) == 0 {
 		return
@@ -222,8 +231,8 @@ func (c *Candidates) avoidance(b *fleet.Backend, scopes ...backend.Scope) query.
 	return query.Exclusion{Why: "avoided", Reason: c.prompt.Call.Env.Pool.AvoidReason(b, scopes...)}
 }
 
-// keepAtRefuser sends a bare request to the backend that has refused it with the gateway's additions. Only that backend can
-// show whether the additions were at fault.
+// keepAtRefuser sends a request without the gateway's additions to the backend that has rejected it
+// with them. Only that backend can show whether the additions were at fault.
 func (c *Candidates) keepAtRefuser() {
 	refuser, _ := c.past.AdditionsRefusedBy()
 	if refuser == nil || c.past.failures[len(c.past.failures)-1].wasSplit || !slices.Contains(c.Backends, refuser.Facts()) || !c.isEligible(refuser.Facts()) {
@@ -236,9 +245,10 @@ func (c *Candidates) keepAtRefuser() {
 	}
 }
 
-// excludeRefusing lets a request that has moved on pass over the backends that have refused the last request of its kind. A request moves
-// on when it leaves an engine after a refusal without a known cause. Requests of one kind have the same model and path, and are alike in
-// streaming, tools and media.
+// excludeRefusing makes a request that has moved on skip the backends that have rejected the last
+// request of its kind. A request moves on when it leaves an engine after a rejection without a
+// known cause. Requests of one kind have the same model and path, and are alike in streaming, tools
+// and media.
 func (c *Candidates) excludeRefusing() {
 	if !c.past.HasMovedOn() {
 		return
@@ -250,7 +260,8 @@ func (c *Candidates) excludeRefusing() {
 	c.exclude(c.replaceable(refusing...), excludedRefusing)
 }
 
-// excludeFailed lets a client's repeat of a request pass over the backends that have failed its earlier tries.
+// excludeFailed makes a client's retry of a request skip the backends that have failed its earlier
+// tries.
 func (c *Candidates) excludeFailed() {
 	ids := c.past.trail.FailedBackends()
 	if len(ids) == 0 {
@@ -282,13 +293,14 @@ func (c *Candidates) isEligible(b *fleet.Backend) bool {
 
 func (c *Candidates) hasOtherModel() bool { return c.prompt.HasOtherModel(c.past.Barred()) }
 
-// PrefersOtherModel reports whether another model can serve the request, while the prompt's model is down, keeps failing, or has no
-// untried backend left.
+// PrefersOtherModel reports whether another model can serve the request, while the prompt's model
+// is down, keeps failing, or has no untried backend left.
 func (c *Candidates) PrefersOtherModel() bool {
 	return c.prompt.HasBetterModel(c.past.Barred()) || c.hasTriedAll() && c.hasOtherModel()
 }
 
-// hasTriedAll reports whether a retry has no eligible backend left in its model, or no pair where it needs one.
+// hasTriedAll reports whether a retry has no eligible backend left in its model, or no pair where
+// it needs one.
 func (c *Candidates) hasTriedAll() bool {
 	q := &c.Request
 	if len(q.Tried) == 0 {
@@ -298,14 +310,15 @@ func (c *Candidates) hasTriedAll() bool {
 	return q.BestEligibility(c.Backends) != fleet.Eligible || !c.prompt.ResolverWithout(c.past.Barred()).CanServeWithout(c.prompt.Parsed.Model, wasTried)
 }
 
-// CheckSplitting finds out whether the router may split the prompt among the backends that were read last. The call's record
-// gets the obstacle, if there is one.
+// CheckSplitting finds out whether the router may disaggregate the prompt among the backends that
+// were read last. The call's record gets the obstacle, if there is one.
 func (c *Candidates) CheckSplitting() {
 	c.Request.MaySplit, c.prompt.Call.Record.SplitObstacle = c.maySplit()
 }
 
-// maySplit reports whether the model has prefill engines, and their protocols can split the request. obstacle names what keeps it from
-// those engines. It is "" where the request is whole on purpose.
+// maySplit reports whether the model has prefill engines, and their protocols can disaggregate the
+// request. obstacle says what keeps the request from those engines. It is "" where the request is
+// deliberately not disaggregated.
 func (c *Candidates) maySplit() (ok bool, obstacle string) {
 	p := c.prompt
 	if !p.Call.Env.Pool.MayHaveRoles() {
@@ -329,12 +342,14 @@ func (c *Candidates) maySplit() (ok bool, obstacle string) {
 		return false, "" // the client routes by itself
 	case p.Call.OutOfReach != nil:
 		return false, "the endpoint picker, whose proxy sends each request to one engine"
-	case vllm && p.Parsed.Media: // each engine fetches them, and may get others
+	case vllm && p.Parsed.Media: // each engine fetches the media, and may get different ones
 		return false, "media in the prompt"
 	case returnsExperts && kvtransfer.ShowsRoutedExperts(path, p.Parsed.Stream):
 		return false, "the routed experts that the engines return"
 	case vllm && (cl.Tenant == nil || len(c.past.Barred().Models) > 0) && kvtransfer.NamesResponse(path, body):
-		return false, "the field request_id" // a push pairs legs by this id, which is unique only if the gateway has just made it
+		// A push pairs its subrequests by this id, which is unique only if the gateway has just
+		// generated it.
+		return false, "the field request_id"
 	}
 	if vllm {
 		obstacle = kvtransfer.VLLMObstacle(path, body)

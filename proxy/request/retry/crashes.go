@@ -20,8 +20,9 @@ import (
 	"kvca/router/query"
 )
 
-// Recall takes over the engines that have failed under the client's earlier tries of a call whose prompt has been read. It
-// returns the refusal of a request that has crashed engines. Its status is 400, since LangChain retries a 422.
+// Recall loads the engines that failed during the client's earlier tries of a call. The call's
+// prompt must have been read. Recall returns a rejection if the request has crashed engines. The
+// status is 400, since LangChain retries a 422.
 func (h *History) Recall(call *intake.Call) error {
 	if !h.service.Crashes.MayKnow(uint64(call.Record.BodyBytes), call.Record.Began) {
 		return nil
@@ -38,24 +39,25 @@ func (h *History) Recall(call *intake.Call) error {
 	}
 }
 
-// HasCrashedEngines reports whether so many engines have gone down under the call that its client must not retry. It may take
-// a few seconds.
+// HasCrashedEngines reports whether so many engines have gone down while serving the call that its
+// client must not retry. It may take a few seconds.
 func (h *History) HasCrashedEngines(call *intake.Call) bool {
 	return h.service.Crashes.HasCrashedEngines(call.Client.Request.Context(), &h.trail)
 }
 
-// Close keeps what the call has shown for its client's next try, at all nodes.
+// Close records the call's failures for its client's next try, on all nodes.
 func (h *History) Close(call *intake.Call) {
 	h.service.Crashes.Finish(call.Client.Request.Context(), &h.trail, call.Record.End == observe.EndWhole)
 }
 
-// crashKey has the tenant, so that no tenant can have another's request refused.
+// crashKey includes the tenant, so that no tenant can get another tenant's request rejected.
 func crashKey(call *intake.Call) crash.Key {
 	name := fmt.Appendf(nil, "%q %q %d", call.Caller.Name(), call.Client.Request.URL.Path, call.Body.Checksum())
 	return crash.Key{BodyBytes: uint64(call.Record.BodyBytes), Hash: siphash.Hash(call.Config.Key.K0, call.Config.Key.K1, name)}
 }
 
-// countVictim counts an engine that the request may have crashed. A WebSocket's handshake is no work for an engine.
+// countVictim counts an engine that the request may have crashed. A WebSocket's handshake is no
+// work for an engine.
 func (d *decision) countVictim() {
 	o := d.Outcome
 	broke := o.Failure == upstream.BrokenConnection || o.FailedLate()
@@ -64,8 +66,8 @@ func (d *decision) countVictim() {
 	}
 }
 
-// noteFailedBackend has the client's next try avoid an engine that has failed this one. An engine that can't be reached is
-// avoided by all requests.
+// noteFailedBackend makes the client's next try avoid an engine that has failed this one. An engine
+// that can't be reached is avoided by all requests.
 func (d *decision) noteFailedBackend() {
 	o := d.Outcome
 	failure := o.EngineFailure()
@@ -76,7 +78,7 @@ func (d *decision) noteFailedBackend() {
 }
 
 func (d *decision) addVictim() {
-	if d.Outcome.Source.WasDownAt(d.SentAt) { // and was tried as a last resort
+	if d.Outcome.Source.WasDownAt(d.SentAt) { // it was tried as a last resort
 		return
 	}
 	d.past.trail.CountFailure()
@@ -87,8 +89,8 @@ func (d *decision) addVictim() {
 	d.past.service.Crashes.AddVictim(&d.past.trail, &request, d.Outcome.Source)
 }
 
-// unreadResetTime is how soon a port resets a connection if no server is behind it. An engine that has read a request and
-// then dies closes the connection without a reset.
+// unreadResetTime is how soon a port resets a connection if no server is behind it. An engine that
+// has read a request and then dies closes the connection without a reset.
 const unreadResetTime = 100 * time.Millisecond
 
 // hasOtherCause reports whether the engine's failure is no evidence against the request.

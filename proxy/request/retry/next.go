@@ -21,7 +21,8 @@ type Step uint8
 
 // The steps.
 const (
-	// Deliver gives the client the attempt's outcome: an answer, or the end of a request that was aborted.
+	// Deliver gives the client the attempt's outcome: a response, or the end of a request that was
+	// aborted.
 	Deliver Step = iota
 	// GiveUp gives the client a failure, since no further attempt follows.
 	GiveUp
@@ -31,12 +32,13 @@ const (
 	OtherModel
 )
 
-// Result is an attempt as far as its first output, or its failure.
+// Result is an attempt up to its first output, or its failure.
 type Result struct {
 	Prompt  *prompt.Prompt
 	Ticket  *ticket.Ticket
 	Outcome *attempt.Outcome
-	// End is attempt.Open for an answer under way, and for a failed pair of legs with a recovery.
+	// End is attempt.Open for a response in progress, and for a failed pair of subrequests with a
+	// recovery.
 	End      attempt.End
 	Recovery attempt.Recovery
 	SentAt   time.Time
@@ -48,8 +50,8 @@ type Result struct {
 	AddedFields intake.AddedFields
 }
 
-// Next decides what follows an attempt, and adds a failed attempt to the history. It may wait for some seconds, to see
-// whether an engine is stopping or a new one passes its first health check.
+// Next decides what follows an attempt, and adds a failed attempt to the history. It may wait for
+// some seconds, to see whether an engine is stopping or a new one passes its first health check.
 func (h *History) Next(r Result) Step {
 	isUnderWay := r.End == attempt.Open && r.Recovery.Step == attempt.NoRecovery
 	if isUnderWay || r.End == attempt.Aborted || r.Prompt.Call.Client.Request.Context().Err() != nil {
@@ -64,7 +66,7 @@ func (h *History) Next(r Result) Step {
 	}
 	d.noteFailedBackend()
 	isFieldRejected := d.rejectsAddedField()
-	if d.call.OutOfReach != nil { // a data plane has the body, so only the data plane can retry
+	if d.call.OutOfReach != nil { // only the data plane has the body, so only it can retry
 		d.countVictim()
 		d.withholdMisleadingRefusal()
 		if isFieldRejected {
@@ -75,15 +77,17 @@ func (h *History) Next(r Result) Step {
 	if d.recoverPair() {
 		return SameModel
 	}
-	if r.AskedUsage && !r.Outcome.Spent && r.Outcome.RefusesStreamOptions(r.Prompt.Parsed.Model) { // needs no budget: it happens once, before any work
+	// This needs no budget: it happens once, before any work.
+	if r.AskedUsage && !r.Outcome.Spent && r.Outcome.RefusesStreamOptions(r.Prompt.Parsed.Model) {
 		d.failure.verdict = usageRefused
 		return SameModel
 	}
-	if r.Prompt.Parsed.Flex && h.MaySendFlex() && !r.Outcome.Spent && r.Outcome.RefusesServiceTier() { // likewise
+	// This needs no budget either.
+	if r.Prompt.Parsed.Flex && h.MaySendFlex() && !r.Outcome.Spent && r.Outcome.RefusesServiceTier() {
 		d.failure.verdict = flexRefused
 		return SameModel
 	}
-	if isFieldRejected { // likewise, once for each backend and field
+	if isFieldRejected { // no budget either: once per backend and field
 		return SameModel
 	}
 	next := d.decide()
@@ -96,7 +100,7 @@ func (h *History) Next(r Result) Step {
 	return next
 }
 
-// decision is the work on one failed attempt.
+// decision holds the state for deciding on one failed attempt.
 type decision struct {
 	Result
 	call    *intake.Call
@@ -115,15 +119,16 @@ func (h *History) addFailure(r Result) *decision {
 	return d
 }
 
-// staysWithLoadedModel reports whether the first failure is retried at the same backend, and spends that retry. llama-swap answers
-// a stray 502 now and then, and a retry elsewhere would evict that host's model.
+// staysWithLoadedModel reports whether the first failure is retried at the same backend, and spends
+// that retry. llama-swap returns a stray 502 now and then, and a retry elsewhere would evict that
+// host's model.
 func (d *decision) staysWithLoadedModel() bool {
 	o, failed := d.Outcome, d.Ticket.Backend
 	isStray := o.Status() == http.StatusBadGateway && o.Cause == dialect.UnknownCause && !o.FailedLate()
 	if !isStray || !failed.LoadsOnDemand() || d.call.OutOfReach != nil || d.past.countedAttempts() > 0 {
 		return false
 	}
-	if d.call.Config.Attempts <= 2 { // the last attempt belongs to another host
+	if d.call.Config.Attempts <= 2 { // the last attempt is kept for another host
 		return false
 	}
 	d.fleet.ReadFleet()
@@ -133,7 +138,8 @@ func (d *decision) staysWithLoadedModel() bool {
 	return !isLoadedElsewhere && d.spendRetry(true)
 }
 
-// decide has the rules for a failure at one engine. Package attempt lists them by the engine's behaviour.
+// decide has the rules for a failure at one engine. Package attempt lists them by the engine's
+// behaviour.
 func (d *decision) decide() Step {
 	o := d.Outcome
 	suspected := d.findSuspect()
@@ -154,7 +160,8 @@ func (d *decision) decide() Step {
 	return d.moveOn(suspected)
 }
 
-// decideAfterModel decides what follows a failure after which the prompt's model gets no further attempt.
+// decideAfterModel decides what follows a failure after which the prompt's model gets no further
+// attempt.
 func (d *decision) decideAfterModel() Step {
 	d.withholdMisleadingRefusal()
 	if !d.leavesModel() {
@@ -164,15 +171,16 @@ func (d *decision) decideAfterModel() Step {
 	return OtherModel
 }
 
-// withholdMisleadingRefusal keeps a refusal for length from the client if another engine of the model may take the prompt later.
+// withholdMisleadingRefusal keeps a rejection for length from the client if another engine of the
+// model may take the prompt later.
 func (d *decision) withholdMisleadingRefusal() {
 	if d.lacksLongerContext() {
 		d.failure.err = prompt.ErrLongerContextAway
 	}
 }
 
-// lacksLongerContext reports whether an engine has refused the prompt for its length, while one that may take it is out of service or
-// has failed the request.
+// lacksLongerContext reports whether an engine has rejected the prompt for its length, while one
+// that may take it is out of service or has failed the request.
 func (d *decision) lacksLongerContext() bool {
 	o := d.Outcome
 	if o.Cause != dialect.TooLong || o.Source == nil || o.Spent {
@@ -187,9 +195,10 @@ func (d *decision) lacksLongerContext() bool {
 	})
 }
 
-// leavesModel reports whether a refusal that is final for one model lets the request go on to another. That holds for any refusal of a
-// fallback, since the fault may be that model's alone, such as a short context or no support for images. A refusal of the request
-// costs the engine nothing, and so needs no budget.
+// leavesModel reports whether a rejection that is final for one model lets the request go on to
+// another. That holds for any rejection by a fallback model, since the fault may be that model's
+// alone, such as a short context or no support for images. A rejection of the request costs the
+// engine nothing, and so needs no budget.
 func (d *decision) leavesModel() bool {
 	o := d.Outcome
 	isModelsFault := d.Prompt.FallbackFor() != "" || d.failure.err == prompt.ErrLongerContextAway
@@ -199,8 +208,8 @@ func (d *decision) leavesModel() bool {
 	return d.fleet.hasOtherModel() && (o.EngineFailure() == upstream.NoFailure || d.spendRetry(true))
 }
 
-// sendBare has further attempts go without the gateway's rank and id. That needs no budget: the engine has done no work, and a
-// request is sent bare once.
+// sendBare makes further attempts omit the gateway's rank and id. That needs no budget: the engine
+// has done no work, and a request is resent like this only once.
 func (d *decision) sendBare() Step {
 	d.failure.verdict = additionsRefused
 	if d.Outcome.Cause == dialect.NoSuchRank {
@@ -209,13 +218,13 @@ func (d *decision) sendBare() Step {
 	return SameModel
 }
 
-// maxLengthRefusals is after how many refusals for length a prompt moves only to a context that is known to be longer. It bounds the
-// attempts of a prompt that fits nowhere.
+// maxLengthRefusals is the number of rejections for length after which a prompt moves only to a
+// context that is known to be longer. It bounds the attempts of a prompt that fits nowhere.
 const maxLengthRefusals = 8
 
 // moveToLongerContext leaves only the backends whose context may be longer than the context of the
-// refusing one, if there are any. That needs no budget: the refusal cost no prefill, and the moves
-// are bounded.
+// rejecting one, if there are any. That needs no budget: the rejection cost no prefill, and the
+// moves are bounded.
 func (d *decision) moveToLongerContext() Step {
 	refusing := d.Outcome.Source.Facts()
 	length := d.Prompt.LimitAt(refusing)
@@ -226,7 +235,7 @@ func (d *decision) moveToLongerContext() Step {
 		case b == refusing:
 			return false
 		case other.Tokens == 0:
-			return mayGuess && !other.Cuts // the refusal is better than a cut
+			return mayGuess && !other.Cuts // a rejection is better than truncation
 		case length == 0:
 			return mayGuess && !d.Prompt.ClearlyExceeds(other.Tokens) && !d.Prompt.MayBeCut(other)
 		default:
@@ -249,7 +258,8 @@ func (d *decision) moveOn(suspected suspect) Step {
 	attempts, best := d.past.countedAttempts(), d.fleet.Request.BestEligibility(d.fleet.Backends)
 	next := d.chooseMove(best, attempts < d.call.Config.Attempts && !d.Recovery.Exhausted)
 	if suspected == suspectEngine && (next != SameModel || best != fleet.Eligible) {
-		return GiveUp // only an engine that serves the same model can show whose fault the refusal was
+		// Only an engine that serves the same model can show what caused the rejection.
+		return GiveUp
 	}
 	if next == GiveUp || !d.spendRetry(attempts == 1 || next == OtherModel) {
 		return GiveUp
@@ -263,10 +273,11 @@ func (d *decision) moveOn(suspected suspect) Step {
 func (d *decision) markTried(suspected suspect) {
 	o, failed := d.Outcome, d.Ticket.Backend
 	if suspected == suspectEngine {
-		failed = o.Source.Facts() // which may be the prefill engine
+		failed = o.Source.Facts() // this may be the prefill engine
 	}
 	d.failure.tried = []*fleet.Backend{failed}
-	if o.Cause == dialect.LoadFailed { // a try at each host that is known to fail too would evict all their models
+	// Trying each host that is known to fail too would evict all their models.
+	if o.Cause == dialect.LoadFailed {
 		d.failure.tried = append(d.failure.tried, d.call.Env.Pool.Avoided(backend.Scope{Model: d.Prompt.Request.Model})...)
 	}
 	d.failure.verdict = backendLost
@@ -275,7 +286,8 @@ func (d *decision) markTried(suspected suspect) {
 	}
 }
 
-// chooseMove prefers an eligible backend, then another model, then a last resort. best is the best eligibility that is left.
+// chooseMove prefers an eligible backend, then another model, then a last resort. best is the best
+// eligibility that is left.
 func (d *decision) chooseMove(best fleet.Eligibility, attemptsLeft bool) Step {
 	switch {
 	case attemptsLeft && best == fleet.Eligible:
@@ -288,12 +300,13 @@ func (d *decision) chooseMove(best fleet.Eligibility, attemptsLeft bool) Step {
 	return GiveUp
 }
 
-// spendRetry takes a retry from the budget, and reports whether there was one. first marks the request's first move, and a move to a
-// fallback model. Such a move away from a lost or stopping engine is never denied: an engine may die with any number of requests in flight,
-// and none of their clients should notice.
+// spendRetry takes a retry from the budget, and reports whether there was one. first marks the
+// request's first move, and a move to a fallback model. Such a move away from a lost or stopping
+// engine is never denied: an engine may die with any number of requests in flight, and none of
+// their clients should notice.
 //
-// The headroom is the part of the budget that a retry must leave free. A tenant leaves some to more important ones, and a refusal that may
-// be the client's fault leaves half.
+// The headroom is the part of the budget that a retry must leave free. A tenant leaves some to more
+// important ones, and a rejection that may be the client's fault leaves half.
 func (d *decision) spendRetry(first bool) bool {
 	o, budget, headroom := d.Outcome, &d.past.service.budget, d.call.Headroom()
 	failed := o.EngineFailure() != upstream.NoFailure
@@ -310,8 +323,9 @@ func (d *decision) spendRetry(first bool) bool {
 	return allowed
 }
 
-// keepRefusal copies the attempt's error response. The refusal of a rank is left out, since the client has named none. So
-// is one for length: the request goes on only to a longer context, whose failure says more.
+// keepRefusal copies the attempt's error response. It skips the rejection of a rank, since the
+// client specified none. It also skips a rejection for length: the request goes on only to a longer
+// context, whose failure says more.
 func (d *decision) keepRefusal() {
 	o := d.Outcome
 	if o.Response == nil || o.Cause == dialect.NoSuchRank || o.Cause == dialect.TooLong {
@@ -322,8 +336,8 @@ func (d *decision) keepRefusal() {
 	}
 }
 
-// recoverPair follows the recovery that a failed pair of legs asks for, and reports whether the request is routed again.
-// Otherwise the rules for a failure at one engine decide.
+// recoverPair follows the recovery that a failed pair of subrequests asks for, and reports whether
+// the request is routed again. Otherwise the rules for a failure at one engine decide.
 func (d *decision) recoverPair() bool {
 	o, recovery := d.Outcome, &d.Recovery
 	if recovery.Step == attempt.NoRecovery {
@@ -340,18 +354,18 @@ func (d *decision) recoverPair() bool {
 	if recovery.Step == attempt.OtherPrefill {
 		d.failure.endsSplitting = len(d.failure.tried) == 0 || !d.spendLegs(1)
 	}
-	if o.Unfit { // the client gets that refusal if no other pair is left
+	if o.Unfit { // the client gets that rejection if no other pair is left
 		d.keepRefusal()
 	}
-	// Only SGLang asks for another pair. A 500 of vLLM's may be no more than a lost transfer.
+	// Only SGLang asks for another pair. A 500 from vLLM may be no more than a lost transfer.
 	if o.BrokeUnderRequest() || recovery.Step == attempt.OtherPair && o.HasInternalError() {
 		d.addVictim()
 	}
 	return true
 }
 
-// spendLegs takes a retry from the budget for each leg, and reports whether there were enough. A request has one further
-// pair at most, so this is its first move.
+// spendLegs takes a retry from the budget for each subrequest, and reports whether there were
+// enough. A request has one further pair at most, so this is its first move.
 func (d *decision) spendLegs(legs int) bool {
 	for range legs {
 		if !d.spendRetry(true) {

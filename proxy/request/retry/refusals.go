@@ -17,21 +17,24 @@ import (
 
 // suspect is what a further attempt is to test.
 //
-// A refusal without a known cause may be the fault of the request, of the engine, or of the rank and the id that the gateway has
-// added. Its status and its words don't tell which, so further attempts do.
+// A rejection without a known cause may be the fault of the request, of the engine, or of the rank
+// and the id that the gateway has added. Its status and its message don't say which, so further
+// attempts find out.
 type suspect uint8
 
 const (
 	suspectRequest   suspect = iota // no attempt would do better
-	suspectAdditions                // send the request bare, without a rank and an id
+	suspectAdditions                // send the request without a rank and an id
 	suspectEngine                   // send it to another backend
 )
 
-// LongStreak is after how many refusals in a row a backend is tested although no other one is seen to serve.
+// LongStreak is the number of consecutive rejections after which a backend is tested, even if no
+// other backend is known to serve such requests.
 const LongStreak = 16
 
-// IsUnexplained reports whether an engine has refused the prompt, and no other rule says what follows. At a path that the
-// operator has named, a request that has failed may have had an effect.
+// IsUnexplained reports whether an engine has rejected the prompt, and no other rule says what
+// follows. At a path that the operator has configured, a request that has failed may have had an
+// effect.
 func IsUnexplained(p *prompt.Prompt, o *attempt.Outcome) bool {
 	if o.End() != attempt.Refused || o.Err != nil || o.Source == nil || p.Request.Pin != nil || p.Call.Client.Endpoint.Custom {
 		return false
@@ -42,7 +45,8 @@ func IsUnexplained(p *prompt.Prompt, o *attempt.Outcome) bool {
 	return o.Cause == dialect.UnknownCause || o.Cause == dialect.BadRequest
 }
 
-// findSuspect returns what a further attempt is to test. It tells the pool of the refusal, so call it once.
+// findSuspect returns what a further attempt is to test. It reports the rejection to the pool, so
+// call it once.
 func (d *decision) findSuspect() suspect {
 	switch o := d.Outcome; {
 	case o.Cause == dialect.NoSuchRank && d.HadRank:
@@ -51,20 +55,23 @@ func (d *decision) findSuspect() suspect {
 		return suspectRequest
 	case d.Prompt.Request.Work != query.WorkNone:
 		return d.noteUnexplained()
-	case o.EngineFailure() != upstream.NoFailure: // counting tokens may move, but does not show how a backend serves
+	// Token counting may be retried elsewhere, but does not show how a backend serves.
+	case o.EngineFailure() != upstream.NoFailure:
 		return suspectEngine
 	}
 	return suspectRequest
 }
 
-// noteUnexplained tells the pool of such a refusal, and returns its first suspect.
+// noteUnexplained reports an unexplained rejection to the pool, and returns its first suspect.
 //
-// The first switch keeps the pool's count. A backend is blamed once for a request, and only while others serve such requests. It is excused
-// if a second backend refuses the request too, or if no other one is left that might serve it.
+// The first switch keeps the pool's count. A backend is blamed once for a request, and only while
+// others serve such requests. It is excused if a second backend rejects the request too, or if no
+// other one is left that might serve it.
 //
-// The second switch chooses the test. An engine's own failure, such as a 500, is tried at another backend. A 4xx is believed, unless it is
-// doubted: others serve, while this backend refuses again or has never served. The gateway's additions are tested before the engine, and a
-// rank always is, unless the backend has lately refused a bare request too.
+// The second switch chooses the test. An engine's own failure, such as a 500, is tried at another
+// backend. A 4xx is believed unless it is suspicious: other backends serve, while this backend
+// rejects again or has never served. The gateway's additions are tested before the engine, and a
+// rank always is, unless the backend has recently rejected a request without additions too.
 func (d *decision) noteUnexplained() suspect {
 	o, kind := d.Outcome, d.Prompt.Kind()
 	b := o.Source
@@ -100,14 +107,16 @@ func (d *decision) noteUnexplained() suspect {
 	return suspectRequest
 }
 
-// deniesOwnModel reports whether an engine has answered 404 to a chat or completion, which names nothing that could be missing but its
-// model. mlx-lm does so for any exception before the first token.
+// deniesOwnModel reports whether an engine has returned 404 to a chat or completion, which refers
+// to nothing that could be missing but its model. mlx-lm does so for any exception before the first
+// token.
 func (d *decision) deniesOwnModel() bool {
 	api := d.call.Client.Endpoint.CBR
 	return d.Outcome.Status() == http.StatusNotFound && (api == cbr.Chat || api == cbr.Completions)
 }
 
-// othersNotRefusing lists the eligible backends of b's role, beside b, that have not refused the last request of this kind.
+// othersNotRefusing lists the eligible backends of b's role, other than b, that have not rejected
+// the last request of this kind.
 func (d *decision) othersNotRefusing(b *backend.Backend) (list []*backend.Backend) {
 	d.fleet.ReadFleet()
 	for _, facts := range d.fleet.Backends {
@@ -119,8 +128,9 @@ func (d *decision) othersNotRefusing(b *backend.Backend) (list []*backend.Backen
 	return list
 }
 
-// NoteFinalRefusal tells the pool of an unexplained refusal that a data plane has passed to the client. No further attempt
-// can show whose fault the refusal was, so an engine that keeps refusing requests with a rank loses its ranks.
+// NoteFinalRefusal reports to the pool an unexplained rejection that a data plane has passed to the
+// client. No further attempt can show what caused the rejection, so an engine that keeps rejecting
+// requests with a rank loses its ranks.
 func (h *History) NoteFinalRefusal(r Result) {
 	if !IsUnexplained(r.Prompt, r.Outcome) {
 		return
@@ -133,11 +143,13 @@ func (h *History) NoteFinalRefusal(r Result) {
 	}
 }
 
-// errFieldRejected stands in for an engine's rejection of a field that the client has not sent, where only the client can try again.
+// errFieldRejected replaces an engine's rejection of a field that the client has not sent, where
+// only the client can try again.
 var errFieldRejected = apierror.Unavailable("no_backend", "The backend has rejected a field that the gateway added. Try again.")
 
-// rejectsAddedField reports whether the engine rejects a field that the gateway has added, so that further attempts go without it.
-// The attempt's error only raises the suspicion: see backend.FieldSupport.Test.
+// rejectsAddedField reports whether the engine rejects a field that the gateway has added, so that
+// further attempts go without it. The attempt's error only raises the suspicion: see
+// backend.FieldSupport.Test.
 func (d *decision) rejectsAddedField() bool {
 	o, request := d.Outcome, d.call.Client.Request
 	if o.Source == nil || o.Spent {

@@ -18,7 +18,7 @@ var (
 	errPrefillRemoved = errors.New("the prefill engine was removed")
 )
 
-// newMooncakePrefill returns the prefill leg, or sets badBody or noEngineID and returns nil.
+// newMooncakePrefill returns the prefill request, or sets badBody or noEngineID and returns nil.
 func (p *vllmPair) newMooncakePrefill(ctx context.Context, transferID string) *leg {
 	s, out := p.splitter, p.out
 	b := s.service.pool.Of(s.ticket.Prefill.Backend)
@@ -46,10 +46,11 @@ func (p *vllmPair) newMooncakePrefill(ctx context.Context, transferID string) *l
 	return s.newLeg(s.ticket.Prefill, out, p.transfer.id)
 }
 
-// chooseMooncakeRank returns the router's choice among the prefill engine's ranks, or any rank if the router has none.
+// chooseMooncakeRank returns the router's choice among the prefill engine's ranks, or any rank if
+// the router has none.
 //
-// The decode leg must name the data-parallel rank that has computed the prompt, and no answer tells that rank. So the prefill
-// engine never chooses it.
+// The decode request must specify the data-parallel rank that has computed the prompt, and no
+// response reports that rank. So the gateway never leaves the choice to the prefill engine.
 func (s *Splitter) chooseMooncakeRank(b *backend.Backend, out attempt.Request, ranks int) (ticket.Rank, error) {
 	if !b.Reported().TakesRank(s.request.Path, time.Now()) {
 		return ticket.Rank{}, errNoRank

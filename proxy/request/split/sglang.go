@@ -16,18 +16,20 @@ import (
 	"kvca/proxy/request/rank"
 )
 
-// prefillRun is a prefill leg on a goroutine of its own, which Splitter.endPrefill waits for.
+// prefillRun is a prefill request that runs on its own goroutine, which Splitter.endPrefill waits
+// for.
 type prefillRun struct {
 	leg    *leg
 	cancel context.CancelFunc
-	// decided is set by what comes first: this leg's failure, or the decode leg's outcome.
+	// decided is set by whichever comes first: the prefill request's failure, or the decode
+	// request's outcome.
 	decided atomic.Bool
 	sending panics.Group
 	result  prefillResult // valid after sending.Wait
 }
 
-// startPrefill sends the leg. The returned context is the decode leg's, and ends if this leg fails
-// first: an engine waits five minutes for its partner.
+// startPrefill sends the prefill request. The returned context is the decode request's, and ends if
+// the prefill request fails first. Otherwise an engine waits five minutes for its partner.
 func startPrefill(parent context.Context, l *leg) (*prefillRun, context.Context) {
 	ctx, cancel := context.WithCancel(parent)
 	decode, cancelDecode := context.WithCancelCause(parent)
@@ -43,7 +45,7 @@ func startPrefill(parent context.Context, l *leg) (*prefillRun, context.Context)
 	return run, decode
 }
 
-// endPrefill waits for the running prefill leg, which it cancels after grace.
+// endPrefill waits for the running prefill request, which it cancels after grace.
 func (s *Splitter) endPrefill(grace time.Duration) {
 	run := s.running
 	s.running = nil
@@ -53,19 +55,20 @@ func (s *Splitter) endPrefill(grace time.Duration) {
 	s.notePrefill(run.leg, &run.result)
 }
 
-// sglangPair is SGLang's Pair: both legs go out at once. The caller calls Prefill, Decode and PrepareAnswer, reads the answer up to its
-// first output if the latter returns true, and then calls Finish and Close.
+// sglangPair is SGLang's Pair: both subrequests go out at once. The caller calls Prefill, Decode
+// and PrepareAnswer, reads the response up to its first output if the latter returns true, and then
+// calls Finish and Close.
 type sglangPair struct {
 	splitter *Splitter
 	out      attempt.Request
 }
 
-// Prefill does nothing, since Decode sends both legs.
+// Prefill does nothing, since Decode sends both subrequests.
 func (*sglangPair) Prefill(context.Context) {}
 
-// Decode sends both legs. Both engines take the prefill engine's rank from the room,
-// unless that one has another load-balance method: it then obeys the header. If sent is false, no leg has gone out: o has the failure, and
-// only Close follows.
+// Decode sends both subrequests. Both engines take the prefill engine's rank from the room, unless
+// the prefill engine has another load-balance method: it then obeys the header. If sent is false,
+// no subrequest has gone out: o has the failure, and only Close follows.
 func (p *sglangPair) Decode(ctx context.Context, o *attempt.Outcome) (failure attempt.Recovery, sent bool) {
 	s, out := p.splitter, p.out
 	s.prefills++
@@ -94,8 +97,9 @@ func (p *sglangPair) Decode(ctx context.Context, o *attempt.Outcome) (failure at
 
 func (*sglangPair) PrepareAnswer(o *attempt.Outcome) bool { return o.Status()/100 == 2 }
 
-// Finish lets the leg that was decided first count. If the prefill leg has failed first, its failure replaces the decode leg's outcome,
-// which then only shows the cancellation. Unless the answer has begun, the prefill leg is ended and a recovery follows.
+// Finish judges the pair by the subrequest that was decided first. If the prefill request has
+// failed first, its failure replaces the decode request's outcome, which then only shows the
+// cancellation. Unless the response has begun, the prefill request is ended and a recovery follows.
 func (p *sglangPair) Finish(o *attempt.Outcome) attempt.Recovery {
 	s, run := p.splitter, p.splitter.running
 	result := splitDecodeFailed
@@ -103,7 +107,7 @@ func (p *sglangPair) Finish(o *attempt.Outcome) attempt.Recovery {
 		o.Close()
 		*o, result = run.result.Outcome, splitPrefillFailed
 	} else if o.Began() {
-		s.ticket.Prefill.Begin() // the decode engine has the prompt from there
+		s.ticket.Prefill.Begin() // the decode engine got the prompt from there
 		s.count(splitOK, nil)
 		return attempt.Recovery{}
 	}
@@ -111,7 +115,7 @@ func (p *sglangPair) Finish(o *attempt.Outcome) attempt.Recovery {
 	if result != splitPrefillFailed || o.Status()/100 != 2 || o.Cause != dialect.UnknownCause {
 		return s.recoverPair(o, result)
 	}
-	// The prefill engine's stream is no answer for the client, but its words are. The log gets none of them.
+	// The client gets the prefill engine's error message, but not its stream. The log gets neither.
 	*o = attempt.Outcome{Err: o.Why()}
 	recovery := s.recoverPair(o, result)
 	if text := run.result.errorText; text != nil {
@@ -123,7 +127,8 @@ func (p *sglangPair) Finish(o *attempt.Outcome) attempt.Recovery {
 
 func (*sglangPair) Close() {}
 
-// recoverPair says what follows a failed leg: both legs are sent again with a new room, or the client gets the failure.
+// recoverPair decides what follows a failed subrequest: both subrequests are sent again with a new
+// bootstrap room, or the client gets the failure.
 func (s *Splitter) recoverPair(o *attempt.Outcome, result splitResult) attempt.Recovery {
 	if o.BlamesRequest() {
 		s.count(splitRejected, nil)
@@ -131,12 +136,13 @@ func (s *Splitter) recoverPair(o *attempt.Outcome, result splitResult) attempt.R
 	}
 	s.count(result, o.Why())
 	if s.client.Err() != nil || o.Failure == upstream.HeaderTimeout || !s.hasPrefillLeft() {
-		// The request counts as exhausted, so the ordinary retry rules send it to no further engine of this model either.
+		// The request counts as exhausted, so the ordinary retry rules send it to no further engine
+		// of this model either.
 		s.decodes = maxLegs
 		return attempt.Recovery{}
 	}
 	recovery := attempt.Recovery{Step: attempt.OtherPair}
-	// A decode engine reports a lost prefill engine as an error of its own.
+	// A decode engine reports a lost prefill engine as its own error.
 	lostTransfer := o.Status() == http.StatusInternalServerError || o.Status()/100 == 2 && !o.Retryable()
 	if result == splitPrefillFailed || lostTransfer {
 		recovery.Failed = append(recovery.Failed, s.ticket.Prefill.Backend)

@@ -28,29 +28,30 @@ import (
 	"kvca/router/ticket"
 )
 
-// maxLegs is how often engines may get each leg of a split request. A plain request in place of
-// the decode leg counts as one.
+// maxLegs is how many times engines may get each subrequest of a disaggregated request. A plain
+// request in place of the decode request counts as one.
 const maxLegs = 2
 
-// Splitter sends a request whose ticket names two engines, and says how to recover from the failures that only a pair has. It
-// is for one model, and belongs to the request's goroutine.
+// Splitter sends a request whose ticket reserves two engines, and says how to recover from the
+// failures that only a pair has. It is for one model, and belongs to the request's goroutine.
 type Splitter struct {
 	service  *Service
 	client   context.Context
 	request  Request
 	ticket   *ticket.Ticket // of the current attempt
-	protocol string         // of the current pair, as metrics name it
+	protocol string         // the current pair's label in metrics
 
-	prefills, decodes int // legs so far
+	prefills, decodes int // subrequests sent so far
 
-	unsent   *transfer        // vLLM: what no decode engine has received yet
+	unsent   *transfer        // vLLM: a transfer that no decode engine has received yet
 	suspect  *backend.Backend // vLLM: the prefill engine whose transfer seems lost
-	fallback *answer.Reader   // vLLM: to the plain request after that
-	running  *prefillRun      // SGLang: the prefill leg beside the decode leg
+	fallback *answer.Reader   // vLLM: the response to the plain request that followed
+	running  *prefillRun      // SGLang: the concurrent prefill request
 }
 
-// Begin begins the attempt with a ticket, and reports whether that attempt is a pair of legs: NewPair follows then. Otherwise the
-// caller sends the request whole, and NoteWhole follows. A transfer that has expired meanwhile is not used.
+// Begin begins the attempt with a ticket, and reports whether that attempt is a pair of
+// subrequests. If so, the caller calls NewPair. Otherwise the caller sends the request whole, and
+// calls NoteWhole. A transfer that has expired meanwhile is not used.
 func (s *Splitter) Begin(ticket *ticket.Ticket) (isPair bool) {
 	s.ticket = ticket
 	if !s.unsent.fits(ticket.Backend) {
@@ -59,8 +60,8 @@ func (s *Splitter) Begin(ticket *ticket.Ticket) (isPair bool) {
 	return ticket.Prefill != nil || s.unsent != nil
 }
 
-// NewPair returns the attempt's pair of legs, by the protocol of the decode engine's kind of transfer. out is the request
-// without its client's transfer fields.
+// NewPair returns the attempt's pair of subrequests, by the protocol of the decode engine's kind of
+// transfer. out is the request without its client's transfer fields.
 func (s *Splitter) NewPair(kind fleet.Transfer, out attempt.Request) Pair {
 	unsent := s.unsent
 	s.unsent = nil
@@ -71,7 +72,8 @@ func (s *Splitter) NewPair(kind fleet.Transfer, out attempt.Request) Pair {
 	return &vllmPair{splitter: s, out: out, transfer: unsent}
 }
 
-// NoteWhole takes the outcome of a request that was sent whole, after its first output or its failure.
+// NoteWhole records the outcome of a request that was sent whole, after its first output or its
+// failure.
 func (s *Splitter) NoteWhole(o *attempt.Outcome) {
 	s.countDecode(o)
 	if s.suspect != nil && o.Status()/100 == 2 && o.Err == nil {
@@ -79,24 +81,25 @@ func (s *Splitter) NoteWhole(o *attempt.Outcome) {
 	}
 }
 
-// countDecode counts a request for the answer, unless it reached no engine.
+// countDecode counts a request that was to generate the response, unless it reached no engine.
 func (s *Splitter) countDecode(o *attempt.Outcome) {
 	if o.Failure != upstream.ConnectFailure {
 		s.decodes++
 	}
 }
 
-// Exhausted reports whether the request has had its retry.
+// Exhausted reports whether the request has used its retry.
 func (s *Splitter) Exhausted() bool { return s.decodes >= maxLegs }
 
 // hasPrefillLeft reports whether another prefill engine may get the request.
 func (s *Splitter) hasPrefillLeft() bool { return s.prefills < min(maxLegs, s.request.Attempts) }
 
-// prefillGrace is how long a prefill leg may go on after the client's answer. SGLang's ends with the
-// transfer, so only a very short answer overtakes it.
+// prefillGrace is how long a prefill request may continue after the client's response. SGLang's
+// prefill request ends with the transfer, so only a very short response overtakes it.
 const prefillGrace = time.Second
 
-// Close reports a lost transfer, and waits for a prefill leg that still runs. It may be called on nil.
+// Close reports a lost transfer, and waits for a prefill request that still runs. It may be called
+// on nil.
 func (s *Splitter) Close() {
 	if s != nil && s.fallback != nil {
 		s.confirmLoss()
@@ -106,8 +109,8 @@ func (s *Splitter) Close() {
 	}
 }
 
-// leg is one of the two requests that a split request is sent as. It refers to nothing that the
-// request's goroutine changes, so any one goroutine may send it.
+// leg is the prefill request or the decode request of a disaggregated request. It refers to nothing
+// that the request's goroutine changes, so any one goroutine may send it.
 type leg struct {
 	attempt.Request
 	ticket  *ticket.Ticket
@@ -115,10 +118,11 @@ type leg struct {
 	api     answer.API
 	target  string
 	origin  backend.Origin
-	endSpan func(status int, failure string) // of a prefill leg, nil without traces
+	endSpan func(status int, failure string) // for a prefill request; nil without tracing
 }
 
-// newLeg prepares the leg of a ticket, and begins its span. id is its X-Request-Id, "" for none.
+// newLeg prepares the subrequest of a ticket, and begins its span. id is its X-Request-Id, "" for
+// none.
 func (s *Splitter) newLeg(ticket *ticket.Ticket, out attempt.Request, id string) *leg {
 	l := &leg{
 		Request: attempt.Request{Header: maps.Clone(out.Header), Body: out.Body}, ticket: ticket, backend: s.service.pool.Of(ticket.Backend),
@@ -138,7 +142,7 @@ func (s *Splitter) newLeg(ticket *ticket.Ticket, out attempt.Request, id string)
 	return l
 }
 
-// post sends the leg once, and waits for the response's headers.
+// post sends the subrequest once, and waits for the response's headers.
 func (l *leg) post(ctx context.Context) (o attempt.Outcome) {
 	if l.backend == nil {
 		return attempt.RemovedBackend()
@@ -149,15 +153,16 @@ func (l *leg) post(ctx context.Context) (o attempt.Outcome) {
 	return o
 }
 
-// reportFailure tells the backend's breaker of a failure, unless the gateway ended the leg.
+// reportFailure reports a failure to the backend's circuit breaker, unless the gateway ended the
+// subrequest.
 func (l *leg) reportFailure(ctx context.Context, o *attempt.Outcome) {
 	if l.backend != nil && o.Failure != upstream.NoFailure && ctx.Err() == nil && !errors.Is(o.Err, upstream.ErrStaleConnection) {
 		l.backend.ReportEnd(o.Failure, l.origin, o.FailureCause())
 	}
 }
 
-// postDecode sends the decode leg. vLLM's 500 may be the prefill engine's fault, so the plain request
-// that follows it counts for the breaker instead.
+// postDecode sends the decode request. vLLM's 500 may be the prefill engine's fault, so the plain
+// request that follows it counts for the circuit breaker instead.
 func (s *Splitter) postDecode(ctx context.Context, l *leg) attempt.Outcome {
 	o := l.post(ctx)
 	o.DecodeLeg = true
@@ -170,7 +175,7 @@ func (s *Splitter) postDecode(ctx context.Context, l *leg) attempt.Outcome {
 	return o
 }
 
-// prefillResult is how a prefill leg ended. Its response is in memory.
+// prefillResult is how a prefill request ended. Its response is in memory.
 type prefillResult struct {
 	attempt.Outcome
 	ok        bool
@@ -180,11 +185,11 @@ type prefillResult struct {
 	duration  time.Duration
 }
 
-// maxPrefillAnswer is by how many bytes the answer to a prefill leg may exceed its request, parts of
-// which it may repeat.
+// maxPrefillAnswer is by how many bytes the response to a prefill request may exceed its request,
+// parts of which it may repeat.
 const maxPrefillAnswer = 8 << 20
 
-// prefill sends a prefill leg, reads its whole answer, and releases its load.
+// prefill sends a prefill request, reads its whole response, and releases its load.
 func (l *leg) prefill(ctx context.Context) (r prefillResult) {
 	defer l.ticket.Close()
 	began, limit := time.Now(), int64(len(l.Body.Data))+maxPrefillAnswer
@@ -206,7 +211,7 @@ func (l *leg) prefill(ctx context.Context) (r prefillResult) {
 	return r
 }
 
-// read reads the response, up to limit bytes, and judges it.
+// read reads the response, up to limit bytes, and classifies it.
 func (r *prefillResult) read(api answer.API, limit int64) {
 	if upstream.IsIncompleteError(r.Response) {
 		return // its status says enough
@@ -219,7 +224,8 @@ func (r *prefillResult) read(api answer.API, limit int64) {
 		return
 	}
 	r.text, r.Response.Body = text, io.NopCloser(bytes.NewReader(text))
-	if refusal != nil && !upstream.IsIncompleteError(refusal) { // only such a response shows a missing path or model
+	// Only a complete error response can show a missing path or model.
+	if refusal != nil && !upstream.IsIncompleteError(refusal) {
 		r.Response = refusal
 	}
 	a := answer.NewScanner(r.Response, api)
@@ -234,7 +240,7 @@ func (r *prefillResult) read(api answer.API, limit int64) {
 	r.ok = a.Success && !a.Failed && r.Err == nil
 }
 
-// notePrefill passes a finished prefill leg to the KV index, metrics and the request's record.
+// notePrefill passes a finished prefill request to the KV index, metrics and the request's record.
 func (s *Splitter) notePrefill(l *leg, r *prefillResult) {
 	if !r.ok {
 		return
@@ -255,20 +261,21 @@ func (s *Splitter) confirmLoss() {
 	s.fallback = nil
 }
 
-// splitResult is how an attempt with two engines ended: a label of metrics.
+// splitResult is how an attempt with two engines ended. It is a metric label.
 type splitResult string
 
 const (
-	splitOK            splitResult = "ok"             // the decode engine began its answer
-	splitRejected      splitResult = "rejected"       // an engine found fault with the request, or can't split it
-	splitPrefillFailed splitResult = "prefill_failed" // the prefill engine refused or failed
+	splitOK            splitResult = "ok"             // the decode engine began its response
+	splitRejected      splitResult = "rejected"       // an engine rejected or can't disaggregate it
+	splitPrefillFailed splitResult = "prefill_failed" // the prefill engine rejected or failed
 	splitNoParams      splitResult = "no_params"      // it gave no usable transfer parameters
 	splitLate          splitResult = "late"           // the lease was about to end
 	splitDecodeFailed  splitResult = "decode_failed"  // the decode engine or the transfer failed
 	splitCancelled     splitResult = "cancelled"      // the client left
 )
 
-// Service is what split requests share: the pool, their metrics, and a limit on their warnings.
+// Service holds what all disaggregated requests share: the pool, their metrics, and a rate limit on
+// their warnings.
 type Service struct {
 	pool        *backend.Pool
 	log         *slog.Logger
@@ -302,7 +309,8 @@ func (s *Splitter) count(result splitResult, cause error) {
 	}
 }
 
-// checkSideChannel warns if a prefill engine names a host that the decode engine takes for its own.
+// checkSideChannel warns if a prefill engine advertises a host that the decode engine would resolve
+// to itself.
 func (s *Splitter) checkSideChannel(host string, prefill *backend.Backend) {
 	if address, _ := netip.ParseAddr(host); host != "localhost" && !address.IsLoopback() {
 		return
@@ -312,34 +320,39 @@ func (s *Splitter) checkSideChannel(host string, prefill *backend.Backend) {
 	}
 }
 
-// Pair is one attempt with two engines. Call its methods in their order here, on the request's goroutine. Between them the caller
-// looks for an abort and reads the answer, as it does for a request that is not split.
+// Pair is one attempt with two engines. Call its methods in the order below, on the request's
+// goroutine. Between them the caller looks for an abort and reads the response, as it does for a
+// request that is not disaggregated.
 type Pair interface {
-	// Prefill sends a prefill leg that must end before the decode leg, and waits for its end.
+	// Prefill sends a prefill request that must end before the decode request, and waits for its
+	// end.
 	Prefill(ctx context.Context)
-	// Decode sends the decode leg, and waits for the response's headers. If sent is false, the pair has failed before: o has
-	// that failure, and only Close follows.
+	// Decode sends the decode request, and waits for the response's headers. If sent is false, the
+	// pair failed earlier: o has that failure, and only Close follows.
 	Decode(ctx context.Context, o *attempt.Outcome) (failure attempt.Recovery, sent bool)
-	// PrepareAnswer makes the response fit for the client, and reports whether the caller should read it up to its first output.
+	// PrepareAnswer prepares the response for the client, and reports whether the caller should
+	// read it up to its first output.
 	PrepareAnswer(o *attempt.Outcome) bool
-	// Finish judges the pair. It may replace o by the prefill engine's failure.
+	// Finish decides the pair's result. It may replace o with the prefill engine's failure.
 	Finish(o *attempt.Outcome) attempt.Recovery
-	// Close ends the pair's timers and goroutines, except a prefill leg that Splitter.Close waits for.
+	// Close ends the pair's timers and goroutines, except a prefill request that Splitter.Close
+	// waits for.
 	Close()
 }
 
-// Request describes a request that is split.
+// Request describes a disaggregated request.
 type Request struct {
-	// Path is the endpoint's, and Target that with the query.
+	// Path is the endpoint's path, and Target is that path with the query.
 	ID, Path, Target string
 	API              answer.API
 	Stream           bool
 	Origin           backend.Origin
-	// Lease is vLLM's kv_lease_duration, and Attempts the most that a request may make.
+	// Lease is vLLM's kv_lease_duration, and Attempts the most attempts that a request may make.
 	Lease    time.Duration
 	Attempts int
 
-	// NamedID returns the X-Request-Id that lets an engine know the request by the id that its client chose, if it chose one.
+	// NamedID returns the X-Request-Id that gives the engine the id that the client chose for the
+	// request, if any.
 	NamedID func() (id string, isNamed bool)
 
 	// Routing is the request as the router gets it.
@@ -351,7 +364,8 @@ type Request struct {
 	Span   observe.Span
 }
 
-// New returns the splitter of one request. client ends when the request's client leaves. Call the splitter's Close.
+// New returns the splitter of one request. client ends when the request's client leaves. Call the
+// splitter's Close.
 func (s *Service) New(client context.Context, r Request) *Splitter {
 	return &Splitter{service: s, client: client, request: r}
 }

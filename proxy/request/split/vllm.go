@@ -20,16 +20,16 @@ import (
 	"kvca/state/cbr"
 )
 
-// transfer is a prompt whose blocks a vLLM prefill engine holds for one decode leg.
+// transfer is a prompt whose blocks a vLLM prefill engine holds for one decode request.
 type transfer struct {
-	attempt.Request                  // the decode leg, with the parameters
-	id              string           // the X-Request-Id of the decode leg, "" for none
+	attempt.Request                  // the decode request, with the parameters
+	id              string           // the X-Request-Id of the decode request, "" for none
 	prefill         *backend.Backend // holds the blocks
-	group           fleet.Transfer   // of the engines that can fetch it
-	deadline        time.Time        // by which a decode engine must have the leg
+	group           fleet.Transfer   // the group of engines that can fetch it
+	deadline        time.Time        // a decode engine must have the request by then
 	push            bool             // the prefill engine sends the blocks
 	mayReadLate     bool             // see kvtransfer.Params
-	generation      uint64           // how often the prefill engine had lost its cache when it answered
+	generation      uint64           // the prefill engine's cache generation at the time
 	usage           answer.Usage     // as the prefill engine reported it
 }
 
@@ -43,29 +43,31 @@ var errLeaseOver = errors.New("the prefill and the transfer took more than two t
 
 var errRoutedExperts = errors.New("the engines return routed experts, which disaggregated prefill would lose")
 
-// vllmPair is the two legs of one attempt, of which the decode leg follows the prefill leg. The caller calls Prefill, Decode,
-// PrepareAnswer, Finish and Close, in this order. The splitter's ticket is the router's reservation of both engines.
+// vllmPair is the two subrequests of one attempt, of which the decode request follows the prefill
+// request. The caller calls Prefill, Decode, PrepareAnswer, Finish and Close, in this order. The
+// splitter's ticket is the router's reservation of both engines.
 type vllmPair struct {
 	splitter *Splitter
 	out      attempt.Request
 	transfer *transfer // an earlier attempt's, or made by Prefill
 
-	prefill *leg // nil unless this attempt has sent one
+	prefill *leg // nil unless this attempt sent one
 	result  prefillResult
-	badBody error // why the body gives no prefill leg
+	badBody error // why no prefill request can be built
 
-	connector  kvtransfer.Connector // set with the prefill leg
-	noEngineID error                // why Mooncake has no prefill leg
+	connector  kvtransfer.Connector // set with the prefill request
+	noEngineID error                // why Mooncake has no prefill request
 
-	decoding  context.Context // of the decode leg
-	isLate    bool            // the lease was over before the decode engine had its leg
-	stopWatch func()          // nil before the decode leg
+	decoding  context.Context // of the decode request
+	isLate    bool            // the lease ended before the decode request arrived
+	stopWatch func()          // nil before the decode request
 }
 
 // Prefill does nothing if an earlier attempt has left a transfer.
 //
-// The lease begins when the prefill engine finishes, and nothing says how long its answer took to get
-// here. So the deadline counts from this call. The lease's last third is for the decode engine to take over.
+// The lease begins when the prefill engine finishes, and it is unknown how long its response took
+// to get here. So the deadline counts from this call. The lease's last third is for the decode
+// engine to take over.
 func (p *vllmPair) Prefill(ctx context.Context) {
 	if p.transfer != nil {
 		return
@@ -91,7 +93,7 @@ func (p *vllmPair) Prefill(ctx context.Context) {
 	s.notePrefill(p.prefill, &p.result)
 }
 
-// newNIXLPrefill returns the prefill leg, or sets badBody and returns nil.
+// newNIXLPrefill returns the prefill request, or sets badBody and returns nil.
 func (p *vllmPair) newNIXLPrefill(transferID string) *leg {
 	s, out := p.splitter, attempt.Request{Header: p.out.Header}
 	p.connector = kvtransfer.NIXL{ID: transferID}
@@ -101,17 +103,20 @@ func (p *vllmPair) newNIXLPrefill(transferID string) *leg {
 	return s.newRankedLeg(s.ticket.Prefill, out, p.transfer.id)
 }
 
-// sendWholeWithoutParams gives up a split for which the prefill engine has not given what a decode leg needs.
+// sendWholeWithoutParams gives up disaggregation because the prefill engine has not returned what a
+// decode request needs.
 func (s *Splitter) sendWholeWithoutParams(o *attempt.Outcome, cause error) attempt.Recovery {
 	s.count(splitNoParams, cause)
-	if !errors.Is(cause, kvtransfer.ErrBlocksDropped) && !errors.Is(cause, errNoRank) { // a client can cause these two
+	// A client can cause these two errors.
+	if !errors.Is(cause, kvtransfer.ErrBlocksDropped) && !errors.Is(cause, errNoRank) {
 		s.suspect = s.service.pool.Of(s.ticket.Prefill.Backend)
 	}
 	o.Err = cause
 	return attempt.SendWhole()
 }
 
-// completeTransfer makes the decode leg from the prefill engine's answer. If ok is false, o has the failure.
+// completeTransfer makes the decode request from the prefill engine's response. If ok is false, o
+// has the failure.
 func (p *vllmPair) completeTransfer(ctx context.Context, o *attempt.Outcome) (failure attempt.Recovery, ok bool) {
 	s, t := p.splitter, p.transfer
 	switch {
@@ -132,7 +137,8 @@ func (p *vllmPair) completeTransfer(ctx context.Context, o *attempt.Outcome) (fa
 	}
 	if kvtransfer.HasRoutedExperts(p.result.text) {
 		p.prefill.backend.ReportExperts()
-		if kvtransfer.ShowsRoutedExperts(s.request.Path, s.request.Stream) { // the decode engine would lack the experts of the prompt
+		// The decode engine would lack the prompt's routed experts.
+		if kvtransfer.ShowsRoutedExperts(s.request.Path, s.request.Stream) {
 			s.count(splitRejected, nil)
 			o.Err = errRoutedExperts
 			return attempt.SendWhole(), false
@@ -174,31 +180,35 @@ func (s *Splitter) rankAttempt(ticket *ticket.Ticket, b *backend.Backend) rank.A
 	return rank.Attempt{Ticket: ticket, Backend: b, Routing: s.request.Routing, Path: s.request.Path}
 }
 
-// recoverPrefill says what follows a failed prefill leg: another prefill engine, the decode engine alone, or the client's error.
+// recoverPrefill decides what follows a failed prefill request: another prefill engine, the decode
+// engine alone, or the client's error.
 func (s *Splitter) recoverPrefill(o *attempt.Outcome) attempt.Recovery {
 	if o.BlamesRequest() {
 		s.count(splitRejected, nil)
 		if api := cbr.EndpointOf(s.request.Path); api == cbr.Chat || api == cbr.Completions || api == cbr.TokenIDs {
 			return attempt.Recovery{EndsSplitting: true}
 		}
-		return attempt.SendWhole() // the other APIs may refuse the leg's limit of one token: a thinking budget must be below it
+		// The other APIs may reject the prefill request's limit of one token, since a thinking
+		// budget must be below it.
+		return attempt.SendWhole()
 	}
 	s.count(splitPrefillFailed, o.Why())
-	// A request is given up after it may have crashed two engines. So after a broken connection it goes whole to an engine that can
-	// answer it, and not to another prefill engine.
+	// A request is given up after it may have crashed two engines. So after a broken connection it
+	// is sent whole to an engine that can complete it, and not to another prefill engine.
 	if (o.Retryable() || o.Failure == upstream.BadStatus) && !o.BrokeUnderRequest() && s.hasPrefillLeft() {
 		return attempt.Recovery{Step: attempt.OtherPrefill, Failed: []*fleet.Backend{s.ticket.Prefill.Backend}}
 	}
 	return attempt.SendWhole(s.ticket.Prefill.Backend)
 }
 
-// Decode spends the transfer, unless no connection is made.
+// Decode uses up the transfer, unless no connection is made.
 func (p *vllmPair) Decode(ctx context.Context, o *attempt.Outcome) (failure attempt.Recovery, sent bool) {
 	if failure, ok := p.completeTransfer(ctx, o); !ok {
 		return failure, false
 	}
 	s, t := p.splitter, p.transfer
-	p.out, p.result = attempt.Request{}, prefillResult{} // frees their memory, since the decode leg has a body of its own
+	// Free their memory, since the decode request has its own body.
+	p.out, p.result = attempt.Request{}, prefillResult{}
 	s.ticket.Decision.Prefill = t.prefill.ID()
 	ctx, p.stopWatch = s.watchTransfer(ctx, t)
 	ctx, stopDeadline := withDeliveryDeadline(ctx, t.deadline, s.request.Stream)
@@ -209,7 +219,8 @@ func (p *vllmPair) Decode(ctx context.Context, o *attempt.Outcome) (failure atte
 	return attempt.Recovery{}, true
 }
 
-// PrepareAnswer removes the transfer parameters from the response. It reports whether the caller should read that up to its first output.
+// PrepareAnswer removes the transfer parameters from the response. It reports whether the caller
+// should read the response up to its first output.
 func (p *vllmPair) PrepareAnswer(o *attempt.Outcome) bool {
 	if p.isLate {
 		return false
@@ -238,7 +249,7 @@ func (p *vllmPair) Finish(o *attempt.Outcome) attempt.Recovery {
 		o.Close()
 		o.Err = errDecoderStalled
 		s.count(splitLate, errDecoderStalled)
-		if source != nil && source.PauseState().Paused { // so are the others, most likely
+		if source != nil && source.PauseState().Paused { // the others are most likely paused too
 			return attempt.SendWhole()
 		}
 		return attempt.SendWhole(s.ticket.Backend)
@@ -247,22 +258,23 @@ func (p *vllmPair) Finish(o *attempt.Outcome) attempt.Recovery {
 		t.prefill.ReportTransfer(true)
 		s.count(splitOK, nil)
 		return attempt.Recovery{}
-	case o.BlamesRequest(): // the error may quote the parameters, so the plain request asks for another
+	// The error may quote the transfer parameters, so get another error from the plain request.
+	case o.BlamesRequest():
 		s.count(splitRejected, nil)
 		return attempt.SendWhole()
 	}
 	return s.recoverDecode(o, t)
 }
 
-// recoverDecode says what follows a failed decode leg.
+// recoverDecode decides what follows a failed decode request.
 func (s *Splitter) recoverDecode(o *attempt.Outcome, t *transfer) attempt.Recovery {
 	s.count(splitDecodeFailed, o.Why())
 	switch {
 	case o.Failure == upstream.ConnectFailure:
-		s.unsent = t // no decode engine has got the leg, so the next attempt may use the transfer
+		s.unsent = t // no decode engine got it, so the next attempt may use it
 	case errors.Is(o.Err, upstream.ErrStaleConnection):
 		return attempt.SendWhole(s.ticket.Backend)
-	case o.Err == attempt.ErrTransferCut, o.Response != nil && !o.Retryable(): // the transfer may be all that failed
+	case o.Err == attempt.ErrTransferCut, o.Response != nil && !o.Retryable(): // perhaps only the transfer failed
 		s.suspect = t.prefill
 		return attempt.SendWhole()
 	}
@@ -275,14 +287,16 @@ func (p *vllmPair) Close() {
 	}
 }
 
-// withDeliveryDeadline returns a context that ends with errLeaseOver unless the engine has the request
-// by the deadline. A stream's headers prove that. Other answers have theirs at the end, so a written
-// request must do. Call stop once the headers have come.
+// withDeliveryDeadline returns a context that ends with errLeaseOver unless the engine has the
+// request by the deadline. A stream's headers prove that. A non-streaming response sends its
+// headers at the end, so it must suffice that the request was written. Call stop once the headers
+// have come.
 func withDeliveryDeadline(parent context.Context, deadline time.Time, stream bool) (ctx context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(parent)
 	timer := time.AfterFunc(time.Until(deadline), func() { cancel(errLeaseOver) })
 	stop = func() {
-		if timer.Stop() && !time.Now().Before(deadline) { // the process was paused, and its timers too
+		// The process was paused, and so were its timers.
+		if timer.Stop() && !time.Now().Before(deadline) {
 			cancel(errLeaseOver)
 		}
 	}

@@ -10,17 +10,17 @@ import (
 	"kvca/proxy/backend"
 )
 
-// watchInterval is how often a decode leg without output looks at its engines.
+// watchInterval is how often a decode request without output checks its engines.
 const watchInterval = 500 * time.Millisecond
 
-// These wrap context.Canceled, so that the decode engine's breaker does not count them.
+// These wrap context.Canceled, so that the decode engine's circuit breaker does not count them.
 var (
 	errPusherGone     = fmt.Errorf("the prefill engine is gone, and may not have pushed its blocks: %w", context.Canceled)
 	errDecoderStalled = fmt.Errorf("the decode engine stalled until the lease expired, and may read blocks of another prompt: %w", context.Canceled)
 )
 
-// watchTransfer returns the decode leg's context, which ends with one of those errors if the transfer can't be trusted any more. Call stop,
-// once or more, when the first output has come.
+// watchTransfer returns the decode request's context, which ends with one of those errors if the
+// transfer can't be trusted any more. Call stop, once or more, when the first output has come.
 func (s *Splitter) watchTransfer(parent context.Context, t *transfer) (ctx context.Context, stop func()) {
 	var check func() error
 	switch decode := s.service.pool.Of(s.ticket.Backend); {
@@ -48,7 +48,8 @@ func (s *Splitter) watchTransfer(parent context.Context, t *transfer) (ctx conte
 	return ctx, func() { endWatch(); watcher.Wait() }
 }
 
-// checkPusher fails if the prefill engine fails, loses its cache or is removed. The decode engine does not notice that, and waits without end.
+// checkPusher fails if the prefill engine fails, loses its cache or is removed. The decode engine
+// does not notice that, and waits forever.
 func (s *Splitter) checkPusher(t *transfer) error {
 	if _, down := t.prefill.Liveness(); down || t.prefill.Reported().Generation != t.generation || s.service.pool.Of(t.prefill.Facts()) != t.prefill {
 		return errPusherGone
@@ -56,18 +57,21 @@ func (s *Splitter) checkPusher(t *transfer) error {
 	return nil
 }
 
-// leaseWatch finds a decode leg whose lease may end before its engine has read the blocks.
+// leaseWatch finds a decode request whose lease may end before its engine has read the blocks.
 //
-// Take a lease of 30 s. While the leg waits in the decode engine, each step of that engine's scheduler may renew the lease: every 5 s, by 20 s.
-// So the time to the first output says nothing, and an unstreamed answer may take an hour. The lease ends only if the engine makes no step for
-// 15 s. To stay ahead of that, the leg is given up once it is 25 s old, and the metrics have shown no step for 10 s.
+// Take a lease of 30 s. While the request waits in the decode engine, each step of that engine's
+// scheduler may renew the lease: every 5 s, by 20 s. So the time to the first output says nothing,
+// and a non-streaming response may take an hour. The lease ends only if the engine makes no step
+// for 15 s. To stay ahead of that, the decode request is cancelled once it is 25 s old, and the
+// metrics have shown no step for 10 s.
 type leaseWatch struct {
 	lease time.Duration
 	// endsAt is the earliest end of the first lease.
 	endsAt   time.Time
 	sentAt   time.Time
 	isStream bool
-	// hasRead says that the engine has had no waiting request at some step after the leg's arrival.
+	// hasRead says that the engine has had no waiting request at some step after the decode
+	// request's arrival.
 	hasRead bool
 }
 
@@ -80,7 +84,8 @@ func (w *leaseWatch) check(steps backend.Steps, now time.Time) error {
 	switch {
 	case w.hasRead, now.Before(w.endsAt.Add(-w.lease / 6)):
 		return nil
-	case steps.LastAt.IsZero() && !w.isStream: // without metrics, a stall looks like a long answer
+	// Without metrics, a stall looks like a long response.
+	case steps.LastAt.IsZero() && !w.isStream:
 		return nil
 	case now.Sub(lastStep) < max(w.lease/3, steps.Resolution):
 		return nil
