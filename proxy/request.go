@@ -29,14 +29,14 @@ type stages struct {
 	splits   *split.Service
 }
 
-// door is an entry point to the request path. It carries the request to a backend, and the response
-// to the client.
+// entryPoint is an entry point to the request path. It carries the request to a backend, and the
+// response to the client.
 //
 // request.run calls reply if the gateway responds by itself. Otherwise it calls prepare once before
 // the request waits for a backend, send for each attempt (a relay.Try), and deliver for the outcome
 // that the client gets. An engine's failure is part of that outcome, and is not an error of send.
 // fail gets the error that any step has returned.
-type door interface {
+type entryPoint interface {
 	// reply gives the client a response of the gateway's own.
 	reply(*intake.Reply) error
 	// prepare runs once, before the request waits for a backend.
@@ -81,7 +81,7 @@ func (r *request) open(s *stages, cfg *setup.ActiveConfig, a intake.Arrival) {
 
 // run is the path of a request: the stages in their order, the retry and the fallback. It returns
 // nil once the client has a response.
-func (r *request) run(ctx context.Context, d door) error {
+func (r *request) run(ctx context.Context, d entryPoint) error {
 	own, err := r.admit()
 	if err != nil {
 		return err
@@ -178,7 +178,7 @@ func (r *request) switchModel() error {
 
 // giveUp ends a request that gets no further attempt. noGrant says why it got no backend, and is
 // nil after a final failure.
-func (r *request) giveUp(d door, noGrant error) error {
+func (r *request) giveUp(d entryPoint, noGrant error) error {
 	switch {
 	case noGrant == intake.ErrClientGone, noGrant == intake.ErrRevoked, r.past.IsEmpty() && noGrant == prompt.ErrAborted:
 		return noGrant

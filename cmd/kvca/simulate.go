@@ -386,13 +386,13 @@ func (s *simulateSettings) takeEngines(c *cli.Context, r *recording.Recording, f
 func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []*sim.Result) error {
 	fmt.Fprintf(out, "%s: %s; %s, %s of profile %s%s, seed %d\nEach backend: %s.\n\n",
 		t.Name, count(t.Requests(), "request"), count(s.nodes, "node"), count(s.backends, "backend"), s.profile.Name, s.addition(), s.seed, wrapClauses(s.engine))
-	doubt := ""
+	caveat := ""
 	if s.match == "poor" {
-		doubt = " (poor match)"
+		caveat = " (poor match)"
 		fmt.Fprint(out, "These backends match the recording poorly, so the figures may be far off: see the warning.\n\n")
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
-	writeTables(w, results, doubt)
+	writeTables(w, results, caveat)
 	if s.prefillEngines > 0 {
 		for _, r := range results {
 			fmt.Fprintf(w, "\n%s: %s disaggregated, %.2f s to the last token\n", named(r), count(r.Split, "request"), r.AnswerS)
@@ -402,7 +402,7 @@ func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []
 	if sessionWait > 0 || s.trace.file.Lanes > 0 || slices.ContainsFunc(results, func(r *sim.Result) bool { return r.Held > 0 }) {
 		for _, r := range results {
 			fmt.Fprintf(w, "\n%s: %s queued for %.1f s on average, all work done after %.0f s, the slowest session after %.0f s%s\n",
-				named(r), count(r.Held, "turn"), r.HeldS, r.VirtualS, r.SlowestSessionS, doubt)
+				named(r), count(r.Held, "turn"), r.HeldS, r.VirtualS, r.SlowestSessionS, caveat)
 		}
 	}
 	if len(results[0].Timeouts) > 0 {
@@ -412,10 +412,10 @@ func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []
 }
 
 // writeTables writes what clients saw, and then what the fleet did. Each table fits 120 columns.
-func writeTables(w io.Writer, results []*sim.Result, doubt string) {
+func writeTables(w io.Writer, results []*sim.Result, caveat string) {
 	fmt.Fprintln(w, "POLICY\tLAST TOKEN MEAN\tP90\tTPOT\tREQ/S\tTTFT MEAN\tP50\tP90\tP99\t")
 	for _, r := range results {
-		fmt.Fprintf(w, "%s\t%.2f s\t%.2f s\t%.1f ms\t%.2f\t", named(r)+doubt, r.LastToken.Mean, r.LastToken.P90, 1000*r.TPOTS, r.RequestsPerS)
+		fmt.Fprintf(w, "%s\t%.2f s\t%.2f s\t%.1f ms\t%.2f\t", named(r)+caveat, r.LastToken.Mean, r.LastToken.P90, 1000*r.TPOTS, r.RequestsPerS)
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t\n", ttftCell(r.TTFT.Mean), ttftCell(r.TTFT.P50), ttftCell(r.TTFT.P90), ttftCell(r.TTFT.P99))
 	}
 	fmt.Fprintln(w, "\nPOLICY\tHIT\tFOLLOW-UP HIT\tKEPT\tLOAD COV\tMAX/MEAN\tPEER B/S\tDEGRADED\tFAILED\tWALL\t")

@@ -87,7 +87,7 @@ func (b *Backend) SetPeersEffect(e health.Effect) {
 
 // SuspectPause has the engine asked soon whether it is paused, because it has refused a request with such words.
 func (b *Backend) SuspectPause() {
-	b.changePause((*health.PauseState).Doubt)
+	b.changePause((*health.PauseState).MarkUnverified)
 	b.inbox.probeNow()
 }
 
@@ -116,7 +116,7 @@ func (b *Backend) changePause(change func(*health.PauseState)) {
 
 // checkPause asks an engine that is paused, or may be, whether that is so.
 func (w *watcher) checkPause(ctx context.Context) {
-	if p := w.PauseState(); p.Paused || p.Doubted {
+	if p := w.PauseState(); p.Paused || p.Unverified {
 		w.askPaused(ctx, w.pool.config.HealthTimeout)
 	}
 }

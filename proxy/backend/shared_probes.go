@@ -83,9 +83,9 @@ type sharedProbes struct {
 	modelsDigest uint64
 	// modelsSettings is the watcher's listSettings at that reading.
 	modelsSettings string
-	// doubtedStart is the start of an engine process that only a peer has seen, and doubtedAt is when it first told so.
-	doubtedStart float64
-	doubtedAt    time.Time
+	// unconfirmedStart is the start of an engine process that only a peer has seen, and unconfirmedAt is when it first told so.
+	unconfirmedStart float64
+	unconfirmedAt    time.Time
 }
 
 // probeTurn says which node does the next probe of one kind. Both times are exact, and are not rounded to the pool's beat.
@@ -122,7 +122,7 @@ func (w *watcher) share(o *observation.Observation, began, due time.Time) {
 	}
 	o.Address = w.addressHash()
 	o.Took = time.Since(began)
-	o.Next = max(w.onBeat(due), 0)
+	o.Next = max(w.untilTick(due), 0)
 	body := o.Append(nil)
 	if _, err := observation.Read(body); err != nil {
 		return // the engine's figures are out of bounds, so each node reads them itself
@@ -141,7 +141,7 @@ func (w *watcher) cover(r *received, interval time.Duration) time.Time {
 	if r.Kind == observation.Metrics {
 		steps = bits.Len(uint(r.position))
 	}
-	longest := interval + interval/10 + idleBeat // with the sender's jitter and beat
+	longest := interval + interval/10 + idleTick // with the sender's jitter and beat
 	wait := min(r.Next, longest) + min(r.Took, w.pool.config.HealthTimeout) + time.Duration(steps)*takeoverStep
 	w.shared.turns[r.Kind].coveredUntil = r.at.Add(wait)
 	return r.at.Add(wait)
@@ -183,7 +183,7 @@ func (w *watcher) healthDigest() uint64 {
 	defer w.mu.Unlock()
 	isUp, result := w.cond.IsUp(), w.cond.LatestProbe()
 	switch {
-	case isUp && result == health.ProbeOK && w.cond.Pause.Doubted:
+	case isUp && result == health.ProbeOK && w.cond.Pause.Unverified:
 		return healthUnsettled
 	case isUp && result == health.ProbeOK && w.cond.Pause.Paused:
 		return healthPaused
@@ -318,11 +318,11 @@ func (w *watcher) acceptProcess(load *dialect.Load) bool {
 		return false
 	case load.Start <= w.start+startPrecision:
 		return true
-	case load.Start != shared.doubtedStart:
-		shared.doubtedStart = load.Start
-		shared.doubtedAt = time.Now()
+	case load.Start != shared.unconfirmedStart:
+		shared.unconfirmedStart = load.Start
+		shared.unconfirmedAt = time.Now()
 		return false
-	case w.ownScrapeAt.Before(shared.doubtedAt):
+	case w.ownScrapeAt.Before(shared.unconfirmedAt):
 		return false
 	}
 	w.start = load.Start

@@ -31,9 +31,9 @@ const (
 	modelsSlow       = 30 * time.Second // the longest pause before a list that can't be read is tried again
 	emptyListGrace   = time.Minute      // an empty model list is ignored for so long: rolling updates cause them
 	noMetricsRetry   = time.Minute      // for engines without /metrics
-	busyBeat         = 100 * time.Millisecond
-	idleBeat         = 500 * time.Millisecond
-	beatsPerCheck    = 4                      // at least, in a HealthInterval
+	busyTick         = 100 * time.Millisecond
+	idleTick         = 500 * time.Millisecond
+	ticksPerCheck    = 4                      // at least, in a HealthInterval
 	slowStartSteps   = 20                     // speed steps from a tenth to the whole
 	leastProbeGap    = 100 * time.Millisecond // between probes that are asked for
 	idleScrapeHealth = 8                      // health checks to a scrape of an idle backend
@@ -442,19 +442,19 @@ func (w *watcher) untilNext() time.Duration {
 		w.nextHealth = until
 		earlier(until)
 	}
-	return max(min(w.onBeat(next), w.untilNextTurn()), 0)
+	return max(min(w.untilTick(next), w.untilNextTurn()), 0)
 }
 
-// onBeat is the time to next, rounded up to a beat that the pool's watchers share:
+// untilTick is the time to next, rounded up to a tick that the pool's watchers share:
 // waking the process costs more than a probe, so idle backends are probed together.
-func (w *watcher) onBeat(next time.Time) time.Duration {
-	beat := busyBeat
+func (w *watcher) untilTick(next time.Time) time.Duration {
+	tick := busyTick
 	if w.idle() {
-		beat = idleBeat
+		tick = idleTick
 	}
-	beat = min(beat, w.pool.config.HealthInterval/beatsPerCheck)
+	tick = min(tick, w.pool.config.HealthInterval/ticksPerCheck)
 	since := next.Sub(w.pool.started)
-	return time.Until(w.pool.started.Add((since + beat - 1) / beat * beat))
+	return time.Until(w.pool.started.Add((since + tick - 1) / tick * tick))
 }
 
 // idle reports whether nothing happens here that a later look would miss.

@@ -173,7 +173,7 @@ func (l *learner) endWaitForSettings() string {
 	if len(l.node.pool.All()) == 0 && l.node.settings.HasNoBackends() {
 		return ""
 	}
-	doubt := l.doubtsKeyPolicy()
+	problem := l.keyPolicyProblem()
 	isCurrent := l.sync.IsCurrent() && l.node.keys.HasHeardPeers()
 	learned := l.sync.State()
 	switch {
@@ -185,19 +185,19 @@ func (l *learner) endWaitForSettings() string {
 		return l.whyNoKeys()
 	case l.isOpenBesideCertificates(): // likewise
 		return needsClientCA
-	case doubt != "":
-		return doubt
+	case problem != "":
+		return problem
 	}
 	l.awaitsSettings.Store(false)
 	return ""
 }
 
-// doubtsKeyPolicy says why a starting node without tenants can't tell that its clients need no keys, or returns "". It can tell once a
+// keyPolicyProblem says why a starting node without tenants can't tell that its clients need no keys, or returns "". It can tell once a
 // peer says so, or once it and its peers have reached all their join addresses.
 //
 // Say gw-1 has the keys file, gw-2 has an engine and --learn-settings, and gw-3 has only --join. All stop, and gw-1 returns last. Until
 // then gw-2 lacks an answer from gw-1, and says so. gw-3 has learned gw-2's engine, and waits with gw-2.
-func (l *learner) doubtsKeyPolicy() string {
+func (l *learner) keyPolicyProblem() string {
 	if l.node.tenants() != nil {
 		return ""
 	}

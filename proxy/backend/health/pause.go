@@ -18,12 +18,12 @@ const (
 // an update answers no question about that, and neither does one that hangs. So a pause lasts until the
 // engine denies it, and each node tells its peers what it has passed on.
 type PauseState struct {
-	Paused   bool   // the engine has said so, or was told to
-	ordered  bool   // this node has passed on that pause
-	Commands int    // of this node, that the engine has not answered yet
-	atPeers  Effect // see Backend.SetPeersEffect
-	Version  uint64 // grows with each command, so that an answer from before it is ignored
-	Doubted  bool   // the next health check is to ask the engine
+	Paused     bool   // the engine has said so, or was told to
+	ordered    bool   // this node has passed on that pause
+	Commands   int    // of this node, that the engine has not answered yet
+	atPeers    Effect // see Backend.SetPeersEffect
+	Version    uint64 // grows with each command, so that an answer from before it is ignored
+	Unverified bool   // the next health check is to ask the engine
 }
 
 // ExplainsStall reports whether a lack of progress has a known cause.
@@ -51,7 +51,7 @@ func (p *PauseState) End(e Effect, succeeded bool) {
 	p.Commands--
 	if e == Resumes || e == Pauses && !succeeded {
 		p.setPaused(false)
-		p.Doubted = !succeeded
+		p.Unverified = !succeeded
 	}
 }
 
@@ -78,12 +78,12 @@ func (p *PauseState) SetAtPeers(e Effect, canAsk bool) {
 	p.Paused = p.Paused || e == Pauses && canAsk
 }
 
-// Doubt has the next health check ask the engine.
-func (p *PauseState) Doubt() { p.Doubted = true }
+// MarkUnverified has the next health check ask the engine.
+func (p *PauseState) MarkUnverified() { p.Unverified = true }
 
 // ApplyAnswer ends a question that was asked at a version.
 func (p *PauseState) ApplyAnswer(version uint64, answered, paused bool) {
-	p.Doubted = false
+	p.Unverified = false
 	if answered && p.Version == version {
 		p.setPaused(paused)
 	}

@@ -28,17 +28,17 @@ type Request struct {
 
 // Outcome is the result of one attempt.
 type Outcome struct {
-	Source    *backend.Backend // nil if no backend was asked
-	RawBody   io.Reader        // Response.Body before any wrapping
-	Response  *http.Response   // nil if no headers came
-	Answer    *answer.Reader   // nil until Response is read up to its first output
-	Err       error            // why there is nothing to send to the client
-	Failure   upstream.Failure
-	Cause     dialect.Cause // from an error status, or an error event before any output
-	Unfit     bool          // the engine lacks the model or path, or rejects the key
-	Defect    answer.Defect // see Reject
-	DecodeLeg bool          // it is the decode request of a pair
-	Spent     bool          // an engine may have used the client's own transfer parameters
+	Source   *backend.Backend // nil if no backend was asked
+	RawBody  io.Reader        // Response.Body before any wrapping
+	Response *http.Response   // nil if no headers came
+	Answer   *answer.Reader   // nil until Response is read up to its first output
+	Err      error            // why there is nothing to send to the client
+	Failure  upstream.Failure
+	Cause    dialect.Cause // from an error status, or an error event before any output
+	Unfit    bool          // the engine lacks the model or path, or rejects the key
+	Defect   answer.Defect // see Reject
+	IsDecode bool          // it is the decode request of a pair
+	Spent    bool          // an engine may have used the client's own transfer parameters
 	// Took is how long the backend had the request before its error status, or its error event
 	// before any output.
 	Took time.Duration

@@ -159,7 +159,7 @@ func (f *Reporter) NoteOpening(o *attempt.Outcome) {
 		f.meter.NoteFirstToken(time.Since(f.Call.Record.Began))
 	}
 	// A decode engine sends the role even if its transfer has failed.
-	if o.Answer.WritesUnseen() && !o.DecodeLeg {
+	if o.Answer.WritesUnseen() && !o.IsDecode {
 		f.Reservation.Ticket.EndPrefill()
 	}
 }
@@ -236,8 +236,8 @@ func (f *Reporter) noteServed(b *backend.Backend) {
 		f.Prompt.ConfirmModel()
 	}
 	b.Refusals.ReportServed(f.Prompt.Kind())
-	if leg := f.Reservation.Ticket.Prefill; leg != nil {
-		if prefill := f.Call.Env.Pool.Of(leg.Backend); prefill != nil {
+	if prefillTicket := f.Reservation.Ticket.Prefill; prefillTicket != nil {
+		if prefill := f.Call.Env.Pool.Of(prefillTicket.Backend); prefill != nil {
 			prefill.Refusals.ReportServed(f.Prompt.Kind())
 		}
 	}

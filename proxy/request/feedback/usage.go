@@ -175,7 +175,7 @@ func (f *Reporter) LearnUsage(o *attempt.Outcome) {
 	if own, _ := a.Usage(); own.Cached < 0 {
 		cached = -1
 	}
-	if o.DecodeLeg { // the cached tokens are not this engine's
+	if o.IsDecode { // the cached tokens are not this engine's
 		f.Reservation.Ticket.Observe(prompt, -1)
 		return
 	}

@@ -227,10 +227,10 @@ func (u *Body) RestoreModel() error {
 	return u.splice(u.modelSpan, name)
 }
 
-// BookLegs books n further bytes of the budget for the legs of a split request, until release, which is never nil. The error is a 503.
-func (u *Body) BookLegs(n int) (release func(), err error) {
-	legs := &Body{budget: u.budget, headroom: u.headroom}
-	return legs.Release, legs.book(n)
+// BookSubrequests books n further bytes of the budget for the legs of a split request, until release, which is never nil. The error is a 503.
+func (u *Body) BookSubrequests(n int) (release func(), err error) {
+	copies := &Body{budget: u.budget, headroom: u.headroom}
+	return copies.Release, copies.book(n)
 }
 
 // maxCopyWait bounds a wait for other requests' working copies. Those last milliseconds, or up to 2 s

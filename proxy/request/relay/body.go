@@ -100,13 +100,13 @@ func (t *Try) separateTenant(b *backend.Backend, getsSalt, takesFields bool) (fi
 	return nil
 }
 
-// separateLegs is separateTenant for disaggregated prefill, whose legs need kv_transfer_params for the transfer itself.
-func (t *Try) separateLegs() {
-	for _, leg := range [...]*ticket.Ticket{t.Reservation.Ticket, t.Reservation.Ticket.Prefill} {
-		if leg == nil {
+// separateSubrequests is separateTenant for disaggregated prefill, whose legs need kv_transfer_params for the transfer itself.
+func (t *Try) separateSubrequests() {
+	for _, part := range [...]*ticket.Ticket{t.Reservation.Ticket, t.Reservation.Ticket.Prefill} {
+		if part == nil {
 			continue
 		}
-		if b := t.Call.Env.Pool.Of(leg.Backend); b != nil {
+		if b := t.Call.Env.Pool.Of(part.Backend); b != nil {
 			t.separateTenant(b, true, false)
 		}
 	}

@@ -278,7 +278,7 @@ func (t *Try) noteLostEarly() {
 	switch a := o.Answer; {
 	case t.Call.Client.Request.Context().Err() != nil:
 		o.Err = t.Call.Client.Request.Context().Err()
-	case o.DecodeLeg && errors.Is(a.Err, context.Canceled): // the prefill leg has failed
+	case o.IsDecode && errors.Is(a.Err, context.Canceled): // the prefill leg has failed
 		o.Err = a.Err
 	case o.CutMeansLostTransfer && a.Err != upstream.ErrLost:
 		o.Failure, o.Err = upstream.BrokenConnection, attempt.ErrTransferCut
@@ -325,7 +325,7 @@ func (s *Sender) sendPair(ctx context.Context, t *Try) attempt.Recovery {
 		}
 		return attempt.SendWhole()
 	}
-	t.separateLegs()
+	t.separateSubrequests()
 	t.CountAttempt()
 	pair := s.splitter.NewPair(transfer, out)
 	defer pair.Close()
@@ -342,7 +342,7 @@ func (s *Sender) sendPair(ctx context.Context, t *Try) attempt.Recovery {
 		}
 		recovery = pair.Finish(o)
 	}
-	if !o.DecodeLeg { // the outcome is the prefill engine's
+	if !o.IsDecode { // the outcome is the prefill engine's
 		t.Feedback.NoteRefusal(o)
 	}
 	return recovery
@@ -368,7 +368,7 @@ func guardedRequest(t *Try) (out attempt.Request, release func(), err error) {
 	if c.Client.Endpoint.CBR == cbr.Responses { // the legs are made from a copy with a new id
 		size *= 2
 	}
-	release, err = c.Body.BookLegs(size)
+	release, err = c.Body.BookSubrequests(size)
 	return out, release, err
 }
 

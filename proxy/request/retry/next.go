@@ -343,7 +343,7 @@ func (d *decision) recoverPair() bool {
 	if recovery.Step == attempt.NoRecovery {
 		return false
 	}
-	if recovery.Step == attempt.OtherPair && !d.spendLegs(2) {
+	if recovery.Step == attempt.OtherPair && !d.spendRetries(2) {
 		recovery.Exhausted = true
 		return false
 	}
@@ -352,7 +352,7 @@ func (d *decision) recoverPair() bool {
 		d.failure.tried = append(d.failure.tried, d.fleet.replaceable(b)...)
 	}
 	if recovery.Step == attempt.OtherPrefill {
-		d.failure.endsSplitting = len(d.failure.tried) == 0 || !d.spendLegs(1)
+		d.failure.endsSplitting = len(d.failure.tried) == 0 || !d.spendRetries(1)
 	}
 	if o.Unfit { // the client gets that rejection if no other pair is left
 		d.keepRefusal()
@@ -364,10 +364,10 @@ func (d *decision) recoverPair() bool {
 	return true
 }
 
-// spendLegs takes a retry from the budget for each subrequest, and reports whether there were
+// spendRetries takes a retry from the budget for each subrequest, and reports whether there were
 // enough. A request has one further pair at most, so this is its first move.
-func (d *decision) spendLegs(legs int) bool {
-	for range legs {
+func (d *decision) spendRetries(subrequests int) bool {
+	for range subrequests {
 		if !d.spendRetry(true) {
 			return false
 		}

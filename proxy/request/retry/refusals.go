@@ -90,8 +90,8 @@ func (d *decision) noteUnexplained() suspect {
 		d.failure.blamed = true
 		d.failure.causedAvoidance = b.Refusals.Blame(kind, d.call.ClientName())
 	}
-	doubted := othersServe && (refusal.InARow > 1 || !b.HasServed())
-	suspectsID := d.HadID && (doubted || long || o.MentionsID())
+	suspicious := othersServe && (refusal.InARow > 1 || !b.HasServed())
+	suspectsID := d.HadID && (suspicious || long || o.MentionsID())
 	switch {
 	case o.EngineFailure() != upstream.NoFailure:
 		return suspectEngine
@@ -101,7 +101,7 @@ func (d *decision) noteUnexplained() suspect {
 		return suspectEngine
 	case !d.past.SendsBare() && !refusal.AlsoBare && (d.HadRank || suspectsID):
 		return suspectAdditions
-	case doubted:
+	case suspicious:
 		return suspectEngine
 	}
 	return suspectRequest

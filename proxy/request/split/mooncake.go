@@ -19,7 +19,7 @@ var (
 )
 
 // newMooncakePrefill returns the prefill request, or sets badBody or noEngineID and returns nil.
-func (p *vllmPair) newMooncakePrefill(ctx context.Context, transferID string) *leg {
+func (p *vllmPair) newMooncakePrefill(ctx context.Context, transferID string) *subrequest {
 	s, out := p.splitter, p.out
 	b := s.service.pool.Of(s.ticket.Prefill.Backend)
 	if b == nil {
@@ -43,7 +43,7 @@ func (p *vllmPair) newMooncakePrefill(ctx context.Context, transferID string) *l
 		return nil
 	}
 	s.request.Query.SetBackend(b)
-	return s.newLeg(s.ticket.Prefill, out, p.transfer.id)
+	return s.newSubrequest(s.ticket.Prefill, out, p.transfer.id)
 }
 
 // chooseMooncakeRank returns the router's choice among the prefill engine's ranks, or any rank if

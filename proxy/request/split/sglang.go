@@ -19,8 +19,8 @@ import (
 // prefillRun is a prefill request that runs on its own goroutine, which Splitter.endPrefill waits
 // for.
 type prefillRun struct {
-	leg    *leg
-	cancel context.CancelFunc
+	subrequest *subrequest
+	cancel     context.CancelFunc
 	// decided is set by whichever comes first: the prefill request's failure, or the decode
 	// request's outcome.
 	decided atomic.Bool
@@ -30,10 +30,10 @@ type prefillRun struct {
 
 // startPrefill sends the prefill request. The returned context is the decode request's, and ends if
 // the prefill request fails first. Otherwise an engine waits five minutes for its partner.
-func startPrefill(parent context.Context, l *leg) (*prefillRun, context.Context) {
+func startPrefill(parent context.Context, l *subrequest) (*prefillRun, context.Context) {
 	ctx, cancel := context.WithCancel(parent)
 	decode, cancelDecode := context.WithCancelCause(parent)
-	run := &prefillRun{leg: l, cancel: cancel}
+	run := &prefillRun{subrequest: l, cancel: cancel}
 	run.sending.Go(func() {
 		defer func() { // also after a panic
 			if !run.result.ok && !run.decided.Swap(true) {
@@ -52,7 +52,7 @@ func (s *Splitter) endPrefill(grace time.Duration) {
 	defer run.cancel()
 	defer time.AfterFunc(grace, run.cancel).Stop()
 	run.sending.Wait()
-	s.notePrefill(run.leg, &run.result)
+	s.notePrefill(run.subrequest, &run.result)
 }
 
 // sglangPair is SGLang's Pair: both subrequests go out at once. The caller calls Prefill, Decode
@@ -86,12 +86,12 @@ func (p *sglangPair) Decode(ctx context.Context, o *attempt.Outcome) (failure at
 	}
 	s.request.Query.SetBackend(b)
 	id := s.request.ID + "-" + rand.Text()
-	prefill := s.newLeg(s.ticket.Prefill, out, id)
+	prefill := s.newSubrequest(s.ticket.Prefill, out, id)
 	if hasRank {
 		prefill.Header = rank.WithHeader(prefill.Header, b.Reported().RankNumber(chosen))
 	}
 	s.running, ctx = startPrefill(ctx, prefill)
-	*o = s.postDecode(ctx, s.newLeg(s.ticket, out, id))
+	*o = s.postDecode(ctx, s.newSubrequest(s.ticket, out, id))
 	return attempt.Recovery{}, true
 }
 
@@ -138,7 +138,7 @@ func (s *Splitter) recoverPair(o *attempt.Outcome, result splitResult) attempt.R
 	if s.client.Err() != nil || o.Failure == upstream.HeaderTimeout || !s.hasPrefillLeft() {
 		// The request counts as exhausted, so the ordinary retry rules send it to no further engine
 		// of this model either.
-		s.decodes = maxLegs
+		s.decodes = maxSends
 		return attempt.Recovery{}
 	}
 	recovery := attempt.Recovery{Step: attempt.OtherPair}

@@ -28,9 +28,9 @@ import (
 	"kvca/router/ticket"
 )
 
-// maxLegs is how many times engines may get each subrequest of a disaggregated request. A plain
+// maxSends is how many times engines may get each subrequest of a disaggregated request. A plain
 // request in place of the decode request counts as one.
-const maxLegs = 2
+const maxSends = 2
 
 // Splitter sends a request whose ticket reserves two engines, and says how to recover from the
 // failures that only a pair has. It is for one model, and belongs to the request's goroutine.
@@ -89,10 +89,10 @@ func (s *Splitter) countDecode(o *attempt.Outcome) {
 }
 
 // Exhausted reports whether the request has used its retry.
-func (s *Splitter) Exhausted() bool { return s.decodes >= maxLegs }
+func (s *Splitter) Exhausted() bool { return s.decodes >= maxSends }
 
 // hasPrefillLeft reports whether another prefill engine may get the request.
-func (s *Splitter) hasPrefillLeft() bool { return s.prefills < min(maxLegs, s.request.Attempts) }
+func (s *Splitter) hasPrefillLeft() bool { return s.prefills < min(maxSends, s.request.Attempts) }
 
 // prefillGrace is how long a prefill request may continue after the client's response. SGLang's
 // prefill request ends with the transfer, so only a very short response overtakes it.
@@ -109,9 +109,9 @@ func (s *Splitter) Close() {
 	}
 }
 
-// leg is the prefill request or the decode request of a disaggregated request. It refers to nothing
-// that the request's goroutine changes, so any one goroutine may send it.
-type leg struct {
+// subrequest is the prefill request or the decode request of a disaggregated request. It refers to
+// nothing that the request's goroutine changes, so any one goroutine may send it.
+type subrequest struct {
 	attempt.Request
 	ticket  *ticket.Ticket
 	backend *backend.Backend // nil if it was removed
@@ -121,10 +121,10 @@ type leg struct {
 	endSpan func(status int, failure string) // for a prefill request; nil without tracing
 }
 
-// newLeg prepares the subrequest of a ticket, and begins its span. id is its X-Request-Id, "" for
-// none.
-func (s *Splitter) newLeg(ticket *ticket.Ticket, out attempt.Request, id string) *leg {
-	l := &leg{
+// newSubrequest prepares the subrequest of a ticket, and begins its span. id is its X-Request-Id,
+// "" for none.
+func (s *Splitter) newSubrequest(ticket *ticket.Ticket, out attempt.Request, id string) *subrequest {
+	l := &subrequest{
 		Request: attempt.Request{Header: maps.Clone(out.Header), Body: out.Body}, ticket: ticket, backend: s.service.pool.Of(ticket.Backend),
 		api: s.request.API, target: s.request.Target, origin: s.request.Origin,
 	}
@@ -143,7 +143,7 @@ func (s *Splitter) newLeg(ticket *ticket.Ticket, out attempt.Request, id string)
 }
 
 // post sends the subrequest once, and waits for the response's headers.
-func (l *leg) post(ctx context.Context) (o attempt.Outcome) {
+func (l *subrequest) post(ctx context.Context) (o attempt.Outcome) {
 	if l.backend == nil {
 		return attempt.RemovedBackend()
 	}
@@ -155,7 +155,7 @@ func (l *leg) post(ctx context.Context) (o attempt.Outcome) {
 
 // reportFailure reports a failure to the backend's circuit breaker, unless the gateway ended the
 // subrequest.
-func (l *leg) reportFailure(ctx context.Context, o *attempt.Outcome) {
+func (l *subrequest) reportFailure(ctx context.Context, o *attempt.Outcome) {
 	if l.backend != nil && o.Failure != upstream.NoFailure && ctx.Err() == nil && !errors.Is(o.Err, upstream.ErrStaleConnection) {
 		l.backend.ReportEnd(o.Failure, l.origin, o.FailureCause())
 	}
@@ -163,9 +163,9 @@ func (l *leg) reportFailure(ctx context.Context, o *attempt.Outcome) {
 
 // postDecode sends the decode request. vLLM's 500 may be the prefill engine's fault, so the plain
 // request that follows it counts for the circuit breaker instead.
-func (s *Splitter) postDecode(ctx context.Context, l *leg) attempt.Outcome {
+func (s *Splitter) postDecode(ctx context.Context, l *subrequest) attempt.Outcome {
 	o := l.post(ctx)
-	o.DecodeLeg = true
+	o.IsDecode = true
 	o.EndSpan(s.request.Span)
 	if _, transfer := l.ticket.Backend.Role(); transfer.Required || o.Status() != http.StatusInternalServerError {
 		l.reportFailure(ctx, &o)
@@ -185,14 +185,14 @@ type prefillResult struct {
 	duration  time.Duration
 }
 
-// maxPrefillAnswer is by how many bytes the response to a prefill request may exceed its request,
+// maxPrefillResponse is by how many bytes the response to a prefill request may exceed its request,
 // parts of which it may repeat.
-const maxPrefillAnswer = 8 << 20
+const maxPrefillResponse = 8 << 20
 
 // prefill sends a prefill request, reads its whole response, and releases its load.
-func (l *leg) prefill(ctx context.Context) (r prefillResult) {
+func (l *subrequest) prefill(ctx context.Context) (r prefillResult) {
 	defer l.ticket.Close()
-	began, limit := time.Now(), int64(len(l.Body.Data))+maxPrefillAnswer
+	began, limit := time.Now(), int64(len(l.Body.Data))+maxPrefillResponse
 	if r.Outcome = l.post(ctx); r.Response != nil {
 		r.read(l.api.At(l.backend), limit)
 	}
@@ -241,7 +241,7 @@ func (r *prefillResult) read(api answer.API, limit int64) {
 }
 
 // notePrefill passes a finished prefill request to the KV index, metrics and the request's record.
-func (s *Splitter) notePrefill(l *leg, r *prefillResult) {
+func (s *Splitter) notePrefill(l *subrequest, r *prefillResult) {
 	if !r.ok {
 		return
 	}

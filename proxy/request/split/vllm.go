@@ -51,7 +51,7 @@ type vllmPair struct {
 	out      attempt.Request
 	transfer *transfer // an earlier attempt's, or made by Prefill
 
-	prefill *leg // nil unless this attempt sent one
+	prefill *subrequest // nil unless this attempt sent one
 	result  prefillResult
 	badBody error // why no prefill request can be built
 
@@ -94,13 +94,13 @@ func (p *vllmPair) Prefill(ctx context.Context) {
 }
 
 // newNIXLPrefill returns the prefill request, or sets badBody and returns nil.
-func (p *vllmPair) newNIXLPrefill(transferID string) *leg {
+func (p *vllmPair) newNIXLPrefill(transferID string) *subrequest {
 	s, out := p.splitter, attempt.Request{Header: p.out.Header}
 	p.connector = kvtransfer.NIXL{ID: transferID}
 	if out.Body, p.badBody = p.connector.PrefillBody(s.request.Path, p.out.Body); p.badBody != nil {
 		return nil
 	}
-	return s.newRankedLeg(s.ticket.Prefill, out, p.transfer.id)
+	return s.newRankedSubrequest(s.ticket.Prefill, out, p.transfer.id)
 }
 
 // sendWholeWithoutParams gives up disaggregation because the prefill engine has not returned what a
@@ -164,9 +164,9 @@ func (p *vllmPair) completeTransfer(ctx context.Context, o *attempt.Outcome) (fa
 	return attempt.Recovery{}, true
 }
 
-// newRankedLeg is newLeg for the data-parallel rank that holds the prompt.
-func (s *Splitter) newRankedLeg(ticket *ticket.Ticket, out attempt.Request, id string) *leg {
-	l := s.newLeg(ticket, out, id)
+// newRankedSubrequest is newSubrequest for the data-parallel rank that holds the prompt.
+func (s *Splitter) newRankedSubrequest(ticket *ticket.Ticket, out attempt.Request, id string) *subrequest {
+	l := s.newSubrequest(ticket, out, id)
 	if l.backend != nil {
 		s.request.Query.SetBackend(l.backend)
 		body := bodyfilter.Draft{Text: l.Body}
@@ -212,7 +212,7 @@ func (p *vllmPair) Decode(ctx context.Context, o *attempt.Outcome) (failure atte
 	s.ticket.Decision.Prefill = t.prefill.ID()
 	ctx, p.stopWatch = s.watchTransfer(ctx, t)
 	ctx, stopDeadline := withDeliveryDeadline(ctx, t.deadline, s.request.Stream)
-	*o = s.postDecode(ctx, s.newRankedLeg(s.ticket, t.Request, t.id))
+	*o = s.postDecode(ctx, s.newRankedSubrequest(s.ticket, t.Request, t.id))
 	stopDeadline()
 	p.decoding = ctx
 	p.isLate = context.Cause(ctx) == errLeaseOver

@@ -224,12 +224,12 @@ func (p *Locator) search(ctx context.Context, id string, among []*fleet.Backend,
 		return nil, responseAbsent
 	}
 	var (
-		next    atomic.Int64
-		doubt   atomic.Bool
-		found   atomic.Pointer[fleet.Backend]
-		askers  panics.Group
-		ask     = "/v1/responses/" + url.PathEscape(id)
-		workers = min(searchParallel, len(among))
+		next      atomic.Int64
+		uncertain atomic.Bool
+		found     atomic.Pointer[fleet.Backend]
+		askers    panics.Group
+		ask       = "/v1/responses/" + url.PathEscape(id)
+		workers   = min(searchParallel, len(among))
 	)
 	for range workers {
 		askers.Go(func() {
@@ -239,7 +239,7 @@ func (p *Locator) search(ctx context.Context, id string, among []*fleet.Backend,
 					found.Store(among[i])
 					cancel()
 				case searchFailed:
-					doubt.Store(true)
+					uncertain.Store(true)
 				}
 			}
 		})
@@ -248,7 +248,7 @@ func (p *Locator) search(ctx context.Context, id string, among []*fleet.Backend,
 	switch b := found.Load(); {
 	case b != nil:
 		return b, responseFound
-	case doubt.Load() || ctx.Err() != nil:
+	case uncertain.Load() || ctx.Err() != nil:
 		return nil, searchFailed
 	}
 	return nil, responseAbsent

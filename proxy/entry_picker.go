@@ -24,9 +24,9 @@ import (
 	"kvca/router/fleet"
 )
 
-// pickerDoor is the entry point for the endpoint picker. It tells a data plane which backend to
+// pickerEntry is the entry point for the endpoint picker. It tells a data plane which backend to
 // use, and observes the response. Only the data plane retries, since it has the body.
-type pickerDoor struct {
+type pickerEntry struct {
 	request     request
 	plane       dataplane.Stream
 	servedPaths *servedPaths
@@ -42,7 +42,7 @@ type pickerDoor struct {
 // Pick serves one request that a data plane carries, and returns when its response has ended. It is
 // for package picker.
 func (p *Proxy) Pick(r *http.Request, plane dataplane.Stream) {
-	d := &pickerDoor{plane: plane, servedPaths: p.servedPaths, routePath: p.config().CutRoutePrefix(r.URL)}
+	d := &pickerEntry{plane: plane, servedPaths: p.servedPaths, routePath: p.config().CutRoutePrefix(r.URL)}
 	if p.AnswersHealth(r.URL.Path) {
 		if own, err := p.local.AskAdmin(r, make(http.Header)); err == nil {
 			_ = d.reply(own) // a checker that is gone needs no response
@@ -68,7 +68,7 @@ func (p *Proxy) NoteRefusedStream(reason, from, message string) {
 	}
 }
 
-func (d *pickerDoor) run() error {
+func (d *pickerEntry) run() error {
 	c := &d.request.call.Client
 	if e := c.Endpoint; e != nil && e.Socket {
 		return &apierror.Error{Status: http.StatusNotImplemented, Code: "no_websocket", Message: "The endpoint picker does not support WebSockets: route " + e.Path + " to the address of --listen."}
@@ -76,12 +76,12 @@ func (d *pickerDoor) run() error {
 	return d.request.run(c.Request.Context(), d)
 }
 
-func (d *pickerDoor) reply(own *intake.Reply) error {
+func (d *pickerEntry) reply(own *intake.Reply) error {
 	return d.plane.Reply(own.Status, own.Header, own.Body)
 }
 
 // prepare limits the candidates to the backends that the data plane can reach and accepts.
-func (d *pickerDoor) prepare(p *prompt.Prompt) error {
+func (d *pickerEntry) prepare(p *prompt.Prompt) error {
 	p.Call.OutOfReach = func(facts *fleet.Backend) bool {
 		b := p.Call.Env.Pool.Of(facts)
 		return b == nil || b.PlainAddress() == "" || !d.plane.Allows(b.PlainAddress()) || d.wouldLeakKey(b)
@@ -100,12 +100,12 @@ var errPickerExposed = apierror.Unavailable("no_endpoint",
 
 // wouldLeakKey reports whether picking a backend, which may be nil, would hand its API key to an
 // unknown caller.
-func (d *pickerDoor) wouldLeakKey(b *backend.Backend) bool {
+func (d *pickerEntry) wouldLeakKey(b *backend.Backend) bool {
 	return d.request.call.Config.PickerExposed && b != nil && b.HasKey()
 }
 
 // send tells the data plane which backend to use, and waits for the response's headers.
-func (d *pickerDoor) send(ctx context.Context, t *relay.Try) error {
+func (d *pickerEntry) send(ctx context.Context, t *relay.Try) error {
 	b := t.Call.Env.Pool.Of(t.Reservation.Ticket.Backend)
 	if b == nil {
 		return relay.ClientError(t.Prompt, attempt.RemovedBackend().Err)
@@ -140,10 +140,10 @@ func (d *pickerDoor) send(ctx context.Context, t *relay.Try) error {
 	return nil
 }
 
-func (d *pickerDoor) deliver(t *relay.Try) error {
+func (d *pickerEntry) deliver(t *relay.Try) error {
 	switch {
 	case t.Outcome.Err == nil:
-		return d.passAnswer(t)
+		return d.passResponse(t)
 	case t.End == attempt.Aborted:
 		return t.AbortedError()
 	}
@@ -151,7 +151,7 @@ func (d *pickerDoor) deliver(t *relay.Try) error {
 }
 
 // fail sends an error of the gateway's own, unless the response has begun.
-func (d *pickerDoor) fail(err error) {
+func (d *pickerEntry) fail(err error) {
 	c := &d.request.call
 	fault := c.Client.FaultFor(err)
 	if fault == nil || d.started {
@@ -163,8 +163,8 @@ func (d *pickerDoor) fail(err error) {
 	_ = d.reply(&w.Reply) // a client that is gone loses nothing
 }
 
-// passAnswer returns the response to the data plane chunk by chunk, and learns from it.
-func (d *pickerDoor) passAnswer(t *relay.Try) error {
+// passResponse returns the response to the data plane chunk by chunk, and learns from it.
+func (d *pickerEntry) passResponse(t *relay.Try) error {
 	o := &t.Outcome
 	if upstream.IsIncompleteError(o.Response) {
 		return relay.IncompleteRefusal(o.Response)
@@ -207,7 +207,7 @@ func (d *pickerDoor) passAnswer(t *relay.Try) error {
 
 // passUntilOutput passes a stream on up to its first output, and ends it if that takes longer than
 // Config.FirstOutputTimeout. The error comes from a write.
-func (d *pickerDoor) passUntilOutput(t *relay.Try) (err error) {
+func (d *pickerEntry) passUntilOutput(t *relay.Try) (err error) {
 	o := &t.Outcome
 	if t.Prompt.Parsed.Background { // the job continues without its stream
 		return nil
@@ -226,7 +226,7 @@ func (d *pickerDoor) passUntilOutput(t *relay.Try) (err error) {
 // passChunk reads the next chunk, and returns it to the data plane unless it is the last. The error
 // comes from a write. The reader is Suspended at an engine's error event or abort, which it
 // withholds. Judge lets that pass unless the attempt counts as broken.
-func (d *pickerDoor) passChunk(t *relay.Try) (err error) {
+func (d *pickerEntry) passChunk(t *relay.Try) (err error) {
 	o := &t.Outcome
 	a := o.Answer
 	a.Next()
@@ -247,7 +247,7 @@ func (d *pickerDoor) passChunk(t *relay.Try) (err error) {
 	return err
 }
 
-func (d *pickerDoor) passPiece(piece []byte) error {
+func (d *pickerEntry) passPiece(piece []byte) error {
 	if len(piece) == 0 {
 		return nil
 	}
@@ -265,10 +265,10 @@ var envoyDecisions = []string{
 // its own.
 const serviceTimeHeader = "X-Envoy-Upstream-Service-Time"
 
-// dataPlanesAnswer reports whether the data plane has made a response itself, and which failure of
+// dataPlaneResponse reports whether the data plane has made a response itself, and which failure of
 // the engine that shows, if any. The body must be the one given to upstream.Delegated.SetBody, and
 // stays unread.
-func dataPlanesAnswer(resp *http.Response) (failure upstream.Failure, own bool) {
+func dataPlaneResponse(resp *http.Response) (failure upstream.Failure, own bool) {
 	copied := upstream.CopyError(resp)
 	if copied == nil || resp.Header[serviceTimeHeader] != nil {
 		return upstream.NoFailure, false
@@ -289,7 +289,7 @@ func dataPlanesAnswer(resp *http.Response) (failure upstream.Failure, own bool) 
 
 // awaitResponse waits for the response's headers, moves the ticket to the backend that sent them,
 // and learns from them.
-func (d *pickerDoor) awaitResponse(ctx context.Context, t *relay.Try, offered []*backend.Backend) {
+func (d *pickerEntry) awaitResponse(ctx context.Context, t *relay.Try, offered []*backend.Backend) {
 	o := &t.Outcome
 	b, wait := offered[0], ctx
 	watch := b.Delegate(ctx)
@@ -319,7 +319,7 @@ func (d *pickerDoor) awaitResponse(ctx context.Context, t *relay.Try, offered []
 // followDataPlane moves the reservation to the backend at the address that served the request, and
 // returns that backend. If there is none, it only releases the reservation, and returns the picked
 // backend.
-func (d *pickerDoor) followDataPlane(ctx context.Context, t *relay.Try, picked *backend.Backend, address string) *backend.Backend {
+func (d *pickerEntry) followDataPlane(ctx context.Context, t *relay.Try, picked *backend.Backend, address string) *backend.Backend {
 	d.moved = true
 	var served *backend.Backend
 	all := t.Call.Env.Pool.Backends()
@@ -336,7 +336,7 @@ func (d *pickerDoor) followDataPlane(ctx context.Context, t *relay.Try, picked *
 
 // noteResponse learns the same from an outcome as the HTTP entry point does, if the outcome comes
 // from the backend.
-func (d *pickerDoor) noteResponse(t *relay.Try) {
+func (d *pickerEntry) noteResponse(t *relay.Try) {
 	o := &t.Outcome
 	var failure upstream.Failure
 	if failure, d.foreign = d.foreignResponse(t); d.foreign {
@@ -356,7 +356,7 @@ func (d *pickerDoor) noteResponse(t *relay.Try) {
 
 // foreignResponse reports whether a response is something other than the backend's reply at the
 // request's endpoint. It also returns the backend failure that such a response shows, if any.
-func (d *pickerDoor) foreignResponse(t *relay.Try) (failure upstream.Failure, foreign bool) {
+func (d *pickerEntry) foreignResponse(t *relay.Try) (failure upstream.Failure, foreign bool) {
 	o := &t.Outcome
 	switch {
 	case o.Response == nil:
@@ -364,7 +364,7 @@ func (d *pickerDoor) foreignResponse(t *relay.Try) (failure upstream.Failure, fo
 	case t.Feedback.HasUnknownSource(), d.routePath != "" && backend.LacksPath(o.Response) && !d.servedPaths.Contains(d.routePath):
 		return upstream.NoFailure, true
 	}
-	return dataPlanesAnswer(o.Response)
+	return dataPlaneResponse(o.Response)
 }
 
 // maxServedPaths bounds servedPaths. The least recently served is forgotten first.

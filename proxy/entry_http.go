@@ -10,16 +10,16 @@ import (
 	"kvca/proxy/request/setup"
 )
 
-// httpDoor is the entry point for the gateway's own listeners. The gateway carries the bytes, so
+// httpEntry is the entry point for the gateway's own listeners. The gateway carries the bytes, so
 // only this entry point has retries, disaggregated prefill and WebSockets.
-type httpDoor struct {
+type httpEntry struct {
 	request request
 	out     relay.Responder
 }
 
 // ServeHTTP serves one request of a client.
 func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	d := new(httpDoor)
+	d := new(httpEntry)
 	upload := d.out.Open(&d.request.call, w)
 	d.request.open(&p.stages, p.config(), intake.Arrival{Request: r, ResponseHeader: w.Header(), Upload: upload})
 	d.request.serve(func() error { return d.request.run(r.Context(), d) }, d.out.Fail)
@@ -31,9 +31,9 @@ func (p *Proxy) Trusted() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { p.ServeHTTP(w, intake.WithTrust(r)) })
 }
 
-func (d *httpDoor) reply(own *intake.Reply) error { return d.out.Send(own) }
+func (d *httpEntry) reply(own *intake.Reply) error { return d.out.Send(own) }
 
-func (d *httpDoor) prepare(p *prompt.Prompt) error {
+func (d *httpEntry) prepare(p *prompt.Prompt) error {
 	d.request.stages.retries.CountRequest(p.Call.Record.Began)
 	if err := p.Call.AcquireSocketPermit(); err != nil {
 		return err
@@ -42,12 +42,12 @@ func (d *httpDoor) prepare(p *prompt.Prompt) error {
 	return nil
 }
 
-func (d *httpDoor) send(ctx context.Context, t *relay.Try) error {
+func (d *httpEntry) send(ctx context.Context, t *relay.Try) error {
 	d.request.model.sender.Send(ctx, d.request.stages.splits, t)
 	return nil
 }
 
-func (d *httpDoor) deliver(t *relay.Try) error { return d.out.Deliver(t) }
+func (d *httpEntry) deliver(t *relay.Try) error { return d.out.Deliver(t) }
 
 // CutSockets closes every WebSocket and rejects new ones. http.Server.Shutdown ignores WebSockets,
 // so call this when the drain time is over, and then wait for their handlers.
