@@ -13,7 +13,7 @@ import (
 	"kvca/router/fleet"
 )
 
-// Scope names the requests that avoid a backend which is in service for all others. Scopes are
+// Scope selects the requests that avoid a backend which is in service for all others. Scopes are
 // compared as a whole; unused fields stay zero.
 type Scope struct {
 	Path        string // requests for this path
@@ -21,25 +21,26 @@ type Scope struct {
 	Client      string // requests of this tenant or address
 	LongPrompts string // prompts for this model that exceed the backend's context
 	Model       string // requests for this model
-	// Kind, alone or with Client, names requests that the backend keeps refusing for no known cause.
+	// Kind, alone or with Client, selects requests that the backend keeps rejecting for no known
+	// cause.
 	Kind RequestKind
 }
 
 const (
-	// missingPathTime is how long an engine counts as lacking a path: an update may bring it.
+	// missingPathTime is how long an engine counts as lacking a path. An update may add the path.
 	missingPathTime = time.Minute
-	// maxAvoided bounds the pairs of scope and backend. Further ones are not noted.
+	// maxAvoided bounds the pairs of scope and backend. Further pairs are not recorded.
 	maxAvoided = 4096
 	// avoidSweep is the time between two removals of expired pairs.
 	avoidSweep = time.Second
 )
 
-// avoidList remembers which backends refuse which requests. A backend that refuses at once has the
+// avoidList remembers which backends reject which requests. A backend that rejects at once has the
 // least load, so it would draw most of them.
 type avoidList struct {
 	pairs atomic.Int32 // written under mu
-	// servedAt has the time.Time of the last answer for each modelPath, as far as it came while pairs was above 0. It is
-	// bounded by the base models times the endpoints.
+	// servedAt has the time.Time of the last response for each modelPath, if that response came
+	// while pairs was above 0. It is bounded by the base models times the endpoints.
 	servedAt sync.Map
 
 	mu        sync.Mutex
@@ -52,8 +53,8 @@ type avoidEntry struct {
 	reason avoidReason
 }
 
-// Avoid notes for a time that the requests of a scope should go to other backends. Status, the log and
-// metrics show it.
+// Avoid records that, for a while, the requests of a scope should go to other backends. Status, the
+// log and metrics show it.
 func (p *Pool) Avoid(b *fleet.Backend, s Scope, lasts time.Duration) {
 	p.avoid(b, s, s.usualReason(), lasts)
 }
@@ -86,8 +87,8 @@ func (p *Pool) avoid(facts *fleet.Backend, s Scope, reason avoidReason, lasts ti
 	}
 }
 
-// add keeps the entry, unless the list is full or has one for the pair that lasts longer. It returns the
-// pair's earlier entry.
+// add stores the entry, unless the list is full or has one for the pair that lasts longer. It
+// returns the pair's earlier entry.
 func (l *avoidList) add(b *fleet.Backend, s Scope, e avoidEntry, now time.Time) (before avoidEntry, noted bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -147,7 +148,7 @@ func (p *Pool) AvoidReason(b *fleet.Backend, scopes ...Scope) string {
 	return ""
 }
 
-// removeExpired does its work once in avoidSweep. l.mu is held.
+// removeExpired runs at most once per avoidSweep. l.mu is held.
 func (l *avoidList) removeExpired(now time.Time) {
 	if now.Before(l.nextSweep) {
 		return
@@ -180,7 +181,8 @@ func (p *Pool) BackendsWithoutPath(path string) []*fleet.Backend {
 // modelPath is an endpoint of a base model.
 type modelPath struct{ model, path string }
 
-// hasServed reports whether any backend of the models has recently served a path. A path that all engines lack is not the fault of one.
+// hasServed reports whether any backend of the models has recently served a path. A path that all
+// engines lack is not the fault of one.
 func (l *avoidList) hasServed(models []string, path string) bool {
 	return path != "" && slices.ContainsFunc(models, func(model string) bool {
 		at, served := l.servedAt.Load(modelPath{model, path})
@@ -253,16 +255,18 @@ func (r avoidReason) describe(s Scope) string {
 
 // Avoidance says that some requests go to other backends, although this one is in service.
 type Avoidance struct {
-	// Reason is client_failures, queue_full, key_refused, missing_path, short_context, skipped, refusing, model_failures or other_model.
+	// Reason is client_failures, queue_full, key_refused, missing_path, short_context, skipped,
+	// rejecting, model_failures or other_model.
 	Reason string `json:"reason"`
-	// Detail says for people which requests were the latest to be affected.
+	// Detail describes which requests were affected last.
 	Detail string `json:"detail"`
 }
 
 const (
 	// avoidLogGap is the least time between two log lines about one backend and reason.
 	avoidLogGap = time.Minute
-	// leastAvoidShown is how long status and metrics show even the briefest avoidance, so that an operator or a scrape sees it.
+	// leastAvoidShown is how long status and metrics show even the briefest avoidance, so that an
+	// operator or a scrape sees it.
 	leastAvoidShown = 30 * time.Second
 )
 

@@ -6,7 +6,7 @@ import (
 	"kvca/router/fleet"
 )
 
-// publishCache passes on what a scrape says of the cache, if that is new.
+// publishCache passes a scrape's description of the cache to the router, if it has changed.
 func (w *watcher) publishCache(load dialect.Load) {
 	before, cache := w.Reported(), reported.CacheOf(&load)
 	if load.SaltlessStore != before.SaltlessStore {
@@ -37,7 +37,8 @@ func (b *Backend) publishCapacity() {
 	b.pool.registry.SetCache(b.facts, c.Tokens.Value, e.Cache.BlockTokens)
 }
 
-// capacityReader is implemented by a Registry that adds what it learns from traffic, as the router does.
+// capacityReader is implemented by a Registry that adds what it learns from traffic, as the router
+// does.
 type capacityReader interface {
 	Capacity(b *fleet.Backend, model string) fleet.Capacity
 }

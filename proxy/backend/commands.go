@@ -14,16 +14,16 @@ import (
 	"kvca/router/fleet"
 )
 
-// flushRecorder is implemented by a Registry that tells a flush from a restart. Several nodes may notice one restart, but each flush is a
-// new one.
+// flushRecorder is implemented by a Registry that distinguishes a flush from a restart. Several
+// nodes may notice one restart, but each flush is a new one.
 type flushRecorder interface {
 	Flushed(b *fleet.Backend)
 }
 
-// ReportFlush voids what is known of the engine's cache, on all nodes.
+// ReportFlush invalidates what is known about the engine's cache, on all nodes.
 func (b *Backend) ReportFlush() {
 	if b.pool.Of(b.facts) != b {
-		return // removed, and its number may be another backend's
+		return // removed; another backend may have its number
 	}
 	b.engine.Update(func(e *reported.Engine) { e.Generation++ })
 	if recorder, ok := b.pool.registry.(flushRecorder); ok {
@@ -43,8 +43,8 @@ func (b *Backend) AwaitFirstCheck(ctx context.Context) {
 	}
 }
 
-// GetJSON decodes the engine's answer to a GET, of 4 MiB at most. It fails unless the status is 200.
-// status is 0 if none came.
+// GetJSON decodes the engine's response to a GET, of 4 MiB at most. It fails unless the status
+// is 200. status is 0 if no response came.
 func (b *Backend) GetJSON(ctx context.Context, path string, into any) (status int, err error) {
 	resp, err := b.DoCommand(ctx, http.MethodGet, path, b.probeHeader, nil)
 	if err != nil {
@@ -62,8 +62,8 @@ func (b *Backend) GetJSON(ctx context.Context, path string, into any) (status in
 	return resp.StatusCode, nil
 }
 
-// BeginCommand says that a control request is about to be sent, so that its effect is not taken for a
-// stall. Call end once, when the engine has answered or the request has failed.
+// BeginCommand records that a control request is about to be sent, so that its effect is not
+// mistaken for a stall. Call end once, when the engine has responded or the request has failed.
 func (b *Backend) BeginCommand(e health.Effect) (end func(succeeded bool)) {
 	if e == health.NoEffect {
 		return func(bool) {}
@@ -77,7 +77,7 @@ func (b *Backend) BeginCommand(e health.Effect) (end func(succeeded bool)) {
 	}
 }
 
-// SetPeersEffect takes the health.PauseState.Effect of the other nodes, when that has changed.
+// SetPeersEffect sets the health.PauseState.Effect of the other nodes, when that has changed.
 func (b *Backend) SetPeersEffect(e health.Effect) {
 	b.changePause(func(p *health.PauseState) { p.SetAtPeers(e, b.Dialect().PausedPath != "") })
 	if e != health.Pauses {
@@ -85,25 +85,27 @@ func (b *Backend) SetPeersEffect(e health.Effect) {
 	}
 }
 
-// SuspectPause has the engine asked soon whether it is paused, because it has refused a request with such words.
+// SuspectPause schedules a check of whether the engine is paused, because its rejection of a
+// request has said so.
 func (b *Backend) SuspectPause() {
 	b.changePause((*health.PauseState).MarkUnverified)
 	b.inbox.probeNow()
 }
 
-// MayBePaused reports whether the engine is known to be paused, and otherwise asks it, since it may have been paused directly.
-// One that lacks the path for that may be paused
-// too: some trainers' servers have a pause of their own. ctx bounds the wait.
+// MayBePaused reports whether the engine is known to be paused, and otherwise asks it, since it may
+// have been paused directly. One that lacks the path for that may be paused too: some trainers'
+// servers have a pause of their own. ctx bounds the wait.
 func (b *Backend) MayBePaused(ctx context.Context) bool {
 	d := b.Dialect()
 	if b.PauseState().Paused || d.PausedPath == "" {
 		return true
 	}
-	status, body, _ := b.askAside(ctx, http.MethodGet, d.PausedPath, nil) // silence shows no pause
+	status, body, _ := b.askAside(ctx, http.MethodGet, d.PausedPath, nil) // no response means no pause
 	return isMissingPath(status) || status == http.StatusOK && d.IsPaused(body)
 }
 
-// PauseState returns a copy of what is known about the engine's pause, and about the commands that run on it.
+// PauseState returns a copy of what is known about the engine's pause, and about the commands that
+// run on it.
 func (b *Backend) PauseState() health.PauseState {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -121,9 +123,10 @@ func (w *watcher) checkPause(ctx context.Context) {
 	}
 }
 
-// askPaused asks the engine whether it is paused, and records an answer that comes within timeout. Silence and a server's error change
-// nothing. An engine that has no such path is not paused. It does not ask while a command of this node runs, and drops the answer if a
-// command has come in between (PauseState.Version).
+// askPaused asks the engine whether it is paused, and records a response that comes within timeout.
+// A timeout and a server error change nothing. An engine that has no such path is not paused. It
+// does not ask while a command of this node runs, and drops the response if a command has come in
+// between (PauseState.Version).
 func (b *Backend) askPaused(ctx context.Context, timeout time.Duration) {
 	before, d := b.PauseState(), b.Dialect()
 	if before.Commands > 0 {
@@ -143,7 +146,8 @@ func (b *Backend) askPaused(ctx context.Context, timeout time.Duration) {
 	b.changePause(func(p *health.PauseState) { p.ApplyAnswer(before.Version, answered, paused) })
 }
 
-// FetchAdapters asks the engine for reported.Inventory.Adapters. It fails if the engine gives no list before ctx ends.
+// FetchAdapters asks the engine for reported.Inventory.Adapters. It fails if the engine gives no
+// list before ctx ends.
 func (b *Backend) FetchAdapters(ctx context.Context) (map[string]string, error) {
 	var list struct{ Data []dialect.ModelCard }
 	_, err := b.GetJSON(ctx, dialect.ModelsPath, &list)

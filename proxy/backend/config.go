@@ -23,10 +23,10 @@ import (
 
 // Config describes one backend.
 type Config struct {
-	// ID names the backend in status, logs, metrics and decisions, and decides with the nodes'
-	// names which node owns it. Default: host:port of the URL. It has 1 to 128 letters, digits, and
-	// . _ - : @ [ ] %: see state.CheckBackendID. Two backends can't share one; an ID that changes
-	// with each start of the engine makes the fleet forget what the engine's cache holds.
+	// ID identifies the backend in status, logs, metrics and decisions, and, with the nodes' names,
+	// decides which node owns it. Default: host:port of the URL. It has 1 to 128 letters, digits,
+	// and . _ - : @ [ ] %: see state.CheckBackendID. Two backends can't share an ID. An ID that
+	// changes with each start of the engine makes the fleet forget what the engine's cache holds.
 	ID string `json:"id"`
 
 	// URL is the base that request paths are appended to: http, https or h2c
@@ -34,119 +34,124 @@ type Config struct {
 	// URL that the provider's documentation gives for OpenAI's or Anthropic's SDK.
 	URL string `json:"url"`
 
-	// Kind is KindProvider for a hosted API outside the operator's network, or KindEngine. Default: as Backend.IsProvider
-	// detects. A provider that is taken for an engine gets the clients' headers and addresses. An engine that is taken for a
-	// provider gets no cache salts.
+	// Kind is KindProvider for a hosted API outside the operator's network, or KindEngine. Default:
+	// as Backend.IsProvider detects. A provider that is mistaken for an engine gets the clients'
+	// headers and addresses. An engine that is mistaken for a provider gets no cache salts.
 	Kind string `json:"kind,omitempty"`
 
 	// Weight is the backend's speed relative to the others. Default 1. Load
 	// counts for less on a faster backend: 2 draws about twice the work of 1.
 	Weight float64 `json:"weight,omitempty"`
 
-	// Models lists the names that the backend serves. Default: what it answers at /v1/models, asked
-	// again every five seconds, so that adapters which come and go are followed. A list given here
+	// Models lists the names that the backend serves. Default: its list at /v1/models, read again
+	// every five seconds, so that adapters which come and go are followed. A list given here
 	// overrides the engine's. An entry that ends in * is a prefix.
 	Models []string `json:"models,omitempty"`
 
 	// CacheTokens is the size of the engine's KV cache in tokens. Default 0: as its metrics say,
-	// else unknown. Too large and evicted blocks count as cached; too small and blocks that are
-	// there are computed elsewhere.
+	// else unknown. If it is too large, evicted blocks count as cached. If it is too small, cached
+	// blocks are computed again elsewhere.
 	CacheTokens int `json:"cache_tokens,omitempty"`
 
-	// Slots is how many requests the engine runs at once. Default 0: as it tells or shows, else 1
-	// for Ollama. Too many and requests wait there beside idle engines; too few and they leave
-	// their cache without need.
+	// Slots is how many requests the engine runs at once. Default 0: as the engine reports or its
+	// load shows, else 1 for Ollama. If it is too high, requests wait there while other engines are
+	// idle. If it is too low, requests leave their cache needlessly.
 	Slots int `json:"slots,omitempty"`
 
-	// APIKey is sent to the engine as a bearer token in place of whatever the
-	// client sent. Default: none, the client's own header passes.
+	// APIKey is sent to the engine as a bearer token in place of whatever the client sent. Default:
+	// none, and the client's own header is forwarded.
 	APIKey string `json:"-"`
 
 	// APIKeyHeader names a header that carries APIKey exactly as it is, for a proxy in front of
 	// the engine: X-Api-Key, or Authorization with a key "Basic ...". Default: a bearer token.
 	APIKeyHeader string `json:"-"`
 
-	// AdminKey is sent as a bearer token with control requests, for an engine that takes another key for
-	// those. Default: none, they are sent like all others.
+	// AdminKey is sent as a bearer token with control requests, for an engine that takes another
+	// key for those. Default: none, and control requests are sent like all others.
 	AdminKey string `json:"-"`
 
-	// APIKeyFile and AdminKeyFile name the files that the keys were read from. A pool follows them, and their content then wins over
-	// APIKey and AdminKey. A file may have a second key on its next line, for engines that refuse the first.
+	// APIKeyFile and AdminKeyFile name the files that the keys were read from. A pool watches them,
+	// and their content then wins over APIKey and AdminKey. A file may have a second key on its
+	// next line, for engines that reject the first.
 	APIKeyFile, AdminKeyFile string `json:"-"`
 
-	// CAFile holds the PEM certificates that the engine's certificate is checked
-	// against. A pool follows it. Default: the system's. Only with https.
+	// CAFile holds the PEM certificates that the engine's certificate is checked against. A pool
+	// watches the file. Default: the system's. Only with https.
 	CAFile string `json:"ca_file,omitempty"`
 
-	// ClientCertFile and ClientKeyFile hold the PEM certificate chain and its private key, for an engine that requires a client
-	// certificate. A pool follows them. Default: none. Both or neither, and only with https.
+	// ClientCertFile and ClientKeyFile hold the PEM certificate chain and its private key, for an
+	// engine that requires a client certificate. A pool watches the files. Default: none. Both or
+	// neither, and only with https.
 	ClientCertFile, ClientKeyFile string `json:"-"`
 
 	// InsecureSkipVerify accepts any certificate: any server at that address reads every prompt.
 	// Only with https.
 	InsecureSkipVerify bool `json:"insecure_skip_verify,omitempty"`
 
-	// Events says where the engine publishes its KV cache events: a tcp:// or ipc:// endpoint, a
-	// comma and its replay endpoint if it has one; bind: before the first where the engine connects
-	// to us; or auto to ask it. Default: none, and what it holds is only estimated.
+	// Events says where the engine publishes its KV cache events: a tcp:// or ipc:// endpoint,
+	// followed by a comma and the replay endpoint if there is one. The prefix bind: means that the
+	// engine connects to the gateway. The value auto asks the engine. Default: none, and the
+	// cache's content is only estimated.
 	Events string `json:"events,omitempty"`
 
-	// ServerName is the name that the engine's certificate is checked for. Default:
-	// the URL's host, which is no name where a backend is found by its address. Only
-	// with https.
+	// ServerName is the name that the engine's certificate is checked for. Default: the URL's host,
+	// which is an IP address if service discovery finds the backend by address. Only with https.
 	ServerName string `json:"server_name,omitempty"`
 
-	// Zone is where the engine runs, as the nodes' zones are called. Default: none,
-	// and the backend is as near as any. A name that no node has makes it far from
-	// all.
+	// Zone is where the engine runs, by the same names as the nodes' zones. Default: none, and the
+	// backend is local to every node. A name that no node has makes it remote from all nodes.
 	Zone string `json:"zone,omitempty"`
 
 	// Group names the backends that get a share of the conversations together, such as the backends
 	// of a new version, and whose figures are shown together. Default: none.
 	Group string `json:"group,omitempty"`
 
-	// Lockstep names the backends that take every step together, as the data-parallel ranks of a mixture of experts do. They are
-	// paced as one engine. "host" stands for the host of the URL. Default: none, and a batch on one such rank slows the chats on all.
-	// One name on independent engines costs the batch throughput.
+	// Lockstep names the backends that take every step together, as the data-parallel ranks of a
+	// mixture of experts do. They are paced as one engine. "host" stands for the host of the URL.
+	// Default: none, and a batch on one such rank slows the chats on all. One name on independent
+	// engines costs the batch throughput.
 	Lockstep string `json:"lockstep,omitempty"`
 
-	// Role is the half of split requests that the engine takes: prefill, decode or both. Default:
-	// what an SGLang engine says of itself, else both.
+	// Role is the half of disaggregated requests that the engine takes: prefill, decode or both.
+	// Default: what an SGLang engine reports, else both.
 	Role string `json:"role,omitempty"`
 
-	// KVTransfer is the protocol by which the engine sends or receives a KV cache: nixl, mooncake or sglang.
-	// Default: sglang for SGLang, mooncake for an engine that has a Role and Mooncake's metrics, and nixl for another
-	// that has a Role or NIXL's metrics.
+	// KVTransfer is the protocol by which the engine sends or receives a KV cache: nixl, mooncake
+	// or sglang. Default: sglang for SGLang, mooncake for an engine that has a Role and Mooncake's
+	// metrics, and nixl for another that has a Role or NIXL's metrics.
 	KVTransfer string `json:"kv_transfer,omitempty"`
 
 	// BootstrapPort is an SGLang prefill engine's --disaggregation-bootstrap-port, or a vLLM one's
-	// VLLM_MOONCAKE_BOOTSTRAP_PORT. Default: what the engine says, else 8998. With a wrong one its decode engines never get a prompt.
+	// VLLM_MOONCAKE_BOOTSTRAP_PORT. Default: what the engine says, else 8998. With a wrong port,
+	// its decode engines never get a prompt.
 	BootstrapPort int `json:"bootstrap_port,omitempty"`
 
-	// Instance tells one engine from the next under the same ID, where something
-	// else than the engine knows: a pod's UID. Default: none.
+	// Instance distinguishes successive engines with the same ID, by an outside identifier such as
+	// a pod's UID. Default: none.
 	Instance string `json:"-"`
 
-	// Draining keeps new requests from the backend. Discovery sets it for one that is about to stop.
+	// Draining keeps new requests away from the backend. Discovery sets it for a backend that is
+	// about to stop.
 	Draining bool `json:"-"`
 
-	// PodNotReady says that Kubernetes reports the engine's pod as not ready, although it does not
-	// terminate. The backend then counts as failed. Pool.SetPodNotReady changes that later.
+	// PodNotReady says that Kubernetes reports the engine's pod as not ready, although the pod is
+	// not terminating. The backend then counts as failed. Pool.SetPodNotReady changes that later.
 	PodNotReady bool `json:"-"`
 
-	// Learned says that a peer named the backend, not this node's operator: it
-	// goes when no peer names it any more (Pool.Forget).
+	// Learned says that the backend came from a peer, and not from this node's operator. It is
+	// removed when no peer announces it any more (Pool.Forget).
 	Learned bool `json:"-"`
 }
 
-// Tunable reports whether Pool.Change can make next of a backend that is as c says.
+// Tunable reports whether Pool.Change can turn a backend with the configuration c into one with
+// next.
 func (c Config) Tunable(next Config) bool {
 	next.copyTunable(&c)
 	return reflect.DeepEqual(c, next)
 }
 
-// copyTunable copies the settings that can change while a backend runs. It is the only list of them, and writes no
-// other field: those are read without a lock.
+// copyTunable copies the settings that can change while a backend runs. It is the only list of
+// them, and writes no other field: those are read without a lock.
 func (c *Config) copyTunable(from *Config) {
 	c.Kind = from.Kind
 	c.Weight = from.Weight
@@ -173,17 +178,18 @@ const (
 	maxCacheTokens = dialect.MaxCacheTokens
 	maxSlots       = dialect.MaxSlots
 	maxModelBytes  = 512
-	maxModels      = dialect.MaxModels // names one backend may serve; what is beyond is ignored
+	maxModels      = dialect.MaxModels // the names of one backend; further ones are ignored
 	maxZoneBytes   = 128
 )
 
-// Complete fills the defaults, the ID among them, and reports every fault at once.
+// Complete fills the defaults, including the ID, and reports every error at once.
 func (c Config) Complete() (Config, error) {
 	c, _, err := c.resolve()
 	return c, err
 }
 
-// Address is where the backend is, in one spelling for all URLs that lead there.
+// Address returns the backend's address in a canonical form, which is the same for all URLs that
+// lead there.
 func (c Config) Address() string {
 	base, err := parseBase(c.URL)
 	if err != nil {
@@ -213,7 +219,8 @@ func (c Config) resolve() (Config, *url.URL, error) {
 	if urlErr == nil && c.ID == "" {
 		c.ID = hostPort(base)
 	}
-	if urlErr == nil && endsInV1(c.URL) && !hasVersion(base) { // else the /v1 matters: see pathBelowVersion
+	// Otherwise the /v1 matters: see pathBelowVersion.
+	if urlErr == nil && endsInV1(c.URL) && !hasVersion(base) {
 		c.URL = base.String()
 	}
 	c.Weight = cmp.Or(c.Weight, 1)
@@ -322,8 +329,8 @@ func parseBase(raw string) (*url.URL, error) {
 	return cutVersion(u)
 }
 
-// cutVersion takes /v1 off the end of a URL's path, where clients of OpenAI's API have it: the
-// paths of requests begin with it. The address of an endpoint is a fault.
+// cutVersion removes /v1 from the end of a URL's path, where clients of OpenAI's API put it, since
+// the paths of requests begin with /v1. The URL of a single endpoint is an error.
 func cutVersion(u *url.URL) (*url.URL, error) {
 	u.Path = strings.TrimSuffix(strings.TrimRight(u.Path, "/"), "/v1")
 	u.RawPath = strings.TrimSuffix(strings.TrimRight(u.RawPath, "/"), "/v1")
@@ -338,7 +345,7 @@ func cutVersion(u *url.URL) (*url.URL, error) {
 
 func endsInV1(url string) bool { return strings.HasSuffix(strings.TrimRight(url, "/"), "/v1") }
 
-// validPort reports whether a URL's port is one, or none is given.
+// validPort reports whether a URL's port is valid or absent.
 func validPort(port string) bool {
 	n, err := strconv.ParseUint(port, 10, 16)
 	return port == "" || err == nil && n > 0
@@ -352,8 +359,9 @@ func hostPort(u *url.URL) string {
 	return net.JoinHostPort(u.Hostname(), port)
 }
 
-// Change gives a running backend the settings of c that can change in place: see Config.Tunable. For
-// any other, remove the backend and add it again. It changes nothing if a file that c names can't be used.
+// Change gives a running backend the settings of c that can change in place: see Config.Tunable.
+// For any other, remove the backend and add it again. It changes nothing if a file that c names
+// can't be used.
 func (p *Pool) Change(c Config) error {
 	c, _, err := c.resolve()
 	if err != nil {
@@ -372,8 +380,8 @@ func (p *Pool) Change(c Config) error {
 	return nil
 }
 
-// applyChange holds the pool's lock throughout: a backend that is taken out meanwhile gives its number to another one. Unless it
-// fails, the backend owns set afterwards.
+// applyChange holds the pool's lock throughout, since a backend that is removed meanwhile would
+// give its number to another one. Unless it fails, the backend owns set afterwards.
 func (p *Pool) applyChange(c Config, set *credentials.Set) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -420,7 +428,7 @@ func (b *Backend) publishSettings(c *Config) {
 // MayHaveGroups is false as long as no backend has had a group.
 func (p *Pool) MayHaveGroups() bool { return p.hadGroups.Load() }
 
-// remote reports whether a backend's zone is known to be another than the node's.
+// remote reports whether a backend's zone is known to be different from the node's.
 func (p *Pool) remote(zone string) bool {
 	return p.config.Zone != "" && zone != "" && zone != p.config.Zone
 }

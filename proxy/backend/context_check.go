@@ -12,22 +12,28 @@ import (
 )
 
 const (
-	// contextCheckTimeout bounds one check, and so the time for which it keeps requests away from the engine.
+	// contextCheckTimeout bounds one check, and so the time for which it keeps requests away from
+	// the engine.
 	contextCheckTimeout = 10 * time.Minute
-	// firstContextCheckGap is the pause after a check without a result. Each further pause is contextCheckBackoff times as long.
+	// firstContextCheckGap is the pause after a check without a result. Each further pause is
+	// contextCheckBackoff times as long.
 	firstContextCheckGap = time.Minute
 	contextCheckBackoff  = 8
-	// drainTimeout is how long a check waits for the running requests. A node that no longer assumes a shared context keeps sending more.
+	// drainTimeout is how long a check waits for the running requests. A node that no longer
+	// assumes a shared context keeps sending more.
 	drainTimeout = 2 * time.Minute
-	// drainPoll is how often a check looks whether the engine's requests have ended. It is longer than a peer needs to learn of a lock.
+	// drainPoll is how often a check checks whether the engine's requests have ended. It is longer
+	// than a peer needs to learn of a lock.
 	drainPoll = 100 * time.Millisecond
 )
 
-// contextCheck finds out whether llama.cpp's slots share one context, which the server does not report. With a context of 8,192 tokens,
-// four slots have 8,192 together by default, and 8,192 each with --parallel 4.
+// contextCheck finds out whether llama.cpp's slots share one context, which the server does not
+// report. With a context of 8,192 tokens, four slots have 8,192 together by default, and 8,192 each
+// with --parallel 4.
 //
-// KVCA assumes a shared context, since an overflow fails all running requests. When that assumption makes a request wait, the watcher
-// takes the engine out of use for a moment, and runs dialect.TestSlotContexts on it.
+// KVCA assumes a shared context, since an overflow fails all running requests. When that assumption
+// makes a request wait, the watcher takes the engine out of use for a moment, and runs
+// dialect.TestSlotContexts on it.
 type contextCheck struct {
 	result dialect.SlotContexts
 	// next is the earliest start of a check, and gap the pause before it.
@@ -48,7 +54,7 @@ func (c *contextCheck) stop() {
 	}
 }
 
-// checkContexts starts a check if a request has waited for room in an assumed context.
+// checkContexts starts a check if a request has waited for space in an assumed context.
 func (w *watcher) checkContexts(ctx context.Context, now time.Time) {
 	c := &w.contextCheck
 	shared := w.facts.Described().SharedContext
@@ -63,7 +69,7 @@ func (w *watcher) checkContexts(ctx context.Context, now time.Time) {
 	go func() { result <- w.testContexts(ctx, shared.Value) }()
 }
 
-// finishContextCheck takes the result that contextCheck.running has delivered.
+// finishContextCheck applies the result that contextCheck.running has delivered.
 func (w *watcher) finishContextCheck(result dialect.SlotContexts, now time.Time) {
 	c := &w.contextCheck
 	c.cancel()
@@ -85,7 +91,8 @@ func (c *contextCheck) apply(capacity fleet.Capacity) fleet.Capacity {
 	return capacity
 }
 
-// testContexts runs the test once the engine's requests have ended. All nodes keep new ones away meanwhile.
+// testContexts runs the test once the engine's requests have ended. All nodes keep new ones away
+// meanwhile.
 func (b *Backend) testContexts(ctx context.Context, contextTokens int) dialect.SlotContexts {
 	lock := b.pool.registry.LockContext(ctx, b.facts)
 	defer lock.Unlock()
@@ -107,7 +114,8 @@ func (b *Backend) testContexts(ctx context.Context, contextTokens int) dialect.S
 		var requests sync.WaitGroup
 		for i, body := range bodies {
 			requests.Go(func() {
-				replies[i].Status, replies[i].Body, _ = b.askAsideWith(ctx, http.MethodPost, path, b.probeHeader, body) // an error has the status 0
+				// An error leaves the status at 0.
+				replies[i].Status, replies[i].Body, _ = b.askAsideWith(ctx, http.MethodPost, path, b.probeHeader, body)
 			})
 		}
 		requests.Wait()

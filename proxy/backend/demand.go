@@ -12,7 +12,7 @@ type Demand struct {
 }
 
 // demandHold is how long a model's demand stays at 1 or more after a request has ended. It outlasts
-// the time between scrapes, which would otherwise miss short and refused requests.
+// the time between scrapes, which would otherwise miss short and rejected requests.
 const demandHold = time.Minute
 
 // BeginDemand counts a request for the model until End is called on the result, which is nil for an

@@ -14,8 +14,8 @@ import (
 	"kvca/state/ring"
 )
 
-// directory says which backends there are and which of them serve a model. Readers get
-// sorted lists that never change, mostly without a lock.
+// directory lists the backends, and which of them serve a model. Readers get sorted lists that
+// never change, mostly without a lock.
 //
 // A change edits the directory's own list in place and drops the readers' copy of it; the next
 // reader makes a new copy. So adding n backends costs n edits, and copies only if there are reads
@@ -30,13 +30,15 @@ type directory struct {
 	sharing      atomic.Pointer[SharingTable]    // by model; nil after a change of models
 }
 
-// backendSet is the backends of one model, or all. A model that no backend serves now
-// but one has served is known, with an empty list.
+// backendSet holds the backends of one model, or all. A model that no backend serves now but one
+// has served is known, with an empty list.
 type backendSet struct {
 	sorted      []*fleet.Backend // by ID
-	fingerprint uint64           // tells sets apart: see Pool.Fingerprint
-	known       int              // backends that serve the model or have served it, and 1 for its sources
-	adapters    int              // backends that say the model is an adapter
+	fingerprint uint64           // identifies the set: see Pool.Fingerprint
+	// known counts the backends that serve the model or have served it, plus 1 if service discovery
+	// lists the model.
+	known    int
+	adapters int // backends that say the model is an adapter
 
 	copied atomic.Pointer[backendList] // what readers get; nil after a change
 	demand Demand
@@ -49,8 +51,8 @@ type backendList struct {
 	adapter     bool
 }
 
-// modelRole is what one backend has to do with a model name. The zero value means that
-// it has never served it.
+// modelRole is one backend's relation to a model name. The zero value means that the backend has
+// never served the model.
 type modelRole struct{ known, served, adapter bool }
 
 // read returns the set's current list.
@@ -76,7 +78,7 @@ func (d *directory) readModel(name string) *backendList {
 	return nil
 }
 
-// add enters a backend that serves no model yet.
+// add inserts a backend that serves no model yet.
 func (d *directory) add(b *Backend) {
 	d.owners.Store(b.facts, b)
 	d.mu.Lock()
@@ -85,7 +87,7 @@ func (d *directory) add(b *Backend) {
 	d.all.copied.Store(nil)
 }
 
-// remove takes out a backend whose models have been taken out before.
+// remove removes a backend whose models have been removed before.
 func (d *directory) remove(b *Backend) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -111,7 +113,7 @@ func (d *directory) setModels(b *Backend, before, after map[string]modelRole) {
 	}
 }
 
-// setRole changes what b is to one model. d.mu is held.
+// setRole changes b's role for one model. d.mu is held.
 func (d *directory) setRole(b *fleet.Backend, name string, before, after modelRole) {
 	found, _ := d.models.LoadOrStore(name, new(backendSet))
 	s := found.(*backendSet)
@@ -137,7 +139,7 @@ func count(on bool) int {
 	return 0
 }
 
-// find is the place of the ID in the set, or where it would be.
+// find returns the position of the ID in the set, or where it would be.
 func (s *backendSet) find(id string) (at int, found bool) {
 	return slices.BinarySearchFunc(s.sorted, id, func(b *fleet.Backend, id string) int { return strings.Compare(b.ID, id) })
 }
@@ -156,9 +158,9 @@ func (s *backendSet) remove(b *fleet.Backend) {
 	}
 }
 
-// Model lists the backends that serve a model, whatever their standing, and says
-// whether the model is known: whether a backend that is configured now serves it
-// or did, or a discovery source names it. The list is shared; it must not be changed.
+// Model lists the backends that serve a model, whatever their standing, and says whether the model
+// is known. A model is known if a current backend serves it or has served it, or if service
+// discovery lists it. The list is shared; it must not be changed.
 func (p *Pool) Model(name string) (list []*fleet.Backend, known bool) {
 	l := p.directory.readModel(name)
 	if l == nil {
@@ -167,8 +169,8 @@ func (p *Pool) Model(name string) (list []*fleet.Backend, known bool) {
 	return l.backends, true
 }
 
-// Fingerprint tells the sets of backends apart that serve a model at different nodes: equal
-// sets have equal ones. It is 0 for none.
+// Fingerprint identifies the set of backends that serve a model, so that nodes can compare their
+// sets. Equal sets have equal fingerprints. It is 0 for an empty set.
 func (p *Pool) Fingerprint(model string) uint64 {
 	if l := p.directory.readModel(model); l != nil {
 		return l.fingerprint
@@ -224,7 +226,7 @@ func (p *Pool) Backends() []*Backend {
 	all := p.All()
 	backends := make([]*Backend, 0, len(all))
 	for _, facts := range all {
-		if b := p.Of(facts); b != nil { // else removed meanwhile
+		if b := p.Of(facts); b != nil { // else it has been removed
 			backends = append(backends, b)
 		}
 	}
@@ -273,7 +275,7 @@ func (p *Pool) publishModels(b *Backend) {
 	}
 }
 
-// modelRoles has a backend's part in each model that it serves or has served.
+// modelRoles returns a backend's role for each model that it serves or has served.
 func modelRoles(models *reported.Models) map[string]modelRole {
 	roles := make(map[string]modelRole, len(models.Names()))
 	for name := range models.EverServed() {
@@ -288,8 +290,8 @@ func modelRoles(models *reported.Models) map[string]modelRole {
 	return roles
 }
 
-// mayEject reports whether b's breaker may open: no model of b may have more than half
-// of its backends ejected. p.mu is held.
+// mayEject reports whether b's circuit breaker may open: no model of b may have more than half of
+// its backends ejected. p.mu is held.
 func (p *Pool) mayEject(b *Backend) bool {
 	serves := false
 	for name, role := range b.published {
@@ -304,7 +306,7 @@ func (p *Pool) mayEject(b *Backend) bool {
 	return serves || halfRemains(p.All(), b.facts)
 }
 
-// halfRemains reports whether at least half of the backends are not ejected once next is.
+// halfRemains reports whether at least half of the backends remain in service if next is ejected.
 func halfRemains(backends []*fleet.Backend, next *fleet.Backend) bool {
 	ejected := 1
 	for _, b := range backends {
@@ -327,8 +329,8 @@ func (p *Pool) ListedName(name string) string {
 	return p.currentSpellings().ListedName(name)
 }
 
-// MainName returns the same name for all that engines list one model under. Caches and limits go by it, while rights and
-// backends go by the listed name.
+// MainName returns the same name for all names under which engines list one model. Caches and
+// limits use it, while permissions and backends use the listed name.
 func (p *Pool) MainName(listed string) string {
 	if !p.hadSeveralNames.Load() {
 		return listed
@@ -336,12 +338,13 @@ func (p *Pool) MainName(listed string) string {
 	return p.currentSpellings().MainName(listed)
 }
 
-// DefaultModel returns the model for a request that names none: the only base model, if an engine would
-// serve such a request. Otherwise it returns "".
+// DefaultModel returns the model for a request that specifies none: the only base model, if an
+// engine would serve such a request. Otherwise it returns "".
 func (p *Pool) DefaultModel() string { return p.currentSpellings().Default() }
 
-// currentSpellings builds the table at its first use after a change of models. The table maps the names that engines accept, such as
-// aliases, to those that they list, and knows which listed names are one model.
+// currentSpellings builds the table at its first use after a change of models. The table maps the
+// names that engines accept, such as aliases, to those that they list, and knows which listed names
+// are one model.
 func (p *Pool) currentSpellings() *dialect.Spellings {
 	if s := p.spellings.Load(); s != nil {
 		return s
@@ -369,7 +372,7 @@ func (p *Pool) currentSpellings() *dialect.Spellings {
 	return s
 }
 
-// countBaseModels counts the served names that are no adapters.
+// countBaseModels counts the served names that are not adapters.
 func countBaseModels(roles map[string]modelRole) (n int) {
 	for _, role := range roles {
 		if role.served && !role.adapter {
@@ -379,7 +382,8 @@ func countBaseModels(roles map[string]modelRole) (n int) {
 	return n
 }
 
-// listsSeveralWeights reports whether an engine's base models are more than names for one.
+// listsSeveralWeights reports whether an engine's base models are different models, and not only
+// names for one model.
 func listsSeveralWeights(cards []dialect.ModelCard) bool {
 	bases := slices.DeleteFunc(slices.Clone(cards), reported.IsAdapter)
 	return slices.ContainsFunc(bases, func(c dialect.ModelCard) bool { return c.ID != bases[0].ID && !namesOneModel(c, bases[0]) })
@@ -394,15 +398,15 @@ func (p *Pool) BaseModels() []string {
 	return bases
 }
 
-// forgetSpellings drops the table. The SharingTable goes too, since its users keep what they have derived from ListedName
-// until that changes.
+// forgetSpellings drops the table. The SharingTable goes too, since its users keep what they have
+// derived from ListedName until that changes.
 func (p *Pool) forgetSpellings() {
 	p.spellings.Store(nil)
 	p.directory.sharing.Store(nil)
 }
 
-// CanRoute reports whether the available backends can generate an answer for some model. While no model is known, it
-// judges all backends together.
+// CanRoute reports whether the available backends can generate a response for some model. While no
+// model is known, it judges all backends together.
 func (p *Pool) CanRoute() bool {
 	models := p.Models()
 	if len(models) == 0 {
@@ -414,7 +418,8 @@ func (p *Pool) CanRoute() bool {
 	})
 }
 
-// UnpairedModels returns the models that have available backends, all of which need a partner and have none. They are sorted.
+// UnpairedModels returns the models that have available backends, all of which need a partner and
+// have none. They are sorted.
 func (p *Pool) UnpairedModels() []string {
 	if !p.MayHaveRoles() {
 		return nil
@@ -448,9 +453,9 @@ func canAnswer(list []*fleet.Backend) bool {
 	return false
 }
 
-// ObserveChoices sets a function that is called after each change of which backends a request may go to: of their
-// health, models, roles or groups, or of the requests that avoid them. It is called under locks, so it must neither
-// block nor call the pool.
+// ObserveChoices sets a function that is called after each change of which backends a request may
+// go to: of their health, models, roles or groups, or of the requests that avoid them. It is called
+// under locks, so it must neither block nor call the pool.
 func (p *Pool) ObserveChoices(observe func()) { p.onChoices.Store(&observe) }
 
 func (p *Pool) reportChoices() {
@@ -459,7 +464,8 @@ func (p *Pool) reportChoices() {
 	}
 }
 
-// reportEndOfAvoidance calls reportChoices once an entry of the avoid list has expired. Each entry has one such timer.
+// reportEndOfAvoidance calls reportChoices once an entry of the avoid list has expired. Each entry
+// has one such timer.
 func (p *Pool) reportEndOfAvoidance(b *fleet.Backend, s Scope) {
 	p.avoided.mu.Lock()
 	left := time.Until(p.avoided.entries[s][b].until)
@@ -471,7 +477,7 @@ func (p *Pool) reportEndOfAvoidance(b *fleet.Backend, s Scope) {
 	}
 }
 
-// SetSourceModels replaces the models that discovery sources keep known without a backend. A value
+// SetSourceModels replaces the models that service discovery keeps known without a backend. A value
 // is true if the model's source is scaled to zero. The caller must not change the map afterwards.
 func (p *Pool) SetSourceModels(models map[string]bool) {
 	defer p.reportChoices()
@@ -499,7 +505,7 @@ func (p *Pool) sourceModels() map[string]bool {
 	return nil
 }
 
-// HasSource reports whether a discovery source may bring further backends for the model.
+// HasSource reports whether service discovery may add further backends for the model.
 func (p *Pool) HasSource(model string) bool {
 	_, has := p.sourceModels()[model]
 	return has

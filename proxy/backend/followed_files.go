@@ -10,15 +10,17 @@ import (
 	"kvca/internal/filewatch"
 )
 
-// followedFiles are the files that a pool's backends name, and the goroutine that polls them. Renewed keys and certificates come
-// into force at running backends, which keep their health and what is known of their caches.
+// followedFiles are the files that a pool's backends use, and the goroutine that polls them.
+// Renewed keys and certificates take effect at running backends, which keep their health and what
+// is known of their caches.
 type followedFiles struct {
 	*credentials.Store
-	stop    context.CancelFunc // nil until a backend names a file; guarded by Pool.mu
+	stop    context.CancelFunc // nil until a backend uses a file; guarded by Pool.mu
 	polling sync.WaitGroup
 }
 
-// startPolling starts the goroutine, unless it runs or set has no file. Pool.Close ends it. p.mu is held.
+// startPolling starts the goroutine, unless it runs or set has no file. Pool.Close ends it. p.mu is
+// held.
 func (p *Pool) startPolling(set *credentials.Set) {
 	if p.files.stop != nil || !set.HasFiles() {
 		return
@@ -33,15 +35,17 @@ func (p *Pool) startPolling(set *credentials.Set) {
 	})
 }
 
-// ReloadFiles reads the backends' keys and certificates at once. Without it a change takes up to 4 s. It returns the errors of the
-// files that are invalid or can't be read, whose previous versions stay in force.
+// ReloadFiles reads the backends' keys and certificates at once. Without it a change takes up to
+// 4 s. It returns the errors of the files that are invalid or can't be read, whose previous
+// versions stay in effect.
 func (p *Pool) ReloadFiles() error {
 	err := p.files.Reload()
 	p.refreshCredentials()
 	return err
 }
 
-// RefusedFiles returns the settings of backends, such as ca_file, of which a file's latest version is not in force.
+// RefusedFiles returns the settings of backends, such as ca_file, whose file's latest version is
+// not in effect.
 func (p *Pool) RefusedFiles() []string { return p.files.Refused() }
 
 func (p *Pool) refreshCredentials() {
@@ -62,7 +66,8 @@ type appliedCredentials struct {
 // credentialChange says what loadCredentials has replaced.
 type credentialChange struct{ keys, certificates bool }
 
-// loadCredentials gives the sender what b.credentials holds now. b.mu is held, or b is not shared yet.
+// loadCredentials gives the sender what b.credentials holds now. b.mu is held, or b is not shared
+// yet.
 func (b *Backend) loadCredentials() credentialChange {
 	before, now := b.applied, appliedCredentials{b.credentials.Load(), b.config.APIKeyHeader}
 	b.applied = now
@@ -80,8 +85,9 @@ func (b *Backend) loadCredentials() credentialChange {
 	return change
 }
 
-// finishCredentialChange has the engine checked with its new credentials. That needs a new connection: on an old one, health checks
-// would pass with certificates that fail each new request. b.mu is not held.
+// finishCredentialChange triggers a check of the engine with its new credentials. That needs a new
+// connection: on an old one, health checks would pass with certificates that fail each new request.
+// b.mu is not held.
 func (b *Backend) finishCredentialChange(change credentialChange) {
 	if change.certificates {
 		b.client.CloseIdleConnections()
@@ -101,8 +107,8 @@ func (c *Config) credentialSettings() credentials.Settings {
 	}
 }
 
-// TLS returns the settings of connections to the backend, with what its files hold now. It fails if CAFile or the client
-// certificate is invalid or can't be read.
+// TLS returns the settings of connections to the backend, with what its files hold now. It fails if
+// CAFile or the client certificate is invalid or can't be read.
 func (c Config) TLS() (*tls.Config, error) {
 	files := credentials.Settings{CAFile: c.CAFile, ClientCertFile: c.ClientCertFile, ClientKeyFile: c.ClientKeyFile}
 	set, err := credentials.NewStore(slog.New(slog.DiscardHandler)).Open(files)

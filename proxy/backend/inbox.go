@@ -12,13 +12,16 @@ const hintEvery = time.Second
 
 // inbox carries work from other goroutines to a backend's watcher. Senders never block.
 type inbox struct {
-	wake         chan struct{}        // asks for a probe now
-	relist       atomic.Bool          // asks for the model list at the next wake
-	suspected    atomic.Bool          // asks for a test request: see Pool.Suspect
-	listRequests chan chan<- struct{} // each asks for the model list, and then gets a signal, which must not block
-	observations chan *received       // the peers' probes that the watcher has not applied yet
+	wake      chan struct{} // asks for a probe now
+	relist    atomic.Bool   // asks for the model list at the next wake
+	suspected atomic.Bool   // asks for a test request: see Pool.Suspect
+	// listRequests has requests to read the model list. Each channel then gets a signal, and must
+	// not block.
+	listRequests chan chan<- struct{}
+	observations chan *received // peers' probes that the watcher has yet to apply
 
-	nextPeerProbe atomic.Int64 // when a peer's hint may count again, as a time since the pool's start
+	// nextPeerProbe is when a peer's hint may count again, as a time since the pool's start.
+	nextPeerProbe atomic.Int64
 }
 
 func newInbox() *inbox {

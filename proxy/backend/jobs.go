@@ -8,23 +8,27 @@ import (
 )
 
 const (
-	// maxJobs bounds the jobs of a pool. Further ones count only as far as the engine's metrics show them.
+	// maxJobs bounds the jobs of a pool. Further ones count only as far as the engine's metrics
+	// show them.
 	maxJobs = 1 << 14
-	// jobIdle is how long a job is held without a poll that shows it running, and maxJobAge how long at most.
+	// jobIdle is how long a job is held without a poll that shows it running, and maxJobAge is how
+	// long it is held at most.
 	jobIdle   = 2 * time.Minute
 	maxJobAge = time.Hour
 	// jobLag is how long an engine's metrics may take to show a new job.
 	jobLag = 2 * time.Second
 )
 
-// job is work that an engine goes on with after it has answered: a background response. Its load stays reserved meanwhile.
+// job is work that an engine continues after it has responded: a background response. Its load
+// stays reserved meanwhile.
 type job struct {
 	id            string
 	began, polled time.Time
 	release       func(outputTokens int64)
 }
 
-// JobList holds the jobs of one backend. The backend's watcher ends those that no client asks about.
+// JobList holds the jobs of one backend. The backend's watcher ends those that no client asks
+// about.
 type JobList struct {
 	poolCount *atomic.Int64 // of the jobs of all backends
 
@@ -33,11 +37,11 @@ type JobList struct {
 	closed bool
 }
 
-// Hold notes that the engine works on a job whose load is reserved. release is called once, from any
-// goroutine and without a lock held: by End, when the engine's metrics no longer show the job, after
-// 2 minutes without Renew or an hour in all, or when the backend restarts or is removed. Hold
-// returns false, and never calls release, if the id is held already, the pool has 16,384 jobs, or the
-// backend is gone.
+// Hold notes that the engine works on a job whose load is reserved. release is called once, from
+// any goroutine and without a lock held: by End, when the engine's metrics no longer show the job,
+// after 2 minutes without Renew or an hour in all, or when the backend restarts or is removed. Hold
+// returns false, and never calls release, if the id is held already, the pool has 16,384 jobs, or
+// the backend is gone.
 func (l *JobList) Hold(id string, release func(outputTokens int64)) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -66,8 +70,8 @@ func (l *JobList) Renew(id string) {
 	}
 }
 
-// End releases a job that is over. outputTokens is the length of its whole answer, 0 if that is
-// unknown. It ignores an id that is not held.
+// End releases a job that is over. outputTokens is the length of its complete response, 0 if that
+// is unknown. It ignores an id that is not held.
 func (l *JobList) End(id string, outputTokens int64) {
 	l.release(outputTokens, func(j job) bool { return j.id == id })
 }
@@ -92,7 +96,7 @@ func (l *JobList) release(outputTokens int64, over func(job) bool) {
 
 func (l *JobList) releaseAll() { l.release(0, func(job) bool { return true }) }
 
-// close releases all jobs, and refuses further ones.
+// close releases all jobs, and rejects further ones.
 func (l *JobList) close() {
 	l.mu.Lock()
 	l.closed = true
@@ -104,9 +108,9 @@ func (l *JobList) expire(now time.Time) {
 	l.release(0, func(j job) bool { return now.Sub(j.polled) >= jobIdle || now.Sub(j.began) >= maxJobAge })
 }
 
-// releaseFinished releases as many of the oldest jobs as there are unreported reservations: those beyond the requests
-// that the engine reports. If that is too many, as when several nodes do it at once, the next reading
-// counts the rest as traffic that bypasses the gateway.
+// releaseFinished releases as many of the oldest jobs as there are unreported reservations: those
+// beyond the requests that the engine reports. If that is too many, as when several nodes do it at
+// once, the next reading counts the rest as traffic that bypasses the gateway.
 func (l *JobList) releaseFinished(unreported int64, now time.Time) {
 	surplus := unreported - l.countSince(now.Add(-jobLag))
 	l.release(0, func(j job) bool {

@@ -14,8 +14,8 @@ type apiKey struct {
 	secret string
 	header string
 	value  []string
-	// isAnthropics marks an API key of Anthropic without a configured header. Anthropic's SDK sends
-	// it as X-Api-Key. Other vendors of that API document a bearer token.
+	// isAnthropics marks an Anthropic API key without a configured header. Anthropic's SDK sends it
+	// as X-Api-Key. Other vendors of that API document a bearer token.
 	isAnthropics bool
 }
 
@@ -35,18 +35,19 @@ func (k *apiKey) equal(other *apiKey) bool {
 	return k.header == other.header && k.value[0] == other.value[0]
 }
 
-// keyChoice is one version of a backend's keys, and which of them the engine takes. A change of the key file makes a new one.
+// keyChoice is one version of a backend's keys, and which of them the engine accepts. A change of
+// the key file makes a new one.
 //
-// Say the key file changes from A to B, and four engines then restart in turn. Each backend keeps A, and tests B once with its
-// model list. An engine that has restarted answers A with 401, before any work. That request goes out again with B, and the
-// backend keeps B.
+// Say the key file changes from A to B, and four engines then restart in turn. Each backend keeps
+// A, and tests B once with its model list. An engine that has restarted rejects A with 401, before
+// any work. That request goes out again with B, and the backend keeps B.
 type keyChoice struct {
 	// keys has the keys of the file, and then the one that was in use when the file changed: three
 	// at most. It is empty for an engine without a key.
 	keys []*apiKey
 	// accepted is the key that requests get first; nil if keys is empty.
 	accepted atomic.Pointer[apiKey]
-	// untested says that the engine has not been asked whether it takes keys[0].
+	// untested says that the engine has not been asked whether it accepts keys[0].
 	untested atomic.Bool
 }
 
@@ -72,8 +73,9 @@ func newKeyChoice(secrets *credentials.Keys, header string, inUse *apiKey) *keyC
 	return c
 }
 
-// try calls send with the accepted key, which is nil for none, and then with each other key as long as the engine refuses them. send
-// returns the answer's status, 0 for none, and releases the answer of the call before. A key that the engine takes becomes the accepted one.
+// try calls send with the accepted key, which is nil for none, and then with each other key as long
+// as the engine rejects them. send returns the response's status, 0 for none, and releases the
+// response of the previous call. A key that the engine accepts becomes the accepted one.
 func (c *keyChoice) try(refuses func(status int) bool, send func(*apiKey) (status int)) {
 	first := c.accepted.Load()
 	if !refuses(send(first)) {
@@ -94,10 +96,12 @@ func (c *keyChoice) try(refuses func(status int) bool, send func(*apiKey) (statu
 	}
 }
 
-// refusesRequestKey is for a request that may cause work. Its 403 may come from a filter that has read the engine's answer.
+// refusesRequestKey is for a request that may cause work. Its 403 may come from a filter that has
+// read the engine's response.
 func refusesRequestKey(status int) bool { return status == http.StatusUnauthorized }
 
-// refusesProbeKey is for a question that is harmless to ask twice. Some proxies answer a wrong key with 403.
+// refusesProbeKey is for a request that is harmless to send twice. Some proxies reject a wrong key
+// with 403.
 func refusesProbeKey(status int) bool {
 	return status == http.StatusUnauthorized || status == http.StatusForbidden
 }

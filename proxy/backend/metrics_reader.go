@@ -16,19 +16,20 @@ import (
 	"kvca/proxy/backend/upstream"
 )
 
-// MetricsReader finds where an engine has its metrics, and reads them. That is /metrics for most engines, another path for NVIDIA's NIM,
-// one path for each loaded model for llama.cpp in router mode, and another port for SGLang with --metrics-server-port. It is safe for
-// concurrent use.
+// MetricsReader finds where an engine has its metrics, and reads them. That is /metrics for most
+// engines, another path for NVIDIA's NIM, one path for each loaded model for llama.cpp in router
+// mode, and another port for SGLang with --metrics-server-port. It is safe for concurrent use.
 type MetricsReader struct {
 	sender        *sender
 	engine        *reported.Latest
 	dial          upstream.DialFunc
 	portFailedAt  atomic.Int64 // when the metrics port last failed, Unix nanoseconds
 	isNIM         atomic.Bool  // the metrics are at dialect.NIMMetricsPath
-	nimRuledOutAt atomic.Int64 // when there last were none, Unix nanoseconds
+	nimRuledOutAt atomic.Int64 // when NIM's path last failed, in Unix nanoseconds
 }
 
-// Reading is what an engine's metrics say at one moment. It is the zero value for an engine without metrics.
+// Reading is what an engine's metrics say at one moment. It is the zero value for an engine without
+// metrics.
 type Reading struct {
 	dialect.Counters
 	HasMetrics bool
@@ -36,7 +37,8 @@ type Reading struct {
 	Requests int
 }
 
-// Read asks the engine for its metrics now, apart from the pool's own scrapes. ctx bounds the wait.
+// Read asks the engine for its metrics now, independently of the pool's own scrapes. ctx bounds the
+// wait.
 func (m *MetricsReader) Read(ctx context.Context) (Reading, error) {
 	var load dialect.Load
 	switch status, err := m.readMetrics(ctx, m.getAsRequest, &load); {
@@ -50,7 +52,8 @@ func (m *MetricsReader) Read(ctx context.Context) (Reading, error) {
 	return Reading{Counters: load.Counters, HasMetrics: load.Dialect != nil, Requests: int(min(load.Running+load.Waiting, maxSlots))}, nil
 }
 
-// pageGetter asks the engine for a path, and hands the body of a 200 to read. With an error the status is 0.
+// pageGetter asks the engine for a path, and hands the body of a 200 to read. With an error the
+// status is 0.
 type pageGetter func(ctx context.Context, path string, read func(body io.Reader) error) (status int, err error)
 
 // getAsRequest is a pageGetter that leaves the watcher's connection alone.
@@ -62,8 +65,8 @@ func (m *MetricsReader) getAsRequest(ctx context.Context, path string, read func
 	return readPage(resp, read)
 }
 
-// readMetrics fills load from wherever the engine has its metrics, and returns their HTTP status. An engine that may be NIM and
-// lacks the usual path is asked for NIM's, twice a minute at most.
+// readMetrics fills load from wherever the engine has its metrics, and returns their HTTP status.
+// An engine that may be NIM and lacks the usual path is asked for NIM's, twice a minute at most.
 func (m *MetricsReader) readMetrics(ctx context.Context, get pageGetter, load *dialect.Load) (status int, err error) {
 	if paths, perModel := m.engine.Get().ModelMetricsPaths(); perModel {
 		return readModelMetrics(ctx, get, paths, load)
@@ -86,7 +89,8 @@ func (m *MetricsReader) readMetrics(ctx context.Context, get pageGetter, load *d
 	if isMissingPath(status) && m.readMetricsPort(ctx, parse) {
 		return http.StatusOK, nil
 	}
-	isRuledOut := time.Since(time.Unix(0, m.nimRuledOutAt.Load())) < noMetricsRetry/2 // the retry has jitter
+	// The retry has jitter.
+	isRuledOut := time.Since(time.Unix(0, m.nimRuledOutAt.Load())) < noMetricsRetry/2
 	if status != http.StatusNotFound || isRuledOut || !m.engine.Get().MayBeNIM() {
 		return status, err
 	}
@@ -99,12 +103,13 @@ func (m *MetricsReader) readMetrics(ctx context.Context, get pageGetter, load *d
 	return http.StatusOK, nil
 }
 
-// metricsPortTimeout leaves a scrape the time to read the load elsewhere, if a firewall blocks the port.
+// metricsPortTimeout leaves a scrape the time to read the load elsewhere, if a firewall blocks the
+// port.
 const metricsPortTimeout = time.Second
 
-// readMetricsPort reads the metrics at the port that the engine reports for them, and reports whether
-// that has worked. Behind a proxy or a port mapping, that port might belong to another engine. So
-// the URL must have the engine's own API port. The request has no key.
+// readMetricsPort reads the metrics at the port that the engine reports for them, and reports
+// whether that has worked. Behind a proxy or a port mapping, that port might belong to another
+// engine. So the URL must have the engine's own API port. The request has no key.
 func (m *MetricsReader) readMetricsPort(ctx context.Context, parse func(io.Reader) error) bool {
 	host, e := m.sender.Host(), m.engine.Get()
 	isDirect := m.sender.HostPort() == net.JoinHostPort(host, strconv.Itoa(e.Properties.APIPort))
@@ -125,7 +130,8 @@ func (m *MetricsReader) readMetricsPort(ctx context.Context, parse func(io.Reade
 	return status == http.StatusOK
 }
 
-// readModelMetrics fills load with the sum of the metrics at these paths. An engine without loaded models has an empty load.
+// readModelMetrics fills load with the sum of the metrics at these paths. An engine without loaded
+// models has an empty load.
 func readModelMetrics(ctx context.Context, get pageGetter, paths []string, load *dialect.Load) (status int, err error) {
 	var parser dialect.MetricsParser
 	result, hasPage := http.StatusOK, false
@@ -135,7 +141,7 @@ func readModelMetrics(ctx context.Context, get pageGetter, paths []string, load 
 			return 0, err
 		case status == http.StatusOK:
 			hasPage = true
-		case status != http.StatusBadRequest: // 400: the model has been evicted since it was listed
+		case status != http.StatusBadRequest: // 400: the model was evicted after it was listed
 			result = status
 		}
 	}

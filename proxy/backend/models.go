@@ -20,8 +20,8 @@ import (
 	"kvca/router/fleet"
 )
 
-// fetchCards reads the engine's model list. One that has none answers an empty
-// list: its models are configured.
+// fetchCards reads the engine's model list. An engine without that endpoint gives an empty list,
+// and its models must be configured.
 func (w *watcher) fetchCards(ctx context.Context) ([]dialect.ModelCard, error) {
 	var list struct{ Data []json.RawMessage }
 	status, err := w.get(ctx, dialect.ModelsPath, func(body []byte) error {
@@ -43,7 +43,8 @@ func (w *watcher) fetchCards(ctx context.Context) ([]dialect.ModelCard, error) {
 	return w.readCards(list.Data), nil
 }
 
-// readCards returns the models of a list that are within the bounds. It logs when the list begins to exceed them.
+// readCards returns the models of a list that are within the bounds. It logs when the list begins
+// to exceed them.
 func (w *watcher) readCards(list []json.RawMessage) (cards []dialect.ModelCard) {
 	ignored := 0
 	for _, raw := range list {
@@ -63,7 +64,7 @@ func (w *watcher) readCards(list []json.RawMessage) (cards []dialect.ModelCard) 
 	return dialect.AppendAliasCards(cards, maxModelBytes)
 }
 
-// notAList says what an answer is that holds no list of models.
+// notAList describes a response that is not a list of models.
 func notAList(body []byte, err error) error {
 	if bytes.HasPrefix(bytes.TrimSpace(body), []byte("<")) {
 		return errors.New("the response is a web page, not a list of models: check that the URL points to an inference server")
@@ -71,8 +72,9 @@ func notAList(body []byte, err error) error {
 	return fmt.Errorf("the response is not a list of models: %w", err)
 }
 
-// setCards records what the engine listed when it was asked at a time. names reports whether the served names have changed. bases is also
-// true if only the cards' IDs, parents or aliases have. A configured list is the list, whatever the engine says.
+// setCards records what the engine listed when it was asked at the given time. names reports
+// whether the served names have changed. bases is also true if only the cards' IDs, parents or
+// aliases have. A configured list overrides the engine's list.
 func (b *Backend) setCards(cards []dialect.ModelCard, at time.Time) (names, bases bool) {
 	b.mu.Lock()
 	configured := len(b.config.Models) > 0
@@ -96,9 +98,8 @@ func (b *Backend) setModels(names []string, onDemand ...string) (changed bool) {
 	return changed
 }
 
-// ModelCards merges what the backends list, by name: the first backend's card in
-// the order of IDs, with the least max_model_len of all, which a request may rely
-// on wherever it lands.
+// ModelCards merges what the backends list, by name: the first backend's card in the order of IDs,
+// with the smallest max_model_len of all, which a request may rely on wherever it lands.
 func (p *Pool) ModelCards() []dialect.ModelCard {
 	merged := make(map[string]dialect.ModelCard)
 	for _, b := range p.Backends() {
@@ -129,7 +130,7 @@ func mergeCards(a, b dialect.ModelCard) dialect.ModelCard {
 	}
 }
 
-// ownedBy prefers an engine's word to the gateway's own.
+// ownedBy prefers an engine's value to the gateway's own.
 func ownedBy(a, b dialect.ModelCard) string {
 	if a.OwnedBy != "" && a.OwnedBy != ownerUnknown {
 		return a.OwnedBy
@@ -140,8 +141,8 @@ func ownedBy(a, b dialect.ModelCard) string {
 // ownerUnknown is the owned_by of models that no engine has described.
 const ownerUnknown = "kvca"
 
-// mergeExtra merges engines' own members: of each the first that there is, but the members of the
-// shorter context come first. A model counts as loaded if one engine has it loaded. a is the zero
+// mergeExtra merges engines' own fields. Each field keeps its first value, and the card with the
+// shorter context comes first. A model counts as loaded if one engine has it loaded. a is the zero
 // value before the first card.
 func mergeExtra(a, b dialect.ModelCard) map[string]json.RawMessage {
 	if a.ID == "" || len(a.Extra)+len(b.Extra) == 0 {
@@ -157,8 +158,8 @@ func mergeExtra(a, b dialect.ModelCard) map[string]json.RawMessage {
 	return all
 }
 
-// ReportMissingModel takes a model off the backend's list after the engine has refused it, as for an unloaded
-// adapter, and has the list read again soon. A configured list stays as it is.
+// ReportMissingModel takes a model off the backend's list after the engine has rejected it, as for
+// an unloaded adapter, and schedules a new reading of the list. A configured list stays as it is.
 func (b *Backend) ReportMissingModel(model string) {
 	var isRemoved bool
 	b.mu.Lock()
@@ -181,35 +182,37 @@ const (
 	maxListRequests = 4
 )
 
-// modelSearch limits how often unknown names have the model lists read. A refresh.Gate runs one round at a time, which concurrent callers
-// share, and skips rounds beyond its rate. A Routine round may not use the gate's burst. A round whose Read returns true does not count
-// toward the rate, so only the first find of a name may return that.
+// modelSearch limits how often unknown names trigger a reading of the model lists. A refresh.Gate
+// runs one round at a time, which concurrent callers share, and skips rounds beyond its rate. A
+// Routine round may not use the gate's burst. A round whose Read returns true does not count toward
+// the rate, so only the first find of a name may return that.
 type modelSearch struct {
 	gate     refresh.Gate
-	unwaited refresh.Gate      // of RefreshModels
+	unwaited refresh.Gate      // limits RefreshModels
 	searched [64]atomic.Uint64 // hashes of names that were searched for
 }
 
 var nameSeed = maphash.MakeSeed()
 
-// SearchModel has the model lists read anew for a name that no backend serves, as of an adapter that
-// has just been loaded. found tells whether one does afterwards. It takes 2 s at most, and does
-// nothing while such names come more often than about once a second.
+// SearchModel reads the model lists again for a name that no backend serves, such as an adapter
+// that has just been loaded. found reports whether a backend serves the name now. It takes 2 s at
+// most, and does nothing while such names come more often than about once a second.
 func (p *Pool) SearchModel(name string, found func() bool) {
 	hash := maphash.String(nameSeed, name)
 	searched := &p.search.searched[hash%uint64(len(p.search.searched))]
 	p.search.gate.Run(refresh.Round{Engines: len(p.All()), Routine: searched.Load() == hash, Read: func() bool {
-		if found() { // by the round before
+		if found() { // the previous round found it
 			return true
 		}
 		ReadModels(p.Backends())
-		isNew := found() && searched.Load() != hash // an engine may list a model that it refuses
+		isNew := found() && searched.Load() != hash // an engine may list a model that it rejects
 		searched.Store(hash)
 		return isNew
 	}})
 }
 
-// RefreshModels has the model lists read anew, about once a second at most, and does not wait for that.
+// RefreshModels triggers a reading of the model lists, about once a second at most, and does not
+// wait for that.
 func (p *Pool) RefreshModels() {
 	p.search.unwaited.Run(refresh.Round{Engines: len(p.All()), Routine: true, Read: func() bool {
 		requestModels(p.Backends())
@@ -217,8 +220,8 @@ func (p *Pool) RefreshModels() {
 	}})
 }
 
-// requestModels asks the watchers of those backends that are up to read their model lists. Each of them
-// then sends once on the channel, which has room for all.
+// requestModels asks the watchers of those backends that are up to read their model lists. Each of
+// them then sends once on the channel, which has capacity for all.
 func requestModels(backends []*Backend) (done chan struct{}, asked int) {
 	done = make(chan struct{}, len(backends))
 	for _, b := range backends {
@@ -228,14 +231,13 @@ func requestModels(backends []*Backend) (done chan struct{}, asked int) {
 		select {
 		case b.inbox.listRequests <- done:
 			asked++
-		default: // it has readings ahead of it already
+		default: // the watcher already has readings queued
 		}
 	}
 	return done, asked
 }
 
-// ReadModels has the model lists of those backends read that are up, and waits for that for a second
-// at most.
+// ReadModels reads the model lists of those backends that are up, and waits for a second at most.
 func ReadModels(backends []*Backend) {
 	done, asked := requestModels(backends)
 	timeout := time.After(listTimeout)
@@ -248,8 +250,8 @@ func ReadModels(backends []*Backend) {
 	}
 }
 
-// readProperties asks the engine for what its metrics lack. What is known stays if the
-// engine does not answer.
+// readProperties asks the engine for what its metrics lack. What is known stays if the engine does
+// not respond.
 func (w *watcher) readProperties(ctx context.Context, cards []dialect.ModelCard) {
 	if w.propertiesFixed {
 		return
@@ -279,8 +281,9 @@ func (w *watcher) readProperties(ctx context.Context, cards []dialect.ModelCard)
 	}
 }
 
-// keepAvoidingStuckModels prolongs the avoidance of each model that has failed here and is still listed as loading. llama.cpp's
-// router lists a damaged model so for ever, and holds its requests.
+// keepAvoidingStuckModels prolongs the avoidance of each model that has failed here and is still
+// listed as loading. llama.cpp's router lists a damaged model as loading forever, and holds its
+// requests.
 func (w *watcher) keepAvoidingStuckModels(cards []dialect.ModelCard) {
 	for _, card := range cards {
 		if scope := (Scope{Model: card.ID}); dialect.IsLoading(card) && w.pool.AvoidReason(w.facts, scope) != "" {
@@ -290,7 +293,7 @@ func (w *watcher) keepAvoidingStuckModels(cards []dialect.ModelCard) {
 }
 
 // otherLoadedNames returns the configured names that count as loaded too: Ollama's without their
-// default tag, and those that the engine does not list and so tells nothing about.
+// default tag, and those that the engine does not list and so reports nothing about.
 func (w *watcher) otherLoadedNames(loaded []string, cards []dialect.ModelCard) []string {
 	listed := reported.CardNames(cards)
 	return slices.DeleteFunc(slices.Clone(w.Config().Models), func(name string) bool {
@@ -313,26 +316,28 @@ func (w *watcher) getter(ctx context.Context) dialect.Getter {
 	}
 }
 
-// letsSleep reports whether a scrape is to be left out. llama.cpp takes a request for its metrics
-// for work: it would never fall asleep, or load its model again.
+// letsSleep reports whether a scrape must be skipped. llama.cpp counts a request for its metrics as
+// work, so it would never fall asleep, or load its model again.
 func (w *watcher) letsSleep() bool {
 	load := &w.Reported().Load
 	busy := load.Running+load.Waiting > 0
 	return w.maySleep && !busy && !w.servedSinceProbe.Load() && w.isHealthy() && w.pool.registry.Active(w.facts) == 0
 }
 
-// MayCutPrompts is false until an engine of the pool is known to cut long prompts.
+// MayCutPrompts is false until an engine of the pool is known to truncate long prompts.
 func (p *Pool) MayCutPrompts() bool { return p.hadCuttingEngine.Load() }
 
-// ReportContextLoaded records that the response to a request has begun. numCtx is the context that the request asked Ollama for, or 0.
-// If the request may have changed the loaded context, the context is read at once.
+// ReportContextLoaded records that the response to a request has begun. numCtx is the context that
+// the request asked Ollama for, or 0. If the request may have changed the loaded context, the
+// context is read at once.
 func (b *Backend) ReportContextLoaded(model string, numCtx int64) {
 	if b.Contexts.RecordResponse(model, numCtx, time.Now()) {
 		b.inbox.relistNow()
 	}
 }
 
-// ReadLoadedContext is ReportContextLoaded for a request without num_ctx, and waits for the reading for a second at most.
+// ReadLoadedContext is ReportContextLoaded for a request without num_ctx, and waits for the reading
+// for a second at most.
 func (b *Backend) ReadLoadedContext(model string) {
 	b.ReportContextLoaded(model, 0)
 	ReadModels([]*Backend{b})

@@ -18,17 +18,18 @@ import (
 )
 
 const (
-	// bootstrapTTL is how long an answer or a failure is kept. No engine restarts that fast. The server runs in the process that
-	// drives the first GPU, so it is not asked for each request.
+	// bootstrapTTL is how long a response or a failure is kept. No engine restarts that fast. The
+	// server runs in the process that drives the first GPU, so it is not asked for each request.
 	bootstrapTTL = 5 * time.Second
 	// bootstrapTimeout bounds one query.
 	bootstrapTimeout = 3 * time.Second
 )
 
-// MooncakeBootstrap is a prefill engine's bootstrap server, and what it has said.
+// MooncakeBootstrap is a prefill engine's bootstrap server, and its response.
 //
-// It tells the ids of the engine's data-parallel ranks. A decode leg names the rank that holds its prompt by that id. With a
-// wrong id the decode engine waits eight minutes, and each start of an engine makes new ones.
+// The server reports the ids of the engine's data-parallel ranks. A decode request specifies the
+// rank that holds its prompt by that id. With a wrong id the decode engine waits eight minutes, and
+// each start of an engine makes new ones.
 type MooncakeBootstrap struct {
 	URL string
 	// EngineIDs has at least one id, in the order of the ranks. It must not be changed.
@@ -40,12 +41,13 @@ type bootstrapCache struct {
 	turn     chan struct{} // of capacity 1; its holder may use the fields below
 	answer   MooncakeBootstrap
 	err      error
-	restarts uint64 // of the engine, before the query
+	restarts uint64 // the engine's restarts before the query
 	expires  time.Time
 }
 
-// MooncakeBootstrap returns what the engine's bootstrap server says, or has said in the last seconds. It fails if ctx ends, if the
-// server gives no id for each rank, or if it may be another engine's.
+// MooncakeBootstrap returns what the engine's bootstrap server reports, or has reported in the last
+// seconds. It fails if ctx ends, if the server gives no id for each rank, or if it may be another
+// engine's.
 func (b *Backend) MooncakeBootstrap(ctx context.Context) (MooncakeBootstrap, error) {
 	c := &b.bootstrap
 	select {

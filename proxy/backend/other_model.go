@@ -10,11 +10,14 @@ import (
 	"kvca/proxy/backend/reported"
 )
 
-// IsOtherModel reports whether an answer of this backend is from another of the fleet's models than the one that was asked for. answered is
-// the name in the answer. TabbyAPI, llama.cpp and SGLang answer any request from the model that they have loaded.
+// IsOtherModel reports whether a response of this backend is from another of the fleet's models
+// than the requested one. answered is the name in the response. TabbyAPI, llama.cpp and SGLang
+// serve any request from the model that they have loaded.
 //
-// Two names often stand for one model, so only a name counts that the fleet serves and the engine itself lists. A file's path, a version, or
-// the name behind a proxy's alias is harmless. So are two names that the operator has both listed in Config.Models. The first answer with such a name may wait up to 2 s for the engine's list.
+// Two names often stand for one model, so a name counts only if the fleet serves it and the engine
+// itself lists it. A file's path, a version, or the name behind a proxy's alias is harmless. So are
+// two names that the operator has both listed in Config.Models. The first response with such a name
+// may wait up to 2 s for the engine's list.
 func (b *Backend) IsOtherModel(asked, answered string) bool {
 	p := b.pool
 	if b.Dialect().ChoosesByName || b.IsProvider() {
@@ -38,8 +41,8 @@ func (b *Backend) IsOtherModel(asked, answered string) bool {
 	return !slices.Contains(configured, asked) || p.isNameOfOtherWeights(asked, reported.FindCard(cards, answered))
 }
 
-// listsModel reports whether the engine lists a name of the fleet. Its list is read once more for a name that is new in its answers,
-// since it may just have changed its model.
+// listsModel reports whether the engine lists a name of the fleet. Its list is read once more for a
+// name that is new in its responses, since it may just have changed its model.
 func (b *Backend) listsModel(name string) bool {
 	isListed := func() bool { return reported.FindCard(b.Reported().Models.Cards(), name).ID != "" }
 	if !b.Reported().Models.WasUnlisted(name) && !isListed() {
@@ -52,7 +55,8 @@ func (b *Backend) listsModel(name string) bool {
 	return isListed()
 }
 
-// variantSuffix matches what may follow a model's name: nothing, a tag such as Ollama's :latest, or the date of a snapshot.
+// variantSuffix matches what may follow a model's name: nothing, a tag such as Ollama's :latest, or
+// the date of a snapshot.
 var variantSuffix = regexp.MustCompile(`^(:.*|[-@]20\d\d-?\d\d-?\d\d)?$`)
 
 // isVariant reports whether a name is the base name with a variantSuffix.
@@ -86,6 +90,6 @@ func (p *Pool) isNameOfOtherWeights(name string, own dialect.ModelCard) bool {
 	return isTaken
 }
 
-// ReportOtherModel has a model's requests avoid a backend that has answered one of them from another model. Its list is read again soon,
-// since it may have changed its model.
+// ReportOtherModel makes a model's requests avoid a backend that has served one of them from
+// another model. Its list is read again soon, since it may have changed its model.
 func (b *Backend) ReportOtherModel(asked string) { b.avoidForModel(asked, avoidOtherModel) }

@@ -9,10 +9,10 @@ import (
 )
 
 // An entry of Config.Models that ends in * is a prefix, for adapters that an engine loads at their
-// first request. Say two backends have acme-*, and a client asks for acme-sql, which no engine lists.
-// That request is routed and counted under the name acme-*, so a client's made-up names create no
-// state and no metrics. Once an engine has served or listed acme-sql, it is an on-demand model, and
-// both backends serve it under its own name.
+// first request. Say two backends have acme-*, and a client asks for acme-sql, which no engine
+// lists. That request is routed and counted under the name acme-*, so a client's made-up names
+// create no state and no metrics. Once an engine has served or listed acme-sql, it is an on-demand
+// model, and both backends serve it under its own name.
 
 // IsPrefix reports whether an entry of Config.Models is a prefix.
 func IsPrefix(entry string) bool { return strings.HasSuffix(entry, "*") }
@@ -48,8 +48,9 @@ func (p *Pool) PrefixOf(name string) string {
 	return ""
 }
 
-// AddOnDemandModels makes all backends with a matching prefix serve names that an engine has served or
-// listed. It reports false if there is no room for them: the pool keeps maxModels such names.
+// AddOnDemandModels makes all backends with a matching prefix serve names that an engine has served
+// or listed. It reports false if there is no capacity for them: the pool keeps maxModels such
+// names.
 func (p *Pool) AddOnDemandModels(names ...string) bool {
 	p.mu.Lock()
 	before := p.onDemandModels()
@@ -77,7 +78,8 @@ func (p *Pool) onDemandModels() []string {
 	return nil
 }
 
-// shareOnDemandAdapters passes the listed adapters that match one of b's prefixes to AddOnDemandModels.
+// shareOnDemandAdapters passes the listed adapters that match one of b's prefixes to
+// AddOnDemandModels.
 func (b *Backend) shareOnDemandAdapters(cards []dialect.ModelCard) {
 	entries := b.configuredModels()
 	adapters := slices.DeleteFunc(slices.Clone(cards), func(c dialect.ModelCard) bool {

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// maxConcurrentProbes is how many watchers of a pool may ask their backends at the same time, of
-// those that are healthy and of the others each. With thousands at once on a machine that
-// is short of CPU, answers wait in this process until their deadlines are over, and
-// engines that are well are taken for dead.
+// maxConcurrentProbes is how many watchers of a pool may probe their backends at the same time.
+// Healthy backends and the others each have this limit. With thousands at once on a machine that is
+// short of CPU, responses wait in this process until their deadlines expire, and healthy engines
+// count as dead.
 const maxConcurrentProbes = 256
 
 // A probe that takes much longer than usual waits for a backend that hangs. That costs no CPU, so
@@ -20,7 +20,7 @@ const (
 	permitTimeFactor = 8 // times the usual time
 )
 
-// probeLimiter bounds how many watchers are at work.
+// probeLimiter bounds how many watchers probe at the same time.
 type probeLimiter struct {
 	// Backends that hang do not delay the checks of healthy ones, which have permits of their own.
 	healthy, others chan struct{}
@@ -39,5 +39,6 @@ func (t *probeLimiter) limit() time.Duration {
 // observe records how long an answered probe took.
 func (t *probeLimiter) observe(took time.Duration) {
 	usual := t.smoothed.Load()
-	t.smoothed.Store(usual + (int64(took)-usual)/8) // one that is lost to another watcher's does no harm
+	// An update that is lost in a race with another watcher does no harm.
+	t.smoothed.Store(usual + (int64(took)-usual)/8)
 }

@@ -22,11 +22,13 @@ const (
 	KindProvider = "provider"
 )
 
-// IsProvider reports whether the backend is a hosted API outside the operator's network. Such a backend learns nothing about
-// the clients, and the clients learn nothing about the operator's account.
+// IsProvider reports whether the backend is a hosted API outside the operator's network. Such a
+// backend learns nothing about the clients, and the clients learn nothing about the operator's
+// account.
 //
-// Unless Config.Kind decides, a provider is a backend with its own API key that is no known engine, and that either has a
-// publicly trusted certificate or serves a fallback model. The caller must not hold b.mu.
+// Unless Config.Kind decides, a provider is a backend with its own API key that is not a known
+// engine, and that either has a publicly trusted certificate or serves a fallback model. The caller
+// must not hold b.mu.
 func (b *Backend) IsProvider() bool { return b.isProviderWith(b.Dialect()) }
 
 func (b *Backend) isProviderWith(d *dialect.Dialect) bool {
@@ -39,7 +41,8 @@ func (b *Backend) isProviderWith(d *dialect.Dialect) bool {
 	return b.hasPublicCertificate() || b.servesFallback()
 }
 
-// hasPublicCertificate reports whether the backend's certificate is verified against the system's CAs.
+// hasPublicCertificate reports whether the backend's certificate is verified against the system's
+// CAs.
 func (b *Backend) hasPublicCertificate() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -54,7 +57,8 @@ func (b *Backend) servesFallback() bool {
 	})
 }
 
-// SetFallbackModels tells the pool which models are fallbacks of others, for IsProvider. The pool keeps the list.
+// SetFallbackModels tells the pool which models are fallbacks of others, for IsProvider. The pool
+// keeps the list.
 func (p *Pool) SetFallbackModels(models []string) { p.fallbackModels.Store(&models) }
 
 // messagesPath is the root of Anthropic's API.
@@ -130,8 +134,9 @@ func (w *watcher) postponeProviderProbes(now time.Time) {
 	postpone(&w.nextScrape, w.ownScrapeAt, isBusy && !w.scrapedAt.IsZero())
 }
 
-// CountsIfAsked reports whether a model's stream at a path has usage only with stream_options.include_usage,
-// and the backend takes that field. OpenAI's API has it, but not every provider does.
+// CountsIfAsked reports whether a model's stream at a path has usage only with
+// stream_options.include_usage, and the backend accepts that field. OpenAI's API has it, but not
+// every provider does.
 func (b *Backend) CountsIfAsked(path, model string) bool {
 	if !b.IsProvider() {
 		return b.Dialect().CountsIfAsked(path)
@@ -155,14 +160,16 @@ func (s *sender) headerOfProbes() http.Header {
 	return header
 }
 
-// providerRequestHeaders are the request headers that a hosted API needs. A provider also gets clientSecrets, which its own key
-// replaces, and loopHeader, which has only the random names of gateways.
+// providerRequestHeaders are the request headers that a hosted API needs. A provider also gets
+// clientSecrets, which its own key replaces, and loopHeader, which has only the random names of
+// gateways.
 var providerRequestHeaders = []string{
 	"Content-Type", "Accept", "Accept-Encoding", versionHeader, "Anthropic-Beta", "Openai-Beta",
 	"Sec-Websocket-Key", "Sec-Websocket-Version", "Sec-Websocket-Protocol", "Sec-Websocket-Extensions",
 }
 
-// providerResponseHeaders are the response headers that a client needs to read a provider's response, or to retry its request.
+// providerResponseHeaders are the response headers that a client needs to read a provider's
+// response, or to retry its request.
 var providerResponseHeaders = []string{
 	"Content-Type", "Content-Length", "Content-Encoding", "Content-Disposition", "Cache-Control", "Date",
 	"Retry-After", "Retry-After-Ms", "X-Should-Retry",
@@ -176,10 +183,12 @@ func (s *sender) filterRequestHeader(target string, header http.Header) http.Hea
 		return header
 	}
 	kept := http.Header{"User-Agent": {"kvca"}}
-	if strings.HasPrefix(target, messagesPath) { // engines don't need it, so their clients may omit it
+	// Engines don't need this header, so their clients may omit it.
+	if strings.HasPrefix(target, messagesPath) {
 		kept[versionHeader] = anthropicVersion
 	}
-	hasKey := header.Get("Authorization")+header.Get("X-Api-Key")+header.Get("Api-Key") != "" // an organization belongs to a key
+	// An organization belongs to a key.
+	hasKey := header.Get("Authorization")+header.Get("X-Api-Key")+header.Get("Api-Key") != ""
 	for name, values := range header {
 		isCredential := hasKey && name != "Cookie" && slices.Contains(clientSecrets[:], name)
 		if isCredential || name == loopHeader || slices.Contains(providerRequestHeaders, name) {
@@ -192,7 +201,8 @@ func (s *sender) filterRequestHeader(target string, header http.Header) http.Hea
 	return kept
 }
 
-// withoutAccounts removes the subprotocols in which browsers send the headers OpenAI-Organization and OpenAI-Project.
+// withoutAccounts removes the subprotocols in which browsers send the headers OpenAI-Organization
+// and OpenAI-Project.
 func withoutAccounts(offered []string) (kept []string) {
 	for protocol := range strings.SplitSeq(strings.Join(offered, ","), ",") {
 		if protocol = strings.TrimSpace(protocol); !strings.HasPrefix(protocol, "openai-organization.") && !strings.HasPrefix(protocol, "openai-project.") {
@@ -216,8 +226,8 @@ func ProviderTarget(target string) string {
 	return strings.TrimSuffix(path+"?"+query.Encode(), "?")
 }
 
-// FilterResponseHeader removes a provider's cookies, account names, rate limits and other private headers from its response.
-// The methods that send requests have already done that.
+// FilterResponseHeader removes a provider's cookies, account names, rate limits and other private
+// headers from its response. The methods that send requests have already done that.
 func (s *sender) FilterResponseHeader(header http.Header) {
 	if s.isProvider() {
 		maps.DeleteFunc(header, func(name string, _ []string) bool { return !slices.Contains(providerResponseHeaders, name) })

@@ -14,10 +14,12 @@ import (
 	"kvca/proxy/backend/upstream"
 )
 
-// rankCheck finds a data-parallel rank that computes nothing while others of its engine work, which hides it from the progressCheck.
+// rankCheck finds a data-parallel rank that computes nothing while others of its engine work, which
+// hides it from the progressCheck.
 //
-// With a LostAfter of 45 s, a rank that has had requests and no step for 11 s gets a test request. If that is unanswered at 45 s, and
-// other ranks have kept working, the rank is stalled. It loses its requests, and gets no new ones until its metrics move again.
+// With a LostAfter of 45 s, a rank that has had requests and no step for 11 s gets a test request.
+// If that is unanswered at 45 s, and other ranks have kept working, the rank is stalled. It loses
+// its requests, and gets no new ones until its metrics move again.
 type rankCheck struct {
 	ranks []*rankProgress // by Rank.Local
 	tests sync.WaitGroup
@@ -28,15 +30,17 @@ type rankCheck struct {
 // rankProgress belongs to the watcher, except for what its test request sets.
 type rankProgress struct {
 	steps float64 // of dialect.Load.RankSteps
-	// quietSince is since when it has had requests, and neither a step nor an excuse.
+	// quietSince is the time since which the rank has had requests but no step, without a known
+	// reason.
 	quietSince time.Time
 	isStalled  bool
 
-	isTested    atomic.Bool // a test request is on its way
-	hasAnswered atomic.Bool // one was answered or refused since the last check
+	isTested    atomic.Bool // a test request is in flight
+	hasAnswered atomic.Bool // a test request got a response since the last check
 }
 
-// update takes the rank's figure. owesWork says that it has requests and no excuse.
+// update records the rank's step count. owesWork says that it has requests and no known reason to
+// stall.
 func (r *rankProgress) update(steps float64, owesWork bool, now time.Time) (hasStepped bool) {
 	hasStepped = steps != r.steps
 	hasAnswered := r.hasAnswered.Swap(false)
@@ -50,7 +54,8 @@ func (r *rankProgress) update(steps float64, owesWork bool, now time.Time) (hasS
 	return hasStepped
 }
 
-// checkRanks follows each checkProgress. isExcused says that the whole engine stands still on purpose, or that its steps can't be seen.
+// checkRanks follows each checkProgress. isExcused says that the whole engine is stopped on
+// purpose, or that its steps can't be seen.
 func (w *watcher) checkRanks(ctx context.Context, isExcused bool, now time.Time) {
 	e := w.Reported()
 	steps := e.Load.RankSteps
@@ -62,7 +67,7 @@ func (w *watcher) checkRanks(ctx context.Context, isExcused bool, now time.Time)
 	for len(c.ranks) < len(requests) {
 		c.ranks = append(c.ranks, new(rankProgress))
 	}
-	// Ranks that all stand still are the progressCheck's, and need not go on at the same moment.
+	// If all ranks stall, the progressCheck handles it. They need not resume at the same moment.
 	isExcused = isExcused || now.Sub(c.steppedAt) >= w.pool.config.LostAfter/2
 	for local, r := range c.ranks {
 		figure, isShown := steps[e.RankAt(local, now).Reported]
@@ -106,7 +111,7 @@ func (w *watcher) judgeRank(ctx context.Context, local int, now time.Time) bool 
 	return r.isStalled
 }
 
-// testRank starts a test request for the rank with that number, unless one is on its way.
+// testRank starts a test request for the rank with that number, unless one is in flight.
 func (w *watcher) testRank(ctx context.Context, r *rankProgress, number string) {
 	request := w.Dialect().TestRequest
 	if request == nil || r.isTested.Swap(true) {

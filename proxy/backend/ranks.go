@@ -9,11 +9,12 @@ import (
 	"kvca/router/ticket"
 )
 
-// rankLimitTime is how long refused ranks stay unused. Nothing says when an engine has grown again, so one
-// request then tries.
+// rankLimitTime is how long rejected ranks stay unused. The gateway can't tell when an engine has
+// grown again, so one request then tries.
 const rankLimitTime = 5 * time.Minute
 
-// ReportRankRefusal drops the ranks that the engine lacks by the text of an error whose cause is NoSuchRank.
+// ReportRankRefusal drops the ranks that the engine lacks, according to the text of an error whose
+// cause is NoSuchRank.
 func (b *Backend) ReportRankRefusal(text []byte) {
 	ranks, refused := dialect.ParseRankRefusal(text)
 	if refused {
@@ -21,8 +22,9 @@ func (b *Backend) ReportRankRefusal(text []byte) {
 	}
 }
 
-// ReportRefusedRanks says that the engine has refused a request with a rank in unknown words, and served it without. It
-// then chooses its ranks by itself for a while.
+// ReportRefusedRanks records that the engine has rejected a request with a rank, with an unknown
+// error message, and has served it without the rank. The engine then chooses its ranks by itself
+// for a while.
 func (b *Backend) ReportRefusedRanks() { b.limitRanks(1) }
 
 func (b *Backend) limitRanks(ranks int) {
@@ -37,14 +39,16 @@ func (b *Backend) limitRanks(ranks int) {
 	}
 }
 
-// SharesRankNumber reports whether a request that names a rank of other may be sent to b unchanged.
+// SharesRankNumber reports whether a request that specifies a rank of other may be sent to b
+// unchanged.
 func (b *Backend) SharesRankNumber(other *Backend, r ticket.Rank) bool {
 	e := b.Reported()
 	first, number := e.RankNumber(e.RankAt(0, time.Now())), other.Reported().RankNumber(r)
 	return number >= first && number < first+b.facts.Ranks()
 }
 
-// readVersion asks an engine with several ranks for its version, if that decides where it takes a rank.
+// readVersion asks an engine with several ranks for its version, if that decides where it takes a
+// rank.
 func (w *watcher) readVersion(ctx context.Context) {
 	if w.facts.Ranks() < 2 || !w.Dialect().RanksNeedVersion() {
 		return
@@ -66,7 +70,8 @@ func (b *Backend) publishRanks() {
 
 // RankStatus describes one data-parallel rank of an engine.
 type RankStatus struct {
-	// Rank counts the engine's ranks from 0. Requests name it by that number, except where the engine counts over a larger group.
+	// Rank counts the engine's ranks from 0. Requests specify it by that number, except where the
+	// engine counts over a larger group.
 	Rank int `json:"rank"`
 	// Requests are those that run or wait there, as far as this node knows.
 	Requests int64 `json:"requests"`
@@ -74,7 +79,8 @@ type RankStatus struct {
 	CacheTokens int `json:"cache_tokens"`
 }
 
-// rankStatus lists the ranks of an engine whose cache has so many tokens in all; nil for a single rank.
+// rankStatus lists the ranks of an engine whose cache has cacheTokens in all. It returns nil for a
+// single rank.
 func rankStatus(requests []int64, cacheTokens int) (list []RankStatus) {
 	for rank, n := range requests {
 		list = append(list, RankStatus{Rank: rank, Requests: n, CacheTokens: cacheTokens / len(requests)})

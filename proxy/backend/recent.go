@@ -17,7 +17,8 @@ type metricsHistory struct {
 	processSwitches recentEvents
 }
 
-// The last minute is the slice under way and the eleven before it, as for the figures that come from answers.
+// The last minute is the current time slice and the eleven before it, as for the figures that come
+// from responses.
 const (
 	counterSlice  = 5 * time.Second
 	counterSlices = 12
@@ -33,7 +34,8 @@ type recentCounters struct {
 	}
 }
 
-// add takes a reading. It only sets the base if it is the first, or follows a restart or a minute without any.
+// add records a reading. It only sets the base if it is the first, or follows a restart or a minute
+// without any.
 func (r *recentCounters) add(reading dialect.Counters, now time.Time) {
 	growth, ok := reading.Since(r.last)
 	if ok && now.Sub(r.lastAt) < counterSlices*counterSlice {
@@ -58,12 +60,13 @@ func (r *recentCounters) sum(now time.Time) (sum dialect.Counters) {
 
 func sliceNumber(t time.Time) int64 { return t.UnixNano() / int64(counterSlice) }
 
-// peakPeriod is the least time for which a recentPeak keeps a value. It keeps none for twice as long.
+// peakPeriod is the least time for which a recentPeak keeps a value. It keeps none for twice as
+// long.
 const peakPeriod = time.Minute
 
 // recentPeak is the highest of the recent values of a figure that is never negative.
 type recentPeak struct {
-	began             time.Time // the current period
+	began             time.Time // the start of the current period
 	current, previous float64
 }
 
@@ -89,7 +92,7 @@ func (p *recentPeak) age(now time.Time) {
 const (
 	// recentTime is how long restarts count as recent.
 	recentTime = 10 * time.Minute
-	// maxRecent bounds those that are kept.
+	// maxRecent bounds the events that are kept.
 	maxRecent = 100
 )
 

@@ -11,8 +11,8 @@ import (
 	"kvca/router/query"
 )
 
-// entryChecks knows the backends that are about to enter service: they were added or undrained, and their
-// health check has not ended. Requests that have no other backend wait for those checks.
+// entryChecks tracks the backends that are about to enter service: they were added or undrained,
+// and their health check has not ended. Requests that have no other backend wait for those checks.
 type entryChecks struct {
 	count atomic.Int32 // of pending; written under mu
 
@@ -31,7 +31,7 @@ func (e *entryChecks) begin(b *Backend) {
 	e.count.Store(int32(len(e.pending)))
 }
 
-// end records a check of b that began at a time. One that began too early does not count.
+// end records a check of b that began at the given time. One that began too early does not count.
 func (e *entryChecks) end(b *Backend, began time.Time) {
 	if e.count.Load() == 0 {
 		return
@@ -49,7 +49,8 @@ func (e *entryChecks) end(b *Backend, began time.Time) {
 	}
 }
 
-// next returns a channel that is closed when a check ends, or nil if none is pending for a backend that matters.
+// next returns a channel that is closed when a check ends, or nil if none is pending for a backend
+// that matters.
 func (e *entryChecks) next(matters func(*Backend) bool) <-chan struct{} {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -65,7 +66,8 @@ func (e *entryChecks) next(matters func(*Backend) bool) <-chan struct{} {
 	return nil
 }
 
-// awaitChecks waits while a backend that matters has a check pending, for PoolConfig.DiscoveryTimeout at most.
+// awaitChecks waits while a backend that matters has a check pending, for
+// PoolConfig.DiscoveryTimeout at most.
 func (p *Pool) awaitChecks(ctx context.Context, matters func(*Backend) bool) {
 	ctx, cancel := context.WithTimeout(ctx, p.config.DiscoveryTimeout)
 	defer cancel()
@@ -78,9 +80,9 @@ func (p *Pool) awaitChecks(ctx context.Context, matters func(*Backend) bool) {
 	}
 }
 
-// AwaitReplacement returns at once if a backend of the model is eligible. Otherwise it waits for the health
-// checks of those that have just been added or undrained and may serve it, until one is eligible, ctx ends or
-// PoolConfig.DiscoveryTimeout is over.
+// AwaitReplacement returns at once if a backend of the model is eligible. Otherwise it waits for
+// the health checks of those that have just been added or undrained and may serve it, until one is
+// eligible, ctx ends or PoolConfig.DiscoveryTimeout is over.
 func (p *Pool) AwaitReplacement(ctx context.Context, model string) {
 	isServed := func() bool {
 		members, _ := p.Model(model)
@@ -96,8 +98,8 @@ func (p *Pool) AwaitReplacement(ctx context.Context, model string) {
 	})
 }
 
-// AwaitCheck waits for the health check that follows the backend's addition or the end of its drain, until ctx
-// ends or PoolConfig.DiscoveryTimeout is over.
+// AwaitCheck waits for the health check that follows the backend's addition or the end of its
+// drain, until ctx ends or PoolConfig.DiscoveryTimeout is over.
 func (b *Backend) AwaitCheck(ctx context.Context) {
 	b.pool.awaitChecks(ctx, func(other *Backend) bool { return other == b })
 }

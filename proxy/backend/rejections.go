@@ -8,8 +8,9 @@ import (
 // rejectionsShown is how long status shows a backend's rejections after the last one.
 const rejectionsShown = 10 * time.Minute
 
-// Rejections are the requests that a provider or a fallback has answered with a 4xx status since it last served one. They need a
-// count of their own, because a 4xx opens no circuit breaker, and clients never see the error of a fallback.
+// Rejections are the requests that a provider or a fallback has rejected with a 4xx status since it
+// last served one. They need a count of their own, because a 4xx opens no circuit breaker, and
+// clients never see the error of a fallback.
 type Rejections struct {
 	Count int
 	// Status and At belong to the latest one.
@@ -37,7 +38,7 @@ func (c *rejectionCount) clearRejections() {
 	}
 }
 
-// rejections returns the zero value if there were none lately.
+// rejections returns the zero value if there were none recently.
 func (c *rejectionCount) rejections() Rejections {
 	if r := c.latest.Load(); r != nil && time.Since(r.At) < rejectionsShown {
 		return *r

@@ -7,7 +7,7 @@ import (
 	"kvca/proxy/backend/reported"
 )
 
-// markRestarted starts a new generation: what was learned of the cache is void.
+// markRestarted starts a new generation, which invalidates what was learned about the cache.
 func (w *watcher) markRestarted(sign string) {
 	w.engine.Update(func(e *reported.Engine) {
 		e.Generation++
@@ -58,15 +58,16 @@ func (w *watcher) detectRestart(load dialect.Load) (p process) {
 	case load.Start > 0 && w.start > 0:
 		return processSame
 	case load.Start == 0 && load.Work < w.work:
-		if _, perModel := w.Reported().ModelMetricsPaths(); !perModel { // else a model has been unloaded with its counters
+		// Otherwise a model has been unloaded with its counters.
+		if _, perModel := w.Reported().ModelMetricsPaths(); !perModel {
 			return processNew
 		}
 	}
 	return processUnknown
 }
 
-// markNewProcess is markRestarted for an engine whose process has ended. An engine that unloads its model
-// when idle only seems to have.
+// markNewProcess is markRestarted for an engine whose process has ended. An engine that unloads its
+// model when idle only seems to have restarted.
 func (w *watcher) markNewProcess(sign string) {
 	now := time.Now()
 	w.mu.Lock()
@@ -82,8 +83,8 @@ func (w *watcher) markNewProcess(sign string) {
 	w.markRestarted(sign)
 }
 
-// estimateStart returns reported.Inventory.StartedAt for a process that has just been found to be new. The engine's clock counts
-// only within what this node has seen. w.mu is held.
+// estimateStart returns reported.Inventory.StartedAt for a process that has just been found to be
+// new. The engine's clock counts only within what this node has seen. w.mu is held.
 func (w *watcher) estimateStart(now time.Time) time.Time {
 	told := w.toldStart(now)
 	switch {
@@ -95,7 +96,8 @@ func (w *watcher) estimateStart(now time.Time) time.Time {
 	return told
 }
 
-// toldStart returns the start of the process by the engine's metrics, and now at the latest. It is zero if they don't tell.
+// toldStart returns the start of the process according to the engine's metrics, but no later than
+// now. It is zero if the metrics lack it.
 func (w *watcher) toldStart(now time.Time) time.Time {
 	if w.start <= 0 {
 		return time.Time{}
@@ -110,7 +112,8 @@ func (w *watcher) noteFirstStart() {
 	}
 }
 
-// noteProcess counts a scrape that has reached a far older process than the one before. start is 0 if unknown.
+// noteProcess counts a scrape that has reached a far older process than the one before. start is 0
+// if unknown.
 func (w *watcher) noteProcess(start float64) {
 	if start > 0 && start < w.lastStart-maxWorkerStartGap {
 		w.mu.Lock()

@@ -16,8 +16,8 @@ import (
 	"kvca/router/fleet"
 )
 
-// scrape reads the engine's metrics into the facts that decisions read. The result says whether the engine's process is the same as at the
-// last scrape, a new one, or unknown.
+// scrape reads the engine's metrics into the facts that decisions read. The result says whether the
+// engine's process is the same as at the last scrape, a new one, or unknown.
 func (w *watcher) scrape(ctx context.Context) process {
 	if w.letsSleep() { // a scrape would keep an idle llama.cpp awake
 		w.planScrape(http.StatusOK, dialect.Load{})
@@ -50,8 +50,9 @@ func (w *watcher) fetchMetrics(ctx context.Context) (observation.Scrape, error) 
 	if err == nil {
 		s.Status = status
 	}
-	// The load may count any number of ours up to the peak. Take the one that leaves the bypass as it is, or making room for
-	// foreign requests would hide them.
+	// The load may include any number of the gateway's sequences up to the peak. Choose the number
+	// that leaves the bypass traffic unchanged. Otherwise, leaving capacity for foreign requests
+	// would hide them.
 	peak := w.peaks.behind(&s.Load, w.pool.registry.TakePeak(w.facts))
 	if counted := min(peak, reportedRequests(&s.Load)-w.facts.Bypass()); counted > w.ownSequences() {
 		s.Booked = max(s.Booked, counted)
@@ -93,14 +94,15 @@ func (w *watcher) noteExposition(status int, counters dialect.Counters) {
 	}
 }
 
-// beginModelMetrics follows the first model list of an engine that has metrics for each model. The scrape before that list was refused.
+// beginModelMetrics follows the first model list of an engine that has metrics for each model. The
+// scrape before that list was rejected.
 func (w *watcher) beginModelMetrics() {
 	w.noteExposition(http.StatusOK, dialect.Counters{})
 	w.nextScrape = time.Now()
 }
 
-// noMetrics reports whether the engine has no metrics, or was started without them:
-// llama.cpp answers 501 then, and 400 in router mode until its models are known.
+// noMetrics reports whether the engine has no metrics, or was started without them: llama.cpp
+// returns 501 then, and 400 in router mode until its models are known.
 func noMetrics(status int) bool {
 	return isMissingPath(status) || status == http.StatusNotImplemented || status == http.StatusBadRequest
 }
@@ -110,7 +112,7 @@ func (w *watcher) scrapeFailed(ctx context.Context, status int, err error) {
 		return
 	}
 	w.count.scrapeFailures.Add(1)
-	w.facts.SetBypass(w.facts.Bypass() / 2) // it takes slots, and may have ended
+	w.facts.SetBypass(w.facts.Bypass() / 2) // the bypass traffic takes slots, and may have ended
 	if w.scrapeMisses++; w.scrapeMisses >= staleScrapes {
 		w.publishLoad(dialect.Load{}, 0)
 	}
@@ -123,12 +125,13 @@ func (w *watcher) scrapeFailed(ctx context.Context, status int, err error) {
 	}
 }
 
-// planScrape sets the time of the next scrape: soon while the backend works, ever
-// later while it is idle.
+// planScrape sets the time of the next scrape: soon while the backend is busy, and later and later
+// while it is idle.
 func (w *watcher) planScrape(status int, load dialect.Load) {
 	busy := load.Running+load.Waiting > 0 || w.pool.registry.Active(w.facts) > 0
 	switch {
-	case noMetrics(status) && time.Since(w.scrapedAt) >= noMetricsRetry: // metrics that were just there may be back at once
+	// Metrics that were just there may be back at once.
+	case noMetrics(status) && time.Since(w.scrapedAt) >= noMetricsRetry:
 		w.scrapeEvery = noMetricsRetry
 	case busy || w.scrapeEvery == noMetricsRetry:
 		w.scrapeEvery = w.pool.config.ScrapeInterval
@@ -138,7 +141,8 @@ func (w *watcher) planScrape(status int, load dialect.Load) {
 	w.nextScrape = time.Now().Add(timing.Jitter(w.scrapeEvery))
 }
 
-// dueScrape brings the next scrape forward when an idle backend has work again. A peer that probes for this node does so in its place.
+// dueScrape brings the next scrape forward when an idle backend has work again. A peer that probes
+// for this node does so in its place.
 func (w *watcher) dueScrape() time.Time {
 	if w.isCovered(observation.Metrics) && w.isCovered(observation.Health) {
 		return w.nextScrape
@@ -149,7 +153,8 @@ func (w *watcher) dueScrape() time.Time {
 	return w.nextScrape
 }
 
-// applyMetrics records what the engine said. activeBefore is the gateway's requests there when it was asked.
+// applyMetrics records what the engine said. activeBefore is the number of the gateway's requests
+// there when it was asked.
 func (w *watcher) applyMetrics(load dialect.Load, activeBefore int64) process {
 	load.DropImpossibleCache(w.Reported().Models.Cards())
 	w.noteCounters(load)
@@ -163,7 +168,8 @@ func (w *watcher) applyMetrics(load dialect.Load, activeBefore int64) process {
 	w.publishLoad(load, activeBefore)
 	w.byMetrics = load.Dialect
 	w.detectDialect(w.Reported().Models.Cards())
-	if p == processNew || load.Connector > w.Reported().Role.Connector { // a process keeps its connector
+	// A process keeps its connector.
+	if p == processNew || load.Connector > w.Reported().Role.Connector {
 		w.engine.Update(func(e *reported.Engine) { e.Role.Connector = load.Connector })
 	}
 	w.publishRole()
@@ -202,11 +208,12 @@ func (w *watcher) publishLoad(load dialect.Load, activeBefore int64) {
 }
 
 func reportedRequests(load *dialect.Load) int64 {
-	const most = 1 << 20 // what is beyond is no number to route by
+	const most = 1 << 20 // larger values are implausible
 	return int64(min(load.Running+load.Waiting, most))
 }
 
-// sequenceCounter is implemented by a Registry that counts a request's inputs and choices, as router.Router does.
+// sequenceCounter is implemented by a Registry that counts a request's inputs and choices, as
+// router.Router does.
 type sequenceCounter interface {
 	Sequences(b *fleet.Backend) int64
 }
@@ -223,22 +230,24 @@ func (w *watcher) ownSequences() int64 {
 const (
 	// MetricsUnreadable says that readings time out or fail.
 	MetricsUnreadable = "unreadable"
-	// MetricsFrozen says that readings stay the same although the engine answers requests.
+	// MetricsFrozen says that readings stay the same although the engine serves requests.
 	MetricsFrozen = "frozen"
 )
 
-// staleAfter is how long metrics must be out of order before status says so. Some engines update theirs every ten seconds.
+// staleAfter is how long metrics must be faulty before status says so. Some engines update theirs
+// every ten seconds.
 const staleAfter = 15 * time.Second
 
-// metricsFreshness keeps for status since when the router has had no usable metrics of an engine.
+// metricsFreshness records, for status, since when the router has had no usable metrics of an
+// engine.
 type metricsFreshness struct {
 	unreadable int       // scrapes in a row
-	badSince   time.Time // zero while the metrics are in order
-	gapAt      time.Time // when the router last did without them
+	badSince   time.Time // zero while the metrics are usable
+	gapAt      time.Time // when the router last had no metrics
 	stale      string    // as Status.StaleMetrics
 }
 
-// noteGap records a scrape after which the router does without metrics, for that cause.
+// noteGap records a scrape after which the router has no metrics, for that cause.
 func (f *metricsFreshness) noteGap(cause string, now time.Time) {
 	f.badSince = cmp.Or(f.badSince, now)
 	f.gapAt = now
@@ -247,11 +256,11 @@ func (f *metricsFreshness) noteGap(cause string, now time.Time) {
 	}
 }
 
-// ReportComputed says that the backend has computed a prompt, which its metrics should show.
+// ReportComputed records that the backend has computed a prompt, which its metrics should show.
 func (b *Backend) ReportComputed() { b.facts.NoteComputed() }
 
-// noteFreshness takes the outcome of a scrape, after it is applied. An error status counts only for an engine that has had
-// metrics: a hosted API may refuse the path for good.
+// noteFreshness records the outcome of a scrape, after it is applied. An error status counts only
+// for an engine that has had metrics: a hosted API may reject the path permanently.
 func (w *watcher) noteFreshness(status int, err error) {
 	now, isFrozen := time.Now(), w.facts.HasFrozenMetrics()
 	w.mu.Lock()

@@ -14,14 +14,14 @@ import (
 	"kvca/proxy/backend/upstream"
 )
 
-// sender sends requests to one engine, with that engine's keys in place of the client's. A request whose key is refused goes out again
-// with the engine's other keys, if it has any.
+// sender sends requests to one engine, with that engine's keys in place of the client's. A request
+// whose key is rejected goes out again with the engine's other keys, if it has any.
 type sender struct {
 	base   *url.URL
 	client *upstream.Client
 	loops  loopMarker
 
-	probeHeader http.Header // of the gateway's own requests, without a key
+	probeHeader http.Header // for the gateway's own requests, without a key
 
 	isProvider func() bool // see Backend.IsProvider
 
@@ -31,7 +31,8 @@ type sender struct {
 	tls       atomic.Pointer[tls.Config]
 }
 
-// loopMarker marks the requests that have passed this gateway, so that it can refuse one that comes back.
+// loopMarker marks the requests that have passed this gateway, so that it can reject one that comes
+// back.
 type loopMarker interface {
 	HasPassed(http.Header) bool
 	MarkPassed(http.Header)
@@ -40,7 +41,8 @@ type loopMarker interface {
 // acceptedKey is the key that the next request gets first, nil for none.
 func (s *sender) acceptedKey() *apiKey { return s.keys.Load().accepted.Load() }
 
-// sendWithKeys calls send with the outgoing header, and again for each further key while the engine answers 401. It returns the last answer.
+// sendWithKeys calls send with the outgoing header, and again for each further key while the engine
+// returns 401. It returns the last response.
 func (s *sender) sendWithKeys(target string, header http.Header, send func(http.Header) (*http.Response, error)) (resp *http.Response, err error) {
 	header = s.filterRequestHeader(target, header)
 	s.keys.Load().try(refusesRequestKey, func(key *apiKey) int {
@@ -64,19 +66,22 @@ func statusOf(resp *http.Response) int {
 	return resp.StatusCode
 }
 
-// Do sends a request with the backend's key, and returns the response, whose body the caller closes.
-// target is the path and query as the client sent them. The header is not changed. Failures are of type
-// *Error, for Classify and ReportEnd, except for the context's own. See upstream.Client.Do for the rest.
+// Do sends a request with the backend's key, and returns the response, whose body the caller
+// closes. target is the path and query as the client sent them. The header is not changed. Failures
+// are of type *Error, for Classify and ReportEnd, except for the context's own. See
+// upstream.Client.Do for the rest.
 func (s *sender) Do(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
 	return s.sendWithKeys(target, header, func(h http.Header) (*http.Response, error) { return s.client.Do(ctx, method, target, h, body) })
 }
 
-// DoCommand is Do for a control request. It has connections of its own, so it never waits for the requests that it would end.
+// DoCommand is Do for a control request. It has connections of its own, so it never waits for the
+// requests that it would end.
 func (s *sender) DoCommand(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
 	return s.sendWithKeys(target, header, func(h http.Header) (*http.Response, error) { return s.client.DoCommand(ctx, method, target, h, body) })
 }
 
-// DoAsAdmin is DoCommand with Config.AdminKey, if there is one. Of two admin keys, the second is sent after a 401.
+// DoAsAdmin is DoCommand with Config.AdminKey, if there is one. Of two admin keys, the second is
+// sent after a 401.
 func (s *sender) DoAsAdmin(ctx context.Context, method, target string, header http.Header, body []byte) (resp *http.Response, err error) {
 	keys := s.adminKeys.Load()
 	if keys == nil {
@@ -112,12 +117,14 @@ func (s *sender) PostOnce(ctx context.Context, target string, header http.Header
 	return s.sendWithKeys(target, header, func(h http.Header) (*http.Response, error) { return s.client.PostOnce(ctx, target, h, body) })
 }
 
-// Upgrade is Do for a WebSocket. The body of a 101 is the connection itself: see upstream.Client.Upgrade.
+// Upgrade is Do for a WebSocket. The body of a 101 is the connection itself: see
+// upstream.Client.Upgrade.
 func (s *sender) Upgrade(ctx context.Context, target string, header http.Header) (*http.Response, error) {
 	return s.sendWithKeys(target, header, func(h http.Header) (*http.Response, error) { return s.client.Upgrade(ctx, target, h) })
 }
 
-// Delegate starts watching a request that another proxy sends. Close it, or the body that SetBody makes.
+// Delegate starts watching a request that another proxy sends. Close it, or the body that SetBody
+// makes.
 func (s *sender) Delegate(ctx context.Context) *upstream.Delegated { return s.client.Delegate(ctx) }
 
 // LimitHeaderWait returns a context for the wait for a delegated request's headers. After
@@ -136,9 +143,8 @@ func (s *sender) Outgoing(target string, header http.Header) (string, http.Heade
 	return s.client.RequestURI(target), s.outgoingHeader(s.filterRequestHeader(target, header))
 }
 
-// outgoingHeader is the header as this backend is sent it: with the gateway's mark against
-// loops and the backend's key. The caller's map is left alone: it may go to another
-// backend next.
+// outgoingHeader is the header that this backend gets: with the gateway's loop marker and the
+// backend's key. The caller's map is left alone: it may go to another backend next.
 func (s *sender) outgoingHeader(header http.Header) http.Header {
 	return s.headerWithKey(header, s.acceptedKey())
 }
@@ -168,17 +174,17 @@ func (s *sender) headerWithKey(header http.Header, key *apiKey) http.Header {
 	return header
 }
 
-// clientSecrets are the headers that carry clients' credentials, or name the account that those belong to. A backend with a
-// key of its own has no use for them.
+// clientSecrets are the headers that carry clients' credentials, or name the account that those
+// belong to. A backend with a key of its own has no use for them.
 var clientSecrets = [...]string{"Authorization", "X-Api-Key", "Api-Key", "Cookie", "Openai-Organization", "Openai-Project"}
 
-// CountRunning returns how many of this node's requests the engine has not ended, of those that match accepts. match
-// must not call the backend.
+// CountRunning returns how many of this node's requests the engine has not ended, among those that
+// match accepts. match must not call the backend.
 func (s *sender) CountRunning(match func(*upstream.AbortTarget) bool) int {
 	return s.client.CountRunning(match)
 }
 
-// Abort closes the connections of those requests, at which the engine stops working on them.
+// Abort closes the connections of those requests, which makes the engine stop working on them.
 func (s *sender) Abort(match func(*upstream.AbortTarget) bool) { s.client.Abort(match) }
 
 // AbortWaiting ends the requests that still wait for a connection, so that the engine never gets
@@ -188,7 +194,8 @@ func (s *sender) AbortWaiting(match func(*upstream.AbortTarget) bool) { s.client
 // HasKey reports whether requests carry the backend's own key in place of their client's.
 func (s *sender) HasKey() bool { return s.acceptedKey() != nil }
 
-// Secrets returns the backend's API keys, the newest first. It has one empty text if there are none.
+// Secrets returns the backend's API keys, the newest first. It has one empty string if there are
+// none.
 func (s *sender) Secrets() []string {
 	keys := s.keys.Load().keys
 	secrets := make([]string, max(len(keys), 1))
@@ -229,9 +236,9 @@ func (s *sender) askAsideWith(ctx context.Context, method, path string, header h
 	return status, body, err
 }
 
-// hasPostRoute reports whether the engine takes a POST at a path, without sending one.
+// hasPostRoute reports whether the engine accepts a POST at a path, without sending one.
 func (s *sender) hasPostRoute(ctx context.Context, path string) bool {
-	status, _, _ := s.askAside(ctx, http.MethodGet, path, nil) // silence shows no route
+	status, _, _ := s.askAside(ctx, http.MethodGet, path, nil) // no response means no route
 	return status == http.StatusMethodNotAllowed
 }
 
@@ -249,7 +256,8 @@ func (s *sender) sendTestRequest(ctx context.Context, c *dialect.TestRequest, mo
 	switch {
 	case status == http.StatusOK:
 		return testRequestAnswered
-	case status == http.StatusGatewayTimeout, upstream.Classify(err, status) == upstream.BrokenConnection: // a proxy before the engine has waited in vain
+	// A proxy in front of the engine has timed out.
+	case status == http.StatusGatewayTimeout, upstream.Classify(err, status) == upstream.BrokenConnection:
 		return testRequestUnanswered
 	case ctx.Err() != nil, c.IsHealthCheck() && status == http.StatusServiceUnavailable, dialect.ParseCause(status, text) == dialect.QueueFull:
 		return testRequestUnanswered
@@ -257,8 +265,8 @@ func (s *sender) sendTestRequest(ctx context.Context, c *dialect.TestRequest, mo
 	return testRequestRefused
 }
 
-// testNewKey asks the engine once whether it takes a key that is new in the file. An engine that takes both keys would else keep
-// the old one for ever.
+// testNewKey asks the engine once whether it accepts a key that is new in the file. An engine that
+// accepts both keys would otherwise keep the old one forever.
 func (s *sender) testNewKey(ctx context.Context) {
 	choice := s.keys.Load()
 	if !choice.untested.Load() {
@@ -278,7 +286,7 @@ func (s *sender) testNewKey(ctx context.Context) {
 	}
 }
 
-// discard reads a probe's answer, so that its connection stays open, and closes it.
+// discard reads a probe's response, so that its connection stays open, and closes it.
 func discard(resp *http.Response) {
 	_, _ = io.CopyN(io.Discard, resp.Body, maxProbeBytes) // only its status counts
 	_ = resp.Body.Close()

@@ -23,23 +23,26 @@ import (
 )
 
 const (
-	// maxObservations bounds those that wait for a busy watcher. Further ones are dropped, which costs a probe at most.
+	// maxObservations bounds the observations that wait for a busy watcher. Further ones are
+	// dropped, which costs a probe at most.
 	maxObservations = 8
 	// takeoverStep is how late an observation may be before the next node probes.
 	takeoverStep = 200 * time.Millisecond
-	// pathCheckers is how many nodes' worth of health checks an engine gets at most from nodes that only test their own path.
-	// With 64 nodes each of them does that every fourth HealthInterval.
+	// pathCheckers is how many nodes' worth of health checks an engine gets at most from nodes that
+	// only test their own path. With 64 nodes each of them does that every fourth HealthInterval.
 	pathCheckers = 16
-	// silenceCheckers is the same for checks that silent requests cause. Unstreamed answers are silent to their end.
+	// silenceCheckers is the same for checks that silent requests cause. A non-streaming request is
+	// silent until its response is complete.
 	silenceCheckers = 24
 )
 
 // PeerObservation is what a peer's PoolConfig.OnObservation has got.
 type PeerObservation struct {
 	Body []byte
-	// Place is this node's turn if the sender falls silent, counted from 1.
+	// Place is this node's position in the order of takeover if the sender stops reporting, counted
+	// from 1.
 	Place int
-	// Nodes is the sender and all its receivers.
+	// Nodes counts the sender and all its receivers.
 	Nodes int
 }
 
@@ -50,8 +53,9 @@ type received struct {
 	at              time.Time
 }
 
-// TakeObservation hands a peer's probe of a backend to its watcher. It does not wait, and keeps nothing of the body. It fails only
-// for a malformed body, and ignores one of an unknown backend, another URL or another release.
+// TakeObservation hands a peer's probe of a backend to its watcher. It does not wait, and keeps
+// nothing of the body. It fails only for a malformed body, and ignores one of an unknown backend,
+// another URL or another release.
 func (p *Pool) TakeObservation(id string, from PeerObservation) error {
 	o, err := observation.Read(from.Body)
 	if errors.Is(err, observation.ErrOtherRelease) {
@@ -71,26 +75,29 @@ func (p *Pool) TakeObservation(id string, from PeerObservation) error {
 
 func (b *Backend) addressHash() uint64 { return ring.Key(b.base.String()) }
 
-// sharedProbes is a watcher's part in the probes of the cluster.
+// sharedProbes is a watcher's state for sharing probes with the cluster.
 type sharedProbes struct {
 	turns [observation.Kinds]probeTurn
-	// nodes share the health checks, and place is this node's among them. Both come from the last
-	// PeerObservation of the health.
+	// nodes is how many nodes share the health checks, and position is this node's position among
+	// them. Both come from the last PeerObservation of the health.
 	nodes, position int
 	// silenceCheckedAt is when a silent request last caused a health check.
 	silenceCheckedAt time.Time
-	// modelsDigest stands for this node's last reading of the models. It is 0 if that has failed or is in doubt.
+	// modelsDigest summarizes this node's last reading of the models. It is 0 if that has failed or
+	// may be outdated.
 	modelsDigest uint64
 	// modelsSettings is the watcher's listSettings at that reading.
 	modelsSettings string
-	// unconfirmedStart is the start of an engine process that only a peer has seen, and unconfirmedAt is when it first told so.
+	// unconfirmedStart is the start of an engine process that only a peer has seen, and
+	// unconfirmedAt is when the peer first reported it.
 	unconfirmedStart float64
 	unconfirmedAt    time.Time
 }
 
-// probeTurn says which node does the next probe of one kind. Both times are exact, and are not rounded to the pool's beat.
+// probeTurn says which node does the next probe of one kind. Both times are exact, and are not
+// rounded to the pool's tick.
 type probeTurn struct {
-	// promised is when this node has told its peers that it will probe.
+	// promised is the time that this node has announced to its peers for its next probe.
 	promised time.Time
 	// coveredUntil is when this node steps in, unless a peer reports again.
 	coveredUntil time.Time
@@ -101,7 +108,8 @@ func (w *watcher) isCovered(kind observation.Kind) bool {
 	return time.Now().Before(w.shared.turns[kind].coveredUntil)
 }
 
-// untilNextTurn returns the time until a promise is due or a cover ends.
+// untilNextTurn returns the time until an announced probe is due, or until this node must take over
+// from a peer.
 func (w *watcher) untilNextTurn() time.Duration {
 	wait := time.Duration(math.MaxInt64)
 	for _, turn := range w.shared.turns {
@@ -114,7 +122,8 @@ func (w *watcher) untilNextTurn() time.Duration {
 	return wait
 }
 
-// share tells the peers of a probe that began at a time, and of when the next is due. A node that is covered tells nothing.
+// share reports a probe to the peers, with the time at which the next one is due. A node reports
+// nothing while a peer probes for it.
 func (w *watcher) share(o *observation.Observation, began, due time.Time) {
 	publish := w.pool.config.OnObservation
 	if publish == nil || w.isCovered(o.Kind) {
@@ -125,37 +134,38 @@ func (w *watcher) share(o *observation.Observation, began, due time.Time) {
 	o.Next = max(w.untilTick(due), 0)
 	body := o.Append(nil)
 	if _, err := observation.Read(body); err != nil {
-		return // the engine's figures are out of bounds, so each node reads them itself
+		return // the figures are out of bounds, so each node reads them itself
 	}
 	w.shared.turns[o.Kind].promised = time.Now().Add(o.Next)
 	publish(w.config.ID, body)
 }
 
-// cover leaves the next probe to a peer, and returns when this node steps in. interval is the longest that this node would accept
-// between two probes.
+// cover leaves the next probe to a peer, and returns when this node steps in. interval is the
+// longest that this node would accept between two probes.
 //
-// The next node steps in first, so that one node replaces a lost one. Scrapes are costly, so the next two nodes follow a step later,
-// then four, and so on. The other probes are cheap, and a hang must be found at once, so all further nodes take the second step.
+// The next node steps in first, so that one node replaces a lost one. Scrapes are costly, so the
+// next two nodes follow a step later, then four, and so on. The other probes are cheap, and a hang
+// must be found at once, so all further nodes take the second step.
 func (w *watcher) cover(r *received, interval time.Duration) time.Time {
 	steps := min(r.position, 2)
 	if r.Kind == observation.Metrics {
 		steps = bits.Len(uint(r.position))
 	}
-	longest := interval + interval/10 + idleTick // with the sender's jitter and beat
+	longest := interval + interval/10 + idleTick // with the sender's jitter and tick
 	wait := min(r.Next, longest) + min(r.Took, w.pool.config.HealthTimeout) + time.Duration(steps)*takeoverStep
 	w.shared.turns[r.Kind].coveredUntil = r.at.Add(wait)
 	return r.at.Add(wait)
 }
 
-// takeWaitingObservations takes those that have come while the watcher was busy.
+// takeWaitingObservations applies the observations that arrived while the watcher was busy.
 func (w *watcher) takeWaitingObservations(ctx context.Context) {
 	for range len(w.inbox.observations) {
 		w.takeObservation(ctx, <-w.inbox.observations)
 	}
 }
 
-// takeObservation uses a peer's probe in place of this node's next one, if it agrees with what this node has seen. Otherwise this
-// node's probe stays due.
+// takeObservation uses a peer's probe in place of this node's next one, if it agrees with what this
+// node has seen. Otherwise this node's probe stays due.
 func (w *watcher) takeObservation(ctx context.Context, r *received) {
 	switch r.Kind {
 	case observation.Health:
@@ -176,8 +186,8 @@ const (
 	healthLoading
 )
 
-// healthDigest returns what the engine itself has answered, once this node has drawn its conclusion. A failure may lie in one node's
-// path, so it is no news for the others.
+// healthDigest returns what the engine itself has reported, once this node has drawn its
+// conclusion. A failure may lie in one node's path, so it is not reported to the other nodes.
 func (w *watcher) healthDigest() uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -222,18 +232,20 @@ func (w *watcher) takeHealth(r *received) {
 	w.cover(r, w.healthInterval())
 	w.shared.nodes = r.nodes
 	w.shared.position = r.position
-	w.servedSinceProbe.Store(false) // an earlier answer excuses no later timeout
+	w.servedSinceProbe.Store(false) // an earlier response excuses no later timeout
 	w.client.MarkAliveAtPeer()
 	w.resumeTransfers()
 }
 
-// reliesOnPeerHealth reports whether a peer checks the engine's health, and this node has no cause for a check of its own.
+// reliesOnPeerHealth reports whether a peer checks the engine's health, and this node has no cause
+// for a check of its own.
 func (w *watcher) reliesOnPeerHealth() bool {
 	return w.isCovered(observation.Health) && !w.healthAsked && !w.degraded.Load()
 }
 
-// dueHealth returns the time of the next health check. While a peer checks the engine, this node only tests its own path. Any answer
-// does that too. So it checks when a request has had no sign of life for a HealthInterval, or when the engine has long been silent.
+// dueHealth returns the time of the next health check. While a peer checks the engine, this node
+// only tests its own path. Any response does that too. So it checks when a request has had no sign
+// of life for a HealthInterval, or when the engine has long been silent.
 func (w *watcher) dueHealth() time.Time {
 	if !w.reliesOnPeerHealth() {
 		return w.nextHealth
@@ -246,12 +258,14 @@ func (w *watcher) dueHealth() time.Time {
 		due = earliest(due, latest(askedAt.Add(usual), allowed))
 	}
 	pathDue := w.shared.duePathCheck(latest(heardAt, w.probedAt), usual)
-	return earliest(latest(due, w.nextHealth), latest(pathDue, w.nextHealth.Add(-usual/2))) // its turn may come early
+	// This node's turn may come early.
+	return earliest(latest(due, w.nextHealth), latest(pathDue, w.nextHealth.Add(-usual/2)))
 }
 
-// duePathCheck returns when this node tests its path, after its last contact with the engine. The nodes take turns by the wall clock,
-// so that one of them soon finds a dead engine: eight nodes with an interval of 2 s check it about every 0.3 s. Clocks that differ
-// only make the gaps uneven. A node whose turn is too far off comes a little closer to it with each check.
+// duePathCheck returns when this node tests its path, after its last contact with the engine. The
+// nodes take turns by the wall clock, so that one of them soon finds a dead engine: eight nodes
+// with an interval of 2 s check it about every 0.3 s. Clocks that differ only make the gaps uneven.
+// A node whose turn is too far off comes a little closer to it with each check.
 func (s *sharedProbes) duePathCheck(contact time.Time, interval time.Duration) time.Time {
 	period := interval * time.Duration(max(s.nodes, pathCheckers)) / pathCheckers
 	offset := period * time.Duration(s.position) / time.Duration(max(s.nodes-1, s.position, 1))
@@ -260,7 +274,8 @@ func (s *sharedProbes) duePathCheck(contact time.Time, interval time.Duration) t
 	return earliest(soonest.Add(untilTurn), contact.Add(period+period/10))
 }
 
-// shareScrape follows each of this node's scrapes, before that is applied. Each node inspects an engine that starts or returns.
+// shareScrape follows each of this node's scrapes, before that is applied. Each node inspects an
+// engine that starts or returns.
 func (w *watcher) shareScrape(s observation.Scrape, began time.Time) {
 	if !w.isHealthy() {
 		return
@@ -270,10 +285,11 @@ func (w *watcher) shareScrape(s observation.Scrape, began time.Time) {
 	w.share(&observation.Observation{Kind: observation.Metrics, Scrape: s}, began, w.nextScrape)
 }
 
-// errPeerScrape stands for the error of a peer's scrape.
+// errPeerScrape represents the error of a peer's scrape.
 var errPeerScrape = errors.New("a peer got no readable response")
 
-// takeScrape applies a peer's scrape. A failed one counts only if this node's last has failed in the same way.
+// takeScrape applies a peer's scrape. A failed one counts only if this node's last scrape has
+// failed in the same way.
 func (w *watcher) takeScrape(ctx context.Context, r *received) {
 	s, usual := &r.Scrape, w.pool.config.ScrapeInterval
 	if !w.isHealthy() || w.inbox.suspected.Load() || s.Status != http.StatusOK && s.Status != w.scrapeStatus {
@@ -290,7 +306,7 @@ func (w *watcher) takeScrape(ctx context.Context, r *received) {
 	w.scrapeEvery = min(max(s.Every, usual), slowest)
 	w.nextScrape = w.cover(r, w.scrapeEvery)
 	if time.Since(w.scrapeEndedAt) < usual/2 || time.Since(r.at) > usual/2 {
-		return // the learners take a step with each reading, and expect a fresh one each interval
+		return // the learners expect a fresh reading each interval
 	}
 	var err error
 	if s.Status == 0 {
@@ -299,15 +315,17 @@ func (w *watcher) takeScrape(ctx context.Context, r *received) {
 	w.applyScrape(ctx, s, err)
 }
 
-// acceptProcess reports whether a peer's reading continues those that this node has. Only a node's own scrape may show a restart or
-// sleep: a reading that was overtaken on its way has lower counters, and would void the engine's cache on all nodes.
+// acceptProcess reports whether a peer's reading continues those that this node has. Only a node's
+// own scrape may show a restart or sleep: a reading that was overtaken on its way has lower
+// counters, and would invalidate the engine's cache on all nodes.
 //
-// An engine may have several API processes. A later start is one of those if this node's own scrape has found no restart since.
+// An engine may have several API processes. A later start is one of those if this node's own scrape
+// has found no restart since.
 func (w *watcher) acceptProcess(load *dialect.Load) bool {
 	_, hasGrown := load.Counters.Since(w.Reported().Load.Counters)
 	// Start is when a process began, in seconds. w.start is the start of the engine as known so
-	// far, and w.lastStart that in the last scrape. Work and the counters only grow within one
-	// process.
+	// far, and w.lastStart is the start in the last scrape. Work and the counters only grow within
+	// one process.
 	shared := &w.shared
 	switch {
 	case load.Asleep:
@@ -329,14 +347,15 @@ func (w *watcher) acceptProcess(load *dialect.Load) bool {
 	return true
 }
 
-// beginModelReading forgets the last one, which no peer can confirm any more.
+// beginModelReading forgets the last reading, which no peer can confirm any more.
 func (w *watcher) beginModelReading() {
 	w.modelsAt = time.Now()
 	w.shared.modelsDigest = 0
 	w.shared.modelsSettings = w.listSettings()
 }
 
-// listSettings stands for the settings that decide what this node reads with the model list, and what it makes of that.
+// listSettings summarizes the settings that decide what this node reads with the model list, and
+// how it interprets them.
 func (w *watcher) listSettings() string { return fmt.Sprint(w.Config().Models, w.pool.MayHaveRoles()) }
 
 // shareModels follows each reading of the models that has taken effect.
@@ -348,16 +367,18 @@ func (w *watcher) shareModels() {
 	w.share(&observation.Observation{Kind: observation.Models, Digest: w.shared.modelsDigest}, w.modelsAt, w.nextModels)
 }
 
-// digestModels stands for the model list, all that is read with it, and this node's key: another key may see other models, or be
-// refused. It has only 16 bits of the key's hash, so that it can't serve to guess the key.
+// digestModels is a hash of the model list, all that is read with it, and this node's key: another
+// key may see other models, or be rejected. It has only 16 bits of the key's hash, so that it can't
+// serve to guess the key.
 func (w *watcher) digestModels() uint64 {
 	e := w.Reported()
 	cards, properties := slices.Clone(e.Models.Cards()), e.Properties.Capacity
 	facts := []any{e.Properties.Ranks, e.Properties.BootstrapPort, e.Version, e.Role.Mode, e.Role.Version, w.maySleep}
 	for i := range cards {
-		cards[i].Created = 0 // vLLM gives the time of each answer
+		cards[i].Created = 0 // vLLM gives the time of each response
 	}
-	properties.Loaded.Value = slices.Sorted(slices.Values(properties.Loaded.Value)) // Ollama orders them by their last use
+	// Ollama orders them by their last use.
+	properties.Loaded.Value = slices.Sorted(slices.Values(properties.Loaded.Value))
 	sent := cmp.Or(w.acceptedKey(), new(apiKey))
 	key := sha256.Sum256(fmt.Append(nil, sent.header, sent.value))
 	var text bytes.Buffer
@@ -368,14 +389,16 @@ func (w *watcher) digestModels() uint64 {
 	return binary.LittleEndian.Uint64(sum[:])
 }
 
-// takeModels renews this node's list if a peer has read the same. Peers send no list: each node reads one that has changed.
+// takeModels renews this node's list if a peer has read the same. Peers send no list: each node
+// reads one that has changed.
 func (w *watcher) takeModels(r *received) {
 	if r.Digest == 0 || r.Digest != w.shared.modelsDigest || w.listSettings() != w.shared.modelsSettings || !w.isHealthy() {
 		return
 	}
 	w.nextModels = w.cover(r, modelsInterval)
 	if w.facts.LoadsOnDemand() {
-		w.publishCapacity() // like this node's own reading, it ends what the router has assumed of loaded models
+		// Like this node's own reading, this ends the router's assumptions about loaded models.
+		w.publishCapacity()
 	}
 	askedAt := r.at.Add(-r.Took - leastModelsGap) // at the earliest, since the link takes time too
 	if len(w.Reported().Models.Cards()) > 0 {

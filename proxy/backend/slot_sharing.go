@@ -7,17 +7,19 @@ import (
 	"kvca/router/fleet"
 )
 
-// SlotSharing says with which other models a model competes for its engines' slots. Each name is that
-// of a model, a base model where possible, and is the same on all nodes that have the same backends.
+// SlotSharing says with which other models a model competes for its engines' slots. Each name is a
+// model's name, preferably a base model's, and is the same on all nodes that have the same
+// backends.
 type SlotSharing struct {
-	// Pool stands for all models that have exactly the same backends.
+	// Pool represents all models that have exactly the same backends.
 	Pool string
-	// Group stands for all models that are connected by a common backend, directly or through others.
+	// Group represents all models that are connected by a common backend, directly or through
+	// others.
 	Group string
 }
 
-// SharingTable has the SlotSharing of each model that a backend serves. It must not be changed. By it the queue orders the
-// requests of models that compete for the same engines together.
+// SharingTable has the SlotSharing of each model that a backend serves. It must not be changed. The
+// queue uses it to keep the requests of models that compete for the same engines in one order.
 type SharingTable map[string]SlotSharing
 
 // SlotSharing returns the model's pool and group. Both are its own name if no backend serves it.
@@ -25,8 +27,8 @@ func (p *Pool) SlotSharing(model string) SlotSharing {
 	return cmp.Or((*p.SharingTable())[model], SlotSharing{Pool: model, Group: model})
 }
 
-// SharingTable returns the same table until the models or their backends change. The first call after that builds
-// another; it takes no lock but the directory's.
+// SharingTable returns the same table until the models or their backends change. The first call
+// after that builds another; it takes no lock but the directory's.
 func (p *Pool) SharingTable() *SharingTable {
 	if table := p.directory.sharing.Load(); table != nil {
 		return table
@@ -71,7 +73,8 @@ type servedModel struct {
 	set  *backendSet
 }
 
-// servedModels lists the models that have backends: base models by name, and then adapters. d.mu is held.
+// servedModels lists the models that have backends: base models by name, and then adapters. d.mu is
+// held.
 func (d *directory) servedModels() (models []servedModel) {
 	d.models.Range(func(name, set any) bool {
 		if s := set.(*backendSet); len(s.sorted) > 0 {
@@ -85,8 +88,8 @@ func (d *directory) servedModels() (models []servedModel) {
 	return models
 }
 
-// modelGroups is a union-find structure over the indexes of models. Each points to a lower index in its
-// group, or to itself.
+// modelGroups is a union-find structure over the indexes of models. Each points to a lower index in
+// its group, or to itself.
 type modelGroups []int
 
 func newModelGroups(models int) modelGroups {

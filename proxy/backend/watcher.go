@@ -20,59 +20,68 @@ import (
 )
 
 const (
-	// An unhealthy backend is asked each downInterval, later each downSlow, so that
-	// one that returns serves within 5 s.
+	// An unhealthy backend is probed every downInterval, and after downSlowAfter every downSlow, so
+	// that a backend that returns serves within 5 s.
 	downInterval  = time.Second
 	downSlow      = 2 * time.Second
 	downSlowAfter = time.Minute
 
-	modelsInterval   = 5 * time.Second  // adapters come and go at run time
-	leastModelsGap   = time.Second      // between readings of the list that are asked for
-	modelsSlow       = 30 * time.Second // the longest pause before a list that can't be read is tried again
-	emptyListGrace   = time.Minute      // an empty model list is ignored for so long: rolling updates cause them
-	noMetricsRetry   = time.Minute      // for engines without /metrics
-	busyTick         = 100 * time.Millisecond
-	idleTick         = 500 * time.Millisecond
-	ticksPerCheck    = 4                      // at least, in a HealthInterval
-	slowStartSteps   = 20                     // speed steps from a tenth to the whole
-	leastProbeGap    = 100 * time.Millisecond // between probes that are asked for
-	idleScrapeHealth = 8                      // health checks to a scrape of an idle backend
-	staleScrapes     = 3                      // scrapes that fail before their facts are dropped
+	modelsInterval = 5 * time.Second // adapters come and go at run time
+	// leastModelsGap is the least time between requested readings of the model list.
+	leastModelsGap = time.Second
+	// modelsSlow is the longest pause before an unreadable model list is read again.
+	modelsSlow = 30 * time.Second
+	// emptyListGrace is how long an empty model list is ignored. Rolling updates cause such lists.
+	emptyListGrace = time.Minute
+	// noMetricsRetry is the time between scrapes of an engine without /metrics.
+	noMetricsRetry = time.Minute
+	busyTick       = 100 * time.Millisecond
+	idleTick       = 500 * time.Millisecond
+	// ticksPerCheck is the least number of ticks in a HealthInterval.
+	ticksPerCheck = 4
+	// slowStartSteps is the number of steps in which a slow start goes from 10 % to full speed.
+	slowStartSteps = 20
+	// leastProbeGap is the least time between requested probes.
+	leastProbeGap = 100 * time.Millisecond
+	// idleScrapeHealth is the number of health checks per scrape of an idle backend.
+	idleScrapeHealth = 8
+	// staleScrapes is the number of failed scrapes after which the earlier metrics are dropped.
+	staleScrapes = 3
 )
 
-// watcher is the one goroutine of a backend: it discovers, checks and scrapes in
-// turn. Its fields are its own.
+// watcher is a backend's goroutine. It reads the model list, checks health and scrapes metrics, one
+// at a time. Only that goroutine uses its fields.
 type watcher struct {
 	*Backend
 	healthPath      string
-	generates       bool // a health check has the engine generate something
-	maySleep        bool // it can unload its model when idle
-	propertiesFixed bool // they need not be read again: see dialect.Properties.Fixed
-	warned          bool // that it lists no models
-	returning       bool // is being inspected after an outage
-	healthAsked     bool // the next health check was asked for, so no peer's stands in for it
-	modelsAsked     bool // the next reading of the model list was asked for
+	generates       bool // a health check makes the engine generate a token
+	maySleep        bool // the engine can unload its model when idle
+	propertiesFixed bool // see dialect.Properties.Fixed
+	warned          bool // an empty model list has been logged
+	returning       bool // the backend is being inspected after an outage
+	healthAsked     bool // a health check was requested, so a peer's can't replace it
+	modelsAsked     bool // a reading of the model list was requested
 
 	probedAt   time.Time
-	scrapedAt  time.Time // of the last scrape that had metrics
+	scrapedAt  time.Time // the last scrape that had metrics
 	nextHealth time.Time
 	nextScrape time.Time
 	nextModels time.Time
-	modelsAt   time.Time // of the last reading
-	listedAt   time.Time // of the last reading that had models
+	modelsAt   time.Time // the last reading of the model list
+	listedAt   time.Time // the last reading that had models
 
 	ownScrapeAt   time.Time // when this node began its last scrape
-	scrapeEndedAt time.Time // of the last scrape that was applied, this node's or a peer's
-	scrapeStatus  int       // of that scrape, as in observation.Scrape
+	scrapeEndedAt time.Time // the end of the last applied scrape, this node's or a peer's
+	scrapeStatus  int       // that scrape's status, as in observation.Scrape
 
-	listWasCut   bool          // at its last reading
-	listTimedOut bool          // at its last reading
+	listWasCut   bool          // the last model list exceeded the bounds
+	listTimedOut bool          // the last reading of the model list timed out
 	modelsRetry  time.Duration // doubles while the model list can't be read
 	scrapeEvery  time.Duration
 	scrapeMisses int
-	asleep       bool    // as its metrics said last
-	start        float64 // of the engine's process; 0 unknown
-	lastStart    float64 // in the last scrape, which may have reached another process
+	asleep       bool    // the last metrics said that the engine sleeps
+	start        float64 // the start time of the engine's process; 0 if unknown
+	lastStart    float64 // the start in the last scrape, perhaps of another process
 	work         float64
 	kvUsage      float64
 	countsSteps  bool // see dialect.Load.CountsSteps
@@ -87,8 +96,8 @@ type watcher struct {
 	contextCheck    contextCheck
 	testRequest     *testRequest // nil unless one was started and has not been collected
 	nextTestRequest time.Time
-	pauseVersion    uint64 // of the PauseState at the last check
-	disputeDue      bool   // a peer suspects the backend, and its metrics have been read since
+	pauseVersion    uint64 // the PauseState's version at the last check
+	disputeDue      bool   // a peer suspects the backend, and a scrape has followed
 }
 
 func (b *Backend) watch(ctx context.Context) {
@@ -110,7 +119,9 @@ func (b *Backend) watch(ctx context.Context) {
 			w.handleWake()
 		case done := <-b.inbox.listRequests:
 			hasFixedModels := w.IsProvider() && len(w.Config().Models) > 0
-			if !w.listTimedOut && !hasFixedModels { // each late reading would put off the health check that finds it frozen
+			// Each reading that times out would delay the health check that finds the engine
+			// frozen.
+			if !w.listTimedOut && !hasFixedModels {
 				w.withProbePermit(ctx, func(ctx context.Context) { w.readModels(ctx, false) })
 			}
 			done <- struct{}{}
@@ -138,7 +149,8 @@ func (w *watcher) firstProbe(ctx context.Context) {
 	w.probe(ctx)
 }
 
-// tick runs the probes that are due. While the pool is still checking its first backends, healthy ones put theirs off.
+// tick runs the probes that are due. While the pool is still checking its first backends, healthy
+// backends postpone their probes.
 func (w *watcher) tick(ctx context.Context) {
 	now := time.Now()
 	if (w.pool.adding.Load() || w.pool.discovering.Load()) && w.isHealthy() {
@@ -186,13 +198,13 @@ func (w *watcher) probe(ctx context.Context) {
 	v, err := w.checkHealth(limit)
 	cancel()
 	switch {
-	// Only a backend that may be returning needs a closer look. onlyPath says that a peer checks the engine for this node, and that this
-	// check only tests the network path.
+	// Only a backend that may be returning needs a closer look. onlyPath says that a peer checks
+	// the engine for this node, and that this check only tests the network path.
 	case w.isHealthy(), w.asleep && onlyPath:
 	case v == health.ProbeOK:
 		w.inspectEngine(ctx)
 	case v == health.ProbeTimeout && w.healthPath == dialect.HealthPath && !w.probedAt.Before(w.nextModels):
-		w.readModels(ctx, false) // its kind says how to ask
+		w.readModels(ctx, false) // the engine's dialect decides which path to check
 	}
 	if v == health.ProbeOK && w.asleep {
 		v, err = health.ProbeAsleep, errAsleep
@@ -207,20 +219,20 @@ func (w *watcher) probe(ctx context.Context) {
 	w.shareHealth()
 }
 
-// errAsleep is why an engine that answers health checks gets no requests: they would wait
-// in it.
+// errAsleep is why an engine that passes health checks gets no requests. They would wait until it
+// wakes up.
 var errAsleep = errors.New("the engine is asleep: send it POST /wake_up")
 
 func (w *watcher) recordProbe(ctx context.Context, v health.ProbeResult, err error) {
 	if v != health.ProbeOK && (ctx.Err() == context.Canceled || upstream.IsOutOfResources(err)) {
-		return // it is the watcher that ends, or the gateway that lacks something
+		return // the watcher is ending, or the gateway is out of resources
 	}
 	excused := w.servedSinceProbe.Swap(false)
 	if v != health.ProbeOK {
 		w.count.probeFailures.Add(1)
 	}
 	if v == health.ProbeOK && !w.isHealthy() {
-		w.client.MarkProgress() // what it left undone before its outage does not count
+		w.client.MarkProgress() // work left undone before the outage does not count
 	}
 	w.updateCondition(func(c *health.Condition, now time.Time) { c.ApplyProbe(v, err, excused, now) })
 	w.resumeTransfers()
@@ -229,8 +241,8 @@ func (w *watcher) recordProbe(ctx context.Context, v health.ProbeResult, err err
 	}
 }
 
-// generatingChecks is by how much longer a check may take that has the engine generate
-// something: SGLang's /health looks for the outcome once a second.
+// generatingChecks multiplies the timeout of a health check that makes the engine generate a token.
+// SGLang's /health polls for the result once a second.
 const generatingChecks = 3
 
 // probeTimeout is how long a health check, or a reading of the model list, may take.
@@ -241,7 +253,7 @@ func (w *watcher) probeTimeout() time.Duration {
 	return w.pool.config.HealthTimeout
 }
 
-// checkHealth does the check. An engine without /health is asked for its models.
+// checkHealth runs one health check. An engine without /health is asked for its models.
 func (w *watcher) checkHealth(ctx context.Context) (health.ProbeResult, error) {
 	if w.IsProvider() && w.Dialect() == dialect.Generic {
 		return w.checkProvider(ctx)
@@ -270,8 +282,8 @@ func (w *watcher) explainProbe(status int, err error) (health.ProbeResult, error
 // asksReadyPath reports whether health checks go to the dialect's ReadyPath.
 func (w *watcher) asksReadyPath() bool { return w.healthPath == w.Dialect().ReadyPath }
 
-// detectDialect finds out which engine the backend is. If that is news, it is asked in its own way from
-// now on.
+// detectDialect finds out which engine the backend is. If the dialect has changed, later probes use
+// the new dialect's paths.
 func (w *watcher) detectDialect(cards []dialect.ModelCard) {
 	before := w.Dialect()
 	found := dialect.Detect(cards, w.byMetrics)
@@ -289,7 +301,8 @@ func (w *watcher) detectDialect(cards []dialect.ModelCard) {
 	w.pool.updateModels(w.Backend) // their spellings follow the dialect
 }
 
-// inspectEngine reads what a backend is before it is used, for the first time or again.
+// inspectEngine reads a backend's metrics and models before it is used, for the first time or
+// again.
 func (w *watcher) inspectEngine(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, w.probeTimeout())
 	defer cancel()
@@ -308,8 +321,9 @@ func (w *watcher) inspectEngine(ctx context.Context) {
 	w.readModels(ctx, same == processNew)
 }
 
-// readModels reads the engine's model list. What was known stays if it can't be read. A list with other base models shows that another
-// engine has the address, and counts as a restart. fresh says that the caller has counted one already.
+// readModels reads the engine's model list. What was known stays if it can't be read. A list with
+// other base models shows that another engine has the address, and counts as a restart. fresh says
+// that the caller has counted one already.
 func (w *watcher) readModels(ctx context.Context, fresh bool) {
 	w.beginModelReading()
 	w.modelsAsked = false
@@ -348,7 +362,8 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 	if !fresh && w.Reported().Models.IsOtherEngine(cards) {
 		w.markRestarted("other models")
 	}
-	// names says that the served names have changed, and bases that they, or the cards' ids, parents or aliases, have.
+	// names says that the served names have changed, and bases that they, or the cards' ids,
+	// parents or aliases, have.
 	names, bases := w.setCards(cards, w.modelsAt)
 	if _, perModel := w.Reported().ModelMetricsPaths(); perModel && !hadModelMetrics {
 		w.beginModelMetrics()
@@ -395,8 +410,8 @@ func (w *watcher) postpone(now time.Time) {
 	}
 }
 
-// planHealth counts from the start of the last check, so that one that runs into
-// its deadline does not delay the next.
+// planHealth schedules the next health check. It counts from the start of the last check, so that a
+// check that times out does not delay the next.
 func (w *watcher) planHealth() {
 	interval := timing.Jitter(w.healthInterval())
 	w.nextHealth = w.probedAt.Add(interval)
@@ -419,7 +434,7 @@ func (w *watcher) healthInterval() time.Duration {
 	return downSlow
 }
 
-// untilNext is the time to the next thing to do.
+// untilNext is the time to the watcher's next task.
 func (w *watcher) untilNext() time.Duration {
 	next := w.dueHealth()
 	earlier := func(t time.Time) {
@@ -457,7 +472,7 @@ func (w *watcher) untilTick(next time.Time) time.Duration {
 	return time.Until(w.pool.started.Add((since + tick - 1) / tick * tick))
 }
 
-// idle reports whether nothing happens here that a later look would miss.
+// idle reports whether the backend is so quiet that a later probe would miss nothing.
 func (w *watcher) idle() bool {
 	w.mu.Lock()
 	calm := w.cond.IsCalm()
@@ -466,17 +481,17 @@ func (w *watcher) idle() bool {
 }
 
 const (
-	maxProbeBytes = 4 << 20 // of any answer to a probe but the metrics
+	maxProbeBytes = 4 << 20 // limits any response to a probe, except metrics
 	keepBuffer    = 1 << 20 // larger buffers are not kept
 )
 
 var errTooLong = fmt.Errorf("response exceeds %d bytes", maxProbeBytes)
 
-// buffers are shared by all watchers: few of them read at the same time.
+// buffers are shared by all watchers, since few of them read at the same time.
 var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 
-// get asks the engine for a path on the watcher's own connection and hands the
-// answer to read, whose argument is valid only during the call.
+// get asks the engine for a path on the watcher's own connection and hands the response to read,
+// whose argument is valid only during the call.
 func (w *watcher) get(ctx context.Context, path string, read func(body []byte) error) (status int, err error) {
 	return w.getStream(ctx, path, func(body io.Reader) error {
 		buf := buffers.Get().(*bytes.Buffer)
@@ -525,10 +540,11 @@ func recycle(buf *bytes.Buffer) {
 	}
 }
 
-// classifyProbe classifies the answer to a health check.
+// classifyProbe classifies the response to a health check.
 func classifyProbe(status int, err error) (health.ProbeResult, error) {
 	switch {
-	case err == nil && (status/100 == 2 || status == http.StatusTooManyRequests): // a rate limit shows a server that runs
+	// A rate limit shows that the server runs.
+	case err == nil && (status/100 == 2 || status == http.StatusTooManyRequests):
 		return health.ProbeOK, nil
 	case err == nil && status == http.StatusServiceUnavailable:
 		return health.ProbeLoading, errors.New("health check answered 503: the engine is loading, paused or has failed")
@@ -549,8 +565,9 @@ func isMissingPath(status int) bool {
 	return status == http.StatusNotFound || status == http.StatusMethodNotAllowed
 }
 
-// withProbePermit runs work when a slot is free, or at once when ctx has ended. The wait is no part of the deadlines that work sets. The
-// slots bound how many of the pool's watchers probe at once. Work that outlasts the limiter's limit gives its permit back and goes on.
+// withProbePermit runs work when a slot is free, or at once when ctx has ended. The wait does not
+// count toward the deadlines that work sets. The slots bound how many of the pool's watchers probe
+// at once. Work that outlasts the limiter's limit releases its permit and continues.
 func (w *watcher) withProbePermit(ctx context.Context, work func(context.Context)) {
 	t := w.pool.probeLimiter
 	positions := t.others
