@@ -12,7 +12,7 @@ import (
 
 // followedFiles are the files that a pool's backends use, and the goroutine that polls them.
 // Renewed keys and certificates take effect at running backends, which keep their health and what
-// is known of their caches.
+// is known about their caches.
 type followedFiles struct {
 	*credentials.Store
 	stop    context.CancelFunc // nil until a backend uses a file; guarded by Pool.mu

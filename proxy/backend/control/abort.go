@@ -18,19 +18,21 @@ import (
 	"kvca/state/session"
 )
 
-// Abort says which requests a command ends. The zero value ends none. Nodes send it to each other as JSON.
+// Abort says which requests a command ends. The zero value ends none. Nodes send it to each other
+// as JSON.
 type Abort struct {
 	// All ends every request for the engines of Model, or of the fleet if that is empty.
 	All   bool   `json:"all,omitempty"`
 	Model string `json:"model,omitempty"`
-	// Requests are the keys of the ids that it names, maxAborted at most.
+	// Requests are the keys of the ids that the command names, maxAborted at most.
 	Requests []session.Key `json:"requests,omitempty"`
 }
 
-// IsZero reports whether it ends no request.
+// IsZero reports whether the abort ends no request.
 func (a *Abort) IsZero() bool { return !a.All && len(a.Requests) == 0 }
 
-// Each of these reads a command as its engine does. Engines refuse a malformed body, so that ends nothing.
+// Each of these reads a command as its engine does. Engines reject a malformed body, so such a body
+// aborts nothing.
 
 func sglangAbort(_ url.Values, body []byte) Abort {
 	var command struct {
@@ -55,7 +57,8 @@ func tokenAPIAbort(_ url.Values, body []byte) Abort {
 	return Abort{Requests: keysOf(ids)}
 }
 
-// vllmAbortIDs returns a body's request_ids, which are a list or one string. ok is false for a malformed body.
+// vllmAbortIDs returns a body's request_ids, which are a list or one string. ok is false for a
+// malformed body.
 func vllmAbortIDs(body []byte) (ids []string, ok bool) {
 	var one struct {
 		ID string `json:"request_ids"`
@@ -72,8 +75,8 @@ func vllmAbortIDs(body []byte) (ids []string, ok bool) {
 	return list.IDs, true
 }
 
-// withVLLMNames adds to an abort the names by which vLLM knows its requests. The engine then ends each request that the gateway would
-// end, and its client gets the partial answer.
+// withVLLMNames adds to an abort the names by which vLLM knows its requests. The engine then ends
+// each request that the gateway would end, and its client gets the partial response.
 func withVLLMNames(body []byte) []byte {
 	ids, _ := vllmAbortIDs(body)
 	names := slices.Clone(ids)
@@ -119,8 +122,8 @@ func keysOf(ids []string) (keys []session.Key) {
 	return keys
 }
 
-// vLLM puts a prefix before the id that a request brings, and so does its answer. It knows a completion by that and its prompt's number:
-// the request ep-17 is cmpl-ep-17-0.
+// vLLM puts a prefix before the id that a request specifies, and so does its response. It
+// identifies a completion by that id and its prompt's number: the request ep-17 is cmpl-ep-17-0.
 const (
 	chatPrefix        = "chatcmpl-"
 	tokensPrefix      = "generate-tokens-"
@@ -139,14 +142,15 @@ func requestKeys(ids []string) (keys []session.Key) {
 }
 
 const (
-	// maxAborted is how many named requests a log keeps; the oldest go first. Waiters look four times a second.
+	// maxAborted is how many named requests a log keeps; the oldest go first. Waiters check it four
+	// times a second.
 	maxAborted = 1 << 16
 	// maxAbortedModels is the same for aborts of whole models.
 	maxAbortedModels = 1 << 10
 )
 
-// AbortLog numbers the aborts that a node has heard of. A request notes the number when it arrives, and asks
-// whether a later abort has ended it. It is safe for concurrent use.
+// AbortLog numbers the aborts that a node has learned of. A request notes the number when it
+// arrives, and asks whether a later abort has ended it. It is safe for concurrent use.
 type AbortLog struct {
 	last atomic.Uint64
 
@@ -179,8 +183,8 @@ func (l *AbortLog) Add(a Abort) {
 	l.last.Store(number)
 }
 
-// Ended reports whether an abort since its arrival has ended a request. sharesEngines tells the models whose engines
-// serve it.
+// Ended reports whether an abort since its arrival has ended a request. sharesEngines selects the
+// models whose engines serve it.
 func (l *AbortLog) Ended(t *upstream.AbortTarget, sharesEngines func(model string) bool) bool {
 	since := t.Arrival
 	if since == l.Last() {
@@ -200,33 +204,36 @@ func (l *AbortLog) Ended(t *upstream.AbortTarget, sharesEngines func(model strin
 }
 
 const (
-	// PollGap is the time between two calls of Enforcer.Poll for one command. Calls within that time share a result.
+	// PollGap is the time between two calls of Enforcer.Poll for one command. Calls within that
+	// time share a result.
 	PollGap = 50 * time.Millisecond
-	// engineGrace is how long engines may end none of the aborted requests before the gateway does. A request that
-	// its engine ends keeps the text that it has so far.
+	// engineGrace is how long engines may end none of the aborted requests before the gateway does.
+	// A request that its engine ends keeps the text that it has so far.
 	engineGrace = 2 * time.Second
-	// activeTime is how long an abort counts as under way without a sign of its command.
+	// activeTime is how long an abort counts as in progress without a sign of its command.
 	activeTime = time.Second
 )
 
-// Enforcer ends the aborted requests that engines leave running. An engine's 200 is no proof of an abort: each of
-// vLLM's API server processes knows only its own requests. The zero value is ready, and safe for concurrent use.
+// Enforcer ends the aborted requests that engines leave running. An engine's 200 is no proof of an
+// abort: each of vLLM's API server processes knows only its own requests. The zero value is ready,
+// and safe for concurrent use.
 type Enforcer struct {
 	mu        sync.Mutex
 	polledAt  time.Time
-	running   int          // at that time
+	running   int          // as of the last Poll
 	changedAt time.Time    // when running last changed
-	activeAt  atomic.Int64 // of the last Begin or Poll, in Unix nanoseconds
+	activeAt  atomic.Int64 // the last Begin or Poll, in Unix nanoseconds
 }
 
-// Begin says that engines are about to get an abort.
+// Begin records that engines are about to get an abort.
 func (e *Enforcer) Begin() { e.activeAt.Store(time.Now().UnixNano()) }
 
-// IsActive reports whether an abort is under way, so that it may be why an engine ends a request.
+// IsActive reports whether an abort is in progress, so that it may be why an engine ends a request.
 func (e *Enforcer) IsActive() bool { return time.Since(time.Unix(0, e.activeAt.Load())) < activeTime }
 
-// Poll reports whether none of the requests that isAborted accepts runs at an engine any longer. It ends them once
-// their number has stood still for engineGrace. Call it only after the engines have had the command.
+// Poll reports whether none of the requests that isAborted accepts runs at an engine any longer. It
+// ends them once their number has not changed for engineGrace. Call it only after the engines have
+// had the command.
 func (e *Enforcer) Poll(pool *backend.Pool, isAborted func(*upstream.AbortTarget) bool) (ended bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

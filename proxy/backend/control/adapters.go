@@ -21,10 +21,11 @@ const (
 	UnloadsAdapter
 )
 
-// askTimeout bounds a question for what an engine holds.
+// askTimeout bounds a request for an engine's adapters or weights.
 const askTimeout = 2 * time.Second
 
-// These are the words with which vLLM and SGLang refuse a name that they have, and one that they lack.
+// These are the messages with which vLLM and SGLang reject a name that they have, and one that they
+// lack.
 var (
 	nameTakenWords   = []string{"already been loaded", "is already loaded", "already exists"}
 	nameUnknownWords = []string{"cannot be found", "does not exist"}
@@ -38,9 +39,10 @@ func readAdapter(a Arguments) adapterArguments {
 	return adapterArguments{name: a.text("lora_name"), files: a.text("lora_path")}
 }
 
-// finishLoad corrects the results of a load, and records it for the models of the engines that list the adapter afterwards. So an
-// engine that later lacks the adapter can be found. It takes askTimeout at most. An engine that refuses because it is in the
-// wanted state already counts as a success.
+// finishLoad corrects the results of a load, and records it for the models of the engines that list
+// the adapter afterwards. So an engine that later lacks the adapter can be found. It takes
+// askTimeout at most. An engine that rejects because it is in the wanted state already counts as a
+// success.
 func (t *StateTracker) finishLoad(ctx context.Context, targets []target, adapter adapterArguments, results []Result) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
@@ -61,8 +63,9 @@ func (t *StateTracker) finishLoad(ctx context.Context, targets []target, adapter
 	t.noteAdapter(holders, adapter.name, LoadsAdapter, time.Now())
 }
 
-// confirmLoad reports whether the engine lists the adapter that it was to load. If it has refused the name, and has the adapter from the
-// same path, its result becomes a success. An adapter of that name from another path stays a failure, with a clearer text.
+// confirmLoad reports whether the engine lists the adapter that it was to load. If it has rejected
+// the name, and has the adapter from the same path, its result becomes a success. An adapter of
+// that name from another path stays a failure, with a clearer text.
 func confirmLoad(ctx context.Context, b target, adapter adapterArguments, r *Result) bool {
 	adapters, err := b.FetchAdapters(ctx)
 	files, listed := adapters[reported.AdapterName(b.Reported().Models.Base(), adapter.name)]
@@ -78,8 +81,9 @@ func confirmLoad(ctx context.Context, b target, adapter adapterArguments, r *Res
 	return r.Success
 }
 
-// finishUnload records an unload, and turns the refusals of engines that lack the adapter into successes. They stand if
-// no engine had it and no command has loaded it, since its name is then likely to be mistyped.
+// finishUnload records an unload, and turns the rejections of engines that lack the adapter into
+// successes. The rejections remain if no engine had it and no command has loaded it, since its name
+// is then likely to be mistyped.
 func (t *StateTracker) finishUnload(targets []target, adapter adapterArguments, results []Result) {
 	if len(succeeded(targets, results)) == 0 && !t.isLoaded(targets, adapter.name) {
 		return
@@ -92,7 +96,8 @@ func (t *StateTracker) finishUnload(targets []target, adapter adapterArguments, 
 	t.noteAdapter(succeeded(targets, results), adapter.name, UnloadsAdapter, time.Now())
 }
 
-// refusesWith reports whether the engine has answered with a client error that has one of the words.
+// refusesWith reports whether the engine has responded with a client error that has one of the
+// words.
 func (r *Result) refusesWith(words []string) bool {
 	return r.Status/100 == 4 && slices.ContainsFunc(words, func(word string) bool { return bytes.Contains(r.Response, []byte(word)) })
 }

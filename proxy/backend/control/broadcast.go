@@ -22,9 +22,10 @@ import (
 const (
 	// timeout bounds a command. Loading the weights of a large model takes minutes.
 	timeout = 30 * time.Minute
-	// clearTimeout bounds the clearing of caches that follows a command, also if its caller has left.
+	// clearTimeout bounds the clearing of caches that follows a command, even if its caller has
+	// left.
 	clearTimeout = 5 * time.Minute
-	// maxAnswerBytes is how much of each engine's answer is kept.
+	// maxAnswerBytes is how much of each engine's response is kept.
 	maxAnswerBytes = 16 << 10
 )
 
@@ -34,39 +35,42 @@ type Request struct {
 	Method, Target string
 	Header         http.Header
 	Body           []byte
-	// AsAdmin sends it with each backend's admin key.
+	// AsAdmin sends the command with each backend's admin key.
 	AsAdmin bool
-	// State records the adapters and weights that it sets. It must not be nil, and neither must Pool.
+	// State records the adapters and weights that the command sets. It must not be nil, and neither
+	// must Pool.
 	State *StateTracker
 	Pool  *backend.Pool
-	// Model is the one that it names, "" for none.
+	// Model is the one that the command names, "" for none.
 	Model string
-	// IsLocal says that the caller sends it to the other nodes' engines separately.
+	// IsLocal says that the caller sends the command to the other nodes' engines separately.
 	IsLocal bool
 }
 
-// Result is what one engine made of a command.
+// Result is one engine's result for a command.
 type Result struct {
 	Backend string `json:"backend,omitempty"`
-	Worker  string `json:"worker,omitempty"` // its URL
+	Worker  string `json:"worker,omitempty"` // the engine's URL
 	Node    string `json:"node,omitempty"`   // a peer that routes to it, if this node does not
 	Success bool   `json:"success"`
-	Status  int    `json:"status,omitempty"` // 0 if it did not answer
-	// Unchanged marks a success of an engine that refused the command because it was in the wanted state already.
+	Status  int    `json:"status,omitempty"` // 0 if it did not respond
+	// Unchanged marks a success of an engine that rejected the command because it was in the wanted
+	// state already.
 	Unchanged bool `json:"unchanged,omitempty"`
 	// Response is the engine's JSON, or its text as a JSON string.
 	Response json.RawMessage `json:"response,omitempty"`
-	Error    string          `json:"error,omitempty"` // names no address
+	Error    string          `json:"error,omitempty"` // contains no address
 	// OfNode marks a failure of Node itself, or of an unnamed peer. It does not count as an engine.
 	OfNode bool `json:"-"`
 
 	flushed bool // the engine has cleared its own cache
-	ran     bool // the command itself has succeeded, whatever became of the caches
+	ran     bool // the command succeeded, even if clearing caches failed
 	endedAt time.Time
 }
 
-// Broadcast sends the request to all backends and returns their results in that order. They get it at
-// the same time, since engines may wait for each other in a weight update. news is for the other nodes.
+// Broadcast sends the request to all backends and returns their results in that order. They get it
+// at the same time, since engines may wait for each other in a weight update. news is for the other
+// nodes.
 func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) (results []Result, news News) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -81,7 +85,8 @@ func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) (re
 	results = make([]Result, len(backends))
 	targets := targetsOf(backends)
 	if cache == ClearsTiers && r.ReadWeights != nil {
-		// The requests that wait for the update would read the store at once, before it can be cleared afterwards.
+		// The requests that wait for the update would read the store at once, before it can be
+		// cleared afterwards.
 		atEach(backends, func(_ int, b *backend.Backend) { r.clearStorage(ctx, b) })
 	}
 	atEach(backends, func(i int, b *backend.Backend) { results[i] = r.sendTo(ctx, b, cache) })
@@ -135,7 +140,7 @@ func succeeded(targets []target, results []Result) (done []target) {
 
 func (r *Request) arguments() Arguments {
 	_, rawQuery, _ := strings.Cut(r.Target, "?")
-	query, _ := url.ParseQuery(rawQuery) // has the parameters that are well-formed
+	query, _ := url.ParseQuery(rawQuery) // returns the well-formed parameters
 	return Arguments{Query: query, Body: r.Body}
 }
 
@@ -147,8 +152,8 @@ func (r *Request) sender(b *backend.Backend) func(ctx context.Context, method, t
 	return b.DoCommand
 }
 
-// sendTo sends the command to one engine. If the engine has lost its prompts, or may have because its answer is incomplete, all nodes
-// forget what it held.
+// sendTo sends the command to one engine. If the engine has lost its prompts, or may have because
+// its response is incomplete, all nodes forget what it held.
 func (r *Request) sendTo(ctx context.Context, b *backend.Backend, cache CacheEffect) Result {
 	result := Result{Backend: b.ID(), Worker: b.Config().URL}
 	end := b.BeginCommand(r.Effect)
@@ -201,8 +206,8 @@ func (r *Result) read(resp *http.Response) error {
 	return nil
 }
 
-// reportsFailure reports whether a JSON object, which may be cut off, says that the command has failed, or that the
-// new weights don't match their checksums.
+// reportsFailure reports whether a JSON object, which may be truncated, says that the command has
+// failed, or that the new weights don't match their checksums.
 func reportsFailure(text []byte) bool {
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	if first, _ := decoder.Token(); first != json.Delim('{') {
@@ -221,9 +226,10 @@ func reportsFailure(text []byte) bool {
 	return false
 }
 
-// Report returns the status and the JSON members of the answer to a command with at least one result.
-// The status is 200 if all engines succeeded, theirs if all gave the same 4xx, and else 502. After a
-// success the own members of the first engine that ran it stay, so a script for one engine can read the answer.
+// Report returns the status and the JSON fields of the response to a command with at least one
+// result. The status is 200 if all engines succeeded, the engines' status if all gave the same 4xx,
+// and else 502. After a success the response keeps the fields of the first engine that ran the
+// command, so a script for one engine can read the response.
 func Report(results []Result) (status int, members map[string]any) {
 	failed := slices.DeleteFunc(slices.Clone(results), func(r Result) bool { return r.Success })
 	succeeded := len(results) - len(failed)
@@ -235,7 +241,7 @@ func Report(results []Result) (status int, members map[string]any) {
 	members = map[string]any{"success": len(failed) == 0, "status": "success", "message": message}
 	if first := slices.IndexFunc(results, func(r Result) bool { return !r.Unchanged }); len(failed) == 0 && first >= 0 {
 		var own map[string]json.RawMessage
-		_ = json.Unmarshal(results[first].Response, &own) // a text has no members
+		_ = json.Unmarshal(results[first].Response, &own) // plain text has no fields
 		for name, value := range own {
 			members[name] = value
 		}
@@ -270,7 +276,8 @@ func count(results []Result, matches func(Result) bool) (n int) {
 	return n
 }
 
-// Anonymize removes the engines' URLs and IDs, which are addresses by default, and the nodes' names.
+// Anonymize removes the engines' URLs and IDs, which are addresses by default, and the nodes'
+// names.
 func Anonymize(results []Result) {
 	for i := range results {
 		results[i].Backend = ""
@@ -286,7 +293,7 @@ type PeerBackend struct {
 	Models []string
 }
 
-// Unlisted returns a failure for each backend of which it is unknown whether it serves a command's model.
+// Unlisted returns a failure for each backend that may or may not serve a command's model.
 func Unlisted(pool *backend.Pool) (missed []Result) {
 	for _, b := range pool.Backends() {
 		s := b.Status()
@@ -300,9 +307,9 @@ func Unlisted(pool *backend.Pool) (missed []Result) {
 	return missed
 }
 
-// OnlyAtPeers returns a failure for each engine that may serve the model, or any for "", and is not in
-// the pool. The command is not sent there: this node lacks their keys, and may not reach them. complete
-// says whether all peers have listed their backends.
+// OnlyAtPeers returns a failure for each engine that may serve the model, or any for "", and is not
+// in the pool. The command is not sent there: this node lacks their keys, and may not reach them.
+// complete says whether all peers have listed their backends.
 func OnlyAtPeers(pool *backend.Pool, model string, peers []PeerBackend, complete bool) (missed []Result) {
 	ids, addresses := make(map[string]bool), make(map[string]bool)
 	for _, b := range pool.Backends() {

@@ -12,18 +12,20 @@ import (
 	"kvca/proxy/backend/health"
 )
 
-// CacheEffect is what a command does to an engine's cached prompts. A tier is a cache behind the GPU: host memory, a disk, or a store
-// that engines share.
+// CacheEffect is what a command does to an engine's cached prompts. A tier is an offloaded KV
+// cache: host memory, a disk, or a store that engines share.
 type CacheEffect uint8
 
 // The effects.
 const (
 	KeepsCache CacheEffect = iota
-	// SparesConnector clears the engine's own cache, and leaves what a KV connector or a storage backend holds.
+	// SparesConnector clears the engine's own cache, and leaves what a KV connector or a storage
+	// backend holds.
 	SparesConnector
 	// ClearsCache clears the engine's own cache and a KV connector's.
 	ClearsCache
-	// ClearsTiers is ClearsCache, and the gateway also clears SGLang's storage backend, which no other command does.
+	// ClearsTiers is ClearsCache, and the gateway also clears SGLang's storage backend, which no
+	// other command does.
 	ClearsTiers
 	// OutdatesCache is the effect of vLLM's updates, which clear nothing. The gateway clears the
 	// caches afterwards, unless the engine is paused: the pause's argument has then decided.
@@ -41,7 +43,8 @@ func (e CacheEffect) isFlush() bool { return e != KeepsCache && e != OutdatesCac
 const (
 	// resetPath is vLLM's flush.
 	resetPath = "/reset_prefix_cache"
-	// tiersParameter is its parameter for the tiers. The gateway reads it for SGLang too, and its default here is true.
+	// tiersParameter is its parameter for the tiers. The gateway reads it for SGLang too, and its
+	// default here is true.
 	tiersParameter = "reset_external"
 	// storagePath clears SGLang's storage backend.
 	storagePath = "/hicache/storage-backend/clear"
@@ -71,7 +74,7 @@ func flushCacheEffect(a Arguments) CacheEffect {
 	return SparesConnector
 }
 
-// vllmUpdateCacheEffect reads a parameter that only the gateway knows here. It is named as the
+// vllmUpdateCacheEffect reads a parameter that only the gateway knows here. It is named like the
 // parameter of a pause.
 func vllmUpdateCacheEffect(a Arguments) CacheEffect {
 	if parseFlag(a.parameter("clear_cache"), true) {
@@ -80,7 +83,8 @@ func vllmUpdateCacheEffect(a Arguments) CacheEffect {
 	return KeepsCache
 }
 
-// rpcCacheEffect also counts a reload without a path, since a trainer may have overwritten the files.
+// rpcCacheEffect also counts a reload without a path, since a trainer may have overwritten the
+// files.
 func rpcCacheEffect(a Arguments) CacheEffect {
 	if method := a.text("method"); method == reloadMethod || isUpdateMethod(method) {
 		return vllmUpdateCacheEffect(a)
@@ -128,13 +132,14 @@ func sglangReleaseCacheEffect(a Arguments) CacheEffect {
 	return KeepsCache
 }
 
-// clearStorage clears SGLang's storage backend, if the engine has one. It reports whether nothing is left there.
+// clearStorage clears SGLang's storage backend, if the engine has one. It reports whether nothing
+// is left there.
 func (r *Request) clearStorage(ctx context.Context, b *backend.Backend) bool {
 	return !b.Reported().Properties.HasStorage || r.sendOwn(ctx, b, storagePath)
 }
 
-// clearOutdated clears what vLLM has computed with its old weights, and reports whether that has succeeded. Running requests hold their
-// blocks, so the engine computes those again.
+// clearOutdated clears what vLLM has computed with its old weights, and reports whether that has
+// succeeded. Running requests hold their blocks, so the engine computes those again.
 func (r *Request) clearOutdated(ctx context.Context, b *backend.Backend) bool {
 	if !b.Dialect().KeepsCacheAtUpdate || b.MayBePaused(ctx) {
 		return true
@@ -142,8 +147,9 @@ func (r *Request) clearOutdated(ctx context.Context, b *backend.Backend) bool {
 	return r.sendOwn(ctx, b, "/reset_encoder_cache") && r.sendOwn(ctx, b, r.arguments().withTiers(resetPath)+"&reset_running_requests=true")
 }
 
-// finishClearing clears what a command that has succeeded at an engine has left in its caches. Call it once all engines have answered,
-// since one with old weights may still write to a store that they share.
+// finishClearing clears what a command that has succeeded at an engine has left in its caches. Call
+// it once all engines have responded, since one with old weights may still write to a store that
+// they share.
 func (r *Request) finishClearing(ctx context.Context, b *backend.Backend, cache CacheEffect, result *Result) {
 	isCleared := true
 	switch {
@@ -159,7 +165,8 @@ func (r *Request) finishClearing(ctx context.Context, b *backend.Backend, cache 
 	}
 }
 
-// sendOwn sends a command of the gateway's own, and reports whether it has succeeded, or the engine lacks the path.
+// sendOwn sends a command of the gateway's own, and reports whether it has succeeded, or the engine
+// lacks the path.
 func (r *Request) sendOwn(ctx context.Context, b *backend.Backend, target string) bool {
 	end := b.BeginCommand(health.Occupies)
 	var result Result

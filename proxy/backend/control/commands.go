@@ -1,13 +1,14 @@
-// Package control sends a command, which is a request that changes an engine's state, to all engines of a model, and reports each
-// engine's result.
+// Package control sends a command, which is a request that changes an engine's state, to all
+// engines of a model, and reports each engine's result.
 //
-// Of each result 16 KiB are kept. All nodes forget an engine's cache when a command with its arguments clears
-// that (CacheEffect). If the request names a model, an engine that has not listed its models counts as missed. An abort knows
-// a request by its rid, request_id or X-Request-Id. A command that the operator opens to clients with --path also takes GET, and
-// its results leave out the engines' names.
+// Of each result 16 KiB are kept. All nodes forget an engine's cache when a command with its
+// arguments clears that (CacheEffect). If the request names a model, an engine that has not listed
+// its models counts as missed. An abort identifies a request by its rid, request_id or
+// X-Request-Id. A command that the operator opens to clients with --path also takes GET, and its
+// results leave out the engines' names.
 //
-// A StateTracker remembers which adapters and weights commands have set, and finds the engines that lack them. One that lacks the weights
-// gets no requests. The tracker repeats no command.
+// A StateTracker remembers which adapters and weights commands have set, and finds the engines that
+// lack them. An engine that lacks the weights gets no requests. The tracker repeats no command.
 //
 // # Keeping caches
 //
@@ -41,26 +42,30 @@ import (
 
 // Command is what a control path does to an engine.
 type Command struct {
-	// ReadCacheEffect returns what it does to the engine's cached prompts. It is nil if they always stay.
+	// ReadCacheEffect returns what the command does to the engine's cached prompts. It is nil if
+	// they always stay.
 	ReadCacheEffect func(Arguments) CacheEffect
-	// Effect is what it does to the engine's scheduler. While a command with health.Occupies runs, an engine without output does not
-	// count as hung. So quick commands have no effect: they never end on a hung engine, and would hide the hang.
+	// Effect is what the command does to the engine's scheduler. While a command with
+	// health.Occupies runs, an engine without output does not count as hung. So quick commands have
+	// no effect: they never end on a hung engine, and would hide the hang.
 	Effect health.Effect
 	// ChangesModels says that the engine's model list changes.
 	ChangesModels bool
-	// NeedsModel says that it would harm the engines of another model.
+	// NeedsModel says that the command would harm the engines of another model.
 	NeedsModel bool
-	// ReadWeights returns the weights that it sets. It is nil if it never sets any.
+	// ReadWeights returns the weights that the command sets. It is nil if it never sets any.
 	ReadWeights func(Arguments) *WeightsUpdate
-	// ForgetsWeights marks the gateway's own command, which no engine gets: see StateTracker.Forget.
+	// ForgetsWeights marks the gateway's own command, which no engine gets: see
+	// StateTracker.Forget.
 	ForgetsWeights bool
-	// Adapter is what it does with the adapter that its body names.
+	// Adapter is what the command does with the adapter that its body names.
 	Adapter AdapterAction
 	// UnderBase says that the engine serves that adapter as BASE:NAME, as SGLang does.
 	UnderBase bool
 	// Otherwise is the path of the same command at an engine that lacks this one; "" for none.
 	Otherwise string
-	// ReadAbort returns which requests the command ends, without its model. It is nil if it never ends any.
+	// ReadAbort returns which requests the command ends, without its model. It is nil if it never
+	// ends any.
 	ReadAbort func(query url.Values, body []byte) Abort
 	// EngineBody returns the body that engines get. It is nil if they get the caller's.
 	EngineBody func(body []byte) []byte
@@ -75,8 +80,9 @@ var (
 	sglangLoad    = Command{ChangesModels: true, NeedsModel: true, Adapter: LoadsAdapter, UnderBase: true}
 )
 
-// Commands are the control paths of SGLang and vLLM. Those that need other arguments at each engine are left out, such as
-// the ones that set up a transfer group. So are questions, such as for the weights' checksums.
+// Commands are the control paths of SGLang and vLLM. Those that need other arguments at each engine
+// are left out, such as the ones that set up a transfer group. So are queries, such as for the
+// weights' checksums.
 var Commands = map[string]Command{
 	"/flush_cache":         {ReadCacheEffect: flushCacheEffect, Otherwise: resetPath},
 	resetPath:              {ReadCacheEffect: flushCacheEffect, Otherwise: "/flush_cache"},
@@ -129,7 +135,8 @@ var Commands = map[string]Command{
 	"/dump_expert_distribution_record":  {},
 }
 
-// Arguments are the query and the JSON body of a command. Engines refuse malformed ones, so those read as missing.
+// Arguments are the query and the JSON body of a command. Engines reject malformed ones, so those
+// read as missing.
 type Arguments struct {
 	Query url.Values
 	Body  []byte
@@ -144,8 +151,8 @@ func (a Arguments) parameter(name string) string {
 	return values[len(values)-1]
 }
 
-// member decodes the last value of a member of the body, and leaves into alone if there is none. The rest of the
-// body, which may hold tensors, is not copied.
+// member decodes the last value of a field of the body, and leaves into alone if there is none. The
+// rest of the body, which may hold tensors, is not copied.
 func (a Arguments) member(name string, into any) {
 	values, _ := bodyfilter.Find(a.Body, name)
 	if len(values) > 0 {
@@ -153,13 +160,13 @@ func (a Arguments) member(name string, into any) {
 	}
 }
 
-// text returns a member of the body that is a string, else "".
+// text returns a field of the body that is a string, else "".
 func (a Arguments) text(name string) (value string) {
 	a.member(name, &value)
 	return value
 }
 
-// parseFlag reads a boolean in the spellings that the engines' web framework takes.
+// parseFlag reads a boolean in the spellings that the engines' web framework accepts.
 func parseFlag(text string, otherwise bool) bool {
 	switch strings.ToLower(text) {
 	case "true", "t", "yes", "y", "on", "1":
@@ -170,13 +177,13 @@ func parseFlag(text string, otherwise bool) bool {
 	return otherwise
 }
 
-// WeightsUpdate is what a command says of the weights that it gives to engines.
+// WeightsUpdate is what a command says about the weights that it gives to engines.
 type WeightsUpdate struct {
 	backend.Weights
 	Step UpdateStep
 }
 
-// UpdateStep is the part that a command has in an update of the weights.
+// UpdateStep is a command's role in an update of the weights.
 type UpdateStep uint8
 
 // The steps.
@@ -208,7 +215,8 @@ const reloadMethod = "reload_weights"
 // isUpdateMethod knows the usual names of trainers' worker extensions.
 func isUpdateMethod(method string) bool { return strings.HasPrefix(method, "update_weight") }
 
-// rpcWeights also knows vLLM's own method. A reload without a path reads the files that the engine has read before.
+// rpcWeights also knows vLLM's own method. A reload without a path reads the files that the engine
+// has read before.
 func rpcWeights(a Arguments) *WeightsUpdate {
 	method := a.text("method")
 	if isUpdateMethod(method) {

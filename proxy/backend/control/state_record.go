@@ -10,30 +10,33 @@ import (
 	"kvca/proxy/backend/reported"
 )
 
-// Bounds of a stateRecord. With them its JSON stays below the 1 MiB that one node can send to another.
+// Bounds of a stateRecord. With them its JSON stays below the 1 MiB that one node can send to
+// another.
 const (
-	maxAdapters      = 1024 // beyond, unloaded ones go first, and then the oldest
-	maxUpdatedModels = 64   // beyond, the oldest go
-	maxUpdatedIDs    = 8192 // beyond, the oldest go
-	maxFailedIDs     = 1024 // beyond, the oldest go
-	maxNameBytes     = 200  // as JSON; what has a longer name is not recorded
+	maxAdapters      = 1024 // then unloaded ones are dropped, then the oldest
+	maxUpdatedModels = 64   // then the oldest are dropped
+	maxUpdatedIDs    = 8192 // then the oldest are dropped
+	maxFailedIDs     = 1024 // then the oldest are dropped
+	maxNameBytes     = 200  // as JSON; a longer name is not recorded
 	maxFilesBytes    = 512  // as JSON; a longer path counts as unknown
 )
 
-// stamp is a time in Unix milliseconds. Nodes compare theirs, so their clocks must agree within seconds.
+// stamp is a time in Unix milliseconds. Nodes compare theirs, so their clocks must agree within
+// seconds.
 type stamp int64
 
 func stampOf(t time.Time) stamp { return stamp(t.UnixMilli()) }
 
-// stateRecord is the engine state that commands have set: adapters, and weights. It is a plain table: its owner
-// holds the lock and brings the time. Of two entries with one key the later wins, so nodes can merge their records in
-// any order.
+// stateRecord is the engine state that commands have set: adapters, and weights. It is a plain
+// table: its owner holds the lock and passes in the time. Of two entries with one key the later
+// wins, so nodes can merge their records in any order.
 type stateRecord struct {
 	Adapters []adapterEntry `json:"adapters,omitempty"`
 	Weights  []weightsEntry `json:"weights,omitempty"`
-	// Updated says when each engine last took weights, by the hash of its ID.
+	// Updated says when each engine last loaded weights, by the hash of its ID.
 	Updated map[uint64]stamp `json:"updated,omitempty"`
-	// Failed has the engines that have failed an update since they last took weights, by the same hash.
+	// Failed has the engines that have failed an update since they last loaded weights, by the same
+	// hash.
 	Failed map[uint64]failedUpdate `json:"failed,omitempty"`
 }
 
@@ -60,7 +63,8 @@ func fits(text string, maxBytes int) bool {
 	return len(encoded) <= maxBytes
 }
 
-// modelOf returns the name under which the record knows the model of an engine with these base names, "" for none.
+// modelOf returns the name under which the record knows the model of an engine with these base
+// names, "" for none.
 func (r *stateRecord) modelOf(bases []string) string {
 	for _, w := range r.Weights {
 		if slices.Contains(bases, w.Model) || slices.Contains(bases, w.ListedAs) {
@@ -104,7 +108,7 @@ func mergeAdapters(own, other []adapterEntry) []adapterEntry {
 	})
 	all := slices.Concat(own, other)
 	byKey := func(a, b adapterEntry) int { return cmp.Or(cmp.Compare(a.Model, b.Model), cmp.Compare(a.Name, b.Name)) }
-	// Of equal entries the own one stays, with its listedAt.
+	// Of equal entries this node's entry stays, with its listedAt.
 	slices.SortStableFunc(all, func(a, b adapterEntry) int { return cmp.Or(byKey(a, b), cmp.Compare(b.At, a.At), loadedFirst(a, b)) })
 	all = slices.CompactFunc(all, func(a, b adapterEntry) bool { return byKey(a, b) == 0 })
 	slices.SortStableFunc(all, func(a, b adapterEntry) int { return cmp.Or(loadedFirst(a, b), cmp.Compare(b.At, a.At)) })
@@ -123,16 +127,17 @@ func trueFirst(a, b bool) int {
 	return 1
 }
 
-// unloadSettles is how long an adapter must have been unloaded at the engines directly before the record follows. A
-// shorter absence may be a restart that has not been noticed yet, or the first half of a replacement.
+// unloadSettles is how long an adapter must have been unloaded at the engines directly before the
+// record follows. A shorter absence may be a restart that has not been noticed yet, or the first
+// half of a replacement.
 const unloadSettles = time.Minute
 
 // Loss is what an engine lacks of the state that commands have set for its model.
 type Loss struct {
 	Backend, Model string
-	// Adapters are the names of those that it lacks, sorted.
+	// Adapters are the names of the adapters that the engine lacks, sorted.
 	Adapters []string
-	// Weights says that it lacks the weights of the last update, and so gets no requests.
+	// Weights says that the engine lacks the weights of the last update, and so gets no requests.
 	Weights bool
 }
 
@@ -152,7 +157,8 @@ func (v *engineView) lists(e *adapterEntry) bool {
 	return listed
 }
 
-// unloadedAt returns when the engine was found to have dropped the adapter while it ran, 0 if it has not.
+// unloadedAt returns when the engine was found to have dropped the adapter while it ran, 0 if it
+// has not.
 func (v *engineView) unloadedAt(e *adapterEntry) stamp {
 	if at, unloaded := v.Unloaded[e.Name]; unloaded {
 		return stampOf(at)
@@ -160,8 +166,8 @@ func (v *engineView) unloadedAt(e *adapterEntry) stamp {
 	return 0
 }
 
-// lostAdapters returns the names of the loaded adapters that the engine lacks, unless it has unloaded them since. A list
-// from before the load proves nothing.
+// lostAdapters returns the names of the loaded adapters that the engine lacks, unless it has
+// unloaded them since. A list from before the load proves nothing.
 func (r *stateRecord) lostAdapters(v *engineView) (names []string) {
 	for i := range r.Adapters {
 		e := &r.Adapters[i]
@@ -173,7 +179,8 @@ func (r *stateRecord) lostAdapters(v *engineView) (names []string) {
 	return slices.Compact(names)
 }
 
-// followUnloads records the adapters that were unloaded past the gateway, at the last engine that listed them.
+// followUnloads records the adapters that were unloaded without the gateway, at the last engine
+// that listed them.
 func (r *stateRecord) followUnloads(views []engineView, now stamp) {
 	var gone stateRecord
 	for i := range r.Adapters {

@@ -14,20 +14,22 @@ import (
 	"kvca/proxy/backend/reported"
 )
 
-// StateTracker remembers the adapters and weights that commands have set, and finds the engines that lack them, as after
-// a restart. It goes by models, so it also finds an engine that has replaced another. Nodes merge what they
-// remember, which lasts as long as one of them runs. The zero value is ready, and safe for concurrent use.
+// StateTracker remembers the adapters and weights that commands have set, and finds the engines
+// that lack them, as after a restart. It tracks models, so it also finds an engine that has
+// replaced another. Nodes merge what they remember, which lasts as long as one of them runs. The
+// zero value is ready, and safe for concurrent use.
 type StateTracker struct {
 	mu     sync.Mutex
 	record stateRecord
 	losses []Loss // replaced, never changed
 
-	// firstSeen has the weights that engines showed when they were first found to lack an update, by ID. Check removes the engines
-	// that have left the pool.
+	// firstSeen has the weights that engines showed when they were first found to lack an update,
+	// by ID. Check removes the engines that have left the pool.
 	firstSeen map[string]seenWeights
 }
 
-// target is an engine that gets a command. bases are its names before that, since an update may change them.
+// target is an engine that gets a command. bases are its names before that, since an update may
+// change them.
 type target struct {
 	*backend.Backend
 	bases     []string
@@ -63,7 +65,8 @@ func (t *StateTracker) noteAdapter(targets []target, name string, action Adapter
 	}
 }
 
-// Losses returns what the last Check has found, in the order of the engines' IDs. The slice must not be changed.
+// Losses returns what the last Check has found, in the order of the engines' IDs. The slice must
+// not be changed.
 func (t *StateTracker) Losses() []Loss {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -108,7 +111,7 @@ func (t *StateTracker) view(backends ...*backend.Backend) (views []engineView) {
 	return views
 }
 
-// stateMessage is a node's record on its way to a peer.
+// stateMessage is a node's record as it is sent to a peer.
 type stateMessage struct {
 	Record *stateRecord `json:"engine_state"`
 }
@@ -116,7 +119,8 @@ type stateMessage struct {
 // Digest returns eight bytes that are equal on nodes with equal records.
 func (t *StateTracker) Digest() []byte { return digestOf(t.encode()) }
 
-// Export returns the record for a peer's Import, in less than 1 MiB. It returns nil if the peer's Digest is this node's.
+// Export returns the record for a peer's Import, in less than 1 MiB. It returns nil if the peer's
+// Digest is this node's.
 func (t *StateTracker) Export(peerDigest []byte) []byte {
 	message := t.encode()
 	if bytes.Equal(digestOf(message), peerDigest) {
@@ -125,7 +129,8 @@ func (t *StateTracker) Export(peerDigest []byte) []byte {
 	return message
 }
 
-// Import merges a peer's Export, or a part of its news. It ignores anything else. Call JudgeAll afterwards.
+// Import merges a peer's Export, or a part of its news. It ignores anything else. Call JudgeAll
+// afterwards.
 func (t *StateTracker) Import(export []byte) {
 	var message stateMessage
 	if json.Unmarshal(export, &message) != nil || message.Record == nil {

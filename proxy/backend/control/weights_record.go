@@ -13,11 +13,12 @@ import (
 
 // weightsEntry is the last update of a model's weights.
 //
-// Say an update ends on gpu-1 at 10:00 and on gpu-2 at 10:01, and fails on gpu-3. Since is then 10:00. gpu-1 and gpu-2 have the weights
-// until they restart. gpu-3 lacks them, and so does every engine that took its last weights before 10:00, or never.
+// Say an update ends on gpu-1 at 10:00 and on gpu-2 at 10:01, and fails on gpu-3. Since is then
+// 10:00. gpu-1 and gpu-2 have the weights until they restart. gpu-3 lacks them, and so does every
+// engine that took its last weights before 10:00, or never.
 type weightsEntry struct {
-	// Model is its name before any update. ListedAs is the last path that an update named, since SGLang lists the model
-	// under that from then on.
+	// Model is the model's name before any update. ListedAs is the last path that an update named,
+	// since SGLang lists the model under that from then on.
 	Model    string `json:"model"`
 	ListedAs string `json:"listed_as,omitempty"`
 	backend.Weights
@@ -32,10 +33,11 @@ type weightsEntry struct {
 
 func (e *weightsEntry) isInForce() bool { return e.At != 0 && !e.Forgotten }
 
-// failedUpdate is an update that other engines have taken.
+// failedUpdate is an update that other engines have applied.
 type failedUpdate struct {
 	At stamp `json:"at"`
-	// Model is the hash of the model's name. An SGLang that fails is the only engine that still lists the path of the update before.
+	// Model is the hash of the model's name. An SGLang that fails is the only engine that still
+	// lists the path of the update before.
 	Model uint64 `json:"model"`
 }
 
@@ -80,7 +82,8 @@ func (e weightsEntry) after(u *WeightsUpdate, now stamp) weightsEntry {
 	if e.Forgotten {
 		e = weightsEntry{Model: e.Model, ListedAs: e.ListedAs, At: e.At}
 	}
-	if u.Step == LoadsWeights || u.Step == FinishesUpdate && !e.Unfinished { // a trainer may write the tensors past the gateway
+	// A trainer may write the tensors without the gateway.
+	if u.Step == LoadsWeights || u.Step == FinishesUpdate && !e.Unfinished {
 		e.Weights = backend.Weights{}
 	}
 	e.Files = cmp.Or(given.Files, e.Files)
@@ -144,8 +147,8 @@ func keepLatest[V any](entries map[uint64]V, n int, timeOf func(V) stamp) {
 	}
 }
 
-// judgeWeights says whether the engine's process has taken the last update of its model. An engine that has listed no model yet may
-// serve any.
+// judgeWeights says whether the engine's process has applied the last update of its model. An
+// engine that has listed no model yet may serve any.
 func (r *stateRecord) judgeWeights(v *engineView) health.WeightsState {
 	if v.model == "" && slices.ContainsFunc(r.Weights, func(e weightsEntry) bool { return e.isInForce() }) {
 		return health.WeightsCurrent
@@ -162,7 +165,7 @@ func (r *stateRecord) judgeWeights(v *engineView) health.WeightsState {
 	return health.WeightsCurrent
 }
 
-// proves reports whether the weights that an engine shows are the weights of its model's last
+// proves reports whether the weights that an engine reports are the weights of its model's last
 // update. Its files prove that only if it has started since, because a trainer may overwrite them.
 // Nothing proves it for a process that has failed a step, because each part of an update may carry
 // the same version.
@@ -176,7 +179,8 @@ func (r *stateRecord) proves(v *engineView, shown backend.Weights) bool {
 	return hasVersion || hasFiles
 }
 
-// confirmAt returns the time at which to record that the engine has the weights: now, unless a clock is ahead.
+// confirmAt returns the time at which to record that the engine has the weights: now, unless a
+// clock is ahead.
 func (r *stateRecord) confirmAt(id string, e *weightsEntry, now stamp) stamp {
 	return max(now, e.Since, r.Failed[engineKey(id)].At)
 }

@@ -30,16 +30,17 @@ func (t *StateTracker) Judge(b *backend.Backend) health.WeightsState {
 	return t.record.judgeWeights(&views[0])
 }
 
-// JudgeAll takes the engines out of service that lack their model's weights, and the others back in.
+// JudgeAll takes engines out of service if they lack their model's weights, and returns the others
+// to service.
 func JudgeAll(pool *backend.Pool) {
 	for _, b := range pool.Backends() {
 		b.JudgeWeights()
 	}
 }
 
-// Verify implements backend.WeightsJudge. The engine has got its weights if it shows the weights of
-// the update, or other ones than when it was first asked: a trainer has then updated it directly.
-// It takes askTimeout at most.
+// Verify implements backend.WeightsJudge. The engine has got its weights if it reports the weights
+// of the update, or other ones than when it was first asked: a trainer has then updated it
+// directly. It takes askTimeout at most.
 func (t *StateTracker) Verify(ctx context.Context, b *backend.Backend) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
@@ -66,7 +67,8 @@ func (t *StateTracker) Verify(ctx context.Context, b *backend.Backend) {
 	}
 }
 
-// IsOneModel reports whether all engines serve the same model, although updates have given it several names.
+// IsOneModel reports whether all engines serve the same model, although updates have given it
+// several names.
 func (t *StateTracker) IsOneModel(pool *backend.Pool) bool {
 	views := slices.DeleteFunc(t.view(pool.Backends()...), func(v engineView) bool { return v.model == "" })
 	return len(views) > 0 && !slices.ContainsFunc(views, func(v engineView) bool {
@@ -74,8 +76,9 @@ func (t *StateTracker) IsOneModel(pool *backend.Pool) bool {
 	})
 }
 
-// modelFor returns the model under which a command is recorded for a target. name is the command's model, "" for none. An update for one
-// of an engine's further names is not meant for the engines that lack that name. t.mu is held.
+// modelFor returns the model under which a command is recorded for a target. name is the command's
+// model, "" for none. An update for one of an engine's further names is not meant for the engines
+// that lack that name. t.mu is held.
 func (t *StateTracker) modelFor(b target, name string) string {
 	if slices.Contains(b.bases, name) {
 		return t.record.modelOfEngine(b.ID(), b.startedAt, []string{name})
@@ -83,8 +86,8 @@ func (t *StateTracker) modelFor(b target, name string) string {
 	return t.record.modelOfEngine(b.ID(), b.startedAt, b.bases)
 }
 
-// noteWeights records a step of an update, and returns that as news. A step that has succeeded at no engine of a model changes nothing,
-// so a mistyped path takes no engine out of service.
+// noteWeights records a step of an update, and returns that as news. A step that has succeeded at
+// no engine of a model changes nothing, so a mistyped path takes no engine out of service.
 func (t *StateTracker) noteWeights(r *Request, u *WeightsUpdate, targets []target, results []Result) News {
 	views := t.view(r.Pool.Backends()...)
 	t.mu.Lock()
@@ -109,7 +112,7 @@ func (t *StateTracker) noteWeights(r *Request, u *WeightsUpdate, targets []targe
 	return News{news}
 }
 
-// updateReport is what became of one step of an update at the engines of one model.
+// updateReport is the result of one step of an update at the engines of one model.
 type updateReport struct {
 	*WeightsUpdate
 	model   string
@@ -118,8 +121,9 @@ type updateReport struct {
 	isForAll bool
 }
 
-// addFleet takes the engines as they are after the step. One that has joined or restarted meanwhile has missed it. name is the command's
-// model, "" for none: it leaves out an SGLang that lists the model under another name.
+// addFleet records the engines as they are after the step. One that has joined or restarted
+// meanwhile has missed it. name is the command's model, "" for none: it leaves out an SGLang that
+// lists the model under another name.
 func (u *updateReport) addFleet(views []engineView, name string) {
 	for _, v := range views {
 		switch result := u.results[v.id]; {
@@ -178,7 +182,7 @@ func (t *StateTracker) Forget(backends []*backend.Backend) News {
 // News is what a command has added to the record. The zero value is none.
 type News struct{ record stateRecord }
 
-// Models returns the names of the models that it is about.
+// Models returns the names of the models that the news is about.
 func (n *News) Models() (names []string) {
 	for _, e := range n.record.Weights {
 		names = append(names, e.Model)
@@ -189,8 +193,8 @@ func (n *News) Models() (names []string) {
 // enginesPerPart keeps a part of the News below 32 KiB.
 const enginesPerPart = 150
 
-// Parts returns the news for the peers' Import, to be sent in order. The last has the update itself, so that no peer takes an engine out
-// of service whose success is still on its way.
+// Parts returns the news for the peers' Import, to be sent in order. The last has the update
+// itself, so that no peer takes an engine out of service whose success is still on its way.
 func (n *News) Parts() (parts []json.RawMessage) {
 	r := &n.record
 	var records []stateRecord

@@ -1,17 +1,20 @@
-// Package crash stops a request that may crash engines, and names it to the operator.
+// Package crash stops a request that may crash engines, and reports it to the operator.
 //
-// A valid request can run an engine out of memory. The gateway would then send it to the next engine, and the client would
-// send it again, perhaps to another node. So the engines that fail under a request are counted over all of its repeats, and
-// nodes tell each other of them.
+// A valid request can run an engine out of memory. The gateway would then send it to the next
+// engine, and the client would send it again, perhaps to another node. So the engines that fail
+// while serving a request are counted over all of its repeats, and nodes report them to each other.
 //
-// Two such engines prove nothing, since a rollout stops engines seconds apart. The gateway then only ends its own retries, so
-// each repeat reaches one engine. Once three engines have taken the request and gone down, its error tells SDKs not to retry,
-// and its repeats are refused for a while.
+// Two such engines prove nothing, since a rollout stops engines seconds apart. The gateway then
+// only ends its own retries, so each repeat reaches one engine. Once three engines have taken the
+// request and gone down, its error tells SDKs not to retry, and its repeats are rejected for a
+// while.
 //
-// A repeat also avoids every backend that has failed the request in any way, while another one is left.
+// A repeat also avoids every backend that has failed the request in any way, while another one is
+// left.
 //
-// A try is one HTTP request of the client, with all of the gateway's own retries. A repeat is a further try with the same body. A
-// victim is an engine that has failed under a try, and it counts as crashed once it is seen to be down or restarted.
+// A try is one HTTP request of the client, with all of the gateway's own retries. A repeat is a
+// further try with the same body. A victim is an engine that has failed while serving a try, and it
+// counts as crashed once it is seen to be down or restarted.
 package crash
 
 import (
@@ -31,21 +34,22 @@ import (
 )
 
 const (
-	// maxVictims is after how many failed engines the gateway does not retry a request.
+	// maxVictims is the number of failed engines after which the gateway stops retrying a request.
 	maxVictims = 2
-	// maxCrashes is after how many crashed engines the request is refused.
+	// maxCrashes is the number of crashed engines after which the request is rejected.
 	maxCrashes = 3
-	// maxCalls bounds the calls whose victims are remembered, and maxSuspects each list of suspects. The oldest entry goes first.
+	// maxCalls bounds the calls whose victims are remembered, and maxSuspects each list of
+	// suspects. The oldest entry goes first.
 	maxCalls    = 4096
 	maxSuspects = 256
-	// listTime is for how long a suspect is listed once maxCrashes engines have crashed.
+	// listTime is how long a suspect is listed once maxCrashes engines have crashed.
 	listTime = 10 * time.Minute
-	// The log takes logBurst suspects at once, and then one each logGap.
+	// The log accepts logBurst suspects at once, and then one each logGap.
 	logBurst = 20
 	logGap   = 10 * time.Second
 )
 
-// Request identifies a request under which an engine has failed.
+// Request identifies a request during which an engine has failed.
 type Request struct {
 	// ID is the X-Request-Id. Tenant is "" without a keys file.
 	ID, Tenant string
@@ -53,14 +57,14 @@ type Request struct {
 	Key        Key
 }
 
-// Trail is what is known of one request and its earlier tries. The zero value has no victims.
+// Trail is what is known about one request and its earlier tries. The zero value has no victims.
 type Trail struct {
 	key           Key
 	victims       victims
 	hasFailed     bool     // this try has had a victim
-	failures      int      // of engines under this try, whatever their cause
+	failures      int      // engine failures during this try, whatever their cause
 	failedBy      []string // see FailedBackends
-	hasNewFailure bool     // this try has added to them
+	hasNewFailure bool     // this try has added to failedBy
 }
 
 // AtLimit reports whether this try of the request may reach no further engine.
@@ -68,10 +72,11 @@ func (t *Trail) AtLimit() bool {
 	return t.failures >= maxVictims || t.hasFailed && len(t.victims) >= maxVictims
 }
 
-// CountFailure counts an engine that has failed under this try. Only AddVictim holds a failure against the request's repeats.
+// CountFailure counts an engine that has failed while serving this try. Only AddVictim holds a
+// failure against the request's repeats.
 func (t *Trail) CountFailure() { t.failures++ }
 
-// Suspect is a request whose engines have failed under it.
+// Suspect is a request during which engines have failed.
 type Suspect struct {
 	ID, Tenant, Model string
 	// Backends are the ids of those engines.
@@ -87,18 +92,20 @@ type Detector struct {
 	log            *slog.Logger
 	tellPeers      func(ctx context.Context, report []byte)
 	lines, reports *rate.Limiter
-	minorReports   *rate.Limiter // of requests without victims
-	// knownUntil has, by Key.BodyBytes modulo its length, the Unix time until which calls may have such a key.
+	minorReports   *rate.Limiter // limits the reports of requests without victims
+	// knownUntil has, by Key.BodyBytes modulo its length, the Unix time until which calls may have
+	// such a key.
 	knownUntil [maxCalls]atomic.Int64
 
-	mu                     sync.Mutex
-	calls                  *simplelru.LRU[Key, victims]
-	failed                 *simplelru.LRU[Key, failedBackends] // apart from calls, which a flood of refusals must not push out
-	unconfirmed, confirmed []Suspect                           // the oldest first
+	mu    sync.Mutex
+	calls *simplelru.LRU[Key, victims]
+	// failed is separate from calls, so that a flood of rejections can't evict their entries.
+	failed                 *simplelru.LRU[Key, failedBackends]
+	unconfirmed, confirmed []Suspect // the oldest first
 }
 
-// NewDetector returns a detector that knows no request yet. tellPeers passes a report to HandleReport on the other nodes, and
-// is nil on a single node.
+// NewDetector returns a detector that knows no request yet. tellPeers passes a report to
+// HandleReport on the other nodes, and is nil on a single node.
 func NewDetector(pool *backend.Pool, log *slog.Logger, tellPeers func(ctx context.Context, report []byte)) *Detector {
 	calls, _ := simplelru.NewLRU[Key, victims](maxCalls, nil) // fails only for a size below one
 	failed, _ := simplelru.NewLRU[Key, failedBackends](maxCalls, nil)
@@ -134,8 +141,9 @@ func appendBounded(list []Suspect, s Suspect) []Suspect {
 	return append(list[max(len(list)+1-maxSuspects, 0):], s)
 }
 
-// Confirmed returns the suspects of the last ten minutes under which three engines went down, the oldest first. An engine that answers
-// 500 and serves on has not crashed. Confirmed looks at the engines, so call it every few seconds.
+// Confirmed returns the suspects of the last ten minutes during which three engines went down, the
+// oldest first. An engine that returns 500 and keeps serving has not crashed. Confirmed looks at
+// the engines, so call it every few seconds.
 func (d *Detector) Confirmed() []Suspect {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -166,8 +174,8 @@ func (d *Detector) markCrashes(all victims) {
 	}
 }
 
-// wentDown also counts an engine that has left the pool: discovery removes a pod that is not ready. An engine whose process
-// turns out to have lived on was only out of reach.
+// wentDown also counts an engine that has left the pool: discovery removes a pod that is not ready.
+// An engine whose process turns out to have survived was only unreachable.
 func (d *Detector) wentDown(v victim) bool {
 	if v.backend == nil {
 		return v.crashed
@@ -180,13 +188,14 @@ func (d *Detector) wentDown(v victim) bool {
 }
 
 const (
-	// failureMemory is for how long the repeats of a request avoid the backends that have failed it.
+	// failureMemory is how long the repeats of a request avoid the backends that have failed it.
 	failureMemory = 10 * time.Minute
 	// maxFailedBackends bounds those backends. The oldest goes first.
 	maxFailedBackends = 16
 )
 
-// failedBackends are those that have failed a request in any way, whether or not it may have crashed them.
+// failedBackends are those that have failed a request in any way, whether or not it may have
+// crashed them.
 type failedBackends struct {
 	ids []string // the oldest first
 	at  time.Time
@@ -200,8 +209,8 @@ func (t *Trail) AddFailedBackend(key Key, id string) {
 	t.hasNewFailure = true
 }
 
-// FailedBackends returns the IDs of the backends that have failed the request, in this try or in earlier ones at any node.
-// The caller must not change them.
+// FailedBackends returns the IDs of the backends that have failed the request, in this try or in
+// earlier ones at any node. The caller must not change them.
 func (t *Trail) FailedBackends() []string { return t.failedBy }
 
 // withBackends returns a new list that ends with more.
@@ -229,7 +238,8 @@ func (d *Detector) rememberFailed(key Key, ids []string) {
 	d.markKnown(key, failureMemory)
 }
 
-// A node sends its peers reportBurst reports at once, and then reportsPerSecond. Further ones hold only at this node.
+// A node sends its peers reportBurst reports at once, and then reportsPerSecond. Further ones apply
+// only at this node.
 const (
 	reportBurst      = 512
 	reportsPerSecond = 50
@@ -241,14 +251,14 @@ type Key struct {
 	Hash      uint64 `json:"hash"`
 }
 
-// MayKnow reports whether Recall may know a request with a body of that size. It takes no lock, and spares nearly all
-// requests the hashing of their body.
+// MayKnow reports whether Recall may know a request with a body of that size. It takes no lock, and
+// spares nearly all requests the hashing of their body.
 func (d *Detector) MayKnow(bodyBytes uint64, now time.Time) bool {
 	return now.Unix() < d.knownUntil[bodyBytes%maxCalls].Load()
 }
 
-// Recall returns the trail of a request's earlier tries, and for how much longer the request is refused, or 0. It may
-// take a few seconds.
+// Recall returns the trail of a request's earlier tries, and for how much longer the request is
+// rejected, or 0. It may take a few seconds.
 func (d *Detector) Recall(ctx context.Context, key Key) (t Trail, refusedFor time.Duration) {
 	d.mu.Lock()
 	all := slices.Clone(d.refresh(key))
@@ -258,7 +268,8 @@ func (d *Detector) Recall(ctx context.Context, key Key) (t Trail, refusedFor tim
 	return Trail{key: key, victims: all, failedBy: failedBy}, all.refusedFor()
 }
 
-// HasCrashedEngines reports whether a try that has just failed is the last one before the request is refused. It may take a few seconds.
+// HasCrashedEngines reports whether a try that has just failed is the last one before the request
+// is rejected. It may take a few seconds.
 func (d *Detector) HasCrashedEngines(ctx context.Context, t *Trail) bool {
 	if !t.hasFailed {
 		return false
@@ -281,8 +292,9 @@ func (d *Detector) refresh(key Key) victims {
 	return all
 }
 
-// Finish ends a try of a request, and tells the peers what it has shown. A whole answer clears the request. Finish waits
-// half a second at most, also if ctx has ended: a client that has left may send the request again.
+// Finish ends a try of a request, and reports its failures to the peers. A complete response clears
+// the request. Finish waits half a second at most, even if ctx has ended: a client that has left
+// may send the request again.
 func (d *Detector) Finish(ctx context.Context, t *Trail, isWhole bool) {
 	switch {
 	case len(t.victims) == 0 && len(t.failedBy) == 0:
@@ -311,7 +323,7 @@ func (d *Detector) forget(key Key) (wasKnown bool) {
 	return d.calls.Remove(key) || hadFailed
 }
 
-// markKnown has MayKnow report a request for at least so long. d.mu is held.
+// markKnown makes MayKnow report a request for at least the given time. d.mu is held.
 func (d *Detector) markKnown(key Key, memory time.Duration) {
 	until := &d.knownUntil[key.BodyBytes%maxCalls]
 	until.Store(max(until.Load(), time.Now().Add(memory).Unix()))
@@ -327,7 +339,8 @@ func (d *Detector) remember(key Key, all victims) {
 	}
 }
 
-// report is part of the peer protocol, as JSON. Without victims and failed backends it clears the request.
+// report is part of the peer protocol, as JSON. Without victims and failed backends it clears the
+// request.
 type report struct {
 	Key
 	Victims []reportedVictim `json:"victims"`
@@ -353,7 +366,7 @@ func (d *Detector) sendReport(ctx context.Context, t *Trail, limit *rate.Limiter
 	d.tellPeers(context.WithoutCancel(ctx), text)
 }
 
-// HandleReport takes a peer's report, and ignores a malformed one. It does not wait.
+// HandleReport handles a peer's report, and ignores a malformed one. It does not block.
 func (d *Detector) HandleReport(text []byte) {
 	var r report
 	if json.Unmarshal(text, &r) != nil || len(r.Victims) > maxKeptVictims || len(r.Failed) > maxFailedBackends {
@@ -373,23 +386,24 @@ func (d *Detector) HandleReport(text []byte) {
 }
 
 const (
-	// confirmWindow is how soon after its failure an engine must be seen down or restarted to count as crashed.
+	// confirmWindow is how soon after its failure an engine must be seen down or restarted to count
+	// as crashed.
 	confirmWindow = time.Minute
-	// exitTime is for how long an engine may pass its health check after its crash.
+	// exitTime is how long an engine may pass its health check after its crash.
 	exitTime = 2 * time.Second
 	// exitCheckGap is the time between two checks meanwhile.
 	exitCheckGap = 200 * time.Millisecond
-	// crashMemory is for how long a crashed engine counts against a request.
+	// crashMemory is how long a crashed engine counts against a request.
 	crashMemory = 30 * time.Minute
-	// shortRefusal also meets the requests that only ran beside the one at fault. longRefusal is for a request that has
-	// crashed a further engine after that.
+	// shortRefusal also hits the requests that only ran alongside the one at fault. longRefusal is
+	// for a request that has crashed a further engine after that.
 	shortRefusal = time.Minute
 	longRefusal  = 10 * time.Minute
 	// maxKeptVictims bounds the victims that are kept of one request.
 	maxKeptVictims = 4
 )
 
-// victim is an engine that has failed under a request.
+// victim is an engine that has failed while serving a request.
 type victim struct {
 	id       string
 	backend  *backend.Backend // nil if a peer has named a backend that this node lacks
@@ -434,8 +448,8 @@ func (all victims) crashed() victims {
 	return slices.DeleteFunc(slices.Clone(all), func(v victim) bool { return !v.crashed })
 }
 
-// checkEngines asks the engines of a suspect whether they have stopped, since clients retry sooner than health checks notice
-// a crash. If some have, it gives the latest one exitTime to follow.
+// checkEngines asks the engines of a suspect whether they have stopped, since clients retry sooner
+// than health checks notice a crash. If some have, it gives the latest one exitTime to follow.
 func (all victims) checkEngines(ctx context.Context) {
 	if len(all) < maxCrashes {
 		return
@@ -452,7 +466,7 @@ func (all victims) checkEngines(ctx context.Context) {
 	}
 }
 
-// refusedFor returns how much longer the request is refused, or 0.
+// refusedFor returns how much longer the request is rejected, or 0.
 func (all victims) refusedFor() time.Duration {
 	crashed := all.crashed()
 	if len(crashed) < maxCrashes {

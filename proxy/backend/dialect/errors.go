@@ -10,25 +10,26 @@ import (
 	"strings"
 )
 
-// Cause is why an engine answered with an error, as far as its status and text tell.
+// Cause is why an engine responded with an error, as far as its status and text tell.
 type Cause uint8
 
-// The causes. Only UnknownCause and Unavailable may count toward the breaker.
+// The causes. Only UnknownCause and Unavailable may count toward the circuit breaker.
 const (
 	UnknownCause Cause = iota
 	QueueFull          // the engine has too much work
 	TooLong            // the request exceeds this engine's context
 	BadRequest         // no engine would serve the request
 	Paused             // the engine takes no requests until it is resumed
-	NoSuchRank         // the request names a data-parallel rank that the engine lacks
+	NoSuchRank         // the engine lacks the request's data-parallel rank
 	// Unavailable is an error event that stands for 502, 503 or 504, and has no other cause.
 	Unavailable
-	// LoadFailed says that a server could not load the request's model. Its other models may be well.
+	// LoadFailed says that a server could not load the request's model. Its other models may still
+	// work.
 	LoadFailed
 )
 
-// ParseCause returns the cause of an error with this status and text. status is 0 for an error event
-// that has no number.
+// ParseCause returns the cause of an error with this status and text. status is 0 for an error
+// event that has no number.
 func ParseCause(status int, text []byte) Cause {
 	if _, refused := ParseRankRefusal(text); refused {
 		return NoSuchRank
@@ -75,8 +76,8 @@ func ParseEventCause(status int, text []byte) Cause {
 	return cause
 }
 
-// ReadError returns the true status of an error response, and its cause. Some engines report their own
-// failures under a client's status.
+// ReadError returns the true status of an error response, and its cause. Some engines report their
+// own failures with a 4xx status.
 func (d *Dialect) ReadError(status int, body []byte) (trueStatus int, cause Cause) {
 	if d.unwrapError != nil {
 		if inner, text := d.unwrapError(status, body); inner != 0 {
@@ -89,8 +90,8 @@ func (d *Dialect) ReadError(status int, body []byte) (trueStatus int, cause Caus
 	return status, ParseCause(status, body)
 }
 
-// ParseAbort reports whether an event that ends an answer at an engine's own API is an error in the shape
-// of an answer, with its cause and its message.
+// ParseAbort reports whether an event that ends a response at an engine's native API is an error in
+// the shape of a response, with its cause and its message.
 func ParseAbort(event []byte) (cause Cause, message []byte, failed bool) {
 	for _, d := range all {
 		if d.readAbort == nil {
@@ -106,25 +107,27 @@ func ParseAbort(event []byte) (cause Cause, message []byte, failed bool) {
 // MarksOwnAborts reports whether the engine gives a status to each abort that was not asked for.
 func (d *Dialect) MarksOwnAborts() bool { return d.readAbort != nil }
 
-// mentions reports whether text has one of the words, which are in lower case, in any case.
+// mentions reports whether text has one of the words, ignoring case. The words must be in lower
+// case.
 func mentions(text []byte, words []string) bool {
 	text = bytes.ToLower(text)
 	return slices.ContainsFunc(words, func(word string) bool { return bytes.Contains(text, []byte(word)) })
 }
 
-// errorWords are how an engine words its errors. All but noPath are in lower case, and may stand anywhere
-// in the text.
+// errorWords are the phrases in an engine's errors. All but noPath are in lower case, and may
+// appear anywhere in the text.
 type errorWords struct {
-	fullQueue  []string // it has too much work
-	paused     []string // it refuses requests during a pause
-	tooLong    []string // the request exceeds its context
+	fullQueue  []string // the engine has too much work
+	paused     []string // the engine rejects requests during a pause
+	tooLong    []string // the request exceeds the engine's context
 	badRequest []string // a client's mistake, where the status does not tell
-	loadFailed []string // in a 5xx: it could not load the model. Unlike the others, they count only for this dialect.
-	// noPath is its 404 for an unknown path, without white space: the whole body, or a JSON string in it.
+	loadFailed []string // loadFailed are the phrases in a 5xx which say that the engine could not load the model. Unlike the others, they count only for this dialect.
+	// noPath is the engine's 404 for an unknown path, without white space: the whole body, or a
+	// JSON string in it.
 	noPath []string
 }
 
-// allWords has the words of all dialects.
+// allWords has the phrases of all dialects.
 var allWords = func() (w errorWords) {
 	for _, d := range all {
 		w.fullQueue = append(w.fullQueue, d.errors.fullQueue...)
@@ -139,7 +142,8 @@ var allWords = func() (w errorWords) {
 // MeansFullQueue reports whether the text of an engine's 503 or 429 says that it has too much work.
 func MeansFullQueue(text []byte) bool { return mentions(text, allWords.fullQueue) }
 
-// SaysNoPath reports whether an error is a web server's 404 for an unknown path, or vLLM's 403 for one that it has switched off.
+// SaysNoPath reports whether an error is a web server's 404 for an unknown path, or vLLM's 403 for
+// one that it has switched off.
 func SaysNoPath(status int, body []byte) bool {
 	if status != http.StatusNotFound {
 		return status == http.StatusForbidden && bytes.Contains(body, []byte(`"Scale-out endpoints are disabled.`))
@@ -150,8 +154,7 @@ func SaysNoPath(status int, body []byte) bool {
 	})
 }
 
-// refusal is an error as engines write it: of OpenAI's shape, or, up to vLLM 0.10,
-// flat.
+// refusal is an error as engines write it: in OpenAI's format, or flat as up to vLLM 0.10.
 type refusal struct {
 	Message string          `json:"message"`
 	Code    json.RawMessage `json:"code"`
@@ -167,20 +170,22 @@ func readRefusal(body []byte) refusal {
 	if len(outer.Error) == 0 {
 		return outer
 	}
-	if json.Unmarshal(outer.Error, &inner) != nil && json.Unmarshal(outer.Error, &inner.Message) != nil { // Ollama's is a string
+	// Ollama's error is a string.
+	if json.Unmarshal(outer.Error, &inner) != nil && json.Unmarshal(outer.Error, &inner.Message) != nil {
 		return refusal{}
 	}
 	return inner
 }
 
-// beginsWith reports whether an error's message begins in one of these ways. Further on, it may quote what a client has sent.
+// beginsWith reports whether an error's message begins in one of these ways. Further on, it may
+// quote what a client has sent.
 func beginsWith(message string, beginnings ...string) bool {
 	return slices.ContainsFunc(beginnings, func(b string) bool { return strings.HasPrefix(message, b) })
 }
 
-// SaysNoModel reports whether an error's body says that there is no such model. The
-// name must stand in quotes in the message, or the code must say so: other things
-// are not found too, a stored response for one.
+// SaysNoModel reports whether an error's body says that there is no such model. The name must
+// appear in quotes in the message, or the code must say so, since other things may be missing too,
+// such as a stored response.
 func SaysNoModel(body []byte, model string) bool {
 	r := readRefusal(body)
 	if string(r.Code) == `"model_not_found"` {
@@ -195,11 +200,12 @@ func SaysNoModel(body []byte, model string) bool {
 	})
 }
 
-// quotedValue follows a field's name in a copy of the request or among the error's own fields, as JSON or as Python prints it.
+// quotedValue follows a field's name in a copy of the request or among the error's own fields, as
+// JSON or as Python prints it.
 var quotedValue = regexp.MustCompile(`^\\*["']: ?\\*["']`)
 
-// BlamesField reports whether an error with the status 400 or 422 complains about a field of the request whose value is a string.
-// An error that only quotes the request does not.
+// BlamesField reports whether an error with the status 400 or 422 complains about a field of the
+// request whose value is a string. An error that only quotes the request does not.
 func BlamesField(status int, text []byte, field string) bool {
 	if status != http.StatusBadRequest && status != http.StatusUnprocessableEntity {
 		return false

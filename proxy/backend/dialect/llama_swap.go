@@ -8,8 +8,8 @@ import (
 
 const llamaSwapOwner = "llama-swap"
 
-// llamaSwap starts a server for the model that a request names, usually llama.cpp, and stops another for it. Its metrics say
-// nothing of those servers.
+// llamaSwap starts a server for the model that a request specifies, usually llama.cpp, and stops
+// another for it. Its metrics say nothing about those servers.
 var llamaSwap = &Dialect{
 	Name:  "llama-swap",
 	owner: llamaSwapOwner,
@@ -60,9 +60,10 @@ func readLlamaSwapProperties(get Getter, cards []ModelCard) (Properties, error) 
 	return loadsOnDemand(loaded, len(loaded)), nil
 }
 
-// llamaSwapMeta is what llama-swap's cards say of a name.
+// llamaSwapMeta is what llama-swap's cards say about a name.
 type llamaSwapMeta struct {
-	// Type is model, or a word such as alias or selector for a name that leads to other models. Earlier versions have none.
+	// Type is model, or a word such as alias or selector for a name that leads to other models.
+	// Earlier versions have none.
 	Type    string
 	Aliases []string // of a model
 	ModelID string   // of an alias
@@ -70,19 +71,21 @@ type llamaSwapMeta struct {
 
 func readLlamaSwapMeta(c ModelCard) llamaSwapMeta {
 	var meta struct{ LlamaSwap llamaSwapMeta }
-	_ = json.Unmarshal(c.Extra["meta"], &meta) // the operator may add members of any kind
+	_ = json.Unmarshal(c.Extra["meta"], &meta) // the operator may add fields of any kind
 	return meta.LlamaSwap
 }
 
-// setLlamaSwapRoot gives all names of one model the same root, so that they share their cache and their limits (ServedNames).
+// setLlamaSwapRoot gives all names of one model the same root, so that they share their cache and
+// their limits (ServedNames).
 func setLlamaSwapRoot(c *ModelCard) {
 	if c.OwnedBy == llamaSwapOwner {
 		c.Root = cmp.Or(c.Root, readLlamaSwapMeta(*c).ModelID, c.ID)
 	}
 }
 
-// AppendAliasCards appends an unlisted card for each alias of llama-swap that has none, up to MaxModels cards and maxNameBytes a name.
-// Unlike one of ModelCard.Aliases, such a name must reach the server as it is: it may select parameters there (setParamsByID).
+// AppendAliasCards appends an unlisted card for each alias of llama-swap that has none, up to
+// MaxModels cards and maxNameBytes a name. Unlike one of ModelCard.Aliases, such a name must reach
+// the server as it is: it may select parameters there (setParamsByID).
 func AppendAliasCards(cards []ModelCard, maxNameBytes int) []ModelCard {
 	for _, model := range cards {
 		if model.OwnedBy != llamaSwapOwner {

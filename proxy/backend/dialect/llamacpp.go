@@ -10,15 +10,16 @@ import (
 	"kvca/router/fleet"
 )
 
-// llamaDefaultSlots is what llama.cpp has without --parallel. Only then do its slots share one context
-// by default.
+// llamaDefaultSlots is what llama.cpp has without --parallel. Only then do its slots share one
+// context by default.
 const llamaDefaultSlots = 4
 
-// llamaPausesSince is the first build of llama.cpp that does not fail all running requests when their shared context is full.
+// llamaPausesSince is the first build of llama.cpp that does not fail all running requests when
+// their shared context is full.
 const llamaPausesSince = 13487
 
-// llamaCpp is llama-server, with one model or in its router mode. In that mode, one address serves several models and loads them
-// on demand. A slot runs one request and keeps that prompt cached.
+// llamaCpp is llama-server, with one model or in its router mode. In that mode, one address serves
+// several models and loads them on demand. A slot runs one request and keeps that prompt cached.
 var llamaCpp = &Dialect{
 	Name:  "llama.cpp",
 	owner: "llamacpp",
@@ -38,7 +39,8 @@ var llamaCpp = &Dialect{
 		"llamacpp:tokens_predicted_total": (*scraper).addWork,
 		"llamacpp:n_decode_total":         (*scraper).addWork,
 	},
-	counters:       counterNames{generated: "llamacpp:tokens_predicted_total"}, // its count of prompts leaves cached tokens out
+	// Its count of prompt tokens omits cached tokens.
+	counters:       counterNames{generated: "llamacpp:tokens_predicted_total"},
 	readProperties: readLlamaProperties,
 
 	fixCard:       hideLlamaCommandLine,
@@ -50,7 +52,7 @@ var llamaCpp = &Dialect{
 	signs: Signs{NeverAborts: true, ReportsProgress: true},
 	errors: errorWords{
 		tooLong: []string{"exceed_context_size_error", "exceeds the available context size"},
-		badRequest: []string{ // it answers 500 to most requests that it can't parse or render
+		badRequest: []string{ // it returns 500 to most requests that it can't parse or render
 			"input is not supported", "unsupported tool type", "unsupported content", "unsupported param", "requires --jinja",
 			"failed to parse tool", "failed to parse messages", "failed to load image", "invalid url", "too large to process",
 			"[json.exception", "jinja exception", "raise_exception",
@@ -60,9 +62,11 @@ var llamaCpp = &Dialect{
 	},
 }
 
-// readLlamaProperties reads the server's slots, its context and its loaded models. Each figure of a fleet.Capacity is a Value with its
-// origin: FromEngine if the server has told it, and FromDefault if it is assumed. SavesSlots says that the server may save a slot's prompt
-// before it overwrites it, and SharedContext is how many tokens all slots have together. Only versions that can sleep have is_sleeping.
+// readLlamaProperties reads the server's slots, its context and its loaded models. Each figure of a
+// fleet.Capacity is a Value with its origin: FromEngine if the server has reported it, and
+// FromDefault if it is assumed. SavesSlots says that the server may save a slot's prompt before it
+// overwrites it, and SharedContext is how many tokens all slots have together. Only versions that
+// can sleep have is_sleeping.
 func readLlamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 	var props struct {
 		Slots    int    `json:"total_slots"`
@@ -103,28 +107,32 @@ func readLlamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 	return Properties{Capacity: c, MaySleep: maySleep}, nil
 }
 
-// pausesWhenFull reports whether a build_info, such as b13500-1a2b3c4, names a build that pauses one request when a shared context is full.
-// Some packages call every build b1, and so count as old.
+// pausesWhenFull reports whether a build_info, such as b13500-1a2b3c4, names a build that pauses
+// one request when a shared context is full. Some packages call every build b1, and so count as
+// old.
 func pausesWhenFull(buildInfo string) bool {
 	var build int
 	_, _ = fmt.Sscanf(buildInfo, "b%d", &build) // it stays 0 for another text
 	return build >= llamaPausesSince
 }
 
-// maxRouterModels bounds the loaded models of one router that are asked for their slots and their metrics.
+// maxRouterModels bounds the loaded models of one router that are asked for their slots and their
+// metrics.
 const maxRouterModels = 16
 
-// routerQuery makes a path of the router mode reach one model's server. Without autoload=false it would load that model.
+// routerQuery makes a path of the router mode reach one model's server. Without autoload=false it
+// would load that model.
 func routerQuery(c ModelCard) string { return "?model=" + url.QueryEscape(c.ID) + "&autoload=false" }
 
-// readyModels returns the cards of the router mode whose servers can answer.
+// readyModels returns the cards of the router mode whose servers can respond.
 func readyModels(cards []ModelCard) []ModelCard {
 	ready := slices.DeleteFunc(slices.Clone(cards), func(c ModelCard) bool { return llamaLoadStatus(c) != "loaded" })
 	return ready[:min(len(ready), maxRouterModels)]
 }
 
-// readRouterSlots asks the router mode's loaded models for their slots. Where each model has its own, the others get the default until they
-// tell theirs. Without a limit, the upload that loads a model would put its whole backlog into the engine, and drive other models' chats away.
+// readRouterSlots asks the router mode's loaded models for their slots. Where each model has its
+// own, the others get the default until they report theirs. Without a limit, the upload that loads
+// a model would put its whole backlog into the engine, and drive other models' chats away.
 func readRouterSlots(get Getter, cards []ModelCard, c *fleet.Capacity) {
 	if c.SlotsPerModel {
 		c.ModelSlots = make(map[string]int, len(cards))
@@ -147,8 +155,8 @@ func readRouterSlots(get Getter, cards []ModelCard, c *fleet.Capacity) {
 	}
 }
 
-// llamaMetricsPaths lists the metrics of the router mode. Among several models it leaves out those that may sleep: the
-// scrapes that a busy model causes would keep them awake.
+// llamaMetricsPaths lists the metrics of the router mode. Among several models it leaves out those
+// that may sleep: the scrapes that a busy model causes would keep them awake.
 func llamaMetricsPaths(cards []ModelCard) (paths []string, perModel bool) {
 	if llamaLoadStatus(cards[0]) == "" {
 		return nil, false
@@ -176,7 +184,8 @@ func llamaLoadedModels(cards []ModelCard) fleet.Sourced[[]string] {
 	return FromEngine(names)
 }
 
-// llamaLoadStatus returns the value of the status in a card of the router mode, or "" for other cards.
+// llamaLoadStatus returns the value of the status in a card of the router mode, or "" for other
+// cards.
 func llamaLoadStatus(c ModelCard) string {
 	var status struct{ Value string }
 	if json.Unmarshal(c.Extra["status"], &status) != nil {
@@ -188,8 +197,8 @@ func llamaLoadStatus(c ModelCard) string {
 // IsLoading reports whether a card says that its model is being loaded.
 func IsLoading(c ModelCard) bool { return llamaLoadStatus(c) == "loading" }
 
-// hideLlamaCommandLine cuts a card's status down to its value. The rest has the engine's arguments and
-// files, which are not for clients.
+// hideLlamaCommandLine reduces a card's status to its value. The rest has the engine's arguments
+// and files, which are not for clients.
 func hideLlamaCommandLine(c *ModelCard) {
 	if value := llamaLoadStatus(*c); value != "" {
 		c.maySleep = bytes.Contains(c.Extra["status"], []byte(`"--sleep-idle-seconds"`))
@@ -197,10 +206,12 @@ func hideLlamaCommandLine(c *ModelCard) {
 	}
 }
 
-// loadStatuses are the values of llamaLoadStatus, from the farthest from an answer to the nearest. Cards of other engines have "".
+// loadStatuses are the values of llamaLoadStatus, from the farthest from a response to the nearest.
+// Cards of other engines have "".
 var loadStatuses = []string{"unloaded", "sleeping", "", "loading", "loaded"}
 
-// MergeLoadStatus gives the merged members of two engines' cards the status of the engine that would answer sooner.
+// MergeLoadStatus gives the merged fields of two engines' cards the status of the engine that would
+// respond sooner.
 func MergeLoadStatus(merged map[string]json.RawMessage, a, b ModelCard) {
 	first, second := llamaLoadStatus(a), llamaLoadStatus(b)
 	if slices.Index(loadStatuses, second) > slices.Index(loadStatuses, first) {
@@ -219,7 +230,7 @@ func llamaContextLength(c ModelCard) int64 {
 	var meta struct {
 		Context int64 `json:"n_ctx"`
 	}
-	_ = json.Unmarshal(c.Extra["meta"], &meta) // an odd member gives no length
+	_ = json.Unmarshal(c.Extra["meta"], &meta) // an odd field gives no length
 	return max(meta.Context, 0)
 }
 
@@ -228,11 +239,13 @@ func llamaAliases(c ModelCard) (aliases []string) {
 	return aliases
 }
 
-// loadsOnDemand describes a server that has these models in memory, and is assumed to run them on llama.cpp with its defaults.
-// running is the number of those models, since one may have several names.
+// loadsOnDemand describes a server that has these models in memory, and is assumed to run them on
+// llama.cpp with its defaults. running is the number of those models, since one may have several
+// names.
 //
-// Each model has slots of its own only while the server runs several at once. One that swaps them serves one model at a time. Requests for
-// the others then wait better in the gateway, where priorities hold and another server may become free.
+// Each model has slots of its own only while the server runs several at once. One that swaps them
+// serves one model at a time. Requests for the others should then wait in the gateway, where
+// priorities hold and another server may become free.
 func loadsOnDemand(loaded []string, running int) Properties {
 	return Properties{Capacity: fleet.Capacity{
 		Kind:       fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheSlots, From: fleet.FromDefault},

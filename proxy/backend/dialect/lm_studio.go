@@ -17,14 +17,16 @@ var lmStudio = &Dialect{
 	readProperties: readLMStudioProperties,
 
 	errors: errorWords{
-		fullQueue:  []string{"model unloaded", "model is unloaded"}, // it has made room for another request's model
+		// The server has evicted the model for another request's model.
+		fullQueue:  []string{"model unloaded", "model is unloaded"},
 		loadFailed: []string{"failed to load model"},
-		noPath:     []string{`"Unexpectedendpointormethod.`}, // under the status 200
+		noPath:     []string{`"Unexpectedendpointormethod.`}, // with the status 200
 	},
 	unwrapError: unwrapLMStudioError,
 }
 
-// unwrapLMStudioError reads the 400 for a model that can't be loaded, has crashed, or was evicted under the request.
+// unwrapLMStudioError reads the 400 for a model that can't be loaded, has crashed, or was evicted
+// during the request.
 func unwrapLMStudioError(status int, body []byte) (trueStatus int, text []byte) {
 	message := readRefusal(body).Message
 	switch {
@@ -37,8 +39,9 @@ func unwrapLMStudioError(status int, body []byte) (trueStatus int, text []byte) 
 	return 0, nil
 }
 
-// readLMStudioProperties reads which models are loaded. A request may name a model by its key, or by the id of an instance. LM Studio
-// does not tell whether it is set to cut long prompts, which is its default.
+// readLMStudioProperties reads which models are loaded. A request may name a model by its key, or
+// by the id of an instance. LM Studio does not report whether it is set to truncate long prompts,
+// which is its default.
 func readLMStudioProperties(get Getter, _ []ModelCard) (Properties, error) {
 	var page struct {
 		Models []struct {
@@ -77,7 +80,8 @@ func readLMStudioProperties(get Getter, _ []ModelCard) (Properties, error) {
 	return p, nil
 }
 
-// readOldLMStudioProperties is for versions before 0.4. It returns the zero value if a proxy passes only OpenAI's paths.
+// readOldLMStudioProperties is for versions before 0.4. It returns the zero value if a proxy passes
+// only OpenAI's paths.
 func readOldLMStudioProperties(get Getter) (Properties, error) {
 	var page struct {
 		Data []struct{ ID, State string }

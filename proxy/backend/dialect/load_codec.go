@@ -9,8 +9,8 @@ import (
 	"slices"
 )
 
-// LoadFormat names what AppendLoad writes. Raise it when Load gains a field or one changes its meaning: a node must not take the
-// zeros of another release for the engine's word.
+// LoadFormat is the version of AppendLoad's format. Raise it when Load gains a field or one changes
+// its meaning: a node must not mistake another release's zeros for the engine's values.
 const LoadFormat = 5
 
 var errBadLoad = errors.New("the load report is truncated, or a value is out of range")
@@ -85,8 +85,8 @@ func appendText(b []byte, s string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// ReadLoad reads what AppendLoad has written, and keeps nothing of b. It fails if b is cut off or longer, or if a figure is
-// negative, not finite, or beyond the bounds of this package.
+// ReadLoad reads what AppendLoad has written, and keeps nothing of b. It fails if b is too short or
+// too long, or if a figure is negative, not finite, or beyond the bounds of this package.
 func ReadLoad(b []byte) (Load, error) {
 	var l Load
 	r := loadReader{rest: b}

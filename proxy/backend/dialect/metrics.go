@@ -14,53 +14,54 @@ import (
 	"kvca/router/queue/room"
 )
 
-// Load is what an engine's metrics say. Engines run several schedulers
-// behind one address (data parallel ranks): counts and sizes are their sums, use
-// is their mean.
+// Load is what an engine's metrics say. Engines run several schedulers behind one address (data
+// parallel ranks). Counts and sizes are their sums, and usage is their mean.
 type Load struct {
 	// Dialect is the engine whose metrics these are, nil if their names do not tell.
 	Dialect *Dialect
 
-	Known       bool // running or waiting was there
+	Known       bool // the metrics had Running or Waiting
 	Running     float64
 	Waiting     float64
 	KVUsage     float64 // 0 to 1
 	HasKVUsage  bool
-	CacheTokens int  // 0 unknown
-	BlockTokens int  // 0 unknown
-	HostTokens  int  // of the tier in CPU memory, 0 unknown
-	Offloads    bool // there is a tier behind the GPU
-	// HasFurtherTier says that a tier of unknown size, such as a disk, lies behind the tier of
-	// HostTokens.
+	CacheTokens int  // 0 if unknown
+	BlockTokens int  // 0 if unknown
+	HostTokens  int  // size of the offloaded cache in CPU memory; 0 if unknown
+	Offloads    bool // the engine has an offloaded KV cache
+	// HasFurtherTier says that an offloaded cache of unknown size, such as a disk, lies behind the
+	// cache of HostTokens.
 	HasFurtherTier bool
 	LoRA           []string
-	MaxAdapters    int     // that one scheduler keeps in memory, 0 unknown
-	Start          float64 // of the process, seconds since 1970; 0 unknown
-	Work           float64 // tokens or requests ever processed: falls only at a restart
-	Asleep         bool    // its weights are not in use: requests wait until it is woken
+	MaxAdapters    int     // how many one scheduler keeps in memory; 0 if unknown
+	Start          float64 // the process's start in Unix seconds; 0 if unknown
+	Work           float64 // tokens or requests so far; falls only at a restart
+	Asleep         bool    // the weights are not in use, so requests wait
 	Connector      Connector
 	SaltlessStore  SaltlessStore
 	// CountsSteps says that Work or KVUsage changes with every step of the scheduler, as vLLM's do.
 	CountsSteps bool
 	// RankRequests are the running and waiting requests of each rank; nil for a single rank.
 	RankRequests RankValues
-	// RankSteps has a figure for each rank that changes with every step of its scheduler; nil for a single rank, and where that is unknown.
+	// RankSteps has a figure for each rank that changes with every step of its scheduler; nil for a
+	// single rank, and where that is unknown.
 	RankSteps RankValues
-	// HitAlignment is the step of cache hits in tokens, 0 unknown. Few engines tell it.
+	// HitAlignment is the step of cache hits in tokens, 0 unknown. Few engines report it.
 	HitAlignment int
-	// Layout says how the model's attention uses the cache. Its BlockTokens is not set: see the field above.
+	// Layout says how the model's attention uses the cache. Its BlockTokens is not set: see the
+	// field above.
 	Layout fleet.Layout
-	// PrefixCachingOff says that the engine reuses no prompt, by its own account.
+	// PrefixCachingOff says that the engine reports its prefix cache as disabled.
 	PrefixCachingOff bool
 	// Scheduler tells why requests wait.
 	Scheduler Scheduler
-	// Counters are its totals of tokens.
+	// Counters are the engine's totals of tokens.
 	Counters Counters
 
-	isCacheDerived bool // CacheTokens is a product of blocks, which the engine has not told itself
+	isCacheDerived bool // CacheTokens was computed from blocks, not reported
 }
 
-// mean of the samples of several schedulers.
+// mean averages the samples of several schedulers.
 type mean struct {
 	sum float64
 	n   int
@@ -85,7 +86,8 @@ func (m mean) value() (float64, bool) {
 // and the processes of one rank all report the same requests and tokens: the greatest value counts.
 type RankValues map[int]float64
 
-// add takes a sample. Of requests there is a total without a priority beside the count for each.
+// add records a sample. For requests, SGLang reports a total without a priority label, and a count
+// for each priority.
 func (r *RankValues) add(rest []byte) {
 	rank, partial := 0, false
 	after := eachLabel(rest, func(name, value []byte) {
@@ -131,25 +133,27 @@ type scraper struct {
 	running, waiting, tokens RankValues // for engines whose processes repeat a rank's figures
 	stepPrefill, stepDecode  RankValues
 	hostTokens               RankValues
-	blocks                   RankValues // the size of the cache, where it is not told in tokens
+	blocks                   RankValues // the size of the cache, if it is not reported in tokens
 
 	counts tokenCounts
 	pool   vllmPool
 	pools  sglangPools
 }
 
-// sampleReader takes one line of a metric. rest follows the name: labels, if any, and the value. It is valid only during the call.
+// sampleReader reads one line of a metric. rest follows the name: labels, if any, and the value. It
+// is valid only during the call.
 type sampleReader func(s *scraper, rest []byte)
 
-// MetricsParser reads the Prometheus text format for the few samples that are wanted. It skips the rest, which is 90 % histograms, at the
-// speed of a byte search. What it can't read it skips too, as engines differ. The zero value is ready.
+// MetricsParser reads the Prometheus text format for the few samples that are wanted. It skips the
+// rest, which is 90 % histograms, at the speed of a byte search. What it can't read it skips too,
+// as engines differ. The zero value is ready.
 type MetricsParser struct{ s scraper }
 
-// maxMetricsLine bounds a line, in bytes. A longer one is skipped. A page has no bound: vLLM's grows with each list of adapters that it
-// has ever run.
+// maxMetricsLine bounds a line, in bytes. A longer one is skipped. A page has no bound: vLLM's
+// grows with each list of adapters that it has ever run.
 const maxMetricsLine = 256 << 10
 
-// lineReaders are shared by all watchers: few of them read at the same time.
+// lineReaders are shared by all watchers, since few of them read at the same time.
 var lineReaders = sync.Pool{New: func() any { return bufio.NewReaderSize(nil, maxMetricsLine) }}
 
 // Parse adds the samples of one page. It fails only if page does.
@@ -158,7 +162,7 @@ func (p *MetricsParser) Parse(page io.Reader) error {
 	defer lineReaders.Put(lines)
 	lines.Reset(page)
 	defer lines.Reset(nil)
-	for isRest := false; ; { // of a line that is too long
+	for isRest := false; ; { // isRest: the remainder of a line that is too long
 		line, err := lines.ReadSlice('\n')
 		switch {
 		case err == bufio.ErrBufferFull:
@@ -238,7 +242,8 @@ func (s *scraper) line(line []byte) {
 // maxMetricName is longer than every name that is read, in bytes.
 const maxMetricName = 64
 
-// dialectOfMetric goes by how a line begins. It returns nil for the metrics of other programs.
+// dialectOfMetric identifies the engine by a line's prefix. It returns nil for the metrics of other
+// programs.
 func dialectOfMetric(line []byte) *Dialect {
 	for _, d := range all {
 		for _, prefix := range d.metricPrefixes {
@@ -359,7 +364,7 @@ func quoted(text []byte) (value, rest []byte, ok bool) {
 // unescaper undoes the three escapes of the text format.
 var unescaper = strings.NewReplacer(`\n`, "\n", `\\`, `\`, `\"`, `"`)
 
-// number is a count in a label; "None" and nonsense are 0, unknown.
+// number parses a count in a label. "None" and invalid text give 0, which means unknown.
 func number(text []byte) int {
 	n, err := strconv.ParseInt(string(text), 10, 40)
 	if err != nil || n < 0 {
@@ -368,7 +373,7 @@ func number(text []byte) int {
 	return int(n)
 }
 
-// sample is the value behind a name, labels or not.
+// sample returns the value after a name, with or without labels.
 func sample(rest []byte) (float64, bool) { return sampleValue(eachLabel(rest, nil)) }
 
 func sampleValue(rest []byte) (float64, bool) {
@@ -380,16 +385,18 @@ func sampleValue(rest []byte) (float64, bool) {
 	return v, err == nil && !math.IsNaN(v) && !math.IsInf(v, 0)
 }
 
-// Counters are an engine's totals of tokens since its start, over all its clients. A total that the engine does
-// not report is 0.
+// Counters are an engine's totals of tokens since its start, over all its clients. A total that the
+// engine does not report is 0.
 type Counters struct {
 	// Prompt includes the tokens that came from the cache.
 	Prompt, Generated float64
-	// Hits of Queries prompt tokens were found in the cache.
+	// Queries is the number of prompt tokens that were looked up, and Hits is how many were found
+	// in the cache.
 	Queries, Hits float64
 }
 
-// Since returns what was counted after an earlier reading. ok is false if a total has fallen, as at a restart.
+// Since returns what was counted after an earlier reading. ok is false if a total has fallen, as at
+// a restart.
 func (c Counters) Since(earlier Counters) (d Counters, ok bool) {
 	d = Counters{c.Prompt - earlier.Prompt, c.Generated - earlier.Generated, c.Queries - earlier.Queries, c.Hits - earlier.Hits}
 	return d, min(d.Prompt, d.Generated, d.Queries, d.Hits) >= 0
@@ -406,7 +413,7 @@ type counterNames struct {
 	// cached is a part of prompt. omitsZero says that it is absent until the first hit.
 	cached    string
 	omitsZero bool
-	// queries and hits count only without cached, since they leave out the tiers behind the GPU.
+	// queries and hits count only without cached, since they leave out the offloaded caches.
 	queries, hits string
 }
 
@@ -442,28 +449,31 @@ func (t *tokenCounts) total() Counters {
 	return c
 }
 
-// Scheduler holds the figures that tell a wait for a slot from other waits.
+// Scheduler holds the figures that distinguish a wait for a slot from other waits.
 type Scheduler struct {
 	// Deferred is the part of Load.Waiting that waits for a KV transfer, an adapter or a grammar.
 	Deferred float64
-	// GeneratedTokens is the part of Load.Work that is no prompt.
+	// GeneratedTokens is the part of Load.Work that is not prompt tokens.
 	GeneratedTokens float64
 	// FirstTokens counts the sequences whose prefill has ended.
 	FirstTokens float64
 	// HitTokens is the part of Load.Work that came from the prefix cache.
 	HitTokens float64
-	// StepPrefill and StepDecode are the tokens that the steps have computed. Only SGLang tells them.
+	// StepPrefill and StepDecode are the tokens that the steps have computed. Only SGLang reports
+	// them.
 	StepPrefill, StepDecode float64
 }
 
-// RoomSince returns what the router needs to judge whether the engine has room: its requests, and how many prompt tokens it has computed
-// since the previous reading. PromptsFillSteps says that prefill takes up the engine's steps.
+// RoomSince returns what the router needs to judge whether the engine has capacity: its requests,
+// and how many prompt tokens it has computed since the previous reading. PromptsFillSteps says that
+// prefill takes up the engine's steps.
 //
-// The first case is vLLM, whose Counters have a prompt at its first token. The second is SGLang. Its Counters have a prompt only at the end
-// of the answer, so the tokens of its steps count instead.
+// The first case is vLLM, whose Counters have a prompt at its first token. The second is SGLang.
+// Its Counters have a prompt only at the end of the response, so the tokens of its steps count
+// instead.
 func (l *Load) RoomSince(previous *Load) fleet.EngineMetrics {
 	const most = 1 << 20                              // sequences
-	waiting := max(l.Waiting-l.Scheduler.Deferred, 0) // others pass a deferred request
+	waiting := max(l.Waiting-l.Scheduler.Deferred, 0) // other requests overtake a deferred one
 	m := fleet.EngineMetrics{Known: l.Known, Running: int64(min(l.Running, most)), Waiting: int64(min(waiting, most))}
 	counted, ok := l.Counters.Since(previous.Counters)
 	switch {
@@ -475,7 +485,8 @@ func (l *Load) RoomSince(previous *Load) fleet.EngineMetrics {
 	case l.Scheduler.StepPrefill > 0 && previous.Scheduler.StepPrefill > 0:
 		m.CountsPrefill = true
 		m.ComputedTokens = l.Scheduler.StepPrefill - previous.Scheduler.StepPrefill
-		// A step decodes one token of each running request, so the decoded tokens over those requests are the number of steps.
+		// A step decodes one token of each running request, so the decoded tokens over those
+		// requests are the number of steps.
 		m.PromptsFillSteps = m.ComputedTokens*max(l.Running, 1) > room.BusyStepTokens*(l.Scheduler.StepDecode-previous.Scheduler.StepDecode)
 	}
 	m.ComputedTokens = min(max(m.ComputedTokens, 0), MaxCacheTokens)

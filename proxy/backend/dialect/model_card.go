@@ -7,10 +7,10 @@ import (
 	"slices"
 )
 
-// maxCardBytes bounds what is kept of a card beyond the members that all engines share.
+// maxCardBytes bounds what is kept of a card beyond the fields that all engines share.
 const maxCardBytes = 8 << 10
 
-// ModelCard is what engines say of a model at /v1/models.
+// ModelCard is what engines say about a model at /v1/models.
 type ModelCard struct {
 	ID          string `json:"id"`
 	Object      string `json:"object"`
@@ -19,19 +19,20 @@ type ModelCard struct {
 	Root        string `json:"root,omitempty"`
 	Parent      string `json:"parent,omitempty"` // the base of a LoRA adapter
 	MaxModelLen int64  `json:"max_model_len,omitempty"`
-	// Extra has an engine's own members, such as llama.cpp's meta and its context_length:
-	// agents size their context by them.
+	// Extra has an engine's own fields, such as llama.cpp's meta and its context_length: agents
+	// size their context by them.
 	Extra map[string]json.RawMessage `json:"-"`
 
 	isUnlisted bool // see IsUnlisted
-	maySleep   bool // llama.cpp's router mode unloads it when idle, and takes a scrape for work
+	maySleep   bool // llama.cpp's router unloads it when idle; a scrape counts as work
 }
 
-// IsUnlisted reports whether the card stands for a name that its engine serves, and leaves out of its list.
+// IsUnlisted reports whether the card stands for a name that its engine serves, and leaves out of
+// its list.
 func (c ModelCard) IsUnlisted() bool { return c.isUnlisted }
 
-// commonMembers are not kept in ModelCard.Extra. All have a field but permission, vLLM's unused
-// list of rights, whose id changes with each answer.
+// commonMembers are not kept in ModelCard.Extra. All have a struct field except permission, vLLM's
+// unused list of rights, whose id changes with each response.
 var commonMembers = []string{"id", "object", "created", "owned_by", "root", "parent", "max_model_len", "permission"}
 
 // plainCard is a card without methods, as encoding/json reads and writes it.
@@ -69,8 +70,8 @@ func (c ModelCard) MarshalJSON() ([]byte, error) {
 	return bytes.Join([][]byte{text[:len(text)-1], further[1:]}, []byte(",")), nil
 }
 
-// ReadCard reads one card. Of one that has odd members the name is kept: it is what requests go by, and
-// no reason to doubt the others. The ID is "" if there is no name either.
+// ReadCard reads one card. If a card has malformed fields, its name is kept, since requests need
+// only the name. The other cards stay valid. The ID is "" if there is no name either.
 func ReadCard(raw json.RawMessage) ModelCard {
 	var c ModelCard
 	if json.Unmarshal(raw, &c) != nil {
@@ -88,7 +89,8 @@ func ReadCard(raw json.RawMessage) ModelCard {
 	return c
 }
 
-// ContextLength returns how many tokens of prompt and answer the model takes, or 0 if the card does not say.
+// ContextLength returns how many tokens of prompt and response the model accepts, or 0 if the card
+// does not say.
 func (c ModelCard) ContextLength() int64 {
 	length := max(c.MaxModelLen, 0)
 	for _, d := range all {
@@ -109,18 +111,21 @@ func (c ModelCard) Aliases() (aliases []string) {
 	return aliases[:min(len(aliases), maxAliases)]
 }
 
-// ServedNames finds the names under which engines list one model twice, as vLLM does with several values of
-// --served-model-name. The zero value is empty. Several goroutines may read it once it changes no more.
+// ServedNames finds the names under which engines list one model twice, as vLLM does with several
+// values of --served-model-name. The zero value is empty. Several goroutines may read it once it no
+// longer changes.
 type ServedNames struct{ byName map[string]*servedName }
 
 // servedName is what all engines that list a name agree on.
 type servedName struct {
 	engines int
-	root    string   // "" if they differ
-	beside  []string // the names that each lists with the same root, this one included, in the first engine's order
+	root    string // "" if they differ
+	// beside has the names that each engine lists with the same root, including this one, in the
+	// first engine's order.
+	beside []string
 }
 
-// AddEngine enters the cards of one engine, in its own order.
+// AddEngine adds the cards of one engine, in its own order.
 func (s *ServedNames) AddEngine(cards []ModelCard) {
 	if s.byName == nil {
 		s.byName = make(map[string]*servedName)
@@ -153,8 +158,9 @@ func (c ModelCard) baseRoot() string {
 	return c.Root
 }
 
-// MainName returns the same name for all names of one model: the first of those that the most engines list. A name such as
-// "default", which further engines give to other weights, joins no models. An unknown name is returned as it is.
+// MainName returns the same name for all names of one model: the first of those that the most
+// engines list. A name such as "default", which further engines give to other weights, joins no
+// models. An unknown name is returned as it is.
 func (s *ServedNames) MainName(name string) string {
 	own := s.byName[name]
 	if own == nil {
@@ -175,8 +181,8 @@ func (s *ServedNames) MainName(name string) string {
 // maxAliases bounds the further names of one card.
 const maxAliases = 64
 
-// Spellings has the names that engines accept beside those that they list. The zero value is empty.
-// Several goroutines may read it once it changes no more.
+// Spellings has the names that engines accept in addition to those that they list. The zero value
+// is empty. Several goroutines may read it once it no longer changes.
 type Spellings struct {
 	ServedNames
 	listed       map[spelling]string
@@ -189,7 +195,7 @@ type spelling struct {
 	name    string
 }
 
-// Add enters a card of an engine with this dialect. A later card wins.
+// Add adds a card of an engine with this dialect. A later card wins.
 func (s *Spellings) Add(d *Dialect, c ModelCard) {
 	if d.nameKey != nil {
 		s.set(spelling{d, d.nameKey(c.ID)}, c.ID)
@@ -199,8 +205,8 @@ func (s *Spellings) Add(d *Dialect, c ModelCard) {
 	}
 }
 
-// SetDefault enters the one base model of a fleet whose engines have these dialects. It becomes the default if any of them
-// AssumesModel, since the gateway writes the name into the request.
+// SetDefault records the one base model of a fleet whose engines have these dialects. It becomes
+// the default if any of them AssumesModel, since the gateway writes the name into the request.
 func (s *Spellings) SetDefault(dialects []*Dialect, model string) {
 	if slices.ContainsFunc(dialects, func(d *Dialect) bool { return d.AssumesModel }) {
 		s.defaultModel = model
@@ -210,7 +216,7 @@ func (s *Spellings) SetDefault(dialects []*Dialect, model string) {
 	}
 }
 
-// Default returns the model for requests that name none, or "".
+// Default returns the model for requests that specify none, or "".
 func (s *Spellings) Default() string { return s.defaultModel }
 
 func (s *Spellings) set(key spelling, model string) {
@@ -220,8 +226,8 @@ func (s *Spellings) set(key spelling, model string) {
 	s.listed[key] = model
 }
 
-// ListedName returns the name under which an engine lists the model that it would serve for name. An
-// unknown name is returned as it is.
+// ListedName returns the name under which an engine lists the model that it would serve for name.
+// An unknown name is returned as it is.
 func (s *Spellings) ListedName(name string) string {
 	if listed, ok := s.listed[spelling{name: name}]; ok {
 		return listed

@@ -1,11 +1,12 @@
 package dialect
 
-// NIMMetricsPath is where NVIDIA's NIM has its metrics. NIM 2 is a proxy that passes the answers of the vLLM or SGLang inside it on
-// as they are, so it has that engine's dialect. It answers 404 at most other paths, /metrics among them.
+// NIMMetricsPath is where NVIDIA's NIM has its metrics. NIM 2 is a proxy that passes the responses
+// of the vLLM or SGLang inside it on as they are, so it has that engine's dialect. It returns 404
+// at most other paths, /metrics among them.
 const NIMMetricsPath = "/v1/metrics"
 
-// nim is NIM 1, whose metrics have vLLM's names without the prefix. Its first releases have them at /metrics. It is known only by
-// them, since other servers have the same model cards.
+// nim is NIM 1, whose metrics have vLLM's names without the prefix. Its first releases have them at
+// /metrics. It is recognized only by its metrics, since other servers have the same model cards.
 var nim = &Dialect{
 	Name: "nim",
 

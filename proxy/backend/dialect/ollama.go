@@ -47,12 +47,14 @@ var Ollama = &Dialect{
 	},
 }
 
-// ManagesOllamaModels reports whether a path is one by which Ollama's commands add, copy or remove a server's models.
+// ManagesOllamaModels reports whether a path is one by which Ollama's commands add, copy or remove
+// a server's models.
 func ManagesOllamaModels(path string) bool {
 	return strings.HasPrefix(path, "/api/blobs/") || slices.Contains([]string{"/api/pull", "/api/push", "/api/create", "/api/copy", "/api/delete"}, path)
 }
 
-// isOllamaCard reports whether the card has a name with a tag, and that name's namespace as its owner.
+// isOllamaCard reports whether the card has a name with a tag, and that name's namespace as its
+// owner.
 func isOllamaCard(c ModelCard) bool {
 	return c.OwnedBy != "" && strings.Contains(c.ID, ":") && strings.Contains("/"+c.ID, "/"+c.OwnedBy+"/")
 }
@@ -87,13 +89,16 @@ var oneSlotFamilies = []string{
 	"mllama", "qwen3vl", "qwen3vlmoe", "qwen35", "qwen35moe", "qwen3next", "lfm2", "lfm2moe", "nemotron_h", "nemotron_h_moe", "nemotron_h_omni",
 }
 
-// embeddingFamilies cannot generate text. They identify such models where Ollama lists no capabilities.
+// embeddingFamilies cannot generate text. They identify such models where Ollama lists no
+// capabilities.
 var embeddingFamilies = []string{"bert", "nomic-bert", "nomic-bert-moe"}
 
-// runsOnMLX reports whether Ollama runs the model with MLX, which cuts no prompt (server/routes.go).
+// runsOnMLX reports whether Ollama runs the model with MLX, which truncates no prompt
+// (server/routes.go).
 func (m *ollamaModel) runsOnMLX() bool { return m.Details.Format == "safetensors" }
 
-// hasOneSlot reports whether that version of Ollama runs one request of the model at a time. An unknown version counts as old.
+// hasOneSlot reports whether that version of Ollama runs one request of the model at a time. An
+// unknown version counts as old.
 func (m *ollamaModel) hasOneSlot(v version) bool {
 	switch {
 	case m.RemoteHost != "":
@@ -106,7 +111,8 @@ func (m *ollamaModel) hasOneSlot(v version) bool {
 	return len(m.Capabilities) > 0 && !slices.Contains(m.Capabilities, "completion") || slices.Contains(embeddingFamilies, m.Details.Family)
 }
 
-// readOllamaModelSlots returns the models that have one slot. It asks for the version only if an old one would give any model one slot.
+// readOllamaModelSlots returns the models that have one slot. It asks for the version only if an
+// old one would give any model one slot.
 func readOllamaModelSlots(get Getter, models []ollamaModel) map[string]int {
 	var server struct{ Version string }
 	if slices.ContainsFunc(models, func(m ollamaModel) bool { return m.hasOneSlot(version{}) }) {
@@ -117,14 +123,16 @@ func readOllamaModelSlots(get Getter, models []ollamaModel) map[string]int {
 	for _, model := range models {
 		if model.hasOneSlot(v) && len(slots) < 2*MaxModels {
 			slots[model.Name] = 1
-			slots[strings.TrimSuffix(model.Name, DefaultTag)] = 1 // a configured name may lack the tag
+			// A configured name may lack the tag.
+			slots[strings.TrimSuffix(model.Name, DefaultTag)] = 1
 		}
 	}
 	return slots
 }
 
-// readOllamaProperties reads which models are loaded, and with which context. It learns neither if a proxy passes only
-// OpenAI's paths. Ollama does not tell its OLLAMA_NUM_PARALLEL, whose default is 1, and which holds for each model.
+// readOllamaProperties reads which models are loaded, and with which context. It learns neither if
+// a proxy passes only OpenAI's paths. Ollama does not report its OLLAMA_NUM_PARALLEL, whose default
+// is 1, and which holds for each model.
 func readOllamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 	var running struct{ Models []ollamaModel }
 	err := get("/api/ps", &running)
@@ -135,8 +143,9 @@ func readOllamaProperties(get Getter, cards []ModelCard) (Properties, error) {
 	if running.Models == nil {
 		return Properties{CutsPrompts: true}, nil
 	}
-	var stored struct{ Models []ollamaModel } // a batch often begins with a model that is not loaded
-	_ = get("/api/tags", &stored)             // the loaded models are known without it
+	// A batch often begins with a model that is not loaded.
+	var stored struct{ Models []ollamaModel }
+	_ = get("/api/tags", &stored) // the loaded models are known without it
 	models := slices.Concat(running.Models, stored.Models)
 	names := []string{}
 	tokens := 0

@@ -15,9 +15,10 @@ const (
 	sglangOwner = "sglang"
 	// maxStepLimit bounds a --watchdog-timeout that is set very high to switch the watchdog off.
 	maxStepLimit = time.Hour
-	// sglangLoadsPath answers also without --enable-metrics.
+	// sglangLoadsPath works even without --enable-metrics.
 	sglangLoadsPath = "/v1/loads"
-	// sglangInterrupted ends a chat of Kimi K3 at a full queue, a failure or an abort. Its streams have no error events.
+	// sglangInterrupted ends a chat of Kimi K3 at a full queue, a failure or an abort. Its streams
+	// have no error events.
 	sglangInterrupted = "server_interrupted"
 )
 
@@ -31,11 +32,12 @@ var sglang = &Dialect{
 	cachedTokensFlag: "--enable-cache-report",
 
 	ReadyPath: "/ready", // from 1.0.1 on; it costs nothing, and fails while the engine is paused
-	// With SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION=false, /health answers without asking the scheduler.
+	// With SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION=false, /health responds without asking the
+	// scheduler.
 	TestRequest: &TestRequest{Path: "/health_generate"},
 
 	UsesCacheSalt: true,
-	// As of 1.0.1. Elsewhere it answers from the base model.
+	// As of 1.0.1. Elsewhere SGLang responds from the base model.
 	adapterPaths: []string{
 		"/v1/chat/completions", "/v1/completions", "/v1/messages", "/v1/embeddings", "/v2/embed", "/v1/score", "/v1/decisions", "/v1/systemone",
 	},
@@ -62,7 +64,7 @@ var sglang = &Dialect{
 		"sglang:max_total_num_tokens_swa":  func(s *scraper, rest []byte) { s.pools.windowTokens.add(rest) },
 		"sglang:spec_num_steps":            func(s *scraper, rest []byte) { s.pools.draftSteps.add(rest) },
 	},
-	GaugesLag: true, // it sets them at a prefill, and then every 40 steps (--decode-log-interval)
+	GaugesLag: true, // it updates them at a prefill, then every 40 steps (--decode-log-interval)
 	counters: counterNames{
 		prompt: "sglang:prompt_tokens_total", generated: "sglang:generation_tokens_total", cached: "sglang:cached_tokens_total",
 		omitsZero: true,
@@ -83,7 +85,8 @@ var sglang = &Dialect{
 	DefaultModel: "default",
 	AssumesModel: true,
 
-	// It leaves tools out at tool_choice "none", keeps the client's order of their members, and joins texts by a space.
+	// SGLang leaves tools out at tool_choice "none", keeps the client's order of their fields, and
+	// joins texts by a space.
 	RendersOwnWay: true,
 
 	usagePaths: []string{"/v1/chat/completions", "/v1/completions"},
@@ -109,18 +112,20 @@ func readSGLangAdapterSlots(s *scraper, rest []byte) {
 	}
 }
 
-// readSGLangProperties reads the engine's flags. Ranks are replicas of the model, or the groups of DP
-// attention. The answer waits for the scheduler, so it is asked for only once.
+// readSGLangProperties reads the engine's flags. Ranks are replicas of the model, or the groups of
+// DP attention. The response waits for the scheduler, so it is asked for only once.
 func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 	var info struct {
-		Replicas        uint16  `json:"dp_size"`
-		Groups          uint16  `json:"attn_dp_size"`
-		BootstrapPort   uint16  `json:"disaggregation_bootstrap_port"`
-		APIPort         uint16  `json:"port"`
-		MetricsPort     uint16  `json:"metrics_server_port"` // from 1.0.2 on
-		MaxTokens       uint32  `json:"max_req_len"`         // the smaller of its context and its KV pool
-		CutsPrompts     bool    `json:"allow_auto_truncate"`
-		HasTiers        bool    `json:"enable_hierarchical_cache"` // a storage backend may be attached at any time
+		Replicas      uint16 `json:"dp_size"`
+		Groups        uint16 `json:"attn_dp_size"`
+		BootstrapPort uint16 `json:"disaggregation_bootstrap_port"`
+		APIPort       uint16 `json:"port"`
+		MetricsPort   uint16 `json:"metrics_server_port"` // from 1.0.2 on
+		// MaxTokens is the smaller of the engine's context and its KV pool.
+		MaxTokens   uint32 `json:"max_req_len"`
+		CutsPrompts bool   `json:"allow_auto_truncate"`
+		// A storage backend may be attached at any time.
+		HasTiers        bool    `json:"enable_hierarchical_cache"`
 		HasLMCache      bool    `json:"enable_lmcache"`
 		Frontend        string  `json:"frontend"`
 		WatchdogSeconds float64 `json:"watchdog_timeout"`
@@ -154,8 +159,8 @@ func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 	}, err
 }
 
-// unwrapSGLangError reads the 400 of an unstreamed /v1/responses. Where the engine has refused or failed,
-// the message begins with the true status, as in "503: The request queue is full."
+// unwrapSGLangError reads the 400 of a non-streaming /v1/responses. Where the engine has rejected
+// or failed, the message begins with the true status, as in "503: The request queue is full."
 func unwrapSGLangError(status int, body []byte) (trueStatus int, text []byte) {
 	var answer struct{ Error struct{ Message string } }
 	if status != http.StatusBadRequest || json.Unmarshal(body, &answer) != nil {
@@ -169,7 +174,8 @@ func unwrapSGLangError(status int, body []byte) (trueStatus int, text []byte) {
 	return trueStatus, []byte(message)
 }
 
-// readSGLangAbort reads an event of /generate. An abort without a status was asked for, by /abort_request.
+// readSGLangAbort reads an event of /generate. An abort without a status was asked for, by
+// /abort_request.
 func readSGLangAbort(event []byte) (status int, text []byte) {
 	var answer struct {
 		Meta struct {
@@ -213,8 +219,8 @@ func parseSGLangLoads(body []byte) (Load, error) {
 	return s.finish(), nil
 }
 
-// nameSGLangAdapter renames an adapter to BASE:NAME, which is what requests must say. SGLang lists it by
-// its own name, and silently answers that name from the base model.
+// nameSGLangAdapter renames an adapter to BASE:NAME, which is what requests must say. SGLang lists
+// it by its own name, and silently serves that name from the base model.
 func nameSGLangAdapter(c *ModelCard) {
 	if c.OwnedBy == sglangOwner && c.Parent != "" && c.Parent != c.ID && !strings.HasPrefix(c.ID, c.Parent+":") {
 		c.ID = c.Parent + ":" + c.ID

@@ -11,7 +11,8 @@ import (
 // SlotContexts is the result of TestSlotContexts.
 type SlotContexts int
 
-// The results. An engine with UnknownContexts probably shares one, but other traffic may have disturbed the test.
+// The results. An engine with UnknownContexts probably shares one, but other traffic may have
+// disturbed the test.
 const (
 	UnknownContexts SlotContexts = iota
 	SharedContext
@@ -22,36 +23,42 @@ func (s SlotContexts) String() string {
 	return [...]string{"probably shared", "shared", "one for each slot"}[s]
 }
 
-// Reply is an engine's response. Body may be only its first kilobytes, and Status is 0 if there was no response.
+// Reply is an engine's response. Body may be only its first kilobytes, and Status is 0 if there was
+// no response.
 type Reply struct {
 	Status int
 	Body   []byte
 }
 
-// Poster sends JSON bodies to a path of the engine at the same time, and returns the replies in their order.
+// Poster sends JSON bodies to a path of the engine at the same time, and returns the replies in
+// their order.
 type Poster func(path string, bodies ...[]byte) []Reply
 
 const (
 	testPath = "/v1/chat/completions"
-	// shortTestWords is long enough for a checkpoint, without which a model with recurrent layers caches nothing.
+	// shortTestWords is long enough for a checkpoint, without which a model with recurrent layers
+	// caches nothing.
 	shortTestWords = 200
 	// longTestShare is the part of the context that each long prompt fills.
 	longTestShare = 0.55
-	// leastPrefillBatch is a low guess at how many tokens of a prompt the server computes in one step. Its default is 2,048.
+	// leastPrefillBatch is a low guess at how many tokens of a prompt the server computes in one
+	// step. Its default is 2,048.
 	leastPrefillBatch = 128
 )
 
-// TestSlotContexts finds out whether the slots of a llama.cpp share a context of so many tokens. No other request may run, since the test
-// overflows a shared context.
+// TestSlotContexts finds out whether the slots of a llama.cpp share a context of contextTokens. No
+// other request may run, since the test overflows a shared context.
 //
-// The proof is two prompts that run together and exceed the context. That takes as long as a prefill of the whole context. So three short
-// requests come first, which spare most servers with a shared context the long ones.
+// The proof is two prompts that run together and exceed the context. That takes as long as a
+// prefill of the whole context. So three short requests come first, which spare most servers with a
+// shared context the long ones.
 func TestSlotContexts(model string, contextTokens int, get Getter, post Poster) SlotContexts {
 	if !keepsIdleSlots(model, get, post) {
 		return UnknownContexts
 	}
 	words := int(longTestShare * float64(contextTokens))
-	// The first prompt writes one token in each step, and must still run when the second has been computed.
+	// The first prompt writes one token in each step, and must still run when the second has been
+	// computed.
 	keepRunning := map[string]any{"max_tokens": words/leastPrefillBatch + 8, "ignore_eos": true}
 	replies := post(testPath, testChat(model, " one", words, keepRunning), testChat(model, " two", words, keepRunning))
 	for _, r := range replies {
@@ -65,8 +72,9 @@ func TestSlotContexts(model string, contextTokens int, get Getter, post Poster) 
 	return UnknownContexts
 }
 
-// keepsIdleSlots reports whether a slot still has its prompt after another slot has run a request. With a shared context, llama.cpp
-// clears idle slots, unless it is old or has --cache-ram 0. The reply must also confirm that each word of a test is at least one token.
+// keepsIdleSlots reports whether a slot still has its prompt after another slot has run a request.
+// With a shared context, llama.cpp clears idle slots, unless it is old or has --cache-ram 0. The
+// reply must also confirm that each word of a test is at least one token.
 func keepsIdleSlots(model string, get Getter, post Poster) bool {
 	inSlot := func(slot int, word string) Reply {
 		return post(testPath, testChat(model, word, shortTestWords, map[string]any{"max_tokens": 1, "id_slot": slot}))[0]

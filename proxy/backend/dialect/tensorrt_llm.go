@@ -2,9 +2,10 @@ package dialect
 
 import "net/http"
 
-// tensorRT is TensorRT-LLM's trtllm-serve. It has these metrics with the options return_perf_metrics and
-// enable_iter_perf_stats. Its /metrics is JSON, and may wait two seconds for a step. It spreads requests
-// over its ranks of DP attention by itself, so it counts as one cache.
+// tensorRT is TensorRT-LLM's trtllm-serve. It has these metrics with the options
+// return_perf_metrics and enable_iter_perf_stats. Its /metrics is JSON, and may wait two seconds
+// for a step. It spreads requests over its ranks of DP attention by itself, so it counts as one
+// cache.
 var tensorRT = &Dialect{
 	Name:  "tensorrt-llm",
 	owner: "tensorrt_llm",
@@ -35,8 +36,8 @@ var tensorRT = &Dialect{
 	unwrapError: unwrapTensorRTError,
 }
 
-// unwrapTensorRTError reads the 400 that all requests get once a worker process has died. The API server answers 400 for
-// nearly any exception, and calls it a BadRequestError.
+// unwrapTensorRTError reads the 400 that all requests get once a worker process has died. The API
+// server returns 400 for nearly any exception, and calls it a BadRequestError.
 func unwrapTensorRTError(status int, body []byte) (trueStatus int, text []byte) {
 	message := readRefusal(body).Message
 	if status != http.StatusBadRequest || !beginsWith(message, "Engine has died") {

@@ -31,12 +31,13 @@ var vllm = &Dialect{
 	MayBeNIM:       true,
 	metricPrefixes: []string{"vllm:", "lmcache:"},
 	metrics: map[string]sampleReader{
-		"vllm:num_requests_running":                 (*scraper).addRunning,
-		"vllm:num_requests_waiting":                 (*scraper).addWaiting,
-		"vllm:num_requests_waiting_by_reason":       readVLLMWaitingReason,
-		"vllm:prefix_cache_hits_total":              func(s *scraper, rest []byte) { addCount(&s.load.Scheduler.HitTokens, rest) },
-		"vllm:kv_cache_usage_perc":                  readVLLMUsage,
-		"vllm:gpu_cache_usage_perc":                 (*scraper).addOldUsage, // up to 0.11, beside the new name from 0.9.2
+		"vllm:num_requests_running":           (*scraper).addRunning,
+		"vllm:num_requests_waiting":           (*scraper).addWaiting,
+		"vllm:num_requests_waiting_by_reason": readVLLMWaitingReason,
+		"vllm:prefix_cache_hits_total":        func(s *scraper, rest []byte) { addCount(&s.load.Scheduler.HitTokens, rest) },
+		"vllm:kv_cache_usage_perc":            readVLLMUsage,
+		// Up to 0.11. The new name exists from 0.9.2.
+		"vllm:gpu_cache_usage_perc":                 (*scraper).addOldUsage,
 		"vllm:prompt_tokens_total":                  (*scraper).addWork,
 		"vllm:generation_tokens_total":              readVLLMGenerated,
 		"vllm:time_to_first_token_seconds_count":    func(s *scraper, rest []byte) { addCount(&s.load.Scheduler.FirstTokens, rest) },
@@ -82,15 +83,17 @@ const (
 	rustFrontendOwner = "vllm-frontend-rs"
 )
 
-// NumbersRanksOverGroup reports whether an engine whose model cards have this owned_by takes a data-parallel rank by its
-// number in the whole group, as vLLM's Rust frontend does. Others count from 0 on each host.
+// NumbersRanksOverGroup reports whether an engine whose model cards have this owned_by identifies a
+// data-parallel rank by its number in the whole group, as vLLM's Rust frontend does. Others count
+// from 0 on each host.
 func NumbersRanksOverGroup(owner string) bool { return owner == rustFrontendOwner }
 
-// ClosesPortLast reports whether an engine whose model cards have this owned_by computes nothing once it has closed its
-// port. vLLM's Python frontend then leaves its open connections silent for good. Other servers close the port first.
+// ClosesPortLast reports whether an engine whose model cards have this owned_by computes nothing
+// once it has closed its port. vLLM's Python frontend then leaves its open connections silent
+// forever. Other servers close the port first.
 func ClosesPortLast(owner string) bool { return owner == vllmOwner }
 
-// HasGenerated reports whether the answer to a TestRequest with a Body has its token.
+// HasGenerated reports whether the response to a TestRequest with a Body has its token.
 func HasGenerated(answer []byte) bool {
 	var completion struct {
 		Choices []struct {
@@ -112,12 +115,12 @@ func vllmIsPaused(body []byte) bool {
 	return json.Unmarshal(body, &answer) == nil && answer.Paused
 }
 
-// vllmMessagesError is how a stream of /v1/messages reports any refusal. vLLM fails to read its own error as a
-// chunk, and quotes two letters of the message, and the code.
+// vllmMessagesError is how a stream of /v1/messages reports any rejection. vLLM fails to read its
+// own error as a chunk, and quotes two letters of the message, and the code.
 var vllmMessagesError = regexp.MustCompile(`for ChatCompletionStreamResponse.*?\{'error': \{'message': '(..)\.\.\.[^{}]*'code': (\d{3})\}`)
 
-// readVLLMMessagesError returns the status in such an error, 0 for another text. The message that refuses a rank
-// begins with data_parallel_rank.
+// readVLLMMessagesError returns the status in such an error, 0 for another text. The message that
+// rejects a rank begins with data_parallel_rank.
 func readVLLMMessagesError(text []byte) (status int, refusesRank bool) {
 	match := vllmMessagesError.FindSubmatch(text)
 	if match == nil {
@@ -151,7 +154,7 @@ func readVLLMWaitingReason(s *scraper, rest []byte) {
 	}
 }
 
-// readVLLMCacheConfig sizes the cache: in tokens where vLLM says so, else in blocks.
+// readVLLMCacheConfig sizes the cache: in tokens if vLLM reports them, and otherwise in blocks.
 func readVLLMCacheConfig(s *scraper, rest []byte) {
 	var tokens, blocks, block, stateBlock int
 	var stateMode string
@@ -161,12 +164,13 @@ func readVLLMCacheConfig(s *scraper, rest []byte) {
 			tokens = number(value)
 		case "num_gpu_blocks":
 			blocks = number(value)
-		case "kv_offloading_size": // in GiB, and the size of a token is not told
+		case "kv_offloading_size": // in GiB, and the size of a token is not reported
 			size, _ := sampleValue(value)
 			s.load.Offloads = s.load.Offloads || size > 0
 		case "cache_hit_alignment_tokens":
 			s.load.HitAlignment = number(value)
-		case "block_size", "effective_attention_block_size": // the first is the size of the group with the smallest
+		// The first label is the smallest block size of any group.
+		case "block_size", "effective_attention_block_size":
 			block = max(block, number(value))
 		case "kv_cache_max_concurrency":
 			s.pool.concurrency, _ = sampleValue(value)
@@ -186,13 +190,14 @@ func readVLLMCacheConfig(s *scraper, rest []byte) {
 	s.pool.linear = stateMode == "align" || stateMode == "" && stateBlock > 0 && !s.load.PrefixCachingOff
 	s.pool.isBefore036 = stateMode != ""
 	if tokens == 0 && s.pool.linear && block < minLinearBlockTokens {
-		block = 0 // 0.21 tells the size from before it has enlarged its blocks
+		block = 0 // 0.21 reports the size from before it enlarged its blocks
 	}
 	switch {
 	case blocks == 1: // a model without a KV cache, such as BERT
 	case tokens > 0 && tokens < MaxCacheTokens: // of one rank
 		s.load.CacheTokens += tokens
-	case tokens == 0 && block > 0 && blocks < MaxCacheTokens/block: // each rank repeats the sum over all
+	// Each rank repeats the sum over all ranks.
+	case tokens == 0 && block > 0 && blocks < MaxCacheTokens/block:
 		s.load.CacheTokens = blocks * block
 		s.load.isCacheDerived = true
 	}
@@ -202,7 +207,8 @@ func readVLLMCacheConfig(s *scraper, rest []byte) {
 	s.pool.blocks = blocks
 }
 
-// readVLLMOffloadConfig reads the size of one rank's CPU tier. Each tier behind that has a series too, without a size.
+// readVLLMOffloadConfig reads the size of one rank's offloaded cache in CPU memory. Each tier
+// behind that has a series too, without a size.
 func readVLLMOffloadConfig(s *scraper, rest []byte) {
 	tier := readVLLMTier(s, rest, "cpu_kv_cache_size_tokens")
 	s.hostTokens.set(tier.rank, tier.size)
@@ -217,7 +223,7 @@ func readVLLMSimpleOffloadConfig(s *scraper, rest []byte) {
 	s.pool.isTierLazy = tier.isLazy
 }
 
-// vllmTier is what one series says of a tier.
+// vllmTier is what one series says about a tier.
 type vllmTier struct {
 	rank      int
 	size      float64 // 0 if the series lacks it, or has "None"
@@ -252,7 +258,8 @@ func (s *scraper) noteTierConnector() {
 	s.load.Connector = max(s.load.Connector, OtherConnector)
 }
 
-// readVLLMAdapters keeps the newest series of adapters: vLLM leaves the old ones behind, each with its time as the value.
+// readVLLMAdapters keeps the newest series of adapters: vLLM leaves the old ones behind, each with
+// its time as the value.
 func readVLLMAdapters(s *scraper, rest []byte) {
 	end := bytes.LastIndexByte(rest, '}') + 1
 	if at, ok := sampleValue(rest[end:]); ok && at >= s.adaptersAt {
@@ -316,7 +323,8 @@ func readVLLMConnector(s *scraper, name []byte) {
 	switch {
 	case has("vllm:nixl_"):
 		s.load.Connector = NIXLConnector
-	case has("vllm:mooncake_xfer_"), has("vllm:mooncake_num_"): // Mooncake's store, which splits nothing, has other metrics
+	// Mooncake's store, which does no disaggregation, has other metrics.
+	case has("vllm:mooncake_xfer_"), has("vllm:mooncake_num_"):
 		s.load.Connector = max(s.load.Connector, MooncakeConnector)
 	case has("vllm:kv_offload"), has("vllm:simple_kv_offload"), has("vllm:lmcache_mp_"):
 		s.noteTierConnector()
@@ -331,7 +339,8 @@ func readVLLMConnector(s *scraper, name []byte) {
 	}
 }
 
-// NIXLTakesTransferID reports whether the NixlPushConnector of a version pairs legs by transfer_id. An unknown version counts as old.
+// NIXLTakesTransferID reports whether the NixlPushConnector of a version pairs subrequests by
+// transfer_id. An unknown version counts as old.
 func NIXLTakesTransferID(vllmVersion string) bool {
 	return !parseVersion(vllmVersion).isBefore(version{0, 36})
 }

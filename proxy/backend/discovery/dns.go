@@ -23,8 +23,9 @@ type dnsSource struct {
 	lookup   func(context.Context) ([]backend.Config, error)
 }
 
-// Run repeats the lookup until ctx ends, and passes found the whole list at first and after each change. A lookup that fails leaves the
-// last list in effect. A name that does not exist is no failure: it gives a warning and an empty list.
+// Run repeats the lookup until ctx ends, and passes found the whole list at first and after each
+// change. A lookup that fails leaves the last list in effect. A name that does not exist is not a
+// failure: it gives a warning and an empty list.
 func (s *dnsSource) Run(ctx context.Context, found func([]backend.Config)) {
 	s.poll(ctx, s.interval, s.lookup, found)
 }
@@ -65,8 +66,8 @@ func (s *dnsSource) lookupAddresses(ctx context.Context, host string, port uint1
 	return list, nil
 }
 
-// ofFamily filters addresses by family. The default, "one", prefers IPv4, so that a dual-stack engine does
-// not become two backends.
+// ofFamily filters addresses by family. The default, "one", prefers IPv4, so that a dual-stack
+// engine does not become two backends.
 func ofFamily(family string, ips []netip.Addr) []netip.Addr {
 	four := slices.DeleteFunc(slices.Clone(ips), netip.Addr.Is6)
 	six := slices.DeleteFunc(slices.Clone(ips), netip.Addr.Is4)

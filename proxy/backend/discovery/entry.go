@@ -72,7 +72,7 @@ func BackendKeys() []string {
 	return keys
 }
 
-// EntryFault is one thing wrong with a backend of a file.
+// EntryFault is one error in a backend of a file.
 type EntryFault struct {
 	Line int
 	Key  string // as in the file; "" for the backend as a whole
@@ -87,7 +87,7 @@ func (f EntryFault) Error() string {
 }
 
 // ReadBackend parses one backend of the settings: [ID=]URL, or a mapping of BackendKeys. keyFile is
-// its API key file, or "". If there are faults, c is incomplete.
+// its API key file, or "". If there are errors, c is incomplete.
 func ReadBackend(v document.Value) (c backend.Config, keyFile string, faults []EntryFault) {
 	return readBackend(v, BackendKeys())
 }
@@ -172,7 +172,8 @@ func asText(text string) (string, error) { return text, nil }
 // asWord reads a fixed word in any letter case.
 func asWord(text string) (string, error) { return strings.ToLower(text), nil }
 
-// wordOrText returns a parser that reads one word in any letter case, and leaves any other text as it is.
+// wordOrText returns a parser that reads one word in any letter case, and leaves any other text as
+// it is.
 func wordOrText(word string) func(string) (string, error) {
 	return func(text string) (string, error) {
 		if strings.EqualFold(text, word) {
@@ -182,7 +183,8 @@ func wordOrText(word string) func(string) (string, error) {
 	}
 }
 
-// readSecretPath refuses a secret that stands in place of its file's name, so that no error quotes it.
+// readSecretPath rejects a secret that stands in place of its file's name, so that no error quotes
+// it.
 func readSecretPath(text string) (string, error) {
 	if state.MaybeSecret(os.Stat, text) {
 		return "", state.ErrMaybeSecret
@@ -204,7 +206,8 @@ func readCacheTokens(text string) (int, error) {
 	return 0, fmt.Errorf("%.40q is not a whole number: want one such as 400000", text)
 }
 
-// keyFile returns a setter that reads the first key of the named file. Configurations never hold the key itself.
+// keyFile returns a setter that reads the first key of the named file. Configurations never hold
+// the key itself.
 func keyFile(key, file *string) func(document.Value) error {
 	return scalar(key, func(name string) (string, error) {
 		*file = name

@@ -31,7 +31,7 @@ type fileSource struct {
 	text   []byte           // of the last read
 	list   []backend.Config // in effect; nil before the first valid list
 	err    error            // why the file as a whole can't be used; list stays
-	faults error            // of single elements
+	faults error            // errors in single elements
 
 	// left is the list before it became empty at leftAt. Its backends stay for emptyGrace.
 	left   []backend.Config
@@ -60,7 +60,8 @@ func (s *fileSource) lookup(ctx context.Context) ([]backend.Config, error) {
 	stamp := filewatch.Stamp{info}
 	faulty := s.err != nil || s.faults != nil
 	if !stamp.Equal(s.read) || faulty && time.Since(s.readAt) >= rereadFaulty {
-		whole, isWhole := filewatch.Version{Stamp: stamp, Contents: make([][]byte, 1)}, s.list == nil // the first list is wanted at once
+		// The first list is needed at once.
+		whole, isWhole := filewatch.Version{Stamp: stamp, Contents: make([][]byte, 1)}, s.list == nil
 		if !isWhole {
 			whole, isWhole = filewatch.ReadChanged(ctx, s.path, maxFileBytes, s.text)
 		}
@@ -117,8 +118,9 @@ func (s *fileSource) load(stamp filewatch.Stamp, text []byte) (err error) {
 	return nil
 }
 
-// ListFile returns the valid backends in the file of a file:PATH spec, how many of the first ones a node takes, and all errors in the
-// file. It does not check other sources, which would need the network.
+// ListFile returns the valid backends in the file of a file:PATH spec, how many of the first ones a
+// node takes, and all errors in the file. It does not check other sources, which would need the
+// network.
 func ListFile(spec string) (list []backend.Config, taken int, err error) {
 	path, is := strings.CutPrefix(spec, "file:")
 	if !is {
@@ -192,8 +194,8 @@ func mergeList(elements []element, last []backend.Config) ([]backend.Config, err
 	return list, joinFaults(faults)
 }
 
-// findPrevious returns the backend in last that an invalid element refers to by ID, URL or default ID. It
-// prefers one that no other element lists.
+// findPrevious returns the backend in last that an invalid element refers to by ID, URL or default
+// ID. It prefers one that no other element lists.
 func (e element) findPrevious(last []backend.Config, listed map[string]int) (backend.Config, bool) {
 	url := strings.TrimRight(e.config.URL, "/")
 	byURL, err := backend.Config{URL: e.config.URL}.Complete()
@@ -213,7 +215,7 @@ func (e element) findPrevious(last []backend.Config, listed map[string]int) (bac
 	return last[i], true
 }
 
-// joinFaults joins the first faults and counts the others.
+// joinFaults joins the first errors and counts the others.
 func joinFaults(faults []error) error {
 	const most = 50
 	if more := len(faults) - most; more > 0 {

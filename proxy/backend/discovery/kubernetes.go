@@ -24,7 +24,8 @@ const (
 	// A watch that ends without an event within briefWatch has failed.
 	briefWatch = time.Second
 	maxSlices  = 1000
-	// maxPods bounds the pods that have not ended. It is above maxFound, since a pod may be no backend: it waits for a GPU, or only encodes.
+	// maxPods bounds the pods that have not ended. It is above maxFound, since a pod may not be a
+	// backend: it waits for a GPU, or only encodes.
 	maxPods = 4 * maxFound
 	// notEnded selects those pods. One lost GPU can leave thousands of failed pods behind.
 	notEnded = "status.phase!=Failed,status.phase!=Succeeded"
@@ -45,9 +46,10 @@ type kubeSource struct {
 	listed  time.Time
 	backoff time.Duration
 
-	podRoles   map[objectRef]string // of the pods in slices, as far as they were read
-	podsDenied bool                 // the API refused the last list of pods
-	// podsRetryAt is when a list of pods that has failed is tried again, podsBackoff later at most. Both are zero otherwise.
+	podRoles   map[objectRef]string // the roles that were read for the pods in slices
+	podsDenied bool                 // the API rejected the last list of pods
+	// podsRetryAt is when a list of pods that has failed is tried again, podsBackoff later at most.
+	// Both are zero otherwise.
 	podsRetryAt time.Time
 	podsBackoff time.Duration
 }
@@ -122,7 +124,7 @@ func (s *kubeSource) step(ctx context.Context, found func([]backend.Config)) err
 	return s.list(ctx, found)
 }
 
-// collection names what the source lists and watches.
+// collection returns what the source lists and watches.
 func (s *kubeSource) collection() collection {
 	if s.pool != nil {
 		return s.pool.pods(s.namespace, s.name)
@@ -197,7 +199,7 @@ func (s *kubeSource) applyEvent(e *event) error {
 func (s *kubeSource) reportBackends(found func([]backend.Config)) {
 	list, odd := s.backends()
 	s.recordSuccess()
-	if len(s.slices) == 0 && s.pool == nil { // a service without pods still has one
+	if len(s.slices) == 0 && s.pool == nil { // a service without pods still has a slice
 		s.warnMissing(fmt.Errorf("namespace %s has no EndpointSlice of a service %s: check both names", s.namespace, s.name))
 	} else {
 		s.warnUnusable(odd)
@@ -212,8 +214,8 @@ func (s *kubeSource) backends() ([]backend.Config, error) {
 	return backendsOf(s.slices, s.port, s.backendTemplate)
 }
 
-// CheckKubernetes returns an error for a k8s:// or pool:// spec outside a pod, where it can't work. It contacts
-// nothing, and accepts all other specs.
+// CheckKubernetes returns an error for a k8s:// or pool:// spec outside a pod, where it can't work.
+// It contacts nothing, and accepts all other specs.
 func CheckKubernetes(spec string) error {
 	if !strings.HasPrefix(spec, "k8s:") && !strings.HasPrefix(spec, "pool:") {
 		return nil
@@ -226,7 +228,7 @@ func CheckKubernetes(spec string) error {
 // have the labels of their pods.
 const roleLabel = "llm-d.ai/role"
 
-// roleEncode is the role of an engine that only encodes media for others. It is no backend.
+// roleEncode is the role of an engine that only encodes media for others. It is not a backend.
 const roleEncode = "encode"
 
 // labelledRole returns the role that an object's label names, "" for none or an unknown one.
@@ -242,8 +244,8 @@ func (m *objectMeta) labelledRole() string {
 	return ""
 }
 
-// readPodRoles sets each endpoint's role from its pod's label. It asks the API when a pod is new, and
-// after each full list. Without the right to list pods there are no such roles.
+// readPodRoles sets each endpoint's role from its pod's label. It asks the API when a pod is new,
+// and after each full list. Without permission to list pods there are no such roles.
 func (s *kubeSource) readPodRoles(ctx context.Context, relisted bool) {
 	present, unknown := make(map[objectRef]bool), false
 	s.eachPod(func(e *endpoint) {
@@ -263,7 +265,8 @@ func (s *kubeSource) readPodRoles(ctx context.Context, relisted bool) {
 	s.eachPod(func(e *endpoint) { e.role = s.podRoles[*e.TargetRef] })
 }
 
-// notePodList logs why pods were not listed, and plans the next try after a failure. A denial is usual in a fleet without roles.
+// notePodList logs why pods were not listed, and plans the next try after a failure. A denial is
+// usual in a fleet without roles.
 func (s *kubeSource) notePodList(ctx context.Context, err error) {
 	_, denied := err.(deniedError)
 	switch {
@@ -280,7 +283,7 @@ func (s *kubeSource) notePodList(ctx context.Context, err error) {
 	}
 }
 
-// untilPodRetry is the time until a failed list of pods is tried again, and endless without one.
+// untilPodRetry is the time until a failed list of pods is tried again, and infinite without one.
 func (s *kubeSource) untilPodRetry() time.Duration {
 	if s.podsRetryAt.IsZero() {
 		return math.MaxInt64

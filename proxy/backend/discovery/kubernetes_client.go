@@ -131,9 +131,11 @@ func (a *kubeClient) connect(base string) error {
 type collection struct {
 	path, selector string
 	fields         string        // a field selector, or ""
-	maxObjects     int           // a list with more is refused
+	maxObjects     int           // a list with more is rejected
 	watchFor       time.Duration // the API ends a watch after that
-	what, rights   string        // for errors: their name, and what a service account needs to read them
+	// what and rights are for errors: the objects' name, and the permissions that a service account
+	// needs to read them.
+	what, rights string
 }
 
 func (c collection) target(query url.Values) string {
@@ -188,7 +190,7 @@ type apiStatus struct {
 	Message string `json:"message"`
 }
 
-// deniedError says that the service account lacks a right.
+// deniedError says that the service account lacks a permission.
 type deniedError struct{ error }
 
 // notFoundError says that there is no such object, or no such kind.

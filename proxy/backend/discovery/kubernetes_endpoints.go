@@ -15,19 +15,20 @@ import (
 	"kvca/state"
 )
 
-// endpointSlice is what is needed of an EndpointSlice of discovery.k8s.io/v1. Pods are read into it too.
+// endpointSlice has the needed fields of an EndpointSlice of discovery.k8s.io/v1. Pods are read
+// into it too.
 type endpointSlice struct {
 	Metadata    objectMeta  `json:"metadata"`
 	AddressType string      `json:"addressType"`
 	Endpoints   []endpoint  `json:"endpoints"`
 	Ports       []slicePort `json:"ports"`
-	Status      podStatus   `json:"status"` // of a pod
+	Status      podStatus   `json:"status"` // for a pod
 }
 
 type objectMeta struct {
 	Name            string            `json:"name"`
 	ResourceVersion string            `json:"resourceVersion"`
-	Continue        string            `json:"continue"` // of a list that has more pages
+	Continue        string            `json:"continue"` // for a list that has more pages
 	Labels          map[string]string `json:"labels"`
 
 	Annotations       portAnnotations `json:"annotations"`
@@ -47,9 +48,9 @@ type endpoint struct {
 	Zone       string     `json:"zone"`
 
 	// These come from the pod's labels, and override the template's unless they are "". role is the
-	// half of split requests that the engine takes. group names backends that get a share of the
-	// traffic together, such as the backends of a new version. lockstep names data-parallel ranks
-	// that take every step together. Only the pods of an InferencePool have the last two.
+	// half of disaggregated requests that the engine takes. group names backends that get a share
+	// of the traffic together, such as the backends of a new version. lockstep names data-parallel
+	// ranks that take every step together. Only the pods of an InferencePool have the last two.
 	role, group, lockstep string
 }
 
@@ -68,7 +69,7 @@ type objectRef struct {
 }
 
 // isTerminating reports whether the pod was deleted. It gets no new requests then, because its
-// responses would be cut off.
+// responses would be disconnected.
 func (c conditions) isTerminating() bool { return c.Terminating != nil && *c.Terminating }
 
 // isNotReady reports whether a pod that should serve fails its readiness probe or has crashed. With
@@ -100,8 +101,8 @@ func readPortChoice(text string) (portChoice, error) {
 // defaultPortName is the port to use if a service has several and the spec names none.
 const defaultPortName = "http"
 
-// numberIn returns the chosen port's number in a slice, which lists pod ports. A headless service may
-// list none; a given number is then used as it is.
+// numberIn returns the chosen port's number in a slice, which lists pod ports. A headless service
+// may list none; a given number is then used as it is.
 func (p portChoice) numberIn(s *endpointSlice) (uint16, error) {
 	if p.number != 0 && len(s.Ports) == 0 {
 		return p.number, nil
@@ -145,8 +146,8 @@ func backendsOf(slicesByName map[string]*endpointSlice, p portChoice, s backendT
 	return list, errors.Join(faults[:min(len(faults), maxFaults)]...)
 }
 
-// addBackends adds the slice's endpoints to byID. It skips those with the role encode: they only encode media for other engines, and answer
-// no client.
+// addBackends adds the slice's endpoints to byID. It skips those with the role encode: they only
+// encode media for other engines, and serve no client.
 func (es *endpointSlice) addBackends(byID map[string]backend.Config, p portChoice, s backendTemplate) (faults []error) {
 	if len(es.Endpoints) == 0 {
 		return nil

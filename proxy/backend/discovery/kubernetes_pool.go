@@ -22,11 +22,11 @@ const (
 	maxTargetPorts = 8
 )
 
-// poolSpec is what is needed of an InferencePool of inference.networking.k8s.io/v1.
+// poolSpec has the needed fields of an InferencePool of inference.networking.k8s.io/v1.
 //
-// A pool has one backend for each active port of each running pod that it selects. It reuses the source for Services: each pod is
-// decoded into an endpointSlice, of which only Metadata and Status are filled, and the pods are then turned into one real slice
-// for each port.
+// A pool has one backend for each active port of each running pod that it selects. It reuses the
+// source for Services: each pod is decoded into an endpointSlice, of which only Metadata and Status
+// are filled, and the pods are then turned into one real slice for each port.
 type poolSpec struct {
 	Selector struct {
 		MatchLabels map[string]string `json:"matchLabels"`
@@ -48,14 +48,15 @@ type podCondition struct {
 	Status string `json:"status"`
 }
 
-// portAnnotations are a pod's lists of the pool's ports on which it has an engine, such as "8000,8002".
-// One that is absent is nil.
+// portAnnotations are a pod's lists of the pool's ports on which it has an engine, such as
+// "8000,8002". One that is absent is nil.
 type portAnnotations struct {
 	LLMD *string `json:"llm-d.ai/active-ports"`
 	GAIE *string `json:"inference.networking.k8s.io/active-ports"`
 }
 
-// isActive reports whether the pod has an engine on a port. Without an annotation it has one on each.
+// isActive reports whether the pod has an engine on a port. Without an annotation it has one on
+// each.
 func (a portAnnotations) isActive(port uint16) bool {
 	list := cmp.Or(a.LLMD, a.GAIE)
 	return list == nil || slices.ContainsFunc(strings.Split(*list, ","), func(entry string) bool {
@@ -71,7 +72,7 @@ func newInferencePool(spec, rest string, q *specOptions, o Options) (Source, err
 	return s, q.err()
 }
 
-// readPool reads the pool, and has the pods listed anew if it has changed. If there is no such pool, it
+// readPool reads the pool, and lists the pods again if it has changed. If there is no such pool, it
 // reports no backends and waits for poolInterval.
 func (s *kubeSource) readPool(ctx context.Context, found func([]backend.Config)) (exists bool, err error) {
 	var pool struct {
@@ -98,7 +99,7 @@ func (s *kubeSource) readPool(ctx context.Context, found func([]backend.Config))
 	return true, nil
 }
 
-// pods names the pods of a pool that have not ended. The API reports a pod that ends as deleted.
+// pods selects the pods of a pool that have not ended. The API reports a pod that ends as deleted.
 func (p *poolSpec) pods(namespace, name string) collection {
 	var labels []string
 	for key, value := range p.Selector.MatchLabels {
@@ -122,7 +123,8 @@ const lockstepLabel = "kvca/lockstep"
 func endpointsAt(port uint16, pods map[string]*endpointSlice, namespace string) (endpoints []endpoint) {
 	for name, pod := range pods {
 		status := &pod.Status
-		ended := status.Phase == "Succeeded" || status.Phase == "Failed" // its IP may be another pod's
+		// Another pod may have the IP address of a pod that has ended.
+		ended := status.Phase == "Succeeded" || status.Phase == "Failed"
 		if status.PodIP == "" || ended || !pod.Metadata.Annotations.isActive(port) {
 			continue
 		}
@@ -137,8 +139,8 @@ func endpointsAt(port uint16, pods map[string]*endpointSlice, namespace string) 
 	return endpoints
 }
 
-// backends makes one backend for each active port of each running pod, sorted by ID. Invalid ones are
-// skipped and returned as errors.
+// backends makes one backend for each active port of each running pod, sorted by ID. Invalid ones
+// are skipped and returned as errors.
 func (p *poolSpec) backends(pods map[string]*endpointSlice, namespace string, t backendTemplate) ([]backend.Config, error) {
 	byPort := make(map[string]*endpointSlice)
 	for _, port := range p.TargetPorts {

@@ -37,7 +37,7 @@ type templateSource interface {
 func (s backendTemplate) template() backendTemplate { return s }
 
 // adopt gives a peer's backends this node's settings, such as the engines' key. The result equals
-// what the source itself lists, so its first answer replaces no backend.
+// what the source itself lists, so its first response replaces no backend.
 func (s backendTemplate) adopt(theirs []backend.Config) []backend.Config {
 	var list []backend.Config
 	for _, b := range theirs[:min(len(theirs), maxFound)] {
@@ -61,7 +61,8 @@ func (s backendTemplate) adopt(theirs []backend.Config) []backend.Config {
 }
 
 // borrowBackends takes a peer's list for each source that has been unreachable since the start. A
-// source that refuses or does not exist is a mistake, which a borrowed list would hide. r.mu is held.
+// source that denies access or does not exist is a configuration error, which a borrowed list would
+// hide. r.mu is held.
 func (r *Reconciler) borrowBackends() {
 	for i, source := range r.sources {
 		a := &r.planner.answers[i]
@@ -70,7 +71,8 @@ func (r *Reconciler) borrowBackends() {
 			continue
 		}
 		status := r.statusOf(i)
-		silent := status.State == state.SourceStarting && r.Ready() // readiness has stopped waiting for its first answer
+		// Readiness has stopped waiting for the source's first response.
+		silent := status.State == state.SourceStarting && r.Ready()
 		if status.State != state.SourceUnreachable && !silent {
 			continue
 		}
@@ -99,8 +101,9 @@ func chooseLender(peers []PeerSource, first bool) *PeerSource {
 	return &peers[i]
 }
 
-// endRemovals lets discovery add a backend again that an operator has removed. Such a backend stays in planner.managed, marked as removed,
-// so that a source which still lists it does not bring it back. The removal ends when a source lists the backend anew or as another engine
+// endRemovals lets discovery add a backend again that an operator has removed. Such a backend stays
+// in planner.managed, marked as removed, so that a source which still lists it does not bring it
+// back. The removal ends when a source lists the backend again or as another engine
 // (planner.arrived), or when a peer has seen that. r.mu is held.
 func (r *Reconciler) endRemovals(pool map[string]backend.Status) {
 	for id := range r.planner.arrived {
@@ -134,7 +137,7 @@ func (r *Reconciler) publishSources() {
 	r.Peers.PublishSources(sources, keys)
 }
 
-// noPeers are the Peers of a node that is alone.
+// noPeers are the Peers of a standalone node.
 type noPeers struct{}
 
 func (noPeers) PeerSources(uint64) []PeerSource                         { return nil }

@@ -19,7 +19,7 @@ import (
 	"kvca/state"
 )
 
-// query is the part of a spec after "?". Keys that no source reads are errors.
+// specOptions is the part of a spec after "?". Keys that no source reads are errors.
 type specOptions struct {
 	values url.Values
 	known  []string
@@ -100,7 +100,8 @@ func (q *specOptions) readTemplate(name string) backendTemplate {
 	return s
 }
 
-// checkClientCertificate reads the source's client certificate, if it has one, so that a fault shows before the first backend does.
+// checkClientCertificate reads the source's client certificate, if it has one, so that an error
+// shows before the first backend does.
 func (q *specOptions) checkClientCertificate(c *backend.Config) {
 	q.secret = q.secret || slices.ContainsFunc(q.values[clientKeyFileKey], func(file string) bool { return state.MaybeSecret(os.Stat, file) })
 	if c.ClientCertFile == "" || c.ClientKeyFile == "" {
@@ -112,11 +113,11 @@ func (q *specOptions) checkClientCertificate(c *backend.Config) {
 	}
 }
 
-// notInQuery are the keys of a listed backend that readSettings skips. A source's backends can't share them, or they
-// have a form of their own in a query.
+// notInQuery are the keys of a listed backend that readSettings skips. A source's backends can't
+// share them, or they have a form of their own in a query.
 var notInQuery = []string{"id", "url", "cache_tokens", "insecure_skip_verify", drainingKey, "models", "api_key_file", AdminKeyFileKey}
 
-// readSettings reads the keys that a listed backend has too, without the files of its keys.
+// readSettings reads the keys that a listed backend has too, except those for key files.
 func (q *specOptions) readSettings() backend.Config {
 	var e entry
 	for _, f := range e.fields() {
@@ -137,7 +138,8 @@ func (q *specOptions) readSettings() backend.Config {
 	return e.config
 }
 
-// readKeyFile returns the file that a parameter names and its first key, or "" twice without that parameter.
+// readKeyFile returns the file that a parameter names and its first key, or "" twice without that
+// parameter.
 func (q *specOptions) readKeyFile(name string) (key, file string) {
 	file = q.readText(name, "")
 	if file == "" {
@@ -164,7 +166,8 @@ const (
 	maxFileBytes = 1 << 20
 )
 
-// ReadKey reads a file that holds one key. Of a new key and the old one on the next line, it returns the new one.
+// ReadKey reads a file that holds one key. Of a new key and the old one on the next line, it
+// returns the new one.
 func ReadKey(name string) (string, error) {
 	if _, err := readSecretPath(name); err != nil {
 		return "", err

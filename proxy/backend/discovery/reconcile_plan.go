@@ -13,7 +13,7 @@ import (
 const (
 	// emptyGrace is how long a source must stay empty before its backends are drained.
 	emptyGrace = 30 * time.Second
-	// retryAfter is the time until a step that the pool refused is tried again.
+	// retryAfter is the time until a step that the pool rejected is tried again.
 	retryAfter = 30 * time.Second
 )
 
@@ -25,7 +25,7 @@ const (
 	actionChange    action = "change"
 	actionDrain     action = "drain"
 	actionUndrain   action = "undrain"
-	actionReadiness action = "readiness" // its pod has become ready, or not ready
+	actionReadiness action = "readiness" // the pod's readiness has changed
 	actionRemove    action = "remove"
 	actionForget    action = "forget" // a backend that was learned from a peer
 )
@@ -41,7 +41,7 @@ type step struct {
 type answer struct {
 	list     []backend.Config
 	answered bool
-	lender   string // the peer that list is borrowed from, until the source answers
+	lender   string // the peer that lent list, until the source responds
 	// emptySince is when the source became empty, or zero. Meanwhile list keeps its backends.
 	emptySince time.Time
 }
@@ -68,7 +68,7 @@ type conflict struct {
 type planner struct {
 	answers      []answer
 	managed      map[string]*managedBackend
-	arrived      map[string]bool // IDs listed anew, or as another engine, since the last plan
+	arrived      map[string]bool // IDs listed again, or as another engine, since the last plan
 	retry        map[string]time.Time
 	drainTimeout time.Duration // how long a dropped backend may finish its requests
 }
@@ -102,7 +102,7 @@ func (b *planner) setAnswer(source int, list []backend.Config, now time.Time) em
 	return unchanged
 }
 
-// recordArrivals notes the backends of list that the source's previous answer did not have.
+// recordArrivals notes the backends of list that the source's previous response did not have.
 func (b *planner) recordArrivals(previous *answer, list []backend.Config) {
 	type engine struct{ id, url, instance string }
 	before := make(map[engine]bool)
@@ -144,7 +144,7 @@ func (b *planner) countExclusive(source int) int {
 	return n
 }
 
-// allAnswered reports whether every source has answered.
+// allAnswered reports whether every source has responded.
 func (b *planner) allAnswered() bool {
 	return !slices.ContainsFunc(b.answers, func(a answer) bool { return !a.answered })
 }
@@ -190,8 +190,9 @@ func (b *planner) plan(now time.Time, pool map[string]backend.Status) ([]step, [
 	return drainsLast(steps), conflicts
 }
 
-// replacesLearned reports whether a listed backend takes the place of the same server as it was learned from a peer, which has found it
-// sooner. That copy lacks the source's key and certificates. A healthy one stays, since replacing it would interrupt its service.
+// replacesLearned reports whether a listed backend replaces a copy of the same server that was
+// learned from a peer which found it sooner. That copy lacks the source's key and certificates. A
+// healthy one stays, since replacing it would interrupt its service.
 func replacesLearned(listed backend.Config, running *backend.Status) bool {
 	return running.Learned && running.Health == "unhealthy" && isUsable(&listed) && listed.Address() == backend.Config{URL: running.URL}.Address()
 }
@@ -283,8 +284,8 @@ func (o *managedBackend) planDrain(drain bool, status backend.Status, as func(ac
 // draining is the health of a backend that is drained.
 const draining = "draining"
 
-// planRemoval returns the steps for a backend that no source lists. It drains at least until the next
-// plan, so that requests already on their way to it are counted.
+// planRemoval returns the steps for a backend that no source lists. It drains at least until the
+// next plan, so that requests already on their way to it are counted.
 func (b *planner) planRemoval(id string, status backend.Status, present bool, now time.Time) []step {
 	o := b.managed[id]
 	if !present {
@@ -305,7 +306,8 @@ func (b *planner) planRemoval(id string, status backend.Status, present bool, no
 func (b *planner) recordResult(s step, err error, now time.Time) {
 	id := s.config.ID
 	switch {
-	case s.action == actionRemove, s.action == actionForget: // an error means that it was gone already
+	// An error means that the backend was already gone.
+	case s.action == actionRemove, s.action == actionForget:
 		delete(b.managed, id)
 	case err != nil && (s.action == actionAdd || s.action == actionChange):
 		b.retry[id] = now.Add(retryAfter)

@@ -24,7 +24,8 @@ import (
 // Pool is the part of the backend pool that the Reconciler uses.
 type Pool interface {
 	Add(c backend.Config) error
-	// Change gives a running backend the settings that can change in place: see backend.Config.Tunable.
+	// Change gives a running backend the settings that can change in place: see
+	// backend.Config.Tunable.
 	Change(c backend.Config) error
 	Remove(id string) error
 	Drain(id string) error
@@ -44,7 +45,7 @@ var (
 )
 
 const (
-	// readyAfter is how long readiness waits for sources that do not answer.
+	// readyAfter is how long readiness waits for sources that do not respond.
 	readyAfter = 3 * time.Second
 	// recheckInterval is how often drains, retries, models and the peers' lists are checked.
 	recheckInterval = time.Second
@@ -52,18 +53,18 @@ const (
 	defaultDrainTimeout = time.Minute
 )
 
-// Reconciler keeps a pool in step with what sources find.
+// Reconciler keeps a pool in sync with what sources find.
 type Reconciler struct {
-	// DrainTimeout is how long a dropped backend may finish its requests before it is removed. Removal
-	// does not cancel them; it only forgets their load and the cache. Set it before Run. Default 1
-	// min.
+	// DrainTimeout is how long a dropped backend may finish its requests before it is removed.
+	// Removal does not cancel them; it only forgets their load and the cache. Set it before Run.
+	// Default 1 min.
 	DrainTimeout time.Duration
-	// Peers lend their lists for unreachable sources, and share models and the ends of removals. Set
-	// it before Run. Default: none.
+	// Peers lend their lists for unreachable sources, and share models and the ends of removals.
+	// Set it before Run. Default: none.
 	Peers Peers
-	// OnModels gets the sources' models about once a second. A model is true if a source that knows it has no backend with models, as when
-	// it is scaled to zero. backend.Pool.SetSourceModels takes them.
-	// Set it before Run. Default: they are dropped.
+	// OnModels gets the sources' models about once a second. A model is true if a source that knows
+	// it has no backend with models, as when it is scaled to zero. backend.Pool.SetSourceModels
+	// takes them. Set it before Run. Default: they are dropped.
 	OnModels func(models map[string]bool)
 
 	pool    Pool
@@ -82,7 +83,8 @@ type Reconciler struct {
 	warnedEmpty  bool
 }
 
-// NewReconciler returns a Reconciler for pool. Earlier sources win conflicts. log and reg may be nil.
+// NewReconciler returns a Reconciler for pool. Earlier sources win conflicts. log and reg may be
+// nil.
 func NewReconciler(pool Pool, sources []Source, log *slog.Logger, reg prometheus.Registerer) *Reconciler {
 	log = cmp.Or(log, slog.New(slog.DiscardHandler))
 	r := &Reconciler{
@@ -106,11 +108,11 @@ func NewReconciler(pool Pool, sources []Source, log *slog.Logger, reg prometheus
 	return r
 }
 
-// Ready reports whether each source has answered once, or Run has waited for that
-// long enough.
+// Ready reports whether each source has responded once, or Run has waited for that long enough.
 func (r *Reconciler) Ready() bool { return r.ready.Load() }
 
-// Manages reports whether a source has added the backend with an ID. A nil Reconciler has added none.
+// Manages reports whether a source has added the backend with an ID. A nil Reconciler has added
+// none.
 func (r *Reconciler) Manages(id string) bool {
 	if r == nil {
 		return false
@@ -164,9 +166,10 @@ func (r *Reconciler) handleAnswer(source int, list []backend.Config) {
 	state.Wake(r.changed)
 }
 
-// Reconcile makes the pool agree with the sources and the peers at once; Run does so every second. It also updates the sources'
-// models, borrows a peer's list for a source that has been unreachable since the start, and lets a backend that an operator has
-// removed come back if a source lists it anew. The pool is called without r.mu, since removing a backend waits for its watcher.
+// Reconcile makes the pool agree with the sources and the peers at once; Run does so every second.
+// It also updates the sources' models, borrows a peer's list for a source that has been unreachable
+// since the start, and lets a backend that an operator has removed come back if a source lists it
+// again. The pool is called without r.mu, since removing a backend waits for its watcher.
 func (r *Reconciler) Reconcile() {
 	r.reconciling.Lock()
 	defer r.reconciling.Unlock()
@@ -269,7 +272,8 @@ func (r *Reconciler) sourceMetrics() (rows []sourceMetrics) {
 	return rows
 }
 
-// maxRetiredModels bounds the names that a source keeps of departed backends. The oldest go first.
+// maxRetiredModels bounds the names of departed backends' models that a source keeps. The oldest go
+// first.
 const maxRetiredModels = 1024
 
 // sourceModels remembers a source's models, so that they stay known while it has no backend for
@@ -278,7 +282,9 @@ type sourceModels struct {
 	configured []string            // by the spec's models key
 	byBackend  map[string][]string // what each backend serves
 	retired    []string            // of departed backends, oldest first
-	names      []string            // all of the above, or else the peers', sorted; replaced, never changed
+	// names has all of the above, or else the peers' names, sorted. It is replaced and never
+	// modified.
+	names []string
 }
 
 func newSourceModels(s Source) sourceModels {
@@ -288,7 +294,7 @@ func newSourceModels(s Source) sourceModels {
 	return sourceModels{}
 }
 
-// update takes the models of the source's current backends, by ID.
+// update records the models of the source's current backends, by ID.
 func (m *sourceModels) update(byBackend map[string][]string) {
 	for id, names := range m.byBackend {
 		if byBackend[id] == nil {
@@ -315,8 +321,8 @@ func (m *sourceModels) retire(names []string) {
 }
 
 // updateModels brings each source's models up to date, and returns the argument for OnModels. A
-// source takes the names that peers remember only while it has none of its own: otherwise no rolling
-// restart would forget a model. r.mu is held.
+// source takes the names that peers remember only while it has none of its own: otherwise no
+// rolling restart would forget a model. r.mu is held.
 func (r *Reconciler) updateModels(pool map[string]backend.Status) map[string]bool {
 	served := make([]map[string][]string, len(r.sources))
 	for i := range served {
@@ -342,7 +348,7 @@ func (r *Reconciler) updateModels(pool map[string]backend.Status) map[string]boo
 	return scaledToZero
 }
 
-// inheritModels adds to names the models that peers remember of a source. The result is sorted.
+// inheritModels adds to names the models that peers remember for a source. The result is sorted.
 func (r *Reconciler) inheritModels(source int, names []string) []string {
 	names = slices.Clone(names)
 	for _, peer := range r.Peers.PeerSources(SourceKey(r.sources[source].String())) {

@@ -56,8 +56,8 @@ var kinds = map[string]func(spec, rest string, q *specOptions, o Options) (Sourc
 const wantSpec = "want file:PATH, dns://NAME:PORT, srv://NAME, pool://[NAMESPACE/]NAME or k8s://[NAMESPACE/]SERVICE[:PORT]"
 
 // Parse returns the source for a spec, without contacting it. The forms are file:PATH,
-// dns://NAME:PORT, srv://NAME, pool://[NAMESPACE/]NAME and k8s://[NAMESPACE/]SERVICE[:PORT]. All but
-// the first take common backend settings as ?KEY=VALUE&....
+// dns://NAME:PORT, srv://NAME, pool://[NAMESPACE/]NAME and k8s://[NAMESPACE/]SERVICE[:PORT]. All
+// but the first take common backend settings as ?KEY=VALUE&....
 func Parse(spec string, o Options) (Source, error) {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.Resolver == nil {
@@ -95,23 +95,23 @@ func Parse(spec string, o Options) (Source, error) {
 // lookupTimeout bounds one lookup. It leaves time to try the next name server after a silent one.
 const lookupTimeout = dns.Timeout
 
-// sourceStatus logs and counts the outcomes of a source's lookups. Other goroutines may read only the
-// atomic fields.
+// sourceStatus logs and counts the outcomes of a source's lookups. Other goroutines may read only
+// the atomic fields.
 type sourceStatus struct {
 	spec string
 	log  *slog.Logger
 
 	failures atomic.Uint64
-	success  atomic.Int64 // time of the last answer in Unix nanoseconds, or 0
+	success  atomic.Int64 // time of the last response in Unix nanoseconds, or 0
 
-	// The problems of the last lookup and of the last answer's content, nil for none.
+	// The problems of the last lookup and of the last response's content, nil for none.
 	lookupProblem, contentProblem atomic.Pointer[problem]
 
-	lastError   string // the last error; cleared by an answer
-	lastWarning string // the last warning about an answer's content
+	lastError   string // the last error; cleared by a response
+	lastWarning string // the last warning about a response's content
 
 	last     []backend.Config // the list that was passed on
-	reported bool             // there is one
+	reported bool             // last is set
 	over     bool             // it exceeded maxFound
 }
 
@@ -186,7 +186,8 @@ func (p *sourceStatus) recordFailure(err error) {
 	p.log.Log(context.Background(), level, "discovery failed; keeping the last known backends", "error", err)
 }
 
-// warnUnusable logs and counts an unusable part of an answer, once until err changes. nil clears it.
+// warnUnusable logs and counts an unusable part of a response, once until err changes. nil clears
+// it.
 func (p *sourceStatus) warnUnusable(err error) {
 	p.contentProblem.Store(problemOf(err))
 	text := ""
@@ -210,7 +211,8 @@ func (p *sourceStatus) warnMissing(err error) {
 	p.lastWarning = err.Error()
 }
 
-// warnInvalidEntries counts every answer with invalid entries, and logs once until err changes. nil clears it.
+// warnInvalidEntries counts every response with invalid entries, and logs once until err changes.
+// nil clears it.
 func (p *sourceStatus) warnInvalidEntries(err error) {
 	p.contentProblem.Store(problemOf(err))
 	text := ""

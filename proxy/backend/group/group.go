@@ -1,15 +1,16 @@
-// Package group divides a model's conversations between groups of its backends, such as a new engine version
-// and the old one. It keeps no state, so all nodes with the same shares agree.
+// Package group divides a model's conversations between groups of its backends, such as a new
+// engine version and the old one. It keeps no state, so all nodes with the same shares agree.
 //
-// Each group that has a share is one side of the division, and all other backends together are the side Rest.
-// A conversation orders the sides by weighted rendezvous hashing. Between two sides, a changed share moves just
-// the conversations that it must, and changing it back returns them. With more sides, a few also move between
-// those whose ratio has changed.
+// Each group that has a share is one side of the division, and all other backends together are the
+// side Rest. A conversation orders the sides by weighted rendezvous hashing. Between two sides, a
+// changed share moves just the conversations that it must, and changing it back returns them. With
+// more sides, a few also move between those whose ratio has changed.
 //
-// A conversation is known by its session's name, or else by its messages, as package preamble says. A prompt with
-// neither stays with the one that it extends by a block or more. A group without an engine of a model leaves its
-// share of that model to the others. Each side has its own slots, reserves and queue under --max-active, and
-// --session-wait holds each side's sessions by its own caches.
+// A conversation is identified by its session's name, or else by its messages, as package preamble
+// says. A prompt with neither stays with the one that it extends by a block or more. A group
+// without an engine of a model leaves its share of that model to the others. Each side has its own
+// slots, reserves and queue under --max-active, and --session-wait admits each side's sessions
+// according to that side's caches.
 package group
 
 import (
@@ -31,7 +32,7 @@ const Rest = ""
 // Shares holds the percentage of each model's conversations that a group gets, by the group's name.
 type Shares map[string]float64
 
-// Validate returns all faults at once.
+// Validate returns all errors at once.
 func (s Shares) Validate() error {
 	var faults state.Faults
 	sum := 0.0
@@ -68,7 +69,8 @@ type Side struct {
 	Backends []*fleet.Backend
 }
 
-// Divide returns the sides that have any of a model's backends. The share of a group that has none goes to Rest.
+// Divide returns the sides that have any of a model's backends. The share of a group that has none
+// goes to Rest.
 func (s Shares) Divide(members []*fleet.Backend) (sides []Side) {
 	given := 0.0
 	for _, b := range members {
@@ -89,7 +91,8 @@ func (s Shares) Divide(members []*fleet.Backend) (sides []Side) {
 	return sides
 }
 
-// Serving returns a model's backends without those whose side has the share 0. The result must not be changed.
+// Serving returns a model's backends without those whose side has the share 0. The result must not
+// be changed.
 func (s Shares) Serving(members []*fleet.Backend) (serving []*fleet.Backend) {
 	if len(s) == 0 {
 		return members
@@ -110,8 +113,8 @@ func (s Shares) OnSide(members []*fleet.Backend, side string) []*fleet.Backend {
 	return slices.DeleteFunc(slices.Clone(members), func(b *fleet.Backend) bool { return s.SideOf(b) != side })
 }
 
-// Order sorts sides as a conversation prefers them. Each comes first for its share of all keys, and those with
-// the share 0 come last.
+// Order sorts sides as a conversation prefers them. Each comes first for its share of all keys, and
+// those with the share 0 come last.
 func Order(sides []Side, conversation uint64) {
 	distance := func(side Side) float64 {
 		uniform := (float64(siphash.Hash(conversation, 0, []byte(side.Name))>>12) + 0.5) / (1 << 52)

@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	minBreakerBackoff = time.Second // how long a breaker stays open the first time
+	minBreakerBackoff = time.Second // how long a circuit breaker stays open the first time
 	// MaxBreakerBackoff is how long it stays open at most.
 	MaxBreakerBackoff = 4 * time.Second
 )
@@ -15,7 +15,7 @@ const (
 // BreakerState says whether a circuit breaker lets requests pass.
 type BreakerState uint8
 
-// The states of a breaker.
+// The states of a circuit breaker.
 const (
 	BreakerClosed BreakerState = iota
 	BreakerOpen
@@ -30,20 +30,23 @@ func (s BreakerState) String() string { return breakerNames[s] }
 // breaker is a backend's circuit breaker. It is a plain state machine: the caller holds the lock
 // and passes the time.
 //
-// Failures count since the last success. Those a prompt may cause count toward opening only once prompts of two different chains
-// have failed, so that one prompt that fails everywhere opens nothing. A chain is a fingerprint of a prompt. A trial is the next
-// request that may test a backend which has failed.
+// Failures count since the last success. Failures that a prompt may cause count toward opening only
+// once prompts of two different chains have failed, so that one prompt that fails everywhere opens
+// nothing. A chain is a fingerprint of a prompt. A trial is the next request that may test a
+// backend which has failed.
 type breaker struct {
 	state          BreakerState
 	failures       int
-	chain          uint64 // of the first of the failures
-	backendAtFault bool   // another chain has failed since, or a failure that no prompt causes
-	client         string // of all the failures; "" if there are several, or no client can have caused one
-	hasSurvived    bool   // the engine has passed a probe since the first of the failures
-	backoff        time.Duration
-	until          time.Time // open, or without a trial, at least till then
-	failing        bool      // it should have opened, but too few backends would have remained
-	lastClient     string    // whose failure has set until, while failing
+	chain          uint64 // the chain of the first failure
+	backendAtFault bool   // another chain failed too, or no prompt can be the cause
+	// client is the client of all the failures. It is "" if there are several, or if no client can
+	// have caused one.
+	client      string
+	hasSurvived bool // the engine has passed a probe since the first of the failures
+	backoff     time.Duration
+	until       time.Time // it stays open, or gets no trial, at least until then
+	failing     bool      // it should have opened, but too few backends would have remained
+	lastClient  string    // while failing, the client whose failure set until
 }
 
 // recordClient notes whose request has failed, before recordFailure. It reports whether that client
@@ -56,8 +59,8 @@ func (b *breaker) recordClient(f upstream.Failure, client string) bool {
 	return client != ""
 }
 
-// recordFailure counts a failure and reports whether the breaker should open. Whether it
-// does is for the pool to say, which keeps half of its backends in.
+// recordFailure counts a failure and reports whether the circuit breaker should open. The pool
+// decides whether it does, since the pool keeps half of its backends in service.
 func (b *breaker) recordFailure(f upstream.Failure, chain uint64, threshold int) bool {
 	if b.state == BreakerOpen {
 		return false
@@ -75,8 +78,8 @@ func (b *breaker) shouldOpen(threshold int) bool {
 	return b.state != BreakerOpen && b.backendAtFault && (b.state == breakerHalfOpen || b.failures >= threshold)
 }
 
-// open ejects the backend for twice as long as the last time; spread, from 0 to
-// 1, keeps the breakers of a fleet from closing in step.
+// open ejects the backend for twice as long as the last time. spread, from 0 to 1, keeps the
+// circuit breakers of a fleet from closing at the same time.
 func (b *breaker) open(now time.Time, spread float64) {
 	b.state = BreakerOpen
 	b.backOff(now, spread)
@@ -87,8 +90,8 @@ func (b *breaker) backOff(now time.Time, spread float64) {
 	b.until = now.Add(time.Duration((0.9 + 0.1*spread) * float64(b.backoff)))
 }
 
-// markFailing takes the place of open for a backend that must stay in service. Its next trial is due
-// when an open breaker's would be.
+// markFailing takes the place of open for a backend that must stay in service. Its next trial is
+// due when an open circuit breaker's would be.
 func (b *breaker) markFailing(client string, now time.Time, spread float64) {
 	b.failing = true
 	if !now.Before(b.until) {
@@ -97,9 +100,9 @@ func (b *breaker) markFailing(client string, now time.Time, spread float64) {
 	}
 }
 
-// failsClient reports whether the backend is failing for a client, and no trial is due. The failures of
-// one client say nothing about others. Among several, the client that failed last waits twice as long, or
-// its bad requests could take every trial.
+// failsClient reports whether the backend is failing for a client, and no trial is due. The
+// failures of one client say nothing about others. Among several, the client that failed last waits
+// twice as long, or its bad requests could take every trial.
 func (b *breaker) failsClient(client string, now time.Time) bool {
 	switch {
 	case !b.failing, b.client != "" && b.client != client:
@@ -110,20 +113,20 @@ func (b *breaker) failsClient(client string, now time.Time) bool {
 	return now.Before(b.until)
 }
 
-// due reports whether a probe may half-open the breaker.
+// due reports whether a probe may half-open the circuit breaker.
 func (b *breaker) due(now time.Time) bool { return b.state == BreakerOpen && !now.Before(b.until) }
 
 // halfOpen keeps the failures: one more opens it again.
 func (b *breaker) halfOpen() { b.state = breakerHalfOpen }
 
-// reset closes the breaker and forgets, as after a success or a restart.
+// reset closes the circuit breaker and forgets its failures, as after a success or a restart.
 func (b *breaker) reset() { *b = breaker{} }
 
 // clean reports whether a success would change nothing.
 func (b *breaker) clean() bool { return *b == breaker{} }
 
-// dependsOnPrompt reports whether the prompt may be at fault rather than the
-// backend, so that one prompt alone must not open a breaker.
+// dependsOnPrompt reports whether the prompt may be at fault rather than the backend, so that one
+// prompt alone must not open a circuit breaker.
 func dependsOnPrompt(f upstream.Failure) bool {
 	return f == upstream.BadStatus || f == upstream.StreamFailure || f == upstream.HeaderTimeout
 }

@@ -1,15 +1,16 @@
-// Package health decides whether a backend gets requests. It is a state machine without a clock or a lock.
+// Package health decides whether a backend gets requests. It is a state machine without a clock or
+// a lock.
 //
 // A new backend is starting, and its first good probe makes it available. From there:
 //
-//	two failed probes, or a refused connect   unhealthy, until a good probe
+//	two failed probes, or a rejected connection   unhealthy, until a good probe
 //	a stall or a pause                        unhealthy, until that ends
 //	weights that are lost                     unhealthy and no last resort, until it has them
-//	failed requests                           broken, until a good probe after the breaker's wait
+//	failed requests                           broken, until a good probe after the circuit breaker's wait
 //	a pod that is not ready                   unhealthy and no last resort, until it is ready
 //	the operator's drain                      draining, whatever else holds
 //
-// A backend that returns from an outage begins with 10 % of its weight, and grows to all of it.
+// A backend that returns from an outage begins with 10 % of its weight, which then grows to 100 %.
 package health
 
 import (
@@ -33,8 +34,8 @@ var livenessNames = [...]string{"starting", "healthy", "unhealthy"}
 
 func (l liveness) String() string { return livenessNames[l] }
 
-// unhealthyAfter is how many probes in a row must fail. A refused connect needs
-// no second, nor does an engine that says that it sleeps.
+// unhealthyAfter is how many probes in a row must fail. A refused connection suffices by itself,
+// and so does an engine that says that it sleeps.
 const unhealthyAfter = 2
 
 // ProbeResult is what a probe found.
@@ -43,40 +44,39 @@ type ProbeResult uint8
 // The results of a probe.
 const (
 	ProbeOK      ProbeResult = iota
-	ProbeTimeout             // no answer in time
-	ProbeBad                 // an error status or a broken answer
-	ProbeLoading             // 503: there, but not ready
-	ProbeRefused             // the connect was refused
-	ProbeAsleep              // it is well, and takes no work until it is woken
+	ProbeTimeout             // no response in time
+	ProbeBad                 // an error status or a broken response
+	ProbeLoading             // 503: running, but not ready
+	ProbeRefused             // the connection was refused
+	ProbeAsleep              // healthy, but takes no work until it is woken
 )
 
-// Condition is everything that decides a backend's standing: probes, the breaker
-// and the operator's drain. It is a plain state machine: its owner holds the lock
-// and brings the time.
+// Condition is everything that decides a backend's standing: probes, the circuit breaker and the
+// operator's drain. It is a plain state machine: its owner holds the lock and passes in the time.
 type Condition struct {
 	liveness     liveness
 	breaker      breaker
 	drained      bool
 	podNotReady  bool
 	undrainedAt  time.Time // zero if it has never been drained
-	wasAvailable bool      // was available once: what comes after is a return
+	wasAvailable bool      // it was available once, so becoming available is a return
 	misses       int       // failed probes in a row
-	since        time.Time // of the health
+	since        time.Time // when the health last changed
 	slowStartAt  time.Time // when its slow start began; zero when over
-	wasRefused   bool      // was refused since it last was healthy: perhaps restarted
+	wasRefused   bool      // refused a connection since it was healthy: perhaps restarted
 	lastErr      string
-	// lastProbe is the result of the last probe or refused connect.
+	// lastProbe is the result of the last probe or refused connection.
 	lastProbe ProbeResult
-	// modelListErr is why it is not known which models it serves, "" where that is known. No
-	// request can go there then, whatever it answers to health checks.
+	// modelListErr is why the backend's models are unknown, or "". No request can go there then,
+	// whatever its health checks say.
 	modelListErr string
-	// stall is why the engine makes no progress, whatever it answers to health checks.
+	// stall is why the engine makes no progress, whatever its health checks say.
 	stall Stall
 	Pause PauseState
-	// Weights says whether it has the weights that commands have set.
+	// Weights says whether the engine has the weights that commands have set.
 	Weights WeightsState
-	// keyErr says that the engine refuses the gateway's key. The standing stays, since other paths or
-	// clients' own keys may work.
+	// keyErr says that the engine rejects the gateway's key. The standing stays, since other paths
+	// or clients' own keys may work.
 	keyErr      string
 	keyLoggedAt time.Time
 	// rankErr says that some data-parallel ranks hang. The standing stays, since the others work.
@@ -90,7 +90,7 @@ func New(drained bool, now time.Time) Condition {
 	return Condition{drained: drained, since: now}
 }
 
-// Standing is what decisions go by.
+// Standing returns the standing that routing decisions use.
 func (c *Condition) Standing() fleet.Standing {
 	switch {
 	case c.drained:
@@ -122,8 +122,9 @@ const (
 	WeightsLost                        // it is not known to have them
 )
 
-// IsBarred reports whether the engine may answer from old weights. That includes one whose process is not known, or may have been
-// replaced in an outage. An engine that only sleeps, pauses or answers late keeps its process.
+// IsBarred reports whether the engine may respond from old weights. That includes one whose process
+// is not known, or may have been replaced in an outage. An engine that only sleeps, pauses or
+// responds late keeps its process.
 func (c *Condition) IsBarred() bool {
 	mayBeNew := c.liveness == starting || c.modelListErr != "" || c.liveness == unhealthy && (c.wasRefused || c.lastProbe == ProbeBad)
 	return c.Weights == WeightsLost || c.Weights == WeightsCurrent && mayBeNew
@@ -142,8 +143,8 @@ func (c *Condition) HoldsRequests() bool {
 	return c.currentStall() != NoStall || c.liveness == unhealthy && (c.lastProbe == ProbeAsleep || c.lastProbe == ProbeLoading)
 }
 
-// ApplyProbe records a probe's result. excused says that the backend has begun an answer since the
-// last probe, so that a late answer is a matter of load.
+// ApplyProbe records a probe's result. excused says that the backend has begun a response since the
+// last probe, so that a late response is a matter of load.
 func (c *Condition) ApplyProbe(v ProbeResult, err error, excused bool, now time.Time) {
 	if err != nil {
 		c.lastErr = err.Error()
@@ -164,8 +165,8 @@ func (c *Condition) ApplyProbe(v ProbeResult, err error, excused bool, now time.
 	}
 }
 
-// SetDrained reports whether that changes anything. The first check after a drain decides alone, since the
-// engine may have been stopped meanwhile.
+// SetDrained reports whether that changes anything. The first check after a drain decides alone,
+// since the engine may have been stopped meanwhile.
 func (c *Condition) SetDrained(on bool, now time.Time) (changed bool) {
 	if c.drained == on {
 		return false
@@ -178,16 +179,16 @@ func (c *Condition) SetDrained(on bool, now time.Time) (changed bool) {
 	return true
 }
 
-// SetPodNotReady records what Kubernetes says of the engine's pod, and reports whether that is new.
-// Unlike a drain, it excuses no outage.
+// SetPodNotReady records what Kubernetes says about the engine's pod, and reports whether that is
+// new. Unlike a drain, it excuses no outage.
 func (c *Condition) SetPodNotReady(on bool) (changed bool) {
 	changed = c.podNotReady != on
 	c.podNotReady = on
 	return changed
 }
 
-// markUp makes the backend healthy, and half-opens a breaker whose time is over.
-// Coming back from an outage it starts slowly, with a clean slate.
+// markUp makes the backend healthy, and half-opens a circuit breaker whose time is over. Coming
+// back from an outage it starts slowly, with a clean slate.
 func (c *Condition) markUp(now time.Time) {
 	c.misses = 0
 	c.breaker.hasSurvived = c.breaker.failures > 0
@@ -215,11 +216,12 @@ func (c *Condition) markDown(now time.Time, refused bool) {
 	c.liveness, c.since, c.slowStartAt = unhealthy, now, time.Time{}
 }
 
-// plannedOutageGap is how long after a drain an outage still belongs to it. A script may end the drain before
-// the gateway has noticed the restart.
+// plannedOutageGap is how long after a drain an outage still belongs to it. A script may end the
+// drain before the gateway has noticed the restart.
 const plannedOutageGap = 30 * time.Second
 
-// IsOutagePlanned reports whether the outage that lasts until now, however short, began with a drain.
+// IsOutagePlanned reports whether the outage that lasts until now, however short, began with a
+// drain.
 func (c *Condition) IsOutagePlanned(now time.Time) bool {
 	began := now
 	if c.liveness == unhealthy {
@@ -228,7 +230,7 @@ func (c *Condition) IsOutagePlanned(now time.Time) bool {
 	return c.drained || began.Sub(c.undrainedAt) < plannedOutageGap
 }
 
-// MarkRefused records a refused connect.
+// MarkRefused records a refused connection.
 func (c *Condition) MarkRefused(err error, now time.Time) {
 	c.markDown(now, true)
 	c.lastErr = err.Error()
@@ -253,13 +255,13 @@ func (c *Condition) IsDown() bool { return c.liveness == unhealthy }
 // ChangedAt is when it last went up or down.
 func (c *Condition) ChangedAt() time.Time { return c.since }
 
-// LatestProbe is the result of the last probe or refused connect.
+// LatestProbe is the result of the last probe or refused connection.
 func (c *Condition) LatestProbe() ProbeResult { return c.lastProbe }
 
 // HasBeenAvailable reports whether the backend has ever been up.
 func (c *Condition) HasBeenAvailable() bool { return c.wasAvailable }
 
-// MayHaveRestarted reports whether it has refused a connect since it was last up.
+// MayHaveRestarted reports whether it has rejected a connect since it was last up.
 func (c *Condition) MayHaveRestarted() bool { return c.wasRefused && c.wasAvailable }
 
 // IsCalm reports whether it is up, at full speed and without failures.
@@ -268,8 +270,8 @@ func (c *Condition) IsCalm() bool { return c.IsUp() && c.breaker.clean() && !c.I
 // warningGap is the least time between two equal warnings about one backend.
 const warningGap = time.Minute
 
-// RecordSuccess records a request that was served. It closes the breaker, also from
-// open: the router tries a broken backend when it has no other.
+// RecordSuccess records a request that was served. It closes the circuit breaker, also from open:
+// the router tries a broken backend when it has no other.
 func (c *Condition) RecordSuccess(now time.Time) {
 	if c.breaker.state == BreakerOpen {
 		c.slowStartAt = now
@@ -278,18 +280,21 @@ func (c *Condition) RecordSuccess(now time.Time) {
 	c.keyErr = ""
 }
 
-// RecordFailure counts a failed request. It reports whether the breaker should open at that threshold, and whether one client alone may
-// have caused all failures. prompt is a hash of the request's prompt, which shows whether one prompt has caused them.
+// RecordFailure counts a failed request. It reports whether the circuit breaker should open at that
+// threshold, and whether one client alone may have caused all failures. prompt is a hash of the
+// request's prompt, which shows whether one prompt has caused them.
 func (c *Condition) RecordFailure(f upstream.Failure, client string, prompt uint64, threshold int) (shouldOpen, oneClient bool) {
 	oneClient = c.breaker.recordClient(f, client)
 	return c.breaker.recordFailure(f, prompt, threshold), oneClient
 }
 
-// HasSurvivedFailures reports whether the engine has passed a probe since its requests began to fail.
+// HasSurvivedFailures reports whether the engine has passed a probe since its requests began to
+// fail.
 func (c *Condition) HasSurvivedFailures() bool { return c.breaker.hasSurvived }
 
-// OpenBreaker ejects the backend, unless a success has come since RecordFailure. It reports whether it did. spread is a random
-// number from 0 to 1, which keeps the breakers of a fleet from closing in step.
+// OpenBreaker ejects the backend, unless a success has come since RecordFailure. It reports whether
+// it did. spread is a random number from 0 to 1, which keeps the circuit breakers of a fleet from
+// closing in step.
 func (c *Condition) OpenBreaker(threshold int, now time.Time, spread float64) bool {
 	if !c.breaker.shouldOpen(threshold) {
 		return false
@@ -298,7 +303,8 @@ func (c *Condition) OpenBreaker(threshold int, now time.Time, spread float64) bo
 	return true
 }
 
-// MarkFailing is OpenBreaker for a backend that must stay in service. It reports whether a warning is due.
+// MarkFailing is OpenBreaker for a backend that must stay in service. It reports whether a warning
+// is due.
 func (c *Condition) MarkFailing(client string, threshold int, now time.Time, spread float64) (isNews bool) {
 	if !c.breaker.shouldOpen(threshold) {
 		return false
@@ -311,7 +317,8 @@ func (c *Condition) MarkFailing(client string, threshold int, now time.Time, spr
 	return isNews
 }
 
-// RefuseKey records that the engine refuses the gateway's key, and reports whether a warning is due.
+// RefuseKey records that the engine rejects the gateway's key, and reports whether a warning is
+// due.
 func (c *Condition) RefuseKey(text string, now time.Time) (isNews bool) {
 	isNews = c.keyErr == "" && now.Sub(c.keyLoggedAt) > warningGap
 	if isNews {
@@ -327,7 +334,7 @@ func (c *Condition) IsDegraded() bool { return c.keyErr != "" || !c.breaker.clea
 // BreakerState is the state of the circuit breaker.
 func (c *Condition) BreakerState() BreakerState { return c.breaker.state }
 
-// OpenUntil returns the end of an open breaker's wait.
+// OpenUntil returns the end of an open circuit breaker's wait.
 func (c *Condition) OpenUntil() (until time.Time, isOpen bool) {
 	return c.breaker.until, c.breaker.state == BreakerOpen
 }
@@ -399,8 +406,8 @@ const ReasonNoModelList = "no_model_list"
 // ReasonKeyRefused is the Status.Reason of a healthy backend that wants a key, or another one.
 const ReasonKeyRefused = "key_refused"
 
-// ReasonFailing is the Status.Reason of a healthy backend whose breaker would be open, if enough other
-// backends remained. It lasts until the next whole answer.
+// ReasonFailing is the Status.Reason of a healthy backend whose breaker would be open, if enough
+// other backends remained. It lasts until the next whole response.
 const ReasonFailing = "failing"
 
 const failingText = "requests keep failing there, and it stays in service because too few other backends remain: read the engine's log"
@@ -408,7 +415,8 @@ const failingText = "requests keep failing there, and it stays in service becaus
 // ReasonRankStalled is the Status.Reason of a healthy backend with a data-parallel rank that hangs.
 const ReasonRankStalled = "rank_stalled"
 
-// ReasonLostWeights is the Status.Reason of a backend that passes its health checks, and lacks the weights of its model's last update.
+// ReasonLostWeights is the Status.Reason of a backend that passes its health checks, and lacks the
+// weights of its model's last update.
 const ReasonLostWeights = "lost_weights"
 
 const lostWeightsText = "the engine lacks the weights of its model's last update: send the update again, or POST /forget_weight_update if the engine is right"

@@ -6,7 +6,8 @@ type Effect uint8
 // The effects.
 const (
 	NoEffect Effect = iota
-	// Occupies keeps the scheduler from its requests until the engine answers, as a weight update does.
+	// Occupies keeps the scheduler from its requests until the engine answers, as a weight update
+	// does.
 	Occupies
 	// Resumes ends a pause.
 	Resumes
@@ -14,15 +15,15 @@ const (
 	Pauses
 )
 
-// PauseState says whether an engine's scheduler stands still on purpose. A paused engine that is busy with
-// an update answers no question about that, and neither does one that hangs. So a pause lasts until the
-// engine denies it, and each node tells its peers what it has passed on.
+// PauseState says whether an engine's scheduler stands still on purpose. A paused engine that is
+// busy with an update answers no question about that, and neither does one that hangs. So a pause
+// lasts until the engine denies it, and each node tells its peers what it has passed on.
 type PauseState struct {
 	Paused     bool   // the engine has said so, or was told to
 	ordered    bool   // this node has passed on that pause
 	Commands   int    // of this node, that the engine has not answered yet
 	atPeers    Effect // see Backend.SetPeersEffect
-	Version    uint64 // grows with each command, so that an answer from before it is ignored
+	Version    uint64 // grows with each command, so that a response from before it is ignored
 	Unverified bool   // the next health check is to ask the engine
 }
 
@@ -31,11 +32,11 @@ func (p PauseState) ExplainsStall() bool {
 	return p.Paused || p.Commands > 0 || p.atPeers != NoEffect
 }
 
-// IsOccupied reports whether a command has no answer yet.
+// IsOccupied reports whether a command has no response yet.
 func (p PauseState) IsOccupied() bool { return p.Commands > 0 || p.atPeers == Occupies }
 
-// Begin records that a command is being sent. canAsk says that the engine tells when a pause has ended.
-// Other engines fail their health checks during one.
+// Begin records that a command is being sent. canAsk says that the engine tells when a pause has
+// ended. Other engines fail their health checks during one.
 func (p *PauseState) Begin(e Effect, canAsk bool) {
 	p.Version++
 	p.Commands++
@@ -45,7 +46,8 @@ func (p *PauseState) Begin(e Effect, canAsk bool) {
 	}
 }
 
-// End records the end of a command. After a pause or a resume that has failed, only the engine's own word counts.
+// End records the end of a command. After a pause or a resume that has failed, only the engine's
+// own word counts.
 func (p *PauseState) End(e Effect, succeeded bool) {
 	p.Version++
 	p.Commands--

@@ -11,21 +11,23 @@ import (
 
 const paramsField = "kv_transfer_params"
 
-// keepBlocks asks the prefill engine to keep the prompt's blocks. Old versions want the first six members.
+// keepBlocks asks the prefill engine to keep the prompt's blocks. Old versions require the first
+// six fields.
 const keepBlocks = `{"do_remote_decode":true,"do_remote_prefill":false,"remote_engine_id":null,"remote_block_ids":null,"remote_host":null,"remote_port":null,"transfer_id":%q}`
 
-// Connector makes the legs of one transfer between vLLM engines.
+// Connector makes the subrequests of one transfer between vLLM engines.
 type Connector interface {
-	// PrefillBody returns the body of the prefill leg: the same prompt, for one token and no stream.
-	// That token must end the answer by its length, or some versions keep no blocks.
+	// PrefillBody returns the body of the prefill request: the same prompt, for one token and no
+	// stream. That token must end the response at the token limit, or some versions keep no blocks.
 	PrefillBody(path string, body bodyfilter.Text) (bodyfilter.Text, error)
-	// Params returns the decode leg's parameters, given the answer to the prefill leg.
+	// Params returns the decode request's parameters, given the response to the prefill request.
 	Params(path string, answer []byte) (Params, error)
 }
 
 // NIXL is one transfer by vLLM's NixlConnector or NixlPushConnector.
 type NIXL struct {
-	// ID pairs the legs of a push since vLLM 0.36. No other transfer may have it. It is printable ASCII.
+	// ID pairs the subrequests of a push since vLLM 0.36. No other transfer may have it. It is
+	// printable ASCII.
 	ID string
 }
 
@@ -38,10 +40,11 @@ func (n NIXL) PrefillBody(path string, body bodyfilter.Text) (bodyfilter.Text, e
 	return prefillBody(path, body, fmt.Sprintf(keepBlocks, n.ID))
 }
 
-// earlyEnds are the members that could end an answer before its limit, or that contradict a limit of one token.
+// earlyEnds are the fields that could end a response before its limit, or that contradict a limit
+// of one token.
 var earlyEnds = []string{"min_tokens", "stop", "stop_token_ids", "stop_sequences"}
 
-// oneToken asks for an answer of one token, whatever that token is.
+// oneToken asks for a response of one token, whatever that token is.
 var oneToken = []bodyfilter.Member{literal("max_tokens", "1"), literal("ignore_eos", "true")}
 
 // prefillBody is Connector.PrefillBody with params as its kv_transfer_params.
@@ -81,20 +84,21 @@ func prefillSampling(body bodyfilter.Text) ([]byte, error) {
 	return out, err
 }
 
-// Params are the transfer parameters of a decode leg.
+// Params are the transfer parameters of a decode request.
 type Params struct {
 	// Host is where the decode engine will look for the prefill engine.
 	Host string
 	// Push says that the prefill engine sends the blocks, and the decode engine waits for them.
 	Push bool
-	// MayReadLate says that the decode engine fetches the blocks without knowing when their lease ends, as before vLLM 0.35. Later ones
-	// decline a read that may be late, and a push ends with the lease.
+	// MayReadLate says that the decode engine fetches the blocks without knowing when their lease
+	// ends, as before vLLM 0.35. Later versions decline a read that may be late, and a push ends
+	// with the lease.
 	MayReadLate bool
 	text        string // as the engine wrote them
 }
 
-// Params finds the parameters in the answer to a prefill leg. It fails unless they have all that
-// a decode engine needs: incomplete ones can stop it.
+// Params finds the parameters in the response to a prefill request. It fails unless they have all
+// that a decode engine needs: incomplete ones can stop it.
 func (n NIXL) Params(_ string, answer []byte) (Params, error) {
 	found, err := bodyfilter.Find(answer, paramsField)
 	if err != nil || len(found) != 1 || found[0][0] != '{' {
@@ -120,7 +124,8 @@ func (n NIXL) Params(_ string, answer []byte) (Params, error) {
 	if p.Mode != "push" {
 		return Params{Host: p.Host, MayReadLate: p.Expiry == nil, text: string(found[0])}, nil
 	}
-	rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: "transfer_id", Value: n.ID}}} // the answer does not repeat it
+	// The response does not repeat the id.
+	rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: "transfer_id", Value: n.ID}}}
 	text, _, err := rules.Apply(found[0])
 	return Params{Host: p.Host, Push: true, text: string(text)}, err
 }
@@ -129,21 +134,22 @@ const blocksField = "remote_block_ids"
 
 var withoutBlocks = &bodyfilter.Rules{Strip: []string{blocksField}}
 
-// cutBlocks returns transfer parameters without their list of blocks, and whether that has any. A long prompt has thousands, which
-// need no decoding. The caller has found params to be one object.
+// cutBlocks returns transfer parameters without their list of blocks, and whether that has any. A
+// long prompt has thousands, which need no decoding. The caller has found params to be one object.
 func cutBlocks(params []byte) (rest []byte, hasBlocks bool) {
 	lists, _ := bodyfilter.Find(params, blocksField)
 	if len(lists) > 0 {
 		last := lists[len(lists)-1]
 		hasBlocks = last[0] == '[' && len(bytes.TrimSpace(last[1:])) > len("]")
 	}
-	rest, _, _ = withoutBlocks.Apply(params) // nil is no JSON either
+	rest, _, _ = withoutBlocks.Apply(params) // nil is not valid JSON either
 	return rest, hasBlocks
 }
 
-// HasRoutedExperts reports whether the answer to a prefill leg has the experts of its prompt, as under --enable-return-routed-experts.
+// HasRoutedExperts reports whether the response to a prefill request has the experts of its prompt,
+// as under --enable-return-routed-experts.
 func HasRoutedExperts(answer []byte) (has bool) {
-	choices, _ := bodyfilter.Find(answer, "choices") // Connector.Params reports a malformed answer
+	choices, _ := bodyfilter.Find(answer, "choices") // Connector.Params reports a malformed response
 	for _, list := range choices {
 		bodyfilter.EachElement(list, func(choice []byte) bool {
 			experts, _ := bodyfilter.Find(choice, "routed_experts")
@@ -154,7 +160,8 @@ func HasRoutedExperts(answer []byte) (has bool) {
 	return has
 }
 
-// ShowsRoutedExperts reports whether vLLM's answer to such a request has the routed experts, if the engine returns any.
+// ShowsRoutedExperts reports whether vLLM's response to such a request has the routed experts, if
+// the engine returns any.
 func ShowsRoutedExperts(path string, stream bool) bool {
 	return path == tokensPath || !stream && (path == chatPath || path == completionsPath)
 }
@@ -170,8 +177,8 @@ func NamesResponse(path string, body bodyfilter.Text) bool {
 	return path == responsesPath && !allAre(body, []string{"request_id"})
 }
 
-// WithResponseID gives a request of the Responses API an id, unless it has one. Before vLLM 0.36 a push pairs the legs
-// by their id, and this API ignores X-Request-Id.
+// WithResponseID gives a request of the Responses API an id, unless it has one. Before vLLM 0.36 a
+// push pairs the subrequests by their id, and this API ignores X-Request-Id.
 func WithResponseID(path string, body bodyfilter.Text, unique string) (bodyfilter.Text, error) {
 	if path != responsesPath || NamesResponse(path, body) {
 		return body, nil

@@ -6,38 +6,38 @@ import (
 	"net/http"
 )
 
-// Redact removes transfer parameters from a decode engine's answer, JSON or event stream, as it is
-// read. They name internal hosts and blocks. A null, and every other byte, stays.
+// Redact removes transfer parameters from a decode engine's response, JSON or event stream, as it
+// is read. The parameters reveal internal hosts and blocks. A null, and every other byte, stays.
 func Redact(resp *http.Response) {
 	resp.Body = &redactor{ReadCloser: resp.Body}
-	if resp.ContentLength >= 0 { // the length may change, but the transport still notices a cut
+	if resp.ContentLength >= 0 { // the length may change, but the transport still notices truncation
 		resp.ContentLength, resp.TransferEncoding = -1, []string{"chunked"}
 		resp.Header.Del("Content-Length")
 	}
 }
 
 const (
-	// paramsOpening is how the member begins, white space aside.
+	// paramsOpening is how the field begins, white space aside.
 	paramsOpening = `"` + paramsField + `":{`
-	// paramsDepth is the deepest object that has the member: a stream's events wrap a response in
+	// paramsDepth is the deepest object that has the field: a stream's events wrap a response in
 	// one more. Anything deeper is the model's or the client's data.
 	paramsDepth = 2
 	// maxUndecided bounds the bytes that wait for the rest of paramsOpening.
 	maxUndecided = 256
 )
 
-// redactor filters a body. It holds back only what may be the beginning of the member.
+// redactor filters a body. It holds back only what may be the beginning of the field.
 type redactor struct {
 	io.ReadCloser
 	out bytes.Buffer // filtered, and not read yet
-	err error        // comes behind out
+	err error        // is returned after out
 
 	position
 
 	undecided []byte // a comma or an opening brace, and what followed it
 	matched   int    // bytes of paramsOpening in undecided
 	dropDepth int    // of the object that is being dropped, 0 for none
-	dropComma bool   // the dropped member was its object's first
+	dropComma bool   // the dropped field was its object's first
 }
 
 func (r *redactor) Read(p []byte) (int, error) {
@@ -65,14 +65,14 @@ func (r *redactor) Read(p []byte) (int, error) {
 	return r.out.Read(p)
 }
 
-// TryRelease passes on the backend's method, which frees the request's body during a long answer.
+// TryRelease passes on the backend's method, which frees the request's body during a long response.
 func (r *redactor) TryRelease() bool {
 	b, ok := r.ReadCloser.(interface{ TryRelease() bool })
 	return ok && b.TryRelease()
 }
 
-// pass moves over the leading bytes of b that can't belong to the member, and returns their number. It stops at the last comma or
-// opening brace before the member's name, or before the end of b.
+// pass skips the leading bytes of b that can't belong to the field, and returns their number. It
+// stops at the last comma or opening brace before the field's name, or before the end of b.
 func (r *redactor) pass(b []byte) int {
 	if r.dropDepth > 0 || r.dropComma || len(r.undecided) > 0 {
 		return 0
@@ -137,8 +137,8 @@ const (
 	inEscape
 )
 
-// behind returns the position behind more bytes. It has no branch, since those could not be predicted in dense JSON. Brackets that close
-// nothing are ignored.
+// behind returns the position after more bytes. It has no branch, since those could not be
+// predicted in dense JSON. Brackets that close nothing are ignored.
 func (p position) behind(b []byte) position {
 	state, depth, least := p.state, p.depth, 0
 	for _, c := range b {
@@ -149,7 +149,8 @@ func (p position) behind(b []byte) position {
 	return position{depth: depth - least, state: state & 63}
 }
 
-// steps is nextState as a table: for each state a byte with the next one, and a byte with the change of depth.
+// steps is nextState as a table: for each state a byte with the next one, and a byte with the
+// change of depth.
 var steps = func() (table [256]uint64) {
 	for c := range table {
 		for _, state := range []uint64{betweenStrings, inString, inEscape} {
@@ -162,7 +163,8 @@ var steps = func() (table [256]uint64) {
 
 func nextState(state uint64, c byte) (next uint64, deeper int8) {
 	switch {
-	case c == '\n', state == inString && c == '"': // no JSON string has a line feed, but a stream's comment may have a lone quote
+	// No JSON string has a line feed, but a stream's comment may have a lone quote.
+	case c == '\n', state == inString && c == '"':
 		return betweenStrings, 0
 	case state == inString && c == '\\':
 		return inEscape, 0

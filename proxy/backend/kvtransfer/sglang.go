@@ -17,25 +17,30 @@ var promptMembers = []string{"prompt", "text", "input_ids"}
 // IsBatch reports whether a body has several prompts, which an engine spreads over its ranks.
 func IsBatch(body bodyfilter.Text) bool { return batchSize(body, promptMembers...) > 1 }
 
-// Room says where two SGLang engines meet for a transfer. Both get the same body, and find each other by a random number in it.
+// Room says where two SGLang engines meet for a transfer. Both get the same body, and find each
+// other by a random number in it.
 type Room struct {
 	// Host and Port are the address of the prefill engine's bootstrap server.
 	Host string
 	Port int
-	// Rank is the one of the prefill engine's Ranks that is to compute the prompt. With Ranks 0 any may.
+	// Rank is the one of the prefill engine's Ranks that is to compute the prompt. If Ranks is 0,
+	// any rank may.
 	Rank, Ranks int
 }
 
-// newNumber returns a random room. The engines take its remainder by the ranks for the prefill engine's rank.
+// newNumber returns a random room. The engines use the room modulo the number of ranks as the
+// prefill engine's rank.
 func (r Room) newNumber() int64 {
 	ranks := int64(max(r.Ranks, 1))
 	return rand.Int64N(maxRoom)/ranks*ranks + int64(r.Rank)
 }
 
-// Body returns the body for both engines, with a new room for each prompt. It fails for invalid JSON.
+// Body returns the body for both engines, with a new room for each prompt. It fails for invalid
+// JSON.
 func (r Room) Body(body bodyfilter.Text) (bodyfilter.Text, error) {
 	values := [...]any{r.Host, r.Port, r.newNumber()}
-	// A list of prompts needs lists of hosts, ports and rooms. batchSize is 0 for a single text or list of tokens.
+	// A list of prompts needs lists of hosts, ports and rooms. batchSize is 0 for a single text or
+	// list of tokens.
 	if n := batchSize(body, promptMembers...); n > 0 {
 		rooms := make([]int64, n)
 		for i := range rooms {

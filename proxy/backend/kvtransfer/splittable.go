@@ -8,7 +8,7 @@ import (
 	"kvca/proxy/backend/bodyfilter"
 )
 
-// The paths whose requests can be split.
+// The paths whose requests can be disaggregated.
 const (
 	chatPath        = "/v1/chat/completions"
 	completionsPath = "/v1/completions"
@@ -21,9 +21,10 @@ const (
 // samplingField holds the limits of output at tokensPath and generatePath.
 const samplingField = "sampling_params"
 
-// VLLMObstacle names what keeps a request from being split between vLLM engines, such as "the path /v1/embeddings" or "the field n".
-// It returns "" if both engines would see the same single prompt, and use the transfer parameters once. The text has nothing
-// that the body has chosen.
+// VLLMObstacle says what keeps a request from being disaggregated between vLLM engines, such as
+// "the path /v1/embeddings" or "the field n". It returns "" if both engines would see the same
+// single prompt, and use the transfer parameters once. The text contains nothing that the client
+// controls.
 func VLLMObstacle(path string, body bodyfilter.Text) string {
 	switch path {
 	case chatPath, messagesPath:
@@ -67,14 +68,16 @@ func samplingParams(body bodyfilter.Text) (object bodyfilter.Text, ok bool) {
 	return bodyfilter.Text{Data: found[0]}, true
 }
 
-// vllmSwitches must be off in a request that is split. Most make the decode engine compute the prompt itself. Where a prompt is
-// truncated depends on the limit of output tokens, which the legs differ in.
+// vllmSwitches must be off in a disaggregated request. Most make the decode engine compute the
+// prompt itself. Where a prompt is truncated depends on the limit of output tokens, which differs
+// between the subrequests.
 var vllmSwitches = []string{
 	"echo", "prompt_logprobs", "prompt_logprob_token_ids", "skip_reading_prefix_cache", "prompt_embeds", "use_beam_search",
 	"truncate_prompt_tokens", "truncation",
 }
 
-// vllmSamplingObstacle looks at the object that has a request's sampling parameters. prefix leads to that object from the body.
+// vllmSamplingObstacle looks at the object that has a request's sampling parameters. prefix leads
+// to that object from the body.
 func vllmSamplingObstacle(prefix string, object bodyfilter.Text) string {
 	return cmp.Or(
 		memberObstacle(prefix, object, vllmSwitches, "false", `"disabled"`),
@@ -82,7 +85,7 @@ func vllmSamplingObstacle(prefix string, object bodyfilter.Text) string {
 	)
 }
 
-// memberObstacle names the first member for which allAre is false, or returns "".
+// memberObstacle returns the first field for which allAre is false, or returns "".
 func memberObstacle(prefix string, object bodyfilter.Text, names []string, values ...string) string {
 	if allAre(object, names, values...) {
 		return ""
@@ -94,9 +97,10 @@ func memberObstacle(prefix string, object bodyfilter.Text, names []string, value
 	return "the field " + prefix + names[i]
 }
 
-// SGLangObstacle is VLLMObstacle for SGLang. It returns "" if the path takes a room, and the decode engine's answer would be
-// complete. That answer lacks the log probabilities of the prompt. Engines with a role refuse several choices,
-// and themselves refuse the built-in tools that they would have to run.
+// SGLangObstacle is VLLMObstacle for SGLang. It returns "" if the path accepts a bootstrap room,
+// and the decode engine's response would be complete. That response lacks the log probabilities of
+// the prompt. Engines with a role reject several choices, and themselves reject the built-in tools
+// that they would have to run.
 func SGLangObstacle(path string, body bodyfilter.Text) string {
 	const largeBatch = "a batch of too many prompts"
 	switch path {
@@ -125,17 +129,19 @@ func SGLangObstacle(path string, body bodyfilter.Text) string {
 	if !wantsOneChoice(body) {
 		return "the field n"
 	}
-	if !allAre(body, []string{"return_routed_experts"}, "false") { // each engine has only the experts of its own tokens
+	// Each engine has only the experts of its own tokens.
+	if !allAre(body, []string{"return_routed_experts"}, "false") {
 		return "the field return_routed_experts"
 	}
 	return ""
 }
 
-// wantsOneChoice reports whether n is 1, also in the sampling_params of /generate, which may be a list.
+// wantsOneChoice reports whether n is 1, also in the sampling_params of /generate, which may be a
+// list.
 func wantsOneChoice(body bodyfilter.Text) bool {
 	isOne := func(value []byte) bool { return allAre(bodyfilter.Text{Data: value}, []string{"n"}, "1") }
 	one := allAre(body, []string{"n"}, "1")
-	params, _ := body.Find(samplingField) // allAre has met the same error
+	params, _ := body.Find(samplingField) // allAre got the same error
 	for _, p := range params {
 		one = one && isOne(p)
 		bodyfilter.EachElement(p, func(element []byte) bool {
@@ -146,15 +152,16 @@ func wantsOneChoice(body bodyfilter.Text) bool {
 	return one
 }
 
-// storedResponseObstacle returns "" if a request of the Responses API holds its whole prompt, and ends with its connection.
+// storedResponseObstacle returns "" if a request of the Responses API holds its whole prompt, and
+// ends with its connection.
 func storedResponseObstacle(body bodyfilter.Text) string {
 	return memberObstacle("", body, []string{"background", "previous_response_id", "conversation"}, "false")
 }
 
-// hasBuiltInTools reports whether a request of the Responses API may have a tool that the engine runs
-// itself. After that tool vLLM would use the transfer's fields again.
+// hasBuiltInTools reports whether a request of the Responses API may have a tool that the engine
+// runs itself. After that tool vLLM would use the transfer's fields again.
 func hasBuiltInTools(body bodyfilter.Text) (found bool) {
-	lists, _ := body.Find("tools") // storedResponseObstacle meets the same error
+	lists, _ := body.Find("tools") // storedResponseObstacle gets the same error
 	for _, list := range lists {
 		found = found || list[0] != '[' && string(list) != "null"
 		bodyfilter.EachElement(list, func(tool []byte) bool {
@@ -165,8 +172,8 @@ func hasBuiltInTools(body bodyfilter.Text) (found bool) {
 	return found
 }
 
-// allAre reports whether every member with one of the names is null or spelled as one of the
-// values. It is false for a body that can't be read.
+// allAre reports whether every field with one of the names is null or spelled as one of the values.
+// It is false for a body that can't be read.
 func allAre(body bodyfilter.Text, names []string, values ...string) bool {
 	found, err := body.Find(names...)
 	return err == nil && !slices.ContainsFunc(found, func(v []byte) bool {
@@ -177,10 +184,10 @@ func allAre(body bodyfilter.Text, names []string, values ...string) bool {
 // maxBatch bounds the prompts of one request, since each adds its own fields to the body.
 const maxBatch = 4096
 
-// batchSize counts the prompts in the named members, up to maxBatch+1. It is 0 for a text or a list
-// of tokens, which are no batch.
+// batchSize counts the prompts in the named fields, up to maxBatch+1. It is 0 for a text or a list
+// of tokens, which are not a batch.
 func batchSize(body bodyfilter.Text, names ...string) (size int) {
-	values, _ := body.Find(names...) // an unreadable body is not split
+	values, _ := body.Find(names...) // an unreadable body is not disaggregated
 	for _, v := range values {
 		n := 0
 		bodyfilter.EachElement(v, func(element []byte) bool {

@@ -1,4 +1,5 @@
-// Package observation is what one node tells its peers of a probe: the message and its encoding. It has no clock and no lock.
+// Package observation defines the message in which a node reports a probe to its peers, and its
+// encoding. It has no clock and no lock.
 package observation
 
 import (
@@ -20,7 +21,7 @@ const (
 	Metrics
 	Models
 
-	// Kinds is their number.
+	// Kinds is the number of kinds.
 	Kinds
 )
 
@@ -29,9 +30,11 @@ type Observation struct {
 	Kind Kind
 	// Address is a hash of the URL that was asked. Nodes may have different URLs for one backend.
 	Address uint64
-	// Took is how long the probe took, and Next is the time until the sender begins its next one. Both are sent in milliseconds.
+	// Took is how long the probe took, and Next is the time until the sender begins its next one.
+	// Both are sent in milliseconds.
 	Took, Next time.Duration
-	// Digest stands for what a health check or a reading of the models has found. A peer compares it with its own.
+	// Digest summarizes what a health check or a reading of the models has found. A peer compares
+	// it with its own.
 	Digest uint64
 	// Scrape is set for Metrics.
 	Scrape Scrape
@@ -39,8 +42,8 @@ type Observation struct {
 
 // Scrape is one reading of an engine's metrics, or a failed one.
 type Scrape struct {
-	// MetricsStatus is the HTTP status of the metrics. Status is the same, unless the engine has none and reports its load at
-	// another path. Each is 0 if no readable answer came.
+	// MetricsStatus is the HTTP status of the metrics. Status is the same, unless the engine has
+	// none and reports its load at another path. Each is 0 if no readable response came.
 	MetricsStatus, Status int
 	// Load is valid if Status is 200.
 	Load dialect.Load
@@ -50,16 +53,18 @@ type Scrape struct {
 	Every time.Duration
 }
 
-// ErrOtherRelease says that an observation is of a kind or format that this release does not know. The sender is not at fault.
+// ErrOtherRelease says that an observation is of a kind or format that this release does not know.
+// The sender is not at fault.
 var ErrOtherRelease = errors.New("the probe result is from another release")
 
 var errCutOff = errors.New("the probe result is truncated")
 
 // The sizes of the fixed parts. Integers are little endian.
 const (
-	headBytes   = 1 + 8 + 4 + 4     // kind, address, took, next
-	digestBytes = 8                 // a later release may add to it
-	scrapeBytes = 1 + 2 + 2 + 4 + 4 // dialect.LoadFormat, both statuses, booked, every; the load follows
+	headBytes   = 1 + 8 + 4 + 4 // kind, address, took, next
+	digestBytes = 8             // a later release may add to it
+	// scrapeBytes covers dialect.LoadFormat, both statuses, Booked and Every. The load follows.
+	scrapeBytes = 1 + 2 + 2 + 4 + 4
 )
 
 // Append appends the observation in the form that Read reads.
@@ -85,7 +90,8 @@ func appendCount(b []byte, n int64) []byte {
 
 func appendDuration(b []byte, d time.Duration) []byte { return appendCount(b, d.Milliseconds()) }
 
-// Read decodes an observation, and keeps nothing of b. Any error but ErrOtherRelease says that b is malformed.
+// Read decodes an observation, and keeps nothing of b. Any error but ErrOtherRelease says that b is
+// malformed.
 func Read(b []byte) (o Observation, err error) {
 	if len(b) > 0 && Kind(b[0]) >= Kinds {
 		return o, ErrOtherRelease

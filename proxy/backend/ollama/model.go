@@ -14,13 +14,13 @@ import (
 const (
 	// digestShown is how many characters of a digest Ollama's program prints. It panics on fewer.
 	digestShown = 12
-	// maxEntryBytes bounds an entry whose unknown members are kept.
+	// maxEntryBytes bounds an entry whose unknown fields are kept.
 	maxEntryBytes = 8 << 10
 )
 
-// Model is an entry of /api/tags or /api/ps. It lacks the members that can hold an address or a path. The gateway reads the
-// members that it merges or fills in, and passes all others on, such as capabilities: clients switch tools and images on by
-// those.
+// Model is an entry of /api/tags or /api/ps. It lacks the fields that can hold an address or a
+// path. The gateway reads the fields that it merges or fills in, and passes all others on, such as
+// capabilities: clients use those to enable tools and images.
 type Model struct {
 	Name       string    `json:"name"`
 	Model      string    `json:"model"`
@@ -28,7 +28,7 @@ type Model struct {
 	Size       int64     `json:"size"` // bytes
 	Digest     string    `json:"digest"`
 	Details    Details   `json:"details"`
-	// Of a loaded model:
+	// These describe a loaded model:
 	ExpiresAt     time.Time `json:"expires_at,omitzero"`
 	ContextLength int64     `json:"context_length,omitempty"`
 
@@ -51,7 +51,8 @@ type Details struct {
 // members are the fields of an object as a server has sent it. They never change.
 type members map[string]json.RawMessage
 
-// readObject decodes an object into the fields of a struct without methods, and returns all its members.
+// readObject decodes an object into the fields of a struct without methods, and returns all its
+// fields.
 func readObject(text []byte, fields any) (all members, err error) {
 	if err := json.Unmarshal(text, fields); err != nil || len(text) > maxEntryBytes {
 		return nil, err
@@ -60,7 +61,8 @@ func readObject(text []byte, fields any) (all members, err error) {
 	return all, err
 }
 
-// write encodes the fields of a struct without methods, and the members that those lack.
+// write encodes the fields of a struct without methods, and the received fields that the struct
+// lacks.
 func (m members) write(fields any) ([]byte, error) {
 	text, err := json.Marshal(fields)
 	if err != nil || len(m) == 0 {
@@ -73,7 +75,7 @@ func (m members) write(fields any) ([]byte, error) {
 	return json.Marshal(own.with(m))
 }
 
-// with returns the members, and the members of other that they lack.
+// with returns the fields, and the fields of other that they lack.
 func (m members) with(other members) members {
 	all := make(members, len(m))
 	maps.Copy(all, other)
@@ -106,8 +108,9 @@ func (d *Details) UnmarshalJSON(text []byte) (err error) {
 // MarshalJSON implements json.Marshaler.
 func (d Details) MarshalJSON() ([]byte, error) { return d.sent.write(plainDetails(d)) }
 
-// merge joins two servers' entries for one model. The one that expires last counts, and the other adds the members that an older
-// version lacks. A context is the shorter one, which a request may rely on wherever it lands.
+// merge joins two servers' entries for one model. The one that expires last counts, and the other
+// adds the fields that an older version lacks. The shorter context wins, which a request may rely
+// on wherever it lands.
 func merge(a, b Model) Model {
 	if b.ExpiresAt.After(a.ExpiresAt) {
 		a, b = b, a

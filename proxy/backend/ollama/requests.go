@@ -18,9 +18,9 @@ import (
 	"kvca/router/fleet"
 )
 
-// MoveNameToModel rewrites a body of /api/show that has the old member "name" to one with "model"
-// alone. Ollama's program sends both, one of them empty. It returns nil if there is nothing to change,
-// and for a body that can't be read.
+// MoveNameToModel rewrites a body of /api/show that has the old field "name" to one with "model"
+// alone. Ollama's program sends both, one of them empty. It returns nil if there is nothing to
+// change, and for a body that can't be read.
 func MoveNameToModel(body []byte) []byte {
 	var names struct {
 		Model string
@@ -54,7 +54,7 @@ func IsUnload(body []byte) bool {
 	if json.Unmarshal(body, &r) != nil || r.Prompt != "" || len(r.Messages) > 0 {
 		return false
 	}
-	keep, err := time.ParseDuration(fmt.Sprint(r.KeepAlive)) // of all numbers it takes only 0
+	keep, err := time.ParseDuration(fmt.Sprint(r.KeepAlive)) // 0 is the only number without a unit that it accepts
 	return err == nil && keep == 0
 }
 
@@ -74,8 +74,8 @@ type List struct {
 	models atomic.Pointer[map[string]Model]
 }
 
-// Read returns the models by name, which the caller must not change. It asks the servers, or returns
-// their last answers while it is called more often than about once a second.
+// Read returns the models by name, which the caller must not change. It asks the servers, or
+// returns their last responses while it is called more often than about once a second.
 func (l *List) Read(pool *backend.Pool) map[string]Model {
 	l.gate.Run(refresh.Round{Engines: len(pool.All()), Read: func() bool {
 		l.models.Store(new(l.fetch(pool)))
@@ -93,7 +93,8 @@ func (l *List) fetch(pool *backend.Pool) map[string]Model {
 	var asking panics.Group
 	for i, b := range backends {
 		if b.Dialect() == dialect.Ollama && b.Facts().Standing() != fleet.Unhealthy {
-			asking.Go(func() { _, _ = b.GetJSON(ctx, l.Path, &answers[i]) }) // its health check reports a failure
+			// The backend's health check reports a failure.
+			asking.Go(func() { _, _ = b.GetJSON(ctx, l.Path, &answers[i]) })
 		}
 	}
 	asking.Wait()

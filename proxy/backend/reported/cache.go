@@ -7,7 +7,8 @@ import (
 	"kvca/router/fleet"
 )
 
-// Cache is what an engine's metrics report about its KV cache. Unlike the load, it is kept when scrapes fail.
+// Cache is what an engine's metrics report about its KV cache. Unlike the load, it is kept when
+// scrapes fail.
 type Cache struct {
 	GPUTokens, HostTokens, BlockTokens int // 0 if unknown
 	MaxAdapters                        int // 0 if unknown
@@ -28,11 +29,12 @@ func CacheOf(load *dialect.Load) Cache {
 	}
 }
 
-// Capacity merges the configuration, the engine's properties and its metrics, in that order of precedence. slots and cacheTokens are
-// the configured values, or 0.
+// Capacity merges the configuration, the engine's properties and its metrics, in that order of
+// precedence. slots and cacheTokens are the configured values, or 0.
 //
-// Most figures of a fleet.Capacity are a Value with its origin, From: the configuration, the engine, or a default that is assumed for
-// such an engine. fleet.Count makes such a pair, or the zero value for a figure of 0, which is unknown.
+// Most figures of a fleet.Capacity are a Value with its origin, From: the configuration, the
+// engine, or a default that is assumed for such an engine. fleet.Count makes such a pair, or the
+// zero value for a figure of 0, which is unknown.
 func (e *Engine) Capacity(slots, cacheTokens int) fleet.Capacity {
 	c := e.Properties.Capacity
 	cache := e.Cache
@@ -50,9 +52,11 @@ func (e *Engine) Capacity(slots, cacheTokens int) fleet.Capacity {
 			c.Kind.Value = fleet.CacheCheckpoints
 		}
 		c.GPUTokens = cache.GPUTokens
-		c.Tokens = dialect.FromEngine(max(cache.GPUTokens, cache.HostTokens)) // the host has copies of the GPU's blocks
+		// The host has copies of the GPU's blocks.
+		c.Tokens = dialect.FromEngine(max(cache.GPUTokens, cache.HostTokens))
 	}
-	// A tier that is known to be no larger than the GPU's cache adds nothing, and must not pass for one of unknown size.
+	// An offloaded cache that is known to be no larger than the GPU's cache adds nothing, and must
+	// not be mistaken for one of unknown size.
 	if cache.HostTokens > cache.GPUTokens || cache.Offloads && cache.HostTokens == 0 || cache.HasFurtherTier {
 		c.Kind = dialect.FromEngine(fleet.CacheTiers)
 		c.HasFurtherTier = cache.HasFurtherTier

@@ -10,13 +10,14 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// Contexts has the context lengths of one engine's models. In its methods, numCtx is the context that a request asks Ollama for, or 0.
-// It is safe for concurrent use.
+// Contexts has the context lengths of one engine's models. In its methods, numCtx is the context
+// that a request asks Ollama for, or 0. It is safe for concurrent use.
 type Contexts struct {
 	engine    *Latest
 	requested *RequestedContexts
 
-	mu          sync.Mutex               // guards the fields below; no other lock is taken while it is held
+	// mu guards the fields below. No other lock is taken while it is held.
+	mu          sync.Mutex
 	byModel     map[string]*modelContext // see dialect.Properties.Contexts
 	cutsPrompts bool
 	maxTokens   int64                     // see dialect.Properties.MaxTokens
@@ -36,7 +37,8 @@ func (cs *Contexts) effective(numCtx int64) int64 {
 	return numCtx
 }
 
-// ApplyProperties records the properties that were requested from the engine at a time. It forgets the models that they omit.
+// ApplyProperties records the properties that were requested from the engine at the given time. It
+// forgets the models that they omit.
 func (cs *Contexts) ApplyProperties(p *dialect.Properties, at time.Time) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -50,7 +52,8 @@ func (cs *Contexts) ApplyProperties(p *dialect.Properties, at time.Time) {
 	cs.maxTokens = p.MaxTokens
 }
 
-// find returns nil unless the engine reports the contexts of its loaded models. A configured name may lack Ollama's tag.
+// find returns nil unless the engine reports the contexts of its loaded models. A configured name
+// may lack Ollama's tag.
 func (cs *Contexts) find(model string) *modelContext {
 	if c := cs.byModel[model]; c != nil || len(cs.byModel) == 0 {
 		return c
@@ -87,7 +90,8 @@ func (cs *Contexts) RecordRequest(model string, numCtx int64, now time.Time) {
 	}
 }
 
-// RecordResponse records that the response to such a request has begun, and reports whether the loaded context may have changed.
+// RecordResponse records that the response to such a request has begun, and reports whether the
+// loaded context may have changed.
 func (cs *Contexts) RecordResponse(model string, numCtx int64, now time.Time) bool {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -95,8 +99,8 @@ func (cs *Contexts) RecordResponse(model string, numCtx int64, now time.Time) bo
 	return c != nil && c.noteAnswer(cs.effective(numCtx), now)
 }
 
-// Length returns how many tokens of prompt and response the engine accepts for a model, or 0 if it reports no length. An adapter has the
-// length of its base model.
+// Length returns how many tokens of prompt and response the engine accepts for a model, or 0 if it
+// reports no length. An adapter has the length of its base model.
 func (cs *Contexts) Length(model string) int64 {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -105,7 +109,8 @@ func (cs *Contexts) Length(model string) int64 {
 
 func (cs *Contexts) length(model string) int64 {
 	listed := listedContext(cs.engine.Get().Models.Cards(), model)
-	if cs.maxTokens > 0 && (listed == 0 || cs.maxTokens+1 < listed) { // older versions of SGLang leave one token of the context unused
+	// Older versions of SGLang leave one token of the context unused.
+	if cs.maxTokens > 0 && (listed == 0 || cs.maxTokens+1 < listed) {
 		return cs.maxTokens
 	}
 	return listed
@@ -119,7 +124,8 @@ func listedContext(cards []dialect.ModelCard, model string) int64 {
 	return cmp.Or(card.ContextLength(), FindCard(cards, card.Parent).ContextLength())
 }
 
-// RejectionMemory is how long a rejection for length is remembered. The engine may restart with a longer context.
+// RejectionMemory is how long a rejection for length is remembered. The engine may restart with a
+// longer context.
 const RejectionMemory = 10 * time.Minute
 
 // rejectedLength is the shortest request that an engine has recently rejected for its length.
@@ -128,8 +134,8 @@ type rejectedLength struct {
 	at    time.Time
 }
 
-// RecordRejection records that the engine has rejected a request of this size as too long. The size substitutes for a context
-// length that the engine does not report.
+// RecordRejection records that the engine has rejected a request of this size as too long. The size
+// substitutes for a context length that the engine does not report.
 func (cs *Contexts) RecordRejection(model string, bytes int64, now time.Time) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -142,7 +148,8 @@ func (cs *Contexts) RecordRejection(model string, bytes int64, now time.Time) {
 	}
 }
 
-// HasRejected reports whether the engine has recently rejected a request of at most this size as too long.
+// HasRejected reports whether the engine has recently rejected a request of at most this size as
+// too long.
 func (cs *Contexts) HasRejected(model string, bytes int64, now time.Time) bool {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -152,40 +159,48 @@ func (cs *Contexts) HasRejected(model string, bytes int64, now time.Time) bool {
 
 // Context is what a request would find at a backend.
 type Context struct {
-	// Tokens is the length of prompt and answer that the engine takes; 0 if unknown.
+	// Tokens is the length of prompt and response that the engine accepts; 0 if unknown.
 	Tokens int64
-	// Cuts says that the engine shortens a longer prompt and answers it, where others refuse it.
+	// Cuts says that the engine truncates a longer prompt and serves it, where other engines reject
+	// it.
 	Cuts bool
-	// IsAssumed says that the engine has yet to show Tokens for this request. It may have restarted with another default since it did.
+	// IsAssumed says that the engine has yet to report Tokens for this request. It may have
+	// restarted with another default since it did.
 	IsAssumed bool
 	// Reloads says that the engine would load the model again, if it has it in memory.
 	Reloads bool
-	// UsedAt is when this node has last sent a request for the loaded context, or has found it newly loaded.
+	// UsedAt is when this node last sent a request for the loaded context, or found it newly
+	// loaded.
 	UsedAt time.Time
 }
 
-// maxLoadTime is for how long a request without an answer is taken to load its model. Until then, readings may show the load before.
+// maxLoadTime is how long a request without a response is assumed to be loading its model. Until
+// then, readings may show the previous load.
 const maxLoadTime = time.Minute
 
-// modelContext is what is known of one model's context at an engine that loads models on demand. Lengths are tokens, and 0 is unknown.
+// modelContext is what is known about one model's context at an engine that loads models on demand.
+// Lengths are tokens, and 0 is unknown.
 //
-// Ollama has one context for each load of a model. A request may ask for it by num_ctx, and another value than the loaded one makes
-// Ollama load the model again. A request without num_ctx gets the server's default, which Ollama does not tell: it only tells what is
-// loaded.
+// Ollama has one context for each load of a model. A request may ask for it by num_ctx, and a value
+// other than the loaded one makes Ollama load the model again. A request without num_ctx gets the
+// server's default, which Ollama does not report. It only reports what is loaded.
 //
-// Say a server shows 4,096 tokens, which is taken for its default. A request with num_ctx 32,768 goes there, and the server then shows
-// 32,768. The default is still 4,096, so a request without num_ctx would cause a load, and get no more than that.
+// Say a server reports 4,096 tokens, which is treated as its default. A request with num_ctx 32,768
+// goes there, and the server then reports 32,768. The default is still 4,096, so a request without
+// num_ctx would cause a load, and get no more than that.
 type modelContext struct {
 	// loaded is the context in memory, and loadedFor the num_ctx that has led to it, 0 for none.
 	loaded, loadedFor int64
-	// byDefault is the context of a request without num_ctx. It is a guess until such a request of this node has confirmed it.
+	// byDefault is the context of a request without num_ctx. It is a guess until such a request of
+	// this node has confirmed it.
 	byDefault   int64
 	isConfirmed bool
-	// longest is the most that the model takes, whatever a request asks for.
+	// longest is the most that the model accepts, whatever a request asks for.
 	longest int64
 	isSoft  bool // see dialect.ModelContext
 
-	// sentAt is when this node has sent a request whose effect no reading has shown yet, and answeredAt when its answer began.
+	// sentAt is when this node has sent a request whose effect no reading has shown yet, and
+	// answeredAt when its response began.
 	sentAt, answeredAt time.Time
 	usedAt             time.Time // see Context.UsedAt
 }
@@ -196,7 +211,7 @@ func (c *modelContext) tokensFor(numCtx int64) int64 {
 	return min(tokens, cmp.Or(c.longest, tokens))
 }
 
-// reloadsFor reports whether a request with that num_ctx needs another context than the loaded one.
+// reloadsFor reports whether a request with that num_ctx needs a context other than the loaded one.
 func (c *modelContext) reloadsFor(numCtx int64) bool {
 	isKnown := numCtx > 0 || c.isConfirmed
 	return numCtx != c.loadedFor && !(isKnown && c.tokensFor(numCtx) == c.loaded)
@@ -207,7 +222,8 @@ func (c *modelContext) isAssumedFor(numCtx int64) bool {
 	return numCtx == 0 && (!c.isConfirmed || c.loaded != c.byDefault || !c.sentAt.IsZero())
 }
 
-// noteRequest takes the request's context for the loaded one at once, so that the requests which follow share its load.
+// noteRequest assumes at once that the request's context is the loaded one, so that the requests
+// which follow share its load.
 func (c *modelContext) noteRequest(numCtx int64, now time.Time) {
 	c.usedAt = now
 	isCertain := numCtx == c.loadedFor && (!c.sentAt.IsZero() || c.loaded > 0 && (numCtx > 0 || c.isConfirmed))
@@ -220,7 +236,8 @@ func (c *modelContext) noteRequest(numCtx int64, now time.Time) {
 	c.answeredAt = time.Time{}
 }
 
-// noteAnswer reports whether the engine has just shown that it has loaded what noteRequest has assumed.
+// noteAnswer reports whether the engine has just shown that it has loaded what noteRequest has
+// assumed.
 func (c *modelContext) noteAnswer(numCtx int64, now time.Time) bool {
 	if c.sentAt.IsZero() || !c.answeredAt.IsZero() || numCtx != c.loadedFor {
 		return false
@@ -229,7 +246,8 @@ func (c *modelContext) noteAnswer(numCtx int64, now time.Time) bool {
 	return true
 }
 
-// applyReading takes what the engine told when it was asked at a time. isAskedFor says that clients set num_ctx to the loaded value.
+// applyReading records what the engine reported at the given time. isAskedFor says that clients set
+// num_ctx to the loaded value.
 func (c *modelContext) applyReading(told dialect.ModelContext, at time.Time, isAskedFor bool) {
 	c.isSoft = told.IsSoft
 	if told.Longest > 0 || told.Loaded > c.longest {
@@ -242,7 +260,8 @@ func (c *modelContext) applyReading(told dialect.ModelContext, at time.Time, isA
 	switch {
 	case told.Loaded == 0: // the default outlasts the load
 	case showsOwnRequest && c.loadedFor > 0:
-		if c.longest == 0 && told.Loaded < c.loadedFor { // older versions don't list the model's own limit
+		// Older versions don't list the model's own limit.
+		if c.longest == 0 && told.Loaded < c.loadedFor {
 			c.longest = told.Loaded
 		}
 	case showsOwnRequest && !(isAskedFor && c.isConfirmed && told.Loaded != c.byDefault):
@@ -256,7 +275,8 @@ func (c *modelContext) applyReading(told dialect.ModelContext, at time.Time, isA
 	c.sentAt, c.answeredAt = time.Time{}, time.Time{}
 }
 
-// noteForeignLoad takes a load that another node has caused, or a client that bypasses the gateway.
+// noteForeignLoad records a load that another node has caused, or a client that bypasses the
+// gateway.
 func (c *modelContext) noteForeignLoad(tokens int64, isAskedFor bool) {
 	if isAskedFor && tokens != c.byDefault {
 		c.loadedFor = tokens
@@ -268,7 +288,8 @@ func (c *modelContext) noteForeignLoad(tokens int64, isAskedFor bool) {
 	c.byDefault = tokens
 }
 
-// RequestedContexts has the latest 16 different values of num_ctx in this node's requests. It is safe for concurrent use.
+// RequestedContexts has the latest 16 different values of num_ctx in this node's requests. It is
+// safe for concurrent use.
 type RequestedContexts struct {
 	values [16]atomic.Int64
 	count  atomic.Uint64

@@ -9,9 +9,11 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// Engine is a snapshot of what one engine has reported. It must not be modified, except inside Latest.Update.
+// Engine is a snapshot of what one engine has reported. It must not be modified, except inside
+// Latest.Update.
 type Engine struct {
-	// Dialect identifies the kind of engine. It is dialect.Generic until the engine's responses show the kind.
+	// Dialect identifies the kind of engine. It is dialect.Generic until the engine's responses
+	// show the kind.
 	Dialect *dialect.Dialect
 	Models  Models
 	// Properties has what the engine reports outside its metrics, such as its start flags.
@@ -48,13 +50,14 @@ func (e *Engine) Signs() dialect.Signs { return e.Dialect.Signs(e.Models.Owner()
 // MayBeNIM reports whether the engine's kind or its model list is consistent with NVIDIA's NIM.
 func (e *Engine) MayBeNIM() bool { return e.Dialect.MayBeNIM || dialect.MayBeNIM1(e.Models.Cards()) }
 
-// ModelMetricsPaths returns the metrics path of each loaded model, and whether the engine has such paths.
+// ModelMetricsPaths returns the metrics path of each loaded model, and whether the engine has such
+// paths.
 func (e *Engine) ModelMetricsPaths() (paths []string, perModel bool) {
 	return e.Dialect.ModelMetricsPaths(e.Models.Cards())
 }
 
-// Latest holds the current snapshot of one engine, and replaces it by copy-on-write. The zero value is ready to use, and all methods
-// are safe for concurrent use.
+// Latest holds the current snapshot of one engine, and replaces it by copy-on-write. The zero value
+// is ready to use, and all methods are safe for concurrent use.
 type Latest struct {
 	updating sync.Mutex
 	engine   atomic.Pointer[Engine]
@@ -66,8 +69,8 @@ var unknownEngine = &Engine{Dialect: dialect.Generic}
 // Get returns the current snapshot. It takes no lock.
 func (l *Latest) Get() *Engine { return cmp.Or(l.engine.Load(), unknownEngine) }
 
-// Update applies change to a copy of the snapshot, and publishes the copy. The copy is shallow, so change must replace a map or
-// slice and not write into it. change must not take a lock.
+// Update applies change to a copy of the snapshot, and publishes the copy. The copy is shallow, so
+// change must replace a map or slice and not write into it. change must not take a lock.
 func (l *Latest) Update(change func(*Engine)) {
 	l.updating.Lock()
 	defer l.updating.Unlock()

@@ -10,16 +10,17 @@ import (
 
 // Inventory is what an engine holds that commands can change, as this node has last seen it.
 type Inventory struct {
-	// Bases are the names of its base model, in the engine's order.
+	// Bases are the names of the engine's base model, in the engine's order.
 	Bases []string
-	// Adapters has the files of each adapter that it lists, by the adapter's own name.
+	// Adapters has the files of each adapter that the engine lists, by the adapter's own name.
 	Adapters map[string]string
-	// Unloaded says when adapters have left its list while it ran.
+	// Unloaded says when adapters have left the engine's list while it ran.
 	Unloaded map[string]time.Time
-	// ListedAt is when it was asked for that list. It is zero for an engine that lists nothing.
+	// ListedAt is when the engine was asked for that list. It is zero for an engine that lists
+	// nothing.
 	ListedAt time.Time
-	// StartedAt is when its process began, or the earliest time at which it may have. It is zero if the engine
-	// does not say, and this node has seen no restart.
+	// StartedAt is when the engine's process began, or the earliest time at which it may have. It
+	// is zero if the engine does not say, and this node has seen no restart.
 	StartedAt time.Time
 }
 
@@ -29,10 +30,12 @@ type Process struct {
 	ListedAt  time.Time // see Inventory.ListedAt
 	// Unbroken is true if there has been no outage or restart since the last model list.
 	Unbroken bool
-	unloaded map[string]time.Time // at the limit of dialect.MaxModels, an arbitrary entry is dropped
+	// unloaded drops an arbitrary entry at the limit of dialect.MaxModels.
+	unloaded map[string]time.Time
 }
 
-// Inventory returns the parts of the snapshot that commands can change. The caller may modify the result.
+// Inventory returns the parts of the snapshot that commands can change. The caller may modify the
+// result.
 func (e *Engine) Inventory() Inventory {
 	p := &e.Process
 	return Inventory{Bases: e.Models.BaseNames(), Adapters: AdaptersOf(e.Models.Cards()), Unloaded: maps.Clone(p.unloaded), ListedAt: p.ListedAt, StartedAt: p.StartedAt}
@@ -52,7 +55,7 @@ func AdaptersOf(cards []dialect.ModelCard) map[string]string {
 	return adapters
 }
 
-// RecordList records a model list that was asked for at a time. before is the previous one.
+// RecordList records a model list that was asked for at the given time. before is the previous one.
 func (p *Process) RecordList(before, after []dialect.ModelCard, at time.Time) {
 	listed := AdaptersOf(after)
 	p.unloaded = maps.Clone(p.unloaded)

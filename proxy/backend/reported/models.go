@@ -8,16 +8,18 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// Models has an engine's model list, and the names that its backend serves. The two differ if the configuration specifies the names.
-// Its methods replace its maps and slices and never write into them, so a copy of Models is independent of the original.
-// The slices that Cards, Names and ServedCards return never change, and the caller must not change them.
+// Models has an engine's model list, and the names that its backend serves. The two differ if the
+// configuration specifies the names. Its methods replace its maps and slices and never write into
+// them, so a copy of Models is independent of the original. The slices that Cards, Names and
+// ServedCards return never change, and the caller must not change them.
 type Models struct {
 	cards      []dialect.ModelCard
 	names      []string            // sorted
 	onDemand   []string            // sorted; the names that are served only by a prefix
 	served     []dialect.ModelCard // see ServedCards
 	everServed map[string]bool
-	unlisted   map[string]bool // names that occur in responses and not in cards; at most dialect.MaxModels
+	// unlisted has up to dialect.MaxModels names that occur in responses and not in cards.
+	unlisted map[string]bool
 }
 
 // Cards returns the engine's last model list.
@@ -26,7 +28,8 @@ func (m *Models) Cards() []dialect.ModelCard { return m.cards }
 // Names returns the names that the backend serves, sorted.
 func (m *Models) Names() []string { return m.names }
 
-// ServedCards returns a card for each of Names, in the same order, except for those that IsUnloaded.
+// ServedCards returns a card for each of Names, in the same order, except for those that
+// IsUnloaded.
 func (m *Models) ServedCards() []dialect.ModelCard { return m.served }
 
 // EverServed returns the names that the backend serves or has served.
@@ -38,8 +41,8 @@ func (m *Models) Serves(name string) bool {
 	return found
 }
 
-// IsUnloaded reports whether a name is served only by a prefix, and the engine does not list it. Such
-// a name counts as an adapter.
+// IsUnloaded reports whether a name is served only by a prefix, and the engine does not list it.
+// Such a name counts as an adapter.
 func (m *Models) IsUnloaded(name string) bool {
 	_, isOnDemand := slices.BinarySearch(m.onDemand, name)
 	return isOnDemand && FindCard(m.cards, name).ID == ""
@@ -61,7 +64,8 @@ func (m *Models) Base() string {
 	return ""
 }
 
-// BaseNames returns the base models in the engine's order, or the served names if the engine lists nothing.
+// BaseNames returns the base models in the engine's order, or the served names if the engine lists
+// nothing.
 func (m *Models) BaseNames() []string {
 	if len(m.cards) == 0 {
 		return CardNames(m.served)
@@ -80,7 +84,8 @@ func (m *Models) NamesWithoutAdapters() []string {
 	return slices.DeleteFunc(slices.Clone(m.names), func(name string) bool { return adapters[name] || m.IsUnloaded(name) })
 }
 
-// SetCards stores the engine's model list, and reports whether an ID, a parent or an alias has changed.
+// SetCards stores the engine's model list, and reports whether an ID, a parent or an alias has
+// changed.
 func (m *Models) SetCards(cards []dialect.ModelCard) (changed bool) {
 	changed = !slices.EqualFunc(m.cards, cards, func(a, b dialect.ModelCard) bool {
 		return a.ID == b.ID && a.Parent == b.Parent && slices.Equal(a.Aliases(), b.Aliases())
@@ -93,8 +98,9 @@ func (m *Models) SetCards(cards []dialect.ModelCard) (changed bool) {
 // SetNames sets the names that the backend serves, and reports whether they have changed. onDemand
 // are the names that it serves only by a prefix.
 //
-// A name stays in EverServed, so that clients get 503 and not 404 while a model's last backend is away. Adapters may come and go for
-// months, so beyond dialect.MaxModels names, each new name replaces one that is no longer served.
+// A name stays in EverServed, so that clients get 503 and not 404 while a model's last backend is
+// away. Adapters may come and go for months, so beyond dialect.MaxModels names, each new name
+// replaces one that is no longer served.
 func (m *Models) SetNames(names []string, onDemand ...string) (changed bool) {
 	names, onDemand = distinct(slices.Clone(names)), distinct(slices.Clone(onDemand))
 	if slices.Equal(names, m.names) && slices.Equal(onDemand, m.onDemand) {
@@ -140,8 +146,9 @@ func (m *Models) updateServed() {
 	m.served = slices.DeleteFunc(m.served, func(c dialect.ModelCard) bool { return m.IsUnloaded(c.ID) })
 }
 
-// ForgetUnloadedAdapters removes the adapters that a new model list lacks from EverServed. Call it before SetCards. Unlike a base model, an
-// adapter does not come back by itself, so its clients should get 404.
+// ForgetUnloadedAdapters removes the adapters that a new model list lacks from EverServed. Call it
+// before SetCards. Unlike a base model, an adapter does not come back by itself, so its clients
+// should get 404.
 func (m *Models) ForgetUnloadedAdapters(cards []dialect.ModelCard) {
 	listed := distinct(CardNames(cards))
 	m.everServed = maps.Clone(m.everServed)
@@ -152,8 +159,9 @@ func (m *Models) ForgetUnloadedAdapters(cards []dialect.ModelCard) {
 	}
 }
 
-// IsOtherEngine reports whether a new model list comes from another engine than the last list: none of the base models is left, or one of
-// them has other weights. Adapters don't count, since they come and go while an engine runs.
+// IsOtherEngine reports whether a new model list comes from another engine than the last list: none
+// of the base models is left, or one of them has other weights. Adapters don't count, since they
+// come and go while an engine runs.
 func (m *Models) IsOtherEngine(cards []dialect.ModelCard) bool {
 	before, after := baseModels(m.cards), baseModels(cards)
 	if len(before) == 0 || len(after) == 0 {
@@ -170,7 +178,8 @@ func (m *Models) IsOtherEngine(cards []dialect.ModelCard) bool {
 	return !kept
 }
 
-// RecordResponseName records whether the current model list lacks a name that a response has reported.
+// RecordResponseName records whether the current model list lacks a name that a response has
+// reported.
 func (m *Models) RecordResponseName(name string) {
 	if len(m.unlisted) == dialect.MaxModels {
 		m.unlisted = nil

@@ -10,11 +10,13 @@ import (
 	"kvca/router/ticket"
 )
 
-// RankRange is the data-parallel ranks of one engine, by the engine's own numbers. The zero value is a single rank.
+// RankRange is the data-parallel ranks of one engine, by the engine's own numbers. The zero value
+// is a single rank.
 type RankRange struct{ First, Count int }
 
-// RankLimit is the number of ranks that an engine reported when it rejected a rank. It is needed because the engine's start flags
-// and metrics keep listing ranks that are gone. The zero value is no limit.
+// RankLimit is the number of ranks that an engine reported when it rejected a rank. It is needed
+// because the engine's start flags and metrics keep listing ranks that are gone. The zero value is
+// no limit.
 type RankLimit struct {
 	Ranks int
 	Until time.Time
@@ -37,8 +39,9 @@ func ranksInMetrics(load *dialect.Load) RankRange {
 	return RankRange{numbers[0], min(numbers[len(numbers)-1]-numbers[0]+1, dialect.MaxRanks)}
 }
 
-// Ranks returns all ranks of the engine. The metrics of an engine that spans several hosts may cover only one host, so a larger count
-// from the start flags overrides the count from the metrics. RankLimit lowers either count.
+// Ranks returns all ranks of the engine. The metrics of an engine that spans several hosts may
+// cover only one host, so a larger count from the start flags overrides the count from the metrics.
+// RankLimit lowers either count.
 func (e *Engine) Ranks(now time.Time) RankRange {
 	r := e.Cache.ranks
 	if e.Properties.Ranks > r.Count {
@@ -50,7 +53,8 @@ func (e *Engine) Ranks(now time.Time) RankRange {
 	return r
 }
 
-// TakesRank reports whether a request for a path may specify a rank. With a RankLimit of 1, no request specifies one.
+// TakesRank reports whether a request for a path may specify a rank. With a RankLimit of 1, no
+// request specifies one.
 func (e *Engine) TakesRank(path string, now time.Time) bool {
 	return e.RankLimit.at(now) != 1 && !e.Dialect.IgnoresRank(path, e.Version)
 }
@@ -61,8 +65,8 @@ func (e *Engine) RankAt(local int, now time.Time) ticket.Rank {
 	return ticket.Rank{Local: local, Reported: own.First + local, Count: own.Count}
 }
 
-// RankNumber returns the number by which a request specifies one of the engine's ranks. On a host that runs ranks 4 to 7 of a larger
-// group, Local counts from 0 to 3, and Reported from 4 to 7.
+// RankNumber returns the number by which a request specifies one of the engine's ranks. On a host
+// that runs ranks 4 to 7 of a larger group, Local counts from 0 to 3, and Reported from 4 to 7.
 func (e *Engine) RankNumber(r ticket.Rank) int {
 	if dialect.NumbersRanksOverGroup(e.Models.Owner()) {
 		return r.Reported
@@ -70,7 +74,8 @@ func (e *Engine) RankNumber(r ticket.Rank) int {
 	return r.Local
 }
 
-// RankRequests returns the number of requests on each of the given ranks. A rank that the metrics omit gets the mean of the others.
+// RankRequests returns the number of requests on each of the given ranks. A rank that the metrics
+// omit gets the mean of the others.
 func (e *Engine) RankRequests(ranks RankRange) []int64 {
 	mean := 0.0
 	for _, n := range e.Load.RankRequests {

@@ -1,22 +1,26 @@
-// Package upstream is the HTTP client of one backend: its connections, the round trip of a request, the
-// watch on requests that stall, and the bodies of errors. It knows neither engines nor the pool.
+// Package upstream is the HTTP client of one backend: its connections, the round trip of a request,
+// the watch on requests that stall, and the bodies of errors. It knows neither engines nor the
+// pool.
 //
-// A Client owns three transports: one for requests, bounded by Config.MaxConns, one for commands, and one for
-// probes. So neither a command nor a probe queues behind requests.
+// A Client owns three transports: one for requests, bounded by Config.MaxConns, one for commands,
+// and one for probes. So neither a command nor a probe queues behind requests.
 //
-// Do speaks plain HTTP/1.1 on its caller's goroutine (http1Pool), and sends a long body without a copy. Only
-// a slow upload has a goroutine. TLS, HTTP/2 and WebSockets go through http.Transport. A request that meets
-// an idle connection which the engine has just closed is sent once more. One that breaks later than a
-// connect may take is not, since the engine may have worked on it. One that HTTP/2 hands back unprocessed
-// is repeated however late that happens.
+// Do speaks plain HTTP/1.1 on its caller's goroutine (http1Pool), and sends a long body without a
+// copy. Only a slow upload has a goroutine. TLS, HTTP/2 and WebSockets go through http.Transport. A
+// request that meets an idle connection which the engine has just closed is sent once more. A
+// request whose connection breaks later than a connect may take is not repeated, since the engine
+// may have worked on it. A request that HTTP/2 returns unprocessed is repeated however late that
+// happens.
 //
-// This client is written here because http.Transport hands each request between three goroutines, which takes
-// 20 % of the gateway's CPU time for a short request. Each of net/http's layers also costs a cache miss per
-// token, so a stream's whole, plain chunks take a short path, here and in package listen.
+// This client is written here because http.Transport hands each request between three goroutines,
+// which takes 20 % of the gateway's CPU time for a short request. Each of net/http's layers also
+// costs a cache miss per token, so a stream's whole, plain chunks take a short path, here and in
+// package listen.
 //
-// Bounds: a connection has up to 16 KiB of buffers, and requests beyond MaxConns wait as long as their
-// context. Response headers: 1 MiB. Errors' bodies: 64 KiB, 2 s. The first byte of an answer has no deadline
-// unless HeaderTimeout is set, but stallWatch ends the requests of a frozen engine or a vanished host.
+// Bounds: a connection has up to 16 KiB of buffers, and requests beyond MaxConns wait as long as
+// their context lasts. Response headers: 1 MiB. Errors' bodies: 64 KiB, 2 s. The first byte of a
+// response has no deadline unless HeaderTimeout is set, but stallWatch ends the requests of a
+// frozen engine or a vanished host.
 package upstream
 
 import (
@@ -41,7 +45,7 @@ import (
 // Client sends requests to one backend. Its methods may be called from any goroutine.
 type Client struct {
 	config       Config
-	base         *url.URL // with the scheme that is spoken
+	base         *url.URL // with the scheme that is used on the wire
 	data         transport
 	commands     transport
 	probes       transport
@@ -69,20 +73,20 @@ func New(config Config) *Client {
 	return c
 }
 
-// CloseIdleConnections also closes those that become idle before the next request.
+// CloseIdleConnections also closes the connections that become idle before the next request.
 func (c *Client) CloseIdleConnections() {
 	c.data.CloseIdleConnections()
 	c.commands.CloseIdleConnections()
 	c.probes.CloseIdleConnections()
 }
 
-// Do sends a request and returns the response, whose body the caller closes. target is a path and query,
-// which are joined to the base URL as they are spelled. The body is read no more once Do has failed or the
-// response's body is closed. The header is not changed. The body of an error is read at once (errorBody),
-// and a wait on a lost backend ends with ErrLost.
+// Do sends a request and returns the response, whose body the caller closes. target is a path and
+// query, which are joined to the base URL as they are spelled. The body is no longer read once Do
+// has failed or the response's body is closed. The header is not changed. The body of an error is
+// read at once (errorBody), and a wait on a lost backend ends with ErrLost.
 //
-// A request that meets a connection which the backend has just closed is sent once more, on another one.
-// Every other failure is returned as an *Error, except for the context's own.
+// A request that meets a connection which the backend has just closed is sent once more, on another
+// one. Every other failure is returned as an *Error, except for the context's own.
 func (c *Client) Do(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
 	return c.send(ctx, &c.data, method, target, header, body)
 }
@@ -96,7 +100,7 @@ func (c *Client) send(ctx context.Context, t *transport, method, target string, 
 	resp, again, err := c.attempt(ctx, t, method, target, header, body)
 	if again {
 		c.staleRetries.Add(1)
-		t.CloseIdleConnections() // the others are as old
+		t.CloseIdleConnections() // the other idle connections are just as old
 		resp, _, err = c.attempt(ctx, t, method, target, header, body)
 	}
 	return resp, err
@@ -106,7 +110,7 @@ func (c *Client) send(ctx context.Context, t *transport, method, target string, 
 func (c *Client) StaleRetries() uint64 { return c.staleRetries.Load() }
 
 // ErrStaleConnection says that a request met a connection which the backend had just closed. The
-// backend is probably well, and probably never saw the request.
+// backend is probably healthy, and probably never saw the request.
 var ErrStaleConnection = errors.New("the backend closed an idle connection")
 
 // PostOnce is Do for a request that must not arrive twice. Where Do would send it again, the error
@@ -120,7 +124,8 @@ func (c *Client) PostOnce(ctx context.Context, target string, header http.Header
 	return resp, err
 }
 
-// attempt sends the request once, and reports whether it is worth another try on a fresh connection.
+// attempt sends the request once, and reports whether it is worth another try on a fresh
+// connection.
 func (c *Client) attempt(ctx context.Context, t *transport, method, target string, header http.Header, body []byte) (*http.Response, bool, error) {
 	e := &roundTrip{method: method, header: header, data: body}
 	c.joinURL(&e.url, target)
@@ -137,7 +142,7 @@ func (c *Client) attempt(ctx context.Context, t *transport, method, target strin
 		e.adopt(resp)
 		return resp, false, nil
 	}
-	if err == nil { // a 101 that was not asked for, and what is below 100 is no status
+	if err == nil { // an unrequested 101, or an invalid status below 100
 		resp.Body.Close()
 		err = fmt.Errorf("status %d: want a status from 200 to 599", resp.StatusCode)
 	}
@@ -155,8 +160,7 @@ func (c *Client) attempt(ctx context.Context, t *transport, method, target strin
 	return nil, again, &Error{Backend: c.config.Backend, Failure: failure, Err: err}
 }
 
-// joinURL sets u to the base URL with the client's path and query behind it, as they
-// are spelled.
+// joinURL sets u to the base URL with the client's path and query after it, as they are spelled.
 func (c *Client) joinURL(u *url.URL, target string) {
 	*u = *c.base
 	path, query, found := strings.Cut(target, "?")
@@ -186,8 +190,8 @@ func (c *Client) RequestURI(target string) string {
 	return u.RequestURI()
 }
 
-// Config describes the way to one backend. It has no defaults: the pool fills every member that is not
-// marked as optional, and backend.PoolConfig explains the limits.
+// Config describes the connection to one backend. It has no defaults: the pool fills every field
+// that is not marked as optional, and backend.PoolConfig explains the limits.
 type Config struct {
 	// Backend is the backend's ID, for errors and logs.
 	Backend string
@@ -209,18 +213,21 @@ type Config struct {
 
 	// PingHeader returns the header of a ping, from any goroutine.
 	PingHeader func() http.Header
-	// PingPath is asked of a backend that is silent. The engine must answer it without its scheduler.
+	// PingPath is requested from a backend that is silent. The engine must answer it without its
+	// scheduler.
 	PingPath string
 
-	// OnRefused is called when a request's connect is refused or has no route, before Do returns.
+	// OnRefused is called when a request's connection is refused or has no route, before Do
+	// returns.
 	OnRefused func(err error)
-	// HasOtherBackend reports whether another backend could take a request for the model. It is called
-	// under the stall watch's lock, and must not call the Client.
+	// HasOtherBackend reports whether another backend could take a request for the model. It is
+	// called under the stall watch's lock, and must not call the Client.
 	HasOtherBackend func(model string) bool
-	// ClosesPortLast reports whether a refused connect shows that the engine will finish none of its requests.
+	// ClosesPortLast reports whether a refused connection shows that the engine will finish none of
+	// its requests.
 	ClosesPortLast func() bool
 
-	// RankHeader is the header by which a request names a data-parallel rank.
+	// RankHeader is the header by which a request specifies a data-parallel rank.
 	RankHeader string
 
 	Logger *slog.Logger
@@ -229,7 +236,8 @@ type Config struct {
 // DialFunc is the signature of net.Dialer.DialContext.
 type DialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Delegated is a request that another proxy sends to a backend, under the same stall watch as one of Do.
+// Delegated is a request that another proxy sends to a backend, under the same stall watch as a
+// request of Do.
 type Delegated struct{ trip roundTrip }
 
 // Delegate starts watching a request. Close it, or the body that SetBody makes.
@@ -239,7 +247,7 @@ func (c *Client) Delegate(ctx context.Context) *Delegated {
 	return d
 }
 
-// Context ends with the cause ErrLost or ErrPaused when a wait for the backend is in vain.
+// Context ends with the cause ErrLost or ErrPaused when further waiting for the backend is futile.
 func (d *Delegated) Context() context.Context { return d.trip.ctx }
 
 // LimitHeaderWait returns a context for the wait for the response's headers. After
@@ -252,25 +260,27 @@ func (c *Client) LimitHeaderWait(ctx context.Context) (context.Context, context.
 	return context.WithTimeoutCause(ctx, limit, &Error{Backend: c.config.Backend, Failure: HeaderTimeout, Err: os.ErrDeadlineExceeded})
 }
 
-// SetBody gives resp a body that behaves as one of Do. Reads of body must fail when Context ends. request is the header that
-// the backend was sent.
+// SetBody gives resp a body that behaves like a body from Do. Reads of body must fail when Context
+// ends. request is the header that the backend was sent.
 func (d *Delegated) SetBody(resp *http.Response, body io.Reader, request http.Header) {
 	d.trip.header = request
 	resp.Body = io.NopCloser(body)
 	d.trip.adopt(resp)
 }
 
-// Close ends the watch. A second call does no harm.
+// Close ends the watch. It may be called more than once.
 func (d *Delegated) Close() { d.trip.end() }
 
-// maxAsideBytes bounds what AskAside reads of an answer.
+// maxAsideBytes bounds what AskAside reads of a response.
 const maxAsideBytes = 4 << 10
 
-// maxProbeHandshakes bounds the TLS connections for probes. A handshake goes on when its probe has given up, so that the next
-// probe can use it. That probe also starts one of its own, in case the first never ends.
+// maxProbeHandshakes bounds the TLS connections for probes. A handshake continues when its probe
+// has given up, so that the next probe can use it. That probe also starts one of its own, in case
+// the first never ends.
 const maxProbeHandshakes = 4
 
-// newProbeTransport makes a transport for one request at a time, which records where it has connected to.
+// newProbeTransport makes a transport for one request at a time, which records where it has
+// connected to.
 func (c *Client) newProbeTransport() transport {
 	config := c.config
 	config.MaxConns = 1
@@ -301,8 +311,8 @@ func (c *Client) PlainAddress() string {
 	return ""
 }
 
-// Probe sends a GET on the connection for probes, and waits as long as ctx lasts. The caller closes the
-// response's body. Any response is a sign of life.
+// Probe sends a GET on the connection for probes, and waits as long as ctx lasts. The caller closes
+// the response's body. Any response is a sign of life.
 func (c *Client) Probe(ctx context.Context, path string, header http.Header) (*http.Response, error) {
 	e := &roundTrip{method: http.MethodGet, header: header}
 	c.joinURL(&e.url, path)
@@ -314,8 +324,8 @@ func (c *Client) Probe(ctx context.Context, path string, header http.Header) (*h
 	return resp, err
 }
 
-// AskAside sends a request on a connection of its own, so that it waits behind no other. It returns the
-// answer's status, 0 for none, and up to 4 KiB of its body. data is JSON, or nil.
+// AskAside sends a request on a connection of its own, so that it waits behind no other. It returns
+// the response's status, 0 for none, and up to 4 KiB of its body. data is JSON, or nil.
 func (c *Client) AskAside(ctx context.Context, method, path string, header http.Header, data []byte) (status int, body []byte, err error) {
 	t := c.newProbeTransport()
 	defer t.CloseIdleConnections()
@@ -334,11 +344,10 @@ func (c *Client) AskAside(ctx context.Context, method, path string, header http.
 	return resp.StatusCode, body, err
 }
 
-// Upgrade asks for a WebSocket and returns the answer. The body of a 101 is the
-// connection itself, an io.ReadWriteCloser that can also CloseWrite; it is the
-// caller's, ends with nothing but its Close or ctx, and no longer counts among MaxConns. A
-// backend that speaks HTTP/2 alone has none; one that does not answer within
-// UpgradeTimeout has failed.
+// Upgrade asks for a WebSocket and returns the response. The body of a 101 is the connection
+// itself, an io.ReadWriteCloser that can also CloseWrite. It belongs to the caller, ends only with
+// its Close or with ctx, and no longer counts among MaxConns. A backend that speaks only HTTP/2 has
+// no WebSockets. A backend that does not respond within UpgradeTimeout has failed.
 func (c *Client) Upgrade(ctx context.Context, target string, header http.Header) (*http.Response, error) {
 	if !c.data.netHTTP.Protocols.HTTP1() {
 		return nil, &Error{Backend: c.config.Backend, Failure: LocalFailure, Err: fmt.Errorf("open WebSocket: %s speaks HTTP/2 only", c.config.Base)}
@@ -367,17 +376,18 @@ func (e *roundTrip) isUpgrade() bool { return e.header["Upgrade"] != nil }
 // maxCommandConns bounds the connections for commands, which Config.MaxConns does not count.
 const maxCommandConns = 256
 
-// Waiter is told for how long its request waits for one of Config.MaxConns connections.
+// Waiter is told how long its request waits for one of Config.MaxConns connections.
 type Waiter interface {
 	BeginWait()
 	EndWait()
 }
 
-// connectionWaits counts the requests beyond Config.MaxConns, until they have a connection. With HTTP/2 they have one at once.
+// connectionWaits counts the requests beyond Config.MaxConns, until they have a connection. With
+// HTTP/2 they have one at once.
 type connectionWaits struct {
-	requests atomic.Int64 // that the limit applies to, waiting or not
+	requests atomic.Int64 // the requests under the limit, waiting or not
 	waiting  atomic.Int64
-	// lasted is for how long some request has waited at each tick of the stall watch, in nanoseconds.
+	// lasted is how long some request has waited at each tick of the stall watch, in nanoseconds.
 	lasted atomic.Int64
 }
 
@@ -394,7 +404,8 @@ func (c *connectionWaits) begin(e *roundTrip, limit int) {
 	}
 }
 
-// endWait notes that a request has its connection, or needs none any more. A second call does no harm.
+// endWait notes that a request has its connection, or needs none any more. It may be called more
+// than once.
 func (c *connectionWaits) endWait(e *roundTrip) {
 	if !e.waitsForConnection.CompareAndSwap(true, false) {
 		return
@@ -405,7 +416,7 @@ func (c *connectionWaits) endWait(e *roundTrip) {
 	}
 }
 
-// end ends what begin has begun, if anything. A second call does no harm.
+// end ends what begin has begun, if anything. It may be called more than once.
 func (c *connectionWaits) end(e *roundTrip) {
 	if e.limited.CompareAndSwap(true, false) {
 		c.endWait(e)
@@ -421,7 +432,8 @@ func (c *connectionWaits) tick(step time.Duration) {
 	c.lasted.Add(int64(step))
 }
 
-// ConnectionWaits returns how many requests wait for a connection, and for about how long some have without a break.
+// ConnectionWaits returns how many requests wait for a connection, and about how long requests have
+// been waiting without a break.
 func (c *Client) ConnectionWaits() (requests int, lasted time.Duration) {
 	waits := &c.stalls.connections
 	return int(waits.waiting.Load()), time.Duration(waits.lasted.Load())

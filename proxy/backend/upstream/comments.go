@@ -8,11 +8,12 @@ import (
 	"kvca/internal/headers"
 )
 
-// commentFilter tells the comments of an event stream from its events. An engine's API server sends
-// comments by a timer, so they say nothing of its scheduler. The zero value takes all bytes for data.
+// commentFilter distinguishes the comments of an event stream from its events. An engine's API
+// server sends comments by a timer, so they say nothing about its scheduler. The zero value treats
+// all bytes as data.
 type commentFilter uint8
 
-// Where the bytes so far have ended.
+// The states say where the bytes so far have ended.
 const (
 	noEventStream commentFilter = iota
 	atLineStart
@@ -27,7 +28,8 @@ func newCommentFilter(h http.Header) commentFilter {
 	return noEventStream
 }
 
-// hasData takes the next bytes of a response, and reports whether they are more than comments and empty lines.
+// hasData scans the next bytes of a response, and reports whether they are more than comments and
+// empty lines.
 func (f *commentFilter) hasData(b []byte) (found bool) {
 	if *f == noEventStream {
 		return len(b) > 0

@@ -22,7 +22,8 @@ var decoders = map[string]func(io.Reader) (io.Reader, error){
 
 func openGzip(r io.Reader) (io.Reader, error) { return gzip.NewReader(r) }
 
-// openDeflate reads deflate with or without the zlib header that HTTP requires. Some servers leave it out, and clients accept that.
+// openDeflate reads deflate with or without the zlib header that HTTP requires. Some servers leave
+// it out, and clients accept that.
 func openDeflate(r io.Reader) (io.Reader, error) {
 	const method, checkDivisor = 8, 31 // RFC 1950, section 2.2
 	buffered := bufio.NewReader(r)
@@ -38,8 +39,8 @@ func openDeflate(r io.Reader) (io.Reader, error) {
 	return flate.NewReader(buffered), nil
 }
 
-// decompress gives a response the identity coding if its request has asked for that. Some proxies compress regardless, which would
-// hide the response's usage and errors.
+// decompress gives a response the identity coding if its request has asked for that. Some proxies
+// compress regardless, which would hide the response's usage and errors.
 func decompress(resp *http.Response, request http.Header) {
 	coding := headers.First(resp.Header, "Content-Encoding")
 	if coding == "" || headers.First(request, "Accept-Encoding") != "identity" {
@@ -50,7 +51,8 @@ func decompress(resp *http.Response, request http.Header) {
 		return
 	}
 	resp.Body = &decodedBody{ReadCloser: resp.Body, open: open}
-	resp.ContentLength, resp.TransferEncoding = -1, []string{"chunked"} // the decoder notices a body that stops short
+	// The decoder notices a truncated body.
+	resp.ContentLength, resp.TransferEncoding = -1, []string{"chunked"}
 	delete(resp.Header, "Content-Length")
 	delete(resp.Header, "Content-Encoding")
 }
@@ -60,7 +62,7 @@ type decodedBody struct {
 	io.ReadCloser
 	open    func(io.Reader) (io.Reader, error)
 	decoder io.Reader
-	err     error // of open
+	err     error // the error of open
 }
 
 func (b *decodedBody) Read(p []byte) (int, error) {

@@ -16,13 +16,15 @@ type Failure uint8
 
 // The kinds of failure.
 const (
-	NoFailure        Failure = iota // served, or the client's own fault or doing
-	ConnectFailure                  // no connection: refused, unreachable, no answer in time, TLS
+	NoFailure        Failure = iota // served, or the client caused the end
+	ConnectFailure                  // no connection: refused, unreachable, no response in time, TLS
 	BrokenConnection                // the connection ended before the response's headers
 	HeaderTimeout                   // no response headers within Config.HeaderTimeout
-	BadStatus                       // a 5xx answer
+	BadStatus                       // a 5xx response
 	StreamFailure                   // the response broke after its headers
-	LocalFailure                    // the gateway's own lack, of file descriptors or ports: no backend's fault
+	// LocalFailure means that the gateway lacks file descriptors or ports. It is no backend's
+	// fault.
+	LocalFailure
 )
 
 var failureNames = [...]string{"none", "connect", "broken", "header_timeout", "status", "stream", "local"}
@@ -40,12 +42,12 @@ type Error struct {
 // Error says which backend failed and how.
 func (e *Error) Error() string { return fmt.Sprintf("request to backend %s: %v", e.Backend, e.Err) }
 
-// Unwrap is the cause.
+// Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }
 
-// Classify names the failure of an exchange: err is what Do or a read
-// of the response body returned, status the response's status if there was one.
-// A context that ended is no failure of the backend.
+// Classify returns the kind of an exchange's failure. err is what Do or a read of the response body
+// returned, and status is the response's status if there was one. A context that ended is not a
+// failure of the backend.
 func Classify(err error, status int) Failure {
 	var failed *Error
 	switch {
@@ -61,7 +63,7 @@ func Classify(err error, status int) Failure {
 	return BrokenConnection
 }
 
-// classifyStatus: 501 says that the engine lacks what the client asked for.
+// classifyStatus does not count a 501, which says that the engine lacks what the client asked for.
 func classifyStatus(status int) Failure {
 	if status >= 500 && status != 501 {
 		return BadStatus
@@ -76,12 +78,13 @@ func isTimeout(err error) bool {
 	return ok && timeout.Timeout() && !errors.Is(err, syscall.ETIMEDOUT)
 }
 
-// IsRefused reports whether a connect was refused or had no route.
+// IsRefused reports whether a connection was refused or had no route.
 func IsRefused(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
 }
 
-// IsOutOfResources reports whether err says that this process or host lacks something.
+// IsOutOfResources reports whether err says that this process or host is out of a resource, such as
+// file descriptors.
 func IsOutOfResources(err error) bool {
 	for _, lack := range []syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.EADDRNOTAVAIL, syscall.ENOBUFS, syscall.ENOMEM} {
 		if errors.Is(err, lack) {
@@ -94,9 +97,10 @@ func IsOutOfResources(err error) bool {
 const (
 	// maxErrorBytes is how much of an error's body Do reads into memory.
 	maxErrorBytes = 64 << 10
-	// maxErrorTextBytes is how much of it is searched for its cause.
+	// maxErrorTextBytes is how much of that body is searched for its cause.
 	maxErrorTextBytes = 4 << 10
-	// errorBodyTimeout is how long the reading may take, and how long the rest of a longer body may pause.
+	// errorBodyTimeout is how long the reading may take, and how long the rest of a longer body may
+	// pause.
 	errorBodyTimeout = 2 * time.Second
 )
 
@@ -106,7 +110,7 @@ var ErrIncompleteBody = errors.New("the body of the backend's error is incomplet
 // errorBody is the body of a response with a status of 400 or more. Its beginning is in memory.
 type errorBody struct {
 	text  []byte
-	read  int           // bytes of text
+	read  int           // bytes of text that have been read
 	rest  *roundTrip    // nil if the connection has been released
 	err   error         // follows text if rest is nil
 	after time.Duration // see TimeAtBackend
@@ -173,8 +177,8 @@ func IsIncompleteError(resp *http.Response) bool {
 	return ok && b.rest == nil && b.err != io.EOF
 }
 
-// ErrorText returns the first 4 KiB of the body of an error response of Do, unless that is compressed or
-// never came.
+// ErrorText returns the first 4 KiB of the body of an error response of Do, unless that is
+// compressed or never came.
 func ErrorText(resp *http.Response) (text []byte, ok bool) {
 	b, ours := resp.Body.(*errorBody)
 	if !ours || resp.Header.Get("Content-Encoding") != "" || len(b.text) == 0 && b.err != io.EOF {

@@ -47,14 +47,14 @@ type http1Call struct {
 	trace      *httptrace.ClientTrace // may be nil
 	stopCancel func() bool
 	sentSome   bool
-	reusable   bool       // once the response has been read whole
+	reusable   bool       // once the response has been fully read
 	upload     chan error // the result of writeRest; nil if that is not needed
 	body       io.Reader
-	readErr    error // of all further reads
+	readErr    error // returned by all further reads
 	ended      sync.Once
 
-	// chunks is where readChunks reads next: the connection, or first what came with the headers. It is nil
-	// if body is to be read instead.
+	// chunks is where readChunks reads next: the connection, or first what came with the headers.
+	// It is nil if body is to be read instead.
 	chunks io.Reader
 
 	deadlineMu sync.Mutex
@@ -64,7 +64,7 @@ type http1Call struct {
 // do writes the request and reads the response's headers. On an error it closes the connection.
 func (c *http1Call) do(e *roundTrip, head []byte) (*http.Response, error) {
 	c.stopCancel = context.AfterFunc(c.ctx, func() { c.conn.Close() })
-	// An engine may refuse a body by its length, and close. Its answer can still be read.
+	// An engine may reject a body by its length, and close. Its response can still be read.
 	writeErr := c.write(e, head)
 	if writeErr != nil && (!c.sentSome || !errors.Is(writeErr, syscall.EPIPE) && !errors.Is(writeErr, syscall.ECONNRESET)) {
 		c.end(false)
@@ -87,14 +87,16 @@ func (c *http1Call) do(e *roundTrip, head []byte) (*http.Response, error) {
 	return resp, nil
 }
 
-// maxInlineWrite is how long a request is written before its goroutine turns to the response. An
-// engine that has answered early may never read the rest.
+// maxInlineWrite is how long a request is written before its goroutine starts to read the response.
+// An engine that has responded early may never read the rest.
 const maxInlineWrite = 20 * time.Millisecond
 
-// errHasInput is for an idle connection that the backend has closed, or on which it has sent what would pass for the next answer.
+// errHasInput is for an idle connection that the backend has closed, or on which it has sent bytes
+// that would be mistaken for the next response.
 var errHasInput = errors.New("the idle connection has input")
 
-// write sends head and body by one system call, if the socket takes them. It may wait for the answer's first byte.
+// write sends head and body by one system call, if the socket takes them. It may wait for the
+// response's first byte.
 func (c *http1Call) write(e *roundTrip, head []byte) error {
 	if len(head)+len(e.data) <= writeBufferBytes { // fits every socket's buffer
 		return c.writeShort(append(head, e.data...), e.reused)
@@ -147,7 +149,7 @@ func (c *http1Call) writeRest(head string, body *bodyReader) {
 	c.upload <- err
 }
 
-// wroteRequest tells the trace, and starts the header timeout.
+// wroteRequest notifies the trace, and starts the header timeout.
 func (c *http1Call) wroteRequest(err error) {
 	if c.trace != nil && c.trace.WroteRequest != nil {
 		c.trace.WroteRequest(httptrace.WroteRequestInfo{Err: err})
@@ -216,13 +218,14 @@ func (c *http1Call) readBody(b []byte) (int, error) {
 	return c.body.Read(b)
 }
 
-// Close closes the connection, unless the body has been read whole.
+// Close closes the connection, unless the body has been fully read.
 func (c *http1Call) Close() error {
 	c.end(false)
 	return nil
 }
 
-// end gives the connection back, once. whole says that the response has been read to its end.
+// end returns the connection to the pool, once. whole says that the response has been read to its
+// end.
 func (c *http1Call) end(whole bool) {
 	c.ended.Do(func() {
 		reusable := c.stopCancel() && whole && c.reusable && c.conn.reader.Buffered() == 0
@@ -240,11 +243,12 @@ func (c *http1Call) end(whole bool) {
 // lastChunk ends a chunked body that has no trailers.
 const lastChunk = "0\r\n\r\n"
 
-// readChunks reads a chunked body as long as it arrives in whole chunks, which a stream of tokens does.
-// At the first exception it leaves the rest to net/http's reader, which has read nothing so far.
+// readChunks reads a chunked body as long as it arrives in whole chunks, which a stream of tokens
+// does. At the first exception it leaves the rest to net/http's reader, which has read nothing so
+// far.
 //
-// A stream sleeps between two tokens, so its memory is out of the CPU's caches when it wakes. Decoding
-// in the caller's buffer spares it net/http's four readers and their buffer.
+// A stream sleeps between two tokens, so its memory is out of the CPU's caches when it wakes.
+// Decoding in the caller's buffer spares it net/http's four readers and their buffer.
 func (c *http1Call) readChunks(b []byte) (int, error) {
 	if len(b) < readBufferBytes { // it may not hold what came with the headers
 		c.chunks = nil
@@ -281,8 +285,9 @@ func (c *http1Conn) unread(b []byte) {
 	c.limit.R = c.Conn
 }
 
-// decodeChunks moves the data of the whole chunks that b begins with to its start, and returns their
-// length. rest begins at the first chunk that is incomplete, empty, malformed or has an extension.
+// decodeChunks moves the data of the whole chunks that b begins with to its start, and returns
+// their length. rest begins at the first chunk that is incomplete, empty, malformed or has an
+// extension.
 func decodeChunks(b []byte) (n int, rest []byte) {
 	for rest = b; ; {
 		size, digits := parseChunkSize(rest)
@@ -296,7 +301,8 @@ func decodeChunks(b []byte) (n int, rest []byte) {
 	}
 }
 
-// parseChunkSize reads up to four hexadecimal digits, which is enough for a chunk that one read can hold.
+// parseChunkSize reads up to four hexadecimal digits, which is enough for a chunk that one read can
+// hold.
 func parseChunkSize(b []byte) (size, digits int) {
 	for ; digits < min(len(b), 4); digits++ {
 		switch c := b[digits]; {
@@ -313,7 +319,7 @@ func parseChunkSize(b []byte) (size, digits int) {
 	return size, digits
 }
 
-// headBuffers hold a request's line and headers, and a short body behind them.
+// headBuffers hold a request's line and headers, and a short body after them.
 var headBuffers = sync.Pool{New: func() any { return new(make([]byte, 0, writeBufferBytes)) }}
 
 // appendHead appends the request line and the headers of HTTP/1.1. Host and length are always the
@@ -349,8 +355,8 @@ func (e *roundTrip) appendHead(b []byte) ([]byte, error) {
 }
 
 // http1Pool holds the plain HTTP/1.1 connections to one backend. A request is written and read on
-// its caller's goroutine. http.Transport has two more goroutines for each connection, and handing
-// a short request between them takes a fifth of the gateway's CPU time.
+// its caller's goroutine. http.Transport has two more goroutines for each connection, and handing a
+// short request between them takes 20 % of the gateway's CPU time.
 type http1Pool struct {
 	dial          DialFunc
 	address       string
@@ -367,7 +373,7 @@ type http1Pool struct {
 }
 
 // roundTrip sends the request and returns its response. If a reused connection fails before its
-// answer, another takes over, provided that nothing was sent or the method is GET. Of an
+// response, another takes over, provided that nothing was sent or the method is GET. Of an
 // httptrace.ClientTrace in ctx it calls GetConn and WroteRequest.
 func (p *http1Pool) roundTrip(ctx context.Context, e *roundTrip) (*http.Response, error) {
 	head := headBuffers.Get().(*[]byte)
@@ -395,7 +401,8 @@ func (p *http1Pool) roundTrip(ctx context.Context, e *roundTrip) (*http.Response
 	}
 }
 
-// get returns the most recently used connection, or a new one. At the bound it waits as long as ctx lasts.
+// get returns the most recently used connection, or a new one. At the bound it waits as long as ctx
+// lasts.
 func (p *http1Pool) get(ctx context.Context) (*http1Conn, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -459,7 +466,8 @@ func (p *http1Pool) put(c *http1Conn, reusable bool) {
 	<-p.inUse
 }
 
-// closeExpired closes the connections that have been idle too long, and sets the timer for the next.
+// closeExpired closes the connections that have been idle too long, and sets the timer for the
+// next.
 func (p *http1Pool) closeExpired() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -17,10 +17,10 @@ import (
 	"time"
 )
 
-// roundTrip is one attempt at a request, and how far it has come. It becomes the response's body.
+// roundTrip is one attempt at a request, and its progress. It becomes the response's body.
 //
-// Each read tells the stallWatch two things: any byte shows that the backend is alive, and data after the first output shows that
-// the engine makes progress.
+// Each read tells the stallWatch two things: any byte shows that the backend is alive, and data
+// after the first output shows that the engine makes progress.
 type roundTrip struct {
 	method string
 	url    url.URL
@@ -29,25 +29,26 @@ type roundTrip struct {
 	body   bodyReader // what another goroutine has yet to send of data
 
 	responseBody io.ReadCloser
-	gotAt        time.Time // when the attempt had a connection; zero if it got none
-	reused       bool      // that had served before
+	gotAt        time.Time // when the attempt got a connection; zero if none
+	reused       bool      // the connection had served before
 	// connectTime is how long the connection took to open.
 	connectTime time.Duration
 	answered    atomic.Bool // the first byte of a response has arrived
 
 	tls *tlsRequest // nil unless the request goes through net/http
 
-	// For the stall watch; probes have none.
-	watch              *stallWatch
-	ctx                context.Context
-	cancel             context.CancelCauseFunc
-	waited             atomic.Int64 // silence and the current read's wait, or notWaiting
-	maxPause           atomic.Int64 // nanoseconds, 0 for no limit
-	computes           bool         // see Work
-	work               Work
-	rank               string      // the value of its Config.RankHeader, "" for none
-	succeeded          bool        // its status is 2xx
-	hasLength          atomic.Bool // its response has told its length, so the engine is done with it
+	// These are for the stall watch, which probes don't have.
+	watch     *stallWatch
+	ctx       context.Context
+	cancel    context.CancelCauseFunc
+	waited    atomic.Int64 // silence and the current read's wait, or notWaiting
+	maxPause  atomic.Int64 // nanoseconds, 0 for no limit
+	computes  bool         // see Work
+	work      Work
+	rank      string // the value of its Config.RankHeader, "" for none
+	succeeded bool   // its status is 2xx
+	// hasLength says that the response has a known length, so the engine has finished it.
+	hasLength          atomic.Bool
 	hasOutput          atomic.Bool // see MarkOutput
 	hasError           atomic.Bool // see MarkError
 	whole              atomic.Bool // its response has been read to the end
@@ -55,7 +56,7 @@ type roundTrip struct {
 	waitsForConnection atomic.Bool
 	comments           commentFilter
 	silence            int64 // nanoseconds that reads have waited since the last data
-	ticks              int   // that it has waited; guarded by stallWatch.mu
+	ticks              int   // ticks that it has waited; guarded by stallWatch.mu
 
 	mu      sync.Mutex
 	conn    net.Conn    // nil until it has one
@@ -78,14 +79,14 @@ func (e *roundTrip) connection() net.Conn {
 	return e.conn
 }
 
-// end releases all that the attempt holds but a response's body.
+// end releases everything that the attempt holds, except a response's body.
 func (e *roundTrip) end() {
 	e.watch.remove(e)
 	e.cancel(nil)
 	e.release()
 }
 
-// release lets go of the caller's body.
+// release ends the use of the caller's body.
 func (e *roundTrip) release() {
 	e.body.detach()
 	e.mu.Lock()
@@ -96,16 +97,16 @@ func (e *roundTrip) release() {
 	}
 }
 
-// isSent reports whether the request's body has been sent whole.
+// isSent reports whether the request's body has been sent in full.
 func (e *roundTrip) isSent() bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.body.sent() && (e.netBody == nil || e.netBody.sent())
 }
 
-// TryRelease ends the use of the request's body if it has been sent whole, and
-// reports whether it has. A response that takes long need not hold its request:
-// callers find the method on the response's body.
+// TryRelease ends the use of the request's body if it has been sent in full, and reports whether it
+// has. A response that takes long need not hold its request: callers find the method on the
+// response's body.
 func (e *roundTrip) TryRelease() bool {
 	if !e.isSent() {
 		return false
@@ -137,8 +138,8 @@ func (e *roundTrip) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Close closes the response's body, and with it ends the use of the request's. A whole answer is progress
-// even without MarkOutput, as that to a prefill leg.
+// Close closes the response's body, and with it ends the use of the request's. A complete response
+// is progress even without MarkOutput, such as the response to a prefill request.
 func (e *roundTrip) Close() error {
 	if e.whole.Swap(false) && e.computes && e.succeeded && !e.hasError.Load() {
 		e.watch.markProgress()
@@ -148,14 +149,14 @@ func (e *roundTrip) Close() error {
 	return err
 }
 
-// noticeTime is how long this host may take to notice that a connection has ended, beside
-// the time on the way.
+// noticeTime is how long this host may take to notice that a connection has ended, in addition to
+// the network delay.
 const noticeTime = 50 * time.Millisecond
 
-// stale reports whether the failure means only that the connection had been
-// closed while it lay idle: it had served before and ended, within the time a
-// round trip may take, before any byte of a response. What ends later may have been at
-// work on the request, which must not be done twice.
+// stale reports whether the failure means only that the connection had been closed while it was
+// idle. That is so if it had served before and ended, within the time a round trip may take, before
+// any byte of a response. If it ends later, the engine may have worked on the request, which must
+// not run twice.
 func (e *roundTrip) stale() bool {
 	return e.reused && !e.answered.Load() && e.justSent()
 }
@@ -163,9 +164,9 @@ func (e *roundTrip) stale() bool {
 // justSent reports whether the request went out no more than a round trip ago.
 func (e *roundTrip) justSent() bool { return time.Since(e.gotAt) < noticeTime+2*e.connectTime }
 
-// TimeAtBackend returns for how long a backend has had the request of a response, without the wait for a connection and
-// the time on the way. For an error status that is the time until its headers. body is as for LimitPauses. It is 0 for
-// other bodies, and for a Delegated request.
+// TimeAtBackend returns how long a backend has had the request of a response, without the wait for
+// a connection and the network delay. For an error status that is the time until its headers. body
+// is as for LimitPauses. It is 0 for other bodies, and for a Delegated request.
 func TimeAtBackend(body io.Reader) time.Duration {
 	switch b := body.(type) {
 	case *roundTrip:
@@ -216,7 +217,7 @@ func (e *roundTrip) httpRequest(ctx context.Context) *http.Request {
 	req := http.Request{Method: e.method, URL: &e.url, Header: hideIdempotencyKeys(e.header), ContentLength: int64(len(e.data))}
 	switch {
 	case len(e.data) == 0:
-	case len(e.data) <= smallBody: // net/http writes headers and body at once only for readers it knows
+	case len(e.data) <= smallBody: // net/http writes headers and body together only for readers that it knows.
 		req.Body = io.NopCloser(bytes.NewReader(bytes.Clone(e.data)))
 	default:
 		req.Body = e.newNetBody()
@@ -231,7 +232,7 @@ func (e *roundTrip) httpRequest(ctx context.Context) *http.Request {
 	return req.WithContext(httptrace.WithClientTrace(ctx, trace))
 }
 
-// newNetBody returns a reader of the whole body, and ends the reader of a try before.
+// newNetBody returns a reader of the whole body, and ends the reader of an earlier try.
 func (e *roundTrip) newNetBody() *bodyReader {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -242,8 +243,8 @@ func (e *roundTrip) newNetBody() *bodyReader {
 	return e.netBody
 }
 
-// hideIdempotencyKeys returns the header with these keys in lower case, where net/http does not look.
-// It would send such a POST again whenever a connection breaks, but engines ignore the key.
+// hideIdempotencyKeys returns the header with these keys in lower case, where net/http does not
+// look. It would send such a POST again whenever a connection breaks, but engines ignore the key.
 func hideIdempotencyKeys(h http.Header) http.Header {
 	for _, name := range [...]string{"Idempotency-Key", "X-Idempotency-Key"} {
 		if values, ok := h[name]; ok {
@@ -301,12 +302,11 @@ func (p *bodyReader) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// Close is net/http's: it has read what it wants.
+// Close is called by net/http when it has read what it wants.
 func (p *bodyReader) Close() error { return nil }
 
-// detach waits for a write in progress, which ends with its connection. A body that
-// has been read whole still ends in io.EOF: net/http asks once more, and takes
-// anything else for a broken request.
+// detach waits for a write in progress, which ends with its connection. A body that has been fully
+// read still ends in io.EOF: net/http asks once more, and treats anything else as a broken request.
 func (p *bodyReader) detach() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

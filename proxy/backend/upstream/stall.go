@@ -31,15 +31,15 @@ const (
 	stallTicks = 20
 	// pingAfterTicks is how many ticks a backend may be silent before it is pinged.
 	pingAfterTicks = 5
-	// maxUnacknowledged is how long a host may acknowledge none of the bytes sent to it. TCP sends no
-	// keep-alive probes in that state, and gives up only after a quarter of an hour.
+	// maxUnacknowledged is how long a host may acknowledge none of the bytes sent to it. TCP sends
+	// no keep-alive probes in that state, and gives up only after 15 minutes.
 	maxUnacknowledged = 20 * time.Second
 )
 
 // stallWatch ends the waits of one backend's requests that would not end by themselves. A silent
-// request proves nothing, since a prefill may take minutes. So the backend counts as lost only if it
-// answers nothing at all: no request, no health check and no ping. For an engine that answers
-// those and computes nothing, see progress.
+// request proves nothing, since a prefill may take minutes. So the backend counts as lost only if
+// it responds to nothing at all: no request, no health check and no ping. For an engine that
+// responds to those and computes nothing, see progress.
 //
 // It ticks only while there are requests, and also after the backend has left the pool. It counts
 // ticks, not time, so that a pause of the gateway's own process is not held against engines.
@@ -67,7 +67,8 @@ type ping struct {
 	done   chan struct{}
 }
 
-// markAlive records a sign of life. It runs for each token, so it writes only once a tick, and after a new request.
+// markAlive records a sign of life. It runs for each token, so it writes only once a tick, and
+// after a new request.
 func (w *stallWatch) markAlive() {
 	if w.alive.Load() && w.askedAt.isZero() {
 		return
@@ -77,19 +78,20 @@ func (w *stallWatch) markAlive() {
 	w.heardAt.setNow()
 }
 
-// MarkAliveAtPeer says that the backend has answered a peer's health check, which saves a ping. Call it only while it passes this
-// node's checks too.
+// MarkAliveAtPeer records that the backend has answered a peer's health check, which saves a ping.
+// Call it only while the backend passes this node's checks too.
 func (c *Client) MarkAliveAtPeer() { c.stalls.aliveAtPeer.Store(true) }
 
-// Contact returns a time at which the backend has sent something, which is within a second of the latest while it has requests.
-// askedAt is when the first request was sent that no sign of life has followed. Each is zero if there is none.
+// Contact returns a time at which the backend has sent something, which is within a second of the
+// latest while it has requests. askedAt is when the first request was sent that no sign of life has
+// followed. Each is zero if there is none.
 func (c *Client) Contact() (heardAt, askedAt time.Time) {
 	return c.stalls.heardAt.load(), c.stalls.askedAt.load()
 }
 
 // atomicTime is a time that is stored without an allocation.
 type atomicTime struct {
-	sinceEpoch atomic.Int64 // 0 stands for the zero time
+	sinceEpoch atomic.Int64 // 0 means the zero time
 }
 
 // epoch keeps the monotonic clock in an atomicTime.
@@ -134,7 +136,7 @@ func (w *stallWatch) add(ctx context.Context, e *roundTrip) context.Context {
 	return e.ctx
 }
 
-// remove stops watching a request. A second call does no harm.
+// remove stops watching a request. It may be called more than once.
 func (w *stallWatch) remove(e *roundTrip) {
 	w.connections.end(e)
 	var unneeded *ping
@@ -205,8 +207,9 @@ func (w *stallWatch) startPing() {
 	}()
 }
 
-// ignoresPing asks for Config.PingPath on a new connection. Any status is an answer. So is a refused
-// connect, since most engines that shut down close their port first, and then finish their requests.
+// ignoresPing asks for Config.PingPath on a new connection. Any status is a response. So is a
+// refused connection, since most engines that shut down close their port first, and then finish
+// their requests.
 func (c *Client) ignoresPing(ctx context.Context) bool {
 	status, _, err := c.AskAside(ctx, http.MethodGet, c.config.PingPath, c.config.PingHeader(), nil)
 	if status != 0 {
@@ -222,11 +225,11 @@ func (c *Client) ignoresPing(ctx context.Context) bool {
 	return ctx.Err() != nil || isNetwork && failure.Timeout() || errors.Is(err, syscall.EHOSTUNREACH)
 }
 
-// notWaiting is roundTrip.waited between two reads: a slow client is no pause of the engine.
+// notWaiting is roundTrip.waited between two reads: a slow client is not a pause of the engine.
 const notWaiting = -1
 
-// checkStall adds a tick to the request's wait, and ends a wait that is in vain. waited is in nanoseconds. A wait's first tick ends
-// nothing, since the wait may have begun just before it.
+// checkStall adds a tick to the request's wait, and ends a futile wait. waited is in nanoseconds. A
+// wait's first tick ends nothing, since the wait may have begun just before it.
 func (e *roundTrip) checkStall(step time.Duration, backendLost bool) {
 	waited := e.waited.Load()
 	if waited == notWaiting || !e.waited.CompareAndSwap(waited, waited+int64(step)) || waited == 0 {
@@ -241,7 +244,8 @@ func (e *roundTrip) checkStall(step time.Duration, backendLost bool) {
 	}
 }
 
-// stallError returns ErrLost, ErrPaused or ErrAborted if the watch has ended the request, and else err.
+// stallError returns ErrLost, ErrPaused or ErrAborted if the watch has ended the request, and else
+// err.
 func (e *roundTrip) stallError(err error) error {
 	if cause := context.Cause(e.ctx); cause == ErrLost || cause == ErrPaused || cause == ErrAborted {
 		return cause
@@ -259,10 +263,10 @@ func LimitPauses(body io.Reader, limit time.Duration) {
 }
 
 // Work describes a request that makes an engine compute. Only such requests show whether an engine
-// makes progress, since others are answered without its scheduler.
+// makes progress, since others are served without its scheduler.
 type Work struct {
-	// Model is the model whose other backends may take the request if this one stalls or sleeps before
-	// the first output. With "" it stays.
+	// Model is the model whose other backends may take the request if this one stalls or sleeps
+	// before the first output. With "", the request stays.
 	Model string
 	// Fallbacks are further models that may take it. The slice must not change.
 	Fallbacks []string
@@ -274,14 +278,14 @@ type Work struct {
 
 type workKey struct{}
 
-// WithWork marks the requests that Do, PostOnce and Delegate get with the returned context. They copy
-// *w when they begin.
+// WithWork marks the requests that Do, PostOnce and Delegate get with the returned context. They
+// copy *w when they begin.
 func WithWork(ctx context.Context, w *Work) context.Context {
 	return context.WithValue(ctx, workKey{}, w)
 }
 
-// MarkOutput says that a response has had its first output, so that all its further data is
-// progress of its engine. Comments are no data. body is as for LimitPauses.
+// MarkOutput records that a response has had its first output, so that all its further data is
+// progress of its engine. Comments don't count as data. body is as for LimitPauses.
 func MarkOutput(body io.Reader) {
 	if e, ok := body.(*roundTrip); ok && e.computes {
 		e.hasOutput.Store(true)
@@ -289,8 +293,8 @@ func MarkOutput(body io.Reader) {
 	}
 }
 
-// MarkError says that a response of status 2xx reports an error or an abort, so that its end is no progress. body is as
-// for LimitPauses.
+// MarkError records that a response of status 2xx reports an error or an abort, so that its end
+// does not count as progress. body is as for LimitPauses.
 func MarkError(body io.Reader) {
 	if e, ok := body.(*roundTrip); ok {
 		e.hasError.Store(true)
@@ -307,23 +311,24 @@ const (
 	EvictBegun            // also those with output, which end with an error
 )
 
-// abandonAfterTicks is how many ticks a client must have waited for its leaving to count.
+// abandonAfterTicks is how many ticks a client must have waited for its disconnect to count.
 const abandonAfterTicks = 2
 
 // ProgressGap is what has happened at a backend since its last progress.
 //
-// This package only measures a gap. The backend's watcher judges it, and orders evictions by setting Evict through
-// UpdateProgressGap. To evict a request is to end it, so that another backend can take it.
+// This package only measures a gap. The backend's watcher judges it, and orders evictions by
+// setting Evict through UpdateProgressGap. To evict a request is to end it, so that another backend
+// can take it.
 type ProgressGap struct {
 	Epoch     uint64        // grows with each progress
-	Waited    time.Duration // for so long at least one request has waited
+	Waited    time.Duration // how long at least one request has waited
 	Abandoned int           // requests whose clients left before any output
 	Evict     Eviction
 }
 
 // progress is the part of a stallWatch that follows its engine's progress.
 type progress struct {
-	made atomic.Bool // since progress gap was last brought up to date
+	made atomic.Bool // since gap was last updated
 	gap  ProgressGap // guarded by stallWatch.mu
 }
 
@@ -371,8 +376,8 @@ func (w *stallWatch) tickProgress(step time.Duration) {
 	}
 }
 
-// mustLeave reports whether an eviction ends e. A request that no other backend can take stays, since
-// the engine may be at work on a very long step.
+// mustLeave reports whether an eviction ends e. A request that no other backend can take stays,
+// since the engine may be working on a very long step.
 func (w *stallWatch) mustLeave(e *roundTrip, evict Eviction) bool {
 	switch {
 	case evict == EvictNone:
@@ -384,8 +389,9 @@ func (w *stallWatch) mustLeave(e *roundTrip, evict Eviction) bool {
 	return e.work.Model != "" && (hasOther(e.work.Model) || slices.ContainsFunc(e.work.Fallbacks, hasOther))
 }
 
-// EvictRank ends the waiting requests that name a data-parallel rank with ErrLost. The engine's other ranks may make progress,
-// so all requests without output can move. Those with output end only at EvictBegun.
+// EvictRank ends the waiting requests that specify a data-parallel rank with ErrLost. The engine's
+// other ranks may make progress, so all requests without output can move. Those with output end
+// only at EvictBegun.
 func (c *Client) EvictRank(rank string, evict Eviction) {
 	c.stalls.mu.Lock()
 	defer c.stalls.mu.Unlock()
@@ -406,27 +412,29 @@ func (w *stallWatch) countAbandoned(e *roundTrip) {
 	}
 }
 
-// ErrAborted is the error of Do, and of reading its response, for a request that Abort has ended. It is no failure of
-// the backend.
+// ErrAborted is the error of Do, and of reading its response, for a request that Abort has ended.
+// It is not a failure of the backend.
 var ErrAborted = fmt.Errorf("a command has aborted the request: %w", context.Canceled)
 
-// AbortTarget is what a command that aborts requests knows one by.
+// AbortTarget identifies a request for the commands that abort requests.
 type AbortTarget struct {
 	// Arrival is the number of the last abort before the request came.
 	Arrival uint64
 	Model   string
-	// IDs are its X-Request-Id and those in its body, as the engine gets them and as the client wrote them; "" for none.
+	// IDs are the request's X-Request-Id and those in its body, as the engine gets them and as the
+	// client wrote them; "" for none.
 	IDs [4]string
 }
 
-// CountRunning returns how many requests with a Work the engine has not ended, of those that match accepts. match runs
-// under the stall watch's lock.
+// CountRunning returns how many requests with a Work the engine has not ended, among those that
+// match accepts. match runs under the stall watch's lock.
 func (c *Client) CountRunning(match func(*AbortTarget) bool) (n int) {
 	c.stalls.eachRunning(match, func(*roundTrip) { n++ })
 	return n
 }
 
-// Abort ends those requests with ErrAborted, and closes their connections, at which engines stop working on them.
+// Abort ends those requests with ErrAborted, and closes their connections, which makes engines stop
+// working on them.
 func (c *Client) Abort(match func(*AbortTarget) bool) {
 	c.stalls.eachRunning(match, func(e *roundTrip) { e.cancel(ErrAborted) })
 }

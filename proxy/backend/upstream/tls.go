@@ -12,37 +12,41 @@ import (
 	"time"
 )
 
-// errHandshakeTimeout counts as a late answer, so that a busy engine's health check is excused.
+// errHandshakeTimeout counts as a late response, so that a busy engine's health check is excused.
 var errHandshakeTimeout = fmt.Errorf("no response to the TLS handshake within --lost-after: %w", os.ErrDeadlineExceeded)
 
 // handshake is what a connection's TLS handshake has shown.
 //
-// With TLS 1.3 the client's handshake ends before the server has checked the client's certificate. A server that refuses it just
-// closes the connection, and the request sees a broken pipe. So each connection records whether the server has asked for a
-// certificate, and whether it has sent anything since that shows its consent.
+// With TLS 1.3 the client's handshake ends before the server has checked the client's certificate.
+// A server that rejects it just closes the connection, and the request sees a broken pipe. So each
+// connection records whether the server has asked for a certificate, and whether it has sent
+// anything since then that shows acceptance.
 type handshake struct {
 	certificate *tls.Certificate // the client's; nil for none
 	asked       atomic.Bool      // the server has asked for one
-	accepted    atomic.Bool      // the server has gone on after that
+	accepted    atomic.Bool      // the server has continued after that
 }
 
-// markAccepted records that the server has sent what it sends only to a client that it accepts. h may be nil.
+// markAccepted records that the server has sent what it sends only to a client that it accepts. h
+// may be nil.
 func (h *handshake) markAccepted() {
 	if h != nil {
 		h.accepted.Store(true)
 	}
 }
 
-// tlsRequest links a request to the connection that net/http opens for it, on another goroutine. It is a value of the request's context.
+// tlsRequest links a request to the connection that net/http opens for it, on another goroutine. It
+// is a value of the request's context.
 type tlsRequest struct {
 	needsHTTP1 bool
-	handshake  atomic.Pointer[handshake] // of that connection, or of the one that the request got
+	handshake  atomic.Pointer[handshake] // of that connection, or the one that the request got
 }
 
 type tlsRequestKey struct{}
 
-// dialTLS returns a dial that adds a handshake with the current result of Config.TLS. The kernel completes a connect, but a
-// handshake waits for the engine's own thread. So its limit is LostAfter, and not ConnectTimeout.
+// dialTLS returns a dial that adds a handshake with the current result of Config.TLS. The kernel
+// completes a connect, but a handshake waits for the engine's own thread. So its limit is
+// LostAfter, and not ConnectTimeout.
 func dialTLS(c Config, connect DialFunc) DialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := connect(ctx, network, address)
@@ -78,7 +82,8 @@ func observeHandshake(config *tls.Config) *handshake {
 	if len(config.Certificates) > 0 {
 		h.certificate = &config.Certificates[0]
 	}
-	// The certificate goes out even if the server names other authorities, so that the server's log has the true cause.
+	// The certificate goes out even if the server lists other CAs, so that the server's log has the
+	// true cause.
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		h.asked.Store(true)
 		return cmp.Or(h.certificate, new(tls.Certificate)), nil
@@ -89,8 +94,9 @@ func observeHandshake(config *tls.Config) *handshake {
 	return h
 }
 
-// ticketObserver notes a session ticket, which a server sends once it has accepted the client. That tells an engine that
-// crashes under a connection's first request from one that refuses the certificate.
+// ticketObserver notes a session ticket, which a server sends once it has accepted the client. That
+// distinguishes an engine that crashes during a connection's first request from one that rejects
+// the certificate.
 type ticketObserver struct {
 	tls.ClientSessionCache
 	handshake *handshake
@@ -104,13 +110,16 @@ func (o ticketObserver) Put(key string, session *tls.ClientSessionState) {
 	o.ClientSessionCache.Put(key, session)
 }
 
-// errCertificateRefused marks a connection that the backend has ended over the client's certificate. It has read no request there.
+// errCertificateRefused marks a connection that the backend has ended because of the client's
+// certificate. It has read no request there.
 var errCertificateRefused = errors.New("the engine ends the TLS connection")
 
-// MissingCertificateAdvice is what an operator has to do for a backend that asks for a client certificate and gets none.
+// MissingCertificateAdvice is what an operator has to do for a backend that asks for a client
+// certificate and gets none.
 const MissingCertificateAdvice = "it asks for a client certificate: set client_cert_file and client_key_file"
 
-// explain returns the error of a request on this connection, with the client certificate as its cause if that is likely. h may be nil.
+// explain returns the error of a request on this connection, with the client certificate as its
+// cause if that is likely. h may be nil.
 func (h *handshake) explain(err error) error {
 	if h == nil || !h.asked.Load() || h.accepted.Load() || isTimeout(err) || errors.Is(err, os.ErrDeadlineExceeded) {
 		return err
@@ -126,11 +135,12 @@ func (h *handshake) explain(err error) error {
 		errCertificateRefused, err)
 }
 
-// lacksCertificate reports whether the server has asked for a client certificate, and has got none. h may be nil.
+// lacksCertificate reports whether the server has asked for a client certificate, and has got none.
+// h may be nil.
 func (h *handshake) lacksCertificate() bool {
 	return h != nil && h.asked.Load() && h.certificate == nil
 }
 
-// LacksCertificate reports whether the latest probe's connection was asked for a client certificate, and had none. nginx completes
-// such a handshake, and answers each request with 400.
+// LacksCertificate reports whether the latest probe's connection was asked for a client
+// certificate, and had none. nginx completes such a handshake, and rejects each request with 400.
 func (c *Client) LacksCertificate() bool { return c.lacksCertificate.Load() }

@@ -22,8 +22,8 @@ const (
 	maxHeaderBytes = 1 << 20
 )
 
-// KeepAlive finds out within half a minute that a host has vanished under a
-// request that waits for its first byte, for which there is no deadline.
+// KeepAlive detects within 30 s that a host has vanished while a request waits for its first byte.
+// That wait has no deadline.
 var KeepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}
 
 // transport is a set of connections to one backend.
@@ -43,7 +43,7 @@ func (t transport) roundTrip(ctx context.Context, e *roundTrip) (*http.Response,
 	return resp, err
 }
 
-// CloseIdleConnections also closes those that become idle before the next request.
+// CloseIdleConnections also closes the connections that become idle before the next request.
 func (t transport) CloseIdleConnections() {
 	if t.http1 != nil {
 		t.http1.closeIdle()
@@ -109,8 +109,7 @@ func (c timedConn) CloseWrite() error {
 	return errors.ErrUnsupported
 }
 
-// dial bounds the connect by ConnectTimeout also where a Dial of the caller's
-// own does not.
+// dial bounds the connect by ConnectTimeout even if the caller's own Dial does not.
 func dial(c Config) DialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		ctx, cancel := context.WithTimeoutCause(ctx, c.ConnectTimeout, errConnectTimeout)
