@@ -221,8 +221,9 @@ sim: build ## [measure] Play traces in virtual time against other routers' rules
 	$(GO) run ./bench/lab/run world -out world.txt
 
 .PHONY: heuristics
-heuristics: ## [measure] Leave out each heuristic of the router in turn, and write what is lost; ARGS='-only NAME' selects.
-	$(GO) run -tags study ./bench/lab/run heuristics $(or $(ARGS),-out $(RESULTS)/heuristics)
+heuristics: ## [measure] Leave out each heuristic that has a switch, and write what is lost.
+	$(GO) run -tags study ./bench/lab/run heuristics -out $(RESULTS)/heuristics
+	$(GO) test -tags study -vet=off -count=1 -timeout 0 -v -run '^TestLossWithoutEachHeuristic$$' ./cmd/kvca/test/admissiontest -out "$(abspath $(RESULTS))/heuristics"
 
 .PHONY: gpu-fleet
 gpu-fleet: ## [measure] Replay nine published runs on 48 B200 in the simulator, and compare the figures; takes half a minute.

@@ -44,6 +44,5 @@
 //     "go run ./bench/lab/run study -only rules". Keep the rule only if that workload is clearly worse without it: by
 //     2 % in the mean, or by 5 % in a p99.
 //
-// A refinement within a rule gets a heuristic.Uses switch, and a row in bench/lab/study/heuristics_routing.go with the
-// workload that needs it.
+// To measure a refinement within a rule, see package kvca/internal/heuristic.
 package cost

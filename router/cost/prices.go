@@ -150,7 +150,7 @@ func priceSlotWait(p *Prices, costs []float64) {
 		return
 	}
 	weight := p.Weights.SlotWait
-	if p.fleet.leastActive == 0 && heuristic.Uses("slot-beside-idle") {
+	if p.fleet.leastActive == 0 {
 		weight = max(weight, p.perNovel)
 	}
 	for i := range costs {
@@ -194,11 +194,7 @@ func (p *Prices) Loading(i int) float64 {
 	case load.Seconds == 0:
 		return 0
 	}
-	discount := p.Model.Forgone
-	if !heuristic.Uses("load-discount") {
-		discount = 0
-	}
-	return max(bytes-discount, 1) + evictionLoads*load.Evicts*bytes
+	return max(bytes-p.Model.Forgone, 1) + evictionLoads*load.Evicts*bytes
 }
 
 // priceZone charges a fixed penalty for a backend in another zone.
@@ -278,10 +274,7 @@ func priceStall(p *Prices, costs []float64) {
 	if p.fleet.meanRunning == 0 {
 		return
 	}
-	price := p.Weights.Interference
-	if heuristic.Uses("large-batch") {
-		price /= 1 + p.fleet.meanRunning/largeBatch
-	}
+	price := p.Weights.Interference / (1 + p.fleet.meanRunning/largeBatch)
 	for i, novel := range p.novel {
 		costs[i] += price * novel * float64(p.Candidates[i].Running())
 	}
@@ -390,7 +383,7 @@ func (p *Prices) stepsAtHolder() float64 {
 // then takes a small fraction of the decode time. The discount falls to 0 at twice that length.
 func (p *Prices) sampleCredit(c *Candidate) float64 {
 	missing := float64(p.Prefix.Longest - c.Held)
-	if p.Request.SampleTokens == 0 || missing <= 0 || !heuristic.Uses("spread-samples") {
+	if p.Request.SampleTokens == 0 || missing <= 0 {
 		return 0
 	}
 	price := p.perNovel * float64(p.Prefix.Longest-max(c.Held, p.Prefix.Shared))
@@ -407,7 +400,7 @@ func (p *Prices) sampleCredit(c *Candidate) float64 {
 // it. The result falls to 0 as the least loaded backend fills up too, because a small chance of a cache hit is then
 // better than none.
 func (p *Prices) overwritten(c *Candidate) float64 {
-	if !c.isCrowded() || c.Held <= p.Prefix.Shared || !heuristic.Uses("crowded-cache") {
+	if !c.isCrowded() || c.Held <= p.Prefix.Shared {
 		return 0
 	}
 	room := float64(c.Room)
@@ -431,7 +424,7 @@ func priceVacant(p *Prices, costs []float64) {
 	switch {
 	case p.Session.LostSlot:
 		p.priceVacantSlots(costs)
-	case p.Session.HomeBytes > 0 && heuristic.Uses("vacant-memory"): // one cache for all requests, of known size
+	case p.Session.HomeBytes > 0: // one cache for all requests, of known size
 		p.priceVacantMemory(costs)
 	}
 }

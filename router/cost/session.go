@@ -1,10 +1,6 @@
 package cost
 
-import (
-	"math"
-
-	"kvca/internal/heuristic"
-)
+import "math"
 
 const (
 	// SessionGrowth is the number of bytes by which a session is expected to grow. It gives weight to a session that
@@ -103,9 +99,6 @@ func priceWorkingCache(p *Prices, costs []float64) {
 
 // outgrown returns the confidence that the agents have outgrown the candidates' caches, from 0 to 1.
 func (p *Prices) outgrown() float64 {
-	if !heuristic.Uses("gather-only-in-overload") {
-		return 1
-	}
 	missed := 0.0
 	for i := range p.Candidates {
 		missed += p.Candidates[i].Missed
@@ -128,7 +121,7 @@ func priceOccupied(p *Prices, costs []float64) {
 		return
 	}
 	usual := 0.0
-	if p.Session.Agent && heuristic.Uses("second-team") {
+	if p.Session.Agent {
 		usual = math.Inf(1)
 		for _, r := range p.Residents {
 			usual = min(usual, unevenAbove*r.Sessions)

@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/state/average"
 )
 
@@ -23,7 +22,8 @@ const (
 	// much with the mix of requests. Above it, the slowness rises continuously, and equals the measured factor from the
 	// square of sameSlowness on.
 	sameSlowness = 1.25
-	// ordinarySamples is the weight, in samples, of the prior that a backend is ordinary.
+	// ordinarySamples is the weight, in samples, of the prior that a backend is ordinary. Without it,
+	// equal backends would seem to differ after an uneven start.
 	ordinarySamples = 1
 	// slownessFade is the time without a sample after which Excess has decayed to 37 %. Without this decay, a slow
 	// backend could never show that it has recovered, because it gets no requests while other backends are idle.
@@ -43,9 +43,6 @@ func (s *Slowness) Add(seconds, ordinary, weight float64, now time.Duration) {
 	s.logs.Decay(s.left(now))
 	s.logs.AddRatio(logSlowness, math.Log(seconds/ordinary), 1, weight)
 	measured := s.logs.With(0, ordinarySamples)
-	if !heuristic.Uses("slowness-prior") {
-		measured = s.logs.Or(0)
-	}
 	s.last.Store(int64(now))
 	s.measured.Store(math.Float64bits(measured))
 }
@@ -59,10 +56,7 @@ func (s *Slowness) Excess(now time.Duration) float64 {
 // At returns the slowness at the time now. fastest is the Excess of the model's fastest backend.
 func (s *Slowness) At(now time.Duration, fastest float64) float64 {
 	excess := s.Excess(now) - fastest
-	beyondSame := excess
-	if heuristic.Uses("slowness-tolerance") {
-		beyondSame -= math.Log(sameSlowness)
-	}
+	beyondSame := excess - math.Log(sameSlowness)
 	if beyondSame <= 0 {
 		return 1
 	}
@@ -72,9 +66,6 @@ func (s *Slowness) At(now time.Duration, fastest float64) float64 {
 // left returns the fraction of the samples' weight that has not decayed, from 0 to 1. The decay is Gaussian, and so
 // slow at first, because a slow backend gets few samples anyway.
 func (s *Slowness) left(now time.Duration) float64 {
-	if !heuristic.Uses("slowness-decay") {
-		return 1
-	}
 	idle := float64(now-time.Duration(s.last.Load())) / float64(slownessFade)
 	return math.Exp(-idle * idle)
 }

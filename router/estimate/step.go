@@ -43,20 +43,13 @@ type StepSample struct {
 // weight returns the weight of the sample, up to 1. A response that was stalled by prefill for most of its duration
 // gets a low weight. The stall time is known only roughly, so such a response reveals little about the decode time.
 func (s StepSample) weight(prefillRate float64) float64 {
-	weight := min(s.Tokens/fullStepTokens, 1)
-	if heuristic.Uses("step-stalls") {
-		stall := s.Prefill / prefillRate
-		weight /= 1 + square(stall/max(s.Seconds-stall, s.Seconds/8))
-	}
-	return weight
+	stall := s.Prefill / prefillRate
+	return min(s.Tokens/fullStepTokens, 1) / (1 + square(stall/max(s.Seconds-stall, s.Seconds/8)))
 }
 
 // trust returns a weight factor for the sample's Doubt. It is 1 without Doubt, and 0.5 if the resulting error in time
-// equals stepNoise.
+// equals stepNoise. Without it, a burst of non-streaming responses would teach a false prefill speed.
 func (s StepSample) trust(prefillRate float64) float64 {
-	if !heuristic.Uses("step-doubt") {
-		return 1
-	}
 	return 1 / (1 + square(s.Doubt/prefillRate/(stepNoise*s.Seconds)))
 }
 

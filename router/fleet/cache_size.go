@@ -5,7 +5,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"kvca/internal/heuristic"
 	"kvca/router/estimate"
 	"kvca/state/average"
 )
@@ -261,5 +260,5 @@ func (b *Backend) HasRoomFor(bytes int64, m *Model) bool {
 // size of that engine's cache.
 func (m *Model) OutgrowsMirrors() bool {
 	const assumedMisses = 2 // a prior, so that a single hit decides nothing
-	return m.DroppedHits.Or(0) > 0.5 && m.DroppedHits.With(0, assumedMisses) > 0.5 && heuristic.Uses("unreported-tier")
+	return m.DroppedHits.Or(0) > 0.5 && m.DroppedHits.With(0, assumedMisses) > 0.5
 }

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/state"
 	"kvca/state/ledger"
 )
@@ -78,7 +77,7 @@ func (f *Facts) CachePressure() float64 { return float64(uint8(f.pressure)) / ma
 // cache is full. For example, half of a cache has filled in one minute. When full, it will evict blocks that are two
 // minutes old. So it gets half the pressure of a full cache that evicts at this age.
 func pressureLevel(filled float64, age, scale time.Duration) uint8 {
-	if filled == 0 || filled < fullShare && !heuristic.Uses("filling-cache") {
+	if filled == 0 {
 		return 0
 	}
 	ageWhenFull := float64(age) / filled

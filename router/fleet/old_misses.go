@@ -4,7 +4,6 @@ import (
 	"sync"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/state/blockmap"
 )
 
@@ -55,7 +54,7 @@ func (o *oldMisses) add(usedAt time.Duration, missed bool) (until time.Duration,
 // b for idle. If b has lost its older prompts (see oldMisses), they are removed from the block map.
 func (m *Mirrors) LearnLoss(b *Backend, e Evidence, routedAt, idle time.Duration) {
 	// Each rank and each slot has its own cache, so there is no common LRU order.
-	if idle < blockmap.RecentIdle || b.Ranks() > 1 || b.IsSlotted() || !heuristic.Uses("old-misses") {
+	if idle < blockmap.RecentIdle || b.Ranks() > 1 || b.IsSlotted() {
 		return
 	}
 	// An estimation error can explain the loss of less than a third.

@@ -3,7 +3,6 @@ package fleet
 import (
 	"math"
 
-	"kvca/internal/heuristic"
 	"kvca/router/estimate"
 	"kvca/state/average"
 )
@@ -66,11 +65,10 @@ func (v *sizeVotes) add(r Return, depth float64, isShallow bool) {
 	}
 	vote := hit
 	if !r.Hit {
+		// A miss counts less if shallow prompts miss too, as behind a load balancer that is registered
+		// as one backend.
 		share := shallowHits.With(0.5, assumedShallow)
 		vote = -share * share
-		if !heuristic.Uses("shallow-misses") {
-			vote = -1
-		}
 	}
 	majority := &v.majority[binOf(depth)]
 	*majority = min(max(*majority+float32(vote), -mostVotes), mostVotes)

@@ -3,7 +3,6 @@ package holding
 import (
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/state/session"
 )
 
@@ -194,7 +193,7 @@ func (t *Turn) mayRun(f *Fleet, isLate bool) bool {
 		return !f.Table.OwesPlace(p)
 	case p.IsQuestion():
 		withinShare := float64(f.state.Questions.Bytes) < questionShare*f.meanBytes*float64(len(f.Caches))
-		return !othersWait || withinShare && !f.Table.OwesPlace(p) && heuristic.Uses("questions-pass")
+		return !othersWait || withinShare && !f.Table.OwesPlace(p)
 	}
 	return !othersWait && f.hasRoom(p.Bytes)
 }
@@ -226,7 +225,7 @@ func (t *Turn) yields(f *Fleet) bool {
 // rotates while it has lag from its last wait (see session.Place.Lag).
 func (t *Turn) rotates(f *Fleet) bool {
 	p, s := &t.place, &f.state
-	if t.deadline == 0 || p.Lag > 0 || s.LongestWait < rotateAfter || s.LongestWaitClass > p.Owner.Class || !heuristic.Uses("rotation") {
+	if t.deadline == 0 || p.Lag > 0 || s.LongestWait < rotateAfter || s.LongestWaitClass > p.Owner.Class {
 		return false
 	}
 	usual := max(s.Waiters.Bytes/int64(s.Waiters.Sessions), 1)

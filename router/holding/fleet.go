@@ -5,7 +5,6 @@ import (
 	"math"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/state"
 	"kvca/state/session"
 )
@@ -162,9 +161,6 @@ func (f *Fleet) entryFill() float64 {
 	if f.allFit() {
 		most = 1
 	}
-	if !heuristic.Uses("room-to-grow") {
-		return most
-	}
 	least := min(max(1-growthTurns*f.state.Growth, minEntryFill), most)
 	lasts := min(max(growthRefills*f.Refill(), 1), maxGrowthWait)
 	return least + (most-least)*min(float64(f.state.LongestWait)/float64(lasts), 1)
@@ -185,7 +181,7 @@ func (c *Cache) learnedShare() float64 {
 // only in a direction in which the size is uncertain.
 func (c *Cache) setLimit(learned float64) {
 	least, share := 1.0, min(cmp.Or(learned, 1), 1)
-	if c.MayHoldLess && heuristic.Uses("hybrid-limit") {
+	if c.MayHoldLess {
 		least = tightFill
 	}
 	if c.MayHoldMore {
@@ -196,9 +192,7 @@ func (c *Cache) setLimit(learned float64) {
 	}
 	c.limit.Sessions = int(math.Round(share * float64(c.Size.Sessions)))
 	c.limit.Bytes = int64(share * float64(c.Size.Bytes))
-	if heuristic.Uses("unplaced-memory") {
-		c.limit.Bytes -= min(c.unplacedBytes(), int64(questionShare*float64(c.limit.Bytes)))
-	}
+	c.limit.Bytes -= min(c.unplacedBytes(), int64(questionShare*float64(c.limit.Bytes)))
 }
 
 // unplacedBytes returns the running bytes that no place accounts for: generated output, short prompts, and requests
@@ -333,10 +327,8 @@ func (f *Fleet) hasRoom(bytes int64) bool {
 // has been idle for at least minIdle, and for as long as it would take to recompute what the new session evicts.
 func (f *Fleet) takes(c *Cache, bytes int64) bool {
 	longIdle := f.Now - max(prefillTime(float64(bytes), f.PrefillRate), minIdle)
-	if heuristic.Uses("large-waiter") {
-		bytes = min(bytes, int64(maxNeed*float64(c.limit.Bytes)))
-	}
-	isIdle := c.usage.Running == 0 && c.usage.IdleSince <= longIdle && heuristic.Uses("idle-engine")
+	bytes = min(bytes, int64(maxNeed*float64(c.limit.Bytes)))
+	isIdle := c.usage.Running == 0 && c.usage.IdleSince <= longIdle
 	return isIdle || c.excess(c.usage.Usage, bytes) == 0
 }
 
@@ -344,5 +336,5 @@ func (f *Fleet) takes(c *Cache, bytes int64) bool {
 // minIdle of a wait, in which the rest of a burst may still arrive.
 func (f *Fleet) allFit() bool {
 	s := &f.state
-	return s.LongestWait >= minIdle && float64(s.Residents.Bytes+s.Waiters.Bytes) <= f.room && heuristic.Uses("all-fit")
+	return s.LongestWait >= minIdle && float64(s.Residents.Bytes+s.Waiters.Bytes) <= f.room
 }

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/state/session"
 )
 
@@ -170,7 +169,7 @@ func (t *Turn) Evicted(f *Fleet, c *Cache) float64 {
 // has most of its prompt. Otherwise that space would stay free, and would keep admitting requests that then go to the
 // full caches.
 func (t *Turn) EvictionCost(f *Fleet, c *Cache, novel int64) float64 {
-	if len(t.rooms) > 0 && !slices.Contains(t.rooms, c.Name) && 2*novel > t.place.Bytes && heuristic.Uses("use-the-free-cache") {
+	if len(t.rooms) > 0 && !slices.Contains(t.rooms, c.Name) && 2*novel > t.place.Bytes {
 		return wrongCacheCost
 	}
 	if t.hasYielded {
@@ -214,7 +213,7 @@ func (t *Turn) Pause(at time.Duration, prefillRate float64, e session.Evidence) 
 // tenant has many residents and its first turns are not known to be followed by a second turn. Nothing limits the
 // number of such turns, so they keep their place only for a short pause.
 func (t *Turn) isSurplusOpening(refill time.Duration) bool {
-	return t.place.Opens && t.neededNoRoom && t.table.HasSurplusOpenings(t.place.Model, t.place.Owner.Tenant, refill) && heuristic.Uses("surplus-openings")
+	return t.place.Opens && t.neededNoRoom && t.table.HasSurplusOpenings(t.place.Model, t.place.Owner.Tenant, refill)
 }
 
 // End frees the place of a turn that got no response.

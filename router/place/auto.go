@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/router/fleet"
 	"kvca/router/holding"
 	"kvca/router/tables"
@@ -123,7 +122,7 @@ func (a *Auto) Records() bool {
 // review turns recording on or off according to the notes of all nodes. Thrashing is treated like full caches, because
 // a cache may hold less than its engine reports.
 func (a *Auto) review(now time.Duration) {
-	if t := a.thrashing(now); t.HoldingWouldCure && t.Holdable > 0 && heuristic.Uses("admission-on-thrashing") {
+	if t := a.thrashing(now); t.HoldingWouldCure && t.Holdable > 0 {
 		a.putNote(noteFilling, a.key, t.Backend)
 	}
 	isNeeded := a.hasNote(noteFilling, a.key) || a.hasNote(noteQueued, a.key)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/router/fleet"
 	"kvca/router/holding"
 	"kvca/router/queue/room"
@@ -60,7 +59,7 @@ func (p *Place) IsDue() bool {
 //   - A session with lag from an earlier wait (see session.Place.Lag) goes ahead of the sessions without lag.
 func (p *Place) Urgency() time.Duration {
 	urgency := waitlist.HeadStart(room.Precedence(p.turn.Prefill(), MinAutoTimeout), MinAutoTimeout)
-	if p.turn.SeemsEvicted() && heuristic.Uses("evicted-first") {
+	if p.turn.SeemsEvicted() {
 		urgency += MinAutoTimeout
 	}
 	if p.auto == nil {

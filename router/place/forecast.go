@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/router/holding"
 	"kvca/router/tables"
 	"kvca/state/session"
@@ -79,13 +78,8 @@ func (v *forecast) update(t *tables.Tables, f *holding.Fleet, runningBytes int64
 	v.usual = min(v.usual+step*(estimate-v.usual), estimate)
 	v.usualAt = f.Now
 	newShare := (estimate - v.usual) / max(estimate, leastHeadroom)
-	fill := estimate
-	if heuristic.Uses("forecast-overcount") {
-		fill -= v.overcount
-	}
-	if heuristic.Uses("forecast-trend") {
-		fill *= 1 + newShare
-	}
+	// Extrapolate the growth, so that a first burst of agents is noticed before it evicts anything.
+	fill := (estimate - v.overcount) * (1 + newShare)
 	v.headroom = int64(max((recordFrom-fill)/2, leastHeadroom) * f.Bytes() / nodes)
 	return fill
 }

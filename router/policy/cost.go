@@ -342,7 +342,7 @@ func (o *Offer) readLoading(m *fleet.Model) {
 		} else {
 			load = o.adapterLoad(i, m)
 		}
-		if maySwap && load == (cost.Load{}) && heuristic.Uses("last-model") {
+		if maySwap && load == (cost.Load{}) {
 			load = guessedLoad(b, m)
 		}
 		in.Loads = append(in.Loads, load)

@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/router/match"
 	"kvca/router/policy"
 	"kvca/state/blockmap"
@@ -77,7 +76,7 @@ func (r *Reservation) unlockPlacement() {
 
 // mayClaim reports whether knowing about a copy could change the decision.
 func (r *Reservation) mayClaim() bool {
-	if !policy.SeesTentative(r.plan.Policy) || r.plan.Query.SkipsCache || r.plan.Query.LoadOnly || !heuristic.Uses("claims") {
+	if !policy.SeesTentative(r.plan.Policy) || r.plan.Query.SkipsCache || r.plan.Query.LoadOnly {
 		return false
 	}
 	return r.plan.Query.Bytes >= r.leastToClaim() && len(r.plan.Offer.Order.Candidates) > 1 && r.plan.Limits.WithRoom > 0 && r.decisions < maxDecisions
@@ -85,9 +84,6 @@ func (r *Reservation) mayClaim() bool {
 
 // leastToClaim returns the number of novel bytes from which this request makes a claim.
 func (r *Reservation) leastToClaim() int64 {
-	if !heuristic.Uses("short-claims") {
-		return claimBytes
-	}
 	return max(claimBytes-r.plan.Offer.LeastQueued, minClaimBytes)
 }
 

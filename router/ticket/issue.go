@@ -6,7 +6,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/internal/heuristic"
 	"kvca/router/fleet"
 	"kvca/router/plan"
 	"kvca/router/policy"
@@ -332,7 +331,7 @@ func (r *planReader) expect(t *Ticket, i int, load ledger.Load) {
 	e.heldIdle = r.Match.IdleOn(i)
 	e.isOnlyHolder = r.Match.IsOnlyHolder(i)
 	e.rewrite = findPossibleRewrite(r.Query, r.Match.HeldBy(t.Backend.Number), t.noteNarrowedTools(r.Query))
-	if t.Backend.Described().Layout.Checkpoints && heuristic.Uses("crowded-checkpoints") {
+	if t.Backend.Described().Layout.Checkpoints {
 		f := &r.Eligible.Facts[i]
 		e.crowded = f.Room > 0 && f.Requests(load) > f.Room
 	}

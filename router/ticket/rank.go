@@ -5,7 +5,6 @@ import (
 	"math/bits"
 	"slices"
 
-	"kvca/internal/heuristic"
 	"kvca/router/cost"
 	"kvca/router/fleet"
 	"kvca/router/place"
@@ -25,7 +24,7 @@ const (
 	overloadBytes = 4 << 10
 	// For each request on a rank, a new conversation pays requestShare of its prompt's length. It also pays
 	// placedWeight for each byte by which the rank's cache is fuller than the emptiest cache, up to maxFillCost times
-	// its prompt's length.
+	// its prompt's length. Without that cost, conversations that start one at a time would all go to one rank.
 	requestShare = 0.25
 	placedWeight = 0.5
 	maxFillCost  = 1.25
@@ -252,12 +251,10 @@ func (c *rankChoice) cost(rank int, requests, leastRequests, fuller float64) flo
 		overload := max(requests-max(leastRequests+rankMarginRequests, leastRequests*rankMarginRatio), 0)
 		return cost + overloadBytes*overload + requests // the last term breaks ties between equal cache hits
 	}
-	if c.prefilling&fleet.RankBit(rank) != 0 && heuristic.Uses("rank-prefilling") {
+	if c.prefilling&fleet.RankBit(rank) != 0 {
 		cost += c.prefillingCost
 	}
-	if heuristic.Uses("rank-fill") {
-		cost += min(placedWeight*fuller, maxFillCost*c.bytes)
-	}
+	cost += min(placedWeight*fuller, maxFillCost*c.bytes)
 	return cost + requestShare*c.bytes*requests
 }
 

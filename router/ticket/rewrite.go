@@ -3,7 +3,6 @@ package ticket
 import (
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/router/estimate"
 	"kvca/router/fleet"
 	"kvca/router/query"
@@ -111,5 +110,5 @@ func (r possibleRewrite) learn(m *fleet.Model, v fleet.Verdict, cached int64, no
 func (r possibleRewrite) explainsMiss(m *fleet.Model, isFollowUp bool) bool {
 	// Without its tools, even a first turn misses the shared prefix.
 	applies := r.cause == DroppedTools || r.cause != "" && isFollowUp
-	return applies && m.Evictions.With(0, assumedHits) <= maxEvictions && heuristic.Uses("template-rewrites")
+	return applies && m.Evictions.With(0, assumedHits) <= maxEvictions
 }

@@ -45,7 +45,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/router/estimate"
 	"kvca/router/fleet"
 	"kvca/router/holding"
@@ -427,7 +426,7 @@ func (t *Ticket) countRepeat() {
 		return
 	}
 	cached, verdict := t.cached.Load(), t.verdictOn(t.repeat.bytes)
-	if t.evictedWaiting && !t.isHitReliable && heuristic.Uses("evicted-waiting") {
+	if t.evictedWaiting && !t.isHitReliable {
 		cached, verdict = 0, fleet.HitEvicted
 	}
 	s := fleet.RepeatSample{

@@ -1,10 +1,6 @@
 package session
 
-import (
-	"time"
-
-	"kvca/internal/heuristic"
-)
+import "time"
 
 const (
 	// minFlushMisses is the number of prompts that must miss together to confirm a flush.
@@ -71,7 +67,7 @@ func (f *FlushFilter) Add(l Lookup) (misses int) {
 	if s.misses > 0 {
 		s.weigh(l)
 		misses += f.judge()
-	} else if l.Missed && firstHitRate+f.hitRateGain > minHitRate && heuristic.Uses("flush-filter") {
+	} else if l.Missed && firstHitRate+f.hitRateGain > minHitRate {
 		*s = suspectedFlush{at: l.Began, misses: 1}
 	}
 	f.updateHitRate(misses, !l.Missed)

@@ -1,10 +1,6 @@
 package session
 
-import (
-	"time"
-
-	"kvca/internal/heuristic"
-)
+import "time"
 
 // answerWorth is the queueing time that one response compensates for. Without session admission, agents that evict each
 // other wait longer than this for each response.
@@ -14,7 +10,7 @@ const answerWorth = 40 * time.Second
 // and each response subtracts answerWorth.
 func (p *Place) lagAfter(next *Place) time.Duration {
 	lag := p.Lag
-	if p.Stage == Waiting && heuristic.Uses("lag") {
+	if p.Stage == Waiting {
 		lag += max(next.At-p.At, 0)
 	}
 	if next.Stage == Paused {

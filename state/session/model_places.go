@@ -3,7 +3,6 @@ package session
 import (
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/state/average"
 )
 
@@ -104,7 +103,7 @@ func (m *modelPlaces) keep(refill time.Duration) time.Duration {
 	switch {
 	case !m.afterTurn.isKnown():
 		return time.Duration(float64(saved) / SavingMargin)
-	case m.waiters.Sessions > 0 && heuristic.Uses("margin-with-waiters"):
+	case m.waiters.Sessions > 0:
 		return m.afterTurn.bestKeep(saved, marginWithWaiters)
 	}
 	return m.afterTurn.BestKeep(saved)

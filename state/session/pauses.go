@@ -3,8 +3,6 @@ package session
 import (
 	"math"
 	"time"
-
-	"kvca/internal/heuristic"
 )
 
 // Pauses is a histogram of the time between a session's turns, in which older samples decay exponentially. The zero
@@ -104,7 +102,7 @@ func (p *Pauses) bestKeep(refill time.Duration, margin float64) (keep time.Durat
 		away += sessions * float64(limit) * bucketMiddle
 		saving := back * float64(refill)
 		cost := away + max(p.counted-back, 0)*float64(limit)
-		if saving-cost > best && saving >= margin*cost && (back >= minReturning*p.counted || !heuristic.Uses("most-return")) {
+		if saving-cost > best && saving >= margin*cost && back >= minReturning*p.counted {
 			best = saving - cost
 			keep = limit
 		}

@@ -79,6 +79,8 @@ func generateAnswers(k traceKey) *trace.Trace {
 		return generateRollouts(k.seed, 16, 1) // the setup's rate replaces the one lane
 	case trace.ReasoningSteps.Name:
 		return generateSteps(trace.ReasoningSteps, k.seed)
+	case firstStep.Name:
+		return generateSteps(firstStep, k.seed)
 	case episodeSteps.Name:
 		return generateSteps(episodeSteps, k.seed)
 	case trace.EpisodeGroups.Name:

@@ -2,51 +2,81 @@ package study
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"os"
-	"os/exec"
-	"regexp"
 	"slices"
 	"strings"
 
 	"kvca/bench/lab/report"
+	"kvca/bench/sim/trace"
 	"kvca/internal/heuristic"
 )
 
-const heuristicsIntro = `Each heuristic of routing, queueing and session admission is left out in turn. A heuristic stays only while some workload is clearly
-worse without it: the mean end-to-end latency rises by 2 %%, or a p99 by 5 %%, beyond a standard error over %d seeds. Where the simulator
-lacks the situation, the row names a test, and quotes how that test fails. A test outside bench/sim, proxy and cmd scripts the situation.
-It shows that the heuristic acts there, but does not measure a loss under real traffic.
-The section "rules" of the study does the same for the rules of the cost.`
+const heuristicsIntro = `Each row simulates one workload with and without one heuristic of routing or session admission. The workload needs the heuristic if the
+mean end-to-end latency rises by 2 %%, or a p99 by 5 %%, beyond a standard error over %d seeds. The workloads were chosen to show the loss.
+[queue.md](queue.md) does the same for the queue, and the section "rules" of the study for the rules of the cost.
+The router has further heuristics, which tests cover but no workload measures.`
 
-// heuristicNeed says why a heuristic exists: by a simulated workload, or else by a test.
+// heuristicNeed is a heuristic with the simulated workload that needs it.
 type heuristicNeed struct {
-	// name is the argument of heuristic.Uses. does says in a few words what the heuristic does.
-	name, does string
-	// workload describes the situation that needs it.
-	workload string
-	// setup returns that situation for the simulator. If it is nil, test has a package and a test, such as "./router TestName".
-	setup func(*runner) setup
-	test  string
+	// name is the argument of heuristic.Uses.
+	name string
+	// does and workload are the row's descriptions in the report.
+	does, workload string
+	setup          func(*runner) setup
+	// leastSeeds raises Options.Seeds for a workload whose runs are short and vary widely.
+	leastSeeds int
 }
 
-func allHeuristicNeeds() []heuristicNeed { return slices.Concat(routingHeuristics, queueHeuristics) }
+var heuristicNeeds = []heuristicNeed{
+	{
+		name: "busy-fleet", does: "makes prefill cost more while the fleet runs many requests",
+		workload: "chats of 200 tenants on busy engines", setup: always(scenario{"tenants-200", "32b"}.play(15, 0)),
+	},
+	{
+		name: "copy-by-rate", does: "copies a shared prefix only if its requests are frequent",
+		workload: "questions about 53 long documents that nearly fill the caches", setup: atItsLoad(drawSetup(865)),
+	},
+	{
+		name: "copy-computed-twice", does: "doubles the price of a copy on a hybrid model",
+		workload: "questions about 110 long documents, with linear attention", setup: atItsLoad(drawHybrid(20015)),
+	},
+	{
+		name: "large-groups", does: "expects long responses to a large group of samples until some have ended",
+		workload: "the first step of a training run without max_tokens, over 32 seeds",
+		setup:    always(scenario{firstStep.Name, "32b"}.play(1, 0)), leastSeeds: 32,
+	},
+	{
+		name: "step-outliers", does: "gives less weight to a response that was much slower than predicted",
+		workload: "recorded conversations on engines of different speeds", setup: always(unevenFleet(conversations, 3)),
+	},
+	{
+		name: "lateness", does: "routes a released request away from an engine on which it would miss its deadline",
+		workload: "62 recorded agents with a timeout of 300 s", setup: always(shortAgents(186).with(autoWait, timeouts(holdableClients[0]))),
+	},
+}
 
-// Heuristics writes the table of the heuristics that Options.Only names, or of all. It needs a build with the tag "study", and runs `go
-// test` in the working directory.
+// firstStep is one training step with two samples of each prompt for each of eight engines.
+var firstStep = trace.RolloutStepOptions{
+	Name: "first-step", Steps: 1, Groups: 16, Samples: 16, Turns: 1, SystemTokens: 1000, MedianPromptTokens: 1000,
+	MedianAnswerTokens: 1500, MaxAnswerTokens: 24_000, OmitsMaxTokens: true, GroupSpread: 0.9,
+}
+
+func always(s setup) func(*runner) setup { return func(*runner) setup { return s } }
+
+func atItsLoad(d drawnSetup) func(*runner) setup {
+	return func(r *runner) setup { return r.findLoad(d).setup }
+}
+
+// Heuristics writes the table of the heuristics that Options.Only names, or of all. It needs a
+// build with the tag "study".
 func Heuristics(ctx context.Context, o Options, out *report.Writer) error {
 	t := &report.Table{Header: []string{"heuristic", "what it does", "workload that needs it", "loss without it"}}
 	var verdicts report.Writer
-	for _, n := range allHeuristicNeeds() {
+	for _, n := range heuristicNeeds {
 		if len(o.Only) > 0 && !slices.Contains(o.Only, n.name) {
 			continue
 		}
-		measure := n.simulate
-		if n.setup == nil {
-			measure = n.runTest
-		}
-		loss, isNeeded, err := measure(ctx, o)
+		loss, isNeeded, err := n.simulate(ctx, o)
 		if err != nil {
 			return fmt.Errorf("leave out %s: %w", n.name, err)
 		}
@@ -62,6 +92,7 @@ func Heuristics(ctx context.Context, o Options, out *report.Writer) error {
 
 // simulate compares the need's setup with and without the heuristic.
 func (n heuristicNeed) simulate(ctx context.Context, o Options) (loss string, isNeeded bool, err error) {
+	o.Seeds = max(o.Seeds, n.leastSeeds)
 	var s setup
 	var with, without sample
 	if err := playWithout(ctx, o, "", func(r *runner) { s = n.setup(r); with = r.run(s) }); err != nil {
@@ -92,25 +123,4 @@ func playWithout(ctx context.Context, o Options, name string, play func(*runner)
 	}()
 	<-done
 	return context.Cause(r.ctx)
-}
-
-var (
-	// lastFailure finds the last message of a test that has failed.
-	lastFailure = regexp.MustCompile(`(?s)--- FAIL.*_test\.go:\d+: ([^\n]{1,160})`)
-	seedLine    = regexp.MustCompile(`(?m)^.*: seed \d+$`)
-)
-
-// runTest runs the need's test without the heuristic.
-func (n heuristicNeed) runTest(ctx context.Context, _ Options) (loss string, isNeeded bool, err error) {
-	pkg, test, _ := strings.Cut(n.test, " ")
-	command := exec.CommandContext(ctx, "go", "test", "-tags", "study", "-vet=off", "-count=1", "-run", "^"+test+"$", pkg)
-	command.Env = append(os.Environ(), heuristic.Variable+"="+n.name, "KVCATEST_STUDIES=1")
-	output, err := command.CombinedOutput()
-	if found := lastFailure.FindSubmatch(seedLine.ReplaceAll(output, nil)); found != nil {
-		return fmt.Sprintf("`%s` fails: %s", test, strings.ReplaceAll(string(found[1]), "|", "/")), true, nil
-	}
-	if err != nil {
-		return "", false, errors.Join(err, errors.New(string(output)))
-	}
-	return fmt.Sprintf("`%s` passes", test), false, nil
 }

@@ -10,11 +10,11 @@ import (
 	"testing"
 )
 
-func TestEachHeuristicHasTheWorkloadThatNeedsIt(t *testing.T) {
+func TestEachSwitchHasAWorkloadThatMeasuresIt(t *testing.T) {
 	uses, used := regexp.MustCompile(`heuristic\.Uses\(([^)]*)\)`), make(map[string]bool)
 	tree := os.DirFS("../../..")
-	for _, room := range []string{"router", "state", "proxy"} {
-		err := fs.WalkDir(tree, room, func(name string, _ fs.DirEntry, err error) error {
+	for _, dir := range []string{"router", "state", "proxy"} {
+		err := fs.WalkDir(tree, dir, func(name string, _ fs.DirEntry, err error) error {
 			if err != nil || !strings.HasSuffix(name, ".go") {
 				return err
 			}
@@ -28,12 +28,20 @@ func TestEachHeuristicHasTheWorkloadThatNeedsIt(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	var listed []string
-	for _, n := range allHeuristicNeeds() {
-		listed = append(listed, n.name)
+
+	var measured []string
+	for _, n := range heuristicNeeds {
+		measured = append(measured, n.name)
 	}
-	slices.Sort(listed)
-	if want := slices.Sorted(maps.Keys(used)); !slices.Equal(listed, want) {
-		t.Errorf("the table has %v, and the code %v", listed, want)
+	ofQueue, err := fs.ReadFile(tree, "cmd/kvca/test/admissiontest/heuristics_test.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, found := range regexp.MustCompile(`heuristic: "(.*?)"`).FindAllSubmatch(ofQueue, -1) {
+		measured = append(measured, string(found[1]))
+	}
+	slices.Sort(measured)
+	if want := slices.Sorted(maps.Keys(used)); !slices.Equal(measured, want) {
+		t.Errorf("workloads measure %v, and the code has the switches %v", measured, want)
 	}
 }

@@ -76,6 +76,8 @@ type RolloutStepOptions struct {
 	// MedianAnswerTokens is of log-normal answers. MaxAnswerTokens ends them, and is each request's max_tokens.
 	MedianAnswerTokens int
 	MaxAnswerTokens    int
+	// OmitsMaxTokens leaves max_tokens out of the requests, so the gateway has no hint of an answer's length.
+	OmitsMaxTokens bool
 	// GroupSpread is the standard deviation of the logarithm of an answer's length between groups: a hard
 	// prompt has long answers in all its samples.
 	GroupSpread float64
@@ -143,8 +145,10 @@ func (o RolloutStepOptions) play(s *speaker, medianAnswer float64) Session {
 		// the logarithm, and 8,000 tokens at most. The model's next answer follows.
 		s.turn(seconds(d.pareto(0.5, 1.3, 120)), d.tokens(600, 0.8, 8000), d.tokens(medianAnswer, spreadInGroup, o.MaxAnswerTokens))
 	}
-	for i := range s.session.Requests {
-		s.session.Requests[i].MaxOutputTokens = o.MaxAnswerTokens
+	if !o.OmitsMaxTokens {
+		for i := range s.session.Requests {
+			s.session.Requests[i].MaxOutputTokens = o.MaxAnswerTokens
+		}
 	}
 	return *s.session
 }

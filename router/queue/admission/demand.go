@@ -105,7 +105,7 @@ func (d *Demand) Outdates(earlier *Demand) bool {
 // home.
 func (d *Demand) LosesHome(earlier *Demand, g Grant) bool {
 	isGood := func(e queuemsg.GrantedEngine) bool { return 2*d.savesOn(e.Key) >= d.Homes[0].Saves }
-	return g != nil && len(d.Homes) > 0 && d.Outdates(earlier) && !slices.ContainsFunc(g, isGood) && heuristic.Uses("return-grant")
+	return g != nil && len(d.Homes) > 0 && d.Outdates(earlier) && !slices.ContainsFunc(g, isGood)
 }
 
 func (d *Demand) savesOn(key uint64) time.Duration {

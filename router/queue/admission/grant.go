@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/router/queue/room"
 	"kvca/state/queuemsg"
 )
@@ -179,9 +178,6 @@ func (r *request) findRoom(scratch options) options {
 // mayQueue reports whether the request may wait inside an engine on which it has need n. It may if the engine has most
 // of its prompt cached, if it competes with no other waiter or class, or if room.Need.MayJoinAnyQueue.
 func (r *request) mayQueue(n room.Need) bool {
-	if !heuristic.Uses("queue-inside-engine") {
-		return false
-	}
 	isUncontested := (n.Priority == room.Alone || n.Priority == room.Equal) && !r.hasRivals
 	return isUncontested || n.MayJoinAnyQueue() || n.IsMostlyCached()
 }
@@ -242,9 +238,6 @@ const homeWaitFactor = 50
 // engine that has capacity. A home is worth waiting for if the expected wait is less than factor times that saving.
 // awaitedHome returns nil if there is no such home.
 func (r *request) awaitedHome(factor float64) (awaited *Engine, saves time.Duration) {
-	if !heuristic.Uses("delay-scheduling") {
-		return nil, 0
-	}
 	var atOnce time.Duration
 	for _, h := range r.Homes {
 		if h.Saves > atOnce && r.fitsAtHome(h) {

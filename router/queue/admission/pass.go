@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/router/queue/room"
 	"kvca/router/queue/waitlist"
 )
@@ -113,7 +112,7 @@ func (p *pass) blockPool(pool *pool, priority room.Priority) {
 // leave the reserves free on other engines.
 func (p *pass) blockForStopped(stopped *waitlist.Entry) {
 	w := stopped.Owner.(*Waiter)
-	if w.Demand == nil || !heuristic.Uses("block-beside-reserves") {
+	if w.Demand == nil {
 		return
 	}
 	r := p.requestOf(w)

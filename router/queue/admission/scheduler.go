@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/router/queue/room"
 	"kvca/router/queue/waitlist"
 )
@@ -189,7 +188,8 @@ func (s *Scheduler) requestOf(w *Waiter) request {
 	if r.isUrgent {
 		r.Demand = r.urgent()
 	}
-	if _, isStarved := s.starvedAt[w.Group]; isStarved && r.Need.IsAgent && heuristic.Uses("agents-yield-to-starved") {
+	// Once a waiter has timed out, agents wait for capacity too, or they could keep the engines overfull.
+	if _, isStarved := s.starvedAt[w.Group]; isStarved && r.Need.IsAgent {
 		r.Demand = r.waitingForRoom()
 	}
 	return r

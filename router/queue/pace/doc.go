@@ -28,8 +28,7 @@
 // An engine with one stream loses as much batch throughput as an engine with many. So streams are gathered on few
 // engines (gather.go).
 //
-// `make admission` measures these rules on random fleets, and `make heuristics` shows what the named ones are needed
-// for.
+// `make admission` measures these rules on random fleets.
 //
 // # Limits
 //

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/state/ledger"
 )
 
@@ -131,9 +130,6 @@ type Split struct {
 // most load of the stream's own priority. So streams stay where they are, and the streams of a base model join the
 // streams of its adapters.
 func Gather(all []Candidate, s Stream) (split Split) {
-	if !heuristic.Uses("stream-gathering") {
-		return Split{Needed: len(all)}
-	}
 	var own Load
 	lower, slowest, unused := 0.0, 0.0, 0
 	for _, c := range all {

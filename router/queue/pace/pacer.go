@@ -88,10 +88,7 @@ type drain struct {
 // isOver reports whether the streams have been alone for long enough to measure the idle step. step is in seconds, and
 // a reading counts as one second.
 func (d *drain) isOver(step float64) bool {
-	needed := float64(aloneReadings)
-	if heuristic.Uses("idle-step-delay") {
-		needed = min(max(needed, aloneSteps*step), maxAloneReadings)
-	}
+	needed := min(max(aloneReadings, aloneSteps*step), maxAloneReadings)
 	return float64(d.alone) >= needed || d.readings >= maxDrainReadings
 }
 
@@ -119,15 +116,15 @@ func (p *Pacer) limit(w *ledger.Work, now time.Duration) room.Pacing {
 	// Prompts are limited only while streams run, or their paused conversations have to stay cached. Sequences stay
 	// limited for linger.
 	limitsPrefill := w.ByPriority[p.level].Streams > 0 || p.keepsCache(now)
-	lingers := now-p.beatAt <= linger && heuristic.Uses("sequence-limit-linger")
+	lingers := now-p.beatAt <= linger
 	isTimed := len(p.steps.kept) > 0
 	duty, sequences := 0.0, math.Inf(1)
 	switch {
-	case p.isFarBelowGoal() && heuristic.Uses("generous-target"):
+	case p.isFarBelowGoal():
 		return room.Pacing{}
 	case isTimed && (limitsPrefill || lingers):
 		duty, sequences = p.allowance()
-	case p.awaitsFirstSample() && heuristic.Uses("pause-for-first-sample"):
+	case p.awaitsFirstSample():
 		p.stalls.speed = cmp.Or(p.stalls.speed, p.engine.provenRate)
 	default:
 		return room.Pacing{}
@@ -163,11 +160,8 @@ func (p *Pacer) awaitsFirstSample() bool {
 func (p *Pacer) allowance() (duty, sequences float64) {
 	goal, step := p.goal(), p.step()
 	longestStep := goal * (1 - p.loads[p.level].Duty)
-	part := 1.0
-	if heuristic.Uses("recent-token-backoff") {
-		part = min(goal/p.stalls.recent.Or(0), 1)
-	}
-	if p.stalls.unread > linger.Seconds() && heuristic.Uses("silent-streams") { // streams may be silent for minutes, and old steps must not shut others out
+	part := min(goal/p.stalls.recent.Or(0), 1)
+	if p.stalls.unread > linger.Seconds() { // streams may be silent for minutes, and old steps must not shut others out
 		step = p.steps.idle.seconds
 		part = 1
 	} else if p.seeksIdleStep() || step >= longestStep {
@@ -184,7 +178,7 @@ func (p *Pacer) step() float64 {
 // seeksIdleStep reports whether the goal depends on an idle step that has not been measured without lower priorities
 // yet.
 func (p *Pacer) seeksIdleStep() bool {
-	return !p.steps.isIdleKnown && p.goal() > goalOf(&p.streams, 0) && heuristic.Uses("idle-step-drain")
+	return !p.steps.isIdleKnown && p.goal() > goalOf(&p.streams, 0)
 }
 
 // Beats returns a counter that grows while any stream of any node gets tokens, by at most one per step.
@@ -193,13 +187,13 @@ func (p *Pacer) Beats() int64 { return p.beats }
 // IsSilent reports whether several streams had all received nothing for MaxSilence at the last call of limit. The
 // engine may be hung.
 func (p *Pacer) IsSilent() bool {
-	return p.last.at-p.silentSince > MaxSilence && heuristic.Uses("hung-engine")
+	return p.last.at-p.silentSince > MaxSilence
 }
 
 // keepsCache reports whether a paused conversation may still continue. Prompts must not replace the whole cache before
 // then.
 func (p *Pacer) keepsCache(now time.Duration) bool {
-	return now < p.streamedAt+p.streams.Pause && heuristic.Uses("paused-conversations")
+	return now < p.streamedAt+p.streams.Pause
 }
 
 // SequencesBelow counts the running sequences of the priorities below a level.
@@ -245,7 +239,7 @@ func (p *Pacer) advance(now moment) {
 // case.
 func (p *Pacer) settleDebt(now *moment, seconds float64) {
 	prefill, rate := now.prefillSince(&p.last, p.level+1), p.rate
-	if p.duty > leastDuty && heuristic.Uses("stream-prefill-debt") {
+	if p.duty > leastDuty {
 		prefill = now.prefillSince(&p.last, p.level)
 		rate += p.loads[p.level].Turnover * p.engine.memory
 	}
@@ -274,9 +268,6 @@ func goalOf(streams *ledger.PriorityWork, alone float64) float64 {
 	goal, usual := streams.Goal.Seconds(), DefaultGoal(alone)
 	if goal == 0 || streams.Unstated > 0 && usual < goal {
 		return usual
-	}
-	if !heuristic.Uses("unreachable-target") {
-		return goal
 	}
 	return max(goal, leastSlowdown*alone)
 }
@@ -308,7 +299,7 @@ func (p *Pacer) readTokens(now, before *moment) {
 // beside few prompts that variation alone would look like a very low speed. There is no lower limit while the stalls
 // exceed what the goal allows.
 func (p *Pacer) leastSpeed() float64 {
-	if p.stalls.inSteps() < p.step()/p.goal() || !heuristic.Uses("stall-speed-floor") {
+	if p.stalls.inSteps() < p.step()/p.goal() {
 		return 0
 	}
 	return p.engine.provenRate
@@ -324,10 +315,7 @@ func (p *Pacer) readDrain(lower float64, isQuiet bool) {
 	} else {
 		*d = drain{alone: d.alone}
 	}
-	few := fewSequences * p.engine.ranks
-	if heuristic.Uses("partial-drain") {
-		few = max(few, drainedPart*d.from)
-	}
+	few := max(fewSequences*p.engine.ranks, drainedPart*d.from)
 	if isQuiet && lower <= few {
 		d.alone++
 	} else if d.readings == 0 { // during a drain, quiet readings need not be consecutive

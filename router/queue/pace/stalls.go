@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"math"
 
-	"kvca/internal/heuristic"
 	"kvca/state/average"
 )
 
@@ -72,13 +71,10 @@ func (s *stalls) learnSpeed(assumed, least float64, isHeld bool) {
 	weight := assumedDuty * assumedDuty / (assumedDuty + duty)
 	shown := (s.prefillRate() + weight*assumed) / (duty + weight)
 	most := cmp.Or(s.speed, assumed)
-	if !isHeld || !heuristic.Uses("held-speed-freeze") {
+	if !isHeld {
 		most *= 1 + speedRise
 	}
-	s.speed = max(shown, least)
-	if heuristic.Uses("stall-speed-ramp") {
-		s.speed = min(s.speed, most)
-	}
+	s.speed = min(max(shown, least), most)
 }
 
 // prefillRate returns the bytes per second that were booked beside the streams.

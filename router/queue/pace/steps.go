@@ -1,10 +1,6 @@
 package pace
 
-import (
-	"cmp"
-
-	"kvca/internal/heuristic"
-)
+import "cmp"
 
 const (
 	// keptReadings is the window over which the quickest step is taken. It is long, because every step may include
@@ -51,7 +47,7 @@ func (s *steps) add(next step, isAlone bool) {
 	case next.seconds < s.idle.seconds, isAlone && hasUsualStreams:
 		s.idle.seconds = s.quickest(recentReadings)
 		s.idle.own = min(s.idle.own, next.own)
-	case 2*(next.own+2*fewSequences) < s.idle.own && heuristic.Uses("idle-step-after-peak"):
+	case 2*(next.own+2*fewSequences) < s.idle.own:
 		// The idle step was measured while many more streams were running.
 		s.isIdleKnown = false
 	}
@@ -75,9 +71,6 @@ func (s *steps) quickest(readings int) (least float64) {
 func (s *steps) current(perToken, inPrefill float64) float64 {
 	measured := s.quickest(keptReadings)
 	if r := s.last(1); len(r) > 0 && r[0].lower > r[0].own+fewSequences { // these sequences explain a long step, and inPrefill may be too high
-		return measured
-	}
-	if !heuristic.Uses("step-without-prompts") {
 		return measured
 	}
 	return min(measured, max(s.idle.seconds, max(s.quickest(recentReadings), perToken)*(1-inPrefill)))

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/state/ledger"
 )
 
@@ -56,7 +55,7 @@ func (t *Timer) Add(m Mark) (isDue bool) {
 // one for each end of a real stall.
 func (t *Timer) countGap() {
 	tokens, took := t.latest.Tokens-t.counted.Tokens, t.latest.At-t.counted.At
-	if t.counted.Tokens == 0 || float64(t.latest.Beats-t.counted.Beats) > tokens+2 && heuristic.Uses("hidden-output-gaps") {
+	if t.counted.Tokens == 0 || float64(t.latest.Beats-t.counted.Beats) > tokens+2 {
 		return
 	}
 	t.gaps[t.count] = time.Duration(float64(took) / tokens)

@@ -22,8 +22,7 @@
 // Each node has its own Learner for each engine. All nodes see the same metrics and bookings, so their estimates differ
 // little. While requests are queued, the estimates of the scheduling node decide.
 //
-// `make admission` measures these rules on random fleets, and `make heuristics` shows what the named ones are needed
-// for.
+// `make admission` measures these rules on random fleets.
 //
 // # Headroom
 //

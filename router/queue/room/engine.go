@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"math"
 	"time"
-
-	"kvca/internal/heuristic"
 )
 
 // Engine is a snapshot of one engine, including the requests of all nodes.
@@ -204,18 +202,12 @@ func (e *Engine) fitsMemory(n Need, l *limits) float64 {
 		free := min(l.fill, safeFill)*memory - float64(e.Prompts+e.Answers)
 		return min(math.Floor(free/float64(max(n.Prompt+n.Answer, 1))), 1)
 	}
-	shared := 0.0
-	if heuristic.Uses("shared-prefix-headroom") {
-		shared = float64(min(e.Shared, e.Memory/2))
-	}
+	shared := float64(min(e.Shared, e.Memory/2))
 	free := (l.fill+l.queued)*memory + (1-l.fill)*shared - e.foreignMemory()
 	if !l.mustFit {
 		return math.Ceil((free - e.memoryInUse()) / max(e.truePrompt(n), 1))
 	}
-	size := max(e.trueMemory(n), 1)
-	if heuristic.Uses("oversized-requests") {
-		size = min(size, (l.fill-nearlyEmpty)*memory)
-	}
+	size := min(max(e.trueMemory(n), 1), (l.fill-nearlyEmpty)*memory)
 	return math.Floor((free - e.bookedMemory()) / size)
 }
 
@@ -227,9 +219,9 @@ func (e *Engine) bookedMemory() float64 {
 
 // fitsPrefill returns how many requests the limit on pending prefill allows. It allows one prompt for each
 // data-parallel rank, however long that prompt is. For requests that need not fit, the limit applies only if the engine
-// reports a queue.
+// reports a queue, because the engine may compute prompts faster than estimated.
 func (e *Engine) fitsPrefill(n Need, l *limits) float64 {
-	if !l.mustFit && !e.hasQueue && heuristic.Uses("prefill-limit-needs-queue") {
+	if !l.mustFit && !e.hasQueue {
 		return math.Inf(1)
 	}
 	size := float64(max(n.Prefill, 1))
@@ -241,9 +233,6 @@ func (e *Engine) fitsPrefill(n Need, l *limits) float64 {
 // of a low-priority request with a mostly uncached prompt, for which it would have to wait here. The limit on prefill
 // keeps this engine's queue so short that routing by cost alone would leave the prefill engines idle.
 func (e *Engine) WantsSplit(n Need) bool {
-	if !heuristic.Uses("split-for-prefill") {
-		return false
-	}
 	return n.Priority.LeavesHeadroom() && n.isMostlyNew() && e.fitsPrefill(n, n.Priority.limits()) <= 0
 }
 
@@ -252,9 +241,6 @@ func (e *Engine) WantsSplit(n Need) bool {
 // Disaggregation delays only this request, by the time of a prefill of delay bytes. The priority First is never delayed
 // for the sake of other requests.
 func (e *Engine) SplitSavesMemory(n Need, delay float64) bool {
-	if !heuristic.Uses("split-for-memory") {
-		return false
-	}
 	return n.Priority != First && e.Memory > 0 && e.fitsMemory(n, n.Priority.limits()) <= 1 && delay < float64(e.Sequences*n.Prefill)
 }
 
@@ -262,7 +248,7 @@ func (e *Engine) SplitSavesMemory(n Need, delay float64) bool {
 // PrefillRate, so only they test it. For other requests it may be far too high, which would end their prefill timers
 // early and mislead routing.
 func (e *Engine) rateFor(l *limits) float64 {
-	if l.mustFit || !heuristic.Uses("measured-speed-timers") {
+	if l.mustFit {
 		return e.PrefillRate
 	}
 	return e.RateByAnswers()
@@ -275,9 +261,6 @@ func (e *Engine) RateByAnswers() float64 { return cmp.Or(e.modelRate, e.PrefillR
 // ProvenRate is the low estimate of the prefill speed: the rate at which the engine has recently been given prefill. It
 // is between PrefillRate/maxLead and PrefillRate.
 func (e *Engine) ProvenRate() float64 {
-	if !heuristic.Uses("proven-prefill-speed") {
-		return e.PrefillRate
-	}
 	return min(max(e.throughput, e.PrefillRate/maxLead), e.PrefillRate)
 }
 
@@ -305,12 +288,9 @@ func (e *Engine) fitsSlots(n Need) float64 {
 	if !n.Priority.LeavesHeadroom() {
 		return math.Ceil((slots - taken) / size)
 	}
-	counted := size
-	if heuristic.Uses("oversized-requests") {
-		counted = max(min(size, (1-nearlyEmpty)*slots), 1)
-	}
+	counted := max(min(size, (1-nearlyEmpty)*slots), 1)
 	fits := math.Floor((slots - taken) / counted)
-	if e.BorrowsSlots && heuristic.Uses("borrowed-slots") {
+	if e.BorrowsSlots {
 		fits = max(fits, 1)
 	}
 	if e.untold.next > 0 {
@@ -343,16 +323,10 @@ func (e *Engine) SpareSlots(n Need) (spare int64, couldBorrow bool) {
 func (e *Engine) KnownSlots() int64 { return cmp.Or(e.Slots, e.untold.ceiling) }
 
 func (e *Engine) foreignSequences() int64 {
-	if !heuristic.Uses("foreign-cap") {
-		return e.Foreign
-	}
 	return min(e.Foreign, e.Orphans+int64(maxForeign*float64(e.KnownSlots())))
 }
 
 func (e *Engine) foreignMemory() float64 {
-	if !heuristic.Uses("foreign-cap") {
-		return e.gauge.foreign
-	}
 	ofOrphans := e.gauge.foreign * float64(e.Orphans) / float64(max(e.Foreign, 1))
 	return min(e.gauge.foreign, ofOrphans+maxForeign*float64(e.Memory))
 }

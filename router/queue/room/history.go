@@ -93,7 +93,7 @@ func (h *History) IsIdle(now time.Duration) bool { return h.running == 0 && now-
 
 // isNewJob reports whether the earlier requests say nothing about a request with this token limit.
 func (h *History) isNewJob(limit int64, now time.Duration) bool {
-	return h.IsIdle(now) || limitOrInfinity(limit) > jobLimitFactor*h.limit && heuristic.Uses("new-job-by-limit")
+	return h.IsIdle(now) || limitOrInfinity(limit) > jobLimitFactor*h.limit
 }
 
 func limitOrInfinity(limit int64) float64 {

@@ -82,9 +82,7 @@ func (l *Learner) Complete(e *Engine, now time.Duration) {
 	e.quickest = l.speed.quickest
 	e.hasQueue = l.hasQueue
 	e.modelRate = e.PrefillRate
-	if heuristic.Uses("prefill-speed-search") {
-		e.PrefillRate = cmp.Or(l.speed.rate, e.PrefillRate)
-	}
+	e.PrefillRate = cmp.Or(l.speed.rate, e.PrefillRate)
 	if heuristic.Uses("engine-backlog") {
 		e.Prefill = max(e.Prefill, int64((l.speed.busyUntil-now).Seconds()*e.PrefillRate))
 	}
@@ -214,9 +212,6 @@ func (g *gauge) read(e *Engine, r *Reading) {
 	least := (used + noise) / (float64(prompts+answers) + noise)
 	most := (used + noise) / (computed + noise)
 	g.ratio = min(max(min(g.fadedRatio(), most), least, 1/maxRatio), maxRatio)
-	if !heuristic.Uses("memory-ratio") {
-		g.ratio = 1
-	}
 
 	g.prompts = prompts
 	if r.Waiting == 0 {

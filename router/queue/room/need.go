@@ -5,8 +5,6 @@ import (
 	"math/bits"
 	"sort"
 	"time"
-
-	"kvca/internal/heuristic"
 )
 
 // Priority is where a request's priority class stands among the classes of all tenants that use the same engines. Its
@@ -91,7 +89,7 @@ func (n Need) BehindPrefix(prefix Length) Need {
 // If there is only one tenant, it is also true of every request of an agent, which might evict several other agents on
 // the engine with capacity.
 func (n Need) MayJoinAnyQueue() bool {
-	isLoneAgent := n.Priority == Alone && n.IsAgent && n.Prefill > 0 && heuristic.Uses("agents-keep-engine")
+	isLoneAgent := n.Priority == Alone && n.IsAgent && n.Prefill > 0
 	return isLoneAgent || (n.Priority == Alone || n.Priority == Equal) && n.IsMostlyCached()
 }
 
@@ -100,7 +98,7 @@ func (n Need) MayJoinAnyQueue() bool {
 // the gateway would benefit no other tenant, and its cache might be evicted meanwhile. A request that has lost its
 // cache does wait, because it would evict other agents.
 func (n Need) NeedsNoRoom() bool {
-	return n.Priority == Alone && n.IsAgent && n.IsMostlyCached() && !n.WaitsForRoom && heuristic.Uses("agents-skip-queue")
+	return n.Priority == Alone && n.IsAgent && n.IsMostlyCached() && !n.WaitsForRoom
 }
 
 // Urgent returns the need of a request that may use all headroom.
@@ -116,9 +114,6 @@ const prefillDelay = 30
 // Precedence returns the argument of waitlist.HeadStart for a request whose prefill takes the given time. It falls from
 // 1 towards 0.
 func Precedence(prefill, maxWait time.Duration) float64 {
-	if !heuristic.Uses("short-prefill-first") {
-		return 1
-	}
 	most := max(maxWait/2, 1).Seconds()
 	return most / (most + prefillDelay*prefill.Seconds())
 }
@@ -232,7 +227,7 @@ func (s *Size) mostPromptTokens() float64 {
 		unknown = 0.5
 	}
 	most := s.Forecast.MostTokensPerByte
-	if s.HasMedia && heuristic.Uses("media-margin") {
+	if s.HasMedia {
 		most += most / float64(max(s.Forecast.MeasuredPrompts, 1))
 	}
 	return float64(s.Length) * cmp.Or(most, unknown)

@@ -5,7 +5,6 @@ import (
 	"math"
 	"time"
 
-	"kvca/internal/heuristic"
 	"kvca/state/average"
 )
 
@@ -68,10 +67,9 @@ type prefillSpeed struct {
 // read adjusts the speed to one reading. isFull says that the engine lacks slots or memory, so that its queue says
 // nothing about its speed. isOver says that the engine has computed all prompts that are booked on it.
 func (s *prefillSpeed) read(e *Engine, r *Reading, isFull bool) (isOver bool) {
-	isFull = isFull && heuristic.Uses("full-engine-no-backoff")
 	s.booked.read(r)
 	isOver = s.followCounter(e, r)
-	if !r.HasGauges && s.hasPaused(e, r) && heuristic.Uses("speed-restart") {
+	if !r.HasGauges && s.hasPaused(e, r) {
 		s.rate = max(s.rate, e.PrefillRate, restartRate)
 	}
 	rate := cmp.Or(s.rate, e.PrefillRate)
@@ -109,7 +107,7 @@ func (s *prefillSpeed) followCounter(e *Engine, r *Reading) bool {
 		return false
 	}
 	s.uncounted = max(s.uncounted+s.booked.last-s.mix.asBooked(r.Computed), 0)
-	if s.uncounted < pending/8 && r.Waiting == 0 && r.Running >= e.Sequences && heuristic.Uses("counter-ends-prefill") {
+	if s.uncounted < pending/8 && r.Waiting == 0 && r.Running >= e.Sequences {
 		return true
 	}
 	s.uncounted += counterDrift * (pending - s.uncounted)
@@ -131,10 +129,7 @@ func (s *prefillSpeed) lagInQueue(e *Engine, r *Reading, rate float64) float64 {
 // have a queue of prompts, so it has deferred the late request or is generating hidden output.
 func (s *prefillSpeed) lagByLateRequests(e *Engine, r *Reading, rate float64) float64 {
 	isLightlyLoaded := e.HasMeasuredRate && maxLead*max(s.booked.rate.Or(0), s.booked.lastingRate.Or(0)) < e.RateByAnswers()
-	if isLightlyLoaded && heuristic.Uses("light-load-no-backoff") {
-		return 0
-	}
-	if r.Late == 0 || !heuristic.Uses("late-requests") {
+	if isLightlyLoaded || r.Late == 0 {
 		return 0
 	}
 	return rate
@@ -143,7 +138,7 @@ func (s *prefillSpeed) lagByLateRequests(e *Engine, r *Reading, rate float64) fl
 // lagByCounter estimates the lag from the counter of computed tokens, which shows it before a queue forms. The engine's
 // steps must also be full of prefill, or prompts with fewer tokens than expected would lower the speed for ever.
 func (s *prefillSpeed) lagByCounter(e *Engine, r *Reading) float64 {
-	if !r.PromptsFillSteps || !heuristic.Uses("counter-lag") {
+	if !r.PromptsFillSteps {
 		return 0
 	}
 	return s.mix.timedPart() * max(s.uncounted-float64(e.Prefill), 0)
@@ -165,15 +160,13 @@ func (s *prefillSpeed) probe(e *Engine, r *Reading, rate float64, isFull bool) {
 	case isBusy && isAtBound(lead):
 		s.rate = max(speedCut*rate, lead, minPrefillRate)
 		return
-	case isAtBound(rate) && heuristic.Uses("round-trip-allowance"):
+	case isAtBound(rate):
 		onTheWay := delayLead * s.quickest.Seconds() * s.booked.rate.Or(0)
 		s.rate = max(rate, min(raised, onTheWay/Last.limits().prefillSeconds))
 	default:
 		return
 	}
-	if heuristic.Uses("accelerating-probe") {
-		s.rise = min(s.rise*riseGrowth, firstRise)
-	}
+	s.rise = min(s.rise*riseGrowth, firstRise) // growing steps recover soon from an engine's stall
 }
 
 // bookedPrefill measures the rate at which all nodes book prefill on an engine.

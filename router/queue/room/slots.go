@@ -3,8 +3,6 @@ package room
 import (
 	"cmp"
 	"math"
-
-	"kvca/internal/heuristic"
 )
 
 const (
@@ -16,7 +14,8 @@ const (
 	entrySeconds   = 2
 	leastEntry     = 0.04
 	mostEntry      = 1.0
-	// peakFade multiplies the peak of the running sequences at each reading.
+	// peakFade multiplies the peak of the running sequences at each reading. The peak fades slowly, so
+	// that a batch that arrives in waves need not ramp up for each wave.
 	peakFade = 0.99
 	// A queue reveals the ceiling only if at least nearPeak of the peak is running, and the same fraction of the booked
 	// sequences that aren't waiting. If fewer are running, the queue is probably caused by long prompts.
@@ -82,7 +81,7 @@ type slotSearch struct {
 // ended.
 func (s *slotSearch) setRequestTime(seconds float64) {
 	s.entry = leastEntry
-	if seconds > 0 && heuristic.Uses("step-by-duration") {
+	if seconds > 0 {
 		s.entry = min(max(entrySeconds/seconds, leastEntry), mostEntry)
 	}
 }
@@ -94,9 +93,6 @@ func (s *slotSearch) read(e *Engine, r *Reading) {
 		return
 	}
 	s.isBlind = false
-	if !heuristic.Uses("running-peak") {
-		s.peak = 0
-	}
 	s.peak = max(peakFade*s.peak, float64(r.Running))
 	if isClearlyMore(r.Running, s.ceiling) || s.probe > float64(s.ceiling) {
 		s.ceiling = 0
@@ -118,7 +114,7 @@ func (s *slotSearch) read(e *Engine, r *Reading) {
 
 // nextStep returns slotBounds.next for an engine that has no queue and works on taken sequences.
 func (s *slotSearch) nextStep(e *Engine, taken float64) float64 {
-	if e.Slots > 0 || !heuristic.Uses("gradual-admission") {
+	if e.Slots > 0 {
 		return 0
 	}
 	replicas, step := float64(max(e.Replicas, 1)), cmp.Or(s.entry, mostEntry)
@@ -145,14 +141,13 @@ func (s *slotSearch) isQueue(e *Engine, r *Reading) bool {
 		shortQueueReadings = 5
 	)
 	beyondOneEach := r.Waiting - int64(max(e.Replicas, 1))
-	if beyondOneEach < 0 || r.PromptsFillSteps && heuristic.Uses("queue-for-prefill") {
+	// While prompts fill the steps, as with responses of one token, sequences wait for prefill and not
+	// for slots.
+	if beyondOneEach < 0 || r.PromptsFillSteps {
 		s.withWaiters = 0
 		return false
 	}
 	s.withWaiters++
-	if !heuristic.Uses("arrival-tolerance") {
-		return true
-	}
 	arrivals := stepSeconds * s.entry / entrySeconds * float64(r.Running)
 	known := cmp.Or(s.ceiling, e.Slots)
 	isAtSlots := known > 0 && !isClearlyMore(known, r.Running)
@@ -161,7 +156,7 @@ func (s *slotSearch) isQueue(e *Engine, r *Reading) bool {
 
 // readQueue handles a reading at which sequences wait, while the engine works on taken sequences.
 func (s *slotSearch) readQueue(e *Engine, r *Reading, taken float64) {
-	if isClearlyMore(r.Running, s.running) && heuristic.Uses("queue-while-starting") { // the engine is still starting more sequences
+	if isClearlyMore(r.Running, s.running) { // the engine is still starting more sequences
 		s.queued = 0
 	}
 	if s.queued == 0 {
@@ -169,18 +164,18 @@ func (s *slotSearch) readQueue(e *Engine, r *Reading, taken float64) {
 	}
 	s.queued++
 	s.computed += r.Computed
-	if s.queued < lastingReadings && heuristic.Uses("lasting-queue") {
+	if s.queued < lastingReadings {
 		return
 	}
 	s.next = max(taken, 1)
 	running := float64(r.Running)
-	if s.mayBeBehindPrompts(e, r) || !heuristic.Uses("learned-slots") {
+	if s.mayBeBehindPrompts(e, r) {
 		return
 	}
-	isNearPeak := running >= nearPeak*max(s.peak, float64(e.Sequences-r.Waiting)) || !heuristic.Uses("queue-near-peak")
+	isNearPeak := running >= nearPeak*max(s.peak, float64(e.Sequences-r.Waiting))
 	// Set no ceiling if memory is the cause, since later requests may be smaller. The first waiting request blocks the
 	// others, and is likely to be the longest.
-	lacksMemory := r.lacksMemoryFor(r.LongestPrompt) && heuristic.Uses("queue-for-memory")
+	lacksMemory := r.lacksMemoryFor(r.LongestPrompt)
 	if running > 0 && isNearPeak && !lacksMemory {
 		s.ceiling = max(r.Running, s.running, min(s.ceiling, int64(math.Ceil(s.peak))))
 		s.planProbe()
@@ -191,9 +186,6 @@ func (s *slotSearch) readQueue(e *Engine, r *Reading, taken float64) {
 // stands still during a long prompt, but also while all slots generate long responses. The two cases differ only once
 // the queue outlasts the booked prefill.
 func (s *slotSearch) mayBeBehindPrompts(e *Engine, r *Reading) bool {
-	if !heuristic.Uses("queue-behind-prompts") {
-		return false
-	}
 	if !r.HasCounter { // only the bookings show that most running sequences are still in prefill
 		return e.PendingSequences > r.Waiting+r.Running/2
 	}
@@ -203,7 +195,7 @@ func (s *slotSearch) mayBeBehindPrompts(e *Engine, r *Reading) bool {
 
 // planProbe postpones the next probe after a queue at the ceiling. If a probe caused the queue, the pause is doubled.
 func (s *slotSearch) planProbe() {
-	if s.probe > 0 && heuristic.Uses("slot-probe-backoff") {
+	if s.probe > 0 {
 		s.wholeRest *= 2
 	}
 	s.probe = 0
@@ -215,7 +207,7 @@ func (s *slotSearch) planProbe() {
 func (s *slotSearch) readRoom(e *Engine) {
 	s.rest = max(s.rest-1, 0)
 	isInUse := float64(e.Sequences+e.Foreign) >= s.allowed(Last)/2
-	if s.ceiling > 0 && s.rest == 0 && isInUse && heuristic.Uses("slot-probe") {
+	if s.ceiling > 0 && s.rest == 0 && isInUse {
 		s.probe += probeStep * float64(s.ceiling)
 	}
 }

@@ -1,7 +1,5 @@
 package room
 
-import "kvca/internal/heuristic"
-
 // usualWindow is the assumed length of a sliding window, in bytes: 1,024 tokens. No engine reports the true length.
 const usualWindow = 4096
 
@@ -47,7 +45,7 @@ func (g *gauge) ofEngine(e *Engine) (prompts, answers int64) {
 // readWindows changes the window factor only as far as the memory in use requires. The engine holds at least
 // computedPart of the prompts, and at most all prompts and responses.
 func (g *gauge) readWindows(e *Engine, used, computedPart float64) {
-	if !e.HasWindows || !heuristic.Uses("window-factor") {
+	if !e.HasWindows {
 		g.windowFactor = 0
 		return
 	}

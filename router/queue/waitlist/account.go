@@ -3,8 +3,6 @@ package waitlist
 import (
 	"cmp"
 	"time"
-
-	"kvca/internal/heuristic"
 )
 
 // account records one tenant's use of a group's slots, in one priority class. Accounts implement start-time fair
@@ -118,7 +116,7 @@ func (a *account) chargeTurn(e *Entry, at moment) (charged bool) {
 
 // open returns the account in which e is to wait, and creates it if necessary. h is what e's tenant holds.
 func (c *class) open(e *Entry, h holding, at moment) *account {
-	if c.waiting == 0 && at.now.Sub(c.emptied).Seconds() > max(at.usualHold, firstHold) && heuristic.Uses("debt-expiry") {
+	if c.waiting == 0 && at.now.Sub(c.emptied).Seconds() > max(at.usualHold, firstHold) {
 		c.accounts = nil // debts matter only while requests wait
 	}
 	if c.accounts == nil {

@@ -7,8 +7,6 @@ import (
 	"math"
 	"slices"
 	"time"
-
-	"kvca/internal/heuristic"
 )
 
 // List holds the waiters of any number of pools. It is not safe for concurrent use.
@@ -318,7 +316,7 @@ func (l *List) advance(g *group, now time.Time) moment {
 	}
 	at := moment{now: now, usualHold: g.usualHold, maxLead: slots * max(l.maxWait, minMemory).Seconds()}
 	at.horizon = g.usualHold
-	if g.isSized && heuristic.Uses("fair-share-horizon") {
+	if g.isSized {
 		at.horizon = max(at.horizon, minSizedHorizon)
 	}
 	at.maxLag = slots * at.horizon
