@@ -116,7 +116,7 @@ func (l *avoidList) expire(b *fleet.Backend, s Scope, reason avoidReason) {
 	}
 }
 
-// MayHaveAvoided is false if Avoided is empty forevery scope. It takes no lock.
+// MayHaveAvoided is false if Avoided is empty for every scope. It takes no lock.
 func (p *Pool) MayHaveAvoided() bool { return p.avoided.pairs.Load() > 0 }
 
 // Avoided returns a new list of the backends that requests in any of the scopes should avoid.

@@ -20,13 +20,14 @@ const (
 	// HeaderTimeout is for the header of a request, and for a TLS handshake, each from
 	// its first byte on.
 	HeaderTimeout = 10 * time.Second
-	// IdleTimeout is the default for the time before a first request and between two: clients open
-	// connections ahead of need.
+	// IdleTimeout is the default for the time before a first request and between two requests.
+	// Clients open connections ahead of need.
 	IdleTimeout = 2 * time.Minute
 )
 
 // Conn is a client connection with TLS terminated. net/http sees plain HTTP/1 or prior-knowledge
-// HTTP/2, which lets Conn inspect the bytes. Attach restores the TLS state. It holds one of its Listener's permits.
+// HTTP/2, which lets Conn inspect the bytes. Attach restores the TLS state. It holds one of its
+// Listener's permits.
 type Conn struct {
 	net.Conn // the plain text
 	listener *Listener
@@ -38,14 +39,14 @@ type Conn struct {
 	framing framing // used only by Read
 	// ambiguous is a copy of framing.ambiguous for handlers.
 	ambiguous atomic.Int64
-	// answered counts complete HTTP/1 responses. The connection's server goroutine writes it under the
-	// listener's lock.
+	// answered counts complete HTTP/1 responses. The connection's server goroutine writes it under
+	// the listener's lock.
 	answered int64
 	// hijacked is whether a handler has taken the connection, for a WebSocket.
 	hijacked bool
-	// unauthorized is whether the last answer was a 401.
+	// unauthorized is whether the last response was a 401.
 	unauthorized atomic.Bool
-	// used is whether it has had a request, or is closed.
+	// used is whether the connection has had a request, or is closed.
 	used atomic.Bool
 
 	// The listener's lock guards the remaining fields.
@@ -86,8 +87,9 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// received follows the requests in incoming bytes, and marks the connection as busy as soon as an HTTP/1 request begins. The Listener
-// closes ("evicts") only idle connections to make room for new ones. received returns false if it has just evicted this one.
+// received follows the requests in incoming bytes, and marks the connection as busy as soon as an
+// HTTP/1 request begins. The Listener closes ("evicts") only idle connections to make room for new
+// ones. received returns false if it has just evicted this one.
 func (c *Conn) received(b []byte) bool {
 	f, l := &c.framing, c.listener
 	begun := f.requests
@@ -112,10 +114,11 @@ func (c *Conn) received(b []byte) bool {
 // handshake has a deadline of its own for writes; the one for reads begins with the
 // client's first byte.
 func (c *Conn) handshake() error {
-	c.secure.SetWriteDeadline(time.Now().Add(c.listener.IdleTimeout() + HeaderTimeout)) // what fails here fails the handshake
+	// An error here also fails the handshake.
+	c.secure.SetWriteDeadline(time.Now().Add(c.listener.IdleTimeout() + HeaderTimeout))
 	if err := c.secure.Handshake(); err != nil {
 		c.handshakeFailed(err)
-		return &net.OpError{Op: "read", Net: "tcp", Err: err} // an error that net/http does not answer
+		return &net.OpError{Op: "read", Net: "tcp", Err: err} // net/http sends no response for this kind of error.
 	}
 	c.secure.SetWriteDeadline(time.Time{})
 	state := c.secure.ConnectionState()
@@ -173,8 +176,8 @@ func (c *Conn) markUsed() {
 // a reset does not destroy the response.
 func (c *Conn) CloseWrite() error { return closeWrite(c.Conn) }
 
-// firstByteConn lets a new connection stay silent for idle. net/http sets the header deadline before
-// any byte has arrived; this type restarts it at the first byte.
+// firstByteConn lets a new connection stay silent for idle. net/http sets the header deadline
+// before any byte has arrived; this type restarts it at the first byte.
 type firstByteConn struct {
 	net.Conn
 	idle  time.Duration
@@ -194,7 +197,7 @@ func (c *firstByteConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if n > 0 && !c.begun.Load() {
 		c.begun.Store(true)
-		c.Conn.SetReadDeadline(time.Now().Add(HeaderTimeout)) // what fails here fails the next read
+		c.Conn.SetReadDeadline(time.Now().Add(HeaderTimeout)) // an error here also fails the next read
 	}
 	return n, err
 }
@@ -257,8 +260,8 @@ func (h attached) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // AmbiguousLength reports whether an HTTP/1 request had Transfer-Encoding together with
-// Content-Length, or in HTTP/1.0, which allows request smuggling. The handler should refuse it; the
-// connection is closed either way. It is valid until the handler returns.
+// Content-Length, or in HTTP/1.0, which allows request smuggling. The handler should reject it, and
+// the connection is closed either way. It is valid until the handler returns.
 func AmbiguousLength(r *http.Request) bool {
 	c := connOf(r)
 	return c != nil && r.ProtoMajor == 1 && c.ambiguous.Load() == c.answered+1
@@ -272,7 +275,7 @@ func (c *Conn) setState(state http.ConnState) {
 	defer l.mu.Unlock()
 	switch state {
 	case http.StateHijacked:
-		c.hijacked = true // no Read is under way
+		c.hijacked = true // no Read is in progress
 	case http.StateActive:
 		l.permits.setBusy(c)
 	case http.StateIdle:

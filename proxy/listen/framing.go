@@ -16,13 +16,14 @@ type framing struct {
 	part messagePart
 	// requests is how many have begun.
 	requests int64
-	// ambiguous is the number of the first request whose end is in doubt, counted from 1, or 0 if there is none. framing only records it.
-	// The listener closes the connection after that request, and AmbiguousLength tells the handler to refuse it.
+	// ambiguous is the number of the first request whose end is ambiguous, counted from 1, or 0 if
+	// there is none. framing only records it. The listener closes the connection after that
+	// request, and AmbiguousLength tells the handler to reject it.
 	ambiguous int64
 
 	// unread is how many bytes are left of a body, or of a chunk and its line end.
 	unread uint64
-	// lineSize is how many bytes of the current line have come, lineStart the first.
+	// lineSize is how many bytes of the current line have come, and lineStart is the first of them.
 	lineSize  int
 	lineStart byte
 
@@ -48,7 +49,7 @@ func (f *framing) scan(b []byte) {
 	for len(b) > 0 && f.part != notHTTP1 {
 		switch f.part {
 		case betweenRequests:
-			if b[0] == '\r' || b[0] == '\n' { // net/http skips line ends behind a POST
+			if b[0] == '\r' || b[0] == '\n' { // net/http skips line ends after a POST
 				b = b[1:]
 				continue
 			}
@@ -214,8 +215,8 @@ func (h *requestHeader) begin() {
 	}
 }
 
-// scanLength reads digits. Anything but white space around them is refused by
-// net/http, and so is a number beyond 63 bits.
+// scanLength reads digits. Anything but white space around them is rejected by net/http, and so is
+// a number beyond 63 bits.
 func (h *requestHeader) scanLength(piece []byte) {
 	for _, c := range piece {
 		if c >= '0' && c <= '9' && h.length <= math.MaxInt64/10 {
@@ -231,8 +232,8 @@ func lower(c byte) byte {
 	return c
 }
 
-// chunkSize is the number at the start of a chunk-size line. The extension behind it
-// says nothing of the framing.
+// chunkSize is the number at the start of a chunk-size line. The extension after it says nothing
+// about the framing.
 type chunkSize struct {
 	size  uint64 // in bytes
 	ended bool

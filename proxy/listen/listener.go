@@ -24,14 +24,14 @@ type Config struct {
 	Name string
 	// TLS is nil for plain HTTP.
 	TLS *tls.Config
-	// MaxConnections limits open connections; 0 means no limit. At the limit, a new connection evicts
-	// the longest idle one, or waits if none is idle. If it is too low, clients keep reconnecting. If
-	// it is too high, they use up the descriptors needed for backends.
+	// MaxConnections limits open connections; 0 means no limit. At the limit, a new connection
+	// evicts the longest idle one, or waits if none is idle. If it is too low, clients keep
+	// reconnecting. If it is too high, they use up the descriptors needed for backends.
 	MaxConnections int
 	// IdleTimeout is how long a connection may stay without a request. Default: [IdleTimeout].
 	IdleTimeout time.Duration
-	// OutOfDescriptors, if not nil, is called when Accept fails for lack of file descriptors. It may
-	// close idle connections of all listeners.
+	// OutOfDescriptors, if not nil, is called when Accept fails for lack of file descriptors. It
+	// may close idle connections of all listeners.
 	OutOfDescriptors func()
 	// Metrics may be nil.
 	Metrics *Metrics
@@ -248,18 +248,18 @@ func (m *Metrics) of(listener string) listenerMetrics {
 // its way has arrived. A connection that last got a 401 can be evicted at once.
 const minIdleTime = time.Second
 
-// connPermits counts a listener's connections and orders the idle ones for eviction. The caller locks it
-// and supplies the time.
+// connPermits counts a listener's connections and orders the idle ones for eviction. The caller
+// locks it and supplies the time.
 type connPermits struct {
 	max  int // 0 for no bound
 	open int
-	// idle connections have no request in flight, nor one that has begun to arrive.
-	// Those in unauthorized were answered 401 last.
+	// idle connections have no request in flight, nor one that has begun to arrive. Those in
+	// unauthorized got a 401 as their last response.
 	idle, unauthorized idleQueue
 }
 
-// acquire takes a permit, evicting an idle connection if needed, which the caller must close. If none
-// can be evicted, ok is false and retry is the time until one can, or 0 if all are busy.
+// acquire takes a permit, evicting an idle connection if needed, which the caller must close. If
+// none can be evicted, ok is false and retry is the time until one can, or 0 if all are busy.
 func (p *connPermits) acquire(now time.Time) (evicted *Conn, retry time.Duration, ok bool) {
 	if p.max > 0 && p.open >= p.max {
 		evicted, retry = p.evict(now)

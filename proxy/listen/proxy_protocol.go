@@ -19,12 +19,14 @@ import (
 	"kvca/internal/ratelog"
 )
 
-// proxyHeaderTimeout is the deadline for a PROXY header, from its first byte on. Some balancers, such as AWS's, send
-// the header only with the client's first bytes, so until then the connection is idle like any other.
+// proxyHeaderTimeout is the deadline for a PROXY header, from its first byte on. Some balancers,
+// such as AWS's, send the header only with the client's first bytes, so until then the connection
+// is idle like any other.
 const proxyHeaderTimeout = 5 * time.Second
 
-// ProxyProtocol wraps l to read the PROXY header, version 1 or 2, by which a load balancer passes on the client's address. The header is
-// optional from the trusted networks, and closes the connection from any other. Use it below TLS.
+// ProxyProtocol wraps l to read the PROXY header, version 1 or 2, by which a load balancer passes
+// on the client's address. The header is optional from the trusted networks, and closes the
+// connection from any other. Use it below TLS.
 func ProxyProtocol(l net.Listener, trusted []netip.Prefix, log *slog.Logger) net.Listener {
 	log = cmp.Or(log, slog.New(slog.DiscardHandler))
 	return &proxyListener{Listener: l, trusted: trusted, log: log, logged: ratelog.Limiter{Every: time.Minute}}
@@ -70,7 +72,7 @@ func (l *proxyListener) trusts(peer net.Addr) bool {
 	return slices.ContainsFunc(l.trusted, func(network netip.Prefix) bool { return network.Contains(addr) })
 }
 
-// warnRefused logs a refused connection, at most once a minute.
+// warnRefused logs a rejected connection, at most once a minute.
 func (l *proxyListener) warnRefused(peer net.Addr, err error) {
 	if l.logged.Allow("", time.Now()) {
 		l.log.Warn("connection closed: bad PROXY header", slog.String("peer", peer.String()), slog.String("error", err.Error()))
@@ -83,14 +85,14 @@ type trustedConn struct {
 	listener *proxyListener
 	idle     time.Duration // the limit for the first byte
 	once     sync.Once
-	client   net.Addr // nil where the header names none
+	client   net.Addr // nil if the header has none
 	rest     []byte   // read with the header and not yet given to Read
 	err      error
 }
 
 func (c *trustedConn) header() error {
 	c.once.Do(func() {
-		c.Conn.SetReadDeadline(time.Now().Add(c.idle)) // what fails here fails the read
+		c.Conn.SetReadDeadline(time.Now().Add(c.idle)) // an error here also fails the read
 		start := make([]byte, 256)
 		n, err := c.Conn.Read(start)
 		if n == 0 && err != nil { // a TCP health check, or a connection that was never used
@@ -116,7 +118,8 @@ func (c *trustedConn) header() error {
 	return c.err
 }
 
-// readProxyHeader reads the rest of a header that begins with b. It returns what was read beyond the header as well.
+// readProxyHeader reads the rest of a header that begins with b. It returns what was read beyond
+// the header as well.
 func readProxyHeader(r io.Reader, b []byte) (proxyHeader, []byte, error) {
 	for {
 		h, err := parseProxyHeader(b)
@@ -175,8 +178,8 @@ func (c *trustedConn) CloseWrite() error { return closeWrite(c.Conn) }
 
 var errNotTrusted = errors.New("PROXY header from outside the trusted networks")
 
-// untrustedConn is a connection from any other network. It closes if it starts with a PROXY signature, which
-// HTTP and TLS never do.
+// untrustedConn is a connection from any other network. It closes if it starts with a PROXY
+// signature, which HTTP and TLS never do.
 type untrustedConn struct {
 	net.Conn
 	listener *proxyListener
@@ -218,13 +221,13 @@ const (
 type proxyHeader struct {
 	// client is invalid for the balancer's own connections and for unknown clients.
 	client netip.AddrPort
-	size   int // of the header in bytes; 0 where there is none
+	size   int // the header's size in bytes; 0 if there is none
 }
 
 var errIncomplete = errors.New("the header is not complete")
 
-// parseProxyHeader parses the start of a connection. It returns errIncomplete if it needs more bytes, and
-// a zero header if there is none.
+// parseProxyHeader parses the start of a connection. It returns errIncomplete if it needs more
+// bytes, and a zero header if there is none.
 func parseProxyHeader(b []byte) (proxyHeader, error) {
 	switch {
 	case matchesPrefix(b, textStart):

@@ -28,12 +28,12 @@ const (
 
 // TLSConfig configures the TLS of one listener.
 type TLSConfig struct {
-	// Listener names it in logs and metrics, such as "listen" or "admin".
+	// Listener identifies the listener in logs and metrics, such as "listen" or "admin".
 	Listener string
 	// CertFile holds the certificate chain and KeyFile its key, in PEM. They may be replaced in any
 	// order, and take effect once they match.
 	CertFile, KeyFile string
-	// ClientCAFile, if set, requires client certificates signed by one of its authorities.
+	// ClientCAFile, if set, requires client certificates signed by one of its CAs.
 	ClientCAFile string
 	// Metrics may be nil.
 	Metrics *Metrics
@@ -49,7 +49,7 @@ type TLS struct {
 	files     *filewatch.Watcher
 	lastError string // the last error reported
 	warned    time.Time
-	invalid   bool // the latest contents were refused
+	invalid   bool // the latest contents were rejected
 }
 
 // NewTLS reads the files. It only logs an expired certificate, so that a restart does not turn
@@ -207,8 +207,8 @@ type snapshot struct {
 	chain       []*x509.Certificate
 }
 
-// newSnapshot makes a configuration of the certificate with its chain, the key,
-// and, if there are three contents, the authorities of clients.
+// newSnapshot makes a configuration of the certificate with its chain, the key, and, if there are
+// three contents, the CAs of clients.
 func newSnapshot(contents [][]byte) (*snapshot, error) {
 	pair, err := pemtext.KeyPair(contents[0], contents[1])
 	if err != nil {
@@ -224,7 +224,7 @@ func newSnapshot(contents [][]byte) (*snapshot, error) {
 			return nil, fmt.Errorf("the client CA file %w", err)
 		}
 		config.ClientAuth = tls.RequireAndVerifyClientCert
-		// A resumed session would outlive a change of the authorities.
+		// A resumed session would outlive a change of the CAs.
 		config.SessionTicketsDisabled = true
 	}
 	s := &snapshot{config: config}

@@ -7,14 +7,15 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// refusal ends a stream that the picker can't serve, through a fault or a setting of the data plane.
+// refusal ends a stream that the picker can't serve, because of an error or a setting in the data
+// plane.
 type refusal struct {
 	reason  string // a label of metrics
 	code    codes.Code
 	message string
 }
 
-// Error says what came, and what the picker wants.
+// Error says what arrived, and what the picker expects.
 func (r *refusal) Error() string { return r.message }
 
 // GRPCStatus is what the data plane gets.

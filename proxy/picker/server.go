@@ -36,36 +36,41 @@ const (
 	// maxMessageBytes holds a body of the default limit in one piece.
 	maxMessageBytes = 40 << 20
 	maxStreams      = 10_000
-	// windowBytes is HTTP/2's flow control window of a stream. A fixed one saves gRPC's probing pings.
+	// windowBytes is HTTP/2's flow control window of a stream. A fixed one saves gRPC's probing
+	// pings.
 	windowBytes = 1 << 20
 	// openTimeout bounds a connection's handshake, and the wait for a stream's first message.
 	openTimeout = 10 * time.Second
-	// pingInterval is the silence before a ping, and the wait for its answer. A data plane that has
-	// vanished holds its load for twice this time.
+	// pingInterval is the silence before a ping, and the wait for its response. A data plane that
+	// has vanished holds its load for twice this time.
 	pingInterval = 15 * time.Second
 )
 
-// Config configures a Server. Only TLS, Refused and Guard may be left out.
+// Config configures a Server. Only TLS, Rejected and Guard may be left out.
 type Config struct {
 	// Pick serves one request: Proxy.Pick of package proxy.
 	Pick func(*http.Request, dataplane.Stream)
-	// Refused gets each stream that ends through the data plane's fault, with one of six reasons, the data
-	// plane's address and the error: Proxy.NoteRefusedStream. Any goroutine may call it.
+	// Refused gets each stream that ends because of the data plane's error, with one of six
+	// reasons, the data plane's address and the error: Proxy.NoteRefusedStream. Any goroutine may
+	// call it.
 	Refused func(reason, from, message string)
-	// Guard calls a stream's work, and reports whether that has returned without a panic: Proxy.Guard.
+	// Guard calls a stream's work, and reports whether that has returned without a panic:
+	// Proxy.Guard.
 	Guard func(func()) bool
-	// Ready answers the health service.
+	// Ready is the result of the health service.
 	Ready func() bool
-	// TLS is required of every connection. If it is nil, a connection may be plain, or use TLS with a
-	// self-signed certificate.
+	// TLS is required of every connection. If it is nil, a connection may be plain, or use TLS with
+	// a self-signed certificate.
 	TLS *tls.Config
-	// WriteIdle returns how long the data plane may take nothing from a stream.
+	// WriteIdle returns how long the data plane may read nothing from a stream.
 	WriteIdle func() time.Duration
 }
 
-// gRPC clears a whole buffer for each message, and by default has none between 32 KiB and 1 MiB. It takes another pool only at the start.
+// gRPC clears a whole buffer for each message, and by default has none between 32 KiB and 1 MiB. It
+// accepts another pool only at startup.
 func init() {
-	pool, _ := mem.NewBinaryTieredBufferPool(8, 12, 14, 15, 16, 17, 18, 19, 20) // powers of two; only those above 63 fail
+	// These are powers of two. Only exponents above 63 fail.
+	pool, _ := mem.NewBinaryTieredBufferPool(8, 12, 14, 15, 16, 17, 18, 19, 20)
 	experimental.SetDefaultBufferPool(pool)
 }
 
@@ -109,7 +114,7 @@ func (s *Server) Serve(l net.Listener) error {
 	return nil
 }
 
-// Shutdown takes no new streams, and reports whether the open ones have ended within limit.
+// Shutdown accepts no new streams, and reports whether the open ones have ended within limit.
 func (s *Server) Shutdown(limit time.Duration) bool {
 	ended := make(chan struct{})
 	s.work.Go(func() {
@@ -124,7 +129,8 @@ func (s *Server) Shutdown(limit time.Duration) bool {
 	}
 }
 
-// CutRequests ends the contexts of all requests with that cause. They can still answer their clients.
+// CutRequests ends the contexts of all requests with that cause. They can still respond to their
+// clients.
 func (s *Server) CutRequests(cause error) { s.cut(cause) }
 
 // Close ends all streams, and waits until their requests have released what they hold.
@@ -157,11 +163,13 @@ func (h healthService) Check(_ context.Context, r *health.HealthCheckRequest) (*
 // tlsHandshakeRecord is the first byte of a TLS connection.
 const tlsHandshakeRecord = 0x16
 
-// serverCredentials terminates TLS. Unlike gRPC's own, it takes clients without ALPN, as Envoy is by default.
+// serverCredentials terminates TLS. Unlike gRPC's own, it accepts clients without ALPN, as Envoy is
+// by default.
 type serverCredentials struct {
 	credentials.TransportCredentials // for plain connections
 	config                           *tls.Config
-	// optional allows plain connections: a certificate that nobody can verify keeps nobody out.
+	// optional allows plain connections, since a certificate that no client can verify protects
+	// nothing.
 	optional bool
 }
 

@@ -27,7 +27,7 @@ import (
 	"kvca/proxy/picker/dataplane"
 )
 
-// Why a stream ends. After a clean end the data plane goes on alone, so a request that has no
+// Why a stream ends. After a clean end the data plane continues by itself, so a request that has no
 // destination yet must end with an error.
 var (
 	errFinished    = errors.New("the picker has finished with the stream")
@@ -36,10 +36,12 @@ var (
 	errClosedEarly = status.Error(codes.Canceled, "the data plane closed the stream before the response's end")
 )
 
-// stream is one request's dataplane.Stream. receive passes the data plane's messages to serve, which hands the request to the gateway's
-// request path, Config.Pick. That calls the exported methods on the same goroutine, in this order: SetReadDeadline while it reads the body,
-// Allows to ask whether the data plane accepts a backend's address, Forward to name the backend, AwaitResponse and ResponseBody to read the
-// answer, and WriteHeader and WriteBody to pass it on. Reply answers in place of an engine, at any time before WriteHeader.
+// stream is one request's dataplane.Stream. receive passes the data plane's messages to serve,
+// which hands the request to the gateway's request path, Config.Pick. That calls the exported
+// methods on the same goroutine, in this order: SetReadDeadline while it reads the body, Allows to
+// ask whether the data plane accepts a backend's address, Forward to choose the backend,
+// AwaitResponse and ResponseBody to read the response, and WriteHeader and WriteBody to pass it on.
+// Reply responds in place of an engine, at any time before WriteHeader.
 type stream struct {
 	grpc      extproc.ExternalProcessor_ProcessServer
 	ctx       context.Context // ends with the stream
@@ -55,7 +57,7 @@ type stream struct {
 	subset            []string // nil without a hint
 	request, response message
 	status            int  // of the response, as the data plane has it
-	finished          bool // the client has a whole answer
+	finished          bool // the client has a complete response
 }
 
 // message is a request or a response as the data plane has it.
@@ -97,7 +99,7 @@ func (s *stream) start(server *Server, f func()) {
 	})
 }
 
-// report tells Config.Refused.
+// report calls Config.Refused.
 func (s *stream) report(r *refusal) {
 	if s.refused != nil {
 		s.refused(r.reason, remoteAddress(s.ctx), r.message)
@@ -191,7 +193,7 @@ func (s *stream) receive() {
 			s.end(err)
 		case err != nil:
 			s.end(err)
-		case own == responseHeaders && !s.forwarded.Load(): // the data plane has answered by itself
+		case own == responseHeaders && !s.forwarded.Load(): // the data plane has responded by itself
 			s.end(errFinished)
 		case own != want:
 			s.end(malformed("got %s: want %s", phaseNames[own], phaseNames[want]))
@@ -205,7 +207,7 @@ func (s *stream) receive() {
 	}
 }
 
-// checkMode refuses the modes in which a stream would stall. Older data planes don't name theirs.
+// checkMode rejects the modes in which a stream would stall. Older data planes don't report theirs.
 func checkMode(m *extproc.ProcessingRequest) error {
 	const duplex = filter.ProcessingMode_FULL_DUPLEX_STREAMED
 	if c := m.GetProtocolConfig(); c != nil && (c.GetRequestBodyMode() != duplex || c.GetResponseBodyMode() != duplex) {
@@ -228,7 +230,7 @@ func (s *stream) readRequest(ctx context.Context, m *extproc.ProcessingRequest) 
 	target, err := url.ParseRequestURI(pseudo.path)
 	if pseudo.path == "" || pseudo.method == "" {
 		return nil, errNoPath
-	} else if err != nil { // the client's fault, so the request path refuses it as unknown
+	} else if err != nil { // the client's fault, so the request path rejects it as unknown
 		target = &url.URL{Path: pseudo.path}
 	}
 	r := http.Request{
@@ -274,7 +276,7 @@ func (s *stream) SetReadDeadline(t time.Time) error {
 	return nil
 }
 
-// open takes a message's headers. Its body will come from pieces.
+// open reads a message's headers. Its body will come from pieces.
 func (m *message) open(h *extproc.HttpHeaders, pieces <-chan *extproc.ProcessingRequest) (pseudo pseudoHeaders) {
 	m.header, pseudo = readHeaders(h.GetHeaders())
 	m.hasBody = !h.GetEndOfStream()
@@ -300,7 +302,7 @@ type bodyReader struct {
 	deadline <-chan time.Time // nil for none
 	unread   []byte
 	ended    bool
-	trailers bool // they have ended it
+	trailers bool // trailers have ended the body
 }
 
 // Read returns io.EOF together with the last bytes, if their piece says that they are the last.
@@ -321,14 +323,14 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 	if b.unread = b.unread[n:]; len(b.unread) > 0 {
 		return n, nil
 	}
-	b.unread = nil // or a long answer would keep the request's last piece in memory
+	b.unread = nil // or a long response would keep the request's last piece in memory
 	if b.ended {
 		return n, io.EOF
 	}
 	return n, nil
 }
 
-// awaitRequestEnd reads the empty piece or the trailers behind a body of known length.
+// awaitRequestEnd reads the empty piece or the trailers after a body of known length.
 func (s *stream) awaitRequestEnd() error {
 	body := &s.request.body
 	if !body.ended {
@@ -464,8 +466,8 @@ func metadataValue(m *extproc.ProcessingRequest, namespace, key string) *structp
 	return m.GetMetadataContext().GetFilterMetadata()[namespace].GetFields()[key]
 }
 
-// subsetHint returns the sorted IP:PORT or IP entries of a hint, which is a list or a text with commas.
-// It returns nil only if there is no hint: an empty one allows nothing.
+// subsetHint returns the sorted IP:PORT or IP entries of a hint, which is a list or a text with
+// commas. It returns nil only if there is no hint: an empty one allows nothing.
 func subsetHint(m *extproc.ProcessingRequest) []string {
 	hint := metadataValue(m, subsetNamespace, subsetKey)
 	if hint == nil {

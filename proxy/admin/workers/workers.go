@@ -1,6 +1,6 @@
 // Package workers serves the routes by which scripts for sglang-router and vllm-router watch and
-// change a fleet. Those routers call a backend a worker. Where their answers differ, an answer here
-// has the members of both.
+// change a fleet. Those routers call a backend a worker. Where their responses differ, a response
+// here has the fields of both.
 package workers
 
 import (
@@ -32,8 +32,8 @@ type API struct {
 	Remove func(id string) error
 }
 
-// Paths lists the routes that change the fleet, or reveal its addresses or settings. Everything below
-// /workers/ does too.
+// Paths lists the routes that change the fleet, or reveal its addresses or settings. Everything
+// below /workers/ does too.
 var Paths = []string{
 	"/workers", "/list_workers", "/add_worker", "/remove_worker", "/get_loads",
 	"/model_info", "/get_model_info", "/server_info", "/get_server_info",
@@ -141,7 +141,7 @@ func (a *API) find(name string) (*backend.Backend, error) {
 // maxBodyBytes bounds the description of a worker.
 const maxBodyBytes = 1 << 20
 
-// change is the answer to an addition or a removal, which is complete by then.
+// change is the response to an addition or a removal, which is complete by then.
 type change struct {
 	Success  bool   `json:"success"`
 	Status   string `json:"status"`
@@ -184,8 +184,8 @@ func (a *API) AddByQuery(r *http.Request) (any, error) {
 	return done.Message, err
 }
 
-// addBackend returns once the engine has been checked, so that the next request can use it. Adding a
-// URL again changes nothing: a restarted engine registers anew.
+// addBackend returns once the engine has been checked, so that the next request can use it. Adding
+// a URL again changes nothing: a restarted engine registers again.
 func (a *API) addBackend(ctx context.Context, c backend.Config) (change, error) {
 	if c.APIKey != "" {
 		return change{}, apierror.BadRequest("invalid_backend",

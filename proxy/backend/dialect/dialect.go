@@ -153,7 +153,7 @@ type Dialect struct {
 	priority bodyPriority
 
 	// adapterPaths are where the engine applies the adapter that the model's name stands for; nil
-	// foreverywhere. loraPathPaths are where it applies the adapter of the field lora_path.
+	// for everywhere. loraPathPaths are where it applies the adapter of the field lora_path.
 	adapterPaths, loraPathPaths []string
 
 	// fixCard makes a model card fit for clients. It gets the cards of all engines.

@@ -249,10 +249,10 @@ func (c *Condition) SetStall(s Stall) { c.stall = s }
 // IsUp reports whether the backend passes its probes.
 func (c *Condition) IsUp() bool { return c.liveness == healthy }
 
-// IsDown reports whether it fails them. A starting backend is neither up nor down.
+// IsDown reports whether the backend fails its probes. A starting backend is neither up nor down.
 func (c *Condition) IsDown() bool { return c.liveness == unhealthy }
 
-// ChangedAt is when it last went up or down.
+// ChangedAt is when the backend last went up or down.
 func (c *Condition) ChangedAt() time.Time { return c.since }
 
 // LatestProbe is the result of the last probe or refused connection.
@@ -261,10 +261,10 @@ func (c *Condition) LatestProbe() ProbeResult { return c.lastProbe }
 // HasBeenAvailable reports whether the backend has ever been up.
 func (c *Condition) HasBeenAvailable() bool { return c.wasAvailable }
 
-// MayHaveRestarted reports whether it has rejected a connect since it was last up.
+// MayHaveRestarted reports whether the backend has refused a connection since it was last up.
 func (c *Condition) MayHaveRestarted() bool { return c.wasRefused && c.wasAvailable }
 
-// IsCalm reports whether it is up, at full speed and without failures.
+// IsCalm reports whether the backend is up, at full speed and without failures.
 func (c *Condition) IsCalm() bool { return c.IsUp() && c.breaker.clean() && !c.IsStartingSlowly() }
 
 // warningGap is the least time between two equal warnings about one backend.
@@ -294,7 +294,7 @@ func (c *Condition) HasSurvivedFailures() bool { return c.breaker.hasSurvived }
 
 // OpenBreaker ejects the backend, unless a success has come since RecordFailure. It reports whether
 // it did. spread is a random number from 0 to 1, which keeps the circuit breakers of a fleet from
-// closing in step.
+// closing at the same time.
 func (c *Condition) OpenBreaker(threshold int, now time.Time, spread float64) bool {
 	if !c.breaker.shouldOpen(threshold) {
 		return false
@@ -347,8 +347,8 @@ func (c *Condition) FailsClient(client string, now time.Time) bool {
 // slowStartFrom is the share of its weight with which a backend returns.
 const slowStartFrom = 0.1
 
-// SlowStart is the share of its weight at which a backend may be loaded that
-// returned from an outage some time ago.
+// SlowStart returns the share of its weight that a backend may use, some time after it has returned
+// from an outage.
 func SlowStart(passed, whole time.Duration) float64 {
 	if passed >= whole {
 		return 1
@@ -373,7 +373,7 @@ func (c *Condition) AdvanceSpeed(weight float64, slowStart time.Duration, now ti
 	return speed
 }
 
-// IsStartingSlowly reports whether its speed still grows.
+// IsStartingSlowly reports whether the backend's speed still grows.
 func (c *Condition) IsStartingSlowly() bool { return !c.slowStartAt.IsZero() }
 
 // Stall says why an engine that passes its health checks gets no requests.
@@ -381,11 +381,13 @@ type Stall uint8
 
 // The stalls.
 const (
-	NoStall       Stall = iota
-	StallHung           // it leaves a test request unanswered
-	StallSilent         // it can't be tested, and its clients give up
-	StallPaused         // see PauseState
-	StallDisputed       // a peer finds it unhealthy, and a test request is late; it keeps its requests
+	NoStall     Stall = iota
+	StallHung         // it leaves a test request unanswered
+	StallSilent       // it can't be tested, and its clients give up
+	StallPaused       // see PauseState
+	// StallDisputed means that a peer finds the engine unhealthy, and a test request is late. The
+	// engine keeps its requests.
+	StallDisputed
 )
 
 var stallTexts = [...]string{
@@ -403,11 +405,12 @@ func (s Stall) Reason() string {
 // ReasonNoModelList is the Status.Reason of a backend whose list of models has never been read.
 const ReasonNoModelList = "no_model_list"
 
-// ReasonKeyRefused is the Status.Reason of a healthy backend that wants a key, or another one.
+// ReasonKeyRefused is the Status.Reason of a healthy backend that requires a key, or a different
+// key.
 const ReasonKeyRefused = "key_refused"
 
-// ReasonFailing is the Status.Reason of a healthy backend whose breaker would be open, if enough
-// other backends remained. It lasts until the next whole response.
+// ReasonFailing is the Status.Reason of a healthy backend whose circuit breaker would be open, if
+// enough other backends remained. It lasts until the next complete response.
 const ReasonFailing = "failing"
 
 const failingText = "requests keep failing there, and it stays in service because too few other backends remain: read the engine's log"
@@ -434,7 +437,7 @@ func (c *Condition) PublicHealth() string {
 	return c.liveness.String()
 }
 
-// ErrorText is what keeps requests from the backend, as far as is known, or did so last.
+// ErrorText is the error that keeps requests away from the backend, or that last did so.
 func (c *Condition) ErrorText() string {
 	if c.podNotReady {
 		return podNotReadyText
@@ -452,7 +455,7 @@ func (c *Condition) ErrorText() string {
 	return cmp.Or(c.modelListErr, stallTexts[c.currentStall()], c.rankErr, failing, c.keyErr, c.lastErr)
 }
 
-// Reason is why in one word of a closed set, for programs; "" if nothing is wrong.
+// Reason is ErrorText as one word of a closed set, for programs; "" if nothing is wrong.
 func (c *Condition) Reason() string {
 	if c.podNotReady {
 		return fleet.PodNotReady.String()

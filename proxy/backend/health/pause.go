@@ -6,7 +6,7 @@ type Effect uint8
 // The effects.
 const (
 	NoEffect Effect = iota
-	// Occupies keeps the scheduler from its requests until the engine answers, as a weight update
+	// Occupies keeps the scheduler from its requests until the engine responds, as a weight update
 	// does.
 	Occupies
 	// Resumes ends a pause.
@@ -15,16 +15,17 @@ const (
 	Pauses
 )
 
-// PauseState says whether an engine's scheduler stands still on purpose. A paused engine that is
-// busy with an update answers no question about that, and neither does one that hangs. So a pause
-// lasts until the engine denies it, and each node tells its peers what it has passed on.
+// PauseState says whether an engine's scheduler is stopped on purpose. A paused engine that is busy
+// with an update does not respond when asked about its pause, and neither does a hung engine. So a
+// pause lasts until the engine denies it, and each node tells its peers which commands it has
+// forwarded.
 type PauseState struct {
 	Paused     bool   // the engine has said so, or was told to
-	ordered    bool   // this node has passed on that pause
-	Commands   int    // of this node, that the engine has not answered yet
+	ordered    bool   // this node has forwarded that pause
+	Commands   int    // this node's commands that have no response yet
 	atPeers    Effect // see Backend.SetPeersEffect
-	Version    uint64 // grows with each command, so that a response from before it is ignored
-	Unverified bool   // the next health check is to ask the engine
+	Version    uint64 // grows with each command, to detect outdated responses
+	Unverified bool   // the next health check must ask the engine
 }
 
 // ExplainsStall reports whether a lack of progress has a known cause.
@@ -35,7 +36,7 @@ func (p PauseState) ExplainsStall() bool {
 // IsOccupied reports whether a command has no response yet.
 func (p PauseState) IsOccupied() bool { return p.Commands > 0 || p.atPeers == Occupies }
 
-// Begin records that a command is being sent. canAsk says that the engine tells when a pause has
+// Begin records that a command is being sent. canAsk says that the engine reports when a pause has
 // ended. Other engines fail their health checks during one.
 func (p *PauseState) Begin(e Effect, canAsk bool) {
 	p.Version++
@@ -47,7 +48,7 @@ func (p *PauseState) Begin(e Effect, canAsk bool) {
 }
 
 // End records the end of a command. After a pause or a resume that has failed, only the engine's
-// own word counts.
+// own report counts.
 func (p *PauseState) End(e Effect, succeeded bool) {
 	p.Version++
 	p.Commands--
@@ -73,17 +74,17 @@ func (p PauseState) Effect() Effect {
 	return NoEffect
 }
 
-// SetAtPeers takes the Effect of the other nodes. canAsk is as in Begin.
+// SetAtPeers records the Effect of the other nodes. canAsk is as in Begin.
 func (p *PauseState) SetAtPeers(e Effect, canAsk bool) {
 	p.Version++
 	p.atPeers = e
 	p.Paused = p.Paused || e == Pauses && canAsk
 }
 
-// MarkUnverified has the next health check ask the engine.
+// MarkUnverified makes the next health check ask the engine.
 func (p *PauseState) MarkUnverified() { p.Unverified = true }
 
-// ApplyAnswer ends a question that was asked at a version.
+// ApplyAnswer applies the result of a pause check that began at the given version.
 func (p *PauseState) ApplyAnswer(version uint64, answered, paused bool) {
 	p.Unverified = false
 	if answered && p.Version == version {

@@ -1,5 +1,5 @@
-// Package apierror holds the errors that the gateway itself answers, and writes them in the shape of
-// each API. It also reads an engine's error, to give it that shape.
+// Package apierror holds the errors that the gateway itself returns, and writes them in the format
+// of each API. It also reads an engine's error, to give it that format.
 package apierror
 
 import (
@@ -16,8 +16,7 @@ import (
 	"kvca/state/cbr"
 )
 
-// Error is an answer that the gateway itself makes. Its code is stable:
-// programs may branch on it.
+// Error is a response that the gateway itself makes. Its code is stable: programs may branch on it.
 type Error struct {
 	Status  int
 	Code    string
@@ -29,7 +28,8 @@ type Error struct {
 	NoRetry bool
 }
 
-// ForbidRetry sets the response header by which the SDKs of OpenAI and Anthropic don't send a failed request again.
+// ForbidRetry sets the response header by which the SDKs of OpenAI and Anthropic don't send a
+// failed request again.
 func ForbidRetry(h http.Header) { h["X-Should-Retry"] = []string{"false"} }
 
 // CodeTooLong is OpenAI's code for a prompt that exceeds the model's context.
@@ -37,7 +37,7 @@ const CodeTooLong = "context_length_exceeded"
 
 func (e *Error) Error() string { return e.Code + ": " + e.Message }
 
-// BadRequest is a 400. param names the member at fault, or is empty.
+// BadRequest is a 400. param names the field at fault, or is empty.
 func BadRequest(code, message, param string) *Error {
 	return &Error{Status: http.StatusBadRequest, Code: code, Message: message, Param: param}
 }
@@ -76,7 +76,7 @@ func UnknownModel(model string, known []string) *Error {
 	}
 }
 
-// Quote quotes a client's own text for a message, cut to 200 bytes.
+// Quote quotes a client's own text for a message, truncated to 200 bytes.
 func Quote(s string) string {
 	if len(s) > 200 {
 		s = s[:200] + "..."
@@ -90,8 +90,8 @@ func Sentence(err error) string {
 	return strings.ToUpper(text[:min(1, len(text))]) + text[min(1, len(text)):] + "."
 }
 
-// FromFilter is the answer to a body that engines may read in more than one way. It returns
-// other errors than the errors of package bodyfilter unchanged.
+// FromFilter is the response to a body that engines may read in more than one way. It returns
+// errors from outside package bodyfilter unchanged.
 func FromFilter(err error) error {
 	if fault, ok := errors.AsType[*bodyfilter.Error](err); ok {
 		return BadRequest(fault.Code, Sentence(fault), "")
@@ -102,7 +102,7 @@ func FromFilter(err error) error {
 // EngineText is the message of an engine's error, followed by its type if it has one.
 func EngineText(body []byte) string {
 	var said struct{ Type string }
-	json.Unmarshal(body, &said) // a text has none
+	json.Unmarshal(body, &said) // plain text has no such fields
 	message := ParseEngine(http.StatusBadGateway, body, dialect.UnknownCause).Message
 	if said.Type == "" {
 		return message
@@ -110,8 +110,8 @@ func EngineText(body []byte) string {
 	return message + " (" + said.Type + ")"
 }
 
-// ParseEngine reads an engine's refusal in the shapes that engines give it. Its cause decides the status
-// and the code where the engine's own would mislead a client.
+// ParseEngine reads an engine's rejection in the formats that engines use. Its cause decides the
+// status and the code where the engine's own would mislead a client.
 func ParseEngine(status int, body []byte, cause dialect.Cause) *Error {
 	type detail struct {
 		Message string
@@ -145,7 +145,7 @@ func ParseEngine(status int, body []byte, cause dialect.Cause) *Error {
 	return fault
 }
 
-// Style is how an API shapes its errors and ends its streams.
+// Style is how an API formats its errors and ends its streams.
 type Style uint8
 
 // The styles.
@@ -157,7 +157,7 @@ const (
 	TGI                    // errors are plain objects; streams of events
 )
 
-// kind is the error's type in OpenAI's and Anthropic's words.
+// kind is the error's type in OpenAI's and Anthropic's terms.
 func (e *Error) kind(s Style) string {
 	switch {
 	case e.Status == http.StatusNotFound:
@@ -200,14 +200,14 @@ type anthropicDetails struct {
 	Code string `json:"error_code"`
 }
 
-// plainError is Ollama's and TGI's, which look at the first one or two members.
+// plainError is the error format of Ollama and TGI, whose clients read the first one or two fields.
 type plainError struct {
 	Error string `json:"error"`
 	Type  string `json:"error_type"`
 	Code  string `json:"code"`
 }
 
-// Body is the error as the endpoint's API shapes errors.
+// Body is the error in the format of the endpoint's API.
 func (e *Error) Body(s Style, requestID string) []byte {
 	var v any
 	if s == Anthropic {
@@ -235,7 +235,8 @@ func (e *Error) openAI(s Style) openAIError {
 	return o
 }
 
-// Position is how far a stream of the Responses API has come. It is zero before the first event.
+// Position is how far a stream of the Responses API has progressed. It is zero before the first
+// event.
 type Position struct {
 	ResponseID   string
 	NextSequence int64 // the sequence number of the next event
@@ -254,7 +255,7 @@ func (e *Error) Event(s Style, requestID string, before Position) []byte {
 }
 
 // responseFailed is the error event of the Responses API. OpenAI's clients require the id of
-// response.created. If that event never came, they need a top-level error member.
+// response.created. If that event never came, they need a top-level error field.
 func (e *Error) responseFailed(before Position) []byte {
 	response := map[string]any{
 		"id": nil, "object": "response", "status": "failed",
@@ -270,8 +271,9 @@ func (e *Error) responseFailed(before Position) []byte {
 	return []byte("event: response.failed\ndata: " + string(b) + "\n\n")
 }
 
-// responseCode is the code of a failed response. Clients of that API have no status to go by. They repeat a
-// request after any code that they don't know, so a refusal of the request itself gets one of OpenAI's.
+// responseCode is the code of a failed response. Clients of that API have no status to rely on.
+// They repeat a request after any code that they don't know, so a rejection of the request itself
+// gets one of OpenAI's.
 func (e *Error) responseCode() string {
 	transient := e.Status == http.StatusRequestTimeout || e.Status == http.StatusConflict || e.Status == http.StatusTooManyRequests
 	if e.Status/100 != 4 || transient || e.Code == CodeTooLong {
@@ -280,7 +282,7 @@ func (e *Error) responseCode() string {
 	return "invalid_prompt"
 }
 
-// Write sends the error as a whole answer.
+// Write sends the error as a complete response.
 func (e *Error) Write(w http.ResponseWriter, s Style, requestID string) {
 	b := e.Body(s, requestID)
 	h := w.Header()
@@ -296,12 +298,12 @@ func (e *Error) Write(w http.ResponseWriter, s Style, requestID string) {
 	w.Write(b) // a client that is gone loses nothing
 }
 
-// WriteAdmin answers errors of the admin API, in the shape of the client's.
+// WriteAdmin sends an error of the admin API, in the format of the client API.
 func WriteAdmin(w http.ResponseWriter, status int, code, message string) {
 	(&Error{Status: status, Code: code, Message: message}).Write(w, OpenAI, "")
 }
 
-// WriteJSON answers with v, which must be a type that encodes.
+// WriteJSON responds with v, which must be a type that can be encoded.
 func WriteJSON(w http.ResponseWriter, status int, v any) {
 	b, err := json.MarshalIndent(v, "", " ")
 	if err != nil {
@@ -321,7 +323,8 @@ func BodyTooLarge(limit int64) *Error {
 	}
 }
 
-// FromDecoder is the error for a JSON body, read through http.MaxBytesReader, that could not be decoded. example shows a good one.
+// FromDecoder is the error for a JSON body, read through http.MaxBytesReader, that could not be
+// decoded. example shows a good one.
 func FromDecoder(err error, example string) *Error {
 	if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return BodyTooLarge(tooLarge.Limit)

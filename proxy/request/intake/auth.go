@@ -18,7 +18,7 @@ import (
 // KeyHeaders carry a client's key.
 var KeyHeaders = []string{"Authorization", "X-Api-Key", "Api-Key"}
 
-// Caller is the sender of a request, with its rights and its share of the limits.
+// Caller is the sender of a request, with its permissions and its share of the limits.
 type Caller struct {
 	Tenant  *tenant.Tenant // nil where there are no tenants
 	HasKey  bool           // a key was checked; false for the anonymous tenant
@@ -26,16 +26,17 @@ type Caller struct {
 
 	AddedFields AddedFields
 
-	// Person is the person whom a trusted proxy has named, or else the API key. PersonName is that name, or "".
+	// Person is the person whom a trusted proxy has identified, or else the API key. PersonName is
+	// that name, or "".
 	Person     tenant.Person
 	PersonName string
-	// UserKey is a keyed hash of the end user's name that the client has sent, the same at all nodes; 0 if the request names none. It only
-	// orders the requests of one Person.
+	// UserKey is a keyed hash of the end user's name that the client has sent, the same at all
+	// nodes; 0 if the request has none. It only orders the requests of one Person.
 	UserKey uint64
 	// IsFlex says that the request has asked to give way to all others, on a node with a queue.
 	IsFlex bool
 
-	// Permit is the request's part in the tenant's limits, over all of its models.
+	// Permit is the request's share of the tenant's limits, over all of its models.
 	Permit tenant.Permit
 
 	// Subprotocols are the subprotocols of a WebSocket, keys included.
@@ -43,7 +44,7 @@ type Caller struct {
 
 	// ownsFleet is as in tenant.Roster.OwnsFleet.
 	ownsFleet bool
-	// isNamed says that a trusted proxy has named the tenant.
+	// isNamed says that a trusted proxy has specified the tenant.
 	isNamed bool
 	// sentKeys has the values of KeyHeaders, to check them again.
 	sentKeys [len(tenant.KeyHeaders)][]string
@@ -101,8 +102,9 @@ func (cl *Caller) authenticate(c *Client, env *setup.Env) error {
 	return nil
 }
 
-// takeProxyHeader removes Config.TenantHeader or Config.UserHeader, and returns its values if a trusted proxy has sent it. An empty value,
-// as a proxy sets for a client that has not signed in, counts as no value.
+// takeProxyHeader removes Config.TenantHeader or Config.UserHeader, and returns its values if a
+// trusted proxy has sent it. An empty value, as a proxy sets for a client that has not signed in,
+// counts as no value.
 func (c *Client) takeProxyHeader(header string) []string {
 	if header == "" {
 		return nil
@@ -115,8 +117,8 @@ func (c *Client) takeProxyHeader(header string) []string {
 	return names
 }
 
-// acceptPerson makes the caller the person whom a trusted proxy has named, if there is one. It rejects several names, since the proxy
-// has then kept the client's own header.
+// acceptPerson makes the caller the person whom a trusted proxy has identified, if there is one. It
+// rejects several names, since the proxy has then kept the client's own header.
 func (cl *Caller) acceptPerson(c *Client) error {
 	names := c.takeProxyHeader(c.Config.UserHeader)
 	if len(names) == 0 {
@@ -132,8 +134,9 @@ func (cl *Caller) acceptPerson(c *Client) error {
 	return nil
 }
 
-// acceptName makes the caller the tenant that a trusted proxy has named. The caller has no key: the proxy may go by a cookie, which
-// any page can have a browser send. The client's credentials are for the proxy, so backends don't get them.
+// acceptName makes the caller the tenant that a trusted proxy has specified. The caller has no key:
+// the proxy may rely on a cookie, which any page can make a browser send. The client's credentials
+// are for the proxy, so backends don't get them.
 func (cl *Caller) acceptName(c *Client, roster *tenant.Roster, names []string) error {
 	t := roster.Named(names[0])
 	if t == nil || len(names) > 1 {
@@ -153,8 +156,9 @@ func (cl *Caller) acceptName(c *Client, roster *tenant.Roster, names []string) e
 // vendorKeyPrefixes begin the paid keys and tokens of Anthropic and OpenAI.
 var vendorKeyPrefixes = []string{"sk-ant-", "sk-proj-", "sk-svcacct-", "sk-admin-"}
 
-// dropVendorKeys removes a vendor's key that comes beside another one. Claude Code sends its shell's ANTHROPIC_API_KEY with the token
-// that is meant for this gateway. A vendor's key that comes alone is the client's token, and a backend may need it.
+// dropVendorKeys removes a vendor's key that comes with another key. Claude Code sends its shell's
+// ANTHROPIC_API_KEY with the token that is meant for this gateway. A vendor's key that comes alone
+// is the client's token, and a backend may need it.
 func dropVendorKeys(h http.Header) {
 	hasOwnToken := func(name string) bool {
 		return headers.First(h, name) != "" && !slices.ContainsFunc(h[name], isVendorKey)
@@ -175,8 +179,8 @@ func isVendorKey(value string) bool {
 	return slices.ContainsFunc(vendorKeyPrefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 }
 
-// keyInQuery reports whether a client has its key in the address only. It would be served as one
-// without a key, or the engine would write the key into its log.
+// keyInQuery reports whether a client has its key in the URL only. The request would be served as
+// if it had no key, or the engine would write the key into its log.
 func keyInQuery(r *http.Request) bool {
 	if r.URL.RawQuery == "" || slices.ContainsFunc(KeyHeaders, func(name string) bool { return r.Header.Get(name) != "" }) {
 		return false
@@ -190,7 +194,7 @@ func keyInQuery(r *http.Request) bool {
 	return false
 }
 
-// HasModelList reports whether there are models that its tenant may not use.
+// HasModelList reports whether there are models that the caller's tenant may not use.
 func (cl *Caller) HasModelList() bool { return cl.Tenant != nil && len(cl.Tenant.Models) > 0 }
 
 // trustedKey marks the contexts of requests to a listener for trusted clients.
@@ -199,7 +203,8 @@ type trustedKey struct{}
 // IsTrusted reports whether the request came to a listener for trusted clients.
 func IsTrusted(r *http.Request) bool { return r.Context().Value(trustedKey{}) != nil }
 
-// Headroom is the part of the node's shared limits that the request must leave to more important tenants.
+// Headroom is the part of the node's shared limits that the request must leave to more important
+// tenants.
 func (call *Call) Headroom() float64 { return call.Env.Roster().Headroom(call.Caller.Tenant) }
 
 // WithTrust marks a request as one that has come to a listener for trusted clients.
@@ -209,7 +214,7 @@ func WithTrust(r *http.Request) *http.Request {
 
 var credentialSeed = maphash.MakeSeed()
 
-// CredentialScope names the requests that bring engines the same key, or none, for the same path.
+// CredentialScope selects the requests that send engines the same key, or none, for the same path.
 func (c *Client) CredentialScope() backend.Scope {
 	var h maphash.Hash
 	h.SetSeed(credentialSeed)
@@ -220,7 +225,8 @@ func (c *Client) CredentialScope() backend.Scope {
 	return backend.Scope{Path: c.Endpoint.Path, Credentials: h.Sum64()}
 }
 
-// SearchHeader is the header of a search for a stored response. Engines may want the client's key.
+// SearchHeader is the header of a search for a stored response. Engines may require the client's
+// key.
 func (c *Client) SearchHeader() http.Header {
 	h := http.Header{"User-Agent": {"kvca"}, "X-Request-Id": {c.ID}}
 	for _, name := range KeyHeaders {
@@ -237,7 +243,8 @@ var ErrRevoked = &apierror.Error{
 	Message: "The request's access was revoked, or its key has expired, while the request waited.",
 }
 
-// FindTenantAgain returns the tenant that the caller's key or name has at this moment. The caller must have a tenant.
+// FindTenantAgain returns the tenant that the caller's key or name has at this moment. The caller
+// must have a tenant.
 func (call *Call) FindTenantAgain() (*tenant.Tenant, error) {
 	if call.Caller.isNamed {
 		if t := call.Env.Roster().Named(call.Caller.Name()); t != nil {
@@ -252,8 +259,8 @@ func (call *Call) FindTenantAgain() (*tenant.Tenant, error) {
 	return call.Env.CurrentTenants().FindAgain(h)
 }
 
-// IsRevoked reports whether the caller's key, or its access without one, has ended since the request arrived. It costs one atomic
-// load while no key has changed.
+// IsRevoked reports whether the caller's key, or its access without one, has been revoked since the
+// request arrived. It costs one atomic load while no key has changed.
 func (call *Call) IsRevoked() bool {
 	changes := call.Env.KeyChanges.Load()
 	if changes == call.keyChanges || call.Caller.Tenant == nil {

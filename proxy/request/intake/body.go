@@ -16,9 +16,9 @@ import (
 	"kvca/state/cbr"
 )
 
-// A request's body is held whole: it is hashed before it is sent, and it may be sent again. Buffers
-// from minBuffer to maxPooledBuffer are pooled by powers of two. Larger ones have the size that is
-// needed, so that they waste no budget and don't stay in memory.
+// A request's body is held in memory in full, since it is hashed before it is sent, and it may be
+// sent again. Buffers from minBuffer to maxPooledBuffer are pooled by powers of two. Larger ones
+// have the size that is needed, so that they waste no budget and don't stay in memory.
 const (
 	minBuffer       = 4 << 10
 	maxPooledBuffer = 2 << 20
@@ -45,7 +45,8 @@ func getBuffer(size int) *[]byte {
 	return new(make([]byte, 0, size))
 }
 
-// uploadRoom returns how much of a buffer an upload may fill. A large buffer keeps a few bytes for edits.
+// uploadRoom returns how much of a buffer an upload may fill. A large buffer keeps a few bytes for
+// edits.
 func uploadRoom(b []byte) int {
 	if cap(b) > maxPooledBuffer {
 		return cap(b) - bodyfilter.SpareBytes
@@ -53,7 +54,7 @@ func uploadRoom(b []byte) int {
 	return cap(b)
 }
 
-// OnBufferRelease gets each buffer that is given up. Tests overwrite it, so that a late read fails.
+// OnBufferRelease gets each buffer that is released. Tests overwrite it, so that a late read fails.
 var OnBufferRelease = func([]byte) {}
 
 func putBuffer(b *[]byte) {
@@ -70,7 +71,8 @@ type Body struct {
 	// isShared says that an attempt may still read Data, so that an edit has to copy it.
 	isShared bool
 
-	// clientModel is the model's name as the client wrote it, if Data has another one at modelSpan.
+	// clientModel is the model's name as the client wrote it, if Data has another name at
+	// modelSpan.
 	clientModel []byte
 	modelSpan   [2]int
 	usage       bodyEdit
@@ -78,10 +80,10 @@ type Body struct {
 
 	buf     *[]byte
 	Booked  int64 // bytes of the budget for Data
-	variant int64 // and for the form of it that one backend gets
-	working int64 // and for working copies
+	variant int64 // bytes of the budget for one backend's variant of Data
+	working int64 // bytes of the budget for working copies
 	budget  *bodyBudget
-	// headroom is the part of the budget that it must leave to more important tenants.
+	// headroom is the part of the budget that the request must leave to more important tenants.
 	headroom float64
 }
 
@@ -96,8 +98,8 @@ func (u *Body) Release() {
 	*u = Body{budget: u.budget, checksum: u.checksum}
 }
 
-// BookCopies books n bytes for working copies, until ReleaseCopies or the next book. It returns 503 if
-// there is no room in time.
+// BookCopies reserves n bytes for working copies, until ReleaseCopies or the next call of book. It
+// returns 503 if there is no capacity in time.
 func (u *Body) BookCopies(n int) error {
 	if !u.budget.reserveCopies(int64(n)) {
 		return u.budget.exhausted()
@@ -106,7 +108,7 @@ func (u *Body) BookCopies(n int) error {
 	return nil
 }
 
-// ReleaseCopies ends what BookCopies has booked. A second call does nothing.
+// ReleaseCopies frees what BookCopies has reserved. A second call does nothing.
 func (u *Body) ReleaseCopies() {
 	u.budget.releaseCopies(u.working)
 	u.working = 0
@@ -130,8 +132,8 @@ func (u *Body) grow(n int64) error {
 // book sets the body's share of the budget to n bytes, or returns 503.
 func (u *Body) book(n int) error { return u.resize(&u.Booked, n) }
 
-// BookVariant books the body that the next attempt sends, unless that is Data itself. It replaces the booking
-// of the attempt before, or returns 503.
+// BookVariant reserves budget for the body that the next attempt sends, unless that is Data itself.
+// It replaces the previous attempt's reservation, or returns 503.
 func (u *Body) BookVariant(sent []byte) error {
 	if len(sent) == 0 || &sent[0] == &u.Data[0] {
 		return u.resize(&u.variant, 0)
@@ -141,7 +143,7 @@ func (u *Body) BookVariant(sent []byte) error {
 
 // resize sets one of the body's shares to n bytes, or returns 503.
 func (u *Body) resize(share *int64, n int) error {
-	u.ReleaseCopies() // or it could wait for its own
+	u.ReleaseCopies() // otherwise it could wait for its own copies
 	if !u.budget.reserve(budgetClaim{bytes: int64(n) - *share, headroom: u.headroom, own: u.Booked + u.variant}) {
 		return u.budget.exhausted()
 	}
@@ -163,7 +165,8 @@ func (u *Body) Replace(b bodyfilter.Text) error {
 	return nil
 }
 
-// share leaves Data to an attempt that may still read it. It is neither edited in place any more, nor returned to the pool.
+// share leaves Data to an attempt that may still read it. It is neither edited in place any more,
+// nor returned to the pool.
 func (u *Body) share() {
 	u.isShared = true
 	u.buf = nil
@@ -174,7 +177,7 @@ func (u *Body) draft() bodyfilter.Draft {
 	return bodyfilter.Draft{Text: u.Text, OwnsBuffer: !u.isShared}
 }
 
-// write makes a draft's edits. The error is a 503.
+// write applies a draft's edits. The error is a 503.
 func (u *Body) write(d *bodyfilter.Draft) error {
 	size := d.CopyBytes()
 	if size == 0 {
@@ -182,7 +185,7 @@ func (u *Body) write(d *bodyfilter.Draft) error {
 		u.Text = d.Text
 		return nil
 	}
-	u.ReleaseCopies() // or it could wait for its own
+	u.ReleaseCopies() // otherwise it could wait for its own copies
 	if err := u.BookCopies(size); err != nil {
 		return err
 	}
@@ -197,7 +200,8 @@ func (u *Body) splice(span [2]int, text []byte) error {
 	return u.write(&d)
 }
 
-// SetMember gives the body a member in place of its own of that name. The error is an *apierror.Error.
+// SetMember sets a field of the body, and replaces any field of that name. The error is an
+// *apierror.Error.
 func (u *Body) SetMember(m bodyfilter.Member) error {
 	d := u.draft()
 	if _, err := d.Collect(&bodyfilter.Rules{Set: []bodyfilter.Member{m}}); err != nil {
@@ -213,7 +217,8 @@ func (u *Body) ReplaceModel(span [2]int, name []byte) error {
 	return u.splice(span, name)
 }
 
-// RestoreModel undoes AskForUsage and ReplaceModel, so that the body can be parsed for another model. The error is a 503.
+// RestoreModel undoes AskForUsage and ReplaceModel, so that the body can be parsed for another
+// model. The error is a 503.
 func (u *Body) RestoreModel() error {
 	u.share()
 	if err := u.RestoreStreamOptions(); err != nil {
@@ -227,22 +232,23 @@ func (u *Body) RestoreModel() error {
 	return u.splice(u.modelSpan, name)
 }
 
-// BookSubrequests books n further bytes of the budget for the legs of a split request, until release, which is never nil. The error is a 503.
+// BookSubrequests reserves n further bytes of the budget for the subrequests of a disaggregated
+// request, until release, which is never nil. The error is a 503.
 func (u *Body) BookSubrequests(n int) (release func(), err error) {
 	copies := &Body{budget: u.budget, headroom: u.headroom}
 	return copies.Release, copies.book(n)
 }
 
-// maxCopyWait bounds a wait for other requests' working copies. Those last milliseconds, or up to 2 s
-// while the model lists are read for an unknown name.
+// maxCopyWait bounds a wait for other requests' working copies. Those last milliseconds, or up to
+// 2 s while the model lists are read for an unknown name.
 const maxCopyWait = 5 * time.Second
 
 // bodyBudget bounds the bytes that bodies and their copies take together.
 //
-// A body is held until its answer begins, so one that does not fit is refused. A working copy lasts
-// only while a body is parsed or edited, so whatever lacks room because of one waits for it. The
-// working copies of one request at a time may exceed the limit: otherwise a budget that is full of
-// bodies could parse none of them.
+// A body is held until its response begins, so one that does not fit is rejected. A working copy
+// lasts only while a body is parsed or edited, so a request that lacks capacity only because of
+// working copies waits for them. The working copies of one request at a time may exceed the limit:
+// otherwise a budget that is full of bodies could parse none of them.
 type bodyBudget struct {
 	limit int64
 	used  atomic.Int64 // written under mu
@@ -252,28 +258,30 @@ type bodyBudget struct {
 	freed   chan struct{} // closed when working copies are released; nil while nothing waits
 }
 
-// budgetClaim asks for room in a bodyBudget.
+// budgetClaim asks for capacity in a bodyBudget.
 type budgetClaim struct {
 	bytes   int64
 	working bool // for working copies
-	// headroom is the part of the limit that must stay free, unless the budget holds nothing but the
-	// request's own bytes. So a body of any permitted size can pass.
+	// headroom is the part of the limit that must stay free, unless the budget holds nothing but
+	// the request's own bytes. So a body of any permitted size can pass.
 	headroom float64
 	own      int64
 }
 
-// reserve books bytes of a body, and reports whether there was room. Negative ones are freed.
+// reserve reserves bytes of a body, and reports whether there was capacity. Negative bytes are
+// freed.
 func (b *bodyBudget) reserve(want budgetClaim) bool { return want.bytes == 0 || b.awaitRoom(want) }
 
-// release frees what reserve has booked.
+// release frees what reserve has reserved.
 func (b *bodyBudget) release(n int64) { b.reserve(budgetClaim{bytes: -n}) }
 
-// reserveCopies books n bytes of working copies, and reports whether there was room within maxCopyWait.
+// reserveCopies reserves n bytes of working copies, and reports whether there was capacity within
+// maxCopyWait.
 func (b *bodyBudget) reserveCopies(n int64) bool {
 	return b.awaitRoom(budgetClaim{bytes: n, working: true})
 }
 
-// releaseCopies frees what reserveCopies has booked.
+// releaseCopies frees what reserveCopies has reserved.
 func (b *bodyBudget) releaseCopies(n int64) {
 	if n == 0 {
 		return
@@ -303,7 +311,8 @@ func (b *bodyBudget) awaitRoom(want budgetClaim) bool {
 	return booked
 }
 
-// tryReserve makes a booking. If only working copies are in the way, it returns a channel to wait on.
+// tryReserve makes a reservation. If only working copies are in the way, it returns a channel to
+// wait on.
 func (b *bodyBudget) tryReserve(want budgetClaim) (booked bool, freed <-chan struct{}) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -327,18 +336,19 @@ func (b *bodyBudget) tryReserve(want budgetClaim) (booked bool, freed <-chan str
 	return false, b.freed
 }
 
-// exhausted is the client's error when there is no room.
+// exhausted is the client's error when the budget is used up.
 func (b *bodyBudget) exhausted() error {
 	return apierror.Unavailable("gateway_busy", fmt.Sprintf("The gateway already has %d bytes of request bodies in memory, and has no capacity for this one. Try again shortly.", b.used.Load()))
 }
 
-// Checksum is the same for all repeats of a body, whichever model and engine it was edited for. Its first call must come
-// before Release. A client can forge it, so compare only the bodies of one tenant.
+// Checksum is the same for all repeats of a body, whichever model and engine it was edited for. Its
+// first call must come before Release. A client can forge it, so compare only the bodies of one
+// tenant.
 func (u *Body) Checksum() uint32 {
 	if u.checksum != 0 {
 		return u.checksum
 	}
-	table := crc32.MakeTable(crc32.Castagnoli) // the processor computes this one
+	table := crc32.MakeTable(crc32.Castagnoli) // the CPU computes this one in hardware
 	for _, part := range u.clientParts() {
 		for len(part) > 0 {
 			var piece []byte
@@ -349,7 +359,8 @@ func (u *Body) Checksum() uint32 {
 	return u.checksum
 }
 
-// clientParts returns the pieces of the body as it was before ReplaceModel and AskForUsage. It copies no byte.
+// clientParts returns the pieces of the body as it was before ReplaceModel and AskForUsage. It
+// copies no byte.
 func (u *Body) clientParts() [][]byte {
 	edits := []bodyEdit{u.usage, {}}
 	if u.clientModel != nil {
@@ -364,8 +375,8 @@ func (u *Body) clientParts() [][]byte {
 	return [][]byte{u.Data[:first.span[0]], first.replaced, u.Data[first.span[1]:second.span[0]], second.replaced, u.Data[second.span[1]:]}
 }
 
-// cutAtBoundary cuts a part of a multipart form around its next boundary, which clients draw anew for each try. A part of
-// any other body stays whole.
+// cutAtBoundary splits a part of a multipart form around its next boundary, which clients generate
+// again for each try. A part of any other body stays whole.
 func (u *Body) cutAtBoundary(part []byte) (before, after []byte) {
 	if !bytes.HasPrefix(u.Data, []byte("--")) {
 		return part, nil
@@ -383,13 +394,13 @@ const maxStreamOptions = 1 << 10
 
 // bodyEdit is one change of a body. The zero value is no change.
 type bodyEdit struct {
-	span     [2]int // of the gateway's text
+	span     [2]int // the position of the gateway's text
 	replaced []byte // the client's text in that place
 }
 
-// AskForUsage sets stream_options.include_usage in a body that has been parsed, and reports whether it could. hasOptions
-// says that the body has stream_options. The body is changed in its own buffer, unless that is full, or wasSent says
-// that an attempt may still read it.
+// AskForUsage sets stream_options.include_usage in a body that has been parsed, and reports whether
+// it could. hasOptions says that the body has stream_options. The body is changed in its own
+// buffer, unless that is full, or wasSent says that an attempt may still read it.
 func (u *Body) AskForUsage(hasOptions, wasSent bool) bool {
 	if u.usage.span[1] > 0 {
 		return true
@@ -413,7 +424,8 @@ func (u *Body) AskForUsage(hasOptions, wasSent bool) bool {
 	return true
 }
 
-// RestoreStreamOptions undoes AskForUsage, for an engine that may not take it. The error is a 503.
+// RestoreStreamOptions undoes AskForUsage, for an engine that may not accept it. The error is a
+// 503.
 func (u *Body) RestoreStreamOptions() error {
 	if u.usage.span[1] == 0 {
 		return nil
@@ -426,8 +438,9 @@ func (u *Body) RestoreStreamOptions() error {
 	return nil
 }
 
-// rewriteStreamOptions returns the place of a body's stream_options, and their text with include_usage. The text is nil
-// if they are odd, which the engine has to judge, or if include_usage would switch on counts in every event.
+// rewriteStreamOptions returns the position of a body's stream_options, and their text with
+// include_usage. The text is nil if they are malformed, which the engine has to judge, or if
+// include_usage would switch on counts in every event.
 func rewriteStreamOptions(body bodyfilter.Text) (span [2]int, text []byte) {
 	values, _ := body.Find("stream_options") // the body has been parsed
 	var options map[string]json.RawMessage

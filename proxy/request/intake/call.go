@@ -51,10 +51,10 @@ func (s *Service) InFlight() int64 { return s.openCalls.Load() }
 // BodyBytes is how much of the body budget is in use.
 func (s *Service) BodyBytes() int64 { return s.budget.used.Load() }
 
-// Arrival is a request as a door hands it over.
+// Arrival is a request as an entry point hands it over.
 type Arrival struct {
 	Request *http.Request
-	// ResponseHeader takes the headers that the gateway adds to the response.
+	// ResponseHeader receives the headers that the gateway adds to the response.
 	ResponseHeader http.Header
 	// Upload bounds the reads of the request's body.
 	Upload ReadDeadline
@@ -62,19 +62,22 @@ type Arrival struct {
 	DryRun bool
 }
 
-// Call is one HTTP request, whichever models and backends serve it. It belongs to the goroutine that serves the request.
+// Call is one HTTP request, whichever models and backends serve it. It belongs to the goroutine
+// that serves the request.
 type Call struct {
 	Env *setup.Env
-	// Config is the configuration that was in force when the request arrived.
+	// Config is the configuration that was in effect when the request arrived.
 	Config *setup.ActiveConfig
-	// DryRun says that the request is only explained: its door names the tenant, and nothing is booked, learned or recorded.
+	// DryRun says that the request is only explained: its entry point sets the tenant, and nothing
+	// is reserved, learned or recorded.
 	DryRun bool
 
 	Client Client
 	Caller Caller
 	Body   Body
-	// OutOfReach tells the backends that a data plane can't send the request to. It is nil where the gateway sends the request.
-	// A call with this function gets one attempt, and is never split.
+	// OutOfReach selects the backends that a data plane can't send the request to. It is nil where
+	// the gateway sends the request. A call with this function gets one attempt, and is never
+	// disaggregated.
 	OutOfReach func(*fleet.Backend) bool
 
 	// Record is what all reports on the request read. Every stage adds to it.
@@ -100,7 +103,8 @@ type AbortCursor struct {
 	Aborted bool
 }
 
-// Open begins a call in a zero value, which must not be copied afterwards. The caller must close the call.
+// Open initializes a zero call, which must not be copied afterwards. The caller must close the
+// call.
 func (call *Call) Open(s *Service, cfg *setup.ActiveConfig, a Arrival) {
 	call.Service = s
 	call.Env = s.env
@@ -121,7 +125,8 @@ func (call *Call) Open(s *Service, cfg *setup.ActiveConfig, a Arrival) {
 	}
 }
 
-// CheckAccess makes the checks that need no body: path, method, key and origin. The error is an *apierror.Error.
+// CheckAccess makes the checks that need no body: path, method, key and origin. The error is an
+// *apierror.Error.
 func (call *Call) CheckAccess() error {
 	c := &call.Client
 	if err := c.checkRequest(call.Env.Pool); err != nil {
@@ -142,7 +147,8 @@ func (call *Call) CheckAccess() error {
 	return c.checkOrigin(&call.Caller)
 }
 
-// ReadFilteredBody reads the body, and makes it what backends are to get. The errors are an *apierror.Error and ErrClientGone.
+// ReadFilteredBody reads the body, and edits it into what backends get. The errors are an
+// *apierror.Error and ErrClientGone.
 func (call *Call) ReadFilteredBody() error {
 	if err := call.ReadBody(); err != nil {
 		return err
@@ -152,11 +158,12 @@ func (call *Call) ReadFilteredBody() error {
 
 // Accept ends the checks of a request that is to be routed: its header becomes the one for
 // backends, and the request counts as open for its tenant and the record's model. defaultClass is
-// the class of a client without a tenant.
+// the priority class of a client without a tenant.
 func (call *Call) Accept(defaultClass int) {
 	call.Caller.PrepareHeader(&call.Client)
 	if call.HasSalt() {
-		delete(call.Client.Request.Header, saltHeader) // an engine that reads it must not prefer it to the body's
+		// An engine that reads this header must not prefer it to the body's salt.
+		delete(call.Client.Request.Header, saltHeader)
 	}
 	call.Env.Pool.MarkPassed(call.Client.Request.Header)
 	call.Record.IsFlex = call.Caller.IsFlex
@@ -172,7 +179,8 @@ func (call *Call) Accept(defaultClass int) {
 	call.Env.Accounts.Open(&call.Account, call.Caller.Name(), call.Record.Model, class)
 }
 
-// ClientName is the request's tenant, or for an anonymous one the client's address. Breakers tell clients apart by this name.
+// ClientName is the request's tenant, or for an anonymous one the client's address. Circuit
+// breakers distinguish clients by this name.
 func (call *Call) ClientName() string {
 	switch {
 	case call.Caller.HasKey, call.Caller.isNamed:
@@ -183,8 +191,8 @@ func (call *Call) ClientName() string {
 	return call.Client.address().String()
 }
 
-// AcquireSocketPermit counts a WebSocket toward Config.MaxSockets. It runs before the queue and the backend,
-// so that concurrent handshakes stay within the bound, and none waits in vain.
+// AcquireSocketPermit counts a WebSocket toward Config.MaxSockets. It runs before the queue and the
+// backend, so that concurrent handshakes stay within the bound, and none waits in vain.
 func (call *Call) AcquireSocketPermit() error {
 	if !call.Client.Endpoint.Socket {
 		return nil
@@ -204,8 +212,8 @@ func (call *Call) ReleaseSocketPermit() {
 	}
 }
 
-// Close gives back all that the call holds, and completes its record. The steps are deferred, so that a panic in one step
-// skips no other.
+// Close releases everything that the call holds, and completes its record. The steps are deferred,
+// so that a panic in one step skips no other.
 func (call *Call) Close() {
 	defer call.completeRecord()
 	if !call.DryRun {
@@ -219,40 +227,52 @@ func (call *Call) Close() {
 	call.Caller.Permit.SettleTokens(call.Record.usedTokens())
 }
 
-// Record is the one account of a request: its outcome, its times and its tokens. Limits, metrics, the access log, traces,
-// findings and trials all read the record, and no other state of the request.
+// Record is the only record of a request: its outcome, its times and its tokens. Limits, metrics,
+// the access log, traces, findings and canary comparisons all read the record, and no other state
+// of the request.
 type Record struct {
 	observe.Record
-	// Work is what the request has asked of an engine. Background says that the engine answers before it has done that work.
+	// Work is what the request has asked of an engine. Background says that the engine responds
+	// before it has done that work.
 	Work       query.Work
 	Background bool
-	// NamedTimeout is after how long the client says that it gives up; 0 if it does not say so, and without a queue.
+	// NamedTimeout is the timeout that the client has specified. It is 0 if the client has
+	// specified none, and without a queue.
 	NamedTimeout time.Duration
-	// Conversation is the hash by which trials tell conversations apart.
+	// Conversation is the hash by which canary comparisons distinguish conversations.
 	Conversation uint64
-	// InheritsSide says that an earlier turn has decided the request's side in a trial, and not that hash.
+	// InheritsSide says that an earlier turn has decided the request's side in a canary rollout,
+	// and not that hash.
 	InheritsSide bool
-	// LostTokens is what a change of the conversation's tools or system text has cost in cached tokens.
+	// LostTokens is what a change of the conversation's tools or system text has cost in cached
+	// tokens.
 	LostTokens int64
-	// OwnPrefix limits the cached tokens that the tenant may learn of. It is nil unless other tenants share the backend's cache.
+	// OwnPrefix limits the cached tokens that the tenant may learn of. It is nil unless other
+	// tenants share the backend's cache.
 	OwnPrefix *ticket.OwnPrefix
-	// WasCut says that the engine has shortened the prompt to fit its context.
+	// WasCut says that the engine has truncated the prompt to fit its context.
 	WasCut bool
-	// SplitObstacle names what has kept the request from its model's prefill engines, such as "the field n", or is "".
+	// SplitObstacle says what has kept the request from its model's prefill engines, such as "the
+	// field n", or is "".
 	SplitObstacle string
 
-	// Backend got the last attempt. It is nil without an attempt, and if a data plane has used an unknown backend.
+	// Backend got the last attempt. It is nil without an attempt, and if a data plane has used an
+	// unknown backend.
 	Backend *fleet.Backend
-	// WritingSince is that backend's load at a stream's first token, or else when the request was sent.
+	// WritingSince is that backend's load at a stream's first token, or else when the request was
+	// sent.
 	WritingSince trial.LoadReading
 	// Later gives a stream's time per token.
 	Later tokentime.Later
-	// Pace is the model's when the last attempt was sent. Choices is how many answers the engine writes side by side.
+	// Pace is the model's pace when the last attempt was sent. Choices is how many responses the
+	// engine generates in parallel.
 	Pace    ticket.Pace
 	Choices int64
-	// HadOutput says that the backend has begun a successful answer, and Empty that the whole answer had no text.
+	// HadOutput says that the backend has begun a successful response, and Empty that the complete
+	// response had no text.
 	HadOutput, Empty bool
-	// RepeatsToken says that the response was one token over and over, although the model was free to end it.
+	// RepeatsToken says that the response was one token over and over, although the model was free
+	// to end it.
 	RepeatsToken bool
 	// IsFlex is as in Caller, for a request that was accepted.
 	IsFlex bool
@@ -277,7 +297,7 @@ func (r *Record) usedTokens() tenant.Tokens {
 	return used
 }
 
-// completeRecord adds the duration, and what the call knows of its client.
+// completeRecord adds the duration, and what the call knows about its client.
 func (call *Call) completeRecord() {
 	r, c := &call.Record, &call.Client
 	r.ID = c.ID
@@ -296,7 +316,7 @@ func (call *Call) completeRecord() {
 	}
 }
 
-// RequestID is the client's own id if it is fit for a log line, else a new one.
+// RequestID is the client's own id if it is safe for a log line, else a new one.
 func RequestID(h http.Header) (id string, own bool) {
 	if ids := h["X-Request-Id"]; len(ids) == 1 && ValidRequestID(ids[0]) {
 		return ids[0], true
@@ -319,8 +339,8 @@ func ValidRequestID(id string) bool {
 	return true
 }
 
-// ClaimBodyID reports whether the request is the only one of this node with that id in its body. It then holds the
-// id until it ends.
+// ClaimBodyID reports whether the request is the only one of this node with that id in its body. It
+// then holds the id until it ends.
 func (call *Call) ClaimBodyID(id string) bool {
 	if call.heldID != "" {
 		return true
@@ -332,8 +352,8 @@ func (call *Call) ClaimBodyID(id string) bool {
 	return true
 }
 
-// SetBodyPriority gives the body the tenant's priority, where b's engine reads no header for that. The error is a 400 for a body
-// that could be read in several ways.
+// SetBodyPriority gives the body the tenant's priority, if b's engine reads no header for that. The
+// error is a 400 for a body that could be read in several ways.
 func (call *Call) SetBodyPriority(body *bodyfilter.Draft, b *backend.Backend) error {
 	if !call.Config.EnginePriority || call.Caller.Tenant == nil || call.Caller.Trusted || b == nil {
 		return nil
@@ -354,10 +374,12 @@ func (call *Call) releaseBodyID() {
 	}
 }
 
-// ReadBody reads the whole body as the client has sent it. The errors are an *apierror.Error and ErrClientGone.
+// ReadBody reads the whole body as the client has sent it. The errors are an *apierror.Error and
+// ErrClientGone.
 func (call *Call) ReadBody() error {
 	c := &call.Client
-	coding := cmp.Or(headers.First(c.Request.Header, "X-Body-Compressed"), headers.First(c.Request.Header, "Content-Encoding")) // the first is SGLang's
+	// X-Body-Compressed is SGLang's header.
+	coding := cmp.Or(headers.First(c.Request.Header, "X-Body-Compressed"), headers.First(c.Request.Header, "Content-Encoding"))
 	if coding != "" && coding != "identity" {
 		c.Header["Accept-Encoding"] = []string{"identity"}
 		return &apierror.Error{Status: http.StatusUnsupportedMediaType, Code: "unsupported_encoding", Message: "The request body is encoded as " + apierror.Quote(coding) + ": send it uncompressed, since the gateway has to read it."}
@@ -367,7 +389,8 @@ func (call *Call) ReadBody() error {
 		return err
 	}
 	c.BodyRead, call.Record.BodyBytes = true, int64(len(call.Body.Data))
-	if !c.Endpoint.Custom { // some Windows tools write a byte order mark, which not all engines take
+	// Some Windows tools write a byte order mark, which not all engines accept.
+	if !c.Endpoint.Custom {
 		call.Body.Data = bytes.TrimPrefix(call.Body.Data, []byte("\xef\xbb\xbf"))
 	}
 	return nil

@@ -44,7 +44,8 @@ type Client struct {
 
 // ReadDeadline bounds the reads of a request's body.
 type ReadDeadline interface {
-	// SetReadDeadline makes reads fail with os.ErrDeadlineExceeded from that time on; zero is never.
+	// SetReadDeadline makes reads fail with os.ErrDeadlineExceeded from that time on. The zero time
+	// means no deadline.
 	SetReadDeadline(time.Time) error
 }
 
@@ -61,10 +62,11 @@ func (c *Client) open(cfg *setup.ActiveConfig) {
 	}
 }
 
-// checkRequest refuses a request by its path, method or framing.
+// checkRequest rejects a request by its path, method or framing.
 func (c *Client) checkRequest(pool *backend.Pool) error {
 	switch e, h := c.Endpoint, c.Header; {
-	case pool.HasPassed(c.Request.Header): // comes first: health checks loop too, on paths that are not served
+	// This comes first, since health checks loop too, on paths that are not served.
+	case pool.HasPassed(c.Request.Header):
 		return &apierror.Error{Status: http.StatusLoopDetected, Code: "loop_detected", Message: "The request has passed this gateway before: one of its backends forwards requests back to it."}
 	case e == nil:
 		return &apierror.Error{Status: http.StatusNotFound, Code: "unknown_path", Message: "There is nothing at " + apierror.Quote(c.Request.URL.Path) + ". " + c.Config.PathHint(c.Request.URL.Path)}
@@ -76,7 +78,8 @@ func (c *Client) checkRequest(pool *backend.Pool) error {
 		h["Allow"] = e.Methods
 		return &apierror.Error{Status: http.StatusMethodNotAllowed, Code: "method_not_allowed", Message: "The path " + e.Path + " does not support " + apierror.Quote(c.Request.Method) + "."}
 	case listen.AmbiguousLength(c.Request):
-		// A proxy in front may see another end, so the next client's request could land in this body.
+		// A proxy in front may see a different end of the body, so the next client's request could
+		// land in this body.
 		return apierror.BadRequest("ambiguous_length", "The request has a Transfer-Encoding beside a Content-Length, or in HTTP/1.0, so its length is ambiguous: send one of them, by HTTP/1.1.", "")
 	}
 	return nil
@@ -97,7 +100,7 @@ func (c *Client) IsCutOff() bool { return context.Cause(c.Request.Context()) == 
 // HasLeft reports whether the client has closed its connection or stream.
 func (c *Client) HasLeft() bool { return c.Request.Context().Err() != nil && !c.IsCutOff() }
 
-// Style is the shape of the errors of the request's API.
+// Style is the format of the errors of the request's API.
 func (c *Client) Style() apierror.Style {
 	if c.Endpoint == nil {
 		return apierror.OpenAI
@@ -105,7 +108,8 @@ func (c *Client) Style() apierror.Style {
 	return c.Endpoint.Style
 }
 
-// FaultFor returns the client's error for err. It returns nil, and notes that, if the client has left.
+// FaultFor returns the client's error for err. It returns nil, and notes that, if the client has
+// left.
 func (c *Client) FaultFor(err error) *apierror.Error {
 	if c.IsCutOff() {
 		return ShuttingDown()
@@ -119,8 +123,8 @@ func (c *Client) FaultFor(err error) *apierror.Error {
 	return fault
 }
 
-// checkOperator keeps clients from the routes that change the fleet or reveal it. A web page is no
-// operator, even if its browser can reach the trusted listener.
+// checkOperator keeps clients away from the routes that change the fleet or reveal it. A web page
+// is not an operator, even if its browser can reach the trusted listener.
 func (c *Client) checkOperator() error {
 	if !c.Endpoint.Operator || IsTrusted(c.Request) && c.Request.Header["Origin"] == nil {
 		return nil
@@ -132,8 +136,8 @@ func (c *Client) checkOperator() error {
 	return apierror.Forbidden("operator_only", message, "")
 }
 
-// ResponsePath splits the path of a stored response into its id and what follows. Both are empty for
-// other endpoints. The id is the backend's, without a signature.
+// ResponsePath splits the path of a stored response into its id and what follows. Both are empty
+// for other endpoints. The id is the backend's, without a signature.
 func (c *Client) ResponsePath() (id, below string) {
 	id, below = c.SignedResponsePath()
 	return stored.Unsigned(id), below
@@ -191,7 +195,8 @@ func remoteHost(r *http.Request) string {
 	return r.RemoteAddr
 }
 
-// setForwardedHeaders sets X-Forwarded-*. The request's own values count only if a trusted proxy sent them.
+// setForwardedHeaders sets X-Forwarded-*. The request's own values count only if a trusted proxy
+// sent them.
 func (c *Client) setForwardedHeaders(h http.Header) {
 	host := remoteHost(c.Request)
 	prior := h["X-Forwarded-For"]
@@ -254,14 +259,14 @@ func (c *Client) IsForm() bool {
 	return (c.Endpoint.Form || c.Endpoint.Custom) && c.FormBoundary() != ""
 }
 
-// Reply is a whole answer that the gateway gives itself.
+// Reply is a complete response that the gateway makes itself.
 type Reply struct {
 	Status int
 	Header http.Header
 	Body   []byte
 }
 
-// Reply makes the gateway's own answer. contentType may be empty.
+// Reply makes the gateway's own response. contentType may be empty.
 func (c *Client) Reply(status int, contentType string, body []byte) *Reply {
 	c.record.Status = status
 	if contentType != "" {
@@ -270,7 +275,7 @@ func (c *Client) Reply(status int, contentType string, body []byte) *Reply {
 	return &Reply{Status: status, Header: c.Header, Body: body}
 }
 
-// ReplyJSON makes the gateway's own answer of status 200. It fails if v can't be encoded.
+// ReplyJSON makes the gateway's own response of status 200. It fails if v can't be encoded.
 func (c *Client) ReplyJSON(v any) (*Reply, error) {
 	text, err := json.MarshalIndent(v, "", " ")
 	if err != nil {
@@ -279,7 +284,7 @@ func (c *Client) ReplyJSON(v any) (*Reply, error) {
 	return c.Reply(http.StatusOK, "application/json", append(text, '\n')), nil
 }
 
-// ReplyRecorder is an http.ResponseWriter that turns a handler's answer into a Reply.
+// ReplyRecorder is an http.ResponseWriter that turns a handler's response into a Reply.
 type ReplyRecorder struct{ Reply Reply }
 
 func (w *ReplyRecorder) Header() http.Header { return w.Reply.Header }

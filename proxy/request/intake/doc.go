@@ -1,8 +1,9 @@
-// Package intake is the first stage of the request path. It turns an HTTP request into a [Call]: it checks the path,
-// the key and the origin, reads the body within its bounds, and removes what a client must not send to an engine.
+// Package intake is the first stage of the request path. It turns an HTTP request into a [Call]: it
+// checks the path, the key and the origin, reads the body within its bounds, and removes what a
+// client must not send to an engine.
 //
-// A Call lasts as long as the request. It owns the body, the tenant's permit and the request's [Record]. It knows
-// nothing of models or attempts.
+// A Call lasts as long as the request. It owns the body, the tenant's permit and the request's
+// [Record]. It knows nothing of models or attempts.
 //
 // # What an engine gets
 //
@@ -35,8 +36,8 @@
 //     --engine-priority, and are otherwise removed.
 //   - Accept-Encoding is identity wherever the gateway reads the response. If a backend still sends
 //     gzip or deflate, the gateway decompresses the response for the client.
-//   - Cookie is removed, except on a custom path. Login tokens and login cookies, an allowed Origin,
-//     hop-by-hop headers and headers with an underscore are removed too.
+//   - Cookie is removed, except on a custom path. Login tokens and login cookies, an allowed
+//     Origin, hop-by-hop headers and headers with an underscore are removed too.
 //   - CDN-Loop gets the gateway's name. A request that returns to a gateway gets 508, and the
 //     gateway before it retries the request on its next backend.
 //

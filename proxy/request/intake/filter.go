@@ -14,7 +14,8 @@ import (
 	"kvca/state/cbr"
 )
 
-// IsRestricted reports whether the caller may not steer engines, or act on more than its own request.
+// IsRestricted reports whether the caller may not steer engines, or act on more than its own
+// request.
 func (cl *Caller) IsRestricted(cfg *setup.ActiveConfig) bool {
 	return !cl.Trusted && cfg.Steering.Restricts(cl.Tenant != nil, cl.ownsFleet)
 }
@@ -38,7 +39,8 @@ func (call *Call) filterBody() error {
 	case isRestricted && call.UnloadsModel():
 		return steeringRefusal("Unloading a model affects all its clients, and is not allowed here.", "keep_alive")
 	}
-	if err := call.Body.BookCopies(cbr.ScratchBytes(call.Body.Data)); err != nil { // edits take less for each member than the parser
+	// Edits need less memory for each field than the parser.
+	if err := call.Body.BookCopies(cbr.ScratchBytes(call.Body.Data)); err != nil {
 		return err
 	}
 	defer call.Body.ReleaseCopies()
@@ -65,7 +67,8 @@ func (call *Call) filterBody() error {
 	return call.Body.write(&draft)
 }
 
-// checkFormExtensions refuses a restricted caller's form if its vllm_xargs, which vLLM reads as JSON, would be refused in a JSON body.
+// checkFormExtensions rejects a restricted caller's form if its vllm_xargs, which vLLM reads as
+// JSON, would be rejected in a JSON body.
 func (call *Call) checkFormExtensions() error {
 	if !call.Caller.IsRestricted(call.Config) {
 		return nil
@@ -87,9 +90,10 @@ func steeringRefusal(why, field string) error {
 	return apierror.Forbidden("field_not_allowed", why+" The gateway's operator can permit it with trusted: true for the tenant, or with --steering pass.", field)
 }
 
-// GuardTransfers removes an untrusted client's transfer fields from the body, and returns the header without its routing
-// headers, whatever Config.Steering says. One such field can stop an engine that has a KV connector,
-// or make it answer from another client's cache. The error is an *apierror.Error.
+// GuardTransfers removes an untrusted client's transfer fields from the body, and returns the
+// header without its routing headers, whatever Config.Steering says. One such field can stop an
+// engine that has a KV connector, or make it respond from another client's cache. The error is an
+// *apierror.Error.
 func (cl *Caller) GuardTransfers(c *Client, header http.Header, body *bodyfilter.Draft) (http.Header, error) {
 	if cl.Trusted {
 		return header, nil
@@ -107,7 +111,7 @@ func (cl *Caller) GuardTransfers(c *Client, header http.Header, body *bodyfilter
 	return header, apierror.FromFilter(kvtransfer.StripFields(body))
 }
 
-// checkFormForTransfers refuses a form that may have transfer fields. vLLM reads the form field
+// checkFormForTransfers rejects a form that may have transfer fields. vLLM reads the form field
 // vllm_xargs as JSON.
 func checkFormForTransfers(body []byte, boundary string) error {
 	spans, allowed := form.Fields(body, boundary, "vllm_xargs")

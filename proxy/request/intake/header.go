@@ -9,8 +9,8 @@ import (
 	"kvca/proxy/backend/bodyfilter"
 )
 
-// HopByHop headers belong to one connection (RFC 9110, 7.6.1), in either
-// direction. Those that Connection names are added to them.
+// HopByHop headers belong to one connection (RFC 9110, 7.6.1), in either direction. The headers
+// that Connection lists are added to them.
 var HopByHop = []string{
 	"Connection", "Keep-Alive", "Proxy-Connection", "Proxy-Authenticate", "Proxy-Authorization",
 	"Te", "Trailer", "Transfer-Encoding", "Upgrade",
@@ -29,8 +29,8 @@ func stripHopByHop(h http.Header) {
 	}
 }
 
-// These steer an engine's scheduler, and are never a client's to set: ours, with 0 or 100, and
-// those that vLLM and SGLang read.
+// These steer an engine's scheduler, and clients must never set them: the gateway's own header,
+// with 0 or 100, and those that vLLM and SGLang read.
 const (
 	priorityHeader = "X-Gateway-Priority"
 	vllmPriority   = "X-Vllm-Priority"
@@ -86,10 +86,12 @@ func (cl *Caller) PrepareHeader(c *Client) {
 	if c.Endpoint.Custom {
 		dropLoginCookies(h)
 	} else {
-		delete(h, "Cookie") // no engine's API has any; browsers send the cookies of other programs on this host
+		// No engine's API uses cookies, and browsers send the cookies of other programs on this
+		// host.
+		delete(h, "Cookie")
 	}
 	if c.Endpoint.HasUsage() {
-		h["Accept-Encoding"] = []string{"identity"} // the scanner can't read compressed answers
+		h["Accept-Encoding"] = []string{"identity"} // the scanner can't read compressed responses
 	}
 	cl.dropUnsafeHeaders(h)
 	if cl.IsRestricted(c.Config) {
@@ -118,7 +120,7 @@ func (cl *Caller) setPriority(h http.Header, enabled bool) {
 	}
 }
 
-// priority is the tenant's for engines, and the lowest for a flex request.
+// priority is the tenant's priority for engines, or the lowest one for a flex request.
 func (cl *Caller) priority() int {
 	if cl.IsFlex {
 		return 0
@@ -126,14 +128,14 @@ func (cl *Caller) priority() int {
 	return cl.Tenant.Priority
 }
 
-// CopyHeader gives the client the backend's headers, apart from the headers of its
-// connection, and keeps ours.
+// CopyHeader gives the client the backend's headers, apart from the headers of its connection, and
+// keeps the gateway's own.
 func (c *Client) CopyHeader(from http.Header) {
 	stripHopByHop(from)
 	to := c.Header
 	for name, values := range from {
 		if name == "X-Request-Id" || (name == "Request-Id" || strings.HasPrefix(name, "X-Ratelimit-")) && to[name] != nil {
-			continue // the client has the gateway's
+			continue // the gateway's own value stays
 		}
 		to[name] = values
 	}

@@ -23,17 +23,20 @@ import (
 // saltHeader is a client's cache salt outside the body.
 const saltHeader = "X-Cache-Salt"
 
-// namespace turns the names that clients choose into names that no other tenant can spell. Engines keep things under such names, and
-// know no tenants: vLLM answers about the first image that had the uuid "image-1", whoever sent it. All nodes make the same names.
+// namespace turns the names that clients choose into names that no other tenant can produce.
+// Engines keep things under such names, and know no tenants: vLLM uses the first image that had the
+// uuid "image-1", whoever sent it. All nodes make the same names.
 //
-// The default hash key is public, so a tenant can compute another's names. That gains it nothing, since its own pass through here too.
+// The default hash key is public, so a tenant can compute another's names. That gains it nothing,
+// since its own names pass through here too.
 type namespace struct {
 	key    chain.Key
 	owner  string
-	isSalt bool // the owner is a salt, and no tenant's name
+	isSalt bool // the owner is a salt, not a tenant's name
 }
 
-// name returns 32 hex digits. It uses SHA-256, since SipHash resists no collisions once its key is known.
+// name returns 32 hex digits. It uses SHA-256, since SipHash is not collision-resistant once its
+// key is known.
 func (n namespace) name(text []byte) string {
 	in := binary.LittleEndian.AppendUint64(make([]byte, 0, 256), n.key.K0)
 	in = binary.LittleEndian.AppendUint64(in, n.key.K1)
@@ -55,13 +58,14 @@ func (call *Call) namespace() namespace {
 	return namespace{key: call.Config.Key, owner: call.Caller.Name()}
 }
 
-// HasSalt reports whether the caller's prompts are kept apart in the engines' caches.
+// HasSalt reports whether the caller's prompts are isolated in the engines' caches.
 func (call *Call) HasSalt() bool {
 	t := call.Caller.Tenant
 	return t != nil && (t.CacheSalt != "" || !call.Config.ShareCaches)
 }
 
-// IsKeptApart reports whether the caller is a tenant of a gateway whose tenants don't all share one cache.
+// IsKeptApart reports whether the caller is a tenant of a gateway whose tenants don't all share one
+// cache.
 func (call *Call) IsKeptApart() bool {
 	return call.Caller.Tenant != nil && call.Env.Roster().KeepsApart(call.Config.ShareCaches)
 }
@@ -81,8 +85,9 @@ func (call *Call) SigningSecret(providerKey string) string {
 	return cmp.Or(providerKey, string(call.Config.DigestSecret))
 }
 
-// ChainKey returns the key for hashing the prompt's blocks. Where the body can't carry the tenant's salt, the key has the salt instead.
-// So the router never takes one tenant's prompt for another's.
+// ChainKey returns the key for hashing the prompt's blocks. Where the body can't carry the tenant's
+// salt, the key has the salt instead. So the router never mistakes one tenant's prompt for
+// another's.
 func (call *Call) ChainKey() chain.Key {
 	key := call.Config.Key
 	if !call.Client.Endpoint.AcceptsCacheSalt() && call.HasSalt() && call.IsKeptApart() {
@@ -91,13 +96,15 @@ func (call *Call) ChainKey() chain.Key {
 	return key
 }
 
-// CacheTag returns a body's cache salt as 32 hex digits, which are safe in the keys and file names of any KV store.
+// CacheTag returns a body's cache salt as 32 hex digits, which are safe in the keys and file names
+// of any KV store.
 func (call *Call) CacheTag(salt string) string {
 	return namespace{key: call.Config.Key, isSalt: true}.name([]byte(salt))
 }
 
-// AddedFields has the names of the fields that the gateway has added to a body, and that the client has not asked for. An unused
-// entry is "". An engine that rejects such a field gets the request without it.
+// AddedFields has the names of the fields that the gateway has added to a body, and that the client
+// has not asked for. An unused entry is "". An engine that rejects such a field gets the request
+// without it.
 type AddedFields [2]string
 
 const (
@@ -105,7 +112,7 @@ const (
 	addedResponseID
 )
 
-// vLLM refuses a salt that is longer than maxSaltLength, or has one of notInSalt.
+// vLLM rejects a salt that is longer than maxSaltLength, or has one of notInSalt.
 const (
 	maxSaltLength = 128
 	notInSalt     = `@/\`
@@ -123,7 +130,8 @@ func (call *Call) tenantSalt() string {
 	}
 }
 
-// saltRule gives a body the tenant's salt. A client's own is mixed with it, so that the users behind one key stay apart.
+// saltRule gives a body the tenant's salt. A client's own salt is mixed with it, so that the users
+// behind one key stay isolated.
 func (call *Call) saltRule() bodyfilter.Rewrite {
 	salts := namespace{key: call.Config.Key, owner: call.tenantSalt(), isSalt: true}
 	rule := bodyfilter.Rewrite{Name: "cache_salt", To: func(own []byte) []byte {
@@ -141,14 +149,15 @@ func (call *Call) saltRule() bodyfilter.Rewrite {
 	return rule
 }
 
-// addTenantNames adds the rules that keep any tenant apart from the others: its cache salt, the uuids of its media, and the id of its
-// stored response.
+// addTenantNames adds the rules that isolate a tenant from the others: its cache salt, the uuids of
+// its media, and the id of its stored response.
 func (call *Call) addTenantNames(rules *bodyfilter.Rules) {
 	if call.HasSalt() {
 		rules.Rewrite = append(rules.Rewrite, call.saltRule())
 	}
 	call.addUUIDRules(rules)
-	// The engine stores the response under this id, from which any node can tell the tenant that owns it.
+	// The engine stores the response under this id, from which any node can tell the tenant that
+	// owns it.
 	if call.Client.Endpoint.CBR == cbr.Responses {
 		rules.Set = append(rules.Set, bodyfilter.Member{Name: "request_id", Value: stored.NewID(call.Config.Key, call.Caller.Name())})
 		call.Caller.AddedFields[addedResponseID] = "request_id"
@@ -158,8 +167,9 @@ func (call *Call) addTenantNames(rules *bodyfilter.Rules) {
 // scoringInputs are the fields in which vLLM's score and rerank APIs take content parts.
 var scoringInputs = []string{"query", "queries", "documents", "items", "text_1", "text_2", "data_1", "data_2"}
 
-// addUUIDRules renames the uuid of each content part, under which vLLM caches media. A uuid anywhere else belongs to the prompt, as
-// in a tool's arguments, a chat's documents or a template's arguments.
+// addUUIDRules renames the uuid of each content part, under which vLLM caches media. A uuid
+// anywhere else belongs to the prompt, as in a tool's arguments, a chat's documents or a template's
+// arguments.
 func (call *Call) addUUIDRules(rules *bodyfilter.Rules) {
 	part := &bodyfilter.Rules{Rewrite: []bodyfilter.Rewrite{{Name: "uuid", To: call.namespace().rename}}}
 	message := &bodyfilter.Rules{Within: []bodyfilter.Within{{Name: "content", Rules: part}, {Name: "output", Rules: part}}}
@@ -172,11 +182,11 @@ func (call *Call) addUUIDRules(rules *bodyfilter.Rules) {
 	}
 }
 
-// addRestrictedNames adds the rules for the names that a trusted router or trainer needs as it wrote them: SGLang's id of a request,
-// and the hashes under which vLLM's token API keeps media.
+// addRestrictedNames adds the rules for the names that a trusted router or trainer needs as it
+// wrote them: SGLang's id of a request, and the hashes under which vLLM's token API keeps media.
 func (call *Call) addRestrictedNames(rules *bodyfilter.Rules) {
 	rules.Rewrite = append(rules.Rewrite, bodyfilter.Rewrite{Name: "rid", To: func(rid []byte) []byte {
-		if rid[0] != '"' { // the engine refuses it
+		if rid[0] != '"' { // the engine rejects it
 			return rid
 		}
 		return slices.Concat(rid[:len(rid)-1], []byte(call.ridSuffix()+`"`))
@@ -188,8 +198,9 @@ func (call *Call) addRestrictedNames(rules *bodyfilter.Rules) {
 	}
 }
 
-// ridSuffix ends a restricted caller's rid. When a client leaves, SGLang aborts every request whose rid begins with that client's. The
-// suffix makes it the beginning of no other, and an operator can still abort the request by the client's own rid.
+// ridSuffix ends a restricted caller's rid. When a client leaves, SGLang aborts every request whose
+// rid begins with that client's. The suffix makes it a prefix of no other rid, and an operator can
+// still abort the request by the client's own rid.
 func (call *Call) ridSuffix() string { return "-" + call.namespace().name([]byte("rid"))[:16] }
 
 // ClientRID returns the rid as the client wrote it, given the one that engines get.

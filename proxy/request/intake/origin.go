@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	maxAskedHeaders = 4 << 10 // of what a preflight asks for
+	maxAskedHeaders = 4 << 10 // bytes of the headers that a preflight asks for
 	preflightAge    = "600"   // seconds for which a browser need not ask again
 	exposedHeaders  = "X-Request-Id, Request-Id, X-KVCA-Model, Retry-After, X-Should-Retry, " +
 		"X-Ratelimit-Limit-Requests, X-Ratelimit-Remaining-Requests, X-Ratelimit-Reset-Requests, " +
@@ -22,8 +22,8 @@ const (
 	corsPrefix = "Access-Control-"
 )
 
-// HandleCORS lets pages of allowed origins read the answer, and answers OPTIONS. It returns nil for
-// other requests.
+// HandleCORS lets pages of allowed origins read the response, and answers OPTIONS. It returns nil
+// for other requests.
 func (c *Client) HandleCORS() *Reply {
 	allowed := c.setAllowOrigin()
 	if c.Request.Method != http.MethodOptions || c.Endpoint == nil {
@@ -41,7 +41,7 @@ func (c *Client) HandleCORS() *Reply {
 	return c.Reply(http.StatusNoContent, "", nil)
 }
 
-// setAllowOrigin says in the answer's header which origin may read it.
+// setAllowOrigin says in the response's header which origin may read it.
 func (c *Client) setAllowOrigin() bool {
 	h, origin := c.Header, headers.First(c.Request.Header, "Origin")
 	if slices.Contains(c.Config.AllowedOrigins, "*") {
@@ -60,8 +60,8 @@ func (c *Client) setAllowOrigin() bool {
 	return true
 }
 
-// StripBackendCORS takes out what a backend says of origins: the gateway decides. Engines
-// often allow every page.
+// StripBackendCORS removes a backend's CORS headers, since the gateway decides. Engines often allow
+// every page.
 func (c *Client) StripBackendCORS(from http.Header) {
 	for name := range from {
 		if strings.HasPrefix(name, corsPrefix) {
@@ -73,11 +73,12 @@ func (c *Client) StripBackendCORS(from http.Header) {
 	}
 }
 
-// checkOrigin refuses requests of web pages that are not permitted. A browser sends what any page tells it to, also to loopback and to its
-// private network. It adds the page's origin, except to simple reads. Other programs send no Origin, and pass under any Host.
+// checkOrigin rejects requests of web pages that are not permitted. A browser sends what any page
+// tells it to, also to loopback and to its private network. It adds the page's origin, except to
+// simple reads. Other programs send no Origin, and pass under any Host.
 //
-// Engines don't see the origin of a request that is permitted: one with a list of its own,
-// such as Ollama, would refuse it.
+// Engines don't see the origin of a request that is permitted, since an engine with its own list,
+// such as Ollama, would reject it.
 func (c *Client) checkOrigin(caller *Caller) error {
 	origin := headers.First(c.Request.Header, "Origin")
 	if origin == "" {
@@ -92,31 +93,37 @@ func (c *Client) checkOrigin(caller *Caller) error {
 	return nil
 }
 
-// maySend reports whether a request with an origin is served. Its page may still be unable to read the answer.
+// maySend reports whether a request with an origin is served. Its page may still be unable to read
+// the response.
 func (c *Client) maySend(origin string, caller *Caller) bool {
 	r, hasKey := c.Request, caller.HasKey
 	isOfHost := isOriginOf(r.Host, origin) || isOriginOf(headers.First(r.Header, "X-Forwarded-Host"), origin)
 	switch {
 	case c.allowsOrigin(origin), isSameOrigin(r.Header), isOfHost && (hasKey || !canRebind(origin)):
 		return true
-	case hasKey && !c.Endpoint.Socket: // CORS guards the answer, but a page can read any WebSocket that it opens
+	// CORS guards the response, but a page can read any WebSocket that it opens.
+	case hasKey && !c.Endpoint.Socket:
 		return true
 	case onLoopback(r):
 		return false
 	case hasKey && len(c.Config.AllowedOrigins) == 0 && strings.Contains(strings.Join(caller.Subprotocols, ","), websocket.KeyProtocol):
-		return true // the page itself has the key; one in a header is from a proxy, which may go by the user's cookie
-	case c.Endpoint.Socket && isOfHost: // libraries of WebSockets name the server as their origin, and no page can change this header
+		// The page itself has the key. A key in a header comes from a proxy, which may rely on the
+		// user's cookie.
+		return true
+	// WebSocket libraries send the server as their origin, and no page can change this header.
+	case c.Endpoint.Socket && isOfHost:
 		return !strings.HasPrefix(r.UserAgent(), "Mozilla/")
 	}
-	// What is installed on another host is a client like any other program there.
+	// An application that is installed on another host is a client like any other program there.
 	return isLocalOrigin(origin) || strings.Contains(origin, "-extension://")
 }
 
 // privateDomains are not in the public DNS.
 var privateDomains = []string{".internal", ".local", ".lan", ".home.arpa"}
 
-// canRebind reports whether an origin may be a stranger's, whose name now leads to this gateway. That takes a public name, and plain HTTP:
-// the gateway has no certificate for the stranger's name.
+// canRebind reports whether an origin may be an attacker's, whose name now resolves to this gateway
+// (DNS rebinding). That needs a public name, and plain HTTP: the gateway has no certificate for the
+// attacker's name.
 func canRebind(origin string) bool {
 	u, err := url.Parse(origin)
 	if err != nil {
@@ -128,14 +135,14 @@ func canRebind(origin string) bool {
 }
 
 // isSameOrigin reports whether the browser says that the page comes from where it sends the
-// request. It says so only if the name is protected by TLS or is the browser's own host, so
-// a page can't claim it by having its name lead here.
+// request. It says so only if the name is protected by TLS or is the browser's own host, so a page
+// can't claim it by making its name resolve to the gateway.
 func isSameOrigin(h http.Header) bool {
 	site := h.Get("Sec-Fetch-Site")
 	return site == "same-origin" || site == "none"
 }
 
-// allowsOrigin reports whether pages of an origin may use the API and read its answers. On
+// allowsOrigin reports whether pages of an origin may use the API and read its responses. On
 // loopback the pages of this host may, without being listed.
 func (c *Client) allowsOrigin(origin string) bool {
 	allowed := c.Config.AllowedOrigins
@@ -147,8 +154,8 @@ func (c *Client) allowsOrigin(origin string) bool {
 // their own pages. No web page has one: its origin is http, https or null.
 var appSchemes = []string{"app", "file", "tauri", "vscode-file", "vscode-webview"}
 
-// isLocalOrigin reports whether an origin is this host's: a page that a server here has
-// delivered, or one of an application.
+// isLocalOrigin reports whether an origin is this host's: a page that a server here has delivered,
+// or an application's page.
 func isLocalOrigin(origin string) bool {
 	u, err := url.Parse(origin)
 	if err != nil {
@@ -162,7 +169,7 @@ func isLocalOrigin(origin string) bool {
 	return host == "localhost" || strings.HasSuffix(host, ".localhost") || err == nil && (addr.IsLoopback() || addr.IsUnspecified())
 }
 
-// isOriginOf reports whether an origin is the one of a Host header.
+// isOriginOf reports whether an origin matches a Host header.
 func isOriginOf(host, origin string) bool {
 	_, name, found := strings.Cut(origin, "://")
 	return found && strings.EqualFold(name, host)

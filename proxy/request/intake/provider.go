@@ -12,7 +12,8 @@ import (
 	"kvca/state/cbr"
 )
 
-// identityFields name a request's user, tenant, session or trace. No API needs them for its response.
+// identityFields identify a request's user, tenant, session or trace. No API needs them for its
+// response.
 var identityFields = []string{
 	"user", "safety_identifier", "metadata", "client_metadata", "litellm_*", "custom_labels",
 	"cache_salt", "extra_key", "request_id", "rid", "session_id", "trace_id",
@@ -21,8 +22,9 @@ var identityFields = []string{
 // privateFields are the fields that an outside provider never gets.
 var privateFields = slices.Clip(slices.Concat(identityFields, bodyfilter.PlacementFields()))
 
-// ProviderRules returns the rules for a JSON body that goes to an outside provider. A field that they don't know passes, since it may
-// shape the response. prompt_cache_key often names a user or a session, and a hash of it serves the provider's cache equally well.
+// ProviderRules returns the rules for a JSON body that goes to an outside provider. A field that
+// they don't know passes, since it may shape the response. prompt_cache_key often identifies a user
+// or a session, and a hash of it serves the provider's cache equally well.
 func (call *Call) ProviderRules() bodyfilter.Rules {
 	return bodyfilter.Rules{Strip: privateFields, Rewrite: []bodyfilter.Rewrite{{Name: "prompt_cache_key", To: call.namespace().rename}}}
 }
@@ -76,7 +78,7 @@ func namesOnly(value []byte, isAllowed func(model string) bool) bool {
 			return true
 		})
 	case '{':
-		if inner, _ = bodyfilter.Find(value, "model"); len(inner) == 0 { // the body was parsed
+		if inner, _ = bodyfilter.Find(value, "model"); len(inner) == 0 { // the body has been parsed
 			return false
 		}
 	default:

@@ -50,7 +50,7 @@ func (u *Body) readUpload(c *setup.ActiveConfig, upload ReadDeadline, r *http.Re
 // says. A long body is then rarely moved, and clients that send nothing can't use up the budget.
 const maxReserveFactor = 16
 
-// nextBufferBytes returns how much room to make when the arrived bytes fill the buffer. size is the
+// nextBufferBytes returns the next buffer size when the arrived bytes fill the buffer. size is the
 // Content-Length, or -1. The steps lead up to it, so that the last copy is small.
 func nextBufferBytes(arrived, size, limit int64) int64 {
 	if size < 0 {

@@ -32,7 +32,8 @@ func (h *handler) serveCommand() (*intake.Reply, error) {
 	return h.broadcast(*h.call.Client.Endpoint.Command, h.prompt.Backends, h.missedEngines()...)
 }
 
-// forgetWeights lets the model's engines serve with whatever weights they have, until the next update.
+// forgetWeights lets the model's engines serve with whatever weights they have, until the next
+// update.
 func (h *handler) forgetWeights() *intake.Reply {
 	news := h.call.Env.EngineState.Forget(h.inPool(h.prompt.Backends))
 	control.JudgeAll(h.call.Env.Pool)
@@ -45,7 +46,8 @@ func (h *handler) forgetWeights() *intake.Reply {
 	return h.replyReport(status, report)
 }
 
-// tellNews has the other nodes judge the engines' weights before the command is answered. One that misses it asks within seconds.
+// tellNews makes the other nodes check the engines' weights before the command gets its response. A
+// node that misses the message asks within seconds.
 func (h *handler) tellNews(news *control.News) {
 	for _, part := range news.Parts() {
 		h.service.tellPeers(context.WithoutCancel(h.call.Client.Request.Context()), commandMessage{State: part})
@@ -64,7 +66,8 @@ func (h *handler) inPool(targets []*fleet.Backend) (backends []*backend.Backend)
 // isLocal reports whether the caller leaves out the other nodes and their engines.
 func (h *handler) isLocal() bool { return h.call.Client.Request.URL.Query().Get("local") == "true" }
 
-// missedEngines returns a failure for each engine that a command may be meant for and does not reach.
+// missedEngines returns a failure for each engine that a command may be meant for and does not
+// reach.
 func (h *handler) missedEngines() (missed []control.Result) {
 	model, pool := h.prompt.Parsed.Model, h.call.Env.Pool
 	if model != "" {
@@ -80,7 +83,7 @@ func (h *handler) missedEngines() (missed []control.Result) {
 	return append(missed, control.OnlyAtPeers(pool, model, peers, complete)...)
 }
 
-// broadcast answers with each engine's result, and with the results of the engines that it misses.
+// broadcast responds with each engine's result, and with the results of the engines that it misses.
 // Only operators learn which engine is which.
 func (h *handler) broadcast(command control.Command, targets []*fleet.Backend, missed ...control.Result) (*intake.Reply, error) {
 	c := &h.call.Client
@@ -90,7 +93,7 @@ func (h *handler) broadcast(command control.Command, targets []*fleet.Backend, m
 	results := h.sendAbort(h.readAbort(&command), func() []control.Result {
 		results, news := control.Broadcast(c.Request.Context(), backends, &control.Request{
 			Command: command, Method: c.Request.Method, Target: h.prompt.Target(), Header: c.Request.Header, Body: h.call.Body.Data,
-			AsAdmin: c.Endpoint.Command != nil, // not for what every client may ask, such as `ollama stop`
+			AsAdmin: c.Endpoint.Command != nil, // not for commands that any client may send, such as `ollama stop`
 			State:   &h.call.Env.EngineState, Pool: h.call.Env.Pool, Model: h.prompt.Parsed.Model, IsLocal: h.isLocal(),
 		})
 		h.tellNews(&news)
@@ -111,7 +114,8 @@ func (h *handler) broadcast(command control.Command, targets []*fleet.Backend, m
 }
 
 func (h *handler) replyReport(status int, report map[string]any) *intake.Reply {
-	line, _ := json.Marshal(report) // one line, for Ollama's clients; the engines' parts are valid JSON
+	// Ollama's clients need one line. The engines' parts are valid JSON.
+	line, _ := json.Marshal(report)
 	return h.call.Client.Reply(status, "application/json", append(line, '\n'))
 }
 
@@ -131,10 +135,10 @@ func (h *handler) readAbort(command *control.Command) (abort control.Abort) {
 	return abort
 }
 
-// sendAbort calls send, which gives the engines a command, and ends the requests that it aborts on all nodes. Those
-// that wait in the gateway end before the engines get it, or the room that the engines free would let them in. Those
-// that run end afterwards, unless no engine has taken the command. The results have a failure for each node that may
-// still hold some.
+// sendAbort calls send, which gives the engines a command, and ends the requests that it aborts on
+// all nodes. Requests that wait in the gateway end before the engines get it, or the capacity that
+// the engines free would let them in. Requests that run end afterwards, unless no engine has
+// accepted the command. The results have a failure for each node that may still hold some.
 func (h *handler) sendAbort(abort control.Abort, send func() []control.Result) []control.Result {
 	if abort.IsZero() {
 		return send()
@@ -166,8 +170,9 @@ func (h *handler) mayHaveWaiters() bool {
 	return env.Waiting.LimitsRoom() || cfg.SessionWait != 0
 }
 
-// endRunning returns when no aborted request runs at an engine any longer, on any node but the silent ones. After
-// maxAbortWait it returns a failure for each node that has some. A client that leaves does not stop it.
+// endRunning returns when no aborted request runs at an engine any longer, on any node but those in
+// silent. After maxAbortWait it returns a failure for each node that has some. A client that leaves
+// does not stop it.
 func (h *handler) endRunning(silent []string) (missed []control.Result) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(h.call.Client.Request.Context()), maxAbortWait)
 	defer cancel()
@@ -207,14 +212,15 @@ func (s *Service) addAbort(abort control.Abort) {
 }
 
 const (
-	// MaxResumeWait bounds a command's wait until all nodes find the engines that it has resumed in service.
+	// MaxResumeWait bounds a command's wait until all nodes find the engines that it has resumed in
+	// service.
 	MaxResumeWait = 2 * time.Second
 	// maxResumedIDs keeps the message for that below 32 KiB. Further engines are not awaited.
 	maxResumedIDs = 100
 )
 
-// commandMessage is what a node that passes a command on asks of its peers, as JSON. Only one member is set. Earlier
-// versions read the Abort alone, and take the others for an abort of nothing.
+// commandMessage is what a node that forwards a command asks of its peers, as JSON. Only one field
+// is set. Earlier versions read the Abort alone, and treat the other fields as an abort of nothing.
 type commandMessage struct {
 	control.Abort
 	// Poll asks for a call of control.Enforcer.Poll.
@@ -234,7 +240,8 @@ func (s *Service) tellPeers(ctx context.Context, m commandMessage) (silent []str
 	return s.env.AbortAtPeers(ctx, message)
 }
 
-// HandleAbort takes a message of another node's Services.AbortAtPeers, and reports whether it has had its effect. It does not wait.
+// HandleAbort handles a message from another node's Services.AbortAtPeers, and reports whether it
+// took effect. It does not block.
 func (s *Service) HandleAbort(message []byte) bool {
 	var m commandMessage
 	switch {
@@ -253,8 +260,9 @@ func (s *Service) HandleAbort(message []byte) bool {
 	return true
 }
 
-// awaitResumed returns when all nodes find the engines that a command has resumed in service, or after MaxResumeWait.
-// Otherwise a job's next requests would find its model down, and go to a fallback.
+// awaitResumed returns when all nodes find the engines that a command has resumed in service, or
+// after MaxResumeWait. Otherwise a job's next requests would find its model down, and go to a
+// fallback.
 func (h *handler) awaitResumed(results []control.Result) {
 	var ids []string
 	for _, r := range results {
@@ -273,7 +281,8 @@ func (h *handler) awaitResumed(results []control.Result) {
 	}
 }
 
-// checkResumed reports whether none of the backends is unhealthy, and has those checked that are.
+// checkResumed reports whether none of the backends is unhealthy, and triggers a check of those
+// that are.
 func (s *Service) checkResumed(ids []string) (resumed bool) {
 	resumed = true
 	for _, id := range ids {

@@ -18,24 +18,24 @@ import (
 	"kvca/router/fleet"
 )
 
-// Service answers the requests that are not routed to one backend. It is safe for concurrent use.
+// Service serves the requests that are not routed to one backend. It is safe for concurrent use.
 type Service struct {
 	env               *setup.Env
 	admin             atomic.Pointer[http.Handler] // nil until SetAdmin
 	installed, loaded ollama.List
 }
 
-// NewService returns a service whose worker routes answer 503 until SetAdmin.
+// NewService returns a service whose worker routes return 503 until SetAdmin.
 func NewService(e *setup.Env) *Service {
 	s := &Service{env: e}
 	s.installed.Path, s.loaded.Path = setup.TagList.Path, setup.LoadedList.Path
 	return s
 }
 
-// SetAdmin names the handler of the admin API.
+// SetAdmin sets the handler of the admin API.
 func (s *Service) SetAdmin(admin http.Handler) { s.admin.Store(&admin) }
 
-// handler answers one call.
+// handler serves one call.
 type handler struct {
 	service *Service
 	call    *intake.Call
@@ -52,18 +52,18 @@ var handlers = map[setup.LocalRoute]func(*handler) (*intake.Reply, error){
 	setup.LocalCommand:       (*handler).serveCommand,
 }
 
-// Serve answers a call whose endpoint has a local route. Its errors are for the client.
+// Serve serves a call whose endpoint has a local route. Its errors are for the client.
 func (s *Service) Serve(c *intake.Call) (*intake.Reply, error) {
 	return handlers[c.Client.Endpoint.Local](&handler{service: s, call: c})
 }
 
-// serveRoot answers at the root, in words like Ollama's, which some clients look for.
+// serveRoot serves the root, with a text like Ollama's, which some clients look for.
 func (h *handler) serveRoot() (*intake.Reply, error) {
 	return h.call.Client.Reply(http.StatusOK, "text/plain; charset=utf-8", []byte("KVCA is running, for clients of OpenAI, Anthropic and Ollama\n")), nil
 }
 
-// finishSession frees the places of the caller's session of that name, on every model. An unknown session is
-// no error: its place may have expired.
+// finishSession frees the cache reservations of the caller's session of that name, on every model.
+// An unknown session is not an error, since its reservation may have expired.
 func (h *handler) finishSession() (*intake.Reply, error) {
 	name := h.call.Client.Request.URL.Query().Get("session_id")
 	if name == "" {
@@ -82,8 +82,8 @@ func (h *handler) finishSession() (*intake.Reply, error) {
 	}{name, freed})
 }
 
-// listModels answers /v1/models and /v1/models/{model}: what the backends list,
-// merged, and the aliases under their own names; of those what the client may use.
+// listModels serves /v1/models and /v1/models/{model}. It merges the backends' lists, adds the
+// aliases under their own names, and keeps what the client may use.
 func (h *handler) listModels() (*intake.Reply, error) {
 	c, m := &h.call.Client, prompt.NewModelResolver(h.call)
 	cards := m.VisibleCards()
@@ -154,8 +154,8 @@ func (h *handler) serveWorkerRoute() (*intake.Reply, error) {
 	return c.Reply(reply.Status, "", reply.Body), nil
 }
 
-// AskAdmin returns the admin API's answer to a request, with its headers added to header. The error is
-// a 503 while the node starts.
+// AskAdmin returns the admin API's response to a request, with its headers added to header. The
+// error is a 503 while the node starts.
 func (s *Service) AskAdmin(r *http.Request, header http.Header) (*intake.Reply, error) {
 	admin := s.admin.Load()
 	if admin == nil {

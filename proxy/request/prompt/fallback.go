@@ -12,7 +12,7 @@ import (
 type Barred struct {
 	// Models have failed the request at all of their backends.
 	Models []string
-	// Backends gave the request no answer, and may still work on it.
+	// Backends gave the request no response, and may still work on it.
 	Backends []*fleet.Backend
 	// IsRetry bars the backends that lack the request's path, even if all backends do.
 	IsRetry bool
@@ -23,8 +23,8 @@ func (m *ModelResolver) isBarred(b *fleet.Backend) bool {
 	return m.call.OutOfReach != nil && m.call.OutOfReach(b) || slices.Contains(m.barred.Backends, b)
 }
 
-// WithoutPath returns the backends that lack the request's path. For a first attempt it returns nil if the other members can't
-// answer, so that the client gets an engine's own refusal.
+// WithoutPath returns the backends that lack the request's path. For a first attempt it returns nil
+// if the other backends can't serve the request, so that the client gets an engine's own rejection.
 func (m *ModelResolver) WithoutPath(members []*fleet.Backend) []*fleet.Backend {
 	lacking := m.pool.BackendsWithoutPath(m.call.Client.Endpoint.Path)
 	hasPath := func(b *fleet.Backend) bool { return !m.isBarred(b) && !slices.Contains(lacking, b) }
@@ -34,9 +34,10 @@ func (m *ModelResolver) WithoutPath(members []*fleet.Backend) []*fleet.Backend {
 	return lacking
 }
 
-// chooseFallback returns the model that answers in place of one that can't serve the request, or "" if the model itself is to be tried. A
-// model serves well if it has backends in service that don't keep failing this client. The order of preference is: the model itself if it
-// serves well, a fallback that serves well, the model itself if it can serve at all, and a fallback that can.
+// chooseFallback returns the model that serves in place of one that can't serve the request, or ""
+// if the model itself is to be tried. A model serves well if it has backends in service that don't
+// keep failing this client. The order of preference is: the model itself if it serves well, a
+// fallback that serves well, the model itself if it can serve at all, and a fallback that can.
 func (m *ModelResolver) chooseFallback(model string) string {
 	if len(m.cfg.Fallbacks[model]) == 0 || m.noFallback || !m.pool.Ready() || !m.mayUse(model) || m.servesWell(model) {
 		return ""
@@ -47,8 +48,8 @@ func (m *ModelResolver) chooseFallback(model string) string {
 	return m.firstFallback(model, model, m.canServe)
 }
 
-// firstFallback returns the first fallback of a model, other than except, that the request may use and
-// that fits, or "".
+// firstFallback returns the first fallback of a model, other than except, that the request may use
+// and that fits, or "".
 func (m *ModelResolver) firstFallback(model, except string, fits func(model string) bool) string {
 	for _, other := range m.cfg.Fallbacks[model] {
 		if other != except && m.mayFallBack(model, other) && fits(other) && m.hasContextFor(other) {
@@ -58,22 +59,25 @@ func (m *ModelResolver) firstFallback(model, except string, fits func(model stri
 	return ""
 }
 
-// mayFallBack reports whether the request may go from a model to that fallback, whatever the state of its backends.
+// mayFallBack reports whether the request may go from a model to that fallback, whatever the state
+// of its backends.
 func (m *ModelResolver) mayFallBack(model, other string) bool {
 	return m.mayUse(other) && (!m.usesTokenIDs() || m.cfg.HaveSameVocabulary(model, other))
 }
 
-// usesTokenIDs reports whether the request or its answer names tokens by their numbers.
+// usesTokenIDs reports whether the request or its response has token IDs.
 func (m *ModelResolver) usesTokenIDs() bool {
 	return m.needs.hasTokenIDs || m.call.Client.Endpoint.Tokenizes
 }
 
-// hasContextFor reports whether a fallback can serve without its backends that are too short for the prompt.
+// hasContextFor reports whether a fallback can serve without its backends that are too short for
+// the prompt.
 func (m *ModelResolver) hasContextFor(model string) bool {
 	return m.CanServeWithout(model, func(b *fleet.Backend) bool { return m.isTooShort(b, model) })
 }
 
-// mayFit reports whether a fallback has a backend that is not too short for the prompt, or has none to judge by.
+// mayFit reports whether a fallback has a backend that is not too short for the prompt, or has none
+// to judge by.
 func (m *ModelResolver) mayFit(model string) bool {
 	members := m.membersOf(model)
 	return len(members) == 0 || slices.ContainsFunc(members, func(b *fleet.Backend) bool { return !m.isTooShort(b, model) })
@@ -86,7 +90,8 @@ func (m *ModelResolver) membersOf(model string) []*fleet.Backend {
 
 const tooLittleContext = "The fallback model's context length is too short for this request."
 
-// whyNoFallback is a sentence for the client of a model whose fallbacks are up and unfit for its request, and else "".
+// whyNoFallback is a sentence for the client of a model whose fallbacks are up and unsuitable for
+// its request, and else "".
 func (m *ModelResolver) whyNoFallback(model string) string {
 	for _, other := range m.cfg.Fallbacks[model] {
 		switch {
@@ -105,7 +110,8 @@ func (m *ModelResolver) whyNoFallback(model string) string {
 	return ""
 }
 
-// WithFallbackNote returns an error of the model that the client has asked for, and adds why no fallback has served in its place.
+// WithFallbackNote returns an error of the model that the client has asked for, and adds why no
+// fallback has served in its place.
 func (p *Prompt) WithFallbackNote(err *apierror.Error) *apierror.Error {
 	why := p.models.whyNoFallback(p.AskedModel())
 	if why == "" {
@@ -116,8 +122,8 @@ func (p *Prompt) WithFallbackNote(err *apierror.Error) *apierror.Error {
 	return &noted
 }
 
-// canServe reports whether the model has eligible backends that can answer and whose traffic share is not 0, and has not failed
-// this request.
+// canServe reports whether the model has eligible backends that can serve it and whose traffic
+// share is not 0, and has not failed this request.
 func (m *ModelResolver) canServe(model string) bool {
 	return m.CanServeWithout(model, func(*fleet.Backend) bool { return false })
 }
@@ -141,7 +147,8 @@ func (m *ModelResolver) CanServeWithout(model string, without func(*fleet.Backen
 	})
 }
 
-// canAnswer reports whether the usable members can answer a request. An engine that takes only legs needs a partner.
+// canAnswer reports whether the usable backends can serve a request. An engine that takes only
+// subrequests needs a partner.
 func canAnswer(members []*fleet.Backend, usable func(*fleet.Backend) bool) bool {
 	return slices.ContainsFunc(members, func(b *fleet.Backend) bool {
 		role, transfer := b.Role()
@@ -153,7 +160,7 @@ func canAnswer(members []*fleet.Backend, usable func(*fleet.Backend) bool) bool 
 	})
 }
 
-// AskedModel is the model that the client has named, whichever one serves it.
+// AskedModel is the model that the client has requested, whichever one serves it.
 func (p *Prompt) AskedModel() string { return cmp.Or(p.models.fallbackFor, p.Parsed.Model) }
 
 // maySwitchModel is false for a request that only its current model can serve.
@@ -161,7 +168,8 @@ func (p *Prompt) maySwitchModel() bool {
 	return !p.models.noFallback && p.Request.Pin == nil && p.Parsed.PreviousResponseID == ""
 }
 
-// UsableFallbacks lists the fallback models that the request may use, whatever their backends' state.
+// UsableFallbacks lists the fallback models that the request may use, whatever their backends'
+// state.
 func (p *Prompt) UsableFallbacks() []string {
 	all := p.models.cfg.Fallbacks[p.AskedModel()]
 	if len(all) == 0 || !p.maySwitchModel() {
@@ -172,28 +180,33 @@ func (p *Prompt) UsableFallbacks() []string {
 	})
 }
 
-// FallbackFor is the model that the client has asked for if this prompt is for another one, and else "".
+// FallbackFor is the model that the client has asked for if this prompt is for another one, and
+// else "".
 func (p *Prompt) FallbackFor() string { return p.models.fallbackFor }
 
-// ResolverWithout returns a copy of the prompt's resolver that knows what the request's attempts have barred so far.
+// ResolverWithout returns a copy of the prompt's resolver that knows what the request's attempts
+// have barred so far.
 func (p *Prompt) ResolverWithout(bar Barred) *ModelResolver {
 	m := p.models
 	m.barred = bar
 	return &m
 }
 
-// HasOtherModel reports whether a model other than the prompt's can serve the request: a fallback, or the model that was asked for.
+// HasOtherModel reports whether a model other than the prompt's can serve the request: a fallback,
+// or the model that was asked for.
 func (p *Prompt) HasOtherModel(bar Barred) bool {
 	return p.otherModelFits(p.ResolverWithout(bar).canServe)
 }
 
-// MayOverflow reports whether a fallback takes the request if the queue of the prompt's model refuses it.
+// MayOverflow reports whether a fallback takes the request if the queue of the prompt's model
+// rejects it.
 func (p *Prompt) MayOverflow(bar Barred) bool {
 	bar.Models = append(slices.Clip(bar.Models), p.Parsed.Model)
 	return slices.Contains(p.models.cfg.Overflows, p.AskedModel()) && p.HasOtherModel(bar)
 }
 
-// HasBetterModel reports whether another model can serve the request, and the prompt's model can't or keeps failing.
+// HasBetterModel reports whether another model can serve the request, and the prompt's model can't
+// or keeps failing.
 func (p *Prompt) HasBetterModel(bar Barred) bool {
 	m, current := p.ResolverWithout(bar), p.Parsed.Model
 	return p.otherModelFits(m.canServe) && !m.canServe(current) || p.otherModelFits(m.servesWell) && !m.servesWell(current)

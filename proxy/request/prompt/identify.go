@@ -26,18 +26,19 @@ import (
 	"kvca/state/session"
 )
 
-// parentHeaders are the headers by which a subagent names its parent's session. The first one that is set counts.
+// parentHeaders are the headers by which a subagent specifies its parent's session. The first one
+// that is set counts.
 var parentHeaders = []string{"X-Codex-Parent-Thread-Id", "X-Opencode-Parent-Session-Id", "X-Parent-Session-Id"}
 
 const (
-	// subagentHeader names a subagent of Claude Code, which sends its parent's session id.
+	// subagentHeader identifies a subagent of Claude Code, which sends its parent's session id.
 	subagentHeader = "X-Claude-Code-Agent-Id"
-	// openingSample is how many bytes at each end of the first message name a conversation.
+	// openingSample is how many bytes at each end of the first message identify a conversation.
 	openingSample = 256
 )
 
 // keyHasher derives the keys of sessions. It starts from the cluster's secret, the tenant and the
-// model, so no client can name another tenant's session.
+// model, so no client can refer to another tenant's session.
 type keyHasher chain.Key
 
 func (h keyHasher) with(name []byte) keyHasher {
@@ -50,7 +51,8 @@ func sessionScope(secret chain.Key, tenant, model string) keyHasher {
 	return keyHasher(secret).with([]byte(tenant)).with([]byte(model))
 }
 
-// identifyConversation sets the request's session, and names its conversation by the first message.
+// identifyConversation sets the request's session, and identifies its conversation by the first
+// message.
 func (r *reader) identifyConversation() {
 	opening := r.parser.outline.Opening
 	n := min(len(opening), openingSample)
@@ -64,8 +66,8 @@ func (r *reader) identifyConversation() {
 	r.Request.Session = r.identifySession(scope)
 }
 
-// identifyOpaqueSession keeps a named session together at a path that the operator has opened. Nothing is known of its bodies, so each
-// request is taken to continue the one before.
+// identifyOpaqueSession keeps a named session together at a path that the operator has opened.
+// Nothing is known about its bodies, so each request is taken to continue the one before.
 func (r *reader) identifyOpaqueSession() {
 	q := &r.Request
 	if !r.client.Endpoint.Custom || q.Work == query.WorkNone || r.sessionName() == "" {
@@ -77,7 +79,7 @@ func (r *reader) identifyOpaqueSession() {
 }
 
 // identifySession finds the session by the name that the client gives it. A long conversation
-// without a name is known by its beginning.
+// without a name is identified by its beginning.
 func (r *reader) identifySession(scope keyHasher) query.Session {
 	outline, q := &r.parser.outline, &r.Request
 	name := r.sessionName()
@@ -118,7 +120,7 @@ func sessionField(o *cbr.Outline) []byte {
 	switch {
 	case len(o.SessionID) > 0:
 		return o.SessionID
-	case bytes.Contains(o.UserID, []byte("session")): // Claude Code's; others name a person
+	case bytes.Contains(o.UserID, []byte("session")): // Claude Code's; other clients identify a person
 		return o.UserID
 	}
 	return o.CacheKey
@@ -129,10 +131,12 @@ func SessionKey(c *intake.Call, model, name string) session.Key {
 	return sessionScope(c.Config.Key, c.Caller.Name(), model).with([]byte(name)).key()
 }
 
-// identifySide sets the request's SideKey. A subagent stays with its parent. A dry run teaches nothing.
+// identifySide sets the request's SideKey. A subagent stays with its parent. A dry run changes no
+// state.
 func (r *reader) identifySide() {
 	cfg, s := r.client.Config, r.Request.Session
-	if len(cfg.GroupShares) == 0 { // hashing would be in vain, unless a share is set while the request waits
+	// Hashing would be useless, unless a share is set while the request waits.
+	if len(cfg.GroupShares) == 0 {
 		r.SideKey = waiting.SideKey{Hash: rand.Uint64(), OfOneTurn: true}
 		return
 	}
@@ -149,7 +153,7 @@ func (r *reader) identifySide() {
 	}
 }
 
-// conversationKey tells a conversation without a name from others, by its messages.
+// conversationKey distinguishes a conversation without a name from others, by its messages.
 func (r *reader) conversationKey(scope keyHasher) uint64 {
 	o := &r.parser.outline
 	c := preamble.Conversation{K0: scope.K0, K1: scope.K1, Messages: o.Messages, Ends: o.Ends, LastUser: o.LastUser}
@@ -171,7 +175,8 @@ func (n preambleNotes) Find(key uint64) (time.Duration, bool) {
 	return n.router.FindNote(key)
 }
 
-// pinStoredResponse restricts a request that names a stored response to the backend that has it.
+// pinStoredResponse restricts a request that refers to a stored response to the backend that has
+// it.
 func (r *reader) pinStoredResponse() error {
 	inPath := r.client.Endpoint.HasResponseID
 	signed, param := r.Parsed.PreviousResponseID, "previous_response_id"
@@ -198,7 +203,7 @@ func (r *reader) pinStoredResponse() error {
 	case b == nil && inPath:
 		return stored.NotFound(signed, param)
 	case b == nil:
-		return nil // an engine refuses it in its own words
+		return nil // an engine rejects it with its own message
 	case b.Standing() == fleet.Unhealthy, b.Standing() == fleet.Starting:
 		return stored.Unavailable(id)
 	}
@@ -207,7 +212,8 @@ func (r *reader) pinStoredResponse() error {
 	return nil
 }
 
-// findSigners returns the providers whose key proves that a signed id belongs to the caller's tenant.
+// findSigners returns the providers whose key proves that a signed id belongs to the caller's
+// tenant.
 func (r *reader) findSigners(signed string) (signers []*fleet.Backend) {
 	id := stored.Unsigned(signed)
 	if id == signed {
@@ -234,8 +240,8 @@ func (p *Prompt) ownsResponse(id string) bool {
 	return isShared
 }
 
-// ShareOwner tells the other nodes that the caller's tenant has made a response at b, unless the id itself shows that. A provider
-// chooses its own ids.
+// ShareOwner tells the other nodes that the caller's tenant has made a response at b, unless the id
+// itself shows that. A provider chooses its own ids.
 func (p *Prompt) ShareOwner(id string, b *fleet.Backend) {
 	if p.Call.Caller.Tenant != nil && !p.ownsResponse(id) {
 		p.Call.Env.Router.PutNote(p.ownerNote(id), b)
@@ -251,11 +257,13 @@ func ResponseKey(secret chain.Key, id string) session.Key {
 	return keyHasher(secret).with([]byte(id)).key()
 }
 
-// userHeaders name the end user behind a front end's key. The first one that is set counts. LiteLLM's end user is the one
-// that its own client has named, and its user is the owner of that client's key.
+// userHeaders identify the end user behind a front end's key. The first one that is set counts.
+// LiteLLM's end user is the one that its own client has specified, and its user is the owner of
+// that client's key.
 var userHeaders = []string{"X-Openwebui-User-Id", "X-Litellm-User_api_key_end_user_id", "X-Litellm-User_api_key_user_id"}
 
-// identifyUser notes the request's end user and service tier. It must run before headers with underscores are dropped.
+// identifyUser notes the request's end user and service tier. It must run before headers with
+// underscores are dropped.
 func (r *reader) identifyUser() {
 	caller := &r.Call.Caller
 	caller.IsFlex = r.Parsed.Flex && r.Call.Env.Waiting.MayOrder()
@@ -269,8 +277,8 @@ func (r *reader) identifyUser() {
 	}
 }
 
-// withoutSession makes one user of all sessions of a Claude Code, whose user_id also names the session: as a JSON object,
-// or in earlier versions as a suffix.
+// withoutSession treats all sessions of one Claude Code as one user. Its user_id also has the
+// session: as a JSON object, or in earlier versions as a suffix.
 func withoutSession(name string) string {
 	var id struct {
 		Device string `json:"device_id"`
@@ -284,8 +292,9 @@ func withoutSession(name string) string {
 	return name
 }
 
-// identifyAdapter makes the engines that list the adapter of SGLang's lora_path the candidates. Of a
-// batch's adapters the rarest decides. An unknown one is left for the engine to refuse.
+// identifyAdapter makes the engines that list the adapter of SGLang's lora_path the candidates. In
+// a batch, the adapter with the fewest engines decides. An unknown one is left for the engine to
+// reject.
 func (r *reader) identifyAdapter() {
 	values, _ := r.body.Find("lora_path") // the body has been parsed
 	if len(values) == 0 {
@@ -308,7 +317,7 @@ func (r *reader) identifyAdapter() {
 	}
 }
 
-// checkAdapterApplies refuses a request whose adapter all its backends would ignore.
+// checkAdapterApplies rejects a request whose adapter all its backends would ignore.
 func (r *reader) checkAdapterApplies() error {
 	r.modelIsAdapter = r.models.pool.Adapter(r.Parsed.Model) != ""
 	if n := len(r.IgnoringAdapter(r.Backends)); n == 0 || n < len(r.Backends) {
@@ -325,7 +334,7 @@ func (r *reader) checkAdapterApplies() error {
 // adapterModel is the name under which SGLang's adapter of a base model is served.
 func adapterModel(base, adapter string) string { return base + ":" + adapter }
 
-// adapterNames reads a member that holds a name, a list of names, or null.
+// adapterNames reads a field that holds a name, a list of names, or null.
 func adapterNames(value []byte) (names []string, ok bool) {
 	names = make([]string, 1)
 	if json.Unmarshal(value, &names[0]) != nil && json.Unmarshal(value, &names) != nil {

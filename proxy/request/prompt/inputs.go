@@ -35,9 +35,9 @@ var ErrInputUnchecked = &apierror.Error{
 // RefusalOfInputs returns an error if backend b truncates an input of an embedding request. counted
 // is b's count for the whole request, or 0 if that is not known yet. The body must not be released.
 //
-// An engine reports only the sum over a batch, and does not report its limit. So each input that may
-// reach the limit is embedded alone. Say that gives 2,048 tokens, which looks like a limit. The input
-// is then sent twice in one text. If the count stays at 2,048, the engine reads no further.
+// An engine reports only the sum over a batch, and does not report its limit. So each input that
+// may reach the limit is embedded alone. Say that gives 2,048 tokens, which looks like a limit. The
+// input is then sent twice in one text. If the count stays at 2,048, the engine reads no further.
 func (p *Prompt) RefusalOfInputs(b *backend.Backend, counted int64) error {
 	if p.Call.Client.Endpoint.Path != embeddingsPath || !p.MeasureIfNearContext(b) {
 		return nil

@@ -8,39 +8,46 @@ import (
 	"unicode"
 )
 
-// textSize is what a body surely has of prompt. The gateway refuses requests by it, so it counts only the texts that every chat template
-// renders. The length of the CBR would not do: it has reasoning that templates drop, and runs of spaces that are one token.
+// textSize is a lower bound on the size of a body's prompt. The gateway rejects requests by it, so
+// it counts only the texts that every chat template renders. The length of the CBR would not do: it
+// has reasoning that templates drop, and runs of spaces that are one token.
 type textSize struct {
-	// words counts a word as one token, and a long one as one for every 10 letters. English has about 30 % more tokens than that.
+	// words counts a word as one token, and a long one as one for every 10 letters. English has
+	// about 30 % more tokens than that.
 	words int64
 	chars int64
-	// syllables are the chars of Chinese and Japanese, which have no spaces. They are in no word, and syllableTokens is their lower bound.
+	// syllables counts the characters of Chinese and Japanese, which have no spaces. They are in no
+	// word, and syllableTokens is their lower bound.
 	syllables, syllableTokens int64
-	// tokenIDs counts a prompt that lists its tokens by number, without the special ones that an engine may leave out of its count.
+	// tokenIDs counts a prompt that lists its tokens by number, without the special ones that an
+	// engine may leave out of its count.
 	tokenIDs int64
-	// reasoningChars is the length of the model's earlier reasoning, which an engine may count in one turn and drop in the next.
+	// reasoningChars is the length of the model's earlier reasoning, which an engine may count in
+	// one turn and drop in the next.
 	reasoningChars int64
-	// asksForCut says that the client wants a long prompt to be shortened.
+	// asksForCut says that the client wants a long prompt to be truncated.
 	asksForCut bool
 }
 
 const (
 	maxLettersPerToken = 10
 	maxCharsPerToken   = 6
-	// maxHanPerToken is for Chinese characters. In ordinary text, the largest vocabularies have under 2 in a token.
+	// maxHanPerToken is for Chinese characters. In ordinary text, the largest vocabularies have
+	// under 2 in a token.
 	maxHanPerToken = 3
 	// maxKanaPerToken is for Japanese kana, of which those vocabularies have under 2.5 in a token.
 	maxKanaPerToken = 4
-	// maxRepeatedPhrase is the length of the longest such phrase whose repetitions count nothing. A common phrase may be one token.
+	// maxRepeatedPhrase is the length of the longest such phrase whose repetitions count nothing. A
+	// common phrase may be one token.
 	maxRepeatedPhrase = 16
 )
 
 var (
-	// promptMembers are the members of a body that have its prompt.
+	// promptMembers are the fields of a body that have its prompt.
 	promptMembers = []string{"messages", "input", "prompt", "suffix", "system", "instructions", "tools"}
-	// textMembers are those below them whose strings the model reads.
+	// textMembers are the nested fields whose strings the model reads.
 	textMembers = []string{"content", "text", "arguments", "output", "description"}
-	// reasoningNames are the members, and the types of items, that have reasoning.
+	// reasoningNames are the fields, and the types of items, that have reasoning.
 	reasoningNames = []string{"reasoning", "reasoning_content", "thinking"}
 )
 
@@ -49,8 +56,8 @@ func (s textSize) leastTokens() int64 {
 	return min(s.words, (s.chars-s.syllables)/maxCharsPerToken) + s.syllableTokens + s.tokenIDs
 }
 
-// measureText reads a JSON body that the parser has accepted, which also bounds its depth. withTools is false if an engine may leave
-// the tools out.
+// measureText reads a JSON body that the parser has accepted, which also bounds its depth.
+// withTools is false if an engine may leave the tools out.
 func measureText(body []byte, withTools bool) (size textSize) {
 	r := textReader{json.NewDecoder(bytes.NewReader(body))}
 	r.UseNumber()
@@ -92,7 +99,8 @@ func (r textReader) next() json.Token {
 	return token
 }
 
-// measure reads the value that begins with a token. isText says whether a string there, or in a list there, is part of the prompt.
+// measure reads the value that begins with a token. isText says whether a string there, or in a
+// list there, is part of the prompt.
 func (r textReader) measure(first json.Token, isText bool) (size textSize) {
 	switch text, isString := first.(string); {
 	case isString && isText:
@@ -132,7 +140,7 @@ func (r textReader) measureObject() (size textSize) {
 			size.add(r.measure(first, slices.Contains(textMembers, name)))
 		}
 	}
-	size.tokenIDs = 0 // the numbers in a message or a tool are no tokens
+	size.tokenIDs = 0 // the numbers in a message or a tool are not tokens
 	switch {
 	case isDeferred:
 		return textSize{}
@@ -187,7 +195,8 @@ func (s *syllableCounter) add(c rune) bool {
 		return false
 	case unicode.Is(unicode.Han, c):
 		count = &s.han
-	case unicode.In(c, unicode.Hiragana, unicode.Katakana), c == 'ー': // Unicode gives the long vowel mark no script
+	// Unicode gives the long vowel mark no script.
+	case unicode.In(c, unicode.Hiragana, unicode.Katakana), c == 'ー':
 		count = &s.kana
 	default:
 		return false

@@ -14,9 +14,10 @@ import (
 	"kvca/router/query"
 )
 
-// checkLimits books the request against its tenant's limits, once for each model. Only the engine counts tokens, so it
-// books an estimate of the prompt and the answer, which the call corrects when it is closed. With mayWait, a request over a
-// concurrency limit gets no error, and must pass AwaitLimits.
+// checkLimits counts the request against its tenant's limits, once for each model. Only the engine
+// counts tokens, so it reserves an estimate of the prompt and the response, which the call corrects
+// when it is closed. With mayWait, a request over a concurrency limit gets no error, and must pass
+// AwaitLimits.
 func (p *Prompt) checkLimits(mayWait bool) error {
 	cl, limiter := &p.Call.Caller, p.Call.Env.Limiter
 	if cl.Tenant == nil || limiter == nil || p.HasPermit || p.Call.DryRun {
@@ -28,7 +29,7 @@ func (p *Prompt) checkLimits(mayWait bool) error {
 	cl.Permit, refusal = limiter.Book(p.Call.Client.Request.Context(), cl.Permit, request)
 	p.HasPermit = refusal == nil
 	p.IsOverLimit = refusal != nil && refusal.MayWait
-	if !p.Call.Client.HasRateHeaders { // later on, keep-alives may be sending the header
+	if !p.Call.Client.HasRateHeaders { // later, keep-alives may be sending the header
 		p.Call.Client.HasRateHeaders = true
 		cl.Permit.SetRateHeaders(p.Call.Client.Header)
 	}
@@ -38,8 +39,9 @@ func (p *Prompt) checkLimits(mayWait bool) error {
 	return p.limitError(refusal)
 }
 
-// mayWaitForLimits is false for what would free a resource, and for a WebSocket, which may stay open
-// for hours. A request that has failed at one model gets that error rather than wait for another.
+// mayWaitForLimits is false for what would free a resource, and for a WebSocket, which may stay
+// open for hours. A request that has failed at one model gets that error rather than wait for
+// another.
 func (p *Prompt) mayWaitForLimits() bool {
 	e := p.Call.Client.Endpoint
 	return e.Computes && !e.Socket && !p.Call.UnloadsModel() && p.Call.Record.Attempts == 0 && !p.Call.Config.RejectOverLimit
@@ -50,13 +52,15 @@ func (p *Prompt) limitRequest() tenant.Request {
 	return tenant.Request{Tenant: cl.Tenant, Person: cl.Person, Model: p.limitedModel(), Aliases: p.models.limitedNames, Tokens: expectTokens(p)}
 }
 
-// ResumeLimits ends tenant.Permit.Pause. If the limits don't admit the request again, it sets IsOverLimit.
+// ResumeLimits ends tenant.Permit.Pause. If the limits don't admit the request again, it sets
+// IsOverLimit.
 func (p *Prompt) ResumeLimits(ctx context.Context) {
 	p.IsOverLimit = !p.Call.Caller.Permit.Resume(ctx, p.limitRequest)
 }
 
 // AwaitLimits waits until the limits admit a request with IsOverLimit. whyEnded returns an error if
-// the request must not go on. The other errors are intake.ErrClientGone and a 429 at the deadline.
+// the request must not continue. The other errors are intake.ErrClientGone and a 429 at the
+// deadline.
 func (p *Prompt) AwaitLimits(ctx context.Context, deadline time.Time, whyEnded func() error) error {
 	call := p.Call
 	current, keyChanges := call.Caller.Tenant, uint64(0)
@@ -109,8 +113,9 @@ func describeScope(scope tenant.Scope, cl *intake.Caller, model string) string {
 	return "the unidentified clients of " + ofTenant + ", which count as one user"
 }
 
-// limitedModel returns the model whose limits hold for the request. That is its adapter or its own model if the tenant
-// has limits for these, and else the first other served name of its model that has any.
+// limitedModel returns the model whose limits hold for the request. That is its adapter or its own
+// model if the tenant has limits for these, and else the first other served name of its model that
+// has any.
 func (p *Prompt) limitedModel() string {
 	m, model := &p.models, p.Parsed.Model
 	if adapter := p.Request.Model; adapter != model && len(m.limitedNames(adapter)) > 0 {
@@ -130,7 +135,7 @@ func (p *Prompt) limitedModel() string {
 	return cmp.Or(other, model)
 }
 
-// expectTokens returns what a tenant's request books when it begins.
+// expectTokens returns what a tenant's request reserves when it begins.
 func expectTokens(p *Prompt) tenant.Tokens {
 	t, env := p.Call.Caller.Tenant, p.Call.Env
 	tokens := tenant.Tokens{Total: p.EstimateTokens()}

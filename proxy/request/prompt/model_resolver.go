@@ -19,7 +19,7 @@ import (
 )
 
 // ModelResolver turns the name that a client uses into the model that serves the request. It
-// applies aliases, the tenant's rights and fallback models.
+// applies aliases, the tenant's permissions and fallback models.
 type ModelResolver struct {
 	pool   *backend.Pool
 	cfg    *setup.ActiveConfig
@@ -28,9 +28,9 @@ type ModelResolver struct {
 	barred Barred
 	needs  needs
 
-	fallbackFor string // the model that was asked for, if another serves the request
-	unknownName string // the start of a name that no backend serves, for the request's record
-	unlisted    string // the name that backends get, if the request is routed under a prefix
+	fallbackFor string // the requested model, if another one serves the request
+	unknownName string // the start of an unknown name, for the request's record
+	unlisted    string // the name for backends, if it is routed under a prefix
 	noFallback  bool   // no other model can serve the request, as for a stored response
 }
 
@@ -39,14 +39,15 @@ func NewModelResolver(c *intake.Call) *ModelResolver {
 	return &ModelResolver{pool: c.Env.Pool, cfg: c.Config, call: c, caller: &c.Caller}
 }
 
-// needs is what a call asks of any model that serves it. It is the zero value until the body has been parsed.
+// needs is what a call asks of any model that serves it. It is the zero value until the body has
+// been parsed.
 type needs struct {
 	isRead       bool
 	length       length
 	numCtx       int64 // see Prompt.NumCtx
 	hasTokenIDs  bool
 	narrowsTools bool
-	least        *lowerBound // in the call's first prompt; nil where length is unknown
+	least        *lowerBound // in the call's first prompt; nil if length is unknown
 }
 
 // resolveModel returns the model for a name, which may be empty, and the rules of its CBR. An
@@ -64,7 +65,8 @@ func (m *ModelResolver) resolveModel(name string) (model string, rules *cbr.Rule
 		model = other
 	}
 	if _, known := m.pool.Model(model); !known {
-		if why := m.whyNoFallback(model); why != "" && m.mayUse(model) { // the operator has named the model, so it may come back
+		// The operator has configured the model, so it may come back.
+		if why := m.whyNoFallback(model); why != "" && m.mayUse(model) {
 			return "", nil, apierror.Unavailable("no_backend", "No backend serves the model at the moment. "+why)
 		}
 		return "", nil, m.unknownModelError(name)
@@ -83,9 +85,9 @@ func (m *ModelResolver) nameAtBackend(model string) string {
 	return model
 }
 
-// findModel is ListedName, or the prefix in a backend's models that covers an unknown name. Otherwise the
-// model lists are read again if no backend serves the name. A request that a fallback model can serve
-// does not wait for them.
+// findModel is ListedName, or the prefix in a backend's models that covers an unknown name.
+// Otherwise the model lists are read again if no backend serves the name. A request that a fallback
+// model can serve does not wait for them.
 func (m *ModelResolver) findModel(name string) string {
 	m.pool.AwaitReplacement(m.call.Client.Request.Context(), m.ListedName(name))
 	model := m.ListedName(name)
@@ -117,7 +119,7 @@ func (m *ModelResolver) ListedName(name string) string {
 	return m.pool.ListedName(m.cfg.ResolveAlias(name))
 }
 
-// mayUse reports whether the tenant's list has the model, in any spelling that its engines take.
+// mayUse reports whether the tenant's list has the model, in any spelling that its engines accept.
 func (m *ModelResolver) mayUse(model string) bool { return m.call.Env.Allows(m.caller.Tenant, model) }
 
 // modelFilter returns mayUse for many models: it reads the tenant's list once.
@@ -140,7 +142,8 @@ func (m *ModelResolver) unknownModelError(name string) error {
 		return apierror.Unavailable("starting", "The gateway is still asking its backends which models they serve. Try again shortly.")
 	}
 	known := m.VisibleNames()
-	if len(known) == 0 || len(m.pool.Models()) == 0 { // a restart while the engines are down must not turn 503 into 404
+	// A restart while the engines are down must not turn 503 into 404.
+	if len(known) == 0 || len(m.pool.Models()) == 0 {
 		return noModels(m.pool.All())
 	}
 	err := apierror.UnknownModel(name, known)
@@ -150,7 +153,8 @@ func (m *ModelResolver) unknownModelError(name string) error {
 	return err
 }
 
-// onlyModel returns the model for a request that names none, if only one is served. Adapters don't count.
+// onlyModel returns the model for a request that specifies none, if only one is served. Adapters
+// don't count.
 func (m *ModelResolver) onlyModel() (string, error) {
 	models := m.pool.BaseModels()
 	if len(models) == 0 {
@@ -191,8 +195,8 @@ func (m *ModelResolver) limitedNames(model string) (names []string) {
 	return names
 }
 
-// VisibleCards are the models' cards; an alias has the card of its model with the alias
-// for a name and the model for a root.
+// VisibleCards are the models' cards. An alias has its model's card, with the alias as the name and
+// the model as the root.
 func (m *ModelResolver) VisibleCards() []dialect.ModelCard {
 	cards := m.pool.ModelCards()
 	cards = append(cards, m.pool.ScaledToZeroCards()...)
@@ -210,11 +214,11 @@ func (m *ModelResolver) VisibleCards() []dialect.ModelCard {
 	return cards
 }
 
-// adapterFields are the members by which engines take an adapter beside the model: SGLang,
+// adapterFields are the fields by which engines accept an adapter in addition to the model: SGLang,
 // llama.cpp and TGI, which looks in parameters.
 var adapterFields = []string{"lora_path", "lora", "adapter_id"}
 
-// checkModelFields guards a tenant's model list. It refuses a body in which another parser may find
+// checkModelFields guards a tenant's model list. It rejects a body in which another parser may find
 // another model, and adapters that are not on the list.
 func (m *ModelResolver) checkModelFields(e *setup.Endpoint, body bodyfilter.Text) error {
 	if !m.caller.HasModelList() {
@@ -231,7 +235,8 @@ func (m *ModelResolver) checkModelFields(e *setup.Endpoint, body bodyfilter.Text
 	if len(models) > 1 {
 		return apierror.BadRequest("ambiguous_model", "The request specifies its model more than once, counting other spellings: send one \"model\".", "model")
 	}
-	if e.Command != nil && e.Command.NamesAdapter() { // its lora_path is a file's: see checkAdapterCommand
+	// Its lora_path is a file's path: see checkAdapterCommand.
+	if e.Command != nil && e.Command.NamesAdapter() {
 		return nil
 	}
 	adapters, err := body.Find(adapterFields...)
@@ -257,8 +262,8 @@ func (m *ModelResolver) checkModelFields(e *setup.Endpoint, body bodyfilter.Text
 	return nil
 }
 
-// checkAdapter takes the value of a member that chooses adapters: null, or names that the
-// tenant may use as models.
+// checkAdapter checks the value of a field that chooses adapters: null, or names that the tenant
+// may use as models.
 func (m *ModelResolver) checkAdapter(value []byte) error {
 	names, ok := adapterNames(value)
 	if !ok {
@@ -274,7 +279,8 @@ func (m *ModelResolver) checkAdapter(value []byte) error {
 	return nil
 }
 
-// mayUseAdapter reports whether the tenant may use the adapter as BASE:NAME, with each base that has it.
+// mayUseAdapter reports whether the tenant may use the adapter as BASE:NAME, with each base that
+// has it.
 func (m *ModelResolver) mayUseAdapter(bases []string, name string) (allowed bool) {
 	for _, base := range bases {
 		model := adapterModel(base, name)
@@ -289,14 +295,14 @@ func (m *ModelResolver) mayUseAdapter(bases []string, name string) (allowed bool
 	return allowed
 }
 
-// modelNotAllowed refuses a model that exists and is not the tenant's to use.
+// modelNotAllowed rejects a model that exists and that the tenant may not use.
 func modelNotAllowed(model string) *apierror.Error {
 	return apierror.Forbidden("model_not_allowed",
 		"The model "+apierror.Quote(model)+" is not allowed for this client. GET /v1/models lists the allowed models.", "model")
 }
 
-// checkAdapterCommand lets a tenant with a model list load and unload only adapters that are on it. model
-// is the one whose engines get the command. The error is a 403.
+// checkAdapterCommand lets a tenant with a model list load and unload only adapters that are on it.
+// model is the one whose engines get the command. The error is a 403.
 func (m *ModelResolver) checkAdapterCommand(command *control.Command, model string, body []byte) error {
 	if !command.NamesAdapter() || !m.caller.HasModelList() {
 		return nil
@@ -316,11 +322,12 @@ func (m *ModelResolver) checkAdapterCommand(command *control.Command, model stri
 	return nil
 }
 
-// mayChangeAdapter reports whether the tenant may use the name under which the engines serve an adapter.
+// mayChangeAdapter reports whether the tenant may use the name under which the engines serve an
+// adapter.
 func (m *ModelResolver) mayChangeAdapter(command *control.Command, model, name string) bool {
 	bases := m.pool.BaseModels()
 	switch {
-	case slices.Contains(bases, name): // the adapter would answer in place of the base model
+	case slices.Contains(bases, name): // the adapter would replace the base model
 		return false
 	case command.UnderBase && slices.Contains(bases, model) && m.mayUse(adapterModel(model, name)):
 		return true
@@ -328,8 +335,8 @@ func (m *ModelResolver) mayChangeAdapter(command *control.Command, model, name s
 	return m.mayUse(name)
 }
 
-// isForeignAdapterPath reports whether engines list the files at a path only under adapters that the
-// tenant may not use.
+// isForeignAdapterPath reports whether engines list the files at a path only under adapters that
+// the tenant may not use.
 func (m *ModelResolver) isForeignAdapterPath(files string) (foreign bool) {
 	for _, card := range m.pool.ModelCards() {
 		if card.Root == "" || path.Clean(card.Root) != path.Clean(files) {
@@ -343,9 +350,10 @@ func (m *ModelResolver) isForeignAdapterPath(files string) (foreign bool) {
 	return foreign
 }
 
-// findTexts returns the values of a member in all its spellings, with "" for one that is no string.
+// findTexts returns the values of a field in all its spellings, with "" for one that is not a
+// string.
 func findTexts(body []byte, member string) []string {
-	values, _ := bodyfilter.Find(body, member) // checkModelFields has refused a malformed body
+	values, _ := bodyfilter.Find(body, member) // checkModelFields has rejected a malformed body
 	texts := make([]string, len(values))
 	for i, value := range values {
 		_ = json.Unmarshal(value, &texts[i]) // which leaves ""

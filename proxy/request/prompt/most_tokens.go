@@ -6,10 +6,12 @@ import (
 	"unicode/utf8"
 )
 
-// mostTokens is a high estimate of the tokens in a JSON text. The JSON around a message stands for the chat template's tokens.
+// mostTokens is a high estimate of the tokens in a JSON text. The JSON around a message accounts
+// for the chat template's tokens.
 //
-// Texts differ more than vocabularies do: a token has four bytes of English, and one of a table of numbers. So each digit counts as a
-// token, as do three letters of a word, two signs, and up to two bytes of a character of another script.
+// Texts differ more than vocabularies do: a token has four bytes of English, and one of a table of
+// numbers. So each digit counts as a token, as do three letters of a word, two punctuation marks,
+// and up to two bytes of a character of another script.
 func mostTokens(text []byte) (tokens int64) {
 	const escapeLength = len(`\u0000`)
 	for {
@@ -28,7 +30,8 @@ func mostTokens(text []byte) (tokens int64) {
 	}
 }
 
-// countTokens is mostTokens for a text without \u. It has no branch, since the kind of the next byte can't be predicted.
+// countTokens is mostTokens for a text without \u. It has no branch, since the kind of the next
+// byte can't be predicted.
 func countTokens(text []byte) int64 {
 	var step, begun uint64
 	for _, c := range text {
@@ -38,20 +41,22 @@ func countTokens(text []byte) int64 {
 	return int64(begun / addsToken)
 }
 
-// openToken is the token that is being counted: its kind, and its room for further bytes. A full one is the zero value.
+// openToken is the token that is being counted: its kind, and its room for further bytes. A full
+// one is the zero value.
 type openToken struct {
 	kind byteKind
 	room int
 }
 
-// next returns the open token behind a further byte, and whether that byte adds a token.
+// next returns the open token after a further byte, and whether that byte adds a token.
 func (t openToken) next(c byte) (next openToken, adds bool) {
 	kind := kindOf(c)
 	next = openToken{kind, bytesPerTokenOf[kind] - 1}
 	switch {
 	case kind == t.kind && t.room > 0 && !beginsToken(c):
 		next.room = t.room - 1
-	case kind == letter && t == openToken{space, bytesPerTokenOf[space] - 1}: // that space is part of the word's first token
+	// That space is part of the word's first token.
+	case kind == letter && t == openToken{space, bytesPerTokenOf[space] - 1}:
 	default:
 		adds = true
 	}
@@ -64,8 +69,8 @@ func (t openToken) next(c byte) (next openToken, adds bool) {
 // addsToken is the flag in a step of tokenSteps.
 const addsToken = 64
 
-// tokenSteps is openToken.next as a table. A byte's entry has eight bits for each of the eight open tokens. Those bits have the
-// position of the next one's bits, and addsToken.
+// tokenSteps is openToken.next as a table. A byte's entry has eight bits for each of the eight open
+// tokens. Those bits have the position of the next one's bits, and addsToken.
 var tokenSteps = func() (steps [256]uint64) {
 	all := []openToken{{}, {sign, 1}, {letter, 1}, {letter, 2}, {space, 1}, {space, 2}, {space, 3}, {otherScript, 1}}
 	for c := range steps {
@@ -81,7 +86,7 @@ var tokenSteps = func() (steps [256]uint64) {
 	return steps
 }()
 
-// byteKind tells apart the bytes that tokenizers don't join.
+// byteKind distinguishes the bytes that tokenizers don't join.
 type byteKind uint8
 
 const (

@@ -8,8 +8,8 @@ import (
 	"kvca/router/fleet"
 )
 
-// NoBackend is the error where none of these backends can take a request. It says how many
-// there are and what keeps them, and asks for another try only where that may soon help.
+// NoBackend is the error for when none of these backends can take a request. It says how many there
+// are and why they are unavailable, and asks for another try only where that may soon help.
 func NoBackend(list []*fleet.Backend) *apierror.Error {
 	count := make(map[fleet.Standing]int)
 	for _, b := range list {
@@ -35,7 +35,7 @@ func NoBackend(list []*fleet.Backend) *apierror.Error {
 	return apierror.Unavailable("no_backend", message)
 }
 
-// noModels is the error where no model that the client may use is known to be served.
+// noModels is the error for when no model that the client may use is known to be served.
 func noModels(list []*fleet.Backend) *apierror.Error {
 	if slices.ContainsFunc(list, IsAvailable) {
 		return apierror.Unavailable("no_backend", "The backends that are up list no model that this client may use. Others may be down, or an operator has to configure the models.")

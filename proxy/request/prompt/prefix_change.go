@@ -20,10 +20,11 @@ const (
 	prefixChangeShown = 10 * time.Minute
 )
 
-// PrefixChanges reports conversations that lose their cache because their client or a chat template changes their prefix. The detector
-// keeps each conversation's tools and system text from its last turn, and says where the next turn differs. A reader's conversation is the
-// hash that names it, and 0 for a request without messages. Changes by a template are found by the router, from the engine's count of
-// cached tokens.
+// PrefixChanges reports conversations that lose their cache because their client or a chat template
+// changes their prefix. The detector keeps each conversation's tools and system text from its last
+// turn, and says where the next turn differs. A reader's conversation is the hash that identifies
+// it, and 0 for a request without messages. Changes by a template are found by the router, from the
+// engine's count of cached tokens.
 type PrefixChanges struct {
 	detector   *prefixchange.Detector
 	router     *router.Router
@@ -41,7 +42,8 @@ func newPrefixChanges(r *router.Router, reg prometheus.Registerer) *PrefixChange
 	}
 }
 
-// observe compares an admitted request with its conversation's last turn, or with another request of its tenant and model.
+// observe compares an admitted request with its conversation's last turn, or with another request
+// of its tenant and model.
 func (p *PrefixChanges) observe(r *reader) {
 	if r.conversation == 0 {
 		return
@@ -62,7 +64,7 @@ var rewrittenParts = map[ticket.RewriteCause]string{
 	ticket.DroppedTools:     "the tools",
 }
 
-// add counts the change of one prompt. c has its cause, its place and its cost.
+// add counts the change of one prompt. c has its cause, its position and its cost.
 func (p *PrefixChanges) add(of *Prompt, c finding.PrefixChange) {
 	c.Model = of.Parsed.Model
 	c.Tenant = of.Call.Caller.Name()
@@ -96,7 +98,7 @@ func (p *PrefixChanges) List() []finding.PrefixChange {
 	return slices.Clone(p.recent)
 }
 
-// explain says where a request parts from its conversation's last turn, "" if it does not.
+// explain says where a request diverges from its conversation's last turn, "" if it does not.
 func (p *PrefixChanges) explain(r *reader) string {
 	if r.conversation == 0 {
 		return ""

@@ -28,7 +28,8 @@ import (
 	"kvca/state/chain"
 )
 
-// Service holds what a node has learned from the prompts of all calls. It is safe for concurrent use.
+// Service holds what a node has learned from the prompts of all calls. It is safe for concurrent
+// use.
 type Service struct {
 	PrefixChanges *PrefixChanges
 	preambles     preamble.Learner
@@ -59,8 +60,9 @@ func (p *Prompt) newReader(s *Service, c *intake.Call) reader {
 	return reader{Prompt: p, client: &c.Client, body: &c.Body, blockSize: c.Env.Router.BlockSize()}
 }
 
-// Read fills a zero prompt from the call's body, for the model that can serve the call at this moment, and books the request
-// against its tenant's limits. Its errors are for the client. The prompt must be closed also after an error.
+// Read fills a zero prompt from the call's body, for the model that can serve the call at this
+// moment, and counts the request against its tenant's limits. Its errors are for the client. The
+// prompt must be closed even after an error.
 func (p *Prompt) Read(s *Service, c *intake.Call) error {
 	r := p.newReader(s, c)
 	defer r.releaseParser()
@@ -83,8 +85,9 @@ func (p *Prompt) Read(s *Service, c *intake.Call) error {
 	return nil
 }
 
-// ReadFallback fills a zero prompt for a call that leaves the model of its previous prompt. The call's permit moves to the
-// limits of the new model. Its errors are for the client. The prompt must be closed also after an error.
+// ReadFallback fills a zero prompt for a call that leaves the model of its previous prompt. The
+// call's permit moves to the limits of the new model. Its errors are for the client. The prompt
+// must be closed even after an error.
 func (p *Prompt) ReadFallback(s *Service, previous *Prompt, bar Barred) error {
 	r := p.newReader(s, previous.Call)
 	defer r.releaseParser()
@@ -98,14 +101,16 @@ func (p *Prompt) ReadFallback(s *Service, previous *Prompt, bar Barred) error {
 		return err
 	}
 	p.NameInRecord()
-	if p.Parsed.Model == previous.Parsed.Model && p.HasBetterModel(bar) { // the body names no model, so the request would switch for ever
+	// The body specifies no model, so the request would switch forever.
+	if p.Parsed.Model == previous.Parsed.Model && p.HasBetterModel(bar) {
 		p.models.noFallback = true
 	}
 	return p.checkLimits(p.mayWaitForLimits())
 }
 
-// ReadCommand fills a zero prompt with the model and the backends of a control request, and books the request against its
-// tenant's limits. The error is an *apierror.Error. Such a prompt has no chain, and need not be closed.
+// ReadCommand fills a zero prompt with the model and the backends of a control request, and counts
+// the request against its tenant's limits. The error is an *apierror.Error. Such a prompt has no
+// chain, and need not be closed.
 func (p *Prompt) ReadCommand(c *intake.Call) error {
 	r := p.newReader(nil, c)
 	err := r.identifyCommand()
@@ -172,8 +177,9 @@ func (r *reader) newRequest(parsed *cbr.Request) query.Request {
 
 var hashSeed = maphash.MakeSeed()
 
-// hashPrompt tells prompts apart, so that one prompt that fails everywhere opens no breaker. Short
-// questions differ only behind the last block: there it goes by the last mark, or by the body's end.
+// hashPrompt identifies a prompt, so that one prompt that fails everywhere opens no circuit
+// breaker. Short questions differ only after the last block. There it uses the last mark, or by the
+// body's end.
 func (r *reader) hashPrompt() (hash uint64) {
 	if n := len(r.Request.Chain); n > 0 {
 		hash = r.Request.Chain[n-1]
@@ -196,8 +202,8 @@ func (r *reader) identifyNonJSON() error {
 	return r.identifyWithoutModel(r.describeRawBody())
 }
 
-// formShare is how many bytes of a form count as one byte of a prompt: a minute of
-// speech is a megabyte or two, and some 3,000 tokens. A recording of a known duration counts by that instead.
+// formShare is how many bytes of a form count as one byte of a prompt: a minute of speech is a
+// megabyte or two, and some 3,000 tokens. A recording of a known duration counts by that instead.
 const formShare = 128
 
 // describeForm returns what a form asks for, and its prefill work in bytes.
@@ -227,7 +233,8 @@ func (r *reader) measureRecording(file []byte) (work int) {
 	return cmp.Or(int(answer.AudioTokens(length))*bytesPerToken, len(file)/formShare)
 }
 
-// describeRawBody is describeForm for a body that is neither a form nor JSON. It may be one medium.
+// describeRawBody is describeForm for a body that is neither a form nor JSON. It may be a single
+// media file.
 func (r *reader) describeRawBody() (parsed cbr.Request, work int) {
 	size := len(r.body.Data)
 	family, _, _ := strings.Cut(strings.ToLower(r.client.Request.Header.Get("Content-Type")), "/")
@@ -307,15 +314,16 @@ func (r *reader) identifyBody() error {
 		}
 		r.identifyConversation()
 	}
-	if parsed.ClientModel != r.NameAtBackend() && parsed.ClientModel != "" { // an alias or a fallback
+	// The client has asked for an alias, or the model is a fallback.
+	if parsed.ClientModel != r.NameAtBackend() && parsed.ClientModel != "" {
 		quoted, _ := json.Marshal(r.NameAtBackend()) // a string: can't fail
 		return r.body.ReplaceModel(parsed.ModelSpan, quoted)
 	}
 	return nil
 }
 
-// readNeeds tells the resolver what the body needs of a model, and reports whether that changes the choice of a fallback. The parser
-// has had to choose before it read the prompt.
+// readNeeds tells the resolver what the body needs of a model, and reports whether that changes the
+// choice of a fallback. The parser has had to choose before it read the prompt.
 func (r *reader) readNeeds(parsed *cbr.Request) (choosesAgain bool) {
 	m := &r.models
 	if !m.needs.isRead {
@@ -330,11 +338,13 @@ func (r *reader) readNeeds(parsed *cbr.Request) (choosesAgain bool) {
 	if m.fallbackFor == "" {
 		return false
 	}
-	m.noFallback = parsed.PreviousResponseID != "" // another model does not have the stored response
+	// Another model does not have the stored response.
+	m.noFallback = parsed.PreviousResponseID != ""
 	return m.chooseFallback(m.fallbackFor) != parsed.Model
 }
 
-// headBytes is the length of all that stands before a prompt's messages, in bytes of CBR, and at least 1.
+// headBytes is the length of everything before a prompt's messages, in bytes of CBR, and at least
+// 1.
 func headBytes(o *cbr.Outline) (bytes int64) {
 	for _, part := range o.Head {
 		bytes += int64(len(part.Encoded))
@@ -392,14 +402,15 @@ func (r *reader) releaseParser() {
 	}
 }
 
-// lacksModel reports whether an error of parse says that the body names no model.
+// lacksModel reports whether an error of parse says that the body specifies no model.
 func lacksModel(err error) bool {
 	fault, ok := err.(*cbr.Error)
 	return ok && fault.Code == cbr.CodeMissingModel
 }
 
-// parseWithDefaultModel writes the fleet's default model into a body without a model, and parses it again.
-// It returns missing if the fleet has no default, or if the body has a model that is neither null nor empty.
+// parseWithDefaultModel writes the fleet's default model into a body without a model, and parses it
+// again. It returns missing if the fleet has no default, or if the body has a model that is neither
+// null nor empty.
 func (r *reader) parseWithDefaultModel(missing error) (cbr.Request, error) {
 	model := r.models.pool.DefaultModel()
 	if model == "" {
@@ -415,7 +426,7 @@ func (r *reader) parseWithDefaultModel(missing error) (cbr.Request, error) {
 	return r.parse()
 }
 
-// acceptOldModelName lets /api/show name its model in "name".
+// acceptOldModelName lets /api/show specify its model in "name".
 func (r *reader) acceptOldModelName() error {
 	if r.client.Endpoint.Path == "/api/show" {
 		if err := r.body.BookCopies(len(r.body.Data)); err != nil {
@@ -429,7 +440,8 @@ func (r *reader) acceptOldModelName() error {
 	return nil
 }
 
-// identifyWithoutModel handles a request whose body names no model. Its query may, as in GET /props?model=NAME. work is as for setModel.
+// identifyWithoutModel handles a request whose body specifies no model. Its query may, as in GET
+// /props?model=NAME. work is as for setModel.
 func (r *reader) identifyWithoutModel(parsed cbr.Request, work int) error {
 	if r.client.Request.URL.Query().Get("model") == "" {
 		return r.useOnlyModel(parsed, work)
@@ -445,7 +457,7 @@ func (r *reader) identifyWithoutModel(parsed cbr.Request, work int) error {
 	return err
 }
 
-// useOnlyModel handles a request that names no model. work is as for setModel.
+// useOnlyModel handles a request that specifies no model. work is as for setModel.
 func (r *reader) useOnlyModel(parsed cbr.Request, work int) error {
 	model, err := r.models.onlyModel()
 	if err == nil {
@@ -455,7 +467,8 @@ func (r *reader) useOnlyModel(parsed cbr.Request, work int) error {
 	return err
 }
 
-// modelInQuery returns the parameter "model", or "". It refuses a query that engines may read otherwise.
+// modelInQuery returns the parameter "model", or "". It rejects a query that engines may read
+// otherwise.
 func (r *reader) modelInQuery() (string, error) {
 	query, err := url.ParseQuery(r.client.Request.URL.RawQuery)
 	if err != nil {
@@ -485,9 +498,10 @@ func (r *reader) useQueryModel(name string, parsed cbr.Request, work int) error 
 
 // identifySocket finds a WebSocket's model in its query. The gateway does not read its messages.
 func (r *reader) identifySocket() error {
-	// Only the first prompt is checked: the Upgrade header is removed before a fallback reads the request again.
+	// Only the first prompt is checked: the Upgrade header is removed before a fallback reads the
+	// request again.
 	if r.ParsedAt.IsZero() && !websocket.IsRequested(r.client.Request) {
-		if r.client.Request.ProtoMajor == 1 { // in later versions the header is a fault
+		if r.client.Request.ProtoMajor == 1 { // in later versions the header is an error
 			r.client.Header["Upgrade"], r.client.Header["Connection"] = []string{"websocket"}, []string{"Upgrade"}
 		}
 		return &apierror.Error{Status: http.StatusUpgradeRequired, Code: "upgrade_required", Message: "The path " + r.client.Endpoint.Path + " is for WebSockets: connect by HTTP/1.1 with Upgrade: websocket."}
@@ -508,8 +522,8 @@ func (p *Prompt) KeyStillValid() bool {
 	return err == nil && t.Name == p.Call.Caller.Name() && p.Call.Env.Allows(t, p.NameAtBackend())
 }
 
-// identifyCommand finds the model in the query or the body. A command without one is for all engines,
-// unless that could harm another model or the tenant may use only some.
+// identifyCommand finds the model in the query or the body. A command without one is for all
+// engines, unless that could harm another model or the tenant may use only some.
 func (r *reader) identifyCommand() error {
 	m, e := &r.models, r.client.Endpoint
 	if err := m.checkModelFields(e, r.body.Text); err != nil {

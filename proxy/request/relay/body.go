@@ -15,7 +15,8 @@ import (
 	"kvca/state/cbr"
 )
 
-// adaptBody makes the last edits to an attempt's body: those that depend on what backend b accepts, and on how it separates tenants.
+// adaptBody makes the last edits to an attempt's body: those that depend on what backend b accepts,
+// and on how it separates tenants.
 func (t *Try) adaptBody(body *bodyfilter.Draft, b *backend.Backend) error {
 	var rules bodyfilter.Rules
 	isProvider, path := b.IsProvider(), t.Call.Client.Endpoint.Path
@@ -33,7 +34,8 @@ func (t *Try) adaptBody(body *bodyfilter.Draft, b *backend.Backend) error {
 			t.addedFields[i] = ""
 		}
 	}
-	if t.Prompt.Parsed.Flex && (!t.past.MaySendFlex() || b.Dialect().RefusesServiceTier) { // that tier is meant for the gateway
+	// That service tier is meant for the gateway.
+	if t.Prompt.Parsed.Flex && (!t.past.MaySendFlex() || b.Dialect().RefusesServiceTier) {
 		rules.Strip = append(rules.Strip, "service_tier")
 	}
 	rules.Set = t.separateTenant(b, !slices.Contains(rules.Strip, "cache_salt"), !isProvider)
@@ -47,8 +49,8 @@ func (t *Try) adaptBody(body *bodyfilter.Draft, b *backend.Backend) error {
 	return apierror.FromFilter(body.Apply(&rules))
 }
 
-// prepareSignatures removes the signature from the id of the previous response, and has the ids in a
-// provider's response signed. See stored.Sign.
+// prepareSignatures removes the signature from the id of the previous response, and arranges to
+// sign the ids in a provider's response. See stored.Sign.
 func (t *Try) prepareSignatures(rules *bodyfilter.Rules, b *backend.Backend) {
 	signed := t.Prompt.Parsed.PreviousResponseID
 	if id := stored.Unsigned(signed); id != signed {
@@ -67,10 +69,10 @@ func (t *Try) Target() string {
 	return t.Prompt.Target()
 }
 
-// separateTenant keeps the tenant's prompts apart from the prompts of others in b's cache, where a
-// salt alone does not. It returns the fields by which b can be told so, and limits the cached
-// tokens that the response will show. getsSalt is false if the salt is removed for b, and
-// takesFields is false if the caller can't add any.
+// separateTenant isolates the tenant's prompts from other tenants' prompts in b's cache, where a
+// salt alone does not. It returns the fields that tell b to do so, and limits the cached tokens
+// that the response will show. getsSalt is false if the salt is removed for b, and takesFields is
+// false if the caller can't add any.
 func (t *Try) separateTenant(b *backend.Backend, getsSalt, takesFields bool) (fields []bodyfilter.Member) {
 	c, e, d := t.Call, t.Call.Client.Endpoint, b.Dialect()
 	if !c.IsKeptApart() || !e.Computes && !e.HasResponseID {
@@ -100,7 +102,8 @@ func (t *Try) separateTenant(b *backend.Backend, getsSalt, takesFields bool) (fi
 	return nil
 }
 
-// separateSubrequests is separateTenant for disaggregated prefill, whose legs need kv_transfer_params for the transfer itself.
+// separateSubrequests is separateTenant for disaggregated prefill, whose subrequests need
+// kv_transfer_params for the transfer itself.
 func (t *Try) separateSubrequests() {
 	for _, part := range [...]*ticket.Ticket{t.Reservation.Ticket, t.Reservation.Ticket.Prefill} {
 		if part == nil {
@@ -112,7 +115,8 @@ func (t *Try) separateSubrequests() {
 	}
 }
 
-// hasOwnTransfer reports whether a trusted client has sent its own parameters for a KV transfer, which reach the engine as they are.
+// hasOwnTransfer reports whether a trusted client has sent its own parameters for a KV transfer,
+// which reach the engine as they are.
 func (t *Try) hasOwnTransfer() bool {
 	return t.Call.Caller.Trusted && kvtransfer.HasFields(t.Call.Body.Text)
 }

@@ -22,7 +22,8 @@ import (
 	"kvca/router"
 )
 
-// Deliver gives the client the try's outcome. An error means that the client has left, or is still to get that error.
+// Deliver gives the client the try's outcome. An error means that the client has left, or has yet
+// to get that error.
 func (c *Responder) Deliver(t *Try) error {
 	o := &t.Outcome
 	if o.Response != nil && upstream.IsIncompleteError(o.Response) {
@@ -30,7 +31,8 @@ func (c *Responder) Deliver(t *Try) error {
 	}
 	t.awaitOutput()
 	switch {
-	case t.End == attempt.Aborted && (o.Err != nil || o.Retryable() || o.Cause == dialect.TooLong): // another engine might have taken it
+	// Another engine might have taken the request.
+	case t.End == attempt.Aborted && (o.Err != nil || o.Retryable() || o.Cause == dialect.TooLong):
 		return t.AbortedError()
 	case o.Err != nil:
 		return ClientError(t.Prompt, o.Err)
@@ -41,7 +43,7 @@ func (c *Responder) Deliver(t *Try) error {
 	c.call.Record.FirstByte = time.Since(c.call.Record.Began)
 	t.Feedback.NoteOutput(o)
 	t.releaseBody(a.Response)
-	c.call.ReleaseSocketPermit() // a refusal may be long, and is no WebSocket
+	c.call.ReleaseSocketPermit() // a rejection may be long, and is not a WebSocket
 	if !a.TakesComments() && c.keepalive.stop() {
 		c.refuseInStream(a, o.Cause)
 		return nil
@@ -93,7 +95,8 @@ func (c *Responder) copyBody(t *Try) error {
 	return nil
 }
 
-// sendChunk sends what was read last. What stands before an error event or an abort does not wait for the judgement.
+// sendChunk sends what was read last. The bytes before an error event or an abort are sent without
+// waiting for Judge.
 func (c *Responder) sendChunk(t *Try, out *clientWriter) error {
 	a := t.Outcome.Answer
 	t.Feedback.NoteChunk(&a.Scanner)
@@ -111,7 +114,8 @@ func (c *Responder) sendPiece(t *Try, out *clientWriter) error {
 	if len(piece) == 0 {
 		return nil
 	}
-	if a.Err == io.EOF && len(a.Response.Trailer) == 0 && !a.Suspended() { // it leaves in one write with the response's end
+	// The piece is sent in one write with the response's end.
+	if a.Err == io.EOF && len(a.Response.Trailer) == 0 && !a.Suspended() {
 		c.keepalive.stop()
 		out.flush = false
 	} else if c.keepalive != nil && a.TakesComments() {
@@ -120,12 +124,12 @@ func (c *Responder) sendPiece(t *Try, out *clientWriter) error {
 	return out.write(piece)
 }
 
-// finishResponse ends the response as the backend did. With a fault, a stream gets its API's error event, and
-// then the connection is cut.
+// finishResponse ends the response as the backend did. With an error, a stream gets its API's error
+// event, and then the connection is closed.
 func (c *Responder) finishResponse(t *Try, out *clientWriter, fault *apierror.Error) {
 	a := t.Outcome.Answer
 	if fault != nil {
-		out.write(a.ErrorEvent(fault, c.call.Client.ID)) // best effort: the connection is cut next
+		out.write(a.ErrorEvent(fault, c.call.Client.ID)) // best effort: the connection is closed next
 		out.rc.Flush()
 		c.aborted = true
 		return
@@ -149,12 +153,13 @@ func (t *Try) SetAnswerHeader(from http.Header, stream bool) {
 	if stream {
 		c.Header[nginxBufferingHeader] = []string{"no"}
 	}
-	if stream || t.countLimit != nil || t.signer != nil { // keep-alives or an error event may be added, or counts and ids changed
+	// Keep-alives or an error event may be added, and counts and ids may change.
+	if stream || t.countLimit != nil || t.signer != nil {
 		delete(c.Header, "Content-Length")
 	}
 }
 
-// setRoutingHeaders names the model of a fallback, and adds the debug headers.
+// setRoutingHeaders reports the model of a fallback, and adds the debug headers.
 func (t *Try) setRoutingHeaders(h http.Header) {
 	if t.Prompt.FallbackFor() != "" && h["X-Kvca-Model"] == nil {
 		h["X-Kvca-Model"] = []string{printable.Line(t.Prompt.Parsed.Model)}
@@ -190,8 +195,9 @@ func (t *Try) setEnd(end attempt.End) {
 	t.Call.Record.End = end.String()
 }
 
-// Judge says how an attempt has ended so far, once it has found out whether an abort was asked for. An error event or an
-// abort of the engine stays withheld from the client only if the attempt is broken.
+// Judge says how an attempt has ended so far, once it has found out whether an abort was asked for.
+// An error event or an abort of the engine stays withheld from the client only if the attempt is
+// broken.
 func (t *Try) Judge() attempt.End {
 	o := &t.Outcome
 	end := o.End()
@@ -205,8 +211,9 @@ func (t *Try) Judge() attempt.End {
 	return end
 }
 
-// wasAbortAsked reports whether the client or a command has ended an attempt. A command may have gone to the engine
-// directly, so an abort counts as asked for unless the engine is stopping. Finding that out may take seconds.
+// wasAbortAsked reports whether the client or a command has ended an attempt. A command may have
+// gone to the engine directly, so an abort counts as asked for unless the engine is stopping.
+// Finding that out may take seconds.
 func (t *Try) wasAbortAsked() bool {
 	o := &t.Outcome
 	a := o.Answer
@@ -217,7 +224,8 @@ func (t *Try) wasAbortAsked() bool {
 		return t.Call.Client.HasLeft() || t.Prompt.IsAborted()
 	case a == nil, !a.Success, errors.Is(a.Err, context.Canceled):
 		return t.Prompt.IsAborted()
-	case t.Call.Env.Enforcer.IsActive() && t.Prompt.IsAborted(): // one that the engines have refused ends nothing later
+	// An abort that the engines have rejected ends nothing later.
+	case t.Call.Env.Enforcer.IsActive() && t.Prompt.IsAborted():
 		return true
 	case a.Failed, !a.Aborted, a.Defect != answer.NoDefect:
 		return false
@@ -226,8 +234,9 @@ func (t *Try) wasAbortAsked() bool {
 	return !o.Stopping
 }
 
-// noteClientLeft aborts the attempt if the client has left before the answer's end. If it has left later, the answer counts
-// as ended. So does one with an error event, at which clients leave.
+// noteClientLeft aborts the attempt if the client has left before the response's end. If it has
+// left later, the response counts as ended. So does one with an error event, at which clients
+// leave.
 func (t *Try) noteClientLeft(writeErr error) {
 	o := &t.Outcome
 	a, gone := o.Answer, t.Call.Client.HasLeft()
@@ -241,8 +250,8 @@ func (t *Try) noteClientLeft(writeErr error) {
 	}
 }
 
-// NoteEnd counts an attempt's end, and tells the pool. It does nothing for an attempt that is still open, or whose
-// end it has noted.
+// NoteEnd counts an attempt's end, and tells the pool. It does nothing for an attempt that is still
+// open, or whose end it has noted.
 func (t *Try) NoteEnd() {
 	o := &t.Outcome
 	if t.End != attempt.Open {
@@ -259,9 +268,9 @@ func (t *Try) NoteEnd() {
 	}
 }
 
-// FinishAnswer ends an answer that the client has had, wholly or in part: it charges for it, and
-// learns from a whole one. writeErr is the error of the last write to the client. It returns the
-// gateway's error if that is to follow, and else nil.
+// FinishAnswer ends a response that the client has received, in full or in part. It charges for the
+// response, and learns from it if it is complete. writeErr is the error of the last write to the
+// client. It returns the gateway's error if that is to follow, and else nil.
 func (t *Try) FinishAnswer(writeErr error) *apierror.Error {
 	o := &t.Outcome
 	a := o.Answer
@@ -281,7 +290,8 @@ func (t *Try) FinishAnswer(writeErr error) *apierror.Error {
 		t.Feedback.LearnOutput(&a.Scanner)
 		t.Feedback.LearnUsage(o)
 	case attempt.Refused:
-		t.Call.Record.Broken = a.Success && o.EngineFailure() != upstream.NoFailure // its status does not show that
+		// The response's status does not show that.
+		t.Call.Record.Broken = a.Success && o.EngineFailure() != upstream.NoFailure
 	case attempt.Broken:
 		t.Call.Record.Broken = true
 		t.Call.Env.Metrics.BrokenStreams.Inc()
@@ -295,7 +305,8 @@ func (t *Try) FinishAnswer(writeErr error) *apierror.Error {
 	return fault
 }
 
-// ClientError is the client's error for a prompt that has got no backend, or no answer from its backend.
+// ClientError is the client's error for a prompt that has got no backend, or no response from its
+// backend.
 func ClientError(p *prompt.Prompt, err error) error {
 	if own, ok := err.(*apierror.Error); ok {
 		return own
@@ -348,8 +359,8 @@ func stallReason(err error) string {
 	return ""
 }
 
-// AbortedError is the error for an attempt that was ended on request before any output. Its engine may have computed
-// the prompt, so a client that has left is charged the estimate.
+// AbortedError is the error for an attempt that was ended on request before any output. Its engine
+// may have computed the prompt, so a client that has left is charged the estimate.
 func (t *Try) AbortedError() error {
 	if !t.Call.Client.HasLeft() {
 		return prompt.ErrAborted
@@ -358,7 +369,7 @@ func (t *Try) AbortedError() error {
 	return intake.ErrClientGone
 }
 
-// endError is the client's error for an answer that has begun and is not whole.
+// endError is the client's error for a response that has begun and is not complete.
 func (t *Try) endError(a *answer.Reader) *apierror.Error {
 	switch {
 	case t.Call.Client.IsCutOff():
@@ -381,7 +392,7 @@ func (t *Try) endError(a *answer.Reader) *apierror.Error {
 
 const stoppedMessage = "The backend is shutting down, and has aborted the response before it was complete. Try again."
 
-// IncompleteRefusal stands for an engine's error whose body is incomplete. It keeps the status.
+// IncompleteRefusal replaces an engine's error whose body is incomplete. It keeps the status.
 func IncompleteRefusal(resp *http.Response) *apierror.Error {
 	seconds, _ := strconv.Atoi(resp.Header.Get("Retry-After")) // a date is left out
 	return &apierror.Error{

@@ -10,14 +10,17 @@ import (
 	"kvca/proxy/request/intake"
 )
 
-// emptyLines is one keep-alive. A comment would break readers that trim each piece which they receive, as vLLM's load tool
-// does. With two lines, readers that split a stream at empty lines stay in step.
+// emptyLines is one keep-alive. A comment would break readers that trim each piece which they
+// receive, as vLLM's load tool does. With two lines, readers that split a stream at empty lines
+// stay in sync.
 var emptyLines = []byte("\n\n")
 
-// commentLine is one keep-alive for OpenAI's Go SDK, which before 3.43 fails at an empty line without data.
+// commentLine is one keep-alive for OpenAI's Go SDK, which before 3.43 fails at an empty line
+// without data.
 var commentLine = []byte(": waiting\n")
 
-// keepaliveFor returns the form that a client skips. A program may replace the SDK's user agent, but rarely its other headers.
+// keepaliveFor returns the form that a client skips. A program may replace the SDK's user agent,
+// but rarely its other headers.
 func keepaliveFor(h http.Header) []byte {
 	if h.Get("X-Stainless-Lang") == "go" || strings.HasPrefix(h.Get("User-Agent"), "OpenAI/Go") {
 		return commentLine
@@ -26,16 +29,16 @@ func keepaliveFor(h http.Header) []byte {
 }
 
 const (
-	// maxQueueSilence bounds the time for which a stream stays silent so that the queue can refuse it with a status. Load
-	// balancers commonly cut a connection after 60 s of silence.
+	// maxQueueSilence bounds the time for which a stream stays silent so that the queue can reject
+	// it with a status. Load balancers commonly close a connection after 60 s of silence.
 	maxQueueSilence = 50 * time.Second
 	// queueCheckGap is how soon such a stream gets its first keep-alive once it has left the queue.
 	queueCheckGap = time.Second
 )
 
-// keepalive sends lines without data to the client of a streamed request that has had no output for a
-// while, so that a load balancer in between does not take the connection for dead. Keep-alives
-// commit to no backend: a request whose answer has not begun can still move on.
+// keepalive sends lines without data to the client of a streamed request that has had no output for
+// a while, so that a load balancer in between does not consider the connection dead. Keep-alives
+// commit to no backend: a request whose response has not begun can still be retried elsewhere.
 //
 // It writes from a goroutine of its own. While it runs, write the response only through write, or
 // after pause or stop.
@@ -43,20 +46,23 @@ type keepalive struct {
 	out      clientWriter
 	text     []byte        // one keep-alive
 	interval time.Duration // without output, until a keep-alive comes
-	// The first keep-alive fixes the status, so it waits while queued has a deadline before silenceEnds.
+	// The first keep-alive fixes the status, so it waits while queued has a deadline before
+	// silenceEnds.
 	queued      *booking.Wait
 	silenceEnds time.Time
 
-	// busy is set while one goroutine writes or changes what is below. It is no plain mutex
+	// busy is set while one goroutine writes or changes the fields below. It is not a plain mutex,
 	// since writes wait for the client, which tests in virtual time have to see.
 	busy     bool
 	busyMu   sync.Mutex
 	released sync.Cond
 
-	timer   *time.Timer
-	wrote   time.Time // when the client was last sent something
-	sent    bool      // the status and headers of an event stream have gone ahead of the answer
-	paused  bool      // no keep-alive may come now: the answer's own headers or the rest of an event do
+	timer *time.Timer
+	wrote time.Time // when the client was last sent something
+	sent  bool      // a stream's status and headers were sent ahead of the response
+	// paused says that no keep-alive may be sent now, because the response's own headers or the
+	// rest of an event come next.
+	paused  bool
 	stopped bool
 }
 
@@ -89,8 +95,8 @@ func (k *keepalive) unlock() {
 	k.released.Signal()
 }
 
-// tick sends a keep-alive if one is due, and comes back when the next may be. A client that does
-// not take it has left; the request's context ends with it.
+// tick sends a keep-alive if one is due, and schedules itself for the next. A client that does not
+// read it has left, and the request's context ends with it.
 func (k *keepalive) tick() {
 	k.lock()
 	defer k.unlock()
@@ -110,14 +116,14 @@ func (k *keepalive) tick() {
 	}
 }
 
-// waitsForQueue reports whether the queue may still refuse the request with a status of its own. The lock is held.
+// waitsForQueue reports whether the queue may still reject the request with a status of its own.
+// The lock is held.
 func (k *keepalive) waitsForQueue() bool {
 	deadline, waits := k.queued.RoomDeadline()
 	return waits && !k.sent && deadline.Before(k.silenceEnds) && time.Now().Before(k.silenceEnds)
 }
 
-// send sends one keep-alive, behind the headers of a stream where none have gone. The lock is
-// held.
+// send sends one keep-alive, after a stream's headers if none have been sent. The lock is held.
 func (k *keepalive) send() error {
 	if !k.sent && k.wrote.IsZero() {
 		k.sent = true
@@ -131,7 +137,7 @@ func (k *keepalive) send() error {
 	return k.out.write(k.text)
 }
 
-// write sends a part of the answer. whole is whether it ends with the end of an event, behind
+// write sends a part of the response. whole is whether it ends with the end of an event, after
 // which a keep-alive may come.
 func (k *keepalive) write(b []byte, whole bool) error {
 	k.lock()
@@ -140,9 +146,9 @@ func (k *keepalive) write(b []byte, whole bool) error {
 	return k.out.write(b)
 }
 
-// pause holds keep-alives back until the next write, and reports whether the client has had any
-// ahead of the answer: that is then an event stream with the status 200, whatever comes. It
-// waits for a keep-alive that is being written. It may be called on nil.
+// pause holds keep-alives back until the next write, and reports whether the client has received
+// any ahead of the response. The response is then an event stream with the status 200, whatever
+// comes. It waits for a keep-alive that is being written. It may be called on nil.
 func (k *keepalive) pause() (sent bool) {
 	if k == nil {
 		return false

@@ -20,11 +20,11 @@ import (
 	"kvca/proxy/request/websocket"
 )
 
-// Responder writes the response of an HTTP request, and knows how far it has come.
+// Responder writes the response of an HTTP request, and tracks its progress.
 //
-// The handler calls Open first and Close last. In between comes Send for an answer of the gateway's
-// own, Deliver for the answer of a try (one attempt at a backend), or Fail, which may also follow
-// either.
+// The handler calls Open first and Close last. In between comes Send for a response of the
+// gateway's own, Deliver for the response of a try (one attempt at a backend), or Fail, which may
+// also follow either.
 type Responder struct {
 	call *intake.Call
 	w    http.ResponseWriter
@@ -33,7 +33,7 @@ type Responder struct {
 	writeTimer *writeTimer // shared by all writers of an HTTP/2 response; nil for HTTP/1
 	keepalive  *keepalive  // nil unless a stream was asked for
 	started    bool        // the status has been sent
-	aborted    bool        // the connection must be cut, not ended
+	aborted    bool        // the connection must be closed without a clean end
 	abandoned  bool        // the request's body is left unread
 }
 
@@ -43,7 +43,8 @@ func (c *Responder) Open(to *intake.Call, w http.ResponseWriter) intake.ReadDead
 	return &c.rc
 }
 
-// KeepStreamAlive sends keep-alives to the client of a streamed request while the request has no output.
+// KeepStreamAlive sends keep-alives to the client of a streamed request while the request has no
+// output.
 func (c *Responder) KeepStreamAlive(p *prompt.Prompt, queued *booking.Wait) {
 	if c.call.Config.StreamKeepalive > 0 && p.Parsed.Stream && c.call.Client.Endpoint.KnownEvents() {
 		queued.KeepaliveGap = c.call.Config.StreamKeepalive
@@ -51,8 +52,8 @@ func (c *Responder) KeepStreamAlive(p *prompt.Prompt, queued *booking.Wait) {
 	}
 }
 
-// Close ends the response. It cuts the connection of a response that must not look whole, by a panic with
-// http.ErrAbortHandler, so the handler calls it last.
+// Close ends the response. It aborts the connection of a response that must not look complete, by a
+// panic with http.ErrAbortHandler, so the handler calls it last.
 func (c *Responder) Close() {
 	c.keepalive.stop()
 	c.writeTimer.stop()
@@ -72,7 +73,7 @@ func (c *Responder) Send(reply *intake.Reply) error {
 	return c.newWriter(false).write(reply.Body)
 }
 
-// Fail answers an error that the gateway itself makes.
+// Fail sends an error of the gateway's own.
 func (c *Responder) Fail(err error) {
 	inStream := c.keepalive.stop()
 	fault := c.call.Client.FaultFor(err)
@@ -91,11 +92,11 @@ func (c *Responder) Fail(err error) {
 	fault.Write(c.w, c.call.Client.Style(), c.call.Client.ID)
 }
 
-// drainTime is how long the gateway reads on in a body that was refused, so that
-// a client which is still sending gets to see the answer.
+// drainTime is how long the gateway keeps reading a body that was rejected, so that a client which
+// is still sending gets to see the response.
 const drainTime = 500 * time.Millisecond
 
-// abandonUpload answers without waiting for the rest of the body.
+// abandonUpload responds without waiting for the rest of the body.
 func (c *Responder) abandonUpload() {
 	if c.call.Client.Request.ProtoMajor == 1 {
 		c.call.Client.Header.Set("Connection", "close")
@@ -104,19 +105,22 @@ func (c *Responder) abandonUpload() {
 	c.abandoned = true
 }
 
-// discardUpload reads on where net/http does not: after a request with "Connection: close", as nginx sends. Closing with unread bytes
-// resets the connection, and the client then loses the answer.
+// discardUpload keeps reading where net/http does not: after a request with "Connection: close", as
+// nginx sends. Closing with unread bytes resets the connection, and the client then loses the
+// response.
 func (c *Responder) discardUpload() {
 	if r := c.call.Client.Request; r.Close && c.rc.Flush() == nil {
-		_, _ = io.Copy(io.Discard, r.Body) // it ends at drainTime, or when the client has seen the answer and left
+		// It ends at drainTime, or when the client has seen the response and left.
+		_, _ = io.Copy(io.Discard, r.Body)
 	}
 }
 
-// limitLastWrite gives net/http its own time for the end of the response, which it writes after the handler. The
-// deadline of an earlier write may have passed while the gateway waited for an engine.
+// limitLastWrite gives net/http its own time for the end of the response, which it writes after the
+// handler. The deadline of an earlier write may have passed while the gateway waited for an engine.
 func (c *Responder) limitLastWrite(began time.Time) {
 	now := time.Now()
-	if c.call.Client.Request.ProtoMajor > 1 || now.Sub(began) > c.call.Config.WriteIdle/10 { // else any deadline is recent
+	// Otherwise any deadline is recent.
+	if c.call.Client.Request.ProtoMajor > 1 || now.Sub(began) > c.call.Config.WriteIdle/10 {
 		c.rc.SetWriteDeadline(now.Add(c.call.Config.WriteIdle))
 	}
 }
@@ -128,15 +132,16 @@ func (c *Responder) newWriter(flush bool) *clientWriter {
 	return &clientWriter{w: c.w, r: c.call.Client.Request, rc: &c.rc, idle: c.call.Config.WriteIdle, flush: flush, timer: c.writeTimer}
 }
 
-// maxRefusal bounds what is read of a refusal that becomes an event, in bytes.
+// maxRefusal bounds what is read of a rejection that becomes an event, in bytes.
 const maxRefusal = 64 << 10
 
-// refuseInStream sends an answer that is no stream to a client that already has a stream's headers:
-// as the API's error event, with the engine's own text.
+// refuseInStream sends a response that is not a stream to a client that already has a stream's
+// headers: as the API's error event, with the engine's own text.
 func (c *Responder) refuseInStream(a *answer.Reader, cause dialect.Cause) {
 	resp, first := a.Response, a.Take()
 	if a.Err == nil {
-		rest, _ := io.ReadAll(io.LimitReader(resp.Body, maxRefusal)) // a part of the text says more than none
+		// A part of the text is better than none.
+		rest, _ := io.ReadAll(io.LimitReader(resp.Body, maxRefusal))
 		first = append(first[:len(first):len(first)], rest...)
 	}
 	fault := apierror.ParseEngine(resp.StatusCode, first, cause)
@@ -154,7 +159,7 @@ func (c *Responder) writeErrorEvent(fault *apierror.Error) {
 	c.newWriter(true).write(fault.Event(c.call.Client.Style(), c.call.Client.ID, apierror.Position{}))
 }
 
-// clientWriter writes to the client. A client that takes nothing for a while is cut off by a
+// clientWriter writes to the client. A client that reads nothing for a while is disconnected by a
 // deadline that each write may move.
 type clientWriter struct {
 	w     http.ResponseWriter
@@ -165,8 +170,8 @@ type clientWriter struct {
 	timer *writeTimer // replaces the deadline unless it is nil
 
 	r       *http.Request
-	flushed bool               // so the headers have gone
-	direct  bool               // chunks takes what is to be flushed
+	flushed bool               // the headers have been sent
+	direct  bool               // flushed writes go through chunks
 	chunks  listen.ChunkWriter // valid if direct
 }
 
@@ -194,7 +199,7 @@ func (c *clientWriter) write(b []byte) error {
 	return nil
 }
 
-// tunnel connects the client with a backend that has answered 101, until either ends.
+// tunnel connects the client with a backend that has returned 101, until either ends.
 func (c *Responder) tunnel(t *Try) error {
 	resp := t.Outcome.Response
 	end, ok := resp.Body.(io.ReadWriteCloser)
@@ -222,7 +227,7 @@ func (c *Responder) tunnel(t *Try) error {
 	c.call.Record.Status, c.started = http.StatusSwitchingProtocols, true
 	head["Connection"], head["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}
 	early := make([]byte, buffered.Reader.Buffered())
-	_, _ = io.ReadFull(buffered.Reader, early) // they are there
+	_, _ = io.ReadFull(buffered.Reader, early) // the bytes are already buffered
 	var keyValid func() bool
 	if c.call.Caller.Tenant != nil {
 		keyValid = t.Prompt.KeyStillValid

@@ -30,7 +30,8 @@ import (
 	"kvca/state/cbr"
 )
 
-// Try is one attempt at a backend, from its reservation to the end of its answer. It owns the backend's response.
+// Try is one attempt at a backend, from its reservation to the end of its response. It owns the
+// backend's response.
 type Try struct {
 	Call        *intake.Call
 	Prompt      *prompt.Prompt
@@ -41,13 +42,13 @@ type Try struct {
 	End attempt.End
 
 	past       *retry.History
-	recovery   attempt.Recovery // of a pair of legs
+	recovery   attempt.Recovery // of a pair of subrequests
 	work       upstream.Work
 	sentAt     time.Time
-	hasID      bool // the attempt has a request id of the gateway's
+	hasID      bool // the attempt has a request id from the gateway
 	askedUsage bool // the gateway has asked for the stream's usage
 
-	isProvider  bool               // the backend is one
+	isProvider  bool               // the backend is a hosted provider
 	addedFields intake.AddedFields // those that the backend gets
 	countLimit  *answer.CountLimit // nil unless tenants share the backend's cache
 	signer      *stored.Signer     // nil unless a provider stores a tenant's response
@@ -71,10 +72,10 @@ func (t *Try) Result() retry.Result {
 	}
 }
 
-// ChooseFailure settles what the client gets when no further attempt follows. noGrant is the reason
+// ChooseFailure decides what the client gets when no further attempt follows. noGrant is the reason
 // why a retry got no backend, or nil if the try's own failure is the last one. If the last failure
-// has no response, or only shows that its backend is unfit, an earlier backend's refusal says more.
-// A fallback's failure gives way to the failure of the client's own model.
+// has no response, or only shows that its backend can't serve the request, an earlier backend's
+// rejection says more. A fallback's failure is replaced by the failure of the client's own model.
 func (t *Try) ChooseFailure(noGrant error) {
 	o := &t.Outcome
 	if noGrant == nil {
@@ -108,8 +109,9 @@ func (t *Try) ChooseFailure(noGrant error) {
 	}
 }
 
-// replaceFallbackFailure gives the client the error of the model that it has asked for. A fallback's 400 would blame a request that
-// its own model takes, and clients don't repeat such a request.
+// replaceFallbackFailure gives the client the error of the model that it has asked for. A
+// fallback's 400 would blame a request that its own model accepts, and clients don't repeat such a
+// request.
 func (t *Try) replaceFallbackFailure() {
 	asked := t.Prompt.FallbackFor()
 	members, _ := t.Call.Env.Pool.Model(asked)
@@ -127,8 +129,8 @@ func (t *Try) replaceFallbackFailure() {
 	}
 }
 
-// ReleaseRequest releases the body, and the chain if it has been learned, since a stream may last for
-// minutes. No attempt may follow.
+// ReleaseRequest releases the body, and the chain if it has been learned, since a stream may last
+// for minutes. No attempt may follow.
 func (t *Try) ReleaseRequest() {
 	t.Call.Body.Release()
 	t.releaseSpentChain()
@@ -141,14 +143,15 @@ func (t *Try) releaseSpentChain() {
 	}
 }
 
-// Sender sends the attempts of one prompt over the gateway's own connections. It owns what lasts from one pair of legs to the
-// next. The zero value is ready.
+// Sender sends the attempts of one prompt over the gateway's own connections. It owns what lasts
+// from one pair of subrequests to the next. The zero value is ready.
 type Sender struct {
-	splitter *split.Splitter // nil until the prompt is split
+	splitter *split.Splitter // nil until the prompt is disaggregated
 }
 
-// Send makes the attempt that the try's reservation asks for, whole or as two legs. It returns at the first output or at the
-// failure. The client has had nothing by then, so the request can still be retried.
+// Send makes the attempt that the try's reservation asks for, to one engine or as two subrequests.
+// It returns at the first output or at the failure. The client has received nothing by then, so the
+// request can still be retried.
 func (s *Sender) Send(ctx context.Context, splits *split.Service, t *Try) {
 	o := &t.Outcome
 	if s.splitter == nil && t.Reservation.Ticket.Prefill != nil {
@@ -171,8 +174,9 @@ func (s *Sender) Send(ctx context.Context, splits *split.Service, t *Try) {
 	t.NoteFailure()
 }
 
-// NoteFailure reports the end and the cause of an attempt that has had no output, once. Send leaves that out for a pair of legs
-// with a recovery, so the request calls NoteFailure if it does not follow that recovery.
+// NoteFailure reports the end and the cause of an attempt that has had no output, once. Send leaves
+// that out for a pair of subrequests with a recovery, so the request calls NoteFailure if it does
+// not follow that recovery.
 func (t *Try) NoteFailure() {
 	if t.End == attempt.Open && !t.Outcome.Began() {
 		t.NoteEnd()
@@ -180,7 +184,8 @@ func (t *Try) NoteFailure() {
 	}
 }
 
-// Close waits up to a second for a prefill leg that still runs. Call it before the reservation is released.
+// Close waits up to a second for a prefill request that still runs. Call it before the reservation
+// is released.
 func (s *Sender) Close() { s.splitter.Close() }
 
 // sendWhole sends the request to the ticket's backend, and waits for the response's headers.
@@ -200,10 +205,12 @@ func (t *Try) sendWhole(ctx context.Context) {
 	case t.Call.Client.Endpoint.Socket:
 		delete(out.Header, websocket.ExtensionsHeader)
 		o.Response, o.Err = b.Upgrade(ctx, t.Target(), out.Header)
-	case t.Call.Client.Endpoint.HasResponseID && t.Call.Client.Request.Method != http.MethodGet: // it cancels or deletes a response
+	// The request cancels or deletes a response.
+	case t.Call.Client.Endpoint.HasResponseID && t.Call.Client.Request.Method != http.MethodGet:
 		o.Response, o.Err = b.DoCommand(ctx, t.Call.Client.Request.Method, t.Target(), out.Header, out.Body.Data)
 	case b.Guarded() && t.Call.Client.Request.Method == http.MethodPost && t.hasOwnTransfer():
-		// The client's own transfer parameters work only once, so the request is not retried if it may have reached the engine.
+		// The client's own transfer parameters work only once, so the request is not retried if it
+		// may have reached the engine.
 		o.Response, o.Err = b.PostOnce(ctx, t.Target(), out.Header, out.Body.Data)
 		o.Spent = upstream.Classify(o.Err, 0) != upstream.ConnectFailure
 	default:
@@ -213,8 +220,9 @@ func (t *Try) sendWhole(ctx context.Context) {
 	t.Feedback.NoteOutcome(o)
 }
 
-// awaitOutput reads a response up to its first output, once, and an unstreamed answer to its end. The client gets
-// nothing before that, so a failure on the way can still be retried: the outcome has that failure.
+// awaitOutput reads a response up to its first output, once, and a non-streaming response to its
+// end. The client gets nothing before that, so a failure until then can still be retried: the
+// outcome has that failure.
 func (t *Try) awaitOutput() {
 	o := &t.Outcome
 	if o.Err != nil || o.Response == nil || o.Answer != nil || o.Status() == http.StatusSwitchingProtocols {
@@ -235,7 +243,7 @@ func (t *Try) awaitOutput() {
 		o.Reject(&a.Scanner)
 	case a.LostEarly():
 		t.noteLostEarly()
-	case a.CanMove() && a.Failed: // SGLang refuses inside a stream of status 200
+	case a.CanMove() && a.Failed: // SGLang rejects inside a stream of status 200
 		o.Cause = a.Cause
 		o.Took = upstream.TimeAtBackend(o.RawBody)
 	case t.Judge() == attempt.Broken && a.CanMove():
@@ -243,13 +251,14 @@ func (t *Try) awaitOutput() {
 	case t.Call.Env.Pool.MayCutPrompts() && o.Began() && o.Source != nil:
 		t.withholdCutAnswer()
 	}
-	if o.Err != nil { // a failed pair of legs never comes to NoteEnd
+	if o.Err != nil { // a failed pair never reaches NoteEnd
 		t.Judge()
 		t.Feedback.NoteFailure(o)
 	}
 }
 
-// withholdCutAnswer makes the outcome a refusal for length if the engine has cut a prompt that it must not cut.
+// withholdCutAnswer makes the outcome a rejection for length if the engine has truncated a prompt
+// that it must not truncate.
 func (t *Try) withholdCutAnswer() {
 	o := &t.Outcome
 	if refusal := t.Prompt.RefusalOfAnswer(o.Source, o.Answer.CountedPrompt()); refusal != nil {
@@ -262,7 +271,8 @@ func (t *Try) withholdCutAnswer() {
 	t.WatchForTruncation()
 }
 
-// WatchForTruncation makes the response end with an error if a usage that is still to come proves a truncated prompt.
+// WatchForTruncation makes the response end with an error if a usage that is still to come proves a
+// truncated prompt.
 func (t *Try) WatchForTruncation() {
 	b := t.Outcome.Source
 	if t.Prompt.MeasureIfNearContext(b) {
@@ -272,13 +282,14 @@ func (t *Try) WatchForTruncation() {
 	}
 }
 
-// noteLostEarly names the failure of a response that was cut off before there was anything to send.
+// noteLostEarly records the failure of a response that was disconnected before there was anything
+// to send.
 func (t *Try) noteLostEarly() {
 	o := &t.Outcome
 	switch a := o.Answer; {
 	case t.Call.Client.Request.Context().Err() != nil:
 		o.Err = t.Call.Client.Request.Context().Err()
-	case o.IsDecode && errors.Is(a.Err, context.Canceled): // the prefill leg has failed
+	case o.IsDecode && errors.Is(a.Err, context.Canceled): // the prefill request has failed
 		o.Err = a.Err
 	case o.CutMeansLostTransfer && a.Err != upstream.ErrLost:
 		o.Failure, o.Err = upstream.BrokenConnection, attempt.ErrTransferCut
@@ -298,7 +309,8 @@ func newSplitter(splits *split.Service, t *Try) *split.Splitter {
 	})
 }
 
-// sendSplit makes an attempt with a prompt that is split, or was split in an earlier attempt.
+// sendSplit makes an attempt with a prompt that is disaggregated, or was disaggregated in an
+// earlier attempt.
 func (s *Sender) sendSplit(ctx context.Context, t *Try) {
 	if s.splitter.Begin(t.Reservation.Ticket) {
 		t.recovery = s.sendPair(ctx, t)
@@ -312,7 +324,8 @@ func (s *Sender) sendSplit(ctx context.Context, t *Try) {
 	t.recovery.Exhausted = s.splitter.Exhausted()
 }
 
-// sendPair sends the prefill leg and the decode leg, and reads the answer up to its first output.
+// sendPair sends the prefill request and the decode request, and reads the response up to its first
+// output.
 func (s *Sender) sendPair(ctx context.Context, t *Try) attempt.Recovery {
 	o := &t.Outcome
 	_, transfer := t.Reservation.Ticket.Backend.Role()
@@ -348,8 +361,8 @@ func (s *Sender) sendPair(ctx context.Context, t *Try) attempt.Recovery {
 	return recovery
 }
 
-// guardedRequest returns the request without its client's transfer fields, and books the memory of its legs until release,
-// which is never nil.
+// guardedRequest returns the request without its client's transfer fields, and reserves the memory
+// of its subrequests until release, which is never nil.
 func guardedRequest(t *Try) (out attempt.Request, release func(), err error) {
 	c := t.Call
 	if err := t.prepareUsage(c.Env.Pool.Of(t.Reservation.Ticket.Backend)); err != nil {
@@ -365,7 +378,8 @@ func guardedRequest(t *Try) (out attempt.Request, release func(), err error) {
 	}
 	out.Body = body.Text
 	size := len(body.Data)
-	if c.Client.Endpoint.CBR == cbr.Responses { // the legs are made from a copy with a new id
+	// The subrequests are made from a copy with a new id.
+	if c.Client.Endpoint.CBR == cbr.Responses {
 		size *= 2
 	}
 	release, err = c.Body.BookSubrequests(size)
@@ -407,7 +421,7 @@ func (t *Try) CountAttempt() {
 
 // attemptHeader is the header of the next attempt, which goes to b.
 func (t *Try) attemptHeader(b *backend.Backend) http.Header {
-	if t.Call.Record.Attempts > 1 { // the attempt before may still read its own
+	if t.Call.Record.Attempts > 1 { // the previous attempt may still read its header
 		t.Call.Client.Request.Header = maps.Clone(t.Call.Client.Request.Header)
 	}
 	if id := t.attemptID(b); id != "" {
@@ -421,9 +435,10 @@ func (t *Try) attemptHeader(b *backend.Backend) http.Header {
 	return t.Call.Client.Request.Header
 }
 
-// attemptID is the X-Request-Id of the next attempt, "" for none. vLLM takes that header for its own id of the
-// request, and else the body's request_id. Two alike at once could end its engine, so an attempt has an id of its own. It
-// begins with the request's id, so that the engine's logs can be searched for that.
+// attemptID is the X-Request-Id of the next attempt, "" for none. vLLM uses that header as its own
+// id of the request, and else the body's request_id. Two equal ids at the same time could crash the
+// engine, so an attempt has an id of its own. It begins with the request's id, so that the engine's
+// logs can be searched for that.
 func (t *Try) attemptID(b *backend.Backend) string {
 	if id, isNamed := t.namedID(); isNamed {
 		return id
@@ -437,7 +452,7 @@ func (t *Try) attemptID(b *backend.Backend) string {
 		return c.ID
 	}
 	var digits [13]byte
-	return c.ID + "-" + string(strconv.AppendUint(digits[:0], rand.Uint64(), 36)) // no secret
+	return c.ID + "-" + string(strconv.AppendUint(digits[:0], rand.Uint64(), 36)) // need not be secret
 }
 
 // namedID is attemptID for an id by which the client will abort the request, and which therefore
@@ -451,7 +466,8 @@ func (t *Try) namedID() (id string, isNamed bool) {
 	return "", inBody != "" && (c.Caller.Trusted || !c.Caller.IsRestricted(c.Config) && c.ClaimBodyID(inBody))
 }
 
-// bodyID returns the body's request_id, if X-Request-Id would replace it. At the Responses API it names the response instead.
+// bodyID returns the body's request_id, if X-Request-Id would replace it. At the Responses API it
+// identifies the response instead.
 func (t *Try) bodyID() string {
 	if t.Call.Client.Endpoint.CBR == cbr.Responses {
 		return ""
@@ -459,8 +475,8 @@ func (t *Try) bodyID() string {
 	return t.Prompt.Parsed.RequestID
 }
 
-// WithWork returns the context of an attempt, by which its backend tells whether it makes progress. A
-// request leaves a stalled engine only once: it may be so long that it seems to stall every one.
+// WithWork returns the context of an attempt, which lets its backend track its progress. A request
+// leaves a stalled engine only once: it may be so long that it seems to stall every one.
 func (t *Try) WithWork(ctx context.Context) context.Context {
 	p := t.Prompt
 	if p.Request.Work == query.WorkNone {
@@ -474,8 +490,8 @@ func (t *Try) WithWork(ctx context.Context) context.Context {
 	return upstream.WithWork(ctx, &t.work)
 }
 
-// prepareUsage makes the body ask for its stream's usage if that is wanted at b, and else leaves it as the client wrote
-// it. b may be nil. Call it before the attempt is counted. The error is a 503.
+// prepareUsage makes the body ask for its stream's usage if that is wanted at b, and else leaves it
+// as the client wrote it. b may be nil. Call it before the attempt is counted. The error is a 503.
 func (t *Try) prepareUsage(b *backend.Backend) error {
 	body := &t.Call.Body
 	if !wantsUsage(t.Prompt, b) || !t.past.MayAskForUsage() {
@@ -485,7 +501,7 @@ func (t *Try) prepareUsage(b *backend.Backend) error {
 	return nil
 }
 
-// noteUsageSupport records whether a provider that has begun a response takes stream_options.
+// noteUsageSupport records whether a provider that has begun a response accepts stream_options.
 func (t *Try) noteUsageSupport() {
 	switch b := t.Outcome.Source; {
 	case !t.isProvider || !t.Outcome.Began():
@@ -496,8 +512,8 @@ func (t *Try) noteUsageSupport() {
 	}
 }
 
-// wantsUsage reports whether the prompt's stream would have no usage, and every engine that may get this attempt takes
-// the question for it.
+// wantsUsage reports whether the prompt's stream would have no usage, and every engine that may get
+// this attempt accepts the request for usage.
 func wantsUsage(p *prompt.Prompt, b *backend.Backend) bool {
 	c := p.Call
 	takes := func(b *backend.Backend) bool {
@@ -506,7 +522,8 @@ func wantsUsage(p *prompt.Prompt, b *backend.Backend) bool {
 	if !p.Parsed.Stream || p.Parsed.IncludeUsage || c.Config.KeepStreamOptions || c.Client.IsForm() || !takes(b) {
 		return false
 	}
-	if c.OutOfReach != nil && b.IsProvider() && !b.Fields.TakesUsage(p.Parsed.Model) { // a data plane could not retry
+	// A data plane could not retry.
+	if c.OutOfReach != nil && b.IsProvider() && !b.Fields.TakesUsage(p.Parsed.Model) {
 		return false
 	}
 	mayGoElsewhere := c.OutOfReach != nil && c.Config.PickerFallbacks > 0

@@ -6,10 +6,12 @@ import (
 	"time"
 )
 
-// writeTimer resets an HTTP/2 stream when a single write takes longer than the timeout. The writes must not overlap.
+// writeTimer resets an HTTP/2 stream when a single write takes longer than the timeout. The writes
+// must not overlap.
 //
-// An HTTP/2 write deadline also resets a stream that is only waiting for the engine, so each write would have to set and clear it.
-// Each of those calls wakes the connection's goroutine. With a writeTimer, a write only records its start time.
+// An HTTP/2 write deadline also resets a stream that is only waiting for the engine, so each write
+// would have to set and clear it. Each of those calls wakes the connection's goroutine. With a
+// writeTimer, a write only records its start time.
 type writeTimer struct {
 	rc      *http.ResponseController
 	timeout time.Duration
@@ -34,7 +36,8 @@ func (t *writeTimer) endWrite() {
 	t.began = time.Time{}
 }
 
-// check uses the response only during a write, and endWrite waits for it. net/http forbids any use after the handler has returned.
+// check uses the response only during a write, and endWrite waits for it. net/http forbids any use
+// after the handler has returned.
 func (t *writeTimer) check() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

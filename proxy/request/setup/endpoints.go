@@ -15,7 +15,7 @@ import (
 	"kvca/state/cbr"
 )
 
-// The beginnings of the paths that end in an id or a name.
+// The prefixes of the paths that end in an id or a name.
 const (
 	ModelsPrefix    = "/v1/models/"
 	ResponsesPrefix = "/v1/responses/"
@@ -95,10 +95,10 @@ var (
 	realtime      = &Endpoint{Path: "/v1/realtime", Methods: []string{http.MethodGet}, Socket: true, streams: streamsAlways}
 )
 
-// modelList is what the gateway answers by itself.
+// modelList is served by the gateway itself.
 var modelList = &Endpoint{Path: "/v1/models", Methods: []string{http.MethodGet, http.MethodHead}, Local: LocalModels}
 
-// The gateway answers Ollama's lists for the whole fleet.
+// The gateway serves Ollama's lists for the whole fleet.
 var (
 	TagList    = &Endpoint{Path: "/api/tags", Methods: []string{http.MethodGet, http.MethodHead}, Style: apierror.Ollama, Local: LocalOllamaTags}
 	LoadedList = &Endpoint{Path: "/api/ps", Methods: []string{http.MethodGet}, Style: apierror.Ollama, Local: LocalOllamaLoaded}
@@ -112,14 +112,15 @@ var (
 	oneWorker     = &Endpoint{Path: workersPrefix + "{id}", Methods: workerMethods, Operator: true, Local: LocalWorkers}
 )
 
-// storedResponse serves /v1/responses/{id} and what lies below it: only the
-// backend that made the response knows it.
+// storedResponse serves /v1/responses/{id} and what lies below it. Only the backend that made the
+// response knows it.
 var storedResponse = &Endpoint{
 	Path: "/v1/responses/{id}", Style: apierror.Responses, HasResponseID: true,
 	Methods: []string{http.MethodGet, http.MethodPost, http.MethodDelete},
 }
 
-// saltedCustomPaths are the paths that an operator must open, and at which vLLM takes a cache_salt.
+// saltedCustomPaths are the paths that an operator must open, and at which vLLM accepts a
+// cache_salt.
 var saltedCustomPaths = []string{"/invocations", "/generative_scoring"}
 
 // passThrough makes the endpoint of a path that the operator configured.
@@ -141,8 +142,8 @@ func CheckPath(path string) error {
 	return nil
 }
 
-// CheckPathEffect reports why no request would reach an engine by one of Config.Paths. Such an entry does
-// no harm, so the error is for a warning.
+// CheckPathEffect reports why no request would reach an engine by one of Config.Paths. Such an
+// entry does no harm, so the error is for a warning.
 func CheckPathEffect(path string) error {
 	switch e := endpoints[path]; {
 	case e != nil && e.Local != NotLocal && !e.yields():
@@ -190,14 +191,14 @@ func notPlain(r rune) bool {
 	return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && !strings.ContainsRune("-._~", r)
 }
 
-// Endpoint is one path of the client API. Its path is a label of metrics, so a
-// path with an id in it has a pattern's name.
+// Endpoint is one path of the client API. Its path is a label of metrics, so a path with an id in
+// it is named by its pattern.
 type Endpoint struct {
 	Path    string
 	Methods []string
 	CBR     cbr.Endpoint
 	Style   apierror.Style
-	// Computes says whether the prompt is prefill work; tokenizing is none.
+	// Computes says whether the prompt is prefill work. Tokenizing is not.
 	Computes bool
 	// PromptOnly says that the engine computes the prompt and generates nothing.
 	PromptOnly bool
@@ -206,35 +207,37 @@ type Endpoint struct {
 	// transcribes says that the path turns a recording into text.
 	transcribes bool
 	streams     streaming
-	// NeedsModel says whether a body without a model is refused; else the only
-	// model there is answers.
+	// NeedsModel says whether a body without a model is rejected. Otherwise the fleet's only model
+	// serves it.
 	NeedsModel bool
 	// HasResponseID says whether the path ends in the id of a response.
 	HasResponseID bool
-	// takesSalt says whether engines take a cache_salt there although it is native, or has no known prompt.
+	// takesSalt says whether engines accept a cache_salt at the path although it is native, or has
+	// no known prompt.
 	takesSalt bool
-	// Native says whether the path is an engine's own, and usage stands under the
-	// engine's own names.
+	// Native says whether the path is an engine's own, and usage is reported under the engine's own
+	// names.
 	Native bool
 	// Socket says whether the path is for WebSockets.
 	Socket bool
-	// AnyBackend says whether any backend can answer, of whatever model.
+	// AnyBackend says whether any backend can serve the path, whatever its model.
 	AnyBackend bool
 	// Form says whether bodies may be forms.
 	Form bool
-	// Custom says whether the operator named the path: nothing is known of its bodies.
+	// Custom says whether the operator configured the path, so that nothing is known about its
+	// bodies.
 	Custom bool
 	// Operator says whether only the admin API and the trusted listener serve the path.
 	Operator bool
 	// Command is nil unless the path changes the state of engines.
 	Command *control.Command
-	// yieldsToPath says that Config.Paths replaces the route: an operator who names its path means the
-	// engine's. Set it for each new route that the gateway answers itself.
+	// yieldsToPath says that Config.Paths replaces the route, since an operator who lists the path
+	// means the engine's route. Set it for each new route that the gateway serves itself.
 	yieldsToPath bool
 	Local        LocalRoute
 }
 
-// LocalRoute names a route that the gateway answers itself.
+// LocalRoute identifies a route that the gateway serves itself.
 type LocalRoute uint8
 
 // The local routes. A request for an endpoint with NotLocal goes to one backend.
@@ -249,7 +252,7 @@ const (
 	LocalCommand
 )
 
-// streaming says when an endpoint streams its answer.
+// streaming says when an endpoint streams its response.
 type streaming uint8
 
 const (
@@ -270,7 +273,7 @@ func (e *Endpoint) yields() bool { return e.Operator || e.yieldsToPath }
 // which of them carry output, and which is the last.
 func (e *Endpoint) KnownEvents() bool { return e.CBR != cbr.Other && !e.Native }
 
-// API is what the reader of answers needs to know of the path.
+// API is what the reader of responses needs to know of the path.
 func (e *Endpoint) API() answer.API {
 	return answer.API{
 		Style: e.Style, Native: e.Native, KnownEvents: e.KnownEvents(), Resumes: e.HasResponseID,
@@ -282,12 +285,12 @@ func (e *Endpoint) API() answer.API {
 // HasUsage reports whether the gateway reads token counts from the path's responses.
 func (e *Endpoint) HasUsage() bool { return e.Computes && !e.Custom || e.HasResponseID }
 
-// AcceptsCacheSalt reports whether vLLM or SGLang takes a cache_salt at the endpoint.
+// AcceptsCacheSalt reports whether vLLM or SGLang accepts a cache_salt at the endpoint.
 func (e *Endpoint) AcceptsCacheSalt() bool {
 	return e.takesSalt || !e.Native && (e.PromptOnly || e.CBR != cbr.Other)
 }
 
-// The paths of health checks, which the gateway answers to everyone.
+// The paths of health checks, which the gateway serves to every caller.
 var (
 	livenessPaths  = []string{"/healthz", "/liveness"}
 	readinessPaths = []string{"/readyz", "/health", "/readiness", "/health_generate"}
@@ -324,8 +327,8 @@ func (c *ActiveConfig) PathHint(path string) string {
 }
 
 // suggestPath is the path that a client most likely wanted, "" if there is none. Most clients that
-// are wrong have a base address with /v1 too often or not at all, with a prefix that belongs to
-// another gateway, or with a slash too many.
+// are wrong have a base address with /v1 twice or not at all, with a prefix that belongs to another
+// gateway, or with an extra slash.
 func (c *ActiveConfig) suggestPath(path string) string {
 	if len(path) > MaxGuessed {
 		return ""
@@ -374,10 +377,10 @@ func CheckPathPrefix(prefix string) error {
 	return nil
 }
 
-// CutRoutePrefix finds the endpoint of a request that a data plane carries. Many routes match a prefix
-// such as /NAMESPACE/NAME, and remove it only after the picker has answered. So a path that is unknown,
-// also after Config.PathPrefixes, is shortened to its longest end that is known. It returns the whole
-// path if it has done that, and else "".
+// CutRoutePrefix finds the endpoint of a request that a data plane carries. Many routes match a
+// prefix such as /NAMESPACE/NAME, and remove it only after the picker has responded. So a path that
+// is unknown, even after Config.PathPrefixes, is shortened to its longest known suffix. It returns
+// the full path if it has done that, and else "".
 func (c *ActiveConfig) CutRoutePrefix(u *url.URL) (whole string) {
 	c.StripPrefix(u)
 	known := func(path string) bool { return c.EndpointOf(path) != nil || IsHealthPath(path) }

@@ -77,7 +77,7 @@ func (m *Metrics) CountRequest(r *observe.Record) {
 	}
 }
 
-// ObserveGatewayTime takes the time that a request has spent in the gateway itself.
+// ObserveGatewayTime records the time that a request has spent in the gateway itself.
 func (m *Metrics) ObserveGatewayTime(d time.Duration) { m.gatewayTime.Observe(d.Seconds()) }
 
 // CountUsage counts the tokens that an engine has reported for a finished request.
@@ -94,7 +94,7 @@ func (m *Metrics) CountUsage(r *observe.Record) {
 	}
 }
 
-// CountFallback counts an answer that another model gave for this one; "" counts nothing.
+// CountFallback counts a response that another model gave for this one; "" counts nothing.
 func (m *Metrics) CountFallback(model string) {
 	if model != "" {
 		m.ModelFallbacks.WithLabelValues(model).Inc()
@@ -102,7 +102,7 @@ func (m *Metrics) CountFallback(model string) {
 }
 
 // observeWithExemplar adds an observation and, where its request is traced, the trace as the
-// exemplar of its bucket: the way from a slow bucket to one request that was slow.
+// exemplar of its bucket. That leads an operator from a slow bucket to one slow request.
 func observeWithExemplar(h prometheus.Observer, v float64, trace string) {
 	if trace != "" {
 		if e, ok := h.(prometheus.ExemplarObserver); ok {
@@ -113,8 +113,9 @@ func observeWithExemplar(h prometheus.Observer, v float64, trace string) {
 	h.Observe(v)
 }
 
-// seriesCache keeps the series that a request updates, by their labels. A metric vector checks and hashes each label at
-// each call. The cache has as many entries as the vectors have series, or twice that. The zero value is empty.
+// seriesCache keeps the series that a request updates, by their labels. A metric vector checks and
+// hashes each label at each call. The cache has as many entries as the vectors have series, or
+// twice that. The zero value is empty.
 type seriesCache[K comparable, V any] struct {
 	mu    sync.Mutex
 	known map[K]V
@@ -146,14 +147,16 @@ type requestSeries struct {
 	duration, firstByte prometheus.Observer // the latter is nil without a first byte
 }
 
-// These are the codes that a gateway may begin to give at any time: for a model, and before it knows the model.
+// These are the codes that a gateway may begin to return at any time: for a model, and before it
+// knows the model.
 var (
 	modelErrors = [...]string{"400", "429", "499", "500", "502", "503", "504"}
 	earlyErrors = [...]string{"400", "401", "404", "413", "503"}
 )
 
-// addErrorSeries creates the usual errors of an endpoint and a model at 0. Prometheus's rate() can't see what a
-// series had counted before its first scrape, which would hide a short burst of errors.
+// addErrorSeries creates the usual errors of an endpoint and a model at 0. Prometheus's rate()
+// can't see what a series had counted before its first scrape, which would hide a short burst of
+// errors.
 func (m *Metrics) addErrorSeries(endpoint, model string) {
 	for _, code := range earlyErrors {
 		m.requests.WithLabelValues(endpoint, "", code)

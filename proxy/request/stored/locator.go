@@ -1,9 +1,9 @@
 // Package stored knows which backend keeps a response of /v1/responses, and which tenant made it.
 //
-// A node that does not know the backend asks all of them. If none has the response, a retrieval gets 404 and a
-// follow-up the engine's own error. For vLLM and SGLang the tenant is marked in the id, by request_id. A
-// provider's id gets a signature: see Sign. For other backends the locator knows only the responses
-// that its own node has forwarded: see prompt.Prompt.ShareOwner.
+// A node that does not know the backend asks all of them. If none has the response, a retrieval
+// gets 404 and a follow-up gets the engine's own error. For vLLM and SGLang the tenant is marked in
+// the id, by request_id. A provider's id gets a signature: see Sign. For other backends the locator
+// knows only the responses that its own node has forwarded: see prompt.Prompt.ShareOwner.
 package stored
 
 import (
@@ -40,7 +40,8 @@ const (
 	maxResponseID        = 128 // bytes; longer ids are not remembered
 )
 
-// responseLocation is the backend that stores a response, and the tenant that made it ("" for none).
+// responseLocation is the backend that stores a response, and the tenant that made it ("" for
+// none).
 type responseLocation struct{ backend, tenant string }
 
 // Locator finds the backend that stores a response of /v1/responses. It remembers ids, the least
@@ -55,7 +56,8 @@ type Locator struct {
 
 // NewLocator returns an empty locator. results counts searches by their outcome.
 func NewLocator(pool *backend.Pool, results *prometheus.CounterVec) *Locator {
-	cache, _ := lru.New[string, responseLocation](maxResponseLocations) // fails only for a size below one
+	// This fails only for a size below one.
+	cache, _ := lru.New[string, responseLocation](maxResponseLocations)
 	absent, _ := lru.New[string, time.Time](maxAbsent)
 	return &Locator{pool, results, cache, absent, make(chan struct{}, MaxSearches)}
 }
@@ -78,7 +80,8 @@ func (p *Locator) isAbsent(response string, now time.Time) bool {
 	return known && now.Sub(since) < absentTime
 }
 
-// cachedBackend returns the backend that is remembered for a response, or nil if it is not among these.
+// cachedBackend returns the backend that is remembered for a response, or nil if it is not among
+// these.
 func (p *Locator) cachedBackend(response string, among []*fleet.Backend) *fleet.Backend {
 	of, _ := p.cache.Get(response) // no backend has an empty ID
 	return backendByID(among, of.backend)
@@ -92,18 +95,18 @@ func backendByID(among []*fleet.Backend, id string) *fleet.Backend {
 	return nil
 }
 
-// Unavailable is the error where only a backend that is down can have the response.
+// Unavailable is the error for when only a backend that is down can have the response.
 func Unavailable(id string) *apierror.Error {
 	e := apierror.Unavailable("response_unavailable", "The backend that stores the response "+apierror.Quote(id)+" is unavailable. Try again, or send the whole conversation instead.")
 	e.Param = "response_id"
 	return e
 }
 
-// A response that an engine keeps belongs to the tenant that made it. Engines that keep any
-// (vLLM, SGLang) give it the id that the request's request_id asks for. The gateway sets that,
-// with the tenant's mark in its second half: so any node can tell whose a response is, after a
-// restart too, and needs no state for it. Ids of other engines are remembered by the node that
-// passed the response on.
+// A response that an engine keeps belongs to the tenant that made it. Engines that store responses
+// (vLLM, SGLang) give it the id that the request's request_id asks for. The gateway sets that, with
+// the tenant's mark in its second half. So any node can tell which tenant owns a response, even
+// after a restart, without any state. Ids of other engines are remembered by the node that
+// forwarded the response.
 
 const responseIDPrefix = "resp_"
 
@@ -149,18 +152,18 @@ func NotFound(id, param string) *apierror.Error {
 const (
 	searchTime     = 3 * time.Second // in all: a busy engine may take a while
 	searchParallel = 16              // backends that are asked at a time
-	MaxSearches    = 32              // that go on at a time; more wait, within searchTime
-	absentTime     = 5 * time.Second // an id that was not found is not searched again for so long
-	searchBytes    = 64 << 10        // of an answer, in which its id must stand
+	MaxSearches    = 32              // at a time; further ones wait, within searchTime
+	absentTime     = 5 * time.Second // how long a missing id is not searched again
+	searchBytes    = 64 << 10        // a response's id must be within these bytes
 )
 
-// searchResult is what one backend says of a response, or all of them.
+// searchResult is what one backend says about a response, or all of them.
 type searchResult uint8
 
 const (
 	responseAbsent searchResult = iota
 	responseFound
-	searchFailed // it did not answer
+	searchFailed // it did not respond
 )
 
 func (v searchResult) String() string { return [...]string{"absent", "found", "unclear"}[v] }
@@ -174,8 +177,8 @@ type Query struct {
 	BeforeSearch func() error
 }
 
-// Find returns the backend that stores a response, or nil if none does. It returns an error
-// if a backend that may have it does not answer.
+// Find returns the backend that stores a response, or nil if none does. It returns an error if a
+// backend that may have it does not respond.
 func (p *Locator) Find(ctx context.Context, q Query) (*fleet.Backend, error) {
 	id, among := q.ID, q.Among
 	if b := p.cachedBackend(id, among); b != nil {
@@ -185,7 +188,7 @@ func (p *Locator) Find(ctx context.Context, q Query) (*fleet.Backend, error) {
 	case len(among) == 0:
 		return nil, nil
 	case len(among) == 1:
-		return among[0], nil // its own answer says best whether it does
+		return among[0], nil // its own response shows whether it has it
 	case !validResponseID(id), p.isAbsent(id, time.Now()):
 		return nil, nil
 	}
@@ -217,7 +220,7 @@ func (p *Locator) search(ctx context.Context, id string, among []*fleet.Backend,
 	case <-ctx.Done():
 		return nil, searchFailed
 	}
-	if b := p.cachedBackend(id, among); b != nil { // found while this one waited
+	if b := p.cachedBackend(id, among); b != nil { // found while this search waited
 		return b, responseFound
 	}
 	if p.isAbsent(id, time.Now()) {
@@ -279,7 +282,7 @@ func askForResponse(ctx context.Context, b *backend.Backend, path, id string, he
 
 var idPattern = regexp.MustCompile(`^[\w-][\w.-]*$`)
 
-// validResponseID reports whether an id may be one that an engine made: others are not worth
+// validResponseID reports whether an id may be one that an engine made. Other ids are not worth
 // asking for.
 func validResponseID(id string) bool {
 	return len(id) <= maxResponseID && idPattern.MatchString(id)

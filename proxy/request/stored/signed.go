@@ -36,11 +36,11 @@ func Unsigned(id string) string {
 type Signer struct {
 	Tenant, Secret string
 
-	held []byte // the end of the last piece, if an id may go on in the next
+	held []byte // the last piece's end, if an id may continue in the next
 }
 
-// Sign returns the next piece with a signature in each JSON string that equals one of the ids. An id
-// is random, so only the provider can have written it. isLast says that no piece follows.
+// Sign returns the next piece with a signature in each JSON string that equals one of the ids. An
+// id is random, so only the provider can have written it. isLast says that no piece follows.
 func (s *Signer) Sign(piece []byte, isLast bool, ids ...string) []byte {
 	text := append(s.held, piece...)
 	for _, id := range ids {

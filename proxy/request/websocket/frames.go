@@ -2,9 +2,10 @@ package websocket
 
 import "encoding/binary"
 
-// MessageReader reads a backend's text messages before the client gets them. One goroutine calls it, until Carry returns.
+// MessageReader reads a backend's text messages before the client gets them. One goroutine calls
+// it, until Carry returns.
 type MessageReader interface {
-	// ReadText takes the next piece of a message, and must not keep it.
+	// ReadText reads the next piece of a message, and must not keep it.
 	ReadText([]byte)
 	// EndMessage follows a message's last piece.
 	EndMessage()
@@ -12,8 +13,10 @@ type MessageReader interface {
 
 // The parts of a frame's header, from RFC 6455, section 5.2.
 const (
-	finalBit    = 0x80 // in the first byte: the frame ends its message
-	controlBit  = 0x08 // in the first byte: a ping, pong or close, which may come between the frames of a message
+	finalBit = 0x80 // in the first byte: the frame ends its message
+	// controlBit is in the first byte. It marks a ping, pong or close, which may come between the
+	// frames of a message.
+	controlBit  = 0x08
 	opcodeBits  = 0x0f
 	opcodeText  = 1
 	opcodeMore  = 0    // continues a message
@@ -23,7 +26,8 @@ const (
 	shortHeader = 2
 )
 
-// frameReader finds the text messages in the bytes that a server sends. A server does not mask its frames. The reader keeps only a header.
+// frameReader finds the text messages in the bytes that a server sends. A server does not mask its
+// frames. The reader keeps only a header.
 type frameReader struct {
 	messages MessageReader
 	header   [shortHeader + 8]byte
@@ -32,7 +36,7 @@ type frameReader struct {
 	inText   bool   // the current message is text
 }
 
-// Write takes the next bytes, and never fails.
+// Write reads the next bytes, and never fails.
 func (r *frameReader) Write(b []byte) (int, error) {
 	for rest := b; len(rest) > 0; {
 		if r.read < r.headerSize() {

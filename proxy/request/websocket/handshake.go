@@ -13,8 +13,7 @@ func IsRequested(r *http.Request) bool {
 	return r.ProtoMajor == 1 && strings.EqualFold(r.Header.Get("Upgrade"), "websocket") && httpguts.HeaderValuesContainsToken(r.Header["Connection"], "upgrade")
 }
 
-// WithModel is a query whose model is another one; the rest of it stays as it is
-// spelled.
+// WithModel returns the query with another model. The rest of it stays unchanged.
 func WithModel(query, model string) string {
 	pairs := strings.Split(query, "&")
 	for i, pair := range pairs {
@@ -33,13 +32,13 @@ const KeyProtocol = "openai-insecure-api-key."
 // ProtocolHeader is the header in which a client offers subprotocols, and an engine chooses one.
 const ProtocolHeader = "Sec-Websocket-Protocol"
 
-// ExtensionsHeader is the header in which a client offers extensions. The gateway removes it, because it can't read the usage in
-// compressed messages.
+// ExtensionsHeader is the header in which a client offers extensions. The gateway removes it,
+// because it can't read the usage in compressed messages.
 const ExtensionsHeader = "Sec-Websocket-Extensions"
 
-// ChooseProtocol is the subprotocol to answer with where the engine chose none: browsers close
-// a WebSocket when none of what they offered is chosen. It is "" where none was offered, and
-// one with a key only where there is no other.
+// ChooseProtocol returns the subprotocol for the response if the engine chose none. Browsers close
+// a WebSocket when none of their offers is chosen. It returns "" if none was offered, and a
+// subprotocol with a key only if there is no other.
 func ChooseProtocol(offered []string) (chosen string) {
 	for word := range strings.SplitSeq(strings.Join(offered, ","), ",") {
 		switch word = strings.TrimSpace(word); {
@@ -52,7 +51,8 @@ func ChooseProtocol(offered []string) (chosen string) {
 	return chosen
 }
 
-// MoveKeyToHeader takes a key out of the offered subprotocols, to where keys are looked for.
+// MoveKeyToHeader moves a key from the offered subprotocols into the header that authentication
+// reads.
 func MoveKeyToHeader(h http.Header) {
 	var left []string
 	var keys []string
@@ -73,5 +73,5 @@ func MoveKeyToHeader(h http.Header) {
 	if h["Authorization"] == nil {
 		h["Authorization"] = []string{"Bearer " + keys[0]}
 	}
-	h["Api-Key"] = append(h["Api-Key"], keys...) // keys that differ are for Find to refuse
+	h["Api-Key"] = append(h["Api-Key"], keys...) // Find rejects keys that differ
 }

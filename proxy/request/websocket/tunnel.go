@@ -1,4 +1,5 @@
-// Package websocket reads a WebSocket's handshake, and carries its bytes between client and backend.
+// Package websocket reads a WebSocket's handshake, and carries its bytes between client and
+// backend.
 package websocket
 
 import (
@@ -21,7 +22,7 @@ const keyRecheckInterval = 2 * time.Second
 // bufferBytes is the buffer of one direction.
 const bufferBytes = 32 << 10
 
-// closeGrace is how long a WebSocket may live on once one side has ended its half.
+// closeGrace is how long a WebSocket may stay open once one side has ended its half.
 const closeGrace = 10 * time.Second
 
 // socketTunnel is an open WebSocket: bytes pass between its two ends, unchanged. Two goroutines
@@ -30,8 +31,8 @@ type socketTunnel struct {
 	client     net.Conn
 	backend    io.ReadWriteCloser
 	lastActive atomic.Int64 // when bytes last moved, Unix nanoseconds
-	idleLimit  atomic.Int64 // for how long none may move, in nanoseconds
-	keyValid   func() bool  // whether its tenant still may have it; nil without tenants
+	idleLimit  atomic.Int64 // how long no bytes may move, in nanoseconds
+	keyValid   func() bool  // whether its tenant may keep it open; nil without tenants
 	closing    sync.Once
 	timer      *time.Timer
 	life       context.Context // ends with cut
@@ -57,7 +58,7 @@ func (s *Set) AcquirePermit(most int) bool {
 	return true
 }
 
-// Slots returns how many permits are taken.
+// Permits returns how many permits are taken.
 func (s *Set) Permits() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -71,7 +72,7 @@ func (s *Set) ReleasePermit() {
 	s.taken--
 }
 
-// add enters a socket, so that Cut closes it. After Cut, it closes the socket at once.
+// add registers a socket, so that Cut closes it. After Cut, it closes the socket at once.
 func (s *Set) add(one *socketTunnel) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -89,7 +90,7 @@ func (s *Set) remove(one *socketTunnel) {
 	delete(s.open, one)
 }
 
-// Cut closes every WebSocket and refuses new ones.
+// Cut closes every WebSocket and rejects new ones.
 func (s *Set) Cut() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -107,7 +108,7 @@ type Ends struct {
 	Early   []byte      // what the client has sent already
 	// Idle bounds silence in both directions, WriteIdle each write.
 	Idle, WriteIdle time.Duration
-	// KeyValid reports whether the tenant may keep it open; nil without tenants.
+	// KeyValid reports whether the tenant may keep the socket open; nil without tenants.
 	KeyValid func() bool
 	// Messages reads the backend's text messages.
 	Messages MessageReader
@@ -131,12 +132,13 @@ func newSocketTunnel(client net.Conn, backend io.ReadWriteCloser, idle time.Dura
 	s.life, s.end = context.WithCancel(context.Background())
 	s.idleLimit.Store(int64(idle))
 	s.lastActive.Store(time.Now().UnixNano())
-	s.timer = time.AfterFunc(time.Hour, s.check) // check reads s.timer, so the real time is set only after this assignment
+	// check reads s.timer, so the real time is set only after this assignment.
+	s.timer = time.AfterFunc(time.Hour, s.check)
 	s.timer.Reset(s.nextCheck(idle))
 	return s
 }
 
-// nextCheck is when to look at the socket next.
+// nextCheck is when to check the socket next.
 func (s *socketTunnel) nextCheck(idle time.Duration) time.Duration {
 	if s.keyValid != nil {
 		return min(idle, keyRecheckInterval)
@@ -150,7 +152,7 @@ func (s *socketTunnel) close() {
 	s.cut()
 }
 
-// check cuts a socket in which nothing has moved for too long, or whose key has been removed or
+// check closes a socket in which nothing has moved for too long, or whose key has been removed or
 // has expired.
 func (s *socketTunnel) check() {
 	quiet := time.Duration(time.Now().UnixNano() - s.lastActive.Load())
@@ -170,8 +172,8 @@ func (s *socketTunnel) cut() {
 	})
 }
 
-// sendHandshake sends the answer's header to the client, and to the backend what the client
-// has sent before it came.
+// sendHandshake sends the response's header to the client, and to the backend what the client has
+// sent before it came.
 func (s *socketTunnel) sendHandshake(head http.Header, early []byte, limit time.Duration) bool {
 	s.client.SetWriteDeadline(time.Now().Add(limit))
 	var text strings.Builder
@@ -211,8 +213,8 @@ func (c *limitedClient) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// copyOneWay carries one direction. The end of a side is passed on as such; then the other
-// one has a little time to end too.
+// copyOneWay carries one direction. When one side ends, it half-closes the other, which then has a
+// little time to end too.
 func (s *socketTunnel) copyOneWay(to io.Writer, from io.Reader) {
 	buf := make([]byte, bufferBytes)
 	for {
@@ -239,7 +241,7 @@ func (s *socketTunnel) copyOneWay(to io.Writer, from io.Reader) {
 	}
 }
 
-// timedWriter cuts off a client that takes nothing for a while.
+// timedWriter disconnects a client that reads nothing for a while.
 type timedWriter struct {
 	net.Conn
 	idle  time.Duration
@@ -254,8 +256,8 @@ func (w *timedWriter) Write(b []byte) (int, error) {
 	return w.Conn.Write(b)
 }
 
-// backendWriter cuts off a backend that takes nothing for a while: a client that has left
-// is not noticed while what it sent waits.
+// backendWriter disconnects a backend that reads nothing for a while. Otherwise the gateway would
+// not notice that a client has left while its bytes wait.
 type backendWriter struct {
 	io.ReadWriteCloser
 	idle time.Duration
