@@ -3,7 +3,7 @@
 //
 // A new backend is starting, and its first good probe makes it available. From there:
 //
-//	two failed probes, or a rejected connection   unhealthy, until a good probe
+//	two failed probes, a refused connection   unhealthy, until a good probe
 //	a stall or a pause                        unhealthy, until that ends
 //	weights that are lost                     unhealthy and no last resort, until it has them
 //	failed requests                           broken, until a good probe after the circuit breaker's wait

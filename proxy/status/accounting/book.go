@@ -1,23 +1,27 @@
-// Package accounting counts what each tenant has used of each model, and how long it has waited. It limits
-// nothing, and counts tenants with and without limits alike.
+// Package accounting counts what each tenant has used of each model, and how long it has waited. It
+// limits nothing, and counts tenants with and without limits alike.
 //
-// A [Book] has the totals since the node's start, for Prometheus, and the last minute, for status. It also
-// has each model's last ten minutes of cached, new and missed tokens, which are sums of ticket.Account.
+// A [Book] has the totals since the node's start, for Prometheus, and the last minute, for status.
+// It also has each model's last ten minutes of cached, new and missed tokens, which are sums of
+// ticket.Account.
 //
-// A flex request has asked to give way to all others. A class is a tenant's priority, and a lower number goes first.
+// A flex request has asked to give way to all others. A class is a tenant's priority, and a lower
+// number goes first.
 //
 // # Time per token
 //
-// A stream's later tokens are those behind its first output, and a [Pace] is the time per token that they have shown of late.
-// A stream that crawls may take minutes to end, so streams count while they run. For each chunk the request only stores
-// its number of events, without a lock or a clock. The book collects those numbers when it is read, and when the stream ends.
+// A stream's later tokens are those after its first output, and a [Pace] is the time per token that
+// they have shown recently. A stream that crawls may take minutes to end, so streams count while
+// they run. For each chunk the request only stores its number of events, without a lock or a clock.
+// The book collects those numbers when it is read, and when the stream ends.
 //
 // # Bounds
 //
-// The names of series come from the keys file and from the engines, never from a client. Still, 5,000 tenants with ten models each
-// would have two million series. So the first [MaxPairs] pairs of tenant and model have counters of their own, and a
-// tenant's further models count together as [Others]. The first [MaxTimedPairs] pairs have histograms, and the others
-// share one. No sum over a tenant's counters loses anything.
+// The names of series come from the keys file and from the engines, never from a client. Still,
+// 5,000 tenants with ten models each would have two million series. So the first [MaxPairs] pairs
+// of tenant and model have counters of their own, and a tenant's further models count together as
+// [Others]. The first [MaxTimedPairs] pairs have histograms, and the others share one. No sum over
+// a tenant's counters loses anything.
 package accounting
 
 import (
@@ -34,28 +38,31 @@ import (
 )
 
 const (
-	// NoTenant is the name of the clients that have no tenant. Others stands for tenants or models beyond a bound.
+	// NoTenant is the name of the clients that have no tenant. Others stands for tenants or models
+	// beyond a bound.
 	NoTenant = "(none)"
 	Others   = "(others)"
 
-	// MaxTenants leaves room for a full keys file, and for tenants that have just left it.
+	// MaxTenants leaves capacity for a full keys file, and for tenants that have just left it.
 	MaxTenants    = 5_500
 	MaxPairs      = 2_000
 	MaxTimedPairs = 500
 
-	// keepGone is how long the counters of a removed tenant or model outlast its last request, for scrapes to read them.
+	// keepGone is how long the counters of a removed tenant or model outlast its last request, for
+	// scrapes to read them.
 	keepGone = time.Hour
 )
 
-// Pair is a tenant and a model. Model is "" for requests that were refused before their model was known.
+// Pair is a tenant and a model. Model is "" for requests that were rejected before their model was
+// known.
 type Pair struct{ Tenant, Model string }
 
 // Request is a request that has ended.
 type Request struct {
 	*observe.Record
-	// Computes says that it asked for work.
+	// Computes says that the request asked for work.
 	Computes bool
-	// IsFlex says that it asked to give way to all others.
+	// IsFlex says that the request asked to give way to all others.
 	IsFlex bool
 }
 
@@ -63,8 +70,10 @@ type Request struct {
 type Book struct {
 	started time.Time
 
-	mu       sync.Mutex
-	charged  map[string]int64 // tokens of ended requests, by tenant; its keys are the tenants within MaxTenants
+	mu sync.Mutex
+	// charged has the tokens of ended requests, by tenant. Its keys are the tenants within
+	// MaxTenants.
+	charged  map[string]int64
 	accounts map[Pair]*account
 	pairs    int // the accounts that count toward MaxPairs
 	times    map[Pair]*times
@@ -91,7 +100,8 @@ func NewBook() *Book {
 	}
 }
 
-// Count counts a request. One that the gateway has answered itself, such as for the list of models, uses nothing.
+// Count counts a request. One that the gateway has served itself, such as for the list of models,
+// uses nothing.
 func (b *Book) Count(r Request) {
 	if r.Attempts == 0 && r.Status < 400 {
 		return
@@ -112,7 +122,8 @@ func (b *Book) Count(r Request) {
 	b.countCache(r, ended)
 }
 
-// boundTenant gives the pair's tenant one of the MaxTenants places, or else replaces it by Others. b.mu is held.
+// boundTenant gives the pair's tenant one of the MaxTenants entries, or else replaces it by Others.
+// b.mu is held.
 func (b *Book) boundTenant(pair Pair) Pair {
 	if _, known := b.charged[pair.Tenant]; known {
 		return pair
@@ -152,7 +163,8 @@ func (b *Book) timesOf(pair Pair) *times {
 	return b.times[pair]
 }
 
-// Forget frees the series of tenants and models that no longer exist, an hour after their last request.
+// Forget frees the series of tenants and models that no longer exist, an hour after their last
+// request.
 func (b *Book) Forget(hasTenant, hasModel func(name string) bool) {
 	now := time.Now()
 	b.mu.Lock()
@@ -173,7 +185,7 @@ func (b *Book) Forget(hasTenant, hasModel func(name string) bool) {
 	maps.DeleteFunc(b.charged, func(tenant string, _ int64) bool { return !kept[tenant] && !exists(tenant, hasTenant) })
 }
 
-// exists is has for the names that this package gives too.
+// exists is like has, and is also true for the names that this package assigns.
 func exists(name string, has func(string) bool) bool {
 	return name == "" || name == NoTenant || name == Others || has(name)
 }
@@ -181,10 +193,11 @@ func exists(name string, has func(string) bool) bool {
 // Counter names one of Counts.
 type Counter int
 
-// A request has one of the five results, from Answered to Abandoned. Peers exchange Counts, so new counters go last.
+// A request has one of the five results, from Answered to Abandoned. Peers exchange Counts, so new
+// counters go last.
 const (
 	Answered  Counter = iota
-	Failed            // a status of 500 or above, or an answer that broke off
+	Failed            // a status of 500 or above, or a broken response
 	Refused           // 429: a limit, or a full queue
 	Invalid           // any other status from 400 on
 	Abandoned         // the client left first
@@ -193,13 +206,14 @@ const (
 	CachedTokens // a part of PromptTokens
 	OutputTokens
 	EstimatedTokens // prompts and outputs that no engine has counted
-	CacheReports    // answers that said how much was cached
+	CacheReports    // responses that reported cached tokens
 
-	LaterTokens      // of streams, behind their first output; flex requests are left out
+	LaterTokens      // of streams, after their first output, without flex requests
 	LaterTokenMicros // the time that those tokens took
 	FlexAnswered     // a part of Answered
 
-	// These parts of PromptTokens and CachedTokens count in no hit rate: see observe.Record.CountsInHitRate.
+	// These parts of PromptTokens and CachedTokens count in no hit rate: see
+	// observe.Record.CountsInHitRate.
 	UnratedPromptTokens
 	UnratedCachedTokens
 
@@ -285,7 +299,8 @@ func (b *Book) Unfinished() []observe.Unfinished {
 	return list
 }
 
-// shortestWait is more than routing takes, so that a request counts as waiting only if something holds it.
+// shortestWait is more than routing takes, so that a request counts as waiting only if something
+// delays it.
 const shortestWait = 100 * time.Millisecond
 
 // flight is the requests of a tenant or a model at one moment.
@@ -296,7 +311,7 @@ type flight struct {
 	LongestWait time.Duration `json:"longest_wait,omitempty"`
 	// OverLimit requests wait for their own limits, and are in no other count.
 	OverLimit int64 `json:"over_limit,omitempty"`
-	// LongestNonFlexWait holds only beside FlexWaiting: see nonFlexWait.
+	// LongestNonFlexWait is valid only with FlexWaiting: see nonFlexWait.
 	FlexRunning        int64         `json:"flex_running,omitempty"`
 	FlexWaiting        int64         `json:"flex_waiting,omitempty"`
 	LongestNonFlexWait time.Duration `json:"longest_non_flex_wait,omitempty"`
@@ -381,8 +396,8 @@ func (b *Book) countStream(e *Entry) {
 	}
 }
 
-// SamplePaces returns the pairs that have streamed in the last minute, sorted, and learns their usual times. Call it every
-// few seconds, so that long streams count in the right minute.
+// SamplePaces returns the pairs that have streamed in the last minute, sorted, and learns their
+// usual times. Call it every few seconds, so that long streams count in the right minute.
 func (b *Book) SamplePaces() (paces []Pace) {
 	b.mu.Lock()
 	lastClass := make(map[string]int) // by model
@@ -411,17 +426,20 @@ const (
 	maxOutcomeName = 64 // bytes
 )
 
-// Outcome counts the requests that got the same thing in place of a whole answer. Its JSON form is part of /cluster/status.
+// Outcome counts the requests that got the same outcome in place of a complete response. Its JSON
+// form is part of /cluster/status.
 type Outcome struct {
-	// Name is an error code of the gateway, client_left, engine_error_event, or engine_ and the engine's status.
+	// Name is an error code of the gateway, client_left, engine_error_event, or engine_ and the
+	// engine's status.
 	Name     string `json:"name"`
 	Requests int64  `json:"requests"`
-	// Stray are those among them that say little of the service: they had no valid key, an unknown path, or asked for no work.
+	// Stray are those among them that say little about the service: they had no valid key, an
+	// unknown path, or asked for no work.
 	Stray int64 `json:"stray,omitempty"`
 }
 
-// ResultOf returns one of the results from Answered to Abandoned. It goes by the gateway's error code too, since a stream
-// that has begun keeps the status 200.
+// ResultOf returns one of the results from Answered to Abandoned. It uses the gateway's error code
+// too, since a stream that has begun keeps the status 200.
 func ResultOf(r *observe.Record) Counter {
 	switch {
 	case r.Abandoned, r.Status == observe.StatusClientGone:
@@ -440,7 +458,7 @@ func ResultOf(r *observe.Record) Counter {
 	return Answered
 }
 
-// outcome is zero for a request that was answered whole.
+// outcome is zero for a request that got a complete response.
 func (r Request) outcome() Outcome {
 	o, result := Outcome{Requests: 1}, ResultOf(r.Record)
 	switch {

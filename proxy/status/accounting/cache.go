@@ -13,13 +13,14 @@ import (
 
 const (
 	cacheStep = 10 * time.Second
-	// cacheSteps are ten minutes, and the step under way.
+	// cacheSteps are ten minutes, and the step in progress.
 	cacheSteps = 61
 	// CacheWindow is the period of a CacheOverview.
 	CacheWindow = (cacheSteps - 1) * cacheStep
 	// maxCacheModels bounds the accounts of a node to 1.6 MB. Further models count as Others.
 	maxCacheModels = 250
-	// maxListedModels bounds a CacheOverview, and keeps a report with all steps within a link's frame.
+	// maxListedModels bounds a CacheOverview, and keeps a report with all steps within a link's
+	// frame.
 	maxListedModels = 100
 )
 
@@ -35,7 +36,7 @@ const (
 	followUps
 	keptFollowUps
 	busyTokens      // a part of elsewhereTokens
-	forgottenTokens // another one
+	forgottenTokens // another part of elsewhereTokens
 
 	cacheCounters
 )
@@ -125,7 +126,7 @@ type cacheReport struct {
 	// Saved counts the cached tokens since the start.
 	Saved  int64                   `json:"saved"`
 	Models map[string]cacheHistory `json:"models"`
-	// Unseen is for how many seconds of the ten minutes none of the nodes was running.
+	// Unseen is the number of seconds in the ten minutes during which no node was running.
 	Unseen int64 `json:"unseen,omitempty"`
 }
 
@@ -170,7 +171,7 @@ func (r *cacheReport) busiestFirst() []string {
 	})
 }
 
-// keepBusiest leaves most models, and adds the rest to Others.
+// keepBusiest keeps up to most models, and adds the rest to Others.
 func (r *cacheReport) keepBusiest(most int) {
 	if len(r.Models) <= most {
 		return
@@ -183,13 +184,14 @@ func (r *cacheReport) keepBusiest(most int) {
 	}
 }
 
-// stepAt returns the number of the step that has a time. A later change of the clock moves no step. Steps begin at the same time of day
-// on all nodes. Peers' steps are added by their age, so a clock that is wrong shifts a node's part by less than one step.
+// stepAt returns the number of the step that has a time. A later change of the clock moves no step.
+// Steps begin at the same time of day on all nodes. Peers' steps are added by their age, so a clock
+// that is wrong shifts a node's part by less than one step.
 func (b *Book) stepAt(t time.Time) int64 {
 	return int64(time.Duration(b.started.UnixNano())+t.Sub(b.started)) / int64(cacheStep)
 }
 
-// countCache counts the account of a request that has ended at a time. b.mu is held.
+// countCache counts the account of a request that has ended at the given time. b.mu is held.
 func (b *Book) countCache(r Request, ended time.Time) {
 	if r.Uncacheable || r.PromptTokens <= 0 {
 		return
@@ -236,12 +238,13 @@ func (b *Book) ownCache(inSteps bool) *cacheReport {
 	return r
 }
 
-// cacheMessage is the part of a peer's answer that CacheOverview reads.
+// cacheMessage is the part of a peer's response that CacheOverview reads.
 type cacheMessage struct {
 	Cache *cacheReport `json:"cache"`
 }
 
-// CacheReport encodes this node's last ten minutes in steps, for its peers' CacheOverview, in less than a MiB.
+// CacheReport encodes this node's last ten minutes in steps, for its peers' CacheOverview, in less
+// than a MiB.
 func (b *Book) CacheReport() []byte {
 	own := b.ownCache(true)
 	for most := maxListedModels / 2; ; most /= 2 {
@@ -253,16 +256,19 @@ func (b *Book) CacheReport() []byte {
 	}
 }
 
-// CacheOverview is what became of the prompt tokens of the last ten minutes, on all nodes. Its JSON form is the answer
-// of GET /cache.
+// CacheOverview is what became of the prompt tokens of the last ten minutes, on all nodes. Its JSON
+// form is the response of GET /cache.
 type CacheOverview struct {
 	WindowS float64 `json:"window_s"`
 	StepS   float64 `json:"step_s"`
-	// CoveredS is less than WindowS while all nodes are younger than that. Prompts from before their start count as new.
+	// CoveredS is less than WindowS while all nodes are younger than that. Prompts from before
+	// their start count as new.
 	CoveredS float64 `json:"covered_s"`
-	// SavedTokens counts the cached tokens since each running node's start. It falls when a node stops.
+	// SavedTokens counts the cached tokens since each running node's start. It falls when a node
+	// stops.
 	SavedTokens int64 `json:"saved_tokens"`
-	// Models has those with the most prompt tokens first. Requests that can't be cached count nowhere.
+	// Models has those with the most prompt tokens first. Requests that can't be cached count
+	// nowhere.
 	Models []ModelCache `json:"models"`
 	// Lacks names the peers whose requests are missing.
 	Lacks []string `json:"lacks,omitempty"`
@@ -272,10 +278,11 @@ type CacheOverview struct {
 type ModelCache struct {
 	Model string `json:"model"`
 	CacheSums
-	// Text says the sums in words, and Remedies has one for each large cause, the largest first. Status sets both.
+	// Text describes the sums in words, and Remedies has one for each large cause, the largest
+	// first. Status sets both.
 	Text     string   `json:"text"`
 	Remedies []Remedy `json:"remedies"`
-	// Series has the steps, the oldest first. The last one is under way.
+	// Series has the steps, the oldest first. The last one is in progress.
 	Series []CachePoint `json:"series,omitempty"`
 }
 
@@ -294,7 +301,8 @@ type CachePoint struct {
 
 // CacheSums is a sum of ticket.Account. The pointers are nil if no engine has said what was cached.
 type CacheSums struct {
-	// PromptTokens is the sum of the cached, new and missed ones. Without those, it is UnreportedTokens.
+	// PromptTokens is the sum of the cached, new and missed ones. Without those, it is
+	// UnreportedTokens.
 	PromptTokens int64         `json:"prompt_tokens"`
 	CachedTokens *int64        `json:"cached_tokens"`
 	NewTokens    *int64        `json:"new_tokens"`
@@ -304,20 +312,22 @@ type CacheSums struct {
 	// BusyTokens and ForgottenTokens are parts of MissedTokens.Elsewhere.
 	BusyTokens      int64 `json:"busy_tokens,omitempty"`
 	ForgottenTokens int64 `json:"forgotten_tokens,omitempty"`
-	// UnreportedTokens are the prompts whose engine has not said what was cached. They may be estimates.
+	// UnreportedTokens are the prompts whose engine has not said what was cached. They may be
+	// estimates.
 	UnreportedTokens int64 `json:"unreported_tokens"`
 	FollowUps        int64 `json:"follow_ups"`
 	FollowUpsKept    int64 `json:"follow_ups_kept"`
 }
 
-// MissedTokens has the members of ticket.Account with the same names.
+// MissedTokens has the fields of ticket.Account with the same names.
 type MissedTokens struct {
 	Evicted   int64 `json:"evicted"`
 	Elsewhere int64 `json:"elsewhere"`
 	Lost      int64 `json:"lost"`
 }
 
-// Account returns the tokens as one account. It is not Counted if no engine has said what was cached.
+// Account returns the tokens as one account. It is not Counted if no engine has said what was
+// cached.
 func (s *CacheSums) Account() ticket.Account {
 	if s.CachedTokens == nil {
 		return ticket.Account{}
@@ -343,8 +353,9 @@ func sumsOf(c cacheCounts) CacheSums {
 	return s
 }
 
-// CacheOverview adds the peers' reports, by their names, to this node's last ten minutes. withSeries needs reports from
-// CacheReport; without it, those from Report will do. A report that is nil or malformed is missing.
+// CacheOverview adds the peers' reports, by their names, to this node's last ten minutes.
+// withSeries needs reports from CacheReport; without it, those from Report will do. A report that
+// is nil or malformed is missing.
 func (b *Book) CacheOverview(reports map[string][]byte, withSeries bool) *CacheOverview {
 	o := &CacheOverview{WindowS: CacheWindow.Seconds(), StepS: cacheStep.Seconds(), Models: []ModelCache{}}
 	step, sum := b.stepAt(time.Now()), b.ownCache(withSeries)

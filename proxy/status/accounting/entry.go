@@ -12,19 +12,22 @@ import (
 	"kvca/router/queue/waitlist"
 )
 
-// Entry is a request in flight. The zero value is not open, and its methods do nothing. They belong to the request's goroutine.
+// Entry is a request in flight. The zero value is not open, and its methods do nothing. They belong
+// to the request's goroutine.
 type Entry struct {
 	book   *Book
 	pair   Pair
 	class  int
 	stream stream
-	// index is its place in Book.open, which Book.mu guards.
+	// index is the entry's index in Book.open, which Book.mu guards.
 	index int
-	// waitsSince is the time since the book's start, and at least 1. It is 0 while the request does not wait.
+	// waitsSince is the time since the book's start, and at least 1. It is 0 while the request does
+	// not wait.
 	waitsSince atomic.Int64
-	// heldSince is the same for the part of that wait in which the turn is held.
+	// heldSince is the same for the part of that wait in which the turn waits for session
+	// admission.
 	heldSince atomic.Int64
-	// isOverLimit says that it waits for its own limits, and so only concerns its user.
+	// isOverLimit says that the request waits for its own limits, and so only concerns its user.
 	isOverLimit atomic.Bool
 	progress    progress
 }
@@ -76,7 +79,8 @@ type stream struct {
 	counted laterTokens
 }
 
-// NoteLater takes all that a stream has had so far. The number of tokens may fall, but what the book has counted stays.
+// NoteLater records all tokens that a stream has had so far. The number of tokens may fall, but
+// what the book has counted stays.
 func (e *Entry) NoteLater(l tokentime.Later) {
 	if e.book == nil || e.isFlex() {
 		return
@@ -85,7 +89,7 @@ func (e *Entry) NoteLater(l tokentime.Later) {
 	e.stream.tokens.Store(l.Tokens)
 }
 
-// SetUsualPace takes the model's usual time per output token, or 0 if that is unknown.
+// SetUsualPace sets the model's usual time per output token, or 0 if that is unknown.
 func (e *Entry) SetUsualPace(perToken time.Duration) { e.stream.usualPace.Store(int64(perToken)) }
 
 // progress is the part of a request's record that other goroutines may read while the request runs.
@@ -104,7 +108,8 @@ type progressFacts struct {
 	streamed, asksForStream                                 bool
 }
 
-// Publish shows how far the request has come to Book.Unfinished. Call it before Book.Open, and after each step.
+// Publish makes the request's progress visible to Book.Unfinished. Call it before Book.Open, and
+// after each step.
 func (e *Entry) Publish(r *observe.Record) {
 	facts := progressFacts{
 		id: r.ID, endpoint: r.Endpoint, model: r.Model, alias: r.Alias, key: r.Key, keyNote: r.KeyNote, user: r.User, began: r.Began,
@@ -119,7 +124,7 @@ func (e *Entry) Publish(r *observe.Record) {
 	e.progress.mu.Unlock()
 }
 
-// SetHeld says whether the request's turn is held.
+// SetHeld says whether the request's turn waits for session admission.
 func (e *Entry) SetHeld(isHeld bool) {
 	if isHeld && e.book != nil {
 		e.heldSince.CompareAndSwap(0, e.book.sinceStart())

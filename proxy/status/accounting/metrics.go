@@ -11,7 +11,8 @@ import (
 	"kvca/internal/collect"
 )
 
-// The upper bounds of the histograms' buckets, in seconds. They are round numbers, such as a goal would name.
+// The upper bounds of the histograms' buckets, in seconds. They are round numbers, like the goals
+// that operators set.
 var (
 	firstTokenBounds = [...]float64{.05, .1, .2, .5, 1, 2, 3, 5, 10, 20, 30, 60, 120, 300}
 	waitBounds       = [...]float64{.01, .1, .5, 1, 2, 5, 10, 30, 60, 300}
@@ -35,12 +36,13 @@ func (t *times) observe(r Request) {
 	}
 }
 
-// Expected names what may send requests. Prometheus can't see what a counter had counted before its first scrape, so
-// these have their series from the start.
+// Expected lists what may send requests. Prometheus can't see what a counter had counted before its
+// first scrape, so these have their series from the start.
 type Expected struct {
 	// Tenants are the tenants in the keys file.
 	Tenants func() []string
-	// Pairs returns each tenant with each model that it may use, or nothing if they are more than most.
+	// Pairs returns each tenant with each model that it may use, or nothing if they are more than
+	// most.
 	Pairs func(most int) []Pair
 	// Models are those that backends serve.
 	Models func() []string

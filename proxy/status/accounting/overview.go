@@ -16,20 +16,22 @@ const (
 	maxReportBytes = 900 << 10
 	// maxCount bounds a peer's number, so that no sum overflows.
 	maxCount = 1 << 48
-	// MaxRows bounds each list of an Overview. The least busy ones share the last row, as Others.
+	// MaxRows bounds each list of an Overview. The least busy entries share the last row, as
+	// Others.
 	MaxRows = 1000
 )
 
-// Overview is what the tenants have used in the last minute, and what they have in flight, on all nodes. Its JSON
-// form is part of /cluster/status.
+// Overview is what the tenants have used in the last minute, and what they have in flight, on all
+// nodes. Its JSON form is part of /cluster/status.
 type Overview struct {
-	// Tenants and Models have the same requests. Those that wait longest come first, then those with the most tokens.
+	// Tenants and Models have the same requests. Those that wait longest come first, then those
+	// with the most tokens.
 	Tenants []Row `json:"tenants"`
 	Models  []Row `json:"models"`
 	Total   Row   `json:"total"`
 	// Users has the heaviest users, and those who are rejected most or wait longest.
 	Users []UserRow `json:"users,omitempty"`
-	// Unanswered has what requests got in place of a whole answer, the commonest first.
+	// Unanswered has what requests got in place of a complete response, the most common first.
 	Unanswered []Outcome `json:"unanswered,omitempty"`
 	// Lacks names the peers whose requests are missing.
 	Lacks []string `json:"lacks,omitempty"`
@@ -54,12 +56,14 @@ type Row struct {
 	CachedTokens    int64 `json:"cached_tokens"`
 	OutputTokens    int64 `json:"output_tokens"`
 	EstimatedTokens int64 `json:"estimated_tokens"`
-	// CachedShare is the hit rate of the requests that can be cached, and whose engine has said how much was. It is nil without any.
+	// CachedShare is the hit rate of the requests that can be cached, and whose engine has said how
+	// much was. It is nil without any.
 	CachedShare *float64 `json:"cached_share"`
-	// The times to the first token come from streams, within 6 %, and nil without any.
+	// The times to the first token come from streams, within 6 %, and are nil without any.
 	FirstTokenP50 *float64 `json:"first_token_p50_ms"`
 	FirstTokenP90 *float64 `json:"first_token_p90_ms"`
-	// TimePerToken is the mean of streams, running ones included and flex ones left out. It is nil without any.
+	// TimePerToken is the mean of streams, running ones included and flex ones left out. It is nil
+	// without any.
 	TimePerToken *float64 `json:"tpot_ms"`
 
 	// Running requests are at an engine, and Waiting ones in the gateway.
@@ -68,7 +72,7 @@ type Row struct {
 	LongestWait float64 `json:"longest_wait_s"`
 	// OverLimit requests wait for a concurrency limit. They are not among Waiting.
 	OverLimit int64 `json:"over_limit,omitempty"`
-	// Share is its part of all running requests. It is nil while none runs.
+	// Share is the row's part of all running requests. It is nil while none runs.
 	Share *float64 `json:"share"`
 	// Flex has the figures of the requests that have asked to give way. It is zero unless some of
 	// them wait.
@@ -76,12 +80,14 @@ type Row struct {
 
 	// Status sets the rest, for tenants.
 
-	// RoomShare is its part of what all tenants hold of its models' engines, and DueShare the part that the settings give it.
-	// Both are from 0 to 1, and nil without a queue or while it has no request.
+	// RoomShare is the row's part of what all tenants use of its models' engines, and DueShare the
+	// part that the settings give it. Both are from 0 to 1, and nil without a queue or while it has
+	// no request.
 	RoomShare *float64 `json:"room_share,omitempty"`
 	DueShare  *float64 `json:"due_share,omitempty"`
-	// BehindHigherPriority says that it waits, and that a tenant of a higher priority with a model in common is active.
-	// For the lowest of several priorities it need not be active: a batch also waits at night.
+	// BehindHigherPriority says that the row waits, and that a tenant of a higher priority with a
+	// model in common is active. For the lowest of several priorities it need not be active: a
+	// batch also waits at night.
 	BehindHigherPriority bool `json:"behind_higher_priority,omitempty"`
 }
 
@@ -94,27 +100,29 @@ type Flex struct {
 	OthersLongestWait float64 `json:"others_longest_wait_s"`
 }
 
-// MakesProgress reports whether any of its requests runs, or has been answered.
+// MakesProgress reports whether any of its requests runs, or has been served.
 func (r *Row) MakesProgress() bool {
 	return r.Running > 0 || r.Requests > r.Failed+r.Refused+r.Invalid+r.Abandoned
 }
 
-// Tokens is the sum of prompts and answers, estimates included.
+// Tokens is the sum of prompts and responses, estimates included.
 func (r *Row) Tokens() int64 { return r.PromptTokens + r.OutputTokens + r.EstimatedTokens }
 
-// report is what a node tells its peers.
+// report is what a node reports to its peers.
 type report struct {
 	Usage period    `json:"usage"`
 	Users []UserRow `json:"users,omitempty"`
 	cacheMessage
 }
 
-// Report encodes this node's last minute for its peers' Overview, and the sums for their CacheOverview, in less than a MiB.
+// Report encodes this node's last minute for its peers' Overview, and the sums for their
+// CacheOverview, in less than a MiB.
 func (b *Book) Report() []byte {
 	own, cache := b.lastMinute(), b.ownCache(false)
 	notable := b.recentUsers().notable(reportedUsers)
 	for most := MaxTenants / 2; ; most /= 2 {
-		text, _ := json.Marshal(report{own, notable, cacheMessage{cache}}) // numbers and strings can't fail
+		// Numbers and strings can't fail to encode.
+		text, _ := json.Marshal(report{own, notable, cacheMessage{cache}})
 		if len(text) <= maxReportBytes {
 			return text
 		}
@@ -124,8 +132,8 @@ func (b *Book) Report() []byte {
 	}
 }
 
-// Overview adds the peers' reports, by their names, to this node's last minute. A report that is nil
-// or malformed is missing.
+// Overview adds the peers' reports, by their names, to this node's last minute. A report that is
+// nil or malformed is missing.
 func (b *Book) Overview(reports map[string][]byte) *Overview {
 	sum, allUsers, o := b.lastMinute(), b.recentUsers(), new(Overview)
 	o.Lacks = window.Merge(reports, func(_ string, r *report) bool {
@@ -183,7 +191,7 @@ func (t tallies) busiestFirst() []string {
 	})
 }
 
-// keepBusiest leaves most tallies, and adds the rest to the tally of Others.
+// keepBusiest keeps up to most tallies, and adds the rest to the tally of Others.
 func (t tallies) keepBusiest(most int) {
 	if len(t) <= most {
 		return
@@ -235,13 +243,14 @@ func (t *tally) row(name string, total *tally) Row {
 }
 
 const (
-	// The last minute is the slice under way and the five before it.
+	// The last minute is the slice in progress and the five before it.
 	sliceLength = 10 * time.Second
 	sliceCount  = 6
 	// maxModels bounds the models of a slice. Further ones count as Others.
 	maxModels = 1000
 
-	// First tokens are counted in six bins for each doubling, from 1 ms to 35 minutes. A bin's middle is within 6 % of its values.
+	// First tokens are counted in six bins for each doubling, from 1 ms to 35 minutes. A bin's
+	// middle is within 6 % of its values.
 	binsPerDoubling = 6
 	binCount        = 21 * binsPerDoubling
 )
@@ -274,7 +283,8 @@ func binOf(d time.Duration) uint8 {
 	return uint8(min(math.Log2(ms)*binsPerDoubling, binCount-1))
 }
 
-// firstTokenMS returns a quantile of the time to the first token, in milliseconds. It is nil without streams.
+// firstTokenMS returns a quantile of the time to the first token, in milliseconds. It is nil
+// without streams.
 func (t *tally) firstTokenMS(quantile float64) *float64 {
 	var streams int64
 	for _, n := range t.FirstTokens {
@@ -355,7 +365,8 @@ func (p period) count(pair Pair, counts *Counts, r Request) {
 	}
 }
 
-// lastMinute returns this node's last minute, with the requests in flight. It holds the lock for one slice at a time.
+// lastMinute returns this node's last minute, with the requests in flight. It holds the lock for
+// one slice at a time.
 func (b *Book) lastMinute() period {
 	b.countStreams()
 	sum, now := newPeriod(), sliceOf(time.Since(b.started))

@@ -9,11 +9,13 @@ import (
 const (
 	// minUsualTokens is how many tokens a minute needs to set Pace.Usual.
 	minUsualTokens = 100
-	// keepUsual is how long the quickest minute stays the usual one. After that, slower engines may have come to stay.
+	// keepUsual is how long the quickest minute stays the usual one. After that, slower engines may
+	// be permanent.
 	keepUsual = 24 * time.Hour
 )
 
-// laterTokens are tokens behind the first output of their streams, and the sum of those streams' times.
+// laterTokens are tokens after the first output of their streams, and the sum of those streams'
+// times.
 type laterTokens struct {
 	tokens int64
 	took   time.Duration
@@ -26,7 +28,7 @@ func (l *laterTokens) add(other laterTokens) {
 
 func (l *laterTokens) mean() time.Duration { return l.took / time.Duration(max(l.tokens, 1)) }
 
-// pace is what a pair's streams have shown of late. Its moments count from the book's start.
+// pace is what a pair's streams have shown recently. Its moments count from the book's start.
 type pace struct {
 	minute window.Ring[laterTokens]
 	class  int // of the latest stream
@@ -47,7 +49,7 @@ func (p *pace) lastMinute(now time.Duration) (sum laterTokens) {
 	return sum
 }
 
-// learn takes the last minute, and the highest class that its model has in flight.
+// learn records the last minute, and the highest class that its model has in flight.
 func (p *pace) learn(minute laterTokens, lastClass int, now time.Duration) {
 	if lastClass > p.class {
 		p.besideLowerUntil = now + sliceCount*sliceLength
@@ -61,13 +63,15 @@ func (p *pace) learn(minute laterTokens, lastClass int, now time.Duration) {
 	}
 }
 
-// Pace is how quickly a tenant's streams of one model were written in the last minute, at this node.
+// Pace is how quickly a tenant's streams of one model were generated in the last minute, at this
+// node.
 type Pace struct {
 	Pair
-	// TimePerToken is the mean of so many Tokens.
+	// TimePerToken is the mean over Tokens tokens.
 	TimePerToken time.Duration
 	Tokens       int64
-	// Usual is the TimePerToken of the quickest minute without lower priorities, within about a day. 0 is unknown.
+	// Usual is the TimePerToken of the quickest minute without lower priorities, within about a
+	// day. 0 is unknown.
 	Usual time.Duration
 	// BesideLower says that the model has had requests of a lower priority in the last minute.
 	BesideLower bool

@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// maxUsers bounds the users of a slice. A heavy user comes early in each slice, and so is among them.
+	// maxUsers bounds the users of a slice. A heavy user comes early in each slice, and so is among
+	// them.
 	maxUsers = 2000
 	// reportedUsers is how many users a node reports to its peers for each order of notableOrders.
 	// listedUsers is the same for an Overview.
@@ -33,7 +34,7 @@ func senderOf(r *observe.Record) Sender {
 	return Sender{r.Tenant, r.Key, r.KeyNote, r.User[:min(len(r.User), maxUserBytes)]}
 }
 
-// Name is what an operator knows the sender by.
+// Name is the name by which an operator knows the sender.
 func (s *Sender) Name() string { return cmp.Or(s.User, s.KeyNote, s.Key) }
 
 // UserRow is a sender's last minute. Its JSON form is part of /cluster/status.
@@ -43,7 +44,8 @@ type UserRow struct {
 	Requests int64 `json:"requests"`
 	Refused  int64 `json:"refused"`
 	Tokens   int64 `json:"tokens"`
-	// Waiting includes the requests that wait for their own limits. LongestWait includes the ended ones.
+	// Waiting includes the requests that wait for their own limits. LongestWait includes the ended
+	// ones.
 	Running     int64   `json:"running"`
 	Waiting     int64   `json:"waiting"`
 	LongestWait float64 `json:"longest_wait_s"`
@@ -57,8 +59,8 @@ func areValid(rows []UserRow) bool {
 
 type users map[Sender]*UserRow
 
-// add counts a row. Once there are half of most senders, it counts a further end user for the key, so that a
-// script which invents a name for each request is still seen.
+// add counts a row. Once there are most/2 senders, it counts a further end user for the key, so
+// that a script which invents a name for each request is still seen.
 func (all users) add(row *UserRow, most int) {
 	sender := row.Sender
 	if all[sender] == nil && len(all) >= most/2 && sender.Key != "" {
@@ -134,7 +136,8 @@ func (b *Book) countUser(r Request, counts *Counts, ended time.Time) {
 	slice.add(&UserRow{Sender: senderOf(r.Record), Requests: 1, Refused: counts[Refused], Tokens: r.Tokens(), LongestWait: waitSeconds(r.Queued)}, maxUsers)
 }
 
-// recentUsers returns this node's last minute, with the requests in flight. It holds the lock for one slice at a time.
+// recentUsers returns this node's last minute, with the requests in flight. It holds the lock for
+// one slice at a time.
 func (b *Book) recentUsers() users {
 	sum, now := make(users), sliceOf(time.Since(b.started))
 	for age := range int64(sliceCount) {

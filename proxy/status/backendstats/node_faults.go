@@ -6,8 +6,8 @@ import (
 	"kvca/internal/logbuffer"
 )
 
-// NodeFaults is what is wrong with one node's own certificates, logs, queue and keys. The zero value is nothing. Its JSON form is part of the
-// peer protocol.
+// NodeFaults is what is wrong with one node's own certificates, logs, queue and keys. The zero
+// value is nothing. Its JSON form is part of the peer protocol.
 type NodeFaults struct {
 	// Certificates has those that are invalid, or soon will be.
 	Certificates []CertificateFault `json:"certificates,omitempty"`
@@ -27,14 +27,15 @@ type KeyFaults struct {
 	// Unsaved says why it can't write its state directory.
 	Unsaved string `json:"unsaved,omitempty"`
 	// These list keyring.Conflicts in words: the fingerprints of keys that work although the node's
-	// file lacks them, the fingerprints of revoked keys that were added to it in vain, and tenants
-	// with other settings.
+	// file lacks them, the fingerprints of revoked keys that were added to the file without effect,
+	// and tenants with other settings.
 	StillValid   string `json:"still_valid,omitempty"`
 	StillRevoked string `json:"still_revoked,omitempty"`
 	OtherTenants string `json:"other_tenants,omitempty"`
 }
 
-// QueueFallback says why a node admits its own waiting requests. It has the fields of queue.Fallback.
+// QueueFallback says why a node admits its own waiting requests. It has the fields of
+// queue.Fallback.
 type QueueFallback struct {
 	Scheduler string `json:"scheduler"`
 	IsSilent  bool   `json:"silent,omitempty"`
@@ -54,7 +55,8 @@ type CertificateFault struct {
 // maxCertificates bounds the certificates of one peer. A node has four flags for certificates.
 const maxCertificates = 16
 
-// NodeFaults returns the faults of this node, which has that name, and of its peers, by their names.
+// NodeFaults returns the faults of this node, which has that name, and of its peers, by their
+// names.
 func (t *Tracker) NodeFaults(node string, own NodeFaults) map[string]NodeFaults {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -3,14 +3,14 @@ package backendstats
 import "maps"
 
 const (
-	// maxObstacleLead is after how many requests, at most, a new obstacle replaces an old one.
+	// maxObstacleLead is the most requests that a new obstacle needs to replace an old one.
 	maxObstacleLead = 20
 	// maxObstacleBytes bounds the text that a peer may report.
 	maxObstacleBytes = 300
 )
 
-// usualObstacle is what has kept most of a backend's recent requests from being split between a prefill and a decode engine, if they
-// have one such reason. It is a majority vote.
+// usualObstacle is what has kept most of a backend's recent requests from being disaggregated
+// between a prefill and a decode engine, if they have one such reason. It is a majority vote.
 type usualObstacle struct {
 	text string
 	lead int
@@ -27,7 +27,8 @@ func (u *usualObstacle) count(text string) {
 	}
 }
 
-// ownSplitObstacles has the usual obstacle of each backend with UnsplittableAnswers in this node's minute.
+// ownSplitObstacles has the usual obstacle of each backend with UnsplittableAnswers in this node's
+// minute.
 func (t *Tracker) ownSplitObstacles(minute map[string]Tally) map[string]string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -50,7 +51,8 @@ func addSplitObstacles(sum map[string]string, r *report) {
 	}
 }
 
-// SplitObstacles has the usual Request.SplitObstacle of the last minute, by backend. This node's goes before a peer's.
+// SplitObstacles has the usual Request.SplitObstacle of the last minute, by backend. This node's
+// takes precedence over a peer's.
 func (t *Tracker) SplitObstacles() map[string]string {
 	own, all := t.ownSplitObstacles(t.ownMinute()), make(map[string]string)
 	t.mu.Lock()

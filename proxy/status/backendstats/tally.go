@@ -1,8 +1,8 @@
-// Package backendstats counts what each backend has answered: since the node's start for the metrics, and
-// in the last minute, over the whole cluster, for status and the findings.
+// Package backendstats counts what each backend has served: since the node's start for the metrics,
+// and in the last minute, over the whole cluster, for status and the findings.
 //
-// A node counts its own requests. Every few seconds it takes the last minute of each peer, and adds the
-// two when it is asked.
+// A node counts its own requests. Every few seconds it fetches the last minute of each peer, and
+// adds the two when it is asked.
 package backendstats
 
 import (
@@ -18,17 +18,18 @@ type Counter int
 
 // The counters of a Tally.
 const (
-	// Answers were whole and successful. Errors are attempts that failed, also if another backend then answered.
+	// Answers were whole and successful. Errors are attempts that failed, even if another backend
+	// then served the request.
 	Answers Counter = iota
 	Errors
-	// PromptTokens and CachedTokens are of the answers whose engine reports what was cached.
+	// PromptTokens and CachedTokens count only the responses whose engine reports what was cached.
 	PromptTokens
 	CachedTokens
-	// ExpectedHits are the ones that the router expected to find ExpectedTokens in the cache.
+	// ExpectedHits are the responses that the router expected to find ExpectedTokens in the cache.
 	ExpectedHits
 	ExpectedTokens
-	// The work of all requests, also of abandoned ones, and estimated where the engine reports
-	// none. ContextTokens is each prompt's length times the length of its answer: what decoding
+	// The work of all requests, including abandoned ones, and estimated where the engine reports
+	// none. ContextTokens is each prompt's length times the length of its response: what decoding
 	// reads.
 	SentTokens
 	ComputedTokens
@@ -41,17 +42,20 @@ const (
 	LaterTokenMicros
 	TimedAnswers
 	AnswerMicros
-	// These sum the logarithms of each answer's times, for GeometricByHalf. LaterTokenLogs has DecodedAnswers of them.
+	// These sum the logarithms of each response's times, for GeometricByHalf. LaterTokenLogs has
+	// DecodedAnswers of them.
 	FirstTokenLogs
 	LaterTokenLogs
 	DecodedAnswers
 	AnswerLogs
-	// ChangedPrompts lost LostTokens because their tools or system text differed from the turn before.
+	// ChangedPrompts lost LostTokens because their tools or system text differed from the turn
+	// before.
 	ChangedPrompts
 	LostTokens
-	// Slices is in how many parts of the minute, of five seconds each, something was counted.
+	// Slices is the number of five-second parts of the minute in which something was counted.
 	Slices
-	// CutAnswers are the Errors that came after the response's headers. ErrorSlices is Slices for Errors.
+	// CutAnswers are the Errors that came after the response's headers. ErrorSlices is Slices for
+	// Errors.
 	CutAnswers
 	ErrorSlices
 	// EmptyAnswers are the Answers that lack the text which was asked for.
@@ -59,14 +63,15 @@ const (
 	// FoundTokens are the ExpectedTokens that were cached.
 	FoundTokens
 	_ // reserved, because peers identify a counter by its position
-	// These repeat the counts and logarithms of the three times for the recent half of the minute; see recentParts.
+	// These repeat the counts and logarithms of the three times for the recent half of the minute;
+	// see recentParts.
 	recentFirstTokens
 	recentFirstTokenLogs
 	recentDecodedAnswers
 	recentLaterTokenLogs
 	recentTimedAnswers
 	recentAnswerLogs
-	// CutPrompts were shortened by the engine to fit its context.
+	// CutPrompts were truncated by the engine to fit its context.
 	CutPrompts
 	// UnsplittableAnswers are the Answers whose requests had a Request.SplitObstacle.
 	UnsplittableAnswers
@@ -85,7 +90,8 @@ var recentParts = map[Counter]Counter{
 const (
 	// minExpectedTokens is the least match that every engine's blocks are small enough to hit.
 	minExpectedTokens = 512
-	// minLaterTokens is the least length of an answer whose time per token counts. Shorter ones come in one read.
+	// minLaterTokens is the least length of a response whose time per token counts. Shorter ones
+	// come in one read.
 	minLaterTokens = 4
 	// logUnits is how many steps of a counter make a natural logarithm of 1.
 	logUnits = 100
@@ -117,8 +123,8 @@ func (t *Tally) AddRecent(other *Tally) {
 	}
 }
 
-// GeometricByHalf returns the geometric means of times, in microseconds, for the earlier and the recent half of a minute. A few
-// stalls hardly move them. A half without answers has 0.
+// GeometricByHalf returns the geometric means of times, in microseconds, for the earlier and the
+// recent half of a minute. A few stalls hardly move them. A half without responses has 0.
 func (t *Tally) GeometricByHalf(logs, count Counter) (halves [2]float64) {
 	recentLogs, recentCount := recentParts[logs], recentParts[count]
 	if earlier := t[count] - t[recentCount]; earlier > 0 {
@@ -143,24 +149,25 @@ func logOf(micros int64) int64 { return int64(logUnits * math.Log(float64(max(mi
 type Request struct {
 	// Record has a Decision.
 	*observe.Record
-	// Answered says that the answer was whole and successful.
+	// Answered says that the response was complete and successful.
 	Answered bool
-	// Empty says that it had no text, although text was asked for.
+	// Empty says that the response had no text, although text was asked for.
 	Empty bool
-	// RepeatsToken says that its text was one token over and over.
+	// RepeatsToken says that the response's text was one token over and over.
 	RepeatsToken bool
-	// WasCut says that the engine has shortened its prompt.
+	// WasCut says that the engine has truncated the request's prompt.
 	WasCut bool
-	// LostTokens is what a change of its tools or system text has cost, 0 without one.
+	// LostTokens is what a change of the request's tools or system text has cost, 0 without one.
 	LostTokens int64
 	// Later gives a stream's time per token.
 	Later tokentime.Later
-	// SplitObstacle names what has kept it from its model's prefill engines, or is "".
+	// SplitObstacle says what has kept the request from its model's prefill engines, or is "".
 	SplitObstacle string
 }
 
-// promptTally counts the request for the backend that computed its prompt. The router's decision has found MatchedBlocks of the prompt's
-// ChainBlocks on that backend. The same share of its tokens is expected to be cached, and stands in where the engine gives no count (-1).
+// promptTally counts the request for the backend that computed its prompt. The router's decision
+// has found MatchedBlocks of the prompt's ChainBlocks on that backend. The same share of its tokens
+// is expected to be cached, and stands in where the engine gives no count (-1).
 func (r *Request) promptTally() (t Tally) {
 	d, prompt, cached := r.Decision, max(r.PromptTokens, 0), r.CachedTokens
 	expected := prompt * int64(d.MatchedBlocks) / int64(max(d.ChainBlocks, 1))
@@ -187,7 +194,7 @@ func (r *Request) promptTally() (t Tally) {
 	return t
 }
 
-// answerTally counts the request for the backend that wrote its answer.
+// answerTally counts the request for the backend that generated its response.
 func (r *Request) answerTally() (t Tally) {
 	output := max(r.OutputTokens, 0)
 	t[OutputTokens], t[ContextTokens] = output, output*max(r.PromptTokens, 0)
@@ -219,17 +226,17 @@ func (r *Request) answerTally() (t Tally) {
 // isTimed is false after a retry, whose times include the time at another backend.
 func (r *Request) isTimed() bool { return r.Answered && r.Attempts == 1 && r.FirstByte > 0 }
 
-// atBackend takes what was spent in the gateway from a time since the request's arrival.
+// atBackend subtracts the time spent in the gateway from a time since the request's arrival.
 func (r *Request) atBackend(d time.Duration) time.Duration { return d - r.Queued - r.Gateway }
 
-// Figures are a backend's last minute, in /cluster/status. Times are means, without the wait in the gateway.
-// A figure is nil if no answer shows it.
+// Figures are a backend's last minute, in /cluster/status. Times are means, without the wait in the
+// gateway. A figure is nil if no response shows it.
 type Figures struct {
 	Answers int64 `json:"answers"`
 	Errors  int64 `json:"errors"`
 	// CachedShare is the share of the prompt tokens that came from the cache, 0 to 1.
 	CachedShare *float64 `json:"cached_share"`
-	// TTFT and TPOT are the times to the first token and per later token, of streamed answers.
+	// TTFT and TPOT are the times to the first token and per later token, of streamed responses.
 	TTFT   *float64 `json:"ttft_ms"`
 	TPOT   *float64 `json:"tpot_ms"`
 	Answer *float64 `json:"answer_ms"`

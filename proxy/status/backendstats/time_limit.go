@@ -6,24 +6,26 @@ import (
 	"time"
 )
 
-// TimeLimits finds the time limit of a proxy before the engines: this node's attempts keep failing after the same time. The
-// zero value is ready, and safe for concurrent use.
+// TimeLimits finds the time limit of a proxy in front of the engines, from the fact that this
+// node's attempts keep failing after the same time. The zero value is ready, and safe for
+// concurrent use.
 type TimeLimits struct {
 	mu   sync.Mutex
 	cuts []cut // the oldest first
 }
 
 const (
-	// maxCuts bounds the cuts that are kept, each for cutMemory. The oldest goes first.
+	// maxCuts bounds the disconnects that are kept, each for cutMemory. The oldest goes first.
 	maxCuts   = 128
 	cutMemory = 10 * time.Minute
-	// minTimeLimit is shorter than the limit of any proxy before an engine.
+	// minTimeLimit is shorter than the limit of any proxy in front of an engine.
 	minTimeLimit = 2 * time.Second
-	// A limit shows in minCuts attempts, twice as many as one request has. Their times differ by less than 1/limitPrecision, and
-	// most other cuts have not come at about that time too.
+	// A limit shows in minCuts attempts, twice as many as one request has. Their times differ by
+	// less than 1/limitPrecision, and most other disconnects have not come at about that time too.
 	minCuts        = 4
 	limitPrecision = 50
-	// minCutSpread is the least time between the first and the last of them. One crash ends a whole batch at once.
+	// minCutSpread is the least time between the first and the last of them. One crash ends a whole
+	// batch at once.
 	minCutSpread = 3 * time.Second
 )
 
@@ -41,7 +43,7 @@ type TimeLimit struct {
 	Backends []string
 }
 
-// Add notes an attempt that a time limit may have ended after so long.
+// Add notes an attempt that a time limit may have ended after the given time.
 func (l *TimeLimits) Add(backend string, after time.Duration, now time.Time) {
 	if after < minTimeLimit {
 		return
@@ -51,7 +53,7 @@ func (l *TimeLimits) Add(backend string, after time.Duration, now time.Time) {
 	l.cuts = append(l.cuts[max(len(l.cuts)+1-maxCuts, 0):], cut{backend, after, now})
 }
 
-// Find returns the time after which at least half of the recent cuts have come.
+// Find returns the time after which at least half of the recent disconnects have come.
 func (l *TimeLimits) Find(now time.Time) (found TimeLimit) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -18,10 +18,11 @@ import (
 )
 
 const (
-	// The last minute is the slice under way and the eleven before it.
+	// The last minute is the slice in progress and the eleven before it.
 	sliceLength = 5 * time.Second
 	sliceCount  = 12
-	// maxBackends bounds the backends that are counted, at 4 kB each. Their report fits a link's frame.
+	// maxBackends bounds the backends that are counted, at 4 kB each. Their report fits a link's
+	// frame.
 	maxBackends = 5000
 	// maxCount bounds a peer's counter, so that no sum overflows.
 	maxCount = 1 << 50
@@ -31,7 +32,7 @@ const (
 type history struct {
 	total  Tally
 	minute window.Ring[Tally]
-	// tokensPerEvent is a mean over so many streams.
+	// tokensPerEvent is a mean over the number of streams in streams.
 	tokensPerEvent, streams float64
 	obstacle                usualObstacle
 }
@@ -39,12 +40,13 @@ type history struct {
 // Tracker counts for each backend, by its id. It is safe for concurrent use.
 type Tracker struct {
 	started time.Time
-	// GroupOf returns a backend's group, or false if it is not to be counted in any. Set it before the first count.
+	// GroupOf returns a backend's group, or false if it is not to be counted in any. Set it before
+	// the first count.
 	GroupOf func(id string) (Group, bool)
-	// Trials compares groups of backends, by their counts since the groups' shares of the traffic were set. Those go to the peers with the
-	// last minute.
+	// Trials compares groups of backends, by their counts since the groups' shares of the traffic
+	// were set. Those go to the peers with the last minute.
 	Trials trial.Recorder
-	// TimeLimits has the attempts of this node that a proxy may have cut off.
+	// TimeLimits has the attempts of this node that a proxy may have disconnected.
 	TimeLimits TimeLimits
 
 	mu            sync.Mutex
@@ -76,7 +78,8 @@ func ComputedOn(r *observe.Record) string {
 	return r.Decision.Backend
 }
 
-// CountRequest counts a request for its backend. The prompt of a split request counts for its prefill engine.
+// CountRequest counts a request for its backend. The prompt of a disaggregated request counts for
+// its prefill engine.
 func (t *Tracker) CountRequest(r *Request) {
 	answer, computedOn := r.answerTally(), ComputedOn(r.Record)
 	t.mu.Lock()
@@ -103,7 +106,8 @@ func (t *Tracker) CountError(id string, f upstream.Failure) {
 	t.add(id, &tally)
 }
 
-// ReportsCached reports whether answers of the backend have had a count of cached tokens. Some engines leave out one that is 0.
+// ReportsCached reports whether responses of the backend have had a count of cached tokens. Some
+// engines leave out one that is 0.
 func (t *Tracker) ReportsCached(id string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -111,7 +115,7 @@ func (t *Tracker) ReportsCached(id string) bool {
 	return h != nil && h.total[CachedTokens] > 0
 }
 
-// TokensPerEvent returns the mean of what AddTokensPerEvent was given of late, or 1.
+// TokensPerEvent returns the mean of what AddTokensPerEvent was given recently, or 1.
 func (t *Tracker) TokensPerEvent(id string) float64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -150,7 +154,8 @@ func (t *Tracker) add(id string, tally *Tally) {
 	}
 	slice := h.minute.At(t.slice())
 	slice.Add(tally)
-	// Summed over the minute, these two count the slices that had anything, and those that had an error.
+	// Summed over the minute, these two count the slices that had anything, and those that had an
+	// error.
 	slice[Slices] = 1
 	slice[ErrorSlices] = min(slice[Errors], 1)
 	h.total.Add(tally)
@@ -179,8 +184,9 @@ func (t *Tracker) Forget(isGone func(id string) bool) {
 	maps.DeleteFunc(t.groups, func(g Group, _ *Tally) bool { return !present[g] })
 }
 
-// ownMinute has the backends for which this node has counted something in the last minute. AddRecent also adds the later half of the minute
-// to the counters that a Tally keeps for that half alone.
+// ownMinute has the backends for which this node has counted something in the last minute.
+// AddRecent also adds the later half of the minute to the counters that a Tally keeps for that half
+// alone.
 func (t *Tracker) ownMinute() map[string]Tally {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -201,7 +207,7 @@ func (t *Tracker) ownMinute() map[string]Tally {
 	return minute
 }
 
-// report is what a node tells its peers.
+// report is what a node reports to its peers.
 type report struct {
 	Backends map[string]Tally `json:"backends"`
 	Trials   trial.Report     `json:"trials"`
@@ -213,8 +219,9 @@ type report struct {
 	SplitObstacles map[string]string `json:"split_obstacles,omitempty"`
 }
 
-// Report encodes this node's last minute for its peers' SetPeers, in about 100 bytes for each busy backend,
-// and 2 kB for each group. The files that the node has refused, its lag and its faults go along, for the peers' findings.
+// Report encodes this node's last minute for its peers' SetPeers, in about 100 bytes for each busy
+// backend, and 2 kB for each group. The files that the node has rejected, its lag and its faults
+// are included, for the peers' findings.
 func (t *Tracker) Report(refused RefusedFiles, lag Lag, faults NodeFaults) []byte {
 	minute := t.ownMinute()
 	r := report{minute, t.Trials.Report(), refused, lag, faults, t.ownSplitObstacles(minute)}
@@ -222,8 +229,8 @@ func (t *Tracker) Report(refused RefusedFiles, lag Lag, faults NodeFaults) []byt
 	return text
 }
 
-// SetPeers replaces the peers' part of the last minute. reports has each one's Report by its name; one
-// that is nil or malformed counts as missing.
+// SetPeers replaces the peers' part of the last minute. reports has each one's Report by its name;
+// one that is nil or malformed counts as missing.
 func (t *Tracker) SetPeers(reports map[string][]byte) {
 	sum := make(map[string]Tally)
 	refusedFiles := make(map[string]RefusedFiles)
@@ -255,22 +262,25 @@ func (t *Tracker) SetPeers(reports map[string][]byte) {
 	t.setLags(lags, missing)
 }
 
-// RefusedByPeers returns the files that each peer has refused. The caller must not change them.
+// RefusedByPeers returns the files that each peer has rejected. The caller must not change them.
 func (t *Tracker) RefusedByPeers() map[string]RefusedFiles {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.refusedFiles
 }
 
-// RefusedFiles are the files of one node whose changes are not in force, by their flags, such as --config.
+// RefusedFiles are the files of one node whose changes are not in effect, by their flags, such as
+// --config.
 type RefusedFiles map[string]FileRefusal
 
-// FileRefusal says why a file's changes are not in force. It has names and lines, but no values, which may be secrets. The
-// zero value leaves the reason to the node's log. Its JSON form is part of the peer protocol.
+// FileRefusal says why a file's changes are not in effect. It has names and lines, but no values,
+// which may be secrets. The zero value leaves the reason to the node's log. Its JSON form is part
+// of the peer protocol.
 type FileRefusal struct {
 	// Faults are the places that are wrong, such as "line 7 (policy)".
 	Faults []string `json:"faults,omitempty"`
-	// NeedRestart are the settings of a valid file that only a restart changes. HeldBack are its other changed settings.
+	// NeedRestart are the settings of a valid file that only a restart changes. HeldBack are its
+	// other changed settings.
 	NeedRestart []string `json:"need_restart,omitempty"`
 	HeldBack    []string `json:"held_back,omitempty"`
 	// DropsKeys says that the file has lost its keys_file.
@@ -302,7 +312,8 @@ func addNode(sum, node map[string]Tally) {
 	}
 }
 
-// LastMinute returns the cluster's tally of each backend that was busy, and the peers that it lacks.
+// LastMinute returns the cluster's tally of each backend that was busy, and the peers that it
+// lacks.
 func (t *Tracker) LastMinute() (byBackend map[string]Tally, missing []string) {
 	byBackend = t.ownMinute()
 	t.mu.Lock()
@@ -312,10 +323,12 @@ func (t *Tracker) LastMinute() (byBackend map[string]Tally, missing []string) {
 	return byBackend, missing
 }
 
-// lagMemory is for how long a peer's lag counts while that peer reports nothing. Its lag may be why it does not.
+// lagMemory is how long a peer's lag counts while that peer reports nothing. Its lag may be why it
+// does not.
 const lagMemory = time.Minute
 
-// Lag says by how much the work of a node is late that can't keep up. The zero value is a node that can.
+// Lag says how late a node's work is if the node can't keep up. The zero value is a node that keeps
+// up.
 type Lag struct {
 	// Queue is the lag of its queues, and Timers the lag of all its work.
 	Queue  time.Duration `json:"queue_ns,omitempty"`
@@ -327,7 +340,8 @@ type reportedLag struct {
 	at time.Time
 }
 
-// setLags takes the lags of the peers that have reported, and the names of the other peers. The caller holds the lock.
+// setLags records the lags of the peers that have reported, and the names of the other peers. The
+// caller holds the lock.
 func (t *Tracker) setLags(reported map[string]Lag, missing []string) {
 	maps.DeleteFunc(t.lags, func(node string, l reportedLag) bool {
 		return !slices.Contains(missing, node) || time.Since(l.at) > lagMemory
@@ -353,7 +367,8 @@ func (t *Tracker) Lags(node string, own Lag) map[string]Lag {
 	return lags
 }
 
-// Group names the backends of one base model that are in one group. Name is "" for those without a group.
+// Group names the backends of one base model that are in one group. Name is "" for those without a
+// group.
 type Group struct{ Model, Name string }
 
 // Labels returns the values of the labels model and group. Prometheus would drop an empty one.

@@ -17,7 +17,8 @@ import (
 const (
 	// A cause gets a remedy from minRemedyShare of a model's prompt tokens on.
 	minRemedyShare = 0.05
-	// minJudgedTokens is the least number of tokens that gets a remedy, and the least traffic that gets shares.
+	// minJudgedTokens is the least number of tokens that gets a remedy, and the least traffic that
+	// gets shares.
 	minJudgedTokens = 2000
 	// minShownShare is the least share that rounds to 1 %.
 	minShownShare = 0.005
@@ -31,9 +32,10 @@ var missWords = [...]struct {
 
 // DescribeCache puts each model's sums into words, and adds the remedies.
 //
-// Engines count only the cached tokens, so the causes are estimates. A short hit is no miss if dense text, images or the engine's blocks
-// explain it. While no prompt hits at all, missed prose before JSON or images counts too high. A stored history, as with
-// previous_response_id, counts as sent before. A stopped node's counts leave all totals.
+// Engines count only the cached tokens, so the causes are estimates. A short hit is not a miss if
+// dense text, images or the engine's blocks explain it. While no prompt hits at all, missed prose
+// before JSON or images counts too high. A stored history, as with previous_response_id, counts as
+// sent before. A stopped node's counts leave all totals.
 func (s *Sources) DescribeCache(o *accounting.CacheOverview) {
 	for i := range o.Models {
 		m := &o.Models[i]
@@ -51,7 +53,8 @@ func (s *Sources) DescribeCache(o *accounting.CacheOverview) {
 	}
 }
 
-// describeSums returns a model's line, such as "74 % of prompt tokens cached, of 91 % that the traffic allows. Missed: 17 % evicted."
+// describeSums returns a model's line, such as "74 % of prompt tokens cached, of 91 % that the
+// traffic allows. Missed: 17 % evicted."
 func describeSums(s *accounting.CacheSums) string {
 	a := s.Account()
 	if !a.Counted {
@@ -87,14 +90,15 @@ func describeSums(s *accounting.CacheSums) string {
 	return text
 }
 
-// largeCauses returns the causes with at least so many tokens, the largest first.
+// largeCauses returns the causes with at least least tokens, the largest first.
 func largeCauses(a *ticket.Account, least int64) []ticket.MissCause {
 	causes := []ticket.MissCause{ticket.MissEvicted, ticket.MissElsewhere, ticket.MissLost, ticket.MissChanged}
 	slices.SortStableFunc(causes, func(x, y ticket.MissCause) int { return cmp.Compare(a.Tokens(y), a.Tokens(x)) })
 	return slices.DeleteFunc(causes, func(c ticket.MissCause) bool { return a.Tokens(c) < least })
 }
 
-// remedy says what to do about one cause of a model's account, the cheapest step first. It returns "" if nothing would help.
+// remedy says what to do about one cause of a model's account, the cheapest step first. It returns
+// "" if nothing would help.
 func (s *Sources) remedy(model string, cause ticket.MissCause, a *ticket.Account) (text string) {
 	const hasRoom = "The engines miss prompts although their caches have room. "
 	members, _ := s.Pool.Model(model)
@@ -127,7 +131,8 @@ func (s *Sources) hasCache(model string, members []*fleet.Backend, kind fleet.Ca
 	return slices.ContainsFunc(members, func(b *fleet.Backend) bool { return s.Router.Capacity(b, model).Kind.Value == kind })
 }
 
-// hasInferredTier reports whether only hits suggest that one of a model's backends has a tier. Chance hits can do that for a moment.
+// hasInferredTier reports whether only hits suggest that one of a model's backends has an offloaded
+// KV cache. Chance hits can do that for a moment.
 func (s *Sources) hasInferredTier(model string, members []*fleet.Backend) bool {
 	inferred := fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers, From: fleet.FromTraffic}
 	return slices.ContainsFunc(members, func(b *fleet.Backend) bool { return s.Router.Capacity(b, model).Kind == inferred })
@@ -161,9 +166,11 @@ func (s *Sources) evictionRemedy(model string, members []*fleet.Backend, a *tick
 	return "The caches are too small for this traffic. " + step
 }
 
-// AdviceToHoldMore names the settings with which more of a model's sessions would take turns, each with its condition. It is for a node
-// with those values of --session-wait and --max-active, and "" if no setting would hold more or holding does not pay. holdingPays is
-// this node's estimate, which counts only until turns are taken: then the places of all nodes tell.
+// AdviceToHoldMore names the settings with which more of a model's sessions would go through
+// session admission, each with its condition. It is for a node with those values of --session-wait
+// and --max-active, and "" if no setting would queue more sessions, or if queuing does not pay.
+// holdingPays is this node's estimate, which counts only until session admission begins. From then
+// on, the cache reservations of all nodes decide.
 func AdviceToHoldMore(sessionWait time.Duration, maxActive int, turns place.Turns, holdingPays bool) string {
 	const stateTimeout = "--client-timeout 10m, or a tenant's client_timeout, if those clients and all proxies in front wait that long for a first token"
 	holdAll := "--session-wait 4m"

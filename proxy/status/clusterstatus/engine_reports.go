@@ -7,7 +7,8 @@ import (
 	stats "kvca/proxy/status/backendstats"
 )
 
-// minUncountedAnswers is how many answers must lack cached tokens for a note. Engines leave out a count of 0.
+// minUncountedAnswers is how many responses must lack cached tokens for a note. Engines leave out a
+// count of 0.
 const minUncountedAnswers = 10
 
 // engineNotes says what an engine does not report, and which flag it lacks for that.
@@ -37,14 +38,17 @@ func engineNotes(b *backend.Status, minute *stats.Tally, keepsStreamOptions bool
 // lookups are the prompt tokens of some engines' last minute, and how many of them were cached.
 type lookups struct {
 	queries, hits float64
-	// byCounters says that the answers of one of these engines have no counts, so its metrics stand in.
+	// byCounters says that the responses of one of these engines have no counts, so its metrics
+	// stand in.
 	byCounters bool
 }
 
-// lookupsOf prefers the answers that the gateway has passed on. PromptTokens of 0 means that none of them had a count of cached tokens.
-// The engine's metrics then stand in: Queries are the prompt tokens that it has looked up, and Hits those that it found.
+// lookupsOf prefers the responses that the gateway has forwarded. PromptTokens of 0 means that none
+// of them had a count of cached tokens. The engine's metrics then stand in: Queries are the prompt
+// tokens that it has looked up, and Hits those that it found.
 func lookupsOf(b *backend.Status, minute *stats.Tally) lookups {
-	generates := minute[stats.OutputTokens] > 0 && b.Role != "decode" || b.Role == "prefill" // embeddings count in no hit rate
+	// Embeddings count in no hit rate.
+	generates := minute[stats.OutputTokens] > 0 && b.Role != "decode" || b.Role == "prefill"
 	if c := b.RecentCounters; minute[stats.PromptTokens] == 0 && minute[stats.SentTokens] > 0 && c.Queries > 0 && generates {
 		return lookups{c.Queries, min(c.Hits, c.Queries), true}
 	}
@@ -63,8 +67,8 @@ func (l lookups) share(ofAnswers *float64) *float64 {
 	return new(l.hits / l.queries)
 }
 
-// addEngineReports adds the backends' notes, and the hit rates that only the engines' counters show. Counters
-// know no tenants, and count an adapter for its base model.
+// addEngineReports adds the backends' notes, and the hit rates that only the engines' counters
+// show. Counters know no tenants, and count an adapter for its base model.
 func (s *Status) addEngineReports(minute map[string]stats.Tally, keepsStreamOptions bool) {
 	var total lookups
 	byModel := make(map[string]lookups)

@@ -15,21 +15,22 @@ import (
 	"kvca/router/fleet"
 )
 
-// GroupStatus describes the backends of one model that are in one group. Its JSON form is part of /cluster/status.
+// GroupStatus describes the backends of one model that are in one group. Its JSON form is part of
+// /cluster/status.
 type GroupStatus struct {
 	Model string `json:"model"`
 	// Group is "" for the backends without one.
 	Group string `json:"group"`
-	// SharePercent is the group's share of the conversations on this node. Rest says that it has none of its own, and
-	// divides what is left with the others that have none.
+	// SharePercent is the group's share of the conversations on this node. Rest says that it has
+	// none of its own, and divides what is left with the others that have none.
 	SharePercent float64 `json:"share_percent"`
 	Rest         bool    `json:"rest"`
 	// Backends counts them all, and Eligible those that are in service.
 	Backends int `json:"backends"`
 	Eligible int `json:"eligible"`
-	// LastMinute is what they have answered for all nodes, whichever model was asked for.
+	// LastMinute is what they have served for all nodes, whichever model was asked for.
 	LastMinute backendstats.Figures `json:"last_minute"`
-	// Trial is what they have answered of this model since the shares were set, and the verdict.
+	// Trial is what they have served of this model since the shares were set, and the verdict.
 	Trial trial.Result `json:"trial"`
 }
 
@@ -85,8 +86,9 @@ func describeGroups(model string, side group.Side, minute map[string]backendstat
 	return list
 }
 
-// unmatchedGroups lists, by name, the groups that have a share and no backend, and those that have backends and no share.
-// The share 0 may outlast its trial, so it is listed only beside one of the latter, which may be a misspelling of it.
+// unmatchedGroups lists, by name, the groups that have a share and no backend, and those that have
+// backends and no share. The share 0 may outlast its canary rollout, so it is listed only together
+// with one of the latter, which may be a misspelling of it.
 func (s *Sources) unmatchedGroups() (withoutBackend, withoutShare []string) {
 	shares := s.Shares
 	empty, unshared := maps.Clone(shares), make(map[string]bool)
@@ -100,8 +102,9 @@ func (s *Sources) unmatchedGroups() (withoutBackend, withoutShare []string) {
 	return slices.Sorted(maps.Keys(empty)), slices.Sorted(maps.Keys(unshared))
 }
 
-// undividedModels returns the groups that have no model in common with another side, each with one of its models.
-// It leaves out a group with the share 100, whose trial is over, and one that is the whole fleet.
+// undividedModels returns the groups that have no model in common with another side, each with one
+// of its models. It leaves out a group with the share 100, whose canary rollout is over, and one
+// that is the whole fleet.
 func (s *Sources) undividedModels() map[string]string {
 	shares := s.Shares
 	if len(shares) == 0 {
@@ -134,7 +137,8 @@ func GroupsCollector(sources func() *Sources) prometheus.Collector {
 	return table
 }
 
-// GroupsOfModels names the groups of each base model, in order. The backends without one count as "".
+// GroupsOfModels names the groups of each base model, in order. The backends without one count as
+// "".
 func (s *Sources) GroupsOfModels() map[string][]string {
 	groups := make(map[string][]string)
 	if s.Pool.MayHaveGroups() {

@@ -24,9 +24,11 @@ import (
 // queueStatus is what waits in this node, and how the tenants share the slots.
 type queueStatus struct {
 	Waiting int64 `json:"waiting"`
-	// Limited says that --max-active is set, so that Shares lists the tenants whenever they have requests.
+	// Limited says that --max-active is set, so that Shares lists the tenants whenever they have
+	// requests.
 	Limited bool `json:"limited,omitempty"`
-	// Auto says that --max-active is auto. Each backend then has 10,000 slots, and a request holds its share of them.
+	// Auto says that --max-active is auto. Each backend then has 10,000 slots, and a request holds
+	// its share of them.
 	Auto bool `json:"auto,omitempty"`
 	// Shares has the tenants that hold slots, wait for some, or have a reserve; MaxListed at most.
 	Shares []SlotShare `json:"shares,omitempty"`
@@ -34,13 +36,15 @@ type queueStatus struct {
 	Problem string `json:"problem,omitempty"`
 }
 
-// SlotShare is what one tenant has of a model's slots, on all nodes. Its JSON form is part of /cluster/status.
+// SlotShare is what one tenant has of a model's slots, on all nodes. Its JSON form is part of
+// /cluster/status.
 type SlotShare struct {
 	// Model stands for all models that share backends with it. Slots are the slots of all their
 	// backends.
 	Model string `json:"model"`
 	Slots int    `json:"slots"`
-	// Group names a group of backends with a share, which has slots of its own. It is "" for the other backends.
+	// Group names a group of backends with a share, which has slots of its own. It is "" for the
+	// other backends.
 	Group string `json:"group,omitempty"`
 	// Tenant is "" for the clients of the trusted listener.
 	Tenant string  `json:"tenant"`
@@ -50,7 +54,8 @@ type SlotShare struct {
 	Reserved int `json:"reserved"`
 	Held     int `json:"held"`
 	Waiting  int `json:"waiting"`
-	// Due is how many slots it should hold on average, by the settings and the requests of all tenants.
+	// Due is how many slots it should hold on average, by the settings and the requests of all
+	// tenants.
 	Due float64 `json:"due"`
 }
 
@@ -83,7 +88,8 @@ func (s *Sources) QueueStatus() queueStatus {
 	return status
 }
 
-// QueueFallback returns why this node stays outside one of its shared queues, or the zero value. Any queue may be nil.
+// QueueFallback returns why this node stays outside one of its shared queues, or the zero value.
+// Any queue may be nil.
 func QueueFallback(queues ...*queue.Queue) (f backendstats.QueueFallback) {
 	for _, q := range queues {
 		if q != nil {
@@ -121,7 +127,8 @@ func (s *Sources) slotShares(group, side string, reserves waitlist.Reserves, usa
 	for i, u := range usage {
 		t := cmp.Or(s.Roster.Named(u.Tenant), &tenant.Tenant{Class: s.DefaultClass, Weight: 1})
 		demands[i] = waitlist.Demand{Tenant: u.Tenant, Class: t.Class, Weight: t.Weight, Requests: u.Held + u.Waiting}
-		if s.MaxActive == fleet.AutoMaxActive && u.Waiting > 0 { // peers don't tell the sizes of their waiters
+		// Peers don't report the sizes of their waiters.
+		if s.MaxActive == fleet.AutoMaxActive && u.Waiting > 0 {
 			demands[i].Requests = reserves.Slots
 		}
 		shares[i] = SlotShare{
@@ -135,8 +142,8 @@ func (s *Sources) slotShares(group, side string, reserves waitlist.Reserves, usa
 	return shares
 }
 
-// roomOf returns a backend's room for the last class that may use it. It is nil without --max-active auto, and for a
-// backend that takes no requests, whatever room it has.
+// roomOf returns a backend's capacity for the lowest priority class that may use it. It is nil
+// without --max-active auto, and for a backend that takes no requests, whatever capacity it has.
 func (s *Sources) roomOf(b *BackendStatus) *fleet.RoomStatus {
 	own := s.Pool.Get(b.ID)
 	if s.MaxActive != fleet.AutoMaxActive || own == nil || own.Facts().Standing() != fleet.Available || len(b.Models) == 0 {
@@ -187,10 +194,12 @@ func RoomCollector(sources func() *Sources) prometheus.Collector {
 
 // SessionsStatus says whether sessions fit the caches. Its JSON form is part of /cluster/status.
 type SessionsStatus struct {
-	// WaitS is for how long --session-wait holds a turn at most, in seconds. Auto says that its value is auto.
+	// WaitS is how long --session-wait queues a turn at most, in seconds. Auto says that its value
+	// is auto.
 	WaitS float64 `json:"wait_s"`
 	Auto  bool    `json:"auto,omitempty"`
-	// Models are those that have sessions with a place or waiting for one, or are overloaded.
+	// Models are those that have sessions with a cache reservation or waiting for one, or are
+	// overloaded.
 	Models []finding.ModelSessions `json:"models,omitempty"`
 }
 
@@ -244,7 +253,8 @@ func SessionsCollector(sources func() *Sources) prometheus.Collector {
 	return table
 }
 
-// classOn returns a tenant's class. ok is false if it may not use the model, or is no longer in the keys file.
+// classOn returns a tenant's priority class. ok is false if it may not use the model, or is no
+// longer in the keys file.
 func (s *Sources) classOn(name, model string) (class int, ok bool) {
 	t := s.Roster.Named(name)
 	if t == nil {
@@ -269,8 +279,8 @@ func (s *Sources) classesOn(names []string, model string) classRange {
 	return r
 }
 
-// paces adds the tenants' settings to their times per token. --time-per-token is no goal for a batch, which has no lower
-// priority to be protected from.
+// paces adds the tenants' settings to their times per token. --time-per-token does not apply to a
+// batch, which has no lower priority to be protected from.
 func (s *Sources) paces(measured []accounting.Pace) []finding.Pace {
 	paces, byModel := make([]finding.Pace, len(measured)), make(map[string]classRange)
 	for i, p := range measured {
@@ -292,9 +302,9 @@ func (s *Sources) paces(measured []accounting.Pace) []finding.Pace {
 	return paces
 }
 
-// markLowerPriorities sets BehindHigherPriority for the tenants whose requests wait on purpose: a tenant with a higher priority is being
-// served, or their own priority is the lowest of several. Peers don't report which tenant uses which model, so the models that a tenant may
-// use stand in.
+// markLowerPriorities sets BehindHigherPriority for the tenants whose requests wait on purpose: a
+// tenant with a higher priority is being served, or their own priority is the lowest of several.
+// Peers don't report which tenant uses which model, so the models that a tenant may use stand in.
 func (s *Sources) markLowerPriorities(usage *accounting.Overview) {
 	var active []string
 	for _, row := range usage.Tenants {
@@ -315,9 +325,10 @@ func (s *Sources) markLowerPriorities(usage *accounting.Overview) {
 	}
 }
 
-// setShares sets each tenant's RoomShare, which is the part that it holds, and its DueShare, which is the part that it should hold. Both
-// are parts of what all tenants hold together, and not of the engines' size. A busy engine is seldom held in full, since the gateway keeps
-// room free for higher priorities, and slows lower ones down.
+// setShares sets each tenant's RoomShare, which is the part that it holds, and its DueShare, which
+// is the part that it should hold. Both are parts of what all tenants hold together, and not of the
+// engines' size. A busy engine is seldom used in full, since the gateway keeps capacity free for
+// higher priorities, and slows lower ones down.
 func setShares(tenants []accounting.Row, shares []SlotShare) {
 	rows := make(map[string]accounting.Row, len(tenants))
 	for _, row := range tenants {
@@ -347,8 +358,9 @@ func setShares(tenants []accounting.Row, shares []SlotShare) {
 	}
 }
 
-// divideUse returns the slots that a pool's tenants hold together, and how many of those each is due. A waiter counts as one of its
-// tenant's running requests, or as wanting all if none runs. Flex requests and those that only pass through the queue claim nothing.
+// divideUse returns the slots that a pool's tenants hold together, and how many of those each is
+// due. A waiter counts as one of its tenant's running requests, or as wanting all if none runs.
+// Flex requests and those that only pass through the queue claim nothing.
 func divideUse(pool []SlotShare, rows map[string]accounting.Row) (inUse int, due []float64) {
 	for _, s := range pool {
 		inUse += s.Held

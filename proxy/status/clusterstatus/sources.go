@@ -1,9 +1,11 @@
-// Package clusterstatus describes a node and its cluster to operators, in the answer of /cluster/status. It gathers the facts, and
-// package finding says what is wrong with them. It only reads, and no request waits for it.
+// Package clusterstatus describes a node and its cluster to operators, in the response of
+// /cluster/status. It gathers the facts, and package finding says what is wrong with them. It only
+// reads, and no request waits for it.
 //
-// A group of backends is one that the operator has named, such as a new engine version. In a trial, such groups get shares of a model's
-// conversations. A side is one of them, or all other backends together. A group of models is those that share backends, and so compete
-// for the same slots.
+// A group of backends is one that the operator has named, such as a new engine version. In a canary
+// rollout, such groups get shares of a model's conversations. A side is one of them, or all other
+// backends together. A group of models is those that share backends, and so compete for the same
+// slots.
 package clusterstatus
 
 import (
@@ -35,7 +37,8 @@ import (
 	"kvca/state/quota"
 )
 
-// Sources are the parts of a node that status reads, with the settings that are in force at one moment.
+// Sources are the parts of a node that status reads, with the settings that are in effect at one
+// moment.
 type Sources struct {
 	Pool     *backend.Pool
 	Router   *router.Router
@@ -58,7 +61,8 @@ type Sources struct {
 	DefaultClass int
 	// Allows reports whether a tenant may use a model, under any of its names.
 	Allows func(t *tenant.Tenant, model string) bool
-	// OverloadAdvice says what to do about a model whose prompts are computed again and again, or returns "".
+	// OverloadAdvice says what to do about a model whose prompts are computed again and again, or
+	// returns "".
 	OverloadAdvice func(model string, holdingPays bool) string
 }
 
@@ -72,7 +76,8 @@ type Fleet struct {
 	LostNodes window.LostNodes
 }
 
-// Complete adds all that the sources and the fleet know to a status that describes only the node, and sums it up.
+// Complete adds all that the sources and the fleet know to a status that describes only the node,
+// and sums it up.
 func (s *Sources) Complete(status *Status, f *Fleet) {
 	backends := s.Pool.Status()
 	minute, missing := s.Stats.LastMinute()
@@ -115,7 +120,7 @@ func Summarize(s *Status) *finding.Summary {
 func (s *Status) setCluster(cluster *state.ClusterStatus, loads *ledger.Ledger) {
 	s.Members = cluster.Members
 	if len(s.Members) > 0 {
-		s.Members[0].Ready = s.Ready // a node that drains is not, whatever the cluster holds
+		s.Members[0].Ready = s.Ready // a draining node is not ready, whatever the cluster says
 		s.Members[0].Version = s.Version
 	}
 	s.RefusedNodes = cluster.RefusedNodes
@@ -162,8 +167,8 @@ func describeBlockMap(m *blockmap.Map) blockMapStatus {
 	}
 }
 
-// Status is the answer of /cluster/status; its names are part of the
-// interface that scripts rely on.
+// Status is the response of /cluster/status. Its field names are part of the interface that scripts
+// rely on.
 type Status struct {
 	Node          string                 `json:"node"`
 	Cluster       string                 `json:"cluster"`
@@ -194,13 +199,14 @@ type Status struct {
 	LastMinuteLacks []string `json:"last_minute_lacks,omitempty"`
 	// SlowNodes names the nodes that can't keep up with their work.
 	SlowNodes []string `json:"slow_nodes,omitempty"`
-	// PickerRefusals has the reasons for which the endpoint picker has recently refused streams.
+	// PickerRefusals has the reasons for which the endpoint picker has recently rejected streams.
 	PickerRefusals []finding.PickerRefusal `json:"picker_refusals,omitempty"`
 	// RefusedNodes are those with which this node can't form a cluster.
 	RefusedNodes []state.RefusedNode `json:"refused_nodes,omitempty"`
 	// Discovery has the node's discovery sources.
 	Discovery []state.SourceStatus `json:"discovery,omitempty"`
-	// Unpaired has the models that can't be routed although backends are up, since those lack a prefill or a decode engine.
+	// Unpaired has the models that can't be routed although backends are up, since those lack a
+	// prefill or a decode engine.
 	Unpaired []string `json:"unpaired_models,omitempty"`
 	// NotReady says which of its peers' backends the node lacks, if that keeps it from being ready.
 	NotReady string `json:"not_ready,omitempty"`
@@ -212,15 +218,16 @@ const MaxListed = 1000
 // BackendStatus is a backend as this node and its cluster see it.
 type BackendStatus struct {
 	backend.Status
-	// Owner is the node that books the backend's reservations for the whole cluster.
+	// Owner is the node that records the backend's reservations for the whole cluster.
 	Owner string `json:"owner"`
-	// Generation counts how often any node has found the engine's cache to be lost, as after a restart or a flush.
+	// Generation counts how often any node has found the engine's cache to be lost, as after a
+	// restart or a flush.
 	Generation uint64 `json:"generation"`
 	// NovelBlocks is the prefill work that is reserved there and has no output yet, in blocks.
 	NovelBlocks int64 `json:"novel_blocks"`
 	// Peers is the backend's health as each peer sees it.
 	Peers map[string]string `json:"peers"`
-	// LastMinute is what it has answered for all nodes; zero if it was idle.
+	// LastMinute is what the backend has served for all nodes; zero if it was idle.
 	LastMinute backendstats.Figures `json:"last_minute,omitzero"`
 	// Notes are sentences on what the engine does not report, and which flag it lacks for that.
 	Notes []string `json:"notes,omitempty"`
@@ -246,7 +253,8 @@ type reservations struct {
 	Degraded uint64 `json:"degraded"` // of this node's, decided without an owner
 }
 
-// Notes are what the request path and the node have noted for the findings. See finding.Fleet for each.
+// Notes are what the request path and the node have noted for the findings. See finding.Fleet for
+// each.
 type Notes struct {
 	Node          string
 	Suspects      []crash.Suspect

@@ -20,8 +20,8 @@ type Second struct {
 	// Second is the Unix time.
 	Second int64 `json:"second"`
 	Traffic
-	// RecentP50 and RecentP90 are the times to the first token, in ms, of all streams of the ten seconds that end
-	// with this one; 0 without any.
+	// RecentP50 and RecentP90 are the times to the first token, in ms, of all streams of the ten
+	// seconds that end with this one; 0 without any.
 	RecentP50 float64 `json:"ttft_10s_p50_ms,omitempty"`
 	RecentP90 float64 `json:"ttft_10s_p90_ms,omitempty"`
 }
@@ -29,14 +29,15 @@ type Second struct {
 // Traffic counts the requests that finished in a period, and its peak concurrency.
 type Traffic struct {
 	Requests uint32 `json:"requests"`
-	// Errors are the requests that `kvca status` counts as failed: answers of 500 and above, and streams that broke. Refused
-	// are those that it counts as refused, invalid or abandoned.
+	// Errors are the requests that `kvca status` counts as failed: statuses of 500 and above, and
+	// streams that broke. Refused are those that it counts as rejected, invalid or abandoned.
 	Errors  uint32 `json:"errors"`
 	Refused uint32 `json:"refused"`
-	// Degraded counts the decisions that were made without an answer from the node that owns the backend.
+	// Degraded counts the decisions that were made without a response from the node that owns the
+	// backend.
 	Degraded uint32 `json:"degraded"`
-	// PromptTokens and CachedTokens are of the requests whose engine reports what
-	// was cached. Embeddings and others that can't be cached are left out.
+	// PromptTokens and CachedTokens count only the requests whose engine reports what was cached.
+	// Embeddings and others that can't be cached are left out.
 	PromptTokens int64 `json:"prompt_tokens"`
 	CachedTokens int64 `json:"cached_tokens"`
 	OutputTokens int64 `json:"output_tokens"`
@@ -69,8 +70,8 @@ func (s *bucket) traffic() Traffic {
 	return t
 }
 
-// recentSeconds is the time over which the charts' percentiles are taken. One second has too few streams, and the
-// mean of its percentiles would hide the slow ones.
+// recentSeconds is the time over which the charts' percentiles are taken. One second has too few
+// streams, and the mean of its percentiles would hide the slow ones.
 const recentSeconds = 10
 
 func (r *report) withRecentPercentiles(s Second, age int64) Second {
@@ -92,14 +93,15 @@ type Minute struct {
 
 // liveResponse is the body of /live.
 type liveResponse struct {
-	// Now is the second that is under way.
+	// Now is the second that is in progress.
 	Now    int64    `json:"now"`
 	Window int      `json:"window_s"`
 	Minute Minute   `json:"last_minute"`
 	List   []Second `json:"seconds"`
 	// Models divide the last minute. They are sorted by name, with the empty one last.
 	Models []modelMinute `json:"models"`
-	// Nodes counts the nodes whose traffic this is. MissingNodes did not answer, or have stopped or restarted within the period.
+	// Nodes counts the nodes whose traffic this is. MissingNodes did not respond, or have stopped
+	// or restarted within the period.
 	Nodes        int      `json:"nodes"`
 	MissingNodes []string `json:"missing_nodes,omitempty"`
 }
@@ -125,7 +127,7 @@ func (l *History) ServeLive(w http.ResponseWriter, r *http.Request) {
 	}
 	now := l.sample()
 	seconds := uint16(min(max(now-int64(since)+1, 0), keptSeconds))
-	// The percentiles of the oldest second that is asked for take in the nine seconds before it.
+	// The percentiles of the oldest second that is asked for include the nine seconds before it.
 	needed := min(seconds+recentSeconds-1, keptSeconds)
 	sum := l.ownReport(now, needed)
 	a := liveResponse{Now: now, Window: keptSeconds, Nodes: 1}
@@ -139,7 +141,7 @@ func (l *History) ServeLive(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, a)
 }
 
-// setTraffic fills in a report's minute, its models, and so many of its last seconds.
+// setTraffic fills in a report's minute, its models, and the given number of its last seconds.
 func (a *liveResponse) setTraffic(r *report, seconds uint16) {
 	a.Minute = Minute{r.Over, r.Minute.traffic()}
 	a.List = []Second{}
@@ -165,9 +167,8 @@ const (
 	maxDecisionsPage = keptDecisions
 )
 
-// ServeDecisions answers the newest decisions after ?after=, at most ?limit= of them,
-// the oldest first; with ?seq= that one alone. Candidates come with ?seq= or
-// ?details=true.
+// ServeDecisions serves the newest decisions after ?after=, at most ?limit= of them, the oldest
+// first. With ?seq=, it serves only that decision. Candidates come with ?seq= or ?details=true.
 func (l *History) ServeDecisions(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
 	after, err := queryNumber(q, "after", 0)
@@ -188,7 +189,8 @@ func (l *History) ServeDecisions(w http.ResponseWriter, r *http.Request) {
 		badParameter(w, "invalid_seq", "seq", err)
 		return
 	}
-	// Decisions list their candidates only for some seconds after this time, since listing them costs CPU.
+	// Decisions list their candidates only for some seconds after this time, since listing them
+	// costs CPU.
 	l.asked.Store(l.cfg.Now().Unix())
 	newest, detail := l.newestDecision(), q.Get("details") == "true"
 	first, last := max(after+1, newest+1-min(limit, newest)), newest
@@ -205,11 +207,12 @@ func (l *History) ServeDecisions(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, map[string]any{"newest": newest, "kept": keptDecisions, "decisions": list})
 }
 
-// recentPeriod is for how long the lists of requests and of key uses name a node that has stopped or restarted. Those lists have no
-// period of their own, and the cluster remembers a stopped node for this long.
+// recentPeriod is how long the lists of requests and of key uses name a node that has stopped or
+// restarted. Those lists have no period of their own, and the cluster remembers a stopped node for
+// this long.
 const recentPeriod = 10 * time.Minute
 
-// ServeRequests answers the recent requests of all nodes that match the URL's parameters.
+// ServeRequests serves the recent requests of all nodes that match the URL's parameters.
 func (l *History) ServeRequests(w http.ResponseWriter, r *http.Request) {
 	q, fault := requestlog.ParseQuery(r.URL.Query(), l.cfg.Now())
 	if fault != nil {
@@ -224,7 +227,8 @@ func (l *History) ServeRequests(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, list)
 }
 
-// RequestsReport answers a peer's HistoryConfig.AskRequests in less than 1 MB. It returns nil for a query that it can't read.
+// RequestsReport responds to a peer's HistoryConfig.AskRequests in less than 1 MB. It returns nil
+// for a query that it can't read.
 func (l *History) RequestsReport(query []byte) []byte {
 	return l.requests.Report(query, l.cfg.Node, l.cfg.Now())
 }
@@ -254,7 +258,7 @@ func queryNumber(q url.Values, name string, absent uint64) (uint64, error) {
 	return n, nil
 }
 
-// badParameter answers 400 for an invalid query parameter, in the admin API's format.
+// badParameter returns 400 for an invalid query parameter, in the admin API's format.
 func badParameter(w http.ResponseWriter, code, param string, err error) {
 	writeStatus(w, http.StatusBadRequest, map[string]any{"error": map[string]string{
 		"message": "The parameter " + param + " is invalid: " + err.Error() + ".",

@@ -42,7 +42,7 @@ type Decision struct {
 	OutputTokens int64 `json:"output_tokens"`
 	// Decision has candidates only if details were requested.
 	Decision plan.Decision `json:"decision"`
-	// Listed is how many candidates are kept, LeftOut how many there were beyond.
+	// Listed is how many candidates are kept, and LeftOut is how many more there were.
 	Listed  int `json:"candidates_listed"`
 	LeftOut int `json:"candidates_left_out"`
 }

@@ -1,11 +1,11 @@
-// Package dashboard serves the web page at the admin listener's root ([Handler]) and keeps
-// the recent traffic, requests and decisions of a node ([History]).
+// Package dashboard serves the web page at the admin listener's root ([Handler]) and keeps the
+// recent traffic, requests and decisions of a node ([History]).
 //
-// The page is a few files of plain HTML, CSS and ES modules, embedded, with no step that
-// builds them; the tiles' charts are drawn by uPlot, which lies beside its licence in
-// static/vendor. The page asks only the node that served it: /cluster/status, /live, /cache,
-// /requests, /explain, and drain and undrain of a backend. Its Content-Security-Policy
-// allows nothing else, neither scripts nor styles inside the document.
+// The page is a few files of plain HTML, CSS and ES modules, embedded, with no build step. The
+// tiles' charts are drawn by uPlot, which lies beside its licence in static/vendor. The page asks
+// only the node that served it: /cluster/status, /live, /cache, /requests, /explain, and drain and
+// undrain of a backend. Its Content-Security-Policy allows nothing else, neither scripts nor styles
+// inside the document.
 //
 // # In the browser
 //
@@ -23,10 +23,11 @@
 //	rows.js       sorting, pauses, arrow keys     missing.js  nodes that a total lacks
 //	links.js      links to sections and paths
 //
-// The page keeps ten minutes of seconds in arrays of fixed length, at most 200
-// requests, and the last status; tables show a page of rows at a time. One round of
-// requests is under way at most, and each request has a deadline.
+// The page keeps ten minutes of seconds in arrays of fixed length, at most 200 requests, and the
+// last status; tables show a page of rows at a time. One round of requests is in progress at most,
+// and each request has a deadline.
 //
-// Nothing stands still without saying so. Unless the last round has just succeeded, the page shows the time of the figures.
-// A table whose rows stay in place for the reader has a notice, and a total names the nodes that it lacks.
+// The page marks everything that is not current. Unless the last round has just succeeded, the page
+// shows the time of the figures. A table whose rows stay in place for the reader has a notice, and
+// a total names the nodes that it lacks.
 package dashboard

@@ -26,8 +26,8 @@ type HistoryConfig struct {
 	Unfinished func() []observe.Unfinished
 	// Now is the clock; nil for the system's.
 	Now func() time.Time
-	// AskPeers returns each peer's History.Report by name, nil for one that gave none. It is nil for a
-	// node without peers.
+	// AskPeers returns each peer's History.Report by name, nil for a peer that did not reply. It is
+	// nil for a node without peers.
 	AskPeers func(ctx context.Context, seconds uint16) map[string][]byte
 	// Node is this node's name in /requests.
 	Node string
@@ -37,9 +37,9 @@ type HistoryConfig struct {
 	LostNodes window.LostNodes
 }
 
-// History keeps a node's last ten minutes of traffic and its last 200 decisions in under 6 MiB, and its
-// recent requests in under 12 MiB. It is safe for concurrent use. Readers copy a little at a time, so
-// they never hold up a request for long.
+// History keeps a node's last ten minutes of traffic and its last 200 decisions in under 6 MiB, and
+// its recent requests in under 12 MiB. It is safe for concurrent use. Readers copy a little at a
+// time, so they never hold up a request for long.
 type History struct {
 	cfg      HistoryConfig
 	requests *requestlog.Log
@@ -90,8 +90,8 @@ func (l *History) Ended(r *observe.Record) {
 	l.recent.Unlock()
 }
 
-// Listing candidates costs time, so only detailsPerSecond decisions do, and only for detailWindow after
-// a request to /decisions.
+// Listing candidates costs time, so only detailsPerSecond decisions do, and only for detailWindow
+// after a request to /decisions.
 const (
 	detailsPerSecond = 5
 	detailWindow     = 10 // seconds
@@ -154,8 +154,8 @@ func (l *History) newestDecision() uint64 {
 	return l.recent.newest
 }
 
-// There are eight bins per doubling, from 128 us to 18 minutes, so a bin's middle is within a
-// sixteenth of its values.
+// There are eight bins per doubling, from 128 us to 18 minutes, so a bin's middle is within 6.25 %
+// of its values.
 const (
 	binBits    = 3
 	lowestBits = 7 // of a microsecond count
@@ -217,8 +217,9 @@ var reasons = [...]plan.Reason{
 
 // bucket holds one second's finished requests and its peak concurrency.
 type bucket struct {
-	// errors are the requests that failed, and refused those that were refused, invalid or abandoned. degraded counts the decisions that
-	// were made without an answer from the node that owns the backend.
+	// errors are the requests that failed, and refused those that were rejected, invalid or
+	// abandoned. degraded counts the decisions that were made without a response from the node that
+	// owns the backend.
 	requests, errors, refused, degraded uint32
 	// prompt and cached count only where the prompt can be cached, and the engine reports what was.
 	prompt, cached, output int64
@@ -240,7 +241,7 @@ func (s *bucket) add(r *observe.Record) {
 		s.cached += r.CachedTokens
 	}
 	s.output += max(r.OutputTokens, 0)
-	if r.Streamed && r.FirstByte > 0 { // the first byte of another answer comes with its last token
+	if r.Streamed && r.FirstByte > 0 { // a non-streaming response's first byte comes with its last token
 		s.firstByte.add(r.FirstByte)
 	}
 	if d := r.Decision; d != nil {
@@ -270,8 +271,8 @@ func (s *bucket) merge(o *bucket) {
 }
 
 const (
-	// maxModels bounds the models that a node counts apart, at 50 kB each. Further ones count under
-	// the empty name, with the requests that have no model.
+	// maxModels bounds the models that a node counts separately, at 50 kB each. Further ones count
+	// under the empty name, with the requests that have no model.
 	maxModels     = 64
 	minuteSeconds = 60
 )
@@ -279,7 +280,8 @@ const (
 // recentTraffic is a node's last ten minutes, with a bucket for each second of Unix time.
 type recentTraffic struct {
 	all window.Ring[bucket]
-	// models has those with a request in the last minute, by name. Each has that minute, and the second under way.
+	// models has those with a request in the last minute, by name. Each has that minute, and the
+	// second in progress.
 	models map[string]*window.Ring[bucket]
 }
 
@@ -309,7 +311,8 @@ func (t *recentTraffic) add(at int64, r *observe.Record) {
 	t.models[name].At(t.all.Newest()).add(r)
 }
 
-// modelMinutes sums up each model's 60 seconds before now. It holds the lock for one model at a time.
+// modelMinutes sums up each model's 60 seconds before now. It holds the lock for one model at a
+// time.
 func (l *History) modelMinutes(now int64) map[string]bucket {
 	l.traffic.Lock()
 	models := maps.Clone(l.traffic.models)

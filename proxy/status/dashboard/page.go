@@ -16,8 +16,8 @@ import (
 //go:embed static
 var static embed.FS
 
-// contentSecurityPolicy allows what the page needs and nothing else: its own scripts and styles, and
-// requests to the node that served it.
+// contentSecurityPolicy allows what the page needs and nothing else: its own scripts and styles,
+// and requests to the node that served it.
 const contentSecurityPolicy = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; object-src 'none'"
 
 // mediaTypes maps extensions to media types, independent of the host's MIME table.

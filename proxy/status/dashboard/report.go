@@ -9,7 +9,8 @@ import (
 
 // report is the recent traffic of one node, or the sum of several. Nodes exchange it as JSON.
 type report struct {
-	// Seconds are keyed by their age, 0 for the one under way, so the nodes' clocks need not agree.
+	// Seconds are keyed by their age, 0 for the one in progress, so the nodes' clocks need not
+	// agree.
 	Seconds map[int64]bucket `json:"seconds"`
 	// Minute and Models cover the last Over whole seconds, at most 60.
 	Minute bucket            `json:"minute"`

@@ -11,27 +11,31 @@ import (
 )
 
 const (
-	// minMisses is how many expected hits an engine must miss, without one cached token, to count as not caching.
+	// minMisses is how many expected hits an engine must miss, without one cached token, to count
+	// as not caching.
 	minMisses = 10
-	// minHitShare is the part of its expected hits that another engine must get. Where all miss, the caches are too small.
+	// minHitShare is the part of its expected hits that another engine must get. Where all miss,
+	// the caches are too small.
 	minHitShare = 0.5
-	// explainingShare is the part of a model's engines that explains, if they don't cache, why prompts are computed again.
+	// explainingShare is the share of a model's engines that, if they don't cache, explains why
+	// prompts are computed again.
 	explainingShare = 0.25
-	// A changing prompt is a finding from minChanges requests on, if they lose minLostShare of all prompt tokens.
-	// Clients change their tools now and then, and that is no fault.
+	// A changing prompt is a finding from minChanges requests on, if they lose minLostShare of all
+	// prompt tokens. Clients change their tools now and then, and that is not a fault.
 	minChanges   = 3
 	minLostShare = 0.05
 )
 
-// mayEvictCheckpoints reports whether a busy cache can explain that no prompt had a hit. Full attention keeps a prompt's first blocks
-// longest, but a prompt that has lost its checkpoint has lost all.
+// mayEvictCheckpoints reports whether a busy cache can explain that no prompt had a hit. Full
+// attention keeps a prompt's first blocks longest, but a prompt that has lost its checkpoint has
+// lost all.
 func mayEvictCheckpoints(b *Backend) bool {
 	return b.Capacity.Layout.Checkpoints && b.PeakKVUsage >= evictingUsage
 }
 
-// cachingOff finds engines that say that they don't cache, or never hit where others of their kind do. Some
-// engines always report 0 cached tokens, so that alone proves nothing. Engines that only embed or only
-// decode need no cache.
+// cachingOff finds engines that say that they don't cache, or never hit where others of their kind
+// do. Some engines always report 0 cached tokens, so that alone proves nothing. Engines that only
+// embed or only decode need no cache.
 func cachingOff(backends []Backend) (found []Finding) {
 	hitting := make(map[kindOfEngine]bool)
 	for i := range backends {
@@ -64,7 +68,8 @@ func cachingOff(backends []Backend) (found []Finding) {
 	return found
 }
 
-// thrashing reports the overloaded models, unless the backends with another finding about their cache are the cause.
+// thrashing reports the overloaded models, unless the backends with another finding about their
+// cache are the cause.
 func thrashing(f *Fleet) (found []Finding) {
 	if len(f.Overloads) == 0 {
 		return nil
@@ -93,7 +98,8 @@ func thrashing(f *Fleet) (found []Finding) {
 	return found
 }
 
-// changingPrompts reports the costliest change of each model whose engines lose much by such changes.
+// changingPrompts reports the costliest change of each model whose engines lose much by such
+// changes.
 func changingPrompts(f *Fleet) (found []Finding) {
 	byCost := func(a, b PrefixChange) int { return cmp.Compare(b.LostTokens, a.LostTokens) }
 	for _, c := range slices.SortedStableFunc(slices.Values(f.Changes), byCost) {
@@ -144,18 +150,21 @@ func (f *Fleet) serving(model string) (list []*Backend) {
 }
 
 const (
-	// A backend behaves like a balancer if it gets at most maxBalancerHits of the hits that are expected of it,
-	// while its like get minUsualHits of theirs. Two engines behind one address get a little over half.
+	// A backend behaves like a balancer if it gets at most maxBalancerHits of the hits that are
+	// expected of it, while comparable engines get minUsualHits of theirs. Two engines behind one
+	// address get a little over half.
 	maxBalancerHits = 0.65
 	minUsualHits    = 0.85
-	// evictingUsage is the part of a cache from which running requests leave too little room for the prompts of others.
+	// evictingUsage is the cache usage above which running requests leave too little space for the
+	// prompts of others.
 	evictingUsage = 0.7
-	// minProcessSwitches is how often its metrics must have come from an older process than just before.
+	// minProcessSwitches is how often the backend's metrics must have come from an older process
+	// than just before.
 	minProcessSwitches = 3
 )
 
-// balancers finds backends that seem to be several engines behind one address. An engine without any hit is
-// a matter for cachingOff, and one that was short of room misses for that reason.
+// balancers finds backends that seem to be several engines behind one address. An engine without
+// any hit is a matter for cachingOff, and one that was short of cache space misses for that reason.
 func balancers(backends []Backend) (found []Finding) {
 	hits := func(b *Backend) ratio {
 		return ratio{float64(b.Minute[stats.FoundTokens]), float64(b.Minute[stats.ExpectedTokens])}

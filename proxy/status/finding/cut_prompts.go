@@ -7,7 +7,8 @@ import (
 	stats "kvca/proxy/status/backendstats"
 )
 
-// cutPrompts reports a single cut too, since nothing else tells the client or the operator of it.
+// cutPrompts reports even a single truncation, since nothing else reports it to the client or the
+// operator.
 func cutPrompts(backends []Backend) (found []Finding) {
 	for _, b := range backends {
 		cut := b.Minute[stats.CutPrompts]

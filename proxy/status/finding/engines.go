@@ -9,7 +9,8 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// ignoredSalts finds the backends whose cache is shared, in some or all requests, by tenants that are to be kept apart.
+// ignoredSalts finds the backends whose cache is shared, in some or all requests, by tenants that
+// should be isolated.
 func ignoredSalts(f *Fleet) (found []Finding) {
 	for _, b := range f.Backends {
 		if problem := describeSaltGap(b.Status); problem != "" && f.NeedsSalts != nil && f.NeedsSalts(b.Models) {
@@ -23,7 +24,7 @@ func ignoredSalts(f *Fleet) (found []Finding) {
 	return found
 }
 
-// describeSaltGap returns "" for a backend that keeps tenants apart, as far as that is known.
+// describeSaltGap returns "" for a backend that isolates tenants, as far as that is known.
 func describeSaltGap(b *backend.Status) string {
 	d, paths := dialect.Named(b.Engine), strings.Join(b.UnsaltedPaths, " and ")
 	switch {
@@ -39,10 +40,12 @@ func describeSaltGap(b *backend.Status) string {
 	return fmt.Sprintf("%s runs %s, which ignores the tenants' cache salts at %s.", b.ID, b.Engine, paths)
 }
 
-// minRejections is how many rejections in a row make a finding. Fewer may be the fault of one client's requests.
+// minRejections is how many rejections in a row make a finding. Fewer may be the fault of one
+// client's requests.
 const minRejections = 5
 
-// rejectingBackends finds the providers and fallbacks that serve nothing. The status 402 is never the fault of a request.
+// rejectingBackends finds the providers and fallbacks that serve nothing. The status 402 is never
+// the fault of a request.
 func rejectingBackends(backends []Backend) (found []Finding) {
 	for _, b := range backends {
 		r := b.Rejections
@@ -90,7 +93,7 @@ func lostAdapters(f *Fleet) (found []Finding) {
 	return found
 }
 
-// staleMetrics finds the engines that are in service while their metrics hang, fail or stand still.
+// staleMetrics finds the engines that are in service while their metrics hang, fail or are frozen.
 func staleMetrics(backends []Backend) (found []Finding) {
 	for _, b := range backends {
 		if b.StaleMetrics == "" || b.Health != "healthy" {

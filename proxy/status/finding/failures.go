@@ -11,9 +11,9 @@ import (
 )
 
 // An engine fails too often if at least minFailures and minFailedShare of its requests fail, that
-// share is failureFactor times the share of its like, and chance does not explain it: the count
-// lies chanceDeviations standard deviations above theirs. What fails everywhere is the fault of the
-// requests.
+// share is failureFactor times the share at comparable engines, and chance does not explain it: the
+// count lies chanceDeviations standard deviations above theirs. Failures that occur everywhere are
+// the requests' fault.
 const (
 	minFailures      = 5
 	minFailedShare   = 0.03
@@ -23,15 +23,16 @@ const (
 	minRestarts = 3
 )
 
-// likeness is equal for engines that get the same requests, whatever their software and speed. Those are an engine's like. With a group
-// it names only those that are in it.
+// likeness is equal for engines that get the same requests, whatever their software and speed. Such
+// engines are comparable. With a group, it covers only the engines in that group.
 type likeness struct{ models, role, group string }
 
 func likenessOf(b *Backend, group string) likeness {
 	return likeness{strings.Join(b.BaseModels, ","), b.Role, group}
 }
 
-// comparison sums a pair of figures over engines, so that each can be held against the rest of its like.
+// comparison sums a pair of figures over engines, so that each can be compared with the other
+// comparable engines.
 type comparison map[likeness]ratio
 
 type ratio struct{ part, whole float64 }
@@ -54,8 +55,8 @@ func compare(backends []Backend, of func(*Backend) ratio) comparison {
 	return c
 }
 
-// others returns the sum over the like of b, whose own figures are given. Its group may share its fault, and is
-// left out if other engines have figures.
+// others returns the sum over the engines that are comparable to b, whose own figures are given.
+// Its group may share its fault, and is left out if other engines have figures.
 func (c comparison) others(b *Backend, own ratio) ratio {
 	all := c[likenessOf(b, "")]
 	if outside := all.plus(c[likenessOf(b, b.Group)], -1); outside.whole > 0 {
@@ -68,9 +69,11 @@ func (c comparison) others(b *Backend, own ratio) ratio {
 type failureRule struct {
 	kind  string
 	count func(*stats.Tally) int64
-	// spread counts the parts of the minute with such failures. One crash ends many requests at once.
+	// spread counts the parts of the minute with such failures. One crash ends many requests at
+	// once.
 	spread stats.Counter
-	// minShare is the share of its requests that an engine must fail in this way, where minFailedShare is too low.
+	// minShare is the share of its requests that an engine must fail in this way, where
+	// minFailedShare is too low.
 	minShare float64
 	// problem takes the backend, its failures and its requests.
 	problem, cost, advice string
@@ -99,7 +102,8 @@ var failureRules = []failureRule{
 		advice:  "Drain it, and compare its weights, chat template and parsers with those of the others.",
 	},
 	{
-		// A healthy model repeats a token now and then, for example for random prompts. A broken engine does so for every prompt.
+		// A healthy model repeats a token now and then, for example for random prompts. A broken
+		// engine does so for every prompt.
 		kind: RepeatedToken, spread: stats.Slices, minShare: 0.5,
 		count:   func(t *stats.Tally) int64 { return t[stats.RepetitiveAnswers] },
 		problem: "%s responded to %.0f of %.0f requests with one repeated token in the last minute",
@@ -144,8 +148,8 @@ func failsTooOften(own, others ratio) bool {
 	return own.share()-others.share() >= chanceDeviations*deviation
 }
 
-// restartingEngines finds engines that restart again and again, unless their like do so too. A balancer only
-// seems to restart.
+// restartingEngines finds engines that restart again and again, unless comparable engines do so
+// too. A balancer only seems to restart.
 func restartingEngines(backends []Backend) (found []Finding) {
 	balancing := balancers(backends)
 	of := func(b *Backend) ratio { return ratio{float64(b.RecentRestarts), 1} }

@@ -1,13 +1,14 @@
-// Package finding diagnoses a fleet. It is the one place that decides what is wrong with engines, caches, nodes and requests, and puts
-// that into words. rules.go lists all that can be wrong.
+// Package finding diagnoses a fleet. It is the one place that decides what is wrong with engines,
+// caches, nodes and requests, and describes it. rules.go lists all that can be wrong.
 //
-// [Diagnose] returns the findings, each with its cost and its advice. Status, the dashboard, the log and the metric kvca_findings show them.
-// [Summarize] returns the short lines with which kvca status and the dashboard begin. They name the findings, and plain states such as a
-// dead node.
+// [Diagnose] returns the findings, each with its cost and its advice. Status, the dashboard, the
+// log and the metric kvca_findings show them. [Summarize] returns the short lines with which kvca
+// status and the dashboard begin. They name the findings, and plain states such as a dead node.
 //
-// A false alarm costs more than a late one, so each rule asks for evidence that uneven traffic does not
-// give. The rules look at the last minute, ten for restarts and time limits, or a whole trial, and keep no state.
-// Most compare an engine with its like: the other engines that get the same requests. backendstats.Counter explains the numbers.
+// A false alarm costs more than a late one, so each rule requires evidence that uneven traffic does
+// not give. The rules look at the last minute, ten for restarts and time limits, or a whole canary
+// rollout, and keep no state. Most compare an engine with comparable ones: the other engines that
+// get the same requests. backendstats.Counter explains the numbers.
 package finding
 
 import (
@@ -29,9 +30,11 @@ type Finding struct {
 	// Backend or Model says where. A finding about the node itself has neither.
 	Backend string `json:"backend,omitempty"`
 	Model   string `json:"model,omitempty"`
-	// Backends lists all that have this finding, if there are too many for one each. The texts describe Backend, the first.
+	// Backends lists all backends that have this finding, if there are too many for one each. The
+	// texts describe Backend, the first.
 	Backends []string `json:"backends,omitempty"`
-	// Problem, Cost and Advice are whole sentences: what is wrong and where, what that costs, and what to do.
+	// Problem, Cost and Advice are whole sentences: what is wrong and where, what that costs, and
+	// what to do.
 	Problem string `json:"problem"`
 	Cost    string `json:"cost"`
 	Advice  string `json:"advice"`
@@ -48,9 +51,10 @@ type Fleet struct {
 	Losses []control.Loss
 	// Overloads are the models whose sessions evict each other.
 	Overloads []ModelSessions
-	// HasRankedTenants says that tenants differ in class or weight.
+	// HasRankedTenants says that tenants differ in priority class or weight.
 	HasRankedTenants bool
-	// SplitObstacles names, by backend, what has kept most of its UnsplittableAnswers from being split. It is nil under --split never.
+	// SplitObstacles says, by backend, what has kept most of its UnsplittableAnswers from being
+	// disaggregated. It is nil under --split never.
 	SplitObstacles map[string]string
 	// Paces are the tenants' times per token. IsAuto says that --max-active is auto.
 	Paces  []Pace
@@ -60,16 +64,20 @@ type Fleet struct {
 	Contests []fairness.Contest
 	// Changes are the recent changes of tools or system texts, the latest first.
 	Changes []PrefixChange
-	// EmptyGroups have a share of the conversations, and no backend. UnsharedGroups have backends, and no share.
+	// EmptyGroups have a share of the conversations, and no backend. UnsharedGroups have backends,
+	// and no share.
 	EmptyGroups, UnsharedGroups []string
-	// UndividedModels names, for each group whose share divides no model's traffic, one model that it serves.
+	// UndividedModels names, for each group whose share divides no model's traffic, one model that
+	// it serves.
 	UndividedModels map[string]string
 	// Trials are the groups that are compared with another side.
 	Trials []Trial
-	// Settings is about this node's settings. RefusedByPeers has the refused files of each peer that has any.
+	// Settings is about this node's settings. RefusedByPeers has the rejected files of each peer
+	// that has any.
 	Settings       SettingsReport
 	RefusedByPeers map[string]backendstats.RefusedFiles
-	// Differences has the parts, such as keys or a flag's name, in which each peer has differed for a while from this node, Node.
+	// Differences has the parts, such as keys or a flag's name, in which each peer has differed for
+	// a while from this node, Node.
 	Differences map[string][]string
 	Node        string
 	// Lags has the nodes that can't keep up.
@@ -78,7 +86,7 @@ type Fleet struct {
 	NodeFaults map[string]backendstats.NodeFaults
 	// NeedsSalts reports whether the tenants of these models rely on cache salts. It may be nil.
 	NeedsSalts func(models []string) bool
-	// MapFull says that the block map drops locations for lack of room. MapBytes is its limit.
+	// MapFull says that the block map drops locations for lack of space. MapBytes is its limit.
 	MapFull  bool
 	MapBytes int64
 }
@@ -86,22 +94,25 @@ type Fleet struct {
 // Backend is one engine, and what it has done for the whole cluster in the last minute.
 type Backend struct {
 	*backend.Status
-	// The findings read Minute and Figures, which sum it up. The summary reads Figures, and the health that each of Peers sees.
+	// The findings read Minute and Figures, which sum it up. The summary reads Figures, and the
+	// health that each of Peers sees.
 	Minute  backendstats.Tally
 	Figures backendstats.Figures
 	Peers   map[string]string
 }
 
-// hidesLoad reports whether nothing says when the engine is full.
+// hidesLoad reports whether the gateway can't tell when the engine is full.
 func (b *Backend) hidesLoad() bool { return b.LoadUnknown && b.Capacity.Slots.Value == 0 }
 
-// hasHiddenQueue reports whether an engine with unknown load and slots has several requests, and late first tokens.
+// hasHiddenQueue reports whether an engine with unknown load and slots has several requests, and
+// late first tokens.
 func (b *Backend) hasHiddenQueue() bool {
 	firstToken := b.Figures.TTFT
 	return b.hidesLoad() && b.Active > 1 && firstToken != nil && *firstToken >= float64(longWait.Milliseconds())
 }
 
-// backlog is how many requests wait inside the engine. If it does not say, they are those beyond its slots.
+// backlog is how many requests wait inside the engine. If it does not say, they are those beyond
+// its slots.
 func (b *Backend) backlog() float64 {
 	if slots := int64(b.Capacity.Slots.Value); b.LoadUnknown && slots > 0 {
 		return float64(max(b.Active-slots, 0))
@@ -109,8 +120,9 @@ func (b *Backend) backlog() float64 {
 	return b.Waiting
 }
 
-// engineWait estimates how long requests wait inside the engine, and is 0 while none does. Streams show it in their first
-// token. Other answers spend the same part of their time waiting as the waiting requests are of all.
+// engineWait estimates how long requests wait inside the engine, and is 0 while none does. Streams
+// show it in their first token. For other responses, the share of time spent waiting is assumed to
+// equal the share of requests that wait.
 func (b *Backend) engineWait() time.Duration {
 	var ms float64
 	switch f := &b.Figures; {
@@ -125,7 +137,7 @@ func (b *Backend) engineWait() time.Duration {
 	return time.Duration(ms * float64(time.Millisecond))
 }
 
-// idsOf returns the ids of the backends that are in some state.
+// idsOf returns the ids of the backends that are in the given state.
 func idsOf(backends []Backend, holds func(*Backend) bool) (ids []string) {
 	for i := range backends {
 		if holds(&backends[i]) {
@@ -135,22 +147,25 @@ func idsOf(backends []Backend, holds func(*Backend) bool) (ids []string) {
 	return ids
 }
 
-// ModelSessions describes the sessions of one model. Models with the same backends, such as adapters, have
-// their sessions counted under one of them.
+// ModelSessions describes the sessions of one model. Models with the same backends, such as
+// adapters, have their sessions counted under one of them.
 type ModelSessions struct {
 	Model string `json:"model"`
-	// Running sessions have a place in a cache, also between two turns. Waiting ones are held. Both are of
-	// the whole cluster, and 0 while no session asks for a place.
+	// Running sessions have a cache reservation, even between two turns. Waiting ones are queued.
+	// Both counts are for the whole cluster, and 0 while no session asks for a reservation.
 	Running      int     `json:"running"`
 	Waiting      int     `json:"waiting"`
 	LongestWaitS float64 `json:"longest_wait_s"`
-	// TakingTurns says that --session-wait auto has found too many sessions, and holds turns where the caches have no room. Gain then estimates
-	// how many times as long the engines would work otherwise, and is 0 if that is unknown.
+	// TakingTurns says that --session-wait auto has found too many sessions, and queues turns while
+	// the caches are full. Gain then estimates how many times as long the engines would work
+	// otherwise, and is 0 if that is unknown.
 	TakingTurns bool    `json:"taking_turns,omitempty"`
 	Gain        float64 `json:"gain,omitempty"`
-	// Recomputed is the share of this node's recently sent prompts that engines computed again, 0 to 1.
+	// Recomputed is the share of this node's recently sent prompts that engines computed again, 0
+	// to 1.
 	Recomputed float64 `json:"recomputed"`
-	// Overloaded says that this takes much of the fleet's time and will not end by itself, and Advice what to do then.
+	// Overloaded says that this takes much of the fleet's time and will not end by itself, and
+	// Advice says what to do then.
 	Overloaded bool   `json:"overloaded"`
 	Advice     string `json:"advice,omitempty"`
 	// OtherPolicy says that an overloaded model's policy is not cost, and may be the cause.
@@ -164,14 +179,15 @@ type PrefixChange struct {
 	Tenant string `json:"tenant,omitempty"`
 	// Cause is what the engine has changed, and "" for a change by the client.
 	Cause ticket.RewriteCause `json:"cause,omitempty"`
-	// Where is the place of the latest change, such as "byte 79 of the system text".
+	// Where is the position of the latest change, such as "byte 79 of the system text".
 	Where      string    `json:"where"`
 	Requests   int64     `json:"requests"`
 	LostTokens int64     `json:"lost_tokens"`
 	Last       time.Time `json:"-"` // of the latest request
 }
 
-// Diagnose returns all that is wrong with a fleet, which is nothing for a healthy one. It is never nil.
+// Diagnose returns all that is wrong with a fleet, which is nothing for a healthy one. It is never
+// nil.
 func Diagnose(f *Fleet) []Finding {
 	var found []Finding
 	for _, r := range rules {
@@ -189,11 +205,11 @@ func sentence(phrase string) string {
 	return strings.ToUpper(phrase[:min(len(phrase), 1)]) + phrase[min(len(phrase), 1):] + "."
 }
 
-// maxSeparate is how many backends may have a finding of their own with one kind and advice. It is also how
-// many further ones a merged finding names in its text.
+// maxSeparate is how many backends may have a finding of their own with one kind and advice. It is
+// also how many further ones a merged finding names in its text.
 const maxSeparate = 3
 
-// mergeAlike puts one finding in the place of many that have the same kind and advice, and keeps the order.
+// mergeAlike merges the findings that have the same kind and advice into one, and keeps the order.
 func mergeAlike(findings []Finding) []Finding {
 	type remedy struct{ kind, advice string }
 	backends := make(map[remedy][]string)

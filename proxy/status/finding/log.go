@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// Log writes each finding when it appears, and again every ten minutes while it lasts. One that comes and
-// goes is written no more often. Each line is followed by one when the finding ends. The zero value is ready, for
-// one goroutine.
+// Log writes each finding when it appears, and again every ten minutes while it lasts. One that
+// comes and goes is written no more often. Each line is followed by one when the finding ends. The
+// zero value is ready, for one goroutine.
 type Log struct {
 	written map[[3]string]time.Time // within logGap, by kind and place
 	open    map[[3]string]bool      // written, and not ended since

@@ -9,25 +9,27 @@ import (
 	"kvca/state"
 )
 
-// Membership is what a node tells the findings about its place in the cluster. The zero value is a full member's.
+// Membership is what a node tells the findings about its membership in the cluster. The zero value
+// is a full member's.
 type Membership struct {
 	// JoinFailure is set if the node has long failed to reach --join, and has never had a peer.
 	JoinFailure state.JoinFailure
 	// Orphans are what the node has learned from nodes that are gone.
 	Orphans []Orphan
-	// Refused is set if the cluster's settings are not in force here.
+	// Refused is set if the cluster's settings are not in effect here.
 	Refused RefusedRules
-	// GuardedModel says which model the node lacks for want of an engine's key or certificate, as a clause that begins with "it lacks".
+	// GuardedModel says which model the node lacks because it has no an engine's key or
+	// certificate, as a clause that begins with "it lacks".
 	GuardedModel string
 }
 
-// Orphan is something learned whose source is gone: Backends, or else the settings.
+// Orphan is what a node has learned from a node that is gone: Backends, or else the settings.
 type Orphan struct {
 	Source   string
 	Backends []string
 }
 
-// RefusedRules says why a node refuses the settings of the node Source. The zero value is for none.
+// RefusedRules says why a node rejects the settings of the node Source. The zero value is for none.
 type RefusedRules struct{ Source, Error string }
 
 func membershipFaults(f *Fleet) []Finding {

@@ -12,7 +12,8 @@ import (
 	"kvca/proxy/status/backendstats"
 )
 
-// certificateFaults has one finding for all nodes that share a certificate. An invalid one comes before one that expires soon.
+// certificateFaults has one finding for all nodes that share a certificate. An invalid one comes
+// before one that expires soon.
 func certificateFaults(f *Fleet) []Finding {
 	var all sharedFindings
 	for _, node := range slices.Sorted(maps.Keys(f.NodeFaults)) {
@@ -26,8 +27,8 @@ func certificateFaults(f *Fleet) []Finding {
 	return found
 }
 
-// describeCertificate returns a finding whose Problem is to follow "On NODE,". Its advice names no flag, since that would get
-// the note about a restart.
+// describeCertificate returns a finding whose Problem is to follow "On NODE,". Its advice names no
+// flag, since that would get the note about a restart.
 func describeCertificate(c backendstats.CertificateFault) Finding {
 	f := Finding{
 		Kind:   InvalidCertificate,
@@ -69,7 +70,8 @@ func lostOutputs(f *Fleet) []Finding {
 	)
 }
 
-// lostOutput returns found with its Problem, or nothing if no node has a loss. It gives the cause of the first node.
+// lostOutput returns found with its Problem, or nothing if no node has a loss. It gives the cause
+// of the first node.
 func lostOutput(f *Fleet, what string, lossOf func(backendstats.NodeFaults) logbuffer.Loss, found Finding) []Finding {
 	var nodes []string
 	var count int64
@@ -87,7 +89,7 @@ func lostOutput(f *Fleet, what string, lossOf func(backendstats.NodeFaults) logb
 	return []Finding{found}
 }
 
-// printable shortens a text from a peer or a collector, and removes what could steer a terminal.
+// printable shortens a text from a peer or a collector, and removes what could control a terminal.
 func printable(text string) string {
 	return fmt.Sprintf("%.200s", strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {

@@ -37,7 +37,8 @@ func (s *sharedFindings) list(beginning func(nodes []string) string) (found []Fi
 	return found
 }
 
-// subject begins a sentence with some nodes and the verb that fits their number, as in "gw-1, gw-2 have ".
+// subject begins a sentence with some nodes and the verb that fits their number, as in "gw-1, gw-2
+// have ".
 func subject(nodes []string, ofOne, ofMany string) string {
 	if len(nodes) > 1 {
 		return listSome(nodes) + " " + ofMany + " "
@@ -49,7 +50,8 @@ func subject(nodes []string, ofOne, ofMany string) string {
 func differingNodes(f *Fleet) (found []Finding) {
 	peersByParts := make(map[string][]string)
 	for _, peer := range slices.Sorted(maps.Keys(f.Differences)) {
-		// Peers know the digest of the tenants' settings as keys-file, which a reader would take for the keys.
+		// Peers know the digest of the tenants' settings as keys-file, which a reader would mistake
+		// for the keys.
 		parts := strings.Replace(strings.Join(f.Differences[peer], ", "), "keys-file", "tenants", 1)
 		peersByParts[parts] = append(peersByParts[parts], peer)
 	}
@@ -74,7 +76,8 @@ func differingNodes(f *Fleet) (found []Finding) {
 	return found
 }
 
-// slowNodes has one finding for the nodes that lack CPU, and one for those whose queues are late although they don't.
+// slowNodes has one finding for the nodes that lack CPU, and one for those whose queues are late
+// although they don't.
 func slowNodes(f *Fleet) (found []Finding) {
 	var starved, scheduling []string
 	var worst backendstats.Lag
@@ -109,19 +112,21 @@ func slowNodes(f *Fleet) (found []Finding) {
 
 // SettingsReport is what a node tells the findings about its settings.
 type SettingsReport struct {
-	// Refusals are the files with changes that are not in force, by their flags.
+	// Refusals are the files with changes that are not in effect, by their flags.
 	Refusals map[string]backendstats.FileRefusal
-	// UnknownModels are the models that settings name and no backend serves, each with its setting: "smoll" in --fallback.
+	// UnknownModels are the models that settings name and no backend serves, each with its setting:
+	// "smoll" in --fallback.
 	UnknownModels []string
-	// NeedsRestart reports whether a flag, named without dashes, is the node's and can't be changed while it runs. It may be nil.
+	// NeedsRestart reports whether a flag, named without dashes, is the node's and can't be changed
+	// while it runs. It may be nil.
 	NeedsRestart func(flag string) bool
-	// Membership is the node's place in its cluster.
+	// Membership is the node's membership in its cluster.
 	Membership Membership
 }
 
 var flagPattern = regexp.MustCompile(`--[a-z][a-z-]*`)
 
-// restartNote returns a sentence to follow advice that a reload can't put in force, or "".
+// restartNote returns a sentence to follow advice that a reload can't put in effect, or "".
 func (s *SettingsReport) restartNote(advice string) string {
 	var flags []string
 	for _, flag := range flagPattern.FindAllString(advice, -1) {
@@ -148,7 +153,7 @@ func unknownModels(f *Fleet) []Finding {
 	}}
 }
 
-// refusedFiles has one finding for all nodes that have refused the same file for the same reason.
+// refusedFiles has one finding for all nodes that have rejected the same file for the same reason.
 func refusedFiles(f *Fleet) []Finding {
 	var all sharedFindings
 	add := func(node string, files backendstats.RefusedFiles) {

@@ -10,13 +10,14 @@ import (
 )
 
 const (
-	// minPaceTime is how long the tokens of the last minute must have taken together, so that one short pause makes no finding.
-	// Their number does not matter: the slower they are, the fewer there are.
+	// minPaceTime is how long the tokens of the last minute must have taken together, so that one
+	// short pause makes no finding. Their number does not matter: the slower they are, the fewer
+	// there are.
 	minPaceTime = 30 * time.Second
 	// goalMargin is the factor by which a goal must be exceeded. Admission aims at the goal itself.
 	goalMargin = 1.25
-	// Tokens crawl from crawlFactor times their usual time on, about twice what the queue allows by default, unless people still
-	// read more slowly than that.
+	// Tokens crawl from crawlFactor times their usual time on, which is about twice what the queue
+	// allows by default. They don't count as crawling while they are still faster than people read.
 	crawlFactor = 4
 	readingPace = 100 * time.Millisecond
 	// crawlBesideBatch is the bound for a tenant that has never been seen without lower priorities.
@@ -29,10 +30,11 @@ const (
 // priority in the last minute.
 type Pace struct {
 	accounting.Pace
-	// Goal is 0 for none. HasOwnGoal says that it is the tenant's time_per_token, and not --time-per-token.
+	// Goal is 0 for none. HasOwnGoal says that it is the tenant's time_per_token, and not
+	// --time-per-token.
 	Goal       time.Duration
 	HasOwnGoal bool
-	// IsBatch says that it has the lowest of several priorities that may use the model.
+	// IsBatch says that the tenant has the lowest of several priorities that may use the model.
 	IsBatch bool
 }
 
@@ -40,7 +42,8 @@ func (p *Pace) missesGoal() bool {
 	return p.Goal > 0 && float64(p.TimePerToken) > goalMargin*float64(p.Goal)
 }
 
-// crawls reports whether a tenant without a goal gets its tokens far more slowly than usual. A batch is slowed down on purpose.
+// crawls reports whether a tenant without a goal gets its tokens far more slowly than usual. A
+// batch is slowed down on purpose.
 func (p *Pace) crawls() bool {
 	switch {
 	case p.Goal > 0, p.IsBatch:
@@ -69,7 +72,8 @@ func missedTokenGoals(f *Fleet) []Finding {
 	})
 }
 
-// slowTokens finds the tenants without a goal whose tokens crawl. It leaves out a model for which another finding has the cause.
+// slowTokens finds the tenants without a goal whose tokens crawl. It leaves out a model for which
+// another finding has the cause.
 func slowTokens(f *Fleet, slowEngines []Finding) []Finding {
 	explained := make(map[string]bool)
 	for _, o := range f.Overloads {
@@ -97,7 +101,8 @@ func slowTokens(f *Fleet, slowEngines []Finding) []Finding {
 	})
 }
 
-// paceFindings returns one finding for each model that has slow tenants. It describes the slowest, and names the others.
+// paceFindings returns one finding for each model that has slow tenants. It describes the slowest,
+// and names the others.
 func paceFindings(paces []Pace, kind string, isSlow func(*Pace) bool, describe func(*Pace) (against, advice string)) (found []Finding) {
 	slowest, tenants := make(map[string]*Pace), make(map[string][]string)
 	for i := range paces {

@@ -11,10 +11,10 @@ import (
 const (
 	// minUnsplittable is how many requests of a minute must have had an obstacle.
 	minUnsplittable = 10
-	// minUnsplittableShare is their least share of the model's answers.
+	// minUnsplittableShare is their least share of the model's responses.
 	minUnsplittableShare = 0.9
-	// maxIdlePrefillShare is the share of the model's prompt tokens up to which its prefill engines count as idle. A monitor's
-	// test requests may still be split.
+	// maxIdlePrefillShare is the share of the model's prompt tokens up to which its prefill engines
+	// count as idle. A monitor's test requests may still be disaggregated.
 	maxIdlePrefillShare = 0.05
 )
 
@@ -26,7 +26,8 @@ func idlePrefills(f *Fleet) (found []Finding) {
 	var models []string
 	for _, b := range f.Backends {
 		if isPrefill(b) && b.Health == "healthy" && len(b.BaseModels) > 0 {
-			models = append(models, slices.Min(b.BaseModels)) // one finding for a model with several names
+			// There is one finding for a model with several names.
+			models = append(models, slices.Min(b.BaseModels))
 		}
 	}
 	slices.Sort(models)
@@ -48,8 +49,9 @@ func idlePrefills(f *Fleet) (found []Finding) {
 
 // prefillTraffic is the last minute of one model's backends.
 type prefillTraffic struct {
-	prefills              []string
-	answers, unsplittable int64  // the latter without those that a prefill engine has answered whole
+	prefills []string
+	// unsplittable omits the requests that a prefill engine has served alone.
+	answers, unsplittable int64
 	tokens, prefillTokens int64  // of prompts
 	obstacle              string // at the backend with the most unsplittable requests
 }

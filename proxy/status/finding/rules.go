@@ -66,13 +66,15 @@ type rule struct {
 	kinds []kind
 }
 
-// kind is one kind of finding, with the alert of deploy/prometheus/alerts.yaml that reports it, and its mention in the summary.
+// kind is one kind of finding, with the alert of deploy/prometheus/alerts.yaml that reports it, and
+// its mention in the summary.
 type kind struct {
 	name, alert string
 	mention     mention
 }
 
-// mention says with which level the summary has a finding, and whether it quotes its Problem or only counts it.
+// mention says with which level the summary has a finding, and whether it quotes its Problem or
+// only counts it.
 type mention struct {
 	level    string
 	isQuoted bool
@@ -85,14 +87,16 @@ var (
 )
 
 const (
-	// commonAlert fires for all kinds except those that it lists. A new kind with this alert needs no change to the alerts.
+	// commonAlert fires for all kinds except those that it lists. A new kind with this alert needs
+	// no change to the alerts.
 	commonAlert = "KVCAFinding"
-	// goodNews stands in place of the alert of a finding that is no fault.
+	// goodNews replaces the alert of a finding that is not a fault.
 	goodNews = "none"
 )
 
-// rules is in the order in which status lists the findings. The series of kvca_findings and the kinds in the OpenAPI file follow from it,
-// and tests hold the alerts and the manual to it.
+// rules is in the order in which status lists the findings. The series of kvca_findings and the
+// kinds in the OpenAPI file follow from it, and tests keep the alerts and the manual consistent
+// with it.
 var rules = []rule{
 	{membershipFaults, []kind{
 		{StateFault, commonAlert, quotedFault},
@@ -140,7 +144,8 @@ var rules = []rule{
 	{lostOutputs, []kind{{LostAccessLog, "KVCATelemetryLost", warning}, {LostLog, "KVCATelemetryLost", warning}, {LostTraces, "KVCATelemetryLost", warning}}},
 }
 
-// summaryRules is in the order in which the summary lists the problems of one level. about is their Problem.About.
+// summaryRules is in the order in which the summary lists the problems of one level. about is their
+// Problem.About.
 var summaryRules = []struct {
 	about string
 	check func(*Status, *problems)
@@ -209,11 +214,13 @@ func fullMap(f *Fleet) []Finding {
 	}}
 }
 
-// unfairWait is the wait inside an engine from which tenants notice that their classes and weights don't hold.
+// unfairWait is the wait inside an engine from which tenants notice that their priority classes and
+// weights have no effect.
 const unfairWait = 2 * time.Second
 
-// unfairQueues finds the engines in which requests wait although tenants differ in class or weight. Under --max-active auto
-// that can last only where the gateway can't see the engine's queue.
+// unfairQueues finds the engines in which requests wait although tenants differ in priority class
+// or weight. Under --max-active auto that can last only where the gateway can't see the engine's
+// queue.
 func unfairQueues(f *Fleet) []Finding {
 	hasQueue := func(b *Backend) bool { return !f.throttles() && b.engineWait() >= unfairWait || b.hasHiddenQueue() }
 	ids := idsOf(f.Backends, hasQueue)
@@ -235,7 +242,8 @@ func unfairQueues(f *Fleet) []Finding {
 	}}
 }
 
-// minConnectionWaits is for how long requests must have waited for connections. A burst may reach the limit for a moment.
+// minConnectionWaits is how long requests must have waited for connections. A burst may reach the
+// limit for a moment.
 const minConnectionWaits = 5 * time.Second
 
 func connectionLimits(f *Fleet) (found []Finding) {
@@ -287,8 +295,8 @@ func differingGroupModels(f *Fleet) (found []Finding) {
 	return found
 }
 
-// avoidAdvice has the advice for each reason of a backend.Avoidance that is a fault. A short context is none: a
-// fleet may keep one engine for its long prompts.
+// avoidAdvice has the advice for each reason of a backend.Avoidance that is a fault. A short
+// context is not one, since a fleet may keep one engine for its long prompts.
 var avoidAdvice = map[string]string{
 	"refusing":        "Compare its version and flags with those of the other engines, and read its log.",
 	"client_failures": "Read the engine's log, and drain the backend if it is faulty.",

@@ -10,14 +10,16 @@ import (
 	stats "kvca/proxy/status/backendstats"
 )
 
-// An engine is slow if it takes slowFactor times as long as the median of its kind. More work explains a
-// longer time, and queues make times grow faster than work, so the factor rises with the square of the work.
+// An engine is slow if it takes slowFactor times as long as the median of its kind. More work
+// explains a longer time, and queues make times grow faster than work, so the factor rises with the
+// square of the work.
 const (
 	slowFactor = 3
-	// An engine is compared if it has minAnswers, in minSlices parts of the minute. One stall ends many at once.
+	// An engine is compared if it has minAnswers, in minSlices parts of the minute. One stall ends
+	// many at once.
 	minAnswers = 5
 	minSlices  = 3
-	// fullUsage is the part of a cache in use from which requests wait for room.
+	// fullUsage is the cache usage above which requests wait for space.
 	fullUsage = 0.9
 )
 
@@ -42,7 +44,7 @@ type timing struct {
 	noticeable time.Duration
 	// sizes are the counters whose mean for a request makes this time longer.
 	sizes []stats.Counter
-	// hasWait says that it includes the wait for room in the cache.
+	// hasWait says that this time includes the wait for space in the cache.
 	hasWait bool
 }
 
@@ -61,7 +63,7 @@ func slowEngines(backends []Backend, paces []Pace) (found []Finding) {
 	kinds := make(map[kindOfEngine][]*Backend)
 	for i := range backends {
 		b := &backends[i]
-		// Only a server that loads models on demand tells which are loaded.
+		// Only a server that loads models on demand reports which are loaded.
 		switches := len(b.BaseModels) > 1 && b.Capacity.Loaded.From != ""
 		if !switches && !b.HadMetricsGap && b.Minute[stats.Slices] >= minSlices {
 			kinds[kindOf(b)] = append(kinds[kindOf(b)], b)
@@ -77,7 +79,8 @@ func slowEngines(backends []Backend, paces []Pace) (found []Finding) {
 	return slices.CompactFunc(found, func(a, b Finding) bool { return a.Backend == b.Backend })
 }
 
-// slowAmong returns the engines of one kind for which this time is too long. hasPriorities says that they serve several priorities.
+// slowAmong returns the engines of one kind for which this time is too long. hasPriorities says
+// that they serve several priorities.
 func (t *timing) slowAmong(group []*Backend, hasPriorities bool) (found []Finding) {
 	group = slices.DeleteFunc(slices.Clone(group), func(b *Backend) bool { return !t.describes(b) })
 	if len(group) < 2 {
@@ -105,8 +108,8 @@ func (t *timing) slowAmong(group []*Backend, hasPriorities bool) (found []Findin
 	return found
 }
 
-// describes reports whether enough of an engine's answers have this time. A few chats beside an unstreamed batch show what
-// happened to run beside them, and not the engine's speed.
+// describes reports whether enough of an engine's responses have this time. A few chats alongside a
+// non-streaming batch show what happened to run alongside them, and not the engine's speed.
 func (t *timing) describes(b *Backend) bool {
 	return b.Minute[t.answers] >= max(minAnswers, b.Minute[stats.Answers]/2)
 }
@@ -114,9 +117,10 @@ func (t *timing) describes(b *Backend) bool {
 // of returns an engine's mean time in microseconds.
 func (t *timing) of(b *Backend) float64 { return b.Minute.Ratio(t.sum, t.count) }
 
-// isSteady reports whether an engine's typical answer was slow in both halves of the minute, against engines that answered in
-// the same half. So a few stalls don't count, nor does a change of load: when a batch begins and chats gather on one engine,
-// the others' streams are all from before the batch.
+// isSteady reports whether an engine's typical response was slow in both halves of the minute,
+// against engines that responded in the same half. So a few stalls don't count, nor does a change
+// of load: when a batch begins and chats gather on one engine, the others' streams are all from
+// before the batch.
 func (t *timing) isSteady(b *Backend, group []*Backend) bool {
 	for half := range 2 {
 		typical := func(b *Backend) float64 { return b.Minute.GeometricByHalf(t.logs, t.answers)[half] }
@@ -128,8 +132,9 @@ func (t *timing) isSteady(b *Backend, group []*Backend) bool {
 	return true
 }
 
-// finishesLess reports whether an engine gets at most half of the usual work done, with no fewer requests. Beside priorities a long
-// time proves nothing by itself: pacing keeps the chats' engines nearly empty, and fills the others with the batch.
+// finishesLess reports whether an engine gets at most half of the usual work done, with no fewer
+// requests. With several priorities, a long time proves nothing by itself: pacing keeps the chats'
+// engines nearly empty, and fills the others with the batch.
 func finishesLess(b *Backend, group []*Backend) bool {
 	others := slices.DeleteFunc(slices.Clone(group), func(other *Backend) bool { return other == b })
 	active := func(b *Backend) float64 { return float64(b.Active) }
@@ -139,8 +144,9 @@ func finishesLess(b *Backend, group []*Backend) bool {
 	return active(b) >= median(others, active) && 2*tokens(b) <= median(others, tokens)
 }
 
-// work returns how many times the usual work an engine has, by the measure in which it has most, and at least 1.
-// Requests that have not ended count too: an engine that is factor times as slow holds that many times as many.
+// work returns how many times the usual work an engine has, by the measure in which it has most,
+// and at least 1. Requests that have not ended count too: an engine that is factor times as slow
+// holds that many times as many.
 func (t *timing) work(b *Backend, group []*Backend, factor float64) float64 {
 	times := func(of func(*Backend) float64) float64 { return (of(b) + 1) / (median(group, of) + 1) }
 	most := max(times(func(b *Backend) float64 { return max(float64(b.Active), b.Running+b.Waiting) })/factor, 1)

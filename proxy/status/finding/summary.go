@@ -11,7 +11,7 @@ import (
 	"kvca/state"
 )
 
-// The levels of a Summary and of a Problem, the worst first. A note does not keep all from being well.
+// The levels of a Summary and of a Problem, the worst first. A note does not change the level Well.
 const (
 	Fault   = "fault"
 	Warning = "warning"
@@ -25,10 +25,11 @@ func compareLevels(a, b string) int {
 	return cmp.Compare(slices.Index(worstFirst, a), slices.Index(worstFirst, b))
 }
 
-// maxProblems bounds those that a Summary lists.
+// maxProblems bounds the problems that a Summary lists.
 const maxProblems = 12
 
-// Summary says in one line whether all is well, and lists what is not. Its JSON form is part of /cluster/status.
+// Summary says in one line whether all is well, and lists what is not. Its JSON form is part of
+// /cluster/status.
 type Summary struct {
 	// Level is Fault, Warning or Well.
 	Level string `json:"level"`
@@ -41,7 +42,8 @@ type Summary struct {
 // Problem is a state that an operator should look at.
 type Problem struct {
 	Level string `json:"level"`
-	// About is the member of /cluster/status that has more: usage, findings, members, backends, discovery, queue or index.
+	// About is the field of /cluster/status that has more: usage, findings, members, backends,
+	// discovery, queue or index.
 	About string `json:"about"`
 	Text  string `json:"text"`
 }
@@ -62,8 +64,8 @@ type Status struct {
 	Sessions                     []ModelSessions
 }
 
-// PickerRefusal sums up the streams of data planes that the endpoint picker has refused for one reason.
-// Its JSON form is part of /cluster/status.
+// PickerRefusal sums up the streams of data planes that the endpoint picker has rejected for one
+// reason. Its JSON form is part of /cluster/status.
 type PickerRefusal struct {
 	Reason string `json:"reason"`
 	// Streams counts them since the node started.
@@ -96,7 +98,7 @@ func Summarize(s *Status) *Summary {
 	return summary
 }
 
-// String returns the text behind its level, as in "Fault: gw-2 is dead".
+// String returns the text after its level, as in "Fault: gw-2 is dead".
 func (p Problem) String() string {
 	words := map[string]string{Fault: "Fault", Warning: "Warning"}
 	return cmp.Or(words[p.Level], "Note") + ": " + p.Text
@@ -121,7 +123,8 @@ func (p *problems) add(level, format string, args ...any) {
 	p.list = append(p.list, Problem{Level: level, About: p.about, Text: fmt.Sprintf(format, args...)})
 }
 
-// addFor adds a problem of some backends, unless there are none. format has a place for their count, and one for their ids.
+// addFor adds a problem of some backends, unless there are none. format has a verb for their count,
+// and one for their ids.
 func (p *problems) addFor(ids []string, level, format string) {
 	if len(ids) > 0 {
 		p.add(level, format, plural(len(ids), "backend"), someNames(ids))
@@ -144,7 +147,8 @@ func someNames(names []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
 }
 
-// refusalProblems has a fault only for an address that this node has called itself, so no other host can raise one.
+// refusalProblems has a fault only for an address that this node has called itself, so no other
+// host can raise one.
 func refusalProblems(s *Status, p *problems) {
 	for _, n := range s.RefusedNodes {
 		switch n.Relation {
@@ -196,7 +200,8 @@ func fallbackOf(m *state.Member) string {
 	return " (fallback: " + m.Fallback + ")"
 }
 
-// discoveryProblems has a missing service only while the node lacks backends, because the chart looks for two by default.
+// discoveryProblems has a missing service only while the node lacks backends, because the chart
+// looks for two by default.
 func discoveryProblems(s *Status, p *problems) {
 	before := len(p.list)
 	lacksBackends := len(s.Backends) == 0 || s.NotReady != ""
@@ -234,7 +239,8 @@ func pickerProblems(s *Status, p *problems) {
 	}
 }
 
-// countedFindings has one problem for all findings that the summary does not quote, with the level of the worst.
+// countedFindings has one problem for all findings that the summary does not quote, with the level
+// of the worst.
 func countedFindings(s *Status, p *problems) {
 	var kinds []string
 	count, level := 0, Note

@@ -8,7 +8,8 @@ import (
 	"kvca/proxy/status/accounting"
 )
 
-// longWait is a wait that is not well, in the gateway or in an engine. The alert KVCALongWaits has the same.
+// longWait is a wait that counts as a problem, in the gateway or in an engine. The alert
+// KVCALongWaits has the same.
 const longWait = 10 * time.Second
 
 func queueProblem(s *Status, p *problems) {
@@ -17,9 +18,10 @@ func queueProblem(s *Status, p *problems) {
 	}
 }
 
-// gatewayWaits names the tenants that wait long, or the models where clients have no tenant. Work that gives way to higher
-// priorities is meant to wait, so it gets only a note while it makes progress. The note does not blame the higher priorities: they may
-// hold nearly nothing, while the work fills the engines by itself.
+// gatewayWaits names the tenants that wait long, or the models where clients have no tenant. Work
+// that gives way to higher priorities is meant to wait, so it gets only a note while it makes
+// progress. The note does not blame the higher priorities: they may hold nearly nothing, while the
+// work fills the engines by itself.
 func gatewayWaits(s *Status, p *problems) {
 	usage := &s.Usage
 	rows := usage.Tenants
@@ -65,7 +67,8 @@ func (w *longWaits) report(to *problems, level, how string) {
 	}
 }
 
-// engineWaits names the engines in whose own queues requests wait long, as they do without --max-active.
+// engineWaits names the engines in whose own queues requests wait long, as they do without
+// --max-active.
 func engineWaits(s *Status, p *problems) {
 	var (
 		ids     []string
@@ -84,7 +87,8 @@ func engineWaits(s *Status, p *problems) {
 	}
 }
 
-// hiddenQueues names the engines in which requests seem to wait long, although their number is unknown.
+// hiddenQueues names the engines in which requests seem to wait long, although their number is
+// unknown.
 func hiddenQueues(s *Status, p *problems) {
 	var ids []string
 	var longestMS float64
@@ -122,23 +126,28 @@ func effectOfTurns(m *ModelSessions) string {
 }
 
 const (
-	// faultyShare is the share of failed requests from which they are a fault, and no longer a warning.
+	// faultyShare is the share of failed requests from which they are a fault, and no longer a
+	// warning.
 	faultyShare = .01
-	// nearlyAll is the share of requests that must get a whole answer. If that share gets none, it is a fault.
+	// nearlyAll is the share of requests that must get a complete response. If that share gets no
+	// response, it is a fault.
 	nearlyAll = .95
-	// minUnanswered keeps one user who stops an answer, or mistypes a model, from raising a warning at a quiet node.
+	// minUnanswered keeps one user who stops a response, or mistypes a model, from raising a
+	// warning at a quiet node.
 	minUnanswered = 3
-	// minStray is how many requests must have had no answer before stray ones count. They must also be most of all.
+	// minStray is how many requests must have had no response before stray ones count. They must
+	// also be the majority.
 	minStray = 10
 )
 
-// queueRemedies say what to do about each refusal of the queue.
+// queueRemedies say what to do about each rejection of the queue.
 var queueRemedies = map[string]string{
 	"queue_timeout": "add engines, or raise queue_wait in the keys file or the --config file, but keep it below the clients' timeout",
 	"queue_full":    "add engines, or raise queue_size and queue_bytes in the --config file",
 }
 
-// unansweredRequests says what clients got, unless nearly all got a whole answer and none a failure.
+// unansweredRequests says what clients got, unless nearly all got a complete response and none a
+// failure.
 func unansweredRequests(s *Status, p *problems) {
 	usage, total := &s.Usage, &s.Usage.Total
 	u := countUnanswered(usage, true)
@@ -178,7 +187,8 @@ func sourceOfErrors(s *Status) string {
 	return ""
 }
 
-// rejectedUser names the user who got most of the rejections, so that one flood does not look like an outage.
+// rejectedUser names the user who got most of the rejections, so that one flood does not look like
+// an outage.
 func rejectedUser(usage *accounting.Overview, p *problems) {
 	for _, user := range usage.Users {
 		if 2*user.Refused > usage.Total.Refused {
@@ -187,7 +197,7 @@ func rejectedUser(usage *accounting.Overview, p *problems) {
 	}
 }
 
-// unansweredCount counts the requests without a whole answer among some.
+// unansweredCount counts the requests without a complete response among some.
 type unansweredCount struct {
 	requests, unanswered int64
 	commonest            accounting.Outcome

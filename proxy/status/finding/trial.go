@@ -7,12 +7,13 @@ import (
 	"kvca/proxy/status/trial"
 )
 
-// Trial is a group that has a share of a model's conversations, and a comparison with another side. A side is one such group,
-// or all other backends together.
+// Trial is a group that has a share of a model's conversations, and a comparison with another side.
+// A side is one such group, or all other backends together.
 type Trial struct {
 	Model, Group string
 	SharePercent float64
-	// OutOfService says that a side of the model has no engine in service, so that no share can hold.
+	// OutOfService says that a side of the model has no engine in service, so that no share can
+	// hold.
 	OutOfService bool
 	trial.Result
 }

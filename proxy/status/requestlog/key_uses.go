@@ -11,10 +11,11 @@ import (
 // KeyUsesQuery asks a peer's Log.Report for its KeyUses.
 const KeyUsesQuery = "key_uses"
 
-// maxUsedKeys bounds the keys whose last use a log knows. A keys file has at most half as many, and a report stays within maxReportBytes.
+// maxUsedKeys bounds the keys whose last use a log knows. A keys file has at most half as many, and
+// a report stays within maxReportBytes.
 const maxUsedKeys = 20_000
 
-// lastUses has for each key's fingerprint when its last request came, in Unix nanoseconds.
+// lastUses maps each key's fingerprint to the time of its last request, in Unix nanoseconds.
 type lastUses map[string]int64
 
 // note forgets the 25 % of the keys that were used longest ago, once the map is full.
@@ -33,9 +34,9 @@ func (u lastUses) note(key string, at int64) {
 type KeyUses struct {
 	// Last has the time of each key's last request, by the key's fingerprint.
 	Last map[string]time.Time `json:"last"`
-	// KnownSince is when the youngest node has started. An earlier use may have been forgotten.
+	// KnownSince is when the youngest node started. An earlier use may have been forgotten.
 	KnownSince time.Time `json:"known_since"`
-	// MissingNodes have not told theirs.
+	// MissingNodes have not reported their key uses.
 	MissingNodes []string `json:"-"`
 }
 
@@ -52,7 +53,8 @@ func (l *Log) KeyUses() *KeyUses {
 	return uses
 }
 
-// AddPeers merges the peers' answers to KeyUsesQuery, by their names. An answer is nil for a peer that gave none.
+// AddPeers merges the peers' responses to KeyUsesQuery, by their names. A response is nil for a
+// peer that did not reply.
 func (u *KeyUses) AddPeers(reports map[string][]byte) {
 	u.MissingNodes = window.Merge(reports, func(_ string, peer *KeyUses) bool {
 		if peer.Last == nil {

@@ -21,20 +21,23 @@ const (
 	maxReportBytes = 1_000_000
 )
 
-// List is the answer to a search. Its JSON form is the body of /requests, and a node's report to a peer.
+// List is the response to a search. Its JSON form is the body of /requests, and a node's report to
+// a peer.
 type List struct {
 	// Requests are the first matches in the query's order, and Matched counts all.
 	Requests []Request `json:"requests"`
 	Matched  int       `json:"matched"`
-	// Unfinished counts the requests that wait or run, and are left out only because the query has not asked for such.
+	// Unfinished counts the requests that wait or run, and are left out only because the query has
+	// not asked for them.
 	Unfinished int `json:"unfinished"`
-	// CompleteSince is the time since which the nodes have every request. IsPartial says that the query has asked for an earlier time.
+	// CompleteSince is the time since which the nodes have every request. IsPartial says that the
+	// query has asked for an earlier time.
 	CompleteSince time.Time `json:"complete_since"`
 	IsPartial     bool      `json:"partial,omitempty"`
 	// Delays sum up the matches that have ended in the last ten minutes, by the model's name.
 	Delays []ModelDelays `json:"delays"`
-	// Nodes counts the nodes that were searched. MissingNodes did not answer, or have stopped or restarted recently.
-	// OutdatedNodes is always empty.
+	// Nodes counts the nodes that were searched. MissingNodes did not respond, or have stopped or
+	// restarted recently. OutdatedNodes is always empty.
 	Nodes         int      `json:"nodes"`
 	MissingNodes  []string `json:"missing_nodes,omitempty"`
 	OutdatedNodes []string `json:"outdated_nodes,omitempty"`
@@ -65,7 +68,8 @@ func (l *Log) Find(q *Query, node string, now time.Time) *List {
 		}
 		list.Matched++
 		took := e.timeline.total()
-		if e.stage == "" && e.began+int64(took) >= delaysFrom && (e.attempts > 0 || e.timeline[held]+e.timeline[queue] > 0) { // others may name any model
+		// Other requests may specify any model.
+		if e.stage == "" && e.began+int64(took) >= delaysFrom && (e.attempts > 0 || e.timeline[held]+e.timeline[queue] > 0) {
 			delays.add(e.field(modelField), 1, &e.timeline)
 		}
 		times := Request{Time: time.Unix(0, e.began), Duration: milliseconds(took), FirstToken: milliseconds(e.firstToken), Delay: milliseconds(e.delay)}
@@ -88,13 +92,14 @@ func (l *Log) Find(q *Query, node string, now time.Time) *List {
 	return list
 }
 
-// noteCompleteSince takes the time since which one node has every request.
+// noteCompleteSince records the time since which one node has every request.
 func (l *List) noteCompleteSince(q *Query, since time.Time) {
 	l.CompleteSince = later(l.CompleteSince, since)
 	l.IsPartial = (!q.since.IsZero() || !q.until.IsZero()) && q.since.Before(l.CompleteSince)
 }
 
-// compare orders two requests as the query wants them. One whose whole ID was searched for comes first.
+// compare orders two requests as the query wants them. One whose whole ID was searched for comes
+// first.
 func (q *Query) compare(a, b *Request) int {
 	switch isA, isB := a.RequestID == q.word, b.RequestID == q.word; {
 	case q.word == "", isA == isB:
@@ -125,8 +130,9 @@ func (l *List) keepFirst(q *Query, n int) {
 	l.Requests = l.Requests[:min(n, len(l.Requests))]
 }
 
-// Report answers a peer's encoded query with a List in JSON, of at most 1 MB. If the requests are too long for that, it has fewer
-// than the query's limit. It answers KeyUsesQuery too, and returns nil for a query that it can't read.
+// Report responds to a peer's encoded query with a List in JSON, of at most 1 MB. If the requests
+// are too long for that, it has fewer than the query's limit. It serves KeyUsesQuery too, and
+// returns nil for a query that it can't read.
 func (l *Log) Report(query []byte, node string, now time.Time) []byte {
 	if string(query) == KeyUsesQuery {
 		text, _ := json.Marshal(l.KeyUses()) // strings and times of this century can't fail
@@ -150,7 +156,8 @@ func (l *Log) Report(query []byte, node string, now time.Time) []byte {
 	}
 }
 
-// AddPeers merges the peers' reports for the list's query, by their names. A report is nil for a peer that gave none.
+// AddPeers merges the peers' reports for the list's query, by their names. A report is nil for a
+// peer that did not reply.
 func (l *List) AddPeers(q *Query, reports map[string][]byte) {
 	delays, limit := delaySums{}, q.limit
 	delays.addList(l.Delays)
@@ -158,7 +165,8 @@ func (l *List) AddPeers(q *Query, reports map[string][]byte) {
 		if peer.Requests == nil {
 			return false
 		}
-		if peer.Matched > len(peer.Requests) { // a longer list could lack some of this peer's requests
+		// A longer list could lack some of this peer's requests.
+		if peer.Matched > len(peer.Requests) {
 			limit = min(limit, len(peer.Requests))
 		}
 		l.Nodes++

@@ -1,15 +1,18 @@
 // Package requestlog keeps a node's recent requests in memory, and searches the requests of all
 // nodes for GET /requests.
 //
-// A [Log] has the last 10,000 requests. Of earlier ones it keeps 1,000 that were slow and 1,000 that got no whole answer.
-// It keeps no prompt, and cuts every text that a client can choose, so it stays under 12 MiB. Adding a request allocates
-// nothing once the log is full, unless the request was retried.
+// A [Log] has the last 10,000 requests. Of earlier requests it keeps 1,000 that were slow and 1,000
+// that got no complete response. It keeps no prompt, and truncates every text that a client can
+// choose, so it stays under 12 MiB. Adding a request allocates nothing once the log is full, unless
+// the request was retried.
 //
 // It also knows when each API key was last used: see [KeyUses].
 //
-// A search is a [Query]. Each node answers it from its own log, and [List.AddPeers] merges the answers.
+// A search is a [Query]. Each node runs it from its own log, and [List.AddPeers] merges the
+// responses.
 //
-// Requests that wait or run are not in the log: it asks for them at each search. A load that another node has caused shows as prefill until this node has seen the swap.
+// Requests that wait or run are not in the log: it asks for them at each search. A load that
+// another node has caused shows as prefill until this node has seen the swap.
 package requestlog
 
 import (
@@ -25,20 +28,23 @@ import (
 )
 
 const (
-	// keptRecent is how many of the latest requests a log has, whatever became of them.
+	// keptRecent is how many of the latest requests a log has, whatever their result.
 	keptRecent = 10_000
-	// keptLonger is how many earlier requests it has of each kind: slow ones, and those without a whole answer.
+	// keptLonger is how many earlier requests it has of each kind: slow ones, and those without a
+	// complete response.
 	keptLonger = 1000
-	// pageSize is how many recent requests are allocated together, and read under one hold of the lock.
+	// pageSize is how many recent requests are allocated together, and read in one acquisition of
+	// the lock.
 	pageSize = 250
 	// minSlow is the duration below which a request never counts as slow.
 	minSlow = time.Second
-	// failureRounds is for how many more rounds of keptRecent requests a failure stays than a refusal, so that a flood of
-	// wrong keys does not remove it.
+	// failureRounds is how many more rounds of keptRecent requests a failure is kept than a
+	// rejection, so that a flood of wrong keys does not remove it.
 	failureRounds = 8
 )
 
-// Log is a node's recent requests. It keeps no end users unless it is told to. It is safe for concurrent use.
+// Log is a node's recent requests. It keeps no end users unless it is told to. It is safe for
+// concurrent use.
 type Log struct {
 	started    time.Time
 	unfinished func() []observe.Unfinished // nil for none
@@ -52,16 +58,17 @@ type Log struct {
 	lastUses         lastUses
 }
 
-// New returns the empty log of a node that has started at a time. unfinished may be nil.
+// New returns the empty log of a node that started at the given time. unfinished may be nil.
 func New(started time.Time, unfinished func() []observe.Unfinished) *Log {
 	return &Log{started: started, unfinished: unfinished, lastUses: make(lastUses)}
 }
 
-// KeepUsers says whether end users are kept and shown. Switching it off also hides those that are kept.
+// KeepUsers says whether end users are kept and shown. Switching it off also hides those that are
+// kept.
 func (l *Log) KeepUsers(on bool) { l.keepsUsers.Store(on) }
 
-// Add keeps a finished request. It leaves out what the gateway has answered itself without an error, such as a load
-// balancer's health check.
+// Add keeps a finished request. It leaves out what the gateway has served itself without an error,
+// such as a load balancer's health check.
 func (l *Log) Add(r *observe.Record) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -91,8 +98,8 @@ func (l *Log) retire(e *entry) {
 	}
 }
 
-// each calls visit for every request, mostly the latest first, and holds the lock meanwhile. It lets other requests end
-// between pages, and visits none twice. visit must not keep the entry.
+// each calls visit for every request, mostly the latest first, and holds the lock meanwhile. It
+// lets other requests end between pages, and visits none twice. visit must not keep the entry.
 func (l *Log) each(visit func(*entry)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -123,7 +130,8 @@ func (l *Log) completeSince() time.Time {
 	}
 	at := l.added % keptRecent
 	oldest := &l.recent[at/pageSize][at%pageSize]
-	return time.Unix(0, oldest.began).Add(oldest.timeline.total()).UTC() // the ring is in the order of their ends
+	// The ring is ordered by the requests' end times.
+	return time.Unix(0, oldest.began).Add(oldest.timeline.total()).UTC()
 }
 
 // eachUnfinished is each for the requests that wait or run. It holds no lock.
@@ -139,7 +147,7 @@ func (l *Log) eachUnfinished(visit func(*entry)) {
 	}
 }
 
-// archive is a heap of at most keptLonger requests, with the one that goes next on top.
+// archive is a heap of at most keptLonger requests, with the one that is dropped next on top.
 type archive []*archived
 
 type archived struct {
@@ -147,9 +155,10 @@ type archived struct {
 	rank float64
 }
 
-// rankOf says how long a request deserves to stay, in rounds of keptRecent requests. Each doubling of its delay adds
-// a round: a request that waited 8 s leaves together with one that waits 2 s and comes 20,000 requests later. So no
-// threshold has to fit the traffic, and every request leaves at some time.
+// rankOf says how long a request deserves to stay, in rounds of keptRecent requests. Each doubling
+// of its delay adds a round: a request that waited 8 s leaves together with one that waits 2 s and
+// comes 20,000 requests later. So no threshold has to fit the traffic, and every request leaves at
+// some time.
 func rankOf(e *entry) float64 {
 	rank := float64(e.number)/keptRecent + math.Log2(max(e.delay, minSlow/10).Seconds())
 	if e.result == accounting.Failed {
@@ -158,7 +167,8 @@ func rankOf(e *entry) float64 {
 	return rank
 }
 
-// offer takes e unless all kept requests rank higher. e then holds the request that has gone, whose buffer can be used again.
+// offer keeps e unless all kept requests rank higher. e then holds the request that was dropped,
+// whose buffer can be used again.
 func (a *archive) offer(e *entry) {
 	rank := rankOf(e)
 	if len(*a) < keptLonger {

@@ -22,7 +22,7 @@ const (
 	maxLimit     = 1000
 	// maxParameterBytes bounds a parameter, so that a query fits into a frame to the peers.
 	maxParameterBytes = 512
-	// anyUnanswered is the result that stands for all finished requests but the answered ones.
+	// anyUnanswered is the result that matches all finished requests except the answered ones.
 	anyUnanswered = "unanswered"
 	// unfinished is the result of a request that waits or runs.
 	unfinished = "unfinished"
@@ -54,7 +54,8 @@ type ParameterError struct {
 	Err       error
 }
 
-// ParseQuery reads the parameters of /requests. It ignores empty ones, and refuses unknown ones. now is the end of a period such as since=5m.
+// ParseQuery reads the parameters of /requests. It ignores empty ones, and rejects unknown ones.
+// now is the end of a period such as since=5m.
 func ParseQuery(parameters url.Values, now time.Time) (*Query, *ParameterError) {
 	q := &Query{parameters: url.Values{}, limit: defaultLimit}
 	readers := q.readers(now)
@@ -78,7 +79,7 @@ func ParseQuery(parameters url.Values, now time.Time) (*Query, *ParameterError) 
 	return q, nil
 }
 
-// reader takes a parameter's text into a query. Its error names what it expects.
+// reader parses a parameter's text into a query. Its error says what it expects.
 type reader func(text string) error
 
 func (q *Query) readers(now time.Time) map[string]reader {
@@ -102,7 +103,7 @@ func (q *Query) readers(now time.Time) map[string]reader {
 	}
 }
 
-// fieldReader cuts the text as the log does, so that a long name finds its requests.
+// fieldReader truncates the text as the log does, so that a long name finds its requests.
 func (q *Query) fieldReader(f field) reader {
 	return textReader(func(text string) { q.fields[f] = clip(f, text) })
 }
@@ -144,7 +145,7 @@ func durationReader(to *time.Duration) reader {
 	}
 }
 
-// timeReader takes a time, or how long ago it was.
+// timeReader parses a time, or how long ago it was.
 func timeReader(to *time.Time, now time.Time) reader {
 	return func(text string) (err error) {
 		if ago, err := document.Duration(text); err == nil && ago >= 0 {
@@ -162,7 +163,8 @@ func timeReader(to *time.Time, now time.Time) reader {
 // Encode returns the query for a peer's Log.Report, in under 25 kB.
 func (q *Query) Encode() []byte { return []byte(q.parameters.Encode()) }
 
-// matches reports whether a request of a node meets the conditions. It must allocate nothing, since the log is locked.
+// matches reports whether a request of a node meets the conditions. It must allocate nothing, since
+// the log is locked.
 func (q *Query) matches(e *entry, node string, withUser bool) bool {
 	if q.node != "" && q.node != node || q.backend != "" && !e.hasTried(func(id string) bool { return id == q.backend }) {
 		return false
@@ -209,7 +211,8 @@ func (q *Query) matchesResult(e *entry) bool {
 	return q.result == "" || q.result == e.resultName()
 }
 
-// listsUnfinished reports whether the query asks for requests that wait or run, or looks for a certain request.
+// listsUnfinished reports whether the query asks for requests that wait or run, or looks for a
+// certain request.
 func (q *Query) listsUnfinished() bool {
 	return q.result == unfinished || q.stage != "" || q.fields[idField] != "" || q.word != ""
 }

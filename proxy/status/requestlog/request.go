@@ -15,64 +15,71 @@ import (
 // Request is a request that has finished, waits or runs. Its JSON form is part of /requests.
 type Request struct {
 	RequestID string `json:"request_id"`
-	// Node has served the request, and Time is when it came, by that node's clock.
+	// Node served the request, and Time is when it arrived, by that node's clock.
 	Node     string    `json:"node"`
 	Time     time.Time `json:"time"`
 	Trace    string    `json:"trace,omitempty"`
 	Endpoint string    `json:"endpoint"`
-	// Model is cut at 128 bytes. Alias, Tenant and User are cut at 64.
+	// Model is truncated at 128 bytes. Alias, Tenant and User are truncated at 64.
 	Model  string `json:"model"`
 	Alias  string `json:"alias,omitempty"`
 	Tenant string `json:"tenant,omitempty"`
 	User   string `json:"user,omitempty"`
-	// Key is the fingerprint of its API key, and KeyNote is that key's note.
+	// Key is the fingerprint of the request's API key, and KeyNote is that key's note.
 	Key     string `json:"key,omitempty"`
 	KeyNote string `json:"key_note,omitempty"`
 
-	// Result is answered, failed, refused, invalid, abandoned or unfinished. A stream that fails keeps its Status of 200.
+	// Result is answered, failed, rejected, invalid, abandoned or unfinished. A stream that fails
+	// keeps its Status of 200.
 	Result string `json:"result"`
 	Status int    `json:"status"`
-	// Stage is held, queued or running, for an unfinished request. Its Status is 0, and its Duration is its age.
+	// Stage is held, queued or running, for an unfinished request. Its Status is 0, and its
+	// Duration is its age.
 	Stage string `json:"stage,omitempty"`
 	// Code is the gateway's own error code.
 	Code     string `json:"code,omitempty"`
 	Streamed bool   `json:"streamed"`
 
-	// Times are in milliseconds. The Timeline adds up to Duration. FirstToken includes all waits, and is 0 unless a stream has had output.
+	// Times are in milliseconds. The Timeline adds up to Duration. FirstToken includes all waits,
+	// and is 0 unless a stream has had output.
 	Duration   float64 `json:"duration_ms"`
 	FirstToken float64 `json:"first_token_ms,omitempty"`
 	Timeline   []Span  `json:"timeline"`
-	// Delay is Duration without the time for writing the answer at the model's usual pace. MainDelay is the stage that has most of it,
-	// or none.
+	// Delay is Duration without the time for generating the response at the model's usual pace.
+	// MainDelay is the stage that has most of it, or none.
 	Delay     float64 `json:"delay_ms,omitempty"`
 	MainDelay string  `json:"main_delay"`
-	// Held is the time of the stage held.
+	// Held is the time of the stage "held".
 	Held float64 `json:"held_ms,omitempty"`
-	// Backlog is how many requests waited inside the engine when this one did, which may include it.
+	// Backlog is how many requests waited inside the engine when this one did, which may include
+	// it.
 	Backlog int `json:"backlog,omitempty"`
 
-	// Backend got the last attempt, and is "" without one. PrefillBackend computed the prompt of a split request.
+	// Backend got the last attempt, and is "" without one. PrefillBackend computed the prompt of a
+	// disaggregated request.
 	Backend        string `json:"backend"`
 	PrefillBackend string `json:"prefill_backend,omitempty"`
 	Attempts       int    `json:"attempts"`
 	// FailedAttempts are the last three that have led to a retry, in their order.
 	FailedAttempts []FailedAttempt `json:"failed_attempts,omitempty"`
 	// Reason, MatchedBlocks and ChainBlocks come from the last decision: why it chose the backend,
-	// how many of the prompt's blocks that was believed to hold, and how many the prompt has.
+	// how many of the prompt's blocks that backend was believed to hold, and how many the prompt
+	// has.
 	Reason        plan.Reason `json:"reason,omitempty"`
 	MatchedBlocks int         `json:"matched_blocks"`
 	ChainBlocks   int         `json:"chain_blocks"`
 
-	// Token counts are null if they are unknown. Estimated says that the prompt's or the output's count is the gateway's.
+	// Token counts are null if they are unknown. Estimated says that the prompt's or the output's
+	// count is the gateway's.
 	PromptTokens *int64 `json:"prompt_tokens"`
 	CachedTokens *int64 `json:"cached_tokens"`
 	OutputTokens *int64 `json:"output_tokens"`
 	Estimated    bool   `json:"tokens_estimated,omitempty"`
 	// MissCause says why tokens that were sent before were computed again, and is "" without a
 	// miss. They were evicted from all caches, elsewhere (on another backend that could have taken
-	// the request), lost (on one that has restarted, was flushed or could not take it), or behind a
-	// changed beginning. MissedTokens are the tokens of the first three causes, and ChangedTokens
-	// the tokens of the last.
+	// the request), lost (on a backend that has restarted, was flushed or could not take it), or
+	// after a changed prefix. MissedTokens are the tokens of the first three causes, and
+	// ChangedTokens the tokens of the last.
 	MissCause     ticket.MissCause `json:"miss_cause,omitempty"`
 	MissedTokens  int64            `json:"missed_tokens,omitempty"`
 	ChangedTokens int64            `json:"changed_tokens,omitempty"`
@@ -81,7 +88,8 @@ type Request struct {
 // FailedAttempt is an attempt that has led to a retry. Its JSON form is part of /requests.
 type FailedAttempt struct {
 	Backend string `json:"backend"`
-	// Status is the backend's, 0 without a response. Failure is as in the metrics, and "" if the backend was not at fault.
+	// Status is the backend's, 0 without a response. Failure is as in the metrics, and "" if the
+	// backend was not at fault.
 	Status   int     `json:"status"`
 	Failure  string  `json:"failure,omitempty"`
 	Duration float64 `json:"duration_ms"`
@@ -112,7 +120,7 @@ const (
 // maxFieldBytes bounds each field. The gateway accepts no longer ID.
 var maxFieldBytes = [fields]int{idField: 128, traceField: 32, modelField: 128, aliasField: 64, tenantField: 64, userField: 64}
 
-// clip cuts a text at a field's bound, before a character.
+// clip truncates a text to a field's bound, at a character boundary.
 func clip(f field, text string) string {
 	end := maxFieldBytes[f]
 	if len(text) <= end {
@@ -124,8 +132,9 @@ func clip(f field, text string) string {
 	return text[:end]
 }
 
-// entry is a request as a log keeps it. Its strings are the gateway's own words and the names of backends, which all
-// entries share. What a client can choose is copied into text, since the original may be a part of a large body.
+// entry is a request as a log keeps it. Its strings are the gateway's own constants and the names
+// of backends, which all entries share. What a client can choose is copied into text, since the
+// original may be a part of a large body.
 type entry struct {
 	number   uint64 // counts the log's requests from 1
 	began    int64  // in Unix nanoseconds

@@ -14,21 +14,23 @@ type stage uint8
 const (
 	// gateway is for receiving the body, checking the key and routing.
 	gateway stage = iota
-	// held is the wait of an agent's turn for a place in a cache.
+	// held is the wait for session admission.
 	held
-	// queue is the wait for room on an engine.
+	// queue is the wait for capacity on an engine.
 	queue
 	// retry is for the attempts that have failed, and the pauses after them.
 	retry
-	// load replaces prefill or engine where the backend had to load the model. No answer shows where loading ends.
+	// load replaces prefill or engine where the backend had to load the model. No response shows
+	// where loading ends.
 	load
-	// backlog is the wait in the engine's own queue. It is an estimate: the time beyond the usual, if the engine had a backlog.
+	// backlog is the wait in the engine's own queue. It is an estimate: the time beyond the usual,
+	// if the engine had a backlog.
 	backlog
 	// prefill runs to a stream's first output.
 	prefill
-	// decode is the rest of the answer.
+	// decode is the rest of the response.
 	decode
-	// engine is prefill and decode together, of an answer that is not streamed.
+	// engine is prefill and decode together, of a response that is not streamed.
 	engine
 	stages
 
@@ -39,16 +41,21 @@ const (
 var stageNames = [...]string{"gateway", "held", "queue", "retry", "load", "backlog", "prefill", "decode", "engine", noStage: "none"}
 
 const (
-	// minDelay is the least delay that counts as one. Shorter ones are overheads, or errors of an estimate.
+	// minDelay is the least delay that counts as a delay. Shorter ones are overheads, or errors of
+	// an estimate.
 	minDelay = 100 * time.Millisecond
-	// A delay below longDelay counts only if it is minDelayPercent of the request's time. Otherwise each long answer would blame its prefill.
+	// A delay below longDelay counts only if it is minDelayPercent of the request's time. Otherwise
+	// each long response would blame its prefill.
 	longDelay       = time.Second
 	minDelayPercent = 10
-	// minLoad is the least time that loading a model takes. A faster engine had the model, and the node did not know that yet.
+	// minLoad is the least time that loading a model takes. A faster engine had the model, and the
+	// node did not know that yet.
 	minLoad = 200 * time.Millisecond
-	// usualPercent is how much of the model's mean time still counts as usual, since times vary with contexts and batches.
+	// usualPercent is how much of the model's mean time still counts as usual, since times vary
+	// with contexts and batches.
 	usualPercent = 150
-	// writingDiscount is by how much less the time of an answer counts as a delay while the model's pace is unknown.
+	// writingDiscount divides the time of a response when it counts as a delay, while the model's
+	// pace is unknown.
 	writingDiscount = 10
 )
 
@@ -96,7 +103,8 @@ func (t *timeline) addLastAttempt(r *observe.Record, took time.Duration) {
 		untilOutput = min(max(r.FirstByte-r.Sent, 0), took)
 	case r.Prefill > 0:
 		untilOutput = min(r.Prefill, took)
-	case r.AsksForStream && r.FirstByte == 0: // it waits for its first token, or has ended before that
+	// The request waits for its first token, or has ended before that.
+	case r.AsksForStream && r.FirstByte == 0:
 	case !r.Streamed:
 		first = engine
 	}
@@ -110,8 +118,9 @@ func (t *timeline) addLastAttempt(r *observe.Record, took time.Duration) {
 	t[decode] = took - untilOutput
 }
 
-// waitInEngine returns the part of the time until the first output that the request has spent in the engine's backlog. It is 0 if
-// the usual times are unknown, and for a split request, whose first output has waited in two engines.
+// waitInEngine returns the part of the time until the first output that the request has spent in
+// the engine's backlog. It is 0 if the usual times are unknown, and for a disaggregated request,
+// whose first output has waited in two engines.
 func waitInEngine(r *observe.Record, untilOutput time.Duration) time.Duration {
 	if r.Backlog == 0 || r.Usual.Prefill == 0 || !r.Streamed && lacksPace(r) || r.Prefill > 0 {
 		return 0
@@ -126,7 +135,7 @@ func waitInEngine(r *observe.Record, untilOutput time.Duration) time.Duration {
 	return 0
 }
 
-// lacksPace reports whether a request has an answer whose usual time is unknown.
+// lacksPace reports whether a request has a response whose usual time is unknown.
 func lacksPace(r *observe.Record) bool { return r.OutputTokens > 0 && r.Usual.Writing == 0 }
 
 func upperUsual(mean time.Duration) time.Duration { return mean / 100 * usualPercent }
@@ -138,8 +147,9 @@ func (t *timeline) total() (sum time.Duration) {
 	return sum
 }
 
-// delays returns the request's timeline without the time for writing its answer at the usual pace. Say a stream waits 4 s in the queue,
-// and is then written for 6 s, which is usual for its 300 tokens. Its longest stage is decode, but its main delay is the queue.
+// delays returns the request's timeline without the time for generating its response at the usual
+// pace. Say a stream waits 4 s in the queue, and is then generated for 6 s, which is usual for its
+// 300 tokens. Its longest stage is decode, but its main delay is the queue.
 func (t *timeline) delays(r *observe.Record) timeline {
 	d := *t
 	d[prefill] = max(t[prefill]-upperUsual(r.Usual.Hidden), 0)
@@ -152,7 +162,8 @@ func (t *timeline) delays(r *observe.Record) timeline {
 	return d
 }
 
-// mainDelay is the stage with the longest of these delays, or noStage if that is too short to count.
+// mainDelay is the stage with the longest of these delays, or noStage if that is too short to
+// count.
 func (t *timeline) mainDelay(delays *timeline) stage {
 	longest := gateway
 	for s := range stages {

@@ -1,8 +1,10 @@
-// Package tokentime measures a stream's time per token, for status, metrics, findings, trials and the router's estimates.
+// Package tokentime measures a stream's time per token, for status, metrics, findings, canary
+// comparisons and the router's estimates.
 //
-// While a stream runs, its tokens are estimated from its events. At its end the engine counts them, but that count may include
-// reasoning that was hidden before the first text. Say a stream is silent for 9 s, shows 100 tokens in 1 s, and the engine counts 1,000.
-// A token has then taken 10 ms, and not 1 ms. Without the silence, all 1,000 must have been written in that second.
+// While a stream runs, its tokens are estimated from its events. At its end the engine counts them,
+// but that count may include reasoning that was hidden before the first text. Say a stream is
+// silent for 9 s, shows 100 tokens in 1 s, and the engine counts 1,000. A token has then taken
+// 10 ms, and not 1 ms. Without the silence, all 1,000 must have been generated in that second.
 //
 // The package has no clock and no lock. All moments count from the same origin, and all tokens
 // belong to one choice.
@@ -14,13 +16,15 @@ import (
 )
 
 const (
-	// heldTokens or more in one piece of a stream have been held back, for example by the parser of tool calls.
+	// heldTokens or more in one piece of a stream have been held back, for example by the parser of
+	// tool calls.
 	heldTokens = 8
-	// quickestToken is less than an engine takes. Held tokens that arrive sooner were written before the stream's first output.
+	// quickestToken is less than an engine takes. Held tokens that arrive sooner were generated
+	// before the stream's first output.
 	quickestToken = time.Millisecond
 )
 
-// Later counts the tokens behind a stream's first ones, and the time that they took.
+// Later counts the tokens after a stream's first ones, and the time that they took.
 type Later struct {
 	Tokens int64
 	Took   time.Duration
@@ -36,10 +40,12 @@ func (l Later) Mean() time.Duration {
 
 // Meter measures one stream. The zero value has seen nothing.
 type Meter struct {
-	// writesFrom is the earliest moment of the engine's first token. isExact says that it is that very moment.
+	// writesFrom is the earliest moment of the engine's first token. isExact says that it is that
+	// very moment.
 	writesFrom time.Duration
 	isExact    bool
-	// The time counts from start, when the stream had its first tokens. It had those that are shown at latest.
+	// The time counts from start, when the stream had its first tokens. At the time latest, it had
+	// the tokens that were shown.
 	start, latest time.Duration
 	first, shown  float64
 	hasOutput     bool
@@ -48,7 +54,8 @@ type Meter struct {
 // NoteSent records when the request was sent to the engine.
 func (m *Meter) NoteSent(at time.Duration) { m.writesFrom = at }
 
-// NoteFirstToken records when the engine has written its first token, shown or hidden. Only the first call counts.
+// NoteFirstToken records when the engine has generated its first token, shown or hidden. Only the
+// first call counts.
 func (m *Meter) NoteFirstToken(at time.Duration) {
 	if !m.isExact {
 		m.writesFrom = at
@@ -56,8 +63,9 @@ func (m *Meter) NoteFirstToken(at time.Duration) {
 	}
 }
 
-// Add takes the estimate of all tokens so far, for each piece from the stream's first output on. That output may have no text, such as the
-// name of a tool. A silence counts only once its tokens arrive.
+// Add records the estimate of all tokens so far, for each piece from the stream's first output on.
+// That output may have no text, such as the name of a tool. A silence counts only once its tokens
+// arrive.
 func (m *Meter) Add(tokens float64, at time.Duration) Later {
 	if !m.hasOutput || tokens > m.shown {
 		if m.startsAt(tokens, at) {
@@ -71,7 +79,7 @@ func (m *Meter) Add(tokens float64, at time.Duration) Later {
 	return Later{Tokens: int64(math.Round(m.shown - m.first)), Took: m.latest - m.start}
 }
 
-// startsAt reports whether the time before a piece says nothing of its tokens.
+// startsAt reports whether the time before a piece says nothing about its tokens.
 func (m *Meter) startsAt(tokens float64, at time.Duration) bool {
 	switch added := tokens - m.shown; {
 	case !m.hasOutput:
@@ -83,12 +91,13 @@ func (m *Meter) startsAt(tokens float64, at time.Duration) bool {
 	}
 }
 
-// Correct returns the result for a stream that ends with the engine's count. byText is how many tokens its text could well have. A stream
-// without text, such as one of token ids, goes by the count.
+// Correct returns the result for a stream that ends with the engine's count. byText is how many
+// tokens its text could well have. A stream without text, such as one of token ids, uses the count.
 //
-// It has two estimates of the tokens after the first ones. One goes by the text that was shown. The other spreads the engine's count evenly
-// over the whole time of writing, and takes the part since start. The second holds if the moment of the first token is known, and else the
-// larger of the two.
+// It has two estimates of the tokens after the first ones. One uses the text that was shown. The
+// other spreads the engine's count evenly over the whole time of generation, and takes the part
+// since start. The second holds if the moment of the first token is known, and otherwise the larger
+// of the two counts.
 func (m *Meter) Correct(counted, byText float64, at time.Duration) Later {
 	if !m.hasOutput || at <= m.start {
 		return Later{}

@@ -32,7 +32,8 @@ const MinAttempts = 200
 
 // tolerance judges a difference in which more is worse.
 type tolerance struct {
-	// differs is what a difference must surely exceed to count, and alike what it must surely stay below to be none.
+	// differs is the bound that a difference must surely exceed to count. alike is the bound that
+	// it must surely stay below to count as none.
 	differs, alike float64
 }
 
@@ -54,13 +55,15 @@ func (t tolerance) judge(d interval) Verdict {
 	return Undecided
 }
 
-// Comparison is the judgement of one side against another. Its JSON form is part of /cluster/status.
+// Comparison is the judgement of one side against another. Its JSON form is part of
+// /cluster/status.
 type Comparison struct {
-	// Verdict is Worse if any measure is. Otherwise it is the first of Undecided, Longer, Better and Alike that one has.
+	// Verdict is Worse if any measure is. Otherwise it is the first of Undecided, Longer, Better
+	// and Alike that one has.
 	Verdict Verdict `json:"verdict"`
 	// Summary is the verdict in a few words.
 	Summary string `json:"summary"`
-	// Measures is empty while there are too few answers. It lacks those that no answer shows.
+	// Measures is empty while there are too few responses. It lacks those that no response shows.
 	Measures []Measure `json:"measures"`
 }
 
@@ -76,7 +79,8 @@ var summaries = map[Verdict]string{
 	Worse: "worse", Undecided: "can't tell yet", Longer: "no worse, but its responses are longer", Better: "better", Alike: "neither better nor worse",
 }
 
-// Compare judges a side against another one. Lengths and times are compared as logarithms of ratios, and errors as a difference of shares.
+// Compare judges a side against another one. Lengths and times are compared as logarithms of
+// ratios, and errors as a difference of shares.
 func Compare(side, other *Sums) Comparison {
 	if min(side.errors().total().Count, other.errors().total().Count) < MinAttempts {
 		summary := fmt.Sprintf("can't tell yet: too few responses, each side needs %d", MinAttempts)
@@ -131,8 +135,8 @@ func compareLengths(side, other *Sums) Measure {
 	return Measure{MeasureLength, verdict, text}
 }
 
-// compareTimes goes by streams if there are enough. The time of an unstreamed answer includes its prompt's, which
-// weighs more in a short one. So such times count only where the lengths are alike.
+// compareTimes uses streams if there are enough. The time of a non-streaming response includes the
+// prefill, which weighs more in a short one. So such times count only where the lengths are alike.
 func compareTimes(side, other *Sums, length Verdict) Measure {
 	own, others := &side.Streamed, &other.Streamed
 	tooFew := func() bool { return min(own.total().Count, others.total().Count) < minTimedAnswers }
@@ -166,7 +170,8 @@ func percentApart(log float64, below, above string) string {
 	return fmt.Sprintf("%.0f%% %s", percent, above)
 }
 
-// standardErrors is half the width of an interval. A comparison is read again and again, so two would give false alarms.
+// standardErrors is half the width of an interval. A comparison is read again and again, so two
+// standard errors would give false alarms.
 const standardErrors = 3
 
 // interval is an estimate, and the bounds within which the truth lies.
@@ -247,7 +252,8 @@ func wilson(p, n float64) interval {
 }
 
 const (
-	// A step of load is compared if both sides have minStepAnswers in it, and all such steps must have minTimedAnswers.
+	// A step of load is compared if both sides have minStepAnswers in it, and all such steps must
+	// have minTimedAnswers.
 	minStepAnswers  = 10
 	minTimedAnswers = 100
 )
@@ -268,8 +274,8 @@ func (t *timesByLoad) total() (sum loadStep) {
 	return sum
 }
 
-// atLikeLoad estimates the logarithm of the ratio of a's time per token to b's, from the loads that both have had.
-// It returns false if they share too few.
+// atLikeLoad estimates the logarithm of the ratio of a's time per token to b's, from the loads that
+// both have had. It returns false if they share too few.
 func atLikeLoad(a, b *timesByLoad) (interval, bool) {
 	var answers, weights, sum, variance float64
 	for i := range loadSteps {
@@ -287,11 +293,13 @@ func atLikeLoad(a, b *timesByLoad) (interval, bool) {
 	return around(sum/weights, variance/(weights*weights)), true
 }
 
-// acrossLoads is atLikeLoad for sides whose loads lie apart, each with minTimedAnswers. Its interval is open at one end.
+// acrossLoads is atLikeLoad for sides whose loads lie apart, each with minTimedAnswers. Its
+// interval is open at one end.
 //
-// Each side's trend is drawn on to the other's load. One of the two lines is too kind to the side with less load, whether
-// further requests cost an engine ever more or, as with a mixture of experts, ever less. If that side is slower by both,
-// it is slower. It is never found faster: a busy engine also loses time that its load does not show, to new prompts.
+// Each side's trend is extrapolated to the other's load. One of the two lines favours the side with
+// less load, whether further requests cost an engine more and more or, as with a mixture of
+// experts, less and less. If that side is slower by both, it is slower. It is never found faster: a
+// busy engine also loses time that its load does not show, to new prompts.
 func acrossLoads(a, b *timesByLoad) interval {
 	light, busy := a.total(), b.lightest()
 	if light.load() > b.total().load() {
@@ -316,8 +324,8 @@ func (t *timesByLoad) lightest() (sum loadStep) {
 	return sum
 }
 
-// slope estimates the seconds that one more request adds to a token, by a straight line through the steps. It is 0 if
-// the load has hardly varied.
+// slope estimates the seconds that one more request adds to a token, by a straight line through the
+// steps. It is 0 if the load has hardly varied.
 func (t *timesByLoad) slope() interval {
 	all := t.total()
 	var squares, products, variance float64
@@ -344,17 +352,18 @@ type Side struct {
 	Percent float64
 }
 
-// Result is how one group has done since the shares were set. Its JSON form is part of /cluster/status.
+// Result is how one group has done since the shares were set. Its JSON form is part of
+// /cluster/status.
 type Result struct {
 	// Since is zero until the model has had an attempt.
 	Since time.Time `json:"since,omitzero"`
-	// RealPercent is its part of the model's answers, nil without any.
+	// RealPercent is the group's part of the model's responses, nil without any.
 	RealPercent *float64 `json:"real_percent"`
-	// FarFromShare says that its share should give it far more answers, or far fewer.
+	// FarFromShare says that the group's share should give it far more responses, or far fewer.
 	FarFromShare bool `json:"far_from_share"`
 	Figures
-	// Comparison judges it against the side Against: the rest, or else the group with the largest share. It is nil for
-	// that side's own groups, and where either has the share 0.
+	// Comparison judges the group against the side Against: the rest, or else the group with the
+	// largest share. It is nil for that side's own groups, and where either has the share 0.
 	Comparison *Comparison `json:"comparison,omitempty"`
 	Against    string      `json:"against,omitempty"`
 }
@@ -399,8 +408,9 @@ func baseline(sides []Side) Side {
 	return slices.MaxFunc(sides, func(a, b Side) int { return cmp.Or(cmp.Compare(a.Percent, b.Percent), cmp.Compare(b.Name, a.Name)) })
 }
 
-// isFarFromShare reports whether a side has far more or fewer of all answers than its share, 0 to 1, gives it: the odds
-// of an answer being its own are surely below half of those, or above twice.
+// isFarFromShare reports whether a side has far more or fewer of all responses than its share, 0 to
+// 1, gives it: the odds that a response is from this side are surely below half, or above twice,
+// the odds that its share implies.
 func isFarFromShare(answers, all int64, share float64) bool {
 	if all < MinAttempts {
 		return false

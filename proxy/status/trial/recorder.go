@@ -7,11 +7,12 @@ import (
 	"time"
 )
 
-// maxGroups bounds the groups of all models that are counted, at 3 kB each. Further ones have no answers.
+// maxGroups bounds the groups of all models that are counted, at 3 kB each. Further ones have no
+// responses.
 const maxGroups = 128
 
-// Recorder adds up what each group has answered since the shares were set. The zero value is ready, and it is safe for
-// concurrent use.
+// Recorder adds up what each group has served since the shares were set. The zero value is ready,
+// and it is safe for concurrent use.
 type Recorder struct {
 	mu     sync.Mutex
 	shares map[string]float64
@@ -23,15 +24,15 @@ type Recorder struct {
 	loads  map[string]*loadIntegral // by backend
 }
 
-// Record is what the groups of one model have answered.
+// Record is what the groups of one model have served.
 type Record struct {
 	// Since is when the first attempt that counts ended.
 	Since time.Time `json:"since"`
-	// Groups has the backends without one under "".
+	// Groups has the backends without a group under "".
 	Groups map[string]*Sums `json:"groups"`
 }
 
-// Report is what a node tells its peers.
+// Report is what a node reports to its peers.
 type Report struct {
 	Shares map[string]float64 `json:"shares"`
 	Models map[string]*Record `json:"models"`
@@ -40,7 +41,8 @@ type Report struct {
 // Group names the backends of one base model that are in one group.
 type Group struct{ Model, Name string }
 
-// SetShares starts all counts anew if the shares have changed. The map must not be changed afterwards.
+// SetShares starts all counts again if the shares have changed. The map must not be changed
+// afterwards.
 func (r *Recorder) SetShares(shares map[string]float64, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -50,7 +52,7 @@ func (r *Recorder) SetShares(shares map[string]float64, now time.Time) {
 	}
 }
 
-// AddAnswer counts an answer that has ended now, unless its request began under other shares.
+// AddAnswer counts a response that has ended now, unless its request began under other shares.
 func (r *Recorder) AddAnswer(g Group, a *Answer, began, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -88,8 +90,9 @@ func (r *Recorder) sums(g Group, now time.Time) *Sums {
 	return sums
 }
 
-// SetGroups names the groups that each model has now, in any fixed order. A model whose groups have changed starts anew:
-// a comparison is of one stretch of time, and a group that returns may be another version.
+// SetGroups names the groups that each model has now, in any fixed order. A model whose groups have
+// changed starts again: a comparison covers one period, and a group that returns may be another
+// version.
 func (r *Recorder) SetGroups(ofModels map[string][]string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -176,8 +179,8 @@ func (r *Record) Sum(groups ...string) *Sums {
 	return sum
 }
 
-// loadIntegral adds up a backend's load over time. It is exact for one node. The requests of peers come and go between
-// two readings, for which it draws a straight line.
+// loadIntegral adds up a backend's load over time. It is exact for one node. The requests of peers
+// come and go between two readings, so it interpolates linearly.
 type loadIntegral struct {
 	at   time.Time
 	load float64
@@ -190,8 +193,8 @@ type LoadReading struct {
 	loadIntegral
 }
 
-// ReadLoad notes that a backend's load has just gone from before to after. Call it whenever a request of this node
-// arrives there or leaves, and wherever else a reading is needed.
+// ReadLoad notes that a backend's load has just gone from before to after. Call it whenever a
+// request of this node arrives there or leaves, and wherever else a reading is needed.
 func (r *Recorder) ReadLoad(backend string, before, after float64, now time.Time) LoadReading {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -218,8 +221,8 @@ func (r *Recorder) ForgetBackends(isGone func(id string) bool) {
 	maps.DeleteFunc(r.loads, func(id string, _ *loadIntegral) bool { return isGone(id) })
 }
 
-// Since returns the time since an earlier reading, and the mean load during it. Both are 0 unless the two readings are
-// of one backend.
+// Since returns the time since an earlier reading, and the mean load during it. Both are 0 unless
+// the two readings are of one backend.
 func (end LoadReading) Since(start LoadReading) (d time.Duration, load float64) {
 	if start.backend == nil || start.backend != end.backend {
 		return 0, 0

@@ -1,14 +1,19 @@
-// Package trial compares the sides of a trial, such as a new engine version and the old one, and says which is worse,
-// or that it can't tell yet. A side is a group of backends with a share of a model's conversations, or all other backends together.
+// Package trial compares the sides of a canary rollout, such as a new engine version and the old
+// one, and says which is worse, or that it can't tell yet. A side is a group of backends with a
+// share of a model's conversations, or all other backends together.
 //
-// A [Recorder] adds up what each group has answered since the shares were set, here and at the peers. [Compare] judges
-// two such [Sums] by their errors, the length of their answers and their time per token. Nothing here reads a clock.
+// A [Recorder] adds up what each group has served since the shares were set, here and at the peers.
+// [Compare] judges two such [Sums] by their errors, the length of their responses and their time
+// per token. Nothing here reads a clock.
 //
 // Three things make a plain comparison of means unfair, and each has its remedy:
-//   - Chance. A measure is judged by an interval of three standard errors, which must lie beyond a tolerance.
-//   - Load. A side with few requests on each engine is faster for that reason alone, so times are kept by load.
-//   - Conversations. The turns of one are alike and on one side, so a few long ones are no large sample. Counts are
-//     kept in batches of conversations, and the spread between the batches gives the error.
+//   - Chance. A measure is judged by an interval of three standard errors, which must lie beyond a
+//     tolerance.
+//   - Load. A side with few requests on each engine is faster for that reason alone, so times are
+//     kept by load.
+//   - Conversations. The turns of one conversation are alike and on one side, so a few long ones
+//     are not a large sample. Counts are kept in batches of conversations, and the spread between
+//     the batches gives the error.
 package trial
 
 import (
@@ -18,23 +23,26 @@ import (
 
 const (
 	batches = 16
-	// Loads are told apart in steps of 19 %, from 1 request to 1,024.
+	// Loads are grouped in steps of 19 %, from 1 request to 1,024.
 	stepsPerDoubling = 4
 	loadSteps        = 10*stepsPerDoubling + 1
-	// minTimedTokens is the least length of an answer whose time per token counts. Shorter ones come in one read.
+	// minTimedTokens is the least length of a response whose time per token counts. Shorter ones
+	// come in one read.
 	minTimedTokens = 5
-	// minTokenSeconds is the least time per token that is told from others. Below it the gateway measures itself.
+	// minTokenSeconds is the least time per token that is distinguished from others. Below it the
+	// gateway measures itself.
 	minTokenSeconds = 100e-6
 	// maxSum bounds a peer's numbers, so that no square overflows.
 	maxSum = 1e18
 )
 
-// Answer is one whole, successful answer.
+// Answer is one complete, successful response.
 type Answer struct {
 	// Conversation is the same for all turns of one conversation, and evenly spread.
 	Conversation uint64
-	// InheritsSide marks a later turn that may have a Conversation of its own, as after a stored response. Many such turns
-	// would pass for a large sample, so neither their length counts, nor the unstreamed time that depends on it.
+	// InheritsSide marks a later turn that may have a Conversation of its own, as after a stored
+	// response. Many such turns would look like a large sample, so neither their length counts, nor
+	// the non-streaming time that depends on it.
 	InheritsSide bool
 	// OutputTokens is -1 if the length is unknown, or no text was asked for.
 	OutputTokens int64
@@ -43,17 +51,18 @@ type Answer struct {
 	Streamed                   bool
 	// FirstToken is the time from sending a streamed request to its first token, 0 if unknown.
 	FirstToken time.Duration
-	// Writing is the time from a stream's first token to its last, or else from sending the request to the answer's end.
-	// Load is the mean number of requests on the engine during that time, this one included. Both are 0 if unknown.
+	// Writing is the time from a stream's first token to its last, or else from sending the request
+	// to the response's end. Load is the mean number of requests on the engine during that time,
+	// this one included. Both are 0 if unknown.
 	Writing time.Duration
 	Load    float64
 }
 
-// Sums is what one group has answered. Peers exchange its JSON form. No number is negative.
+// Sums is what one group has served. Peers exchange its JSON form. No number is negative.
 type Sums struct {
 	Batches [batches]batch `json:"batches"`
-	// Streamed and Unstreamed have the times per token. The times of unstreamed answers include
-	// their prompts' time.
+	// Streamed and Unstreamed have the times per token. The times of non-streaming responses
+	// include the prefill.
 	Streamed   timesByLoad `json:"streamed,omitzero"`
 	Unstreamed timesByLoad `json:"unstreamed,omitzero"`
 	Cached     mean        `json:"cached"`      // cached tokens for each prompt token
@@ -80,14 +89,15 @@ func bounded(n float64) float64 { return min(max(n, 0), maxSum) }
 // batch has the attempts of some of the conversations.
 type batch struct {
 	Errors mean `json:"errors,omitzero"` // failed attempts for each attempt
-	Length mean `json:"length,omitzero"` // output tokens for each answer
+	Length mean `json:"length,omitzero"` // output tokens for each response
 }
 
 // timesByLoad has one step for each range of loads.
 type timesByLoad [loadSteps]loadStep
 
-// loadStep sums up answers that were written at like load, which is the number of requests on the engine. A time is kept
-// as the logarithm of its ratio to minTokenSeconds, so that a few stalls hardly move the mean.
+// loadStep sums up answers that were written at like load, which is the number of requests on the
+// engine. A time is kept as the logarithm of its ratio to minTokenSeconds, so that a few stalls
+// hardly move the mean.
 type loadStep struct {
 	Count   float64 `json:"count,omitzero"`
 	Loads   float64 `json:"loads,omitzero"`
@@ -109,7 +119,7 @@ func (t *timesByLoad) addTime(perToken, load float64) {
 	t[step].add(loadStep{Count: 1, Loads: load, Logs: log, Squares: log * log})
 }
 
-// AddAnswer counts an answer.
+// AddAnswer counts a response.
 func (s *Sums) AddAnswer(a *Answer) {
 	b := &s.Batches[a.Conversation%batches]
 	b.Errors.Count++
@@ -132,7 +142,7 @@ func (s *Sums) AddAnswer(a *Answer) {
 	}
 }
 
-// AddError counts an attempt that has failed, before its answer or within it.
+// AddError counts an attempt that has failed, before its response or within it.
 func (s *Sums) AddError(conversation uint64) { s.Batches[conversation%batches].Errors.add(mean{1, 1}) }
 
 // Add adds other sums, which may be a peer's.
@@ -150,7 +160,7 @@ func (s *Sums) Add(other *Sums) {
 	s.Load.add(other.Load)
 }
 
-// Answers counts the whole, successful answers.
+// Answers counts the whole, successful responses.
 func (s *Sums) Answers() int64 {
 	attempts := s.errors().total()
 	return int64(max(attempts.Count-attempts.Sum, 0))
@@ -170,20 +180,21 @@ func (s *Sums) lengths() (b batchedMean) {
 	return b
 }
 
-// Figures are a group's answers since the shares were set. Its JSON form is part of /cluster/status. A figure is nil if
-// no answer shows it.
+// Figures are a group's responses since the shares were set. Its JSON form is part of
+// /cluster/status. A figure is nil if no response shows it.
 type Figures struct {
 	Answers int64 `json:"answers"`
-	// Errors are attempts that failed, also within a stream, and also if another backend then answered.
+	// Errors are attempts that failed, also within a stream, and even if another backend then
+	// answered.
 	Errors int64 `json:"errors"`
-	// OutputTokens is the mean length of an answer.
+	// OutputTokens is the mean length of a response.
 	OutputTokens *float64 `json:"output_tokens"`
-	// Load is the mean number of requests on an engine while it wrote an answer.
+	// Load is the mean number of requests on an engine while it wrote a response.
 	Load *float64 `json:"load"`
 	// CachedShare is the share of the prompt tokens that came from the cache, 0 to 1.
 	CachedShare *float64 `json:"cached_share"`
-	// TTFT is the mean time to the first token, and TPOT the geometric mean of the time per later token. Both are of
-	// streams, at whatever load they met.
+	// TTFT is the mean time to the first token, and TPOT the geometric mean of the time per later
+	// token. Both are of streams, at whatever load they met.
 	TTFT *float64 `json:"ttft_ms"`
 	TPOT *float64 `json:"tpot_ms"`
 }

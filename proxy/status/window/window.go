@@ -1,8 +1,9 @@
 // Package window keeps recent traffic in steps of time, and merges the traffic of several nodes.
 //
-// Say status shows the last minute in steps of ten seconds. Each node counts its own requests in a [Ring] of six steps, and reports their
-// sum to a peer that asks. That peer adds the reports to its own sum with [Merge]. A node that has stopped or restarted takes its counts
-// with it, so the total also names the [LostNodes] of that minute.
+// Say status shows the last minute in steps of ten seconds. Each node counts its own requests in a
+// [Ring] of six steps, and reports their sum to a peer that asks. That peer adds the reports to its
+// own sum with [Merge]. A node that has stopped or restarted loses its counts, so the total also
+// names the [LostNodes] of that minute.
 //
 // The callers say what a step holds, number the steps, and hold the lock.
 package window
@@ -27,10 +28,11 @@ type slot[T any] struct {
 	value  T
 }
 
-// New returns a ring that keeps so many steps, the one under way included.
+// New returns a ring that keeps the given number of steps, including the one in progress.
 func New[T any](steps int) Ring[T] { return Ring[T]{slots: make([]slot[T], steps)} }
 
-// At returns the value in which to count what happens in a step. It is zero at first. What comes late counts in the newest step.
+// At returns the value in which to count what happens in a step. It is zero at first. What comes
+// late counts in the newest step.
 func (r *Ring[T]) At(step int64) *T {
 	r.newest = max(r.newest, step)
 	s := &r.slots[r.newest%int64(len(r.slots))]
@@ -55,7 +57,8 @@ func (r *Ring[T]) Get(step int64) *T {
 	return nil
 }
 
-// ByAge yields the values of the window that ends with the step now, the newest first. That step has the age 0.
+// ByAge yields the values of the window that ends with the step now, the newest first. That step
+// has the age 0.
 func (r *Ring[T]) ByAge(now int64) iter.Seq2[int, *T] {
 	return func(yield func(int, *T) bool) {
 		for age := range r.slots {
@@ -66,8 +69,9 @@ func (r *Ring[T]) ByAge(now int64) iter.Seq2[int, *T] {
 	}
 }
 
-// Merge decodes each peer's report from JSON and passes it to add, in the order of the peers' names. add returns false, and changes
-// nothing, for a report that is incomplete or beyond its bounds. Merge returns those peers, and the ones whose report is nil or malformed.
+// Merge decodes each peer's report from JSON and passes it to add, in the order of the peers'
+// names. add returns false, and changes nothing, for a report that is incomplete or beyond its
+// bounds. Merge returns those peers, and the ones whose report is nil or malformed.
 func Merge[R any](reports map[string][]byte, add func(peer string, report *R) bool) (missing []string) {
 	for _, peer := range slices.Sorted(maps.Keys(reports)) {
 		report := new(R)
@@ -78,11 +82,12 @@ func Merge[R any](reports map[string][]byte, add func(peer string, report *R) bo
 	return missing
 }
 
-// LostNodes returns the peers whose counts of the last period no report has, because they have stopped, restarted or
-// are out of reach. It is nil for a node without peers.
+// LostNodes returns the peers whose counts for the last period are in no report, because they have
+// stopped, restarted or are unreachable. It is nil for a node without peers.
 type LostNodes func(period time.Duration) []string
 
-// AddTo returns all nodes that a total over the last period lacks, sorted. silent are the peers that Merge has returned.
+// AddTo returns all nodes that a total over the last period lacks, sorted. silent are the peers
+// that Merge has returned.
 func (lost LostNodes) AddTo(silent []string, period time.Duration) []string {
 	if lost == nil {
 		return silent

@@ -23,7 +23,8 @@ const (
 	maxLine  = 10 << 10
 )
 
-// format appends the request's line. kept says why the request is logged: "error", "slow" or "sample".
+// format appends the request's line. kept says why the request is logged: "error", "slow" or
+// "sample".
 func (l *Log) format(b []byte, r *observe.Record, kept string, seq int64) []byte {
 	e := encoder{b: b, json: l.cfg.Format == JSON}
 	e.open(r.Began)
@@ -99,8 +100,8 @@ func (e *encoder) decision(r *observe.Record) {
 	e.count("predicted_cached_tokens", int64(d.PredictedTokens))
 }
 
-// encoder appends members of a flat object, as JSON or as key=value. slog's text handler
-// would change the format: it writes short times as 5e-05.
+// encoder appends fields of a flat object, as JSON or as key=value. slog's text handler would
+// change the format: it writes short times as 5e-05.
 type encoder struct {
 	b    []byte
 	json bool
@@ -122,7 +123,7 @@ func (e *encoder) close() []byte {
 	return append(e.b, '\n')
 }
 
-// key begins a further member.
+// key begins a further field.
 func (e *encoder) key(name string) {
 	if e.json {
 		e.b = append(append(append(e.b, ',', '"'), name...), '"', ':')
@@ -229,8 +230,8 @@ type addressMask struct {
 	k0, k1 uint64 // of the hashes
 }
 
-// newAddressMask derives a hash key that reveals nothing about other uses of secret. Without a secret
-// the key is random, because unkeyed address hashes can be reversed by trying them all.
+// newAddressMask derives a hash key that reveals nothing about other uses of secret. Without a
+// secret the key is random, because unkeyed address hashes can be reversed by trying them all.
 func newAddressMask(how string, secret []byte) *addressMask {
 	if len(secret) == 0 {
 		secret = make([]byte, 16)

@@ -26,7 +26,7 @@ type Log struct {
 	metrics  *metrics
 	sequence *sequence
 	random   func() float64
-	unread   perSecondLimit // limits lines for requests refused on their headers
+	unread   perSecondLimit // limits lines for requests rejected on their headers
 	scratch  sync.Pool      // of *[]byte: lines are formatted outside the lock
 
 	mu      sync.Mutex
@@ -39,8 +39,8 @@ type Log struct {
 	done     chan struct{} // the writer has ended
 }
 
-// sequence numbers a node's requests from 1, in the order in which they end. A request without a line has a number too, so a reader of
-// the log can count what is missing.
+// sequence numbers a node's requests from 1, in the order in which they end. A request without a
+// line has a number too, so a reader of the log can count what is missing.
 type sequence struct {
 	started int64 // when the numbering began, in Unix milliseconds
 	last    atomic.Int64
@@ -100,7 +100,7 @@ func (l *Log) reasonToLog(r *observe.Record) string {
 	return ""
 }
 
-// refusedUnread reports whether the request was refused on its headers alone, for example for an
+// refusedUnread reports whether the request was rejected on its headers alone, for example for an
 // invalid key. A client can send such requests almost for free.
 func refusedUnread(r *observe.Record) bool {
 	return r.Status >= 400 && r.Status < 500 && r.Tenant == "" && r.BodyBytes == 0 && r.Attempts == 0
@@ -113,7 +113,7 @@ const maxUnread = 10
 type perSecondLimit struct {
 	mu     sync.Mutex
 	second int64 // Unix
-	passed int   // in it
+	passed int   // events in that second
 }
 
 func (s *perSecondLimit) allow(now time.Time) bool {
@@ -155,7 +155,8 @@ func (l *Log) enqueue(line []byte) {
 	}
 }
 
-// Reopen reopens the file after rotation. Pending lines go to the new file. It never waits for a write.
+// Reopen reopens the file after rotation. Pending lines go to the new file. It never waits for a
+// write.
 func (l *Log) Reopen() error {
 	if err := l.sink.reopen(time.Now()); err != nil {
 		return fmt.Errorf("reopen access log: %w", err)
@@ -199,33 +200,36 @@ const Stdout = "-"
 type Config struct {
 	// Path is the file that is appended to; "-" is standard output.
 	Path string
-	// Node is the node's name. If it is set, each line has the name and the request's sequence number.
+	// Node is the node's name. If it is set, each line has the name and the request's sequence
+	// number.
 	Node string
-	// ClusterSize returns the number of live nodes, for each line. It must not block. It is nil for a node without a cluster.
+	// ClusterSize returns the number of live nodes, for each line. It must not block. It is nil for
+	// a node without a cluster.
 	ClusterSize func() int
 	// Format is "json" or "text". Default "json".
 	Format string
-	// Ratio is the share of requests without error that get a line, 0 to 1. A line
-	// is about 600 bytes: at 1 a busy gateway writes gigabytes a day, at 0 there are
-	// only errors and slow requests. Default 1.
+	// Ratio is the share of requests without error that get a line, 0 to 1. A line is about 600
+	// bytes. At 1, a busy gateway writes gigabytes a day. At 0, the log has only errors and slow
+	// requests. Default 1.
 	Ratio float64
-	// Slow is the duration from which a request is always logged. Long answers are common, so a low
-	// value defeats Ratio. Default 0: off.
+	// Slow is the duration from which a request is always logged. Long responses are common, so a
+	// low value defeats Ratio. Default 0: off.
 	Slow time.Duration
 	// Client is how the client's address is logged: one of the Client constants. Default "network".
 	Client string
-	// User adds the end user's name, cut to 256 bytes. Default false, since it may be a personal detail.
+	// User adds the end user's name, truncated to 256 bytes. Default false, since it may be a
+	// personal detail.
 	User bool
 	// Key makes address hashes equal across nodes and restarts. Default: random.
 	Key []byte
-	// MaxBytes bounds each of the two buffers. If it is too small, lines are dropped whenever the disk
-	// pauses. Default 1 MiB.
+	// MaxBytes bounds each of the two buffers. If it is too small, lines are dropped whenever the
+	// disk pauses. Default 1 MiB.
 	MaxBytes int
 	// Logger reports write errors.
 	Logger *slog.Logger
 	// Registerer takes the metrics; nil for none.
 	Registerer prometheus.Registerer
-	// Output takes the place of standard output, in tests.
+	// Output replaces standard output, in tests.
 	Output io.Writer
 }
 
@@ -234,8 +238,8 @@ func DefaultConfig() Config {
 	return Config{Format: JSON, Ratio: 1, Client: ClientNetwork, MaxBytes: 1 << 20, Logger: slog.Default()}
 }
 
-// Reloadable is an access log that can be switched on, changed and switched off while requests end. It implements
-// observe.Observer, and is safe for concurrent use. The zero value logs nothing.
+// Reloadable is an access log that can be switched on, changed and switched off while requests end.
+// It implements observe.Observer, and is safe for concurrent use. The zero value logs nothing.
 type Reloadable struct {
 	mu      sync.RWMutex
 	log     *Log     // nil while it is off
@@ -244,8 +248,9 @@ type Reloadable struct {
 	sequence sequence
 }
 
-// Apply puts cfg in force; one without a Path switches the log off. It waits for the pending lines of the previous
-// configuration until ctx ends. If the file can't be opened, it returns an error and changes nothing.
+// Apply puts cfg in effect; one without a Path switches the log off. It waits for the pending lines
+// of the previous configuration until ctx ends. If the file can't be opened, it returns an error
+// and changes nothing.
 func (r *Reloadable) Apply(ctx context.Context, cfg Config) (err error) {
 	var s *sink
 	if cfg.Path != "" {
@@ -289,7 +294,8 @@ func (r *Reloadable) Ended(record *observe.Record) {
 	r.log.Ended(record)
 }
 
-// RecentLoss returns the lines that were lost in the last minutes, also under an earlier configuration.
+// RecentLoss returns the lines that were lost in the last minutes, including those under an earlier
+// configuration.
 func (r *Reloadable) RecentLoss() logbuffer.Loss {
 	r.mu.RLock()
 	defer r.mu.RUnlock()

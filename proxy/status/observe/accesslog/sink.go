@@ -21,7 +21,8 @@ import (
 // checkEvery is the minimum time between checks for rotation.
 const checkEvery = time.Second
 
-// sink is the file, or standard output. Its lock is held during a write, which may stall, so only the writer waits for it.
+// sink is the file, or standard output. Its lock is held during a write, which may stall, so only
+// the writer waits for it.
 type sink struct {
 	path string // "" for standard output
 	// reopenDue asks the next write to reopen the file.
@@ -102,8 +103,8 @@ func (s *sink) reopen(now time.Time) error {
 	return s.open(now)
 }
 
-// write writes whole lines, and returns the size of those that the output has taken. If a rotated file can't be replaced, it keeps
-// using it and returns the error.
+// write writes whole lines, and returns the size of those that the output has accepted. If a
+// rotated file can't be replaced, it keeps using it and returns the error.
 func (s *sink) write(lines []byte, now time.Time) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

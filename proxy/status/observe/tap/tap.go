@@ -1,6 +1,6 @@
-// Package tap keeps a node's latest requests for `kvca record`, while somebody polls for them. Requests
-// never wait for a reader: one that falls behind loses the oldest, and is told how many. The JSON forms
-// are between versions of kvca only.
+// Package tap keeps a node's latest requests for `kvca record`, while a reader polls for them.
+// Requests never wait for a reader: one that falls behind loses the oldest, and is told how many.
+// The JSON forms are between versions of kvca only.
 package tap
 
 import (
@@ -17,16 +17,17 @@ import (
 const (
 	// lease is how long after a poll requests are kept.
 	lease = 30 * time.Second
-	// maxKeptBytes bounds the kept requests, and maxBatchBytes one answer, as JSON. A batch fits a peer's frame.
+	// maxKeptBytes bounds the kept requests, and maxBatchBytes one response, as JSON. A batch fits
+	// a peer's frame.
 	maxKeptBytes  = 32 << 20
 	maxBatchBytes = 900 << 10
 	// maxBlocks bounds one prompt's chain. What follows counts as new.
 	maxBlocks = 32 << 10
 )
 
-// Why a request got no whole answer.
+// Why a request got no complete response.
 const (
-	Refused   = "refused"   // the fleet had no room for it
+	Refused   = "refused"   // the fleet had no capacity for it
 	Abandoned = "abandoned" // its client left
 	Failed    = "failed"    // a backend failed, or there was none
 )
@@ -34,15 +35,16 @@ const (
 // Request is one request that asked the fleet for work.
 type Request struct {
 	observe.Prompt
-	Unanswered    string // Refused, Abandoned or Failed; "" after a whole answer
+	Unanswered    string // Refused, Abandoned or Failed; "" after a complete response
 	Model, Policy string
 	Backend       string        // of the last attempt; "" without one
-	KVEvents      bool          // the KV index has answered
+	KVEvents      bool          // the KV index had a result
 	Began         time.Duration // on the clock of Batch.Now
 	TTFT          time.Duration // 0 unless it was streamed
 	Duration      time.Duration
-	// Token counts are the engine's, -1 if not reported. Chunks is the best count of the output: the engine's, else the gateway's
-	// estimate, else the pieces of the stream. MatchedShare is the gateway's estimate of the cached share.
+	// Token counts are the engine's, -1 if not reported. Chunks is the best count of the output:
+	// the engine's, else the gateway's estimate, else the pieces of the stream. MatchedShare is the
+	// gateway's estimate of the cached share.
 	PromptTokens, CachedTokens, OutputTokens int64
 	Chunks                                   int64
 	MatchedShare                             float64
@@ -53,18 +55,19 @@ type Request struct {
 // Size is an upper bound of the request's bytes, as JSON and in memory.
 func (r *Request) Size() int { return 1024 + 21*len(r.Chain) + 6*(len(r.Model)+len(r.Backend)) }
 
-// Cursor is how far a reader has come at one node. Boot is a random id of the node's process, which shows a restart. Next is the number of
-// the first request that the reader lacks. With the zero value, a reader begins at the present.
+// Cursor is how far a reader has read at one node. Boot is a random id of the node's process, which
+// shows a restart. Next is the number of the first request that the reader lacks. With the zero
+// value, a reader begins at the present.
 type Cursor struct {
 	Boot string
 	Next uint64
 }
 
-// Batch is a node's answer to a poll.
+// Batch is a node's response to a poll.
 type Batch struct {
 	Cursor Cursor        // for the next poll
 	Now    time.Duration // since the node's start
-	// Requests were answered. The others have a list of their own.
+	// Requests got a complete response. The others have a list of their own.
 	Requests, Unanswered []*Request
 	Lost                 int
 	More                 bool
@@ -92,7 +95,8 @@ func New() *Tap { return &Tap{boot: rand.Text(), started: time.Now()} }
 // On reports whether records should have their prompts.
 func (t *Tap) On() bool { return t.on.Load() }
 
-// Ended keeps a request that has its prompt, if it was answered or a fleet with room would have answered it.
+// Ended keeps a request that has its prompt, if it was served, or if a fleet with enough capacity
+// would have served it.
 func (t *Tap) Ended(r *observe.Record) {
 	switch answered := r.Status == http.StatusOK && r.Decision != nil; {
 	case !answered && WhyUnanswered(r) == "":
@@ -104,8 +108,8 @@ func (t *Tap) Ended(r *observe.Record) {
 	}
 }
 
-// WhyUnanswered is "" for a whole answer, and for a refusal that more engines would not prevent:
-// the refusal of an invalid request, or of a tenant over its limit.
+// WhyUnanswered is "" for a complete response, and for a rejection that more engines would not
+// prevent: the rejection of an invalid request, or of a tenant over its limit.
 func WhyUnanswered(r *observe.Record) string {
 	switch {
 	case r.Code == "rate_limit_exceeded":
@@ -154,7 +158,7 @@ func (t *Tap) keep(r *Request) {
 	}
 }
 
-// Poll returns the requests behind a cursor, and keeps the tap on for 30 s. A poll can be repeated.
+// Poll returns the requests after a cursor, and keeps the tap on for 30 s. A poll can be repeated.
 func (t *Tap) Poll(from Cursor) *Batch {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -22,14 +22,16 @@ import (
 const (
 	// firstPause is about how long the first retry waits.
 	firstPause = 500 * time.Millisecond
-	// maxAnswer bounds what is read of the collector's answer, in bytes.
+	// maxAnswer bounds what is read of the collector's response, in bytes.
 	maxAnswer = 64 << 10
 )
 
-// client is OpenTelemetry's exporter, which encodes and retries, and also the transport beneath it. The SDK calls it one batch at a time.
+// client is OpenTelemetry's exporter, which encodes and retries, and also the transport beneath it.
+// The SDK calls it one batch at a time.
 //
-// As the transport it adds the URL's query and the current files, which the exporter does not take. It also words each failure. The
-// exporter's own errors quote the URL and the collector's answer, which may hold a key, and don't give away the number of rejected spans.
+// As the transport it adds the URL's query and the current files, which the exporter does not
+// support. It also writes the message for each failure. The exporter's own errors quote the URL and
+// the collector's response, which may hold a key, and don't report the number of rejected spans.
 type client struct {
 	sdk.SpanExporter
 	url     *url.URL
@@ -40,7 +42,8 @@ type client struct {
 
 // start makes the exporter. The options override all that it reads from the variables.
 func (c *client) start(e *environment) (err error) {
-	otel.SetLogger(logr.Discard()) // or it would print the variables' faults once more, past Config.Logger
+	// Otherwise the SDK would print the variables' errors again, bypassing Config.Logger.
+	otel.SetLogger(logr.Discard())
 	c.SpanExporter, err = otlptracehttp.New(context.Background(),
 		otlptracehttp.WithEndpointURL(c.url.String()), otlptracehttp.WithHeaders(e.headers), otlptracehttp.WithTLSClientConfig(nil),
 		otlptracehttp.WithEncoding(otlptracehttp.EncodingProtobuf), otlptracehttp.WithCompression(e.compression),
@@ -66,7 +69,7 @@ func (c *client) Shutdown(ctx context.Context) error {
 	return c.SpanExporter.Shutdown(ctx)
 }
 
-// RoundTrip implements http.RoundTripper. The exporter gets the answer without its body.
+// RoundTrip implements http.RoundTripper. The exporter gets the response without its body.
 func (c *client) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.URL.RawQuery = c.url.RawQuery
@@ -81,15 +84,17 @@ func (c *client) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: resp.StatusCode, Header: resp.Header, Body: http.NoBody}, nil
 }
 
-// explainFailure returns why a request got no answer. A port for gRPC answers HTTP/1.1 with a frame of HTTP/2.
+// explainFailure returns why a request got no response. A port for gRPC responds to HTTP/1.1 with a
+// frame of HTTP/2.
 func explainFailure(err error) error {
-	if strings.Contains(err.Error(), `malformed HTTP response "\x00\x00`) { // net/http has no type for it
+	if strings.Contains(err.Error(), `malformed HTTP response "\x00\x00`) { // net/http has no type for this error.
 		return errors.New("the collector speaks gRPC on this port: want its port for OTLP over HTTP, usually 4318")
 	}
 	return err
 }
 
-// failureOf returns nil if the collector has taken all spans, even with a warning or a body that can't be read.
+// failureOf returns nil if the collector has accepted all spans, even with a warning or a body that
+// can't be read.
 func failureOf(resp *http.Response) error {
 	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
 	if resp.StatusCode/100 != 2 {

@@ -25,14 +25,14 @@ type Config struct {
 	// where it has no path. Empty: as OTEL_EXPORTER_OTLP_TRACES_ENDPOINT or
 	// OTEL_EXPORTER_OTLP_ENDPOINT says, and without them there are no traces.
 	Endpoint string
-	// HeadersFile has headers for the collector, a line NAME: VALUE each, such as a
-	// key. They are secrets: they win over OTEL_EXPORTER_OTLP_HEADERS, which shows in the
-	// process's environment. Empty lines and those that begin with # are skipped. See Tracer.FollowFiles.
+	// HeadersFile has headers for the collector, a line NAME: VALUE each, such as a key. They are
+	// secrets, so they take precedence over OTEL_EXPORTER_OTLP_HEADERS, which shows in the
+	// process's environment. Empty lines and those that begin with # are skipped. See
+	// Tracer.FollowFiles.
 	HeadersFile string
-	// Ratio is the share of requests that begin a trace of their own, 0 to 1; those
-	// of clients that sent a traceparent are traced as that says. Below zero:
-	// as OTEL_TRACES_SAMPLER says, else all. A traced request costs some tens of
-	// microseconds and two kilobytes to the collector.
+	// Ratio is the share of requests that begin a trace of their own, from 0 to 1. If a client sent
+	// a traceparent, that decides. Below zero: as OTEL_TRACES_SAMPLER says, else all. A traced
+	// request costs some tens of microseconds and two kilobytes to the collector.
 	Ratio float64
 	// Service is the service's name; empty: OTEL_SERVICE_NAME, else "kvca".
 	Service string
@@ -143,7 +143,7 @@ func (e *environment) fault(format string, args ...any) {
 	e.faults = append(e.faults, fmt.Errorf(format, args...))
 }
 
-// readEndpoint takes the endpoint, unless it is one for another protocol.
+// readEndpoint reads the endpoint, unless it is one for another protocol.
 func (e *environment) readEndpoint() {
 	text, from := variable("ENDPOINT")
 	if text == "" {
@@ -164,7 +164,8 @@ func (e *environment) readEndpoint() {
 	e.endpoint = u
 }
 
-// parseEndpoint reads a collector's URL. Errors don't repeat it, since it may have a password in it.
+// parseEndpoint reads a collector's URL. Errors don't repeat it, since it may have a password in
+// it.
 func parseEndpoint(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
@@ -176,7 +177,7 @@ func parseEndpoint(text string) (*url.URL, error) {
 	return u, nil
 }
 
-// readHeaders takes all headers or none.
+// readHeaders reads all headers or none.
 func (e *environment) readHeaders() {
 	text, from := variable("HEADERS")
 	headers := make(map[string]string)

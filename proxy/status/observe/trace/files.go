@@ -21,8 +21,8 @@ import (
 // headersFlag names Config.HeadersFile in logs and in status.
 const headersFlag = "--trace-headers-file"
 
-// collectorFiles follows the files with the collector's headers and authorities and with this node's certificate. It has the transport that
-// fits them. Each file may be nil.
+// collectorFiles follows the files with the collector's headers and CAs and with this node's
+// certificate. It has the transport that fits them. Each file may be nil.
 type collectorFiles struct {
 	headers     *credentials.File[http.Header]
 	authorities *credentials.File[x509.CertPool]
@@ -34,7 +34,8 @@ type collectorFiles struct {
 	certificates credentials.Snapshot // that http was made with
 }
 
-// openFiles fails if the headers file can't be used. The files of variables only cause warnings, and count once they are valid.
+// openFiles fails if the headers file can't be used. The files of variables only cause warnings,
+// and count once they are valid.
 func openFiles(cfg *Config) (*collectorFiles, error) {
 	f := &collectorFiles{bySetting: make(map[string]credentials.Follower)}
 	if ca, from := variable("CERTIFICATE"); ca != "" {
@@ -63,7 +64,8 @@ func (f *collectorFiles) addVariable(name string, file credentials.Follower, log
 	}
 }
 
-// parseHeadersFile refuses a file that has become blank, as a full disk leaves it. Errors name lines, never values.
+// parseHeadersFile rejects a file that has become blank, as a full disk leaves it. Errors quote
+// lines, never values.
 func (f *collectorFiles) parseHeadersFile(paths []string, contents [][]byte) (*http.Header, error) {
 	text, err := document.Plain(contents[0])
 	if err != nil {
@@ -110,8 +112,8 @@ func (f *collectorFiles) transport() *http.Transport {
 	return f.http
 }
 
-// FollowFiles puts changes of the headers file and of the collector's certificates in force, within 4 s, until ctx ends. An invalid
-// version is logged, and the one before it stays.
+// FollowFiles puts changes of the headers file and of the collector's certificates in effect,
+// within 4 s, until ctx ends. An invalid version is logged, and the one before it stays.
 func (t *Tracer) FollowFiles(ctx context.Context) {
 	filewatch.Poll(ctx, func() {
 		for _, file := range t.files.bySetting {
@@ -120,7 +122,8 @@ func (t *Tracer) FollowFiles(ctx context.Context) {
 	})
 }
 
-// ReloadFiles reads those files at once, and returns the errors of those that are invalid or can't be read.
+// ReloadFiles reads those files at once, and returns the errors of those that are invalid or can't
+// be read.
 func (t *Tracer) ReloadFiles() (err error) {
 	for _, file := range t.files.bySetting {
 		err = errors.Join(err, file.Reload())
@@ -128,7 +131,8 @@ func (t *Tracer) ReloadFiles() (err error) {
 	return err
 }
 
-// RefusedFiles returns the flag and the variables whose files have changes that are not in force, sorted.
+// RefusedFiles returns the flag and the variables whose files have changes that are not in effect,
+// sorted.
 func (t *Tracer) RefusedFiles() (settings []string) {
 	for setting, file := range t.files.bySetting {
 		if file.Refused() {

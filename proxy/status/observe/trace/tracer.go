@@ -63,8 +63,8 @@ func New(cfg Config) (*Tracer, error) {
 	}, nil
 }
 
-// newResource returns the attributes common to all spans. Settings override variables, which override
-// the defaults.
+// newResource returns the attributes common to all spans. Settings override variables, which
+// override the defaults.
 func newResource(cfg *Config) *resource.Resource {
 	ours := []attribute.KeyValue{attribute.String("service.name", cmp.Or(cfg.Service, "kvca")), attribute.String("service.version", cfg.Version)}
 	if cfg.Node != "" {
@@ -232,7 +232,7 @@ func (s *Span) End(r *observe.Record) {
 	if failure := errorType(r); failure != "" {
 		s.span.SetAttributes(attribute.String("error.type", failure))
 		if r.Status >= http.StatusInternalServerError || r.Status < http.StatusBadRequest {
-			s.span.SetStatus(codes.Error, "") // a 4xx is the client's
+			s.span.SetStatus(codes.Error, "") // a 4xx is the client's error
 		}
 	}
 	if r.FirstByte > 0 {
