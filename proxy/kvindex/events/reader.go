@@ -19,20 +19,20 @@ import (
 // Backend is a backend whose events are to be read.
 type Backend struct {
 	ID string
-	// Incarnation tells two backends of one ID apart: any comparable value.
+	// Incarnation distinguishes two backends with the same ID. It may be any comparable value.
 	Incarnation any
-	// Host is its host, which stands in for the wildcards that engines bind.
+	// Host is the backend's host, which replaces the wildcards that engines bind.
 	Host string
-	// Events says where its events are, as feed.ParseSpec reads it.
+	// Events says where the backend's events are, as feed.ParseSpec reads it.
 	Events string
 	// Do sends an HTTP request to the engine.
 	Do feed.Do
 }
 
-// Source takes what one rank of a backend holds.
+// Source receives the cached blocks of one rank of a backend.
 type Source interface {
 	feed.Sink
-	// SetProblem says why it does not work, empty if it does.
+	// SetProblem says why the source does not work, or "" if it does.
 	SetProblem(problem string)
 	Stats() kvindex.SourceStats
 	// Close ends the source and removes its blocks from the index.
@@ -51,7 +51,7 @@ type Config struct {
 	Room func() bool
 	// Dial connects to the engines' sockets. Default zmtp.Connect.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// Logger takes what an operator should know; nil for none.
+	// Logger gets the events that an operator should know about; nil for none.
 	Logger *slog.Logger
 }
 
@@ -72,7 +72,7 @@ func New(c Config) *Reader {
 	return &Reader{cfg: c, subscriptions: make(map[string]*subscription)}
 }
 
-// reconcileInterval is the time between two looks at the fleet.
+// reconcileInterval is the time between two checks of the fleet.
 const reconcileInterval = time.Second
 
 // Run reads events until ctx ends, and waits for its goroutines before it returns.
@@ -112,8 +112,8 @@ func (r *Reader) reconcile(ctx context.Context, work *sync.WaitGroup) {
 	}
 }
 
-// stop ends the subscriptions that are not wanted any more, and waits for them: their sources are
-// closed before others of the same name are opened.
+// stop ends the subscriptions that are not wanted any more, and waits for them, so that their
+// sources are closed before others of the same name are opened.
 func (r *Reader) stop(wanted map[string]*Backend) {
 	r.mu.Lock()
 	var over []*subscription
@@ -177,7 +177,7 @@ func (b *Backend) specs(ctx context.Context) ([]feed.Spec, error) {
 // discoverTimeout bounds the discovery of an engine's event endpoints.
 const discoverTimeout = 5 * time.Second
 
-// maxAnswerBytes bounds an engine's answer about its event endpoints.
+// maxAnswerBytes bounds an engine's response about its event endpoints.
 const maxAnswerBytes = 1 << 20
 
 // ReadAnswer turns the result of an HTTP request into the result of Backend.Do, and closes the

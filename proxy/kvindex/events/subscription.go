@@ -112,7 +112,7 @@ func closeAll(feeds []rankFeed) {
 	}
 }
 
-// publishProblems passes on what is wrong with each feed.
+// publishProblems reports what is wrong with each feed.
 func (g *subscription) publishProblems() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -122,12 +122,13 @@ func (g *subscription) publishProblems() {
 	}
 }
 
-// expect tells the feeds that the backend has answered a request with new blocks, which must have caused events. That is how a feed finds
-// out that its engine publishes none.
+// expect tells the feeds that the backend has served a request with new blocks, which must have
+// caused events. That is how a feed finds out that its engine publishes none.
 func (g *subscription) expect() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	// It is not known which rank answered, and a rank without requests has nothing to publish.
+	// It is not known which rank served the request, and a rank without requests has nothing to
+	// publish.
 	if len(g.feeds) > 1 && slices.ContainsFunc(g.feeds, func(f rankFeed) bool { return f.Status().Batches > 0 }) {
 		return
 	}
@@ -136,8 +137,8 @@ func (g *subscription) expect() {
 	}
 }
 
-// void empties the sources after the engine has restarted. A feed with a replay socket is left alone: it notices the restart by itself, and
-// a late Void would discard the new blocks.
+// void empties the sources after the engine has restarted. A feed with a replay socket is left
+// alone: it notices the restart by itself, and a late Void would discard the new blocks.
 func (g *subscription) void() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -223,8 +224,8 @@ func indexFullProblem(held *kvindex.SourceStats) string {
 	return fmt.Sprintf("the index is full: %d blocks were dropped; raise --max-kv-index-bytes", held.Dropped)
 }
 
-// resyncPartial requests a replay for one source that dropped blocks, if there is room. It reports
-// whether it did, so that the others wait and see how much room is left.
+// resyncPartial requests a replay for one source that dropped blocks, if there is space. It reports
+// whether it did, so that the others wait and see how much space is left.
 func (g *subscription) resyncPartial(now time.Time, room func() bool) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -14,18 +14,20 @@ type applier struct {
 	decoder     kvevent.Decoder
 	groups      kvevent.Groups
 	checkpoints kvevent.Checkpoints
-	// blockSize is the largest of the main group's blocks on the GPU, in tokens; 0 before the first.
+	// blockSize is the largest of the main group's blocks on the GPU, in tokens; 0 before the
+	// first.
 	blockSize int
-	// removed are hashes not yet passed to the sink, of one tier: an engine names each block that
-	// it evicts in an event of its own, and the index takes many at a time in half the time.
+	// removed are hashes not yet passed to the sink, of one tier. An engine sends one event for
+	// each block that it evicts, and the index removes a batch of them in half the time.
 	removed []uint64
 	tier    kvindex.Tier
 }
 
-// apply takes a batch in whole or not at all. Events are applied in their order: removals come before the stores that took the room.
+// apply applies a batch completely or not at all. Events are applied in their order: removals come
+// before the stores that reused the space.
 //
-// Only a damaged batch is not applied. The outcome cleared says that the engine has emptied its cache, and regrouped that the sink was
-// emptied because its blocks were of the wrong group.
+// Only a damaged batch is not applied. The outcome cleared says that the engine has emptied its
+// cache, and regrouped that the sink was emptied because its blocks were of the wrong group.
 func (k *applier) apply(payload []byte) (outcome, error) {
 	b, err := k.decoder.Decode(payload)
 	if err != nil {
@@ -41,7 +43,8 @@ func (k *applier) apply(payload []byte) (outcome, error) {
 	for i := range b.Events {
 		e := &b.Events[i]
 		k.counts.Events++
-		// Only events of the main group are applied. reset says that another group has turned out to be the main one.
+		// Only events of the main group are applied. reset says that another group has turned out
+		// to be the main one.
 		apply, reset := k.groups.Filter(e)
 		if reset {
 			k.counts.countReset(ResetGroups)
@@ -75,9 +78,9 @@ func (k *applier) reset() {
 	k.sink.Reset()
 }
 
-// skipsPartial reports whether an event of the main group stores only a part of a block, as vLLM does
-// with --prefix-match-unit. Only a whole block shows that: if parts came first, they are taken out of
-// the sink, which has learned its block size from them.
+// skipsPartial reports whether an event of the main group stores only a part of a block, as vLLM
+// does with --prefix-match-unit. Only a whole block shows that: if parts came first, they are
+// removed from the sink, which has learned its block size from them.
 func (k *applier) skipsPartial(e *kvevent.Event) bool {
 	size := e.Stored.BlockSize
 	if e.Kind != kvevent.Stored || e.Tier != kvindex.GPU || size == 0 {
@@ -128,7 +131,7 @@ func (k *applier) remove(e *kvevent.Event) {
 	}
 }
 
-// maxRemoved is how many hashes the applier keeps room for between batches.
+// maxRemoved is how many hashes the applier keeps capacity for between batches.
 const maxRemoved = 1 << 12
 
 // flush tells the sink what was removed.

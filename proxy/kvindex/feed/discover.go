@@ -23,9 +23,9 @@ type Do func(ctx context.Context, method, target string) (body []byte, status in
 // errNoSources means that the engine has no route that lists its event endpoints.
 var errNoSources = errors.New("the engine does not report its event endpoint: give the endpoint (tcp://host:5557,tcp://host:5657)")
 
-// Discover asks an engine where its events are, one Spec a rank: vLLM at
-// /kv_event_sources (0.32 and later), SGLang at /server_info. host is the
-// backend's, and stands in for the wildcards that engines bind.
+// Discover asks an engine where its events are, with one Spec per rank: vLLM at /kv_event_sources
+// (0.32 and later), SGLang at /server_info. host is the backend's, and replaces the wildcards that
+// engines bind.
 func Discover(ctx context.Context, host string, do Do) ([]Spec, error) {
 	specs, err := discoverVLLM(ctx, host, do)
 	if !errors.Is(err, errNoSources) {
@@ -34,7 +34,7 @@ func Discover(ctx context.Context, host string, do Do) ([]Spec, error) {
 	return discoverSGLang(ctx, host, do)
 }
 
-// get reads a JSON page; errNoSources where there is none.
+// get reads a JSON page. It returns errNoSources if there is none.
 func get(ctx context.Context, do Do, target string, into any) error {
 	body, status, err := do(ctx, http.MethodGet, target)
 	switch {
@@ -238,8 +238,7 @@ func Endpoints(endpoint string, ranks int) ([]string, error) {
 	return list, nil
 }
 
-// splitTCP takes tcp://host:port apart, as an engine may bind it: the host is empty
-// for a wildcard.
+// splitTCP parses tcp://host:port, as an engine may bind it. The host is empty for a wildcard.
 func splitTCP(endpoint string) (host string, port int, err error) {
 	network, address, err := zmtp.Address(endpoint, true)
 	if err != nil {

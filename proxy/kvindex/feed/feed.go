@@ -54,8 +54,8 @@ func (f *Feed) Run(ctx context.Context) error {
 	return fault
 }
 
-// Expect says that a request was answered that must have caused events: it had
-// blocks that the engine did not hold. Any goroutine may call it.
+// Expect records that a request was served which must have caused events, since it had blocks that
+// the engine did not hold. Any goroutine may call it.
 func (f *Feed) Expect() {
 	if f.expected.Add(1) == minExpected {
 		state.Wake(f.inbox.wake)
@@ -171,7 +171,7 @@ func (w *worker) handle(i *item) {
 	}
 }
 
-// Sink takes what a source holds. One goroutine calls it.
+// Sink receives a source's blocks. One goroutine calls it.
 type Sink interface {
 	Store(*kvindex.Stored) error
 	Remove(hashes []uint64, t kvindex.Tier) (unknown int)
@@ -179,8 +179,9 @@ type Sink interface {
 	SetLive(bool)
 }
 
-// CheckpointSink is a Sink that also takes the blocks with which a hit can end, as
-// kvindex.Source.SetCheckpoint does. For any other Sink, a model's further cache groups are ignored.
+// CheckpointSink is a Sink that also receives the blocks with which a hit can end, as
+// kvindex.Source.SetCheckpoint does. For any other Sink, a model's further cache groups are
+// ignored.
 type CheckpointSink interface {
 	SetCheckpoint(hash uint64, on bool)
 }
@@ -190,8 +191,8 @@ type Config struct {
 	// Endpoint is the engine's event socket, tcp://host:port or ipc:///path.
 	Endpoint string
 
-	// Bind says that the engine connects and we listen at Endpoint. vLLM connects
-	// where its own endpoint has neither * nor ::.
+	// Bind says that the engine connects and the gateway listens at Endpoint. vLLM connects where
+	// its own endpoint has neither * nor ::.
 	Bind bool
 
 	// Replay is the engine's replay socket, which it always binds. Default: none. Without it, a
@@ -205,7 +206,7 @@ type Config struct {
 	// Rank is the data-parallel rank, for the log.
 	Rank int
 
-	// Sink takes what the engine holds.
+	// Sink receives the engine's cached blocks.
 	Sink Sink
 
 	// DownAfter is how long the event socket may be down before the source is reset. Default 5 s.
@@ -217,13 +218,12 @@ type Config struct {
 	// Status.Silent says so. Default 30 s.
 	SilentAfter time.Duration
 
-	// MaxQueue bounds the bytes of live batches that wait for the worker, and
-	// the batches of a replay. Default 16 MiB each. Beyond, live batches are dropped and
-	// asked for again.
+	// MaxQueue bounds the bytes of live batches that wait for the worker, and the batches of a
+	// replay. Default 16 MiB each. Beyond that, live batches are dropped and asked for again.
 	MaxQueue int
 
-	// MaxPending bounds the bytes of live batches that wait for a replay. Default
-	// 16 MiB. Beyond, they are dropped and asked for again.
+	// MaxPending bounds the bytes of live batches that wait for a replay. Default 16 MiB. Beyond
+	// that, they are dropped and asked for again.
 	MaxPending int
 
 	// Dial connects to the engine's sockets. Default zmtp.Connect.
@@ -232,7 +232,7 @@ type Config struct {
 	// Logger gets one line for each reset and each new problem. Default: none.
 	Logger *slog.Logger
 
-	stallAfter time.Duration // of a replay without progress; tests shorten it
+	stallAfter time.Duration // for a replay without progress; tests shorten it
 }
 
 const defaultMaxBytes = 16 << 20
@@ -271,8 +271,8 @@ type loggedStatus struct {
 	at      time.Time
 }
 
-// problemLogInterval is the minimum time between two log lines about problems. Their texts contain numbers,
-// so they change often.
+// problemLogInterval is the minimum time between two log lines about problems. Their texts contain
+// numbers, so they change often.
 const problemLogInterval = 10 * time.Second
 
 // publishStatus makes the current state visible to Status.
@@ -294,8 +294,8 @@ func (w *worker) publishStatus(dropped uint64) {
 	log.Warn("event publisher has a problem", "problem", s.Problem)
 }
 
-// listener is the zmtp.Handler: it copies what comes into the inbox. Its calls
-// come from several goroutines where the endpoint is bound.
+// listener is the zmtp.Handler. It copies incoming messages into the inbox. Its calls come from
+// several goroutines where the endpoint is bound.
 type listener struct {
 	inbox   *inbox
 	foreign atomic.Uint64 // messages from other connections since the current one took over

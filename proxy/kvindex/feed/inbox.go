@@ -39,7 +39,7 @@ const maxSpareItems = 1024
 func (i *item) size() int { return len(i.batch.payload) + batchOverheadBytes }
 
 // inbox queues the sockets' input for the worker. Beyond max bytes, live batches are dropped and
-// leave a lossMark, and a replay's reader blocks. One item always fits, however long it is.
+// leave a lossMark, and a replay's reader blocks. A single item always fits, however long it is.
 type inbox struct {
 	max  int
 	wake chan struct{} // holds one token if there is something to take
@@ -97,7 +97,7 @@ func (b *inbox) putMalformed(err error) {
 	state.Wake(b.wake)
 }
 
-// putReplay adds a batch of a replay, once there is room.
+// putReplay adds a batch of a replay, once there is space.
 func (b *inbox) putReplay(ctx context.Context, i item) error {
 	for {
 		b.mu.Lock()

@@ -11,22 +11,25 @@ type mode uint8
 
 const (
 	connecting mode = iota // the event socket is down
-	replaying              // live batches wait for what the replay socket says
-	live                   // batches are taken as they come
+	replaying              // live batches wait for the replay
+	live                   // batches are applied as they come
 )
 
 const (
 	downAfter         = 5 * time.Second        // Config.DownAfter, by default
 	silentAfter       = 30 * time.Second       // Config.SilentAfter, by default
-	stallAfter        = 3 * time.Second        // of a replay that says nothing, by default
+	stallAfter        = 3 * time.Second        // the default for a replay that sends nothing
 	slowRecoveryAfter = 10 * time.Second       // a recovery that takes this long is reported
 	retryStep         = 500 * time.Millisecond // before the second try; twice that before the third
-	maxTries          = 3                      // failed replays in a row; useless ones get so many without pauses, and so many with
-	longReplayBatches = 500                    // batches: the engine's socket drops messages once 1,000 are unread
-	maxReplayRequests = 128                    // of replays in one recovery, whatever they bring
-	minCoolDown       = time.Second            // no replay after one that was of no use
+	// maxTries bounds the failed replays in a row. Useless replays get that many tries without
+	// pauses, and as many with pauses.
+	maxTries = 3
+	// longReplayBatches counts batches. The engine's socket drops messages once 1,000 are unread.
+	longReplayBatches = 500
+	maxReplayRequests = 128         // replays in one recovery, whatever they bring
+	minCoolDown       = time.Second // the pause after a useless replay
 	maxCoolDown       = 30 * time.Second
-	coolDownReset     = time.Minute // this long after a cool-down, the next starts at minCoolDown
+	coolDownReset     = time.Minute // this long after a cool-down, the backoff starts over
 )
 
 // outcome is what became of a batch that was applied.
@@ -67,29 +70,35 @@ func newBatch(seq uint64, payload []byte) batch {
 // machine decides which batches to apply, when to request a replay, and when to reset the source.
 // It has no goroutine and no clock: times are arguments.
 //
-// startReplay makes the fetcher ask the engine, and the results return to handleReplayed, handleReplayEnd and handleReplayError.
-// goLive lets lookups see the source, and live batches are applied as they come from then on.
+// startReplay makes the fetcher ask the engine, and the results return to handleReplayed,
+// handleReplayEnd and handleReplayError. goLive lets lookups see the source, and live batches are
+// applied as they come from then on.
 type machine struct {
 	config  *Config
 	effects effects
 	counts  Counts
 
-	mode    mode
-	isLive  bool          // the last value passed to effects.setLive, which says whether the source reflects the engine's cache
-	downAt  time.Duration // where connecting
+	mode mode
+	// isLive is the last value passed to effects.setLive, which says whether the source reflects
+	// the engine's cache.
+	isLive  bool
+	downAt  time.Duration // when the socket went down, while connecting
 	downErr error
-	dropped bool // the socket has been down for so long that nothing is known any more
+	dropped bool // the socket was down so long that all blocks were dropped
 
-	// The position in the stream: every available batch below next has been applied. It is valid only if begun is set.
+	// The position in the stream: every available batch below next has been applied. It is valid
+	// only if begun is set.
 	begun  bool
 	next   uint64
-	sum    uint64 // of the batch before next
+	sum    uint64 // the checksum of the batch before next
 	hasSum bool
 
 	// The live stream of this connection. It never goes back on its own.
 	lastLive    batch // without payload
 	hasLastLive bool
-	resumed     bool // reconnected without a replay socket: any first batch but next means a restart
+	// resumed says that the feed has reconnected without a replay socket. Any first batch but next
+	// then means a restart.
+	resumed bool
 
 	pending    pending  // live batches that wait for the replay
 	replay     replay   // the running or planned one
@@ -98,8 +107,10 @@ type machine struct {
 
 	coolDownFor time.Duration
 	coolUntil   time.Duration
-	needsReplay bool   // a replay would have helped and could not be had: tried again after coolUntil
-	incomplete  string // why what is known is less than what the engine holds
+	// needsReplay says that a replay would have helped and was not available. It is tried again
+	// after coolUntil.
+	needsReplay bool
+	incomplete  string // why the sink has fewer blocks than the engine
 	silence     silenceDetector
 }
 
@@ -116,7 +127,7 @@ func (m *machine) mayReplay(now time.Duration) bool {
 }
 
 // connected begins the stream of a new connection. The publisher may be another process: with a
-// replay socket the last batch is compared, without one the first batch must follow the last.
+// replay socket the last batch is compared. Without one, the first batch must follow the last.
 func (m *machine) connected(now time.Duration) {
 	m.effects.cancelReplay()
 	m.hasLastLive, m.dropped, m.downErr = false, false, nil
@@ -163,8 +174,8 @@ func (m *machine) handleDialError(err error) {
 	}
 }
 
-// handleMalformed records a message without a sequence number. If it was a batch, the next one will show
-// a gap.
+// handleMalformed records a message without a sequence number. If it was a batch, the next one will
+// show a gap.
 func (m *machine) handleMalformed(err error) {
 	m.counts.Damaged++
 	m.incomplete = fmt.Sprintf("%v: does %s belong to another program?", err, m.config.Endpoint)
@@ -222,7 +233,7 @@ func (m *machine) deadline() time.Duration {
 }
 
 // void forgets what is known, since the engine has cleared its cache, or is known to have
-// restarted. The stream goes on.
+// restarted. The stream continues.
 func (m *machine) void() { m.reset(ResetVoid) }
 
 // resync schedules a full replay for when the cool-down is over.
@@ -263,10 +274,10 @@ func (m *machine) coolDown(now time.Duration) {
 	m.coolUntil = now + m.coolDownFor
 }
 
-// handleLive takes a batch of the live stream.
+// handleLive handles a batch of the live stream.
 func (m *machine) handleLive(now time.Duration, b batch) {
 	if m.mode == connecting {
-		return // of a connection that is given up
+		return // it is from an abandoned connection
 	}
 	m.silence.noteEvent(now)
 	if m.hasLastLive && b.seq <= m.lastLive.seq {
@@ -295,9 +306,9 @@ func (m *machine) handleLive(now time.Duration, b batch) {
 	}
 }
 
-// handleRewind is called when the live stream repeats itself: a batch sent twice, or,
-// since a new process would have a new connection, a broker between us and an
-// engine that restarted. During a replay that is left to the replay.
+// handleRewind is called when the live stream repeats itself: a batch sent twice, or, since a new
+// process would have a new connection, a broker between the gateway and an engine that restarted.
+// During a replay that is left to the replay.
 func (m *machine) handleRewind(now time.Duration, b batch) {
 	if m.mode == replaying || (b.seq == m.lastLive.seq && b.sum == m.lastLive.sum) {
 		m.counts.Overlap++
@@ -305,15 +316,15 @@ func (m *machine) handleRewind(now time.Duration, b batch) {
 	}
 	m.lastLive = batch{seq: b.seq, sum: b.sum}
 	if !m.mayReplay(now) {
-		// It may also be an old batch that came late: what it stored can be gone
-		// since, so it is not taken.
+		// It may also be an old batch that came late: what it stored can be gone since, so it is
+		// not applied.
 		m.reset(ResetRestart)
 		m.begun, m.needsReplay = true, m.canReplay()
 		m.markApplied(b)
 		m.incomplete = m.problemRewind(b.seq)
 		return
 	}
-	m.coolDown(now) // a stream that does so all the time must not have us replay all the time
+	m.coolDown(now) // a stream that keeps doing this must not cause constant replays
 	m.startOver(now, ResetRestart)
 	m.bufferLive(b)
 }
@@ -337,7 +348,7 @@ func (m *machine) handleDropped(now time.Duration) {
 	case m.mode == replaying:
 		m.pending.lossy = true
 	case m.mode == live && m.begun && !m.mayReplay(now):
-		m.needsReplay = m.canReplay() // without one the next number tells
+		m.needsReplay = m.canReplay() // without one, the next sequence number shows the gap
 	case m.mode == live && m.begun:
 		m.counts.Gaps++
 		m.replay = replay{hiddenGap: true}
@@ -345,7 +356,7 @@ func (m *machine) handleDropped(now time.Duration) {
 	}
 }
 
-// resetAtGap gives up what is known, since b follows batches that can't be replayed: a block stored
+// resetAtGap drops all known blocks, since b follows batches that can't be replayed: a block stored
 // before may have been removed in one of them.
 func (m *machine) resetAtGap(b batch) {
 	m.reset(ResetGap)
@@ -381,7 +392,7 @@ func (m *machine) markApplied(b batch) {
 	m.next, m.sum, m.hasSum = b.seq+1, b.sum, true
 }
 
-// bufferLive keeps a live batch until the replay is through.
+// bufferLive keeps a live batch until the replay has ended.
 func (m *machine) bufferLive(b batch) {
 	if !m.pending.add(b, m.nextNeeded()) {
 		m.counts.Dropped++

@@ -16,7 +16,7 @@ import (
 
 var errStalled = errors.New("no answer in time")
 
-// outOfOrderError is an answer in which no batch had the number that came next.
+// outOfOrderError is a response in which no batch had the number that came next.
 func outOfOrderError(want uint64) error {
 	return fmt.Errorf("the replay lacks batch %d", want)
 }
@@ -25,13 +25,13 @@ func outOfOrderError(want uint64) error {
 type recovery struct {
 	since   time.Duration
 	took    time.Duration // until the last tick
-	batches uint64        // that came
+	batches uint64        // batches received
 }
 
 // purpose is what a replay is for.
 //
-// fill brings missing batches, verify begins with the last applied batch to see whether the same process still publishes, and
-// fresh brings all that the engine has kept.
+// fill brings missing batches, verify begins with the last applied batch to see whether the same
+// process still publishes, and fresh brings all that the engine has kept.
 type purpose uint8
 
 const (
@@ -51,15 +51,15 @@ type replay struct {
 	id           uint64
 	purpose      purpose
 	answered     bool   // a batch came
-	useful       bool   // a batch of it was taken
+	useful       bool   // one of its batches was applied
 	ordered      bool   // and it had the number that came next
-	batches      int    // that came
+	batches      int    // batches received
 	hiddenGap    bool   // something is missing that no waiting batch shows
-	before       uint64 // batches below were published when it was asked
+	before       uint64 // lower batches were published before the request
 	progress     time.Duration
 	retryAt      time.Duration
 	tries        int // failed in a row
-	useless      int // in a row brought nothing in order
+	useless      int // replays in a row that brought nothing in order
 	requests     int // in this recovery
 	err          error
 	failedInARow int // attempts before it was given up
@@ -127,7 +127,7 @@ func (m *machine) startOver(now time.Duration, why Reason) {
 	m.requestReplay(now, 0, fresh)
 }
 
-// handleReplayed takes one batch of a replay.
+// handleReplayed handles one batch of a replay.
 func (m *machine) handleReplayed(now time.Duration, id uint64, b batch) {
 	r := &m.replay
 	if !r.active || r.id != id {
@@ -199,7 +199,7 @@ func (m *machine) handleReplayEnd(now time.Duration, id uint64) {
 	r.active = false
 	switch {
 	case r.purpose == verify && !r.answered:
-		m.startOver(now, ResetRestart) // it has published less than we applied
+		m.startOver(now, ResetRestart) // the engine has published less than was applied
 		return
 	case r.purpose == fresh && !r.answered:
 		m.needsReplay = false // there is nothing that would help
@@ -215,8 +215,8 @@ func (m *machine) handleReplayEnd(now time.Duration, id uint64) {
 	m.drainPending(now)
 }
 
-// drainPending takes the live batches that waited, and goes live if nothing is missing
-// among them.
+// drainPending applies the live batches that waited, and goes live if nothing is missing among
+// them.
 func (m *machine) drainPending(now time.Duration) {
 	m.replay.purpose = fill
 	for m.pending.first() != nil {
@@ -227,7 +227,8 @@ func (m *machine) drainPending(now time.Duration) {
 		case b.seq < m.next:
 		case b.seq == m.next:
 			m.applyBatch(b)
-		// Batches before b are missing. Another replay may bring them if this one brought any, or if b came after the request.
+		// Batches before b are missing. Another replay may bring them if this one brought any, or
+		// if b came after the request.
 		case m.replay.useful || b.seq >= m.replay.before:
 			m.pending.add(b, m.next)
 			m.continueReplay(now)
@@ -246,7 +247,7 @@ func (m *machine) drainPending(now time.Duration) {
 	m.goLive()
 }
 
-// handleReplayError handles a replay that was refused, cut off, or stalled.
+// handleReplayError handles a replay that was rejected, disconnected, or stalled.
 func (m *machine) handleReplayError(now time.Duration, id uint64, err error) {
 	r := &m.replay
 	if !r.active || r.id != id {
@@ -287,7 +288,7 @@ func (m *machine) giveUp(now time.Duration) {
 	m.goLive()
 }
 
-// applyWithoutReplay takes a live batch that waited for a replay that failed.
+// applyWithoutReplay applies a live batch that waited for a replay that failed.
 func (m *machine) applyWithoutReplay(b batch) {
 	switch {
 	case !m.begun:
@@ -299,9 +300,8 @@ func (m *machine) applyWithoutReplay(b batch) {
 	}
 }
 
-// parseBatch takes a message apart from its end, since what comes before the number
-// differs: a topic, or none in replies before vLLM 0.26. The payload is the
-// message's own memory.
+// parseBatch parses a message from its end, since what comes before the number differs: a topic, or
+// none in replies before vLLM 0.26. The payload is the message's own memory.
 func parseBatch(frames [][]byte) (seq uint64, payload []byte, err error) {
 	if len(frames) < 2 {
 		return 0, nil, fmt.Errorf("a message of %d frames came, expected topic, number and batch", len(frames))
@@ -332,8 +332,8 @@ func parseReply(frames [][]byte) (seq uint64, payload []byte, end bool, err erro
 	return seq, payload, false, nil
 }
 
-// replayRequest is what a replay is asked for with. Without the delimiter the engine
-// does not answer.
+// replayRequest is the message that requests a replay. Without the delimiter the engine does not
+// respond.
 func replayRequest(from uint64) [][]byte {
 	return [][]byte{{}, binary.BigEndian.AppendUint64(nil, from)}
 }
@@ -408,7 +408,7 @@ func (f *fetcher) fetch(ctx context.Context, id, from uint64) error {
 	}
 }
 
-// batchOverheadBytes is what a batch costs beside its payload.
+// batchOverheadBytes is what a batch costs in addition to its payload.
 const batchOverheadBytes = 128
 
 // pending are live batches that wait for a replay, by number, each once.
@@ -416,12 +416,12 @@ type pending struct {
 	max   int // bytes
 	batch []batch
 	bytes int
-	// lossy says that a batch was refused: after the replay there is more to ask for.
+	// lossy says that a batch was rejected: after the replay there is more to ask for.
 	lossy bool
 }
 
 // add keeps b unless it is a duplicate. At the bound it first drops the batches below floor, and
-// refuses b if that is not enough.
+// rejects b if that is not enough.
 func (p *pending) add(b batch, floor uint64) bool {
 	cost := len(b.payload) + batchOverheadBytes
 	if p.bytes+cost > p.max {

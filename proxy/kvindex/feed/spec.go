@@ -24,8 +24,8 @@ type Spec struct {
 //	ENDPOINT[,REPLAY]       tcp://host:port or ipc:///path, which the engine binds
 //	bind:ENDPOINT[,REPLAY]  tcp://address:port here, to which the engine connects
 //
-// The engine always binds its replay socket. ?topic=PREFIX behind the endpoint takes only
-// what has a topic that begins so.
+// The engine always binds its replay socket. ?topic=PREFIX after the endpoint selects the topics
+// with that prefix.
 func ParseSpec(value string) (Spec, error) {
 	if value == "auto" {
 		return Spec{Auto: true}, nil
@@ -71,7 +71,7 @@ func (s *Spec) checkReplay() error {
 	return checkEndpoint(s.Replay, false)
 }
 
-// checkEndpoint finds what no socket could use.
+// checkEndpoint rejects an endpoint that no socket could use.
 func checkEndpoint(endpoint string, bind bool) error {
 	if !bind && isWildcard(endpoint) {
 		return fmt.Errorf("%q: can't connect to a wildcard: want the engine's host in its place, or bind:%s for an engine that connects here", endpoint, endpoint)

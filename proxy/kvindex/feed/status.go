@@ -24,7 +24,7 @@ type Counts struct {
 	Gaps    uint64            // noticed
 	Replays uint64            // asked for
 	Damaged uint64            // batches that could not be read
-	Dropped uint64            // live batches for which there was no room
+	Dropped uint64            // live batches for which there was no space
 	Overlap uint64            // live batches that were known already
 	Resets  map[string]uint64 // by Reason, of those that occurred; read only
 }
@@ -66,7 +66,7 @@ type Reason string
 // The reasons, a closed set, as status and metrics name them.
 const (
 	ResetGap     Reason = "gap"     // batches are missing and can't be replayed
-	ResetRestart Reason = "restart" // another process publishes, or can't be told from another
+	ResetRestart Reason = "restart" // another process publishes, or may do so
 	ResetWrapped Reason = "wrapped" // the replay ring no longer has the batch that was applied last
 	ResetDamaged Reason = "damaged" // a batch could not be read
 	ResetCleared Reason = "cleared" // the engine cleared its cache

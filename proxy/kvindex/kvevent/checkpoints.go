@@ -10,12 +10,12 @@ import (
 // Further ones count as not stored.
 const maxTracked = 1 << 20
 
-// checkpointKinds are the kinds of attention that can go on only from where their state was kept.
+// checkpointKinds are the kinds of attention that can resume only from where their state was kept.
 var checkpointKinds = map[string]bool{"mamba": true, "sliding_window": true, "sliding_window_mla": true}
 
-// Checkpoints follows all cache groups of a source, and finds the blocks of the main group with which a
-// hit can end. That takes the state of each linear group at that block, and the whole window before it
-// in each group with a sliding window.
+// Checkpoints follows all cache groups of a source, and finds the blocks of the main group with
+// which a hit can end. That needs the state of each linear group at that block, and the whole
+// window before it in each group with a sliding window.
 //
 // For each batch, call Learn for all events, then Add for each, then Flush. With a model that has
 // neither kind of group, it keeps and reports nothing.
@@ -56,7 +56,7 @@ type chainBlock struct {
 	due      bool
 }
 
-// Learn takes what an event says about the layout of the cache.
+// Learn records what an event says about the layout of the cache.
 func (c *Checkpoints) Learn(e *Event) {
 	if e.Kind != Stored || e.Remote || e.Tier != kvindex.GPU || e.Group < 0 || e.Group >= MaxGroups || !checkpointKinds[e.SpecKind] {
 		return
@@ -77,7 +77,7 @@ func (c *Checkpoints) group(number int) *stateGroup {
 	return nil
 }
 
-// Add takes a stored or removed event. main says that it is of the main group; see Groups.Filter.
+// Add records a stored or removed event. main says that it is of the main group; see Groups.Filter.
 func (c *Checkpoints) Add(e *Event, main bool) {
 	if len(c.groups) == 0 {
 		return
@@ -175,7 +175,7 @@ func copiesAfter(e *Event, i int, n uint16) uint16 {
 	return n
 }
 
-// markDue has Flush look at a block, and at those that follow it within reach blocks.
+// markDue makes Flush check a block, and those that follow it within reach blocks.
 func (c *Checkpoints) markDue(b *chainBlock, reach int) {
 	if !b.due {
 		b.due = true
@@ -190,7 +190,8 @@ func (c *Checkpoints) markDue(b *chainBlock, reach int) {
 }
 
 // span returns how many blocks of a group a hit needs, and how many blocks of the main group each
-// covers. Of a group with smaller blocks, only those that end with one of the main group are looked at.
+// covers. Of a group with smaller blocks, only those that end with one of the main group are looked
+// at.
 func (c *Checkpoints) span(g *stateGroup) (steps, stride int) {
 	main := max(c.blockSize, 1)
 	size := max(g.blockSize, main)
@@ -202,7 +203,7 @@ func (c *Checkpoints) holds(group int, b *chainBlock) bool {
 	return ok
 }
 
-// holdsState reports whether a group can go on from the end of a block.
+// holdsState reports whether a group can resume from the end of a block.
 func (c *Checkpoints) holdsState(g *stateGroup, b *chainBlock) bool {
 	steps, stride := c.span(g)
 	for i := 0; i < steps*stride && b != nil; i++ {
@@ -223,8 +224,8 @@ func (c *Checkpoints) isCheckpoint(b *chainBlock) bool {
 	return true
 }
 
-// Flush reports each block of the main group that has become a checkpoint, or is held and has ceased
-// to be one. A checkpoint whose block was stored again is reported again.
+// Flush reports each block of the main group that has become a checkpoint, or is held and has
+// ceased to be one. A checkpoint whose block was stored again is reported again.
 func (c *Checkpoints) Flush(set func(hash uint64, on bool)) {
 	for _, b := range c.due {
 		on := c.holds(mainGroup, b) && c.isCheckpoint(b)

@@ -66,7 +66,7 @@ func (d *Decoder) reset() {
 	d.extras, d.counts = reuse(d.extras), reuse(d.counts)
 }
 
-// events reads n events; false if the end of one could not be found.
+// events reads n events. It returns false if the end of one could not be found.
 func (d *Decoder) events(b []byte, n int) (rest []byte, ok bool) {
 	d.batch.Events = slices.Grow(d.batch.Events, min(n, MaxEvents, len(b)/minEventBytes))
 	for d.number = 0; d.number < n; d.number++ {
@@ -118,7 +118,7 @@ func (d *Decoder) rank(b []byte) {
 	}
 }
 
-// read reads an event in either form into d.event; false if its end is not found.
+// read reads an event in either form into d.event. It returns false if its end is not found.
 func (d *Decoder) read(b []byte) (rest []byte, ok bool) {
 	switch {
 	case isMap(b):
@@ -166,8 +166,8 @@ func (d *Decoder) readArray(b []byte) (rest []byte, ok bool) {
 	return b, ok
 }
 
-// field reads one field. A value that is not what it should be breaks the event
-// and is passed over; false if its end is not found.
+// field reads one field. A value that is not what it should be breaks the event and is skipped. It
+// returns false if its end is not found.
 func (d *Decoder) field(f field, b []byte) (rest []byte, ok bool) {
 	if f != fieldNone {
 		if rest, ok = d.value(f, b); ok {
@@ -178,7 +178,7 @@ func (d *Decoder) field(f field, b []byte) (rest []byte, ok bool) {
 	return skip(b)
 }
 
-// value reads the value of a field; false if it is not what it should be.
+// value reads the value of a field. It returns false if the value is invalid.
 func (d *Decoder) value(f field, b []byte) (rest []byte, ok bool) {
 	e := &d.event
 	switch f {
@@ -265,7 +265,7 @@ func (d *Decoder) string(into *string, b []byte) (rest []byte, ok bool) {
 	return rest, ok
 }
 
-// sglangMap reads the map that SGLang sends in the place of the adapter's name.
+// sglangMap reads the map that SGLang sends in place of the adapter's name.
 func (d *Decoder) sglangMap(b []byte) (rest []byte, ok bool) {
 	n, b, ok := mapHead(b)
 	for ; n > 0 && ok; n-- {
@@ -413,7 +413,7 @@ func (d *Decoder) isAdapter(s []byte, first bool) bool {
 }
 
 // adapterName makes up a name for an adapter that is known only by the engine's number. No request
-// names it, so its blocks are not taken for the base model's.
+// names it, so its blocks are not mistaken for the base model's.
 func (d *Decoder) adapterName(id int) string {
 	var name [32]byte
 	return d.names.intern(strconv.AppendInt(append(name[:0], "\x00lora_id "...), int64(id), 10))
@@ -427,9 +427,9 @@ func mixBare(digest uint64, id []byte) uint64 {
 	return mix(digest, id, 0)
 }
 
-// mixKey mixes an extra key that is no string into a digest: [id, offset] of a media item, or the
-// digest of prompt embeddings. A key of an unknown kind is mixed in as raw bytes, so it still tells
-// blocks apart.
+// mixKey mixes an extra key that is not a string into a digest: [id, offset] of a media item, or
+// the digest of prompt embeddings. A key of an unknown kind is mixed in as raw bytes, so it still
+// distinguishes blocks.
 func mixKey(digest uint64, b []byte) (_ uint64, rest []byte, ok bool) {
 	if rest, ok = skip(b); !ok {
 		return digest, b, false
@@ -457,8 +457,8 @@ func mix(digest uint64, id []byte, offset int64) uint64 {
 // maxSpareElements is how many elements a scratch slice may always keep.
 const maxSpareElements = 64 << 10
 
-// reuse empties a scratch slice. One that is far larger than what the last batch
-// used of it is given up: it has served a batch of unusual size.
+// reuse empties a scratch slice. A slice that is far larger than the last batch needed is released,
+// since it has served a batch of unusual size.
 func reuse[T any](s []T) []T {
 	if cap(s) > maxSpareElements && len(s) < cap(s)/16 {
 		return nil

@@ -68,7 +68,7 @@ type Event struct {
 	// SpecKind is the group's kind of attention, empty where the engine does not
 	// say. Removed events never do.
 	SpecKind string
-	// Window is the group's sliding window in tokens, 0 where a Stored event names none.
+	// Window is the group's sliding window in tokens, 0 where a Stored event reports none.
 	Window int
 	// Remote is true where the blocks are not on this engine itself.
 	Remote bool

@@ -10,7 +10,7 @@ import (
 type field uint8
 
 const (
-	fieldNone field = iota // passed over
+	fieldNone field = iota // skipped
 	fieldTag
 	fieldHashes
 	fieldParent
@@ -146,7 +146,7 @@ func (e *event) problem() string {
 	return "(" + e.kind.String() + ") has a missing or malformed " + fieldNames[e.broken]
 }
 
-// setTag takes the event's tag from a string.
+// setTag reads the event's tag from a string.
 func (e *event) setTag(tag []byte) {
 	switch string(tag) {
 	case "BlockStored":

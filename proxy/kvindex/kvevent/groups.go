@@ -4,27 +4,28 @@ import (
 	"math/bits"
 )
 
-// Groups finds out which of a source's KV cache groups is the main one: whose
-// blocks say how long a prefix is cached. All groups name their blocks by the same
-// hashes, so an event of another group must not be applied, least of all a removal.
+// Groups finds out which of a source's KV cache groups is the main one, whose blocks show how long
+// a prefix is cached. All groups identify their blocks by the same hashes, so an event of another
+// group must not be applied, least of all a removal.
 //
-// The main group is the lowest with a kind of full attention. vLLM 0.20 and 0.21
-// number groups without saying their kind: as long as no kind is known, it is the
-// lowest group whose stored tokens always filled its blocks; sliding windows leave
-// holes sooner or later. Such a guess may turn out wrong, or a lower group come
-// later; the main group then changes, at most a few times in a source's life.
+// The main group is the lowest with a kind of full attention. vLLM 0.20 and 0.21 number groups
+// without saying their kind: as long as no kind is known, it is the lowest group whose stored
+// tokens always filled its blocks. Sliding windows leave holes sooner or later. Such a guess may
+// turn out wrong, or a lower group come later. The main group then changes, at most a few times in
+// a source's life.
 //
 // The zero value knows nothing. It is pure, and belongs to the source's goroutine.
 type Groups struct {
-	// These have one bit for each group. seen has stored blocks. prefix has named a kind of full attention, and other another kind.
-	// sparse has named no kind, and has stored tokens that did not fill their blocks.
+	// These have one bit for each group. seen has stored blocks. prefix has reported a kind of full
+	// attention, and other another kind. sparse has reported no kind, and has stored tokens that
+	// did not fill their blocks.
 	seen, prefix, other, sparse uint64
 	// main is the main group's number plus one, or 0 if there is none.
 	main int
 }
 
-// MaxGroups is how many KV cache groups of a source are told apart. Models have a
-// handful; events of groups beyond are not applied.
+// MaxGroups is how many KV cache groups of a source are distinguished. Models have a handful.
+// Events of further groups are not applied.
 const MaxGroups = 64
 
 // prefixKinds are the kinds of attention whose blocks tell how long a cached
@@ -55,7 +56,7 @@ func (g *Groups) Filter(e *Event) (apply, reset bool) {
 // Forget is for a source that has restarted, perhaps with another model.
 func (g *Groups) Forget() { *g = Groups{} }
 
-// learn takes what a stored event says about its group.
+// learn records what a stored event says about its group.
 func (g *Groups) learn(e *Event) {
 	bit := uint64(1) << e.Group
 	g.seen |= bit

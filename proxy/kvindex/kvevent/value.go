@@ -8,7 +8,7 @@ import (
 	"github.com/tinylib/msgp/msgp"
 )
 
-// First bytes of MessagePack objects that are told apart here.
+// First bytes of MessagePack objects that are distinguished here.
 const (
 	nilByte    = 0xc0
 	uint16Byte = 0xcd
@@ -22,7 +22,7 @@ const (
 func isNil(b []byte) bool { return len(b) > 0 && b[0] == nilByte }
 
 // arrayHead reads the head of an array; nil is an empty one. A count that the rest of the payload
-// can't hold is refused, so the caller can safely allocate n elements.
+// can't hold is rejected, so the caller can safely allocate n elements.
 func arrayHead(b []byte) (n int, rest []byte, ok bool) {
 	if isNil(b) {
 		return 0, b[1:], true
@@ -176,7 +176,7 @@ func token(b []byte) (t uint32, rest []byte, ok bool) {
 	return uint32(bits), rest, ok && !negative
 }
 
-// mediaToken is in the ids that stand for SGLang's tokens of images, which are 62 bits of the
+// mediaToken is in the ids that represent SGLang's tokens of images, which are 62 bits of the
 // image's digest. No text has them, so what follows an image matches no prompt by mistake.
 const mediaToken = 1 << 31
 
@@ -202,7 +202,7 @@ func skip(b []byte) (rest []byte, ok bool) {
 			return nil, false
 		}
 		b = b[size:]
-		pending += children // of 2^33 per 5 bytes at most: no payload is long enough to overflow
+		pending += children // at most 2^33 per 5 bytes, so no payload can overflow this
 	}
 	return b, true
 }

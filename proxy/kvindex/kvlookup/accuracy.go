@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// The index is not used for a model if over a quarter of its last predictions were wrong, out of at
+// The index is not used for a model if over 25 % of its last predictions were wrong, out of at
 // least minPredictions and at most accuracyWindow. A wrong template or tokenizer errs every time, a
 // thrashing cache only now and then.
 const (
 	accuracyWindow = 64
 	minPredictions = 24
-	// It is asked again after firstBan, and after twice as long each time that it is
-	// found wrong again, up to maxBan.
+	// The index is asked again after firstBan, and after twice as long each time that it is found
+	// wrong again, up to maxBan.
 	firstBan = time.Minute
 	maxBan   = 30 * time.Minute
 	// maxModels bounds how many models are watched. Models come from engines.

@@ -28,7 +28,8 @@ type Config struct {
 	// LoadOnly names the models that are routed by load, not by the block map, when the index can't
 	// answer. "" stands for all models.
 	LoadOnly map[string]bool
-	// Expect is called after a backend has computed new blocks, so it must publish events. Optional.
+	// Expect is called after a backend has computed new blocks, so it must publish events.
+	// Optional.
 	Expect func(*fleet.Backend)
 	// Sources returns a new list of the event sources, for status and metrics. Optional.
 	Sources func() []Source
@@ -99,7 +100,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 }
 
-// registerState adds the metrics of the index's size and its sources, and of the events that this node reads itself.
+// registerState adds the metrics of the index's size and its sources, and of the events that this
+// node reads itself.
 func (c *Client) registerState(reg prometheus.Registerer) error {
 	size := collect.One(c.cfg.Index.Stats)
 	size.Gauge("kvca_index_entries", "Entries of the KV index: blocks, once for each stream of KV events that holds them.",
@@ -149,7 +151,8 @@ type sourceTotals struct {
 func (c *Client) sourceTotals() []sourceTotals {
 	rows := []sourceTotals{{via: byEvents}, {via: "agent"}, {via: "peer"}}
 	for _, s := range c.cfg.Sources() {
-		used := s.State == "live" || s.By == byEvents && s.State == "degraded" // such a feed lacks only a replay
+		// Such a feed lacks only a replay.
+		used := s.State == "live" || s.By == byEvents && s.State == "degraded"
 		for i := range rows {
 			if t := &rows[i]; strings.HasPrefix(s.By, t.via) {
 				t.live += collect.Bool(used)

@@ -36,7 +36,7 @@ type Prompt struct {
 	DryRun   bool             // only an explanation: no fallback is counted
 }
 
-// Query is one request's lookup, kept until the engine has answered. It belongs to one goroutine.
+// Query is one request's lookup, kept until the engine has responded. It belongs to one goroutine.
 // Its methods do nothing on nil.
 type Query struct {
 	client  *Client
@@ -44,10 +44,10 @@ type Query struct {
 	tokens  tokens.Answer
 	held    kvindex.Result
 	answer  query.IndexAnswer // Held is nil if the index could not answer
-	// hasChoices says that the request asks for several answers.
+	// hasChoices says that the request asks for several responses.
 	hasChoices bool
 
-	// Of the last attempt:
+	// These describe the last attempt:
 	backend *backend.Backend
 	ranks   []kvindex.RankMatch // of the backend; empty if it has one
 }
@@ -77,7 +77,7 @@ func covered(backends []*fleet.Backend) bool {
 	return slices.ContainsFunc(backends, (*fleet.Backend).Precise)
 }
 
-// run fills the query's answer, or returns why it can't.
+// run fills the query's result, or returns why it can't.
 func (q *Query) run(ctx context.Context, p *Prompt) (fallback string) {
 	c := q.client
 	switch {
@@ -170,7 +170,8 @@ func (q *Query) Observe(ticket *ticket.Ticket, promptTokens, cached int64) {
 	}
 }
 
-// noteMiscount holds a wrong number of tokens against the local tokenizer if it has found them, and else against the index.
+// noteMiscount blames a wrong number of tokens on the local tokenizer if that has found them, and
+// otherwise on the index.
 func (q *Query) noteMiscount(counted, lookedUp int64) {
 	c := q.client
 	c.metrics.lengths.Inc()
@@ -192,7 +193,7 @@ func (q *Query) compare(ticket *ticket.Ticket, predicted, cached int64) {
 	if rank, chosen := ticket.Rank(); chosen {
 		m.Rank = rank.Reported
 	} else if !live || severalRanks || len(q.ranks) > 0 {
-		return // the index does not know the cache that answered
+		return // the index does not know the cache that served it
 	}
 	if alignment > 0 {
 		predicted -= predicted % int64(alignment)
@@ -200,7 +201,8 @@ func (q *Query) compare(ticket *ticket.Ticket, predicted, cached int64) {
 	c.metrics.predicted.WithLabelValues(b.ID).Add(float64(predicted))
 	c.metrics.reported.WithLabelValues(b.ID).Add(float64(cached))
 	block, one := int64(max(m.BlockSize, alignment, minTolerance)), Predictions{Predicted: predicted, Reported: cached}
-	// A short hit need not mean an eviction: with linear attention or sliding windows, a hit can end only at a checkpoint.
+	// A short hit need not mean an eviction: with linear attention or sliding windows, a hit can
+	// end only at a checkpoint.
 	isShort := cached < b.LongestHit(predicted)
 	mayLackCheckpoint := b.Described().Layout.Checkpoints && !m.Checkpoints
 	switch {
@@ -215,7 +217,7 @@ func (q *Query) compare(ticket *ticket.Ticket, predicted, cached int64) {
 	}
 	c.predictions.add(b.ID, one)
 	if isShort && mayLackCheckpoint {
-		return // the engine tells no checkpoints, so the prediction was an upper bound
+		return // the engine reports no checkpoints, so this was an upper bound
 	}
 	q.recordAccuracy(max(predicted-cached, cached-predicted) > block, "cached tokens reported by engines differ from the index's prediction",
 		"backend", b.ID, "predicted", predicted, "reported", cached)
@@ -231,9 +233,10 @@ func (q *Query) recordAccuracy(wrong bool, why string, attrs ...any) {
 	}
 }
 
-// Predictions sums up how well the index predicted one backend's cache. Scripts rely on its names.
+// Predictions sums up how well the index predicted one backend's cache. Scripts rely on its field
+// names.
 type Predictions struct {
-	// Predicted and Reported are cached tokens, of the answers that report them.
+	// Predicted and Reported are cached tokens, summed over the responses that report them.
 	Predicted int64 `json:"predicted"`
 	Reported  int64 `json:"reported"`
 	// Answers counts those. In Less and More of them the engine was off by a block or more.

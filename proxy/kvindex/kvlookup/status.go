@@ -8,11 +8,12 @@ import (
 	"kvca/state/kvindex"
 )
 
-// Source is the event stream of one rank of a backend. Scripts rely on its names.
+// Source is the event stream of one rank of a backend. Scripts rely on its field names.
 type Source struct {
 	Backend string `json:"backend"`
 	Rank    int    `json:"rank"`
-	// By is where the events come from: "events" (this node reads them), "agent NAME" or "peer NAME".
+	// By is where the events come from: "events" (this node reads them), "agent NAME" or "peer
+	// NAME".
 	By string `json:"by"`
 	// State is connecting, replaying, live or degraded.
 	State     string `json:"state"`
@@ -20,8 +21,9 @@ type Source struct {
 	BlockSize int    `json:"block_size"`
 	// Problem says what an operator should look at, empty for nothing.
 	Problem string `json:"problem"`
-	// These count the applied batches and their events, the gaps in their numbers, the replays, the times that the source was emptied (by
-	// reason), the unreadable batches, and those for which this node had no room.
+	// These count the applied batches and their events, the gaps in their numbers, the replays, the
+	// times that the source was emptied (by reason), the unreadable batches, and those for which
+	// this node had no space.
 	Batches uint64            `json:"batches"`
 	Events  uint64            `json:"events"`
 	Gaps    uint64            `json:"gaps"`
@@ -56,8 +58,9 @@ type Status struct {
 
 // TokenizerStatus says how a model's prompts are tokenized.
 type TokenizerStatus struct {
-	Model   string            `json:"model"`
-	Way     string            `json:"way"` // render, tokenize, llamacpp, tgi or local; empty for none
+	Model string `json:"model"`
+	// Way is render, tokenize, llamacpp, tgi or local, or empty for none.
+	Way     string            `json:"way"`
 	Problem string            `json:"problem"`
 	Ways    map[string]string `json:"ways"` // the state of each, and why
 }
@@ -128,7 +131,7 @@ func (c *Client) anyLive(backends []*fleet.Backend) bool {
 	return slices.ContainsFunc(backends, func(b *fleet.Backend) bool { return c.cfg.Index.HasLiveSource(b.Number) })
 }
 
-// Page is the answer of /internal/kv-index. Scripts rely on its names.
+// Page is the response of /internal/kv-index. Scripts rely on its field names.
 type Page struct {
 	BlockCount int      `json:"block_count"`
 	Blocks     []Block  `json:"blocks"`

@@ -21,10 +21,10 @@ import (
 // Model is a model's tokenizer and chat templates.
 type Model struct {
 	tokens   *tokenizer.Tokenizer
-	chat     *template.Template // nil: noChat says why
-	withTool *template.Template // for requests with tools, nil: the same
+	chat     *template.Template // if nil, noChat says why
+	withTool *template.Template // for requests with tools; if nil, chat is used
 	noChat   error
-	noText   error // why text can't be tokenized with special tokens around, if so
+	noText   error // why special tokens can't be added to a text, or nil
 }
 
 // maxConfig bounds each file but the tokenizer's, in bytes.
@@ -51,8 +51,8 @@ func Open(dir string) (*Model, error) {
 	return m, nil
 }
 
-// Tokens returns the tokens of a request's prompt, or of the first one if there are several. Only requests with the same cache salt save
-// each other work.
+// Tokens returns the tokens of a request's prompt, or of the first one if there are several. Only
+// requests with the same cache salt save each other work.
 func (m *Model) Tokens(endpoint cbr.Endpoint, body bodyfilter.Text, salt string) ([]uint32, error) {
 	switch endpoint {
 	case cbr.Chat:
@@ -82,8 +82,8 @@ func (m *Model) chatTokens(body bodyfilter.Text, salt string) ([]uint32, error) 
 	return m.encode(request, prompt, false, salt)
 }
 
-// unsupportedFields are members of a completion request that change its prompt in ways that
-// only the engine knows.
+// unsupportedFields are fields of a completion request that change its prompt in ways that only the
+// engine knows.
 var unsupportedFields = []string{"prompt_embeds", "truncate_prompt_tokens", "truncation_side"}
 
 func (m *Model) completionTokens(body []byte, salt string) ([]uint32, error) {
@@ -141,7 +141,7 @@ func (m *Model) encode(request *jinja.Dict, s string, addSpecial bool, salt stri
 	return slices.Clone(ids), nil // without spare capacity, since the caller caches it
 }
 
-// idBuffers take the tokens of a prompt while their number is unknown.
+// idBuffers hold the tokens of a prompt while their number is unknown.
 var idBuffers = sync.Pool{New: func() any { return new([]uint32) }}
 
 // maxPooledIDs keeps one huge prompt from pinning its buffer.

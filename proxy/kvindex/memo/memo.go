@@ -1,7 +1,8 @@
-// Package memo remembers what was computed from a text, so that the next turn of a conversation computes only its new part.
+// Package memo remembers what was computed from a text, so that the next turn of a conversation
+// computes only its new part.
 //
-// A hit is faster than a miss, and a client can time that. So a key also has the request's cache salt: a client finds only what was sent
-// with its own salt, as in the engines' caches.
+// A hit is faster than a miss, and a client can time that. So a key also has the request's cache
+// salt: a client finds only what was sent with its own salt, as in the engines' caches.
 package memo
 
 import (
@@ -9,7 +10,8 @@ import (
 	"sync"
 )
 
-// Key stands for a text and a salt. It is a hash of 128 bits with secret seeds, so a cache neither keeps texts nor compares them.
+// Key identifies a text and a salt. It is a hash of 128 bits with secret seeds, so a cache neither
+// keeps texts nor compares them.
 type Key [2]uint64
 
 var seeds = [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}
@@ -30,15 +32,16 @@ func (k Key) Within(scope Key) Key {
 	return Key{maphash.Comparable(seeds[0], both), maphash.Comparable(seeds[1], both)}
 }
 
-// Cache holds values that never change, within a bound in bytes. Any number of goroutines may use it.
+// Cache holds values that never change, within a bound in bytes. Any number of goroutines may use
+// it.
 //
-// There are two generations. A hit in the old one is copied to the young one. When the young one reaches half of the bound, it replaces
-// the old one.
+// There are two generations. A hit in the old one is copied to the young one. When the young one
+// reaches half of the bound, it replaces the old one.
 type Cache[V any] struct {
 	mu         sync.Mutex
 	young, old map[Key]entry[V]
 	youngBytes int
-	maxBytes   int // of both
+	maxBytes   int // for both generations
 }
 
 type entry[V any] struct {
@@ -68,7 +71,7 @@ func (c *Cache[V]) Get(key Key) (value V, ok bool) {
 	return e.value, ok
 }
 
-// Add remembers a value that takes so many bytes, unless that is more than a generation holds.
+// Add remembers a value that takes the given bytes, unless that is more than a generation holds.
 func (c *Cache[V]) Add(key Key, value V, bytes int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -96,8 +96,8 @@ func copyAssistantFields(out, m *jinja.Dict) error {
 	return nil
 }
 
-// mergeSystemMessages turns developer messages into system messages. If any system message is then not the
-// first message, it merges them all into one at the start.
+// mergeSystemMessages turns developer messages into system messages. If any system message is then
+// not the first message, it merges them all into one at the start.
 func mergeSystemMessages(messages *jinja.List) *jinja.List {
 	var texts []string
 	rest := jinja.NewList()
@@ -144,13 +144,13 @@ func plainText(m *jinja.Dict) string {
 	return strings.Join(texts, "\n")
 }
 
-// textMember is the member that holds the text of a part of each type.
+// textMember is the field that holds the text of a part of each type.
 var textMember = map[string]string{
 	"text": "text", "input_text": "text", "output_text": "text", "refusal": "refusal", "thinking": "thinking",
 }
 
-// billingHeader begins a line that changes with each request of one client, and which
-// engines take out of system messages.
+// billingHeader begins a line that changes with each request of one client, and which engines
+// remove from system messages.
 const billingHeader = "x-anthropic-billing-header"
 
 // content is a message's content as the template sees it: a list of parts, or text.
@@ -222,14 +222,14 @@ type part struct {
 	of        *jinja.Dict
 }
 
-// partMembers are the members of parts that the engine knows. Others of a text part,
-// such as cache_control, reach the template.
+// partMembers are the fields of parts that the engine knows. Others of a text part, such as
+// cache_control, reach the template.
 var partMembers = []string{
 	"audio_embeds", "audio_url", "closed", "data", "file", "image_embeds", "image_pil", "image_url", "input_audio", "name",
 	"prompt_cache_breakpoint", "refusal", "text", "thinking", "type", "uuid", "video_embeds", "video_url",
 }
 
-// readPart reads a part; nil: one that is left out.
+// readPart reads a part. It returns nil for a part that is left out.
 func readPart(v jinja.Value) (*part, error) {
 	if s, ok := v.(string); ok {
 		return &part{text: s, plain: true, of: &jinja.Dict{}}, nil
@@ -281,7 +281,7 @@ func (p *part) dict() *jinja.Dict {
 	return d
 }
 
-// withoutBilling takes the header's line off; false: nothing is left.
+// withoutBilling removes the header's line. It returns false if nothing is left.
 func (p *part) withoutBilling() bool {
 	if !p.plain || !strings.HasPrefix(p.text, billingHeader) {
 		return true
@@ -309,7 +309,7 @@ func toolCall(call *jinja.Dict) (*jinja.Dict, error) {
 	return out, nil
 }
 
-// ordered copies d with the named members first, as the engine's request classes serialize them.
+// ordered copies d with the named fields first, as the engine's request classes serialize them.
 func ordered(d *jinja.Dict, first ...string) *jinja.Dict {
 	out := jinja.NewDict()
 	for _, name := range first {
@@ -324,8 +324,8 @@ func ordered(d *jinja.Dict, first ...string) *jinja.Dict {
 }
 
 // arguments parses a tool call's arguments, which clients send as JSON text. Anything but an object
-// becomes an empty object, as in the engines: one bad answer from the model must not break a
-// conversation for good.
+// becomes an empty object, as in the engines: one bad response from the model must not break a
+// conversation permanently.
 func arguments(function *jinja.Dict) (*jinja.Dict, error) {
 	if d, ok := function.Value("arguments").(*jinja.Dict); ok {
 		return d, nil
@@ -341,8 +341,8 @@ func arguments(function *jinja.Dict) (*jinja.Dict, error) {
 	return &jinja.Dict{}, nil
 }
 
-// pythonMayAccept reports whether Python might accept text that ReadJSON refused: non-finite numbers, lone
-// surrogates, or deeper nesting.
+// pythonMayAccept reports whether Python might accept text that ReadJSON rejected: non-finite
+// numbers, lone surrogates, or deeper nesting.
 func pythonMayAccept(text string) bool {
 	return strings.Contains(text, "NaN") || strings.Contains(text, "Infinity") ||
 		strings.Contains(text, `\u`) || strings.Count(text, "[")+strings.Count(text, "{") > jinja.MaxDepth

@@ -11,15 +11,17 @@ import (
 // maxPartBytes bounds the converted messages and tools that a template remembers.
 const maxPartBytes = 32 << 20
 
-// unread is a message, or a request's list of tools, as the client wrote it. It is read only if the template has not converted it lately.
+// unread is a message, or a request's list of tools, as the client wrote it. It is read only if the
+// template has not converted it recently.
 type unread struct {
 	text  []byte
 	depth int // of its nesting in the request
 	key   memo.Key
 }
 
-// ReadRequest reads a chat request for RenderRequest, but leaves its messages and tools unread. The result refers to the body.
-// It shares converted messages and tools only with requests of the same cache salt.
+// ReadRequest reads a chat request for RenderRequest, but leaves its messages and tools unread. The
+// result refers to the body. It shares converted messages and tools only with requests of the same
+// cache salt.
 func ReadRequest(body bodyfilter.Text, salt string) (*jinja.Dict, error) {
 	request, scope := &jinja.Dict{}, memo.KeyOf(salt)
 	var valueErr error
@@ -48,11 +50,13 @@ func ReadRequest(body bodyfilter.Text, salt string) (*jinja.Dict, error) {
 // toolsScope keeps a list of tools apart from a message with the same text.
 var toolsScope = memo.KeyOf("tools")
 
-// unreadMessages gives each repetition of a message its own key, since a template can tell two equal messages apart by "sameas".
+// unreadMessages gives each repetition of a message its own key, since a template can distinguish
+// two equal messages by "sameas".
 func unreadMessages(list []byte, scope memo.Key) *jinja.List {
 	var messages []unread
 	bodyfilter.EachElement(list, func(text []byte) bool {
-		messages = append(messages, unread{text: text, depth: 2, key: memo.KeyOfBytes(text)}) // while the text is in the CPU's cache
+		// Hash the text while it is in the CPU's cache.
+		messages = append(messages, unread{text: text, depth: 2, key: memo.KeyOfBytes(text)})
 		return true
 	})
 	items := make([]jinja.Value, len(messages))
@@ -66,7 +70,8 @@ func unreadMessages(list []byte, scope memo.Key) *jinja.List {
 	return jinja.NewList(items...)
 }
 
-// convertPart converts a message or a list of tools. The result may be shared with other requests, so it must not be changed.
+// convertPart converts a message or a list of tools. The result may be shared with other requests,
+// so it must not be changed.
 func (t *Template) convertPart(part jinja.Value, convert converter) (jinja.Value, error) {
 	u, ok := part.(*unread)
 	if !ok {

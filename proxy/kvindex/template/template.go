@@ -22,7 +22,7 @@ type Template struct {
 	special  map[string]string
 	// developer says whether the template knows of developer messages.
 	developer bool
-	// source is searched for the member that continue_final_message names.
+	// source is searched for the field that continue_final_message names.
 	source string
 	now    func() time.Time
 	parts  *memo.Cache[jinja.Value]
@@ -45,7 +45,8 @@ func Compile(source string, special map[string]string) (*Template, error) {
 	}, nil
 }
 
-// RenderRequest renders a chat request of ReadRequest or jinja.ReadJSON, and does not change it. bodyBytes is the length of its text.
+// RenderRequest renders a chat request of ReadRequest or jinja.ReadJSON, and does not change it.
+// bodyBytes is the length of its text.
 func (t *Template) RenderRequest(request *jinja.Dict, bodyBytes int) (string, error) {
 	if err := CheckSupported(request, unsupported); err != nil {
 		return "", err
@@ -72,7 +73,7 @@ func (t *Template) RenderRequest(request *jinja.Dict, bodyBytes int) (string, er
 // converter makes what a template sees of a value of the request.
 type converter func(jinja.Value) (jinja.Value, error)
 
-// ofObject returns a converter that takes only objects.
+// ofObject returns a converter that accepts only objects.
 func ofObject(convert func(*jinja.Dict) (*jinja.Dict, error)) converter {
 	return func(v jinja.Value) (jinja.Value, error) {
 		d, ok := v.(*jinja.Dict)
@@ -95,12 +96,13 @@ func convertItems(list *jinja.List, what string, convert converter) (*jinja.List
 	return jinja.NewList(items...), nil
 }
 
-// unsupported are members that change the prompt in ways that only the engine knows.
+// unsupported are fields that change the prompt in ways that only the engine knows.
 var unsupported = []string{
 	"chat_template", "truncate_prompt_tokens", "truncation_side", "mm_processor_kwargs", "media_io_kwargs",
 }
 
-// CheckSupported returns ErrUnsupported if a request has one of those members, or brings its tokens.
+// CheckSupported returns ErrUnsupported if a request has one of those fields, or has its own token
+// ids.
 func CheckSupported(request *jinja.Dict, unsupported []string) error {
 	for _, name := range unsupported {
 		if v := request.Value(name); v != nil {
@@ -157,8 +159,8 @@ func variables(request *jinja.Dict) (map[string]jinja.Value, error) {
 	return vars, nil
 }
 
-// tools are the tools of the request as vLLM's models write them: their own members, in
-// their own order.
+// tools are the tools of the request as vLLM's models write them: their own fields, in their own
+// order.
 func tools(v jinja.Value) (jinja.Value, error) {
 	if v == nil {
 		return nil, nil
@@ -235,12 +237,13 @@ func (t *Template) renderMessages(messages *jinja.List, vars map[string]jinja.Va
 	if strings.HasPrefix(out[at:], continueTag) {
 		return out[:at], nil
 	}
-	// The template has trimmed the space behind the tag, so the text before the tag is trimmed too. The "x" protects white space at the
-	// prompt's start.
+	// The template has trimmed the space after the tag, so the text before the tag is trimmed too.
+	// The "x" protects white space at the prompt's start.
 	return strings.TrimSpace("x" + out[:at])[1:], nil
 }
 
-// tagFinalMessage replaces the final message by one that ends with the tag, and returns the original text.
+// tagFinalMessage replaces the final message by one that ends with the tag, and returns the
+// original text.
 func (t *Template) tagFinalMessage(messages *jinja.List, name string) (string, error) {
 	if len(messages.Items) == 0 {
 		return "", errors.New("continue_final_message: no message")

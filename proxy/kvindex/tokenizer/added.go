@@ -6,8 +6,9 @@ import (
 	"unicode/utf8"
 )
 
-// addedToken is an added token, as its file describes it. With SingleWord it does not match inside a word. With LStrip or RStrip it takes
-// in the white space on that side. With Normalized it is looked for after Unicode normalization.
+// addedToken is an added token, as its file describes it. With SingleWord it does not match inside
+// a word. With LStrip or RStrip it takes in the white space on that side. With Normalized it is
+// looked for after Unicode normalization.
 type addedToken struct {
 	ID         uint32 `json:"id"`
 	Content    string `json:"content"`
@@ -17,8 +18,8 @@ type addedToken struct {
 	Normalized bool   `json:"normalized"`
 }
 
-// matcher finds added tokens in a text: at each place the longest. It is a trie of
-// bytes whose edges are one map, from node and byte to node.
+// matcher finds added tokens in a text: the longest at each position. It is a trie of bytes whose
+// edges are one map, from node and byte to node.
 type matcher struct {
 	first  [256]bool
 	firsts []byte // the same bytes, as a list
@@ -29,7 +30,7 @@ type matcher struct {
 // maxNodes keeps a node and a byte within the 32 bits of an edge's key.
 const maxNodes = 1 << 24
 
-// add makes the matcher know a token; false: there are too many.
+// add adds a token to the matcher. It returns false if there are too many.
 func (m *matcher) add(token addedToken) bool {
 	if token.Content == "" {
 		return true
@@ -74,7 +75,8 @@ func (m *matcher) longest(text string, at int) (found addedToken, ok bool) {
 	return found, ok
 }
 
-// nextStart returns the first place from at on where a token may begin, or the text's length. In most models all begin with "<".
+// nextStart returns the first position from at on where a token may begin, or the text's length. In
+// most models all begin with "<".
 func (m *matcher) nextStart(text string, at int) int {
 	if len(m.firsts) > 1 {
 		for at < len(text) && !m.first[text[at]] {
@@ -93,7 +95,7 @@ func (m *matcher) nextStart(text string, at int) int {
 // cut calls token for each added token of the text and plain for what is between
 // them, in order.
 func (m *matcher) cut(text string, plain func(string), token func(uint32)) {
-	done := 0 // text[:done] has been given out
+	done := 0 // text[:done] has been passed on
 	for at := m.nextStart(text, 0); at < len(text); at = m.nextStart(text, at+1) {
 		found, ok := m.longest(text, at)
 		if !ok {

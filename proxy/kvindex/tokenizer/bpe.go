@@ -8,12 +8,13 @@ import (
 	"sync/atomic"
 )
 
-// bpe merges the bytes of a word into tokens. A word begins as one symbol for each byte, and neighbours are merged in the order
-// of the model's list of merges. A merge's rank is its position in that list.
+// bpe merges the bytes of a word into tokens. A word begins as one symbol for each byte, and
+// neighbours are merged in the order of the model's list of merges. A merge's rank is its position
+// in that list.
 type bpe struct {
 	bytes  [256]uint32 // the token of each byte, none where it has none
 	merges pairs
-	words  map[string]uint32 // words that are tokens whatever the merges say; nil: none
+	words  map[string]uint32 // words that are tokens regardless of the merges; may be nil
 	whole  wholeWords
 	seed   maphash.Seed
 	recent [recentWords]atomic.Pointer[recentWord]
@@ -26,11 +27,12 @@ const (
 	recentBytes = 46
 	// recentIDs is the most tokens of such a word, which then takes 128 bytes.
 	recentIDs = 20
-	// shortWord is up to how many symbols looking at each pair is faster than a heap.
+	// shortWord is the number of symbols up to which checking each pair is faster than a heap.
 	shortWord = 48
 )
 
-// recentWord is one object without pointers, so a hit reads little memory, and the garbage collector need not look inside.
+// recentWord is one object without pointers, so a hit reads little memory, and the garbage
+// collector need not look inside.
 type recentWord struct {
 	length, count uint8
 	text          [recentBytes]byte
@@ -88,8 +90,8 @@ func (b *bpe) merge(dst []uint32, word string) []uint32 {
 	return dst[:start+b.mergeShort(symbols)]
 }
 
-// mergeShort merges in place the pair of the lowest rank, the leftmost of equals,
-// until no pair is left that merges; it gives the number of symbols then.
+// mergeShort merges in place the pair of the lowest rank, or the leftmost of equal ones, until no
+// pair can be merged. It returns the number of symbols that are left.
 func (b *bpe) mergeShort(symbols []uint32) int {
 	n := len(symbols)
 	var ranks [shortWord]uint64 // rank << 32 | merged token, of the pair that begins at i
@@ -188,7 +190,7 @@ type candidate struct {
 	at    int32
 }
 
-// candidates is a heap: the lowest rank first, of equals the leftmost. The standard
+// candidates is a heap: the lowest rank first, and the leftmost of equal ranks. The standard
 // library's would allocate for each candidate.
 type candidates []candidate
 
@@ -235,9 +237,9 @@ func (c candidates) down(i int) {
 	}
 }
 
-// pairs holds the merges: of two tokens, the rank of their merge and the token that it makes. It is
-// an open hash table without deletions: a lookup, of which a long text takes millions, is one
-// multiplication and mostly one cache line.
+// pairs holds the merges. It maps two tokens to the rank of their merge and the token that it
+// makes. It is an open hash table without deletions: a lookup, of which a long text takes millions,
+// is one multiplication and mostly one cache line.
 type pairs struct {
 	entries []pair
 	shift   uint
@@ -248,7 +250,7 @@ type pair struct {
 	value uint64 // rank << 32 | token
 }
 
-// noPair is the value of a pair that doesn't merge: a rank behind all others.
+// noPair is the value of a pair that doesn't merge: a rank after all others.
 const noPair = ^uint64(0)
 
 // newPairs makes room for n pairs, at most half of the table.
@@ -282,7 +284,8 @@ func (p *pairs) get(a, b uint32) uint64 {
 // Byte-level vocabularies spell each byte as a printable character: itself where it
 // is one in Latin-1, else one from U+0100 on.
 
-// spelling is that character for each byte. byteOf is the byte of each character, plus one, so that 0 marks the other characters.
+// spelling is that character for each byte. byteOf is the byte of each character, plus one, so that
+// 0 marks the other characters.
 var spelling, byteOf = func() (spelling [256]rune, byteOf [2 * 256]uint16) {
 	next := rune(0x100)
 	for b := range spelling {

@@ -31,7 +31,8 @@ func normalForm(form norm.Form, s string) string {
 	return string(runes)
 }
 
-// marksInARow is the longest run of combining marks. A "starter" is any other character: its combining class (CCC) is 0.
+// marksInARow is the longest run of combining marks. A "starter" is any other character: its
+// combining class (CCC) is 0.
 func marksInARow(s string) (most int) {
 	run := 0
 	for i := 0; i < len(s); {
@@ -45,8 +46,7 @@ func marksInARow(s string) (most int) {
 	return most
 }
 
-// decomposed takes each character apart, and puts each run of marks into the order
-// of their classes.
+// decomposed decomposes each character, and puts each run of marks into the order of their classes.
 func decomposed(form norm.Form, s string) []rune {
 	runes := make([]rune, 0, len(s))
 	for _, r := range s {

@@ -15,8 +15,8 @@ import (
 // step is one pre-tokenizer: it cuts a piece into parts, in order.
 type step func(piece string, part func(string)) error
 
-// rule is a split pattern written by hand: where the match that begins at byte i
-// ends, i if none does.
+// rule is a split pattern written by hand. It returns the end of the match that begins at byte i,
+// or i if there is none.
 type rule func(r *reader, i int) int
 
 // step cuts a piece into what the rule matches and what is between its matches.
@@ -159,8 +159,8 @@ func o200k(r *reader, i int) int {
 	return end
 }
 
-// matchTimeout bounds one match of a pattern that is not known: the engine
-// backtracks, and a pattern may be such that it takes exponential time.
+// matchTimeout bounds one match of a pattern that is not known. The regular expression engine
+// backtracks, and a pattern may take exponential time.
 const matchTimeout = 250 * time.Millisecond
 
 // patternStep splits by a regular expression. What is between matches is dropped
@@ -182,7 +182,7 @@ func patternStep(source string, dropGaps bool) (step, error) {
 // eachMatch works on runes, since that is what the engine's offsets count.
 func eachMatch(re *regexp2.Regexp, piece string, dropGaps bool, part func(string)) error {
 	runes := []rune(piece)
-	gap, at := 0, 0 // rune and byte where the text not given out begins
+	gap, at := 0, 0 // the rune and byte where the remaining text begins
 	give := func(end int, drop bool) {
 		n := len(string(runes[gap:end]))
 		if n > 0 && !drop {
@@ -326,11 +326,10 @@ func (r *reader) plainBlank(i int) int {
 	return end
 }
 
-// capitalized is [\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]*[\p{Ll}\p{Lm}\p{Lo}\p{M}]+: the
-// first run takes what it can, and gives back up to the last character that the
-// second can begin with.
+// capitalized is [\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]*[\p{Ll}\p{Lm}\p{Lo}\p{M}]+: the first run takes
+// what it can, and backtracks to the last character that the second can begin with.
 func (r *reader) capitalized(i int) int {
-	split := i // behind the last character of the first run that both can take
+	split := i // after the first run's last character that both can take
 	j := i
 	for {
 		c, next := r.at(j)
@@ -373,9 +372,9 @@ const (
 	letter = upper | lower | other
 )
 
-// classes holds the class of each character in two stages: the block of 256 that it
-// is in, then its place there. Equal blocks are not shared: it takes 2.3 MB at most,
-// and less since blocks without any class are left out.
+// classes holds the class of each character in two stages: the block of 256 that it is in, then its
+// position there. Equal blocks are not shared: it takes 2.3 MB at most, and less since blocks
+// without any class are left out.
 var classes = sync.OnceValue(func() *[0x1100]*[256]class {
 	t := new([0x1100]*[256]class)
 	for c, tables := range map[class][]*unicode.RangeTable{
@@ -435,7 +434,8 @@ func (r *reader) at(i int) (class, int) {
 
 // run returns the end of the run of characters from i that are in any of these classes.
 func (r *reader) run(i int, in class) int {
-	for s, ascii := r.s, r.table[0]; i < len(s) && s[i] < utf8.RuneSelf; i++ { // most text needs no call
+	// Most text needs no call.
+	for s, ascii := r.s, r.table[0]; i < len(s) && s[i] < utf8.RuneSelf; i++ {
 		if ascii[s[i]]&in == 0 {
 			return i
 		}

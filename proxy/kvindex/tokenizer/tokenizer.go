@@ -54,11 +54,10 @@ func Load(path string) (*Tokenizer, error) {
 // Vocabulary is one more than the highest token id.
 func (t *Tokenizer) Vocabulary() int { return t.size }
 
-// Append appends the tokens of text to dst. Special tokens that are spelled out in
-// the text are recognised; addSpecial also adds those that the model wants around a
-// text, such as Llama's <|begin_of_text|>. The one error is a split pattern that took
-// too long on this text; dst comes back as it was then. Only texts with the same cache salt
-// share remembered pieces.
+// Append appends the tokens of text to dst. Special tokens that are spelled out in the text are
+// recognized. addSpecial also adds those that the model wants around a text, such as Llama's
+// <|begin_of_text|>. The only error is a split pattern that took too long on this text, and dst is
+// then returned unchanged. Only texts with the same cache salt share remembered pieces.
 func (t *Tokenizer) Append(dst []uint32, text string, addSpecial bool, salt string) ([]uint32, error) {
 	if !utf8.ValidString(text) {
 		text = strings.ToValidUTF8(text, "\uFFFD")
@@ -91,8 +90,9 @@ type encoding struct {
 
 func (e *encoding) token(id uint32) { e.dst = append(e.dst, id) }
 
-// plain encodes a piece: what is between added tokens of the text as it came. A template marks each message by added tokens, so a next
-// turn repeats all pieces but its last, and only that is tokenized anew.
+// plain encodes a piece: what is between added tokens of the text as it came. A template marks each
+// message by added tokens, so a next turn repeats all pieces but its last, and only that is
+// tokenized again.
 func (e *encoding) plain(text string) {
 	if len(text) < minPiece {
 		e.tokenize(text)
@@ -138,7 +138,7 @@ func (e *encoding) split(piece string, n int) {
 	}
 }
 
-// word takes a word, whose tokens follow with the tokens of its batch.
+// word queues a word. Its tokens are appended with the rest of its batch.
 func (e *encoding) word(word string) {
 	if word == "" {
 		return
@@ -214,10 +214,11 @@ func (m *model) supported() error {
 	return nil
 }
 
-// lenient lets the last of two equal names count, as the engines' library does. To refuse them, the decoder would keep a second vocabulary.
+// lenient lets the last of two equal names count, as the engines' library does. To reject them, the
+// decoder would keep a second vocabulary.
 var lenient = json.JoinOptions(jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
 
-// Read takes a tokenizer.json apart.
+// Read parses a tokenizer.json.
 func Read(data []byte) (*Tokenizer, error) {
 	if len(data) > MaxFile {
 		return nil, fmt.Errorf("larger than %d MiB", MaxFile>>20)
@@ -306,8 +307,8 @@ func (t *Tokenizer) readAdded(tokens []addedToken) error {
 // absent reports whether a part of the file is left out.
 func absent(v jsontext.Value) bool { return len(v) == 0 || bytes.Equal(v, []byte("null")) }
 
-// part is a normalizer, a pre-tokenizer or a post-processor: the members of all of
-// those that are read here.
+// part is a normalizer, a pre-tokenizer or a post-processor: the fields of all of those that are
+// read here.
 type part struct {
 	Type          string           `json:"type"`
 	Normalizers   []jsontext.Value `json:"normalizers"`
@@ -341,7 +342,7 @@ type framePart struct {
 // maxNesting bounds sequences within sequences.
 const maxNesting = 8
 
-// flatten gives the parts that a part consists of, sequences taken apart.
+// flatten gives the parts that a part consists of, with sequences expanded.
 func flatten(what string, v jsontext.Value, depth int) ([]part, error) {
 	if absent(v) {
 		return nil, nil
@@ -466,7 +467,7 @@ func (t *Tokenizer) readPostProcessor(v jsontext.Value) error {
 	}
 	for _, p := range parts {
 		switch p.Type {
-		case "ByteLevel": // it is about offsets only
+		case "ByteLevel": // it only affects offsets
 		case "TemplateProcessing":
 			if err := t.readTemplate(&p); err != nil {
 				return fmt.Errorf("post_processor: %w", err)

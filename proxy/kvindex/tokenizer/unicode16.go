@@ -1,8 +1,9 @@
 package tokenizer
 
-// newCharacters are the characters of Unicode 15.1 and 16, which Hugging Face's tokenizer knows and the tables of Go's standard library
-// (15.0) lack. Text is split into words by each character's class, such as upper case, number or punctuation, so a missing character would
-// give other tokens than the engine's. The class `other` is letters without case.
+// newCharacters are the characters of Unicode 15.1 and 16, which Hugging Face's tokenizer knows and
+// the tables of Go's standard library (15.0) lack. Text is split into words by each character's
+// class, such as upper case, number or punctuation, so a missing character would give other tokens
+// than the engine's. The class `other` is letters without case.
 var newCharacters = []struct {
 	first, last rune
 	class       class

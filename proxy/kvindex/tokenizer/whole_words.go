@@ -4,8 +4,9 @@ import (
 	"math/bits"
 )
 
-// wholeWords has the short words that merge into a single token, which most words of a text do. It is an open hash table with the words
-// in its slots, so a lookup mostly reads one cache line. It is filled from the vocabulary, and never changes.
+// wholeWords has the short words that merge into a single token, which most words of a text do. It
+// is an open hash table with the words in its slots, so a lookup mostly reads one cache line. It is
+// filled from the vocabulary, and never changes.
 type wholeWords struct {
 	slots []wholeWord
 	shift uint
@@ -39,8 +40,8 @@ func newWholeWords(b *bpe, vocab map[string]uint32) wholeWords {
 	return t
 }
 
-// namesByID puts the frequent tokens first, which thus get the slots that their hashes name. An id without a token has "", and
-// ids beyond the vocabulary's size are left out.
+// namesByID puts the frequent tokens first, which thus get the slots that their hashes select. An
+// id without a token has "", and ids beyond the vocabulary's size are left out.
 func namesByID(vocab map[string]uint32) []string {
 	names := make([]string, len(vocab))
 	for name, id := range vocab {
@@ -51,7 +52,8 @@ func namesByID(vocab map[string]uint32) []string {
 	return names
 }
 
-// wordBatch is how many words are looked up together. The CPU then waits for their slots at once, and not for one after another.
+// wordBatch is how many words are looked up together. The CPU then waits for their slots at once,
+// and not for one after another.
 const wordBatch = 32
 
 // findAll sets the token of each word, or none. No word may be empty.
@@ -59,7 +61,8 @@ func (t *wholeWords) findAll(words []string, ids *[wordBatch]uint32) {
 	var wanted, first [wordBatch]wholeWord
 	var places [wordBatch]int
 	for i, word := range words {
-		wanted[i].head, wanted[i].tail = packWord(word) // a longer word may find another's slot, which is ignored below
+		// A longer word may find another word's slot, which is ignored below.
+		wanted[i].head, wanted[i].tail = packWord(word)
 		places[i] = t.place(wanted[i].head, wanted[i].tail)
 	}
 	for i := range words {
@@ -92,7 +95,8 @@ func (t *wholeWords) slot(head uint64, tail uint32) *wholeWord {
 	}
 }
 
-// packWord reads a word in parts that may overlap, since a loop over its bytes would end where the CPU can't predict it.
+// packWord reads a word in parts that may overlap, since a loop over its bytes would end where the
+// CPU can't predict it.
 func packWord(w string) (head uint64, tail uint32) {
 	n := len(w)
 	if n < 4 {

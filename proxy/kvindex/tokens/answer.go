@@ -19,22 +19,22 @@ import (
 	"kvca/state/enginehash"
 )
 
-// Limits on the size of an engine's answer, in bytes. The parser holds a whole string at a time,
+// Limits on the size of an engine's response, in bytes. The parser holds a whole string at a time,
 // wanted or not, so this bounds the memory of a call too.
 const (
 	maxAnswer      = 64 << 20
-	bytesPerAnswer = 1 << 20 // whatever the prompt: names, sampling parameters
+	bytesPerAnswer = 1 << 20 // for any prompt: names, sampling parameters
 	bytesPerID     = 16      // digits, a comma, space, and the objects of some dialects
-	bytesPerMedia  = 8       // of a renderer for each byte of a body with media: their tensors
+	bytesPerMedia  = 8       // for each byte of a body with media: a renderer's tensors
 )
 
-// answerBytes is how much of an answer about a prompt of so many token ids is read;
+// answerBytes is how much of a response about a prompt with the given number of token ids is read.
 // media is the length of a body that has any, else 0.
 func answerBytes(ids, media int) int64 {
 	return min(maxAnswer, bytesPerAnswer+bytesPerID*int64(ids)+bytesPerMedia*int64(media))
 }
 
-// tokenResult is what an engine said of a prompt.
+// tokenResult is what an engine said about a prompt.
 type tokenResult struct {
 	tokens []uint32
 	media  []enginehash.Media
@@ -45,7 +45,7 @@ type tokenResult struct {
 	several bool
 }
 
-// answerReader parses an answer as it arrives and keeps only the members it needs. A skipped
+// answerReader parses a response as it arrives and keeps only the fields it needs. A skipped
 // string, such as an image's tensors, is still buffered whole, so the caller must bound the input.
 type answerReader struct {
 	walker
@@ -59,7 +59,7 @@ func newAnswerReader(r io.Reader, limit int) *answerReader {
 }
 
 // ids reads the array of token ids at the decoder's position, bypassing the decoder, and resumes
-// decoding after it. An answer has only one such array.
+// decoding after it. A response has only one such array.
 func (a *answerReader) ids() ([]uint32, error) {
 	if a.taken {
 		return nil, errors.New("response: token ids come twice")
@@ -124,7 +124,7 @@ func (a *answerReader) readInt() (int, error) {
 	return int(n), nil
 }
 
-// readRendered reads the answer of a renderer.
+// readRendered reads the response of a renderer.
 func (a *answerReader) readRendered() (tokenResult, error) {
 	var f tokenResult
 	err := a.members(func(name string) (err error) {
@@ -144,7 +144,7 @@ func (a *answerReader) readRendered() (tokenResult, error) {
 	return f, err
 }
 
-// readFirstRendered reads the first of a list of such answers.
+// readFirstRendered reads the first of a list of such responses.
 func (a *answerReader) readFirstRendered() (f tokenResult, err error) {
 	err = a.elements(func(i int) (err error) {
 		if i > 0 {
@@ -160,8 +160,8 @@ func (a *answerReader) readFirstRendered() (f tokenResult, err error) {
 // maxMedia bounds the media items of a prompt.
 const maxMedia = 1 << 16
 
-// features reads the media of a rendered prompt: their hashes and places, both by
-// modality, which have to pair up.
+// features reads the media of a rendered prompt: their hashes and positions, both by modality,
+// which have to pair up.
 func (a *answerReader) features() ([]enginehash.Media, error) {
 	if a.null() {
 		return nil, nil
@@ -232,7 +232,7 @@ func pairMedia(hashes map[string][]string, positions map[string][]enginehash.Med
 	return all, nil
 }
 
-// readTokenList reads the answer of a tokenizer: ids under the name tokens.
+// readTokenList reads the response of a tokenizer: ids under the name tokens.
 func (a *answerReader) readTokenList() (f tokenResult, err error) {
 	err = a.member("tokens", func() (err error) {
 		f.tokens, err = a.ids()
@@ -243,8 +243,8 @@ func (a *answerReader) readTokenList() (f tokenResult, err error) {
 
 var errIDs = errors.New("not a list of token ids: want whole numbers from 0 to 4294967295")
 
-// idScanner reads a JSON array of token ids, piece by piece. The ids are nine tenths of an answer,
-// and this is six times as fast as the JSON decoder.
+// idScanner reads a JSON array of token ids, piece by piece. The ids are 90 % of a response, and
+// this is six times as fast as the JSON decoder.
 type idScanner struct {
 	ids   []uint32
 	limit int
@@ -262,7 +262,7 @@ const (
 	afterID
 )
 
-// feed takes the next piece. With done, rest is what follows the array.
+// feed reads the next piece. With done, rest is what follows the array.
 func (s *idScanner) feed(b []byte) (rest []byte, done bool, err error) {
 	state, v, ids := s.state, s.v, s.ids
 	for i := 0; i < len(b); i++ {
@@ -303,8 +303,8 @@ func (s *idScanner) feed(b []byte) (rest []byte, done bool, err error) {
 	return nil, false, nil
 }
 
-// appendShortIDs reads ids with their commas from b[at] on, for as long as cbr.ShortID finds them and there is room. It returns where it has
-// stopped, which is before the end of b.
+// appendShortIDs reads ids with their commas from b[at] on, for as long as cbr.ShortID finds them
+// and there is space. It returns where it has stopped, which is before the end of b.
 func appendShortIDs(ids []uint32, b []byte, at, limit int) ([]uint32, int) {
 	count, room := len(ids), ids[:min(cap(ids), limit)]
 	for count < len(room) && at+9 < len(b) {
@@ -323,7 +323,8 @@ func appendShortIDs(ids []uint32, b []byte, at, limit int) ([]uint32, int) {
 	return ids[:count], at
 }
 
-// valueOfDigits reads eight digits, the first in the lowest byte, by joining them to pairs and then to fours. Zero bytes count as 0.
+// valueOfDigits reads eight digits, the first in the lowest byte, by joining them to pairs and then
+// to fours. Zero bytes count as 0.
 func valueOfDigits(word uint64) uint32 {
 	word &= 0x0f0f0f0f0f0f0f0f
 	pairs := (10*word + word>>8) & 0x00ff00ff00ff00ff
@@ -341,13 +342,14 @@ func parseIDs(raw []byte, limit int) ([]uint32, error) {
 	return s.ids, err
 }
 
-// idBuffers take the ids of an answer while their number is unknown.
+// idBuffers hold the ids of a response while their number is unknown.
 var idBuffers = sync.Pool{New: func() any { return new([]uint32) }}
 
 // maxPooledIDs keeps one huge prompt from pinning its buffer.
 const maxPooledIDs = 1 << 20
 
-// scanIDs reads an array as it arrives, and nothing behind it. The result has little spare capacity, since it will be cached.
+// scanIDs reads an array as it arrives, and nothing after it. The result has little spare capacity,
+// since it will be cached.
 func scanIDs(r *bufio.Reader, limit int) ([]uint32, error) {
 	buffer := idBuffers.Get().(*[]uint32)
 	defer idBuffers.Put(buffer)

@@ -18,14 +18,14 @@ type entry struct {
 	// several says whether these are the first of more than one prompt.
 	several bool
 	source  string
-	// foundBy is the method that found the tokens, and epoch its epoch at the time. The entry is stale
-	// once that method has been dropped.
+	// foundBy is the method that found the tokens, and epoch its epoch at the time. The entry is
+	// stale once that method has been dropped.
 	foundBy *methodState
 	epoch   uint32
 }
 
-// entryBytes is what an entry takes besides its tokens: the entry, its place in
-// the list and its slot in the map.
+// entryBytes is what an entry takes besides its tokens: the entry, its element in the list and its
+// slot in the map.
 const entryBytes = 256
 
 func (e *entry) bytes() int64 {
@@ -38,8 +38,8 @@ func (e *entry) bytes() int64 {
 
 func (e *entry) stale() bool { return e.foundBy != nil && e.foundBy.epoch.Load() != e.epoch }
 
-// cache remembers prompts by key, the least recently used forgotten first. It is
-// bounded in bytes: an entry that exceeds the bound by itself is not taken.
+// cache remembers prompts by key, the least recently used forgotten first. It is bounded in bytes:
+// an entry that exceeds the bound by itself is not stored.
 type cache struct {
 	mu       sync.Mutex
 	list     *simplelru.LRU[uint64, *entry]

@@ -24,14 +24,14 @@ type call struct {
 	media    int             // length of a body that has media, else 0
 }
 
-// unreachableError is an engine that could not be asked, or broke off: another one
-// may do.
+// unreachableError says that an engine could not be reached, or has disconnected. Another engine
+// may succeed.
 type unreachableError struct{ err error }
 
 func (e *unreachableError) Error() string { return e.err.Error() }
 func (e *unreachableError) Unwrap() error { return e.err }
 
-// statusError is an answer with an error status.
+// statusError is a response with an error status.
 type statusError struct {
 	target string
 	status int
@@ -42,7 +42,8 @@ func (e *statusError) Error() string {
 	return fmt.Sprintf("%s: status %d: %s", e.target, e.status, e.text)
 }
 
-// errNoTokens is a well-formed answer without tokens: the engine uses that path for something else.
+// errNoTokens is a well-formed response without tokens: the engine uses that path for something
+// else.
 var errNoTokens = errors.New("the response has no tokens")
 
 // isUnsupported reports whether an error means that the engine lacks the method. If the method has
@@ -71,7 +72,7 @@ func tryNextEngine(err error) bool {
 // asJSON is shared and must not be changed.
 var asJSON = http.Header{"Content-Type": {"application/json"}, "Accept": {"application/json"}}
 
-// fetchTokens is post for an answer that must have tokens.
+// fetchTokens is post for a response that must have tokens.
 func (c *call) fetchTokens(ctx context.Context, target string, body []byte, read func(*answerReader) (tokenResult, error)) (f tokenResult, err error) {
 	err = c.post(ctx, target, body, func(a *answerReader) (err error) {
 		f, err = read(a)
@@ -80,7 +81,7 @@ func (c *call) fetchTokens(ctx context.Context, target string, body []byte, read
 	return needTokens(f, err)
 }
 
-// post asks and reads the answer.
+// post sends the request and reads the response.
 func (c *call) post(ctx context.Context, target string, body []byte, read func(*answerReader) error) error {
 	resp, err := c.engine.Do(ctx, http.MethodPost, target, asJSON, body)
 	if err != nil {
@@ -107,7 +108,7 @@ func (c *call) post(ctx context.Context, target string, body []byte, read func(*
 	return nil
 }
 
-// errorRecorder keeps a read error, to tell a truncated answer from a malformed one.
+// errorRecorder keeps a read error, to tell a truncated response from a malformed one.
 type errorRecorder struct {
 	r   io.Reader
 	err error
@@ -149,13 +150,12 @@ var dialects = [allMethods]dialect{
 	methodRenderResponses: askRender,
 }
 
-// askRender asks vLLM's renderer, which takes the request itself and does what the
-// engine does: exact by construction. A completions request may have several
-// prompts and is answered by a list.
+// askRender asks vLLM's renderer, which takes the request itself and does what the engine does:
+// exact by construction. A completions request may have several prompts and then gets a list.
 func askRender(ctx context.Context, c *call) (tokenResult, error) {
 	body := c.body.Data
 	if end := bytes.LastIndexByte(body, '}'); c.media > 0 && end > 0 {
-		// The answer then has no tensors. Older engines ignore the member.
+		// The response then has no tensors. Older engines ignore the field.
 		body = slices.Concat(body[:end], []byte(`,"mm_payload":"none"}`))
 	}
 	read := (*answerReader).readRendered
@@ -205,8 +205,7 @@ func (c *call) llamaText(ctx context.Context) (text []byte, err error) {
 	return text, err
 }
 
-// askTGI asks text-generation-inference: its tokenizers answer with a list of
-// objects, one a token.
+// askTGI asks text-generation-inference. Its tokenizers return a list of objects, one per token.
 func askTGI(ctx context.Context, c *call) (tokenResult, error) {
 	if c.endpoint == cbr.Completions {
 		_, prompt, special, err := promptOf(c.body)
@@ -248,9 +247,9 @@ func (a *answerReader) idObjects() (tokenResult, error) {
 
 var errNoPrompt = errors.New("the request has no prompt to tokenize")
 
-// tokenizeFields are the members that are copied into a /tokenize request. Engines ignore those
-// they don't know: tool_choice, response_format and the reasoning members are for SGLang's
-// templates, the media arguments for vLLM.
+// tokenizeFields are the fields that are copied into a /tokenize request. Engines ignore those they
+// don't know: tool_choice, response_format and the reasoning fields are for SGLang's templates, the
+// media arguments for vLLM.
 var tokenizeFields = map[string]bool{
 	"model": true, "messages": true, "tools": true, "tool_choice": true, "reasoning_effort": true,
 	"reasoning": true, "thinking": true, "task": true, "response_format": true,
@@ -265,7 +264,7 @@ type splicer struct {
 	pieces    []member
 }
 
-// member is a member of a JSON object, with its value as it is spelled.
+// member is a field of a JSON object, with its value as it is spelled.
 type member struct {
 	name  string
 	value []byte
@@ -278,8 +277,8 @@ func (s *splicer) get(name string) []byte {
 	return nil
 }
 
-// set keeps a member at the place of its first value and with its last one, as
-// Python's dictionaries do.
+// set keeps a field at the position of its first value and with its last one, as Python's
+// dictionaries do.
 func (s *splicer) set(name string, value []byte) {
 	if at, ok := s.positions[name]; ok {
 		s.pieces[at].value = value
@@ -292,7 +291,7 @@ func (s *splicer) set(name string, value []byte) {
 	s.pieces = append(s.pieces, member{name, value})
 }
 
-// setAll sets the members of an object, which may be null.
+// setAll sets the fields of an object, which may be null.
 func (s *splicer) setAll(object []byte) error {
 	if !isNull(object) && kindOf(object) != '{' {
 		return errors.New("want an object")
@@ -300,7 +299,7 @@ func (s *splicer) setAll(object []byte) error {
 	return bodyfilter.Text{Data: object}.EachMember(func(name string, value []byte) { s.set(quote(name), value) })
 }
 
-// encodeObject serializes the members that are not null. Their names must need no escaping.
+// encodeObject serializes the fields that are not null. Their names must need no escaping.
 func encodeObject(members []member) []byte {
 	parts, comma := [][]byte{{'{'}}, ""
 	for _, m := range members {

@@ -24,7 +24,7 @@ type flight struct {
 	modelName string
 	salt      string
 	endpoint  cbr.Endpoint
-	body      bodyfilter.Text // our own copy
+	body      bodyfilter.Text // the flight's own copy
 	limit     int             // token ids
 	media     int             // length of a body that has media, else 0
 	engines   []Engine        // those to ask, in turn
@@ -72,8 +72,7 @@ var bodyBuffers = sync.Pool{New: func() any { return new([]byte) }}
 // maxPooledBody keeps one huge body from pinning its buffer, in bytes.
 const maxPooledBody = 1 << 20
 
-// registerFlight finds or enters a flight. One that is new is counted, and the caller
-// has to begin it.
+// registerFlight finds or adds a flight. A new flight is counted, and the caller has to begin it.
 func (s *Service) registerFlight(r *Request) (f *flight, begun bool, failure *Failure) {
 	local := s.cfg.Local(r.Model) != nil
 	s.mu.Lock()
@@ -148,8 +147,8 @@ func (s *Service) awaitFlight(ctx context.Context, f *flight, budget time.Durati
 	return f.failure
 }
 
-// leaveFlight takes a waiter off a flight and reports whether the flight is done after all. One
-// without waiters goes on if it is worth it: its tokens serve the next turn.
+// leaveFlight takes a waiter off a flight and reports whether the flight is done after all. A
+// flight without waiters continues if keepRunning is set, since its tokens serve the next turn.
 func (s *Service) leaveFlight(f *flight, keepRunning bool) (done bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -225,8 +224,9 @@ func chooseEngines(key uint64, engines []Engine) []Engine {
 	return list
 }
 
-// tryMethods tries the flight's methods in turn until one returns tokens. It skips those that can't handle what the request has, such as
-// images. Only a renderer, vLLM's endpoint that prepares a request without running it, handles everything.
+// tryMethods tries the flight's methods in turn until one returns tokens. It skips those that can't
+// handle what the request has, such as images. Only a renderer, vLLM's endpoint that prepares a
+// request without running it, handles everything.
 func (s *Service) tryMethods(f *flight) (*entry, *Failure) {
 	t := inspect(f.endpoint, f.body)
 	if t.media { // an image has more tokens than its URL has bytes
@@ -260,8 +260,8 @@ func (s *Service) tryMethods(f *flight) (*entry, *Failure) {
 	return nil, last
 }
 
-// newEntry makes an entry of what a method found. epoch is how often the method had been dropped as wrong before the call. One more drop
-// makes the entry stale.
+// newEntry makes an entry of what a method found. epoch is how often the method had been dropped as
+// wrong before the call. One more drop makes the entry stale.
 func (f *flight) newEntry(w method, epoch uint32, t requirements, got tokenResult) (*entry, *Failure) {
 	f.model.markWorking(w)
 	if t.media && !got.expanded {
@@ -288,7 +288,8 @@ func (t requirements) unmetBy(w method) *Failure {
 // knownEngine is an Engine whose kind is known, as a backend's is.
 type knownEngine interface{ Dialect() *kinds.Dialect }
 
-// needsEngine reports whether one of the engines renders such a chat in another way than the local method.
+// needsEngine reports whether one of the engines renders such a chat in another way than the local
+// method.
 func (t requirements) needsEngine(engines []Engine) bool {
 	return (t.tools || t.parts) && slices.ContainsFunc(engines, func(e Engine) bool {
 		known, ok := e.(knownEngine)
@@ -323,7 +324,7 @@ func (s *Service) classifyError(f *flight, w method, err error) (next bool, fail
 	return false, &Failure{EngineError, err}
 }
 
-// callMethod runs one method: locally, or on the first engine that answers.
+// callMethod runs one method: locally, or on the first engine that responds.
 func (s *Service) callMethod(ctx context.Context, w method, f *flight) (tokenResult, error) {
 	if w == methodLocal {
 		return s.askLocal(ctx, f)

@@ -11,33 +11,34 @@ import (
 // requirements are the parts of a request that not every method can handle.
 type requirements struct {
 	media bool
-	// member is the last top-level member whose effect on the prompt only the engine knows.
+	// member is the last top-level field whose effect on the prompt only the engine knows.
 	member string
 	// texts is how many prompts a completion gives as a list of texts.
 	texts int
-	// tools says that a chat has tools or calls of them, and parts that one of its messages has several parts.
+	// tools says that a chat has tools or calls of them, and parts that one of its messages has
+	// several parts.
 	tools, parts bool
 }
 
-// rendererOnlyFields are top-level members that change the prompt in ways only the engine
-// itself applies, if they are set.
+// rendererOnlyFields are top-level fields that change the prompt in ways only the engine itself
+// applies, if they are set.
 var rendererOnlyFields = map[string]bool{
 	"truncate_prompt_tokens": true, "prompt_embeds": true, "input_ids": true, "session_params": true, "suffix": true,
 }
 
-// mediaTypes are the content parts that are not text. vLLM also takes parts without
-// a type, which are what their member says.
+// mediaTypes are the content parts that are not text. vLLM also takes parts without a type, which
+// are what their field says.
 var mediaTypes = map[string]bool{
 	"image_url": true, "input_image": true, "image_embeds": true, "image_pil": true, "image": true,
 	"audio_url": true, "input_audio": true, "audio_embeds": true, "audio": true,
 	"video_url": true, "video": true, "prompt_embeds": true, "file": true, "input_file": true,
 }
 
-// messageLists names the member that holds an endpoint's messages.
+// messageLists names the field that holds an endpoint's messages.
 var messageLists = map[cbr.Endpoint]string{cbr.Chat: "messages", cbr.Messages: "messages", cbr.Responses: "input"}
 
-// inspect returns a request's requirements. Of a malformed request it returns those before
-// the error, which the engine will report.
+// inspect returns a request's requirements. For a malformed request it returns the ones before the
+// error, which the engine will report.
 func inspect(endpoint cbr.Endpoint, body bodyfilter.Text) (t requirements) {
 	_ = body.EachMember(func(name string, value []byte) {
 		switch isList := kindOf(value) == '['; {
@@ -49,7 +50,8 @@ func inspect(endpoint cbr.Endpoint, body bodyfilter.Text) (t requirements) {
 			name == "kv_transfer_params" && bytes.Contains(value, []byte(`"prompt_token_ids"`)):
 			t.member = name
 		case name == "tools" || name == "functions":
-			t.tools = t.tools || first(value) != nil // some clients send an empty list with every chat
+			// Some clients send an empty list with every chat.
+			t.tools = t.tools || first(value) != nil
 		}
 	})
 	return t
@@ -65,7 +67,7 @@ func countTexts(list []byte) (texts int) {
 	return texts
 }
 
-// The places in a list of messages that show requirements.
+// The positions in a list of messages that show requirements.
 const (
 	atTool        jsonwalk.Field = iota + 1 // or at a call of one
 	atContent                               // of a message

@@ -22,7 +22,7 @@ func kindOf(value []byte) byte {
 	return value[0]
 }
 
-// unquote returns a JSON string's text, empty where it is none.
+// unquote returns a JSON string's text, or "" if the value is not a string.
 func unquote(value []byte) string {
 	if kindOf(value) != '"' {
 		return ""
@@ -34,9 +34,10 @@ func unquote(value []byte) string {
 	return string(text)
 }
 
-// quote spells a text so that it can stand between quotes.
+// quote escapes a text for use between quotes.
 func quote(text string) string {
-	quoted, _ := jsontext.AppendQuote(nil, text) // it fails only for what a decoded name lacks: bytes that are no UTF-8
+	// It fails only for invalid UTF-8, which a decoded name lacks.
+	quoted, _ := jsontext.AppendQuote(nil, text)
 	return string(quoted[1 : len(quoted)-1])
 }
 
@@ -49,10 +50,10 @@ func first(list []byte) (element []byte) {
 	return element
 }
 
-// walker walks through an engine's answer in one pass, without building anything of it.
+// walker walks through an engine's response in one pass, without building anything of it.
 type walker struct{ d *jsontext.Decoder }
 
-// members calls f at the value of each member of an object; f reads or skips it.
+// members calls f at the value of each field of an object; f reads or skips it.
 func (w walker) members(f func(name string) error) error {
 	if kind := w.d.PeekKind(); kind != '{' {
 		return w.unexpected("an object", kind)
@@ -73,7 +74,7 @@ func (w walker) members(f func(name string) error) error {
 	return err
 }
 
-// member calls read at the value of an object's member of that name, and skips the others.
+// member calls read at the value of an object's field of that name, and skips the others.
 func (w walker) member(want string, read func() error) error {
 	return w.members(func(name string) error {
 		if name != want {

@@ -49,24 +49,24 @@ func (w method) source() string {
 	return FromTokenize
 }
 
-// methodState is what is known of a method for one model. The model's lock guards all
-// but epoch.
+// methodState is what is known about a method for one model. The model's lock guards all but epoch.
 type methodState struct {
-	works   bool      // it has answered, and not been absent since
+	works   bool      // it has responded, and has not been absent since
 	absent  time.Time // when it is tried again, zero if it is not known to be absent
 	dropped bool      // found wrong; until a self-test finds it right
 	proven  bool      // local only: a self-test found it equal to the engine's
 	problem string    // why it is not used, for the status
-	failed  int       // calls since one that worked
+	failed  int       // failed calls since one that worked
 	failure string    // the last of them
-	// miscounts counts the calls of ReportMiscount since the last self-test. Until miscountsUntil, they keep the method dropped.
+	// miscounts counts the calls of ReportMiscount since the last self-test. Until miscountsUntil,
+	// they keep the method dropped.
 	miscounts      int
 	miscountsUntil time.Time
 	// epoch counts how often the method has been dropped.
 	epoch atomic.Uint32
 }
 
-// model is what is known of the methods for one model.
+// model is what is known about the methods for one model.
 type model struct {
 	mu      sync.Mutex
 	methods [allMethods]methodState

@@ -15,10 +15,10 @@ import (
 
 // trial holds one method's results for the probes.
 type trial struct {
-	ids     [][]uint32 // by probe, nil if the engine refused it
+	ids     [][]uint32 // by probe, nil if the engine rejected it
 	absent  error      // it has no such method
 	err     error      // it could not be tried
-	skipped string     // the probes that it refused
+	skipped string     // the probes that it rejected
 	// leftToEngine has the probes that the local method was not asked, since it gets no such chats.
 	leftToEngine []int
 }
@@ -37,7 +37,7 @@ func (s *Service) SelfTest(ctx context.Context, name string, engines []Engine) R
 	reference := chatMethods // the number of methods, which stands for none
 	for w := range chatMethods {
 		if w == methodLocal && s.cfg.Local(name) == nil || (w == methodLlamaCPP || w == methodTGI) && reference != chatMethods {
-			continue // there is no such method, or no need to look for it
+			continue // the method is absent, or need not be looked for
 		}
 		trials[w] = s.runTrial(ctx, w, name, engines)
 		if w != methodLocal && trials[w].ok() && (reference == chatMethods || m.isDropped(reference) && !m.isDropped(w)) {
@@ -77,15 +77,15 @@ func (s *Service) runTrial(ctx context.Context, w method, name string, engines [
 	return t
 }
 
-// isRefusal reports whether the engine refused a probe. Some use status 500, as llama.cpp does for
+// isRefusal reports whether the engine rejected a probe. Some use status 500, as llama.cpp does for
 // tools if it was started without them.
 func isRefusal(err error) bool {
 	var s *statusError
 	return errors.As(err, &s) && s.status <= http.StatusInternalServerError || errors.Is(err, errNoTokens)
 }
 
-// compare compares two methods by the probes that both took, and returns what is
-// wrong; compared is how many there were, with those that are left to the engine.
+// compare compares two methods by the probes that both accepted, and returns what is wrong.
+// compared is how many there were, with those that are left to the engine.
 func (t *trial) compare(reference *trial) (problem string, compared int) {
 	for i, want := range reference.ids {
 		got := t.ids[i]
@@ -110,12 +110,13 @@ func (m *model) applyTrials(trials [chatMethods]*trial, reference method, retry 
 	for w, t := range trials {
 		s := &m.methods[w]
 		switch {
-		case t == nil, s.dropped && time.Now().Before(s.miscountsUntil): // the probes have missed its fault before
+		// The probes have missed this method's fault before.
+		case t == nil, s.dropped && time.Now().Before(s.miscountsUntil):
 		case t.absent != nil:
 			s.works, s.absent, s.problem = false, retry, t.absent.Error()
 		case t.err != nil:
 			s.setProblem(t.err.Error())
-		case reference == chatMethods: // a local method, with nothing to hold it against
+		case reference == chatMethods: // a local method, with nothing to compare it with
 			s.setProblem("no engine to compare it with" + t.skipped)
 		default:
 			problem, compared := t.compare(trials[reference])
@@ -125,8 +126,9 @@ func (m *model) applyTrials(trials [chatMethods]*trial, reference method, retry 
 	}
 }
 
-// applyTrial drops a method whose tokens differ, as problem describes. short says that too few probes were compared: none, or for the local
-// method fewer than the engine answered. Otherwise the method is restored. The local one is then proven, which lets requests use it.
+// applyTrial drops a method whose tokens differ, as problem describes. short says that too few
+// probes were compared: none, or for the local method fewer than the engine accepted. Otherwise the
+// method is restored. The local one is then proven, which lets requests use it.
 func (s *methodState) applyTrial(w method, t *trial, problem string, short bool) {
 	switch {
 	case problem != "":
@@ -145,7 +147,7 @@ func (s *methodState) applyTrial(w method, t *trial, problem string, short bool)
 	}
 }
 
-// setProblem says why a method is not in use, unless it has a graver problem.
+// setProblem says why a method is not in use, unless it has a more serious problem.
 func (s *methodState) setProblem(problem string) {
 	if !s.dropped {
 		s.problem = problem
@@ -153,14 +155,16 @@ func (s *methodState) setProblem(problem string) {
 }
 
 const (
-	// maxMiscounts is after how many wrong counts between two self-tests the local method is dropped. One odd request proves little.
+	// maxMiscounts is the number of wrong counts between two self-tests after which the local
+	// method is dropped. One odd request proves little.
 	maxMiscounts = 3
-	// miscountTime is for how long no self-test restores it then.
+	// miscountTime is how long no self-test restores it then.
 	miscountTime = time.Hour
 )
 
-// ReportMiscount tells that an engine has counted another number of tokens than an exact Answer has. isLocal says that the local method
-// is to blame, and that an engine can take its place. problem is set by the call that drops the method. Any goroutine may call it.
+// ReportMiscount records that an engine has counted a different number of tokens than an exact
+// Answer has. isLocal says that the local method is to blame, and that an engine can replace it.
+// problem is set by the call that drops the method. Any goroutine may call it.
 func (s *Service) ReportMiscount(name string, a *Answer, counted int64) (isLocal bool, problem string) {
 	m, now := s.model(name), time.Now()
 	m.mu.Lock()
@@ -206,10 +210,10 @@ type probe struct {
 	rest string
 }
 
-// The probes are about what templates and tokenizers get wrong: turns, system
-// messages, the order of a tool's members, arguments of calls, digits, space, text beyond ASCII, and
-// earlier reasoning, which an engine may keep by a default that only it knows. Tools are not to be called, since engines refuse such requests
-// unless they have been told how to read calls.
+// The probes are about what templates and tokenizers get wrong: turns, system messages, the order
+// of a tool's fields, arguments of calls, digits, space, text beyond ASCII, and earlier reasoning,
+// which an engine may keep by a default that only it knows. Tools are not to be called, since
+// engines reject such requests unless they have been told how to read calls.
 var probes = []probe{
 	{"plain", cbr.Chat, `"messages":[{"role":"user","content":"Hello, world! How are you?"}]`},
 	{"system", cbr.Chat, `"messages":[{"role":"system","content":"You are a careful assistant.\nAnswer in one line."},` +
@@ -234,7 +238,8 @@ var probes = []probe{
 // thought is a message's reasoning, under both names that engines read.
 const thought = `"reasoning":"Try 7 and 13.","reasoning_content":"Try 7 and 13."`
 
-// reasonedCall is a tool call with reasoning, and its result. Templates treat those before the user's last message differently from those after it.
+// reasonedCall is a tool call with reasoning, and its result. Templates treat those before the
+// user's last message differently from those after it.
 func reasonedCall(id string) string {
 	return `{"role":"assistant",` + thought + `,"content":"","tool_calls":[{"id":"` + id + `","type":"function",` +
 		`"function":{"name":"factor","arguments":"{\"n\": 91}"}}]},{"role":"tool","tool_call_id":"` + id + `","content":"7, 13"}`

@@ -76,8 +76,8 @@ func (s *Service) model(name string) *model {
 	return m
 }
 
-// Tokens returns the tokens of a request, or the tokens of an earlier turn where they
-// can't be had within the budget. Any goroutine may call it.
+// Tokens returns the tokens of a request, or the tokens of an earlier turn if they are not
+// available within the budget. Any goroutine may call it.
 func (s *Service) Tokens(ctx context.Context, r *Request) (Answer, *Failure) {
 	answer, failure := s.tokens(ctx, r)
 	if failure != nil {
@@ -129,7 +129,8 @@ func (r *Request) answer(e *entry, source string) Answer {
 }
 
 // Local finds tokens without asking an engine: from a model's tokenizer and chat template. It is
-// called by several goroutines at once and must not keep body. Its caches must keep the requests of different salts apart.
+// called by several goroutines at once and must not keep body. Its caches must keep the requests of
+// different salts apart.
 type Local interface {
 	Tokens(endpoint cbr.Endpoint, body bodyfilter.Text, salt string) ([]uint32, error)
 }
@@ -139,13 +140,13 @@ type Preference string
 
 // The preferences.
 const (
-	// Auto takes the local method as soon as a self-test has found it equal to the
-	// engine's own: it costs no round trip.
+	// Auto uses the local method as soon as a self-test has found it equal to the engine's own,
+	// since it costs no round trip.
 	Auto Preference = "auto"
 	// PreferEngine asks engines first, and falls back to the local method if that is proven equal.
 	PreferEngine Preference = "engine"
-	// PreferLocal takes the local method from the start, unproven. A self-test still drops it
-	// if it is wrong.
+	// PreferLocal uses the local method from the start, unproven. A self-test still drops it if it
+	// is wrong.
 	PreferLocal Preference = "local"
 )
 
@@ -177,8 +178,8 @@ type Config struct {
 	// CacheBytes bounds the memory of the tokens that are remembered; 64 MiB by
 	// default, some 16 million tokens.
 	CacheBytes int64
-	// MaxBackground bounds how many calls may go on after their request has stopped
-	// waiting; 64 by default. A call beyond is abandoned.
+	// MaxBackground bounds how many calls may continue after their request has stopped waiting; 64
+	// by default. A further call is abandoned.
 	MaxBackground int
 	// MaxPerEngine bounds the calls in flight to one engine; 16 by default. Further requests are
 	// not queued; they are routed without their tokens.
@@ -190,7 +191,7 @@ type Config struct {
 	// Local returns a model's local method, nil where it has none. It is asked for each
 	// request and must be quick.
 	Local func(model string) Local
-	// Preference says when it is used; Auto by default.
+	// Preference says when the local method is used; Auto by default.
 	Preference Preference
 }
 
@@ -213,7 +214,7 @@ func (c Config) withDefaults() Config {
 // bytesPerToken is what a token takes of a CBR, on average.
 const bytesPerToken = 4
 
-// budget is how long a request of so many bytes waits for its tokens.
+// budget is how long a request of the given size waits for its tokens.
 func (c *Config) budget(bytes int64) time.Duration {
 	prefill := float64(bytes) / bytesPerToken / prefillRate // seconds
 	return max(c.Budget, time.Duration(min(budgetShare*prefill*float64(time.Second), float64(maxBudget))))
@@ -236,15 +237,15 @@ type Request struct {
 	// Key is the hash of the whole prompt: requests with the same key have the same tokens. 0
 	// disables caching.
 	Key uint64
-	// LastMessage names the prompt up to the end of its last message, as the next turn's Earlier
-	// will. It differs from Key where unknown fields follow. 0 means Key.
+	// LastMessage identifies the prompt up to the end of its last message, as the next turn's
+	// Earlier will. It differs from Key where unknown fields follow. 0 means Key.
 	LastMessage uint64
 	// Earlier are the keys of this prompt's earlier turns, newest first.
 	Earlier []uint64
 	// Bytes is the length of the CBR.
 	Bytes int64
 	// Engines may be asked for the tokens. One is chosen; the next is tried only if it does not
-	// answer.
+	// respond.
 	Engines []Engine
 }
 
@@ -263,22 +264,22 @@ const (
 	FromBody = "body"
 )
 
-// Sources are all of them, in a fixed order.
+// Sources lists all sources, in a fixed order.
 var Sources = [...]string{FromRender, FromTokenize, FromLocal, FromCache, FromEarlier, FromBody}
 
-// Answer is what is known of a request's tokens.
+// Answer is what is known about a request's tokens.
 type Answer struct {
 	// Prompt shares its slices with the cache: they are never written to.
 	Prompt kvindex.Prompt
 	// Exact says whether these are all the tokens. Otherwise they are the tokens of an earlier
 	// turn, a prefix of the prompt.
 	Exact bool
-	// Several says whether the request has more prompts, of which this is the first: what
-	// an engine reports is of all of them.
+	// Several says whether the request has more prompts, of which this is the first. An engine's
+	// counts cover all of them.
 	Several bool
 	// Source is one of Sources.
 	Source string
-	// Miss says why the answer is not exact; nil where it is.
+	// Miss says why the result is not exact, and is nil if it is.
 	Miss *Failure
 
 	// foundBy and epoch come from the entry.
@@ -290,14 +291,15 @@ type Answer struct {
 const (
 	NoTokenizer         = "no_tokenizer"         // no engine or local tokenizer can tokenize
 	Deadline            = "deadline"             // not within the budget
-	EngineError         = "engine_error"         // refused, broken off, or not to be understood
-	UnsupportedEndpoint = "unsupported_endpoint" // requests of this kind can't be asked about
-	MediaUnknown        = "media"                // images and the like, of which only a renderer knows how many tokens they take
-	Mismatch            = "mismatch"             // what could be asked has been found wrong
-	Overloaded          = "overloaded"           // too much in flight already
+	EngineError         = "engine_error"         // rejected, disconnected or unreadable
+	UnsupportedEndpoint = "unsupported_endpoint" // no method handles this kind of request
+	// MediaUnknown is for images and other media, whose tokens only a renderer knows.
+	MediaUnknown = "media"
+	Mismatch     = "mismatch"   // the available method has been found wrong
+	Overloaded   = "overloaded" // too much in flight already
 )
 
-// Reasons are all of them, in a fixed order.
+// Reasons lists all reasons, in a fixed order.
 var Reasons = [...]string{NoTokenizer, Deadline, EngineError, UnsupportedEndpoint, MediaUnknown, Mismatch, Overloaded}
 
 // Failure is why a request's tokens are not known.
@@ -320,15 +322,15 @@ func newFailure(reason, format string, args ...any) *Failure {
 // Report is how a model's tokens are found.
 type Report struct {
 	Model string
-	// Method is the method that requests take: render, tokenize, llamacpp, tgi or local;
-	// empty if none has answered yet.
+	// Method is the method that requests use: render, tokenize, llamacpp, tgi or local; empty if
+	// none has worked yet.
 	Method string
 	// Problem says why there is none.
 	Problem string
 	Methods []MethodReport
 }
 
-// MethodReport is what is known of one method.
+// MethodReport is what is known about one method.
 type MethodReport struct {
 	Method string
 	// State is ready, untested, absent, mismatch, unproven (local: not compared with an engine yet)
@@ -339,7 +341,7 @@ type MethodReport struct {
 	Problem string
 }
 
-// Report says which method the next request of a model takes, and the state of each.
+// Report says which method the next request of a model uses, and the state of each.
 func (s *Service) Report(name string) Report {
 	m, now := s.model(name), time.Now()
 	local := s.cfg.Local(name) != nil
@@ -363,7 +365,8 @@ func (s *Service) Report(name string) Report {
 	return r
 }
 
-// toleratedFailures is how many failures in a row go unreported, since the requests may be at fault.
+// toleratedFailures is how many failures in a row go unreported, since the requests may be at
+// fault.
 const toleratedFailures = 2
 
 // failures says how the last calls failed, empty where they did not.
@@ -398,8 +401,8 @@ func (s *methodState) report(w method, now time.Time, local bool) MethodReport {
 }
 
 // idsInRequest returns the tokens of a completions request whose prompt is token ids already: no
-// engine has to be asked. Of several prompts the first counts. It is nil for every other prompt,
-// and where the engine will not take them as they are.
+// engine has to be asked. Among several prompts, the first counts. It is nil for every other
+// prompt, and where the engine will not use them as they are.
 func idsInRequest(body bodyfilter.Text) (ids []uint32, several bool) {
 	var prompt []byte
 	changed := false

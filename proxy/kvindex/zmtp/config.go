@@ -13,33 +13,32 @@ import (
 
 // Config describes one socket. A zero value of a field means its default.
 type Config struct {
-	// Endpoint is tcp://host:port or ipc:///path. With Bind it is listened on, and
-	// the host may be *; else it is connected to.
+	// Endpoint is tcp://host:port or ipc:///path. With Bind it is listened on, and the host may be
+	// *. Otherwise it is connected to.
 	Endpoint string
 
-	// Bind lets publishers connect to us: what an engine needs whose own endpoint
-	// names a host, since such an engine connects.
+	// Bind lets publishers connect to this socket. An engine needs that if its own endpoint has a
+	// host, since such an engine connects instead of listening.
 	Bind bool
 
-	// Subscribe holds the prefixes of topics that are wanted. Default: one empty
-	// one, which is everything.
+	// Subscribe holds the prefixes of topics that are wanted. Default: one empty prefix, which
+	// matches everything.
 	Subscribe []string
 
-	// MaxFrame bounds one frame, in bytes. Default 64 MiB. A frame beyond it ends
-	// the connection: too small, and a full batch can never be received.
+	// MaxFrame bounds one frame, in bytes. Default 64 MiB. A frame beyond it ends the connection,
+	// so if it is too small, a full batch can never be received.
 	MaxFrame int
 
 	// MaxMessage bounds the frames of one message together, in bytes. Default
 	// 128 MiB.
 	MaxMessage int
 
-	// Heartbeat is the interval of our PINGs. Default 5 s; negative: none. A peer that has ever
-	// answered one is dropped after three intervals of silence, and is asked to do the same with
-	// us. If it is too short, a paused peer is taken for dead.
+	// Heartbeat is the interval of this side's PINGs. Default 5 s; negative: none. A peer that has
+	// ever answered one is dropped after three intervals of silence, and is asked to do the same
+	// with this side. If it is too short, a paused peer is treated as dead.
 	Heartbeat time.Duration
 
-	// WriteTimeout bounds one Send. Default 5 s. A peer that doesn't read for as
-	// long is dropped.
+	// WriteTimeout bounds one Send. Default 5 s. A peer that doesn't read for that long is dropped.
 	WriteTimeout time.Duration
 
 	// Failed is called with each attempt that ended before Connected, from the
@@ -89,9 +88,9 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Address gives the network and address, as package net takes them, of an
-// endpoint as ZeroMQ writes it: tcp://host:port, where IPv6 may stand without its
-// brackets, or ipc:///path. To bind, the host may be * and the port * or 0.
+// Address gives the network and address, as package net takes them, of an endpoint as ZeroMQ writes
+// it: tcp://host:port, where IPv6 may be written without its brackets, or ipc:///path. To bind, the
+// host may be * and the port * or 0.
 func Address(endpoint string, bind bool) (network, address string, err error) {
 	scheme, rest, _ := strings.Cut(endpoint, "://")
 	switch scheme {

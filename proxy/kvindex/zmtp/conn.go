@@ -19,7 +19,7 @@ import (
 
 const (
 	readBuffer = 32 << 10
-	// Up to this a message is sent in one write, copied together.
+	// A message of up to joinBytes is copied together and sent in one write.
 	joinBytes = 64 << 10
 )
 
@@ -30,7 +30,7 @@ type Conn struct {
 	net        net.Conn
 	socketType string
 	ctx        context.Context // ends the connection
-	unhook     func() bool     // lets go of ctx
+	unhook     func() bool     // stops watching ctx
 	close      sync.Once
 	in         reader
 
@@ -39,15 +39,14 @@ type Conn struct {
 	answered bool // the peer has ever sent a PONG
 	nextPing time.Time
 
-	// writing has an element during a write, and guards out. A wait for a mutex would stop virtual time, in which
-	// the write's deadline has to pass.
+	// writing has an element during a write, and guards out. A wait for a mutex would stop virtual
+	// time, in which the write's deadline has to pass.
 	writing chan struct{}
 	out     []byte
 }
 
-// Dial makes one connection: a DEALER for a replay, a PUB for an engine that
-// connects to its subscriber. ctx bounds the whole life of the connection, its
-// deadline bounds every Receive.
+// Dial makes one connection: a DEALER for a replay, a PUB for an engine that connects to its
+// subscriber. ctx bounds the whole life of the connection, and its deadline bounds every Receive.
 func Dial(ctx context.Context, c Config, socketType string) (*Conn, error) {
 	c = c.withDefaults()
 	network, address, err := Address(c.Endpoint, false)
@@ -60,8 +59,8 @@ func Dial(ctx context.Context, c Config, socketType string) (*Conn, error) {
 	return connect(ctx, c, socketType, network, address)
 }
 
-// Accept takes the server's part on a connection that a listener has accepted: PUB
-// or ROUTER. It owns conn from here on. Of c the endpoint is not used.
+// Accept plays the server's role on a connection that a listener has accepted: PUB or ROUTER. It
+// owns conn from here on. c.Endpoint is not used.
 func Accept(ctx context.Context, conn net.Conn, c Config, socketType string) (*Conn, error) {
 	c = c.withDefaults()
 	if err := checkType(socketType); err != nil {
@@ -92,7 +91,7 @@ func connect(ctx context.Context, c Config, socketType, network, address string)
 	return conn, nil
 }
 
-// open shakes hands on nc, which it owns.
+// open does the handshake on nc, which it owns.
 func open(ctx context.Context, nc net.Conn, c Config, socketType string) (*Conn, error) {
 	setUserTimeout(nc)
 	conn := newConn(ctx, nc, c, socketType)
@@ -214,7 +213,7 @@ func (c *Conn) flush() error {
 	return err
 }
 
-// write closes the connection where it fails. c.writing is held.
+// write closes the connection if it fails. c.writing is held.
 func (c *Conn) write(b []byte) error {
 	if len(b) == 0 {
 		return nil
@@ -322,8 +321,8 @@ func (c *Conn) readGreeting() error {
 	return nil
 }
 
-// readReady takes nothing but READY and ERROR: a peer that isn't known yet can't
-// make us hold a message.
+// readReady accepts only READY and ERROR, so that an unknown peer can't make this side buffer a
+// message.
 func (c *Conn) readReady() error {
 	flags, size, err := c.in.header()
 	if err != nil {
@@ -366,8 +365,8 @@ const maxMissed = 3
 // heartbeatReader reads from the connection's socket and keeps the heartbeat meanwhile.
 type heartbeatReader struct{ c *Conn }
 
-// Read waits for bytes, one interval at a time. Intervals count only while we
-// wait here: a handler that was slow must not make the peer look silent.
+// Read waits for bytes, one interval at a time. Intervals count only during this wait, since a
+// handler that was slow must not make the peer look silent.
 func (p heartbeatReader) Read(b []byte) (int, error) {
 	c := p.c
 	if !c.up || c.c.Heartbeat < 0 {
@@ -386,15 +385,16 @@ func (p heartbeatReader) Read(b []byte) (int, error) {
 			return n, err
 		}
 		missed++
-		// A peer that has never answered a PING may be alive and idle. Its silence counts only in the middle of a frame or message.
+		// A peer that has never answered a PING may be alive and idle. Its silence counts only in
+		// the middle of a frame or message.
 		if missed >= maxMissed && (c.answered || c.in.partial) {
 			return 0, fmt.Errorf("peer was silent for %v", maxMissed*c.c.Heartbeat)
 		}
 	}
 }
 
-// ping sends a PING if one is due, also while messages come: the peer applies our time to live to
-// what it receives.
+// ping sends a PING if one is due, even while messages arrive, since the peer applies this side's
+// time to live to what it receives.
 func (c *Conn) ping(now time.Time) error {
 	if now.Before(c.nextPing) {
 		return nil
@@ -405,7 +405,7 @@ func (c *Conn) ping(now time.Time) error {
 	return c.sendCommand("PING", binary.BigEndian.AppendUint16(nil, max(uint16(ttl), 1)))
 }
 
-// splitCommand parts a command's body into its name and what follows.
+// splitCommand splits a command's body into its name and what follows.
 func splitCommand(body []byte) (name string, rest []byte, err error) {
 	if len(body) == 0 || int(body[0]) == 0 || len(body) < 1+int(body[0]) {
 		return "", nil, fmt.Errorf("command of %d bytes without a name: want its length and the name first", len(body))
@@ -421,7 +421,7 @@ func appendCommand(dst []byte, name string, rest []byte) []byte {
 	return append(dst, rest...)
 }
 
-// ready is the body of a READY command that names our socket's type.
+// ready is the body of a READY command that names this socket's type.
 func ready(socketType string) []byte {
 	const property = "Socket-Type"
 	b := append([]byte{byte(len(property))}, property...)
@@ -458,7 +458,7 @@ var peers = map[string][]string{
 	"ROUTER": {"DEALER", "REQ", "ROUTER"},
 }
 
-// refusal is the error that an ERROR command stands for.
+// refusal returns the error in an ERROR command.
 func refusal(rest []byte) error {
 	if len(rest) == 0 || len(rest) < 1+int(rest[0]) {
 		return errors.New("refused by the peer without a reason")

@@ -35,12 +35,12 @@ type reader struct {
 	frames  [][]byte // the parts, once all are there
 	command []byte
 	partial bool // a message, or a frame, has begun and not ended
-	whole   bool // message was given out
+	whole   bool // message has been returned
 	head    [8]byte
 }
 
-// next reads the next message, or the body of a command that stands before its
-// end; what it returns is valid until the next call. An error is final.
+// next reads the next message, or the body of a command that comes before its end. The result is
+// valid until the next call. An error is final.
 func (r *reader) next() (frames [][]byte, command []byte, err error) {
 	if r.whole {
 		r.reset()
@@ -89,7 +89,7 @@ func (r *reader) header() (flags byte, size uint64, err error) {
 	return flags, binary.BigEndian.Uint64(length), nil
 }
 
-// reset forgets a message that was given out.
+// reset forgets a message that has been returned.
 func (r *reader) reset() {
 	r.whole = false
 	r.message, r.ends = r.message[:0], r.ends[:0]

@@ -7,9 +7,10 @@ import (
 
 const tcpUserTimeout = 0x12
 
-// setUserTimeout makes the kernel end a connection whose sent bytes stay unacknowledged for unsentTimeout, as when the peer's host has
-// vanished. It sets TCP_USER_TIMEOUT on each connection, since not every kernel lets an accepted one inherit it. Where it can't be set,
-// the write timeout and the peer's heartbeats remain.
+// setUserTimeout makes the kernel end a connection whose sent bytes stay unacknowledged for
+// unsentTimeout, as when the peer's host has vanished. It sets TCP_USER_TIMEOUT on each connection,
+// since not every kernel lets an accepted one inherit it. Where it can't be set, the write timeout
+// and the peer's heartbeats remain.
 func setUserTimeout(nc net.Conn) {
 	t, ok := nc.(*net.TCPConn)
 	if !ok {

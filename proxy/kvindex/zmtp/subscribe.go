@@ -15,10 +15,9 @@ import (
 	"kvca/internal/timing"
 )
 
-// Handler gets what happens on a SUB socket. Calls for one connection come from
-// one goroutine, in order: Connected, Messages, Disconnected. With Bind several
-// connections call at the same time. While a call lasts nothing is read and no
-// heartbeat is answered: none should wait.
+// Handler gets what happens on a SUB socket. Calls for one connection come from one goroutine, in
+// order: Connected, Messages, Disconnected. With Bind several connections call at the same time.
+// While a call lasts nothing is read and no heartbeat is answered, so no call should block.
 type Handler interface {
 	// Connected is called after the handshake and the subscription, before any message. What was
 	// published before is lost.
@@ -37,8 +36,8 @@ const (
 	repeatEvery = time.Minute
 )
 
-// Subscribe runs a SUB socket until ctx ends, and returns ctx's error, or at once
-// the faults of the configuration. All else is tried again for ever.
+// Subscribe runs a SUB socket until ctx ends, and returns ctx's error, or at once the errors in the
+// configuration. Every other failure is retried forever.
 func Subscribe(ctx context.Context, c Config, h Handler) error {
 	network, address, err := Address(c.Endpoint, c.Bind)
 	for _, topic := range c.Subscribe {
@@ -130,8 +129,8 @@ func (s *subscriber) connected(c *Conn) {
 	s.Logger.Info("event socket connected", "endpoint", s.Endpoint, "peer", c.Peer())
 }
 
-// failed reports a failed attempt to Config.Failed. It logs a new error unless the last line is younger than maxBackoff, and the same
-// error again after repeatEvery.
+// failed reports a failed attempt to Config.Failed. It logs a new error unless the last line is
+// younger than maxBackoff, and the same error again after repeatEvery.
 func (s *subscriber) failed(ctx context.Context, err error) {
 	if ctx.Err() != nil {
 		return
@@ -166,7 +165,7 @@ func (s *subscriber) listen(ctx context.Context) {
 }
 
 // accept starts a goroutine for each publisher. Beyond maxPublishers a connection is closed at
-// once: left in the backlog it would look connected to its publisher.
+// once. If it stayed in the backlog, it would look connected to its publisher.
 func (s *subscriber) accept(ctx context.Context, l net.Listener, publishers *sync.WaitGroup) {
 	room := make(chan struct{}, maxPublishers)
 	for {
@@ -177,7 +176,7 @@ func (s *subscriber) accept(ctx context.Context, l net.Listener, publishers *syn
 			}
 			return
 		}
-		if err != nil { // as where no file descriptor is left: those connected stay
+		if err != nil { // such as no file descriptor left; connected publishers stay
 			s.failed(ctx, fmt.Errorf("accept at %s: %w", s.Endpoint, err))
 			timing.Sleep(ctx, maxBackoff)
 			continue
@@ -205,12 +204,12 @@ func (s *subscriber) serveAccepted(ctx context.Context, nc net.Conn) {
 	s.serve(c)
 }
 
-// keepAlive finds out within 25 s that a host has vanished whose publisher sends
-// no heartbeats.
+// keepAlive detects within 25 s that a host has vanished, even if its publisher sends no
+// heartbeats.
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 10 * time.Second, Interval: 5 * time.Second, Count: 3}
 
-// unsentTimeout is keepAlive's bound for when our own PINGs lie unacknowledged:
-// then TCP sends no keep-alive and would retry for a quarter of an hour.
+// unsentTimeout is keepAlive's bound for when this side's PINGs are unacknowledged. TCP then sends
+// no keep-alive, and would retry for 15 minutes.
 const unsentTimeout = 25 * time.Second
 
 // Connect is the default Dial: TCP with keep-alive, or a Unix socket.

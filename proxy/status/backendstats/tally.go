@@ -18,8 +18,8 @@ type Counter int
 
 // The counters of a Tally.
 const (
-	// Answers were whole and successful. Errors are attempts that failed, even if another backend
-	// then served the request.
+	// Answers counts the complete, successful responses. Errors are attempts that failed, even if
+	// another backend then served the request.
 	Answers Counter = iota
 	Errors
 	// PromptTokens and CachedTokens count only the responses whose engine reports what was cached.

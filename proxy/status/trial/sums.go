@@ -95,9 +95,9 @@ type batch struct {
 // timesByLoad has one step for each range of loads.
 type timesByLoad [loadSteps]loadStep
 
-// loadStep sums up answers that were written at like load, which is the number of requests on the
-// engine. A time is kept as the logarithm of its ratio to minTokenSeconds, so that a few stalls
-// hardly move the mean.
+// loadStep sums up responses that were generated at similar load, which is the number of requests
+// on the engine. A time is kept as the logarithm of its ratio to minTokenSeconds, so that a few
+// stalls hardly move the mean.
 type loadStep struct {
 	Count   float64 `json:"count,omitzero"`
 	Loads   float64 `json:"loads,omitzero"`
@@ -160,7 +160,7 @@ func (s *Sums) Add(other *Sums) {
 	s.Load.add(other.Load)
 }
 
-// Answers counts the whole, successful responses.
+// Answers counts the complete, successful responses.
 func (s *Sums) Answers() int64 {
 	attempts := s.errors().total()
 	return int64(max(attempts.Count-attempts.Sum, 0))
@@ -184,22 +184,22 @@ func (s *Sums) lengths() (b batchedMean) {
 // /cluster/status. A figure is nil if no response shows it.
 type Figures struct {
 	Answers int64 `json:"answers"`
-	// Errors are attempts that failed, also within a stream, and even if another backend then
-	// answered.
+	// Errors are attempts that failed, including those within a stream, and even if another backend
+	// then served the request.
 	Errors int64 `json:"errors"`
 	// OutputTokens is the mean length of a response.
 	OutputTokens *float64 `json:"output_tokens"`
-	// Load is the mean number of requests on an engine while it wrote a response.
+	// Load is the mean number of requests on an engine while it generated a response.
 	Load *float64 `json:"load"`
 	// CachedShare is the share of the prompt tokens that came from the cache, 0 to 1.
 	CachedShare *float64 `json:"cached_share"`
 	// TTFT is the mean time to the first token, and TPOT the geometric mean of the time per later
-	// token. Both are of streams, at whatever load they met.
+	// token. Both come from streams, at any load.
 	TTFT *float64 `json:"ttft_ms"`
 	TPOT *float64 `json:"tpot_ms"`
 }
 
-// Figures sums up the sums.
+// Figures computes the figures for status.
 func (s *Sums) Figures() Figures {
 	figure := func(m mean, unit float64) *float64 {
 		if m.Count == 0 {

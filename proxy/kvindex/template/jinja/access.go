@@ -2,7 +2,7 @@ package jinja
 
 import "unicode/utf8"
 
-// attribute is v.name: a method or member of the type first, then a key.
+// attribute is v.name: a method or field of the type first, then a key.
 func attribute(v Value, name string) Value {
 	if found, ok := memberOf(v, name); ok {
 		return found
@@ -22,7 +22,7 @@ func attribute(v Value, name string) Value {
 	return Undefined{name}
 }
 
-// item is v[key]: a key first, then a method or member of the type.
+// item is v[key]: a key first, then a method or field of the type.
 func item(v, key Value) Value {
 	switch v := v.(type) {
 	case Undefined:

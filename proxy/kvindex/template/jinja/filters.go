@@ -124,7 +124,7 @@ func filterIndent(f *frame, v Value, a arguments) Value {
 	return s
 }
 
-// filterInt is int(v), and the default where v is no number.
+// filterInt is int(v), and the default where v is not a number.
 func filterInt(_ *frame, v Value, a arguments) Value {
 	a.atMost(1, "default")
 	otherwise := a.or(0, "default", int64(0))
@@ -218,7 +218,7 @@ func plainTest(holds func(v Value) bool) test {
 	}
 }
 
-// tests is filled below, since select and its like refer to it.
+// tests is filled below, since select and similar filters refer to it.
 var tests map[string]test
 
 func init() {
@@ -280,7 +280,7 @@ func isIterable(v Value) bool {
 	return false
 }
 
-// same is a is b, as far as values tell: small constants are the same object.
+// same is "a is b", as far as values show it: small constants are the same object.
 func same(a, b Value) bool {
 	switch a.(type) {
 	case nil, bool, *List, *Dict:

@@ -33,8 +33,8 @@ func Compile(source string) (t *Template, err error) {
 // content, and so wants them as a list.
 func (t *Template) IteratesContent() bool { return t.iterates }
 
-// Render renders the template with these variables, which stay as they are. Now is
-// what strftime_now tells. expectedBytes is a guess at the result's length, which saves copies.
+// Render renders the template with these variables, which stay as they are. Now is what
+// strftime_now returns. expectedBytes is a guess at the result's length, which saves copies.
 func (t *Template) Render(variables map[string]Value, now func() time.Time, expectedBytes int) (s string, err error) {
 	defer catch(&err)
 	var out strings.Builder
@@ -51,8 +51,8 @@ func (t *Template) Render(variables map[string]Value, now func() time.Time, expe
 const (
 	// MaxOutput is how long a rendering, or any string on the way to it, may be in bytes.
 	MaxOutput = 64 << 20
-	// MaxSteps bounds statements, calls and turns of loops, and long copies by their
-	// length: one to three seconds of work.
+	// MaxSteps bounds statements, calls and loop iterations, and long copies by their length: one
+	// to three seconds of work.
 	MaxSteps = 2_000_000
 	// maxDepth bounds calls within calls.
 	maxDepth = 200
@@ -69,8 +69,7 @@ func failAt(line int, format string, args ...any) {
 	panic(fault{fmt.Errorf("line %d: %s", line, fmt.Sprintf(format, args...))})
 }
 
-// ErrRaised is what a template's raise_exception gives: the engine refuses the
-// request too.
+// ErrRaised is what a template's raise_exception gives: the engine rejects the request too.
 var ErrRaised = errors.New("refused by the template")
 
 // catch turns a fault into an error.
@@ -138,7 +137,7 @@ type frame struct {
 	parent *frame
 	names  []string
 	values []Value
-	// A turn of a loop sets two names, which then need no allocation of their own.
+	// A loop iteration sets two names, which then need no allocation of their own.
 	firstNames  [2]string
 	firstValues [2]Value
 }
@@ -207,7 +206,7 @@ type (
 type argumentExprs struct {
 	list     []expr
 	names    []string
-	unpacked expr // the dict behind **, or nil
+	unpacked expr // the dict after **, or nil
 }
 
 func (e *nameExpr) eval(f *frame) Value  { return f.get(e.name) }
@@ -249,8 +248,9 @@ func (a *argumentExprs) eval(f *frame) arguments {
 	return arguments{evalAll(f, a.list), a.names}
 }
 
-// evalUnpacked returns the arguments, followed by the members of the dict behind ** as named ones. Each member
-// costs a step. It fails for anything but a dict, for a key that is no string, and for a name that is given twice.
+// evalUnpacked returns the arguments, followed by the fields of the dict after ** as named ones.
+// Each field costs a step. It fails for anything but a dict, for a key that is not a string, and
+// for a name that is given twice.
 func (a *argumentExprs) evalUnpacked(f *frame) arguments {
 	args := arguments{evalAll(f, a.list), slices.Clone(a.names)}
 	v := a.unpacked.eval(f)
@@ -305,7 +305,7 @@ type stmtFunc func(f *frame) flow
 
 func (s stmtFunc) exec(f *frame) flow { return s(f) }
 
-// flow says how to go on after a statement.
+// flow says how to continue after a statement.
 type flow uint8
 
 const (

@@ -65,7 +65,7 @@ func (l *lexer) emit(k kind, s string) {
 	l.tokens = append(l.tokens, token{k, s, l.line})
 }
 
-// advance goes on to pos.
+// advance moves to pos.
 func (l *lexer) advance(pos int) {
 	l.line += strings.Count(l.src[l.pos:pos], "\n")
 	l.atLineStart = pos > l.pos && l.src[pos-1] == '\n'
@@ -130,8 +130,8 @@ func (l *lexer) strip(s string, sign byte, block bool) string {
 	return s
 }
 
-// skipCloser skips a tag's closing delimiter and the white space that it trims. at is the offset of the
-// delimiter or of its sign.
+// skipCloser skips a tag's closing delimiter and the white space that it trims. at is the offset of
+// the delimiter or of its sign.
 func (l *lexer) skipCloser(at int, closer string) {
 	switch {
 	case l.src[at] == '-':

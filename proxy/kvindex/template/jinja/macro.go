@@ -48,8 +48,9 @@ func (ps *parameters) bind(f *frame, a arguments) {
 
 // hiddenParameters are the names that Jinja treats specially within a macro.
 //
-// Jinja gives a macro the hidden parameters caller, varargs and kwargs if its body reads those names. Only caller is supported:
-// in {% call m() %}text{% endcall %}, it is the function by which m gets "text".
+// Jinja gives a macro the hidden parameters caller, varargs and kwargs if its body reads those
+// names. Only caller is supported: in {% call m() %}text{% endcall %}, it is the function by which
+// m gets "text".
 var hiddenParameters = []string{"caller", "varargs", "kwargs"}
 
 // nameUse is a place where the source reads or sets a name.
@@ -75,7 +76,8 @@ func (p *parser) boundName(what string) string {
 	return n
 }
 
-// macro is a body that can be called. The bodies of call blocks and of generation blocks are macros too, without a name.
+// macro is a body that can be called. The bodies of call blocks and of generation blocks are macros
+// too, without a name.
 type macro struct {
 	parameters
 	body body
@@ -83,7 +85,8 @@ type macro struct {
 	takesCaller bool
 }
 
-// macroBody reads the block of a macro. Python compiles it to a function, so it can't break or continue a loop around it.
+// macroBody reads the block of a macro. Python compiles it to a function, so it can't break or
+// continue a loop around it.
 func (p *parser) macroBody(ps parameters, ends string) *macro {
 	defer p.setInLoop(false)()
 	line := p.peek().line

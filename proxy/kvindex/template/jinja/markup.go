@@ -4,9 +4,10 @@ import "strings"
 
 // Markup is a string that a template declared safe: what is added to it is escaped.
 //
-// It is the result of the filters safe and escape. In Python it is a subclass of str: it compares as its text does, and most
-// operations on it return Markup again. That shows in the output, since 'a'|safe|upper + '<' is "A&lt;". An operation that has no
-// case for Markup must fail, and must not treat it as a value of another type.
+// It is the result of the filters safe and escape. In Python it is a subclass of str: it compares
+// as its text does, and most operations on it return Markup again. That shows in the output, since
+// 'a'|safe|upper + '<' is "A&lt;". An operation that has no case for Markup must fail, and must not
+// treat it as a value of another type.
 type Markup string
 
 // unmarked returns the string of a Markup, and any other value as it is.

@@ -41,7 +41,8 @@ type term struct {
 	isAdd   bool
 }
 
-// eval joins a run of added strings in one go. Templates write '<|start|>' + content + '<|end|>' + '\n', which would copy a message three times.
+// eval joins a run of added strings in one go. Templates write '<|start|>' + content + '<|end|>' +
+// '\n', which would copy a message three times.
 func (e *binaryExpr) eval(f *frame) Value {
 	left := e.first.eval(f)
 	added, addedBytes := make([]string, 0, 8), 0 // what left, a string, still lacks

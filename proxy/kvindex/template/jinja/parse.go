@@ -220,7 +220,7 @@ func (p *parser) unary(filters bool) expr {
 	return e
 }
 
-// postfix reads members, subscripts and calls behind an expression.
+// postfix reads fields, subscripts and calls after an expression.
 func (p *parser) postfix(e expr) expr {
 	for {
 		switch op, _ := p.operator(".", "[", "("); op {
@@ -276,7 +276,7 @@ func (p *parser) call(of expr) expr {
 	return e
 }
 
-// arguments reads the arguments of a call, behind its parenthesis.
+// arguments reads the arguments of a call, after its parenthesis.
 func (p *parser) arguments() (a argumentExprs) {
 	p.commaList(")", func() {
 		if a.unpacked != nil {
@@ -302,7 +302,7 @@ func (p *parser) arguments() (a argumentExprs) {
 	return a
 }
 
-// filters reads filters and tests behind an expression: they bind alike.
+// filters reads filters and tests after an expression. Both have the same precedence.
 func (p *parser) filters(e expr) expr {
 	for {
 		switch {
@@ -321,7 +321,7 @@ func (p *parser) filters(e expr) expr {
 func (p *parser) filter(of expr) expr {
 	t := p.wantKind(name, "the name of a filter")
 	do, ok := filters[t.text]
-	if !ok { // it fails where it is used, since templates may ask before
+	if !ok { // it fails only when used, since templates may check first
 		do = func(*frame, Value, arguments) Value { failAt(t.line, "filter %q is not supported", t.text); return nil }
 	}
 	e := &filterExpr{of: of, do: do}

@@ -15,7 +15,7 @@ import (
 // MaxDepth is how deep values of a JSON text may be nested.
 const MaxDepth = 256
 
-// ReadJSON reads a JSON text as Python does: members keep their order, a duplicate keeps its first
+// ReadJSON reads a JSON text as Python does: fields keep their order, a duplicate keeps its first
 // position and last value, and integers stay integers.
 func ReadJSON(data []byte) (Value, error) { return ReadNestedJSON(data, 0) }
 
@@ -32,7 +32,7 @@ var readers = sync.Pool{New: func() any { return new(reader) }}
 // maxPooledString keeps one huge string from pinning its buffer, in bytes.
 const maxPooledString = 1 << 20
 
-// ReadNestedJSON is ReadJSON for a value that lies so deep within another.
+// ReadNestedJSON is ReadJSON for a value at the given depth within another.
 func ReadNestedJSON(data []byte, depth int) (Value, error) {
 	r := readers.Get().(*reader)
 	r.reset(data)
@@ -81,7 +81,8 @@ func (r *reader) value(depth int) (Value, error) {
 	}
 }
 
-// commonStrings stand in almost every message. Shared, they cost no allocation, and the garbage collector has less to follow.
+// commonStrings occur in almost every message. Shared, they cost no allocation, and the garbage
+// collector has less to follow.
 var commonStrings = func() map[string]Value {
 	common := map[string]Value{}
 	for s := range strings.FieldsSeq("role content system user assistant tool tool_calls tool_call_id id type function name arguments text") {
@@ -90,7 +91,7 @@ var commonStrings = func() map[string]Value {
 	return common
 }()
 
-// string reads a string, or the name of a member.
+// string reads a string, or the name of a field.
 func (r *reader) string() (Value, error) {
 	quoted, err := r.decoder.ReadValue()
 	if err != nil {
@@ -125,7 +126,7 @@ func (r *reader) list(depth int) (Value, error) {
 func (r *reader) dict(depth int) (Value, error) {
 	dict := NewDict()
 	for r.decoder.PeekKind() != '}' {
-		name, err := r.string() // the decoder takes nothing else here
+		name, err := r.string() // the decoder accepts only a string here
 		if err != nil {
 			return nil, err
 		}
@@ -139,7 +140,7 @@ func (r *reader) dict(depth int) (Value, error) {
 	return dict, err
 }
 
-// maxDigits is how long an integer Python reads.
+// maxDigits is the length of the longest integer that Python reads.
 const maxDigits = 4300
 
 func readNumber(s string) (Value, error) {

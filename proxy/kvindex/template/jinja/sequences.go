@@ -9,7 +9,7 @@ import (
 // path returns a getter for a dotted attribute path, such as "a.0.b".
 func path(name Value) func(v Value) Value { return pathOr(name, nil) }
 
-// pathOr is path with a default for missing members; nil means no default.
+// pathOr is path with a default for missing fields; nil means no default.
 func pathOr(name, otherwise Value) func(v Value) Value {
 	var keys []Value
 	if n, ok := toInt(name); ok {
@@ -33,7 +33,8 @@ func pathOr(name, otherwise Value) func(v Value) Value {
 	}
 }
 
-// attributeGetter returns the getter for a filter's "attribute" argument, or the identity if it has none.
+// attributeGetter returns the getter for a filter's "attribute" argument, or the identity if it has
+// none.
 func attributeGetter(a *arguments, n int) func(v Value) Value {
 	if name := a.or(n, "attribute", nil); name != nil {
 		return path(name)

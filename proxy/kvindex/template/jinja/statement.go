@@ -44,7 +44,8 @@ func (p *parser) block(ends string) body {
 	return b
 }
 
-// setInLoop says whether the statements that follow may break or continue. The returned function restores the setting.
+// setInLoop says whether the statements that follow may break or continue. The returned function
+// restores the setting.
 func (p *parser) setInLoop(inLoop bool) func() {
 	before := p.inLoop
 	p.inLoop = inLoop
@@ -115,7 +116,7 @@ func (p *parser) conditional() stmt {
 	})
 }
 
-// target is what is assigned to: names, or a member of a namespace.
+// target is what is assigned to: names, or a field of a namespace.
 type target struct {
 	names  []string
 	tuple  bool
@@ -182,7 +183,8 @@ func (p *parser) setBlock(to target) stmt {
 // bodyName holds the body of a block while its filters run; no template can name it.
 const bodyName = "\x00body"
 
-// filterBody runs a body, and passes what the filters make of its output to use. A break or continue in the body discards the output.
+// filterBody runs a body, and passes what the filters make of its output to use. A break or
+// continue in the body discards the output.
 func filterBody(f *frame, b body, filters expr, use func(Value)) (how flow) {
 	in := f.inner()
 	s := f.run.capture(func() { how = b.exec(in) })
@@ -245,7 +247,8 @@ func (p *parser) loop() stmt {
 	l.body = p.body("else", "endfor")
 	restore()
 	if p.next().text == "else" {
-		// The else block belongs to the loop around this one, but a recursive loop is a function in Python.
+		// The else block belongs to the loop around this one, but a recursive loop is a function in
+		// Python.
 		defer p.setInLoop(p.inLoop && !l.recursive)()
 		l.otherwise = p.block("endfor")
 	} else {
@@ -256,9 +259,9 @@ func (p *parser) loop() stmt {
 
 func (l *forLoop) exec(f *frame) flow { return l.run(f, l.over.eval(f), 0) }
 
-// run goes over the items. As in Jinja, the else block runs unless some turn reached the end of the
-// body, and so also if break or continue ended every turn. The result is the result of the else
-// block.
+// run goes over the items. As in Jinja, the else block runs unless some iteration reached the end
+// of the body, and so even if break or continue ended every iteration. The result is the result of
+// the else block.
 func (l *forLoop) run(f *frame, over Value, depth int) flow {
 	items := iterate(f, over)
 	if l.where != nil {

@@ -103,8 +103,8 @@ func (s *survey) contentParameters(holdsContent func(expr) bool) [][]string {
 	return bound
 }
 
-// accesses reports whether an expression is a name, or its member of that key, perhaps
-// filtered, tested or sliced.
+// accesses reports whether an expression is a name, or its field of that key, perhaps filtered,
+// tested or sliced.
 func accesses(e expr, of, key string) bool {
 	switch e := e.(type) {
 	case *filterExpr:

@@ -38,7 +38,7 @@ func titled(s string) string {
 	}, s)
 }
 
-// titledBySpace is the filter title: a word begins behind space and some brackets.
+// titledBySpace is the filter title: a word begins after space and some brackets.
 func titledBySpace(s string) string {
 	begins := true
 	return strings.Map(func(r rune) rune {
@@ -294,7 +294,7 @@ var listMethods = map[string]methodOf{
 	"copy": func(_ *frame, v Value, _ arguments) Value { return v },
 }
 
-// isSpace is str.isspace of a character, by which strip and split go.
+// isSpace is str.isspace of a character, which strip and split use.
 func isSpace(r rune) bool { return unicode.IsSpace(r) || r >= 0x1c && r <= 0x1f }
 
 // strip is one of strip, lstrip and rstrip.

@@ -70,7 +70,8 @@ type styledJSON struct {
 	text  Value
 }
 
-// KeepJSON has the dict remember what tojson makes of it, unless that is larger than the dict. The dict must not change afterwards.
+// KeepJSON makes the dict remember what tojson makes of it, unless that is larger than the dict.
+// The dict must not change afterwards.
 func (d *Dict) KeepJSON() { d.json = &keptJSON{maxBytes: Size(d)} }
 
 func (k *keptJSON) textOf(d *Dict, style jsonStyle) Value {
@@ -190,7 +191,8 @@ func (w *jsonWriter) escapeControl(s string) {
 	w.WriteString(s[done:])
 }
 
-// escapeNonASCII writes s through its last character above "~", escaped, and returns the rest. Python escapes DEL with these characters.
+// escapeNonASCII writes s through its last character above "~", escaped, and returns the rest.
+// Python escapes DEL with these characters.
 func escapeNonASCII(w *jsonWriter, s string) string {
 	for {
 		i := strings.IndexFunc(s, func(r rune) bool { return r > '~' })

@@ -17,7 +17,7 @@ type Value = any
 // printed and compared for equality, and not calculated with.
 type BigInt string
 
-// Undefined is what a name or a member that doesn't exist gives.
+// Undefined is what a name or a field that doesn't exist gives.
 type Undefined struct{ name string }
 
 // List is a list, or what else has items in Python.
@@ -185,7 +185,8 @@ func (d *Dict) Clone() *Dict {
 	return &Dict{keys: slices.Clone(d.keys), values: slices.Clone(d.values), index: maps.Clone(d.index)}
 }
 
-// Size estimates the memory that a value of ReadJSON or a part of one holds, in bytes. It errs on the high side.
+// Size estimates the memory that a value of ReadJSON or a part of one holds, in bytes. It errs on
+// the high side.
 func Size(v Value) int {
 	const (
 		header    = 16  // of a string, and of a Value
@@ -216,13 +217,13 @@ func Size(v Value) int {
 	return header
 }
 
-// namespace is what namespace() makes, the one thing whose members a template sets.
+// namespace is what namespace() makes, the one thing whose fields a template sets.
 type namespace struct{ Dict }
 
 // callable is a function, a method of a value, or a macro.
 type callable struct {
 	call  func(f *frame, a arguments) Value
-	macro bool // in Python it has members, such as name and caller
+	macro bool // in Python it has fields, such as name and caller
 }
 
 // arguments are the arguments of a call.
