@@ -102,6 +102,7 @@ func (s *search) work() {
 			continue
 		}
 		s.t.Errorf("seed %d fails with -features %s\n%s", seed, featureList(first.features), first.keep())
+		s.t.Cleanup(func() { s.t.Logf("seed %d has failed: %s", seed, first.failure) }) // for the end of a truncated log
 		if *keepGoing {
 			continue
 		}
