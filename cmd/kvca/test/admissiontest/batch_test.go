@@ -46,6 +46,14 @@ type batch struct {
 	// turns is the length of each client's conversations, in which it sends the answers back. 0 is single requests.
 	turns   int
 	silence silence
+	timeout timeout
+}
+
+// timeout is when a client gives up. The zero value never does.
+type timeout struct {
+	seconds int
+	// isNamed sends it in a header, as the SDKs do.
+	isNamed bool
 }
 
 func drawBatchKind(d dice, engineKind string) string {
@@ -100,7 +108,7 @@ func drawShape(d dice, f fleet, kind string) shape {
 
 // next draws one request.
 func (b batch) next(d dice) request {
-	r := request{tenant: b.tenant, model: b.model, embeds: b.kind == embed, streams: b.streams, choices: b.choices, users: b.users, user: b.name, silence: b.silence}
+	r := request{tenant: b.tenant, model: b.model, embeds: b.kind == embed, streams: b.streams, choices: b.choices, users: b.users, user: b.name, silence: b.silence, timeout: b.timeout}
 	r.answerTokens = d.around(b.answer)
 	r.text = d.text(d.around(b.prompt))
 	r.pictureTokens = d.around(b.picture)
@@ -127,6 +135,9 @@ func (b batch) String() string {
 	}
 	if b.turns > 0 {
 		text += fmt.Sprint(" turns=", b.turns)
+	}
+	if b.timeout.seconds > 0 {
+		text += fmt.Sprint(" timeout=", b.timeout)
 	}
 	switch b.kind {
 	case documents:

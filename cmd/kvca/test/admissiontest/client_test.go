@@ -28,6 +28,7 @@ type request struct {
 	maxTokens       int    // 0 for none
 	users           int    // of which it names one, 0 for no name
 	user            string // the end user, unless users names one
+	timeout         timeout
 	// Only the engine learns these.
 	answerTokens, pictureTokens int
 	silence                     silence
@@ -144,7 +145,12 @@ func (w *world) post(d dice, r request, header http.Header) (*http.Response, err
 	if r.tenant != chatTenant {
 		req.Header.Set(engine.TokensPerWriteHeader, strconv.Itoa(tokensPerWrite))
 	}
-	return w.client.Do(req)
+	if r.timeout.isNamed {
+		req.Header.Set("X-Stainless-Timeout", strconv.Itoa(r.timeout.seconds))
+	}
+	client := *w.client
+	client.Timeout = time.Duration(r.timeout.seconds) * time.Second
+	return client.Do(req)
 }
 
 // readAnswer notes the tokens as they come. An embedding counts as one token.

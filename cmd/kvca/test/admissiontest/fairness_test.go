@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"os"
 	"slices"
+	"strconv"
 	"testing"
 
 	"kvca/bench/sim/engine"
@@ -19,6 +21,8 @@ const firstSituation = 16_000_000_000
 type situation struct {
 	name    string
 	engines int
+	// setUp changes the fleet, unless it is nil. The model then has no hybrid variant.
+	setUp func(*fleet)
 	// jobs is the number of tenants that each send the batch. 0 means one.
 	jobs                  int
 	batch                 batch
@@ -31,10 +35,11 @@ type situation struct {
 }
 
 var (
-	flood       = batch{kind: extract, shape: shape{prompt: 10_000, answer: 60}, clients: 48, limit: exactLimit}
-	longPrompts = batch{kind: extract, shape: shape{prompt: 19_000, answer: 200}, clients: 160, streams: true, rampSeconds: 8}
-	longAnswers = batch{kind: reason, shape: shape{prompt: 400, answer: 1600}, clients: 300, streams: true, rampSeconds: 8}
-	agents      = batch{kind: extract, shape: shape{prompt: 4000, answer: 150}, clients: 300, streams: true, turns: 6, namesClients: true, rampSeconds: 20}
+	flood        = batch{kind: extract, shape: shape{prompt: 10_000, answer: 60}, clients: 48, limit: exactLimit}
+	longPrompts  = batch{kind: extract, shape: shape{prompt: 19_000, answer: 200}, clients: 160, streams: true, rampSeconds: 8}
+	longAnswers  = batch{kind: reason, shape: shape{prompt: 400, answer: 1600}, clients: 300, streams: true, rampSeconds: 8}
+	shortPrompts = batch{kind: extract, shape: shape{prompt: 1000, answer: 100}, clients: 10, streams: true, limit: exactLimit, rampSeconds: 5}
+	agents       = batch{kind: extract, shape: shape{prompt: 4000, answer: 150}, clients: 300, streams: true, turns: 6, namesClients: true, rampSeconds: 20}
 
 	shortChats = chats{prompt: 500, answer: 60, rate: 1}
 	longChats  = chats{prompt: 1200, answer: 120, rate: 1, pause: 5}
@@ -49,6 +54,15 @@ func (b batch) with(change func(*batch)) batch {
 func (b batch) withClients(n int) batch { return b.with(func(b *batch) { b.clients = n }) }
 
 func (b batch) streamed() batch { return b.with(func(b *batch) { b.streams = true }) }
+
+func (b batch) timingOut(t timeout) batch { return b.with(func(b *batch) { b.timeout = t }) }
+
+func withOffloading(f *fleet) { f.CPUTier = 4 }
+
+func asLlamaCpp(f *fleet) {
+	f.kind = llamaCpp
+	f.specialize(newDice(0, 0))
+}
 
 func (c chats) startingAt(second float64) chats {
 	c.from = second
@@ -78,6 +92,15 @@ var situations = []situation{
 	{name: "agents-in-overload", engines: 2, batch: agents, warm: 30, end: 90, leastBatch: unharmed},
 	{name: "monitor", engines: 2, batch: flood, chats: monitor, warm: 0, end: 180, leastBatch: unharmed},
 	{name: "monitor-and-long-responses", engines: 2, batch: longAnswers, chats: monitor.startingAt(20), warm: 0, end: 180, leastBatch: unharmed},
+	{name: "offloaded-agents", engines: 16, setUp: withOffloading, batch: agents.with(func(b *batch) { b.answer = 50 }), warm: 20, end: 30, leastBatch: unharmed},
+	{name: "offloaded-agents-in-overload", engines: 2, setUp: withOffloading, batch: agents, warm: 30, end: 90, leastBatch: unharmed},
+	{name: "lone-on-llama.cpp", engines: 2, setUp: asLlamaCpp, batch: shortPrompts.withClients(40), warm: 15, end: 60, leastBatch: unharmed},
+	{name: "ten-jobs-on-llama.cpp", engines: 2, setUp: asLlamaCpp, jobs: 10, batch: shortPrompts, warm: 15, end: 60, leastBatch: unharmed},
+
+	// Without the queue a response of the flood takes about 9 s, and a long response up to a minute.
+	{name: "named-timeout", engines: 2, batch: flood.timingOut(timeout{20, true}), chats: shortChats, warm: 15, end: 90, mostChat: 0.4, leastBatch: 0.5},
+	{name: "unnamed-timeout", engines: 2, batch: flood.timingOut(timeout{30, false}), chats: shortChats, warm: 15, end: 90, mostChat: 0.4, leastBatch: 0.5},
+	{name: "long-responses-with-timeout", engines: 2, batch: longAnswers.with(func(b *batch) { b.streams = false }).timingOut(timeout{70, true}), chats: longChats.startingAt(40), warm: 40, end: 160, leastBatch: 0.5},
 }
 
 func situationDraw(seed uint64) draw {
@@ -89,7 +112,9 @@ func situationDraw(seed uint64) draw {
 		fleet:        fleet{kind: dense, engines: s.engines, ServerConfig: engine.ServerConfig{Model: model, Profile: profile, Ranks: 1, MaxModelLen: 32_768}},
 		hasNoClasses: !s.hasClasses, sharesKey: s.sharesKey,
 	}
-	if variant/2%2 == 1 {
+	if s.setUp != nil {
+		s.setUp(&w.fleet)
+	} else if variant/2%2 == 1 {
 		w.fleet.setAttention(oneOf(newDice(seed, 103), engine.LinearAttention, engine.SlidingWindow))
 	}
 	if s.chats.rate > 0 {
@@ -105,32 +130,45 @@ func situationDraw(seed uint64) draw {
 	return w
 }
 
+// unqueued returns the runs to compare with: the last release's if -release is set, and otherwise this
+// version's with --max-active 0.
+func unqueued(t *testing.T) player {
+	if *releaseTree == "" {
+		return player{program: thisVersion.program, file: *keptFile}
+	}
+	release, err := buildRelease(t.Context(), *releaseTree, t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return release
+}
+
 // compareWithNoQueue plays one variant of a situation. chat is the ratio of the chats' response
 // times, and batch is the ratio of the batch's throughputs.
-func compareWithNoQueue(t *testing.T, index int, variant uint64) (chat, batch float64) {
+func compareWithNoQueue(t *testing.T, base player, index int, variant uint64) (chat, batch float64) {
 	d := newDraw(firstSituation + 100*variant + uint64(index))
 	fair, err := thisVersion.play(t.Context(), d, byDefault)
 	if err != nil {
 		t.Fatal(err)
 	}
-	unfair, err := player{program: thisVersion.program, file: *keptFile}.play(t.Context(), d, noQueue)
+	unfair, err := base.play(t.Context(), d, noQueue)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("-draws %d, %d nodes, %v: chats take %.2f s (p90 %.2f) against %.2f s, and the batch keeps %.2f",
 		d.seed, d.nodes, d.fleet.attention, fair.ChatMedian, fair.ChatP90, unfair.ChatMedian, fair.Work/unfair.Work)
 	if fair.Failed > 0 {
-		t.Errorf("%d requests have failed, the last with %s", fair.Failed, fair.Failure)
+		t.Errorf("%d requests have failed (%d without the queue), the last with %s", fair.Failed, unfair.Failed, fair.Failure)
 	}
 	return fair.ChatMedian / unfair.ChatMedian, fair.Work / unfair.Work
 }
 
 // check judges the geometric means over some variants.
-func (s situation) check(t *testing.T, first, count uint64) {
+func (s situation) check(t *testing.T, base player, first, count uint64) {
 	index := slices.IndexFunc(situations, func(other situation) bool { return other.name == s.name })
 	meanChat, meanBatch := 1.0, 1.0
 	for variant := first; variant < first+count; variant++ {
-		chat, batch := compareWithNoQueue(t, index, variant)
+		chat, batch := compareWithNoQueue(t, base, index, variant)
 		meanChat *= math.Pow(chat, 1/float64(count))
 		meanBatch *= math.Pow(batch, 1/float64(count))
 	}
@@ -144,13 +182,14 @@ func (s situation) check(t *testing.T, first, count uint64) {
 
 func TestScriptYieldsToChatsOnThreeNodesWithoutSettings(t *testing.T) {
 	longtest.SkipIfShort(t)
-	situations[0].check(t, 1, 1)
+	situations[0].check(t, unqueued(t), 1, 1)
 }
 
 // Four variants in a row have one node and three, each with a dense and a hybrid model.
 func TestStudyFairByDefault(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
+	base := unqueued(t)
 	for _, s := range situations {
-		t.Run(s.name, func(t *testing.T) { s.check(t, *firstSeed, cmp.Or(*seedCount, 4)) })
+		t.Run(s.name, func(t *testing.T) { s.check(t, base, *firstSeed, cmp.Or(*seedCount, 4)) })
 	}
 }
