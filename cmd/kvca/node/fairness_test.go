@@ -71,6 +71,20 @@ func TestEveryNodeReportsAFloodAndAShutdownReleasesIt(t *testing.T) {
 	})
 }
 
+func TestLearnedTimeoutReleasesTheRequestsThatAlreadyWait(t *testing.T) {
+	longtest.SkipIfShort(t)
+	inOperatedFleet(t, func(f *operatedFleet) {
+		f.startFlood()
+		impatient := smallScript
+		impatient.clients, impatient.leavesAfter = 3, 20*time.Second
+		f.keepSending(impatient)
+		time.Sleep(22 * time.Second)
+		if waiting := f.waiting(); waiting > 75 {
+			t.Errorf("%d of 150 requests still wait, most for longer than their clients would", waiting)
+		}
+	})
+}
+
 func TestAReloadToAutoDoesNotRejectTheBacklog(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inOperatedFleet(t, func(f *operatedFleet) {

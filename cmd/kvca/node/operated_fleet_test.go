@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -157,6 +158,8 @@ type clientGroup struct {
 	isSDK bool
 	// hasTimeStamp puts one into the system text. samePrompt makes all conversations begin alike.
 	hasTimeStamp, samePrompt bool
+	// leavesAfter is a timeout that the client does not send, or 0.
+	leavesAfter time.Duration
 }
 
 // keepSending runs the clients until the test ends.
@@ -205,7 +208,9 @@ func (f *operatedFleet) ask(g clientGroup, id uint64, turn int) (status int) {
 		members["service_tier"] = "flex"
 	}
 	body, _ := json.Marshal(members)
-	r, _ := http.NewRequestWithContext(f.sending, http.MethodPost, *f.entrance.Load()+"/v1/chat/completions", strings.NewReader(string(body)))
+	ctx, cancel := context.WithTimeout(f.sending, cmp.Or(g.leavesAfter, time.Hour))
+	defer cancel()
+	r, _ := http.NewRequestWithContext(ctx, http.MethodPost, *f.entrance.Load()+"/v1/chat/completions", strings.NewReader(string(body)))
 	r.Header = http.Header{"Content-Type": {"application/json"}, "X-Api-Key": {g.key}, "X-Chat-Id": {fmt.Sprint(id)}}
 	if g.timeout != "" {
 		r.Header.Set("X-Stainless-Timeout", g.timeout)

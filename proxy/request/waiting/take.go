@@ -271,11 +271,7 @@ func (w *waiter) setDeadline(described *queue.Waiter) {
 	if w.isOrdered {
 		w.limit = w.maxWait(described, w.routing)
 	}
-	timeout, _ := w.timeouts.lookup(described.Tenant, described.Timeout, time.Now())
-	switch {
-	case w.startsAtDeadline() && timeout > 0: // leave the engine half of the client's time
-		w.limit = min(w.limit, max(timeout/2-time.Since(described.Since), 1))
-	case w.heldByAuto:
+	if w.heldByAuto && !w.startsAtDeadline() {
 		w.limit = max(w.limit, min(max(w.routing.FirstTokenTimeout, described.Timeout), tenant.MaxQueueWait))
 	}
 	w.deadline = time.Now().Add(w.limit)
@@ -425,6 +421,9 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) er
 	w.overdue = w.watchOverdue(&described, changed)
 	defer w.overdue.stop()
 	isOverdue := w.overdue.check()
+	if isOverdue && described.StartsAtDeadline {
+		return queue.ErrWaited
+	}
 	described.Overdue = isOverdue
 	w.demand = watchDemand(described.Demand, changed)
 	defer w.demand.stop()
@@ -530,14 +529,19 @@ func (s *Service) timePerToken(tenant string) time.Duration {
 }
 
 // Ended learns the clients' timeouts from the record of an ended request and its NamedTimeout. It does not retain r.
+// Under Settings.IsFair, the requests that skipped the queue give the first response times.
 func (s *Service) Ended(r *observe.Record, named time.Duration) {
-	if (r.Queued > 0 && s.LimitsRoom() || r.Held >= place.MinTimeoutWait) && s.timeouts.add(r, named, time.Now()) {
+	if ((r.Queued > 0 || s.IsFair()) && s.LimitsRoom() || r.Held >= place.MinTimeoutWait) && s.timeouts.add(r, named, time.Now()) {
 		s.Wake()
 	}
 }
 
 func (s *Service) watchOverdue(w *queue.Waiter, changed chan struct{}) overdueWatch {
-	return overdueWatch{timeouts: s.timeouts, tenant: w.Tenant, named: w.Timeout, since: w.Since, deadline: w.Deadline, changed: changed}
+	o := overdueWatch{timeouts: s.timeouts, rule: overdueAt, tenant: w.Tenant, named: w.Timeout, since: w.Since, deadline: w.Deadline, changed: changed}
+	if w.StartsAtDeadline {
+		o.rule = dueToStartAt
+	}
+	return o
 }
 
 // hasNewPriority reports whether a second user or a reload has changed the request's priority while it waited. If a

@@ -177,9 +177,20 @@ func overdueAt(age, timeout, answer time.Duration) (isOverdue bool, next time.Du
 	return false, 0
 }
 
+// dueToStartAt replaces overdueAt for a waiter that goes to an engine once it is overdue. The engine
+// gets at least half of the client's time, because responses slow down when many waiters start.
+func dueToStartAt(age, timeout, answer time.Duration) (isOverdue bool, next time.Duration) {
+	from := timeout - max(answer+answer/2, timeout/2)
+	if age >= from {
+		return timeout > 0, 0
+	}
+	return false, min(from, age+timeout/8) // responses may get longer meanwhile
+}
+
 // overdueWatch tracks whether one waiter is overdue. It belongs to the request's goroutine.
 type overdueWatch struct {
 	timeouts        *timeoutTable
+	rule            func(age, timeout, answer time.Duration) (isOverdue bool, next time.Duration)
 	tenant          string
 	named           time.Duration
 	since, deadline time.Time
@@ -192,7 +203,7 @@ func (o *overdueWatch) check() bool {
 	now := time.Now()
 	timeout, answer := o.timeouts.lookup(o.tenant, o.named, now)
 	age := now.Sub(o.since)
-	isOverdue, next := overdueAt(age, timeout, answer)
+	isOverdue, next := o.rule(age, timeout, answer)
 	o.stop()
 	if changed := o.changed; next > 0 && o.since.Add(next).Before(o.deadline) {
 		o.timer = time.AfterFunc(next-age, func() { state.Wake(changed) })

@@ -67,3 +67,24 @@ func TestWaiterIsOverdueOnlyNearItsTimeout(t *testing.T) {
 		}
 	}
 }
+
+func TestDefaultQueueLeavesTheEngineTimeForTheResponse(t *testing.T) {
+	const s = time.Second
+	for _, c := range []struct{ timeout, answer, want time.Duration }{
+		{60 * s, 0, 30 * s},
+		{60 * s, 10 * s, 30 * s},
+		{60 * s, 30 * s, 15 * s},
+		{60 * s, 50 * s, 0},
+	} {
+		age := time.Duration(0)
+		for isDue, next := dueToStartAt(age, c.timeout, c.answer); !isDue; isDue, next = dueToStartAt(age, c.timeout, c.answer) {
+			age = next
+		}
+		if age != c.want {
+			t.Errorf("with a timeout of %v and responses of %v, a request starts after %v, want %v", c.timeout, c.answer, age, c.want)
+		}
+	}
+	if isDue, next := dueToStartAt(time.Hour, 0, s); isDue || next != 0 {
+		t.Errorf("without a timeout: due %t, next check at %v", isDue, next)
+	}
+}
