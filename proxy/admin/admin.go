@@ -1,5 +1,5 @@
-// Package admin serves the admin API: status, metrics, the dashboard, and changes of the fleet. Each
-// route has an access [Level], which the package's caller enforces.
+// Package admin serves the admin API: status, metrics, the dashboard, and changes of the fleet.
+// Each route has an access [Level], which the package's caller enforces.
 package admin
 
 import (
@@ -50,7 +50,7 @@ type API struct {
 
 	// Ready reports whether the node may be sent requests.
 	Ready func() bool
-	// Status answers /cluster/status, and Cache /cache.
+	// Status serves /cluster/status, and Cache serves /cache.
 	Status, Cache http.HandlerFunc
 	// Explain and Command enter the request path, for /explain and for control requests.
 	Explain http.HandlerFunc
@@ -63,7 +63,7 @@ func (a *API) command(w http.ResponseWriter, r *http.Request) {
 	a.Command.ServeHTTP(w, r)
 }
 
-// refuseCrossSite refuses requests that another site's page causes, such as by an image whose
+// refuseCrossSite rejects requests that another site's page causes, such as by an image whose
 // address is a profile. Taking a profile slows the node down.
 func refuseCrossSite(h http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -75,7 +75,7 @@ func refuseCrossSite(h http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// healthz is for a supervisor: the process serves.
+// healthz tells a supervisor that the process is serving.
 func (a *API) healthz(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok\n") }
 
 func (a *API) readyz(w http.ResponseWriter, _ *http.Request) {
@@ -90,7 +90,7 @@ func (a *API) backends(w http.ResponseWriter, _ *http.Request) {
 	apierror.WriteJSON(w, http.StatusOK, map[string]any{"backends": a.Pool.Status()})
 }
 
-// maxAdminBody bounds what is read of a request to the admin API, /explain apart.
+// maxAdminBody bounds what is read of a request to the admin API, except for /explain.
 const maxAdminBody = 1 << 20
 
 func (a *API) addBackend(w http.ResponseWriter, r *http.Request) {
@@ -172,7 +172,8 @@ func (a *API) remove(id string) error {
 		return fmt.Errorf("remove backend %s: %w", id, backend.ErrUnknown)
 	}
 	a.Cluster.Removed(id)
-	if err := a.Pool.Drop(id); !errors.Is(err, backend.ErrUnknown) { // a peer's report of the removal may have dropped it first
+	// A peer's report of the removal may have dropped it first.
+	if err := a.Pool.Drop(id); !errors.Is(err, backend.ErrUnknown) {
 		return err
 	}
 	return nil
@@ -187,7 +188,8 @@ func (a *API) drain(id string) error {
 	return err
 }
 
-// undrain ends a drain, and answers once the engine has been checked: status then says whether it serves.
+// undrain ends a drain, and responds once the engine has been checked, so that status then says
+// whether it serves.
 func (a *API) undrain(w http.ResponseWriter, r *http.Request) {
 	a.change(func(id string) error {
 		if err := a.Pool.Undrain(id); err != nil {

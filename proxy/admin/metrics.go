@@ -10,10 +10,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// MetricsHandler serves the metrics. Exemplars are only in the OpenMetrics format,
-// which a scraper has to ask for, as Prometheus does.
+// MetricsHandler serves the metrics. Exemplars are only in the OpenMetrics format, which a scraper
+// has to ask for, as Prometheus does.
 //
-// It compresses at gzip's fastest level. promhttp has only the default one, which takes 40 % of a large scrape's time.
+// It compresses at gzip's fastest level. promhttp has only the default one, which takes 40 % of a
+// large scrape's time.
 func MetricsHandler(g prometheus.Gatherer) http.Handler {
 	plain := promhttp.HandlerFor(g, promhttp.HandlerOpts{Timeout: 10 * time.Second, EnableOpenMetrics: true, DisableCompression: true})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -27,7 +28,8 @@ func MetricsHandler(g prometheus.Gatherer) http.Handler {
 	})
 }
 
-// acceptsGzip takes only gzip without a weight. Any client can read an answer that is not compressed.
+// acceptsGzip accepts only gzip without a weight. Any client can read a response that is not
+// compressed.
 func acceptsGzip(r *http.Request) bool {
 	for coding := range strings.SplitSeq(r.Header.Get("Accept-Encoding"), ",") {
 		if strings.TrimSpace(coding) == "gzip" {
@@ -37,7 +39,8 @@ func acceptsGzip(r *http.Request) bool {
 	return false
 }
 
-// gzipResponse compresses the body of a 200. An error stays plain, since http.Error removes Content-Encoding.
+// gzipResponse compresses the body of a 200. An error stays plain, since http.Error removes
+// Content-Encoding.
 type gzipResponse struct {
 	http.ResponseWriter
 	hasStatus bool
@@ -47,7 +50,8 @@ type gzipResponse struct {
 func (g *gzipResponse) WriteHeader(status int) {
 	if !g.hasStatus && status == http.StatusOK {
 		g.Header().Set("Content-Encoding", "gzip")
-		g.body, _ = gzip.NewWriterLevel(g.ResponseWriter, gzip.BestSpeed) // it fails only for a wrong level
+		// This fails only for an invalid level.
+		g.body, _ = gzip.NewWriterLevel(g.ResponseWriter, gzip.BestSpeed)
 	}
 	g.hasStatus = true
 	g.ResponseWriter.WriteHeader(status)

@@ -19,8 +19,8 @@ import (
 type KeyAddition struct {
 	// Hash is a result of the function Hash. Note may be "".
 	Tenant, Hash, Note string
-	// Class is the class of a new tenant, and nil for the default. An existing tenant must have it
-	// already.
+	// Class is the priority class of a new tenant, and nil for the default. An existing tenant must
+	// have it already.
 	Class *int
 }
 
@@ -31,7 +31,7 @@ var ErrManualEdit = errors.New("edit it by hand")
 // the tenant if they are missing. All other text stays as it is. It returns the names of the
 // tenants that the file had before.
 //
-// It returns an error and changes nothing if the file has faults, has the key already, or is being
+// It returns an error and changes nothing if the file has errors, has the key already, or is being
 // changed by another call. The error is ErrManualEdit if the file is not plain YAML in UTF-8.
 func AddKey(path string, a KeyAddition) (tenantsBefore []string, err error) {
 	if err := new(Tenant).setName(a.Tenant); err != nil {
@@ -97,7 +97,7 @@ func (a *KeyAddition) extend(before *parsedFile) ([]byte, error) {
 	return extended, nil
 }
 
-// checkRoom fails if the key or its tenant would pass a limit. s may be nil.
+// checkRoom fails if the key or its tenant would exceed a limit. s may be nil.
 func (a *KeyAddition) checkRoom(s *snapshot) error {
 	switch {
 	case s == nil:
@@ -116,7 +116,7 @@ func (a *KeyAddition) insertInto(content []byte) string {
 		key = fmt.Sprintf(`{"hash": %s, "note": %q}`, key, a.Note)
 	}
 	file := editedFile(slices.Collect(strings.Lines(string(content))))
-	top, _ := document.Read(content) // it has no faults
+	top, _ := document.Read(content) // the content has no errors
 	tenants, _ := top.Of("tenants").Elements()
 	if i := slices.IndexFunc(tenants, func(t document.Value) bool { return t.Of("name").Text == a.Tenant }); i >= 0 {
 		return file.addToList(tenants[i], "keys", listElement{flow: key, block: []string{"- " + key}})
@@ -131,8 +131,9 @@ func (a *KeyAddition) insertInto(content []byte) string {
 	return file.addToList(top, "tenants", e)
 }
 
-// growFile replaces a file's content of oldBytes by a longer one. It writes in place, so that the file keeps its owner, its links
-// and its mounts. The new end is written first, so that a full disk leaves the old content.
+// growFile replaces a file's content of oldBytes by a longer one. It writes in place, so that the
+// file keeps its owner, its links and its mounts. The new end is written first, so that a full disk
+// leaves the old content.
 func growFile(path string, content []byte, oldBytes int) error {
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 )
 
 // AwaitTokens waits until none of the request's token limits is overdrawn, or until ctx ends. It is
-// for a WebSocket, which goes on to use tokens long after it was admitted.
+// for a WebSocket, which keeps using tokens long after it was admitted.
 func (p Permit) AwaitTokens(ctx context.Context) {
 	if p.permit == nil {
 		return

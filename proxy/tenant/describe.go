@@ -19,7 +19,8 @@ import (
 	"kvca/state/quota"
 )
 
-// SecretDigests stand for what is secret in a keys file. Each is the same for the same secrets in any order.
+// SecretDigests summarize the secrets in a keys file. Each is the same for the same secrets in any
+// order.
 type SecretDigests struct {
 	// Keys covers each key with its tenant and expiry. KeyCount is their number.
 	Keys     string
@@ -28,18 +29,19 @@ type SecretDigests struct {
 	Salts string
 }
 
-// DigestSecret returns the secret for Digests and fingerprints, which is the same on all nodes of a cluster.
+// DigestSecret returns the secret for Digests and fingerprints, which is the same on all nodes of a
+// cluster.
 func DigestSecret(hashKey chain.Key) []byte {
 	return fmt.Append(nil, "compare nodes ", hashKey.K0, hashKey.K1)
 }
 
-// Digests returns the digests of the version that is in force. They are keyed by secret: without it, they can't
-// be used to test a guess of a key or a salt.
+// Digests returns the digests of the version that is in effect. They are keyed by secret: without
+// it, they can't be used to test a guess of a key or a salt.
 func (d *Directory) Digests(secret []byte) SecretDigests {
 	s := d.snapshot.Load()
 	keys := hmac.New(sha256.New, secret)
 	var line []byte
-	for _, k := range s.sortedKeys() { // fmt would take 4 ms for 10,000 keys; no name needs an escape
+	for _, k := range s.sortedKeys() { // fmt would take 4 ms for 10,000 keys, and no name needs an escape.
 		line = hex.AppendEncode(append(line[:0], "key "...), k.digest[:])
 		line = append(append(append(line, ` "`...), k.tenant.Name...), `" `...)
 		line = append(strconv.AppendInt(line, k.expires.Unix(), 10), '\n')
@@ -58,7 +60,8 @@ func (s *snapshot) sortedKeys() []*key {
 	return slices.SortedFunc(maps.Values(s.keys), func(a, b *key) int { return bytes.Compare(a.digest[:], b.digest[:]) })
 }
 
-// Description is a tenant without its secrets, under the names of the keys file. Its JSON form is part of /config, and of Export.
+// Description is a tenant without its secrets, under the names of the keys file. Its JSON form is
+// part of /config, and of Export.
 type Description struct {
 	Name            string                       `json:"name"`
 	Keys            []KeyDescription             `json:"keys"`
@@ -79,7 +82,7 @@ type Description struct {
 
 // KeyDescription is a key without its hash.
 type KeyDescription struct {
-	// Fingerprint tells keys apart. It is keyed like SecretDigests.
+	// Fingerprint identifies the key. It is keyed like SecretDigests.
 	Fingerprint string    `json:"fingerprint"`
 	Note        string    `json:"note,omitempty"`
 	Expires     time.Time `json:"expires,omitzero"`
@@ -111,7 +114,7 @@ type ListedKey struct {
 	Line int `json:"line,omitempty"`
 }
 
-// Keys returns the keys that are in force, by tenant, line and note. secret is as for Digests.
+// Keys returns the keys that are in effect, by tenant, line and note. secret is as for Digests.
 func (d *Directory) Keys(secret []byte) []ListedKey {
 	list := []ListedKey{}
 	for _, k := range d.snapshot.Load().keys {
@@ -121,7 +124,7 @@ func (d *Directory) Keys(secret []byte) []ListedKey {
 	return list
 }
 
-// ListKeys is Directory.Keys for some of the keyring's keys, whose values it takes by their hashes.
+// ListKeys is Directory.Keys for some of the keyring's keys, whose values it gets by their hashes.
 func ListKeys(values map[string]string, secret []byte) (list []ListedKey) {
 	for hash, value := range values {
 		used, _ := readKey(hash, value) // what can be read is listed
@@ -153,7 +156,8 @@ func (t *Tenant) describeLimits(name string, l quota.Limit) LimitsDescription {
 	return d
 }
 
-// Describe returns the tenants that are in force, in the order of Tenants. secret is as for Digests.
+// Describe returns the tenants that are in effect, in the order of Tenants. secret is as for
+// Digests.
 func (d *Directory) Describe(secret []byte) []Description {
 	s := d.snapshot.Load()
 	keys := make(map[string][]KeyDescription)
@@ -235,7 +239,8 @@ func diffSnapshots(before, after *snapshot) difference {
 	return d
 }
 
-// noteOwnKeys notes the names of the tenants with a key that another snapshot lacks or has otherwise.
+// noteOwnKeys notes the names of the tenants with a key that another snapshot lacks or has with
+// other values.
 func (s *snapshot) noteOwnKeys(other *snapshot, tenants map[string]bool) {
 	for d, k := range s.keys {
 		if o := other.keys[d]; o != k && (o == nil || o.tenant.Name != k.tenant.Name || !o.expires.Equal(k.expires) || o.note != k.note) {

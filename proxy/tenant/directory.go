@@ -23,15 +23,16 @@ import (
 	"kvca/state/quota"
 )
 
-// Directory maps API keys to tenants, and follows the node's keys file. By itself it uses that file's tenants. After Share it passes
-// each version of the file to the keyring, and uses what the keyring has. It is safe for concurrent use.
+// Directory maps API keys to tenants, and follows the node's keys file. By itself it uses that
+// file's tenants. After Share it passes each version of the file to the keyring, and uses what the
+// keyring has. It is safe for concurrent use.
 type Directory struct {
 	log      *slog.Logger
 	now      func() time.Time
 	metrics  *authMetrics
 	snapshot atomic.Pointer[snapshot] // what requests are checked against
 	file     atomic.Pointer[snapshot] // what the keys file has; nil without one
-	faulty   atomic.Bool              // the last read refused the file or an entry
+	faulty   atomic.Bool              // the last read rejected the file or an entry
 	replaced chan struct{}            // wakes WatchKeys
 	shared   *sharing                 // nil until Share
 
@@ -42,16 +43,16 @@ type Directory struct {
 	used       filewatch.Stamp // at the last read
 }
 
-// NewDirectory returns one without a keys file and without tenants. log may be nil.
+// NewDirectory returns a directory without a keys file and without tenants. log may be nil.
 func NewDirectory(log *slog.Logger) *Directory {
 	d := &Directory{log: cmp.Or(log, slog.New(slog.DiscardHandler)), now: time.Now, metrics: newAuthMetrics(), replaced: make(chan struct{}, 1)}
 	d.snapshot.Store(&snapshot{roster: NewRoster(nil)})
 	return d
 }
 
-// Open reads the keys file. Single entries with faults are logged and not served. A file
-// that can't be used at all, or that has no good entry, is an error: it joins everything
-// that is wrong with the file, one error for each fault, with the line where it has one.
+// Open reads the keys file. Single entries with errors are logged and not served. A file that can't
+// be used at all, or that has no good entry, is an error. That error joins all errors in the file,
+// each with its line if it has one.
 func Open(path string, log *slog.Logger) (*Directory, error) {
 	d := NewDirectory(log)
 	d.path, d.files = path, []string{path}
@@ -75,7 +76,7 @@ func (d *Directory) Register(reg prometheus.Registerer) {
 // Tenants are all tenants, in the order of the file and the anonymous one last.
 func (d *Directory) Tenants() []*Tenant { return slices.Clone(d.snapshot.Load().tenants) }
 
-// Roster returns the tenants of the version that is in force.
+// Roster returns the tenants of the version that is in effect.
 func (d *Directory) Roster() *Roster { return d.snapshot.Load().roster }
 
 // NamesWithKeys returns the names of all tenants except the anonymous one.
@@ -100,24 +101,26 @@ func (d *Directory) CountKeys() (working int, expired []string) {
 	return len(s.keys) - len(expired), expired
 }
 
-// HasFaults reports whether the latest version of the file was refused, wholly or in part.
+// HasFaults reports whether the latest version of the file was rejected, wholly or in part.
 func (d *Directory) HasFaults() bool { return d.faulty.Load() }
 
-// FaultLines returns the lines that were refused in the latest version of the file. Some faults have no line.
+// FaultLines returns the lines that were rejected in the latest version of the file. Some errors
+// have no line.
 func (d *Directory) FaultLines() []int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Compact(slices.Sorted(slices.Values(d.faultLines)))
 }
 
-// Run reloads the file when it changes, until ctx ends. It logs the faults of each version once.
+// Run reloads the file when it changes, until ctx ends. It logs the errors of each version once.
 func (d *Directory) Run(ctx context.Context) {
 	filewatch.Poll(ctx, func() {
 		files, hasChanged := d.changedFiles()
 		if !hasChanged {
 			return
 		}
-		// A half-written keys file can look like a valid one, so it must rest for longer than other files.
+		// A half-written keys file can look like a valid one, so it must stay unchanged for longer
+		// than other files.
 		whole, ok := filewatch.ReadWhole(ctx, filewatch.Interval, maxFileBytes, files...)
 		if !ok {
 			return
@@ -128,14 +131,16 @@ func (d *Directory) Run(ctx context.Context) {
 	})
 }
 
-// changedFiles returns the keys file and its salts' files, and whether any has changed since the last read.
+// changedFiles returns the keys file and its salts' files, and whether any has changed since the
+// last read.
 func (d *Directory) changedFiles() (files []string, hasChanged bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.files, !filewatch.StampOf(d.files...).Equal(d.used)
 }
 
-// reloadVersion is Reload for what some files have held. It does nothing if the directory has switched to other files meanwhile.
+// reloadVersion is Reload for what some files have held. It does nothing if the directory has
+// switched to other files meanwhile.
 func (d *Directory) reloadVersion(files []string, v filewatch.Version) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -145,15 +150,15 @@ func (d *Directory) reloadVersion(files []string, v filewatch.Version) error {
 	return d.reload(v)
 }
 
-// Reload reads the file now, and logs what changed and which entries it refused. An error means
-// that the whole file was refused, and has granted nothing; the caller logs it.
+// Reload reads the file now, and logs what changed and which entries it rejected. An error means
+// that the whole file was rejected, and has granted nothing. The caller logs it.
 func (d *Directory) Reload() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.reload(filewatch.Version{})
 }
 
-// reload takes v as read does. d.mu is held.
+// reload uses v as read does. d.mu is held.
 func (d *Directory) reload(v filewatch.Version) error {
 	if d.path == "" {
 		return nil
@@ -172,7 +177,7 @@ func (d *Directory) reload(v filewatch.Version) error {
 	return nil
 }
 
-// revokeByRefused ends the access that a refused version of the file no longer has. d.mu is held.
+// revokeByRefused ends the access that a rejected version of the file no longer has. d.mu is held.
 func (d *Directory) revokeByRefused(before *snapshot, v filewatch.Version) {
 	var text []byte
 	if v.Contents != nil {
@@ -186,8 +191,8 @@ func (d *Directory) revokeByRefused(before *snapshot, v filewatch.Version) {
 	}
 }
 
-// SwitchTo takes another directory's file as the next version of the keys file, and follows it from here on. other must come
-// straight from Open, and is not to be used afterwards.
+// SwitchTo uses another directory's file as the next version of the keys file, and follows it from
+// here on. other must come straight from Open, and is not to be used afterwards.
 func (d *Directory) SwitchTo(other *Directory) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -199,7 +204,7 @@ func (d *Directory) SwitchTo(other *Directory) {
 	d.useFile(other.file.Load())
 }
 
-// useFile takes a new version of the keys file. d.mu is held.
+// useFile applies a new version of the keys file. d.mu is held.
 func (d *Directory) useFile(s *snapshot) {
 	before := d.file.Swap(s)
 	if d.shared == nil {
@@ -212,13 +217,14 @@ func (d *Directory) useFile(s *snapshot) {
 	}
 }
 
-// use makes requests go by a snapshot, and returns the previous one.
+// use makes requests use a snapshot, and returns the previous one.
 func (d *Directory) use(s *snapshot) *snapshot {
 	defer state.Wake(d.replaced)
 	return d.snapshot.Swap(s)
 }
 
-// WatchKeys calls mayHaveEnded after each change of the tenants, and whenever a key expires, until ctx ends. A directory has one watcher.
+// WatchKeys calls mayHaveEnded after each change of the tenants, and whenever a key expires, until
+// ctx ends. A directory has one watcher.
 func (d *Directory) WatchKeys(ctx context.Context, mayHaveEnded func()) {
 	for since := d.now(); ; {
 		var expiry <-chan time.Time
@@ -236,7 +242,7 @@ func (d *Directory) WatchKeys(ctx context.Context, mayHaveEnded func()) {
 	}
 }
 
-// nextExpiry returns when the first key expires that was valid at a time, or the zero time.
+// nextExpiry returns when the first key expires that was valid at since, or the zero time.
 func (s *snapshot) nextExpiry(since time.Time) (next time.Time) {
 	for _, k := range s.keys {
 		if k.expires.After(since) && (next.IsZero() || k.expires.Before(next)) {
@@ -246,7 +252,7 @@ func (s *snapshot) nextExpiry(since time.Time) (next time.Time) {
 	return next
 }
 
-// logFaults logs what was refused of a file that is in force.
+// logFaults logs what was rejected of a file that is in effect.
 func (d *Directory) logFaults(err error) {
 	if err != nil {
 		d.log.Error("keys file has invalid entries: each keeps the version that this process had, or else is not served; the rest of the file is applied", slog.String("error", err.Error()))
@@ -254,8 +260,9 @@ func (d *Directory) logFaults(err error) {
 }
 
 // read reads the files and merges them with the previous snapshot (nil at the start). It returns
-// nil if the whole file is refused; the error has all faults. It stamps the files before reading,
-// so a concurrent change causes another read. If v has the keys file, read takes it from there.
+// nil if the whole file is rejected. The error joins all errors in the file. It stamps the files
+// before reading, so a concurrent change causes another read. If v has the keys file, read takes it
+// from there.
 func (d *Directory) read(before *snapshot, v filewatch.Version) (*snapshot, error) {
 	d.faultLines = nil
 	if v.Contents == nil || v.Contents[0] == nil {
@@ -314,7 +321,8 @@ func (d *Directory) warn(before, s *snapshot) {
 		valid[k.tenant] = valid[k.tenant] || !k.expired(d.now())
 	}
 	for _, t := range s.tenants {
-		if isValid, hasKeys := valid[t]; hasKeys && !isValid { // a proxy may name a tenant without keys
+		// A proxy may specify a tenant that has no keys.
+		if isValid, hasKeys := valid[t]; hasKeys && !isValid {
 			idle = append(idle, t.Name)
 		}
 	}
@@ -323,8 +331,8 @@ func (d *Directory) warn(before, s *snapshot) {
 	}
 }
 
-// Check validates the keys file at path without using it. refused joins the faults of single
-// entries, which Open would skip. err joins the faults of a file that Open would reject.
+// Check validates the keys file at path without using it. refused joins the errors of single
+// entries, which Open would skip. err joins the errors of a file that Open would reject.
 func Check(path string) (refused, err error) {
 	d := &Directory{path: path, log: slog.New(slog.DiscardHandler), now: time.Now, files: []string{path}}
 	s, faults := d.read(nil, filewatch.Version{})
@@ -334,9 +342,9 @@ func Check(path string) (refused, err error) {
 	return faults, nil
 }
 
-// Why a request has no tenant. All of them are answered with 401.
+// Why a request has no tenant. All of them result in 401.
 var (
-	// ErrNoKey is for a request without a key, where the file knows no anonymous.
+	// ErrNoKey is for a request without a key, if the file has no anonymous tenant.
 	ErrNoKey = errors.New("no key: want Authorization: Bearer KEY, x-api-key: KEY, or api-key: KEY")
 	// ErrUnknownKey is for a key that belongs to no tenant.
 	ErrUnknownKey = errors.New("the key is not known")
@@ -345,7 +353,8 @@ var (
 	// ErrUnclearKey is an ErrUnknownKey for an unsupported Authorization scheme. Ignoring the
 	// header would serve an authenticated client as anonymous.
 	ErrUnclearKey = fmt.Errorf("%w: want Authorization: Bearer KEY, not another scheme", ErrUnknownKey)
-	// ErrTwoKeys is for a request with valid keys of two tenants, since either choice could be wrong.
+	// ErrTwoKeys is for a request with valid keys of two tenants, since either choice could be
+	// wrong.
 	ErrTwoKeys = errors.New("the request has keys of two tenants: want one of Authorization, x-api-key and api-key")
 	// errNotAnonymous is ErrUnknownKey where clients without a key are served.
 	errNotAnonymous = fmt.Errorf("%w. To be served as anonymous, send no key. "+
@@ -356,7 +365,7 @@ var (
 // form. They must not be forwarded to backends.
 var KeyHeaders = [...]string{"Authorization", "X-Api-Key", "Api-Key"}
 
-// Match is a request's tenant, with the key that has named it.
+// Match is a request's tenant, with the key that has identified it.
 type Match struct {
 	*Tenant
 	key *key // nil for the anonymous tenant
@@ -372,8 +381,8 @@ func (m Match) Fingerprint(secret []byte) string {
 }
 
 // Find returns the request's tenant and counts the result. A request without a key belongs to the
-// anonymous tenant, if there is one. A wrong key is an error, unless the request has a valid one too: Claude Code sends
-// ANTHROPIC_API_KEY from its user's shell beside the gateway's key.
+// anonymous tenant, if there is one. A wrong key is an error, unless the request has a valid one
+// too: Claude Code sends ANTHROPIC_API_KEY from its user's shell along with the gateway's key.
 func (d *Directory) Find(h http.Header) (Match, error) {
 	m, result, err := d.find(h)
 	d.metrics.auth[result].Inc()
@@ -403,7 +412,8 @@ func (d *Directory) find(h http.Header) (Match, authResult, error) {
 	return Match{Tenant: s.anonymous}, authAnonymous, nil
 }
 
-// findByKeys returns the one tenant that the valid keys among the sent ones belong to, and the first of those keys.
+// findByKeys returns the one tenant that the valid keys among the sent ones belong to, and the
+// first of those keys.
 func (s *snapshot) findByKeys(sent []string, now time.Time) (Match, authResult, error) {
 	var found *key
 	hasExpired := false
@@ -441,12 +451,14 @@ func (s *snapshot) key(plain string) *key {
 	return nil
 }
 
-// maxSentKeys is how many different keys a request may have, so that one request can't try thousands.
+// maxSentKeys is how many different keys a request may have, so that one request can't try
+// thousands.
 const maxSentKeys = len(KeyHeaders)
 
-// appendKeys appends the request's different keys to an empty list. More than maxSentKeys are ErrTwoKeys. An empty header is no key,
-// because clients send it either way. An Authorization header with another scheme may be meant for a proxy, so it is an error only
-// if no other header has a key.
+// appendKeys appends the request's different keys to an empty list. More than maxSentKeys are
+// ErrTwoKeys. An empty header does not count as a key, because clients send it either way. An
+// Authorization header with another scheme may be meant for a proxy, so it is an error only if no
+// other header has a key.
 func appendKeys(keys []string, h http.Header) ([]string, error) {
 	foreign := false
 	for _, name := range KeyHeaders {
@@ -490,7 +502,7 @@ const (
 
 var authNames = [authResults]string{"ok", "anonymous", "missing", "unknown", "expired", "ambiguous"}
 
-// authMetrics count keys. Each series is there before its first event.
+// authMetrics count keys. Each series exists before its first event.
 type authMetrics struct {
 	results, reloads *prometheus.CounterVec
 	auth             [authResults]prometheus.Counter

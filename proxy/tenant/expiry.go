@@ -16,7 +16,7 @@ var errNoDate = errors.New("is not a date: want " + wantExpiry)
 var (
 	// dayAndTime splits a text before its time of day.
 	dayAndTime = regexp.MustCompile(`^(.*?)(?:T|,? +)(\d{1,2}:\d\d.*)$`)
-	// daySeparators matches what stands between day, month and year, with the th of 30th.
+	// daySeparators matches the separators between day, month and year, with the th of 30th.
 	daySeparators = regexp.MustCompile(`(\d)(?:ST|ND|RD|TH)?[-/., ]+|[-/., ]+`)
 	// numbersWithYearLast matches a day, a month and a year whose order is not known.
 	numbersWithYearLast = regexp.MustCompile(`^(\d\d?) (\d\d?) (\d{4})$`)
@@ -36,9 +36,9 @@ func (k *key) setExpiry(text string) (err error) {
 	return err
 }
 
-// parseExpiry reads a text in upper case with single spaces. It takes the forms of a date that people and spreadsheets write, if
-// they can mean only one day: 2027-01-31, 2027/1/31, 31 Jan 2027, January 31, 2027, 31.01.2027 and 01/31/2027. It refuses
-// 01/02/2027, and 31.01.27.
+// parseExpiry reads a text in upper case with single spaces. It accepts the forms of a date that
+// people and spreadsheets write, if they can mean only one day: 2027-01-31, 2027/1/31, 31 Jan 2027,
+// January 31, 2027, 31.01.2027 and 01/31/2027. It rejects 01/02/2027, and 31.01.27.
 func parseExpiry(text string) (time.Time, error) {
 	clock := ""
 	if parts := dayAndTime.FindStringSubmatch(text); parts != nil {
@@ -83,7 +83,8 @@ func parseDay(text string) (time.Time, error) {
 		text, dayFirst.Format(time.DateOnly), monthFirst.Format(time.DateOnly))
 }
 
-// parseTimeOn reads a time of a day. It refuses one without a zone, which may be the writer's local time.
+// parseTimeOn reads a time of day. It rejects one without a zone, which may be the writer's local
+// time.
 func parseTimeOn(day time.Time, clock string) (time.Time, error) {
 	text := day.Format(time.DateOnly) + "T" + strings.NewReplacer(" ", "", "UTC", "Z", "GMT", "Z").Replace(clock)
 	for _, layout := range []string{"15:04:05", "15:04", "3:04:05PM", "3:04PM"} {

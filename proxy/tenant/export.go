@@ -31,9 +31,9 @@ func (t *Tenant) export() *exportedTenant {
 	return &exportedTenant{Name: t.Name, Models: t.Models, CacheSalt: t.CacheSalt, Description: d}
 }
 
-// ExportFile returns the active tenants and keys as a keys file, sorted. It contains the cache salts.
-// Each value is written as JSON, which is YAML too. anonymousName is the tenant that clients without
-// a key have or would have. It is listed with the others only if it has keys.
+// ExportFile returns the active tenants and keys as a keys file, sorted. It contains the cache
+// salts. Each value is written as JSON, which is YAML too. anonymousName is the tenant that clients
+// without a key have or would have. It is listed with the others only if it has keys.
 func (d *Directory) ExportFile(anonymousName string) []byte {
 	s := d.snapshot.Load()
 	keys := make(map[*Tenant][]*key)
@@ -61,7 +61,7 @@ func (d *Directory) ExportFile(anonymousName string) []byte {
 	return file.Bytes()
 }
 
-// writeSettings writes those that don't have their default.
+// writeSettings writes the settings that don't have their default.
 func (t *Tenant) writeSettings(file *bytes.Buffer) {
 	text, _ := json.Marshal(t.export()) // texts and finite numbers: can't fail
 	var values map[string]json.RawMessage
@@ -113,7 +113,7 @@ func newImport() *parsedFile {
 	return &parsedFile{decoder: decoder{path: "the cluster's tenants"}, isImported: true, nameLines: make(map[string]int), digestLine: make(map[digest]int)}
 }
 
-// importTenant reads one tenant. Its faults begin with its name, since they have no line.
+// importTenant reads one tenant. Its errors begin with its name, since they have no line.
 func (r *parsedFile) importTenant(entry document.Value, anonymous bool) *tenantEntry {
 	return r.tenant(entry, position{path: shorten(entry.Of("name").Text)}, anonymous)
 }
@@ -124,7 +124,8 @@ func readJSON(text []byte) (document.Value, error) {
 	decoder.UseNumber()
 	var top map[string]any
 	if decoder.Decode(&top) != nil {
-		return document.Value{}, errors.New("are not a JSON object") // the decoder's error may quote a salt
+		// The decoder's error may quote a salt.
+		return document.Value{}, errors.New("are not a JSON object")
 	}
 	return valueOf(top), nil
 }

@@ -13,20 +13,23 @@ import (
 	"kvca/router/queue"
 )
 
-// field is one setting of a tenant. The parser, the description, the log of a reload and the digest all follow from the table fields.
+// field is one setting of a tenant. The parser, the description, the log of a reload and the digest
+// all follow from the table fields.
 type field struct {
 	// key is the setting's name in the keys file.
 	key string
 	// value returns the setting, for comparisons and the digest.
 	value func(t *Tenant) any
-	// read returns the setting's parser, and describe copies the setting to a Description. Both are nil for a part of other settings.
+	// read returns the setting's parser, and describe copies the setting to a Description. Both are
+	// nil for a part of other settings.
 	read     func(r *parsedFile, e *tenantEntry) decodeFunc
 	describe func(t *Tenant, d *Description)
 	digest   digestForm
 }
 
-// digestForm is how a setting appears in the text that DigestSettings hashes. Nodes of different releases compare that digest, so a
-// tenant that does not use a new setting must keep its text. Add a new setting at the end of the table, with the default form.
+// digestForm is how a setting appears in the text that DigestSettings hashes. Nodes of different
+// releases compare that digest, so a tenant that does not use a new setting must keep its text. Add
+// a new setting at the end of the table, with the default form.
 type digestForm uint8
 
 const (
@@ -159,8 +162,8 @@ func (t *Tenant) changedFields(was *Tenant) (keys []string) {
 	return keys
 }
 
-// DigestSettings returns eight hex digits that are the same for the same tenants, in any order. Status shows the digest, so it leaves out
-// API keys and salts.
+// DigestSettings returns eight hex digits that are the same for the same tenants, in any order.
+// Status shows the digest, so it leaves out API keys and salts.
 func DigestSettings(tenants []*Tenant) string {
 	texts := make([]string, len(tenants))
 	for i, t := range tenants {

@@ -20,7 +20,7 @@ func newFingerprinter(secret []byte) *fingerprinter {
 	return &fingerprinter{mac: hmac.New(sha256.New, secret)}
 }
 
-// of returns the fingerprint of the key with a hash, or the text itself if that is no hash.
+// of returns the fingerprint of the key with a hash, or the text itself if that is not a hash.
 func (f *fingerprinter) of(keyHash string) string {
 	digits, isHash := strings.CutPrefix(keyHash, hashPrefix)
 	if !isHash {
@@ -33,7 +33,8 @@ func (f *fingerprinter) of(keyHash string) string {
 }
 
 // KeyName is what an operator calls a key: its fingerprint, its note, or the Hash of its note. A
-// command sends that hash, since it can't tell a note from a key. It is not safe for concurrent use.
+// command sends that hash, since it can't tell a note from a key. It is not safe for concurrent
+// use.
 type KeyName struct {
 	text         string
 	fingerprints *fingerprinter
@@ -47,7 +48,7 @@ func (n *KeyName) IsFingerprintOf(keyHash string) bool {
 	return len(n.text) == 2*fingerprintBytes && strings.EqualFold(n.text, n.fingerprints.of(keyHash))
 }
 
-// IsNote reports whether the name stands for a note.
+// IsNote reports whether the name is a note.
 func (n *KeyName) IsNote(note string) bool {
 	return note != "" && (note == n.text || strings.HasPrefix(n.text, hashPrefix) && Hash(note) == n.text)
 }

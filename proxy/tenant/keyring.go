@@ -21,7 +21,8 @@ import (
 	"kvca/state/keyring"
 )
 
-// MaxKeys is how many keys a file may have. No command adds a key to a cluster in which as many work.
+// MaxKeys is how many keys a file may have. No command adds a key to a cluster that already has
+// that many working keys.
 const MaxKeys = maxKeys
 
 // MaxFileBytes is how long a keys file may be.
@@ -31,8 +32,9 @@ func (d digest) String() string { return hashPrefix + hex.EncodeToString(d[:]) }
 
 // KeyValue is what the keyring has for a key. Its JSON form is stored, and passes between nodes.
 //
-// A tenant's value is its entry in Export, without keys and with an encrypted salt. A node compares values as texts to find what an edit
-// has changed, so the same tenant or key must keep the same text in later releases.
+// A tenant's value is its entry in Export, without keys and with an encrypted salt. A node compares
+// values as texts to find what an edit has changed, so the same tenant or key must keep the same
+// text in later releases.
 type KeyValue struct {
 	Tenant  string `json:"tenant"`
 	Expires string `json:"expires,omitempty"`
@@ -44,7 +46,7 @@ func (v KeyValue) String() string {
 	return string(text)
 }
 
-// ReadKeyValue refuses a field of a later release, which may be a restriction.
+// ReadKeyValue rejects a field of a later release, which may be a restriction.
 func ReadKeyValue(value string) (v KeyValue, err error) {
 	decoder := json.NewDecoder(strings.NewReader(value))
 	decoder.DisallowUnknownFields()
@@ -74,13 +76,14 @@ func NewKeyValue(tenant string, expires time.Time, note string) KeyValue {
 	return KeyValue{tenant, formatExpiry(expires), note}
 }
 
-// CanonicalHash returns a key's hash as the keyring names it. The error does not show the text.
+// CanonicalHash returns a key's hash as the keyring stores it. The error does not show the text.
 func CanonicalHash(text string) (string, error) {
 	sum, err := parseHash(text)
 	return sum.String(), err
 }
 
-// FingerprintOf returns the fingerprint of the key with a hash, or keyring.Anonymous for that. secret is as for Digests.
+// FingerprintOf returns the fingerprint of the key with a hash, or keyring.Anonymous for that.
+// secret is as for Digests.
 func FingerprintOf(hash string, secret []byte) string {
 	return newFingerprinter(secret).of(hash)
 }
@@ -95,7 +98,8 @@ type sharing struct {
 	// fileTenants are the tenants in the keys file, and usedTenants the tenants of the last Use, by
 	// their values. They save parsing.
 	fileTenants, usedTenants map[string]*Tenant
-	// usedKeys are the keys that are not revoked, by their hashes. keyFaults has the unreadable ones.
+	// usedKeys are the keys that are not revoked, by their hashes. keyFaults has the unreadable
+	// ones.
 	usedKeys  map[string]usedKey
 	keyFaults map[string]error
 	// usedFile is the keys file at the last Use.
@@ -111,8 +115,8 @@ type usedKey struct {
 // defaultSettings is keyring.File.Defaults.
 var defaultSettings = map[string]string{"class": strconv.Itoa(defaultClass), "weight": "1", "burst": strconv.Quote(defaultBurst.String())}
 
-// Share passes each later version of the keys file to onFile, which must lead to a call of Use. Call it on a new directory, before any
-// other method. secret is as for Digests.
+// Share passes each later version of the keys file to onFile, which must lead to a call of Use.
+// Call it on a new directory, before any other method. secret is as for Digests.
 func (d *Directory) Share(secret []byte, onFile func(*keyring.File)) {
 	d.shared = &sharing{secret: secret, sealer: seal.New(secret), onFile: onFile, usedKeys: make(map[string]usedKey), keyFaults: make(map[string]error)}
 }
@@ -163,9 +167,10 @@ func (sh *sharing) tenantOf(value string) (*Tenant, error) {
 	return r.importTenant(entry, false).tenant, r.err()
 }
 
-// openSalt returns a stand-in for a salt that was stored under another hash key. The tenant then still has a cache of its own.
+// openSalt returns a stand-in for a salt that was stored under another hash key. The tenant then
+// still has a cache of its own.
 func (sh *sharing) openSalt(sealed string) string {
-	raw, _ := base64.RawStdEncoding.DecodeString(sealed) // a faulty one does not open
+	raw, _ := base64.RawStdEncoding.DecodeString(sealed) // an invalid one fails to decrypt
 	salt, err := sh.sealer.Open(raw)
 	if err != nil {
 		return hex.EncodeToString(sh.sealer.Seal([]byte(sealed))[:12])
@@ -173,7 +178,7 @@ func (sh *sharing) openSalt(sealed string) string {
 	return string(salt)
 }
 
-// Use makes requests go by a result of keyring.Replica.TakeChanges. It leaves out a tenant or a key
+// Use makes requests use a result of keyring.Replica.TakeChanges. It leaves out a tenant or a key
 // that it can't read, such as one with a field of a later release, and the error names those. A key
 // whose tenant is missing does not work. Calls must not overlap.
 func (d *Directory) Use(c keyring.Contents) error {
@@ -257,7 +262,8 @@ func (d *Directory) ActiveKeysNamed(name *KeyName) (hashes []string) {
 	return hashes
 }
 
-// readTenants also keeps the reserves below 100 %, which edits on different nodes may exceed together.
+// readTenants also keeps the reserves below 100 %, which edits on different nodes may exceed
+// together.
 func (sh *sharing) readTenants(values map[string]string) (byName map[string]*Tenant, faults []error) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
@@ -285,7 +291,8 @@ func (sh *sharing) readTenants(values map[string]string) (byName map[string]*Ten
 	return byName, faults
 }
 
-// inFileOrder returns the tenants that the file has, then the others by name, and then the anonymous one. It empties byName.
+// inFileOrder returns the tenants that the file has, then the others by name, and then the
+// anonymous one. It empties byName.
 func inFileOrder(byName map[string]*Tenant, file *snapshot, anonymous *Tenant) (list []*Tenant) {
 	take := func(name string) {
 		if t := byName[name]; t != nil && t != anonymous {
@@ -305,7 +312,8 @@ func inFileOrder(byName map[string]*Tenant, file *snapshot, anonymous *Tenant) (
 	return list
 }
 
-// useShared is use for tenants that may come from other nodes. It logs which keys have begun or ceased to work.
+// useShared is use for tenants that may come from other nodes. It logs which keys have begun or
+// ceased to work.
 func (d *Directory) useShared(s *snapshot) {
 	before := d.use(s)
 	if before.keys == nil { // the node is starting

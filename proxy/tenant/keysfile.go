@@ -16,19 +16,19 @@ import (
 	"kvca/state"
 )
 
-// parsedFile is a parsed keys file with all its faults. merge turns it into a snapshot.
+// parsedFile is a parsed keys file with all its errors. merge turns it into a snapshot.
 //
-// Its readers return no errors. Each records its faults with r.fault and goes on, so that the good entries can still be used, and
-// a rise of r.faultCount() shows that a part was faulty.
+// Its readers return no errors. Each records its errors with r.fault and continues, so that the
+// good entries can still be used, and a rise of r.faultCount() shows that a part was faulty.
 type parsedFile struct {
 	decoder
 	refused    bool           // the file can't be used at all
-	isImported bool           // it comes from a peer, and so must name no file
+	isImported bool           // it comes from a peer, and so must refer to no file
 	noTenants  bool           // it says `tenants: []`
 	entries    []*tenantEntry // in the order of the file
 	anonymous  *tenantEntry   // nil for none
 	files      []string       // the keys file and the salts' files
-	salted     bool           // a salt stands in the keys file itself
+	salted     bool           // the keys file itself has a salt
 	text       []byte
 	nameLines  map[string]int // the line of each tenant's name
 	digestLine map[digest]int // the line of each key
@@ -36,11 +36,13 @@ type parsedFile struct {
 
 // tenantEntry is one tenant as the file has it.
 type tenantEntry struct {
-	tenant  *Tenant // its Name is "" where that is faulty; the other fields can be used only in an entry without faults
+	// tenant has the Name "" if the name is invalid. Its other fields can be used only in an entry
+	// without errors.
+	tenant  *Tenant
 	line    int
-	faulty  bool // something is wrong with it; faults of single keys don't count
+	faulty  bool // it has an error; errors in single keys don't count
 	keys    []listedKey
-	reserve position // of its reserved_percent
+	reserve position // the position of its reserved_percent
 }
 
 // listedKey is a key listed under a tenant. Duplicates are listed once.
@@ -48,7 +50,7 @@ type listedKey struct {
 	digest  digest
 	line    int
 	key     *key      // nil if something else about it is faulty, such as its expiry
-	expires time.Time // also of a faulty one; zero for none
+	expires time.Time // set even for a faulty key; zero for none
 }
 
 // readText reads the text of the keys file at path, and the salts' files that it names.
@@ -69,8 +71,8 @@ func readText(path string, text []byte) *parsedFile {
 	return r
 }
 
-// topLevel reads the top-level mapping. It refuses the whole file if the list of tenants seems to be misplaced, because treating that list
-// as empty would lock out all clients.
+// topLevel reads the top-level mapping. It rejects the whole file if the list of tenants seems to
+// be misplaced, because treating that list as empty would lock out all clients.
 func (r *parsedFile) topLevel(top document.Value) {
 	if top.Kind != document.Mapping && top.Kind != document.Nothing {
 		r.wrongKind(top, position{line: top.Line}, "a mapping with anonymous, tenants or both")
@@ -93,7 +95,8 @@ func (r *parsedFile) topLevel(top document.Value) {
 		default:
 			r.fault(p.child(p.line, shorten(name)), "unknown field: want one of anonymous, tenants")
 			strayList = strayList || v.Value.Kind == document.Sequence
-			// A faulty entry keeps its previous definition, so a typo does not lock out the clients without a key.
+			// A faulty entry keeps its previous definition, so a typo does not lock out the clients
+			// without a key.
 			if r.anonymous == nil && misspelt(name, "anonymous") {
 				r.anonymous = &tenantEntry{tenant: &Tenant{}, line: p.line, faulty: true}
 			}
@@ -106,7 +109,7 @@ func (r *parsedFile) topLevel(top document.Value) {
 }
 
 // misspelt reports whether an unknown key may be a typo of another. The first letter decides, so
-// that old_keys or disabled_keys are not taken for typos.
+// that old_keys or disabled_keys are not mistaken for typos.
 func misspelt(name, as string) bool {
 	return name != "" && strings.EqualFold(name[:1], as[:1])
 }
@@ -128,8 +131,8 @@ const (
 	maxSaltBytes = 256
 )
 
-// saltFile returns a decoder that reads a tenant's salt from a file and trims white space. A relative
-// path starts at the keys file's directory.
+// saltFile returns a decoder that reads a tenant's salt from a file and trims white space. A
+// relative path starts at the keys file's directory.
 func (r *parsedFile) saltFile(t *Tenant) decodeFunc {
 	return r.scalar("a file's path", func(name string) error {
 		if name == "" {

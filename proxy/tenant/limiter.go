@@ -16,11 +16,11 @@ import (
 
 // Quotas enforces limits, over the cluster or on a single node.
 type Quotas interface {
-	// Acquire books one request with an estimate of its tokens.
+	// Acquire reserves one request with an estimate of its tokens.
 	Acquire(ctx context.Context, key string, l quota.Limit, tokens int64) quota.Verdict
-	// Settle adds tokens, which may be negative, to a booked request.
+	// Settle adds tokens, which may be negative, to a reserved request.
 	Settle(key string, tokens int64)
-	// Release says that a request has ended.
+	// Release records that a request has ended.
 	Release(key string)
 	// Cancel undoes an Acquire whose request did not start.
 	Cancel(key string, tokens int64)
@@ -55,15 +55,16 @@ type Refusal struct {
 	Scope Scope
 	// Limit has the limits of that scope.
 	Limit quota.Limit
-	// MayWait says that the request is not rejected yet. The caller must go on with Limiter.Await.
+	// MayWait says that the request is not rejected yet. The caller must continue with
+	// Limiter.Await.
 	MayWait bool
 }
 
 // Scope is the set of requests to which a limit applies.
 type Scope int
 
-// The scopes, in the order in which a request is booked. The person comes first, so that requests beyond a person's limits never touch
-// the limits that colleagues share.
+// The scopes, in the order in which a request is booked. The person comes first, so that requests
+// beyond a person's limits never touch the limits that colleagues share.
 const (
 	PersonScope Scope = iota // Tenant.PerUser
 	TenantScope              // Tenant.Limits
@@ -75,7 +76,8 @@ const (
 type Request struct {
 	Tenant *Tenant
 	Person Person
-	// Model is the canonical name. Aliases, which may be nil, returns the other names that the keys file may use.
+	// Model is the canonical name. Aliases, which may be nil, returns the other names that the keys
+	// file may use.
 	Model   string
 	Aliases func(model string) []string
 	// Tokens is an estimate.
@@ -84,16 +86,18 @@ type Request struct {
 	MayWait bool
 }
 
-// NewLimiter makes a limiter that books with q.
+// NewLimiter makes a limiter that reserves in q.
 func NewLimiter(q Quotas, reg prometheus.Registerer) *Limiter {
 	return &Limiter{quotas: q, metrics: newLimiterMetrics(reg), keys: make(map[modelKey]string)}
 }
 
-// Book books a request against all limits that apply, or against none. p is the zero value at first.
-// The result must be closed also after a refusal, and no other goroutine may use it meanwhile.
+// Book counts a request against all limits that apply, or against none. p is the zero value at
+// first. The result must be closed even after a rejection, and no other goroutine may use it
+// meanwhile.
 //
-// A request that moves to another model passes its permit again. It then gives back what it has booked for its previous model, and stays
-// admitted to the limits of its tenant and its person, whatever they would say now.
+// A request that moves to another model passes its permit again. It then releases what it has
+// reserved for its previous model, and stays admitted to the limits of its tenant and its person,
+// whatever they would say now.
 func (l *Limiter) Book(ctx context.Context, p Permit, r Request) (Permit, *Refusal) {
 	t := r.Tenant
 	if p.permit == nil {
@@ -117,8 +121,9 @@ func (l *Limiter) Book(ctx context.Context, p Permit, r Request) (Permit, *Refus
 	}
 }
 
-// bookMissing books the request in all scopes in which it is not booked, or in none of them. It returns
-// the scope that has refused. In the scopes from firstWithLine on, earlier waiters go first.
+// bookMissing counts the request in all scopes in which it is not counted yet, or in none of them.
+// It returns the scope that has rejected it. In the scopes from firstWithLine on, earlier waiters
+// go first.
 func (p *permit) bookMissing(ctx context.Context, r *Request, firstWithLine Scope) (Scope, quota.Verdict) {
 	modelName, modelLimit := r.Tenant.limitsOf(r.Model, r.Aliases)
 	limits := [scopes]quota.Limit{PersonScope: r.Tenant.PerUser, TenantScope: r.Tenant.Limits, ModelScope: modelLimit}
@@ -148,8 +153,9 @@ func (p *permit) bookMissing(ctx context.Context, r *Request, firstWithLine Scop
 	return 0, quota.Verdict{OK: true}
 }
 
-// reject counts and describes a negative verdict. A refusal of the tenant gives way to a longer one
-// of the model, or else a client that has waited as it was told would be refused again.
+// reject counts and describes a negative verdict. A rejection by the tenant's limit is replaced by
+// a longer one by the model's limit. Otherwise a client that has waited as it was told would be
+// rejected again.
 func (p *permit) reject(ctx context.Context, s Scope, v quota.Verdict, r *Request) *Refusal {
 	if _, limit := r.Tenant.limitsOf(r.Model, r.Aliases); s == TenantScope && !limit.None() {
 		key := p.l.keyOf(ModelScope, r)
@@ -210,7 +216,7 @@ func (l *Limiter) key(tenant, model string) string {
 	return key
 }
 
-// wholeSeconds rounds up: that is what a Retry-After header can say.
+// wholeSeconds rounds up, since a Retry-After header has whole seconds.
 func wholeSeconds(d time.Duration) time.Duration {
 	return max((d+time.Second-1)/time.Second, 1) * time.Second
 }
@@ -219,27 +225,30 @@ func wholeSeconds(d time.Duration) time.Duration {
 // request without limits.
 type Permit struct{ *permit }
 
-// permit has what a request has booked in each Scope. A key names one set of limits in Quotas, and is no API key.
+// permit has what a request has reserved in each Scope. A key identifies one set of limits in
+// Quotas, and is not an API key.
 type permit struct {
 	l       *Limiter
 	m       *tenantMetrics
-	keys    [scopes]string  // "": nothing is booked
+	keys    [scopes]string  // "" if nothing is reserved
 	weights [scopes]float64 // of a cached token
 	limits  [scopes]quota.Limit
 	left    [scopes]quota.Levels
-	// pausedKeys has the keys that Pause has given back. wasPaused says that Resume has ended a pause.
+	// pausedKeys has the keys that Pause has released. wasPaused says that Resume has ended a
+	// pause.
 	pausedKeys [scopes]string
 	wasPaused  bool
 	// admitted is when the limits first admitted the request.
 	admitted time.Time
 
 	mu     sync.Mutex
-	tokens [scopes]int64 // that are booked
+	tokens [scopes]int64 // the reserved tokens
 	closed atomic.Bool
 }
 
-// acquire books the request in one scope, unless p.limits has none for it. name is the limit's name
-// in Tenant.CachedTokenWeights. With respectsLine it refuses a request that would overtake waiters.
+// acquire counts the request in one scope, unless p.limits has none for it. name is the limit's
+// name in Tenant.CachedTokenWeights. With respectsLine it rejects a request that would overtake
+// waiters.
 func (p *permit) acquire(ctx context.Context, s Scope, r *Request, name string, respectsLine bool) quota.Verdict {
 	limit := p.limits[s]
 	if limit.None() {
@@ -259,7 +268,7 @@ func (p *permit) acquire(ctx context.Context, s Scope, r *Request, name string, 
 	return v
 }
 
-// giveBack is cancel for a booking that others may have waited for.
+// giveBack is cancel for a reservation that others may have waited for.
 func (p *permit) giveBack(s Scope) {
 	if key := p.keys[s]; key != "" {
 		p.cancel(s)
@@ -330,7 +339,8 @@ func (t Tokens) weighted(cachedWeight float64) int64 {
 	return total - cached + int64(math.Round(cachedWeight*float64(cached)))
 }
 
-// cachedWeight returns what a cached token counts for in the limits with a name of CachedTokenWeights.
+// cachedWeight returns what a cached token counts for in the limits with a name of
+// CachedTokenWeights.
 func (t *Tenant) cachedWeight(name string) float64 {
 	for _, name := range [...]string{name, ""} {
 		if weight, ok := t.CachedTokenWeights[name]; ok {
@@ -348,28 +358,29 @@ func (t *Tenant) setCachedWeight(name string, weight float64) {
 }
 
 const (
-	// recentAnswers is how many lengths are kept of each kind of answer.
+	// recentAnswers is how many lengths are kept of each kind of response.
 	recentAnswers = 4
 	// maxAnswerKinds bounds the kinds; at the bound they are all forgotten.
 	maxAnswerKinds = 1 << 16
 )
 
-// Answer describes the answer that a request asks for.
+// Answer describes the response that a request asks for.
 type Answer struct {
 	Model string
-	// MaxTokens is the client's limit for each choice, 0 for none. Choices is their number, 0 for one.
+	// MaxTokens is the client's limit for each choice, 0 for none. Choices is their number, 0 for
+	// one.
 	MaxTokens, Choices int64
 }
 
-// answerKind is answers that are taken to be alike. Their limits are within a factor of two, so that a tenant's
-// short classifications say nothing of its long texts.
+// answerKind identifies responses that are assumed to be alike. Their limits are within a factor of
+// two, so that a tenant's short classifications say nothing about its long texts.
 type answerKind struct {
 	tenant, model string
 	limitBits     int
 }
 
-// answerLengths has the latest lengths of each kind of answer, in tokens of one choice. They predict the next one, so that a
-// limit on tokens can book it before it is written.
+// answerLengths has the latest lengths of each kind of response, in tokens of one choice. They
+// predict the next one, so that a limit on tokens can reserve it before it is generated.
 type answerLengths struct {
 	mu     sync.Mutex
 	recent map[answerKind][recentAnswers]int64
@@ -384,9 +395,10 @@ func (t *Tenant) mayLimitTokens() bool {
 	return t.Limits.Tokens > 0 || t.PerUser.Tokens > 0 || len(t.PerModel) > 0
 }
 
-// ExpectedTokens returns the output tokens to book for an answer, over all its choices. A guess that is too high
-// refuses a tenant within its limit, while one that is too low only becomes a debt. So it is the shortest of the last
-// four answers of its kind, and 0 before there are four. It is 0 for a tenant without a limit on tokens.
+// ExpectedTokens returns the output tokens to reserve for a response, over all its choices. A guess
+// that is too high rejects a tenant within its limit, while one that is too low only becomes a
+// debt. So it is the shortest of the last four responses of its kind, and 0 before there are four.
+// It is 0 for a tenant without a limit on tokens.
 func (l *Limiter) ExpectedTokens(t *Tenant, a Answer) int64 {
 	if !t.mayLimitTokens() {
 		return 0
@@ -401,7 +413,7 @@ func (l *Limiter) ExpectedTokens(t *Tenant, a Answer) int64 {
 	return tokens * max(a.Choices, 1)
 }
 
-// LearnAnswer teaches ExpectedTokens the output tokens of one choice of a whole answer.
+// LearnAnswer teaches ExpectedTokens the output tokens of one choice of a complete response.
 func (l *Limiter) LearnAnswer(t *Tenant, a Answer, tokens int64) {
 	if !t.mayLimitTokens() || tokens <= 0 {
 		return

@@ -26,8 +26,9 @@ type limiterMetrics struct {
 // tenantMetrics are one tenant's.
 type tenantMetrics struct {
 	name    string
-	decided [4]atomic.Int64 // by why they were refused; quota.Nothing for admitted
-	// duration is a moving average of how long its requests count toward a concurrency limit.
+	decided [4]atomic.Int64 // by why they were rejected; quota.Nothing for admitted
+	// duration is a moving average of how long the tenant's requests count toward a concurrency
+	// limit.
 	duration atomic.Int64
 }
 
@@ -40,14 +41,14 @@ func (t *tenantMetrics) addDuration(d time.Duration) {
 // maxRetryAfter is the longest Retry-After that the SDKs of OpenAI and Anthropic obey.
 const maxRetryAfter = time.Minute
 
-// timeForPermit estimates when a concurrency limit admits a request behind some waiters.
+// timeForPermit estimates when a concurrency limit admits a request after some waiters.
 func (t *tenantMetrics) timeForPermit(waiters, limit int) time.Duration {
 	return min(time.Duration(t.duration.Load())*time.Duration(waiters+1)/time.Duration(max(limit, 1)), maxRetryAfter)
 }
 
 const (
-	// maxSeries bounds the tenants that have series of their own; others share one. It leaves room
-	// for tenants that have left the keys file.
+	// maxSeries bounds the tenants that have series of their own; others share one. It leaves
+	// capacity for tenants that have left the keys file.
 	maxSeries    = maxTenants + 500
 	otherTenants = "(others)"
 )

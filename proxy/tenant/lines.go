@@ -15,7 +15,8 @@ const (
 	// maxLineLength bounds the requests that wait for one limit on this node, and maxWaiters the
 	// requests that wait for all limits.
 	maxLineLength, maxWaiters = 1024, 4096
-	// retryEvery is how often the first waiter asks again. A request that ends on another node wakes nobody here.
+	// retryEvery is how often the first waiter asks again. A request that ends on another node
+	// wakes no waiter here.
 	retryEvery = 20 * time.Millisecond
 	// recheckEvery is how soon a waiter notices a revoked key or a changed limit.
 	recheckEvery = 250 * time.Millisecond
@@ -31,19 +32,19 @@ type Wait struct {
 	Recheck func() (*Tenant, error)
 }
 
-// Await books a request once its concurrency limits admit it. It follows a Refusal with MayWait, or
-// a failed Permit.Resume. The error comes from ctx or from Wait.Recheck.
+// Await admits a request once its concurrency limits admit it. It follows a Refusal with MayWait,
+// or a failed Permit.Resume. The error comes from ctx or from Wait.Recheck.
 //
 // Each limit has a line of waiters, in which the persons take turns. Only the first waiter asks for
-// the limit, and a waiter holds no other limit that it has asked for in vain. A rate limit rejects
-// the request as usual, unless it was admitted before its pause and the rate recovers in time.
+// the limit, and a waiter holds no other limit that it has failed to get. A rate limit rejects the
+// request as usual, unless it was admitted before its pause and the rate recovers in time.
 func (l *Limiter) Await(ctx context.Context, p Permit, wait Wait) (*Refusal, error) {
 	r := &wait.Request
 	w := &waiter{wake: make(chan struct{}, 1), person: r.Person, bytes: wait.Bytes, goesFirst: p.wasPaused}
 	defer l.lines.leave(w)
 	timer := time.NewTimer(recheckEvery)
 	defer timer.Stop()
-	scope, verdict := Scope(-1), quota.Verdict{} // of the last refusal
+	scope, verdict := Scope(-1), quota.Verdict{} // of the last rejection
 	for {
 		pause := recheckEvery
 		if !l.lines.isBehind(w) {
@@ -74,7 +75,7 @@ func (l *Limiter) Await(ctx context.Context, p Permit, wait Wait) (*Refusal, err
 	return p.reject(ctx, scope, verdict, r), nil
 }
 
-// keepWaiting reports whether a request may wait for the limit with a key that has refused it.
+// keepWaiting reports whether a request may wait for the limit with a key that has rejected it.
 func (l *Limiter) keepWaiting(w *waiter, wait *Wait, key string, v quota.Verdict) bool {
 	if v.Why == quota.Concurrency {
 		return l.lines.join(w, key, wait.MaxBytes)
@@ -104,7 +105,8 @@ type waiter struct {
 	round int
 }
 
-// join moves a waiter to a line, unless it is there already. It returns false if there is no room.
+// join moves a waiter to a line, unless it is there already. It returns false if the line or the
+// memory bound is full.
 func (l *lines) join(w *waiter, key string, maxBytes int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -176,7 +178,7 @@ func (l *lines) length(key string) int {
 	return len(l.byKey[key])
 }
 
-// wakeFirst tells a line that a permit has come free.
+// wakeFirst wakes a line's first waiter, since a permit has become free.
 func (l *lines) wakeFirst(key string) {
 	if l.waiters.Load() == 0 {
 		return

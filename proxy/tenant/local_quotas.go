@@ -8,8 +8,8 @@ import (
 	"kvca/state/quota"
 )
 
-// Local implements Quotas for a node without a cluster. It is safe for concurrent use. A key names one set of limits: a tenant's, or a
-// tenant's for one model or one person.
+// Local implements Quotas for a node without a cluster. It is safe for concurrent use. A key
+// identifies one set of limits: a tenant's, or a tenant's for one model or one person.
 type Local struct {
 	now func() time.Duration
 
@@ -37,7 +37,7 @@ func NewLocal(now func() time.Duration) *Local {
 	return &Local{now: now, keys: make(map[string]*localKey)}
 }
 
-// Acquire implements Quotas. It does not wait.
+// Acquire implements Quotas. It does not block.
 func (q *Local) Acquire(_ context.Context, key string, l quota.Limit, tokens int64) quota.Verdict {
 	now := q.now()
 	q.mu.Lock()
@@ -62,7 +62,8 @@ func (q *Local) Acquire(_ context.Context, key string, l quota.Limit, tokens int
 	return v
 }
 
-// Settle implements Quotas. It charges further tokens, or refunds them if they are negative, and refunds no request.
+// Settle implements Quotas. It charges further tokens, or refunds them if they are negative, and
+// refunds no request.
 func (q *Local) Settle(key string, tokens int64) {
 	q.change(key, func(k *localKey, now time.Duration) {
 		k.book.Settle(now, k.limit, 0, tokens)
@@ -84,7 +85,8 @@ func (q *Local) Cancel(key string, tokens int64) {
 	})
 }
 
-// LocalStatus lists the busiest limits of a node without a cluster, up to most. It is nil unless the limiter's Quotas are Local.
+// LocalStatus lists the busiest limits of a node without a cluster, up to most. It is nil unless
+// the limiter's Quotas are Local.
 func (l *Limiter) LocalStatus(node string, most int) []quota.Status {
 	q, isLocal := l.quotas.(*Local)
 	if !isLocal {

@@ -13,15 +13,18 @@ type snapshot struct {
 	anonymous *Tenant   // nil for none
 	keys      map[digest]*key
 	roster    *Roster
-	salted    bool   // a salt stands in the keys file itself
+	salted    bool   // the keys file itself has a salt
 	text      []byte // of the keys file; nil for tenants from the keyring
-	// unread has the names and hashes that the file lists in entries which are not served, because of their faults.
+	// unread has the names and hashes that the file lists in entries which are not served, because
+	// of their errors.
 	unread []string
-	// ofUnread has the sound keys of unread tenants. The keyring may have earlier settings for those tenants.
+	// ofUnread has the valid keys of unread tenants. The keyring may have earlier settings for
+	// those tenants.
 	ofUnread map[digest]*key
 }
 
-// maxReserved is what the tenants' reserves must stay below together, in percent. It allows for rounding.
+// maxReserved is what the tenants' reserves must stay below together, in percent. It allows for
+// rounding.
 const maxReserved = 100 - 1e-9
 
 // merger builds a snapshot from a file that may have faulty entries. A faulty entry neither grants
@@ -31,17 +34,17 @@ const maxReserved = 100 - 1e-9
 //   - Its keys are those that the file lists, so removing a line always revokes the key.
 //   - A key listed under two tenants stays with its previous tenant. Without one it is invalid.
 type merger struct {
-	*parsedFile // the file as it was read, with its faults
+	*parsedFile // the file as it was read, with its errors
 	before      *snapshot
-	former      map[string]*Tenant        // before's tenants by name, but for the anonymous one
-	groups      map[string][]*tenantEntry // the entries of each name: more than one is a fault
-	order       []string                  // of groups, as in the file
-	shared      map[digest]bool           // keys that stand below more than one name
+	former      map[string]*Tenant        // before's tenants by name, except the anonymous one
+	groups      map[string][]*tenantEntry // the entries of each name; more than one is an error
+	order       []string                  // the order of groups in the file
+	shared      map[digest]bool           // keys that are listed under more than one name
 	after       *snapshot
 }
 
 // merge combines the file with the previous snapshot (nil at the start). It returns nil if the
-// whole file is refused. Refused entries are recorded as faults.
+// whole file is rejected. Rejected entries are recorded as errors.
 func (r *parsedFile) merge(before *snapshot) *snapshot {
 	if r.refused {
 		return nil
@@ -78,7 +81,8 @@ func (r *parsedFile) merge(before *snapshot) *snapshot {
 	m.checkReserves()
 	m.noteUnread()
 	m.after.roster = NewRoster(m.after.tenants)
-	// A file without tenants is accepted only at a reload, and only if it says `tenants: []` and has no fault.
+	// A file without tenants is accepted only at a reload, and only if it says `tenants: []` and
+	// has no error.
 	if len(m.after.tenants) > 0 || r.noTenants && !start && r.faultCount() == 0 {
 		return m.after
 	}
@@ -113,8 +117,8 @@ func (m *merger) noteUnread() {
 	}
 }
 
-// checkReserves refuses reserves of 100 % or more together. No single tenant is at fault, so all stay served, with
-// the reserves that they had before.
+// checkReserves rejects reserves of 100 % or more together. No single tenant is at fault, so all
+// stay served, with the reserves that they had before.
 func (m *merger) checkReserves() {
 	sum := 0.0
 	for _, t := range m.after.tenants {
@@ -228,9 +232,10 @@ func (m *merger) addTenant(name string, group []*tenantEntry) {
 	}
 }
 
-// chooseKey returns the definition to use for a key listed under a tenant, or nil. A key that is new to the tenant is accepted only if
-// fresh is set. That is false for a tenant that stands in the file twice. l.key is nil if the key's own entry is faulty, and its previous
-// definition then stays, unless the entry ends it sooner.
+// chooseKey returns the definition to use for a key listed under a tenant, or nil. A key that is
+// new to the tenant is accepted only if fresh is set. That is false for a tenant that is in the
+// file twice. l.key is nil if the key's own entry is faulty, and its previous definition then
+// stays, unless the entry ends it sooner.
 func (m *merger) chooseKey(name string, l listedKey, fresh bool) *key {
 	had := m.before.keys[l.digest]
 	if had != nil && had.tenant.Name != name {

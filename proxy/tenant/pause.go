@@ -34,11 +34,12 @@ func (c *pausedCounts) remove(key string) {
 	}
 }
 
-// Pause takes a request out of its concurrency limits while session admission queues it. The queue is the gateway's choice, so it must not
-// keep the tenant's other requests out. The caller must call Resume. A request is paused only once.
+// Pause takes a request out of its concurrency limits while session admission queues it. The queue
+// is the gateway's choice, so it must not keep the tenant's other requests out. The caller must
+// call Resume. A request is paused only once.
 //
-// A limit of N lets each node pause N requests. Further ones keep counting, so the limit still bounds the memory that a tenant takes.
-// For those, Pause may be called again.
+// A limit of N lets each node pause N requests. Further ones keep counting, so the limit still
+// bounds the memory that a tenant takes. For those, Pause may be called again.
 func (p Permit) Pause() {
 	if p.permit == nil || p.wasPaused {
 		return
@@ -51,9 +52,9 @@ func (p Permit) Pause() {
 	}
 }
 
-// Resume books a paused request again, ahead of the requests that wait for its limits. If it returns
-// false, the caller must go on with Limiter.Await, or end the request. describe is called only for a
-// paused request.
+// Resume admits a paused request again, ahead of the requests that wait for its limits. If it
+// returns false, the caller must continue with Limiter.Await, or end the request. describe is
+// called only for a paused request.
 func (p Permit) Resume(ctx context.Context, describe func() Request) bool {
 	if p.permit == nil || p.pausedKeys == [scopes]string{} {
 		return true

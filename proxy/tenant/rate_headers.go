@@ -8,8 +8,8 @@ import (
 	"kvca/state/quota"
 )
 
-// rateHeaders are OpenAI's headers for the limits on requests and on tokens: the bucket's size, what
-// remains of it, and the time until it is full again.
+// rateHeaders are OpenAI's headers for the limits on requests and on tokens: the bucket's size,
+// what remains of it, and the time until it is full again.
 var rateHeaders = [2][3]string{
 	{"X-Ratelimit-Limit-Requests", "X-Ratelimit-Remaining-Requests", "X-Ratelimit-Reset-Requests"},
 	{"X-Ratelimit-Limit-Tokens", "X-Ratelimit-Remaining-Tokens", "X-Ratelimit-Reset-Tokens"},
@@ -19,7 +19,7 @@ var rateHeaders = [2][3]string{
 type bucket struct {
 	rate        float64
 	size, level int64
-	isKnown     bool // whether level is
+	isKnown     bool // whether level is known
 }
 
 func bucketOf(rate float64, limit *quota.Limit, level int64, isKnown bool) bucket {
@@ -30,8 +30,8 @@ func bucketOf(rate float64, limit *quota.Limit, level int64, isKnown bool) bucke
 	return bucket{rate, size, min(level, size), isKnown}
 }
 
-// SetRateHeaders describes the request's rate limits. Of several limits on requests or on tokens, it
-// takes the one with the least left.
+// SetRateHeaders describes the request's rate limits. Of several limits on requests or on tokens,
+// it uses the one with the least left.
 func (p Permit) SetRateHeaders(h http.Header) {
 	if p.permit == nil {
 		return

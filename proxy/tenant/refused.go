@@ -10,19 +10,22 @@ import (
 	"kvca/internal/document"
 )
 
-// maxRefusedBytes bounds the text of a refused file that is searched for keys. A longer file changes nothing.
+// maxRefusedBytes bounds the text of a rejected file that is searched for keys. A longer file
+// changes nothing.
 const maxRefusedBytes = 16 * maxFileBytes
 
-// afterRefused returns the snapshot without the access that a refused file has taken away, or nil if that is none. Such a file has no
-// structure to go by, so its text is compared with the one in force. It grants nothing.
+// afterRefused returns the snapshot without the access that a rejected file has taken away, or nil
+// if that is none. Such a file has no usable structure, so its text is compared with the one in
+// effect. It grants nothing.
 //
-// Say the file in force has the keys A, B, C and D. An operator takes out B, and leaves a bracket open. A, C and D still stand in the
-// text, so only B is revoked. If the text also breaks off in the line of D, then D stays: a full disk has taken it, and no operator.
+// Say the file in effect has the keys A, B, C and D. An operator removes B, and leaves a bracket
+// open. A, C and D are still in the text, so only B is revoked. If the text also is truncated in
+// the line of D, then D stays: a full disk has removed it, and not an operator.
 //
 // A text without any known hash changes nothing, since it may be another file.
 func (s *snapshot) afterRefused(text []byte) *snapshot {
 	before, after := searchText(s.text), searchText(text)
-	lastKnown := -1 // where the last hash that both texts have stands in the one in force
+	lastKnown := -1 // the position, in the active text, of the last hash that both texts have
 	for d, was := range before.keys {
 		if _, isListed := after.keys[d]; isListed || after.disabled[d] {
 			lastKnown = max(lastKnown, was.offset)
@@ -56,7 +59,8 @@ func (s *snapshot) afterRefused(text []byte) *snapshot {
 	return &next
 }
 
-// isCutOff reports whether a text is the beginning of the one before, or ends within a line and otherwise than any line before.
+// isCutOff reports whether a text is the beginning of the previous text, or ends within a line and
+// differently from any previous line.
 func isCutOff(text, before []byte) bool {
 	const compared = 2 // bytes, such as the "]}" of JSON
 	ending := slices.Concat(text[max(len(text)-compared, 0):], []byte("\n"))
@@ -67,7 +71,7 @@ func isCutOff(text, before []byte) bool {
 	return bytes.HasPrefix(before, text) || !isWholeLine && !endsAsBefore
 }
 
-// searchedText is what the text of a keys file says of access, whatever its syntax.
+// searchedText is what the text of a keys file says about access, whatever its syntax.
 type searchedText struct {
 	text []byte // in UTF-8
 	keys map[digest]mention
@@ -86,7 +90,8 @@ type mention struct {
 const quoted = `"(?:[^"\\\n]|\\.)*"|'[^'\n]*'`
 
 var (
-	// proseOrQuoted matches a note, a comment as YAML or JSON's dialects write it, or else in its group a quoted text, which has neither.
+	// proseOrQuoted matches a note, a comment as YAML or JSON's dialects write it, or else in its
+	// group a quoted text, which has neither.
 	proseOrQuoted = regexp.MustCompile(`["']?\bnote["']?[ \t]*:[ \t]*(?:` + quoted + `|[^,}\n]*)|(?:^|\s)(?:#.*|//.*|(?s:/\*.*?\*/))|\B(` + quoted + `)`)
 	// entryBorder matches a bracket, a brace, or the dash of a list.
 	entryBorder   = regexp.MustCompile(`(?m)[][{}]|^[ \t]*-\s`)
@@ -123,7 +128,8 @@ func searchText(raw []byte) searchedText {
 	return found
 }
 
-// addEntry adds the hashes of a part of the text. An expiry counts only where it can belong to no other key.
+// addEntry adds the hashes of a part of the text. An expiry counts only where it can belong to no
+// other key.
 func (t *searchedText) addEntry(entry []byte, offset int) {
 	hashes := hashDigits.FindAllIndex(entry, -1)
 	var expiring key

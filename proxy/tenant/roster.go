@@ -9,14 +9,14 @@ import (
 	"kvca/internal/document"
 )
 
-// Roster is the tenants of one version of the keys file. It is immutable. Its methods take nil for
-// a node without tenants.
+// Roster is the tenants of one version of the keys file. It is immutable. Its methods accept a nil
+// receiver, for a node without tenants.
 type Roster struct {
 	byName    map[string]*Tenant
 	names     []string
 	reserving []*Tenant
-	// levels has a bit for each level of importance that a tenant has. A lower class is more important, and within a class a tenant
-	// with a reserve comes first.
+	// levels has a bit for each level of importance that a tenant has. A lower priority class is
+	// more important, and within a class a tenant with a reserve comes first.
 	levels uint32
 	// saltsDiffer says that not all tenants have the same Tenant.CacheSalt.
 	saltsDiffer bool
@@ -37,12 +37,14 @@ func NewRoster(tenants []*Tenant) *Roster {
 	return r
 }
 
-// KeepsApart reports whether any two tenants must not share a cache. shareCaches is the flag of that name.
+// KeepsApart reports whether any two tenants must not share a cache. shareCaches is the flag of
+// that name.
 func (r *Roster) KeepsApart(shareCaches bool) bool {
 	return r != nil && (r.saltsDiffer || !shareCaches && len(r.names) > 1 && r.Named(r.names[0]).CacheSalt == "")
 }
 
-// KeepsApartAt is KeepsApart for the tenants that may use one of a backend's models, as allows says.
+// KeepsApartAt is KeepsApart for the tenants that may use one of a backend's models, as allows
+// says.
 func (r *Roster) KeepsApartAt(models []string, shareCaches bool, allows func(*Tenant, string) bool) bool {
 	if !r.KeepsApart(shareCaches) {
 		return false
@@ -60,12 +62,13 @@ func (r *Roster) KeepsApartAt(models []string, shareCaches bool, allows func(*Te
 	return false
 }
 
-// OwnsFleet reports whether t is the only tenant, and may use all models. No other client needs protection from such a tenant.
+// OwnsFleet reports whether t is the only tenant, and may use all models. No other client needs
+// protection from such a tenant.
 func (r *Roster) OwnsFleet(t *Tenant) bool {
 	return t != nil && len(r.Names()) == 1 && len(t.Models) == 0
 }
 
-// IsRanked reports whether the tenants differ in class or weight.
+// IsRanked reports whether the tenants differ in priority class or weight.
 func (r *Roster) IsRanked() bool {
 	names := r.Names()
 	return slices.ContainsFunc(names, func(name string) bool {
@@ -98,7 +101,8 @@ func (r *Roster) Reserving() []*Tenant {
 	return r.reserving
 }
 
-// ReserveProblem says why the reserves have no effect, or returns "". mayQueue is false under --max-active 0.
+// ReserveProblem says why the reserves have no effect, or returns "". mayQueue is false under
+// --max-active 0.
 func (r *Roster) ReserveProblem(mayQueue bool) string {
 	if mayQueue || len(r.Reserving()) == 0 {
 		return ""
@@ -110,9 +114,10 @@ func (r *Roster) ReserveProblem(mayQueue bool) string {
 	return fmt.Sprintf("reserved_percent of %s has no effect under --max-active 0: remove that setting", document.JoinNames(names))
 }
 
-// Headroom returns the part of a node's shared limits that t must leave to more important tenants, so that a flood from t can't shut them
-// out. It grows with the number of more important levels that have a tenant: 0 for none, 25 % for one, 33 % for two, and always less than
-// 50 %. t is nil for a client without a tenant.
+// Headroom returns the part of a node's shared limits that t must leave to more important tenants,
+// so that a flood from t can't shut them out. It grows with the number of more important levels
+// that have a tenant: 0 for none, 25 % for one, 33 % for two, and always less than 50 %. t is nil
+// for a client without a tenant.
 func (r *Roster) Headroom(t *Tenant) float64 {
 	if r == nil {
 		return 0
@@ -123,15 +128,18 @@ func (r *Roster) Headroom(t *Tenant) float64 {
 
 // NodeFeatures are the settings of a node without which some keys of a tenant have no effect.
 type NodeFeatures struct {
-	// Queues is false under --max-active 0 without a duration of --session-wait. Paces is false if --max-active is a number.
+	// Queues is false under --max-active 0 without a duration of --session-wait. Paces is false if
+	// --max-active is a number.
 	Queues, Paces bool
 	// EnginePriority is the flag of that name.
 	EnginePriority bool
-	// HoldsAgents reports whether --session-wait auto holds all agents of a tenant with that Tenant.ClientTimeout.
+	// HoldsAgents reports whether --session-wait auto queues all agents of a tenant with that
+	// Tenant.ClientTimeout.
 	HoldsAgents func(clientTimeout time.Duration) bool
 }
 
-// Warnings describes the valid keys that probably don't do what was meant on such a node. See also ReserveProblem.
+// Warnings describes the valid keys that probably don't do what was meant on such a node. See also
+// ReserveProblem.
 func (r *Roster) Warnings(node NodeFeatures) (warnings []string) {
 	warn := func(format string, applies func(*Tenant) bool) {
 		var names []string

@@ -49,9 +49,9 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 	if anonymous {
 		t.Name = defaultAnonName
 	}
-	named := p // where the name stands
+	named := p // the position of the name
 	var salt, saltFile position
-	inKeys := 0 // faults of keys
+	inKeys := 0 // errors in keys
 	takers := map[string]decodeFunc{"name": noting(&named, r.scalar(wantName, t.setName))}
 	for _, f := range fields {
 		if f.read != nil {
@@ -88,7 +88,7 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 		r.fault(saltFile, "cache_salt on line %d already sets it: keep one", salt.line)
 	}
 	r.checkPerModel(t, p)
-	// A fault in a single API key does not make the tenant faulty.
+	// An error in a single API key does not make the tenant faulty.
 	e.faulty = r.faultCount()-before > inKeys
 	r.checkUniqueName(t, named)
 	return e
@@ -97,7 +97,7 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 // checkUniqueName reports a missing or duplicate name.
 func (r *parsedFile) checkUniqueName(t *Tenant, p position) {
 	if t.Name == "" {
-		if p.path == "" { // else the name itself has a fault
+		if p.path == "" { // else the name itself has an error
 			r.fault(p, "the tenant has no name: want name: with its name for logs and metrics")
 		}
 		return
@@ -172,8 +172,8 @@ func (t *Tenant) setPriority(text string) error {
 	return nil
 }
 
-// keys reads the list of a tenant's keys. A hash in a faulty line is listed too: its
-// tenant keeps the key where it had it before.
+// keys reads the list of a tenant's keys. A hash in a faulty line is listed too, so that its tenant
+// keeps the key if it had it before.
 func (r *parsedFile) keys(e *tenantEntry, n document.Value, p position) {
 	sound, expires := make(map[digest]*key), make(map[digest]time.Time)
 	r.list(n, p, "hashes", func(n document.Value, p position) {
@@ -269,8 +269,8 @@ func (k *key) setNote(text string) error {
 	return nil
 }
 
-// limits reads one set of limits, whose name is as in Tenant.CachedTokenWeights. It refuses zero, which means "unlimited" in Limits but
-// reads as "nothing allowed".
+// limits reads one set of limits, whose name is as in Tenant.CachedTokenWeights. It rejects zero,
+// which means "unlimited" in Limits but reads as "nothing allowed".
 func (r *parsedFile) limits(t *Tenant, name string, n document.Value, p position) quota.Limit {
 	var l quota.Limit
 	before := r.faultCount()

@@ -17,8 +17,9 @@ const (
 	maxNameBytes = 64
 )
 
-// SimilarNames returns up to five of names that a person may have meant by name, the closest first. A name is similar if it
-// contains name, is contained in it, or differs from it by at most two typos. Upper and lower case count as the same.
+// SimilarNames returns up to five of names that a person may have meant by name, the closest first.
+// A name is similar if it contains name, is contained in it, or differs from it by at most two
+// typos. Upper and lower case count as the same.
 func SimilarNames(name string, names []string) []string {
 	if name == "" || len(name) > maxNameBytes+maxTypos {
 		return nil

@@ -18,65 +18,72 @@ import (
 // Tenant is one customer of the gateway, with its permissions and limits. It is immutable; a reload
 // creates new ones.
 type Tenant struct {
-	// Name names the tenant in logs and metrics. It stands in the keys file, so
-	// that no client makes up labels.
+	// Name names the tenant in logs and metrics. It comes from the keys file, so that no client
+	// makes up labels.
 	Name string
 
-	// Models are the models it may use: names, or prefixes ending in *. Empty: all.
+	// Models are the models the tenant may use: names, or prefixes ending in *. An empty list
+	// allows all models.
 	Models []string
 
-	// CacheSalt separates its prompts from other tenants' in the engines' caches; "" for none. It
-	// is a secret, because it allows probing the cache.
+	// CacheSalt separates the tenant's prompts from other tenants' in the engines' caches; "" for
+	// none. It is a secret, because it allows probing the cache.
 	CacheSalt string
 
-	// Class is its place in the queue: 0 comes first, 9 last. Default 5.
+	// Class is the tenant's priority class in the queue: 0 comes first, and 9 last. Default 5.
 	Class int
 
-	// TimePerToken is its goal for the time between two tokens of an answer, from 1 ms to 10 s. Under
-	// --max-active auto, work of a lower priority slows its answers no further than that. 0: it has stated none.
+	// TimePerToken is the tenant's goal for the time between two tokens of a response, from 1 ms to
+	// 10 s. Under --max-active auto, work of a lower priority slows its responses no further than
+	// that. 0 means no goal.
 	TimePerToken time.Duration
 
-	// QueueWait is how long its requests may wait in the queue, from 1 ms to an hour. 0: as --queue-wait says.
+	// QueueWait is how long the tenant's requests may wait in the queue, from 1 ms to an hour. With
+	// 0, --queue-wait applies.
 	QueueWait time.Duration
 
-	// ClientTimeout is for how long its clients, and all proxies before them, wait for a first token, from a second to a day.
-	// --session-wait auto holds their turns for a part of that. 0: as --client-timeout says.
+	// ClientTimeout is how long the tenant's clients, and all proxies in between, wait for a first
+	// token, from a second to a day. --session-wait auto queues their turns for a part of that.
+	// With 0, --client-timeout applies.
 	ClientTimeout time.Duration
 
 	// Priority is what X-Gateway-Priority says to the engine, where that is
 	// switched on: 0 or 100.
 	Priority int
 
-	// Weight is its share of the slots beside other tenants of its class: 2 gets
-	// twice the time of 1. Default 1.
+	// Weight is the tenant's share of the slots, relative to other tenants of its priority class: 2
+	// gets twice the time of 1. Default 1.
 	Weight float64
 
-	// ReservedPercent is the part of each of its models' slots that other tenants
+	// ReservedPercent is the part of the slots of each of the tenant's models that other tenants
 	// can't take. Those slots are idle while it does not use them. Default 0.
 	ReservedPercent float64
 
-	// Limits hold for the tenant as a whole.
+	// Limits apply to the tenant as a whole.
 	Limits quota.Limit
 
-	// PerModel are limits of single models, by one of the model's names. They hold
-	// beside the limits of the whole.
+	// PerModel are limits of single models, by one of the model's names. They apply in addition to
+	// Limits.
 	PerModel map[string]quota.Limit
 
-	// PerUser are the limits of each Person of the tenant. They hold beside the other limits.
+	// PerUser are the limits of each Person of the tenant. They apply in addition to the other
+	// limits.
 	PerUser quota.Limit
 
-	// CachedTokenWeights has what a cached token counts for, from 0 to 1: in Limits under the name "", in PerUser under
-	// perUserName, and in PerModel under its names. Limits without a weight have the tenant's, and the default is 1.
+	// CachedTokenWeights has what a cached token counts for, from 0 to 1: in Limits under the name
+	// "", in PerUser under perUserName, and in PerModel under its names. Limits without a weight
+	// have the tenant's, and the default is 1.
 	CachedTokenWeights map[string]float64
 
-	// Trusted is whether its requests may hold fields that steer the engine.
+	// Trusted says whether the tenant's requests may have fields that steer the engine.
 	Trusted bool
 
 	// These say that the file has its TimePerToken, and its ClientTimeout, as a bare number.
 	goalLacksUnit, timeoutLacksUnit bool
 }
 
-// perUserName stands for Tenant.PerUser in Tenant.CachedTokenWeights. Tenant.PerModel can't have this name.
+// perUserName stands for Tenant.PerUser in Tenant.CachedTokenWeights. Tenant.PerModel can't have
+// this name.
 const perUserName = "*"
 
 // Allows reports whether the tenant may use the model.
@@ -94,7 +101,7 @@ func (t *Tenant) Allows(model string) bool {
 }
 
 const (
-	// hashPrefix names the hash in the file, so that another can come beside it.
+	// hashPrefix names the hash function in the file, so that another can be added.
 	hashPrefix = "sha256:"
 	// MaxKeyBytes bounds a client's key.
 	MaxKeyBytes = 256
@@ -114,7 +121,7 @@ type key struct {
 	expires time.Time // zero: never
 	note    string
 	line    int // of the keys file; 0 for a key from a peer
-	// knownFingerprint is set at the first need. It is nil for a key that is in no snapshot.
+	// knownFingerprint is set on first use. It is nil for a key that is in no snapshot.
 	knownFingerprint *atomic.Pointer[string]
 }
 
@@ -132,8 +139,8 @@ func Hash(plain string) string {
 	return hashPrefix + hex.EncodeToString(sum[:])
 }
 
-// ValidateKeyFormat returns an error if clients can't send the key in a header. The error never shows the
-// key.
+// ValidateKeyFormat returns an error if clients can't send the key in a header. The error never
+// shows the key.
 func ValidateKeyFormat(plain string) error {
 	if len(plain) == 0 || len(plain) > MaxKeyBytes {
 		return fmt.Errorf("the key has %d bytes: want 1 to %d", len(plain), MaxKeyBytes)
@@ -174,7 +181,8 @@ func (k *key) matches(d *digest) bool { return subtle.ConstantTimeCompare(k.dige
 // expired reports whether the key has expired.
 func (k *key) expired(now time.Time) bool { return !k.expires.IsZero() && !now.Before(k.expires) }
 
-// endingBy returns the key if it expires by then, or if that time is zero. Otherwise it returns a copy that does.
+// endingBy returns the key if it expires by then, or if that time is zero. Otherwise it returns a
+// copy that does.
 func (k *key) endingBy(expires time.Time) *key {
 	if expires.IsZero() || k.expired(expires) {
 		return k
@@ -184,8 +192,8 @@ func (k *key) endingBy(expires time.Time) *key {
 	return &sooner
 }
 
-// level is lower for a more important tenant: one of a lower class, or one with a reserve in the same class.
-// A nil tenant has the default class.
+// level is lower for a more important tenant: one of a lower class, or one with a reserve in the
+// same class. A nil tenant has the default class.
 func (t *Tenant) level() int {
 	switch {
 	case t == nil:

@@ -15,13 +15,13 @@ import (
 
 const maxFaults = 50
 
-// decoder converts YAML values to settings and collects all faults. It never quotes a value that may
-// be a secret.
+// decoder converts YAML values to settings and collects all errors. It never quotes a value that
+// may be a secret.
 type decoder struct {
 	path       string
-	secret     bool // hide unknown mapping keys in faults
+	secret     bool // hide unknown mapping keys in errors
 	faults     []error
-	faultLines []int // of those faults that have one
+	faultLines []int // the lines of those errors that have one
 	omitted    int
 }
 
@@ -59,10 +59,10 @@ func (f *decoder) fault(p position, format string, args ...any) {
 	f.faults = append(f.faults, errors.New(text))
 }
 
-// faultCount returns how many faults there are so far.
+// faultCount returns how many errors there are so far.
 func (f *decoder) faultCount() int { return len(f.faults) + f.omitted }
 
-// err joins all faults.
+// err joins all errors.
 func (f *decoder) err() error {
 	if f.omitted > 0 {
 		return errors.Join(append(f.faults, fmt.Errorf("%s: and %d more errors", f.path, f.omitted))...)
@@ -97,7 +97,7 @@ func suggestKey(name string, takers map[string]decodeFunc) string {
 }
 
 // fields passes each key and value of a mapping to take. It reports and skips duplicates. If keys
-// may be secrets, faults show only the known ones.
+// may be secrets, errors show only the known ones.
 func (f *decoder) fields(n document.Value, p position, known func(name string) bool, take func(name string, n document.Value, at position)) {
 	switch n.Kind {
 	case document.Mapping:
@@ -119,7 +119,7 @@ func (f *decoder) fields(n document.Value, p position, known func(name string) b
 	}
 }
 
-// shorten shortens what a fault quotes.
+// shorten truncates a text that an error quotes.
 func shorten(text string) string {
 	if quoted := fmt.Sprintf("%.64q", text); len(quoted) != len(text)+2 {
 		return quoted
@@ -155,7 +155,7 @@ func (f *decoder) scalar(want string, take func(text string) error) decodeFunc {
 	}
 }
 
-// optional returns take for a key that may stand without a value.
+// optional returns take for a key that may appear without a value.
 func optional(take decodeFunc) decodeFunc {
 	return func(n document.Value, p position) {
 		if n.Kind != document.Nothing {
@@ -164,7 +164,7 @@ func optional(take decodeFunc) decodeFunc {
 	}
 }
 
-// noting returns take, but also stores where the value stands.
+// noting returns take, but also stores the value's position.
 func noting(at *position, take decodeFunc) decodeFunc {
 	return func(n document.Value, p position) {
 		*at = p
@@ -172,12 +172,12 @@ func noting(at *position, take decodeFunc) decodeFunc {
 	}
 }
 
-// inRange returns a decoder for a value between two bounds. format describes them in faults.
+// inRange returns a decoder for a value between two bounds. format describes them in errors.
 func inRange[T cmp.Ordered](f *decoder, into *T, least, most T, format string, parse func(string) (T, error)) decodeFunc {
 	want := fmt.Sprintf(format, least, most)
 	return f.scalar(want, func(text string) error {
 		v, err := parse(text)
-		if err != nil || !(v >= least && v <= most) { // also refuses NaN
+		if err != nil || !(v >= least && v <= most) { // also rejects NaN
 			return fmt.Errorf("%.40q: want %s", text, want)
 		}
 		*into = v

@@ -14,8 +14,8 @@ const maxRewrites = 1 << 16
 // CodeTooManyIDs is the Error.Code of a body with more than maxRewrites such values.
 const CodeTooManyIDs = "too_many_ids"
 
-// Apply returns a short text as the rules want it: body itself where they change nothing, else a
-// new one. refused and the error come from Draft.Collect.
+// Apply returns a short text with the rules applied. That is body itself if they change nothing,
+// and otherwise a new slice. refused and the error come from Draft.Collect.
 func (r *Rules) Apply(body []byte) (out []byte, refused string, err error) {
 	d := Draft{Text: Text{Data: body}}
 	if refused, err = d.Collect(r); err != nil {
@@ -25,9 +25,10 @@ func (r *Rules) Apply(body []byte) (out []byte, refused string, err error) {
 	return d.Data, refused, nil
 }
 
-// Collect notes the edits that the rules want, and the body's long values. refused is the rule of a member for which the request is
-// to be refused. The error is an *Error: what the rules do to this body would depend on the parser, so it must not be sent. With
-// either, the draft stays as it was.
+// Collect notes the edits that the rules require, and the body's long values. refused is the rule
+// of a field for which the request is to be rejected. The error is an *Error: what the rules do to
+// this body would depend on the parser, so it must not be sent. With either, the draft stays as it
+// was.
 func (d *Draft) Collect(r *Rules) (refused string, err error) {
 	if r.empty() {
 		return "", nil
@@ -52,7 +53,8 @@ func (d *Draft) Collect(r *Rules) (refused string, err error) {
 	return "", nil
 }
 
-// collector reads a body, and notes the edits of rules. Its methods report whether they went on. If not, fault or refused is set.
+// collector reads a body, and notes the edits of rules. Its methods report whether they succeeded.
+// If not, fault or refused is set.
 type collector struct {
 	scanner
 	draft    Draft
@@ -62,10 +64,10 @@ type collector struct {
 
 // object is an object being read.
 type object struct {
-	kept int // members
-	last int // where the last kept member, or the opening brace, ends
-	end  int // where the last member ends
-	// has has a bit for each of the first 64 Rules.Rewrite whose member it keeps.
+	kept int // the number of fields that are kept
+	last int // where the last kept field, or the opening brace, ends
+	end  int // where the last field ends
+	// has has a bit for each of the first 64 Rules.Rewrite whose field it keeps.
 	has uint64
 }
 
@@ -95,9 +97,9 @@ func (c *collector) object(r *Rules) (o object, ok bool) {
 		case keep:
 			o.kept++
 			o.last = o.end
-		case more: // it goes with the comma behind it
+		case more: // it is removed with the comma after it
 			c.draft.Replace(cbr.Span{Start: start, End: c.pos}, nil)
-		default: // the last ones go with the comma before them
+		default: // the last ones are removed with the comma before them
 			c.draft.Replace(cbr.Span{Start: o.last, End: o.end}, nil)
 		}
 	}
@@ -121,14 +123,15 @@ func (c *collector) member(r *Rules, k *key, o *object) (keep, ok bool) {
 		return true, c.value()
 	}
 	ok = c.change(&a, false)
-	if c.refused == "*" { // that names no member
+	if c.refused == "*" { // that names no field
 		c.refused = a.rule
 	}
 	return true, ok
 }
 
-// change moves past a value, and rewrites it or applies rules within it. It does that for each element of a list. A list inside
-// a list is rewritten as one value, since it may have no element at all.
+// change moves past a value, and rewrites it or applies rules within it. It does that for each
+// element of a list. A list inside a list is rewritten as one value, since it may have no element
+// at all.
 func (c *collector) change(a *action, isElement bool) bool {
 	switch {
 	case c.isAt('[') && (a.rewrite == nil || !isElement):
@@ -153,7 +156,8 @@ func (c *collector) change(a *action, isElement bool) bool {
 	return c.value()
 }
 
-// skipFlatList moves from a list's first element to its end if it has only numbers and literals, as token ids are. No rule applies in there.
+// skipFlatList moves from a list's first element to its end if it has only numbers and literals, as
+// token ids are. No rule applies in there.
 func (c *collector) skipFlatList() {
 	if end := c.pos + flatLength(c.body[c.pos:]); end < len(c.body) && c.body[end] == ']' {
 		c.pos = end
@@ -182,7 +186,7 @@ func (c *collector) isAtEmpty() bool {
 	return bytes.HasPrefix(rest, []byte("null")) || bytes.HasPrefix(rest, []byte(`""`))
 }
 
-// addMembers adds members to the body's own object.
+// addMembers adds fields to the body's top-level object.
 func (c *collector) addMembers(r *Rules, top object) {
 	added := make([]byte, 0, 128)
 	for _, m := range r.Set {
@@ -201,7 +205,7 @@ func (c *collector) addMembers(r *Rules, top object) {
 	}
 }
 
-// appendTo appends a comma and the member.
+// appendTo appends a comma and the field.
 func (m Member) appendTo(out []byte) []byte {
 	out = append(append(append(out, `,"`...), m.Name...), `":`...)
 	if m.Raw {

@@ -7,14 +7,17 @@ import (
 	"kvca/state/cbr"
 )
 
-// SpareBytes is the room behind a body that usual edits need together: a salt, another model's name, a priority and the question for usage.
+// SpareBytes is the capacity after a body that usual edits need together: a salt, another model's
+// name, a priority and the request for usage.
 const SpareBytes = 512
 
-// Draft is a body that is being edited. It collects edits, and Write makes them in one go. Until then Data is unchanged, and all
-// places are those in it. A draft copies a body only if the buffer is not its own, or is too small.
+// Draft is a body that is being edited. It collects edits, and Write applies them in one go. Until
+// then Data is unchanged, and all positions refer to it. A draft copies a body only if the buffer
+// is not its own, or is too small.
 type Draft struct {
 	Text
-	// OwnsBuffer says that nothing else reads Data, so that it may be overwritten up to its capacity.
+	// OwnsBuffer says that nothing else reads Data, so that it may be overwritten up to its
+	// capacity.
 	OwnsBuffer bool
 
 	edits []edit
@@ -29,14 +32,15 @@ type edit struct {
 
 func (e edit) growth() int { return e.text.End - e.text.Start - (e.End - e.Start) }
 
-// Replace notes that text is to stand in place of a span. An edit that lies within another has no effect. Edits must not overlap otherwise.
+// Replace notes that text replaces a span. An edit that lies within another has no effect. Edits
+// must not overlap otherwise.
 func (d *Draft) Replace(span cbr.Span, text []byte) {
 	at := len(d.added)
 	d.added = append(d.added, text...)
 	d.edits = append(d.edits, edit{span, cbr.Span{Start: at, End: len(d.added)}})
 }
 
-// Apply edits the body by rules that refuse nothing. The error comes from Collect.
+// Apply edits the body by rules that reject nothing. The error comes from Collect.
 func (d *Draft) Apply(r *Rules) error {
 	_, err := d.Collect(r)
 	if err == nil {
@@ -55,7 +59,8 @@ func (d *Draft) CopyBytes() int {
 
 func (d *Draft) hasRoom(size int) bool { return d.OwnsBuffer && size <= cap(d.Data) }
 
-// sortEdits orders the edits, drops those that lie within others, and returns the size of the edited body.
+// sortEdits orders the edits, drops those that lie within others, and returns the size of the
+// edited body.
 func (d *Draft) sortEdits() (size int) {
 	slices.SortFunc(d.edits, func(a, b edit) int { return cmp.Or(a.Start-b.Start, b.End-a.End) })
 	outer, end := d.edits[:0], 0
@@ -70,7 +75,7 @@ func (d *Draft) sortEdits() (size int) {
 	return len(d.Data) + size
 }
 
-// Write makes the edits that have been collected. It moves each byte at most once.
+// Write applies the edits that have been collected. It moves each byte at most once.
 func (d *Draft) Write() {
 	if len(d.edits) == 0 {
 		return
@@ -88,8 +93,9 @@ func (d *Draft) Write() {
 	d.edits, d.added = d.edits[:0], d.added[:0]
 }
 
-// writeTo fills out, which may be Data's own buffer. So the pieces between the edits that move to the left go first, from the
-// front, and then those that move to the right, from the back. No piece then overwrites one that has yet to move.
+// writeTo fills out, which may be Data's own buffer. So the pieces between the edits that move to
+// the left go first, from the front, and then those that move to the right, from the back. No piece
+// then overwrites one that has yet to move.
 func (d *Draft) writeTo(out []byte) {
 	copy(out, d.Data[:d.edits[0].Start]) // costs nothing within one buffer
 	shift := 0
@@ -119,7 +125,7 @@ func (d *Draft) pieceBehind(i int) []byte {
 	return d.Data[d.edits[i].End:]
 }
 
-// moved returns where a value lies behind the edits, or zero if they remove or replace it.
+// moved returns where a value lies after the edits, or zero if they remove or replace it.
 func (d *Draft) moved(value cbr.Span) cbr.Span {
 	now := value
 	for _, e := range d.edits {

@@ -6,40 +6,44 @@ import (
 	"unicode/utf8"
 )
 
-// Rules are what is done with the members of an object. A name that ends in * stands for all that begin so. The first field below that
-// names a member decides on it. Rules must not change while they are in use. The zero value, and nil, leave everything as it is.
+// Rules say what to do with the fields of an object. A name that ends in * matches all names with
+// that prefix. The first list below that has a field's name decides what happens to that field.
+// Rules must not change while they are in use. The zero value, and nil, leave everything as it is.
 type Rules struct {
-	// Pass are the members that stay as they are.
+	// Pass are the fields that stay as they are.
 	Pass []string
-	// Refuse are the members for which a request is refused. An empty one asks for nothing, and is only removed.
+	// Refuse are the fields for which a request is rejected. An empty field asks for nothing, and
+	// is only removed.
 	Refuse []string
-	// Set are members that the body gets, in place of the client's own of these names. Only the body's own object gets them.
+	// Set are fields that the body gets, in place of the client's own fields with these names. Only
+	// the body's top-level object gets them.
 	Set []Member
-	// Strip are the members that are removed.
+	// Strip are the fields that are removed.
 	Strip []string
-	// Rewrite are the members whose values are replaced.
+	// Rewrite are the fields whose values are replaced.
 	Rewrite []Rewrite
 	// Within has the rules for objects below this one.
 	Within []Within
 }
 
-// Member is a member of a body's object.
+// Member is a field of a body's object.
 type Member struct {
 	Name, Value string
 	// Raw says that Value is JSON, and is written as it is. Otherwise it is a text.
 	Raw bool
 }
 
-// Rewrite replaces the value of a member, or each element if that is a list. An empty member is removed.
+// Rewrite replaces the value of a field, or each element if that is a list. An empty field is
+// removed.
 type Rewrite struct {
 	Name string
 	// To takes JSON, and returns JSON.
 	To func(value []byte) []byte
-	// Default is the text that the body's own object gets if it lacks the member, "" for none.
+	// Default is the text that the body's top-level object gets if it lacks the field, "" for none.
 	Default string
 }
 
-// Within applies rules to the object that a member holds, or to each one in its lists.
+// Within applies rules to the object that a field holds, or to each one in its lists.
 type Within struct {
 	Name  string
 	Rules *Rules
@@ -50,7 +54,7 @@ func (r *Rules) empty() bool {
 	return r == nil || len(r.Strip)+len(r.Refuse)+len(r.Set)+len(r.Rewrite)+len(r.Within) == 0
 }
 
-// action is what becomes of one member. The zero value leaves it as it is.
+// action is what happens to one field. The zero value leaves it as it is.
 type action struct {
 	rule    string // the name in the rules that has matched
 	refuse  bool
@@ -59,7 +63,7 @@ type action struct {
 	within  *Rules
 }
 
-// key is a member's name. Nearly all are plain ASCII, and need no decoding.
+// key is a field's name. Nearly all are plain ASCII, and need no decoding.
 type key struct {
 	plain   []byte
 	decoded string // if plain is nil
@@ -78,7 +82,7 @@ func readKey(quoted []byte) (key, bool) {
 	return key{plain: plain}, true
 }
 
-// matches reports whether any parser may take the key for the rule's name.
+// matches reports whether any parser may read the key as the rule's name.
 func (k *key) matches(rule string) bool {
 	if k.plain == nil {
 		return matchesText(rule, k.decoded)
@@ -86,7 +90,7 @@ func (k *key) matches(rule string) bool {
 	return matchesPlain(rule, k.plain)
 }
 
-// is reports whether every parser takes the key for this name.
+// is reports whether every parser reads the key as this name.
 func (k *key) is(name string) bool { return string(k.plain) == name || k.decoded == name }
 
 // firstMatch returns the first rule that matches the key, or "".
@@ -127,7 +131,7 @@ func (r *Rules) decide(k *key) action {
 	return action{}
 }
 
-// matchesPlain compares a rule with a key of plain ASCII: nearly all keys are.
+// matchesPlain compares a rule with a key of plain ASCII, as nearly all keys are.
 func matchesPlain(rule string, key []byte) bool {
 	if n := len(rule) - 1; n >= 0 && rule[n] == '*' {
 		return len(key) >= n && equalFold(rule[:n], key[:n])
@@ -152,8 +156,8 @@ func lower(c byte) byte {
 	return c
 }
 
-// matchesText compares a rule with any name, by the letters that Unicode takes
-// for the same: a parser that has no regard to case has none to those either.
+// matchesText compares a rule with any name, under Unicode's case folding, which a parser that
+// ignores case also uses.
 func matchesText(rule, name string) bool {
 	stem, prefix := strings.CutSuffix(rule, "*")
 	if !prefix {

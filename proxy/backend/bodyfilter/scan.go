@@ -21,7 +21,7 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("the request body is ambiguous or malformed: expected %s at byte %d; send one JSON object in UTF-8", e.Want, e.Offset)
 }
 
-// What a byte is outside of strings.
+// The classes of a byte outside of strings.
 const (
 	bad = iota
 	space
@@ -45,7 +45,7 @@ var classes = func() (table [256]uint8) {
 	return table
 }()
 
-// isFlat is 1 for the bytes that may stand between strings and brackets.
+// isFlat is 1 for the bytes that may appear between strings and brackets.
 var isFlat = func() (table [256]uint8) {
 	for c, class := range classes {
 		if class >= space && class <= scalar {
@@ -55,7 +55,8 @@ var isFlat = func() (table [256]uint8) {
 	return table
 }()
 
-// flatLength returns how many bytes come before the first string, bracket or fault. It asks about eight bytes with one branch.
+// flatLength returns how many bytes come before the first string, bracket or fault. It checks eight
+// bytes with one branch.
 func flatLength(b []byte) int {
 	rest := b
 	for len(rest) >= 8 && isFlat[rest[0]]&isFlat[rest[1]]&isFlat[rest[2]]&isFlat[rest[3]]&
@@ -68,7 +69,8 @@ func flatLength(b []byte) int {
 	return len(b) - len(rest)
 }
 
-// scanner moves over a body without decoding it. Its methods report whether they went on; if not, fault is set.
+// scanner moves over a body without decoding it. Its methods report whether they succeeded. If not,
+// fault is set.
 type scanner struct {
 	body  []byte
 	long  cbr.LongValues // which it jumps over
@@ -82,7 +84,7 @@ func (s *scanner) fail(code, want string) bool {
 	return false
 }
 
-// class is what stands at the place of reading; bad is also the end.
+// class returns the class of the byte at the current position. At the end it returns bad.
 func (s *scanner) class() uint8 {
 	if s.pos < len(s.body) {
 		return classes[s.body[s.pos]]
@@ -107,7 +109,7 @@ func (s *scanner) byte(c byte, want string) bool {
 	return true
 }
 
-// isAt reports whether c stands at the place of reading.
+// isAt reports whether c is at the current position.
 func (s *scanner) isAt(c byte) bool { return s.pos < len(s.body) && s.body[s.pos] == c }
 
 // findObject moves to the body's opening brace. Without one it returns false, and an error if
@@ -122,7 +124,7 @@ func (s *scanner) findObject() (bool, error) {
 	return false, nil
 }
 
-// enter moves past an opening bracket, and the white space behind it.
+// enter moves past an opening bracket, and the white space after it.
 func (s *scanner) enter() bool {
 	if s.depth == cbr.MaxDepth {
 		return s.failTooDeep()
@@ -153,7 +155,7 @@ func (s *scanner) comma() bool {
 	return s.class() == comma && s.byte(',', "a comma")
 }
 
-// key moves past a member's name and its colon.
+// key moves past a field's name and its colon.
 func (s *scanner) key() (key, bool) {
 	start := s.pos
 	if !s.string() {
@@ -201,8 +203,8 @@ func (s *scanner) value() bool {
 	return s.fail(cbr.CodeInvalidJSON, "a value")
 }
 
-// nested moves past an array or object with all that is in it. Of what stands
-// between the strings only the brackets matter.
+// nested moves past an array or object with all that is in it. Between the strings, only the
+// brackets matter.
 func (s *scanner) nested() bool {
 	var objects [cbr.MaxDepth]bool
 	for depth := s.depth; ; s.pos++ {
@@ -244,7 +246,7 @@ func isOtherEncoding(body []byte) bool {
 		switch c {
 		case '{':
 			return true
-		case 0, ' ', '\t', '\r', '\n', 0xEF, 0xBB, 0xBF, 0xFE, 0xFF: // of marks, and of white space in these
+		case 0, ' ', '\t', '\r', '\n', 0xEF, 0xBB, 0xBF, 0xFE, 0xFF: // bytes of byte order marks, and of white space
 		default:
 			return false
 		}

@@ -7,47 +7,53 @@ import (
 	"strings"
 )
 
-// Steering says what becomes of the members and headers by which an untrusted client steers an engine past the gateway.
+// Steering says what happens to the fields and headers by which an untrusted client controls an
+// engine, bypassing the gateway.
 type Steering struct {
 	// Mode is a value of --steering. "" is SteeringAuto.
 	Mode string
-	// Fields are the operator's further members. A trailing * stands for any ending.
+	// Fields are the operator's further fields. A trailing * matches any ending.
 	Fields []string
 }
 
 // The values of Steering.Mode.
 const (
-	// SteeringAuto keeps a tenant within its own request. It is SteeringPass where there is nobody to protect from the client.
+	// SteeringAuto keeps a tenant within its own request. It is SteeringPass if no other client
+	// needs protection.
 	SteeringAuto = "auto"
 	// SteeringPass leaves everything to the engine.
 	SteeringPass = "pass"
-	// SteeringStrip removes what leaves the answer as it is, and refuses the rest.
+	// SteeringStrip removes what leaves the response as it is, and rejects the rest.
 	SteeringStrip = "strip"
-	// SteeringRefuse refuses all steering members.
+	// SteeringRefuse rejects all steering fields.
 	SteeringRefuse = "refuse"
 )
 
-// The top-level members that steer an engine, by what their removal would do.
+// The top-level fields that steer an engine, by what their removal would do.
 var (
-	// placementFields say where and when a request is computed. The answer is the same without them.
+	// placementFields say where and when a request is computed. The response is the same without
+	// them.
 	placementFields = []string{
 		"kv_transfer_params", "ec_transfer_params", "bootstrap_*", "decode_tp_size", "kv_hints",
 		"encoder_urls", "encoder_handoff", "mm_hashes", "http_worker_ipc",
 		"routed_dp_rank", "data_parallel_rank", "disagg_prefill_dp_rank", "id_slot", "priority",
 	}
-	// privilegedFields use what the engine keeps for others, or run code in it. The answer would be wrong without them.
+	// privilegedFields use what the engine keeps for others, or run code in it. The response would
+	// be wrong without them.
 	privilegedFields = []string{"session_params", "lora_id", "custom_logit_processor", "logits_processors"}
-	// extensionFields are maps that hold sampling parameters beside members of both kinds above.
+	// extensionFields are maps that hold sampling parameters along with fields of both kinds above.
 	extensionFields = []string{"vllm_xargs", "nvext"}
-	// answerFields shape only the request's own answer.
+	// answerFields shape only the request's own response.
 	answerFields = []string{"input_ids", "chat_template", "lora_path", "lora"}
 )
 
-// keepAliveField tells Ollama when to unload the model, for all its clients. Many clients send it unasked, so it is never refused.
+// keepAliveField tells Ollama when to unload the model, for all its clients. Many clients send it
+// unasked, so it is never rejected.
 const keepAliveField = "keep_alive"
 
-// ExtensionRules are the rules for a map of extensions. They pass the sampling parameters that vLLM's own processors, NIM and Dynamo
-// read there. Any other member may be meant for a connector or a router.
+// ExtensionRules are the rules for a map of extensions. They pass the sampling parameters that
+// vLLM's own processors, NIM and Dynamo read there. Any other field may be meant for a connector or
+// a router.
 var ExtensionRules = &Rules{
 	Pass: []string{
 		"ngram_size", "window_size", "whitelist_token_ids",
@@ -56,16 +62,17 @@ var ExtensionRules = &Rules{
 	Refuse: []string{"*"},
 }
 
-// SteeringFields lists the built-in members that Steering acts on.
+// SteeringFields lists the built-in fields that Steering acts on.
 func SteeringFields() []string {
 	return slices.Concat(placementFields, privilegedFields, extensionFields, answerFields, []string{keepAliveField})
 }
 
-// PlacementFields lists the built-in members that say where and when an engine computes a request, and leave the response as it is.
+// PlacementFields lists the built-in fields that say where and when an engine computes a request,
+// and leave the response as it is.
 func PlacementFields() []string { return slices.Concat(placementFields, []string{keepAliveField}) }
 
-// Restricts reports whether Rules and StripHeaders apply to an untrusted client. ownsFleet says that the client belongs to the only
-// tenant, which may use all models.
+// Restricts reports whether Rules and StripHeaders apply to an untrusted client. ownsFleet says
+// that the client belongs to the only tenant, which may use all models.
 func (s Steering) Restricts(isTenant, ownsFleet bool) bool {
 	switch s.Mode {
 	case SteeringStrip, SteeringRefuse:
@@ -76,7 +83,8 @@ func (s Steering) Restricts(isTenant, ownsFleet bool) bool {
 	return isTenant && (!ownsFleet || len(s.Fields) > 0)
 }
 
-// Rules returns the rules for a restricted client's body. They remove no built-in member that shapes the answer.
+// Rules returns the rules for a restricted client's body. They remove no built-in field that shapes
+// the response.
 func (s Steering) Rules() Rules {
 	r := Rules{Strip: PlacementFields()}
 	switch s.Mode {
@@ -96,7 +104,7 @@ func (s Steering) Rules() Rules {
 	return r
 }
 
-// steeringHeaders do the same as those members, to an engine or to a sidecar of its.
+// steeringHeaders do the same as those fields, to an engine or to its sidecar.
 var steeringHeaders = []string{
 	"X-Data-Parallel-*", "X-Dp-Rank",
 	"X-Prefill*", "X-Encoder-*", "X-Kv-Cache-Source-*", "X-Llm-D-*",
@@ -104,22 +112,21 @@ var steeringHeaders = []string{
 	"X-Override-*", "X-Vllm-*", "X-Sgl-Supernode-Peer",
 }
 
-// StripHeaders takes away the headers by which a client steers an engine past the
-// gateway. A trailing * stands for any ending:
+// StripHeaders removes the headers by which a client controls an engine, bypassing the gateway. A
+// trailing * matches any ending:
 //
 //   - which rank computes (vLLM, llm-d, Dynamo): X-Data-Parallel-*, X-Dp-Rank
-//   - who computes which part, and whose cache is fetched (llm-d): X-Prefill*,
+//   - which engine computes which part, and whose cache is fetched (llm-d): X-Prefill*,
 //     X-Encoder-*, X-Kv-Cache-Source-*, X-Llm-D-*
-//   - which worker, and which tokens (Dynamo): X-Worker-Instance-Id, X-Dynamo-*,
-//     X-Epp-*
-//   - priority, id, rank and transfers (SGLang, vLLM): X-Override-*, X-Vllm-*,
-//     X-Sgl-Supernode-Peer
+//   - which worker, and which tokens (Dynamo): X-Worker-Instance-Id, X-Dynamo-*, X-Epp-*
+//   - priority, id, rank and transfers (SGLang, vLLM): X-Override-*, X-Vllm-*, X-Sgl-Supernode-Peer
 func StripHeaders(h http.Header) {
 	maps.DeleteFunc(h, func(name string, _ []string) bool { return steers(name) })
 }
 
-// HasRoutingHeaders reports whether the client routes by itself: h has a header that StripHeaders takes away. Headers that end in -Priority
-// don't count, since they only order requests inside an engine.
+// HasRoutingHeaders reports whether the client routes by itself: h has a header that StripHeaders
+// removes. Headers that end in -Priority don't count, since they only order requests inside an
+// engine.
 func HasRoutingHeaders(h http.Header) bool {
 	for name := range h {
 		if steers(name) && !strings.HasSuffix(name, "-Priority") {

@@ -7,9 +7,10 @@ import (
 	"strings"
 )
 
-// DropSystemLines notes the removal of the lines of the system text that start with one of the prefixes, indentation aside. System
-// text is the members system and instructions, and the leading messages with the role system or developer. A body that can't be
-// read has none: its parser then says why.
+// DropSystemLines notes the removal of the lines of the system text that start with one of the
+// prefixes, ignoring indentation. System text is the fields system and instructions, and the
+// leading messages with the role system or developer. A body that can't be read has no such lines,
+// and its parser then says why.
 func (d *Draft) DropSystemLines(prefixes []string) {
 	for _, text := range systemTexts(d.Text) {
 		for rest := text[1 : len(text)-1]; len(rest) > 0; {
@@ -76,7 +77,8 @@ func lineLength(text []byte) int {
 	return len(text)
 }
 
-// mayStartWith spares nearly all lines their decoding. It compares an escaped line up to its first escape behind the indentation.
+// mayStartWith spares nearly all lines their decoding. It compares an escaped line up to its first
+// escape after the indentation.
 func mayStartWith(escaped []byte, prefix string) bool {
 	escaped = bytes.TrimLeft(escaped, " ")
 	for bytes.HasPrefix(escaped, []byte(`\t`)) {

@@ -2,17 +2,18 @@ package bodyfilter
 
 import "kvca/state/cbr"
 
-// Text is a body with what is known of its layout. Text{Data: body} works for any body, but each question then walks through all of it.
+// Text is a body with what is known about its layout. Text{Data: body} works for any body, but each
+// lookup then walks through all of it.
 type Text struct {
 	Data []byte
 	// Long must be zero, or have come from reading this very Data.
 	Long cbr.LongValues
 }
 
-// Find returns the values, as they stand, of all members of the body's object that have one of
-// the names: with escapes decoded and without regard to case, since parsers differ in which
-// of several counts. There are none in a body that is no object for any parser. The error is
-// an *Error, as for Apply.
+// Find returns the values, as they are written, of all fields of the body's object that have one of
+// the names. It compares names with escapes decoded and without regard to case, since parsers
+// differ in which of several counts. There are none in a body that is not an object for any parser.
+// The error is an *Error, as for Apply.
 func (t Text) Find(names ...string) (values [][]byte, err error) {
 	err = t.eachMember(func(k key, value []byte) {
 		if k.firstMatch(names) != "" {
@@ -25,12 +26,12 @@ func (t Text) Find(names ...string) (values [][]byte, err error) {
 	return values, nil
 }
 
-// Find is Text.Find for a short text, or for one that is asked only once.
+// Find is Text.Find for a short text, or for one that is searched only once.
 func Find(object []byte, names ...string) (values [][]byte, err error) {
 	return Text{Data: object}.Find(names...)
 }
 
-// EachMember calls visit for the members of the body's object, in their order and with their names
+// EachMember calls visit for the fields of the body's object, in their order and with their names
 // decoded. The error comes from Find.
 func (t Text) EachMember(visit func(name string, value []byte)) error {
 	return t.eachMember(func(k key, value []byte) { visit(string(k.plain)+k.decoded, value) })
@@ -62,8 +63,8 @@ func (t Text) SpanOf(part []byte) cbr.Span {
 	return cbr.Span{Start: start, End: start + len(part)}
 }
 
-// With returns the body as rules that refuse nothing want it: a copy, or t itself if they change
-// nothing. The error comes from Apply.
+// With returns the body with rules applied that reject nothing. The result is a copy, or t itself
+// if they change nothing. The error comes from Apply.
 func (t Text) With(r *Rules) (Text, error) {
 	d := Draft{Text: t}
 	if err := d.Apply(r); err != nil {

@@ -20,7 +20,7 @@ type BigInt string
 // Undefined is what a name or a field that doesn't exist gives.
 type Undefined struct{ name string }
 
-// List is a list, or what else has items in Python.
+// List is a list, or any other Python sequence.
 type List struct {
 	Items []Value
 	kind  listKind
@@ -32,7 +32,7 @@ const (
 	list      listKind = iota
 	tuple              // another type with other brackets
 	view               // of a dict: no subscripts
-	generator          // of a filter: no length, always true, and empty once it was gone through
+	generator          // from a filter: no length, always true, empty after one pass
 )
 
 // NewList is a list of these items.
@@ -48,10 +48,10 @@ type Dict struct {
 	json   *keptJSON      // nil unless KeepJSON was called
 }
 
-// fewKeys is up to how many keys comparing them beats hashing.
+// fewKeys is the number of keys up to which comparing them is faster than hashing.
 const fewKeys = 8
 
-// firstKeys is for how many keys a new dict has room. Few messages have more.
+// firstKeys is the initial capacity of a dict. Few messages have more.
 const firstKeys = 3
 
 // NewDict returns an empty dict whose first keys need no further allocation.
@@ -84,8 +84,8 @@ func (d *Dict) key(n int) Value {
 	return i
 }
 
-// keyOf is how a dict holds a key: strings as they are, unless they begin with a zero
-// byte, which marks those that are integers. False: no such key is supported.
+// keyOf is how a dict holds a key: strings as they are, unless they begin with a zero byte, which
+// marks those that are integers. It returns false for an unsupported key.
 func keyOf(v Value) (string, bool) {
 	switch v := v.(type) {
 	case string:
@@ -170,7 +170,7 @@ func (d *Dict) store(key string, v Value) {
 	}
 }
 
-// Delete takes a key out.
+// Delete removes a key.
 func (d *Dict) Delete(key string) {
 	i := d.find(keyOfString(key))
 	if i < 0 {
@@ -372,7 +372,7 @@ func equalDicts(x, y *Dict) bool {
 	return true
 }
 
-// compare orders numbers, strings and lists; all else has no order.
+// compare orders numbers, strings and lists. Other values have no order.
 func compare(a, b Value) int {
 	if x, ok := a.(string); ok {
 		if y, ok := b.(string); ok {
