@@ -46,7 +46,7 @@ const (
 	pingInterval = 15 * time.Second
 )
 
-// Config configures a Server. Only TLS, Rejected and Guard may be left out.
+// Config configures a Server. Only TLS, Refused and Guard may be left out.
 type Config struct {
 	// Pick serves one request: Proxy.Pick of package proxy.
 	Pick func(*http.Request, dataplane.Stream)
