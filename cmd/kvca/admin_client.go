@@ -58,7 +58,8 @@ func adminFlags() []cli.Flag {
 func newAdminClient(c *cli.Context) adminClient {
 	a := adminClient{base: c.String("admin"), tokenFile: c.String("token-file"), caFile: c.String("ca-file"), serverName: c.String("server-name")}
 	file := configFile(c)
-	if file == "" || c.IsSet("admin") && !c.IsSet("config") { // KVCA_CONFIG alone sends no token to another node
+	// KVCA_CONFIG alone sends no token to another node.
+	if file == "" || c.IsSet("admin") && !c.IsSet("config") {
 		return a
 	}
 	node, err := config.ReadAdminAccess(config.Sources{File: file, Env: lookupNodeVariable})
@@ -74,7 +75,8 @@ func newAdminClient(c *cli.Context) adminClient {
 	return a
 }
 
-// lookupNodeVariable hides KVCA_ADMIN, which is the variable of a command's --admin too, and may then be a URL.
+// lookupNodeVariable hides KVCA_ADMIN, which is the variable of a command's --admin too, and may
+// then be a URL.
 func lookupNodeVariable(name string) (string, bool) {
 	if name == "KVCA_ADMIN" {
 		return "", false
@@ -90,7 +92,7 @@ func loopbackForWildcard(address string) string {
 	return address
 }
 
-// call sends a request and returns the answer's body.
+// call sends a request and returns the response's body.
 func (a adminClient) call(ctx context.Context, method, path string, body io.Reader) ([]byte, error) {
 	if a.configErr != nil {
 		return nil, a.configErr
@@ -138,7 +140,7 @@ func explainNoAnswer(err error, address string) error {
 	return fmt.Errorf("ask the node: %w", err)
 }
 
-// adviceFor returns a sentence with the flag that a refused request may lack, or "".
+// adviceFor returns a sentence with the flag that a rejected request may lack, or "".
 func adviceFor(status int, body []byte) string {
 	switch {
 	case status == http.StatusUnauthorized:
@@ -211,8 +213,9 @@ func (a adminClient) tls(host string) (*tls.Config, error) {
 	return &tls.Config{ServerName: host}, nil
 }
 
-// trustCertificate accepts a node that has the key of this very certificate, whatever its names and dates: the address that a node binds
-// is seldom among those names. Any other certificate must be valid for host.
+// trustCertificate accepts a node that has the key of this very certificate, whatever its names and
+// dates, since the address that a node binds is seldom among those names. Any other certificate
+// must be valid for host.
 func trustCertificate(own *x509.Certificate, host string) *tls.Config {
 	verify := func(s tls.ConnectionState) error {
 		shown := s.PeerCertificates

@@ -109,7 +109,7 @@ func runAgent(ctx context.Context, s *config.Agent, log *slog.Logger, out, errs 
 	defer work.Wait()
 	defer end()
 	work.Go(func() { r.Run(background) })
-	work.Go(func() { _ = a.Run(background) }) // it ends with the context only
+	work.Go(func() { _ = a.Run(background) }) // it ends only with the context
 	work.Go(func() { watch(background) })
 	log.Info("describing", "backends", len(s.Events), "nodes", strings.Join(s.Nodes, ","), "agent", s.Name)
 	if started == nil {

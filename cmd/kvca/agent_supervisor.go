@@ -26,7 +26,7 @@ import (
 type supervisor struct {
 	argv   []string
 	env    []string
-	events string // where its events are, as --events takes it
+	events string // the endpoint of its events, as --events takes it
 	grace  time.Duration
 	log    *slog.Logger
 	out    io.Writer
@@ -40,9 +40,9 @@ const (
 	steadyRun    = time.Minute
 )
 
-// newSupervisor prepares the engine's command with free loopback ports for its events. vLLM connects to
-// an endpoint without a wildcard, so the agent listens there. The engine always binds the replay
-// socket.
+// newSupervisor prepares the engine's command with free loopback ports for its events. vLLM
+// connects to an endpoint without a wildcard, so the agent listens there. The engine always binds
+// the replay socket.
 func newSupervisor(s *config.Agent, log *slog.Logger, out, errs io.Writer) (*supervisor, error) {
 	events, err := freePort()
 	if err != nil {
@@ -142,8 +142,8 @@ func (p *supervisor) run(ctx context.Context) error {
 	}
 }
 
-// runOnce runs the engine until it exits. When ctx ends it sends SIGTERM, and after the grace period
-// kills the process group.
+// runOnce runs the engine until it exits. When ctx ends it sends SIGTERM, and after the grace
+// period kills the process group.
 func (p *supervisor) runOnce(ctx context.Context) error {
 	cmd := exec.Command(p.argv[0], p.argv[1:]...)
 	cmd.Env, cmd.Stdout, cmd.Stderr = p.env, p.out, p.errs
@@ -171,8 +171,8 @@ func (p *supervisor) runOnce(ctx context.Context) error {
 	}
 }
 
-// startProcess starts cmd on a locked OS thread, because Linux sends the parent-death signal when the
-// starting thread exits.
+// startProcess starts cmd on a locked OS thread, because Linux sends the parent-death signal when
+// the starting thread exits.
 func startProcess(cmd *exec.Cmd) (ended <-chan error, err error) {
 	started, end := make(chan error), make(chan error, 1)
 	go func() {

@@ -11,7 +11,8 @@ import (
 	"kvca/internal/filewatch"
 )
 
-// withTokenFile returns a function that runs followOthers, and gives the agent each valid change of its token's file, until its context ends.
+// withTokenFile returns a function that runs followOthers, and gives the agent each valid change of
+// its token's file, until its context ends.
 func withTokenFile(followOthers func(context.Context), a *agent.Agent, file string, log *slog.Logger) func(context.Context) {
 	watcher := filewatch.New(config.MaxKeyBytes, file)
 	return func(ctx context.Context) {

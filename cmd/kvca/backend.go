@@ -99,7 +99,7 @@ func listBackends(c *cli.Context) error {
 	if c.Bool("json") {
 		return writeRaw(c.App.Writer, raw)
 	}
-	var s clusterstatus.Status // the answer has its member backends
+	var s clusterstatus.Status // the response has its field "backends"
 	if err := readAnswer(raw, &s); err != nil {
 		return fmt.Errorf("backend list: %w", err)
 	}
@@ -169,7 +169,8 @@ func drainBackend(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	before, _, statusErr := fetchStatus(c.Context, newAdminClient(c)) // without it the drain still counts
+	// Without the status, the drain still counts.
+	before, _, statusErr := fetchStatus(c.Context, newAdminClient(c))
 	if err := changeBackend(c, http.MethodPost, "/drain", "gets no new requests"); err != nil {
 		return err
 	}
@@ -202,7 +203,8 @@ func undrainBackend(c *cli.Context) error {
 	return reportService(c, id, notServing, "gets requests again")
 }
 
-// reportService says whether a backend serves. With --wait it waits for that, and fails if the time runs out.
+// reportService says whether a backend serves. With --wait it waits for that, and fails if the time
+// runs out.
 func reportService(c *cli.Context, id string, find obstacle, serves string) error {
 	if c.Bool("wait") {
 		if err := awaitBackend(c, id, find, "it will get requests as soon as it is healthy; read the engine's log"); err != nil {
@@ -220,7 +222,7 @@ func reportService(c *cli.Context, id string, find obstacle, serves string) erro
 	return say(c, id, serves)
 }
 
-// backendPollInterval is how often a command looks at the backend that it waits for.
+// backendPollInterval is how often a command checks the backend that it waits for.
 const backendPollInterval = 500 * time.Millisecond
 
 // obstacle says what keeps a backend from the state that a command waits for, "" for nothing.
@@ -233,8 +235,9 @@ func waitFlags(until string, limit time.Duration, afterwards string) []cli.Flag 
 	}
 }
 
-// awaitBackend waits until a backend is free of the obstacle twice in a row, since a peer's last request or
-// its own health check may be under way. afterwards says what holds if --timeout runs out.
+// awaitBackend waits until a backend is free of the obstacle twice in a row, since a peer's last
+// request or its own health check may be in progress. afterwards says what applies if --timeout
+// runs out.
 func awaitBackend(c *cli.Context, id string, find obstacle, afterwards string) error {
 	ctx, cancel := context.WithTimeout(c.Context, c.Duration("timeout"))
 	defer cancel()
@@ -317,7 +320,8 @@ func peerThatDiffers(b *clusterstatus.BackendStatus, health string) string {
 	return ""
 }
 
-// modelsLeftWithout lists the models for which a healthy backend is the last one in its role, "" for none.
+// modelsLeftWithout lists the models for which a healthy backend is the last one in its role, ""
+// for none.
 func modelsLeftWithout(s *clusterstatus.Status, id string) string {
 	b := backendNamed(s, id)
 	if b == nil || b.Health != "healthy" {

@@ -91,8 +91,8 @@ func benchTraceFlags() []cli.Flag {
 	})
 }
 
-// benchServeFlags are the flags of kvca serve that a report may print or advise. Users try them on kvca bench, which has them
-// as hidden flags only to point to --config.
+// benchServeFlags are the flags of kvca serve that a report may print or advise. Users try them on
+// kvca bench, which has them as hidden flags only to point to --config.
 func benchServeFlags() []cli.Flag {
 	flags := []cli.Flag{&cli.StringFlag{Name: "session-wait", Hidden: true}}
 	for _, workload := range benchmark.Workloads() {

@@ -22,15 +22,17 @@ import (
 	"kvca/router/fleet"
 )
 
-// benchSides owns the nodes and the connections of a benchmark. Side 0 is KVCA, whose nodes run in this process. Side 1 is the
-// user's balancer (--against), or else a further node with the policy least-request.
+// benchSides owns the nodes and the connections of a benchmark. Side 0 is KVCA, whose nodes run in
+// this process. Side 1 is the user's balancer (--against), or else a further node with the policy
+// least-request.
 type benchSides struct {
 	setup   benchmark.Setup
 	closers []func()
 }
 
-// benchedGroups are the groups of options that a benchmark takes from --config. With the others, its node would
-// join a production cluster, take its ports, write to its logs or ask for its tenants' keys.
+// benchedGroups are the groups of options that a benchmark takes from --config. With the others,
+// its node would join a production cluster, take its ports, write to its logs or ask for its
+// tenants' keys.
 var benchedGroups = []string{"Backends", "Overload and queue", "Routing", "Matching prompts", "KV index", "Simulated backends"}
 
 func (s *benchSides) close() {
@@ -83,8 +85,8 @@ func benchSources() config.Sources {
 	return src
 }
 
-// chooseSettings returns the sources of KVCA's side, and notes them for the report. The workload sets only what
-// --config does not.
+// chooseSettings returns the sources of KVCA's side, and notes them for the report. The workload
+// sets only what --config does not.
 func (s *benchSides) chooseSettings(c *cli.Context) config.Sources {
 	src := benchSources()
 	src.File = c.String("config")
@@ -97,7 +99,7 @@ func (s *benchSides) chooseSettings(c *cli.Context) config.Sources {
 	if c.IsSet("backend") || c.IsSet("simulate") { // no other engine may get load
 		src.Ignored = append(src.Ignored, &config.Option{Name: "backend"}, &config.Option{Name: "discover"})
 	}
-	settings, _ := config.Load(src) // the first node reports the faults
+	settings, _ := config.Load(src) // the first node reports the errors
 	inFile := settings.FileOptions()
 	var flags, replaced []string
 	for _, setting := range benchmark.SettingsFor(c.String("workload")) {
@@ -117,7 +119,8 @@ func (s *benchSides) chooseSettings(c *cli.Context) config.Sources {
 	return src
 }
 
-// startCluster runs the nodes of KVCA's side, and returns when each is linked with all others. It changes src.Flags.
+// startCluster runs the nodes of KVCA's side, and returns when each is linked with all others. It
+// changes src.Flags.
 func (s *benchSides) startCluster(ctx context.Context, c *cli.Context, src config.Sources) (nodes []*node.Node, err error) {
 	count := c.Int("nodes")
 	if count > 1 {
@@ -157,7 +160,7 @@ func loadWithCredentials(src config.Sources, c *cli.Context) (*config.Settings, 
 	return settings, err
 }
 
-// addCredentials gives a server the key of a flag and the authorities of --ca-file, unless it has its own.
+// addCredentials gives a server the key of a flag and the CAs of --ca-file, unless it has its own.
 func addCredentials(server *backend.Config, c *cli.Context, keyFlag string) (err error) {
 	if strings.HasPrefix(server.URL, "https:") && !server.InsecureSkipVerify {
 		server.CAFile = cmp.Or(server.CAFile, c.String("ca-file"))
@@ -170,7 +173,8 @@ func addCredentials(server *backend.Config, c *cli.Context, keyFlag string) (err
 	return nil
 }
 
-// startNode runs a node, and returns when it has had a first look at its backends, in a cluster of so many members.
+// startNode runs a node, and returns when it has probed its backends once, in a cluster with the
+// given number of members.
 func (s *benchSides) startNode(ctx context.Context, settings *config.Settings, members int) (*node.Node, error) {
 	n, err := node.New(settings, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -179,7 +183,8 @@ func (s *benchSides) startNode(ctx context.Context, settings *config.Settings, m
 	starting, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	end := startNode(context.WithoutCancel(ctx), n, fail)
-	s.closers = append(s.closers, func() { _ = end() }) // a node that fails later shows in its side's requests
+	// A node that fails later shows in its side's requests.
+	s.closers = append(s.closers, func() { _ = end() })
 	return n, n.WaitReady(starting, members)
 }
 
@@ -210,7 +215,8 @@ func (s *benchSides) connect(name string, server backend.Config) (benchmark.Endp
 	return side, err
 }
 
-// chooseEngines gives b its model, the engines that serve it and their keys, and returns their configurations.
+// chooseEngines gives b its model, the engines that serve it and their keys, and returns their
+// configurations.
 func chooseEngines(pool *backend.Pool, model string, b *benchmark.Benchmark) (chosen []backend.Config, err error) {
 	if err := checkBenchBackends(pool.Backends()); err != nil {
 		return nil, err

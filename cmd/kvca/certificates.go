@@ -8,7 +8,7 @@ import (
 	"kvca/internal/pemtext"
 )
 
-// maxCertificateBytes holds a system's whole list of authorities.
+// maxCertificateBytes holds a system's whole list of CAs.
 const maxCertificateBytes = 4 << 20
 
 // readCertificates returns the certificates of a PEM file in their order, and at least one.

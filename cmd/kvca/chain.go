@@ -44,8 +44,9 @@ func chainCommand() *cli.Command {
 // maxInput bounds a request that is read from a file or standard input.
 const maxInput = cbr.MaxBody
 
-// chainReport is the output of `kvca chain`; scripts rely on its names. The chain is their hashes, each of which also covers all
-// blocks before it. The phase is bootstrap for a conversation's first request, and follow-up for a later one.
+// chainReport is the output of `kvca chain`. Scripts rely on its field names. The chain is the
+// blocks' hashes, each of which also covers all blocks before it. The phase is bootstrap for a
+// conversation's first request, and follow-up for a later one.
 type chainReport struct {
 	Endpoint  string   `json:"endpoint"`
 	Phase     string   `json:"phase"`

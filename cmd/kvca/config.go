@@ -69,7 +69,7 @@ func checkConfig(c *cli.Context, given map[string][]string) error {
 		fmt.Fprintln(c.App.ErrWriter, "warning:", w)
 	}
 	for _, spec := range s.Discover {
-		// This is no warning, so that --strict can check a pod's settings elsewhere.
+		// This is not a warning, so that --strict can check a pod's settings elsewhere.
 		if err := discovery.CheckKubernetes(spec); err != nil {
 			fmt.Fprintf(c.App.ErrWriter, "note: %s:// finds no backends from here: %v\n", strings.Split(spec, ":")[0], err)
 			break
@@ -147,7 +147,8 @@ func runningCommand() *cli.Command {
 	}
 }
 
-// writeInForce prints YAML with one line for each setting, backend and tenant, so that diff can compare two nodes.
+// writeInForce prints YAML with one line for each setting, backend and tenant, so that diff can
+// compare two nodes.
 func writeInForce(w io.Writer, f *node.InForce) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "# active on %s\n", f.Node)

@@ -105,7 +105,7 @@ const (
 	maxDemoSpeed    = 200 // beyond it, simulated backends measure the machine
 )
 
-// check returns all that is wrong with the settings.
+// check returns all errors in the settings.
 func (d *demoSettings) check() error {
 	var wrong config.Faults
 	want := wrong.Want
@@ -167,7 +167,7 @@ type demoGateway struct {
 	nodes []*node.Node
 }
 
-// backendIDs lists the backends that write answers.
+// backendIDs lists the backends that generate responses.
 func (g *demoGateway) backendIDs() (ids []string) {
 	for _, e := range g.nodes[0].SimulatedBackends() {
 		if e.Role != string(engine.RolePrefill) {
@@ -184,8 +184,8 @@ func (g *demoGateway) clientURLs() (urls []string) {
 	return urls
 }
 
-// demoFleet holds the demo's gateways. The first is KVCA, whose address is shown. A player holds the same conversations with
-// each.
+// demoFleet holds the demo's gateways. The first is KVCA, whose address is shown. A player holds
+// the same conversations with each.
 type demoFleet struct {
 	gateways []demoGateway
 	log      slog.LevelVar
@@ -230,7 +230,7 @@ func (f *demoFleet) open(d *demoSettings, logs io.Writer) error {
 // nodeFlags returns the flags of the i-th node, given the nodes before it.
 func (d *demoSettings) nodeFlags(i int, before []*node.Node) map[string][]string {
 	given := map[string][]string{"node-name": {fmt.Sprintf("node-%d", i)}, "gossip": {demoAny}, "link": {demoAny}}
-	if d.split { // by cost, chats this short on engines this idle are hardly ever split
+	if d.split { // by cost, short chats on idle engines are rarely disaggregated
 		given["split"] = []string{"always"}
 	}
 	if i == 0 {
@@ -320,8 +320,8 @@ func (f *demoFleet) run(ctx context.Context, play func(context.Context)) error {
 	if ctx.Err() != nil {
 		err = nil // interrupted during startup
 	}
-	// Stop one at a time, so that each has a peer to announce its departure to. The first node hosts
-	// the backends and goes last. Warnings about missing peers are expected.
+	// Stop one at a time, so that each has a peer to announce its departure to. The first node
+	// hosts the backends and goes last. Warnings about missing peers are expected.
 	f.log.Set(slog.LevelError)
 	for _, end := range slices.Backward(ends) {
 		err = errors.Join(err, end())

@@ -11,7 +11,7 @@ import (
 	"kvca/cmd/kvca/node"
 )
 
-// ownerCalls is the histogram of how long owners took to answer.
+// ownerCalls is the histogram of how long owners took to respond.
 const ownerCalls = "kvca_cluster_owner_call_seconds"
 
 // clusterLines summarizes the members and the calls between them.

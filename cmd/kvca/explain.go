@@ -85,14 +85,14 @@ func argumentOrInput(c *cli.Context) ([]byte, error) {
 	return readInput(f)
 }
 
-// writeRaw prints a JSON answer with terminal control characters escaped.
+// writeRaw prints a JSON response with terminal control characters escaped.
 func writeRaw(w io.Writer, answer []byte) error {
 	_, err := fmt.Fprintln(w, printable.Lines(string(bytes.TrimSpace(answer))))
 	return err
 }
 
-// writeDecision prints the choice, and a row for each backend of the model. The owner is the node that keeps the backends' loads, and so
-// makes the choice.
+// writeDecision prints the choice, and a row for each backend of the model. The owner is the node
+// that keeps the backends' loads, and so makes the choice.
 func writeDecision(out io.Writer, d *plan.Decision) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	degraded := ""
@@ -126,7 +126,8 @@ func writeDecision(out io.Writer, d *plan.Decision) error {
 	return w.Flush()
 }
 
-// writeCostTerms prints what the eligible candidates' costs consist of. Only the cost policy has terms.
+// writeCostTerms prints what the eligible candidates' costs consist of. Only the cost policy has
+// terms.
 func writeCostTerms(w io.Writer, candidates []plan.Candidate) {
 	if !slices.ContainsFunc(candidates, func(c plan.Candidate) bool { return c.Terms != plan.CostTerms{} }) {
 		return

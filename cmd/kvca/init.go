@@ -48,7 +48,8 @@ func initCommand() *cli.Command {
 	}
 }
 
-// repeatedValues collects a flag's values. A cli.StringSliceFlag would split them at commas, which a --discover may have.
+// repeatedValues collects a flag's values. A cli.StringSliceFlag would split them at commas, which
+// a --discover may have.
 type repeatedValues []string
 
 func (v *repeatedValues) Set(text string) error {
@@ -86,7 +87,7 @@ func readSetup(c *cli.Context) (s *production.Setup, err error) {
 	return s, err
 }
 
-// readSetupTLS refuses a certificate with which nginx would refuse the nodes.
+// readSetupTLS rejects a certificate with which nginx would reject the nodes.
 func readSetupTLS(certFile, keyFile, caFile string) (*production.TLS, error) {
 	if certFile == "" || keyFile == "" {
 		return nil, errors.New("a certificate needs its key: want both --tls-cert and --tls-key")
@@ -116,7 +117,8 @@ func readSetupTLS(certFile, keyFile, caFile string) (*production.TLS, error) {
 	return t, err
 }
 
-// findAuthorities returns those by which a chain is valid: the ones in caFile, none for the system's, or the chain's own root.
+// findAuthorities returns the CAs by which a chain is valid: the ones in caFile, none for the
+// system's, or the chain's own root.
 func findAuthorities(chain []*x509.Certificate, caFile string) ([]*x509.Certificate, error) {
 	if caFile != "" {
 		authorities, err := readCertificates(caFile)
@@ -132,7 +134,8 @@ func findAuthorities(chain []*x509.Certificate, caFile string) ([]*x509.Certific
 	return last, verifyToRoot(chain, last)
 }
 
-// verifyToRoot follows a chain up to a self-signed authority, as nginx does. Go would stop at any that it is given.
+// verifyToRoot follows a chain up to a self-signed CA, as nginx does. Go would stop at any that it
+// is given.
 func verifyToRoot(chain, authorities []*x509.Certificate) error {
 	roots := slices.DeleteFunc(slices.Clone(authorities), func(c *x509.Certificate) bool { return !bytes.Equal(c.RawIssuer, c.RawSubject) })
 	_, err := chain[0].Verify(x509.VerifyOptions{Roots: pemtext.Pool(roots), Intermediates: pemtext.Pool(slices.Concat(chain[1:], authorities))})

@@ -96,7 +96,8 @@ func addToKeysFile(c *cli.Context, hash, note string) error {
 	return nil
 }
 
-// reportNewTenant says that a tenant was created. Its name may be a typo, which would give the key more access than was intended.
+// reportNewTenant says that a tenant was created. Its name may be a typo, which would give the key
+// more access than was intended.
 func reportNewTenant(out io.Writer, name string, others []string) {
 	fmt.Fprintf(out, "created the tenant %s, with all models and no limits\n", name)
 	if similar := tenant.SimilarNames(name, others); len(similar) > 0 {

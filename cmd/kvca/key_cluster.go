@@ -43,7 +43,8 @@ func createKey(c *cli.Context) error {
 		return errors.New("want --tenant NAME")
 	}
 	plain, hash := tenant.NewKey()
-	body, _ := json.Marshal(node.KeyRequest{Tenant: c.String("tenant"), Hash: hash, Note: c.String("note"), Expires: c.String("expires")}) // texts: can't fail
+	// Strings can't fail to encode.
+	body, _ := json.Marshal(node.KeyRequest{Tenant: c.String("tenant"), Hash: hash, Note: c.String("note"), Expires: c.String("expires")})
 	change, err := changeKey(c, http.MethodPost, "/keys", bytes.NewReader(body))
 	if err != nil {
 		return err
@@ -123,7 +124,8 @@ func exportKeys(c *cli.Context) error {
 
 var fingerprintOrHash = regexp.MustCompile(`^(?i:[0-9a-f]{8}|sha256:[0-9a-f]{64}|anonymous)$`)
 
-// namedKey returns the fingerprint or the hash that the argument or standard input has, or else that text's hash. No error shows the key.
+// namedKey returns the fingerprint or the hash that the argument or standard input has, or else
+// that text's hash. No error shows the key.
 func namedKey(c *cli.Context) (string, error) {
 	names, err := arguments(c)
 	if err == nil && len(names) == 0 {
@@ -140,7 +142,8 @@ func namedKey(c *cli.Context) (string, error) {
 	case fingerprintOrHash.MatchString(names[0]):
 		return names[0], nil
 	}
-	return tenant.Hash(names[0]), nil // a key stays on this host, and nodes also find a note by its hash
+	// A key stays on this host, and nodes also find a note by its hash.
+	return tenant.Hash(names[0]), nil
 }
 
 // changeNamedKey takes what follows the key in the path, and the arguments of describeKeyChange.

@@ -25,8 +25,8 @@ func isDaemon(args []string) bool {
 	return len(args) > 1 && (args[1] == "serve" || args[1] == "agent")
 }
 
-// surviveClosedOutput makes a write to a closed standard output or error fail, where it would kill the process. An engine that the
-// agent starts would inherit signal.Ignore.
+// surviveClosedOutput makes a write to a closed standard output or error fail, where it would kill
+// the process. An engine that the agent starts would inherit signal.Ignore.
 func surviveClosedOutput() { signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) }
 
 // reportInTime is report for a writer that may have stalled.
@@ -36,7 +36,7 @@ func reportInTime(w io.Writer, err error) int {
 	return report(buffer, err)
 }
 
-// logGaps has a line written to log after each gap in an output.
+// logGaps writes a line to log after each gap in an output.
 func logGaps(output *logbuffer.Writer, log *slog.Logger) {
 	output.OnRecovery(func(lost int64) {
 		log.Error("log lines were lost: the output was closed, full or too slow", "lines", lost)

@@ -103,11 +103,12 @@ func withoutCommand(c *cli.Context) error {
 	return cli.ShowAppHelp(c)
 }
 
-// withUsageErrors makes a command report a bad flag in one line instead of printing its help,
-// and refuse arguments unless its usage names some.
+// withUsageErrors makes a command report a bad flag in one line instead of printing its help, and
+// reject arguments unless its usage names some.
 func withUsageErrors(c *cli.Command) *cli.Command {
 	c.OnUsageError = usageError
-	if c.Action != nil && c.ArgsUsage == "" && c.Name != "key" { // key has an error that omits the argument
+	// The command key has its own error, which omits the argument.
+	if c.Action != nil && c.ArgsUsage == "" && c.Name != "key" {
 		c.Action = withoutArguments(c.Action)
 	}
 	var names []string
@@ -121,7 +122,8 @@ func withUsageErrors(c *cli.Command) *cli.Command {
 	return c
 }
 
-// withoutSubcommand is the action of a group of commands, for a missing or unknown one of these names.
+// withoutSubcommand is the action of a group of commands, for a missing or unknown one of these
+// names.
 func withoutSubcommand(names []string) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		if c.Args().Present() {
@@ -131,7 +133,8 @@ func withoutSubcommand(names []string) cli.ActionFunc {
 	}
 }
 
-// resembles reports whether a flag's name may be meant for another: it is a part of that, or has two typos at most.
+// resembles reports whether a flag's name may be meant for another: it is a part of that, or has
+// two typos at most.
 func resembles(given, other string) bool {
 	given, other = strings.TrimLeft(given, "-"), strings.TrimLeft(other, "-")
 	return strings.Contains(other, given) || smetrics.WagnerFischer(given, other, 1, 1, 1) <= 2
@@ -147,7 +150,7 @@ func usageError(c *cli.Context, err error, _ bool) error {
 	return fmt.Errorf("%w%s (see %s --help)", err, hint, c.Command.HelpName)
 }
 
-// report prints an error, one fault per line, and returns the exit code.
+// report prints an error, one problem per line, and returns the exit code.
 func report(w io.Writer, err error) int {
 	if err == nil {
 		return 0
@@ -163,7 +166,7 @@ func report(w io.Writer, err error) int {
 	return 1
 }
 
-// withoutArguments makes an action refuse arguments: a forgotten dash would otherwise leave a
+// withoutArguments makes an action reject arguments: a forgotten dash would otherwise leave a
 // setting at its default.
 func withoutArguments(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
@@ -221,8 +224,8 @@ func examples(lines ...string) string {
 	return heading + "\n" + exampleIndent + strings.Join(lines, "\n"+exampleIndent)
 }
 
-// echoWithin is how soon a further signal counts as a copy of the first. timeout(1) sends one to its child and
-// one to the child's process group.
+// echoWithin is how soon a further signal counts as a copy of the first. timeout(1) sends one to
+// its child and one to the child's process group.
 const echoWithin = 100 * time.Millisecond
 
 // untilSignal returns a context that ends on SIGTERM, SIGINT or one of further. A second signal
@@ -250,8 +253,8 @@ func untilSignal(ctx context.Context, log *slog.Logger, further ...os.Signal) (c
 	}
 }
 
-// awaitSignals calls drain for the first signal. It returns true at the second, or false if the channel is
-// closed before.
+// awaitSignals calls drain for the first signal. It returns true at the second, or false if the
+// channel is closed before.
 func awaitSignals(signals <-chan os.Signal, drain func(first os.Signal)) bool {
 	first, ok := <-signals
 	if !ok {

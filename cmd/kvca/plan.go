@@ -149,8 +149,8 @@ func writePlan(c *cli.Context, p *plan.Plan) (err error) {
 	return nil
 }
 
-// savePlanPage leaves an existing file as it is unless the whole page is rendered. It writes in place, because the file may be
-// mounted into a container on its own.
+// savePlanPage leaves an existing file as it is unless the whole page is rendered. It writes in
+// place, because the file may be mounted into a container on its own.
 func savePlanPage(path string, p *plan.Plan) error {
 	var page bytes.Buffer
 	if err := p.WriteHTML(&page); err != nil {

@@ -10,8 +10,9 @@ import (
 	"kvca/internal/timing"
 )
 
-// showProgress writes what describe returns, from another goroutine, until stop is called. Work that ends
-// within the first interval shows nothing. On a terminal each line replaces the last, and stop removes it.
+// showProgress writes what describe returns, from another goroutine, until stop is called. Work
+// that ends within the first interval shows nothing. On a terminal each line replaces the last, and
+// stop removes it.
 func showProgress(out io.Writer, describe func() string) (stop func()) {
 	interval, format, erase := progressPrintInterval, "%v: %s\n", ""
 	if isTerminal(out) {

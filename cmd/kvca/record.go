@@ -126,7 +126,7 @@ type recorder struct {
 	admin    adminClient
 	notes    io.Writer
 	began    time.Time
-	answered time.Time // zero before the first answer
+	answered time.Time // zero before the first response
 	trace    *recording.Writer
 	backends []backend.Status
 	listed   time.Time      // when they were last asked for
@@ -154,7 +154,8 @@ func (r *recorder) run(ctx context.Context, limit time.Duration) error {
 	}
 }
 
-// poll takes all that the nodes have. It bears with a failing admin API, but not at the start or the end.
+// poll fetches everything that the nodes have. It tolerates a failing admin API, but not at the
+// start or the end.
 func (r *recorder) poll(last bool) error {
 	for more, began := true, time.Now(); more && time.Since(began) < recordPollTimeout; {
 		var batches map[string]*tap.Batch
@@ -214,7 +215,8 @@ func (r *recorder) readBackends(ctx context.Context) error {
 	return err
 }
 
-// fleetOf describes the healthy backends of a model: by their mean sizes, and by the first layout that one of them reports.
+// fleetOf describes the healthy backends of a model: by their mean sizes, and by the first layout
+// that one of them reports.
 func (r *recorder) fleetOf(model string) (f recording.Fleet) {
 	if time.Since(r.listed) >= recordFleetInterval {
 		_ = r.readBackends(context.Background()) // else the last list will do

@@ -42,7 +42,8 @@ func requestsCommand() *cli.Command {
 	}
 }
 
-// requestFilters are the flags of `kvca requests` that become parameters of /requests, with "_" for "-".
+// requestFilters are the flags of `kvca requests` that become parameters of /requests, with "_" for
+// "-".
 var requestFilters = []struct{ name, usage string }{
 	{"search", "`TEXT` in the ID, model, tenant, user, key, key's note, node, backend, endpoint or error code"},
 	{"model", "only this model `NAME`"},
@@ -106,7 +107,8 @@ func notFoundError(query url.Values) error {
 		"--search takes a part of an ID", query.Get("id"))
 }
 
-// requestsQuery turns the command line into the parameters of /requests. The node checks their values.
+// requestsQuery turns the command line into the parameters of /requests. The node checks their
+// values.
 func requestsQuery(c *cli.Context) (url.Values, error) {
 	args, err := arguments(c)
 	if err != nil {
@@ -179,7 +181,8 @@ func writeLeftOut(w io.Writer, list *requestlog.List) {
 	}
 }
 
-// statusText adds what a status does not tell: the gateway's error code, or that an answer did not end well.
+// statusText adds what a status does not show: the gateway's error code, or that a response did not
+// end well.
 func statusText(r *requestlog.Request) string {
 	switch {
 	case r.Stage != "":
@@ -271,7 +274,7 @@ func failureText(status int, failure string) string {
 	return fmt.Sprintf("status %d, %s", status, failure)
 }
 
-// heldText is "" unless --session-wait has held the turn.
+// heldText is "" unless --session-wait has queued the turn.
 func heldText(r *requestlog.Request) string {
 	if r.Held == 0 {
 		return ""

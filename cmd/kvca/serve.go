@@ -76,7 +76,7 @@ func serve(ctx context.Context, src config.Sources, logs io.Writer) error {
 	node.SetProcessLimits(log, s)
 	n, err := node.New(s, log)
 	if err != nil {
-		_, all := config.Check(src) // a node stops at its first fault, the check finds all
+		_, all := config.Check(src) // a node stops at its first error, but the check finds all
 		return cmp.Or(all, err)
 	}
 	n.ReportLossesOf(output)

@@ -61,7 +61,7 @@ type simulateSettings struct {
 	layout  sim.Layout
 	sglang  bool
 	engine  string
-	// match is how well those backends play the file as it was recorded: good, poor or unknown.
+	// match is how well those backends replay the file as it was recorded: good, poor or unknown.
 	match string
 }
 
@@ -165,7 +165,7 @@ const (
 	maxSimulatedSessions = 1 << 20
 )
 
-// check returns all that is wrong with the settings.
+// check returns all errors in the settings.
 func (s *simulateSettings) check() error {
 	var wrong config.Faults
 	want := wrong.Want
@@ -213,7 +213,7 @@ func (s *simulateSettings) check() error {
 	return wrong.Err()
 }
 
-// timeouts returns the kinds of client that the flags ask for, and adds their faults to wrong.
+// timeouts returns the kinds of client that the flags ask for, and adds their errors to wrong.
 func (s *simulateSettings) timeouts(wrong *config.Faults) (list []sim.Timeout) {
 	parse := func(flag, text string) time.Duration {
 		d, err := time.ParseDuration(text)
@@ -298,7 +298,8 @@ func runWithProgress(ctx context.Context, cfg sim.Config, t *trace.Trace, out io
 	return sim.Run(ctx, cfg, t)
 }
 
-// open reads or generates the trace, and sets the engines: from the flags, the file and the profile, in that order.
+// open reads or generates the trace, and sets the engines: from the flags, the file and the
+// profile, in that order.
 func (s *simulateSettings) open(c *cli.Context) (*trace.Trace, error) {
 	progress := new(plan.Progress)
 	stop := showProgress(c.App.ErrWriter, func() string { return describeProgress(progress) })
@@ -308,16 +309,20 @@ func (s *simulateSettings) open(c *cli.Context) (*trace.Trace, error) {
 	if err == nil {
 		e := s.trace.engines
 		e.Unfitted = e.Profile != "" || s.workload != ""
-		if _, isReported := r.Fleet.Kind(); isReported && !e.Unfitted || r.Fleet.Slots > 0 { // the flag is a change to try
+		// The flag is a change to simulate.
+		if _, isReported := r.Fleet.Kind(); isReported && !e.Unfitted || r.Fleet.Slots > 0 {
 			e.Attention = nil
 		}
 		if r.Fleet.Engines == 0 && c.IsSet("backends") {
 			e.Count = s.backends
-			// With both speeds, --backends is the fleet to try, which need not be the one that served the file.
+			// With both speeds, --backends is the fleet to try, which need not be the one that
+			// served the file.
 			e.KeepGrowth = e.PrefillSpeed > 0 && e.DecodeSpeed > 0
 		}
 		fit, err = plan.NewFit(c.Context, r, e, progress)
-		if err == nil && fit.LacksTier && s.cpuTier > 0 { // the flag is no change to try: the recorded engines had that tier
+		// The flag is not a change to simulate, since the recorded engines had that offloaded
+		// cache.
+		if err == nil && fit.LacksTier && s.cpuTier > 0 {
 			e.CPUTier = s.cpuTier
 			fit, err = plan.NewFit(c.Context, r, e, progress)
 		}
@@ -382,7 +387,7 @@ func (s *simulateSettings) takeEngines(c *cli.Context, r *recording.Recording, f
 	}
 }
 
-// writeResults writes what was played, and the figures of each run.
+// writeResults writes what was simulated, and the figures of each run.
 func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []*sim.Result) error {
 	fmt.Fprintf(out, "%s: %s; %s, %s of profile %s%s, seed %d\nEach backend: %s.\n\n",
 		t.Name, count(t.Requests(), "request"), count(s.nodes, "node"), count(s.backends, "backend"), s.profile.Name, s.addition(), s.seed, wrapClauses(s.engine))
@@ -459,7 +464,8 @@ func (s *simulateSettings) addition() string {
 	return fmt.Sprintf(" and %d more after %v", s.addBackends, s.addAfter)
 }
 
-// wrapClauses breaks the description of an engine behind its commas and semicolons, so that it fits beside its label.
+// wrapClauses breaks the description of an engine after its commas and semicolons, so that it fits
+// beside its label.
 func wrapClauses(text string) string {
 	const width = 104
 	if len(text) <= width {

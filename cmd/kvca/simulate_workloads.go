@@ -49,7 +49,7 @@ func burst(seed uint64, speed float64) *trace.Trace {
 	})
 }
 
-// longAnswers is single questions behind shared prompts, for the same time at any speed.
+// longAnswers is single questions after shared prompts, for the same time at any speed.
 func longAnswers(o trace.LongAnswerOptions, seed uint64, speed float64) *trace.Trace {
 	o.Seed = seed
 	o.Rate *= speed

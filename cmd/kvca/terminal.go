@@ -8,9 +8,10 @@ import (
 	"kvca/internal/printable"
 )
 
-// readAnswer decodes a node's JSON answer and escapes all its strings.
+// readAnswer decodes a node's JSON response and escapes all its strings.
 //
-// A node's answers hold text from engines, peers and clients. It is escaped so that it can't send commands to the terminal.
+// A node's responses hold text from engines, peers and clients. It is escaped so that it can't send
+// commands to the terminal.
 func readAnswer(raw []byte, into any) error {
 	var answer any
 	d := json.NewDecoder(bytes.NewReader(raw))

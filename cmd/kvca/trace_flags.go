@@ -12,10 +12,11 @@ import (
 	"kvca/cmd/kvca/node/config"
 )
 
-// defaultTTFTGoal is the default of --ttft-p90. kvca simulate judges a fit by it, so that it agrees with kvca plan.
+// defaultTTFTGoal is the default of --ttft-p90. kvca simulate judges a fit by it, so that it agrees
+// with kvca plan.
 const defaultTTFTGoal = 2 * time.Second
 
-// What the help of plan and simulate says of their input.
+// What the help of plan and simulate says about their input.
 const (
 	traceFormatsHelp = "The file may be gzipped, and is recognized by its content: a recording of kvca record, an access log of kvca serve, a\n" +
 		"Mooncake trace, the CSV of Azure or BurstGPT, JSON lines of request bodies as LiteLLM logs them, or agent sessions."
@@ -27,7 +28,7 @@ const (
 		"events. docs/plan-capacity.md#policies says how to compare with them."
 )
 
-// Bounds of what the user may say of engines and files.
+// Bounds of what the user may specify for engines and files.
 const (
 	maxCacheTokens  = 1 << 30
 	maxTokenSpeed   = 1e7
@@ -83,7 +84,7 @@ type traceSettings struct {
 	file     recording.Options
 	engines  plan.Engines
 	timeUnit string
-	// These are the faults of --from, --to, --batch-speeds and --attention.
+	// These are the errors in --from, --to, --batch-speeds and --attention.
 	fromErr, toErr, batchSpeedsErr, attentionErr error
 }
 
@@ -112,7 +113,7 @@ func traceSettingsOf(c *cli.Context, defaultProfile string) traceSettings {
 	return s
 }
 
-// check adds all that is wrong with the settings.
+// check adds all errors in the settings.
 func (s *traceSettings) check(wrong *config.Faults) {
 	want, e := wrong.Want, &s.engines
 	_, err := engine.ProfileNamed(e.Profile)

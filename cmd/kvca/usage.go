@@ -49,7 +49,7 @@ func usageCommand() *cli.Command {
 }
 
 func printUsage(c *cli.Context) error {
-	files, filesErr := usageFiles(c) // first, since it reads the flags behind the files
+	files, filesErr := usageFiles(c) // first, since it reads the flags after the files
 	options, optionsErr := usageOptions(c, time.Now())
 	prices, pricesErr := usage.ParsePrices(*c.Generic("price").(*repeatedValues))
 	if err := errors.Join(filesErr, optionsErr, pricesErr); err != nil {
@@ -78,7 +78,7 @@ func printUsage(c *cli.Context) error {
 	return report.WriteTable(c.App.Writer)
 }
 
-// usageFiles returns each file of the arguments once, also if patterns overlap.
+// usageFiles returns each file of the arguments once, even if patterns overlap.
 func usageFiles(c *cli.Context) (files []usage.File, err error) {
 	names, err := arguments(c)
 	if err == nil && len(names) == 0 {
@@ -129,7 +129,8 @@ func usageOptions(c *cli.Context, now time.Time) (o usage.Options, err error) {
 	return o, nil
 }
 
-// parseMoment reads a time in the zone of now. A day or a month stands for its beginning, and "" for the zero time.
+// parseMoment reads a time in the zone of now. A day or a month stands for its beginning, and ""
+// for the zero time.
 func parseMoment(text string, now time.Time) (time.Time, error) {
 	today := time.Date(now.Year(), now.Month(), now.Day(), 0, 0, 0, 0, now.Location())
 	switch text {

@@ -11,11 +11,13 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// latestRelease is the newest release in CHANGELOG.md, which this source contains. The commit that raises it is the release, so that a
-// build of a release reports its own number. The Makefile reads this line.
+// latestRelease is the newest release in CHANGELOG.md, which this source contains. The commit that
+// raises it is the release, so that a build of a release reports its own number. The Makefile reads
+// this line.
 const latestRelease = "0.14.0"
 
-// The linker sets the version, the commit and its Unix time. The latter two default to Go's build info.
+// The linker sets the version, the commit and its Unix time. The latter two default to Go's build
+// info.
 var version, commit, epoch string
 
 // build is what this program was made from.

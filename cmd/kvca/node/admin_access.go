@@ -32,8 +32,8 @@ func guardByToken(h http.Handler, all, reading func(token string) bool) http.Han
 }
 
 // guardByAddress protects an admin API without a token, served at the address at. Other hosts get
-// only status, or under --admin-open all that is read-only. A request that a proxy has forwarded counts as
-// another host's. The Host header is checked against DNS rebinding.
+// only status, or under --admin-open all that is read-only. A request that a proxy has forwarded
+// counts as another host's. The Host header is checked against DNS rebinding.
 func guardByAddress(h http.Handler, s *config.Settings, at string) http.Handler {
 	names := allowedHosts{local: config.IsLoopback(at), known: make(map[string]bool)}
 	host, _ := os.Hostname() //nolint:errcheck // a host without a name has none to permit

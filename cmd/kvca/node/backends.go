@@ -59,8 +59,8 @@ func (s localRegistry) Void(b *fleet.Backend) {
 // Flushed forgets a backend's locations.
 func (s localRegistry) Flushed(b *fleet.Backend) { s.Router.Void(b) }
 
-// poolAdapter lets the cluster read and change the pool. Backends takes no lock that the pool holds while
-// calling the cluster.
+// poolAdapter lets the cluster read and change the pool. Backends takes no lock that the pool holds
+// while calling the cluster.
 type poolAdapter struct {
 	pool     *backend.Pool
 	reloader *reloader
@@ -81,7 +81,7 @@ func (f *poolAdapter) Backends() []fleetsync.Backend {
 		}
 		entry.Command = commandNames[b.PauseState().Effect()]
 		entry.Instance = c.Instance
-		if b.IsProvider() { // a node that learns the backend lacks its key, and could not tell
+		if b.IsProvider() { // a node that learns the backend lacks its key, and can't detect this
 			entry.Kind = backend.KindProvider
 		}
 		if !c.Learned && (c.APIKey != "" || c.CAFile != "" || c.ClientCertFile != "") {
@@ -103,8 +103,8 @@ func (f *poolAdapter) modelsOf(id string) []string {
 // maxGuardedBytes bounds the names of one backend's models in a roster.
 const maxGuardedBytes = 512
 
-// describeGuard tells peers which models this node gets from a backend by files that they can't learn. It tells nothing while those files
-// don't help this node either.
+// describeGuard tells peers which models this node gets from a backend by files that they can't
+// learn. It reports nothing while those files don't help this node either.
 func describeGuard(entry *fleetsync.Backend, s backend.Status) {
 	entry.IsGuarded = !isShutOut(&s) && s.Health != healthDraining
 	room := maxGuardedBytes
@@ -132,7 +132,7 @@ func (f *poolAdapter) Drain(id string, on bool) error {
 	return f.pool.Undrain(id)
 }
 
-// SetPodNotReady applies what peers have heard of a learned backend's pod.
+// SetPodNotReady applies what peers have learned about a learned backend's pod.
 func (f *poolAdapter) SetPodNotReady(id string, on bool) error { return f.pool.SetPodNotReady(id, on) }
 
 // Probe rechecks a backend whose health a peer disputes.
@@ -141,11 +141,11 @@ func (f *poolAdapter) Probe(id string) { f.pool.Probe(id) }
 // Suspect tests the scheduler of a backend that a peer finds unhealthy.
 func (f *poolAdapter) Suspect(id string) { f.pool.Suspect(id) }
 
-// commandNames has the names under which peers tell each other the effects of their control requests.
+// commandNames has the names under which peers report the effects of their control requests.
 var commandNames = map[health.Effect]string{health.Occupies: fleetsync.CommandRunning, health.Pauses: fleetsync.CommandPaused}
 
-// FollowCommand notes that a control request which a peer has sent occupies or pauses a backend. Any command that commandNames lacks ends
-// that.
+// FollowCommand notes that a control request which a peer has sent occupies or pauses a backend.
+// Any command that commandNames lacks ends that.
 func (f *poolAdapter) FollowCommand(id, command string) {
 	effect := health.NoEffect
 	for e, name := range commandNames {
@@ -168,7 +168,8 @@ func (f *poolAdapter) SetRole(id string, role fleetsync.BackendRole) error {
 	return backend.ErrUnknown
 }
 
-// FollowSettings applies the settings that a peer has for a learned backend, if they can change in place.
+// FollowSettings applies the settings that a peer has for a learned backend, if they can change in
+// place.
 func (f *poolAdapter) FollowSettings(theirs fleetsync.Backend) (inPlace bool, err error) {
 	b := f.pool.Get(theirs.ID)
 	if b == nil {
@@ -195,7 +196,8 @@ func (*poolAdapter) IsSameServer(url, other string) bool {
 // SetRoleWaits suspends the roles that some members don't know.
 func (f *poolAdapter) SetRoleWaits(w fleetsync.RoleWaits) { f.pool.SetRoleWaits(backend.RoleWaits(w)) }
 
-// Below are the forms that a backend's settings take outside the pool: for peers, and for GET /config.
+// Below are the forms that a backend's settings take outside the pool: for peers, and for GET
+// /config.
 
 // toPeer returns the settings that pass between nodes. Keys and the names of files never do.
 func toPeer(c *backend.Config) fleetsync.Backend {
@@ -219,7 +221,8 @@ func fromPeer(b *fleetsync.Backend) backend.Config {
 	}
 }
 
-// ListedBackend has a backend's settings under the keys of the configuration file. It has the files of keys, and never a key.
+// ListedBackend has a backend's settings under the keys of the configuration file. It has the files
+// of keys, and never a key.
 type ListedBackend struct {
 	ID          string   `json:"id"`
 	URL         string   `json:"url"`
@@ -257,8 +260,9 @@ func listedBackend(c *backend.Config) ListedBackend {
 	}
 }
 
-// digestOfBackends covers the settings that should be equal on all nodes. Nodes compare it during an upgrade, so the text must
-// stay as it is. A further setting may appear only in backends that have it, as Lockstep does.
+// digestOfBackends covers the settings that should be equal on all nodes. Nodes compare it during
+// an upgrade, so the text must stay as it is. A further setting may appear only in backends that
+// have it, as Lockstep does.
 func digestOfBackends(list []ListedBackend) string {
 	entries := make([]string, len(list))
 	for i, b := range list {

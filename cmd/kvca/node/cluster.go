@@ -114,7 +114,7 @@ func (n *Node) openPeers() error {
 		Client:    n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
 		Keys: keys, TLS: tls, SharedSecret: c.CertFile == "", OnLoopback: c.IsOnLoopback(),
 		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, FleetKnown: n.started,
-		// The queue's messages follow the places that they tell of.
+		// The queue's messages follow the cache reservations that they refer to.
 		Services: []cluster.Service{p.Service, places, p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, ranks, sizes, p.probes, n.keys, n.learner.sync},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	}
@@ -133,7 +133,8 @@ func (n *Node) openPeers() error {
 	return nil
 }
 
-// queryHandlers answer the peers' queries. The node's parts need not exist until the first one comes.
+// queryHandlers serve the peers' queries. The node's parts need not exist until the first one
+// comes.
 func (n *Node) queryHandlers() trafficquery.Handlers {
 	return trafficquery.Handlers{
 		wire.RecentTraffic:  func(q wire.Query) []byte { return n.observers.history.Report(q.Seconds()) },

@@ -23,7 +23,8 @@ type savedDrain struct {
 	Origin    string `json:"origin,omitempty"`
 }
 
-// savedDrains keeps the operators' drains through a restart of all nodes. It is safe for concurrent use.
+// savedDrains keeps the operators' drains through a restart of all nodes. It is safe for concurrent
+// use.
 type savedDrains struct {
 	dir *statedir.Dir // nil for none
 	log *slog.Logger

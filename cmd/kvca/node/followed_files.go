@@ -9,7 +9,8 @@ import (
 	"kvca/internal/filewatch"
 )
 
-// followedFiles are the files beside --config that a node reads again while it runs. They are all registered before Run.
+// followedFiles are the files beside --config that a node reads again while it runs. They are all
+// registered before Run.
 type followedFiles struct {
 	log      *slog.Logger
 	watchers []func(context.Context) // each follows files until its context ends
@@ -18,26 +19,28 @@ type followedFiles struct {
 	owners   []fileOwner
 }
 
-// secretFile is the file of a flag. refused reports whether its latest version is not in force.
+// secretFile is the file of a flag. refused reports whether its latest version is not in effect.
 type secretFile struct {
 	flag    string
 	refused func() bool
 }
 
-// fileOwner follows the files of its outgoing connections by itself, as the pool of backends and the tracer do.
+// fileOwner follows the files of its outgoing connections by itself, as the pool of backends and
+// the tracer do.
 type fileOwner interface {
 	ReloadFiles() error
-	// RefusedFiles returns the settings, such as ca_file, of which a file's latest version is not in force.
+	// RefusedFiles returns the settings, such as ca_file, whose file's latest version is not in
+	// effect.
 	RefusedFiles() []string
 }
 
-// addOwner has SIGHUP reload an owner's files, and status show those that it refuses.
+// addOwner makes SIGHUP reload an owner's files, and status show those that it rejects.
 func (f *followedFiles) addOwner(owner fileOwner) {
 	f.owners = append(f.owners, owner)
 	f.onHangup = append(f.onHangup, owner.ReloadFiles)
 }
 
-// refused returns the flags and the other settings whose files have changes that are not in force.
+// refused returns the flags and the other settings whose files have changes that are not in effect.
 func (f *followedFiles) refused() (settings []string) {
 	for _, file := range f.secrets {
 		if file.refused() {

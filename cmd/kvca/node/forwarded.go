@@ -7,17 +7,19 @@ import (
 	"strings"
 )
 
-// proxyHeaders are the prefixes of the headers that reverse proxies, tunnels and service meshes add to a request.
+// proxyHeaders are the prefixes of the headers that reverse proxies, tunnels and service meshes add
+// to a request.
 var proxyHeaders = []string{
 	"Forwarded", "Via", "Cdn-Loop", "X-Forwarded", "X-Real-Ip", "X-Client-Ip", "X-Original-", "True-Client-Ip",
 	"X-Envoy-", "L5d-", "Cf-", "Tailscale-",
 }
 
-// istioSource is the loopback address from which Istio's sidecar passes on the connections of other pods.
+// istioSource is the loopback address from which Istio's sidecar passes on the connections of other
+// pods.
 const istioSource = "127.0.0.6"
 
-// signOfProxy describes what shows that a request from a loopback address was forwarded by a proxy on this host.
-// It returns "" if nothing does.
+// signOfProxy describes what shows that a request from a loopback address was forwarded by a proxy
+// on this host. It returns "" if nothing does.
 func signOfProxy(r *http.Request) string {
 	for name := range r.Header {
 		if slices.ContainsFunc(proxyHeaders, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {

@@ -13,12 +13,14 @@ import (
 	"kvca/state/keyring"
 )
 
-// apiKeys connects a node's keys file, its keyring and the directory that checks requests. It implements settingsync.Keys.
+// apiKeys connects a node's keys file, its keyring and the directory that checks requests. It
+// implements settingsync.Keys.
 type apiKeys struct {
 	*keysync.Service
 	node      *Node
 	directory *tenant.Directory
-	// isRequired is set with the node's first tenants, from a file, a peer or the state directory. Until then clients need no key.
+	// isRequired is set with the node's first tenants, from a file, a peer or the state directory.
+	// Until then clients need no key.
 	isRequired atomic.Bool
 	// using orders the changes of the directory's tenants.
 	using sync.Mutex

@@ -20,13 +20,13 @@ import (
 // KeyList is the body of /keys.
 type KeyList struct {
 	Keys []UsedKey `json:"keys"`
-	// KnownSince is when the youngest node has started. An earlier use may have been forgotten.
+	// KnownSince is when the youngest node started. An earlier use may have been forgotten.
 	KnownSince time.Time `json:"known_since"`
-	// MissingNodes have not told their uses.
+	// MissingNodes have not reported their key uses.
 	MissingNodes []string `json:"missing_nodes,omitempty"`
 }
 
-// UsedKey is a key that is in force, with its last use on any node.
+// UsedKey is a key that is in effect, with its last use on any node.
 type UsedKey struct {
 	tenant.ListedKey
 	LastUsed time.Time `json:"last_used,omitzero"`
@@ -35,7 +35,7 @@ type UsedKey struct {
 // keysAPI implements admin.KeyHandlers.
 type keysAPI struct{ *Node }
 
-// List answers GET /keys. ?tenant=NAME selects one tenant's, and ?revoked=true the revoked ones.
+// List serves GET /keys. ?tenant=NAME selects one tenant's, and ?revoked=true the revoked ones.
 func (n keysAPI) List(w http.ResponseWriter, r *http.Request) {
 	uses, wanted := n.observers.history.KeyUses(r.Context()), r.URL.Query().Get("tenant")
 	list := KeyList{Keys: []UsedKey{}, KnownSince: uses.KnownSince, MissingNodes: uses.MissingNodes}
@@ -53,7 +53,7 @@ func (n keysAPI) List(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(list) // a failed write means that the client is gone
 }
 
-// Export answers GET /keys-file with a keys file.
+// Export serves GET /keys-file with a keys file.
 func (n keysAPI) Export(w http.ResponseWriter, _ *http.Request) {
 	anonymous, _ := tenant.ReadKeyValue(n.keys.Key(keyring.Anonymous)) // it may be missing
 	file := n.keys.directory.ExportFile(anonymous.Tenant)
@@ -93,7 +93,7 @@ const (
 	saveAdvice = "Correct the state_fault that kvca status shows, or give a node a --state-dir that it can write."
 )
 
-// Create answers POST /keys.
+// Create serves POST /keys.
 func (n keysAPI) Create(w http.ResponseWriter, r *http.Request) {
 	var request KeyRequest
 	decoder := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxKeyRequestBytes))
@@ -120,7 +120,8 @@ func (n keysAPI) Create(w http.ResponseWriter, r *http.Request) {
 		n.keys.RevokeUnlisted(expired) // the keyring bounds the revoked keys
 	}
 	confirmation := n.keys.AddKey(r.Context(), hash, value.String())
-	if len(confirmation.Saved) == 0 { // the disk has filled up meanwhile, or the peer that saves has gone
+	// The disk has filled up meanwhile, or the peer that saves has left.
+	if len(confirmation.Saved) == 0 {
 		n.keys.Revoke(r.Context(), hash)
 		apierror.WriteAdmin(w, http.StatusConflict, "key_not_saved", cannotSave)
 		return
@@ -173,14 +174,14 @@ func (n keysAPI) refuseNewKey(w http.ResponseWriter, hash, name string, working 
 	return true
 }
 
-// Revoke answers DELETE /keys/{key}. It may be repeated, to see which nodes have confirmed it.
+// Revoke serves DELETE /keys/{key}. It may be repeated, to see which nodes have confirmed it.
 func (n keysAPI) Revoke(w http.ResponseWriter, r *http.Request) {
 	if hash := n.findKey(w, r, n.keys.directory.ActiveKeysNamed, n.revokedKeysNamed); hash != "" {
 		n.answerChange(w, r, "revoked", hash, n.keys.Revoke(r.Context(), hash))
 	}
 }
 
-// Restore answers POST /keys/{key}/restore.
+// Restore serves POST /keys/{key}/restore.
 func (n keysAPI) Restore(w http.ResponseWriter, r *http.Request) {
 	hash := n.findKey(w, r, n.revokedKeysNamed, n.keys.directory.ActiveKeysNamed)
 	if hash == "" {
@@ -193,8 +194,9 @@ func (n keysAPI) Restore(w http.ResponseWriter, r *http.Request) {
 	n.answerChange(w, r, "restored", hash, n.keys.Restore(r.Context(), hash))
 }
 
-// findKey returns the hash of the key that the path names by its hash or a tenant.KeyName. The first
-// search that finds any key decides. It writes an error, and returns "", unless that finds just one.
+// findKey returns the hash of the key that the path names by its hash or a tenant.KeyName. The
+// first search that finds any key decides. It writes an error, and returns "", unless that finds
+// just one.
 func (n keysAPI) findKey(w http.ResponseWriter, r *http.Request, searches ...func(*tenant.KeyName) []string) string {
 	if hash := strings.ToLower(r.PathValue("key")); n.keys.Key(hash) != "" {
 		return hash
@@ -242,7 +244,8 @@ func (n keysAPI) describeAmbiguity(hashes []string) string {
 	return fmt.Sprintf("%d keys have that note or fingerprint, and none was changed. Specify one by its fingerprint or hash: %s.", len(hashes), strings.Join(choices, ", "))
 }
 
-// answerChange answers that a key was revoked or restored. That is an error if no node has saved it.
+// answerChange responds that a key was revoked or restored. That is an error if no node has saved
+// it.
 func (n keysAPI) answerChange(w http.ResponseWriter, r *http.Request, participle, hash string, c keysync.Confirmation) {
 	value, _ := tenant.ReadKeyValue(n.keys.Key(hash)) // a key of a later release can be revoked too
 	change := n.reportChange("key "+participle, r, hash, value, c)
@@ -255,7 +258,8 @@ func (n keysAPI) answerChange(w http.ResponseWriter, r *http.Request, participle
 		change.Fingerprint, participle, strings.Join(c.Confirmed, ", "), saveAdvice))
 }
 
-// reportChange logs a change, and describes it for the response. Dead members count as unconfirmed, since they may only be cut off.
+// reportChange logs a change, and describes it for the response. Dead members count as unconfirmed,
+// since they may only be cut off.
 func (n keysAPI) reportChange(message string, r *http.Request, hash string, value tenant.KeyValue, c keysync.Confirmation) KeyChange {
 	for _, m := range n.ClusterStatus().Members {
 		if m.State == member.Dead.String() && !slices.Contains(c.Unconfirmed, m.Name) {

@@ -25,11 +25,13 @@ import (
 	"kvca/state/kvindex"
 )
 
-// kvIndex has a node's parts for routing by KV cache events: the index, the reader that fills it, and the lookup with its tokenizers.
-// Every node has one, because peers and agents may fill the index.
+// kvIndex has a node's parts for routing by KV cache events: the index, the reader that fills it,
+// and the lookup with its tokenizers. Every node has one, because peers and agents may fill the
+// index.
 //
-// The KV index records which blocks the engines report in their cache events, where the block map only estimates that. It is keyed by
-// tokens, so prompts have to be tokenized. The index covers a backend (Precise) if routing goes by it there.
+// The KV index records which blocks the engines report in their cache events, where the block map
+// only estimates that. It is keyed by tokens, so prompts have to be tokenized. The index covers a
+// backend (Precise) if routing uses it there.
 type kvIndex struct {
 	settings *config.Settings
 	log      *slog.Logger
@@ -135,8 +137,8 @@ func (k *kvIndex) warnUnknownBackends() {
 // coverageInterval is how soon a source from a peer or agent is noticed to appear or vanish.
 const coverageInterval = 500 * time.Millisecond
 
-// updateCoverage marks the backends that the index covers: those configured for events here, connected or
-// not, and those with a live source elsewhere.
+// updateCoverage marks the backends that the index covers: those configured for events here,
+// connected or not, and those with a live source elsewhere.
 func (k *kvIndex) updateCoverage() {
 	for _, b := range k.pool.Backends() {
 		b.Facts().SetPrecise(k.settings.Index.EventsOf(b.ID(), b.Config().Events) != "" || k.index.HasLiveSource(b.Facts().Number))
@@ -191,7 +193,7 @@ func remoteSourceState(s *kvsync.SourceStatus) string {
 }
 
 // openTokenizers loads the local tokenizers. An unreadable one fails startup instead of causing
-// fallbacks for ever.
+// fallbacks forever.
 func (k *kvIndex) openTokenizers(guard func(func()) bool) (*tokens.Service, error) {
 	c := k.settings.Index.Prompts
 	models := make(map[string]tokens.Local)

@@ -17,18 +17,20 @@ import (
 
 // learner is a node's side of package settingsync. Only a node with peers has one.
 //
-// Each node offers its own settings to its peers. One under --learn-settings applies theirs, and serves no client before it has
-// done so and has its cluster's API keys.
+// Each node offers its own settings to its peers. One under --learn-settings applies theirs, and
+// serves no client before it has done so and has its cluster's API keys.
 type learner struct {
 	node *Node
 	sync *settingsync.Service
 	// isOn is --learn-settings, as the node started with it.
 	isOn bool
-	// awaitsSettings is true until the node has a backend, and has first had all that its peers offer in force.
+	// awaitsSettings is true until the node has a backend, and has first had all that its peers
+	// offer in effect.
 	awaitsSettings atomic.Bool
-	// lacksClientCA says that the source of the settings admits clients by certificate, and that other hosts reach this node without one.
+	// lacksClientCA says that the source of the settings admits clients by certificate, and that
+	// other hosts reach this node without one.
 	lacksClientCA atomic.Bool
-	// hasOfferedSettings belongs to offerSettings.
+	// hasOfferedSettings is used only by offerSettings.
 	hasOfferedSettings bool
 }
 
@@ -44,7 +46,8 @@ func newLearner(n *Node) *learner {
 func (l *learner) offerSettings(s *config.Settings) {
 	values := s.ForPeers()
 	own := settingsync.Own{Precedence: l.precedence(s), IsBlank: len(values.Values) == 0, IsPartial: l.isOn && s.Access.KeysFile == ""}
-	// Having no values is an offer too, unless the node means to learn them all. Taking the last one out of the file is an edit.
+	// Having no values is an offer too, unless the node means to learn them all. Taking the last
+	// one out of the file is an edit.
 	l.hasOfferedSettings = l.hasOfferedSettings || !own.IsBlank || !l.isOn && !s.HasNoBackends()
 	if l.hasOfferedSettings {
 		own.Text, _ = json.Marshal(values) // texts: can't fail
@@ -54,9 +57,10 @@ func (l *learner) offerSettings(s *config.Settings) {
 	}
 }
 
-// offerEngines tells the peers what the node's flags and files list, by which they tell a source from a node with engines of its own.
+// offerEngines tells the peers what the node's flags and files list, by which they distinguish a
+// source from a node with engines of its own.
 func (l *learner) offerEngines(s *config.Settings) {
-	names := []string{"node " + s.Proxy.Node} // so that a node which lists nothing has told that
+	names := []string{"node " + s.Proxy.Node} // so that a node which lists nothing still reports that
 	for _, b := range slices.Concat(s.Backends, l.node.discovery.Listed()) {
 		names = append(names, b.ID, b.URL)
 	}
@@ -98,7 +102,8 @@ func (l *learner) keyPolicy() member.KeyPolicy {
 	return member.KeysUndeclared
 }
 
-// tellKeys tells the peers whether clients need keys. A node that may hand on backends also hands on that they need keys.
+// tellKeys tells the peers whether clients need keys. A node that may pass on backends also passes
+// on that they need keys.
 func (l *learner) tellKeys() {
 	policy := l.keyPolicy()
 	l.node.peers.SetKeyPolicy(policy)
@@ -146,14 +151,16 @@ func (l *learner) lacksKeys() bool {
 // isFetching is what lacksRules says while a peer's offer is on its way.
 const isFetching = "it is fetching its cluster's settings"
 
-// isOpenBesideCertificates reports whether the node would serve anyone, where its cluster has certificates in place of keys.
+// isOpenBesideCertificates reports whether the node would serve anyone, where its cluster has
+// certificates in place of keys.
 func (l *learner) isOpenBesideCertificates() bool {
 	return l.lacksClientCA.Load() && l.node.tenants() == nil
 }
 
 const needsClientCA = "its cluster requires client certificates, a setting that can't be shared: give this node --tls-client-ca, " + otherwise
 
-// lacksRules says why the node must serve no client, or returns "". It takes no lock once the node has its cluster's settings.
+// lacksRules says why the node must serve no client, or returns "". It takes no lock once the node
+// has its cluster's settings.
 func (l *learner) lacksRules() string {
 	if l.lacksKeys() {
 		return l.whyNoKeys()
@@ -167,7 +174,8 @@ func (l *learner) lacksRules() string {
 	return l.endWaitForSettings()
 }
 
-// endWaitForSettings clears awaitsSettings if the node has all that its peers offer. Otherwise it says what is missing.
+// endWaitForSettings clears awaitsSettings if the node has all that its peers offer. Otherwise it
+// says what is missing.
 func (l *learner) endWaitForSettings() string {
 	// A peer's backends come after its link, so the pool is read first.
 	if len(l.node.pool.All()) == 0 && l.node.settings.HasNoBackends() {
@@ -181,7 +189,7 @@ func (l *learner) endWaitForSettings() string {
 		return isFetching
 	case learned.Err != nil:
 		return fmt.Sprintf("it rejects the settings of %s: %s", learned.Source, firstLine(learned.Err))
-	case l.lacksKeys(): // an offer has just told of them
+	case l.lacksKeys(): // an offer has just reported them
 		return l.whyNoKeys()
 	case l.isOpenBesideCertificates(): // likewise
 		return needsClientCA
@@ -192,18 +200,20 @@ func (l *learner) endWaitForSettings() string {
 	return ""
 }
 
-// keyPolicyProblem says why a starting node without tenants can't tell that its clients need no keys, or returns "". It can tell once a
-// peer says so, or once it and its peers have reached all their join addresses.
+// keyPolicyProblem says why a starting node without tenants can't tell that its clients need no
+// keys, or returns "". It can tell once a peer says so, or once it and its peers have reached all
+// their join addresses.
 //
-// Say gw-1 has the keys file, gw-2 has an engine and --learn-settings, and gw-3 has only --join. All stop, and gw-1 returns last. Until
-// then gw-2 lacks an answer from gw-1, and says so. gw-3 has learned gw-2's engine, and waits with gw-2.
+// Say gw-1 has the keys file, gw-2 has an engine and --learn-settings, and gw-3 has only --join.
+// All stop, and gw-1 returns last. Until then gw-2 lacks a response from gw-1, and says so. gw-3
+// has learned gw-2's engine, and waits with gw-2.
 func (l *learner) keyPolicyProblem() string {
 	if l.node.tenants() != nil {
 		return ""
 	}
 	const problem = "it does not know whether its cluster requires API keys"
 	peers := l.node.peers
-	address := l.unaskedAddress() // first, since a node that has answered is a member by then
+	address := l.unaskedAddress() // first, since a node that has responded is a member by then
 	switch {
 	case peers.PeerWithKeyPolicy(member.KeysRequired) != "":
 		return isFetching
@@ -222,7 +232,8 @@ func (l *learner) keyPolicyProblem() string {
 	return ""
 }
 
-// unaskedAddress returns a join address at which a node may have the keys for this node's own backends, or "".
+// unaskedAddress returns a join address at which a node may have the keys for this node's own
+// backends, or "".
 func (l *learner) unaskedAddress() string {
 	switch s := l.node.settings; {
 	case s.HasNoBackends(), len(s.Cluster.Join) == 0:
@@ -233,7 +244,7 @@ func (l *learner) unaskedAddress() string {
 	return l.node.peers.UnreachedJoin()
 }
 
-// otherwise ends the advice for a node that serves no client for want of keys.
+// otherwise ends the advice for a node that serves no client because it lacks keys.
 const otherwise = "or give this node --keys-file; --learn-settings=false serves every client"
 
 func (l *learner) whyNoKeys() string {
@@ -251,27 +262,30 @@ func (l *learner) refusal(needsBackend bool) (code, message string) {
 		return "starting", "This gateway does not have its cluster's settings and API keys yet. Try again shortly. " +
 			"Operators can see why with `kvca status`, and --learn-settings=false makes a node serve without them."
 	}
-	// The first backend may come while the request's body does, and with it rules that the request has passed.
+	// The first backend may come while the request's body does, and with it rules that the request
+	// has passed.
 	if needsBackend && l.awaitsSettings.Load() && l.node.tenants() == nil {
 		return "no_backend", "No inference server has been found yet. Try again later. Operators can see why with `kvca status`."
 	}
 	return "", ""
 }
 
-// firstLine returns the first of several faults.
+// firstLine returns the first of several errors.
 func firstLine(err error) string {
 	line, _, _ := strings.Cut(err.Error(), "\n")
 	return line
 }
 
-// peersTimeout bounds how long a starting node holds its clients until it has heard its peers.
+// peersTimeout bounds how long a starting node holds its clients until it has heard from its peers.
 const peersTimeout = 2 * time.Second
 
-// decidingTime is left after peersTimeout, so that the node has chosen its settings before its first client is served.
+// decidingTime is left after peersTimeout, so that the node has chosen its settings before its
+// first client is served.
 const decidingTime = 100 * time.Millisecond
 
-// awaitPeers waits until the node has its peers' backends, drains, settings and tenants, and has asked the learned backends for their
-// models. It returns at once for a node without --join, which can't know whether it has peers.
+// awaitPeers waits until the node has its peers' backends, drains, settings and tenants, and has
+// asked the learned backends for their models. It returns at once for a node without --join, which
+// can't know whether it has peers.
 func (n *Node) awaitPeers(ctx context.Context) {
 	if len(n.settings.Cluster.Join) == 0 {
 		n.learner.sync.StartDeciding()

@@ -97,7 +97,8 @@ func (n *Node) openListener(flag, address string, files config.TLSFiles) (*liste
 		cfg.TLS = l.tls.Config()
 	}
 	if flag != "admin" {
-		cfg.IdleTimeout = s.Access.ClientIdle // the admin API has no limit on connections, so it keeps them briefly
+		// The admin API has no limit on connections, so it keeps them briefly.
+		cfg.IdleTimeout = s.Access.ClientIdle
 		cfg.Metrics, cfg.MaxConnections = f.metrics, s.Access.ClientConnections(openFiles)
 		if s.Access.ProxyProtocolRequired {
 			raw = listen.RequireProxyProtocol(raw, s.Access.ProxyProtocol, n.log)
@@ -117,7 +118,7 @@ func (n *Node) openPort(flag, address string) (net.Listener, error) {
 	return n.listen(address)
 }
 
-// switchPorts opens or shuts the ports of --listen-when-ready.
+// switchPorts opens or closes the ports of --listen-when-ready.
 func (f *listenerSet) switchPorts(isOpen bool) error {
 	for _, l := range f.all {
 		if port, isSwitched := l.port.(*switchedPort); isSwitched {
@@ -129,7 +130,7 @@ func (f *listenerSet) switchPorts(isOpen bool) error {
 	return nil
 }
 
-// hasShutPort reports whether --listen-when-ready keeps a port shut.
+// hasShutPort reports whether --listen-when-ready keeps a port closed.
 func (f *listenerSet) hasShutPort() bool {
 	return slices.ContainsFunc(f.all, func(l *listener) bool {
 		port, isSwitched := l.port.(*switchedPort)
@@ -140,7 +141,8 @@ func (f *listenerSet) hasShutPort() bool {
 // certificateFlags has the listeners whose certificate is not the one in --tls-cert.
 var certificateFlags = map[string]string{"admin": "admin-tls-cert", "picker": "picker-tls-cert"}
 
-// followTLS loads a listener's certificates, and has them reloaded on change. It returns nil without any.
+// followTLS loads a listener's certificates, and reloads them on change. It returns nil without
+// any.
 func (n *Node) followTLS(flag string, files config.TLSFiles) (*listen.TLS, error) {
 	if files.Cert == "" {
 		return nil, nil
@@ -211,7 +213,7 @@ func (f *listenerSet) byFlag(flag string) *listener {
 
 // listenError adds the flag to a listen error, and advice if the address is in use.
 func listenError(flag string, err error) error {
-	inUse := errors.Is(err, syscall.EADDRINUSE) || strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) // memberlist gives the text alone
+	inUse := errors.Is(err, syscall.EADDRINUSE) || strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) // memberlist returns only the text.
 	switch {
 	case !inUse:
 	case flag != "gossip" && flag != "link":
@@ -225,7 +227,7 @@ func listenError(flag string, err error) error {
 // startupWait bounds how long a request waits for a node that is starting.
 const startupWait = 30 * time.Second
 
-// startupHandler serves a listener while the node starts. It answers health checks itself (alive,
+// startupHandler serves a listener while the node starts. It serves health checks itself (alive,
 // not ready) and holds other requests for up to startupWait.
 type startupHandler struct {
 	opened chan struct{} // closed by open
@@ -249,7 +251,7 @@ func (h *startupHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	switch {
 	case setup.IsLivenessPath(r.URL.Path):
-		io.WriteString(w, "ok\n") // a checker that has gone needs no answer
+		io.WriteString(w, "ok\n") // a checker that has gone needs no response
 		return
 	case setup.IsHealthPath(r.URL.Path):
 		http.Error(w, "not ready: the node is starting", http.StatusServiceUnavailable)
@@ -267,7 +269,7 @@ func (h *startupHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// withHealth answers health checks before any access control, because load balancers send any Host,
+// withHealth serves health checks before any access control, because load balancers send any Host,
 // or none.
 func withHealth(next, health http.Handler, isHealth func(path string) bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -279,8 +281,8 @@ func withHealth(next, health http.Handler, isHealth func(path string) bool) http
 	})
 }
 
-// holdChanges makes an admin request that may change the fleet wait until the node has heard its peers. A drain that is made earlier
-// would lose against the cluster's last one.
+// holdChanges makes an admin request that may change the fleet wait until the node has heard from
+// its peers. A drain that is made earlier would be overridden by the cluster's last one.
 func (n *Node) holdChanges(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet && len(n.settings.Cluster.Join) > 0 {
@@ -335,10 +337,12 @@ func (n *Node) followToken(flag, file string) (is func(string) bool, err error) 
 	}, err
 }
 
-// maxPickerConnections bounds the data planes' connections. Envoy opens one for each of its threads.
+// maxPickerConnections bounds the data planes' connections. Envoy opens one for each of its
+// threads.
 const maxPickerConnections = 4096
 
-// pickerListener is the endpoint picker and its port. Connections wait there until the node has started.
+// pickerListener is the endpoint picker and its port. Connections wait there until the node has
+// started.
 type pickerListener struct {
 	net.Listener
 	server *picker.Server
@@ -382,7 +386,7 @@ func (n *Node) servePicker() {
 	}
 }
 
-// drainPicker lets open streams finish, and cuts them off after limit.
+// drainPicker lets open streams finish, and disconnects them after limit.
 func (n *Node) drainPicker(limit time.Duration) {
 	server := n.picker.server
 	if !server.Shutdown(limit) {

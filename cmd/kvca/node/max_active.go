@@ -14,12 +14,13 @@ import (
 // followEvery is how soon a node notices another value.
 const followEvery = 250 * time.Millisecond
 
-// followMaxActive keeps the cluster's --max-active in force, until ctx ends. Nodes with different values would not share the engines: the
-// one with the higher limit takes all room that becomes free, and the other's clients get no answer.
+// followMaxActive keeps the cluster's --max-active in effect, until ctx ends. Nodes with different
+// values would not share the engines: the one with the higher limit takes all capacity that becomes
+// free, and the other's clients get no response.
 //
 // Package settingsync decides whose files count. Each node tells its peers whether its own value is
 // the value in those files, and all take the value of the oldest node that has it. Only if no live
-// node has it, as after the source has left for good, does the oldest of all decide.
+// node has it, as after the source has left permanently, does the oldest of all decide.
 func (n *Node) followMaxActive(ctx context.Context) {
 	for range timing.Ticks(ctx, followEvery) {
 		n.useLeadingMaxActive()
@@ -32,12 +33,14 @@ func (n *Node) useLeadingMaxActive() {
 	cfg := n.current.Load().Proxy
 	peer := ""
 	cfg.MaxActive, peer = n.leadingMaxActive(cfg.MaxActive)
-	if cfg.MaxActive != n.proxy.MaxActive() && n.proxy.Reconfigure(cfg) == nil { // the rest of cfg is in force, and so valid
+	// The rest of cfg is in effect, and so valid.
+	if cfg.MaxActive != n.proxy.MaxActive() && n.proxy.Reconfigure(cfg) == nil {
 		n.log.Info("using the cluster's max-active", "max_active", config.FormatMaxActive(cfg.MaxActive), "of_node", cmp.Or(peer, cfg.Node))
 	}
 }
 
-// leadingMaxActive returns the value that is to be in force, and the peer that has set it, or "" for this node's own.
+// leadingMaxActive returns the value that is to be in effect, and the peer that has set it, or ""
+// for this node's own.
 func (n *Node) leadingMaxActive(own int) (value int, peer string) {
 	if n.peers == nil {
 		return own, ""
@@ -62,7 +65,8 @@ func (l *learner) hasClustersMaxActive(s *config.Settings) bool {
 	return err == nil && value == s.Proxy.MaxActive
 }
 
-// peersAreFair reports whether no peer has --max-active 0, or a release that queues only under --max-active.
+// peersAreFair reports whether no peer has --max-active 0, or a release that queues only under
+// --max-active.
 func (n *Node) peersAreFair() bool {
 	return n.peers == nil || n.peers.Settings.AllPeersHave(config.FairSetting, "true")
 }

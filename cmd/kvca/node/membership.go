@@ -7,9 +7,11 @@ import (
 )
 
 const (
-	// unjoinedGrace is how long a node may fail to reach --join without a finding. Its peers may start a little later.
+	// unjoinedGrace is how long a node may fail to reach --join without a finding. Its peers may
+	// start a little later.
 	unjoinedGrace = 20 * time.Second
-	// sourceGrace is how long the source of what was learned may be gone without a finding. A restart takes less.
+	// sourceGrace is how long the source of what was learned may be gone without a finding. A
+	// restart takes less.
 	sourceGrace = 30 * time.Second
 )
 
@@ -33,7 +35,8 @@ func (n *Node) membership() (m finding.Membership) {
 	if hasLasted(learned.Orphaned, sourceGrace) {
 		m.Orphans = append(m.Orphans, finding.Orphan{Source: learned.Source})
 	}
-	if n.provedAble.Load() && n.settings.LearnsBackends() { // before that, the node is not ready instead
+	// Before that, the node is not ready instead.
+	if n.provedAble.Load() && n.settings.LearnsBackends() {
 		m.GuardedModel = n.guardedModel()
 	}
 	return m

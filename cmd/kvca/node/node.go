@@ -63,7 +63,7 @@ type Node struct {
 	pool      *backend.Pool
 	proxy     *proxy.Proxy
 	services  setup.Services // of the proxy, filled as they are opened
-	health    http.Handler   // answers /healthz and /readyz without access control
+	health    http.Handler   // serves /healthz and /readyz without access control
 	kv        kvIndex
 	engines   []*simulatedBackend
 
@@ -78,12 +78,14 @@ type Node struct {
 	reporter settingsReporter
 	own      ownParts
 
-	applying sync.Mutex    // makes one step of reading the settings and reconfiguring the proxy
-	isClosed bool          // applying guards it
-	boot     uint64        // identifies this run of the process
-	failed   chan error    // results of the listeners, listenWhileReady and the cluster
-	started  chan struct{} // closed when the configured and the first discovered backends are known
-	heard    chan struct{} // closed when the node has heard its peers, or has waited for them
+	applying sync.Mutex // makes reading the settings and reconfiguring one step
+	isClosed bool       // applying guards it
+	boot     uint64     // identifies this run of the process
+	failed   chan error // results of the listeners, listenWhileReady and the cluster
+	// started is closed when the configured backends and the first discovered ones are known.
+	started chan struct{}
+	// heard is closed when the node has heard from its peers, or has waited for them.
+	heard    chan struct{}
 	draining atomic.Bool
 	close    sync.Once
 }
@@ -265,8 +267,8 @@ func (n *Node) discovering() bool {
 	}
 }
 
-// isUnopened reports whether the node can't take clients yet. An operator stops the next node once this one is ready, so its ports
-// must be open by then.
+// isUnopened reports whether the node can't take clients yet. An operator stops the next node once
+// this one is ready, so its ports must be open by then.
 func (n *Node) isUnopened() bool { return n.discovering() || n.listeners.hasShutPort() }
 
 // advertisedAddress returns a listener's address, with --advertise in place of a wildcard host.
@@ -279,8 +281,8 @@ func (n *Node) advertisedAddress(flag string) string {
 	return address
 }
 
-// Network replaces the host's sockets, so that tests can run whole nodes in virtual time. Addresses are
-// HOST:PORT. Simulated backends, discovery sources and the trace exporter do not use it.
+// Network replaces the host's sockets, so that tests can run whole nodes in virtual time. Addresses
+// are HOST:PORT. Simulated backends, discovery sources and the trace exporter do not use it.
 type Network interface {
 	// Listen opens a port for streams.
 	Listen(address string) (net.Listener, error)
@@ -379,7 +381,8 @@ func (n *Node) WaitReady(ctx context.Context, members int) error {
 	return context.Cause(ctx)
 }
 
-// readyWith reports whether the node is ready in a cluster of that many linked members, and knows their backends.
+// readyWith reports whether the node is ready in a cluster of that many linked members, and knows
+// their backends.
 func (n *Node) readyWith(members int) bool {
 	if n.peers == nil {
 		return members == 1

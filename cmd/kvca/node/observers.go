@@ -28,7 +28,8 @@ type observers struct {
 // flushTimeout bounds the flush of log lines and spans at a reload or at shutdown.
 const flushTimeout = 3 * time.Second
 
-// openObservers creates the history, access log and tracer. It must run before the proxy is created.
+// openObservers creates the history, access log and tracer. It must run before the proxy is
+// created.
 func (n *Node) openObservers() error {
 	s, w := n.settings, &n.observers
 	history := dashboard.HistoryConfig{
@@ -65,7 +66,8 @@ func (n *Node) openObservers() error {
 	return nil
 }
 
-// applyAccessLog puts the settings of the access log in force, or returns an error and changes nothing.
+// applyAccessLog puts the settings of the access log in effect, or returns an error and changes
+// nothing.
 func (n *Node) applyAccessLog(c accesslog.Config) error {
 	key := n.settings.Proxy.Key
 	c.Key = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, key.K0), key.K1)
@@ -104,10 +106,11 @@ func (w *observers) close() {
 	}
 }
 
-// serveRecord answers POST /record. The body has a tap.Cursor for each known node, by name. The answer
-// has a tap.Batch for each member, or null for one that did not answer.
+// serveRecord serves POST /record. The body has a tap.Cursor for each known node, by name. The
+// response has a tap.Batch for each member, or null for one that did not respond.
 func (n *Node) serveRecord(w http.ResponseWriter, r *http.Request) {
-	cursors, _ := io.ReadAll(io.LimitReader(r.Body, trafficquery.MaxQueryBytes)) // a part is no JSON
+	// A truncated body is not valid JSON.
+	cursors, _ := io.ReadAll(io.LimitReader(r.Body, trafficquery.MaxQueryBytes))
 	own := n.pollTap(cursors)
 	if own == nil {
 		refuseAdmin(w, http.StatusBadRequest, "invalid_json", "Expected the cursors that kvca record sends, or {}.")

@@ -15,15 +15,16 @@ import (
 
 // ownParts are the certificates and the log that a node reports on.
 type ownParts struct {
-	// chains returns each certificate in use with its chain, by the flag of its file. It is complete before the admin API opens.
+	// chains returns each certificate in use with its chain, by the flag of its file. It is
+	// complete before the admin API opens.
 	chains map[string]func() []*x509.Certificate
 	log    atomic.Pointer[logbuffer.Writer] // nil if the log has no buffer
 }
 
-// ReportLossesOf has the lines that the node's log loses shown in its status and metrics.
+// ReportLossesOf shows the lines that the node's log loses in its status and metrics.
 func (n *Node) ReportLossesOf(log *logbuffer.Writer) { n.own.log.Store(log) }
 
-// watchCertificate has the certificate of a flag, named without dashes, judged in each status.
+// watchCertificate makes each status check the certificate of a flag, named without dashes.
 func (p *ownParts) watchCertificate(flag string, chain func() []*x509.Certificate) {
 	if p.chains == nil {
 		p.chains = make(map[string]func() []*x509.Certificate)
@@ -33,7 +34,8 @@ func (p *ownParts) watchCertificate(flag string, chain func() []*x509.Certificat
 
 func (p *ownParts) watchLinkCertificate(certs *secret.Certs) {
 	p.watchCertificate("cluster-cert", func() []*x509.Certificate {
-		chain, _ := x509.ParseCertificates(slices.Concat(certs.Server().Certificates[0].Certificate...)) // it was parsed when it was loaded
+		// It was parsed when it was loaded.
+		chain, _ := x509.ParseCertificates(slices.Concat(certs.Server().Certificates[0].Certificate...))
 		return chain
 	})
 }
@@ -70,11 +72,13 @@ func (n *Node) ownFaults() backendstats.NodeFaults {
 	return faults
 }
 
-// maxExpiryNotice is how long before its end a certificate expires soon. A short-lived one gets a fifth of its life, so that a
-// timely renewal raises no finding: programs renew when a third or more is left.
+// maxExpiryNotice is how long before its end a certificate expires soon. A short-lived one gets
+// 20 % of its life, so that a timely renewal raises no finding: programs renew when a third or more
+// is left.
 const maxExpiryNotice = 14 * 24 * time.Hour
 
-// judgeChain returns the fault of the certificate that is not valid yet, or else of the first to expire among those that do so soon.
+// judgeChain returns the fault of the certificate that is not valid yet, or else of the first to
+// expire among those that do so soon.
 func judgeChain(chain []*x509.Certificate, now time.Time) (fault backendstats.CertificateFault, found bool) {
 	for _, c := range chain {
 		if now.Before(c.NotBefore) {

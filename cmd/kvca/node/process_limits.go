@@ -39,8 +39,8 @@ func SetProcessLimits(log *slog.Logger, s *config.Settings) {
 	}
 }
 
-// fewDescriptors is the number of file descriptors below which an operator is
-// warned: a request takes two, a client's and a backend's.
+// fewDescriptors is the number of file descriptors below which an operator is warned. A request
+// takes two, one for the client and one for the backend.
 const fewDescriptors = 4096
 
 // showLimit formats the memory limit; MaxInt64 means none.
@@ -53,17 +53,17 @@ func showLimit(limit int64) string {
 
 const (
 	// gcPercent is GOGC for a large heap. The block map is most of that and holds no pointers, so
-	// collections are cheap, while 100 would let garbage grow as large as the map. With a full map of
-	// 96 MiB, 33 comes within 2 MB of the 64 MB allowed beyond it.
+	// collections are cheap, while 100 would let garbage grow as large as the map. With a full map
+	// of 96 MiB, 33 comes within 2 MB of the 64 MB allowed beyond it.
 	gcPercent = 25
-	// minGarbageBytes may always pile up between two collections. A quarter of a small heap is used up
-	// by a hundred requests, and collecting that often takes a fifth of the CPU time.
+	// minGarbageBytes may always pile up between two collections. 25 % of a small heap is used up
+	// by a hundred requests, and collecting that often takes 20 % of the CPU time.
 	minGarbageBytes = 24 << 20
 	// minHeapBytes is the least heap that the runtime applies GOGC to.
 	minHeapBytes = 4 << 20
 )
 
-// gcPercentFor is GOGC for so many bytes of live heap and stacks.
+// gcPercentFor is GOGC for the given bytes of live heap and stacks.
 func gcPercentFor(liveBytes uint64) int {
 	return max(gcPercent, int(100*minGarbageBytes/max(liveBytes, minHeapBytes)))
 }

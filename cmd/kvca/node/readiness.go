@@ -14,9 +14,10 @@ import (
 	"kvca/state"
 )
 
-// whyNotReady says what the node lacks of its cluster's rules or backends, or returns "".
+// whyNotReady says what the node lacks from its cluster's rules or backends, or returns "".
 //
-// A node is not ready while it can't serve what its peers serve, so that a wrong setting stops a rollout at its first node.
+// A node is not ready while it can't serve what its peers serve, so that a wrong setting stops a
+// rollout at its first node.
 func (n *Node) whyNotReady() string {
 	if n.learner == nil {
 		return ""
@@ -33,7 +34,7 @@ func (n *Node) whyNotReady() string {
 	return ""
 }
 
-// whyRefused names a node of --join that refuses this one, and the remedy, or returns "".
+// whyRefused names a node of --join that rejects this one, and the remedy, or returns "".
 func (n *Node) whyRefused() string {
 	by, isRefused := n.peers.JoinRefusal()
 	if !isRefused {
@@ -122,13 +123,13 @@ func (f localFleet) shortfall(peer fleetsync.PeerFleet) string {
 }
 
 // lostModel names a peer's model that this node lacks because one of its sources is wrong, or
-// returns "". A source that was taken out on purpose leaves no broken one behind, so it passes.
+// returns "". A source that was removed on purpose leaves no broken one behind, so it passes.
 // healthy has the keys of the peer's sources with a healthy backend.
 func (f localFleet) lostModel(peer fleetsync.PeerFleet, healthy map[uint64]bool) string {
 	lost := slices.IndexFunc(peer.Sources, func(s state.SourceSummary) bool {
 		shared := slices.ContainsFunc(f.sources, func(own state.SourceStatus) bool { return discovery.SourceKey(own.Source) == s.Key })
-		// A source without a healthy backend may be scaled to zero. It counts only if this node lacks it, since a node that has it
-		// would find no backend there either.
+		// A source without a healthy backend may be scaled to zero. It counts only if this node
+		// lacks it, since a node that has it would find no backend there either.
 		worksAtPeer := healthy[s.Key] || s.State == state.SourceOK && !shared
 		return worksAtPeer && len(s.Models) > 0 && !slices.ContainsFunc(s.Models, f.serves)
 	})
@@ -145,7 +146,8 @@ func (f localFleet) lostModel(peer fleetsync.PeerFleet, healthy map[uint64]bool)
 	return ""
 }
 
-// guardedModel names a model that a peer gets from an engine by a key or a certificate which this node lacks, or returns "".
+// guardedModel names a model that a peer gets from an engine by a key or a certificate which this
+// node lacks, or returns "".
 func (f localFleet) guardedModel(peer fleetsync.PeerFleet) string {
 	for _, own := range f.backends {
 		if !own.Learned || !isShutOut(&own) {
@@ -162,13 +164,13 @@ func (f localFleet) guardedModel(peer fleetsync.PeerFleet) string {
 	return ""
 }
 
-// isShutOut reports whether an engine refuses this node's key, or can't be reached by it.
+// isShutOut reports whether an engine rejects this node's key, or can't be reached from this node.
 func isShutOut(b *backend.Status) bool {
 	return b.Reason == health.ReasonKeyRefused || b.Health == healthUnhealthy
 }
 
 // firstMissing describes the first of an engine's models that no backend serves to this node, or
-// returns "". No models stand for the models of an engine that has yet to list them.
+// returns "". An empty list means an engine that has yet to list them.
 func (f localFleet) firstMissing(models []string) string {
 	if len(models) == 0 {
 		return "the models of an engine"
@@ -184,8 +186,8 @@ func (f localFleet) firstMissing(models []string) string {
 // guardedAdvice follows the text of guardedModel.
 const guardedAdvice = "list that backend on this node with its files, and set --learn-backends and --learn-settings"
 
-// listenWhileReady keeps the ports for clients open while the node is ready, until ctx ends or the node drains. A drain closes them itself,
-// after --drain-delay.
+// listenWhileReady keeps the ports for clients open while the node is ready, until ctx ends or the
+// node drains. A drain closes them itself, after --drain-delay.
 func (n *Node) listenWhileReady(ctx context.Context) {
 	admin := n.adminConfig()
 	admin.Awaits = n.discovering // and not the ports themselves

@@ -23,7 +23,8 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// reloader reads the configuration again on SIGHUP and when its file changes, and applies the changes to the running node.
+// reloader reads the configuration again on SIGHUP and when its file changes, and applies the
+// changes to the running node.
 type reloader struct {
 	node    *Node
 	from    *config.Sources // nil without Node.EnableReload
@@ -35,16 +36,19 @@ type reloader struct {
 	pending *config.RestartError
 }
 
-// retryReloadEvery is how often a file with faults is tried again. The fault may be in another file that it names.
+// retryReloadEvery is how often a file with errors is tried again. The error may be in another file
+// that it names.
 const retryReloadEvery = 5 * time.Second
 
-// errStopped is for settings that come while the node stops. Nothing is wrong with them, so it is not reported.
+// errStopped is for settings that come while the node stops. Nothing is wrong with them, so it is
+// not reported.
 var errStopped = errors.New("the node has stopped")
 
 func (r *reloader) reload() (config.Changes, error) { return r.reloadFrom(r.from.WithFileRead()) }
 
-// reloadFrom applies an edit of the file as a whole, or not at all, since its changes may depend on each other. An edit that needs a restart
-// waits for one, and blocks no later edit. The error then still names it, beside the changes that were applied.
+// reloadFrom applies an edit of the file as a whole, or not at all, since its changes may depend on
+// each other. An edit that needs a restart waits for one, and blocks no later edit. The error then
+// still names it, along with the changes that were applied.
 func (r *reloader) reloadFrom(src config.Sources) (config.Changes, error) {
 	changes, err := r.load(src)
 	pending, needsRestart := errors.AsType[*config.RestartError](err)
@@ -79,7 +83,8 @@ func (r *reloader) load(src config.Sources) (config.Changes, error) {
 	return changes, err
 }
 
-// change puts in force the settings that derive makes of the running ones. Reloads and a peer's settings take turns in it.
+// change puts in effect the settings that derive makes of the running ones. Reloads and a peer's
+// settings are serialized in it.
 func (r *reloader) change(derive func(running *config.Settings) (*config.Settings, error)) (config.Changes, error) {
 	r.node.applying.Lock()
 	defer r.node.applying.Unlock()
@@ -98,11 +103,13 @@ func (r *reloader) change(derive func(running *config.Settings) (*config.Setting
 	case len(changes) > 0:
 		return changes, r.apply(was, next, changes)
 	}
-	r.node.current.Store(was.WithOriginsOf(next)) // a value may have become the node's own, or another peer's
+	// A value may have become the node's own, or another peer's.
+	r.node.current.Store(was.WithOriginsOf(next))
 	return nil, nil
 }
 
-// apply switches to next. Steps that can fail with valid settings come first, so that an error changes nothing.
+// apply switches to next. Steps that can fail with valid settings come first, so that an error
+// changes nothing.
 func (r *reloader) apply(was, next *config.Settings, changes config.Changes) error {
 	if err := r.checkBackends(was.Backends, next.Backends); err != nil {
 		return next.FaultOf("backend", err)
@@ -156,7 +163,8 @@ func (r *reloader) applyFiles(next *config.Settings, changes config.Changes) (er
 	return nil
 }
 
-// listenForReloads returns the loop that reloads, which must be run. From its return on, a SIGHUP does not end the process.
+// listenForReloads returns the loop that reloads, which must be run. From its return on, a SIGHUP
+// does not end the process.
 func (r *reloader) listenForReloads(ctx context.Context) (loop func()) {
 	if r.from == nil {
 		return func() {}
@@ -211,7 +219,7 @@ func (r *reloader) lastReloadError() error {
 	return nil
 }
 
-// retryReload repeats a reload that has failed, and reports only another result.
+// retryReload repeats a reload that has failed, and reports only a different result.
 func (r *reloader) retryReload() {
 	list, err := r.reload()
 	if err == nil || err.Error() != r.lastReloadError().Error() {
@@ -252,8 +260,9 @@ func byID(list []backend.Config) map[string]backend.Config {
 	return index
 }
 
-// checkBackends refuses a new backend whose ID belongs to a discovery source, or to another server that was added by command.
-// One that was learned from a peer is no obstacle: that peer has only read the same change sooner.
+// checkBackends rejects a new backend whose ID belongs to a discovery source, or to another server
+// that was added by command. One that was learned from a peer is allowed, since that peer has only
+// read the same change sooner.
 func (r *reloader) checkBackends(were, next []backend.Config) error {
 	was := byID(were)
 	for _, c := range next {
@@ -274,8 +283,9 @@ func (r *reloader) applyBackends(were, next []backend.Config) {
 	was, now := byID(were), byID(next)
 	for _, c := range next {
 		old, wasListed := was[c.ID]
-		// A listed backend that the pool lacks was removed by command. It comes back only if the file has changed it by more than a running
-		// backend can take in place (Tunable), as by a new address.
+		// A listed backend that the pool lacks was removed by command. It comes back only if the
+		// file has changed it by more than a running backend can take in place (Tunable), as by a
+		// new address.
 		staysRemoved := wasListed && r.node.pool.Get(c.ID) == nil && old.Tunable(c)
 		if !staysRemoved && !reflect.DeepEqual(old, c) {
 			r.endAddition(c.ID)
@@ -290,8 +300,9 @@ func (r *reloader) applyBackends(were, next []backend.Config) {
 	}
 }
 
-// putBackend makes the pool have a backend as the file lists it. A running one changes in place, and keeps its drain and what is
-// known of its cache, also if it was added by command. Where that can't be, such as for a new address, it is removed and added.
+// putBackend makes the pool have a backend as the file lists it. A running one changes in place,
+// and keeps its drain and what is known about its cache, even if it was added by command. Where
+// that is impossible, such as for a new address, it is removed and added.
 func (r *reloader) putBackend(c backend.Config) error {
 	if b := r.node.pool.Get(c.ID); b != nil {
 		if b.Config().Tunable(c) {
@@ -305,7 +316,8 @@ func (r *reloader) putBackend(c backend.Config) error {
 	return r.node.pool.Add(c)
 }
 
-// applyListed makes a backend what the files say, once a command for it has ended. One that they don't list becomes a learned one.
+// applyListed makes a backend what the files say, once a command for it has ended. One that they
+// don't list becomes a learned one.
 func (r *reloader) applyListed(id string) error {
 	n := r.node
 	n.applying.Lock() // or else a reload that lists the backend may be half done
@@ -336,8 +348,8 @@ func (n *Node) tellListed() {
 	n.peers.SetListed(list)
 }
 
-// endAddition leaves a backend that was added by command to the files. Otherwise a node that restarts would take the command's
-// version from its peers.
+// endAddition leaves a backend that was added by command to the files. Otherwise a node that
+// restarts would take the command's version from its peers.
 func (r *reloader) endAddition(id string) {
 	if r.node.peers != nil {
 		r.node.peers.EndAddition(id)

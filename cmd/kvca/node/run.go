@@ -62,7 +62,8 @@ func (n *Node) Run(ctx context.Context) error {
 		work.Go(func() { n.fetchStateOfNewPeers(background) })
 		n.awaitPeers(ctx)
 		n.proxy.FetchEngineState(ctx, n.peers.traffic.AskEngineState)
-		n.reporter.publish(false) // only now does the node know whether its --max-active is the cluster's
+		// Only now does the node know whether its --max-active is the cluster's.
+		n.reporter.publish(false)
 		work.Go(func() { n.followMaxActive(background) })
 	}
 	n.keys.Start()
@@ -106,11 +107,12 @@ func (n *Node) watchEngineState(ctx context.Context) {
 	n.proxy.WatchEngineState(ctx, n.peers.traffic.AskEngineState)
 }
 
-// fetchStateGap is the least time between two questions that new links cause, since many come up together.
+// fetchStateGap is the least time between two queries that new links cause, since many come up
+// together.
 const fetchStateGap = 250 * time.Millisecond
 
-// fetchStateOfNewPeers asks for the updates of weights when a link comes up, until ctx ends. This node may have been cut off, or have
-// started before it was found.
+// fetchStateOfNewPeers asks for the updates of weights when a link comes up, until ctx ends. This
+// node may have been cut off, or have started before it was found.
 func (n *Node) fetchStateOfNewPeers(ctx context.Context) {
 	for {
 		select {
@@ -182,7 +184,7 @@ func (n *Node) Close() {
 		for _, e := range n.engines {
 			e.close()
 		}
-		n.applying.Lock() // a reload under way could open another access log
+		n.applying.Lock() // a reload in progress could open another access log
 		n.isClosed = true
 		n.applying.Unlock()
 		if n.state != nil {
@@ -196,8 +198,8 @@ func (n *Node) Close() {
 // checkQueueEvery is how soon a reload of the keys file or of --max-active is noticed.
 const checkQueueEvery = 5 * time.Second
 
-// warnQueueProblem warns whenever the tenants' reserves, the room on the engines that the keys file keeps for them, lose their effect. It
-// runs until ctx ends.
+// warnQueueProblem warns whenever the tenants' reserves, the capacity on the engines that the keys
+// file keeps for them, lose their effect. It runs until ctx ends.
 func (n *Node) warnQueueProblem(ctx context.Context) {
 	warned := ""
 	for {
@@ -256,8 +258,8 @@ func pollUntil(ctx context.Context, limit time.Duration, done func() bool) {
 	}
 }
 
-// Fixed shutdown timeouts: for the errors of requests that are cut off, for handlers whose connections
-// were closed, for admin requests, and for leaving the cluster.
+// Fixed shutdown timeouts: for the errors of requests that are aborted, for handlers whose
+// connections were closed, for admin requests, and for leaving the cluster.
 const (
 	cutGrace     = time.Second
 	handlerGrace = 5 * time.Second
@@ -265,10 +267,11 @@ const (
 	leaveGrace   = 2 * time.Second
 )
 
-// firstRequestGrace is for the first request of an accepted connection. Some are opened ahead of need.
+// firstRequestGrace is for the first request of an accepted connection. Some are opened ahead of
+// need.
 const firstRequestGrace = 3 * time.Second
 
-// drain fails readiness, waits for load balancers to notice, lets requests finish or cuts them off,
+// drain fails readiness, waits for load balancers to notice, lets requests finish or aborts them,
 // and leaves the cluster. The admin API stays up until the end.
 func (n *Node) drain(failed <-chan error) {
 	n.draining.Store(true)
@@ -285,12 +288,12 @@ func (n *Node) drain(failed <-chan error) {
 	if n.peers != nil {
 		n.peers.leave()
 	}
-	_ = shutdown(n.listeners.byFlag("admin").server, adminGrace) // Close cuts what is left
+	_ = shutdown(n.listeners.byFlag("admin").server, adminGrace) // Close aborts what is left
 	n.log.Info("drained")
 }
 
-// drainClients shuts down all client listeners in parallel and cuts off requests after limit. It
-// also waits for handlers, because Server.Shutdown ignores WebSockets.
+// drainClients shuts down all client listeners in parallel and aborts requests after limit. It also
+// waits for handlers, because Server.Shutdown ignores WebSockets.
 func (n *Node) drainClients(limit time.Duration) {
 	end := time.Now().Add(limit)
 	var ending sync.WaitGroup
@@ -310,7 +313,7 @@ func (n *Node) drainClients(limit time.Duration) {
 			n.log.Warn("requests disconnected", "listener", l.flag, "in_flight", n.proxy.InFlight(), "timeout", limit)
 			n.proxy.CutSockets()
 			l.cutRequests(intake.ErrShuttingDown)
-			_ = shutdown(l.server, cutGrace) // Close cuts what is left
+			_ = shutdown(l.server, cutGrace) // Close aborts what is left
 			l.server.Close()
 			l.handlers.wait(handlerGrace)
 		})
@@ -318,8 +321,9 @@ func (n *Node) drainClients(limit time.Duration) {
 	ending.Wait()
 }
 
-// stopAccepting closes the port, and waits up to limit until each accepted connection has brought a request.
-// Server.Shutdown drops a request that it reads, and a balancer without health checks sends them to the last.
+// stopAccepting closes the port, and waits up to limit until each accepted connection has brought a
+// request. Server.Shutdown drops a request that it reads, and a balancer without health checks
+// sends requests until the very end.
 func (l *listener) stopAccepting(limit time.Duration) {
 	finishHandshakes(l.port)
 	l.Listener.Close()
@@ -333,9 +337,9 @@ func shutdown(s *http.Server, limit time.Duration) error {
 	return s.Shutdown(ctx)
 }
 
-// closeConnectionsWhen makes a handler whose HTTP/1 answers end their connections while draining is set.
-// A TCP balancer moves only new connections, and a request on a kept one is lost if the server closes it
-// at that moment.
+// closeConnectionsWhen makes a handler whose HTTP/1 responses end their connections while draining
+// is set. A TCP balancer moves only new connections, and a request on a kept one is lost if the
+// server closes it at that moment.
 func closeConnectionsWhen(draining *atomic.Bool, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ProtoMajor == 1 && draining.Load() {

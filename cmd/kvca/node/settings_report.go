@@ -24,7 +24,8 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// settingsReporter tells what is in force on a node: to its findings, to GET /config, and to its peers, which compare that with their own.
+// settingsReporter reports what is in effect on a node: to its findings, to GET /config, and to its
+// peers, which compare that with their own.
 type settingsReporter struct {
 	node        *Node
 	differences differences
@@ -37,18 +38,18 @@ type settingsReporter struct {
 	mayLead    bool
 }
 
-// version stands for all that is in force on a node.
+// version identifies everything that is in effect on a node.
 type version struct {
 	settings *config.Settings
 	tenants  *tenant.Roster
 }
 
-// settingsReport tells the findings what only the node knows of its settings.
+// settingsReport tells the findings what only the node knows about its settings.
 func (r *settingsReporter) settingsReport() finding.SettingsReport {
 	return finding.SettingsReport{Refusals: r.refusals(), UnknownModels: r.unknownModels(), NeedsRestart: r.node.current.Load().NeedsRestart, Membership: r.node.membership()}
 }
 
-// refusedFiles returns the flags whose files have changes that are not in force.
+// refusedFiles returns the flags whose files have changes that are not in effect.
 func (r *settingsReporter) refusedFiles() (flags []string) {
 	if r.node.reloader.lastReloadError() != nil {
 		flags = append(flags, "--config")
@@ -81,21 +82,23 @@ func (r *settingsReporter) refusals() map[string]backendstats.FileRefusal {
 	return refusals
 }
 
-// InForce is the answer of GET /config: what a running node goes by, whatever its files say now.
+// InForce is the response of GET /config: what a running node uses, whatever its files say now.
 type InForce struct {
 	Node string `json:"node"`
 	// Settings is a configuration file, with each value's origin as a comment.
 	Settings string `json:"settings"`
-	// Backends are those that the settings and the discovery files list, or that were added by command, and that the node has.
+	// Backends are those that the settings and the discovery files list, or that were added by
+	// command, and that the node has.
 	Backends []ListedBackend `json:"backends"`
-	// Added are the IDs of those that no file lists. Removed are the IDs of listed ones that were removed by command.
+	// Added are the IDs of those that no file lists. Removed are the IDs of listed ones that were
+	// removed by command.
 	Added   []string `json:"added,omitempty"`
 	Removed []string `json:"removed,omitempty"`
 	// Tenants is nil on a node that checks no keys.
 	Tenants []tenant.Description `json:"tenants,omitempty"`
 	// Learned are the IDs of the backends that come from peers.
 	Learned []string `json:"learned,omitempty"`
-	// Refused are the flags whose files have changes that are not in force.
+	// Refused are the flags whose files have changes that are not in effect.
 	Refused []string `json:"refused,omitempty"`
 }
 
@@ -129,14 +132,15 @@ func (r *settingsReporter) describeBackends(answer *InForce) {
 	slices.SortFunc(answer.Backends, func(a, b ListedBackend) int { return strings.Compare(a.ID, b.ID) })
 }
 
-// serveInForce answers GET /config. ?changed=true leaves out the defaults.
+// serveInForce serves GET /config. ?changed=true leaves out the defaults.
 func (r *settingsReporter) serveInForce(w http.ResponseWriter, request *http.Request) {
 	answer := InForce{Node: r.node.settings.Proxy.Node, Refused: r.refusedFiles()}
 	r.describeBackends(&answer)
 	own, overrides := r.node.current.Load(), config.Overrides{Removed: answer.Removed}
 	overrides.MaxActive, overrides.Leader = r.node.leadingMaxActive(own.Proxy.MaxActive)
 	var settings strings.Builder
-	_ = own.ShowInForce(&settings, request.URL.Query().Get("changed") == "true", overrides) // a Builder never fails
+	// A Builder never fails.
+	_ = own.ShowInForce(&settings, request.URL.Query().Get("changed") == "true", overrides)
 	answer.Settings = settings.String()
 	if tenants := r.node.tenants(); tenants != nil {
 		answer.Tenants = tenants.Describe(r.digestSecret())
@@ -146,7 +150,7 @@ func (r *settingsReporter) serveInForce(w http.ResponseWriter, request *http.Req
 	_ = json.NewEncoder(w).Encode(answer) // a failed write means that the client is gone
 }
 
-// comparedSettings returns the settings in force that should be equal on all nodes.
+// comparedSettings returns the settings in effect that should be equal on all nodes.
 func (r *settingsReporter) comparedSettings() map[string]string {
 	settings := r.node.current.Load().ComparedWithPeers()
 	if tenants := r.node.tenants(); tenants != nil {
@@ -167,7 +171,8 @@ func (r *settingsReporter) secretSettings() map[string]string {
 	}
 }
 
-// digestSecret keys the digests of secrets, and the encryption of tenants. It is the same on all nodes of a cluster.
+// digestSecret keys the digests of secrets, and the encryption of tenants. It is the same on all
+// nodes of a cluster.
 func (r *settingsReporter) digestSecret() []byte {
 	return tenant.DigestSecret(r.node.settings.Proxy.Key)
 }
@@ -182,8 +187,9 @@ func (r *settingsReporter) listedBackends() []ListedBackend {
 	return list
 }
 
-// fleetSettings returns the listed backends and the other sources. A node that learns backends from its peers has
-// nothing to compare. Neither has one that simulates backends, since no peer's list can equal its own.
+// fleetSettings returns the listed backends and the other sources. A node that learns backends from
+// its peers has nothing to compare. Neither has one that simulates backends, since no peer's list
+// can equal its own.
 func (r *settingsReporter) fleetSettings() map[string]string {
 	s := r.node.current.Load()
 	if s.LearnsBackends() || s.Simulate > 0 || r.node.discovering() {
@@ -206,7 +212,8 @@ func digestOf(value any) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// compareWithPeers tells the peers what is in force here, and notes in what they differ, until ctx ends.
+// compareWithPeers tells the peers what is in effect here, and notes how they differ, until ctx
+// ends.
 func (r *settingsReporter) compareWithPeers(ctx context.Context) {
 	var compared time.Time
 	for range timing.Ticks(ctx, followEvery) {
@@ -219,8 +226,9 @@ func (r *settingsReporter) compareWithPeers(ctx context.Context) {
 	}
 }
 
-// publish tells the peers of a new version. With withFleet it also looks for changes of the listed backends. The settings of SetSettings
-// are compared with all peers. One of SetMoreSettings is compared only with peers that have its name, so that a new release may add some.
+// publish notifies the peers of a new version. With withFleet it also looks for changes of the
+// listed backends. The settings of SetSettings are compared with all peers. One of SetMoreSettings
+// is compared only with peers that have its name, so that a new release may add some.
 func (r *settingsReporter) publish(withFleet bool) {
 	r.publishing.Lock()
 	defer r.publishing.Unlock()
@@ -252,10 +260,12 @@ func (r *settingsReporter) publish(withFleet bool) {
 	r.node.peers.Settings.SetMoreSettings(more)
 }
 
-// differenceGrace is how long nodes may differ without a finding. A reload takes up to 4 s, and its news 2 s more.
+// differenceGrace is how long nodes may differ without a finding. A reload takes up to 4 s, and its
+// news 2 s more.
 const differenceGrace = 10 * time.Second
 
-// differences remembers since when each peer differs from this node in each part. It is safe for concurrent use.
+// differences remembers since when each peer has differed from this node in each part. It is safe
+// for concurrent use.
 type differences struct {
 	mu      sync.Mutex
 	since   map[peerPart]time.Time
@@ -264,7 +274,7 @@ type differences struct {
 
 type peerPart struct{ peer, part string }
 
-// update takes the parts in which each peer differs now.
+// update records the parts in which each peer differs now.
 func (d *differences) update(now time.Time, parts map[string][]string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -291,7 +301,8 @@ func (d *differences) list() map[string][]string {
 	return maps.Clone(d.lasting)
 }
 
-// unknownModels returns finding.SettingsReport.UnknownModels. It has none while a backend has yet to list its models.
+// unknownModels returns finding.SettingsReport.UnknownModels. It has none while a backend has yet
+// to list its models.
 func (r *settingsReporter) unknownModels() []string {
 	if r.node.discovering() || !r.node.pool.HasListedModels() {
 		return nil
@@ -306,8 +317,9 @@ func (r *settingsReporter) unknownModels() []string {
 	})
 }
 
-// findUnknownModels lists each unknown model with the setting that names it, sorted. It skips prefixes, and "" for all models.
-// isKnown is true for the backends' names only. An alias counts as unknown, except for a tenant that may use its model.
+// findUnknownModels lists each unknown model with the setting that names it, sorted. It skips
+// prefixes, and "" for all models. isKnown is true for the backends' names only. An alias counts as
+// unknown, except for a tenant that may use its model.
 func findUnknownModels(s *config.Settings, tenants []*tenant.Tenant, isKnown func(model string) bool) (list []string) {
 	check := func(setting string, models ...string) {
 		for _, model := range models {

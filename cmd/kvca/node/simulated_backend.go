@@ -12,8 +12,8 @@ import (
 	"kvca/proxy/backend"
 )
 
-// simulatedBackend is an in-process inference server, which the gateway reaches over loopback like any
-// other.
+// simulatedBackend is an in-process inference server, which the gateway reaches over loopback like
+// any other.
 type simulatedBackend struct {
 	id       string
 	role     engine.Role
@@ -21,7 +21,8 @@ type simulatedBackend struct {
 	server   *engine.Server
 }
 
-// newSimulatedBackend opens the i-th backend. It joins the fabric if there are prefill engines, which come first.
+// newSimulatedBackend opens the i-th backend. It joins the fabric if there are prefill engines,
+// which come first.
 func newSimulatedBackend(i int, s *config.Settings, fabric *engine.Fabric) (*simulatedBackend, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -37,7 +38,7 @@ func newSimulatedBackend(i int, s *config.Settings, fabric *engine.Fabric) (*sim
 	case s.SimulatePrefill > 0:
 		c.Transfer = engine.Transfer{Fabric: fabric, Role: engine.RoleDecode}
 	}
-	// All have the same seed, as engines of one model answer alike.
+	// All have the same seed, as engines of one model respond alike.
 	e := &simulatedBackend{id: config.SimulatedID(i), role: c.Transfer.Role, listener: l, server: engine.NewServer(c)}
 	if err := e.server.OpenEvents(); err != nil {
 		l.Close()

@@ -25,8 +25,8 @@ func (n *Node) openStateDir() (err error) {
 	return nil
 }
 
-// openDefaultStateDir tells apart the nodes that one host runs from the same files. A node that
-// finds the directory in use, perhaps by its own draining predecessor, goes on with a copy for its
+// openDefaultStateDir separates the nodes that one host runs from the same files. A node that finds
+// the directory in use, perhaps by its own draining predecessor, continues with a copy for its
 // client port, or else for its whole address. It returns to that copy in later runs.
 func (n *Node) openDefaultStateDir(path string) (*statedir.Dir, error) {
 	host, port, _ := net.SplitHostPort(n.listeners.byFlag("listen").Addr().String())

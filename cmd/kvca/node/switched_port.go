@@ -8,10 +8,12 @@ import (
 	"kvca/internal/socket"
 )
 
-// switchedPort is a port that can be opened and shut while a server accepts from it. It begins shut.
+// switchedPort is a port that can be opened and shut while a server accepts from it. It begins
+// shut.
 //
-// It is how --listen-when-ready tells a balancer without health checks to go elsewhere. A refused connection is the only answer after which
-// nginx tries another node with a POST: after any other, it can't know that the request has not run.
+// It is how --listen-when-ready tells a balancer without health checks to go elsewhere. A refused
+// connection is the only result after which nginx tries another node with a POST: after any other,
+// it can't know that the request has not run.
 type switchedPort struct {
 	listen func(address string) (net.Listener, error)
 
@@ -32,7 +34,8 @@ func newSwitchedPort(address string, listen func(string) (net.Listener, error)) 
 	return p, nil
 }
 
-// set opens or shuts the port. Connections that it has accepted stay. Only one goroutine may call it.
+// set opens or shuts the port. Connections that it has accepted stay. Only one goroutine may call
+// it.
 func (p *switchedPort) set(isOpen bool) error {
 	if !isOpen {
 		finishHandshakes(p)
@@ -89,7 +92,7 @@ func (p *switchedPort) Accept() (net.Conn, error) {
 	return nil, net.ErrClosed
 }
 
-// Close shuts the port for good.
+// Close shuts the port permanently.
 func (p *switchedPort) Close() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -105,10 +108,12 @@ func (p *switchedPort) Addr() net.Addr {
 	return p.address
 }
 
-// handshakeGrace is for the handshakes that are under way as a port closes, and for accepting them.
+// handshakeGrace is for the handshakes that are in progress as a port closes, and for accepting
+// them.
 const handshakeGrace = 50 * time.Millisecond
 
-// finishHandshakes prepares a port for closing, which would reset the connections that the system has accepted and the server has not.
+// finishHandshakes prepares a port for closing, which would reset the connections that the system
+// has accepted and the server has not.
 func finishHandshakes(port net.Listener) {
 	if p, isSwitched := port.(*switchedPort); isSwitched {
 		port = p.current()

@@ -32,7 +32,8 @@ var templateFiles embed.FS
 var templates = template.Must(template.New("").
 	Funcs(template.FuncMap{"quote": strconv.Quote, "shell": shellPath, "scpHost": scpHost}).ParseFS(templateFiles, "*.tmpl"))
 
-// Write makes the folder, which only its owner can read, and prints the next commands to out. A failure leaves nothing behind.
+// Write makes the directory, which only its owner can read, and prints the next commands to out. A
+// failure leaves nothing behind.
 func (s *Setup) Write(out io.Writer) error {
 	if err := s.check(); err != nil {
 		return err
@@ -149,7 +150,7 @@ func shellPath(parts ...string) string {
 		return path
 	}
 	if !filepath.IsAbs(path) {
-		path = "./" + path // scp would take a dash for a flag, and a colon for the end of a host
+		path = "./" + path // scp would read a dash as a flag, and a colon as a host's end
 	}
 	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
 }

@@ -1,4 +1,5 @@
-// Package production writes the setup of `kvca init`: a folder for each node's /etc/kvca, one for nginx, and a first API key.
+// Package production writes the setup of `kvca init`: a directory for each node's /etc/kvca, one
+// for nginx, and a first API key.
 //
 //	kvca-setup/gw-1/       kvca.yaml, keys.yaml, the secrets, the certificate
 //	kvca-setup/gw-2/       the same, with its own kvca.yaml
@@ -21,7 +22,7 @@ import (
 	"kvca/cmd/kvca/node/config"
 )
 
-// Setup is what the operator has said of the hosts and engines.
+// Setup is what the operator has said about the hosts and engines.
 type Setup struct {
 	// Folder must not exist yet.
 	Folder string
@@ -38,7 +39,8 @@ type Setup struct {
 
 // TLS is the certificate of nginx and of all nodes.
 type TLS struct {
-	// Chain and Key are in PEM. So is Authority, which is nil if the system knows the certificate's.
+	// Chain and Key are in PEM. So is Authority, which is nil if the system knows the certificate's
+	// CA.
 	Chain, Key, Authority []byte
 	// Names are the certificate's DNS names, at least one.
 	Names []string
@@ -52,10 +54,11 @@ func (t *TLS) Host() string {
 	return strings.Replace(t.Names[0], "*", "kvca", 1)
 }
 
-// Node is a gateway. Host is the IP address or the DNS name at which nginx and the other nodes reach it.
+// Node is a gateway. Host is the IP address or the DNS name at which nginx and the other nodes
+// reach it.
 type Node struct{ Name, Host string }
 
-// plainName is safe as a folder's name, in a shell and in nginx's configuration.
+// plainName is safe as a directory's name, in a shell and in nginx's configuration.
 var plainName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$`)
 
 // ParseNode reads [NAME=]HOST. A node without a name is called gw-NUMBER.
@@ -85,7 +88,8 @@ func ParseAddress(text string) (netip.Addr, error) {
 // Address returns where others reach a port of the node.
 func (n Node) Address(port int) string { return net.JoinHostPort(n.Host, strconv.Itoa(port)) }
 
-// Bind returns where the node opens a port. A name won't do, since many hosts resolve their own to loopback.
+// Bind returns where the node opens a port. A name won't do, since many hosts resolve their own to
+// loopback.
 func (n Node) Bind(port int) string {
 	if _, err := netip.ParseAddr(n.Host); err != nil {
 		return fmt.Sprint("0.0.0.0:", port)
@@ -93,7 +97,7 @@ func (n Node) Bind(port int) string {
 	return n.Address(port)
 }
 
-// check returns all faults that the parts have together.
+// check returns all errors that the parts have together.
 func (s *Setup) check() error {
 	var faults []error
 	if len(s.Nodes) == 0 {
@@ -110,7 +114,8 @@ func (s *Setup) check() error {
 	if len(s.Backends)+len(s.Discover) == 0 {
 		faults = append(faults, errors.New("no engine: want --backend URL for each, or --discover"))
 	} else if _, err := config.Load(config.Sources{Flags: s.engineFlags()}); err != nil {
-		faults = append(faults, errors.New(err.Error())) // as config.Faults it would be reported without the others
+		// As config.Faults, it would be reported without the others.
+		faults = append(faults, errors.New(err.Error()))
 	}
 	if s.TLS != nil && slices.ContainsFunc(s.TLS.Names, func(name string) bool { return !plainName.MatchString(strings.TrimPrefix(name, "*.")) }) {
 		faults = append(faults, fmt.Errorf("--tls-cert: has the names %q: want host names", s.TLS.Names))

@@ -21,7 +21,8 @@ const (
 	minJudgedTokens = 2000
 )
 
-// largePage shortens all lists alike until the page fits the screen. Each keeps a row, so a very small screen scrolls.
+// largePage shortens all lists alike until the page fits the screen. Each keeps a row, so a very
+// small screen scrolls.
 func largePage(s *clusterstatus.Status, o Options) *page {
 	height := cmp.Or(o.Height, defaultHeight) - 1 // the shell's prompt takes a line
 	unusual, models := unusualBackends(s), modelRows(s)
@@ -58,7 +59,8 @@ func (p *page) largeFleet(s *clusterstatus.Status, unusual []clusterstatus.Backe
 	p.text("kvca status --all lists all %d backends, and every model, finding and node.", len(s.Backends))
 }
 
-// unusualBackends returns those that get no requests, fail some or have a finding. The worst come first.
+// unusualBackends returns those that get no requests, fail some or have a finding. The worst come
+// first.
 func unusualBackends(s *clusterstatus.Status) []clusterstatus.BackendStatus {
 	return slices.DeleteFunc(worstFirst(s.Backends), func(b clusterstatus.BackendStatus) bool {
 		hasFinding := slices.ContainsFunc(s.Findings, func(f finding.Finding) bool { return f.Backend == b.ID })
@@ -105,7 +107,8 @@ type modelRow struct {
 	name              string
 	backends, healthy int
 	usage             accounting.Row
-	// cached and allowed are shares of the prompt tokens in the period of Status.Cache, or nil if they are unknown.
+	// cached and allowed are shares of the prompt tokens in the period of Status.Cache, or nil if
+	// they are unknown.
 	cached, allowed *float64
 }
 
@@ -122,7 +125,8 @@ var modelColumns = []column[modelRow]{
 	{"TPOT", func(m *modelRow) string { return milliseconds(m.usage.TimePerToken) }, nil},
 }
 
-// modelRows returns the models that backends serve: those with the least share of healthy backends first, and then the busiest.
+// modelRows returns the models that backends serve: those with the least share of healthy backends
+// first, and then the busiest.
 func modelRows(s *clusterstatus.Status) []modelRow {
 	rows := map[string]modelRow{}
 	for i := range s.Backends {

@@ -14,20 +14,22 @@ const maxCellRunes = 36
 // ListColumn is a column of WriteList.
 type ListColumn[T any] struct {
 	Title string
-	// Order says which columns get the room first, from 1 on. Those with 0 are always shown, and are cut if they must be.
+	// Order says which columns get space first, from 1 on. Those with 0 are always shown, and are
+	// truncated if they must be.
 	Order int
 	// Cell returns "" for nothing to show.
 	Cell func(*T) string
 }
 
-// filledColumn has a column's title and cells, and the width at which it is shown. That is 0 if it is left out.
+// filledColumn has a column's title and cells, and the width at which it is shown. That is 0 if it
+// is left out.
 type filledColumn struct {
 	cells        []string
 	order, width int
 }
 
-// WriteList prints a list as a table of the columns that fit a width, and names the others. Empty columns give way silently.
-// The width 0 is unlimited, and has all columns.
+// WriteList prints a list as a table of the columns that fit a width, and names the others. Empty
+// columns are left out silently. The width 0 is unlimited, and has all columns.
 func WriteList[T any](out io.Writer, list []T, columns []ListColumn[T], width int) error {
 	var filled []*filledColumn
 	for _, c := range columns {
@@ -54,7 +56,8 @@ func WriteList[T any](out io.Writer, list []T, columns []ListColumn[T], width in
 	return p.write(out)
 }
 
-// fitColumns sets the columns' widths so that a line fits, and returns the titles of those that it leaves out.
+// fitColumns sets the columns' widths so that a line fits, and returns the titles of those that it
+// leaves out.
 func fitColumns(columns []*filledColumn, width int) (leftOut []string) {
 	var shown []*filledColumn
 	room := width + gap

@@ -1,5 +1,6 @@
-// Package statusview lays out a node's status for a terminal: once ([Write]), or as a frame of kvca status --watch ([Screen]).
-// [WriteList] fits other lists to a terminal. It prints texts as they are, so the caller must have escaped them.
+// Package statusview lays out a node's status for a terminal: once ([Write]), or as a frame of kvca
+// status --watch ([Screen]). [WriteList] fits other lists to a terminal. It prints texts as they
+// are, so the caller must have escaped them.
 package statusview
 
 import (
@@ -74,8 +75,8 @@ func (p *page) text(format string, args ...any) {
 	p.lines = append(p.lines, string(line))
 }
 
-// breakAt returns the last space within the width at which a line may break, or else the first beyond it, or -1.
-// A number keeps the word after it, which may be its unit.
+// breakAt returns the last space within the width at which a line may break, or else the first
+// beyond it, or -1. A number keeps the word after it, which may be its unit.
 func breakAt(line []rune, width int) int {
 	at := -1
 	for i := 1; i < len(line) && (i <= width || at < 0); i++ {
@@ -87,7 +88,8 @@ func breakAt(line []rune, width int) int {
 	return at
 }
 
-// table adds a paragraph of aligned columns, unless there are no rows. Tabs divide the titles and the cells of a row.
+// table adds a paragraph of aligned columns, unless there are no rows. Tabs divide the titles and
+// the cells of a row.
 func (p *page) table(titles string, rows []string) {
 	if len(rows) == 0 {
 		return
@@ -120,7 +122,8 @@ func (p *page) table(titles string, rows []string) {
 	}
 }
 
-// columns adds a table of the first column and a range of the others. A name that is too long gets a line of its own.
+// columns adds a table of the first column and a range of the others. A name that is too long gets
+// a line of its own.
 func (p *page) columns(cells [][]string, widths []int, from, to int) {
 	p.paragraph()
 	for _, row := range cells {
@@ -144,7 +147,8 @@ func sumWithGaps(widths []int) (sum int) {
 	return sum
 }
 
-// limitedTable is table for the first most rows. It counts the others, with a noun such as "tenants, less busy".
+// limitedTable is table for the first most rows. It counts the others, with a noun such as
+// "tenants, less busy".
 func (p *page) limitedTable(titles string, rows []string, most int, noun string) {
 	most = min(most, p.maxRows)
 	if len(rows)-1 <= most { // the count would take a line too
@@ -175,13 +179,15 @@ type Options struct {
 	Width int
 	// Height is the terminal's, in lines. For Write, 0 stands for 40.
 	Height int
-	// All lists every backend, tenant and model. Otherwise a fleet of over 20 backends is summed up to fit Height.
+	// All lists every backend, tenant and model. Otherwise a fleet of over 20 backends is summed up
+	// to fit Height.
 	All bool
 	// Details adds further columns and the router's internals, and implies All.
 	Details bool
 }
 
-// Write prints the summary, the tenants, and then the findings and the fleet. A large fleet has its faults first.
+// Write prints the summary, the tenants, and then the findings and the fleet. A large fleet has its
+// faults first.
 func Write(out io.Writer, s *clusterstatus.Status, o Options) error {
 	p, usageRows := newPage(o.Width), maxUsageRows
 	switch {
@@ -207,7 +213,8 @@ func Write(out io.Writer, s *clusterstatus.Status, o Options) error {
 	return p.write(out)
 }
 
-// WriteBackends prints each backend with its address and all of its models, and says why any gets no requests.
+// WriteBackends prints each backend with its address and all of its models, and says why any gets
+// no requests.
 func WriteBackends(out io.Writer, s *clusterstatus.Status, width int) error {
 	p := newPage(width)
 	if len(s.Backends) == 0 {
@@ -284,8 +291,9 @@ type Screen struct {
 	Options
 }
 
-// Lines renders the frame. It shortens all tables alike until they fit, and leaves out columns from the right.
-// The terminal's last column stays empty, because some terminals erase it with the rest of the line.
+// Lines renders the frame. It shortens all tables alike until they fit, and leaves out columns from
+// the right. The terminal's last column stays empty, because some terminals erase it with the rest
+// of the line.
 func (s *Screen) Lines() []string {
 	width, height := max(s.Width-1, 1), max(s.Height, 0)
 	var titles string
@@ -342,7 +350,8 @@ func isInService(b *clusterstatus.BackendStatus) bool {
 	return b.Health == "healthy" && b.Standing != "broken"
 }
 
-// crop shortens a line whose last word is too wide, and marks that. It drops digits at the cut, which could pass for a figure.
+// crop shortens a line whose last word is too wide, and marks that. It drops digits at the cut,
+// which could be mistaken for a figure.
 func crop(line string, width int) string {
 	runes := []rune(line)
 	if len(runes) <= width {

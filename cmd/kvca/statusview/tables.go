@@ -44,7 +44,8 @@ var backendColumns = []column[clusterstatus.BackendStatus]{
 	{"MODELS", someModels, ifDifferent},
 }
 
-// wideScreen is the width from which LIMITED BY has room for time_per_token. Below it, that limit goes by its column's title.
+// wideScreen is the width from which LIMITED BY has space for time_per_token. Below it, that limit
+// is shown by its column's title.
 const wideScreen = 100
 
 // backends adds the table of backends, and their models if it has no column for those.
@@ -157,7 +158,8 @@ func problemsOf(b *clusterstatus.BackendStatus) (lines []string) {
 	return lines
 }
 
-// transferAdvice says what to check at a prefill engine whose transfers fail. KVCA assumes NIXL where it can't tell the connector.
+// transferAdvice says what to check at a prefill engine whose transfers fail. KVCA assumes NIXL
+// where it can't tell the connector.
 func transferAdvice(protocol string) string {
 	if protocol == dialect.TransferMooncake {
 		return "check its Mooncake connector and its bootstrap_port"
@@ -180,7 +182,7 @@ func whyUnused(b *clusterstatus.BackendStatus) string {
 	return fmt.Sprintf("%s is %s: %s", b.ID, b.Health, b.LastError)
 }
 
-// roles adds the backends that take part in split requests, if any has a role.
+// roles adds the backends that take part in disaggregated requests, if any has a role.
 func (p *page) roles(s *clusterstatus.Status) {
 	hasRole := func(b clusterstatus.BackendStatus) bool { return b.Role == "prefill" || b.Role == "decode" }
 	if !slices.ContainsFunc(s.Backends, hasRole) {
@@ -194,7 +196,7 @@ func (p *page) roles(s *clusterstatus.Status) {
 	}))
 }
 
-// discovery adds the discovery sources, if there are any, and their faults.
+// discovery adds the discovery sources, if there are any, and their errors.
 func (p *page) discovery(s *clusterstatus.Status) {
 	p.table("DISCOVERY\tSTATE\tBACKENDS\tLAST RESPONSE\tMODELS", rowsOf(s.Discovery, func(source *state.SourceStatus) string {
 		last := "never"
@@ -215,7 +217,8 @@ func (p *page) discovery(s *clusterstatus.Status) {
 	p.notes(lines)
 }
 
-// groups adds the groups of each model side by side, if there are any, and their trials.
+// groups adds the groups of each model side by side, if there are any, and their canary
+// comparisons.
 func (p *page) groups(s *clusterstatus.Status) {
 	p.table("GROUP\tMODEL\tSHARE\tIN SERVICE\tBACKENDS", rowsOf(s.Groups, func(g *clusterstatus.GroupStatus) string {
 		share := fmt.Sprintf("%g%%", g.SharePercent)
@@ -249,7 +252,8 @@ func someOfGroup(s *clusterstatus.Status, g *clusterstatus.GroupStatus) string {
 	return strings.Join(ids, ", ")
 }
 
-// trial adds what one model's groups have answered since the shares were set, and the verdicts. It adds nothing before the first attempt.
+// trial adds what one model's groups have served since the shares were set, and the verdicts. It
+// adds nothing before the first attempt.
 func (p *page) trial(groups []clusterstatus.GroupStatus) {
 	since := groups[0].Trial.Since
 	if since.IsZero() {
@@ -273,8 +277,8 @@ func (p *page) trial(groups []clusterstatus.GroupStatus) {
 	}
 }
 
-// shares adds the tenants' settings, and what they hold of each model's engines. Under --max-active auto a slot means nothing
-// to an operator, so all is in percent.
+// shares adds the tenants' settings, and what they hold of each model's engines. Under --max-active
+// auto a slot means nothing to an operator, so all is in percent.
 func (p *page) shares(s *clusterstatus.Status) {
 	if len(s.Queue.Shares) == 0 {
 		return
@@ -298,7 +302,7 @@ func sharedModel(t *clusterstatus.SlotShare) string {
 	return t.Model
 }
 
-// room adds what is booked on the backends under --max-active auto.
+// room adds what is reserved on the backends under --max-active auto.
 func (p *page) room(s *clusterstatus.Status) {
 	p.table("USAGE OF\tMEMORY\tPREFILL\tSLOTS", rowsOf(s.Backends, func(b *clusterstatus.BackendStatus) string {
 		if b.Room == nil {
@@ -329,7 +333,7 @@ func usageColumns(title string) []column[accounting.Row] {
 	}
 }
 
-// usage adds at most so many tenants. Models follow as details, or stand in if clients have no tenant.
+// usage adds up to most tenants. Models follow as details, or stand in if clients have no tenant.
 func (p *page) usage(u *accounting.Overview, most int, details bool) {
 	if u == nil {
 		return
@@ -425,7 +429,7 @@ func (p *page) details(s *clusterstatus.Status) {
 	p.index(&s.Index)
 }
 
-// links adds the block map and the reservations, and how they are kept in step with each member's.
+// links adds the block map and the reservations, and how they are kept in sync with each member's.
 func (p *page) links(s *clusterstatus.Status) {
 	m, r := &s.BlockMap, &s.Reservations
 	p.paragraph()
@@ -436,8 +440,9 @@ func (p *page) links(s *clusterstatus.Status) {
 	p.limitedTable("MEMBER\tRTT\tLAG\tDIVERGED\tOWNED\tLOAD\tCLIENTS", rows, len(rows), "members")
 }
 
-// linkRow formats a member. Latencies are shown only if its link is up. A member is dirty while updates of the block map that it has missed
-// are being repaired. Owned counts the backends whose loads it keeps, and Held its reservations.
+// linkRow formats a member. Latencies are shown only if its link is up. A member is dirty while
+// updates of the block map that it has missed are being repaired. Owned counts the backends whose
+// loads it keeps, and Held its reservations.
 func linkRow(m *state.Member, divergence map[string]int64) string {
 	rtt, lag, diverged := unknown, unknown, unknown
 	if m.Link == "up" {
@@ -453,7 +458,7 @@ func linkRow(m *state.Member, divergence map[string]int64) string {
 	return fmt.Sprintf("%s\t%s\t%s\t%s\t%d\t%d\t%s", m.Name, rtt, lag, diverged, m.Owned, m.Held, m.Client)
 }
 
-// capacities adds what the router knows of each backend, and from where.
+// capacities adds what the router knows about each backend, and from where.
 func (p *page) capacities(s *clusterstatus.Status) {
 	if !slices.ContainsFunc(s.Backends, func(b clusterstatus.BackendStatus) bool { return b.Capacity.Kind.From != "" }) {
 		return
@@ -506,7 +511,7 @@ func (p *page) index(x *kvlookup.Status) {
 	}))
 }
 
-// slotsText returns a backend's slots, behind the slots of the models that have their own number.
+// slotsText returns a backend's slots, after the slots of the models that have their own number.
 func slotsText(c *fleet.Capacity) string {
 	if !c.SlotsPerModel || len(c.ModelSlots) == 0 {
 		return withOrigin(c.Slots)

@@ -9,11 +9,14 @@ import (
 	"time"
 )
 
-// coverage knows which nodes and days the logs have, and finds what they lack. There are three kinds of evidence:
+// coverage knows which nodes and days the logs have, and finds what they lack. There are three
+// kinds of evidence:
 //
 //   - A node numbers its requests, so a missing number is a missing request.
-//   - A line has the size of the cluster, so a day with the lines of fewer nodes may lack a node's log.
-//   - A day without any line is suspect, unless the numbers show that the nodes were idle. This also works for logs of 0.13.0.
+//   - A line has the size of the cluster, so a day with the lines of fewer nodes may lack a node's
+//     log.
+//   - A day without any line is suspect, unless the numbers show that the nodes were idle. This
+//     also works for logs of 0.13.0.
 type coverage struct {
 	Options
 	limits limits
@@ -30,9 +33,11 @@ type node struct {
 	index uint32
 	// requests counts the billed ones.
 	requests int64
-	// days has the days of the period on which the node has lines, each with the largest cluster that those lines report.
+	// days has the days of the period on which the node has lines, each with the largest cluster
+	// that those lines report.
 	days map[day]int64
-	// runs has the numbers that were read, by the start time of the node's process. They are sorted, and no two spans touch.
+	// runs has the numbers that were read, by the start time of the node's process. They are
+	// sorted, and no two spans touch.
 	runs map[int64][]span
 }
 
@@ -42,7 +47,7 @@ type span struct{ first, last mark }
 // mark is a request's sequence number, and its time in Unix milliseconds.
 type mark struct{ seq, millis int64 }
 
-// add notes a line, also if it lies outside of the period. It returns the line's node.
+// add notes a line, even if it lies outside of the period. It returns the line's node.
 func (c *coverage) add(r *request) (*node, error) {
 	n := c.nodeNamed(r.node)
 	if r.seq > 0 && c.spans <= c.limits.spans {
@@ -92,7 +97,8 @@ func withMark(spans []span, m mark) []span {
 	return spans
 }
 
-// describe returns a sentence for each node that has lines in the period, and the warnings about gaps.
+// describe returns a sentence for each node that has lines in the period, and the warnings about
+// gaps.
 func (c *coverage) describe() (read, warnings []string) {
 	clusterSizes := make(map[day]int64) // for all days with lines
 	for _, name := range slices.Sorted(maps.Keys(c.byName)) {
@@ -148,8 +154,8 @@ func (c *coverage) missingRequests(n *node) []string {
 		requestCount(missing), n.title(), format(slices.Min(times)), format(slices.Max(times)))}
 }
 
-// missingNodes warns of the days on which the cluster had more nodes than the files account for. It can't judge a day with lines of
-// unnamed nodes, since their number is unknown.
+// missingNodes warns of the days on which the cluster had more nodes than the files account for. It
+// can't judge a day with lines of unnamed nodes, since their number is unknown.
 func (c *coverage) missingNodes(clusterSizes map[day]int64) []string {
 	lacking := maps.Clone(clusterSizes)
 	for _, n := range c.list {
@@ -171,8 +177,8 @@ func (c *coverage) missingNodes(clusterSizes map[day]int64) []string {
 		slices.Max(slices.Collect(maps.Values(lacking))), shortList(dayRanges(slices.Sorted(maps.Keys(lacking)))))}
 }
 
-// emptyDays warns of the past days of the period that are not among the sorted days with lines. Without a bound,
-// the period ends where the lines do.
+// emptyDays warns of the past days of the period that are not among the sorted days with lines.
+// Without a bound, the period ends where the lines do.
 func (c *coverage) emptyDays(days []day) []string {
 	if len(days) == 0 {
 		return []string{"the files have no line in that time"}
@@ -204,7 +210,8 @@ func (s daySpans) contain(d day) bool {
 	return slices.ContainsFunc(s, func(ends [2]day) bool { return ends[0] <= d && d <= ends[1] })
 }
 
-// completeDays returns the days that lie wholly within a span of one of the nodes. If such a day has no line, the node was idle.
+// completeDays returns the days that lie wholly within a span of one of the nodes. If such a day
+// has no line, the node was idle.
 func (c *coverage) completeDays(nodes ...*node) (list daySpans) {
 	for _, n := range nodes {
 		for _, spans := range n.runs {

@@ -76,7 +76,8 @@ func (r *reader) read(ctx context.Context, f File, number int) error {
 			n, err = text.Read(buffer[size:])
 		}
 		end := bytes.LastIndexByte(buffer[:size], '\n') + 1
-		if err == io.EOF || end == 0 { // the last line may lack its break, and one that fills a chunk is damaged
+		// The last line may lack its line break, and a line that fills a chunk is damaged.
+		if err == io.EOF || end == 0 {
 			end = size
 		}
 		rest = append(rest[:0], buffer[end:size]...)
@@ -90,7 +91,8 @@ func (r *reader) read(ctx context.Context, f File, number int) error {
 	return err
 }
 
-// compressions are the formats that KVCA can't unpack, with their first bytes and a command that can.
+// compressions are the formats that KVCA can't unpack, with their first bytes and a command that
+// can.
 var compressions = []struct{ name, magic, command string }{
 	{"zstd", "\x28\xb5\x2f\xfd", "zstdcat"},
 	{"xz", "\xfd7zXZ\x00", "xzcat"},
@@ -104,7 +106,8 @@ var compressions = []struct{ name, magic, command string }{
 func plainText(file io.Reader) (io.Reader, error) {
 	buffered := bufio.NewReader(file)
 	for _, c := range compressions {
-		if start, _ := buffered.Peek(len(c.magic)); string(start) == c.magic { // an error comes again at the first read
+		// An error is returned again at the first read.
+		if start, _ := buffered.Peek(len(c.magic)); string(start) == c.magic {
 			return nil, fmt.Errorf("it is compressed with %s, and only gzip can be read: want plain lines, as in %s FILE | kvca usage - OTHER-FILES", c.name, c.command)
 		}
 	}
@@ -122,7 +125,8 @@ const wantPlainLines = "want the lines as the node wrote them, one for each requ
 // lineCounts says what the lines of a file are, or the lines of one chunk.
 type lineCounts struct {
 	requests, ownLog int64
-	// damaged lines are skipped. Some of them are foreign: they do not even begin like a line of a node.
+	// damaged lines are skipped. Some of them are foreign: they do not even begin like a line of a
+	// node.
 	damaged, foreign int64
 	firstDamaged     int // the line's number
 }
@@ -139,8 +143,8 @@ func (c *lineCounts) add(other lineCounts) {
 	c.foreign += other.foreign
 }
 
-// checkLines rejects a file that is no log of a node, since a bill without its requests would be too low. It warns of damaged lines in
-// the other files.
+// checkLines rejects a file that is not a node's log, since a bill without its requests would be
+// too low. It warns of damaged lines in the other files.
 func checkLines(files []File, counts []lineCounts) (warnings []string, err error) {
 	var requests, damaged int64
 	var first string

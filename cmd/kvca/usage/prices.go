@@ -22,7 +22,8 @@ type Prices map[string]Price
 // otherModels is the name in Prices for all models that are not listed.
 const otherModels = ""
 
-// ParsePrices reads the values of --price, such as uncached=2,output=8 and llama3:8b:uncached=1,output=4.
+// ParsePrices reads the values of --price, such as uncached=2,output=8 and
+// llama3:8b:uncached=1,output=4.
 func ParsePrices(values []string) (Prices, error) {
 	prices := make(Prices)
 	for _, value := range slices.DeleteFunc(slices.Clone(values), func(value string) bool { return value == "" }) {
@@ -57,7 +58,8 @@ func parsePrice(text string) (Price, bool) {
 	return Price{parts["uncached"], parts["cached"], parts["output"]}, slices.Equal(slices.Sorted(maps.Keys(parts)), []string{"cached", "output", "uncached"})
 }
 
-// pricedAs returns the name under which a model's price is looked up. A model without any price keeps its name, which check then reports.
+// pricedAs returns the name under which a model's price is looked up. A model without any price
+// keeps its name, which check then reports.
 func (p Prices) pricedAs(model []byte) []byte {
 	_, hasOwn := p[string(model)]
 	if _, hasDefault := p[otherModels]; len(p) == 0 || hasDefault && !hasOwn {
@@ -66,7 +68,8 @@ func (p Prices) pricedAs(model []byte) []byte {
 	return model
 }
 
-// check compares the prices with the names that pricedAs has returned. A price that was never used may have a mistyped name.
+// check compares the prices with the names that pricedAs has returned. A price that was never used
+// may have a mistyped name.
 func (p Prices) check(used map[string]bool) (warnings []string, err error) {
 	var unpriced []string
 	for _, model := range slices.Sorted(maps.Keys(used)) {

@@ -79,7 +79,8 @@ var figureNames = []string{
 	"requests", "prompt_tokens", "cached_tokens", "output_tokens", "estimated_prompt_tokens", "estimated_cached_tokens", "estimated_output_tokens", "cost",
 }
 
-// noteName is the name of Row.Note in JSON and CSV. It is the last column, so that the figures keep their positions.
+// noteName is the name of Row.Note in JSON and CSV. It is the last column, so that the figures keep
+// their positions.
 const noteName = "key_note"
 
 // figures returns the row's numbers. The cost is left out without prices.
@@ -146,8 +147,9 @@ func (r *Report) WriteCSV(out io.Writer) error {
 	return w.Error() // it reports the error of any write
 }
 
-// asText puts an apostrophe before a name that a spreadsheet could take for a formula or a number, such as =1+2 or 12e34567. It also
-// escapes the semicolon, at which some spreadsheets begin a new cell.
+// asText puts an apostrophe before a name that a spreadsheet could take for a formula or a number,
+// such as =1+2 or 12e34567. It also escapes the semicolon, at which some spreadsheets begin a new
+// cell.
 func asText(name string) string {
 	name = strings.ReplaceAll(printable.Line(name), ";", `\u003b`)
 	if first, _ := utf8.DecodeRuneInString(name); name != "" && !unicode.IsLetter(first) {

@@ -11,7 +11,8 @@ import (
 	"kvca/proxy/status/observe"
 )
 
-// request is what a line of the access log adds to a report. Its slices are valid until its worker takes the next chunk.
+// request is what a line of the access log adds to a report. Its slices are valid until its worker
+// takes the next chunk.
 type request struct {
 	millis int64 // when it arrived, in Unix milliseconds
 	day    day
@@ -20,7 +21,8 @@ type request struct {
 	nodeStarted, seq, clusterSize int64
 	isInPeriod                    bool
 
-	// row is the key of the request's row. It is nil if the request is not billed, and the fields below are then unset.
+	// row is the key of the request's row. It is nil if the request is not billed, and the fields
+	// below are then unset.
 	row         []byte
 	note        []byte
 	fingerprint xxh3.Uint128
@@ -31,7 +33,8 @@ type request struct {
 type charge struct {
 	prompt, cached, output uint32
 	estimated              estimates
-	// detail is the length of the counts as they were written. A copy of a line that was cut short has less detail than the whole line.
+	// detail is the length of the counts as they were written. A copy of a line that was cut short
+	// has less detail than the whole line.
 	detail uint8
 }
 
@@ -59,7 +62,8 @@ func (d day) start() time.Time { return time.Unix(int64(d)*secondsPerDay, 0).UTC
 func (d day) String() string { return d.start().Format(time.DateOnly) }
 
 const (
-	// maxCount is more than any request's count of tokens. It keeps the sums and products from overflowing.
+	// maxCount is more than any request's count of tokens. It keeps the sums and products from
+	// overflowing.
 	maxCount = 1e9 - 1
 	// maxSeq bounds sequence numbers and start times. JSON tools keep integers up to it exact.
 	maxSeq = 1 << 53
@@ -99,8 +103,8 @@ func (d *decoder) decode() (r request, ok bool) {
 	return r, d.isValid
 }
 
-// charge returns the line's usage. Engines report the cached tokens at the end of a response. If a response did not get there, the
-// gateway's own expectation is used.
+// charge returns the line's usage. Engines report the cached tokens at the end of a response. If a
+// response did not get there, the gateway's own expectation is used.
 func (d *decoder) charge() charge {
 	l := &d.line
 	count := func(value []byte) int64 { return d.integer(value, maxCount) }
@@ -127,9 +131,10 @@ func (d *decoder) charge() charge {
 	return charge{uint32(prompt), uint32(cached), uint32(count(l.output)), estimated, uint8(min(detail, math.MaxUint8))}
 }
 
-// fingerprint is the same for all copies of a request's line. The request ID is not enough, since a client may send one ID with all of its
-// requests. The durations in microseconds tell those apart in logs without sequence numbers. A node writes all of these fields before the
-// token counts, so a line that was cut short still has them.
+// fingerprint is the same for all copies of a request's line. The request ID is not enough, since a
+// client may send one ID with all of its requests. The durations in microseconds distinguish those
+// requests in logs without sequence numbers. A node writes all of these fields before the token
+// counts, so a line that was cut short still has them.
 func (d *decoder) fingerprint(r *request) xxh3.Uint128 {
 	l, b := &d.line, d.identity[:0]
 	millis := r.millis
@@ -167,7 +172,7 @@ func (d *decoder) rowKey(on day) []byte {
 	return d.keys[start:]
 }
 
-// appendName appends a name behind its length, so that no name can pass for two.
+// appendName appends a name after its length, so that no name can be mistaken for two.
 func appendName(key, name []byte) []byte {
 	return append(binary.LittleEndian.AppendUint16(key, uint16(len(name))), name...)
 }
@@ -187,7 +192,8 @@ func (d *decoder) name(value []byte) []byte {
 	return value
 }
 
-// number reads a number up to limit, which is 0 if it is missing. A collector may have respelled it, as 1.2e-05 or 100.0.
+// number reads a number up to limit, which is 0 if it is missing. A collector may have respelled
+// it, as 1.2e-05 or 100.0.
 func (d *decoder) number(value []byte, limit float64) float64 {
 	if value == nil {
 		return 0
@@ -200,7 +206,8 @@ func (d *decoder) number(value []byte, limit float64) float64 {
 	return n
 }
 
-// parseNumber is strconv.ParseFloat with a shortcut for plain digits, since each line has about ten numbers.
+// parseNumber is strconv.ParseFloat with a shortcut for plain digits, since each line has about ten
+// numbers.
 func parseNumber(text []byte) (float64, error) {
 	const exactDigits = 15 // a float64 holds them all
 	digits, point := int64(0), -1

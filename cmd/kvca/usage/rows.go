@@ -7,7 +7,8 @@ import (
 	"slices"
 )
 
-// table has the sums of a report while the logs are read. A row of the report has one tally for each price among its requests.
+// table has the sums of a report while the logs are read. A row of the report has one tally for
+// each price among its requests.
 type table struct {
 	// indexes finds a tally by request.row.
 	indexes map[string]uint32
@@ -15,8 +16,8 @@ type table struct {
 	maxRows int
 }
 
-// tally is some sums, and the note on their key. The note does not tell rows apart: a key stays one row if its note has changed, or if
-// some of its lines are from a release that logged no notes.
+// tally is some sums, and the note on their key. The note does not distinguish rows: a key stays
+// one row if its note has changed, or if some of its lines are from a release that logged no notes.
 type tally struct {
 	Tokens
 	// note is from the latest line that has one, and notedAt is that line's time.
@@ -24,7 +25,8 @@ type tally struct {
 	notedAt int64
 }
 
-// keepLatestNote takes the note of a line with that time. The result does not depend on the order of the lines.
+// keepLatestNote takes the note of a line with that time. The result does not depend on the order
+// of the lines.
 func (t *tally) keepLatestNote(note []byte, at int64) {
 	if len(note) > 0 && cmp.Or(cmp.Compare(at, t.notedAt), bytes.Compare(note, t.note)) > 0 {
 		t.note = append(t.note[:0], note...)
@@ -46,7 +48,8 @@ func (t *table) indexOf(key []byte) (uint32, error) {
 	return index, nil
 }
 
-// rows returns the report's rows with their costs, and the names by which the prices were looked up.
+// rows returns the report's rows with their costs, and the names by which the prices were looked
+// up.
 func (t *table) rows(prices Prices) (rows []Row, pricedAs map[string]bool) {
 	type part struct {
 		names []string // the last is the price's

@@ -9,9 +9,11 @@ import (
 )
 
 const (
-	// partitions divides the requests by their fingerprints. Only one partition is in memory while copies are removed.
+	// partitions divides the requests by their fingerprints. Only one partition is in memory while
+	// copies are removed.
 	partitions = 256
-	// blockBytes is the size of each partition's buffer. All of them together hold about 350,000 requests.
+	// blockBytes is the size of each partition's buffer. All of them together hold about 350,000
+	// requests.
 	blockBytes = 32 << 10
 	// maxEntryBytes bounds an encoded entry.
 	maxEntryBytes = 8 + 2 + 5*binary.MaxVarintLen32
@@ -23,9 +25,11 @@ type entry struct {
 	charge
 }
 
-// spool collects entries, and gives back one for each fingerprint. It writes a full buffer to a temporary file, so small logs need none.
+// spool collects entries, and releases one for each fingerprint. It writes a full buffer to a
+// temporary file, so small logs need none.
 //
-// A fingerprint has 72 bits here: 8 choose the partition, and 64 are stored. The chance that two of a billion requests share one is 1 in 9,000.
+// A fingerprint has 72 bits here: 8 choose the partition, and 64 are stored. The chance that two of
+// a billion requests share one is 1 in 9,000.
 type spool struct {
 	buffers [partitions][]byte
 	blocks  [partitions][]block
@@ -77,7 +81,8 @@ func (s *spool) write(b []byte) (err error) {
 	return err
 }
 
-// eachDistinct visits one entry for each fingerprint. Among copies, it chooses the entry with the most detail.
+// eachDistinct visits one entry for each fingerprint. Among copies, it chooses the entry with the
+// most detail.
 func (s *spool) eachDistinct(visit func(entry)) error {
 	distinct, buffer := make(map[uint64]entry), make([]byte, blockBytes)
 	for partition := range partitions {

@@ -1,8 +1,10 @@
 // Package usage sums the tokens of access logs, for kvca usage.
 //
-// One goroutine reads the files in chunks of whole lines, and a worker for each core decodes them. Files may overlap in any way, so no
-// line is added to a sum at once. Each billed line goes into a spool, as a fingerprint of its request and its counts. At the end, the spool
-// gives back one line for each fingerprint. It keeps large logs in a temporary file, so memory depends mostly on the number of rows.
+// One goroutine reads the files in chunks of whole lines, and a worker for each core decodes them.
+// Files may overlap in any way, so no line is added to a sum at once. Each billed line goes into a
+// spool, as a fingerprint of its request and its counts. At the end, the spool releases one line
+// for each fingerprint. It keeps large logs in a temporary file, so memory depends mostly on the
+// number of rows.
 //
 // A line may have a prefix, such as the one from kubectl logs, and fields that a log collector has
 // added. Gaps are found by the numbers that each node gives its requests. Lines without a node's
@@ -23,11 +25,11 @@ import (
 
 // Options say which requests count, what makes a row, and what it costs.
 type Options struct {
-	// By are the columns that tell rows apart, out of Columns.
+	// By are the columns that distinguish rows, out of Columns.
 	By []string
 	// Since and Until bound when a request came. Until is excluded, and the zero time is no bound.
 	Since, Until time.Time
-	// Now is the present. Days from then on are no gap in the logs.
+	// Now is the present. Days from then on are not a gap in the logs.
 	Now time.Time
 	// Zone is the time zone of days and months.
 	Zone   *time.Location
@@ -106,7 +108,8 @@ type Report struct {
 
 // limits bound the memory of Sum.
 type limits struct {
-	// rows bounds the tallies, and lines the billed lines with their copies. More of either is an error.
+	// rows bounds the tallies, and lines the billed lines with their copies. More of either is an
+	// error.
 	rows  int
 	lines int64
 	// nodeDays bounds the nodes plus the days of each. More is an error.
@@ -120,7 +123,8 @@ var defaultLimits = limits{rows: 1 << 20, lines: 1e9, nodeDays: 100_000, spans: 
 // maxWorkers bounds the chunks in memory. One reader can't feed more.
 const maxWorkers = 8
 
-// Sum reads the files, and counts each request once. It skips damaged lines and the rest of a file that is cut off, and says so in the report.
+// Sum reads the files, and counts each request once. It skips damaged lines and the rest of a file
+// that is truncated, and says so in the report.
 func Sum(files []File, o Options) (*Report, error) { return sumWithin(defaultLimits, files, o) }
 
 func sumWithin(bounds limits, files []File, o Options) (*Report, error) {

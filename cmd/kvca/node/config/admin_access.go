@@ -10,8 +10,9 @@ type AdminAccess struct {
 	TokenFile, CertFile string
 }
 
-// ReadAdminAccess reads only those settings. Commands are needed most while another line of the file is wrong, and their user may be
-// unable to read the node's other secrets. The error is of type [Faults].
+// ReadAdminAccess reads only those settings. Commands are needed most while another line of the
+// file is wrong, and their user may be unable to read the node's other secrets. The error is of
+// type [Faults].
 func ReadAdminAccess(src Sources) (AdminAccess, error) {
 	keys := []string{"admin", "admin_token_file", "admin_tls_cert"}
 	r := resolver{settings: newSettings()}

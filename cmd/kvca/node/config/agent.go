@@ -37,7 +37,7 @@ type Agent struct {
 	LogLevel  slog.Level
 }
 
-// ReadAgent reads the settings. It returns all faults at once.
+// ReadAgent reads the settings. It returns all errors at once.
 func ReadAgent(c *cli.Context) (*Agent, error) {
 	s := &Agent{
 		Nodes: c.StringSlice("node"), Name: cmp.Or(c.String("name"), hostName()), TokenFile: c.String("token-file"),

@@ -62,7 +62,7 @@ func (list Changes) String() string {
 	return strings.Join(texts, "; ")
 }
 
-// checkEmptied refuses a file or list that has become blank. A full disk or a failed template does
+// checkEmptied rejects a file or list that has become blank. A full disk or a failed template does
 // that, and applying it would remove backends.
 func (s *Settings) checkEmptied(next *Settings) error {
 	if next.file.empty && !s.file.empty {
@@ -89,11 +89,13 @@ func (list Changes) Keys() (keys []string) {
 	return keys
 }
 
-// RestartError is for valid settings that only a restart can put in force.
+// RestartError is for valid settings that only a restart can put in effect.
 type RestartError struct {
-	// NeedRestart are the changes that a reload can't make. HeldBack are the others of the same edit, which wait with them.
+	// NeedRestart are the changes that a reload can't make. HeldBack are the other changes of the
+	// same edit, which wait with them.
 	NeedRestart, HeldBack Changes
-	// DropsKeys says that the settings have lost their keys file, so that a restart would let every client in.
+	// DropsKeys says that the settings have lost their keys file, so that a restart would let every
+	// client in.
 	DropsKeys bool
 }
 
@@ -157,8 +159,9 @@ func (src Sources) Without(e *RestartError, running *Settings) Sources {
 	return src
 }
 
-// NeedsRestart reports whether a node with these settings must restart for another value of an option: the option does not
-// reload, there is no file, or a flag or variable overrides the file. It is false for a name that is no option.
+// NeedsRestart reports whether a node with these settings must restart for another value of an
+// option: the option does not reload, there is no file, or a flag or variable overrides the file.
+// It is false for a name that is not an option.
 func (s *Settings) NeedsRestart(name string) bool {
 	o := optionOf(Options(), strings.ReplaceAll(name, "-", "_"))
 	if o == nil {

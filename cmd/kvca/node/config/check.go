@@ -33,7 +33,7 @@ import (
 )
 
 // checkStart tries the files and addresses that a node opens at startup, as the current user and
-// without side effects. Each fault begins with its key. Problems that would not stop a node become
+// without side effects. Each error begins with its key. Problems that would not stop a node become
 // warnings.
 func (s *Settings) checkStart() (faults []error) {
 	note := func(key string, err error) {
@@ -90,11 +90,12 @@ func (s *Settings) checkStart() (faults []error) {
 	return faults
 }
 
-// checkTenants warns of the tenants' settings that have no effect, or another than was probably meant.
+// checkTenants warns of the tenants' settings that have no effect, or a different effect than was
+// probably meant.
 func (s *Settings) checkTenants() {
 	tenants, err := tenant.Open(s.Access.KeysFile, nil)
 	if err != nil {
-		return // a fault already
+		return // already an error
 	}
 	if problem := tenants.Roster().ReserveProblem(s.Proxy.IsFair); problem != "" {
 		s.warn("keys_file: %s", problem)
@@ -139,7 +140,7 @@ func (s *Settings) holdsAgents(clientTimeout time.Duration) bool {
 // checkTLS loads a listener's certificates. It reports an unreadable file under that file's key.
 func (s *Settings) checkTLS(listener, prefix string, t TLSFiles, note func(string, error)) {
 	if t.Cert == "" || t.Key == "" {
-		return // a fault already, or no TLS
+		return // already an error, or no TLS
 	}
 	readable := true
 	for _, file := range []struct{ key, path string }{{"_cert", t.Cert}, {"_key", t.Key}, {"_client_ca", t.ClientCA}} {
@@ -215,7 +216,7 @@ func (s *Settings) addresses() []boundAddress {
 	return list
 }
 
-// checkAddresses refuses two listeners at one address.
+// checkAddresses rejects two listeners at one address.
 func (s *Settings) checkAddresses() (faults []error) {
 	list := s.addresses()
 	for i, a := range list {
@@ -322,12 +323,13 @@ func (c *Cluster) closePorts() {
 	}
 }
 
-// warnOpenClusterPorts warns if programs of this host can get past an admin token or API keys through the cluster's ports.
+// warnOpenClusterPorts warns if programs of this host can get past an admin token or API keys
+// through the cluster's ports.
 func (s *Settings) warnOpenClusterPorts() {
 	var addresses []string
 	for _, port := range s.Cluster.portsWithoutSecret() {
 		if !IsLoopback(port.address) {
-			return // a fault already
+			return // already an error
 		}
 		addresses = append(addresses, port.address)
 	}
@@ -361,16 +363,16 @@ func CheckSecretFile(v string) error {
 	return nil
 }
 
-// warnIfWorldReadable warns if all users can read a secret file. It is not a fault, because mounted
-// secrets often have that mode inside a private mount.
+// warnIfWorldReadable warns if all users can read a secret file. It is not an error, because
+// mounted secrets often have that mode inside a private mount.
 func (s *Settings) warnIfWorldReadable(what, file string) {
 	if file != "" && state.OpenTo(os.Stat, file, 0o004) {
 		s.warn("the %s can be read by everyone on this host: chmod o-rwx %s", what, file)
 	}
 }
 
-// warnWorldReadableSecrets checks the modes of secret files that are opened later. TLS keys, the cluster
-// secret and salts are checked where they are read.
+// warnWorldReadableSecrets checks the modes of secret files that are opened later. TLS keys, the
+// cluster secret and salts are checked where they are read.
 func (s *Settings) warnWorldReadableSecrets() {
 	s.warnIfWorldReadable("admin API's token", s.Access.AdminTokenFile)
 	s.warnIfWorldReadable("admin API's token for reading", s.Access.AdminReadTokenFile)
@@ -381,7 +383,8 @@ func (s *Settings) warnWorldReadableSecrets() {
 // warnSecretEncoding warns if an editor's encoding has become part of the cluster secret.
 // Removing it would change the keys of running clusters, and so split them in an upgrade.
 func (s *Settings) warnSecretEncoding() {
-	text, _ := filewatch.ReadSetting(s.Cluster.SecretFile, maxFileBytes) // the option reports errors
+	// The option reports errors.
+	text, _ := filewatch.ReadSetting(s.Cluster.SecretFile, maxFileBytes)
 	text = bytes.TrimSpace(bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")))
 	if plain, _ := document.Plain(text); !bytes.Equal(plain, text) {
 		s.warn("cluster_secret_file: %s has a byte order mark, UTF-16 or CR line ends, which count as part of the secret: nodes with a plain copy are rejected; save it as plain UTF-8", s.Cluster.SecretFile)
@@ -413,8 +416,8 @@ func (s *Settings) setHashKey(name string) error {
 	return nil
 }
 
-// checkDiscoveryFiles warns of what is wrong in the files of --discover: their entries, their sizes and their groups.
-// What another source brings, only a running node knows.
+// checkDiscoveryFiles warns of what is wrong in the files of --discover: their entries, their sizes
+// and their groups. Only a running node knows the backends of other sources.
 func (s *Settings) checkDiscoveryFiles() {
 	var found []backend.Config
 	allKnown := len(s.Discover) > 0

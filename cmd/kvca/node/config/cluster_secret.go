@@ -11,7 +11,8 @@ import (
 	"kvca/internal/filewatch"
 )
 
-// ClusterSecretFile is the file of --cluster-secret-file, for secret.Open. It refuses a version in which a line is a variable's name.
+// ClusterSecretFile is the file of --cluster-secret-file, for secret.Open. It rejects a version in
+// which a line is a variable's name.
 type ClusterSecretFile struct{ *filewatch.Watcher }
 
 // NewClusterSecretFile reads nothing yet.
@@ -39,7 +40,7 @@ func (f ClusterSecretFile) Run(ctx context.Context, log *slog.Logger, apply func
 }
 
 func (f ClusterSecretFile) check(content []byte) error {
-	text, _ := document.Plain(content) // random bytes are no text, and a valid secret
+	text, _ := document.Plain(content) // random bytes are not text, but are a valid secret
 	for i, line := range strings.Split(string(text), "\n") {
 		line = strings.TrimSpace(line)
 		if err := document.CheckSecret(line); err != nil && !strings.HasPrefix(line, "#") {

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// Faults is an error that lists all faults, in file order.
+// Faults is an error that lists all errors, in file order.
 type Faults []fault
 
 // fault is one configuration error. Its text quotes the value and says what would be right.
@@ -36,7 +36,8 @@ func (o origin) String() string {
 	return o.position
 }
 
-// isNamedLike reports whether the origin is the flag or variable of key, so a message need not repeat it.
+// isNamedLike reports whether the origin is the flag or variable of key, so a message need not
+// repeat it.
 func (o origin) isNamedLike(key string) bool {
 	name, flag := strings.CutPrefix(o.position, "--")
 	if !flag {
@@ -61,10 +62,12 @@ func (fs Faults) Error() string {
 	return strings.Join(lines, "\n")
 }
 
-// maxPositions keeps the places of a file that is wrong throughout small enough to be sent to peers.
+// maxPositions keeps the positions of errors in a file that is wrong throughout small enough to be
+// sent to peers.
 const maxPositions = 50
 
-// Places says where the first faults are, as in "line 7 (policy)". It quotes no value and no unknown key, which may be secrets.
+// Places says where the first errors are, as in "line 7 (policy)". It quotes no value and no
+// unknown key, which may be secrets.
 func (fs Faults) Places() (positions []string) {
 	table := Options()
 	for _, f := range fs[:min(len(fs), maxPositions)] {
@@ -81,17 +84,18 @@ func (fs Faults) Places() (positions []string) {
 	return slices.Compact(positions)
 }
 
-// FaultOf returns err as Faults, at the place that has set an option. key is the option's name in a file.
+// FaultOf returns err as Faults, at the position that has set an option. key is the option's name
+// in a file.
 func (s *Settings) FaultOf(key string, err error) error {
 	return Faults{{cmp.Or(s.origins[key], byDefault), key, err.Error()}}
 }
 
-// AddFlag records a fault of a flag, named without dashes.
+// AddFlag records an error in a flag, named without dashes.
 func (fs *Faults) AddFlag(flag, text string) {
 	*fs = append(*fs, fault{origin{position: "--" + flag}, flag, text})
 }
 
-// Want records a fault of a flag unless ok.
+// Want records an error in a flag unless ok.
 func (fs *Faults) Want(ok bool, flag, format string, args ...any) {
 	if !ok {
 		fs.AddFlag(flag, fmt.Sprintf(format, args...))

@@ -30,7 +30,8 @@ func newFlags(hidden bool) (list []cli.Flag, given map[string][]string) {
 		list = append(list, &optionFlag{o: o, given: given, hidden: hidden})
 	}
 	for _, o := range append(RouterOptions(), &Option{Name: foreignFlag, Placeholder: "NAME", Repeats: true}) {
-		list = append(list, &optionFlag{o: o, given: given, hidden: true}) // GroupedHelp lists the aliases
+		// GroupedHelp lists the aliases.
+		list = append(list, &optionFlag{o: o, given: given, hidden: true})
 	}
 	return list, given
 }
@@ -96,7 +97,8 @@ func (f *optionFlag) GetValue() string       { return "" }
 func (f *optionFlag) GetDefaultText() string { return f.o.DefaultText() }
 func (f *optionFlag) GetEnvVars() []string   { return nil }
 
-// commonFlags are the flags that most deployments need, in short words. Their groups list them in full.
+// commonFlags are the flags that most deployments need, in short words. Their groups list them in
+// full.
 var commonFlags = []struct{ name, usage string }{
 	{"backend", "an inference server; repeat it for each"},
 	{"discover", "find inference servers in a file, in DNS or in Kubernetes"},
@@ -109,11 +111,12 @@ var commonFlags = []struct{ name, usage string }{
 	{"session-wait", "how long agents may be queued when their sessions outgrow the caches"},
 }
 
-// usageColumns is where a flag's explanation is wrapped. With the longest flag before it, a line has 120.
+// usageColumns is where a flag's explanation is wrapped. With the longest flag before it, a line
+// has 120.
 const usageColumns = 72
 
-// GroupedHelp returns a help template that lists the most common options with the given flags, then all
-// options by group.
+// GroupedHelp returns a help template that lists the most common options with the given flags, then
+// all options by group.
 func GroupedHelp(besides ...cli.Flag) string {
 	head, _, _ := strings.Cut(cli.CommandHelpTemplate, "{{if .VisibleFlagCategories}}")
 	var b strings.Builder

@@ -10,17 +10,19 @@ import (
 	"kvca/router"
 )
 
-// Each option is in one of these three lists, and a test holds that. A name that ends in - stands for all that begin so.
+// Each option is in one of these three lists, and a test checks that. A name that ends in - matches
+// all names with that prefix.
 var (
-	// hostOptions belong to one host: its addresses and names, its limits, its logs, and what only it reaches. They are neither learned nor
-	// compared.
+	// hostOptions belong to one host: its addresses and names, its limits, its logs, and what only
+	// it reaches. They are neither learned nor compared.
 	hostOptions = []string{
 		"listen", "listen-when-ready", "admin", "admin-", "trusted-listen", "picker", "picker-open", "picker-tls-", "tls-", "node-name", "zone",
 		"gossip", "link", "advertise", "join", "learn-backends", "learn-settings", "mixed-block-sizes", "agents-file", "cluster-", "insecure-cluster", "hash-key-file", "state-dir",
 		"body-budget", "max-client-connections", "client-idle", "proxy-protocol", "proxy-protocol-", "drain-", "debug-headers",
 		"log-", "access-log", "access-log-", "trace-", "simulate", "simulate-", "events", "block-hashes", "tokenizer",
 	}
-	// learnedOptions are taken from the cluster, and compared too. Each must be reloadable, and none may name a file.
+	// learnedOptions are taken from the cluster, and compared too. Each must be reloadable, and
+	// none may name a file.
 	learnedOptions = []string{
 		"share-responses", "share-caches", "steering", "steering-field", "engine-priority", "trusted-proxy", "tenant-header", "user-header", "allow-origin",
 		"path", "path-prefix", "session-header", "session-wait", "client-timeout", "max-active", "time-per-token", "queue-size", "queue-bytes", "queue-wait", "reject-over-limit",
@@ -29,8 +31,8 @@ var (
 		"max-body-bytes", "upload-idle", "write-idle", "stream-keepalive", "stream-idle", "first-output-timeout",
 		"max-websockets", "websocket-idle", "keep-stream-options", "cut-prompts",
 	}
-	// comparedOptions should be equal on all nodes, and status shows a difference. What the first three have put in force is learned apart
-	// from the settings, as backends and tenants.
+	// comparedOptions should be equal on all nodes, and status shows a difference. What the first
+	// three have put in effect is learned separately from the settings, as backends and tenants.
 	comparedOptions = []string{
 		"backend", "discover", "keys-file",
 		"block-size", "ttl", "max-index-bytes", "max-kv-index-bytes", "health-interval", "lost-after", "connect-timeout", "header-timeout",
@@ -49,10 +51,12 @@ func isAmong(names []string, option string) bool {
 	})
 }
 
-// IsLearned reports whether a node takes the option's value from its cluster, under --learn-settings.
+// IsLearned reports whether a node takes the option's value from its cluster, under
+// --learn-settings.
 func (o *Option) IsLearned() bool { return isAmong(learnedOptions, o.Name) }
 
-// LearnsSettings reports whether the node takes its peers' settings and tenants. By default it does if it starts without backends.
+// LearnsSettings reports whether the node takes its peers' settings and tenants. By default it does
+// if it starts without backends.
 func (s *Settings) LearnsSettings() bool {
 	if s.Cluster.learnSettings != nil {
 		return *s.Cluster.learnSettings
@@ -60,7 +64,8 @@ func (s *Settings) LearnsSettings() bool {
 	return s.HasNoBackends()
 }
 
-// MeansToDiffer reports whether --learn-settings=false is given. Only such a node stays open beside nodes with API keys.
+// MeansToDiffer reports whether --learn-settings=false is given. Only such a node stays open beside
+// nodes with API keys.
 func (s *Settings) MeansToDiffer() bool {
 	return !s.LearnsSettings() && cmp.Or(s.origins["learn_settings"], byDefault) != byDefault
 }
@@ -75,13 +80,15 @@ type Learned struct {
 	Guards []string `json:"guards,omitempty"`
 }
 
-// ForPeers returns the node's own values of the options that peers may learn. It leaves out defaults, and what the node has learned.
+// ForPeers returns the node's own values of the options that peers may learn. It leaves out
+// defaults, and what the node has learned.
 func (s *Settings) ForPeers() Learned {
 	l := Learned{Source: s.Proxy.Node, Values: make(map[string][]string)}
 	for _, o := range Options() {
 		switch {
 		case !s.hasOwnValue(o):
-		case o.Name == "session-wait" && s.Proxy.SessionWait == router.AutoSessionWait: // the default, even if it is written out
+		// This is the default, even if it is written out.
+		case o.Name == "session-wait" && s.Proxy.SessionWait == router.AutoSessionWait:
 		case o.IsLearned():
 			l.Values[o.Name] = textsOf(s.given[o.key()])
 		case slices.Contains(guardOptions, o.Name):
@@ -91,7 +98,8 @@ func (s *Settings) ForPeers() Learned {
 	return l
 }
 
-// MissingGuards returns the flags, with their dashes, that the source of the learned settings has and this node lacks.
+// MissingGuards returns the flags, with their dashes, that the source of the learned settings has
+// and this node lacks.
 func (s *Settings) MissingGuards() (flags []string) {
 	for _, o := range Options() {
 		if slices.Contains(guardOptions, o.Name) && slices.Contains(s.learned.Guards, o.Name) && !s.hasOwnValue(o) {
@@ -108,9 +116,10 @@ func (s *Settings) hasOwnValue(o *Option) bool {
 
 func (l *Learned) origin() origin { return origin{position: "learned from " + l.Source} }
 
-// WithLearned returns a copy of s that has a peer's values wherever s has none of its own, in place of any that it has learned before. It
-// opens no file, and skips the options that this release does not learn. The error is of type [Faults]. It is for a value that is wrong
-// here, and for an unknown option, which may be a restriction.
+// WithLearned returns a copy of s that has a peer's values wherever s has none of its own, in place
+// of any that it has learned before. It opens no file, and skips the options that this release does
+// not learn. The error is of type [Faults]. It is for a value that is wrong here, and for an
+// unknown option, which may be a restriction.
 func (s *Settings) WithLearned(l Learned) (*Settings, error) {
 	next := s.withoutLearnedOptions()
 	next.learned = l
@@ -141,7 +150,8 @@ func (s *Settings) WithLearned(l Learned) (*Settings, error) {
 	return next, r.faults.Err()
 }
 
-// withoutLearnedOptions returns a copy in which all that learnedOptions write to is as before the first option.
+// withoutLearnedOptions returns a copy in which all that learnedOptions write to is as before the
+// first option.
 func (s *Settings) withoutLearnedOptions() *Settings {
 	next, blank := *s, newSettings()
 	next.given, next.origins = maps.Clone(s.given), maps.Clone(s.origins)

@@ -51,7 +51,7 @@ func (src *Sources) resolve(check bool) (*Settings, error) {
 	if check {
 		r.addKeyedFaults(r.settings.checkStart())
 	}
-	// Faults of the file come first, by line. The faults of flags and variables have the line 0.
+	// Errors in the file come first, by line. The errors in flags and variables have the line 0.
 	slices.SortStableFunc(r.faults, func(a, b fault) int {
 		return cmp.Or(-cmp.Compare(min(a.line, 1), min(b.line, 1)), cmp.Compare(a.line, b.line))
 	})
@@ -63,14 +63,16 @@ type resolver struct {
 	faults   Faults
 }
 
-// resolveOption applies the winning source of o and validates the others. An option's setter writes into the Settings for which its table
-// was made. So each call of Options, which makes new Settings, gives a place to try a value without effect.
+// resolveOption applies the winning source of o and validates the others. An option's setter writes
+// into the Settings for which its table was made. So each call of Options, which makes new
+// Settings, gives a place to try a value without effect.
 func (r *resolver) resolveOption(o *Option, src *Sources, inFile map[string]sourceValues) {
 	given := src.valuesOf(o, inFile)
 	if len(given) == 0 {
 		return
 	}
-	// An alias is a flag of sglang-router or vllm-router that sets the same option; see router_flags.go.
+	// An alias is a flag of sglang-router or vllm-router that sets the same option; see
+	// router_flags.go.
 	if !o.Repeats && len(given[0].items) > 1 && len(src.Flags[o.Name]) == 1 {
 		r.faults = append(r.faults, fault{given[0].origin, o.key(), "is set by a flag and by its alias: keep one"})
 	}
@@ -102,8 +104,8 @@ func (r *resolver) apply(o *Option, g sourceValues) {
 	}
 }
 
-// addKeyedFaults adds errors that begin with a key, at that key's origin. It skips keys that have a fault
-// already.
+// addKeyedFaults adds errors that begin with a key, at that key's origin. It skips keys that have
+// an error already.
 func (r *resolver) addKeyedFaults(wrong []error) {
 	earlier := r.faults
 	for _, err := range wrong {
@@ -132,13 +134,15 @@ type Sources struct {
 	text []byte
 	// Ignored lists options whose values in the file are not read.
 	Ignored []*Option
-	// kept has the values that replace the file's, by their keys. One without an origin leaves its key out.
+	// kept has the values that replace the file's, by their keys. One without an origin leaves its
+	// key out.
 	kept map[string]sourceValues
 }
 
-// ReadChanged returns sources that have a changed configuration file as it was when it was whole, and the file's stamp of that time. It
-// takes up to eight seconds. ok is false if the file was never whole, or ctx has ended. Calling it on the result of the last call lets it
-// tell half of the same file.
+// ReadChanged returns sources that have a changed configuration file as it was when it was
+// complete, and the file's stamp of that time. It takes up to eight seconds. ok is false if the
+// file was never complete, or ctx has ended. Calling it on the result of the last call lets it
+// recognize a half-written version of the same file.
 func (src Sources) ReadChanged(ctx context.Context) (read Sources, stamp filewatch.Stamp, ok bool) {
 	whole, ok := filewatch.ReadChanged(ctx, src.File, maxFileBytes, src.text)
 	if ok {
@@ -147,7 +151,8 @@ func (src Sources) ReadChanged(ctx context.Context) (read Sources, stamp filewat
 	return src, whole.Stamp, ok
 }
 
-// WithFileRead returns sources that have the configuration file as it is now. If it can't be read, Load has the error.
+// WithFileRead returns sources that have the configuration file as it is now. If it can't be read,
+// Load has the error.
 func (src Sources) WithFileRead() Sources {
 	src.text, _ = filewatch.Read(src.File, maxFileBytes)
 	return src
@@ -164,7 +169,8 @@ type fileInfo struct {
 	options []string
 }
 
-// FileOptions lists the options that the configuration file has, also ignored ones, by their flags' names.
+// FileOptions lists the options that the configuration file has, also ignored ones, by their flags'
+// names.
 func (s *Settings) FileOptions() []string { return slices.Clone(s.file.options) }
 
 // sourceValues holds one source's values for one option.
@@ -173,8 +179,8 @@ type sourceValues struct {
 	items []document.Value
 }
 
-// valuesOf returns the values that flag, variable and file give o, in that order, or else its default.
-// A variable's list is split at commas, so a value with a comma needs a flag or the file.
+// valuesOf returns the values that flag, variable and file give o, in that order, or else its
+// default. A variable's list is split at commas, so a value with a comma needs a flag or the file.
 func (src *Sources) valuesOf(o *Option, inFile map[string]sourceValues) (given []sourceValues) {
 	if values := src.flagValues(o); values.position != "" {
 		given = append(given, values)
@@ -345,13 +351,15 @@ var otherVariables = []string{
 // KVCA_PORT.
 var kubernetesSuffix = regexp.MustCompile(`_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?)$`)
 
-// protectingOptions are those whose absence leaves a door open, and shows in no failed request.
+// protectingOptions are the options whose absence leaves the node unprotected, without any request
+// failing.
 var protectingOptions = []string{
 	"keys-file", "hash-key-file", "admin-token-file", "cluster-secret-file", "tls-client-ca", "admin-tls-client-ca", "picker-tls-client-ca",
 }
 
-// CheckUnknownVariables adds a warning for each KVCA_* variable that has no effect. It returns an error for one that was meant to protect the
-// node, such as KVCA_KEY_FILE or KVCA_ADMIN_TOKEN, unless that protection is set in another way. It never shows values.
+// CheckUnknownVariables adds a warning for each KVCA_* variable that has no effect. It returns an
+// error for one that was meant to protect the node, such as KVCA_KEY_FILE or KVCA_ADMIN_TOKEN,
+// unless that protection is set in another way. It never shows values.
 func (s *Settings) CheckUnknownVariables(environ []string) error {
 	known := slices.Clone(otherVariables)
 	isMissing := make(map[string]bool)

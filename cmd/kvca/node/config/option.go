@@ -36,7 +36,8 @@ type Option struct {
 	set setter
 	// setValue reads a value of any shape in place of set, for options that take mappings.
 	setValue func(document.Value) []fault
-	// lowerWords changes the fixed words in a value to lower case. It is nil for an option without such words.
+	// lowerWords changes the fixed words in a value to lower case. It is nil for an option without
+	// such words.
 	lowerWords func(value string) string
 	// current formats the value that set has stored. It is nil if only the text as given is known.
 	current func() string
@@ -172,7 +173,7 @@ func store[T any](to *T, parse parser[T]) setter {
 }
 
 // appendTo returns a setter that appends a value. It appends an invalid one too, so that an empty
-// list causes no second fault.
+// list causes no second error.
 func appendTo[T any](list *[]T, parse parser[T]) setter {
 	return func(text string) error {
 		v, err := parse(text)
@@ -197,7 +198,8 @@ func between[T cmp.Ordered](parse parser[T], least, most T) parser[T] {
 	}
 }
 
-// durationBetween is like between for a duration. A number without a unit may be meant as milliseconds, so its error says how it was read.
+// durationBetween is like between for a duration. A number without a unit may be meant as
+// milliseconds, so its error says how it was read.
 func durationBetween(least, most time.Duration) parser[time.Duration] {
 	return func(text string) (time.Duration, error) {
 		d, err := between(document.Duration, least, most)(text)
@@ -301,11 +303,12 @@ func notEmpty(v string) error {
 
 // anyCase marks an option whose value has only fixed words and numbers.
 //
-// A value is changed to lower case before anything reads it, so a reload and a comparison of nodes take JSON and json for the
-// same. Names of models, backends and files keep their case.
+// A value is changed to lower case before anything reads it, so a reload and a comparison of nodes
+// treat JSON and json as equal. Names of models, backends and files keep their case.
 func (o *Option) anyCase() *Option { return o.anyCaseIn(strings.ToLower) }
 
-// anyCaseIn marks an option whose value has names beside its fixed words. lower changes only the words.
+// anyCaseIn marks an option whose value has names in addition to its fixed words. lower changes
+// only the words.
 func (o *Option) anyCaseIn(lower func(value string) string) *Option {
 	o.lowerWords = lower
 	return o

@@ -38,8 +38,8 @@ func Groups() []Group { return newSettings().groups() }
 // day is the upper bound of most durations.
 const day = 24 * time.Hour
 
-// groups returns the table with options that write to s. Each entry names a flag, says how its value is parsed, and points to the
-// field of Settings that gets it.
+// groups returns the table with options that write to s. Each entry names a flag, says how its
+// value is parsed, and points to the field of Settings that gets it.
 func (s *Settings) groups() []Group {
 	return []Group{
 		{"Addresses and names", s.addressOptions()},
@@ -181,7 +181,7 @@ func (s *Settings) requestOptions() []*Option {
 		newOption("path-prefix", "prefix that clients may put before any path, such as /llm; a last segment * stands for any name").
 			list("/PREFIX", func(v string) error {
 				if err := setup.CheckPathPrefix(v); err != nil {
-					return err // and not kept, or the proxy's own validation would repeat the fault
+					return err // not stored, or the proxy's validation would repeat the error
 				}
 				s.Proxy.PathPrefixes = append(s.Proxy.PathPrefixes, v)
 				return nil
@@ -389,7 +389,8 @@ func (s *Settings) telemetryOptions() []*Option {
 	}
 }
 
-// setTraceRatio reads 0 to 1. -1 stands for the default. The numbers in between mean the same, and get a warning.
+// setTraceRatio reads 0 to 1. -1 stands for the default. The numbers in between mean the same, and
+// get a warning.
 func (s *Settings) setTraceRatio(text string) error {
 	ratio, err := readFloat(text)
 	if err != nil || ratio < -1 || ratio > 1 {
@@ -434,7 +435,8 @@ func FormatMaxActive(n int) string {
 	return strconv.Itoa(n)
 }
 
-// maxActive has no default value, because nodes pass values on to each other, and release 0.14.0 would reject a new word.
+// maxActive has no default value, because nodes pass values on to each other, and release 0.14.0
+// would reject a new word.
 func (o *Option) maxActive(to *setup.Config) *Option {
 	return o.value("N|auto", func(text string) (err error) {
 		to.MaxActive, err = ParseMaxActive(text)
@@ -443,7 +445,8 @@ func (o *Option) maxActive(to *setup.Config) *Option {
 	})
 }
 
-// ParseSessionWait reads a value of --session-wait: a duration up to setup.MaxSessionWait, or auto for router.AutoSessionWait.
+// ParseSessionWait reads a value of --session-wait: a duration up to setup.MaxSessionWait, or auto
+// for router.AutoSessionWait.
 func ParseSessionWait(text string) (time.Duration, error) {
 	if strings.EqualFold(text, "auto") {
 		return router.AutoSessionWait, nil
@@ -466,13 +469,15 @@ func (o *Option) sessionWait(to *time.Duration) *Option {
 }
 
 const (
-	// autoQueueWait is short enough for a person to get a refusal before a load balancer cuts the connection.
+	// autoQueueWait is short enough for a person to get a rejection before a load balancer closes
+	// the connection.
 	autoQueueWait = 30 * time.Second
-	// autoLowPriorityWait leaves half of the SDKs' default timeout for the answer.
+	// autoLowPriorityWait leaves half of the SDKs' default timeout for the response.
 	autoLowPriorityWait = 5 * time.Minute
 )
 
-// queueWait reads one wait for all requests, or "auto" for waits that go by priority and by the kind of request.
+// queueWait reads one wait for all requests, or "auto" for waits that depend on priority and by the
+// kind of request.
 func (o *Option) queueWait(to *queue.Config) *Option {
 	setWait := store(&to.MaxWait, durationBetween(time.Millisecond, tenant.MaxQueueWait))
 	return formatted(o, &to.MaxWait).value("DURATION", func(text string) error {
@@ -489,7 +494,8 @@ func (o *Option) queueWait(to *queue.Config) *Option {
 	})
 }
 
-// streamKeepalive reads a fixed interval, or "auto" for the default interval that waits for the queue.
+// streamKeepalive reads a fixed interval, or "auto" for the default interval that waits for the
+// queue.
 func (o *Option) streamKeepalive(to *setup.Config) *Option {
 	o.current = func() string {
 		if to.KeepaliveWaitsForQueue {
@@ -509,7 +515,8 @@ func (o *Option) streamKeepalive(to *setup.Config) *Option {
 	})
 }
 
-// warnUnpairedOptions warns of options that lack the one they depend on. That is no error, since the node may yet learn the other.
+// warnUnpairedOptions warns of options that lack the one they depend on. That is not an error,
+// since the node may yet learn the other.
 func (s *Settings) warnUnpairedOptions() {
 	for _, model := range s.Proxy.Overflows {
 		if len(s.Proxy.Fallbacks[model]) == 0 {

@@ -36,12 +36,14 @@ type Access struct {
 	PickerTLS             TLSFiles
 	ProxyProtocol         []netip.Prefix
 	ProxyProtocolRequired bool
-	// ClientIdle is how long a client's connection stays open without a request. A balancer that keeps it longer may send on it as it closes,
-	// and then answers 502. Envoy keeps one for an hour, Cloudflare for 15 minutes, and Google Cloud for 10.
+	// ClientIdle is how long a client's connection stays open without a request. A balancer that
+	// keeps it longer may send on it as it closes, and then returns 502. Envoy keeps one for an
+	// hour, Cloudflare for 15 minutes, and Google Cloud for 10.
 	ClientIdle     time.Duration
 	maxConnections int // autoConnections, or 0 for no bound
 	Queue          queue.Config
-	// ListenWhenReady is no default, since a probe of /healthz at the clients' port would end a node that only waits for its peers.
+	// ListenWhenReady is not the default, since a probe of /healthz at the clients' port would end
+	// a node that only waits for its peers.
 	ListenWhenReady bool
 }
 
@@ -137,7 +139,7 @@ func tlsOptions(prefix, of string, t *TLSFiles) []*Option {
 			text("FILE", &t.Cert, notEmpty).defaultNote("no TLS"),
 		newOption(prefix+"-key", "private key of --"+prefix+"-cert").
 			value("FILE", func(v string) error {
-				t.Key = v // even if invalid, to avoid a second fault for a missing key
+				t.Key = v // even if invalid, to avoid a second error for a missing key
 				return CheckSecretFile(v)
 			}).defaultNote("none"),
 		newOption(prefix+"-client-ca", "require client certificates (mutual TLS) that one of these CAs has signed").
@@ -179,7 +181,8 @@ func (s *Settings) adminOptions() []*Option {
 	}
 }
 
-// warnOpenListeners warns if the admin API's token or the trusted listener is unprotected on the network.
+// warnOpenListeners warns if the admin API's token or the trusted listener is unprotected on the
+// network.
 func (s *Settings) warnOpenListeners() {
 	f := &s.Access
 	if s.Admin != "" && !IsLoopback(s.Admin) && f.AdminTokenFile != "" && f.AdminTLS.Cert == "" {
@@ -221,8 +224,8 @@ func readAdminToken(file string) ([]byte, error) {
 // AdminPort is the admin API's port where an address has none.
 const AdminPort = "8081"
 
-// setAdmin takes HOST:PORT or HOST, as the commands that call the admin API do. A number
-// alone is a port without its colon, and is refused.
+// setAdmin takes HOST:PORT or HOST, as the commands that call the admin API do. A number alone is a
+// port without its colon, and is rejected.
 func (s *Settings) setAdmin(v string) error {
 	host := strings.Trim(v, "[]")
 	if net.ParseIP(host) != nil || checkHost(v) == nil && strings.Trim(v, "0123456789") != "" {
@@ -252,8 +255,8 @@ func (s *Settings) setPicker(address string) error {
 	return store(&s.Access.Picker, checked(checkAddress))(address)
 }
 
-// finishPicker refuses a picker that would hand the configured API keys to any host. The picker itself holds back those that come later,
-// such as from a discovery file.
+// finishPicker rejects a picker that would hand the configured API keys to any host. The picker
+// itself holds back those that come later, such as from a discovery file.
 func (s *Settings) finishPicker() []error {
 	f := &s.Access
 	s.Proxy.PickerExposed = f.Picker != "" && !IsLoopback(f.Picker) && f.PickerTLS.ClientCA == "" && !f.pickerOpen

@@ -16,7 +16,7 @@ import (
 // MaxKeyBytes bounds files that hold a key.
 const MaxKeyBytes = 64 << 10
 
-// addBackend adds a backend given as [ID=]URL or as a mapping. Faults carry their keys' lines.
+// addBackend adds a backend given as [ID=]URL or as a mapping. Errors carry their keys' lines.
 func (s *Settings) addBackend(v document.Value) (wrong []fault) {
 	c, keyFile, faults := discovery.ReadBackend(v)
 	s.warnIfWorldReadable("key of a backend", keyFile)
@@ -67,7 +67,8 @@ func (s *Settings) addGroupShare(group, text string) (again bool, err error) {
 	return again, nil
 }
 
-// warnGroupsWithoutBackend warns about shares that no backend gets. backends are all that the node will have.
+// warnGroupsWithoutBackend warns about shares that no backend gets. backends are all that the node
+// will have.
 func (s *Settings) warnGroupsWithoutBackend(backends []backend.Config) {
 	for _, group := range slices.Sorted(maps.Keys(s.Proxy.GroupShares)) {
 		if !slices.ContainsFunc(backends, func(b backend.Config) bool { return b.Group == group }) {
@@ -76,8 +77,10 @@ func (s *Settings) warnGroupsWithoutBackend(backends []backend.Config) {
 	}
 }
 
-// checkGroupNames refuses a trial whose share and backends spell its group differently, since those backends would get ordinary traffic.
-// Either half alone is a usual step of a trial. So is a group without a share that stands for the old side, beside no ungrouped backends.
+// checkGroupNames rejects a canary rollout whose share and backends spell its group differently,
+// since those backends would get ordinary traffic. Either half alone is a usual step of a canary
+// rollout. So is a group without a share that stands for the old side, if there are no ungrouped
+// backends.
 func (s *Settings) checkGroupNames() []error {
 	groups := make(map[string]bool)
 	for _, b := range s.Backends {
@@ -112,7 +115,7 @@ func (s *Settings) warnGroupsWithoutShare(backends []backend.Config) {
 	}
 }
 
-// parametersOf returns what follows the ? in a value of --discover. That option reports its faults.
+// parametersOf returns what follows the ? in a value of --discover. That option reports its errors.
 func parametersOf(spec string) url.Values {
 	_, query, _ := strings.Cut(spec, "?")
 	values, _ := url.ParseQuery(query)

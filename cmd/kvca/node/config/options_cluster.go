@@ -30,7 +30,8 @@ func (s *Settings) clusterOptions() []*Option {
 	return []*Option{
 		newOption("gossip", "address for cluster membership, TCP and UDP, or off; this port and --link stay closed unless --gossip, --link, --join or --cluster-secret-file is given").
 			value("HOST:PORT", func(v string) error {
-				if on, err := document.Bool(v); v == "" || err == nil && !on { // YAML 1.1 turns off into false
+				// YAML 1.1 turns off into false.
+				if on, err := document.Bool(v); v == "" || err == nil && !on {
 					s.Cluster.Gossip = ""
 					return nil
 				}
@@ -152,7 +153,7 @@ func (s *Settings) HasNoBackends() bool {
 	return len(s.Backends) == 0 && s.Simulate == 0 && len(s.Discover) == 0
 }
 
-// finish validates related settings. Each fault begins with its key.
+// finish validates related settings. Each error begins with its key.
 func (c *Cluster) finish() (faults state.Faults) {
 	allFiles := c.CertFile != "" && c.KeyFile != "" && c.CAFile != ""
 	if !allFiles && cmp.Or(c.CertFile, c.KeyFile, c.CAFile) != "" {
@@ -178,8 +179,8 @@ func (c *Cluster) finish() (faults state.Faults) {
 	return append(faults, c.checkReachable()...)
 }
 
-// portsWithoutSecret returns the ports at which any program can pose as a node, unless the operator has asked for that. Certificates protect
-// only the link.
+// portsWithoutSecret returns the ports at which any program can pose as a node, unless the operator
+// has asked for that. Certificates protect only the link.
 func (c *Cluster) portsWithoutSecret() []boundAddress {
 	switch {
 	case c.Gossip == "" || c.AgentsOnly || c.SecretFile != "" || c.insecure:
@@ -195,7 +196,7 @@ func (c *Cluster) IsOnLoopback() bool {
 	return IsLoopback(c.Gossip) && IsLoopback(c.Link) && !c.insecure
 }
 
-// checkReachable refuses addresses that peers could not reach this node by.
+// checkReachable rejects addresses that peers could not reach this node by.
 func (c *Cluster) checkReachable() (faults state.Faults) {
 	if c.Advertise != "" {
 		return nil
@@ -245,7 +246,7 @@ func checkHost(text string) error {
 	return nil
 }
 
-// checkFile refuses an empty file name. The content is checked later.
+// checkFile rejects an empty file name. The content is checked later.
 func checkFile(text string) error {
 	if text == "" {
 		return errors.New("is empty: want a file's name")

@@ -28,7 +28,7 @@ type KVIndex struct {
 	hashes map[string]blockHashes
 	// MaxBytes bounds the index's memory.
 	MaxBytes int64
-	// Prompts configures tokenizing. Tokenizers maps models to folders; "" is the default.
+	// Prompts configures tokenizing. Tokenizers maps models to directories; "" is the default.
 	Prompts    tokens.Config
 	Tokenizers map[string]string
 	// LoadOnly marks the models ("" for all) that fall back to load instead of the block map.
@@ -43,7 +43,7 @@ func (x *KVIndex) EventsOf(id, own string) string {
 	return cmp.Or(own, x.Events[id], x.Events[EveryBackend])
 }
 
-// finish validates related settings. Each fault begins with its key.
+// finish validates related settings. Each error begins with its key.
 func (x *KVIndex) finish(backends []backend.Config) (faults []error) {
 	if x.Prompts.Preference == tokens.PreferLocal && len(x.Tokenizers) == 0 {
 		faults = append(faults, errors.New("tokens: local: no tokenizer is configured: want --tokenizer, or auto"))

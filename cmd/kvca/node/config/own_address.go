@@ -29,15 +29,18 @@ type hostAddress struct {
 	interfaceName string
 }
 
-// localBridges begin the names that Docker, Podman, libvirt, LXC and the plugins of Kubernetes give to bridges which no other host reaches.
+// localBridges begin the names that Docker, Podman, libvirt, LXC and the plugins of Kubernetes give
+// to bridges which no other host reaches.
 var localBridges = []string{"docker", "br-", "podman", "virbr", "lxcbr", "lxdbr", "incusbr", "cni"}
 
-// isSafeToAdvertise is false for a local bridge, and for a public address, which the operator must choose.
+// isSafeToAdvertise is false for a local bridge, and for a public address, which the operator must
+// choose.
 func (a hostAddress) isSafeToAdvertise() bool {
 	return a.IsPrivate() && !slices.ContainsFunc(localBridges, func(prefix string) bool { return strings.HasPrefix(a.interfaceName, prefix) })
 }
 
-// wildcard returns the key and the address of a cluster port that needs findAddress, or "" if none does.
+// wildcard returns the key and the address of a cluster port that needs findAddress, or "" if none
+// does.
 func (c *Cluster) wildcard() (key, address string) {
 	switch {
 	case c.Gossip == "" || c.Advertise != "":
@@ -49,11 +52,13 @@ func (c *Cluster) wildcard() (key, address string) {
 	return "", ""
 }
 
-// FindAdvertise returns the address to use in place of --advertise, or "" if the node needs none. It takes up to ten seconds for the
-// names in --join. The error lists the candidates if the choice is not clear.
+// FindAdvertise returns the address to use in place of --advertise, or "" if the node needs none.
+// It takes up to ten seconds for the names in --join. The error lists the candidates if the choice
+// is not clear.
 //
-// Say a host has 10.0.0.2 and Docker's 172.17.0.1. With --join 10.0.0.1:7946 it takes 10.0.0.2, since its route to that peer starts
-// there. Without --join it can't choose between the two, and refuses to start. It does so too if its own address is a public one.
+// Say a host has 10.0.0.2 and Docker's 172.17.0.1. With --join 10.0.0.1:7946 it takes 10.0.0.2,
+// since its route to that peer starts there. Without --join it can't choose between the two, and
+// refuses to start. It does so too if its own address is a public one.
 func (c *Cluster) FindAdvertise(ctx context.Context) (string, error) {
 	key, _ := c.wildcard()
 	if key == "" {
@@ -106,8 +111,8 @@ func listAddresses(all []netip.Addr) string {
 	return strings.Trim(strings.ReplaceAll(fmt.Sprint(all), " ", ", "), "[]")
 }
 
-// joinRoutes returns the local addresses by which the host reaches --join. Loopback counts only if all of --join says so in so many words,
-// since many hosts resolve their own name to it.
+// joinRoutes returns the local addresses by which the host reaches --join. Loopback counts only if
+// all of --join explicitly says so, since many hosts resolve their own name to it.
 func (c *Cluster) joinRoutes(ctx context.Context, host network) (routes []netip.Addr) {
 	staysOnHost := !slices.ContainsFunc(c.Join, func(join string) bool { return !IsLoopback(join) })
 	for _, join := range c.Join {
@@ -147,7 +152,8 @@ func (hostNetwork) resolve(ctx context.Context, join string) []netip.Addr {
 		}
 		name = records[0].Target
 	}
-	all, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", name) // the node logs such an error when it joins
+	// The node logs such an error when it joins.
+	all, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", name)
 	return all
 }
 

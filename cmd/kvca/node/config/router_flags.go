@@ -18,8 +18,8 @@ type routerFlag struct {
 	name        string
 	placeholder string // one that ends in ... or ] takes several words
 	option      string
-	// convert returns the option's values for the words of one use of the flag. It is nil for the flags
-	// of routerAddresses, and for connectorFlag.
+	// convert returns the option's values for the words of one use of the flag. It is nil for the
+	// flags of routerAddresses, and for connectorFlag.
 	convert func(words []string) []document.Value
 }
 
@@ -44,11 +44,12 @@ var routerFlags = []routerFlag{
 	{"tls-key-path", "FILE", "tls-key", scalars},
 }
 
-// connectorFlag names the KV connector of the backends of --prefill and --decode. Only mooncake comes here: nixl is one of
-// redundantValues.
+// connectorFlag names the KV connector of the backends of --prefill and --decode. Only mooncake
+// comes here: nixl is one of redundantValues.
 const connectorFlag = "kv-connector"
 
-// routerAddresses has, by option, the prefix of the routers' flags for host and port, and their port.
+// routerAddresses has, by option, the prefix of the routers' flags for host and port, and their
+// port.
 var routerAddresses = map[string]struct{ prefix, port string }{
 	"listen": {"", "30000"},
 	"admin":  {"prometheus-", "29000"},
@@ -64,9 +65,9 @@ var routerPolicies = map[string]string{
 // routerLogLevels has vllm-router's names of log levels.
 var routerLogLevels = map[string]string{"warning": "warn", "critical": "error"}
 
-// foreignFlags are the routers' flags without a counterpart, as patterns of path.Match. One that only
-// tunes a router is ignored with a warning. The others are refused, since the gateway would not do
-// what the start line asks for.
+// foreignFlags are the routers' flags without a counterpart, as patterns of path.Match. One that
+// only tunes a router is ignored with a warning. The others are rejected, since the gateway would
+// not do what the command line asks for.
 var foreignFlags = []struct {
 	patterns string
 	ignored  bool
@@ -116,8 +117,8 @@ var foreignFlags = []struct {
 	{"wasm-middleware* *program-scheduling*", false, "leave it out, or keep that router; see docs/replace-a-router.md"},
 }
 
-// redundantValues has, by flag, the values that ask for what the gateway does anyway. Such a use of the flag
-// is dropped. The routers' --backend is a kind of engine.
+// redundantValues has, by flag, the values that ask for what the gateway does anyway. Such a use of
+// the flag is dropped. The routers' --backend is a kind of engine.
 var redundantValues = map[string][]string{
 	"backend":                 {"sglang", "vllm", "trtllm"},
 	"kv-connector":            {"nixl"},
@@ -133,7 +134,7 @@ func scalarField(key, text string) document.Field {
 	return document.Field{Key: key, Value: document.Value{Kind: document.Scalar, Text: text}}
 }
 
-// backendsWithRole converts a URL, and the bootstrap port or "none" behind it.
+// backendsWithRole converts a URL, and the bootstrap port or "none" after it.
 func backendsWithRole(role string) func([]string) []document.Value {
 	return func(words []string) []document.Value {
 		url, port, _ := strings.Cut(strings.Join(words, " "), " ")
@@ -177,11 +178,12 @@ func (f routerFlag) repeats() bool {
 	return f.takesWords() || f.option == "backend" && f.convert != nil
 }
 
-// JoinRouterArguments rewrites the arguments of a command that takes Flags, so that each of the routers'
-// flags is one argument. Theirs may be followed by any number of words, which package flag can't parse.
+// JoinRouterArguments rewrites the arguments of a command that takes Flags, so that each of the
+// routers' flags is one argument. Theirs may be followed by any number of words, which package flag
+// can't parse.
 func JoinRouterArguments(args []string) (joined []string) {
 	options := Options()
-	// Each round consumes args[0], and the words behind it that the case leaves in words.
+	// Each round consumes args[0], and the words after it that the case leaves in words.
 	for len(args) > 0 && args[0] != "--" {
 		name, value, hasValue := strings.Cut(strings.TrimLeft(args[0], "-"), "=")
 		words := args[1:]
@@ -196,7 +198,8 @@ func JoinRouterArguments(args []string) (joined []string) {
 		case hasValue && slices.Contains(redundantValues[name], value):
 			words = nil
 		case !hasValue && len(words) == 1 && slices.Contains(redundantValues[name], words[0]):
-		case own != nil && !own.isSwitch() && !hasValue && len(args) > 1: // its value may look like a flag
+		// Its value may look like a flag.
+		case own != nil && !own.isSwitch() && !hasValue && len(args) > 1:
 			joined, words = append(joined, args[:2]...), args[1:2]
 		case own == nil && advice != "": // the value is dropped: it may be a secret
 			joined = append(joined, "--"+foreignFlag+"="+name)
@@ -222,7 +225,7 @@ func adviceFor(name string) (advice string, ignored bool) {
 	return "", false
 }
 
-// reportForeignFlags adds a warning or a fault for each flag without a counterpart.
+// reportForeignFlags adds a warning or an error for each flag without a counterpart.
 func (r *resolver) reportForeignFlags(src *Sources) {
 	for _, name := range src.Flags[foreignFlag] {
 		advice, ignored := adviceFor(name)
@@ -234,7 +237,8 @@ func (r *resolver) reportForeignFlags(src *Sources) {
 	}
 }
 
-// checkConnector refuses a KV connector that no request can be split over, and warns where the flag misses backends.
+// checkConnector rejects a KV connector that no request can be disaggregated over, and warns where
+// the flag misses backends.
 func (r *resolver) checkConnector(src *Sources) {
 	for _, name := range src.Flags[connectorFlag] {
 		switch {
@@ -247,7 +251,8 @@ func (r *resolver) checkConnector(src *Sources) {
 	}
 }
 
-// withConnector adds kv_transfer to the backends that have a role, if the start line asks for Mooncake.
+// withConnector adds kv_transfer to the backends that have a role, if the command line asks for
+// Mooncake.
 func (src *Sources) withConnector(backends []document.Value) []document.Value {
 	if !slices.Contains(src.Flags[connectorFlag], dialect.TransferMooncake) {
 		return backends
@@ -260,7 +265,8 @@ func (src *Sources) withConnector(backends []document.Value) []document.Value {
 	return backends
 }
 
-// flagValues returns what an option's own flag and its aliases give it; the place is "" if none is given.
+// flagValues returns what an option's own flag and its aliases give it. The position is "" if none
+// is given.
 func (src *Sources) flagValues(o *Option) (given sourceValues) {
 	var positions []string
 	if values, ok := src.Flags[o.Name]; ok {
@@ -295,7 +301,7 @@ func (src *Sources) routerAddress(o *Option) []document.Value {
 	return scalars([]string{net.JoinHostPort(cmp.Or(host, "127.0.0.1"), cmp.Or(port, a.port))})
 }
 
-// defaultOf returns an option's default. A router's start line listens on that router's port.
+// defaultOf returns an option's default. A router's command line listens on that router's port.
 func (src *Sources) defaultOf(o *Option) []document.Value {
 	if o.Name == "listen" && (src.Flags["worker-urls"] != nil || src.Flags["prefill"] != nil) {
 		return src.routerAddress(o)

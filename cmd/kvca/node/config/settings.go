@@ -85,7 +85,7 @@ func newSettings() *Settings {
 	return s
 }
 
-// finish derives and validates what depends on several options. Each fault begins with its key.
+// finish derives and validates what depends on several options. Each error begins with its key.
 func (s *Settings) finish() []error {
 	s.Proxy.Key = chain.DeriveKey(s.Proxy.Cluster)
 	if s.HashKey != nil {
@@ -220,16 +220,17 @@ func (s *Settings) Show(w io.Writer, changed bool) error {
 	return nil
 }
 
-// Overrides are what a running node goes by in place of its own settings.
+// Overrides are what a running node uses in place of its own settings.
 type Overrides struct {
-	// MaxActive is the value in force, and Leader the peer that has set it, or "" for none.
+	// MaxActive is the value in effect, and Leader the peer that has set it, or "" for none.
 	MaxActive int
 	Leader    string
 	// Removed are the IDs of listed backends that an operator has removed.
 	Removed []string
 }
 
-// ShowInForce is Show for a running node. An overruled setting has the value that applies, and a comment with the reason.
+// ShowInForce is Show for a running node. An overruled setting has the value that applies, and a
+// comment with the reason.
 func (s *Settings) ShowInForce(w io.Writer, changed bool, o Overrides) error {
 	shown := *s
 	shown.given, shown.origins = maps.Clone(s.given), maps.Clone(s.origins)
@@ -246,20 +247,21 @@ func (s *Settings) ShowInForce(w io.Writer, changed bool, o Overrides) error {
 	return shown.Show(w, changed)
 }
 
-// comparedApart are compared by what they have put in force, or by ComparedWithPeers.
+// comparedApart are compared by what they have put in effect, or by ComparedWithPeers.
 var comparedApart = []string{
 	"keys-file", "backend", "discover", "block-size",
 	"policy", "model-policy", "ttl", "max-index-bytes", "cbr-", "group-share", "max-active",
 }
 
-// FairSetting is the name in MoreComparedWithPeers whose value is "true" unless --max-active is set to 0.
+// FairSetting is the name in MoreComparedWithPeers whose value is "true" unless --max-active is set
+// to 0.
 const FairSetting = "fairness without max-active"
 
 // maxComparedText bounds a value that status shows. A longer one is compared by its digest.
 const maxComparedText = 60
 
-// MoreComparedWithPeers returns the options beyond ComparedWithPeers that should be equal on all nodes, by
-// name. Their values don't depend on spelling: 600s is 10m. One that is not set has "".
+// MoreComparedWithPeers returns the options beyond ComparedWithPeers that should be equal on all
+// nodes, by name. Their values don't depend on spelling: 600s is 10m. One that is not set has "".
 func (s *Settings) MoreComparedWithPeers() map[string]string {
 	values := make(map[string]string)
 	for _, o := range s.options() {

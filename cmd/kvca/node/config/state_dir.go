@@ -9,11 +9,11 @@ import (
 	"strings"
 )
 
-// FindDefaultStateDir sets Access.DefaultStateDir, unless the node has no home directory, or no file
-// by which a later run could be recognized. env is as Sources.Env.
+// FindDefaultStateDir sets Access.DefaultStateDir, unless the node has no home directory, or no
+// file by which a later run could be recognized. env is as Sources.Env.
 //
-// The name follows from the cluster's name and that file's path. So a setup finds its directory under
-// any node name and port, and another setup on the same host does not.
+// The name follows from the cluster's name and that file's path. So a setup finds its directory
+// under any node name and port, and another setup on the same host does not.
 func (s *Settings) FindDefaultStateDir(env func(string) (string, bool)) {
 	root := stateRoot(env)
 	file := s.definingFile()
@@ -25,8 +25,8 @@ func (s *Settings) FindDefaultStateDir(env func(string) (string, bool)) {
 	s.Access.DefaultStateDir = filepath.Join(root, fmt.Sprintf("%s-%x", filepath.Base(path), sum[:6]))
 }
 
-// definingFile returns the file that stands for a setup. The configuration file comes first, so that
-// the node stays closed if keys_file is lost from it. A joined node may have only its secrets.
+// definingFile returns the file that stands for a setup. The configuration file comes first, so
+// that the node stays closed if keys_file is lost from it. A joined node may have only its secrets.
 func (s *Settings) definingFile() string {
 	if s.Access.KeysFile != "" && s.origins["keys_file"].position != s.file.name {
 		return s.Access.KeysFile
@@ -34,8 +34,8 @@ func (s *Settings) definingFile() string {
 	return cmp.Or(s.file.name, s.Cluster.SecretFile, s.Cluster.CertFile)
 }
 
-// stateRoot returns the directory for all of a user's setups, or "". It is systemd's StateDirectory,
-// or else follows the XDG Base Directory Specification.
+// stateRoot returns the directory for all of a user's setups, or "". It is systemd's
+// StateDirectory, or else follows the XDG Base Directory Specification.
 func stateRoot(env func(string) (string, bool)) string {
 	if env == nil {
 		return ""

@@ -8,7 +8,7 @@ import (
 	"kvca/internal/filewatch"
 )
 
-// warnOfVariables checks the values that are in force for an option.
+// warnOfVariables checks the values that are in effect for an option.
 func (s *Settings) warnOfVariables(o *Option, given sourceValues) {
 	warnings := document.Value{List: given.items}.VariableWarnings(given.position, o.key())
 	for _, warning := range warnings {
@@ -20,14 +20,16 @@ func (s *Settings) warnOfVariables(o *Option, given sourceValues) {
 	}
 }
 
-// LogVariables logs the warnings about ${NAME} in the settings. It is for a reload, which logs no other of the Warnings.
+// LogVariables logs the warnings about ${NAME} in the settings. It is for a reload, which logs no
+// other of the Warnings.
 func (s *Settings) LogVariables(log *slog.Logger) {
 	for _, warning := range s.variableWarnings {
 		log.Warn("configuration refers to a variable", "warning", warning)
 	}
 }
 
-// checkVariablesInFiles checks the keys file and the lists of backends. A node logs these warnings itself when it reads the files.
+// checkVariablesInFiles checks the keys file and the lists of backends. A node logs these warnings
+// itself when it reads the files.
 func (s *Settings) checkVariablesInFiles() {
 	paths := []string{s.Access.KeysFile}
 	for _, spec := range s.Discover {
@@ -37,7 +39,8 @@ func (s *Settings) checkVariablesInFiles() {
 		}
 	}
 	for _, path := range paths {
-		if text, err := filewatch.ReadSetting(path, maxFileBytes); err == nil { // other checks report the error
+		// Other checks report the error.
+		if text, err := filewatch.ReadSetting(path, maxFileBytes); err == nil {
 			s.Warnings = append(s.Warnings, document.FileVariableWarnings(path, text)...)
 		}
 	}

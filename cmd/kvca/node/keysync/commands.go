@@ -16,9 +16,10 @@ type Confirmation struct {
 	// Confirmed have applied it, and Saved are the ones that have it in a state directory.
 	Confirmed []string `json:"confirmed"`
 	Saved     []string `json:"saved"`
-	// Unconfirmed have not answered in time. They get the change when they are reached.
+	// Unconfirmed have not responded in time. They get the change when they are reached.
 	Unconfirmed []string `json:"unconfirmed,omitempty"`
-	// Separate don't take part in the keyring: they keep their own keys, or their links are not secure.
+	// Separate don't take part in the keyring: they keep their own keys, or their links are not
+	// secure.
 	Separate []string `json:"separate,omitempty"`
 }
 
@@ -29,7 +30,8 @@ func (s *Service) Key(hash string) string {
 	return s.replica.Key(hash)
 }
 
-// RevokedKeys yields the hash and the value of each revoked key. The loop must not call the service.
+// RevokedKeys yields the hash and the value of each revoked key. The loop must not call the
+// service.
 func (s *Service) RevokedKeys(yield func(hash, value string) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -48,7 +50,8 @@ func (s *Service) CanSave() bool {
 	return s.isSaved() || slices.ContainsFunc(s.peers(), func(p *peerState) bool { return p.isSaved })
 }
 
-// AddKey adds a key on all nodes. It waits until they have confirmed that, for three seconds at most.
+// AddKey adds a key on all nodes. It waits until they have confirmed that, for three seconds at
+// most.
 func (s *Service) AddKey(ctx context.Context, hash, value string) Confirmation {
 	return s.awaitPeers(ctx, s.change(func(r *keyring.Replica, now time.Time) { r.AddKey(hash, value, now) }))
 }

@@ -50,12 +50,14 @@ type peerState struct {
 	hasDigest, isSaved bool
 	digest             uint64
 
-	// The transfer to the peer: unsent is what is left of the changes up to the sequence through. The peer has all up to confirmed.
+	// The transfer to the peer: unsent is what is left of the changes up to the sequence through.
+	// The peer has all up to confirmed.
 	unsent                []byte
 	through, confirmed    uint64
 	awaitsAck, hasSentAll bool
 
-	// The transfer from the peer. Its last part is to be acknowledged once the sequence ackAfter is committed.
+	// The transfer from the peer. Its last part is to be acknowledged once the sequence ackAfter is
+	// committed.
 	received       []byte
 	owesAck        bool
 	ackAfter       uint64
@@ -72,7 +74,8 @@ func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 // Shares reports whether the node exchanges its keyring with its peers.
 func (s *Service) Shares() bool { return s.cfg.Shares && s.host != nil && s.host.HasSecureLinks() }
 
-// SetPeerShares takes a linked peer's word on whether it takes part in the keyring. No frame goes to a peer before that.
+// SetPeerShares records whether a linked peer says that it takes part in the keyring. No frame goes
+// to a peer before that.
 func (s *Service) SetPeerShares(p *cluster.Peer, shares bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -84,7 +87,8 @@ func (s *Service) SetPeerShares(p *cluster.Peer, shares bool) {
 	state.Wake(s.wake)
 }
 
-// HasHeardPeers reports whether the node has applied the keyring of every peer that is known to share it.
+// HasHeardPeers reports whether the node has applied the keyring of every peer that is known to
+// share it.
 func (s *Service) HasHeardPeers() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -151,7 +155,8 @@ func (s *Service) receive(p *peerState, m *message) bool {
 	return true
 }
 
-// sendToPeers sends each peer what is due, and reports whether all frames were queued. s.mu is held.
+// sendToPeers sends each peer what is due, and reports whether all frames were queued. s.mu is
+// held.
 func (s *Service) sendToPeers() (isDone bool) {
 	isDone = true
 	for _, p := range s.peers() {
@@ -183,7 +188,8 @@ func (s *Service) sendTo(p *peerState) (isQueued bool) {
 	return true
 }
 
-// beginTransfer starts one if the peer lacks a change. The first transfer of a link is made even if it is empty, since the peer waits for it.
+// beginTransfer starts one if the peer lacks a change. The first transfer of a link is made even if
+// it is empty, since the peer waits for it.
 func (s *Service) beginTransfer(p *peerState) {
 	sequence := s.replica.Sequence()
 	if len(p.unsent) > 0 || p.awaitsAck || !p.hasDigest || p.hasSentAll && p.confirmed == sequence {

@@ -20,12 +20,14 @@ type Config struct {
 	Secret []byte
 	// State is where the keyring is saved. With nil it lasts only while some node runs.
 	State *statedir.Dir
-	// IsSeparate says that the node keeps its own keys, and must not use those that it had as a member.
+	// IsSeparate says that the node keeps its own keys, and must not use those that it had as a
+	// member.
 	IsSeparate bool
-	// Shares says that the node exchanges its keyring with its peers, provided that the links are secure.
+	// Shares says that the node exchanges its keyring with its peers, provided that the links are
+	// secure.
 	Shares bool
-	// Apply gets each result of keyring.Replica.TakeChanges. Calls don't overlap, and there is none while the keyring is empty.
-	// Its error names the entries that the node can't use.
+	// Apply gets each result of keyring.Replica.TakeChanges. Calls don't overlap, and there is none
+	// while the keyring is empty. Its error names the entries that the node can't use.
 	Apply  func(keyring.Contents) error
 	Now    func() time.Time
 	Logger *slog.Logger
@@ -48,7 +50,8 @@ type Service struct {
 	committed commit
 	// progress is closed and replaced whenever a peer confirms or loses its link.
 	progress chan struct{}
-	// isStarted says that the node has heard its peers or has waited for them, and hasHeardPeer that one has sent its keyring.
+	// isStarted says that the node has heard from its peers or has waited for them, and
+	// hasHeardPeer that one has sent its keyring.
 	isStarted, hasHeardPeer bool
 }
 
@@ -62,8 +65,8 @@ type commit struct {
 	saveErr error
 }
 
-// New loads the state directory, and fails if a file there can't be read whole. hasKeysFile says
-// that ReadFile follows. Nothing is applied before Commit.
+// New loads the state directory, and fails if a file there can't be read completely. hasKeysFile
+// says that ReadFile follows. Nothing is applied before Commit.
 func New(cfg Config, hasKeysFile bool) (*Service, error) {
 	s := &Service{cfg: cfg, sealer: seal.New(cfg.Secret), wake: make(chan struct{}, 1), progress: make(chan struct{}), stateFile: sharedFile}
 	otherFile := separateFile
@@ -86,7 +89,8 @@ func New(cfg Config, hasKeysFile bool) (*Service, error) {
 	return s, nil
 }
 
-// change runs a function on the replica, and applies and saves the result. It returns the replica's sequence behind the change.
+// change runs a function on the replica, and applies and saves the result. It returns the replica's
+// sequence after the change.
 func (s *Service) change(edit func(r *keyring.Replica, now time.Time)) (sequence uint64) {
 	s.mu.Lock()
 	edit(s.replica, s.cfg.Now())
@@ -97,7 +101,8 @@ func (s *Service) change(edit func(r *keyring.Replica, now time.Time)) (sequence
 	return sequence
 }
 
-// ReadFile takes the node's keys file, at the start and after each edit. The change is active on this node when it returns.
+// ReadFile applies the node's keys file, at the start and after each edit. The change is active on
+// this node when it returns.
 func (s *Service) ReadFile(f *keyring.File) {
 	s.change(func(r *keyring.Replica, now time.Time) {
 		r.ReadFile(f, now)
@@ -105,8 +110,8 @@ func (s *Service) ReadFile(f *keyring.File) {
 	})
 }
 
-// Start completes the start with what the peers know. Call it once the node has heard them, or has
-// waited for them.
+// Start completes the start with what the peers know. Call it once the node has heard from them, or
+// has waited for them.
 func (s *Service) Start() {
 	s.change(func(_ *keyring.Replica, now time.Time) {
 		s.isStarted = true
@@ -195,7 +200,8 @@ func (s *Service) isSaved() bool { return s.cfg.State != nil && s.committed.save
 
 // Faults are what is wrong with a node's keyring. The zero value is for nothing.
 type Faults struct {
-	// Unusable names the entries that Config.Apply could not use, and Unsaved says why the state directory can't be written.
+	// Unusable names the entries that Config.Apply could not use, and Unsaved says why the state
+	// directory can't be written.
 	Unusable, Unsaved error
 	keyring.Conflicts
 }
@@ -208,7 +214,8 @@ func (s *Service) Faults() (f Faults) {
 	return f
 }
 
-// IsEmpty reports whether the node has never had a tenant from a file, a peer or the state directory.
+// IsEmpty reports whether the node has never had a tenant from a file, a peer or the state
+// directory.
 func (s *Service) IsEmpty() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

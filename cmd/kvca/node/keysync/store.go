@@ -76,15 +76,15 @@ func decode(text []byte) (s stored, err error) {
 	return stored{}, fmt.Errorf("is damaged or truncated after %d entries", lines)
 }
 
-// appendChecked appends a line with a text behind its checksum.
+// appendChecked appends a line with a text after its checksum.
 func appendChecked(to, text []byte) []byte {
 	return fmt.Appendf(to, "%08x %s\n", crc32.ChecksumIEEE(text), text)
 }
 
 func endLine(entries int) []byte { return fmt.Appendf(nil, "end %d\n", entries) }
 
-// journal has the lines of the state file's entries. Encoding 70,000 entries takes 0.1 s, so a change
-// only adds lines, until the text has twice the size that it began with.
+// journal has the lines of the state file's entries. Encoding 70,000 entries takes 0.1 s, so a
+// change only adds lines, until the text has twice the size that it began with.
 type journal struct {
 	text  []byte
 	lines int

@@ -1,10 +1,13 @@
-// Package probesync is the cluster's service that passes on what a node's probes have found, so that one node probes an engine for all.
+// Package probesync is the cluster's service that passes on what a node's probes have found, so
+// that one node probes an engine for all.
 //
-// A node sends each observation to the nodes behind it in the backend's rendezvous order, and they put off their own probes. So the
-// work falls to the first node that can reach the engine, which is usually the backend's owner. No node is elected, and a lost frame
-// costs only a probe. Package proxy/backend decides what to send and what to believe.
+// A node sends each observation to the nodes after it in the backend's rendezvous order, and they
+// postpone their own probes. So the work falls to the first node that can reach the engine, which
+// is usually the backend's owner. No node is elected, and a lost frame costs only a probe. Package
+// proxy/backend decides what to send and what to believe.
 //
-// A frame has the backend's key (u64), the receiver's place and the number of receivers (uvarint each), and the observation.
+// A frame has the backend's key (u64), the receiver's position and the number of receivers (uvarint
+// each), and the observation.
 //
 // This counts an engine's probes for the manual:
 //
@@ -46,8 +49,8 @@ func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 	return cluster.Hooks{Kinds: []byte{wire.Observation}, Handle: s.handle}
 }
 
-// Publish is backend.PoolConfig.OnObservation. It waits for no flush, because peers compare the engine's load with the bookings that
-// they know when it arrives.
+// Publish is backend.PoolConfig.OnObservation. It waits for no flush, because peers compare the
+// engine's load with the reservations that they know when it arrives.
 func (s *Service) Publish(id string, observation []byte) {
 	key := ring.Key(id)
 	receivers := s.peersBehind(key)
@@ -86,7 +89,8 @@ func (s *Service) handle(from *cluster.Peer, kind byte, body []byte) {
 	}
 }
 
-// readFrame returns an observation whose Body aliases body. ok is false if the frame is cut off, or its numbers are out of bounds.
+// readFrame returns an observation whose Body aliases body. ok is false if the frame is truncated,
+// or its numbers are out of bounds.
 func readFrame(body []byte) (key uint64, o backend.PeerObservation, ok bool) {
 	r := wire.NewReader(body)
 	key = r.U64()

@@ -15,11 +15,12 @@ const (
 	LearnsWithBackends
 	// Apart is a node under --learn-settings=false. It differs from its cluster on purpose.
 	Apart
-	// Joined is a node without backends of its own. Its values are usually exceptions for that node.
+	// Joined is a node without backends of its own. Its values are usually exceptions for that
+	// node.
 	Joined
 )
 
-// support says who has taken up a lineage's decisions.
+// support says which nodes have adopted a lineage's decisions.
 type support uint8
 
 const (
@@ -28,10 +29,11 @@ const (
 	byLearner // a node serves its clients by them
 )
 
-// decision puts one document in force.
+// decision puts one document in effect.
 //
-// A node that finds no decision among its peers makes a first one, and so begins a lineage. Each later decision counts one epoch further.
-// A cluster has two lineages only after a node has started without reaching its peers.
+// A node that finds no decision among its peers makes a first one, and so begins a lineage. Each
+// later decision counts one epoch further. A cluster has two lineages only after a node has started
+// without reaching its peers.
 type decision struct {
 	blob
 	// Source is the node that has the document from its own flags and files.
@@ -40,11 +42,13 @@ type decision struct {
 	Lineage    string     `json:"lineage"`
 	Epoch      uint64     `json:"epoch"`
 	Support    support    `json:"support"`
-	// Yields says that a node of a better precedence may take over while the source is live. That source has only come first, or has resigned.
+	// Yields says that a node of a better precedence may take over while the source is live. That
+	// source has only come first, or has resigned.
 	Yields bool `json:"yields,omitempty"`
 }
 
-// isBetter reports whether a node should rather hold d than other. Nodes with the same history choose the same.
+// isBetter reports whether a node should rather hold d than other. Nodes with the same history
+// choose the same.
 func (d *decision) isBetter(other *decision, h *history) bool {
 	return cmp.Or(
 		compareLineages(d, other, h),
@@ -56,7 +60,8 @@ func (d *decision) isBetter(other *decision, h *history) bool {
 	) > 0
 }
 
-// compareLineages is positive if a's lineage is the cluster's rather than b's, and 0 if only the epochs can tell.
+// compareLineages is positive if a's lineage is the cluster's rather than b's, and 0 if only the
+// epochs can tell.
 func compareLineages(a, b *decision, h *history) int {
 	if a.Lineage == b.Lineage {
 		return 0
@@ -66,7 +71,7 @@ func compareLineages(a, b *decision, h *history) int {
 		compareBools(roleOfB == outsider, roleOfA == outsider),
 		cmp.Compare(a.Support, b.Support),
 		compareBools(h.isReplaced(b.Digest), h.isReplaced(a.Digest)),
-		compareBools(roleOfB != stranger, roleOfA != stranger), // a member of one lineage has restarted alone, and begun the other
+		compareBools(roleOfB != stranger, roleOfA != stranger), // a member of one lineage restarted alone, and began the other
 	)
 }
 

@@ -12,7 +12,8 @@ import (
 const (
 	// maxBytes bounds a document, and a history.
 	maxBytes = 16 << 20
-	// partBytes is what one frame carries. A receiver asks for the next part when it has one, so no lane fills.
+	// partBytes is what one frame carries. A receiver asks for the next part when it has one, so no
+	// lane fills.
 	partBytes = 256 << 10
 	// maxOfferBytes bounds an offer.
 	maxOfferBytes = 4 << 10
@@ -31,25 +32,27 @@ func (b blob) isValid() bool {
 	return b.Bytes > 0 && b.Bytes <= maxBytes && len(b.Digest) == 2*sha256.Size
 }
 
-// offer is what a node tells its peers whenever it changes.
+// offer is what a node sends its peers whenever it changes.
 type offer struct {
-	// SharesKeys says whether the sender takes part in the keyring. Release 0.14.0 needs the field also
-	// when it is false.
+	// SharesKeys says whether the sender takes part in the keyring. Release 0.14.0 needs the field
+	// even when it is false.
 	SharesKeys bool `json:"shares_keys"`
-	// KeysRequired says that the sender's backends come from a cluster with API keys, even if it has no tenants to offer.
+	// KeysRequired says that the sender's backends come from a cluster with API keys, even if it
+	// has no tenants to offer.
 	KeysRequired bool `json:"keys_required,omitempty"`
 	// Reports has the report of the settings. A peer's further reports are ignored.
 	Reports [1]report `json:"reports"`
 }
 
-// report is what a node tells of the settings.
+// report is what a node reports about the settings.
 type report struct {
 	// InForce is the decision that it holds, or nil. It has that document.
 	InForce *decision `json:"in_force,omitempty"`
 	History blob      `json:"history,omitzero"`
 	// Own is the digest of its own document if it is a source of the cluster.
 	Own string `json:"own,omitempty"`
-	// IsUndecided says that it is starting, and has a document to which it has yet to apply the rule.
+	// IsUndecided says that it is starting, and has a document to which it has yet to apply the
+	// rule.
 	IsUndecided bool `json:"undecided,omitempty"`
 	// SeesSource says that it has a link to the source of InForce.
 	SeesSource bool `json:"sees_source,omitempty"`
@@ -74,7 +77,8 @@ func digestOf(text []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// position is a place in a document or a history. It is the whole of a SettingsWant, and the start of a SettingsPart.
+// position is an offset in a document or a history. It is the whole of a SettingsWant, and the
+// start of a SettingsPart.
 type position struct {
 	digest string
 	offset int
@@ -84,7 +88,8 @@ func (p position) encode() []byte {
 	return binary.AppendUvarint(wire.AppendBytes([]byte{0}, []byte(p.digest)), uint64(p.offset))
 }
 
-// readPosition also returns the rest of the frame, which aliases body. ok is false for a malformed frame.
+// readPosition also returns the rest of the frame, which aliases body. ok is false for a malformed
+// frame.
 func readPosition(body []byte) (p position, rest []byte, ok bool) {
 	r := wire.NewReader(body)
 	reserved := r.U8()

@@ -8,29 +8,33 @@ import (
 	"strings"
 )
 
-// The bounds of a history. Beyond them the entries go that were changed longest ago.
+// The bounds of a history. Beyond them the entries that were changed longest ago are dropped.
 const (
 	// maxEntries bounds each table.
 	maxEntries = 4096
-	// maxEngines is how many of a node's engines are remembered. Another node must list one of them to share an engine.
+	// maxEngines is how many of a node's engines are remembered. Another node must list one of them
+	// to share an engine.
 	maxEngines = 32
 )
 
-// history is what a cluster remembers of its settings. Histories merge in any order to the same result, since every entry
-// only grows. A history is not safe for concurrent use.
+// history is what a cluster remembers of its settings. Histories merge in any order to the same
+// result, since every entry only grows. A history is not safe for concurrent use.
 type history struct {
-	// Documents has each document that the cluster has seen and moved past, by its short digest. The count is 0 for one that was never
-	// in force, odd for one that was replaced, and even for one that an edit has brought back.
+	// Documents has each document that the cluster has seen and moved past, by its short digest.
+	// The count is 0 for one that was never in effect, odd for one that was replaced, and even for
+	// one that an edit has brought back.
 	Documents counters `json:"documents,omitempty"`
-	// Files has what each node with a document of its own has told last, by its name.
+	// Files has what each node with a document of its own has reported last, by its name.
 	Files map[string]nodeFile `json:"files,omitempty"`
-	// Edits counts how often a node's document has changed. Settled counts how many of those the cluster has followed or passed over.
+	// Edits counts how often a node's document has changed. Settled counts how many of those the
+	// cluster has followed or passed over.
 	Edits   counters `json:"edits,omitempty"`
 	Settled counters `json:"settled,omitempty"`
 	// Roles has a role by "LINEAGE NODE".
 	Roles counters `json:"roles,omitempty"`
 
-	// changes is the highest Change of all entries. isDirty says that an entry has changed since encode.
+	// changes is the highest Change of all entries. isDirty says that an entry has changed since
+	// encode.
 	changes uint64
 	isDirty bool
 }
@@ -65,7 +69,7 @@ func newHistory() *history {
 	return &history{Documents: counters{}, Files: map[string]nodeFile{}, Edits: counters{}, Settled: counters{}, Roles: counters{}}
 }
 
-// short returns 64 bits of a digest, which is enough to tell the entries of one cluster apart.
+// short returns 64 bits of a digest, which is enough to distinguish the entries of one cluster.
 func short(digest string) string { return digest[:min(len(digest), 16)] }
 
 func shortDigestOf(text string) string { return short(digestOf([]byte(text))) }
@@ -100,7 +104,8 @@ func (h *history) replace(before, after string) {
 	}
 }
 
-// noteFile notes a node's document. Another one than it had before is an edit, also if the node has restarted in between.
+// noteFile notes a node's document. A different document than before is an edit, even if the node
+// has restarted in between.
 func (h *history) noteFile(node, digest string, engines []string) {
 	engines = engines[:min(len(engines), maxEngines)]
 	before, isKnown := h.Files[node]
@@ -121,7 +126,8 @@ func (h *history) settleEdits(node string) {
 	}
 }
 
-// passOver notes that a node's document has been on offer beside the one in force, so that it takes over only after a further edit.
+// passOver notes that a node's document has been on offer alongside the one in effect, so that it
+// takes over only after a further edit.
 func (h *history) passOver(node, inForce string) {
 	if digest := h.Files[node].Digest; digest != short(inForce) {
 		h.raise(h.Documents, digest, 0)

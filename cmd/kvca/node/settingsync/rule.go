@@ -27,7 +27,7 @@ type candidate struct {
 	isPartial bool
 }
 
-// record is what a node knows of its cluster's settings. It is not safe for concurrent use.
+// record is what a node knows about its cluster's settings. It is not safe for concurrent use.
 type record struct {
 	inForce  *decision // nil until there is one
 	document *document // the document of inForce
@@ -38,12 +38,12 @@ type record struct {
 type reach uint8
 
 const (
-	followedIsLive reach = iota // the source of the decision in force
+	followedIsLive reach = iota // the source of the decision in effect
 	twinIsLive                  // only another source with that document
 	noneIsLive
 )
 
-// consider puts a candidate in force if the rule says so.
+// consider puts a candidate in effect if the rule says so.
 func (r *record) consider(c *candidate, live reach) {
 	h := r.history
 	h.noteFile(c.node, c.Digest, c.engines)
@@ -72,7 +72,8 @@ func (r *record) beginLineage(c *candidate) {
 	}
 }
 
-// noteRole notes whether a candidate's node is a source of the cluster, where that can be told.
+// noteRole notes whether a candidate's node is a source of the cluster, where that can be
+// determined.
 func (r *record) noteRole(c *candidate) {
 	d, h := r.inForce, r.history
 	hasHadDocument := !c.isBlank && (c.Digest == d.Digest || h.isReplaced(c.Digest))
@@ -88,17 +89,19 @@ func (r *record) noteRole(c *candidate) {
 	}
 }
 
-// allowsPrecedence is false for a node that keeps its rules to itself, unless the cluster's source is of that sort too.
+// allowsPrecedence is false for a node that keeps its rules to itself, unless the cluster's source
+// is of that sort too.
 func (r *record) allowsPrecedence(precedence Precedence) bool {
 	return precedence < Apart || precedence <= r.inForce.Precedence
 }
 
-// knowsEngines reports whether the source has told its engines.
+// knowsEngines reports whether the source has reported its engines.
 func (r *record) knowsEngines() bool {
 	return len(r.history.Files[r.inForce.Source].Engines) > 0
 }
 
-// isRelated reports whether a candidate shares an engine with the source. Two joined nodes use the same engines.
+// isRelated reports whether a candidate shares an engine with the source. Two joined nodes use the
+// same engines.
 func (r *record) isRelated(c *candidate) bool {
 	return c.precedence == Joined || slices.ContainsFunc(r.history.Files[r.inForce.Source].Engines, func(engine string) bool {
 		_, isShared := slices.BinarySearch(c.engines, engine)
@@ -106,8 +109,9 @@ func (r *record) isRelated(c *candidate) bool {
 	})
 }
 
-// isSource reports whether a candidate's document is meant for the whole cluster. A source that restarts without its backends is no
-// longer one. A node counts as one while the engines are not known.
+// isSource reports whether a candidate's document is meant for the whole cluster. A source that
+// restarts without its backends is no longer one. A node counts as one while the engines are not
+// known.
 func (r *record) isSource(c *candidate) bool {
 	if c.node == r.inForce.Source {
 		return c.precedence != Joined || r.inForce.Precedence == Joined
@@ -123,8 +127,9 @@ func (r *record) outranksSource(c *candidate) bool {
 
 // succeedsSource reports whether a candidate takes over from a source that is gone.
 //
-// A document that was passed over takes over in one case: no node has ever learned the one in force, and none has it any more. So it is
-// in a cluster whose nodes all have the files, after a rollout under new names.
+// A document that was passed over takes over in one case: no node has ever learned the one in
+// effect, and none has it any more. That happens in a cluster whose nodes all have the files, after
+// a rollout under new names.
 func (r *record) succeedsSource(c *candidate, live reach) bool {
 	h := r.history
 	isUnused := live == noneIsLive && r.inForce.Support != byLearner

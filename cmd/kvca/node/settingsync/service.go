@@ -21,22 +21,22 @@ import (
 
 // Config describes this node.
 type Config struct {
-	// Node is its name. Boot tells its runs apart, and is its start in Unix nanoseconds.
+	// Node is its name. Boot distinguishes its runs, and is its start in Unix nanoseconds.
 	Node string
 	Boot uint64
 	// Secret encrypts the histories. It must be the same on all nodes, and unknown to event agents.
 	Secret []byte
 	// Learns says that the node takes its settings from its cluster.
 	Learns bool
-	// Apply makes a document the node's settings. It is called on Run's goroutine, whenever the document or its source changes. An error
-	// shows in State, and the document is handed on all the same.
+	// Apply makes a document the node's settings. It is called on Run's goroutine, whenever the
+	// document or its source changes. An error shows in State, and the document is still passed on.
 	Apply func(source string, text []byte) error
 	Keys  Keys
 }
 
-// Keys is the node's keyring. The offers tell which nodes take part in it.
+// Keys is the node's keyring. The offers say which nodes take part in it.
 type Keys interface {
-	// Shares reports whether this node takes part, and SetPeerShares takes a peer's word on that.
+	// Shares reports whether this node takes part, and SetPeerShares records the same for a peer.
 	Shares() bool
 	SetPeerShares(p *cluster.Peer, shares bool)
 }
@@ -56,7 +56,8 @@ type Service struct {
 	isDeciding bool     // StartDeciding was called
 	tellsKeys  bool     // offer.KeysRequired
 	offer      []byte   // as it is sent
-	// events counts what may change a decision. handled is that count when Run last had nothing left to do.
+	// events counts what may change a decision. handled is that count when Run last had nothing
+	// left to do.
 	events, handled uint64
 }
 
@@ -85,11 +86,13 @@ type settingsState struct {
 
 	applied appliedDocument
 	err     error // of Apply
-	// orphaned is since when no linked source has had the document in force. It is zero while one does.
+	// orphaned is since when no linked source has had the document in effect. It is zero while one
+	// does.
 	orphaned time.Time
 }
 
-// appliedDocument is what was last passed to Config.Apply, or would have been on a node that learns.
+// appliedDocument is what was last passed to Config.Apply, or would have been on a node that
+// learns.
 type appliedDocument struct{ digest, source string }
 
 // New returns a service that offers nothing of its own until SetOwn and StartDeciding are called.
@@ -117,11 +120,13 @@ type Own struct {
 	Precedence Precedence
 	// IsBlank says that the document sets nothing.
 	IsBlank bool
-	// IsPartial says that the node learns most of its rules. Listing an engine of the cluster does not make it a source then.
+	// IsPartial says that the node learns most of its rules. Listing an engine of the cluster does
+	// not make it a source then.
 	IsPartial bool
 }
 
-// SetOwn sets this node's own document, and keeps its text. It returns an error for a document of over 16 MiB.
+// SetOwn sets this node's own document, and keeps its text. It returns an error for a document of
+// over 16 MiB.
 func (s *Service) SetOwn(own Own) error {
 	if len(own.Text) > maxBytes {
 		return fmt.Errorf("they have %d bytes, and at most %d pass between nodes", len(own.Text), maxBytes)
@@ -142,7 +147,8 @@ func (s *Service) SetOwn(own Own) error {
 	return nil
 }
 
-// SetEngines names what this node's own flags and files list: the IDs of backends, and the sources of discovery.
+// SetEngines names what this node's own flags and files list: the IDs of backends, and the sources
+// of discovery.
 func (s *Service) SetEngines(names []string) {
 	engines := make([]string, len(names))
 	for i, name := range names {
@@ -157,8 +163,8 @@ func (s *Service) SetEngines(names []string) {
 	}
 }
 
-// StartDeciding lets the node apply the rule to its own documents. Call it once the node has heard its peers, or has waited for them.
-// Before that it would take a live source for gone.
+// StartDeciding lets the node apply the rule to its own documents. Call it once the node has heard
+// from its peers, or has waited for them. Before that it would treat a live source as gone.
 func (s *Service) StartDeciding() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -166,7 +172,8 @@ func (s *Service) StartDeciding() {
 	s.noteEvent()
 }
 
-// TellKeysRequired tells all peers, from here on, that this node's backends are for clients with API keys.
+// TellKeysRequired tells all peers, from here on, that this node's backends are for clients with
+// API keys.
 func (s *Service) TellKeysRequired() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -176,10 +183,11 @@ func (s *Service) TellKeysRequired() {
 	}
 }
 
-// KeysRequired reports whether any peer has told that since this node started.
+// KeysRequired reports whether any peer has reported that since this node started.
 func (s *Service) KeysRequired() bool { return s.keysRequired.Load() }
 
-// Reapply passes a document that Apply has refused to it again. It may fit the node's own settings after a reload.
+// Reapply passes a document that Apply has rejected to it again. It may fit the node's own settings
+// after a reload.
 func (s *Service) Reapply() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -228,7 +236,8 @@ func (s *Service) followOffers() (isDone bool) {
 	return isDone && len(s.settings.openEdits) == 0
 }
 
-// adoptBest takes the best of the peers' decisions, and reports whether the node has it. s.mu is held.
+// adoptBest takes the best of the peers' decisions, and reports whether the node has it. s.mu is
+// held.
 func (s *Service) adoptBest() (isDone bool) {
 	k := &s.settings
 	best := k.inForce
@@ -248,7 +257,8 @@ func (s *Service) adoptBest() (isDone bool) {
 	return holder == nil || s.adopt(best, holder)
 }
 
-// adopt takes a peer's decision once the node has its document, and reports whether it has. s.mu is held.
+// adopt takes a peer's decision once the node has its document, and reports whether it has. s.mu is
+// held.
 func (s *Service) adopt(theirs *decision, holder *peerState) (isDone bool) {
 	k, next := &s.settings, *theirs
 	doc := k.fetchDocument(theirs.blob, holder, k.document, documentOf(k.own))
@@ -288,8 +298,9 @@ func (s *Service) decide() {
 	}
 }
 
-// editGrace is how long the source leaves another node's edit open. An operator edits both files, and the source reads its own up to
-// 2.2 s later. If it dies before that, the other node's edit is put in force.
+// editGrace is how long the source leaves another node's edit open. An operator edits both files,
+// and the source reads its own up to 2.2 s later. If it dies before that, the other node's edit is
+// put in effect.
 const editGrace = 3 * time.Second
 
 // openEdit is an edit of another node's document.
@@ -298,8 +309,8 @@ type openEdit struct {
 	count uint64 // in history.Edits
 }
 
-// passOverOthers passes over the other nodes' documents if this node is the source. That proves that the source has outlived them.
-// s.mu is held.
+// passOverOthers passes over the other nodes' documents if this node is the source. That proves
+// that the source has outlived them. s.mu is held.
 func (s *Service) passOverOthers() {
 	k := &s.settings
 	before := k.openEdits
@@ -334,7 +345,8 @@ func (s *Service) reach() reach {
 	return noneIsLive
 }
 
-// seesSource reports whether the source of the decision in force is this node or a linked one, and has a document. s.mu is held.
+// seesSource reports whether the source of the decision in effect is this node or a linked one, and
+// has a document. s.mu is held.
 func (s *Service) seesSource() bool {
 	d := s.settings.inForce
 	if d == nil {
@@ -346,7 +358,8 @@ func (s *Service) seesSource() bool {
 	return s.isLiveSource(d.Source)
 }
 
-// applyInForce passes the document in force to Config.Apply if it has changed. s.mu is held, and released during that call.
+// applyInForce passes the document in effect to Config.Apply if it has changed. s.mu is held, and
+// released during that call.
 func (s *Service) applyInForce() {
 	k := &s.settings
 	if k.inForce == nil {
@@ -384,7 +397,7 @@ func (s *Service) offeringPeers() iter.Seq[*peerState] {
 	}
 }
 
-// updateOffer tells the peers of what has changed. s.mu is held.
+// updateOffer notifies the peers of what has changed. s.mu is held.
 func (s *Service) updateOffer() {
 	o := offer{SharesKeys: s.cfg.Keys.Shares(), KeysRequired: s.tellsKeys, Reports: [1]report{s.ownReport()}}
 	text, _ := json.Marshal(o) // texts and numbers: can't fail
@@ -397,7 +410,8 @@ func (s *Service) updateOffer() {
 	}
 }
 
-// ownReport also seals the history, so that a decision never reaches a peer before the history that comes with it. s.mu is held.
+// ownReport also seals the history, so that a decision never reaches a peer before the history that
+// comes with it. s.mu is held.
 func (s *Service) ownReport() report {
 	s.sealHistory()
 	k := &s.settings

@@ -26,8 +26,9 @@ func (s *Service) State() State {
 	return State{Source: k.applied.source, Err: k.err, Orphaned: k.orphaned}
 }
 
-// SettingsInForce returns the cluster's settings as their source has given them to SetOwn, or nil, and whether that source is this node.
-// A node that learns nothing has them too. The caller must not change them.
+// SettingsInForce returns the cluster's settings as their source has given them to SetOwn, or nil,
+// and whether that source is this node. A node that learns nothing has them too. The caller must
+// not change them.
 func (s *Service) SettingsInForce() (text []byte, isOwn bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -39,7 +40,8 @@ func (s *Service) SettingsInForce() (text []byte, isOwn bool) {
 	return k.document.text, isSource && k.inForce.Source == s.cfg.Node
 }
 
-// HasHeardPeers reports whether every linked peer has made its offer, and the node has followed those.
+// HasHeardPeers reports whether every linked peer has made its offer, and the node has followed
+// those.
 func (s *Service) HasHeardPeers() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -56,7 +58,8 @@ func (s *Service) hasHeardPeers() bool {
 	return s.handled == s.events
 }
 
-// IsCurrent is HasHeardPeers, but on a node that learns it is also false while it has no document and a starting peer is about to offer one.
+// IsCurrent is HasHeardPeers, but on a node that learns it is also false while it has no document
+// and a starting peer is about to offer one.
 func (s *Service) IsCurrent() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -98,8 +101,8 @@ func (s *Service) isLiveSource(node string) bool {
 	return slices.ContainsFunc(s.liveSources(), func(live liveSource) bool { return live.node == node })
 }
 
-// liveHolder returns the source of the decision in force. While that is gone, it returns another source with the same document if there
-// is one. s.mu is held.
+// liveHolder returns the source of the decision in effect. While that is gone, it returns another
+// source with the same document if there is one. s.mu is held.
 func (s *Service) liveHolder() (node string, isLive bool) {
 	d := s.settings.inForce
 	if s.seesSource() {

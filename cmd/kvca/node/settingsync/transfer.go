@@ -10,11 +10,14 @@ import (
 )
 
 const (
-	// retryEvery is how long a node waits for a part before it asks again. A full lane drops frames.
+	// retryEvery is how long a node waits for a part before it asks again. A full lane drops
+	// frames.
 	retryEvery = time.Second
-	// historyTimeout is how long a node waits for the next part of a history before it goes on without that peer's.
+	// historyTimeout is how long a node waits for the next part of a history before it continues
+	// without that peer's history.
 	historyTimeout = 5 * time.Second
-	// maxMerged bounds the digests of the histories that a node remembers having merged. Beyond it, the node forgets them all.
+	// maxMerged bounds the digests of the histories that a node remembers having merged. Beyond it,
+	// the node forgets them all.
 	maxMerged = 1024
 )
 
@@ -32,7 +35,8 @@ type download struct {
 	askedAt, grewAt time.Time
 }
 
-// fetch returns a text. Until the node has all of it, fetch asks a peer for the rest and returns nil.
+// fetch returns a text. Until the node has all of it, fetch asks a peer for the rest and returns
+// nil.
 func (d *downloads) fetch(wanted blob, from *peerState) []byte {
 	if d.current == nil || d.current.blob != wanted {
 		d.current = &download{blob: wanted, grewAt: time.Now()}
@@ -78,7 +82,8 @@ func documentOf(c *candidate) *document {
 	return c.document
 }
 
-// mergeHistories merges the peers' histories into this node's, and reports whether it has had them all. s.mu is held.
+// mergeHistories merges the peers' histories into this node's, and reports whether it has had them
+// all. s.mu is held.
 func (s *Service) mergeHistories() (isDone bool) {
 	d := &s.settings.downloads
 	if len(d.merged) >= maxMerged {
@@ -117,7 +122,8 @@ func (s *Service) sealHistory() {
 	}
 }
 
-// handleWant ignores a request for a text that this node no longer holds. Its new offer is on the way.
+// handleWant ignores a request for a text that this node no longer holds. Its new offer is on the
+// way.
 func (s *Service) handleWant(from *cluster.Peer, at position) (ok bool) {
 	text := s.textOf(at.digest)
 	if text == nil {
@@ -144,7 +150,8 @@ func (s *Service) textOf(digest string) []byte {
 	return nil
 }
 
-// handlePart ignores a part that is not the next one, such as a second answer to a repeated request.
+// handlePart ignores a part that is not the next one, such as a second response to a repeated
+// request.
 func (s *Service) handlePart(from *cluster.Peer, at position, part []byte) (ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -34,7 +34,8 @@ const Remedy = "restore it from a backup, or move the whole directory away. The 
 // Cluster identifies a cluster.
 type Cluster struct {
 	Name string `json:"name"`
-	// Secrets has a Digest of the hash key and of each cluster secret, as far as the cluster has them.
+	// Secrets has a Digest of the hash key and of each cluster secret, as far as the cluster has
+	// them.
 	Secrets []string `json:"secrets,omitempty"`
 }
 
@@ -78,8 +79,8 @@ type Dir struct {
 	files    []string // that were written, in any run
 }
 
-// Open creates and locks a directory. One that can't be created is no error here: Write reports
-// that. cluster returns the node's cluster as it is now. The caller must call Close.
+// Open creates and locks a directory. A directory that can't be created is not an error here, since
+// Write reports that. cluster returns the node's cluster as it is now. The caller must call Close.
 func Open(path string, cluster func() Cluster) (*Dir, error) {
 	d := &Dir{path: path, cluster: cluster}
 	if err := d.lock(); errors.Is(err, ErrInUse) {
