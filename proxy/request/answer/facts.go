@@ -9,7 +9,7 @@ import (
 	"kvca/internal/jsonwalk"
 )
 
-// facts is what the own members of one event say, or the members of an unstreamed answer.
+// facts holds what the scanner has read from one event, or from a non-streaming response.
 type facts struct {
 	counts    counts
 	textBytes int64
@@ -17,14 +17,15 @@ type facts struct {
 	kind     eventKind // by its type
 	status   ResponseStatus
 	sequence int64
-	index    int64 // of the choice that is being read, or of an answer in a batch
+	index    int64 // of the choice that is being read, or of a response in a batch
 
 	hasIndex, hasUsage, hasProgress, hasResult, hasDetail bool
-	hasResponse                                           bool // an event has the response, and with it parts of the request
-	isError                                               bool
-	errorObject                                           []byte // nil if the error is no object
+	// hasResponse says that an event has the response, and with it parts of the request.
+	hasResponse bool
+	isError     bool
+	errorObject []byte // nil if the error is not an object
 
-	// Of chats and completions:
+	// These are for chats and completions:
 	hasChoices            bool
 	choices               int
 	open, finished        uint64 // a bit for each of the first 64 choices
@@ -34,10 +35,10 @@ type facts struct {
 
 	showsAbort bool // as its finish_reason, or as a response's status
 
-	// Of messages:
+	// These are for messages:
 	hasStopReason, hasNullStopReason bool
 
-	// Of an engine's own API:
+	// These are for an engine's native API:
 	isLast, goesOn bool
 }
 
@@ -50,7 +51,7 @@ const (
 	reasonKind            // has a message's stop_reason
 	lastKind
 	errorKind
-	messageKind // an unstreamed answer of Anthropic's API
+	messageKind // a non-streaming response of Anthropic's API
 )
 
 func kindOf(name []byte) eventKind {
@@ -82,7 +83,7 @@ func (w *Scanner) beginJSON() {
 	w.walker.Reset(w.shape)
 }
 
-// readJSON adds the next piece of an event's data, or of an unstreamed answer, to the facts.
+// readJSON adds the next piece of an event's data, or of a non-streaming response, to the facts.
 func (w *Scanner) readJSON(b []byte) {
 	hadID := w.ResponseID != ""
 	w.piece = b
@@ -215,7 +216,8 @@ func (f *facts) endChoice() {
 	f.index, f.choiceEnds = 0, false
 }
 
-// hasOnlyRole reports whether the chunk of a chat names the role, has no output, and does not end its choice.
+// hasOnlyRole reports whether the chunk of a chat has the role, has no output, and does not end its
+// choice.
 func (f *facts) hasOnlyRole() bool {
 	return f.hasRole && f.textBytes == 0 && !f.hasDeltaItem && !f.anyEnds
 }
@@ -223,7 +225,8 @@ func (f *facts) hasOnlyRole() bool {
 // hasNoChoice reports whether the chunk's list of choices is empty, as in the chunk with the usage.
 func (f *facts) hasNoChoice() bool { return f.hasChoices && f.choices == 0 }
 
-// isEmpty reports whether a value is one that the Python SDKs treat as absent. Servers that write all fields of a struct send such values.
+// isEmpty reports whether a value is one that the Python SDKs treat as absent. Servers that write
+// all fields of a struct send such values.
 func isEmpty(v jsonwalk.Value) bool {
 	switch v.Kind {
 	case jsonwalk.String:
@@ -234,7 +237,8 @@ func isEmpty(v jsonwalk.Value) bool {
 	return len(v.Text) >= 2 && len(v.Text) < jsonwalk.MaxText && len(bytes.TrimSpace(v.Text[1:len(v.Text)-1])) == 0
 }
 
-// hasOnlyEmptyValues reports whether a value is an object such as {"code": 0, "message": null}: a struct with nothing set.
+// hasOnlyEmptyValues reports whether a value is an object such as {"code": 0, "message": null}: a
+// struct with nothing set.
 func hasOnlyEmptyValues(v jsonwalk.Value) bool {
 	if v.Kind != jsonwalk.Nested || v.Text[0] != '{' {
 		return false
@@ -273,29 +277,32 @@ func leadingDigits(b []byte) (n int64, length int) {
 	return n, length
 }
 
-// wholeNumber is 0 for a value that is no count.
+// wholeNumber is 0 for a value that is not a count.
 func wholeNumber(v jsonwalk.Value) int64 {
 	n, _ := number(v)
 	return int64(n)
 }
 
-// Defect says why the client must not get an answer, although it has a status of success.
+// Defect says why the client must not get a response, although it has a success status.
 type Defect uint8
 
 // The defects.
 const (
 	NoDefect Defect = iota
-	// NotJSON is a body such as a web page, an empty one, or JSON that stops short.
+	// NotJSON is a body such as a web page, an empty one, or truncated JSON.
 	NotJSON
-	// OnlyError is a body that has an error in place of an answer. Scanner.ErrorText and Scanner.Cause say which.
+	// OnlyError is a body that has an error in place of a response. Scanner.ErrorText and
+	// Scanner.Cause say which.
 	OnlyError
-	// NoResult is an empty object, or a notice in place of an answer, such as {"message": "Unauthorized"}.
+	// NoResult is an empty object, or a notice in place of a response, such as {"message":
+	// "Unauthorized"}.
 	NoResult
-	// OtherModel was written by another model of the fleet.
+	// OtherModel was generated by another model of the fleet.
 	OtherModel
 	// TruncatedPrompt is a response to only a part of the prompt, as its usage proves.
 	TruncatedPrompt
-	// Compressed has a coding such as Brotli, although none was requested. It hides usage and errors.
+	// Compressed has a coding such as Brotli, although none was requested. It hides usage and
+	// errors.
 	Compressed
 )
 
@@ -305,7 +312,7 @@ var defectTexts = [...]string{
 	TruncatedPrompt: "a response to a truncated prompt", Compressed: "a compressed body that was not requested",
 }
 
-// String says what the backend has sent, without any words of its own.
+// String says what the backend has sent, without quoting the backend.
 func (d Defect) String() string { return defectTexts[d] }
 
 func (w *Scanner) markDefect(d Defect) {
@@ -315,13 +322,14 @@ func (w *Scanner) markDefect(d Defect) {
 	}
 }
 
-// Engine knows the names of the models at the backend that answers.
+// Engine knows the names of the models at the backend that responds.
 type Engine interface {
-	// IsOtherModel reports whether an answer that names one model can't be from the model that was asked for.
+	// IsOtherModel reports whether a response that names one model can't be from the model that was
+	// asked for.
 	IsOtherModel(asked, answered string) bool
 }
 
-// checkModel takes the first name that an answer gives its model, as a JSON string has it.
+// checkModel checks the first model name in a response, as a JSON string has it.
 func (w *Scanner) checkModel(name []byte) {
 	asked := w.askedModel
 	w.askedModel = ""
@@ -338,6 +346,7 @@ func unquote(content []byte) string {
 		return string(content)
 	}
 	var text string
-	_ = json.Unmarshal(slices.Concat([]byte(`"`), content, []byte(`"`)), &text) // a malformed name matches no model
+	// A malformed name matches no model.
+	_ = json.Unmarshal(slices.Concat([]byte(`"`), content, []byte(`"`)), &text)
 	return text
 }

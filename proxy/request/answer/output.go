@@ -14,20 +14,22 @@ import (
 const (
 	// bytesPerToken is typical of English text in the large vocabularies.
 	bytesPerToken = 4
-	// An event with more text than maxShortBytes has many tokens, such as a tool call that a parser has held back.
+	// An event with more text than maxShortBytes has many tokens, such as a tool call that a parser
+	// has held back.
 	maxShortBytes = 32
-	// minShortEvents is how many short events tell their mean number of tokens.
+	// minShortEvents is how many short events are needed for their mean number of tokens.
 	minShortEvents = 8
 )
 
-// outputSize measures the text of a stream, for the estimate of its tokens where the engine does not count them.
+// outputSize measures the text of a stream, for the estimate of its tokens where the engine does
+// not count them.
 type outputSize struct {
 	events, textBytes     int64 // of the events with text
 	counted               int64 // those events up to the engine's latest usage
 	longEvents, longBytes int64 // of those with more than maxShortBytes
 }
 
-// add takes the bytes of text in one event.
+// add counts the bytes of text in one event.
 func (o *outputSize) add(text int64) {
 	if text > 0 {
 		o.events++
@@ -39,9 +41,9 @@ func (o *outputSize) add(text int64) {
 	}
 }
 
-// OutputTokens returns what an answer that has ended has generated, over all its choices. That is the engine's count,
-// unless there is none or the stream has broken off behind it. It is then estimated from the text, with at least a
-// token for each event.
+// OutputTokens returns what a response that has ended has generated, over all its choices. That is
+// the engine's count, unless there is none or the stream was disconnected after it. It is then
+// estimated from the text, with at least a token for each event.
 func (w *Scanner) OutputTokens() (tokens int64, estimated bool) {
 	u, hasUsage := w.Usage()
 	estimate := w.TokensByText()
@@ -55,28 +57,32 @@ func (w *Scanner) OutputTokens() (tokens int64, estimated bool) {
 	return max(u.Completion, estimate), estimate > 0
 }
 
-// StreamedText returns how many bytes of text a stream's events have had so far, over all its choices.
+// StreamedText returns how many bytes of text a stream's events have had so far, over all its
+// choices.
 func (w *Scanner) StreamedText() int64 { return w.output.textBytes }
 
-// TokensByText estimates an answer's tokens from its text, over all its choices, with at least a token for each event.
+// TokensByText estimates a response's tokens from its text, over all its choices, with at least a
+// token for each event.
 func (w *Scanner) TokensByText() int64 {
 	return max(w.output.events, divideUp(w.textBytes(), bytesPerToken))
 }
 
-// ShowsFirstToken reports whether a stream has had an event that its engine sends with the first token, even if that token is hidden.
+// ShowsFirstToken reports whether a stream has had an event that its engine sends with the first
+// token, even if that token is hidden.
 func (w *Scanner) ShowsFirstToken() bool {
 	return w.WritesUnseen() || w.signs.RoleEndsPrefill && w.style == apierror.OpenAI && w.opened
 }
 
-// StreamedTokens estimates the tokens that a stream has shown so far, over all its choices. A long event counts by its text. The text
-// of a short one says little, so it counts as perEvent tokens.
+// StreamedTokens estimates the tokens that a stream has shown so far, over all its choices. A long
+// event counts by its text. The text of a short one says little, so it counts as perEvent tokens.
 func (w *Scanner) StreamedTokens(perEvent float64) float64 {
 	o := &w.output
 	return perEvent*float64(o.events-o.longEvents) + float64(o.longBytes)/bytesPerToken
 }
 
-// TokensPerEvent returns the mean tokens in the short events of a stream that has ended with so many in all. That is above 1 under
-// speculative decoding, for example. The text bounds it, since hidden reasoning is in no event. ok is false for too few events.
+// TokensPerEvent returns the mean tokens in the short events of a stream that has ended with the
+// given total of tokens. That is above 1 under speculative decoding, for example. The text bounds
+// it, since hidden reasoning is in no event. ok is false for too few events.
 func (w *Scanner) TokensPerEvent(tokens int64) (perEvent float64, ok bool) {
 	o := &w.output
 	short := o.events - o.longEvents
@@ -89,8 +95,8 @@ func (w *Scanner) TokensPerEvent(tokens int64) (perEvent float64, ok bool) {
 
 func divideUp(a, b int64) int64 { return (a + b - 1) / b }
 
-// LacksText reports whether an answer that has ended has no generated text, as far as that can be told. An
-// engine's own API may answer in token ids.
+// LacksText reports whether a response that has ended has no generated text, as far as that can be
+// determined. An engine's native API may return token ids.
 func (w *Scanner) LacksText() bool {
 	if !w.hasText || w.compressed || w.textBytes() > 0 {
 		return false
@@ -106,40 +112,48 @@ func (w *Scanner) textBytes() int64 {
 	return w.facts.textBytes
 }
 
-// API is what is known of a path's answers before one comes.
+// API is what is known about a path's responses before one comes.
 type API struct {
 	Style apierror.Style
 	// Native says that the path is an engine's own, and has its own names for token counts.
 	Native bool
-	// KnownEvents says that it is known which events carry output, and which is the last.
+	// KnownEvents says that the gateway knows which events carry output, and which is the last.
 	KnownEvents bool
-	// Resumes says that the path continues a stored response's stream, of which nothing may be left.
+	// Resumes says that the path continues a stored response's stream, of which nothing may be
+	// left.
 	Resumes bool
-	// HasText says that answers are generated text, whose length in tokens can be estimated.
+	// HasText says that responses are generated text, whose length in tokens can be estimated.
 	HasText bool
 	// Transcribes says that the request is a recording, and the response its transcript.
 	Transcribes bool
 	// Uncompressed says that the request has asked for the coding identity.
 	Uncompressed bool
-	// HasAnyID says that the id of a stored response need not begin with resp_, as at some providers.
+	// HasAnyID says that the id of a stored response need not begin with resp_, as at some
+	// providers.
 	HasAnyID bool
-	// OneValue says that answers are one JSON value without generated text, such as embeddings or a count of tokens.
+	// OneValue says that responses are one JSON value without generated text, such as embeddings or
+	// a count of tokens.
 	OneValue bool
 	// Stream says that the request asks for a stream.
 	Stream bool
-	// HoldsSpaceUntil is until when a Reader holds back white space that comes before a non-streaming response. The request can move
-	// to another backend only until the client is sent something.
+	// HoldsSpaceUntil is until when a Reader holds back white space that comes before a
+	// non-streaming response. The request can be retried at another backend only until the client
+	// is sent something.
 	HoldsSpaceUntil time.Time
-	// MayBeTruncated says that the usage may prove a truncated prompt, so a Reader holds back long embeddings too.
+	// MayBeTruncated says that the usage may prove a truncated prompt, so a Reader holds back long
+	// embeddings too.
 	MayBeTruncated bool
-	// Background says that the request asks for a response that the engine goes on with after it has answered.
+	// Background says that the request asks for a response that the engine keeps generating after
+	// it has responded.
 	Background bool
-	// Model is the model that was asked for, and Engine judges an answer that names another. Either may be zero.
+	// Model is the model that was asked for, and Engine judges a response that names another.
+	// Either may be zero.
 	Model  string
 	Engine Engine
-	// HidesUsage says that the gateway has asked for a stream's usage, so a Reader keeps that event from the client.
+	// HidesUsage says that the gateway has asked for a stream's usage, so a Reader keeps that event
+	// from the client.
 	HidesUsage bool
-	// Signs are the signs of the engine that answers.
+	// Signs are the signs of the engine that responds.
 	Signs dialect.Signs
 }
 
@@ -178,14 +192,17 @@ func NewScanner(resp *http.Response, api API) Scanner {
 	d.declared, d.requested = framingOfType(kind), api.requestedFraming()
 	d.isFixed = !w.Success || w.compressed || !api.HasText || api.Stream && d.declared == d.requested
 	w.setFraming(d.expected())
-	// complete says that a stream may end at this point. One of an unknown API may end anywhere, except that a resumed response needs an
-	// event if only the closing of the connection marks its end.
+	// complete says that a stream may end at this point. A stream of an unknown API may end
+	// anywhere, except that a resumed response needs an event if only the closing of the connection
+	// marks its end.
 	w.complete = !w.Native && !w.knownEvents && !(api.Resumes && endsByClosing(resp))
-	// guarded says that the scanner understands the answer well enough to withhold an error or an abort from the client.
+	// guarded says that the scanner understands the response well enough to withhold an error or an
+	// abort from the client.
 	w.guarded = w.Success && !w.compressed && (w.Events && (w.knownEvents || w.Native) || !w.Events && (w.hasText || api.OneValue))
 	isBinary := api.OneValue && strings.HasPrefix(kind, "application/") && !strings.Contains(kind, "json") // as vLLM's embeddings may be
 	w.body.wantsJSON = w.guarded && !isBinary
-	if w.guarded && api.Engine != nil && resp.Header["X-Kvca-Model"] == nil { // a further gateway names its fallback model so
+	// A further gateway reports its fallback model in this header.
+	if w.guarded && api.Engine != nil && resp.Header["X-Kvca-Model"] == nil {
 		w.engine, w.askedModel = api.Engine, api.Model
 	}
 	w.shape = shapeOf(api)
@@ -193,20 +210,21 @@ func NewScanner(resp *http.Response, api API) Scanner {
 	return w
 }
 
-// Began reports whether a successful answer has begun and not failed: with its headers if it is not
-// streamed, and with its first output if it is.
+// Began reports whether a successful response has begun and not failed: with its headers if it is
+// not streamed, and with its first output if it is.
 func (w *Scanner) Began() bool { return w.HadOutput() && !w.Failed }
 
-// Opened is Began, except that a chunk with only the role counts as output. An engine may write for long behind
-// it, if it hides its reasoning.
+// Opened is Began, except that a chunk with only the role counts as output. An engine may generate
+// for a long time after it, if it hides its reasoning.
 func (w *Scanner) Opened() bool { return w.Success && !w.Failed && (!w.Events || w.opened) }
 
-// WritesUnseen reports whether the engine has computed the prompt, although its stream has had no output yet.
+// WritesUnseen reports whether the engine has computed the prompt, although its stream has had no
+// output yet.
 func (w *Scanner) WritesUnseen() bool {
 	return w.signs.RoleEndsPrefill && w.opened && !w.begun && !w.Failed && !w.Aborted
 }
 
-// HadOutput is Began, but also true for a stream that has failed behind its first output.
+// HadOutput is Began, but also true for a stream that has failed after its first output.
 func (w *Scanner) HadOutput() bool { return w.Success && (!w.Events || w.begun) }
 
 // StoppedShort reports whether a stream that has ended lacks both its end and an error event.
@@ -214,13 +232,13 @@ func (w *Scanner) StoppedShort() bool {
 	return w.Success && w.Events && !w.compressed && (w.cutInEvent || !w.complete && !w.sawLast)
 }
 
-// TakesComments reports whether the answer is a stream of server-sent events that comments can be
+// TakesComments reports whether the response is a stream of server-sent events that comments can be
 // added to.
 func (w *Scanner) TakesComments() bool { return w.Success && w.Events && !w.jsonLines && !w.compressed }
 
-// ErrorEvent returns the event that ends a broken stream, on lines of its own even if the backend was
-// lost inside an event. For a non-streaming response of which the client has only white space, it returns the error's JSON. It returns
-// nil for any other response.
+// ErrorEvent returns the event that ends a broken stream, on lines of its own even if the backend
+// was lost inside an event. For a non-streaming response of which the client has only white space,
+// it returns the error's JSON. It returns nil for any other response.
 func (w *Scanner) ErrorEvent(fault *apierror.Error, requestID string) []byte {
 	if !w.Events && w.body.spaceWentAhead && !w.body.hasPassedText {
 		return fault.Body(w.style, requestID)

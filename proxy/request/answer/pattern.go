@@ -7,17 +7,20 @@ import (
 )
 
 const (
-	// maxPattern bounds an eventPattern, in bytes. A chunk of a chat has about 250 around its text, and 330 with its counts.
+	// maxPattern bounds an eventPattern, in bytes. A chunk of a chat has about 250 around its text,
+	// and 330 with its counts.
 	maxPattern = 448
 	// maxGaps is enough for a text and the four counts of a usage.
 	maxGaps = 6
 )
 
-// eventPattern is the last event with gaps for its text and its numbers. Nearly all events of a stream differ only there. Behind
+// eventPattern is the last event with gaps for its text and its numbers. Nearly all events of a
+// stream differ only there. After
 //
 //	{"type":"response.output_text.delta","delta":" the","sequence_number":7}
 //
-// three comparisons show that the next event has the same facts, apart from its delta and its sequence_number.
+// three comparisons show that the next event has the same facts, apart from its delta and its
+// sequence_number.
 type eventPattern struct {
 	bytes [maxPattern]byte // the event without its gaps
 	size  int              // of bytes; 0 for no pattern
@@ -25,7 +28,8 @@ type eventPattern struct {
 	count int // of gaps; above maxGaps if the event can't be a pattern
 }
 
-// gap is the place of a value: in its event until eventPattern.set, and from then on, as start, in the pattern's bytes.
+// gap is the position of a value: in its event until eventPattern.set, and from then on, as start,
+// in the pattern's bytes.
 type gap struct {
 	start, end int32
 	field      jsonwalk.Field
@@ -34,10 +38,10 @@ type gap struct {
 
 func (p *eventPattern) reset() { p.size, p.count = 0, 0 }
 
-// discard says that the event which is being read can't be a pattern.
+// discard records that the event which is being read can't be a pattern.
 func (p *eventPattern) discard() { p.count = maxGaps + 1 }
 
-// addGap takes a text or a number of the event that is being read.
+// addGap records a text or a number of the event that is being read.
 func (p *eventPattern) addGap(v jsonwalk.Value) {
 	if p.count >= maxGaps || v.Kind == jsonwalk.Nested {
 		p.discard()
@@ -47,7 +51,7 @@ func (p *eventPattern) addGap(v jsonwalk.Value) {
 	p.count++
 }
 
-// set takes an event that has just been read in one piece.
+// set makes the pattern from an event that has just been read in one piece.
 func (p *eventPattern) set(data []byte) {
 	if p.count == 0 || p.count > maxGaps {
 		return
@@ -65,8 +69,9 @@ func (p *eventPattern) set(data []byte) {
 	}
 }
 
-// match reports whether an event has the pattern, and puts the values of its gaps into the last event's facts. Those are spoiled
-// if it reports false. text is the event's last piece of generated text.
+// match reports whether an event has the pattern, and puts the values of its gaps into the last
+// event's facts. The facts are invalid if it reports false. text is the event's last piece of
+// generated text.
 func (p *eventPattern) match(data []byte, f *facts) (text []byte, ok bool) {
 	if p.size == 0 {
 		return nil, false
@@ -90,7 +95,8 @@ func (p *eventPattern) match(data []byte, f *facts) (text []byte, ok bool) {
 	return text, bytes.Equal(data, p.bytes[from:p.size])
 }
 
-// read puts the value with which b begins into the facts. It returns the value's length, or less than 1 if there is none.
+// read puts the value with which b begins into the facts. It returns the value's length, or less
+// than 1 if there is none.
 func (g gap) read(b []byte, f *facts) int {
 	if g.isText {
 		length := jsonwalk.StringEnd(b)

@@ -10,19 +10,19 @@ import (
 	"kvca/proxy/backend/upstream"
 )
 
-// chunkBytes is how much of an answer is read at a time.
+// chunkBytes is how much of a response is read at a time.
 const chunkBytes = 32 << 10
 
 var chunkBuffers = sync.Pool{New: func() any { return new([chunkBytes]byte) }}
 
-// OnRelease gets each buffer that a Reader gives up. Tests overwrite it, so that a late read fails.
+// OnRelease gets each buffer that a Reader releases. Tests overwrite it, so that a late read fails.
 var OnRelease = func([]byte) {}
 
-// Reader reads and scans a backend's response. Next reads, and Take returns what the client may have.
-// Do not call Next while the answer is Suspended.
+// Reader reads and scans a backend's response. Next reads, and Take returns what the client may
+// have. Do not call Next while the response is Suspended.
 //
-// It holds the beginning of a guarded answer back from the client, so that a request which fails early can still move: be retried at
-// another backend.
+// It holds the beginning of a guarded response back from the client, so that a request which fails
+// early can still be retried at another backend.
 type Reader struct {
 	Scanner
 	Response *http.Response
@@ -49,7 +49,7 @@ func NewReader(resp *http.Response, api API) *Reader {
 	a.filter.hidden = a.firstHidden[:0]
 	a.holdsSpaceUntil = api.HoldsSpaceUntil
 	a.holdsWhole = api.MayBeTruncated
-	// A background response goes on without its connection: its client needs the id at once, and
+	// A background response continues without its connection: its client needs the id at once, and
 	// no other backend may make it again.
 	a.heldBack = a.guarded && !api.Background
 	return a
@@ -64,8 +64,8 @@ func (a *Reader) Release() {
 	chunkBuffers.Put(a.pooled)
 }
 
-// ErrorGrace is how long a stream may stay silent behind the engine's own error event. Some
-// engines never end it, which would hold the client and the reservation.
+// ErrorGrace is how long a stream may stay silent after the engine's own error event. Some engines
+// never end it, which would hold the client and the reservation.
 const ErrorGrace = time.Second
 
 // Next reads and scans the next chunk. What was taken before is invalid afterwards.
@@ -92,7 +92,7 @@ func (a *Reader) Next() {
 	}
 }
 
-// makeRoom drops what was taken, and leaves room for half a chunk or more behind the rest.
+// makeRoom drops what was taken, and leaves room for half a chunk or more after the rest.
 func (a *Reader) makeRoom() {
 	rest := a.buf[a.taken:]
 	switch {
@@ -106,7 +106,8 @@ func (a *Reader) makeRoom() {
 	a.taken = 0
 }
 
-// grownSize is the size of the next buffer, for so many bytes that must be kept. A response of a known length needs only one.
+// grownSize is the size of the next buffer, for the bytes that must be kept. A response of a known
+// length needs only one.
 func (a *Reader) grownSize(kept int) int {
 	if toCome := a.Response.ContentLength - a.length; toCome >= 0 {
 		return kept + int(min(toCome, MaxHeldBytes)) + chunkBytes/2
@@ -114,7 +115,8 @@ func (a *Reader) grownSize(kept int) int {
 	return 2 * cap(a.buf)
 }
 
-// Take returns what has been read and may go to the client, once. It is valid until Next or Release.
+// Take returns what has been read and may go to the client, once. It is valid until Next or
+// Release.
 func (a *Reader) Take() []byte {
 	end := max(len(a.buf)-a.withheldBytes(), a.taken)
 	piece := a.buf[a.taken:end]
@@ -126,7 +128,8 @@ func (a *Reader) Take() []byte {
 	return piece
 }
 
-// DropByteOrderMark is for a stream that follows keep-alives, since a client skips the mark only at the very start. Call it before Take.
+// DropByteOrderMark is for a stream that follows keep-alives, since a client skips the mark only at
+// the very start. Call it before Take.
 func (a *Reader) DropByteOrderMark() {
 	if bytes.HasPrefix(a.buf, []byte(byteOrderMark)) {
 		a.taken = len(byteOrderMark)
@@ -144,18 +147,18 @@ func (a *Reader) CutOff() bool {
 	return a.Err != nil && (a.Err != io.EOF || a.StoppedShort())
 }
 
-// endsByClosing reports whether only the end of the connection ends the body, so that
-// a complete answer can't be told from a broken one by HTTP alone.
+// endsByClosing reports whether only the end of the connection ends the body, so that a complete
+// response can't be distinguished from a broken one by HTTP alone.
 func endsByClosing(resp *http.Response) bool {
 	return resp.ProtoMajor == 1 && resp.ContentLength < 0 && len(resp.TransferEncoding) == 0
 }
 
-// MaxHeldBytes bounds what ReadHeld holds back, in bytes. A longer answer, or the stream of an engine that
-// repeats longer instructions in `response.created`, is passed on and can't move.
+// MaxHeldBytes bounds what ReadHeld holds back, in bytes. A longer response, or the stream of an
+// engine that repeats longer instructions in `response.created`, is passed on and can't be retried.
 const MaxHeldBytes = 1 << 20
 
-// ReadOpening reads the first chunk, and of a stream that is held back all until it has Opened. If that takes
-// longer than a limit above 0, it closes the response and returns false.
+// ReadOpening reads the first chunk. For a stream that is held back, it reads until it has Opened.
+// If that takes longer than a limit above 0, it closes the response and returns false.
 func (a *Reader) ReadOpening(limit time.Duration) bool {
 	inTime := a.LimitOpening(limit)
 	for a.Next(); !a.Opened() && a.holdsOn(); {
@@ -164,8 +167,8 @@ func (a *Reader) ReadOpening(limit time.Duration) bool {
 	return inTime()
 }
 
-// LimitOpening closes the response after a limit above 0, if it is one whose first output can be awaited. The
-// function that it returns lifts the limit, and reports whether that was in time.
+// LimitOpening closes the response after a limit above 0, if it is one whose first output can be
+// awaited. The function that it returns lifts the limit, and reports whether that was in time.
 func (a *Reader) LimitOpening(limit time.Duration) (inTime func() bool) {
 	if limit == 0 || !(a.heldBack && a.Events || a.Success && a.Native) {
 		return func() bool { return true }
@@ -173,20 +176,21 @@ func (a *Reader) LimitOpening(limit time.Duration) (inTime func() bool) {
 	return time.AfterFunc(limit, func() { a.Response.Body.Close() }).Stop
 }
 
-// ReadHeld follows ReadOpening. It reads what is held back so that the request can move: a stream up to its first
-// output, and an unstreamed answer to its end.
+// ReadHeld follows ReadOpening. It reads what is held back so that the request can be retried: a
+// stream up to its first output, and a non-streaming response to its end.
 func (a *Reader) ReadHeld() {
 	for a.holdsOn() {
 		a.Next()
 	}
 }
 
-// holdsOn reports whether more is to be read before the client gets anything. Reports of progress are of no use
-// afterwards. Providers send white space before a non-streaming response to keep the client's connection open, so that is passed on
-// once the client has waited for long.
+// holdsOn reports whether more is to be read before the client gets anything. Reports of progress
+// are of no use afterwards. Providers send white space before a non-streaming response to keep the
+// client's connection open, so that is passed on once the client has waited for a long time.
 func (a *Reader) holdsOn() bool {
 	most := MaxHeldBytes
-	if !a.Events && !a.hasText && !a.holdsWhole { // embeddings are often long, and are not worth a larger buffer
+	// Embeddings are often long, and are not worth a larger buffer.
+	if !a.Events && !a.hasText && !a.holdsWhole {
 		most = chunkBytes / 2
 	}
 	if a.heldBack && !a.Events && a.hasOnlySpace() && a.Err == nil && !time.Now().Before(a.holdsSpaceUntil) {
@@ -198,7 +202,7 @@ func (a *Reader) holdsOn() bool {
 	return a.CanMove() && a.Err == nil && !a.suspended
 }
 
-// LostEarly reports whether the response was cut off before there was anything to send.
+// LostEarly reports whether the response was disconnected before there was anything to send.
 func (a *Reader) LostEarly() bool {
 	return a.CutOff() && !a.suspended && (a.CanMove() || a.length == 0)
 }

@@ -3,11 +3,13 @@ package answer
 import "bytes"
 
 const (
-	// maxRepeatedBytes is the length of the longest token whose repetition is found. Special tokens have up to 30 bytes.
+	// maxRepeatedBytes is the length of the longest token whose repetition is found. Special tokens
+	// have up to 30 bytes.
 	maxRepeatedBytes = 32
 	// minRepeats is how often a token must come to count as repeated.
 	minRepeats = 8
-	// minRepeatedText is the shortest text that is judged, in bytes. "10000000" and "--------" are ordinary short responses.
+	// minRepeatedText is the shortest text that is judged, in bytes. "10000000" and "--------" are
+	// ordinary short responses.
 	minRepeatedText = 16
 )
 
@@ -23,8 +25,9 @@ func (s *textSample) add(text []byte) {
 	}
 }
 
-// RepeatsOneToken reports whether the generated text is one short string over and over, such as "!!!!" or "<unk><unk>". An engine
-// writes that when its scores have become NaN. Only the first 256 bytes are compared.
+// RepeatsOneToken reports whether the generated text is one short string over and over, such as
+// "!!!!" or "<unk><unk>". An engine writes that when its scores have become NaN. Only the first 256
+// bytes are compared.
 func (w *Scanner) RepeatsOneToken() bool {
 	text := w.sample.text[:w.sample.size]
 	if len(text) < minRepeatedText {

@@ -7,8 +7,9 @@ import (
 	"kvca/proxy/request/apierror"
 )
 
-// The fields are what a Scanner reads of an answer or an event. The shapes below say where each API has them. Whatever a shape does not
-// name is skipped, such as the metadata, tools and prompt that an engine repeats of the request.
+// The fields are what a Scanner reads from a response or an event. The shapes below say where each
+// API has them. Whatever a shape does not name is skipped, such as the metadata, tools and prompt
+// that an engine repeats from the request.
 const (
 	_ jsonwalk.Field = iota
 
@@ -45,22 +46,22 @@ const (
 	objectField
 	errorField
 	detailField    // where web frameworks have their errors
-	resultField    // a member that only an answer has
+	resultField    // a field that only a response has
 	usageField     // whether or not it has counts
 	progressField  // llama.cpp's report of a prefill
 	choicesField   // of a chat or completion
 	choiceField    // one of them
-	indexField     // of a choice, or of an answer in a batch
+	indexField     // of a choice, or of a response in a batch
 	finishField    // the finish_reason of a choice
 	roleField      // of a chat's delta
-	deltaItemField // anything else in it that is no text
+	deltaItemField // any other field of the delta that is not text
 	stopReasonField
 	responseField // of an event
 	responseIDField
 	statusField
 	sequenceField
 	responseErrorField // the error inside an event's response
-	batchAnswerField   // an element of an engine's own list of answers
+	batchAnswerField   // an element of an engine's own list of responses
 	doneField          // says whether an event of Ollama or llama.cpp is the last
 	nativeFinishField  // SGLang's finish_reason
 	nativeFinishTypeField
@@ -77,7 +78,7 @@ func at(name string, s *shape) jsonwalk.Member { return jsonwalk.Member{Name: na
 
 func field(name string, f jsonwalk.Field) jsonwalk.Member { return at(name, &shape{Field: f}) }
 
-// measured is a member that may be too long to keep.
+// measured is a field that may be too long to keep.
 func measured(name string, f jsonwalk.Field) jsonwalk.Member {
 	return at(name, &shape{Field: f, Measured: true})
 }
@@ -88,7 +89,8 @@ func object(m ...jsonwalk.Member) *shape { return &shape{Members: m} }
 
 func listOf(element *shape) *shape { return &shape{Elements: element} }
 
-// answerOf adds the members that any API's answer may have. An API's own come first, since they are in each event.
+// answerOf adds the fields that any API's response may have. An API's own fields come first, since
+// they are in each event.
 func answerOf(own ...jsonwalk.Member) *shape {
 	return object(append(own, field("model", modelField), usageMember, field("error", errorField), field("object", objectField), measured("detail", detailField))...)
 }
@@ -119,7 +121,8 @@ var (
 	results = &shape{Field: resultField, Measured: true, Elements: new(shape)}
 
 	function = object(measured("arguments", argumentsField))
-	// chatMessage is a chat's message or delta, also in Ollama's API. Its content may be a list of parts.
+	// chatMessage is a chat's message or delta, also in Ollama's API. Its content may be a list of
+	// parts.
 	chatMessage = &shape{Others: &shape{Field: deltaItemField}, Members: members{
 		at("content", &shape{Field: textField, Measured: true, Elements: &shape{Field: deltaItemField, Members: members{
 			text("text"), at("thinking", &shape{Field: textField, Measured: true, Elements: object(text("text"))}),
@@ -181,14 +184,14 @@ var (
 	errorShape = object(field("code", codeField))
 	// valuesShape has all values of an error object.
 	valuesShape = &shape{Members: errorShape.Members, Others: &shape{Field: detailField}}
-	// noticeShape has the members in which proxies and API gateways say how a request has gone.
+	// noticeShape has the fields in which proxies and API gateways say what happened to a request.
 	noticeShape = object(
 		measured("message", detailField), measured("msg", detailField), measured("code", detailField), measured("status", detailField),
 		measured("success", detailField), measured("errors", detailField),
 	)
 )
 
-// shapeOf returns the shape of an API's answers and events.
+// shapeOf returns the shape of an API's responses and events.
 func shapeOf(api API) *shape {
 	switch {
 	case api.Native:

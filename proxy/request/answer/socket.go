@@ -7,7 +7,8 @@ import (
 	"kvca/proxy/request/apierror"
 )
 
-// SocketScanner adds up the usage in an engine's WebSocket messages. Each usage covers one response or transcript. It keeps no message.
+// SocketScanner adds up the usage in an engine's WebSocket messages. Each usage covers one response
+// or transcript. It keeps no message.
 type SocketScanner struct {
 	onUsage func(total Usage, audio time.Duration)
 	walker  jsonwalk.Walker
@@ -16,14 +17,15 @@ type SocketScanner struct {
 	audio   time.Duration
 }
 
-// NewSocketScanner returns a scanner that calls onUsage with the total after each message that has a usage.
+// NewSocketScanner returns a scanner that calls onUsage with the total after each message that has
+// a usage.
 func NewSocketScanner(onUsage func(total Usage, audio time.Duration)) *SocketScanner {
 	s := &SocketScanner{onUsage: onUsage, total: Usage{Cached: -1}}
 	s.walker.Reset(realtimeShape)
 	return s
 }
 
-// ReadText takes the next piece of a text message.
+// ReadText scans the next piece of a text message.
 func (s *SocketScanner) ReadText(b []byte) {
 	s.walker.Feed(b, func(v jsonwalk.Value) {
 		if v.Field >= endOfCounts {
@@ -35,7 +37,7 @@ func (s *SocketScanner) ReadText(b []byte) {
 	})
 }
 
-// EndMessage takes the end of a text message.
+// EndMessage handles the end of a text message.
 func (s *SocketScanner) EndMessage() {
 	u, audio := s.counts.usage(apierror.Responses).raisedTo(s.counts.get(totalTokens, 0)), s.counts.audio()
 	if u.Prompt == 0 {

@@ -5,14 +5,17 @@ import (
 	"encoding/json"
 )
 
-// streamEnd tells a whole stream from one that stops short. HTTP can't: a proxy in front of an engine
-// may end the body properly when the engine dies.
+// streamEnd distinguishes a complete stream from a truncated one. HTTP can't: a proxy in front of
+// an engine may end the body properly when the engine dies.
 type streamEnd struct {
-	complete    bool   // the stream may end here
-	openChoices uint64 // a bit for each of the first 64 choices that has begun and has no finish_reason
+	complete bool // the stream may end here
+	// openChoices has a bit for each of the first 64 choices that has begun and has no
+	// finish_reason.
+	openChoices uint64
 }
 
-// takeChoices takes a chunk of a chat or completion. Some servers send no [DONE] once every choice has its finish_reason.
+// takeChoices records a chunk of a chat or completion. Some servers send no [DONE] once every
+// choice has its finish_reason.
 func (s *streamEnd) takeChoices(f *facts) {
 	switch {
 	case f.hasNoChoice():

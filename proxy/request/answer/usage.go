@@ -9,7 +9,7 @@ import (
 	"kvca/proxy/request/apierror"
 )
 
-// Usage is what an engine reports of a prompt, in tokens.
+// Usage is what an engine reports for a prompt, in tokens.
 type Usage struct {
 	Prompt     int64
 	Cached     int64 // -1 where the engine does not say
@@ -25,9 +25,9 @@ func (u *Usage) add(v Usage) {
 	}
 }
 
-// merge takes a later report of the same stream. Its counts hold, since the first event may have
-// an estimate; what it leaves out or gives as 0 stays.
-// hadCacheCounts says that u's prompt includes tokens that were read from a cache or written to it.
+// merge applies a later report of the same stream. Its counts win, since the first event may have
+// an estimate. What it leaves out or gives as 0 stays. hadCacheCounts says that u's prompt includes
+// tokens that were read from a cache or written to it.
 func (u *Usage) merge(v Usage, hadCacheCounts bool) {
 	u.Completion = cmp.Or(v.Completion, u.Completion)
 	switch {
@@ -40,7 +40,7 @@ func (u *Usage) merge(v Usage, hadCacheCounts bool) {
 	}
 }
 
-// counts has the numbers of an event or an answer, by their fields.
+// counts has the numbers of an event or a response, by their fields.
 type counts struct {
 	values [endOfCounts]float64
 	seen   uint32 // a bit for each field
@@ -61,7 +61,7 @@ func (c *counts) get(f jsonwalk.Field, absent int64) int64 {
 	return int64(c.values[f])
 }
 
-// update takes the numbers that a later event has.
+// update applies the numbers that a later event has.
 func (c *counts) update(later *counts) {
 	for f := range endOfCounts {
 		if later.has(f) {
@@ -79,8 +79,9 @@ func (c *counts) output(absent int64) int64 {
 	return absent
 }
 
-// prompt returns the whole prompt's tokens. OpenAI's counts include the tokens that were read from a cache or written to it:
-// prompt_tokens always, and input_tokens in the Responses API. Anthropic's input_tokens leaves them out.
+// prompt returns the whole prompt's tokens. OpenAI's counts include the tokens that were read from
+// a cache or written to it: prompt_tokens always, and input_tokens in the Responses API.
+// Anthropic's input_tokens leaves them out.
 func (c *counts) prompt(style apierror.Style) int64 {
 	inCache := c.get(cacheReadTokens, 0) + c.get(cacheWriteTokens, 0)
 	switch prompt, input := c.get(promptTokens, 0), c.get(inputTokens, -1); {
@@ -99,7 +100,7 @@ func (c *counts) prompt(style apierror.Style) int64 {
 func (c *counts) usage(style apierror.Style) Usage {
 	cached := max(c.get(cachedTokens, -1), c.get(inputCachedTokens, -1), c.get(vendorCachedTokens, -1), c.get(cacheReadTokens, -1))
 	u := Usage{Prompt: c.prompt(style), Cached: cached, Completion: c.output(0)}
-	if u.Prompt == 0 && u.Completion == 0 { // a reranker writes nothing, and reports only its total
+	if u.Prompt == 0 && u.Completion == 0 { // a reranker generates nothing, and reports only its total
 		u.Prompt = c.get(totalTokens, 0)
 	}
 	if c.has(iterationInputTokens) {
@@ -141,7 +142,8 @@ func AudioTokens(length time.Duration) int64 {
 // Audio returns the length of the request's recording as the engine has reported it, or 0.
 func (w *Scanner) Audio() time.Duration { return w.audio }
 
-// nativeUsage returns what an engine says under its own names, with llama.cpp's timings for what those leave out.
+// nativeUsage returns what an engine says under its own names, with llama.cpp's timings for what
+// those leave out.
 func (c *counts) nativeUsage() Usage {
 	cached := c.get(cachedTokens, c.get(timedCachedTokens, -1))
 	prompt := c.get(promptTokens, c.get(inputTokens, 0))
@@ -157,7 +159,7 @@ func (c counts) timings() counts {
 	return c
 }
 
-// takeCounts takes the counts of an event or of an unstreamed answer that has ended.
+// takeCounts records the counts of an event or of a non-streaming response that has ended.
 func (w *Scanner) takeCounts() {
 	f := &w.facts
 	switch {
@@ -166,7 +168,7 @@ func (w *Scanner) takeCounts() {
 	case w.Native:
 		w.batch.add(f.index, f.counts)
 		return
-	case f.counts.has(timedCachedTokens): // llama.cpp adds them to the answers of OpenAI's API
+	case f.counts.has(timedCachedTokens): // llama.cpp adds them to the responses of OpenAI's API
 		w.batch.add(0, f.counts.timings())
 		if !w.Events || f.open == 0 { // a client may ask for the timings of each token
 			w.choices.add(w.batch.current.nativeUsage())
@@ -193,7 +195,7 @@ func (w *Scanner) takeCounts() {
 	}
 }
 
-// checkPrompt takes a count of the prompt's tokens. Some streams repeat it in each event.
+// checkPrompt checks a count of the prompt's tokens. Some streams repeat it in each event.
 func (w *Scanner) checkPrompt(tokens int64) {
 	isNew := tokens != w.countedPrompt
 	w.countedPrompt = tokens
@@ -203,14 +205,16 @@ func (w *Scanner) checkPrompt(tokens int64) {
 	}
 }
 
-// CountedPrompt returns the prompt tokens that the engine has counted so far, or 0. Unlike Usage, it leaves out an engine's estimate.
+// CountedPrompt returns the prompt tokens that the engine has counted so far, or 0. Unlike Usage,
+// it leaves out an engine's estimate.
 func (w *Scanner) CountedPrompt() int64 { return w.countedPrompt }
 
-// ChoiceUsage adds up the counts of an engine that reports each choice apart, as llama.cpp does.
+// ChoiceUsage adds up the counts of an engine that reports each choice separately, as llama.cpp
+// does.
 type ChoiceUsage struct {
 	// Sum has a prompt once for each of its choices.
 	Sum Usage
-	// Choices is how many were reported. An unstreamed answer reports only its first.
+	// Choices is how many were reported. A non-streaming response reports only its first.
 	Choices int64
 }
 
@@ -221,10 +225,11 @@ func (c *ChoiceUsage) add(u Usage) {
 	c.Choices++
 }
 
-// ChoiceUsage returns the counts of the choices that have ended. It is zero if Usage covers all choices.
+// ChoiceUsage returns the counts of the choices that have ended. It is zero if Usage covers all
+// choices.
 func (w *Scanner) ChoiceUsage() ChoiceUsage { return w.choices }
 
-// Usage is what the answer said, once it has gone by.
+// Usage is what the response said, once it has passed.
 func (w *Scanner) Usage() (Usage, bool) {
 	u := w.reported.raisedTo(w.reportedTotal)
 	if u.Prompt == 0 {
@@ -239,22 +244,24 @@ func (w *Scanner) Prefill() (tokens int64, took time.Duration) {
 	return c.get(timedPromptTokens, -1), time.Duration(c.values[prefillMillis]*float64(time.Millisecond) + c.values[prefillNanos])
 }
 
-// Answers returns how many answers with counts of their own the usage is the sum of; 1 for all but a batch.
+// Answers returns how many responses with their own counts are summed in the usage. It is 1 except
+// for a batch.
 func (w *Scanner) Answers() int64 { return int64(len(w.batch.others)) + 1 }
 
-// maxBatch bounds the answers of one request whose counts are kept apart. Further ones count as one.
+// maxBatch bounds the responses of one request whose counts are kept separately. Further ones count
+// as one.
 const maxBatch = 1 << 16
 
-// batchUsage has the counts under an engine's own names. Each answer of a batch has its own. They come as the elements of a list, or as
-// events with an index.
+// batchUsage has the counts under an engine's own names. Each response of a batch has its own. They
+// come as the elements of a list, or as events with an index.
 type batchUsage struct {
 	current counts
-	index   int64           // of the answer with those counts
-	others  map[int64]Usage // nil for a single answer
+	index   int64           // of the response with those counts
+	others  map[int64]Usage // nil for a single response
 	listed  int64           // elements so far
 }
 
-// add takes a report of one answer, which covers all of that answer so far.
+// add records a report for one response, which covers all of that response so far.
 func (b *batchUsage) add(index int64, c counts) {
 	if index = min(index, maxBatch); index != b.index {
 		if b.others == nil {
@@ -268,7 +275,7 @@ func (b *batchUsage) add(index int64, c counts) {
 	b.current.update(&c)
 }
 
-// usage returns the sum over all answers; the prompt is 0 where there was none.
+// usage returns the sum over all responses. The prompt is 0 if there was none.
 func (b *batchUsage) usage() Usage {
 	sum := b.current.nativeUsage()
 	for _, u := range b.others {
@@ -277,23 +284,24 @@ func (b *batchUsage) usage() Usage {
 	return sum
 }
 
-// usageFilter keeps the event with a stream's usage from a client that has not asked for it. Such a client may read
-// the first choice of every event, and that event has none.
+// usageFilter keeps the event with a stream's usage from a client that has not asked for it. Such a
+// client may read the first choice of every event, and that event has none.
 type usageFilter struct {
-	hidden  []span // what the Reader has yet to drop, in order; the last one stays, since it may grow
-	inEvent bool   // the hidden event's empty line is still to come
+	// hidden has what the Reader has yet to drop, in order. The last span stays, since it may grow.
+	hidden  []span
+	inEvent bool // the hidden event's empty line is still to come
 }
 
 // span is a range of a stream's bytes.
 type span struct{ start, end int64 }
 
-// hide takes the data lines of an event.
+// hide hides the data lines of an event.
 func (f *usageFilter) hide(start, end int64) {
 	f.hidden = append(f.hidden, span{start, end})
 	f.inEvent = true
 }
 
-// endEvent takes an empty line, and hides it if it ends a hidden event.
+// endEvent handles an empty line, and hides it if it ends a hidden event.
 func (f *usageFilter) endEvent(start, end int64) {
 	if f.inEvent {
 		f.inEvent = false

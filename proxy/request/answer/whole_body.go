@@ -7,18 +7,20 @@ import (
 	"kvca/proxy/request/apierror"
 )
 
-// wholeBody is what a Scanner keeps of an answer that is not streamed, beside its facts.
+// wholeBody is what a Scanner keeps of a response that is not streamed, in addition to its facts.
 type wholeBody struct {
-	wantsJSON bool // anything but an answer in JSON is a defect
-	// spaceWentAhead says that the client was sent the status and leading white space, and hasPassedText that it may have more.
+	wantsJSON bool // anything but a response in JSON is a defect
+	// spaceWentAhead says that the client was sent the status and leading white space, and
+	// hasPassedText that it may have more.
 	spaceWentAhead, hasPassedText bool
-	beginning                     []byte // of a body that may be an error, cut to maxErrorText
+	beginning                     []byte // of a body that may be an error, truncated to maxErrorText
 }
 
-// bodyTailBytes is how much of an unstreamed answer waits for its end. A member that shows an abort is shorter.
+// bodyTailBytes is how much of a non-streaming response waits for its end. A field that shows an
+// abort is shorter.
 const bodyTailBytes = 64
 
-// feedBody takes the next piece of an unstreamed answer.
+// feedBody scans the next piece of a non-streaming response.
 func (w *Scanner) feedBody(b []byte) {
 	body, f := &w.body, &w.facts
 	w.readJSON(b)
@@ -39,13 +41,13 @@ func (w *Scanner) feedBody(b []byte) {
 	}
 }
 
-// hasAnswer reports whether a body has any member that an error would lack.
+// hasAnswer reports whether a body has any field that an error would lack.
 func (f *facts) hasAnswer() bool {
 	return f.hasResult || f.textBytes > 0 || f.isLast || f.status != NoStatus || f.counts.seen != 0
 }
 
-// lacksResult reports whether a whole body is an empty object, or a notice with nothing of a generated answer. An object of an unknown
-// shape passes, since its client may know it.
+// lacksResult reports whether a complete body is an empty object, or a notice without any generated
+// output. An object of an unknown shape passes, since its client may know it.
 func (w *Scanner) lacksResult() bool {
 	f := &w.facts
 	if !w.hasText || w.Native || f.hasAnswer() || f.hasChoices || f.kind == messageKind || w.ResponseID != "" {
@@ -58,7 +60,7 @@ func (w *Scanner) lacksResult() bool {
 	return isNotice || string(bytes.TrimSpace(w.body.beginning)) == "{}"
 }
 
-// endBody takes the end of an unstreamed answer.
+// endBody handles the end of a non-streaming response.
 func (w *Scanner) endBody() {
 	f := &w.facts
 	w.takeCounts()
