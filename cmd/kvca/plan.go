@@ -93,15 +93,15 @@ func makePlan(c *cli.Context) (*plan.Plan, error) {
 	describe := func() string { return describeProgress(progress) }
 	stop := showProgress(c.App.ErrWriter, describe)
 	defer func() { stop() }()
-	tell := func(line string) {
+	printLine := func(line string) {
 		stop()
 		fmt.Fprintln(c.App.ErrWriter, line)
 		stop = showProgress(c.App.ErrWriter, describe)
 	}
 	o.OnUnreachable = func(sentence string) {
-		tell("warning: " + sentence + ". Searching the fleet beyond which more engines gain little.")
+		printLine("warning: " + sentence + ". Searching the fleet beyond which more engines gain little.")
 	}
-	o.OnFleet = func(sentence string) { tell(sentence + " Sizing the other setups.") }
+	o.OnFleet = func(sentence string) { printLine(sentence + " Sizing the other setups.") }
 	s.file.Progress = &progress.Lines
 	r, err := s.open(files[0])
 	if err != nil {

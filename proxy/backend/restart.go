@@ -86,19 +86,19 @@ func (w *watcher) markNewProcess(sign string) {
 // estimateStart returns reported.Inventory.StartedAt for a process that has just been found to be
 // new. The engine's clock counts only within what this node has seen. w.mu is held.
 func (w *watcher) estimateStart(now time.Time) time.Time {
-	told := w.toldStart(now)
+	reportedAt := w.reportedStart(now)
 	switch {
-	case w.cond.IsDown() && told.Before(w.cond.ChangedAt()):
+	case w.cond.IsDown() && reportedAt.Before(w.cond.ChangedAt()):
 		return w.cond.ChangedAt()
-	case told.IsZero():
+	case reportedAt.IsZero():
 		return w.scrapedAt
 	}
-	return told
+	return reportedAt
 }
 
-// toldStart returns the start of the process according to the engine's metrics, but no later than
-// now. It is zero if the metrics lack it.
-func (w *watcher) toldStart(now time.Time) time.Time {
+// reportedStart returns the start of the process according to the engine's metrics, but no later
+// than now. It is zero if the metrics lack it.
+func (w *watcher) reportedStart(now time.Time) time.Time {
 	if w.start <= 0 {
 		return time.Time{}
 	}
@@ -108,7 +108,7 @@ func (w *watcher) toldStart(now time.Time) time.Time {
 // noteFirstStart records the start of a process that ran before this node first saw it.
 func (w *watcher) noteFirstStart() {
 	if w.start > 0 && w.Reported().Process.StartedAt.IsZero() {
-		w.engine.Update(func(e *reported.Engine) { e.Process.StartedAt = w.toldStart(time.Now()) })
+		w.engine.Update(func(e *reported.Engine) { e.Process.StartedAt = w.reportedStart(time.Now()) })
 	}
 }
 

@@ -251,13 +251,13 @@ func (w *watcher) dueHealth() time.Time {
 		return w.nextHealth
 	}
 	usual := w.pool.config.HealthInterval
-	heardAt, askedAt := w.client.Contact()
+	lastSeenAt, askedAt := w.client.Contact()
 	due := w.shared.turns[observation.Health].coveredUntil
 	if !askedAt.IsZero() {
 		allowed := w.shared.silenceCheckedAt.Add(usual * time.Duration(w.shared.nodes) / silenceCheckers)
 		due = earliest(due, latest(askedAt.Add(usual), allowed))
 	}
-	pathDue := w.shared.duePathCheck(latest(heardAt, w.probedAt), usual)
+	pathDue := w.shared.duePathCheck(latest(lastSeenAt, w.probedAt), usual)
 	// This node's turn may come early.
 	return earliest(latest(due, w.nextHealth), latest(pathDue, w.nextHealth.Add(-usual/2)))
 }

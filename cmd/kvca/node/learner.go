@@ -102,9 +102,9 @@ func (l *learner) keyPolicy() member.KeyPolicy {
 	return member.KeysUndeclared
 }
 
-// tellKeys tells the peers whether clients need keys. A node that may pass on backends also passes
-// on that they need keys.
-func (l *learner) tellKeys() {
+// announceKeys tells the peers whether clients need keys. A node that may pass on backends also
+// passes on that they need keys.
+func (l *learner) announceKeys() {
 	policy := l.keyPolicy()
 	l.node.peers.SetKeyPolicy(policy)
 	if policy == member.KeysRequired || l.node.settings.LearnsBackends() && l.keysRequired() {

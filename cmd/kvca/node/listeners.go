@@ -287,7 +287,7 @@ func (n *Node) holdChanges(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet && len(n.settings.Cluster.Join) > 0 {
 			select {
-			case <-n.heard:
+			case <-n.peersKnown:
 			case <-time.After(peersTimeout):
 			case <-r.Context().Done():
 				return

@@ -84,10 +84,10 @@ type Node struct {
 	failed   chan error // results of the listeners, listenWhileReady and the cluster
 	// started is closed when the configured backends and the first discovered ones are known.
 	started chan struct{}
-	// heard is closed when the node has heard from its peers, or has waited for them.
-	heard    chan struct{}
-	draining atomic.Bool
-	close    sync.Once
+	// peersKnown is closed when the node has heard from its peers, or has waited for them.
+	peersKnown chan struct{}
+	draining   atomic.Bool
+	close      sync.Once
 }
 
 // New assembles a node without changing s. The caller must call Run or Close.
@@ -98,7 +98,7 @@ func NewOn(network Network, s *config.Settings, log *slog.Logger) (*Node, error)
 	own := *s
 	n := &Node{
 		settings: &own, log: log, network: network, boot: uint64(clockOf(network)().UnixNano()), created: time.Now(),
-		failed: make(chan error, maxListeners+2), started: make(chan struct{}), heard: make(chan struct{}),
+		failed: make(chan error, maxListeners+2), started: make(chan struct{}), peersKnown: make(chan struct{}),
 		files: followedFiles{log: log}, kv: kvIndex{settings: &own, log: log},
 	}
 	n.reloader.node = n

@@ -339,8 +339,8 @@ func (r *reloader) applyListed(id string) error {
 	return n.pool.Drop(id)
 }
 
-// tellListed tells the cluster which backends the node's flags and files list.
-func (n *Node) tellListed() {
+// announceListed tells the cluster which backends the node's flags and files list.
+func (n *Node) announceListed() {
 	var list []fleetsync.Backend
 	for _, c := range slices.Concat(n.discovery.Listed(), n.current.Load().Backends) {
 		list = append(list, toPeer(&c))

@@ -67,7 +67,7 @@ func (n *Node) Run(ctx context.Context) error {
 		work.Go(func() { n.followMaxActive(background) })
 	}
 	n.keys.Start()
-	close(n.heard)
+	close(n.peersKnown)
 	if n.discovery != nil {
 		n.awaitDiscovery(ctx)
 	}

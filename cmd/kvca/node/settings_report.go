@@ -233,7 +233,7 @@ func (r *settingsReporter) publish(withFleet bool) {
 	r.publishing.Lock()
 	defer r.publishing.Unlock()
 	learner := r.node.learner
-	learner.tellKeys()
+	learner.announceKeys()
 	current := version{settings: r.node.current.Load()}
 	if tenants := r.node.tenants(); tenants != nil {
 		current.tenants = tenants.Roster()
@@ -243,7 +243,7 @@ func (r *settingsReporter) publish(withFleet bool) {
 		return
 	}
 	r.mayLead = mayLead
-	r.node.tellListed()
+	r.node.announceListed()
 	learner.offerEngines(current.settings)
 	if current != r.published {
 		r.published = current

@@ -90,7 +90,7 @@ type Suspect struct {
 type Detector struct {
 	pool           *backend.Pool
 	log            *slog.Logger
-	tellPeers      func(ctx context.Context, report []byte)
+	notifyPeers    func(ctx context.Context, report []byte)
 	lines, reports *rate.Limiter
 	minorReports   *rate.Limiter // limits the reports of requests without victims
 	// knownUntil has, by Key.BodyBytes modulo its length, the Unix time until which calls may have
@@ -104,13 +104,13 @@ type Detector struct {
 	unconfirmed, confirmed []Suspect // the oldest first
 }
 
-// NewDetector returns a detector that knows no request yet. tellPeers passes a report to
+// NewDetector returns a detector that knows no request yet. notifyPeers passes a report to
 // HandleReport on the other nodes, and is nil on a single node.
-func NewDetector(pool *backend.Pool, log *slog.Logger, tellPeers func(ctx context.Context, report []byte)) *Detector {
+func NewDetector(pool *backend.Pool, log *slog.Logger, notifyPeers func(ctx context.Context, report []byte)) *Detector {
 	calls, _ := simplelru.NewLRU[Key, victims](maxCalls, nil) // fails only for a size below one
 	failed, _ := simplelru.NewLRU[Key, failedBackends](maxCalls, nil)
 	return &Detector{
-		pool: pool, log: log, tellPeers: tellPeers, calls: calls, failed: failed,
+		pool: pool, log: log, notifyPeers: notifyPeers, calls: calls, failed: failed,
 		lines: rate.NewLimiter(rate.Every(logGap), logBurst), reports: rate.NewLimiter(reportsPerSecond, reportBurst),
 		minorReports: rate.NewLimiter(reportsPerSecond, reportBurst),
 	}
@@ -355,7 +355,7 @@ type reportedVictim struct {
 }
 
 func (d *Detector) sendReport(ctx context.Context, t *Trail, limit *rate.Limiter) {
-	if d.tellPeers == nil || !limit.Allow() {
+	if d.notifyPeers == nil || !limit.Allow() {
 		return
 	}
 	r := report{Key: t.key, Failed: t.failedBy}
@@ -363,7 +363,7 @@ func (d *Detector) sendReport(ctx context.Context, t *Trail, limit *rate.Limiter
 		r.Victims = append(r.Victims, reportedVictim{Backend: v.id, Age: time.Since(v.failedAt), Crashed: d.wentDown(v)})
 	}
 	text, _ := json.Marshal(r) // numbers and strings: can't fail
-	d.tellPeers(context.WithoutCancel(ctx), text)
+	d.notifyPeers(context.WithoutCancel(ctx), text)
 }
 
 // HandleReport handles a peer's report, and ignores a malformed one. It does not block.

@@ -248,30 +248,30 @@ func (c *modelContext) noteAnswer(numCtx int64, now time.Time) bool {
 
 // applyReading records what the engine reported at the given time. isAskedFor says that clients set
 // num_ctx to the loaded value.
-func (c *modelContext) applyReading(told dialect.ModelContext, at time.Time, isAskedFor bool) {
-	c.isSoft = told.IsSoft
-	if told.Longest > 0 || told.Loaded > c.longest {
-		c.longest = told.Longest
+func (c *modelContext) applyReading(reading dialect.ModelContext, at time.Time, isAskedFor bool) {
+	c.isSoft = reading.IsSoft
+	if reading.Longest > 0 || reading.Loaded > c.longest {
+		c.longest = reading.Longest
 	}
 	showsOwnRequest := !c.answeredAt.IsZero() && !at.Before(c.answeredAt)
 	if !showsOwnRequest && !c.sentAt.IsZero() && at.Sub(c.sentAt) < maxLoadTime {
 		return
 	}
 	switch {
-	case told.Loaded == 0: // the default outlasts the load
+	case reading.Loaded == 0: // the default outlasts the load
 	case showsOwnRequest && c.loadedFor > 0:
 		// Older versions don't list the model's own limit.
-		if c.longest == 0 && told.Loaded < c.loadedFor {
-			c.longest = told.Loaded
+		if c.longest == 0 && reading.Loaded < c.loadedFor {
+			c.longest = reading.Loaded
 		}
-	case showsOwnRequest && !(isAskedFor && c.isConfirmed && told.Loaded != c.byDefault):
-		c.byDefault = told.Loaded
+	case showsOwnRequest && !(isAskedFor && c.isConfirmed && reading.Loaded != c.byDefault):
+		c.byDefault = reading.Loaded
 		c.isConfirmed = true
-	case told.Loaded != c.loaded:
-		c.noteForeignLoad(told.Loaded, isAskedFor)
+	case reading.Loaded != c.loaded:
+		c.noteForeignLoad(reading.Loaded, isAskedFor)
 		c.usedAt = at
 	}
-	c.loaded = told.Loaded
+	c.loaded = reading.Loaded
 	c.sentAt, c.answeredAt = time.Time{}, time.Time{}
 }
 

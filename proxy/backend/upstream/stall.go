@@ -51,8 +51,8 @@ type stallWatch struct {
 
 	// aliveAtPeer says that a peer has had a sign of life since the last tick.
 	aliveAtPeer atomic.Bool
-	// heardAt and askedAt come from Client.Contact.
-	heardAt, askedAt atomicTime
+	// lastSeenAt and askedAt come from Client.Contact.
+	lastSeenAt, askedAt atomicTime
 
 	mu       sync.Mutex
 	requests map[*roundTrip]struct{} // bounded by the requests in flight
@@ -75,7 +75,7 @@ func (w *stallWatch) markAlive() {
 	}
 	w.alive.Store(true)
 	w.askedAt.clear()
-	w.heardAt.setNow()
+	w.lastSeenAt.setNow()
 }
 
 // MarkAliveAtPeer records that the backend has answered a peer's health check, which saves a ping.
@@ -85,8 +85,8 @@ func (c *Client) MarkAliveAtPeer() { c.stalls.aliveAtPeer.Store(true) }
 // Contact returns a time at which the backend has sent something, which is within a second of the
 // latest while it has requests. askedAt is when the first request was sent that no sign of life has
 // followed. Each is zero if there is none.
-func (c *Client) Contact() (heardAt, askedAt time.Time) {
-	return c.stalls.heardAt.load(), c.stalls.askedAt.load()
+func (c *Client) Contact() (lastSeenAt, askedAt time.Time) {
+	return c.stalls.lastSeenAt.load(), c.stalls.askedAt.load()
 }
 
 // atomicTime is a time that is stored without an allocation.

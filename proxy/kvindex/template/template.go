@@ -147,7 +147,7 @@ func variables(request *jinja.Dict) (map[string]jinja.Value, error) {
 		return nil, fmt.Errorf("add_generation_prompt and continue_final_message: want one of them")
 	}
 	if effort := explicit["reasoning_effort"]; effort != nil {
-		if _, said := vars["enable_thinking"]; !said {
+		if _, isGiven := vars["enable_thinking"]; !isGiven {
 			vars["enable_thinking"] = effort != jinja.Value("none")
 		}
 	}

@@ -101,13 +101,13 @@ func FromFilter(err error) error {
 
 // EngineText is the message of an engine's error, followed by its type if it has one.
 func EngineText(body []byte) string {
-	var said struct{ Type string }
-	json.Unmarshal(body, &said) // plain text has no such fields
+	var parsed struct{ Type string }
+	json.Unmarshal(body, &parsed) // plain text has no such fields
 	message := ParseEngine(http.StatusBadGateway, body, dialect.UnknownCause).Message
-	if said.Type == "" {
+	if parsed.Type == "" {
 		return message
 	}
-	return message + " (" + said.Type + ")"
+	return message + " (" + parsed.Type + ")"
 }
 
 // ParseEngine reads an engine's rejection in the formats that engines use. Its cause decides the
@@ -124,16 +124,16 @@ func ParseEngine(status int, body []byte, cause dialect.Cause) *Error {
 		Detail any
 	}
 	json.Unmarshal(body, &shape) // what can't be read is passed on as text
-	said := shape.detail
-	if len(shape.Error) > 0 && json.Unmarshal(shape.Error, &said) != nil {
-		json.Unmarshal(shape.Error, &said.Message)
+	parsed := shape.detail
+	if len(shape.Error) > 0 && json.Unmarshal(shape.Error, &parsed) != nil {
+		json.Unmarshal(shape.Error, &parsed.Message)
 	}
-	if said.Message == "" && shape.Detail != nil {
-		said.Message = fmt.Sprint(shape.Detail)
+	if parsed.Message == "" && shape.Detail != nil {
+		parsed.Message = fmt.Sprint(shape.Detail)
 	}
-	message := cmp.Or(said.Message, strings.TrimSpace(string(body)), http.StatusText(status))
-	fault := &Error{Status: status, Code: "backend_refused", Message: message, Param: said.Param}
-	if code, ok := said.Code.(string); ok && code != "" {
+	message := cmp.Or(parsed.Message, strings.TrimSpace(string(body)), http.StatusText(status))
+	fault := &Error{Status: status, Code: "backend_refused", Message: message, Param: parsed.Param}
+	if code, ok := parsed.Code.(string); ok && code != "" {
 		fault.Code = code
 	}
 	if cause == dialect.TooLong {

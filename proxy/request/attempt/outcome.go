@@ -378,8 +378,8 @@ func (o *Outcome) FailedLate() bool {
 	case o.Failure != upstream.BadStatus, status < http.StatusBadGateway, status > http.StatusGatewayTimeout:
 		return false
 	}
-	if said := ParseEnvoyFailure(o.errorText()); said != upstream.NoFailure {
-		return said == upstream.BrokenConnection
+	if failure := ParseEnvoyFailure(o.errorText()); failure != upstream.NoFailure {
+		return failure == upstream.BrokenConnection
 	}
 	return o.Took >= minWorkTime || o.Status() == http.StatusBadGateway && o.Took >= minBreakTime
 }

@@ -50,6 +50,6 @@ func (b *Booker) limitWait(w *Wait) time.Duration {
 	case b.prompt.Request.Work == query.WorkPrompt:
 		return queue.MaxLowPriorityWait()
 	}
-	patience := b.firstTokenTimeout(w)*3/4 - time.Since(b.call.Record.Began)
-	return max(queue.MaxWait(), min(patience, queue.MaxLowPriorityWait()))
+	timeout := b.firstTokenTimeout(w)*3/4 - time.Since(b.call.Record.Began)
+	return max(queue.MaxWait(), min(timeout, queue.MaxLowPriorityWait()))
 }

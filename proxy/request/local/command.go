@@ -37,7 +37,7 @@ func (h *handler) serveCommand() (*intake.Reply, error) {
 func (h *handler) forgetWeights() *intake.Reply {
 	news := h.call.Env.EngineState.Forget(h.inPool(h.prompt.Backends))
 	control.JudgeAll(h.call.Env.Pool)
-	h.tellNews(&news)
+	h.publishNews(&news)
 	status, report := control.Report([]control.Result{})
 	report["message"] = "No weight update was recorded."
 	if models := news.Models(); len(models) > 0 {
@@ -46,11 +46,11 @@ func (h *handler) forgetWeights() *intake.Reply {
 	return h.replyReport(status, report)
 }
 
-// tellNews makes the other nodes check the engines' weights before the command gets its response. A
-// node that misses the message asks within seconds.
-func (h *handler) tellNews(news *control.News) {
+// publishNews makes the other nodes check the engines' weights before the command gets its
+// response. A node that misses the message asks within seconds.
+func (h *handler) publishNews(news *control.News) {
 	for _, part := range news.Parts() {
-		h.service.tellPeers(context.WithoutCancel(h.call.Client.Request.Context()), commandMessage{State: part})
+		h.service.notifyPeers(context.WithoutCancel(h.call.Client.Request.Context()), commandMessage{State: part})
 	}
 }
 
@@ -96,7 +96,7 @@ func (h *handler) broadcast(command control.Command, targets []*fleet.Backend, m
 			AsAdmin: c.Endpoint.Command != nil, // not for commands that any client may send, such as `ollama stop`
 			State:   &h.call.Env.EngineState, Pool: h.call.Env.Pool, Model: h.prompt.Parsed.Model, IsLocal: h.isLocal(),
 		})
-		h.tellNews(&news)
+		h.publishNews(&news)
 		return results
 	})
 	if command.Effect == health.Resumes {
@@ -178,7 +178,7 @@ func (h *handler) endRunning(silent []string) (missed []control.Result) {
 	defer cancel()
 	var pending []string
 	for first := true; (first || len(pending) > 0) && timing.Sleep(ctx, control.PollGap); first = false {
-		pending = slices.DeleteFunc(h.service.tellPeers(ctx, commandMessage{Poll: true}), func(node string) bool { return slices.Contains(silent, node) })
+		pending = slices.DeleteFunc(h.service.notifyPeers(ctx, commandMessage{Poll: true}), func(node string) bool { return slices.Contains(silent, node) })
 		if !h.call.Env.Enforcer.Poll(h.call.Env.Pool, h.call.Env.HasAborted) {
 			pending = append(pending, h.call.Config.Node)
 		}
@@ -196,7 +196,7 @@ func (h *handler) abortAtPeers(abort control.Abort) (silent []string) {
 		n := min(len(rest), abortKeysPerMessage)
 		abort.Requests = rest[:n]
 		rest = rest[n:]
-		silent = append(silent, h.service.tellPeers(h.call.Client.Request.Context(), commandMessage{Abort: abort})...)
+		silent = append(silent, h.service.notifyPeers(h.call.Client.Request.Context(), commandMessage{Abort: abort})...)
 	}
 	slices.Sort(silent)
 	return slices.Compact(silent)
@@ -231,8 +231,8 @@ type commandMessage struct {
 	State json.RawMessage `json:"state,omitempty"`
 }
 
-// tellPeers returns the nodes whose HandleAbort has not confirmed the message.
-func (s *Service) tellPeers(ctx context.Context, m commandMessage) (silent []string) {
+// notifyPeers returns the nodes whose HandleAbort has not confirmed the message.
+func (s *Service) notifyPeers(ctx context.Context, m commandMessage) (silent []string) {
 	if s.env.AbortAtPeers == nil {
 		return nil
 	}
@@ -274,7 +274,7 @@ func (h *handler) awaitResumed(results []control.Result) {
 	defer cancel()
 	for len(ids) > 0 {
 		here := h.service.checkResumed(ids)
-		silent := h.service.tellPeers(ctx, commandMessage{Resumed: ids})
+		silent := h.service.notifyPeers(ctx, commandMessage{Resumed: ids})
 		if here && len(silent) == 0 || !timing.Sleep(ctx, control.PollGap) {
 			return
 		}

@@ -50,12 +50,12 @@ type Service struct {
 	wake         chan struct{}
 	keysRequired atomic.Bool
 
-	mu         sync.Mutex // guards what follows, and each peerState
-	settings   settingsState
-	engines    []string // candidate.engines
-	isDeciding bool     // StartDeciding was called
-	tellsKeys  bool     // offer.KeysRequired
-	offer      []byte   // as it is sent
+	mu            sync.Mutex // guards what follows, and each peerState
+	settings      settingsState
+	engines       []string // candidate.engines
+	isDeciding    bool     // StartDeciding was called
+	announcesKeys bool     // offer.KeysRequired
+	offer         []byte   // as it is sent
 	// events counts what may change a decision. handled is that count when Run last had nothing
 	// left to do.
 	events, handled uint64
@@ -177,8 +177,8 @@ func (s *Service) StartDeciding() {
 func (s *Service) TellKeysRequired() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.tellsKeys {
-		s.tellsKeys = true
+	if !s.announcesKeys {
+		s.announcesKeys = true
 		s.updateOffer()
 	}
 }
@@ -399,7 +399,7 @@ func (s *Service) offeringPeers() iter.Seq[*peerState] {
 
 // updateOffer notifies the peers of what has changed. s.mu is held.
 func (s *Service) updateOffer() {
-	o := offer{SharesKeys: s.cfg.Keys.Shares(), KeysRequired: s.tellsKeys, Reports: [1]report{s.ownReport()}}
+	o := offer{SharesKeys: s.cfg.Keys.Shares(), KeysRequired: s.announcesKeys, Reports: [1]report{s.ownReport()}}
 	text, _ := json.Marshal(o) // texts and numbers: can't fail
 	if string(text) == string(s.offer) {
 		return
