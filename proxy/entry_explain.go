@@ -88,7 +88,8 @@ func explainedTenant(c *intake.Call, name string) (t *tenant.Tenant, note string
 	}
 	isSalted := len(all) > 0 && !c.Config.ShareCaches || t != nil && t.CacheSalt != ""
 	switch {
-	case isSalted && accessOf(c.Client.Request) != fullAccess: // also without a name: the body may have a tenant's salt
+	// This applies even without a name, since the body may have a tenant's salt.
+	case isSalted && accessOf(c.Client.Request) != fullAccess:
 		stranger := *cmp.Or(t, &tenant.Tenant{Trusted: true})
 		stranger.Name = rand.Text() // a new name has no sessions or earlier turns
 		stranger.CacheSalt = rand.Text()

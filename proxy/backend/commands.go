@@ -100,7 +100,8 @@ func (b *Backend) MayBePaused(ctx context.Context) bool {
 	if b.PauseState().Paused || d.PausedPath == "" {
 		return true
 	}
-	status, body, _ := b.askAside(ctx, http.MethodGet, d.PausedPath, nil) // no response means no pause
+	// No response means no pause.
+	status, body, _ := b.askAside(ctx, http.MethodGet, d.PausedPath, nil)
 	return isMissingPath(status) || status == http.StatusOK && d.IsPaused(body)
 }
 

@@ -118,7 +118,8 @@ func (c *Conn) handshake() error {
 	c.secure.SetWriteDeadline(time.Now().Add(c.listener.IdleTimeout() + HeaderTimeout))
 	if err := c.secure.Handshake(); err != nil {
 		c.handshakeFailed(err)
-		return &net.OpError{Op: "read", Net: "tcp", Err: err} // net/http sends no response for this kind of error.
+		// net/http sends no response for this kind of error.
+		return &net.OpError{Op: "read", Net: "tcp", Err: err}
 	}
 	c.secure.SetWriteDeadline(time.Time{})
 	state := c.secure.ConnectionState()
@@ -197,7 +198,8 @@ func (c *firstByteConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if n > 0 && !c.begun.Load() {
 		c.begun.Store(true)
-		c.Conn.SetReadDeadline(time.Now().Add(HeaderTimeout)) // an error here also fails the next read
+		// An error here also fails the next read.
+		c.Conn.SetReadDeadline(time.Now().Add(HeaderTimeout))
 	}
 	return n, err
 }

@@ -193,7 +193,8 @@ func (s *stream) receive() {
 			s.end(err)
 		case err != nil:
 			s.end(err)
-		case own == responseHeaders && !s.forwarded.Load(): // the data plane has responded by itself
+		// The data plane has responded by itself.
+		case own == responseHeaders && !s.forwarded.Load():
 			s.end(errFinished)
 		case own != want:
 			s.end(malformed("got %s: want %s", phaseNames[own], phaseNames[want]))

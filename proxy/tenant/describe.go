@@ -41,7 +41,8 @@ func (d *Directory) Digests(secret []byte) SecretDigests {
 	s := d.snapshot.Load()
 	keys := hmac.New(sha256.New, secret)
 	var line []byte
-	for _, k := range s.sortedKeys() { // fmt would take 4 ms for 10,000 keys, and no name needs an escape.
+	// fmt would take 4 ms for 10,000 keys, and no name needs an escape.
+	for _, k := range s.sortedKeys() {
 		line = hex.AppendEncode(append(line[:0], "key "...), k.digest[:])
 		line = append(append(append(line, ` "`...), k.tenant.Name...), `" `...)
 		line = append(strconv.AppendInt(line, k.expires.Unix(), 10), '\n')

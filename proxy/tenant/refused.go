@@ -94,10 +94,11 @@ var (
 	// group a quoted text, which has neither.
 	proseOrQuoted = regexp.MustCompile(`["']?\bnote["']?[ \t]*:[ \t]*(?:` + quoted + `|[^,}\n]*)|(?:^|\s)(?:#.*|//.*|(?s:/\*.*?\*/))|\B(` + quoted + `)`)
 	// entryBorder matches a bracket, a brace, or the dash of a list.
-	entryBorder   = regexp.MustCompile(`(?m)[][{}]|^[ \t]*-\s`)
-	hashDigits    = regexp.MustCompile(`\b[0-9a-fA-F]{64}\b`)
-	expiresValue  = regexp.MustCompile(`\bexpires["']?[ \t]*:[ \t]*["']?([^"'\n]*)`)
-	anonymousName = regexp.MustCompile(`(?im)(?:^|[{,])[ \t]*["']?anon\w*["']?[ \t]*(?:[:{]|$)`) // with its usual typos
+	entryBorder  = regexp.MustCompile(`(?m)[][{}]|^[ \t]*-\s`)
+	hashDigits   = regexp.MustCompile(`\b[0-9a-fA-F]{64}\b`)
+	expiresValue = regexp.MustCompile(`\bexpires["']?[ \t]*:[ \t]*["']?([^"'\n]*)`)
+	// anonymousName also matches the usual typos.
+	anonymousName = regexp.MustCompile(`(?im)(?:^|[{,])[ \t]*["']?anon\w*["']?[ \t]*(?:[:{]|$)`)
 )
 
 func searchText(raw []byte) searchedText {

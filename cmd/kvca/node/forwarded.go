@@ -32,7 +32,8 @@ func signOfProxy(r *http.Request) string {
 		return "the protocol HTTP/1.0"
 	case hostOf(r.RemoteAddr) == istioSource:
 		return "the source address " + istioSource
-	case err == nil && !host.IsLoopback() && !host.IsUnspecified(): // a direct request would also come from that address
+	// A direct request would also come from that address.
+	case err == nil && !host.IsLoopback() && !host.IsUnspecified():
 		return "a Host header with a network address"
 	}
 	return ""

@@ -60,7 +60,8 @@ func (l *learner) offerSettings(s *config.Settings) {
 // offerEngines tells the peers what the node's flags and files list, by which they distinguish a
 // source from a node with engines of its own.
 func (l *learner) offerEngines(s *config.Settings) {
-	names := []string{"node " + s.Proxy.Node} // so that a node which lists nothing still reports that
+	// A node that lists nothing must still report that.
+	names := []string{"node " + s.Proxy.Node}
 	for _, b := range slices.Concat(s.Backends, l.node.discovery.Listed()) {
 		names = append(names, b.ID, b.URL)
 	}

@@ -213,7 +213,8 @@ func (f *listenerSet) byFlag(flag string) *listener {
 
 // listenError adds the flag to a listen error, and advice if the address is in use.
 func listenError(flag string, err error) error {
-	inUse := errors.Is(err, syscall.EADDRINUSE) || strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) // memberlist returns only the text.
+	// memberlist returns only the text.
+	inUse := errors.Is(err, syscall.EADDRINUSE) || strings.Contains(err.Error(), syscall.EADDRINUSE.Error())
 	switch {
 	case !inUse:
 	case flag != "gossip" && flag != "link":

@@ -47,7 +47,8 @@ func Serve(method func(*http.Request) (any, error)) http.HandlerFunc {
 		text, isText := response.(string)
 		switch {
 		case err != nil:
-			apierror.From(err).Write(w, apierror.TGI, "") // a flat error with a code, as both routers have
+			// Both routers send a flat error with a code.
+			apierror.From(err).Write(w, apierror.TGI, "")
 		case isText:
 			w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 			_, _ = io.WriteString(w, text)

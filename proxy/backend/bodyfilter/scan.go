@@ -246,7 +246,8 @@ func isOtherEncoding(body []byte) bool {
 		switch c {
 		case '{':
 			return true
-		case 0, ' ', '\t', '\r', '\n', 0xEF, 0xBB, 0xBF, 0xFE, 0xFF: // bytes of byte order marks, and of white space
+		// These bytes belong to byte order marks and white space.
+		case 0, ' ', '\t', '\r', '\n', 0xEF, 0xBB, 0xBF, 0xFE, 0xFF:
 		default:
 			return false
 		}

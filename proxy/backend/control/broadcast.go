@@ -160,7 +160,8 @@ func (r *Request) sendTo(ctx context.Context, b *backend.Backend, cache CacheEff
 	defer func() { end(result.Success) }()
 	send, arguments := r.sender(b), r.arguments()
 	resp, err := send(ctx, r.Method, arguments.withTiers(r.Target), r.Header, r.Body)
-	if err == nil && r.Otherwise != "" && backend.LacksPath(resp) { // Otherwise is another path of the same command
+	// Otherwise is another path of the same command.
+	if err == nil && r.Otherwise != "" && backend.LacksPath(resp) {
 		resp.Body.Close()
 		resp, err = send(ctx, http.MethodPost, arguments.withTiers(r.Otherwise), r.Header, nil)
 	}

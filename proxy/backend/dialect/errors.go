@@ -121,7 +121,9 @@ type errorWords struct {
 	paused     []string // the engine rejects requests during a pause
 	tooLong    []string // the request exceeds the engine's context
 	badRequest []string // a client's mistake, where the status does not tell
-	loadFailed []string // loadFailed are the phrases in a 5xx which say that the engine could not load the model. Unlike the others, they count only for this dialect.
+	// loadFailed are the phrases in a 5xx which say that the engine could not load the model.
+	// Unlike the others, they count only for this dialect.
+	loadFailed []string
 	// noPath is the engine's 404 for an unknown path, without white space: the whole body, or a
 	// JSON string in it.
 	noPath []string

@@ -70,8 +70,10 @@ var vllm = &Dialect{
 
 	signs: Signs{RoleEndsPrefill: true},
 	errors: errorWords{
-		fullQueue:  []string{"busy", "backlog"},      // --max-num-queued-reqs, --max-num-queued-tokens
-		paused:     []string{"generation is paused"}, // from 0.35 on; earlier versions hold the request
+		// These come from --max-num-queued-reqs and --max-num-queued-tokens.
+		fullQueue: []string{"busy", "backlog"},
+		// vLLM says so from 0.35 on. Earlier versions hold the request.
+		paused:     []string{"generation is paused"},
 		tooLong:    []string{"maximum model length", "max_model_len"},
 		badRequest: []string{"badrequesterror"},
 	},
@@ -104,7 +106,8 @@ func HasGenerated(answer []byte) bool {
 }
 
 func oneTokenCompletion(model string) []byte {
-	body, _ := json.Marshal(map[string]any{"model": model, "prompt": "ping", "max_tokens": 1}) // can't fail
+	// This can't fail.
+	body, _ := json.Marshal(map[string]any{"model": model, "prompt": "ping", "max_tokens": 1})
 	return body
 }
 

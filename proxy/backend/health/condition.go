@@ -6,7 +6,7 @@
 //	two failed probes, a refused connection   unhealthy, until a good probe
 //	a stall or a pause                        unhealthy, until that ends
 //	weights that are lost                     unhealthy and no last resort, until it has them
-//	failed requests                           broken, until a good probe after the circuit breaker's wait
+//	failed requests                           broken, until a good probe after the breaker's wait
 //	a pod that is not ready                   unhealthy and no last resort, until it is ready
 //	the operator's drain                      draining, whatever else holds
 //

@@ -3,7 +3,7 @@
 // computes the prompt, and the decode request generates the response. The package does no network
 // I/O: package split sends the subrequests.
 //
-//	nixl.go        vLLM's NIXL: the prefill request returns parameters, which the decode request carries
+//	nixl.go        vLLM's NIXL: the prefill returns parameters, which the decode request carries
 //	mooncake.go    vLLM's Mooncake: the gateway makes the parameters of both subrequests
 //	sglang.go      SGLang: both subrequests get one body, with a bootstrap room
 //	splittable.go  which requests each protocol can disaggregate

@@ -149,7 +149,8 @@ func cutBlocks(params []byte) (rest []byte, hasBlocks bool) {
 // HasRoutedExperts reports whether the response to a prefill request has the experts of its prompt,
 // as under --enable-return-routed-experts.
 func HasRoutedExperts(answer []byte) (has bool) {
-	choices, _ := bodyfilter.Find(answer, "choices") // Connector.Params reports a malformed response
+	// Connector.Params reports a malformed response.
+	choices, _ := bodyfilter.Find(answer, "choices")
 	for _, list := range choices {
 		bodyfilter.EachElement(list, func(choice []byte) bool {
 			experts, _ := bodyfilter.Find(choice, "routed_experts")

@@ -10,7 +10,8 @@ import (
 // is read. The parameters reveal internal hosts and blocks. A null, and every other byte, stays.
 func Redact(resp *http.Response) {
 	resp.Body = &redactor{ReadCloser: resp.Body}
-	if resp.ContentLength >= 0 { // the length may change, but the transport still notices truncation
+	// The length may change, but the transport still notices truncation.
+	if resp.ContentLength >= 0 {
 		resp.ContentLength, resp.TransferEncoding = -1, []string{"chunked"}
 		resp.Header.Del("Content-Length")
 	}

@@ -54,7 +54,8 @@ func IsUnload(body []byte) bool {
 	if json.Unmarshal(body, &r) != nil || r.Prompt != "" || len(r.Messages) > 0 {
 		return false
 	}
-	keep, err := time.ParseDuration(fmt.Sprint(r.KeepAlive)) // 0 is the only number without a unit that it accepts
+	// 0 is the only number without a unit that it accepts.
+	keep, err := time.ParseDuration(fmt.Sprint(r.KeepAlive))
 	return err == nil && keep == 0
 }
 

@@ -217,7 +217,8 @@ func (e *roundTrip) httpRequest(ctx context.Context) *http.Request {
 	req := http.Request{Method: e.method, URL: &e.url, Header: hideIdempotencyKeys(e.header), ContentLength: int64(len(e.data))}
 	switch {
 	case len(e.data) == 0:
-	case len(e.data) <= smallBody: // net/http writes headers and body together only for readers that it knows.
+	// net/http writes headers and body together only for readers that it knows.
+	case len(e.data) <= smallBody:
 		req.Body = io.NopCloser(bytes.NewReader(bytes.Clone(e.data)))
 	default:
 		req.Body = e.newNetBody()

@@ -199,7 +199,8 @@ func NewScanner(resp *http.Response, api API) Scanner {
 	// guarded says that the scanner understands the response well enough to withhold an error or an
 	// abort from the client.
 	w.guarded = w.Success && !w.compressed && (w.Events && (w.knownEvents || w.Native) || !w.Events && (w.hasText || api.OneValue))
-	isBinary := api.OneValue && strings.HasPrefix(kind, "application/") && !strings.Contains(kind, "json") // as vLLM's embeddings may be
+	// vLLM's embeddings may be binary.
+	isBinary := api.OneValue && strings.HasPrefix(kind, "application/") && !strings.Contains(kind, "json")
 	w.body.wantsJSON = w.guarded && !isBinary
 	// A further gateway reports its fallback model in this header.
 	if w.guarded && api.Engine != nil && resp.Header["X-Kvca-Model"] == nil {

@@ -101,10 +101,12 @@ var (
 		field("prompt_tokens", promptTokens), field("completion_tokens", completionTokens), field("total_tokens", totalTokens),
 		field("input_tokens", inputTokens), field("output_tokens", outputTokens), field("cached_tokens", cachedTokens),
 		at("prompt_tokens_details", object(field("cached_tokens", cachedTokens))),
-		at("input_tokens_details", inputDetails), at("input_token_details", inputDetails), // the latter in the Realtime API
+		// The Realtime API uses the second spelling.
+		at("input_tokens_details", inputDetails), at("input_token_details", inputDetails),
 		field("cache_read_input_tokens", cacheReadTokens), field("cache_creation_input_tokens", cacheWriteTokens),
 		field("num_cached_tokens", vendorCachedTokens), field("prompt_cache_hit_tokens", vendorCachedTokens),
-		field("seconds", audioSeconds), field("prompt_audio_seconds", audioSeconds), // the latter is Mistral's
+		// The second name is Mistral's.
+		field("seconds", audioSeconds), field("prompt_audio_seconds", audioSeconds),
 		at("iterations", listOf(object(
 			field("input_tokens", iterationInputTokens), field("cache_creation_input_tokens", iterationInputTokens),
 			field("cache_read_input_tokens", iterationCachedTokens), field("output_tokens", iterationOutputTokens),

@@ -100,7 +100,8 @@ func (c *counts) prompt(style apierror.Style) int64 {
 func (c *counts) usage(style apierror.Style) Usage {
 	cached := max(c.get(cachedTokens, -1), c.get(inputCachedTokens, -1), c.get(vendorCachedTokens, -1), c.get(cacheReadTokens, -1))
 	u := Usage{Prompt: c.prompt(style), Cached: cached, Completion: c.output(0)}
-	if u.Prompt == 0 && u.Completion == 0 { // a reranker generates nothing, and reports only its total
+	// A reranker generates nothing, and reports only its total.
+	if u.Prompt == 0 && u.Completion == 0 {
 		u.Prompt = c.get(totalTokens, 0)
 	}
 	if c.has(iterationInputTokens) {

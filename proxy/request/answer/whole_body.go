@@ -13,7 +13,8 @@ type wholeBody struct {
 	// spaceWentAhead says that the client was sent the status and leading white space, and
 	// hasPassedText that it may have more.
 	spaceWentAhead, hasPassedText bool
-	beginning                     []byte // of a body that may be an error, truncated to maxErrorText
+	// beginning is the start of a body that may be an error, truncated to maxErrorText.
+	beginning []byte
 }
 
 // bodyTailBytes is how much of a non-streaming response waits for its end. A field that shows an

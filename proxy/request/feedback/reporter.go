@@ -113,7 +113,8 @@ func (f *Reporter) NoteOutcome(o *attempt.Outcome) {
 
 // NoteHeaders records a response whose body is about to be scanned.
 func (f *Reporter) NoteHeaders(a *answer.Scanner) {
-	if a.Success && f.Call.Client.Endpoint.Style == apierror.Responses { // a client may leave and ask for it again
+	// A client may leave and ask for it again.
+	if a.Success && f.Call.Client.Endpoint.Style == apierror.Responses {
 		a.OnResponseID = f.noteResponseID
 		a.WantsStatus = f.Prompt.Parsed.Background || f.Call.Client.Endpoint.HasResponseID
 	}

@@ -93,7 +93,8 @@ func (h *handler) broadcast(command control.Command, targets []*fleet.Backend, m
 	results := h.sendAbort(h.readAbort(&command), func() []control.Result {
 		results, news := control.Broadcast(c.Request.Context(), backends, &control.Request{
 			Command: command, Method: c.Request.Method, Target: h.prompt.Target(), Header: c.Request.Header, Body: h.call.Body.Data,
-			AsAdmin: c.Endpoint.Command != nil, // not for commands that any client may send, such as `ollama stop`
+			// Commands that any client may send, such as `ollama stop`, get no admin key.
+			AsAdmin: c.Endpoint.Command != nil,
 			State:   &h.call.Env.EngineState, Pool: h.call.Env.Pool, Model: h.prompt.Parsed.Model, IsLocal: h.isLocal(),
 		})
 		h.publishNews(&news)

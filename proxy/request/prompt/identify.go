@@ -120,7 +120,8 @@ func sessionField(o *cbr.Outline) []byte {
 	switch {
 	case len(o.SessionID) > 0:
 		return o.SessionID
-	case bytes.Contains(o.UserID, []byte("session")): // Claude Code's; other clients identify a person
+	// This is Claude Code's session. Other clients identify a person here.
+	case bytes.Contains(o.UserID, []byte("session")):
 		return o.UserID
 	}
 	return o.CacheKey

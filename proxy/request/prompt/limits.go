@@ -73,7 +73,8 @@ func (p *Prompt) AwaitLimits(ctx context.Context, deadline time.Time, whyEnded f
 	}
 	refusal, err := call.Env.Limiter.Await(ctx, call.Caller.Permit, tenant.Wait{
 		Request: p.limitRequest(), Deadline: deadline, Recheck: recheck,
-		Bytes: call.Body.Booked, MaxBytes: call.Config.BodyBudget / 4, // the lowest priority gets only half of the budget
+		// The lowest priority gets only half of the budget.
+		Bytes: call.Body.Booked, MaxBytes: call.Config.BodyBudget / 4,
 	})
 	switch {
 	case ctx.Err() != nil:

@@ -94,7 +94,8 @@ func (p *Prompt) Target() string {
 		return p.rewrittenTarget
 	case e.HasResponseID:
 		signed, _ := p.Call.Client.SignedResponsePath()
-		return strings.Replace(u.RequestURI(), signed, stored.Unsigned(signed), 1) // of plain names only
+		// The path has only plain names.
+		return strings.Replace(u.RequestURI(), signed, stored.Unsigned(signed), 1)
 	case u.RawQuery == "":
 		return e.Path
 	default:

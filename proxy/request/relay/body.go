@@ -93,7 +93,8 @@ func (t *Try) separateTenant(b *backend.Backend, getsSalt, takesFields bool) (fi
 		return []bodyfilter.Member{{Name: d.CacheSwitch, Value: "false", Raw: true}}
 	}
 	if store == dialect.LMCache && takesFields && !losesSalt && !t.hasOwnTransfer() {
-		tags, _ := json.Marshal(map[string]string{dialect.LMCacheTag: c.CacheTag(t.Prompt.Parsed.CacheSalt)}) // texts: can't fail
+		// Strings can't fail to encode.
+		tags, _ := json.Marshal(map[string]string{dialect.LMCacheTag: c.CacheTag(t.Prompt.Parsed.CacheSalt)})
 		return []bodyfilter.Member{{Name: "kv_transfer_params", Value: string(tags), Raw: true}}
 	}
 	if e.AcceptsCacheSalt() && (losesSalt || store != dialect.NoSaltlessStore) {

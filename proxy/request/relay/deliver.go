@@ -129,7 +129,8 @@ func (c *Responder) sendPiece(t *Try, out *clientWriter) error {
 func (c *Responder) finishResponse(t *Try, out *clientWriter, fault *apierror.Error) {
 	a := t.Outcome.Answer
 	if fault != nil {
-		out.write(a.ErrorEvent(fault, c.call.Client.ID)) // best effort: the connection is closed next
+		// This is best effort, since the connection is closed next.
+		out.write(a.ErrorEvent(fault, c.call.Client.ID))
 		out.rc.Flush()
 		c.aborted = true
 		return

@@ -452,7 +452,8 @@ func (t *Try) attemptID(b *backend.Backend) string {
 		return c.ID
 	}
 	var digits [13]byte
-	return c.ID + "-" + string(strconv.AppendUint(digits[:0], rand.Uint64(), 36)) // need not be secret
+	// The suffix need not be secret.
+	return c.ID + "-" + string(strconv.AppendUint(digits[:0], rand.Uint64(), 36))
 }
 
 // namedID is attemptID for an id by which the client will abort the request, and which therefore

@@ -125,7 +125,7 @@ func (c *Candidates) applyHistory() {
 		switch f.verdict {
 		case backendRefused: // an engine's rejection is better for the client than any last resort
 			q.Rejects = fleet.LastResortFailing
-		case backendLost: // an immediate error beats an engine that holds requests
+		case backendLost: // an immediate error is better than a held request
 			q.Rejects = cmp.Or(q.Rejects, fleet.LastResortHolding)
 		case rankMissing, additionsRefused:
 			q.AnyRank = true

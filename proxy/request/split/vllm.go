@@ -274,7 +274,8 @@ func (s *Splitter) recoverDecode(o *attempt.Outcome, t *transfer) attempt.Recove
 		s.unsent = t // no decode engine got it, so the next attempt may use it
 	case errors.Is(o.Err, upstream.ErrStaleConnection):
 		return attempt.SendWhole(s.ticket.Backend)
-	case o.Err == attempt.ErrTransferCut, o.Response != nil && !o.Retryable(): // perhaps only the transfer failed
+	// Perhaps only the transfer failed.
+	case o.Err == attempt.ErrTransferCut, o.Response != nil && !o.Retryable():
 		s.suspect = t.prefill
 		return attempt.SendWhole()
 	}

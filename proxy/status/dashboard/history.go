@@ -241,7 +241,8 @@ func (s *bucket) add(r *observe.Record) {
 		s.cached += r.CachedTokens
 	}
 	s.output += max(r.OutputTokens, 0)
-	if r.Streamed && r.FirstByte > 0 { // a non-streaming response's first byte comes with its last token
+	// A non-streaming response's first byte comes with its last token.
+	if r.Streamed && r.FirstByte > 0 {
 		s.firstByte.add(r.FirstByte)
 	}
 	if d := r.Decision; d != nil {

@@ -71,7 +71,8 @@ func compareLineages(a, b *decision, h *history) int {
 		compareBools(roleOfB == outsider, roleOfA == outsider),
 		cmp.Compare(a.Support, b.Support),
 		compareBools(h.isReplaced(b.Digest), h.isReplaced(a.Digest)),
-		compareBools(roleOfB != stranger, roleOfA != stranger), // a member of one lineage restarted alone, and began the other
+		// A member of one lineage restarted alone, and began the other.
+		compareBools(roleOfB != stranger, roleOfA != stranger),
 	)
 }
 
