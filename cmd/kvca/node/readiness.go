@@ -170,7 +170,7 @@ func isShutOut(b *backend.Status) bool {
 }
 
 // firstMissing describes the first of an engine's models that no backend serves to this node, or
-// returns "". An empty list means an engine that has yet to list them.
+// returns "". An empty list belongs to an engine that has yet to list its models.
 func (f localFleet) firstMissing(models []string) string {
 	if len(models) == 0 {
 		return "the models of an engine"

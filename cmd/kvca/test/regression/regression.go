@@ -1,8 +1,10 @@
-// Package regression judges whether this version is worse than the last release. It is for tests only.
+// Package regression judges whether this version is worse than the last release. It is for tests
+// only.
 //
-// Both versions play the same seeds, so what a seed does to both alike does not count. Say a batch's throughput is 0.93 times the
-// release's, as the geometric mean of 18 seeds, with a standard error of 0.01. That is a regression: the loss is over 5 %, and over three
-// standard errors. With a standard error of 0.03 it could be chance, so Judge plays more seeds.
+// Both versions run the same seeds, so what a seed does to both alike does not count. Say a batch's
+// throughput is 0.93 times the release's, as the geometric mean of 18 seeds, with a standard error
+// of 0.01. That is a regression: the loss is over 5 %, and over three standard errors. With a
+// standard error of 0.03 it could be chance, so Judge runs more seeds.
 //
 // make regressions runs the tests that use this package.
 package regression
@@ -21,26 +23,31 @@ const (
 	leastLoss = 0.05
 	// leastErrors is by how many standard errors it must be worse.
 	leastErrors = 3
-	// leastSeeds are needed to fail before the last round. The standard error of fewer seeds is itself uncertain.
+	// leastSeeds are needed to fail before the last round. The standard error of fewer seeds is
+	// itself uncertain.
 	leastSeeds = 16
-	// maxRounds bounds the rounds of seeds that Judge plays.
+	// maxRounds bounds the rounds of seeds that Judge runs.
 	maxRounds = 4
 )
 
-// knownLosses has the figures that this version gives up on purpose, by their names. The value is the share by which the figure may be
-// worse than in the last release. Give each entry its reason, and empty the list with each release.
+// knownLosses has the figures that this version gives up on purpose, by their names. The value is
+// the share by which the figure may be worse than in the last release. Give each entry its reason,
+// and empty the list with each release.
 var knownLosses = map[string]float64{}
 
-// Figures collects what both versions have shown. The zero value is empty. It is not safe for concurrent use.
+// Figures collects what both versions have shown. The zero value is empty. It is not safe for
+// concurrent use.
 type Figures struct{ all []*figure }
 
-// AddCost adds one seed's values of a figure that should be low, such as a time. Both must be above 0.
+// AddCost adds one seed's values of a figure that should be low, such as a time. Both must be above
+// 0.
 func (fs *Figures) AddCost(name string, release, current float64) { fs.add(name, +1, current/release) }
 
 // AddGain is AddCost for a figure that should be high, such as a throughput.
 func (fs *Figures) AddGain(name string, release, current float64) { fs.add(name, -1, current/release) }
 
-// NeedsSeeds reports whether the figure of that name has no seed yet, or is unclear. A round may leave out the runs that no such figure needs.
+// NeedsSeeds reports whether the figure of that name has no seed yet, or is unclear. A round may
+// leave out the runs that no such figure needs.
 func (fs *Figures) NeedsSeeds(name string) bool {
 	i := fs.index(name)
 	return i < 0 || fs.all[i].needsSeeds()
@@ -64,8 +71,9 @@ func (fs *Figures) add(name string, worse, ratio float64) {
 	fs.all[i].logs = append(fs.all[i].logs, math.Log(ratio))
 }
 
-// Judge calls playRound with the numbers 0 to 3, until each figure is clear or one has regressed. Each round must add the figures of further seeds.
-// It prints a table, and fails the test for each regression, or if there is no figure.
+// Judge calls playRound with the numbers 0 to 3, until each figure is clear or one has regressed.
+// Each round must add the figures of further seeds. It prints a table, and fails the test for each
+// regression, or if there is no figure.
 func Judge(t testing.TB, playRound func(round uint64, figures *Figures)) {
 	t.Helper()
 	var fs Figures
@@ -95,7 +103,8 @@ type figure struct {
 	logs  []float64 // of each seed's value divided by the release's
 }
 
-// ratio returns the geometric mean of the seeds' ratios, and its standard error. That error is NaN for a single seed.
+// ratio returns the geometric mean of the seeds' ratios, and its standard error. That error is NaN
+// for a single seed.
 func (f *figure) ratio() (mean, standardError float64) {
 	n := float64(len(f.logs))
 	var logMean, squares float64
