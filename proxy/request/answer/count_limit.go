@@ -107,31 +107,20 @@ func (e *countEditor) visitEvents(w *Scanner) {
 	e.Data = bytes.Repeat([]byte(" "), len(text))
 	var walker jsonwalk.Walker
 	walker.Reset(anyValue)
+	endsAtCR := w.endsLinesAtCR(text)
 	for start, end := 0, 0; end < len(text); {
-		line, length := firstLine(text[end:])
+		line, length := firstLine(text[end:], endsAtCR)
 		data, isData := w.dataOf(bytes.TrimLeft(line, leadingSpace))
 		if isData || bytes.HasPrefix(data, []byte("{")) { // a server may declare events, and send plain JSON
 			copy(e.Data[end+len(line)-len(data):], data)
 			walker.Feed(data, func(jsonwalk.Value) {})
 		}
 		end += length
-		if w.jsonLines || len(line) == 0 || walker.IsWhole() || walker.IsMalformed() {
+		if len(line) == 0 || w.endsEvent(&walker) {
 			e.visit(bytes.TrimLeft(e.Data[start:end], leadingSpace), false)
 			walker.Reset(anyValue)
 			start = end
 		}
-	}
-}
-
-// firstLine returns a text's first line, and its length including the LF, CR or CRLF.
-func firstLine(text []byte) (line []byte, length int) {
-	switch end := bytes.IndexAny(text, "\r\n"); {
-	case end < 0:
-		return text, len(text)
-	case bytes.HasPrefix(text[end:], []byte("\r\n")):
-		return text[:end], end + 2
-	default:
-		return text[:end], end + 1
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/json"
 	"strings"
+
+	"kvca/internal/jsonwalk"
 )
 
 // framing is how a response's body is divided into JSON values.
@@ -135,7 +137,38 @@ func (w *Scanner) hasOnlySpace() bool {
 	return !w.detector.isDone && len(w.detector.start) == 0 && w.scanned > 0
 }
 
-// feedLines splits a piece of a stream into lines. A line of a server-sent event ends with LF, CR or CRLF.
+// firstLine returns the first line of a piece of a stream, and the line's length including its end.
+// A line ends with LF, and with endsAtCR also with CR or CRLF. If the line does not end within the
+// piece, length equals len(line).
+func firstLine(b []byte, endsAtCR bool) (line []byte, length int) {
+	var end int
+	if endsAtCR {
+		end = bytes.IndexAny(b, "\r\n")
+	} else {
+		end = bytes.IndexByte(b, '\n')
+	}
+	switch {
+	case end < 0:
+		return b, len(b)
+	case b[end] == '\r' && end+1 < len(b) && b[end+1] == '\n':
+		return b[:end], end + 2
+	}
+	return b[:end], end + 1
+}
+
+// endsLinesAtCR reports whether a CR ends a line of this piece. It does only in server-sent events.
+// Most pieces have no CR, and the search for LF alone is much faster.
+func (w *Scanner) endsLinesAtCR(b []byte) bool {
+	return !w.jsonLines && bytes.IndexByte(b, '\r') >= 0
+}
+
+// endsEvent reports whether the data line that the walker has just read is its event's last one.
+// An event ends as soon as its JSON is complete, since some servers leave out the empty line.
+func (w *Scanner) endsEvent(walker *jsonwalk.Walker) bool {
+	return w.jsonLines || walker.IsWhole() || walker.IsMalformed()
+}
+
+// feedLines splits a piece of a stream into lines.
 func (w *Scanner) feedLines(b []byte) {
 	if w.afterCR && len(b) > 0 {
 		w.afterCR = false
@@ -144,29 +177,17 @@ func (w *Scanner) feedLines(b []byte) {
 			b = b[1:]
 		}
 	}
-	hasCR := !w.jsonLines && bytes.IndexByte(b, '\r') >= 0
+	endsAtCR := w.endsLinesAtCR(b)
 	for len(b) > 0 {
-		end := 0
-		if hasCR {
-			end = bytes.IndexAny(b, "\r\n")
-		} else {
-			end = bytes.IndexByte(b, '\n')
-		}
-		if end < 0 {
-			w.advance(len(b))
-			w.bufferLine(b)
+		line, length := firstLine(b, endsAtCR)
+		w.advance(length)
+		if length == len(line) {
+			w.bufferLine(line)
 			return
 		}
-		next := end + 1
-		if b[end] == '\r' {
-			w.afterCR = next == len(b)
-			if !w.afterCR && b[next] == '\n' {
-				next++
-			}
-		}
-		w.advance(next)
-		w.endLine(b[:end])
-		b = b[next:]
+		w.afterCR = length == len(b) && b[length-1] == '\r'
+		w.endLine(line)
+		b = b[length:]
 	}
 }
 

@@ -299,10 +299,9 @@ func (w *Scanner) scanData(b []byte) {
 
 // endDataLine takes the end of a line of data that the walker has read. b is nil if the line was too long to keep.
 //
-// An event may spread its JSON over several data lines. It is taken as soon as the JSON is complete, since some servers leave out the
-// empty line after an event.
+// An event may spread its JSON over several data lines.
 func (w *Scanner) endDataLine(b []byte) {
-	isComplete := w.jsonLines || w.walker.IsWhole() || w.walker.IsMalformed()
+	isComplete := w.endsEvent(&w.walker)
 	if isComplete && !w.dataGoesOn {
 		w.takeEvent(b)
 		return
