@@ -279,11 +279,11 @@ replay: build $(EARLIER_TREE)/kvca ## [daily] Compare ordinary traffic with the 
 .PHONY: mixed
 mixed: interfaces ## [long] Run clusters with nodes of the last release, and upgrade from it and back under load.
 	$(GO) run ./bench/lab/run mixed -nodes $(NODES) -earlier $(EARLIER_TREE)/kvca
-	unshare -rn sh -c 'ip link set lo up && PYTHONPATH=bench/lab/versus exec python3 -B bench/lab/e2e/upgrade.py $(EARLIER_TREE)/kvca bin/kvca'
+	unshare -rn sh -c 'ip link set lo up && PYTHONPATH=bench/lab:bench/lab/versus exec python3 -B bench/lab/e2e/upgrade.py $(EARLIER_TREE)/kvca bin/kvca'
 
 .PHONY: revocation
 revocation: build ## [long] Create and revoke keys on three real nodes, and kill them all.
-	unshare -rn sh -c 'ip link set lo up && PYTHONPATH=bench/lab/versus exec python3 -B bench/lab/e2e/revocation.py bin/kvca'
+	unshare -rn sh -c 'ip link set lo up && PYTHONPATH=bench/lab:bench/lab/versus exec python3 -B bench/lab/e2e/revocation.py bin/kvca'
 
 # Checks play the same seeds each time, unless FROM names others.
 FIXED_FROM = $(or $(filter-out 0,$(FROM)),1)

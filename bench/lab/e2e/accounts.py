@@ -16,9 +16,8 @@ from os.path import commonprefix
 from pathlib import Path
 from typing import Any
 
-from checks import Checks, until, want
-from fleet import run_part
-from processes import HOST, PORTS, Process, Testbed, fetch, greet
+from harness.checks import Checks, run_part, until, want
+from harness.processes import HOST, PORTS, Process, Testbed, fetch, greet
 from routers import start_kvca
 from timed_fleet import MODEL, TimedEngine, launch_timed_engines
 
@@ -174,9 +173,9 @@ class Chats:
     def judge(self, cause: str, most_error: float = MOST_ERROR) -> str:
         """Compare a node's account with the count. cause is what was planted, or ""."""
 
-        def read_whole() -> dict[str, Any] | None:
+        def read_whole() -> dict[str, Any]:
             (model,) = json.loads(fetch(self.admins[-1], "/cache"))["models"]
-            return model if model["prompt_tokens"] == self.prompt_tokens else None
+            return model if model["prompt_tokens"] == self.prompt_tokens else {}
 
         _, model = until(read_whole, 10, f"want {self.prompt_tokens} tokens", 0.2)
         point = self.prompt_tokens / 100

@@ -14,8 +14,9 @@ import threading
 from contextlib import ExitStack
 from urllib.parse import urlsplit
 
-from checks import Checks, until, want
-from node import Node, Process
+from harness.checks import Checks, until, want
+from harness.nodes import Node
+from harness.processes import Process
 from overload import OverloadedNode
 from relays import LimitedEngine, SlowEngine
 
@@ -123,7 +124,7 @@ class Fleet:
         self.nodes = [Node(work, f"node-{i}", kvca) for i in (1, 2)]
         for n in self.nodes:
             n.log_file = f"{work}/{n.name}.access"
-            n.run("--join", f"127.0.0.1:{self.nodes[0].gossip}", "--access-log", n.log_file, *backends)
+            n.run(self.nodes[0].join_flag(), "--access-log", n.log_file, *backends)
         for n in self.nodes:
             n.ready()
 

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-from checks import Checks, until, want
+from harness.checks import Checks, until, want
 from relays import FATAL, FragileEngine, SlowEngine
 from three_nodes import cluster, new_parser, simulated_engine
 

@@ -17,8 +17,9 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from checks import Checks, until, want
-from node import Node, Process, ports
+from harness.checks import Checks, until, want
+from harness.nodes import Node
+from harness.processes import Process, ports
 
 PAGE = Path(__file__).parents[3] / "docs" / "make-changes.md"
 CONVERSATIONS = 2000  # for each share
@@ -69,7 +70,7 @@ class Load:
 
     def talk(self) -> None:
         connections = [
-            http.client.HTTPConnection("127.0.0.1", node.listen, timeout=30)
+            http.client.HTTPConnection("127.0.0.1", node.port, timeout=30)
             for node in self.nodes
         ]
         while not self.stopping.is_set():
@@ -134,7 +135,7 @@ class Fleet:
         for node in self.nodes:
             file = self.work / f"{node.name}.yaml"
             file.write_text(settings)
-            node.run("--config", str(file), f"--join=127.0.0.1:{self.nodes[0].gossip}")
+            node.run("--config", str(file), self.nodes[0].join_flag())
         for node in self.nodes:
             node.ready()
         until(self.is_whole, 30, "the nodes don't agree on healthy engines", pause=0.2)

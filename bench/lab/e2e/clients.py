@@ -7,8 +7,7 @@ import time
 
 import anthropic
 import openai
-
-from checks import Admin, Checks, metric, until, want
+from harness.checks import Admin, Checks, metric, until, want
 
 MODEL = "sim"
 SHARED = "You are the librarian of a small harbour town and answer with patience. " * 40

@@ -18,8 +18,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from checks import Checks, until, want
-from node import Process, ports
+from harness.checks import Checks, until, want
+from harness.processes import Process, ports
 from three_nodes import answers, cluster, new_parser, simulated_engine
 
 PAGE = Path(__file__).parents[3] / "docs" / "clients.md"

@@ -13,8 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import anthropic
 import httpx2 as httpx
 import openai
-
-from checks import Admin, Checks, fetch, metric, until, want
+from harness.checks import Admin, Checks, fetch, metric, until, want
 
 MODEL = "tiny-qwen3"
 BLOCK = 32  # tokens, as vllm.sh starts the engines

@@ -9,9 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from checks import Checks, want
-from fleet import Node, call, run_part, start_cluster
-from processes import HOST, PORTS, Process, Testbed, fetch
+from harness.checks import Checks, run_part, want
+from harness.nodes import Node, start_cluster
+from harness.processes import HOST, PORTS, Process, Testbed, fetch
+from stub_engine import call
 
 HERE = Path(__file__).parent.resolve()
 BURST_REQUESTS = 500
@@ -71,7 +72,7 @@ def play_burst(bed: Testbed) -> str:
             python, "-B", "-m", "uvicorn", "busy_uvicorn:app", "--app-dir", HERE, *flags
         )
     node = start_node(bed, ports)
-    node.process.wait_until(lambda: is_healthy(node))
+    node.wait_until(lambda: is_healthy(node))
     began = time.monotonic()
 
     def send(number: int) -> tuple[float, int]:
@@ -121,7 +122,7 @@ def await_advice(bed: Testbed, node: Node, advice: str) -> str:
         status = subprocess.run(command, capture_output=True, text=True, timeout=10)
         return advice in " ".join(status.stdout.split())
 
-    node.process.wait_until(is_printed, 20)
+    node.wait_until(is_printed, 20)
     return str(backends_of(node)[0]["last_error"])
 
 
@@ -139,7 +140,7 @@ def replace_foreign_certificate(bed: Testbed, port: int) -> str:
     for suffix in ("pem", "key"):
         os.replace(bed.scratch / f"renewed.{suffix}", bed.scratch / f"foreign.{suffix}")
     began = time.monotonic()
-    node.process.wait_until(lambda: is_healthy(node), 20)
+    node.wait_until(lambda: is_healthy(node), 20)
     took = time.monotonic() - began
     want(chat(node, VLLM_MODEL, 0) == 200, "the renewed certificate is not served")
     return f"{error}. With the right one it serves after {took:.0f} s"

@@ -5,13 +5,11 @@ import os
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from checks import Checks, until, want
 from engines import SGLANG_MODEL, await_sglang, launch_sglang, start_ollama
-from fleet import WAIT_SECONDS, Node, StubEngine, run_part, start_cluster
-from processes import HOST, Testbed
 from scripted_engines import Launcher
 from sglang_apis import (
     CHAT,
@@ -25,6 +23,11 @@ from sglang_apis import (
     post,
 )
 from small_team import start_llama
+from stub_engine import WAIT_SECONDS, StubEngine
+
+from harness.checks import Checks, run_part, until, want
+from harness.nodes import Node, start_cluster
+from harness.processes import HOST, Testbed
 
 COMMON = [CHAT, COMPLETIONS, RESPONSES, MESSAGES]
 EMBEDDINGS, COUNT, TOKENIZE = "/v1/embeddings", "/v1/messages/count_tokens", "/tokenize"
@@ -86,6 +89,10 @@ def output_tokens(text: str) -> int:
     return int(counts[-1]) if counts else 0
 
 
+def lines_after(log: Path, count: int) -> list[str]:
+    return log.read_text().splitlines()[count:]
+
+
 def check_path(node: Node, log: Path, path: str, names: list[str]) -> str:
     """Each answer is whole at its first attempt, and the log has the engine's count."""
     counted = []
@@ -94,9 +101,7 @@ def check_path(node: Node, log: Path, path: str, names: list[str]) -> str:
             before = len(log.read_text().splitlines())
             answer = post(node.port, path, new_body(path, name, stream))
             seen = f"{name=} {stream=} {answer.status} {answer.text[-300:]}"
-            _, lines = until(
-                lambda before=before: log.read_text().splitlines()[before:], 10, seen
-            )
+            _, lines = until(partial(lines_after, log, before), 10, seen)
             want(answer.status == 200, seen)
             line, tokens = json.loads(lines[0]), output_tokens(answer.text)
             want(line["end"] == "whole" and line["attempts"] == 1, line, seen)

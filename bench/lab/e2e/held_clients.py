@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from busy_clients import Clients, list_clients
-from checks import Checks, until, want
 from end_users import KEY, litellm, settings_of_manual
-from node import Process, ports
+from harness.checks import Checks, until, want
+from harness.processes import Process, ports
 from overload import OverloadedNode
 from three_nodes import answers, new_parser
 

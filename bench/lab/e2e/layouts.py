@@ -17,8 +17,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from checks import Checks, fetch, until, want
-from node import Node, Process, ports
+from harness.checks import Checks, fetch, until, want
+from harness.nodes import Node
+from harness.processes import Process, ports
 
 Json = dict[str, Any]
 

@@ -5,10 +5,11 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
-from checks import Checks, until, want
 from engines import start_ollama
-from fleet import WAIT_SECONDS, StubEngine, call, run_part, start_cluster
-from processes import HOST, MODEL, PORTS, Testbed, fetch
+from harness.checks import Checks, run_part, until, want
+from harness.nodes import start_cluster
+from harness.processes import HOST, MODEL, PORTS, Testbed, fetch
+from stub_engine import WAIT_SECONDS, StubEngine, call
 from trainers import SKYRL_PATH, drive_trainers
 
 # Each router's program, below the folder of the tools.

@@ -12,7 +12,7 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
-from checks import Checks, want
+from harness.checks import Checks, want
 from layouts import MODELS, Engine, Fleet, Json, Model, ask, message
 from scripted_answers import mark_until
 from scripted_engines import Launcher

@@ -9,8 +9,9 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Self
 
-from checks import until, want
-from node import Node, Process
+from harness.checks import until, want
+from harness.nodes import Node
+from harness.processes import Process
 
 # The cache holds eight prompts of the simulated agents.
 CACHE_TOKENS = 100_000
@@ -37,7 +38,7 @@ class OverloadedNode:
         self.engine = Process(work, f"{name}-engine")
         self.node = Node(work, name, kvca)
         self.access_log = Path(work, f"{name}.access")
-        self.address = f"127.0.0.1:{self.node.listen}"
+        self.address = f"127.0.0.1:{self.node.port}"
         self.ended = threading.Event()
         self.agents: list[threading.Thread] = []
 
@@ -57,7 +58,7 @@ class OverloadedNode:
             agent.join(10)
 
     def start(self) -> None:
-        log = Path(self.engine.log)
+        log = self.engine.log
         sizes = ["-backends", "1", "-speed", "1", "-cache-tokens", str(CACHE_TOKENS)]
         files = ["-turns", str(log.with_suffix(".json"))]
         self.engine.start(

@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from checks import Checks, fetch, until, want
-from node import Node
+from harness.checks import Checks, fetch, until, want
+from harness.nodes import Node
 from stalls import LOST_AFTER, post, signal_children
 
 
@@ -137,7 +137,7 @@ def main() -> None:
                 f"--lost-after={LOST_AFTER}s",
                 "--stream-keepalive=0",
                 f"--backend=engine={args.engine}",
-                f"--join=127.0.0.1:{nodes[0].gossip}",
+                nodes[0].join_flag(),
             )
             node.ready()
         until(lambda: nodes[1].admin.backend("engine")["peers"], 15, "no cluster")

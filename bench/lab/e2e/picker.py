@@ -12,9 +12,10 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 import rewrite
-from checks import Checks, until, want
-from fleet import DONE, TOKEN, Node, StubEngine, call, connect, run_part, start_cluster
-from processes import Process, Testbed, fetch
+from harness.checks import Checks, run_part, until, want
+from harness.nodes import Node, start_cluster
+from harness.processes import Process, Testbed, fetch
+from stub_engine import DONE, TOKEN, StubEngine, call, connect
 
 CONFIG = Path("deploy/envoy/envoy.yaml").resolve()
 ENVOY, PICKERS = 10000, (9002, 9012, 9022)  # the ports in CONFIG
@@ -98,7 +99,7 @@ def stalled(nodes: list[Node]) -> str:
 def killed(nodes: list[Node], engines: list[StubEngine]) -> str:
     """Kill the last picker under open streams, and send new requests at once."""
     streams = [open_stream() for _ in range(30)]
-    nodes[2].process.kill()
+    nodes[2].kill()
     requests = [chat(secrets.token_hex(1000)) for _ in range(300)]
     with ThreadPoolExecutor(8) as pool:
         statuses = list(pool.map(lambda r: call(ENVOY, "POST", CHAT, r)[0], requests))
@@ -133,10 +134,10 @@ def cpu(node: Node, size: int, requests: int) -> str:
                 want(b"sha256" in connection.getresponse().read(), "a request failed")
 
     def microseconds(port: int) -> float:
-        before = cpu_seconds(node.process)
+        before = cpu_seconds(node)
         with ThreadPoolExecutor(CLIENTS) as pool:
             list(pool.map(client, [port] * CLIENTS))
-        return 1e6 * (cpu_seconds(node.process) - before) / requests
+        return 1e6 * (cpu_seconds(node) - before) / requests
 
     rounds = [(microseconds(ENVOY), microseconds(node.port)) for _ in range(5)]
     picker, proxy = map(statistics.median, zip(*rounds, strict=True))
@@ -181,14 +182,14 @@ def main(bed: Testbed, checks: Checks) -> None:
     checks.run("clients that leave streams", leavers, nodes, seconds=12)
     checks.run("a stream that stalls", stalled, nodes, seconds=90)
     checks.run("one picker killed", killed, nodes, engines, seconds=120)
-    for process in (envoy, *(node.process for node in nodes[:2])):
+    for process in (envoy, *nodes[:2]):
         process.kill()
     [node] = start_cluster(bed, urls, [f"--picker :{PICKERS[0]}"])
     envoy = start_envoy(bed)
     checks.run("CPU a request, 2 kB", cpu, node, 2000, 1600, seconds=200)
     checks.run("CPU a request, 400 kB", cpu, node, 400_000, 320, seconds=200)
     envoy.kill()
-    node.process.kill()
+    node.kill()
     rewriting_routes(bed, checks)
 
 

@@ -15,10 +15,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import httpx2 as httpx
 import openai
-
-from checks import Checks, fetch, until, want
 from engine import BLOCK, MODEL, TOPICS, Engine, Load, Turn, question
-from node import Node, Process, Wire
+from harness.checks import Checks, until, want
+from harness.nodes import Node
+from harness.processes import Process
+from wire import Wire
 
 KINDS = ("plain", "system", "tools", "follow-up", "salted", "ids")
 SEED = 6
@@ -177,7 +178,7 @@ class Checked:
         backends = [f"--backend={e.name}={e.url}" for e in self.engines.values()]
         at = f"tcp://127.0.0.1:{a[0]},tcp://127.0.0.1:{a[1]}"
         n1.run(*backends, f"--events=a={at}", f"--events=b={b['n1']}", f"--tokenizer={self.args.model}")
-        n2.run(*backends, "--events=a=auto", f"--events=b={b['n2']}", "--token-budget=250ms", f"--join=127.0.0.1:{n1.gossip}")
+        n2.run(*backends, "--events=a=auto", f"--events=b={b['n2']}", "--token-budget=250ms", n1.join_flag())
         for n in self.nodes:
             n.ready()
 
@@ -473,7 +474,7 @@ class Checked:
         # Every request must have a prediction, and a busy machine can miss the default budget.
         common.append("--token-budget=250ms")
         n1.run(*common)
-        n2.run(*common, f"--join=127.0.0.1:{n1.gossip}")
+        n2.run(*common, n1.join_flag())
         for n in self.nodes:
             n.ready()
             until(lambda: len(n.admin.status()["members"]) == 2, 10, "the nodes do not find each other")

@@ -16,7 +16,7 @@ from typing import Any
 import production_capacity as capacity
 import production_hosts as hosts
 import production_upkeep as upkeep
-from checks import Checks, until, want
+from harness.checks import Checks, until, want
 from production_hosts import ADDED_NODE, LAB, NODES, OPERATOR, PROXY, file_of, run, ssh
 from production_traffic import (
     CHUNKS,

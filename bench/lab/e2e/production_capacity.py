@@ -8,7 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from checks import want
+from harness.checks import want
 from production_hosts import LAB, NAME, NODES, PROXY, file_of, run, ssh
 from production_traffic import HOLD, MODEL, Client, new_mark, released
 

@@ -9,7 +9,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from checks import until, want
+from harness.checks import until, want
 
 LAB = Path("/run/lab")
 OPERATOR, PROXY = "10.0.0.100", "10.0.0.5"

@@ -15,7 +15,7 @@ from collections import Counter
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Self
 
-from checks import want
+from harness.checks import want
 from production_hosts import ENGINES, NAME
 
 MODEL = "llama"

@@ -7,7 +7,7 @@ import time
 from functools import partial
 from pathlib import Path
 
-from checks import until, want
+from harness.checks import until, want
 from production_hosts import (
     ADDED_NODE,
     ENGINES,

@@ -11,10 +11,10 @@ from http import HTTPStatus
 from pathlib import Path
 
 from engines import SGLANG_MODEL
-from processes import HOST, PORTS, Testbed, testbed
-from routers import linked
+from harness.nodes import Node, await_links
+from harness.processes import HOST, PORTS, Testbed, testbed
 from sglang_apis import CHAT, make_body, new_text, post
-from upgrade import TENANTS, Node, make_nodes
+from upgrade import TENANTS, make_nodes, restart, takes_requests
 
 LEAKED = TENANTS[0]
 MOST_SECONDS = 2
@@ -22,7 +22,7 @@ MOST_SECONDS = 2
 
 def run_key_command(bed: Testbed, node: Node, *arguments: str) -> str:
     """Return what the command prints."""
-    command = [str(bed.kvca), "key", *arguments, f"--admin={HOST}:{node.admin}"]
+    command = [str(bed.kvca), "key", *arguments, f"--admin={HOST}:{node.admin_port}"]
     return subprocess.check_output(command, text=True, timeout=30).strip()
 
 
@@ -38,7 +38,8 @@ def start_in_turn(bed: Testbed, nodes: list[Node], new_key: str | None) -> bool:
     """Report whether each node has had both changes as soon as it could serve."""
     holds = True
     for node in nodes:
-        node.restart(bed, bed.kvca, nodes).wait_until(node.is_ready)
+        restart(node, bed.kvca, nodes)
+        node.wait_until(partial(takes_requests, node))
         if new_key:
             holds = holds and not is_accepted(node, LEAKED)
             holds = holds and is_accepted(node, new_key)
@@ -54,9 +55,7 @@ def main() -> None:
         for number, node in enumerate(nodes):
             node.flags.append(f"--state-dir=state-{number}")
         start_in_turn(bed, nodes, None)
-        for node in nodes:
-            assert node.process
-            node.process.wait_until(partial(linked, node.admin, len(nodes)))
+        await_links(nodes)
         new_key = run_key_command(bed, nodes[2], "create", f"--tenant={LEAKED}")
         began = time.monotonic()
         print(run_key_command(bed, nodes[2], "revoke", LEAKED))
@@ -65,9 +64,7 @@ def main() -> None:
         print(f"all nodes refuse the key after {took:.2f} s: {passed}")
         for first in range(len(nodes)):
             for node in nodes:
-                assert node.process
-                node.process.kill()
-                node.process = None
+                node.kill()
             holds = start_in_turn(bed, nodes[first:] + nodes[:first], new_key)
             print(f"both changes hold if gw-{first + 1} starts first: {holds}")
             passed = passed and holds

@@ -4,8 +4,9 @@ import json
 import secrets
 from pathlib import Path
 
-from checks import want
-from fleet import DONE, TOKEN, Node, call
+from harness.checks import want
+from harness.nodes import Node
+from stub_engine import DONE, TOKEN, call
 
 CHAT = "/v1/chat/completions"
 MESSAGES = {"messages": [{"role": "user", "content": "Hello"}]}
@@ -81,5 +82,5 @@ def route_timeouts(port: int, node: Node) -> str:
         body = {"model": "m", "prompt": secrets.token_hex(500), "slow": True}
         status, answer = call(port, "POST", IMPATIENT + "/v1/completions", body)
         want(status == 504, status, answer)
-    want("breaker opened" not in node.process.log.read_text(), "a breaker opened")
+    want("breaker opened" not in node.log.read_text(), "a breaker opened")
     return "12 got Envoy's 504; no breaker opened"

@@ -37,6 +37,7 @@ set -euo pipefail
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../../.." && pwd)
 cd "$repo"
 here=bench/lab/e2e
+export PYTHONPATH=$repo/bench/lab # for the package harness
 work=$here/.work
 out=${OUT:-}
 kvca=${KVCA:-bin/kvca}
@@ -115,7 +116,7 @@ trap 'exit 143' TERM HUP
 # ports N prints N free ports, all held until each is known. They lie below those that the kernel gives to outgoing connections, since an
 # engine binds its own a minute later.
 ports() {
-  PYTHONPATH=$here PYTHONDONTWRITEBYTECODE=1 python3 -c 'import node, sys; print(*node.ports(int(sys.argv[1])))' "$1"
+  python3 -B -c 'import sys; from harness.processes import ports; print(*ports(int(sys.argv[1])))' "$1"
 }
 
 # answers NAME URL SECONDS waits for a 200 while the process lives.
@@ -467,7 +468,7 @@ on_testbed() {
     reason[$part]="${*:3} could not be installed: see $part.install.log"
   else
     checks "${limit:-900}" unshare -rn bash -c 'ip link set lo up && exec "$@"' bash \
-      env PYTHONPATH=bench/lab/versus python3 -B "$here/$script" "$tools" "$kvca" "$work/part-$part.md"
+      env PYTHONPATH="$PYTHONPATH:bench/lab/versus" python3 -B "$here/$script" "$tools" "$kvca" "$work/part-$part.md"
   fi
 }
 

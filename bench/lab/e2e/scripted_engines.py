@@ -2,15 +2,14 @@
 
 import json
 import os
-import signal
 import socket
 import subprocess
 import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from checks import fetch, metric, until, want
-from node import Process, ports
+from harness.checks import fetch, metric, until, want
+from harness.processes import Process, ports
 
 MODEL = "scripted"
 START_SECONDS = 400
@@ -24,12 +23,9 @@ class Engine(Process):
         self.port = ports(1)[0]
         self.url = f"http://127.0.0.1:{self.port}"
 
-    def leader(self) -> int:
-        return int(Path(self.pid_file).read_text())
-
     def exists(self) -> bool:
         """Reports whether the API server's process is there."""
-        return Path(f"/proc/{self.leader()}").exists()
+        return Path(f"/proc/{self.group()}").exists()
 
     def healthy(self) -> bool:
         try:
@@ -54,13 +50,7 @@ class Engine(Process):
 
     def logged(self, text: str) -> int:
         """Returns how often the text is in the engine's log."""
-        return Path(self.log).read_text(errors="replace").count(text)
-
-    def discard(self) -> None:
-        """Kills what is left of the engine."""
-        with suppress(FileNotFoundError, ProcessLookupError):
-            os.killpg(self.leader(), signal.SIGKILL)
-        Path(self.pid_file).unlink(missing_ok=True)
+        return self.log.read_text(errors="replace").count(text)
 
 
 class Launcher:
@@ -107,5 +97,5 @@ class Launcher:
         self.process.kill()
         self.process.wait(10)
         for engine in self.engines:
-            engine.discard()
+            engine.kill()
         self.flags.cleanup()

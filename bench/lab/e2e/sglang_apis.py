@@ -7,9 +7,9 @@ import time
 from contextlib import closing
 from dataclasses import dataclass
 
-from checks import want
 from engines import SGLANG_MODEL
-from fleet import connect
+from harness.checks import want
+from stub_engine import connect
 
 CHAT, COMPLETIONS = "/v1/chat/completions", "/v1/completions"
 RESPONSES, MESSAGES, GENERATE = "/v1/responses", "/v1/messages", "/generate"

@@ -7,10 +7,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from checks import Admin, Checks, metric, until, want
 from engines import SGLANG_MODEL, await_sglang, launch_sglang
-from fleet import WAIT_SECONDS, connect, run_part, start_cluster
-from processes import HOST, PORTS, Testbed
+from harness.checks import Admin, Checks, metric, run_part, until, want
+from harness.nodes import start_cluster
+from harness.processes import HOST, PORTS, Testbed
 from sglang_apis import (
     CHAT,
     COMPLETIONS,
@@ -23,6 +23,7 @@ from sglang_apis import (
     new_text,
     post,
 )
+from stub_engine import WAIT_SECONDS, connect
 
 API_KEY, ADMIN_KEY = "key-for-inference", "key-for-control"
 PAGE_TOKENS = 64

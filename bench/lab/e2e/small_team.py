@@ -11,9 +11,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from checks import Checks, metric, until, want
-from fleet import Node, run_part, start_cluster
-from processes import HOST, PORTS, Testbed, fetch
+from harness.checks import Checks, metric, run_part, until, want
+from harness.nodes import Node, start_cluster
+from harness.processes import HOST, PORTS, Testbed, fetch
 
 Messages = list[dict[str, str]]
 
@@ -61,7 +61,7 @@ def start_nodes(bed: Testbed, engines: list[int], *flags: str) -> list[Node]:
         return all(b["health"] == "healthy" and b["models"] for b in backends)
 
     for node in nodes:
-        node.process.wait_until(partial(is_ready, node))
+        node.wait_until(partial(is_ready, node))
     return nodes
 
 

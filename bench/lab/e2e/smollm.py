@@ -5,10 +5,9 @@ import sys
 
 import httpx2 as httpx
 import openai
-
-from checks import Checks, metric, until, want
 from engine import Turn
-from node import Node
+from harness.checks import Checks, metric, until, want
+from harness.nodes import Node
 
 MODEL = "smollm2"
 SYSTEM = "You are a lighthouse keeper. You answer in one short sentence, in plain words. " * 8
@@ -24,7 +23,7 @@ class Checked:
     def started(self):
         d1, d2 = self.nodes
         d1.run(f"--backend=llama={self.engine}")
-        d2.run(f"--backend=llama={self.engine}", f"--join=127.0.0.1:{d1.gossip}")
+        d2.run(f"--backend=llama={self.engine}", d1.join_flag())
         for n in self.nodes:
             n.ready()
         until(lambda: all([m.id for m in c.models.list()] == [MODEL] for c in self.clients), 10, "the model is not discovered")

@@ -14,9 +14,9 @@ import sys
 import time
 
 import httpx2 as httpx
-
-from checks import Checks, fetch, metric, until, want
-from node import Node, Process, ports
+from harness.checks import Checks, fetch, metric, until, want
+from harness.nodes import Node
+from harness.processes import Process, ports
 
 MODEL = "tiny-qwen3"
 CHAT = "/v1/chat/completions"
@@ -94,7 +94,7 @@ class Fleet:
             json.dump({"backend": [self.entry(e) for e in self.engines]}, f)
         self.nodes = [Node(self.args.work, f"{self.mode}-n{i}", self.args.kvca) for i in range(2)]
         self.nodes[0].run("--config", config, "--split", "always").ready()
-        self.nodes[1].run("--config", config, "--split", "always", "--join", f"127.0.0.1:{self.nodes[0].gossip}").ready()
+        self.nodes[1].run("--config", config, "--split", "always", self.nodes[0].join_flag()).ready()
         hello = chat([{"role": "user", "content": "Hello"}])
         took, _ = until(lambda: all(ask(n.base, hello).prefill for n in self.nodes), 20, "a node does not split", pause=0.5)
         return f"after {took:.1f} s"

@@ -12,8 +12,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
-from checks import Checks, fetch, until, want
-from node import Node
+from harness.checks import Checks, fetch, until, want
+from harness.nodes import Node
 
 LOST_AFTER = 12  # seconds
 TEXT = (
@@ -66,7 +66,7 @@ class Stalls:
     def stopped(self, how: str, engine: str) -> Iterator[None]:
         """Stops the engine's scheduler, behind the gateway's back."""
         url = self.urls[engine]
-        leader = int(Path(self.node.log).with_name(f"{engine}.pid").read_text())
+        leader = int(self.node.log.with_name(f"{engine}.pid").read_text())
         if how == "stalled":
             signal_children(leader, signal.SIGSTOP)
         else:

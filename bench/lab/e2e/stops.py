@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import cycle
 
-from checks import Checks, until, want
+from harness.checks import Checks, until, want
 from scripted_answers import is_beginning, is_whole
 from scripted_engines import START_SECONDS, Engine, Launcher
 from stalls import signal_children
@@ -28,14 +28,14 @@ ARRIVAL_SECONDS = 0.15  # between two new requests
 
 def terminate(engine: Engine) -> None:
     """Signals the API server, as Kubernetes does. vLLM then aborts its requests or leaves them hanging: that is a race."""
-    os.kill(engine.leader(), signal.SIGTERM)
+    os.kill(engine.group(), signal.SIGTERM)
 
 
 def terminate_core_first(engine: Engine) -> None:
     """Signals every process, as systemd does, in the order in which the aborts win that race."""
     answered = partial(engine.logged, '"POST /v1/messages HTTP/1.1" 200')
     before = answered()
-    signal_children(engine.leader(), signal.SIGTERM)
+    signal_children(engine.group(), signal.SIGTERM)
     until(lambda: answered() > before, PATIENCE, "the core has aborted nothing")
     terminate(engine)
 
@@ -47,11 +47,11 @@ def terminate_gracefully(engine: Engine) -> None:
 
 
 def kill_core(engine: Engine) -> None:
-    signal_children(engine.leader(), signal.SIGKILL)
+    signal_children(engine.group(), signal.SIGKILL)
 
 
 def kill_all(engine: Engine) -> None:
-    os.killpg(engine.leader(), signal.SIGKILL)
+    os.killpg(engine.group(), signal.SIGKILL)
 
 
 @dataclass(frozen=True)
@@ -199,7 +199,7 @@ class Stops:
             with Fleet(self.kvca, self.launcher, target, self.spare) as fleet:
                 return check_stop(fleet, way)
         finally:
-            target.discard()
+            target.kill()
 
     def run_abort(self, check: Callable[[Fleet], str]) -> str:
         self.aborted = self.aborted or self.start_target("target-aborts")

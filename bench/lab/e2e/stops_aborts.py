@@ -3,7 +3,7 @@
 import uuid
 from contextlib import suppress
 
-from checks import want
+from harness.checks import want
 from scripted_answers import is_beginning, is_whole
 from stalls import post
 from stops_clients import KINDS, Clients, Request, await_ends

@@ -10,7 +10,7 @@ from typing import Any
 
 import anthropic  # type: ignore[import-not-found]
 import openai  # type: ignore[import-not-found]
-from checks import until
+from harness.checks import until
 from scripted_engines import MODEL
 
 READ_SECONDS = 180  # for which a client bears silence

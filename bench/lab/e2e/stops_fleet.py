@@ -5,8 +5,9 @@ import uuid
 from collections import defaultdict
 from collections.abc import Iterable
 
-from checks import until, want
-from node import Node, ports
+from harness.checks import until, want
+from harness.nodes import Node
+from harness.processes import ports
 from scripted_answers import mark_until
 from scripted_engines import Engine, Launcher
 from stalls import post

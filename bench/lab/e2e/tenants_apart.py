@@ -10,12 +10,13 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from checks import Checks, metric, until, want
 from engines import SGLANG_MODEL, await_sglang, launch_sglang
-from fleet import WAIT_SECONDS, Node, run_part, start_cluster
-from processes import HOST, Testbed
+from harness.checks import Checks, metric, run_part, until, want
+from harness.nodes import Node, start_cluster
+from harness.processes import HOST, Testbed
 from scripted_engines import Launcher
 from sglang_apis import CHAT, GENERATE, PATHS, Answer, Body, make_body, new_text, post
+from stub_engine import WAIT_SECONDS
 
 TENANTS = ("legal", "sales")
 TOKENS, BATCH = "/inference/v1/generate", "/v1/chat/completions/batch"

@@ -4,8 +4,9 @@ import argparse
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
-from checks import fetch, until
-from node import Node, Process, ports
+from harness.checks import fetch, until
+from harness.nodes import Node, run_cluster
+from harness.processes import Process, ports
 from relays import Relay
 
 
@@ -44,17 +45,6 @@ def cluster(args: argparse.Namespace, *flags: str) -> Iterator[Relay]:
     nodes = [Node(args.work, f"gw-{i}", args.kvca) for i in range(3)]
     with ExitStack() as stack:
         for node in nodes:
-            node.run(
-                f"--join=127.0.0.1:{nodes[0].gossip}", "--drain-timeout=1s", *flags
-            )
             stack.callback(node.end)
-            node.ready()
-        until(lambda: all(map(is_linked, nodes)), 20, "the nodes are not linked")
-        yield stack.enter_context(Relay(*(node.listen for node in nodes)))
-
-
-def is_linked(node: Node) -> bool:
-    return (
-        sum(member.get("link") == "up" for member in node.admin.status()["members"])
-        == 2
-    )
+        run_cluster(nodes, "--drain-timeout=1s", *flags)
+        yield stack.enter_context(Relay(*(node.port for node in nodes)))

@@ -9,9 +9,9 @@ from contextlib import closing, suppress
 from http.server import ThreadingHTTPServer
 from typing import Any
 
-from checks import until, want
-from fleet import WAIT_SECONDS, StubHandler, call, connect
-from processes import HOST, PORTS, Testbed
+from harness.checks import until, want
+from harness.processes import HOST, PORTS, Testbed
+from stub_engine import WAIT_SECONDS, StubHandler, call, connect
 
 TOKENS_PATH = "/inference/v1/generate"
 SKYRL_PATH = "/skyrl/v1/generate"

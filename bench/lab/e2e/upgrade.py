@@ -18,14 +18,13 @@ import threading
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 
 from engines import SGLANG_MODEL
-from processes import HOST, PORTS, Process, Testbed, fetch, testbed
-from routers import linked
+from harness.nodes import Node, await_links, new_node
+from harness.processes import HOST, PORTS, Testbed, fetch, testbed
 from sglang_apis import CHAT, MESSAGES, RESPONSES, make_body, new_text, post
 
 TENANTS = ("legal", "sales", "support")
@@ -39,33 +38,18 @@ CAPPED, CAP, CAPPED_CLIENTS = "capped", 2, 5
 SLOTS = 2
 
 
-class Node:
-    """A node's addresses and settings, which outlast its process."""
+def restart(node: Node, program: Path, peers: list[Node]) -> None:
+    """Let the node drain if it runs, and start the program in its place."""
+    if node.pid_file.exists():
+        node.child.terminate()
+        node.finish(60)
+    node.kvca = program
+    node.run(*(peer.join_flag() for peer in peers))
 
-    def __init__(self, name: str, flags: list[str]) -> None:
-        self.port, self.admin, self.gossip = next(PORTS), next(PORTS), next(PORTS)
-        self.flags = (
-            flags
-            + f"""--node-name {name} --listen {HOST}:{self.port} --admin {HOST}:{self.admin}
-            --gossip {HOST}:{self.gossip} --link {HOST}:{next(PORTS)} --drain-delay 1s --state-dir {name}.state""".split()
-        )
-        self.process: Process | None = None
 
-    def restart(self, bed: Testbed, program: Path, peers: list["Node"]) -> Process:
-        """Let the running process drain, and start the program."""
-        if self.process:
-            self.process.child.terminate()
-            self.process.finish(60)
-        joins = [f"--join={HOST}:{peer.gossip}" for peer in peers]
-        self.process = bed.start(program, "serve", *self.flags, *joins)
-        return self.process
-
-    def is_ready(self) -> bool:
-        """Ask as a load balancer does."""
-        with suppress(OSError, http.client.HTTPException):
-            fetch(self.port, "/readyz")
-            return True
-        return False
+def takes_requests(node: Node) -> bool:
+    """Ask at the clients' port, as a load balancer does."""
+    return node.is_ready(node.port)
 
 
 def make_nodes(bed: Testbed, engines: list[int], max_active: str) -> list[Node]:
@@ -85,7 +69,10 @@ def make_nodes(bed: Testbed, engines: list[int], max_active: str) -> list[Node]:
         engine = bed.start(bed.kvca, "simulate-engine", *flags)
         engine.wait_until(partial(fetch, port, "/v1/models"))
         source.append(f"--backend=http://{HOST}:{port}")
-    return [Node("gw-1", source), Node("gw-2", source), Node("gw-3", secrets)]
+    return [
+        new_node(bed, name, *flags, "--drain-delay=1s", f"--state-dir={name}.state")
+        for name, flags in (("gw-1", source), ("gw-2", source), ("gw-3", secrets))
+    ]
 
 
 def converse(nodes: list[Node], done: threading.Event, client: int) -> Counter[str]:
@@ -95,7 +82,7 @@ def converse(nodes: list[Node], done: threading.Event, client: int) -> Counter[s
         path, turns = random.choice((CHAT, MESSAGES, RESPONSES)), [new_text(600)]
         for _ in range(TURNS):
             body = make_body(path, turns, random.random() < 0.5, tokens=20)
-            node = random.choice([n for n in nodes if n.is_ready()])
+            node = random.choice([n for n in nodes if takes_requests(n)])
             try:
                 answer = post(node.port, path, body, TENANTS[client % len(TENANTS)])
             except (OSError, http.client.HTTPException) as error:
@@ -115,7 +102,7 @@ def exceed_cap(
     spans = []
     while not done.wait(0.05):
         body = make_body(CHAT, [new_text(100)], True, tokens=20)
-        node = random.choice([n for n in nodes if n.is_ready()])
+        node = random.choice([n for n in nodes if takes_requests(n)])
         try:
             answer = post(node.port, CHAT, body, CAPPED)
         except (OSError, http.client.HTTPException) as error:
@@ -149,7 +136,9 @@ def reported_differences(nodes: list[Node]) -> set[str]:
     """Return the differences from its peers that each node's status shows."""
     return {
         f"{status['node']} on {member['name']}: {member['differs']}"
-        for status in (json.loads(fetch(n.admin, "/cluster/status")) for n in nodes)
+        for status in (
+            json.loads(fetch(n.admin_port, "/cluster/status")) for n in nodes
+        )
         for member in status["members"]
         if member.get("differs")
     }
@@ -159,7 +148,7 @@ def change_keys(program: Path, node: Node, works: dict[str, bool]) -> None:
     """Create two keys at a node, revoke the oldest one that works, and note that in works."""
 
     def run(*words: str) -> str:
-        command = [str(program), "key", *words, f"--admin={HOST}:{node.admin}"]
+        command = [str(program), "key", *words, f"--admin={HOST}:{node.admin_port}"]
         return subprocess.check_output(
             command, text=True, stderr=subprocess.DEVNULL, timeout=30
         )
@@ -190,9 +179,9 @@ def upgrade_and_roll_back(
     with testbed(current.parent, current, SGLANG_MODEL) as bed:
         engines = [next(PORTS), next(PORTS)]
         nodes, done = make_nodes(bed, engines, max_active), threading.Event()
-        processes = [node.restart(bed, earlier, nodes) for node in nodes]
-        for node, process in zip(nodes, processes, strict=True):
-            process.wait_until(partial(linked, node.admin, len(nodes)))
+        for node in nodes:
+            restart(node, earlier, nodes)
+        await_links(nodes)
         with ThreadPoolExecutor(CLIENTS + CAPPED_CLIENTS + 1) as pool:
             clients = pool.map(partial(converse, nodes, done), range(CLIENTS))
             capped = [
@@ -207,9 +196,9 @@ def upgrade_and_roll_back(
                         time.sleep(STAY_SECONDS)
                         differences |= reported_differences(nodes)
                         change_keys(current, random.choice(nodes), works)
-                        process = node.restart(bed, program, nodes)
-                        process.wait_until(partial(linked, node.admin, len(nodes)))
-                        process.wait_until(partial(fetch, node.port, "/readyz"))
+                        restart(node, program, nodes)
+                        node.wait_until(partial(node.is_linked, len(nodes)))
+                        node.wait_until(partial(fetch, node.port, "/readyz"))
                         differences |= wrong_keys(nodes, works)
                 time.sleep(STAY_SECONDS)
             finally:

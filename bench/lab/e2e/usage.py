@@ -15,8 +15,8 @@ from typing import Any
 
 import anthropic  # type: ignore[import-not-found]
 import openai  # type: ignore[import-not-found]
-from checks import Checks, fetch, metric, until, want
-from node import Node
+from harness.checks import Checks, fetch, metric, until, want
+from harness.nodes import Node
 
 TEXT = "Name three harbours, and say what each ships. " * 8
 MESSAGES = [{"role": "user", "content": TEXT}]

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from engines import flush_sglang, start_llama, start_sglang
-from processes import HOST, PORTS, Testbed, fetch
+from harness.processes import HOST, PORTS, Testbed, fetch
 from tenant_meter import METER_FLAG
 from timed_fleet import ENGINE_START_SECONDS, start_timed_fleet
 

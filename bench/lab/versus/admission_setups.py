@@ -10,7 +10,7 @@ from admission_fleets import (
     start_one_sglang,
     start_shared_context,
 )
-from processes import Testbed
+from harness.processes import Testbed
 from tenant_clients import BATCHES, Batch, Chats
 from tenant_results import GENEROUS_GOAL_MS
 from tool_calls import PARSER_FLAGS

@@ -12,7 +12,7 @@ from functools import partial
 from http.client import HTTPException
 from pathlib import Path
 
-from processes import Testbed, fetch
+from harness.processes import Testbed, fetch
 from workloads import LOAD_SECONDS, Workload
 
 # Between the starts of two clients. Where first requests arrive together, chance decides how many

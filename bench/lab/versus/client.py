@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from http.client import HTTPConnection, HTTPResponse
 from typing import Any
 
-from processes import HOST
+from harness.processes import HOST
 
 SILENCE_SECONDS = 600  # after which a request fails, as with OpenAI's SDK
 TOKEN = re.compile(rb'"content":"[^"]')

@@ -5,7 +5,7 @@ import time
 from dataclasses import dataclass
 from statistics import mean
 
-from processes import START_SECONDS, fetch
+from harness.processes import START_SECONDS, fetch
 
 # Patterns of each engine's series. SGLang's usual counters of tokens move only when a request ends.
 SERIES = {

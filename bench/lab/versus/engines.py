@@ -6,7 +6,16 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from processes import HOST, MODEL, PORTS, START_SECONDS, Process, Testbed, fetch, greet
+from harness.processes import (
+    HOST,
+    MODEL,
+    PORTS,
+    START_SECONDS,
+    Process,
+    Testbed,
+    fetch,
+    greet,
+)
 
 OLLAMA_TEMPLATE = """{{range .Messages}}<|im_start|>{{.Role}}
 {{.Content}}<|im_end|>

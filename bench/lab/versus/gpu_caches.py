@@ -10,9 +10,9 @@ import time
 from typing import Any
 
 from gpu_fleet import GpuFleet, send_chat
+from harness.processes import HOST, PORTS, fetch, testbed
 from mock_clients import spell
 from mock_workloads import Text
-from processes import HOST, PORTS, fetch, testbed
 from routers import SETTLE_SECONDS, start_kvca
 from timed_fleet import MODEL, TimedEngine
 from timed_workloads import answer_text

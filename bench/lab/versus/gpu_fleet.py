@@ -21,9 +21,9 @@ from client import CHAT_PATH, Call
 from gpu_models import GIB, Model
 from gpu_steps import HOLD_SHARES_FILE
 from gpu_timing import STEP_TOKENS
+from harness.processes import HOST, LAB, START_SECONDS, Process, Testbed
 from mock_clients import spell
 from mock_workloads import Text
-from processes import HOST, START_SECONDS, Process, Testbed
 from tenant_meter import METER_FLAG
 from timed_fleet import (
     ENGINE_START_SECONDS,
@@ -47,7 +47,7 @@ GPU_VARIABLES = {
     "GLOO_SOCKET_IFNAME": "lo",
     "HF_HUB_OFFLINE": "1",
     "NCCL_SOCKET_IFNAME": "lo",
-    "PYTHONPATH": str(HERE),
+    "PYTHONPATH": f"{HERE}:{LAB}",
     "RAYON_NUM_THREADS": "1",
     "VLLM_HOST_IP": HOST,
     "VLLM_KV_EVENTS_USE_INT_BLOCK_HASHES": "0",  # vllm-router wants whole hashes

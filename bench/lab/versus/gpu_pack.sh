@@ -13,7 +13,7 @@ fi
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
 mkdir "$stage/kvca-gpu"
-cp --parents bench/lab/{versus,e2e}/*.py bench/lab/versus/{profiles.json,gpu_host_requirements.txt} \
+cp --parents bench/lab/{harness,versus,e2e}/*.py bench/lab/versus/{profiles.json,gpu_host_requirements.txt} \
   bench/sim/trace/testdata/agent_sessions.jsonl.gz deploy/envoy/envoy.yaml "$stage/kvca-gpu"
 install -D "$kvca" "$stage/kvca-gpu/bin/kvca"
 ln -s "$tools/gpu" "$stage/kvca-gpu/tools"
@@ -21,6 +21,7 @@ install /dev/stdin "$stage/kvca-gpu/run" <<'END'
 #!/bin/bash
 # Runs the comparison, and writes its results to this directory. --help shows the arguments.
 cd "$(dirname "$0")" || exit
+export PYTHONPATH=$PWD/bench/lab
 exec unshare --map-root-user --net python3 -B bench/lab/versus/versus_gpu.py --tools tools --out versus-gpu.jsonl "$@"
 END
 

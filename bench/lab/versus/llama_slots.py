@@ -11,7 +11,16 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from threading import Event
 
-from processes import HOST, MODEL, PORTS, Testbed, executable, fetch, greet, testbed
+from harness.processes import (
+    HOST,
+    MODEL,
+    PORTS,
+    Testbed,
+    executable,
+    fetch,
+    greet,
+    testbed,
+)
 from routers import SETTLE_SECONDS, start_kvca
 from timed_fleet import require_own_network
 

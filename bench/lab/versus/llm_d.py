@@ -5,7 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from processes import HOST, PORTS, Testbed, greet
+from harness.processes import HOST, PORTS, Testbed, greet
 
 ENVOY_CONFIG = Path(__file__).resolve().parents[3] / "deploy/envoy/envoy.yaml"
 ENVOY_PORT, PICKER_PORT = 10000, 9002  # as ENVOY_CONFIG has them

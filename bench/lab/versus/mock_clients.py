@@ -17,9 +17,9 @@ from statistics import mean, quantiles
 from typing import Any
 
 from client import CHAT_PATH, Call
+from harness.processes import LAB, Process, Testbed
 from machine_load import watch_machine
 from mock_workloads import Session, Text
-from processes import Process, Testbed
 from workloads import LOAD_SECONDS
 
 
@@ -60,7 +60,9 @@ class Clients:
     def start(self, bed: Testbed) -> Process:
         """Start the clients' process, for wait_for_figures."""
         (bed.scratch / "clients.pickle").write_bytes(pickle.dumps(self))
-        return bed.start(sys.executable, "-B", __file__, "clients.pickle")
+        return bed.start(
+            sys.executable, "-B", __file__, "clients.pickle", PYTHONPATH=str(LAB)
+        )
 
     def headers(self, session: int, last: bool) -> dict[str, str]:
         """Name a session in the router's own way. Only Dynamo needs to be told of its end."""

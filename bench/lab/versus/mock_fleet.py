@@ -8,8 +8,8 @@ import json
 from dataclasses import dataclass
 from functools import partial
 
+from harness.processes import HOST, PORTS, Process, Testbed, fetch
 from mock_workloads import AGENT_SPEEDUP, SLOW_STEPS, MockWorkload
-from processes import HOST, PORTS, Process, Testbed, fetch
 from routers import start_kvca
 
 ENGINES = 4

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from engines import create_ollama_model, serve_ollama
-from processes import (
+from harness.processes import (
     HOST,
     MODEL,
     PORTS,

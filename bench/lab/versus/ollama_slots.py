@@ -14,7 +14,7 @@ from pathlib import Path
 
 from admission_fleets import ENGINE_CORE
 from engines import create_ollama_model, start_ollama
-from processes import (
+from harness.processes import (
     HOST,
     MODEL,
     PORTS,

@@ -5,7 +5,7 @@ import signal
 import sys
 from pathlib import Path
 
-from processes import HOST, MODEL, PORTS, START_SECONDS, Testbed, fetch, testbed
+from harness.processes import HOST, MODEL, PORTS, START_SECONDS, Testbed, fetch, testbed
 from versus import start_fleet
 from workloads import DOCUMENTS, aiperf, play
 

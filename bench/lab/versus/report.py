@@ -9,8 +9,8 @@ from datetime import date
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from harness.processes import START_SECONDS, executable
 from machine_load import describe_machine
-from processes import START_SECONDS, executable
 
 MOST_LAG_MS = (
     30  # of the clients' timers; a run with 40 was a tenth slower than its like with 7

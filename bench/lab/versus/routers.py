@@ -5,7 +5,8 @@ import time
 from collections.abc import Sequence
 from functools import partial
 
-from processes import HOST, PORTS, Testbed, fetch, greet
+from harness.nodes import new_node, run_cluster
+from harness.processes import HOST, PORTS, Testbed, fetch, greet
 from workloads import (
     KVCA_AGENTS,
     KVCA_AUTO,
@@ -25,13 +26,6 @@ KVCA_FLAGS = {
 SETTLE_SECONDS = 3  # for the replicas of a router to find each other
 
 
-def linked(admin: int, nodes: int) -> bool:
-    """Report whether a KVCA node is ready and has a link to all others."""
-    status = json.loads(fetch(admin, "/cluster/status"))
-    links = sum(member["link"] == "up" for member in status["members"])
-    return bool(status["ready"]) and links == nodes - 1
-
-
 def start_kvca(
     bed: Testbed, name: str, backends: list[str], ports: list[int]
 ) -> list[int]:
@@ -39,19 +33,9 @@ def start_kvca(
 
     backends are the flags that name the engines.
     """
-    gossip = {port: f"{HOST}:{next(PORTS)}" for port in ports}
-    flags = backends + KVCA_FLAGS.get(name, [])
-    nodes = {}
-    for port in ports:
-        admin = next(PORTS)
-        options = f"""--node-name node-{port} --listen {HOST}:{port} --admin {HOST}:{admin}
-            --gossip {gossip[port]} --link {HOST}:{next(PORTS)} --access-log -"""
-        if port != ports[0]:
-            options += f" --join {gossip[ports[0]]}"
-        nodes[admin] = bed.start(bed.kvca, "serve", *options.split(), *flags)
-    for admin, node in nodes.items():
-        node.wait_until(partial(linked, admin, len(ports)))
-    return list(nodes)
+    nodes = [new_node(bed, f"node-{port}", port=port) for port in ports]
+    run_cluster(nodes, "--access-log", "-", *backends, *KVCA_FLAGS.get(name, []))
+    return [node.admin_port for node in nodes]
 
 
 def serves_all(port: int, model: str, engines: int) -> bool:

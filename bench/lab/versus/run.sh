@@ -5,6 +5,7 @@ set -euo pipefail
 tools=${1:?want the directory of the tools} name=${2:?want the name of a comparison}
 shift 2
 here=bench/lab/versus results=bench/lab/results
+export PYTHONPATH=$PWD/bench/lab # for the package harness
 
 list() {
   cat <<'END'

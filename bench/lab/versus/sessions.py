@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from answers import time_answer, vocabulary
-from processes import Testbed
+from harness.processes import Testbed
 from workloads import Workload
 
 

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from gpu_timing import STEP_TOKENS
+from harness.processes import HOST, LAB, PORTS, Process, Testbed, fetch
 from llm_d import PROFILES, start_llm_d
-from processes import HOST, PORTS, Process, Testbed, fetch
 from routers import start_kvca, start_rival
 from timed_clients import TOOL_MEMBERS
 from timed_workloads import CACHE_TOKENS, ENGINES, KV_EVENTS
@@ -148,7 +148,7 @@ def launch_timed_engines(
         bed.tools / "vllm/bin/python",
         HERE / "timed_launcher.py",
         *(engine.arguments(bed.tools / "vllm/model", flags) for engine in engines),
-        PYTHONPATH=f"{HERE}:{HERE.parent / 'e2e'}",
+        PYTHONPATH=f"{HERE}:{LAB / 'e2e'}:{LAB}",
         PYTHONPYCACHEPREFIX=str(bed.tools / "vllm/bytecode"),
         RAYON_NUM_THREADS="1",
         SCRIPTED_FLAGS=str(bed.scratch),

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 
+from harness.processes import HOST, PORTS, Testbed
 from llm_d import session_affinity, start_llm_d, thunder_agent
-from processes import HOST, PORTS, Testbed
 from routers import start_balancer, start_rival
 from timed_workloads import CACHE_TOKENS, SMG_MESH
 

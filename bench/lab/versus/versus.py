@@ -21,7 +21,7 @@ from engines import (
     start_ollama,
     start_sglang,
 )
-from processes import MODEL, Testbed, executable, testbed
+from harness.processes import MODEL, Testbed, executable, testbed
 from report import (
     append_run,
     begin_runs,

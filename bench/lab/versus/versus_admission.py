@@ -23,8 +23,8 @@ from admission_setups import ENGINE_SETUPS, SETUPS, AdmissionSetup
 from answers import read_vocabulary
 from client import Call
 from engine_gauges import Reading, await_idle, gauge_figures, read_gauges
+from harness.processes import PORTS, Testbed, fetch, testbed
 from machine_load import watch_machine
-from processes import PORTS, Testbed, fetch, testbed
 from report import (
     append_run,
     begin_runs,

@@ -16,8 +16,8 @@ from threading import Timer
 from typing import Any
 
 from engines import total
+from harness.processes import HOST, Testbed, executable, fetch, testbed
 from machine_load import cpu_ticks
-from processes import HOST, Testbed, executable, fetch, testbed
 from routers import start_balancer
 from timed_fleet import MODEL, TimedFleet, start_timed_fleet
 from timed_workloads import ENGINES

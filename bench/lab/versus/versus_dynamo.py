@@ -15,11 +15,11 @@ from dataclasses import asdict
 from itertools import product
 
 from answers import vocabulary
+from harness.processes import testbed
 from mock_clients import Clients, wait_for_figures, write_script
 from mock_fleet import start_mock_fleet
 from mock_results import MockResults, MockRun
 from mock_workloads import MOCK_WORKLOADS
-from processes import testbed
 from report import (
     append_run,
     begin_runs,

@@ -27,7 +27,7 @@ from gpu_models import CACHE_KINDS
 from gpu_results import GpuResults, check_shares
 from gpu_rows import FLEETS, GPU_ROWS, PROGRAM_ROUTER, WORKLOADS, GpuJob, parse_jobs
 from gpu_steps import compare_steps, fit_profile, read_steps, router_costs
-from processes import PORTS, START_SECONDS, testbed
+from harness.processes import PORTS, START_SECONDS, testbed
 from report import append_run, begin_runs, new_parser, write_report
 from timed_fleet import TimedEngine, require_own_network
 from timed_models import MODEL_SEEDS, recording_path, run_json

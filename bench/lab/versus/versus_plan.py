@@ -17,9 +17,9 @@ from typing import Any
 
 from admission_setups import LINEAR_FLAGS
 from answers import read_vocabulary
+from harness.processes import PORTS, START_SECONDS, executable, testbed
 from machine_load import describe_machine
 from mock_clients import wait_for_figures, write_script
-from processes import PORTS, START_SECONDS, executable, testbed
 from routers import SETTLE_SECONDS
 from timed_clients import TimedClients
 from timed_fleet import MODEL, TimedFleet, require_own_network, start_timed_fleet

@@ -13,7 +13,7 @@ from itertools import product
 import versus_tenants
 import versus_vllm
 from gpu_models import LINEAR
-from processes import Testbed, testbed
+from harness.processes import Testbed, testbed
 from ratios import SEEDS, Run
 from readme_table import COLUMNS, LEADS, ROWS, TABLES, TUNING, ReadmeResults
 from report import append_run, begin_runs, new_parser, write_report

@@ -18,8 +18,8 @@ from statistics import mean, median, quantiles
 from typing import Any
 
 from answers import read_vocabulary
+from harness.processes import HOST, PORTS, Testbed, fetch, testbed
 from machine_load import watch_machine
-from processes import HOST, PORTS, Testbed, fetch, testbed
 from report import (
     append_run,
     begin_runs,

@@ -19,8 +19,7 @@ from statistics import mean
 from typing import Any
 
 from answers import read_vocabulary
-from mock_clients import wait_for_figures, write_script
-from processes import (
+from harness.processes import (
     HOST,
     PORTS,
     START_SECONDS,
@@ -29,6 +28,7 @@ from processes import (
     fetch,
     testbed,
 )
+from mock_clients import wait_for_figures, write_script
 from report import (
     append_run,
     begin_runs,

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from processes import HOST, MODEL, Testbed
+from harness.processes import HOST, MODEL, Testbed
 
 LOAD_SECONDS = 600
 # Requests a second, far above any workload's. Without a rate aiperf spins on a whole core.

@@ -1,22 +1,14 @@
-"""What parts G and H share: stub engines, a cluster, and the command line TOOLS KVCA REPORT."""
+"""A stub engine that reports what it has received, and plain calls to a port."""
 
 import hashlib
 import http.client
 import json
-import sys
-import tempfile
 import threading
 import time
-from collections.abc import Callable
-from contextlib import ExitStack, closing, suppress
-from dataclasses import dataclass
-from functools import partial
+from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 
-from checks import Admin, Checks
-from processes import HOST, PORTS, Process, Testbed
-from routers import linked
+from harness.processes import HOST, PORTS
 
 WAIT_SECONDS = 120
 SLOW_SECONDS = 2  # of a request with the member slow
@@ -115,38 +107,3 @@ def call(port: int, method: str, path: str, body: object = None) -> tuple[int, b
         connection.request(method, path, data, {"Content-Type": "application/json"})
         response = connection.getresponse()
         return response.status, response.read()
-
-
-@dataclass
-class Node:
-    """A running KVCA node and its client port."""
-
-    process: Process
-    port: int
-    admin: Admin
-
-
-def start_cluster(bed: Testbed, urls: list[str], flags: list[str]) -> list[Node]:
-    """Start node-0, node-1 and so on, one for each entry of flags, and wait for their links."""
-    nodes = {}
-    gossip = [f"{HOST}:{next(PORTS)}" for _ in flags]
-    backends = [f"--backend={url}" for url in urls]
-    for i, own in enumerate(flags):
-        port, admin = next(PORTS), next(PORTS)
-        options = f"""--node-name node-{i} --listen {HOST}:{port} --admin {HOST}:{admin}
-            --gossip {gossip[i]} --link {HOST}:{next(PORTS)} {own}""".split()
-        options += ["--join", gossip[0]] if i else []
-        process = bed.start(bed.kvca, "serve", *options, *backends)
-        nodes[admin] = Node(process, port, Admin(f"http://{HOST}:{admin}"))
-    for admin, node in nodes.items():
-        node.process.wait_until(partial(linked, admin, len(flags)))
-    return list(nodes.values())
-
-
-def run_part(part: Callable[[Testbed, Checks], None]) -> None:
-    """Run a part, end its processes, and exit with 1 if a check has failed."""
-    tools, kvca, report = (Path(path).resolve() for path in sys.argv[1:])
-    checks = Checks(report)
-    with tempfile.TemporaryDirectory() as scratch, ExitStack() as cleanup:
-        part(Testbed(tools, kvca, Path(scratch), cleanup), checks)
-    sys.exit(checks.failed > 0)
