@@ -16,12 +16,10 @@ from functools import cache, cached_property
 from pathlib import Path
 from typing import Any
 
-from answers import read_vocabulary
 from client import CHAT_PATH, Call
 from gpu_models import GIB, Model
 from gpu_steps import HOLD_SHARES_FILE
 from gpu_timing import STEP_TOKENS
-from harness.processes import HOST, LAB, START_SECONDS, Process, Testbed
 from mock_clients import spell
 from mock_workloads import Text
 from tenant_meter import METER_FLAG
@@ -34,6 +32,9 @@ from timed_fleet import (
     launch_timed_engines,
 )
 from timed_workloads import CACHE_TOKENS
+from words import read_vocabulary
+
+from harness.processes import HOST, LAB, START_SECONDS, Process, Testbed
 
 # Requests without a priority are served in the order of their arrival, so one fleet serves all rows.
 FLAGS = ["--scheduler-cls=gpu_scheduler.GpuScheduler", "--scheduling-policy=priority"]

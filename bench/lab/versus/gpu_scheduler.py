@@ -16,14 +16,13 @@ from pathlib import Path
 from threading import Thread
 from typing import Any
 
-from answers import read_vocabulary
+import gpu_timing
 from gpu_models import END_TOKEN
 from gpu_steps import HOLD_SHARES_FILE, Step
 from mock_clients import spell
 from tenant_meter import TENANT_SEED, TENANTS, Progress, meter_step
 from timed_workloads import answer_text
-
-import gpu_timing
+from words import read_vocabulary
 
 # Only install.sh's environment has these; the type checker runs without them.
 AsyncScheduler: Any = import_module("vllm.v1.core.sched.async_scheduler").AsyncScheduler

@@ -1,5 +1,5 @@
 #!/bin/bash
-# install.sh DIR [TOOL...] installs the tools that DIR lacks: by default, those that versus.py needs.
+# install.sh DIR TOOL... installs the tools that DIR lacks.
 # It needs micromamba and Python 3.11. No other step uses the network.
 set -euo pipefail
 tools=$(realpath -m "${1:?want the folder to install into}")
@@ -131,7 +131,6 @@ gpu() {
 }
 
 shift
-(($#)) || set -- llama ollama nginx smg sglang-router model sglang
 for tool; do
   case $tool in
     llama) conda_package llama 'llama.cpp=9222=cpu*' ;;

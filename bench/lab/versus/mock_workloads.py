@@ -16,9 +16,11 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from answers import STAGGER_SECONDS
 from workloads import KVCA_QUEUE, LEAST_REQUEST, SESSION_WAIT
 
+# Between the starts of two clients. Where first requests arrive together, chance decides how many
+# of them an engine puts into one batch, and so how often it computes the system prompt.
+STAGGER_SECONDS = 0.1
 TRACES = Path(__file__).parents[2] / "sim/trace/testdata"
 SLOW_STEPS = 4  # the factor of the module's comment
 AGENT_SPEEDUP = (

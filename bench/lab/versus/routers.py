@@ -1,12 +1,9 @@
 """The routers under comparison, with their default policies for caches, behind nginx."""
 
 import json
-import time
 from collections.abc import Sequence
 from functools import partial
 
-from harness.nodes import new_node, run_cluster
-from harness.processes import HOST, PORTS, Testbed, fetch, greet
 from workloads import (
     KVCA_AGENTS,
     KVCA_AUTO,
@@ -15,6 +12,9 @@ from workloads import (
     LOAD_SECONDS,
     SESSION_WAIT,
 )
+
+from harness.nodes import new_node, run_cluster
+from harness.processes import HOST, PORTS, Testbed, fetch, greet
 
 KVCA_FLAGS = {
     LEAST_REQUEST: ["--policy=least-request"],
@@ -52,7 +52,7 @@ def start_rival(
     ports: list[int],
     flags: Sequence[str] = (),
 ) -> None:
-    """Start smg, smg-mesh, sglang-router or vllm-router on each port. flags override the defaults."""
+    """Start smg, smg-mesh or vllm-router on each port. flags override the defaults."""
     program = name.removesuffix("-mesh")
     mesh = {port: next(PORTS) for port in ports}
     for port in ports:
@@ -60,8 +60,6 @@ def start_rival(
             --prometheus-host {HOST} --prometheus-port {next(PORTS)}""".split()
         if program == "smg":
             options = ["launch", *options, "--disable-tokenizer-autoload"]
-        elif program == "sglang-router":
-            options = ["launch", *options, "--tokenizer-path", str(bed.tools / "model")]
         if name == "smg-mesh":
             options += ["--enable-mesh", f"--mesh-server-name=node-{port}"]
             options += [f"--mesh-host={HOST}", f"--mesh-port={mesh[port]}"]
@@ -103,19 +101,3 @@ def start_balancer(
     nginx = bed.start(program, "-p", bed.scratch, "-c", config, "-e", "stderr")
     nginx.wait_until(lambda: fetch(port, "/health"))
     return port
-
-
-def start_router(bed: Testbed, router: str, engines: list[int]) -> int:
-    """Start NAME or NAME:REPLICAS before the engines. Return the port for clients."""
-    if router == "round-robin":
-        return start_balancer(bed, engines)
-    name, _, replicas = router.partition(":")
-    ports = [next(PORTS) for _ in range(int(replicas or 1))]
-    urls = [f"http://{HOST}:{port}" for port in engines]
-    if name.startswith("kvca"):
-        start_kvca(bed, name, [f"--backend={url}" for url in urls], ports)
-    else:
-        start_rival(bed, name, urls, ports)
-    if len(ports) > 1:
-        time.sleep(SETTLE_SECONDS)
-    return start_balancer(bed, ports)

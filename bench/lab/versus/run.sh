@@ -15,12 +15,12 @@ Comparisons on real engines (ARGS=--help shows how to run less):
   make versus RUN=gpu        README's rows on real vLLM engines that share one NVIDIA GPU.
   make versus RUN=gpu-pack   Pack RUN=gpu into bin/gpu-pack, in pieces of PIECE_MB=45 megabytes.
   make versus RUN=vllm       Four routers with their defaults, on vLLM with a GPU's timing; four hours.
-  make versus RUN=tiny       llama.cpp, Ollama and SGLang with tiny models; one hour.
   make versus RUN=dynamo     Dynamo's real router on Dynamo's mock engines; 40 minutes.
 
 Checks on real engines:
   make versus RUN=bench      kvca bench against nginx, on vLLM with a GPU's timing; 35 minutes.
   make versus RUN=plan       The fleet that kvca plan recommends for a hybrid model; eight minutes.
+  make versus RUN=replay     The simulator and aiperf on a recording of real llama.cpp.
   make versus RUN=tenants    Chats beside batches under --max-active auto; two hours.
   make versus RUN=admission  Non-streaming batches on vLLM, SGLang and llama.cpp; 20 minutes.
   make versus RUN=pace       The chats' time per token beside batches; 35 minutes.
@@ -67,10 +67,9 @@ case $name in
     install_tools vllm smg vllm-router llm-d envoy
     compare "versus_$name.py" "$@"
     ;;
-  tiny)
-    install_tools
-    (($#)) || isolated replay.py "$tools" bin/kvca
-    compare versus.py "$@"
+  replay)
+    install_tools llama model
+    isolated replay.py "$tools" bin/kvca
     ;;
   dynamo)
     install_tools dynamo

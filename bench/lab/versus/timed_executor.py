@@ -14,13 +14,13 @@ from itertools import chain, repeat
 from pathlib import Path
 from typing import Any
 
-from answers import read_vocabulary
 from mock_clients import spell
 from profile_timing import timing_named
 from scripted_executor import Answer, ScriptedExecutor
 from scripted_transfers import complete_transfers
 from timed_layouts import LAYOUTS
 from timed_workloads import answer_text
+from words import read_vocabulary
 
 # A GPU does not wait for a busy CPU as this process does. Later steps make up for so much delay.
 MOST_DELAY_SECONDS = 0.25

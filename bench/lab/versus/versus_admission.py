@@ -20,17 +20,9 @@ from typing import Any
 from admission_fleets import Fleet
 from admission_results import AdmissionResults
 from admission_setups import ENGINE_SETUPS, SETUPS, AdmissionSetup
-from answers import read_vocabulary
 from client import Call
 from engine_gauges import Reading, await_idle, gauge_figures, read_gauges
-from harness.processes import PORTS, Testbed, fetch, testbed
 from machine_load import watch_machine
-from report import (
-    append_run,
-    begin_runs,
-    new_parser,
-    write_report,
-)
 from routers import SETTLE_SECONDS, start_kvca
 from tenant_clients import Batch, Chats, TenantClients
 from tenant_meter import read_meters
@@ -41,6 +33,15 @@ from versus_tenants import (
     chat_settings,
     queue_flags,
     write_keys,
+)
+from words import read_vocabulary
+
+from harness.processes import PORTS, Testbed, fetch, testbed
+from report import (
+    append_run,
+    begin_runs,
+    new_parser,
+    write_report,
 )
 
 QUEUES = ["none", "auto"]

@@ -14,19 +14,20 @@ from contextlib import ExitStack
 from dataclasses import asdict
 from itertools import product
 
-from answers import vocabulary
-from harness.processes import testbed
 from mock_clients import Clients, wait_for_figures, write_script
 from mock_fleet import start_mock_fleet
 from mock_results import MockResults, MockRun
 from mock_workloads import MOCK_WORKLOADS
+from routers import SETTLE_SECONDS
+from words import vocabulary
+
+from harness.processes import testbed
 from report import (
     append_run,
     begin_runs,
     new_parser,
     write_report,
 )
-from routers import SETTLE_SECONDS
 
 MODEL = "mock"
 ROUTERS = sorted({name for load in MOCK_WORKLOADS.values() for name in load.routers})

@@ -16,8 +16,6 @@ from statistics import quantiles
 from typing import Any
 
 from admission_setups import LINEAR_FLAGS
-from answers import read_vocabulary
-from harness.processes import PORTS, START_SECONDS, executable, testbed
 from machine_load import describe_machine
 from mock_clients import wait_for_figures, write_script
 from routers import SETTLE_SECONDS
@@ -26,6 +24,9 @@ from timed_fleet import MODEL, TimedFleet, require_own_network, start_timed_flee
 from timed_models import run_json
 from timed_workloads import chats
 from versus_vllm import start_recorder, watch_run
+from words import read_vocabulary
+
+from harness.processes import PORTS, START_SECONDS, executable, testbed
 
 RECORDED_ENGINES = 2
 MOST_ENGINES = 4  # that are started; a plan for more fails the check

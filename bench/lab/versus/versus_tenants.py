@@ -17,22 +17,23 @@ from itertools import product
 from statistics import mean, median, quantiles
 from typing import Any
 
-from answers import read_vocabulary
-from harness.processes import HOST, PORTS, Testbed, fetch, testbed
 from machine_load import watch_machine
-from report import (
-    append_run,
-    begin_runs,
-    new_parser,
-    write_report,
-)
 from routers import SETTLE_SECONDS, start_kvca
 from tenant_clients import BATCHES, Chats, TenantClients, key_of
 from tenant_meter import METER_FLAG, Use, read_meters
 from tenant_results import WEIGHTS, Setup, TenantResults
 from timed_fleet import MODEL, TimedFleet, require_own_network, start_timed_fleet
 from tuned import TUNED
+from words import read_vocabulary
 from workloads import LEAST_REQUEST
+
+from harness.processes import HOST, PORTS, Testbed, fetch, testbed
+from report import (
+    append_run,
+    begin_runs,
+    new_parser,
+    write_report,
+)
 
 ENGINES = 2
 # A run's start does not count, nor do the chats that begin in its tail.

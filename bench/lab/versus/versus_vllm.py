@@ -18,7 +18,16 @@ from pathlib import Path
 from statistics import mean
 from typing import Any
 
-from answers import read_vocabulary
+from mock_clients import wait_for_figures, write_script
+from routers import SETTLE_SECONDS
+from timed_clients import TimedClients
+from timed_fleet import MODEL, TimedFleet, require_own_network, start_timed_fleet
+from timed_models import check_simulator, recording_path
+from timed_results import TimedResults, TimedRun
+from timed_workloads import TIMED_WORKLOADS
+from words import read_vocabulary
+from workloads import LOAD_SECONDS
+
 from harness.processes import (
     HOST,
     PORTS,
@@ -28,20 +37,12 @@ from harness.processes import (
     fetch,
     testbed,
 )
-from mock_clients import wait_for_figures, write_script
 from report import (
     append_run,
     begin_runs,
     new_parser,
     write_report,
 )
-from routers import SETTLE_SECONDS
-from timed_clients import TimedClients
-from timed_fleet import MODEL, TimedFleet, require_own_network, start_timed_fleet
-from timed_models import check_simulator, recording_path
-from timed_results import TimedResults, TimedRun
-from timed_workloads import TIMED_WORKLOADS
-from workloads import LOAD_SECONDS
 
 ROUTERS = sorted({name for load in TIMED_WORKLOADS.values() for name in load.routers})
 WATCH_SECONDS = 1  # between two looks at an engine and at KVCA's findings
