@@ -14,11 +14,12 @@ import threading
 from contextlib import ExitStack
 from urllib.parse import urlsplit
 
+from overload import OverloadedNode
+from relays import LimitedEngine, SlowEngine
+
 from harness.checks import Checks, until, want
 from harness.nodes import Node
 from harness.processes import Process
-from overload import OverloadedNode
-from relays import LimitedEngine, SlowEngine
 
 SESSIONS, ENGINES = 3, 4
 KEY = "dummy"
@@ -109,7 +110,7 @@ AGENTS = {"codex": (Codex, "/v1/responses"), "claude": (Claude, "/v1/messages"),
           "qwen": (Qwen, "/v1/chat/completions")}
 
 
-class Fleet:
+class LoggedCluster:
     """The engines, two nodes in front of them, and what both say of each request."""
 
     def __init__(self, work, kvca, bench):
@@ -352,7 +353,7 @@ def main():
     p.add_argument("--agent", action="append", default=[], help="NAME=FOLDER, where npm has installed it")
     a = p.parse_args()
     work, checks = os.path.abspath(a.work), Checks(a.report)
-    fleet = Fleet(work, os.path.abspath(a.kvca), os.path.abspath(a.bench))
+    fleet = LoggedCluster(work, os.path.abspath(a.kvca), os.path.abspath(a.bench))
     # Not below the work folder: agents look for settings and a repository in the folders above. Their transcripts go with it.
     with tempfile.TemporaryDirectory(prefix="kvca-agents-", ignore_cleanup_errors=True) as homes:
         patient = []

@@ -109,7 +109,7 @@ class Load:
             thread.join()
 
 
-class Fleet:
+class PageCluster:
     """The page's nodes and engines."""
 
     def __init__(self, work: Path, kvca: str, bench: str) -> None:
@@ -187,7 +187,7 @@ class Fleet:
             process.end()
 
 
-def check_share(fleet: Fleet, load: Load, percent: int) -> str:
+def check_share(fleet: PageCluster, load: Load, percent: int) -> str:
     """Sets a share, and measures it."""
     fleet.run_script("share.sh", str(percent))
     took, _ = until(lambda: fleet.has_share(percent), 15, "no reload", pause=0.2)
@@ -212,7 +212,7 @@ def check_share(fleet: Fleet, load: Load, percent: int) -> str:
     return figure
 
 
-def check_script(fleet: Fleet, load: Load, name: str, *arguments: str) -> str:
+def check_script(fleet: PageCluster, load: Load, name: str, *arguments: str) -> str:
     """Runs a script, during which no request may fail."""
     began = time.monotonic()
     fleet.run_script(name, *arguments)
@@ -231,7 +231,7 @@ def main() -> None:
         parser.add_argument("--" + name, required=True)
     args = parser.parse_args()
     checks = Checks(args.report)
-    fleet = Fleet(Path(args.work), args.kvca, args.bench)
+    fleet = PageCluster(Path(args.work), args.kvca, args.bench)
     try:
         fleet.start()
         load = Load(fleet.nodes)

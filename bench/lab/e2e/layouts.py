@@ -194,7 +194,7 @@ class Engine:
 
 
 @dataclass
-class Fleet:
+class EnginePair:
     """Two engines of one model. Each check returns its figure, or raises."""
 
     args: argparse.Namespace
@@ -311,7 +311,7 @@ def live_sources(node: Node) -> int:
     return sum(source["state"] == "live" for source in node.sources().values())
 
 
-def check_model(checks: Checks, fleet: Fleet) -> None:
+def check_model(checks: Checks, fleet: EnginePair) -> None:
     def run(what: str, *call: Any) -> None:
         checks.run(f"{fleet.model.name}: {what}", *call, seconds=660)
 
@@ -336,7 +336,7 @@ def main() -> None:
     args = parser.parse_args()
     checks = Checks(args.report)
     for model in MODELS:
-        fleet = Fleet(args, model)
+        fleet = EnginePair(args, model)
         try:
             check_model(checks, fleet)
         finally:

@@ -12,10 +12,11 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
-from harness.checks import Checks, want
-from layouts import MODELS, Engine, Fleet, Json, Model, ask, message
+from layouts import MODELS, Engine, EnginePair, Json, Model, ask, message
 from scripted_answers import mark_until
 from scripted_engines import Launcher
+
+from harness.checks import Checks, want
 
 PLAIN = Model("plain", {}, [], 1000, {"block_tokens": 32}, short_chats=48)
 HYBRID = replace(MODELS[0], size_tolerance=0.25)
@@ -27,7 +28,7 @@ QUESTION_WORDS = (4000, 200, 200)
 ANSWER_TOKENS = 1200
 
 
-def start(launcher: Launcher, fleet: Fleet) -> str:
+def start(launcher: Launcher, fleet: EnginePair) -> str:
     """Starts the fleet's one engine, and returns the layout that a gateway finds."""
     model, folder = fleet.model, Path(fleet.args.model)
     if model.family:
@@ -53,7 +54,7 @@ def start(launcher: Launcher, fleet: Fleet) -> str:
     return json.dumps(layout)
 
 
-def serves_without_model(fleet: Fleet) -> str:
+def serves_without_model(fleet: EnginePair) -> str:
     """Sends a chat that names no model to the engine, and through a gateway. An error status raises."""
     body = {"messages": [message("user", ("", 5))], "max_tokens": 1}
     headers = {"Content-Type": "application/json"}
@@ -104,7 +105,7 @@ def held_tokens(engine: Engine, chats: list[list[Json]]) -> int:
     return held
 
 
-def knows_size_after_long_answers(fleet: Fleet) -> str:
+def knows_size_after_long_answers(fleet: EnginePair) -> str:
     """A follow-up hits more than its last prompt had. The gateway must not take that for a larger cache, or for a tier."""
     engine, chats, sizes, kinds = fleet.engines[0], [], [], set()
     with fleet.gateway([engine]) as node:
@@ -124,7 +125,7 @@ def knows_size_after_long_answers(fleet: Fleet) -> str:
     return figure
 
 
-def check_model(checks: Checks, launcher: Launcher, fleet: Fleet) -> None:
+def check_model(checks: Checks, launcher: Launcher, fleet: EnginePair) -> None:
     """Runs all checks of one model, unless its engine does not start."""
     name = fleet.model.name
     checks.run(f"{name}: the layout is recognized", start, launcher, fleet, seconds=660)
@@ -145,7 +146,7 @@ def main() -> None:
     os.environ["SCRIPTED_STEP_SECONDS"] = "0"  # no check here needs a step to take time
     with closing(Launcher(args.python, args.work, args.model)) as launcher:
         for model in (PLAIN, HYBRID):
-            check_model(checks, launcher, Fleet(args, model))
+            check_model(checks, launcher, EnginePair(args, model))
     sys.exit(checks.failed > 0)
 
 

@@ -14,6 +14,7 @@ import sys
 import time
 
 import httpx2 as httpx
+
 from harness.checks import Checks, fetch, metric, until, want
 from harness.nodes import Node
 from harness.processes import Process, ports
@@ -69,7 +70,7 @@ class Engine(Process):
         until(lambda: client.post(self.url + "/reset_prefix_cache").json()["success"], 10, f"{self.name} holds blocks", pause=0.2)
 
 
-class Fleet:
+class SplitCluster:
     """A prefill engine, decode engines, and two nodes that split every request."""
 
     def __init__(self, args, mode, decoders):
@@ -306,7 +307,7 @@ def killed(fleet, script):
     )
 
 
-def killed_under_rollouts(fleet: Fleet, rollouts: list[list[Turn]]) -> str:
+def killed_under_rollouts(fleet: SplitCluster, rollouts: list[list[Turn]]) -> str:
     """Kills the prefill engine after a third of the rollouts, while it has requests."""
     fleet.empty_caches()
     results: list[tuple[Turn, Answer]] = []
@@ -382,7 +383,7 @@ def main():
     # Each fleet ends with the kill of its prefill engine, so each kind of kill needs its own.
     fleets = [("pull", 2), ("pull", 1), ("push", 1)] + [("mooncake", 1)] * args.mooncake
     for mode, decoders in fleets:
-        fleet = Fleet(args, mode, decoders)
+        fleet = SplitCluster(args, mode, decoders)
         try:
             check_fleet(checks, fleet, script, rollouts)
         finally:

@@ -14,13 +14,14 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import cycle
 
-from harness.checks import Checks, until, want
 from scripted_answers import is_beginning, is_whole
 from scripted_engines import START_SECONDS, Engine, Launcher
 from stalls import signal_children
 from stops_aborts import check_abort_by_id, check_abort_of_all
 from stops_clients import KINDS, Kind, Request, tokenize
-from stops_fleet import LOST_AFTER, PATIENCE, SLOTS, Faults, Fleet
+from stops_fleet import LOST_AFTER, PATIENCE, SLOTS, Faults, TargetAndSpare
+
+from harness.checks import Checks, until, want
 
 SHUTDOWN_TIMEOUT = 10  # seconds
 ARRIVAL_SECONDS = 0.15  # between two new requests
@@ -100,7 +101,7 @@ def judge(request: Request) -> str | None:
     return None if is_beginning(request.text) else "with a wrong text"
 
 
-def keep_sending(fleet: Fleet, kinds: list[Kind]) -> list[Request]:
+def keep_sending(fleet: TargetAndSpare, kinds: list[Kind]) -> list[Request]:
     """Sends short requests until the target's port has been closed for a second, the first of each kind twice and at once."""
     prompt = tokenize(fleet.spare.url, "Count.")
     requests = fleet.send(prompt, 2 * kinds)
@@ -115,7 +116,7 @@ def keep_sending(fleet: Fleet, kinds: list[Kind]) -> list[Request]:
     return requests
 
 
-def check_stop(fleet: Fleet, way: Way) -> str:
+def check_stop(fleet: TargetAndSpare, way: Way) -> str:
     """The answers to one prompt outlast the target. Those to another finish after the signal, if the target stops gracefully."""
     long, short = fleet.endless_prompt(), fleet.endless_prompt()
     fleet.use_spare(False)
@@ -164,7 +165,7 @@ def count_ends(requests: list[Request]) -> str:
     )
 
 
-ABORTS: dict[str, Callable[[Fleet], str]] = {
+ABORTS: dict[str, Callable[[TargetAndSpare], str]] = {
     f"{title}, {'through' if through else 'past'} the gateway": partial(
         check, through_gateway=through
     )
@@ -196,14 +197,16 @@ class Stops:
         timeout = f"--shutdown-timeout={SHUTDOWN_TIMEOUT if way.graceful else 0}"
         target = self.start_target(f"target-{WAYS.index(way)}", timeout)
         try:
-            with Fleet(self.kvca, self.launcher, target, self.spare) as fleet:
+            with TargetAndSpare(self.kvca, self.launcher, target, self.spare) as fleet:
                 return check_stop(fleet, way)
         finally:
             target.kill()
 
-    def run_abort(self, check: Callable[[Fleet], str]) -> str:
+    def run_abort(self, check: Callable[[TargetAndSpare], str]) -> str:
         self.aborted = self.aborted or self.start_target("target-aborts")
-        with Fleet(self.kvca, self.launcher, self.aborted, self.spare) as fleet:
+        with TargetAndSpare(
+            self.kvca, self.launcher, self.aborted, self.spare
+        ) as fleet:
             return check(fleet)
 
 

@@ -3,11 +3,12 @@
 import uuid
 from contextlib import suppress
 
-from harness.checks import want
 from scripted_answers import is_beginning, is_whole
 from stalls import post
 from stops_clients import KINDS, Clients, Request, await_ends
-from stops_fleet import PATIENCE, SLOTS, Faults, Fleet
+from stops_fleet import PATIENCE, SLOTS, Faults, TargetAndSpare
+
+from harness.checks import want
 
 
 def judge_aborted(request: Request, begun: bool) -> str | None:
@@ -35,11 +36,11 @@ def await_aborted(requests: list[Request]) -> None:
         await_ends(requests, PATIENCE / 2)
 
 
-def command_url(fleet: Fleet, through_gateway: bool) -> str:
+def command_url(fleet: TargetAndSpare, through_gateway: bool) -> str:
     return f"http://{fleet.trusted}" if through_gateway else fleet.target.url
 
 
-def check_abort_of_all(fleet: Fleet, path: str, through_gateway: bool) -> str:
+def check_abort_of_all(fleet: TargetAndSpare, path: str, through_gateway: bool) -> str:
     """Sends /abort_requests or /pause while requests run and wait on the target."""
     prompt = fleet.endless_prompt()
     fleet.use_spare(False)
@@ -75,7 +76,7 @@ def abort_id(request: Request, through_gateway: bool) -> str:
     return f"cmpl-{request.request_id}" + ("" if through_gateway else "-0")
 
 
-def check_abort_by_id(fleet: Fleet, path: str, through_gateway: bool) -> str:
+def check_abort_by_id(fleet: TargetAndSpare, path: str, through_gateway: bool) -> str:
     """Aborts half of a trusted client's requests by the ids in their bodies. Messages have no such member."""
     prompt = fleet.endless_prompt()
     clients = Clients(f"http://{fleet.trusted}")

@@ -5,20 +5,21 @@ import uuid
 from collections import defaultdict
 from collections.abc import Iterable
 
-from harness.checks import until, want
-from harness.nodes import Node
-from harness.processes import ports
 from scripted_answers import mark_until
 from scripted_engines import Engine, Launcher
 from stalls import post
 from stops_clients import KINDS, Clients, Kind, Prompt, Request, tokenize
+
+from harness.checks import until, want
+from harness.nodes import Node
+from harness.processes import ports
 
 SLOTS = 2 * len(KINDS)  # --max-num-seqs of the engine that is filled
 LOST_AFTER = 15  # seconds
 PATIENCE = 60  # seconds for what takes a moment on an idle machine
 
 
-class Fleet:
+class TargetAndSpare:
     """The engine "target" is stopped or aborted, and "spare" is left alone. A with statement runs the gateway."""
 
     def __init__(
@@ -32,7 +33,7 @@ class Fleet:
         self.clients = Clients(self.node.base)
         self.flags: dict[str, str] = {}  # by prompt
 
-    def __enter__(self) -> "Fleet":
+    def __enter__(self) -> "TargetAndSpare":
         # Round robin sends new requests to the target although it is full.
         self.node.run(
             "--policy=round-robin",

@@ -7,16 +7,17 @@ from dataclasses import dataclass
 from functools import partial
 
 from engines import flush_sglang, start_llama, start_sglang
-from harness.processes import HOST, PORTS, Testbed, fetch
 from tenant_meter import METER_FLAG
 from timed_fleet import ENGINE_START_SECONDS, start_timed_fleet
+
+from harness.processes import HOST, PORTS, Testbed, fetch
 
 # An engine that really computes gets one core, and leaves the others to the gateway and the clients.
 ENGINE_CORE = str(max(os.sched_getaffinity(0)))
 
 
 @dataclass(frozen=True)
-class Fleet:
+class RunningEngines:
     """Running engines, which serve one run after another."""
 
     ports: list[int]
@@ -36,7 +37,7 @@ class TimedVLLM:
     flags: str = ""
     profile: str = ""  # one of profiles.json, in place of gpu_timing.py
 
-    def start(self, bed: Testbed) -> Fleet:
+    def start(self, bed: Testbed) -> RunningEngines:
         """Start the engines. Raise RuntimeError if one fails."""
         config = json.dumps(
             {"speedup": self.speedup, "layout": self.layout, "profile": self.profile}
@@ -47,23 +48,23 @@ class TimedVLLM:
             bed, default_flags=True, count=self.engines, flags=flags
         )
         ports = [engine.port for engine in fleet.engines]
-        return Fleet(
+        return RunningEngines(
             ports, fleet.empty_caches, self.engines * self.ranks * self.speedup
         )
 
 
-def start_one_sglang(bed: Testbed) -> Fleet:
+def start_one_sglang(bed: Testbed) -> RunningEngines:
     """Start SGLang with a tiny model."""
     (engine,) = start_sglang(bed, [ENGINE_CORE])
-    return Fleet([engine.port], partial(flush_sglang, engine))
+    return RunningEngines([engine.port], partial(flush_sglang, engine))
 
 
-def start_shared_context(bed: Testbed) -> Fleet:
+def start_shared_context(bed: Testbed) -> RunningEngines:
     """Start llama.cpp with its default slots: four that share one context."""
-    return Fleet([start_llama(bed, ENGINE_CORE, "--parallel -1").port])
+    return RunningEngines([start_llama(bed, ENGINE_CORE, "--parallel -1").port])
 
 
-def start_embedder(bed: Testbed) -> Fleet:
+def start_embedder(bed: Testbed) -> RunningEngines:
     """Start an unchanged vLLM with a real embedding model, which has no KV cache."""
     port = next(PORTS)
     program = ["taskset", "-c", ENGINE_CORE, bed.tools / "vllm/bin/python"]
@@ -88,4 +89,4 @@ def start_embedder(bed: Testbed) -> Fleet:
     server.wait_until(
         partial(fetch, port, "/v1/embeddings", body), ENGINE_START_SECONDS
     )
-    return Fleet([port])
+    return RunningEngines([port])

@@ -4,16 +4,17 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from admission_fleets import (
-    Fleet,
+    RunningEngines,
     TimedVLLM,
     start_embedder,
     start_one_sglang,
     start_shared_context,
 )
-from harness.processes import Testbed
 from tenant_clients import BATCHES, Batch, Chats
 from tenant_results import GENEROUS_GOAL_MS
 from tool_calls import PARSER_FLAGS
+
+from harness.processes import Testbed
 
 # Single questions of about 200 tokens. Their first tokens say little about an engine's speed.
 SHORT_CHATS = Chats(system_tokens=30, most_messages=1)
@@ -31,7 +32,7 @@ class AdmissionSetup:
     """Engines and their traffic. A bound of None is not checked."""
 
     description: str
-    start: Callable[[Testbed], Fleet]
+    start: Callable[[Testbed], RunningEngines]
     batch: Batch
     # Without chats the gateway has no tenants. A Batch stands for agents, whose answers are streamed.
     chats: Chats | Batch | None = SHORT_CHATS

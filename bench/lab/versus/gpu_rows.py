@@ -21,7 +21,7 @@ BURST_ROUTERS = ("kvca", "llm-d-thunder-3s-100", PROGRAM_ROUTER, "nginx-hash")
 
 
 @dataclass(frozen=True)
-class Fleet:
+class EqualEngines:
     """Equal engines that share the GPU."""
 
     model: Model
@@ -30,9 +30,9 @@ class Fleet:
 
 # Eight engines serve two runs of agents side by side, or four runs with a batch.
 FLEETS = {
-    "shared": Fleet(DENSE, 2 * ENGINES),
-    "linear": Fleet(LINEAR, 2 * ENGINES),
-    "whole": Fleet(LARGE, 1),
+    "shared": EqualEngines(DENSE, 2 * ENGINES),
+    "linear": EqualEngines(LINEAR, 2 * ENGINES),
+    "whole": EqualEngines(LARGE, 1),
 }
 
 

@@ -8,9 +8,10 @@ import json
 from dataclasses import dataclass
 from functools import partial
 
-from harness.processes import HOST, PORTS, Process, Testbed, fetch
 from mock_workloads import AGENT_SPEEDUP, SLOW_STEPS, MockWorkload
 from routers import start_kvca
+
+from harness.processes import HOST, PORTS, Process, Testbed, fetch
 
 ENGINES = 4
 BLOCK_TOKENS = 64
@@ -64,7 +65,7 @@ SETTINGS = {
 
 
 @dataclass(frozen=True)
-class Fleet:
+class RunningRouter:
     """A router that is ready, and its engines."""
 
     ports: list[int]  # for clients, one for each node
@@ -111,7 +112,7 @@ def start_frontend(
     return frontend
 
 
-def start_dynamo(bed: Testbed, setting: Setting, load: MockWorkload) -> Fleet:
+def start_dynamo(bed: Testbed, setting: Setting, load: MockWorkload) -> RunningRouter:
     """Start the engines behind Dynamo's router, which gets their KV events."""
     engines = [start_mocker(bed, "all", load) for _ in range(ENGINES)]
     flags = ["--router-mode=kv", *setting.flags.split()]
@@ -126,10 +127,10 @@ def start_dynamo(bed: Testbed, setting: Setting, load: MockWorkload) -> Fleet:
     ports = [next(PORTS) for _ in range(load.nodes)]
     for port in ports:
         start_frontend(bed, "all", port, ENGINES, flags)
-    return Fleet(ports, engines[:1])
+    return RunningRouter(ports, engines[:1])
 
 
-def start_behind_kvca(bed: Testbed, router: str, load: MockWorkload) -> Fleet:
+def start_behind_kvca(bed: Testbed, router: str, load: MockWorkload) -> RunningRouter:
     """Start the engines behind KVCA. It is told the caches' size, and gets no events or metrics."""
     engines, backends = [], []
     for number in range(ENGINES):
@@ -141,10 +142,10 @@ def start_behind_kvca(bed: Testbed, router: str, load: MockWorkload) -> Fleet:
     (bed.scratch / "kvca.yaml").write_text(json.dumps({"backend": backends}))
     ports = [next(PORTS) for _ in range(load.nodes)]
     start_kvca(bed, router, ["--config=kvca.yaml"], ports)
-    return Fleet(ports, engines[0])
+    return RunningRouter(ports, engines[0])
 
 
-def start_mock_fleet(bed: Testbed, router: str, load: MockWorkload) -> Fleet:
+def start_mock_fleet(bed: Testbed, router: str, load: MockWorkload) -> RunningRouter:
     """Start a router with engines of its own. Raise RuntimeError if a part does not start."""
     if router in SETTINGS:
         return start_dynamo(bed, SETTINGS[router], load)

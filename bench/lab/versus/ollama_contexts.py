@@ -17,6 +17,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from engines import create_ollama_model, serve_ollama
+from routers import SETTLE_SECONDS, start_kvca
+from timed_fleet import require_own_network
+
 from harness.processes import (
     HOST,
     MODEL,
@@ -28,8 +31,6 @@ from harness.processes import (
     greet,
     testbed,
 )
-from routers import SETTLE_SECONDS, start_kvca
-from timed_fleet import require_own_network
 
 SHORT, LONG = 256, 2048  # tokens
 PATHS = ("/api/chat", "/v1/chat/completions")
@@ -65,7 +66,7 @@ class Server:
 
 
 @dataclass
-class Fleet:
+class OllamaCluster:
     """Some servers, and the ports of the nodes before them."""
 
     bed: Testbed
@@ -97,7 +98,7 @@ def start_server(bed: Testbed, context: int) -> Server:
     return server
 
 
-def start_fleet(bed: Testbed, servers: list[Server], nodes: int) -> Fleet:
+def start_fleet(bed: Testbed, servers: list[Server], nodes: int) -> OllamaCluster:
     """Start a cluster before the servers, each with the model in its default context."""
     for server in servers:
         greet(server.port)  # Ollama unloads a model after five idle minutes
@@ -105,7 +106,7 @@ def start_fleet(bed: Testbed, servers: list[Server], nodes: int) -> Fleet:
     flags = [f"--backend=http://{HOST}:{server.port}" for server in servers]
     admins = start_kvca(bed, "kvca", flags, ports)
     time.sleep(SETTLE_SECONDS)
-    return Fleet(bed, servers, ports, admins[0])
+    return OllamaCluster(bed, servers, ports, admins[0])
 
 
 def prose(words: int) -> str:
@@ -124,7 +125,7 @@ def report(passed: bool, text: str) -> bool:
     return passed
 
 
-def check_documents(fleet: Fleet, path: str) -> bool:
+def check_documents(fleet: OllamaCluster, path: str) -> bool:
     """Documents that only the long server takes are not cut, also dense ones."""
     before = fleet.total(Server.cuts)
     documents = [prose(words) for words in (240, 270, 300, 400, 600, 600)]
@@ -137,7 +138,7 @@ def check_documents(fleet: Fleet, path: str) -> bool:
     return report(cuts == 0, f"{path}: {cuts} of {len(documents)} long chats were cut")
 
 
-def check_growing_chats(fleet: Fleet, path: str) -> bool:
+def check_growing_chats(fleet: OllamaCluster, path: str) -> bool:
     """Chats that begin on either server grow to 400 tokens, and are not cut."""
     before = fleet.total(Server.cuts)
     for _ in range(4):
@@ -149,7 +150,7 @@ def check_growing_chats(fleet: Fleet, path: str) -> bool:
     return report(cuts == 0, f"{path}: {cuts} of 32 turns of growing chats were cut")
 
 
-def check_short_chats(fleet: Fleet) -> bool:
+def check_short_chats(fleet: OllamaCluster) -> bool:
     """Each server gets at least a quarter of the short chats of four clients."""
     before = [server.chats() for server in fleet.servers]
     with ThreadPoolExecutor(4) as clients:
@@ -158,19 +159,19 @@ def check_short_chats(fleet: Fleet) -> bool:
     return report(min(got) >= 15, f"the servers got {got} of 60 short chats")
 
 
-def cut_findings(fleet: Fleet) -> list[str]:
+def cut_findings(fleet: OllamaCluster) -> list[str]:
     """Return the problems that status names as cut prompts."""
     findings = json.loads(fetch(fleet.admin, "/cluster/status"))["findings"]
     return [f["problem"] for f in findings if f["kind"] == "cut_prompts"]
 
 
-def check_no_finding(fleet: Fleet) -> bool:
+def check_no_finding(fleet: OllamaCluster) -> bool:
     """Status reports no cut where there was none."""
     found = cut_findings(fleet)
     return report(not found, f"status reports these cuts: {found}")
 
 
-def check_finding(fleet: Fleet) -> bool:
+def check_finding(fleet: OllamaCluster) -> bool:
     """Status counts what the servers have cut, and names their setting."""
     before = fleet.total(Server.cuts)
     for n in range(8):
@@ -187,7 +188,7 @@ def check_finding(fleet: Fleet) -> bool:
     return report(passed, f"two short servers cut {cuts} chats; status says {counted}")
 
 
-def check_loads(fleet: Fleet, values: tuple[int, int]) -> bool:
+def check_loads(fleet: OllamaCluster, values: tuple[int, int]) -> bool:
     """Two programs with these values of num_ctx, 0 for none, cause few loads."""
     before = fleet.total(Server.loads)
     for _ in range(60):

@@ -17,7 +17,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from admission_fleets import Fleet
+from admission_fleets import RunningEngines
 from admission_results import AdmissionResults
 from admission_setups import ENGINE_SETUPS, SETUPS, AdmissionSetup
 from client import Call
@@ -78,7 +78,7 @@ class Comparison:
     args: argparse.Namespace
     name: str
     engines: Testbed
-    fleet: Fleet
+    fleet: RunningEngines
 
     @property
     def setup(self) -> AdmissionSetup:
