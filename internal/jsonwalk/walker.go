@@ -6,6 +6,10 @@
 //
 // yields 700 and nothing else, since the walker skips all of metadata. It checks the grammar of the objects and arrays that it enters.
 // Of skipped ones it checks only that they end. Any word passes as a literal, because Python writes NaN and -Infinity.
+//
+// Use this package for any new scan of JSON on a hot path. Four older scanners do what the walker
+// can't: package cbr validates and re-encodes a whole request, package bodyfilter rejects ambiguous
+// bodies, kvtransfer.Redact removes a field from a stream, and kvca usage reads flat lines faster.
 package jsonwalk
 
 // Field is the caller's number for a place. Values of the field 0 are not reported.

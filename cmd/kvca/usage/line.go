@@ -175,8 +175,11 @@ func findJSON(text []byte) int {
 	}
 }
 
-// parseJSON reads the top-level fields of an object. Of two fields with one name the first counts, since collectors append theirs.
-// It takes half of a report's CPU time, so it works on indexes, and does not use a general decoder.
+// parseJSON reads the top-level fields of an object. Of two fields with one name the first counts,
+// since collectors append theirs.
+//
+// It takes over half of the time of BenchmarkLine. A jsonwalk.Walker needs three times as long for
+// the same fields, and would double that time, so parseJSON uses only jsonwalk's helpers.
 func (l *line) parseJSON(text []byte) bool {
 	hasEscapes := bytes.IndexByte(text, '\\') >= 0
 	at, next := 0, byte(',')

@@ -71,6 +71,10 @@ func flatLength(b []byte) int {
 
 // scanner moves over a body without decoding it. Its methods report whether they succeeded. If not,
 // fault is set.
+//
+// It is separate from jsonwalk.Walker, which accepts mismatched brackets and unknown words in the
+// values that it skips. An engine might read such a body differently, so the scanner must reject
+// it. The scanner also jumps over long values without reading them again.
 type scanner struct {
 	body  []byte
 	long  cbr.LongValues // which it jumps over

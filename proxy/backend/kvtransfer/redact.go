@@ -125,7 +125,9 @@ func (r *redactor) flush() {
 	r.undecided, r.matched, r.dropComma = r.undecided[:0], 0, false
 }
 
-// position follows the strings and the nesting of a JSON text.
+// position follows the strings and the nesting of a JSON text. A jsonwalk.Walker can't replace it:
+// the walker reports a value only at its end, when the field's name has already been sent, and it
+// stops at the lines of an event stream that are not JSON.
 type position struct {
 	depth int
 	state uint64
