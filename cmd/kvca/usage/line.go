@@ -10,7 +10,8 @@ import (
 	"kvca/internal/jsonwalk"
 )
 
-// line has the fields of one log line that a bill needs, without quotes and escapes. A missing field is nil.
+// line has the fields of one log line that a bill needs, without quotes and escapes. A missing
+// field is nil.
 type line struct {
 	time, kept, requestID, status, end    []byte
 	node, nodeStarted, seq, clusterSize   []byte
@@ -92,7 +93,7 @@ const (
 	accessLine           // a request
 	ownLogLine           // a message of the node, which shares standard output with the access log
 	tornLine             // the beginning of a line, without its end
-	gluedLine            // a torn line, and behind it a whole request
+	gluedLine            // a torn line, followed by a complete request
 	wrappedLine          // a request inside of a collector's record
 	foreignLine          // anything else
 )
@@ -107,11 +108,13 @@ type syntax struct {
 
 var syntaxes = [...]syntax{{findJSON, (*line).parseJSON}, {findText, (*line).parseText}}
 
-// maxStarts bounds the places in one line at which a record is tried, so that the time for a line stays linear.
+// maxStarts bounds the positions in one line at which a record is tried, so that the time for a
+// line stays linear.
 const maxStarts = 16
 
-// read sets the fields, and returns the line's kind. It ignores a prefix, such as kubectl logs --prefix writes. If a node was killed
-// within a line, its next line follows without a line break, so read also tries the later places at which a record may begin.
+// read sets the fields, and returns the line's kind. It ignores a prefix, such as kubectl logs
+// --prefix writes. If a node was killed within a line, its next line follows without a line break,
+// so read also tries the later positions at which a record may begin.
 func (l *line) read(text []byte) lineKind {
 	text = bytes.TrimSpace(text)
 	for _, s := range syntaxes {
@@ -131,7 +134,8 @@ func (l *line) read(text []byte) lineKind {
 	return kindOfUnreadable(text)
 }
 
-// keptField matches the field that each line of the access log has, however a collector has escaped it. The group has the quotes behind its name.
+// keptField matches the field that each line of the access log has, however a collector has escaped
+// it. The group has the quotes after its name.
 var keptField = regexp.MustCompile(`\bkept([\\"]*)\s*[:=]\s*[\\"]*(?:sample|error|slow)`)
 
 func (l *line) kindOfRecord(text []byte, isBehindTornLine bool) lineKind {
@@ -233,8 +237,8 @@ func nextByte(text []byte, from int) (at int, c byte) {
 	return at, 0
 }
 
-// stringEnd returns the index behind the string that begins at an index, or -1. Most strings are too short to repay a call of
-// bytes.IndexByte, so it looks for the quote in eight bytes at a time.
+// stringEnd returns the index after the string that begins at an index, or -1. Most strings are too
+// short to repay a call of bytes.IndexByte, so it looks for the quote in eight bytes at a time.
 func stringEnd(text []byte, at int, hasEscapes bool) int {
 	const ones = 0x0101010101010101
 	for at++; !hasEscapes && at+8 <= len(text); at += 8 {
@@ -251,7 +255,8 @@ func stringEnd(text []byte, at int, hasEscapes bool) int {
 
 func findText(text []byte) int { return bytes.Index(text, []byte("time=")) }
 
-// parseText reads name=value pairs. A second time belongs to the next line, which follows a torn one.
+// parseText reads name=value pairs. A second time belongs to the next line, which follows a torn
+// one.
 func (l *line) parseText(text []byte) bool {
 	for len(text) > 0 {
 		end := wordEnd(text)
@@ -272,7 +277,8 @@ func (l *line) parseText(text []byte) bool {
 	return true
 }
 
-// cutTextValue returns the value with which a text begins, without its quotes and Go's escapes. The value is nil if it is malformed.
+// cutTextValue returns the value with which a text begins, without its quotes and Go's escapes. The
+// value is nil if it is malformed.
 func cutTextValue(text []byte) (value, rest []byte) {
 	if len(text) == 0 {
 		return nil, nil

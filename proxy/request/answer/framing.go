@@ -32,19 +32,23 @@ func framingOfType(contentType string) framing {
 // byteOrderMark may come before the text of a response.
 const byteOrderMark = "\ufeff"
 
-// eventFields are the ways in which a line of a server-sent event can begin. Only llama.cpp uses "error:".
+// eventFields are the ways in which a line of a server-sent event can begin. Only llama.cpp uses
+// "error:".
 var eventFields = []string{"data:", "event:", "id:", "retry:", ":", "error:"}
 
 // framingDetector finds a response's framing from its first bytes.
 //
-// Clients parse a response in the way that they requested it, and ignore its Content-Type. So a server can send events as text/plain or
-// as application/json without anyone noticing, and the gateway must read those events too.
+// Clients parse a response in the way that they requested it, and ignore its Content-Type. So a
+// server can send events as text/plain or as application/json without anyone noticing, and the
+// gateway must read those events too.
 type framingDetector struct {
 	declared  framing // by the Content-Type
 	requested framing // by the client
 	isFixed   bool    // the declared framing applies whatever the body has
 	isDone    bool
-	start     []byte // the first bytes of text, while they are too few to decide; at most maxLine and one piece
+	// start has the first bytes of text while they are too few to decide. It holds at most maxLine
+	// and one piece.
+	start []byte
 }
 
 // expected is the framing to assume until the first bytes arrive.
@@ -103,8 +107,8 @@ func (w *Scanner) setFraming(f framing) {
 	w.jsonLines = f == jsonLines
 }
 
-// readStart takes a piece of a response whose framing is not known yet. It skips white space and a byte order mark. Once the framing is
-// known, it returns all text so far.
+// readStart reads a piece of a response whose framing is not known yet. It skips white space and a
+// byte order mark. Once the framing is known, it returns all text so far.
 func (w *Scanner) readStart(b []byte, isAll bool) []byte {
 	d := &w.detector
 	if len(d.start) > 0 {
@@ -197,7 +201,8 @@ func (w *Scanner) advance(n int) {
 	w.scanned += int64(n)
 }
 
-// skipLineFeed takes the second half of a CRLF that was split between two pieces. It shares the fate of its line.
+// skipLineFeed skips the second half of a CRLF that was split between two pieces. The byte is
+// withheld or hidden together with its line.
 func (w *Scanner) skipLineFeed() {
 	if w.withheld > 0 {
 		w.withheld++

@@ -1,9 +1,10 @@
-// Package answer reads an engine's answer as it passes: its first output, its errors, its end and its
-// token counts. A Scanner is fed the pieces; a Reader pulls them from a response.
+// Package answer reads an engine's response as it passes: its first output, its errors, its end and
+// its token counts. A Scanner is fed the pieces. A Reader pulls them from a response.
 //
-// An engine repeats parts of the request, such as its metadata and tools, and a client may put any JSON there. So an answer is read only
-// by its structure: shapes.go says where each API has its own members, and those become the facts of one event or one whole answer.
-// All else follows from the facts.
+// An engine repeats parts of the request, such as its metadata and tools, and a client may put any
+// JSON there. So a response is read only by its structure: shapes.go says where each API has its
+// own fields, and those become the facts of one event or one non-streaming response. Everything
+// else follows from the facts.
 package answer
 
 import (
@@ -18,59 +19,67 @@ import (
 	"kvca/proxy/request/apierror"
 )
 
-// maxLine bounds the bytes that the scanner keeps. A longer line of a stream is passed on while it is read.
+// maxLine bounds the bytes that the scanner keeps. A longer line of a stream is passed on while it
+// is read.
 const maxLine = 256 << 10
 
 // maxErrorText bounds the bytes that the scanner keeps of an error event.
 const maxErrorText = jsonwalk.MaxText
 
-// Scanner inspects an answer as it passes, without changing it. It finds error events, aborts, the first output, the end, the token counts,
-// and the id of a stored response.
+// Scanner inspects a response as it passes, without changing it. It finds error events, aborts, the
+// first output, the end, the token counts, and the id of a stored response.
 //
-// A stream may start with preludes: events such as response.created, which engines send before they compute anything. The stream has
-// opened with the first other event, and has begun with the first one that has output. An abort is an answer that the engine ends early,
-// but without an error. style says which API the answer has, and signs what is special about its engine.
+// A stream may start with preludes: events such as response.created, which engines send before they
+// compute anything. The stream has opened with the first other event, and has begun with the first
+// one that has output. An abort is a response that the engine ends early, but without an error.
+// style says which API the response has, and signs says what is special about its engine.
 //
-// Feed takes each piece, and End follows the last. The embedded streamEnd has complete, which says that the stream may end here without
-// being cut short. The embedded withholding has guarded, and counts the bytes that the client must not get yet.
+// Feed takes each piece, and End follows the last. The embedded streamEnd has complete, which says
+// that the stream may end here without being cut short. The embedded withholding has guarded, and
+// counts the bytes that the client must not get yet.
 type Scanner struct {
 	Success      bool  // the status is 2xx
-	PrefillUsage Usage // what a vLLM prefill engine reported, if the request was split
+	PrefillUsage Usage // what a vLLM prefill engine reported, if there was one
 
-	style       apierror.Style
-	signs       dialect.Signs
-	Events      bool // a stream of events, else one JSON value; only an expectation until the first text arrives
+	style apierror.Style
+	signs dialect.Signs
+	// Events says that the response is a stream of events, and not one JSON value. It is only an
+	// expectation until the first text arrives.
+	Events      bool
 	jsonLines   bool // each line is an event, a JSON value
-	Native      bool // usage stands under an engine's own names
-	compressed  bool // encoded: can't be read
-	knownEvents bool // which events carry output, and which one is the last
+	Native      bool // usage is under an engine's own names
+	compressed  bool // the body is compressed, and can't be read
+	knownEvents bool // the events with output and the last event are known
 	hasText     bool // see API.HasText
 	hidesUsage  bool // see API.HidesUsage
 	hasAnyID    bool // see API.HasAnyID
 	filter      usageFilter
 	detector    framingDetector
 	engine      Engine
-	askedModel  string // "" once the answer has named its model, or if none is to be compared
-	// WantsStatus says that the client asks how far a response is, so a cancelled one is no abort.
+	askedModel  string // "" once the model has been checked, or if none is to be
+	// WantsStatus says that the client asks for a response's status, so a cancelled response is not
+	// an abort.
 	WantsStatus bool
 	// OnResponseID is called with the id of a stored response; may be nil.
 	OnResponseID func(id string)
-	// ProvesTruncation is called with the engine's count of prompt tokens, and may be nil. If it returns true, the response has the
-	// defect TruncatedPrompt.
+	// ProvesTruncation is called with the engine's count of prompt tokens, and may be nil. If it
+	// returns true, the response has the defect TruncatedPrompt.
 	ProvesTruncation func(promptTokens int64) bool
 
 	streamEnd
 	withholding
 	apierror.Position
-	opened      bool          // an event went by that is no prelude
-	hadProgress bool          // an event has reported the progress of the prefill, which the client waits for
-	begun       bool          // the first output of a stream went by, before any error
-	Failed      bool          // an error event went by
-	Cause       dialect.Cause // what it says
-	ErrorText   []byte        // its error object, cut to maxErrorText
-	batchGoesOn bool          // that error ends one answer of a batch, and the others go on
-	Aborted     bool          // the engine has ended the answer early, in good form
-	sawLast     bool          // the last event of a stream went by
+	opened bool // an event other than a prelude has passed
+	// hadProgress says that an event has reported the progress of the prefill, which the client
+	// waits for.
+	hadProgress bool
+	begun       bool          // a stream's first output has passed, before any error
+	Failed      bool          // an error event has passed
+	Cause       dialect.Cause // the error's cause
+	ErrorText   []byte        // its error object, truncated to maxErrorText
+	batchGoesOn bool          // that error ends one item of a batch; the others continue
+	Aborted     bool          // the engine has ended the response early, cleanly
+	sawLast     bool          // the last event of a stream has passed
 	cutInEvent  bool          // the stream has ended inside an event
 	Defect      Defect
 	Chunks      int64 // pieces of a stream so far
@@ -78,11 +87,11 @@ type Scanner struct {
 	scanned    int64  // bytes of a stream so far
 	lineStart  int64  // the offset of the current line
 	dataStart  int64  // the offset of the current event's first line of data
-	afterCR    bool   // the last piece ended with a CR, so an LF that follows ends no further line
-	dataGoesOn bool   // the event's data lines so far are only the beginning of a JSON value
-	data       []byte // those lines, cut to maxLine
+	afterCR    bool   // the last piece ended with a CR, so skip a following LF
+	dataGoesOn bool   // the event's data so far is an incomplete JSON value
+	data       []byte // those lines, truncated to maxLine
 
-	midEvent    bool      // the whole lines so far end inside an event
+	midEvent    bool      // the complete lines so far end inside an event
 	partialLine []byte    // an event line whose end has not come yet
 	overlong    bool      // the line exceeds maxLine
 	longData    bool      // and it has an event's data
@@ -94,13 +103,13 @@ type Scanner struct {
 
 	shape          *shape
 	walker         jsonwalk.Walker
-	facts          facts  // of the latest event, or of an unstreamed answer so far
+	facts          facts  // of the latest event, or of a non-streaming response so far
 	piece          []byte // what the walker is reading
 	reported       Usage  // by usage objects
 	reportedTotal  int64  // by the latest of them
 	audio          time.Duration
 	countedPrompt  int64 // see CountedPrompt
-	hadCacheCounts bool  // an earlier usage object had cached tokens apart from its input_tokens
+	hadCacheCounts bool  // an earlier usage had cached tokens outside input_tokens
 	batch          batchUsage
 	choices        ChoiceUsage
 	output         outputSize // of a stream
@@ -109,7 +118,7 @@ type Scanner struct {
 	sample         textSample
 }
 
-// Feed takes the next bytes of the answer. They are not kept.
+// Feed scans the next bytes of the response. They are not kept.
 func (w *Scanner) Feed(b []byte) {
 	switch {
 	case w.compressed:
@@ -133,14 +142,14 @@ func (w *Scanner) feedText(b []byte) {
 	}
 }
 
-// markOutput takes an event with output. What follows an error or an abort is none.
+// markOutput records an event with output. What follows an error or an abort is not output.
 func (w *Scanner) markOutput() {
 	if !w.Failed && !w.suspended {
 		w.opened, w.begun = true, true
 	}
 }
 
-// endStream takes the last line, which may lack its line feed. A broken one stays withheld.
+// endStream scans the last line, which may lack its line feed. A broken one stays withheld.
 func (w *Scanner) endStream() {
 	line := w.partialLine
 	w.partialLine = nil
@@ -159,7 +168,7 @@ func (w *Scanner) endStream() {
 	}
 }
 
-// End takes the regular end of the answer. It does nothing after another End, or after Abandon.
+// End handles the regular end of the response. It does nothing after another End, or after Abandon.
 func (w *Scanner) End() {
 	w.endStart()
 	if !w.ended && !w.Events {
@@ -169,7 +178,8 @@ func (w *Scanner) End() {
 	w.Abandon()
 }
 
-// Abandon takes the counts of an answer of which no more is read, and does not judge its body. It does nothing after End.
+// Abandon records the counts of a response that is not read further, and does not judge its body.
+// It does nothing after End.
 func (w *Scanner) Abandon() {
 	switch {
 	case w.ended:
@@ -243,7 +253,7 @@ func (w *Scanner) scanLine(b []byte) {
 		w.scanEventName(bytes.TrimSpace(name))
 	} else if text, ok := bytes.CutPrefix(b, []byte("error:")); ok { // llama.cpp's
 		w.takeError(bytes.TrimSpace(text))
-	} else if len(b) < 2 { // the empty line behind an event
+	} else if len(b) < 2 { // the empty line after an event
 		w.endData()
 		w.filter.endEvent(w.lineStart, w.scanned)
 		w.named = false
@@ -254,7 +264,7 @@ func (w *Scanner) scanLine(b []byte) {
 func (w *Scanner) scanEventName(name []byte) {
 	w.named, w.awaitsData = true, true
 	w.nameKind = kindOf(name)
-	w.Failed = w.Failed || w.nameKind == errorKind // its data says whether the request can move on
+	w.Failed = w.Failed || w.nameKind == errorKind // its data decides about a retry
 	w.ending = w.ending || w.nameKind == errorKind || w.nameKind == lastKind
 }
 
@@ -297,7 +307,8 @@ func (w *Scanner) scanData(b []byte) {
 	w.endDataLine(b)
 }
 
-// endDataLine takes the end of a line of data that the walker has read. b is nil if the line was too long to keep.
+// endDataLine handles the end of a line of data that the walker has read. b is nil if the line was
+// too long to keep.
 //
 // An event may spread its JSON over several data lines.
 func (w *Scanner) endDataLine(b []byte) {
@@ -315,7 +326,7 @@ func (w *Scanner) endDataLine(b []byte) {
 	w.readJSON([]byte("\n"))
 }
 
-// endData takes an event of several data lines, if one is being read.
+// endData processes an event of several data lines, if one is being read.
 func (w *Scanner) endData() {
 	if w.dataGoesOn {
 		w.dataGoesOn = false
@@ -324,7 +335,7 @@ func (w *Scanner) endData() {
 	}
 }
 
-// takeEvent takes the facts of an event. data is nil if the event was too long to keep.
+// takeEvent applies the facts of an event. data is nil if the event was too long to keep.
 func (w *Scanner) takeEvent(data []byte) {
 	f := &w.facts
 	w.Chunks++
@@ -349,8 +360,9 @@ func (w *Scanner) takeEvent(data []byte) {
 	}
 }
 
-// takeOpening takes an event that may be the first output. vLLM sends a chat's role also if the request has been
-// aborted or its transfer has failed, and other engines before they have computed the prompt.
+// takeOpening handles an event that may be the first output. vLLM sends a chat's role even if the
+// request has been aborted or its transfer has failed, and other engines before they have computed
+// the prompt.
 func (w *Scanner) takeOpening() {
 	f := &w.facts
 	w.hadProgress = w.hadProgress || w.signs.ReportsProgress && f.hasProgress
@@ -365,7 +377,7 @@ func (w *Scanner) takeOpening() {
 	}
 }
 
-// takeNativeAbort notices an abort at an engine's own API. One that has a status is an error.
+// takeNativeAbort notices an abort at an engine's native API. One that has a status is an error.
 func (w *Scanner) takeNativeAbort(data []byte) {
 	if !w.complete || w.Failed || !w.facts.showsAbort {
 		return
@@ -383,7 +395,7 @@ func (w *Scanner) takeNativeAbort(data []byte) {
 	}
 }
 
-// takeEnd notes whether the stream may end behind the current event, and whether that is an abort.
+// takeEnd notes whether the stream may end after the current event, and whether that is an abort.
 func (w *Scanner) takeEnd() {
 	f, aborted := &w.facts, false
 	switch {
@@ -409,7 +421,8 @@ func (w *Scanner) takeEnd() {
 	}
 }
 
-// errorTextOf returns the part of an error's JSON that is the engine's own. response.failed repeats the request beside its error object.
+// errorTextOf returns the part of an error's JSON that is the engine's own. response.failed repeats
+// the request beside its error object.
 func (w *Scanner) errorTextOf(data []byte) []byte {
 	if f := &w.facts; f.errorObject != nil || f.hasResponse {
 		return f.errorObject
@@ -417,7 +430,7 @@ func (w *Scanner) errorTextOf(data []byte) []byte {
 	return data
 }
 
-// takeError takes the text of an error event, or of one behind it.
+// takeError records the text of an error event, or of one after it.
 func (w *Scanner) takeError(text []byte) {
 	w.Failed, w.complete = true, true
 	if !w.overlong { // the client has most of such an event
@@ -429,7 +442,7 @@ func (w *Scanner) takeError(text []byte) {
 	w.Cause = cmp.Or(w.Cause, causeOf(text))
 }
 
-// causeOf returns the cause of an error that has come under the status 200.
+// causeOf returns the cause of an error that has come with the status 200.
 func causeOf(text []byte) dialect.Cause {
 	var status int
 	var walker jsonwalk.Walker
@@ -441,15 +454,17 @@ func causeOf(text []byte) dialect.Cause {
 	return dialect.ParseEventCause(status, text)
 }
 
-// vLLM and SGLang end an aborted answer in good form, whether the abort was asked for or the engine stops:
+// vLLM and SGLang end an aborted response cleanly, whether the abort was asked for or the engine
+// stops:
 //
 //   - chats, completions and token ids: the finish_reason is "abort"
 //   - messages: there is no stop_reason
-//   - responses: the status is "cancelled". vLLM says that only for some models, and else "completed".
+//   - responses: the status is "cancelled". vLLM says that only for some models, and else
+//     "completed".
 //   - SGLang's /generate: the finish_reason has the type "abort"
 //   - any of them, if it still waited in the engine: it ends without a single token
 
-// markAborted takes the first sign of an abort. Further ones have the same cause.
+// markAborted records the first sign of an abort. Further ones have the same cause.
 func (w *Scanner) markAborted() {
 	if !w.Aborted && w.guarded && !w.signs.NeverAborts {
 		w.Aborted = true
@@ -457,8 +472,8 @@ func (w *Scanner) markAborted() {
 	}
 }
 
-// takeFailureReason takes a finish_reason that stands for an error. An engine that fails a request before its first
-// token, and does not say why, has as a rule had no room for it.
+// takeFailureReason handles a finish_reason that means an error. An engine that fails a request
+// before its first token, and does not say why, has usually had no capacity for it.
 func (w *Scanner) takeFailureReason() {
 	w.Failed, w.complete = true, true
 	w.ErrorText = []byte(`The finish_reason is "` + w.signs.FailureReason + `".`)
@@ -468,23 +483,23 @@ func (w *Scanner) takeFailureReason() {
 	w.suspend()
 }
 
-// ResponseStatus is how far an engine is with a response of /v1/responses.
+// ResponseStatus is the status of a response of /v1/responses.
 type ResponseStatus uint8
 
 // The states of a response.
 const (
-	// NoStatus says that the answer is no response.
+	// NoStatus says that the body is not a response object.
 	NoStatus ResponseStatus = iota
 	// Running is queued or in progress.
 	Running
-	// Completed has its whole answer, or as much as its limit allows.
+	// Completed has its full output, or as much as its limit allows.
 	Completed
 	// Aborted has failed or was cancelled.
 	Aborted
 )
 
-// ResponseStatus returns what the answer has shown so far. A stream shows a running response until
-// its last event.
+// ResponseStatus returns what the response has shown so far. A stream shows a running response
+// until its last event.
 func (w *Scanner) ResponseStatus() ResponseStatus {
 	switch {
 	case !w.Success || w.compressed:
@@ -512,11 +527,12 @@ func (w *Scanner) ReportedOutputTokens() int64 {
 	return u.Completion
 }
 
-// withholding keeps an engine's error or abort from the client until the gateway has judged it, since the gateway may
-// send its own error in that place. So a line of a stream waits for its line feed, and an event's name for its data.
-// No whole event waits. Of an unstreamed answer the last bytes wait for its end.
+// withholding keeps an engine's error or abort from the client until the gateway has judged it,
+// since the gateway may send its own error in that place. So a line of a stream waits for its line
+// feed, and an event's name for its data. No complete event waits. In a non-streaming response, the
+// last bytes wait for its end.
 type withholding struct {
-	// guarded says that the answer is a success of a known API. Nothing is withheld of others.
+	// guarded says that the response is a success of a known API. Nothing is withheld from others.
 	guarded   bool
 	withheld  int  // how many of the last bytes so far
 	suspended bool // see Scanner.Suspended
@@ -524,8 +540,8 @@ type withholding struct {
 	passedMidEvent bool
 }
 
-// Suspended reports whether an error event, an abort or a defect waits to be judged. The client gets nothing from there on,
-// unless Resume is called.
+// Suspended reports whether an error event, an abort or a defect waits to be judged. The client
+// gets nothing from there on, unless Resume is called.
 func (w *Scanner) Suspended() bool { return w.suspended }
 
 // Resume lets the client have the error event or the abort as the engine has sent it.
@@ -534,10 +550,10 @@ func (w *Scanner) Resume() {
 	w.passLines()
 }
 
-// suspend withholds all from the current event on.
+// suspend withholds everything from the current event on.
 func (w *Scanner) suspend() { w.suspended = w.guarded }
 
-// passLines releases the whole lines so far, unless the answer is suspended.
+// passLines releases the complete lines so far, unless the response is suspended.
 func (w *Scanner) passLines() {
 	if !w.suspended {
 		w.withheld = len(w.partialLine)
