@@ -10,19 +10,20 @@ import (
 	"kvca/router/place"
 )
 
-// codexTimeout is the time after which Codex retries a request, even if it gets keep-alives. Codex does not send its
-// timeout in a header.
+// codexTimeout is the time after which Codex retries a request, even if it gets keep-alives. Codex
+// does not send its timeout in a header.
 const codexTimeout = 5 * time.Minute
 
-// FirstTokenTimeout returns how long all programs between the gateway and a stream's user wait for the first token, or
-// 0 if that is unknown. stated is the value that the operator has configured, or 0. A shorter timeout that is known for
-// the client overrides it.
+// FirstTokenTimeout returns how long all programs between the gateway and a stream's user wait for
+// the first token, or 0 if that is unknown. stated is the value that the operator has configured,
+// or 0. A shorter timeout that is known for the client overrides it.
 //
-// A timeout header describes only the program that wrote it. Part T of `make e2e` tests the programs that are named
-// here, and part E tests the agents.
+// A timeout header describes only the program that wrote it. Part T of `make e2e` tests the
+// programs that are named here, and part E tests the agents.
 func FirstTokenTimeout(h http.Header, stated time.Duration) time.Duration {
 	own, userAgent := NamedTimeout(h), headers.First(h, "User-Agent")
-	// Codex calls itself codex_cli_rs or Codex Desktop. Inside an editor, it takes the editor's name.
+	// Codex calls itself codex_cli_rs or Codex Desktop. Inside an editor, it takes the editor's
+	// name.
 	isCodex := hasPrefixFold(userAgent, "codex") || h["X-Codex-Turn-Metadata"] != nil
 	if isCodex {
 		own = min(cmp.Or(own, codexTimeout), codexTimeout)

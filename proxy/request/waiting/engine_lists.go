@@ -22,8 +22,8 @@ type usableEngines struct {
 	subsets map[*queue.Subset][]*fleet.Backend
 }
 
-// backendsIn returns the usable backends of a pool on which the waiters of a subset may run. The result must not be
-// changed.
+// backendsIn returns the usable backends of a pool on which the waiters of a subset may run. The
+// result must not be changed.
 func (l engineLists) backendsIn(p Pool, subset *queue.Subset) []*fleet.Backend {
 	v := l.viewOf(p)
 	u := l.usableIn(p, v)
@@ -44,8 +44,8 @@ func (l engineLists) backendsIn(p Pool, subset *queue.Subset) []*fleet.Backend {
 	if subset.IsExtra() && !l.isForPlaces && l.isAuto() {
 		backends = withPartners(backends, others)
 	}
-	// Capacity is checked on the engines that generate responses, and cache reservations on the engines that cache the
-	// prompts.
+	// Capacity is checked on the engines that generate responses, and cache reservations on the
+	// engines that cache the prompts.
 	wantsPrefill := l.isForPlaces && l.cfg.Router.SplitsAll(u.backends)
 	if !slices.ContainsFunc(backends, func(b *fleet.Backend) bool { return isPrefill(b) == wantsPrefill }) {
 		backends = nil
@@ -59,9 +59,9 @@ func (l engineLists) backendsIn(p Pool, subset *queue.Subset) []*fleet.Backend {
 	return backends
 }
 
-// withPartners adds the backends from others that engines need for disaggregated prefill. It adds prefill engines if
-// engines has none, and decode engines if engines has only prefill engines. Under --max-active auto, a grant lists the
-// engines for both parts of a request.
+// withPartners adds the backends from others that engines need for disaggregated prefill. It adds
+// prefill engines if engines has none, and decode engines if engines has only prefill engines.
+// Under --max-active auto, a grant lists the engines for both parts of a request.
 func withPartners(engines, others []*fleet.Backend) []*fleet.Backend {
 	hasPrefill := slices.ContainsFunc(engines, isPrefill)
 	hasAnswering := slices.ContainsFunc(engines, func(b *fleet.Backend) bool { return !isPrefill(b) })
@@ -79,8 +79,8 @@ func isPrefill(b *fleet.Backend) bool {
 	return role == fleet.RolePrefill
 }
 
-// engineLists implements queue.EngineLists. It serves Config.SessionQueue if isForPlaces is true, and otherwise
-// Config.Queue.
+// engineLists implements queue.EngineLists. It serves Config.SessionQueue if isForPlaces is true,
+// and otherwise Config.Queue.
 type engineLists struct {
 	*Service
 	isForPlaces bool
@@ -115,8 +115,8 @@ func (l engineLists) AppendEnginesIn(to []admission.Engine, name string, subset 
 	return l.cfg.Router.AppendModelEngines(to, p.Model, backends, p.pinAmong(backends)), true
 }
 
-// RoomIn is placeRoom for a subset. For Config.Queue it returns the capacity of the whole pool, because that queue asks
-// only whether a waiter could use the capacity that an arrival would take.
+// RoomIn is placeRoom for a subset. For Config.Queue it returns the capacity of the whole pool,
+// because that queue asks only whether a waiter could use the capacity that an arrival would take.
 func (l engineLists) RoomIn(name string, subset *queue.Subset, bytes int64) int {
 	p := l.parse(name)
 	if !l.isForPlaces {

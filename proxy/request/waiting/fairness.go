@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// queueLinger is how long the queue stays on after the last contest, so that no peer finds it off
-	// while that peer still has waiters.
+	// queueLinger is how long the queue stays on after the last contest, so that no peer finds it
+	// off while that peer still has waiters.
 	queueLinger = 5 * time.Second
 	// judgePause is the shortest time between two judgements.
 	judgePause = 5 * time.Millisecond
@@ -25,7 +25,8 @@ const (
 )
 
 // Run turns the queue on and off for Settings.IsFair, until ctx ends. peersAgree reports whether
-// all other nodes do the same. A node that queued alone would leave the engines to its peers' clients.
+// all other nodes do the same. A node that queued alone would leave the engines to its peers'
+// clients.
 func (s *Service) Run(ctx context.Context, peersAgree func() bool) {
 	tracker, ticker := s.cfg.Queue.Fairness, time.NewTicker(fairness.ReportInterval)
 	defer ticker.Stop()
@@ -79,7 +80,8 @@ func (s *Service) IsFair() bool { return s.settings.Load().IsFair }
 // MayOrder reports whether priorities have an effect, at least while the engines are contested.
 func (s *Service) MayOrder() bool { return s.LimitsRoom() || s.IsFair() }
 
-// MaxActive returns the limit that is in force. Under Settings.IsFair, it is 0 or fleet.AutoMaxActive.
+// MaxActive returns the limit that is in force. Under Settings.IsFair, it is 0 or
+// fleet.AutoMaxActive.
 func (s *Service) MaxActive() int { return s.settings.Load().MaxActive }
 
 // ordersRequests reports whether a model's requests need capacity, and get it by priority.

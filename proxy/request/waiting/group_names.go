@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// adoptions maps this node's own name of a group to the name that it has adopted from a peer. It has at most one entry
-// for each model that the node has had recently. The map is copied on write. Only the queue writes it, under the
-// queue's lock.
+// adoptions maps this node's own name of a group to the name that it has adopted from a peer. It
+// has at most one entry for each model that the node has had recently. The map is copied on write.
+// Only the queue writes it, under the queue's lock.
 type adoptions struct {
 	byOwn atomic.Pointer[map[string]adoption]
 }
@@ -28,8 +28,8 @@ func (all *adoptions) find(own string) adoption {
 	return adoption{}
 }
 
-// adopt records a peer's name for a group, unless that name sorts after the current one. It extends the current name
-// only by a second or more, so that the map is rarely copied.
+// adopt records a peer's name for a group, unless that name sorts after the current one. It extends
+// the current name only by a second or more, so that the map is rarely copied.
 func (all *adoptions) adopt(own string, next adoption) {
 	if next.model >= own {
 		return

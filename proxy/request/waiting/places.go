@@ -21,8 +21,8 @@ import (
 	"kvca/state/session"
 )
 
-// placePoolPrefix precedes the name of a pool in Config.SessionQueue. No model's name contains it. It is part of the
-// peer protocol.
+// placePoolPrefix precedes the name of a pool in Config.SessionQueue. No model's name contains it.
+// It is part of the peer protocol.
 const placePoolPrefix = "\nsessions\n"
 
 // IsPlacePool reports whether a peer's name of a pool belongs to Config.SessionQueue.
@@ -35,8 +35,8 @@ func (s *Service) ReleaseWaiters() {
 	s.Wake()
 }
 
-// LongestHold returns the longest time for which session admission may queue a request, for a value of
-// Settings.SessionWait.
+// LongestHold returns the longest time for which session admission may queue a request, for a value
+// of Settings.SessionWait.
 func LongestHold(sessionWait time.Duration) time.Duration {
 	if sessionWait == router.AutoSessionWait {
 		return place.MaxAutoWait
@@ -52,14 +52,14 @@ func (s *Service) sessionWait() time.Duration {
 	return s.settings.Load().SessionWait
 }
 
-// schedulesPlaces reports whether this node can schedule queued sessions. It still can while it drains, because its
-// peers keep queueing theirs.
+// schedulesPlaces reports whether this node can schedule queued sessions. It still can while it
+// drains, because its peers keep queueing theirs.
 func (s *Service) schedulesPlaces() bool {
 	return s.cfg.SessionQueue != nil && s.settings.Load().SessionWait != 0
 }
 
-// placeRoom returns 1 if a session with the given bytes of CBR fits into a cache of the pool, and otherwise 0. So
-// sessions are admitted one at a time.
+// placeRoom returns 1 if a session with the given bytes of CBR fits into a cache of the pool, and
+// otherwise 0. So sessions are admitted one at a time.
 func (s *Service) placeRoom(pool Pool, bytes int64) int {
 	if s.cfg.Router.HasPlace(pool.Name(), s.Backends(pool), bytes) {
 		return 1
@@ -67,8 +67,8 @@ func (s *Service) placeRoom(pool Pool, bytes int64) int {
 	return 0
 }
 
-// PlaceRoomForPeer is the function to pass to queue.Queue.Share for Config.SessionQueue. Its results are as for
-// RoomForPeer.
+// PlaceRoomForPeer is the function to pass to queue.Queue.Share for Config.SessionQueue. Its
+// results are as for RoomForPeer.
 func (s *Service) PlaceRoomForPeer(name string, bytes int64) (free int, known bool) {
 	pool := ParsePool(strings.TrimPrefix(name, placePoolPrefix))
 	if !s.schedulesPlaces() || len(s.Backends(pool)) == 0 {
@@ -77,8 +77,8 @@ func (s *Service) PlaceRoomForPeer(name string, bytes int64) (free int, known bo
 	return s.placeRoom(pool, bytes), true
 }
 
-// PlaceCounts sums up a model's admitted and queued sessions over all sides. The counts are 0 for a model whose pool is
-// named after another model.
+// PlaceCounts sums up a model's admitted and queued sessions over all sides. The counts are 0 for a
+// model whose pool is named after another model.
 func (s *Service) PlaceCounts(model string) place.PlaceCounts {
 	sum := s.cfg.Router.PlaceCounts(model)
 	for name := range s.settings.Load().Shares {
@@ -90,15 +90,16 @@ func (s *Service) PlaceCounts(model string) place.PlaceCounts {
 	return sum
 }
 
-// takePlace runs session admission, and sets query.Request.Place. If the request may be queued, it waits until a cache
-// has space for it, until its deadline or Settings.SessionWait, or until Request.MustLeave. If its pool changes, the
-// request asks again in the new pool, and keeps its age. takePlace returns only the context's error, or the error of
-// Request.EndHold.
+// takePlace runs session admission, and sets query.Request.Place. If the request may be queued, it
+// waits until a cache has space for it, until its deadline or Settings.SessionWait, or until
+// Request.MustLeave. If its pool changes, the request asks again in the new pool, and keeps its
+// age. takePlace returns only the context's error, or the error of Request.EndHold.
 //
-// For example, the caches have space for 16 sessions, and a request of a 17th session arrives. takePlace asks the
-// router for a place, and gets none. The request then waits in Config.SessionQueue, with the other requests of its
-// Pool. When one of the 16 sessions ends or has to yield, the queue admits the request. If its time is up first, the
-// request is forwarded although no cache has space.
+// For example, the caches have space for 16 sessions, and a request of a 17th session arrives.
+// takePlace asks the router for a place, and gets none. The request then waits in
+// Config.SessionQueue, with the other requests of its Pool. When one of the 16 sessions ends or has
+// to yield, the queue admits the request. If its time is up first, the request is forwarded
+// although no cache has space.
 func (w *waiter) takePlace(ctx context.Context, needs Needs) (err error) {
 	sessionWait := w.sessionWait()
 	byAuto := sessionWait == router.AutoSessionWait
@@ -145,8 +146,8 @@ type hold struct {
 	*waiter
 	began time.Time
 	limit time.Duration // as of the start of the wait; a reload may lower it, but not raise it
-	// byAuto says that the wait began under router.AutoSessionWait. cutShort is then the reason for which auto ended
-	// the wait, or "".
+	// byAuto says that the wait began under router.AutoSessionWait. cutShort is then the reason for
+	// which auto ended the wait, or "".
 	byAuto   bool
 	cutShort string
 	pool     Pool
@@ -184,8 +185,8 @@ func (h *hold) giveUpPlace() {
 	h.place.Close(false)
 }
 
-// wait queues the request in its pool, and then takes its place, unless the request moves or leaves. It returns why the
-// wait ended, or "" if the request did not wait.
+// wait queues the request in its pool, and then takes its place, unless the request moves or
+// leaves. It returns why the wait ended, or "" if the request did not wait.
 func (h *hold) wait(ctx context.Context) (reason string) {
 	changed := h.subscribe()
 	defer h.unsubscribe(changed)
@@ -221,8 +222,9 @@ func (h *hold) wait(ctx context.Context) (reason string) {
 // autoReviewGap is how often a request asks whether router.AutoSessionWait releases it.
 const autoReviewGap = time.Second
 
-// mustEnd reports whether the request should leave the queue without being admitted. It also sets the timer for the
-// next check, which is due at a limit that a reload has lowered, or at auto's next review.
+// mustEnd reports whether the request should leave the queue without being admitted. It also sets
+// the timer for the next check, which is due at a limit that a reload has lowered, or at auto's
+// next review.
 func (h *hold) mustEnd(review *time.Timer) bool {
 	if limit := LongestHold(h.sessionWait()); limit < h.limit {
 		left := limit - time.Since(h.began)
@@ -246,7 +248,8 @@ func (h *hold) mustEnd(review *time.Timer) bool {
 	return h.moves
 }
 
-// whyAutoEnds returns the reason for which router.AutoSessionWait releases the request, or "" if it keeps waiting.
+// whyAutoEnds returns the reason for which router.AutoSessionWait releases the request, or "" if it
+// keeps waiting.
 func (h *hold) whyAutoEnds() string {
 	switch {
 	case h.place.TurnsHaveStopped():
@@ -315,8 +318,9 @@ func (h *heldTurns) count(reason string, waited time.Duration) {
 	}
 }
 
-// ServedWithoutPlace returns when a request was last served without a place because its wait reached the limit, and
-// when because too many requests were queued. Each time is the Unix epoch if that has never happened.
+// ServedWithoutPlace returns when a request was last served without a place because its wait
+// reached the limit, and when because too many requests were queued. Each time is the Unix epoch if
+// that has never happened.
 func (s *Service) ServedWithoutPlace() (atLimit, full time.Time) {
 	return time.Unix(0, s.heldTurns.lastAtLimit.Load()), time.Unix(0, s.heldTurns.lastFull.Load())
 }

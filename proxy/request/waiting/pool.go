@@ -14,8 +14,8 @@ import (
 
 // Pool is a set of backends for whose slots requests wait. Pools are comparable.
 type Pool struct {
-	// Model represents all models that have the same backends, unless those backends have separate slots for each
-	// model. It is "" for all backends.
+	// Model represents all models that have the same backends, unless those backends have separate
+	// slots for each model. It is "" for all backends.
 	Model string
 	// Side is the side of a canary, or group.Rest.
 	Side string
@@ -31,8 +31,8 @@ const (
 	idSeparator   = "\n"
 )
 
-// Name returns the name by which the queue and peers identify the pool. A node that can't parse the name declines to
-// schedule the pool.
+// Name returns the name by which the queue and peers identify the pool. A node that can't parse the
+// name declines to schedule the pool.
 func (p Pool) Name() string {
 	name := p.Model
 	if p.Side != group.Rest {
@@ -89,9 +89,9 @@ func (s *Service) sideOf(model string, choices []*fleet.Backend) Pool {
 	return p
 }
 
-// poolOf narrows the pool of sideOf to the choices. A request without choices is in the pool of the whole model.
-// Backends that are down are excluded only if avoidsDown is true, because the pool's name would otherwise change with
-// each engine's health.
+// poolOf narrows the pool of sideOf to the choices. A request without choices is in the pool of the
+// whole model. Backends that are down are excluded only if avoidsDown is true, because the pool's
+// name would otherwise change with each engine's health.
 func (s *Service) poolOf(model string, choices []*fleet.Backend, avoidsDown bool) Pool {
 	p := s.sideOf(model, choices)
 	if len(choices) == 0 {
@@ -133,8 +133,9 @@ func (p Pool) pinAmong(backends []*fleet.Backend) *fleet.Backend {
 // lacksEngines reports whether the pool's requests wait for an engine to start.
 func (s *Service) lacksEngines(p Pool) bool { return p.Only == "" && s.AwaitsEngine(p.Model) }
 
-// room returns the free capacity of a pool, or math.MaxInt if the pool has no limit. With a fixed --max-active it
-// counts free slots, and otherwise it counts the requests with that need that would fit.
+// room returns the free capacity of a pool, or math.MaxInt if the pool has no limit. With a fixed
+// --max-active it counts free slots, and otherwise it counts the requests with that need that would
+// fit.
 func (s *Service) room(p Pool, need room.Need) int {
 	most := s.settings.Load().MaxActive
 	switch {
@@ -156,8 +157,8 @@ func (s *Service) room(p Pool, need room.Need) int {
 	return s.cfg.Router.RoomFor(request, v.backends, most)
 }
 
-// RoomForPeer is the function to pass to queue.Queue.Share for Config.Queue. known is false if this node has no limit
-// or no such pool.
+// RoomForPeer is the function to pass to queue.Queue.Share for Config.Queue. known is false if this
+// node has no limit or no such pool.
 func (s *Service) RoomForPeer(name string) (free int, known bool) {
 	if !s.hasPool(name) {
 		return 0, false
@@ -165,14 +166,14 @@ func (s *Service) RoomForPeer(name string) (free int, known bool) {
 	return s.room(ParsePool(name), room.Need{}), true
 }
 
-// GroupName returns the name by which the queue and peers identify a group of models on one side. The name may be
-// adopted from a peer that has further models in the group.
+// GroupName returns the name by which the queue and peers identify a group of models on one side.
+// The name may be adopted from a peer that has further models in the group.
 func (s *Service) GroupName(group, side string) string {
 	return s.leasesName(cmp.Or(s.adoptions.find(group).model, group), side)
 }
 
-// leasesName returns the name under which the leases of a model and side are counted. The name differs under
-// --max-active auto, because leases have another unit there.
+// leasesName returns the name under which the leases of a model and side are counted. The name
+// differs under --max-active auto, because leases have another unit there.
 func (s *Service) leasesName(model, side string) string {
 	name := Pool{Model: model, Side: side}.Name()
 	if s.isAuto() {
@@ -181,7 +182,8 @@ func (s *Service) leasesName(model, side string) string {
 	return name
 }
 
-// AwaitsEngine reports whether the model has no running engine, but service discovery may still find one.
+// AwaitsEngine reports whether the model has no running engine, but service discovery may still
+// find one.
 func (s *Service) AwaitsEngine(model string) bool {
 	if !s.cfg.Fleet.HasSource(model) {
 		return false
@@ -195,17 +197,17 @@ var (
 	excludedNoShare    = query.Exclusion{Why: "its group's traffic share is 0"}
 )
 
-// SideKey decides which side of a canary a request's conversation uses. The result is the same on all nodes and for all
-// turns.
+// SideKey decides which side of a canary a request's conversation uses. The result is the same on
+// all nodes and for all turns.
 type SideKey struct {
 	Hash uint64
-	// OfOneTurn says that the conversation has neither a name nor messages, so its next turn will have a different
-	// hash.
+	// OfOneTurn says that the conversation has neither a name nor messages, so its next turn will
+	// have a different hash.
 	OfOneTurn bool
 }
 
-// sidesOf divides a request's backends into sides by the current shares, so that a rollback also affects queued
-// requests. It returns nil if no share applies to the request.
+// sidesOf divides a request's backends into sides by the current shares, so that a rollback also
+// affects queued requests. It returns nil if no share applies to the request.
 func (s *Service) sidesOf(q *query.Request, backends []*fleet.Backend) []group.Side {
 	shares := s.settings.Load().Shares
 	if len(shares) == 0 || q.Model == "" || q.Pin != nil {
@@ -214,8 +216,8 @@ func (s *Service) sidesOf(q *query.Request, backends []*fleet.Backend) []group.S
 	return shares.Divide(backends)
 }
 
-// ExcludeWithoutShare makes the groups with a share of 0 a last resort. They serve a request only if no other backend
-// is eligible, no fallback model can serve it, and no engine has responded yet.
+// ExcludeWithoutShare makes the groups with a share of 0 a last resort. They serve a request only
+// if no other backend is eligible, no fallback model can serve it, and no engine has responded yet.
 func (s *Service) ExcludeWithoutShare(q *query.Request, backends []*fleet.Backend, hasFallback func() bool) {
 	var takers takers
 	var idle []*fleet.Backend
@@ -237,9 +239,10 @@ func (s *Service) ExcludeWithoutShare(q *query.Request, backends []*fleet.Backen
 	}
 }
 
-// KeepOnSide restricts the request to the first of its sides that has a backend of the best eligibility. A side without
-// its own prefill or decode engines uses those of the next side. KeepOnSide reports whether the request inherits the
-// side of an earlier turn regardless of its key, because it continues a stored response or extends a cached prompt.
+// KeepOnSide restricts the request to the first of its sides that has a backend of the best
+// eligibility. A side without its own prefill or decode engines uses those of the next side.
+// KeepOnSide reports whether the request inherits the side of an earlier turn regardless of its
+// key, because it continues a stored response or extends a cached prompt.
 func (s *Service) KeepOnSide(q *query.Request, backends []*fleet.Backend, key SideKey) (inheritsSide bool) {
 	sides := s.sidesOf(q, backends)
 	if len(sides) < 2 {
@@ -264,8 +267,8 @@ func (s *Service) KeepOnSide(q *query.Request, backends []*fleet.Backend, key Si
 	return inheritsSide
 }
 
-// homeFirst moves the side that contains home to the front. home is the backend that has the prompt which the request
-// extends, and may be nil.
+// homeFirst moves the side that contains home to the front. home is the backend that has the prompt
+// which the request extends, and may be nil.
 func homeFirst(sides []group.Side, home *fleet.Backend) []group.Side {
 	i := slices.IndexFunc(sides, func(side group.Side) bool { return slices.Contains(side.Backends, home) })
 	if i <= 0 {
@@ -296,8 +299,8 @@ func CanReplace(other, b *fleet.Backend) bool {
 	return SameRole(other, b) || role != fleet.RolePrefill && !transfer.Required
 }
 
-// SameRole reports whether two backends have the same role in disaggregated prefill, and use the same kind of KV
-// transfer.
+// SameRole reports whether two backends have the same role in disaggregated prefill, and use the
+// same kind of KV transfer.
 func SameRole(a, b *fleet.Backend) bool {
 	role, transfer := a.Role()
 	otherRole, otherTransfer := b.Role()

@@ -11,14 +11,16 @@ import (
 	"kvca/router/queue/room"
 )
 
-// Priorities finds where a request's priority class stands among the classes that use the same engines.
+// Priorities finds where a request's priority class stands among the classes that use the same
+// engines.
 type Priorities struct {
 	cfg     *Config
 	users   *queue.RecentUsers         // the end users of groups with a single tenant
 	classes atomic.Pointer[classTable] // see classTableFor
 }
 
-// classTable has the classes of the tenants that may use each group of models. Its maps are immutable.
+// classTable has the classes of the tenants that may use each group of models. Its maps are
+// immutable.
 type classTable struct {
 	roster  *tenant.Roster
 	sharing *backend.SharingTable
@@ -26,11 +28,12 @@ type classTable struct {
 	flex    latestRequests
 }
 
-// latestRequests has, for each group, the Unix time of the latest request of one kind at this node, or 0. It has no
-// entry for a model without backends.
+// latestRequests has, for each group, the Unix time of the latest request of one kind at this node,
+// or 0. It has no entry for a model without backends.
 type latestRequests map[string]*atomic.Int64
 
-// recentTime is how long after a request its engines are assumed to still have traffic of that kind.
+// recentTime is how long after a request its engines are assumed to still have traffic of that
+// kind.
 const recentTime = 5 * time.Minute
 
 func (l latestRequests) note(group string) {
@@ -57,8 +60,8 @@ func (p *Priorities) Last(model string) room.Priority {
 	return last
 }
 
-// classTableFor returns the current table, and the model's group in it. The first call after a change of the tenants or
-// models rebuilds the table.
+// classTableFor returns the current table, and the model's group in it. The first call after a
+// change of the tenants or models rebuilds the table.
 func (p *Priorities) classTableFor(model string) (table *classTable, group string) {
 	table, roster, sharing := p.classes.Load(), p.cfg.Roster(), p.cfg.Fleet.SharingTable()
 	if table == nil || table.roster != roster || table.sharing != sharing {
@@ -100,9 +103,9 @@ func (p *Priorities) note(described *queue.Waiter, model string) {
 	}
 }
 
-// priorityOf returns a request's current priority. A retry is first in the queue, but still leaves the headroom of its
-// class. Flex requests raise the priority of other requests only if there is a single tenant. With several tenants, one
-// of them could send flex requests to gain an advantage.
+// priorityOf returns a request's current priority. A retry is first in the queue, but still leaves
+// the headroom of its class. Flex requests raise the priority of other requests only if there is a
+// single tenant. With several tenants, one of them could send flex requests to gain an advantage.
 func (p *Priorities) priorityOf(described *queue.Waiter, model string) room.Priority {
 	table, group := p.classTableFor(model)
 	if described.IsFlex {
@@ -121,7 +124,8 @@ func (p *Priorities) priorityOf(described *queue.Waiter, model string) room.Prio
 	return priority
 }
 
-// givesWay reports whether a request is flex, or a tenant of a higher priority may use its model's engines.
+// givesWay reports whether a request is flex, or a tenant of a higher priority may use its model's
+// engines.
 func (p *Priorities) givesWay(described *queue.Waiter, model string) bool {
 	table, group := p.classTableFor(model)
 	priority := table.priorityOfTenant(described, group)

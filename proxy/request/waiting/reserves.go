@@ -17,8 +17,8 @@ type Reserves struct {
 	table   atomic.Pointer[reserveTable] // see currentReserves
 }
 
-// reserveTable has the tenants' reserves in each set of backends that serves a model. A tenant has its reserve in the
-// sets of the models that it may use. The table is immutable.
+// reserveTable has the tenants' reserves in each set of backends that serves a model. A tenant has
+// its reserve in the sets of the models that it may use. The table is immutable.
 type reserveTable struct {
 	roster  *tenant.Roster
 	sharing *backend.SharingTable
@@ -27,30 +27,34 @@ type reserveTable struct {
 	narrow map[string][]*reserveSet
 }
 
-// reserveSet has the reserves in the backends of one model, and of all models with the same backends.
+// reserveSet has the reserves in the backends of one model, and of all models with the same
+// backends.
 //
-// The SharingTable gives each model two names, which are both names of models. Pool represents all models with exactly
-// the same backends. Group represents all models that are connected by common backends, and is the first of them. For
-// example, a base model runs on four engines, and its adapter on two of them. The adapter's set is then within the base
-// model's set. If a tenant with a reserve may use only the adapter, the adapter's set is also called narrow, and is
-// nested in the base model's set.
+// The SharingTable gives each model two names, which are both names of models. Pool represents all
+// models with exactly the same backends. Group represents all models that are connected by common
+// backends, and is the first of them. For example, a base model runs on four engines, and its
+// adapter on two of them. The adapter's set is then within the base model's set. If a tenant with a
+// reserve may use only the adapter, the adapter's set is also called narrow, and is nested in the
+// base model's set.
 type reserveSet struct {
 	model    string
 	backends map[string]bool // by ID
 	keys     []uint64        // ring.Key of each ID, sorted
 	all      *waitlist.ReserveTable
-	// only has the reserves of the tenants that may not use the group's first model, such as the tenants of one
-	// adapter. It is nil if there are none.
+	// only has the reserves of the tenants that may not use the group's first model, such as the
+	// tenants of one adapter. It is nil if there are none.
 	only *waitlist.ReserveTable
-	// within has the other sets that contain all of these backends, and nested has the sets that contain only some of
-	// them. Both lists consider only the group's first set and the narrow sets.
+	// within has the other sets that contain all of these backends, and nested has the sets that
+	// contain only some of them. Both lists consider only the group's first set and the narrow
+	// sets.
 	within, nested []*reserveSet
-	// apart has the sets of the group's other base models that neither contain this set nor are contained in it.
+	// apart has the sets of the group's other base models that neither contain this set nor are
+	// contained in it.
 	apart []*reserveSet
 }
 
-// currentReserves returns the table, or nil if no tenant has a reserve. The first call after a change of the tenants or
-// the models builds it.
+// currentReserves returns the table, or nil if no tenant has a reserve. The first call after a
+// change of the tenants or the models builds it.
 func (x *Reserves) currentReserves() *reserveTable {
 	roster := x.service.cfg.Roster()
 	if len(roster.Reserving()) == 0 {
@@ -109,10 +113,12 @@ func (x *Reserves) buildReserveTable(roster *tenant.Roster, sharing *backend.Sha
 	return table
 }
 
-// reserveTables lets sets with the same tenants share a table. A key has one byte for each tenant with a reserve.
+// reserveTables lets sets with the same tenants share a table. A key has one byte for each tenant
+// with a reserve.
 type reserveTables map[string]*waitlist.ReserveTable
 
-// of returns the table of the tenants that have a reserve and for which test returns true, or nil if there are none.
+// of returns the table of the tenants that have a reserve and for which test returns true, or nil
+// if there are none.
 func (known reserveTables) of(roster *tenant.Roster, test func(*tenant.Tenant) bool) *waitlist.ReserveTable {
 	passed := make([]byte, len(roster.Reserving()))
 	for i, t := range roster.Reserving() {
@@ -151,8 +157,8 @@ func (s *reserveSet) isPartOf(other *reserveSet) bool {
 	return true
 }
 
-// reserveSetOf returns the reserves in a model's backends. It returns nil if no tenant has a reserve, no backend serves
-// the model, or slots are not limited.
+// reserveSetOf returns the reserves in a model's backends. It returns nil if no tenant has a
+// reserve, no backend serves the model, or slots are not limited.
 func (x *Reserves) reserveSetOf(model string) *reserveSet {
 	table := x.currentReserves()
 	if table == nil || x.service.settings.Load().MaxActive == 0 {
@@ -161,8 +167,8 @@ func (x *Reserves) reserveSetOf(model string) *reserveSet {
 	return table.sets[(*table.sharing)[model].Pool]
 }
 
-// reservesIn applies a table to the backends of a pool, counting the slots that are available to one model. table may
-// be nil.
+// reservesIn applies a table to the backends of a pool, counting the slots that are available to
+// one model. table may be nil.
 func (x *Reserves) reservesIn(table *waitlist.ReserveTable, in Pool, model string) waitlist.Reserves {
 	slots, free := x.service.slots(in, model)
 	if table == nil {
@@ -173,9 +179,10 @@ func (x *Reserves) reservesIn(table *waitlist.ReserveTable, in Pool, model strin
 
 var noReserves = waitlist.NewReserveTable(nil)
 
-// ofPool implements queue.Fleet.Reserves. A request must leave the reserves of its own model free. It must also leave
-// the reserves of any model that all its backends serve, as an adapter's backends serve its base model. The reserves of
-// models on only some of its backends are Nested. Each side of a canary has its own reserves.
+// ofPool implements queue.Fleet.Reserves. A request must leave the reserves of its own model free.
+// It must also leave the reserves of any model that all its backends serve, as an adapter's
+// backends serve its base model. The reserves of models on only some of its backends are Nested.
+// Each side of a canary has its own reserves.
 func (x *Reserves) ofPool(pool string) []waitlist.Reserves {
 	parsed := ParsePool(pool)
 	model, side, pin := parsed.Model, parsed.Side, parsed.Only
@@ -209,7 +216,8 @@ func (x *Reserves) partName(model, side string) string {
 	return x.service.leasesName(model, side) + idSeparator + "model"
 }
 
-// countForModel keeps a lease from using up its tenant's reserves in the other models of the pool's group.
+// countForModel keeps a lease from using up its tenant's reserves in the other models of the pool's
+// group.
 func (x *Reserves) countForModel(lease *queue.Lease, name string, pool Pool) {
 	if set := x.reserveSetOf(pool.Model); set != nil && len(set.apart) > 0 {
 		if t := x.service.cfg.Roster().Named(name); t != nil && t.ReservedPercent > 0 {
@@ -228,8 +236,8 @@ func (x *Reserves) scopeOf(pool string) string {
 	return Pool{Model: model, Side: side}.Name()
 }
 
-// OfGroup returns the reserves of a group of models, as percentages of all the group's slots on one side. A tenant with
-// reserves in several sets of the group gets the largest.
+// OfGroup returns the reserves of a group of models, as percentages of all the group's slots on one
+// side. A tenant with reserves in several sets of the group gets the largest.
 func (x *Reserves) OfGroup(group, side string, slots int) waitlist.Reserves {
 	whole := waitlist.Reserves{Slots: slots, Percent: make(map[string]float64)}
 	table := x.currentReserves()

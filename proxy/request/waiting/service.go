@@ -28,27 +28,31 @@ import (
 type Config struct {
 	Router *router.Router
 	Fleet  *backend.Pool
-	// Queue orders the requests that wait for capacity, and SessionQueue orders those that wait for session admission.
-	// If one is nil, no request waits at that stage.
+	// Queue orders the requests that wait for capacity, and SessionQueue orders those that wait for
+	// session admission. If one is nil, no request waits at that stage.
 	Queue, SessionQueue *queue.Queue
 	// HasTenants reports whether capacity is counted by tenant.
 	HasTenants func() bool
-	// Roster returns the tenants of the moment, or nil. Allows reports whether one of them may use a model.
+	// Roster returns the tenants of the moment, or nil. Allows reports whether one of them may use
+	// a model.
 	Roster func() *tenant.Roster
 	Allows func(t *tenant.Tenant, model string) bool
 	// Registerer may be nil.
 	Registerer prometheus.Registerer
 }
 
-// Settings has the values that a reload may change. New values also apply to requests that are already queued.
+// Settings has the values that a reload may change. New values also apply to requests that are
+// already queued.
 type Settings struct {
-	// MaxActive is the slots of a backend of weight 1; 0 is no limit. It may be fleet.AutoMaxActive.
+	// MaxActive is the slots of a backend of weight 1; 0 is no limit. It may be
+	// fleet.AutoMaxActive.
 	MaxActive int
 	// IsFair makes a MaxActive of 0 act as fleet.AutoMaxActive on contested engines. It needs Run.
 	IsFair bool
 	// TimePerToken is the goal of requests whose tenant has none, or 0 for the default.
 	TimePerToken time.Duration
-	// SessionWait bounds the wait for session admission, and 0 turns it off. It may be router.AutoSessionWait.
+	// SessionWait bounds the wait for session admission, and 0 turns it off. It may be
+	// router.AutoSessionWait.
 	SessionWait time.Duration
 	Shares      group.Shares
 }
@@ -66,7 +70,8 @@ type Service struct {
 	isQueueNeeded bool
 
 	released atomic.Bool // see ReleaseWaiters
-	// backlogSince is when MaxActive last changed while requests were waiting inside engines or under IsFair, or nil.
+	// backlogSince is when MaxActive last changed while requests were waiting inside engines or
+	// under IsFair, or nil.
 	backlogSince atomic.Pointer[time.Time]
 	heldTurns    *heldTurns
 	timeouts     *timeoutTable
@@ -131,8 +136,8 @@ func (s *Service) activate() {
 
 func mayHaveBacklog(b backend.Status) bool { return b.Waiting > 0 || b.LoadUnknown && b.Active > 1 }
 
-// Wake makes every waiter look up its pool again. Call it after a change. It does not block, and calls no other
-// component.
+// Wake makes every waiter look up its pool again. Call it after a change. It does not block, and
+// calls no other component.
 func (s *Service) Wake() {
 	s.changes.Add(1)
 	s.mu.Lock()
@@ -142,8 +147,8 @@ func (s *Service) Wake() {
 	}
 }
 
-// subscribe returns a channel that Wake signals until unsubscribe is called. The channel starts with a signal, in case
-// something changed after the caller read the fleet.
+// subscribe returns a channel that Wake signals until unsubscribe is called. The channel starts
+// with a signal, in case something changed after the caller read the fleet.
 func (s *Service) subscribe() chan struct{} {
 	changed := make(chan struct{}, 1)
 	state.Wake(changed)
@@ -159,7 +164,8 @@ func (s *Service) unsubscribe(changed chan struct{}) {
 	delete(s.waiters, changed)
 }
 
-// queueFleet is the queue's view of a Service. It implements queue.Fleet, queue.GroupNames and admission.ChangeLog.
+// queueFleet is the queue's view of a Service. It implements queue.Fleet, queue.GroupNames and
+// admission.ChangeLog.
 type queueFleet struct{ *Service }
 
 // changeLog records which changes of the fleet the scheduler has seen. The queue's lock guards it.
@@ -169,8 +175,9 @@ type changeLog struct {
 	changes uint64
 }
 
-// AppendChanged appends the keys of the engines whose load has changed since the last call, so that the scheduler reads
-// only those engines again. isComplete is false if the scheduler has to read all engines.
+// AppendChanged appends the keys of the engines whose load has changed since the last call, so that
+// the scheduler reads only those engines again. isComplete is false if the scheduler has to read
+// all engines.
 func (s queueFleet) AppendChanged(to []uint64) (keys []uint64, isComplete bool) {
 	log := &s.changeLog
 	seen := log.changes
@@ -189,8 +196,9 @@ func (s queueFleet) Group(pool string) string {
 	return s.GroupName(s.cfg.Fleet.SlotSharing(p.Model).Group, p.Side)
 }
 
-// AppendEngines appends the state of each engine of a pool. isLimited is false if the pool has no limit. It uses the
-// current limit, because a waiter that was held to an earlier, lower limit would be starved by later requests.
+// AppendEngines appends the state of each engine of a pool. isLimited is false if the pool has no
+// limit. It uses the current limit, because a waiter that was held to an earlier, lower limit would
+// be starved by later requests.
 func (s queueFleet) AppendEngines(to []admission.Engine, pool string) (engines []admission.Engine, isLimited bool) {
 	p := ParsePool(pool)
 	switch {
@@ -227,8 +235,8 @@ const (
 type view struct {
 	backends         []*fleet.Backend
 	hasSlotsPerModel bool
-	// members is a fingerprint of the pool's backends and of the kind of limit. A waiter re-enters the queue when it
-	// changes.
+	// members is a fingerprint of the pool's backends and of the kind of limit. A waiter re-enters
+	// the queue when it changes.
 	members uint64
 	// down has the keys of the backends that are not eligible.
 	down []uint64
@@ -245,14 +253,15 @@ type needClass struct {
 	sizeBits int
 }
 
-// perModelMark is added to the fingerprints of backends with slots for each model. No backend's ID has a space.
+// perModelMark is added to the fingerprints of backends with slots for each model. No backend's ID
+// has a space.
 var perModelMark = ring.Key("slots per model")
 
 func (v *view) isLarge() bool { return len(v.backends) > admission.MaxSmallPool }
 
-// roomForNeed returns the result of count, which reads all engines. A large pool's view caches the result for similar
-// needs. That is exact enough to decide whether a request may enter a full queue, or overtake the waiters of other
-// pools.
+// roomForNeed returns the result of count, which reads all engines. A large pool's view caches the
+// result for similar needs. That is exact enough to decide whether a request may enter a full
+// queue, or overtake the waiters of other pools.
 func (v *view) roomForNeed(n room.Need, count func() int) int {
 	if !v.isLarge() {
 		return count()
@@ -332,8 +341,8 @@ func (s *Service) slots(in Pool, model string) (slots, free int) {
 	return v.counters[model].Slots()
 }
 
-// usableIn returns the engines to which this node would send a pool's requests. There are none while the pool waits for
-// an engine to start.
+// usableIn returns the engines to which this node would send a pool's requests. There are none
+// while the pool waits for an engine to start.
 func (s *Service) usableIn(p Pool, v *view) *usableEngines {
 	v.mu.Lock()
 	defer v.mu.Unlock()

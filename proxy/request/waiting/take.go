@@ -23,31 +23,36 @@ import (
 	"kvca/state"
 )
 
-// Request is a request that asks for capacity for one model. Take calls its methods on the caller's goroutine.
+// Request is a request that asks for capacity for one model. Take calls its methods on the caller's
+// goroutine.
 type Request interface {
-	// Candidates reads the fleet again, and returns the request and its backends in the form that routing needs.
+	// Candidates reads the fleet again, and returns the request and its backends in the form that
+	// routing needs.
 	Candidates() (*query.Request, []*fleet.Backend)
-	// MustLeave reports whether waiting is pointless, because the request has ended or another model should serve it.
+	// MustLeave reports whether waiting is pointless, because the request has ended or another
+	// model should serve it.
 	MustLeave() bool
-	// CrowdsBodyBudget reports whether keeping the request's body in memory for long may leave no memory for other
-	// bodies.
+	// CrowdsBodyBudget reports whether keeping the request's body in memory for long may leave no
+	// memory for other bodies.
 	CrowdsBodyBudget() bool
-	// FillsNoCache reports whether engines will probably reject the request, so that it needs no place in a cache.
+	// FillsNoCache reports whether engines will probably reject the request, so that it needs no
+	// place in a cache.
 	FillsNoCache() bool
-	// MayBeTooLong reports whether engines might reject the prompt as too long. A queued stream would already have the
-	// status 200 by then, but agents shorten a session only after a 400.
+	// MayBeTooLong reports whether engines might reject the prompt as too long. A queued stream
+	// would already have the status 200 by then, but agents shorten a session only after a 400.
 	MayBeTooLong() bool
-	// BeginHold and EndHold enclose a wait for a place in a cache, during which the request does not count toward its
-	// tenant's concurrency limits. BeginHold may be repeated. EndHold returns an error if those limits don't admit it
-	// again at once.
+	// BeginHold and EndHold enclose a wait for a place in a cache, during which the request does
+	// not count toward its tenant's concurrency limits. BeginHold may be repeated. EndHold returns
+	// an error if those limits don't admit it again at once.
 	BeginHold()
 	EndHold(ctx context.Context) error
-	// RefusalBeforeWait returns an error if no wait can help the request. It is called only if the request finds no
-	// capacity.
+	// RefusalBeforeWait returns an error if no wait can help the request. It is called only if the
+	// request finds no capacity.
 	RefusalBeforeWait() error
 	// Waiter describes the request to the queue: its tenant, memory, arrival and cached share.
 	Waiter() queue.Waiter
-	// Book routes the request once it is admitted. It returns a *router.FullError if the request has to keep waiting.
+	// Book routes the request once it is admitted. It returns a *router.FullError if the request
+	// has to keep waiting.
 	Book(ctx context.Context, use Terms) error
 }
 
@@ -55,24 +60,25 @@ type Request interface {
 type Needs struct {
 	// Model is the model in the router's request.
 	Model string
-	// Routing and Backends are the last results of Request.Candidates. They are required if Place is true, and under
-	// Settings.IsFair.
+	// Routing and Backends are the last results of Request.Candidates. They are required if Place
+	// is true, and under Settings.IsFair.
 	Routing  *query.Request
 	Backends []*fleet.Backend
 	// Sender is the request's user.
 	Sender fairness.Identity
 	// Room is false for a request that computes nothing, such as a cancellation.
 	Room bool
-	// Place is false once the request has a place. MayBeHeld is false once it has passed session admission, even for
-	// another model.
+	// Place is false once the request has a place. MayBeHeld is false once it has passed session
+	// admission, even for another model.
 	Place, MayBeHeld bool
 }
 
 // Terms are the conditions on which a request is admitted.
 type Terms struct {
-	// These fields are copied to query.Request. NeedsSlot keeps the request off full backends. MayWait lets routing
-	// reject the request, so that it waits for a full backend that has its prompt cached. Grant lists the engines on
-	// which the scheduler found capacity, and is nil if the request was not scheduled.
+	// These fields are copied to query.Request. NeedsSlot keeps the request off full backends.
+	// MayWait lets routing reject the request, so that it waits for a full backend that has its
+	// prompt cached. Grant lists the engines on which the scheduler found capacity, and is nil if
+	// the request was not scheduled.
 	NeedsSlot, MayWait bool
 	Grant              admission.Grant
 }
@@ -91,8 +97,9 @@ type RoomUse struct {
 	Counted fairness.Request
 }
 
-// Release returns the capacity, and calls unbook to take the request out of its backend's load. It calls unbook after
-// ending the tenant's lease, or another tenant could take reserved capacity, and before waking the next waiter.
+// Release returns the capacity, and calls unbook to take the request out of its backend's load. It
+// calls unbook after ending the tenant's lease, or another tenant could take reserved capacity, and
+// before waking the next waiter.
 func (use RoomUse) Release(unbook func()) {
 	use.lease.Release()
 	use.Counted.Close()
@@ -102,26 +109,30 @@ func (use RoomUse) Release(unbook func()) {
 	}
 }
 
-// Wait is a request's wait for one attempt. It spans the calls of Take for several models. The zero value has not begun.
+// Wait is a request's wait for one attempt. It spans the calls of Take for several models. The zero
+// value has not begun.
 type Wait struct {
 	deadline          time.Time
 	limit             time.Duration // the queue timeout from which deadline was calculated
 	forPlace, forRoom time.Duration // so far
-	// isOrdered says that the deadline is for a wait by priority. isPastDeadline says that such a wait has run out under
-	// Settings.IsFair, so that the request goes on as if the engines were uncontested.
+	// isOrdered says that the deadline is for a wait by priority. isPastDeadline says that such a
+	// wait has run out under Settings.IsFair, so that the request goes on as if the engines were
+	// uncontested.
 	isOrdered, isPastDeadline bool
 	// held is the time spent in session admission. Reset does not clear held or heldByAuto.
 	held time.Duration
-	// heldByAuto says that router.AutoSessionWait has queued the request for a while. The queue for capacity then does
-	// not reject it while its client is still waiting. Keep-alives have already fixed the status at 200, so a rejection
-	// would be an error event in the stream, which clients do not retry as they do a 429.
+	// heldByAuto says that router.AutoSessionWait has queued the request for a while. The queue for
+	// capacity then does not reject it while its client is still waiting. Keep-alives have already
+	// fixed the status at 200, so a rejection would be an error event in the stream, which clients
+	// do not retry as they do a 429.
 	heldByAuto bool
-	// queuedUntil is a copy of deadline for other goroutines. It is nil until the request has to wait for capacity.
+	// queuedUntil is a copy of deadline for other goroutines. It is nil until the request has to
+	// wait for capacity.
 	queuedUntil atomic.Pointer[time.Time]
 }
 
-// RoomDeadline returns when the request times out in the queue. waits is true from the request's first wait for
-// capacity until Reset. Any goroutine may call it.
+// RoomDeadline returns when the request times out in the queue. waits is true from the request's
+// first wait for capacity until Reset. Any goroutine may call it.
 func (w *Wait) RoomDeadline() (deadline time.Time, waits bool) {
 	if until := w.queuedUntil.Load(); until != nil {
 		return *until, true
@@ -143,10 +154,10 @@ func (w *Wait) Waited() time.Duration { return w.forPlace + w.forRoom }
 // Held is how long the request has waited for a place, in all attempts.
 func (w *Wait) Held() time.Duration { return w.held }
 
-// Take waits for a place in a cache, then for capacity, and then books the request. It may return ErrLeave,
-// queue.ErrFull, queue.ErrWaited, the context's error, or an error of the Request. If it succeeds, the caller must
-// release the RoomUse. The place stays in query.Request.Place for the request's retries, and the caller must close it
-// in any case.
+// Take waits for a place in a cache, then for capacity, and then books the request. It may return
+// ErrLeave, queue.ErrFull, queue.ErrWaited, the context's error, or an error of the Request. If it
+// succeeds, the caller must release the RoomUse. The place stays in query.Request.Place for the
+// request's retries, and the caller must close it in any case.
 func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) (RoomUse, error) {
 	w := waiter{Service: s, request: r, Wait: wait, model: needs.Model, sender: needs.Sender}
 	use, err := w.take(ctx, needs)
@@ -159,13 +170,14 @@ func (s *Service) Take(ctx context.Context, r Request, needs Needs, wait *Wait) 
 // LimitsRoom reports whether a --max-active is in force.
 func (s *Service) LimitsRoom() bool { return s.settings.Load().MaxActive != 0 && s.cfg.Queue != nil }
 
-// NeedsRoom reports whether the requests of a model need free capacity. The model "" stands for all backends.
+// NeedsRoom reports whether the requests of a model need free capacity. The model "" stands for all
+// backends.
 func (s *Service) NeedsRoom(model string) bool {
 	return s.ordersRequests(model) || s.cfg.Queue != nil && s.failsWhenFull(model)
 }
 
-// isLimited reports whether a model's capacity has a limit. Without --max-active, it has one if an eligible backend
-// fails when full.
+// isLimited reports whether a model's capacity has a limit. Without --max-active, it has one if an
+// eligible backend fails when full.
 func (s *Service) isLimited(model string) bool {
 	return s.settings.Load().MaxActive != 0 || s.failsWhenFull(model)
 }
@@ -219,22 +231,22 @@ type waiter struct {
 	sender   fairness.Identity
 	routing  *query.Request // of the last findPool
 	priority room.Priority  // of the last try
-	// avoidsDown says that the scheduler has granted the request an engine that is down for this node, and would do so
-	// again.
+	// avoidsDown says that the scheduler has granted the request an engine that is down for this
+	// node, and would do so again.
 	avoidsDown bool
 	overdue    overdueWatch
 	demand     demandWatch
 }
 
-// settleTime is how long an admitted request waits before its second attempt, if routing found all backends full. By
-// then peers have reported the capacity that they freed. The pause also limits the messages between nodes that disagree
-// about an engine.
+// settleTime is how long an admitted request waits before its second attempt, if routing found all
+// backends full. By then peers have reported the capacity that they freed. The pause also limits
+// the messages between nodes that disagree about an engine.
 const settleTime = 10 * time.Millisecond
 
 // takeRoom waits until the request is booked. All models of one attempt share one queue timeout.
 //
-// The queue can't update a waiter's description. So after any change, the waiter leaves with queue.ErrRequeue, and
-// takeRoom queues it again.
+// The queue can't update a waiter's description. So after any change, the waiter leaves with
+// queue.ErrRequeue, and takeRoom queues it again.
 func (w *waiter) takeRoom(ctx context.Context) (RoomUse, error) {
 	for !w.request.MustLeave() {
 		use, err := w.try(ctx)
@@ -279,9 +291,10 @@ func (w *waiter) setDeadline(described *queue.Waiter) {
 
 // maxWait returns the queue timeout of a request that waits by its priority.
 //
-// Just after --max-active is switched on, the engines must first work off their own queues. No priority can overtake
-// those requests, so for a while all requests get the longer timeout of low priorities. Embeddings and reranking always
-// get the longer timeout, because a client sends all chunks of a document at once, and one rejection fails them all.
+// Just after --max-active is switched on, the engines must first work off their own queues. No
+// priority can overtake those requests, so for a while all requests get the longer timeout of low
+// priorities. Embeddings and reranking always get the longer timeout, because a client sends all
+// chunks of a document at once, and one rejection fails them all.
 func (s *Service) maxWait(described *queue.Waiter, q *query.Request) time.Duration {
 	t, backlogSince := s.cfg.Roster().Named(described.Tenant), s.backlogSince.Load()
 	switch {
@@ -307,7 +320,8 @@ func (s *Service) RoomFor(r Request) int {
 	return s.room(pool, w.estimate().Least)
 }
 
-// findPool returns the pool that the request currently belongs to. waits is false if it has no backend to wait for.
+// findPool returns the pool that the request currently belongs to. waits is false if it has no
+// backend to wait for.
 func (w *waiter) findPool() (pool Pool, waits bool) {
 	q, backends := w.request.Candidates()
 	w.routing = q
@@ -318,8 +332,9 @@ func (w *waiter) findPool() (pool Pool, waits bool) {
 	return w.poolOf(q.Model, choices, w.avoidsDown), len(choices) > 0
 }
 
-// try books the request. It does so immediately if there is capacity that no waiter could use, and otherwise when the
-// scheduler admits the request. If try returns an error, the request holds nothing.
+// try books the request. It does so immediately if there is capacity that no waiter could use, and
+// otherwise when the scheduler admits the request. If try returns an error, the request holds
+// nothing.
 func (w *waiter) try(ctx context.Context) (RoomUse, error) {
 	isOrdered := w.needsOrder()
 	if !isOrdered && w.IsFair() && !w.failsWhenFull(w.model) {
@@ -353,8 +368,8 @@ func (w *waiter) try(ctx context.Context) (RoomUse, error) {
 	return w.bookAfterWait(ctx, use, pool, described)
 }
 
-// byArrival removes the tenant, user and class from a waiter, so that it is served in order of arrival, as in an
-// engine's own queue.
+// byArrival removes the tenant, user and class from a waiter, so that it is served in order of
+// arrival, as in an engine's own queue.
 func byArrival(w queue.Waiter) queue.Waiter {
 	return queue.Waiter{Weight: 1, Model: w.Model, Bytes: w.Bytes, Since: w.Since, Timeout: w.Timeout}
 }
@@ -384,7 +399,8 @@ func (w *waiter) bookAfterWait(ctx context.Context, use RoomUse, pool Pool, desc
 	if err := w.wait(ctx, pool, described); err != nil {
 		return RoomUse{}, err
 	}
-	// A long prompt may have been cached during the wait. If the grant has no engine that benefits, queue again.
+	// A long prompt may have been cached during the wait. If the grant has no engine that benefits,
+	// queue again.
 	losesHome := described.Demand.IsWorthReview() && w.estimate().Demand.LosesHome(described.Demand, admitted.Grant())
 	if losesHome || w.mustMove(pool, &described) || w.isAuto() != use.isSized {
 		use.lease.Release()
@@ -401,14 +417,15 @@ func (w *waiter) bookAfterWait(ctx context.Context, use RoomUse, pool Pool, desc
 	return booked, err
 }
 
-// mustMove reports whether the request has to leave the queue, because its pool or priority has changed, or because
-// waiting is pointless.
+// mustMove reports whether the request has to leave the queue, because its pool or priority has
+// changed, or because waiting is pointless.
 func (w *waiter) mustMove(from Pool, described *queue.Waiter) bool {
 	pool, waits := w.findPool()
 	return pool != from || !waits || w.hasNewPriority(described) || w.request.MustLeave()
 }
 
-// wait returns once the queue has admitted the request. It returns the same errors as queue.Queue.Wait.
+// wait returns once the queue has admitted the request. It returns the same errors as
+// queue.Queue.Wait.
 func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) error {
 	changed := w.subscribe()
 	defer w.unsubscribe(changed)
@@ -442,8 +459,8 @@ func (w *waiter) wait(ctx context.Context, pool Pool, described queue.Waiter) er
 	return err
 }
 
-// book routes an admitted request. If the request has waited and routing finds all backends full, book tries once more
-// after settleTime. On an error or a panic it ends the lease.
+// book routes an admitted request. If the request has waited and routing finds all backends full,
+// book tries once more after settleTime. On an error or a panic it ends the lease.
 func (w *waiter) book(ctx context.Context, use RoomUse, terms Terms) (booked RoomUse, err error) {
 	defer func() {
 		if booked.queue == nil {
@@ -469,7 +486,8 @@ func (s *Service) isAuto() bool { return s.settings.Load().MaxActive == fleet.Au
 // estimate returns what the request would take at this moment.
 func (w *waiter) estimate() router.Estimate { return w.cfg.Router.Estimate(w.request.Candidates()) }
 
-// addDemand sets a waiter's Demand. Under --max-active auto it also sets the waiter's size and head start.
+// addDemand sets a waiter's Demand. Under --max-active auto it also sets the waiter's size and head
+// start.
 func (w *waiter) addDemand(described *queue.Waiter) {
 	q, backends := w.request.Candidates()
 	e := w.cfg.Router.Estimate(q, backends)
@@ -488,8 +506,8 @@ func (w *waiter) addDemand(described *queue.Waiter) {
 	}
 }
 
-// SetPriority gives a request its tenant, its priority and its goal under --max-active auto. If its sender yields, the
-// request waits one class lower, unless it is a retry.
+// SetPriority gives a request its tenant, its priority and its goal under --max-active auto. If its
+// sender yields, the request waits one class lower, unless it is a retry.
 func (s *Service) SetPriority(q *query.Request, described *queue.Waiter, sender fairness.Identity) {
 	if !s.isAuto() {
 		return
@@ -504,7 +522,8 @@ func (s *Service) SetPriority(q *query.Request, described *queue.Waiter, sender 
 	q.TimePerToken = s.timePerToken(described.Tenant)
 }
 
-// priorityOf ranks a request among the recent users of contested engines, and otherwise among all tenants.
+// priorityOf ranks a request among the recent users of contested engines, and otherwise among all
+// tenants.
 func (s *Service) priorityOf(described *queue.Waiter, model string, sender fairness.Identity) room.Priority {
 	if v := s.contestOf(model); v != nil {
 		return v.PriorityOf(sender.ID, sender.Class)
@@ -528,8 +547,9 @@ func (s *Service) timePerToken(tenant string) time.Duration {
 	return s.settings.Load().TimePerToken
 }
 
-// Ended learns the clients' timeouts from the record of an ended request and its NamedTimeout. It does not retain r.
-// Under Settings.IsFair, the requests that skipped the queue give the first response times.
+// Ended learns the clients' timeouts from the record of an ended request and its NamedTimeout. It
+// does not retain r. Under Settings.IsFair, the requests that skipped the queue give the first
+// response times.
 func (s *Service) Ended(r *observe.Record, named time.Duration) {
 	if ((r.Queued > 0 || s.IsFair()) && s.LimitsRoom() || r.Held >= place.MinTimeoutWait) && s.timeouts.add(r, named, time.Now()) {
 		s.Wake()
@@ -544,8 +564,9 @@ func (s *Service) watchOverdue(w *queue.Waiter, changed chan struct{}) overdueWa
 	return o
 }
 
-// hasNewPriority reports whether a second user or a reload has changed the request's priority while it waited. If a
-// backlog kept the priority of a lone user, it would fill the engines' own queues ahead of the new user.
+// hasNewPriority reports whether a second user or a reload has changed the request's priority while
+// it waited. If a backlog kept the priority of a lone user, it would fill the engines' own queues
+// ahead of the new user.
 func (w *waiter) hasNewPriority(described *queue.Waiter) bool {
 	if w.IsFair() && !(w.isOrdered && w.needsOrder()) {
 		return w.isOrdered != w.needsOrder()
@@ -556,15 +577,17 @@ func (w *waiter) hasNewPriority(described *queue.Waiter) bool {
 // PaysBySize reports whether Charge has an effect: the node has tenants, and --max-active auto.
 func (use RoomUse) PaysBySize() bool { return use.isSized && use.lease != nil }
 
-// Charge changes the number of room.Units that count toward the tenant's share from now on. It does nothing for 0.
+// Charge changes the number of room.Units that count toward the tenant's share from now on. It does
+// nothing for 0.
 func (use RoomUse) Charge(units int) {
 	if use.PaysBySize() && units > 0 {
 		use.lease.Resize(units)
 	}
 }
 
-// demandWatch detects that a waiter's prompt has turned out to be shared, by estimating its demand again with
-// exponential backoff. It belongs to the request's goroutine. The zero value never reports a change.
+// demandWatch detects that a waiter's prompt has turned out to be shared, by estimating its demand
+// again with exponential backoff. It belongs to the request's goroutine. The zero value never
+// reports a change.
 type demandWatch struct {
 	demand *admission.Demand // as the scheduler has it
 	due    time.Time

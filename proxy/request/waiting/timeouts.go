@@ -16,23 +16,27 @@ import (
 )
 
 const (
-	// maxClientKinds bounds the kinds of clients whose timeouts are kept. The least recently used kind is forgotten
-	// first.
+	// maxClientKinds bounds the kinds of clients whose timeouts are kept. The least recently used
+	// kind is forgotten first.
 	maxClientKinds = 4096
-	// A timeout is learned once agreeingLeavers of the last recentLeavers clients of one kind have disconnected after
-	// about the same time. People who cancel a request, and jobs that are stopped, disconnect after random times.
+	// A timeout is learned once agreeingLeavers of the last recentLeavers clients of one kind have
+	// disconnected after about the same time. People who cancel a request, and jobs that are
+	// stopped, disconnect after random times.
 	recentLeavers   = 8
 	agreeingLeavers = 3
-	// A learned timeout is forgotten once no client has confirmed it for timeoutLife times its length.
+	// A learned timeout is forgotten once no client has confirmed it for timeoutLife times its
+	// length.
 	timeoutLife = 10
 	// maxTimeout caps a client's timeout. It is longer than any wait.
 	maxTimeout = 24 * time.Hour
 )
 
-// timeoutHeaders are the headers in which the SDKs of OpenAI and Anthropic send their timeout, in seconds.
+// timeoutHeaders are the headers in which the SDKs of OpenAI and Anthropic send their timeout, in
+// seconds.
 var timeoutHeaders = [...]string{"X-Stainless-Read-Timeout", "X-Stainless-Timeout"}
 
-// NamedTimeout returns the timeout that a client specifies in a header, or 0 if it specifies no valid one.
+// NamedTimeout returns the timeout that a client specifies in a header, or 0 if it specifies no
+// valid one.
 func NamedTimeout(h http.Header) time.Duration {
 	for _, name := range timeoutHeaders {
 		text := headers.First(h, name)
@@ -46,8 +50,8 @@ func NamedTimeout(h http.Header) time.Duration {
 	return 0
 }
 
-// clientKind identifies the clients of one tenant that specify about the same timeout, or none. So a batch job with a
-// long timeout does not inherit the short timeout of its tenant's other clients.
+// clientKind identifies the clients of one tenant that specify about the same timeout, or none. So
+// a batch job with a long timeout does not inherit the short timeout of its tenant's other clients.
 type clientKind struct {
 	tenant    string
 	namedBits int // the binary logarithm of the specified timeout in seconds
@@ -78,7 +82,8 @@ func (c *clientTimes) timeoutAt(now time.Time) time.Duration {
 	return 0
 }
 
-// addLeaver counts a client that disconnected after the given time, and reports whether that reveals a new timeout.
+// addLeaver counts a client that disconnected after the given time, and reports whether that
+// reveals a new timeout.
 func (c *clientTimes) addLeaver(age time.Duration, now time.Time) (isNew bool) {
 	copy(c.leftAt[1:], c.leftAt[:])
 	c.leftAt[0] = age
@@ -99,10 +104,11 @@ func (c *clientTimes) addLeaver(age time.Duration, now time.Time) (isNew bool) {
 	return isNew
 }
 
-// timeoutTable has the clientTimes of this node's tenants. Its methods may be called from any goroutine.
+// timeoutTable has the clientTimes of this node's tenants. Its methods may be called from any
+// goroutine.
 //
-// A queued request whose response would come too late yields to other requests, so the queue needs to know the clients'
-// timeouts. A leaver is a client that disconnected before its response ended.
+// A queued request whose response would come too late yields to other requests, so the queue needs
+// to know the clients' timeouts. A leaver is a client that disconnected before its response ended.
 type timeoutTable struct {
 	mu     sync.Mutex
 	byKind *simplelru.LRU[clientKind, *clientTimes]
@@ -129,8 +135,8 @@ func (t *timeoutTable) add(r *observe.Record, named time.Duration, now time.Time
 	return hasLeft && r.Queued >= earliestOverdue(r.Duration) && c.addLeaver(r.Duration, now)
 }
 
-// learned returns the timeout that similar clients have shown, or 0. They belong to the same tenant, and specify about
-// the same timeout.
+// learned returns the timeout that similar clients have shown, or 0. They belong to the same
+// tenant, and specify about the same timeout.
 func (t *timeoutTable) learned(tenant string, named time.Duration, now time.Time) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -140,8 +146,8 @@ func (t *timeoutTable) learned(tenant string, named time.Duration, now time.Time
 	return 0
 }
 
-// lookup returns the effective timeout of a tenant's client, and the expected response time. named is the timeout that
-// the client specified, or 0. Each result is 0 if it is unknown.
+// lookup returns the effective timeout of a tenant's client, and the expected response time. named
+// is the timeout that the client specified, or 0. Each result is 0 if it is unknown.
 func (t *timeoutTable) lookup(tenant string, named time.Duration, now time.Time) (timeout, answer time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -153,16 +159,17 @@ func (t *timeoutTable) lookup(tenant string, named time.Duration, now time.Time)
 	return min(cmp.Or(named, learned), cmp.Or(learned, named)), c.answer
 }
 
-// A waiter is overdue if its client would probably time out before the response ends. If such waiters got the slots, no
-// response would ever be completed, and the clients' retries would keep the queue long for ever (congestion collapse).
-// So an overdue waiter yields to its tenant's other requests. It is not rejected, because the estimate of its timeout
-// may be wrong.
+// A waiter is overdue if its client would probably time out before the response ends. If such
+// waiters got the slots, no response would ever be completed, and the clients' retries would keep
+// the queue long for ever (congestion collapse). So an overdue waiter yields to its tenant's other
+// requests. It is not rejected, because the estimate of its timeout may be wrong.
 
 // earliestOverdue returns the age below which no waiter is overdue, however long responses take.
 func earliestOverdue(timeout time.Duration) time.Duration { return timeout / 4 }
 
-// overdueAt reports whether a waiter of the given age is overdue, and the age at which to check again, or 0 for never.
-// A waiter that has clearly outlasted its timeout evidently has a longer one, and returns to its normal position.
+// overdueAt reports whether a waiter of the given age is overdue, and the age at which to check
+// again, or 0 for never. A waiter that has clearly outlasted its timeout evidently has a longer
+// one, and returns to its normal position.
 func overdueAt(age, timeout, answer time.Duration) (isOverdue bool, next time.Duration) {
 	from := timeout - max(answer+answer/2, timeout/10)
 	until := timeout + timeout/4
@@ -177,8 +184,9 @@ func overdueAt(age, timeout, answer time.Duration) (isOverdue bool, next time.Du
 	return false, 0
 }
 
-// dueToStartAt replaces overdueAt for a waiter that goes to an engine once it is overdue. The engine
-// gets at least half of the client's time, because responses slow down when many waiters start.
+// dueToStartAt replaces overdueAt for a waiter that goes to an engine once it is overdue. The
+// engine gets at least half of the client's time, because responses slow down when many waiters
+// start.
 func dueToStartAt(age, timeout, answer time.Duration) (isOverdue bool, next time.Duration) {
 	from := timeout - max(answer+answer/2, timeout/2)
 	if age >= from {
@@ -198,7 +206,8 @@ type overdueWatch struct {
 	timer           *time.Timer // nil while nothing can change before the deadline
 }
 
-// check reports whether the waiter is overdue. It sets a timer to signal changed when the result may differ.
+// check reports whether the waiter is overdue. It sets a timer to signal changed when the result
+// may differ.
 func (o *overdueWatch) check() bool {
 	now := time.Now()
 	timeout, answer := o.timeouts.lookup(o.tenant, o.named, now)
