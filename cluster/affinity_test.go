@@ -26,18 +26,18 @@ type front struct {
 
 // fronts gives every node a router and the same backends.
 func (w *world) fronts(backends int) (list []*front) {
-	for _, n := range w.nodes {
+	for _, n := range w.Nodes {
 		cfg := router.DefaultConfig()
 		cfg.Now, cfg.Rand = n.c.cfg.Now, n.c.cfg.Rand
 		r, err := router.New(cfg, n.loads, n.locs)
 		if err != nil {
-			w.t.Fatal(err)
+			w.T.Fatal(err)
 		}
 		f := &front{testNode: n, router: r}
 		for i := range backends {
 			b, err := r.Add(backendID(i))
 			if err != nil {
-				w.t.Fatal(err)
+				w.T.Fatal(err)
 			}
 			n.fleet.Add(Backend{ID: b.ID, URL: "http://" + b.ID, Health: "healthy"})
 			b.SetStanding(fleet.Available)
@@ -93,7 +93,7 @@ func talkOnce(t *tally, rng *rand.Rand, fronts []*front, prompt []byte, turn int
 		f := fronts[rng.IntN(len(fronts))]
 		ticket, err := f.router.Route(context.Background(), ask(i > 0, history), f.members)
 		if err != nil {
-			f.w.t.Error(err)
+			f.w.T.Error(err)
 			return
 		}
 		time.Sleep(27*time.Millisecond + time.Duration(rng.Int64N(int64(6*time.Millisecond))))
@@ -164,14 +164,14 @@ func checkFollowUps(t *testing.T, counts []int, seeds uint64) {
 				var kept, most []float64
 				for seed := range seeds {
 					inBubble(t, 40+seed, func(w *world) {
-						w.net.SetStreams(100*time.Microsecond, 100*time.Microsecond)
+						w.Net.SetStreams(100*time.Microsecond, 100*time.Microsecond)
 						w.start(nodes, 0, nil)
-						w.eventually("together", 10*time.Second, w.together)
+						w.Eventually("together", 10*time.Second, w.together)
 						k, m := w.talks(w.fronts(8), 400, c.atOnce, c.shared, c.turn)
 						kept, most = append(kept, k), append(most, m)
-						for _, n := range w.nodes {
+						for _, n := range w.Nodes {
 							if d := n.c.loads.count.degraded.Load(); d > 0 {
-								t.Errorf("%s decided %d times alone", n.name, d)
+								t.Errorf("%s decided %d times alone", n.Name, d)
 							}
 						}
 						time.Sleep(time.Second)
@@ -199,7 +199,7 @@ func checkFollowUps(t *testing.T, counts []int, seeds uint64) {
 func TestWhatComesToNothingIsRetracted(t *testing.T) {
 	inBubble(t, 60, func(w *world) {
 		w.start(3, 0, nil)
-		w.eventually("together", 10*time.Second, w.together)
+		w.Eventually("together", 10*time.Second, w.together)
 		fronts := w.fronts(4)
 		req := ask(false, [][]byte{w.text(8000)})
 		ticket, err := fronts[0].router.Route(context.Background(), req, fronts[0].members)
@@ -221,9 +221,9 @@ func TestWhatComesToNothingIsRetracted(t *testing.T) {
 		time.Sleep(50 * time.Millisecond)
 		for _, f := range fronts {
 			if got := matched(f) + f.m.Stats().Tentative; got != 0 {
-				t.Errorf("%s matches %d blocks of a request that failed", f.name, got)
+				t.Errorf("%s matches %d blocks of a request that failed", f.Name, got)
 			}
 		}
-		w.eventually("loads agree", time.Second, func() string { return w.loadsAgree(4) })
+		w.Eventually("loads agree", time.Second, func() string { return w.loadsAgree(4) })
 	})
 }

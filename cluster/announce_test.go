@@ -286,8 +286,8 @@ func TestRunThatOutboxDropsIsRepairedAtOnce(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 70, func(w *world) {
 		w.startFronts(3, 2, 100*time.Microsecond)
-		w.nodes[0].learn(0, path(1, batchBytes/8))
-		w.eventually("same maps", 500*time.Millisecond, w.sameMaps)
+		w.Nodes[0].learn(0, path(1, batchBytes/8))
+		w.Eventually("same maps", 500*time.Millisecond, w.sameMaps)
 	})
 }
 

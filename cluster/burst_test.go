@@ -15,9 +15,9 @@ import (
 
 // startFronts starts nodes that are delay apart, each with a router.
 func (w *world) startFronts(nodes, backends int, delay time.Duration) []*front {
-	w.net.SetStreams(delay*9/10, delay/5)
+	w.Net.SetStreams(delay*9/10, delay/5)
 	w.start(nodes, 0, nil)
-	w.eventually("together", 20*time.Second, w.together)
+	w.Eventually("together", 20*time.Second, w.together)
 	fronts := w.fronts(backends)
 	time.Sleep(handover + time.Second)
 	return fronts

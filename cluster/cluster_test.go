@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/state/ledger"
 )
@@ -17,13 +18,13 @@ func TestNodesFindEachOther(t *testing.T) {
 		t.Run(fmt.Sprint(count), func(t *testing.T) {
 			inBubble(t, 1, func(w *world) {
 				w.start(count, 8, nil)
-				took := w.eventually("together", 5*time.Second, w.together)
+				took := w.Eventually("together", 5*time.Second, w.together)
 				t.Logf("%d nodes together after %v", count, took)
 				for i := range 8 {
-					owner := w.nodes[0].c.Status().Owner(backendID(i))
-					for _, n := range w.nodes {
+					owner := w.Nodes[0].c.Status().Owner(backendID(i))
+					for _, n := range w.Nodes {
 						if got := n.c.Status().Owner(backendID(i)); got != owner {
-							t.Errorf("%s says %s owns %s, n0 says %s", n.name, got, backendID(i), owner)
+							t.Errorf("%s says %s owns %s, n0 says %s", n.Name, got, backendID(i), owner)
 						}
 					}
 				}
@@ -35,15 +36,15 @@ func TestNodesFindEachOther(t *testing.T) {
 func TestWhatOneNodeLearnsAllKnow(t *testing.T) {
 	inBubble(t, 2, func(w *world) {
 		w.start(3, 4, nil)
-		w.eventually("together", 5*time.Second, w.together)
+		w.Eventually("together", 5*time.Second, w.together)
 		turn := path(1, 40)
-		w.nodes[0].learn(2, turn[:30])
+		w.Nodes[0].learn(2, turn[:30])
 		time.Sleep(100 * time.Millisecond)
-		w.nodes[1].learn(2, turn)
+		w.Nodes[1].learn(2, turn)
 		time.Sleep(100 * time.Millisecond)
-		for _, n := range w.nodes {
+		for _, n := range w.Nodes {
 			if got := n.matched(2, turn); got != 40 {
-				t.Errorf("%s matches %d of 40 blocks", n.name, got)
+				t.Errorf("%s matches %d of 40 blocks", n.Name, got)
 			}
 		}
 		if why := w.sameMaps(); why != "" {
@@ -64,12 +65,12 @@ func TestSimultaneousRequestsSpreadEvenly(t *testing.T) {
 func checkBursts(t *testing.T, nodes int, pause time.Duration, within int) {
 	inBubble(t, 3, func(w *world) {
 		w.start(nodes, 8, nil)
-		w.eventually("together", 10*time.Second, w.together)
+		w.Eventually("together", 10*time.Second, w.together)
 		for round := range 5 {
 			counts := make([]int, 8)
 			chosen := make(chan int, 40)
 			for i := range 40 {
-				n := w.nodes[i%nodes]
+				n := w.Nodes[i%nodes]
 				o := n.order(8, -1)
 				n.held = append(n.held, o.ID)
 				go func() { chosen <- n.loads.Reserve(context.Background(), o).Index }()
@@ -82,15 +83,15 @@ func checkBursts(t *testing.T, nodes int, pause time.Duration, within int) {
 					t.Errorf("round %d: %s got %d of 40 on 8 backends, want 5 within %d: %v", round, backendID(i), n, within, counts)
 				}
 			}
-			for _, n := range w.nodes {
+			for _, n := range w.Nodes {
 				if n.c.loads.count.degraded.Load() > 0 {
-					t.Errorf("%s decided %d alone", n.name, n.c.loads.count.degraded.Load())
+					t.Errorf("%s decided %d alone", n.Name, n.c.loads.count.degraded.Load())
 				}
 				for len(n.held) > 0 {
 					n.release(0)
 				}
 			}
-			w.eventually("loads zero", time.Second, func() string { return w.loadsAgree(8) })
+			w.Eventually("loads zero", time.Second, func() string { return w.loadsAgree(8) })
 			time.Sleep(pause)
 		}
 	})
@@ -99,30 +100,30 @@ func checkBursts(t *testing.T, nodes int, pause time.Duration, within int) {
 func TestADeadNodesLoadGoesAndItsSliceIsOwned(t *testing.T) {
 	inBubble(t, 4, func(w *world) {
 		w.start(3, 8, nil)
-		w.eventually("together", 5*time.Second, w.together)
+		w.Eventually("together", 5*time.Second, w.together)
 		for i := range 60 {
-			w.nodes[i%3].reserve(8, -1)
+			w.Nodes[i%3].reserve(8, -1)
 		}
-		w.eventually("loads agree", time.Second, func() string { return w.loadsAgree(8) })
-		w.nodes[2].kill()
-		gone := w.eventually("its load is gone", 2*time.Second, func() string { return w.loadsAgree(8) })
-		owned := w.eventually("its slice is owned", 6*time.Second, w.together)
+		w.Eventually("loads agree", time.Second, func() string { return w.loadsAgree(8) })
+		w.Nodes[2].kill()
+		gone := w.Eventually("its load is gone", 2*time.Second, func() string { return w.loadsAgree(8) })
+		owned := w.Eventually("its slice is owned", 6*time.Second, w.together)
 		t.Logf("load gone after %v, owned after %v", gone, owned)
-		w.eventually("books exact", 3*time.Second, w.exact)
-		w.nodes[2].restart(8)
-		w.eventually("back", 8*time.Second, w.together)
-		w.eventually("maps equal", 5*time.Second, w.sameMaps)
+		w.Eventually("books exact", 3*time.Second, w.exact)
+		w.Nodes[2].restart(8)
+		w.Eventually("back", 8*time.Second, w.together)
+		w.Eventually("maps equal", 5*time.Second, w.sameMaps)
 	})
 }
 
 func TestAStoppedOwnerDelaysNobodyBeyondTheBudget(t *testing.T) {
 	inBubble(t, 5, func(w *world) {
 		w.start(3, 8, nil)
-		w.eventually("together", 5*time.Second, w.together)
-		w.nodes[2].host.Pause()
+		w.Eventually("together", 5*time.Second, w.together)
+		w.Nodes[2].Host.Pause()
 		var longest time.Duration
 		for i := range 400 {
-			n := w.nodes[i%2]
+			n := w.Nodes[i%2]
 			began := time.Now()
 			n.reserve(8, i%8)
 			longest = max(longest, time.Since(began))
@@ -134,10 +135,10 @@ func TestAStoppedOwnerDelaysNobodyBeyondTheBudget(t *testing.T) {
 		if longest > (HealthyFactor+1)*defaultBudget {
 			t.Errorf("a request waited for %v", longest)
 		}
-		w.nodes[2].host.Resume()
-		w.eventually("healed", 20*time.Second, w.together)
-		w.eventually("books exact", 5*time.Second, w.exact)
-		w.eventually("loads agree", 5*time.Second, func() string { return w.loadsAgree(8) })
+		w.Nodes[2].Host.Resume()
+		w.Eventually("healed", 20*time.Second, w.together)
+		w.Eventually("books exact", 5*time.Second, w.exact)
+		w.Eventually("loads agree", 5*time.Second, func() string { return w.loadsAgree(8) })
 	})
 }
 
@@ -145,20 +146,20 @@ func TestAStoppedOwnerDelaysNobodyBeyondTheBudget(t *testing.T) {
 func TestNoOwnerIsWaitedForLongerThanItsLink(t *testing.T) {
 	inBubble(t, 27, func(w *world) {
 		w.start(2, 8, func(c *Config) { c.OwnerBudget = time.Second })
-		w.eventually("together", 5*time.Second, w.together)
-		w.nodes[1].host.Pause()
+		w.Eventually("together", 5*time.Second, w.together)
+		w.Nodes[1].Host.Pause()
 		var longest time.Duration
 		for range 50 {
 			began := time.Now()
-			w.nodes[0].reserve(8, -1)
+			w.Nodes[0].reserve(8, -1)
 			longest = max(longest, time.Since(began))
 		}
 		if longest > lease+100*time.Millisecond {
 			t.Errorf("a request waited for %v", longest)
 		}
-		w.nodes[1].host.Resume()
-		w.eventually("healed", 20*time.Second, w.together)
-		w.eventually("books exact", 5*time.Second, w.exact)
+		w.Nodes[1].Host.Resume()
+		w.Eventually("healed", 20*time.Second, w.together)
+		w.Eventually("books exact", 5*time.Second, w.exact)
 	})
 }
 
@@ -166,10 +167,10 @@ func TestAPartitionHeals(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 6, func(w *world) {
 		w.start(3, 8, nil)
-		w.eventually("together", 5*time.Second, w.together)
-		w.net.Partition([]string{"n0", "n1"}, []string{"n2"})
+		w.Eventually("together", 5*time.Second, w.together)
+		w.Net.Partition([]string{"n0", "n1"}, []string{"n2"})
 		for i := range 300 {
-			n := w.nodes[i%3]
+			n := w.Nodes[i%3]
 			b, _ := n.reserve(8, -1)
 			n.learn(b, path(uint64(100+i), 20))
 			if len(n.held) > 5 {
@@ -177,11 +178,11 @@ func TestAPartitionHeals(t *testing.T) {
 			}
 			time.Sleep(100 * time.Millisecond)
 		}
-		w.net.Heal()
-		whole := w.eventually("together again", 20*time.Second, w.together)
-		maps := w.eventually("maps equal", 20*time.Second-whole, w.sameMaps)
-		w.eventually("books exact", 20*time.Second-whole-maps, w.exact)
-		w.eventually("loads agree", time.Second, func() string { return w.loadsAgree(8) })
+		w.Net.Heal()
+		whole := w.Eventually("together again", 20*time.Second, w.together)
+		maps := w.Eventually("maps equal", 20*time.Second-whole, w.sameMaps)
+		w.Eventually("books exact", 20*time.Second-whole-maps, w.exact)
+		w.Eventually("loads agree", time.Second, func() string { return w.loadsAgree(8) })
 		t.Logf("together after %v, maps equal after %v more", whole, maps)
 	})
 }
@@ -190,14 +191,14 @@ func TestANewNodeIsReadyOnlyWhenItKnowsWhatOthersKnow(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 7, func(w *world) {
 		w.start(2, 4, nil)
-		w.eventually("together", 5*time.Second, w.together)
+		w.Eventually("together", 5*time.Second, w.together)
 		for i := range 500 {
-			w.nodes[i%2].learn(i%4, path(uint64(i), 60))
+			w.Nodes[i%2].learn(i%4, path(uint64(i), 60))
 		}
-		n := &testNode{w: w, name: "n2", host: w.net.Host("n2")}
-		w.nodes = append(w.nodes, n)
+		n := &testNode{w: w, Process: w.NewProcess("n2")}
+		w.Nodes = append(w.Nodes, n)
 		n.run(4)
-		w.eventually("ready", 5*time.Second, func() string {
+		w.Eventually("ready", 5*time.Second, func() string {
 			if n.c.Ready() {
 				return ""
 			}
@@ -214,31 +215,31 @@ func TestANewNodeIsReadyOnlyWhenItKnowsWhatOthersKnow(t *testing.T) {
 func TestARestartedBackendIsEmptyEverywhere(t *testing.T) {
 	inBubble(t, 8, func(w *world) {
 		w.start(3, 4, nil)
-		w.eventually("together", 5*time.Second, w.together)
+		w.Eventually("together", 5*time.Second, w.together)
 		turn := path(9, 30)
-		w.nodes[0].learn(1, turn)
-		w.nodes[0].learn(2, turn)
+		w.Nodes[0].learn(1, turn)
+		w.Nodes[0].learn(2, turn)
 		time.Sleep(100 * time.Millisecond)
-		w.nodes[1].c.Restarted(w.nodes[1].fleet.number("b1"))
-		w.eventually("void everywhere", 2*time.Second, func() string {
-			for _, n := range w.nodes {
+		w.Nodes[1].c.Restarted(w.Nodes[1].fleet.number("b1"))
+		w.Eventually("void everywhere", 2*time.Second, func() string {
+			for _, n := range w.Nodes {
 				if n.matched(1, turn) != 0 || n.matched(2, turn) != 30 {
-					return fmt.Sprintf("%s matches %d and %d", n.name, n.matched(1, turn), n.matched(2, turn))
+					return fmt.Sprintf("%s matches %d and %d", n.Name, n.matched(1, turn), n.matched(2, turn))
 				}
 			}
 			return ""
 		})
-		w.nodes[2].learn(1, turn)
+		w.Nodes[2].learn(1, turn)
 		time.Sleep(17 * time.Second)                          // the metrics of an idle backend are read that seldom
-		w.nodes[0].c.Restarted(w.nodes[0].fleet.number("b1")) // the same restart, seen later
-		w.nodes[2].c.Restarted(w.nodes[2].fleet.number("b1"))
+		w.Nodes[0].c.Restarted(w.Nodes[0].fleet.number("b1")) // the same restart, seen later
+		w.Nodes[2].c.Restarted(w.Nodes[2].fleet.number("b1"))
 		time.Sleep(500 * time.Millisecond)
-		for _, n := range w.nodes {
+		for _, n := range w.Nodes {
 			if got := n.matched(1, turn); got != 30 {
-				t.Errorf("%s matches %d of 30 blocks learned after the restart", n.name, got)
+				t.Errorf("%s matches %d of 30 blocks learned after the restart", n.Name, got)
 			}
 			if got := n.c.Status().Generation("b1"); got != 1 {
-				t.Errorf("%s counts generation %d for one restart", n.name, got)
+				t.Errorf("%s counts generation %d for one restart", n.Name, got)
 			}
 		}
 	})
@@ -248,18 +249,18 @@ func TestANameIsOneNodes(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 10, func(w *world) {
 		w.start(2, 3, nil)
-		w.eventually("together", 5*time.Second, w.together)
+		w.Eventually("together", 5*time.Second, w.together)
 		w.learns = true
-		double := &testNode{w: w, name: "n0", host: w.net.Host("double")}
-		w.nodes = append(w.nodes, double)
+		double := &testNode{w: w, Process: simtest.Process{Name: "n0", Host: w.Net.Host("double")}}
+		w.Nodes = append(w.Nodes, double)
 		double.run(0)
 		time.Sleep(20 * time.Second)
 		double.kill()
 		if why := w.together(); why != "" {
 			t.Errorf("a second n0 has parted the cluster: %s", why)
 		}
-		w.nodes[1].reserve(3, -1)
-		if n := w.nodes[1].c.loads.count.degraded.Load(); n != 0 {
+		w.Nodes[1].reserve(3, -1)
+		if n := w.Nodes[1].c.loads.count.degraded.Load(); n != 0 {
 			t.Errorf("%d degraded decisions", n)
 		}
 	})
@@ -271,15 +272,15 @@ func TestALeftOutNodeIsTakenInLater(t *testing.T) {
 		log := &lines{}
 		w.log = slog.New(slog.NewTextHandler(log, nil))
 		w.start(1, 4, nil)
-		n0 := w.nodes[0]
+		n0 := w.Nodes[0]
 		for i := 1; i < ledger.MaxHolders; i++ { // gone ones, whose leases are long
 			p := n0.c.peers.getOrCreate(fmt.Sprint("gone-", i))
 			p.mu.Lock()
 			p.leased, p.lastSeen = true, n0.c.cfg.Now()+20*time.Second
 			p.mu.Unlock()
 		}
-		n1 := &testNode{w: w, name: "n1", host: w.net.Host("n1")}
-		w.nodes = append(w.nodes, n1)
+		n1 := &testNode{w: w, Process: w.NewProcess("n1")}
+		w.Nodes = append(w.Nodes, n1)
 		n1.run(4)
 		time.Sleep(15 * time.Second)
 		if w.together() == "" {
@@ -288,6 +289,6 @@ func TestALeftOutNodeIsTakenInLater(t *testing.T) {
 		if n := log.count("node joins as soon as"); n != 1 {
 			t.Errorf("that a node is left out was said %d times, want once", n)
 		}
-		w.eventually("together", 15*time.Second, w.together)
+		w.Eventually("together", 15*time.Second, w.together)
 	})
 }

@@ -40,7 +40,7 @@ func TestGossipCarriesLocationsAndLoadsWithoutLinks(t *testing.T) {
 	inBubble(t, 90, func(w *world) {
 		var log lines
 		w.log = slog.New(slog.NewTextHandler(&log, nil))
-		w.net.SetPackets(0.01, 0.05, 0.05, 200*time.Microsecond, 100*time.Microsecond)
+		w.Net.SetPackets(0.01, 0.05, 0.05, 200*time.Microsecond, 100*time.Microsecond)
 		fronts, open := w.startUnlinked(nil)
 		if kept, _ := w.talks(fronts, 100, 16, 0, 3000); kept < 0.95 {
 			t.Errorf("%.3f of follow-ups stayed, want 0.95", kept)
@@ -56,15 +56,15 @@ func TestGossipCarriesLocationsAndLoadsWithoutLinks(t *testing.T) {
 		}
 		agree := func() string { return w.loadsAgree(8) }
 		time.Sleep(2 * lease)
-		w.eventually("loads agree", time.Second, agree)
+		w.Eventually("loads agree", time.Second, agree)
 		fronts[0].kill()
-		w.eventually("a dead node's load is gone", 2*time.Second, agree)
+		w.Eventually("a dead node's load is gone", 2*time.Second, agree)
 		fronts[1].reserve(8, -1)
 		open.Store(true)
-		w.eventually("together", 20*time.Second, w.together)
-		w.eventually("same maps", 5*time.Second, w.sameMaps)
+		w.Eventually("together", 20*time.Second, w.together)
+		w.Eventually("same maps", 5*time.Second, w.sameMaps)
 		time.Sleep(2 * lease)
-		w.eventually("loads agree over links", 0, agree)
+		w.Eventually("loads agree over links", 0, agree)
 	})
 }
 
@@ -107,7 +107,7 @@ func TestNodeWithoutFallbackIgnoresUpdates(t *testing.T) {
 		from := fronts[0].c
 		u := member.Update{From: "n0", Boot: from.cfg.Boot, CBR: from.cfg.CBR, Runs: []wire.Run{{Key: ring.Key(backendID(0)), Hashes: path(1, 5)}}}
 		for i, want := range map[int]int{1: 5, 2: 0} {
-			err := from.members.SendUpdate(from.liveMember(fronts[i].name), &u)
+			err := from.members.SendUpdate(from.liveMember(fronts[i].Name), &u)
 			time.Sleep(time.Second)
 			if got := fronts[i].matched(0, path(1, 5)); err != nil || got != want {
 				t.Errorf("n%d has learned %d blocks, want %d; error %v", i, got, want, err)

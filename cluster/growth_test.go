@@ -15,18 +15,18 @@ func TestOwnerIsNodeThatHasBackend(t *testing.T) {
 	inBubble(t, 100, func(w *world) {
 		w.start(4, 4, nil)
 		for i := 4; i < 16; i++ {
-			for _, n := range w.nodes[:2] {
-				n.fleet.Add(Backend{ID: backendID(i), URL: "http://" + n.name})
+			for _, n := range w.Nodes[:2] {
+				n.fleet.Add(Backend{ID: backendID(i), URL: "http://" + n.Name})
 			}
 		}
-		w.eventually("together", 10*time.Second, w.together)
+		w.Eventually("together", 10*time.Second, w.together)
 		time.Sleep(time.Second)
 		counts := make([]int, 16)
 		for i := range 160 {
-			b, _ := w.nodes[i%2].reserve(16, -1)
+			b, _ := w.Nodes[i%2].reserve(16, -1)
 			counts[b]++
 		}
-		first, second := w.nodes[0].c.Status(), w.nodes[1].c.Status()
+		first, second := w.Nodes[0].c.Status(), w.Nodes[1].c.Status()
 		for b, n := range counts {
 			owner := first.Owner(backendID(b))
 			if n < 9 || n > 11 || owner != second.Owner(backendID(b)) || b >= 4 && owner > "n1" {
@@ -41,10 +41,10 @@ func TestOwnerIsNodeThatHasBackend(t *testing.T) {
 
 // receivedBytes returns what all nodes' links have received.
 func (w *world) receivedBytes() (sum float64) {
-	for _, n := range w.nodes {
+	for _, n := range w.Nodes {
 		families, err := n.c.cfg.Registerer.(*prometheus.Registry).Gather()
 		if err != nil {
-			w.t.Fatal(err)
+			w.T.Fatal(err)
 		}
 		for _, family := range families {
 			for _, m := range family.Metric {
@@ -62,24 +62,24 @@ func TestJoiningNodeGetsOneMapAndNewBackendNone(t *testing.T) {
 	const locations = 120_000
 	for _, configured := range []int{4, 0} { // without backends the node learns its peers'
 		inBubble(t, 101, func(w *world) {
-			w.net.SetStreams(time.Millisecond, 0)
+			w.Net.SetStreams(time.Millisecond, 0)
 			w.learns = true
 			w.start(4, 4, func(c *Config) { c.Registerer = prometheus.NewRegistry() })
-			w.eventually("together", 10*time.Second, w.together)
-			joiner := w.nodes[3]
+			w.Eventually("together", 10*time.Second, w.together)
+			joiner := w.Nodes[3]
 			joiner.kill()
 			for i := range locations / 1000 {
-				w.nodes[0].learn(i%4, path(uint64(i), 1000))
-				w.nodes[0].locs.Announce(0, 0, path(uint64(1000+i), 50), 0)
+				w.Nodes[0].learn(i%4, path(uint64(i), 1000))
+				w.Nodes[0].locs.Announce(0, 0, path(uint64(1000+i), 50), 0)
 				time.Sleep(50 * time.Millisecond)
 			}
 			joiner.restart(configured)
 			before := w.receivedBytes()
-			w.eventually("together", 10*time.Second, w.together)
-			w.eventually("same maps when ready", 0, w.sameMaps)
+			w.Eventually("together", 10*time.Second, w.together)
+			w.Eventually("same maps when ready", 0, w.sameMaps)
 			time.Sleep(3 * time.Second)
 			joined := w.receivedBytes()
-			w.nodes[0].fleet.Add(Backend{ID: "new", URL: "http://new"})
+			w.Nodes[0].fleet.Add(Backend{ID: "new", URL: "http://new"})
 			time.Sleep(2 * time.Second)
 			join, add := (joined-before)/(8*locations), (w.receivedBytes()-joined)/(8*locations)
 			if join > 1.6 || add > 0.3 {
@@ -93,12 +93,12 @@ func TestBackendAddedLateGetsItsLocations(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 102, func(w *world) {
 		w.startFronts(3, 1, time.Millisecond)
-		w.nodes[2].fleet.Add(Backend{ID: "b1"})
-		w.nodes[2].learn(1, path(1, 30))
+		w.Nodes[2].fleet.Add(Backend{ID: "b1"})
+		w.Nodes[2].learn(1, path(1, 30))
 		time.Sleep(time.Second)
-		w.nodes[0].fleet.Add(Backend{ID: "b1"})
+		w.Nodes[0].fleet.Add(Backend{ID: "b1"})
 		time.Sleep(300 * time.Millisecond)
-		if got := w.nodes[0].matched(1, path(1, 30)); got != 30 {
+		if got := w.Nodes[0].matched(1, path(1, 30)); got != 30 {
 			t.Errorf("the node knows %d of the backend's 30 blocks", got)
 		}
 	})
@@ -107,11 +107,11 @@ func TestBackendAddedLateGetsItsLocations(t *testing.T) {
 func TestNewBackendHasLoadOfAllNodesAtOnce(t *testing.T) {
 	inBubble(t, 103, func(w *world) {
 		w.startFronts(3, 0, time.Millisecond)
-		for _, n := range w.nodes {
+		for _, n := range w.Nodes {
 			n.c.Open(0, backendID(0)) // no list of backends has it yet
 			n.reserve(1, -1)
 		}
 		time.Sleep(2 * defaultFlush)
-		w.eventually("loads agree", 0, func() string { return w.loadsAgree(1) })
+		w.Eventually("loads agree", 0, func() string { return w.loadsAgree(1) })
 	})
 }

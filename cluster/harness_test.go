@@ -8,7 +8,6 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"kvca/cmd/kvca/test/simtest"
@@ -19,23 +18,16 @@ import (
 	"kvca/state/ring"
 )
 
-const (
-	gossipPort = 7946
-	linkPort   = 7947
-	testTTL    = 10 * time.Minute
-)
+const testTTL = 10 * time.Minute
 
 // world is a cluster under test and what surrounds it. It runs real nodes (membership, links,
 // ledgers, block maps) in virtual time over a simulated network. Routing is reduced to orders and
 // chains.
 type world struct {
-	t     *testing.T
-	net   *simtest.Network
+	*simtest.World[*testNode]
 	rng   *rand.Rand
-	nodes []*testNode
 	log   *slog.Logger
 	epoch time.Time
-	boot  uint64
 	ids   uint64
 	// learns makes the nodes that start from here on learn their peers' backends.
 	learns bool
@@ -43,18 +35,14 @@ type world struct {
 
 // testNode is one node over all runs of its process.
 type testNode struct {
+	simtest.Process
 	w     *world
-	name  string
-	host  *simtest.Host
 	c     *Cluster
 	l     *ledger.Ledger
 	m     *blockmap.Map
 	loads *Loads
 	locs  *Locations
 	fleet *testFleet
-	stop  context.CancelFunc
-	done  chan struct{}
-	alive bool
 	held  []ledger.ID
 	edit  func(*Config)
 }
@@ -132,30 +120,12 @@ func (f *testFleet) number(id string) state.BackendNumber {
 	return f.numbers[id]
 }
 
-func newWorld(t *testing.T, seed uint64) *world {
-	w := &world{t: t, net: simtest.NewNetwork(seed), rng: rand.New(rand.NewPCG(seed, 4)), log: slog.New(slog.DiscardHandler), epoch: time.Now()}
-	return w
-}
-
-func (w *world) close() {
-	for _, n := range w.nodes {
-		if n.alive {
-			n.stop()
-			<-n.done
-		}
-	}
-	w.net.Close()
-	w.nodes = nil
-	time.Sleep(10 * time.Second) // memberlist leaves a probe behind that ends by time
-}
-
 // start runs count nodes in front of the backends b0, b1, ..., which each of them
 // is given in another order, so that slots differ.
 func (w *world) start(count, backends int, edit func(*Config)) {
 	for i := range count {
-		n := &testNode{w: w, name: fmt.Sprintf("n%d", i), edit: edit}
-		n.host = w.net.Host(n.name)
-		w.nodes = append(w.nodes, n)
+		n := &testNode{w: w, Process: w.NewProcess(fmt.Sprintf("n%d", i)), edit: edit}
+		w.Nodes = append(w.Nodes, n)
 		n.run(backends)
 	}
 }
@@ -165,62 +135,46 @@ func backendID(i int) string { return fmt.Sprintf("b%d", i) }
 // run starts the node's process.
 func (n *testNode) run(backends int) {
 	w := n.w
-	w.boot++
+	boot := w.Boot(n)
 	m, err := blockmap.New(blockmap.Config{MaxBytes: 8 << 20, TTL: testTTL})
 	if err != nil {
-		w.t.Fatal(err)
-	}
-	link, err := n.host.Listen(linkPort)
-	if err != nil {
-		w.t.Fatal(err)
+		w.T.Fatal(err)
 	}
 	n.l, n.m = ledger.New(), m
 	n.fleet = &testFleet{n: n, drained: map[string]bool{}, numbers: map[string]state.BackendNumber{}}
 	epoch := time.Now()
 	cfg := Config{
-		Node: n.name, Cluster: "test", Boot: w.boot, BlockSize: 512, HashKey: chain.DeriveKey("test"),
-		Gossip: fmt.Sprintf("%s:%d", n.host.IP(), gossipPort), Link: link,
+		Node: n.Name, Cluster: "test", Boot: boot.Number, BlockSize: 512, HashKey: chain.DeriveKey("test"),
+		Gossip: boot.Gossip, Link: boot.Link, Join: boot.Join,
 		Ledger: n.l, Map: m, Services: []Service{NewFleetSync(n.fleet, w.learns)}, Logger: w.log,
 		Now:  func() time.Duration { return time.Since(epoch) },
-		Rand: rand.New(rand.NewPCG(w.boot, 5)).Uint64, Transport: n.host.Packet(gossipPort), Dial: n.host.Dial,
+		Rand: rand.New(rand.NewPCG(boot.Number, 5)).Uint64, Transport: boot.Transport, Dial: n.Host.Dial,
 	}
 	var mu sync.Mutex
 	source := cfg.Rand
 	cfg.Rand = func() uint64 { mu.Lock(); defer mu.Unlock(); return source() }
-	for _, other := range w.nodes {
-		if other != n {
-			cfg.Join = append(cfg.Join, fmt.Sprintf("%s:%d", other.host.IP(), gossipPort))
-		}
-	}
 	if n.edit != nil {
 		n.edit(&cfg)
 		n.m = cfg.Map
 	}
 	if n.c, err = New(cfg); err != nil {
-		w.t.Fatal(err)
+		w.T.Fatal(err)
 	}
 	n.loads, n.locs = n.c.Loads(), n.c.Locations()
-	ctx, cancel := context.WithCancel(context.Background())
-	n.stop, n.done, n.alive = cancel, make(chan struct{}), true
-	go func() {
-		defer close(n.done)
-		n.c.Run(ctx)
-	}()
-	for _, i := range rand.New(rand.NewPCG(w.boot, 6)).Perm(backends) {
+	n.Go(func(ctx context.Context) { n.c.Run(ctx) })
+	for _, i := range rand.New(rand.NewPCG(boot.Number, 6)).Perm(backends) {
 		n.fleet.Add(Backend{ID: backendID(i), URL: "http://" + backendID(i), Health: "healthy"})
 	}
 }
 
 // kill ends the process without a goodbye; what it held is lost to it.
 func (n *testNode) kill() {
-	n.host.Kill()
-	n.stop()
-	<-n.done
-	n.alive, n.held = false, nil
+	n.Kill()
+	n.held = nil
 }
 
 func (n *testNode) restart(backends int) {
-	n.host.Restart()
+	n.Host.Restart()
 	n.run(backends)
 }
 
@@ -273,49 +227,22 @@ func (n *testNode) walk(hashes []uint64) *blockmap.Walk {
 	return &w
 }
 
-func (w *world) living() (list []*testNode) {
-	for _, n := range w.nodes {
-		if n.alive {
-			list = append(list, n)
-		}
-	}
-	return list
-}
-
-// eventually waits, in virtual time, until ok says nothing; what it says at the
-// end is the failure.
-func (w *world) eventually(what string, limit time.Duration, ok func() string) time.Duration {
-	w.t.Helper()
-	began := time.Now()
-	for {
-		synctest.Wait()
-		why := ok()
-		if why == "" {
-			return time.Since(began)
-		}
-		if time.Since(began) >= limit {
-			w.t.Fatalf("%s: not within %v: %s", what, limit, why)
-		}
-		time.Sleep(50 * time.Millisecond)
-	}
-}
-
 // together is empty when all living nodes are linked with each other, agree on who
 // owns what, and are ready.
 func (w *world) together() string {
-	nodes := w.living()
+	nodes := w.Living()
 	for _, n := range nodes {
 		v := n.c.owners.view.Load()
 		if len(v.names) != len(nodes) {
-			return fmt.Sprintf("%s sees %v of %d nodes", n.name, v.names, len(nodes))
+			return fmt.Sprintf("%s sees %v of %d nodes", n.Name, v.names, len(nodes))
 		}
 		for i, p := range v.peers {
 			if i != v.self && (p == nil || p.connected() == nil) {
-				return fmt.Sprintf("%s has no link to %s", n.name, v.names[i])
+				return fmt.Sprintf("%s has no link to %s", n.Name, v.names[i])
 			}
 		}
 		if !n.c.Ready() {
-			return n.name + " is not ready"
+			return n.Name + " is not ready"
 		}
 	}
 	return ""
@@ -324,24 +251,24 @@ func (w *world) together() string {
 // exact is empty when every owner's books hold what the holders hold, nothing
 // twice, and nothing else.
 func (w *world) exact() string {
-	for _, o := range w.living() {
-		for _, n := range w.living() {
+	for _, o := range w.Living() {
+		for _, n := range w.Living() {
 			if n == o {
 				continue
 			}
-			p := o.c.peers.get(n.name)
+			p := o.c.peers.get(n.Name)
 			if p == nil {
-				return fmt.Sprintf("%s does not know %s", o.name, n.name)
+				return fmt.Sprintf("%s does not know %s", o.Name, n.Name)
 			}
 			books := idsOf(o.l.Holds(p.holder, nil, func(state.BackendNumber) bool { return true }))
 			v := n.c.owners.view.Load()
-			truth := idsOf(n.l.Holds(ledger.Self, nil, func(s state.BackendNumber) bool { return v.names[v.owner(s)] == o.name }))
+			truth := idsOf(n.l.Holds(ledger.Self, nil, func(s state.BackendNumber) bool { return v.names[v.owner(s)] == o.Name }))
 			if len(books) != len(truth) {
-				return fmt.Sprintf("%s has %d holds of %s in its books, which holds %d there", o.name, len(books), n.name, len(truth))
+				return fmt.Sprintf("%s has %d holds of %s in its books, which holds %d there", o.Name, len(books), n.Name, len(truth))
 			}
 			for id := range truth {
 				if !books[id] {
-					return fmt.Sprintf("%s does not know of hold %v of %s", o.name, id, n.name)
+					return fmt.Sprintf("%s does not know of hold %v of %s", o.Name, id, n.Name)
 				}
 			}
 		}
@@ -362,14 +289,14 @@ func idsOf(list []ledger.Held) map[ledger.ID]bool {
 func (w *world) loadsAgree(backends int) string {
 	for i := range backends {
 		var truth ledger.Load
-		for _, n := range w.living() {
+		for _, n := range w.Living() {
 			own := n.l.Own(n.fleet.number(backendID(i)))
 			truth.Active += own.Active
 			truth.Novel += own.Novel
 		}
-		for _, n := range w.living() {
+		for _, n := range w.Living() {
 			if got := n.loads.Load(n.fleet.number(backendID(i))); got != truth {
-				return fmt.Sprintf("%s sees %+v on %s, all hold %+v", n.name, got, backendID(i), truth)
+				return fmt.Sprintf("%s sees %+v on %s, all hold %+v", n.Name, got, backendID(i), truth)
 			}
 		}
 	}
@@ -379,7 +306,7 @@ func (w *world) loadsAgree(backends int) string {
 // sameMaps is empty when all living nodes' block maps hold the same locations.
 func (w *world) sameMaps() string {
 	var first blockmap.Digest
-	for i, n := range w.living() {
+	for i, n := range w.Living() {
 		var d blockmap.Digest
 		n.c.blocks.digestBackends(&d, n.c.backends.all(), true)
 		if i == 0 {
@@ -387,7 +314,7 @@ func (w *world) sameMaps() string {
 			continue
 		}
 		if _, differ := d.Diff(&first); differ > 0 {
-			return fmt.Sprintf("%s (%d locations) and %s (%d) differ in %d buckets", w.living()[0].name, w.living()[0].m.Stats().Locations, n.name, n.m.Stats().Locations, differ)
+			return fmt.Sprintf("%s (%d locations) and %s (%d) differ in %d buckets", w.Living()[0].Name, w.Living()[0].m.Stats().Locations, n.Name, n.m.Stats().Locations, differ)
 		}
 	}
 	return ""
@@ -396,11 +323,8 @@ func (w *world) sameMaps() string {
 // inBubble runs f in virtual time.
 func inBubble(t *testing.T, seed uint64, f func(w *world)) {
 	t.Helper()
-	t.Logf("seed %d", seed)
-	simtest.Test(t, func(t *testing.T) {
-		w := newWorld(t, seed)
-		defer w.close()
-		f(w)
+	simtest.TestWorld(t, seed, func(w *simtest.World[*testNode]) {
+		f(&world{World: w, rng: rand.New(rand.NewPCG(seed, 4)), log: slog.New(slog.DiscardHandler), epoch: time.Now()})
 	})
 }
 
@@ -425,10 +349,10 @@ func (n *testNode) ids() []string {
 // have waits until every live node has exactly these backends.
 func (w *world) have(t *testing.T, want ...string) {
 	t.Helper()
-	w.eventually(fmt.Sprint(want), 5*time.Second, func() string {
-		for _, n := range w.nodes {
-			if n.alive && !slices.Equal(n.ids(), want) {
-				return fmt.Sprintf("%s has %v", n.name, n.ids())
+	w.Eventually(fmt.Sprint(want), 5*time.Second, func() string {
+		for _, n := range w.Nodes {
+			if n.Alive && !slices.Equal(n.ids(), want) {
+				return fmt.Sprintf("%s has %v", n.Name, n.ids())
 			}
 		}
 		return ""

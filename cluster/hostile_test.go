@@ -21,6 +21,7 @@ import (
 	"kvca/cluster/link"
 	"kvca/cluster/member"
 	"kvca/cluster/wire"
+	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
@@ -62,15 +63,15 @@ func (r *rogue) to() []*link.Peer {
 
 // intrude starts a rogue that dials n.
 func (w *world) intrude(n *testNode, hello link.Hello) (*rogue, func()) {
-	host := w.net.Host("rogue")
-	l, err := host.Listen(linkPort)
+	host := w.Net.Host("rogue")
+	l, err := host.Listen(simtest.LinkPort)
 	if err != nil {
-		w.t.Fatal(err)
+		w.T.Fatal(err)
 	}
 	r := &rogue{}
 	links, err := link.New(link.Config{Self: func() link.Hello { return hello }, Listener: l, Dial: host.Dial, Handler: r})
 	if err != nil {
-		w.t.Fatal(err)
+		w.T.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -78,7 +79,7 @@ func (w *world) intrude(n *testNode, hello link.Hello) (*rogue, func()) {
 		defer close(done)
 		links.Run(ctx)
 	}()
-	links.SetPeers([]link.Target{{Name: n.name, Addr: fmt.Sprintf("%s:%d", n.host.IP(), linkPort)}})
+	links.SetPeers([]link.Target{{Name: n.Name, Addr: fmt.Sprintf("%s:%d", n.Host.IP(), simtest.LinkPort)}})
 	return r, func() { cancel(); <-done }
 }
 
@@ -116,14 +117,14 @@ func TestAPeerThatSpeaksGarbageIsHarmless(t *testing.T) {
 		log := &lines{}
 		w.log = slog.New(slog.NewTextHandler(log, nil))
 		w.start(3, 4, nil)
-		w.eventually("together", 5*time.Second, w.together)
+		w.Eventually("together", 5*time.Second, w.together)
 		turn := path(1, 20)
-		w.nodes[0].learn(1, turn)
-		hello := w.nodes[0].c.hello()
+		w.Nodes[0].learn(1, turn)
+		hello := w.Nodes[0].c.hello()
 		hello.Node, hello.Boot = "a-rogue", 99 // the lower name dials
-		r, end := w.intrude(w.nodes[0], hello)
+		r, end := w.intrude(w.Nodes[0], hello)
 		defer end()
-		w.eventually("linked", 3*time.Second, func() string {
+		w.Eventually("linked", 3*time.Second, func() string {
 			if len(r.to()) == 0 {
 				return "no link"
 			}
@@ -143,7 +144,7 @@ func TestAPeerThatSpeaksGarbageIsHarmless(t *testing.T) {
 			}
 		}
 		time.Sleep(2 * time.Second)
-		c := w.nodes[0].c
+		c := w.Nodes[0].c
 		if valueOf(c.metrics.malformed.WithLabelValues("malformed")) == 0 || valueOf(c.metrics.malformed.WithLabelValues("unknown_kind")) == 0 {
 			t.Error("garbage was not counted")
 		}
@@ -153,11 +154,11 @@ func TestAPeerThatSpeaksGarbageIsHarmless(t *testing.T) {
 		if n := log.count("level=ERROR"); n != 0 {
 			t.Errorf("%d errors logged", n)
 		}
-		w.nodes[1].learn(2, turn)
+		w.Nodes[1].learn(2, turn)
 		time.Sleep(100 * time.Millisecond)
-		for _, n := range w.nodes {
+		for _, n := range w.Nodes {
 			if n.matched(1, turn) != 20 || n.matched(2, turn) != 20 {
-				t.Errorf("%s matches %d and %d of 20 blocks", n.name, n.matched(1, turn), n.matched(2, turn))
+				t.Errorf("%s matches %d and %d of 20 blocks", n.Name, n.matched(1, turn), n.matched(2, turn))
 			}
 			n.reserve(4, -1)
 			n.release(0)
@@ -172,12 +173,12 @@ func TestBackendsOfPeersWithIDsThatAreNoneAreDropped(t *testing.T) {
 		w.log = slog.New(slog.NewTextHandler(log, nil))
 		w.learns = true
 		w.start(1, 2, nil)
-		n := w.nodes[0]
+		n := w.Nodes[0]
 		hello := n.c.hello()
 		hello.Node, hello.Boot = "a-rogue", 99
 		r, end := w.intrude(n, hello)
 		defer end()
-		w.eventually("linked", 3*time.Second, func() string {
+		w.Eventually("linked", 3*time.Second, func() string {
 			if len(r.to()) == 0 {
 				return "no link"
 			}
@@ -199,7 +200,7 @@ func TestBackendsOfPeersWithIDsThatAreNoneAreDropped(t *testing.T) {
 		r.to()[0].Send(link.Deltas, wire.Roster, roster)
 		r.to()[0].Send(link.Deltas, wire.Facts, facts)
 		w.have(t, "b0", "b1", "good")
-		w.eventually("what else it says is followed", 3*time.Second, func() string {
+		w.Eventually("what else it says is followed", 3*time.Second, func() string {
 			n.fleet.mu.Lock()
 			defer n.fleet.mu.Unlock()
 			if !n.fleet.drained["b1"] {
@@ -235,17 +236,17 @@ func msgpackFact(t *testing.T, kind byte, subject string, value uint64, text str
 func TestAPeersClaimsGoWithIt(t *testing.T) {
 	inBubble(t, 21, func(w *world) {
 		w.start(2, 4, nil)
-		w.eventually("together", 5*time.Second, w.together)
-		hello := w.nodes[0].c.hello()
+		w.Eventually("together", 5*time.Second, w.together)
+		hello := w.Nodes[0].c.hello()
 		hello.Node, hello.Boot = "a-rogue", 99
-		r, end := w.intrude(w.nodes[0], hello)
-		w.eventually("linked", 3*time.Second, func() string {
+		r, end := w.intrude(w.Nodes[0], hello)
+		w.Eventually("linked", 3*time.Second, func() string {
 			if len(r.to()) == 0 {
 				return "no link"
 			}
 			return ""
 		})
-		e := w.nodes[0].c.backends.withNumber(w.nodes[0].fleet.number("b1"))
+		e := w.Nodes[0].c.backends.withNumber(w.Nodes[0].fleet.number("b1"))
 		claim := wire.AppendFigure(wire.AppendSubtotals(nil, false, 1), &wire.Figure{Key: e.key})
 		claim = claim[:len(claim)-2]
 		claim = append(claim, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 9) // novel: nearly 2^63
@@ -256,11 +257,11 @@ func TestAPeersClaimsGoWithIt(t *testing.T) {
 			r.to()[0].Send(link.Urgent, wire.Changes, wire.AppendChange(nil, wire.OpHeld, &hold))
 		}
 		time.Sleep(time.Second)
-		if got := w.nodes[0].loads.Load(e.number); got.Novel < 0 || got.Active < 0 {
+		if got := w.Nodes[0].loads.Load(e.number); got.Novel < 0 || got.Active < 0 {
 			t.Errorf("a claim made the load %+v", got)
 		}
 		end()
-		w.eventually("its claims are gone", 3*time.Second, func() string { return w.loadsAgree(4) })
+		w.Eventually("its claims are gone", 3*time.Second, func() string { return w.loadsAgree(4) })
 	})
 }
 
@@ -269,8 +270,8 @@ func TestWhoDisagreesIsRefused(t *testing.T) {
 		log := &lines{}
 		w.log = slog.New(slog.NewTextHandler(log, nil))
 		w.start(1, 1, nil)
-		own := linkHandler{w.nodes[0].c}
-		same := w.nodes[0].c.hello()
+		own := linkHandler{w.Nodes[0].c}
+		same := w.Nodes[0].c.hello()
 		same.Node = "other"
 		if err := own.Check(&same); err != nil {
 			t.Error(err)
@@ -293,7 +294,7 @@ func TestWhoDisagreesIsRefused(t *testing.T) {
 				}
 			}
 		}
-		r, end := w.intrude(w.nodes[0], link.Hello{Cluster: "test", Node: "a-old", Boot: 1, MinProtocol: 0, MaxProtocol: 0, BlockSize: 512, KeyCheck: same.KeyCheck})
+		r, end := w.intrude(w.Nodes[0], link.Hello{Cluster: "test", Node: "a-old", Boot: 1, MinProtocol: 0, MaxProtocol: 0, BlockSize: 512, KeyCheck: same.KeyCheck})
 		time.Sleep(30 * time.Second)
 		end()
 		if len(r.to()) != 0 {
@@ -308,13 +309,13 @@ func TestWhoDisagreesIsRefused(t *testing.T) {
 func TestMixedBlockSizesShareLoadsOnly(t *testing.T) {
 	inBubble(t, 23, func(w *world) {
 		w.start(1, 3, func(c *Config) { c.MixedBlockSizes = true })
-		n := &testNode{w: w, name: "n1", host: w.net.Host("n1"), edit: func(c *Config) { c.MixedBlockSizes, c.BlockSize = true, 1024 }}
-		w.nodes = append(w.nodes, n)
+		n := &testNode{w: w, Process: w.NewProcess("n1"), edit: func(c *Config) { c.MixedBlockSizes, c.BlockSize = true, 1024 }}
+		w.Nodes = append(w.Nodes, n)
 		n.run(3)
-		w.eventually("together", 10*time.Second, w.together)
-		w.nodes[0].learn(0, path(1, 10))
-		w.nodes[0].reserve(3, 0)
-		w.eventually("loads agree", time.Second, func() string { return w.loadsAgree(3) })
+		w.Eventually("together", 10*time.Second, w.together)
+		w.Nodes[0].learn(0, path(1, 10))
+		w.Nodes[0].reserve(3, 0)
+		w.Eventually("loads agree", time.Second, func() string { return w.loadsAgree(3) })
 		time.Sleep(20 * time.Second)
 		if got := n.matched(0, path(1, 10)); got != 0 {
 			t.Errorf("%d blocks of another size are believed in", got)
@@ -330,8 +331,8 @@ func TestWhatIsDroppedIsFetched(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 24, func(w *world) {
 		w.start(2, 2, nil)
-		w.eventually("together", 5*time.Second, w.together)
-		n0, n1 := w.nodes[0], w.nodes[1]
+		w.Eventually("together", 5*time.Second, w.together)
+		n0, n1 := w.Nodes[0], w.Nodes[1]
 		p := n1.c.peers.get("n0")
 		p.inbox.mu.Lock()
 		p.inbox.MaxBytes, p.inbox.busy = 10, true // nothing fits
@@ -347,7 +348,7 @@ func TestWhatIsDroppedIsFetched(t *testing.T) {
 		p.inbox.mu.Lock()
 		p.inbox.MaxBytes, p.inbox.busy = inboxBytes, false
 		p.inbox.mu.Unlock()
-		took := w.eventually("maps equal", 15*time.Second, w.sameMaps)
+		took := w.Eventually("maps equal", 15*time.Second, w.sameMaps)
 		t.Logf("caught up after %v", took)
 	})
 }
@@ -357,20 +358,20 @@ func TestADirtyPeerComparesAndIsClean(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 25, func(w *world) {
 		w.start(2, 2, nil)
-		w.eventually("together", 5*time.Second, w.together)
-		n0, n1 := w.nodes[0], w.nodes[1]
-		n1.host.Pause()
+		w.Eventually("together", 5*time.Second, w.together)
+		n0, n1 := w.Nodes[0], w.Nodes[1]
+		n1.Host.Pause()
 		for i := range 1000 {
 			n0.learn(i%2, path(uint64(i), 120))
 			if i%100 == 0 {
 				time.Sleep(20 * time.Millisecond)
 			}
 		}
-		n1.host.Resume()
-		w.eventually("together", 20*time.Second, w.together)
-		w.eventually("maps equal", 20*time.Second, w.sameMaps)
-		w.eventually("clean", 10*time.Second, func() string {
-			for _, n := range w.nodes {
+		n1.Host.Resume()
+		w.Eventually("together", 20*time.Second, w.together)
+		w.Eventually("maps equal", 20*time.Second, w.sameMaps)
+		w.Eventually("clean", 10*time.Second, func() string {
+			for _, n := range w.Nodes {
 				for _, m := range n.c.Status().Members {
 					if m.Dirty {
 						return m.Name + " is dirty"
@@ -387,11 +388,11 @@ func TestNodeForAgentsRefusesLinksOfNodes(t *testing.T) {
 		log := &lines{}
 		w.log = slog.New(slog.NewTextHandler(log, nil))
 		w.start(1, 1, func(c *Config) { c.AgentsOnly = true })
-		hello := w.nodes[0].c.hello()
+		hello := w.Nodes[0].c.hello()
 		hello.Node, hello.Boot = "a-rogue", 99
-		r, end := w.intrude(w.nodes[0], hello)
+		r, end := w.intrude(w.Nodes[0], hello)
 		defer end()
-		w.eventually("refused", 5*time.Second, func() string {
+		w.Eventually("refused", 5*time.Second, func() string {
 			if log.count("accepts only") == 0 {
 				return "no refusal in the log"
 			}

@@ -19,7 +19,7 @@ import (
 
 // loopback runs nodes over real sockets, for benchmarks.
 func loopback(b testing.TB, count, backends int) []*testNode {
-	w := &world{rng: rand.New(rand.NewPCG(1, 2))}
+	w := &world{World: new(simtest.World[*testNode]), rng: rand.New(rand.NewPCG(1, 2))}
 	var join []string
 	for i := range count {
 		m, err := blockmap.New(blockmap.Config{MaxBytes: 64 << 20, TTL: testTTL})
@@ -30,11 +30,11 @@ func loopback(b testing.TB, count, backends int) []*testNode {
 		if err != nil {
 			b.Fatal(err)
 		}
-		n := &testNode{w: w, name: fmt.Sprintf("n%d", i), l: ledger.New(), m: m}
+		n := &testNode{w: w, Process: simtest.Process{Name: fmt.Sprintf("n%d", i)}, l: ledger.New(), m: m}
 		n.fleet = &testFleet{n: n, drained: map[string]bool{}, numbers: map[string]state.BackendNumber{}}
 		epoch := time.Now()
 		cfg := Config{
-			Node: n.name, Cluster: "bench", Boot: uint64(i + 1), BlockSize: 512, HashKey: chain.DeriveKey("bench"),
+			Node: n.Name, Cluster: "bench", Boot: uint64(i + 1), BlockSize: 512, HashKey: chain.DeriveKey("bench"),
 			Gossip: "127.0.0.1:0", Link: link, Join: join, Ledger: n.l, Map: m, Services: []Service{NewFleetSync(n.fleet, w.learns)},
 			Logger: slog.New(slog.DiscardHandler), Now: func() time.Duration { return time.Since(epoch) }, Rand: rand.Uint64,
 		}
@@ -44,25 +44,25 @@ func loopback(b testing.TB, count, backends int) []*testNode {
 		}
 		n.loads, n.locs = n.c.Loads(), n.c.Locations()
 		ctx, cancel := context.WithCancel(context.Background())
-		n.done = make(chan struct{})
+		n.Done = make(chan struct{})
 		go func() {
-			defer close(n.done)
+			defer close(n.Done)
 			n.c.Run(ctx)
 		}()
-		b.Cleanup(func() { cancel(); simtest.Receive(b, n.done) })
+		b.Cleanup(func() { cancel(); simtest.Receive(b, n.Done) })
 		for j := range backends {
 			n.fleet.Add(Backend{ID: backendID(j)})
 		}
 		join = append(join, n.c.Status().Members[0].Address)
-		w.nodes = append(w.nodes, n)
-		n.alive = true
+		w.Nodes = append(w.Nodes, n)
+		n.Alive = true
 	}
 	for end := time.Now().Add(20 * time.Second); w.together() != ""; time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
 			b.Fatal(w.together())
 		}
 	}
-	return w.nodes
+	return w.Nodes
 }
 
 // One request's reservation, begin and release, by callers spread over the nodes.

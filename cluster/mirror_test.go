@@ -27,9 +27,9 @@ func TestNodesAgreeOnWhatAFullCacheHolds(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 70, func(w *world) {
 		w.start(3, 2, nil)
-		w.eventually("together", 5*time.Second, w.together)
+		w.Eventually("together", 5*time.Second, w.together)
 		const mirror = 2000
-		for _, n := range w.nodes {
+		for _, n := range w.Nodes {
 			for b := range 2 {
 				n.m.SetMirror(n.fleet.number(backendID(b)), mirror)
 			}
@@ -40,13 +40,13 @@ func TestNodesAgreeOnWhatAFullCacheHolds(t *testing.T) {
 			if w.chance(70) {
 				talk = w.rng.IntN(60) // the busy ones
 			}
-			w.nodes[w.rng.IntN(3)].learn(talk%2, path(uint64(1000+talk), 20))
+			w.Nodes[w.rng.IntN(3)].learn(talk%2, path(uint64(1000+talk), 20))
 			time.Sleep(time.Duration(w.rng.IntN(100)) * time.Millisecond)
 		}
 		time.Sleep(100 * time.Millisecond)
 		for b := range 2 {
-			first := w.nodes[0].heldSet(b)
-			for _, n := range w.nodes[1:] {
+			first := w.Nodes[0].heldSet(b)
+			for _, n := range w.Nodes[1:] {
 				other, common := n.heldSet(b), 0
 				for h := range other {
 					if first[h] {
@@ -54,21 +54,21 @@ func TestNodesAgreeOnWhatAFullCacheHolds(t *testing.T) {
 					}
 				}
 				if share := float64(common) / mirror; share < 0.95 {
-					t.Errorf("n0 and %s agree on %.3f of what %s holds (%d and %d locations)", n.name, share, backendID(b), len(first), len(other))
+					t.Errorf("n0 and %s agree on %.3f of what %s holds (%d and %d locations)", n.Name, share, backendID(b), len(first), len(other))
 				} else {
-					t.Logf("n0 and %s agree on %.3f of what %s holds", n.name, share, backendID(b))
+					t.Logf("n0 and %s agree on %.3f of what %s holds", n.Name, share, backendID(b))
 				}
 			}
 		}
 		time.Sleep(30 * time.Second)
 		before := make([]uint64, 3)
-		for i, n := range w.nodes {
+		for i, n := range w.Nodes {
 			before[i] = uint64(valueOf(n.c.metrics.repaired))
 		}
 		time.Sleep(2 * time.Minute)
-		for i, n := range w.nodes {
+		for i, n := range w.Nodes {
 			if got := uint64(valueOf(n.c.metrics.repaired)) - before[i]; got > 50 {
-				t.Errorf("at rest %s took over %d locations in two minutes: what one evicts another brings back", n.name, got)
+				t.Errorf("at rest %s took over %d locations in two minutes: what one evicts another brings back", n.Name, got)
 			}
 		}
 	})
@@ -81,7 +81,7 @@ func TestFullMapsGetTheRecentBlocks(t *testing.T) {
 	const backends = 16
 	inBubble(t, 71, func(w *world) {
 		w.start(2, backends, nil)
-		first, second := w.nodes[0], w.nodes[1]
+		first, second := w.Nodes[0], w.Nodes[1]
 		second.kill()
 		for i := 0; first.m.Stats().Evicted == 0; i++ {
 			first.learn(i%backends, path(uint64(1000+i), 500))
@@ -93,7 +93,7 @@ func TestFullMapsGetTheRecentBlocks(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 			connect()
-			w.eventually("together", time.Minute, w.together)
+			w.Eventually("together", time.Minute, w.together)
 			time.Sleep(time.Second)
 			for b := range backends {
 				if got := second.matched(b, path(seed+uint64(b), 100)); got != 100 {
@@ -105,16 +105,16 @@ func TestFullMapsGetTheRecentBlocks(t *testing.T) {
 			}
 		}
 		learnsAfter(100, func() { second.restart(backends) })
-		w.net.Partition([]string{first.name}, []string{second.name})
+		w.Net.Partition([]string{first.Name}, []string{second.Name})
 		time.Sleep(2 * lease)
-		learnsAfter(200, w.net.Heal)
+		learnsAfter(200, w.Net.Heal)
 		before := valueOf(first.c.metrics.comparisons)
 		time.Sleep(2 * fullRepairEvery * repairEvery)
 		if n := valueOf(first.c.metrics.comparisons) - before; n > 6 {
 			t.Errorf("%v comparisons of full maps in two minutes, although no update was lost", n)
 		}
 		first.m.Learn(first.fleet.number(backendID(0)), 0, path(300, 100), first.c.cfg.Now()) // no delta tells of it
-		w.eventually("a routine repair", fullRepairEvery*repairEvery*3/2, func() string {
+		w.Eventually("a routine repair", fullRepairEvery*repairEvery*3/2, func() string {
 			if got := second.matched(0, path(300, 100)); got != 100 {
 				return fmt.Sprintf("%d of 100 blocks arrived", got)
 			}

@@ -23,30 +23,30 @@ func TestNodesThatNamePromptsOtherwiseShareLoadsOnly(t *testing.T) {
 				c.CBR = 1
 			}
 		})
-		w.eventually("together", 5*time.Second, w.together)
+		w.Eventually("together", 5*time.Second, w.together)
 		olds, news := path(1, 10), path(2, 10)
-		w.nodes[0].learn(0, olds)
-		w.nodes[3].learn(0, news)
-		w.nodes[0].reserve(3, 0)
-		w.eventually("loads agree", time.Second, func() string { return w.loadsAgree(3) })
-		late := &testNode{w: w, name: "n4", host: w.net.Host("n4")}
-		w.nodes = append(w.nodes, late)
+		w.Nodes[0].learn(0, olds)
+		w.Nodes[3].learn(0, news)
+		w.Nodes[0].reserve(3, 0)
+		w.Eventually("loads agree", time.Second, func() string { return w.loadsAgree(3) })
+		late := &testNode{w: w, Process: w.NewProcess("n4")}
+		w.Nodes = append(w.Nodes, late)
 		late.run(3)
-		w.eventually("together again", 5*time.Second, w.together)
+		w.Eventually("together again", 5*time.Second, w.together)
 		if got := late.matched(0, news); got != 10 {
 			t.Errorf("a new node is ready with %d of 10 blocks", got)
 		}
 		time.Sleep(20 * time.Second) // comparisons are made meanwhile
-		for i, n := range w.nodes {
+		for i, n := range w.Nodes {
 			wantOld, wantNew := 10, 0
 			if i >= 2 {
 				wantOld, wantNew = 0, 10
 			}
 			if n.matched(0, olds) != wantOld || n.matched(0, news) != wantNew {
-				t.Errorf("%s has %d blocks of the old naming and %d of the new one, want %d and %d", n.name, n.matched(0, olds), n.matched(0, news), wantOld, wantNew)
+				t.Errorf("%s has %d blocks of the old naming and %d of the new one, want %d and %d", n.Name, n.matched(0, olds), n.matched(0, news), wantOld, wantNew)
 			}
 		}
-		if s := w.nodes[0].c.Status(); s.Members[1].Differs != "" || s.Members[2].Differs == "" {
+		if s := w.Nodes[0].c.Status(); s.Members[1].Differs != "" || s.Members[2].Differs == "" {
 			t.Errorf("status says %q of a node that names prompts alike, %q of another", s.Members[1].Differs, s.Members[2].Differs)
 		}
 	})
@@ -56,8 +56,8 @@ func TestNodesThatNamePromptsOtherwiseShareLoadsOnly(t *testing.T) {
 func TestNodeWithAnotherCBRGetsNoLocationsAndTeachesNone(t *testing.T) {
 	inBubble(t, 32, func(w *world) {
 		w.start(1, 3, nil)
-		n := w.nodes[0]
-		w.eventually("ready", 10*time.Second, w.together)
+		n := w.Nodes[0]
+		w.Eventually("ready", 10*time.Second, w.together)
 		n.learn(0, path(1, 10))
 		hello := n.c.hello()
 		hello.Node, hello.Boot, hello.CBR = "a-other", 99, hello.CBR+1
@@ -75,7 +75,7 @@ func TestNodeWithAnotherCBRGetsNoLocationsAndTeachesNone(t *testing.T) {
 				answer.Store(fmt.Sprint(round, buckets, locations, more))
 			}
 		})
-		w.eventually("linked", 3*time.Second, func() string {
+		w.Eventually("linked", 3*time.Second, func() string {
 			if len(r.to()) == 0 {
 				return "no link"
 			}
@@ -86,7 +86,7 @@ func TestNodeWithAnotherCBRGetsNoLocationsAndTeachesNone(t *testing.T) {
 		p := r.to()[0]
 		p.Send(link.Deltas, wire.Delta, wire.AppendRun(wire.AppendDelta(nil, 1), &run))
 		p.Send(link.Bulk, wire.Digest, wire.AppendDigest(nil, 7, 0, new(blockmap.Digest)))
-		w.eventually("the digest is answered", time.Second, func() string {
+		w.Eventually("the digest is answered", time.Second, func() string {
 			if got := answer.Load(); got != "7 0 0 false" {
 				return fmt.Sprint("got ", got)
 			}
@@ -106,8 +106,8 @@ func TestNodeWithAnotherCBRGetsNoLocationsAndTeachesNone(t *testing.T) {
 func TestPeerWithoutBaselineExtensionsIsRejectedAndStatusSaysWhy(t *testing.T) {
 	inBubble(t, 33, func(w *world) {
 		w.start(2, 1, nil)
-		w.eventually("together", 10*time.Second, w.together)
-		n, hello := w.nodes[0], w.nodes[1].c.hello()
+		w.Eventually("together", 10*time.Second, w.together)
+		n, hello := w.Nodes[0], w.Nodes[1].c.hello()
 		if err := (linkHandler{n.c}).Check(&hello); err != nil {
 			t.Fatal(err)
 		}
@@ -119,9 +119,9 @@ func TestPeerWithoutBaselineExtensionsIsRejectedAndStatusSaysWhy(t *testing.T) {
 		if got := n.c.Status().Members[1].Differs; !strings.Contains(got, remedy) {
 			t.Errorf("status says %q", got)
 		}
-		w.nodes[1].kill()
-		w.nodes[1].restart(1)
-		w.eventually("the upgraded node is linked", time.Minute, w.together)
-		w.eventually("status is clean", time.Minute, func() string { return n.c.Status().Members[1].Differs })
+		w.Nodes[1].kill()
+		w.Nodes[1].restart(1)
+		w.Eventually("the upgraded node is linked", time.Minute, w.together)
+		w.Eventually("status is clean", time.Minute, func() string { return n.c.Status().Members[1].Differs })
 	})
 }

@@ -16,8 +16,8 @@ import (
 func TestPlacedBackendHasTheOwnerThatRevisionGives(t *testing.T) {
 	inBubble(t, 1, func(w *world) {
 		w.start(3, 16, nil)
-		w.eventually("together", 10*time.Second, w.together)
-		n := w.nodes[0]
+		w.Eventually("together", 10*time.Second, w.together)
+		n := w.Nodes[0]
 		for i := 16; i < 64; i++ {
 			_ = n.fleet.Add(Backend{ID: backendID(i), URL: "http://" + backendID(i)})
 		}
@@ -42,8 +42,8 @@ func bytesToOpen(t *testing.T, n int) uint64 {
 	var before, after runtime.MemStats
 	inBubble(t, 1, func(w *world) {
 		w.start(1, 0, nil)
-		w.eventually("alone", 10*time.Second, w.together)
-		c := w.nodes[0].c
+		w.Eventually("alone", 10*time.Second, w.together)
+		c := w.Nodes[0].c
 		runtime.ReadMemStats(&before)
 		for i := range n {
 			c.Open(state.BackendNumber(i), backendID(i))

@@ -20,26 +20,26 @@ func places(most int) func(*Config) { return func(c *Config) { c.MaxNodes = most
 func (w *world) placedAre(backends int, names ...string) string {
 	slices.Sort(names)
 	owners := make(map[string]string)
-	for _, n := range w.living() {
-		v, want := n.c.owners.view.Load(), []string{n.name}
-		placed := slices.Contains(names, n.name)
+	for _, n := range w.Living() {
+		v, want := n.c.owners.view.Load(), []string{n.Name}
+		placed := slices.Contains(names, n.Name)
 		if placed {
 			want = names
 		}
 		if !slices.Equal(v.names, want) {
-			return fmt.Sprintf("%s is in a cluster of %v, want %v", n.name, v.names, want)
+			return fmt.Sprintf("%s is in a cluster of %v, want %v", n.Name, v.names, want)
 		}
 		for i, p := range v.peers {
 			if i != v.self && (p == nil || p.connected() == nil) {
-				return fmt.Sprintf("%s has no link to %s", n.name, v.names[i])
+				return fmt.Sprintf("%s has no link to %s", n.Name, v.names[i])
 			}
 		}
 		if !n.c.Ready() {
-			return n.name + " is not ready"
+			return n.Name + " is not ready"
 		}
 		for _, m := range n.c.Status().Members {
 			if waits := m.State == member.WaitingState; m.State != "dead" && m.State != "left" && waits == slices.Contains(names, m.Name) {
-				return fmt.Sprintf("%s says that %s is %s", n.name, m.Name, m.State)
+				return fmt.Sprintf("%s says that %s is %s", n.Name, m.Name, m.State)
 			}
 		}
 		for i := range backends {
@@ -67,9 +67,9 @@ func TestNodesBeyondTheMostWaitAndAreNamed(t *testing.T) {
 			c.MaxNodes = 5
 			c.Logger = slog.New(slog.NewTextHandler(logs[c.Node], nil))
 		})
-		w.eventually("the first five are the cluster", 15*time.Second, func() string { return w.placedAre(8, "n0", "n1", "n2", "n3", "n4") })
+		w.Eventually("the first five are the cluster", 15*time.Second, func() string { return w.placedAre(8, "n0", "n1", "n2", "n3", "n4") })
 		// A node can know the first five before gossip has told it of the others.
-		w.eventually("all nodes name the waiting ones", 15*time.Second, func() string {
+		w.Eventually("all nodes name the waiting ones", 15*time.Second, func() string {
 			for name, log := range logs {
 				for _, waiting := range []string{"n5", "n6"} {
 					if !strings.Contains(log.text(), `msg="node refused" node=`+waiting) {
@@ -84,18 +84,18 @@ func TestNodesBeyondTheMostWaitAndAreNamed(t *testing.T) {
 				t.Errorf("%s says:\n%s", name, log.text())
 			}
 		}
-		if w.nodes[6].reserveOne(8) < 0 {
+		if w.Nodes[6].reserveOne(8) < 0 {
 			t.Error("a waiting node does not serve")
 		}
 
-		w.nodes[2].kill()
-		w.eventually("the one that waited longest has the place", 20*time.Second, func() string { return w.placedAre(8, "n0", "n1", "n3", "n4", "n5") })
-		w.nodes[2].restart(8)
+		w.Nodes[2].kill()
+		w.Eventually("the one that waited longest has the place", 20*time.Second, func() string { return w.placedAre(8, "n0", "n1", "n3", "n4", "n5") })
+		w.Nodes[2].restart(8)
 		time.Sleep(time.Second)
-		w.eventually("who started last waits", 20*time.Second, func() string { return w.placedAre(8, "n0", "n1", "n3", "n4", "n5") })
-		w.nodes[0].c.Leave(t.Context())
-		w.nodes[0].kill()
-		w.eventually("the next one has the place", 20*time.Second, func() string { return w.placedAre(8, "n1", "n3", "n4", "n5", "n6") })
+		w.Eventually("who started last waits", 20*time.Second, func() string { return w.placedAre(8, "n0", "n1", "n3", "n4", "n5") })
+		w.Nodes[0].c.Leave(t.Context())
+		w.Nodes[0].kill()
+		w.Eventually("the next one has the place", 20*time.Second, func() string { return w.placedAre(8, "n1", "n3", "n4", "n5", "n6") })
 	})
 }
 
@@ -109,22 +109,21 @@ func TestHealedPartitionsAgreeWhoHasAPlace(t *testing.T) {
 	inBubble(t, 32, func(w *world) {
 		w.start(1, 8, places(4))
 		even, odd := []string{"n0", "n2", "n4"}, []string{"n1", "n3", "n5"}
-		w.net.Partition(even, odd)
+		w.Net.Partition(even, odd)
 		for i := 1; i < 6; i++ {
-			n := &testNode{w: w, name: fmt.Sprint("n", i), edit: places(4)}
-			n.host = w.net.Host(n.name)
-			w.nodes = append(w.nodes, n)
+			n := &testNode{w: w, Process: w.NewProcess(fmt.Sprint("n", i)), edit: places(4)}
+			w.Nodes = append(w.Nodes, n)
 			n.run(8)
 		}
-		w.net.Partition(even, odd)
+		w.Net.Partition(even, odd)
 		time.Sleep(20 * time.Second)
-		for _, n := range w.nodes {
+		for _, n := range w.Nodes {
 			if got := len(n.c.owners.view.Load().names); got != 3 {
-				t.Fatalf("%s is in a cluster of %d, want 3 on each side", n.name, got)
+				t.Fatalf("%s is in a cluster of %d, want 3 on each side", n.Name, got)
 			}
 		}
-		w.net.Heal()
-		w.eventually("four of six are the cluster", time.Minute, func() string { return w.placedAre(8, "n0", "n1", "n2", "n3") })
+		w.Net.Heal()
+		w.Eventually("four of six are the cluster", time.Minute, func() string { return w.placedAre(8, "n0", "n1", "n2", "n3") })
 	})
 }
 
@@ -139,20 +138,20 @@ func TestAnOlderNodeStaysInAFullCluster(t *testing.T) {
 			}
 		})
 		time.Sleep(30 * time.Second)
-		older := w.nodes[1]
-		for _, n := range w.nodes {
+		older := w.Nodes[1]
+		for _, n := range w.Nodes {
 			want := 4
-			switch n.name {
+			switch n.Name {
 			case "n1":
 				want = 6
 			case "n4", "n5":
 				want = 1
 			}
 			if got := n.c.owners.view.Load().names; len(got) != want {
-				t.Errorf("%s is in a cluster of %v, want %d", n.name, got, want)
+				t.Errorf("%s is in a cluster of %v, want %d", n.Name, got, want)
 			}
-			if p := older.c.peers.get(n.name); want == 4 && p.connected() == nil {
-				t.Errorf("the older node has no link to %s", n.name)
+			if p := older.c.peers.get(n.Name); want == 4 && p.connected() == nil {
+				t.Errorf("the older node has no link to %s", n.Name)
 			}
 		}
 		for range 50 {

@@ -9,17 +9,17 @@ import (
 // addNode starts one more node. Links that it dials to slow come up after delay; nodes dial those
 // whose names sort after their own.
 func (w *world) addNode(name string, backends int, slow *testNode, delay time.Duration) *testNode {
-	n := &testNode{w: w, name: name, host: w.net.Host(name)}
+	n := &testNode{w: w, Process: w.NewProcess(name)}
 	opens := time.Now().Add(delay)
 	n.edit = func(c *Config) {
 		c.Dial = lateDial(c.Dial, func(addr string) time.Duration {
-			if strings.HasPrefix(addr, slow.host.IP().String()+":") {
+			if strings.HasPrefix(addr, slow.Host.IP().String()+":") {
 				return time.Until(opens)
 			}
 			return 0
 		})
 	}
-	w.nodes = append(w.nodes, n)
+	w.Nodes = append(w.Nodes, n)
 	n.run(backends)
 	return n
 }
@@ -27,19 +27,19 @@ func (w *world) addNode(name string, backends int, slow *testNode, delay time.Du
 // startKnowing starts one node that knows path(1, 50) on its first backend.
 func (w *world) startKnowing() *testNode {
 	w.start(1, 2, nil)
-	w.eventually("ready", time.Second, w.together)
-	w.nodes[0].learn(0, path(1, 50))
-	return w.nodes[0]
+	w.Eventually("ready", time.Second, w.together)
+	w.Nodes[0].learn(0, path(1, 50))
+	return w.Nodes[0]
 }
 
 // expectReadyWithMap fails unless the node knows the chain of startKnowing when it becomes ready.
 func (w *world) expectReadyWithMap(n *testNode) {
-	w.t.Helper()
+	w.T.Helper()
 	for !n.c.Ready() {
 		time.Sleep(time.Millisecond)
 	}
 	if got := n.matched(0, path(1, 50)); got != 50 {
-		w.t.Errorf("%s is ready after %v with %d of 50 blocks", n.name, n.c.cfg.Now(), got)
+		w.T.Errorf("%s is ready after %v with %d of 50 blocks", n.Name, n.c.cfg.Now(), got)
 	}
 }
 
@@ -65,8 +65,8 @@ func TestNodeIsReadyOnlyWithLocationsOfDiscoveredBackends(t *testing.T) {
 	inBubble(t, 112, func(w *world) {
 		w.startKnowing()
 		discovered := make(chan struct{})
-		n := &testNode{w: w, name: "n1", host: w.net.Host("n1"), edit: func(c *Config) { c.FleetKnown = discovered }}
-		w.nodes = append(w.nodes, n)
+		n := &testNode{w: w, Process: w.NewProcess("n1"), edit: func(c *Config) { c.FleetKnown = discovered }}
+		w.Nodes = append(w.Nodes, n)
 		n.run(0)
 		time.Sleep(2 * time.Second)
 		n.fleet.Add(Backend{ID: backendID(0)})
@@ -78,7 +78,7 @@ func TestNodeIsReadyOnlyWithLocationsOfDiscoveredBackends(t *testing.T) {
 func TestNodesThatAllStartTogetherDoNotWait(t *testing.T) {
 	inBubble(t, 113, func(w *world) {
 		w.start(5, 2, nil)
-		w.eventually("together", readyAfter/2, w.together)
+		w.Eventually("together", readyAfter/2, w.together)
 	})
 }
 

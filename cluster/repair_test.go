@@ -144,20 +144,20 @@ func TestPauseCostsWhatIsMissing(t *testing.T) {
 	for _, pause := range []time.Duration{2500 * time.Millisecond, 20 * time.Second} {
 		inBubble(t, 120, func(w *world) {
 			w.start(3, 4, func(c *Config) { c.Registerer = prometheus.NewRegistry() })
-			w.eventually("together", 10*time.Second, w.together)
-			for i := 0; w.nodes[0].m.Stats().Evicted == 0; i++ {
-				w.nodes[0].learn(i%4, path(uint64(i), 1000))
+			w.Eventually("together", 10*time.Second, w.together)
+			for i := 0; w.Nodes[0].m.Stats().Evicted == 0; i++ {
+				w.Nodes[0].learn(i%4, path(uint64(i), 1000))
 				time.Sleep(20 * time.Millisecond)
 			}
 			time.Sleep(joinPeriod)
-			paused := w.nodes[2]
-			paused.host.Pause()
+			paused := w.Nodes[2]
+			paused.Host.Pause()
 			time.Sleep(pause)
-			w.nodes[0].learn(0, path(1000, 5000))
+			w.Nodes[0].learn(0, path(1000, 5000))
 			time.Sleep(100 * time.Millisecond)
-			paused.host.Resume()
+			paused.Host.Resume()
 			before, comparisons := w.receivedBytes(), w.comparisons()
-			w.eventually("together", time.Minute, w.together)
+			w.Eventually("together", time.Minute, w.together)
 			time.Sleep(time.Second)
 			digests := (w.comparisons() - comparisons) * float64(8*len(blockmap.Digest{}))
 			maps := (w.receivedBytes() - before - digests) / float64(8*paused.m.Stats().Locations)
@@ -169,7 +169,7 @@ func TestPauseCostsWhatIsMissing(t *testing.T) {
 }
 
 func (w *world) comparisons() (sum float64) {
-	for _, n := range w.nodes {
+	for _, n := range w.Nodes {
 		sum += valueOf(n.c.metrics.comparisons)
 	}
 	return sum
@@ -210,13 +210,13 @@ func TestFirstNodeDoesNotFetchItsBackendsBack(t *testing.T) {
 	inBubble(t, 121, func(w *world) {
 		old := w.startKnowing()
 		n := w.addNode("a", 2, old, 0)
-		w.eventually("together", readyAfter, w.together)
+		w.Eventually("together", readyAfter, w.together)
 		time.Sleep(time.Second)
 		before := valueOf(old.c.metrics.comparisons)
 		old.fleet.Add(Backend{ID: "new"})
 		time.Sleep(time.Second)
 		if got := valueOf(old.c.metrics.comparisons) - before; got > 0 {
-			t.Errorf("%v comparisons with %s, which lacks the new backend", got, n.name)
+			t.Errorf("%v comparisons with %s, which lacks the new backend", got, n.Name)
 		}
 	})
 }

@@ -47,9 +47,9 @@ func TestShortcutsSaveTheCallToAnOwner(t *testing.T) {
 
 // startSettled starts three nodes that are delay apart, and waits until the handovers are over.
 func (w *world) startSettled(backends int, delay time.Duration) {
-	w.net.SetStreams(delay*9/10, delay/5)
+	w.Net.SetStreams(delay*9/10, delay/5)
 	w.start(3, backends, nil)
-	w.eventually("together", 20*time.Second, w.together)
+	w.Eventually("together", 20*time.Second, w.together)
 	time.Sleep(handover + time.Second)
 }
 
@@ -100,7 +100,7 @@ func TestBurstTakesEachSlotOnce(t *testing.T) {
 			got := make([]atomic.Int32, c.backends)
 			var clients sync.WaitGroup
 			for i := range c.requests {
-				n := w.nodes[i%3]
+				n := w.Nodes[i%3]
 				o := n.order(c.backends, c.holder)
 				for k := range o.Candidates {
 					o.Candidates[k].MaxActive = c.slots
@@ -124,7 +124,7 @@ func TestBurstTakesEachSlotOnce(t *testing.T) {
 					t.Errorf("%s: backend %d got %d requests for %d slots", name, b, n, c.slots)
 				}
 			}
-			w.eventually(name, 100*time.Millisecond, w.exact)
+			w.Eventually(name, 100*time.Millisecond, w.exact)
 		})
 	}
 }
@@ -134,13 +134,13 @@ func TestRefusalAsFullIsPromptAndUpdatesTheView(t *testing.T) {
 		inBubble(t, 84, func(w *world) {
 			w.startSettled(backends, 100*time.Microsecond)
 			var all []int
-			for _, owner := range w.nodes[1:] {
+			for _, owner := range w.Nodes[1:] {
 				for _, b := range w.ownedBy(owner, backends) {
 					owner.takeSlot(1, b)
 					all = append(all, b)
 				}
 			}
-			asker, began := w.nodes[0], time.Now()
+			asker, began := w.Nodes[0], time.Now()
 			o := asker.limitedOrder(1, all...)
 			g, ok := asker.loads.ReserveUpTo(context.Background(), o, math.MaxInt64, func() { t.Error("paused") })
 			if took := time.Since(began); !ok || !g.Full || asker.l.Held() != 0 || took > calls*250*time.Microsecond {
@@ -160,11 +160,11 @@ func TestFreedSlotIsFoundBeforeTheFlush(t *testing.T) {
 	for name, releaser := range map[string]int{"by the asker": 0, "by the owner": 1} {
 		inBubble(t, 85, func(w *world) {
 			w.startSettled(12, 100*time.Microsecond)
-			b := w.ownedBy(w.nodes[1], 12)[0]
-			id, _ := w.nodes[releaser].takeSlot(1, b)
+			b := w.ownedBy(w.Nodes[1], 12)[0]
+			id, _ := w.Nodes[releaser].takeSlot(1, b)
 			time.Sleep(time.Second)
-			w.nodes[releaser].loads.Release(id)
-			if _, g := w.nodes[0].takeSlot(1, b); !g.Booked {
+			w.Nodes[releaser].loads.Release(id)
+			if _, g := w.Nodes[0].takeSlot(1, b); !g.Booked {
 				t.Errorf("released %s: %+v", name, g)
 			}
 		})
@@ -172,10 +172,10 @@ func TestFreedSlotIsFoundBeforeTheFlush(t *testing.T) {
 }
 
 func TestUnavailableOwnerLeavesLimitsToTheLocalView(t *testing.T) {
-	for name, stop := range map[string]func(*testNode){"killed": (*testNode).kill, "paused": func(n *testNode) { n.host.Pause() }} {
+	for name, stop := range map[string]func(*testNode){"killed": (*testNode).kill, "paused": func(n *testNode) { n.Host.Pause() }} {
 		inBubble(t, 86, func(w *world) {
 			w.startSettled(12, 100*time.Microsecond)
-			asker, stopped, live := w.nodes[0], w.nodes[1], w.nodes[2]
+			asker, stopped, live := w.Nodes[0], w.Nodes[1], w.Nodes[2]
 			orphans, other := w.ownedBy(stopped, 12)[:2], w.ownedBy(live, 12)[0]
 			stop(stopped)
 			got := map[int]int{}
@@ -192,7 +192,7 @@ func TestUnavailableOwnerLeavesLimitsToTheLocalView(t *testing.T) {
 					t.Errorf("%s: beside a live owner: %+v, want Full %v", name, g, wantFull)
 				}
 			}
-			stopped.host.Resume()
+			stopped.Host.Resume()
 		})
 	}
 }
@@ -200,10 +200,10 @@ func TestUnavailableOwnerLeavesLimitsToTheLocalView(t *testing.T) {
 func TestSilentOwnerCostsNeitherASlotNorTheNextOwnersTime(t *testing.T) {
 	inBubble(t, 87, func(w *world) {
 		w.startSettled(12, 100*time.Microsecond)
-		asker, silent, live := w.nodes[0], w.nodes[1], w.nodes[2]
+		asker, silent, live := w.Nodes[0], w.Nodes[1], w.Nodes[2]
 		first, second := w.ownedBy(silent, 12)[0], w.ownedBy(live, 12)[0]
 		for tie := range uint64(3) { // each owner is the first to be asked once
-			silent.host.Pause()
+			silent.Host.Pause()
 			o := asker.limitedOrder(1, first, second)
 			o.Tie = tie
 			for _, c := range o.Candidates {
@@ -213,7 +213,7 @@ func TestSilentOwnerCostsNeitherASlotNorTheNextOwnersTime(t *testing.T) {
 				t.Errorf("tie %d: %+v, want the live owner's grant", tie, g)
 			}
 			asker.loads.Release(o.ID)
-			silent.host.Resume()
+			silent.Host.Resume()
 			time.Sleep(4 * TickInterval)
 			if why := w.exact(); why != "" {
 				t.Error(why)
@@ -234,7 +234,7 @@ func TestReserveFrameMayEndWithLimits(t *testing.T) {
 	} {
 		inBubble(t, 88, func(w *world) {
 			w.startSettled(12, 100*time.Microsecond)
-			asker, owner := w.nodes[0], w.nodes[1]
+			asker, owner := w.Nodes[0], w.Nodes[1]
 			b := w.ownedBy(owner, 12)[0]
 			owner.takeSlot(1, b)
 			number := owner.fleet.number(backendID(b))
@@ -244,7 +244,7 @@ func TestReserveFrameMayEndWithLimits(t *testing.T) {
 			for _, limit := range c.limits {
 				frame = wire.AppendMaxActive(frame, limit)
 			}
-			asker.c.peers.get(owner.name).calls.begin(asker.c.peers.get(owner.name), ledger.ID{9, 9}, newCall(), frame)
+			asker.c.peers.get(owner.Name).calls.begin(asker.c.peers.get(owner.Name), ledger.ID{9, 9}, newCall(), frame)
 			time.Sleep(time.Millisecond)
 			if got := owner.l.Load(number).Active; got != c.want {
 				t.Errorf("%s: %d active requests, want %d", name, got, c.want)

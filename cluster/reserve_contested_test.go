@@ -17,7 +17,7 @@ func takeSlotsTogether(nodes []*testNode, slots int32, count int) int {
 		for range count {
 			o := n.limitedOrder(slots, 0)
 			all.Go(func() {
-				if !n.loads.Reserve(n.w.t.Context(), o).Full {
+				if !n.loads.Reserve(n.w.T.Context(), o).Full {
 					granted.Add(1)
 				}
 			})
@@ -29,19 +29,19 @@ func takeSlotsTogether(nodes []*testNode, slots int32, count int) int {
 
 func TestNodesWithoutAnOwnerExceedItsLimitByOneEachAtMost(t *testing.T) {
 	const nodes = 4
-	for name, stop := range map[string]func(*testNode){"killed": (*testNode).kill, "paused": func(n *testNode) { n.host.Pause() }} {
+	for name, stop := range map[string]func(*testNode){"killed": (*testNode).kill, "paused": func(n *testNode) { n.Host.Pause() }} {
 		for _, slots := range []int32{1, 4, 8, 200} {
 			inBubble(t, 145, func(w *world) {
-				w.net.SetStreams(time.Millisecond, 0)
+				w.Net.SetStreams(time.Millisecond, 0)
 				w.start(nodes, 1, nil)
-				w.eventually("together", 5*time.Second, w.together)
+				w.Eventually("together", 5*time.Second, w.together)
 				time.Sleep(2 * handover)
 				var others []*testNode
-				for _, n := range w.nodes {
+				for _, n := range w.Nodes {
 					if len(w.ownedBy(n, 1)) == 0 {
 						others = append(others, n)
 					} else {
-						defer n.host.Resume()
+						defer n.Host.Resume()
 						stop(n)
 					}
 				}
@@ -62,13 +62,13 @@ func TestNodesThatGetABackendTogetherTakeEachSlotOnce(t *testing.T) {
 				w.startSettled(0, time.Millisecond)
 				var granted atomic.Int64
 				var all sync.WaitGroup
-				for _, n := range w.nodes {
+				for _, n := range w.Nodes {
 					n.fleet.Add(Backend{ID: backendID(0)})
 					for range 8 {
 						o := n.limitedOrder(8, 0)
 						all.Go(func() {
 							for end := time.Now().Add(time.Second); time.Now().Before(end); time.Sleep(time.Millisecond) {
-								if !n.loads.Reserve(w.t.Context(), o).Full {
+								if !n.loads.Reserve(w.T.Context(), o).Full {
 									granted.Add(1)
 									return
 								}
@@ -88,16 +88,16 @@ func TestNodesThatGetABackendTogetherTakeEachSlotOnce(t *testing.T) {
 func TestNewOwnerKeepsSlotsFromPeersTooButDelaysNoRequestWithoutALimit(t *testing.T) {
 	inBubble(t, 147, func(w *world) {
 		w.startSettled(0, time.Millisecond)
-		for _, n := range w.nodes {
+		for _, n := range w.Nodes {
 			n.fleet.Add(Backend{ID: backendID(0)})
 		}
 		time.Sleep(newOwnerWait(1) - 20*time.Millisecond)
-		for _, n := range w.nodes {
+		for _, n := range w.Nodes {
 			if _, g := n.takeSlot(8, 0); !g.Full {
-				t.Errorf("%s got a slot at once: %+v", n.name, g)
+				t.Errorf("%s got a slot at once: %+v", n.Name, g)
 			}
 			if _, g := n.reserve(1, 0); !g.Booked {
-				t.Errorf("a request of %s without a limit got %+v", n.name, g)
+				t.Errorf("a request of %s without a limit got %+v", n.Name, g)
 			}
 		}
 	})
@@ -108,7 +108,7 @@ func TestNewOwnerKeepsSlotsFromPeersTooButDelaysNoRequestWithoutALimit(t *testin
 func TestStartingNodeGivesSlotsAwayAtOnce(t *testing.T) {
 	inBubble(t, 148, func(w *world) {
 		w.startSettled(0, time.Millisecond)
-		n := w.nodes[0]
+		n := w.Nodes[0]
 		n.c.readiness.ready.Store(false)
 		n.fleet.Add(Backend{ID: backendID(0)})
 		if _, g := n.takeSlot(8, 0); !g.Booked {

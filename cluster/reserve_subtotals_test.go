@@ -18,7 +18,7 @@ func TestEveryNodeKnowsTheContextsOfABackend(t *testing.T) {
 			return func() string {
 				for _, f := range fronts {
 					if f.c.Loads().BackendLoads(nil, []state.BackendNumber{0})[0].Batch != want {
-						return f.name + " has another batch"
+						return f.Name + " has another batch"
 					}
 				}
 				return ""
@@ -27,10 +27,10 @@ func TestEveryNodeKnowsTheContextsOfABackend(t *testing.T) {
 		req := w.newPrompt(64)
 		req.MaxOutputTokens = 10 // half of them, at four bytes each, count as context
 		first, second := fronts[0].route(req, fronts[0].members), fronts[1].route(req, fronts[1].members)
-		w.eventually("both contexts", 100*time.Millisecond, all(ledger.Batch{Requests: 2, ContextBytes: 2 * (req.Bytes + 20)}))
+		w.Eventually("both contexts", 100*time.Millisecond, all(ledger.Batch{Requests: 2, ContextBytes: 2 * (req.Bytes + 20)}))
 		first.Close()
 		second.Close()
-		w.eventually("no context", 100*time.Millisecond, all(ledger.Batch{}))
+		w.Eventually("no context", 100*time.Millisecond, all(ledger.Batch{}))
 	})
 }
 
@@ -99,10 +99,10 @@ func TestSubtotalsCountWithAndWithoutWindows(t *testing.T) {
 func TestReleaseThatAFullLaneDropsReachesTheOwner(t *testing.T) {
 	inBubble(t, 132, func(w *world) {
 		w.start(2, 1, nil)
-		w.eventually("together", 5*time.Second, w.together)
-		n := w.nodes[0]
+		w.Eventually("together", 5*time.Second, w.together)
+		n := w.Nodes[0]
 		if n.c.loads.owners.view.Load().peer(n.fleet.number(backendID(0))) == nil {
-			n = w.nodes[1]
+			n = w.Nodes[1]
 		}
 		toOwner := n.c.peers.all()[0].connected()
 		for range 5 { // the routine repair may heal one by chance
@@ -118,7 +118,7 @@ func TestReleaseThatAFullLaneDropsReachesTheOwner(t *testing.T) {
 			n.release(0)
 			time.Sleep(20 * time.Millisecond)
 			toOwner.Flush()
-			w.eventually("no load", heldEvery+time.Second/2, func() string { return w.loadsAgree(1) })
+			w.Eventually("no load", heldEvery+time.Second/2, func() string { return w.loadsAgree(1) })
 		}
 	})
 }

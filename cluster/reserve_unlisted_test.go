@@ -12,9 +12,9 @@ func TestRequestsCountOnTheirEngineWhicheverNodesListIt(t *testing.T) {
 	for sender := range 3 {
 		inBubble(t, 140, func(w *world) {
 			w.start(3, 1, nil)
-			w.eventually("together", 5*time.Second, w.together)
-			id, busy := backendID(0), w.nodes[sender]
-			others := slices.Delete(slices.Clone(w.nodes), sender, sender+1)
+			w.Eventually("together", 5*time.Second, w.together)
+			id, busy := backendID(0), w.Nodes[sender]
+			others := slices.Delete(slices.Clone(w.Nodes), sender, sender+1)
 			drop := func(n *testNode) {
 				number := n.fleet.number(id)
 				n.fleet.Remove(id)
@@ -27,7 +27,7 @@ func TestRequestsCountOnTheirEngineWhicheverNodesListIt(t *testing.T) {
 				for range 100 {
 					for _, n := range nodes {
 						if got := n.loads.Load(n.fleet.number(id)).Active; got != want {
-							t.Fatalf("%s, %s counts %d of the requests of %s, want %d", when, n.name, got, busy.name, want)
+							t.Fatalf("%s, %s counts %d of the requests of %s, want %d", when, n.Name, got, busy.Name, want)
 						}
 					}
 					time.Sleep(50 * time.Millisecond)
@@ -40,7 +40,7 @@ func TestRequestsCountOnTheirEngineWhicheverNodesListIt(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 			others[0].fleet.Add(Backend{ID: id})
-			count("as the last to list it", 8, w.nodes...)
+			count("as the last to list it", 8, w.Nodes...)
 
 			drop(busy)
 			count("after the sender has dropped it", 8, others...)
@@ -60,9 +60,9 @@ func TestRequestsCountOnTheirEngineWhicheverNodesListIt(t *testing.T) {
 				busy.release(0)
 			}
 			time.Sleep(100 * time.Millisecond)
-			count("after all have ended", 0, w.nodes...)
+			count("after all have ended", 0, w.Nodes...)
 			if left := busy.c.loads.leftovers; left.count.Load() != 0 || len(left.keyOf)+len(left.unlisted)+len(left.changed) > 0 {
-				t.Errorf("%s still has %+v", busy.name, left)
+				t.Errorf("%s still has %+v", busy.Name, left)
 			}
 		})
 	}

@@ -31,21 +31,21 @@ func (s *tickStopper) Register(*Host) Hooks {
 // meanwhile shortly before that is over.
 func (w *world) startStoppable() (hang func(n *testNode, length time.Duration, meanwhile func())) {
 	stoppers := make(map[string]*tickStopper)
-	w.net.SetStreams(time.Millisecond, 0)
+	w.Net.SetStreams(time.Millisecond, 0)
 	w.start(3, 1, func(c *Config) {
 		stoppers[c.Node] = new(tickStopper)
 		c.Services = []Service{stoppers[c.Node]}
 	})
-	w.eventually("together", 5*time.Second, w.together)
+	w.Eventually("together", 5*time.Second, w.together)
 	time.Sleep(2 * handover)
 	return func(n *testNode, length time.Duration, meanwhile func()) {
 		end := time.Now().Add(length)
-		stoppers[n.name].until.Store(&end)
-		n.host.Pause()
+		stoppers[n.Name].until.Store(&end)
+		n.Host.Pause()
 		time.Sleep(length - 250*time.Millisecond)
 		meanwhile()
 		time.Sleep(time.Until(end))
-		n.host.Resume()
+		n.Host.Resume()
 	}
 }
 
@@ -57,7 +57,7 @@ func (n *testNode) takeSlots(count int) int {
 		o := n.order(1, 0)
 		o.Candidates[0].MaxActive = wokenTestSlots
 		all.Go(func() {
-			if !n.loads.Reserve(n.w.t.Context(), o).Full {
+			if !n.loads.Reserve(n.w.T.Context(), o).Full {
 				granted.Add(1)
 			}
 		})
@@ -74,11 +74,11 @@ func TestWokenNodeGivesAwayNoSlotThatPeersHaveTaken(t *testing.T) {
 			t.Run(fmt.Sprint("n", i, " for ", length), func(t *testing.T) {
 				inBubble(t, 141, func(w *world) {
 					hang := w.startStoppable()
-					woken, busy := w.nodes[i], w.nodes[(i+1)%3]
+					woken, busy := w.Nodes[i], w.Nodes[(i+1)%3]
 					taken := 0
 					hang(woken, length, func() { taken = busy.takeSlots(5) })
 					if got := woken.takeSlots(wokenTestSlots); taken != 5 || got != 3 {
-						t.Errorf("of 8 slots, %s got %d during the hang and %s got %d after it, want 5 and 3", busy.name, taken, woken.name, got)
+						t.Errorf("of 8 slots, %s got %d during the hang and %s got %d after it, want 5 and 3", busy.Name, taken, woken.Name, got)
 					}
 				})
 			})
@@ -90,8 +90,8 @@ func TestWokenNodeWaitsForALostPeerOnlyUntilItsDeadlineAndOnlyUnderALimit(t *tes
 	for _, length := range []time.Duration{400 * time.Millisecond, 10 * time.Second} {
 		inBubble(t, 142, func(w *world) {
 			hang := w.startStoppable()
-			woken := w.nodes[0]
-			hang(woken, length, w.nodes[1].host.Pause)
+			woken := w.Nodes[0]
+			hang(woken, length, w.Nodes[1].Host.Pause)
 			began := time.Now()
 			if woken.reserve(1, 0); time.Since(began) > 0 {
 				t.Errorf("a request without a limit waited for %v", time.Since(began))
@@ -106,21 +106,21 @@ func TestWokenNodeWaitsForALostPeerOnlyUntilItsDeadlineAndOnlyUnderALimit(t *tes
 
 // ownerAndPeers returns the nodes of startStoppable, with the backend's owner first.
 func (w *world) ownerAndPeers() (owner, second, third *testNode) {
-	i := w.nodes[0].c.owners.view.Load().owner(w.nodes[0].fleet.number(backendID(0)))
-	return w.nodes[i], w.nodes[(i+1)%3], w.nodes[(i+2)%3]
+	i := w.Nodes[0].c.owners.view.Load().owner(w.Nodes[0].fleet.number(backendID(0)))
+	return w.Nodes[i], w.Nodes[(i+1)%3], w.Nodes[(i+2)%3]
 }
 
 func TestWokenOwnerLeavesTheDecisionToItsPeersUntilItHasHeardAll(t *testing.T) {
 	inBubble(t, 143, func(w *world) {
 		hang := w.startStoppable()
 		owner, silent, asking := w.ownerAndPeers()
-		hang(owner, 500*time.Millisecond, silent.host.Pause)
-		asking.c.peers.get(owner.name).connected().Ping() // or a ping from during the hang makes the owner seem too far to ask
+		hang(owner, 500*time.Millisecond, silent.Host.Pause)
+		asking.c.peers.get(owner.Name).connected().Ping() // or a ping from during the hang makes the owner seem too far to ask
 		time.Sleep(10 * time.Millisecond)
 		for _, isBehind := range []bool{true, false} {
 			o := asking.order(1, 0)
 			o.Candidates[0].MaxActive = wokenTestSlots
-			if g := asking.loads.Reserve(w.t.Context(), o); g.Full || g.Degraded != isBehind {
+			if g := asking.loads.Reserve(w.T.Context(), o); g.Full || g.Degraded != isBehind {
 				t.Errorf("the grant is %+v, want a slot with Degraded %v", g, isBehind)
 			}
 			time.Sleep(600 * time.Millisecond)
@@ -132,9 +132,9 @@ func TestWokenOwnerLeavesTheDecisionToItsPeersUntilItHasHeardAll(t *testing.T) {
 // tell of that.
 func TestOwnerCountsSubtotalsOverANewLinkAndOfAPeerThatIsNoMember(t *testing.T) {
 	for name, disturb := range map[string]func(owner, busy *testNode){
-		"new link": func(owner, busy *testNode) { busy.c.peers.get(owner.name).needsSubtotals.Store(true) },
+		"new link": func(owner, busy *testNode) { busy.c.peers.get(owner.Name).needsSubtotals.Store(true) },
 		"no member": func(owner, busy *testNode) {
-			owner.c.live.Store(new(slices.DeleteFunc(slices.Clone(*owner.c.live.Load()), func(m member.Member) bool { return m.Name == busy.name })))
+			owner.c.live.Store(new(slices.DeleteFunc(slices.Clone(*owner.c.live.Load()), func(m member.Member) bool { return m.Name == busy.Name })))
 		},
 	} {
 		inBubble(t, 144, func(w *world) {
@@ -147,7 +147,7 @@ func TestOwnerCountsSubtotalsOverANewLinkAndOfAPeerThatIsNoMember(t *testing.T) 
 			state.Wake(busy.c.flushDue)
 			time.Sleep(10 * time.Millisecond)
 			if got := asking.takeSlots(wokenTestSlots); got != 3 {
-				t.Errorf("%s: %s got %d of 8 slots beside the 5 of %s, want 3", name, asking.name, got, busy.name)
+				t.Errorf("%s: %s got %d of 8 slots beside the 5 of %s, want 3", name, asking.Name, got, busy.Name)
 			}
 		})
 	}
@@ -169,10 +169,10 @@ func TestNodeThatHangsDuringACallGivesAwayNoSlotThatPeersHaveTaken(t *testing.T)
 	inBubble(t, 149, func(w *world) {
 		hang := w.startStoppable()
 		_, woken, busy := w.ownerAndPeers()
-		woken.host.Pause() // so that the call reaches the owner only after the hang
+		woken.Host.Pause() // so that the call reaches the owner only after the hang
 		woken.c.waiter = &hangingWaiter{func() { hang(woken, time.Second, func() { busy.takeSlots(wokenTestSlots) }) }}
 		if got := woken.takeSlots(1); got != 0 {
-			t.Errorf("it got a slot beside the %d of %s", busy.l.Held(), busy.name)
+			t.Errorf("it got a slot beside the %d of %s", busy.l.Held(), busy.Name)
 		}
 	})
 }
@@ -186,8 +186,8 @@ func TestNodeThatHangsDuringABackOffCatchesUpBeforeItGoesOn(t *testing.T) {
 		a := &attempt{loads: woken.loads, v: woken.c.owners.view.Load(), original: o, s: new(scratch), limited: true, reprice: func() {}}
 		a.copyOrder()
 		a.survey()
-		if a.backOff(w.t.Context(), false); !a.looksFull() {
-			t.Errorf("it sees a free slot beside the %d of %s", busy.l.Held(), busy.name)
+		if a.backOff(w.T.Context(), false); !a.looksFull() {
+			t.Errorf("it sees a free slot beside the %d of %s", busy.l.Held(), busy.Name)
 		}
 	})
 }
@@ -197,15 +197,15 @@ func TestStartingNodeGivesAwayNoSlotUntilItHasHeardAllPeers(t *testing.T) {
 	const backends = 12
 	inBubble(t, 151, func(w *world) {
 		w.startSettled(backends, time.Millisecond)
-		busy, asking := w.nodes[0], w.nodes[1]
+		busy, asking := w.Nodes[0], w.Nodes[1]
 		for b := range backends {
 			busy.takeSlot(1, b)
 		}
 		time.Sleep(TickInterval)
-		w.net.SetPackets(0, 0, 0, 100*time.Millisecond, 0) // or gossip brings the loads at once
+		w.Net.SetPackets(0, 0, 0, 100*time.Millisecond, 0) // or gossip brings the loads at once
 		starting := w.addNode("a", backends, busy, 300*time.Millisecond)
-		w.eventually("linked", 250*time.Millisecond, func() string {
-			if asking.c.owners.isLive(starting.name) && asking.c.peers.get(starting.name).Linked() {
+		w.Eventually("linked", 250*time.Millisecond, func() string {
+			if asking.c.owners.isLive(starting.Name) && asking.c.peers.get(starting.Name).Linked() {
 				return ""
 			}
 			return "no link to the new node"
@@ -217,7 +217,7 @@ func TestStartingNodeGivesAwayNoSlotUntilItHasHeardAllPeers(t *testing.T) {
 		for _, n := range []*testNode{asking, starting} {
 			for _, b := range owned {
 				if _, g := n.takeSlot(1, b); !g.Full {
-					t.Errorf("%s got the slot of backend %d: %+v", n.name, b, g)
+					t.Errorf("%s got the slot of backend %d: %+v", n.Name, b, g)
 				}
 			}
 		}
@@ -232,10 +232,10 @@ func TestOwnerCountsTheRequestsThatAPeerHasMovedToAnotherOwner(t *testing.T) {
 		owner, busy, asking := w.ownerAndPeers()
 		busy.takeSlots(5)
 		time.Sleep(10 * time.Millisecond)
-		busy.loads.sendHeldSet(busy.c.peers.get(owner.name), nil, nil)
+		busy.loads.sendHeldSet(busy.c.peers.get(owner.Name), nil, nil)
 		time.Sleep(10 * time.Millisecond)
 		if got := asking.takeSlots(wokenTestSlots); got != 3 {
-			t.Errorf("%s got %d of 8 slots beside the 5 of %s, want 3", asking.name, got, busy.name)
+			t.Errorf("%s got %d of 8 slots beside the 5 of %s, want 3", asking.Name, got, busy.Name)
 		}
 	})
 }

@@ -69,7 +69,7 @@ func newRestartStory(w *world, seed uint64) *restartStory {
 	r.lone = r.newMap()
 	for i := range storyNodes {
 		name := fmt.Sprint("n", i)
-		w.nodes = append(w.nodes, &testNode{w: w, name: name, host: w.net.Host(name), edit: r.configure})
+		w.Nodes = append(w.Nodes, &testNode{w: w, Process: w.NewProcess(name), edit: r.configure})
 	}
 	return r
 }
@@ -77,7 +77,7 @@ func newRestartStory(w *world, seed uint64) *restartStory {
 func (r *restartStory) newMap() *blockmap.Map {
 	m, err := blockmap.New(blockmap.Config{MaxBytes: r.maxBytes, TTL: time.Hour})
 	if err != nil {
-		r.t.Fatal(err)
+		r.T.Fatal(err)
 	}
 	for s := range state.BackendNumber(r.backends) {
 		m.SetMirror(s, r.mirror)
@@ -112,20 +112,20 @@ func lateDial(dial dialFunc, delay func(addr string) time.Duration) dialFunc {
 
 func (r *restartStory) play() {
 	defer func() {
-		if r.t.Failed() {
-			r.t.Logf("what happened: %q", r.happened)
+		if r.T.Failed() {
+			r.T.Logf("what happened: %q", r.happened)
 		}
 	}()
-	r.net.SetStreams(r.span(2*time.Millisecond), r.span(time.Millisecond))
-	r.boot(r.nodes[:1+r.rng.IntN(2)])
-	r.eventually("together", 20*time.Second, r.together)
+	r.Net.SetStreams(r.span(2*time.Millisecond), r.span(time.Millisecond))
+	r.boot(r.Nodes[:1+r.rng.IntN(2)])
+	r.Eventually("together", 20*time.Second, r.together)
 	r.serve(600)
 	for range 12 {
 		r.step()
 	}
 	time.Sleep(r.span(time.Minute))
 	r.restartOneByOne()
-	r.eventually("together", time.Minute, r.together)
+	r.Eventually("together", time.Minute, r.together)
 	time.Sleep(time.Second)
 	r.expectKnown(0.99)
 }
@@ -134,7 +134,7 @@ func (r *restartStory) play() {
 func (r *restartStory) expectKnown(least float64) {
 	for _, n := range r.ready() {
 		if share := r.knownShare(n); share < least {
-			r.t.Fatalf("at %v %s is ready with %.3f of what a lone node knows, want %v", time.Since(r.epoch), n.name, share, least)
+			r.T.Fatalf("at %v %s is ready with %.3f of what a lone node knows, want %v", time.Since(r.epoch), n.Name, share, least)
 		}
 	}
 }
@@ -142,7 +142,7 @@ func (r *restartStory) expectKnown(least float64) {
 func (r *restartStory) step() {
 	switch r.rng.IntN(6) {
 	case 0:
-		r.boot(r.some(slices.DeleteFunc(slices.Clone(r.nodes), func(n *testNode) bool { return n.alive })))
+		r.boot(r.some(slices.DeleteFunc(slices.Clone(r.Nodes), func(n *testNode) bool { return n.Alive })))
 		time.Sleep(r.span(time.Second))
 	case 1:
 		r.end(r.some(r.dispensable()))
@@ -169,19 +169,19 @@ func (r *restartStory) some(list []*testNode) []*testNode {
 }
 
 func (r *restartStory) ready() []*testNode {
-	return slices.DeleteFunc(r.living(), func(n *testNode) bool { return !n.c.Ready() })
+	return slices.DeleteFunc(r.Living(), func(n *testNode) bool { return !n.c.Ready() })
 }
 
 // dispensable returns the living nodes but for one ready one.
 func (r *restartStory) dispensable() []*testNode {
 	ready := r.ready()
 	stays := ready[r.rng.IntN(len(ready))]
-	return slices.DeleteFunc(r.living(), func(n *testNode) bool { return n == stays })
+	return slices.DeleteFunc(r.Living(), func(n *testNode) bool { return n == stays })
 }
 
 func (r *restartStory) boot(group []*testNode) {
 	for _, n := range group {
-		r.note("%s starts at %v", n.name, time.Since(r.epoch))
+		r.note("%s starts at %v", n.Name, time.Since(r.epoch))
 		n.restart(r.backends)
 	}
 }
@@ -190,9 +190,9 @@ func (r *restartStory) boot(group []*testNode) {
 func (r *restartStory) end(group []*testNode) {
 	r.expectKnown(0.9) // the latest turns may still wait for a late link
 	for _, n := range group {
-		r.note("%s ends at %v", n.name, time.Since(r.epoch))
+		r.note("%s ends at %v", n.Name, time.Since(r.epoch))
 		if r.chance(70) {
-			n.c.Leave(r.t.Context())
+			n.c.Leave(r.T.Context())
 		}
 		n.kill()
 	}
@@ -201,8 +201,8 @@ func (r *restartStory) end(group []*testNode) {
 // restartOneByOne restarts each node as soon as another one is ready, sometimes under load.
 func (r *restartStory) restartOneByOne() {
 	busy := r.chance(50)
-	for _, n := range r.living() {
-		if len(r.living()) == 1 {
+	for _, n := range r.Living() {
+		if len(r.Living()) == 1 {
 			return
 		}
 		for !slices.ContainsFunc(r.ready(), func(other *testNode) bool { return other != n }) {

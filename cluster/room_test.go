@@ -36,17 +36,17 @@ func TestNodesThatRouteAtOnceDoNotOverfillAnEnginesMemory(t *testing.T) {
 			return func() string {
 				for _, f := range fronts {
 					if got := f.c.Loads().Occupancy(0).Prompts; got != want {
-						return fmt.Sprintf("%s sees %d bytes, want %d", f.name, got, want)
+						return fmt.Sprintf("%s sees %d bytes, want %d", f.Name, got, want)
 					}
 				}
 				return ""
 			}
 		}
-		w.eventually("a full memory", 100*time.Millisecond, allSee(fitting*bytes))
+		w.Eventually("a full memory", 100*time.Millisecond, allSee(fitting*bytes))
 		for ticket := range tickets {
 			ticket.Close()
 		}
-		w.eventually("an empty memory", 100*time.Millisecond, allSee(0))
+		w.Eventually("an empty memory", 100*time.Millisecond, allSee(0))
 	})
 }
 
@@ -72,8 +72,8 @@ func TestPeersSeePendingSequencesAndTheirRank(t *testing.T) {
 				return ""
 			}
 		}
-		w.eventually("a pending prompt", 100*time.Millisecond, peerSees(3, 0b100))
+		w.Eventually("a pending prompt", 100*time.Millisecond, peerSees(3, 0b100))
 		ticket.Begin()
-		w.eventually("its end", 100*time.Millisecond, peerSees(0, 0))
+		w.Eventually("its end", 100*time.Millisecond, peerSees(0, 0))
 	})
 }

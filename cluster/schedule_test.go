@@ -68,11 +68,11 @@ func (s *schedule) span(most time.Duration) time.Duration {
 }
 
 func (s *schedule) play(minNodes int) {
-	s.net.SetPackets(0.1*s.rng.Float64(), 0.05, 0.05, s.span(10*time.Millisecond), s.span(20*time.Millisecond))
-	s.net.SetStreams(s.span(2*time.Millisecond), s.span(3*time.Millisecond))
+	s.Net.SetPackets(0.1*s.rng.Float64(), 0.05, 0.05, s.span(10*time.Millisecond), s.span(20*time.Millisecond))
+	s.Net.SetStreams(s.span(2*time.Millisecond), s.span(3*time.Millisecond))
 	s.start(minNodes+s.rng.IntN(3), s.backends, nil)
 	if s.chance(70) {
-		s.eventually("together", 20*time.Second, s.together)
+		s.Eventually("together", 20*time.Second, s.together)
 	}
 	for range 60 + s.rng.IntN(60) {
 		s.step()
@@ -82,7 +82,7 @@ func (s *schedule) play(minNodes int) {
 }
 
 func (s *schedule) step() {
-	living := s.living()
+	living := s.Living()
 	n := living[s.rng.IntN(len(living))]
 	switch dice := s.rng.IntN(100); {
 	case dice < 45:
@@ -105,8 +105,8 @@ func (s *schedule) step() {
 		s.part()
 	case dice < 90:
 		other := living[s.rng.IntN(len(living))]
-		s.note("cut %s %s", n.name, other.name)
-		s.net.CutStreams(n.name, other.name)
+		s.note("cut %s %s", n.Name, other.Name)
+		s.Net.CutStreams(n.Name, other.Name)
 	case dice < 91:
 		b := s.rng.IntN(s.backends)
 		s.note("backend b%d restarts", b)
@@ -137,21 +137,21 @@ func (s *schedule) request(n *testNode) {
 }
 
 func (s *schedule) die(n *testNode) {
-	if len(s.living()) < 2 {
+	if len(s.Living()) < 2 {
 		return
 	}
-	s.note("%s dies", n.name)
+	s.note("%s dies", n.Name)
 	if s.paused[n] {
-		n.host.Resume()
+		n.Host.Resume()
 		delete(s.paused, n)
 	}
 	n.kill()
 }
 
 func (s *schedule) revive() {
-	for _, n := range s.nodes {
-		if !n.alive {
-			s.note("%s returns", n.name)
+	for _, n := range s.Nodes {
+		if !n.Alive {
+			s.note("%s returns", n.Name)
 			n.restart(s.backends)
 			return
 		}
@@ -160,44 +160,44 @@ func (s *schedule) revive() {
 
 func (s *schedule) pause(n *testNode) {
 	if s.paused[n] {
-		s.note("%s goes on", n.name)
-		n.host.Resume()
+		s.note("%s goes on", n.Name)
+		n.Host.Resume()
 		delete(s.paused, n)
 		return
 	}
-	s.note("%s stops", n.name)
-	n.host.Pause()
+	s.note("%s stops", n.Name)
+	n.Host.Pause()
 	s.paused[n] = true
 }
 
 func (s *schedule) part() {
 	if s.parted {
 		s.note("whole")
-		s.net.Heal()
+		s.Net.Heal()
 		s.parted = false
 		return
 	}
 	var one, other []string
-	for _, n := range s.nodes {
+	for _, n := range s.Nodes {
 		if s.chance(50) {
-			one = append(one, n.name)
+			one = append(one, n.Name)
 		} else {
-			other = append(other, n.name)
+			other = append(other, n.Name)
 		}
 	}
 	s.note("parted %v %v", one, other)
-	s.net.Partition(one, other)
+	s.Net.Partition(one, other)
 	s.parted = true
 }
 
 func (s *schedule) repair() {
-	s.net.Heal()
-	s.net.SetPackets(0.01, 0, 0, time.Millisecond, time.Millisecond)
+	s.Net.Heal()
+	s.Net.SetPackets(0.01, 0, 0, time.Millisecond, time.Millisecond)
 	for n := range s.paused {
-		n.host.Resume()
+		n.Host.Resume()
 	}
-	for _, n := range s.nodes {
-		if !n.alive {
+	for _, n := range s.Nodes {
+		if !n.Alive {
 			n.restart(s.backends)
 		}
 	}
@@ -205,25 +205,25 @@ func (s *schedule) repair() {
 
 func (s *schedule) check() {
 	defer func() {
-		if s.t.Failed() {
-			s.t.Logf("%d backends, %d nodes; what happened: %q", s.backends, len(s.nodes), s.happened)
+		if s.T.Failed() {
+			s.T.Logf("%d backends, %d nodes; what happened: %q", s.backends, len(s.Nodes), s.happened)
 		}
 	}()
-	s.eventually("together again", 40*time.Second, s.together)
-	s.eventually("maps equal", 30*time.Second, s.sameMaps)
-	s.eventually("books exact", 10*time.Second, s.exact)
+	s.Eventually("together again", 40*time.Second, s.together)
+	s.Eventually("maps equal", 30*time.Second, s.sameMaps)
+	s.Eventually("books exact", 10*time.Second, s.exact)
 	agree := func() string { return s.loadsAgree(s.backends) }
-	s.eventually("loads agree", 5*time.Second, agree)
-	for _, n := range s.nodes {
+	s.Eventually("loads agree", 5*time.Second, agree)
+	for _, n := range s.Nodes {
 		for len(n.held) > 0 {
 			n.release(0)
 		}
 	}
-	s.eventually("loads agree at rest", 5*time.Second, agree)
-	for _, n := range s.nodes {
+	s.Eventually("loads agree at rest", 5*time.Second, agree)
+	for _, n := range s.Nodes {
 		for i := range s.backends {
 			if got := n.loads.Load(n.fleet.number(backendID(i))); got.Active != 0 || got.Novel != 0 {
-				s.t.Errorf("%s ends with %+v on b%d", n.name, got, i)
+				s.T.Errorf("%s ends with %+v on b%d", n.Name, got, i)
 			}
 		}
 	}

@@ -28,16 +28,16 @@ func checkSlowNodes(t *testing.T, count int) {
 		mean := make([]float64, len(moments))
 		for i, slow := range fronts[:count] {
 			others := slices.Delete(slices.Clone(fronts), i, i+1)
-			slow.host.SetStreamDelay(300 * time.Millisecond)
+			slow.Host.SetStreamDelay(300 * time.Millisecond)
 			for k, when := range moments {
 				kept, _ := w.talks(others, 40, 20, 0, 5000)
 				mean[k] += kept / float64(count)
 				if kept < 0.9 { // of 160 follow-ups, up to 6 move for chance differences of load
-					t.Errorf("%s is slow: %s the others keep %.3f of follow-ups, want 0.9", slow.name, when, kept)
+					t.Errorf("%s is slow: %s the others keep %.3f of follow-ups, want 0.9", slow.Name, when, kept)
 				}
 				time.Sleep(12 * time.Second)
 			}
-			slow.host.SetStreamDelay(0)
+			slow.Host.SetStreamDelay(0)
 			time.Sleep(2 * time.Second)
 		}
 		t.Logf("the others keep %.3f of follow-ups %q", mean, moments)
@@ -51,7 +51,7 @@ func TestCopiesMeetWhenTheirHomeIsLate(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 111, func(w *world) {
 		fronts := w.startFronts(4, 16, 250*time.Microsecond)
-		fronts[3].host.SetStreamDelay(300 * time.Millisecond)
+		fronts[3].Host.SetStreamDelay(300 * time.Millisecond)
 		for range 12 {
 			req := w.newPrompt(64)
 			for fronts[0].c.owners.view.Load().ring.Owner(req.Chain[7]) != "n3" {
@@ -73,7 +73,7 @@ func TestClaimEndsWhenFirstRequestIsNeverPlaced(t *testing.T) {
 		fronts := w.startFronts(3, 2, 250*time.Microsecond)
 		began := time.Now()
 		for i, want := range [][]uint32{nil, {1, 0}, nil} {
-			got := fronts[i].loads.Claim(w.t.Context(), []uint64{7, uint64(i)}, func() bool { return false })
+			got := fronts[i].loads.Claim(w.T.Context(), []uint64{7, uint64(i)}, func() bool { return false })
 			if !slices.Equal(got, want) {
 				t.Errorf("claim %d has the earlier claims %v, want %v", i, got, want)
 			}

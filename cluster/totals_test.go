@@ -23,7 +23,7 @@ func TestCompleteReportOfAPeerCountsItsRequestOnce(t *testing.T) {
 		loads, now := observer.c.Loads(), observer.c.cfg.Now
 		before := loads.Totals(0, now())
 		time.Sleep(9 * time.Second)
-		sender.c.peers.get(observer.name).needsSubtotals.Store(true)
+		sender.c.peers.get(observer.Name).needsSubtotals.Store(true)
 		time.Sleep(time.Second)
 		after := loads.Totals(0, now())
 		if after.Novel != req.Bytes {

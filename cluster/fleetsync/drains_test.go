@@ -18,8 +18,8 @@ func (n *testNode) setHealth(id, health string) {
 func TestLearnedBackendDrainsWhileAllItsSourcesDrainIt(t *testing.T) {
 	inBubble(t, 36, func(w *world) {
 		w.start(3, 2, func(c *Config) { c.LearnBackends = true })
-		w.eventually("together", 5*time.Second, w.together)
-		learner, first, second := w.nodes[0], w.nodes[1], w.nodes[2]
+		w.Eventually("together", 5*time.Second, w.Together)
+		learner, first, second := w.Nodes[0], w.Nodes[1], w.Nodes[2]
 		id := learner.fleet.Backends()[0].ID
 		want := func(when string, drained bool) {
 			t.Helper()

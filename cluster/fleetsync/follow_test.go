@@ -16,19 +16,19 @@ func (f *testFleet) FollowCommand(_, command string) {
 func TestNodeFollowsTheCommandsOfItsPeers(t *testing.T) {
 	inBubble(t, 35, func(w *world) {
 		w.start(3, 1, nil)
-		w.eventually("together", 5*time.Second, w.together)
+		w.Eventually("together", 5*time.Second, w.Together)
 		for _, step := range []struct {
 			node    int
 			command string
 		}{{0, CommandPaused}, {1, CommandRunning}, {2, CommandPaused}, {1, ""}, {2, CommandRunning}, {2, ""}} {
-			n := w.nodes[step.node]
+			n := w.Nodes[step.node]
 			n.fleet.mu.Lock()
 			n.fleet.list[0].Command = step.command
 			n.fleet.mu.Unlock()
 			n.c.FleetChanged()
 			time.Sleep(time.Second)
 		}
-		own := w.nodes[0].fleet
+		own := w.Nodes[0].fleet
 		own.mu.Lock()
 		defer own.mu.Unlock()
 		if want := []string{CommandRunning, CommandPaused, CommandRunning, ""}; !slices.Equal(own.commands, want) {
@@ -39,8 +39,8 @@ func TestNodeFollowsTheCommandsOfItsPeers(t *testing.T) {
 
 // awaitRole waits until the node has this role for its first backend, and these waits.
 func (n *testNode) awaitRole(want string) {
-	n.w.t.Helper()
-	n.w.eventually(n.name+" has "+want, time.Minute, func() string {
+	n.w.T.Helper()
+	n.w.Eventually(n.Name+" has "+want, time.Minute, func() string {
 		n.fleet.mu.Lock()
 		defer n.fleet.mu.Unlock()
 		if got := fmt.Sprintf("%s %v", n.fleet.list[0].Role, n.fleet.roleWaits); got != want {
@@ -53,16 +53,15 @@ func (n *testNode) awaitRole(want string) {
 func TestARoleWaitsUntilAllMembersHaveIt(t *testing.T) {
 	inBubble(t, 41, func(w *world) {
 		w.start(3, 1, nil)
-		learner := &testNode{w: w, name: "learner", edit: func(c *Config) { c.LearnBackends = true }}
-		w.nodes = append(w.nodes, learner)
+		learner := w.add("learner", func(c *Config) { c.LearnBackends = true })
 		learner.run(0)
 		w.have(t, "b0")
-		for _, n := range w.nodes[:2] {
+		for _, n := range w.Nodes[:2] {
 			n.fleet.SetRole("b0", BackendRole{Role: "prefill"})
 		}
-		w.nodes[0].awaitRole("prefill map[b0:[n2]]")
-		w.nodes[2].kill()
-		w.nodes[0].awaitRole("prefill map[]")
+		w.Nodes[0].awaitRole("prefill map[b0:[n2]]")
+		w.Nodes[2].Kill()
+		w.Nodes[0].awaitRole("prefill map[]")
 		learner.awaitRole("prefill map[]")
 	})
 }
@@ -76,7 +75,7 @@ func (f *testFleet) Suspect(id string) {
 func TestBackendIsSuspectedOnceForEachPeerThatFindsItUnhealthy(t *testing.T) {
 	inBubble(t, 35, func(w *world) {
 		w.start(3, 1, nil)
-		w.eventually("together", 5*time.Second, w.together)
+		w.Eventually("together", 5*time.Second, w.Together)
 		for _, step := range []struct {
 			node   int
 			health string
@@ -91,7 +90,7 @@ func TestBackendIsSuspectedOnceForEachPeerThatFindsItUnhealthy(t *testing.T) {
 			{1, "unhealthy", 2},
 			{0, "healthy", 4},
 		} {
-			n, own := w.nodes[step.node], w.nodes[0].fleet
+			n, own := w.Nodes[step.node], w.Nodes[0].fleet
 			n.fleet.mu.Lock()
 			n.fleet.list[0].Health = step.health
 			n.fleet.mu.Unlock()

@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"sync"
 	"testing"
-	"time"
 
 	"kvca/cluster"
 	"kvca/cmd/kvca/test/simtest/simcluster"
@@ -15,17 +14,14 @@ import (
 
 // world is a cluster in virtual time.
 type world struct {
-	sim   *simcluster.World[*testNode]
-	t     *testing.T
-	nodes []*testNode
-	log   *slog.Logger // may be nil
+	*simcluster.World[*testNode]
+	log *slog.Logger // may be nil
 }
 
 // testNode is one node over all runs of its process.
 type testNode struct {
 	simcluster.Node
 	w     *world
-	name  string
 	edit  func(*Config)
 	c     *Service
 	fleet *testFleet
@@ -33,24 +29,23 @@ type testNode struct {
 
 func inBubble(t *testing.T, seed uint64, f func(*world)) {
 	t.Helper()
-	simcluster.Test(t, seed, nil, func(sim *simcluster.World[*testNode]) { f(&world{sim: sim, t: sim.T}) })
+	simcluster.Test(t, seed, nil, func(sim *simcluster.World[*testNode]) { f(&world{World: sim}) })
 }
 
 // start runs count nodes in front of the backends b0, b1, ...
 func (w *world) start(count, backends int, edit func(*Config)) {
 	for i := range count {
-		n := &testNode{w: w, name: fmt.Sprint("n", i), edit: edit}
-		w.nodes = append(w.nodes, n)
+		n := w.add(fmt.Sprint("n", i), edit)
 		n.run(backends)
 	}
 }
 
-func (w *world) living() []*testNode { return w.sim.Living() }
-func (w *world) together() string    { return w.sim.Together() }
-
-func (w *world) eventually(what string, limit time.Duration, check func() string) {
-	w.t.Helper()
-	w.sim.Eventually(what, limit, check)
+// add adds a node that has not started yet.
+func (w *world) add(name string, edit func(*Config)) *testNode {
+	n := &testNode{w: w, edit: edit}
+	n.Process = w.NewProcess(name)
+	w.Nodes = append(w.Nodes, n)
+	return n
 }
 
 func (n *testNode) NewServices() []cluster.Service {
@@ -71,20 +66,12 @@ func (n *testNode) Register(host *cluster.Host) cluster.Hooks {
 
 // run starts the node's process.
 func (n *testNode) run(backends int) {
-	sim := n.w.sim
-	if n.Host == nil {
-		n.Name = n.name
-		n.Host = sim.Net.Host(n.name)
-		sim.Nodes = append(sim.Nodes, n)
-	}
-	sim.Run(n, 0)
+	n.w.Run(n, 0)
 	for i := range backends {
 		id := simcluster.BackendID(i)
 		n.fleet.Add(Backend{ID: id, URL: "http://" + id, Health: "healthy"})
 	}
 }
-
-func (n *testNode) kill() { n.Kill() }
 
 func (n *testNode) restart(backends int) {
 	n.Host.Restart()

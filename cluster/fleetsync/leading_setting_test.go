@@ -8,14 +8,14 @@ import (
 
 // expectLeader waits until all living nodes follow the leader's "limit".
 func (w *world) expectLeader(why string, leader *testNode, limit string) {
-	w.eventually(why, 30*time.Second, func() string {
-		for _, n := range w.living() {
-			wantPeer, wantValue := leader.name, limit
+	w.Eventually(why, 30*time.Second, func() string {
+		for _, n := range w.Living() {
+			wantPeer, wantValue := leader.Name, limit
 			if n == leader {
 				wantPeer, wantValue = "", ""
 			}
 			if peer, value := n.c.Settings.LeadingSetting("limit"); peer != wantPeer || value != wantValue {
-				return fmt.Sprintf("%s has %q of %q, want %q of %q", n.name, value, peer, wantValue, wantPeer)
+				return fmt.Sprintf("%s has %q of %q, want %q of %q", n.Name, value, peer, wantValue, wantPeer)
 			}
 		}
 		return ""
@@ -30,17 +30,17 @@ func (n *testNode) setLimit(limit string) {
 func TestLeadingSettingIsThatOfTheOldestLivingNode(t *testing.T) {
 	inBubble(t, 12, func(w *world) {
 		w.start(3, 1, func(*Config) {})
-		for i, n := range w.nodes {
+		for i, n := range w.Nodes {
 			n.setLimit(fmt.Sprint(i))
 		}
-		w.expectLeader("the oldest leads", w.nodes[0], "0")
-		w.nodes[0].c.Settings.SetSettings(nil)
-		w.expectLeader("an unset value leads too", w.nodes[0], "")
-		w.nodes[0].kill()
-		w.expectLeader("the next takes over", w.nodes[1], "1")
-		w.nodes[0].restart(1)
-		w.nodes[0].setLimit("new")
-		w.eventually("linked", time.Minute, w.together)
-		w.expectLeader("a newcomer follows", w.nodes[1], "1")
+		w.expectLeader("the oldest leads", w.Nodes[0], "0")
+		w.Nodes[0].c.Settings.SetSettings(nil)
+		w.expectLeader("an unset value leads too", w.Nodes[0], "")
+		w.Nodes[0].Kill()
+		w.expectLeader("the next takes over", w.Nodes[1], "1")
+		w.Nodes[0].restart(1)
+		w.Nodes[0].setLimit("new")
+		w.Eventually("linked", time.Minute, w.Together)
+		w.expectLeader("a newcomer follows", w.Nodes[1], "1")
 	})
 }

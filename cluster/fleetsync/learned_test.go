@@ -12,8 +12,8 @@ import (
 func TestOnlyALearnedBackendTakesItsPeersGroupAndLockstep(t *testing.T) {
 	inBubble(t, 35, func(w *world) {
 		w.start(2, 2, nil)
-		w.eventually("together", 5*time.Second, w.together)
-		for i, n := range w.nodes {
+		w.Eventually("together", 5*time.Second, w.Together)
+		for i, n := range w.Nodes {
 			n.fleet.mu.Lock()
 			for j := range n.fleet.list {
 				n.fleet.list[j].Group = []string{"", "next"}[i]
@@ -24,7 +24,7 @@ func TestOnlyALearnedBackendTakesItsPeersGroupAndLockstep(t *testing.T) {
 			n.c.FleetChanged()
 		}
 		time.Sleep(time.Second)
-		if list := w.nodes[0].fleet.Backends(); list[0].Group != "next" || list[1].Group != "" || list[0].Lockstep != "host" || list[1].Lockstep != "" {
+		if list := w.Nodes[0].fleet.Backends(); list[0].Group != "next" || list[1].Group != "" || list[0].Lockstep != "host" || list[1].Lockstep != "" {
 			t.Errorf("got %+v", list)
 		}
 	})
@@ -46,8 +46,7 @@ func (f *testFleet) FollowSettings(theirs Backend) (bool, error) {
 }
 
 func (w *world) addLearner() *testNode {
-	n := &testNode{w: w, name: "learner", edit: func(c *Config) { c.LearnBackends = true }}
-	w.nodes = append(w.nodes, n)
+	n := w.add("learner", func(c *Config) { c.LearnBackends = true })
 	n.run(0)
 	return n
 }
@@ -82,17 +81,17 @@ func TestLearnedBackendWaitsUntilItsSourcesAgree(t *testing.T) {
 		move := func(b *Backend) { b.URL = "http://moved/" + b.ID }
 		hasMoved := func(b Backend) bool { return b.URL == "http://moved/"+b.ID }
 		hasStayed := func(b Backend) bool { return !hasMoved(b) }
-		w.eventually("learned", 5*time.Second, learner.hasLearned(2, hasStayed))
-		w.nodes[0].editBackends(move)
-		w.nodes[2].editBackends(move)
+		w.Eventually("learned", 5*time.Second, learner.hasLearned(2, hasStayed))
+		w.Nodes[0].editBackends(move)
+		w.Nodes[2].editBackends(move)
 		time.Sleep(2 * time.Second)
-		w.eventually("unchanged while one source has the old URL", 0, learner.hasLearned(2, hasStayed))
-		w.nodes[1].kill()
-		w.eventually("moved once that source is dead", 10*time.Second, learner.hasLearned(2, hasMoved))
-		w.nodes[2].kill()
-		w.nodes[0].kill()
-		w.nodes[0].restart(2)
-		w.eventually("back with the restarted source", 15*time.Second, learner.hasLearned(2, hasStayed))
+		w.Eventually("unchanged while one source has the old URL", 0, learner.hasLearned(2, hasStayed))
+		w.Nodes[1].Kill()
+		w.Eventually("moved once that source is dead", 10*time.Second, learner.hasLearned(2, hasMoved))
+		w.Nodes[2].Kill()
+		w.Nodes[0].Kill()
+		w.Nodes[0].restart(2)
+		w.Eventually("back with the restarted source", 15*time.Second, learner.hasLearned(2, hasStayed))
 	})
 }
 
@@ -102,13 +101,13 @@ func TestThousandsOfLearnedBackendsChangeOnceEach(t *testing.T) {
 		w.start(1, count, nil)
 		learner := w.addLearner()
 		fleet := learner.fleet
-		w.eventually("learned", 5*time.Second, learner.hasLearned(count, func(Backend) bool { return true }))
+		w.Eventually("learned", 5*time.Second, learner.hasLearned(count, func(Backend) bool { return true }))
 		for _, weight := range []float64{2, 3, 2} {
-			w.nodes[0].editBackends(func(b *Backend) {
+			w.Nodes[0].editBackends(func(b *Backend) {
 				b.Weight = weight
 				b.Slots = 7
 			})
-			w.eventually("followed", 2*time.Second, learner.hasLearned(count, func(b Backend) bool { return b.Weight == weight }))
+			w.Eventually("followed", 2*time.Second, learner.hasLearned(count, func(b Backend) bool { return b.Weight == weight }))
 		}
 		time.Sleep(2 * time.Second)
 		fleet.mu.Lock()
@@ -122,18 +121,17 @@ func TestThousandsOfLearnedBackendsChangeOnceEach(t *testing.T) {
 func TestBackendsAndDrainsAreLearned(t *testing.T) {
 	inBubble(t, 9, func(w *world) {
 		w.start(1, 3, nil)
-		n0 := w.nodes[0]
-		n := &testNode{w: w, name: "learner", edit: func(c *Config) { c.LearnBackends = true }}
-		w.nodes = append(w.nodes, n)
+		n0 := w.Nodes[0]
+		n := w.add("learner", func(c *Config) { c.LearnBackends = true })
 		n.run(0)
-		w.eventually("learned", 5*time.Second, func() string {
+		w.Eventually("learned", 5*time.Second, func() string {
 			if got := n.fleet.Backends(); len(got) != 3 || !got[0].Learned {
 				return fmt.Sprintf("%+v", got)
 			}
 			return ""
 		})
 		n0.c.Drained("b1", true)
-		w.eventually("drained", 2*time.Second, func() string {
+		w.Eventually("drained", 2*time.Second, func() string {
 			n.fleet.mu.Lock()
 			defer n.fleet.mu.Unlock()
 			if !n.fleet.drained["b1"] {
@@ -142,7 +140,7 @@ func TestBackendsAndDrainsAreLearned(t *testing.T) {
 			return ""
 		})
 		n0.fleet.Remove("b2")
-		w.eventually("removed", 2*time.Second, func() string {
+		w.Eventually("removed", 2*time.Second, func() string {
 			if got := n.fleet.Backends(); len(got) != 2 {
 				return fmt.Sprintf("%+v", got)
 			}
@@ -157,31 +155,30 @@ func TestLearnedBackendsOutliveTheirGiver(t *testing.T) {
 		learns := func(c *Config) { c.LearnBackends = true }
 		w.start(1, 3, nil)
 		for _, name := range []string{"n1", "n2"} {
-			n := &testNode{w: w, name: name, edit: learns}
-			w.nodes = append(w.nodes, n)
+			n := w.add(name, learns)
 			n.run(0)
 		}
 		learned := func() string {
-			for _, n := range w.nodes[1:] {
+			for _, n := range w.Nodes[1:] {
 				if got := len(n.fleet.Backends()); got != 3 {
-					return fmt.Sprintf("%s knows %d backends", n.name, got)
+					return fmt.Sprintf("%s knows %d backends", n.Name, got)
 				}
 			}
 			return ""
 		}
-		w.eventually("learned", 5*time.Second, learned)
-		w.nodes[0].kill()
+		w.Eventually("learned", 5*time.Second, learned)
+		w.Nodes[0].Kill()
 		time.Sleep(time.Minute)
-		w.nodes[1].c.FleetChanged()
+		w.Nodes[1].c.FleetChanged()
 		time.Sleep(time.Second)
 		if why := learned(); why != "" {
 			t.Errorf("a minute after the giver died %s", why)
 		}
-		w.nodes[0].restart(2)
-		w.eventually("what the giver has no more is gone", 10*time.Second, func() string {
-			for _, n := range w.nodes[1:] {
+		w.Nodes[0].restart(2)
+		w.Eventually("what the giver has no more is gone", 10*time.Second, func() string {
+			for _, n := range w.Nodes[1:] {
 				if got := len(n.fleet.Backends()); got != 2 {
-					return fmt.Sprintf("%s knows %d backends", n.name, got)
+					return fmt.Sprintf("%s knows %d backends", n.Name, got)
 				}
 			}
 			return ""
@@ -192,16 +189,16 @@ func TestLearnedBackendsOutliveTheirGiver(t *testing.T) {
 func TestStatusTellsWhichSettingsDiffer(t *testing.T) {
 	inBubble(t, 12, func(w *world) {
 		w.start(2, 1, nil)
-		for _, n := range w.nodes {
-			n.c.Settings.SetSettings(map[string]string{"policy": "cost", "ttl": n.name})
+		for _, n := range w.Nodes {
+			n.c.Settings.SetSettings(map[string]string{"policy": "cost", "ttl": n.Name})
 		}
-		w.eventually("told", 5*time.Second, func() string {
-			for _, m := range w.nodes[0].Core.Status().Members[1:] {
+		w.Eventually("told", 5*time.Second, func() string {
+			for _, m := range w.Nodes[0].Core.Status().Members[1:] {
 				if m.Differs != "ttl n1, here n0" {
 					return fmt.Sprintf("it says %q", m.Differs)
 				}
 			}
-			return w.together()
+			return w.Together()
 		})
 	})
 }

@@ -15,6 +15,7 @@ import (
 	"kvca/cluster/agent"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/cmd/kvca/test/simtest/simcluster"
 	"kvca/state/kvindex"
@@ -64,7 +65,7 @@ func (y *agentWorld) agent(name, host, backend string, to ...*testNode) *runAgen
 		Dial: h.Dial, Logger: slog.New(slog.DiscardHandler),
 	}
 	for _, n := range to {
-		cfg.Nodes = append(cfg.Nodes, fmt.Sprintf("%s:%d", n.Host.IP(), simcluster.LinkPort))
+		cfg.Nodes = append(cfg.Nodes, fmt.Sprintf("%s:%d", n.Host.IP(), simtest.LinkPort))
 	}
 	a, err := agent.New(cfg)
 	if err != nil {
@@ -353,7 +354,7 @@ func TestGarbageOfAnAgentHarmsNobody(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
 		err := link.Call(ctx, link.CallConfig{
-			Addr: fmt.Sprintf("%s:%d", w.Nodes[0].Host.IP(), simcluster.LinkPort), Name: "rack", Token: []byte(testToken),
+			Addr: fmt.Sprintf("%s:%d", w.Nodes[0].Host.IP(), simtest.LinkPort), Name: "rack", Token: []byte(testToken),
 			MinProtocol: 1, MaxProtocol: 1, Dial: w.Net.Host("engine0").Dial, Receiver: r,
 		})
 		<-r.down
