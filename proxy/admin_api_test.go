@@ -46,153 +46,163 @@ func (g *rig) adminDo(method, path, body string) (int, string) {
 }
 
 func TestStatusHasTheNamesThatScriptsRelyOn(t *testing.T) {
-	g := newRig(t, 2)
-	g.expect(200, "/v1/chat/completions", chat(long(1, 2000)))
-	code, text := g.adminDo("GET", "/cluster/status", "")
-	var s map[string]json.RawMessage
-	if err := json.Unmarshal([]byte(text), &s); err != nil || code != 200 {
-		t.Fatalf("%d %v: %s", code, err, text)
-	}
-	has := func(where string, raw json.RawMessage, names string) {
-		t.Helper()
-		var m map[string]json.RawMessage
-		if err := json.Unmarshal(raw, &m); err != nil {
-			t.Fatalf("%s: %v in %s", where, err, raw)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 2)
+		g.expect(200, "/v1/chat/completions", chat(long(1, 2000)))
+		code, text := g.adminDo("GET", "/cluster/status", "")
+		var s map[string]json.RawMessage
+		if err := json.Unmarshal([]byte(text), &s); err != nil || code != 200 {
+			t.Fatalf("%d %v: %s", code, err, text)
 		}
-		for _, name := range strings.Fields(names) {
-			if _, ok := m[name]; !ok {
-				t.Errorf("%s lacks %q: %s", where, name, raw)
+		has := func(where string, raw json.RawMessage, names string) {
+			t.Helper()
+			var m map[string]json.RawMessage
+			if err := json.Unmarshal(raw, &m); err != nil {
+				t.Fatalf("%s: %v in %s", where, err, raw)
+			}
+			for _, name := range strings.Fields(names) {
+				if _, ok := m[name]; !ok {
+					t.Errorf("%s lacks %q: %s", where, name, raw)
+				}
 			}
 		}
-	}
-	first := func(raw json.RawMessage) json.RawMessage {
-		var list []json.RawMessage
-		if err := json.Unmarshal(raw, &list); err != nil || len(list) == 0 {
-			t.Fatalf("no list: %s", raw)
+		first := func(raw json.RawMessage) json.RawMessage {
+			var list []json.RawMessage
+			if err := json.Unmarshal(raw, &list); err != nil || len(list) == 0 {
+				t.Fatalf("no list: %s", raw)
+			}
+			return list[0]
 		}
-		return list[0]
-	}
-	has("status", json.RawMessage(text), "node cluster version ready members backends block_map reservations divergence")
-	has("a member", first(s["members"]), "name address state ready boot lag_ms dirty")
-	has("a backend", first(s["backends"]), "id url models health owner generation active novel_blocks running waiting kv_usage")
-	has("block_map", s["block_map"], "blocks locations bytes max_bytes expired evicted")
-	has("reservations", s["reservations"], "held granted refused degraded")
-	if !strings.Contains(text, `"health": "healthy"`) || !strings.Contains(text, `"state": "alive"`) {
-		t.Errorf("status %s", text)
-	}
+		has("status", json.RawMessage(text), "node cluster version ready members backends block_map reservations divergence")
+		has("a member", first(s["members"]), "name address state ready boot lag_ms dirty")
+		has("a backend", first(s["backends"]), "id url models health owner generation active novel_blocks running waiting kv_usage")
+		has("block_map", s["block_map"], "blocks locations bytes max_bytes expired evicted")
+		has("reservations", s["reservations"], "held granted refused degraded")
+		if !strings.Contains(text, `"health": "healthy"`) || !strings.Contains(text, `"state": "alive"`) {
+			t.Errorf("status %s", text)
+		}
+	})
 }
 
 func TestExplainTellsWhyWithoutSideEffects(t *testing.T) {
-	g := newRig(t, 3)
-	first := g.post("/v1/chat/completions", chat(long(1, 3000)))
-	read(t, first)
-	at := first.Header.Get("X-KVCA-Backend")
-	before, served := g.blocks.Stats(), g.engines[0].served.Load()
-	var d plan.Decision
-	for range 5 {
-		code, text := g.adminDo("POST", "/explain", chat(long(1, 3000), "fine", "more"))
-		if err := json.Unmarshal([]byte(text), &d); err != nil || code != 200 {
-			t.Fatalf("%d %v: %s", code, err, text)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 3)
+		first := g.post("/v1/chat/completions", chat(long(1, 3000)))
+		read(t, first)
+		at := first.Header.Get("X-KVCA-Backend")
+		before, served := g.blocks.Stats(), g.engines[0].served.Load()
+		var d plan.Decision
+		for range 5 {
+			code, text := g.adminDo("POST", "/explain", chat(long(1, 3000), "fine", "more"))
+			if err := json.Unmarshal([]byte(text), &d); err != nil || code != 200 {
+				t.Fatalf("%d %v: %s", code, err, text)
+			}
 		}
-	}
-	if d.Backend != at || d.Phase != "follow-up" || d.Reason != plan.ReasonHit || d.MatchedBlocks < 5 || len(d.Candidates) != 3 || d.BlockUnit != "cbr" {
-		t.Errorf("decision %+v, served by %s", d, at)
-	}
-	if g.blocks.Stats() != before || g.engines[0].served.Load() != served || g.ledger.Counters().Granted != 1 {
-		t.Error("explaining changed something")
-	}
-	for body, want := range map[string]string{`{`: "invalid_json", `{"model":"x"}`: "model_not_found"} {
-		if _, text := g.adminDo("POST", "/explain", body); codeOf(t, text) != want {
-			t.Errorf("%s: %s", body, text)
+		if d.Backend != at || d.Phase != "follow-up" || d.Reason != plan.ReasonHit || d.MatchedBlocks < 5 || len(d.Candidates) != 3 || d.BlockUnit != "cbr" {
+			t.Errorf("decision %+v, served by %s", d, at)
 		}
-	}
-	if code, text := g.adminDo("POST", "/explain?endpoint=/v1/completions", `{"model":"m","prompt":"x"}`); code != 200 {
-		t.Errorf("%d: %s", code, text)
-	}
-	if code, text := g.adminDo("POST", "/explain?endpoint=/nope", `{}`); code != 400 || codeOf(t, text) != "unknown_endpoint" {
-		t.Errorf("%d: %s", code, text)
-	}
+		if g.blocks.Stats() != before || g.engines[0].served.Load() != served || g.ledger.Counters().Granted != 1 {
+			t.Error("explaining changed something")
+		}
+		for body, want := range map[string]string{`{`: "invalid_json", `{"model":"x"}`: "model_not_found"} {
+			if _, text := g.adminDo("POST", "/explain", body); codeOf(t, text) != want {
+				t.Errorf("%s: %s", body, text)
+			}
+		}
+		if code, text := g.adminDo("POST", "/explain?endpoint=/v1/completions", `{"model":"m","prompt":"x"}`); code != 200 {
+			t.Errorf("%d: %s", code, text)
+		}
+		if code, text := g.adminDo("POST", "/explain?endpoint=/nope", `{}`); code != 400 || codeOf(t, text) != "unknown_endpoint" {
+			t.Errorf("%d: %s", code, text)
+		}
+	})
 }
 
 func TestBackendsAreAddedDrainedAndRemovedWhileItRuns(t *testing.T) {
-	g := newRig(t, 1)
-	extra := g.addEngine("late", "m2")
-	g.waitReady()
-	g.expect(200, "/v1/chat/completions", strings.Replace(chat("hi"), `"m"`, `"m2"`, 1))
-	if code, text := g.adminDo("POST", "/backends", `{"id":"late","url":"`+extra.URL+`"}`); code != 409 || codeOf(t, text) != "backend_exists" {
-		t.Errorf("%d: %s", code, text)
-	}
-	for _, body := range []string{`{`, `{"url":"ftp://x"}`, `{"url":"http://x","speed":1}`, `{"id":"y","url":"http://x","weight":-1}`} {
-		if code, text := g.adminDo("POST", "/backends", body); code != 400 {
-			t.Errorf("%s: %d %s", body, code, text)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		extra := g.addEngine("late", "m2")
+		g.waitReady()
+		g.expect(200, "/v1/chat/completions", strings.Replace(chat("hi"), `"m"`, `"m2"`, 1))
+		if code, text := g.adminDo("POST", "/backends", `{"id":"late","url":"`+extra.URL+`"}`); code != 409 || codeOf(t, text) != "backend_exists" {
+			t.Errorf("%d: %s", code, text)
 		}
-	}
-	if code, text := g.adminDo("POST", "/backends", `{"url":"http://127.0.0.1:1/v1"}`); code != 201 || !strings.Contains(text, `"id": "127.0.0.1:1"`) {
-		t.Errorf("added without an id: %d %s", code, text)
-	}
-	if code, _ := g.adminDo("DELETE", "/backends/127.0.0.1:1", ""); code != 204 {
-		t.Errorf("remove: %d", code)
-	}
-	if code, _ := g.adminDo("POST", "/backends/late/drain", ""); code != 204 {
-		t.Errorf("drain: %d", code)
-	}
-	g.expect(503, "/v1/chat/completions", strings.Replace(chat("hi"), `"m"`, `"m2"`, 1))
-	if code, _ := g.adminDo("POST", "/backends/late/undrain", ""); code != 204 {
-		t.Errorf("undrain: %d", code)
-	}
-	g.await("available again", func() bool { return g.facts("late").Standing() == fleet.Available })
-	if code, _ := g.adminDo("DELETE", "/backends/late", ""); code != 204 {
-		t.Errorf("remove: %d", code)
-	}
-	if code, text := g.adminDo("DELETE", "/backends/late", ""); code != 404 || codeOf(t, text) != "backend_not_found" {
-		t.Errorf("%d: %s", code, text)
-	}
-	if code, _ := g.adminDo("POST", "/backends", `{"id":"late","url":"`+extra.URL+`","weight":2,"models":["m2"]}`); code != 201 {
-		t.Errorf("add: %d", code)
-	}
-	g.waitReady()
-	g.expect(200, "/v1/chat/completions", strings.Replace(chat("hi"), `"m"`, `"m2"`, 1))
-	_, text := g.adminDo("GET", "/backends", "")
-	if !strings.Contains(text, `"weight": 2`) {
-		t.Errorf("backends %s", text)
-	}
+		for _, body := range []string{`{`, `{"url":"ftp://x"}`, `{"url":"http://x","speed":1}`, `{"id":"y","url":"http://x","weight":-1}`} {
+			if code, text := g.adminDo("POST", "/backends", body); code != 400 {
+				t.Errorf("%s: %d %s", body, code, text)
+			}
+		}
+		if code, text := g.adminDo("POST", "/backends", `{"url":"http://127.0.0.1:1/v1"}`); code != 201 || !strings.Contains(text, `"id": "127.0.0.1:1"`) {
+			t.Errorf("added without an id: %d %s", code, text)
+		}
+		if code, _ := g.adminDo("DELETE", "/backends/127.0.0.1:1", ""); code != 204 {
+			t.Errorf("remove: %d", code)
+		}
+		if code, _ := g.adminDo("POST", "/backends/late/drain", ""); code != 204 {
+			t.Errorf("drain: %d", code)
+		}
+		g.expect(503, "/v1/chat/completions", strings.Replace(chat("hi"), `"m"`, `"m2"`, 1))
+		if code, _ := g.adminDo("POST", "/backends/late/undrain", ""); code != 204 {
+			t.Errorf("undrain: %d", code)
+		}
+		g.await("available again", func() bool { return g.facts("late").Standing() == fleet.Available })
+		if code, _ := g.adminDo("DELETE", "/backends/late", ""); code != 204 {
+			t.Errorf("remove: %d", code)
+		}
+		if code, text := g.adminDo("DELETE", "/backends/late", ""); code != 404 || codeOf(t, text) != "backend_not_found" {
+			t.Errorf("%d: %s", code, text)
+		}
+		if code, _ := g.adminDo("POST", "/backends", `{"id":"late","url":"`+extra.URL+`","weight":2,"models":["m2"]}`); code != 201 {
+			t.Errorf("add: %d", code)
+		}
+		g.waitReady()
+		g.expect(200, "/v1/chat/completions", strings.Replace(chat("hi"), `"m"`, `"m2"`, 1))
+		_, text := g.adminDo("GET", "/backends", "")
+		if !strings.Contains(text, `"weight": 2`) {
+			t.Errorf("backends %s", text)
+		}
+	})
 }
 
 func TestBackendsWithIDsThatAreNoneAreNotAdded(t *testing.T) {
-	g := newRig(t, 1)
-	for _, id := range []string{"*", "a b", "a/b", "gpu\\u202e1", "a\\n", strings.Repeat("x", 129)} {
-		code, text := g.adminDo("POST", "/backends", `{"id":"`+id+`","url":"http://127.0.0.1:9"}`)
-		if code != 400 || codeOf(t, text) != "invalid_backend" || !strings.Contains(text, "want 1 to 128 letters") {
-			t.Errorf("%s: %d %s", id, code, text)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		for _, id := range []string{"*", "a b", "a/b", "gpu\\u202e1", "a\\n", strings.Repeat("x", 129)} {
+			code, text := g.adminDo("POST", "/backends", `{"id":"`+id+`","url":"http://127.0.0.1:9"}`)
+			if code != 400 || codeOf(t, text) != "invalid_backend" || !strings.Contains(text, "want 1 to 128 letters") {
+				t.Errorf("%s: %d %s", id, code, text)
+			}
 		}
-	}
-	if n := len(g.pool.All()); n != 1 {
-		t.Errorf("there are %d backends", n)
-	}
+		if n := len(g.pool.All()); n != 1 {
+			t.Errorf("there are %d backends", n)
+		}
+	})
 }
 
 func TestHealthReadinessAndTheOtherPaths(t *testing.T) {
-	g := newRig(t, 1)
-	for path, want := range map[string]string{"/healthz": "ok", "/readyz": "ready", "/internal/kv-index": `"block_count": 0`, "/debug/pprof/goroutine?debug=1": "goroutine profile"} {
-		if code, text := g.adminDo("GET", path, ""); code != 200 || !strings.Contains(text, want) {
-			t.Errorf("%s: %d %s", path, code, text)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		for path, want := range map[string]string{"/healthz": "ok", "/readyz": "ready", "/internal/kv-index": `"block_count": 0`, "/debug/pprof/goroutine?debug=1": "goroutine profile"} {
+			if code, text := g.adminDo("GET", path, ""); code != 200 || !strings.Contains(text, want) {
+				t.Errorf("%s: %d %s", path, code, text)
+			}
 		}
-	}
-	if code, _ := g.adminDo("GET", "/nope", ""); code != 404 {
-		t.Errorf("/nope: %d", code)
-	}
-	draining := NewAdmin(AdminConfig{Proxy: g.proxy, Map: g.blocks, Ledger: g.ledger, Gatherer: g.registry, Draining: func() bool { return true }})
-	s := g.startListener(draining, g.proxy.env.Logger)
-	if resp := mustGet(t, s.URL+"/readyz"); resp.StatusCode != 503 {
-		t.Errorf("draining: %d", resp.StatusCode)
-	} else {
-		read(t, resp)
-	}
+		if code, _ := g.adminDo("GET", "/nope", ""); code != 404 {
+			t.Errorf("/nope: %d", code)
+		}
+		draining := NewAdmin(AdminConfig{Proxy: g.proxy, Map: g.blocks, Ledger: g.ledger, Gatherer: g.registry, Draining: func() bool { return true }})
+		s := g.startListener(draining, g.proxy.env.Logger)
+		if resp := g.getURL(s.URL + "/readyz"); resp.StatusCode != 503 {
+			t.Errorf("draining: %d", resp.StatusCode)
+		} else {
+			read(t, resp)
+		}
+	})
 }
 
 // What `promtool check metrics` checks, by the same library.
 func TestMetricsAreClean(t *testing.T) {
-	g := newRig(t, 2)
+	g := newRig(t, 2, onLoopback)
 	g.expect(200, "/v1/chat/completions", chat(long(1, 2000)))
 	g.expect(200, "/v1/chat/completions", chat(long(1, 2000), "fine", "more"))
 	text := g.metrics()
@@ -236,23 +246,25 @@ func TestMetricsAreClean(t *testing.T) {
 }
 
 func TestPagesOfOtherSitesTakeNoProfiles(t *testing.T) {
-	g := newRig(t, 1)
-	for site, want := range map[string]int{"cross-site": 403, "same-site": 403, "same-origin": 200, "none": 200, "": 200} {
-		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, g.admin.URL+"/debug/pprof/cmdline", http.NoBody)
-		if err != nil {
-			t.Fatal(err)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		for site, want := range map[string]int{"cross-site": 403, "same-site": 403, "same-origin": 200, "none": 200, "": 200} {
+			r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, g.admin.URL+"/debug/pprof/cmdline", http.NoBody)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if site != "" {
+				r.Header.Set("Sec-Fetch-Site", site)
+			}
+			answer, err := g.admin.Client().Do(r)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if answer.Body.Close(); answer.StatusCode != want {
+				t.Errorf("from %q: %s, want %d", site, answer.Status, want)
+			}
 		}
-		if site != "" {
-			r.Header.Set("Sec-Fetch-Site", site)
-		}
-		answer, err := g.admin.Client().Do(r)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if answer.Body.Close(); answer.StatusCode != want {
-			t.Errorf("from %q: %s, want %d", site, answer.Status, want)
-		}
-	}
+	})
 }
 
 // pair stands for a cluster of two nodes.
@@ -309,103 +321,115 @@ func inPair(g *rig) *pair {
 }
 
 func TestStatusShowsTheCluster(t *testing.T) {
-	g := newRig(t, 1)
-	inPair(g)
-	_, text := g.adminDo("GET", "/cluster/status", "")
-	var s struct {
-		Members  []state.Member
-		Backends []struct {
-			Owner      string
-			Generation uint64
-			Health     string
-			Peers      map[string]string
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		inPair(g)
+		_, text := g.adminDo("GET", "/cluster/status", "")
+		var s struct {
+			Members  []state.Member
+			Backends []struct {
+				Owner      string
+				Generation uint64
+				Health     string
+				Peers      map[string]string
+			}
+			Reservations struct{ Refused, Degraded int }
+			Divergence   map[string]int64
 		}
-		Reservations struct{ Refused, Degraded int }
-		Divergence   map[string]int64
-	}
-	if err := json.Unmarshal([]byte(text), &s); err != nil {
-		t.Fatal(err)
-	}
-	want := new(pair).Status().Members
-	want[0].Version = g.proxy.config().Version
-	if !reflect.DeepEqual(s.Members, want) {
-		t.Errorf("members %+v", s.Members)
-	}
-	b := s.Backends[0]
-	if b.Owner != "here" || b.Generation != 7 || b.Health != "healthy" || b.Peers["there"] != "unhealthy" {
-		t.Errorf("backend %+v", b)
-	}
-	if s.Reservations.Refused != 2 || s.Reservations.Degraded != 1 || s.Divergence["there"] != 12 {
-		t.Errorf("reservations %+v, divergence %v", s.Reservations, s.Divergence)
-	}
+		if err := json.Unmarshal([]byte(text), &s); err != nil {
+			t.Fatal(err)
+		}
+		want := new(pair).Status().Members
+		want[0].Version = g.proxy.config().Version
+		if !reflect.DeepEqual(s.Members, want) {
+			t.Errorf("members %+v", s.Members)
+		}
+		b := s.Backends[0]
+		if b.Owner != "here" || b.Generation != 7 || b.Health != "healthy" || b.Peers["there"] != "unhealthy" {
+			t.Errorf("backend %+v", b)
+		}
+		if s.Reservations.Refused != 2 || s.Reservations.Degraded != 1 || s.Divergence["there"] != 12 {
+			t.Errorf("reservations %+v, divergence %v", s.Reservations, s.Divergence)
+		}
+	})
 }
 
 func TestMetricsSayWhatTheClusterKnowsOfBackends(t *testing.T) {
-	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *backend.PoolConfig) { c.Node = "here" })
-	if err := g.proxy.RegisterCluster(g.registry, inPair(g)); err != nil {
-		t.Fatal(err)
-	}
-	text := g.metrics()
-	for _, want := range []string{
-		`kvca_backend_owned{backend="e0"} 1`, `kvca_backend_generation{backend="e0"} 7`, `kvca_backend_health_differs{backend="e0"} 1`,
-		`kvca_backend_own_requests{backend="e0"} 0`,
-	} {
-		if !strings.Contains(text, want) {
-			t.Errorf("the metrics lack %s", want)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *backend.PoolConfig) { c.Node = "here" })
+		if err := g.proxy.RegisterCluster(g.registry, inPair(g)); err != nil {
+			t.Fatal(err)
 		}
-	}
+		text := g.metrics()
+		for _, want := range []string{
+			`kvca_backend_owned{backend="e0"} 1`, `kvca_backend_generation{backend="e0"} 7`, `kvca_backend_health_differs{backend="e0"} 1`,
+			`kvca_backend_own_requests{backend="e0"} 0`,
+		} {
+			if !strings.Contains(text, want) {
+				t.Errorf("the metrics lack %s", want)
+			}
+		}
+	})
 }
 
 func TestNodeIsReadyWhenItKnowsWhatItsPeersKnow(t *testing.T) {
-	g := newRig(t, 1)
-	p := inPair(g)
-	for _, ready := range []bool{true, false, true} {
-		p.ready.Store(ready)
-		want := map[bool]int{true: 200, false: 503}[ready]
-		if code, _ := g.adminDo("GET", "/readyz", ""); code != want {
-			t.Errorf("cluster ready %v: status %d, want %d", ready, code, want)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		p := inPair(g)
+		for _, ready := range []bool{true, false, true} {
+			p.ready.Store(ready)
+			want := map[bool]int{true: 200, false: 503}[ready]
+			if code, _ := g.adminDo("GET", "/readyz", ""); code != want {
+				t.Errorf("cluster ready %v: status %d, want %d", ready, code, want)
+			}
 		}
-	}
+	})
 }
 
 func TestPeersAreToldOfDrains(t *testing.T) {
-	g := newRig(t, 1)
-	p := inPair(g)
-	for _, path := range []string{"/backends/e0/drain", "/backends/none/drain", "/backends/e0/undrain"} {
-		g.adminDo("POST", path, "")
-	}
-	if want := []string{"e0", "not e0"}; !reflect.DeepEqual(p.drained, want) {
-		t.Errorf("told %q, want %q", p.drained, want)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		p := inPair(g)
+		for _, path := range []string{"/backends/e0/drain", "/backends/none/drain", "/backends/e0/undrain"} {
+			g.adminDo("POST", path, "")
+		}
+		if want := []string{"e0", "not e0"}; !reflect.DeepEqual(p.drained, want) {
+			t.Errorf("told %q, want %q", p.drained, want)
+		}
+	})
 }
 
 func TestPeersAreToldOfAddedAndRemovedBackends(t *testing.T) {
-	g := newRig(t, 1)
-	p := inPair(g)
-	if err := g.pool.Add(backend.Config{ID: "learned", URL: g.engines[0].URL, Learned: true}); err != nil {
-		t.Fatal(err)
-	}
-	g.adminDo("POST", "/backends", `{"url":"http://127.0.0.1:9"}`)
-	g.adminDo("POST", "/backends", `{"id":"e0","url":"http://127.0.0.1:9"}`)
-	for _, id := range []string{"127.0.0.1:9", "none", "learned", "e0"} {
-		want := map[bool]int{true: 404, false: 204}[id == "none"]
-		if code, text := g.adminDo("DELETE", "/backends/"+id, ""); code != want {
-			t.Errorf("removing %s: %d %s", id, code, text)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		p := inPair(g)
+		if err := g.pool.Add(backend.Config{ID: "learned", URL: g.engines[0].URL, Learned: true}); err != nil {
+			t.Fatal(err)
 		}
-	}
-	want := []string{"added 127.0.0.1:9 http://127.0.0.1:9", "removed 127.0.0.1:9", "removed learned", "removed e0"}
-	if !reflect.DeepEqual(p.changed, want) || len(g.pool.All()) != 0 {
-		t.Errorf("told %q, want %q; %d are left", p.changed, want, len(g.pool.All()))
-	}
+		g.adminDo("POST", "/backends", `{"url":"http://127.0.0.1:9"}`)
+		g.adminDo("POST", "/backends", `{"id":"e0","url":"http://127.0.0.1:9"}`)
+		for _, id := range []string{"127.0.0.1:9", "none", "learned", "e0"} {
+			want := map[bool]int{true: 404, false: 204}[id == "none"]
+			if code, text := g.adminDo("DELETE", "/backends/"+id, ""); code != want {
+				t.Errorf("removing %s: %d %s", id, code, text)
+			}
+		}
+		want := []string{"added 127.0.0.1:9 http://127.0.0.1:9", "removed 127.0.0.1:9", "removed learned", "removed e0"}
+		if !reflect.DeepEqual(p.changed, want) || len(g.pool.All()) != 0 {
+			t.Errorf("told %q, want %q; %d are left", p.changed, want, len(g.pool.All()))
+		}
+	})
 }
 
 func TestABackendThatPeersCannotBeToldOfIsNotAdded(t *testing.T) {
-	g := newRig(t, 1)
-	inPair(g).refuse = errors.New("too long for them")
-	code, text := g.adminDo("POST", "/backends", `{"id":"x","url":"http://127.0.0.1:9"}`)
-	if code != 400 || !strings.Contains(text, "too long for them") || len(g.pool.All()) != 1 {
-		t.Errorf("%d %s; %d backends", code, text, len(g.pool.All()))
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		inPair(g).refuse = errors.New("too long for them")
+		code, text := g.adminDo("POST", "/backends", `{"id":"x","url":"http://127.0.0.1:9"}`)
+		if code != 400 || !strings.Contains(text, "too long for them") || len(g.pool.All()) != 1 {
+			t.Errorf("%d %s; %d backends", code, text, len(g.pool.All()))
+		}
+	})
 }
 
 func (p people) Tenants() []*tenant.Tenant { return slices.Collect(maps.Values(p)) }
@@ -415,7 +439,7 @@ func TestExplainKnowsTenants(t *testing.T) {
 		tenant, key      string
 		readOnly, hidden bool
 	}{{"salted", "salted-key", false, false}, {"salted", "salted-key", true, true}, {"single", "single", false, false}, {"single", "single", true, true}} {
-		inVirtualFleet(t, c.tenant, func(f *virtualFleet) {
+		inVirtualFleet(t, c.tenant, func(f *rig) {
 			f.add("a", chatAnswer)
 			f.ask(chatPath, chat(long(1, 4000)), "Authorization", c.key)
 			next := chat(long(1, 4000), "yes", "go on")
@@ -435,7 +459,7 @@ func TestExplainKnowsTenants(t *testing.T) {
 }
 
 func TestAReaderCannotExplainWithATenantsSalt(t *testing.T) {
-	inVirtualFleet(t, "defaults", func(f *virtualFleet) {
+	inVirtualFleet(t, "defaults", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
 		salted := in.sent(f, "a", chatPath, chat(long(1, 4000)))
@@ -450,7 +474,7 @@ func TestAReaderCannotExplainWithATenantsSalt(t *testing.T) {
 }
 
 // openOperatorPorts serves the hosts admin and trusted.
-func (f *virtualFleet) openOperatorPorts() {
+func (f *rig) openOperatorPorts() {
 	f.serve(f.listen("admin"), &http.Server{Handler: NewAdmin(AdminConfig{Proxy: f.proxy, Map: f.blocks, Ledger: f.ledger, Gatherer: f.registry})})
 	f.serve(f.listen("trusted"), &http.Server{Handler: f.proxy.Trusted()})
 }
@@ -458,7 +482,7 @@ func (f *virtualFleet) openOperatorPorts() {
 func answersJSON(text string) http.HandlerFunc { return answers(200, "application/json", text) }
 
 func TestClientsCanNeitherChangeNorReadTheFleet(t *testing.T) {
-	inVirtualFleet(t, "each route", func(f *virtualFleet) {
+	inVirtualFleet(t, "each route", func(f *rig) {
 		f.openOperatorPorts()
 		e := f.start("hidden-host", chatAnswer)
 		listing := answersJSON(`{"models":[{"name":"m:latest","remote_host":"hidden-host","details":{"parent_model":"/hidden"}}]}`)
@@ -499,7 +523,7 @@ func TestClientsCanNeitherChangeNorReadTheFleet(t *testing.T) {
 
 func TestWorkerRoutesChangeAndListTheFleet(t *testing.T) {
 	for _, host := range []string{"admin", "trusted"} {
-		inVirtualFleet(t, host, func(f *virtualFleet) {
+		inVirtualFleet(t, host, func(f *rig) {
 			f.openOperatorPorts()
 			do := func(method, path, body string) reply { return f.request(method, "http://"+host+path, body) }
 			f.want(f.request("GET", "http://admin/health", ""), 200)
@@ -528,7 +552,7 @@ func TestWorkerRoutesChangeAndListTheFleet(t *testing.T) {
 }
 
 func TestServerInfoHasTheEnginesSettingsWithoutItsKeys(t *testing.T) {
-	inVirtualFleet(t, "SGLang", func(f *virtualFleet) {
+	inVirtualFleet(t, "SGLang", func(f *rig) {
 		f.openOperatorPorts()
 		f.start("a", http.NotFound).route("/server_info", answersJSON(`{"random_seed":9007199254740993,"max_total_tokens":7,"api_key":"hidden-1",`+
 			`"states":[{"admin_api_key":"hidden-2"}],"command":"serve --api-key hidden-3","argv":["--api-key","hidden-4"],"other":"hidden-own"}`))
@@ -554,7 +578,7 @@ func TestCommandReachesEveryEngineAndVoidsItsCache(t *testing.T) {
 			"fails under 200": {answersJSON(`{"success":false}`), 502, true},
 			"breaks":          {aborts, 502, false},
 		} {
-			inVirtualFleet(t, target+" "+name, func(f *virtualFleet) {
+			inVirtualFleet(t, target+" "+name, func(f *rig) {
 				f.openOperatorPorts()
 				second := f.add("host-b", chatAnswer)
 				f.ask(chatPath, chat(long(1, 3000)))
@@ -582,7 +606,7 @@ func TestCommandReachesEveryEngineAndVoidsItsCache(t *testing.T) {
 }
 
 func TestCommandStaysWithinItsModel(t *testing.T) {
-	inVirtualFleet(t, "two models", func(f *virtualFleet) {
+	inVirtualFleet(t, "two models", func(f *rig) {
 		f.openOperatorPorts()
 		f.add("a", chatAnswer).route("/flush_cache", http.NotFound)
 		other := f.addListing("b", `{"id":"other"}`, chatAnswer)
@@ -619,7 +643,7 @@ func (s slowRemoval) Remove(b *fleet.Backend) {
 }
 
 func TestBackendIsAddedAgainOnlyAfterItsRemoval(t *testing.T) {
-	inVirtualFleet(t, "at the same moment", func(f *virtualFleet) {
+	inVirtualFleet(t, "at the same moment", func(f *rig) {
 		slots := slowRemoval{f.router, make(chan struct{}), make(chan string, 4)}
 		pool, err := backend.NewPool(poolConfig{Dial: f.dialFrom("gateway")}, slots)
 		f.must(err)

@@ -45,7 +45,7 @@ func TestAbortEndsTheWaitersThatItNames(t *testing.T) {
 		"SGLang's pause":         {"/pause_generation", `{}`, "yyy"},
 		"a pause in place":       {"/pause_generation", `{"mode":"in_place"}`, "nnn"},
 	} {
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			path, _, _ := strings.Cut(c.target, "?")
 			f.addListing("spare", `{"id":"small"}`, chatAnswer).route(path, status(200))
 			f.add("a", delayed(answerTime, chatAnswer)).route(path, status(200))
@@ -68,7 +68,7 @@ func TestAbortEndsTheWaitersThatItNames(t *testing.T) {
 }
 
 func TestAbortedRequestIsNotRetried(t *testing.T) {
-	inVirtualFleet(t, "503", func(f *virtualFleet) {
+	inVirtualFleet(t, "503", func(f *rig) {
 		aborted := make(chan struct{})
 		f.add("a", func(w http.ResponseWriter, r *http.Request) {
 			<-aborted
@@ -82,7 +82,7 @@ func TestAbortedRequestIsNotRetried(t *testing.T) {
 }
 
 func TestAbortNeedsNoPeerWhileAutoHoldsNothing(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", chatAnswer).route("/abort_request", status(200))
 		f.want(f.ask("/abort_request", `{"abort_all":true}`), 200)
 	}, with(withAbortPaths), with(func(c *rigConfig) {
@@ -93,7 +93,7 @@ func TestAbortNeedsNoPeerWhileAutoHoldsNothing(t *testing.T) {
 
 func TestAbortFailsWhileAPeerMayHoldWaiters(t *testing.T) {
 	var sent []byte
-	inVirtualFleet(t, "silent peer", func(f *virtualFleet) {
+	inVirtualFleet(t, "silent peer", func(f *rig) {
 		f.add("a", delayed(answerTime, chatAnswer)).route("/abort_request", status(200))
 		f.want(f.ask("/abort_request", `{"abort_all":true}`), 502, "has not confirmed", "at 1 of 1 engines", `"total_workers":1`)
 		f.want(f.ask("/abort_request?local=true", `{"abort_all":true}`), 200)
@@ -114,15 +114,17 @@ func TestAbortFailsWhileAPeerMayHoldWaiters(t *testing.T) {
 }
 
 func TestAbortBetweenTheLegsEndsASplitRequest(t *testing.T) {
-	g := newSplitRig(t, engine.NIXLPull, "p0 d0")
-	g.fail([]fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
-		g.proxy.HandleAbort([]byte(`{"all":true}`))
-		e.ServeHTTP(w, r)
-	}}, nil)
-	g.expect(410, chatPath, splitChat(1, false))
-	if legs := g.fabric.Stats().DecodeLegs; legs != 0 {
-		t.Errorf("%d decode legs were sent", legs)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.NIXLPull, "p0 d0")
+		g.fail([]fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
+			g.proxy.HandleAbort([]byte(`{"all":true}`))
+			e.ServeHTTP(w, r)
+		}}, nil)
+		g.expect(410, chatPath, splitChat(1, false))
+		if legs := g.fabric.Stats().DecodeLegs; legs != 0 {
+			t.Errorf("%d decode legs were sent", legs)
+		}
+	})
 }
 
 func withBodyID(id, body string) string {
@@ -132,7 +134,7 @@ func withBodyID(id, body string) string {
 func TestAbortEndsTheRequestsThatTheEngineLeavesRunning(t *testing.T) {
 	api := streamAPIs["chat"]
 	for body, ends := range map[string]string{`{}`: "yyy", `{"request_ids":["chatcmpl-0","chatcmpl-1"]}`: "yyn"} {
-		atBothDoors(t, body, func(f *virtualFleet) {
+		atBothDoors(t, body, func(f *rig) {
 			var running atomic.Int64
 			runs := func(_ http.ResponseWriter, r *http.Request) {
 				io.Copy(io.Discard, r.Body)
@@ -166,7 +168,7 @@ func TestAbortEndsTheRequestsThatTheEngineLeavesRunning(t *testing.T) {
 
 func TestAbortWaitsForAnEngineThatEndsItsRequestsOneByOne(t *testing.T) {
 	const partial = `{"choices":[{"message":{"content":"Half"},"finish_reason":"abort"}]}`
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		aborted := make(chan struct{})
 		var turns atomic.Int64
 		f.add("a", func(w http.ResponseWriter, r *http.Request) {
@@ -184,7 +186,7 @@ func TestAbortWaitsForAnEngineThatEndsItsRequestsOneByOne(t *testing.T) {
 }
 
 func TestAbortThatNoEngineTakesEndsNoRunningRequest(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", delayed(time.Minute, chatAnswer)).route("/abort_requests", status(404))
 		done := f.begin(chatPath, chat("hi"))
 		f.want(f.ask("/abort_requests", `{}`), 404)
@@ -194,7 +196,7 @@ func TestAbortThatNoEngineTakesEndsNoRunningRequest(t *testing.T) {
 
 func TestAbortFailsWhileAPeerRunsItsRequests(t *testing.T) {
 	var messages [][]byte
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", staysSilent).route("/abort_requests", status(200))
 		f.want(f.ask("/abort_requests", `{}`), 502, "still run")
 		done := f.begin(chatPath, chat("hi"))
@@ -214,7 +216,7 @@ func TestAbortFailsWhileAPeerRunsItsRequests(t *testing.T) {
 }
 
 func TestEngineKnowsARequestByTheIDInItsBody(t *testing.T) {
-	atBothDoors(t, "", func(f *virtualFleet) {
+	atBothDoors(t, "", func(f *rig) {
 		var mu sync.Mutex
 		var headers []string
 		f.add("a", func(w http.ResponseWriter, r *http.Request) {
@@ -239,7 +241,7 @@ func TestEngineKnowsARequestByTheIDInItsBody(t *testing.T) {
 }
 
 func TestClientThatMayNotSteerEnginesChoosesNoID(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", func(w http.ResponseWriter, r *http.Request) { answersJSON(saying(r.Header.Get("X-Request-Id")))(w, r) })
 		if r := f.ask(chatPath, withBodyID("ep-1", chat("hi"))); !r.has(200, `"`+r.header.Get("X-Request-Id")+"-") {
 			f.Errorf("the engine got the id %q", r.text)
@@ -270,27 +272,29 @@ func TestAbortByIDGivesThePartialAnswer(t *testing.T) {
 		"push": {engine.NIXLPush, "p0 d0", "P D"}, "mooncake": {engine.Mooncake, "p0 d0", "P D"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			g := newSplitRig(t, c.protocol, c.ids, func(c *rigConfig, _ *router.Config, _ *poolConfig) { withAbortPaths(c) })
-			g.await("the version", func() bool {
-				_, transfer := g.facts("d0").Role()
-				return c.protocol != engine.NIXLPush || !backend.PushesByRequestID(transfer)
-			})
-			for _, a := range aborts {
-				aborted := make(chan struct{})
-				g.fail(nil, []fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
-					go func() {
-						defer close(aborted)
-						g.await("the answer to begin", func() bool { return e.(*engine.Server).Live() > 0 })
-						g.expect(200, a.abortPath, `{"request_ids":["`+a.id+`"]}`)
-					}()
-					e.ServeHTTP(w, r)
-				}})
-				text := g.expect(200, a.path, a.body)
-				<-aborted
-				if sent := kinds(g.settle()); !strings.Contains(text, `"finish_reason":"abort"`) || !strings.HasPrefix(sent, c.sent) {
-					t.Errorf("%s aborted as %s: engines got %s, the client %.300s", a.path, a.id, sent, text)
+			inVirtualTime(t, func(t *testing.T) {
+				g := newSplitRig(t, c.protocol, c.ids, func(c *rigConfig, _ *router.Config, _ *poolConfig) { withAbortPaths(c) })
+				g.await("the version", func() bool {
+					_, transfer := g.facts("d0").Role()
+					return c.protocol != engine.NIXLPush || !backend.PushesByRequestID(transfer)
+				})
+				for _, a := range aborts {
+					aborted := make(chan struct{})
+					g.fail(nil, []fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
+						go func() {
+							defer close(aborted)
+							g.await("the answer to begin", func() bool { return e.(*engine.Server).Live() > 0 })
+							g.expect(200, a.abortPath, `{"request_ids":["`+a.id+`"]}`)
+						}()
+						e.ServeHTTP(w, r)
+					}})
+					text := g.expect(200, a.path, a.body)
+					<-aborted
+					if sent := kinds(g.settle()); !strings.Contains(text, `"finish_reason":"abort"`) || !strings.HasPrefix(sent, c.sent) {
+						t.Errorf("%s aborted as %s: engines got %s, the client %.300s", a.path, a.id, sent, text)
+					}
 				}
-			}
+			})
 		})
 	}
 }
@@ -311,7 +315,7 @@ func runsUntil(ended chan struct{}) http.HandlerFunc {
 
 func TestAbortPassesAndEndsTheRequestsThatWaitForAConnection(t *testing.T) {
 	for _, scheme := range []string{"http", "https"} {
-		inVirtualFleet(t, scheme, func(f *virtualFleet) {
+		inVirtualFleet(t, scheme, func(f *rig) {
 			f.scheme = scheme
 			aborted := make(chan struct{})
 			e := f.add("a", runsUntil(aborted))
@@ -336,7 +340,7 @@ func TestAbortPassesAndEndsTheRequestsThatWaitForAConnection(t *testing.T) {
 }
 
 func TestCancelOfAResponsePassesTheLimitOnConnections(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		cancelled := make(chan struct{})
 		e := f.add("a", runsUntil(cancelled))
 		e.route("/v1/responses/resp_1", answersJSON(`{"id":"resp_1"}`))

@@ -34,7 +34,7 @@ func TestCommandNamesTheEnginesThatOnlyPeersHave(t *testing.T) {
 		"for every model":        {[]control.PeerBackend{ofOther}, false, flush, 502, `"workers_flushed":1`},
 		"a peer's list is late":  {nil, true, flush, 502, "1 of 1 engines. First failure: another node has not listed its engines"},
 	} {
-		inBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			f.openOperatorPorts()
 			own := f.add("a", chatAnswer)
 			client := f.http // which reaches only the data plane, if there is one
@@ -64,7 +64,7 @@ func TestCommandForAModelNamesEnginesWhoseModelsAreUnknown(t *testing.T) {
 		"its list fails":   {"/v1/models", status(500), 502},
 		"it has no models": {"/v1/models", answersJSON(`{"data":[]}`), 200},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			f.openOperatorPorts()
 			f.add("a", chatAnswer)
 			late := f.start("late", chatAnswer)
@@ -86,7 +86,7 @@ func TestTenantLoadsAndUnloadsOnlyItsOwnAdapters(t *testing.T) {
 		"sglang": {"/load_lora_adapter", "/unload_lora_adapter", "/load_lora_adapter_from_tensors"},
 	}
 	for owner, commands := range paths {
-		inBothDoors(t, owner, func(f *virtualFleet) {
+		atBothDoors(t, owner, func(f *rig) {
 			card := `,{"id":%q,"parent":"m","root":"/adapters/%[1]s","owned_by":"` + owner + `"}`
 			e := f.addListing("a", `{"id":"m"}`+fmt.Sprintf(card, "acme-sql")+fmt.Sprintf(card, "globex-sql"), chatAnswer)
 			for _, c := range []struct {
@@ -126,7 +126,7 @@ func TestTenantLoadsAndUnloadsOnlyItsOwnAdapters(t *testing.T) {
 }
 
 func TestCommandVoidsTheCacheOnlyIfItsArgumentsClearIt(t *testing.T) {
-	inVirtualFleet(t, "two engines", func(f *virtualFleet) {
+	inVirtualFleet(t, "two engines", func(f *rig) {
 		f.openOperatorPorts()
 		plain := f.add("plain", answersJSON("{}"))
 		tiered := f.start("tiered", answersJSON("{}"))
@@ -173,7 +173,7 @@ func TestCommandVoidsTheCacheOnlyIfItsArgumentsClearIt(t *testing.T) {
 
 func TestNewWeightsKeepTheCacheOnlyDuringAPause(t *testing.T) {
 	for _, path := range []string{"/update_weights", "/finish_weight_update"} {
-		inVirtualFleet(t, path, func(f *virtualFleet) {
+		inVirtualFleet(t, path, func(f *rig) {
 			f.openOperatorPorts()
 			s := f.addScheduler((*scheduler).asVLLM)
 			s.takeCommands()
@@ -196,7 +196,7 @@ func TestCommandFailsIfOneEngineReportsAFailureUnder200(t *testing.T) {
 		"other weights":   `{"message":"Weight update finished","match":false,"mismatches":["lm_head"]}`,
 		"in a long reply": `{"success":false,"message":"` + strings.Repeat("x", 20<<10) + `"}`,
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			f.openOperatorPorts()
 			f.add("a", answersJSON(`{"match":true,"results":[{"success":false}]}`))
 			f.add("b", answersJSON(answer))
@@ -220,7 +220,7 @@ func (l *commandLog) take() string {
 }
 
 // addCommanded adds an engine that has only its own kind's flush.
-func (f *virtualFleet) addCommanded(id, owner, serverInfo string, log *commandLog) *virtualEngine {
+func (f *rig) addCommanded(id, owner, serverInfo string, log *commandLog) *virtualEngine {
 	e := f.start(id, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == map[string]string{"vllm": "/flush_cache", "sglang": "/reset_prefix_cache"}[owner] {
 			answers(404, "application/json", `{"detail":"Not Found"}`)(w, r)
@@ -263,7 +263,7 @@ func TestFlushesAndUpdatesClearTheTiers(t *testing.T) {
 		{"sglang", tiered, "/release_memory_occupation", "{}", "/release_memory_occupation"},
 		{"sglang", "{}", "/update_weights_from_disk", "{}", "/update_weights_from_disk"},
 	} {
-		inVirtualFleet(t, c.owner+c.target, func(f *virtualFleet) {
+		inVirtualFleet(t, c.owner+c.target, func(f *rig) {
 			f.openOperatorPorts()
 			var log commandLog
 			f.addCommanded("a", c.owner, c.info, &log)
@@ -277,7 +277,7 @@ func TestFlushesAndUpdatesClearTheTiers(t *testing.T) {
 
 func TestUpdateKeepsTheCacheOfAnEngineThatMayBePausedDirectly(t *testing.T) {
 	for name, isPaused := range map[string]http.HandlerFunc{"it says so": answersJSON(`{"is_paused":true}`), "it can't say": http.NotFound} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			f.openOperatorPorts()
 			var log commandLog
 			f.addCommanded("a", "vllm", "", &log).route("/is_paused", isPaused)
@@ -290,7 +290,7 @@ func TestUpdateKeepsTheCacheOfAnEngineThatMayBePausedDirectly(t *testing.T) {
 }
 
 func TestSharedStoreIsClearedWhenTheLastEngineHasItsWeights(t *testing.T) {
-	inVirtualFleet(t, "one slow engine", func(f *virtualFleet) {
+	inVirtualFleet(t, "one slow engine", func(f *rig) {
 		f.openOperatorPorts()
 		var log commandLog
 		f.addCommanded("quick", "vllm", "", &log)
@@ -305,7 +305,7 @@ func TestSharedStoreIsClearedWhenTheLastEngineHasItsWeights(t *testing.T) {
 }
 
 func TestEngineThatKeepsItsOldCacheLeavesService(t *testing.T) {
-	inVirtualFleet(t, "the reset fails", func(f *virtualFleet) {
+	inVirtualFleet(t, "the reset fails", func(f *rig) {
 		f.openOperatorPorts()
 		f.addCommanded("a", "vllm", "", new(commandLog)).route("/reset_prefix_cache", answersJSON(`{"success":false}`))
 		f.want(f.command("/update_weights"), 502, "has not cleared all its caches")
@@ -321,7 +321,7 @@ func TestAdaptersStayOnTheEngineThatHasLoadedThem(t *testing.T) {
 		{"vllm", `vllm:lora_requests_info{max_lora="2",running_lora_adapters=""} 1`, `"model":"a%d"`},
 		{"sglang", `sglang:lora_pool_slots_total{tp_rank="0"} 2.0`, `"model":"m","lora_path":"a%d"`},
 	} {
-		inBothDoors(t, engine.owner, func(f *virtualFleet) {
+		atBothDoors(t, engine.owner, func(f *rig) {
 			cards := `{"id":"m"}`
 			for i := range 6 {
 				cards += fmt.Sprintf(`,{"id":"a%d","parent":"m","owned_by":%q}`, i, engine.owner)
@@ -349,7 +349,7 @@ func TestAdaptersStayOnTheEngineThatHasLoadedThem(t *testing.T) {
 
 func TestUnloadedAdapterIsUnknown(t *testing.T) {
 	for owner, name := range map[string]string{"vllm": "sql", "sglang": "m:sql"} {
-		inBothDoors(t, owner, func(f *virtualFleet) {
+		atBothDoors(t, owner, func(f *rig) {
 			list := func(cards string) http.HandlerFunc { return answersJSON(`{"data":[{"id":"m"}` + cards + `]}`) }
 			cards := fmt.Sprintf(`,{"id":"sql","parent":"m","owned_by":%q},{"id":"second"}`, owner)
 			a, b := f.addListing("a", `{"id":"m"}`+cards, chatAnswer), f.addListing("b", `{"id":"m"}`+cards, chatAnswer)
@@ -373,7 +373,7 @@ func TestAnAdapterGoesToNoPathThatIgnoresIt(t *testing.T) {
 		return fmt.Sprintf(`{"id":"m","owned_by":%[1]q},{"id":%q,"parent":"m","owned_by":%[1]q}`, owner, adapter)
 	}
 	const asModel, asMember = `{"model":"m:sql"}`, `{"model":"m","lora_path":"sql"}`
-	atBothDoors(t, "sglang", func(f *virtualFleet) {
+	atBothDoors(t, "sglang", func(f *rig) {
 		f.addListing("sglang", cards("sglang", "sql"), chatAnswer)
 		for path, want := range map[string][2]int{
 			chatPath: {200, 200}, "/v1/messages": {200, 400}, "/v1/responses": {400, 400}, "/generate": {400, 200}, "/v1/rerank": {400, 400},
@@ -392,7 +392,7 @@ func TestAnAdapterGoesToNoPathThatIgnoresIt(t *testing.T) {
 			}
 		}
 	})
-	atBothDoors(t, "vllm", func(f *virtualFleet) {
+	atBothDoors(t, "vllm", func(f *rig) {
 		f.addListing("vllm", cards("vllm", "sql"), chatAnswer)
 		f.want(f.ask(chatPath, asMember), 400, "adapter_ignored")
 		f.want(f.ask(chatPath, `{"model":"sql","lora_path":"sql"}`), 200)

@@ -43,14 +43,14 @@ func (s *scheduler) takeCommands() (update http.HandlerFunc) {
 }
 
 // command sends a control request to the node's admin API.
-func (f *virtualFleet) command(path string) reply {
+func (f *rig) command(path string) reply {
 	client := &http.Client{Transport: &http.Transport{DialContext: f.dialFrom("operator"), DisableKeepAlives: true}}
-	operator := virtualFleet{http: client}
+	operator := rig{http: client}
 	return operator.request(http.MethodPost, "http://admin"+path, "{}")
 }
 
 // beginStream returns when the engine has sent a stream's first token. The rest needs its scheduler.
-func (f *virtualFleet) beginStream(s *scheduler) <-chan reply {
+func (f *rig) beginStream(s *scheduler) <-chan reply {
 	api := streamAPIs["chat"]
 	s.answer(api.sends(api.token, delayed(time.Second, s.scheduled(api.sends(api.ending, nil)))))
 	begun := f.begin(api.path, api.body("begun"))
@@ -60,34 +60,34 @@ func (f *virtualFleet) beginStream(s *scheduler) <-chan reply {
 
 func TestWeightUpdateEndsNoStream(t *testing.T) {
 	longtest.SkipIfShort(t)
-	for name, updates := range map[string]func(f *virtualFleet, s *scheduler, update http.HandlerFunc){
-		"all through the gateway": func(f *virtualFleet, _ *scheduler, _ http.HandlerFunc) {
+	for name, updates := range map[string]func(f *rig, s *scheduler, update http.HandlerFunc){
+		"all through the gateway": func(f *rig, _ *scheduler, _ http.HandlerFunc) {
 			f.want(f.command("/pause?mode=keep"), 200)
 			f.wantReason("paused")
 			f.want(f.command("/update_weights"), 200)
 			f.want(f.command("/resume"), 200)
 			f.wantReason("")
 		},
-		"without a pause": func(f *virtualFleet, _ *scheduler, _ http.HandlerFunc) {
+		"without a pause": func(f *rig, _ *scheduler, _ http.HandlerFunc) {
 			f.want(f.command("/update_weights"), 200)
 		},
-		"only the pause through the gateway": func(f *virtualFleet, s *scheduler, update http.HandlerFunc) {
+		"only the pause through the gateway": func(f *rig, s *scheduler, update http.HandlerFunc) {
 			f.want(f.command("/pause?mode=keep"), 200)
 			update(nil, nil)
 			s.pause(false)
 		},
-		"a pause that the gateway has seen": func(_ *virtualFleet, s *scheduler, update http.HandlerFunc) {
+		"a pause that the gateway has seen": func(_ *rig, s *scheduler, update http.HandlerFunc) {
 			s.pause(true)
 			time.Sleep(20 * time.Second)
 			update(nil, nil)
 			s.pause(false)
 		},
-		"a peer's update": func(f *virtualFleet, _ *scheduler, update http.HandlerFunc) {
+		"a peer's update": func(f *rig, _ *scheduler, update http.HandlerFunc) {
 			f.pool.Get("a").SetPeersEffect(health.Occupies)
 			update(nil, nil)
 			f.pool.Get("a").SetPeersEffect(health.NoEffect)
 		},
-		"a pause of a peer that then dies": func(f *virtualFleet, s *scheduler, update http.HandlerFunc) {
+		"a pause of a peer that then dies": func(f *rig, s *scheduler, update http.HandlerFunc) {
 			s.pause(true)
 			f.pool.Get("a").SetPeersEffect(health.Pauses)
 			time.AfterFunc(time.Second, func() { f.pool.Get("a").SetPeersEffect(health.NoEffect) })
@@ -95,7 +95,7 @@ func TestWeightUpdateEndsNoStream(t *testing.T) {
 			s.pause(false)
 		},
 	} {
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			f.openOperatorPorts()
 			s := f.addScheduler((*scheduler).asVLLM)
 			update := s.takeCommands()
@@ -112,7 +112,7 @@ func TestWeightUpdateEndsNoStream(t *testing.T) {
 }
 
 func TestUpdateOfSGLangGetsNoTestRequest(t *testing.T) {
-	inVirtualFleet(t, "sglang", func(f *virtualFleet) {
+	inVirtualFleet(t, "sglang", func(f *rig) {
 		f.openOperatorPorts()
 		s := f.addScheduler((*scheduler).asSGLang)
 		s.takeCommands()
@@ -127,7 +127,7 @@ func TestUpdateOfSGLangGetsNoTestRequest(t *testing.T) {
 
 func TestHangIsFoundAfterACommand(t *testing.T) {
 	for name, commands := range map[string][]string{"a pause that is over": {"/pause?mode=keep", "/resume"}, "a pause that fails": {"/pause"}} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			f.openOperatorPorts()
 			s := f.addScheduler((*scheduler).asVLLM)
 			s.route("/pause", status(map[int]int{1: 500, 2: 200}[len(commands)]))
@@ -187,7 +187,7 @@ func TestKeepAliveCommentsHideNoHang(t *testing.T) {
 		"from the test request": {(*scheduler).asVLLM, "no progress", stepLimit + 10*time.Second},
 		"from --stream-idle":    {nil, "--stream-idle", 11 * time.Minute},
 	} {
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			s := f.addScheduler(c.kind)
 			s.answer(api.sends(api.token, sendsComments))
 			s.stopped.Store(true)
@@ -201,7 +201,7 @@ func TestKeepAliveCommentsHideNoHang(t *testing.T) {
 func TestFullQueueHidesNoHang(t *testing.T) {
 	const busy = "The engine is currently busy. Please try again later."
 	api := streamAPIs["chat"]
-	inVirtualFleet(t, "vllm", func(f *virtualFleet) {
+	inVirtualFleet(t, "vllm", func(f *rig) {
 		s := f.addScheduler((*scheduler).asVLLM)
 		s.stopped.Store(true)
 		queued := f.begin(chatPath, chat("queued"))
@@ -238,7 +238,7 @@ func TestRefusalInsideAStreamMovesOn(t *testing.T) {
 		"500":                    {"chat", 500, "no", true, 1},
 		"400":                    {"chat", 400, "no", false, 0},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			api := streamAPIs[c.api]
 			f.add("a", delayed(time.Second, api.sends(api.opening+fmt.Sprintf(api.failure, c.code, "error", c.message), nil)))
 			done := f.begin(api.path, api.body("hi"))
@@ -257,7 +257,7 @@ func TestEngineThatRefusesAsPausedIsAsked(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for _, reason := range []string{"paused", ""} {
-		atBothDoors(t, "reason "+reason, func(f *virtualFleet) {
+		atBothDoors(t, "reason "+reason, func(f *rig) {
 			s := f.addScheduler((*scheduler).asVLLM)
 			s.pause(reason != "")
 			s.answer(api.sends(fmt.Sprintf(api.failure, 503, "error", pausedText), nil))
@@ -274,7 +274,7 @@ func TestEngineThatRefusesAsPausedIsAsked(t *testing.T) {
 func TestResumeAnswersWhenAllNodesFindTheEngineInService(t *testing.T) {
 	var peerKnows time.Time
 	var message []byte
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.openOperatorPorts()
 		s := f.addScheduler((*scheduler).asVLLM)
 		s.takeCommands()
@@ -309,7 +309,7 @@ func TestEngineThatSaysLateThatItIsPausedKeepsItsStreams(t *testing.T) {
 		"parts outlast each test request": {43 * time.Second, false},
 		"a full queue":                    {20 * time.Second, true},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			s := f.addScheduler((*scheduler).asVLLM)
 			if c.fullQueue {
 				s.route("/v1/completions", answers(503, "application/json", `{"error":{"message":"The engine is currently busy."}}`))
@@ -340,7 +340,7 @@ func TestEngineThatSaysLateThatItIsPausedKeepsItsStreams(t *testing.T) {
 // Without /ready, a pause can't be told from a hang.
 func TestStoppedSGLangWithoutReadyKeepsItsRequestsAndGetsNoMore(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inVirtualFleet(t, "plain health", func(f *virtualFleet) {
+	inVirtualFleet(t, "plain health", func(f *rig) {
 		s := f.addScheduler(func(s *scheduler) {
 			s.asSGLang()
 			s.route("/ready", http.NotFound)
@@ -370,7 +370,7 @@ func TestRequestsLeaveAStoppedEngineOnlyForOneThatWorks(t *testing.T) {
 		"a hang beside an idle vLLM":  {404, "idle", true, true},
 		"a hang beside a hanging one": {404, "stopped", false, true},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			withoutIsPaused := func(s *scheduler) {
 				s.asVLLM()
 				s.route("/is_paused", http.NotFound)

@@ -18,7 +18,6 @@ import (
 	"time"
 
 	"kvca/bench/sim/engine"
-	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/dialect"
@@ -40,25 +39,27 @@ func TestASplitRequestGetsTheDecodeEnginesAnswer(t *testing.T) {
 	}
 	for name, protocol := range protocols {
 		t.Run(name, func(t *testing.T) {
-			g := newSplitRig(t, protocol, "p0 d0")
-			for path, members := range bodies {
-				for _, stream := range []bool{false, true} {
-					before := g.fabric.Stats().Transfers
-					resp := g.post(path, fmt.Sprintf(`{"model":"m","stream":%t,`+members+`}`, stream, long(before, 3000)))
-					text, calls := read(t, resp), g.settle()
-					if s := g.fabric.Stats(); resp.StatusCode != 200 || len(calls) != 2 || !wroteIt(calls, text) || s.Transfers != before+1 || s.Held != 0 {
-						t.Errorf("%s, stream %t: engines got %s, %+v; client got %s", path, stream, kinds(calls), s, text)
-					}
-					if p, d := resp.Header.Get("X-Kvca-Prefill-Backend"), resp.Header.Get("X-Kvca-Backend"); p != "p0" || d != "d0" {
-						t.Errorf("%s: the headers name %q and %q", path, p, d)
+			inVirtualTime(t, func(t *testing.T) {
+				g := newSplitRig(t, protocol, "p0 d0")
+				for path, members := range bodies {
+					for _, stream := range []bool{false, true} {
+						before := g.fabric.Stats().Transfers
+						resp := g.post(path, fmt.Sprintf(`{"model":"m","stream":%t,`+members+`}`, stream, long(before, 3000)))
+						text, calls := read(t, resp), g.settle()
+						if s := g.fabric.Stats(); resp.StatusCode != 200 || len(calls) != 2 || !wroteIt(calls, text) || s.Transfers != before+1 || s.Held != 0 {
+							t.Errorf("%s, stream %t: engines got %s, %+v; client got %s", path, stream, kinds(calls), s, text)
+						}
+						if p, d := resp.Header.Get("X-Kvca-Prefill-Backend"), resp.Header.Get("X-Kvca-Backend"); p != "p0" || d != "d0" {
+							t.Errorf("%s: the headers name %q and %q", path, p, d)
+						}
 					}
 				}
-			}
-			for _, b := range g.pool.All() {
-				if g.blocks.Held(b.Number) == 0 {
-					t.Errorf("nothing was learned of %s", b.ID)
+				for _, b := range g.pool.All() {
+					if g.blocks.Held(b.Number) == 0 {
+						t.Errorf("nothing was learned of %s", b.ID)
+					}
 				}
-			}
+			})
 		})
 	}
 }
@@ -91,16 +92,18 @@ func TestEachFailureOfAVLLMPairHasItsAnswer(t *testing.T) {
 		"the request kills engines":   {[]fault{breaks}, []fault{breaks}, "P plain", 502},
 	} {
 		t.Run(name, func(t *testing.T) {
-			lease := time.Minute
-			if strings.HasSuffix(name, "lease") {
-				lease = 1500 * time.Millisecond
-			}
-			g := newSplitRig(t, engine.NIXLPull, "p0 p1 p2 d0 d1 d2", withLease(lease))
-			g.fail(c.prefill, c.decode)
-			text := g.expect(c.status, chatPath, splitChat(1, true))
-			if sent := kinds(g.settle()); sent != c.sent || strings.Contains(text, "remote_") || c.status == 200 && strings.Contains(text, `"error"`) {
-				t.Errorf("engines got %s, want %s; client got %s", sent, c.sent, text)
-			}
+			inVirtualTime(t, func(t *testing.T) {
+				lease := time.Minute
+				if strings.HasSuffix(name, "lease") {
+					lease = 1500 * time.Millisecond
+				}
+				g := newSplitRig(t, engine.NIXLPull, "p0 p1 p2 d0 d1 d2", withLease(lease))
+				g.fail(c.prefill, c.decode)
+				text := g.expect(c.status, chatPath, splitChat(1, true))
+				if sent := kinds(g.settle()); sent != c.sent || strings.Contains(text, "remote_") || c.status == 200 && strings.Contains(text, `"error"`) {
+					t.Errorf("engines got %s, want %s; client got %s", sent, c.sent, text)
+				}
+			})
 		})
 	}
 }
@@ -112,31 +115,35 @@ func (g *splitRig) reserved() string {
 }
 
 func TestParametersThatReachedNoEngineGoToTheNext(t *testing.T) {
-	g := newSplitRig(t, engine.NIXLPush, "p0 d0 d1")
-	g.fail([]fault{rewrites(func(s string) string { g.kill(g.reserved()); return s })}, nil)
-	g.expect(200, chatPath, splitChat(1, false))
-	if sent := kinds(g.settle()); sent != "P D" || g.fabric.Stats().Transfers != 1 {
-		t.Errorf("engines got %s, %+v", sent, g.fabric.Stats())
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.NIXLPush, "p0 d0 d1")
+		g.fail([]fault{rewrites(func(s string) string { g.kill(g.reserved()); return s })}, nil)
+		g.expect(200, chatPath, splitChat(1, false))
+		if sent := kinds(g.settle()); sent != "P D" || g.fabric.Stats().Transfers != 1 {
+			t.Errorf("engines got %s, %+v", sent, g.fabric.Stats())
+		}
+	})
 }
 
 func TestALegIsNotSentAgainOnAFreshConnection(t *testing.T) {
-	g := newSplitRig(t, engine.NIXLPull, "p0 d0 d1")
-	for range 3 { // the second and third go where the first has left a connection
-		g.fail(nil, nil)
-		g.expect(200, chatPath, splitChat(1, false), "X-Reuse", "1")
-	}
-	g.settle()
-	g.fail(nil, []fault{breaks})
-	g.expect(200, chatPath, splitChat(1, false), "Idempotency-Key", "k")
-	if sent := kinds(g.settle()); sent != "P D plain" {
-		t.Errorf("engines got %s", sent)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.NIXLPull, "p0 d0 d1")
+		for range 3 { // the second and third go where the first has left a connection
+			g.fail(nil, nil)
+			g.expect(200, chatPath, splitChat(1, false), "X-Reuse", "1")
+		}
+		g.settle()
+		g.fail(nil, []fault{breaks})
+		g.expect(200, chatPath, splitChat(1, false), "Idempotency-Key", "k")
+		if sent := kinds(g.settle()); sent != "P D plain" {
+			t.Errorf("engines got %s", sent)
+		}
+	})
 }
 
 func TestParametersDoNotWaitForAConnectionBeyondTheLease(t *testing.T) {
-	simtest.Test(t, func(t *testing.T) {
-		g := newSplitRig(t, engine.NIXLPull, "p0 d0", inMemory(t), withLease(1500*time.Millisecond), func(_ *rigConfig, _ *router.Config, pc *poolConfig) { pc.MaxConns = 1 })
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.NIXLPull, "p0 d0", withLease(1500*time.Millisecond), func(_ *rigConfig, _ *router.Config, pc *poolConfig) { pc.MaxConns = 1 })
 		busy, done := make(chan struct{}), make(chan struct{})
 		g.fail(nil, []fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
 			close(busy)
@@ -172,15 +179,17 @@ func TestAnSGLangPairIsSentAgainAsAWhole(t *testing.T) {
 	} {
 		for _, fleet := range []string{"p0 d0", "p0 p1 p2 d0 d1 d2"} {
 			t.Run(name+" of "+fleet, func(t *testing.T) {
-				g := newSplitRig(t, engine.SGLangRooms, fleet)
-				g.fail(c.prefill, c.decode)
-				text, rooms := g.expect(c.status, chatPath, splitChat(1, true)), map[string]bool{}
-				for _, call := range g.settle() {
-					rooms[call.body] = true
-				}
-				if len(rooms) != c.rooms || c.status == 200 && strings.Contains(text, `"error"`) {
-					t.Errorf("%d rooms, want %d; client got %s", len(rooms), c.rooms, text)
-				}
+				inVirtualTime(t, func(t *testing.T) {
+					g := newSplitRig(t, engine.SGLangRooms, fleet)
+					g.fail(c.prefill, c.decode)
+					text, rooms := g.expect(c.status, chatPath, splitChat(1, true)), map[string]bool{}
+					for _, call := range g.settle() {
+						rooms[call.body] = true
+					}
+					if len(rooms) != c.rooms || c.status == 200 && strings.Contains(text, `"error"`) {
+						t.Errorf("%d rooms, want %d; client got %s", len(rooms), c.rooms, text)
+					}
+				})
 			})
 		}
 	}
@@ -208,11 +217,13 @@ func TestSplitRequestsSurviveRandomFailures(t *testing.T) {
 	for name, protocol := range protocols {
 		for round := range 10 {
 			t.Run(fmt.Sprint(name, round), func(t *testing.T) {
-				r := rand.New(rand.NewPCG(seeded(t)(), 0))
-				g := newSplitRig(t, protocol, "p0 p1 p2 d0 d1 d2")
-				for i := range 25 {
-					g.sendWithRandomFailures(r, i)
-				}
+				inVirtualTime(t, func(t *testing.T) {
+					r := rand.New(rand.NewPCG(seeded(t)(), 0))
+					g := newSplitRig(t, protocol, "p0 p1 p2 d0 d1 d2")
+					for i := range 25 {
+						g.sendWithRandomFailures(r, i)
+					}
+				})
 			})
 		}
 	}
@@ -280,139 +291,153 @@ func (g *splitRig) sendWithRandomFailures(r *rand.Rand, i int) {
 }
 
 func TestPlainRequestsGoToAPrefillEngineLast(t *testing.T) {
-	g := newSplitRig(t, engine.NIXLPull, "p0 d0")
-	for _, want := range []string{"d0", "p0"} {
-		g.expect(200, chatPath, withMembers(splitChat(1, false), `"truncate_prompt_tokens":-1`))
-		if calls := g.settle(); kinds(calls) != "plain" || calls[0].backend != want {
-			t.Errorf("engines got %s, first %s; want one plain request at %s", kinds(calls), calls[0].backend, want)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.NIXLPull, "p0 d0")
+		for _, want := range []string{"d0", "p0"} {
+			g.expect(200, chatPath, withMembers(splitChat(1, false), `"truncate_prompt_tokens":-1`))
+			if calls := g.settle(); kinds(calls) != "plain" || calls[0].backend != want {
+				t.Errorf("engines got %s, first %s; want one plain request at %s", kinds(calls), calls[0].backend, want)
+			}
+			g.kill("d0")
 		}
-		g.kill("d0")
-	}
+	})
 }
 
 func TestAWholeRequestHasThreeAttemptsAtPrefillEngines(t *testing.T) {
-	g := newSplitRig(t, engine.NIXLPull, "p0 p1 p2 p3")
-	g.fail(slices.Repeat([]fault{refuses(503)}, 4), nil)
-	g.expect(503, chatPath, splitChat(1, false))
-	if sent := kinds(g.settle()); sent != "plain plain plain" {
-		t.Errorf("engines got %s", sent)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.NIXLPull, "p0 p1 p2 p3")
+		g.fail(slices.Repeat([]fault{refuses(503)}, 4), nil)
+		g.expect(503, chatPath, splitChat(1, false))
+		if sent := kinds(g.settle()); sent != "plain plain plain" {
+			t.Errorf("engines got %s", sent)
+		}
+	})
 }
 
 func TestRolesHaveNoEffectWhileTheyWait(t *testing.T) {
-	g := newSplitRig(t, engine.NIXLPull, "p0 d0")
-	for _, c := range []struct {
-		waits       backend.RoleWaits
-		sent, shown string
-	}{
-		{backend.RoleWaits{"p0": {"other"}}, "plain", "other"},
-		{backend.RoleWaits{}, "P D", ""},
-	} {
-		g.pool.SetRoleWaits(c.waits)
-		g.expect(200, chatPath, withMembers(splitChat(1, false), `"kv_transfer_params":{"do_remote_prefill":true}`))
-		if sent, s := kinds(g.settle()), g.pool.Of(g.facts("p0")).Status(); sent != c.sent || strings.Join(s.RoleWaitsFor, "") != c.shown || s.Role != "prefill" {
-			t.Errorf("%+v: engines got %s, status %+v", c.waits, sent, s)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.NIXLPull, "p0 d0")
+		for _, c := range []struct {
+			waits       backend.RoleWaits
+			sent, shown string
+		}{
+			{backend.RoleWaits{"p0": {"other"}}, "plain", "other"},
+			{backend.RoleWaits{}, "P D", ""},
+		} {
+			g.pool.SetRoleWaits(c.waits)
+			g.expect(200, chatPath, withMembers(splitChat(1, false), `"kv_transfer_params":{"do_remote_prefill":true}`))
+			if sent, s := kinds(g.settle()), g.pool.Of(g.facts("p0")).Status(); sent != c.sent || strings.Join(s.RoleWaitsFor, "") != c.shown || s.Role != "prefill" {
+				t.Errorf("%+v: engines got %s, status %+v", c.waits, sent, s)
+			}
 		}
-	}
+	})
 }
 
 func TestTransferFieldsReachGuardedEnginesFromTrustedClientsOnly(t *testing.T) {
-	g := newSplitRig(t, engine.NIXLPull, "p0 d0") // its Steering lets everything pass
-	answers := []fault{func(w http.ResponseWriter, r *http.Request, _ http.Handler) { chatAnswer(w, r) }}
-	const own = `"kv_transfer_params":{"remote_host":"CLIENTS"},"bootstrap_host":"CLIENTS","vllm_xargs":{"kv_transfer_params":"CLIENTS"}`
-	body := withMembers(splitChat(1, false), own)
-	for _, path := range []string{chatPath, "/v1/embeddings"} {
-		g.fail(nil, answers)
-		g.expect(200, path, body, "X-Prefiller-Host-Port", "CLIENTS", "X-Data-Parallel-Rank", "CLIENTS")
-		for _, c := range g.settle() {
-			if strings.Contains(fmt.Sprint(c.body, c.header), "CLIENTS") {
-				t.Errorf("%s: %s got %v %.300s", path, c.backend, c.header, c.body)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.NIXLPull, "p0 d0") // its Steering lets everything pass
+		answers := []fault{func(w http.ResponseWriter, r *http.Request, _ http.Handler) { chatAnswer(w, r) }}
+		const own = `"kv_transfer_params":{"remote_host":"CLIENTS"},"bootstrap_host":"CLIENTS","vllm_xargs":{"kv_transfer_params":"CLIENTS"}`
+		body := withMembers(splitChat(1, false), own)
+		for _, path := range []string{chatPath, "/v1/embeddings"} {
+			g.fail(nil, answers)
+			g.expect(200, path, body, "X-Prefiller-Host-Port", "CLIENTS", "X-Data-Parallel-Rank", "CLIENTS")
+			for _, c := range g.settle() {
+				if strings.Contains(fmt.Sprint(c.body, c.header), "CLIENTS") {
+					t.Errorf("%s: %s got %v %.300s", path, c.backend, c.header, c.body)
+				}
 			}
 		}
-	}
-	form := "--b\r\nContent-Disposition: form-data; name=\"vllm_xargs\"\r\n\r\n{\"kv_transfer_params\":1}\r\n--b--\r\n"
-	g.expect(403, "/v1/audio/transcriptions", form, "Content-Type", "multipart/form-data; boundary=b")
+		form := "--b\r\nContent-Disposition: form-data; name=\"vllm_xargs\"\r\n\r\n{\"kv_transfer_params\":1}\r\n--b--\r\n"
+		g.expect(403, "/v1/audio/transcriptions", form, "Content-Type", "multipart/form-data; boundary=b")
 
-	g.fail(nil, answers)
-	g.proxy.Trusted().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, chatPath, strings.NewReader(body)))
-	if calls := g.settle(); len(calls) != 1 || calls[0].body != body {
-		t.Errorf("of a trusted request the engines got %s", kinds(calls))
-	}
+		g.fail(nil, answers)
+		g.proxy.Trusted().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, chatPath, strings.NewReader(body)))
+		if calls := g.settle(); len(calls) != 1 || calls[0].body != body {
+			t.Errorf("of a trusted request the engines got %s", kinds(calls))
+		}
 
-	g.fail(nil, []fault{refuses(503)})
-	g.proxy.Trusted().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, chatPath, strings.NewReader(body)))
-	if calls := g.settle(); len(calls) != 1 {
-		t.Errorf("a trusted client's parameters were sent %d times", len(calls))
-	}
+		g.fail(nil, []fault{refuses(503)})
+		g.proxy.Trusted().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, chatPath, strings.NewReader(body)))
+		if calls := g.settle(); len(calls) != 1 {
+			t.Errorf("a trusted client's parameters were sent %d times", len(calls))
+		}
 
-	g.addEngine("unguarded", "other").answer(echoBody)
-	g.waitReady()
-	if got := g.expect(200, chatPath, strings.Replace(body, `"m"`, `"other"`, 1)); !strings.Contains(got, own) {
-		t.Errorf("an engine without a connector got %.300s", got)
-	}
+		g.addEngine("unguarded", "other").answer(echoBody)
+		g.waitReady()
+		if got := g.expect(200, chatPath, strings.Replace(body, `"m"`, `"other"`, 1)); !strings.Contains(got, own) {
+			t.Errorf("an engine without a connector got %.300s", got)
+		}
+	})
 }
 
 func TestTheKVIndexChoosesAndJudgesThePrefillEngine(t *testing.T) {
-	g := newIndexRig(t, 3, nil, alwaysSplit)
-	for i, e := range g.engines {
-		if err := g.pool.Change(backend.Config{ID: e.id, URL: e.URL, Role: []string{"decode", "prefill", "prefill"}[i]}); err != nil {
-			t.Fatal(err)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 3, nil, alwaysSplit)
+		for i, e := range g.engines {
+			if err := g.pool.Change(backend.Config{ID: e.id, URL: e.URL, Role: []string{"decode", "prefill", "prefill"}[i]}); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	g.stores("e2", 4)
-	g.engines[0].answer(g.renders(t, 100, 99))
-	g.engines[2].answer(func(w http.ResponseWriter, r *http.Request) {
-		replaces(`"choices"`, `"kv_transfer_params":{"do_remote_prefill":true,"remote_request_id":"r","remote_engine_id":"e",`+
-			`"remote_host":"127.0.0.1","remote_port":1,"remote_block_ids":[1]},"choices"`)(w, r, g.renders(t, 100, 64))
+		g.stores("e2", 4)
+		g.engines[0].answer(g.renders(t, 100, 99))
+		g.engines[2].answer(func(w http.ResponseWriter, r *http.Request) {
+			replaces(`"choices"`, `"kv_transfer_params":{"do_remote_prefill":true,"remote_request_id":"r","remote_engine_id":"e",`+
+				`"remote_host":"127.0.0.1","remote_port":1,"remote_block_ids":[1]},"choices"`)(w, r, g.renders(t, 100, 64))
+		})
+		g.expect(200, chatPath, aboutCaches)
+		g.atRest()
+		if d := g.explain(aboutCaches); d.Backend != "e0" || d.Prefill != "e2" {
+			t.Errorf("explained as %+v", d)
+		}
+		got := g.proxy.env.KVIndex.(*kvlookup.Client).Predictions(g.pool.All())
+		if len(got) != 1 || got["e2"] != (kvlookup.Predictions{Predicted: 64, Reported: 64, Answers: 1}) {
+			t.Errorf("predictions: %+v", got)
+		}
+		if cached, splits := g.metric(`kvca_usage_cached_tokens_total{model="m"}`), g.metric(`kvca_splits_total{protocol="nixl",result="ok"}`); cached != 64 || splits != 1 {
+			t.Errorf("%v cached tokens in %v splits, want the prefill engine's 64 in 1", cached, splits)
+		}
 	})
-	g.expect(200, chatPath, aboutCaches)
-	g.atRest()
-	if d := g.explain(aboutCaches); d.Backend != "e0" || d.Prefill != "e2" {
-		t.Errorf("explained as %+v", d)
-	}
-	got := g.proxy.env.KVIndex.(*kvlookup.Client).Predictions(g.pool.All())
-	if len(got) != 1 || got["e2"] != (kvlookup.Predictions{Predicted: 64, Reported: 64, Answers: 1}) {
-		t.Errorf("predictions: %+v", got)
-	}
-	if cached, splits := g.metric(`kvca_usage_cached_tokens_total{model="m"}`), g.metric(`kvca_splits_total{protocol="nixl",result="ok"}`); cached != 64 || splits != 1 {
-		t.Errorf("%v cached tokens in %v splits, want the prefill engine's 64 in 1", cached, splits)
-	}
 }
 
 func TestPrefillEnginesAddNoRoomToTheQueue(t *testing.T) {
-	g := newSplitRig(t, engine.NIXLPull, "p0 p1 d0")
-	for _, want := range []int{4, 8} {
-		if free := g.router.Room(g.pool.All(), 4); free != want {
-			t.Errorf("room for %d requests, want %d", free, want)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.NIXLPull, "p0 p1 d0")
+		for _, want := range []int{4, 8} {
+			if free := g.router.Room(g.pool.All(), 4); free != want {
+				t.Errorf("room for %d requests, want %d", free, want)
+			}
+			g.pool.Drain("d0")
 		}
-		g.pool.Drain("d0")
-	}
+	})
 }
 
 func TestRetryOfASplitRequestWaitsForASlot(t *testing.T) {
 	for name, protocol := range protocols {
 		t.Run(name, func(t *testing.T) {
-			g := newSplitRig(t, protocol, "p0 d0 d1", withQueue(1))
-			first, end := make(chan struct{}), make(chan struct{})
-			keepsItsSlot := func(w http.ResponseWriter, r *http.Request, e http.Handler) {
-				rewrites(func(s string) string { close(first); <-end; return s })(w, r, e)
-			}
-			g.fail(nil, []fault{keepsItsSlot, refuses(429)})
-			var clients sync.WaitGroup
-			defer clients.Wait()
-			defer close(end)
-			send := func(seed int) {
-				resp, err := g.try(chatPath, splitChat(seed, false))
-				if err != nil {
-					t.Error(err)
-				} else if text := read(t, resp); resp.StatusCode != 200 {
-					t.Errorf("request %d got %d %s", seed, resp.StatusCode, text)
+			inVirtualTime(t, func(t *testing.T) {
+				g := newSplitRig(t, protocol, "p0 d0 d1", withQueue(1))
+				first, end := make(chan struct{}), make(chan struct{})
+				keepsItsSlot := func(w http.ResponseWriter, r *http.Request, e http.Handler) {
+					rewrites(func(s string) string { close(first); <-end; return s })(w, r, e)
 				}
-			}
-			clients.Go(func() { send(1) })
-			<-first
-			clients.Go(func() { send(2) })
-			g.await("the retry waits", func() bool { return g.proxy.env.Queue.WaitingAll() == 1 })
+				g.fail(nil, []fault{keepsItsSlot, refuses(429)})
+				var clients sync.WaitGroup
+				defer clients.Wait()
+				defer close(end)
+				send := func(seed int) {
+					resp, err := g.try(chatPath, splitChat(seed, false))
+					if err != nil {
+						t.Error(err)
+					} else if text := read(t, resp); resp.StatusCode != 200 {
+						t.Errorf("request %d got %d %s", seed, resp.StatusCode, text)
+					}
+				}
+				clients.Go(func() { send(1) })
+				<-first
+				clients.Go(func() { send(2) })
+				g.await("the retry waits", func() bool { return g.proxy.env.Queue.WaitingAll() == 1 })
+			})
 		})
 	}
 }
@@ -487,7 +512,7 @@ func (e *decodeEngine) answer(w http.ResponseWriter, r *http.Request) {
 }
 
 // addPair adds the prefill engine p, whose legs have that choice and those parameters, and the decode engine d. It returns p's count of legs.
-func (f *virtualFleet) addPair(choice, params string, d *decodeEngine) *atomic.Int64 {
+func (f *rig) addPair(choice, params string, d *decodeEngine) *atomic.Int64 {
 	legs := new(atomic.Int64)
 	f.start("p", func(w http.ResponseWriter, r *http.Request) {
 		if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), "do_remote_decode") {
@@ -525,7 +550,7 @@ func TestDecodeLegThatMayReadAfterItsLeaseIsNotDelivered(t *testing.T) {
 		"it has no metrics":                    {oldParams, func() *decodeEngine { return new(decodeEngine) }, "whole", "transferred"},
 	} {
 		for stream, want := range map[bool]string{true: c.streamed, false: c.unstream} {
-			inVirtualFleet(t, fmt.Sprint(name, ", stream ", stream), func(f *virtualFleet) {
+			inVirtualFleet(t, fmt.Sprint(name, ", stream ", stream), func(f *rig) {
 				engine := c.engine()
 				f.addPair("", c.params, engine)
 				r := f.ask(chatPath, splitChat(1, stream))
@@ -540,7 +565,7 @@ func TestDecodeLegThatMayReadAfterItsLeaseIsNotDelivered(t *testing.T) {
 
 func TestAnswerWithRoutedExpertsIsNotSplit(t *testing.T) {
 	for experts, want := range map[string]string{`"k05VTVBZ"`: "whole", "null": "transferred"} {
-		inVirtualFleet(t, experts, func(f *virtualFleet) {
+		inVirtualFleet(t, experts, func(f *rig) {
 			legs := f.addPair(`,"routed_experts":`+experts, oldParams, &decodeEngine{hasMetrics: true})
 			for seed := range 3 {
 				f.want(f.ask(chatPath, splitChat(seed, false)), 200, want)
@@ -567,38 +592,42 @@ func (g *splitRig) order(id, mode string) {
 
 func TestAPrefillEngineThatLosesItsTransfersIsLeftOut(t *testing.T) {
 	longtest.SkipIfShort(t)
-	for _, mode := range []string{"lose-transfer", "no-params"} {
-		g := newSplitRig(t, engine.NIXLPull, "p0 d0")
-		g.order("p0", mode)
-		for i := range 12 {
-			g.expect(200, chatPath, splitChat(i, i%2 == 0))
-			g.atRest()
+	inVirtualTime(t, func(t *testing.T) {
+		for _, mode := range []string{"lose-transfer", "no-params"} {
+			g := newSplitRig(t, engine.NIXLPull, "p0 d0")
+			g.order("p0", mode)
+			for i := range 12 {
+				g.expect(200, chatPath, splitChat(i, i%2 == 0))
+				g.atRest()
+			}
+			if sent := kinds(g.settle()); strings.Count(sent, "P") != 5 || strings.Count(sent, "plain") != 12 {
+				t.Errorf("%s: engines got %s, want 5 prefill legs", mode, sent)
+			}
 		}
-		if sent := kinds(g.settle()); strings.Count(sent, "P") != 5 || strings.Count(sent, "plain") != 12 {
-			t.Errorf("%s: engines got %s, want 5 prefill legs", mode, sent)
-		}
-	}
+	})
 }
 
 func TestRequestsThatFailAnywayPauseNoPrefillEngine(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newSplitRig(t, engine.NIXLPull, "p0 d0")
-	for range 8 {
-		g.fail(nil, []fault{failsInStream, failsInStream})
-		g.expect(200, chatPath, splitChat(1, true))
-		if sent := kinds(g.settle()); sent != "P D plain" {
-			t.Fatalf("engines got %s", sent)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.NIXLPull, "p0 d0")
+		for range 8 {
+			g.fail(nil, []fault{failsInStream, failsInStream})
+			g.expect(200, chatPath, splitChat(1, true))
+			if sent := kinds(g.settle()); sent != "P D plain" {
+				t.Fatalf("engines got %s", sent)
+			}
 		}
-	}
+	})
 }
 
 func TestARequestDoesNotWaitForThePushOfADeadEngine(t *testing.T) {
-	simtest.Test(t, func(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
 		for _, c := range []struct {
 			protocol engine.Protocol
 			stream   bool
 		}{{engine.NIXLPush, false}, {engine.NIXLPush, true}, {engine.Mooncake, false}, {engine.Mooncake, true}} {
-			g := newSplitRig(t, c.protocol, "p0 d0", inMemory(t), func(_ *rigConfig, _ *router.Config, pc *poolConfig) {
+			g := newSplitRig(t, c.protocol, "p0 d0", func(_ *rigConfig, _ *router.Config, pc *poolConfig) {
 				pc.HealthInterval = time.Second
 			})
 			g.order("p0", "lose-transfer")
@@ -617,45 +646,51 @@ func TestARequestDoesNotWaitForThePushOfADeadEngine(t *testing.T) {
 
 func TestLostTransferIsBlamedOnThePrefillEngineInEachAPI(t *testing.T) {
 	longtest.SkipIfShort(t)
-	for _, name := range []string{"chat", "messages", "responses"} {
-		api, g := streamAPIs[name], newSplitRig(t, engine.NIXLPull, "p0 d0 d1")
-		g.order("p0", "lose-transfer")
-		for i := range 8 {
-			g.expect(200, api.path, withMembers(api.body(long(i, 3000)), `"max_tokens":4,"max_output_tokens":4`))
-			g.atRest()
+	inVirtualTime(t, func(t *testing.T) {
+		for _, name := range []string{"chat", "messages", "responses"} {
+			api, g := streamAPIs[name], newSplitRig(t, engine.NIXLPull, "p0 d0 d1")
+			g.order("p0", "lose-transfer")
+			for i := range 8 {
+				g.expect(200, api.path, withMembers(api.body(long(i, 3000)), `"max_tokens":4,"max_output_tokens":4`))
+				g.atRest()
+			}
+			if sent := kinds(g.settle()); strings.Count(sent, "P D plain") != 5 || strings.Contains(g.log.String(), "breaker opened") {
+				t.Errorf("%s: engines got %s, want 5 splits and no open breaker", name, sent)
+			}
 		}
-		if sent := kinds(g.settle()); strings.Count(sent, "P D plain") != 5 || strings.Contains(g.log.String(), "breaker opened") {
-			t.Errorf("%s: engines got %s, want 5 splits and no open breaker", name, sent)
-		}
-	}
+	})
 }
 
 func TestSGLangPairPassesOnTheClientsOwnFault(t *testing.T) {
 	longtest.SkipIfShort(t)
-	for _, name := range []string{"chat", "messages", "responses"} {
-		api := streamAPIs[name]
-		event := api.opening + fmt.Sprintf(api.failure, 400, "invalid_request_error", "bad grammar")
-		refuses := func(w http.ResponseWriter, r *http.Request, _ http.Handler) { api.sends(event, nil)(w, r) }
-		for _, legs := range [][]fault{{refuses, hangs}, {hangs, refuses}} {
-			g := newSplitRig(t, engine.SGLangRooms, "p0 d0")
-			g.fail(legs[:1], legs[1:])
-			if text, calls := g.expect(200, api.path, api.body("hi")), g.settle(); text != event || len(calls) > 2 {
-				t.Errorf("%s: engines got %s, the client %q", name, kinds(calls), text)
+	inVirtualTime(t, func(t *testing.T) {
+		for _, name := range []string{"chat", "messages", "responses"} {
+			api := streamAPIs[name]
+			event := api.opening + fmt.Sprintf(api.failure, 400, "invalid_request_error", "bad grammar")
+			refuses := func(w http.ResponseWriter, r *http.Request, _ http.Handler) { api.sends(event, nil)(w, r) }
+			for _, legs := range [][]fault{{refuses, hangs}, {hangs, refuses}} {
+				g := newSplitRig(t, engine.SGLangRooms, "p0 d0")
+				g.fail(legs[:1], legs[1:])
+				if text, calls := g.expect(200, api.path, api.body("hi")), g.settle(); text != event || len(calls) > 2 {
+					t.Errorf("%s: engines got %s, the client %q", name, kinds(calls), text)
+				}
 			}
 		}
-	}
+	})
 }
 
 func TestSeveralChoicesGoToTheSGLangEngineWithoutARole(t *testing.T) {
-	g := newSplitRig(t, engine.SGLangRooms, "p0 d0")
-	g.addEngine("whole", "m")
-	g.waitReady()
-	for i := range 10 {
-		g.expect(200, chatPath, withMembers(splitChat(i, false), `"n":2`))
-	}
-	if calls := g.settle(); len(calls) > 0 {
-		t.Errorf("the pair got %s", kinds(calls))
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.SGLangRooms, "p0 d0")
+		g.addEngine("whole", "m")
+		g.waitReady()
+		for i := range 10 {
+			g.expect(200, chatPath, withMembers(splitChat(i, false), `"n":2`))
+		}
+		if calls := g.settle(); len(calls) > 0 {
+			t.Errorf("the pair got %s", kinds(calls))
+		}
+	})
 }
 
 func lacksPath(w http.ResponseWriter, r *http.Request, _ http.Handler) { http.NotFound(w, r) }
@@ -672,26 +707,30 @@ func countPrefillLegs(calls []*engineCall) (legs int) {
 func TestPrefillEngineWithoutThePathIsAvoided(t *testing.T) {
 	for name, protocol := range protocols {
 		t.Run(name, func(t *testing.T) {
-			g := newSplitRig(t, protocol, "p0 p1 d0")
-			g.fail([]fault{lacksPath}, nil)
-			g.expect(200, chatPath, splitChat(1, true))
-			g.settle()
-			if lacking := g.pool.BackendsWithoutPath(chatPath); len(lacking) != 1 || lacking[0].ID == "d0" {
-				t.Errorf("backends without the path: %v, want one prefill engine", lacking)
-			}
+			inVirtualTime(t, func(t *testing.T) {
+				g := newSplitRig(t, protocol, "p0 p1 d0")
+				g.fail([]fault{lacksPath}, nil)
+				g.expect(200, chatPath, splitChat(1, true))
+				g.settle()
+				if lacking := g.pool.BackendsWithoutPath(chatPath); len(lacking) != 1 || lacking[0].ID == "d0" {
+					t.Errorf("backends without the path: %v, want one prefill engine", lacking)
+				}
+			})
 		})
 	}
 }
 
 func TestPairWithoutThePathGivesTheEnginesRefusalAfterOneLeg(t *testing.T) {
-	g := newSplitRig(t, engine.SGLangRooms, "p0 d0")
-	for seed := range 2 {
-		g.fail([]fault{lacksPath, lacksPath}, nil)
-		g.expect(404, chatPath, splitChat(seed, true))
-		if legs := countPrefillLegs(g.settle()); legs != 1 {
-			t.Errorf("request %d had %d prefill legs, want 1", seed, legs)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.SGLangRooms, "p0 d0")
+		for seed := range 2 {
+			g.fail([]fault{lacksPath, lacksPath}, nil)
+			g.expect(404, chatPath, splitChat(seed, true))
+			if legs := countPrefillLegs(g.settle()); legs != 1 {
+				t.Errorf("request %d had %d prefill legs, want 1", seed, legs)
+			}
 		}
-	}
+	})
 }
 
 const tokensPath = "/inference/v1/generate"
@@ -722,88 +761,100 @@ func TestRolloutIsSplitAndRetriedAsACompletion(t *testing.T) {
 			"transfer lost in a stream":   {nil, []fault{lost}, "", "P D plain", 200},
 		} {
 			t.Run(protocol+"/"+name, func(t *testing.T) {
-				g := newSplitRig(t, protocols[protocol], "p0 p1 d0")
-				for i, stream := range []bool{false, true} {
-					g.fail(c.prefill, c.decode)
-					text := g.expect(c.status, tokensPath, rollout(i, stream, c.sampling))
-					if calls := g.settle(); kinds(calls) != c.sent || c.status == 200 && !wroteIt(calls, text) {
-						t.Errorf("stream %t: engines got %s, want %s; the client got %s", stream, kinds(calls), c.sent, text)
+				inVirtualTime(t, func(t *testing.T) {
+					g := newSplitRig(t, protocols[protocol], "p0 p1 d0")
+					for i, stream := range []bool{false, true} {
+						g.fail(c.prefill, c.decode)
+						text := g.expect(c.status, tokensPath, rollout(i, stream, c.sampling))
+						if calls := g.settle(); kinds(calls) != c.sent || c.status == 200 && !wroteIt(calls, text) {
+							t.Errorf("stream %t: engines got %s, want %s; the client got %s", stream, kinds(calls), c.sent, text)
+						}
 					}
-				}
+				})
 			})
 		}
 	}
 }
 
 func TestRolloutsOwnTransferFieldsReachNoEngine(t *testing.T) {
-	g := newSplitRig(t, engine.NIXLPull, "p0 d0")
-	body := withMembers(rollout(1, false, `"extra_args":{"kv_transfer_params":"CLIENTS"},`), `"kv_transfer_params":{"remote_host":"CLIENTS"}`)
-	read(t, g.post(tokensPath, body))
-	for _, c := range g.settle() {
-		if strings.Contains(c.body, "CLIENTS") {
-			t.Errorf("%s got the client's fields", c.backend)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.NIXLPull, "p0 d0")
+		body := withMembers(rollout(1, false, `"extra_args":{"kv_transfer_params":"CLIENTS"},`), `"kv_transfer_params":{"remote_host":"CLIENTS"}`)
+		read(t, g.post(tokensPath, body))
+		for _, c := range g.settle() {
+			if strings.Contains(c.body, "CLIENTS") {
+				t.Errorf("%s got the client's fields", c.backend)
+			}
 		}
-	}
+	})
 }
 
 func TestMooncakeDecodeLegNamesTheRankThatHasThePrompt(t *testing.T) {
-	g := newSplitRig(t, engine.Mooncake, "pranks d0")
-	for i := range 12 {
-		g.expect(200, chatPath, splitChat(i, false))
-		g.expect(200, chatPath, chat("short"))
-	}
-	g.settle() // the fabric checks the engine ids
-	if got := g.metric(`kvca_splits_total{protocol="mooncake",result="ok"}`); got != 24 {
-		t.Errorf("%v requests were split, want 24", got)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.Mooncake, "pranks d0")
+		for i := range 12 {
+			g.expect(200, chatPath, splitChat(i, false))
+			g.expect(200, chatPath, chat("short"))
+		}
+		g.settle() // the fabric checks the engine ids
+		if got := g.metric(`kvca_splits_total{protocol="mooncake",result="ok"}`); got != 24 {
+			t.Errorf("%v requests were split, want 24", got)
+		}
+	})
 }
 
 func TestMooncakeSendsNoDecodeLegForBlocksThatWereDropped(t *testing.T) {
-	g := newSplitRig(t, engine.Mooncake, "p0 d0")
-	for i := range 6 { // a client can cause this, so it must not pause the engine
-		g.fail([]fault{replaces(`"stop_reason":"max_tokens"`, `"stop_reason":"end_turn"`)}, nil)
-		g.expect(200, "/v1/messages", splitChat(i, false))
-		if sent := kinds(g.settle()); sent != "P plain" {
-			t.Fatalf("engines got %s", sent)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.Mooncake, "p0 d0")
+		for i := range 6 { // a client can cause this, so it must not pause the engine
+			g.fail([]fault{replaces(`"stop_reason":"max_tokens"`, `"stop_reason":"end_turn"`)}, nil)
+			g.expect(200, "/v1/messages", splitChat(i, false))
+			if sent := kinds(g.settle()); sent != "P plain" {
+				t.Fatalf("engines got %s", sent)
+			}
 		}
-	}
+	})
 }
 
 func TestMooncakeWithAWrongBootstrapPortSendsRequestsWhole(t *testing.T) {
 	for name, owner := range map[string]string{"no bootstrap server": "d0", "another prefill engine's": "p1"} {
 		t.Run(name, func(t *testing.T) {
-			g := newSplitRig(t, engine.Mooncake, "p0 p1 d0")
-			g.pool.Drain("p1")
-			p0 := g.pool.Of(g.facts("p0"))
-			c := p0.Config()
-			c.BootstrapPort = g.pool.Of(g.facts(owner)).BootstrapPort()
-			if err := g.pool.Change(c); err != nil {
-				t.Fatal(err)
-			}
-			for i := range 5 {
-				g.expect(200, chatPath, splitChat(i, false))
-				if sent := kinds(g.settle()); sent != "plain" {
-					t.Fatalf("engines got %s", sent)
+			inVirtualTime(t, func(t *testing.T) {
+				g := newSplitRig(t, engine.Mooncake, "p0 p1 d0")
+				g.pool.Drain("p1")
+				p0 := g.pool.Of(g.facts("p0"))
+				c := p0.Config()
+				c.BootstrapPort = g.pool.Of(g.facts(owner)).BootstrapPort()
+				if err := g.pool.Change(c); err != nil {
+					t.Fatal(err)
 				}
-			}
-			if !p0.Status().TransfersPaused || !strings.Contains(g.log.String(), "bootstrap_port") {
-				t.Errorf("want a pause, and advice in the log:\n%s", g.log)
-			}
+				for i := range 5 {
+					g.expect(200, chatPath, splitChat(i, false))
+					if sent := kinds(g.settle()); sent != "plain" {
+						t.Fatalf("engines got %s", sent)
+					}
+				}
+				if !p0.Status().TransfersPaused || !strings.Contains(g.log.String(), "bootstrap_port") {
+					t.Errorf("want a pause, and advice in the log:\n%s", g.log)
+				}
+			})
 		})
 	}
 }
 
 func TestMooncakeEngineWithoutARoleGetsNoLeg(t *testing.T) {
-	g := newSplitRig(t, engine.Mooncake, "p0 p1")
-	c := g.pool.Of(g.facts("p1")).Config()
-	c.Role = "" // a decode leg would stop this kv_producer
-	if err := g.pool.Change(c); err != nil {
-		t.Fatal(err)
-	}
-	g.expect(200, chatPath, splitChat(1, false))
-	if sent := kinds(g.settle()); sent != "plain" {
-		t.Errorf("engines got %s", sent)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.Mooncake, "p0 p1")
+		c := g.pool.Of(g.facts("p1")).Config()
+		c.Role = "" // a decode leg would stop this kv_producer
+		if err := g.pool.Change(c); err != nil {
+			t.Fatal(err)
+		}
+		g.expect(200, chatPath, splitChat(1, false))
+		if sent := kinds(g.settle()); sent != "plain" {
+			t.Errorf("engines got %s", sent)
+		}
+	})
 }
 
 // addPair adds the prefill engine p and the decode engine d, which both answer a path alike.

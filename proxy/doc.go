@@ -38,13 +38,16 @@
 // A test of one stage sits in that stage's package. A test that needs a whole gateway sits here, in
 // the file that is named for its stage or feature, and runs in virtual time:
 //
-//	inVirtualFleet(t, "429", func(f *virtualFleet) { // atBothDoors also runs it behind the endpoint picker
+//	inVirtualFleet(t, "429", func(f *rig) { // atBothDoors also runs it behind the endpoint picker
 //		f.add("full", status(429))
 //		f.add("free", chatAnswer)
 //		if r := f.ask(chatPath, chat("hi"), "Some-Header", "value"); r.backend != "free" {
 //			f.Error(r)
 //		}
 //	})
+//
+// newRig (rig_test.go) builds that gateway. Inside inVirtualTime, newRig(t, 2) gives one with two
+// healthy engines. A test of real sockets passes it the option onLoopback instead.
 //
 // # Configuration
 //

@@ -110,21 +110,23 @@ func TestBusySGLangFailsNoRequestBesideAFreeOne(t *testing.T) {
 	for _, file := range []string{"full_queue.json", "waiting_timeout.json"} {
 		for name, refusal := range recordedAnswers(t, file) {
 			t.Run(file+" "+name, func(t *testing.T) {
-				g := newRig(t, 0)
-				busy := g.addSGLang("busy")
-				busy.answer(refusal.serve)
-				g.addSGLang("free")
-				for seed := 0; seed < 200 && busy.served.Load() < 3; seed++ {
-					path, body := sglangRequest(name, seed)
-					if text := g.expect(200, path, body); !strings.Contains(text, "fine") {
-						t.Fatalf("the client got %s", text)
+				inVirtualTime(t, func(t *testing.T) {
+					g := newRig(t, 0)
+					busy := g.addSGLang("busy")
+					busy.answer(refusal.serve)
+					g.addSGLang("free")
+					for seed := 0; seed < 200 && busy.served.Load() < 3; seed++ {
+						path, body := sglangRequest(name, seed)
+						if text := g.expect(200, path, body); !strings.Contains(text, "fine") {
+							t.Fatalf("the client got %s", text)
+						}
+						g.atRest()
 					}
-					g.atRest()
-				}
-				if busy.served.Load() < 3 {
-					t.Errorf("the busy engine got %d requests, too few to open a breaker", busy.served.Load())
-				}
-				g.wantNoFailure("busy")
+					if busy.served.Load() < 3 {
+						t.Errorf("the busy engine got %d requests, too few to open a breaker", busy.served.Load())
+					}
+					g.wantNoFailure("busy")
+				})
 			})
 		}
 	}
@@ -135,100 +137,112 @@ func TestRefusalOfTheOnlySGLangReachesTheClientAndTeachesNothing(t *testing.T) {
 	for _, file := range []string{"full_queue.json", "errors.json"} {
 		for name, refusal := range recordedAnswers(t, file) {
 			t.Run(file+" "+name, func(t *testing.T) {
-				g := newRig(t, 0)
-				g.addSGLang("only").answer(refusal.serve)
-				want := refusal.Status
-				if strings.Contains(refusal.Body, `"503: `) { // so that the client tries again
-					want = http.StatusServiceUnavailable
-				}
-				for seed := range 3 {
-					path, body := sglangRequest(name, seed)
-					if text := g.expect(want, path, body); text != eventWithoutChoices.ReplaceAllString(refusal.Body, "") {
-						t.Fatalf("the client got %s", text)
+				inVirtualTime(t, func(t *testing.T) {
+					g := newRig(t, 0)
+					g.addSGLang("only").answer(refusal.serve)
+					want := refusal.Status
+					if strings.Contains(refusal.Body, `"503: `) { // so that the client tries again
+						want = http.StatusServiceUnavailable
 					}
-				}
-				g.wantNoFailure("only")
-				if n := g.blocks.Stats().Locations; n != 0 {
-					t.Errorf("%d locations were learned", n)
-				}
+					for seed := range 3 {
+						path, body := sglangRequest(name, seed)
+						if text := g.expect(want, path, body); text != eventWithoutChoices.ReplaceAllString(refusal.Body, "") {
+							t.Fatalf("the client got %s", text)
+						}
+					}
+					g.wantNoFailure("only")
+					if n := g.blocks.Stats().Locations; n != 0 {
+						t.Errorf("%d locations were learned", n)
+					}
+				})
 			})
 		}
 	}
 }
 
 func TestFailuresOfSGLangCountInEachDisguise(t *testing.T) {
-	refusals := recordedAnswers(t, "full_queue.json")
-	for _, name := range []string{"resp whole", "resp stream", "gen stream"} {
-		g := newRig(t, 0)
-		g.addSGLang("only").answer(refusals[name].asLostTransfer().serve)
-		for seed := range 3 {
-			path, body := sglangRequest(name, seed)
-			g.expect(map[bool]int{true: 500, false: 200}[name == "resp whole"], path, body)
+	inVirtualTime(t, func(t *testing.T) {
+		refusals := recordedAnswers(t, "full_queue.json")
+		for _, name := range []string{"resp whole", "resp stream", "gen stream"} {
+			g := newRig(t, 0)
+			g.addSGLang("only").answer(refusals[name].asLostTransfer().serve)
+			for seed := range 3 {
+				path, body := sglangRequest(name, seed)
+				g.expect(map[bool]int{true: 500, false: 200}[name == "resp whole"], path, body)
+			}
+			g.atRest()
+			if reason := g.pool.Get("only").Status().Reason; reason != health.ReasonFailing {
+				t.Errorf("%s: reason %q, want %q", name, reason, health.ReasonFailing)
+			}
 		}
-		g.atRest()
-		if reason := g.pool.Get("only").Status().Reason; reason != health.ReasonFailing {
-			t.Errorf("%s: reason %q, want %q", name, reason, health.ReasonFailing)
-		}
-	}
+	})
 }
 
 // An operator's /abort_request ends a stream in that way.
 func TestAbortWithoutAStatusWasAskedFor(t *testing.T) {
-	g := newRig(t, 0)
-	event := strings.Replace(recordedAnswers(t, "full_queue.json")["gen stream"].Body, `"status_code":503`, `"status_code":null`, 1)
-	g.addSGLang("only").answer(recordedAnswer{200, event}.serve)
-	path, body := sglangRequest("gen stream", 1)
-	text := g.expect(200, path, body)
-	g.atRest()
-	if text != event || !strings.Contains(g.metrics(), `kvca_attempts_total{end="aborted"} 1`) {
-		t.Errorf("the client got %q, or the answer does not count as aborted", text)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 0)
+		event := strings.Replace(recordedAnswers(t, "full_queue.json")["gen stream"].Body, `"status_code":503`, `"status_code":null`, 1)
+		g.addSGLang("only").answer(recordedAnswer{200, event}.serve)
+		path, body := sglangRequest("gen stream", 1)
+		text := g.expect(200, path, body)
+		g.atRest()
+		if text != event || !strings.Contains(g.metrics(), `kvca_attempts_total{end="aborted"} 1`) {
+			t.Errorf("the client got %q, or the answer does not count as aborted", text)
+		}
+	})
 }
 
 func TestOnlySGLangsStatusIsReadFromItsMessage(t *testing.T) {
-	g := newRig(t, 1)
-	g.engines[0].answer(recordedAnswers(t, "full_queue.json")["resp whole"].serve)
-	path, body := sglangRequest("resp whole", 1)
-	g.expect(400, path, body)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		g.engines[0].answer(recordedAnswers(t, "full_queue.json")["resp whole"].serve)
+		path, body := sglangRequest("resp whole", 1)
+		g.expect(400, path, body)
+	})
 }
 
 func TestDefaultModelIsTheOnlyOneOfSGLangEngines(t *testing.T) {
-	const named = `"model":"m",`
-	request := `{` + named + `"messages":[{"role":"user","content":"hi"}]}`
-	asDefault, unnamed := strings.Replace(request, `"m"`, `"default"`, 1), strings.Replace(request, named, "", 1)
-	for _, c := range []struct {
-		owner, model       string // of the second engine
-		asDefault, unnamed int
-	}{{"sglang", "m", 200, 200}, {"sglang", "other", 404, 400}, {"vllm", "m", 404, 200}} {
-		g := newRig(t, 0)
-		g.addSGLang("a")
-		g.addOwnedEngine(backend.Config{ID: "b"}, c.owner, c.model)
-		for _, e := range g.engines {
-			e.answer(echoBody)
+	inVirtualTime(t, func(t *testing.T) {
+		const named = `"model":"m",`
+		request := `{` + named + `"messages":[{"role":"user","content":"hi"}]}`
+		asDefault, unnamed := strings.Replace(request, `"m"`, `"default"`, 1), strings.Replace(request, named, "", 1)
+		for _, c := range []struct {
+			owner, model       string // of the second engine
+			asDefault, unnamed int
+		}{{"sglang", "m", 200, 200}, {"sglang", "other", 404, 400}, {"vllm", "m", 404, 200}} {
+			g := newRig(t, 0)
+			g.addSGLang("a")
+			g.addOwnedEngine(backend.Config{ID: "b"}, c.owner, c.model)
+			for _, e := range g.engines {
+				e.answer(echoBody)
+			}
+			if got := g.expect(c.asDefault, chatPath, asDefault); c.asDefault == 200 && got != asAnswer(request) {
+				t.Errorf("the engine got %s, want %s", got, request)
+			}
+			g.expect(c.unnamed, chatPath, unnamed)
+			g.expect(400, chatPath, strings.Replace(request, `"m"`, `7`, 1))
 		}
-		if got := g.expect(c.asDefault, chatPath, asDefault); c.asDefault == 200 && got != asAnswer(request) {
-			t.Errorf("the engine got %s, want %s", got, request)
-		}
-		g.expect(c.unnamed, chatPath, unnamed)
-		g.expect(400, chatPath, strings.Replace(request, `"m"`, `7`, 1))
-	}
+	})
 }
 
 func TestControlRequestsCarryTheAdminKey(t *testing.T) {
-	for _, c := range []backend.Config{{ID: "a", APIKey: "user", AdminKey: "admin"}, {ID: "a", AdminKey: "admin"}} {
-		g := newRig(t, 0, with(func(c *rigConfig) { c.Paths = []string{"/flush_cache"} }))
-		g.addOwnedEngine(c, "sglang", "m").answer(func(w http.ResponseWriter, r *http.Request) {
-			io.WriteString(w, saying(r.Header.Get("Authorization")+r.Header.Get("X-Api-Key")))
-		})
-		if got := g.expect(200, "/flush_cache", "{}", "X-Api-Key", "client"); !strings.Contains(got, `"Bearer admin"`) {
-			t.Errorf("a control request: %s", got)
-		}
-		for path, body := range map[string]string{chatPath: chat("hi"), "/api/generate": `{"model":"m","keep_alive":0}`} {
-			if got := g.expect(200, path, body); strings.Contains(got, "admin") {
-				t.Errorf("%s: %s", path, got)
+	inVirtualTime(t, func(t *testing.T) {
+		for _, c := range []backend.Config{{ID: "a", APIKey: "user", AdminKey: "admin"}, {ID: "a", AdminKey: "admin"}} {
+			g := newRig(t, 0, with(func(c *rigConfig) { c.Paths = []string{"/flush_cache"} }))
+			g.addOwnedEngine(c, "sglang", "m").answer(func(w http.ResponseWriter, r *http.Request) {
+				io.WriteString(w, saying(r.Header.Get("Authorization")+r.Header.Get("X-Api-Key")))
+			})
+			if got := g.expect(200, "/flush_cache", "{}", "X-Api-Key", "client"); !strings.Contains(got, `"Bearer admin"`) {
+				t.Errorf("a control request: %s", got)
+			}
+			for path, body := range map[string]string{chatPath: chat("hi"), "/api/generate": `{"model":"m","keep_alive":0}`} {
+				if got := g.expect(200, path, body); strings.Contains(got, "admin") {
+					t.Errorf("%s: %s", path, got)
+				}
 			}
 		}
-	}
+	})
 }
 
 // orderFault makes the next request to a simulated engine fail in that way.
@@ -248,13 +262,15 @@ func TestPairTriesAgainAfterEachRefusalOnEachAPI(t *testing.T) {
 			"lost transfer":       {nil, {refusal.asLostTransfer().instead}},
 		} {
 			t.Run(name+", "+what, func(t *testing.T) {
-				g := newSplitRig(t, engine.SGLangRooms, "p0 p1 d0 d1")
-				g.fail(faults[0], faults[1])
-				path, body := sglangRequest(name, 1)
-				text := g.expect(200, path, body)
-				if failed := regexp.MustCompile(`"error": ?\{|"abort"`); failed.MatchString(text) || g.fabric.Stats().Transfers != 1 {
-					t.Errorf("after %d transfers the client got %s", g.fabric.Stats().Transfers, text)
-				}
+				inVirtualTime(t, func(t *testing.T) {
+					g := newSplitRig(t, engine.SGLangRooms, "p0 p1 d0 d1")
+					g.fail(faults[0], faults[1])
+					path, body := sglangRequest(name, 1)
+					text := g.expect(200, path, body)
+					if failed := regexp.MustCompile(`"error": ?\{|"abort"`); failed.MatchString(text) || g.fabric.Stats().Transfers != 1 {
+						t.Errorf("after %d transfers the client got %s", g.fabric.Stats().Transfers, text)
+					}
+				})
 			})
 		}
 	}
@@ -264,20 +280,22 @@ func TestPairGivesTheClientItsMistakeInTheEnginesWords(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, refusal := range recordedAnswers(t, "errors.json") {
 		t.Run(name, func(t *testing.T) {
-			g := newSplitRig(t, engine.SGLangRooms, "p0 d0")
-			g.fail([]fault{refusal.instead}, nil)
-			path, body := sglangRequest(name, 1)
-			if text := g.expect(refusal.Status, path, body); text != refusal.Body {
-				t.Errorf("the client got %s", text)
-			}
-			g.wantNoFailure("p0")
+			inVirtualTime(t, func(t *testing.T) {
+				g := newSplitRig(t, engine.SGLangRooms, "p0 d0")
+				g.fail([]fault{refusal.instead}, nil)
+				path, body := sglangRequest(name, 1)
+				if text := g.expect(refusal.Status, path, body); text != refusal.Body {
+					t.Errorf("the client got %s", text)
+				}
+				g.wantNoFailure("p0")
+			})
 		})
 	}
 }
 
 func TestSGLangsMetricsAreReadAtTheirOwnPort(t *testing.T) {
 	for apiPort, want := range map[int]bool{80: true, 30000: false} { // the latter is behind a port mapping
-		inVirtualFleet(t, fmt.Sprint(apiPort), func(f *virtualFleet) {
+		inVirtualFleet(t, fmt.Sprint(apiPort), func(f *rig) {
 			e := f.start("e", chatAnswer)
 			e.route("/v1/models", answersJSON(`{"data":[{"id":"m","owned_by":"sglang"}]}`))
 			e.route("/server_info", answersJSON(fmt.Sprintf(`{"dp_size":1,"port":%d,"metrics_server_port":9090}`, apiPort)))
@@ -302,7 +320,7 @@ const (
 )
 
 // addNIM adds a vLLM behind NIM's proxy. Its counter of tokens stands still once isHung is set.
-func (f *virtualFleet) addNIM(id string, isHung *atomic.Bool) *virtualEngine {
+func (f *rig) addNIM(id string, isHung *atomic.Bool) *virtualEngine {
 	answer := func(w http.ResponseWriter, r *http.Request) {
 		if isHung.Load() {
 			staysSilent(w, r)
@@ -327,10 +345,10 @@ func (f *virtualFleet) addNIM(id string, isHung *atomic.Bool) *virtualEngine {
 	return e
 }
 
-func (f *virtualFleet) backend(id string) *backend.Backend { return f.pool.Of(f.facts(id)) }
+func (f *rig) backend(id string) *backend.Backend { return f.pool.Of(f.facts(id)) }
 
 func TestNIMsMetricsAreReadAndShowAHang(t *testing.T) {
-	inVirtualFleet(t, "two engines", func(f *virtualFleet) {
+	inVirtualFleet(t, "two engines", func(f *rig) {
 		var isHung atomic.Bool
 		e := f.addNIM("hung", &isHung)
 		e.route("/metrics", func(http.ResponseWriter, *http.Request) { f.Error("the path of the metrics is not remembered") })
@@ -349,7 +367,7 @@ func TestNIMsMetricsAreReadAndShowAHang(t *testing.T) {
 
 func TestNIM1sMetricsAreReadWithoutAPrefix(t *testing.T) {
 	for _, path := range []string{"/metrics", "/v1/metrics"} {
-		inVirtualFleet(t, path, func(f *virtualFleet) {
+		inVirtualFleet(t, path, func(f *rig) {
 			e := f.start("a", chatAnswer)
 			e.owner = "system"
 			e.route(path, answers(200, "text/plain", "num_requests_running 5\nnum_requests_waiting 2\ngeneration_tokens_total 90\n"))
@@ -368,7 +386,7 @@ func TestNIM1sMetricsAreReadWithoutAPrefix(t *testing.T) {
 }
 
 func TestServerThatAnswersAnyPathIsNoNIM(t *testing.T) {
-	inVirtualFleet(t, "web page", func(f *virtualFleet) {
+	inVirtualFleet(t, "web page", func(f *rig) {
 		var asked atomic.Int64
 		e := f.start("a", chatAnswer)
 		e.owner = "vllm"
@@ -385,7 +403,7 @@ func TestServerThatAnswersAnyPathIsNoNIM(t *testing.T) {
 }
 
 func TestTGIServesItsOwnNameBeforeItHasMetrics(t *testing.T) {
-	inVirtualFleet(t, "tgi", func(f *virtualFleet) {
+	inVirtualFleet(t, "tgi", func(f *rig) {
 		f.addListing("a", tgiCard, echoBody).route("/metrics", answers(200, "text/plain", ""))
 		f.want(f.ask(chatPath, `{"model":"tgi"}`), 200, `"model":"m"`)
 	})
@@ -399,7 +417,7 @@ func TestTGIsErrorEventsBlameTheRequestByTheirWords(t *testing.T) {
 		"Tool error: Tool with name weather not found":                                  6,
 		"Request failed during generation: Server error: CUDA out of memory.":           12,
 	} {
-		inVirtualFleet(t, message, func(f *virtualFleet) {
+		inVirtualFleet(t, message, func(f *rig) {
 			event := answers(200, eventStream, fmt.Sprintf(`data: {"error":{"message":%q,"http_status_code":422}}`+"\n\ndata: [DONE]\n\n", message))
 			var sent atomic.Int64
 			for _, id := range []string{"a", "b", "c", "d"} {
@@ -424,7 +442,7 @@ func TestEnginesFailureUnderAClientsStatusMovesOn(t *testing.T) {
 		tgiCard:      answers(424, "application/json", `{"error":"Request failed during generation: Server error: CUDA out of memory.","error_type":"generation"}`),
 		tensorRTCard: answers(400, "application/json", `{"object":"error","message":"Engine has died: RuntimeError: gone","type":"BadRequestError","code":400}`),
 	} {
-		inVirtualFleet(t, "4xx", func(f *virtualFleet) {
+		inVirtualFleet(t, "4xx", func(f *rig) {
 			e := f.addListing("failing", card, chatAnswer)
 			f.want(f.ask(chatPath, chat("first")), 200)
 			e.answer(delayed(time.Second, failure))
@@ -436,7 +454,7 @@ func TestEnginesFailureUnderAClientsStatusMovesOn(t *testing.T) {
 }
 
 func TestTenantsSaltIsLeftOutOnlyWhereTensorRTRefusesIt(t *testing.T) {
-	atBothDoors(t, "salt", func(f *virtualFleet) {
+	atBothDoors(t, "salt", func(f *rig) {
 		f.addListing("a", tensorRTCard, func(w http.ResponseWriter, r *http.Request) {
 			body, _ := io.ReadAll(r.Body)
 			if r.URL.Path != chatPath && strings.Contains(string(body), "cache_salt") {
@@ -457,14 +475,14 @@ func TestTenantsSaltIsLeftOutOnlyWhereTensorRTRefusesIt(t *testing.T) {
 func withProviderAsFallback(c *rigConfig) { c.Fallbacks = map[string][]string{"m": {"big"}} }
 
 // addProvider adds a server with OpenAI's API, the model big and its own key, as the manual sets up a provider.
-func (f *virtualFleet) addProvider(kind string, answer http.HandlerFunc) *virtualEngine {
+func (f *rig) addProvider(kind string, answer http.HandlerFunc) *virtualEngine {
 	e := f.start("hosted", answer)
 	e.route("/v1/models", answersJSON(`{"data":[{"id":"big"},{"id":"big-next"}]}`))
 	f.register(backend.Config{ID: "hosted", Kind: kind, APIKey: "the-operators-key"})
 	return e
 }
 
-func (f *virtualFleet) findingOf(kind string) (found finding.Finding) {
+func (f *rig) findingOf(kind string) (found finding.Finding) {
 	for _, one := range f.proxy.currentFindings(f.blocks) {
 		if one.Kind == kind {
 			found = one
@@ -475,7 +493,7 @@ func (f *virtualFleet) findingOf(kind string) (found finding.Finding) {
 
 func TestAProviderGetsOnlyWhatItsAPINeeds(t *testing.T) {
 	const asked = `{"model":"big","input":"hi","top_k":5,"user":"ada","metadata":{"user_id":"ada"},"safety_identifier":"ada","priority":1,"prompt_cache_key":"ada"}`
-	atBothDoors(t, "tenants", func(f *virtualFleet) {
+	atBothDoors(t, "tenants", func(f *rig) {
 		var in inbox
 		f.addProvider("", func(w http.ResponseWriter, r *http.Request) {
 			for _, name := range []string{"Set-Cookie", "Openai-Organization", "X-Ratelimit-Remaining-Tokens", "Alt-Svc", "Retry-After"} {
@@ -526,7 +544,7 @@ func TestABackendIsAProviderByItsKeyAndItsUseOrByItsKind(t *testing.T) {
 		"kind engine":                    {backend.Config{APIKey: "k", Kind: "engine"}, `"id":"big"`, false},
 		"kind provider":                  {backend.Config{Kind: "provider"}, `"id":"m","owned_by":"vllm"`, true},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			f.start("e", chatAnswer).route("/v1/models", answersJSON(`{"data":[{`+c.card+`}]}`))
 			if c.config.ID = "e"; c.config.URL == "" {
 				f.register(c.config)
@@ -543,7 +561,7 @@ func TestABackendIsAProviderByItsKeyAndItsUseOrByItsKind(t *testing.T) {
 func TestAClientsOrganizationGoesOnlyWithItsOwnKey(t *testing.T) {
 	for _, key := range []string{"", "the-operators-key"} {
 		for _, kind := range []string{backend.KindEngine, backend.KindProvider} {
-			inVirtualFleet(t, kind+key, func(f *virtualFleet) {
+			inVirtualFleet(t, kind+key, func(f *rig) {
 				var in inbox
 				f.start("e", in.serve)
 				f.register(backend.Config{ID: "e", Kind: kind, APIKey: key})
@@ -557,7 +575,7 @@ func TestAClientsOrganizationGoesOnlyWithItsOwnKey(t *testing.T) {
 }
 
 func TestAProviderMayAnswerUnderAnyName(t *testing.T) {
-	inVirtualFleet(t, "provider", func(f *virtualFleet) {
+	inVirtualFleet(t, "provider", func(f *rig) {
 		f.addProvider(backend.KindProvider, answersAs("big-next"))
 		f.want(f.ask(chatPath, `{"model":"big"}`), 200, "by big-next")
 	})
@@ -565,7 +583,7 @@ func TestAProviderMayAnswerUnderAnyName(t *testing.T) {
 
 func TestStatusNamesAFallbackThatRejectsRequests(t *testing.T) {
 	for code, needed := range map[int]int{402: 1, 400: 5, 429: 5} {
-		inVirtualFleet(t, http.StatusText(code), func(f *virtualFleet) {
+		inVirtualFleet(t, http.StatusText(code), func(f *rig) {
 			f.add("own", status(503))
 			hosted := f.addProvider("", answers(code, "application/json", `{"error":{"message":"no credit"}}`))
 			for hosted.served.Load() < int64(needed) {
@@ -592,7 +610,7 @@ func TestAProviderServesAsAFallbackWhateverItsModelListDoes(t *testing.T) {
 		"missing": status(404), "forbidden": status(403), "rate limited": status(429), "broken": status(500),
 		"a web page": answers(200, "text/html", "<html>"), "slow": delayed(7*time.Second, answersJSON(`{"data":[]}`)),
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			f.add("own", status(503))
 			hosted := f.start("hosted", chatAnswer)
 			hosted.route("/health", status(400))
@@ -609,7 +627,7 @@ func TestAProviderServesAsAFallbackWhateverItsModelListDoes(t *testing.T) {
 }
 
 // addHosted adds a provider of the model big at a base path. Its handler gets every request, probes too.
-func (f *virtualFleet) addHosted(c backend.Config, basePath string, handler http.HandlerFunc) {
+func (f *rig) addHosted(c backend.Config, basePath string, handler http.HandlerFunc) {
 	f.serve(f.listen("hosted"), &http.Server{Handler: handler})
 	c.ID, c.URL = "hosted", "http://hosted"+basePath
 	f.must(f.pool.Add(c))
@@ -617,7 +635,7 @@ func (f *virtualFleet) addHosted(c backend.Config, basePath string, handler http
 }
 
 func TestAnIdleProviderIsLeftAloneUntilRequestsFail(t *testing.T) {
-	inVirtualFleet(t, "provider", func(f *virtualFleet) {
+	inVirtualFleet(t, "provider", func(f *rig) {
 		var asked atomic.Int64
 		f.addHosted(backend.Config{Kind: backend.KindProvider, Models: []string{"big"}}, "", func(w http.ResponseWriter, r *http.Request) {
 			asked.Add(1)
@@ -651,7 +669,7 @@ func TestABaseURLWithAVersionGetsNoSecondOne(t *testing.T) {
 		{backend.KindProvider, "/vendor", "/vendor/v1"},
 		{backend.KindEngine, "/api/v1/services/e/proxy", "/api/v1/services/e/proxy/v1"},
 	} {
-		inVirtualFleet(t, c.base, func(f *virtualFleet) {
+		inVirtualFleet(t, c.base, func(f *rig) {
 			routes := http.NewServeMux()
 			routes.Handle(c.root+"/models", answersJSON(`{"data":[{"id":"big","owned_by":"vllm"}]}`))
 			routes.HandleFunc(c.root+"/chat/completions", chatAnswer)
@@ -663,7 +681,7 @@ func TestABaseURLWithAVersionGetsNoSecondOne(t *testing.T) {
 }
 
 func TestAnthropicGetsItsVersionAndKeyWithoutSettings(t *testing.T) {
-	inVirtualFleet(t, "provider", func(f *virtualFleet) {
+	inVirtualFleet(t, "provider", func(f *rig) {
 		f.addHosted(backend.Config{Kind: backend.KindProvider, APIKey: "sk-ant-api03-k"}, "", func(w http.ResponseWriter, r *http.Request) {
 			switch h := r.Header; {
 			case h.Get("Anthropic-Version") == "" || h.Get("X-Api-Key") != "sk-ant-api03-k" || h.Get("Authorization") != "":
@@ -682,7 +700,7 @@ func TestFurtherModelsInABodyMustBeAllowedToo(t *testing.T) {
 	tenants := with(func(c *rigConfig) {
 		c.Tenants = people{"free": {Name: "free"}, "bound": {Name: "bound", Models: []string{"big", "huge"}}}
 	})
-	atBothDoors(t, "tenants", func(f *virtualFleet) {
+	atBothDoors(t, "tenants", func(f *rig) {
 		f.start("hosted", chatAnswer)
 		f.register(backend.Config{ID: "hosted", Kind: backend.KindProvider, Models: []string{"big", "small"}})
 		for fields, want := range map[string][2]int{
@@ -701,7 +719,7 @@ func TestFurtherModelsInABodyMustBeAllowedToo(t *testing.T) {
 }
 
 func TestLoginTokensReachNoBackend(t *testing.T) {
-	atBothDoors(t, "engine", func(f *virtualFleet) {
+	atBothDoors(t, "engine", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
 		for _, path := range []string{chatPath, "/own"} {
@@ -715,7 +733,7 @@ func TestLoginTokensReachNoBackend(t *testing.T) {
 }
 
 func TestAProviderGetsNoIdentityBesideTheHeadersAndTheBody(t *testing.T) {
-	atBothDoors(t, "tenants", func(f *virtualFleet) {
+	atBothDoors(t, "tenants", func(f *rig) {
 		var in inbox
 		var target string
 		f.addProvider("", func(w http.ResponseWriter, r *http.Request) {

@@ -43,11 +43,13 @@ func (p people) FindAgain(h http.Header) (*tenant.Tenant, error) {
 
 // Whoever puts a key where it isn't read means to be somebody.
 func TestAKeyInTheAddressIsNotServedAsNone(t *testing.T) {
-	g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = people{"": {Name: "anonymous"}, "a": {Name: "acme"}} }))
-	for query, status := range map[string]int{"": 200, "?api-key=a": 401, "?api%5fkey=a": 401, "?Key=a": 401, "?keys=a": 200} {
-		g.expect(status, "/v1/chat/completions"+query, chat("hi"))
-	}
-	g.expect(200, "/v1/chat/completions?key=a", chat("hi"), "Authorization", "Bearer a")
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = people{"": {Name: "anonymous"}, "a": {Name: "acme"}} }))
+		for query, status := range map[string]int{"": 200, "?api-key=a": 401, "?api%5fkey=a": 401, "?Key=a": 401, "?keys=a": 200} {
+			g.expect(status, "/v1/chat/completions"+query, chat("hi"))
+		}
+		g.expect(200, "/v1/chat/completions?key=a", chat("hi"), "Authorization", "Bearer a")
+	})
 }
 
 // book is an observer that remembers.
@@ -87,161 +89,169 @@ func with(edit func(*rigConfig)) rigOption {
 }
 
 func TestKeysDoNotReachBackendsAndPriorityIsTheTenants(t *testing.T) {
-	g := newRig(t, 1, with(func(c *rigConfig) {
-		c.EnginePriority = true
-		c.Tenants = people{
-			"gold": {Name: "gold", Priority: 100},
-			"us":   {Name: "us", Trusted: true},
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, with(func(c *rigConfig) {
+			c.EnginePriority = true
+			c.Tenants = people{
+				"gold": {Name: "gold", Priority: 100},
+				"us":   {Name: "us", Trusted: true},
+			}
+		}))
+		var seen http.Header
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			seen = r.Header.Clone()
+			chatAnswer(w, r)
+		})
+		for _, c := range []struct{ key, sent, want, vllm string }{
+			{"gold", "", "100", "-100"},
+			{"gold", "7", "100", "-100"},
+			{"us", "7", "7", "7"},
+		} {
+			g.expect(200, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer "+c.key, "X-Api-Key", c.key, "X-Gateway-Priority", c.sent, "X_Gateway_Priority", "9",
+				"X-Vllm-Priority", c.sent, "X-Override-Priority", c.sent)
+			for name, want := range map[string]string{"X-Gateway-Priority": c.want, "X-Override-Priority": c.want, "X-Vllm-Priority": c.vllm} {
+				if got := seen.Get(name); got != want {
+					t.Errorf("key %s, priority %q sent: the backend is told %s: %q, want %q", c.key, c.sent, name, got, want)
+				}
+			}
+			for name := range seen {
+				if slices.Contains(intake.KeyHeaders, name) || c.key != "us" && strings.Contains(name, "_") {
+					t.Errorf("key %s: the backend is sent %s", c.key, name)
+				}
+			}
 		}
-	}))
-	var seen http.Header
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		seen = r.Header.Clone()
-		chatAnswer(w, r)
+		if code := codeOf(t, g.expect(401, "/v1/messages", `{"model":"m","max_tokens":1,"messages":[{"role":"user","content":"hi"}]}`, "Authorization", "Bearer x")); code != "invalid_api_key" {
+			t.Errorf("code %s", code)
+		}
 	})
-	for _, c := range []struct{ key, sent, want, vllm string }{
-		{"gold", "", "100", "-100"},
-		{"gold", "7", "100", "-100"},
-		{"us", "7", "7", "7"},
-	} {
-		g.expect(200, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer "+c.key, "X-Api-Key", c.key, "X-Gateway-Priority", c.sent, "X_Gateway_Priority", "9",
-			"X-Vllm-Priority", c.sent, "X-Override-Priority", c.sent)
-		for name, want := range map[string]string{"X-Gateway-Priority": c.want, "X-Override-Priority": c.want, "X-Vllm-Priority": c.vllm} {
-			if got := seen.Get(name); got != want {
-				t.Errorf("key %s, priority %q sent: the backend is told %s: %q, want %q", c.key, c.sent, name, got, want)
-			}
-		}
-		for name := range seen {
-			if slices.Contains(intake.KeyHeaders, name) || c.key != "us" && strings.Contains(name, "_") {
-				t.Errorf("key %s: the backend is sent %s", c.key, name)
-			}
-		}
-	}
-	if code := codeOf(t, g.expect(401, "/v1/messages", `{"model":"m","max_tokens":1,"messages":[{"role":"user","content":"hi"}]}`, "Authorization", "Bearer x")); code != "invalid_api_key" {
-		t.Errorf("code %s", code)
-	}
 }
 
 func TestATenantSeesItsModelsOnly(t *testing.T) {
-	g := newRig(t, 1, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", Models: []string{"m"}}, "b": {Name: "b", Models: []string{"other*"}}}
-		c.Aliases = map[string]string{"alias": "m"}
-	}))
-	g.addEngine("e1", "other-model")
-	g.waitReady()
-	g.await("both models", func() bool { return len(g.pool.Models()) == 2 })
-	for key, want := range map[string]string{"a": "alias m", "b": "other-model"} {
-		req := httptest.NewRequest(http.MethodGet, "/v1/models", nil)
-		req.Header.Set("Authorization", "Bearer "+key)
-		w := httptest.NewRecorder()
-		g.proxy.ServeHTTP(w, req)
-		for _, id := range []string{"m", "alias", "other-model"} {
-			listed := strings.Contains(w.Body.String(), `"id": "`+id+`"`)
-			if allowed := slices.Contains(strings.Fields(want), id); listed != allowed {
-				t.Errorf("key %s: %s listed %v, want %v", key, id, listed, allowed)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, with(func(c *rigConfig) {
+			c.Tenants = people{"a": {Name: "a", Models: []string{"m"}}, "b": {Name: "b", Models: []string{"other*"}}}
+			c.Aliases = map[string]string{"alias": "m"}
+		}))
+		g.addEngine("e1", "other-model")
+		g.waitReady()
+		g.await("both models", func() bool { return len(g.pool.Models()) == 2 })
+		for key, want := range map[string]string{"a": "alias m", "b": "other-model"} {
+			req := httptest.NewRequest(http.MethodGet, "/v1/models", nil)
+			req.Header.Set("Authorization", "Bearer "+key)
+			w := httptest.NewRecorder()
+			g.proxy.ServeHTTP(w, req)
+			for _, id := range []string{"m", "alias", "other-model"} {
+				listed := strings.Contains(w.Body.String(), `"id": "`+id+`"`)
+				if allowed := slices.Contains(strings.Fields(want), id); listed != allowed {
+					t.Errorf("key %s: %s listed %v, want %v", key, id, listed, allowed)
+				}
 			}
 		}
-	}
-	for _, model := range []string{"m", "alias"} {
-		body := strings.Replace(chat("hi"), `"model":"m"`, `"model":"`+model+`"`, 1)
-		if code := codeOf(t, g.expect(403, "/v1/chat/completions", body, "Authorization", "Bearer b")); code != "model_not_allowed" {
-			t.Errorf("%s: %s", model, code)
+		for _, model := range []string{"m", "alias"} {
+			body := strings.Replace(chat("hi"), `"model":"m"`, `"model":"`+model+`"`, 1)
+			if code := codeOf(t, g.expect(403, "/v1/chat/completions", body, "Authorization", "Bearer b")); code != "model_not_allowed" {
+				t.Errorf("%s: %s", model, code)
+			}
+			g.expect(200, "/v1/chat/completions", body, "Authorization", "Bearer a")
 		}
-		g.expect(200, "/v1/chat/completions", body, "Authorization", "Bearer a")
-	}
+	})
 }
 
 func TestSteeringFieldsGoWhateverTheBodyCallsItself(t *testing.T) {
-	g := newRig(t, 1, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", CacheSalt: "salt of a"}, "us": {Name: "us", Trusted: true}}
-	}))
-	var seen string
-	var header http.Header
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		b, _ := io.ReadAll(r.Body)
-		seen, header = string(b), r.Header.Clone()
-		chatAnswer(w, r)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, with(func(c *rigConfig) {
+			c.Tenants = people{"a": {Name: "a", CacheSalt: "salt of a"}, "us": {Name: "us", Trusted: true}}
+		}))
+		var seen string
+		var header http.Header
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			b, _ := io.ReadAll(r.Body)
+			seen, header = string(b), r.Header.Clone()
+			chatAnswer(w, r)
+		})
+		const body = `{"model":"m","id_slot":7,"bootstrap_room":1,"messages":[{"role":"user","content":"hi"}]}`
+		for _, kind := range []string{"application/json", "text/plain", "multipart/form-data; boundary=x", "nonsense"} {
+			g.expect(200, "/v1/chat/completions", body, "Authorization", "Bearer a", "Content-Type", kind, "X-Data-Parallel-Rank", "1")
+			if strings.Contains(seen, "id_slot") || strings.Contains(seen, "bootstrap") || !strings.Contains(seen, `"cache_salt":"salt of a"`) {
+				t.Errorf("as %s the backend is sent %s", kind, seen)
+			}
+			if header.Get("X-Data-Parallel-Rank") != "" {
+				t.Errorf("as %s the backend is told a rank", kind)
+			}
+		}
+		g.expect(200, "/v1/messages", `{"model":"m","max_tokens":1,"messages":[{"role":"user","content":"hi"}]}`, "Authorization", "Bearer a")
+		if !strings.Contains(seen, `"cache_salt":"salt of a"`) {
+			t.Errorf("messages were sent %s", seen)
+		}
+		g.expect(200, "/v1/chat/completions", body, "Authorization", "Bearer us")
+		if !strings.HasPrefix(seen, strings.TrimSuffix(body, "}")) {
+			t.Errorf("a trusted client's body became %s", seen)
+		}
+		g.expect(200, "/v1/embeddings", `{"model":"m","input":"x","id_slot":1}`, "Authorization", "Bearer a", "Content-Type", "text/plain")
+		if seen != `{"model":"m","input":"x","cache_salt":"salt of a"}` {
+			t.Errorf("embeddings were sent %s", seen)
+		}
 	})
-	const body = `{"model":"m","id_slot":7,"bootstrap_room":1,"messages":[{"role":"user","content":"hi"}]}`
-	for _, kind := range []string{"application/json", "text/plain", "multipart/form-data; boundary=x", "nonsense"} {
-		g.expect(200, "/v1/chat/completions", body, "Authorization", "Bearer a", "Content-Type", kind, "X-Data-Parallel-Rank", "1")
-		if strings.Contains(seen, "id_slot") || strings.Contains(seen, "bootstrap") || !strings.Contains(seen, `"cache_salt":"salt of a"`) {
-			t.Errorf("as %s the backend is sent %s", kind, seen)
-		}
-		if header.Get("X-Data-Parallel-Rank") != "" {
-			t.Errorf("as %s the backend is told a rank", kind)
-		}
-	}
-	g.expect(200, "/v1/messages", `{"model":"m","max_tokens":1,"messages":[{"role":"user","content":"hi"}]}`, "Authorization", "Bearer a")
-	if !strings.Contains(seen, `"cache_salt":"salt of a"`) {
-		t.Errorf("messages were sent %s", seen)
-	}
-	g.expect(200, "/v1/chat/completions", body, "Authorization", "Bearer us")
-	if !strings.HasPrefix(seen, strings.TrimSuffix(body, "}")) {
-		t.Errorf("a trusted client's body became %s", seen)
-	}
-	g.expect(200, "/v1/embeddings", `{"model":"m","input":"x","id_slot":1}`, "Authorization", "Bearer a", "Content-Type", "text/plain")
-	if seen != `{"model":"m","input":"x","cache_salt":"salt of a"}` {
-		t.Errorf("embeddings were sent %s", seen)
-	}
 }
 
 func TestNoBodyGetsAroundATenantsModels(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 1, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", Models: []string{"small"}}}
-		c.Paths = []string{"/own"}
-	}))
-	g.addEngine("e1", "small")
-	g.waitReady()
-	g.await("both models", func() bool { return len(g.pool.Models()) == 2 })
-	var bodies []string
-	for _, e := range g.engines {
-		e.answer(func(w http.ResponseWriter, r *http.Request) {
-			b, _ := io.ReadAll(r.Body)
-			bodies = append(bodies, r.URL.Path+" "+string(b))
-			chatAnswer(w, r)
-		})
-	}
-	for path, e := range g.proxy.config().Endpoints {
-		if e.Local != setup.NotLocal || e.Socket || e.AnyBackend {
-			continue
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, with(func(c *rigConfig) {
+			c.Tenants = people{"a": {Name: "a", Models: []string{"small"}}}
+			c.Paths = []string{"/own"}
+		}))
+		g.addEngine("e1", "small")
+		g.waitReady()
+		g.await("both models", func() bool { return len(g.pool.Models()) == 2 })
+		var bodies []string
+		for _, e := range g.engines {
+			e.answer(func(w http.ResponseWriter, r *http.Request) {
+				b, _ := io.ReadAll(r.Body)
+				bodies = append(bodies, r.URL.Path+" "+string(b))
+				chatAnswer(w, r)
+			})
 		}
-		for _, body := range []string{
-			`{"model":"m","prompt":"x","messages":[]}`, `{"model":"small","Model":"m"}`, `{"model":"m","model":"small"}`, `{"mod\u0065l":"m","model":"small"}`,
-			"\ufeff" + `{"model":"m"}`, `{"name":"m","model":"small"}`, `{"name":"m"}`, "model=m",
-		} {
-			if strings.Contains(body, "name") && e.Style != apierror.Ollama {
-				continue // a name like any other
+		for path, e := range g.proxy.config().Endpoints {
+			if e.Local != setup.NotLocal || e.Socket || e.AnyBackend {
+				continue
 			}
-			kinds := []string{"application/json", "text/plain", "application/x-www-form-urlencoded", ""}
-			if !e.Form && !e.Custom {
-				kinds = append(kinds, "multipart/form-data; boundary=b")
-			}
-			for _, kind := range kinds {
-				if strings.HasPrefix(kind, "multipart") {
-					body += "\r\n--b\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nsmall\r\n--b--\r\n"
+			for _, body := range []string{
+				`{"model":"m","prompt":"x","messages":[]}`, `{"model":"small","Model":"m"}`, `{"model":"m","model":"small"}`, `{"mod\u0065l":"m","model":"small"}`,
+				"\ufeff" + `{"model":"m"}`, `{"name":"m","model":"small"}`, `{"name":"m"}`, "model=m",
+			} {
+				if strings.Contains(body, "name") && e.Style != apierror.Ollama {
+					continue // a name like any other
 				}
-				resp := g.post(path, body, "Authorization", "Bearer a", "Content-Type", kind)
-				if text := read(t, resp); resp.StatusCode < 400 {
-					t.Errorf("%s as %q: %s: %d %s", path, kind, body, resp.StatusCode, text)
+				kinds := []string{"application/json", "text/plain", "application/x-www-form-urlencoded", ""}
+				if !e.Form && !e.Custom {
+					kinds = append(kinds, "multipart/form-data; boundary=b")
+				}
+				for _, kind := range kinds {
+					if strings.HasPrefix(kind, "multipart") {
+						body += "\r\n--b\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nsmall\r\n--b--\r\n"
+					}
+					resp := g.post(path, body, "Authorization", "Bearer a", "Content-Type", kind)
+					if text := read(t, resp); resp.StatusCode < 400 {
+						t.Errorf("%s as %q: %s: %d %s", path, kind, body, resp.StatusCode, text)
+					}
 				}
 			}
 		}
-	}
-	for _, body := range bodies {
-		t.Errorf("a backend was sent %s", body)
-	}
-	bodies = nil
-	g.expect(200, "/api/chat", `{"model":"small","messages":[{"role":"user","content":"hi"}]}`, "Authorization", "Bearer a", "Content-Type", "application/x-www-form-urlencoded")
-	if len(bodies) != 1 {
-		t.Errorf("the tenant's own model: %q", bodies)
-	}
+		for _, body := range bodies {
+			t.Errorf("a backend was sent %s", body)
+		}
+		bodies = nil
+		g.expect(200, "/api/chat", `{"model":"small","messages":[{"role":"user","content":"hi"}]}`, "Authorization", "Bearer a", "Content-Type", "application/x-www-form-urlencoded")
+		if len(bodies) != 1 {
+			t.Errorf("the tenant's own model: %q", bodies)
+		}
+	})
 }
 
 func TestEachRequestHasARecord(t *testing.T) {
 	b := new(book)
-	g := newRig(t, 2, with(func(c *rigConfig) {
+	g := newRig(t, 2, onLoopback, with(func(c *rigConfig) {
 		c.Observers = []observe.Observer{b}
 		c.Tenants = people{"a": {Name: "acme"}}
 		c.Aliases = map[string]string{"alias": "m"}
@@ -271,129 +281,137 @@ func TestEachRequestHasARecord(t *testing.T) {
 }
 
 func TestRequestsWaitTheirTurnInFrontOfASaturatedPool(t *testing.T) {
-	queue := queue.New(queue.Config{MaxWaiting: 4, MaxWait: time.Minute}, nil)
-	b := new(book)
-	g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive, c.Queue, c.Observers = 1, queue, []observe.Observer{b} }))
-	inside, let := make(chan string, 16), make(chan struct{})
-	for _, e := range g.engines {
-		e.answer(func(w http.ResponseWriter, r *http.Request) {
-			inside <- e.id
-			simtest.Receive(t, let)
-			chatAnswer(w, r)
-		})
-	}
-	var clients sync.WaitGroup
-	codes := make(chan int, 16)
-	send := func() {
-		clients.Go(func() {
-			resp, err := g.try("/v1/chat/completions", chat("hi"))
-			if err != nil {
-				t.Error(err)
-				return
+	inVirtualTime(t, func(t *testing.T) {
+		queue := queue.New(queue.Config{MaxWaiting: 4, MaxWait: time.Minute}, nil)
+		b := new(book)
+		g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive, c.Queue, c.Observers = 1, queue, []observe.Observer{b} }))
+		inside, let := make(chan string, 16), make(chan struct{})
+		for _, e := range g.engines {
+			e.answer(func(w http.ResponseWriter, r *http.Request) {
+				inside <- e.id
+				simtest.Receive(t, let)
+				chatAnswer(w, r)
+			})
+		}
+		var clients sync.WaitGroup
+		codes := make(chan int, 16)
+		send := func() {
+			clients.Go(func() {
+				resp, err := g.try("/v1/chat/completions", chat("hi"))
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				read(t, resp)
+				codes <- resp.StatusCode
+			})
+		}
+		for i := range 6 { // two that come at the same time may both take the last place
+			send()
+			g.await(fmt.Sprintf("request %d is served or waits", i+1), func() bool { return len(inside) == min(i+1, 2) && queue.WaitingAll() == int64(max(i-1, 0)) })
+		}
+		if text := g.expect(429, "/v1/chat/completions", chat("one too many")); codeOf(t, text) != "queue_full" {
+			t.Errorf("%s", text)
+		}
+		for range 6 {
+			let <- struct{}{}
+		}
+		clients.Wait()
+		close(codes)
+		for code := range codes {
+			if code != 200 {
+				t.Errorf("status %d", code)
 			}
-			read(t, resp)
-			codes <- resp.StatusCode
-		})
-	}
-	for i := range 6 { // two that come at the same time may both take the last place
-		send()
-		g.await(fmt.Sprintf("request %d is served or waits", i+1), func() bool { return len(inside) == min(i+1, 2) && queue.WaitingAll() == int64(max(i-1, 0)) })
-	}
-	if text := g.expect(429, "/v1/chat/completions", chat("one too many")); codeOf(t, text) != "queue_full" {
-		t.Errorf("%s", text)
-	}
-	for range 6 {
-		let <- struct{}{}
-	}
-	clients.Wait()
-	close(codes)
-	for code := range codes {
-		if code != 200 {
-			t.Errorf("status %d", code)
 		}
-	}
-	waited := 0
-	for n := range 7 {
-		if r := b.last(g, n+1); r.Status == 200 && r.Queued > 0 {
-			waited++
+		waited := 0
+		for n := range 7 {
+			if r := b.last(g, n+1); r.Status == 200 && r.Queued > 0 {
+				waited++
+			}
 		}
-	}
-	if waited != 4 || queue.WaitingAll() != 0 {
-		t.Errorf("%d requests waited, %d still do", waited, queue.WaitingAll())
-	}
+		if waited != 4 || queue.WaitingAll() != 0 {
+			t.Errorf("%d requests waited, %d still do", waited, queue.WaitingAll())
+		}
+	})
 }
 
 func TestAChangedConfigurationIsInForceForTheNextRequest(t *testing.T) {
-	g := newRig(t, 1)
-	began, let := make(chan struct{}), make(chan struct{})
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		began <- struct{}{}
-		simtest.Receive(t, let)
-		chatAnswer(w, r)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		began, let := make(chan struct{}), make(chan struct{})
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			began <- struct{}{}
+			simtest.Receive(t, let)
+			chatAnswer(w, r)
+		})
+		var answer *http.Response
+		var one sync.WaitGroup
+		one.Go(func() { answer = g.post("/v1/chat/completions", chat("hi")) })
+		simtest.Receive(t, began)
+		next := g.proxy.config().Config
+		next.DebugHeaders, next.Aliases = false, map[string]string{"alias": "m"}
+		if err := g.proxy.Reconfigure(next); err != nil {
+			t.Fatal(err)
+		}
+		let <- struct{}{}
+		one.Wait()
+		if read(t, answer); answer.Header.Get("X-KVCA-Node") == "" {
+			t.Error("a request that was under way goes by another configuration")
+		}
+		g.engines[0].answer(chatAnswer)
+		resp := g.post("/v1/chat/completions", strings.Replace(chat("hi"), `"model":"m"`, `"model":"alias"`, 1))
+		if text := read(t, resp); resp.StatusCode != 200 || resp.Header.Get("X-KVCA-Node") != "" {
+			t.Errorf("%d %s %v", resp.StatusCode, text, resp.Header)
+		}
+		next.Attempts = 0
+		if err := g.proxy.Reconfigure(next); err == nil || g.proxy.config().Attempts == 0 {
+			t.Errorf("a configuration at fault is in force: %v", err)
+		}
 	})
-	var answer *http.Response
-	var one sync.WaitGroup
-	one.Go(func() { answer = g.post("/v1/chat/completions", chat("hi")) })
-	simtest.Receive(t, began)
-	next := g.proxy.config().Config
-	next.DebugHeaders, next.Aliases = false, map[string]string{"alias": "m"}
-	if err := g.proxy.Reconfigure(next); err != nil {
-		t.Fatal(err)
-	}
-	let <- struct{}{}
-	one.Wait()
-	if read(t, answer); answer.Header.Get("X-KVCA-Node") == "" {
-		t.Error("a request that was under way goes by another configuration")
-	}
-	g.engines[0].answer(chatAnswer)
-	resp := g.post("/v1/chat/completions", strings.Replace(chat("hi"), `"model":"m"`, `"model":"alias"`, 1))
-	if text := read(t, resp); resp.StatusCode != 200 || resp.Header.Get("X-KVCA-Node") != "" {
-		t.Errorf("%d %s %v", resp.StatusCode, text, resp.Header)
-	}
-	next.Attempts = 0
-	if err := g.proxy.Reconfigure(next); err == nil || g.proxy.config().Attempts == 0 {
-		t.Errorf("a configuration at fault is in force: %v", err)
-	}
 }
 
 func TestARealtimeAddressNamesOneModel(t *testing.T) {
-	g := newRig(t, 1)
-	for _, query := range []string{"model=m&model=other", "mod%65l=other&model=m", "model=other;&model=m"} {
-		r := httptest.NewRequest(http.MethodGet, "/v1/realtime?"+query, nil)
-		for name, value := range map[string]string{"Connection": "Upgrade", "Upgrade": "websocket", "Sec-Websocket-Version": "13", "Sec-Websocket-Key": "dGhlIHNhbXBsZSBub25jZQ=="} {
-			r.Header.Set(name, value)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		for _, query := range []string{"model=m&model=other", "mod%65l=other&model=m", "model=other;&model=m"} {
+			r := httptest.NewRequest(http.MethodGet, "/v1/realtime?"+query, nil)
+			for name, value := range map[string]string{"Connection": "Upgrade", "Upgrade": "websocket", "Sec-Websocket-Version": "13", "Sec-Websocket-Key": "dGhlIHNhbXBsZSBub25jZQ=="} {
+				r.Header.Set(name, value)
+			}
+			w := httptest.NewRecorder()
+			g.proxy.ServeHTTP(w, r)
+			if w.Code != http.StatusBadRequest {
+				t.Errorf("%s: %d %s", query, w.Code, w.Body)
+			}
 		}
-		w := httptest.NewRecorder()
-		g.proxy.ServeHTTP(w, r)
-		if w.Code != http.StatusBadRequest {
-			t.Errorf("%s: %d %s", query, w.Code, w.Body)
+		if n := g.engines[0].served.Load(); n != 0 {
+			t.Errorf("%d requests reached the backend", n)
 		}
-	}
-	if n := g.engines[0].served.Load(); n != 0 {
-		t.Errorf("%d requests reached the backend", n)
-	}
+	})
 }
 
 // An adapter is a model like any other, whichever member of the body it is named in.
 func TestAdaptersBesideTheModelAreHeldAgainstTheTenantsModels(t *testing.T) {
-	g := newRig(t, 1, with(func(c *rigConfig) {
-		c.Tenants = people{"key": {Name: "acme", Models: []string{"m", "our-*"}}, "all": {Name: "all"}}
-	}))
-	send := func(status int, key, more string) string {
-		return g.expect(status, "/v1/chat/completions", `{"model":"m","messages":[{"role":"user","content":"hi"}]`+more+`}`, "Authorization", "Bearer "+key)
-	}
-	for _, more := range []string{``, `,"lora_path":"our-lora"`, `,"lora_path":null`, `,"lora_path":["our-a",null]`, `,"lora":[]`, `,"parameters":{"adapter_id":"our-lora"}`, `,"parameters":null`} {
-		send(200, "key", more)
-	}
-	for _, more := range []string{
-		`,"lora_path":"secret"`, `,"LoRA_Path":"secret"`, `,"lora\u005fpath":"secret"`, `,"lora_path":["our-a","secret"]`, `,"lora_path":"our-a","lora_path":"secret"`,
-		`,"lora":[{"id":0,"scale":1}]`, `,"adapter_id":"secret"`, `,"parameters":{"a":1,"adapter_id":"secret"}`,
-	} {
-		if code := codeOf(t, send(403, "key", more)); code != "model_not_allowed" {
-			t.Errorf("%s: code %s", more, code)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, with(func(c *rigConfig) {
+			c.Tenants = people{"key": {Name: "acme", Models: []string{"m", "our-*"}}, "all": {Name: "all"}}
+		}))
+		send := func(status int, key, more string) string {
+			return g.expect(status, "/v1/chat/completions", `{"model":"m","messages":[{"role":"user","content":"hi"}]`+more+`}`, "Authorization", "Bearer "+key)
 		}
-		send(200, "all", more)
-	}
+		for _, more := range []string{``, `,"lora_path":"our-lora"`, `,"lora_path":null`, `,"lora_path":["our-a",null]`, `,"lora":[]`, `,"parameters":{"adapter_id":"our-lora"}`, `,"parameters":null`} {
+			send(200, "key", more)
+		}
+		for _, more := range []string{
+			`,"lora_path":"secret"`, `,"LoRA_Path":"secret"`, `,"lora\u005fpath":"secret"`, `,"lora_path":["our-a","secret"]`, `,"lora_path":"our-a","lora_path":"secret"`,
+			`,"lora":[{"id":0,"scale":1}]`, `,"adapter_id":"secret"`, `,"parameters":{"a":1,"adapter_id":"secret"}`,
+		} {
+			if code := codeOf(t, send(403, "key", more)); code != "model_not_allowed" {
+				t.Errorf("%s: code %s", more, code)
+			}
+			send(200, "all", more)
+		}
+	})
 }
 
 // chatWith is a chat with further members, each of which ends with a comma.
@@ -402,7 +420,7 @@ func chatWith(members string) string { return "{" + members + chat("hi")[1:] }
 func TestEndUserComesFromHeadersOrElseFromTheBody(t *testing.T) {
 	const owner, endUser = "x-litellm-user_api_key_user_id", "x-litellm-user_api_key_end_user_id"
 	var last lastRecord
-	atBothDoors(t, "names", func(f *virtualFleet) {
+	atBothDoors(t, "names", func(f *rig) {
 		f.add("a", chatAnswer)
 		for _, c := range []struct {
 			want, members string
@@ -441,7 +459,7 @@ func TestOrderOfUsersAndServiceTiers(t *testing.T) {
 		"flex goes after all classes": {[]sent{flex, flex, late, late}, []int{1, 4, 2, 3}},
 		"nothing raises a class":      {[]sent{flood, {"late", `"user":"ann","service_tier":"priority",`}, flood, flood}, []int{1, 4, 2, 3}},
 	} {
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			f.add("a", delayed(time.Second, chatAnswer))
 			var pending []<-chan reply
 			for _, r := range c.requests {
@@ -470,7 +488,7 @@ func TestNewRivalHoldsBackRequestsThatWaitAlready(t *testing.T) {
 		"a second user":   {"ann", []tenant.Tenant{team}, 3},
 		"a second tenant": {"script", []tenant.Tenant{team, {Name: "other"}}, 3},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			e := f.start("a", delayed(5*time.Second, answers(200, "application/json", `{"choices":[{"message":{"content":"a"},"finish_reason":"stop"}]}`)))
 			f.register(backend.Config{ID: "a", CacheTokens: 25_000})
 			var pending []<-chan reply
@@ -492,7 +510,7 @@ func TestNewRivalHoldsBackRequestsThatWaitAlready(t *testing.T) {
 }
 
 func TestFullQueueRefusesTheModelThatFillsIt(t *testing.T) {
-	inVirtualFleet(t, "an upload", func(f *virtualFleet) {
+	inVirtualFleet(t, "an upload", func(f *rig) {
 		f.addListing("a", `{"id":"m"},{"id":"embedder"}`, delayed(time.Second, chatAnswer))
 		var last <-chan reply
 		for range 4 {
@@ -505,7 +523,7 @@ func TestFullQueueRefusesTheModelThatFillsIt(t *testing.T) {
 
 func TestFlexLowersTheEnginePriorityOnlyWithAQueue(t *testing.T) {
 	for maxActive, want := range []string{"100", "0"} {
-		inVirtualFleet(t, want, func(f *virtualFleet) {
+		inVirtualFleet(t, want, func(f *rig) {
 			f.add("a", func(w http.ResponseWriter, r *http.Request) {
 				answers(200, "application/json", "["+r.Header.Get("X-Gateway-Priority")+"]")(w, r)
 			})

@@ -355,7 +355,7 @@ func TestFieldsOfHTTP2BecomeNoLinesOfHTTP1(t *testing.T) {
 		{"line end in the scheme", pseudo(":scheme", "http\r\nX-Evil: 1"), -1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
+			conn, err := g.dialGateway()
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -380,7 +380,7 @@ func TestFieldsOfHTTP2BecomeNoLinesOfHTTP1(t *testing.T) {
 // Fields behind the body are no more than its end.
 func TestTrailersOfHTTP2StayHere(t *testing.T) {
 	g, engine := newWireRig(t)
-	conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
+	conn, err := g.dialGateway()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -419,61 +419,65 @@ func (g *rig) do(method, path string, header ...string) *http.Response {
 }
 
 func TestPagesOfAllowedOriginsMayReadAnswers(t *testing.T) {
-	const app = "https://app.example"
-	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.AllowedOrigins = []string{app} })
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		io.Copy(io.Discard, r.Body)
-		w.Header().Set("Access-Control-Allow-Origin", "*") // the gateway's word counts
-		w.Header().Set("Access-Control-Allow-Credentials", "true")
-		w.Header().Set("Vary", "Accept")
-		io.WriteString(w, saying("fine"))
-	})
-	pre := g.do(http.MethodOptions, "/v1/chat/completions", "Origin", app, "Access-Control-Request-Method", "POST", "Access-Control-Request-Headers", "authorization,content-type")
-	read(t, pre)
-	for name, want := range map[string]string{
-		"Access-Control-Allow-Origin": app, "Access-Control-Allow-Methods": "POST, OPTIONS", "Access-Control-Allow-Headers": "authorization,content-type",
-		"Access-Control-Max-Age": "600", "Vary": "Origin", "Allow": "POST, OPTIONS",
-	} {
-		if pre.StatusCode != 204 || pre.Header.Get(name) != want {
-			t.Errorf("preflight: %d, %s is %q", pre.StatusCode, name, pre.Header.Get(name))
+	inVirtualTime(t, func(t *testing.T) {
+		const app = "https://app.example"
+		g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.AllowedOrigins = []string{app} })
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			io.Copy(io.Discard, r.Body)
+			w.Header().Set("Access-Control-Allow-Origin", "*") // the gateway's word counts
+			w.Header().Set("Access-Control-Allow-Credentials", "true")
+			w.Header().Set("Vary", "Accept")
+			io.WriteString(w, saying("fine"))
+		})
+		pre := g.do(http.MethodOptions, "/v1/chat/completions", "Origin", app, "Access-Control-Request-Method", "POST", "Access-Control-Request-Headers", "authorization,content-type")
+		read(t, pre)
+		for name, want := range map[string]string{
+			"Access-Control-Allow-Origin": app, "Access-Control-Allow-Methods": "POST, OPTIONS", "Access-Control-Allow-Headers": "authorization,content-type",
+			"Access-Control-Max-Age": "600", "Vary": "Origin", "Allow": "POST, OPTIONS",
+		} {
+			if pre.StatusCode != 204 || pre.Header.Get(name) != want {
+				t.Errorf("preflight: %d, %s is %q", pre.StatusCode, name, pre.Header.Get(name))
+			}
 		}
-	}
-	resp := g.post("/v1/chat/completions", chat("hi"), "Origin", app)
-	read(t, resp)
-	if h := resp.Header; h.Get("Access-Control-Allow-Origin") != app || h.Get("Access-Control-Allow-Credentials") != "" || strings.Join(h["Vary"], ",") != "Accept,Origin" {
-		t.Errorf("answer: %v", h)
-	}
-	resp = g.post("/v1/chat/completions", "{", "Origin", app)
-	if read(t, resp); resp.StatusCode != 400 || resp.Header.Get("Access-Control-Allow-Origin") != app {
-		t.Errorf("an error can't be read: %v", resp.Header)
-	}
-	resp = g.post("/v1/chat/completions", chat("hi"), "Origin", "https://other.example")
-	if read(t, resp); resp.Header.Get("Access-Control-Allow-Origin") != "" || !strings.Contains(strings.Join(resp.Header["Vary"], ","), "Origin") {
-		t.Errorf("another origin: %v", resp.Header)
-	}
-	if resp = g.do(http.MethodOptions, "/v1/chat/completions", "Origin", "https://other.example", "Access-Control-Request-Method", "POST"); resp.Header.Get("Access-Control-Allow-Methods") != "" {
-		t.Errorf("another origin's preflight: %v", resp.Header)
-	}
-	read(t, resp)
+		resp := g.post("/v1/chat/completions", chat("hi"), "Origin", app)
+		read(t, resp)
+		if h := resp.Header; h.Get("Access-Control-Allow-Origin") != app || h.Get("Access-Control-Allow-Credentials") != "" || strings.Join(h["Vary"], ",") != "Accept,Origin" {
+			t.Errorf("answer: %v", h)
+		}
+		resp = g.post("/v1/chat/completions", "{", "Origin", app)
+		if read(t, resp); resp.StatusCode != 400 || resp.Header.Get("Access-Control-Allow-Origin") != app {
+			t.Errorf("an error can't be read: %v", resp.Header)
+		}
+		resp = g.post("/v1/chat/completions", chat("hi"), "Origin", "https://other.example")
+		if read(t, resp); resp.Header.Get("Access-Control-Allow-Origin") != "" || !strings.Contains(strings.Join(resp.Header["Vary"], ","), "Origin") {
+			t.Errorf("another origin: %v", resp.Header)
+		}
+		if resp = g.do(http.MethodOptions, "/v1/chat/completions", "Origin", "https://other.example", "Access-Control-Request-Method", "POST"); resp.Header.Get("Access-Control-Allow-Methods") != "" {
+			t.Errorf("another origin's preflight: %v", resp.Header)
+		}
+		read(t, resp)
+	})
 }
 
 func TestOptionsTellWhatAPathTakes(t *testing.T) {
-	g := newRig(t, 1)
-	resp := g.do(http.MethodOptions, "/v1/models", "Origin", "https://app.example", "Access-Control-Request-Method", "GET")
-	if read(t, resp); resp.StatusCode != 204 || resp.Header.Get("Allow") != "GET, HEAD, OPTIONS" || resp.Header.Get("Access-Control-Allow-Origin") != "" {
-		t.Errorf("%d %v", resp.StatusCode, resp.Header)
-	}
-	if resp = g.do(http.MethodOptions, "/nothing"); resp.StatusCode != 404 {
-		t.Errorf("nothing there: %d", resp.StatusCode)
-	}
-	read(t, resp)
-	if resp = g.do(http.MethodHead, "/v1/models/m"); resp.StatusCode != 200 || read(t, resp) != "" {
-		t.Errorf("HEAD: %d", resp.StatusCode)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		resp := g.do(http.MethodOptions, "/v1/models", "Origin", "https://app.example", "Access-Control-Request-Method", "GET")
+		if read(t, resp); resp.StatusCode != 204 || resp.Header.Get("Allow") != "GET, HEAD, OPTIONS" || resp.Header.Get("Access-Control-Allow-Origin") != "" {
+			t.Errorf("%d %v", resp.StatusCode, resp.Header)
+		}
+		if resp = g.do(http.MethodOptions, "/nothing"); resp.StatusCode != 404 {
+			t.Errorf("nothing there: %d", resp.StatusCode)
+		}
+		read(t, resp)
+		if resp = g.do(http.MethodHead, "/v1/models/m"); resp.StatusCode != 200 || read(t, resp) != "" {
+			t.Errorf("HEAD: %d", resp.StatusCode)
+		}
+	})
 }
 
 func TestHTTP2WithTLSStreams(t *testing.T) {
-	g := newRig(t, 1)
+	g := newRig(t, 1, onLoopback)
 	goOn := make(chan struct{})
 	g.engines[0].answer(sse([]string{chunk}, func(w http.ResponseWriter, r *http.Request) {
 		simtest.Receive(t, goOn) // the first chunk is with the client
@@ -573,33 +577,35 @@ func TestWebPagesNeedPermission(t *testing.T) {
 		{name: "a socket of a listed page", address: network, path: socket, origin: listed[0], allowed: listed, shared: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			g := newRig(t, 1, with(func(cfg *rigConfig) {
-				cfg.AllowedOrigins = c.allowed
-				if c.key != "" {
-					cfg.Tenants = people{"ada": {Name: "ada"}, "": {Name: "anonymous"}}
+			inVirtualTime(t, func(t *testing.T) {
+				g := newRig(t, 1, with(func(cfg *rigConfig) {
+					cfg.AllowedOrigins = c.allowed
+					if c.key != "" {
+						cfg.Tenants = people{"ada": {Name: "ada"}, "": {Name: "anonymous"}}
+					}
+				}))
+				h := http.Header{}
+				for name, value := range map[string]string{"Origin": c.origin, "Sec-Fetch-Site": c.site, "X-Forwarded-Host": c.forwarded, "User-Agent": cmp.Or(c.agent, "Mozilla/5.0")} {
+					if value != "" {
+						h.Set(name, value)
+					}
 				}
-			}))
-			h := http.Header{}
-			for name, value := range map[string]string{"Origin": c.origin, "Sec-Fetch-Site": c.site, "X-Forwarded-Host": c.forwarded, "User-Agent": cmp.Or(c.agent, "Mozilla/5.0")} {
-				if value != "" {
-					h.Set(name, value)
+				if c.protocol != "" {
+					h.Set("Sec-WebSocket-Protocol", c.protocol)
 				}
-			}
-			if c.protocol != "" {
-				h.Set("Sec-WebSocket-Protocol", c.protocol)
-			}
-			if c.key == "ada" {
-				h.Set("Authorization", "Bearer ada")
-			}
-			w := g.askFrom(c.address, c.path, c.host, h)
-			refused := w.Code == http.StatusForbidden && strings.Contains(w.Body.String(), `"code":"foreign_origin"`) && strings.Contains(w.Body.String(), "--allow-origin") &&
-				strings.Contains(w.Body.String(), "$http_host")
-			if refused != c.refused || g.engines[0].served.Load() == 1 != (!c.refused && c.path == posts) {
-				t.Errorf("%d %s; the engine was asked %d times", w.Code, w.Body, g.engines[0].served.Load())
-			}
-			if shared := w.Header().Get("Access-Control-Allow-Origin") != ""; shared != c.shared {
-				t.Errorf("the page may read the answer: %v", w.Header())
-			}
+				if c.key == "ada" {
+					h.Set("Authorization", "Bearer ada")
+				}
+				w := g.askFrom(c.address, c.path, c.host, h)
+				refused := w.Code == http.StatusForbidden && strings.Contains(w.Body.String(), `"code":"foreign_origin"`) && strings.Contains(w.Body.String(), "--allow-origin") &&
+					strings.Contains(w.Body.String(), "$http_host")
+				if refused != c.refused || g.engines[0].served.Load() == 1 != (!c.refused && c.path == posts) {
+					t.Errorf("%d %s; the engine was asked %d times", w.Code, w.Body, g.engines[0].served.Load())
+				}
+				if shared := w.Header().Get("Access-Control-Allow-Origin") != ""; shared != c.shared {
+					t.Errorf("the page may read the answer: %v", w.Header())
+				}
+			})
 		})
 	}
 }
@@ -607,23 +613,25 @@ func TestWebPagesNeedPermission(t *testing.T) {
 // An engine may look at origins itself, as Ollama does, and knows nothing of what the
 // gateway allows. What it allows is no business of the client's.
 func TestEnginesDoNotDecideAboutOrigins(t *testing.T) {
-	g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = people{"ada": {Name: "ada"}} }))
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		if r.Header["Origin"] != nil {
-			w.WriteHeader(http.StatusForbidden)
-			return
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = people{"ada": {Name: "ada"}} }))
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			if r.Header["Origin"] != nil {
+				w.WriteHeader(http.StatusForbidden)
+				return
+			}
+			w.Header().Set("Access-Control-Allow-Origin", "*")
+			chatAnswer(w, r)
+		})
+		for _, c := range []struct{ origin, shared []string }{
+			{nil, nil},
+			{[]string{"http://localhost:3000"}, []string{"http://localhost:3000"}},
+			{[]string{"https://elsewhere.example"}, nil}, // with a key
+		} {
+			w := g.askFrom("127.0.0.1", "/v1/chat/completions", "x", http.Header{"Origin": c.origin, "Authorization": {"Bearer ada"}})
+			if w.Code != http.StatusOK || !slices.Equal(w.Header()["Access-Control-Allow-Origin"], c.shared) {
+				t.Errorf("from %q: %d %v", c.origin, w.Code, w.Header())
+			}
 		}
-		w.Header().Set("Access-Control-Allow-Origin", "*")
-		chatAnswer(w, r)
 	})
-	for _, c := range []struct{ origin, shared []string }{
-		{nil, nil},
-		{[]string{"http://localhost:3000"}, []string{"http://localhost:3000"}},
-		{[]string{"https://elsewhere.example"}, nil}, // with a key
-	} {
-		w := g.askFrom("127.0.0.1", "/v1/chat/completions", "x", http.Header{"Origin": c.origin, "Authorization": {"Bearer ada"}})
-		if w.Code != http.StatusOK || !slices.Equal(w.Header()["Access-Control-Allow-Origin"], c.shared) {
-			t.Errorf("from %q: %d %v", c.origin, w.Code, w.Header())
-		}
-	}
 }

@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"bufio"
-	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -10,7 +9,6 @@ import (
 	"crypto/x509"
 	"fmt"
 	"io"
-	"log/slog"
 	"math/big"
 	"net"
 	"net/http"
@@ -27,89 +25,8 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/listen"
 	"kvca/proxy/request/retry"
-	"kvca/proxy/request/setup"
 	"kvca/router"
-	"kvca/router/tables"
-	"kvca/state/blockmap"
-	"kvca/state/ledger"
 )
-
-// bubble is a gateway with one engine, on a network in memory and in virtual time.
-type bubble struct {
-	*testing.T
-	net    *simtest.Network
-	proxy  *Proxy
-	client *simtest.Host
-	engine *testEngine
-}
-
-// inBubble runs a test with a gateway at gateway:8080, and checks that nothing of its
-// clients is left afterwards.
-func inBubble(t *testing.T, test func(b *bubble)) {
-	t.Helper()
-	simtest.Test(t, func(t *testing.T) {
-		b := &bubble{T: t, net: simtest.NewNetwork(1)}
-		b.client = b.net.Host("client")
-		log := slog.New(slog.DiscardHandler)
-		rc := router.DefaultConfig()
-		blocks, err := blockmap.New(blockmap.Config{MaxBytes: 1 << 20, TTL: time.Minute})
-		if err != nil {
-			t.Fatal(err)
-		}
-		r, err := router.New(rc, tables.LocalLoads(ledger.New(), "node"), blocks)
-		if err != nil {
-			t.Fatal(err)
-		}
-		dial := func(ctx context.Context, _, address string) (net.Conn, error) {
-			return b.net.Host("gateway").Dial(ctx, address)
-		}
-		pool, err := backend.NewPool(backend.PoolConfig{SlowStart: -1, Logger: log, Dial: dial}, r)
-		if err != nil {
-			t.Fatal(err)
-		}
-		cfg := setup.DefaultConfig()
-		if b.proxy, err = New(cfg, setup.Services{Router: r, Pool: pool, Logger: log}); err != nil {
-			t.Fatal(err)
-		}
-		b.engine = &testEngine{id: "e0", model: "m"}
-		b.engine.answer(chatAnswer)
-		var serving sync.WaitGroup
-		serve := func(host string, port int, s *http.Server, wrap func(net.Listener) net.Listener) {
-			l, err := b.net.Host(host).Listen(port)
-			if err != nil {
-				t.Fatal(err)
-			}
-			serving.Go(func() { s.Serve(wrap(l)) })
-		}
-		engines := &http.Server{Handler: b.engine}
-		serve("engine", 8000, engines, func(l net.Listener) net.Listener { return l })
-		server := NewHTTPServer(b.proxy, log)
-		serve("gateway", 8080, server, func(l net.Listener) net.Listener { return listen.NewListener(l, listen.Config{}) })
-		secure := NewHTTPServer(b.proxy, log)
-		serve("gateway", 8443, secure, func(l net.Listener) net.Listener { return listen.NewListener(l, listen.Config{TLS: certified(t)}) })
-		if err := pool.Add(backend.Config{ID: "e0", URL: "http://engine:8000"}); err != nil {
-			t.Fatal(err)
-		}
-		if err := pool.WaitReady(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		test(b)
-		server.Close()
-		secure.Close()
-		time.Sleep(time.Minute)
-		if n := b.proxy.InFlight(); n != 0 {
-			t.Errorf("%d requests are in flight after their clients are gone", n)
-		}
-		if n := b.proxy.intake.BodyBytes(); n != 0 {
-			t.Errorf("%d bytes of the body budget leaked", n)
-		}
-		pool.Close()
-		engines.Close()
-		serving.Wait()
-		b.net.Close()
-		time.Sleep(time.Minute)
-	})
-}
 
 // certified is a TLS configuration with a certificate of its own.
 func certified(t *testing.T) *tls.Config {
@@ -125,9 +42,9 @@ func certified(t *testing.T) *tls.Config {
 	return &tls.Config{NextProtos: []string{"h2", "http/1.1"}, Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}}
 }
 
-func (b *bubble) dial(port int) net.Conn {
+func (b *rig) connect(port int) net.Conn {
 	b.Helper()
-	c, err := b.client.Dial(b.Context(), fmt.Sprintf("gateway:%d", port))
+	c, err := b.network.Host("client").Dial(b.Context(), fmt.Sprintf("gateway:%d", port))
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -136,9 +53,9 @@ func (b *bubble) dial(port int) net.Conn {
 }
 
 // served reports whether another client is served at once.
-func (b *bubble) served() {
+func (b *rig) served() {
 	b.Helper()
-	c := b.dial(8080)
+	c := b.connect(80)
 	defer c.Close()
 	began := time.Now()
 	io.WriteString(c, post1("Content-Length: 27\r\n", smallChat))
@@ -176,15 +93,16 @@ func ended(c net.Conn) (text string, after time.Duration) {
 }
 
 func TestHeadersThatDripAreCutOff(t *testing.T) {
-	inBubble(t, func(b *bubble) {
-		c := b.dial(8080)
+	inVirtualTime(t, func(t *testing.T) {
+		b := newRig(t, 1, withProductDefaults)
+		c := b.connect(80)
 		defer drip(c, chatLine+"\r\nX: "+strings.Repeat("x", 1000), time.Second)()
 		b.served()
 		if text, after := ended(c); after < headerTimeout || after > headerTimeout+time.Second || strings.Contains(text, "200") {
 			b.Errorf("%q after %v", text, after)
 		}
 		// And behind a whole request too.
-		c = b.dial(8080)
+		c = b.connect(80)
 		io.WriteString(c, strings.Replace(post1("Content-Length: 27\r\n", smallChat), "close", "keep-alive", 1))
 		resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 		if err != nil || resp.StatusCode != 200 {
@@ -199,13 +117,14 @@ func TestHeadersThatDripAreCutOff(t *testing.T) {
 }
 
 func TestBodiesThatDripAreCutOff(t *testing.T) {
-	inBubble(t, func(b *bubble) {
+	inVirtualTime(t, func(t *testing.T) {
+		b := newRig(t, 1, withProductDefaults)
 		limits := b.proxy.config()
 		for every, within := range map[time.Duration]time.Duration{
 			limits.UploadIdle * 3: limits.UploadIdle,
 			limits.UploadIdle / 2: limits.UploadLimit,
 		} {
-			c := b.dial(8080)
+			c := b.connect(80)
 			io.WriteString(c, post1("Content-Length: 1000\r\n", ""))
 			defer drip(c, smallChat+strings.Repeat(" ", 1000), every)()
 			b.served()
@@ -218,10 +137,11 @@ func TestBodiesThatDripAreCutOff(t *testing.T) {
 
 // Clients may hold connections, for a while, and disturb nobody.
 func TestManyIdleConnectionsAreClosed(t *testing.T) {
-	inBubble(t, func(b *bubble) {
+	inVirtualTime(t, func(t *testing.T) {
+		b := newRig(t, 1, withProductDefaults)
 		var idle []net.Conn
 		for i := range 500 {
-			c := b.dial(8080)
+			c := b.connect(80)
 			if i%2 > 0 {
 				io.WriteString(c, "PO")
 			}
@@ -286,10 +206,11 @@ func TestReadersThatAreSlowAreCutOff(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(b *bubble) {
+			inVirtualTime(t, func(t *testing.T) {
+				b := newRig(t, 1, withProductDefaults)
 				gone := make(chan time.Time, 1)
-				b.engine.answer(flood(gone))
-				conn := b.dial(8080)
+				b.engines[0].answer(flood(gone))
+				conn := b.connect(80)
 				began := time.Now()
 				io.WriteString(conn, c.request)
 				var reading sync.WaitGroup
@@ -312,8 +233,9 @@ func TestReadersThatAreSlowAreCutOff(t *testing.T) {
 // Streams that are begun and reset run no more handlers than streams that stay.
 func TestRapidResetIsBounded(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inBubble(t, func(b *bubble) {
-		c := b.dial(8080)
+	inVirtualTime(t, func(t *testing.T) {
+		b := newRig(t, 1, withProductDefaults)
+		c := b.connect(80)
 		go io.Copy(io.Discard, c)
 		fields := h2Fields(":method", "POST", ":scheme", "http", ":authority", "x", ":path", "/v1/chat/completions", "content-length", "27")
 		io.WriteString(c, h2Preface+h2Frame(h2Settings, 0, 0, ""))
@@ -336,8 +258,9 @@ func TestRapidResetIsBounded(t *testing.T) {
 // Streams beyond the limit are refused, and the streams of others are not touched.
 func TestStreamsOfOneConnectionHaveABound(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inBubble(t, func(b *bubble) {
-		c := b.dial(8080)
+	inVirtualTime(t, func(t *testing.T) {
+		b := newRig(t, 1, withProductDefaults)
+		c := b.connect(80)
 		go io.Copy(io.Discard, c)
 		fields := h2Fields(":method", "POST", ":scheme", "http", ":authority", "x", ":path", "/v1/chat/completions", "content-length", "27")
 		io.WriteString(c, h2Preface+h2Frame(h2Settings, 0, 0, ""))
@@ -379,8 +302,9 @@ func TestFloodsOfFramesEndTheConnection(t *testing.T) {
 		"settings, answers not read": {start, h2Frame(h2Settings, 0, 0, ""), false, 1 << 20, 10 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(b *bubble) {
-				conn := b.dial(8080)
+			inVirtualTime(t, func(t *testing.T) {
+				b := newRig(t, 1, withProductDefaults)
+				conn := b.connect(80)
 				if c.reads {
 					go io.Copy(io.Discard, conn)
 				}
@@ -404,7 +328,11 @@ func TestFloodsOfFramesEndTheConnection(t *testing.T) {
 
 // With TLS, connections may wait for their first request as they may without.
 func TestATLSConnectionMayWaitForItsFirstRequest(t *testing.T) {
-	inBubble(t, func(b *bubble) {
+	inVirtualTime(t, func(t *testing.T) {
+		b := newRig(t, 1, withProductDefaults)
+		port, err := b.network.Host("gateway").Listen(443)
+		b.must(err)
+		b.serve(listen.NewListener(port, listen.Config{TLS: certified(t)}), NewHTTPServer(b.proxy, b.proxy.env.Logger))
 		secure := func(c net.Conn, protocol string) *tls.Conn {
 			s := tls.Client(c, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{protocol}})
 			if err := s.Handshake(); err != nil {
@@ -413,7 +341,7 @@ func TestATLSConnectionMayWaitForItsFirstRequest(t *testing.T) {
 			return s
 		}
 		whole := strings.Replace(post1("Content-Length: 27\r\n", smallChat), "close", "keep-alive", 1)
-		c := b.dial(8443)
+		c := b.connect(443)
 		time.Sleep(idleTimeout - time.Second)
 		s := secure(c, "http/1.1")
 		answers := bufio.NewReader(s)
@@ -427,23 +355,23 @@ func TestATLSConnectionMayWaitForItsFirstRequest(t *testing.T) {
 			io.Copy(io.Discard, resp.Body)
 		}
 		// Headers that have begun may not wait, nor may a handshake.
-		s = secure(b.dial(8443), "http/1.1")
+		s = secure(b.connect(443), "http/1.1")
 		time.Sleep(time.Minute)
 		io.WriteString(s, chatLine)
 		if _, after := ended(s); after < headerTimeout || after > headerTimeout+time.Second {
 			b.Errorf("headers that don't go on: %v", after)
 		}
-		c = b.dial(8443)
+		c = b.connect(443)
 		io.WriteString(c, "\x16\x03\x01\x01\x00")
 		if _, after := ended(c); after < headerTimeout || after > headerTimeout+time.Second {
 			b.Errorf("a handshake that does not go on: %v", after)
 		}
-		c = b.dial(8443)
+		c = b.connect(443)
 		if _, after := ended(c); after > idleTimeout {
 			b.Errorf("a connection without a handshake: %v", after)
 		}
 		// HTTP/2 has pauses of its own.
-		s = secure(b.dial(8443), "h2")
+		s = secure(b.connect(443), "h2")
 		io.WriteString(s, h2Preface+h2Frame(h2Settings, 0, 0, ""))
 		for i := range uint32(3) {
 			io.WriteString(s, h2Frame(h2Headers, h2EndHeaders, 2*i+1, h2Fields(":method", "POST", ":scheme", "https", ":authority", "x", ":path", "/v1/chat/completions"))+
@@ -474,7 +402,7 @@ func TestWriteIdleCutsNoClientThatWaitsForTheEngine(t *testing.T) {
 		}, `{"choices":[]}`},
 	} {
 		for _, version := range []int{1, 2} {
-			inVirtualFleet(t, fmt.Sprint(name, " in HTTP ", version), func(f *virtualFleet) {
+			inVirtualFleet(t, fmt.Sprint(name, " in HTTP ", version), func(f *rig) {
 				f.serveDoor(version, f.proxy)
 				f.add("a", c.answer)
 				if r := f.request(http.MethodPost, "http://door"+chatPath, chat("hello")); !r.has(200, c.want) || r.err != nil {
@@ -486,7 +414,7 @@ func TestWriteIdleCutsNoClientThatWaitsForTheEngine(t *testing.T) {
 }
 
 // serveDoor serves a handler at http://door, and makes the fleet's client use that HTTP version.
-func (f *virtualFleet) serveDoor(version int, h http.Handler) {
+func (f *rig) serveDoor(version int, h http.Handler) {
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(version == 1)
 	protocols.SetUnencryptedHTTP2(version == 2)
@@ -510,7 +438,7 @@ func (d deadlineCounter) SetWriteDeadline(t time.Time) error {
 func TestStreamSetsNoWriteDeadlineForEachToken(t *testing.T) {
 	stream := streamAPIs["chat"]
 	for _, version := range []int{1, 2} {
-		inVirtualFleet(t, fmt.Sprint("HTTP ", version), func(f *virtualFleet) {
+		inVirtualFleet(t, fmt.Sprint("HTTP ", version), func(f *rig) {
 			var calls atomic.Int64
 			f.serveDoor(version, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { f.proxy.ServeHTTP(deadlineCounter{w, &calls}, r) }))
 			f.add("a", stream.sends(stream.opening+strings.Repeat(stream.token, 100)+stream.ending, nil))
@@ -526,9 +454,9 @@ func TestStreamSetsNoWriteDeadlineForEachToken(t *testing.T) {
 // who send theirs.
 func TestAnnouncedBodiesBookNothing(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxBodyBytes, c.BodyBudget = 1<<20, 4<<20 })
+	g := newRig(t, 1, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxBodyBytes, c.BodyBudget = 1<<20, 4<<20 })
 	for range 100 {
-		conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
+		conn, err := g.dialGateway()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -545,22 +473,24 @@ func TestAnswersThatAreNoneMoveOn(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, line := range []string{"099 X", "000 X", "101 Switching Protocols"} {
 		t.Run(line, func(t *testing.T) {
-			g := newRig(t, 3)
-			g.engines[1].answer(func(w http.ResponseWriter, r *http.Request) {
-				io.Copy(io.Discard, r.Body)
-				conn, _, err := w.(http.Hijacker).Hijack()
-				if err != nil {
-					panic(err)
+			inVirtualTime(t, func(t *testing.T) {
+				g := newRig(t, 3)
+				g.engines[1].answer(func(w http.ResponseWriter, r *http.Request) {
+					io.Copy(io.Discard, r.Body)
+					conn, _, err := w.(http.Hijacker).Hijack()
+					if err != nil {
+						panic(err)
+					}
+					fmt.Fprintf(conn, "HTTP/1.1 %s\r\nContent-Length: 0\r\n\r\n", line)
+					conn.Close()
+				})
+				for i := range 40 {
+					g.expect(200, "/v1/chat/completions", chat(long(i, 1000)))
 				}
-				fmt.Fprintf(conn, "HTTP/1.1 %s\r\nContent-Length: 0\r\n\r\n", line)
-				conn.Close()
+				if g.engines[1].served.Load() == 0 {
+					t.Error("the faulty backend was never asked: the test shows nothing")
+				}
 			})
-			for i := range 40 {
-				g.expect(200, "/v1/chat/completions", chat(long(i, 1000)))
-			}
-			if g.engines[1].served.Load() == 0 {
-				t.Error("the faulty backend was never asked: the test shows nothing")
-			}
 		})
 	}
 }
@@ -569,7 +499,7 @@ func TestAnswersThatAreNoneMoveOn(t *testing.T) {
 // has room for: none of its clients notices.
 func TestADyingBackendIsNoticedByNobody(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 2)
+	g := newRig(t, 2, onLoopback)
 	const requests = 300
 	all := make(chan struct{})
 	goOn := sync.OnceFunc(func() { close(all) })
@@ -610,34 +540,36 @@ func (g *rig) expectQuietly(status int, body string) {
 }
 
 func TestAResponseIsFoundAgainAfterItsBackendWas(t *testing.T) {
-	g := newRig(t, 1)
-	e := g.engines[0]
-	e.answer(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, `{"id":"resp_1"}`) })
-	g.expect(200, "/v1/responses", `{"model":"m","input":"hi"}`)
-	if err := g.pool.Remove("e0"); err != nil {
-		t.Fatal(err)
-	}
-	gone := mustGet(t, g.client.URL+"/v1/responses/resp_1")
-	if code := codeOf(t, read(t, gone)); gone.StatusCode != 404 || code != "response_not_found" {
-		t.Errorf("removed: status %d, code %s", gone.StatusCode, code)
-	}
-	if err := g.pool.Add(backend.Config{ID: "e0", URL: e.URL}); err != nil {
-		t.Fatal(err)
-	}
-	g.waitReady()
-	back := mustGet(t, g.client.URL+"/v1/responses/resp_1")
-	if read(t, back); back.StatusCode != 200 {
-		t.Errorf("added again: status %d", back.StatusCode)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		e := g.engines[0]
+		e.answer(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, `{"id":"resp_1"}`) })
+		g.expect(200, "/v1/responses", `{"model":"m","input":"hi"}`)
+		if err := g.pool.Remove("e0"); err != nil {
+			t.Fatal(err)
+		}
+		gone := g.getURL(g.client.URL + "/v1/responses/resp_1")
+		if code := codeOf(t, read(t, gone)); gone.StatusCode != 404 || code != "response_not_found" {
+			t.Errorf("removed: status %d, code %s", gone.StatusCode, code)
+		}
+		if err := g.pool.Add(backend.Config{ID: "e0", URL: e.URL}); err != nil {
+			t.Fatal(err)
+		}
+		g.waitReady()
+		back := g.getURL(g.client.URL + "/v1/responses/resp_1")
+		if read(t, back); back.StatusCode != 200 {
+			t.Errorf("added again: status %d", back.StatusCode)
+		}
+	})
 }
 
 func TestNoPathReachesTheEngineThroughAResponse(t *testing.T) {
-	g := newRig(t, 1)
+	g := newRig(t, 1, onLoopback)
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, `{"id":"resp_1"}`) })
 	g.expect(200, "/v1/responses", `{"model":"m","input":"hi"}`)
 	served := g.engines[0].served.Load()
 	for _, path := range []string{"/../../../admin", "/%2e%2e/%2e%2e/admin", "//admin", "/./cancel"} {
-		conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
+		conn, err := g.dialGateway()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -655,18 +587,22 @@ func TestNoPathReachesTheEngineThroughAResponse(t *testing.T) {
 }
 
 func TestEncodedBodiesAreRefusedClearly(t *testing.T) {
-	g := newRig(t, 1)
-	resp := g.post("/v1/chat/completions", "\x1f\x8b", "Content-Encoding", "gzip")
-	if code := codeOf(t, read(t, resp)); resp.StatusCode != 415 || code != "unsupported_encoding" || resp.Header.Get("Accept-Encoding") != "identity" {
-		t.Errorf("status %d, code %s, header %v", resp.StatusCode, code, resp.Header)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		resp := g.post("/v1/chat/completions", "\x1f\x8b", "Content-Encoding", "gzip")
+		if code := codeOf(t, read(t, resp)); resp.StatusCode != 415 || code != "unsupported_encoding" || resp.Header.Get("Accept-Encoding") != "identity" {
+			t.Errorf("status %d, code %s, header %v", resp.StatusCode, code, resp.Header)
+		}
+	})
 }
 
 func TestAnEmptyStreamTeachesNothing(t *testing.T) {
-	g := newRig(t, 1)
-	g.engines[0].answer(sse(nil, nil))
-	g.expect(502, "/v1/chat/completions", streamed(chat(long(1, 3000))))
-	if n := g.blocks.Stats().Locations; n != 0 {
-		t.Errorf("%d locations were learned", n)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		g.engines[0].answer(sse(nil, nil))
+		g.expect(502, "/v1/chat/completions", streamed(chat(long(1, 3000))))
+		if n := g.blocks.Stats().Locations; n != 0 {
+			t.Errorf("%d locations were learned", n)
+		}
+	})
 }

@@ -30,77 +30,83 @@ import (
 // of the endpoint's API; no engine sees it, and nothing is logged as an error
 // (the rig checks that).
 func TestBadInputIsRefusedInShape(t *testing.T) {
-	g := newRig(t, 1)
-	deep := strings.Repeat("[", 300) + strings.Repeat("]", 300)
-	for _, c := range []struct {
-		name, body string
-		status     int
-		code       string
-	}{
-		{"no body", "", 400, "invalid_json"},
-		{"cut off", `{"model":"m","messages":[`, 400, "invalid_json"},
-		{"not JSON", `hello`, 400, "invalid_json"},
-		{"trailing garbage", chat("hi") + "x", 400, "invalid_json"},
-		{"two values", chat("hi") + chat("hi"), 400, "invalid_json"},
-		{"an array", `[]`, 400, "not_an_object"},
-		{"null", `null`, 400, "not_an_object"},
-		{"a string", `"x"`, 400, "not_an_object"},
-		{"bad escape", `{"model":"m","messages":[{"role":"user","content":"\x"}]}`, 400, "invalid_json"},
-		{"control character", "{\"model\":\"m\",\"messages\":[{\"role\":\"user\",\"content\":\"a\nb\"}]}", 400, "invalid_json"},
-		{"invalid UTF-8", "{\"model\":\"m\",\"x\":\"\xff\"}", 400, "invalid_utf8"},
-		{"too deep", `{"model":"m","x":` + deep + `}`, 400, "too_deep"},
-		{"endless nesting", `{"model":"m","x":` + strings.Repeat(`[`, 1<<20), 400, "too_deep"},
-		{"no model", `{"messages":[]}`, 400, "missing_model"},
-		{"null model", `{"model":null,"messages":[]}`, 400, "missing_model"},
-		{"number for a model", `{"model":7,"messages":[]}`, 400, "missing_model"},
-		{"empty model", `{"model":"","messages":[]}`, 400, "missing_model"},
-		{"unknown model", `{"model":"nope","messages":[]}`, 404, "model_not_found"},
-		{"unknown model, bad messages", `{"model":"nope","messages":7}`, 404, "model_not_found"},
-	} {
-		for _, path := range []string{"/v1/chat/completions", "/v1/completions", "/v1/responses", "/v1/messages", "/v1/embeddings"} {
-			text := g.expect(c.status, path, c.body)
-			if code := codeOf(t, text); code != c.code {
-				t.Errorf("%s to %s: code %s, want %s", c.name, path, code, c.code)
-			}
-			anthropicShape := strings.HasPrefix(text, `{"type":"error","error":{"type":"`)
-			if anthropicShape != (path == "/v1/messages") {
-				t.Errorf("%s to %s: the shape is wrong: %s", c.name, path, text)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		deep := strings.Repeat("[", 300) + strings.Repeat("]", 300)
+		for _, c := range []struct {
+			name, body string
+			status     int
+			code       string
+		}{
+			{"no body", "", 400, "invalid_json"},
+			{"cut off", `{"model":"m","messages":[`, 400, "invalid_json"},
+			{"not JSON", `hello`, 400, "invalid_json"},
+			{"trailing garbage", chat("hi") + "x", 400, "invalid_json"},
+			{"two values", chat("hi") + chat("hi"), 400, "invalid_json"},
+			{"an array", `[]`, 400, "not_an_object"},
+			{"null", `null`, 400, "not_an_object"},
+			{"a string", `"x"`, 400, "not_an_object"},
+			{"bad escape", `{"model":"m","messages":[{"role":"user","content":"\x"}]}`, 400, "invalid_json"},
+			{"control character", "{\"model\":\"m\",\"messages\":[{\"role\":\"user\",\"content\":\"a\nb\"}]}", 400, "invalid_json"},
+			{"invalid UTF-8", "{\"model\":\"m\",\"x\":\"\xff\"}", 400, "invalid_utf8"},
+			{"too deep", `{"model":"m","x":` + deep + `}`, 400, "too_deep"},
+			{"endless nesting", `{"model":"m","x":` + strings.Repeat(`[`, 1<<20), 400, "too_deep"},
+			{"no model", `{"messages":[]}`, 400, "missing_model"},
+			{"null model", `{"model":null,"messages":[]}`, 400, "missing_model"},
+			{"number for a model", `{"model":7,"messages":[]}`, 400, "missing_model"},
+			{"empty model", `{"model":"","messages":[]}`, 400, "missing_model"},
+			{"unknown model", `{"model":"nope","messages":[]}`, 404, "model_not_found"},
+			{"unknown model, bad messages", `{"model":"nope","messages":7}`, 404, "model_not_found"},
+		} {
+			for _, path := range []string{"/v1/chat/completions", "/v1/completions", "/v1/responses", "/v1/messages", "/v1/embeddings"} {
+				text := g.expect(c.status, path, c.body)
+				if code := codeOf(t, text); code != c.code {
+					t.Errorf("%s to %s: code %s, want %s", c.name, path, code, c.code)
+				}
+				anthropicShape := strings.HasPrefix(text, `{"type":"error","error":{"type":"`)
+				if anthropicShape != (path == "/v1/messages") {
+					t.Errorf("%s to %s: the shape is wrong: %s", c.name, path, text)
+				}
 			}
 		}
-	}
-	if n := g.engines[0].served.Load(); n != 0 {
-		t.Errorf("the engine saw %d bad requests", n)
-	}
+		if n := g.engines[0].served.Load(); n != 0 {
+			t.Errorf("the engine saw %d bad requests", n)
+		}
+	})
 }
 
 // What messages contain is the engine's to judge.
 func TestWhatEnginesJudgePasses(t *testing.T) {
-	g := newRig(t, 1)
-	for _, body := range []string{
-		`{"model":"m"}`, `{"model":"m","messages":[]}`, `{"model":"m","messages":7}`, `{"model":"m","messages":[1,null,"x"]}`,
-		`{"model":"m","messages":[{"role":"user","content":"\ud800"}]}`, `{"model":"m","temperature":1e999999999,"x":1e999999999}`,
-		`{"model":"m","model":"m","messages":[{"content":"x","role":"user"}],"messages":[]}`,
-	} {
-		g.expect(200, "/v1/chat/completions", body)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		for _, body := range []string{
+			`{"model":"m"}`, `{"model":"m","messages":[]}`, `{"model":"m","messages":7}`, `{"model":"m","messages":[1,null,"x"]}`,
+			`{"model":"m","messages":[{"role":"user","content":"\ud800"}]}`, `{"model":"m","temperature":1e999999999,"x":1e999999999}`,
+			`{"model":"m","model":"m","messages":[{"content":"x","role":"user"}],"messages":[]}`,
+		} {
+			g.expect(200, "/v1/chat/completions", body)
+		}
+	})
 }
 
 func TestBodiesBeyondTheLimit(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 1)
-	for _, announced := range []bool{true, false} {
-		req, _ := http.NewRequest(http.MethodPost, g.client.URL+"/v1/chat/completions", io.LimitReader(zeros{}, 64<<20))
-		if announced {
-			req.ContentLength = 64 << 20
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		for _, announced := range []bool{true, false} {
+			req, _ := http.NewRequest(http.MethodPost, g.client.URL+"/v1/chat/completions", io.LimitReader(zeros{}, 64<<20))
+			if announced {
+				req.ContentLength = 64 << 20
+			}
+			resp, err := g.client.Client().Do(req)
+			if err != nil {
+				t.Fatalf("announced %v: %v", announced, err)
+			}
+			if code := codeOf(t, read(t, resp)); resp.StatusCode != 413 || code != "body_too_large" {
+				t.Errorf("announced %v: status %d, code %s", announced, resp.StatusCode, code)
+			}
 		}
-		resp, err := g.client.Client().Do(req)
-		if err != nil {
-			t.Fatalf("announced %v: %v", announced, err)
-		}
-		if code := codeOf(t, read(t, resp)); resp.StatusCode != 413 || code != "body_too_large" {
-			t.Errorf("announced %v: status %d, code %s", announced, resp.StatusCode, code)
-		}
-	}
+	})
 }
 
 type zeros struct{}
@@ -114,122 +120,134 @@ func (zeros) Read(b []byte) (int, error) {
 
 func TestBodiesShareABudget(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxBodyBytes, c.BodyBudget = 1<<20, 1<<20 })
-	inside, goOn := make(chan struct{}), make(chan struct{})
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		close(inside)
-		simtest.Receive(t, goOn)
-		chatAnswer(w, r)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxBodyBytes, c.BodyBudget = 1<<20, 1<<20 })
+		inside, goOn := make(chan struct{}), make(chan struct{})
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			close(inside)
+			simtest.Receive(t, goOn)
+			chatAnswer(w, r)
+		})
+		done := make(chan string)
+		go func() { done <- g.expect(200, "/v1/chat/completions", chat(long(1, 900_000))) }()
+		simtest.Receive(t, inside)
+		resp := g.post("/v1/chat/completions", chat(long(2, 900_000)))
+		if code := codeOf(t, read(t, resp)); resp.StatusCode != 503 || code != "gateway_busy" || resp.Header.Get("Retry-After") == "" {
+			t.Errorf("status %d, code %s, headers %v", resp.StatusCode, code, resp.Header)
+		}
+		close(goOn)
+		simtest.Receive(t, done)
 	})
-	done := make(chan string)
-	go func() { done <- g.expect(200, "/v1/chat/completions", chat(long(1, 900_000))) }()
-	simtest.Receive(t, inside)
-	resp := g.post("/v1/chat/completions", chat(long(2, 900_000)))
-	if code := codeOf(t, read(t, resp)); resp.StatusCode != 503 || code != "gateway_busy" || resp.Header.Get("Retry-After") == "" {
-		t.Errorf("status %d, code %s, headers %v", resp.StatusCode, code, resp.Header)
-	}
-	close(goOn)
-	simtest.Receive(t, done)
 }
 
 func TestUnknownPathsAndMethods(t *testing.T) {
-	g := newRig(t, 1)
-	if code := codeOf(t, g.expect(404, "/v1/nothing", "{}")); code != "unknown_path" {
-		t.Errorf("code %s", code)
-	}
-	resp := mustGet(t, g.client.URL+"/v1/chat/completions")
-	if code := codeOf(t, read(t, resp)); resp.StatusCode != 405 || code != "method_not_allowed" || resp.Header.Get("Allow") != "POST" {
-		t.Errorf("status %d, code %s, allow %q", resp.StatusCode, code, resp.Header.Get("Allow"))
-	}
-	text := read(t, mustGet(t, g.client.URL+"/v1/models/nope"))
-	if code := codeOf(t, text); code != "model_not_found" {
-		t.Errorf("code %s", code)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		if code := codeOf(t, g.expect(404, "/v1/nothing", "{}")); code != "unknown_path" {
+			t.Errorf("code %s", code)
+		}
+		resp := g.getURL(g.client.URL + "/v1/chat/completions")
+		if code := codeOf(t, read(t, resp)); resp.StatusCode != 405 || code != "method_not_allowed" || resp.Header.Get("Allow") != "POST" {
+			t.Errorf("status %d, code %s, allow %q", resp.StatusCode, code, resp.Header.Get("Allow"))
+		}
+		text := read(t, g.getURL(g.client.URL+"/v1/models/nope"))
+		if code := codeOf(t, text); code != "model_not_found" {
+			t.Errorf("code %s", code)
+		}
+	})
 }
 
 func TestRequestIDsThatAreUnfitAreReplaced(t *testing.T) {
-	g := newRig(t, 1)
-	for _, id := range []string{strings.Repeat("x", 200), "two words"} {
-		resp := g.post("/v1/chat/completions", chat("hi"), "X-Request-Id", id)
-		read(t, resp)
-		if got := resp.Header.Get("X-Request-Id"); got == id || len(got) != 32 {
-			t.Errorf("%q became %q", id, got)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		for _, id := range []string{strings.Repeat("x", 200), "two words"} {
+			resp := g.post("/v1/chat/completions", chat("hi"), "X-Request-Id", id)
+			read(t, resp)
+			if got := resp.Header.Get("X-Request-Id"); got == id || len(got) != 32 {
+				t.Errorf("%q became %q", id, got)
+			}
 		}
-	}
+	})
 }
 
 // Anthropic's clients look for the id under a name of their own.
 func TestTheRequestIDHasTheNameThatTheClientLooksFor(t *testing.T) {
-	g := newRig(t, 1)
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Request-Id", "the engine's")
-		chatAnswer(w, r)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Request-Id", "the engine's")
+			chatAnswer(w, r)
+		})
+		const message = `{"model":"m","max_tokens":9,"messages":[{"role":"user","content":"hi"}]}`
+		for _, c := range []struct {
+			path, body string
+			status     int
+			want       string
+		}{
+			{"/v1/messages", message, 200, "mine"},
+			{"/v1/messages/count_tokens", message, 200, "mine"},
+			{"/v1/messages", "{", 400, "mine"},
+			{"/v1/chat/completions", chat("hi"), 200, "the engine's"},
+			{"/v1/chat/completions", "{", 400, ""},
+		} {
+			resp := g.post(c.path, c.body, "X-Request-Id", "mine")
+			text := read(t, resp)
+			if resp.StatusCode != c.status || resp.Header.Get("X-Request-Id") != "mine" || strings.Join(resp.Header["Request-Id"], ",") != c.want {
+				t.Errorf("%s: %d %v", c.path, resp.StatusCode, resp.Header)
+			}
+			if c.status == 400 && c.path == "/v1/messages" && !strings.Contains(text, `"details":{"error_code":"invalid_json"}`) {
+				t.Errorf("the code is not where Anthropic's client looks for it: %s", text)
+			}
+		}
 	})
-	const message = `{"model":"m","max_tokens":9,"messages":[{"role":"user","content":"hi"}]}`
-	for _, c := range []struct {
-		path, body string
-		status     int
-		want       string
-	}{
-		{"/v1/messages", message, 200, "mine"},
-		{"/v1/messages/count_tokens", message, 200, "mine"},
-		{"/v1/messages", "{", 400, "mine"},
-		{"/v1/chat/completions", chat("hi"), 200, "the engine's"},
-		{"/v1/chat/completions", "{", 400, ""},
-	} {
-		resp := g.post(c.path, c.body, "X-Request-Id", "mine")
-		text := read(t, resp)
-		if resp.StatusCode != c.status || resp.Header.Get("X-Request-Id") != "mine" || strings.Join(resp.Header["Request-Id"], ",") != c.want {
-			t.Errorf("%s: %d %v", c.path, resp.StatusCode, resp.Header)
-		}
-		if c.status == 400 && c.path == "/v1/messages" && !strings.Contains(text, `"details":{"error_code":"invalid_json"}`) {
-			t.Errorf("the code is not where Anthropic's client looks for it: %s", text)
-		}
-	}
 }
 
 func TestHeadersHaveABound(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 1)
-	resp, err := g.try("/v1/chat/completions", chat("hi"), "X-Big", strings.Repeat("x", 200<<10))
-	if err == nil {
-		read(t, resp)
-		if resp.StatusCode != http.StatusRequestHeaderFieldsTooLarge {
-			t.Errorf("status %d", resp.StatusCode)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		resp, err := g.try("/v1/chat/completions", chat("hi"), "X-Big", strings.Repeat("x", 200<<10))
+		if err == nil {
+			read(t, resp)
+			if resp.StatusCode != http.StatusRequestHeaderFieldsTooLarge {
+				t.Errorf("status %d", resp.StatusCode)
+			}
 		}
-	}
+	})
 }
 
 // A model is known as long as a backend that served it is configured: 503 while
 // all are down, never 404.
 func TestAModelWhoseBackendsAreDownStaysKnown(t *testing.T) {
-	g := newRig(t, 2)
-	for _, e := range g.engines {
-		e.Close()
-	}
-	for i := range 4 {
-		resp := g.post("/v1/chat/completions", chat(long(i, 100)))
-		if text := read(t, resp); resp.StatusCode != 502 && resp.StatusCode != 503 {
-			t.Errorf("status %d: %s", resp.StatusCode, text)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 2)
+		for _, e := range g.engines {
+			e.Close()
 		}
-	}
-	if err := g.pool.Remove("e0"); err != nil {
-		t.Fatal(err)
-	}
-	if err := g.pool.Remove("e1"); err != nil {
-		t.Fatal(err)
-	}
-	// With no model known at all nobody can say that this one does not exist.
-	if code := codeOf(t, g.expect(503, "/v1/chat/completions", chat("hi"))); code != "no_backend" {
-		t.Errorf("code %s", code)
-	}
-	g.engines = nil
-	fmt.Fprint(io.Discard, g.metrics())
+		for i := range 4 {
+			resp := g.post("/v1/chat/completions", chat(long(i, 100)))
+			if text := read(t, resp); resp.StatusCode != 502 && resp.StatusCode != 503 {
+				t.Errorf("status %d: %s", resp.StatusCode, text)
+			}
+		}
+		if err := g.pool.Remove("e0"); err != nil {
+			t.Fatal(err)
+		}
+		if err := g.pool.Remove("e1"); err != nil {
+			t.Fatal(err)
+		}
+		// With no model known at all nobody can say that this one does not exist.
+		if code := codeOf(t, g.expect(503, "/v1/chat/completions", chat("hi"))); code != "no_backend" {
+			t.Errorf("code %s", code)
+		}
+		g.engines = nil
+		fmt.Fprint(io.Discard, g.metrics())
+	})
 }
 
 func TestRequestWithoutAModelGetsTheOnlyOne(t *testing.T) {
 	for _, owner := range []string{"vllm", "llamacpp", "sglang"} {
-		atBothDoors(t, owner, func(f *virtualFleet) {
+		atBothDoors(t, owner, func(f *rig) {
 			f.addListing("a", `{"id":"m","owned_by":"`+owner+`"}`, echoBody)
 			for _, path := range []string{chatPath, "/v1/completions", "/v1/embeddings", "/v1/rerank"} {
 				for _, body := range []string{`{}`, `{"model":null}`, `{"model": "" }`} {
@@ -244,7 +262,7 @@ func TestRequestWithoutAModelGetsTheOnlyOne(t *testing.T) {
 }
 
 func TestOpenedPathTakesItsModelFromTheQuery(t *testing.T) {
-	inVirtualFleet(t, "props", func(f *virtualFleet) {
+	inVirtualFleet(t, "props", func(f *rig) {
 		add := func(model string) {
 			f.addListing(model, `{"id":"`+model+`"}`, chatAnswer).route("/props", func(w http.ResponseWriter, r *http.Request) {
 				answersJSON(`{"at":"`+model+"?"+r.URL.RawQuery+`"}`)(w, r)
@@ -291,7 +309,7 @@ func TestFlexReachesOnlyEnginesThatTakeIt(t *testing.T) {
 		"unknown":        {strict, 200, "", 2},
 		"always refuses": {refuse, 400, "", 2},
 	} {
-		inVirtualFleet(t, owner, func(f *virtualFleet) {
+		inVirtualFleet(t, owner, func(f *rig) {
 			e := f.addListing("a", `{"id":"m","owned_by":"`+owner+`"}`, c.answer)
 			before := e.served.Load()
 			f.want(f.ask(chatPath, flex), c.status, c.says)
@@ -303,7 +321,7 @@ func TestFlexReachesOnlyEnginesThatTakeIt(t *testing.T) {
 }
 
 func TestGoSDKGetsKeepalivesWithoutEmptyLines(t *testing.T) {
-	inVirtualFleet(t, "a late first token", func(f *virtualFleet) {
+	inVirtualFleet(t, "a late first token", func(f *rig) {
 		f.add("a", delayed(20*time.Second, sse([]string{`data: {"choices":[{"delta":{"content":"a"}}]}` + "\n\n", "data: [DONE]\n\n"}, nil)))
 		for header, want := range map[[2]string]string{
 			{"User-Agent", "OpenAI/Go 3.42.0"}:     ": waiting\ndata:",
@@ -338,24 +356,26 @@ func TestLongHeadersAreRefusedByTheirLimit(t *testing.T) {
 }
 
 func TestLargeAdminBodyIsRefusedByItsLimit(t *testing.T) {
-	g := newRig(t, 0)
-	for _, path := range []string{"/workers", "/backends"} {
-		status, text := g.adminDo(http.MethodPost, path, `{"url":"`+strings.Repeat("x", 1<<20)+`"}`)
-		if status != 413 || !strings.Contains(text, "body_too_large") || !strings.Contains(text, "1048576 bytes") {
-			t.Errorf("%s: %d %.200s", path, status, text)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 0)
+		for _, path := range []string{"/workers", "/backends"} {
+			status, text := g.adminDo(http.MethodPost, path, `{"url":"`+strings.Repeat("x", 1<<20)+`"}`)
+			if status != 413 || !strings.Contains(text, "body_too_large") || !strings.Contains(text, "1048576 bytes") {
+				t.Errorf("%s: %d %.200s", path, status, text)
+			}
 		}
-	}
+	})
 }
 
 func TestBodyThatSGLangWouldUnpackIsRefusedAsCompressed(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", chatAnswer)
 		f.want(f.ask(chatPath, "\x28\xb5\x2f\xfd", "X-Body-Compressed", "zstd"), 415, "zstd")
 	})
 }
 
 func TestSwitchedOffTokenAPIIsAMissingPathAndNoWrongKey(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		const path = "/inference/v1/generate"
 		f.add("a", chatAnswer).route(path, answers(403, "application/json",
 			`{"error":{"message":"Scale-out endpoints are disabled. Restart vllm serve with --enable-scale-out to enable them.","code":403}}`))
@@ -387,7 +407,7 @@ func TestEveryCopyOfABodyNeedsRoomInTheBudget(t *testing.T) {
 		"a form's alias":    {"/v1/audio/transcriptions", "multipart/form-data; boundary=b", form},
 		"filtered, no JSON": {"/run", "text/plain", padding},
 	} {
-		inBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			f.add("a", delayed(time.Minute, chatAnswer))
 			held := f.begin(c.path, c.body, "Content-Type", c.kind)
 			time.Sleep(time.Second)
@@ -415,7 +435,7 @@ func TestEveryCopyOfABodyNeedsRoomInTheBudget(t *testing.T) {
 
 func TestBodyWithoutTransferFieldsCountsBesideTheClients(t *testing.T) {
 	const size = 3 << 20
-	inVirtualFleet(t, "guarded", func(f *virtualFleet) {
+	inVirtualFleet(t, "guarded", func(f *rig) {
 		f.start("a", delayed(time.Minute, chatAnswer)).route("/version", answersJSON(`{"version":"0.32.0"}`))
 		f.register(backend.Config{ID: "a", Role: "decode", KVTransfer: "nixl"})
 		f.must(f.pool.WaitReady(context.Background()))
@@ -451,98 +471,104 @@ func formOf(t testing.TB, fields ...string) (body, kind string) {
 }
 
 func TestAFormGoesToItsModelAndPassesByteForByte(t *testing.T) {
-	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.Aliases = map[string]string{"whisper-1": "w"} })
-	ears := g.addEngine("ears", "w")
-	g.waitReady()
-	g.await("both models are known", func() bool { return len(g.pool.Models()) == 2 })
-	var got atomic.Pointer[string]
-	var active atomic.Int64
-	for _, e := range g.engines {
-		e.answer(func(w http.ResponseWriter, r *http.Request) {
-			b, _ := io.ReadAll(r.Body)
-			text := string(b)
-			got.Store(&text)
-			active.Store(g.ledger.Load(g.facts(e.id).Number).Active)
-			io.WriteString(w, "a text")
-		})
-	}
-	audio := long(1, 200_000) + "\r\n--model"
-	for _, path := range []string{"/v1/audio/transcriptions", "/v1/audio/translations", "/v1/images/edits", "/v1/images/variations"} {
-		body, kind := formOf(t, "@file", audio, "model", "w", "language", "de")
-		if text := g.expect(200, path, body, "Content-Type", kind); text != "a text" || *got.Load() != body || active.Load() != 1 {
-			t.Errorf("%s: answered %q, active %d, same body %v", path, text, active.Load(), *got.Load() == body)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.Aliases = map[string]string{"whisper-1": "w"} })
+		ears := g.addEngine("ears", "w")
+		g.waitReady()
+		g.await("both models are known", func() bool { return len(g.pool.Models()) == 2 })
+		var got atomic.Pointer[string]
+		var active atomic.Int64
+		for _, e := range g.engines {
+			e.answer(func(w http.ResponseWriter, r *http.Request) {
+				b, _ := io.ReadAll(r.Body)
+				text := string(b)
+				got.Store(&text)
+				active.Store(g.ledger.Load(g.facts(e.id).Number).Active)
+				io.WriteString(w, "a text")
+			})
 		}
-	}
-	body, kind := formOf(t, "model", "whisper-1", "@file", audio)
-	g.expect(200, "/v1/audio/transcriptions", body, "Content-Type", kind)
-	if want := strings.Replace(body, "whisper-1", "w", 1); *got.Load() != want {
-		t.Errorf("the alias was spliced to %.300q", *got.Load())
-	}
-	if ears.served.Load() != 5 {
-		t.Errorf("%d of 5 forms went where their model is", ears.served.Load())
-	}
-	none, kind := formOf(t, "@file", audio)
-	if code := codeOf(t, g.expect(400, "/v1/audio/transcriptions", none, "Content-Type", kind)); code != "missing_model" {
-		t.Errorf("no model: code %s", code)
-	}
-	two, kind := formOf(t, "model", "w", "model", "m")
-	if code := codeOf(t, g.expect(400, "/v1/audio/transcriptions", two, "Content-Type", kind)); code != "invalid_form" {
-		t.Errorf("two models: code %s", code)
-	}
-	other, kind := formOf(t, "model", "nope")
-	if code := codeOf(t, g.expect(404, "/v1/audio/transcriptions", other, "Content-Type", kind)); code != "model_not_found" {
-		t.Errorf("unknown model: code %s", code)
-	}
+		audio := long(1, 200_000) + "\r\n--model"
+		for _, path := range []string{"/v1/audio/transcriptions", "/v1/audio/translations", "/v1/images/edits", "/v1/images/variations"} {
+			body, kind := formOf(t, "@file", audio, "model", "w", "language", "de")
+			if text := g.expect(200, path, body, "Content-Type", kind); text != "a text" || *got.Load() != body || active.Load() != 1 {
+				t.Errorf("%s: answered %q, active %d, same body %v", path, text, active.Load(), *got.Load() == body)
+			}
+		}
+		body, kind := formOf(t, "model", "whisper-1", "@file", audio)
+		g.expect(200, "/v1/audio/transcriptions", body, "Content-Type", kind)
+		if want := strings.Replace(body, "whisper-1", "w", 1); *got.Load() != want {
+			t.Errorf("the alias was spliced to %.300q", *got.Load())
+		}
+		if ears.served.Load() != 5 {
+			t.Errorf("%d of 5 forms went where their model is", ears.served.Load())
+		}
+		none, kind := formOf(t, "@file", audio)
+		if code := codeOf(t, g.expect(400, "/v1/audio/transcriptions", none, "Content-Type", kind)); code != "missing_model" {
+			t.Errorf("no model: code %s", code)
+		}
+		two, kind := formOf(t, "model", "w", "model", "m")
+		if code := codeOf(t, g.expect(400, "/v1/audio/transcriptions", two, "Content-Type", kind)); code != "invalid_form" {
+			t.Errorf("two models: code %s", code)
+		}
+		other, kind := formOf(t, "model", "nope")
+		if code := codeOf(t, g.expect(404, "/v1/audio/transcriptions", other, "Content-Type", kind)); code != "model_not_found" {
+			t.Errorf("unknown model: code %s", code)
+		}
+	})
 }
 
 func TestSpeechAndTheLikeAreRoutedByModel(t *testing.T) {
-	g := newRig(t, 1)
-	answerAt := func(path string) string {
-		if path == "/v1/audio/speech" {
-			return "ID3\x00\xff"
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		answerAt := func(path string) string {
+			if path == "/v1/audio/speech" {
+				return "ID3\x00\xff"
+			}
+			return saying(path)
 		}
-		return saying(path)
-	}
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, answerAt(r.URL.Path)) })
-	for _, path := range []string{
-		"/v1/audio/speech", "/v1/images/generations", "/pooling", "/classify", "/v1/classify", "/score", "/rerank", "/v2/rerank",
-		"/v1/tokenize", "/v1/detokenize",
-	} {
-		if got := g.expect(200, path, `{"model":"m","input":"x"}`); got != answerAt(path) {
-			t.Errorf("%s: %q", path, got)
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, answerAt(r.URL.Path)) })
+		for _, path := range []string{
+			"/v1/audio/speech", "/v1/images/generations", "/pooling", "/classify", "/v1/classify", "/score", "/rerank", "/v2/rerank",
+			"/v1/tokenize", "/v1/detokenize",
+		} {
+			if got := g.expect(200, path, `{"model":"m","input":"x"}`); got != answerAt(path) {
+				t.Errorf("%s: %q", path, got)
+			}
+			if code := codeOf(t, g.expect(404, path, `{"model":"x"}`)); code != "model_not_found" {
+				t.Errorf("%s: code %s", path, code)
+			}
 		}
-		if code := codeOf(t, g.expect(404, path, `{"model":"x"}`)); code != "model_not_found" {
-			t.Errorf("%s: code %s", path, code)
-		}
-	}
+	})
 }
 
 // A key that may not use all models can't hide one in a part that the gateway and an engine
 // read in two ways.
 func TestFormsThatCanBeReadInTwoWaysAreRefusedWhereModelsAreRestricted(t *testing.T) {
-	g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = people{"key": {Name: "acme", Models: []string{"m"}}} }))
-	send := func(status int, body string) string {
-		return g.expect(status, "/v1/audio/transcriptions", body, "Authorization", "Bearer key", "Content-Type", "multipart/form-data; boundary=b")
-	}
-	model := "--b\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nm\r\n"
-	for _, part := range []string{
-		`Content-Disposition: form-data; name="file"; filename="a.wav"` + "\r\nContent-Type: audio/wav",
-		`content-disposition: form-data; name=file; filename="ä.wav"; filename*=UTF-8''%C3%A4.wav`,
-	} {
-		send(200, model+"--b\r\n"+part+"\r\n\r\nx\r\n--b--\r\n")
-	}
-	for _, part := range []string{
-		`Content-Disposition: form-data; name="x"; name="model"`,
-		`Content-Disposition: form-data; name="x"` + "\r\n" + `Content-Disposition: form-data; name="model"`,
-		`Content-Disposition: form-data; name="x\"; name=\"model"`,
-		`Content-Disposition: form-data; name*=utf-8''model`,
-		"Content-Disposition: form-data;\r\n name=\"model\"",
-		"Content-Disposition: form-data; name=\"x\"\nContent-Disposition: form-data; name=\"model\"",
-		"Content-Type: text/plain",
-	} {
-		if code := codeOf(t, send(400, model+"--b\r\n"+part+"\r\n\r\nbig\r\n--b--\r\n")); code != "invalid_form" {
-			t.Errorf("%s: code %s", part, code)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = people{"key": {Name: "acme", Models: []string{"m"}}} }))
+		send := func(status int, body string) string {
+			return g.expect(status, "/v1/audio/transcriptions", body, "Authorization", "Bearer key", "Content-Type", "multipart/form-data; boundary=b")
 		}
-	}
-	send(400, strings.Replace(model, "--b", "--b \t\r\n\r\nx\r\n--b", 1)+"--b\r\n") // has no end
+		model := "--b\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nm\r\n"
+		for _, part := range []string{
+			`Content-Disposition: form-data; name="file"; filename="a.wav"` + "\r\nContent-Type: audio/wav",
+			`content-disposition: form-data; name=file; filename="ä.wav"; filename*=UTF-8''%C3%A4.wav`,
+		} {
+			send(200, model+"--b\r\n"+part+"\r\n\r\nx\r\n--b--\r\n")
+		}
+		for _, part := range []string{
+			`Content-Disposition: form-data; name="x"; name="model"`,
+			`Content-Disposition: form-data; name="x"` + "\r\n" + `Content-Disposition: form-data; name="model"`,
+			`Content-Disposition: form-data; name="x\"; name=\"model"`,
+			`Content-Disposition: form-data; name*=utf-8''model`,
+			"Content-Disposition: form-data;\r\n name=\"model\"",
+			"Content-Disposition: form-data; name=\"x\"\nContent-Disposition: form-data; name=\"model\"",
+			"Content-Type: text/plain",
+		} {
+			if code := codeOf(t, send(400, model+"--b\r\n"+part+"\r\n\r\nbig\r\n--b--\r\n")); code != "invalid_form" {
+				t.Errorf("%s: code %s", part, code)
+			}
+		}
+		send(400, strings.Replace(model, "--b", "--b \t\r\n\r\nx\r\n--b", 1)+"--b\r\n") // has no end
+	})
 }

@@ -35,7 +35,7 @@ import (
 
 func TestPickerChoosesAddresses(t *testing.T) {
 	longtest.SkipIfShort(t)
-	behindDataPlane(t, "within the subset", func(f *virtualFleet, plane *dataPlane) {
+	behindDataPlane(t, "within the subset", func(f *rig, plane *dataPlane) {
 		f.add("a", chatAnswer)
 		f.add("b", chatAnswer)
 		address := f.pool.Get("b").PlainAddress()
@@ -50,18 +50,18 @@ func TestPickerChoosesAddresses(t *testing.T) {
 			f.want(f.ask(chatPath, chat("hi")), 503, "no_endpoint")
 		}
 	})
-	behindDataPlane(t, "never the client's", func(f *virtualFleet, _ *dataPlane) {
+	behindDataPlane(t, "never the client's", func(f *rig, _ *dataPlane) {
 		f.add("a", repeatsRequest)
 		f.start("private", status(418))
 		f.want(f.ask(chatPath, chat("hi"), simenvoy.DestinationHeader, "private:80", "X-Forwarded-For", "192.0.2.9"), 200, "X-Forwarded-For:[192.0.2.9]")
 		f.want(f.request("GET", "http://gateway/v1/realtime?model=m", ""), 501, "--listen")
 	})
-	behindDataPlane(t, "none that needs TLS", func(f *virtualFleet, _ *dataPlane) {
+	behindDataPlane(t, "none that needs TLS", func(f *rig, _ *dataPlane) {
 		f.scheme = "https"
 		f.add("a", chatAnswer)
 		f.want(f.ask(chatPath, chat("hi")), 503, "https")
 	})
-	behindDataPlane(t, "the fallback that serves has the load and the prompt", func(f *virtualFleet, _ *dataPlane) {
+	behindDataPlane(t, "the fallback that serves has the load and the prompt", func(f *rig, _ *dataPlane) {
 		api := streamAPIs["chat"]
 		a := f.add("a", chatAnswer)
 		f.ask(chatPath, chat(long(1, 4000)))
@@ -128,7 +128,7 @@ func TestPickerStreamsEndWithoutLoad(t *testing.T) {
 			{Request: &extproc.ProcessingRequest_ResponseTrailers{ResponseTrailers: new(extproc.HttpTrailers)}},
 		}, codes.OK, "response_trailers", ""},
 	} {
-		behindDataPlane(t, name, func(f *virtualFleet, plane *dataPlane) {
+		behindDataPlane(t, name, func(f *rig, plane *dataPlane) {
 			f.add("a", chatAnswer)
 			ctx, cancel := context.WithCancel(context.Background())
 			defer time.AfterFunc(10*time.Minute, cancel).Stop()
@@ -162,7 +162,7 @@ func TestPickerStreamsEndWithoutLoad(t *testing.T) {
 }
 
 // wantRefusedStream checks that status, the log and the metric show one refused stream, or none for "".
-func (f *virtualFleet) wantRefusedStream(reason string) {
+func (f *rig) wantRefusedStream(reason string) {
 	f.Helper()
 	admin := AdminConfig{Proxy: f.proxy}
 	listed, logged := admin.nodeStatus().PickerRefusals, strings.Contains(f.log.String(), "picker rejected a stream")
@@ -188,7 +188,7 @@ func (f *virtualFleet) wantRefusedStream(reason string) {
 }
 
 func TestPickerOnLoopbackRefusesForeignPages(t *testing.T) {
-	g := newRig(t, 1)
+	g := newRig(t, 1, onLoopback)
 	server, err := picker.New(picker.Config{Pick: g.proxy.Pick, WriteIdle: func() time.Duration { return time.Minute }})
 	if err != nil {
 		t.Fatal(err)
@@ -217,7 +217,7 @@ func TestPickerOnLoopbackRefusesForeignPages(t *testing.T) {
 }
 
 func TestExposedPickerNamesNoBackendWithAKey(t *testing.T) {
-	behindDataPlane(t, "a key that comes later", func(f *virtualFleet, _ *dataPlane) {
+	behindDataPlane(t, "a key that comes later", func(f *rig, _ *dataPlane) {
 		f.start("keyed", status(418))
 		f.register(backend.Config{ID: "keyed", APIKey: "secret"})
 		f.want(f.ask(chatPath, chat("hi")), 503, "--picker-open")
@@ -248,7 +248,7 @@ func checkRefusingEngineDrawsFew(t *testing.T, apis map[string]streamAPI) {
 			"full, unstreamed":        answers(503, "application/json", `{"error":"`+full+`"}`),
 			"too long, unstreamed":    answers(400, "application/json", `{"error":"`+tooLong+`"}`),
 		} {
-			inBothDoors(t, name+"/"+kind, func(f *virtualFleet) {
+			atBothDoors(t, name+"/"+kind, func(f *rig) {
 				refusing := f.addListing("refusing", `{"id":"m","max_model_len":100}`, refusal)
 				for _, id := range []string{"a", "b", "c"} {
 					f.addListing(id, `{"id":"m","max_model_len":9000}`, delayed(time.Second, api.sends(api.whole(), nil)))
@@ -279,7 +279,7 @@ func TestTimeoutsEndAWaitAndOpenTheBreakerAtBothDoors(t *testing.T) {
 					<-r.Context().Done()
 				}
 			}
-			inBothDoors(t, name+"/"+word, func(f *virtualFleet) {
+			atBothDoors(t, name+"/"+word, func(f *rig) {
 				e := f.add("a", api.sends(api.opening+api.token, delayed(time.Minute, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, api.ending) })))
 				f.want(f.ask(api.path, api.body("a pause behind the first output")), 200, api.ending)
 				e.answer(stalls)
@@ -299,7 +299,7 @@ func TestTimeoutsEndAWaitAndOpenTheBreakerAtBothDoors(t *testing.T) {
 func TestPickerBelievesTheEndpointThatServed(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, api := range streamAPIs {
-		behindDataPlane(t, name, func(f *virtualFleet, plane *dataPlane) {
+		behindDataPlane(t, name, func(f *rig, plane *dataPlane) {
 			slow := api.sends(api.opening+api.token, delayed(time.Minute, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, api.ending) }))
 			f.add("picked", slow)
 			f.add("other", slow)
@@ -321,7 +321,7 @@ func TestPickerBelievesTheEndpointThatServed(t *testing.T) {
 
 func TestBackendThatTheDataPlaneSkipsIsPickedRarely(t *testing.T) {
 	longtest.SkipIfShort(t)
-	behindDataPlane(t, "it lacks the pod", func(f *virtualFleet, plane *dataPlane) {
+	behindDataPlane(t, "it lacks the pod", func(f *rig, plane *dataPlane) {
 		api := streamAPIs["chat"]
 		for _, id := range []string{"new", "a", "b", "c"} {
 			f.add(id, api.sends(api.token, delayed(time.Second, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, api.ending) })))
@@ -342,7 +342,7 @@ func TestBackendThatTheDataPlaneSkipsIsPickedRarely(t *testing.T) {
 }
 
 func TestSkippedBackendGetsTheFollowUpOfWhatItHasServed(t *testing.T) {
-	behindDataPlane(t, "it has found the pod", func(f *virtualFleet, plane *dataPlane) {
+	behindDataPlane(t, "it has found the pod", func(f *rig, plane *dataPlane) {
 		f.add("new", chatAnswer)
 		f.add("old", chatAnswer)
 		redirect := func(from, to string, prompt int) {
@@ -374,7 +374,7 @@ func TestAnswerOfAnUnknownEndpointIsNotThePickedBackends(t *testing.T) {
 		"broken stream": api.sends(api.token, nil),
 		"full queue":    api.sends(fmt.Sprintf(api.failure, 503, "SERVICE_UNAVAILABLE", "The request queue is full."), nil),
 	} {
-		behindDataPlane(t, name, func(f *virtualFleet, plane *dataPlane) {
+		behindDataPlane(t, name, func(f *rig, plane *dataPlane) {
 			f.add("a", chatAnswer)
 			f.add("b", chatAnswer)
 			stranger := f.start("stranger", answer)
@@ -414,7 +414,7 @@ func TestDataPlanesOwnAnswersBlameOnlyLostEngines(t *testing.T) {
 		"the engine's JSON":  {answers(504, "application/json", `{"error":"upstream request timeout"}`), "status"},
 		"the engine's Envoy": {behindOwnEnvoy, "status"},
 	} {
-		behindDataPlane(t, name, func(f *virtualFleet, _ *dataPlane) {
+		behindDataPlane(t, name, func(f *rig, _ *dataPlane) {
 			f.add("a", c.answer)
 			f.add("b", c.answer)
 			for i := range 20 {
@@ -430,7 +430,7 @@ func TestDataPlanesOwnAnswersBlameOnlyLostEngines(t *testing.T) {
 const routePrefix = "/team-a/llama"
 
 func TestPickerServesRoutesThatRemoveAPrefix(t *testing.T) {
-	behindDataPlane(t, "every endpoint", func(f *virtualFleet, plane *dataPlane) {
+	behindDataPlane(t, "every endpoint", func(f *rig, plane *dataPlane) {
 		plane.RoutePrefix = routePrefix
 		f.add("a", repeatsRequest)
 		for path, e := range f.proxy.config().Endpoints {
@@ -448,7 +448,7 @@ func TestPickerServesRoutesThatRemoveAPrefix(t *testing.T) {
 			f.want(f.ask(routePrefix+path, chat("hi")), 404, "unknown_path")
 		}
 	})
-	behindDataPlane(t, "--path-prefix is removed by the picker", func(f *virtualFleet, _ *dataPlane) {
+	behindDataPlane(t, "--path-prefix is removed by the picker", func(f *rig, _ *dataPlane) {
 		f.add("a", repeatsRequest)
 		if r := f.ask("/llm"+chatPath, chat("hi")); !r.has(200, `"`+chatPath+" ") {
 			f.Error(r)
@@ -457,7 +457,7 @@ func TestPickerServesRoutesThatRemoveAPrefix(t *testing.T) {
 }
 
 func TestMissingPathIsLearnedOnlyFromAPrefixThatIsServed(t *testing.T) {
-	behindDataPlane(t, "chat", func(f *virtualFleet, plane *dataPlane) {
+	behindDataPlane(t, "chat", func(f *rig, plane *dataPlane) {
 		plane.RoutePrefix = routePrefix
 		f.add("a", http.NotFound).route(chatPath, delayed(time.Second, chatAnswer))
 		f.add("lacking", http.NotFound)
@@ -473,7 +473,7 @@ func TestMissingPathIsLearnedOnlyFromAPrefixThatIsServed(t *testing.T) {
 }
 
 func TestPickerAnswersHealthChecksWithoutAKey(t *testing.T) {
-	behindDataPlane(t, "with tenants", func(f *virtualFleet, plane *dataPlane) {
+	behindDataPlane(t, "with tenants", func(f *rig, plane *dataPlane) {
 		plane.RoutePrefix = routePrefix
 		f.openOperatorPorts()
 		f.want(f.request("GET", "http://gateway/readiness", ""), 503, "no worker")
@@ -507,9 +507,9 @@ var withTenants = with(func(c *rigConfig) {
 var doorScenarios = []struct {
 	name    string
 	options []rigOption
-	run     func(f *virtualFleet)
+	run     func(f *rig)
 }{
-	{"follow-ups stay", nil, func(f *virtualFleet) {
+	{"follow-ups stay", nil, func(f *rig) {
 		for _, id := range []string{"a", "b", "c"} {
 			f.add(id, chatAnswer)
 		}
@@ -520,7 +520,7 @@ var doorScenarios = []struct {
 			}
 		}
 	}},
-	{"the gateway's own answers", nil, func(f *virtualFleet) {
+	{"the gateway's own answers", nil, func(f *rig) {
 		f.add("a", chatAnswer)
 		f.want(f.request("GET", "http://gateway/v1/models", ""), 200, `"m"`)
 		f.want(f.ask("/nowhere", "{}"), 404, "unknown_path")
@@ -528,7 +528,7 @@ var doorScenarios = []struct {
 		f.want(f.ask(chatPath, `{"model":"x"}`), 404, "model_not_found")
 		f.want(f.ask("/v1/messages", `{"model":`), 400, `"type":"error"`)
 	}},
-	{"keys", []rigOption{withTenants}, func(f *virtualFleet) {
+	{"keys", []rigOption{withTenants}, func(f *rig) {
 		f.add("a", repeatsRequest)
 		f.want(f.ask(chatPath, chat("hi")), 401, "invalid_api_key")
 		f.want(f.ask(chatPath, chat("hi"), "Authorization", "stranger"), 403, "model_not_allowed")
@@ -536,7 +536,7 @@ var doorScenarios = []struct {
 			f.Errorf("the engine is to get the salt and no key: %v", r)
 		}
 	}},
-	{"limits", []rigOption{withTenants}, func(f *virtualFleet) {
+	{"limits", []rigOption{withTenants}, func(f *rig) {
 		f.add("a", delayed(time.Second, chatAnswer))
 		first := f.begin(chatPath, chat("one"), "Authorization", "single")
 		f.want(f.ask(chatPath, chat("two"), "Authorization", "single"), 429)
@@ -544,7 +544,7 @@ var doorScenarios = []struct {
 		synctest.Wait()
 		f.want(f.ask(chatPath, chat("three"), "Authorization", "single"), 200)
 	}},
-	{"queue", []rigOption{withQueue(1)}, func(f *virtualFleet) {
+	{"queue", []rigOption{withQueue(1)}, func(f *rig) {
 		f.add("a", delayed(time.Minute, chatAnswer))
 		first := f.begin(chatPath, chat("one"))
 		if r := f.ask(chatPath, chat("two")); r.status != 200 || r.took < 2*time.Minute {
@@ -552,7 +552,7 @@ var doorScenarios = []struct {
 		}
 		f.want(<-first, 200)
 	}},
-	{"the time per token goes by the engine's count", nil, func(f *virtualFleet) {
+	{"the time per token goes by the engine's count", nil, func(f *rig) {
 		f.add("a", func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "text/event-stream")
 			for range 5 {
@@ -568,7 +568,7 @@ var doorScenarios = []struct {
 			f.Errorf("ten later tokens in half a second: got %+v", got)
 		}
 	}},
-	{"a running stream has as many tokens in an event as earlier ones", nil, func(f *virtualFleet) {
+	{"a running stream has as many tokens in an event as earlier ones", nil, func(f *rig) {
 		f.add("a", func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "text/event-stream")
 			for range 50 {
@@ -587,7 +587,7 @@ var doorScenarios = []struct {
 		}
 		f.want(<-running, 200)
 	}},
-	{"flex requests are counted apart", []rigOption{withQueue(1)}, func(f *virtualFleet) {
+	{"flex requests are counted apart", []rigOption{withQueue(1)}, func(f *rig) {
 		f.add("a", delayed(10*time.Second, chatAnswer))
 		for range 3 {
 			answer := f.begin(chatPath, chatWith(`"service_tier":"flex",`))
@@ -600,7 +600,7 @@ var doorScenarios = []struct {
 	}},
 	{"body guards", []rigOption{with(func(c *rigConfig) {
 		c.MaxBodyBytes, c.Steering = 1024, bodyfilter.Steering{Mode: bodyfilter.SteeringStrip, Fields: []string{"stripped"}}
-	})}, func(f *virtualFleet) {
+	})}, func(f *rig) {
 		f.add("a", repeatsRequest)
 		f.want(f.ask(chatPath, chat(long(1, 2000))), 413, "body_too_large")
 		f.want(f.ask(chatPath, `{"model":"m","lora_path":"a"}`), 403, "field_not_allowed")
@@ -608,18 +608,18 @@ var doorScenarios = []struct {
 			f.Errorf("the engine got what steers it: %v", r)
 		}
 	}},
-	{"a backend's key and base path", nil, func(f *virtualFleet) {
+	{"a backend's key and base path", nil, func(f *rig) {
 		f.start("a", repeatsRequest)
 		f.must(f.pool.Add(backend.Config{ID: "a", URL: "http://a/base", APIKey: "secret", Models: []string{"m"}}))
 		synctest.Wait()
 		f.want(f.ask(chatPath+"?q=1", chat("hi"), "Authorization", "own"), 200, "/base"+chatPath+"?q=1 ", "Authorization:[Bearer secret]")
 	}},
-	{"a body of 32 MB", nil, func(f *virtualFleet) {
+	{"a body of 32 MB", nil, func(f *rig) {
 		f.add("a", repeatsRequest)
 		body := chat(strings.Repeat("0123456789", 3_200_000))
 		f.want(f.ask(chatPath, body), 200, fmt.Sprintf("%x", sha256.Sum256([]byte(body))))
 	}},
-	{"streams arrive whole, or say that they did not", nil, func(f *virtualFleet) {
+	{"streams arrive whole, or say that they did not", nil, func(f *rig) {
 		e := f.add("a", nil)
 		for name, api := range streamAPIs {
 			e.answer(api.sends(api.whole(), nil))
@@ -630,7 +630,7 @@ var doorScenarios = []struct {
 			f.want(f.ask(api.path, api.body("hi")), 200, api.token, "before it was complete")
 		}
 	}},
-	{"a long stream", nil, func(f *virtualFleet) {
+	{"a long stream", nil, func(f *rig) {
 		api := streamAPIs["chat"]
 		f.add("a", api.sends(api.token, func(w http.ResponseWriter, _ *http.Request) {
 			for range 10 {
@@ -642,14 +642,14 @@ var doorScenarios = []struct {
 		}))
 		f.want(f.ask(api.path, api.body("hi")), 200, strings.Repeat(api.token, 11)+api.ending)
 	}},
-	{"a stream that stops, and an engine that freezes", nil, func(f *virtualFleet) {
+	{"a stream that stops, and an engine that freezes", nil, func(f *rig) {
 		api := streamAPIs["chat"]
 		e := f.add("a", api.sends(api.token, staysSilent))
 		f.want(f.ask(api.path, api.body("hi")), 200, "--stream-idle")
 		e.frozen.Store(true)
 		f.want(f.ask(chatPath, chat("hi")), 504, "--lost-after")
 	}},
-	{"clients that leave", []rigOption{withQueue(1)}, func(f *virtualFleet) {
+	{"clients that leave", []rigOption{withQueue(1)}, func(f *rig) {
 		api := streamAPIs["chat"]
 		e := f.add("a", nil)
 		f.http.Timeout = time.Second
@@ -665,7 +665,7 @@ var doorScenarios = []struct {
 			f.Error("the engine was blamed")
 		}
 	}},
-	{"a broken engine is left", nil, func(f *virtualFleet) {
+	{"a broken engine is left", nil, func(f *rig) {
 		f.add("broken", answers(500, "application/json", `{"error":"CUDA error"}`))
 		f.add("good", delayed(time.Second, repeatsRequest))
 		failed := f.flood(100, 20*time.Millisecond, chatPath, func(i int) <-chan reply { return f.begin(chatPath, chat(long(i, 2000))) })
@@ -673,13 +673,13 @@ var doorScenarios = []struct {
 			f.Errorf("%d of 100 requests failed: want only the few that open the breaker, and only where none can move", failed)
 		}
 	}},
-	{"an engine's errors pass", nil, func(f *virtualFleet) {
+	{"an engine's errors pass", nil, func(f *rig) {
 		e := f.add("a", answers(400, "application/json", `{"error":"no such sampler"}`))
 		f.want(f.ask(chatPath, chat("hi")), 400, "no such sampler")
 		e.answer(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(422) })
 		f.want(f.ask(chatPath, chat("hi")), 422)
 	}},
-	{"the end of a drain", nil, func(f *virtualFleet) {
+	{"the end of a drain", nil, func(f *rig) {
 		api := streamAPIs["chat"]
 		e := f.add("a", staysSilent)
 		waiting := f.begin(chatPath, chat("hi"))
@@ -696,6 +696,6 @@ func TestBothDoorsServeAlike(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, s := range doorScenarios {
 		inVirtualFleet(t, "http/"+s.name, s.run, s.options...)
-		behindDataPlane(t, "picker/"+s.name, func(f *virtualFleet, _ *dataPlane) { s.run(f) }, s.options...)
+		behindDataPlane(t, "picker/"+s.name, func(f *rig, _ *dataPlane) { s.run(f) }, s.options...)
 	}
 }

@@ -27,7 +27,7 @@ import (
 const answerTime = 1001 * time.Millisecond
 
 func TestQueueLeavesUnknownPathsAlone(t *testing.T) {
-	atBothDoors(t, "favicon", func(f *virtualFleet) {
+	atBothDoors(t, "favicon", func(f *rig) {
 		f.add("a", chatAnswer)
 		f.want(f.request(http.MethodGet, "http://gateway/favicon.ico", ""), 404, "unknown_path")
 		f.want(f.ask(chatPath, chat("hi")), 200, "fine")
@@ -36,7 +36,7 @@ func TestQueueLeavesUnknownPathsAlone(t *testing.T) {
 
 func TestWaitersReachTheEnginesOfARollingUpdate(t *testing.T) {
 	for _, end := range []string{"drained", "removed"} {
-		inVirtualFleet(t, end, func(f *virtualFleet) {
+		inVirtualFleet(t, end, func(f *rig) {
 			f.add("old", delayed(5*time.Second, chatAnswer))
 			var pending []<-chan reply
 			for i := range 10 {
@@ -60,7 +60,7 @@ func TestWaitersReachTheEnginesOfARollingUpdate(t *testing.T) {
 }
 
 func TestEngineThatLacksThePathGivesItsWaitersNoRoom(t *testing.T) {
-	inVirtualFleet(t, "only a prefill engine has the path", func(f *virtualFleet) {
+	inVirtualFleet(t, "only a prefill engine has the path", func(f *rig) {
 		f.add("lacks", http.NotFound)
 		lacks := f.pool.All()[0]
 		f.start("prefill", delayed(answerTime, chatAnswer))
@@ -80,7 +80,7 @@ func TestEngineThatLacksThePathGivesItsWaitersNoRoom(t *testing.T) {
 }
 
 func TestWaiterTakesAFreedSlotAtOnce(t *testing.T) {
-	inVirtualFleet(t, "three in turn", func(f *virtualFleet) {
+	inVirtualFleet(t, "three in turn", func(f *rig) {
 		const short = 7 * time.Millisecond
 		f.add("a", delayed(short, chatAnswer))
 		f.begin(chatPath, chat("first"))
@@ -111,7 +111,7 @@ func TestQueueOrder(t *testing.T) {
 		"by class":   {"urgent", chat("new"), 4, 4},
 		"by cache":   {"usual", known, 4, 4},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			f.add("a", delayed(answerTime, answersJSON(saying(""))))
 			f.ask(chatPath, known, "Authorization", "usual")
 			for i := range 7 {
@@ -128,7 +128,7 @@ func TestQueueOrder(t *testing.T) {
 
 func TestWaitersFollowAReloadedLimit(t *testing.T) {
 	for name, limit := range map[string]int{"lifted": 0, "raised": 3} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			engine := f.add("a", delayed(10*time.Second, chatAnswer))
 			var pending []<-chan reply
 			for i := range 3 {
@@ -154,7 +154,7 @@ func TestWaitForTheCachedPrompt(t *testing.T) {
 		busyFor time.Duration
 		want    string
 	}{"its engine is soon free": {2 * time.Second, "home"}, "its engine stays full": {40 * time.Second, "other"}} {
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			f.add("home", delayed(c.busyFor, chatAnswer))
 			other := f.add("other", chatAnswer)
 			f.must(f.pool.Drain("other"))
@@ -176,7 +176,7 @@ func TestWaitForTheCachedPrompt(t *testing.T) {
 }
 
 func TestWaiterTakesAnEngineThatIsNoLongerAvoided(t *testing.T) {
-	inVirtualFleet(t, "it had lacked the path", func(f *virtualFleet) {
+	inVirtualFleet(t, "it had lacked the path", func(f *rig) {
 		f.add("busy", delayed(20*time.Second, chatAnswer))
 		f.add("avoided", chatAnswer)
 		f.pool.Avoid(f.pool.Get("avoided").Facts(), backend.Scope{Path: chatPath}, 5*time.Second)
@@ -189,7 +189,7 @@ func TestWaiterTakesAnEngineThatIsNoLongerAvoided(t *testing.T) {
 }
 
 func TestWaiterWithoutBackendsDoesNotWaitOn(t *testing.T) {
-	inVirtualFleet(t, "the last engine of a retry is drained", func(f *virtualFleet) {
+	inVirtualFleet(t, "the last engine of a retry is drained", func(f *rig) {
 		slow := delayed(20*time.Second, chatAnswer)
 		f.add("full", slow)
 		first := f.begin(chatPath, chat("hi"))
@@ -207,7 +207,7 @@ func TestWaiterWithoutBackendsDoesNotWaitOn(t *testing.T) {
 }
 
 func TestEmbeddingsAndRerankingWaitAsLongAsBatches(t *testing.T) {
-	inVirtualFleet(t, "one slot", func(f *virtualFleet) {
+	inVirtualFleet(t, "one slot", func(f *rig) {
 		e := f.add("a", delayed(4*time.Minute, chatAnswer))
 		running := f.begin(chatPath, chat("long"))
 		e.answer(answersJSON(`{"data":[]}`))
@@ -225,7 +225,7 @@ func TestEmbeddingsAndRerankingWaitAsLongAsBatches(t *testing.T) {
 
 // Without a known memory, 5,120 bytes are 100 units.
 func TestStreamPaysForTheTextThatItHasSoFar(t *testing.T) {
-	inVirtualFleet(t, "longer than expected", func(f *virtualFleet) {
+	inVirtualFleet(t, "longer than expected", func(f *rig) {
 		f.add("a", func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "text/event-stream")
 			for range 10 {
@@ -251,7 +251,7 @@ func TestStreamPaysForTheTextThatItHasSoFar(t *testing.T) {
 // The document takes 60 kB of 100. Its questions arrive while another prompt fills the engine. The answers have no usage, which
 // would change the bytes of a token.
 func TestWaitersNeedNoRoomForADocumentThatHasBegunToRun(t *testing.T) {
-	inVirtualFleet(t, "a burst", func(f *virtualFleet) {
+	inVirtualFleet(t, "a burst", func(f *rig) {
 		e := f.start("a", delayed(20*time.Second, answers(200, "application/json", `{"choices":[{"message":{"content":"a"},"finish_reason":"stop"}]}`)))
 		f.register(backend.Config{ID: "a", CacheTokens: 25_000})
 		pending := []<-chan reply{f.begin(chatPath, chat(long(99, 60_000)), "Authorization", "job")}
@@ -270,15 +270,17 @@ func TestWaitersNeedNoRoomForADocumentThatHasBegunToRun(t *testing.T) {
 }
 
 func TestOnlyAvailableBackendsShowWhatLimitsThem(t *testing.T) {
-	g := newRig(t, 1, withQueue(fleet.AutoMaxActive))
-	b := g.pool.All()[0]
-	for _, standing := range []fleet.Standing{fleet.Available, fleet.Unhealthy, fleet.Broken, fleet.Draining} {
-		g.await("the status of a backend that is "+standing.String(), func() bool {
-			b.SetStanding(standing) // a health check may reset it
-			_, status := g.adminDo("GET", "/cluster/status", "")
-			return strings.Contains(status, `"prefill_s"`) == (standing == fleet.Available)
-		})
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, withQueue(fleet.AutoMaxActive))
+		b := g.pool.All()[0]
+		for _, standing := range []fleet.Standing{fleet.Available, fleet.Unhealthy, fleet.Broken, fleet.Draining} {
+			g.await("the status of a backend that is "+standing.String(), func() bool {
+				b.SetStanding(standing) // a health check may reset it
+				_, status := g.adminDo("GET", "/cluster/status", "")
+				return strings.Contains(status, `"prefill_s"`) == (standing == fleet.Available)
+			})
+		}
+	})
 }
 
 func TestSessionIsFoundAsEachAgentNamesIt(t *testing.T) {
@@ -307,44 +309,48 @@ func TestSessionIsFoundAsEachAgentNamesIt(t *testing.T) {
 		"another tenant":         {opencode, opencode, "b", "new"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			records := new(book)
-			g := newRig(t, 4, with(func(c *rigConfig) {
-				c.Tenants, c.Observers = people{"a": {Name: "acme"}, "b": {Name: "other"}}, append(c.Observers, records)
-			}))
-			send := func(r request, key string, n int) (backend, session string) {
-				g.expect(200, "/v1/chat/completions", "{"+r.member+chat(long(n, 2000))[1:], append(r.header, "Authorization", "Bearer "+key)...)
-				d := records.last(g, n).Decision
-				return d.Backend, d.Session
-			}
-			home, _ := send(c.first, "a", 1)
-			backend, got := send(c.second, c.key, 2)
-			if got != c.want || got != "" && (backend == home) == (got == "new") {
-				t.Errorf("session %q on %s, after %s; want %q", got, backend, home, c.want)
-			}
+			inVirtualTime(t, func(t *testing.T) {
+				records := new(book)
+				g := newRig(t, 4, with(func(c *rigConfig) {
+					c.Tenants, c.Observers = people{"a": {Name: "acme"}, "b": {Name: "other"}}, append(c.Observers, records)
+				}))
+				send := func(r request, key string, n int) (backend, session string) {
+					g.expect(200, "/v1/chat/completions", "{"+r.member+chat(long(n, 2000))[1:], append(r.header, "Authorization", "Bearer "+key)...)
+					d := records.last(g, n).Decision
+					return d.Backend, d.Session
+				}
+				home, _ := send(c.first, "a", 1)
+				backend, got := send(c.second, c.key, 2)
+				if got != c.want || got != "" && (backend == home) == (got == "new") {
+					t.Errorf("session %q on %s, after %s; want %q", got, backend, home, c.want)
+				}
+			})
 		})
 	}
 }
 
 func TestAgentsWithoutHeadersEachGetAnEngine(t *testing.T) {
-	g := newRig(t, 4)
-	for _, history := range []string{"", `,{"role":"assistant","content":"done"},{"role":"user","content":"more"}`} {
-		for agent := range 4 {
-			g.expect(200, "/v1/chat/completions", fmt.Sprintf(
-				`{"model":"m","tools":[{"type":"function"}],"messages":[{"role":"system","content":%q},{"role":"user","content":"task %d"}%s]}`,
-				long(1, 30_000), agent, history))
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 4)
+		for _, history := range []string{"", `,{"role":"assistant","content":"done"},{"role":"user","content":"more"}`} {
+			for agent := range 4 {
+				g.expect(200, "/v1/chat/completions", fmt.Sprintf(
+					`{"model":"m","tools":[{"type":"function"}],"messages":[{"role":"system","content":%q},{"role":"user","content":"task %d"}%s]}`,
+					long(1, 30_000), agent, history))
+			}
 		}
-	}
-	for _, e := range g.engines {
-		if n := e.served.Load(); n != 2 {
-			t.Errorf("%s served %d requests, want the two of one agent", e.id, n)
+		for _, e := range g.engines {
+			if n := e.served.Load(); n != 2 {
+				t.Errorf("%s served %d requests, want the two of one agent", e.id, n)
+			}
 		}
-	}
+	})
 }
 
 func TestNamedSessionStaysOnItsEngineAtAnOpenedPath(t *testing.T) {
 	const path, episodes = "/trainer/generate", 16
 	for name, format := range map[string]string{"with a model": `{"model":"m","ids":[%s1]}`, "without": `{"ids":[%s1]}`, "no JSON": "%s"} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			for _, id := range []string{"a", "b", "c", "d"} {
 				f.add(id, chatAnswer).route(path, delayed(time.Second, answersJSON(`"`+id+`"`)))
 			}
@@ -391,7 +397,7 @@ func withSessionWait(bodyBudget int64) rigOption {
 
 // fullCache is a fleet whose one cache is taken by the sessions r0 and r1, whose turns run until end is closed.
 type fullCache struct {
-	*virtualFleet
+	*rig
 	engine *virtualEngine
 	end    chan struct{}
 	seeds  int
@@ -400,8 +406,8 @@ type fullCache struct {
 }
 
 func inFullCache(t *testing.T, name string, bodyBudget int64, test func(*fullCache)) {
-	atBothDoors(t, name, func(f *virtualFleet) {
-		c := &fullCache{virtualFleet: f, end: make(chan struct{})}
+	atBothDoors(t, name, func(f *rig) {
+		c := &fullCache{rig: f, end: make(chan struct{})}
 		c.engine = f.start("a", func(w http.ResponseWriter, r *http.Request) {
 			if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), "takes long") {
 				<-c.end
@@ -593,7 +599,7 @@ func TestAdviceOnAnOverloadNamesItsCause(t *testing.T) {
 }
 
 func TestFinishSessionNeedsAName(t *testing.T) {
-	atBothDoors(t, "", func(f *virtualFleet) {
+	atBothDoors(t, "", func(f *rig) {
 		f.want(f.ask("/finish_session", ""), 400, "missing_session_id")
 		f.want(f.ask("/finish_session?session_id=unknown", ""), 200, `"freed": false`)
 	})
@@ -628,10 +634,10 @@ func TestAutoHoldsNoTurnOfThePicker(t *testing.T) {
 		c.SessionWait = router.AutoSessionWait
 		c.SessionQueue = NewSessionQueue(1 << 30)
 	})
-	atBothDoors(t, "", func(f *virtualFleet) {
+	atBothDoors(t, "", func(f *rig) {
 		small := engine.Profile70B
 		small.KVTokens = 64_000
-		(&diagnosed{virtualFleet: f}).addSimulated(backend.Config{ID: "a"}, engine.ServerConfig{Profile: small}, nil)
+		(&diagnosed{rig: f}).addSimulated(backend.Config{ID: "a"}, engine.ServerConfig{Profile: small}, nil)
 		var agents sync.WaitGroup
 		var waiting atomic.Int64
 		for i := range 10 {

@@ -75,7 +75,7 @@ func (a abortedAnswer) serve(atAbort func()) http.HandlerFunc {
 }
 
 // addStopping adds an engine that aborts its answer, and fails its health check a moment later.
-func (f *virtualFleet) addStopping(a abortedAnswer) *virtualEngine {
+func (f *rig) addStopping(a abortedAnswer) *virtualEngine {
 	var e *virtualEngine
 	e = f.add("a", a.serve(func() {
 		time.AfterFunc(300*time.Millisecond, func() { e.route("/health", status(503)) })
@@ -93,7 +93,7 @@ func (l *lastRecord) option() rigOption {
 }
 
 // wantMetrics fails the test unless the metrics have these lines.
-func (f *virtualFleet) wantMetrics(lines ...string) {
+func (f *rig) wantMetrics(lines ...string) {
 	f.Helper()
 	page := httptest.NewRecorder()
 	promhttp.HandlerFor(f.registry, promhttp.HandlerOpts{}).ServeHTTP(page, httptest.NewRequest(http.MethodGet, "/metrics", nil))
@@ -105,7 +105,7 @@ func (f *virtualFleet) wantMetrics(lines ...string) {
 }
 
 // wantCounts is wantMetrics, and wants the backend a to have so many errors.
-func (f *virtualFleet) wantCounts(errors int64, lines ...string) {
+func (f *rig) wantCounts(errors int64, lines ...string) {
 	f.Helper()
 	f.wantMetrics(lines...)
 	if minute, _ := f.proxy.backendStats.LastMinute(); new(minute["a"]).Figures().Errors != errors {
@@ -116,7 +116,7 @@ func (f *virtualFleet) wantCounts(errors int64, lines ...string) {
 func TestStreamThatAStoppingEngineAbortsEndsWithAnError(t *testing.T) {
 	for name, a := range abortedStreams {
 		var last lastRecord
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			f.addStopping(a)
 			r := f.ask(a.path, a.request)
 			event, _ := strings.CutPrefix(r.text, a.begun)
@@ -133,7 +133,7 @@ func TestStreamThatAStoppingEngineAbortsEndsWithAnError(t *testing.T) {
 
 func TestAnswerThatAStoppingEngineAbortsUnsentMovesOn(t *testing.T) {
 	for name, a := range abortedUnsent {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			f.addStopping(a)
 			done := f.begin(a.path, a.request)
 			f.add("b", chatAnswer)
@@ -142,7 +142,7 @@ func TestAnswerThatAStoppingEngineAbortsUnsentMovesOn(t *testing.T) {
 			}
 			f.wantCounts(1, `kvca_attempts_total{end="broken"} 1`)
 		})
-		atBothDoors(t, name+", no other engine", func(f *virtualFleet) {
+		atBothDoors(t, name+", no other engine", func(f *rig) {
 			f.addStopping(a)
 			r := f.ask(a.path, a.request)
 			if strings.HasSuffix(r.text, a.end) || r.err == nil && !strings.Contains(r.text, "shutting down") {
@@ -153,7 +153,7 @@ func TestAnswerThatAStoppingEngineAbortsUnsentMovesOn(t *testing.T) {
 }
 
 func TestShortRankingThatBreaksMovesOn(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", delayed(time.Second, func(w http.ResponseWriter, r *http.Request) {
 			answersJSON(`{"id":`)(w, r)
 			panic(http.ErrAbortHandler)
@@ -168,7 +168,7 @@ func TestAnswerTooLongToHoldIsCutAtAnAbort(t *testing.T) {
 	longtest.SkipIfShort(t)
 	a := abortedUnsent["whole chat"]
 	a.begun = strings.Replace(a.begun, `"content":"`, `"content":"`+strings.Repeat("a", 2<<20), 1)
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.addStopping(a)
 		if r := f.ask(a.path, a.request); r.err == nil || len(r.text) < 2<<20 || strings.Contains(r.text, "abort") {
 			f.Errorf("%d bytes, error %v", len(r.text), r.err)
@@ -181,7 +181,7 @@ func TestAbortThatWasSentPastTheGatewayPassesUnchanged(t *testing.T) {
 	for _, all := range []map[string]abortedAnswer{abortedStreams, abortedUnsent} {
 		for name, a := range all {
 			var last lastRecord
-			atBothDoors(t, name, func(f *virtualFleet) {
+			atBothDoors(t, name, func(f *rig) {
 				f.add("a", a.serve(func() {}))
 				done := f.begin(a.path, a.request)
 				b := f.add("b", chatAnswer)
@@ -211,7 +211,7 @@ func TestOneTokenTellsWhetherVLLMIsStopping(t *testing.T) {
 		"paused":   {answers(503, plainJSON, `{"error":{"message":"`+pausedText+`"}}`), false, 4 * time.Second},
 		"holding":  {staysSilent, false, 4 * time.Second},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			var testRequests atomic.Int64
 			f.addListing("a", `{"id":"m","owned_by":"vllm"}`, a.serve(func() {})).route("/v1/completions", func(w http.ResponseWriter, r *http.Request) {
 				testRequests.Add(1)
@@ -237,7 +237,7 @@ func TestOneTokenTellsWhetherVLLMIsStopping(t *testing.T) {
 // Kubernetes removes a pod from its service when it sends the signal.
 func TestEngineThatHasLeftThePoolIsFoundStopping(t *testing.T) {
 	a := abortedStreams["chat"]
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.addStopping(a)
 		done := f.begin(a.path, a.request)
 		f.must(f.pool.Remove("a"))
@@ -248,7 +248,7 @@ func TestEngineThatHasLeftThePoolIsFoundStopping(t *testing.T) {
 // A client that reads slowly reaches the abort when another process already answers at that address.
 func TestAbortOfAnEngineThatHasRestartedSinceIsBroken(t *testing.T) {
 	a := abortedStreams["chat"]
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		startedAt := func(at time.Time) http.HandlerFunc {
 			return answers(200, "text/plain", fmt.Sprintf("vllm:num_requests_running 1\nprocess_start_time_seconds %d\n", at.Unix()))
 		}
@@ -267,7 +267,7 @@ func TestAbortOfAnEngineThatHasRestartedSinceIsBroken(t *testing.T) {
 
 func TestAbortThatEnginesRefusedExcusesNoStop(t *testing.T) {
 	a := abortedStreams["chat"]
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.addStopping(a).route("/pause", status(404))
 		done := f.begin(a.path, a.request)
 		f.want(f.ask("/pause", ""), 404)
@@ -282,7 +282,7 @@ func TestRegularEndIsNotDelayed(t *testing.T) {
 		"quoted abort":  {chatPath, chat("hi"), plainJSON, `{"choices":[{"message":{"content":"\"finish_reason\":\"abort\""},"logprobs":{"token":"abort"},`, `"finish_reason":"stop"}]}`},
 		"whole message": {"/v1/messages", chat("hi"), plainJSON, `{"type":"message","stop_reason": `, `"end_turn"}`},
 	} {
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			f.addStopping(a)
 			if r := f.ask(a.path, a.request); r.text != a.begun+a.end || r.took > 1100*time.Millisecond {
 				f.Error(r)
@@ -294,7 +294,7 @@ func TestRegularEndIsNotDelayed(t *testing.T) {
 
 func TestEnginesErrorBehindOutputBecomesTheGatewaysUnlessTheRequestCausedIt(t *testing.T) {
 	for name, api := range streamAPIs {
-		atBothDoors(t, name+", internal", func(f *virtualFleet) {
+		atBothDoors(t, name+", internal", func(f *rig) {
 			f.add("a", api.sends(api.opening+api.token+fmt.Sprintf(api.failure, 500, "internal_error", "The core has failed."), nil))
 			r := f.ask(api.path, api.body("hi"))
 			if !r.has(200, api.token, "stream_broken", "The core has failed.") || strings.Count(r.text, "core") != 1 || strings.Contains(r.text, "[DONE]") {
@@ -303,7 +303,7 @@ func TestEnginesErrorBehindOutputBecomesTheGatewaysUnlessTheRequestCausedIt(t *t
 			f.wantCounts(1, "kvca_broken_responses_total 1", "kvca_engine_error_events_total 1")
 		})
 		var last lastRecord
-		atBothDoors(t, name+", the request's", func(f *virtualFleet) {
+		atBothDoors(t, name+", the request's", func(f *rig) {
 			stream := api.opening + api.token + fmt.Sprintf(api.failure, 400, "invalid_request_error", "Unsupported grammar")
 			f.add("a", api.sends(stream, nil))
 			if r := f.ask(api.path, api.body("hi")); r.text != stream || r.err != nil || last.Load().End != observe.EndRefused {
@@ -317,7 +317,7 @@ func TestEnginesErrorBehindOutputBecomesTheGatewaysUnlessTheRequestCausedIt(t *t
 // A dying core fails all its requests at once, which is more than the retry budget.
 func TestAllRequestsLeaveAnEngineWhoseCoreHasDied(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		a := f.add("a", delayed(time.Second, status(500)))
 		pending := f.beginMany(150, "m")
 		f.add("b", chatAnswer)
@@ -331,7 +331,7 @@ func TestAllRequestsLeaveAnEngineWhoseCoreHasDied(t *testing.T) {
 // When its --shutdown-timeout is over, vLLM closes its port and leaves the connections open.
 func TestRequestLeavesAVLLMThatHasClosedItsPort(t *testing.T) {
 	for owner, want := range map[string]string{"vllm": "b", "vllm-frontend-rs": "a"} {
-		inVirtualFleet(t, owner, func(f *virtualFleet) {
+		inVirtualFleet(t, owner, func(f *rig) {
 			a := f.addListing("a", `{"id":"m","owned_by":"`+owner+`"}`, delayed(2*time.Minute, chatAnswer))
 			done := f.begin(chatPath, chat("hi"))
 			f.add("b", chatAnswer)
@@ -347,7 +347,7 @@ func TestRequestLeavesAVLLMThatHasClosedItsPort(t *testing.T) {
 func TestStreamThatStopsAtAnyByteGetsAnError(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, api := range streamAPIs {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			e, whole := f.add("a", nil), api.whole()
 			for n := range len(whole) + 1 {
 				e.answer(answers(200, api.contentType, whole[:n]))
@@ -382,7 +382,7 @@ func TestStreamsWithoutTheUsualLastEvent(t *testing.T) {
 		"TGI stops short":        {"/generate_stream", []string{`{"generated_text":null}`}, false},
 		"SGLang stops short":     {"/generate", []string{`{"meta_info":{"finish_reason":null}}`}, false},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			f.add("a", answers(200, eventStream, "data: "+strings.Join(c.events, "\n\ndata: ")+"\n\n"))
 			if r := f.ask(c.path, `{"model":"m","messages":[],"input":"x","prompt":"x","text":"x"}`); r.status != 200 || (r.err == nil) != c.whole {
 				f.Error(r)
@@ -392,7 +392,7 @@ func TestStreamsWithoutTheUsualLastEvent(t *testing.T) {
 }
 
 func TestCommentsDoNotCutAStreamWithAContentLength(t *testing.T) {
-	inVirtualFleet(t, "chat", func(f *virtualFleet) {
+	inVirtualFleet(t, "chat", func(f *rig) {
 		api := streamAPIs["chat"]
 		f.add("a", func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Length", strconv.Itoa(len(api.whole())))
@@ -404,7 +404,7 @@ func TestCommentsDoNotCutAStreamWithAContentLength(t *testing.T) {
 
 func TestShutdownGivesEachRequestAnError(t *testing.T) {
 	for name, api := range streamAPIs {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			e := f.add("a", api.sends(api.opening+api.token, staysSilent))
 			begun := f.begin(api.path, api.body("begun"))
 			e.answer(staysSilent)
@@ -432,7 +432,7 @@ func pausesBetween(first string, pause time.Duration, rest string) http.HandlerF
 func TestEmptyAnswerIsWholeUnlessItMayBeAnAbort(t *testing.T) {
 	api := streamAPIs["responses"]
 	for owner, tokens := range map[string]string{"llamacpp": "0", "library": "0", "vllm": "500"} {
-		atBothDoors(t, owner, func(f *virtualFleet) {
+		atBothDoors(t, owner, func(f *rig) {
 			stream := api.opening + "event: response.completed\n" + `data: {"response":{"usage":{"input_tokens":9,"output_tokens":` + tokens + "}}}\n\n"
 			f.addListing("a", cardOwnedBy(owner), api.sends(stream, nil))
 			if r := f.ask(api.path, api.body("hi")); r.text != stream || r.took > 100*time.Millisecond {
@@ -445,7 +445,7 @@ func TestEmptyAnswerIsWholeUnlessItMayBeAnAbort(t *testing.T) {
 
 func TestProgressOfPrefillPassesAtOnce(t *testing.T) {
 	progress := `data: {"choices":[{"index":0,"delta":{"role":"assistant","content":null}}],"prompt_progress":{"processed":0}}` + "\n"
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.addListing("a", cardOwnedBy("llamacpp"), pausesBetween(progress+"\n", 3*time.Second, chatEnd("stop")))
 		time.Sleep(5 * time.Second) // its /props is as slow
 		began := time.Now()
@@ -461,19 +461,19 @@ func TestProgressOfPrefillPassesAtOnce(t *testing.T) {
 func TestInterruptedChatOfSGLangIsNotWhole(t *testing.T) {
 	api, card := streamAPIs["chat"], cardOwnedBy("sglang")
 	end := `data: {"choices":[{"index":0,"delta":{},"finish_reason":"server_interrupted"}]}` + "\n\ndata: [DONE]\n\n"
-	inVirtualFleet(t, "full queue", func(f *virtualFleet) {
+	inVirtualFleet(t, "full queue", func(f *rig) {
 		f.addListing("a", card, pausesBetween("", time.Second, end))
 		done := f.begin(chatPath, api.body("hi"))
 		f.add("b", chatAnswer)
 		f.want(<-done, 200, "fine")
 		f.wantCounts(0, `kvca_attempts_total{end="refused"} 1`)
 	})
-	atBothDoors(t, "failure", func(f *virtualFleet) {
+	atBothDoors(t, "failure", func(f *rig) {
 		f.addListing("a", card, pausesBetween(roleChunk+chunk, time.Second, end))
 		f.want(f.ask(chatPath, api.body("hi")), 200, chunk, "stream_broken")
 	})
 	for name, before := range map[string]string{"aborted while waiting": roleChunk, "aborted while running": roleChunk + chunk} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			f.addListing("a", card, pausesBetween(before, 50*time.Millisecond, end)).route("/abort_request", status(200))
 			done := f.begin(chatPath, api.body("hi"))
 			f.want(f.ask("/abort_request", `{"abort_all":true}`), 200)
@@ -487,7 +487,7 @@ func TestInterruptedChatOfSGLangIsNotWhole(t *testing.T) {
 
 func TestRoleEndsPrefillWhereItComesWithTheFirstToken(t *testing.T) {
 	for owner, want := range map[string]float64{"sglang": 10_000, "vllm": 10_000, "vllm-frontend-rs": 2500} {
-		atBothDoors(t, owner, func(f *virtualFleet) {
+		atBothDoors(t, owner, func(f *rig) {
 			f.addListing("a", cardOwnedBy(owner), delayed(time.Second, pausesBetween(roleChunk, 3*time.Second, chatEnd("tool_calls"))))
 			f.want(f.ask(chatPath, streamAPIs["chat"].body(long(1, 40_000))), 200)
 			synctest.Wait()

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"net"
 	"net/http"
 	"regexp"
 	"strings"
@@ -46,38 +45,40 @@ const (
 func streamed(body string) string { return strings.Replace(body, `{`, `{"stream":true,`, 1) }
 
 func TestEachChunkIsFlushedAtOnce(t *testing.T) {
-	g := newRig(t, 1)
-	step := make(chan struct{})
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		io.Copy(io.Discard, r.Body)
-		w.Header().Set("Content-Type", "text/event-stream")
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		step := make(chan struct{})
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			io.Copy(io.Discard, r.Body)
+			w.Header().Set("Content-Type", "text/event-stream")
+			for range 5 {
+				io.WriteString(w, chunk)
+				http.NewResponseController(w).Flush()
+				simtest.Receive(t, step) // goes on only when the client has it
+			}
+			io.WriteString(w, lastOnes)
+		})
+		resp := g.post("/v1/chat/completions", streamed(chat(long(1, 1500))))
+		lines := bufio.NewReader(resp.Body)
 		for range 5 {
-			io.WriteString(w, chunk)
-			http.NewResponseController(w).Flush()
-			simtest.Receive(t, step) // goes on only when the client has it
+			if line, err := lines.ReadString('\n'); err != nil || line+"\n" != chunk {
+				t.Fatalf("%q, %v", line, err)
+			}
+			lines.ReadString('\n')
+			step <- struct{}{}
 		}
-		io.WriteString(w, lastOnes)
+		rest, err := io.ReadAll(lines)
+		if err != nil || string(rest) != lastOnes {
+			t.Errorf("ended with %q, %v", rest, err)
+		}
+		resp.Body.Close()
+		metrics := g.metrics()
+		for _, want := range []string{`kvca_usage_cached_tokens_total{model="m"} 512`, "kvca_reported_cached_tokens_total 512", `kvca_usage_prompt_tokens_total{model="m"} 700`} {
+			if !strings.Contains(metrics, want) {
+				t.Errorf("the metrics lack %q", want)
+			}
+		}
 	})
-	resp := g.post("/v1/chat/completions", streamed(chat(long(1, 1500))))
-	lines := bufio.NewReader(resp.Body)
-	for range 5 {
-		if line, err := lines.ReadString('\n'); err != nil || line+"\n" != chunk {
-			t.Fatalf("%q, %v", line, err)
-		}
-		lines.ReadString('\n')
-		step <- struct{}{}
-	}
-	rest, err := io.ReadAll(lines)
-	if err != nil || string(rest) != lastOnes {
-		t.Errorf("ended with %q, %v", rest, err)
-	}
-	resp.Body.Close()
-	metrics := g.metrics()
-	for _, want := range []string{`kvca_usage_cached_tokens_total{model="m"} 512`, "kvca_reported_cached_tokens_total 512", `kvca_usage_prompt_tokens_total{model="m"} 700`} {
-		if !strings.Contains(metrics, want) {
-			t.Errorf("the metrics lack %q", want)
-		}
-	}
 }
 
 func (g *rig) metrics() string {
@@ -92,26 +93,28 @@ func (g *rig) metrics() string {
 // A stream's headers come before anything is computed: load and locations must
 // wait for its first byte.
 func TestAStreamBeginsWithItsFirstByte(t *testing.T) {
-	g := newRig(t, 1)
-	headersOut, goOn := make(chan struct{}), make(chan struct{})
-	g.engines[0].answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {
-		http.NewResponseController(w).Flush()
-		close(headersOut)
-		simtest.Receive(t, goOn)
-		io.WriteString(w, chunk+lastOnes)
-	}))
-	done := make(chan string)
-	go func() { done <- read(t, g.post("/v1/chat/completions", streamed(chat(long(1, 1500))))) }()
-	simtest.Receive(t, headersOut)
-	number := g.facts("e0").Number
-	if load, n := g.ledger.Load(number), g.blocks.Stats().Locations; load.Novel == 0 || n != 0 {
-		t.Errorf("after the headers: load %+v, %d locations; neither given back nor learned was right", load, n)
-	}
-	close(goOn)
-	simtest.Receive(t, done)
-	if n := g.blocks.Stats().Locations; n == 0 {
-		t.Error("nothing was learned from the stream")
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		headersOut, goOn := make(chan struct{}), make(chan struct{})
+		g.engines[0].answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {
+			http.NewResponseController(w).Flush()
+			close(headersOut)
+			simtest.Receive(t, goOn)
+			io.WriteString(w, chunk+lastOnes)
+		}))
+		done := make(chan string)
+		go func() { done <- read(t, g.post("/v1/chat/completions", streamed(chat(long(1, 1500))))) }()
+		simtest.Receive(t, headersOut)
+		number := g.facts("e0").Number
+		if load, n := g.ledger.Load(number), g.blocks.Stats().Locations; load.Novel == 0 || n != 0 {
+			t.Errorf("after the headers: load %+v, %d locations; neither given back nor learned was right", load, n)
+		}
+		close(goOn)
+		simtest.Receive(t, done)
+		if n := g.blocks.Stats().Locations; n == 0 {
+			t.Error("nothing was learned from the stream")
+		}
+	})
 }
 
 // A stream that breaks ends in its API's own way, without a clean end.
@@ -123,163 +126,177 @@ func TestABrokenStreamEndsInItsAPIsWay(t *testing.T) {
 		{"/v1/responses", `{"model":"m","input":"hi","stream":true}`, "event: response.output_text.delta\ndata: {\"type\":\"response.output_text.delta\"}\n\n", "event: response.failed\ndata: {", "response.completed"},
 	} {
 		t.Run(c.path, func(t *testing.T) {
-			g := newRig(t, 1)
-			g.engines[0].answer(sse([]string{c.first}, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
-			resp := g.post(c.path, c.body)
-			text, err := io.ReadAll(resp.Body)
-			resp.Body.Close()
-			if err == nil {
-				t.Error("the connection was ended cleanly")
-			}
-			rest, ok := strings.CutPrefix(string(text), c.first)
-			if !ok || !strings.HasPrefix(rest, c.want) || strings.Contains(rest, c.never) || !strings.Contains(rest, "stream_broken") {
-				t.Errorf("the stream ended with %q", rest)
-			}
+			inVirtualTime(t, func(t *testing.T) {
+				g := newRig(t, 1)
+				g.engines[0].answer(sse([]string{c.first}, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+				resp := g.post(c.path, c.body)
+				text, err := io.ReadAll(resp.Body)
+				resp.Body.Close()
+				if err == nil {
+					t.Error("the connection was ended cleanly")
+				}
+				rest, ok := strings.CutPrefix(string(text), c.first)
+				if !ok || !strings.HasPrefix(rest, c.want) || strings.Contains(rest, c.never) || !strings.Contains(rest, "stream_broken") {
+					t.Errorf("the stream ended with %q", rest)
+				}
+			})
 		})
 	}
 }
 
 // A client has to be able to read the error, whatever was half sent before it.
 func TestAStreamThatBreaksInAnEventEndsOnLinesOfItsOwn(t *testing.T) {
-	const line = `{"message":{"content":"a word"},"done":false}` + "\n"
-	for name, c := range map[string]struct{ path, body, kind, event, between string }{
-		"chat":      {"/v1/chat/completions", streamed(chat("hi")), "text/event-stream", chunk, "\n\n"},
-		"responses": {"/v1/responses", respond, "text/event-stream", delta, "\n\n"},
-		"Ollama":    {"/api/chat", chat("hi"), "application/x-ndjson", line, "\n"},
-	} {
-		for cut := len(c.event) - 3; cut <= len(c.event); cut++ {
-			g := newRig(t, 1)
-			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-				io.Copy(io.Discard, r.Body)
-				w.Header().Set("Content-Type", c.kind)
-				io.WriteString(w, c.event+c.event[:cut])
-				http.NewResponseController(w).Flush()
-				panic(http.ErrAbortHandler)
-			})
-			resp := g.post(c.path, c.body)
-			text, _ := io.ReadAll(resp.Body) // it is cut
-			resp.Body.Close()
-			passed := c.event // and the second one, if its data's line has ended
-			if strings.HasSuffix(c.event[:cut], "\n") {
-				passed += c.event[:cut]
-			}
-			rest, ok := strings.CutPrefix(string(text), passed)
-			rest, separated := strings.CutPrefix(rest, c.between)
-			if !ok || !separated && !strings.HasSuffix(passed, c.between) || !strings.Contains(rest, "stream_broken") || strings.Contains(rest, `"x"`) {
-				t.Errorf("%s: behind %q came %q", name, passed, rest)
+	inVirtualTime(t, func(t *testing.T) {
+		const line = `{"message":{"content":"a word"},"done":false}` + "\n"
+		for name, c := range map[string]struct{ path, body, kind, event, between string }{
+			"chat":      {"/v1/chat/completions", streamed(chat("hi")), "text/event-stream", chunk, "\n\n"},
+			"responses": {"/v1/responses", respond, "text/event-stream", delta, "\n\n"},
+			"Ollama":    {"/api/chat", chat("hi"), "application/x-ndjson", line, "\n"},
+		} {
+			for cut := len(c.event) - 3; cut <= len(c.event); cut++ {
+				g := newRig(t, 1)
+				g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+					io.Copy(io.Discard, r.Body)
+					w.Header().Set("Content-Type", c.kind)
+					io.WriteString(w, c.event+c.event[:cut])
+					http.NewResponseController(w).Flush()
+					panic(http.ErrAbortHandler)
+				})
+				resp := g.post(c.path, c.body)
+				text, _ := io.ReadAll(resp.Body) // it is cut
+				resp.Body.Close()
+				passed := c.event // and the second one, if its data's line has ended
+				if strings.HasSuffix(c.event[:cut], "\n") {
+					passed += c.event[:cut]
+				}
+				rest, ok := strings.CutPrefix(string(text), passed)
+				rest, separated := strings.CutPrefix(rest, c.between)
+				if !ok || !separated && !strings.HasSuffix(passed, c.between) || !strings.Contains(rest, "stream_broken") || strings.Contains(rest, `"x"`) {
+					t.Errorf("%s: behind %q came %q", name, passed, rest)
+				}
 			}
 		}
-	}
+	})
 }
 
 // Of other paths nobody knows how their streams end, and engines of HTTP/1.0 end them by
 // closing the connection.
 func TestStreamsOfUnknownPathsMayEndWithTheConnection(t *testing.T) {
-	g := newRig(t, 1, with(func(c *rigConfig) { c.Paths = []string{"/run/events"} }))
-	const text = "data: {\"delta\":\"a\"}\n\ndata: {\"type\":\"done\"}\n\n"
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		io.Copy(io.Discard, r.Body)
-		breakOff(w, text, false)
-	})
-	for path, body := range map[string]string{"/run/events": `{"x":1}`, "/v1/audio/speech": `{"model":"m","input":"x"}`} {
-		if got := g.expect(200, path, body); got != text {
-			t.Errorf("%s: the stream was %q", path, got)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, with(func(c *rigConfig) { c.Paths = []string{"/run/events"} }))
+		const text = "data: {\"delta\":\"a\"}\n\ndata: {\"type\":\"done\"}\n\n"
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			io.Copy(io.Discard, r.Body)
+			breakOff(w, text, false)
+		})
+		for path, body := range map[string]string{"/run/events": `{"x":1}`, "/v1/audio/speech": `{"model":"m","input":"x"}`} {
+			if got := g.expect(200, path, body); got != text {
+				t.Errorf("%s: the stream was %q", path, got)
+			}
 		}
-	}
-	if !strings.Contains(g.metrics(), "kvca_broken_responses_total 0") {
-		t.Error("a stream counts as broken")
-	}
+		if !strings.Contains(g.metrics(), "kvca_broken_responses_total 0") {
+			t.Error("a stream counts as broken")
+		}
+	})
 }
 
 // nginx, as it is installed, keeps a stream back until it is over, unless it is told not to.
 func TestStreamsTellNginxNotToBufferThem(t *testing.T) {
-	g := newRig(t, 1)
-	g.engines[0].answer(sse([]string{chunk, lastOnes}, nil))
-	resp := g.post("/v1/chat/completions", streamed(chat("hi")))
-	if read(t, resp); resp.Header.Get("X-Accel-Buffering") != "no" {
-		t.Errorf("the header is %v", resp.Header)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		g.engines[0].answer(sse([]string{chunk, lastOnes}, nil))
+		resp := g.post("/v1/chat/completions", streamed(chat("hi")))
+		if read(t, resp); resp.Header.Get("X-Accel-Buffering") != "no" {
+			t.Errorf("the header is %v", resp.Header)
+		}
+	})
 }
 
 func TestAnUnstreamedAnswerThatBreaksIsAnError(t *testing.T) {
-	g := newRig(t, 1)
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		io.Copy(io.Discard, r.Body)
-		w.Header().Set("Content-Length", "1000")
-		io.WriteString(w, `{"id":`)
-		http.NewResponseController(w).Flush()
-		panic(http.ErrAbortHandler)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			io.Copy(io.Discard, r.Body)
+			w.Header().Set("Content-Length", "1000")
+			io.WriteString(w, `{"id":`)
+			http.NewResponseController(w).Flush()
+			panic(http.ErrAbortHandler)
+		})
+		if text := g.expect(502, chatPath, chat("hi")); codeOf(t, text) != "backend_failed" {
+			t.Error(text)
+		}
 	})
-	if text := g.expect(502, chatPath, chat("hi")); codeOf(t, text) != "backend_failed" {
-		t.Error(text)
-	}
 }
 
 func TestAnEnginesOwnErrorEventPassesAndTeachesNothing(t *testing.T) {
-	g := newRig(t, 1)
-	stream := `data: {"error": {"message": "out of memory", "code": 500}}` + "\n\ndata: [DONE]\n\n"
-	g.engines[0].answer(sse([]string{stream}, nil))
-	if got := g.expect(200, "/v1/chat/completions", streamed(chat(long(1, 2000)))); got != stream {
-		t.Errorf("the stream changed to %q", got)
-	}
-	if n := g.blocks.Stats().Locations; n != 0 {
-		t.Errorf("%d locations were learned", n)
-	}
-	if !strings.Contains(g.metrics(), "kvca_engine_error_events_total 1") {
-		t.Error("the error event was not counted")
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		stream := `data: {"error": {"message": "out of memory", "code": 500}}` + "\n\ndata: [DONE]\n\n"
+		g.engines[0].answer(sse([]string{stream}, nil))
+		if got := g.expect(200, "/v1/chat/completions", streamed(chat(long(1, 2000)))); got != stream {
+			t.Errorf("the stream changed to %q", got)
+		}
+		if n := g.blocks.Stats().Locations; n != 0 {
+			t.Errorf("%d locations were learned", n)
+		}
+		if !strings.Contains(g.metrics(), "kvca_engine_error_events_total 1") {
+			t.Error("the error event was not counted")
+		}
+	})
 }
 
 // When the client leaves, in prefill or mid-stream, the engine is told.
 func TestAClientThatLeavesCancelsTheBackend(t *testing.T) {
 	for _, phase := range []string{"prefill", "prefill after headers", "stream"} {
 		t.Run(phase, func(t *testing.T) {
-			g := newRig(t, 1)
-			reached, cancelled := make(chan struct{}), make(chan struct{})
-			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-				io.Copy(io.Discard, r.Body)
-				w.Header().Set("Content-Type", "text/event-stream")
+			inVirtualTime(t, func(t *testing.T) {
+				g := newRig(t, 1)
+				reached, cancelled := make(chan struct{}), make(chan struct{})
+				g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+					io.Copy(io.Discard, r.Body)
+					w.Header().Set("Content-Type", "text/event-stream")
+					if phase == "stream" {
+						io.WriteString(w, chunk)
+					}
+					if phase != "prefill" {
+						http.NewResponseController(w).Flush()
+					}
+					close(reached)
+					<-r.Context().Done()
+					close(cancelled)
+				})
+				ctx, leave := context.WithCancel(context.Background())
+				req, _ := http.NewRequestWithContext(ctx, http.MethodPost, g.client.URL+"/v1/chat/completions", strings.NewReader(streamed(chat(long(1, 2000)))))
+				left := make(chan error)
+				go func() {
+					resp, err := g.client.Client().Do(req)
+					if err == nil {
+						_, err = io.ReadAll(resp.Body)
+						resp.Body.Close()
+					}
+					left <- err
+				}()
+				simtest.Receive(t, reached)
 				if phase == "stream" {
-					io.WriteString(w, chunk)
+					g.await("the stream has begun", func() bool { return g.blocks.Stats().Locations > 0 })
 				}
-				if phase != "prefill" {
-					http.NewResponseController(w).Flush()
+				leave()
+				if err := simtest.Receive(t, left); !errors.Is(err, context.Canceled) {
+					t.Errorf("the client saw %v", err)
 				}
-				close(reached)
-				<-r.Context().Done()
-				close(cancelled)
+				select {
+				case <-cancelled:
+				case <-time.After(10 * time.Second):
+					t.Fatal("the engine was never told")
+				}
+				g.await("request over", func() bool { return g.proxy.InFlight() == 0 })
+				if n := g.blocks.Stats().Locations; (n != 0) != (phase == "stream") {
+					t.Errorf("%d locations", n)
+				}
+				if s := g.facts("e0").Standing(); s != fleet.Available {
+					t.Errorf("the backend is %v because a client left", s)
+				}
 			})
-			ctx, leave := context.WithCancel(context.Background())
-			req, _ := http.NewRequestWithContext(ctx, http.MethodPost, g.client.URL+"/v1/chat/completions", strings.NewReader(streamed(chat(long(1, 2000)))))
-			left := make(chan error)
-			go func() {
-				resp, err := g.client.Client().Do(req)
-				if err == nil {
-					_, err = io.ReadAll(resp.Body)
-					resp.Body.Close()
-				}
-				left <- err
-			}()
-			simtest.Receive(t, reached)
-			if phase == "stream" {
-				g.await("the stream has begun", func() bool { return g.blocks.Stats().Locations > 0 })
-			}
-			leave()
-			if err := simtest.Receive(t, left); !errors.Is(err, context.Canceled) {
-				t.Errorf("the client saw %v", err)
-			}
-			select {
-			case <-cancelled:
-			case <-time.After(10 * time.Second):
-				t.Fatal("the engine was never told")
-			}
-			g.await("request over", func() bool { return g.proxy.InFlight() == 0 })
-			if n := g.blocks.Stats().Locations; (n != 0) != (phase == "stream") {
-				t.Errorf("%d locations", n)
-			}
-			if s := g.facts("e0").Standing(); s != fleet.Available {
-				t.Errorf("the backend is %v because a client left", s)
-			}
 		})
 	}
 }
@@ -287,7 +304,7 @@ func TestAClientThatLeavesCancelsTheBackend(t *testing.T) {
 func TestBackendIsCancelledWithin50msOfItsClient(t *testing.T) {
 	for _, scheme := range schemes {
 		for phase, sent := range map[string]string{"prefill": "", "stream": chunk} {
-			inVirtualFleet(t, scheme+" "+phase, func(f *virtualFleet) {
+			inVirtualFleet(t, scheme+" "+phase, func(f *rig) {
 				cancelled := make(chan time.Time, 1)
 				f.scheme = scheme
 				f.add("e", func(w http.ResponseWriter, r *http.Request) {
@@ -311,42 +328,44 @@ func TestBackendIsCancelledWithin50msOfItsClient(t *testing.T) {
 
 func TestManyClientsThatLeaveLeakNothing(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 4)
-	for _, e := range g.engines {
-		e.answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {
-			for range 20 {
-				select {
-				case <-r.Context().Done():
-					return
-				case <-time.After(time.Duration(rand.IntN(3000)) * time.Microsecond):
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 4)
+		for _, e := range g.engines {
+			e.answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {
+				for range 20 {
+					select {
+					case <-r.Context().Done():
+						return
+					case <-time.After(time.Duration(rand.IntN(3000)) * time.Microsecond):
+					}
+					io.WriteString(w, chunk)
+					http.NewResponseController(w).Flush()
 				}
-				io.WriteString(w, chunk)
-				http.NewResponseController(w).Flush()
-			}
-			io.WriteString(w, lastOnes)
-		}))
-	}
-	var clients sync.WaitGroup
-	limit := make(chan struct{}, 64)
-	for i := range 500 {
-		limit <- struct{}{}
-		clients.Go(func() {
-			defer func() { simtest.Receive(t, limit) }()
-			ctx, cancel := context.WithTimeout(context.Background(), time.Duration(rand.IntN(40_000))*time.Microsecond)
-			defer cancel()
-			req, _ := http.NewRequestWithContext(ctx, http.MethodPost, g.client.URL+"/v1/chat/completions", strings.NewReader(streamed(chat(long(i, 3000)))))
-			if resp, err := g.client.Client().Do(req); err == nil {
-				io.Copy(io.Discard, resp.Body)
-				resp.Body.Close()
-			}
-		})
-	}
-	clients.Wait() // the rig checks that all is at rest
+				io.WriteString(w, lastOnes)
+			}))
+		}
+		var clients sync.WaitGroup
+		limit := make(chan struct{}, 64)
+		for i := range 500 {
+			limit <- struct{}{}
+			clients.Go(func() {
+				defer func() { simtest.Receive(t, limit) }()
+				ctx, cancel := context.WithTimeout(context.Background(), time.Duration(rand.IntN(40_000))*time.Microsecond)
+				defer cancel()
+				req, _ := http.NewRequestWithContext(ctx, http.MethodPost, g.client.URL+"/v1/chat/completions", strings.NewReader(streamed(chat(long(i, 3000)))))
+				if resp, err := g.client.Client().Do(req); err == nil {
+					io.Copy(io.Discard, resp.Body)
+					resp.Body.Close()
+				}
+			})
+		}
+		clients.Wait() // the rig checks that all is at rest
+	})
 }
 
 func TestAClientThatLeavesDuringItsUpload(t *testing.T) {
-	g := newRig(t, 1)
-	conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
+	g := newRig(t, 1, onLoopback)
+	conn, err := g.dialGateway()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -360,8 +379,8 @@ func TestAClientThatLeavesDuringItsUpload(t *testing.T) {
 }
 
 func TestASlowUploadIsRefused(t *testing.T) {
-	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.UploadIdle = 50 * time.Millisecond })
-	conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
+	g := newRig(t, 1, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.UploadIdle = 50 * time.Millisecond })
+	conn, err := g.dialGateway()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -378,9 +397,9 @@ func TestASlowUploadIsRefused(t *testing.T) {
 
 // nginx reads no answer after a reset, and gives its own client 502.
 func TestRefusalBeforeTheBodyResetsNoConnection(t *testing.T) {
-	g := newRig(t, 1)
+	g := newRig(t, 1, onLoopback)
 	for _, connection := range []string{"close", "keep-alive"} {
-		conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
+		conn, err := g.dialGateway()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -395,7 +414,7 @@ func TestRefusalBeforeTheBodyResetsNoConnection(t *testing.T) {
 
 func TestAClientThatTakesNothingIsCut(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.WriteIdle = 100 * time.Millisecond })
+	g := newRig(t, 1, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.WriteIdle = 100 * time.Millisecond })
 	stopped := make(chan struct{})
 	g.engines[0].answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {
 		defer close(stopped)
@@ -406,7 +425,7 @@ func TestAClientThatTakesNothingIsCut(t *testing.T) {
 			}
 		}
 	}))
-	conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
+	conn, err := g.dialGateway()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -421,7 +440,7 @@ func TestAClientThatTakesNothingIsCut(t *testing.T) {
 }
 
 func TestHTTP2WithoutTLS(t *testing.T) {
-	g := newRig(t, 1)
+	g := newRig(t, 1, onLoopback)
 	g.engines[0].answer(sse([]string{chunk, lastOnes}, nil))
 	protocols := new(http.Protocols)
 	protocols.SetUnencryptedHTTP2(true)
@@ -439,32 +458,34 @@ func TestHTTP2WithoutTLS(t *testing.T) {
 // OpenAI's client takes a last event only with the id of the first, and other clients sort
 // events by their numbers.
 func TestABrokenResponseEndsUnderItsOwnID(t *testing.T) {
-	const created = `data: {"type":"response.created","sequence_number":0,"response":{"id":"resp_7"}}` + "\n\n"
-	for name, c := range map[string]struct {
-		events string
-		next   float64
-		id     any
-	}{
-		"numbers":    {created + `data: {"type":"response.output_text.delta","delta":"a","sequence_number": 41}` + "\n\n", 42, "resp_7"},
-		"no numbers": {strings.Replace(created, `"sequence_number":0,`, "", 1) + `data: {"type":"response.output_text.delta","delta":"a"}` + "\n\n", 2, "resp_7"},
-		"no id":      {`data: {"type":"response.output_text.delta","delta":"a","sequence_number":3}` + "\n\n", 4, nil},
-	} {
-		g := newRig(t, 1)
-		g.engines[0].answer(sse([]string{c.events}, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
-		resp := g.post("/v1/responses", respond)
-		text, _ := io.ReadAll(resp.Body) // it is cut
-		resp.Body.Close()
-		_, last, _ := strings.Cut(string(text), "event: response.failed\ndata: ")
-		var event struct {
-			Type     string
-			Number   any `json:"sequence_number"`
-			Response struct{ ID any }
-			Error    any
+	inVirtualTime(t, func(t *testing.T) {
+		const created = `data: {"type":"response.created","sequence_number":0,"response":{"id":"resp_7"}}` + "\n\n"
+		for name, c := range map[string]struct {
+			events string
+			next   float64
+			id     any
+		}{
+			"numbers":    {created + `data: {"type":"response.output_text.delta","delta":"a","sequence_number": 41}` + "\n\n", 42, "resp_7"},
+			"no numbers": {strings.Replace(created, `"sequence_number":0,`, "", 1) + `data: {"type":"response.output_text.delta","delta":"a"}` + "\n\n", 2, "resp_7"},
+			"no id":      {`data: {"type":"response.output_text.delta","delta":"a","sequence_number":3}` + "\n\n", 4, nil},
+		} {
+			g := newRig(t, 1)
+			g.engines[0].answer(sse([]string{c.events}, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+			resp := g.post("/v1/responses", respond)
+			text, _ := io.ReadAll(resp.Body) // it is cut
+			resp.Body.Close()
+			_, last, _ := strings.Cut(string(text), "event: response.failed\ndata: ")
+			var event struct {
+				Type     string
+				Number   any `json:"sequence_number"`
+				Response struct{ ID any }
+				Error    any
+			}
+			if err := json.Unmarshal([]byte(last), &event); err != nil || event.Type != "response.failed" || event.Number != c.next || event.Response.ID != c.id || (event.Error == nil) != (c.id != nil) {
+				t.Errorf("%s: the stream ended with %q, %v", name, last, err)
+			}
 		}
-		if err := json.Unmarshal([]byte(last), &event); err != nil || event.Type != "response.failed" || event.Number != c.next || event.Response.ID != c.id || (event.Error == nil) != (c.id != nil) {
-			t.Errorf("%s: the stream ended with %q, %v", name, last, err)
-		}
-	}
+	})
 }
 
 const message = `{"model":"m","max_tokens":9,"stream":true,"messages":[{"role":"user","content":"hi"}]}`
@@ -500,69 +521,73 @@ func TestAWaitingClientHearsSomethingAndTheRequestMovesOn(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, phase := range []string{"before headers", "after headers", "after the opening"} {
 		t.Run(phase, func(t *testing.T) {
-			g := newRig(t, 2, quick)
-			goOn, first := make(chan struct{}), make(chan struct{}, 1)
-			first <- struct{}{}
-			for _, e := range g.engines {
-				e.answer(func(w http.ResponseWriter, r *http.Request) {
-					io.Copy(io.Discard, r.Body)
-					select {
-					case <-first:
-					default:
-						sse([]string{opening("resp_kept"), delta, completed}, nil)(w, r)
-						return
-					}
-					if phase != "before headers" {
-						w.Header().Set("Content-Type", "text/event-stream")
-						if phase == "after the opening" {
-							io.WriteString(w, opening("resp_lost"))
+			inVirtualTime(t, func(t *testing.T) {
+				g := newRig(t, 2, quick)
+				goOn, first := make(chan struct{}), make(chan struct{}, 1)
+				first <- struct{}{}
+				for _, e := range g.engines {
+					e.answer(func(w http.ResponseWriter, r *http.Request) {
+						io.Copy(io.Discard, r.Body)
+						select {
+						case <-first:
+						default:
+							sse([]string{opening("resp_kept"), delta, completed}, nil)(w, r)
+							return
 						}
-						http.NewResponseController(w).Flush()
-					}
-					simtest.Receive(t, goOn)
-					panic(http.ErrAbortHandler)
-				})
-			}
-			resp := g.post("/v1/responses", respond)
-			defer resp.Body.Close()
-			if kind := resp.Header.Get("Content-Type"); resp.StatusCode != 200 || !strings.HasPrefix(kind, "text/event-stream") || resp.Header.Get("X-Request-Id") == "" {
-				t.Errorf("status %d, type %q", resp.StatusCode, kind)
-			}
-			lines := bufio.NewReader(resp.Body)
-			readKeepalives(t, lines, 3)
-			close(goOn)
-			if rest := afterKeepalives(t, lines); rest != opening("resp_kept")+delta+completed {
-				t.Errorf("behind the keep-alives came %q", rest)
-			}
+						if phase != "before headers" {
+							w.Header().Set("Content-Type", "text/event-stream")
+							if phase == "after the opening" {
+								io.WriteString(w, opening("resp_lost"))
+							}
+							http.NewResponseController(w).Flush()
+						}
+						simtest.Receive(t, goOn)
+						panic(http.ErrAbortHandler)
+					})
+				}
+				resp := g.post("/v1/responses", respond)
+				defer resp.Body.Close()
+				if kind := resp.Header.Get("Content-Type"); resp.StatusCode != 200 || !strings.HasPrefix(kind, "text/event-stream") || resp.Header.Get("X-Request-Id") == "" {
+					t.Errorf("status %d, type %q", resp.StatusCode, kind)
+				}
+				lines := bufio.NewReader(resp.Body)
+				readKeepalives(t, lines, 3)
+				close(goOn)
+				if rest := afterKeepalives(t, lines); rest != opening("resp_kept")+delta+completed {
+					t.Errorf("behind the keep-alives came %q", rest)
+				}
+			})
 		})
 	}
 }
 
 func TestAClientThatWaitsForItsTurnHearsSomething(t *testing.T) {
-	g := newRig(t, 1, quick, with(func(c *rigConfig) {
-		c.MaxActive, c.Queue = 1, queue.New(queue.Config{MaxWaiting: 4, MaxWait: time.Minute}, nil)
-	}))
-	goOn, busy := make(chan struct{}), make(chan struct{}, 2)
-	g.engines[0].answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {
-		busy <- struct{}{}
-		simtest.Receive(t, goOn)
-		io.WriteString(w, chunk+lastOnes)
-	}))
-	done := make(chan struct{})
-	go func() { defer close(done); read(t, g.post("/v1/chat/completions", streamed(chat("first")))) }()
-	simtest.Receive(t, busy)
-	resp := g.post("/v1/chat/completions", streamed(chat("second")))
-	defer resp.Body.Close()
-	lines := bufio.NewReader(resp.Body)
-	readKeepalives(t, lines, 2)
-	if len(busy) != 0 {
-		t.Error("the second request did not wait")
-	}
-	close(goOn)
-	if rest := afterKeepalives(t, lines); rest != chunk+lastOnes {
-		t.Errorf("behind the keep-alives came %q", rest)
-	}
-	simtest.Receive(t, done)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, quick, with(func(c *rigConfig) {
+			c.MaxActive, c.Queue = 1, queue.New(queue.Config{MaxWaiting: 4, MaxWait: time.Minute}, nil)
+		}))
+		goOn, busy := make(chan struct{}), make(chan struct{}, 2)
+		g.engines[0].answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {
+			busy <- struct{}{}
+			simtest.Receive(t, goOn)
+			io.WriteString(w, chunk+lastOnes)
+		}))
+		done := make(chan struct{})
+		go func() { defer close(done); read(t, g.post("/v1/chat/completions", streamed(chat("first")))) }()
+		simtest.Receive(t, busy)
+		resp := g.post("/v1/chat/completions", streamed(chat("second")))
+		defer resp.Body.Close()
+		lines := bufio.NewReader(resp.Body)
+		readKeepalives(t, lines, 2)
+		if len(busy) != 0 {
+			t.Error("the second request did not wait")
+		}
+		close(goOn)
+		if rest := afterKeepalives(t, lines); rest != chunk+lastOnes {
+			t.Errorf("behind the keep-alives came %q", rest)
+		}
+		simtest.Receive(t, done)
+	})
 }
 
 // What would have been an answer of its own is an event of the stream that has begun.
@@ -586,40 +611,42 @@ func TestErrorsBehindAKeepalive(t *testing.T) {
 	} {
 		for name, r := range refusals {
 			t.Run(path+" "+name, func(t *testing.T) {
-				b := new(book)
-				g := newRig(t, 1, quick, with(func(c *rigConfig) { c.Observers = append(c.Observers, b) }))
-				goOn := make(chan struct{})
-				g.engines[0].answer(func(w http.ResponseWriter, q *http.Request) {
-					io.Copy(io.Discard, q.Body)
-					simtest.Receive(t, goOn)
-					w.Header().Set("Content-Type", "application/json")
-					w.WriteHeader(r.status)
-					io.WriteString(w, r.body)
-				})
-				resp := g.post(path, c.body)
-				defer resp.Body.Close()
-				lines := bufio.NewReader(resp.Body)
-				readKeepalives(t, lines, 1)
-				close(goOn)
-				rest := afterKeepalives(t, lines)
-				if !strings.HasPrefix(rest, c.prefix) || !strings.HasSuffix(rest, "\n\n") || strings.Count(rest, "\n\n") != 1 {
-					t.Errorf("behind the keep-alive came %q", rest)
-				}
-				for _, want := range r.want {
-					if !strings.Contains(rest, want) {
-						t.Errorf("%q lacks %s", rest, want)
+				inVirtualTime(t, func(t *testing.T) {
+					b := new(book)
+					g := newRig(t, 1, quick, with(func(c *rigConfig) { c.Observers = append(c.Observers, b) }))
+					goOn := make(chan struct{})
+					g.engines[0].answer(func(w http.ResponseWriter, q *http.Request) {
+						io.Copy(io.Discard, q.Body)
+						simtest.Receive(t, goOn)
+						w.Header().Set("Content-Type", "application/json")
+						w.WriteHeader(r.status)
+						io.WriteString(w, r.body)
+					})
+					resp := g.post(path, c.body)
+					defer resp.Body.Close()
+					lines := bufio.NewReader(resp.Body)
+					readKeepalives(t, lines, 1)
+					close(goOn)
+					rest := afterKeepalives(t, lines)
+					if !strings.HasPrefix(rest, c.prefix) || !strings.HasSuffix(rest, "\n\n") || strings.Count(rest, "\n\n") != 1 {
+						t.Errorf("behind the keep-alive came %q", rest)
 					}
-				}
-				if got := b.last(g, 1).Status; got != r.status && !(r.status == 200 && got == 502) {
-					t.Errorf("recorded as %d, want %d", got, r.status)
-				}
+					for _, want := range r.want {
+						if !strings.Contains(rest, want) {
+							t.Errorf("%q lacks %s", rest, want)
+						}
+					}
+					if got := b.last(g, 1).Status; got != r.status && !(r.status == 200 && got == 502) {
+						t.Errorf("recorded as %d, want %d", got, r.status)
+					}
+				})
 			})
 		}
 	}
 }
 
 func TestTheGatewaysOwnErrorBehindAKeepalive(t *testing.T) {
-	g := newRig(t, 1, quick)
+	g := newRig(t, 1, onLoopback, quick)
 	goOn := make(chan struct{})
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		simtest.Receive(t, goOn)
@@ -639,36 +666,38 @@ func TestTheGatewaysOwnErrorBehindAKeepalive(t *testing.T) {
 // an event would break it.
 func TestAStreamThatPausesHasKeepalivesBetweenItsEvents(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 1, quick)
-	step := make(chan struct{})
-	g.engines[0].answer(sse([]string{chunk}, func(w http.ResponseWriter, r *http.Request) {
-		simtest.Receive(t, step)
-		for _, part := range []string{chunk[:40], chunk[40:]} {
-			io.WriteString(w, part)
-			http.NewResponseController(w).Flush()
-			time.Sleep(50 * time.Millisecond) // ten keep-alives' time
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, quick)
+		step := make(chan struct{})
+		g.engines[0].answer(sse([]string{chunk}, func(w http.ResponseWriter, r *http.Request) {
+			simtest.Receive(t, step)
+			for _, part := range []string{chunk[:40], chunk[40:]} {
+				io.WriteString(w, part)
+				http.NewResponseController(w).Flush()
+				time.Sleep(50 * time.Millisecond) // ten keep-alives' time
+			}
+			io.WriteString(w, lastOnes)
+		}))
+		resp := g.post("/v1/chat/completions", streamed(chat("hi")))
+		defer resp.Body.Close()
+		lines := bufio.NewReader(resp.Body)
+		for line := ""; line+"\n" != chunk; { // a keep-alive may come before it
+			var err error
+			if line, err = lines.ReadString('\n'); err != nil {
+				t.Fatal(err)
+			}
 		}
-		io.WriteString(w, lastOnes)
-	}))
-	resp := g.post("/v1/chat/completions", streamed(chat("hi")))
-	defer resp.Body.Close()
-	lines := bufio.NewReader(resp.Body)
-	for line := ""; line+"\n" != chunk; { // a keep-alive may come before it
-		var err error
-		if line, err = lines.ReadString('\n'); err != nil {
+		lines.ReadString('\n')
+		readKeepalives(t, lines, 3)
+		close(step)
+		rest, err := io.ReadAll(lines)
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	lines.ReadString('\n')
-	readKeepalives(t, lines, 3)
-	close(step)
-	rest, err := io.ReadAll(lines)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if events := simtest.WithoutKeepalives(string(rest)); events != chunk+lastOnes || strings.Count(string(rest), chunk) != 1 {
-		t.Errorf("behind the keep-alives came %q", rest)
-	}
+		if events := simtest.WithoutKeepalives(string(rest)); events != chunk+lastOnes || strings.Count(string(rest), chunk) != 1 {
+			t.Errorf("behind the keep-alives came %q", rest)
+		}
+	})
 }
 
 // Keepalives are for event streams only, and for who wants them.
@@ -683,13 +712,15 @@ func TestOtherAnswersHaveNoKeepalives(t *testing.T) {
 		"switched off": {"/v1/chat/completions", streamed(chat("hi")), with(func(c *rigConfig) { c.StreamKeepalive = 0 })},
 	} {
 		t.Run(name, func(t *testing.T) {
-			g := newRig(t, 1, c.option)
-			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-				io.Copy(io.Discard, r.Body)
-				time.Sleep(50 * time.Millisecond) // ten keep-alives' time
-				w.WriteHeader(418)
+			inVirtualTime(t, func(t *testing.T) {
+				g := newRig(t, 1, c.option)
+				g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+					io.Copy(io.Discard, r.Body)
+					time.Sleep(50 * time.Millisecond) // ten keep-alives' time
+					w.WriteHeader(418)
+				})
+				g.expect(418, c.path, c.body)
 			})
-			g.expect(418, c.path, c.body)
 		})
 	}
 }
@@ -704,54 +735,58 @@ func TestAClientThatHangsUpBehindTheLastEventWasServed(t *testing.T) {
 	}
 	for name, c := range final {
 		t.Run(name, func(t *testing.T) {
-			b := new(book)
-			g := newRig(t, 1, with(func(c *rigConfig) { c.Observers = append(c.Observers, b) }))
-			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-				io.Copy(io.Discard, r.Body)
-				w.Header().Set("Content-Type", c.kind)
-				io.WriteString(w, c.text)
-				http.NewResponseController(w).Flush()
-				<-r.Context().Done() // the end of the stream comes too late
+			inVirtualTime(t, func(t *testing.T) {
+				b := new(book)
+				g := newRig(t, 1, with(func(c *rigConfig) { c.Observers = append(c.Observers, b) }))
+				g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+					io.Copy(io.Discard, r.Body)
+					w.Header().Set("Content-Type", c.kind)
+					io.WriteString(w, c.text)
+					http.NewResponseController(w).Flush()
+					<-r.Context().Done() // the end of the stream comes too late
+				})
+				resp := g.post(c.path, c.body)
+				if _, err := io.ReadFull(resp.Body, make([]byte, len(c.text))); err != nil {
+					t.Fatal(err)
+				}
+				resp.Body.Close()
+				if r := b.last(g, 1); r.Status != 200 || r.PromptTokens != 700 || r.OutputTokens != 2 {
+					t.Errorf("recorded with status %d, %d tokens in and %d out", r.Status, r.PromptTokens, r.OutputTokens)
+				}
+				if s := g.facts("e0").Standing(); s != fleet.Available {
+					t.Errorf("the backend is %v because a client left", s)
+				}
 			})
-			resp := g.post(c.path, c.body)
-			if _, err := io.ReadFull(resp.Body, make([]byte, len(c.text))); err != nil {
-				t.Fatal(err)
-			}
-			resp.Body.Close()
-			if r := b.last(g, 1); r.Status != 200 || r.PromptTokens != 700 || r.OutputTokens != 2 {
-				t.Errorf("recorded with status %d, %d tokens in and %d out", r.Status, r.PromptTokens, r.OutputTokens)
-			}
-			if s := g.facts("e0").Standing(); s != fleet.Available {
-				t.Errorf("the backend is %v because a client left", s)
-			}
 		})
 	}
 }
 
 func TestAClientThatHangsUpBeforeTheLastEventHasLeft(t *testing.T) {
-	for path, body := range map[string]string{"/v1/chat/completions": streamed(chat("hi")), "/generate_stream": `{"inputs":"hi"}`} {
-		b := new(book)
-		g := newRig(t, 1, with(func(c *rigConfig) { c.Observers = append(c.Observers, b) }))
-		g.engines[0].answer(sse([]string{chunk}, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }))
-		resp := g.post(path, body)
-		if _, err := io.ReadFull(resp.Body, make([]byte, len(chunk))); err != nil {
-			t.Fatal(err)
+	inVirtualTime(t, func(t *testing.T) {
+		for path, body := range map[string]string{"/v1/chat/completions": streamed(chat("hi")), "/generate_stream": `{"inputs":"hi"}`} {
+			b := new(book)
+			g := newRig(t, 1, with(func(c *rigConfig) { c.Observers = append(c.Observers, b) }))
+			g.engines[0].answer(sse([]string{chunk}, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }))
+			resp := g.post(path, body)
+			if _, err := io.ReadFull(resp.Body, make([]byte, len(chunk))); err != nil {
+				t.Fatal(err)
+			}
+			resp.Body.Close()
+			if r := b.last(g, 1); r.Status != 499 {
+				t.Errorf("%s: recorded with status %d", path, r.Status)
+			}
 		}
-		resp.Body.Close()
-		if r := b.last(g, 1); r.Status != 499 {
-			t.Errorf("%s: recorded with status %d", path, r.Status)
-		}
-	}
+	})
 }
 
 // Codex asks for a WebSocket first. Any status but this one it tries again for seconds.
 func TestAWebSocketOnResponsesIsRefusedForGood(t *testing.T) {
-	g := newRig(t, 1)
+	g := newRig(t, 1, onLoopback)
 	_, _, resp := g.dial("/v1/responses", "", "")
 	if code := codeOf(t, read(t, resp)); resp.StatusCode != http.StatusUpgradeRequired || code != "no_websocket" || resp.Header.Get("Upgrade") == "" {
 		t.Errorf("status %d, code %s, header %v", resp.StatusCode, code, resp.Header)
 	}
-	if plain := mustGet(t, g.client.URL+"/v1/responses"); plain.StatusCode != http.StatusMethodNotAllowed {
+	if plain := g.getURL(g.client.URL + "/v1/responses"); plain.StatusCode != http.StatusMethodNotAllowed {
 		t.Errorf("a plain GET got %d", plain.StatusCode)
 	} else {
 		read(t, plain)
@@ -762,7 +797,7 @@ func TestAWebSocketOnResponsesIsRefusedForGood(t *testing.T) {
 // being written.
 func TestAnHTTP2StreamMayPauseForLongerThanAWrite(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 1, with(func(c *rigConfig) { c.WriteIdle, c.StreamKeepalive = 50*time.Millisecond, 20*time.Millisecond }))
+	g := newRig(t, 1, onLoopback, with(func(c *rigConfig) { c.WriteIdle, c.StreamKeepalive = 50*time.Millisecond, 20*time.Millisecond }))
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
 		time.Sleep(150 * time.Millisecond)
@@ -800,7 +835,7 @@ func TestStreamIsSilentOnlyWhileTheQueueMaySoonRefuseIt(t *testing.T) {
 		"admitted early":          {true, 30 * s, 5 * s, 200, 15 * s},
 		"admitted when it is due": {true, 30 * s, 20 * s, 200, 20 * s},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			api := streamAPIs["chat"]
 			e := f.add("a", delayed(c.busyFor, chatAnswer))
 			first := f.begin(chatPath, chat("first"))

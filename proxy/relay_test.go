@@ -20,7 +20,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
-	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/kvindex/kvlookup"
@@ -34,7 +33,7 @@ import (
 )
 
 func TestBodyAndHeadersPassByteForByte(t *testing.T) {
-	g := newRig(t, 1)
+	g := newRig(t, 1, onLoopback)
 	body := "{ \"model\":\t\"m\", \"n\":null,\"seed\":9007199254740993 ,\"x\":1.0e0,\"messages\":[{\"role\":\"user\",\"content\":\"\\u00e4\\/\",\"foo\":{\"b\":1,\"a\":[ ]}}],\"user\":\"u\",\"vllm_xargs\":{\"k\":\"v\"}}\n"
 	var got string
 	var header http.Header
@@ -73,43 +72,45 @@ func TestBodyAndHeadersPassByteForByte(t *testing.T) {
 
 // vLLM takes the header for its own id of the request, and two alike at once are a fault.
 func TestEnginesGetAnIDOfEachAttempt(t *testing.T) {
-	b := new(book)
-	g := newRig(t, 2, with(func(c *rigConfig) {
-		c.Observers = []observe.Observer{b}
-		c.Tenants = people{"a": {Name: "a"}, "us": {Name: "us", Trusted: true}}
-	}))
-	var mu sync.Mutex
-	var ids []string
-	for _, e := range g.engines {
-		e.answer(func(w http.ResponseWriter, r *http.Request) {
-			mu.Lock()
-			defer mu.Unlock()
-			if ids = append(ids, r.Header.Get("X-Request-Id")); len(ids) == 1 {
-				w.WriteHeader(http.StatusServiceUnavailable)
-				return
-			}
-			chatAnswer(w, r)
-		})
-	}
-	for i, key := range []string{"a", "a", "us"} {
-		resp := g.post("/v1/chat/completions", chat("hi"), "Authorization", "Bearer "+key, "X-Request-Id", "mine")
-		if read(t, resp); resp.StatusCode != 200 || resp.Header.Get("X-Request-Id") != "mine" || b.last(g, i+1).ID != "mine" {
-			t.Errorf("request %d: %d, id %q in the answer, %q in logs", i, resp.StatusCode, resp.Header.Get("X-Request-Id"), b.last(g, i+1).ID)
+	inVirtualTime(t, func(t *testing.T) {
+		b := new(book)
+		g := newRig(t, 2, with(func(c *rigConfig) {
+			c.Observers = []observe.Observer{b}
+			c.Tenants = people{"a": {Name: "a"}, "us": {Name: "us", Trusted: true}}
+		}))
+		var mu sync.Mutex
+		var ids []string
+		for _, e := range g.engines {
+			e.answer(func(w http.ResponseWriter, r *http.Request) {
+				mu.Lock()
+				defer mu.Unlock()
+				if ids = append(ids, r.Header.Get("X-Request-Id")); len(ids) == 1 {
+					w.WriteHeader(http.StatusServiceUnavailable)
+					return
+				}
+				chatAnswer(w, r)
+			})
 		}
-	}
-	mu.Lock()
-	defer mu.Unlock()
-	if len(ids) != 4 || ids[3] != "mine" { // the trusted client's, which may tell two engines of one request
-		t.Fatalf("the engines got %q", ids)
-	}
-	slices.Sort(ids[:3])
-	if len(slices.Compact(ids[:3])) != 3 || !strings.HasPrefix(ids[0], "mine-") || !strings.HasPrefix(ids[2], "mine-") {
-		t.Errorf("the engines got %q, want three that differ and begin with the client's", ids)
-	}
+		for i, key := range []string{"a", "a", "us"} {
+			resp := g.post("/v1/chat/completions", chat("hi"), "Authorization", "Bearer "+key, "X-Request-Id", "mine")
+			if read(t, resp); resp.StatusCode != 200 || resp.Header.Get("X-Request-Id") != "mine" || b.last(g, i+1).ID != "mine" {
+				t.Errorf("request %d: %d, id %q in the answer, %q in logs", i, resp.StatusCode, resp.Header.Get("X-Request-Id"), b.last(g, i+1).ID)
+			}
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		if len(ids) != 4 || ids[3] != "mine" { // the trusted client's, which may tell two engines of one request
+			t.Fatalf("the engines got %q", ids)
+		}
+		slices.Sort(ids[:3])
+		if len(slices.Compact(ids[:3])) != 3 || !strings.HasPrefix(ids[0], "mine-") || !strings.HasPrefix(ids[2], "mine-") {
+			t.Errorf("the engines got %q, want three that differ and begin with the client's", ids)
+		}
+	})
 }
 
 func TestTrustedProxyTellsTheClient(t *testing.T) {
-	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.TrustedProxies = prefixes("127.0.0.0/8") })
+	g := newRig(t, 1, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.TrustedProxies = prefixes("127.0.0.0/8") })
 	var header http.Header
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) { header = r.Header.Clone(); chatAnswer(w, r) })
 	g.expect(200, "/v1/chat/completions", chat("hi"), "X-Forwarded-For", "6.6.6.6", "X-Forwarded-Proto", "https")
@@ -130,14 +131,14 @@ func TestFollowUpsStayAndLoadSpreads(t *testing.T) {
 		most   float64
 	}{{"nothing shared", "", 800, 1.1}, {"4 kB shared, short turns", long(0, 4096), 300, 1.25}} {
 		t.Run(c.name, func(t *testing.T) {
-			simtest.Test(t, func(t *testing.T) { checkAffinityAndSpread(t, c.shared, c.turn, c.most) })
+			inVirtualTime(t, func(t *testing.T) { checkAffinityAndSpread(t, c.shared, c.turn, c.most) })
 		})
 	}
 }
 
 // checkAffinityAndSpread needs virtual time. On a busy machine some engines would answer sooner, and rightly get more requests.
 func checkAffinityAndSpread(t *testing.T, shared string, turnBytes int, mostOverMean float64) {
-	g := newRig(t, 4, inMemory(t))
+	g := newRig(t, 4)
 	for _, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {
 			time.Sleep(30 * time.Millisecond) // the engine's work
@@ -202,35 +203,39 @@ func TestLightLoadSpreadsEvenly(t *testing.T) {
 		"one short question": func(int) string { return "hi" },
 	} {
 		t.Run(name, func(t *testing.T) {
-			g := newRig(t, 4)
-			for i := range 200 {
-				g.expect(200, "/v1/chat/completions", chat(text(i)))
-			}
-			for _, e := range g.engines {
-				if n := e.served.Load(); n < 25 || n > 80 {
-					t.Errorf("%s served %d of 200 requests that came one at a time", e.id, n)
+			inVirtualTime(t, func(t *testing.T) {
+				g := newRig(t, 4)
+				for i := range 200 {
+					g.expect(200, "/v1/chat/completions", chat(text(i)))
 				}
-			}
+				for _, e := range g.engines {
+					if n := e.served.Load(); n < 25 || n > 80 {
+						t.Errorf("%s served %d of 200 requests that came one at a time", e.id, n)
+					}
+				}
+			})
 		})
 	}
 }
 
 func TestA500OfEveryEngineIsTriedTwice(t *testing.T) {
-	g := newRig(t, 4)
-	total := 0
-	for _, e := range g.engines {
-		e.answer(status(500))
-	}
-	text := g.expect(500, "/v1/chat/completions", chat(long(1, 2000)))
-	for _, e := range g.engines {
-		total += int(e.served.Load())
-	}
-	if total != 2 || !strings.Contains(text, "engine says 500") {
-		t.Errorf("a 500 took %d attempts; answer %s", total, text)
-	}
-	if n := g.blocks.Stats().Locations; n != 0 {
-		t.Errorf("%d locations were learned from an error", n)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 4)
+		total := 0
+		for _, e := range g.engines {
+			e.answer(status(500))
+		}
+		text := g.expect(500, "/v1/chat/completions", chat(long(1, 2000)))
+		for _, e := range g.engines {
+			total += int(e.served.Load())
+		}
+		if total != 2 || !strings.Contains(text, "engine says 500") {
+			t.Errorf("a 500 took %d attempts; answer %s", total, text)
+		}
+		if n := g.blocks.Stats().Locations; n != 0 {
+			t.Errorf("%d locations were learned from an error", n)
+		}
+	})
 }
 
 func TestRefusalsMoveOnUnseen(t *testing.T) {
@@ -246,7 +251,7 @@ func TestRefusalsMoveOnUnseen(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			g := newRig(t, 4)
+			g := newRig(t, 4, onLoopback)
 			g.engines[2].answer(fault)
 			for i := range 40 {
 				g.expect(200, "/v1/chat/completions", chat(long(i, 1000)))
@@ -261,26 +266,28 @@ func TestRefusalsMoveOnUnseen(t *testing.T) {
 // Overload must take no engine away from those that are left.
 func TestFullQueuesOpenNoBreaker(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 4)
-	full := func(w http.ResponseWriter, r *http.Request) {
-		io.Copy(io.Discard, r.Body)
-		w.Header().Set("Content-Type", "application/json")
-		w.WriteHeader(http.StatusServiceUnavailable)
-		io.WriteString(w, `{"object":"error","message":"The request queue is full.","type":"SERVICE_UNAVAILABLE","code":503}`)
-	}
-	for _, e := range g.engines {
-		e.answer(full)
-	}
-	for i := range 20 {
-		if text := g.expect(503, "/v1/chat/completions", chat(long(i, 600))); !strings.Contains(text, "queue is full") {
-			t.Errorf("the client isn't told: %s", text)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 4)
+		full := func(w http.ResponseWriter, r *http.Request) {
+			io.Copy(io.Discard, r.Body)
+			w.Header().Set("Content-Type", "application/json")
+			w.WriteHeader(http.StatusServiceUnavailable)
+			io.WriteString(w, `{"object":"error","message":"The request queue is full.","type":"SERVICE_UNAVAILABLE","code":503}`)
 		}
-	}
-	for _, e := range g.engines {
-		if s := g.facts(e.id).Standing(); s != fleet.Available || e.served.Load() == 0 {
-			t.Errorf("%s is %v after %d answers that its queue is full", e.id, s, e.served.Load())
+		for _, e := range g.engines {
+			e.answer(full)
 		}
-	}
+		for i := range 20 {
+			if text := g.expect(503, "/v1/chat/completions", chat(long(i, 600))); !strings.Contains(text, "queue is full") {
+				t.Errorf("the client isn't told: %s", text)
+			}
+		}
+		for _, e := range g.engines {
+			if s := g.facts(e.id).Standing(); s != fleet.Available || e.served.Load() == 0 {
+				t.Errorf("%s is %v after %d answers that its queue is full", e.id, s, e.served.Load())
+			}
+		}
+	})
 }
 
 // One engine of two is older and lacks a path: no client may find that out by chance.
@@ -289,30 +296,32 @@ func TestAPathThatSomeEnginesLackIsServedByTheOthers(t *testing.T) {
 	const message = `{"model":"m","max_tokens":9,"messages":[{"role":"user","content":"hi %d"}]}`
 	for name, refusal := range map[string]string{"FastAPI": `{"detail":"Not Found"}`, "Go": "404 page not found\n", "axum": "", "llama.cpp": `{"error":{"code":404,"message":"File Not Found","type":"not_found_error"}}`} {
 		t.Run(name, func(t *testing.T) {
-			g := newRig(t, 3)
-			g.engines[1].answer(func(w http.ResponseWriter, r *http.Request) {
-				if r.URL.Path != "/v1/messages" {
-					chatAnswer(w, r)
-					return
+			inVirtualTime(t, func(t *testing.T) {
+				g := newRig(t, 3)
+				g.engines[1].answer(func(w http.ResponseWriter, r *http.Request) {
+					if r.URL.Path != "/v1/messages" {
+						chatAnswer(w, r)
+						return
+					}
+					w.WriteHeader(http.StatusNotFound)
+					io.WriteString(w, refusal)
+				})
+				for i := range 40 {
+					g.expect(200, "/v1/messages", fmt.Sprintf(message, i))
 				}
-				w.WriteHeader(http.StatusNotFound)
-				io.WriteString(w, refusal)
+				if n := g.engines[1].served.Load(); n != 1 {
+					t.Errorf("the engine without the path was asked %d times, want once a minute", n)
+				}
+				for i := range 40 {
+					g.expect(200, "/v1/chat/completions", chat(long(i, 1000)))
+				}
+				if g.engines[1].served.Load() == 1 {
+					t.Error("it gets no requests for paths that it has")
+				}
 			})
-			for i := range 40 {
-				g.expect(200, "/v1/messages", fmt.Sprintf(message, i))
-			}
-			if n := g.engines[1].served.Load(); n != 1 {
-				t.Errorf("the engine without the path was asked %d times, want once a minute", n)
-			}
-			for i := range 40 {
-				g.expect(200, "/v1/chat/completions", chat(long(i, 1000)))
-			}
-			if g.engines[1].served.Load() == 1 {
-				t.Error("it gets no requests for paths that it has")
-			}
 		})
 	}
-	g := newRig(t, 2)
+	g := newRig(t, 2, onLoopback)
 	for _, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) { http.NotFound(w, r) })
 	}
@@ -324,7 +333,7 @@ func TestAPathThatSomeEnginesLackIsServedByTheOthers(t *testing.T) {
 }
 
 func TestARequestThatEndsEnginesIsStoppedAtTheSecond(t *testing.T) {
-	g := newRig(t, 4)
+	g := newRig(t, 4, onLoopback)
 	for _, e := range g.engines {
 		e.answer(hangUp)
 	}
@@ -339,173 +348,191 @@ func TestARequestThatEndsEnginesIsStoppedAtTheSecond(t *testing.T) {
 }
 
 func TestABackendThatRefusesConnectionsIsNotAskedAgain(t *testing.T) {
-	g := newRig(t, 3)
-	g.engines[1].Close()
-	for i := range 40 {
-		g.expect(200, "/v1/chat/completions", chat(long(i, 1000)))
-	}
-	if s := g.facts("e1").Standing(); s == fleet.Available {
-		t.Error("a backend that refuses connections is still available")
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 3)
+		g.engines[1].Close()
+		for i := range 40 {
+			g.expect(200, "/v1/chat/completions", chat(long(i, 1000)))
+		}
+		if s := g.facts("e1").Standing(); s == fleet.Available {
+			t.Error("a backend that refuses connections is still available")
+		}
+	})
 }
 
 func TestTheLastRefusalIsPassedOn(t *testing.T) {
-	g := newRig(t, 2)
-	for _, e := range g.engines {
-		e.answer(status(429))
-	}
-	text := g.expect(429, "/v1/chat/completions", chat("hi"))
-	if !strings.Contains(text, "engine says 429") {
-		t.Errorf("answer %s", text)
-	}
-	if g.engines[0].served.Load() != 1 || g.engines[1].served.Load() != 1 {
-		t.Errorf("asked %d and %d times", g.engines[0].served.Load(), g.engines[1].served.Load())
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 2)
+		for _, e := range g.engines {
+			e.answer(status(429))
+		}
+		text := g.expect(429, "/v1/chat/completions", chat("hi"))
+		if !strings.Contains(text, "engine says 429") {
+			t.Errorf("answer %s", text)
+		}
+		if g.engines[0].served.Load() != 1 || g.engines[1].served.Load() != 1 {
+			t.Errorf("asked %d and %d times", g.engines[0].served.Load(), g.engines[1].served.Load())
+		}
+	})
 }
 
 func TestClientErrorsEjectNobody(t *testing.T) {
-	g := newRig(t, 2)
-	for _, e := range g.engines {
-		e.answer(status(400))
-	}
-	for range 100 {
-		g.expect(400, "/v1/chat/completions", chat("hi"))
-	}
-	for _, e := range g.engines {
-		e.answer(chatAnswer)
-		if s := g.facts(e.id).Standing(); s != fleet.Available {
-			t.Errorf("%s is %v after client errors", e.id, s)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 2)
+		for _, e := range g.engines {
+			e.answer(status(400))
 		}
-	}
-	g.expect(200, "/v1/chat/completions", chat("hi"))
+		for range 100 {
+			g.expect(400, "/v1/chat/completions", chat("hi"))
+		}
+		for _, e := range g.engines {
+			e.answer(chatAnswer)
+			if s := g.facts(e.id).Standing(); s != fleet.Available {
+				t.Errorf("%s is %v after client errors", e.id, s)
+			}
+		}
+		g.expect(200, "/v1/chat/completions", chat("hi"))
+	})
 }
 
 func TestTheFirstRequestAfterAnOutageIsServed(t *testing.T) {
-	g := newRig(t, 2)
-	for _, e := range g.engines {
-		e.answer(status(503))
-	}
-	for i := range 20 {
-		g.expect(503, "/v1/chat/completions", chat(long(i, 600)))
-	}
-	for _, e := range g.engines {
-		e.answer(chatAnswer)
-	}
-	for i := range 40 {
-		g.expect(200, "/v1/chat/completions", chat(long(100+i, 600)))
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 2)
+		for _, e := range g.engines {
+			e.answer(status(503))
+		}
+		for i := range 20 {
+			g.expect(503, "/v1/chat/completions", chat(long(i, 600)))
+		}
+		for _, e := range g.engines {
+			e.answer(chatAnswer)
+		}
+		for i := range 40 {
+			g.expect(200, "/v1/chat/completions", chat(long(100+i, 600)))
+		}
+	})
 }
 
 func TestRetriesStayInTheirBudget(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 2)
-	for _, e := range g.engines {
-		e.answer(status(429)) // opens no breaker
-	}
-	const requests = 400
-	for range requests {
-		g.expect(429, "/v1/chat/completions", chat("hi"))
-	}
-	retried := g.engines[0].served.Load() + g.engines[1].served.Load() - requests
-	if limit := int64(retry.RetryFloor*retry.RetrySeconds + 20); retried > limit {
-		t.Errorf("%d of %d requests were retried, want at most %d", retried, requests, limit)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 2)
+		for _, e := range g.engines {
+			e.answer(status(429)) // opens no breaker
+		}
+		const requests = 400
+		for range requests {
+			g.expect(429, "/v1/chat/completions", chat("hi"))
+		}
+		retried := g.engines[0].served.Load() + g.engines[1].served.Load() - requests
+		if limit := int64(retry.RetryFloor*retry.RetrySeconds + 20); retried > limit {
+			t.Errorf("%d of %d requests were retried, want at most %d", retried, requests, limit)
+		}
+	})
 }
 
 func TestNoBackendLeft(t *testing.T) {
-	g := newRig(t, 1)
-	if err := g.pool.Drain("e0"); err != nil {
-		t.Fatal(err)
-	}
-	if code := codeOf(t, g.expect(503, "/v1/chat/completions", chat("hi"))); code != "no_backend" {
-		t.Errorf("code %s", code)
-	}
-	if err := g.pool.Undrain("e0"); err != nil {
-		t.Fatal(err)
-	}
-	g.await("available again", func() bool { return g.facts("e0").Standing() == fleet.Available })
-	g.engines[0].Close()
-	if code := codeOf(t, g.expect(502, "/v1/chat/completions", chat("hi"))); code != "backend_unreachable" {
-		t.Errorf("code %s", code)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		if err := g.pool.Drain("e0"); err != nil {
+			t.Fatal(err)
+		}
+		if code := codeOf(t, g.expect(503, "/v1/chat/completions", chat("hi"))); code != "no_backend" {
+			t.Errorf("code %s", code)
+		}
+		if err := g.pool.Undrain("e0"); err != nil {
+			t.Fatal(err)
+		}
+		g.await("available again", func() bool { return g.facts("e0").Standing() == fleet.Available })
+		g.engines[0].Close()
+		if code := codeOf(t, g.expect(502, "/v1/chat/completions", chat("hi"))); code != "backend_unreachable" {
+			t.Errorf("code %s", code)
+		}
+	})
 }
 
 func TestAnAliasIsSplicedAndSharesThePrefix(t *testing.T) {
-	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.Aliases = map[string]string{"gpt-x": "m"} })
-	var got string
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		b, _ := io.ReadAll(r.Body)
-		got = string(b)
-		chatAnswer(w, r)
-	})
-	g.expect(200, "/v1/chat/completions", `{"messages" : [{"role":"user","content":"`+long(1, 2000)+`"}], "model" :  "gpt-x" }`)
-	if !strings.HasSuffix(got, `"model" :  "m" }`) || !strings.HasPrefix(got, `{"messages" : [`) {
-		t.Errorf("the engine got ...%s", got[len(got)-40:])
-	}
-	resp := g.post("/v1/chat/completions", chat(long(1, 2000)))
-	read(t, resp)
-	if resp.Header.Get("X-KVCA-Matched-Blocks") != "3" && resp.Header.Get("X-KVCA-Matched-Blocks") != "4" {
-		t.Errorf("the model under its own name matched %s blocks", resp.Header.Get("X-KVCA-Matched-Blocks"))
-	}
-	list := read(t, mustGet(t, g.client.URL+"/v1/models"))
-	for _, want := range []string{`"gpt-x"`, `"m"`} {
-		if !strings.Contains(list, want) {
-			t.Errorf("/v1/models lacks %s: %s", want, list)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.Aliases = map[string]string{"gpt-x": "m"} })
+		var got string
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			b, _ := io.ReadAll(r.Body)
+			got = string(b)
+			chatAnswer(w, r)
+		})
+		g.expect(200, "/v1/chat/completions", `{"messages" : [{"role":"user","content":"`+long(1, 2000)+`"}], "model" :  "gpt-x" }`)
+		if !strings.HasSuffix(got, `"model" :  "m" }`) || !strings.HasPrefix(got, `{"messages" : [`) {
+			t.Errorf("the engine got ...%s", got[len(got)-40:])
 		}
-	}
+		resp := g.post("/v1/chat/completions", chat(long(1, 2000)))
+		read(t, resp)
+		if resp.Header.Get("X-KVCA-Matched-Blocks") != "3" && resp.Header.Get("X-KVCA-Matched-Blocks") != "4" {
+			t.Errorf("the model under its own name matched %s blocks", resp.Header.Get("X-KVCA-Matched-Blocks"))
+		}
+		list := read(t, g.getURL(g.client.URL+"/v1/models"))
+		for _, want := range []string{`"gpt-x"`, `"m"`} {
+			if !strings.Contains(list, want) {
+				t.Errorf("/v1/models lacks %s: %s", want, list)
+			}
+		}
+	})
 }
 
 func TestAResponseIsContinuedWhereItIsKept(t *testing.T) {
-	g := newRig(t, 4)
-	for _, e := range g.engines {
-		e.answer(func(w http.ResponseWriter, r *http.Request) {
-			io.Copy(io.Discard, r.Body)
-			w.Header().Set("Content-Type", "application/json")
-			fmt.Fprintf(w, `{"id":"resp_%s","object":"response","usage":{"input_tokens":5,"output_tokens":1}}`, e.id)
-		})
-	}
-	for range 20 {
-		first := g.post("/v1/responses", `{"model":"m","input":"hi"}`)
-		read(t, first)
-		at := first.Header.Get("X-KVCA-Backend")
-		next := g.post("/v1/responses", `{"model":"m","input":"more","previous_response_id":"resp_`+at+`"}`)
-		read(t, next)
-		if next.Header.Get("X-KVCA-Backend") != at || next.Header.Get("X-KVCA-Reason") != "pinned" {
-			t.Fatalf("made at %s, continued at %s for %s", at, next.Header.Get("X-KVCA-Backend"), next.Header.Get("X-KVCA-Reason"))
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 4)
+		for _, e := range g.engines {
+			e.answer(func(w http.ResponseWriter, r *http.Request) {
+				io.Copy(io.Discard, r.Body)
+				w.Header().Set("Content-Type", "application/json")
+				fmt.Fprintf(w, `{"id":"resp_%s","object":"response","usage":{"input_tokens":5,"output_tokens":1}}`, e.id)
+			})
 		}
-		stored := mustGet(t, g.client.URL+"/v1/responses/resp_"+at)
-		read(t, stored)
-		if stored.StatusCode != 200 || stored.Header.Get("X-KVCA-Backend") != at {
-			t.Fatalf("retrieved with %d from %s", stored.StatusCode, stored.Header.Get("X-KVCA-Backend"))
+		for range 20 {
+			first := g.post("/v1/responses", `{"model":"m","input":"hi"}`)
+			read(t, first)
+			at := first.Header.Get("X-KVCA-Backend")
+			next := g.post("/v1/responses", `{"model":"m","input":"more","previous_response_id":"resp_`+at+`"}`)
+			read(t, next)
+			if next.Header.Get("X-KVCA-Backend") != at || next.Header.Get("X-KVCA-Reason") != "pinned" {
+				t.Fatalf("made at %s, continued at %s for %s", at, next.Header.Get("X-KVCA-Backend"), next.Header.Get("X-KVCA-Reason"))
+			}
+			stored := g.getURL(g.client.URL + "/v1/responses/resp_" + at)
+			read(t, stored)
+			if stored.StatusCode != 200 || stored.Header.Get("X-KVCA-Backend") != at {
+				t.Fatalf("retrieved with %d from %s", stored.StatusCode, stored.Header.Get("X-KVCA-Backend"))
+			}
 		}
-	}
-	lost := mustGet(t, g.client.URL+"/v1/responses/resp_nowhere")
-	if code := codeOf(t, read(t, lost)); lost.StatusCode != 404 || code != "response_not_found" {
-		t.Errorf("status %d, code %s", lost.StatusCode, code)
-	}
+		lost := g.getURL(g.client.URL + "/v1/responses/resp_nowhere")
+		if code := codeOf(t, read(t, lost)); lost.StatusCode != 404 || code != "response_not_found" {
+			t.Errorf("status %d, code %s", lost.StatusCode, code)
+		}
+	})
 }
 
 func TestOtherEndpointsAreRoutedAndCounted(t *testing.T) {
-	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.Paths = []string{"/v1/audio/transcriptions"} })
-	var active int64
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		active = g.ledger.Load(g.facts("e0").Number).Active
-		io.WriteString(w, saying(r.URL.Path))
-	})
-	for path, body := range map[string]string{
-		"/v1/embeddings": `{"model":"m","input":"x"}`, "/tokenize": `{"prompt":"x"}`, "/detokenize": `{"tokens":[1]}`,
-		"/v1/rerank": `{"model":"m"}`, "/v1/score": `{"model":"m"}`, "/v1/messages/count_tokens": `{"model":"m"}`,
-	} {
-		if got := g.expect(200, path, body); got != saying(path) || active != 1 {
-			t.Errorf("%s: answered by %q with %d active", path, got, active)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.Paths = []string{"/v1/audio/transcriptions"} })
+		var active int64
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			active = g.ledger.Load(g.facts("e0").Number).Active
+			io.WriteString(w, saying(r.URL.Path))
+		})
+		for path, body := range map[string]string{
+			"/v1/embeddings": `{"model":"m","input":"x"}`, "/tokenize": `{"prompt":"x"}`, "/detokenize": `{"tokens":[1]}`,
+			"/v1/rerank": `{"model":"m"}`, "/v1/score": `{"model":"m"}`, "/v1/messages/count_tokens": `{"model":"m"}`,
+		} {
+			if got := g.expect(200, path, body); got != saying(path) || active != 1 {
+				t.Errorf("%s: answered by %q with %d active", path, got, active)
+			}
 		}
-	}
-	if got := g.expect(200, "/v1/audio/transcriptions", "--x\r\n", "Content-Type", "multipart/form-data; boundary=x"); got != saying("/v1/audio/transcriptions") {
-		t.Errorf("pass-through answered %q", got)
-	}
-	if n := g.blocks.Stats().Locations; n != 0 {
-		t.Errorf("%d locations were learned from requests without a chain", n)
-	}
+		if got := g.expect(200, "/v1/audio/transcriptions", "--x\r\n", "Content-Type", "multipart/form-data; boundary=x"); got != saying("/v1/audio/transcriptions") {
+			t.Errorf("pass-through answered %q", got)
+		}
+		if n := g.blocks.Stats().Locations; n != 0 {
+			t.Errorf("%d locations were learned from requests without a chain", n)
+		}
+	})
 }
 
 // panicsOnce is a KV index with a bug.
@@ -517,51 +544,51 @@ func (p *panicsOnce) Lookup(context.Context, kvlookup.Prompt, *query.Request) *k
 }
 
 func TestAPanicIsAnsweredAndLeaksNothing(t *testing.T) {
-	g := newRig(t, 1, with(func(c *rigConfig) { c.KVIndex = new(panicsOnce) }))
-	code := codeOf(t, g.expect(500, "/v1/chat/completions", chat("hi")))
-	if code != "internal_error" || !strings.Contains(g.log.String(), "boom") {
-		t.Errorf("code %s; log %s", code, g.log)
-	}
-	g.log.b.Reset() // the one error that was meant
-	g.expect(200, "/v1/chat/completions", chat("hi"))
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, with(func(c *rigConfig) { c.KVIndex = new(panicsOnce) }))
+		code := codeOf(t, g.expect(500, "/v1/chat/completions", chat("hi")))
+		if code != "internal_error" || !strings.Contains(g.log.String(), "boom") {
+			t.Errorf("code %s; log %s", code, g.log)
+		}
+		g.log.b.Reset() // the one error that was meant
+		g.expect(200, "/v1/chat/completions", chat("hi"))
+	})
 }
 
-func mustGet(t testing.TB, url string) *http.Response {
-	t.Helper()
-	req, err := http.NewRequestWithContext(context.Background(), http.MethodGet, url, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		t.Fatal(err)
-	}
+func (g *rig) getURL(url string) *http.Response {
+	g.Helper()
+	resp, err := g.client.Client().Get(url)
+	g.must(err)
 	return resp
 }
 
 // At debug level a request's line has the whole decision, as /explain gives it.
 func TestDecisionsAreLoggedWhole(t *testing.T) {
-	g := newRig(t, 2)
-	g.expect(200, "/v1/chat/completions", chat("hi"))
-	g.await("the line", func() bool { return strings.Contains(g.log.String(), "msg=request") })
-	for _, want := range []string{`\"reason\":\"miss\"`, `\"candidates\":[{\"backend\":\"e0\"`, `\"block_unit\":\"cbr\"`} {
-		if !strings.Contains(g.log.String(), want) {
-			t.Errorf("the log lacks %s", want)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 2)
+		g.expect(200, "/v1/chat/completions", chat("hi"))
+		g.await("the line", func() bool { return strings.Contains(g.log.String(), "msg=request") })
+		for _, want := range []string{`\"reason\":\"miss\"`, `\"candidates\":[{\"backend\":\"e0\"`, `\"block_unit\":\"cbr\"`} {
+			if !strings.Contains(g.log.String(), want) {
+				t.Errorf("the log lacks %s", want)
+			}
 		}
-	}
+	})
 }
 
 func TestBackendsStatusHasTheLastFailedRequest(t *testing.T) {
-	g := newRig(t, 1)
-	g.engines[0].answer(status(http.StatusInternalServerError))
-	g.expect(http.StatusInternalServerError, "/v1/chat/completions", chat("hi"))
-	if _, text := g.adminDo("GET", "/backends", ""); !regexp.MustCompile(`"cause": "[^"]*500`).MatchString(text) {
-		t.Error(text)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		g.engines[0].answer(status(http.StatusInternalServerError))
+		g.expect(http.StatusInternalServerError, "/v1/chat/completions", chat("hi"))
+		if _, text := g.adminDo("GET", "/backends", ""); !regexp.MustCompile(`"cause": "[^"]*500`).MatchString(text) {
+			t.Error(text)
+		}
+	})
 }
 
 // wantPanics checks how many panics were logged and counted, and forgets the log.
-func (f *virtualFleet) wantPanics(want int) {
+func (f *rig) wantPanics(want int) {
 	f.Helper()
 	synctest.Wait()
 	logged := strings.Count(f.log.String(), `level=ERROR msg="request panicked"`)
@@ -577,7 +604,7 @@ func (panickingPurse) Settle(string, int64) { panic("boom") }
 
 func TestPanicInOneReleaseSkipsNoOther(t *testing.T) {
 	p := panickingPurse{newPurse()}
-	atBothDoors(t, "the call's first", func(f *virtualFleet) {
+	atBothDoors(t, "the call's first", func(f *rig) {
 		f.add("a", chatAnswer)
 		for range 2 {
 			f.want(f.ask(chatPath, chat("hi"), "Authorization", "a"), 200, "fine")
@@ -590,7 +617,7 @@ func TestPanicInOneReleaseSkipsNoOther(t *testing.T) {
 		c.Tenants = people{"a": {Name: "a", Limits: quota.Limit{Tokens: 1}}}
 		c.Limiter = tenant.NewLimiter(p, nil)
 	}))
-	inVirtualFleet(t, "the model's first", func(f *virtualFleet) {
+	inVirtualFleet(t, "the model's first", func(f *rig) {
 		f.add("a", chatAnswer)
 		x := f.admit("POST "+chatPath, "", chat("hi"))
 		g := f.book(x)
@@ -610,7 +637,7 @@ type panickingObserver struct{}
 func (panickingObserver) Ended(*observe.Record) { panic("boom") }
 
 func TestPanicOfAnObserverEndsNoNode(t *testing.T) {
-	atBothDoors(t, "after the answer", func(f *virtualFleet) {
+	atBothDoors(t, "after the answer", func(f *rig) {
 		f.add("a", chatAnswer)
 		f.want(f.ask(chatPath, chat("hi")), 200, "fine")
 		f.wantPanics(1)
@@ -618,7 +645,7 @@ func TestPanicOfAnObserverEndsNoNode(t *testing.T) {
 }
 
 func TestPanicOfTheAdminAPIIsLoggedAndCounted(t *testing.T) {
-	inVirtualFleet(t, "record", func(f *virtualFleet) {
+	inVirtualFleet(t, "record", func(f *rig) {
 		admin := NewAdmin(AdminConfig{Proxy: f.proxy, Gatherer: f.registry, Record: func(http.ResponseWriter, *http.Request) { panic("boom") }})
 		w := httptest.NewRecorder()
 		admin.ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/record", nil))
@@ -646,7 +673,7 @@ func TestTenantPaysOnlyForWorkOfAnEngine(t *testing.T) {
 		"client leaves":       {staysSilent, true},
 	} {
 		p := newPurse()
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			clear(p.tokens)
 			f.add("a", c.answer)
 			f.http.Timeout = 5 * time.Second
@@ -663,7 +690,7 @@ func TestTenantPaysOnlyForWorkOfAnEngine(t *testing.T) {
 
 func TestSwitchToAFallbackMovesThePlaceAndTheCharge(t *testing.T) {
 	p := newPurse()
-	inVirtualFleet(t, "503", func(f *virtualFleet) {
+	inVirtualFleet(t, "503", func(f *rig) {
 		f.start("a", status(503))
 		f.register(backend.Config{ID: "a", CacheTokens: 14_000})
 		spare := f.start("spare", delayed(time.Second, chatAnswer))
@@ -686,7 +713,7 @@ func TestSwitchToAFallbackMovesThePlaceAndTheCharge(t *testing.T) {
 
 func TestFallbackNeedsNoSecondAdmissionToOverallLimits(t *testing.T) {
 	p := newPurse()
-	inVirtualFleet(t, "the limit is reached meanwhile", func(f *virtualFleet) {
+	inVirtualFleet(t, "the limit is reached meanwhile", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		f.add("a", delayed(time.Second, status(503)))
 		pending := f.begin(chatPath, chat("hi"), "Authorization", "a")
@@ -701,7 +728,7 @@ func TestFallbackNeedsNoSecondAdmissionToOverallLimits(t *testing.T) {
 	}))
 }
 
-func (f *virtualFleet) wantBilledOnce(r *observe.Record) {
+func (f *rig) wantBilledOnce(r *observe.Record) {
 	f.Helper()
 	if r.Attempts != 1 || r.End != observe.EndWhole || r.PromptTokens != 700 || r.CachedTokens != 512 || r.OutputTokens != 2 || r.OutputEstimated {
 		f.Errorf("the record is %+v", r)
@@ -711,7 +738,7 @@ func (f *virtualFleet) wantBilledOnce(r *observe.Record) {
 func TestStreamUnderAnyContentTypeArrivesAsItIsSentAndIsBilledOnce(t *testing.T) {
 	for _, kind := range []string{"text/plain", "application/json", ""} {
 		var last lastRecord
-		atBothDoors(t, "type "+kind, func(f *virtualFleet) {
+		atBothDoors(t, "type "+kind, func(f *rig) {
 			mislabelled := streamAPIs["chat"]
 			mislabelled.contentType = kind
 			f.add("a", mislabelled.sends("id: 1\n"+chunk, delayed(10*time.Second, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, lastOnes) })))
@@ -735,7 +762,7 @@ func TestStreamUnderAnyContentTypeArrivesAsItIsSentAndIsBilledOnce(t *testing.T)
 }
 
 func TestMislabelledStreamFollowsKeepalives(t *testing.T) {
-	inVirtualFleet(t, "with a byte order mark", func(f *virtualFleet) {
+	inVirtualFleet(t, "with a byte order mark", func(f *rig) {
 		f.add("a", delayed(time.Minute, answers(200, "text/plain", "\ufeff"+chunk+lastOnes)))
 		if r := f.ask(chatPath, streamAPIs["chat"].body("hi")); r.err != nil || r.text != chunk+lastOnes {
 			f.Error(r)
@@ -769,7 +796,7 @@ func TestCompressedResponseIsDecodedAndBilled(t *testing.T) {
 	const body = `{"choices":[{"text":"x"}],"usage":{"prompt_tokens":700,"completion_tokens":2,"prompt_tokens_details":{"cached_tokens":512}}}`
 	for _, coding := range []string{"gzip", "x-gzip", "deflate", "raw deflate"} {
 		var last lastRecord
-		atBothDoors(t, coding, func(f *virtualFleet) {
+		atBothDoors(t, coding, func(f *rig) {
 			e := f.add("a", compresses(coding, "application/json", body))
 			if r := f.ask(chatPath, chat("hi"), "Accept-Encoding", "br"); r.text != body || r.header["Content-Encoding"] != nil {
 				f.Error(r)
@@ -797,18 +824,18 @@ func sendsSpaceFor(seconds int, body string) http.HandlerFunc {
 
 func TestErrorBehindWhiteSpaceIsStillAnError(t *testing.T) {
 	failure := `{"error":{"message":"no capacity","metadata":"` + strings.Repeat("x", 200) + `"}}`
-	inVirtualFleet(t, "soon", func(f *virtualFleet) {
+	inVirtualFleet(t, "soon", func(f *rig) {
 		f.add("a", sendsSpaceFor(5, failure))
 		f.want(f.ask(chatPath, chat("hi")), 502, "no capacity")
 	})
-	inVirtualFleet(t, "after the status has gone to a waiting client", func(f *virtualFleet) {
+	inVirtualFleet(t, "after the status has gone to a waiting client", func(f *rig) {
 		f.add("a", sendsSpaceFor(40, failure))
 		r := f.ask(chatPath, chat("hi"))
 		if r.status != 200 || r.err == nil || codeOf(f, r.text) != "backend_failed" {
 			f.Error(r)
 		}
 	})
-	inVirtualFleet(t, "a slow response passes", func(f *virtualFleet) {
+	inVirtualFleet(t, "a slow response passes", func(f *rig) {
 		f.add("a", sendsSpaceFor(40, saying("fine")))
 		if r := f.ask(chatPath, chat("hi")); r.err != nil || strings.TrimSpace(r.text) != saying("fine") {
 			f.Error(r)

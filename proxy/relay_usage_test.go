@@ -57,7 +57,7 @@ func TestGatewayAsksKnownEnginesForUsageAndHidesIt(t *testing.T) {
 		"switched off":      {owner: "vllm", off: true},
 	} {
 		var last lastRecord
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			var got atomic.Value
 			f.addListing("a", cardOwnedBy(c.owner), countsIfAsked(&got))
 			r := f.ask(chatPath, body(c.sent))
@@ -74,7 +74,7 @@ func TestGatewayAsksKnownEnginesForUsageAndHidesIt(t *testing.T) {
 
 func TestRetryAsksForUsageByItsOwnEngine(t *testing.T) {
 	for _, c := range []struct{ first, second, model string }{{"vllm", "acme", "m"}, {"acme", "vllm", "m"}, {"vllm", "vllm", "m"}, {"vllm", "vllm", "spare"}} {
-		inVirtualFleet(t, fmt.Sprint(c), func(f *virtualFleet) {
+		inVirtualFleet(t, fmt.Sprint(c), func(f *rig) {
 			var got atomic.Value
 			f.addListing("a", cardOwnedBy(c.first), delayed(time.Second, status(503)))
 			time.Sleep(5 * time.Second)
@@ -94,7 +94,7 @@ func TestRetryAsksForUsageByItsOwnEngine(t *testing.T) {
 
 func TestMissingCountIsAMissOnlyAtAnEngineThatHasReportedOne(t *testing.T) {
 	var last lastRecord
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		e := f.add("a", chatAnswer)
 		for i, details := range []string{"null", `{"cached_tokens":8}`, "null"} {
 			e.answer(answersJSON(`{"usage":{"prompt_tokens":10,"prompt_tokens_details":` + details + `}}`))
@@ -110,7 +110,7 @@ func TestStoredResponseIsCountedOnce(t *testing.T) {
 	const whole = `{"id":"resp_1","status":"completed","usage":{"input_tokens":10,"output_tokens":500}}`
 	for background, first := range map[string]string{"false": whole, "true": `{"id":"resp_1","status":"queued"}`} {
 		var last lastRecord
-		inVirtualFleet(t, "background "+background, func(f *virtualFleet) {
+		inVirtualFleet(t, "background "+background, func(f *rig) {
 			f.add("a", answersJSON(first)).route("/v1/responses/resp_1", answersJSON(whole))
 			f.want(f.ask("/v1/responses", `{"model":"m","input":"hi","background":`+background+`}`), 200)
 			tokens := last.Load().Tokens()
@@ -137,7 +137,7 @@ func TestCachedTurnsAtOnceAreAdmittedByTheirWeight(t *testing.T) {
 		refused int
 	}{{.05, `{"cached_tokens":9900}`, 0}, {.05, "null", 0}, {1, `{"cached_tokens":9900}`, 14}, {.05, `{"cached_tokens":0}`, 8}} {
 		agent := tenant.Tenant{Name: "agent", Limits: quota.Limit{Tokens: 7, Burst: time.Hour}, CachedTokenWeights: map[string]float64{"": c.weight}}
-		inVirtualFleet(t, fmt.Sprint(c), func(f *virtualFleet) {
+		inVirtualFleet(t, fmt.Sprint(c), func(f *rig) {
 			f.add("a", delayed(time.Second, answersJSON(`{"usage":{"prompt_tokens":10000,"prompt_tokens_details":`+c.details+`}}`)))
 			turn := func(int) <-chan reply { return f.begin(chatPath, chat(long(1, 40_000)), "Authorization", "agent") }
 			refused := 0
@@ -159,7 +159,7 @@ func TestServedNamesShareLimitsAndCachesButNoRights(t *testing.T) {
 		tenant.Tenant{Name: "both", PerModel: map[string]quota.Limit{"m": {Concurrent: 9}, "second": one}},
 		tenant.Tenant{Name: "listed", Models: []string{"m"}},
 	)
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.addListing("a", `{"id":"m","root":"/x"},{"id":"second","root":"/x"},{"id":"lora","root":"/x","parent":"m"}`, delayed(time.Second, answersJSON(saying(""))))
 		ask := func(key, model string) <-chan reply {
 			return f.begin(chatPath, strings.Replace(chat(long(1, 8000)), `"m"`, `"`+model+`"`, 1), "Authorization", key)
@@ -178,7 +178,7 @@ func TestServedNamesShareLimitsAndCachesButNoRights(t *testing.T) {
 }
 
 func TestEngineThatRefusesTheQuestionForUsageGetsTheClientsBody(t *testing.T) {
-	inVirtualFleet(t, "400", func(f *virtualFleet) {
+	inVirtualFleet(t, "400", func(f *rig) {
 		api := streamAPIs["chat"]
 		e := f.addListing("a", cardOwnedBy("vllm"), func(w http.ResponseWriter, r *http.Request) {
 			if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), "stream_options") {
@@ -222,7 +222,7 @@ func TestLlamaCppsChoicesAreAddedUp(t *testing.T) {
 		"unstreamed":         {twoChoices, `{"choices":[{"text":"x"},{"text":"y"}]` + usage(30, 5) + "}", 30, 10, true},
 	} {
 		var last lastRecord
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			answer, streams := answers(200, "application/json", c.answer), strings.HasPrefix(c.answer, "data:")
 			if streams {
 				answer = streamAPIs["chat"].sends(c.answer+"data: [DONE]\n\n", nil)
@@ -250,7 +250,7 @@ func TestTheBillHasAllTokensThatTheBackendReports(t *testing.T) {
 			`data: {"type":"message_delta","usage":{"output_tokens":7,` + iterations + "}}\n\n" + `data: {"type":"message_stop"}` + "\n\n", 9540, 500, 307},
 	} {
 		var last lastRecord
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			f.add("e", answers(200, c.kind, c.body))
 			f.want(f.ask(c.path, withMembers(chat("hi"), fmt.Sprintf(`"stream":%t`, c.kind == eventStream))), 200)
 			if r := last.Load(); r.PromptTokens != c.prompt || r.CachedTokens != c.cached || r.OutputTokens != c.output || r.OutputEstimated {
@@ -267,7 +267,7 @@ func TestARecordingCountsByItsDuration(t *testing.T) {
 		`{"text":"x","usage":{"prompt_audio_seconds":90,"prompt_tokens":7,"completion_tokens":2}}`: {7, 2},
 	} {
 		var last lastRecord
-		inVirtualFleet(t, "transcription", func(f *virtualFleet) {
+		inVirtualFleet(t, "transcription", func(f *rig) {
 			f.add("e", answersJSON(response))
 			for _, size := range []int{1000, 400_000} {
 				form := "--b\r\nContent-Disposition: form-data; name=\"file\"\r\n\r\n" + strings.Repeat("x", size) + "\r\n--b--\r\n"
@@ -282,7 +282,7 @@ func TestARecordingCountsByItsDuration(t *testing.T) {
 
 func TestARecordingCountsByItsHeaderIfTheResponseHasNoDuration(t *testing.T) {
 	var last lastRecord
-	inVirtualFleet(t, "plain text", func(f *virtualFleet) {
+	inVirtualFleet(t, "plain text", func(f *rig) {
 		f.add("e", answers(200, "text/plain", "a tone"))
 		for _, name := range []string{"tone.wav", "tone.flac"} {
 			recording, err := os.ReadFile("../internal/audio/testdata/" + name)
@@ -315,7 +315,7 @@ func strictProvider(isStrict *atomic.Bool) http.HandlerFunc {
 func TestAProviderIsAskedForAStreamsUsageUnlessItRejectsThat(t *testing.T) {
 	const stream = `{"model":"big","stream":true}`
 	var last lastRecord
-	inVirtualFleet(t, "provider", func(f *virtualFleet) {
+	inVirtualFleet(t, "provider", func(f *rig) {
 		var isStrict atomic.Bool
 		isStrict.Store(true)
 		hosted := f.addProvider(backend.KindProvider, strictProvider(&isStrict))
@@ -338,7 +338,7 @@ func TestAProviderIsAskedForAStreamsUsageUnlessItRejectsThat(t *testing.T) {
 func TestAProvidersModelsDifferInWhetherTheyTakeStreamOptions(t *testing.T) {
 	for _, order := range [][]string{{"big", "big-next", "big"}, {"big-next", "big", "big-next"}} {
 		var last lastRecord
-		inVirtualFleet(t, order[0], func(f *virtualFleet) {
+		inVirtualFleet(t, order[0], func(f *rig) {
 			var isStrict atomic.Bool
 			f.addProvider(backend.KindProvider, strictProvider(&isStrict))
 			for _, model := range order {
@@ -353,7 +353,7 @@ func TestAProvidersModelsDifferInWhetherTheyTakeStreamOptions(t *testing.T) {
 }
 
 func TestAResponseInAnUnreadableCodingIsInvalid(t *testing.T) {
-	atBothDoors(t, "zstd", func(f *virtualFleet) {
+	atBothDoors(t, "zstd", func(f *rig) {
 		f.add("e", func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Encoding", "zstd")
 			answersJSON("\x28\xb5\x2f\xfd packed")(w, r)
@@ -365,7 +365,7 @@ func TestAResponseInAnUnreadableCodingIsInvalid(t *testing.T) {
 }
 
 func TestAStoredResponseIsRequestedUncompressed(t *testing.T) {
-	inVirtualFleet(t, "poll", func(f *virtualFleet) {
+	inVirtualFleet(t, "poll", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
 		f.request(http.MethodGet, "http://gateway/v1/responses/resp_1", "", "Accept-Encoding", "gzip")
@@ -402,11 +402,11 @@ func keepsResponse(id string) http.HandlerFunc {
 func TestAProvidersResponseKeepsItsOwnerAfterARestart(t *testing.T) {
 	for _, id := range []string{"resp_68af40", "0f8fad5b-d9cb-469f-a165-70867728950e"} {
 		var signed string
-		inVirtualFleet(t, "before", func(f *virtualFleet) {
+		inVirtualFleet(t, "before", func(f *rig) {
 			f.addProvider(backend.KindProvider, keepsResponse(id))
 			signed = strings.Trim(member(f.ask("/v1/responses", `{"model":"big"}`, "Authorization", "a").text, "id"), `"`)
 		}, withSomeTenants(nil))
-		atBothDoors(t, "after", func(f *virtualFleet) {
+		atBothDoors(t, "after", func(f *rig) {
 			f.add("own", status(500))
 			f.addProvider(backend.KindProvider, keepsResponse(id))
 			goOn := func(tenant, id string) reply {
@@ -422,7 +422,7 @@ func TestAProvidersResponseKeepsItsOwnerAfterARestart(t *testing.T) {
 }
 
 func TestATenantCannotSignForAProviderWithoutAKey(t *testing.T) {
-	inVirtualFleet(t, "no key", func(f *virtualFleet) {
+	inVirtualFleet(t, "no key", func(f *rig) {
 		f.start("hosted", keepsResponse("resp_1")).route("/v1/models", answersJSON(`{"data":[{"id":"big"}]}`))
 		f.register(backend.Config{ID: "hosted", Kind: backend.KindProvider})
 		signed := strings.Trim(member(f.ask("/v1/responses", `{"model":"big"}`, "Authorization", "a").text, "id"), `"`)
@@ -433,7 +433,7 @@ func TestATenantCannotSignForAProviderWithoutAKey(t *testing.T) {
 
 func TestAnOpenWebSocketKeepsToItsTokenLimit(t *testing.T) {
 	for _, limit := range []quota.Limit{{Tokens: 100}, {Tokens: 100, Concurrent: 1}} {
-		inVirtualFleet(t, "100 a second", func(f *virtualFleet) {
+		inVirtualFleet(t, "100 a second", func(f *rig) {
 			question, answer := frame("go on"), frame(`{"usage":{"type":"duration","seconds":40}}`) // 2,000 tokens
 			f.add("e", func(w http.ResponseWriter, _ *http.Request) {
 				conn, rw, _ := w.(http.Hijacker).Hijack()

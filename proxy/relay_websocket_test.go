@@ -44,7 +44,7 @@ func (g *rig) dial(target, header, early string) (*net.TCPConn, *bufio.Reader, *
 // knock asks and does not wait for the answer.
 func (g *rig) knock(target, header, early string) *net.TCPConn {
 	g.Helper()
-	conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
+	conn, err := g.dialGateway()
 	if err != nil {
 		g.Fatal(err)
 	}
@@ -83,7 +83,7 @@ func socketEngine(talk func(accepted)) http.HandlerFunc {
 func echo(a accepted) { io.Copy(a, a.in) }
 
 func TestAWebSocketPassesAndIsCountedForItsLife(t *testing.T) {
-	g := newRig(t, 2, func(c *rigConfig, _ *router.Config, _ *poolConfig) {
+	g := newRig(t, 2, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) {
 		c.Aliases, c.AllowedOrigins = map[string]string{"voice": "m"}, []string{"https://app.example"}
 	})
 	var seen atomic.Pointer[http.Request]
@@ -122,7 +122,7 @@ func TestAWebSocketPassesAndIsCountedForItsLife(t *testing.T) {
 
 func TestWebSocketTokensAreChargedAsTheyAreReported(t *testing.T) {
 	records, quotas := new(book), newPurse()
-	g := newRig(t, 1, with(func(c *rigConfig) {
+	g := newRig(t, 1, onLoopback, with(func(c *rigConfig) {
 		c.Observers = []observe.Observer{records}
 		c.Limiter = tenant.NewLimiter(quotas, nil)
 		c.Tenants = people{"key": {Name: "acme", Limits: quota.Limit{Tokens: 100}}}
@@ -155,7 +155,7 @@ func TestWebSocketTokensAreChargedAsTheyAreReported(t *testing.T) {
 }
 
 func TestTheEndOfEitherHalfIsPassedOn(t *testing.T) {
-	g := newRig(t, 1)
+	g := newRig(t, 1, onLoopback)
 	g.engines[0].answer(socketEngine(func(a accepted) {
 		text, _ := io.ReadAll(a.in) // until the client has ended its half
 		io.WriteString(a, "got "+string(text))
@@ -182,7 +182,7 @@ func TestTheEndOfEitherHalfIsPassedOn(t *testing.T) {
 }
 
 func TestAnEnginesRefusalOfAWebSocketPasses(t *testing.T) {
-	g := newRig(t, 2)
+	g := newRig(t, 2, onLoopback)
 	for _, e := range g.engines {
 		e.answer(status(403))
 	}
@@ -198,7 +198,7 @@ func TestAnEnginesRefusalOfAWebSocketPasses(t *testing.T) {
 func TestAWebSocketMovesOnBeforeItIsOpen(t *testing.T) {
 	for name, fault := range map[string]http.HandlerFunc{"503": status(503), "closed": hangUp} {
 		t.Run(name, func(t *testing.T) {
-			g := newRig(t, 3)
+			g := newRig(t, 3, onLoopback)
 			for _, e := range g.engines {
 				e.answer(fault)
 			}
@@ -215,14 +215,14 @@ func TestAWebSocketMovesOnBeforeItIsOpen(t *testing.T) {
 }
 
 func TestAClientThatLeavesBeforeItsWebSocketIsOpen(t *testing.T) {
-	g := newRig(t, 1)
+	g := newRig(t, 1, onLoopback)
 	reached, told := make(chan struct{}), make(chan struct{})
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		close(reached)
 		<-r.Context().Done()
 		close(told)
 	})
-	conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
+	conn, err := g.dialGateway()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -236,7 +236,7 @@ func TestAClientThatLeavesBeforeItsWebSocketIsOpen(t *testing.T) {
 // counts as failed.
 func TestAWebSocketThatIsNeverAnsweredIsGivenUp(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 1, func(_ *rigConfig, _ *router.Config, p *poolConfig) { p.UpgradeTimeout = 50 * time.Millisecond })
+	g := newRig(t, 1, onLoopback, func(_ *rigConfig, _ *router.Config, p *poolConfig) { p.UpgradeTimeout = 50 * time.Millisecond })
 	told := make(chan struct{})
 	g.engines[0].answer(func(_ http.ResponseWriter, r *http.Request) {
 		<-r.Context().Done()
@@ -262,7 +262,7 @@ func TestAWebSocketThatIsNeverAnsweredIsGivenUp(t *testing.T) {
 }
 
 func TestAQuietWebSocketIsCut(t *testing.T) {
-	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.SocketIdle = 50 * time.Millisecond })
+	g := newRig(t, 1, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.SocketIdle = 50 * time.Millisecond })
 	g.engines[0].answer(socketEngine(echo))
 	_, r, _ := g.dial("/v1/realtime", "", "")
 	if _, err := r.ReadByte(); err == nil {
@@ -271,7 +271,7 @@ func TestAQuietWebSocketIsCut(t *testing.T) {
 }
 
 func TestWebSocketsAreCutTogether(t *testing.T) {
-	g := newRig(t, 1)
+	g := newRig(t, 1, onLoopback)
 	g.engines[0].answer(socketEngine(echo))
 	var open []*bufio.Reader
 	for range 3 {
@@ -292,7 +292,7 @@ func TestWebSocketsAreCutTogether(t *testing.T) {
 }
 
 func TestWebSocketsHaveABound(t *testing.T) {
-	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxSockets = 1 })
+	g := newRig(t, 1, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxSockets = 1 })
 	g.engines[0].answer(socketEngine(echo))
 	first, _, resp := g.dial("/v1/realtime", "", "")
 	if resp.StatusCode != 101 {
@@ -311,7 +311,7 @@ func TestWebSocketsHaveABound(t *testing.T) {
 
 func TestWebSocketsLeaveRoomForMoreImportantTenants(t *testing.T) {
 	tenants := withRoster(tenant.Tenant{Name: "team", Class: 1}, tenant.Tenant{Name: "job", Class: 9})
-	g := newRig(t, 1, tenants, with(func(c *rigConfig) { c.MaxSockets = 4 }))
+	g := newRig(t, 1, onLoopback, tenants, with(func(c *rigConfig) { c.MaxSockets = 4 }))
 	g.engines[0].answer(socketEngine(echo))
 	var got []int
 	for _, name := range []string{"job", "job", "job", "job", "team"} {
@@ -326,7 +326,7 @@ func TestWebSocketsLeaveRoomForMoreImportantTenants(t *testing.T) {
 // Opening one takes as long as the backend likes: those on their way count as well.
 func TestWebSocketsThatAreBeingOpenedAreWithinTheBound(t *testing.T) {
 	const most, clients = 3, 20
-	g := newRig(t, 2, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxSockets = most })
+	g := newRig(t, 2, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxSockets = most })
 	accept := make(chan struct{})
 	for _, e := range g.engines {
 		open := socketEngine(echo)
@@ -374,7 +374,7 @@ func TestWebSocketsThatAreBeingOpenedAreWithinTheBound(t *testing.T) {
 func TestAWebSocketThatDoesNotOpenGivesItsPlaceBack(t *testing.T) {
 	longtest.SkipIfShort(t)
 	t.Parallel()
-	g := newRig(t, 2, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxSockets = 1 })
+	g := newRig(t, 2, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxSockets = 1 })
 	over := make(chan struct{})
 	defer close(over)
 	for _, c := range []struct {
@@ -444,7 +444,7 @@ func TestABackendThatReadsNothingOfAWebSocketIsCut(t *testing.T) {
 		{name: "over TLS, its client leaves", tls: true, abandons: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			g := newRig(t, 0, with(func(c *rigConfig) { c.WriteIdle, c.SocketIdle = 200*time.Millisecond, time.Hour }))
+			g := newRig(t, 0, onLoopback, with(func(c *rigConfig) { c.WriteIdle, c.SocketIdle = 200*time.Millisecond, time.Hour }))
 			over := make(chan struct{})
 			defer close(over)
 			g.addSilent(c.tls, c.talks, over)
@@ -511,8 +511,8 @@ func (g *rig) addSilent(overTLS, talks bool, over <-chan struct{}) {
 }
 
 func TestWhatIsNoWebSocketIsToldSo(t *testing.T) {
-	g := newRig(t, 1)
-	resp := mustGet(t, g.client.URL+"/v1/realtime?model=m")
+	g := newRig(t, 1, onLoopback)
+	resp := g.getURL(g.client.URL + "/v1/realtime?model=m")
 	if code := codeOf(t, read(t, resp)); resp.StatusCode != 426 || code != "upgrade_required" || resp.Header.Get("Upgrade") != "websocket" {
 		t.Errorf("%d %s %v", resp.StatusCode, code, resp.Header)
 	}
@@ -552,7 +552,7 @@ func TestAWebSocketEndsWithItsKey(t *testing.T) {
 	longtest.SkipIfShort(t)
 	t.Parallel()
 	tenants := &withdrawn{people: people{"stolen": {Name: "thief"}, "good": {Name: "acme"}}}
-	g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = tenants }))
+	g := newRig(t, 1, onLoopback, with(func(c *rigConfig) { c.Tenants = tenants }))
 	g.engines[0].answer(socketEngine(echo))
 	stolen, fromStolen, _ := g.dial("/v1/realtime?model=m", "Authorization: Bearer stolen\r\n", "")
 	good, fromGood, _ := g.dial("/v1/realtime?model=m", "Authorization: Bearer good\r\n", "")
@@ -586,7 +586,7 @@ func TestASubprotocolIsChosenWhereTheEngineChoseNone(t *testing.T) {
 		{"realtime, b, openai-insecure-api-key.k", "b", "b"},
 	} {
 		for name, tenants := range map[string]setup.Tenants{"with keys": people{"k": {Name: "t"}}, "without": nil} {
-			g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = tenants }))
+			g := newRig(t, 1, onLoopback, with(func(c *rigConfig) { c.Tenants = tenants }))
 			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 				conn, _, _ := w.(http.Hijacker).Hijack()
 				defer conn.Close()
@@ -610,7 +610,7 @@ func TestASubprotocolIsChosenWhereTheEngineChoseNone(t *testing.T) {
 
 // HTTP/2 has no Upgrade header: clients take an answer with one for broken.
 func TestWhatIsNoWebSocketIsToldSoByHTTP2(t *testing.T) {
-	g := newRig(t, 1)
+	g := newRig(t, 1, onLoopback)
 	protocols := new(http.Protocols)
 	protocols.SetUnencryptedHTTP2(true)
 	transport := &http.Transport{Protocols: protocols}

@@ -51,266 +51,282 @@ func (g *rig) secondNode() *httptest.Server {
 	return g.startListener(p, services.Logger)
 }
 
-func postTo(t testing.TB, url, body string) *http.Response {
-	t.Helper()
-	resp, err := http.Post(url, "application/json", strings.NewReader(body))
-	if err != nil {
-		t.Fatal(err)
-	}
+func (g *rig) postURL(url, body string) *http.Response {
+	g.Helper()
+	resp, err := g.client.Client().Post(url, "application/json", strings.NewReader(body))
+	g.must(err)
 	return resp
 }
 
 func TestAResponseIsFoundThroughAnyNode(t *testing.T) {
-	g := newRig(t, 4)
-	g.keepers()
-	other := g.secondNode()
-	for range 5 {
-		first := g.post("/v1/responses", `{"model":"m","input":"hi"}`)
-		read(t, first)
-		at := first.Header.Get("X-KVCA-Backend")
-		next := postTo(t, other.URL+"/v1/responses", `{"model":"m","input":"more","previous_response_id":"resp_`+at+`"}`)
-		read(t, next)
-		if got, why := next.Header.Get("X-KVCA-Backend"), next.Header.Get("X-KVCA-Reason"); got != at || why != "pinned" {
-			t.Fatalf("made at %s, continued through another node at %s for %s", at, got, why)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 4)
+		g.keepers()
+		other := g.secondNode()
+		for range 5 {
+			first := g.post("/v1/responses", `{"model":"m","input":"hi"}`)
+			read(t, first)
+			at := first.Header.Get("X-KVCA-Backend")
+			next := g.postURL(other.URL+"/v1/responses", `{"model":"m","input":"more","previous_response_id":"resp_`+at+`"}`)
+			read(t, next)
+			if got, why := next.Header.Get("X-KVCA-Backend"), next.Header.Get("X-KVCA-Reason"); got != at || why != "pinned" {
+				t.Fatalf("made at %s, continued through another node at %s for %s", at, got, why)
+			}
+			items := g.getURL(other.URL + "/v1/responses/resp_" + at + "/input_items")
+			if read(t, items); items.StatusCode != 200 || items.Header.Get("X-KVCA-Backend") != at {
+				t.Errorf("read through another node: %d from %s", items.StatusCode, items.Header.Get("X-KVCA-Backend"))
+			}
 		}
-		items := mustGet(t, other.URL+"/v1/responses/resp_"+at+"/input_items")
-		if read(t, items); items.StatusCode != 200 || items.Header.Get("X-KVCA-Backend") != at {
-			t.Errorf("read through another node: %d from %s", items.StatusCode, items.Header.Get("X-KVCA-Backend"))
-		}
-	}
+	})
 }
 
 func TestBackendsAreAskedOnceForAResponseThatNobodyKeeps(t *testing.T) {
-	g := newRig(t, 4)
-	g.keepers()
-	for range 3 {
-		lost := mustGet(t, g.client.URL+"/v1/responses/resp_nowhere")
-		if code := codeOf(t, read(t, lost)); lost.StatusCode != 404 || code != "response_not_found" {
-			t.Errorf("status %d, code %s", lost.StatusCode, code)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 4)
+		g.keepers()
+		for range 3 {
+			lost := g.getURL(g.client.URL + "/v1/responses/resp_nowhere")
+			if code := codeOf(t, read(t, lost)); lost.StatusCode != 404 || code != "response_not_found" {
+				t.Errorf("status %d, code %s", lost.StatusCode, code)
+			}
 		}
-	}
-	for _, e := range g.engines {
-		if n := e.served.Load(); n != 1 {
-			t.Errorf("%s was asked %d times", e.id, n)
+		for _, e := range g.engines {
+			if n := e.served.Load(); n != 1 {
+				t.Errorf("%s was asked %d times", e.id, n)
+			}
 		}
-	}
-	if want := `kvca_response_searches_total{result="absent"} 1`; !strings.Contains(g.metrics(), want) {
-		t.Errorf("the metrics lack %s", want)
-	}
-	// What nobody keeps is the engine's to refuse, in its own words.
-	g.expect(200, "/v1/responses", `{"model":"m","input":"x","previous_response_id":"resp_nowhere"}`)
+		if want := `kvca_response_searches_total{result="absent"} 1`; !strings.Contains(g.metrics(), want) {
+			t.Errorf("the metrics lack %s", want)
+		}
+		// What nobody keeps is the engine's to refuse, in its own words.
+		g.expect(200, "/v1/responses", `{"model":"m","input":"x","previous_response_id":"resp_nowhere"}`)
+	})
 }
 
 func TestAFollowUpWhoseKeeperIsAwayIsToldSo(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 3)
-	g.keepers()
-	first := g.post("/v1/responses", `{"model":"m","input":"hi"}`)
-	read(t, first)
-	at := first.Header.Get("X-KVCA-Backend")
-	for _, e := range g.engines {
-		if e.id == at {
-			e.CloseClientConnections()
-			e.Close()
-		}
-	}
-	g.await("the keeper is away", func() bool { return g.facts(at).Standing() == fleet.Unhealthy })
-	other := g.secondNode()
-	for node, url := range map[string]string{"the node that made it": g.client.URL, "another": other.URL} {
-		for _, resp := range []*http.Response{
-			postTo(t, url+"/v1/responses", `{"model":"m","input":"more","previous_response_id":"resp_`+at+`"}`),
-			mustGet(t, url+"/v1/responses/resp_"+at),
-		} {
-			if code := codeOf(t, read(t, resp)); resp.StatusCode != 503 || code != "response_unavailable" || resp.Header.Get("Retry-After") == "" {
-				t.Errorf("%s: status %d, code %s", node, resp.StatusCode, code)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 3)
+		g.keepers()
+		first := g.post("/v1/responses", `{"model":"m","input":"hi"}`)
+		read(t, first)
+		at := first.Header.Get("X-KVCA-Backend")
+		for _, e := range g.engines {
+			if e.id == at {
+				e.CloseClientConnections()
+				e.Close()
 			}
 		}
-	}
+		g.await("the keeper is away", func() bool { return g.facts(at).Standing() == fleet.Unhealthy })
+		other := g.secondNode()
+		for node, url := range map[string]string{"the node that made it": g.client.URL, "another": other.URL} {
+			for _, resp := range []*http.Response{
+				g.postURL(url+"/v1/responses", `{"model":"m","input":"more","previous_response_id":"resp_`+at+`"}`),
+				g.getURL(url + "/v1/responses/resp_" + at),
+			} {
+				if code := codeOf(t, read(t, resp)); resp.StatusCode != 503 || code != "response_unavailable" || resp.Header.Get("Retry-After") == "" {
+					t.Errorf("%s: status %d, code %s", node, resp.StatusCode, code)
+				}
+			}
+		}
+	})
 }
 
 func TestADrainedBackendStillAnswersForWhatItKeeps(t *testing.T) {
-	g := newRig(t, 2)
-	g.keepers()
-	first := g.post("/v1/responses", `{"model":"m","input":"hi","background":true}`)
-	read(t, first)
-	at := first.Header.Get("X-KVCA-Backend")
-	if err := g.pool.Drain(at); err != nil {
-		t.Fatal(err)
-	}
-	if resp := mustGet(t, g.client.URL+"/v1/responses/resp_"+at); resp.StatusCode != 200 {
-		t.Errorf("status %d: %s", resp.StatusCode, read(t, resp))
-	} else {
-		read(t, resp)
-	}
-	g.expect(200, "/v1/responses/resp_"+at+"/cancel", "")
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 2)
+		g.keepers()
+		first := g.post("/v1/responses", `{"model":"m","input":"hi","background":true}`)
+		read(t, first)
+		at := first.Header.Get("X-KVCA-Backend")
+		if err := g.pool.Drain(at); err != nil {
+			t.Fatal(err)
+		}
+		if resp := g.getURL(g.client.URL + "/v1/responses/resp_" + at); resp.StatusCode != 200 {
+			t.Errorf("status %d: %s", resp.StatusCode, read(t, resp))
+		} else {
+			read(t, resp)
+		}
+		g.expect(200, "/v1/responses/resp_"+at+"/cancel", "")
+	})
 }
 
 // A search asks every backend: who may not send a request may not have one begun either.
 func TestWhoIsRefusedHasNoBackendSearched(t *testing.T) {
-	p := newPurse()
-	g := newRig(t, 4, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", Models: []string{"m"}, Limits: quota.Limit{Concurrent: 1}}, "other": {Name: "other", Models: []string{"none"}}}
-		c.Limiter, c.ShareResponses = tenant.NewLimiter(p, nil), true // or an unknown id is refused here
-	}))
-	g.keepers()
-	ask := func(method, path, body, key string) (int, string) {
-		req, err := http.NewRequest(method, g.client.URL+path, strings.NewReader(body))
-		if err != nil {
-			t.Fatal(err)
+	inVirtualTime(t, func(t *testing.T) {
+		p := newPurse()
+		g := newRig(t, 4, with(func(c *rigConfig) {
+			c.Tenants = people{"a": {Name: "a", Models: []string{"m"}, Limits: quota.Limit{Concurrent: 1}}, "other": {Name: "other", Models: []string{"none"}}}
+			c.Limiter, c.ShareResponses = tenant.NewLimiter(p, nil), true // or an unknown id is refused here
+		}))
+		g.keepers()
+		ask := func(method, path, body, key string) (int, string) {
+			req, err := http.NewRequest(method, g.client.URL+path, strings.NewReader(body))
+			if err != nil {
+				t.Fatal(err)
+			}
+			req.Header.Set("Authorization", "Bearer "+key)
+			resp, err := g.client.Client().Do(req)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return resp.StatusCode, codeOf(t, read(t, resp))
 		}
-		req.Header.Set("Authorization", "Bearer "+key)
-		resp, err := g.client.Client().Do(req)
-		if err != nil {
-			t.Fatal(err)
+		asked := func() (n int64) {
+			for _, e := range g.engines {
+				n += e.served.Load()
+			}
+			return n
 		}
-		return resp.StatusCode, codeOf(t, read(t, resp))
-	}
-	asked := func() (n int64) {
-		for _, e := range g.engines {
-			n += e.served.Load()
+		const followUp = `{"model":"m","input":"more","previous_response_id":"resp_unknown"}`
+		over := p.Acquire(t.Context(), "a", quota.Limit{}, 0) // the one request that the tenant may have under way
+		p.most["a"] = 1
+		for _, c := range []struct {
+			key, method, path, body string
+			status                  int
+			code                    string
+		}{
+			{"a", http.MethodPost, "/v1/responses", followUp, 429, "rate_limit_exceeded"},
+			{"a", http.MethodGet, "/v1/responses/resp_unknown", "", 429, "rate_limit_exceeded"},
+			{"a", http.MethodPost, "/v1/responses/resp_unknown/cancel", "", 429, "rate_limit_exceeded"},
+			{"none", http.MethodPost, "/v1/responses", followUp, 401, "invalid_api_key"},
+			{"none", http.MethodGet, "/v1/responses/resp_unknown", "", 401, "invalid_api_key"},
+			{"other", http.MethodPost, "/v1/responses", followUp, 403, "model_not_allowed"},
+		} {
+			if status, code := ask(c.method, c.path, c.body, c.key); status != c.status || code != c.code {
+				t.Errorf("%s %s with the key %s: %d %s, want %d %s", c.method, c.path, c.key, status, code, c.status, c.code)
+			}
 		}
-		return n
-	}
-	const followUp = `{"model":"m","input":"more","previous_response_id":"resp_unknown"}`
-	over := p.Acquire(t.Context(), "a", quota.Limit{}, 0) // the one request that the tenant may have under way
-	p.most["a"] = 1
-	for _, c := range []struct {
-		key, method, path, body string
-		status                  int
-		code                    string
-	}{
-		{"a", http.MethodPost, "/v1/responses", followUp, 429, "rate_limit_exceeded"},
-		{"a", http.MethodGet, "/v1/responses/resp_unknown", "", 429, "rate_limit_exceeded"},
-		{"a", http.MethodPost, "/v1/responses/resp_unknown/cancel", "", 429, "rate_limit_exceeded"},
-		{"none", http.MethodPost, "/v1/responses", followUp, 401, "invalid_api_key"},
-		{"none", http.MethodGet, "/v1/responses/resp_unknown", "", 401, "invalid_api_key"},
-		{"other", http.MethodPost, "/v1/responses", followUp, 403, "model_not_allowed"},
-	} {
-		if status, code := ask(c.method, c.path, c.body, c.key); status != c.status || code != c.code {
-			t.Errorf("%s %s with the key %s: %d %s, want %d %s", c.method, c.path, c.key, status, code, c.status, c.code)
+		if n := asked(); !over.OK || n != 0 {
+			t.Errorf("backends were asked %d times for who was refused", n)
 		}
-	}
-	if n := asked(); !over.OK || n != 0 {
-		t.Errorf("backends were asked %d times for who was refused", n)
-	}
-	p.Release("a")
-	g.expect(200, "/v1/responses", followUp, "Authorization", "Bearer a")
-	if n := asked(); n != int64(len(g.engines))+1 {
-		t.Errorf("%d questions for who was not refused: want one to each backend, and the request", n)
-	}
+		p.Release("a")
+		g.expect(200, "/v1/responses", followUp, "Authorization", "Bearer a")
+		if n := asked(); n != int64(len(g.engines))+1 {
+			t.Errorf("%d questions for who was not refused: want one to each backend, and the request", n)
+		}
+	})
 }
 
 func TestAFollowUpToAKnownResponseWaitsForItsLimit(t *testing.T) {
-	p := newPurse()
-	g := newRig(t, 4, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", Limits: quota.Limit{Concurrent: 1}, QueueWait: time.Minute}}
-		c.Limiter = tenant.NewLimiter(p, nil)
-	}))
-	g.keepers()
-	id := member(read(t, g.post("/v1/responses", `{"model":"m","input":"hi"}`, "Authorization", "Bearer a")), "id")
-	g.await("the first request has ended", func() bool { return g.proxy.InFlight() == 0 })
-	p.Acquire(t.Context(), "a", quota.Limit{}, 0)
-	p.most["a"] = 1
-	var followUp sync.WaitGroup
-	defer followUp.Wait()
-	followUp.Go(func() {
-		g.expect(200, "/v1/responses", `{"model":"m","input":"more","previous_response_id":`+id+`}`, "Authorization", "Bearer a")
+	inVirtualTime(t, func(t *testing.T) {
+		p := newPurse()
+		g := newRig(t, 4, with(func(c *rigConfig) {
+			c.Tenants = people{"a": {Name: "a", Limits: quota.Limit{Concurrent: 1}, QueueWait: time.Minute}}
+			c.Limiter = tenant.NewLimiter(p, nil)
+		}))
+		g.keepers()
+		id := member(read(t, g.post("/v1/responses", `{"model":"m","input":"hi"}`, "Authorization", "Bearer a")), "id")
+		g.await("the first request has ended", func() bool { return g.proxy.InFlight() == 0 })
+		p.Acquire(t.Context(), "a", quota.Limit{}, 0)
+		p.most["a"] = 1
+		var followUp sync.WaitGroup
+		defer followUp.Wait()
+		followUp.Go(func() {
+			g.expect(200, "/v1/responses", `{"model":"m","input":"more","previous_response_id":`+id+`}`, "Authorization", "Bearer a")
+		})
+		g.await("the follow-up waits", func() bool { return g.proxy.env.Accounts.Overview(nil).Total.OverLimit == 1 })
+		p.Release("a")
 	})
-	g.await("the follow-up waits", func() bool { return g.proxy.env.Accounts.Overview(nil).Total.OverLimit == 1 })
-	p.Release("a")
 }
 
 // A client that lost its stream asks for the rest of it by the id that it has seen.
 func TestACutStreamIsResumedWhereItRuns(t *testing.T) {
-	g := newRig(t, 3)
-	for _, e := range g.engines {
-		e.answer(func(w http.ResponseWriter, r *http.Request) {
-			io.Copy(io.Discard, r.Body)
-			w.Header().Set("Content-Type", "text/event-stream")
-			if r.Method == http.MethodGet {
-				fmt.Fprintf(w, "event: response.completed\ndata: {\"type\":\"response.completed\",\"at\":%q,\"query\":%q}\n\n", e.id, r.URL.RawQuery)
-				return
-			}
-			io.WriteString(w, "event: response.created\ndata: {\"type\":\"response.created\",\"response\":{\"id\":\"resp_7\"}}\n\n")
-			http.NewResponseController(w).Flush()
-			<-r.Context().Done()
-		})
-	}
-	ctx, leave := context.WithCancel(t.Context())
-	req, _ := http.NewRequestWithContext(ctx, http.MethodPost, g.client.URL+"/v1/responses", strings.NewReader(`{"model":"m","input":"hi","stream":true,"background":true}`))
-	resp, err := g.client.Client().Do(req)
-	if err != nil {
-		t.Fatal(err)
-	}
-	at := resp.Header.Get("X-KVCA-Backend")
-	if line, err := bufio.NewReader(resp.Body).ReadString('\n'); err != nil {
-		t.Fatal(line, err)
-	}
-	leave()
-	resp.Body.Close()
-	g.await("the client has left", func() bool { return g.proxy.InFlight() == 0 })
-	rest := read(t, mustGet(t, g.client.URL+"/v1/responses/resp_7?stream=true&starting_after=1"))
-	if !strings.Contains(rest, `"at":"`+at+`","query":"stream=true&starting_after=1"`) {
-		t.Errorf("begun at %s, resumed with %q", at, rest)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 3)
+		for _, e := range g.engines {
+			e.answer(func(w http.ResponseWriter, r *http.Request) {
+				io.Copy(io.Discard, r.Body)
+				w.Header().Set("Content-Type", "text/event-stream")
+				if r.Method == http.MethodGet {
+					fmt.Fprintf(w, "event: response.completed\ndata: {\"type\":\"response.completed\",\"at\":%q,\"query\":%q}\n\n", e.id, r.URL.RawQuery)
+					return
+				}
+				io.WriteString(w, "event: response.created\ndata: {\"type\":\"response.created\",\"response\":{\"id\":\"resp_7\"}}\n\n")
+				http.NewResponseController(w).Flush()
+				<-r.Context().Done()
+			})
+		}
+		ctx, leave := context.WithCancel(t.Context())
+		req, _ := http.NewRequestWithContext(ctx, http.MethodPost, g.client.URL+"/v1/responses", strings.NewReader(`{"model":"m","input":"hi","stream":true,"background":true}`))
+		resp, err := g.client.Client().Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		at := resp.Header.Get("X-KVCA-Backend")
+		if line, err := bufio.NewReader(resp.Body).ReadString('\n'); err != nil {
+			t.Fatal(line, err)
+		}
+		leave()
+		resp.Body.Close()
+		g.await("the client has left", func() bool { return g.proxy.InFlight() == 0 })
+		rest := read(t, g.getURL(g.client.URL+"/v1/responses/resp_7?stream=true&starting_after=1"))
+		if !strings.Contains(rest, `"at":"`+at+`","query":"stream=true&starting_after=1"`) {
+			t.Errorf("begun at %s, resumed with %q", at, rest)
+		}
+	})
 }
 
 func TestSearchesAreBounded(t *testing.T) {
-	g := newRig(t, 2)
-	var asked atomic.Int64
-	goOn := make(chan struct{})
-	for _, e := range g.engines {
-		e.answer(func(w http.ResponseWriter, r *http.Request) {
-			asked.Add(1)
-			select {
-			case <-goOn:
-			case <-r.Context().Done():
-			}
-			http.NotFound(w, r)
-		})
-	}
-	done := make(chan struct{})
-	const clients = stored.MaxSearches + 20
-	for i := range clients {
-		go func() {
-			read(t, mustGet(t, fmt.Sprintf("%s/v1/responses/resp_%d", g.client.URL, i)))
-			done <- struct{}{}
-		}()
-	}
-	g.await("all are here", func() bool { return g.proxy.InFlight() == clients && asked.Load() == 2*stored.MaxSearches })
-	close(goOn)
-	for range clients {
-		simtest.Receive(t, done)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 2)
+		var asked atomic.Int64
+		goOn := make(chan struct{})
+		for _, e := range g.engines {
+			e.answer(func(w http.ResponseWriter, r *http.Request) {
+				asked.Add(1)
+				select {
+				case <-goOn:
+				case <-r.Context().Done():
+				}
+				http.NotFound(w, r)
+			})
+		}
+		done := make(chan struct{})
+		const clients = stored.MaxSearches + 20
+		for i := range clients {
+			go func() {
+				read(t, g.getURL(fmt.Sprintf("%s/v1/responses/resp_%d", g.client.URL, i)))
+				done <- struct{}{}
+			}()
+		}
+		g.await("all are here", func() bool { return g.proxy.InFlight() == clients && asked.Load() == 2*stored.MaxSearches })
+		close(goOn)
+		for range clients {
+			simtest.Receive(t, done)
+		}
+	})
 }
 
 // These names are none of a response's: the body names the model.
 func TestCountingAndCompactingGoToTheModelThatTheBodyNames(t *testing.T) {
-	g := newRig(t, 2, with(func(c *rigConfig) {
-		c.Aliases = map[string]string{"coder": "m"}
-		c.Tenants = people{"a": {Name: "a", Models: []string{"m", "coder"}}, "other": {Name: "other", Models: []string{"none"}}}
-	}))
-	for _, e := range g.engines {
-		e.answer(func(w http.ResponseWriter, r *http.Request) {
-			body, _ := io.ReadAll(r.Body)
-			fmt.Fprintf(w, `{"path":%q,"body":%q,"input_tokens":5,"output":[]}`, r.URL.Path, body)
-		})
-	}
-	for _, path := range []string{"/v1/responses/input_tokens", "/v1/responses/compact"} {
-		text := g.expect(200, path, `{"model":"coder","input":"`+long(1, 9000)+`"}`, "Authorization", "Bearer a")
-		if !strings.Contains(text, `"path":"`+path+`"`) || !strings.Contains(text, `\"model\":\"m\"`) {
-			t.Errorf("%s: the engine got %.200s", path, text)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 2, with(func(c *rigConfig) {
+			c.Aliases = map[string]string{"coder": "m"}
+			c.Tenants = people{"a": {Name: "a", Models: []string{"m", "coder"}}, "other": {Name: "other", Models: []string{"none"}}}
+		}))
+		for _, e := range g.engines {
+			e.answer(func(w http.ResponseWriter, r *http.Request) {
+				body, _ := io.ReadAll(r.Body)
+				fmt.Fprintf(w, `{"path":%q,"body":%q,"input_tokens":5,"output":[]}`, r.URL.Path, body)
+			})
 		}
-		if code := codeOf(t, g.expect(403, path, `{"model":"m","input":"hi"}`, "Authorization", "Bearer other")); code != "model_not_allowed" {
-			t.Errorf("%s: code %s", path, code)
+		for _, path := range []string{"/v1/responses/input_tokens", "/v1/responses/compact"} {
+			text := g.expect(200, path, `{"model":"coder","input":"`+long(1, 9000)+`"}`, "Authorization", "Bearer a")
+			if !strings.Contains(text, `"path":"`+path+`"`) || !strings.Contains(text, `\"model\":\"m\"`) {
+				t.Errorf("%s: the engine got %.200s", path, text)
+			}
+			if code := codeOf(t, g.expect(403, path, `{"model":"m","input":"hi"}`, "Authorization", "Bearer other")); code != "model_not_allowed" {
+				t.Errorf("%s: code %s", path, code)
+			}
+			if code := codeOf(t, g.expect(404, path, `{"model":"m","previous_response_id":"resp_of_another"}`, "Authorization", "Bearer a")); code != "response_not_found" {
+				t.Errorf("%s: code %s", path, code)
+			}
+			if n := g.blocks.Stats().Locations; path == "/v1/responses/input_tokens" && n != 0 {
+				t.Errorf("counting taught %d locations", n)
+			}
 		}
-		if code := codeOf(t, g.expect(404, path, `{"model":"m","previous_response_id":"resp_of_another"}`, "Authorization", "Bearer a")); code != "response_not_found" {
-			t.Errorf("%s: code %s", path, code)
-		}
-		if n := g.blocks.Stats().Locations; path == "/v1/responses/input_tokens" && n != 0 {
-			t.Errorf("counting taught %d locations", n)
-		}
-	}
+	})
 }
 
 const backgroundRequest = `{"model":"m","input":"hi","background":true}`
@@ -326,7 +342,7 @@ type jobEngine struct {
 	jobs, running atomic.Int64
 }
 
-func (f *virtualFleet) addJobEngine(id string) *jobEngine {
+func (f *rig) addJobEngine(id string) *jobEngine {
 	e := new(jobEngine)
 	e.virtualEngine = f.start(id, func(w http.ResponseWriter, r *http.Request) {
 		e.running.Add(1)
@@ -339,7 +355,7 @@ func (f *virtualFleet) addJobEngine(id string) *jobEngine {
 	return e
 }
 
-func (f *virtualFleet) wantReserved(when string, want int) {
+func (f *rig) wantReserved(when string, want int) {
 	f.Helper()
 	synctest.Wait()
 	if got := f.ledger.Held(); got != want {
@@ -366,7 +382,7 @@ func TestBackgroundResponseIsLoadUntilAnAnswerShowsItsEnd(t *testing.T) {
 		"streamed":       {"GET", "?stream=true", api.sends(api.whole(), nil), 0},
 		"partly resumed": {"GET", "?stream=true", api.sends(api.token, nil), 1},
 	} {
-		inBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			e := f.add("a", responseIn("queued"))
 			f.want(f.ask("/v1/responses", backgroundRequest), 200, "queued")
 			f.wantReserved("queued", 1)
@@ -381,7 +397,7 @@ func TestBackgroundResponseIsLoadUntilAnAnswerShowsItsEnd(t *testing.T) {
 func TestBackgroundResponseThatEndsWithItsRequestIsNotHeld(t *testing.T) {
 	api := streamAPIs["responses"]
 	for name, answer := range map[string]http.HandlerFunc{"body": responseIn("completed"), "stream": api.sends(api.whole(), nil)} {
-		inBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			f.add("a", answer)
 			f.want(f.ask("/v1/responses", backgroundRequest), 200)
 			f.wantReserved("ended", 0)
@@ -393,7 +409,7 @@ func TestBackgroundStreamIsLoadWhileItsClientStaysAndAfterItLeaves(t *testing.T)
 	longtest.SkipIfShort(t)
 	api := streamAPIs["responses"]
 	for stay, left := range map[time.Duration]int{time.Second: 1, 5 * time.Minute: 0} {
-		inBothDoors(t, stay.String(), func(f *virtualFleet) {
+		atBothDoors(t, stay.String(), func(f *rig) {
 			f.add("a", api.sends(api.opening, staysSilent))
 			f.http.Timeout = stay
 			done := f.begin("/v1/responses", `{"model":"m","background":true,"stream":true,"input":"`+long(1, 40_000)+`"}`)
@@ -410,7 +426,7 @@ func TestBackgroundStreamIsLoadWhileItsClientStaysAndAfterItLeaves(t *testing.T)
 }
 
 func TestBackgroundResponsesFollowTheEnginesMetrics(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		e := f.addJobEngine("a")
 		for range 5 {
 			f.ask("/v1/responses", backgroundRequest)
@@ -433,7 +449,7 @@ func TestBackgroundResponsesFollowTheEnginesMetrics(t *testing.T) {
 
 func TestPollsKeepABackgroundResponseForAnHourAtMost(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", responseIn("queued"))
 		f.ask("/v1/responses", backgroundRequest)
 		for range 59 {
@@ -448,7 +464,7 @@ func TestPollsKeepABackgroundResponseForAnHourAtMost(t *testing.T) {
 
 func TestBackgroundResponsesSpreadOverIdleEngines(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		engines := []*jobEngine{f.addJobEngine("a"), f.addJobEngine("b"), f.addJobEngine("c"), f.addJobEngine("d")}
 		for i := range 200 {
 			f.ask("/v1/responses", fmt.Sprintf(`{"model":"m","background":true,"instructions":%q,"input":%q}`, long(0, 4000), long(i+1, 2000)))
@@ -465,7 +481,7 @@ func TestBackgroundResponsesSpreadOverIdleEngines(t *testing.T) {
 }
 
 func TestWaiterFollowsABackgroundResponseAtOnce(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		e := f.add("a", responseIn("queued"))
 		f.ask("/v1/responses", backgroundRequest)
 		e.answer(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, saying("")) })

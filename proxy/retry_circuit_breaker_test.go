@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/backend/dialect"
@@ -32,7 +31,7 @@ func TestEngineThatFailsLateDrawsFewRequests(t *testing.T) {
 			"no output":   api.sends(api.opening, aborts),
 			"unstreamed":  streamAPI{contentType: "application/json"}.sends(`{"id":`, aborts),
 		} {
-			inVirtualFleet(t, name+" "+kind, func(f *virtualFleet) {
+			inVirtualFleet(t, name+" "+kind, func(f *rig) {
 				e := f.add("broken", broken)
 				f.add("well", api.sends(api.opening+api.token, delayed(2*time.Second, api.sends(api.ending, nil))))
 				f.flood(60, 100*time.Millisecond, "", func(i int) <-chan reply { return f.begin(api.path, api.body(long(i, 20))) })
@@ -46,7 +45,7 @@ func TestEngineThatFailsLateDrawsFewRequests(t *testing.T) {
 
 func TestOnlyAWholeGenerationResetsTheBreaker(t *testing.T) {
 	for path, opens := range map[string]bool{chatPath: false, "/tokenize": true} {
-		inVirtualFleet(t, path, func(f *virtualFleet) {
+		inVirtualFleet(t, path, func(f *rig) {
 			e := f.add("a", nil)
 			f.add("spare", chatAnswer)
 			f.must(f.pool.Drain("spare"))
@@ -69,7 +68,7 @@ func TestClientMistakesOpenNoBreaker(t *testing.T) {
 			"llama.cpp's 500": answers(500, "application/json", `{"error":{"code":500,"message":"Unsupported tool type: {}","type":"server_error"}}`),
 			"error event":     api.sends(api.opening+fmt.Sprintf(api.failure, 400, "invalid_request_error", "Unsupported grammar"), nil),
 		} {
-			inVirtualFleet(t, name+" "+kind, func(f *virtualFleet) {
+			inVirtualFleet(t, name+" "+kind, func(f *rig) {
 				a, b := f.add("a", answer), f.add("b", answer)
 				for i := range 10 {
 					if r := f.ask(api.path, api.body(long(i, 600))); !strings.Contains(r.text, "Unsupported") {
@@ -91,7 +90,7 @@ func TestFailuresOfOneClientMoveOnlyThatClient(t *testing.T) {
 		}),
 		"X-Forwarded-For": with(func(c *rigConfig) { c.TrustedProxies = prefixes("10.0.0.0/16") }),
 	} {
-		inVirtualFleet(t, header, func(f *virtualFleet) {
+		inVirtualFleet(t, header, func(f *rig) {
 			turn := func(i int, client string) reply {
 				return f.ask(chatPath, chat(long(0, 4000), "fine", long(i, 20)), header, client)
 			}
@@ -119,7 +118,7 @@ func TestFullEngineFailsNoRequestBesideAFreeOne(t *testing.T) {
 			"429":         status(429),
 			"error event": api.sends(api.opening+fmt.Sprintf(api.failure, 503, "overloaded_error", "The request queue is full."), nil),
 		} {
-			inVirtualFleet(t, name+" "+kind, func(f *virtualFleet) {
+			inVirtualFleet(t, name+" "+kind, func(f *rig) {
 				e := f.add("full", full)
 				f.add("free", delayed(time.Second, api.sends(api.whole(), nil)))
 				request := func(i int) <-chan reply { return f.begin(api.path, api.body(long(i, 600))) }
@@ -140,7 +139,7 @@ func TestRefusedKeyShowsInStatusAndFailsNoRequest(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, key := range []string{"", "wrong"} {
 		for _, code := range []int{401, 403} {
-			inVirtualFleet(t, fmt.Sprint(key, code), func(f *virtualFleet) {
+			inVirtualFleet(t, fmt.Sprint(key, code), func(f *rig) {
 				f.add("open", delayed(time.Second, chatAnswer))
 				request := func(i int) <-chan reply { return f.begin(chatPath, chat(long(i, 600))) }
 				<-request(0)
@@ -162,7 +161,7 @@ func TestRefusedKeyShowsInStatusAndFailsNoRequest(t *testing.T) {
 }
 
 func TestClientsOwnWrongKeyIsNotTheBackendsFault(t *testing.T) {
-	inVirtualFleet(t, "401", func(f *virtualFleet) {
+	inVirtualFleet(t, "401", func(f *rig) {
 		body := chat(long(0, 4000), "fine", "more")
 		home := f.add("home", chatAnswer)
 		f.ask(chatPath, body, "Authorization", "right")
@@ -189,7 +188,7 @@ func TestLongPromptMovesToALongerContext(t *testing.T) {
 		"llama.cpp": {`{"id":"m","meta":{"n_ctx":%d}}`, answers(400, "application/json", `{"error":{"type":"exceed_context_size_error"}}`)},
 		"SGLang":    {`{"id":"m","max_model_len":%d}`, api.sends(fmt.Sprintf(api.failure, 400, "BAD_REQUEST", "Input length exceeds the maximum allowed length"), nil)},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			var short []*virtualEngine
 			for i := range 5 {
 				short = append(short, f.addListing(fmt.Sprint("short", i), fmt.Sprintf(c.card, 500+i), c.refusal))
@@ -213,7 +212,7 @@ func TestLongPromptMovesToALongerContext(t *testing.T) {
 }
 
 func TestOllamasMissingModelMovesTheRequestOn(t *testing.T) {
-	inVirtualFleet(t, "/api/chat", func(f *virtualFleet) {
+	inVirtualFleet(t, "/api/chat", func(f *rig) {
 		f.add("a", delayed(time.Second, answers(404, "application/json", `{"error":"model 'm' not found"}`)))
 		done := f.begin("/api/chat", chat("hi"))
 		f.add("b", chatAnswer)
@@ -227,7 +226,7 @@ func TestRefusedAttemptKeepsNeitherBodyNorConnection(t *testing.T) {
 	api, body := streamAPIs["chat"], streamed(chat(long(1, 1_500_000)))
 	for _, scheme := range schemes {
 		for code, size := range map[int]int{429: 10, 503: 10, 502: 100_000} {
-			inVirtualFleet(t, fmt.Sprint(scheme, " ", code), func(f *virtualFleet) {
+			inVirtualFleet(t, fmt.Sprint(scheme, " ", code), func(f *rig) {
 				f.scheme = scheme
 				got := make(chan []byte, 1)
 				e := f.add("refuses", delayed(time.Second, func(w http.ResponseWriter, r *http.Request) {
@@ -271,18 +270,18 @@ func refusesWord(word string) http.HandlerFunc {
 }
 
 // floodChats sends n different chats, ten a second, and counts those that fail.
-func (f *virtualFleet) floodChats(n int) (failed int) {
+func (f *rig) floodChats(n int) (failed int) {
 	return f.flood(n, 100*time.Millisecond, "fine", func(int) <-chan reply { return f.begin(chatPath, chat(time.Now().String()+long(0, 2000))) })
 }
 
-func (f *virtualFleet) foundRefusing() bool {
+func (f *rig) foundRefusing() bool {
 	return strings.Contains(f.log.String(), "reason=refusing")
 }
 
 func TestBackendThatFailsAtOnceGetsFewerRequests(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, code := range []int{307, 400, 403, 409, 422, 500, 501} {
-		atBothDoors(t, fmt.Sprint(code), func(f *virtualFleet) {
+		atBothDoors(t, fmt.Sprint(code), func(f *rig) {
 			bad := f.add("bad", delayed(time.Second, chatAnswer))
 			f.add("good", delayed(time.Second, chatAnswer))
 			f.beginMany(4, "m") // so that both serve when one of them turns bad
@@ -306,7 +305,7 @@ func TestBackendThatFailsAtOnceGetsFewerRequests(t *testing.T) {
 
 func TestRequestMovesPastASecondBackendThatRefuses(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.add("good", delayed(time.Second, chatAnswer))
 		f.begin(chatPath, chat("hi"))
 		f.add("bad1", status(400))
@@ -319,7 +318,7 @@ func TestRequestMovesPastASecondBackendThatRefuses(t *testing.T) {
 
 func TestOnlyTheRefusedKindAvoidsABackend(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inVirtualFleet(t, "no parser for tools", func(f *virtualFleet) {
+	inVirtualFleet(t, "no parser for tools", func(f *rig) {
 		f.add("b", delayed(time.Second, chatAnswer))
 		f.begin(chatPath, chat("hi"))
 		a := f.add("a", refusesWord("tools"))
@@ -336,7 +335,7 @@ func TestOnlyTheRefusedKindAvoidsABackend(t *testing.T) {
 func TestRequestsThatFailEverywhereMoveNoOthers(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, bad := range []int{10, 9, 5} { // of ten
-		inVirtualFleet(t, fmt.Sprint(bad), func(f *virtualFleet) {
+		inVirtualFleet(t, fmt.Sprint(bad), func(f *rig) {
 			var sent int64
 			engines := []*virtualEngine{f.add("a", refusesWord("wrong")), f.add("b", refusesWord("wrong")), f.add("c", refusesWord("wrong"))}
 			failed := f.flood(300, 20*time.Millisecond, "fine", func(i int) <-chan reply {
@@ -353,7 +352,7 @@ func TestRequestsThatFailEverywhereMoveNoOthers(t *testing.T) {
 }
 
 func TestSingleClientErrorIsBelieved(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		a, b := f.add("a", refusesWord("wrong")), f.add("b", refusesWord("wrong"))
 		f.floodChats(4)
 		f.want(f.ask(chatPath, chat("wrong")), 400)
@@ -364,7 +363,7 @@ func TestSingleClientErrorIsBelieved(t *testing.T) {
 }
 
 // addRanked adds a host with the ranks 2 and 3 of a group, which refuses all other numbers.
-func (f *virtualFleet) addRanked(owner string) (ranked *atomic.Int64) {
+func (f *rig) addRanked(owner string) (ranked *atomic.Int64) {
 	ranked = new(atomic.Int64)
 	e := f.start("a", refusesIf(func(r *http.Request, _ []byte) bool {
 		rank := r.Header.Get(dialect.RankHeader)
@@ -382,7 +381,7 @@ func (f *virtualFleet) addRanked(owner string) (ranked *atomic.Int64) {
 }
 
 func TestRustFrontendGetsTheRanksOfItsGroup(t *testing.T) {
-	atBothDoors(t, "", func(f *virtualFleet) {
+	atBothDoors(t, "", func(f *rig) {
 		ranked := f.addRanked("vllm-frontend-rs")
 		if failed := f.floodChats(10); failed > 0 || ranked.Load() != 10 {
 			f.Errorf("%d of 10 requests failed, and %d named a rank", failed, ranked.Load())
@@ -391,7 +390,7 @@ func TestRustFrontendGetsTheRanksOfItsGroup(t *testing.T) {
 }
 
 func TestRankIsTheFirstSuspectOfARefusal(t *testing.T) {
-	atBothDoors(t, "", func(f *virtualFleet) {
+	atBothDoors(t, "", func(f *rig) {
 		f.addRanked("vllm")
 		if failed, most := f.floodChats(30), map[bool]int{true: 2}[f.isPicker()]; failed > most || f.retries() > 11 {
 			f.Errorf("%d of 30 requests failed, after %v retries; the log is\n%s", failed, f.retries(), f.log)
@@ -401,7 +400,7 @@ func TestRankIsTheFirstSuspectOfARefusal(t *testing.T) {
 
 func TestIDIsASuspectOfRefusals(t *testing.T) {
 	for text, most := range map[string]int{"X-Request-Id must be a UUID": 0, "not like this": retry.LongStreak - 1} {
-		inVirtualFleet(t, text, func(f *virtualFleet) {
+		inVirtualFleet(t, text, func(f *rig) {
 			f.add("a", func(w http.ResponseWriter, r *http.Request) {
 				if r.Header["X-Request-Id"] != nil {
 					badRequest(text)(w, r)
@@ -417,7 +416,7 @@ func TestIDIsASuspectOfRefusals(t *testing.T) {
 }
 
 func TestFailureAtAnOperatorsPathIsNotRepeated(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		a, b := f.add("a", status(500)), f.add("b", status(500))
 		f.want(f.ask("/custom", `{"model":"m"}`), 500)
 		if n := a.served.Load() + b.served.Load(); n != 1 {
@@ -429,7 +428,7 @@ func TestFailureAtAnOperatorsPathIsNotRepeated(t *testing.T) {
 func TestRequestWithoutWorkLeavesAnEngineThatFails(t *testing.T) {
 	for _, path := range []string{"/v1/messages/count_tokens", "/v1/responses/input_tokens", "/tokenize"} {
 		for code, want := range map[int]int64{500: 2, 400: 1} {
-			inVirtualFleet(t, fmt.Sprint(path, " ", code), func(f *virtualFleet) {
+			inVirtualFleet(t, fmt.Sprint(path, " ", code), func(f *rig) {
 				a, b, c := f.add("a", status(code)), f.add("b", status(code)), f.add("c", status(code))
 				f.want(f.ask(path, chat("hi")), code)
 				if n := a.served.Load() + b.served.Load() + c.served.Load(); int64(n) != want {
@@ -441,7 +440,7 @@ func TestRequestWithoutWorkLeavesAnEngineThatFails(t *testing.T) {
 }
 
 func TestConversationLeavesARefusingEngineOfAnIdleFleet(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		home := f.add("home", chatAnswer)
 		f.ask(chatPath, chat(long(0, 8000)))
 		f.add("other", chatAnswer)
@@ -454,7 +453,7 @@ func TestConversationLeavesARefusingEngineOfAnIdleFleet(t *testing.T) {
 }
 
 func TestEngineIsNotBlamedForItsOnlyClientsMistakes(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		turn := func(conversation int, text string) reply {
 			return f.ask(chatPath, chat(long(conversation, 8000), "fine", text))
 		}
@@ -474,7 +473,7 @@ func TestEngineIsNotBlamedForItsOnlyClientsMistakes(t *testing.T) {
 }
 
 func TestErrorThatFollowsARequestCountsForNoSecondBreaker(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		home := f.add("home", chatAnswer)
 		f.ask(chatPath, chat(long(0, 8000)))
 		home.answer(status(500))
@@ -494,8 +493,8 @@ func TestOpeningBreakerLogsItsErrorAndNoWordOfTheEngine(t *testing.T) {
 		"EOF":               func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
 		"reported an error": answers(200, "text/event-stream", `data: {"error":{"message":"secret prompt","code":500}}`+"\n\n"),
 	} {
-		simtest.Test(t, func(t *testing.T) {
-			g := newRig(t, 2, inMemory(t))
+		inVirtualTime(t, func(t *testing.T) {
+			g := newRig(t, 2)
 			g.engines[0].answer(answer)
 			for i := range 20 {
 				g.expect(200, "/v1/chat/completions", chat(long(i, 600)))
@@ -521,7 +520,7 @@ func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
 		"missing_path":    http.NotFound,
 		"short_context":   answers(400, "application/json", `{"error":{"message":"This model's maximum context length is 100 tokens."}}`),
 	} {
-		atBothDoors(t, reason, func(f *virtualFleet) {
+		atBothDoors(t, reason, func(f *rig) {
 			e := f.addListing("a", `{"id":"m","max_model_len":100}`, chatAnswer)
 			turn := func(i int) string { return chat(long(0, 4000), "fine", long(i, 20)) }
 			f.want(f.ask(chatPath, turn(0), "Authorization", "monitor"), 200)
@@ -554,7 +553,7 @@ func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
 
 // A full queue is avoided for half a second at a time, which status and Prometheus would seldom catch.
 func TestBriefAvoidanceStaysInStatusForHalfAMinute(t *testing.T) {
-	inVirtualFleet(t, "queue_full", func(f *virtualFleet) {
+	inVirtualFleet(t, "queue_full", func(f *rig) {
 		f.add("a", status(429))
 		for i := range 3 {
 			f.ask(chatPath, chat(long(i, 20)))
@@ -574,7 +573,7 @@ func TestBriefAvoidanceStaysInStatusForHalfAMinute(t *testing.T) {
 }
 
 func TestAvoidanceIsLoggedOnceAMinute(t *testing.T) {
-	inVirtualFleet(t, "90 s", func(f *virtualFleet) {
+	inVirtualFleet(t, "90 s", func(f *rig) {
 		f.add("a", chatAnswer)
 		for range 45 {
 			f.pool.Avoid(f.facts("a"), backend.Scope{Client: "c"}, time.Second)

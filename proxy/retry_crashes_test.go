@@ -17,7 +17,7 @@ import (
 )
 
 // addFragile adds six engines that fail each request and then exit. It returns how many have exited.
-func (f *virtualFleet) addFragile(failure http.HandlerFunc) *atomic.Int64 {
+func (f *rig) addFragile(failure http.HandlerFunc) *atomic.Int64 {
 	exited := new(atomic.Int64)
 	for i := range 6 {
 		e := f.add("e"+strconv.Itoa(i), chatAnswer)
@@ -33,7 +33,7 @@ func (f *virtualFleet) addFragile(failure http.HandlerFunc) *atomic.Int64 {
 }
 
 // callAsSDK tries three times, unless an answer forbids that.
-func (f *virtualFleet) callAsSDK(body string) (r reply) {
+func (f *rig) callAsSDK(body string) (r reply) {
 	for range 3 {
 		r = f.ask(chatPath, body, "Authorization", "lab")
 		if r.status < 500 || r.header.Get("X-Should-Retry") == "false" {
@@ -47,7 +47,7 @@ func (f *virtualFleet) callAsSDK(body string) (r reply) {
 func TestOneSDKCallCrashesThreeEnginesAtMost(t *testing.T) {
 	for name, failure := range map[string]http.HandlerFunc{"500": status(500), "broken connection": aborts} {
 		for _, attempts := range []int{1, 3} {
-			atBothDoors(t, name+", attempts "+strconv.Itoa(attempts), func(f *virtualFleet) {
+			atBothDoors(t, name+", attempts "+strconv.Itoa(attempts), func(f *rig) {
 				exited := f.addFragile(failure)
 				if r := f.callAsSDK(chat("fatal")); exited.Load() != 3 || r.header.Get("X-Should-Retry") != "false" || r.status < 500 || strings.Contains(r.text, "Try again") {
 					f.Errorf("%d engines exited, want 3; the client got %v", exited.Load(), r)
@@ -58,7 +58,7 @@ func TestOneSDKCallCrashesThreeEnginesAtMost(t *testing.T) {
 }
 
 func TestSDKMayRetryAfterFailuresOfOneEngine(t *testing.T) {
-	atBothDoors(t, "500", func(f *virtualFleet) {
+	atBothDoors(t, "500", func(f *rig) {
 		e := f.add("a", status(500))
 		if r := f.callAsSDK(chat("hi")); e.served.Load() != 3 || r.header.Get("X-Should-Retry") != "" {
 			f.Errorf("%d tries, want 3; the last had the header %v", e.served.Load(), r.header)
@@ -88,7 +88,7 @@ func TestCrashingRequestIsNamedWithItsTenant(t *testing.T) {
 }
 
 func TestRequestThatCrashedEnginesIsRefusedForAStatedTime(t *testing.T) {
-	atBothDoors(t, "500", func(f *virtualFleet) {
+	atBothDoors(t, "500", func(f *rig) {
 		exited := f.addFragile(status(500))
 		for i, refusal := range []time.Duration{time.Minute, 10 * time.Minute} {
 			var r reply
@@ -106,7 +106,7 @@ func TestRequestThatCrashedEnginesIsRefusedForAStatedTime(t *testing.T) {
 }
 
 func TestRefusalAfterCrashesSparesOtherRequests(t *testing.T) {
-	inVirtualFleet(t, "500", func(f *virtualFleet) {
+	inVirtualFleet(t, "500", func(f *rig) {
 		const fatal = `{"model":"m","prompt_logprobs":1,"messages":[{"role":"user","content":"hi"}]}`
 		for _, id := range []string{"a", "b", "d"} {
 			f.addCrashing(id)
@@ -127,7 +127,7 @@ func TestRefusalAfterCrashesSparesOtherRequests(t *testing.T) {
 }
 
 // addCrashing adds an engine whose first request gets 500, as its health check does from then on.
-func (f *virtualFleet) addCrashing(id string) *virtualEngine {
+func (f *rig) addCrashing(id string) *virtualEngine {
 	e := f.add(id, chatAnswer)
 	e.answer(func(w http.ResponseWriter, r *http.Request) {
 		e.route("/health", status(500))
@@ -137,7 +137,7 @@ func (f *virtualFleet) addCrashing(id string) *virtualEngine {
 }
 
 func TestOneEngineCountsOnceForEachCrash(t *testing.T) {
-	inVirtualFleet(t, "500", func(f *virtualFleet) {
+	inVirtualFleet(t, "500", func(f *rig) {
 		e := f.addCrashing("a")
 		for range 3 {
 			f.want(f.ask(chatPath, chat("fatal")), 500)
@@ -154,7 +154,7 @@ func TestOneEngineCountsOnceForEachCrash(t *testing.T) {
 }
 
 func TestOrdinary500RefusesNothing(t *testing.T) {
-	atBothDoors(t, "500", func(f *virtualFleet) {
+	atBothDoors(t, "500", func(f *rig) {
 		f.add("a", status(500))
 		f.add("b", status(500))
 		f.add("c", status(500))
@@ -165,7 +165,7 @@ func TestOrdinary500RefusesNothing(t *testing.T) {
 }
 
 func TestFlushAfterAFailureIsNoCrashAndNoRestart(t *testing.T) {
-	atBothDoors(t, "500", func(f *virtualFleet) {
+	atBothDoors(t, "500", func(f *rig) {
 		ids := []string{"a", "b", "c"}
 		for _, id := range ids {
 			f.add(id, status(500))
@@ -184,7 +184,7 @@ func TestFlushAfterAFailureIsNoCrashAndNoRestart(t *testing.T) {
 
 func TestPeerRefusesRequestThatCrashedEngines(t *testing.T) {
 	var report []byte
-	inVirtualFleet(t, "the first node", func(f *virtualFleet) {
+	inVirtualFleet(t, "the first node", func(f *rig) {
 		f.addCrashing("a")
 		f.addCrashing("b")
 		f.addCrashing("d")
@@ -192,14 +192,14 @@ func TestPeerRefusesRequestThatCrashedEngines(t *testing.T) {
 		time.Sleep(20 * time.Second) // health checks find the crashed engines
 		f.ask(chatPath, chat("fatal"))
 	}, with(func(c *rigConfig) { c.ReportCrash = func(_ context.Context, sent []byte) { report = sent } }))
-	inVirtualFleet(t, "its peer", func(f *virtualFleet) {
+	inVirtualFleet(t, "its peer", func(f *rig) {
 		for _, id := range []string{"a", "b", "d"} {
 			f.add(id, status(500)).route("/health", status(500))
 		}
 		f.proxy.HandleCrashReport(report)
 		f.want(f.ask(chatPath, chat("fatal")), 400, "request_crashed_engines")
 	})
-	inVirtualFleet(t, "a peer with other engines", func(f *virtualFleet) {
+	inVirtualFleet(t, "a peer with other engines", func(f *rig) {
 		f.add("c", chatAnswer)
 		f.proxy.HandleCrashReport(bytes.ReplaceAll(report, []byte("true"), []byte("false"))) // it can't confirm the crashes
 		f.want(f.ask(chatPath, chat("fatal")), 200)
@@ -207,7 +207,7 @@ func TestPeerRefusesRequestThatCrashedEngines(t *testing.T) {
 }
 
 func TestEnginesThatWereDownBeforeRefuseNothing(t *testing.T) {
-	atBothDoors(t, "500", func(f *virtualFleet) {
+	atBothDoors(t, "500", func(f *rig) {
 		for _, id := range []string{"a", "b", "d"} {
 			f.add(id, status(500)).route("/health", status(500))
 		}
@@ -220,7 +220,7 @@ func TestEnginesThatWereDownBeforeRefuseNothing(t *testing.T) {
 	})
 }
 
-func (f *virtualFleet) wantRetryable(r reply) {
+func (f *rig) wantRetryable(r reply) {
 	f.Helper()
 	if r.status < 500 || r.header.Get("X-Should-Retry") != "" {
 		f.Errorf("got %v with the header %v, want an error that SDKs retry", r, r.header)
@@ -239,18 +239,18 @@ func TestTwoEnginesThatGoDownRefuseNothing(t *testing.T) {
 }
 
 func TestFailuresWithAnotherCauseRefuseNothing(t *testing.T) {
-	for name, fail := range map[string]func(*virtualFleet, *virtualEngine) http.HandlerFunc{
-		"lost hosts": func(_ *virtualFleet, e *virtualEngine) http.HandlerFunc {
+	for name, fail := range map[string]func(*rig, *virtualEngine) http.HandlerFunc{
+		"lost hosts": func(_ *rig, e *virtualEngine) http.HandlerFunc {
 			e.frozen.Store(true)
 			return staysSilent
 		},
-		"removed and stopped": func(f *virtualFleet, e *virtualEngine) http.HandlerFunc {
+		"removed and stopped": func(f *rig, e *virtualEngine) http.HandlerFunc {
 			f.pool.Remove(e.id)
 			e.route("/health", aborts)
 			return aborts
 		},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			for i := range 4 {
 				e := f.add("e"+strconv.Itoa(i), chatAnswer)
 				e.answer(func(w http.ResponseWriter, r *http.Request) { fail(f, e)(w, r) })
@@ -261,7 +261,7 @@ func TestFailuresWithAnotherCauseRefuseNothing(t *testing.T) {
 }
 
 func TestEngineThatOutlivesItsOutagesRefusesNothing(t *testing.T) {
-	inVirtualFleet(t, "500", func(f *virtualFleet) {
+	inVirtualFleet(t, "500", func(f *rig) {
 		e := f.addCrashing("a")
 		e.route("/metrics", answersJSON("process_start_time_seconds 1000\n"))
 		for range 4 {
@@ -275,7 +275,7 @@ func TestEngineThatOutlivesItsOutagesRefusesNothing(t *testing.T) {
 }
 
 func TestHastyRepeatWaitsForTheThirdEngineToExit(t *testing.T) {
-	inVirtualFleet(t, "500", func(f *virtualFleet) {
+	inVirtualFleet(t, "500", func(f *rig) {
 		var crashed sync.Map
 		for i := range 6 {
 			e := f.add("e"+strconv.Itoa(i), chatAnswer)
@@ -295,7 +295,7 @@ func TestHastyRepeatWaitsForTheThirdEngineToExit(t *testing.T) {
 }
 
 func TestPortsThatResetRequestsUnreadRefuseNothing(t *testing.T) {
-	inVirtualFleet(t, "no server is behind them", func(f *virtualFleet) {
+	inVirtualFleet(t, "no server is behind them", func(f *rig) {
 		for i := range 4 {
 			e := f.add("e"+strconv.Itoa(i), chatAnswer)
 			e.answer(func(w http.ResponseWriter, r *http.Request) {
@@ -319,7 +319,7 @@ func envoyReset(reason string) http.HandlerFunc {
 }
 
 // addAlike adds engines with one answer, and returns a function that counts their requests.
-func (f *virtualFleet) addAlike(count int, answer http.HandlerFunc) (served func() int64) {
+func (f *rig) addAlike(count int, answer http.HandlerFunc) (served func() int64) {
 	var engines []*virtualEngine
 	for i := range count {
 		engines = append(engines, f.add("e"+strconv.Itoa(i), answer))
@@ -355,7 +355,7 @@ func TestErrorIsJudgedByTheWorkBeforeIt(t *testing.T) {
 		"late connect error": {delayed(5*time.Second, envoyReset("connection timeout")), 3},
 		"quick reset":        {envoyReset("connection termination"), 2},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			served := f.addAlike(4, c.answer)
 			if f.ask(chatPath, streamed(chat("hi"))); served() != c.attempts {
 				f.Errorf("%d attempts, want %d", served(), c.attempts)
@@ -369,7 +369,7 @@ func TestOneSDKCallCrashesThreeEnginesBehindProxies(t *testing.T) {
 		"nginx": {status(502), status(502)},
 		"Envoy": {envoyReset("connection termination"), envoyReset("connection failure")},
 	} {
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			var exited atomic.Int64
 			for i := range 8 {
 				e := f.add("e"+strconv.Itoa(i), chatAnswer)
@@ -389,7 +389,7 @@ func TestOneSDKCallCrashesThreeEnginesBehindProxies(t *testing.T) {
 
 func TestEnginesThatAreDownBehindProxiesRefuseNothing(t *testing.T) {
 	for name, down := range map[string]http.HandlerFunc{"nginx": status(502), "Envoy": delayed(time.Second, envoyReset("connection failure"))} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			for i := range 4 {
 				f.add("e"+strconv.Itoa(i), down).route("/health", down)
 			}
@@ -401,7 +401,7 @@ func TestEnginesThatAreDownBehindProxiesRefuseNothing(t *testing.T) {
 }
 
 func TestAllRequestsOfAnEngineThatDiesBehindAProxyMoveOn(t *testing.T) {
-	inVirtualFleet(t, "more than the retry budget", func(f *virtualFleet) {
+	inVirtualFleet(t, "more than the retry budget", func(f *rig) {
 		f.add("a", delayed(5*time.Second, envoyReset("connection termination")))
 		var replies []<-chan reply
 		for i := range 300 {
@@ -451,7 +451,7 @@ func TestRepeatAvoidsBackendsThatHaveFailedIt(t *testing.T) {
 	for _, code := range []int{500, 503} {
 		var report []byte
 		var failed []string
-		inVirtualFleet(t, "the first node "+strconv.Itoa(code), func(f *virtualFleet) {
+		inVirtualFleet(t, "the first node "+strconv.Itoa(code), func(f *rig) {
 			engines := make(map[string]*virtualEngine)
 			for i := range 6 {
 				engines["e"+strconv.Itoa(i)] = f.add("e"+strconv.Itoa(i), status(code))
@@ -474,7 +474,7 @@ func TestRepeatAvoidsBackendsThatHaveFailedIt(t *testing.T) {
 				}
 			}
 		}))
-		inVirtualFleet(t, "its peer "+strconv.Itoa(code), func(f *virtualFleet) {
+		inVirtualFleet(t, "its peer "+strconv.Itoa(code), func(f *rig) {
 			for _, id := range failed {
 				f.add(id, func(http.ResponseWriter, *http.Request) { f.Errorf("%s got the request again", id) })
 			}
@@ -488,7 +488,7 @@ func TestRepeatAvoidsBackendsThatHaveFailedIt(t *testing.T) {
 }
 
 func TestHungSchedulerIsFoundBehindAProxyWithATimeLimit(t *testing.T) {
-	inVirtualFleet(t, "15 s", func(f *virtualFleet) {
+	inVirtualFleet(t, "15 s", func(f *rig) {
 		s := f.addScheduler((*scheduler).asVLLM)
 		s.stopped.Store(true)
 		s.answer(staysSilent)

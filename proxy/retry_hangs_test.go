@@ -92,7 +92,7 @@ func (s *scheduler) asSGLang() {
 var testableEngines = map[string]func(*scheduler){"vllm": (*scheduler).asVLLM, "sglang": (*scheduler).asSGLang}
 
 // addScheduler adds the engine "a". kind may be nil for one without metrics.
-func (f *virtualFleet) addScheduler(kind func(*scheduler)) *scheduler {
+func (f *rig) addScheduler(kind func(*scheduler)) *scheduler {
 	s := &scheduler{virtualEngine: f.start("a", nil)}
 	s.answer(s.scheduled(chatAnswer))
 	if kind != nil {
@@ -105,7 +105,7 @@ func (f *virtualFleet) addScheduler(kind func(*scheduler)) *scheduler {
 }
 
 // wantReason checks the reason of the backend "a" in its status and its metric.
-func (f *virtualFleet) wantReason(want string) {
+func (f *rig) wantReason(want string) {
 	f.Helper()
 	s := f.pool.Get("a").Status()
 	if s.Reason != want || (s.Health == "healthy") != (want == "") || (s.LastError == "") != (want == "") {
@@ -117,7 +117,7 @@ func (f *virtualFleet) wantReason(want string) {
 }
 
 // backendMetric is the value of a series of the backend "a" with a reason, 0 if there is none.
-func (f *virtualFleet) backendMetric(name, reason string) (value float64) {
+func (f *rig) backendMetric(name, reason string) (value float64) {
 	families, err := f.registry.Gather()
 	f.must(err)
 	for _, family := range families {
@@ -135,7 +135,7 @@ func TestRequestLeavesAHungScheduler(t *testing.T) {
 	for engine, kind := range testableEngines {
 		for name, api := range streamAPIs {
 			for _, streamed := range []bool{true, false} {
-				inVirtualFleet(t, fmt.Sprintf("%s/%s/streamed %t", engine, name, streamed), func(f *virtualFleet) {
+				inVirtualFleet(t, fmt.Sprintf("%s/%s/streamed %t", engine, name, streamed), func(f *rig) {
 					s := f.addScheduler(kind)
 					body, good, want := strings.Replace(api.body("hi"), "true", "false", 1), http.HandlerFunc(chatAnswer), "fine"
 					if streamed {
@@ -176,7 +176,7 @@ func TestRunningStreamHasTheEnginesLimitForAStep(t *testing.T) {
 		"beyond a shorter limit": {withWatchdog(100), 110 * time.Second, "stream_broken"},
 		"beyond the usual limit": {(*scheduler).asVLLM, 310 * time.Second, "stream_broken"},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			s := f.addScheduler(c.kind)
 			begun := f.beginStream(s)
 			s.stopped.Store(true)
@@ -196,7 +196,7 @@ func TestHungSchedulerIsAvoidedUntilItWorks(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for engine, kind := range testableEngines {
-		atBothDoors(t, engine, func(f *virtualFleet) {
+		atBothDoors(t, engine, func(f *rig) {
 			s := f.addScheduler(kind)
 			s.answer(api.sends(api.token, staysSilent))
 			begun := f.begin(api.path, api.body(long(1, 4000)))
@@ -231,7 +231,7 @@ func TestClientsThatGiveUpReachAnotherEngine(t *testing.T) {
 	api := streamAPIs["chat"]
 	for engine, kind := range map[string]func(*scheduler){"vllm": (*scheduler).asVLLM, "sglang": (*scheduler).asSGLang, "no metrics": nil} {
 		for _, streamed := range []bool{true, false} {
-			atBothDoors(t, fmt.Sprintf("%s/streamed %t", engine, streamed), func(f *virtualFleet) {
+			atBothDoors(t, fmt.Sprintf("%s/streamed %t", engine, streamed), func(f *rig) {
 				s := f.addScheduler(kind)
 				f.want(f.ask(chatPath, chat(long(1, 40000))), 200)
 				f.add("b", chatAnswer)
@@ -258,7 +258,7 @@ func TestClientsThatGiveUpReachAnotherEngine(t *testing.T) {
 }
 
 func TestUntestableEngineIsLeftAgainAfterOneMoreClient(t *testing.T) {
-	inVirtualFleet(t, "no metrics", func(f *virtualFleet) {
+	inVirtualFleet(t, "no metrics", func(f *rig) {
 		s := f.addScheduler(nil)
 		s.stopped.Store(true)
 		patient := f.begin(chatPath, chat("waits"))
@@ -318,7 +318,7 @@ func TestLongWorkIsNoStall(t *testing.T) {
 			waits(s)
 		}, false},
 	} {
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			s := f.addScheduler(c.kind)
 			s.answer(func(w http.ResponseWriter, r *http.Request) {
 				c.works(s)
@@ -337,7 +337,7 @@ func TestLongWorkIsNoStall(t *testing.T) {
 func TestStreamThatFlowsIsProgress(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
-	atBothDoors(t, "sglang", func(f *virtualFleet) {
+	atBothDoors(t, "sglang", func(f *rig) {
 		s := f.addScheduler((*scheduler).asSGLang)
 		s.answer(func(w http.ResponseWriter, r *http.Request) {
 			for range 30 {
@@ -354,7 +354,7 @@ func TestStreamThatFlowsIsProgress(t *testing.T) {
 
 func TestTokenizingIsNoProgress(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inVirtualFleet(t, "vllm", func(f *virtualFleet) {
+	inVirtualFleet(t, "vllm", func(f *rig) {
 		s := f.addScheduler((*scheduler).asVLLM)
 		s.route("/tokenize", answers(200, "application/json", `{"count":1}`))
 		s.stopped.Store(true)
@@ -373,7 +373,7 @@ func TestTokenizingIsNoProgress(t *testing.T) {
 func TestRequestThatStallsEveryEngineIsServed(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for engines := 1; engines <= 3; engines++ {
-		inVirtualFleet(t, fmt.Sprint(engines, " engines"), func(f *virtualFleet) {
+		inVirtualFleet(t, fmt.Sprint(engines, " engines"), func(f *rig) {
 			var sent atomic.Int64
 			for i := range engines {
 				s := &scheduler{virtualEngine: f.start(fmt.Sprint("e", i), nil)}
@@ -397,7 +397,7 @@ func TestPausedEngineKeepsItsRequests(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for engine, reason := range map[string]string{"vllm": "paused", "sglang": "not_ready"} {
-		atBothDoors(t, engine, func(f *virtualFleet) {
+		atBothDoors(t, engine, func(f *rig) {
 			s := f.addScheduler(testableEngines[engine])
 			s.answer(api.sends(api.token, delayed(time.Second, s.scheduled(api.sends(api.ending, nil)))))
 			begun := f.begin(api.path, api.body("begun"))
@@ -422,7 +422,7 @@ func TestPausedEngineKeepsItsRequests(t *testing.T) {
 }
 
 func TestSGLangReturnsAfterAnotherClientsFailedHealthCheck(t *testing.T) {
-	inVirtualFleet(t, "latched", func(f *virtualFleet) {
+	inVirtualFleet(t, "latched", func(f *rig) {
 		s := f.addScheduler((*scheduler).asSGLang)
 		s.latched.Store(true)
 		time.Sleep(10 * time.Second)
@@ -434,7 +434,7 @@ func TestSGLangReturnsAfterAnotherClientsFailedHealthCheck(t *testing.T) {
 
 func TestRequestLeavesAnEngineThatHasGoneToSleep(t *testing.T) {
 	for name, cards := range map[string]string{"for another backend": `{"id":"m"}`, "for a fallback": `{"id":"small"}`} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			s := f.addScheduler((*scheduler).asVLLM)
 			s.stopped.Store(true)
 			s.route("/metrics", answers(200, "text/plain", asleepMetrics))
@@ -449,7 +449,7 @@ func TestRequestLeavesAnEngineThatHasGoneToSleep(t *testing.T) {
 
 // A prefill leg has no output that the gateway passes on: its whole answer is the progress.
 func TestWholeAnswerEndsAProgressGap(t *testing.T) {
-	inVirtualFleet(t, "sglang", func(f *virtualFleet) {
+	inVirtualFleet(t, "sglang", func(f *rig) {
 		s := f.addScheduler((*scheduler).asSGLang)
 		s.answer(delayed(5*time.Second, chatAnswer))
 		for range 10 {
@@ -464,7 +464,7 @@ func TestWholeAnswerEndsAProgressGap(t *testing.T) {
 }
 
 func TestEngineReturnsFromAnOutageWithoutItsStall(t *testing.T) {
-	inVirtualFleet(t, "no metrics", func(f *virtualFleet) {
+	inVirtualFleet(t, "no metrics", func(f *rig) {
 		s := f.addScheduler(nil)
 		s.stopped.Store(true)
 		f.http.Timeout = 25 * time.Second
@@ -482,7 +482,7 @@ func TestEngineReturnsFromAnOutageWithoutItsStall(t *testing.T) {
 
 func TestNodeFollowsAPeerThatHasFoundAStall(t *testing.T) {
 	for engine, kind := range testableEngines {
-		atBothDoors(t, engine, func(f *virtualFleet) {
+		atBothDoors(t, engine, func(f *rig) {
 			s := f.addScheduler(kind)
 			s.stopped.Store(true)
 			waiting := f.begin(chatPath, chat("waits"))
@@ -510,7 +510,7 @@ func TestPeersWrongViewHarmsNoEngine(t *testing.T) {
 		"sglang":     {(*scheduler).asSGLang, false, 1},
 		"no metrics": {nil, false, 0},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			s := f.addScheduler(c.kind)
 			time.Sleep(time.Minute)
 			s.stopped.Store(c.busy)
@@ -529,7 +529,7 @@ func TestPeersWrongViewHarmsNoEngine(t *testing.T) {
 }
 
 func TestSuspectedEngineThatSleepsGetsNoTestRequest(t *testing.T) {
-	inVirtualFleet(t, "idle vllm", func(f *virtualFleet) {
+	inVirtualFleet(t, "idle vllm", func(f *rig) {
 		s := f.addScheduler((*scheduler).asVLLM)
 		time.Sleep(time.Minute)
 		s.route("/metrics", answers(200, "text/plain", asleepMetrics))
@@ -546,7 +546,7 @@ func TestHungSchedulerLeavesTheOtherEngineItsSlots(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const share = 2
 	for engine, kind := range map[string]func(*scheduler){"vllm": (*scheduler).asVLLM, "sglang": (*scheduler).asSGLang, "no metrics": nil} {
-		atBothDoors(t, engine, func(f *virtualFleet) {
+		atBothDoors(t, engine, func(f *rig) {
 			s := f.addScheduler(kind)
 			for i := range 4 * share {
 				f.want(f.ask(chatPath, chat(long(i, 40000))), 200)
@@ -590,7 +590,7 @@ func TestHungSchedulerLeavesTheOtherEngineItsSlots(t *testing.T) {
 // The node that orders a cluster's queue may have no request of its own at the engine.
 func TestPeersExcessLeavesTheOtherEngineItsSlots(t *testing.T) {
 	const share = 2
-	inVirtualFleet(t, "twice its slots", func(f *virtualFleet) {
+	inVirtualFleet(t, "twice its slots", func(f *rig) {
 		a := f.add("a", chatAnswer)
 		f.add("b", chatAnswer)
 		for range 2 * share {
@@ -611,15 +611,15 @@ func TestRequestWithoutOutputLeavesALostEngine(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["responses"]
 	for _, scheme := range schemes {
-		for loss, lose := range map[string]func(*virtualFleet, *virtualEngine){
-			"frozen":             func(_ *virtualFleet, e *virtualEngine) { e.frozen.Store(true) },
-			"frozen and removed": func(f *virtualFleet, e *virtualEngine) { e.frozen.Store(true); f.pool.Remove(e.id) },
-			"vanished": func(f *virtualFleet, e *virtualEngine) {
+		for loss, lose := range map[string]func(*rig, *virtualEngine){
+			"frozen":             func(_ *rig, e *virtualEngine) { e.frozen.Store(true) },
+			"frozen and removed": func(f *rig, e *virtualEngine) { e.frozen.Store(true); f.pool.Remove(e.id) },
+			"vanished": func(f *rig, e *virtualEngine) {
 				f.network.Partition([]string{e.id}, []string{"gateway", "client", "well"})
 			},
 		} {
 			for phase, answer := range map[string]http.HandlerFunc{"before headers": staysSilent, "after headers": api.sends(api.opening, staysSilent)} {
-				inVirtualFleet(t, scheme+" "+loss+" "+phase, func(f *virtualFleet) {
+				inVirtualFleet(t, scheme+" "+loss+" "+phase, func(f *rig) {
 					f.scheme = scheme
 					lost := f.add("lost", answer)
 					done := f.begin(api.path, api.body("hi"))
@@ -636,7 +636,7 @@ func TestRequestWithoutOutputLeavesALostEngine(t *testing.T) {
 
 func TestFrozenEngineEndsItsRequestsWithAnError(t *testing.T) {
 	for name, api := range streamAPIs {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			e := f.add("a", api.sends(api.opening+api.token, staysSilent))
 			begun := f.begin(api.path, api.body("hi"))
 			e.frozen.Store(true)
@@ -658,15 +658,15 @@ func TestFrozenEngineEndsItsRequestsWithAnError(t *testing.T) {
 func TestPrefillOfMinutesIsServed(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
-	for name, change := range map[string]func(*virtualFleet, *virtualEngine){
-		"healthy":        func(*virtualFleet, *virtualEngine) {},
-		"silent /health": func(_ *virtualFleet, e *virtualEngine) { e.route("/health", staysSilent) },
-		"slow to all probes": func(_ *virtualFleet, e *virtualEngine) {
+	for name, change := range map[string]func(*rig, *virtualEngine){
+		"healthy":        func(*rig, *virtualEngine) {},
+		"silent /health": func(_ *rig, e *virtualEngine) { e.route("/health", staysSilent) },
+		"slow to all probes": func(_ *rig, e *virtualEngine) {
 			e.route("/health", staysSilent)
 			e.route("/v1/models", delayed(15*time.Second, status(503)))
 		},
-		"removed and shutting down": func(f *virtualFleet, e *virtualEngine) { f.pool.Remove(e.id); e.listener.Close() },
-		"streams to another client": func(f *virtualFleet, e *virtualEngine) {
+		"removed and shutting down": func(f *rig, e *virtualEngine) { f.pool.Remove(e.id); e.listener.Close() },
+		"streams to another client": func(f *rig, e *virtualEngine) {
 			e.answer(func(w http.ResponseWriter, r *http.Request) {
 				for range 23 {
 					delayed(30*time.Second, api.sends(api.token, nil))(w, r)
@@ -676,7 +676,7 @@ func TestPrefillOfMinutesIsServed(t *testing.T) {
 			e.frozen.Store(true)
 		},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			e := f.add("a", api.sends("", delayed(11*time.Minute, api.sends(api.whole(), nil))))
 			done := f.begin(api.path, api.body("hi"))
 			change(f, e)
@@ -690,7 +690,7 @@ func TestStreamTimeouts(t *testing.T) {
 	longtest.SkipIfShort(t)
 	limits := with(func(c *rigConfig) { c.StreamIdle, c.FirstOutputTimeout = 10*time.Second, time.Minute })
 	for name, api := range streamAPIs {
-		inVirtualFleet(t, name+" pauses", func(f *virtualFleet) {
+		inVirtualFleet(t, name+" pauses", func(f *rig) {
 			e := f.add("a", nil)
 			for pause, word := range map[time.Duration]string{9 * time.Second: api.ending, 13 * time.Second: "--stream-idle"} {
 				output := api.sends(api.token, delayed(pause, api.sends(api.token, delayed(pause, api.sends(api.ending, nil)))))
@@ -698,14 +698,14 @@ func TestStreamTimeouts(t *testing.T) {
 				f.want(f.ask(api.path, api.body("hi")), 200, api.token, word)
 			}
 		}, limits)
-		inVirtualFleet(t, name+" has no first output", func(f *virtualFleet) {
+		inVirtualFleet(t, name+" has no first output", func(f *rig) {
 			f.add("a", api.sends(api.opening, staysSilent))
 			done := f.begin(api.path, api.body("hi"))
 			f.add("b", api.sends(api.whole(), nil))
 			f.want(<-done, 200, api.whole())
 		}, limits)
 	}
-	inVirtualFleet(t, "a slow client is no pause", func(f *virtualFleet) {
+	inVirtualFleet(t, "a slow client is no pause", func(f *rig) {
 		whole := strings.Repeat(chunk, 4000) + lastOnes
 		f.add("a", answers(200, eventStream, whole))
 		resp, err := f.http.Post("http://gateway"+chatPath, "", strings.NewReader(chat("hi")))
@@ -721,7 +721,7 @@ func TestRefusalWithAStalledBodyEnds(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, scheme := range schemes {
 		for code, want := range map[int]int{400: 400, 404: 200, 500: 200, 429: 200, 502: 200, 503: 200} {
-			inVirtualFleet(t, scheme+" "+http.StatusText(code), func(f *virtualFleet) {
+			inVirtualFleet(t, scheme+" "+http.StatusText(code), func(f *rig) {
 				f.scheme = scheme
 				f.add("a", func(w http.ResponseWriter, r *http.Request) {
 					w.Header().Set("Content-Length", "50")
@@ -739,7 +739,7 @@ func TestRefusalWithAStalledBodyEnds(t *testing.T) {
 }
 
 func TestLongErrorPassesWholeUnlessItStalls(t *testing.T) {
-	inVirtualFleet(t, "400", func(f *virtualFleet) {
+	inVirtualFleet(t, "400", func(f *rig) {
 		text := long(1, 300_000)
 		e := f.add("a", answers(400, "text/plain", text))
 		f.want(f.ask(chatPath, chat("hi")), 400, text)
@@ -764,7 +764,7 @@ func TestOnlyARefusedTestRequestHidesAHungScheduler(t *testing.T) {
 		"the proxy cuts the connection": {func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, "stalled"},
 		"the path is forbidden":         {answers(403, "text/html", "forbidden"), ""},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			s := f.addScheduler((*scheduler).asVLLM)
 			s.route("/v1/completions", delayed(10*time.Second, c.end))
 			s.stopped.Store(true)
@@ -786,7 +786,7 @@ type rankedEngine struct {
 	stream http.HandlerFunc
 }
 
-func (f *virtualFleet) addTwoRanks(id string, answerTime time.Duration) *rankedEngine {
+func (f *rig) addTwoRanks(id string, answerTime time.Duration) *rankedEngine {
 	e := &rankedEngine{answerTime: answerTime}
 	server := f.start(id, e.answer)
 	server.route("/metrics", func(w http.ResponseWriter, _ *http.Request) {
@@ -820,7 +820,7 @@ func (e *rankedEngine) answer(w http.ResponseWriter, r *http.Request) {
 }
 
 // askEachSecond returns the replies to so many new chats.
-func (f *virtualFleet) askEachSecond(n int) []reply {
+func (f *rig) askEachSecond(n int) []reply {
 	replies := make([]reply, n)
 	var clients sync.WaitGroup
 	for i := range replies {
@@ -834,7 +834,7 @@ func (f *virtualFleet) askEachSecond(n int) []reply {
 }
 
 func TestHungRankHoldsNoRequestAndGetsNoNewOnes(t *testing.T) {
-	inVirtualFleet(t, "beside another engine", func(f *virtualFleet) {
+	inVirtualFleet(t, "beside another engine", func(f *rig) {
 		e := f.addTwoRanks("a", 3*time.Second)
 		f.addTwoRanks("b", 3*time.Second)
 		e.isHung[1].Store(true)
@@ -860,7 +860,7 @@ func TestHungRankHoldsNoRequestAndGetsNoNewOnes(t *testing.T) {
 
 func TestRunningStreamHasTheEnginesLimitForAStepOfItsRank(t *testing.T) {
 	for pause, want := range map[time.Duration]string{stepLimit - 10*time.Second: "[DONE]", stepLimit + 20*time.Second: "stream_broken"} {
-		inVirtualFleet(t, pause.String(), func(f *virtualFleet) {
+		inVirtualFleet(t, pause.String(), func(f *rig) {
 			api := streamAPIs["chat"]
 			e := f.addTwoRanks("a", time.Second)
 			time.Sleep(5 * time.Second)
@@ -886,13 +886,13 @@ func TestRunningStreamHasTheEnginesLimitForAStepOfItsRank(t *testing.T) {
 }
 
 func TestSlowRanksAndAHungEngineAreNoHungRank(t *testing.T) {
-	inVirtualFleet(t, "long unstreamed answers", func(f *virtualFleet) {
+	inVirtualFleet(t, "long unstreamed answers", func(f *rig) {
 		f.addTwoRanks("a", 5*time.Minute)
 		for _, r := range f.askEachSecond(4) {
 			f.want(r, 200)
 		}
 	})
-	inVirtualFleet(t, "all ranks stand still, as in a direct pause", func(f *virtualFleet) {
+	inVirtualFleet(t, "all ranks stand still, as in a direct pause", func(f *rig) {
 		e := f.addTwoRanks("a", 20*time.Second)
 		for i := range e.isHung {
 			time.AfterFunc(10*time.Second, func() { e.isHung[i].Store(true) })

@@ -24,7 +24,7 @@ import (
 func TestEngineGetsABrokenRequestOnce(t *testing.T) {
 	for _, scheme := range schemes {
 		for _, header := range []string{"Idempotency-Key", "X-Idempotency-Key", "X-Other"} {
-			inVirtualFleet(t, scheme+" "+header, func(f *virtualFleet) {
+			inVirtualFleet(t, scheme+" "+header, func(f *rig) {
 				f.scheme = scheme
 				e := f.add("a", delayed(time.Second, chatAnswer))
 				f.flood(3, 0, "", func(int) <-chan reply { return f.begin(chatPath, chat("leaves an idle connection")) })
@@ -50,7 +50,7 @@ func TestEngineGetsABrokenRequestOnce(t *testing.T) {
 
 func TestRetryBudgetIsAFifthOfTheTraffic(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inVirtualFleet(t, "900 requests", func(f *virtualFleet) {
+	inVirtualFleet(t, "900 requests", func(f *rig) {
 		a, b := f.add("a", chatAnswer), f.add("b", chatAnswer)
 		request := func(int) <-chan reply { return f.begin(chatPath, chat("hi")) }
 		f.flood(700, 0, "", request)
@@ -64,7 +64,7 @@ func TestRetryBudgetIsAFifthOfTheTraffic(t *testing.T) {
 }
 
 func TestDrainingBackendDoesNotPreventAFallback(t *testing.T) {
-	inVirtualFleet(t, "503", func(f *virtualFleet) {
+	inVirtualFleet(t, "503", func(f *rig) {
 		f.add("fails", status(503))
 		f.add("drains", status(500))
 		f.must(f.pool.Drain("drains"))
@@ -75,7 +75,7 @@ func TestDrainingBackendDoesNotPreventAFallback(t *testing.T) {
 
 func TestClientGetsTheEarlierRefusalIfNothingBetterComes(t *testing.T) {
 	for name, second := range map[string]http.HandlerFunc{"breaks": aborts, "lacks the path": http.NotFound} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			f.add("a", delayed(time.Second, status(429)))
 			done := f.begin(chatPath, chat("hi"))
 			f.add("b", second)
@@ -85,31 +85,33 @@ func TestClientGetsTheEarlierRefusalIfNothingBetterComes(t *testing.T) {
 }
 
 func TestTransferFieldsDoNotReachATokenizer(t *testing.T) {
-	g := newIndexRig(t, 1, nil)
-	e := g.engines[0]
-	if err := g.pool.Change(backend.Config{ID: e.id, URL: e.URL, Role: "both"}); err != nil {
-		t.Fatal(err)
-	}
-	var rendered atomic.Int64
-	e.answer(func(w http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
-		if strings.Contains(string(body), "CLIENTS") {
-			t.Errorf("%s got %s", r.URL.Path, body)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 1, nil)
+		e := g.engines[0]
+		if err := g.pool.Change(backend.Config{ID: e.id, URL: e.URL, Role: "both"}); err != nil {
+			t.Fatal(err)
 		}
-		if strings.HasSuffix(r.URL.Path, "/render") {
-			rendered.Add(1)
-		}
-		g.renders(t, 100, 0)(w, r)
+		var rendered atomic.Int64
+		e.answer(func(w http.ResponseWriter, r *http.Request) {
+			body, _ := io.ReadAll(r.Body)
+			if strings.Contains(string(body), "CLIENTS") {
+				t.Errorf("%s got %s", r.URL.Path, body)
+			}
+			if strings.HasSuffix(r.URL.Path, "/render") {
+				rendered.Add(1)
+			}
+			g.renders(t, 100, 0)(w, r)
+		})
+		g.stores(e.id, 1)
+		g.expect(200, chatPath, withMembers(aboutCaches, `"kv_transfer_params":{"remote_host":"CLIENTS"}`))
+		g.expect(200, chatPath, aboutCaches)
+		g.await("an ordinary prompt is tokenized", func() bool { return rendered.Load() > 0 })
 	})
-	g.stores(e.id, 1)
-	g.expect(200, chatPath, withMembers(aboutCaches, `"kv_transfer_params":{"remote_host":"CLIENTS"}`))
-	g.expect(200, chatPath, aboutCaches)
-	g.await("an ordinary prompt is tokenized", func() bool { return rendered.Load() > 0 })
 }
 
 func TestEarlierRefusalStandsIfTheFallbackIsOverItsLimit(t *testing.T) {
 	p := newPurse()
-	inVirtualFleet(t, "503, then 404", func(f *virtualFleet) {
+	inVirtualFleet(t, "503, then 404", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, delayed(time.Minute, chatAnswer))
 		running := f.begin(chatPath, strings.Replace(chat("hi"), `"m"`, `"small"`, 1), "Authorization", "a")
 		p.mu.Lock()
@@ -152,24 +154,26 @@ func TestEachEnginesFullQueueMovesTheRequestOn(t *testing.T) {
 		"failed response": {"/v1/responses", answers(200, stream, "event: response.failed\n"+`data: {"response":{"error":{"code":"server_error","message":"The request queue is full."}}}`+"\n\n"), false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			g := newRig(t, 2)
-			g.engines[0].answer(c.answer)
-			for i := range 50 {
-				if text := g.expect(200, c.path, chat(long(i, 600))); !strings.Contains(text, "fine") {
-					t.Fatalf("the client got %s", text)
+			inVirtualTime(t, func(t *testing.T) {
+				g := newRig(t, 2)
+				g.engines[0].answer(c.answer)
+				for i := range 50 {
+					if text := g.expect(200, c.path, chat(long(i, 600))); !strings.Contains(text, "fine") {
+						t.Fatalf("the client got %s", text)
+					}
 				}
-			}
-			if opened := strings.Contains(g.log.String(), "breaker opened"); opened != c.broken || g.engines[0].served.Load() < 3 {
-				t.Errorf("breaker opened: %v, after %d refusals", opened, g.engines[0].served.Load())
-			}
+				if opened := strings.Contains(g.log.String(), "breaker opened"); opened != c.broken || g.engines[0].served.Load() < 3 {
+					t.Errorf("breaker opened: %v, after %d refusals", opened, g.engines[0].served.Load())
+				}
+			})
 		})
 	}
 }
 
 func TestAStreamLeftOpenBehindAnErrorEventIsEnded(t *testing.T) {
-	simtest.Test(t, func(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
 		for _, event := range []string{`data: {"error":{"message":"busy","code":400}}` + "\n\n", `error: {"code":500}` + "\n\n"} {
-			g := newRig(t, 1, inMemory(t))
+			g := newRig(t, 1)
 			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 				answers(200, "text/event-stream", event)(w, r)
 				select {
@@ -186,13 +190,15 @@ func TestAStreamLeftOpenBehindAnErrorEventIsEnded(t *testing.T) {
 }
 
 func TestAnswersWithoutUsageAreCounted(t *testing.T) {
-	g := newRig(t, 1)
-	g.expect(200, "/v1/chat/completions", chat("hi"))
-	g.engines[0].answer(answers(200, "text/event-stream", "data: {}\n\ndata: [DONE]\n\n"))
-	g.expect(200, "/v1/chat/completions", chat("hi"))
-	if got := g.metric(`kvca_usage_missing_total{model="m"}`); got != 1 {
-		t.Errorf("%v answers counted, want 1", got)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		g.expect(200, "/v1/chat/completions", chat("hi"))
+		g.engines[0].answer(answers(200, "text/event-stream", "data: {}\n\ndata: [DONE]\n\n"))
+		g.expect(200, "/v1/chat/completions", chat("hi"))
+		if got := g.metric(`kvca_usage_missing_total{model="m"}`); got != 1 {
+			t.Errorf("%v answers counted, want 1", got)
+		}
+	})
 }
 
 // answersAs answers a chat from one model, whichever the request names.
@@ -228,7 +234,7 @@ func TestBodyThatIsNoAnswerMovesTheRequestOn(t *testing.T) {
 			chatPath: chat("hi"), "/v1/responses": `{"model":"m","stream":true,"input":"hi"}`, "/v1/embeddings": `{"model":"m","input":"hi"}`,
 			"/v1/messages/count_tokens": chat("hi"), "/api/chat": chat("hi"),
 		} {
-			inVirtualFleet(t, name+path, func(f *virtualFleet) {
+			inVirtualFleet(t, name+path, func(f *rig) {
 				bad := f.add("bad", c.answer)
 				f.want(f.ask(path, body), 502, "backend_failed", c.said)
 				f.add("good", delayed(time.Second, answersJSON(saying("fine"))))
@@ -246,7 +252,7 @@ func TestBodyThatIsNoAnswerMovesTheRequestOn(t *testing.T) {
 func TestObjectWithNothingOfAnAnswerMovesTheRequestOn(t *testing.T) {
 	for _, body := range []string{`{}`, `{"message":"Unauthorized"}`, `{"status":"ok"}`, `{"code":500,"msg":"no worker","choices":null}`} {
 		for _, path := range []string{chatPath, "/v1/completions", "/v1/responses", "/v1/messages"} {
-			inVirtualFleet(t, body+path, func(f *virtualFleet) {
+			inVirtualFleet(t, body+path, func(f *rig) {
 				f.add("bad", answersJSON(body))
 				f.want(f.ask(path, chat("hi")), 502, "not a response of this API")
 				f.add("good", delayed(time.Second, answersJSON(saying("fine"))))
@@ -259,7 +265,7 @@ func TestObjectWithNothingOfAnAnswerMovesTheRequestOn(t *testing.T) {
 }
 
 func TestErrorUnderStatus200ThatBlamesTheRequestIsA400(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		refusal := answersJSON(`{"error":{"message":"no such tool","code":400}}`)
 		a, b := f.add("a", refusal), f.add("b", refusal)
 		f.want(f.ask(chatPath, chat("hi")), 400, "no such tool")
@@ -284,7 +290,7 @@ func TestUnusualAnswersPass(t *testing.T) {
 		"a list of scores":       {"/v1/rerank", "application/json", `[{"score":1,"document":{"error":"x"}}]`},
 		"speech":                 {"/v1/audio/speech", "audio/mpeg", "ID3"},
 	} {
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			f.add("a", answers(200, c.kind, c.body))
 			if r := f.ask(c.path, chat("hi")); r.status != 200 || r.err != nil || r.text != c.body {
 				f.Error(r)
@@ -295,14 +301,14 @@ func TestUnusualAnswersPass(t *testing.T) {
 
 func TestAnswerFromAnotherModelIsNotDelivered(t *testing.T) {
 	const both = `{"id":"m"},{"id":"writer"}`
-	for name, add := range map[string]func(f *virtualFleet) *virtualEngine{
-		"it lists what it has not loaded": func(f *virtualFleet) *virtualEngine { return f.addListing("wrong", both, answersAs("writer")) },
-		"it has changed its model": func(f *virtualFleet) *virtualEngine {
+	for name, add := range map[string]func(f *rig) *virtualEngine{
+		"it lists what it has not loaded": func(f *rig) *virtualEngine { return f.addListing("wrong", both, answersAs("writer")) },
+		"it has changed its model": func(f *rig) *virtualEngine {
 			e := f.add("wrong", answersAs("writer"))
 			e.route("/v1/models", answersJSON(`{"data":[{"id":"writer"}]}`))
 			return e
 		},
-		"its configuration is stale": func(f *virtualFleet) *virtualEngine {
+		"its configuration is stale": func(f *rig) *virtualEngine {
 			e := f.start("wrong", answersAs("writer"))
 			e.route("/v1/models", answersJSON(`{"data":[{"id":"writer"}]}`))
 			f.register(backend.Config{ID: "wrong", Models: []string{"m"}})
@@ -310,7 +316,7 @@ func TestAnswerFromAnotherModelIsNotDelivered(t *testing.T) {
 		},
 	} {
 		for _, stream := range []bool{false, true} {
-			inVirtualFleet(t, fmt.Sprint(name, " ", stream), func(f *virtualFleet) {
+			inVirtualFleet(t, fmt.Sprint(name, " ", stream), func(f *rig) {
 				f.addListing("writer", `{"id":"writer"}`, answersAs("writer"))
 				f.add("right", delayed(time.Second, answersAs("m")))
 				wrong := add(f)
@@ -326,7 +332,7 @@ func TestAnswerFromAnotherModelIsNotDelivered(t *testing.T) {
 			})
 		}
 	}
-	atBothDoors(t, "no other backend", func(f *virtualFleet) {
+	atBothDoors(t, "no other backend", func(f *rig) {
 		f.addListing("wrong", both, answersAs("writer"))
 		for _, body := range []string{chat("hi"), streamAPIs["chat"].body("hi")} {
 			if r := f.ask(chatPath, body); strings.Contains(r.text, "by writer") || r.err == nil && !strings.Contains(r.text, "another model") {
@@ -334,7 +340,7 @@ func TestAnswerFromAnotherModelIsNotDelivered(t *testing.T) {
 			}
 		}
 	})
-	inVirtualFleet(t, "named behind long embeddings", func(f *virtualFleet) {
+	inVirtualFleet(t, "named behind long embeddings", func(f *rig) {
 		f.addListing("wrong", both, answersJSON(`{"data":[[`+strings.Repeat("0.5,", 50_000)+`0]],"model":"writer"}`))
 		if r := f.ask("/v1/embeddings", chat("hi")); r.err == nil || json.Valid([]byte(r.text)) || len(f.statusOf("wrong").Avoided) != 1 {
 			f.Error(r)
@@ -361,7 +367,7 @@ func TestOtherNamesOfAModelAreHarmless(t *testing.T) {
 		"a dated snapshot":           {cards: `{"id":"m"},{"id":"m-2026-08-06"}`, answered: "m-2026-08-06", beside: `{"id":"large"}`},
 		"both names configured":      {cards: `{"id":"large"}`, answered: "large", configured: []string{"m", "large"}, beside: `{"id":"m"}`},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			f.addListing("beside", c.beside, status(503))
 			f.start("a", answersAs(c.answered)).route("/v1/models", answersJSON(`{"data":[`+c.cards+`]}`))
 			f.register(backend.Config{ID: "a", Models: c.configured})
@@ -382,7 +388,7 @@ func TestEnginesOwnFailureUnderA4xxMovesOn(t *testing.T) {
 		"mlx-lm's exception":     {`{"id":"m"}`, "No safetensors found", 404, 200},
 		"the client's own words": {lmStudio, "Unknown role: Failed to load model", 400, 400},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			var isFirst bool
 			for _, id := range []string{"a", "b"} {
 				f.addListing(id, c.card, func(w http.ResponseWriter, r *http.Request) {
@@ -427,28 +433,30 @@ func TestAStreamWithoutOutputMovesOnAndTheClientSeesOneID(t *testing.T) {
 	} {
 		for _, end := range []string{"cut", "closed"} {
 			t.Run(name+", "+end, func(t *testing.T) {
-				g := newRig(t, 2)
-				lost := make(chan string, 2)
-				for _, e := range g.engines {
-					e.answer(func(w http.ResponseWriter, r *http.Request) {
-						io.Copy(io.Discard, r.Body)
-						select {
-						case lost <- e.id: // the first one
-						default:
-						}
-						if len(lost) == 1 && e.served.Load() == 1 && g.engines[0].served.Load()+g.engines[1].served.Load() == 1 {
-							breakOff(w, c.lost, end == "cut")
-							return
-						}
-						sse([]string{c.whole}, nil)(w, r)
-					})
-				}
-				if got := g.expect(200, c.path, c.body); got != c.whole {
-					t.Errorf("the client got %q", got)
-				}
-				if n := g.engines[0].served.Load() + g.engines[1].served.Load(); n != 2 {
-					t.Errorf("%d attempts", n)
-				}
+				inVirtualTime(t, func(t *testing.T) {
+					g := newRig(t, 2)
+					lost := make(chan string, 2)
+					for _, e := range g.engines {
+						e.answer(func(w http.ResponseWriter, r *http.Request) {
+							io.Copy(io.Discard, r.Body)
+							select {
+							case lost <- e.id: // the first one
+							default:
+							}
+							if len(lost) == 1 && e.served.Load() == 1 && g.engines[0].served.Load()+g.engines[1].served.Load() == 1 {
+								breakOff(w, c.lost, end == "cut")
+								return
+							}
+							sse([]string{c.whole}, nil)(w, r)
+						})
+					}
+					if got := g.expect(200, c.path, c.body); got != c.whole {
+						t.Errorf("the client got %q", got)
+					}
+					if n := g.engines[0].served.Load() + g.engines[1].served.Load(); n != 2 {
+						t.Errorf("%d attempts", n)
+					}
+				})
 			})
 		}
 	}
@@ -470,69 +478,75 @@ func breakOff(w http.ResponseWriter, text string, cut bool) {
 }
 
 func TestNothingIsLearnedBeforeTheFirstOutput(t *testing.T) {
-	g := newRig(t, 1)
-	opened, goOn := make(chan struct{}), make(chan struct{})
-	g.engines[0].answer(sse([]string{opening("resp_1")}, func(w http.ResponseWriter, r *http.Request) {
-		close(opened)
-		simtest.Receive(t, goOn)
-		io.WriteString(w, delta+completed)
-	}))
-	done := make(chan string)
-	go func() {
-		done <- read(t, g.post("/v1/responses", `{"model":"m","stream":true,"input":"`+long(1, 1500)+`"}`))
-	}()
-	simtest.Receive(t, opened)
-	if load, n := g.ledger.Load(g.facts("e0").Number), g.blocks.Stats().Locations; load.Novel == 0 || n != 0 {
-		t.Errorf("before any output: load %+v, %d locations", load, n)
-	}
-	close(goOn)
-	if got := simtest.Receive(t, done); got != opening("resp_1")+delta+completed {
-		t.Errorf("the client got %q", got)
-	}
-	if n := g.blocks.Stats().Locations; n == 0 {
-		t.Error("nothing was learned from the output")
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		opened, goOn := make(chan struct{}), make(chan struct{})
+		g.engines[0].answer(sse([]string{opening("resp_1")}, func(w http.ResponseWriter, r *http.Request) {
+			close(opened)
+			simtest.Receive(t, goOn)
+			io.WriteString(w, delta+completed)
+		}))
+		done := make(chan string)
+		go func() {
+			done <- read(t, g.post("/v1/responses", `{"model":"m","stream":true,"input":"`+long(1, 1500)+`"}`))
+		}()
+		simtest.Receive(t, opened)
+		if load, n := g.ledger.Load(g.facts("e0").Number), g.blocks.Stats().Locations; load.Novel == 0 || n != 0 {
+			t.Errorf("before any output: load %+v, %d locations", load, n)
+		}
+		close(goOn)
+		if got := simtest.Receive(t, done); got != opening("resp_1")+delta+completed {
+			t.Errorf("the client got %q", got)
+		}
+		if n := g.blocks.Stats().Locations; n == 0 {
+			t.Error("nothing was learned from the output")
+		}
+	})
 }
 
 // A client needs the id of a response that is made in the background, to ask for it again.
 func TestTheOpeningOfABackgroundResponseIsPassedOnAtOnce(t *testing.T) {
-	g := newRig(t, 1)
-	seen := make(chan struct{})
-	g.engines[0].answer(sse([]string{opening("resp_1")}, func(w http.ResponseWriter, r *http.Request) {
-		simtest.Receive(t, seen)
-		io.WriteString(w, delta+completed)
-	}))
-	resp := g.post("/v1/responses", strings.Replace(respond, "{", `{"background": true,`, 1))
-	defer resp.Body.Close()
-	lines := bufio.NewReader(resp.Body)
-	if line, err := lines.ReadString('\n'); err != nil || !strings.Contains(line, "response.created") {
-		t.Fatalf("%q, %v", line, err)
-	}
-	if n := g.blocks.Stats().Locations; n != 0 {
-		t.Errorf("%d locations before any output", n)
-	}
-	close(seen)
-	if _, err := io.ReadAll(lines); err != nil {
-		t.Error(err)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		seen := make(chan struct{})
+		g.engines[0].answer(sse([]string{opening("resp_1")}, func(w http.ResponseWriter, r *http.Request) {
+			simtest.Receive(t, seen)
+			io.WriteString(w, delta+completed)
+		}))
+		resp := g.post("/v1/responses", strings.Replace(respond, "{", `{"background": true,`, 1))
+		defer resp.Body.Close()
+		lines := bufio.NewReader(resp.Body)
+		if line, err := lines.ReadString('\n'); err != nil || !strings.Contains(line, "response.created") {
+			t.Fatalf("%q, %v", line, err)
+		}
+		if n := g.blocks.Stats().Locations; n != 0 {
+			t.Errorf("%d locations before any output", n)
+		}
+		close(seen)
+		if _, err := io.ReadAll(lines); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 func TestWhatIsHeldBackIsBounded(t *testing.T) {
-	g := newRig(t, 1)
-	seen := make(chan struct{})
-	g.engines[0].answer(sse([]string{strings.Replace(opening("resp_1"), `"}`, `","instructions":"`+strings.Repeat("x", answer.MaxHeldBytes)+`"}`, 1)}, func(w http.ResponseWriter, r *http.Request) {
-		simtest.Receive(t, seen)
-		io.WriteString(w, delta+completed)
-	}))
-	resp := g.post("/v1/responses", respond)
-	defer resp.Body.Close()
-	if _, err := io.ReadFull(resp.Body, make([]byte, answer.MaxHeldBytes)); err != nil {
-		t.Fatal(err)
-	}
-	close(seen)
-	if rest, err := io.ReadAll(resp.Body); err != nil || !strings.HasSuffix(string(rest), completed) {
-		t.Error(err)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1)
+		seen := make(chan struct{})
+		g.engines[0].answer(sse([]string{strings.Replace(opening("resp_1"), `"}`, `","instructions":"`+strings.Repeat("x", answer.MaxHeldBytes)+`"}`, 1)}, func(w http.ResponseWriter, r *http.Request) {
+			simtest.Receive(t, seen)
+			io.WriteString(w, delta+completed)
+		}))
+		resp := g.post("/v1/responses", respond)
+		defer resp.Body.Close()
+		if _, err := io.ReadFull(resp.Body, make([]byte, answer.MaxHeldBytes)); err != nil {
+			t.Fatal(err)
+		}
+		close(seen)
+		if rest, err := io.ReadAll(resp.Body); err != nil || !strings.HasSuffix(string(rest), completed) {
+			t.Error(err)
+		}
+	})
 }
 
 func TestRefusalBehindACommentKeepsItsMeaning(t *testing.T) {
@@ -548,7 +562,7 @@ func TestRefusalBehindACommentKeepsItsMeaning(t *testing.T) {
 		"full":               {429, "later", "backend_refused", "rate_limit_error", "rate_limit_error"},
 		"broken":             {500, "out of memory", "backend_refused", "server_error", "api_error"},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			refusal := fmt.Sprintf(`{"error":{"message":%q,"code":%d}}`, c.message, c.status)
 			f.add("a", delayed(20*time.Second, answers(c.status, "application/json", refusal)))
 			for api, word := range map[string]string{"responses": `"error":{"code":"` + c.responses, "chat": c.chat, "messages": c.anthropic} {
@@ -559,21 +573,23 @@ func TestRefusalBehindACommentKeepsItsMeaning(t *testing.T) {
 }
 
 func TestPairGivesTheClientThePrefillEnginesLastError(t *testing.T) {
-	g := newSplitRig(t, engine.SGLangRooms, "p1 d1")
-	api := streamAPIs["responses"]
-	failing := func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
-		io.Copy(io.Discard, r.Body)
-		api.sends(api.opening+fmt.Sprintf(api.failure, 0, "server_error", "no known words"), nil)(w, r)
-	}
-	g.fail([]fault{failing, failing}, []fault{hangs, hangs})
-	if text := g.expect(502, api.path, api.body("hi")); !strings.Contains(text, "no known words") || codeOf(t, text) != "backend_failed" {
-		t.Errorf("the client got %s", text)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.SGLangRooms, "p1 d1")
+		api := streamAPIs["responses"]
+		failing := func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+			io.Copy(io.Discard, r.Body)
+			api.sends(api.opening+fmt.Sprintf(api.failure, 0, "server_error", "no known words"), nil)(w, r)
+		}
+		g.fail([]fault{failing, failing}, []fault{hangs, hangs})
+		if text := g.expect(502, api.path, api.body("hi")); !strings.Contains(text, "no known words") || codeOf(t, text) != "backend_failed" {
+			t.Errorf("the client got %s", text)
+		}
+	})
 }
 
 func TestDisguisedFailureBehindACommentIsNoInvalidPrompt(t *testing.T) {
 	const failure = `{"error":{"message":"500: out of memory","type":"invalid_request_error","code":400}}`
-	inVirtualFleet(t, "SGLang", func(f *virtualFleet) {
+	inVirtualFleet(t, "SGLang", func(f *rig) {
 		f.addListing("a", `{"id":"m","owned_by":"sglang"}`, delayed(20*time.Second, answers(400, "application/json", failure)))
 		api := streamAPIs["responses"]
 		f.want(f.ask(api.path, api.body("hi")), 200, `"error":{"code":"backend_refused`, "out of memory")
@@ -582,7 +598,7 @@ func TestDisguisedFailureBehindACommentIsNoInvalidPrompt(t *testing.T) {
 
 func TestRefusalForLengthBehindACommentGivesWayToTheLongerEnginesFailure(t *testing.T) {
 	const tooLong = `{"error":{"message":"This model's maximum context length is 8192 tokens."}}`
-	inVirtualFleet(t, "the longer engine breaks", func(f *virtualFleet) {
+	inVirtualFleet(t, "the longer engine breaks", func(f *rig) {
 		var asked atomic.Int64
 		answer := delayed(20*time.Second, func(w http.ResponseWriter, r *http.Request) {
 			if asked.Add(1) > 1 {
@@ -604,7 +620,7 @@ func TestRefusalForLengthBehindACommentGivesWayToTheLongerEnginesFailure(t *test
 }
 
 func TestDisguisedFailureGetsItsTrueStatus(t *testing.T) {
-	atBothDoors(t, "SGLang", func(f *virtualFleet) {
+	atBothDoors(t, "SGLang", func(f *rig) {
 		f.addListing("a", `{"id":"m","owned_by":"sglang"}`, recordedAnswers(t, "full_queue.json")["resp whole"].serve)
 		f.want(f.ask(sglangRequest("resp whole", 1)), 503)
 	})

@@ -49,9 +49,11 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// rig is a whole gateway on loopback in front of test engines. When its test
-// ends it must be at rest: no load, no reservation, no tentative location, and
-// nothing logged as an error.
+// rig is the test gateway: a whole proxy in front of test engines. It runs in virtual time on an
+// in-memory network, unless a test needs real sockets and passes onLoopback.
+//
+// When its test ends, the gateway must be at rest: no load, no reservation, no tentative location,
+// and nothing logged as an error.
 type rig struct {
 	*testing.T
 	proxy    *Proxy
@@ -60,11 +62,17 @@ type rig struct {
 	ledger   *ledger.Ledger
 	blocks   *blockmap.Map
 	registry *prometheus.Registry
-	client   *httptest.Server
+	client   *httptest.Server // the client API; in virtual time it is also http://gateway
 	admin    *httptest.Server
 	engines  []*testEngine
 	log      *syncBuffer
-	host     *simtest.Host // nil on loopback
+	cut      context.CancelCauseFunc // ends all requests, as a shutdown does
+
+	// These fields are only set in virtual time.
+	network *simtest.Network
+	scheme  string       // of the engines that are added next: one of schemes
+	http    *http.Client // opens a connection for each request
+	servers []*http.Server
 }
 
 // testEngine is an engine whose answers a test decides.
@@ -111,58 +119,81 @@ func asAnswer(object string) string {
 type rigConfig struct {
 	setup.Config
 	setup.Services
-	lookup *kvlookup.Config // nil for no KV index
-	host   *simtest.Host    // nil for loopback
+	lookup   *kvlookup.Config // nil for no KV index
+	logLevel *slog.LevelVar
+	loopback bool
 }
 
 type rigOption func(*rigConfig, *router.Config, *backend.PoolConfig)
 
+// onLoopback gives a rig real sockets and real time.
+func onLoopback(c *rigConfig, _ *router.Config, _ *poolConfig) { c.loopback = true }
+
+// newRig starts a gateway with the engines e0, e1 and so on, which all serve the model m. It checks
+// their health every 50 ms, and gives them no slow start. Call it inside inVirtualTime, or pass
+// onLoopback.
 func newRig(t *testing.T, engines int, options ...rigOption) *rig {
 	t.Helper()
 	g := &rig{T: t, log: new(syncBuffer), registry: prometheus.NewRegistry(), ledger: ledger.New()}
-	log := slog.New(slog.NewTextHandler(g.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-	cfg, rc := rigConfig{Config: setup.DefaultConfig()}, router.DefaultConfig()
-	pc := backend.PoolConfig{HealthInterval: 50 * time.Millisecond, SlowStart: -1, Logger: log, Registerer: g.registry}
+	cfg, rc := rigConfig{Config: setup.DefaultConfig(), logLevel: new(slog.LevelVar)}, router.DefaultConfig()
+	cfg.logLevel.Set(slog.LevelDebug)
+	log := slog.New(slog.NewTextHandler(g.log, &slog.HandlerOptions{Level: cfg.logLevel}))
+	pc := poolConfig{HealthInterval: 50 * time.Millisecond, SlowStart: -1, Logger: log, Registerer: g.registry, Dial: g.dialFrom("gateway")}
 	cfg.Logger, cfg.Registerer, rc.Registerer, cfg.DebugHeaders = log, g.registry, g.registry, true
 	rc.Rand = seeded(t)
 	for _, o := range options {
 		o(&cfg, &rc, &pc)
 	}
-	g.host = cfg.host
-	var err error
-	if g.blocks, err = blockmap.New(blockmap.Config{MaxBytes: 16 << 20, TTL: time.Minute}); err != nil {
-		t.Fatal(err)
+	if cfg.loopback {
+		pc.Dial = nil
+	} else {
+		g.openNetwork()
 	}
-	if g.router, err = router.New(rc, tables.LocalLoads(g.ledger, "node"), g.blocks); err != nil {
-		t.Fatal(err)
-	}
-	if g.pool, err = backend.NewPool(pc, g.router); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(g.pool.Close)
-	cfg.Router, cfg.Pool = g.router, g.pool
-	var index *kvlookup.Client
-	if cfg.lookup != nil {
-		cfg.lookup.Pool = g.pool
-		if index, err = kvlookup.New(*cfg.lookup); err != nil {
-			t.Fatal(err)
-		}
-		cfg.KVIndex = index
-	}
-	if g.proxy, err = New(cfg.Config, cfg.Services); err != nil {
-		t.Fatal(err)
-	}
-	if err := g.proxy.RegisterState(g.registry, g.blocks, g.ledger); err != nil {
-		t.Fatal(err)
-	}
-	g.client = g.startListener(g.proxy, log)
-	g.admin = g.startListener(NewAdmin(AdminConfig{Proxy: g.proxy, Map: g.blocks, Ledger: g.ledger, Gatherer: g.registry, KVIndex: index}), log)
+	g.startGateway(cfg, rc, pc)
 	for i := range engines {
 		g.addEngine(fmt.Sprintf("e%d", i), "m")
 	}
 	g.waitReady()
 	t.Cleanup(g.atRest)
 	return g
+}
+
+// startGateway builds the proxy as a node does, and serves its client API and its admin API.
+func (g *rig) startGateway(cfg rigConfig, rc router.Config, pc poolConfig) {
+	g.Helper()
+	var err error
+	g.blocks, err = blockmap.New(blockmap.Config{MaxBytes: 1 << 20, TTL: time.Hour})
+	g.must(err)
+	g.router, err = router.New(rc, tables.LocalLoads(g.ledger, "node"), g.blocks)
+	g.must(err)
+	g.pool, err = backend.NewPool(pc, g.router)
+	g.must(err)
+	g.Cleanup(g.pool.Close)
+	cfg.Router, cfg.Pool = g.router, g.pool
+	var index *kvlookup.Client
+	if cfg.lookup != nil {
+		cfg.lookup.Pool = g.pool
+		index, err = kvlookup.New(*cfg.lookup)
+		g.must(err)
+		cfg.KVIndex = index
+	}
+	g.proxy, err = New(cfg.Config, cfg.Services)
+	g.must(err)
+	g.must(g.proxy.RegisterState(g.registry, g.blocks, g.ledger))
+
+	requests, cut := context.WithCancelCause(context.Background())
+	g.cut = cut
+	g.client = g.startListener(g.proxy, cfg.Logger, func(s *httptest.Server) {
+		s.Config.BaseContext = func(net.Listener) context.Context { return requests }
+	})
+	g.admin = g.startListener(NewAdmin(AdminConfig{Proxy: g.proxy, Map: g.blocks, Ledger: g.ledger, Gatherer: g.registry, KVIndex: index}), cfg.Logger)
+}
+
+func (g *rig) must(err error) {
+	g.Helper()
+	if err != nil {
+		g.Fatal(err)
+	}
 }
 
 func seeded(t *testing.T) func() uint64 {
@@ -177,11 +208,12 @@ func seeded(t *testing.T) func() uint64 {
 }
 
 // startListener serves h as a node's listener does, until the test ends.
-func (g *rig) startListener(h http.Handler, log *slog.Logger) *httptest.Server {
-	s := g.startServer(h, func(s *httptest.Server) {
+func (g *rig) startListener(h http.Handler, log *slog.Logger, edits ...func(*httptest.Server)) *httptest.Server {
+	asNode := func(s *httptest.Server) {
 		s.Config = NewHTTPServer(h, log)
 		s.Listener = listen.NewListener(s.Listener, listen.Config{Name: "listen"})
-	})
+	}
+	s := g.startServer(h, append([]func(*httptest.Server){asNode}, edits...)...)
 	g.Cleanup(s.Close)
 	return s
 }
@@ -392,18 +424,13 @@ func prefixes(list ...string) []netip.Prefix {
 	return out
 }
 
-// inMemory puts a rig and its engines on an in-memory network, which virtual time needs. Use it inside simtest.Test.
-// Only the Client of one of its servers reaches that network.
-func inMemory(t *testing.T) rigOption {
-	network := simtest.NewNetwork(1)
-	t.Cleanup(func() {
-		network.Close()
-		time.Sleep(time.Minute) // for handlers that still sleep
-	})
-	return func(c *rigConfig, _ *router.Config, pc *poolConfig) {
-		c.host = network.Host("rig")
-		pc.Dial = simtest.NodeNetwork{Host: c.host}.Dial
+// dialGateway opens a connection to the client API.
+func (g *rig) dialGateway() (net.Conn, error) {
+	address := g.client.Listener.Addr().String()
+	if g.network == nil {
+		return net.Dial("tcp", address)
 	}
+	return g.network.Host("client").Dial(g.Context(), address)
 }
 
 // startServer serves h on the rig's network. The edits apply before the server starts. The caller closes it.
@@ -413,20 +440,21 @@ func (g *rig) startServer(h http.Handler, edits ...func(*httptest.Server)) *http
 		edit(s)
 	}
 	s.Start()
-	if g.host != nil {
-		s.Client().Transport.(*http.Transport).DialContext = simtest.NodeNetwork{Host: g.host}.Dial
+	if g.network != nil {
+		s.Client().Transport.(*http.Transport).DialContext = g.dialFrom("client")
 	}
 	return s
 }
 
 func (g *rig) unstartedServer(h http.Handler) *httptest.Server {
-	if g.host == nil {
+	if g.network == nil {
 		return httptest.NewUnstartedServer(h)
 	}
-	port, err := g.host.Listen(0)
-	if err != nil {
-		g.Fatal(err)
+	if g.client == nil {
+		return &httptest.Server{Listener: g.listen("gateway"), Config: &http.Server{Handler: h}}
 	}
+	port, err := g.network.Host("servers").Listen(0)
+	g.must(err)
 	return &httptest.Server{Listener: port, Config: &http.Server{Handler: h}}
 }
 
@@ -437,8 +465,8 @@ type dataPlane struct {
 }
 
 // behindDataPlane is inVirtualFleet for clients that reach engines through a data plane.
-func behindDataPlane(t *testing.T, name string, test func(*virtualFleet, *dataPlane), options ...rigOption) {
-	inVirtualFleet(t, name, func(f *virtualFleet) {
+func behindDataPlane(t *testing.T, name string, test func(*rig, *dataPlane), options ...rigOption) {
+	inVirtualFleet(t, name, func(f *rig) {
 		server, err := picker.New(picker.Config{
 			Pick: f.proxy.Pick, Refused: f.proxy.NoteRefusedStream, Guard: f.proxy.Guard, Ready: f.proxy.Ready, WriteIdle: func() time.Duration { return time.Minute },
 		})
@@ -495,7 +523,7 @@ func (c *recorded) Read(b []byte) (int, error) {
 // newWireRig is a gateway in front of one engine whose connections are recorded.
 func newWireRig(t *testing.T, options ...rigOption) (*rig, *wire) {
 	t.Helper()
-	g := newRig(t, 0, options...)
+	g := newRig(t, 0, append(options, onLoopback)...)
 	e := &testEngine{id: "e0", model: "m"}
 	e.answer(chatAnswer)
 	e.Server = httptest.NewUnstartedServer(e)
@@ -599,7 +627,7 @@ func readWire(t *testing.T, stream *bytes.Buffer) wireRequest {
 // it closes or has been silent for a while.
 func (g *rig) raw(payload string) (statuses []int) {
 	g.Helper()
-	conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
+	conn, err := g.dialGateway()
 	if err != nil {
 		g.Fatal(err)
 	}

@@ -17,30 +17,14 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"kvca/bench/sim/engine"
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/proxy/backend"
-	"kvca/proxy/request/setup"
 	"kvca/proxy/status/clusterstatus"
 	"kvca/proxy/status/finding"
 	"kvca/router"
 	"kvca/router/queue"
-	"kvca/router/tables"
-	"kvca/state/blockmap"
-	"kvca/state/ledger"
 )
-
-// virtualFleet is a gateway with default timeouts and its engines, on HTTP in virtual time.
-type virtualFleet struct {
-	*rig
-	network *simtest.Network
-	scheme  string // of the engines that are added next: one of schemes
-	http    *http.Client
-	cut     context.CancelCauseFunc
-	servers []*http.Server
-}
 
 var schemes = []string{"http", "https", "h2"}
 
@@ -87,82 +71,69 @@ func withQueue(maxActive int) rigOption {
 	})
 }
 
-func inVirtualFleet(t *testing.T, name string, test func(f *virtualFleet), options ...rigOption) {
+// inVirtualTime runs a test with a clock of its own, which jumps ahead whenever all goroutines wait.
+func inVirtualTime(t *testing.T, test func(t *testing.T)) {
+	t.Helper()
+	simtest.Test(t, func(t *testing.T) {
+		t.Cleanup(func() { time.Sleep(24 * time.Hour) }) // for handlers that still sleep
+		test(t)
+	})
+}
+
+// inVirtualFleet runs a subtest in virtual time, with a gateway that has no engines yet. The gateway
+// has the product's default timings and log level.
+func inVirtualFleet(t *testing.T, name string, test func(f *rig), options ...rigOption) {
 	t.Run(name, func(t *testing.T) {
-		simtest.Test(t, func(t *testing.T) {
-			f := newVirtualFleet(t, options)
-			defer f.close()
+		inVirtualTime(t, func(t *testing.T) {
+			f := newRig(t, 0, append([]rigOption{withProductDefaults}, options...)...)
+			defer f.closeNetwork()
 			test(f)
 			f.atRest()
 		})
 	})
 }
 
-func newVirtualFleet(t *testing.T, options []rigOption) *virtualFleet {
-	g := &rig{T: t, log: new(syncBuffer), registry: prometheus.NewRegistry(), ledger: ledger.New()}
-	f := &virtualFleet{rig: g, network: simtest.NewNetwork(1), scheme: "http"}
-	log := slog.New(slog.NewTextHandler(g.log, nil))
-	cfg, rc := rigConfig{Config: setup.DefaultConfig()}, router.DefaultConfig()
-	pc := poolConfig{Logger: log, Registerer: g.registry, Dial: f.dialFrom("gateway")}
-	cfg.Logger, cfg.Registerer, cfg.DebugHeaders = log, g.registry, true
-	rc.Rand = seeded(t)
-	for _, o := range options {
-		o(&cfg, &rc, &pc)
-	}
-	var err error
-	g.blocks, err = blockmap.New(blockmap.Config{MaxBytes: 1 << 20, TTL: time.Hour})
-	f.must(err)
-	g.router, err = router.New(rc, tables.LocalLoads(g.ledger, "node"), g.blocks)
-	f.must(err)
-	g.pool, err = backend.NewPool(pc, g.router)
-	f.must(err)
-	cfg.Router, cfg.Pool = g.router, g.pool
-	g.proxy, err = New(cfg.Config, cfg.Services)
-	f.must(err)
+func withProductDefaults(c *rigConfig, _ *router.Config, pc *poolConfig) {
+	c.logLevel.Set(slog.LevelInfo)
+	pc.HealthInterval, pc.SlowStart = 0, 0
+}
 
-	requests, cut := context.WithCancelCause(context.Background())
-	f.cut = cut
-	f.serve(f.listen("gateway"), &http.Server{Handler: g.proxy, BaseContext: func(net.Listener) context.Context { return requests }})
+// openNetwork puts the rig on an in-memory network, which virtual time needs.
+func (f *rig) openNetwork() {
+	synctest.Wait() // panics in real time
+	f.network, f.scheme = simtest.NewNetwork(1), "http"
 	f.http = &http.Client{Timeout: time.Hour, Transport: &http.Transport{DialContext: f.dialFrom("client"), DisableKeepAlives: true}}
-	return f
+	f.Cleanup(f.closeNetwork)
 }
 
-func (f *virtualFleet) must(err error) {
-	f.Helper()
-	if err != nil {
-		f.Fatal(err)
-	}
-}
-
-func (f *virtualFleet) dialFrom(host string) func(context.Context, string, string) (net.Conn, error) {
+func (f *rig) dialFrom(host string) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, _, address string) (net.Conn, error) {
 		return f.network.Host(host).Dial(ctx, address)
 	}
 }
 
-func (f *virtualFleet) listen(host string) net.Listener {
+func (f *rig) listen(host string) net.Listener {
 	l, err := f.network.Host(host).Listen(80)
 	f.must(err)
 	return l
 }
 
-func (f *virtualFleet) serve(l net.Listener, s *http.Server) {
+func (f *rig) serve(l net.Listener, s *http.Server) {
 	s.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug)
 	f.servers = append(f.servers, s)
 	go s.Serve(l)
 }
 
-func (f *virtualFleet) close() {
+func (f *rig) closeNetwork() {
 	f.pool.Close()
 	f.network.Close()
 	for _, s := range f.servers {
 		s.Close()
 	}
-	time.Sleep(24 * time.Hour)
 }
 
 // start serves an engine of the model m that the gateway does not know yet.
-func (f *virtualFleet) start(id string, answer http.HandlerFunc) *virtualEngine {
+func (f *rig) start(id string, answer http.HandlerFunc) *virtualEngine {
 	e := &virtualEngine{testEngine: &testEngine{id: id, model: "m"}, listener: f.listen(id)}
 	e.answer(answer)
 	if f.scheme != "http" {
@@ -179,7 +150,7 @@ func (f *virtualFleet) start(id string, answer http.HandlerFunc) *virtualEngine 
 }
 
 // register adds a started engine to the pool, and waits for its first check.
-func (f *virtualFleet) register(c backend.Config) {
+func (f *rig) register(c backend.Config) {
 	c.URL = "http://" + c.ID
 	if f.scheme != "http" {
 		c.URL, c.InsecureSkipVerify = "https://"+c.ID+":80", true
@@ -188,14 +159,14 @@ func (f *virtualFleet) register(c backend.Config) {
 	synctest.Wait()
 }
 
-func (f *virtualFleet) add(id string, answer http.HandlerFunc) *virtualEngine {
+func (f *rig) add(id string, answer http.HandlerFunc) *virtualEngine {
 	e := f.start(id, answer)
 	f.register(backend.Config{ID: id})
 	return e
 }
 
 // addListing is add for an engine with these model cards.
-func (f *virtualFleet) addListing(id, cards string, answer http.HandlerFunc) *virtualEngine {
+func (f *rig) addListing(id, cards string, answer http.HandlerFunc) *virtualEngine {
 	e := f.start(id, answer)
 	e.route("/v1/models", answers(200, "application/json", `{"data":[`+cards+`]}`))
 	f.register(backend.Config{ID: id})
@@ -225,7 +196,7 @@ func (r reply) has(status int, words ...string) bool {
 	return r.status == status
 }
 
-func (f *virtualFleet) request(method, url, body string, header ...string) reply {
+func (f *rig) request(method, url, body string, header ...string) reply {
 	req, _ := http.NewRequest(method, url, strings.NewReader(body))
 	for i := 0; i+1 < len(header); i += 2 {
 		req.Header.Set(header[i], header[i+1])
@@ -244,20 +215,20 @@ func (f *virtualFleet) request(method, url, body string, header ...string) reply
 }
 
 // begin sends a request, and returns when it can get no further without time passing.
-func (f *virtualFleet) begin(path, body string, header ...string) <-chan reply {
+func (f *rig) begin(path, body string, header ...string) <-chan reply {
 	done := make(chan reply, 1)
 	go func() { done <- f.request(http.MethodPost, "http://gateway"+path, body, header...) }()
 	synctest.Wait()
 	return done
 }
 
-func (f *virtualFleet) ask(path, body string, header ...string) reply {
+func (f *rig) ask(path, body string, header ...string) reply {
 	defer synctest.Wait()
 	return <-f.begin(path, body, header...)
 }
 
 // want fails the test unless the reply has that status and all the words.
-func (f *virtualFleet) want(r reply, status int, words ...string) {
+func (f *rig) want(r reply, status int, words ...string) {
 	f.Helper()
 	if !r.has(status, words...) {
 		f.Errorf("got %v, want status %d with %q", r, status, words)
@@ -265,7 +236,7 @@ func (f *virtualFleet) want(r reply, status int, words ...string) {
 }
 
 // flood sends n different requests, one each gap, and counts the replies that lack the word.
-func (f *virtualFleet) flood(n int, gap time.Duration, word string, request func(i int) <-chan reply) (failed int) {
+func (f *rig) flood(n int, gap time.Duration, word string, request func(i int) <-chan reply) (failed int) {
 	var pending []<-chan reply
 	for i := range n {
 		pending = append(pending, request(i))
@@ -279,7 +250,7 @@ func (f *virtualFleet) flood(n int, gap time.Duration, word string, request func
 	return failed
 }
 
-func (f *virtualFleet) breakerOpened() bool {
+func (f *rig) breakerOpened() bool {
 	return strings.Contains(f.log.String(), "breaker opened")
 }
 
@@ -334,7 +305,7 @@ func (a streamAPI) sends(text string, then http.HandlerFunc) http.HandlerFunc {
 
 // diagnosed is a fleet whose node logs its findings, and whose status is read every two seconds.
 type diagnosed struct {
-	*virtualFleet
+	*rig
 	admin   http.Handler
 	ctx     context.Context
 	clients sync.WaitGroup
@@ -342,10 +313,9 @@ type diagnosed struct {
 }
 
 func inDiagnosedFleet(t *testing.T, name string, test func(*diagnosed), options ...rigOption) {
-	inVirtualFleet(t, name, func(f *virtualFleet) {
-		f.must(f.proxy.RegisterState(f.registry, f.blocks, f.ledger))
+	inVirtualFleet(t, name, func(f *rig) {
 		ctx, cancel := context.WithCancel(f.Context())
-		d := &diagnosed{virtualFleet: f, ctx: ctx, admin: NewAdmin(AdminConfig{Proxy: f.proxy, Map: f.blocks, Ledger: f.ledger, Gatherer: f.registry})}
+		d := &diagnosed{rig: f, ctx: ctx, admin: f.admin.Config.Handler}
 		d.clients.Go(func() { f.proxy.Diagnose(ctx, f.blocks, nil) })
 		defer d.clients.Wait()
 		defer cancel()

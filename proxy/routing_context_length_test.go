@@ -28,7 +28,7 @@ type cuttingServer struct {
 }
 
 // addCuttingServer adds a server with a default context, and the model loaded with another or the same one; 0 for not at all.
-func (f *virtualFleet) addCuttingServer(id string, byDefault, loaded int) *cuttingServer {
+func (f *rig) addCuttingServer(id string, byDefault, loaded int) *cuttingServer {
 	s := &cuttingServer{byDefault: byDefault, loaded: loaded, trainedOn: 65536}
 	s.virtualEngine = f.start(id, s.chat)
 	s.route("/v1/models", answersJSON(`{"data":[{"id":"m:latest","owned_by":"library"}]}`))
@@ -114,7 +114,7 @@ func (s *cuttingServer) compute(texts []string, numCtx int) (tokens, cached int)
 }
 
 // askOllama sends a chat to a path. numCtx is 0 for none.
-func (f *virtualFleet) askOllama(path string, numCtx int, messages ...string) reply {
+func (f *rig) askOllama(path string, numCtx int, messages ...string) reply {
 	f.Helper()
 	members := `{"stream":false,`
 	if numCtx > 0 {
@@ -134,7 +134,7 @@ const ollamaChatPath = "/api/chat"
 
 func TestPromptsAvoidAServerThatWouldCutThem(t *testing.T) {
 	for _, path := range []string{chatPath, ollamaChatPath} {
-		atBothDoors(t, path, func(f *virtualFleet) {
+		atBothDoors(t, path, func(f *rig) {
 			short := f.addCuttingServer("short", 4096, 4096)
 			f.addCuttingServer("long", 32768, 32768)
 			for i := range 30 {
@@ -155,7 +155,7 @@ func TestPromptsAvoidAServerThatWouldCutThem(t *testing.T) {
 }
 
 func TestGrowingChatMovesBeforeItIsCut(t *testing.T) {
-	inVirtualFleet(t, "4,096 tokens", func(f *virtualFleet) {
+	inVirtualFleet(t, "4,096 tokens", func(f *rig) {
 		short := f.addCuttingServer("short", 4096, 4096)
 		history := []string{long(0, 2000)}
 		f.askOllama(ollamaChatPath, 0, history...)
@@ -171,7 +171,7 @@ func TestGrowingChatMovesBeforeItIsCut(t *testing.T) {
 }
 
 func TestContextIsRememberedWhileTheModelIsUnloaded(t *testing.T) {
-	inVirtualFleet(t, "both cold", func(f *virtualFleet) {
+	inVirtualFleet(t, "both cold", func(f *rig) {
 		short, other := f.addCuttingServer("short", 4096, 4096), f.addCuttingServer("long", 32768, 32768)
 		for i := range 10 {
 			short.with(func() { short.loaded = 0 })
@@ -186,7 +186,7 @@ func TestContextIsRememberedWhileTheModelIsUnloaded(t *testing.T) {
 }
 
 func TestNumCtxDecidesWhetherAPromptFits(t *testing.T) {
-	inVirtualFleet(t, "a long num_ctx fits the short server", func(f *virtualFleet) {
+	inVirtualFleet(t, "a long num_ctx fits the short server", func(f *rig) {
 		f.addCuttingServer("long", 32768, 32768)
 		f.must(f.pool.Drain("long"))
 		short := f.addCuttingServer("short", 4096, 4096)
@@ -215,7 +215,7 @@ func TestProgramsWithDifferentNumCtxSettleOnDifferentServers(t *testing.T) {
 		"both programs set it":     {4096, 4096, 2048, 8192},
 		"beyond the model's limit": {4096, 4096, 0, 1 << 20},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			a, b := f.addCuttingServer("a", 4096, c.loadedA), f.addCuttingServer("b", 4096, c.loadedB)
 			for i := range 60 {
 				f.askOllama(ollamaChatPath, []int{c.first, c.second}[i%2], long(i, 800))
@@ -231,7 +231,7 @@ func TestProgramsWithDifferentNumCtxSettleOnDifferentServers(t *testing.T) {
 }
 
 func TestLoadByAnotherNodeChangesNoDefault(t *testing.T) {
-	inVirtualFleet(t, "a short server is loaded with a long context", func(f *virtualFleet) {
+	inVirtualFleet(t, "a short server is loaded with a long context", func(f *rig) {
 		other := f.addCuttingServer("long", 16384, 16384)
 		f.askOllama(ollamaChatPath, 32768, "hi")
 		short := f.addCuttingServer("short", 4096, 4096)
@@ -279,12 +279,12 @@ func limitedTo(tokens int) http.HandlerFunc {
 }
 
 // addLimited adds an engine that lists its model's context, and refuses longer prompts.
-func (f *virtualFleet) addLimited(id, model string, tokens int) *virtualEngine {
+func (f *rig) addLimited(id, model string, tokens int) *virtualEngine {
 	return f.addListing(id, fmt.Sprintf(`{"id":%q,"max_model_len":%d}`, model, tokens), limitedTo(tokens))
 }
 
 func TestRefusalIsPreferredToACut(t *testing.T) {
-	inVirtualFleet(t, "vLLM beside Ollama", func(f *virtualFleet) {
+	inVirtualFleet(t, "vLLM beside Ollama", func(f *rig) {
 		f.addLimited("refuses", "m:latest", 4096)
 		f.addCuttingServer("cuts", 8192, 8192)
 		for i := range 10 {
@@ -307,7 +307,7 @@ func TestOtherEnginesThatCutAreAvoidedToo(t *testing.T) {
 			"/api/v1/models": `{"models":[{"key":"m","loaded_instances":[{"id":"m","config":{"context_length":%d}}]}]}`,
 		},
 	} {
-		inVirtualFleet(t, owner, func(f *virtualFleet) {
+		inVirtualFleet(t, owner, func(f *rig) {
 			for id, tokens := range map[string]int{"short": 4096, "long": 32768} {
 				e := f.start(id, chatAnswer)
 				for path, page := range routes {
@@ -325,7 +325,7 @@ func TestOtherEnginesThatCutAreAvoidedToo(t *testing.T) {
 }
 
 func TestPromptIsNotCalledTooLongWhileTheLongerBackendIsAway(t *testing.T) {
-	inVirtualFleet(t, "drained", func(f *virtualFleet) {
+	inVirtualFleet(t, "drained", func(f *rig) {
 		f.addLimited("short", "m", 4096)
 		f.addLimited("long", "m", 16384)
 		f.must(f.pool.Drain("long"))
@@ -334,7 +334,7 @@ func TestPromptIsNotCalledTooLongWhileTheLongerBackendIsAway(t *testing.T) {
 		f.addLimited("spare", "small", 16384)
 		f.want(f.ask(chatPath, chat(long(3, 40_000))), 200)
 	}, withFallback)
-	inVirtualFleet(t, "full", func(f *virtualFleet) {
+	inVirtualFleet(t, "full", func(f *rig) {
 		f.addLimited("short", "m", 4096)
 		f.addLimited("long", "m", 16384).answer(status(429))
 		for i := range 10 {
@@ -344,7 +344,7 @@ func TestPromptIsNotCalledTooLongWhileTheLongerBackendIsAway(t *testing.T) {
 }
 
 // addConfirmedServer adds a cuttingServer that has answered a request with its default context. Other servers must be drained.
-func (f *virtualFleet) addConfirmedServer(id string, tokens int) *cuttingServer {
+func (f *rig) addConfirmedServer(id string, tokens int) *cuttingServer {
 	s := f.addCuttingServer(id, tokens, tokens)
 	f.askOllama(chatPath, 0, "hi")
 	time.Sleep(time.Second)
@@ -352,7 +352,7 @@ func (f *virtualFleet) addConfirmedServer(id string, tokens int) *cuttingServer 
 	return s
 }
 
-func (s *cuttingServer) wantAnswers(f *virtualFleet, want int) {
+func (s *cuttingServer) wantAnswers(f *rig, want int) {
 	f.Helper()
 	if answers, _, _ := s.counts(); answers != want {
 		f.Errorf("%s has got %d requests, want %d", s.id, answers, want)
@@ -362,7 +362,7 @@ func (s *cuttingServer) wantAnswers(f *virtualFleet, want int) {
 const asStream = `"stream":true`
 
 func TestPromptThatEveryServerWouldCutGets400(t *testing.T) {
-	atBothDoors(t, "loaded", func(f *virtualFleet) {
+	atBothDoors(t, "loaded", func(f *rig) {
 		s := f.addConfirmedServer("a", 4096)
 		text := long(1, 40_000)
 		for path, body := range map[string]string{
@@ -383,20 +383,20 @@ func TestPromptThatEveryServerWouldCutGets400(t *testing.T) {
 
 func TestPromptIsCutWhereThatIsAskedFor(t *testing.T) {
 	document := chat(aboutDocument(1, 10_000)...)
-	inVirtualFleet(t, "by the client", func(f *virtualFleet) {
+	inVirtualFleet(t, "by the client", func(f *rig) {
 		f.addConfirmedServer("a", 4096)
 		f.askOllama(ollamaChatPath, 0, aboutDocument(1, 10_000)...)
 		f.want(f.ask(chatPath, withMembers(document, `"truncate_prompt_tokens":-1`)), 200)
 		f.want(f.ask(chatPath, withMembers(document, `"truncation":"auto"`)), 200)
 	})
-	inVirtualFleet(t, "by the operator", func(f *virtualFleet) {
+	inVirtualFleet(t, "by the operator", func(f *rig) {
 		f.addConfirmedServer("a", 4096)
 		f.want(f.ask(chatPath, document), 200)
 	}, with(func(c *rigConfig) { c.CutPrompts = true }))
 }
 
 func TestLongBodyWithAShortPromptIsServed(t *testing.T) {
-	inVirtualFleet(t, "4,096 tokens", func(f *virtualFleet) {
+	inVirtualFleet(t, "4,096 tokens", func(f *rig) {
 		f.addConfirmedServer("a", 4096).answer(answersJSON(`{"choices":[{"message":{"content":"ok"}}],"usage":{"prompt_tokens":3000,"completion_tokens":1}}`))
 		text := long(1, 60_000)
 		for _, message := range []string{
@@ -413,20 +413,20 @@ func TestLongBodyWithAShortPromptIsServed(t *testing.T) {
 
 func TestCuttingServerIsNoLastResort(t *testing.T) {
 	document := chat(aboutDocument(1, 10_000)...)
-	atBothDoors(t, "the longer server is drained", func(f *virtualFleet) {
+	atBothDoors(t, "the longer server is drained", func(f *rig) {
 		short := f.addConfirmedServer("short", 4096)
 		f.addCuttingServer("long", 32768, 32768)
 		f.must(f.pool.Drain("long"))
 		f.want(f.ask(chatPath, document), 503, "enough context")
 		short.wantAnswers(f, 0)
 	})
-	inVirtualFleet(t, "the longer server fails", func(f *virtualFleet) {
+	inVirtualFleet(t, "the longer server fails", func(f *rig) {
 		short := f.addConfirmedServer("short", 4096)
 		f.addCuttingServer("long", 32768, 32768).answer(status(503))
 		f.want(f.ask(chatPath, document), 503)
 		short.wantAnswers(f, 0)
 	})
-	inVirtualFleet(t, "a fallback has a longer context", func(f *virtualFleet) {
+	inVirtualFleet(t, "a fallback has a longer context", func(f *rig) {
 		short := f.addConfirmedServer("short", 4096)
 		f.want(f.ask(chatPath, document), 400)
 		f.addLimited("spare", "small", 16384)
@@ -442,7 +442,7 @@ func TestCuttingServerIsNoLastResort(t *testing.T) {
 }
 
 func TestContextOfAColdModelIsReadBeforeTheFirstOutput(t *testing.T) {
-	inVirtualFleet(t, "a stream", func(f *virtualFleet) {
+	inVirtualFleet(t, "a stream", func(f *rig) {
 		s := f.addCuttingServer("a", 4096, 0)
 		document := withMembers(chat(aboutDocument(1, 10_000)...), asStream)
 		f.want(f.ask(chatPath, document), 400, "context_length_exceeded")
@@ -457,17 +457,17 @@ func TestContextOfAColdModelIsReadBeforeTheFirstOutput(t *testing.T) {
 
 func TestAnswerWhoseUsageProvesACutIsWithheld(t *testing.T) {
 	document := chat(aboutDocument(1, 4400)...) // too near the context to tell beforehand
-	inVirtualFleet(t, "whole", func(f *virtualFleet) {
+	inVirtualFleet(t, "whole", func(f *rig) {
 		s := f.addConfirmedServer("a", 4096)
 		f.want(f.ask(chatPath, document), 400, "context_length_exceeded")
 		f.want(f.ask(chatPath, document), 400)
 		s.wantAnswers(f, 1)
 	})
-	inVirtualFleet(t, "a short stream that arrives at once", func(f *virtualFleet) {
+	inVirtualFleet(t, "a short stream that arrives at once", func(f *rig) {
 		f.addConfirmedServer("a", 4096)
 		f.want(f.ask(chatPath, withMembers(document, asStream)), 400, "context_length_exceeded")
 	})
-	inVirtualFleet(t, "with an image", func(f *virtualFleet) {
+	inVirtualFleet(t, "with an image", func(f *rig) {
 		f.addConfirmedServer("a", 4096).answer(answersJSON(`{"choices":[{"text":"ok"}],"usage":{"prompt_tokens":600,"completion_tokens":1}}`))
 		withImage := func(tokens int) string {
 			return fmt.Sprintf(`{"model":"m","messages":[{"role":"user","content":[{"type":"text","text":%q},`+
@@ -500,7 +500,7 @@ func chinese(length int) string {
 func TestStreamWhoseUsageProvesTruncationEndsWithAnError(t *testing.T) {
 	for name, events := range countingStreams {
 		for language, text := range map[string]string{"English": long(1, 4*4400), "Chinese": chinese(7000)} {
-			atBothDoors(t, name+" in "+language, func(f *virtualFleet) {
+			atBothDoors(t, name+" in "+language, func(f *rig) {
 				s, api := f.addConfirmedServer("a", 4096), streamAPIs[name]
 				s.answer(api.sends(events.opening+api.token+fmt.Sprintf(events.ending, 4000), nil))
 				if r := f.ask(api.path, api.body(text)); r.status != 200 || r.err != nil || strings.Contains(r.text, events.errorEvent) {
@@ -522,7 +522,7 @@ func TestStreamWhoseUsageProvesTruncationEndsWithAnError(t *testing.T) {
 }
 
 func TestChinesePromptThatFitsNowhereReachesNoServer(t *testing.T) {
-	inVirtualFleet(t, "4,096 tokens", func(f *virtualFleet) {
+	inVirtualFleet(t, "4,096 tokens", func(f *rig) {
 		s := f.addConfirmedServer("a", 4096)
 		f.want(f.ask(chatPath, chat(chinese(13_000))), 400, "context_length_exceeded")
 		s.wantAnswers(f, 0)
@@ -550,7 +550,7 @@ func TestEmbeddingOfATruncatedInputIsWithheld(t *testing.T) {
 		"lists of token IDs read whole":   {"/v1/embeddings", [][]int{ids(2000), ids(2000)}, 3996, 200},
 		"Ollama's API allows truncation":  {"/api/embed", long(1, 16_000), 2048, 200},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			f.addConfirmedServer("a", 8192).answer(counts(c.counted))
 			input, _ := json.Marshal(c.input)
 			r := f.ask(c.path, fmt.Sprintf(`{"model":"m","input":%s}`, input))
@@ -592,7 +592,7 @@ func TestEachLongInputOfABatchIsCheckedForTruncation(t *testing.T) {
 		"a text of a round length":     {[]string{words(9), words(2048)}, 4096, 200, 3},
 		"short texts need no checking": {slices.Repeat([]string{words(900)}, 30), 2048, 200, 1},
 	} {
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			s := f.addConfirmedServer("a", 8192)
 			s.answer(embedsUpTo(c.limit))
 			input, _ := json.Marshal(c.input)
@@ -606,7 +606,7 @@ func TestEachLongInputOfABatchIsCheckedForTruncation(t *testing.T) {
 }
 
 func TestGrowingChatIsRefusedAtItsFirstTurnThatDoesNotFit(t *testing.T) {
-	inVirtualFleet(t, "streams", func(f *virtualFleet) {
+	inVirtualFleet(t, "streams", func(f *rig) {
 		s := f.addConfirmedServer("a", 4096)
 		history := []string{long(0, 2200)}
 		for turn := range 6 { // up to 3,850 tokens
@@ -619,7 +619,7 @@ func TestGrowingChatIsRefusedAtItsFirstTurnThatDoesNotFit(t *testing.T) {
 }
 
 func TestContextOfAnMLXModelIsOnlyAdvice(t *testing.T) {
-	inVirtualFleet(t, "4,096 tokens", func(f *virtualFleet) {
+	inVirtualFleet(t, "4,096 tokens", func(f *rig) {
 		e := f.start("mac", chatAnswer)
 		e.route("/v1/models", answersJSON(`{"data":[{"id":"m:latest","owned_by":"library"}]}`))
 		e.route("/api/ps", answersJSON(`{"models":[{"name":"m:latest","details":{"format":"safetensors"},"context_length":4096}]}`))
@@ -631,7 +631,7 @@ func TestContextOfAnMLXModelIsOnlyAdvice(t *testing.T) {
 }
 
 func TestPromptThatFitsNowhereDoesNotWaitInTheQueue(t *testing.T) {
-	inVirtualFleet(t, "one slot", func(f *virtualFleet) {
+	inVirtualFleet(t, "one slot", func(f *rig) {
 		f.addLimited("a", "m", 4096).answer(func(w http.ResponseWriter, r *http.Request) {
 			time.Sleep(10 * time.Second)
 			chatAnswer(w, r)
@@ -659,7 +659,7 @@ func takesUpTo(tokens int) http.HandlerFunc {
 	}
 }
 
-func (f *virtualFleet) askChatsOf(n, bytes int) (failed int) {
+func (f *rig) askChatsOf(n, bytes int) (failed int) {
 	return f.flood(n, 1100*time.Millisecond, "fine", func(i int) <-chan reply { return f.begin(chatPath, chat(long(bytes+i, bytes))) })
 }
 
@@ -671,7 +671,7 @@ func TestRefusalForLengthMovesOnWhereTheListedContextDoesNotExplainIt(t *testing
 		"only the long":            {unlisted, `{"id":"m","max_model_len":20000}`},
 		"only the short":           {`{"id":"m","max_model_len":1000}`, unlisted},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			var short []*virtualEngine
 			for i := range 4 {
 				short = append(short, f.addListing(fmt.Sprint("short", i), c.short, takesUpTo(1000)))
@@ -695,7 +695,7 @@ func TestRefusalForLengthMovesOnWhereTheListedContextDoesNotExplainIt(t *testing
 }
 
 func TestPromptThatFitsNowhereTriesFewEnginesAndLeavesAllInUse(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		var attempts atomic.Int64
 		for i := range 20 {
 			f.add(fmt.Sprint("e", i), func(w http.ResponseWriter, r *http.Request) {
@@ -711,7 +711,7 @@ func TestPromptThatFitsNowhereTriesFewEnginesAndLeavesAllInUse(t *testing.T) {
 }
 
 func TestLongPromptFindsTheOneLongEngineAmongMany(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		for i := range 40 {
 			f.add(fmt.Sprint("short", i), takesUpTo(1000))
 		}
@@ -725,7 +725,7 @@ func TestLongPromptFindsTheOneLongEngineAmongMany(t *testing.T) {
 
 func TestSGLangsContextIsItsPool(t *testing.T) {
 	for pool, want := range map[int]int64{0: 131_072, 16_000: 16_000, 131_071: 131_072, 131_072: 131_072} {
-		inVirtualFleet(t, fmt.Sprint(pool), func(f *virtualFleet) {
+		inVirtualFleet(t, fmt.Sprint(pool), func(f *rig) {
 			e := f.start("a", chatAnswer)
 			e.route("/v1/models", answersJSON(`{"data":[{"id":"m","owned_by":"sglang","max_model_len":131072}]}`))
 			e.route("/server_info", answersJSON(fmt.Sprintf(`{"dp_size":1,"allow_auto_truncate":true,"max_req_len":%d}`, pool)))
@@ -739,7 +739,7 @@ func TestSGLangsContextIsItsPool(t *testing.T) {
 }
 
 func TestModelStaysWhereItHasLastRunUnlessThatIsBusy(t *testing.T) {
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		var loads atomic.Int64
 		var hosts []*virtualEngine
 		for _, id := range []string{"a", "b"} {

@@ -53,15 +53,15 @@ func (c *peakCounter) answers(then http.HandlerFunc) http.HandlerFunc {
 }
 
 // atBothDoors runs a test with the HTTP door and with the endpoint picker.
-func atBothDoors(t *testing.T, name string, test func(*virtualFleet), options ...rigOption) {
+func atBothDoors(t *testing.T, name string, test func(*rig), options ...rigOption) {
 	inVirtualFleet(t, "http/"+name, test, options...)
-	behindDataPlane(t, "picker/"+name, func(f *virtualFleet, _ *dataPlane) { test(f) }, options...)
+	behindDataPlane(t, "picker/"+name, func(f *rig, _ *dataPlane) { test(f) }, options...)
 }
 
 var withFallback = with(func(c *rigConfig) { c.Fallbacks = map[string][]string{"m": {"small"}} })
 
 // beginMany sends n different chats for a model.
-func (f *virtualFleet) beginMany(n int, model string) (pending []<-chan reply) {
+func (f *rig) beginMany(n int, model string) (pending []<-chan reply) {
 	for i := range n {
 		pending = append(pending, f.begin(chatPath, strings.Replace(chat(long(i, 600)), `"m"`, `"`+model+`"`, 1)))
 	}
@@ -69,7 +69,7 @@ func (f *virtualFleet) beginMany(n int, model string) (pending []<-chan reply) {
 }
 
 // explain asks /explain about a body; the explanation is empty for an error.
-func (f *virtualFleet) explain(query, body string) (e explanation) {
+func (f *rig) explain(query, body string) (e explanation) {
 	w := httptest.NewRecorder()
 	(&AdminConfig{Proxy: f.proxy}).explain(w, httptest.NewRequest(http.MethodPost, "/explain"+query, strings.NewReader(body)))
 	f.must(json.Unmarshal(w.Body.Bytes(), &e))
@@ -77,7 +77,7 @@ func (f *virtualFleet) explain(query, body string) (e explanation) {
 }
 
 // kill closes an engine's port, and waits until the gateway knows.
-func (f *virtualFleet) kill(e *virtualEngine) {
+func (f *rig) kill(e *virtualEngine) {
 	e.listener.Close()
 	e.route("/health", aborts)
 	time.Sleep(10 * time.Second)
@@ -88,12 +88,12 @@ const asleepMetrics = `vllm:engine_sleep_state{sleep_state="awake"} 0` + "\n" + 
 // backendState is a way to bring a started engine of the model m into one state.
 type backendState struct {
 	eligibility fleet.Eligibility
-	enter       func(f *virtualFleet, e *virtualEngine)
+	enter       func(f *rig, e *virtualEngine)
 }
 
 // withRoute is the state of an engine that has answered well, and then answers one path otherwise.
-func withRoute(path string, answer http.HandlerFunc) func(*virtualFleet, *virtualEngine) {
-	return func(f *virtualFleet, e *virtualEngine) {
+func withRoute(path string, answer http.HandlerFunc) func(*rig, *virtualEngine) {
+	return func(f *rig, e *virtualEngine) {
 		e.route("/metrics", answers(200, "text/plain", ""))
 		f.register(backend.Config{ID: e.id})
 		e.route(path, answer)
@@ -102,15 +102,15 @@ func withRoute(path string, answer http.HandlerFunc) func(*virtualFleet, *virtua
 }
 
 var backendStates = map[string]backendState{
-	"healthy": {fleet.Eligible, func(f *virtualFleet, e *virtualEngine) { f.register(backend.Config{ID: e.id}) }},
-	"breaker open": {fleet.LastResortFailing, func(f *virtualFleet, e *virtualEngine) {
+	"healthy": {fleet.Eligible, func(f *rig, e *virtualEngine) { f.register(backend.Config{ID: e.id}) }},
+	"breaker open": {fleet.LastResortFailing, func(f *rig, e *virtualEngine) {
 		f.register(backend.Config{ID: e.id})
 		f.kill(f.add("dead", nil)) // or the only backend would stay in service
 		for prompt := range uint64(3) {
 			f.pool.Get(e.id).ReportEnd(upstream.BadStatus, backend.Origin{Prompt: prompt}, nil)
 		}
 	}},
-	"starting": {fleet.LastResortDown, func(f *virtualFleet, e *virtualEngine) {
+	"starting": {fleet.LastResortDown, func(f *rig, e *virtualEngine) {
 		e.route("/health", status(503))
 		f.register(backend.Config{ID: e.id, Models: []string{"m"}})
 		e.route("/health", staysSilent)
@@ -118,7 +118,7 @@ var backendStates = map[string]backendState{
 	"check fails": {fleet.LastResortDown, withRoute("/health", status(500))},
 	"not ready":   {fleet.LastResortHolding, withRoute("/health", status(503))},
 	"asleep":      {fleet.LastResortHolding, withRoute("/metrics", answers(200, "text/plain", asleepMetrics))},
-	"stalled": {fleet.LastResortHolding, func(f *virtualFleet, e *virtualEngine) {
+	"stalled": {fleet.LastResortHolding, func(f *rig, e *virtualEngine) {
 		e.route("/metrics", answers(200, "text/plain", "vllm:generation_tokens_total 7\n"))
 		e.route("/v1/completions", staysSilent)
 		e.route("/is_paused", http.NotFound)
@@ -128,7 +128,7 @@ var backendStates = map[string]backendState{
 		f.pool.Get(e.id).Do(ctx, http.MethodPost, "/v1/completions", nil, nil)
 		time.Sleep(40 * time.Second) // a stall is found within a minute: --lost-after, and two checks with jitter
 	}},
-	"draining": {fleet.Ineligible, func(f *virtualFleet, e *virtualEngine) {
+	"draining": {fleet.Ineligible, func(f *rig, e *virtualEngine) {
 		f.register(backend.Config{ID: e.id})
 		f.must(f.pool.Drain(e.id))
 	}},
@@ -165,7 +165,7 @@ func TestAllPartsAgreeOnWhichBackendTakesARequest(t *testing.T) {
 			if queue {
 				wantPeak = min(wantPeak, 2)
 			}
-			atBothDoors(t, state+"/"+name, func(f *virtualFleet) {
+			atBothDoors(t, state+"/"+name, func(f *rig) {
 				var engines peakCounter
 				f.addListing("spare", `{"id":"small"}`, engines.answers(chatAnswer))
 				s.enter(f, f.start("a", engines.answers(chatAnswer)))
@@ -204,7 +204,7 @@ func TestRetryTakesALastResortOnlyInPlaceOfNoAnswer(t *testing.T) {
 				case failure == "no answer" && s.eligibility < fleet.LastResortHolding:
 					want = "a"
 				}
-				inVirtualFleet(t, state+"/"+failure+"/"+name, func(f *virtualFleet) {
+				inVirtualFleet(t, state+"/"+failure+"/"+name, func(f *rig) {
 					f.addListing("spare", `{"id":"small"}`, chatAnswer)
 					fail := make(chan struct{})
 					f.add("first", func(w http.ResponseWriter, r *http.Request) {
@@ -225,7 +225,7 @@ func TestRetryTakesALastResortOnlyInPlaceOfNoAnswer(t *testing.T) {
 }
 
 func TestRetriesOfADeadEngineWaitForASlot(t *testing.T) {
-	inVirtualFleet(t, "four die", func(f *virtualFleet) {
+	inVirtualFleet(t, "four die", func(f *rig) {
 		var last peakCounter
 		f.add("last", last.answers(chatAnswer))
 		for i := range 4 {
@@ -249,7 +249,7 @@ func TestRetriesOfADeadEngineWaitForASlot(t *testing.T) {
 }
 
 func TestRetriesDoNotGatherOnOneLastResort(t *testing.T) {
-	inVirtualFleet(t, "the other is dead", func(f *virtualFleet) {
+	inVirtualFleet(t, "the other is dead", func(f *rig) {
 		var slow peakCounter
 		f.kill(f.add("dead", aborts))
 		backendStates["check fails"].enter(f, f.start("slow", slow.answers(chatAnswer)))
@@ -264,7 +264,7 @@ func TestRetriesDoNotGatherOnOneLastResort(t *testing.T) {
 
 func TestEngineGetsNoMoreThanItsSlots(t *testing.T) {
 	longtest.SkipIfShort(t)
-	atBothDoors(t, "it has every prompt cached", func(f *virtualFleet) {
+	atBothDoors(t, "it has every prompt cached", func(f *rig) {
 		var home peakCounter
 		f.add("a", home.answers(answersJSON(saying(""))))
 		for i := range 6 {
@@ -293,7 +293,7 @@ func TestWaitersMoveToTheFallbackModel(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, api := range streamAPIs {
 		for _, discovered := range []bool{false, true} {
-			atBothDoors(t, fmt.Sprintf("%s/discovered %t", name, discovered), func(f *virtualFleet) {
+			atBothDoors(t, fmt.Sprintf("%s/discovered %t", name, discovered), func(f *rig) {
 				var spare peakCounter
 				f.addListing("spare", `{"id":"small"}`, spare.answers(api.sends(api.whole(), nil)))
 				f.add("a", delayed(time.Minute, api.sends(api.whole(), nil)))
@@ -325,7 +325,7 @@ func TestWaitersMoveToTheFallbackModel(t *testing.T) {
 }
 
 func TestRetriesEnterTheQueueOfTheFallbackModel(t *testing.T) {
-	inVirtualFleet(t, "429", func(f *virtualFleet) {
+	inVirtualFleet(t, "429", func(f *rig) {
 		var spare peakCounter
 		f.addListing("spare", `{"id":"small"}`, spare.answers(chatAnswer))
 		f.add("a", status(429))
@@ -339,7 +339,7 @@ func TestRetriesEnterTheQueueOfTheFallbackModel(t *testing.T) {
 }
 
 func TestWaiterThatStayedForAReplacementKeepsItsFallback(t *testing.T) {
-	inVirtualFleet(t, "the replacement goes too", func(f *virtualFleet) {
+	inVirtualFleet(t, "the replacement goes too", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		f.add("old", delayed(time.Minute, chatAnswer))
 		pending := f.beginMany(3, "m")
@@ -361,7 +361,7 @@ func TestWaiterThatStayedForAReplacementKeepsItsFallback(t *testing.T) {
 }
 
 func TestRetryThatLosesItsLastEngineWhileItWaitsGoesToTheFallback(t *testing.T) {
-	inVirtualFleet(t, "removed", func(f *virtualFleet) {
+	inVirtualFleet(t, "removed", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		f.add("busy", delayed(time.Minute, chatAnswer))
 		running := f.beginMany(1, "m")
@@ -388,7 +388,7 @@ func byModel(big, small http.HandlerFunc) http.HandlerFunc {
 }
 
 func TestFallbackServesWhereOnlyAnEngineWithoutThePathIsLeft(t *testing.T) {
-	atBothDoors(t, "the other is drained", func(f *virtualFleet) {
+	atBothDoors(t, "the other is drained", func(f *rig) {
 		f.add("lacks", http.NotFound)
 		lacks := f.pool.All()[0]
 		f.add("drained", chatAnswer)
@@ -412,7 +412,7 @@ func TestFallbackOnTheSameServer(t *testing.T) {
 		"gives no answer":                {status(503), breaks, 503, "", 2},
 		"may still work on the same one": {breaks, chatAnswer, 502, "", 1},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			e := f.addListing("a", `{"id":"m"},{"id":"small"}`, byModel(c.big, c.small))
 			r := f.ask(chatPath, chat("hi"))
 			if r.status != c.status || r.header.Get("X-Kvca-Model") != c.header || e.served.Load() != c.requests {
@@ -426,7 +426,7 @@ func TestFallbackOnTheSameServer(t *testing.T) {
 }
 
 func TestFallbackDoesNotWaitForModelLists(t *testing.T) {
-	atBothDoors(t, "slow list", func(f *virtualFleet) {
+	atBothDoors(t, "slow list", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		third := f.addListing("third", `{"id":"third"}`, chatAnswer)
 		third.route("/v1/models", delayed(1500*time.Millisecond, answers(200, "application/json", `{"data":[{"id":"third"},{"id":"m"}]}`)))
@@ -442,7 +442,7 @@ func TestFallbackDoesNotWaitForModelLists(t *testing.T) {
 
 // Each reading keeps the engine's watcher from its health checks.
 func TestFallbackTrafficLeavesASilentModelListAlone(t *testing.T) {
-	inVirtualFleet(t, "a minute", func(f *virtualFleet) {
+	inVirtualFleet(t, "a minute", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		var readings atomic.Int64
 		f.addListing("third", `{"id":"third"}`, chatAnswer).route("/v1/models", func(w http.ResponseWriter, r *http.Request) {
@@ -478,7 +478,7 @@ func TestAdaptersShareTheSlotsOfTheirEngines(t *testing.T) {
 		"on one engine":    {[][]int{{0, 1, 2, 3, 4, 5, 6}}, 2, 2},
 		"on mixed engines": {[][]int{{0, 3, 4, 6}, {1, 3, 5, 6}, {2, 4, 5, 6}}, 6, 6},
 	} {
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			var fleet peakCounter
 			for i, adapters := range c.adapters {
 				f.addListing(fmt.Sprint("e", i), adapterCards(adapters...), fleet.answers(chatAnswer))
@@ -498,7 +498,7 @@ func TestAdaptersShareTheSlotsOfTheirEngines(t *testing.T) {
 }
 
 func TestAdapterIsNotStarvedByItsBaseModel(t *testing.T) {
-	inVirtualFleet(t, "on one of two engines", func(f *virtualFleet) {
+	inVirtualFleet(t, "on one of two engines", func(f *rig) {
 		f.addListing("a", adapterCards(0), delayed(answerTime, chatAnswer))
 		f.addListing("b", adapterCards(), delayed(answerTime+time.Millisecond, chatAnswer))
 		pending := f.beginMany(4, "m")
@@ -516,7 +516,7 @@ func TestAdapterIsNotStarvedByItsBaseModel(t *testing.T) {
 }
 
 func TestTenantsShareAnEngineWhateverTheirAdapters(t *testing.T) {
-	inVirtualFleet(t, "flood", func(f *virtualFleet) {
+	inVirtualFleet(t, "flood", func(f *rig) {
 		f.addListing("a", adapterCards(0, 1), delayed(answerTime, chatAnswer))
 		var pending []<-chan reply
 		for range 10 {
@@ -533,7 +533,7 @@ func TestTenantsShareAnEngineWhateverTheirAdapters(t *testing.T) {
 
 func TestWaiterWithoutAnEngineDoesNotBlockOtherModels(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inVirtualFleet(t, "unloaded adapter", func(f *virtualFleet) {
+	inVirtualFleet(t, "unloaded adapter", func(f *rig) {
 		e := f.addListing("a", adapterCards(0), delayed(10*time.Second, chatAnswer))
 		f.pool.SetSourceModels(map[string]bool{"m": false, "a0": false})
 		first, adapter := f.begin(chatPath, chat("first")), f.beginMany(1, "a0")[0]
@@ -550,14 +550,14 @@ func withShare(percent float64) rigOption {
 	return with(func(c *rigConfig) { c.GroupShares = map[string]float64{"next": percent} })
 }
 
-func (f *virtualFleet) setShare(percent float64) {
+func (f *rig) setShare(percent float64) {
 	cfg := f.proxy.config().Config
 	cfg.GroupShares = map[string]float64{"next": percent}
 	f.must(f.proxy.Reconfigure(cfg))
 }
 
 // addTrial adds the engine "old", and "new" in the group next.
-func (f *virtualFleet) addTrial(answer http.HandlerFunc) (old, next *virtualEngine) {
+func (f *rig) addTrial(answer http.HandlerFunc) (old, next *virtualEngine) {
 	old = f.add("old", answer)
 	next = f.start("new", answer)
 	f.register(backend.Config{ID: "new", Group: "next"})
@@ -577,26 +577,26 @@ func TestStudyConversationsStayInTheirGroup(t *testing.T) {
 // checkConversationsStay wants between least and most of the conversations in a group with a share of 30 %.
 func checkConversationsStay(t *testing.T, conversations, least, most int) {
 	system := long(-1, 2000)
-	for name, turn := range map[string]func(f *virtualFleet, i, turn int) reply{
-		"chats that differ only in their middle": func(f *virtualFleet, i, turn int) reply {
+	for name, turn := range map[string]func(f *rig, i, turn int) reply{
+		"chats that differ only in their middle": func(f *rig, i, turn int) reply {
 			messages := []string{system + fmt.Sprint(i) + system, "a", "q", "b", "r"}
 			return f.ask(chatPath, chat(messages[:1+2*turn]...))
 		},
-		"chats that open with the same examples": func(f *virtualFleet, i, turn int) reply {
+		"chats that open with the same examples": func(f *rig, i, turn int) reply {
 			messages := []string{"1+1", "2", "2+2", "4", fmt.Sprint("question ", i), "a", "q", "b", "r"}
 			return f.ask(chatPath, chat(messages[:5+2*turn]...))
 		},
-		"sessions that the operator's header names": func(f *virtualFleet, i, turn int) reply {
+		"sessions that the operator's header names": func(f *rig, i, turn int) reply {
 			return f.ask(chatPath, chat(fmt.Sprint("passages ", turn)), "X-Openwebui-Chat-Id", fmt.Sprint("s", i))
 		},
-		"named sessions whose first message changes": func(f *virtualFleet, i, turn int) reply {
+		"named sessions whose first message changes": func(f *rig, i, turn int) reply {
 			return f.ask(chatPath, chat(fmt.Sprint("summary ", turn)), sessionHeader, fmt.Sprint("s", i))
 		},
-		"completions that grow": func(f *virtualFleet, i, turn int) reply {
+		"completions that grow": func(f *rig, i, turn int) reply {
 			return f.ask("/v1/completions", fmt.Sprintf(`{"model":"m","prompt":%q}`, system+long(i, 4000)[:1200*(turn+1)]))
 		},
 	} {
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			f.addTrial(chatAnswer)
 			tried := 0
 			for i := range conversations {
@@ -614,7 +614,7 @@ func checkConversationsStay(t *testing.T, conversations, least, most int) {
 }
 
 func TestChangedShareMovesConversationsInSpiteOfTheirCache(t *testing.T) {
-	atBothDoors(t, "there and back", func(f *virtualFleet) {
+	atBothDoors(t, "there and back", func(f *rig) {
 		f.addTrial(chatAnswer)
 		for _, step := range []struct {
 			percent float64
@@ -637,22 +637,22 @@ func TestOtherSideServesWhereOneCannot(t *testing.T) {
 	const always = 99.9999
 	for name, c := range map[string]struct {
 		percent float64
-		disturb func(f *virtualFleet, old, next *virtualEngine)
+		disturb func(f *rig, old, next *virtualEngine)
 		want    string
 	}{
-		"the group is drained": {always, func(f *virtualFleet, _, _ *virtualEngine) { f.must(f.pool.Drain("new")) }, "old"},
-		"the group is full":    {always, func(_ *virtualFleet, _, next *virtualEngine) { next.answer(status(429)) }, "old"},
-		"the rest is down":     {0, func(f *virtualFleet, old, _ *virtualEngine) { f.kill(old) }, "new"},
-		"the rest breaks": {0, func(_ *virtualFleet, old, _ *virtualEngine) {
+		"the group is drained": {always, func(f *rig, _, _ *virtualEngine) { f.must(f.pool.Drain("new")) }, "old"},
+		"the group is full":    {always, func(_ *rig, _, next *virtualEngine) { next.answer(status(429)) }, "old"},
+		"the rest is down":     {0, func(f *rig, old, _ *virtualEngine) { f.kill(old) }, "new"},
+		"the rest breaks": {0, func(_ *rig, old, _ *virtualEngine) {
 			old.answer(delayed(time.Second, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
 		}, "new"},
-		"a refusal beats the share 0": {0, func(_ *virtualFleet, old, _ *virtualEngine) { old.answer(status(429)) }, "old"},
-		"a fallback beats the share 0": {0, func(f *virtualFleet, old, _ *virtualEngine) {
+		"a refusal beats the share 0": {0, func(_ *rig, old, _ *virtualEngine) { old.answer(status(429)) }, "old"},
+		"a fallback beats the share 0": {0, func(f *rig, old, _ *virtualEngine) {
 			f.addListing("fallback", `{"id":"small"}`, chatAnswer)
 			f.kill(old)
 		}, "fallback"},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			old, next := f.addTrial(chatAnswer)
 			c.disturb(f, old, next)
 			if r := f.ask(chatPath, chat("hi")); r.backend != c.want {
@@ -664,7 +664,7 @@ func TestOtherSideServesWhereOneCannot(t *testing.T) {
 
 func TestRequestWaitsForASlotOfItsOwnSide(t *testing.T) {
 	for percent, want := range map[float64][2]int64{0: {4, 0}, 0.0001: {4, 0}, 50: {4, 4}, 99.9999: {0, 4}, 100: {0, 4}} {
-		inVirtualFleet(t, fmt.Sprint(percent), func(f *virtualFleet) {
+		inVirtualFleet(t, fmt.Sprint(percent), func(f *rig) {
 			old, next := f.addTrial(delayed(2*time.Second, chatAnswer))
 			pending := f.beginMany(40, "m")
 			time.Sleep(time.Second)
@@ -679,7 +679,7 @@ func TestRequestWaitsForASlotOfItsOwnSide(t *testing.T) {
 }
 
 func TestWaitersFollowAChangedShare(t *testing.T) {
-	inVirtualFleet(t, "a rollback", func(f *virtualFleet) {
+	inVirtualFleet(t, "a rollback", func(f *rig) {
 		old, next := f.addTrial(delayed(10*time.Second, chatAnswer))
 		pending := f.beginMany(6, "m")
 		time.Sleep(time.Second)
@@ -695,7 +695,7 @@ func TestWaitersFollowAChangedShare(t *testing.T) {
 }
 
 func TestWaitersKeepOffATrialThatBeginsAtZero(t *testing.T) {
-	inVirtualFleet(t, "they have arrived without any share", func(f *virtualFleet) {
+	inVirtualFleet(t, "they have arrived without any share", func(f *rig) {
 		f.add("old", delayed(5*time.Second, chatAnswer))
 		pending := f.beginMany(6, "m")
 		time.Sleep(time.Second)
@@ -711,7 +711,7 @@ func TestWaitersKeepOffATrialThatBeginsAtZero(t *testing.T) {
 }
 
 func TestLastResortsKeepTheirSides(t *testing.T) {
-	inVirtualFleet(t, "no engine passes its health check", func(f *virtualFleet) {
+	inVirtualFleet(t, "no engine passes its health check", func(f *rig) {
 		old, next := f.addTrial(delayed(2*time.Second, chatAnswer))
 		old.route("/health", aborts)
 		next.route("/health", aborts)
@@ -728,7 +728,7 @@ func TestLastResortsKeepTheirSides(t *testing.T) {
 }
 
 func TestLongAnswersMoveNoRequestToTheOtherSide(t *testing.T) {
-	inVirtualFleet(t, "its only engine is silent", func(f *virtualFleet) {
+	inVirtualFleet(t, "its only engine is silent", func(f *rig) {
 		old, next := f.addTrial(delayed(30*time.Second, chatAnswer))
 		pending := f.beginMany(2, "m")
 		time.Sleep(20 * time.Second)
@@ -753,7 +753,7 @@ func TestReserveHoldsOnEachSide(t *testing.T) {
 		99.9999: {"m" + idle, "m next" + job, "m next" + team},
 		100:     {"m next" + job, "m next" + team},
 	} {
-		inVirtualFleet(t, fmt.Sprint(percent), func(f *virtualFleet) {
+		inVirtualFleet(t, fmt.Sprint(percent), func(f *rig) {
 			f.addTrial(delayed(answerTime, chatAnswer))
 			defer f.beginAs(8, "job", "m")()
 			defer f.beginAs(1, "team", "m")()
@@ -787,17 +787,17 @@ func TestSessionWaitsForTheRoomOfItsOwnGroup(t *testing.T) {
 }
 
 // addSlowly adds an engine that takes that long to list its model.
-func (f *virtualFleet) addSlowly(id, model string, d time.Duration) {
+func (f *rig) addSlowly(id, model string, d time.Duration) {
 	f.start(id, chatAnswer).route("/v1/models", delayed(d, answersJSON(`{"data":[{"id":"`+model+`"}]}`)))
 	f.register(backend.Config{ID: id})
 }
 
 func TestLoneReplicaIsReplacedWithoutAFailure(t *testing.T) {
-	for name, ends := range map[string]func(*virtualFleet){
-		"drained": func(f *virtualFleet) { f.must(f.pool.Drain("old")) },
-		"removed": func(f *virtualFleet) { f.must(f.pool.Remove("old")) },
+	for name, ends := range map[string]func(*rig){
+		"drained": func(f *rig) { f.must(f.pool.Drain("old")) },
+		"removed": func(f *rig) { f.must(f.pool.Remove("old")) },
 	} {
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			f.add("old", chatAnswer)
 			time.Sleep(time.Minute)
 			f.addSlowly("new", "m", time.Second)
@@ -808,7 +808,7 @@ func TestLoneReplicaIsReplacedWithoutAFailure(t *testing.T) {
 			}
 		})
 	}
-	inVirtualFleet(t, "killed", func(f *virtualFleet) {
+	inVirtualFleet(t, "killed", func(f *rig) {
 		old := f.add("old", chatAnswer)
 		time.Sleep(time.Minute)
 		f.addSlowly("new", "m", time.Second)
@@ -818,7 +818,7 @@ func TestLoneReplicaIsReplacedWithoutAFailure(t *testing.T) {
 }
 
 func TestRequestWaitsOnlyForAReplacementThatMayCome(t *testing.T) {
-	inVirtualFleet(t, "another model's engine", func(f *virtualFleet) {
+	inVirtualFleet(t, "another model's engine", func(f *rig) {
 		f.add("old", chatAnswer)
 		time.Sleep(time.Minute)
 		f.addSlowly("other", "x", time.Second)
@@ -835,7 +835,7 @@ func TestRequestWaitsOnlyForAReplacementThatMayCome(t *testing.T) {
 }
 
 func TestUndrainedEngineIsCheckedAtOnce(t *testing.T) {
-	inVirtualFleet(t, "it loads", func(f *virtualFleet) {
+	inVirtualFleet(t, "it loads", func(f *rig) {
 		f.openOperatorPorts()
 		e := f.add("a", chatAnswer)
 		f.must(f.pool.Drain("a"))

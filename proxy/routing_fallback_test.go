@@ -42,75 +42,83 @@ func newFallbackRig(t *testing.T) (*rig, *atomic.Pointer[string]) {
 }
 
 func TestAnotherModelStandsInWhereNoBackendCan(t *testing.T) {
-	g, body := newFallbackRig(t)
-	if resp := g.post("/v1/chat/completions", chat("hi")); read(t, resp) != saying("e0") || resp.Header.Get("X-KVCA-Model") != "" {
-		t.Errorf("a model that is there was replaced by %s", resp.Header.Get("X-KVCA-Model"))
-	}
-	g.engines[0].CloseClientConnections()
-	g.engines[0].Close()
-	// The first request meets the loss, those that follow know of it.
-	for i := range 3 {
-		for _, name := range []string{"m", "gpt"} {
-			resp := g.post("/v1/chat/completions", strings.Replace(chat("hi"), `"model":"m"`, `"model" : "`+name+`"`, 1))
-			if text := read(t, resp); resp.StatusCode != 200 || text != saying("spare") || resp.Header.Get("X-KVCA-Model") != "n" {
-				t.Fatalf("request %d of %s: %d %s, model %q", i, name, resp.StatusCode, text, resp.Header.Get("X-KVCA-Model"))
+	inVirtualTime(t, func(t *testing.T) {
+		g, body := newFallbackRig(t)
+		if resp := g.post("/v1/chat/completions", chat("hi")); read(t, resp) != saying("e0") || resp.Header.Get("X-KVCA-Model") != "" {
+			t.Errorf("a model that is there was replaced by %s", resp.Header.Get("X-KVCA-Model"))
+		}
+		g.engines[0].CloseClientConnections()
+		g.engines[0].Close()
+		// The first request meets the loss, those that follow know of it.
+		for i := range 3 {
+			for _, name := range []string{"m", "gpt"} {
+				resp := g.post("/v1/chat/completions", strings.Replace(chat("hi"), `"model":"m"`, `"model" : "`+name+`"`, 1))
+				if text := read(t, resp); resp.StatusCode != 200 || text != saying("spare") || resp.Header.Get("X-KVCA-Model") != "n" {
+					t.Fatalf("request %d of %s: %d %s, model %q", i, name, resp.StatusCode, text, resp.Header.Get("X-KVCA-Model"))
+				}
+				if want := strings.Replace(chat("hi"), `"model":"m"`, `"model" : "n"`, 1); *body.Load() != want {
+					t.Errorf("the engine got %s", *body.Load())
+				}
 			}
-			if want := strings.Replace(chat("hi"), `"model":"m"`, `"model" : "n"`, 1); *body.Load() != want {
-				t.Errorf("the engine got %s", *body.Load())
+			if i == 0 {
+				g.await("the loss is known", func() bool { return g.facts("e0").Standing() == fleet.Unhealthy })
 			}
 		}
-		if i == 0 {
-			g.await("the loss is known", func() bool { return g.facts("e0").Standing() == fleet.Unhealthy })
+		if want := `kvca_fallback_models_total{model="m"} 6`; !strings.Contains(g.metrics(), want) {
+			t.Errorf("the metrics lack %s", want)
 		}
-	}
-	if want := `kvca_fallback_models_total{model="m"} 6`; !strings.Contains(g.metrics(), want) {
-		t.Errorf("the metrics lack %s", want)
-	}
+	})
 }
 
 func TestABusyModelIsStoodInFor(t *testing.T) {
-	g, _ := newFallbackRig(t)
-	g.engines[0].answer(status(429))
-	resp := g.post("/v1/chat/completions", chat(long(1, 2000)))
-	if text := read(t, resp); resp.StatusCode != 200 || text != saying("spare") {
-		t.Errorf("%d %s", resp.StatusCode, text)
-	}
-	g.engines[1].answer(status(503))
-	if text := g.expect(429, "/v1/chat/completions", chat("hi")); !strings.Contains(text, "engine says 429") {
-		t.Errorf("answer %s", text)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g, _ := newFallbackRig(t)
+		g.engines[0].answer(status(429))
+		resp := g.post("/v1/chat/completions", chat(long(1, 2000)))
+		if text := read(t, resp); resp.StatusCode != 200 || text != saying("spare") {
+			t.Errorf("%d %s", resp.StatusCode, text)
+		}
+		g.engines[1].answer(status(503))
+		if text := g.expect(429, "/v1/chat/completions", chat("hi")); !strings.Contains(text, "engine says 429") {
+			t.Errorf("answer %s", text)
+		}
+	})
 }
 
 func TestAModelThatWasTakenAwayIsStoodInFor(t *testing.T) {
-	g, _ := newFallbackRig(t)
-	resp := g.post("/v1/completions", `{"model":"gone","prompt":"x"}`)
-	if text := read(t, resp); resp.StatusCode != 200 || text != saying("spare") || resp.Header.Get("X-KVCA-Model") != "n" {
-		t.Errorf("%d %s", resp.StatusCode, text)
-	}
-	if code := codeOf(t, g.expect(404, "/v1/completions", `{"model":"other","prompt":"x"}`)); code != "model_not_found" {
-		t.Errorf("code %s", code)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g, _ := newFallbackRig(t)
+		resp := g.post("/v1/completions", `{"model":"gone","prompt":"x"}`)
+		if text := read(t, resp); resp.StatusCode != 200 || text != saying("spare") || resp.Header.Get("X-KVCA-Model") != "n" {
+			t.Errorf("%d %s", resp.StatusCode, text)
+		}
+		if code := codeOf(t, g.expect(404, "/v1/completions", `{"model":"other","prompt":"x"}`)); code != "model_not_found" {
+			t.Errorf("code %s", code)
+		}
+	})
 }
 
 // Another model has not what this one's backend keeps.
 func TestFollowUpsOfAResponseAreNotStoodInFor(t *testing.T) {
-	g, _ := newFallbackRig(t)
-	g.expect(200, "/v1/responses", `{"model":"m","input":"hi"}`)
-	g.engines[0].CloseClientConnections()
-	g.engines[0].Close()
-	const more = `{"model":"m","input":"more","previous_response_id":"resp_1"}`
-	if resp := g.post("/v1/responses", more); resp.StatusCode != 502 && resp.StatusCode != 503 {
-		t.Errorf("before the loss may be known: %d", resp.StatusCode)
-	} else {
-		read(t, resp)
-	}
-	g.await("the loss is known", func() bool { return g.facts("e0").Standing() == fleet.Unhealthy })
-	if code := codeOf(t, g.expect(503, "/v1/responses", more)); code != "response_unavailable" {
-		t.Errorf("code %s", code)
-	}
-	if n := g.engines[1].served.Load(); n != 0 {
-		t.Errorf("the other model got %d requests", n)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g, _ := newFallbackRig(t)
+		g.expect(200, "/v1/responses", `{"model":"m","input":"hi"}`)
+		g.engines[0].CloseClientConnections()
+		g.engines[0].Close()
+		const more = `{"model":"m","input":"more","previous_response_id":"resp_1"}`
+		if resp := g.post("/v1/responses", more); resp.StatusCode != 502 && resp.StatusCode != 503 {
+			t.Errorf("before the loss may be known: %d", resp.StatusCode)
+		} else {
+			read(t, resp)
+		}
+		g.await("the loss is known", func() bool { return g.facts("e0").Standing() == fleet.Unhealthy })
+		if code := codeOf(t, g.expect(503, "/v1/responses", more)); code != "response_unavailable" {
+			t.Errorf("code %s", code)
+		}
+		if n := g.engines[1].served.Load(); n != 0 {
+			t.Errorf("the other model got %d requests", n)
+		}
+	})
 }
 
 // keyed is tenants of which there is one, with the key "k".
@@ -123,20 +131,22 @@ func (k *keyed) FindAgain(h http.Header) (*tenant.Tenant, error) {
 func (k *keyed) Find(h http.Header) (tenant.Match, error) { return people{"k": &k.Tenant}.Find(h) }
 
 func TestATenantGetsNoModelThatIsNotItsOwn(t *testing.T) {
-	g, _ := newFallbackRig(t)
-	g.proxy.env.Tenants = &keyed{tenant.Tenant{Name: "t", Models: []string{"m"}}} // before the first request
-	g.engines[0].answer(status(503))
-	if text := g.expect(503, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer k"); !strings.Contains(text, "engine says 503") {
-		t.Errorf("answer %s", text)
-	}
-	if n := g.engines[1].served.Load(); n != 0 {
-		t.Errorf("the other model got %d requests", n)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g, _ := newFallbackRig(t)
+		g.proxy.env.Tenants = &keyed{tenant.Tenant{Name: "t", Models: []string{"m"}}} // before the first request
+		g.engines[0].answer(status(503))
+		if text := g.expect(503, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer k"); !strings.Contains(text, "engine says 503") {
+			t.Errorf("answer %s", text)
+		}
+		if n := g.engines[1].served.Load(); n != 0 {
+			t.Errorf("the other model got %d requests", n)
+		}
+	})
 }
 
 // A browser can send its key in the subprotocols only. The engine does not see it.
 func TestAKeyAmongSubprotocolsOpensAWebSocket(t *testing.T) {
-	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.Tenants = &keyed{tenant.Tenant{Name: "t"}} })
+	g := newRig(t, 1, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.Tenants = &keyed{tenant.Tenant{Name: "t"}} })
 	g.engines[0].answer(socketEngine(func(a accepted) { io.WriteString(a, a.request.Header.Get("Sec-WebSocket-Protocol")) }))
 	_, _, resp := g.dial("/v1/realtime", "Sec-WebSocket-Protocol: realtime\r\n", "")
 	if code := codeOf(t, read(t, resp)); resp.StatusCode != 401 || code != "invalid_api_key" {
@@ -149,32 +159,36 @@ func TestAKeyAmongSubprotocolsOpensAWebSocket(t *testing.T) {
 }
 
 func TestFallbackAnswersForAPairWithoutItsPrefillEngine(t *testing.T) {
-	g := newSplitRig(t, engine.SGLangRooms, "p0 d0", withFallback)
-	g.addEngine("spare", "small")
-	g.await("both models", func() bool { return len(g.pool.Models()) == 2 })
-	g.kill("p0")
-	for seed := range 3 { // the first finds the engine dead
-		if text := g.expect(200, chatPath, splitChat(seed, false)); !strings.Contains(text, "fine") {
-			t.Errorf("request %d got %s, want the fallback's answer", seed, text)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newSplitRig(t, engine.SGLangRooms, "p0 d0", withFallback)
+		g.addEngine("spare", "small")
+		g.await("both models", func() bool { return len(g.pool.Models()) == 2 })
+		g.kill("p0")
+		for seed := range 3 { // the first finds the engine dead
+			if text := g.expect(200, chatPath, splitChat(seed, false)); !strings.Contains(text, "fine") {
+				t.Errorf("request %d got %s, want the fallback's answer", seed, text)
+			}
 		}
-	}
+	})
 }
 
 // A node that has started while a tenant's engines are down knows only the models of others.
 func TestATenantWithoutAKnownModelIsNotToldThatEnginesListNone(t *testing.T) {
-	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) {
-		c.Tenants = &keyed{tenant.Tenant{Name: "t", Models: []string{"else"}}}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) {
+			c.Tenants = &keyed{tenant.Tenant{Name: "t", Models: []string{"else"}}}
+		})
+		text := g.expect(503, chatPath, `{"model":"else"}`, "Authorization", "Bearer k")
+		if !strings.Contains(text, "no model that this client may use") {
+			t.Errorf("answer %s", text)
+		}
 	})
-	text := g.expect(503, chatPath, `{"model":"else"}`, "Authorization", "Bearer k")
-	if !strings.Contains(text, "no model that this client may use") {
-		t.Errorf("answer %s", text)
-	}
 }
 
 var withTwoFallbacks = with(func(c *rigConfig) { c.Fallbacks = map[string][]string{"m": {"first", "second"}} })
 
 // addDown adds a backend of the model m that is known to be down.
-func (f *virtualFleet) addDown() {
+func (f *rig) addDown() {
 	e := f.addLimited("own", "m", 131072)
 	e.route("/health", status(503))
 	e.answer(status(503))
@@ -182,7 +196,7 @@ func (f *virtualFleet) addDown() {
 }
 
 func TestFallbackThatIsTooShortIsSkipped(t *testing.T) {
-	atBothDoors(t, "by its list", func(f *virtualFleet) {
+	atBothDoors(t, "by its list", func(f *rig) {
 		f.addDown()
 		first := f.addLimited("first", "first", 8192)
 		f.addLimited("second", "second", 131072)
@@ -193,14 +207,14 @@ func TestFallbackThatIsTooShortIsSkipped(t *testing.T) {
 			f.Errorf("a short prompt: %v", r)
 		}
 	}, withTwoFallbacks)
-	inVirtualFleet(t, "one that would cut", func(f *virtualFleet) {
+	inVirtualFleet(t, "one that would cut", func(f *rig) {
 		f.addCuttingServer("first", 4096, 4096)
 		f.addLimited("second", "second", 131072)
 		if r := f.ask(chatPath, strings.Replace(chat(long(1, 18_000)), `"m"`, `"gone"`, 1)); r.backend != "second" {
 			f.Error(r)
 		}
 	}, with(func(c *rigConfig) { c.Fallbacks = map[string][]string{"gone": {"m:latest", "second"}} }))
-	inVirtualFleet(t, "no backend lists the model", func(f *virtualFleet) {
+	inVirtualFleet(t, "no backend lists the model", func(f *rig) {
 		f.addLimited("first", "first", 8192)
 		f.want(f.ask(chatPath, chat(long(1, 80_000))), 503, "too short")
 	}, withTwoFallbacks)
@@ -208,7 +222,7 @@ func TestFallbackThatIsTooShortIsSkipped(t *testing.T) {
 
 func TestRequestGoesOnAfterAFallbacksRefusal(t *testing.T) {
 	for _, code := range []int{400, 422, 500} {
-		inVirtualFleet(t, "", func(f *virtualFleet) {
+		inVirtualFleet(t, "", func(f *rig) {
 			f.addDown()
 			f.addListing("first", `{"id":"first"}`, status(code))
 			f.addListing("second", `{"id":"second"}`, chatAnswer)
@@ -220,26 +234,26 @@ func TestRequestGoesOnAfterAFallbacksRefusal(t *testing.T) {
 }
 
 func TestFallbacksRefusalNeverHidesTheFirstModelsError(t *testing.T) {
-	addFallbacks := func(f *virtualFleet) {
+	addFallbacks := func(f *rig) {
 		f.addListing("first", `{"id":"first"}`, status(400))
 		f.addListing("second", `{"id":"second"}`, limitedTo(1))
 	}
-	atBothDoors(t, "down", func(f *virtualFleet) {
+	atBothDoors(t, "down", func(f *rig) {
 		f.addDown()
 		addFallbacks(f)
 		f.want(f.ask(chatPath, chat("hi")), 503, "no_backend", "fallback")
 	}, withTwoFallbacks)
-	inVirtualFleet(t, "full", func(f *virtualFleet) {
+	inVirtualFleet(t, "full", func(f *rig) {
 		f.add("own", status(429))
 		addFallbacks(f)
 		f.want(f.ask(chatPath, chat("hi")), 429, "engine says 429")
 	}, withTwoFallbacks)
-	inVirtualFleet(t, "broken", func(f *virtualFleet) {
+	inVirtualFleet(t, "broken", func(f *rig) {
 		f.add("own", delayed(time.Second, aborts))
 		addFallbacks(f)
 		f.want(f.ask(chatPath, chat("hi")), 502, "closed the connection")
 	}, withTwoFallbacks)
-	inVirtualFleet(t, "the model's own 400 is final", func(f *virtualFleet) {
+	inVirtualFleet(t, "the model's own 400 is final", func(f *rig) {
 		f.add("own", status(400))
 		f.addListing("first", `{"id":"first"}`, chatAnswer)
 		f.want(f.ask(chatPath, chat("hi")), 400)
@@ -254,7 +268,7 @@ func TestTokenIDsFallBackOnlyWithinAVocabulary(t *testing.T) {
 		chatPath:          `{"model":"m","messages":[],"logit_bias":{"7":1}}`,
 	}
 	for path, body := range requests {
-		inVirtualFleet(t, path, func(f *virtualFleet) {
+		inVirtualFleet(t, path, func(f *rig) {
 			f.add("own", aborts)
 			first := f.addListing("first", `{"id":"first"}`, chatAnswer)
 			f.want(f.ask(path, body), 502, "--same-vocabulary")
@@ -274,7 +288,7 @@ var (
 )
 
 // askInTurn sends n different chats, ten a second, from each of the tenants in turn. It counts the 500s.
-func (f *virtualFleet) askInTurn(n int, tenants ...string) (failed int) {
+func (f *rig) askInTurn(n int, tenants ...string) (failed int) {
 	for i := range n {
 		if f.ask(chatPath, chat(long(i, 600)), "Authorization", tenants[i%len(tenants)]).status == 500 {
 			failed++
@@ -297,7 +311,7 @@ func TestStudyFailingEnginesGiveWayToTheFallbackAndReturn(t *testing.T) {
 func checkFailingEnginesGiveWay(t *testing.T, fleets, tenantSets [][]string) {
 	for _, ids := range fleets {
 		for _, tenants := range tenantSets {
-			atBothDoors(t, fmt.Sprint(ids, tenants), func(f *virtualFleet) {
+			atBothDoors(t, fmt.Sprint(ids, tenants), func(f *rig) {
 				f.addListing("spare", `{"id":"small"}`, chatAnswer)
 				var engines []*virtualEngine
 				for _, id := range ids {
@@ -324,7 +338,7 @@ func checkFailingEnginesGiveWay(t *testing.T, fleets, tenantSets [][]string) {
 }
 
 func TestFailingEngineIsShownAndKeepsItsRequestsWithoutAFallback(t *testing.T) {
-	atBothDoors(t, "alone", func(f *virtualFleet) {
+	atBothDoors(t, "alone", func(f *rig) {
 		var load peakCounter
 		e := f.add("a", load.answers(cudaError))
 		for _, done := range f.beginMany(12, "m") {
@@ -341,7 +355,7 @@ func TestFailingEngineIsShownAndKeepsItsRequestsWithoutAFallback(t *testing.T) {
 }
 
 func TestWaitersLeaveAFailingEngine(t *testing.T) {
-	atBothDoors(t, "queue", func(f *virtualFleet) {
+	atBothDoors(t, "queue", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		f.add("a", delayed(answerTime, cudaError))
 		for _, done := range f.beginMany(12, "m")[3:] {
@@ -352,7 +366,7 @@ func TestWaitersLeaveAFailingEngine(t *testing.T) {
 
 func TestOneClientsFailuresSendOnlyThatClientToTheFallback(t *testing.T) {
 	for _, servedBefore := range []int{0, 1} {
-		atBothDoors(t, fmt.Sprint("the other had ", servedBefore, " answers"), func(f *virtualFleet) {
+		atBothDoors(t, fmt.Sprint("the other had ", servedBefore, " answers"), func(f *rig) {
 			f.addListing("spare", `{"id":"small"}`, chatAnswer)
 			e := f.add("a", chatAnswer)
 			f.askInTurn(servedBefore, "two")
@@ -369,7 +383,7 @@ func TestOneClientsFailuresSendOnlyThatClientToTheFallback(t *testing.T) {
 }
 
 func TestClientThatFailedLastDoesNotTakeEveryTrial(t *testing.T) {
-	atBothDoors(t, "two clients", func(f *virtualFleet) {
+	atBothDoors(t, "two clients", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		e := f.add("a", cudaError)
 		f.askInTurn(3, "one", "two")
@@ -382,7 +396,7 @@ func TestClientThatFailedLastDoesNotTakeEveryTrial(t *testing.T) {
 }
 
 func TestPromptThatAlwaysFailsCausesNoFallback(t *testing.T) {
-	atBothDoors(t, "one prompt", func(f *virtualFleet) {
+	atBothDoors(t, "one prompt", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		f.add("a", cudaError)
 		for range 10 {
@@ -394,7 +408,7 @@ func TestPromptThatAlwaysFailsCausesNoFallback(t *testing.T) {
 
 func TestFailingFallbackComesBeforeALastResort(t *testing.T) {
 	longtest.SkipIfShort(t)
-	atBothDoors(t, "asleep", func(f *virtualFleet) {
+	atBothDoors(t, "asleep", func(f *rig) {
 		spare := f.addListing("spare", `{"id":"small"}`, cudaError)
 		backendStates["asleep"].enter(f, f.start("a", chatAnswer))
 		f.askInTurn(10, "one")

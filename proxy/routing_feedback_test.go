@@ -29,14 +29,8 @@ import (
 	"kvca/router/query"
 )
 
-// inBothDoors runs a test at the HTTP door and behind a data plane.
-func inBothDoors(t *testing.T, name string, test func(f *virtualFleet), options ...rigOption) {
-	inVirtualFleet(t, "http/"+name, test, options...)
-	behindDataPlane(t, "picker/"+name, func(f *virtualFleet, _ *dataPlane) { test(f) }, options...)
-}
-
 // open opens a request such as "POST /tokenize". The caller closes it.
-func (f *virtualFleet) open(line, contentType, body string) *request {
+func (f *rig) open(line, contentType, body string) *request {
 	method, path, _ := strings.Cut(line, " ")
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	r.Header.Set("Content-Type", cmp.Or(contentType, "application/json"))
@@ -46,7 +40,7 @@ func (f *virtualFleet) open(line, contentType, body string) *request {
 }
 
 // admit is open, and also reads the prompt.
-func (f *virtualFleet) admit(line, contentType, body string) *request {
+func (f *rig) admit(line, contentType, body string) *request {
 	f.Helper()
 	x := f.open(line, contentType, body)
 	_, err := x.admit()
@@ -55,7 +49,7 @@ func (f *virtualFleet) admit(line, contentType, body string) *request {
 }
 
 // book books a backend for an admitted request.
-func (f *virtualFleet) book(x *request) *booking.Reservation {
+func (f *rig) book(x *request) *booking.Reservation {
 	f.Helper()
 	x.model.booker.Open(&x.model.prompt, &x.past)
 	g, err := x.model.booker.Book(f.Context(), &x.wait)
@@ -71,7 +65,7 @@ func TestRequestTellsTheRouterItsWork(t *testing.T) {
 		streamed, partial bool
 		limit             int64
 	}
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", chatAnswer)
 		f.proxy.env.Responses.Put("resp_1", "a", "")
 		for _, c := range []struct {
@@ -111,7 +105,7 @@ func TestMediaCountAsMediaAtEveryEndpoint(t *testing.T) {
 			"--b\r\nContent-Disposition: form-data; name=\"" + field + "\"\r\n\r\n" + data + "\r\n--b--\r\n"
 	}
 	const formType = "multipart/form-data; boundary=b"
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", chatAnswer)
 		for _, c := range []struct {
 			path, contentType, body string
@@ -137,7 +131,7 @@ func TestMediaCountAsMediaAtEveryEndpoint(t *testing.T) {
 
 func TestOnlyWholeAnswersTellTheRouterTheirLength(t *testing.T) {
 	const counted = `{"choices":[{"finish_reason":%q}],"usage":{"prompt_tokens":9,"completion_tokens":80}}`
-	inVirtualFleet(t, "", func(f *virtualFleet) {
+	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", chatAnswer)
 		for _, c := range []struct {
 			path, reason string
@@ -165,12 +159,12 @@ func TestOnlyWholeAnswersTellTheRouterTheirLength(t *testing.T) {
 	})
 }
 
-func (f *virtualFleet) prefillSpeed(id string) fleet.Sourced[int] {
+func (f *rig) prefillSpeed(id string) fleet.Sourced[int] {
 	return f.router.Capacity(f.facts(id), "m").Prefill
 }
 
 func TestAnswerThatIsNotStreamedAsAskedTeachesNoPrefillSpeed(t *testing.T) {
-	inBothDoors(t, "", func(f *virtualFleet) {
+	atBothDoors(t, "", func(f *rig) {
 		f.add("a", delayed(time.Minute, chatAnswer))
 		f.want(f.ask(chatPath, streamAPIs["chat"].body(long(1, 40_000))), 200)
 		if speed := f.prefillSpeed("a"); speed.From != fleet.FromDefault {
@@ -188,7 +182,7 @@ func TestEnginesOwnTimingsTeachThePrefillSpeed(t *testing.T) {
 			`{"done":true,"prompt_eval_count":10000,"prompt_eval_duration":2000000000,"eval_count":1}`,
 		},
 	} {
-		inBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			f.add("a", delayed(time.Minute, answersJSON(c.answer)))
 			f.want(f.ask(c.path, c.body), 200)
 			if speed := f.prefillSpeed("a"); speed.From != fleet.FromTraffic || speed.Value < 4500 || speed.Value > 5500 {
@@ -204,7 +198,7 @@ func TestChunkWithOnlyTheRoleIsNoOutput(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	rest := api.token + "data: [DONE]\n\n"
-	inBothDoors(t, "prefill", func(f *virtualFleet) {
+	atBothDoors(t, "prefill", func(f *rig) {
 		f.add("a", api.sends(roleChunk, delayed(2*time.Second, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, rest) })))
 		done := f.begin(chatPath, api.body(long(1, 40_000)))
 		time.Sleep(time.Second)
@@ -219,13 +213,13 @@ func TestChunkWithOnlyTheRoleIsNoOutput(t *testing.T) {
 			f.Errorf("learned %d tokens a second, want 5,000", speed)
 		}
 	}, with(func(c *rigConfig) { c.FirstOutputTimeout = time.Second })) // which the role ends: an engine may hide its reasoning
-	inBothDoors(t, "silence", func(f *virtualFleet) {
+	atBothDoors(t, "silence", func(f *rig) {
 		f.add("a", api.sends(roleChunk, staysSilent))
 		f.want(f.ask(chatPath, api.body("hi")), 200, "--stream-idle")
 	})
 }
 
-func (f *virtualFleet) retries() float64 {
+func (f *rig) retries() float64 {
 	var m dto.Metric
 	f.must(f.proxy.env.Metrics.Retries.Write(&m))
 	return m.GetCounter().GetValue()
@@ -236,7 +230,7 @@ func TestRetriesEnd(t *testing.T) {
 		answer  http.HandlerFunc
 		retries float64
 	}{"at --attempts": {status(503), 2}, "at the second broken connection": {delayed(time.Second, aborts), 1}} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			for i := range 5 {
 				f.add(fmt.Sprint("e", i), c.answer)
 			}
@@ -246,7 +240,7 @@ func TestRetriesEnd(t *testing.T) {
 			}
 		})
 	}
-	inVirtualFleet(t, "at the backend of a stored response", func(f *virtualFleet) {
+	inVirtualFleet(t, "at the backend of a stored response", func(f *rig) {
 		api := streamAPIs["responses"]
 		e := f.add("a", api.sends(api.whole(), nil))
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
@@ -261,14 +255,14 @@ func TestRetriesEnd(t *testing.T) {
 
 func TestRetriesReachTheLastBackend(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inVirtualFleet(t, "a new one, for all requests of a lost engine", func(f *virtualFleet) {
+	inVirtualFleet(t, "a new one, for all requests of a lost engine", func(f *rig) {
 		f.add("dies", delayed(time.Second, aborts))
 		time.AfterFunc(time.Second/2, func() { f.add("new", chatAnswer) })
 		if failed := f.flood(200, time.Millisecond, "fine", func(i int) <-chan reply { return f.begin(chatPath, chat(long(i, 100))) }); failed > 0 {
 			f.Errorf("%d of 200 requests failed", failed)
 		}
 	})
-	inVirtualFleet(t, "an avoided one", func(f *virtualFleet) {
+	inVirtualFleet(t, "an avoided one", func(f *rig) {
 		e := f.add("avoided", status(401))
 		f.ask(chatPath, chat("hi"))
 		e.answer(chatAnswer)
@@ -278,7 +272,7 @@ func TestRetriesReachTheLastBackend(t *testing.T) {
 }
 
 func TestAnswersTeach(t *testing.T) {
-	inVirtualFleet(t, "the prompt at the headers, and the tokens' length at the end", func(f *virtualFleet) {
+	inVirtualFleet(t, "the prompt at the headers, and the tokens' length at the end", func(f *rig) {
 		f.add("a", func(w http.ResponseWriter, r *http.Request) {
 			io.Copy(io.Discard, r.Body)
 			w.(http.Flusher).Flush()
@@ -293,7 +287,7 @@ func TestAnswersTeach(t *testing.T) {
 			f.Errorf("%d blocks were learned; 8000 bytes went from %d to %d tokens", learned, before, after)
 		}
 	})
-	inVirtualFleet(t, "that a queue has room again", func(f *virtualFleet) {
+	inVirtualFleet(t, "that a queue has room again", func(f *rig) {
 		e := f.add("a", nil)
 		defer time.Sleep(time.Minute) // for the streams to end
 		for i := range 20 {
@@ -305,7 +299,7 @@ func TestAnswersTeach(t *testing.T) {
 			f.Error("refusals that were not in a row made requests avoid the backend")
 		}
 	})
-	inVirtualFleet(t, "that a model has gone", func(f *virtualFleet) {
+	inVirtualFleet(t, "that a model has gone", func(f *rig) {
 		f.add("a", answers(404, "application/json", "{\"error\":{\"message\":\"The model `m` does not exist.\"}}"))
 		f.ask(chatPath, chat("hi"))
 		if !strings.Contains(f.log.String(), "no longer serves a model") {
@@ -328,7 +322,7 @@ func (s *attemptSpan) End(*observe.Record)                         {}
 
 func TestTrailersReachTheClientAndTheStatusTheTrace(t *testing.T) {
 	span := new(attemptSpan)
-	inVirtualFleet(t, "chunked", func(f *virtualFleet) {
+	inVirtualFleet(t, "chunked", func(f *rig) {
 		f.add("a", streamAPIs["chat"].sends(chunk+lastOnes, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set(http.TrailerPrefix+"X-Load", "7") }))
 		resp, err := f.http.Post("http://gateway"+chatPath, "application/json", strings.NewReader(chat("hi")))
 		f.must(err)
@@ -340,7 +334,7 @@ func TestTrailersReachTheClientAndTheStatusTheTrace(t *testing.T) {
 }
 
 func TestAWaiterUsesAPrefillEngineThatCameMeanwhile(t *testing.T) {
-	inVirtualFleet(t, "always split", func(f *virtualFleet) {
+	inVirtualFleet(t, "always split", func(f *rig) {
 		f.start("d", delayed(time.Minute, chatAnswer))
 		f.register(backend.Config{ID: "d", Role: "decode"})
 		f.waitReady()
@@ -502,7 +496,7 @@ func TestAnswerInOnePieceHasNoTimePerToken(t *testing.T) {
 
 func TestSilentStreamBesideOneThatFlowsIsNoHang(t *testing.T) {
 	for engine, kind := range testableEngines {
-		inVirtualFleet(t, engine, func(f *virtualFleet) {
+		inVirtualFleet(t, engine, func(f *rig) {
 			api, s := tokenAPIs()["chat"], f.addScheduler(kind)
 			s.stopped.Store(true) // neither its counters nor a test request speak for it
 			s.answer(tokenScript{events: 1, perEvent: 1, held: 9000, word: "code"}.play(api, 0, func() {}))

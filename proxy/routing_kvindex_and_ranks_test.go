@@ -115,274 +115,302 @@ func (g *indexRig) stores(id string, blocks int) {
 const aboutCaches = `{"model":"m","messages":[{"role":"user","content":"What is a prefix cache, and why does it make the time to the first token shorter?"}]}`
 
 func TestARequestGoesToWhomTheIndexSays(t *testing.T) {
-	g := newIndexRig(t, 3, nil)
-	g.stores("e1", 4)
-	resp := g.post("/v1/chat/completions", aboutCaches)
-	if at, tokens := resp.Header.Get("X-KVCA-Backend"), resp.Header.Get("X-KVCA-Predicted-Tokens"); at != "e1" || tokens != "64" {
-		t.Errorf("went to %s with %s tokens predicted, want e1 with 64", at, tokens)
-	}
-	d := g.explain(aboutCaches)
-	if d.Backend != "e1" || d.Index != "whole" || d.BlockUnit != "tokens" || d.ChainBlocks != 6 || d.MatchedBlocks != 4 {
-		t.Errorf("explained as %+v", d)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 3, nil)
+		g.stores("e1", 4)
+		resp := g.post("/v1/chat/completions", aboutCaches)
+		if at, tokens := resp.Header.Get("X-KVCA-Backend"), resp.Header.Get("X-KVCA-Predicted-Tokens"); at != "e1" || tokens != "64" {
+			t.Errorf("went to %s with %s tokens predicted, want e1 with 64", at, tokens)
+		}
+		d := g.explain(aboutCaches)
+		if d.Backend != "e1" || d.Index != "whole" || d.BlockUnit != "tokens" || d.ChainBlocks != 6 || d.MatchedBlocks != 4 {
+			t.Errorf("explained as %+v", d)
+		}
+	})
 }
 
 func TestWithoutASourceTheMapDecidesAndItIsSaid(t *testing.T) {
-	g := newIndexRig(t, 2, nil)
-	for _, s := range g.sources {
-		s.SetLive(false)
-	}
-	resp := g.post("/v1/chat/completions", aboutCaches)
-	if why := resp.Header.Get("X-KVCA-Fallback"); why != "no_source" {
-		t.Errorf("fallback %q, want %q", why, "no_source")
-	}
-	if got := g.metric(`kvca_index_fallback_total{reason="no_source"}`); got != 1 {
-		t.Errorf("%v fallbacks counted, want 1", got)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 2, nil)
+		for _, s := range g.sources {
+			s.SetLive(false)
+		}
+		resp := g.post("/v1/chat/completions", aboutCaches)
+		if why := resp.Header.Get("X-KVCA-Fallback"); why != "no_source" {
+			t.Errorf("fallback %q, want %q", why, "no_source")
+		}
+		if got := g.metric(`kvca_index_fallback_total{reason="no_source"}`); got != 1 {
+			t.Errorf("%v fallbacks counted, want 1", got)
+		}
+	})
 }
 
 // When whoever told of a model goes, nobody is to believe that nothing has changed.
 func TestTheLossOfAnIndexIsSaid(t *testing.T) {
-	clock := time.Duration(0)
-	g := newIndexRig(t, 2, func(c *kvlookup.Config) { c.Now = func() time.Duration { return clock } })
-	g.post("/v1/chat/completions", aboutCaches)
-	for _, b := range g.pool.All() {
-		g.sources[b.ID].Close()
-		b.SetPrecise(false)
-	}
-	resp := g.post("/v1/chat/completions", aboutCaches)
-	if why := resp.Header.Get("X-KVCA-Fallback"); why != "no_source" {
-		t.Errorf("fallback %q, want %q", why, "no_source")
-	}
-	var s clusterstatus.Status
-	g.getJSON("/cluster/status", &s)
-	if s.Index.Status != "lost" || len(s.Index.Lost) != 1 || s.Index.Lost[0] != "m" {
-		t.Errorf("status of the index: %+v, want the model m to be lost", s.Index)
-	}
-	clock += time.Hour
-	if resp := g.post("/v1/chat/completions", aboutCaches); resp.Header.Get("X-KVCA-Index") != "" {
-		t.Errorf("%v later it is still said: %v", time.Hour, resp.Header)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		clock := time.Duration(0)
+		g := newIndexRig(t, 2, func(c *kvlookup.Config) { c.Now = func() time.Duration { return clock } })
+		g.post("/v1/chat/completions", aboutCaches)
+		for _, b := range g.pool.All() {
+			g.sources[b.ID].Close()
+			b.SetPrecise(false)
+		}
+		resp := g.post("/v1/chat/completions", aboutCaches)
+		if why := resp.Header.Get("X-KVCA-Fallback"); why != "no_source" {
+			t.Errorf("fallback %q, want %q", why, "no_source")
+		}
+		var s clusterstatus.Status
+		g.getJSON("/cluster/status", &s)
+		if s.Index.Status != "lost" || len(s.Index.Lost) != 1 || s.Index.Lost[0] != "m" {
+			t.Errorf("status of the index: %+v, want the model m to be lost", s.Index)
+		}
+		clock += time.Hour
+		if resp := g.post("/v1/chat/completions", aboutCaches); resp.Header.Get("X-KVCA-Index") != "" {
+			t.Errorf("%v later it is still said: %v", time.Hour, resp.Header)
+		}
+	})
 }
 
 func TestEngineThatCantTokenizeIsAFallback(t *testing.T) {
-	g := newIndexRig(t, 2, nil)
-	for _, e := range g.engines {
-		e.answer(func(w http.ResponseWriter, r *http.Request) {
-			if strings.HasSuffix(r.URL.Path, "/completions") {
-				chatAnswer(w, r)
-				return
-			}
-			http.NotFound(w, r)
-		})
-	}
-	resp := g.post("/v1/chat/completions", aboutCaches)
-	if why := resp.Header.Get("X-KVCA-Fallback"); resp.StatusCode != 200 || why != tokens.NoTokenizer {
-		t.Errorf("status %d, fallback %q, want 200 and %q", resp.StatusCode, why, tokens.NoTokenizer)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 2, nil)
+		for _, e := range g.engines {
+			e.answer(func(w http.ResponseWriter, r *http.Request) {
+				if strings.HasSuffix(r.URL.Path, "/completions") {
+					chatAnswer(w, r)
+					return
+				}
+				http.NotFound(w, r)
+			})
+		}
+		resp := g.post("/v1/chat/completions", aboutCaches)
+		if why := resp.Header.Get("X-KVCA-Fallback"); resp.StatusCode != 200 || why != tokens.NoTokenizer {
+			t.Errorf("status %d, fallback %q, want 200 and %q", resp.StatusCode, why, tokens.NoTokenizer)
+		}
+	})
 }
 
 func TestAPrivateCacheKeyIsNoBusinessOfTheIndex(t *testing.T) {
-	g := newIndexRig(t, 2, nil)
-	g.stores("e0", 4)
-	body := strings.Replace(aboutCaches, `"model"`, `"extra_key":"tenant-1","model"`, 1)
-	if why := g.post("/v1/chat/completions", body).Header.Get("X-KVCA-Fallback"); why != "private_key" {
-		t.Errorf("fallback %q, want %q", why, "private_key")
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 2, nil)
+		g.stores("e0", 4)
+		body := strings.Replace(aboutCaches, `"model"`, `"extra_key":"tenant-1","model"`, 1)
+		if why := g.post("/v1/chat/completions", body).Header.Get("X-KVCA-Fallback"); why != "private_key" {
+			t.Errorf("fallback %q, want %q", why, "private_key")
+		}
+	})
 }
 
 // The salt is part of a block's name: another tenant's blocks are no hit.
 func TestASaltedRequestMatchesItsOwnBlocksOnly(t *testing.T) {
-	g := newIndexRig(t, 1, nil)
-	g.stores("e0", 4)
-	salted := strings.Replace(aboutCaches, `"model"`, `"cache_salt":"s1","model"`, 1)
-	if d := g.explain(salted); d.PredictedTokens != 0 || d.Index != "whole" {
-		t.Errorf("a salted prompt: %+v, want nothing held", d)
-	}
-	e := kvindex.Stored{Hashes: []uint64{91}, BlockSize: 16, Salt: "s1"}
-	for i := range 16 {
-		e.Tokens = append(e.Tokens, uint32(i))
-	}
-	if err := g.sources["e0"].Store(&e); err != nil {
-		t.Fatal(err)
-	}
-	if d := g.explain(salted); d.PredictedTokens != 16 {
-		t.Errorf("a salted prompt: %+v, want its own block", d)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 1, nil)
+		g.stores("e0", 4)
+		salted := strings.Replace(aboutCaches, `"model"`, `"cache_salt":"s1","model"`, 1)
+		if d := g.explain(salted); d.PredictedTokens != 0 || d.Index != "whole" {
+			t.Errorf("a salted prompt: %+v, want nothing held", d)
+		}
+		e := kvindex.Stored{Hashes: []uint64{91}, BlockSize: 16, Salt: "s1"}
+		for i := range 16 {
+			e.Tokens = append(e.Tokens, uint32(i))
+		}
+		if err := g.sources["e0"].Store(&e); err != nil {
+			t.Fatal(err)
+		}
+		if d := g.explain(salted); d.PredictedTokens != 16 {
+			t.Errorf("a salted prompt: %+v, want its own block", d)
+		}
+	})
 }
 
 func TestEvictedBlocksAreForgotten(t *testing.T) {
-	g := newIndexRig(t, 1, nil)
-	g.stores("e0", 5)
-	g.engines[0].answer(g.renders(t, 100, 32))
-	g.post("/v1/chat/completions", aboutCaches)
-	if d := g.explain(aboutCaches); d.PredictedTokens != 32 {
-		t.Errorf("predicted %d tokens after the engine reported 32, want 32", d.PredictedTokens)
-	}
-	if got := g.metric(`kvca_index_wrong_total{backend="e0",reported="less"}`); got != 1 {
-		t.Errorf("%v wrong predictions counted, want 1", got)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 1, nil)
+		g.stores("e0", 5)
+		g.engines[0].answer(g.renders(t, 100, 32))
+		g.post("/v1/chat/completions", aboutCaches)
+		if d := g.explain(aboutCaches); d.PredictedTokens != 32 {
+			t.Errorf("predicted %d tokens after the engine reported 32, want 32", d.PredictedTokens)
+		}
+		if got := g.metric(`kvca_index_wrong_total{backend="e0",reported="less"}`); got != 1 {
+			t.Errorf("%v wrong predictions counted, want 1", got)
+		}
+	})
 }
 
 // SGLang's events name no cache groups, so the index is an upper bound for a model with checkpoints.
 func TestShortHitsWithUntoldCheckpointsLeaveTheIndexAlone(t *testing.T) {
-	g := newIndexRig(t, 1, nil)
-	g.stores("e0", 5)
-	g.engines[0].answer(g.renders(t, 100, 0))
-	for range 30 {
-		g.pool.All()[0].Describe(fleet.Capacity{Layout: fleet.Layout{Checkpoints: true}})
-		g.post("/v1/chat/completions", aboutCaches)
-	}
-	if d := g.explain(aboutCaches); d.PredictedTokens != 80 || d.Fallback != "" {
-		t.Errorf("%+v, want all five blocks predicted by the index", d)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 1, nil)
+		g.stores("e0", 5)
+		g.engines[0].answer(g.renders(t, 100, 0))
+		for range 30 {
+			g.pool.All()[0].Describe(fleet.Capacity{Layout: fleet.Layout{Checkpoints: true}})
+			g.post("/v1/chat/completions", aboutCaches)
+		}
+		if d := g.explain(aboutCaches); d.PredictedTokens != 80 || d.Fallback != "" {
+			t.Errorf("%+v, want all five blocks predicted by the index", d)
+		}
+	})
 }
 
 func TestAnIndexThatIsWrongAllTheTimeIsLeftAlone(t *testing.T) {
-	const answersUntilBan = 24
-	clock := time.Duration(0)
-	g := newIndexRig(t, 1, func(c *kvlookup.Config) {
-		c.Now = func() time.Duration { return clock }
-		c.Logger = slog.New(slog.DiscardHandler) // it warns, as it should
-	})
-	g.engines[0].answer(g.renders(t, 100, 80)) // and the index knows of none
-	for range answersUntilBan {
-		if why := g.post("/v1/chat/completions", aboutCaches).Header.Get("X-KVCA-Fallback"); why != "" {
-			t.Fatalf("fallback %q before %d answers", why, answersUntilBan)
+	inVirtualTime(t, func(t *testing.T) {
+		const answersUntilBan = 24
+		clock := time.Duration(0)
+		g := newIndexRig(t, 1, func(c *kvlookup.Config) {
+			c.Now = func() time.Duration { return clock }
+			c.Logger = slog.New(slog.DiscardHandler) // it warns, as it should
+		})
+		g.engines[0].answer(g.renders(t, 100, 80)) // and the index knows of none
+		for range answersUntilBan {
+			if why := g.post("/v1/chat/completions", aboutCaches).Header.Get("X-KVCA-Fallback"); why != "" {
+				t.Fatalf("fallback %q before %d answers", why, answersUntilBan)
+			}
 		}
-	}
-	if why := g.post("/v1/chat/completions", aboutCaches).Header.Get("X-KVCA-Fallback"); why != "distrusted" {
-		t.Errorf("fallback %q after %d wrong predictions, want %q", why, answersUntilBan, "distrusted")
-	}
-	clock += time.Minute
-	if why := g.post("/v1/chat/completions", aboutCaches).Header.Get("X-KVCA-Fallback"); why != "" {
-		t.Errorf("fallback %q after %v, want another try", why, time.Minute)
-	}
+		if why := g.post("/v1/chat/completions", aboutCaches).Header.Get("X-KVCA-Fallback"); why != "distrusted" {
+			t.Errorf("fallback %q after %d wrong predictions, want %q", why, answersUntilBan, "distrusted")
+		}
+		clock += time.Minute
+		if why := g.post("/v1/chat/completions", aboutCaches).Header.Get("X-KVCA-Fallback"); why != "" {
+			t.Errorf("fallback %q after %v, want another try", why, time.Minute)
+		}
+	})
 }
 
 func TestOtherLengthsThanLookedUpAreWrongToo(t *testing.T) {
-	g := newIndexRig(t, 1, nil)
-	render := g.renders(t, 100, 0)
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		if strings.HasSuffix(r.URL.Path, "/render") {
-			render(w, r)
-			return
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 1, nil)
+		render := g.renders(t, 100, 0)
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			if strings.HasSuffix(r.URL.Path, "/render") {
+				render(w, r)
+				return
+			}
+			g.renders(t, 101, 0)(w, r)
+		})
+		g.post("/v1/chat/completions", aboutCaches)
+		if got := g.metric("kvca_index_length_mismatch_total"); got != 1 {
+			t.Errorf("%v mismatches of length counted, want 1", got)
 		}
-		g.renders(t, 101, 0)(w, r)
 	})
-	g.post("/v1/chat/completions", aboutCaches)
-	if got := g.metric("kvca_index_length_mismatch_total"); got != 1 {
-		t.Errorf("%v mismatches of length counted, want 1", got)
-	}
 }
 
 func TestOfSeveralPromptsNothingIsJudged(t *testing.T) {
-	g := newIndexRig(t, 1, nil)
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		if strings.HasSuffix(r.URL.Path, "/render") {
-			io.WriteString(w, `[{"token_ids":[0,1,2]},{"token_ids":[3,4]}]`)
-			return
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 1, nil)
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			if strings.HasSuffix(r.URL.Path, "/render") {
+				io.WriteString(w, `[{"token_ids":[0,1,2]},{"token_ids":[3,4]}]`)
+				return
+			}
+			g.renders(t, 5, 0)(w, r)
+		})
+		for _, body := range []string{
+			`{"model":"m","prompt":["some text","other text"]}`,
+			`{"model":"m","prompt":[ [0,1,2] , [3,4] ]}`,
+		} {
+			g.post("/v1/completions", body)
+			if got := g.metric("kvca_index_length_mismatch_total"); got != 0 {
+				t.Errorf("%s: %v mismatches of length counted, want 0", body, got)
+			}
 		}
-		g.renders(t, 5, 0)(w, r)
+		g.post("/v1/completions", `{"model":"m","prompt":[ [0,1,2] ]}`)
+		if got := g.metric("kvca_index_length_mismatch_total"); got != 1 {
+			t.Errorf("%v mismatches of length counted of one prompt in a list, want 1", got)
+		}
 	})
-	for _, body := range []string{
-		`{"model":"m","prompt":["some text","other text"]}`,
-		`{"model":"m","prompt":[ [0,1,2] , [3,4] ]}`,
-	} {
-		g.post("/v1/completions", body)
-		if got := g.metric("kvca_index_length_mismatch_total"); got != 0 {
-			t.Errorf("%s: %v mismatches of length counted, want 0", body, got)
-		}
-	}
-	g.post("/v1/completions", `{"model":"m","prompt":[ [0,1,2] ]}`)
-	if got := g.metric("kvca_index_length_mismatch_total"); got != 1 {
-		t.Errorf("%v mismatches of length counted of one prompt in a list, want 1", got)
-	}
 }
 
 // SGLang caches a prompt before it makes several choices, and has no renderer to tell of several prompts.
 func TestSeveralAnswersOfSGLangAreNotJudged(t *testing.T) {
-	g := newIndexRig(t, 1, nil)
-	for body, reported := range map[string]int{`{"model":"m","prompt":"text","n":4}`: 100, `{"model":"m","prompt":["text","more"]}`: 200} {
-		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-			switch r.URL.Path {
-			case "/tokenize":
-				io.WriteString(w, `{"count":100,"tokens":[`+strings.Repeat("7,", 99)+`7]}`)
-			case "/v1/completions":
-				g.renders(t, reported, 96)(w, r)
-			default:
-				http.NotFound(w, r)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 1, nil)
+		for body, reported := range map[string]int{`{"model":"m","prompt":"text","n":4}`: 100, `{"model":"m","prompt":["text","more"]}`: 200} {
+			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+				switch r.URL.Path {
+				case "/tokenize":
+					io.WriteString(w, `{"count":100,"tokens":[`+strings.Repeat("7,", 99)+`7]}`)
+				case "/v1/completions":
+					g.renders(t, reported, 96)(w, r)
+				default:
+					http.NotFound(w, r)
+				}
+			})
+			resp := g.post("/v1/completions", body)
+			g.atRest()
+			if why := resp.Header.Get("X-KVCA-Fallback"); why != "" {
+				t.Fatalf("%s was not looked up: %s", body, why)
 			}
-		})
-		resp := g.post("/v1/completions", body)
-		g.atRest()
-		if why := resp.Header.Get("X-KVCA-Fallback"); why != "" {
-			t.Fatalf("%s was not looked up: %s", body, why)
+			if g.metric("kvca_index_length_mismatch_total") != 0 || strings.Contains(g.metrics(), "kvca_index_wrong_total{") {
+				t.Errorf("%s counts as a wrong prediction", body)
+			}
 		}
-		if g.metric("kvca_index_length_mismatch_total") != 0 || strings.Contains(g.metrics(), "kvca_index_wrong_total{") {
-			t.Errorf("%s counts as a wrong prediction", body)
-		}
-	}
+	})
 }
 
 func TestLoadDecidesWhereNothingIsToBeBelieved(t *testing.T) {
-	g := newIndexRig(t, 2, func(c *kvlookup.Config) { c.LoadOnly = map[string]bool{"m": true} })
-	g.post("/v1/chat/completions", aboutCaches)
-	for _, s := range g.sources {
-		s.SetLive(false)
-	}
-	if d := g.explain(aboutCaches); d.Reason != plan.ReasonMiss || d.Fallback != "no_source" {
-		t.Errorf("%+v, want a miss: nothing is to be believed", d)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 2, func(c *kvlookup.Config) { c.LoadOnly = map[string]bool{"m": true} })
+		g.post("/v1/chat/completions", aboutCaches)
+		for _, s := range g.sources {
+			s.SetLive(false)
+		}
+		if d := g.explain(aboutCaches); d.Reason != plan.ReasonMiss || d.Fallback != "no_source" {
+			t.Errorf("%+v, want a miss: nothing is to be believed", d)
+		}
+	})
 }
 
 func TestTheIndexIsListedPageByPage(t *testing.T) {
-	g := newIndexRig(t, 2, nil)
-	g.stores("e0", 6)
-	g.stores("e1", 3)
-	seen, pages := 0, 0
-	shared := 0
-	for cursor := ""; ; {
-		var page struct {
-			Status     string   `json:"status"`
-			BlockCount int      `json:"block_count"`
-			Models     []string `json:"models"`
-			Next       string   `json:"next"`
-			Blocks     []kvlookup.Block
-		}
-		g.getJSON("/internal/kv-index?limit=2&tier=gpu&model=m&cursor="+cursor, &page)
-		if page.Status != "live" || page.BlockCount != 6 || len(page.Models) != 1 {
-			t.Fatalf("%+v", page)
-		}
-		for _, b := range page.Blocks {
-			seen++
-			if b.Tier != "gpu" || b.TokenCount != 16 || len(b.TokenSample) != 2 || b.TokenSample[1] != b.TokenSample[0]+1 {
-				t.Errorf("block %+v", b)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 2, nil)
+		g.stores("e0", 6)
+		g.stores("e1", 3)
+		seen, pages := 0, 0
+		shared := 0
+		for cursor := ""; ; {
+			var page struct {
+				Status     string   `json:"status"`
+				BlockCount int      `json:"block_count"`
+				Models     []string `json:"models"`
+				Next       string   `json:"next"`
+				Blocks     []kvlookup.Block
 			}
-			if len(b.Workers) == 2 {
-				shared++
+			g.getJSON("/internal/kv-index?limit=2&tier=gpu&model=m&cursor="+cursor, &page)
+			if page.Status != "live" || page.BlockCount != 6 || len(page.Models) != 1 {
+				t.Fatalf("%+v", page)
+			}
+			for _, b := range page.Blocks {
+				seen++
+				if b.Tier != "gpu" || b.TokenCount != 16 || len(b.TokenSample) != 2 || b.TokenSample[1] != b.TokenSample[0]+1 {
+					t.Errorf("block %+v", b)
+				}
+				if len(b.Workers) == 2 {
+					shared++
+				}
+			}
+			if pages++; pages > 6 {
+				t.Fatal("the pages don't end")
+			}
+			if cursor = page.Next; cursor == "" {
+				break
 			}
 		}
-		if pages++; pages > 6 {
-			t.Fatal("the pages don't end")
+		if seen != 6 || shared != 3 {
+			t.Errorf("%d blocks, %d of both workers, want 6 and 3", seen, shared)
 		}
-		if cursor = page.Next; cursor == "" {
-			break
+		for query, code := range map[string]int{"worker=e9": 404, "tier=tape": 400, "limit=0": 400, "limit=x": 400, "cursor=x": 400} {
+			resp, err := g.admin.Client().Get(g.admin.URL + "/internal/kv-index?" + query)
+			if err != nil {
+				t.Fatal(err)
+			}
+			resp.Body.Close()
+			if resp.StatusCode != code {
+				t.Errorf("%s: status %d, want %d", query, resp.StatusCode, code)
+			}
 		}
-	}
-	if seen != 6 || shared != 3 {
-		t.Errorf("%d blocks, %d of both workers, want 6 and 3", seen, shared)
-	}
-	for query, code := range map[string]int{"worker=e9": 404, "tier=tape": 400, "limit=0": 400, "limit=x": 400, "cursor=x": 400} {
-		resp, err := http.Get(g.admin.URL + "/internal/kv-index?" + query)
-		if err != nil {
-			t.Fatal(err)
-		}
-		resp.Body.Close()
-		if resp.StatusCode != code {
-			t.Errorf("%s: status %d, want %d", query, resp.StatusCode, code)
-		}
-	}
+	})
 }
 
 // post sends a request and reads the answer to its end, so that what it teaches has
@@ -436,7 +464,7 @@ func (a *askedModels) Lookup(_ context.Context, p kvlookup.Prompt, _ *query.Requ
 
 func TestIndexIsAskedOnceForEachModelOfARequest(t *testing.T) {
 	asked := new(askedModels)
-	inVirtualFleet(t, "a fallback after 429", func(f *virtualFleet) {
+	inVirtualFleet(t, "a fallback after 429", func(f *rig) {
 		f.add("a", status(429))
 		f.add("b", status(429))
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
@@ -455,18 +483,20 @@ func (shortTokenizer) Tokens(cbr.Endpoint, bodyfilter.Text, string) ([]uint32, e
 }
 
 func TestLocalTokenizerThatMiscountsStepsAsideAndTheIndexStays(t *testing.T) {
-	prompts := tokens.New(tokens.Config{Budget: time.Minute, Preference: tokens.PreferLocal, Local: func(string) tokens.Local { return shortTokenizer{} }})
-	t.Cleanup(prompts.Close)
-	g := newIndexRig(t, 1, func(c *kvlookup.Config) { c.Prompts = prompts })
-	g.engines[0].answer(g.renders(t, 100, 64))
-	g.stores("e0", 4)
-	for range 30 {
-		g.expect(200, chatPath, aboutCaches)
-		g.atRest()
-	}
-	if d, log := g.explain(aboutCaches), g.log.String(); d.MatchedBlocks != 4 || d.Index != "whole" || strings.Count(log, "does not match the engine") != 1 {
-		t.Errorf("explained as %+v:\n%s", d, log)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		prompts := tokens.New(tokens.Config{Budget: time.Minute, Preference: tokens.PreferLocal, Local: func(string) tokens.Local { return shortTokenizer{} }})
+		t.Cleanup(prompts.Close)
+		g := newIndexRig(t, 1, func(c *kvlookup.Config) { c.Prompts = prompts })
+		g.engines[0].answer(g.renders(t, 100, 64))
+		g.stores("e0", 4)
+		for range 30 {
+			g.expect(200, chatPath, aboutCaches)
+			g.atRest()
+		}
+		if d, log := g.explain(aboutCaches), g.log.String(); d.MatchedBlocks != 4 || d.Index != "whole" || strings.Count(log, "does not match the engine") != 1 {
+			t.Errorf("explained as %+v:\n%s", d, log)
+		}
+	})
 }
 
 // simulated is a gateway whose KV index follows the event sockets of one simulated engine.
@@ -484,10 +514,10 @@ func (eventSource) SetProblem(string) {}
 func newSimulated(t *testing.T, cfg engine.ServerConfig) *simulated {
 	cfg.Model, cfg.Speedup = "m", 200
 	cfg.Events.Endpoint, cfg.Events.Replay, cfg.Events.Bind = "tcp://127.0.0.1:0", "tcp://127.0.0.1:0", true
-	g := &simulated{indexRig: newIndexRig(t, 0, nil), engine: engine.NewServer(cfg)}
+	g := &simulated{indexRig: newIndexRig(t, 0, nil, onLoopback), engine: engine.NewServer(cfg)}
 	g.engine.Start(t.Context())
 	t.Cleanup(g.engine.Close)
-	server := httptest.NewServer(g.engine)
+	server := g.startServer(g.engine)
 	t.Cleanup(server.Close)
 	g.url = server.URL
 	if err := errors.Join(g.engine.OpenEvents(), g.pool.Add(backend.Config{ID: "sim", URL: g.url})); err != nil {
@@ -643,54 +673,58 @@ func TestBackendStatusHasTheSizeOfTheCPUTier(t *testing.T) {
 }
 
 func TestBlocksOfASourceThatIsDownAreNotListed(t *testing.T) {
-	g := newIndexRig(t, 1, func(c *kvlookup.Config) {
-		c.Sources = func() []kvlookup.Source { return []kvlookup.Source{{Backend: "e0", State: "connecting", Batches: 1}} }
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 1, func(c *kvlookup.Config) {
+			c.Sources = func() []kvlookup.Source { return []kvlookup.Source{{Backend: "e0", State: "connecting", Batches: 1}} }
+		})
+		g.stores("e0", 4)
+		g.sources["e0"].SetLive(false)
+		var page struct {
+			Status string
+			Blocks []any
+		}
+		if g.getJSON("/internal/kv-index", &page); page.Status != "lost" || len(page.Blocks) > 0 {
+			t.Errorf("got %+v, want the status lost and no blocks", page)
+		}
+		var status struct{ Index kvlookup.Status }
+		if g.getJSON("/cluster/status", &status); !slices.Equal(status.Index.Lost, []string{"m"}) {
+			t.Errorf("lost models: %v, want m", status.Index.Lost)
+		}
 	})
-	g.stores("e0", 4)
-	g.sources["e0"].SetLive(false)
-	var page struct {
-		Status string
-		Blocks []any
-	}
-	if g.getJSON("/internal/kv-index", &page); page.Status != "lost" || len(page.Blocks) > 0 {
-		t.Errorf("got %+v, want the status lost and no blocks", page)
-	}
-	var status struct{ Index kvlookup.Status }
-	if g.getJSON("/cluster/status", &status); !slices.Equal(status.Index.Lost, []string{"m"}) {
-		t.Errorf("lost models: %v, want m", status.Index.Lost)
-	}
 }
 
 // A hybrid model announces small blocks and hits in large steps.
 func TestHitsThatTheEngineRoundsDownAreNoEviction(t *testing.T) {
-	g := newIndexRig(t, 0, nil)
-	e := &testEngine{model: "m"}
-	e.answer(g.renders(t, 100, 64))
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/metrics" {
-			io.WriteString(w, `vllm:cache_config_info{block_size="16",cache_hit_alignment_tokens="64"} 1`)
-			return
+	inVirtualTime(t, func(t *testing.T) {
+		g := newIndexRig(t, 0, nil)
+		e := &testEngine{model: "m"}
+		e.answer(g.renders(t, 100, 64))
+		server := g.startServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/metrics" {
+				io.WriteString(w, `vllm:cache_config_info{block_size="16",cache_hit_alignment_tokens="64"} 1`)
+				return
+			}
+			e.ServeHTTP(w, r)
+		}))
+		defer server.Close()
+		if err := g.pool.Add(backend.Config{ID: "e", URL: server.URL}); err != nil {
+			t.Fatal(err)
 		}
-		e.ServeHTTP(w, r)
-	}))
-	defer server.Close()
-	if err := g.pool.Add(backend.Config{ID: "e", URL: server.URL}); err != nil {
-		t.Fatal(err)
-	}
-	g.await("engine available", func() bool { return g.facts("e").Standing() == fleet.Available })
-	g.facts("e").SetPrecise(true)
-	source, err := g.index.Open(kvindex.Origin{Backend: g.facts("e").Number})
-	if err != nil {
-		t.Fatal(err)
-	}
-	source.SetLive(true)
-	g.sources["e"] = source
-	g.stores("e", 6)
-	g.expect(200, "/v1/chat/completions", aboutCaches)
-	g.atRest()
-	if got := g.metric(`kvca_index_predicted_tokens_total{backend="e"}`); got != 64 || source.Stats().Blocks != 6 {
-		t.Errorf("%v tokens predicted and %d blocks left, want 64 and 6", got, source.Stats().Blocks)
-	}
+		g.await("engine available", func() bool { return g.facts("e").Standing() == fleet.Available })
+		g.facts("e").SetPrecise(true)
+		source, err := g.index.Open(kvindex.Origin{Backend: g.facts("e").Number})
+		if err != nil {
+			t.Fatal(err)
+		}
+		source.SetLive(true)
+		g.sources["e"] = source
+		g.stores("e", 6)
+		g.expect(200, "/v1/chat/completions", aboutCaches)
+		g.atRest()
+		if got := g.metric(`kvca_index_predicted_tokens_total{backend="e"}`); got != 64 || source.Stats().Blocks != 6 {
+			t.Errorf("%v tokens predicted and %d blocks left, want 64 and 6", got, source.Stats().Blocks)
+		}
+	})
 }
 
 // rankRig is a gateway without KV events before one engine with four ranks. As SGLang it has metrics for
@@ -703,7 +737,7 @@ type rankRig struct {
 
 func newRankRig(t *testing.T, owner string) *rankRig {
 	g := &rankRig{rig: newRig(t, 0)}
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	server := g.startServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.Method == http.MethodPost:
 			g.answer(w, r)
@@ -766,63 +800,71 @@ func TestFollowUpsReachTheirRankOnEachAPIWithoutEvents(t *testing.T) {
 		"/generate":            `{"text":"%s%s"}`,
 	} {
 		t.Run(path, func(t *testing.T) {
-			g, next := newRankRig(t, "sglang"), more
-			if !strings.Contains(form, turns) {
-				next = strings.Repeat("and so on ", 100)
-			}
-			var ranks string
-			for i := range 8 {
-				ranks += g.rankOf(path, fmt.Sprintf(form, long(i, 4000), ""))
-			}
-			for rank := range 4 {
-				if n := strings.Count(ranks, fmt.Sprint(rank)); n != 2 {
-					t.Fatalf("first turns went to the ranks %s", ranks)
+			inVirtualTime(t, func(t *testing.T) {
+				g, next := newRankRig(t, "sglang"), more
+				if !strings.Contains(form, turns) {
+					next = strings.Repeat("and so on ", 100)
 				}
-			}
-			for i := 7; i >= 0; i-- {
-				if got := g.rankOf(path, fmt.Sprintf(form, long(i, 4000), next)); got != ranks[i:i+1] {
-					t.Errorf("conversation %d went from rank %c to %q", i, ranks[i], got)
+				var ranks string
+				for i := range 8 {
+					ranks += g.rankOf(path, fmt.Sprintf(form, long(i, 4000), ""))
 				}
-			}
+				for rank := range 4 {
+					if n := strings.Count(ranks, fmt.Sprint(rank)); n != 2 {
+						t.Fatalf("first turns went to the ranks %s", ranks)
+					}
+				}
+				for i := 7; i >= 0; i-- {
+					if got := g.rankOf(path, fmt.Sprintf(form, long(i, 4000), next)); got != ranks[i:i+1] {
+						t.Errorf("conversation %d went from rank %c to %q", i, ranks[i], got)
+					}
+				}
+			})
 		})
 	}
 }
 
 func TestStoredResponseKeepsItsRank(t *testing.T) {
-	g := newRankRig(t, "sglang")
-	for i := range 8 {
-		want := g.rankOf("/v1/responses", fmt.Sprintf(`{"model":"m","input":%q}`, long(i, 4000)))
-		next := fmt.Sprintf(`{"model":"m","input":"go on","previous_response_id":"resp_%d"}`, g.responses.Load())
-		if got := g.rankOf("/v1/responses", next); got != want {
-			t.Errorf("response %d went from rank %s to %q", i, want, got)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRankRig(t, "sglang")
+		for i := range 8 {
+			want := g.rankOf("/v1/responses", fmt.Sprintf(`{"model":"m","input":%q}`, long(i, 4000)))
+			next := fmt.Sprintf(`{"model":"m","input":"go on","previous_response_id":"resp_%d"}`, g.responses.Load())
+			if got := g.rankOf("/v1/responses", next); got != want {
+				t.Errorf("response %d went from rank %s to %q", i, want, got)
+			}
 		}
-	}
+	})
 }
 
 func TestEngineOrClientChoosesTheRankOfSomeRequests(t *testing.T) {
-	g := newRankRig(t, "vllm")
-	for name, c := range map[string]struct{ path, body, want string }{
-		"a batch":                   {"/v1/completions", fmt.Sprintf(`{"model":"m","prompt":[%q,"b"]}`, long(1, 4000)), ""},
-		"embeddings":                {"/v1/embeddings", `{"model":"m","input":"a"}`, ""},
-		"a path that takes no rank": {"/v1/responses", `{"model":"m","input":"a"}`, ""},
-		"the client's own":          {"/v1/chat/completions", withMembers(chat("a"), `"routed_dp_rank":7`), "7"},
-	} {
-		if got := g.rankOf(c.path, c.body); got != c.want {
-			t.Errorf("%s: rank %q, want %q", name, got, c.want)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRankRig(t, "vllm")
+		for name, c := range map[string]struct{ path, body, want string }{
+			"a batch":                   {"/v1/completions", fmt.Sprintf(`{"model":"m","prompt":[%q,"b"]}`, long(1, 4000)), ""},
+			"embeddings":                {"/v1/embeddings", `{"model":"m","input":"a"}`, ""},
+			"a path that takes no rank": {"/v1/responses", `{"model":"m","input":"a"}`, ""},
+			"the client's own":          {"/v1/chat/completions", withMembers(chat("a"), `"routed_dp_rank":7`), "7"},
+		} {
+			if got := g.rankOf(c.path, c.body); got != c.want {
+				t.Errorf("%s: rank %q, want %q", name, got, c.want)
+			}
 		}
-	}
-	if got := g.rankOf("/v1/chat/completions", chat("a")); got < "0" || got > "3" {
-		t.Errorf("a server with the ranks 4 to 7 got %q, want 0 to 3", got)
-	}
+		if got := g.rankOf("/v1/chat/completions", chat("a")); got < "0" || got > "3" {
+			t.Errorf("a server with the ranks 4 to 7 got %q, want 0 to 3", got)
+		}
+	})
 }
 
 func TestCacheSizeCountsEachRankOnce(t *testing.T) {
-	for _, owner := range []string{"vllm", "sglang"} {
-		s := newRankRig(t, owner).pool.Get("e").Status()
-		if s.CacheTokens != 400_000 || s.Capacity.Tokens.Value != 400_000 || s.Ranks[3] != (backend.RankStatus{Rank: 3, CacheTokens: 100_000}) {
-			t.Errorf("%s: %d tokens, capacity %v, ranks %v", owner, s.CacheTokens, s.Capacity.Tokens, s.Ranks)
+	inVirtualTime(t, func(t *testing.T) {
+		for _, owner := range []string{"vllm", "sglang"} {
+			s := newRankRig(t, owner).pool.Get("e").Status()
+			if s.CacheTokens != 400_000 || s.Capacity.Tokens.Value != 400_000 || s.Ranks[3] != (backend.RankStatus{Rank: 3, CacheTokens: 100_000}) {
+				t.Errorf("%s: %d tokens, capacity %v, ranks %v", owner, s.CacheTokens, s.Capacity.Tokens, s.Ranks)
+			}
 		}
-	}
+	})
 }
 
 // shrinkingEngine is a vLLM whose metrics have four ranks, however many are left.
@@ -831,7 +873,7 @@ type shrinkingEngine struct {
 	named           atomic.Value // the rank of the last request, as a string
 }
 
-func (f *virtualFleet) addShrinking(version string, refuse func(text string) http.HandlerFunc) *shrinkingEngine {
+func (f *rig) addShrinking(version string, refuse func(text string) http.HandlerFunc) *shrinkingEngine {
 	s := new(shrinkingEngine)
 	s.ranks.Store(4)
 	e := f.start("a", func(w http.ResponseWriter, r *http.Request) {
@@ -865,7 +907,7 @@ func TestRefusedRankIsDropped(t *testing.T) {
 	}
 	for name, refuse := range map[string]func(string) http.HandlerFunc{"by status": badRequest, "in a stream": inStream} {
 		for _, left := range []int{2, 1} {
-			atBothDoors(t, fmt.Sprint(name, ", ranks left: ", left), func(f *virtualFleet) {
+			atBothDoors(t, fmt.Sprint(name, ", ranks left: ", left), func(f *rig) {
 				s := f.addShrinking("0.35.0", refuse)
 				s.ranks.Store(int64(left))
 				failed := f.flood(20, time.Second, "fine", func(i int) <-chan reply { return f.begin(chatPath, api.body(long(i, 4000))) })
@@ -883,10 +925,10 @@ func TestRefusedRankIsDropped(t *testing.T) {
 	}
 }
 
-func (f *virtualFleet) isPicker() bool { return strings.Contains(f.Name(), "/picker/") }
+func (f *rig) isPicker() bool { return strings.Contains(f.Name(), "/picker/") }
 
 func TestClientGetsTheRefusalOfItsOwnRank(t *testing.T) {
-	inVirtualFleet(t, "header", func(f *virtualFleet) {
+	inVirtualFleet(t, "header", func(f *rig) {
 		s := f.addShrinking("0.35.0", badRequest)
 		f.want(f.ask(chatPath, chat("hi"), dialect.RankHeader, "7"), 400, "out of range")
 		if n := s.refusals.Load(); n != 1 {
@@ -896,14 +938,14 @@ func TestClientGetsTheRefusalOfItsOwnRank(t *testing.T) {
 }
 
 func TestPickersClientMayRetryARefusedRank(t *testing.T) {
-	behindDataPlane(t, "no rank is left", func(f *virtualFleet, _ *dataPlane) {
+	behindDataPlane(t, "no rank is left", func(f *rig, _ *dataPlane) {
 		f.addShrinking("0.35.0", badRequest).ranks.Store(0)
 		f.want(f.ask(chatPath, chat(long(1, 4000))), 502, "Try again")
 	})
 }
 
 func TestQuotedRefusalDropsNoRank(t *testing.T) {
-	inVirtualFleet(t, "an error repeats the request", func(f *virtualFleet) {
+	inVirtualFleet(t, "an error repeats the request", func(f *rig) {
 		s := f.addShrinking("0.35.0", func(text string) http.HandlerFunc { return badRequest(`invalid input: {"message":"` + text + `"}`) })
 		s.ranks.Store(0)
 		f.want(f.ask(chatPath, chat(long(1, 4000))), 400)
@@ -915,7 +957,7 @@ func TestQuotedRefusalDropsNoRank(t *testing.T) {
 
 func TestVLLMGetsARankForResponsesByItsVersion(t *testing.T) {
 	for version, want := range map[string]bool{"0.32.0": false, "0.35.0": true, "0.100.1rc1.dev2": true, "1.0.0": true, "dev": false} {
-		inVirtualFleet(t, version, func(f *virtualFleet) {
+		inVirtualFleet(t, version, func(f *rig) {
 			s := f.addShrinking(version, badRequest)
 			f.want(f.ask("/v1/responses", fmt.Sprintf(`{"model":"m","input":%q}`, long(1, 4000))), 200)
 			if named := s.named.Load() != ""; named != want {

@@ -40,7 +40,7 @@ func TestEachSpellingOfAModelHasItsRightsAndLimits(t *testing.T) {
 	} {
 		quotas := newPurse()
 		quotas.most["may\n"+model] = 1
-		inVirtualFleet(t, model, func(f *virtualFleet) {
+		inVirtualFleet(t, model, func(f *rig) {
 			f.addListing("ollama", ollamaCards, delayed(time.Second, echoBody))
 			f.addListing("llama", `{"id":"first","aliases":["first","second"]}`, delayed(time.Second, echoBody))
 			for _, name := range names {
@@ -68,7 +68,7 @@ func TestEachSpellingOfAModelHasItsRightsAndLimits(t *testing.T) {
 func TestAdapterIsServedAsSoonAsItIsLoaded(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for path, body := range map[string]string{"/generate": `{"text":"hi","lora_path":"step-%d"}`, chatPath: `{"model":"m:step-%d"}`} {
-		inVirtualFleet(t, path, func(f *virtualFleet) {
+		inVirtualFleet(t, path, func(f *rig) {
 			f.addListing("without", sglangBase, answersJSON(saying("base")))
 			e := f.addListing("with", sglangBase, answersJSON(saying("tuned")))
 			for step := range 10 {
@@ -86,7 +86,7 @@ func TestAdapterIsServedAsSoonAsItIsLoaded(t *testing.T) {
 
 func TestClientsCannotFloodEnginesWithListRequests(t *testing.T) {
 	longtest.SkipIfShort(t)
-	inVirtualFleet(t, "10 s", func(f *virtualFleet) {
+	inVirtualFleet(t, "10 s", func(f *rig) {
 		var models, tags atomic.Int64
 		e := f.addListing("a", ollamaCards, chatAnswer)
 		e.route("/v1/models", func(w http.ResponseWriter, r *http.Request) {
@@ -106,15 +106,15 @@ func TestClientsCannotFloodEnginesWithListRequests(t *testing.T) {
 }
 
 func TestRolloutsKeepTheirEngine(t *testing.T) {
-	for name, turn := range map[string]func(*virtualFleet, int) reply{
-		"token IDs": func(f *virtualFleet, i int) reply {
+	for name, turn := range map[string]func(*rig, int) reply{
+		"token IDs": func(f *rig, i int) reply {
 			return f.ask("/inference/v1/generate", fmt.Sprintf(`{"sampling_params":{"max_tokens":%d},"token_ids":[%s1]}`, 99-i, strings.Repeat("12345,", 500+100*i)))
 		},
-		"routing key": func(f *virtualFleet, i int) reply {
+		"routing key": func(f *rig, i int) reply {
 			return f.ask("/generate", fmt.Sprintf(`{"text":%q}`, long(i, 3000)), "X-SMG-Routing-Key", "episode")
 		},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			for i := range 4 {
 				f.add(fmt.Sprint("e", i), answersJSON(saying("")))
 			}
@@ -129,7 +129,7 @@ func TestRolloutsKeepTheirEngine(t *testing.T) {
 }
 
 func TestMergedTagsKeepWhatTheGatewayDoesNotKnow(t *testing.T) {
-	inVirtualFleet(t, "an old and a new Ollama, and vLLM", func(f *virtualFleet) {
+	inVirtualFleet(t, "an old and a new Ollama, and vLLM", func(f *rig) {
 		f.addListing("a", ollamaCards, echoBody).route("/api/tags", answersJSON(`{"models":[{"name":"tiny:latest","details":{"format":"gguf"}}]}`))
 		f.addListing("b", ollamaCards, echoBody).route("/api/tags", answersJSON(`{"models":[{"name":"tiny:latest","capabilities":["tools"],"later":1,
 			"remote_host":"https://private","details":{"parent_model":"/private","context_length":2048,"embedding_length":64}}]}`))
@@ -146,7 +146,7 @@ func TestMergedTagsKeepWhatTheGatewayDoesNotKnow(t *testing.T) {
 }
 
 func TestOllamasCommandsWorkThroughAFleet(t *testing.T) {
-	inVirtualFleet(t, "two servers", func(f *virtualFleet) {
+	inVirtualFleet(t, "two servers", func(f *rig) {
 		a, b := f.addListing("a", ollamaCards, echoBody), f.addListing("b", ollamaCards, echoBody)
 		f.add("vllm", status(500))
 		listing := answersJSON(`{"models":[{"name":"tiny:latest","size":77,"size_vram":0,"digest":"abcdefabcdef00"},{"name":"Team/Big:7B"}]}`)
@@ -176,7 +176,7 @@ func TestOllamasCommandsWorkThroughAFleet(t *testing.T) {
 }
 
 // addResolving adds an engine of the model m that can load team-a and team-b, and lists these cards too.
-func (f *virtualFleet) addResolving(id, cards string) *virtualEngine {
+func (f *rig) addResolving(id, cards string) *virtualEngine {
 	e := f.start(id, func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		if model := member(string(body), "model"); model != `"m"` && model != `"team-a"` && model != `"team-b"` {
@@ -192,7 +192,7 @@ func (f *virtualFleet) addResolving(id, cards string) *virtualEngine {
 
 func TestAPrefixServesAdaptersThatNoEngineLists(t *testing.T) {
 	var last lastRecord
-	atBothDoors(t, "on demand", func(f *virtualFleet) {
+	atBothDoors(t, "on demand", func(f *rig) {
 		f.addResolving("e", "")
 		ask := func(tenant, model string) reply {
 			return f.ask(chatPath, `{"model":"`+model+`"}`, "Authorization", tenant)
@@ -220,7 +220,7 @@ func TestAPrefixServesAdaptersThatNoEngineLists(t *testing.T) {
 }
 
 func TestAnAdaptersLimitAppliesBeforeItsFirstSuccess(t *testing.T) {
-	inVirtualFleet(t, "limited", func(f *virtualFleet) {
+	inVirtualFleet(t, "limited", func(f *rig) {
 		f.addResolving("e", "")
 		f.want(f.ask(chatPath, `{"model":"team-missing"}`, "Authorization", "key"), 404)
 		f.want(f.ask(chatPath, `{"model":"team-missing"}`, "Authorization", "key"), 429, "team-missing")
@@ -230,7 +230,7 @@ func TestAnAdaptersLimitAppliesBeforeItsFirstSuccess(t *testing.T) {
 }
 
 func TestAnAdapterThatOneEngineListsIsServedByAllWithItsPrefix(t *testing.T) {
-	inVirtualFleet(t, "listed", func(f *virtualFleet) {
+	inVirtualFleet(t, "listed", func(f *rig) {
 		f.addResolving("first", `,{"id":"team-a","parent":"m"}`)
 		f.addResolving("later", "")
 		f.must(f.pool.Drain("first"))
@@ -257,7 +257,7 @@ type modelHost struct {
 	failures map[string]http.HandlerFunc // in place of a model's load or answer
 }
 
-func (f *virtualFleet) addModelHost(id, owner string, room int, loaded ...string) *modelHost {
+func (f *rig) addModelHost(id, owner string, room int, loaded ...string) *modelHost {
 	h := &modelHost{owner: owner, room: room, loaded: loaded, work: map[string]int{}, failures: map[string]http.HandlerFunc{}}
 	h.virtualEngine = f.start(id, h.generate)
 	h.route("/v1/models", h.list)
@@ -357,7 +357,7 @@ func chatFor(model string, seed int) string {
 }
 
 func TestLoadedModelEvictsTheOtherUnlessTheHostKeepsSeveral(t *testing.T) {
-	inVirtualFleet(t, "one model", func(f *virtualFleet) {
+	inVirtualFleet(t, "one model", func(f *rig) {
 		first, second := f.addModelHost("first", "llama-swap", 1, "a"), f.addModelHost("second", "llama-swap", 1, "a")
 		f.want(f.ask(chatPath, chatFor("b", 0)), 200)
 		failed := f.flood(3, 0, "fine", func(i int) <-chan reply { return f.begin(chatPath, chatFor("a", i+1)) })
@@ -366,7 +366,7 @@ func TestLoadedModelEvictsTheOtherUnlessTheHostKeepsSeveral(t *testing.T) {
 		}
 	})
 	for owner, loaded := range map[string][]string{"llama-swap": {"a", "c"}, "llamacpp": {"a"}} {
-		inVirtualFleet(t, "several on "+owner, func(f *virtualFleet) {
+		inVirtualFleet(t, "several on "+owner, func(f *rig) {
 			h := f.addModelHost("host", owner, 3, loaded...)
 			h.with(func() { h.loaded = []string{"a"} })
 			time.Sleep(10 * time.Second)
@@ -380,7 +380,7 @@ func TestLoadedModelEvictsTheOtherUnlessTheHostKeepsSeveral(t *testing.T) {
 
 func TestStray502IsRetriedWhereTheModelIsLoaded(t *testing.T) {
 	for strays, wantBackend := range map[int64]string{1: "first", 2: "second"} {
-		inVirtualFleet(t, wantBackend, func(f *virtualFleet) {
+		inVirtualFleet(t, wantBackend, func(f *rig) {
 			var asked atomic.Int64
 			f.addModelHost("first", "llama-swap", 1, "a").fail("a", func(w http.ResponseWriter, r *http.Request) {
 				if asked.Add(1) <= strays {
@@ -431,7 +431,7 @@ func TestModelThatFailsOnOneHostAvoidsOnlyThatHost(t *testing.T) {
 	// With sendLoadingState, llama-swap has begun a stream before the load fails.
 	inStream := answers(200, eventStream, chunk+`{"src":"llama-swap","error":{"message":"unspecific error"}}`)
 	for name, failure := range map[string]http.HandlerFunc{"known words": failsToLoad, "in a stream": inStream} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			bad := f.addModelHost("bad", "llama-swap", 2, "a", "c")
 			bad.fail("c", failure)
 			f.addModelHost("good", "llama-swap", 1, "b")
@@ -450,7 +450,7 @@ func TestModelThatFailsOnOneHostAvoidsOnlyThatHost(t *testing.T) {
 }
 
 func TestModelThatHasFailedIsAvoidedForAsLongAsItStaysLoading(t *testing.T) {
-	inVirtualFleet(t, "as build 9222 with a damaged file", func(f *virtualFleet) {
+	inVirtualFleet(t, "as build 9222 with a damaged file", func(f *rig) {
 		bad := f.addModelHost("bad", "llamacpp", 2, "a")
 		bad.fail("c", answers(500, "application/json", `{"error":{"code":500,"message":"model name=c failed to load","type":"server_error"}}`))
 		f.ask(chatPath, chatFor("c", 0))
@@ -468,7 +468,7 @@ func TestModelThatHasFailedIsAvoidedForAsLongAsItStaysLoading(t *testing.T) {
 }
 
 func TestHostThatFailsAllItsModelsOpensItsBreaker(t *testing.T) {
-	inVirtualFleet(t, "500", func(f *virtualFleet) {
+	inVirtualFleet(t, "500", func(f *rig) {
 		bad := f.addModelHost("bad", "llama-swap", 2, "a", "c")
 		bad.answer(status(500))
 		f.addModelHost("good", "llama-swap", 1, "b")
@@ -486,7 +486,7 @@ func TestLlamaSwapsAliasReachesItUnchanged(t *testing.T) {
 	const model = `{"id":"qwen","owned_by":"llama-swap","status":{"value":"loaded"},"meta":{"llamaswap":{"type":"model","aliases":["qwen:high"]}}}`
 	const alias = `{"id":"qwen:high","owned_by":"llama-swap","status":{"value":"loaded"},"meta":{"llamaswap":{"type":"alias","modelID":"qwen"}}}`
 	for cards, isListed := range map[string]bool{model: false, model + "," + alias: true} {
-		inVirtualFleet(t, fmt.Sprint("listed: ", isListed), func(f *virtualFleet) {
+		inVirtualFleet(t, fmt.Sprint("listed: ", isListed), func(f *rig) {
 			f.addListing("with", cards, echoBody)
 			f.addListing("without", `{"id":"qwen","owned_by":"llama-swap","status":{"value":"loaded"}}`, status(404))
 			for i := range 4 {
@@ -501,7 +501,7 @@ func TestLlamaSwapsAliasReachesItUnchanged(t *testing.T) {
 }
 
 func TestModelListCallsAModelLoadedIfOneHostHasIt(t *testing.T) {
-	inVirtualFleet(t, "three hosts", func(f *virtualFleet) {
+	inVirtualFleet(t, "three hosts", func(f *rig) {
 		f.addModelHost("first", "llama-swap", 1, "a")
 		f.addModelHost("second", "llamacpp", 1, "b")
 		states := func() (all []string) {
@@ -553,7 +553,7 @@ func TestRouterModesMetricsAreTheSumOfItsLoadedModels(t *testing.T) {
 
 func TestQueueOfOneModelInRouterModeKeepsNoOtherModelWaiting(t *testing.T) {
 	for other, wantPeak := range map[string]int{"b": 2, "c": 4} { // a model that is not loaded has the default slots at first
-		inVirtualFleet(t, other, func(f *virtualFleet) {
+		inVirtualFleet(t, other, func(f *rig) {
 			var inEngine peakCounter
 			h := f.addModelHost("host", "llamacpp", 2, "a", "b")
 			h.fail(other, inEngine.answers(chatAnswer))
@@ -590,7 +590,7 @@ func TestOllamaRunsOneRequestAtATimeOnlyWhereItsVersionDoes(t *testing.T) {
 			{"plain:8b", "0.24.0", 3},
 		} {
 			model, want := c.model, c.want
-			inVirtualFleet(t, fmt.Sprint(c, " under ", most), func(f *virtualFleet) {
+			inVirtualFleet(t, fmt.Sprint(c, " under ", most), func(f *rig) {
 				var inEngine peakCounter
 				e := f.start("ollama", inEngine.answers(chatAnswer))
 				e.route("/v1/models", answersJSON(`{"data":[{"id":"hybrid:9b","owned_by":"library"},{"id":"plain:8b"},{"id":"embed:1b"},{"id":"mlx:8b"}]}`))

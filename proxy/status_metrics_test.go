@@ -205,9 +205,11 @@ func TestAlertsFireOnWhatTheyAreFor(t *testing.T) {
 
 func TestPromtoolAcceptsLiveMetrics(t *testing.T) {
 	longtest.SkipIfShort(t)
-	g := newRig(t, 2)
-	g.expect(200, "/v1/chat/completions", chat(long(1, 2000)))
-	promtool(t, g.metrics(), "check", "metrics")
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 2)
+		g.expect(200, "/v1/chat/completions", chat(long(1, 2000)))
+		promtool(t, g.metrics(), "check", "metrics")
+	})
 }
 
 // cachesNothing counts a token for each four bytes of the body. details are the further members of its usage.
@@ -225,7 +227,7 @@ const noneCached = `,"prompt_tokens_details":{"cached_tokens":0}`
 const cacheWindow = 10 * time.Minute
 
 // cacheOverview returns the answer of GET /cache.
-func (f *virtualFleet) cacheOverview() (o accounting.CacheOverview) {
+func (f *rig) cacheOverview() (o accounting.CacheOverview) {
 	time.Sleep(time.Second) // a request is counted after its answer
 	w := httptest.NewRecorder()
 	(&AdminConfig{Proxy: f.proxy}).serveCache(w, httptest.NewRequest(http.MethodGet, "/cache", nil))
@@ -234,7 +236,7 @@ func (f *virtualFleet) cacheOverview() (o accounting.CacheOverview) {
 }
 
 // wantCacheLine checks the only model's text, and the words of its only remedy. cause is "" for no remedy.
-func (f *virtualFleet) wantCacheLine(text string, cause ticket.MissCause, remedy string) {
+func (f *rig) wantCacheLine(text string, cause ticket.MissCause, remedy string) {
 	f.Helper()
 	o := f.cacheOverview()
 	if len(o.Models) != 1 {
@@ -249,26 +251,26 @@ func (f *virtualFleet) wantCacheLine(text string, cause ticket.MissCause, remedy
 
 func TestCacheLineNamesTheCauseAndItsRemedy(t *testing.T) {
 	opening, question := long(1, 20_000), long(2, 10_000)
-	turns := func(f *virtualFleet, between func()) {
+	turns := func(f *rig, between func()) {
 		time.Sleep(cacheWindow)
 		f.want(f.ask(chatPath, chat(opening)), 200)
 		between()
 		f.want(f.ask(chatPath, chat(opening, "fine", question)), 200)
 	}
 	const allows = "0 % of prompt tokens cached, of 40 % that the traffic allows. "
-	atBothDoors(t, "evicted", func(f *virtualFleet) {
+	atBothDoors(t, "evicted", func(f *rig) {
 		f.add("a", cachesNothing(noneCached))
 		turns(f, func() { f.want(f.ask("/v1/embeddings", `{"model":"m","input":"`+question+`"}`), 200) })
 		f.wantCacheLine(allows+"Missed: 40 % evicted.", ticket.MissEvicted, "report it. The caches are too small")
 	})
-	inVirtualFleet(t, "slots", func(f *virtualFleet) {
+	inVirtualFleet(t, "slots", func(f *rig) {
 		f.add("a", cachesNothing(noneCached))
 		turns(f, func() {
 			f.facts("a").Describe(fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheSlots, From: fleet.FromEngine}})
 		})
 		f.wantCacheLine(allows+"Missed: 40 % evicted.", ticket.MissEvicted, "--parallel")
 	})
-	inVirtualFleet(t, "lost", func(f *virtualFleet) {
+	inVirtualFleet(t, "lost", func(f *rig) {
 		f.add("a", cachesNothing(noneCached))
 		turns(f, func() {
 			f.add("b", cachesNothing(noneCached))
@@ -276,26 +278,26 @@ func TestCacheLineNamesTheCauseAndItsRemedy(t *testing.T) {
 		})
 		f.wantCacheLine(allows+"Missed: 40 % lost by an engine.", ticket.MissLost, "restarted")
 	})
-	inVirtualFleet(t, "elsewhere", func(f *virtualFleet) {
+	inVirtualFleet(t, "elsewhere", func(f *rig) {
 		f.must(f.router.SetPolicies("round-robin", nil))
 		f.add("a", cachesNothing(noneCached))
 		f.add("b", cachesNothing(noneCached))
 		turns(f, func() {})
 		f.wantCacheLine(allows+"Missed: 40 % on another engine.", ticket.MissElsewhere, "--policy cost")
 	})
-	inVirtualFleet(t, "forgotten", func(f *virtualFleet) {
+	inVirtualFleet(t, "forgotten", func(f *rig) {
 		f.must(f.router.SetPolicies("round-robin", nil))
 		f.add("a", cachesNothing(noneCached))
 		f.add("b", cachesNothing(noneCached))
 		turns(f, func() { f.blocks.RemoveExpired(48*time.Hour, 1<<20) })
 		f.wantCacheLine(allows+"Missed: 40 % on another engine.", ticket.MissElsewhere, "longer --ttl")
 	})
-	inVirtualFleet(t, "no counts", func(f *virtualFleet) {
+	inVirtualFleet(t, "no counts", func(f *rig) {
 		f.add("a", cachesNothing(""))
 		turns(f, func() {})
 		f.wantCacheLine("1 of 1 follow-ups went to the engine of their previous request. Its engines report no cached tokens.", "", "")
 	})
-	inVirtualFleet(t, "changed", func(f *virtualFleet) {
+	inVirtualFleet(t, "changed", func(f *rig) {
 		f.add("a", cachesNothing(noneCached))
 		time.Sleep(cacheWindow)
 		for minute, body := range []string{chat(opening), chat(opening, "fine", question)} {
@@ -306,7 +308,7 @@ func TestCacheLineNamesTheCauseAndItsRemedy(t *testing.T) {
 }
 
 func TestYoungNodeSaysThatEarlierPromptsCountAsNew(t *testing.T) {
-	inVirtualFleet(t, "a long prompt", func(f *virtualFleet) {
+	inVirtualFleet(t, "a long prompt", func(f *rig) {
 		f.add("a", cachesNothing(noneCached))
 		time.Sleep(2 * time.Minute)
 		f.want(f.ask(chatPath, chat(long(1, 20_000))), 200)
@@ -317,7 +319,7 @@ func TestYoungNodeSaysThatEarlierPromptsCountAsNew(t *testing.T) {
 }
 
 func TestUncacheableRequestsCountInNoHitRate(t *testing.T) {
-	inVirtualFleet(t, "beside a chat", func(f *virtualFleet) {
+	inVirtualFleet(t, "beside a chat", func(f *rig) {
 		e := f.add("a", chatAnswer)
 		f.want(f.ask(chatPath, chat("hi")), 200)
 		e.answer(cachesNothing(noneCached))
@@ -342,46 +344,50 @@ func timedTurn(n int) string {
 }
 
 func TestChangingSystemTextIsReported(t *testing.T) {
-	g := newRig(t, 2, with(func(c *rigConfig) { c.Tenants = people{"a": {Name: "acme"}} }))
-	for n := range 3 {
-		g.expect(200, "/v1/chat/completions", timedTurn(n), "Authorization", "Bearer a")
-	}
-	const where = "byte 79 of the system text"
-	for tenant, want := range map[string]bool{"acme": true, "other": false} {
-		if _, text := g.adminDo("POST", "/explain?tenant="+tenant, timedTurn(3)); strings.Contains(text, where) != want {
-			t.Errorf("explained for %s: %s", tenant, text)
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 2, with(func(c *rigConfig) { c.Tenants = people{"a": {Name: "acme"}} }))
+		for n := range 3 {
+			g.expect(200, "/v1/chat/completions", timedTurn(n), "Authorization", "Bearer a")
 		}
-	}
-	list := g.proxy.prompts.PrefixChanges.List()
-	if len(list) != 1 || list[0].Requests != 2 || list[0].Tenant != "acme" || list[0].LostTokens == 0 {
-		t.Fatalf("changes %+v", list)
-	}
-	for path, want := range map[string]string{
-		"/cluster/status": where,
-		"/metrics":        fmt.Sprintf(`kvca_prefix_change_lost_tokens_total{model="m"} %d`, list[0].LostTokens),
-	} {
-		if _, text := g.adminDo("GET", path, ""); !strings.Contains(text, want) {
-			t.Errorf("%s lacks %s", path, want)
+		const where = "byte 79 of the system text"
+		for tenant, want := range map[string]bool{"acme": true, "other": false} {
+			if _, text := g.adminDo("POST", "/explain?tenant="+tenant, timedTurn(3)); strings.Contains(text, where) != want {
+				t.Errorf("explained for %s: %s", tenant, text)
+			}
 		}
-	}
+		list := g.proxy.prompts.PrefixChanges.List()
+		if len(list) != 1 || list[0].Requests != 2 || list[0].Tenant != "acme" || list[0].LostTokens == 0 {
+			t.Fatalf("changes %+v", list)
+		}
+		for path, want := range map[string]string{
+			"/cluster/status": where,
+			"/metrics":        fmt.Sprintf(`kvca_prefix_change_lost_tokens_total{model="m"} %d`, list[0].LostTokens),
+		} {
+			if _, text := g.adminDo("GET", path, ""); !strings.Contains(text, want) {
+				t.Errorf("%s lacks %s", path, want)
+			}
+		}
+	})
 }
 
 func TestDroppedSystemLineRestoresTheMatch(t *testing.T) {
-	records := new(book)
-	g := newRig(t, 1, with(func(c *rigConfig) { c.DropSystemLines, c.Observers = []string{"Time:"}, append(c.Observers, records) }))
-	for n := range 2 {
-		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-			if body, _ := io.ReadAll(r.Body); string(body) != strings.Replace(timedTurn(n), fmt.Sprintf(`Time: %d\n`, n), "", 1) {
-				t.Errorf("the engine got %.200s", body)
-			}
-			io.WriteString(w, saying(""))
-		})
-		g.expect(200, "/v1/chat/completions", timedTurn(n))
-		records.last(g, n+1)
-	}
-	if d := records.last(g, 2).Decision; d.MatchedBlocks < 7 || len(g.proxy.prompts.PrefixChanges.List()) > 0 {
-		t.Errorf("decision %v, changes %+v", d, g.proxy.prompts.PrefixChanges.List())
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		records := new(book)
+		g := newRig(t, 1, with(func(c *rigConfig) { c.DropSystemLines, c.Observers = []string{"Time:"}, append(c.Observers, records) }))
+		for n := range 2 {
+			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+				if body, _ := io.ReadAll(r.Body); string(body) != strings.Replace(timedTurn(n), fmt.Sprintf(`Time: %d\n`, n), "", 1) {
+					t.Errorf("the engine got %.200s", body)
+				}
+				io.WriteString(w, saying(""))
+			})
+			g.expect(200, "/v1/chat/completions", timedTurn(n))
+			records.last(g, n+1)
+		}
+		if d := records.last(g, 2).Decision; d.MatchedBlocks < 7 || len(g.proxy.prompts.PrefixChanges.List()) > 0 {
+			t.Errorf("decision %v, changes %+v", d, g.proxy.prompts.PrefixChanges.List())
+		}
+	})
 }
 
 func (f *diagnosed) wantMetrics(want map[string]float64) {

@@ -52,7 +52,7 @@ func (in *inbox) serve(w http.ResponseWriter, r *http.Request) {
 }
 
 // sent asks as a tenant, and returns the body that the engine has got.
-func (in *inbox) sent(f *virtualFleet, tenant, path, body string, header ...string) string {
+func (in *inbox) sent(f *rig, tenant, path, body string, header ...string) string {
 	f.Helper()
 	f.want(f.ask(path, body, append(header, "Authorization", tenant)...), 200)
 	in.mu.Lock()
@@ -67,7 +67,7 @@ func member(body, name string) string {
 	return string(members[name])
 }
 
-func wantDistinct(f *virtualFleet, what string, values ...string) {
+func wantDistinct(f *rig, what string, values ...string) {
 	f.Helper()
 	if sorted := slices.Compact(slices.Sorted(slices.Values(values))); len(sorted) < len(values) || sorted[0] == "" {
 		f.Errorf("%s: %q, want all different and none missing", what, values)
@@ -75,7 +75,7 @@ func wantDistinct(f *virtualFleet, what string, values ...string) {
 }
 
 func TestEachTenantHasItsOwnSaltOnEveryPathThatTakesOne(t *testing.T) {
-	atBothDoors(t, "defaults", func(f *virtualFleet) {
+	atBothDoors(t, "defaults", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
 		for _, path := range []string{
@@ -100,7 +100,7 @@ func TestEachTenantHasItsOwnSaltOnEveryPathThatTakesOne(t *testing.T) {
 }
 
 func TestAClientsSaltIsMixedWithItsTenants(t *testing.T) {
-	atBothDoors(t, "defaults", func(f *virtualFleet) {
+	atBothDoors(t, "defaults", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
 		salt := func(tenant, members string, header ...string) string {
@@ -130,7 +130,7 @@ func TestAClientsSaltIsMixedWithItsTenants(t *testing.T) {
 }
 
 func TestShareCachesLeavesOnlyTheSaltsOfTheKeysFile(t *testing.T) {
-	inVirtualFleet(t, "shared", func(f *virtualFleet) {
+	inVirtualFleet(t, "shared", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
 		if a, x := in.sent(f, "a", chatPath, chat("hi")), in.sent(f, "x", chatPath, chat("hi")); a != chat("hi") || member(x, "cache_salt") != `"group"` {
@@ -156,7 +156,7 @@ func refusesSalts(in *inbox, refusals *int) http.HandlerFunc {
 }
 
 func TestAnEngineThatRejectsAnAddedFieldIsServedWithout(t *testing.T) {
-	inVirtualFleet(t, "unknown engine", func(f *virtualFleet) {
+	inVirtualFleet(t, "unknown engine", func(f *rig) {
 		var in inbox
 		refusals := 0
 		f.add("e", refusesSalts(&in, &refusals))
@@ -184,7 +184,7 @@ func TestAnEngineThatRejectsAnAddedFieldIsServedWithout(t *testing.T) {
 }
 
 func TestBehindADataPlaneTheClientsRetryGoesWithoutARefusedSalt(t *testing.T) {
-	behindDataPlane(t, "picker", func(f *virtualFleet, _ *dataPlane) {
+	behindDataPlane(t, "picker", func(f *rig, _ *dataPlane) {
 		var in inbox
 		f.add("e", refusesSalts(&in, new(int)))
 		f.want(f.ask(chatPath, chat("hi"), "Authorization", "a"), 503, "Try again")
@@ -194,7 +194,7 @@ func TestBehindADataPlaneTheClientsRetryGoesWithoutARefusedSalt(t *testing.T) {
 
 func TestNoRequestTakesItsSaltAway(t *testing.T) {
 	for _, owner := range []string{"vllm", "sglang", "unknown"} {
-		atBothDoors(t, owner, func(f *virtualFleet) {
+		atBothDoors(t, owner, func(f *rig) {
 			var salts []string
 			f.addListing("e", `{"id":"m","owned_by":"`+owner+`"}`, func(w http.ResponseWriter, r *http.Request) {
 				body, _ := io.ReadAll(r.Body)
@@ -226,7 +226,7 @@ func TestMediaUUIDsAreEachTenantsOwn(t *testing.T) {
 	const part = `{"type":"image_url","image_url":{"url":"http://host/i"},"uuid":"image-1"}`
 	const message = `{"role":"user","content":[{"type":"text","text":"hi"},` + part + `]}`
 	renamed := regexp.MustCompile(`d":"([0-9a-f]{32})"}|\["([0-9a-f]{32})"\]`)
-	atBothDoors(t, "defaults", func(f *virtualFleet) {
+	atBothDoors(t, "defaults", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
 		for _, c := range []struct{ path, members string }{
@@ -266,7 +266,7 @@ func TestMediaUUIDsAreEachTenantsOwn(t *testing.T) {
 }
 
 func TestATenantsRIDBeginsNoOther(t *testing.T) {
-	inVirtualFleet(t, "defaults", func(f *virtualFleet) {
+	inVirtualFleet(t, "defaults", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
 		rid := func(tenant, rid string) string {
@@ -308,7 +308,7 @@ func TestSteeringNeverDropsWhatShapesTheAnswer(t *testing.T) {
 		{`"operators_own":1`, "x-x"},
 	}
 	for i, mode := range []string{"", bodyfilter.SteeringStrip, bodyfilter.SteeringRefuse} {
-		atBothDoors(t, "mode "+mode, func(f *virtualFleet) {
+		atBothDoors(t, "mode "+mode, func(f *rig) {
 			var in inbox
 			f.add("e", in.serve)
 			for _, c := range members {
@@ -340,7 +340,7 @@ func TestSteeringPassesWithoutTenantsOrOnRequest(t *testing.T) {
 		"no tenants": with(func(*rigConfig) {}),
 		"pass":       withSomeTenants(func(c *rigConfig) { c.Steering.Mode = bodyfilter.SteeringPass }),
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			var in inbox
 			f.add("e", in.serve)
 			if got := in.sent(f, "a", chatPath, members+"}"); !strings.HasPrefix(got, members) {
@@ -351,7 +351,7 @@ func TestSteeringPassesWithoutTenantsOrOnRequest(t *testing.T) {
 }
 
 func TestAVendorsKeyBesideATokenReachesNoEngine(t *testing.T) {
-	atBothDoors(t, "no tenants", func(f *virtualFleet) {
+	atBothDoors(t, "no tenants", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
 		for _, c := range []struct{ authorization, apiKey, want string }{
@@ -377,7 +377,7 @@ func TestStatusNamesThePathsAtWhichAnEngineLacksSalts(t *testing.T) {
 		{"sglang", "/server_info", `{"frontend":"python"}`, "/v1/embeddings"},
 		{"strict", "/none", "", "/v1/completions and /v1/embeddings and /v1/messages"},
 	} {
-		inVirtualFleet(t, c.owner, func(f *virtualFleet) {
+		inVirtualFleet(t, c.owner, func(f *rig) {
 			e := f.start("e", chatAnswer)
 			e.owner = c.owner
 			if c.owner == "strict" {
@@ -446,7 +446,7 @@ func (e *saltlessEngine) serve(w http.ResponseWriter, r *http.Request) {
 var cachedCount = regexp.MustCompile(`cached_(?:tokens|count)":(\d+)`)
 
 // shownCached returns the cached tokens that a tenant's response shows.
-func (f *virtualFleet) shownCached(tenant, path, body string) int {
+func (f *rig) shownCached(tenant, path, body string) int {
 	f.Helper()
 	r := f.ask(path, body, "Authorization", tenant)
 	count := cachedCount.FindStringSubmatch(r.text)
@@ -457,7 +457,7 @@ func (f *virtualFleet) shownCached(tenant, path, body string) int {
 	return n
 }
 
-func (f *virtualFleet) addSaltless(owner, metrics string) *saltlessEngine {
+func (f *rig) addSaltless(owner, metrics string) *saltlessEngine {
 	engine := new(saltlessEngine)
 	e := f.start("e", engine.serve)
 	e.owner = owner
@@ -479,7 +479,7 @@ func TestNoResponseShowsAnotherTenantsCachedTokens(t *testing.T) {
 		"LMCache":           {"vllm", "lmcache:num_hit_tokens_total", chatPath, `"stream":true`},
 		"3FS":               {"vllm", "vllm:hf3fs_save_duration_seconds_count", chatPath, `"stream":false`},
 	} {
-		atBothDoors(t, name, func(f *virtualFleet) {
+		atBothDoors(t, name, func(f *rig) {
 			engine := f.addSaltless(c.owner, c.metrics)
 			shown := func(tenant string, messages ...string) int {
 				return f.shownCached(tenant, c.path, withMembers(chat(messages...), c.fields))
@@ -505,7 +505,7 @@ func TestNoResponseShowsAnotherTenantsCachedTokens(t *testing.T) {
 }
 
 func TestLlamaCppComputesAPromptThatItsTenantHasNeverSent(t *testing.T) {
-	inVirtualFleet(t, "two tenants", func(f *virtualFleet) {
+	inVirtualFleet(t, "two tenants", func(f *rig) {
 		engine, body := f.addSaltless("llamacpp", ""), chat(long(1, 4000))
 		for i, step := range []struct {
 			tenant, body string
@@ -525,7 +525,7 @@ func TestTenantsThatShareNoBackendOrShareOnPurposePayNothing(t *testing.T) {
 		"other models":   {withRoster(tenant.Tenant{Name: "a"}, tenant.Tenant{Name: "b", Models: []string{"other"}})},
 		"--share-caches": {withTwoTenants, with(func(c *rigConfig) { c.ShareCaches = true })},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			engine, text := f.addSaltless("llamacpp", ""), long(1, 4000)
 			engine.prompts = []string{text} // from before the gateway's start
 			if got := f.shownCached("a", chatPath, chat(text)); got != len(text)/4 || f.findingOf(finding.CacheSaltIgnored).Backend != "" {
@@ -536,7 +536,7 @@ func TestTenantsThatShareNoBackendOrShareOnPurposePayNothing(t *testing.T) {
 }
 
 func TestShareCachesDoesNotOpenTheCacheOfATenantWithASalt(t *testing.T) {
-	inVirtualFleet(t, "one salt", func(f *virtualFleet) {
+	inVirtualFleet(t, "one salt", func(f *rig) {
 		f.addSaltless("library", "")
 		body := withMembers(chat(long(1, 4000)), `"stream":false`)
 		f.shownCached("a", "/api/chat", body)
@@ -555,7 +555,7 @@ func TestVLLMsStoresKeepTenantsApartOrAreNamed(t *testing.T) {
 		"vllm:hf3fs_save_duration_seconds_count":        {false, true, "e keeps prompts in 3FS"},
 		"vllm:lmcache_mp_lookup_duration_seconds_count": {},
 	} {
-		inVirtualFleet(t, metric, func(f *virtualFleet) {
+		inVirtualFleet(t, metric, func(f *rig) {
 			engine, body := f.addSaltless("vllm", metric), chat(long(1, 4000))
 			f.shownCached("a", chatPath, body)
 			tagOfA := member(engine.body, "kv_transfer_params")
@@ -583,7 +583,7 @@ func TestTheOnlyTenantMaySteerItsEngines(t *testing.T) {
 		"limited to some": {withRoster(tenant.Tenant{Name: "a", Models: []string{"m"}}), 403},
 		"one of two":      {withTwoTenants, 403},
 	} {
-		inVirtualFleet(t, name, func(f *virtualFleet) {
+		inVirtualFleet(t, name, func(f *rig) {
 			var in inbox
 			f.add("e", in.serve)
 			if r := f.ask(chatPath, body+"}", "Authorization", "a"); r.status != c.want || c.want == 200 && !strings.HasPrefix(in.bodies[0], body) {
@@ -636,47 +636,49 @@ func TestStoredResponsesBelongToTheirTenant(t *testing.T) {
 		{"shared", true, []rigOption{tenants, shared}, 200},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			g := newRig(t, 2, c.options...)
-			g.storing(c.own)
-			var made struct{ ID string }
-			text := g.expect(200, "/v1/responses", `{"model":"m","input":"hi","request_id":"resp_of_another"}`, "Authorization", "Bearer a")
-			if err := json.Unmarshal([]byte(text), &made); err != nil || made.ID == "resp_of_another" {
-				t.Fatalf("%s %v", text, err)
-			}
-			ask := func(url, key, method, path, body string) int {
-				r, err := http.NewRequestWithContext(t.Context(), method, url+path, strings.NewReader(body))
-				if err != nil {
-					t.Fatal(err)
+			inVirtualTime(t, func(t *testing.T) {
+				g := newRig(t, 2, c.options...)
+				g.storing(c.own)
+				var made struct{ ID string }
+				text := g.expect(200, "/v1/responses", `{"model":"m","input":"hi","request_id":"resp_of_another"}`, "Authorization", "Bearer a")
+				if err := json.Unmarshal([]byte(text), &made); err != nil || made.ID == "resp_of_another" {
+					t.Fatalf("%s %v", text, err)
 				}
-				r.Header.Set("Authorization", "Bearer "+key)
-				answer, err := http.DefaultClient.Do(r)
-				if err != nil {
-					t.Fatal(err)
+				ask := func(url, key, method, path, body string) int {
+					r, err := http.NewRequestWithContext(t.Context(), method, url+path, strings.NewReader(body))
+					if err != nil {
+						t.Fatal(err)
+					}
+					r.Header.Set("Authorization", "Bearer "+key)
+					answer, err := g.client.Client().Do(r)
+					if err != nil {
+						t.Fatal(err)
+					}
+					answer.Body.Close()
+					return answer.StatusCode
 				}
-				answer.Body.Close()
-				return answer.StatusCode
-			}
-			later := g.secondNode().URL
-			more := fmt.Sprintf(`{"model":"m","input":"go on","previous_response_id":%q}`, made.ID)
-			for _, q := range []struct{ method, path, body string }{
-				{"GET", "/v1/responses/" + made.ID, ""},
-				{"POST", "/v1/responses/" + made.ID + "/cancel", ""},
-				{"POST", "/v1/responses", more},
-				{"DELETE", "/v1/responses/" + made.ID, ""},
-			} {
-				if got := ask(g.client.URL, "b", q.method, q.path, q.body); got != c.other {
-					t.Errorf("%s %s of another tenant: %d, want %d", q.method, q.path, got, c.other)
+				later := g.secondNode().URL
+				more := fmt.Sprintf(`{"model":"m","input":"go on","previous_response_id":%q}`, made.ID)
+				for _, q := range []struct{ method, path, body string }{
+					{"GET", "/v1/responses/" + made.ID, ""},
+					{"POST", "/v1/responses/" + made.ID + "/cancel", ""},
+					{"POST", "/v1/responses", more},
+					{"DELETE", "/v1/responses/" + made.ID, ""},
+				} {
+					if got := ask(g.client.URL, "b", q.method, q.path, q.body); got != c.other {
+						t.Errorf("%s %s of another tenant: %d, want %d", q.method, q.path, got, c.other)
+					}
+					if got := ask(g.client.URL, "a", q.method, q.path, q.body); got != 200 {
+						t.Errorf("%s %s of its tenant: %d", q.method, q.path, got)
+					}
+					if got := ask(later, "a", q.method, q.path, q.body); got != 200 {
+						t.Errorf("%s %s through another node: %d", q.method, q.path, got)
+					}
+					if got := ask(later, "b", q.method, q.path, q.body); got != c.other {
+						t.Errorf("%s %s of another tenant through another node: %d, want %d", q.method, q.path, got, c.other)
+					}
 				}
-				if got := ask(g.client.URL, "a", q.method, q.path, q.body); got != 200 {
-					t.Errorf("%s %s of its tenant: %d", q.method, q.path, got)
-				}
-				if got := ask(later, "a", q.method, q.path, q.body); got != 200 {
-					t.Errorf("%s %s through another node: %d", q.method, q.path, got)
-				}
-				if got := ask(later, "b", q.method, q.path, q.body); got != c.other {
-					t.Errorf("%s %s of another tenant through another node: %d, want %d", q.method, q.path, got, c.other)
-				}
-			}
+			})
 		})
 	}
 }

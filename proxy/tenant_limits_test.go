@@ -76,163 +76,173 @@ func (p *purse) spent(key string) (tokens int64, under int) {
 }
 
 func TestAStreamThatIsLeftEarlyIsPaidFor(t *testing.T) {
-	p := newPurse()
-	g := newRig(t, 1, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", Limits: quota.Limit{Tokens: 1}}}
-		c.Limiter = tenant.NewLimiter(p, nil)
-	}))
-	const chunks = 50
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		io.Copy(io.Discard, r.Body)
-		w.Header().Set("Content-Type", "text/event-stream")
-		for range chunks {
-			fmt.Fprint(w, "data: {\"choices\":[{\"delta\":{\"content\":\"x\"}}]}\n\n")
-			w.(http.Flusher).Flush()
+	inVirtualTime(t, func(t *testing.T) {
+		p := newPurse()
+		g := newRig(t, 1, with(func(c *rigConfig) {
+			c.Tenants = people{"a": {Name: "a", Limits: quota.Limit{Tokens: 1}}}
+			c.Limiter = tenant.NewLimiter(p, nil)
+		}))
+		const chunks = 50
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			io.Copy(io.Discard, r.Body)
+			w.Header().Set("Content-Type", "text/event-stream")
+			for range chunks {
+				fmt.Fprint(w, "data: {\"choices\":[{\"delta\":{\"content\":\"x\"}}]}\n\n")
+				w.(http.Flusher).Flush()
+			}
+			<-r.Context().Done()
+		})
+		body := strings.Replace(chat("hi"), "{", `{"stream":true,`, 1)
+		resp := g.post("/v1/chat/completions", body, "Authorization", "Bearer a")
+		read := 0
+		for buf := make([]byte, 1024); read < chunks*40; {
+			n, err := resp.Body.Read(buf)
+			if read += n; err != nil {
+				t.Fatal(err)
+			}
 		}
-		<-r.Context().Done()
+		resp.Body.Close()
+		g.await("the permit is back", func() bool { _, under := p.spent("a"); return under == 0 })
+		if tokens, _ := p.spent("a"); tokens < chunks/2 {
+			t.Errorf("%d tokens were paid for a stream of %d chunks", tokens, chunks)
+		}
 	})
-	body := strings.Replace(chat("hi"), "{", `{"stream":true,`, 1)
-	resp := g.post("/v1/chat/completions", body, "Authorization", "Bearer a")
-	read := 0
-	for buf := make([]byte, 1024); read < chunks*40; {
-		n, err := resp.Body.Read(buf)
-		if read += n; err != nil {
-			t.Fatal(err)
-		}
-	}
-	resp.Body.Close()
-	g.await("the permit is back", func() bool { _, under := p.spent("a"); return under == 0 })
-	if tokens, _ := p.spent("a"); tokens < chunks/2 {
-		t.Errorf("%d tokens were paid for a stream of %d chunks", tokens, chunks)
-	}
 }
 
 func TestAModelThatStandsInHasItsOwnLimits(t *testing.T) {
-	p := newPurse()
-	p.most["a\nspare"] = 1
-	g := newRig(t, 1, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", PerModel: map[string]quota.Limit{"m": {Concurrent: 9}, "spare": {Concurrent: 1}}}}
-		c.Limiter = tenant.NewLimiter(p, nil)
-		c.Fallbacks = map[string][]string{"m": {"spare"}}
-	}))
-	g.addEngine("e1", "spare")
-	g.waitReady()
-	g.await("both models", func() bool { return len(g.pool.Models()) == 2 })
-	g.engines[0].answer(status(503))
-	inside, let := make(chan struct{}, 8), make(chan struct{})
-	g.engines[1].answer(func(w http.ResponseWriter, r *http.Request) {
-		inside <- struct{}{}
-		simtest.Receive(t, let)
-		chatAnswer(w, r)
-	})
-	var one sync.WaitGroup
-	one.Go(func() { g.expect(200, "/v1/chat/completions", chat("first"), "Authorization", "Bearer a") })
-	simtest.Receive(t, inside)
-	if resp := g.post("/v1/chat/completions", chat("second"), "Authorization", "Bearer a"); resp.StatusCode == 200 {
-		t.Error("a second request ran on the model that stands in")
-	} else {
-		read(t, resp)
-	}
-	close(let)
-	one.Wait()
-	for _, key := range []string{"a\nm", "a\nspare"} {
-		g.await("permits are back", func() bool { _, under := p.spent(key); return under == 0 })
-	}
-}
-
-func TestWhoWaitsForOneBackendDoesNotKeepOthersWaiting(t *testing.T) {
-	queue := queue.New(queue.Config{MaxWait: time.Minute}, nil)
-	g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive, c.Queue = 1, queue }))
-	let := make(chan struct{})
-	began := make(chan string, 8)
-	for _, e := range g.engines {
-		e.answer(func(w http.ResponseWriter, r *http.Request) {
-			b, _ := io.ReadAll(r.Body)
-			switch {
-			case r.Method == http.MethodGet && strings.HasPrefix(r.URL.Path, setup.ResponsesPrefix):
-				http.NotFound(w, r)
-			case strings.Contains(string(b), "slow"):
-				began <- e.id
-				simtest.Receive(t, let)
-				io.WriteString(w, `{"id":"resp_2"}`)
-			default:
-				io.WriteString(w, asAnswer(`{"id":"resp_1"}`))
-			}
-		})
-	}
-	g.expect(200, "/v1/responses", `{"model":"m","input":"first"}`)
-	pinned := func(input string) string {
-		return `{"model":"m","previous_response_id":"resp_1","input":"` + input + `"}`
-	}
-	var held sync.WaitGroup
-	held.Go(func() { g.expect(200, "/v1/responses", pinned("slow")) })
-	simtest.Receive(t, began)
-	held.Go(func() { g.expect(200, "/v1/responses", pinned("next")) })
-	g.await("the second one waits", func() bool { return queue.WaitingAll() == 1 })
-	g.expect(200, "/v1/chat/completions", chat("any backend will do"))
-	g.expect(200, "/v1/responses/resp_1/cancel", "{}") // computes nothing
-	close(let)
-	held.Wait()
-}
-
-func TestRoomOfPoolsThatOthersWaitFor(t *testing.T) {
-	most := 0
-	g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive = most }))
-	if _, known := g.proxy.Room("m", 0); known {
-		t.Error("there is room to wait for where nobody waits")
-	}
-	most = 3
-	g = newRig(t, 2, with(func(c *rigConfig) { c.MaxActive = most }))
-	inside, let := make(chan struct{}, 8), make(chan struct{})
-	for _, e := range g.engines {
-		e.answer(func(w http.ResponseWriter, r *http.Request) {
+	inVirtualTime(t, func(t *testing.T) {
+		p := newPurse()
+		p.most["a\nspare"] = 1
+		g := newRig(t, 1, with(func(c *rigConfig) {
+			c.Tenants = people{"a": {Name: "a", PerModel: map[string]quota.Limit{"m": {Concurrent: 9}, "spare": {Concurrent: 1}}}}
+			c.Limiter = tenant.NewLimiter(p, nil)
+			c.Fallbacks = map[string][]string{"m": {"spare"}}
+		}))
+		g.addEngine("e1", "spare")
+		g.waitReady()
+		g.await("both models", func() bool { return len(g.pool.Models()) == 2 })
+		g.engines[0].answer(status(503))
+		inside, let := make(chan struct{}, 8), make(chan struct{})
+		g.engines[1].answer(func(w http.ResponseWriter, r *http.Request) {
 			inside <- struct{}{}
 			simtest.Receive(t, let)
 			chatAnswer(w, r)
 		})
-	}
-	id := g.engines[0].id
-	for _, c := range []struct {
-		pool  string
-		free  int
-		known bool
-	}{{"m", 6, true}, {"m" + "\n" + id, 3, true}, {"m" + "\n" + "nobody", 0, false}, {"unknown", 0, false}} {
-		if free, known := g.proxy.Room(c.pool, 0); known != c.known || known && free != c.free {
-			t.Errorf("%q: %d, %t; want %d, %t", c.pool, free, known, c.free, c.known)
+		var one sync.WaitGroup
+		one.Go(func() { g.expect(200, "/v1/chat/completions", chat("first"), "Authorization", "Bearer a") })
+		simtest.Receive(t, inside)
+		if resp := g.post("/v1/chat/completions", chat("second"), "Authorization", "Bearer a"); resp.StatusCode == 200 {
+			t.Error("a second request ran on the model that stands in")
+		} else {
+			read(t, resp)
 		}
-	}
-	var one sync.WaitGroup
-	one.Go(func() { g.expect(200, "/v1/chat/completions", chat("first")) })
-	simtest.Receive(t, inside)
-	if free, known := g.proxy.Room("m", 0); free != 5 || !known {
-		t.Errorf("%d are free beside one that is under way, want 5", free)
-	}
-	close(let)
-	one.Wait()
+		close(let)
+		one.Wait()
+		for _, key := range []string{"a\nm", "a\nspare"} {
+			g.await("permits are back", func() bool { _, under := p.spent(key); return under == 0 })
+		}
+	})
+}
+
+func TestWhoWaitsForOneBackendDoesNotKeepOthersWaiting(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		queue := queue.New(queue.Config{MaxWait: time.Minute}, nil)
+		g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive, c.Queue = 1, queue }))
+		let := make(chan struct{})
+		began := make(chan string, 8)
+		for _, e := range g.engines {
+			e.answer(func(w http.ResponseWriter, r *http.Request) {
+				b, _ := io.ReadAll(r.Body)
+				switch {
+				case r.Method == http.MethodGet && strings.HasPrefix(r.URL.Path, setup.ResponsesPrefix):
+					http.NotFound(w, r)
+				case strings.Contains(string(b), "slow"):
+					began <- e.id
+					simtest.Receive(t, let)
+					io.WriteString(w, `{"id":"resp_2"}`)
+				default:
+					io.WriteString(w, asAnswer(`{"id":"resp_1"}`))
+				}
+			})
+		}
+		g.expect(200, "/v1/responses", `{"model":"m","input":"first"}`)
+		pinned := func(input string) string {
+			return `{"model":"m","previous_response_id":"resp_1","input":"` + input + `"}`
+		}
+		var held sync.WaitGroup
+		held.Go(func() { g.expect(200, "/v1/responses", pinned("slow")) })
+		simtest.Receive(t, began)
+		held.Go(func() { g.expect(200, "/v1/responses", pinned("next")) })
+		g.await("the second one waits", func() bool { return queue.WaitingAll() == 1 })
+		g.expect(200, "/v1/chat/completions", chat("any backend will do"))
+		g.expect(200, "/v1/responses/resp_1/cancel", "{}") // computes nothing
+		close(let)
+		held.Wait()
+	})
+}
+
+func TestRoomOfPoolsThatOthersWaitFor(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		most := 0
+		g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive = most }))
+		if _, known := g.proxy.Room("m", 0); known {
+			t.Error("there is room to wait for where nobody waits")
+		}
+		most = 3
+		g = newRig(t, 2, with(func(c *rigConfig) { c.MaxActive = most }))
+		inside, let := make(chan struct{}, 8), make(chan struct{})
+		for _, e := range g.engines {
+			e.answer(func(w http.ResponseWriter, r *http.Request) {
+				inside <- struct{}{}
+				simtest.Receive(t, let)
+				chatAnswer(w, r)
+			})
+		}
+		id := g.engines[0].id
+		for _, c := range []struct {
+			pool  string
+			free  int
+			known bool
+		}{{"m", 6, true}, {"m" + "\n" + id, 3, true}, {"m" + "\n" + "nobody", 0, false}, {"unknown", 0, false}} {
+			if free, known := g.proxy.Room(c.pool, 0); known != c.known || known && free != c.free {
+				t.Errorf("%q: %d, %t; want %d, %t", c.pool, free, known, c.free, c.known)
+			}
+		}
+		var one sync.WaitGroup
+		one.Go(func() { g.expect(200, "/v1/chat/completions", chat("first")) })
+		simtest.Receive(t, inside)
+		if free, known := g.proxy.Room("m", 0); free != 5 || !known {
+			t.Errorf("%d are free beside one that is under way, want 5", free)
+		}
+		close(let)
+		one.Wait()
+	})
 }
 
 // A limit holds however the model is called, in the keys file and by the client.
 func TestLimitsOfAModelFollowItsNames(t *testing.T) {
-	p := newPurse()
-	g := newRig(t, 1, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "acme", PerModel: map[string]quota.Limit{"gpt-4": {Concurrent: 1}}}}
-		c.Aliases = map[string]string{"gpt-4": "m", "best": "m"}
-		c.Limiter = tenant.NewLimiter(p, nil)
-	}))
-	p.most["acme\nm"] = 1
-	if !p.Acquire(t.Context(), "acme\nm", quota.Limit{}, 0).OK {
-		t.Fatal("the first one is refused")
-	}
-	for _, name := range []string{"gpt-4", "best", "m"} {
-		g.expect(429, "/v1/chat/completions", strings.Replace(chat("hi"), `"m"`, `"`+name+`"`, 1), "Authorization", "Bearer a")
-	}
-	p.Release("acme\nm")
-	g.expect(200, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer a")
+	inVirtualTime(t, func(t *testing.T) {
+		p := newPurse()
+		g := newRig(t, 1, with(func(c *rigConfig) {
+			c.Tenants = people{"a": {Name: "acme", PerModel: map[string]quota.Limit{"gpt-4": {Concurrent: 1}}}}
+			c.Aliases = map[string]string{"gpt-4": "m", "best": "m"}
+			c.Limiter = tenant.NewLimiter(p, nil)
+		}))
+		p.most["acme\nm"] = 1
+		if !p.Acquire(t.Context(), "acme\nm", quota.Limit{}, 0).OK {
+			t.Fatal("the first one is refused")
+		}
+		for _, name := range []string{"gpt-4", "best", "m"} {
+			g.expect(429, "/v1/chat/completions", strings.Replace(chat("hi"), `"m"`, `"`+name+`"`, 1), "Authorization", "Bearer a")
+		}
+		p.Release("acme\nm")
+		g.expect(200, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer a")
+	})
 }
 
 func TestARoundOfRequestsBooksItsExpectedAnswers(t *testing.T) {
 	for _, c := range []struct{ tokens, first, later int }{{4000, 24, 1}, {20, 24, 24}} {
-		inVirtualFleet(t, fmt.Sprint("answers of ", c.tokens), func(f *virtualFleet) {
+		inVirtualFleet(t, fmt.Sprint("answers of ", c.tokens), func(f *rig) {
 			usage := fmt.Sprintf(`{"usage":{"prompt_tokens":10,"completion_tokens":%d}}`, c.tokens)
 			f.add("e", delayed(2*time.Second, answers(200, "application/json", usage)))
 			for _, want := range []int{c.first, c.later} {
@@ -249,26 +259,28 @@ func TestARoundOfRequestsBooksItsExpectedAnswers(t *testing.T) {
 }
 
 func TestStatusOfASingleNodeListsTheLimitsInUse(t *testing.T) {
-	var now atomic.Int64
-	g := newRig(t, 1, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "acme", Limits: quota.Limit{Requests: 2}, PerModel: map[string]quota.Limit{"m": {Concurrent: 3}}}}
-		c.Limiter = tenant.NewLimiter(tenant.NewLocal(func() time.Duration { return time.Duration(now.Load()) }), nil)
-	}))
-	g.expect(200, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer a")
-	now.Store(int64(time.Second))
-	_, text := g.adminDo("GET", "/cluster/status", "")
-	var s struct{ Limits []quota.Status }
-	if err := json.Unmarshal([]byte(text), &s); err != nil || len(s.Limits) != 2 {
-		t.Fatalf("%v, limits %+v, want 2", err, s.Limits)
-	}
-	w := httptest.NewRecorder()
-	if g.admin.Config.Handler.ServeHTTP(w, WithStatusAccess(httptest.NewRequest("GET", "/cluster/status", nil))); w.Code != 200 || strings.Contains(w.Body.String(), `"limits"`) {
-		t.Errorf("an unknown caller gets %d %s", w.Code, w.Body)
-	}
-	whole, ofModel := s.Limits[0], s.Limits[1]
-	if whole.Tenant != "acme" || whole.Limit.Requests != 2 || whole.Cluster.Requests <= 0 || ofModel.Model != "m" || ofModel.Limit.Concurrent != 3 {
-		t.Errorf("the limits are %+v and %+v", whole, ofModel)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		var now atomic.Int64
+		g := newRig(t, 1, with(func(c *rigConfig) {
+			c.Tenants = people{"a": {Name: "acme", Limits: quota.Limit{Requests: 2}, PerModel: map[string]quota.Limit{"m": {Concurrent: 3}}}}
+			c.Limiter = tenant.NewLimiter(tenant.NewLocal(func() time.Duration { return time.Duration(now.Load()) }), nil)
+		}))
+		g.expect(200, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer a")
+		now.Store(int64(time.Second))
+		_, text := g.adminDo("GET", "/cluster/status", "")
+		var s struct{ Limits []quota.Status }
+		if err := json.Unmarshal([]byte(text), &s); err != nil || len(s.Limits) != 2 {
+			t.Fatalf("%v, limits %+v, want 2", err, s.Limits)
+		}
+		w := httptest.NewRecorder()
+		if g.admin.Config.Handler.ServeHTTP(w, WithStatusAccess(httptest.NewRequest("GET", "/cluster/status", nil))); w.Code != 200 || strings.Contains(w.Body.String(), `"limits"`) {
+			t.Errorf("an unknown caller gets %d %s", w.Code, w.Body)
+		}
+		whole, ofModel := s.Limits[0], s.Limits[1]
+		if whole.Tenant != "acme" || whole.Limit.Requests != 2 || whole.Cluster.Requests <= 0 || ofModel.Model != "m" || ofModel.Limit.Concurrent != 3 {
+			t.Errorf("the limits are %+v and %+v", whole, ofModel)
+		}
+	})
 }
 
 // listedPeople are people with a roster.
@@ -295,7 +307,7 @@ func listPeople(tenants ...tenant.Tenant) listedPeople {
 }
 
 // beginAs sends n requests of a tenant for a model, and returns the function that waits for their answers.
-func (f *virtualFleet) beginAs(n int, name, model string) (await func()) {
+func (f *rig) beginAs(n int, name, model string) (await func()) {
 	var pending []<-chan reply
 	for i := range n {
 		body := strings.Replace(chat(long(i, 600)), `"m"`, `"`+model+`"`, 1)
@@ -308,7 +320,7 @@ func (f *virtualFleet) beginAs(n int, name, model string) (await func()) {
 	}
 }
 
-func (f *virtualFleet) wantShares(want ...string) {
+func (f *rig) wantShares(want ...string) {
 	f.Helper()
 	var got []string
 	for _, s := range f.proxy.statusSources().QueueStatus().Shares {
@@ -322,7 +334,7 @@ func (f *virtualFleet) wantShares(want ...string) {
 
 func TestReserveKeepsSlotsOfTheTenantsModels(t *testing.T) {
 	tenants := withRoster(tenant.Tenant{Name: "team", Class: 9, ReservedPercent: 25, Models: []string{"m"}}, tenant.Tenant{Name: "job"})
-	inVirtualFleet(t, "two models", func(f *virtualFleet) {
+	inVirtualFleet(t, "two models", func(f *rig) {
 		f.add("a", delayed(answerTime, chatAnswer))
 		f.add("b", delayed(answerTime, chatAnswer))
 		f.addListing("c", `{"id":"other"}`, delayed(answerTime, chatAnswer))
@@ -340,7 +352,7 @@ func TestReserveKeepsSlotsOfTheTenantsModels(t *testing.T) {
 
 func TestReserveHoldsForEachOfTwoModelsThatShareAnEngine(t *testing.T) {
 	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
-	inVirtualFleet(t, "the team runs the other", func(f *virtualFleet) {
+	inVirtualFleet(t, "the team runs the other", func(f *rig) {
 		f.addListing("a", `{"id":"other"}`, delayed(time.Minute, chatAnswer))
 		f.addListing("b", `{"id":"m"},{"id":"other"}`, delayed(answerTime, chatAnswer))
 		f.add("c", delayed(answerTime, chatAnswer))
@@ -362,7 +374,7 @@ func TestReserveTakesNoSlotBeyondThoseOfAShrunkFleet(t *testing.T) {
 		4: {"m: job holds 6 of 4, reserved 0, waiting 2, due 2", "m: team holds 0 of 4, reserved 1, waiting 3, due 2"},
 		1: {"m: job holds 6 of 1, reserved 0, waiting 2, due 0", "m: team holds 0 of 1, reserved 1, waiting 3, due 1"}, // a lone slot is in no reserve
 	} {
-		inVirtualFleet(t, fmt.Sprint("from 8 to ", maxActive), func(f *virtualFleet) {
+		inVirtualFleet(t, fmt.Sprint("from 8 to ", maxActive), func(f *rig) {
 			f.add("a", delayed(answerTime, chatAnswer))
 			defer f.beginAs(8, "job", "m")()
 			cfg := f.proxy.config().Config
@@ -377,7 +389,7 @@ func TestReserveTakesNoSlotBeyondThoseOfAShrunkFleet(t *testing.T) {
 func TestAdapterDoesNotTakeTheReserveOfItsBaseModel(t *testing.T) {
 	longtest.SkipIfShort(t)
 	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
-	inVirtualFleet(t, "on one of two engines", func(f *virtualFleet) {
+	inVirtualFleet(t, "on one of two engines", func(f *rig) {
 		f.add("a", delayed(time.Minute, chatAnswer))
 		defer f.beginAs(3, "job", "m")()
 		f.add("b", delayed(time.Minute, chatAnswer))
@@ -392,7 +404,7 @@ func TestAdapterDoesNotTakeTheReserveOfItsBaseModel(t *testing.T) {
 
 func TestReserveOfAnAdapterIsAPartOfItsEngines(t *testing.T) {
 	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 50, Models: []string{"lora"}}, tenant.Tenant{Name: "job"})
-	inVirtualFleet(t, "on one of three engines", func(f *virtualFleet) {
+	inVirtualFleet(t, "on one of three engines", func(f *rig) {
 		f.add("a", delayed(answerTime, chatAnswer))
 		f.add("b", delayed(answerTime, chatAnswer))
 		f.wantShares()
@@ -401,7 +413,6 @@ func TestReserveOfAnAdapterIsAPartOfItsEngines(t *testing.T) {
 		f.wantShares("m: job holds 2 of 12, reserved 0, waiting 3, due 5", "m: team holds 0 of 12, reserved 2, waiting 0, due 0")
 		defer f.beginAs(6, "job", "m")()
 		f.wantShares("m: job holds 8 of 12, reserved 0, waiting 3, due 10", "m: team holds 0 of 12, reserved 2, waiting 0, due 0")
-		f.must(f.proxy.RegisterState(f.registry, f.blocks, f.ledger))
 		f.wantMetrics(`kvca_backend_active_requests{backend="c"} 2`)
 	}, withQueue(4), tenants)
 }
@@ -409,7 +420,7 @@ func TestReserveOfAnAdapterIsAPartOfItsEngines(t *testing.T) {
 func TestWaiterForAnAdaptersEngineLeavesItsReserveOnce(t *testing.T) {
 	tenants := withRoster(
 		tenant.Tenant{Name: "team", ReservedPercent: 50, Models: []string{"lora"}}, tenant.Tenant{Name: "chat", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
-	inVirtualFleet(t, "stored responses", func(f *virtualFleet) {
+	inVirtualFleet(t, "stored responses", func(f *rig) {
 		f.add("a", delayed(answerTime, chatAnswer))
 		c := f.addListing("c", `{"id":"m"},{"id":"lora","parent":"m"}`, delayed(answerTime, chatAnswer))
 		f.proxy.env.Responses.Put("resp_1", "c", "job")
@@ -427,7 +438,7 @@ func TestWaiterForAnAdaptersEngineLeavesItsReserveOnce(t *testing.T) {
 }
 
 func TestLeaseEndsWithItsAttempt(t *testing.T) {
-	inVirtualFleet(t, "a retry", func(f *virtualFleet) {
+	inVirtualFleet(t, "a retry", func(f *rig) {
 		for _, id := range []string{"a", "b"} {
 			f.add(id, delayed(answerTime, answers(503, "application/json", "{}")))
 		}
@@ -441,7 +452,7 @@ func TestLeaseEndsWithItsAttempt(t *testing.T) {
 }
 
 func TestBackgroundResponseKeepsItsLease(t *testing.T) {
-	inVirtualFleet(t, "until its end", func(f *virtualFleet) {
+	inVirtualFleet(t, "until its end", func(f *rig) {
 		f.add("a", responseIn("queued"))
 		f.ask("/v1/responses", backgroundRequest, "Authorization", "job")
 		f.wantShares("m: job holds 1 of 1, reserved 0, waiting 0, due 1")
@@ -454,7 +465,7 @@ func TestFloodLeavesBodyBudgetToMoreImportantTenants(t *testing.T) {
 	const size = 6 << 10 // in a buffer of 8 KiB
 	tenants := withRoster(tenant.Tenant{Name: "team", Class: 1}, tenant.Tenant{Name: "job", Class: 9})
 	budget := with(func(c *rigConfig) { c.BodyBudget, c.MaxBodyBytes = 64<<10, 64<<10 })
-	inVirtualFleet(t, "large bodies", func(f *virtualFleet) {
+	inVirtualFleet(t, "large bodies", func(f *rig) {
 		engine := f.add("a", delayed(answerTime, chatAnswer))
 		f.want(f.ask(chatPath, chat(long(0, 9*size)), "Authorization", "job"), 200)
 		var flood []<-chan reply
@@ -474,7 +485,7 @@ func TestFloodLeavesBodyBudgetToMoreImportantTenants(t *testing.T) {
 
 func TestFloodLeavesRetriesToMoreImportantTenants(t *testing.T) {
 	tenants := withRoster(tenant.Tenant{Name: "team", Class: 1}, tenant.Tenant{Name: "job", Class: 9})
-	inVirtualFleet(t, "full engines", func(f *virtualFleet) {
+	inVirtualFleet(t, "full engines", func(f *rig) {
 		var engines []*virtualEngine
 		for _, id := range []string{"a", "b"} {
 			engines = append(engines, f.add(id, answers(429, "application/json", "{}")))
@@ -505,7 +516,7 @@ func TestPriorityIsInTheBodyWhereTheEngineReadsNoHeader(t *testing.T) {
 		{"sglang", "/v1/embeddings", "search", "100"},
 		{"other", "/v1/embeddings", "search", "-999"},
 	} {
-		inVirtualFleet(t, fmt.Sprint(c), func(f *virtualFleet) {
+		inVirtualFleet(t, fmt.Sprint(c), func(f *rig) {
 			f.start("a", echoBody).owner = c.engine
 			f.register(backend.Config{ID: "a"})
 			r := f.ask(c.path, sent, "Authorization", c.key)
