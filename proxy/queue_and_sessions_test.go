@@ -628,8 +628,8 @@ func TestHeldTurnWithoutABackendCountsAsReleased(t *testing.T) {
 	})
 }
 
-func TestAutoHoldsNoTurnOfThePicker(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyAutoHoldsNoTurnOfThePicker(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	withAuto := with(func(c *rigConfig) {
 		c.SessionWait = router.AutoSessionWait
 		c.SessionQueue = NewSessionQueue(1 << 30)

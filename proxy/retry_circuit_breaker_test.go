@@ -278,8 +278,8 @@ func (f *rig) foundRefusing() bool {
 	return strings.Contains(f.log.String(), "reason=refusing")
 }
 
-func TestBackendThatFailsAtOnceGetsFewerRequests(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyBackendThatFailsAtOnceGetsFewerRequests(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	for _, code := range []int{307, 400, 403, 409, 422, 500, 501} {
 		atBothDoors(t, fmt.Sprint(code), func(f *rig) {
 			bad := f.add("bad", delayed(time.Second, chatAnswer))

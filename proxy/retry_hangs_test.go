@@ -286,8 +286,8 @@ func TestUntestableEngineIsLeftAgainAfterOneMoreClient(t *testing.T) {
 	})
 }
 
-func TestLongWorkIsNoStall(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyLongWorkIsNoStall(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	const work = 11 * time.Minute
 	grows := func(counter func(*scheduler) *atomic.Int64) func(*scheduler) {
 		return func(s *scheduler) {

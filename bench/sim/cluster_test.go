@@ -62,8 +62,8 @@ func tenants(seed uint64) *trace.Trace {
 	return trace.Tenants(trace.TenantOptions{Seed: seed, Tenants: 10, SystemTokens: 3000, Rate: 4, Duration: time.Minute, Think: 5 * time.Second})
 }
 
-func TestManyNodesDecideAsOne(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyManyNodesDecideAsOne(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	cfg := Config{Policy: "cost", Backends: 8, Profile: engine.Profile70B, Seed: 1, Delay: time.Millisecond}
 	_, one := play(t, cfg, tenants(1))
 	for _, nodes := range []int{2, 8} {
@@ -105,8 +105,8 @@ func TestManyNodesRepeatThemselves(t *testing.T) {
 }
 
 // Whatever is lost and whoever dies, all load is given back everywhere.
-func TestLoadsComeToRestOnManyNodes(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyLoadsComeToRestOnManyNodes(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	for seed := range uint64(4) {
 		r, why := playAndSettle(t, Config{
 			Policy: "cost", Nodes: 3, Backends: 4, Profile: engine.Profile8B, Seed: seed, Delay: time.Millisecond, Loss: 0.05,

@@ -38,8 +38,8 @@ func checkDirectFlushes(t *testing.T, layout Layout, runs uint64, most float64) 
 	}
 }
 
-func TestRolloutsEndAsSoonWithDirectFlushesAsWithKnownOnes(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyRolloutsEndAsSoonWithDirectFlushesAsWithKnownOnes(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	checkDirectFlushes(t, FullAttention, 4, 1.05)
 }
 

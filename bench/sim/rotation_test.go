@@ -76,8 +76,8 @@ func checkNoSteadyAgentLoses(t *testing.T, cfg Config) {
 		losers, len(turns), least, float64(all)/float64(allWithout), all)
 }
 
-func TestNoSteadyAgentGetsFewerAnswersThanWithoutTurns(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyNoSteadyAgentLosesOnThreeKnownFleets(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	checkNoSteadyAgentLoses(t, Config{Nodes: 1, Backends: 1, Profile: engine.Profile32B, Seed: 1})
 	checkNoSteadyAgentLoses(t, Config{Nodes: 1, Backends: 1, Profile: engine.Profile70B, Layout: LinearAttention, Seed: 1081})
 	checkNoSteadyAgentLoses(t, Config{Nodes: 3, Backends: 3, Profile: engine.Profile70B, Layout: LinearAttention, Seed: 104})

@@ -344,8 +344,8 @@ func TestWrongAttentionOrTierIsRefused(t *testing.T) {
 	}
 }
 
-func TestSimulatedQueueTakesNodesAndNewBackends(t *testing.T) {
-	longtest.SkipIfRaced(t)
+func TestStudySimulatedQueueTakesNodesAndNewBackends(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	for _, limit := range []string{"auto", "8"} {
 		firstToken := func(more ...string) float64 {
 			return simulateOnce(t, append(more, "--workload", "long-answers", "--limit", "200", "--speed", "8", "--backends", "1", "--max-active", limit)...).TTFT.Mean

@@ -76,8 +76,8 @@ func runOn70B(t *testing.T, l Load, duration time.Duration) *Report {
 	return r
 }
 
-func TestFewAgentsRunThroughWholeNodesOn70B(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyFewAgentsRunThroughWholeNodesOn70B(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	simtest.Test(t, func(t *testing.T) {
 		r := runOn70B(t, Load{Workload: "agents", Sessions: 3}, 4*time.Minute)
 		if r.Verdict == worse || r.Sides[0].Failed+r.Sides[1].Failed > 0 {

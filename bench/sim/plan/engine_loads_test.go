@@ -51,8 +51,8 @@ func TestAnswersThatCameAtOnceDoNotHideTheGrowth(t *testing.T) {
 	}
 }
 
-func TestPlanForATPOTIsNotGoodForUnequalEngines(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyPlanForATPOTIsNotGoodForUnequalEngines(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	d := questionsOn(t, engine.Profile70B)
 	for slower, want := range map[float64]string{1: "good", 1.05: "good", 1.2: "unknown"} {
 		d.slower = slower

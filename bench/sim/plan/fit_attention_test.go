@@ -151,9 +151,8 @@ func TestStepsPerPromptAreThoseOfTheSimulatedEngine(t *testing.T) {
 	}
 }
 
-func TestEachRowOfAHybridsPlanIsWhatTheTrueEnginesGive(t *testing.T) {
-	longtest.SkipIfShort(t)
-	longtest.SkipIfRaced(t)
+func TestStudyEachRowOfAHybridsPlanIsWhatTheTrueEnginesGive(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	crowded := someChats
 	crowded.OwnTokens, crowded.Pause = 4000, 8*time.Second
 	for _, attention := range attentions[1:] {

@@ -47,8 +47,8 @@ func wantNear(t *testing.T, name string, got, want, share float64) {
 	}
 }
 
-func TestFrontEndAndAttentionAreFittedToPromptsOfDifferentLengths(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyFrontEndAndAttentionAreFittedToPromptsOfDifferentLengths(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	truth := engine.ProfileQwen3Coder480B
 	r, _ := logOn(t, sim.Config{Policy: "cost", Backends: 1, Profile: truth}, growingAgents(20, 120_000, 10*time.Minute))
 	for name, e := range map[string]Engines{

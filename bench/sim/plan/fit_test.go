@@ -94,8 +94,8 @@ func TestEnginesThatHardlyPrefillShowNoSpeedByStalls(t *testing.T) {
 	}
 }
 
-func TestAGivenDecodeSpeedLeavesTheRestOfAThrashingFleetToBeFitted(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyAGivenDecodeSpeedLeavesTheRestOfAThrashingFleetToBeFitted(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	truth := engine.Profile70B
 	truth.KVTokens = 60_000
 	scalePrefill(&truth, 0.4)

@@ -43,8 +43,8 @@ func TestQuietFleetShowsHowItsStepsGrow(t *testing.T) {
 	}
 }
 
-func TestBusyFleetGivesARangeUnlessItsSpeedsAreGiven(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyBusyFleetGivesARangeUnlessItsSpeedsAreGiven(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	d := questionsOn(t, engine.ProfileDeepSeekV3)
 	file := withoutEngineNumbers(d.record(t, 3, ""))
 	p := d.plan(t, file, Engines{})
@@ -67,8 +67,8 @@ func TestBusyFleetGivesARangeUnlessItsSpeedsAreGiven(t *testing.T) {
 }
 
 // Few experts that are soon all read look like many that are read late, until the load is higher than the recorded one.
-func TestSearchFindsTheSteepGrowthsThatExplainAQuietFleet(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudySearchFindsTheSteepGrowthsThatExplainAQuietFleet(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	d := newDraw(t, 123, engine.SlidingWindow)
 	if p := d.plan(t, d.record(t, 2*d.needed, ""), Engines{}); p.Setups[0].Needed < d.needed-1 {
 		t.Errorf("the plan names %d of %+v for a true %d, and is %s", p.Setups[0].Needed, p.Range, d.needed, p.Match)

@@ -173,8 +173,8 @@ func TestASpeedThatTheDataCannotTellIsAssumedOrGiven(t *testing.T) {
 	}
 }
 
-func TestRefusedRequestsAreDemand(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyRefusedRequestsAreDemand(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	r, _ := recordOn(t, engine.Profile70B)
 	answered, _ := mustPlan(t, r, Options{Throughput: 0.96})
 	for i, l := range slices.Clone(r.Lines) {
@@ -257,8 +257,8 @@ func TestFittedSpeedsStayPlausible(t *testing.T) {
 	}
 }
 
-func TestMatchIsGoodOnlyForWhatWasTested(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyMatchIsGoodOnlyForWhatWasTested(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	truth := engine.Profile70B
 	truth.KVTokens = 60_000
 	scaleLoad(&truth, 20) // no answer comes near a lone request's speed
@@ -292,8 +292,8 @@ func TestTPOTIsMatchedWhereItIsATarget(t *testing.T) {
 	}
 }
 
-func TestFleetThatMissedItsTPOTIsNotToldThatItIsEnough(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyFleetThatMissedItsTPOTIsNotToldThatItIsEnough(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	d := questionsOn(t, engine.Profile70B)
 	d.slower = 1.2
 	r := d.record(t, 4, "")

@@ -32,8 +32,8 @@ func TestStatsCountsWhatAnEndlessCacheWouldHit(t *testing.T) {
 
 // The figures were computed from the files by other means; the reuse by blocks of 512 and 64 tokens, ours by units of 128. The agent
 // sessions here are 365 of the 710 that have 49,334 requests, mean 122k, median 104k, and .963 reuse.
-func TestPublishedTracesComeOutAsTheyWereMeasured(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyPublishedTracesComeOutAsTheyWereMeasured(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	got := Stats(open(t, "testdata/mooncake_conversation.jsonl.gz", Options{}))
 	t.Logf("%+v", got)
 	near(t, "Mooncake", got, Summary{

@@ -249,7 +249,6 @@ func (c *unevenCluster) expectEnginesBusyWithinLimit(t *testing.T, all replies) 
 
 func TestNodesWithDifferentEnginesShareOneQueue(t *testing.T) {
 	checkOneQueue(t, "number", "each node lacks another engine")
-	checkOneQueue(t, "number", "one node alone lacks a model of an engine")
 }
 
 func TestStudyNodesWithDifferentEnginesShareOneQueue(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 
 	"kvca/bench/sim/engine"
 	"kvca/cmd/kvca/test/simtest"
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 // engineSecrets are what an engine reads at its start.
@@ -143,7 +144,8 @@ func (f *rotatedFleet) startNodes() {
 
 // The test follows the three procedures of docs/security.md that rotate the engines' key, their authority and the client
 // certificate.
-func TestRotationsByTheManualFailNoRequestAndMoveNoConversation(t *testing.T) {
+func TestStudyRotationsByTheManualFailNoRequestAndMoveNoConversation(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	inOperatedFleet(t, func(operated *operatedFleet) {
 		f := &rotatedFleet{operatedFleet: operated, stops: make(map[string]func()), homes: make(map[string]string)}
 		authority := func(name string) *simtest.Authority { return simtest.NewAuthority(f.T, name) }

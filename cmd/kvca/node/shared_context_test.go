@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
 const (
@@ -187,7 +189,8 @@ func TestSharedContextDoesNotOverflowWithDefaultSettings(t *testing.T) {
 	})
 }
 
-func TestContextCheckFailsNoRequest(t *testing.T) {
+func TestStudyContextCheckFailsNoRequest(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	onOneNodeAndThree(t, func(f *operatedFleet, start func(string)) {
 		llama := f.addLlama("llama", llamaFlags{keepsIdleSlots: true})
 		start("backend: [llama=$llama]")

@@ -61,8 +61,8 @@ func (w draw) lacksOnlyMemory() bool {
 	return full.scarce == memory && w.hasOneScarceResource() && full.promptSeconds <= mostPromptTime*full.requestSeconds
 }
 
-func TestShortPromptsOnAHybridKeepToTheirShare(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyShortPromptsOnAHybridKeepToTheirShare(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	expectSharesByWeight(t, hybridTeams(smallHybridTeams))
 }
 

@@ -37,8 +37,8 @@ const (
 // crowdResult counts responses and 429s. mostRejections is the longest series of 429s for one request.
 type crowdResult struct{ answers, largeAnswers, rejections, mostRejections int }
 
-func TestRunningConversationsLetNewcomersIn(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyRunningConversationsLetNewcomersIn(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP) // as in runHere
 	for _, areAgents := range []bool{false, true} {
 		simtest.Test(t, func(t *testing.T) {

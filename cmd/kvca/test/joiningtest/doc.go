@@ -5,7 +5,7 @@
 // one situation. Two kinds of test draw theirs from a seed. A schedule (schedule_test.go) has
 // starts, kills, partitions and edits of two equal sources. A month (month_test.go) also has
 // sources with stale files, a side node, renamed hosts, promotions and skewed clocks. make test
-// runs 4 of each, and make studies 30 schedules and 200 months. These commands run more of them, at
+// runs one of each, and make studies 33 schedules and 203 months. These commands run more of them, at
 // about half a second each, and pass a keys file of 1 MiB to a full cluster:
 //
 //	go test ./cmd/kvca/test/joiningtest -run Schedules -seed 1 -seeds 500

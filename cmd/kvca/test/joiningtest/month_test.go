@@ -17,6 +17,7 @@ func TestMonths(t *testing.T) { playMonths(t, *firstSeed, *seedCount) }
 
 func TestStudyOfMonths(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
+	playMonths(t, 2, 3)
 	playMonths(t, 1001, 200)
 }
 

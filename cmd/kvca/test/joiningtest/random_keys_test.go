@@ -19,6 +19,7 @@ func TestKeysThroughRandomOperations(t *testing.T) { playKeyStories(t, *firstSee
 
 func TestStudyOfKeysThroughRandomOperations(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
+	playKeyStories(t, 2, 3)
 	playKeyStories(t, 1001, 200)
 }
 

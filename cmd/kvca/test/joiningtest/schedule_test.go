@@ -19,7 +19,7 @@ import (
 
 var (
 	firstSeed = flag.Uint64("seed", 1, "the first seed of the random tests")
-	seedCount = flag.Uint64("seeds", 4, "how many seeds the random tests play")
+	seedCount = flag.Uint64("seeds", 1, "how many seeds the random tests play")
 )
 
 func TestSchedules(t *testing.T) {
@@ -29,6 +29,7 @@ func TestSchedules(t *testing.T) {
 
 func TestStudyOfSchedules(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
+	playSchedules(t, 2, 3)
 	playSchedules(t, 1001, 30)
 }
 
