@@ -216,7 +216,8 @@ func TestRequestThatOverflowsOneServerGoesToAnotherKindAtOnce(t *testing.T) {
 	})
 }
 
-func TestSlotsWithContextsOfTheirOwnAreNotGuardedForLong(t *testing.T) {
+func TestStudySlotsWithContextsOfTheirOwnAreNotGuardedForLong(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	for _, flag := range []string{"", "max_active: auto\n"} {
 		onOneNodeAndThree(t, func(f *operatedFleet, start func(string)) {
 			llama := f.addLlama("llama", llamaFlags{hasOwnContexts: true})

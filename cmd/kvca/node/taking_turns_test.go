@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/bench/sim/engine"
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/status/clusterstatus"
 	"kvca/proxy/status/requestlog"
 )
@@ -87,7 +88,8 @@ func TestOverloadedAgentsTakeTurnsWithoutFlags(t *testing.T) {
 	}
 }
 
-func TestOnlyAgentsThatWillWaitAreHeld(t *testing.T) {
+func TestStudyOnlyAgentsThatWillWaitAreHeld(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	kinds := []struct {
 		tenant string // its line in the keys file
 		change func(*clientGroup)
@@ -155,7 +157,8 @@ func TestStatusSaysThatAgentsTakeTurns(t *testing.T) {
 	})
 }
 
-func TestStatusAdvisesHoldingWithItsCondition(t *testing.T) {
+func TestStudyStatusAdvisesHoldingWithItsCondition(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	for name, c := range map[string]struct {
 		change           func(*clientGroup)
 		advice, settings string
@@ -184,7 +187,8 @@ func TestStatusAdvisesHoldingWithItsCondition(t *testing.T) {
 }
 
 // A framework around an SDK may leave after 120 s without a token. Without turns, a first token takes about 3 s for each of these agents.
-func TestUnsureAgentsGetTheirFirstTokenWithinTwoMinutes(t *testing.T) {
+func TestStudyUnsureAgentsGetTheirFirstTokenWithinTwoMinutes(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	for _, agents := range []int{10, 20, 30} {
 		inOperatedFleet(t, func(f *operatedFleet) {
 			n := f.startWithSmallCache("")
@@ -208,7 +212,8 @@ func TestUnsureAgentsGetTheirFirstTokenWithinTwoMinutes(t *testing.T) {
 	}
 }
 
-func TestHeldTurnThatArrivesAgainAtAnyNodeIsServedWithItsCopy(t *testing.T) {
+func TestStudyHeldTurnThatArrivesAgainAtAnyNodeIsServedWithItsCopy(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	for gap, wantHeld := range map[time.Duration]bool{20 * time.Second: false, time.Second: true} { // a retry, and a trainer's samples
 		inOperatedFleet(t, func(f *operatedFleet) {
 			first := f.startWithSmallCache("client_timeout: 10m")
@@ -250,7 +255,8 @@ func TestTurnThatIsOnlyJustTooLongGetsItsStatusAtOnce(t *testing.T) {
 	})
 }
 
-func TestQueueRefusesNoTurnThatAutoHasHeld(t *testing.T) {
+func TestStudyQueueRefusesNoTurnThatAutoHasHeld(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	for _, settings := range []string{"queue_wait: 2s", "queue_wait: 10m\nqueue_size: 1"} {
 		inOperatedFleet(t, func(f *operatedFleet) {
 			n := f.startWithSmallCache("")
@@ -310,7 +316,8 @@ func TestHoldThatHasNoTimeLeftEndsAtItsLimit(t *testing.T) {
 	})
 }
 
-func TestDisconnectsChangeOnlyTheDeadlinesOfSimilarClients(t *testing.T) {
+func TestStudyDisconnectsChangeOnlyTheDeadlinesOfSimilarClients(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	for leaveAfter, wantLearned := range map[time.Duration]bool{500 * time.Millisecond: false, 20 * time.Second: true} {
 		inOperatedFleet(t, func(f *operatedFleet) {
 			f.writeKeys("team", "other, class: 9")
@@ -334,7 +341,8 @@ func TestDisconnectsChangeOnlyTheDeadlinesOfSimilarClients(t *testing.T) {
 }
 
 // Queued requests would otherwise use up the limit, and get the tenant's further requests rejected.
-func TestQueuedRequestsDoNotCountTowardAConcurrencyLimit(t *testing.T) {
+func TestStudyQueuedRequestsDoNotCountTowardAConcurrencyLimit(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	inOperatedFleet(t, func(f *operatedFleet) {
 		f.writeKeys("team, limits: {concurrent: 12}")
 		n := f.startWithSmallCache(withKeys)
