@@ -9,8 +9,9 @@ COMMIT ?= $(shell git rev-parse HEAD 2>/dev/null)
 EPOCH ?= $(or $(SOURCE_DATE_EPOCH),$(shell git log -1 --format=%ct 2>/dev/null || echo 0))
 GO ?= go
 # The binary, the tests and the linters have the same flags, so each package is compiled once.
+# The compiler needs less CPU with one thread for each package, and without a debugger's tables, which every link here drops.
 export CGO_ENABLED := 0
-export GOFLAGS := $(GOFLAGS) -trimpath
+export GOFLAGS := $(GOFLAGS) -trimpath '-gcflags=all=-dwarf=false -c=1'
 TOOLS := $(CURDIR)/.tools
 STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
 GOFUMPT := mvdan.cc/gofumpt@v0.12.0
@@ -88,17 +89,19 @@ GOTEST ?= $(GO) test
 TEST_FLAGS ?= $(if $(filter 2 3,$(shell getconf _NPROCESSORS_ONLN)),-p 4)
 
 # The compiler, the linker and the tests collect less garbage with a higher GOGC.
-test studies race race-short sdk-check deploy-check combinations interfaces: export GOGC ?= 400
+build test studies race race-short sdk-check deploy-check combinations interfaces: export GOGC ?= 400
 
 # The compiler needs half the time with these flags. They are for code that runs little or never.
 UNOPTIMIZED := -N -l -dwarf=false -c=1
 # Only the checks import these modules.
 LARGE_MODULES := github.com/anthropics github.com/openai helm.sh k8s.io sigs.k8s.io
-lint sdk-check deploy-check: GOFLAGS += $(foreach m,$(LARGE_MODULES),'-gcflags=$m/...=$(UNOPTIMIZED)')
+sdk-check deploy-check: GOFLAGS += $(foreach m,$(LARGE_MODULES),'-gcflags=$m/...=$(UNOPTIMIZED)')
 
 # make lint has all of go test's own checks, which would analyze each dependency once more.
+# Two tests build kvca. Building it first keeps them from compiling the same packages beside go test.
 .PHONY: test
 test: ## [start] Run the Go tests; needs only Go.
+	$(GO) build -ldflags '-s -w' -o /dev/null ./cmd/kvca
 	$(GOTEST) $(TEST_FLAGS) -vet=off -timeout 20m -skip '^TestStudy' ./...
 
 .PHONY: targets
@@ -121,7 +124,10 @@ slow: ## [sets] Check a release, or a change to routing or admission.
 	$(MAKE) revocation
 	$(MAKE) studies
 	$(MAKE) race
+	$(MAKE) deploy-check
+	$(MAKE) sdk-check
 	$(MAKE) combinations FROM=$(FIXED_FROM) ARGS='-seeds 180'
+	$(MAKE) soak-short
 	$(MAKE) soak-short ARGS='-joined -max-active 4 -rate 200 -time 2m'
 	$(MAKE) mixed
 	for p in $(filter-out $(shell $(GO) env GOOS)/$(shell $(GO) env GOARCH),$(PLATFORMS)); do \
@@ -134,8 +140,10 @@ measure: ## [sets] Measure speed, and print the goals; takes hours.
 # Simulations and readers of recordings run one goroutine at a time, and bench/lab/run measures other processes. The race detector
 # would only make them slow. A plan runs several simulations side by side, which one of its tests covers.
 UNRACED := kvca/bench/(lab/run|sim|sim/(rival|trace|plan|recording))|kvca/cmd/kvca/test/(admissiontest|scaletest)
-# The cluster and the queues have the most goroutines, so CI runs their long tests under the detector too.
-WHOLLY_RACED := kvca/cluster(/.*)?|kvca/router/queue(/admission|/waitlist)?|kvca/proxy/tenant
+# The detector needs each package compiled and linked again, so CI takes those whose goroutines share the most.
+RACED_IN_CI := ./cluster ./cluster/fleetsync ./cluster/kvsync ./cluster/limits ./cluster/link ./cluster/member \
+  ./proxy ./proxy/backend ./proxy/backend/upstream ./proxy/tenant ./router ./router/queue ./router/queue/admission \
+  ./router/queue/waitlist ./state/blockmap ./state/ledger
 RACE_TEST = CGO_ENABLED=1 $(GOTEST) -vet=off -race -timeout 20m -skip '^TestStudy'
 
 # By default each of about 90 test binaries sleeps for a second before it exits.
@@ -147,23 +155,22 @@ race: ## [long] Run all Go tests under the race detector; needs a C compiler.
 	$(RACE_TEST) -run '^TestAPlanComparesWithOtherRouters' ./bench/sim/plan
 
 .PHONY: race-short
-race-short: ## [checks] Run the quick tests under the race detector, and all tests of the cluster and the queues.
-	$(RACE_TEST) -short $$($(GO) list ./... | grep -vxE '$(UNRACED)|$(WHOLLY_RACED)')
-	$(RACE_TEST) $$($(GO) list ./... | grep -xE '$(WHOLLY_RACED)')
+race-short: ## [checks] Run the quick tests of the request path, the queues and the cluster under the race detector.
+	$(RACE_TEST) -short $(RACED_IN_CI)
 
 SDK_TESTS := cmd/kvca/test/clients
 
 .PHONY: sdk-check
-sdk-check: ## [checks] Test a node with the Go SDKs of OpenAI and Anthropic.
-	cd $(SDK_TESTS) && $(GOTEST) -vet=off .
+sdk-check: $(TOOLS)/staticcheck ## [checks] Test a node with the Go SDKs of OpenAI and Anthropic.
+	cd $(SDK_TESTS) && $(GOTEST) -vet=off . && $(GO) vet ./... && $(TOOLS)/staticcheck .
 
+# sdk-check and deploy-check analyze their own modules, whose dependencies take minutes to compile.
 .PHONY: lint
 lint: $(TOOLS)/gofumpt $(TOOLS)/staticcheck ## [daily] Run all linters; those after Go's need Python and npm.
 	@out=$$($(TOOLS)/gofumpt -l cmd internal state router cluster proxy bench deploy) || exit 1; \
 	if [ -n "$$out" ]; then echo "not formatted (run gofumpt -w):"; echo "$$out"; exit 1; fi
-	for module in . $(SDK_TESTS) deploy/release deploy/check; do $(GO) -C $$module vet ./... || exit 1; done
+	for module in . deploy/release; do $(GO) -C $$module vet ./... || exit 1; done
 	$(TOOLS)/staticcheck ./...
-	cd $(SDK_TESTS) && $(TOOLS)/staticcheck .
 	.ci/lint
 
 .PHONY: docs
@@ -389,6 +396,7 @@ release-check: $(TOOLS)/cyclonedx-gomod ## [release] Check that the last commit'
 deploy-check: ## [checks] Validate the manifests, the chart, the Compose file and the systemd unit.
 	cd deploy/release && $(GOTEST) -vet=off .
 	cd deploy/check && $(GOTEST) -vet=off -count=1 . # it reads files that the cache does not look at
+	$(GO) -C deploy/check vet ./...
 
 .PHONY: deploy-update
 deploy-update: ## [release] Copy the alerting rules into the manifests and the chart, and the settings' names into its schema.
