@@ -32,9 +32,8 @@ func TestStudyLearnedSizesAreNearTheTruth(t *testing.T) {
 	}
 }
 
-func TestLearnedSizesAreNearTheTruth(t *testing.T) {
-	longtest.SkipIfShort(t)
-	longtest.SkipIfRaced(t)
+func TestStudyLearnedSizesOfTheFirstTwelveDraws(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	const draws = 12
 	near := 0
 	for seed := range uint64(draws) {

@@ -61,8 +61,8 @@ func TestThePageIsAccessible(t *testing.T) {
 	b.checkAccess("#outage", "an outage in the light")
 }
 
-func TestANarrowPageDoesNotScrollSideways(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyANarrowPageDoesNotScrollSideways(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	b := openFake(t, newFake(t, 8, 240, ill), desk)
 	b.awaitLive()
 	b.js(`document.getElementById('example').click(); document.getElementById('explain-go').click()`, nil)
@@ -84,8 +84,8 @@ func TestANarrowPageDoesNotScrollSideways(t *testing.T) {
 	b.clean()
 }
 
-func TestDarkAndLightFollowTheSystemAndTheToggle(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyDarkAndLightFollowTheSystemAndTheToggle(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	b := openFake(t, newFake(t, 3, 8), view{width: 1440, height: 900, dark: true})
 	b.awaitLive()
 	light := func() int {
@@ -126,8 +126,8 @@ const where = `(() => {
 	return (shows ? '' : 'INVISIBLE ') + (e.id || e.getAttribute('aria-label') || e.textContent || e.tagName).trim().slice(0, 40);
 })()`
 
-func TestEverythingIsReachedByKeyboard(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyEverythingIsReachedByKeyboard(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	b := openFake(t, newFake(t, 3, 4), desk)
 	b.awaitLive()
 	b.js(`document.getElementById('hold').click(); document.body.focus()`, nil)

@@ -10,6 +10,7 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/status/accounting"
 )
 
@@ -156,7 +157,8 @@ func TestAnOutageStaysMarkedAfterAReturnToTheTab(t *testing.T) {
 	})
 }
 
-func TestFiguresHaveTheirTimeWhileTheNodeIsSlow(t *testing.T) {
+func TestStudyFiguresHaveTheirTimeWhileTheNodeIsSlow(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	const isDated = `/^As of \d\d:\d\d:\d\d$/.test($('#connection').textContent) && 'stale' in document.body.dataset`
 	t.Run("after a return to the tab", func(t *testing.T) {
 		b := openQuick(t, newFake(t, 1, 4), 390)

@@ -12,6 +12,7 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
+	"kvca/cmd/kvca/test/simtest/longtest"
 	"kvca/proxy/status/accounting"
 	"kvca/proxy/status/observe"
 )
@@ -70,7 +71,8 @@ func linesOf(selector, text string) string {
 	})()`, selector, text)
 }
 
-func TestRequestsShowWhichPodServedThem(t *testing.T) {
+func TestStudyRequestsShowWhichPodServedThem(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	onPhoneAndLaptop(t, func(b *tab, _ int64) {
 		f := b.node
 		f.set(func() {
@@ -112,7 +114,8 @@ func TestNameWithTwoDashesIsNoFlag(t *testing.T) {
 	})
 }
 
-func TestFailingPodStandsOut(t *testing.T) {
+func TestStudyFailingPodStandsOut(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	onPhoneAndLaptop(t, func(b *tab, _ int64) {
 		b.node.changePods(func(_, second object) {
 			second["last_minute"] = object{"answers": 0, "errors": 8}
@@ -130,7 +133,8 @@ func TestFailingPodStandsOut(t *testing.T) {
 	})
 }
 
-func TestHeaviestTenantComesFirstAndTenantsSort(t *testing.T) {
+func TestStudyHeaviestTenantComesFirstAndTenantsSort(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	onPhoneAndLaptop(t, func(b *tab, _ int64) {
 		heavy := accounting.Row{Name: podTenant, Requests: 40, PromptTokens: 980_000, Share: new(0.)}
 		light := accounting.Row{Name: "batch-summaries", Requests: 90, OutputTokens: 19_600, Running: 2, Share: new(1.)}
@@ -148,7 +152,8 @@ func TestHeaviestTenantComesFirstAndTenantsSort(t *testing.T) {
 	})
 }
 
-func TestExplainAsksForATenant(t *testing.T) {
+func TestStudyExplainAsksForATenant(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	onPhoneAndLaptop(t, func(b *tab, _ int64) {
 		b.node.set(func() { b.node.cachingTenant = "r&d team" })
 		b.js(`$('#example').click(); $('#explain-go').click()`, nil)
@@ -162,7 +167,8 @@ func TestExplainAsksForATenant(t *testing.T) {
 	})
 }
 
-func TestUndrainOfAStoppedPodWarnsAndKeepsTheFocus(t *testing.T) {
+func TestStudyUndrainOfAStoppedPodWarnsAndKeepsTheFocus(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	onPhoneAndLaptop(t, func(b *tab, _ int64) {
 		b.node.changePods(func(first, _ object) {
 			first["health"], first["reason"], first["last_error"] = "draining", "unreachable", "connection refused"
@@ -190,7 +196,8 @@ func TestUndrainOfAStoppedPodWarnsAndKeepsTheFocus(t *testing.T) {
 	})
 }
 
-func TestNamesOfOwnersAndPodsStayInTheirBoxes(t *testing.T) {
+func TestStudyNamesOfOwnersAndPodsStayInTheirBoxes(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	onPhoneAndLaptop(t, func(b *tab, _ int64) {
 		wide := strings.Repeat("W", 120)
 		b.node.changePods(func(first, second object) {
@@ -217,7 +224,8 @@ func TestNextPageBeginsOnScreen(t *testing.T) {
 	})
 }
 
-func TestWarningsOfAMissingNodeFollowTheNode(t *testing.T) {
+func TestStudyWarningsOfAMissingNodeFollowTheNode(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	var isLost atomic.Bool
 	isLost.Store(true)
 	f := newFake(t, 2, 2)

@@ -106,8 +106,8 @@ func TestFirstScreenOf300BackendsHasTheDeadOnesAndTheTiles(t *testing.T) {
 	b.clean()
 }
 
-func TestOneNodeAndManyNodesFitTheMap(t *testing.T) {
-	longtest.SkipIfShort(t)
+func TestStudyOneNodeAndManyNodesFitTheMap(t *testing.T) {
+	longtest.SkipUnlessStudies(t)
 	for _, c := range []struct{ nodes, backends int }{{1, 4}, {1, 1000}, {3, 8}, {64, 1000}} {
 		t.Run(fmt.Sprintf("nodes=%d,backends=%d", c.nodes, c.backends), func(t *testing.T) {
 			b := openFake(t, newFake(t, c.nodes, c.backends), desk)
