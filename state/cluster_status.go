@@ -15,8 +15,7 @@ type ClusterStatus struct {
 	// Refused counts reservations that an owner has refused this node. Degraded counts those that
 	// were decided without an owner.
 	Refused, Degraded uint64
-	// Divergence is, by peer, how many locations this node lacked when their block maps were last
-	// compared.
+	// Divergence is, by peer, how many block map entries this node lacked at the last comparison.
 	Divergence map[string]int64
 	// RefusedNodes are those with which this node can't form a cluster.
 	RefusedNodes []RefusedNode
@@ -64,16 +63,15 @@ type Member struct {
 	Ready bool   `json:"ready"`
 	// Boot changes with each start of the node's process.
 	Boot string `json:"boot"`
-	// LagMS is how long the last location that was learned here took until the node
-	// had it too.
+	// LagMS is how long the last block map entry that was learned here took to reach the node.
 	LagMS float64 `json:"lag_ms"`
 	// Dirty says whether the node has missed block map updates and is being repaired.
 	Dirty bool `json:"dirty"`
 	// Link is up or down, or self for this node.
 	Link  string  `json:"link"`
 	RTTMS float64 `json:"rtt_ms"`
-	// Owned is how many backends the node owns, Held how many reservations it has
-	// on those that this node owns; of this node, how many it has at all.
+	// Owned counts the backends that the node owns. Held counts a peer's reservations on this
+	// node's backends. In this node's own row, Held counts all of its reservations.
 	Owned int `json:"owned"`
 	Held  int `json:"held"`
 	// Client and Admin are where the node serves clients and its admin API.
@@ -84,8 +82,8 @@ type Member struct {
 	Version string `json:"version"`
 	// Differs names the settings in which the node differs from this one.
 	Differs string `json:"differs"`
-	// Fallback is how loads and locations reach a live node whose link is down, and empty
-	// otherwise.
+	// Fallback is how loads and block map entries reach a live node whose link is down, and
+	// empty otherwise.
 	Fallback string `json:"fallback,omitempty"`
 }
 

@@ -16,14 +16,14 @@ import (
 
 // countingQuotas is Quotas that only count.
 type countingQuotas struct {
-	requests, under map[string]int
-	tokens          map[string]int64
-	refuse          string
-	degraded        bool
+	requests, inFlight map[string]int
+	tokens             map[string]int64
+	refuse             string
+	degraded           bool
 }
 
 func newCountingQuotas() *countingQuotas {
-	return &countingQuotas{requests: map[string]int{}, under: map[string]int{}, tokens: map[string]int64{}}
+	return &countingQuotas{requests: map[string]int{}, inFlight: map[string]int{}, tokens: map[string]int64{}}
 }
 
 func (q *countingQuotas) Acquire(_ context.Context, key string, _ quota.Limit, tokens int64) quota.Verdict {
@@ -31,15 +31,15 @@ func (q *countingQuotas) Acquire(_ context.Context, key string, _ quota.Limit, t
 		return quota.Verdict{Why: quota.Tokens, RetryAfter: 1100 * time.Millisecond}
 	}
 	q.requests[key]++
-	q.under[key]++
+	q.inFlight[key]++
 	q.tokens[key] += tokens
 	return quota.Verdict{OK: true, Degraded: q.degraded}
 }
 func (q *countingQuotas) Settle(key string, tokens int64) { q.tokens[key] += tokens }
-func (q *countingQuotas) Release(key string)              { q.under[key]-- }
+func (q *countingQuotas) Release(key string)              { q.inFlight[key]-- }
 func (q *countingQuotas) Cancel(key string, tokens int64) {
 	q.requests[key]--
-	q.under[key]--
+	q.inFlight[key]--
 	q.tokens[key] -= tokens
 }
 
@@ -67,8 +67,8 @@ func TestATenantAndItsModelAreBothBooked(t *testing.T) {
 	p.Close()
 	p.Close()
 	for key := range q.requests {
-		if q.under[key] != 0 || q.tokens[key] != 250 || q.requests[key] != 1 {
-			t.Errorf("%q: %d under way, %d tokens", key, q.under[key], q.tokens[key])
+		if q.inFlight[key] != 0 || q.tokens[key] != 250 || q.requests[key] != 1 {
+			t.Errorf("%q: %d under way, %d tokens", key, q.inFlight[key], q.tokens[key])
 		}
 	}
 	for _, model := range []string{"small", "free"} {
@@ -90,7 +90,7 @@ func TestWhatIsRefusedByTheModelIsNotBookedForTheTenant(t *testing.T) {
 	}
 	p.Settle(5)
 	p.Close()
-	if q.requests["acme"] != 0 || q.under["acme"] != 0 || q.tokens["acme"] != 0 {
+	if q.requests["acme"] != 0 || q.inFlight["acme"] != 0 || q.tokens["acme"] != 0 {
 		t.Errorf("the tenant is left with %v", q)
 	}
 	if n := l.metrics.of("acme").decided[quota.Tokens].Load(); n != 1 {
@@ -144,7 +144,7 @@ func TestALoneNodesLimits(t *testing.T) {
 		now := time.Duration(0)
 		q := NewLocal(func() time.Duration { return now })
 		limit := quota.Limit{Requests: 10, Concurrent: 5}
-		admitted, under := 0, 0
+		admitted, inFlight := 0, 0
 		for range rapid.IntRange(1, 200).Draw(t, "steps") {
 			now += time.Duration(rapid.IntRange(0, 100).Draw(t, "ms")) * time.Millisecond
 			switch rapid.IntRange(0, 3).Draw(t, "what") {
@@ -152,27 +152,27 @@ func TestALoneNodesLimits(t *testing.T) {
 				v := q.Acquire(context.Background(), "k", limit, 1)
 				if v.OK {
 					admitted++
-					under++
+					inFlight++
 				} else if v.RetryAfter <= 0 || v.Why == quota.Nothing || v.Degraded {
 					t.Fatalf("%+v", v)
 				}
 			case 2:
-				if under > 0 {
-					under--
+				if inFlight > 0 {
+					inFlight--
 					q.Release("k")
 				}
 			case 3:
-				if under > 0 {
-					under--
+				if inFlight > 0 {
+					inFlight--
 					admitted--
 					q.Cancel("k", 1)
 				}
 			}
-			if under > 5 || float64(admitted) > 11+10*now.Seconds() {
-				t.Fatalf("%d under way, %d admitted in %v", under, admitted, now)
+			if inFlight > 5 || float64(admitted) > 11+10*now.Seconds() {
+				t.Fatalf("%d under way, %d admitted in %v", inFlight, admitted, now)
 			}
 		}
-		for range under {
+		for range inFlight {
 			q.Release("k")
 		}
 		now += time.Minute
@@ -296,7 +296,7 @@ func TestRequestThatASharedLimitRefusesCostsThePersonNothing(t *testing.T) {
 		q.refuse = key
 		_, refusal := NewLimiter(q, nil).Book(t.Context(), Permit{}, Request{Tenant: team, Person: 7, Model: "big", Tokens: Tokens{Total: 100}})
 		own := quota.PersonKey(team.Name, 7)
-		if refusal == nil || refusal.Scope != scope || q.requests[own] != 0 || q.under[own] != 0 || q.tokens[own] != 0 {
+		if refusal == nil || refusal.Scope != scope || q.requests[own] != 0 || q.inFlight[own] != 0 || q.tokens[own] != 0 {
 			t.Errorf("%q: got %+v, and the person is left with %+v", key, refusal, q)
 		}
 	}
@@ -318,7 +318,7 @@ func TestPersonIsBookedOnceWithItsOwnWeightOverAllModels(t *testing.T) {
 	}
 	p.SettleTokens(Tokens{Total: 1200, Cached: 500})
 	p.Close()
-	if q.under[own] != 0 || q.tokens[own] != 750 {
+	if q.inFlight[own] != 0 || q.tokens[own] != 750 {
 		t.Errorf("settled %+v", q)
 	}
 }

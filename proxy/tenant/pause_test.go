@@ -17,21 +17,21 @@ func TestPausedPermitLeavesOnlyConcurrencyLimits(t *testing.T) {
 	second, _ := admit(l, limited(), "big", 100)
 	first.Pause()
 	second.Pause() // beyond the limit of one
-	if q.under[model] != 1 || q.under["acme"] != 2 {
-		t.Errorf("%v requests count, want one for the model and both for the tenant's rate", q.under)
+	if q.inFlight[model] != 1 || q.inFlight["acme"] != 2 {
+		t.Errorf("%v requests count, want one for the model and both for the tenant's rate", q.inFlight)
 	}
 	if !first.Resume(t.Context(), bigRequest) {
 		t.Fatal("the request is not admitted again")
 	}
 	second.Pause()
 	second.Pause()
-	if q.under[model] != 1 {
-		t.Errorf("%v requests count, want the second one paused once the first has resumed", q.under)
+	if q.inFlight[model] != 1 {
+		t.Errorf("%v requests count, want the second one paused once the first has resumed", q.inFlight)
 	}
 	if !second.Resume(t.Context(), bigRequest) {
 		t.Fatal("the request is not admitted again")
 	}
-	if q.under[model] != 2 || q.requests[model] != 2 || q.tokens[model] != 200 || len(l.paused.byKey) > 0 {
+	if q.inFlight[model] != 2 || q.requests[model] != 2 || q.tokens[model] != 200 || len(l.paused.byKey) > 0 {
 		t.Errorf("after the pause: %+v, and %v are paused; want each request booked once", q, l.paused.byKey)
 	}
 }
@@ -46,7 +46,7 @@ func TestPermitThatCannotResumeBooksNothing(t *testing.T) {
 		t.Error("the request has passed a limit that is reached")
 	}
 	p.Close()
-	if q.under[model] != 0 || q.under["acme"] != 0 || len(l.paused.byKey) > 0 {
-		t.Errorf("%v requests count, and %v are paused", q.under, l.paused.byKey)
+	if q.inFlight[model] != 0 || q.inFlight["acme"] != 0 || len(l.paused.byKey) > 0 {
+		t.Errorf("%v requests count, and %v are paused", q.inFlight, l.paused.byKey)
 	}
 }

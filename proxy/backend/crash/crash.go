@@ -38,9 +38,9 @@ const (
 	maxVictims = 2
 	// maxCrashes is the number of crashed engines after which the request is rejected.
 	maxCrashes = 3
-	// maxCalls bounds the calls whose victims are remembered, and maxSuspects each list of
+	// maxRequests bounds the requests whose victims are remembered, and maxSuspects each list of
 	// suspects. The oldest entry goes first.
-	maxCalls    = 4096
+	maxRequests = 4096
 	maxSuspects = 256
 	// listTime is how long a suspect is listed once maxCrashes engines have crashed.
 	listTime = 10 * time.Minute
@@ -93,13 +93,13 @@ type Detector struct {
 	notifyPeers    func(ctx context.Context, report []byte)
 	lines, reports *rate.Limiter
 	minorReports   *rate.Limiter // limits the reports of requests without victims
-	// knownUntil has, by Key.BodyBytes modulo its length, the Unix time until which calls may have
+	// knownUntil has, by Key.BodyBytes modulo its length, the Unix time until which victimsOf may have
 	// such a key.
-	knownUntil [maxCalls]atomic.Int64
+	knownUntil [maxRequests]atomic.Int64
 
-	mu    sync.Mutex
-	calls *simplelru.LRU[Key, victims]
-	// failed is separate from calls, so that a flood of rejections can't evict their entries.
+	mu        sync.Mutex
+	victimsOf *simplelru.LRU[Key, victims]
+	// failed is separate from victimsOf, so that a flood of rejections can't evict their entries.
 	failed                 *simplelru.LRU[Key, failedBackends]
 	unconfirmed, confirmed []Suspect // the oldest first
 }
@@ -107,10 +107,10 @@ type Detector struct {
 // NewDetector returns a detector that knows no request yet. notifyPeers passes a report to
 // HandleReport on the other nodes, and is nil on a single node.
 func NewDetector(pool *backend.Pool, log *slog.Logger, notifyPeers func(ctx context.Context, report []byte)) *Detector {
-	calls, _ := simplelru.NewLRU[Key, victims](maxCalls, nil) // fails only for a size below one
-	failed, _ := simplelru.NewLRU[Key, failedBackends](maxCalls, nil)
+	victimsOf, _ := simplelru.NewLRU[Key, victims](maxRequests, nil) // fails only for a size below one
+	failed, _ := simplelru.NewLRU[Key, failedBackends](maxRequests, nil)
 	return &Detector{
-		pool: pool, log: log, notifyPeers: notifyPeers, calls: calls, failed: failed,
+		pool: pool, log: log, notifyPeers: notifyPeers, victimsOf: victimsOf, failed: failed,
 		lines: rate.NewLimiter(rate.Every(logGap), logBurst), reports: rate.NewLimiter(reportsPerSecond, reportBurst),
 		minorReports: rate.NewLimiter(reportsPerSecond, reportBurst),
 	}
@@ -147,7 +147,7 @@ func appendBounded(list []Suspect, s Suspect) []Suspect {
 func (d *Detector) Confirmed() []Suspect {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for _, key := range d.calls.Keys() {
+	for _, key := range d.victimsOf.Keys() {
 		d.refresh(key)
 	}
 	var unconfirmed []Suspect
@@ -254,7 +254,7 @@ type Key struct {
 // MayKnow reports whether Recall may know a request with a body of that size. It takes no lock, and
 // spares nearly all requests the hashing of their body.
 func (d *Detector) MayKnow(bodyBytes uint64, now time.Time) bool {
-	return now.Unix() < d.knownUntil[bodyBytes%maxCalls].Load()
+	return now.Unix() < d.knownUntil[bodyBytes%maxRequests].Load()
 }
 
 // Recall returns the trail of a request's earlier tries, and for how much longer the request is
@@ -281,14 +281,14 @@ func (d *Detector) HasCrashedEngines(ctx context.Context, t *Trail) bool {
 
 // refresh brings a request's victims up to date, and returns them. d.mu is held.
 func (d *Detector) refresh(key Key) victims {
-	all, _ := d.calls.Peek(key)
+	all, _ := d.victimsOf.Peek(key)
 	all = slices.DeleteFunc(all, victim.hasExpired)
 	if len(all) == 0 {
-		d.calls.Remove(key)
+		d.victimsOf.Remove(key)
 		return nil
 	}
 	d.markCrashes(all)
-	d.calls.Add(key, all)
+	d.victimsOf.Add(key, all)
 	return all
 }
 
@@ -320,12 +320,12 @@ func (d *Detector) forget(key Key) (wasKnown bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	hadFailed := d.failed.Remove(key)
-	return d.calls.Remove(key) || hadFailed
+	return d.victimsOf.Remove(key) || hadFailed
 }
 
 // markKnown makes MayKnow report a request for at least the given time. d.mu is held.
 func (d *Detector) markKnown(key Key, memory time.Duration) {
-	until := &d.knownUntil[key.BodyBytes%maxCalls]
+	until := &d.knownUntil[key.BodyBytes%maxRequests]
 	until.Store(max(until.Load(), time.Now().Add(memory).Unix()))
 }
 
@@ -334,7 +334,7 @@ func (d *Detector) remember(key Key, all victims) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if len(all) > 0 && len(all) >= len(d.refresh(key)) {
-		d.calls.Add(key, all)
+		d.victimsOf.Add(key, all)
 		d.markKnown(key, crashMemory)
 	}
 }

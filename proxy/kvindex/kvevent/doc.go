@@ -23,7 +23,7 @@
 // isn't, the first of a block's extra keys, or (vLLM up to 0.13) a name made of the number, which
 // no request has. The rest of the extra keys becomes one digest a block (kvindex.MixExtra): media
 // items by id and offset, prompt embeddings by their digest. The last string left in the first
-// block of a run without a parent is the cache salt.
+// block of an event without a parent is the cache salt.
 //
 // vLLM 0.17 and 0.18 identify media without an offset. These are mixed at offset 0, or mistaken for
 // the salt if they are alone in the first block: either way such blocks match no prompt, and a hit

@@ -36,7 +36,7 @@ func TestThePageIsAccessible(t *testing.T) {
 	if err != nil {
 		t.Skipf("axe-core is not there: %v", err)
 	}
-	b := openFake(t, newFake(t, 3, 4, ill), desk)
+	b := openFake(t, newFake(t, 3, 4, ill), desktop)
 	b.awaitLive()
 	b.js(string(axe)+"; 0", nil)
 	b.js(`document.querySelectorAll('details').forEach((d) => { d.open = true; })`, nil)
@@ -57,13 +57,13 @@ func TestThePageIsAccessible(t *testing.T) {
 	b.node.set(func() { b.node.down = true })
 	b.await(`!document.getElementById('outage').hidden`)
 	b.checkAccess("#outage", "an outage")
-	b.look(desk)
+	b.look(desktop)
 	b.checkAccess("#outage", "an outage in the light")
 }
 
 func TestStudyANarrowPageDoesNotScrollSideways(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
-	b := openFake(t, newFake(t, 8, 240, ill), desk)
+	b := openFake(t, newFake(t, 8, 240, ill), desktop)
 	b.awaitLive()
 	b.js(`document.getElementById('example').click(); document.getElementById('explain-go').click()`, nil)
 	b.await(`document.querySelector('#explanation-detail tbody tr')`)
@@ -81,7 +81,7 @@ func TestStudyANarrowPageDoesNotScrollSideways(t *testing.T) {
 		b.shot(fmt.Sprintf("%d-px", width), false)
 		b.shot(fmt.Sprintf("%d-px-whole", width), true)
 	}
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 func TestStudyDarkAndLightFollowTheSystemAndTheToggle(t *testing.T) {
@@ -112,7 +112,7 @@ func TestStudyDarkAndLightFollowTheSystemAndTheToggle(t *testing.T) {
 	if n := light(); n < 200 {
 		t.Errorf("the ground is %d light after a reload", n)
 	}
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 // where is a script that names what has the focus, and how that shows.
@@ -128,7 +128,7 @@ const where = `(() => {
 
 func TestStudyEverythingIsReachedByKeyboard(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
-	b := openFake(t, newFake(t, 3, 4), desk)
+	b := openFake(t, newFake(t, 3, 4), desktop)
 	b.awaitLive()
 	b.js(`document.getElementById('hold').click(); document.body.focus()`, nil)
 	all := `[...document.querySelectorAll('a[href], button, input, select, textarea, summary, [tabindex="0"]')].filter((e) => e.tabIndex >= 0 && e.getClientRects().length && e.checkVisibility())`
@@ -146,12 +146,12 @@ func TestStudyEverythingIsReachedByKeyboard(t *testing.T) {
 	if missed := b.text(`JSON.stringify(` + all + `.filter((e) => !e.dataset.reached).map((e) => e.outerHTML.slice(0, 120)))`); missed != "[]" {
 		t.Errorf("Tab does not reach %s", missed)
 	}
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 func TestEnterExplains(t *testing.T) {
 	longtest.SkipIfShort(t)
-	b := openFake(t, newFake(t, 3, 4), desk)
+	b := openFake(t, newFake(t, 3, 4), desktop)
 	b.awaitLive()
 	b.js(`document.getElementById('explain-tenant').focus()`, nil)
 	b.do(chromedp.KeyEvent(kb.Tab), chromedp.KeyEvent(kb.Enter)) // the example, which leads to the body
@@ -163,5 +163,5 @@ func TestEnterExplains(t *testing.T) {
 	b.js(`document.getElementById('request').focus()`, nil)
 	b.do(chromedp.KeyEvent(kb.Enter, chromedp.KeyModifiers(chromedp.ModifierCtrl))) // with Control
 	b.await(`document.querySelectorAll('#explanation-detail tbody tr').length === 4`)
-	b.clean()
+	b.expectNoBrowserErrors()
 }

@@ -221,7 +221,7 @@ func TestPageNamesNodesThatItsChartsLackAndFitsThem(t *testing.T) {
 		f.live = NewHistory(config)
 		f.play(f.clock.Add(20 * time.Second))
 	})
-	b := openFake(t, f, desk)
+	b := openFake(t, f, desktop)
 	b.awaitLive()
 	if got := b.text(`document.getElementById('coverage').innerText`); got != "Requests of gw-3 are missing (stopped, restarted or not responding)." {
 		t.Errorf("the note says %q", got)
@@ -234,5 +234,5 @@ func TestPageNamesNodesThatItsChartsLackAndFitsThem(t *testing.T) {
 		return /^at/.test(document.querySelector('#tiles .note').textContent) && /\d/.test(document.querySelector('#tiles .value').textContent);
 	})()`)
 	b.shot("cluster-traffic", false)
-	b.clean()
+	b.expectNoBrowserErrors()
 }

@@ -86,7 +86,7 @@ type view struct {
 	query         string
 }
 
-var desk = view{width: 1440, height: 900}
+var desktop = view{width: 1440, height: 900}
 
 func open(t *testing.T, url string, v view) *tab {
 	t.Helper()
@@ -152,8 +152,8 @@ func (b *tab) note(event any) {
 	}
 }
 
-// clean fails where the browser complained or asked somebody else.
-func (b *tab) clean() {
+// expectNoBrowserErrors fails where the browser complained or asked somebody else.
+func (b *tab) expectNoBrowserErrors() {
 	b.Helper()
 	b.mu.Lock()
 	defer b.mu.Unlock()

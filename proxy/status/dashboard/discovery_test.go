@@ -17,7 +17,7 @@ func TestDiscoverySourcesAreShownWithTheirErrors(t *testing.T) {
 			{Source: "k8s://vllm-engine:8000", State: state.SourceMissing, Error: "no <b>service</b>", LastAnswer: time.Now()},
 			{Source: "dns://gpus:8000", State: state.SourceUnreachable, Backends: 17, BorrowedFrom: "gw-2", Models: []string{"llama"}},
 		}}
-	}), desk)
+	}), desktop)
 	b.awaitLive()
 	for id, texts := range map[string][]string{
 		"discovery": {"k8s://vllm-engine:8000", "no <b>service</b>", "17", "never", "the list of gw-2", "llama"},
@@ -32,5 +32,5 @@ func TestDiscoverySourcesAreShownWithTheirErrors(t *testing.T) {
 		}
 	}
 	b.shot("discovery", true)
-	b.clean()
+	b.expectNoBrowserErrors()
 }

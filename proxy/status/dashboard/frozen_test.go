@@ -127,7 +127,7 @@ func TestARequestEndsInItsRowAfterItsDetailsWereClosed(t *testing.T) {
 	b.shot("paused-list", false)
 	b.do(chromedp.KeyEvent(kb.Enter))
 	b.await(`/Status\s+200/.test($('#dialog').innerText)`)
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 func TestOpenDetailsFollowTheirRequest(t *testing.T) {

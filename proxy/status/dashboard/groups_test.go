@@ -18,7 +18,7 @@ func TestGroupsAreShownSideBySide(t *testing.T) {
 				"comparison": object{"summary": "worse", "measures": []object{{"verdict": "worse", "text": "25.0% of the attempts fail"}}},
 			}},
 		}}
-	}), desk)
+	}), desktop)
 	b.awaitLive()
 	got := b.text(`document.getElementById('groups').innerText`)
 	for _, want := range []string{
@@ -29,5 +29,5 @@ func TestGroupsAreShownSideBySide(t *testing.T) {
 			t.Errorf("the table lacks %q: %s", want, got)
 		}
 	}
-	b.clean()
+	b.expectNoBrowserErrors()
 }

@@ -40,7 +40,7 @@ func onPhoneAndLaptop(t *testing.T, test func(b *tab, width int64)) {
 			test(b, width)
 			b.expect("in the end", map[string]string{pageWidth: fmt.Sprint(width)})
 			b.shot(strings.ReplaceAll(t.Name(), "/", "-"), false)
-			b.clean()
+			b.expectNoBrowserErrors()
 		})
 	}
 }

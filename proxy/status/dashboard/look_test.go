@@ -31,7 +31,7 @@ func (f *fakeNode) requests() int {
 
 func TestALargeClusterIsShown(t *testing.T) {
 	longtest.SkipIfShort(t)
-	b := openFake(t, newFake(t, 8, 240, ill), desk)
+	b := openFake(t, newFake(t, 8, 240, ill), desktop)
 	b.awaitLive()
 	for expression, want := range map[string]string{
 		`document.title`: "gw-1 · KVCA",
@@ -56,7 +56,7 @@ func TestALargeClusterIsShown(t *testing.T) {
 	}
 	b.shot("8-nodes-240-backends", false)
 	b.shot("8-nodes-240-backends-whole", true)
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 // withTwoDown gives a fake 20 models with advice and six findings, and takes down two backends beyond the table's first page.
@@ -103,14 +103,14 @@ func TestFirstScreenOf300BackendsHasTheDeadOnesAndTheTiles(t *testing.T) {
 	b.shot("300-backends-390-px", false)
 	b.js(`all('#down a')[1].click()`, nil)
 	b.await(`String(all('#backend-list tbody th button').map((e) => e.innerText)) === 'gpu-213'`)
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 func TestStudyOneNodeAndManyNodesFitTheMap(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for _, c := range []struct{ nodes, backends int }{{1, 4}, {1, 1000}, {3, 8}, {64, 1000}} {
 		t.Run(fmt.Sprintf("nodes=%d,backends=%d", c.nodes, c.backends), func(t *testing.T) {
-			b := openFake(t, newFake(t, c.nodes, c.backends), desk)
+			b := openFake(t, newFake(t, c.nodes, c.backends), desktop)
 			b.awaitLive()
 			b.await(fmt.Sprintf(`document.querySelectorAll('#map a.node').length === %d`, c.nodes))
 			if got := b.text(`[...document.querySelectorAll('#map .square')].length <= 704`); got != "true" {
@@ -123,14 +123,14 @@ func TestStudyOneNodeAndManyNodesFitTheMap(t *testing.T) {
 				t.Errorf("%s boxes are outside the map", got)
 			}
 			b.shot(fmt.Sprintf("%d-nodes-%d-backends", c.nodes, c.backends), false)
-			b.clean()
+			b.expectNoBrowserErrors()
 		})
 	}
 }
 
 func TestTheTableIsSortedFilteredAndPaged(t *testing.T) {
 	longtest.SkipIfShort(t)
-	b := openFake(t, newFake(t, 3, 1000, ill), desk)
+	b := openFake(t, newFake(t, 3, 1000, ill), desktop)
 	b.awaitLive()
 	rows := `[...document.querySelectorAll('#backend-list tbody tr')]`
 	first := rows + `[0].querySelector('button').textContent`
@@ -156,7 +156,7 @@ func TestTheTableIsSortedFilteredAndPaged(t *testing.T) {
 	b.await(rows + `.length === 3 || ` + rows + `.length === 4`)
 	b.do(chromedp.SendKeys(chromedp.CSS("#find"), " nothing-like-it"))
 	b.await(`document.querySelector('#backend-list .empty').textContent === 'No backend matches.'`)
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 // lines is how many lines of text elements take, at most.
@@ -179,7 +179,7 @@ func TestNamesAndTimesStandOnOneLine(t *testing.T) {
 		}
 	}
 	b.shot("1400-px", true)
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 func TestNothingIsCutOffAtCommonWidths(t *testing.T) {
@@ -196,7 +196,7 @@ func TestNothingIsCutOffAtCommonWidths(t *testing.T) {
 		queue["auto"] = true
 		f.extra = object{"backends": backends, "queue": queue}
 	})
-	b := openFake(t, f, desk)
+	b := openFake(t, f, desktop)
 	b.awaitLive()
 	b.js(`document.querySelectorAll('details').forEach((d) => { d.open = true; })`, nil)
 	const cutOff = `[...document.querySelectorAll('html, nav, .scroll, .panel, .map')].filter((e) => e.scrollWidth > e.clientWidth)
@@ -215,7 +215,7 @@ func TestNothingIsCutOffAtCommonWidths(t *testing.T) {
 		}
 		b.shot(fmt.Sprintf("%d-px-whole", width), true)
 	}
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 func TestAPageThatDoesNotStartSaysSo(t *testing.T) {
@@ -252,7 +252,7 @@ func TestFindingsAreShownAndLeadToTheirBackend(t *testing.T) {
 	for i := range 8 {
 		findings = append(findings, object{"kind": "slow_engine", "backend": backendName(100 + i), "problem": "It is slow.", "cost": "That costs.", "advice": "Drain it."})
 	}
-	b := openFake(t, newFake(t, 3, 200, func(f *fakeNode) { f.extra = object{"findings": findings} }), desk)
+	b := openFake(t, newFake(t, 3, 200, func(f *fakeNode) { f.extra = object{"findings": findings} }), desktop)
 	b.awaitLive()
 	text := b.text(`document.getElementById('overview').innerText`)
 	if strings.Count(text, "It is slow.\nThat costs.\nWhat to do: Drain it.") != 6 || !strings.Contains(text, "2 more findings") || strings.Contains(text, "All is well") {
@@ -260,23 +260,23 @@ func TestFindingsAreShownAndLeadToTheirBackend(t *testing.T) {
 	}
 	b.js(`document.querySelector('#findings a').click()`, nil)
 	b.await(`document.querySelectorAll('#backend-list tbody tr').length === 1 && /gpu-101.*has a finding.*82 %.*140 ms/.test(document.querySelector('#backend-list tbody').textContent)`)
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 func TestANodeWithoutBackendsSaysWhatToDo(t *testing.T) {
 	longtest.SkipIfShort(t)
-	b := openFake(t, newFake(t, 1, 0), desk)
+	b := openFake(t, newFake(t, 1, 0), desktop)
 	b.awaitLive()
 	if got := b.text(`document.querySelector('#backend-list .empty').innerText`); !strings.Contains(got, "--backend") || !strings.Contains(got, b.node.URL+"/backends") {
 		t.Errorf("the empty table says %q", got)
 	}
 	b.shot("no-backends", false)
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 func TestAnExplanationIsATable(t *testing.T) {
 	longtest.SkipIfShort(t)
-	b := openFake(t, newFake(t, 3, 240), desk)
+	b := openFake(t, newFake(t, 3, 240), desktop)
 	b.awaitLive()
 	b.js(`document.getElementById('example').click()`, nil)
 	b.js(`document.getElementById('explain-go').click()`, nil)
@@ -298,7 +298,7 @@ func TestAnExplanationIsATable(t *testing.T) {
 	b.shot("explanation", false)
 	b.checkSentences()
 	b.checkExamples()
-	b.clean()
+	b.expectNoBrowserErrors()
 	b.checkRefusedBodies()
 }
 
@@ -314,7 +314,7 @@ func (b *tab) checkRefusedBodies() {
 
 func TestADrainNeedsConfirmationAndARefusalSaysWhy(t *testing.T) {
 	longtest.SkipIfShort(t)
-	b := openFake(t, newFake(t, 3, 4), desk)
+	b := openFake(t, newFake(t, 3, 4), desktop)
 	b.awaitLive()
 	press := `document.querySelector('[aria-label="Drain gpu-002"]').click()`
 	b.js(press, nil)
@@ -333,7 +333,7 @@ func TestADrainNeedsConfirmationAndARefusalSaysWhy(t *testing.T) {
 	b.js(`document.querySelector('[aria-label="Undrain gpu-002"]').click()`, nil)
 	b.js(`document.querySelector('#dialog-body .primary').click()`, nil)
 	b.await(`document.querySelector('[aria-label="Drain gpu-002"]')`)
-	b.clean()
+	b.expectNoBrowserErrors()
 
 	b.node.set(func() { b.node.readOnly = true })
 	b.js(`document.querySelector('[aria-label="Drain gpu-002"]').click()`, nil)
@@ -346,7 +346,7 @@ func TestADrainNeedsConfirmationAndARefusalSaysWhy(t *testing.T) {
 
 func TestATokenIsAskedForAndKept(t *testing.T) {
 	longtest.SkipIfShort(t)
-	b := openFake(t, newFake(t, 1, 4, func(f *fakeNode) { f.token = "secret" }), desk)
+	b := openFake(t, newFake(t, 1, 4, func(f *fakeNode) { f.token = "secret" }), desktop)
 	b.await(`!document.getElementById('login').hidden`)
 	b.shot("token", false)
 	b.do(chromedp.SendKeys(chromedp.CSS("#token"), "wrong"+kb.Enter))
@@ -392,7 +392,7 @@ func TestAHiddenPageDoesNotAsk(t *testing.T) {
 	}
 	b.setHidden(false)
 	b.awaitLive()
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 func TestAMinuteOfTrafficLeavesNothingBehind(t *testing.T) {
@@ -426,7 +426,7 @@ func TestAMinuteOfTrafficLeavesNothingBehind(t *testing.T) {
 	if heapAfter > heap+1e6 {
 		t.Errorf("a heap of %.0f kB became %.0f kB", heap/1e3, heapAfter/1e3)
 	}
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 // now is the node's time.
@@ -469,7 +469,7 @@ func (b *tab) checkSentences() {
 }
 
 func TestPageShowsStatusToAHostThatGetsNoRequests(t *testing.T) {
-	b := openFake(t, newFake(t, 1, 4, func(f *fakeNode) { f.statusOnly = true }), desk)
+	b := openFake(t, newFake(t, 1, 4, func(f *fakeNode) { f.statusOnly = true }), desktop)
 	b.awaitLive()
 	b.await(`document.getElementById('request-list').textContent.includes('--admin-open')`)
 	b.await(`performance.getEntriesByType('resource').filter((r) => r.name.includes('/cache')).length > 1`)

@@ -10,7 +10,7 @@ import (
 // The fake's answers are what we believe that a node says; this one is a node.
 func TestARealNodeIsShown(t *testing.T) {
 	longtest.SkipIfShort(t)
-	b := open(t, RealNode(t), desk)
+	b := open(t, RealNode(t), desktop)
 	b.awaitLive()
 	b.await(`document.querySelectorAll('#request-list tbody tr').length === 3`)
 	for expression, want := range map[string]string{
@@ -30,5 +30,5 @@ func TestARealNodeIsShown(t *testing.T) {
 	b.await(`document.querySelectorAll('#explanation-detail tbody tr').length === 2`)
 	b.js(`document.querySelector('[aria-label="Drain gpu-1"]').click(); document.querySelector('#dialog-body .primary').click()`, nil)
 	b.await(`document.querySelector('[aria-label="Undrain gpu-1"]')`)
-	b.clean()
+	b.expectNoBrowserErrors()
 }

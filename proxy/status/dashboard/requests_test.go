@@ -79,7 +79,7 @@ func TestPictureSearchAndDetailsOnADeskAndAPhone(t *testing.T) {
 		b.checkSearch(when)
 		b.checkDetails(when)
 	}
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 // checkPicture measures the drawn layer of evicted tokens, which are 22 % of the later half, and points at that half.

@@ -26,7 +26,7 @@ func TestPageLeadsWithTenantsThatWaitAndFoldsTheRouter(t *testing.T) {
 	for i := range 30 {
 		usage.Tenants = append(usage.Tenants, accounting.Row{Name: fmt.Sprint("team-", i)})
 	}
-	b := openFake(t, newFake(t, 3, 4, func(f *fakeNode) { f.extra = object{"usage": usage, "queue": queue, "backends": backends} }), desk)
+	b := openFake(t, newFake(t, 3, 4, func(f *fakeNode) { f.extra = object{"usage": usage, "queue": queue, "backends": backends} }), desktop)
 	b.await(isLive)
 	for expression, want := range map[string]string{
 		`document.getElementById('attention').innerText`:                                                  "Warning: 52 requests waiting, for up to 130 s: batch",
@@ -46,7 +46,7 @@ func TestPageLeadsWithTenantsThatWaitAndFoldsTheRouter(t *testing.T) {
 	}
 	b.js(`document.querySelector('#tenant-usage .link').click(); document.querySelector('nav [href="#explain"]').click()`, nil)
 	b.await(`document.querySelectorAll('#tenant-usage tbody tr').length === 31 && document.getElementById('explain').checkVisibility()`)
-	b.clean()
+	b.expectNoBrowserErrors()
 }
 
 func TestEmbeddingsDoNotLowerTheHitRate(t *testing.T) {

@@ -65,7 +65,7 @@ func (e *encoder) outcome(r *observe.Record) {
 	e.seconds("first_byte", r.FirstByte)
 	e.seconds("gateway", r.Gateway)
 	e.seconds("queued", r.Queued)
-	e.seconds("held", r.Held)
+	e.seconds("held", r.Held) // the wait for session admission
 	e.seconds("prefill", r.Prefill)
 	e.count("body_bytes", r.BodyBytes)
 	e.count("attempts", int64(r.Attempts))
@@ -85,7 +85,7 @@ func (e *encoder) decision(r *observe.Record) {
 	d := r.Decision
 	e.text("backend", d.Backend)
 	e.text("prefill_backend", d.Prefill)
-	e.text("split", r.Split)
+	e.text("split", r.Split) // the result of disaggregated prefill
 	e.text("owner", d.Owner)
 	e.text("phase", d.Phase)
 	e.text("policy", d.Policy)
