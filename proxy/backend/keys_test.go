@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"kvca/cmd/kvca/test/simtest"
@@ -21,7 +22,11 @@ func (e *secureEngine) addWithKey(key, text string) (b *Backend, file string) {
 	return e.add("http", Config{APIKeyFile: file}), file
 }
 
-func (e *secureEngine) takeKeys(keys ...string) { e.set(func() { e.keys = keys }) }
+// takeKeys first lets a probe of the same instant end, which could otherwise find both keys wrong.
+func (e *secureEngine) takeKeys(keys ...string) {
+	synctest.Wait()
+	e.set(func() { e.keys = keys })
+}
 
 func (e *secureEngine) wantRefusals(least, most int) {
 	e.t.Helper()

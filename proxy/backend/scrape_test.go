@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"kvca/proxy/backend/dialect"
@@ -55,6 +56,7 @@ func (f *testFleet) watchBypass(id string, d time.Duration) (values []int64) {
 		values = append(values, f.backend(id).Facts().Bypass())
 		time.Sleep(10 * time.Millisecond)
 	}
+	synctest.Wait() // or the test's next step could overlap a scrape of the same instant
 	return slices.Compact(values)
 }
 
@@ -108,6 +110,7 @@ func TestEndedRequestsInLaggingGaugesAreNoBypass(t *testing.T) {
 		f.slots.setActive("a", 6)
 		show(8, 0.5)
 		time.Sleep(2 * time.Minute)
+		synctest.Wait()
 
 		f.slots.setActive("a", 3)
 		expectBypass("after three of ours ended", 2)
