@@ -185,10 +185,10 @@ func overdueAt(age, timeout, answer time.Duration) (isOverdue bool, next time.Du
 }
 
 // dueToStartAt replaces overdueAt for a waiter that goes to an engine once it is overdue. The
-// engine gets at least half of the client's time, because responses slow down when many waiters
-// start.
+// engine gets at least 2/3 of the client's time, because responses slow down when many waiters
+// start together.
 func dueToStartAt(age, timeout, answer time.Duration) (isOverdue bool, next time.Duration) {
-	from := timeout - max(answer+answer/2, timeout/2)
+	from := timeout - max(answer+answer/2, timeout-timeout/3)
 	if age >= from {
 		return timeout > 0, 0
 	}

@@ -71,8 +71,8 @@ func TestWaiterIsOverdueOnlyNearItsTimeout(t *testing.T) {
 func TestDefaultQueueLeavesTheEngineTimeForTheResponse(t *testing.T) {
 	const s = time.Second
 	for _, c := range []struct{ timeout, answer, want time.Duration }{
-		{60 * s, 0, 30 * s},
-		{60 * s, 10 * s, 30 * s},
+		{60 * s, 0, 20 * s},
+		{60 * s, 10 * s, 20 * s},
 		{60 * s, 30 * s, 15 * s},
 		{60 * s, 50 * s, 0},
 	} {
