@@ -10,6 +10,7 @@ import (
 	"mime/multipart"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -202,16 +203,13 @@ func TestTheRequestIDHasTheNameThatTheClientLooksFor(t *testing.T) {
 	})
 }
 
+// The gateway stops reading a header that has no end. The request is written by hand, since
+// net/http's client closes the connection under the response when a write fails.
 func TestHeadersHaveABound(t *testing.T) {
-	longtest.SkipIfShort(t)
 	inVirtualTime(t, func(t *testing.T) {
-		g := newRig(t, 1)
-		resp, err := g.try("/v1/chat/completions", chat("hi"), "X-Big", strings.Repeat("x", 200<<10))
-		if err == nil {
-			read(t, resp)
-			if resp.StatusCode != http.StatusRequestHeaderFieldsTooLarge {
-				t.Errorf("status %d", resp.StatusCode)
-			}
+		statuses := newRig(t, 1).raw(chatLine + "\r\nX-Big: " + strings.Repeat("x", 200<<10))
+		if !slices.Equal(statuses, []int{http.StatusRequestHeaderFieldsTooLarge}) {
+			t.Errorf("statuses %v, want 431", statuses)
 		}
 	})
 }
