@@ -55,7 +55,7 @@
 //     it is admitted. An engine that goes down stays in its pools. But an engine that is up and is
 //     avoided for some requests, such as one client's, is excluded from their pool, because the
 //     scheduler would otherwise grant it to them. Waiters keep their age when they move.
-//   - A waiter has a timer to estimate its demand again (take.go). A second timer moves it behind
+//   - A waiter has a timer to estimate its demand again (demand.go). A second timer moves it behind
 //     its tenant's other requests when its client is about to time out (timeouts.go).
 //   - A session that is admitted to a cache wakes the queued sessions that share its prompt. With
 //     --session-wait auto, a queued session also checks its deadline every second.

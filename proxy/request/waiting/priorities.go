@@ -7,8 +7,11 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
+	"kvca/router/query"
 	"kvca/router/queue"
+	"kvca/router/queue/fairness"
 	"kvca/router/queue/room"
+	"kvca/router/queue/waitlist"
 )
 
 // Priorities finds where a request's priority class stands among the classes that use the same
@@ -139,4 +142,55 @@ func (c *classTable) priorityOfTenant(described *queue.Waiter, group string) roo
 		class = t.Class
 	}
 	return c.byGroup[group].PriorityOf(class)
+}
+
+// SetPriority gives a request its tenant, its priority and its goal under --max-active auto. If its
+// sender yields, the request waits one class lower, unless it is a retry.
+func (s *Service) SetPriority(q *query.Request, described *queue.Waiter, sender fairness.Identity) {
+	if !s.isAuto() {
+		return
+	}
+	if v := s.contestOf(q.Model); v == nil {
+		s.Priorities.note(described, q.Model)
+	} else if v.Yields(sender.ID) && described.Class == sender.Class && described.Class < waitlist.FlexClass-1 {
+		described.Class++
+	}
+	q.Priority = s.priorityOf(described, q.Model, sender)
+	q.Tenant = described.Tenant
+	q.TimePerToken = s.timePerToken(described.Tenant)
+}
+
+// priorityOf ranks a request among the recent users of contested engines, and otherwise among all
+// tenants.
+func (s *Service) priorityOf(described *queue.Waiter, model string, sender fairness.Identity) room.Priority {
+	if v := s.contestOf(model); v != nil {
+		return v.PriorityOf(sender.ID, sender.Class)
+	}
+	return s.Priorities.priorityOf(described, model)
+}
+
+// LastPriority returns the priority of the least important requests for a model's backends.
+func (s *Service) LastPriority(model string) room.Priority {
+	if v := s.contestOf(model); v != nil {
+		return v.LastPriority()
+	}
+	return s.Priorities.Last(model)
+}
+
+// timePerToken returns the goal of a tenant's streams, or 0 for the default.
+func (s *Service) timePerToken(tenant string) time.Duration {
+	if t := s.cfg.Roster().Named(tenant); t != nil && t.TimePerToken > 0 {
+		return t.TimePerToken
+	}
+	return s.settings.Load().TimePerToken
+}
+
+// hasNewPriority reports whether a second user or a reload has changed the request's priority while
+// it waited. If a backlog kept the priority of a lone user, it would fill the engines' own queues
+// ahead of the new user.
+func (w *waiter) hasNewPriority(described *queue.Waiter) bool {
+	if w.IsFair() && !(w.isOrdered && w.needsOrder()) {
+		return w.isOrdered != w.needsOrder()
+	}
+	return w.isAuto() && w.priorityOf(described, w.routing.Model, w.sender) != w.priority
 }

@@ -9,18 +9,14 @@ import (
 	"time"
 
 	"kvca/internal/timing"
-	"kvca/proxy/status/observe"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/router/fleet"
-	"kvca/router/place"
 	"kvca/router/query"
 	"kvca/router/queue"
 	"kvca/router/queue/admission"
 	"kvca/router/queue/fairness"
 	"kvca/router/queue/room"
-	"kvca/router/queue/waitlist"
-	"kvca/state"
 )
 
 // Request is a request that asks for capacity for one model. Take calls its methods on the caller's
@@ -85,29 +81,6 @@ type Terms struct {
 
 // ErrLeave is for a request whose Request.MustLeave is true.
 var ErrLeave = errors.New("left the queue")
-
-// RoomUse is the capacity that a request holds while it runs. The zero value holds nothing.
-type RoomUse struct {
-	queue *queue.Queue
-	pool  string
-	lease *queue.Lease // nil on a node without tenants
-	// isSized says that the lease counts room.Units.
-	isSized bool
-	// Counted is the request's part of its user's load. Pass it to Service.LearnOutcome.
-	Counted fairness.Request
-}
-
-// Release returns the capacity, and calls unbook to take the request out of its backend's load. It
-// calls unbook after ending the tenant's lease, or another tenant could take reserved capacity, and
-// before waking the next waiter.
-func (use RoomUse) Release(unbook func()) {
-	use.lease.Release()
-	use.Counted.Close()
-	unbook()
-	if use.queue != nil {
-		use.queue.Freed(use.pool)
-	}
-}
 
 // Wait is a request's wait for one attempt. It spans the calls of Take for several models. The zero
 // value has not begun.
@@ -482,142 +455,3 @@ func (w *waiter) book(ctx context.Context, use RoomUse, terms Terms) (booked Roo
 }
 
 func (s *Service) isAuto() bool { return s.settings.Load().MaxActive == fleet.AutoMaxActive }
-
-// estimate returns what the request would take at this moment.
-func (w *waiter) estimate() router.Estimate { return w.cfg.Router.Estimate(w.request.Candidates()) }
-
-// addDemand sets a waiter's Demand. Under --max-active auto it also sets the waiter's size and head
-// start.
-func (w *waiter) addDemand(described *queue.Waiter) {
-	q, backends := w.request.Candidates()
-	e := w.cfg.Router.Estimate(q, backends)
-	if w.cfg.Fleet.MayFailWhenFull() {
-		w.cfg.Router.NoteWait(backends)
-	}
-	described.Demand = e.Demand
-	if len(backends) > admission.MaxSmallPool && w.cfg.Queue.WaitingInClass(described.Class) < admission.ShortQueue {
-		described.Demand = w.cfg.Router.WithFavorites(e.Demand, q, backends)
-	}
-	described.Units = e.Units
-	described.Need = e.Least
-	if e.Units > 0 {
-		precedence := room.Precedence(e.Prefill, w.cfg.Queue.MaxWait())
-		described.Cached = func() float64 { return precedence }
-	}
-}
-
-// SetPriority gives a request its tenant, its priority and its goal under --max-active auto. If its
-// sender yields, the request waits one class lower, unless it is a retry.
-func (s *Service) SetPriority(q *query.Request, described *queue.Waiter, sender fairness.Identity) {
-	if !s.isAuto() {
-		return
-	}
-	if v := s.contestOf(q.Model); v == nil {
-		s.Priorities.note(described, q.Model)
-	} else if v.Yields(sender.ID) && described.Class == sender.Class && described.Class < waitlist.FlexClass-1 {
-		described.Class++
-	}
-	q.Priority = s.priorityOf(described, q.Model, sender)
-	q.Tenant = described.Tenant
-	q.TimePerToken = s.timePerToken(described.Tenant)
-}
-
-// priorityOf ranks a request among the recent users of contested engines, and otherwise among all
-// tenants.
-func (s *Service) priorityOf(described *queue.Waiter, model string, sender fairness.Identity) room.Priority {
-	if v := s.contestOf(model); v != nil {
-		return v.PriorityOf(sender.ID, sender.Class)
-	}
-	return s.Priorities.priorityOf(described, model)
-}
-
-// LastPriority returns the priority of the least important requests for a model's backends.
-func (s *Service) LastPriority(model string) room.Priority {
-	if v := s.contestOf(model); v != nil {
-		return v.LastPriority()
-	}
-	return s.Priorities.Last(model)
-}
-
-// timePerToken returns the goal of a tenant's streams, or 0 for the default.
-func (s *Service) timePerToken(tenant string) time.Duration {
-	if t := s.cfg.Roster().Named(tenant); t != nil && t.TimePerToken > 0 {
-		return t.TimePerToken
-	}
-	return s.settings.Load().TimePerToken
-}
-
-// Ended learns the clients' timeouts from the record of an ended request and its NamedTimeout. It
-// does not retain r. Under Settings.IsFair, the requests that skipped the queue give the first
-// response times.
-func (s *Service) Ended(r *observe.Record, named time.Duration) {
-	if ((r.Queued > 0 || s.IsFair()) && s.LimitsRoom() || r.Held >= place.MinTimeoutWait) && s.timeouts.add(r, named, time.Now()) {
-		s.Wake()
-	}
-}
-
-func (s *Service) watchOverdue(w *queue.Waiter, changed chan struct{}) overdueWatch {
-	o := overdueWatch{timeouts: s.timeouts, rule: overdueAt, tenant: w.Tenant, named: w.Timeout, since: w.Since, deadline: w.Deadline, changed: changed}
-	if w.StartsAtDeadline {
-		o.rule = dueToStartAt
-	}
-	return o
-}
-
-// hasNewPriority reports whether a second user or a reload has changed the request's priority while
-// it waited. If a backlog kept the priority of a lone user, it would fill the engines' own queues
-// ahead of the new user.
-func (w *waiter) hasNewPriority(described *queue.Waiter) bool {
-	if w.IsFair() && !(w.isOrdered && w.needsOrder()) {
-		return w.isOrdered != w.needsOrder()
-	}
-	return w.isAuto() && w.priorityOf(described, w.routing.Model, w.sender) != w.priority
-}
-
-// PaysBySize reports whether Charge has an effect: the node has tenants, and --max-active auto.
-func (use RoomUse) PaysBySize() bool { return use.isSized && use.lease != nil }
-
-// Charge changes the number of room.Units that count toward the tenant's share from now on. It does
-// nothing for 0.
-func (use RoomUse) Charge(units int) {
-	if use.PaysBySize() && units > 0 {
-		use.lease.Resize(units)
-	}
-}
-
-// demandWatch detects that a waiter's prompt has turned out to be shared, by estimating its demand
-// again with exponential backoff. It belongs to the request's goroutine. The zero value never
-// reports a change.
-type demandWatch struct {
-	demand *admission.Demand // as the scheduler has it
-	due    time.Time
-	pause  time.Duration
-	timer  *time.Timer
-}
-
-// watchDemand signals changed whenever a check is due, until stop.
-func watchDemand(d *admission.Demand, changed chan struct{}) demandWatch {
-	if !d.IsWorthReview() {
-		return demandWatch{}
-	}
-	w := demandWatch{demand: d, due: time.Now().Add(admission.FirstReview), pause: admission.FirstReview}
-	w.timer = time.AfterFunc(admission.FirstReview, func() { state.Wake(changed) })
-	return w
-}
-
-// isOutdated calls estimate only if a check is due.
-func (w *demandWatch) isOutdated(estimate func() router.Estimate) bool {
-	if w.timer == nil || time.Now().Before(w.due) {
-		return false
-	}
-	w.pause *= 2
-	w.due = time.Now().Add(w.pause)
-	w.timer.Reset(w.pause)
-	return estimate().Demand.Outdates(w.demand)
-}
-
-func (w *demandWatch) stop() {
-	if w.timer != nil {
-		w.timer.Stop()
-	}
-}

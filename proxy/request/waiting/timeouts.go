@@ -12,6 +12,8 @@ import (
 
 	"kvca/internal/headers"
 	"kvca/proxy/status/observe"
+	"kvca/router/place"
+	"kvca/router/queue"
 	"kvca/state"
 )
 
@@ -224,4 +226,21 @@ func (o *overdueWatch) stop() {
 	if o.timer != nil {
 		o.timer.Stop()
 	}
+}
+
+// Ended learns the clients' timeouts from the record of an ended request and its NamedTimeout. It
+// does not retain r. Under Settings.IsFair, the requests that skipped the queue give the first
+// response times.
+func (s *Service) Ended(r *observe.Record, named time.Duration) {
+	if ((r.Queued > 0 || s.IsFair()) && s.LimitsRoom() || r.Held >= place.MinTimeoutWait) && s.timeouts.add(r, named, time.Now()) {
+		s.Wake()
+	}
+}
+
+func (s *Service) watchOverdue(w *queue.Waiter, changed chan struct{}) overdueWatch {
+	o := overdueWatch{timeouts: s.timeouts, rule: overdueAt, tenant: w.Tenant, named: w.Timeout, since: w.Since, deadline: w.Deadline, changed: changed}
+	if w.StartsAtDeadline {
+		o.rule = dueToStartAt
+	}
+	return o
 }
