@@ -3,13 +3,14 @@ package recording
 import (
 	"bufio"
 	"bytes"
-	"compress/gzip"
 	"errors"
 	"fmt"
 	"io"
 
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
+
+	"kvca/bench/sim/trace"
 )
 
 // text reads the lines of a file that may be gzipped, and in UTF-8 or UTF-16 with a byte order mark.
@@ -80,7 +81,7 @@ func (t *text) rewind(latest savedLine, behind []savedLine) {
 
 func newText(in io.Reader, size int64) (*text, error) {
 	t := &text{size: size, lineEnd: '\n', file: countingReader{Reader: in}}
-	unpacked, err := Unpack(&t.file)
+	unpacked, err := trace.Unpack(&t.file)
 	if err != nil {
 		return nil, err
 	}
@@ -90,19 +91,6 @@ func newText(in io.Reader, size int64) (*text, error) {
 		t.lineEnd = '\r'
 	}
 	return t, nil
-}
-
-// Unpack returns the bytes of a file that may be gzipped.
-func Unpack(file io.Reader) (io.Reader, error) {
-	buffered := bufio.NewReaderSize(file, 64<<10)
-	if magic, _ := buffered.Peek(2); string(magic) != "\x1f\x8b" {
-		return buffered, nil
-	}
-	unpacker, err := gzip.NewReader(buffered)
-	if err != nil {
-		return nil, fmt.Errorf("unpack: %w", err)
-	}
-	return unpacker, nil
 }
 
 // Decode returns a file's text in UTF-8, without a byte order mark. PowerShell's > writes UTF-16.

@@ -204,22 +204,27 @@ type lines struct {
 }
 
 func newLines(name string, r io.Reader) (*lines, error) {
-	r, err := unpacked(r)
+	r, err := Unpack(r)
 	if err != nil {
-		return nil, fmt.Errorf("unpack %s: %w", name, err)
+		return nil, fmt.Errorf("%s: %w", name, err)
 	}
 	scan := bufio.NewScanner(r)
 	scan.Buffer(nil, maxLine)
 	return &lines{name: name, scan: scan}, nil
 }
 
-// unpacked looks at the first bytes, not at the file's name.
-func unpacked(r io.Reader) (io.Reader, error) {
-	b := bufio.NewReader(r)
-	if magic, _ := b.Peek(2); !bytes.Equal(magic, []byte{0x1f, 0x8b}) {
-		return b, nil
+// Unpack returns the bytes of a file that may be gzipped. It goes by the first bytes, since a pipe
+// has no name.
+func Unpack(file io.Reader) (io.Reader, error) {
+	buffered := bufio.NewReaderSize(file, 64<<10)
+	if magic, _ := buffered.Peek(2); string(magic) != "\x1f\x8b" {
+		return buffered, nil
 	}
-	return gzip.NewReader(b)
+	unpacker, err := gzip.NewReader(buffered)
+	if err != nil {
+		return nil, fmt.Errorf("unpack: %w", err)
+	}
+	return unpacker, nil
 }
 
 // next returns the next line that is not blank, or io.EOF at the end. It is valid until the next call.

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"kvca/bench/sim/recording"
+	"kvca/bench/sim/trace"
 )
 
 // File is a log, which may be gzipped.
@@ -111,7 +112,7 @@ func plainText(file io.Reader) (io.Reader, error) {
 			return nil, fmt.Errorf("it is compressed with %s, and only gzip can be read: want plain lines, as in %s FILE | kvca usage - OTHER-FILES", c.name, c.command)
 		}
 	}
-	text, err := recording.Unpack(buffered)
+	text, err := trace.Unpack(buffered)
 	if err != nil {
 		return nil, err
 	}
